@@ -18,7 +18,8 @@ import {
   RTM,
 } from "./mod.ts";
 import { hexBytes, mutants, refusals } from "./_testing.ts";
-import { DUMPS, IPROUTE2 } from "./testdata/netlink_dumps.ts";
+import { DUMPS } from "./testdata/netlink_dumps.ts";
+import { IPROUTE2 } from "./testdata/netlink_iproute2.ts";
 import { REQUESTS } from "./testdata/iproute2_requests.ts";
 
 function dumped(name: keyof typeof DUMPS, type: number): NetlinkMessage[] {
