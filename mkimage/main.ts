@@ -18,6 +18,7 @@ import { CACHE, DIST, KEY_DIR, LOCK_FILE, ROOT } from "./paths.ts";
 import { images as buildClusterImages, mirror, registry } from "./registry/cluster_images.ts";
 import { componentTable, imageTable, print, progress, sizeTable } from "./output.ts";
 import { withKernelTable } from "./kspp.ts";
+import { withOutputLock } from "./stale.ts";
 import { requireBuildHost, requireNamespaces, requireTools } from "./tools.ts";
 import { verifyImage } from "./verify.ts";
 
@@ -84,21 +85,22 @@ async function image(args: string[]): Promise<void> {
   ]);
   const stamp = await buildStamp(values.tag);
   const say = progress();
-  await Deno.mkdir(values.output, { recursive: true });
-  say("programs");
-  const bundles = values.bundle
-    ? [values.bundle]
-    : await bundleNode(join(values.output, "node"), stamp);
-  const parts = await buildImage({
-    flavor: values.flavor as Flavor,
-    lock: values["update-lock"] ? await updateLock() : await readLock(),
-    bundles,
-    stamp,
-    epochSeconds: await sourceEpoch(),
-    privateKey: values.key ?? (await developmentKeys(KEY_DIR)).privateKey,
-    cache: CACHE,
-    output: values.output,
-    say,
+  const parts = await withOutputLock(values.output, { say }, async () => {
+    say("programs");
+    const bundles = values.bundle
+      ? [values.bundle]
+      : await bundleNode(join(values.output, "node"), stamp);
+    return await buildImage({
+      flavor: values.flavor as Flavor,
+      lock: values["update-lock"] ? await updateLock() : await readLock(),
+      bundles,
+      stamp,
+      epochSeconds: await sourceEpoch(),
+      privateKey: values.key ?? (await developmentKeys(KEY_DIR)).privateKey,
+      cache: CACHE,
+      output: values.output,
+      say,
+    });
   });
   print(sizeTable(parts));
 }

@@ -1,7 +1,8 @@
-/** Whether the image is older than its sources. */
+/** Whether the image is older than its sources, and locks for processes that build it. */
 import { basename, join } from "node:path";
 import { exclusively } from "$lib/host_cache/mod.ts";
-import { ROOT } from "./paths.ts";
+import { sha256 } from "./files.ts";
+import { CACHE, ROOT } from "./paths.ts";
 
 /** Source directories and files of an image. */
 export const SOURCES = ["cmd", "lib", "ffi", "proto/gen", "mkimage", "deno.json"]
@@ -54,6 +55,17 @@ export async function buildOnce({ lock, reason, build, say }: BuildOnce): Promis
     const why = await reason();
     if (why !== undefined) await build(why);
   }, () => say("waiting for another build of the image"));
+}
+
+/** Creates the directory `output` and runs `build` while no other process builds an image there. */
+export async function withOutputLock<T>(
+  output: string,
+  { say, cache = CACHE }: { readonly say: (line: string) => void; readonly cache?: string },
+  build: () => Promise<T>,
+): Promise<T> {
+  await Deno.mkdir(output, { recursive: true });
+  const lock = join(cache, "locks", `output-${sha256(await Deno.realPath(output)).slice(0, 16)}`);
+  return await exclusively(lock, build, () => say(`waiting for another build in ${output}`));
 }
 
 /** Returns the earliest modification time of `files` in milliseconds, or undefined if one is missing. */

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { buildOnce, newestSource, oldestOf } from "./stale.ts";
+import { buildOnce, newestSource, oldestOf, withOutputLock } from "./stale.ts";
 
 Deno.test("newestSource() considers only sources of the image", async () => {
   const directory = await Deno.makeTempDir();
@@ -50,4 +50,24 @@ Deno.test("buildOnce() builds the image once if two processes need it at the sam
   assert.deepEqual(reasons, ["there is no image"]);
   assert.deepEqual(said, ["waiting for another build of the image"]);
   await Deno.remove(directory, { recursive: true });
+});
+
+Deno.test("withOutputLock() lets a build wait for another one in the same directory", async () => {
+  const cache = await Deno.makeTempDir({ prefix: "stale-test-" });
+  const [output, link] = [join(cache, "dist"), join(cache, "link")];
+  await Deno.symlink(output, link);
+  const steps: string[] = [];
+  const waits = Promise.withResolvers<void>();
+  const options = { cache, say: () => waits.resolve() };
+  const record = (step: string) => async () => void steps.push(step);
+  let second: Promise<void> | undefined;
+  await withOutputLock(output, options, async () => {
+    await withOutputLock(join(cache, "other"), options, record("other directory"));
+    second = withOutputLock(link, options, record("second"));
+    await Promise.race([waits.promise, second]);
+    steps.push("first");
+  });
+  await second;
+  assert.deepEqual(steps, ["other directory", "first", "second"]);
+  await Deno.remove(cache, { recursive: true });
 });
