@@ -9,6 +9,7 @@ import {
   systemClock,
   textLines,
 } from "$lib/service/mod.ts";
+import { logChanges } from "$lib/text/mod.ts";
 import { type Containerd, NO_DEADLINE } from "./client.ts";
 import {
   ensureImage,
@@ -154,6 +155,7 @@ async function exitOf(
   { containerd, id, log, clock = systemClock }: ContainerRunnerOptions,
   ended: AbortSignal,
 ): Promise<number> {
+  const logFault = logChanges(log);
   for (;;) {
     try {
       const exit = await containerd.tasks.wait({ containerId: id }, {
@@ -165,7 +167,7 @@ async function exitOf(
       const { code, rawMessage } = ConnectError.from(error);
       if (ended.aborted) return 0;
       if (code !== Code.Unavailable) throw error;
-      log(`Waiting for containerd: ${rawMessage}`);
+      logFault(`Waiting for containerd: ${rawMessage}`);
       await clock.sleep(REATTACH_MS, ended);
     }
   }

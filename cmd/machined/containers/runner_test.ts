@@ -151,7 +151,7 @@ native("containerRunner() names image and registry of a pull that fails", async 
 });
 
 native(
-  "containerRunner() leaves the container alone while its containerd is away",
+  "containerRunner() keeps the container while containerd is down, and logs each reason once",
   async (world) => {
     world.load("wait");
     // The program can write its first line before containerd reports that it has started.
@@ -159,9 +159,11 @@ native(
     await world.until(() => world.lines.includes("up"));
     const before = await world.tasks();
     await world.rig.kill();
-    await world.until(() =>
-      world.lines.some((line) => line.startsWith("Waiting for containerd: "))
-    );
+    const waiting = () => world.lines.filter((line) => line.startsWith("Waiting for containerd: "));
+    await world.until(() => waiting().length > 0);
+    // Time for three more attempts, of which two fail for the same reason.
+    await new Promise((resolve) => setTimeout(resolve, 3_500));
+    assert.deepEqual(waiting(), [...new Set(waiting())]);
     await world.rig.launch();
     assert.deepEqual(await world.tasks(), before);
     await world.manager.stop();
@@ -170,19 +172,22 @@ native(
   },
 );
 
-native("containerRunner() removes what an earlier life left behind", async (world) => {
-  world.load("wait");
-  await world.until(() => world.lines.includes("up"));
-  const [pid] = await world.tasks();
-  Deno.kill(pid!, "SIGKILL");
-  await world.until(() => world.lines.filter((line) => line === "up").length === 2);
-  const [next] = await world.tasks();
-  assert.notEqual(next, pid);
-  assert.match(
-    world.messages.join("\n"),
-    /container job was terminated by SIGKILL; "talosctl dmesg" shows whether memory ran out/,
-  );
-});
+native(
+  "containerRunner() restarts a container that was killed, and reports the signal",
+  async (world) => {
+    world.load("wait");
+    await world.until(() => world.lines.includes("up"));
+    const [pid] = await world.tasks();
+    Deno.kill(pid!, "SIGKILL");
+    await world.until(() => world.lines.filter((line) => line === "up").length === 2);
+    const [next] = await world.tasks();
+    assert.notEqual(next, pid);
+    assert.match(
+      world.messages.join("\n"),
+      /container job was terminated by SIGKILL; "talosctl dmesg" shows whether memory ran out/,
+    );
+  },
+);
 
 native("containersOf() lists a running container and one whose process has gone", async (world) => {
   world.load("wait");
