@@ -102,8 +102,7 @@ export const SLOW: readonly string[] = [
   // Power failures
   "tests/powercut/formatting_test.ts",
   "tests/powercut/run_test.ts",
-  // Local clusters that are saved or do not start
-  "cmd/talosctl/cluster/machines_test.ts",
+  // Local clusters that are saved
   "cmd/talosctl/cluster/suspend_test.ts",
   // Packages of talosctl, and disks, CDs and installers made of the image
   "tests/image/assets_test.ts",

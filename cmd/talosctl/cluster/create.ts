@@ -19,7 +19,6 @@ import {
 } from "./boot.ts";
 import { bringUp } from "./bring_up.ts";
 import {
-  type Accelerator,
   checkSocketPath,
   EMULATED_ARGUMENTS,
   findFirmware,
@@ -33,7 +32,7 @@ import { generate, type Generated, readGenerated, writeContext } from "./generat
 import type { HostPorts } from "./host_process.ts";
 import { launchHostProcess, launchUplink, requireQemu } from "./launch.ts";
 import { API_SERVER_PORT, canListen, freeLoopback } from "./network.ts";
-import { configFile, Machines, targetOf } from "./machines.ts";
+import { configFile, Machines, type MachinesSpec, targetOf } from "./machines.ts";
 import {
   addressArgument,
   type CreateOptions,
@@ -45,7 +44,7 @@ import {
   nextStage,
   planNodes,
 } from "./plan.ts";
-import { inStages, Progress, WaitError } from "./wait.ts";
+import { EmptyConsole, inStages, Progress, WaitError } from "./wait.ts";
 import {
   type ClusterState,
   findState,
@@ -77,9 +76,9 @@ export async function createCluster(host: Host, options: CreateOptions): Promise
   });
 }
 
-/** Records each process as soon as it runs, so that `destroy` finds it. */
+/** Creates a cluster with the fastest accelerator, and again in emulation if no kernel boots with that. */
 async function create(host: Host, options: CreateOptions): Promise<CreatedCluster> {
-  const { arch, boot, network, signal, userDisks, say } = options;
+  const { arch, boot, directory, say } = options;
   await checkInputs(host, options);
   const firmware = boot.uefi ? await findFirmware(host.files) : undefined;
   const check: AcceleratorCheck = {
@@ -89,10 +88,33 @@ async function create(host: Host, options: CreateOptions): Promise<CreatedCluste
   };
   const { accelerator, reason } = await selectAccelerator(options, check);
   say(`accelerator: ${accelerator}${accelerator === "tcg" ? " (emulation)" : ""}: ${reason}`);
+  try {
+    return await createWith(host, options, { accelerator, firmware });
+  } catch (error) {
+    if (!(error instanceof EmptyConsole)) throw error;
+    await rejectAccelerator(accelerator, error.message, check);
+    say(
+      `the first machine does not start with ${accelerator}: ${error.message}. ` +
+        "Creating the cluster again with tcg (slower)",
+    );
+    // Emulated machines need other CPUs and kernel arguments, also in their configurations.
+    await destroyCluster(host.files, directory, () => {});
+    return await createWith(host, options, { accelerator: "tcg", firmware });
+  }
+}
+
+/** Records each process as soon as it runs, so that `destroy` finds it. */
+async function createWith(
+  host: Host,
+  options: CreateOptions,
+  { accelerator, firmware }: Pick<MachinesSpec, "accelerator" | "firmware">,
+): Promise<CreatedCluster> {
+  const { arch, boot, emptyConsoleMs, network, signal, userDisks, say } = options;
   signal.throwIfAborted();
   const start = await SavedStart.of(host, options, accelerator);
   const continued = await start?.restore();
   if (continued) return continued;
+  const kernelArguments = accelerator === "tcg" ? EMULATED_ARGUMENTS : [];
   const record = await reserveAddresses(host, options.directory, async (reserved) => {
     const freeAddress = (used: ReadonlySet<string>) =>
       freeLoopback(canListen, used.union(reserved));
@@ -103,27 +125,21 @@ async function create(host: Host, options: CreateOptions): Promise<CreatedCluste
     const services = await launchHostServices(host, record, options, nodes);
     const { switchDirectory } = services;
     const where = endpoints(nodes, network, services.ports?.balancerPort);
-    const generated = await configure(
-      host,
-      options,
-      nodes,
-      where.inside,
-      emulationArguments(accelerator),
-    );
+    const generated = await configure(host, options, nodes, where.inside, kernelArguments);
     const context = await writeContext(host, options, generated.credentials, nodes);
     await record.add({
       talosconfig: { path: resolve(options.talosconfig), context },
       ...where.inside !== where.outside ? { endpoint: where.outside } : {},
     });
     const server = `http://${network.gateway}:${services.ports?.port}`;
-    const bootOf = (node: NodeState, used: Accelerator): QemuBoot => {
+    const bootOf = (node: NodeState): QemuBoot => {
       const url = `${server}${services.served.firstPath(node.name)}`;
-      const more = [...emulationArguments(used), ...addressArgument(node, network, nodes)];
+      const more = [...kernelArguments, ...addressArgument(node, network, nodes)];
       const config = boot.handOver === "served" ? { config: url } : {};
       return qemuBoot(boot.source, { cmdline: nodeCmdline(arch, { ...config, more }), url });
     };
     if (switchDirectory) {
-      const first = bootOf(nodes[0]!, accelerator);
+      const first = bootOf(nodes[0]!);
       const script = first.kind === "pxe" ? first.script : undefined;
       const uplink = { directory: switchDirectory, network, nodes, script };
       await record.started(await launchUplink(host, arch, uplink));
@@ -140,17 +156,16 @@ async function create(host: Host, options: CreateOptions): Promise<CreatedCluste
       switchDirectory,
       ...generated,
       record,
+      emptyConsoleMs,
       say,
       ...diskTemplate === undefined ? {} : { diskTemplate },
-      onRejected: (fault) => rejectAccelerator(accelerator, fault, check),
     });
     await machines.plan();
     // Up to here, an interrupted command leaves nothing behind.
     signal.throwIfAborted();
     const tag = await startInStages(host, machines, options, nodes, where);
     await record.add({ unfinished: undefined });
-    // A different accelerator changes the settings, so this start cannot be reused.
-    if (machines.accelerator === accelerator) await start?.save(record, generated.credentials);
+    await start?.save(record, generated.credentials);
     return { state: record.state, context, tag };
   } catch (error) {
     // Without a machine there is nothing to continue, and the next attempt may have other flags.
@@ -168,13 +183,6 @@ async function selectAccelerator(
 ): Promise<AcceleratorChoice> {
   if (accelerator !== "auto") return { accelerator, reason: "chosen by --accelerator" };
   return await chooseAccelerator(check);
-}
-
-/**
- * Returns the kernel arguments that emulated machines need, for the first boot and for the installed system.
- */
-function emulationArguments(accelerator: Accelerator): readonly string[] {
-  return accelerator === "tcg" ? EMULATED_ARGUMENTS : [];
 }
 
 /** Creates the directories of the machines, and the record of the cluster. */
@@ -276,7 +284,7 @@ async function startInStages(
   const began = performance.now();
   const next = () =>
     nextStage(nodes, nodes.filter((node) => !machines.has(node)), {
-      emulated: machines.accelerator === "tcg" && until !== "started",
+      emulated: machines.spec.accelerator === "tcg" && until !== "started",
       hostCpus: navigator.hardwareConcurrency,
     });
   const tags = await inStages(next, say, async (stage) => {
@@ -310,23 +318,13 @@ async function startStage(
   const { say, until } = options;
   const { credentials, record } = machines.spec;
   let tag = "";
-  const started: NodeState[] = [];
-  const { accelerator } = machines;
-  for (const node of stage) {
-    // Emulated machines are slower, so the others may have to wait for the next stage.
-    if (machines.accelerator !== accelerator) break;
-    await machines.start(node, progress);
-    started.push(node);
-  }
+  for (const node of stage) await machines.start(node, progress);
   if (until === "started") return tag;
   // A worker serves its API only after trustd on a control plane has signed its certificate.
-  const awaited = workersReachTrustd(options) ? started : mastersOf(started);
+  const awaited = workersReachTrustd(options) ? stage : mastersOf(stage);
   const isFirst = stage[0] === nodes[0];
   try {
-    for (const node of awaited) {
-      // If no kernel boots with the accelerator, the others start after the first one.
-      if (machines.has(node)) tag = await machines.untilApi(node, progress);
-    }
+    for (const node of awaited) tag = await machines.untilApi(node, progress);
   } catch (error) {
     // Without the first machine, the others have no cluster to join.
     throw isFirst && error instanceof WaitError

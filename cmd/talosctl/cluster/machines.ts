@@ -1,5 +1,4 @@
 import { join } from "node:path";
-import { messageOf } from "$lib/text/mod.ts";
 import type { Credentials } from "$lib/talosconfig/mod.ts";
 import type { Host } from "../host.ts";
 import type { Target } from "../target.ts";
@@ -7,10 +6,8 @@ import { type Boot, hasStateDisk } from "./boot.ts";
 import type { Generated } from "./generate.ts";
 import { launchQemu, planMachine } from "./launch.ts";
 import type { CreateOptions } from "./plan.ts";
-import { endProcess, type ProcessRef } from "./process.ts";
+import type { ProcessRef } from "./process.ts";
 import {
-  EmptyConsole,
-  hasKernelOutput,
   type Progress,
   sendConfiguration,
   waitForApi,
@@ -18,7 +15,7 @@ import {
   waitForMaintenance,
   type WaitOptions,
 } from "./wait.ts";
-import { type Accelerator, NODE_FILES, type QemuBoot, type QemuSpec } from "./qemu.ts";
+import { NODE_FILES, type QemuBoot, type QemuSpec } from "./qemu.ts";
 import { pauseReason } from "./saved_machine.ts";
 import type { NodeState, StateRecord } from "./state.ts";
 
@@ -28,35 +25,26 @@ const EMPTY_CONSOLE_MS = 30_000;
 /** Settings that all machines of a cluster share. */
 export interface MachinesSpec
   extends
-    Pick<CreateOptions, "say">,
+    Pick<CreateOptions, "emptyConsoleMs" | "say">,
     Pick<QemuSpec, "arch" | "accelerator" | "network" | "userDisks">,
     Generated {
   readonly boot: Boot;
   /** Returns the boot options of QEMU for a machine. */
-  readonly bootOf: (node: NodeState, accelerator: Accelerator) => QemuBoot;
-  /** Called with the reason if no kernel boots with the accelerator. */
-  readonly onRejected: (reason: string) => Promise<void>;
-  /** How long a console may stay empty before its machine is restarted in emulation. Default: 30,000. */
-  readonly emptyConsoleMs?: number;
+  readonly bootOf: (node: NodeState) => QemuBoot;
   readonly firmware: QemuSpec["firmware"];
   readonly diskTemplate?: string;
   readonly switchDirectory: string | undefined;
   readonly record: StateRecord;
 }
 
-/** Starts the machines of a cluster and waits for them. */
+/**
+ * Starts the machines of a cluster and waits for them. A wait for the first machine throws `EmptyConsole` if no
+ * kernel boots with the accelerator.
+ */
 export class Machines {
   readonly #started = new Map<string, ProcessRef>();
-  #accelerator: Accelerator;
 
-  constructor(readonly host: Host, readonly spec: MachinesSpec) {
-    this.#accelerator = spec.accelerator;
-  }
-
-  /** The accelerator of machines that are started from now on. */
-  get accelerator(): Accelerator {
-    return this.#accelerator;
-  }
+  constructor(readonly host: Host, readonly spec: MachinesSpec) {}
 
   /** The processes of the started machines, in that order. */
   get processes(): readonly ProcessRef[] {
@@ -68,10 +56,10 @@ export class Machines {
     return this.#started.has(name);
   }
 
-  /** Saves how to start the other machines, which `cluster start` does if this process is interrupted. */
+  /** Saves how to start the machines, which `cluster start` does if this process is interrupted. */
   async plan(): Promise<void> {
     for (const node of this.spec.record.state.nodes) {
-      if (!this.has(node)) await planMachine(this.host.files, this.#specOf(node));
+      await planMachine(this.host.files, this.#specOf(node));
     }
   }
 
@@ -91,23 +79,22 @@ export class Machines {
   async untilApi(node: NodeState, progress: Progress): Promise<string> {
     const wait = this.spec.boot.bootloader ? waitForInstallation : waitForApi;
     const target = targetOf(this.spec.credentials, node.address);
-    return await this.#wait(node, progress, (options) => wait(target, options));
+    return await wait(target, this.#watch(node, progress));
   }
 
   async #launch(node: NodeState): Promise<void> {
-    const { record, say } = this.spec;
-    say(`starting ${node.name} at ${node.address} (${this.#accelerator})`);
+    const { accelerator, record, say } = this.spec;
+    say(`starting ${node.name} at ${node.address} (${accelerator})`);
     const process = await launchQemu(this.host, this.#specOf(node));
     this.#started.set(node.name, await record.started(process));
   }
 
   #specOf(node: NodeState): QemuSpec {
     const { spec } = this;
-    const { diskTemplate, firmware, record, switchDirectory } = spec;
-    const accelerator = this.#accelerator;
+    const { accelerator, diskTemplate, firmware, record, switchDirectory } = spec;
     return {
       node,
-      boot: spec.bootOf(node, accelerator),
+      boot: spec.bootOf(node),
       directory: join(record.directory, node.name),
       arch: spec.arch,
       accelerator,
@@ -120,75 +107,33 @@ export class Machines {
     };
   }
 
-  /** Waits for a machine. If its kernel does not boot, restarts it in emulation. */
-  async #wait<T>(
-    node: NodeState,
-    progress: Progress,
-    wait: (options: WaitOptions) => Promise<T>,
-  ): Promise<T> {
-    watchMachine(this.spec.record, node, progress);
-    try {
-      return await wait(this.#waitOptions(node, progress));
-    } catch (error) {
-      if (!(error instanceof EmptyConsole)) throw error;
-      await this.#emulate(node, messageOf(error));
-      return await wait(this.#waitOptions(node, progress));
-    }
-  }
-
-  /**
-   * Restarts a machine in emulation. Stops the others that do not boot, too. They start again when this one is
-   * ready, because emulated machines that boot at the same time slow each other down.
-   */
-  async #emulate(waiting: NodeState, reason: string): Promise<void> {
-    const { onRejected, record, say } = this.spec;
-    const used = this.#accelerator;
-    this.#accelerator = "tcg";
-    await onRejected(reason);
-    say(
-      `${waiting.name} does not start with ${used}: ${reason}. Starting it again with tcg (slower)`,
-    );
-    for (const { name } of record.state.nodes) {
-      const process = this.#started.get(name);
-      if (!process) continue;
-      if (name !== waiting.name && hasKernelOutput(await this.#console(name))) continue;
-      await endProcess(process);
-      this.#started.delete(name);
-    }
-    await this.plan();
-    await this.#launch(waiting);
-  }
-
   async #apply(node: NodeState, progress: Progress): Promise<void> {
     const config = this.spec.configs.get(node.name) ?? "";
     const configured = { address: node.address, config };
-    await this.#wait(node, progress, (options) => sendConfiguration(configured, options));
+    await sendConfiguration(configured, this.#watch(node, progress));
     await this.spec.record.configured(node);
     this.spec.say(`${node.name} has its configuration`);
   }
 
   async #awaitUser(node: NodeState, progress: Progress): Promise<void> {
-    await this.#wait(node, progress, (options) => waitForMaintenance(node.address, options));
+    await waitForMaintenance(node.address, this.#watch(node, progress));
     const file = configFile(this.spec.record.directory, node);
     const flags = `--insecure --nodes ${node.address} --file ${file}`;
     this.spec.say(`${node.name} waits for its configuration: talosctl apply-config ${flags}`);
   }
 
-  #waitOptions({ name }: NodeState, progress: Progress): WaitOptions {
+  /** Returns the options of a wait for a machine, whose console then counts as progress. */
+  #watch(node: NodeState, progress: Progress): WaitOptions {
+    const { accelerator, emptyConsoleMs = EMPTY_CONSOLE_MS, record, say } = this.spec;
+    // If a kernel boots on the first machine, the accelerator works.
+    const testsAccelerator = accelerator !== "tcg" && node.name === record.state.nodes[0]?.name;
     return {
-      qemu: this.#started.get(name)!,
-      console: () => this.#console(name),
-      emptyConsoleMs: this.#accelerator === "tcg"
-        ? Infinity
-        : this.spec.emptyConsoleMs ?? EMPTY_CONSOLE_MS,
+      qemu: this.#started.get(node.name)!,
+      console: watchMachine(record, node, progress),
+      emptyConsoleMs: testsAccelerator ? emptyConsoleMs : Infinity,
       progress,
-      say: this.spec.say,
+      say,
     };
-  }
-
-  async #console(name: string): Promise<string> {
-    const file = join(this.spec.record.directory, name, NODE_FILES.console);
-    return await this.host.files.readTextFile(file);
   }
 }
 

@@ -50,6 +50,8 @@ export interface CreateOptions {
   readonly saved: boolean;
   /** Maximum time to reach the state. If undefined, waits as long as there is progress. */
   readonly limitMs: number | undefined;
+  /** How long the console of the first machine may stay empty before emulation is used. Default: 30,000. */
+  readonly emptyConsoleMs?: number | undefined;
   readonly signal: AbortSignal;
   readonly say: (line: string) => void;
 }

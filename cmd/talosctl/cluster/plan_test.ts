@@ -96,11 +96,6 @@ for (
   });
 }
 
-Deno.test("nextStage() separates the machines after the first one is restarted in emulation", () => {
-  assert.equal(nextStage(NODES, NODES, { emulated: false, hostCpus: 2 })?.length, 5);
-  assert.deepEqual(nextStage(NODES, NODES.slice(1), { emulated: true, hostCpus: 2 }), [NODES[1]]);
-});
-
 for (
   const [what, emulated, missing, want] of [
     ["starts all machines of a complete cluster at once", true, 0, [5]],

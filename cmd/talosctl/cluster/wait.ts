@@ -210,7 +210,7 @@ export interface WaitOptions {
 const FIRMWARE_FACTOR = 6;
 
 /** Returns whether a kernel has printed a line on this console. Firmware prints lines without a time. */
-export function hasKernelOutput(console: string): boolean {
+function hasKernelOutput(console: string): boolean {
   return /^\[ *\d+\.\d{6}\]/m.test(console);
 }
 
