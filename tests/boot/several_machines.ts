@@ -10,6 +10,7 @@ import { blankDisk } from "./disks.ts";
 import { Kubectl } from "./kubectl.ts";
 import { until } from "./node.ts";
 import { say, serveClusterImages, type ServedImages } from "./served_images.ts";
+import { slowClockEnvironment, slowdown } from "./slow_clock.ts";
 import { Talosctl } from "./talosctl.ts";
 
 /** Addresses of the three control planes and of the worker in the cluster's network. */
@@ -59,6 +60,8 @@ export class SeveralMachines implements AsyncDisposable {
     readonly served: ServedImages,
     readonly user: Talosctl,
     readonly kubectl: Kubectl,
+    /** Additional environment of the machines' processes. */
+    private readonly env: Record<string, string>,
     private readonly all: AsyncDisposableStack,
   ) {}
 
@@ -74,6 +77,9 @@ export class SeveralMachines implements AsyncDisposable {
     const patches = [...parsePatch(registryPatch(served.registry, images)), ...patch];
     const kubeconfig = join(user.home, "kubeconfig");
     const disk = await served.diskTemplate();
+    const factor = slowdown(masters, navigator.hardwareConcurrency);
+    if (factor > 1) say(`this host has few CPUs: the machines' clocks run ${factor} times slower`);
+    const env = await slowClockEnvironment(directory, factor);
     const began = performance.now();
     started.defer(async () => void await user.run(["cluster", "destroy", "--name", name]));
     const created = await user.run([
@@ -82,7 +88,7 @@ export class SeveralMachines implements AsyncDisposable {
       ...["--memory", "3072", "--wait-timeout", `${CREATE_MINUTES}m`, ...flags],
       ...["--config-patch", JSON.stringify(patches)],
       ...disk === undefined ? [] : ["--disk-template", disk],
-    ], { KUBECONFIG: kubeconfig });
+    ], { ...env, KUBECONFIG: kubeconfig });
     say(created.stderr);
     assert.equal(created.code, 0, created.stderr);
     say(`Ready after ${Math.round((performance.now() - began) / 1_000)} s`);
@@ -93,6 +99,7 @@ export class SeveralMachines implements AsyncDisposable {
       served,
       user,
       new Kubectl(served.kubectl, kubeconfig),
+      env,
       started.move(),
     );
   }
@@ -198,7 +205,7 @@ export class SeveralMachines implements AsyncDisposable {
         const path = join(this.#directoryOf(machine), disk);
         await blankDisk(path, (await Deno.stat(path)).size);
       }
-      await run(program, args);
+      await run(program, args, { env: this.env });
       this.#replaced.add(machine);
     };
   }
