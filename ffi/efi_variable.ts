@@ -15,7 +15,7 @@ export const EFI_VARIABLES = `${EFI_DIRECTORY}/efivars`;
 /** Size of the attributes before each value. */
 const ATTRIBUTE_BYTES = 4;
 /** NON_VOLATILE, BOOTSERVICE_ACCESS and RUNTIME_ACCESS of the UEFI specification, 8.2. */
-const KEPT = [7, 0, 0, 0] as const;
+const PERSISTENT = [7, 0, 0, 0] as const;
 /** Requests and flags of linux/fs.h. */
 const FLAGS = { GET: 0x80086601, SET: 0x40086602, IMMUTABLE: 0x10, bytes: 8 } as const;
 
@@ -56,17 +56,17 @@ export function writeEfiVariable(
   directory = EFI_VARIABLES,
 ): void {
   const path = `${directory}/${name}`;
-  unlock(path);
+  clearImmutable(path);
   using file = Fd.open(path, O.WRONLY | O.CREAT, 0o600);
   // The firmware replaces the value with each write.
-  file.write(Uint8Array.of(...KEPT, ...value));
+  file.write(Uint8Array.of(...PERSISTENT, ...value));
 }
 
 /** Removes a variable, if it exists. */
 export function removeEfiVariable(name: string, directory = EFI_VARIABLES): void {
   const path = `${directory}/${name}`;
   try {
-    unlock(path);
+    clearImmutable(path);
     Deno.removeSync(path);
   } catch (error) {
     if (!(error instanceof Deno.errors.NotFound)) throw error;
@@ -74,7 +74,7 @@ export function removeEfiVariable(name: string, directory = EFI_VARIABLES): void
 }
 
 /** Clears the immutable flag, which efivarfs sets on variables it does not know. */
-function unlock(path: string): void {
+function clearImmutable(path: string): void {
   try {
     using file = Fd.open(path);
     const flags = new Uint8Array(FLAGS.bytes);

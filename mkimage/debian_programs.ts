@@ -61,7 +61,7 @@ export const IPTABLES: DebianProgram = {
   ],
 };
 
-/** Needed by all programs of util-linux and coreutils. */
+/** Needed by `cp` and by libmount. */
 const SELINUX = [["libselinux1", "libselinux.so.1"], ["libpcre2-8-0", "libpcre2-8.so.0"]] as const;
 const MOUNT_LIBRARIES = [
   ["libmount1", "libmount.so.1"],

@@ -45,7 +45,7 @@ async function pack({ name, runtime, bundle }: PortableProgram): Promise<Uint8Ar
     await Deno.copyFile(bundle, join(work, `${name}.js`));
     await Deno.chmod(join(work, "deno"), 0o700);
     await Deno.chmod(join(work, `${name}.js`), 0o600);
-    // Without names and times and in a fixed order, equal inputs give equal bytes.
+    // Fixed owners, times and order make the archive reproducible.
     await run("tar", [
       ...["--create", "--format=ustar", "--sort=name", "--mtime=@0", "--owner=0", "--group=0"],
       ...["--numeric-owner", "--file", tar, "--directory", work, "deno", `${name}.js`],

@@ -134,7 +134,7 @@ async function cipherAliases(kernel: KernelModules): Promise<Map<string, string>
   return found;
 }
 
-/** Returns whether an alias is one of a device. Those start with the name of a bus. */
+/** Returns whether an alias matches devices. Such aliases start with the name of a bus. */
 function isDevice(alias: string): boolean {
   return /^(pci|virtio|acpi\*?|mmc|usb|hid|input|dmi|vmbus|xen|of|platform|mdio|sdio|scsi|cpu|i2c|rtc|serio|nvme|ishtp|pnp|wmi|mei|tee|ssb|bcma):/
     .test(alias);

@@ -67,8 +67,8 @@ export const TARGETS: readonly Target[] = [
 ];
 
 /**
- * The newest Deno for which both the compiler and `denort` are available. The wheel contains an
- * executable that `deno compile` created, and thereby `denort`.
+ * The newest Deno for which both the compiler and `denort` are available. `denort` is extracted from
+ * an executable in the wheel, which `deno compile` created.
  */
 export const COMPILE_PAIR = {
   wheel: "bids_validator_deno",

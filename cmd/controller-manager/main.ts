@@ -34,11 +34,11 @@ export async function main(args: string[]): Promise<void> {
       "health-port": { type: "string", default: String(HEALTH_PORT) },
     },
   });
-  const over = new AbortController();
+  const shutdown = new AbortController();
   for (const name of ["SIGTERM", "SIGINT"] as const) {
-    Deno.addSignalListener(name, () => over.abort());
+    Deno.addSignalListener(name, () => shutdown.abort());
   }
-  const { signal } = over;
+  const { signal } = shutdown;
   log(`talos-controller-manager ${buildInfo().tag}`);
   using kube = new KubeClient(
     values.kubeconfig === undefined
@@ -71,7 +71,7 @@ export async function main(args: string[]): Promise<void> {
           port: Number(values["api-port"]),
         }),
       tags: async (repository, registry, signal) => {
-        const ca = await optional(join(values.credentials, CREDENTIALS.registryCa));
+        const ca = await readIfExists(join(values.credentials, CREDENTIALS.registryCa));
         return await listTags(repository, { registry, ca, signal });
       },
     });
@@ -96,7 +96,7 @@ async function identity(path: string): Promise<Identity> {
   return { ca, cert: crt, key: tlsKey(key) };
 }
 
-async function optional(path: string): Promise<string | undefined> {
+async function readIfExists(path: string): Promise<string | undefined> {
   try {
     return await Deno.readTextFile(path);
   } catch (error) {

@@ -15,9 +15,9 @@ import type { Answer } from "./progress.ts";
 /** Timeout for a response in milliseconds. */
 const ANSWER_MS = 10_000;
 const DIAL_MS = 5_000;
-/** Maximum size of a message. A compromised node could otherwise end this program, and stop all upgrades. */
+/** Maximum size of a message. A compromised node could otherwise exhaust the memory and stop all upgrades. */
 const ANSWER_BYTES = 1 << 20;
-/** The boot ID is a UUID with a line end. */
+/** The boot ID is a UUID and a newline. */
 const BOOT_ID_BYTES = 37;
 
 /** The calls that an upgrade needs. */
@@ -167,8 +167,8 @@ export class UpgradeCalls {
   }
 
   /**
-   * Returns the response to a request, or undefined until an unclear one may be repeated. Requests
-   * from before a restart count as unclear.
+   * Returns the response to a request. Undefined while it is pending, or unclear and too recent to retry.
+   * Requests from before a restart count as unclear.
    */
   answerTo(record: NodeRecord): Answer | undefined {
     const call = this.#calls.get(keyOf(record));
@@ -227,17 +227,17 @@ export class LogFollower {
 
   /** Follows the logs of exactly these nodes. */
   watch(nodes: ReadonlyMap<string, NodeApi>, signal: AbortSignal): void {
-    for (const [name, over] of this.#watched) {
+    for (const [name, stop] of this.#watched) {
       if (nodes.has(name)) continue;
-      over.abort();
+      stop.abort();
       this.#watched.delete(name);
     }
     for (const [name, node] of nodes) {
       if (this.#watched.has(name)) continue;
-      const over = new AbortController();
-      this.#watched.set(name, over);
+      const stop = new AbortController();
+      this.#watched.set(name, stop);
       this.#last.delete(name);
-      void this.#follow(name, node, AbortSignal.any([signal, over.signal]));
+      void this.#follow(name, node, AbortSignal.any([signal, stop.signal]));
     }
   }
 

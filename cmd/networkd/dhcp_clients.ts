@@ -114,6 +114,7 @@ export class DhcpClients {
     const key = addressKey({ ...lease, index: client.link.index });
     const held = addresses.find((address) => addressKey(address) === key);
     const sinceMs = this.deps.nowMs() - (this.deps.addedMs(key) ?? -Infinity);
+    // The kernel removes a duplicate address with a finite lifetime instead of flagging it.
     if (held ? held.duplicate : sinceMs < DETECTION_MS) client.conflict(lease.address);
   }
 

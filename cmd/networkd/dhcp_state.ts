@@ -26,7 +26,7 @@ export interface Lease {
 export type Leases = ReadonlyMap<number, readonly Lease[]>;
 
 const MIN_RENEW_MS = 5_000;
-const ENDLESS_SECONDS = 0xffffffff;
+const INFINITE_SECONDS = 0xffffffff;
 
 /** Lifetimes as sent by the server. T1 and T2 are optional. */
 export interface LeaseSeconds {
@@ -40,8 +40,8 @@ export function leaseTimes(
   { leaseSeconds, renewSeconds, rebindSeconds }: LeaseSeconds,
   nowMs: number,
 ): Pick<Lease, "renewAtMs" | "rebindAtMs" | "expiresAtMs"> {
-  const endless = leaseSeconds === ENDLESS_SECONDS;
-  const leaseMs = endless ? Infinity : Math.max(leaseSeconds * 1_000, 2 * MIN_RENEW_MS);
+  const isInfinite = leaseSeconds === INFINITE_SECONDS;
+  const leaseMs = isInfinite ? Infinity : Math.max(leaseSeconds * 1_000, 2 * MIN_RENEW_MS);
   const { renewMs, rebindMs } = renewal(leaseMs, renewSeconds, rebindSeconds);
   return {
     renewAtMs: nowMs + renewMs,
@@ -97,7 +97,7 @@ interface Trying {
   readonly xid: number;
   readonly attempt: number;
   readonly sinceMs: number;
-  /** Set if the server has lost the binding. The address is then requested like a new one. */
+  /** The server that has lost the binding, if any. The address is then requested like a new one. */
   readonly forgottenBy?: string;
 }
 
@@ -128,7 +128,7 @@ export type DhcpResponse =
     readonly type: "refusal";
     readonly xid: number;
     readonly server?: string;
-    /** The explanation of the server, from the network. */
+    /** The server's explanation. Untrusted text. */
     readonly reason?: string;
   }
   /** The server does not know the address (DHCPv6 only). */
@@ -259,13 +259,13 @@ function retransmit<S extends PendingState>(state: S, clock: DhcpClock): Step {
 
 const UNANSWERED: DhcpEffect = { type: "unanswered" };
 
-/** A valid lease stays in use meanwhile. But the link may be in another network, whose server would refuse it. */
+/** Returns the attempts in INIT-REBOOT. Many for a valid lease, so that a server in another network can refuse it. */
 function rebootTries({ lease }: DhcpState & { name: "rebooting" }, { nowMs }: DhcpClock): number {
   if (!lease) return REBOOT_TRIES;
   return nowMs < lease.expiresAtMs ? EARLY_TRIES : 0;
 }
 
-/** No response is no refusal: a valid lease stays in use (RFC 2131, 3.2). */
+/** Keeps using a valid lease when no server responds (RFC 2131, 3.2). */
 function rebootUnanswered(state: DhcpState & { name: "rebooting" }, clock: DhcpClock): Step {
   const { lease } = state;
   if (!lease) return select(clock);

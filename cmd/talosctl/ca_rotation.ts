@@ -1,4 +1,4 @@
-/** Replaces the CAs of a running cluster, in steps that follow from the configurations of its nodes. */
+/** Replaces the CAs of a running cluster, in steps derived from the configurations of its nodes. */
 import {
   applyPatch,
   decodeSecrets,
@@ -69,7 +69,7 @@ export async function secretsFile(
   now: Date,
 ): Promise<string> {
   const list = file === undefined ? "" : CREATED.exec(file)?.[1];
-  // A file of the user has all CAs.
+  // Without the marker line, the user wrote the file, and it already has all CAs.
   if (file !== undefined && list === undefined) return file;
   const created = (["machine", "cluster"] as const).filter((one) =>
     list?.split(", ").includes(one)
@@ -109,7 +109,7 @@ export function replacedSection(
   });
 }
 
-/** Adds a new certificate before the present one, by which a control plane recognises the data of its etcd. */
+/** Prepends a renewed certificate. The current one stays: control planes recognise their etcd data by it. */
 async function renewed(ca: PemPair, now: Date): Promise<PemPair> {
   return { ...ca, crt: await renewCa(ca, now) + firstCertificate(ca.crt) };
 }
@@ -125,8 +125,8 @@ export function renewalPatch({ etcdCa, aggregatorCa }: SecretsBundle): PatchOper
 }
 
 /**
- * Creates a CA for Kubernetes. Its certificate is followed by one for the same key that the previous CA
- * signed: pods that started before know only the previous CA, and so accept the API server until they end.
+ * Creates a CA for Kubernetes. Its certificate is followed by a cross-signed one from the previous CA,
+ * so that running pods, which trust only the previous CA, still accept the API server.
  */
 async function successorOf(former: PemPair, now: Date): Promise<PemPair> {
   const subject = { organization: ["kubernetes"] };
@@ -267,14 +267,14 @@ export interface RotationOptions {
   readonly pollMs?: number;
 }
 
-const DONE: Readonly<Record<Step["kind"], string>> = {
+const STEP_LABELS: Readonly<Record<Step["kind"], string>> = {
   accept: "accept the new CA",
   issue: "replace the certificates",
   remove: "remove the previous CA",
 };
 
 /**
- * Replaces a CA. Changes one node after the other, and waits until each uses what its configuration has. Returns
+ * Replaces a CA. Changes one node after the other, and waits until each uses its configured CAs. Returns
  * whether there was anything to do.
  * @throws {Error} when a node does not use the CAs in its configuration within the timeout
  */
@@ -301,7 +301,7 @@ export async function rotateCa(deps: RotationDeps, options: RotationOptions): Pr
     requireKeys(deps.trusted, parsed.filter(({ config }) => isControlPlane(config)));
     const step = nextStep(nodes, to.crt);
     if (!dryRun) {
-      for (const node of nodes) await untilUsed(deps, node, options);
+      for (const node of nodes) await waitUntilCasUsed(deps, node, options);
       // The user needs the credentials as soon as the first node has a certificate of the new CA.
       const trusted = step?.kind === "issue" ? "both" : "new";
       if (step?.kind !== "accept" && saved !== trusted) {
@@ -321,7 +321,7 @@ export async function rotateCa(deps: RotationDeps, options: RotationOptions): Pr
       const patch = patchFor(step.kind, node, { section, to, former });
       if (step.kind === "issue" && node.isControlPlane) patch.push(...more);
       const text = applyPatch(config.text, patch);
-      deps.say(` > "${node.node}": ${dryRun ? "would " : ""}${DONE[step.kind]}`);
+      deps.say(` > "${node.node}": ${dryRun ? "would " : ""}${STEP_LABELS[step.kind]}`);
       if (dryRun) {
         planned.set(node.node, text);
         continue;
@@ -338,7 +338,7 @@ export async function rotateCa(deps: RotationDeps, options: RotationOptions): Pr
             "If that is another rotation, wait until it ends; then run the command again",
         );
       });
-      await untilUsed(deps, next, options);
+      await waitUntilCasUsed(deps, next, options);
     }
   }
 }
@@ -386,7 +386,7 @@ function configOf(node: string, text: string): MachineConfig {
 }
 
 /** Waits until all programs of a node use the CAs in its configuration. */
-async function untilUsed(
+async function waitUntilCasUsed(
   { status, say }: RotationDeps,
   { node, issuing, accepted }: NodeCas,
   options: RotationOptions,

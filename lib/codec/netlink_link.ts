@@ -255,8 +255,8 @@ export type BondOptions = { readonly [option in BondOption]?: string | number };
 export const BOND_OPTIONS = Object.keys(OPTIONS) as BondOption[];
 
 /**
- * Returns the options that the driver does not accept in combination with the others, each with the reason. It
- * would not create the bond. Returns none if the mode is unknown, since encodeNewLink() rejects that.
+ * Returns the options that the driver does not accept in combination with the others, each with the reason. With
+ * them, creating the bond would fail. Returns none if the mode is unknown, since encodeNewLink() rejects that.
  */
 export function rejectedBondOptions(
   options: { readonly [option in BondOption]?: unknown },
@@ -309,8 +309,12 @@ function valueBytes(name: BondOption, value: string | number): Uint8Array {
   if (size === 6) return parseMac(String(value));
   const number = names ? names.indexOf(String(value)) : value;
   if (typeof number !== "number" || number < 0 || number >= 2 ** (8 * size)) {
-    const may = names ? `not one of ${names.join(", ")}` : `not a number below ${2 ** (8 * size)}`;
-    throw new SyntaxError(`Cannot use bond option ${name} ${JSON.stringify(value)}: it is ${may}`);
+    const reason = names
+      ? `not one of ${names.join(", ")}`
+      : `not a number below ${2 ** (8 * size)}`;
+    throw new SyntaxError(
+      `Cannot use bond option ${name} ${JSON.stringify(value)}: it is ${reason}`,
+    );
   }
   return uint32Bytes(number).subarray(0, size);
 }

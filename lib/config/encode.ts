@@ -36,12 +36,12 @@ function objectLines(schema: ObjectNode, values: Values, options: Options): stri
     const value = values[key];
     if (value !== undefined) lines.push(...fieldLines(key, field, value, options));
   }
-  if (options.examples) lines.push(...hints(schema, values));
+  if (options.examples) lines.push(...exampleLines(schema, values));
   return lines;
 }
 
 /** Returns the absent fields, commented out, each below its documentation. */
-function hints(schema: ObjectNode, values: Values): string[] {
+function exampleLines(schema: ObjectNode, values: Values): string[] {
   const lines: string[] = [];
   for (const [key, field] of Object.entries(schema.fields)) {
     const examples = field.examples ?? [];
@@ -71,10 +71,10 @@ function fieldLines(key: string, field: Field, value: unknown, options: Options)
   const lines = entryLines(key, node, value, options, comment);
   // Only an empty object has a single line.
   if (node.kind !== "object" || !options.examples || lines.length > 1) return lines;
-  const shown = hints(node, {}).slice(1);
+  const shown = exampleLines(node, {}).slice(1);
   return shown.length === 0
     ? lines
-    : [...head(comment), `${inlineScalar(key)}: {}`, ...indent(shown)];
+    : [...commentLines(comment), `${inlineScalar(key)}: {}`, ...indent(shown)];
 }
 
 /** Returns the lines of a value below its key, or the text on the key's line when it is empty. */
@@ -118,14 +118,14 @@ function entryLines(
   const name = inlineScalar(key);
   const written = node.kind === "scalar" ? node.scalar.write(item) : undefined;
   const block = typeof written === "string" ? blockScalar(written) : undefined;
-  if (block) return [...head(comment), `${name}: ${block.header}`, ...indent(block.lines)];
+  if (block) return [...commentLines(comment), `${name}: ${block.header}`, ...indent(block.lines)];
   const body = nodeLines(node, item, options);
   return typeof body === "string"
     ? [withComment(`${name}: ${body}`, comment)]
-    : [...head(comment), `${name}:`, ...indent(body)];
+    : [...commentLines(comment), `${name}:`, ...indent(body)];
 }
 
-function head(comment: string): string[] {
+function commentLines(comment: string): string[] {
   return comment === "" ? [] : [`# ${comment}`];
 }
 
@@ -143,7 +143,7 @@ export function summary(field: Field): string {
 }
 
 /** Unquoted words that YAML 1.1 or 1.2 readers do not take as strings. */
-const RESOLVED =
+const NON_STRING =
   /^(~|null|true|false|yes|no|on|off|y|n|[-+]?(\d[\d_]*(\.[\d_]*)?(e[-+]?\d+)?|\.\d+|\.inf)|0[xob][\da-f_]+|\.nan|\d{4}-\d{1,2}-\d{1,2}.*|[-+]?\d[\d_]*(:[0-5]?\d)+(\.\d*)?|<<|=)$/i;
 
 /** Returns a value as YAML on one line. */
@@ -160,7 +160,7 @@ function isUnquoted(value: string): boolean {
     !/^(-|\.\.\.|---)(\s|$)/.test(value) &&
     /^[\x20-\x7E]*$/.test(value) &&
     !/: |:$| #|^\s|\s$/.test(value) &&
-    !RESOLVED.test(value);
+    !NON_STRING.test(value);
 }
 
 function quoted(value: string): string {

@@ -66,7 +66,7 @@ export interface TrustdSettings {
   readonly lifetimeMs: number;
 }
 
-/** Names and addresses that trustd signs for no node: those of control planes and of services. */
+/** Names and addresses that trustd refuses to sign: those of control planes and of services. */
 export interface ReservedNames {
   /** Addresses, host names, and wildcards such as `*.example.com`. */
   readonly names: readonly string[];

@@ -152,8 +152,8 @@ export async function memberStatus(etcd: EtcdClient, call: EtcdCall = {}): Promi
 }
 
 /**
- * Returns whether a member runs: it responds, if only with an error. Unlike a health check, this also
- * succeeds while it does not reach the others. With `id`, it must be the member with this ID.
+ * Returns whether a member responds, even with an error. Unlike a health check, this also
+ * succeeds while it cannot reach its peers. With `id`, it must be the member with this ID.
  */
 export async function isRunning(
   etcd: EtcdClient,
@@ -193,7 +193,7 @@ interface RawAlarm {
   readonly alarm?: string;
 }
 
-/** Ends the alarms `NOSPACE` of all members, so that etcd accepts writes again. */
+/** Disarms the `NOSPACE` alarms of all members, so that etcd accepts writes again. */
 export async function disarmNoSpace(etcd: EtcdClient, call: EtcdCall = {}): Promise<void> {
   const list = { action: "GET" };
   const { alarms } = await etcd.call<{ alarms?: RawAlarm[] }>("maintenance/alarm", list, call);

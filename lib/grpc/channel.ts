@@ -9,13 +9,13 @@ import { keyFingerprint } from "./certificate.ts";
 /** Opens a connection. Rejects when that takes longer than `ms` milliseconds. */
 export type Dial = (ms: number) => Promise<Duplex>;
 
-/** Times of a channel in milliseconds. */
+/** Timeouts of a channel in milliseconds. */
 export interface ChannelOptions {
   /** Limit for connecting. Default: 5,000. */
   readonly dialMs?: number;
   /** Time without calls after which the connection is closed. Default: 60,000. */
   readonly idleMs?: number;
-  /** Time without received data after which a new call also sends a ping. Default: 0, no pings. */
+  /** Time from the reply to a ping until the next ping, while calls are open. Default: 0, no pings. */
   readonly pingAfterMs?: number;
   /** Time after a ping in which any data must arrive. Otherwise, the connection is closed. Default: 4,000. */
   readonly pongMs?: number;
@@ -34,11 +34,11 @@ export class Channel {
   #session: Http2Session | undefined;
   #connecting: Promise<Http2Session> | undefined;
   #check: ReturnType<typeof setInterval> | undefined;
-  /** Number of calls on the session at the last check. */
+  /** Total number of calls that the session had opened at the last check. */
   #callsBefore = 0;
   /** When the last check found new or open calls. */
   #usedAt = 0;
-  /** When the server last answered a ping, at first when the session began. */
+  /** When the server last answered a ping. Initially the start of the session. */
   #answeredAt = 0;
   #pinging = false;
   #closed = false;
@@ -181,7 +181,7 @@ export function dialTls({ host, port, identity, pin }: TlsTarget): Dial {
     const start = performance.now();
     // In two steps: the runtime leaks 8 KB for each tls.connect() that fails to connect.
     const tcp = await whenReady(net.connect({ host, port }), "connect", where, ms);
-    // Otherwise the last part of each upload's message waits up to 40 ms for an acknowledgement.
+    // Otherwise the last part of each uploaded message waits up to 40 ms for an acknowledgement.
     tcp.setNoDelay(true);
     const { ca, cert, key } = identity();
     const socket = tls.connect({

@@ -18,18 +18,18 @@ export interface SendSocket {
   readonly writableEnded: boolean;
 }
 
-/** Number of bytes that is written to the socket without waiting for more. */
+/** Buffered bytes at which frames are written to the socket immediately. */
 const FLUSH_BYTES = 64 * 1024;
 
 /**
- * Writes frames, and the bodies of streams as far as the flow-control windows allow. The frames of one
- * turn are written together: one system call here, and one wake-up of the peer.
+ * Writes frames, and the bodies of streams as far as the flow-control windows allow. Frames are
+ * batched until the next microtask: one system call here, and one wake-up of the peer.
  */
 export class FrameWriter {
   readonly #socket: SendSocket;
   readonly #out = new ByteWriter();
   readonly #encoder = new HeaderEncoder();
-  /** Streams with something to send, in the order of their turns. */
+  /** Streams with something to send, in round-robin order. */
   readonly #ready = new Set<Http2Stream>();
   #window = DEFAULT_WINDOW;
   #scheduled = false;
@@ -61,7 +61,7 @@ export class FrameWriter {
     this.#sendReady();
   }
 
-  /** The socket accepts more again. */
+  /** Resumes sending after the socket has drained. */
   unblock(): void {
     this.#blocked = false;
     this.flush();
@@ -99,7 +99,7 @@ export class FrameWriter {
     }
   }
 
-  /** Sends one frame of data and the end, if that is next. Returns whether the stream stays ready. */
+  /** Sends one DATA frame, and ends the stream if it is done. Returns whether the stream stays ready. */
   #send(stream: Http2Stream): boolean {
     const bytes = stream.unsentBytes;
     // A window can be negative: RFC 9113, section 6.9.2.
@@ -174,7 +174,7 @@ export class FrameWriter {
     this.#frame(FRAME.SETTINGS, FLAG.ACK, 0);
   }
 
-  /** Sends a ping, or with the payload of the peer's ping the answer to it. */
+  /** Sends a ping, or acknowledges the peer's ping with the payload `answerTo`. */
   ping(answerTo?: Uint8Array): void {
     this.#header(8, FRAME.PING, answerTo ? FLAG.ACK : 0, 0);
     this.#out.bytes(answerTo ?? new Uint8Array(8));

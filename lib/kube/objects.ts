@@ -30,15 +30,17 @@ export function describeObject({ kind, metadata }: KubeObject): string {
  * @throws {SyntaxError} naming a missing part
  */
 export function kubeObject(value: unknown, where: string): KubeObject {
-  const lack = (what: string) => new SyntaxError(`Cannot read object of ${where}: ${what}`);
+  const invalid = (what: string) => new SyntaxError(`Cannot read object of ${where}: ${what}`);
   if (typeof value !== "object" || value === null || Array.isArray(value)) {
-    throw lack("it is not a mapping");
+    throw invalid("it is not a mapping");
   }
   const { apiVersion, kind, metadata } = value as Record<string, unknown>;
-  if (typeof apiVersion !== "string" || apiVersion === "") throw lack('"apiVersion" is missing');
-  if (typeof kind !== "string" || kind === "") throw lack('"kind" is missing');
+  if (typeof apiVersion !== "string" || apiVersion === "") throw invalid('"apiVersion" is missing');
+  if (typeof kind !== "string" || kind === "") throw invalid('"kind" is missing');
   const name = (metadata as { name?: unknown } | undefined)?.name;
-  if (typeof name !== "string" || name === "") throw lack(`"metadata.name" of ${kind} is missing`);
+  if (typeof name !== "string" || name === "") {
+    throw invalid(`"metadata.name" of ${kind} is missing`);
+  }
   return value as KubeObject;
 }
 
@@ -89,8 +91,8 @@ export function kubeUrl(endpoint: string): string {
   }
   const { hostname, port } = new URL(text);
   // The parser leaves out port 443, even if it was given.
-  const standard = /:\/\/|:443\/?$/.test(endpoint) ? "443" : "6443";
-  return `https://${hostname}:${port || standard}`;
+  const defaultPort = /:\/\/|:443\/?$/.test(endpoint) ? "443" : "6443";
+  return `https://${hostname}:${port || defaultPort}`;
 }
 
 /** Returns `/api/v1` or `/apis/apps/v1`. */
@@ -98,7 +100,7 @@ export function groupPath(apiVersion: string): string {
   return apiVersion.includes("/") ? `/apis/${apiVersion}` : `/api/${apiVersion}`;
 }
 
-/** Returns the path of objects. The default namespace is `default`. */
+/** Returns the API path of objects. Without a namespace, an object is in `default` and a list covers all. */
 export function objectPath(
   type: ResourceType,
   { namespace, name, subresource }: ObjectLocation,
@@ -202,8 +204,8 @@ function statusOf({ status, body }: HttpError): { reason: string; message: strin
 }
 
 /**
- * Returns the fields because of which the API server has refused to apply an object: other clients have
- * changed them. Their paths have the form `.spec.containers[name="a"].image`. Empty for other errors.
+ * Returns the fields of a server-side apply conflict: those that other field managers own.
+ * Their paths have the form `.spec.containers[name="a"].image`. Empty for other errors.
  */
 export function conflictingFields(error: unknown): string[] {
   if (!hasReason(error, "Conflict")) return [];
@@ -222,7 +224,7 @@ export function conflictingFields(error: unknown): string[] {
   }
 }
 
-/** Returns a copy of `value` without the field at a path of `conflictingFields`. Undefined if it has none. */
+/** Returns a copy of `value` without the field at a path of `conflictingFields`. Undefined if it is absent. */
 export function withoutField(value: unknown, path: string): unknown {
   if (typeof value !== "object" || value === null) return undefined;
   if (Array.isArray(value)) {
@@ -240,7 +242,7 @@ export function withoutField(value: unknown, path: string): unknown {
     if (rest === "") {
       return Object.fromEntries(Object.entries(value).filter(([other]) => other !== name));
     }
-    // Names can contain dots, so another one may fit if this one has no such field.
+    // Names can contain dots, so another key may match the path if this one does not.
     const changed = withoutField(child, rest);
     if (changed !== undefined) return { ...value, [name]: changed };
   }

@@ -107,7 +107,7 @@ export interface CaCertificates {
   readonly cross: string;
 }
 
-/** Sorts the certificates of CAs. @throws {SyntaxError} when one is unreadable */
+/** Separates CAs from their cross-signed certificates. @throws {SyntaxError} when one is unreadable */
 export function sortCas(pem: string): CaCertificates {
   const keys = new Set<string>();
   const [cas, cross]: [string[], string[]] = [[], []];
@@ -233,8 +233,8 @@ export function sans(names: Iterable<string>): Sans {
 }
 
 /**
- * The names of a signing request in the only spelling in which they may be signed. Unlike `sans`, this
- * repairs nothing: a client may read a misspelled name in another way than the code that checked it.
+ * Returns the names of a signing request in canonical form. Unlike `sans`, this repairs nothing:
+ * a client could interpret a malformed name differently from the code that checked it.
  *
  * @throws {RangeError} on an address or a DNS name that is not well-formed
  */
@@ -246,7 +246,7 @@ export function requestedSans({ ips, dns }: Sans): Sans {
   };
 }
 
-/** An address as TLS clients compare it: they treat `::ffff:10.5.0.2` as `10.5.0.2`. */
+/** Returns an address as TLS clients compare it: they treat `::ffff:10.5.0.2` as `10.5.0.2`. */
 export function canonicalAddress(text: string): string {
   const bytes = parseIp(text);
   const isMapped = bytes.length === 16 && bytes[10] === 0xff && bytes[11] === 0xff &&
@@ -368,8 +368,8 @@ export function usePeriod({ notBefore, notAfter }: Validity, now: Date): UsePeri
 }
 
 /**
- * Whether to use the certificate now. Not before its validity, which means that the clock was set
- * back.
+ * Whether to use the certificate now. False once renewal is due, and before its validity starts,
+ * which means that the clock was set back.
  */
 export function isUsable(nowMs: number, { fromMs, renewAtMs }: UsePeriod): boolean {
   return nowMs >= fromMs && nowMs < renewAtMs;

@@ -17,8 +17,8 @@ export interface Definition<Spec = unknown> extends Kind<Spec> {
   /** Whether specs contain secrets. Logs, crash dumps and errors hide them. */
   readonly sensitive: boolean;
   /**
-   * Whether the initials of the type are an alias. Not for new kinds, which could conflict with
-   * old ones.
+   * Whether the initials of the type are an alias. Set to false for new kinds, whose initials could
+   * conflict with existing aliases.
    */
   readonly initials: boolean;
   /** Returns the spec for output as YAML: plain data or text that is already YAML. */
@@ -100,7 +100,7 @@ export function aliasesOf(
 }
 
 /**
- * Returns initials such as `sp` and `sps` for `StaticPods`. No plural for names ending in S, and
+ * Returns initials such as `sp` and `sps` for `StaticPods`. No plural for initials ending in S, and
  * none for a single capital letter.
  */
 function initialsOf(plural: string): string[] {

@@ -52,7 +52,7 @@ export async function findClusterImages(
   };
 }
 
-/** Returns a note why images are compiled and how long it takes. */
+/** Returns a note that explains why images are compiled and how long that takes. */
 export function compilingNote(
   { toCompile }: Pick<ClusterImages, "toCompile">,
   cores: number,

@@ -158,13 +158,13 @@ export function lifecycleApi(
     },
     async rollback() {
       const { running } = deps.sequencer;
-      // The boot of a release that does not work can hang. Only a staged upgrade changes the other release.
+      // Allowed during a boot, which can hang on a broken release, unless a staged upgrade is writing the other slot.
       refuseWhileBusy("roll back", running === INSTALL ? running : undefined);
       return await exclusively("rollback", async () => {
         const slots = slotsOf(deps, "roll back");
         const ended = new AbortController();
         try {
-          // A call that never ends would prevent reboots, also the one at the end of a trial.
+          // A call that hangs would block all reboots, including the one at the end of a trial.
           const version = await withTimeLimit(
             slots.rollback(ended.signal),
             deps.undoMs ?? UNDO_MS,
@@ -255,7 +255,7 @@ async function startUpgrade(deps: LifecycleDeps, request: UpgradeRequest): Promi
     const recordFailure = await failureRecorder(slots, installer.version, healthyParts);
     if (stage) {
       const staged: StagedUpgrade = { image: installer.reference, preserve, healthyParts };
-      // The next boot must not erase the data of a machine that has not left its cluster, even if META fails then.
+      // The wipe is staged only after leaving etcd, so that a failure before that cannot erase the data.
       await slots.stage({ ...staged, preserve: true });
       const stageWipe = () =>
         withTimeLimit(slots.stage(staged), deps.undoMs ?? UNDO_MS, "META does not respond within");
@@ -395,7 +395,7 @@ export function lifecycleDeps(machine: Machine): LifecycleDeps {
 async function checkLeave(machine: Machine, signal: AbortSignal): Promise<void> {
   const { config, sequencer, services } = machine;
   const running = config.running.value?.config;
-  // The boot loads the service when the disks are mounted. Without them, the data of the member seems to be missing.
+  // The etcd service is loaded once the disks are mounted. Until then, the member's data appears to be missing.
   const isStarting = sequencer.running !== undefined && services.find("etcd") === undefined;
   if (running && isControlPlane(running) && isStarting) {
     throw new Error(

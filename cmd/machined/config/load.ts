@@ -140,7 +140,7 @@ async function startTrial(
     const trial = await savedConfig.readTrial();
     if (!trial) return false;
     if (!("cause" in trial) && before) {
-      // Saved before the configuration is used, because it may prevent everything after this line.
+      // Record the rollback first, because the configuration on trial may crash or hang the boot.
       await savedConfig.saveTrial({ cause: "the machine restarted before it was confirmed" });
       const next = await config.readInBackground(new TextEncoder().encode(trial.text), log);
       config.pending.set({ rollback: before.text });
@@ -161,8 +161,8 @@ async function startTrial(
 }
 
 /**
- * Saves the fetched configuration. Errors are only logged, because the machine can run without. The API is
- * already open: a configuration that a client saved for the next boot stays.
+ * Saves the fetched configuration. Errors are only logged, because the machine can run without saving it.
+ * Keeps a configuration that a client has meanwhile saved for the next boot.
  */
 export function saveConfig({ config, savedConfig, log }: Configs): Task {
   return {

@@ -1,4 +1,4 @@
-/** The EPHEMERAL volume: `/var`, the writable layers on it, and space reserved for the node. */
+/** The EPHEMERAL volume: `/var` and the space reserved on it. Also mounts the overlay filesystems. */
 import { dirname } from "node:path/posix";
 import { type FilesystemSpace, filesystemSpace, MS } from "$ffi/mount.ts";
 import { type BlockDevice, chooseVolume, filesystemBytes, type Volume } from "$lib/disk/mod.ts";
@@ -122,7 +122,7 @@ async function prepareVolume(
 /** Additional settings of containerd. They can make it run programs as root, so each boot deletes them. */
 const RUNTIME_CONFIG = "/var/cri/conf.d";
 
-/** Directories of /var with their modes. */
+/** Directories to create, with their modes. */
 const DIRECTORIES: readonly [path: string, mode: number][] = [
   ["/var/log/pods", 0o755],
   ["/var/log/containers", 0o755],
@@ -133,8 +133,8 @@ const DIRECTORIES: readonly [path: string, mode: number][] = [
 ];
 
 /**
- * Creates the directories in /var that Kubernetes expects. /var/run is a link to /run. `root` is the root
- * directory.
+ * Creates the directories in /var that Kubernetes expects. /var/run is a link to /run. `root` is prepended
+ * to all paths.
  */
 export function setupVarDirectory(root = ""): Task {
   return {
@@ -165,7 +165,7 @@ async function clear(path: string): Promise<void> {
   for (const name of names) await Deno.remove(name, { recursive: true }).catch(() => {});
 }
 
-/** Removes a file or a broken link. A pod with a host path can leave one, and no boot would succeed. */
+/** Removes a file or a broken link. A pod with a host path can leave one, which would fail every boot. */
 async function removeUnlessDirectory(path: string): Promise<void> {
   const isDirectory = await Deno.stat(path).then((info) => info.isDirectory, () => false);
   if (!isDirectory) await Deno.remove(path).catch(() => {});

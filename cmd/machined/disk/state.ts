@@ -76,7 +76,7 @@ export function mountStatePartition(deps: StateDeps): Task {
   };
 }
 
-/** Mounts the filesystem of the volume, and loads the saved configuration from it. */
+/** Mounts the filesystem of the volume, so that the configuration can be read and saved there. */
 export async function mountState(
   { mounter, savedConfig, log }: Pick<StateDeps, "mounter" | "savedConfig" | "log">,
   path: string,

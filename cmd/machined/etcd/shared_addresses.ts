@@ -26,7 +26,7 @@ export interface SharedAddressesDeps {
 const RETRY_MS = 3_000;
 /** How often to check that other machines can reach the address. */
 const CHECK_MS = 10_000;
-/** Number of failed checks in a row after which another machine may have the address. */
+/** Number of failed checks in a row after which this machine releases the address. */
 const MAX_FAILED_CHECKS = 2;
 /** Delay until this machine tries to get the address again after that. */
 const ABSENT_RETRY_MS = 60_000;
@@ -56,7 +56,7 @@ export class SharedAddresses {
   /** The addresses that this machine has now. */
   readonly held = new Latest<readonly string[]>([]);
 
-  readonly #over = new AbortController();
+  readonly #released = new AbortController();
 
   constructor(readonly deps: SharedAddressesDeps) {}
 
@@ -65,9 +65,9 @@ export class SharedAddresses {
     running: Latest<{ readonly config: MachineConfig }>,
     signal: AbortSignal,
   ): Promise<void> {
-    const over = AbortSignal.any([signal, this.#over.signal]);
+    const stopped = AbortSignal.any([signal, this.#released.signal]);
     const campaigns = new Map<string, AbortController>();
-    for await (const { config } of running.watch(over)) {
+    for await (const { config } of running.watch(stopped)) {
       const wanted = new Set(sharedAddressesOf(config));
       for (const [address, campaign] of campaigns) {
         if (wanted.has(address)) continue;
@@ -78,17 +78,17 @@ export class SharedAddresses {
         if (campaigns.has(address)) continue;
         const campaign = new AbortController();
         campaigns.set(address, campaign);
-        void this.#campaign(address, AbortSignal.any([over, campaign.signal]));
+        void this.#campaign(address, AbortSignal.any([stopped, campaign.signal]));
       }
     }
   }
 
   /**
-   * Releases all addresses for the rest of this boot. Call it before the API server stops: its clients would
-   * reach no other one, and without networkd the address would stay on this machine.
+   * Releases all addresses for the rest of this boot. Call it before the API server stops, so that its
+   * clients reach another one, and before networkd stops, which removes the address.
    */
   release(): void {
-    this.#over.abort();
+    this.#released.abort();
   }
 
   async #campaign(address: string, signal: AbortSignal): Promise<void> {

@@ -103,7 +103,7 @@ type Interface = Pick<Deno.NetworkInterfaceInfo, "name" | "address">;
 /** With IPVS, kube-proxy adds the addresses of all services to this interface, on each node. */
 const SERVICES_INTERFACE = "kube-ipvs0";
 
-/** Returns the addresses under which other machines reach this one, the main one first. */
+/** Returns the addresses at which other machines reach this one, the main one first. */
 export function ownAddresses(
   interfaces: readonly Interface[],
   config: MachineConfig | undefined,

@@ -83,7 +83,7 @@ export function controlPlanePatch(
   };
 }
 
-/** The annotation of a node that its own upgrade has cordoned, not a user. */
+/** The annotation that marks a node as cordoned by its own upgrade rather than by a user. */
 const CORDONED = "talos.dev/cordoned";
 /** The annotation of mirror pods. They represent static pods and cannot be evicted. */
 const MIRROR = "kubernetes.io/config.mirror";
@@ -166,7 +166,7 @@ export function isEvictable({ metadata, status }: KubeObject): boolean {
   return owners.length > 0 && !owners.some(({ kind }) => kind === "DaemonSet" || kind === "Node");
 }
 
-/** Evicts a pod. Returns the error, unless a PodDisruptionBudget has refused the eviction. */
+/** Evicts a pod. Returns the error, unless the pod is gone or a PodDisruptionBudget refused the eviction. */
 async function evict(
   kube: Pods,
   pod: KubeObject,
@@ -253,7 +253,7 @@ async function keepLabelled(
     await systemClock.sleep(LABEL_RETRY_MS, signal);
   };
   while (!signal.aborted) {
-    // DHCP can provide the name later, or another one. The kubelet then registers another node.
+    // DHCP can set or change the host name later. The kubelet then registers another node.
     if (nameOf(config) === labelled) {
       await systemClock.sleep(LABEL_RETRY_MS, signal);
       continue;

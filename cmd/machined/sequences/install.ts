@@ -97,8 +97,8 @@ function stagedSequence(machine: Machine, staged: StagedUpgrade): Sequence {
 }
 
 /**
- * Makes the API refuse reboots, resets and configurations with a reboot from now on, until a task fails. The node
- * would not try the upgrade again.
+ * Makes the API refuse reboots, resets and configuration changes that need a reboot, until a task fails.
+ * An interrupted staged upgrade would not be retried.
  */
 function withoutInterruption(
   name: string,
@@ -133,8 +133,8 @@ export function startContainerd(
 }
 
 /**
- * How long to retry an unreachable registry. DHCP and bonds may take a minute, and a reboot would only start
- * them again.
+ * How long to retry an unreachable registry. DHCP and bonds may take a minute, and a reboot would only
+ * restart that wait.
  */
 const OFFLINE_MS = 3 * 60_000;
 const OFFLINE_RETRY_MS = 5_000;

@@ -78,7 +78,7 @@ function isSet(value: boolean | string | readonly string[]): boolean {
 }
 
 const FLAGS = {
-  // Not that of the host, because all images are for amd64.
+  // The default is not the host's architecture, because all images are for amd64.
   arch: flag.string("cluster architecture", { fallback: "amd64", choices: ["amd64", "arm64"] }),
   accelerator: flag.string("accelerator of QEMU (auto, kvm, hvf, tcg)", {
     fallback: "auto",

@@ -56,9 +56,9 @@ class Dashboard {
 
   /** Updates the screen until the user quits. */
   async run(): Promise<void> {
-    const over = new AbortController();
-    const signal = AbortSignal.any([this.client.signal, over.signal]);
-    const stop = (): void => over.abort();
+    const quit = new AbortController();
+    const signal = AbortSignal.any([this.client.signal, quit.signal]);
+    const stop = (): void => quit.abort();
     // Each node has its own calls, so that one that hangs does not delay the others.
     const clients = this.#histories.size === 0
       ? [this.client]
@@ -70,7 +70,7 @@ class Dashboard {
   }
 
   async #watchKeys(signal: AbortSignal): Promise<void> {
-    while (!signal.aborted && await this.#keys(signal)) this.#draw();
+    while (!signal.aborted && await this.#handleKeys(signal)) this.#draw();
   }
 
   async #poll(client: Client, signal: AbortSignal): Promise<void> {
@@ -87,7 +87,7 @@ class Dashboard {
   }
 
   /** Handles key presses. Returns false if the user quits. */
-  async #keys(signal: AbortSignal): Promise<boolean> {
+  async #handleKeys(signal: AbortSignal): Promise<boolean> {
     const chunk = await this.screen.key(this.intervalMs, signal);
     for (const key of keysIn(chunk ?? "")) {
       const next = press(this.#view, key, {

@@ -51,7 +51,7 @@ export const word: ScalarType<string> = {
   read: (scalar) => scalar.text.trim().toLowerCase(),
 };
 
-/** A key in base64. Programs that create one end it with a line break. */
+/** A key in base64. Trimmed, because the tools that generate keys append a newline. */
 export const key: ScalarType<string> = { ...text, read: (scalar) => scalar.text.trim() };
 
 const TRUE = new Set(["true", "True", "TRUE", "yes", "Yes", "YES", "on", "On", "ON", "y", "Y"]);
@@ -62,7 +62,7 @@ export const bool: ScalarType<boolean> = {
   name: "bool",
   zero: false,
   read: ({ text, plain }) => {
-    // In quotes, 0.9 only accepts the other words.
+    // Talos 0.9 rejects quoted `true` and `false`, but accepts quoted `yes`, `on` and the like.
     if (!plain && /^(true|false)$/i.test(text)) return undefined;
     return TRUE.has(text) ? true : FALSE.has(text) ? false : undefined;
   },

@@ -113,7 +113,7 @@ export const overlappingSubnets: Rule = {
 
 /** Prefix lengths of the pod network of one node. kube-controller-manager has the same defaults. */
 const NODE_PREFIXES = { 4: 24, 6: 64 } as const;
-/** Limit for the difference of the prefix lengths with IPv6. */
+/** Maximum difference between the prefix lengths of a node and of the pod network, for IPv6. */
 const MAX_NODE_BITS = 16;
 
 /** Each node gets a part of the pod networks. kube-controller-manager does not start otherwise. */
@@ -170,7 +170,7 @@ function overlap(a: string, b: string): boolean {
 
 const COMPONENTS = ["apiServer", "controllerManager", "scheduler"] as const;
 
-/** The kubelet does not start a static pod with two volumes in one place. */
+/** The kubelet does not start a static pod with two volumes at the same mount path. */
 export const volumePaths: Rule = {
   level: "error",
   requirements: Object.fromEntries(

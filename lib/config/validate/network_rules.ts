@@ -105,8 +105,8 @@ export const vipAddresses: Rule = {
       if (!isAddress(ip) || own.some(({ dhcp }) => dhcp)) continue;
       const networks = own.flatMap(({ cidr = "", addresses = [] }) => [cidr, ...addresses])
         .filter(isCidr).map(parseCidr)
-        // Some clouds assign single addresses.
-        .filter((one) => isIpv6(one.address) === isIpv6(ip) && isShared(one));
+        // Skip /31 and /32: some clouds assign single addresses, not networks.
+        .filter((one) => isIpv6(one.address) === isIpv6(ip) && isMultiHost(one));
       if (networks.length === 0 || networks.some((one) => isInNetwork(ip, one))) continue;
       yield violation([...path, "vip", "ip"], `${ip} is not in a network of this interface`);
     }
@@ -146,7 +146,7 @@ function addressed(devices: readonly Device[]): Addressed[] {
 }
 
 /** Whether more than two machines can be in a network. */
-function isShared({ address, prefix }: IpPrefix): boolean {
+function isMultiHost({ address, prefix }: IpPrefix): boolean {
   return prefix < (isIpv6(address) ? 127 : 31);
 }
 
@@ -176,7 +176,7 @@ export const addressing: Rule = {
           yield violation(place, `${other} has the address ${address}, too`);
         }
         taken.set(address, name);
-        const isNetwork = isShared({ address, prefix }) &&
+        const isNetwork = isMultiHost({ address, prefix }) &&
           networkOf({ address, prefix }).address === address;
         if (isNetwork) yield violation(place, `${text} is a network, not the address of a machine`);
       }
@@ -244,7 +244,7 @@ export const addresses: Rule = {
 function* routeViolations(device: Pick<Device, "routes">, path: Path): Iterable<Violation> {
   for (const [i, { network, gateway }] of (device.routes ?? []).entries()) {
     const field = `networking.os.device.route[${i}]`;
-    // Without one of its values, a route would have another meaning. A node leaves out all of it.
+    // Report the whole route, so that a node ignores it: dropping one field would change its meaning.
     const route = [...path, "routes", i];
     if (!isCidr(network) && (network !== "" || gateway === "")) {
       const message = `[${field}.Network] ${JSON.stringify(network)}: invalid network address`;
@@ -360,7 +360,7 @@ export const missingVlans: Rule = {
   },
 };
 
-/** WireGuard keys can be read. Files with shortened or removed secrets still validate. */
+/** WireGuard keys are well-formed. Only a warning, so that files with redacted secrets still validate. */
 export const wireguardKeys: Rule = {
   level: "warning",
   requirements: {
