@@ -27,7 +27,7 @@ export interface Alteration {
   readonly program?: string;
 }
 
-/** Writes an altered image to `output`, unless it exists already. Returns `output`. */
+/** Writes an altered image to `output`, unless it is up to date. Returns `output`. */
 export async function alteredImage(
   output: string,
   { tag, program }: Alteration,
@@ -94,7 +94,7 @@ async function replacePrograms(tree: Tree, program: string): Promise<void> {
   await warmRoles(tree, ROLES.filter((role) => role !== "init"));
 }
 
-/** The built image's initramfs with another root filesystem, and these files over its own. */
+/** Returns the built image's initramfs with another root filesystem. `files` replace those at the same paths. */
 async function initramfs(
   rootfs: string,
   files: Readonly<Record<string, Uint8Array<ArrayBuffer>>>,

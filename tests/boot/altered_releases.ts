@@ -1,6 +1,6 @@
 /**
  * Creates installers of releases that are signed and complete. Most of them do not boot. Each is the built
- * image with an additional archive after the initramfs, which replaces some of its files.
+ * image under another tag; the broken ones have a modified initramfs.
  */
 import { join } from "node:path";
 import { NODE_FILES } from "$lib/role/mod.ts";
@@ -68,7 +68,7 @@ async function pack(release: Release, initramfs: Bytes, output: string): Promise
 async function brokenInitramfs(broken: Broken, { initramfs, manifest }: Release): Promise<Bytes> {
   switch (broken) {
     case "panic":
-      // An empty file, so that the boot cannot continue.
+      // An initramfs of zeros has no init, so the kernel panics.
       return new Uint8Array(512);
     case "emptyRootfs":
       return withFiles(withoutRootfs(initramfs), await emptyImage(manifest));

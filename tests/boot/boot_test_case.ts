@@ -1,4 +1,4 @@
-/** Declares boot tests: skipped with a reason if the host cannot run them, and sorted by size. */
+/** Declares boot tests: skipped with a reason if the host cannot run them, and selected by size. */
 
 /** Returns why this host cannot boot the image, or undefined if it can. */
 function missing(): string | undefined {
@@ -25,7 +25,10 @@ const long = Deno.env.get("TEST_SIZE") === "long";
 
 /** Requirements and size of a boot test. */
 export interface Needs {
-  /** `long` runs only with `deno task test:long`, `every` in both sizes because other tests need it. */
+  /**
+   * `all` (default) runs unless `TEST_SIZE` is `long`, and `long` runs only then. `every` runs in both cases,
+   * for a test that others depend on.
+   */
   readonly size?: "all" | "long" | "every";
   /** Another reason to skip the test, such as a missing program. */
   readonly unless?: string | undefined;
@@ -33,8 +36,8 @@ export interface Needs {
   readonly bringsUp?: boolean;
 }
 
-/** The test that failed to start the machine of this file. */
-let down: string | undefined;
+/** Name of the test that failed to start the machine of this file. */
+let failedSetup: string | undefined;
 
 /**
  * Declares a boot test. The tests of a file share machines, so Deno's leak checks are off. If the machine
@@ -50,10 +53,10 @@ export function bootTest(name: string, fn: () => Promise<void>, needs: Needs = {
     sanitizeOps: false,
     sanitizeResources: false,
     async fn() {
-      if (down !== undefined) throw new Error(`Cannot test: "${down}" failed`);
-      if (needs.bringsUp) down = name;
+      if (failedSetup !== undefined) throw new Error(`Cannot test: "${failedSetup}" failed`);
+      if (needs.bringsUp) failedSetup = name;
       await fn();
-      if (needs.bringsUp) down = undefined;
+      if (needs.bringsUp) failedSetup = undefined;
     },
   });
 }

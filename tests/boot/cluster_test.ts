@@ -50,7 +50,7 @@ clusterTest("one endpoint responds for all control planes", async () => {
 });
 
 clusterTest("the init node rejoins the cluster after losing its EPHEMERAL partition", async () => {
-  const uid = await cluster.write("before");
+  const uid = await cluster.writeMarker("before");
   const before = await cluster.members();
   await cluster.user.print([
     ...["-n", FIRST, "reset", "--graceful=false", "--reboot"],
@@ -64,7 +64,7 @@ clusterTest("the init node rejoins the cluster after losing its EPHEMERAL partit
   // The member from before the loss has been removed.
   assert.deepEqual(await cluster.memberNames(), cluster.masterNames);
   await eventually(() => areReady(cluster.names), JOIN_MS);
-  assert.deepEqual(await cluster.note(), { uid, written: "before" });
+  assert.deepEqual(await cluster.readMarker(), { uid, written: "before" });
 });
 
 clusterTest(
@@ -74,22 +74,22 @@ clusterTest(
     const leader = await cluster.leader();
     const index = MASTERS.findIndex((address) => members.get(address) === leader);
     const [cut, others] = [cluster.masterNames[index]!, MASTERS.filter((_, i) => i !== index)];
-    await cluster.plug(cut, false);
+    await cluster.setLink(cut, false);
     try {
       const began = performance.now();
       await until(
         async () => assert.notEqual(await cluster.leader(others), leader),
         FAIL_OVER_MS,
       );
-      say(`another leads after ${Math.round((performance.now() - began) / 1_000)} s`);
-      await until(async () => void await cluster.write("without the leader"), FAIL_OVER_MS);
+      say(`etcd has a new leader after ${Math.round((performance.now() - began) / 1_000)} s`);
+      await until(async () => void await cluster.writeMarker("without the leader"), FAIL_OVER_MS);
     } finally {
-      await cluster.plug(cut, true);
+      await cluster.setLink(cut, true);
     }
     await eventually(async () => assert.notEqual(await cluster.leader(), leader), JOIN_MS);
     await eventually(() => areReady(cluster.names), JOIN_MS);
     assert.deepEqual(await cluster.members(), members);
-    assert.equal((await cluster.note()).written, "without the leader");
+    assert.equal((await cluster.readMarker()).written, "without the leader");
   },
 );
 
@@ -112,8 +112,8 @@ clusterTest("the cluster keeps running without its first machine", async () => {
     const answer = await cluster.user.print(["-n", OTHERS.join(), "memory"]);
     assert.deepEqual(firstColumn(answer), OTHERS);
   }, FAIL_OVER_MS);
-  await until(async () => void await cluster.write("without the first"), FAIL_OVER_MS);
-  assert.equal((await cluster.note()).written, "without the first");
+  await until(async () => void await cluster.writeMarker("without the first"), FAIL_OVER_MS);
+  assert.equal((await cluster.readMarker()).written, "without the first");
 });
 
 clusterTest("no other etcd member may leave while one is lost", async () => {
@@ -133,7 +133,7 @@ clusterTest("a blank machine replaces the lost one", async () => {
   );
   assert.deepEqual(await cluster.memberNames(), cluster.masterNames);
   await eventually(() => areReady(cluster.names), JOIN_MS);
-  assert.equal((await cluster.note()).written, "without the first");
+  assert.equal((await cluster.readMarker()).written, "without the first");
 });
 
 /** Returns the first column of a table without its header. */

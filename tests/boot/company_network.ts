@@ -1,6 +1,6 @@
 /**
- * A company's network: a server with a login and a certificate by the company's own CA, and an HTTP proxy
- * without which no machine can reach it.
+ * A company's network: a server with basic authentication and a certificate from the company's own CA.
+ * Machines can reach it only through an HTTP proxy.
  *
  * @module
  */
@@ -66,7 +66,7 @@ export async function companyNetwork(
   };
 }
 
-/** Starts a proxy that connects clients only with the server on `port`, and notes other requests. */
+/** Starts a proxy that tunnels only to the server on `port`, and adds other requests to `refused`. */
 async function startProxy(
   port: number,
   refused: Set<string>,

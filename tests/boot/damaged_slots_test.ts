@@ -74,7 +74,7 @@ bootTest("a damaged release is tried three times, then the other slot boots", as
   const found = await rootFilesystems();
   assert.equal(found.length, 2);
   await damage(found[1]!);
-  const from = await machine.shown();
+  const from = await machine.consoleOffset();
   await user.print(["reboot"]);
   await node.vm.until(/slot A is next if this attempt fails/, UPGRADE_MS, from);
   await node.vm.until(/v0\.1\.2 does not come up: .*; v0\.1\.0 runs instead/, BOOT_MS, from);
@@ -101,7 +101,7 @@ bootTest(
     const { node, user } = machine;
     // Includes remains of the replaced root filesystem.
     await damage(...await rootFilesystems());
-    const from = await machine.shown();
+    const from = await machine.consoleOffset();
     await user.print(["reboot"]);
     await node.vm.until(
       /no release on this disk starts, .* trying again in/,
@@ -111,10 +111,10 @@ bootTest(
     const shown = (await node.vm.console()).slice(from);
     assert.equal(shown.match(REFUSED)?.length, 4);
     assert.match(shown, /last failure before this start: Cannot open the root filesystem/);
-    const stays = await machine.shown();
+    const stays = await machine.consoleOffset();
     await new Promise((resolve) => setTimeout(resolve, STAYS_MS));
     assert.doesNotMatch((await node.vm.console()).slice(stays), /Linux version|boot attempt \d/);
-    const again = await machine.shown();
+    const again = await machine.consoleOffset();
     await node.vm.monitor("system_reset");
     await node.vm.until(new RegExp(REFUSED.source), BOOT_MS, again);
   },

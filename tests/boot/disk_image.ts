@@ -23,7 +23,7 @@ export async function diskMissing(): Promise<string | undefined> {
   return found ? undefined : "OVMF is not installed";
 }
 
-/** Size of the disk image. A larger disk is like a physical one that the image was written to. */
+/** Size of the disk image. `makeDisk` extends the file, as if the image were written to a larger disk. */
 const IMAGE_BYTES = 640 * 2 ** 20;
 
 /** Creates a disk of `sizeBytes`, at least 640 MiB. Signs it for Secure Boot if a key is given. */

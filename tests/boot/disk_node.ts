@@ -9,7 +9,7 @@ import { freshFirmware, makeDisk } from "./disk_image.ts";
 import { mirrorInstallers, serveInstallers } from "./installers.ts";
 import { BOOT_MS, type Node, type NodeOptions, startNode } from "./node.ts";
 import { findSaved, restoreDisks, saveNode } from "./saved_node.ts";
-import { knownKey, secureMachine } from "./secure_firmware.ts";
+import { secureMachine, snakeoilKey } from "./secure_firmware.ts";
 import { Talosctl } from "./talosctl.ts";
 
 /** Console output at the end of a boot. */
@@ -27,7 +27,7 @@ export interface DiskNode extends AsyncDisposable {
   /** Key that the firmware requires signatures of, if Secure Boot is on. */
   readonly secureBoot: SecureBootKey | undefined;
   /** Returns the current length of the console output, as an offset for later searches. */
-  shown(): Promise<number>;
+  consoleOffset(): Promise<number>;
 }
 
 /** Options of `startDiskNode`. */
@@ -64,7 +64,7 @@ export async function startDiskNode(
   await using started = new AsyncDisposableStack();
   const images: Record<string, BuiltImage> = {};
   const registry = started.use(serveInstallers(images, saved?.ports["registry"]));
-  const key = secureBoot ? await knownKey() : undefined;
+  const key = secureBoot ? await snakeoilKey() : undefined;
   const { firmware, args = [] } = secureBoot
     ? await secureMachine(directory)
     : { firmware: await freshFirmware(directory) };
@@ -120,7 +120,7 @@ export async function startDiskNode(
     disk,
     images,
     secureBoot: key,
-    shown: async () => (await node.vm.console()).length,
+    consoleOffset: async () => (await node.vm.console()).length,
     [Symbol.asyncDispose]: () => all.disposeAsync(),
   };
 }
@@ -131,7 +131,7 @@ export async function startDiskNode(
  */
 export async function sharedDiskNode(
   directory: string,
-  looks: Pick<DiskNodeOptions, "beforeBoot" | "inMaintenance"> = {},
+  hooks: Pick<DiskNodeOptions, "beforeBoot" | "inMaintenance"> = {},
 ): Promise<DiskNode & { readonly second: string }> {
   const second = join(directory, "second.raw");
   const machine = await startDiskNode(directory, {
@@ -140,7 +140,7 @@ export async function sharedDiskNode(
     moreDisks: [second],
     config: withSecondDisk,
     shared: true,
-    ...looks,
+    ...hooks,
   });
   return { ...machine, second };
 }

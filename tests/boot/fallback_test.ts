@@ -45,7 +45,7 @@ async function triedAndFailed(
 ): Promise<void> {
   const { node, user, images } = machine;
   images[tag] = await brokenInstaller(broken, tag, join(directory, broken));
-  const from = await machine.shown();
+  const from = await machine.consoleOffset();
   await user.print(["upgrade", "--image", `${REPOSITORY}:${tag}`]);
   const failure = await node.vm.until(console, BOOT_MS, from);
   const after = from + failure.index;
@@ -106,7 +106,7 @@ bootTest("the watchdog resets a machined with a blocked event loop", async () =>
 bootTest("later reboots stay on the running release", async () => {
   const { node, user } = machine;
   for (let i = 0; i < 3; i++) {
-    const from = await machine.shown();
+    const from = await machine.consoleOffset();
     await user.print(["reboot"]);
     await node.vm.until(/started from slot A of /, BOOT_MS, from);
     await node.vm.until(BOOTED, BOOT_MS, from);

@@ -27,12 +27,12 @@ export class FaultLine implements Disposable {
     this.#socket.on("data", (text: string) => {
       const lines = (this.#rest + text).split(/\r?\n/);
       this.#rest = lines.pop() ?? "";
-      for (const line of lines) this.#hear(line);
+      for (const line of lines) this.#receive(line);
     });
   }
 
   /** The terminal echoes commands, so responses have a prefix. */
-  #hear(line: string): void {
+  #receive(line: string): void {
     const [, number = "", answer = ""] = /^= (\d+) (.*)$/.exec(line) ?? [];
     this.#waiting.get(number)?.(answer);
   }
@@ -46,7 +46,7 @@ export class FaultLine implements Disposable {
   async ask(command: string, timeoutMs = ANSWER_MS): Promise<string> {
     const { promise, resolve, reject } = Promise.withResolvers<string>();
     const timer = setTimeout(
-      () => reject(new Error(`Cannot hear the node: no answer to "${command}" in ${timeoutMs} ms`)),
+      () => reject(new Error(`Cannot run "${command}": no response in ${timeoutMs} ms`)),
       timeoutMs,
     );
     this.send(command);

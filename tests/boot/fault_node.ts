@@ -18,7 +18,7 @@ const VAR_BYTES = 512 << 20;
 const KEY = "fault node";
 /** Host name in the first configuration. */
 export const FIRST_NAME = "from-url";
-/** Files in the configuration: a new one, and one that replaces a file of the image. */
+/** Files in the configuration: a new one, and one that appends to a file of the image. */
 const FILES = [
   { op: "create", path: "/var/lib/agent/token", content: "agent's\n", permissions: 0o600 },
   { op: "append", path: "/etc/protocols", content: "mine 250 MINE\n", permissions: 0o644 },

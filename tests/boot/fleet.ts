@@ -1,4 +1,4 @@
-/** A cluster of machines that run from their disks, with the Talos Controller Manager in it. */
+/** A cluster of machines that boot from their disks and run the Talos Controller Manager. */
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { CONTROLLER_MANAGER, NAMESPACE, type Pool, POOLS, type PoolStatus } from "$lib/pool/mod.ts";
@@ -22,12 +22,12 @@ import {
 import { LONG_TRIAL } from "./kubernetes.ts";
 import { DIST, until } from "./node.ts";
 import { say } from "./served_images.ts";
-import { eventually, SeveralMachines, type SeveralOptions } from "./several_machines.ts";
+import { eventually, SeveralMachines, type SeveralMachinesOptions } from "./several_machines.ts";
 
 /** Time for a pod to start. */
 export const SOON_MS = 10 * 60_000;
-/** Time for an emulated machine to reboot in a cluster. */
-export const CYCLE_MS = 45 * 60_000;
+/** Time to upgrade one emulated node, including its reboot. */
+export const NODE_UPGRADE_MS = 45 * 60_000;
 /** Tag of a release whose kernel panics. */
 const BROKEN = "v0.1.2";
 
@@ -38,15 +38,15 @@ export class Fleet implements AsyncDisposable {
     readonly cluster: SeveralMachines,
     /** Installers in the registry, by tag. */
     readonly installers: Record<string, BuiltImage>,
-    /** The object that was created before the upgrades. */
-    readonly note: Awaited<ReturnType<SeveralMachines["note"]>>,
+    /** The marker ConfigMap as it was written before the upgrades. */
+    readonly marker: Awaited<ReturnType<SeveralMachines["readMarker"]>>,
     private readonly all: AsyncDisposableStack,
   ) {}
 
   /** Creates the machines and waits until the controller manager runs. All files are in `directory`. */
   static async start(
     directory: string,
-    size: Pick<SeveralOptions, "masters" | "workers">,
+    size: Pick<SeveralMachinesOptions, "masters" | "workers">,
   ): Promise<Fleet> {
     const image = await managerImage(directory);
     const disk = join(directory, "disk.qcow2");
@@ -86,17 +86,17 @@ export class Fleet implements AsyncDisposable {
     // Retry, because a call may reach an API server that is shutting down.
     await until(async () => {
       await deployManager(image, cluster);
-      await cluster.write("before");
+      await cluster.writeMarker("before");
     }, SOON_MS);
     await eventually(async () => {
       const manager = ["-n", NAMESPACE, "deployment", CONTROLLER_MANAGER];
       const { status } = await cluster.kubectl.get(...manager);
       assert.equal(status.readyReplicas, 1);
     }, SOON_MS);
-    return new Fleet(directory, cluster, installers, await cluster.note(), started.move());
+    return new Fleet(directory, cluster, installers, await cluster.readMarker(), started.move());
   }
 
-  /** Returns the release and the slot of each machine once all upgrades are permanent. */
+  /** Returns `<version> <slot> <state>` of each machine, sorted by address. */
   async releases(): Promise<string[]> {
     const { addresses, user } = this.cluster;
     const nodes = ["-n", addresses.join()];
@@ -110,21 +110,21 @@ export class Fleet implements AsyncDisposable {
       .map(({ spec }) => `${spec.version} ${spec.slot} ${spec.state}`);
   }
 
-  /** Waits until all nodes are Ready and the object from before still exists. */
-  async untilWell(): Promise<void> {
+  /** Waits until all nodes are Ready, then checks that the marker ConfigMap is unchanged. */
+  async untilNodesReady(): Promise<void> {
     const { cluster } = this;
     await eventually(
       async () => assert.deepEqual(await cluster.readyNodes(), cluster.names),
       SOON_MS,
     );
-    assert.deepEqual(await cluster.note(), this.note);
+    assert.deepEqual(await cluster.readMarker(), this.marker);
   }
 
   /**
    * Upgrades the pool to a release that does not boot. The controller manager must stop after the first node,
    * which rolls back, and must not upgrade the others.
    */
-  async meetsBrokenRelease(): Promise<void> {
+  async upgradeToBrokenRelease(): Promise<void> {
     const { cluster, installers, directory } = this;
     installers[BROKEN] = await brokenInstaller("panic", BROKEN, join(directory, "broken"));
     await until(async () =>
@@ -134,21 +134,21 @@ export class Fleet implements AsyncDisposable {
         metadata: { name: "all" },
         spec: { nodeSelector: {}, version: BROKEN, repository: REPOSITORY },
       }), SOON_MS);
-    await this.#poolWhen(({ failed, nodes = [] }) => {
+    await this.#untilPoolStatus(({ failed, nodes = [] }) => {
       assert.equal(failed, 1);
       assert.deepEqual(nodes.map(({ phase, reason }) => [phase, reason]), [[
         "Failed",
         "RolledBack",
       ]]);
-    }, CYCLE_MS);
+    }, NODE_UPGRADE_MS);
     const states = (await this.releases()).toSorted();
     const untouched = cluster.addresses.slice(1).map(() => `${VERSION} A permanent`);
     assert.deepEqual(states, [...untouched, `${VERSION} A rolledBack`]);
-    await this.untilWell();
+    await this.untilNodesReady();
   }
 
   /** Upgrades the pool to the next release, one node at a time. */
-  async takesNextRelease(): Promise<void> {
+  async upgradeToNextRelease(): Promise<void> {
     const { cluster, installers, directory } = this;
     // The kubelet reports the release from the root filesystem, so the image must contain the new tag.
     installers[NEXT_TAG] = await installerOf(await nextImage(), join(directory, "next"));
@@ -159,30 +159,30 @@ export class Fleet implements AsyncDisposable {
         JSON.stringify({ spec: { version: NEXT_TAG } }),
       ]), SOON_MS);
     const size = cluster.addresses.length;
-    await this.#poolWhen((status) => {
+    await this.#untilPoolStatus((status) => {
       assert.ok((status.failed ?? 0) === 0 && (status.inProgress ?? 0) <= 1);
       assert.deepEqual([status.size, status.upToDate], [size, size]);
       assert.equal(status.conditions?.find(({ type }) => type === "Ready")?.status, "True");
-    }, size * CYCLE_MS);
+    }, size * NODE_UPGRADE_MS);
     await eventually(async () => {
       const all = cluster.addresses.map(() => `${NEXT_TAG} B permanent`);
       assert.deepEqual(await this.releases(), all);
     }, SOON_MS);
-    await this.untilWell();
+    await this.untilNodesReady();
     // Each node still has its etcd member.
     assert.deepEqual(await cluster.members(), members);
   }
 
-  /** Waits until the condition of the pool satisfies `holds`. */
-  async #poolWhen(
-    holds: (status: Partial<PoolStatus>) => void,
+  /** Waits until `check` accepts the pool's status without throwing, then prints the pool. */
+  async #untilPoolStatus(
+    check: (status: Partial<PoolStatus>) => void,
     timeoutMs: number,
   ): Promise<void> {
     const { kubectl } = this.cluster;
     await eventually(async () => {
       const { status }: Pool = await kubectl.get("pool", "all");
       try {
-        holds(status ?? {});
+        check(status ?? {});
       } catch (error) {
         throw new Error(JSON.stringify(status), { cause: error });
       }

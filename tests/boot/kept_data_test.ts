@@ -70,7 +70,7 @@ bootTest("an upgrade without preserve erases only EPHEMERAL", async () => {
 bootTest("a reset of EPHEMERAL creates an empty one and keeps everything else", async () => {
   const { node, user } = machine;
   const [state, ephemeral] = [await filesystemId("STATE"), await filesystemId("EPHEMERAL")];
-  const from = await machine.shown();
+  const from = await machine.consoleOffset();
   const labels = ["--system-labels-to-wipe", "EPHEMERAL"];
   await user.print(["reset", "--graceful=false", "--reboot", ...labels]);
   await node.vm.until(/reboot requested by reset/, BOOT_MS, from);
@@ -84,7 +84,7 @@ bootTest(
   "a reset of the whole disk leaves it empty, and the machine boots the CD into maintenance mode",
   async () => {
     const { node, user } = machine;
-    const from = await machine.shown();
+    const from = await machine.consoleOffset();
     await user.print(["reset", "--graceful=false", "--reboot"]);
     await node.vm.until(/\/dev\/vda is wiped/, BOOT_MS, from);
     await using blockFile = await openBlockFile(machine.disk);

@@ -7,7 +7,7 @@ export interface KubectlRun {
   readonly stderr: string;
 }
 
-/** Enough for the first `apply`, for which an emulated API server computes its OpenAPI document for a minute. */
+/** The first `apply` waits about a minute while an emulated API server builds its OpenAPI document. */
 const REQUEST_TIMEOUT = "300s";
 
 /** kubectl with a kubeconfig. */
@@ -36,7 +36,7 @@ export class Kubectl {
    */
   async print(args: readonly string[], input?: string): Promise<string> {
     const { code, stdout, stderr } = await this.run(args, input);
-    if (code !== 0) throw new Error(`kubectl ${args.join(" ")} gave ${code}: ${stderr}`);
+    if (code !== 0) throw new Error(`kubectl ${args.join(" ")} exited with ${code}: ${stderr}`);
     return stdout;
   }
 

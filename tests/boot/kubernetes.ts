@@ -29,7 +29,7 @@ export const NODE_NAME = "boot-test-1";
 /** Time for a cluster to become healthy. It takes five minutes on two idle cores. */
 export const CLUSTER_MS = 45 * 60_000;
 
-/** Kernel argument that gives a new release this time to start Kubernetes. The default is ten minutes. */
+/** Kernel argument that gives a new release `CLUSTER_MS` instead of ten minutes to start Kubernetes. */
 export const LONG_TRIAL = `talos.upgrade.trial=${CLUSTER_MS / 1000}`;
 
 const DISK_BYTES = 10 * 2 ** 30;
@@ -53,7 +53,7 @@ export interface ClusterOptions {
   readonly keepsConfig?: boolean;
   /** Whether the machine has a blank disk for pods, with the serial number `volume`. */
   readonly hasVolumeDisk?: boolean;
-  /** Whether the machine pulls all images. Default: false, its disk has them where this host can do that. */
+  /** Whether the machine pulls all images. Default: false, they are preloaded on its disk if possible. */
   readonly pullsAll?: boolean;
   /** Replaces the default image or adds arguments for QEMU. */
   readonly machine?: Pick<NodeOptions, "image" | "args">;

@@ -24,7 +24,7 @@ import {
 } from "./kubernetes.ts";
 import { BOOT_MS, EVENT_MS } from "./node.ts";
 import type { Run } from "./talosctl.ts";
-import { askThrough, containersOf, untilRuns, WORKLOAD } from "./workload.ts";
+import { containersOf, respondingPods, untilWorkloadReady, WORKLOAD } from "./workload.ts";
 
 const [OLD, NEW] = ["1.35.3", "1.35.4"];
 /** Components in the order of their upgrade. */
@@ -100,7 +100,7 @@ async function kubeletRelease(): Promise<string> {
 async function nothingIsLost(): Promise<void> {
   const { metadata, data } = await cluster.kubectl.get("configmap", NOTE.metadata.name);
   assert.deepEqual([metadata.uid, data], [noteUid, NOTE.data]);
-  await cluster.until(async () => assert.equal((await askThrough(cluster, WEB)).length, 2));
+  await cluster.until(async () => assert.equal((await respondingPods(cluster, WEB)).length, 2));
 }
 
 /** Reboots the machine and waits until its API responds. */
@@ -123,7 +123,7 @@ clusterTest("a cluster with the previous Kubernetes version starts", async () =>
   });
   line = await FaultLine.open(socket);
   await cluster.kubectl.apply(...WORKLOAD, NOTE);
-  await untilRuns(cluster);
+  await untilWorkloadReady(cluster);
   noteUid = (await cluster.kubectl.get("configmap", NOTE.metadata.name)).metadata.uid;
   assert.deepEqual(
     await podReleases(),
@@ -172,7 +172,7 @@ clusterTest(
     await node.ready();
     await cluster.until(async () => assert.equal(await kubeletRelease(), `v${NEW}`));
     await untilHealthy(cluster);
-    await untilRuns(cluster);
+    await untilWorkloadReady(cluster);
     await nothingIsLost();
     const said = await talosctl.print(["upgrade-k8s", "--from", OLD, "--to", NEW]);
     assert.equal(said.match(/ already$/gm)?.length, 5, said);
@@ -386,6 +386,6 @@ clusterTest("the cluster runs again with its own configuration", async () => {
   await patched("--on-reboot", ...rightConfig);
   await reboot();
   await untilHealthy(cluster);
-  await untilRuns(cluster);
+  await untilWorkloadReady(cluster);
   await nothingIsLost();
 }, { unless });

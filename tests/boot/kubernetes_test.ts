@@ -20,14 +20,14 @@ import {
   startCluster,
   untilHealthy,
 } from "./kubernetes.ts";
-import { forwardPort, openPorts, plainAnswer, tlsVersion } from "./listeners.ts";
+import { forwardPort, openPorts, plaintextResponse, tlsVersion } from "./listeners.ts";
 import { BOOT_MS, builtManifest, textOf } from "./node.ts";
 import { NfsServer } from "./nfs_server.ts";
 import {
-  askThrough,
   containersOf,
+  respondingPods,
   testMounts,
-  untilRuns,
+  untilWorkloadReady,
   volumeObjects,
   WORKLOAD,
 } from "./workload.ts";
@@ -198,14 +198,14 @@ releaseTest("the Node object has the kernel and the release of the image's manif
 
 releaseTest("a pod reaches a Deployment through the name of its Service", async () => {
   await cluster.until(async () => void await cluster.kubectl.apply(...WORKLOAD));
-  await untilRuns(cluster);
+  await untilWorkloadReady(cluster);
   await cluster.until(async () => {
     const { items } = await cluster.kubectl.get("pods", "-l", "app=web");
     // deno-lint-ignore no-explicit-any
     const names = items.map((pod: any) => pod.metadata.name).toSorted();
     assert.equal(names.length, 2);
     assert.deepEqual(
-      (await askThrough(cluster, "web.default.svc.cluster.local")).toSorted(),
+      (await respondingPods(cluster, "web.default.svc.cluster.local")).toSorted(),
       names,
     );
   });
@@ -231,7 +231,7 @@ releaseTest("all ports that are open to the network use TLS", async () => {
   for (const port of ports) {
     if (![6443, 50000].includes(port)) await forwardPort(node, port);
     assert.match(await tlsVersion(node.address, port), /^TLSv1\.[23]$/, `${port}`);
-    const answer = await plainAnswer(node.address, port);
+    const answer = await plaintextResponse(node.address, port);
     assert.doesNotMatch(answer, /^HTTP\/1\.[01] [23]/, `${port} without TLS: ${answer}`);
   }
 });
@@ -239,7 +239,7 @@ releaseTest("all ports that are open to the network use TLS", async () => {
 releaseTest("the registry uses TLS", async () => {
   const { port } = cluster.served.registry;
   assert.match(await tlsVersion("127.0.0.1", port), /^TLSv1\.[23]$/);
-  assert.match(await plainAnswer("127.0.0.1", port), /^HTTP\/1\.0 400 /);
+  assert.match(await plaintextResponse("127.0.0.1", port), /^HTTP\/1\.0 400 /);
 });
 
 releaseTest(
@@ -371,7 +371,7 @@ releaseTest(
     await untilHealthy(cluster);
     assert.deepEqual(await members(), before);
     await cluster.until(async () => {
-      const heard = await askThrough(cluster, "web.default.svc.cluster.local");
+      const heard = await respondingPods(cluster, "web.default.svc.cluster.local");
       assert.equal(heard.length, 2);
     });
     assert.deepEqual(await uids(), objects);

@@ -21,7 +21,7 @@ import {
 } from "./kubernetes.ts";
 import { BOOT_MS, until } from "./node.ts";
 import { serveClusterImages, type ServedImages } from "./served_images.ts";
-import { askThrough, untilRuns, WORKLOAD } from "./workload.ts";
+import { respondingPods, untilWorkloadReady, WORKLOAD } from "./workload.ts";
 
 const NEXT_TAG = "v0.1.2";
 const NEXT = `${REPOSITORY}:${NEXT_TAG}`;
@@ -104,9 +104,9 @@ async function runsOn(tag: string, from: number): Promise<void> {
     node.vm,
   );
   await untilHealthy(cluster);
-  await untilRuns(cluster);
+  await untilWorkloadReady(cluster);
   await cluster.until(async () => {
-    assert.equal((await askThrough(cluster, "web.default.svc.cluster.local")).length, 2);
+    assert.equal((await respondingPods(cluster, "web.default.svc.cluster.local")).length, 2);
   });
   assert.deepEqual(await lasting(), before);
 }
@@ -130,7 +130,7 @@ clusterTest("a node that runs from its disk bootstraps a cluster", async () => {
   await bootstrap(cluster);
   await untilHealthy(cluster);
   await cluster.kubectl.apply(...WORKLOAD, LENIENT, polite(ears.addr.port));
-  await untilRuns(cluster);
+  await untilWorkloadReady(cluster);
   await cluster.until(async () => {
     const { status } = await cluster.kubectl.get("-n", LENIENT.metadata.name, "deployment/polite");
     assert.equal(status.readyReplicas, 1);
@@ -151,7 +151,7 @@ clusterTest(
   "an upgrade cordons the node, runs the pods' preStop hooks and restores everything",
   async () => {
     const { talosctl, kubectl } = cluster;
-    const from = await machine.shown();
+    const from = await machine.consoleOffset();
     await talosctl.print(["upgrade", "--image", NEXT, "--preserve"]);
     await cluster.until(async () => {
       assert.equal((await kubectl.get("node", NAME)).spec.unschedulable, true);
@@ -169,7 +169,7 @@ clusterTest(
 );
 
 clusterTest("a rollback boots the previous release and keeps the cluster", async () => {
-  const from = await machine.shown();
+  const from = await machine.consoleOffset();
   const { spec } = JSON.parse(
     await cluster.talosctl.print(["get", "upgradestatus", "-o", "json"]),
   );

@@ -49,8 +49,8 @@ export function tlsVersion(host: string, port: number): Promise<string> {
   });
 }
 
-/** Returns the response to a request without TLS. */
-export async function plainAnswer(hostname: string, port: number): Promise<string> {
+/** Returns the response to an HTTP request without TLS, or an empty string if there is none. */
+export async function plaintextResponse(hostname: string, port: number): Promise<string> {
   using connection = await Deno.connect({ hostname, port });
   const timer = setTimeout(() => connection.close(), ANSWER_MS);
   try {

@@ -10,7 +10,7 @@ const MAX_TRANSFER = 65536;
 /** Supported procedures of the protocol. */
 const NFS = {
   ...{
-    none: 0,
+    null: 0,
     getAttributes: 1,
     setAttributes: 2,
     lookUp: 3,
@@ -20,11 +20,11 @@ const NFS = {
     create: 8,
   },
   remove: 12,
-  list: 16,
-  listWithAttributes: 17,
-  space: 18,
-  limits: 19,
-  names: 20,
+  readDir: 16,
+  readDirPlus: 17,
+  fsStat: 18,
+  fsInfo: 19,
+  pathConf: 20,
   commit: 21,
 } as const;
 
@@ -143,7 +143,7 @@ export class NfsServer implements AsyncDisposable {
   }
 
   #run(procedure: number, call: Reader): Buffer {
-    if (procedure === NFS.none) return Buffer.alloc(0);
+    if (procedure === NFS.null) return Buffer.alloc(0);
     const id = call.opaque().readUInt32BE(0);
     const entry = [...this.#files].find(([, file]) => file.id === id);
     const file = entry?.[1];
@@ -198,16 +198,16 @@ export class NfsServer implements AsyncDisposable {
       case NFS.remove:
         if (!this.#files.delete(call.opaque().toString())) return failed(NOT_FOUND);
         return Buffer.concat([numbers(OK), changed()]);
-      case NFS.list:
-      case NFS.listWithAttributes:
+      case NFS.readDir:
+      case NFS.readDirPlus:
         return Buffer.concat([numbers(OK), after(), this.#entries(call, procedure)]);
-      case NFS.space:
+      case NFS.fsStat:
         return Buffer.concat([
           ...[numbers(OK), after()],
           ...Array.from({ length: 6 }, () => long(2 ** 30)),
           numbers(0),
         ]);
-      case NFS.limits: {
+      case NFS.fsInfo: {
         const sizes = [
           MAX_TRANSFER,
           MAX_TRANSFER,
@@ -226,7 +226,7 @@ export class NfsServer implements AsyncDisposable {
           numbers(0, 1, 0x18),
         ]);
       }
-      case NFS.names:
+      case NFS.pathConf:
         return Buffer.concat([numbers(OK), after(), numbers(1, 255, 1, 1, 0, 1)]);
       case NFS.commit:
         return Buffer.concat([numbers(OK), changed(), numbers(0, 1)]);
@@ -245,7 +245,7 @@ export class NfsServer implements AsyncDisposable {
     const entries = [...this.#files].slice(from).map(([name, file], i) =>
       Buffer.concat([
         ...[numbers(1), long(file.id), opaque(Buffer.from(name)), long(from + i + 1)],
-        ...(procedure === NFS.listWithAttributes
+        ...(procedure === NFS.readDirPlus
           ? [numbers(1), this.#attributes(file), numbers(1), opaque(numbers(file.id))]
           : []),
       ])

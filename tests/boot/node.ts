@@ -182,7 +182,7 @@ function cmdline(configPort: number, extra: readonly string[]): string {
 
 /**
  * Retries until `attempt` succeeds or the machine exits. An error shows the end of the console. Use a longer
- * pause if `attempt` starts a program for a long time, as that slows down the machine.
+ * pause for long waits in which each attempt starts a process, because that takes CPU time from the machine.
  */
 export async function until(
   attempt: () => Promise<void>,
@@ -192,13 +192,13 @@ export async function until(
 ): Promise<void> {
   const deadline = performance.now() + timeoutMs;
   for (;;) {
-    const over = vm?.over ?? false;
+    const exited = vm?.exited ?? false;
     try {
       return await attempt();
     } catch (cause) {
-      if (over || performance.now() > deadline) {
+      if (exited || performance.now() > deadline) {
         const tail = (await vm?.console() ?? "").split("\n").slice(-40).join("\n");
-        const when = over ? "before QEMU ended" : `in ${timeoutMs} ms`;
+        const when = exited ? "before QEMU ended" : `in ${timeoutMs} ms`;
         throw new Error(`Cannot complete this step ${when}: ${cause}\nconsole:\n${tail}`, {
           cause,
         });

@@ -31,12 +31,12 @@ clusterTest("a cluster of a control plane and a worker runs the controller manag
 
 clusterTest(
   "a release that does not boot stops the upgrade at the first node",
-  () => fleet.meetsBrokenRelease(),
+  () => fleet.upgradeToBrokenRelease(),
   { unless },
 );
 
 clusterTest(
   "both nodes are upgraded to the next release, one after the other, and keep their data",
-  () => fleet.takesNextRelease(),
+  () => fleet.upgradeToNextRelease(),
   { unless },
 );

@@ -8,7 +8,7 @@ import { join } from "node:path";
 import { VERSION } from "$lib/version/mod.ts";
 import { renamedInstaller } from "./altered_releases.ts";
 import { diskMissing } from "./disk_image.ts";
-import { CYCLE_MS, Fleet, SOON_MS } from "./fleet.ts";
+import { Fleet, NODE_UPGRADE_MS, SOON_MS } from "./fleet.ts";
 import { NEXT_TAG, REPOSITORY } from "./installers.ts";
 import { clusterTest } from "./kubernetes.ts";
 import { until } from "./node.ts";
@@ -50,13 +50,13 @@ clusterTest(
 
 clusterTest(
   "a release that does not boot stops the upgrade at the first node",
-  () => fleet.meetsBrokenRelease(),
+  () => fleet.upgradeToBrokenRelease(),
   { unless },
 );
 
 clusterTest(
   "all nodes are upgraded to the next release, one after the other",
-  () => fleet.takesNextRelease(),
+  () => fleet.upgradeToNextRelease(),
   { unless },
 );
 
@@ -73,7 +73,7 @@ clusterTest(
     // The remaining members must accept writes, whichever one is missing.
     let [written, longestMs] = [performance.now(), 0];
     while (!over) {
-      await until(async () => void await cluster.write("meanwhile"), QUORUM_MS);
+      await until(async () => void await cluster.writeMarker("meanwhile"), QUORUM_MS);
       const now = performance.now();
       [written, longestMs] = [now, Math.max(longestMs, now - written)];
       await new Promise((resolve) => setTimeout(resolve, PAUSE_MS));
@@ -99,10 +99,10 @@ clusterTest(
         }
         assert.deepEqual(await cluster.readyNodes(), cluster.names);
       },
-      CYCLE_MS,
+      NODE_UPGRADE_MS,
     );
     assert.deepEqual(await cluster.memberNames(), cluster.masterNames);
-    assert.equal((await cluster.note()).uid, fleet.note.uid);
+    assert.equal((await cluster.readMarker()).uid, fleet.marker.uid);
   },
   { unless },
 );

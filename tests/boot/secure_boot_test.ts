@@ -12,7 +12,7 @@ import { renamedInstaller } from "./altered_releases.ts";
 import { BOOTED, type DiskNode, startDiskNode } from "./disk_node.ts";
 import { REPOSITORY } from "./installers.ts";
 import { BOOT_MS, EVENT_MS, startNode } from "./node.ts";
-import { knownKey, secureFirmwareMissing, secureMachine } from "./secure_firmware.ts";
+import { secureFirmwareMissing, secureMachine, snakeoilKey } from "./secure_firmware.ts";
 import { Talosctl } from "./talosctl.ts";
 import { upgraded } from "./upgraded.ts";
 
@@ -37,7 +37,7 @@ Deno.test.afterAll(async () => {
 });
 
 bootTest("a signed disk boots with Secure Boot, and its kernel is locked down", async () => {
-  const disk = await makeDisk(directory, DISK_BYTES, await knownKey());
+  const disk = await makeDisk(directory, DISK_BYTES, await snakeoilKey());
   let yaml = "";
   await using node = await startNode({
     disks: [disk],
@@ -67,7 +67,7 @@ const EXTRA = `wipe: false
             - quiet`;
 
 bootTest("a release signed with another key does not boot", async () => {
-  const disk = await makeDisk(directory, DISK_BYTES, await knownKey());
+  const disk = await makeDisk(directory, DISK_BYTES, await snakeoilKey());
   const [key, crt] = [join(directory, "other.key"), join(directory, "other.crt")];
   await run("openssl", [
     ...["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=somebody else"],
@@ -101,7 +101,7 @@ bootTest("a node with Secure Boot upgrades to the next release and rolls back", 
   const { node, user } = machine;
   await upgraded(machine, directory, { tag: "v0.1.2", slot: "B" });
   assert.match(await user.print(["dmesg"]), /Kernel is locked down from EFI Secure Boot/);
-  const from = await machine.shown();
+  const from = await machine.consoleOffset();
   await user.print(["rollback"]);
   await node.vm.until(BOOTED, BOOT_MS, from);
   assert.match(await user.print(["get", "upgradestatus"]), / A +permanent/);

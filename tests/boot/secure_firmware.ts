@@ -1,5 +1,5 @@
 /**
- * Firmware with Secure Boot that trusts a single key. Debian publishes this key with its private half
+ * Firmware with Secure Boot that trusts a single key. Debian publishes the private key
  * (`/usr/share/doc/ovmf/README.Debian`), so use it only for tests.
  */
 import { join } from "node:path";
@@ -22,7 +22,7 @@ export async function secureFirmwareMissing(): Promise<string | undefined> {
 }
 
 /** Returns the key that the firmware trusts. */
-export async function knownKey(): Promise<SecureBootKey> {
+export async function snakeoilKey(): Promise<SecureBootKey> {
   return {
     // Deno cannot decrypt this key format.
     privateKey: await run("openssl", ["pkey", "-in", KEY, "-passin", `pass:${PASSPHRASE}`]),

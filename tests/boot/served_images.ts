@@ -43,9 +43,8 @@ export async function imagesMissing(): Promise<string | undefined> {
  * Serves images until it is disposed: those that every cluster needs, those with one of the `more` strings in
  * their names, and the `built` images of this project.
  *
- * Official images are pulled, and images that no registry has are compiled. The registry uses the files of
- * the local one but its own process, so images are pushed only once and neither registry depends on the
- * other.
+ * Official images are pulled, and images that no registry has are compiled. The registry is a separate
+ * process that shares the data directory of the local development registry, so images are pushed only once.
  */
 export async function serveClusterImages(
   directory: string,
@@ -97,7 +96,7 @@ async function kubectl(options: Options): Promise<string> {
   return component!.programs[0]!.path;
 }
 
-/** Prints the start of a long step. */
+/** Prints a progress line to standard error. */
 export function say(line: string): void {
   Deno.stderr.writeSync(new TextEncoder().encode(`${line}\n`));
 }

@@ -13,7 +13,7 @@ import { say, serveClusterImages, type ServedImages } from "./served_images.ts";
 import { slowClockEnvironment, slowdown } from "./slow_clock.ts";
 import { Talosctl } from "./talosctl.ts";
 
-/** Addresses of the three control planes and of the worker in the cluster's network. */
+/** Addresses in the network of a cluster with three control planes and a worker. */
 export const MASTERS = ["10.0.2.15", "10.0.2.16", "10.0.2.17"] as const;
 export const WORKER = "10.0.2.18";
 const ADDRESSES = [...MASTERS, WORKER];
@@ -28,11 +28,11 @@ const PAUSE_MS = 10_000;
 export async function eventually(attempt: () => Promise<void>, timeoutMs: number): Promise<void> {
   const began = performance.now();
   await until(attempt, timeoutMs, undefined, PAUSE_MS);
-  say(`after ${Math.round((performance.now() - began) / 1_000)} s`);
+  say(`condition met after ${Math.round((performance.now() - began) / 1_000)} s`);
 }
 
 /** Options of `SeveralMachines.create`. */
-export interface SeveralOptions {
+export interface SeveralMachinesOptions {
   readonly name: string;
   /** Number of control planes. Default: 3. */
   readonly masters?: 1 | 3;
@@ -68,7 +68,7 @@ export class SeveralMachines implements AsyncDisposable {
   /** Creates the cluster and waits until it is healthy. The files of the registry are in `directory`. */
   static async create(
     directory: string,
-    { name, masters = 3, workers, flags, images: more, built, patch = [] }: SeveralOptions,
+    { name, masters = 3, workers, flags, images: more, built, patch = [] }: SeveralMachinesOptions,
   ): Promise<SeveralMachines> {
     await using started = new AsyncDisposableStack();
     const served = started.use(await serveClusterImages(join(directory, "registry"), more, built));
@@ -91,7 +91,7 @@ export class SeveralMachines implements AsyncDisposable {
     ], { ...env, KUBECONFIG: kubeconfig });
     say(created.stderr);
     assert.equal(created.code, 0, created.stderr);
-    say(`Ready after ${Math.round((performance.now() - began) / 1_000)} s`);
+    say(`cluster is healthy after ${Math.round((performance.now() - began) / 1_000)} s`);
     return new SeveralMachines(
       name,
       MASTERS.slice(0, masters),
@@ -161,18 +161,18 @@ export class SeveralMachines implements AsyncDisposable {
     return rows;
   }
 
-  /** Creates an object that must survive the tests. Returns its UID. */
-  async write(written: string): Promise<string> {
+  /** Writes the marker: a ConfigMap that shows whether the cluster keeps its data. Returns its UID. */
+  async writeMarker(written: string): Promise<string> {
     await this.kubectl.apply({
       apiVersion: "v1",
       kind: "ConfigMap",
       data: { written },
       metadata: { name: "note", namespace: "default" },
     });
-    return (await this.note()).uid;
+    return (await this.readMarker()).uid;
   }
 
-  async note(): Promise<{ readonly uid: string; readonly written: string }> {
+  async readMarker(): Promise<{ readonly uid: string; readonly written: string }> {
     const { metadata, data } = await this.kubectl.get("configmap", "note", "-n", "default");
     return { uid: metadata.uid, written: data.written };
   }
@@ -183,9 +183,9 @@ export class SeveralMachines implements AsyncDisposable {
   }
 
   /** Connects or disconnects the network of a machine. */
-  async plug(machine: string, plugged: boolean): Promise<void> {
+  async setLink(machine: string, up: boolean): Promise<void> {
     const monitor = join(this.#directoryOf(machine), "monitor.sock");
-    await monitorCommand(monitor, "set_link", { name: "net", up: plugged });
+    await monitorCommand(monitor, "set_link", { name: "net", up });
   }
 
   /** Kills a machine, like a power failure. */
@@ -194,8 +194,8 @@ export class SeveralMachines implements AsyncDisposable {
   }
 
   /**
-   * Returns a function that starts a new machine with blank disks and the same settings. Call this while the
-   * original one is running, and the function when it is off.
+   * Returns a function that starts a new machine with blank disks and the same settings. Call this method while
+   * the original machine runs, and the returned function after it is off.
    */
   async replacement(machine: string): Promise<() => Promise<void>> {
     const cmdline = await Deno.readTextFile(`/proc/${await this.#pid(machine)}/cmdline`);
@@ -220,7 +220,7 @@ export class SeveralMachines implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    // `cluster destroy` does not know these processes.
+    // The state of the cluster does not record these processes.
     for (const machine of this.#replaced) await this.kill(machine);
     await this.all.disposeAsync();
   }

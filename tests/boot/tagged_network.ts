@@ -16,7 +16,7 @@ const TAG_BYTES = 4;
 /** TPID of IEEE 802.1Q. */
 const TAGGED = 0x8100;
 
-/** Adds the tag of a VLAN to a packet with its length. */
+/** Adds the tag of a VLAN to a length-prefixed packet. */
 export function addTag(framed: Uint8Array, id: number): Uint8Array {
   const at = LENGTH_BYTES + ADDRESS_BYTES;
   const bytes = new Uint8Array(framed.length + TAG_BYTES);

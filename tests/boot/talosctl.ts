@@ -11,7 +11,7 @@ import type { Node } from "./node.ts";
 const MAIN = fileURLToPath(new URL("../../cmd/talosctl/main.ts", import.meta.url));
 
 /** A node and its admin certificate. */
-type Administered = Pick<Node, "address" | "ca" | "admin">;
+type NodeCredentials = Pick<Node, "address" | "ca" | "admin">;
 
 /** Result of a command. */
 export interface Run {
@@ -20,8 +20,8 @@ export interface Run {
   readonly stderr: string;
 }
 
-/** A running command: its output so far, and its exit. */
-export interface Following extends AsyncDisposable {
+/** A running command with its standard output so far. Disposing it ends the command. */
+export interface RunningCommand extends AsyncDisposable {
   readonly text: string;
 }
 
@@ -37,7 +37,7 @@ export class Talosctl implements AsyncDisposable {
   }
 
   /** Creates a user with the role `os:admin` for this node. */
-  static async administrator({ address, ca, admin }: Administered): Promise<Talosctl> {
+  static async administrator({ address, ca, admin }: NodeCredentials): Promise<Talosctl> {
     const nodes = [address];
     const context = contextOf({ ca: ca.crt, ...admin }, { endpoints: nodes, nodes });
     return await Talosctl.make(addContext(Talosconfig.empty(), "test", context).toString());
@@ -64,12 +64,12 @@ export class Talosctl implements AsyncDisposable {
    */
   async print(args: readonly string[], env: Record<string, string> = {}): Promise<string> {
     const { code, stdout, stderr } = await this.run(args, env);
-    if (code !== 0) throw new Error(`talosctl ${args.join(" ")} gave ${code}: ${stderr}`);
+    if (code !== 0) throw new Error(`talosctl ${args.join(" ")} exited with ${code}: ${stderr}`);
     return stdout;
   }
 
   /** Starts a command that does not exit by itself. */
-  follow(args: readonly string[]): Following {
+  follow(args: readonly string[]): RunningCommand {
     const child = this.#command(args, {}).spawn();
     const seen = { text: "" };
     const read = (async () => {

@@ -26,7 +26,7 @@ export async function withFile(
   return target;
 }
 
-/** Flips bytes of the root filesystem in the initramfs. `offsets` are relative to its start. */
+/** Copies the initramfs and flips one bit at each of the `offsets` in its root filesystem. */
 export async function withFlippedRootfs(
   directory: string,
   offsets: readonly number[],

@@ -7,8 +7,8 @@ import { REPOSITORY } from "./installers.ts";
 import { BOOT_MS, UPGRADE_MS } from "./node.ts";
 
 /**
- * Upgrades the node and waits until `tag` is permanent in `slot`. Returns the console output meanwhile. The
- * installer is created in `directory`.
+ * Upgrades the node and waits until `tag` is permanent in `slot`. Returns the console output of the
+ * upgrade. The installer is created in `directory`.
  */
 export async function upgraded(
   machine: DiskNode,
@@ -21,7 +21,7 @@ export async function upgraded(
 ): Promise<string> {
   const { node, user, images } = machine;
   images[tag] = await renamedInstaller(tag, join(directory, tag), machine.secureBoot);
-  const from = await machine.shown();
+  const from = await machine.consoleOffset();
   await user.print(["upgrade", "--image", `${REPOSITORY}:${tag}`, ...flags]);
   await node.vm.until(new RegExp(`slot ${slot} is healthy and now permanent`), UPGRADE_MS, from);
   await node.vm.until(BOOTED, BOOT_MS, from);

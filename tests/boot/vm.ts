@@ -45,7 +45,7 @@ export interface Firmware {
   readonly variables: string;
 }
 
-/** CPUs of a machine. The test runner sets one if it runs several machines at the same time. */
+/** CPUs of a machine. The test runner sets this to 1 if it runs several machines at the same time. */
 const CPUS = Number(Deno.env.get("TEST_MACHINE_CPUS") ?? 2);
 /** Interval of reading the console. */
 const POLL_MS = 100;
@@ -56,12 +56,12 @@ export class Vm implements AsyncDisposable {
   readonly #process: Deno.ChildProcess;
   readonly ended: Promise<Deno.CommandStatus>;
   /** Whether QEMU has exited. */
-  over = false;
+  exited = false;
 
   private constructor(directory: string, process: Deno.ChildProcess) {
     this.directory = directory;
     this.#process = process;
-    this.ended = process.status.finally(() => this.over = true);
+    this.ended = process.status.finally(() => this.exited = true);
   }
 
   /** Starts QEMU. It runs until the machine powers off or is disposed. */
@@ -126,13 +126,13 @@ export class Vm implements AsyncDisposable {
   async until(pattern: RegExp, timeoutMs: number, from = 0): Promise<RegExpExecArray> {
     const deadline = performance.now() + timeoutMs;
     for (;;) {
-      const { over } = this;
+      const { exited } = this;
       const text = (await this.console()).slice(from);
       const match = pattern.exec(text);
       if (match) return match;
-      if (over || performance.now() > deadline) {
+      if (exited || performance.now() > deadline) {
         const tail = text.split("\n").slice(-30).join("\n");
-        const when = over ? "before QEMU ended" : `after ${timeoutMs} ms`;
+        const when = exited ? "before QEMU ended" : `after ${timeoutMs} ms`;
         throw new Error(`Cannot see ${pattern} on the console ${when}:\n${tail}`);
       }
       await new Promise((resolve) => setTimeout(resolve, POLL_MS));
@@ -158,7 +158,7 @@ export class Vm implements AsyncDisposable {
     const timer = setTimeout(() => this[Symbol.asyncDispose](), timeoutMs);
     const { success } = await this.ended;
     clearTimeout(timer);
-    if (!success) throw new Error(`Cannot see the machine switch itself off in ${timeoutMs} ms`);
+    if (!success) throw new Error(`The machine did not power off in ${timeoutMs} ms`);
   }
 
   /** Kills the machine. */

@@ -44,8 +44,9 @@ export const WORKLOAD = [
 const SYSTEM = "kube-system";
 
 /**
- * Returns a pod with three mounts, each under its name: a volume on the disk `volume`, one from the NFS
- * server at this port of the host, and the directory of the node's CNI plugins.
+ * Returns a pod, its volumes and claims. It has three mounts, each at `/<name>`: a volume on
+ * the disk `volume`, one from the NFS server at this port of the host, and the node's CNI
+ * plugin directory.
  */
 export function volumeObjects(nfsPort: number): readonly unknown[] {
   const sources = {
@@ -107,7 +108,7 @@ export function volumeObjects(nfsPort: number): readonly unknown[] {
   ];
 }
 
-/** Runs agnhost's mount test in that pod and returns its output. */
+/** Runs agnhost's mount test in the pod `volumes` and returns its output. */
 export function testMounts(
   { kubectl }: Pick<ClusterUsers, "kubectl">,
   ...flags: readonly string[]
@@ -116,8 +117,8 @@ export function testMounts(
   return kubectl.print(["exec", "-n", SYSTEM, "volumes", ...program]);
 }
 
-/** Calls `host` from the third pod until each backend has responded. Returns their names. */
-export async function askThrough(
+/** Sends ten requests to `host` from the pod `client`. Returns the names of the pods that responded. */
+export async function respondingPods(
   { kubectl }: Pick<ClusterUsers, "kubectl">,
   host: string,
 ): Promise<string[]> {
@@ -135,14 +136,14 @@ export async function askThrough(
 }
 
 /** Waits until all pods of the workload are ready. */
-export async function untilRuns({ kubectl, until }: ClusterUsers): Promise<void> {
+export async function untilWorkloadReady({ kubectl, until }: ClusterUsers): Promise<void> {
   await until(async () => {
     await kubectl.print(["rollout", "status", "deployment/web", "--timeout=30s"]);
     await kubectl.print(["wait", "pod/client", "--for=condition=Ready", "--timeout=30s"]);
   });
 }
 
-/** Returns the container IDs by pod. A restarted container has a new ID. */
+/** Returns the container IDs by pod UID. A restarted container has a new ID. */
 export async function containersOf(
   { kubectl }: Pick<ClusterUsers, "kubectl">,
 ): Promise<Record<string, string[]>> {
