@@ -38,6 +38,8 @@ import type { Target } from "../target.ts";
 const UNARY_MS = 60_000;
 /** Default deadline of a stream that is not followed, in milliseconds. */
 const STREAM_MS = 3_600_000;
+/** Deadline for the host name of a node or an endpoint, in milliseconds. */
+const HOSTNAME_MS = 15_000;
 
 /** Maximum size of one message from a node. */
 const MAX_MESSAGE_BYTES = 64 * 1024 * 1024;
@@ -76,6 +78,8 @@ export class Client implements Disposable {
     readonly nodes: readonly string[],
     readonly signal: AbortSignal,
     readonly onStreamFailure?: ClientOptions["onStreamFailure"],
+    /** The connection for all calls. Default: the balancer chooses one for each call. */
+    readonly via?: Connection,
   ) {}
 
   /** Returns a client for `node` alone, with the same connections and its own failures. */
@@ -115,12 +119,16 @@ export class Client implements Disposable {
     options: CallOptions & {
       /** Calls a node when the previous one has answered, instead of all at the same time. */
       readonly inTurn?: boolean;
+      /** Calls nodes that are endpoints directly. For long calls, during which the other nodes may reboot. */
+      readonly direct?: boolean;
     } = {},
   ): Promise<Answer<ElementOf<O>>[]> {
     if (this.nodes.length < 2) return await this.unary(method, request, options);
+    const nodes = [...new Set(this.nodes)];
+    const direct = options.direct ? await this.#directConnections(nodes) : undefined;
     const callOne = async (node: string): Promise<Answer<ElementOf<O>>[]> => {
       try {
-        return await this.only(node).unary(method, request, options);
+        return await this.#through(direct?.get(node), [node]).unary(method, request, options);
       } catch (error) {
         if (error instanceof DialError || this.signal.aborted) throw error;
         const failures = error instanceof NodesError
@@ -130,13 +138,38 @@ export class Client implements Disposable {
         return [];
       }
     };
-    const nodes = [...new Set(this.nodes)];
     const replies = options.inTurn
       ? await Array.fromAsync(nodes, callOne)
       : await Promise.all(nodes.map(callOne));
     const answers = replies.flatMap((reply) => reply);
     if (answers.length === 0) throw new NodesError(this.failures);
     return answers;
+  }
+
+  /**
+   * Returns the connection of each node that is an endpoint itself. Compares host names, because an endpoint can be
+   * another address of its node. A wrong match does no harm: that endpoint forwards the call.
+   */
+  async #directConnections(nodes: readonly string[]): Promise<Map<string, Connection | undefined>> {
+    const { connections } = this.balancer;
+    if (connections.length < 2) return new Map();
+    // Loaded here, because commands for the other services would start more slowly.
+    const { MachineService } = await import("$proto/machine/machine_pb.ts");
+    const hostnameOf = (client: Client) =>
+      client.unary(MachineService.method.hostname, {}, { timeoutMs: HOSTNAME_MS })
+        .then(([answer]) => answer?.message.hostname, () => undefined);
+    const [ofEndpoints, ofNodes] = await Promise.all([
+      Promise.all(connections.map((connection) => hostnameOf(this.#through(connection, [])))),
+      Promise.all(nodes.map((node) => hostnameOf(this.only(node)))),
+    ]);
+    return new Map(nodes.map((node, index) => {
+      const hostname = ofNodes[index];
+      return [node, hostname ? connections[ofEndpoints.indexOf(hostname)] : undefined];
+    }));
+  }
+
+  #through(connection: Connection | undefined, nodes: readonly string[]): Client {
+    return new Client(this.balancer, nodes, this.signal, undefined, connection);
   }
 
   /** Sends a stream of requests, and returns the responses like unary(). @throws {NodesError} */
@@ -213,7 +246,7 @@ export class Client implements Disposable {
     body: CallRequest["body"],
     timeoutMs: number | undefined,
   ): AsyncGenerator<{ node: string; message: MessageShape<O> }> {
-    const connection = await unlessAborted(this.balancer.connection(), this.signal);
+    const connection = this.via ?? await unlessAborted(this.balancer.connection(), this.signal);
     let hasStatus = false;
     const messages = call(connection.channel, {
       path: `/${method.parent.typeName}/${method.name}`,

@@ -106,6 +106,11 @@ export class Balancer implements Disposable {
     return this.#connections[0]?.endpoint.host ?? "";
   }
 
+  /** The connections to all endpoints, including those that are down. */
+  get connections(): readonly Connection[] {
+    return this.#connections;
+  }
+
   /** Returns a connection for the next call. @throws {DialError} with the failure of each endpoint */
   async connection(): Promise<Connection> {
     const failures: DialError[] = [];

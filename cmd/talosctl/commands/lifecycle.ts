@@ -50,6 +50,8 @@ The node returns to its previous release if the new one does not become healthy.
     if (wait) session.out.note("waiting until the nodes have pulled and checked the image");
     const answers = await client.unaryEach(MachineService.method.upgrade, flags, {
       timeoutMs: UPGRADE_MS,
+      // Control planes wait for the upgrade lock while its holder reboots.
+      direct: true,
     });
     const started = new Date().toString();
     const rows = nodeRows(answers, ({ ack }) => [[ack, started]]);

@@ -169,3 +169,35 @@ Deno.test("talosctl refuses an empty --nodes, as of an unset variable, unless th
   const target = { endpoints: [REBOOTING], nodes: ["10.0.0.2"] };
   assert.match(await run(pki, target, "-n", "", "reset"), /^1 Cannot reach /);
 });
+
+Deno.test("talosctl upgrade calls each control plane through its own endpoint, since the others reboot", async () => {
+  const pki = await testPki();
+  const controlPlanes = ["cp-1", "cp-2", "cp-3", "cp-4"];
+  const calls = new Map<string, string>();
+  await using endpoints = new AsyncDisposableStack();
+  const started = await Promise.all(controlPlanes.map((own) =>
+    TestNode.start(pki, (router) => {
+      testRoutes(router, {
+        hostname(_request, { requestHeader }) {
+          const [hostname = own] = addressed(requestHeader);
+          return { messages: answers(requestHeader, { hostname }) };
+        },
+        upgrade(_request, { requestHeader }) {
+          calls.set(addressed(requestHeader).join(), own);
+          return { messages: answers(requestHeader, { ack: "Upgrade request received" }) };
+        },
+      });
+    })
+  ));
+  const target = {
+    endpoints: [REBOOTING, ...started.map((node) => endpoints.use(node).endpoint)],
+    nodes: [...controlPlanes, "worker"],
+  };
+  // talosctl shuffles the endpoints, so a single run could pass by chance.
+  for (let runs = 0; runs < 3; runs++) {
+    calls.clear();
+    assert.match(await run(pki, target, "upgrade"), /^0 /);
+    assert.deepEqual(controlPlanes.map((node) => calls.get(node)), controlPlanes);
+    assert.ok(calls.has("worker"));
+  }
+});
