@@ -166,12 +166,14 @@ export async function isRunning(
 }
 
 /**
- * Transfers leadership to another member if the called one is the leader. Returns the name of the
- * new leader, or undefined if nothing changed.
- * @throws {Error} when there is no other voting member
+ * Transfers leadership to another running member if the called one is the leader. Returns the name
+ * of the new leader, or undefined if nothing changed.
+ * @param at creates a client for the member with these URLs
+ * @throws {Error} when no other voting member responds
  */
 export async function forfeitLeadership(
   etcd: EtcdClient,
+  at: (endpoints: readonly string[]) => Promise<EtcdClient>,
   call: EtcdCall = {},
 ): Promise<string | undefined> {
   const { leader, memberId } = await memberStatus(etcd, call);
@@ -179,8 +181,17 @@ export async function forfeitLeadership(
   const others = (await listMembers(etcd, call)).filter(({ id, name, learner }) =>
     id !== memberId && name !== "" && !learner
   );
-  const [next] = others;
-  if (!next) throw new Error("Cannot forfeit leadership: there is no other voting member");
+  if (others.length === 0) {
+    throw new Error("Cannot forfeit leadership: there is no other voting member");
+  }
+  // etcd accepts a member that is down, and drops writes until that transfer has timed out.
+  const next = await Promise.any(others.map(async (member) => {
+    using client = await at(member.clientUrls);
+    if (await isRunning(client, { ...call, id: member.id })) return member;
+    throw new Error(`"${member.name}" does not respond`);
+  })).catch((cause) => {
+    throw new Error("Cannot forfeit leadership: no other voting member responds", { cause });
+  });
   await etcd.call("maintenance/transfer-leadership", { targetID: next.id }, call);
   return next.name;
 }

@@ -12,6 +12,9 @@ import { retryUntilAccepted, TestEtcd, testsWith } from "./testing.ts";
 
 const testWithEtcd = testsWith("etcd");
 
+const clientsOf = (cluster: TestEtcd) => async (urls: readonly string[]) =>
+  cluster.client(...urls.map((clientUrl) => ({ clientUrl })));
+
 testWithEtcd("three etcd members join, take turns as leader, and leave", async () => {
   await using cluster = await TestEtcd.make();
   const a = await cluster.start({ name: "a" });
@@ -25,9 +28,10 @@ testWithEtcd("three etcd members join, take turns as leader, and leave", async (
     ["b", false],
     ["c", false],
   ]);
-  const next = await forfeitLeadership(etcd);
+  const at = clientsOf(cluster);
+  const next = await forfeitLeadership(etcd, at);
   assert.ok(next === "b" || next === "c");
-  assert.equal(await forfeitLeadership(etcd), undefined);
+  assert.equal(await forfeitLeadership(etcd, at), undefined);
   const status = await memberStatus(etcd);
   assert.equal(status.leader, memberNamed(members, next).id);
   assert.equal(status.memberId, memberNamed(members, "a").id);
@@ -39,6 +43,18 @@ testWithEtcd("three etcd members join, take turns as leader, and leave", async (
   // The first member is unreachable, so the client uses the next one.
   using both = cluster.client({ clientUrl: "https://127.0.0.1:1" }, b);
   await checkHealth(both);
+});
+
+testWithEtcd("forfeitLeadership() skips a member that is down", async () => {
+  await using cluster = await TestEtcd.make();
+  const a = await cluster.start({ name: "a" });
+  await cluster.healthy(a);
+  const b = await cluster.join("b", [a]);
+  await cluster.join("c", [a, b]);
+  await b.stop();
+  using etcd = cluster.client(a);
+  assert.equal(await forfeitLeadership(etcd, clientsOf(cluster)), "c");
+  assert.equal((await memberStatus(etcd)).leader, memberNamed(await listMembers(etcd), "c").id);
 });
 
 Deno.test("memberNamed() finds a member that has not started by its label and its peer URL", () => {

@@ -73,7 +73,9 @@ export function etcdApi(deps: EtcdApiDeps): EtcdApi {
       return { messages: [{}] };
     },
     etcdForfeitLeadership: async (_request, { signal }) => {
-      const member = await local((etcd) => forfeitLeadership(etcd, { signal }));
+      const member = await local((etcd) =>
+        forfeitLeadership(etcd, (urls) => access.at(urls), { signal })
+      );
       return { messages: [member === undefined ? {} : { member }] };
     },
     etcdStatus: async (_request, { signal }) => {

@@ -199,7 +199,7 @@ export async function leaveEtcd(deps: LeaveDeps, signal: AbortSignal): Promise<v
   if (remaining.length === 0) {
     throw new LastMemberError(`Cannot leave etcd: "${own.name}" is its only member`);
   }
-  await forfeitLeadership(etcd, { signal }).catch((error) => {
+  await forfeitLeadership(etcd, (urls) => access.at(urls), { signal }).catch((error) => {
     // Without an answer, continue: the others also elect a leader after the removal.
     if (error instanceof EtcdError) throw error;
   });
