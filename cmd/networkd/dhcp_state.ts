@@ -52,13 +52,15 @@ export function leaseTimes(
 
 /**
  * Returns the server's T1 and T2 if they are in order, otherwise 50 % and 87.5 % of the lease time.
+ * If the server's T2 is earlier than that T1, T1 is half of T2.
  */
 function renewal(leaseMs: number, t1?: number, t2?: number): { renewMs: number; rebindMs: number } {
   if (leaseMs === Infinity) return { renewMs: Infinity, rebindMs: Infinity };
   const rebind = (t2 ?? 0) * 1_000;
   const rebindMs = rebind > MIN_RENEW_MS && rebind < leaseMs ? rebind : leaseMs * 0.875;
   const renew = (t1 ?? 0) * 1_000;
-  const renewMs = renew >= MIN_RENEW_MS && renew < rebindMs ? renew : leaseMs / 2;
+  const defaultMs = (leaseMs / 2 < rebindMs ? leaseMs : rebindMs) / 2;
+  const renewMs = renew >= MIN_RENEW_MS && renew < rebindMs ? renew : defaultMs;
   return { renewMs: Math.max(MIN_RENEW_MS, renewMs), rebindMs };
 }
 

@@ -374,3 +374,8 @@ Deno.test("leaseRoutes() ignores the router option if option 121 is present", ()
     gateway: "10.5.0.9",
   }]);
 });
+
+Deno.test("leaseTimes() renews before an early T2 if the server sends no T1", () => {
+  const { renewAtMs, rebindAtMs } = leaseTimes({ leaseSeconds: 3600, rebindSeconds: 600 }, 0);
+  assert.deepEqual([renewAtMs, rebindAtMs], [300_000, 600_000]);
+});
