@@ -2,6 +2,7 @@ import { isInNetwork, parseCidr } from "$lib/codec/mod.ts";
 import { endpointFault, isAddress, isCidr, isDnsName, splitUrl } from "../endpoint.ts";
 import { isControlPlane, machineType } from "../schema/document.ts";
 import { type Rule, violation } from "../finding.ts";
+import { addressed, staticAddresses } from "./network_rules.ts";
 
 /** The endpoint is a URL with a host and a valid port. */
 export const endpoint: Rule = {
@@ -88,15 +89,16 @@ export const overlappingSubnets: Rule = {
   requirements: {
     "cluster.network.podSubnets": "Do not overlap `serviceSubnets`.",
     "machine.network.interfaces[].cidr": "Not in the networks of pods and services.",
+    "machine.network.interfaces[].addresses": "Not in the networks of pods and services.",
   },
   *check({ machine, cluster }) {
     const { podSubnets = [], serviceSubnets = [] } = cluster.network ?? {};
-    for (const [i, { cidr = "" }] of (machine.network?.interfaces ?? []).entries()) {
+    const addresses = addressed(machine.network?.interfaces ?? []).flatMap(staticAddresses);
+    for (const [path, cidr] of addresses) {
       const inner = [...podSubnets, ...serviceSubnets].find((one) =>
-        isCidr(one) && isCidr(cidr) && overlap(one, cidr)
+        isCidr(one) && overlap(one, cidr)
       );
       if (inner === undefined) continue;
-      const path = ["machine", "network", "interfaces", i, "cidr"];
       const what = `${cidr} overlaps ${inner}, a network of the cluster; change one of them`;
       yield violation(path, what);
     }

@@ -132,7 +132,7 @@ type Addressed =
   };
 
 /** Returns all interfaces and VLANs that are not ignored. */
-function addressed(devices: readonly Device[]): Addressed[] {
+export function addressed(devices: readonly Device[]): Addressed[] {
   return devices.flatMap((device, i) => {
     const { interface: name, vlans = [] } = device;
     const path = [...INTERFACES, i];
@@ -143,6 +143,15 @@ function addressed(devices: readonly Device[]): Addressed[] {
       )),
     ];
   });
+}
+
+/** Returns the valid static addresses of an interface or a VLAN, each with its path. */
+export function staticAddresses({ path, cidr = "", addresses = [] }: Addressed): [Path, string][] {
+  const all: [Path, string][] = [
+    [[...path, "cidr"], cidr],
+    ...addresses.map((text, j): [Path, string] => [[...path, "addresses", j], text]),
+  ];
+  return all.filter(([, text]) => isCidr(text));
 }
 
 /** Whether more than two machines can be in a network. */
@@ -164,12 +173,9 @@ export const addressing: Rule = {
     const devices = machine.network?.interfaces ?? [];
     const entries = addressed(devices);
     const taken = new Map<string, string>();
-    for (const { name, path, cidr, addresses = [], dhcp, dhcpOptions } of entries) {
-      const own: [Path, string][] = [
-        [[...path, "cidr"], cidr ?? ""],
-        ...addresses.map((text, j): [Path, string] => [[...path, "addresses", j], text]),
-      ];
-      for (const [place, text] of own.filter(([, text]) => isCidr(text))) {
+    for (const entry of entries) {
+      const { name, path, dhcp, dhcpOptions } = entry;
+      for (const [place, text] of staticAddresses(entry)) {
         const { address, prefix } = parseCidr(text);
         const other = taken.get(address);
         if (other !== undefined && other !== name) {
