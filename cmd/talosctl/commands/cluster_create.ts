@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import { flag, kebab, parseDurationMs, UsageError, type Values } from "$lib/cli/mod.ts";
+import { flag, kebab, UsageError, type Values } from "$lib/cli/mod.ts";
 import { checkEndpoint, type GenerateInput, parsePatch } from "$lib/config/mod.ts";
 import { IMAGE_PREFIX } from "$lib/version/mod.ts";
 import { chooseBoot, hasStateDisk } from "../cluster/boot.ts";
@@ -18,9 +18,6 @@ const ACCELERATORS = ["kvm", "hvf", "tcg"] as const;
 
 /** Default memory in MiB, with and without Kubernetes. */
 const MEMORY = { kubernetes: 4096, bare: 2048 } as const;
-
-/** The default limit for waiting. It is extended as long as there is progress. */
-const WAIT_MS = parseDurationMs("20m");
 
 const hidden = { hidden: true } as const;
 
@@ -146,7 +143,6 @@ const FLAGS = {
   }),
   wait: flag.boolean("wait for the cluster to be ready before returning", { fallback: true }),
   waitTimeout: flag.duration("timeout to wait for the cluster to be ready", {
-    fallback: WAIT_MS,
     shownFallback: "as long as there is progress",
   }),
   withApplyConfig: flag.boolean("apply the configurations to machines in maintenance mode"),
@@ -219,7 +215,7 @@ export const clusterCreateCommand = command({
       crashdump: flags.crashdump,
       until: milestone(flags),
       saved: flags.saved,
-      limitMs: flags.waitTimeout === WAIT_MS ? undefined : flags.waitTimeout,
+      limitMs: flags.waitTimeout || undefined,
       signal,
       say: (line) => out.note(line),
     });
