@@ -65,6 +65,8 @@ clusterTest(
   async () => {
     fleet.installers[LAST] = await renamedInstaller(LAST, join(directory, "last"));
     const before = await cluster.members();
+    // A fast machine would rejoin etcd before its lock expires, and the next one could upgrade, too.
+    const finishReboots = await cluster.delayReboots();
     let over = false;
     const asked = cluster.user.run([
       ...["-n", MASTERS.join(), "upgrade", "--preserve=false", "--wait=false"],
@@ -79,6 +81,7 @@ clusterTest(
       await new Promise((resolve) => setTimeout(resolve, PAUSE_MS));
     }
     const { code, stderr } = await asked;
+    await finishReboots();
     say(`${stderr}the longest time without a write: ${Math.round(longestMs / 1_000)} s`);
     assert.equal(code, 1);
     // The upgraded node has left etcd, so the other two must stay.

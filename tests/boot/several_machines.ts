@@ -2,6 +2,7 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { parsePatch, type PatchOperation } from "$lib/config/mod.ts";
+import { getProcessRef, isRunning } from "../../cmd/talosctl/cluster/process.ts";
 import { monitorCommand } from "../../cmd/talosctl/cluster/saved_machine.ts";
 import type { BuiltImage } from "../../mkimage/oci/build.ts";
 import { run } from "../../mkimage/tools.ts";
@@ -19,6 +20,8 @@ export const WORKER = "10.0.2.18";
 const ADDRESSES = [...MASTERS, WORKER];
 /** Time to create all machines on two busy cores. */
 const CREATE_MINUTES = 90;
+/** Time for a machine to erase its disk and switch off after a reset. */
+const POWER_OFF_MS = 15 * 60_000;
 const PAUSE_MS = 10_000;
 
 /**
@@ -29,6 +32,22 @@ export async function eventually(attempt: () => Promise<void>, timeoutMs: number
   const began = performance.now();
   await until(attempt, timeoutMs, undefined, PAUSE_MS);
   say(`condition met after ${Math.round((performance.now() - began) / 1_000)} s`);
+}
+
+/** Pauses the machines with these QEMU monitors when they reboot. Returns a function that continues them. */
+export async function delayReboots(monitors: readonly string[]): Promise<() => Promise<void>> {
+  for (const monitor of monitors) {
+    await monitorCommand(monitor, "set-action", { reboot: "shutdown", shutdown: "pause" });
+  }
+  return async () => {
+    for (const monitor of monitors) {
+      await monitorCommand(monitor, "set-action", { reboot: "reset", shutdown: "poweroff" });
+      const { status } = await monitorCommand(monitor, "query-status") as { status: string };
+      if (status !== "shutdown") continue;
+      await monitorCommand(monitor, "system_reset");
+      await until(async () => void await monitorCommand(monitor, "cont"), PAUSE_MS);
+    }
+  };
 }
 
 /** Options of `SeveralMachines.create`. */
@@ -184,8 +203,12 @@ export class SeveralMachines implements AsyncDisposable {
 
   /** Connects or disconnects the network of a machine. */
   async setLink(machine: string, up: boolean): Promise<void> {
-    const monitor = join(this.#directoryOf(machine), "monitor.sock");
-    await monitorCommand(monitor, "set_link", { name: "net", up });
+    await monitorCommand(this.#monitorOf(machine), "set_link", { name: "net", up });
+  }
+
+  /** Keeps machines that reboot switched off, like slow firmware, until the returned function is called. */
+  delayReboots(): Promise<() => Promise<void>> {
+    return delayReboots(this.names.map((machine) => this.#monitorOf(machine)));
   }
 
   /** Kills a machine, like a power failure. */
@@ -195,12 +218,14 @@ export class SeveralMachines implements AsyncDisposable {
 
   /**
    * Returns a function that starts a new machine with blank disks and the same settings. Call this method while
-   * the original machine runs, and the returned function after it is off.
+   * the original machine runs. The returned function waits until it is off.
    */
   async replacement(machine: string): Promise<() => Promise<void>> {
-    const cmdline = await Deno.readTextFile(`/proc/${await this.#pid(machine)}/cmdline`);
+    const original = await getProcessRef("qemu", await this.#pid(machine));
+    const cmdline = await Deno.readTextFile(`/proc/${original.pid}/cmdline`);
     const [program = "", ...args] = cmdline.split("\0").slice(0, -1);
     return async () => {
+      await until(async () => assert.ok(!await isRunning(original), "it still runs"), POWER_OFF_MS);
       for (const disk of ["disk.raw", "state.raw"]) {
         const path = join(this.#directoryOf(machine), disk);
         await blankDisk(path, (await Deno.stat(path)).size);
@@ -212,6 +237,10 @@ export class SeveralMachines implements AsyncDisposable {
 
   async #pid(machine: string): Promise<number> {
     return Number(await Deno.readTextFile(join(this.#directoryOf(machine), "qemu.pid")));
+  }
+
+  #monitorOf(machine: string): string {
+    return join(this.#directoryOf(machine), "monitor.sock");
   }
 
   /** Returns the directory of a machine's PID file, disks and console. */
