@@ -116,6 +116,8 @@ export class PodFaults {
     const ageMs = clock.now() - Number(newest.createdAt / 1_000_000n);
     const isRunning = newest.state === ContainerState.CONTAINER_RUNNING;
     if (isRunning && ageMs >= STABLE_MS) return undefined;
+    // A container from before this boot ended because of the shutdown.
+    if (ageMs > clock.monotonic()) return undefined;
     const ended = [newest, ...older].find(({ state, podSandboxId }) =>
       state === ContainerState.CONTAINER_EXITED && podSandboxId === newest.podSandboxId
     );

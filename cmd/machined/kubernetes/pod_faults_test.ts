@@ -47,13 +47,13 @@ async function node() {
     it,
     state,
     pods: new PodFaults(deps),
-    /** Adds a container that was created now. */
-    add(attempt: number, state: ContainerState, namespace = "kube-system") {
+    /** Adds a container that was created now, or at `atMs`. */
+    add(attempt: number, state: ContainerState, namespace = "kube-system", atMs = clock.now()) {
       const labels = {
         "io.kubernetes.pod.namespace": namespace,
         "io.kubernetes.pod.name": "kube-apiserver-a",
       };
-      const createdAt = BigInt(clock.now()) * 1_000_000n;
+      const createdAt = BigInt(atMs) * 1_000_000n;
       const metadata = { name: "kube-apiserver", attempt };
       containers.push({ id: `${attempt}`, podSandboxId: "1", metadata, labels, createdAt, state });
     },
@@ -122,6 +122,16 @@ Deno.test("PodFaults reports a lack of memory, and why a container was not start
   assert.match(await pods.find() ?? "", /ending with code 1: exec: no such file; see/);
   status.exitCode = 0;
   assert.equal(await pods.find(), undefined);
+});
+
+Deno.test("PodFaults ignores a container that the last shutdown has killed", async () => {
+  const { pods, add, status, clock } = await node();
+  status.exitCode = 137;
+  add(1, EXITED, "kube-system", clock.now() - clock.monotonic() - 60 * MINUTE_MS);
+  assert.equal(await pods.find(), undefined);
+  await clock.advance(10_000);
+  add(2, EXITED);
+  assert.match(await pods.find() ?? "", /keeps ending with code 137/);
 });
 
 Deno.test("PodFaults reports an image that cannot be pulled, and rarely tries to pull it", async () => {
