@@ -22,6 +22,7 @@ import {
   RootSecrets,
 } from "$lib/resources/mod.ts";
 import { createCsr, createKey, issueClientLeaf, NO_SANS, verifyCertificate } from "$lib/pki/mod.ts";
+import { SecureHttp } from "$lib/secure_http/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { putControlPlane, testSecrets } from "../controllers_testing.ts";
 import { EtcdAccess } from "../etcd/access.ts";
@@ -318,5 +319,19 @@ testWithControlPlane(
       await refused(/flannel may not change the labels of nodes/, "worker", "labels");
       await patch("worker", "annotations");
     });
+  },
+);
+
+testWithControlPlane(
+  "the API server exits within the grace period of its pod while a client watches",
+  async () => {
+    await using plane = await RealControlPlane.start();
+    using http = new SecureHttp(plane.api);
+    const watch = http.lines("GET", "/api/v1/namespaces?watch=true");
+    await watch.next();
+    const ended = Array.fromAsync(watch).catch(() => []);
+    const { code, signal } = await plane.stopApiServer(30_000);
+    await ended;
+    assert.deepEqual({ code, signal }, { code: 0, signal: null });
   },
 );

@@ -251,6 +251,8 @@ export function apiServerFlags(config: ApiServerConfig): Flags {
     "service-account-key-file": file("service-account.pub"),
     "service-account-signing-key-file": file("service-account.key"),
     "service-cluster-ip-range": serviceCIDR,
+    // Otherwise open watches delay each stop until the server is killed, 30 seconds later.
+    "shutdown-watch-termination-grace-period": "2s",
     "tls-cert-file": file("apiserver.crt"),
     "tls-cipher-suites": CIPHER_SUITES.join(","),
     "tls-min-version": "VersionTLS12",

@@ -105,6 +105,14 @@ export class RealControlPlane implements AsyncDisposable {
     await this.#untilReady();
   }
 
+  /** Stops the API server like the kubelet: SIGTERM, and SIGKILL after `graceMs`. Returns how it ended. */
+  async stopApiServer(graceMs: number): Promise<Deno.CommandStatus> {
+    const process = this.#processes.get("kube-apiserver")!;
+    const timer = setTimeout(() => process.kill("SIGKILL"), graceMs);
+    process.kill("SIGTERM");
+    return await process.status.finally(() => clearTimeout(timer));
+  }
+
   async #end(component: Component): Promise<void> {
     const process = this.#processes.get(component);
     try {
