@@ -173,6 +173,8 @@ const LINES = 20;
 const CRI_PREFIX = /^\S+ std(?:out|err) [FP] /;
 /** The header of log lines of Kubernetes. Its time and process ID differ with each start. */
 const KLOG_HEADER = /^[IWEF]\d{4} [\d:.]+\s+\d+ [^\]]+\] /;
+/** The API server writes these to the same log. They describe requests, not its own errors. */
+const AUDIT_EVENT = / AUDIT: id=|"apiVersion":"audit\.k8s\.io/;
 const ERROR = /error|failed|invalid|unknown|unable|cannot|panic|fatal|denied/i;
 
 /** Returns the last line of a log that looks like an error, or the last line. Empty if there is no log. */
@@ -187,7 +189,7 @@ async function lastError(path: string): Promise<string> {
   } catch {
     // The kubelet has removed it.
   }
-  const lines = text.trimEnd().split("\n")
+  const lines = text.trimEnd().split("\n").filter((line) => !AUDIT_EVENT.test(line))
     .map((line) => line.replace(CRI_PREFIX, "").replace(KLOG_HEADER, ""));
   return lines.findLast((line) => ERROR.test(line)) ?? lines.at(-1) ?? "";
 }

@@ -69,6 +69,7 @@ Deno.test("PodFaults reports the error in the log of an API server that keeps en
     status.logPath,
     `${time} stderr F I0102 03:04:05.678901       1 options.go:249] external host was not specified\n` +
       `${time} stderr F E0102 03:04:05.678901       1 run.go:72] "command failed" err="no such plugin"\n` +
+      `${time} stdout F ${time} AUDIT: id="1" method="get" uri="/api/v1/pods/unknown"\n` +
       `${time} stderr F bye\n`,
   );
   add(0, EXITED);
