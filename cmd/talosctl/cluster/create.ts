@@ -42,6 +42,7 @@ import {
   needsKubernetes,
   networkState,
   nextStage,
+  overloadWarning,
   planNodes,
 } from "./plan.ts";
 import { EmptyConsole, inStages, Progress, WaitError } from "./wait.ts";
@@ -111,10 +112,15 @@ async function createWith(
 ): Promise<CreatedCluster> {
   const { arch, boot, emptyConsoleMs, network, signal, userDisks, say } = options;
   signal.throwIfAborted();
+  const emulated = accelerator === "tcg";
+  if (emulated && needsKubernetes(options.until)) {
+    const warning = overloadWarning(options.masters, navigator.hardwareConcurrency);
+    if (warning !== undefined) say(warning);
+  }
   const start = await SavedStart.of(host, options, accelerator);
   const continued = await start?.restore();
   if (continued) return continued;
-  const kernelArguments = accelerator === "tcg" ? EMULATED_ARGUMENTS : [];
+  const kernelArguments = emulated ? EMULATED_ARGUMENTS : [];
   const record = await reserveAddresses(host, options.directory, async (reserved) => {
     const freeAddress = (used: ReadonlySet<string>) =>
       freeLoopback(canListen, used.union(reserved));

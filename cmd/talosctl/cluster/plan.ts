@@ -134,6 +134,13 @@ export function nextStage(
   return emulated && wanted > hostCpus && first ? [first] : [...missing];
 }
 
+/** Returns a warning if this host is too small to emulate the control planes, each of which keeps a CPU busy. */
+export function overloadWarning(controlPlanes: number, hostCpus: number): string | undefined {
+  if (controlPlanes <= hostCpus) return undefined;
+  return `warning: ${controlPlanes} emulated control planes need a CPU each, but this host has ${hostCpus}, ` +
+    "so the cluster may never become healthy; use --masters 1, or a host with KVM";
+}
+
 /**
  * Returns the steps in which `cluster start` continues an interrupted `create`. Each has all machines that run
  * afterwards.

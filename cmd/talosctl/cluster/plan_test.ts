@@ -7,6 +7,7 @@ import {
   machineNetwork,
   networkState,
   nextStage,
+  overloadWarning,
   planNodes,
   startSteps,
 } from "./plan.ts";
@@ -109,6 +110,12 @@ for (
     assert.deepEqual(steps, want.map((count) => NODES.slice(0, count)));
   });
 }
+
+Deno.test("overloadWarning() warns only about several control planes with less than a CPU each", () => {
+  assert.match(overloadWarning(3, 2) ?? "", /3 emulated control planes .* host has 2.*--masters 1/);
+  assert.equal(overloadWarning(3, 3), undefined);
+  assert.equal(overloadWarning(1, 1), undefined);
+});
 
 const ASKED = { cidr: "172.20.7.9/22", mtu: 1400, nameservers: [], useVip: true };
 
