@@ -40,7 +40,9 @@ async function leave(
         { signal }: { signal?: AbortSignal } = {},
       ) {
         if (method === "cluster/member/list") return { members };
-        if (method === "maintenance/status") return { header: { member_id: "1" }, leader: "1" };
+        if (method === "maintenance/status") {
+          return { header: { member_id: through === "own" ? OWN.ID : OTHER.ID }, leader: OWN.ID };
+        }
         steps.push(`${through}: ${method} ${request.ID ?? request.targetID}`);
         if (method !== "cluster/member/remove") return {};
         client.abort();
