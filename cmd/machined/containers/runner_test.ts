@@ -163,8 +163,10 @@ native(
     await world.until(() => waiting().length > 0);
     // Time for three more attempts, of which two fail for the same reason.
     await new Promise((resolve) => setTimeout(resolve, 3_500));
-    assert.deepEqual(waiting(), [...new Set(waiting())]);
+    const logged = waiting();
+    // Without containerd, a failed assertion would leave the container running on this host.
     await world.rig.launch();
+    assert.deepEqual(logged, [...new Set(logged)]);
     assert.deepEqual(await world.tasks(), before);
     await world.manager.stop();
     assert.equal(world.lines.at(-1), "bye");
