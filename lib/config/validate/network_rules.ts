@@ -103,8 +103,7 @@ export const vipAddresses: Rule = {
     for (const { name, path, vip: { ip = "" } = {} } of entries) {
       const own = entries.filter((one) => one.name === name);
       if (!isAddress(ip) || own.some(({ dhcp }) => dhcp)) continue;
-      const networks = own.flatMap(({ cidr = "", addresses = [] }) => [cidr, ...addresses])
-        .filter(isCidr).map(parseCidr)
+      const networks = own.flatMap(staticAddresses).map(([, text]) => parseCidr(text))
         // Skip /31 and /32: some clouds assign single addresses, not networks.
         .filter((one) => isIpv6(one.address) === isIpv6(ip) && isMultiHost(one));
       if (networks.length === 0 || networks.some((one) => isInNetwork(ip, one))) continue;
