@@ -34,22 +34,6 @@ export async function eventually(attempt: () => Promise<void>, timeoutMs: number
   say(`condition met after ${Math.round((performance.now() - began) / 1_000)} s`);
 }
 
-/** Pauses the machines with these QEMU monitors when they reboot. Returns a function that continues them. */
-export async function delayReboots(monitors: readonly string[]): Promise<() => Promise<void>> {
-  for (const monitor of monitors) {
-    await monitorCommand(monitor, "set-action", { reboot: "shutdown", shutdown: "pause" });
-  }
-  return async () => {
-    for (const monitor of monitors) {
-      await monitorCommand(monitor, "set-action", { reboot: "reset", shutdown: "poweroff" });
-      const { status } = await monitorCommand(monitor, "query-status") as { status: string };
-      if (status !== "shutdown") continue;
-      await monitorCommand(monitor, "system_reset");
-      await until(async () => void await monitorCommand(monitor, "cont"), PAUSE_MS);
-    }
-  };
-}
-
 /** Options of `SeveralMachines.create`. */
 export interface SeveralMachinesOptions {
   readonly name: string;
@@ -207,8 +191,20 @@ export class SeveralMachines implements AsyncDisposable {
   }
 
   /** Keeps machines that reboot switched off, like slow firmware, until the returned function is called. */
-  delayReboots(): Promise<() => Promise<void>> {
-    return delayReboots(this.names.map((machine) => this.#monitorOf(machine)));
+  async delayReboots(): Promise<() => Promise<void>> {
+    const monitors = this.names.map((machine) => this.#monitorOf(machine));
+    for (const monitor of monitors) {
+      await monitorCommand(monitor, "set-action", { reboot: "shutdown", shutdown: "pause" });
+    }
+    return async () => {
+      for (const monitor of monitors) {
+        await monitorCommand(monitor, "set-action", { reboot: "reset", shutdown: "poweroff" });
+        const { status } = await monitorCommand(monitor, "query-status") as { status: string };
+        if (status !== "shutdown") continue;
+        await monitorCommand(monitor, "system_reset");
+        await until(async () => void await monitorCommand(monitor, "cont"), PAUSE_MS);
+      }
+    };
   }
 
   /** Kills a machine, like a power failure. */
