@@ -98,7 +98,7 @@ async function create(host: Host, options: CreateOptions): Promise<CreatedCluste
       `the first machine does not start with ${accelerator}: ${error.message}. ` +
         "Creating the cluster again with tcg (slower)",
     );
-    // Emulated machines need other CPUs and kernel arguments, also in their configurations.
+    // Emulated machines need other kernel arguments, also in their configurations.
     await destroyCluster(host.files, directory, () => {});
     return await createWith(host, options, { accelerator: "tcg", firmware });
   }
