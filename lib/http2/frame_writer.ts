@@ -20,6 +20,8 @@ export interface SendSocket {
 
 /** Buffered bytes at which frames are written to the socket immediately. */
 const FLUSH_BYTES = 64 * 1024;
+/** How long the acknowledgement of a ping waits for another frame, in milliseconds. */
+const PING_ACK_DELAY_MS = 10;
 
 /**
  * Writes frames, and the bodies of streams as far as the flow-control windows allow. Frames are
@@ -33,6 +35,7 @@ export class FrameWriter {
   readonly #ready = new Set<Http2Stream>();
   #window = DEFAULT_WINDOW;
   #scheduled = false;
+  #ackTimer: ReturnType<typeof setTimeout> | undefined;
   #blocked = false;
 
   constructor(socket: SendSocket) {
@@ -174,11 +177,23 @@ export class FrameWriter {
     this.#frame(FRAME.SETTINGS, FLAG.ACK, 0);
   }
 
-  /** Sends a ping, or acknowledges the peer's ping with the payload `answerTo`. */
-  ping(answerTo?: Uint8Array): void {
-    this.#header(8, FRAME.PING, answerTo ? FLAG.ACK : 0, 0);
-    this.#out.bytes(answerTo ?? new Uint8Array(8));
-    this.#written();
+  /** Sends a ping. */
+  ping(): void {
+    this.#frame(FRAME.PING, 0, 0, 0, 0);
+  }
+
+  /**
+   * Acknowledges the peer's ping together with the next frame, or after `PING_ACK_DELAY_MS`. grpc-go sends a ping
+   * after each response to estimate the bandwidth, so an immediate answer would add a packet to each call.
+   */
+  acknowledgePing(payload: Uint8Array): void {
+    this.#header(8, FRAME.PING, FLAG.ACK, 0);
+    this.#out.bytes(payload);
+    if (this.#out.length >= FLUSH_BYTES) return this.flush();
+    this.#ackTimer ??= setTimeout(() => {
+      this.#ackTimer = undefined;
+      this.flush();
+    }, PING_ACK_DELAY_MS);
   }
 
   #frame(type: number, flags: number, id: number, ...numbers: readonly number[]): void {

@@ -337,7 +337,7 @@ export class Http2Session extends Emitter<SessionEvents> implements FrameHandler
 
   /** @internal */
   onPing(payload: Uint8Array): void {
-    this.#out.ping(payload);
+    this.#out.acknowledgePing(payload);
   }
 
   /** @internal */
