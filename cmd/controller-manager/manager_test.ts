@@ -45,6 +45,7 @@ async function upgraded(
   const node = (address: string): Promise<NodeApi> =>
     Promise.resolve({
       snapshot: () => Promise.resolve({ ...BEFORE, bootId: machines[address]! }),
+      bootId: () => Promise.resolve(machines[address]!),
       unhealthyService: () => Promise.resolve(undefined),
       upgrade: () => {
         asked.push(address);

@@ -26,6 +26,8 @@ export interface NodeApi {
    * Reads the state of the release. @throws {Error} if the node does not respond or reports none
    */
   snapshot(signal: AbortSignal): Promise<ReleaseSnapshot>;
+  /** Reads the ID of the current boot. @throws {Error} */
+  bootId(signal: AbortSignal): Promise<string>;
   /** Returns which service is unhealthy, or undefined. @throws {Error} */
   unhealthyService(signal: AbortSignal): Promise<string | undefined>;
   /** Requests an upgrade. The node pulls the image before it responds. */
@@ -56,8 +58,15 @@ export class TalosNode implements NodeApi {
     const { messages } = await withApiErrors(() =>
       resources.get({ type, namespace, id: NODE_UPGRADE }, { signal })
     );
+    return parseReleaseSnapshot(
+      messages.find(({ resource }) => resource)?.resource?.spec?.yaml,
+      await this.bootId(signal),
+    );
+  }
+
+  bootId(signal: AbortSignal): Promise<string> {
     const file = this.#machine.read({ path: BOOT_ID_FILE }, { signal, timeoutMs: ANSWER_MS });
-    const bootId = await withApiErrors(async () => {
+    return withApiErrors(async () => {
       let text = "";
       for await (const { bytes } of file) {
         text += new TextDecoder().decode(bytes);
@@ -65,10 +74,6 @@ export class TalosNode implements NodeApi {
       }
       return text.slice(0, BOOT_ID_BYTES);
     });
-    return parseReleaseSnapshot(
-      messages.find(({ resource }) => resource)?.resource?.spec?.yaml,
-      bootId,
-    );
   }
 
   async unhealthyService(signal: AbortSignal): Promise<string | undefined> {
@@ -243,10 +248,14 @@ export class LogFollower {
 
   async #follow(name: string, node: NodeApi, signal: AbortSignal): Promise<void> {
     const logFault = logChanges(this.log);
-    // Skip what was logged before the upgrade, but read everything after a reboot.
-    for (let fromStart = false; !signal.aborted; fromStart = true) {
+    let followedBoot: string | undefined;
+    for (let first = true; !signal.aborted; first = false) {
       try {
-        for await (const line of node.logs(fromStart, signal)) {
+        // Read the whole log only after a reboot: not before the upgrade, nor after a network failure.
+        const boot = await node.bootId(signal);
+        if (first) followedBoot = boot;
+        for await (const line of node.logs(boot !== followedBoot, signal)) {
+          followedBoot = boot;
           logFault("");
           const text = line.slice(0, MAX_LINE);
           this.#last.set(name, text);

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { systemClock } from "$lib/clock/mod.ts";
 import {
   CallRegistry,
   DEADLINES,
@@ -10,7 +11,7 @@ import {
 import { TestPki } from "$lib/grpc/testing.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { ResourceService } from "$proto/resource/resource_pb.ts";
-import { TalosNode } from "./node_api.ts";
+import { LogFollower, type NodeApi, TalosNode } from "./node_api.ts";
 
 Deno.test("TalosNode reads only the boot ID from a node that sends more", async () => {
   const pki = await TestPki.create();
@@ -41,4 +42,31 @@ Deno.test("TalosNode reads only the boot ID from a node that sends more", async 
   node.close();
   registry.close();
   await server.close();
+});
+
+Deno.test("LogFollower reads a log from its start only once after each reboot", async () => {
+  const connections = [
+    { boot: "old", lines: ["upgrading"] },
+    { boot: "old", lines: ["rebooting"] },
+    { boot: "new", lines: [] },
+    { boot: "new", lines: ["booted"] },
+    { boot: "new", lines: ["healthy"] },
+  ];
+  const fromStart: boolean[] = [];
+  const done = Promise.withResolvers<void>();
+  const stop = new AbortController();
+  const node: Pick<NodeApi, "bootId" | "logs"> = {
+    bootId: () => Promise.resolve(connections[0]!.boot),
+    async *logs(all) {
+      fromStart.push(all);
+      yield* connections.shift()!.lines;
+      if (connections.length > 0) throw new Error("the connection broke");
+      stop.abort();
+      done.resolve();
+    },
+  };
+  const clock = { ...systemClock, sleep: () => Promise.resolve() };
+  new LogFollower(clock, () => {}).watch(new Map([["n", node as NodeApi]]), stop.signal);
+  await done.promise;
+  assert.deepEqual(fromStart, [false, false, true, true, false]);
 });
