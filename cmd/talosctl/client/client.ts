@@ -15,14 +15,8 @@ import { formatDuration, InterruptError, UsageError } from "$lib/cli/mod.ts";
 import { unlessAborted } from "$lib/clock/mod.ts";
 import { call, type CallRequest, frameOf, keyFingerprint } from "$lib/grpc/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import {
-  Balancer,
-  type Connection,
-  DialError,
-  endpointName,
-  type Identity,
-  parseEndpoint,
-} from "./endpoints.ts";
+import { Balancer, type Connection } from "./balancer.ts";
+import { DialError, endpointName, type Identity, parseEndpoint } from "./endpoints.ts";
 import {
   LocalRpcError,
   type NodeFailure,

@@ -1,159 +1,15 @@
-/** The endpoints of a cluster, and the connections to them. */
+/** Parses the address of an endpoint, connects to it, and explains why a connection failed. */
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import * as net from "node:net";
 import { Duplex } from "node:stream";
 import * as tls from "node:tls";
 import { formatDuration } from "$lib/cli/mod.ts";
-import { Channel } from "$lib/grpc/mod.ts";
 import { APID_PORT } from "$lib/paths/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { ProxyEnvironment } from "./proxy.ts";
 
-/** Time without data after which a connection is checked with a ping, and the limit for the answer. */
-const PINGS = { pingAfterMs: 20_000, pongMs: 10_000 } as const;
-
-const NO_CERTIFICATE = "it requires a client certificate, and this context has none";
-
-/** A connection to one endpoint. */
-export class Connection implements Disposable {
-  readonly channel: Channel;
-  /** Whether the node has answered a call on this connection, which shows that it accepts this client. */
-  answered = false;
-  /** Monotonic time of the last failure to connect, in milliseconds. */
-  failedAt = -Infinity;
-  #fault: unknown;
-
-  constructor(
-    readonly endpoint: Endpoint,
-    readonly identity: Identity,
-    dialMs: number,
-    readonly env: ProxyEnvironment = {},
-  ) {
-    const open = async () => {
-      const socket = await dial(endpoint, identity, dialMs, env);
-      // A node refuses a client that it accepted before, for example after its CA was replaced.
-      this.answered = false;
-      this.#fault = undefined;
-      socket.on("error", (error) => this.#fault = error);
-      return socket;
-    };
-    this.channel = new Channel(endpointName(endpoint), open, PINGS);
-  }
-
-  /** Returns why the node refuses this client, if it does. */
-  async refusal(): Promise<string | undefined> {
-    if (this.answered) return undefined;
-    const refusal = credentialFault(this.identity) ?? clientRefusal(this.endpoint, this.#fault) ??
-      await refusalOf(this.endpoint, this.identity, this.env);
-    // A node requires a certificate as soon as it has a configuration.
-    return this.identity.accept && refusal?.endsWith(NO_CERTIFICATE)
-      ? refusal.replace(NO_CERTIFICATE, "it is not in maintenance mode, omit --insecure")
-      : refusal;
-  }
-
-  [Symbol.dispose](): void {
-    this.channel.close();
-  }
-}
-
-/** Options of a balancer. */
-export interface BalancerOptions {
-  readonly endpoints: readonly Endpoint[];
-  readonly identity: Identity;
-  /**
-   * `balanced`: in random order, each call goes to the next endpoint that works.
-   * `ordered`: the first that connects answers all calls.
-   */
-  readonly order: "balanced" | "ordered";
-  readonly dialMs: number;
-  /** Variables that can name a proxy. Default: none. */
-  readonly env?: ProxyEnvironment | undefined;
-}
-
-/** How long an endpoint is tried last after a failure to connect. */
-const DOWN_MS = 60_000;
-
-/** Delay before the next endpoint is tried in parallel, in the order `balanced`. */
-const NEXT_ATTEMPT_MS = 1_000;
-
-/** Returns the first connection, or undefined if all attempts failed or after `ms` milliseconds. */
-async function firstOf(
-  attempts: readonly Promise<Connection | undefined>[],
-  ms?: number,
-): Promise<Connection | undefined> {
-  const first = Promise.withResolvers<Connection | undefined>();
-  const timer = ms === undefined ? undefined : setTimeout(() => first.resolve(undefined), ms);
-  for (const attempt of attempts) {
-    attempt.then((connection) => connection && first.resolve(connection), first.reject);
-  }
-  Promise.all(attempts).then(() => first.resolve(undefined), () => {});
-  return await first.promise.finally(() => clearTimeout(timer));
-}
-
-/** Connections to the endpoints of a cluster, opened when calls need them. */
-export class Balancer implements Disposable {
-  readonly #connections: readonly Connection[];
-  #next = 0;
-
-  constructor(readonly options: BalancerOptions) {
-    const { endpoints, identity, order, dialMs, env } = options;
-    this.#connections = (order === "ordered" ? endpoints : shuffled(endpoints))
-      .map((endpoint) => new Connection(endpoint, identity, dialMs, env));
-  }
-
-  /** The host of the endpoint that is tried first. */
-  get first(): string {
-    return this.#connections[0]?.endpoint.host ?? "";
-  }
-
-  /** The connections to all endpoints, including those that are down. */
-  get connections(): readonly Connection[] {
-    return this.#connections;
-  }
-
-  /** Returns a connection for the next call. @throws {DialError} with the failure of each endpoint */
-  async connection(): Promise<Connection> {
-    const failures: DialError[] = [];
-    const attempt = async (connection: Connection): Promise<Connection | undefined> => {
-      try {
-        await connection.channel.connect();
-        return connection;
-      } catch (error) {
-        if (!(error instanceof DialError)) throw error;
-        connection.failedAt = performance.now();
-        failures.push(error);
-        return undefined;
-      }
-    };
-    const delayMs = this.options.order === "ordered" ? undefined : NEXT_ATTEMPT_MS;
-    const attempts: Promise<Connection | undefined>[] = [];
-    for (const connection of this.#candidates()) {
-      attempts.push(attempt(connection));
-      const found = await firstOf(attempts, delayMs);
-      if (found) return found;
-    }
-    const found = await firstOf(attempts);
-    if (found) return found;
-    throw failures.length === 1 ? failures[0] : new DialError(
-      `Cannot connect to any of ${this.#connections.length} endpoints:\n${
-        failures.map(({ message }) => `\t* ${message}`).join("\n")
-      }`,
-    );
-  }
-
-  /** Returns the connections in the order to try them. Those that failed recently are last, because they cost time. */
-  #candidates(): Connection[] {
-    const all = this.#connections;
-    const first = this.options.order === "ordered" ? 0 : this.#next++ % all.length;
-    const since = performance.now() - DOWN_MS;
-    const isDown = ({ failedAt }: Connection): number => Number(failedAt > since);
-    return [...all.slice(first), ...all.slice(0, first)].sort((a, b) => isDown(a) - isDown(b));
-  }
-
-  [Symbol.dispose](): void {
-    for (const connection of this.#connections) connection[Symbol.dispose]();
-  }
-}
+/** The reason why a node refuses a client without a certificate. */
+export const NO_CERTIFICATE = "it requires a client certificate, and this context has none";
 
 /** The address of a node's API. */
 export interface Endpoint {
@@ -187,16 +43,6 @@ function endpoint(text: string, host: string, port: string | undefined): Endpoin
 /** Formats an endpoint for messages. */
 export function endpointName({ host, port }: Endpoint): string {
   return host.includes(":") ? `[${host}]:${port}` : `${host}:${port}`;
-}
-
-/** Returns `items` in random order, so that clients use different endpoints. */
-export function shuffled<T>(items: readonly T[], random: () => number = Math.random): T[] {
-  const result = [...items];
-  for (let last = result.length - 1; last > 0; last--) {
-    const other = Math.floor(random() * (last + 1));
-    [result[last], result[other]] = [result[other] as T, result[last] as T];
-  }
-  return result;
 }
 
 /** The client's certificate and the CA that it trusts, as PEM, from a context of talosconfig. */
@@ -314,7 +160,7 @@ async function dialProxy(
 }
 
 /** Returns which credentials of a context are not valid. The runtime reports only an "unsupported protocol". */
-function credentialFault({ ca, cert, key }: Identity): string | undefined {
+export function credentialFault({ ca, cert, key }: Identity): string | undefined {
   const isValid = (read: () => unknown): boolean => {
     try {
       read();
@@ -378,7 +224,7 @@ export function dialFailure(endpoint: Endpoint, error: unknown): string {
 }
 
 /** Describes the TLS alert of a node that refused this client's certificate, if `error` is one. */
-function clientRefusal(endpoint: Endpoint, error: unknown): string | undefined {
+export function clientRefusal(endpoint: Endpoint, error: unknown): string | undefined {
   const text = error instanceof Error
     ? `${error.message} ${String(error.cause ?? "")}`
     : String(error);

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { TestNode, testPki } from "../testing/cluster.ts";
-import { dial, dialFailure, endpointName, parseEndpoint, shuffled } from "./endpoints.ts";
+import { dial, dialFailure, endpointName, parseEndpoint } from "./endpoints.ts";
 
 for (
   const [text, host, port, name] of [
@@ -28,12 +28,6 @@ for (
     assert.throws(() => parseEndpoint(text), /^TypeError: Cannot use endpoint/);
   });
 }
-
-Deno.test("shuffled() returns all items in the order of the random numbers", () => {
-  assert.deepEqual(shuffled([1, 2, 3], () => 0), [2, 3, 1]);
-  assert.deepEqual(shuffled([1, 2, 3]).sort(), [1, 2, 3]);
-  assert.deepEqual(shuffled([]), []);
-});
 
 Deno.test("dial() connects to an IPv6 address with a zone", async () => {
   const pki = await testPki();
