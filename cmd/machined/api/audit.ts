@@ -66,7 +66,7 @@ export class AuditLog {
   /** Reads the records of earlier boots into the log, once, and waits until all records so far are saved. */
   async load(): Promise<void> {
     const { loadMs = LOAD_MS } = this.deps;
-    const fault = "Cannot read the audit log: the disk does not respond within";
+    const fault = "Cannot read the audit log: the disk did not respond within";
     try {
       await withTimeLimit(this.#inTurn(), loadMs, fault);
     } catch (error) {

@@ -143,7 +143,7 @@ Deno.test("AuditLog shows its records while a write to the disk hangs", async ()
   audit.record("two");
   assert.equal(text(), "one\ntwo\n");
   await audit.load();
-  assert.deepEqual(faults, ["Cannot read the audit log: the disk does not respond within 0.05 s"]);
+  assert.deepEqual(faults, ["Cannot read the audit log: the disk did not respond within 0.05 s"]);
   using _reader = await Deno.open(path);
   await audit.load();
 });

@@ -168,7 +168,7 @@ export function lifecycleApi(
           const version = await withTimeLimit(
             slots.rollback(ended.signal),
             deps.undoMs ?? UNDO_MS,
-            "Cannot roll back: the disk does not respond within",
+            "Cannot roll back: the disk did not respond within",
           );
           deps.log(`rollback to ${version} requested by API`);
         } catch (error) {
@@ -182,7 +182,9 @@ export function lifecycleApi(
     },
     async reset({ graceful, reboot, systemPartitionsToWipe }, { signal }) {
       refuseDuringWork(deps, "reset");
-      if (power.requested) throw precondition("Cannot reset: the machine reboots or shuts down");
+      if (power.requested) {
+        throw precondition("Cannot reset: the machine is rebooting or shutting down");
+      }
       const labels = systemPartitionsToWipe.filter(({ wipe }) => wipe).map(({ label }) => label);
       // An empty list means the whole disk, but a request with partitions must not erase all of it.
       if (labels.length === 0 && systemPartitionsToWipe.length > 0) {
@@ -258,7 +260,7 @@ async function startUpgrade(deps: LifecycleDeps, request: UpgradeRequest): Promi
       // The wipe is staged only after leaving etcd, so that a failure before that cannot erase the data.
       await slots.stage({ ...staged, preserve: true });
       const stageWipe = () =>
-        withTimeLimit(slots.stage(staged), deps.undoMs ?? UNDO_MS, "META does not respond within");
+        withTimeLimit(slots.stage(staged), deps.undoMs ?? UNDO_MS, "META did not respond within");
       run(deps, sequences.stageUpgrade({ preserve, keepLock, stageWipe }), {}, async (error) => {
         release();
         await slots.takeStaged();

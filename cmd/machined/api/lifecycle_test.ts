@@ -220,7 +220,7 @@ Deno.test("reset() is refused when the machine reboots, and a refused reset does
   });
   await assert.rejects(client.reset({ graceful: true }), refused(/not healthy/));
   await clientOf(powerApi({ power })).reboot({});
-  await assert.rejects(client.reset({}), refused(/the machine reboots or shuts down$/));
+  await assert.rejects(client.reset({}), refused(/the machine is rebooting or shutting down$/));
   assert.deepEqual(orders, []);
 });
 

@@ -192,7 +192,10 @@ Deno.test("loadConfig() uses a saved configuration with persist: false if the ot
     await machine.task.run(NEVER);
     assert.deepEqual(machine.asked, ["http://h/c.yaml"]);
     assert.equal(machine.config.running.value?.text, fleeting);
-    assert.match(machine.log.at(-1)!, /^Cannot use the configuration.*; the one in .* is used$/);
+    assert.match(
+      machine.log.at(-1)!,
+      /^Cannot use the configuration.*; using the configuration in /,
+    );
   }
 });
 

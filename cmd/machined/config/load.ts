@@ -70,7 +70,7 @@ export function loadConfig(machine: ConfigTaskDeps): Task {
         signal.throwIfAborted();
         // Otherwise no machine could boot while the server is down, or after its CD was removed.
         if (!saved) throw error;
-        machine.log(`${messageOf(error)}; the one in ${machine.savedConfig.place} is used`);
+        machine.log(`${messageOf(error)}; using the configuration in ${machine.savedConfig.place}`);
         machine.config.running.set(saved);
       }
     },

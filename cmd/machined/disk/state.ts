@@ -64,8 +64,8 @@ export function mountStatePartition(deps: StateDeps): Task {
       const path = `/dev/${volume.device.name}`;
       await modules.load(["xfs"], signal);
       if (volume.format) {
-        const why = volume.device.blank ? "is blank and meant for STATE" : FORMAT_INTERRUPTED;
-        log(`${path} ${why}: creating the volume`);
+        const why = volume.device.blank ? "is blank" : FORMAT_INTERRUPTED;
+        log(`${path} ${why}: creating the volume of STATE`);
         await deps.format(volume.device, STATE, signal);
       }
       const encrypted = !volume.format && volume.device.luksLabel !== undefined;

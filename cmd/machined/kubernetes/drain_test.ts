@@ -65,7 +65,7 @@ Deno.test("drain() lists the remaining pods after a timeout", async () => {
   const { kube } = fakePods([pod("a", "ReplicaSet")], Infinity);
   await assert.rejects(
     drain(kube, "n", { signal: AbortSignal.timeout(50), log: () => {} }),
-    /Cannot drain node "n" in time: apps\/a still run/,
+    /Cannot drain node "n" in time: still waiting for apps\/a/,
   );
 });
 

@@ -152,7 +152,7 @@ export async function drain(
     await systemClock.sleep(EVICTION_RETRY_MS, signal);
   }
   const names = left.map(nameOf).join(", ");
-  throw new Error(`Cannot drain node "${name}" in time: ${names || "its pods"} still run`, {
+  throw new Error(`Cannot drain node "${name}" in time: still waiting for ${names || "its pods"}`, {
     cause: signal.reason,
   });
 }

@@ -226,7 +226,7 @@ export class Releases {
   }
 
   #limited<T>(work: T | Promise<T>): Promise<T> {
-    return withTimeLimit(work, this.#deps.metaMs ?? LAST_CHECK_MS, "META does not respond within");
+    return withTimeLimit(work, this.#deps.metaMs ?? LAST_CHECK_MS, "META did not respond within");
   }
 
   async #fail(cause: string): Promise<void> {

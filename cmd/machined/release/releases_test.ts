@@ -140,7 +140,7 @@ Deno.test("Releases requests the reboot with the reason although the disk hangs"
   assert.equal(
     await asked.promise,
     "v2 failed: not healthy within 0 s: the boot has not finished; the other checks failed: " +
-      "META does not respond within 0.01 s",
+      "META did not respond within 0.01 s",
   );
 });
 

@@ -82,7 +82,9 @@ const FLAGS = {
     choices: ["auto", "kvm", "hvf", "tcg"],
   }),
   cidr: flag.string("CIDR of the cluster network", { fallback: DEFAULT_NETWORK.cidr }),
-  configPatch: flag.string("patch generated machineconfigs (JSON or YAML), or @ and its file"),
+  configPatch: flag.string(
+    "patch generated machineconfigs (JSON or YAML); @FILE reads it from a file",
+  ),
   cpus: flag.float("the share of CPUs as fraction (each container/VM)", { fallback: 2 }),
   crashdump: flag.boolean("print debug crashdump to stderr when cluster startup fails"),
   customCniUrl: flag.string("install custom CNI from the URL (Talos cluster)"),
@@ -99,7 +101,7 @@ const FLAGS = {
   initrdPath: flag.string("initramfs image to use", { fallback: "dist/initramfs-${ARCH}.xz" }),
   inputDir: flag.string("location of pre-generated config files", { short: "i" }),
   installImage: flag.string("the installer image to use", {
-    shownFallback: "that of this release, or with the tag in $TAG",
+    shownFallback: "the installer of this release, or of the tag in $TAG",
   }),
   isoPath: flag.string("CD to start machines from (created by 'deno task iso')"),
   kubernetesVersion: flag.string("desired kubernetes version to run"),
@@ -119,7 +121,7 @@ const FLAGS = {
     "list of registry mirrors to use in format: <registry host>=<mirror URL>",
   ),
   saved: flag.boolean(
-    "continue a saved cluster with the same settings, or save this one once it is healthy",
+    "restore a saved cluster with the same settings, or save this one once it is healthy",
     { fallback: true },
   ),
   skipInjectingConfig: flag.boolean(

@@ -152,7 +152,7 @@ Lines that the patch does not change stay as they are, comments included.
   args: { usage: "<type> [<id>]", min: 1, max: 2 },
   flags: {
     namespace: flag.string("resource namespace (default is to use default namespace per resource)"),
-    patch: flag.string("the patch to be applied to the resource, or @ and its file", {
+    patch: flag.string("the patch to be applied to the resource; @FILE reads it from a file", {
       short: "p",
     }),
     patchFile: flag.string("a file containing a patch to be applied to the resource"),

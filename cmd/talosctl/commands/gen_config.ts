@@ -45,7 +45,9 @@ setup, usually involving a load balancer, use the IP and port of the load balanc
   args: exactly("<cluster-name> <cluster-endpoint>"),
   flags: {
     additionalSans: flag.list("additional Subject-Alt-Names for the APIServer certificate"),
-    configPatch: flag.string("patch generated machineconfigs (JSON or YAML), or @ and its file"),
+    configPatch: flag.string(
+      "patch generated machineconfigs (JSON or YAML); @FILE reads it from a file",
+    ),
     configPatchControlPlane: flag.string("like --config-patch, for control planes only"),
     // The former name in Talos, where workers have the type join.
     configPatchJoin: flag.string("same as --config-patch-worker", { hidden: true }),

@@ -155,7 +155,7 @@ export const nodeSubnets: Rule = {
       const what = prefix > own
         ? `smaller than the /${own} of one node`
         : family === 6 && own - prefix > MAX_NODE_BITS
-        ? `too large for a /${own} of each node`
+        ? `too large to divide into one /${own} per node`
         : undefined;
       if (what === undefined) continue;
       const path = ["cluster", "network", "podSubnets", i];

@@ -201,7 +201,7 @@ export const addressing: Rule = {
       const limit = mtu || members.find((one) => one.mtu > 0)?.mtu || DEFAULT_MTU;
       for (const [j, vlan] of vlans.entries()) {
         if (ignore || (vlan.mtu ?? 0) <= limit) continue;
-        const what = `${vlan.mtu} is more than the ${limit} of ${name}; set mtu there, too`;
+        const what = `${vlan.mtu} exceeds the MTU of ${name}, ${limit}; raise that, too`;
         yield violation([...INTERFACES, i, "vlans", j, "mtu"], what);
       }
     }
