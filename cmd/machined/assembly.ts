@@ -282,7 +282,7 @@ function consolePageOf(
   return page;
 }
 
-/** Returns why the node does not run the last configuration on trial, or undefined. */
+/** Returns why the last configuration trial was rolled back, or undefined. */
 function rolledBackConfig({ pending }: ConfigStore): string | undefined {
   const cause = pending.value?.rolledBack;
   return cause === undefined ? undefined : `configuration rolled back: ${cause}`;

@@ -26,7 +26,7 @@ export { saveFailure };
 
 /**
  * Time limit for the reboot and shutdown sequences. Stopping pods and unmounting hanging volumes takes up to 15
- * minutes. A system disk that does not respond can block all threads for files, and with them these sequences.
+ * minutes. An unresponsive system disk can block all file I/O threads, and with them these sequences.
  */
 const FINISH_MS = 20 * 60_000;
 
@@ -66,8 +66,8 @@ export async function run(
     ],
     started() {
       resetFailedStarts(log);
-      // By now, the driver of a hardware watchdog is loaded. Loading drivers blocks this process, possibly
-      // for longer than the timeout of the watchdog, so it must not start earlier.
+      // Try again, now that all drivers are loaded. Do not arm such a watchdog earlier: loading drivers can block
+      // this process for longer than its timeout.
       watchdog ??= feed();
       if (watchdog !== undefined) return;
       log("no hardware watchdog: this machine does not restart by itself if it hangs");
@@ -137,8 +137,8 @@ async function untilEnding(deps: LifeDeps): Promise<Ending> {
   const request = deps.power.next();
   const outcome = await Promise.race([request, startUp(deps)]);
   if (outcome instanceof Error) {
-    // A reset stops the services for which the start may still wait. It requests a reboot at its end, unless it is
-    // refused.
+    // A reset can make the start fail, because it stops services. Wait for it: unless it is refused, it ends with its
+    // own reboot or shutdown request.
     while (!deps.power.requested && deps.power.work !== undefined) {
       const { work, workLeftMs } = deps.power;
       const ended = Promise.race([request, deps.power.workEnded()]);
@@ -153,7 +153,7 @@ async function untilEnding(deps: LifeDeps): Promise<Ending> {
     }
     return await finish(deps, await request);
   }
-  // Also after a start that a request has interrupted: the saved failure is that of an earlier one.
+  // Clear the failure that an earlier start has saved, even if a request has interrupted this start.
   deps.saveFailure();
   return await finish(deps, outcome ?? await request);
 }
@@ -184,7 +184,7 @@ async function finish(deps: LifeDeps, request: PowerRequest): Promise<Ending> {
   } catch (error) {
     const reason = messageOf(error);
     deps.log(`${request.action} continues after an error: ${reason}`);
-    // The first failure can be the cause of this one.
+    // Do not overwrite the first failure, which may have caused this one.
     if (request.failure === undefined) deps.saveFailure(`${request.action} failed: ${reason}`);
   }
   return { kind: "requested", action: request.action };

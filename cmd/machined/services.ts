@@ -118,7 +118,7 @@ export function nodeServices(machine: Machine): Service[] {
     combineInWorker: (request) => combineInWorker(request, Deno.mainModule),
   });
   changes.resume(async () => {
-    // A configuration that prevents the API ends with its trial, too.
+    // Limit the wait, so that a configuration that keeps apid from starting is rolled back, too.
     await machine.services.waitUp(["apid"], { timeoutMs: trialMs(host.cmdline) }).catch(() => {});
   });
   const handlers = {
@@ -232,7 +232,7 @@ export function controlPlaneServices(
   ];
 }
 
-/** Failures in a row after which the error of a controller is a problem. The last one is half a minute after the first. */
+/** Consecutive failures, about half a minute in total, after which the error of a controller is reported. */
 const FAILURES = 7;
 
 /** Returns the ignored values of the configuration, and the errors of controllers, such as those of a manifest. */
@@ -262,7 +262,7 @@ export interface MachinedDeps {
   readonly problems?: () => readonly string[];
   readonly socket?: string;
   readonly maintenanceSocket?: string;
-  /** User and group of the socket and its directory. */
+  /** User and group of the sockets, and group of their directory. */
   readonly caller?: number;
 }
 

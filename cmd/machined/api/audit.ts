@@ -17,7 +17,7 @@ export const AUDIT_LOG = "audit";
 
 /** Size at which the log file is rotated. Both files together fit into the log in memory. */
 const FILE_BYTES = 512 * 1024;
-/** Maximum number of records that wait for a slow or unmounted disk. Others are only in memory. */
+/** Maximum number of records that wait for a slow or unmounted disk. The excess is only kept in memory. */
 const MAX_WAITING = 1_000;
 /** Time limit for a disk that does not respond. After that, the log is shown as it is. */
 const LOAD_MS = 5_000;
@@ -39,7 +39,7 @@ export interface AuditDeps {
 export class AuditLog {
   #last: Promise<void> = Promise.resolve();
   #waiting = 0;
-  /** Records that are not in memory yet, because those of earlier boots come first. */
+  /** Records held back from the in-memory log until those of earlier boots are loaded. */
   readonly #early: string[] = [];
   /** Records that are not in the file yet. */
   readonly #unsaved: string[] = [];
@@ -60,7 +60,7 @@ export class AuditLog {
     this.#unsaved.push(line);
     if (this.#unsaved.length > MAX_WAITING) this.#unsaved.shift();
     this.#waiting++;
-    void this.#inTurn().then(() => this.#waiting--);
+    void this.#flush().then(() => this.#waiting--);
   }
 
   /** Reads the records of earlier boots into the log, once, and waits until all records so far are saved. */
@@ -68,14 +68,14 @@ export class AuditLog {
     const { loadMs = LOAD_MS } = this.deps;
     const fault = "Cannot read the audit log: the disk did not respond within";
     try {
-      await withTimeLimit(this.#inTurn(), loadMs, fault);
+      await withTimeLimit(this.#flush(), loadMs, fault);
     } catch (error) {
       this.#logFault(messageOf(error));
       this.#addEarly();
     }
   }
 
-  #inTurn(): Promise<void> {
+  #flush(): Promise<void> {
     this.#last = this.#last.then(async () => {
       try {
         if (this.#bytes === undefined && this.deps.available()) await this.#readFiles();
@@ -173,7 +173,7 @@ function audited(
     const origin = callOrigin(context);
     const recorded = isPrivileged(path) || readsSecret(request, origin, catalog);
     return (result: string) => {
-      if (!recorded || (isUnknown(origin) && result !== "OK")) return;
+      if (!recorded || (isAnonymous(origin) && result !== "OK")) return;
       audit.record(formatRecord(new Date(), path, result, origin));
     };
   };
@@ -223,7 +223,7 @@ function readsSecret(
 }
 
 /** Clients in maintenance mode have no certificate. Their failed calls could fill the log. */
-function isUnknown({ fingerprint, address }: CallOrigin): boolean {
+function isAnonymous({ fingerprint, address }: CallOrigin): boolean {
   return fingerprint === "" && address !== "unix";
 }
 

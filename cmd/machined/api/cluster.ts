@@ -62,8 +62,8 @@ export interface ClusterDeps {
 
 /** Default time limit of a health check. */
 const WAIT_MS = 20 * 60_000;
-/** The address under which this node asks itself for its services. */
-const HERE = "127.0.0.1";
+/** The address at which this node queries its own services. */
+const LOCAL_ADDRESS = "127.0.0.1";
 
 /** Checks the health of the whole cluster from this node and streams the progress. */
 export function clusterService(deps: ClusterDeps): Partial<ServiceImpl<typeof ClusterService>> {
@@ -95,7 +95,7 @@ async function* healthLines(
   const requested = requestedMembers(clusterInfo);
   const members = requested.controlPlane.length > 0
     ? requested
-    : yield* findMembers({ kube, services: () => machine.services(HERE) }, options());
+    : yield* findMembers({ kube, services: () => machine.services(LOCAL_ADDRESS) }, options());
   yield* checkHealth({ members, machine, kube }, options());
 }
 
@@ -108,14 +108,14 @@ function endpointOf(info: ClusterInfo | undefined, { roles }: CallOrigin): strin
   const denied = roleFault("Choosing the Kubernetes endpoint", ["os:admin"], roles);
   if (denied !== undefined) throw new ConnectError(denied, Code.PermissionDenied);
   try {
-    // The HTTP client would also open files of this node.
+    // Without this check, the HTTP client would also open file URLs.
     return kubeUrl(info.forceEndpoint);
   } catch (error) {
     throw new ConnectError(messageOf(error), Code.InvalidArgument);
   }
 }
 
-/** Returns the nodes that the client wants to check. If it names no control plane, Kubernetes knows the nodes. */
+/** Returns the nodes that the client has named. Without a control plane, the check asks Kubernetes. */
 function requestedMembers(info: ClusterInfo | undefined): Members {
   return { controlPlane: info?.controlPlaneNodes ?? [], workers: info?.workerNodes ?? [] };
 }
@@ -293,12 +293,12 @@ export function machineReader(paths: MachinePaths, signal: AbortSignal): Machine
   return {
     async ready(node) {
       const [client, call] = callOf(node);
-      checked((await client.version({}, call)).messages);
+      throwIfFailed((await client.version({}, call)).messages);
     },
     async services(node) {
       const [client, call] = callOf(node);
       const { messages } = await client.serviceList({}, call);
-      return checked(messages).flatMap(({ services }) => services.map(serviceState));
+      return throwIfFailed(messages).flatMap(({ services }) => services.map(serviceState));
     },
     async booted(node) {
       const [client, call] = callOf(node);
@@ -310,7 +310,7 @@ export function machineReader(paths: MachinePaths, signal: AbortSignal): Machine
 }
 
 /** Throws if apid reports in the metadata of a message that the node failed. */
-function checked<T extends { metadata?: { error: string } | undefined }>(messages: T[]): T[] {
+function throwIfFailed<T extends { metadata?: { error: string } | undefined }>(messages: T[]): T[] {
   for (const { metadata } of messages) if (metadata?.error) throw new Error(metadata.error);
   return messages;
 }
@@ -325,7 +325,7 @@ async function* pastEvents(
     return client.events({ tailEvents: -1 }, { ...call, timeoutMs: 0, signal });
   };
   for await (const event of readUntilIdle(open)) {
-    checked([event]);
+    throwIfFailed([event]);
     yield event;
   }
 }

@@ -212,8 +212,8 @@ function kindOf({ configVersion, machineConfig }: GenerateConfigurationRequest):
   return kind;
 }
 
-/** Versions that clients of Talos 0 request by default. They do not run here, so this release's is used. */
-const FORMER_KUBERNETES = /^v?1\.(19|2[0-3])\./;
+/** Kubernetes versions that Talos 0.x clients request by default. They do not run here, so our default is used. */
+const OLD_KUBERNETES = /^v?1\.(19|2[0-3])\./;
 
 function inputOf(
   { clusterConfig, machineConfig }: GenerateConfigurationRequest,
@@ -231,7 +231,7 @@ function inputOf(
     ...(clusterConfig?.allowSchedulingOnMasters ? { allowSchedulingOnMasters: true } : {}),
     ...(installDisk ? { installDisk } : {}),
     ...(installImage ? { installImage } : {}),
-    ...(kubernetesVersion && !FORMER_KUBERNETES.test(kubernetesVersion)
+    ...(kubernetesVersion && !OLD_KUBERNETES.test(kubernetesVersion)
       ? { kubernetesVersion: kubernetesVersion.replace(/^v/, "") }
       : {}),
     ...(networkConfig ? { network: networkOf(networkConfig) } : {}),

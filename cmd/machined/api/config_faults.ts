@@ -60,7 +60,7 @@ export function endpointPortFault(
 
 /**
  * Returns why this machine cannot be the worker that `next` describes, or undefined. Control planes sign the
- * certificate of a worker's API. A machine that only knows itself as control plane would be unreachable.
+ * certificate of a worker's API. A worker that knows no control plane but itself would be unreachable.
  */
 export async function workerFault(
   next: MachineConfig,

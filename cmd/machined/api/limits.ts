@@ -49,13 +49,13 @@ class ClientQueue {
       else if (--calls.running === 0) this.#clients.delete(client);
     };
     if (calls.running < this.maximum) calls.running++;
-    else await nextTurn(calls, leave, context.signal);
+    else await waitForSlot(calls, leave, context.signal);
     return { [Symbol.dispose]: leave };
   }
 }
 
 /** Waits until a call of the client ends and starts this one. */
-async function nextTurn(
+async function waitForSlot(
   { waiting }: ClientCalls,
   leave: () => void,
   signal: AbortSignal,
@@ -67,7 +67,7 @@ async function nextTurn(
   } catch (error) {
     const index = waiting.indexOf(resolve);
     if (index >= 0) waiting.splice(index, 1);
-    // This call was started in the same moment, so start the next one instead.
+    // This call got a slot just as it was aborted, so pass the slot on.
     else leave();
     throw error;
   }

@@ -190,7 +190,7 @@ export class BlockingCalls {
 
   /**
    * Returns the result of `start`. `onLate` gets a result that arrives after the deadline, to close it.
-   * @throws {ConnectError} DeadlineExceeded with `what`, after the deadline or if the limit is reached
+   * @throws {ConnectError} DeadlineExceeded with `what` after the deadline, which includes the time in the queue
    */
   run<T>(what: string, start: () => Promise<T>, onLate?: (value: T) => void): Promise<T> {
     const { deadlineMs = FILE_DEADLINE_MS } = this.options;

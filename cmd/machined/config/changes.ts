@@ -103,7 +103,7 @@ export class ConfigChanges {
    * @throws {ConnectError} with all reasons for a refusal
    */
   apply(data: Uint8Array, mode: ApplyMode, { first = false } = {}): Promise<void> {
-    return this.#changeInTurn(async () => {
+    return this.#enqueueChange(async () => {
       const { config, log, power } = this.deps;
       const running = config.running.value;
       // Checked inside the queue, so that no other call can apply a configuration in between.
@@ -133,7 +133,7 @@ export class ConfigChanges {
 
   /** Returns what `apply` would do. Throws if the text is not a valid configuration. */
   check(data: Uint8Array, mode: ApplyMode): Promise<CheckResult> {
-    return this.#inTurn(async () => {
+    return this.#enqueue(async () => {
       const warnings: string[] = [];
       const running = this.deps.config.running.value;
       const next = await this.#readNext(data, (line) => void warnings.push(line));
@@ -162,7 +162,7 @@ export class ConfigChanges {
    * immediately, the machine reboots, and the time starts when its API is up again.
    */
   try(data: Uint8Array, ms: number): Promise<void> {
-    return this.#changeInTurn(async () => {
+    return this.#enqueueChange(async () => {
       const { config, log } = this.deps;
       const running = config.running.value;
       if (!running) throw precondition("Cannot try the configuration: none is running yet");
@@ -186,7 +186,7 @@ export class ConfigChanges {
 
   /** Confirms the current trial. @throws {ConnectError} if there is none */
   confirm(): Promise<void> {
-    return this.#changeInTurn(async () => {
+    return this.#enqueueChange(async () => {
       const { config, savedConfig, log } = this.deps;
       const texts = await this.#combined(this.#texts(config.running.value), { kind: "confirm" });
       // Removed first, so that no boot reports a rollback while the confirmed configuration runs.
@@ -213,7 +213,7 @@ export class ConfigChanges {
   #startTrial(trial: Trial, ms: number): void {
     this.#trial = trial;
     sleepRunning(this.deps.clock, ms, trial.over.signal)
-      .then(() => this.#inTurn(() => this.#expire(trial)));
+      .then(() => this.#enqueue(() => this.#expire(trial)));
   }
 
   async #expire(trial: Trial): Promise<void> {
@@ -222,7 +222,7 @@ export class ConfigChanges {
     this.#trial = undefined;
     const cause = "it was not confirmed in time";
     if (trial.needsReboot) {
-      // Without this cause, the next boot reports a restart. It uses the previous configuration anyway.
+      // If this save fails, the next boot still rolls back, but reports a restart as the cause.
       await savedConfig.saveTrial({ cause }).catch((error: unknown) => log(messageOf(error)));
       log(`rebooting to roll back the configuration: ${cause}`);
       this.#reboot("the unconfirmed configuration");
@@ -395,8 +395,8 @@ export class ConfigChanges {
     );
   }
 
-  #changeInTurn<T>(work: () => Promise<T>): Promise<T> {
-    return this.#inTurn(async () => {
+  #enqueueChange<T>(work: () => Promise<T>): Promise<T> {
+    return this.#enqueue(async () => {
       if (!this.#isRebooting) return await work();
       throw precondition(
         "Cannot change the configuration: the node reboots to start or to end a trial; try again " +
@@ -405,7 +405,7 @@ export class ConfigChanges {
     });
   }
 
-  #inTurn<T>(work: () => Promise<T>): Promise<T> {
+  #enqueue<T>(work: () => Promise<T>): Promise<T> {
     const turn = this.#last.then(work);
     this.#last = turn.catch(() => {});
     return turn;

@@ -28,7 +28,7 @@ export function dnsServiceIps({ serviceSubnets }: ClusterNetwork): string[] {
   return serviceSubnets.map((subnet) => nthAddress(subnet, 10));
 }
 
-/** Returns the `n`th address after the first one of a subnet. @throws {RangeError} if it is too small */
+/** Returns the network address of a subnet plus `n`. @throws {RangeError} if the subnet is too small */
 export function nthAddress(subnet: string, n: number): string {
   const { address, prefix } = networkOf(parseCidr(subnet));
   const bytes = parseIp(address);

@@ -17,8 +17,8 @@ export interface SavedHostEntryDeps {
 }
 
 /**
- * Saves the `hostEntry` in the reports of networkd. With the one from before the start, networkd knows whether a DHCP
- * server that does not respond would change the name.
+ * Saves the `hostEntry` that networkd reports, the machine's line in /etc/hosts. networkd compares it with that of the
+ * previous boot to decide whether it must wait for a DHCP server, which could change the name.
  */
 export class SavedHostEntry {
   /** The content of the file when the machine started. Undefined until STATE is mounted. */
@@ -62,7 +62,7 @@ export class SavedHostEntry {
   }
 }
 
-/** Returns an empty text if the file is missing or damaged. networkd then waits for DHCP. */
+/** Returns an empty string if the file is missing or damaged. networkd then waits for DHCP. */
 function readEntry(path: string): string {
   try {
     return Deno.readTextFileSync(path).trim();

@@ -57,9 +57,9 @@ export class SavedTime {
   }
 
   /**
-   * Reads the saved time once, then saves the present one. If the clock was set since the last check, saves
-   * the earlier of both times: one wrong response of a time server must not become the earliest possible
-   * time. Returns whether the clock is right.
+   * Reads the saved time once, then saves the present one. If the clock was stepped since the last check, saves
+   * the time with or without that step, whichever is earlier: one wrong response of a time server must not become the
+   * earliest possible time. Returns whether the clock is right.
    */
   async update(): Promise<boolean> {
     const { available, isClockRight, clock, directory, reset } = this.#deps;

@@ -240,7 +240,7 @@ export function hostVolumes(
       const rows = (await Deno.readTextFile(partitions)).split("\n").slice(2);
       const names = rows.map((row) => row.trim().split(/\s+/)[3] ?? "")
         .filter((name) => name !== "" && !NO_VOLUME.test(name));
-      // A device can be removed meanwhile, such as a CD of remote management that connects again.
+      // A device can be removed meanwhile, such as the virtual CD of a BMC that reconnects.
       const devices = names.map((name) => volumeDevice(name).catch(() => undefined));
       return (await Promise.all(devices)).filter((device) => device !== undefined);
     },

@@ -80,10 +80,10 @@ const SYSCTL_MODULES: Readonly<Record<string, string>> = {
 const MODULES_DISABLED = "kernel.modules_disabled";
 
 /** Sysctls of one network interface. networkd may still be creating it. */
-const OF_INTERFACE = /^net\.ipv[46]\.(conf|neigh)\.(?!(all|default)\.)/;
+const INTERFACE_SYSCTL = /^net\.ipv[46]\.(conf|neigh)\.(?!(all|default)\.)/;
 /** Maximum number of checks for missing interfaces, for all sysctls together, and their interval. */
-const LOOKS = 40;
-const LOOK_MS = 250;
+const MAX_POLLS = 40;
+const POLL_MS = 250;
 
 /** Sets `machine.sysctls`. Those that the kernel rejects are reported. */
 export function writeUserSysctls(
@@ -96,7 +96,7 @@ export function writeUserSysctls(
     name: "writeUserSysctls",
     async run(signal) {
       const values = config.running.value?.config.machine.sysctls ?? {};
-      let looks = 0;
+      let polls = 0;
       for (const [name, value] of Object.entries(values)) {
         const dotted = name.replaceAll("/", ".");
         const prefix = Object.keys(SYSCTL_MODULES).find((prefix) => dotted.startsWith(prefix));
@@ -107,8 +107,8 @@ export function writeUserSysctls(
           if (prefix && !sysctls.exists(name)) {
             await modules.load([SYSCTL_MODULES[prefix]!], signal);
           }
-          while (OF_INTERFACE.test(dotted) && !sysctls.exists(name) && looks++ < LOOKS) {
-            await systemClock.sleep(LOOK_MS, signal);
+          while (INTERFACE_SYSCTL.test(dotted) && !sysctls.exists(name) && polls++ < MAX_POLLS) {
+            await systemClock.sleep(POLL_MS, signal);
           }
           sysctls.write(name, value);
         } catch (error) {
@@ -120,21 +120,21 @@ export function writeUserSysctls(
 }
 
 /** Names of the file with the trusted certificates in the guides of 0.9 and on other systems. */
-const OTHER_NAMES = [
+const CA_BUNDLE_ALIASES = [
   ...["/etc/ssl/certs/ca-certificates", "/etc/ssl/certs/ca-bundle.crt", "/etc/ssl/ca-bundle.pem"],
   ...["/etc/ssl/cert.pem", "/etc/pki/tls/cert.pem", "/etc/pki/tls/cacert.pem"],
   ...["/etc/pki/tls/certs/ca-bundle.crt", "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem"],
 ];
 
 function nameInImage(path: string): string {
-  return OTHER_NAMES.includes(path) ? TRUSTED_CERTIFICATES : path;
+  return CA_BUNDLE_ALIASES.includes(path) ? TRUSTED_CERTIFICATES : path;
 }
 
 /** Permissions of a new file if the configuration sets none. */
 const DEFAULT_PERMISSIONS = 0o600;
 
 /**
- * Writes one file. It is always stored on /var. For a path outside /var, it is bind-mounted read-only over
+ * Writes one file. A file outside /var is stored below `store` (default: /var) and bind-mounted read-only over
  * the file of the image. `root` is the root directory.
  *
  * @throws {Error} with the path and the reason; the old file stays then
@@ -298,8 +298,8 @@ function runtimeConfig(path: string, given: string): string {
   const content = given.replace(V1_SHIMS, "$1io.containerd.runc.v2");
   const current = content.replace(V1_RUNTIME_TABLES, '$1"io.containerd.cri.v1.runtime"');
   if (current === content) {
-    // containerd reads a file without a version as one of the current version. As version 2, a file with
-    // registries would replace those of the main file.
+    // containerd assumes the current version if a file has none, so add version 2. Not to a file with
+    // registries: they would then replace those of the main file.
     const lacksVersion = V1_CRI_TABLE.test(content) && !/^\s*version\s*=/m.test(content);
     return lacksVersion && !/\.\s*registry\b/.test(content) ? `version = 2\n${content}` : content;
   }

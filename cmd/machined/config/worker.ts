@@ -15,7 +15,7 @@ export interface CombineRequest {
 /** Input of the worker. */
 export type WorkerRequest = ReadRequest | CombineRequest;
 
-/** Time limit of the worker. The worst text takes seconds on an emulated processor. */
+/** Time limit of the worker. The slowest input takes seconds on an emulated processor. */
 const LIMIT_MS = 45_000;
 
 /**

@@ -124,7 +124,7 @@ interface ContainerdDeps {
 }
 
 const PROGRAM = "/bin/containerd";
-/** The kernel kills the workload first, and the daemons of the node last. */
+/** The OOM killer should end the workload first, and the daemons of the node last. */
 const OOM_SCORE_ADJ = -950;
 /** Makes the Go runtime collect garbage earlier, to leave more memory for pods. */
 const ENV = { GOGC: "50" } as const;

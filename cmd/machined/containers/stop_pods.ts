@@ -213,7 +213,7 @@ async function runPreStop(
 /** Maximum number of redirects, as in Go programs such as the kubelet. */
 const MAX_REDIRECTS = 10;
 
-/** Sends a request and ignores the response. Like the kubelet, it does not verify the certificate of the pod. */
+/** Sends a request and follows redirects. Ignores the body. Like the kubelet, does not verify certificates. */
 async function get(
   url: string,
   headers: Readonly<Record<string, string>>,

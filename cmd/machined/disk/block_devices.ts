@@ -134,8 +134,8 @@ export async function hasSystemDisk(firmware: FirmwareFacts): Promise<boolean> {
 }
 
 /**
- * Returns whether `check` finds one of the devices, without waiting for the others. If it throws, the device is not
- * ready yet.
+ * Returns true as soon as `check` is true for one device, without waiting for the others. A check that throws counts
+ * as false: that device is not ready yet.
  */
 export async function isAny(
   names: readonly string[],
@@ -171,10 +171,10 @@ const STORAGE = /^(loop|mmcblk|nvme|sd|sr|vd|xvd|nbd|pmem)/;
 /** Time limit for reading a disk, so that a hanging disk does not delay the links of others. */
 const READ_LIMIT_MS = 30_000;
 
-/** The longest time limit that a read of each disk has exceeded, in milliseconds, while the read still hangs. */
+/** Disks with a read that still hangs, and the longest time limit that it has exceeded, in milliseconds. */
 const hanging = new Map<string, number>();
 
-/** Maximum number of reads at the same time, also those that hang. The other 8 threads are for the rest of machined. */
+/** Maximum number of concurrent reads, including hanging ones. Leaves 8 of the runtime's 32 threads free. */
 const MAX_READS = 24;
 let runningReads = 0;
 /** Functions that start the reads in the queue. */
@@ -193,7 +193,7 @@ async function limitReads<T>(read: () => Promise<T>): Promise<T> {
 }
 
 /**
- * Reads a disk with a time limit. Fails immediately while an earlier read hangs whose limit was not shorter: each
+ * Reads a disk with a time limit. Fails immediately if an earlier read with at least this limit still hangs: each
  * hanging read occupies one of the 32 threads of the runtime, and each device event starts another scan.
  */
 export async function readDisk<T>(

@@ -75,7 +75,7 @@ export interface PartitionDeps extends Pick<VolumeDeps, "log" | "blockDevices"> 
 }
 
 /**
- * Finishes what an interrupted reset left on the node's disks, repairs the partition table of the system
+ * Finishes wiping the node's disks after an interrupted reset, repairs the partition table of the system
  * disk and extends EPHEMERAL to the end of the disk. Reports disks that only claim to belong to the node.
  */
 export function preparePartitions(deps: PartitionDeps): Task {

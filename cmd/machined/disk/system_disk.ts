@@ -36,8 +36,8 @@ export function systemDisk(devices: readonly BlockDevice[]): SystemDisk | undefi
 }
 
 /**
- * Refuses an installation to a machine that has a system disk. Its configuration was not found there, so the
- * disk has appeared too late, and `machine.install.wipe` would erase the node.
+ * Refuses an installation to a machine that has a system disk. The disk appeared too late for the boot to read
+ * its configuration, and `machine.install.wipe` would erase the node.
  *
  * @throws {Error} if there is a system disk
  */
@@ -127,7 +127,7 @@ async function bootFacts(
 /** How long to wait for the system disk. Hard disks and RAID controllers can take half a minute to start. */
 const APPEAR_MS = 60_000;
 /** Interval between checks for the system disk. */
-const LOOK_MS = 500;
+const POLL_MS = 500;
 
 /** Dependencies of `awaitSystemDisk`. */
 interface SystemDiskWait {
@@ -155,7 +155,7 @@ export function awaitSystemDisk(
       const facts = await bootFacts(log, directory);
       if (facts.startedFrom === undefined && !facts.recorded) return;
       // Count the pauses instead of reading a clock: the machine may be suspended while it waits.
-      for (let waitedMs = 0; !await hasSystemDisk(facts); waitedMs += LOOK_MS) {
+      for (let waitedMs = 0; !await hasSystemDisk(facts); waitedMs += POLL_MS) {
         if (waitedMs === 0) log("waiting for the system disk");
         if (waitedMs >= APPEAR_MS) {
           const fault = `the kernel has not found it within ${APPEAR_MS / 1_000} s`;
@@ -167,7 +167,7 @@ export function awaitSystemDisk(
           log(`continuing without the system disk: ${fault}`);
           return;
         }
-        await clock.sleep(LOOK_MS, signal);
+        await clock.sleep(POLL_MS, signal);
         signal.throwIfAborted();
         // Devices that the kernel has found meanwhile may need other drivers.
         await modules.loadDrivers(signal);

@@ -112,7 +112,7 @@ export interface DeviceLinksDeps {
 /** Events arrive in bursts, so wait this long before a scan. */
 const COALESCE_MS = 100;
 
-/** Updates the links of disks after events. */
+/** Updates the links of disks and serial ports after events. */
 export class DeviceLinks {
   #seen = 0;
   #done = 0;
@@ -120,7 +120,7 @@ export class DeviceLinks {
 
   constructor(readonly deps: DeviceLinksDeps) {}
 
-  /** Schedules a scan of all disks. */
+  /** Schedules a scan of all devices. */
   wake(): void {
     this.#seen++;
     this.#running ??= this.#run().finally(() => this.#running = undefined);
@@ -136,7 +136,7 @@ export class DeviceLinks {
     await this.#running;
   }
 
-  /** Scans the disks until there are no more new events. */
+  /** Scans the devices until there are no more new events. */
   async #run(): Promise<void> {
     while (this.#done < this.#seen) {
       await systemClock.sleep(COALESCE_MS);
@@ -162,7 +162,7 @@ const DIRECTORIES = [
   "by-diskseq",
 ].map((name) => `disk/${name}`).concat("serial/by-id", "serial/by-path");
 
-/** Returns the device of each link. If two devices claim a link, the first by name gets it. */
+/** Returns the device of each link. If two devices claim a link, the first in `devices` gets it. */
 export function wantedLinks(devices: readonly DeviceFacts[]): ReadonlyMap<string, string> {
   const links = new Map<string, string>();
   for (const facts of devices) {

@@ -15,8 +15,8 @@ import { deviceNames, diskFacts, openAndRead, readByDisk } from "./block_devices
 export type UserDisk = NonNullable<MachineConfig["machine"]["disks"]>[number];
 
 /**
- * The disks that each entry has used, the newest last. A replaced disk can return. A disk is written as its GUID and its
- * hardware, because copies of a disk have the same GUID.
+ * The disks that each entry has used, the newest last. Older ones are kept, because a replaced disk can return. Each
+ * is stored as `<GUID> <hardware>`, because copies of a disk have the same GUID.
  */
 export type KnownDisks = Readonly<Record<string, readonly string[]>>;
 
@@ -39,7 +39,7 @@ const LINKS = "/dev/disk/";
 /** The key in `KnownDisks` of disks whose entries were removed from the configuration. */
 const REMOVED = "removed";
 
-/** Returns the key of an entry. One with other mount points is new, so its device is the one that the user sees now. */
+/** Returns the key of an entry. With other mount points it counts as new, and uses the disk that has its name now. */
 function keyOf({ device = "", partitions = [] }: UserDisk): string {
   return [device, ...partitions.map(({ mountpoint = "" }) => mountpoint)].join(" ");
 }
@@ -78,8 +78,8 @@ function findKnown(
 
 /**
  * Returns the current path of each disk. Undefined: the disk is missing, and its name belongs to another one. An empty
- * disk replaces a missing one, and so does one that a node has partitioned: a power failure can have prevented that it
- * was remembered.
+ * disk replaces a missing one, and so does an unknown one that a node has partitioned: power may have failed before it
+ * was recorded.
  */
 export function placeDisks(
   disks: readonly UserDisk[],

@@ -252,7 +252,7 @@ async function mountPointsOf(
   });
 }
 
-/** Links that depend on the content of a disk. Those of a disk with partitions are to the partitions anyway. */
+/** Links that depend on the content of a disk. On a partitioned disk they point to a partition, not the disk. */
 const CONTENT_LINKS = /^\/dev\/disk\/by-(label|uuid|partlabel|partuuid)\//;
 
 /** Returns the partitions of a disk. Partitions an empty disk first. */
@@ -297,7 +297,7 @@ async function partitionsOf(
   return partitions;
 }
 
-/** Reads the partition table of a disk. Repairs it if this release has written it. */
+/** Reads the partition table of a disk. Repairs it if a node has written it for `machine.disks`. */
 async function readPartitionTable(
   disk: BlockFile,
   deps: UserDiskDeps,
@@ -363,7 +363,7 @@ async function mountPartition(
   log(`${target} is on ${path}`);
 }
 
-/** Creates a mount point. Does not follow symbolic links, which a pod could have created on /var. */
+/** Creates a mount point. Throws if its path contains a symbolic link, which a pod could have created on /var. */
 async function makeDirectory(target: string): Promise<void> {
   if (!target.startsWith("/")) throw new Error("mountpoint is not an absolute path");
   await Deno.mkdir(target, { recursive: true, mode: DIRECTORY_MODE });
@@ -372,7 +372,7 @@ async function makeDirectory(target: string): Promise<void> {
   throw new Error(`mountpoint leads to ${real}: remove the link in ${dirname(target)}`);
 }
 
-/** Makes the mount point of a missing disk read-only. */
+/** Makes the mount point of a missing or unusable disk read-only. */
 async function protectMountPoint(target: string, { mounter, log }: UserDiskDeps): Promise<void> {
   try {
     await makeDirectory(target);

@@ -87,7 +87,7 @@ export class EtcdAccess {
 
   /**
    * Returns the client URL of another etcd member at one of these hosts, or undefined. By default, ignores
-   * members without a majority, because they can be the rest of a lost cluster.
+   * members without a majority, because they can be left over from a lost cluster.
    */
   async findRunning(
     hosts: readonly string[],
@@ -145,7 +145,7 @@ export async function findCluster(
 }
 
 /**
- * Returns how many machines go first if several control planes are bootstrapped at the same time: those at earlier
+ * Returns how many machines have priority if several control planes are bootstrapped at the same time: those at earlier
  * addresses in `hosts`. Control planes usually have the same hosts in their configurations. Omits addresses without
  * trustd, which runs on all control planes: a load balancer may forward the machine API to this machine.
  *
@@ -293,12 +293,14 @@ export async function kubeletTarget(
   }
 }
 
-type Texts = Readonly<Record<string, string | undefined>>;
+type KubeconfigFields = Readonly<Record<string, string | undefined>>;
 
-function partsOf(kubeconfig: unknown): { readonly cluster: Texts; readonly user: Texts } {
+function partsOf(
+  kubeconfig: unknown,
+): { readonly cluster: KubeconfigFields; readonly user: KubeconfigFields } {
   const { clusters, users } = (kubeconfig ?? {}) as {
-    readonly clusters?: readonly { readonly cluster?: Texts }[];
-    readonly users?: readonly { readonly user?: Texts }[];
+    readonly clusters?: readonly { readonly cluster?: KubeconfigFields }[];
+    readonly users?: readonly { readonly user?: KubeconfigFields }[];
   };
   return { cluster: clusters?.[0]?.cluster ?? {}, user: users?.[0]?.user ?? {} };
 }

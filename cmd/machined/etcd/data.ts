@@ -9,7 +9,7 @@ import { entriesIn, ignoreAbsent, linesOf } from "../init/files.ts";
 
 /** The data directory of a member. */
 export class DataDirectory {
-  /** Whether this process removes the member. It erases the data itself then. */
+  /** Whether this process is removing the member, in which case it also erases the data. */
   #isLeaving = false;
 
   constructor(readonly path: string, readonly uid?: number) {}
@@ -46,12 +46,12 @@ export class DataDirectory {
     await writeFileDurable(this.#leaving, id);
   }
 
-  /** Ends what `recordLeaving` has started. If the data still exists, the next start of etcd checks the member. */
+  /** Marks the attempt to leave as finished. If the data still exists, the next start of etcd checks the member. */
   endLeaving(): void {
     this.#isLeaving = false;
   }
 
-  /** Returns the ID that `recordLeaving` has recorded, or undefined. Also undefined until `endLeaving` is called. */
+  /** Returns the ID that `recordLeaving` has recorded, or undefined. Also undefined while this process is leaving. */
   async leavingMember(): Promise<string | undefined> {
     return this.#isLeaving ? undefined : (await linesOf(this.#leaving))[0];
   }

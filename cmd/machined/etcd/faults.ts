@@ -4,7 +4,7 @@ import { messageOf } from "$lib/text/mod.ts";
 import { type ContainerHost, type NodeContainer, runContainer } from "../containers/containers.ts";
 import { ETCD_PEER_PORT } from "./data.ts";
 
-/** Causes of an exit that the last line of etcd does not name, by the line that does. */
+/** Log lines that show why etcd exits, each with a message for the user. Its last line does not name the cause. */
 const CAUSES: readonly (readonly [RegExp, string])[] = [
   // etcd then logs the end of its connections, and exits with code 0.
   [
@@ -49,7 +49,7 @@ export function runMember(
 /** ID of the leader if there is none. */
 const NO_LEADER = "0";
 
-/** Adds to the error of a read why it failed. `leader` is the one that the member on this machine knows. */
+/** Adds the likely cause to the error of a read. `leader` is the leader's ID according to the local member. */
 export function readFault(error: unknown, leader: string): Error {
   const reason = messageOf(error);
   const why = leader === NO_LEADER

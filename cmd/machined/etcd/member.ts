@@ -49,7 +49,7 @@ export interface PrepareInput {
   readonly bootstrapFault?: string | undefined;
   /** Returns the URL of an etcd member on another machine, or undefined if none is found. */
   readonly findCluster: (signal: AbortSignal) => Promise<string | undefined>;
-  /** Returns how many other control planes go first if several are bootstrapped at the same time. */
+  /** Returns how many other control planes have priority if several are bootstrapped at the same time. */
   readonly countPreceding: (signal: AbortSignal) => Promise<number>;
   /** Whether the cluster of this machine had other members. */
   readonly hadPeers: boolean;
@@ -89,7 +89,7 @@ export async function prepareMember(input: PrepareInput, signal: AbortSignal): P
 
 /**
  * Returns the URL of a member on another machine, which the user may have bootstrapped as well. Waits for the control
- * planes that go first: until their etcd responds, nothing shows that they start a cluster.
+ * planes that have priority: until their etcd responds, nothing shows that they are starting a cluster.
  */
 async function findOther(
   { findCluster, countPreceding, clock, log }: PrepareInput,
@@ -163,8 +163,8 @@ const NOT_BOOTSTRAPPED = '; if the cluster is new, run "talosctl bootstrap" on o
 const CLOCK = /check the clock$/;
 
 /**
- * Returns how to continue after an attempt to join has failed. Does not suggest a new cluster if there is one. Errors
- * of its members name their own remedy.
+ * Returns the advice to append to a failed attempt to join. Does not suggest a bootstrap if a cluster was found. Errors
+ * from its members already contain advice.
  *
  * @param isFound whether Kubernetes or a control plane has reported other members
  */

@@ -24,7 +24,7 @@ import { type DataDirectory, peerUrl } from "./data.ts";
 
 /** Name of the lock that allows one control plane at a time to upgrade. Talos 0.9 uses the same name. */
 export const UPGRADE_MUTEX = "talos:v1:etcdUpgradeMutex";
-/** How long to wait for a response of a member that needs a majority. */
+/** Time limit for the health check of a member, which needs a majority to respond. */
 const HEALTH_MS = 15_000;
 
 /** Options of `checkQuorum`. */
@@ -207,7 +207,7 @@ export async function leaveEtcd(deps: LeaveDeps, signal: AbortSignal): Promise<v
   await data.recordLeaving(own.id).catch(() => {});
   try {
     using others = await access.at(remaining.flatMap(({ clientUrls }) => clientUrls));
-    // Once it may be removed, its data has to be erased, even if the client does not wait any more.
+    // Not cancellable: once the member may have been removed, its data must be erased even if the client is gone.
     await removeWhenSettled(others, own.id, new AbortController().signal);
     // If this machine returns, it must join and not start a second cluster.
     bootstrap.requested = false;

@@ -61,7 +61,7 @@ export function nextStep({ databases, ownId, availableBytes }: SpaceFacts): Spac
   }
   const neededBytes = usedBytes + SPARE_BYTES;
   if (availableBytes >= neededBytes) return "defragment";
-  // Does not name the free space, which changes all the time: each new text creates an event of the service.
+  // Omits the free space, which changes all the time: each new text creates a service event.
   return { obstacle: `the defragmentation needs ${mib(neededBytes)} of free space on /var` };
 }
 

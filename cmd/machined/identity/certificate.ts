@@ -58,7 +58,7 @@ export const API_CERTIFICATE_LIFETIME_MS = 24 * 3_600_000;
 const MAINTENANCE_LIFETIME_MS = hoursMs(24 * 365);
 /** How often to check whether names, addresses or the clock have changed. */
 const CHECK_PERIOD_MS = 5_000;
-/** Time until a certificate is replaced that a previous CA has signed. */
+/** Time after which a certificate from a previous CA is replaced. */
 const FORMER_CA_MS = 30_000;
 
 /** The certificate of a worker's API with its key, saved on STATE. */
@@ -154,8 +154,8 @@ export class ApiIdentity {
   }
 
   /**
-   * Returns why this worker could not get certificates with another `machine.token`: the control planes refuse it.
-   * Undefined if one accepts it, or if none responds.
+   * Returns an error message if the control planes refuse this new `machine.token` of a worker. Undefined if one
+   * accepts it, or if none responds.
    */
   async tokenFault(token: string): Promise<string | undefined> {
     const { askTrustd, clock, inputs } = this.#deps;
@@ -267,8 +267,8 @@ export class ApiIdentity {
   }
 
   /**
-   * Uses the certificate from before the reboot until a control plane signs a new one. Otherwise, no client could
-   * correct a configuration with which the control planes refuse this worker.
+   * Uses the certificate from before the reboot until a control plane signs a new one. Otherwise, a worker that the
+   * control planes refuse would have no API through which to correct its configuration.
    *
    * @throws {Error} if there is none, or if it is no longer valid
    */
@@ -354,7 +354,7 @@ function missing(field: string): string {
     "configuration of a control plane, and leave machine.ca.key empty";
 }
 
-/** Lets one trustd sign the request `csr` for `key`, and verifies the certificate. */
+/** Asks one trustd to sign the request `csr` for `key`, and verifies the certificate. */
 async function requestSignature(
   { host, port }: TrustdAddress,
   csr: string,

@@ -82,9 +82,9 @@ function reservedNames(
 }
 
 /**
- * Returns the trustd addresses: the control planes that Kubernetes reports, the cluster endpoint, then the control
- * planes that were saved before. With them, a worker gets its API certificate although its configuration has a
- * wrong endpoint, or a name server that does not respond. Otherwise no client could correct that.
+ * Returns the trustd addresses: the control planes that Kubernetes reports, the cluster endpoint, then the saved
+ * control planes. With the saved ones, a worker gets its API certificate even if its endpoint or name server is
+ * wrong, so that a client can correct the configuration.
  */
 export function trustdEndpoints(
   config: MachineConfig | undefined,
@@ -105,8 +105,8 @@ export function controlPlaneHosts(config: MachineConfig): string[] {
 }
 
 /**
- * Returns the host of the cluster's endpoint, without the brackets of an IPv6 address. A saved
- * configuration can have an invalid endpoint, which has none.
+ * Returns the host of the cluster's endpoint, without the brackets of an IPv6 address. Empty if the endpoint is
+ * invalid, which is possible in a saved configuration.
  */
 export function endpointHost({ cluster }: MachineConfig): string[] {
   const url = URL.parse(cluster.controlPlane.endpoint);
@@ -164,7 +164,7 @@ export class TrustdCertificate {
  */
 export class ControlPlaneNames {
   #names: readonly string[] | undefined;
-  /** Whether the file has `#names`. */
+  /** Whether the file contains the current `#names`. */
   #isSaved = false;
 
   constructor(

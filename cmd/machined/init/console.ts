@@ -30,13 +30,13 @@ const NETWORKD_LOG = "networkd";
 /** Maximum size of a record. The kernel truncates records at about 1 KB. */
 const MAX_RECORD = 900;
 
-/** Limit for lines of networkd. Each write waits for the serial console, and other machines can cause lines. */
+/** Limit for networkd's lines. Each write waits for the serial console, and other hosts can trigger log lines. */
 const MAX_LINES_PER_MINUTE = 100;
 const MINUTE_MS = 60_000;
 
 /**
- * Returns the logs of the machine. The lines of networkd are also written to the kernel log, and so to the console.
- * While `isDebug` returns true, those of all services are, without a limit.
+ * Returns the logs of the machine. Copies networkd's lines to the kernel log, and so to the console. While
+ * `isDebug` returns true, copies the lines of all services, without a rate limit.
  */
 export function machineLogs(
   record: (text: string) => void,
@@ -103,7 +103,7 @@ export class Stage {
 export interface NodeSummary {
   readonly hostname: string;
   readonly addresses: readonly string[];
-  /** The current activity of the node, e.g. `boot: startEverything` or `running`. */
+  /** The current activity of the node, e.g. `task startAllServices` or `running`. */
   readonly stage: string;
   readonly version: string;
   /** SHA-256 of the public key of the API certificate. Undefined before there is a certificate. */

@@ -53,7 +53,7 @@ export function feedWatchdogOnce(): void {
     using watchdog = Watchdog.arm();
     watchdog.feed();
   } catch {
-    // There is no watchdog. feedWatchdog() logs that.
+    // No watchdog yet. life.ts logs it if there is still none after the start.
   }
 }
 

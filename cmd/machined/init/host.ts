@@ -51,12 +51,12 @@ export interface Host extends EarlyHost {
   readonly programs: ProcessLauncher<ProgramSpec>;
 }
 
-/** The processes that the first response of the API needs. The one that starts slowest is first. */
+/** The processes that the API needs for its first response, slowest to start first. */
 const EARLY_ROLES: readonly ServiceRole[] = ["networkd", "apid"];
 
 /**
- * Prepares the control groups and directories, and starts the first processes. Nothing is started when the
- * boot refuses the command line or a preparation fails: the first sequence reports the same error.
+ * Prepares the control groups and directories, and starts the first processes. Starts nothing if required kernel
+ * arguments are missing or a preparation fails. The first sequence reports that error.
  */
 export async function prepareHost(cmdline: KernelCmdline): Promise<EarlyHost> {
   const poller = new FdPoller();

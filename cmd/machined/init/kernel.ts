@@ -58,8 +58,8 @@ export const KSPP_SYSCTLS: Readonly<Record<string, string>> = {
 };
 
 /**
- * Sysctls that Kubernetes requires. The kernel would limit the open files of all programs to a number that one pod can
- * reach, and apid could then accept no connection. Their memory counts for the pod anyway, so there is no limit.
+ * Sysctls that Kubernetes requires. `fs.file-max` is unlimited: one pod can reach the default, and apid could then
+ * accept no connections. The memory of open files still counts against the pod's limit.
  */
 const REQUIRED_SYSCTLS: Readonly<Record<string, string>> = {
   "net.ipv4.ip_forward": "1",
@@ -106,8 +106,8 @@ export function refuseUnsignedModules(): void {
 }
 
 /**
- * Fails if required kernel arguments are missing, then sets the sysctls. Machines that boot over the network
- * may have only the arguments that Talos 0.9 required, without the one for signed modules.
+ * Fails if required kernel arguments are missing. Then sets the sysctls and turns on module signature enforcement,
+ * because machines that boot over the network may lack `module.sig_enforce=1`, which Talos 0.9 did not require.
  */
 export function enforceKsppRequirements(
   deps: {

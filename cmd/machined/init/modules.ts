@@ -52,7 +52,7 @@ export class KernelModules {
     this.#readOrder = deps.interfaceOrder ?? (() => Promise.resolve("talos"));
   }
 
-  /** Loads the drivers for all devices, also for those that the kernel finds with the help of these drivers. */
+  /** Loads the drivers for all devices. Repeats, because a new driver can make more devices appear. */
   async loadDrivers(signal: AbortSignal): Promise<void> {
     const matcher = new AliasMatcher(await this.#read());
     for (;;) {
@@ -69,7 +69,7 @@ export class KernelModules {
     await this.#loadFor([modalias], new AliasMatcher(await this.#read()), signal);
   }
 
-  /** Loads the drivers for these devices once. Returns their names without those of earlier calls. */
+  /** Loads the drivers for these devices, except those that earlier calls have tried. Returns their names. */
   async #loadFor(
     aliases: readonly string[],
     matcher: AliasMatcher,

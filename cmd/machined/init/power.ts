@@ -13,7 +13,7 @@ export interface PowerRequest {
   readonly action: PowerAction;
   /** The source of the request: `API`, `SIGTERM`, `power button`. */
   readonly origin: string;
-  /** The failure that makes the machine end. Absent if a user wants it to. */
+  /** The failure that caused the request. Absent for requests of a user. */
   readonly failure?: string | undefined;
 }
 

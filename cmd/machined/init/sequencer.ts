@@ -93,7 +93,7 @@ export class Sequencer {
   /**
    * Runs a sequence until it ends.
    *
-   * @throws {LockedError} if another sequence is running and `takeover` is not set
+   * @throws {LockedError} if another sequence is running and neither `takeover` nor `unlocked` is set
    * @throws {Error} the first error of a task, with the name of the task
    */
   async run(sequence: Sequence, options: RunOptions = {}): Promise<void> {

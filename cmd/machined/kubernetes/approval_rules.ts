@@ -14,7 +14,7 @@ import { messageOf } from "$lib/text/mod.ts";
 import { BOOTSTRAPPERS } from "./manifests/cluster.ts";
 import { type ApiServerNames, apiServerNames } from "./pki.ts";
 
-/** The parts of a CertificateSigningRequest that decide about it. */
+/** The fields of a CertificateSigningRequest that the rules read. */
 export interface SigningRequest {
   readonly metadata: Pick<ObjectMeta, "name" | "resourceVersion">;
   readonly spec: {
@@ -33,7 +33,7 @@ export interface SigningRequest {
   };
 }
 
-/** The parts of a Node that decide about a request for its name. */
+/** The fields of a Node that the rules read. */
 export interface KnownNode {
   readonly metadata: Pick<ObjectMeta, "name" | "labels">;
   readonly status?: {
@@ -59,16 +59,16 @@ const NODE_NAME = /^[a-z0-9.-]+$/;
  */
 export const GONE_MS = 5 * 60_000;
 /**
- * How long the name of a control plane is reserved after its Node was deleted. Its replacement needs no approval, but
- * a compromised worker can wait for the name, and would share the identity of the replacement.
+ * How long the name of a control plane stays reserved after its Node was deleted. Otherwise a compromised worker
+ * could take the name, and share the identity of the replacement. The replacement itself needs no approval.
  */
 export const FORMER_MS = 60 * 60_000;
-/** Number of addresses of a node that count. A compromised node can report thousands. */
+/** Maximum number of addresses to read from a node. A compromised node can report thousands. */
 const MAX_ADDRESSES = 64;
 
 /**
- * Returns whether this request has no answer yet and Kubernetes does not approve it by itself. Kubernetes approves a
- * client certificate if the kubelet already has one.
+ * Returns whether this request is neither approved nor denied, and Kubernetes does not approve it by itself.
+ * Kubernetes approves a client certificate if the kubelet already has one.
  */
 export function isPending({ spec, status }: SigningRequest): boolean {
   const isFromKubelet = spec.signerName === SERVING_SIGNER ||
@@ -148,7 +148,7 @@ export async function servingFault(
   const name = commonName.slice(NODE_USER.length);
   const node = nodes.find(({ metadata }) => metadata.name === name);
   if (!node) return `there is no node "${name}"`;
-  // A worker could have got the name of the node before the control plane joined.
+  // The sender could be a worker that took this name before the control plane joined.
   if (isControlPlaneNode(node)) return "control planes sign the certificates of their own kubelets";
   let wanted: string[];
   try {
@@ -165,7 +165,7 @@ export async function servingFault(
   const others = canonical([...controlPlanes, ...present.flatMap(addressesOf)]);
   const api = [...canonical(apiServerNames(apiServer))].map((name) => sans([name]));
   for (const address of wanted) {
-    // It could be valid for the name of the API server, and a node can report it as its own name.
+    // A node can report a wildcard as its own name, and it could match the API server's name.
     if (address.startsWith("*.")) return `the wildcard ${address} is not allowed`;
     if (!own.has(address)) return `node "${name}" does not have the address ${address}`;
     if (others.has(address)) {

@@ -83,7 +83,7 @@ function systemManifests(config: MachineConfig): SystemManifestsConfig {
   const { controlPlane, proxy, coreDNS, network: { cni } = {} } = config.cluster;
   const network = clusterNetwork(config);
   const dnsIps = dnsServiceIps(network);
-  // Manifests of others expect the name kube-dns, which the service at this address has.
+  // Third-party manifests expect a service named kube-dns. It gets this address.
   const dnsServiceIP = dnsIps.find((ip) => !ip.includes(":")) ?? dnsIps[0] ?? "";
   return {
     server: controlPlane.endpoint,

@@ -109,7 +109,7 @@ export class ControlPlaneStaticPodController implements Controller {
   readonly #images = new Map<string, "pulling" | "pulled">();
   /** The last image of each component, even if its record could not be written. */
   readonly #recorded = new Map<Component, string>();
-  /** Does not change until the next boot, because another flag would restart the API server. */
+  /** Fixed until the next boot, because changing the flag would restart the API server. */
   #verifiesKubelets: boolean | undefined;
 
   constructor(
@@ -138,10 +138,9 @@ export class ControlPlaneStaticPodController implements Controller {
   }
 
   /**
-   * Updates the pod of a component. The pod stays as it is until the node has its new image: the kubelet
-   * would stop the pod first, and then pull. Until then, new secrets restart it, but new flags do not,
-   * because they could need the new image. After a reboot, the pod starts with its last image. Returns the
-   * settings of the component, if there are any.
+   * Updates the pod of a component, and returns its settings, if there are any. The pod keeps its old image until
+   * the new one is pulled, also across a reboot: the kubelet would stop the pod first and then pull. Meanwhile, new
+   * secrets restart a running pod, but new flags do not, because they may need the new image.
    */
   async #put(rt: ControllerRuntime, pass: Pass, component: Component, secrets: string) {
     const config = await pass.resource(KubernetesControlPlaneConfig, component);
@@ -347,7 +346,7 @@ export function hostKubernetes(
 
 /** Dependencies of `EndpointController`. */
 export interface EndpointDeps {
-  /** Returns the API server with the credentials of the kubelet. Undefined before it has registered. */
+  /** Returns the API server's URL with the kubelet's credentials. Undefined before the kubelet has registered. */
   readonly asKubelet: () => Promise<SecureTarget | undefined>;
   /** Lists the addresses of all API servers. */
   readonly list: (target: SecureTarget, signal: AbortSignal) => Promise<readonly string[]>;

@@ -124,7 +124,7 @@ export function kubeletService(deps: KubeletDeps): Service {
         try {
           await withGracePeriod(() => inBackground(() => checkBootstrapCredentials(credentials)));
         } catch (error) {
-          // The kubelet has to count as healthy, because it starts the first API server.
+          // Only a warning: the kubelet must count as healthy, because it starts the first API server.
           if (error instanceof UnreachableError) return error.message;
           throw error;
         }
@@ -134,19 +134,19 @@ export function kubeletService(deps: KubeletDeps): Service {
   };
 }
 
-/** Adds to the error of a kubelet that has ended which flag in the configuration it names. */
+/** If the kubelet's exit error mentions a flag from `extraArgs`, appends a hint to correct that flag. */
 export function withFlag(error: unknown, { machine }: Pick<MachineConfig, "machine">): unknown {
   const reason = messageOf(error);
   const remedy = flagRemedy(reason, "machine.kubelet.extraArgs", machine.kubelet?.extraArgs);
   return remedy === "" ? error : new Error(`${reason}${remedy}`, { cause: error });
 }
 
-/** Share of free space on /var below which the kubelet has long started to evict pods. */
+/** Warn below this share of free space on /var. The kubelet starts to evict pods well before that. */
 const FREE_SHARE = 0.05;
 
 /**
- * Returns a warning if the disk of /var is full or has failed. XFS then refuses every access until the next mount, but the
- * kubelet still reports that it is healthy, although it cannot start any pod.
+ * Returns a warning if the disk of /var is almost full or has failed. After a failure, XFS refuses every access
+ * until the next mount. The kubelet then cannot start pods, but still reports that it is healthy.
  */
 export async function diskWarning(
   directory = "/var/lib/kubelet",
@@ -267,7 +267,7 @@ function ensureCertificate(config: MachineConfig, nodename: string): Promise<boo
 
 /**
  * Returns a signal that is aborted when the kubelet has to restart to use a new certificate: on a worker when the
- * cluster has a new CA, and on a control plane when the machine has another address.
+ * cluster has a new CA, and on a control plane when its serving certificate is reissued, such as for a new address.
  */
 function renewalOf(
   { logs }: KubeletDeps,

@@ -67,7 +67,7 @@ const MAX_LENGTH = 64 * 1024;
 const TOO_LARGE = `it is larger than ${MAX_LENGTH} bytes`;
 /** Consecutive failures before one is logged. The API server often does not respond while the cluster starts. */
 const LOGGED_FAILURE = 12;
-/** With this binding of earlier releases, kube-controller-manager approves every request with the token. */
+/** Binding of earlier releases. It makes kube-controller-manager approve every request with the bootstrap token. */
 const FORMER_BINDING = "system-bootstrap-approve-node-client-csr";
 
 /** Approves kubelets' requests on control planes, and saves the names of the control planes. */
@@ -84,7 +84,7 @@ export class KubeletApprovalController implements Controller {
   readonly #log: (line: string) => void;
   /** The last reason that was logged for each waiting request. */
   readonly #waiting = new Map<string, string>();
-  /** When each control plane was known last, by the monotonic clock. */
+  /** When each control plane was last seen, by the monotonic clock. */
   readonly #controlPlanes = new Map<string, number>();
   #formerBindingDeleted = false;
   /** By the monotonic clock. */
@@ -170,7 +170,7 @@ export class KubeletApprovalController implements Controller {
     return unapproved === 0;
   }
 
-  /** Reads requests. Omits those that are too large or have an answer meanwhile. */
+  /** Reads requests. Omits those that are too large or no longer pending. */
   async #read(
     api: Api,
     pending: readonly PendingRequest[],
@@ -208,7 +208,7 @@ export class KubeletApprovalController implements Controller {
       message: "Approved by a Talos control plane",
       lastUpdateTime: new Date(this.deps.clock.now()).toISOString(),
     };
-    // With the version, the API server refuses to approve another request that has the same name meanwhile.
+    // With `resourceVersion`, the patch fails if another request with the same name has replaced this one.
     const patch = { metadata: { resourceVersion }, status: { conditions: [condition] } };
     try {
       await api.patch(TYPES.signingRequests, { name, subresource: "approval" }, patch, call);
@@ -230,14 +230,14 @@ export class KubeletApprovalController implements Controller {
   }
 }
 
-/** A certificate request without an answer. */
+/** A certificate request that is neither approved nor denied. */
 interface PendingRequest {
   readonly name: string;
   /** The user that sent it. New nodes share the user of the bootstrap token. */
   readonly user: string;
 }
 
-/** Lists the requests for certificates of kubelets. Does not read them: an attacker can create many large ones. */
+/** Lists kubelets' pending requests as a table, without their content: an attacker can create many large ones. */
 async function listPending(
   api: Api,
   call: KubeCall,

@@ -54,7 +54,7 @@ export async function issueKubeletCertificate(
   const { ca } = config.cluster;
   const commonName = `system:node:${nodename}`;
   if (!isControlPlane(config) || !ca?.crt || !ca.key) {
-    return await dropOtherName(path, { ca: ca?.crt ?? "", commonName, now });
+    return await linkCertificateOfName(path, { ca: ca?.crt ?? "", commonName, now });
   }
   if (await isValid(path, { ca: ca.crt, commonName, now })) return;
   const pair = await issueFor(nodename, { ca, sans: NO_SANS, usage: "clientAuth", now });
@@ -67,7 +67,7 @@ export async function issueKubeletCertificate(
  * gets a name back, its certificate for that name is linked again: the cluster approves a new one only after the node
  * was unreachable for minutes.
  */
-async function dropOtherName(path: string, wanted: Wanted): Promise<void> {
+async function linkCertificateOfName(path: string, wanted: Wanted): Promise<void> {
   const present = await nameIn(path);
   if (present === wanted.commonName) return;
   const former = wanted.ca === "" ? undefined : await formerCertificate(path, wanted);
@@ -105,11 +105,9 @@ const SELF_SIGNED_LIFETIME_MS = hoursMs(24 * 3650);
 
 /**
  * Creates the certificate of the kubelet's API in `directory` unless there is a valid one for these addresses. On a
- * control plane, the CA of the cluster signs it. On a worker, it is self-signed, and the kubelet uses it until the
- * cluster has signed another one: the kubelet requests that because the common name is not the one that it needs.
- *
- * The kubelet of a worker saves its requested certificates as `kubelet-server-current.pem`. This file is removed if
- * the cluster has a new CA.
+ * control plane, the cluster's CA signs it. On a worker, it is self-signed and temporary: its common name is not
+ * the one that the kubelet needs, so the kubelet requests a certificate from the cluster and saves it as
+ * `kubelet-server-current.pem`. Removes that file if the cluster has a new CA.
  *
  * @returns whether the kubelet has to restart, because it uses another certificate
  */
@@ -222,7 +220,7 @@ async function hasPairFrom(ca: string, path: string): Promise<boolean> {
 
 /** Dependencies of renewKubeletCertificate(). */
 export interface RenewalDeps {
-  /** The API server as the kubelet logs in to it. Undefined while it has no certificate. */
+  /** Returns the API server's URL with the kubelet's credentials. Undefined while the kubelet has no certificate. */
   readonly target: () => Promise<SecureTarget | undefined>;
   readonly open: (target: SecureTarget) => Pick<KubeClient, "create" | "find"> & Disposable;
   readonly clock: Pick<Clock, "now" | "sleep">;
@@ -233,8 +231,8 @@ export interface RenewalDeps {
 const RETRY_MS = 5_000;
 const MAX_RETRY_MS = 300_000;
 /**
- * A certificate that the API server rejects for this time is removed. The cluster does not approve a new one
- * for this node earlier.
+ * How long the API server must reject a certificate before it is removed. The cluster would not approve a new one
+ * for this node any earlier.
  */
 const REFUSED_MS = GONE_MS;
 /** How often, and how many times, to check whether the cluster has issued the certificate. */

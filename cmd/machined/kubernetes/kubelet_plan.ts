@@ -76,7 +76,10 @@ export function kubeletPlan(config: MachineConfig, hostname: string, ip?: string
   };
 }
 
-/** Returns the flags of the user. Nothing approves a request of a control plane, which signs its certificate itself. */
+/**
+ * Returns the user's flags. Drops `rotate-server-certificates` on a control plane, which signs its own certificate:
+ * its request would never be approved.
+ */
 function extraFlags(config: MachineConfig): Readonly<Record<string, string>> {
   const extra = { ...config.machine.kubelet?.extraArgs };
   if (isControlPlane(config)) delete extra["rotate-server-certificates"];
@@ -84,9 +87,9 @@ function extraFlags(config: MachineConfig): Readonly<Record<string, string>> {
 }
 
 /**
- * Returns the address for a control plane with IPv4 and IPv6, if the kubelet would choose the other family. It takes
- * the address that /etc/hosts has for its node. The API server does not start unless that has the family of the first
- * service network.
+ * Returns `--node-ip` for a dual-stack control plane if the kubelet would choose the wrong IP family. By default,
+ * the kubelet takes the address of its node name in /etc/hosts. The API server starts only if that address has the
+ * family of the first service network.
  */
 export function nodeIp(
   config: MachineConfig,
@@ -225,16 +228,16 @@ function kubeletConfiguration(config: MachineConfig): string {
 }
 
 /**
- * Number of process IDs to reserve, in each of two fields: pods leave twice as many free. Otherwise a pod that creates
- * too many processes prevents PID 1, containerd and etcd from starting threads. Linux allows about 8,000 per GiB of
+ * Number of process IDs in each of `systemReserved` and `kubeReserved`. Without a reserve, a pod that creates too
+ * many processes prevents PID 1, containerd and etcd from starting threads. Linux allows about 8,000 per GiB of
  * memory.
  */
 const RESERVED_PIDS = "1500";
 
 /**
- * Reserves process IDs. Also reserves processor time if the flags of the user pin containers to processors, but
- * reserve none: the kubelet does not start then. Both fields are set, since a flag for other resources replaces its
- * field.
+ * Reserves process IDs. Also reserves CPU if the user's flags select the static CPU manager policy but reserve
+ * none, because the kubelet would not start. Sets both fields, since the flag `system-reserved` or `kube-reserved`
+ * replaces its whole field.
  */
 function reservedResources(extraArgs: Readonly<Record<string, string>>) {
   const { "system-reserved": system = "", "kube-reserved": kube = "" } = extraArgs;
@@ -245,8 +248,8 @@ function reservedResources(extraArgs: Readonly<Record<string, string>>) {
 }
 
 /**
- * Returns the end of the message for a program that does not start: which flag of the user its error names, by the flag
- * itself or by its file. Empty if it names none.
+ * Returns a hint to append to the error of a program that does not start. The hint names the user's flag whose name
+ * or file path is in `reason`. Empty if there is none.
  *
  * @param field the path of `extraArgs` in the configuration
  */

@@ -44,7 +44,7 @@ export type ListKubeletPods = (
 ) => Promise<readonly KubeletPod[]>;
 
 /**
- * Certificates that verify the kubelet's API: the CA of the cluster, or its own certificate, if that is self-signed.
+ * Trust anchors for the kubelet's API: the cluster's CA, or the kubelet's own certificate if it is self-signed.
  * With the flag `rotate-server-certificates=false`, the kubelet creates `kubelet.crt`.
  */
 const KUBELET_CAS = [
@@ -80,7 +80,7 @@ const REPLACED_MS = 5 * 60_000;
  * one. The API server reads its address only when it starts.
  */
 export class AdvertisedAddress {
-  /** The address that the API server advertised when it was the address of the node. */
+  /** The last advertised address that the kubelet also reported as the address of the node. */
   #confirmed: string | undefined;
   #replacement: { readonly address: string; readonly sinceMs: number } | undefined;
 
@@ -160,7 +160,7 @@ export class KubeletStaticPodController implements Controller {
   #lastFault = "";
   /** The address with which the API server was restarted. */
   #nodeAddress: string | undefined;
-  /** Errors for directories of pods that cannot be created, which are logged once. */
+  /** Errors from creating the directories of pods. Each is logged once. */
   readonly #volumeFaults = new Set<string>();
 
   constructor(readonly deps: KubeletDeps) {}
@@ -326,8 +326,8 @@ export async function dropStaticPods(directory: string): Promise<void> {
 }
 
 /**
- * Removes the processors and the memory that the kubelet assigned to containers in an earlier boot. It does
- * not start if they do not match its flags or the processors of the machine.
+ * Removes the state of the kubelet's CPU and memory managers from an earlier boot. The kubelet does not start if
+ * that state does not match its flags or the machine's CPUs.
  */
 export async function dropAssignments(directory: string): Promise<void> {
   for (const name of ["cpu_manager_state", "memory_manager_state"]) {

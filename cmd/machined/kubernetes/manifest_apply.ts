@@ -69,7 +69,7 @@ export type CheckReady = (target: SecureTarget, signal: AbortSignal) => Promise<
 /** Dependencies of `ManifestApplyController`. */
 export interface ManifestApplyDeps {
   readonly checkReady: CheckReady;
-  /** Applies objects in this order, under the mutex. Returns a line for each object that was not changed. */
+  /** Applies objects in this order, under the mutex. Returns a line for each one that was not fully applied. */
   readonly apply: (
     objects: readonly KubeObject[],
     target: ManifestTarget,
@@ -198,8 +198,8 @@ async function applyOwnFields(
 }
 
 /**
- * Returns the DNS service of an IPv6 cluster with the name that earlier releases gave it. Undefined for other objects,
- * and if the error is not that another service has its address.
+ * Returns the DNS service of an IPv6 cluster under the name that earlier releases gave it, if `error` says that its
+ * address is already allocated. Undefined for other objects and errors.
  */
 function formerDnsService(object: KubeObject, error: unknown): KubeObject | undefined {
   const { kind, metadata, spec } = object;
@@ -362,10 +362,10 @@ export async function fetchText(
     new Error(`Cannot fetch manifest "${url}": ${why}`, { cause });
   if (!/^https?:\/\//i.test(url)) throw fail("it is not an http:// or https:// URL");
   try {
-    const late = AbortSignal.timeout(TIMEOUT_MS);
+    const deadline = AbortSignal.timeout(TIMEOUT_MS);
     const response = await fetch(url, {
       headers,
-      signal: AbortSignal.any([signal, late]),
+      signal: AbortSignal.any([signal, deadline]),
       ...(client ? { client } : {}),
     });
     if (!response.ok) throw fail(`the server answered ${response.status}`);

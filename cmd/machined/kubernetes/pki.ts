@@ -344,7 +344,7 @@ export class KubernetesController implements Controller {
         new Date(nowMs),
       );
       await pass.put(KubernetesSecrets, K8S_CERTS, spec);
-      // The clock jumps when a machine continues that was suspended for months.
+      // Check regularly, because the clock jumps when a suspended machine resumes.
       pass.requeueAfter(Math.min(renewAtMs - nowMs, CLOCK_PERIOD_MS));
     }
   }

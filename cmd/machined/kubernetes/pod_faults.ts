@@ -30,14 +30,14 @@ export interface PodFaultsDeps {
   readonly clock?: Pick<Clock, "now" | "monotonic">;
 }
 
-/** How long a restarted container has to run until the end of the previous one is no longer reported. */
+/** How long a restarted container must run before the previous one's exit is no longer reported. */
 const STABLE_MS = 60_000;
 /** How long a pod may have no container: the kubelet may be pulling its image. */
 const CREATION_MS = 60_000;
 /** Time between two attempts to pull a missing image, and the limit for one. */
 const PULL_PERIOD_MS = 5 * 60_000;
 
-/** How long the endpoint may not respond, for example while a load balancer restarts. */
+/** How long the endpoint may be unreachable, for example while a load balancer restarts. */
 const ENDPOINT_MS = 3 * 60_000;
 /** This pod is only created once the API server of this node is ready. */
 const POD_AFTER_API_SERVER = "kube-scheduler";
@@ -104,8 +104,8 @@ export class PodFaults {
   }
 
   /**
-   * Returns how a container has ended that keeps ending. A first container that has ended can belong to a pod that
-   * the kubelet replaces.
+   * Returns why a container keeps exiting. Ignores a container that was never restarted, because the kubelet may be
+   * replacing its pod.
    */
   async #exitFault(
     id: string,

@@ -78,7 +78,7 @@ function splitLog(logs: LogStore): (line: string) => void {
     line.startsWith(ROUTERD_LOG) ? routerd(line.slice(ROUTERD_LOG.length)) : apid(line);
 }
 
-/** The socket in front of all components, which is a process in Talos 0.9. Here apid serves it. */
+/** The socket that routes API calls to all components. routerd is a process in Talos 0.9; here apid serves it. */
 export function routerdService(): Service {
   return {
     id: "routerd",
@@ -184,7 +184,7 @@ export function clockWarning(isRight: boolean, servers: readonly string[]): stri
     "and set machine.time.servers to servers that this machine can reach";
 }
 
-/** Runs a daemon, and saves its results until it ends. */
+/** Runs a daemon, and runs `saved.keep` in the background until the daemon ends. */
 async function whileKeeping(
   saved: { keep(signal: AbortSignal): Promise<void> },
   run: () => Promise<void>,
@@ -200,22 +200,26 @@ async function whileKeeping(
 
 /** Returns when the last of the cluster's CAs became valid, in milliseconds since 1970, or 0 without CAs. */
 function casValidFromMs(config: MachineConfig | undefined): number {
-  return Math.max(0, ...validCas(config).map(({ notBefore }) => notBefore.getTime()));
+  return Math.max(0, ...caValidities(config).map(({ notBefore }) => notBefore.getTime()));
 }
 
-/** Time before the end of a CA in which the node warns. Replacing it changes all machines. */
+/** How long before a CA expires the node starts to warn. Replacing a CA involves all machines. */
 export const CA_WARNING_MS = hoursMs(24 * 60);
 
 /** Returns a warning if a CA expires soon: then no certificate of the cluster is valid any more. */
 export function caWarning(config: MachineConfig | undefined, nowMs: number): string | undefined {
-  const [first] = validCas(config).toSorted((a, b) => a.notAfter.getTime() - b.notAfter.getTime());
+  const [first] = caValidities(config).toSorted((a, b) =>
+    a.notAfter.getTime() - b.notAfter.getTime()
+  );
   if (!first || first.notAfter.getTime() - nowMs > CA_WARNING_MS) return undefined;
   const { field, notAfter } = first;
   return `${field} expires at ${notAfter.toISOString()}: replace it with "talosctl rotate-ca" before that`;
 }
 
-/** Returns the validity of the CAs in a configuration. Omits unreadable ones, whose users report the error. */
-function validCas(config: MachineConfig | undefined): (Validity & { readonly field: string })[] {
+/** Returns the validity periods of the CAs in a configuration. Omits unreadable ones, which other code reports. */
+function caValidities(
+  config: MachineConfig | undefined,
+): (Validity & { readonly field: string })[] {
   if (!config) return [];
   const { machine, cluster } = config;
   const cas = {
@@ -236,7 +240,7 @@ function validCas(config: MachineConfig | undefined): (Validity & { readonly fie
 /** How often to check whether the settings of trustd have changed. */
 const CHECK_PERIOD_MS = 5_000;
 
-/** Returns the settings of trustd. Undefined without a machine CA and its key. */
+/** Returns the settings of trustd. Undefined without the machine CA, its key or the token. */
 type Trust = () => Promise<TrustdSettings | undefined>;
 
 /** Signs the certificates of nodes that have no key of the machine CA. */

@@ -53,7 +53,8 @@ const ERROR_LINES = 5;
 /**
  * Runs a program to completion.
  *
- * @throws {Error} with its last output if it fails or exceeds the time limit
+ * @throws {Error} with its last output if it fails
+ * @throws the reason of `signal`, which kills the program when it is aborted
  */
 export async function runProgram(
   launcher: ProcessLauncher<ProgramSpec>,
@@ -63,7 +64,7 @@ export async function runProgram(
   const child = await launcher.launch(spec);
   const stop = () => child.kill("SIGKILL");
   signal.addEventListener("abort", stop, { once: true });
-  // The event is not repeated for a signal that was aborted during the launch.
+  // The listener is not called if the signal was aborted during the launch.
   if (signal.aborted) stop();
   try {
     const lines: string[] = [];

@@ -23,8 +23,8 @@ export const CLUSTER_SERVICES: ReadonlySet<string> = new Set(["etcd", "kubelet"]
 const OPTIONAL_SERVICES: ReadonlySet<string> = new Set([...CLUSTER_SERVICES, "trustd"]);
 
 /**
- * Returns what the new release lacks to be healthy. All local services must be up, including the API. The
- * optional services and the node must be healthy, and a gateway must respond, if they did before the upgrade.
+ * Returns why the new release is not healthy yet. All local services must be up, including the API. The optional
+ * services, the node and a gateway must work if they did before the upgrade.
  */
 export async function missingFrom(
   { services, ownKube, reachesGateway }: HealthDeps,

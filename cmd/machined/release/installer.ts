@@ -144,7 +144,7 @@ export class Installer {
   constructor(readonly deps: InstallerDeps) {}
 
   /**
-   * Pulls an image and verifies all its files before any of them runs.
+   * Pulls an image and verifies its release against the signed manifest, before any of its code runs.
    *
    * @throws {UntrustedImageError} if verification fails; the image is removed then
    * @throws {Error} if the image cannot be pulled
@@ -208,12 +208,12 @@ export class Installer {
   async #verify(image: UnpackedImage, signal: AbortSignal): Promise<Manifest> {
     const { containerd, images, signingKey, firmware, oldestSafe, view = VIEW } = this.deps;
     const key = `${ID}-view`;
-    const shown = await createImageView(containerd, key, image, signal);
+    const viewMount = await createImageView(containerd, key, image, signal);
     try {
       await Deno.mkdir(view, { recursive: true });
       const { architecture } = images;
       return await whileMounted(
-        mountOf(shown, view),
+        mountOf(viewMount, view),
         async () =>
           await verifyRelease(view, {
             key: await signingKey(),
@@ -249,7 +249,7 @@ export function nodeInstaller(
   });
 }
 
-/** Converts a mount description of containerd for mount(2): `rbind` and `ro` are flags, the rest is data. */
+/** Converts containerd's mount description for mount(2). Passes `key=value` options as data and drops the others. */
 export function mountOf(
   { type, source, options }: SnapshotMount,
   target: string,
@@ -354,9 +354,9 @@ export function installArguments(
 }
 
 /**
- * Returns the arguments of the installer for an upgrade, or for a repair without `running`. Additional kernel arguments come from the
- * configuration or, if it has none, from the running release. The URL of the configuration is not among
- * them, because META contains it.
+ * Returns the arguments of the installer for an upgrade, or for a repair if `running` is absent. Additional kernel
+ * arguments come from the configuration or, if it has none, from the running release. The URL of the configuration
+ * is not among them, because META contains it.
  */
 export function upgradeArguments(
   cmdline: KernelCmdline,

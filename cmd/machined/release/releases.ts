@@ -119,7 +119,7 @@ export class Releases {
     const { log, events } = this.#deps;
     const bootState = await slots.bootState();
     this.#slots = slots;
-    // The trial must start although the boot partition cannot be read a second time.
+    // The trial must start even if this second read of the boot partition fails.
     const entry = await slots.runningEntry().catch(() => undefined);
     const version = entry?.version ?? "this release";
     if (bootState.kind === "trial") {
@@ -201,8 +201,8 @@ export class Releases {
   }
 
   /**
-   * Returns whether a reset is running. It ends with a reboot, too, which rolls back the release. Waits for the
-   * checks before a reset, because it may be refused.
+   * Returns whether a reset is running. It also ends this boot, which rolls back the release. Waits up to five
+   * minutes first, because the checks before a reset may refuse it.
    */
   async #isResetting(signal?: AbortSignal): Promise<boolean> {
     const { clock, power } = this.#deps;
@@ -325,7 +325,7 @@ async function openReleases({ log, modules, releases }: FindDeps, signal: AbortS
 function espOf({ partitions }: SystemDisk) {
   let last: Promise<unknown> = Promise.resolve();
   return <T>(work: (root: string) => Promise<T>): Promise<T> => {
-    const turn = last.then(async () => {
+    const result = last.then(async () => {
       await Deno.mkdir(ESP_DIRECTORY, { recursive: true, mode: 0o700 });
       const request = {
         type: "vfat",
@@ -336,8 +336,8 @@ function espOf({ partitions }: SystemDisk) {
       };
       return await whileMounted(request, () => work(ESP_DIRECTORY));
     });
-    last = turn.catch(() => {});
-    return turn;
+    last = result.catch(() => {});
+    return result;
   };
 }
 

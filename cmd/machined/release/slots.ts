@@ -76,7 +76,7 @@ export class Slots {
     const entries = await this.entries();
     if (record?.state === "trying" && isPermanent(record, entries)) {
       record = { ...record, state: "done" };
-      // The next boot tries again.
+      // If this write fails, the next boot tries again.
       await this.saveRecord(record).catch(() => {});
     }
     const found = bootStateOf({ record, entries, running, lastFailure });
@@ -308,7 +308,7 @@ export type BootState =
   /** The running release is the other one, because the permanent release `version` does not start. */
   | { readonly kind: "fallback"; readonly version: string; readonly cause: string };
 
-/** Whether the new release became permanent. A power failure can have prevented that META says so. */
+/** Whether the new release became permanent. After a power failure, META may not have recorded that. */
 function isPermanent({ slot, version }: UpgradeRecord, entries: readonly SlotEntry[]): boolean {
   const [first] = bootOrder(entries);
   return first?.slot === slot && first.version === version && first.triesLeft === undefined;
@@ -341,7 +341,7 @@ function bootStateOf({ record, entries, running, lastFailure }: {
 
 /** Returns why a new release does not run. `entry` is its boot entry, and `report` the failure that it reported. */
 function rollbackCause(entry: SlotEntry | undefined, report: string): string {
-  // An entry without a number of tries is that of the earlier release in this slot.
+  // An entry without a boot counter still belongs to the earlier release in this slot.
   if (entry?.triesLeft === undefined) return "it was only partially written";
   if (entry.triesLeft !== 0) return "the boot loader did not start it";
   return `it did not come up${report || ": it failed to start without reporting a reason"}`;

@@ -41,8 +41,8 @@ export interface Expectation {
 }
 
 /**
- * Checks that the image files in `root` contain a release for this machine, that its manifest is signed with
- * `key`, and that all files match the manifest.
+ * Checks that the image files in `root` contain a release for this machine, that its manifest is signed with `key`,
+ * and that the files it lists match it.
  *
  * @throws {Error} with the reason
  */

@@ -39,7 +39,7 @@ export function bootSequence(machine: Machine, controlPlaneServices: () => Servi
   const { host, config, log } = machine;
   const disks = nodeDisks(machine);
   const kernel = { sysctls: kernelSysctls, log };
-  // A damaged filesystem can be mounted, and fail at the first change.
+  // A damaged filesystem can mount successfully and then fail at the first write.
   const onVar = (task: Task) => delayVarFailure(task, { clock: systemClock, log });
   return {
     name: "boot",
@@ -76,7 +76,7 @@ export function bootSequence(machine: Machine, controlPlaneServices: () => Servi
   };
 }
 
-/** How long a machine without /var can be reached before it reboots. */
+/** How long a machine without /var stays reachable before it reboots. */
 const REACHABLE_MS = 5 * 60_000;
 
 /**
@@ -98,7 +98,10 @@ export function delayVarFailure(
   });
 }
 
-/** Creates the directories of /var on the disks of the user. A missing disk is read-only, and must not stop the boot. */
+/**
+ * Creates the directories of /var on the user's disks. Only logs errors, because the mount point of a missing disk
+ * is read-only, and that must not stop the boot.
+ */
 export function setupUserDisks(log: (line: string) => void, root?: string): Task {
   return handleFailure(setupVarDirectory(root), (error) => {
     log(`Cannot create the directories of /var on machine.disks: ${messageOf(error)}`);
@@ -138,13 +141,13 @@ function startUdevd(machine: Machine): Task {
     async run(signal) {
       services.start("udevd");
       if (!config.running.value?.config.machine.disks?.length) return;
-      await waitBriefly(machine, "udevd", LINKS_MS, signal);
+      await waitForOptionalService(machine, "udevd", LINKS_MS, signal);
     },
   };
 }
 
 /** Waits for a service without which the machine can work. Logs why it is not up in time. */
-async function waitBriefly(
+async function waitForOptionalService(
   { services, log }: Pick<Machine, "services" | "log">,
   id: string,
   timeoutMs: number,
@@ -158,7 +161,7 @@ async function waitBriefly(
   }
 }
 
-/** Only workers need trustd. With an invalid token or CA it never starts, and a reboot would not help. */
+/** trustd only serves workers. With an invalid token or CA it never starts, and a reboot would not help. */
 const TRUSTD = "trustd";
 /** How long to wait for trustd. */
 const TRUSTD_MS = 60_000;
@@ -184,7 +187,7 @@ function startAllServices(machine: Machine, controlPlaneServices: () => Service[
       const ids = services.list().map(({ id }) => id).filter((id) => !notAwaited.has(id));
       const needed = ids.filter((id) => id !== TRUSTD);
       await services.waitUp(needed, { timeoutMs: SERVICES_WAIT_MS, signal });
-      if (ids.includes(TRUSTD)) await waitBriefly(machine, TRUSTD, TRUSTD_MS, signal);
+      if (ids.includes(TRUSTD)) await waitForOptionalService(machine, TRUSTD, TRUSTD_MS, signal);
     },
   };
 }

@@ -98,7 +98,7 @@ export function initializeSequence(machine: Machine): Sequence {
           explainStateFault(
             loadConfiguration(machine),
             { ...machine, clock: systemClock },
-            // A server that does not respond may do so at the next boot.
+            // Other errors, such as an unreachable server, may be gone at the next boot.
             (error) => error instanceof SavedConfigError,
           ),
         ],

@@ -15,7 +15,7 @@ const DRAIN_MS = 5 * 60_000;
 /** Time limit for leaving etcd. */
 const LEAVE_MS = 2 * 60_000;
 const RETRY_MS = 10_000;
-/** Number of checks whether the node is Ready before its name is read again. DHCP may have changed it. */
+/** Number of Ready checks before the node's name is read again. DHCP may have changed it. */
 const CHECKS = 6;
 const FOREVER = new AbortController().signal;
 

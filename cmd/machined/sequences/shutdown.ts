@@ -21,7 +21,7 @@ import type { Machine } from "../machine.ts";
 
 /** Returns the sequence that prepares `action`. */
 export function finishSequence(machine: Machine, action: PowerAction): Sequence {
-  // The action follows in any case, so unmount the filesystems that no hanging service uses.
+  // Continue if a service hangs: the action follows in any case, and the other filesystems can be unmounted.
   const stopServices = handleFailure(
     stopAllServices(machine),
     (error) => machine.log(messageOf(error)),
@@ -67,7 +67,7 @@ export function unmountPhases(machine: Machine): Phase[] {
 /** Time for the response of the current API call to pass through apid. */
 const ANSWER_MS = 1_000;
 
-/** Waits until the client has received the response, before the API stops. */
+/** Waits a fixed time, so that the client can receive the response before the API stops. */
 export function waitForResponses(): Task {
   return {
     name: "waitForResponses",
@@ -91,7 +91,7 @@ export function stopAllPods(
       try {
         await services.stop("kubelet");
       } catch (error) {
-        // It was killed, but waits for a disk or server that does not respond. The pods still need their time to stop.
+        // The kubelet was killed, but is blocked on a disk or server. Still stop the pods gracefully.
         log(messageOf(error));
       }
       if (services.status("cri")?.state !== "Running") return;

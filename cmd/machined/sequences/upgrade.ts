@@ -35,7 +35,7 @@ import {
 export interface LeaveOrder {
   /** Whether to keep the EPHEMERAL partition with the data of the etcd member. */
   readonly preserve: boolean;
-  /** Waits until this machine has the upgrade lock. @throws {Error} if it cannot get it */
+  /** Acquires the upgrade lock again if it was lost. @throws {Error} if that fails */
   readonly keepLock: (signal: AbortSignal) => Promise<void>;
 }
 

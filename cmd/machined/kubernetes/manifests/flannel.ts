@@ -5,8 +5,8 @@ const LABELS = { "k8s-app": "flannel", tier: "node" };
 const NAMESPACE = "kube-system";
 
 /**
- * Installs the CNI configuration when flannel knows the node's subnet, or after five minutes. With the
- * configuration, the node becomes Ready, and without the subnet, no pod would get a network.
+ * Installs the CNI configuration when flannel knows the node's subnet, or after five minutes. The configuration
+ * makes the node Ready, but pods get no network without the subnet.
  */
 const INSTALL_CONFIG = `n=0
 until [ -s /run/flannel/subnet.env ] || [ $n -ge 300 ]; do sleep 1; n=$((n + 1)); done

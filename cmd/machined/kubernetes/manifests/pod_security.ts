@@ -56,10 +56,10 @@ function usesHost(pod: PodSpec | undefined): boolean {
   const containers = [...listOf(pod.containers), ...listOf(pod.initContainers)];
   return Boolean(pod.hostNetwork || pod.hostPID || pod.hostIPC) ||
     listOf(pod.volumes).some(({ hostPath }) => hostPath !== undefined) ||
-    containers.some(isRestricted);
+    containers.some(violatesBaseline);
 }
 
-function isRestricted({ ports, securityContext }: Container): boolean {
+function violatesBaseline({ ports, securityContext }: Container): boolean {
   const added = listOf(securityContext?.capabilities?.add);
   return Boolean(securityContext?.privileged) ||
     added.some((name) => !CAPABILITIES.has(name)) ||
