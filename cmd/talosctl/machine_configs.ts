@@ -178,7 +178,7 @@ export function chosenMode({ mode, ...flags }: ApplyMode & { readonly mode: stri
   const immediate = flags.immediate || mode === "no-reboot";
   const onReboot = flags.onReboot || mode === "staged";
   const tries = flags.try || mode === "try";
-  // The node reboots for some changes on trial.
+  // With --try the node reboots for some changes, which --immediate rules out.
   if (tries && immediate) throw new UsageError("--try and --immediate exclude each other");
   if (tries && onReboot) throw new UsageError("--try and --on-reboot exclude each other");
   if (tries && flags.dryRun) throw new UsageError("--try and --dry-run exclude each other");
@@ -253,7 +253,7 @@ export async function applyConfig(
   }
 }
 
-/** Timeout for the notes about a change, which is applied without them. */
+/** Timeout for reading the notes about a change. After it, the change is applied without them. */
 const NOTES_MS = 10_000;
 
 /** Returns what users must know about a change, such as that a part of it takes effect with a reboot. */

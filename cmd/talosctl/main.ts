@@ -7,7 +7,7 @@ import type { Session } from "./session.ts";
 /** Programs written in Go, such as kubectl, never use a proxy for these. */
 const LOOPBACK = ["localhost", "127.0.0.0/8", "::1"] as const;
 
-/** Returns NO_PROXY extended by this machine, where the API of a local cluster runs. */
+/** Returns NO_PROXY with the loopback addresses added, where the API of a local cluster listens. */
 export function proxyExceptions(env: Readonly<Record<string, string | undefined>>): string {
   const set = env.NO_PROXY || env.no_proxy || "";
   return [...(set === "" ? [] : [set]), ...LOOPBACK].join(",");
@@ -62,7 +62,7 @@ async function main(args: readonly string[]): Promise<number> {
   // The runtime reads it whenever it creates an HTTP client.
   Deno.env.set("NO_PROXY", proxyExceptions(Deno.env.toObject()));
   Deno.addSignalListener("SIGINT", () => {
-    // The terminal sends it to the editor too, where it may only end a search.
+    // The terminal also sends SIGINT to the editor, where Ctrl-C may just cancel a search.
     if (!session?.isEditing) interrupt();
   });
   if (Deno.build.os !== "windows") Deno.addSignalListener("SIGTERM", interrupt);

@@ -51,7 +51,7 @@ export function talosctl(
 
 type Load = () => Promise<Command<Session>>;
 
-function on(names: Entry<Session>["names"], summary: string, load: Load): Entry<Session> {
+function listed(names: Entry<Session>["names"], summary: string, load: Load): Entry<Session> {
   return { names, summary, load };
 }
 
@@ -61,215 +61,219 @@ function hidden(names: Entry<Session>["names"], load: Load): Entry<Session> {
 
 /** All commands with their summaries. Their modules are loaded on demand. */
 const COMMANDS: readonly Entry<Session>[] = [
-  on(
+  listed(
     ["apply-config", "apply"],
     "Apply a new configuration to a node",
     async () => (await import("./commands/apply_config.ts")).applyConfigCommand,
   ),
-  on(
+  listed(
     ["bootstrap"],
     "Bootstrap the cluster",
     async () => (await import("./commands/bootstrap.ts")).bootstrapCommand,
   ),
-  on(
+  listed(
     ["cluster"],
     "A collection of commands for managing local QEMU-based clusters",
     async () => (await import("./commands/cluster.ts")).clusterCommand,
   ),
-  on(
+  listed(
     ["completion"],
     `Output shell completion code for the specified shell (${SHELLS.join(", ")})`,
     async () => (await import("./commands/completion.ts")).completionCommand,
   ),
-  on(
+  listed(
     ["config"],
     "Manage the client configuration",
     async () => (await import("./commands/config.ts")).configCommand,
   ),
-  on(
+  listed(
     ["containers", "c"],
     "List containers",
     async () => (await import("./commands/containers.ts")).containersCommand,
   ),
-  on(
+  listed(
     ["convert-k8s"],
     "Convert Kubernetes control plane from self-hosted (bootkube) to Talos-managed (static pods)",
     async () => (await import("./commands/convert_k8s.ts")).convertK8sCommand,
   ),
-  on(
+  listed(
     ["copy", "cp"],
     "Copy data out from the node",
     async () => (await import("./commands/copy.ts")).copyCommand,
   ),
-  on(
+  listed(
     ["crashdump"],
     "Dump debug information about the cluster",
     async () => (await import("./commands/crashdump.ts")).crashdumpCommand,
   ),
-  on(
+  listed(
     ["dashboard"],
     "Cluster dashboard with real-time metrics",
     async () => (await import("./commands/dashboard.ts")).dashboardCommand,
   ),
-  on(["disks"], "List disks", async () => (await import("./commands/disks.ts")).disksCommand),
-  on(
+  listed(["disks"], "List disks", async () => (await import("./commands/disks.ts")).disksCommand),
+  listed(
     ["dmesg"],
     "Retrieve kernel logs",
     async () => (await import("./commands/dmesg.ts")).dmesgCommand,
   ),
-  on(
+  listed(
     ["edit"],
     "Edit a resource from the default editor",
     async () => (await import("./commands/edit.ts")).editCommand,
   ),
-  on(["etcd"], "Manage etcd", async () => (await import("./commands/etcd.ts")).etcdCommand),
-  on(
+  listed(["etcd"], "Manage etcd", async () => (await import("./commands/etcd.ts")).etcdCommand),
+  listed(
     ["events"],
     "Stream runtime events",
     async () => (await import("./commands/events.ts")).eventsCommand,
   ),
-  on(
+  listed(
     ["gen"],
     "Generate CAs, certificates, and private keys",
     async () => (await import("./commands/gen.ts")).genCommand,
   ),
-  on(
+  listed(
     ["get", "g"],
     "Get a specific resource or list of resources",
     async () => (await import("./commands/get.ts")).getCommand,
   ),
-  on(
+  listed(
     ["health"],
     "Check cluster health",
     async () => (await import("./commands/health.ts")).healthCommand,
   ),
-  on(
+  listed(
     ["images"],
     "List the default images used by Talos",
     async () => (await import("./commands/images.ts")).imagesCommand,
   ),
-  on(
+  listed(
     ["inspect"],
     "Inspect internals of Talos",
     async () => (await import("./commands/inspect.ts")).inspectCommand,
   ),
-  on(
+  listed(
     ["interfaces"],
     "List network interfaces",
     async () => (await import("./commands/network.ts")).interfacesCommand,
   ),
-  on(
+  listed(
     ["kubeconfig"],
     "Download the admin kubeconfig from the node",
     async () => (await import("./commands/kubeconfig.ts")).kubeconfigCommand,
   ),
-  on(
+  listed(
     ["list", "ls"],
     "Retrieve a directory listing",
     async () => (await import("./commands/list.ts")).listCommand,
   ),
-  on(
+  listed(
     ["logs"],
     "Retrieve logs for a service",
     async () => (await import("./commands/logs.ts")).logsCommand,
   ),
-  on(
+  listed(
     ["memory", "m", "free"],
     "Show memory usage",
     async () => (await import("./commands/memory.ts")).memoryCommand,
   ),
-  on(
+  listed(
     ["mounts", "mount"],
     "List mounts",
     async () => (await import("./commands/mounts.ts")).mountsCommand,
   ),
-  on(
+  listed(
     ["patch"],
     "Update field(s) of a resource using a JSON patch",
     async () => (await import("./commands/edit.ts")).patchCommand,
   ),
-  on(
+  listed(
     ["processes", "p", "ps"],
     "List running processes",
     async () => (await import("./commands/processes.ts")).processesCommand,
   ),
-  on(
+  listed(
     ["read"],
     "Read a file on the machine",
     async () => (await import("./commands/read.ts")).readCommand,
   ),
-  on(
+  listed(
     ["reboot"],
     "Reboot a node",
     async () => (await import("./commands/lifecycle.ts")).rebootCommand,
   ),
-  on(
+  listed(
     ["recover"],
     "Recover a control plane",
     async () => (await import("./commands/lifecycle.ts")).recoverCommand,
   ),
-  on(["reset"], "Reset a node", async () => (await import("./commands/lifecycle.ts")).resetCommand),
-  on(
+  listed(
+    ["reset"],
+    "Reset a node",
+    async () => (await import("./commands/lifecycle.ts")).resetCommand,
+  ),
+  listed(
     ["restart"],
     "Restart a process",
     async () => (await import("./commands/containers.ts")).restartCommand,
   ),
-  on(
+  listed(
     ["rollback"],
     "Rollback a node to the previous installation",
     async () => (await import("./commands/lifecycle.ts")).rollbackCommand,
   ),
-  on(
+  listed(
     ["rotate-ca"],
     "Replace the CAs of the machine API and of Kubernetes in a running cluster",
     async () => (await import("./commands/rotate_ca.ts")).rotateCaCommand,
   ),
-  on(
+  listed(
     ["routes", "route"],
     "List network routes",
     async () => (await import("./commands/network.ts")).routesCommand,
   ),
-  on(
+  listed(
     ["service", "services"],
     "Retrieve the state of a service (or all services), control service state",
     async () => (await import("./commands/service.ts")).serviceCommand,
   ),
-  on(
+  listed(
     ["shutdown"],
     "Shutdown a node",
     async () => (await import("./commands/lifecycle.ts")).shutdownCommand,
   ),
-  on(
+  listed(
     ["stats"],
     "Get container stats",
     async () => (await import("./commands/containers.ts")).statsCommand,
   ),
-  on(
+  listed(
     ["time"],
     "Gets current server time",
     async () => (await import("./commands/time.ts")).timeCommand,
   ),
-  on(
+  listed(
     ["upgrade"],
     "Upgrade Talos on the target node",
     async () => (await import("./commands/lifecycle.ts")).upgradeCommand,
   ),
-  on(
+  listed(
     ["upgrade-k8s"],
     "Upgrade Kubernetes control plane in the Talos cluster",
     async () => (await import("./commands/upgrade_k8s.ts")).upgradeK8sCommand,
   ),
-  on(
+  listed(
     ["usage", "du"],
     "Retrieve a disk usage",
     async () => (await import("./commands/usage.ts")).usageCommand,
   ),
-  on(
+  listed(
     ["validate"],
     "Validate config",
     async () => (await import("./commands/validate.ts")).validateCommand,
   ),
-  on(
+  listed(
     ["version"],
     "Prints the version",
     async () => (await import("./commands/version.ts")).versionCommand,

@@ -20,7 +20,7 @@ import type { TargetFlags } from "./target.ts";
 /** Timeout for connecting to an endpoint before the next one is tried. */
 const DIAL_MS = 5_000;
 
-/** Options for listing resources. The lists are short, so a node that takes longer does not respond anymore. */
+/** Options for listing resources. The lists are short, so a timeout means that the node is unresponsive. */
 export const LIST_OPTIONS = { timeoutMs: 60_000 };
 
 /** The context of a command: output, client and host. */
@@ -129,7 +129,7 @@ export class Session {
     if (failures.length > 0) throw new NodesError(failures);
   }
 
-  /** Uses at most `maxEndpoints`, unless nodes are selected: every endpoint forwards calls to them. */
+  /** Uses at most `maxEndpoints` endpoints. If nodes are selected, uses all, since each forwards calls to them. */
   async #makeClient(maxEndpoints = Infinity): Promise<Client> {
     const [{ resolveTarget }, config, path, { makeClient }] = await Promise.all([
       import("./target.ts"),

@@ -33,7 +33,7 @@ export class Connection implements Disposable {
   ) {
     const open = async () => {
       const socket = await dial(endpoint, identity, dialMs, env);
-      // A node refuses a client that it accepted before, for example after its CA was replaced.
+      // A node can refuse a client that it accepted before, for example after its CA was replaced.
       this.answered = false;
       this.#fault = undefined;
       socket.on("error", (error) => this.#fault = error);
@@ -63,7 +63,7 @@ export interface BalancerOptions {
   readonly endpoints: readonly Endpoint[];
   readonly identity: Identity;
   /**
-   * `balanced`: in random order, each call goes to the next endpoint that works.
+   * `balanced`: the endpoints are shuffled, and each call goes to the next one that works.
    * `ordered`: the first that connects answers all calls.
    */
   readonly order: "balanced" | "ordered";

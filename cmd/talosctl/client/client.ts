@@ -32,7 +32,7 @@ import type { Target } from "../target.ts";
 const UNARY_MS = 60_000;
 /** Default deadline of a stream that is not followed, in milliseconds. */
 const STREAM_MS = 3_600_000;
-/** Deadline for the host name of a node or an endpoint, in milliseconds. */
+/** Deadline for reading the host name of a node or an endpoint, in milliseconds. */
 const HOSTNAME_MS = 15_000;
 
 /** Maximum size of one message from a node. */
@@ -319,7 +319,7 @@ export interface ClientOptions {
   readonly signal: AbortSignal;
   /** Variables that can name a proxy for the nodes. Default: none. */
   readonly env?: ProxyEnvironment;
-  /** Called when a node fails in a stream that is followed. The stream of the other nodes may never end. */
+  /** Called when a node fails in a stream that is followed, because that stream may never end. */
   readonly onStreamFailure?: (failure: NodeFailure) => void;
 }
 

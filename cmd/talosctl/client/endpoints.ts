@@ -32,7 +32,7 @@ export function parseEndpoint(text: string): Endpoint {
 
 function endpoint(text: string, host: string, port: string | undefined): Endpoint {
   const number = port === undefined ? APID_PORT : Number(port);
-  // A URL or a subnet would be reported as a name that does not resolve.
+  // Without this check, a URL or a subnet would be reported as a name that does not resolve.
   const isHost = host !== "" && !/[\s/]/.test(host);
   if (!isHost || !Number.isInteger(number) || number < 1 || number > 65_535) {
     throw new TypeError(`Cannot use endpoint "${text}": it is not a host or host:port`);
@@ -62,7 +62,7 @@ export class DialError extends Error {
 
 /**
  * Opens a TLS 1.3 connection for HTTP/2, through the proxy that `env` names for this endpoint.
- * @throws {DialError} when that takes longer than `ms`
+ * @throws {DialError} if that fails or takes longer than `ms`
  */
 export async function dial(
   endpoint: Endpoint,
@@ -178,7 +178,7 @@ export function credentialFault({ ca, cert, key }: Identity): string | undefined
   return belongs ? undefined : fault("key does not belong to its crt");
 }
 
-/** The port of the Kubernetes API, whose URL users copy. */
+/** The port of the Kubernetes API, which users may give as an endpoint by mistake. */
 const KUBERNETES_PORT = 6443;
 
 /** Describes why a connection failed. */

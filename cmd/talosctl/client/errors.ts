@@ -75,7 +75,7 @@ export function isNotFound(error: unknown): boolean {
     error.failures.every(({ reason }) => reason.startsWith("rpc error: code = NotFound "));
 }
 
-/** Returns the message of any thrown value. */
+/** Returns the message of any thrown value; for an RpcError, without the gRPC prefix. */
 export function reasonOf(error: unknown): string {
   if (error instanceof RpcError) return error.reason;
   return messageOf(error);

@@ -5,15 +5,15 @@ import { isIP } from "node:net";
 import { unlessAborted } from "$lib/clock/mod.ts";
 import { proxyFor } from "$lib/proxy/mod.ts";
 
-/** The variables `HTTPS_PROXY` and `NO_PROXY`, also in small letters. */
+/** The variables `HTTPS_PROXY` and `NO_PROXY`, in upper or lower case. */
 export type ProxyEnvironment = Readonly<Record<string, string | undefined>>;
 
 /** Limit for resolving the name of a node, in milliseconds. */
 const LOOKUP_MS = 2_000;
 
 /**
- * Returns the proxy for a server, given as `host:port`. A name is also excepted if `NO_PROXY` has its
- * address. @throws {Error} if the proxy has another protocol than HTTP
+ * Returns the proxy for a server, given as `host:port`. A name also bypasses the proxy if `NO_PROXY` has
+ * its address. @throws {Error} if the proxy's protocol is not HTTP
  */
 export async function proxyOf(
   server: string,

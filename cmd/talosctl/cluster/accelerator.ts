@@ -21,7 +21,7 @@ export interface AcceleratorCheck {
   readonly arch: Arch;
   /** A kernel to boot as a test. If undefined, it is enough that the accelerator's device can be opened. */
   readonly kernel: string | undefined;
-  /** Directory where the result is cached until the host reboots, a failure for an hour. */
+  /** Directory where the result is cached: a success until the host reboots, a failure for an hour. */
   readonly cacheDirectory: string;
   /** Default: QEMU for `arch`. */
   readonly program?: string;
@@ -48,7 +48,7 @@ export async function chooseAccelerator(check: AcceleratorCheck): Promise<Accele
   const key = await checkKey(accelerator, check);
   const known = await readResult(check.cacheDirectory, key);
   const fault = known ? known.fault : await bootFault(accelerator, kernel, check);
-  // An interrupt also ends this QEMU, which says nothing about the accelerator.
+  // The user's interrupt also ends this QEMU. Do not record that as a failure of the accelerator.
   if (!known && !fault?.includes("terminating on signal")) {
     await recordResult(check.cacheDirectory, { key, ...fault ? { fault } : {} });
   }

@@ -35,7 +35,7 @@ const PERIOD_MS = 2_000;
 /** Consecutive failed probes before a target is considered down. A busy machine can miss one. */
 const FAILURE_THRESHOLD = 2;
 const MAX_CONNECTIONS = 1_024;
-/** Number of TLS handshakes that a target works on at the same time. One more than it needs to stay busy. */
+/** Number of TLS handshakes that a target works on at the same time. The second one keeps it from idling. */
 const MAX_HANDSHAKES = 2;
 const WAIT_MS = 30_000;
 /** After this time without a response, the target has probably lost the connection, as in a reboot. */
@@ -128,7 +128,7 @@ export async function balance(options: BalancerOptions): Promise<void> {
 /** A client whose connection is not forwarded yet. */
 interface WaitingClient {
   readonly socket: net.Socket;
-  /** What it has sent. Empty until its TLS handshake begins. */
+  /** The data that the client has sent. Empty until its TLS handshake begins. */
   readonly hello: Uint8Array[];
   /** Closes the connection. */
   readonly disconnect: () => void;

@@ -189,8 +189,8 @@ export async function checkDisk(
 }
 
 /**
- * Returns `diskTemplate` if the machines would use such a disk for /var as it is: if STATE has another disk,
- * the template is not larger than the machines' disks, and /var is not encrypted.
+ * Returns `diskTemplate` if the machines can use it for /var unchanged: STATE has another disk, talosctl provides
+ * the configurations, the template is not larger than the machines' disks, and /var is not encrypted.
  */
 export async function usableTemplate(
   files: HostFiles,

@@ -56,7 +56,7 @@ export async function bringUp(host: Host, options: BringUp): Promise<void> {
   const signal = AbortSignal.any([progress.signal, watched.died]);
   using client = makeClient(options.target, { dialMs: DIAL_MS, signal });
   try {
-    await bringUpBy(client, host, options);
+    await bootstrapAndWait(client, host, options);
   } catch (error) {
     const reachable = !options.signal.aborted && !watched.died.aborted;
     if (options.crashdump && reachable) {
@@ -77,7 +77,7 @@ export async function bringUp(host: Host, options: BringUp): Promise<void> {
   }
 }
 
-async function bringUpBy(client: Client, host: Host, options: BringUp): Promise<void> {
+async function bootstrapAndWait(client: Client, host: Host, options: BringUp): Promise<void> {
   const { bootstraps, k8sEndpoint, nodes, progress, say, until } = options;
   if (bootstraps) {
     say(`bootstrapping ${nodes[0]?.name}`);

@@ -1,4 +1,4 @@
-/** The settings of the host process of a local cluster, and its server of files for the machines. */
+/** The settings of the host process of a local cluster, and its file server for the machines. */
 import { systemClock } from "$lib/clock/mod.ts";
 import type { BalancedTarget } from "./balancer.ts";
 import { isRunning, startedAt } from "./process.ts";
@@ -17,7 +17,10 @@ const RESTART_MS = 300_000;
 export interface ServeOptions {
   /** Files by path. They include machine configurations, so the paths are secret. */
   readonly files: Readonly<Record<string, string>>;
-  /** PID file of the node. The server exits after this process, unless it is restarted in time. */
+  /**
+   * PID file of the node or, with several nodes, of the switch's uplink. The server exits after this process, unless
+   * it is restarted in time.
+   */
   readonly pidFile: string;
   /** Default: any free port. */
   readonly port?: number | undefined;

@@ -147,7 +147,7 @@ export async function launchQemu(
   const { boot, directory, firmware, node } = spec;
   const { files } = host;
   const file = (name: keyof typeof NODE_FILES): string => join(directory, NODE_FILES[name]);
-  // Until its disks are complete, an interrupted start has to begin again.
+  // The machine counts as never started until its disks are complete, so that an interrupted start is repeated.
   await planMachine(files, spec);
   await writeWhole(files, file("machine"), machineFile(spec), SECRET);
   const disk = { path: file("disk"), bytes: node.diskBytes };

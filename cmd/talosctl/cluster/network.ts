@@ -139,7 +139,7 @@ export function cardOptions({ mtu }: ClusterNetwork): string {
   return mtu === DEFAULT_NETWORK.mtu ? "" : `,host_mtu=${mtu}`;
 }
 
-/** Returns the MAC address of a machine's network card. QEMU gives all machines the same one. */
+/** Returns the MAC address of a machine's network card. By default, QEMU gives all machines the same one. */
 export function cardAddress({ ip }: { readonly ip: string }): string {
   const bytes = ip.split(".").map((byte) => Number(byte).toString(16).padStart(2, "0"));
   return ["52", "54", ...bytes].join(":");

@@ -41,7 +41,7 @@ export interface CreateOptions {
   readonly patch: readonly PatchOperation[];
   /** Path of the talosconfig that the cluster's context is added to. */
   readonly talosconfig: string;
-  /** Path of the kubeconfig that the cluster's context is added to; undefined changes none. */
+  /** Path of the kubeconfig that the cluster's context is added to; undefined to skip this. */
   readonly kubeconfig: string | undefined;
   /** Whether to print diagnostics of the nodes if Kubernetes does not start. */
   readonly crashdump: boolean;
@@ -56,7 +56,7 @@ export interface CreateOptions {
   readonly say: (line: string) => void;
 }
 
-/** Maximum number of machines, since each needs a loopback address of its own. */
+/** Maximum number of machines. Their addresses in the cluster's network must stay below the virtual IP address. */
 export const MAX_NODES = 31;
 
 type Sizes = Pick<
@@ -142,8 +142,8 @@ export function overloadWarning(controlPlanes: number, hostCpus: number): string
 }
 
 /**
- * Returns the steps in which `cluster start` continues an interrupted `create`. Each has all machines that run
- * afterwards.
+ * Returns the steps in which `cluster start` continues an interrupted `create`. Each step lists all machines that
+ * run after it.
  *
  * @param missing machines that were never started, control planes first
  */

@@ -24,8 +24,8 @@ export async function startedAt(pid: number): Promise<string | undefined> {
 }
 
 /**
- * Returns field 22 of /proc/PID/stat, the start time in clock ticks since boot; undefined for a zombie. The first
- * thread of a process can end before the others (field 20), which keep its disks and ports in use.
+ * Returns field 22 of /proc/PID/stat, the start time in clock ticks since boot; undefined for a zombie. A zombie
+ * with other threads left (field 20) counts as running, because they keep its disks and ports in use.
  */
 export function startTime(stat: string): string | undefined {
   // The second field is the name in parentheses, which may itself contain spaces and parentheses.
@@ -34,7 +34,7 @@ export function startTime(stat: string): string | undefined {
   return isZombie ? undefined : rest[18];
 }
 
-/** Returns a column of `ps` for process `pid`, or an empty text if it does not exist. */
+/** Returns a column of `ps` for process `pid`, or an empty string if it does not exist. */
 export async function readPs(pid: number, column: "lstart" | "args"): Promise<string> {
   const { stdout } = await new Deno.Command("ps", {
     args: ["-ww", "-o", `${column}=`, "-p", String(pid)],

@@ -43,8 +43,8 @@ export async function monitorCommand(
 }
 
 /**
- * Returns why QEMU has paused a machine, and the remedy; or undefined if it runs or does not respond. `start` is the
- * command that continues the cluster.
+ * Returns the reason and the remedy if QEMU has paused a machine because the host's disk is full; otherwise undefined.
+ * `start` is the command that continues the cluster.
  */
 export async function pauseReason(
   monitor: string,
@@ -106,7 +106,7 @@ export async function saveMachine(
     await removeIfPresent(Deno, directory);
     await Deno.rename(partial, directory);
   } catch (error) {
-    // If it has filled the disk, the machine could not continue.
+    // The partial copy may have filled the disk, and then the machine could not continue.
     await removeIfPresent(Deno, partial).catch(() => {});
     throw error;
   }
@@ -147,7 +147,7 @@ export async function copyDisks(directory: string, disks: readonly string[]): Pr
 /** Returns the arguments that make QEMU continue a saved machine. */
 export function incoming(directory: string): string[] {
   const state = quoted(join(directory, STATE));
-  // QEMU daemonizes only if zstd does not share its output, and waits forever for an empty state.
+  // QEMU daemonizes only if zstd does not share its stderr. It would wait forever on empty input, hence the echo.
   return ["-incoming", `exec:zstd -q -dc ${state} 2>/dev/null || echo damaged`];
 }
 

@@ -45,7 +45,7 @@ export interface ClusterState {
   /** Names of the suspended machines, whose memory is on disk. */
   readonly suspended?: readonly string[] | undefined;
   /**
-   * Set until `create` has started Kubernetes, with the kubeconfig that gets its context. If `create` was
+   * Set until `create` has started Kubernetes. Names the kubeconfig that gets the cluster's context. If `create` was
    * interrupted, `start` does the rest.
    */
   readonly unfinished?: { readonly kubeconfig?: string | undefined } | undefined;

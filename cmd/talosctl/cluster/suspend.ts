@@ -27,7 +27,7 @@ export interface SavePlace {
 }
 
 /**
- * Pauses all machines at the same moment and saves them.
+ * Pauses all machines, and then saves them.
  *
  * @throws {Error} if one cannot be saved; all machines are then resumed
  */
@@ -93,7 +93,7 @@ export async function suspendCluster(
     directory: join(directory, name, MEMORY),
     disks: [],
   }));
-  // From now on a start resumes the machines, even if this process is killed before it ends theirs.
+  // From now on a start resumes the machines, even if this process is killed before it ends their processes.
   await record.add({ suspended: nodes.map(({ name }) => name) });
   for (const process of processes) await endProcess(process);
   await record.add({ processes: [] });
@@ -304,7 +304,7 @@ export async function startCluster(
         nodes: step,
         kubeconfig: kubeconfig ? undefined : unfinished?.kubeconfig,
         bootstraps: index === 0 && unfinished !== undefined && nodes[0]?.type !== "init",
-        // A complete cluster with Kubernetes has a context for kubectl.
+        // A finished cluster counts as one with Kubernetes only if its kubeconfig was merged.
         hasKubernetes: kubeconfig !== undefined || unfinished !== undefined,
         credentials: credentials(place.context, config.select(place.context)),
       });

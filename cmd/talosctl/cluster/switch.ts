@@ -41,7 +41,7 @@ export class SwitchTable<Port> {
   }
 
   /**
-   * Returns the ports that receive a packet from `port`. Packets to unknown addresses never go to the uplink.
+   * Returns the ports that receive a packet from `port`. Unknown unicast packets never go to the uplink.
    */
   route(port: Port, packet: Uint8Array): Port[] {
     this.#portByMac.set(addressAt(packet, 6), port);

@@ -27,7 +27,7 @@ export interface ProgressOptions {
   readonly stallMs?: number;
   readonly checkMs?: number;
   readonly clock?: Clock;
-  /** Returns the command that does something with this cluster. Default: that for the default cluster. */
+  /** Returns the talosctl command for this cluster. Default: the command for the default cluster. */
   readonly command?: ClusterCommand;
   /** Returns how many processes of this host were killed because of a lack of memory. */
   readonly memoryKills?: () => number;
@@ -85,7 +85,7 @@ export class Progress implements Disposable {
     this.#timer = setInterval(() => void this.check(), options.checkMs ?? CHECK_MS);
   }
 
-  /** Returns the command that does something with this cluster, for messages. */
+  /** Returns the talosctl command that starts or destroys this cluster, for messages. */
   command(verb: "start" | "destroy"): string {
     return this.#options.command?.(verb) ?? `talosctl cluster ${verb}`;
   }
@@ -214,7 +214,7 @@ function hasKernelOutput(console: string): boolean {
   return /^\[ *\d+\.\d{6}\]/m.test(console);
 }
 
-/** A machine printed nothing, so its kernel does not run. */
+/** No kernel has printed a line on a machine's console in time. */
 export class EmptyConsole extends Error {
   override name = "EmptyConsole";
 }

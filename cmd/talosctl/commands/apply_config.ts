@@ -92,7 +92,7 @@ async function applyInteractively(
     return await ask(screen, installerForm(facts), async (values) => {
       const generated = await generate(client, values, facts);
       // Saved first, because the new cluster cannot be used without these credentials.
-      const saved = await joinTalosconfig(session, generated.talosconfig, node);
+      const saved = await addToTalosconfig(session, generated.talosconfig, node);
       try {
         await client.unary(MachineService.method.applyConfiguration, { data: generated.config });
       } catch (error) {
@@ -111,7 +111,7 @@ async function applyInteractively(
 const REFUSALS: readonly StatusName[] = ["FailedPrecondition", "InvalidArgument"];
 
 /** Merges a talosconfig into the user's. Returns messages for the user, and a function that removes it again. */
-async function joinTalosconfig(session: Session, text: string, node: string) {
+async function addToTalosconfig(session: Session, text: string, node: string) {
   const { changeTalosconfig, setEndpoints, setNodes, Talosconfig, useContext, withoutContext } =
     await import("$lib/talosconfig/mod.ts");
   const { mergeContexts } = await import("./config.ts");

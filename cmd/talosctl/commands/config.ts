@@ -189,7 +189,7 @@ function editContext(
   });
 }
 
-/** Maximum number of nodes in a table for people. */
+/** Maximum number of nodes per context in the table. JSON and YAML list all nodes. */
 const SHOWN_NODES = 3;
 
 /** Returns the table of `config contexts`, sorted by name, with at most `maxNodes` nodes for each context. */

@@ -49,7 +49,7 @@ export type ExtractFiles = Pick<HostFiles, "lstat" | "mkdir" | "open" | "realPat
 
 /**
  * Extracts a tar.gz stream into `root`: directories, regular files and symbolic links, without owners. The user can
- * read and write all of them, and others at most what they can on the node: it may be a private key.
+ * read and write all of them. Others get no more access than on the node, since a file may be a private key.
  *
  * @throws {Error} if an entry is outside of `root`
  */
@@ -84,7 +84,7 @@ export async function extractTarGz(
         await body.cancel();
         break;
       default:
-        // Devices and sockets are of no use on this machine.
+        // Skip other entries, such as devices.
         await body.cancel();
     }
   }

@@ -113,7 +113,7 @@ setup, usually involving a load balancer, use the IP and port of the load balanc
       ...mirrors,
     });
     const { configPatch, configPatchControlPlane, configPatchJoin, configPatchWorker } = flags;
-    const [all, controlPlane, former, worker] = await Promise.all(
+    const [all, controlPlane, joinPatch, worker] = await Promise.all(
       [configPatch, configPatchControlPlane, configPatchJoin, configPatchWorker]
         .map((patch) => readPatch(host.files, patch)),
     );
@@ -122,9 +122,9 @@ setup, usually involving a load balancer, use the IP and port of the load balanc
     const context = contextOf({ ca: secrets.ca.crt, ...admin }, { endpoints: ["127.0.0.1"] });
     const warnings = new Set<string>();
     const texts: Record<typeof FILES[number], string> = {
-      "init.yaml": finished(configs.init, controlPlanePatch, warnings),
-      "controlplane.yaml": finished(configs.controlplane, controlPlanePatch, warnings),
-      "join.yaml": finished(configs.join, [...all!, ...former!, ...worker!], warnings),
+      "init.yaml": patchAndValidate(configs.init, controlPlanePatch, warnings),
+      "controlplane.yaml": patchAndValidate(configs.controlplane, controlPlanePatch, warnings),
+      "join.yaml": patchAndValidate(configs.join, [...all!, ...joinPatch!, ...worker!], warnings),
       talosconfig: addContext(Talosconfig.empty(), clusterName, context).toString(),
     };
     for (const name of FILES) {
@@ -162,7 +162,7 @@ async function readPatch(files: HostFiles, patch: string): Promise<readonly Patc
  *
  * @throws {Error} naming the invalid values, which come from the patch or other flags
  */
-function finished(
+function patchAndValidate(
   config: string,
   patch: readonly PatchOperation[],
   warnings: Set<string>,

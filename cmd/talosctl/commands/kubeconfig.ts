@@ -89,7 +89,7 @@ function decider(
   };
 }
 
-/** A kubeconfig is much smaller. */
+/** Size limit of the archive, packed and unpacked. A kubeconfig is much smaller. */
 const MAX_BYTES = 1024 * 1024;
 
 /** Downloads the admin kubeconfig from a node. @throws {Error} if there is none */

@@ -9,7 +9,7 @@ import { refusalText } from "../machine_configs.ts";
 import { nodeRows } from "../output/format.ts";
 import { command, type Session, tableCommand } from "../session.ts";
 
-/** Timeout of the call, since the node pulls the image before it responds, and of the upgrade. */
+/** Timeout of the call and of the wait for the upgrade. The node pulls the image before it responds. */
 const UPGRADE_MS = 30 * 60_000;
 
 /** `talosctl upgrade` */
@@ -81,7 +81,7 @@ The node returns to its previous release if the new one does not become healthy.
   },
 });
 
-/** The state of a machine that was not started from its disk. With `--force`, it repairs the disk. */
+/** The state of a machine that was not started from its disk. An upgrade with `--force` repairs the disk. */
 const NOT_INSTALLED: ReleaseSnapshot = {
   version: "",
   slot: "",

@@ -29,7 +29,7 @@ export const memoryCommand = tableCommand({
   },
 });
 
-/** All columns but the first are in MB. */
+/** All columns but the first are in MiB. */
 const MEMORY_HEADER = [
   "NODE",
   "TOTAL",
@@ -56,7 +56,7 @@ function memoryRow(info: MemInfo): string[] {
   return kilobytes.map((kb) => String(kb / 1024n));
 }
 
-/** All fields of /proc/meminfo with their names in the kernel. */
+/** The fields of /proc/meminfo that the API returns, with their labels and units. */
 const MEMINFO: readonly (readonly [label: string, field: keyof MemInfo, unit: "kB" | ""])[] = [
   ["MemTotal", "memtotal", "kB"],
   ["MemFree", "memfree", "kB"],

@@ -75,7 +75,7 @@ A rotation that was interrupted continues when the command is started again with
     if (controlPlane.length === 0) {
       throw new Error("Cannot replace the CAs: Kubernetes has no control plane nodes");
     }
-    // The node that listed the control planes may be a compromised worker.
+    // The node that listed the control planes may be a compromised worker, so accept only secrets of a trusted CA.
     const accepted = [target.ca ?? "", known?.ca.crt ?? ""].join("\n");
     const configs = await depsOf(session, login, controlPlane).configs();
     const present = secretsIn(configs, accepted);
@@ -174,12 +174,12 @@ function depsOf(
     configs: () =>
       Promise.all(
         nodes.map((node) =>
-          login.callBusy(async (client) => ({ ...await machineConfigOf(client, node), node }))
+          login.callWithRetry(async (client) => ({ ...await machineConfigOf(client, node), node }))
             .catch((error) => Promise.reject(withRemedy(node, error)))
         ),
       ),
     change: (node, change) =>
-      login.callBusy(async (client) => {
+      login.callWithRetry(async (client) => {
         const config = await machineConfigOf(client, node);
         await config.apply(change(config.text), { immediate: true, onReboot: false });
       }),
@@ -222,7 +222,7 @@ const RETRY_MS = 1_000;
 /** The statuses of such calls. */
 const NO_RESPONSE = /code = (Unavailable|DeadlineExceeded) /;
 
-/** Clients with credentials of the previous and the new CA. Nodes accept one of them at any time. */
+/** Clients with credentials of the previous and the new CA. Nodes always accept at least one of them. */
 class Login implements Disposable {
   #clients: Client[] = [];
 
@@ -261,7 +261,7 @@ class Login implements Disposable {
   }
 
   /** Calls like `call`, and again for a while if a node does not respond, as it may be busy. */
-  async callBusy<T>(work: (client: Client) => Promise<T>): Promise<T> {
+  async callWithRetry<T>(work: (client: Client) => Promise<T>): Promise<T> {
     const { signal } = this.session;
     const deadline = performance.now() + BUSY_MS;
     for (;;) {

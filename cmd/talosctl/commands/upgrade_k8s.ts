@@ -122,7 +122,7 @@ export async function upgradeKubernetes(deps: UpgradeDeps, options: UpgradeOptio
   await checkRunning(deps, options);
   deps.say(`discovered control plane nodes ${quoted(members.controlPlane)}`);
   if (members.workers.length > 0) deps.say(`discovered worker nodes ${quoted(members.workers)}`);
-  // Otherwise, the upgrade would stop with different versions on the control planes.
+  // Check this first, or the upgrade could stop with different versions on the control planes.
   const unreadable = await unreadableConfigs(deps, options, members.controlPlane);
   if (unreadable.length > 0) throw new NodesError(unreadable);
   for (const component of CONTROL_PLANE) {

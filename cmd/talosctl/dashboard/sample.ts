@@ -155,7 +155,7 @@ export async function collect(
     rpc: DescMethodUnary<typeof EmptySchema, O>,
     part: (message: ElementOf<O>) => Partial<Sample>,
   ): Promise<void> => {
-    // Collect failures separately: one of an update must not fail the whole command.
+    // Collect failures separately, so that a failed update does not fail the whole command.
     const sampler = client.withSignal(client.signal);
     try {
       for (

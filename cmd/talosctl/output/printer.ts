@@ -4,8 +4,8 @@ import { printableLines } from "$lib/text/mod.ts";
 type Row = readonly string[];
 
 /**
- * Returns output functions for streams of which some are terminals. They replace control
- * characters, since most text comes from nodes and pods.
+ * Returns output functions that replace control characters on those streams that are terminals, since most text
+ * comes from nodes and pods.
  */
 export function safeOutput(
   { out, err }: Output,
