@@ -242,7 +242,7 @@ export class ByteBudget {
 
   /**
    * Reserves `bytes` for a call, or frees a negative number of them. Above the limit, ends larger calls first.
-   * Returns false if it is the largest.
+   * Returns false if this call is the largest.
    */
   take(holder: Holder, bytes: number): boolean {
     while (bytes > this.#left) {
@@ -324,7 +324,7 @@ export function withHostname(reply: Uint8Array, field: Uint8Array): Uint8Array {
   let fields = 0;
   let at = 0;
   while (at < reply.length) {
-    // Each element of two bytes would need several hundred bytes of memory here.
+    // An element of only two bytes still needs several hundred bytes of memory here.
     if (++fields > MAX_FIELDS) {
       throw new SyntaxError(`Cannot read reply: it has more than ${MAX_FIELDS} fields`);
     }

@@ -51,7 +51,7 @@ export interface Apid {
   close(): Promise<void>;
 }
 
-/** While a message is copied, it needs four times its size. The memory limit of apid is 256 MiB. */
+/** Copying a message needs memory of four times its size. The memory limit of apid is 256 MiB. */
 const HELD_BYTES = 32 << 20;
 /** Each open call needs up to 80 KiB if its client does not read. */
 const MAX_CALLS = 1_024;

@@ -48,7 +48,7 @@ const BUSY_MS = 3_000;
 /** Maintenance windows and channels change without an event from Kubernetes. */
 const IDLE_MS = 30_000;
 /** Combines changes in quick succession, including those made by the manager itself. */
-const CALM_MS = 1_000;
+const DEBOUNCE_MS = 1_000;
 /** Maximum number of nodes to query at once. */
 const MAX_QUERIES = 16;
 
@@ -103,7 +103,7 @@ export class Manager {
         const { signal: woken } = this.#wake;
         if (busy) await clock.sleep(busyMs, signal);
         else await clock.sleep(IDLE_MS, AbortSignal.any([signal, woken]));
-        await clock.sleep(Math.min(CALM_MS, busyMs), signal);
+        await clock.sleep(Math.min(DEBOUNCE_MS, busyMs), signal);
       }
     } finally {
       this.#logs.watch(new Map(), signal);
@@ -141,7 +141,7 @@ export class Manager {
     return records.some(inProgress);
   }
 
-  /** Logs an error of a pool, but not again in the next pass. */
+  /** Logs an error of a pool, unless it repeats the previous one. */
   #logOnce({ metadata: { name } }: Pool, fault: string): void {
     if (this.#logged.get(name) !== fault) this.deps.log(`pool ${name}: ${fault}`);
     this.#logged.set(name, fault);
@@ -158,7 +158,7 @@ export class Manager {
       view.records.filter(inProgress).map((record) => ({ view, record }))
     );
     const next = new Map<NodeRecord, NodeRecord>();
-    await eachOf(work, async ({ view: { spec }, record }) => {
+    await forEachLimited(work, async ({ view: { spec }, record }) => {
       const known = facts.get(record.name);
       // The node may have a new address after the reboot.
       const current = { ...record, address: known?.address || record.address };
@@ -245,7 +245,7 @@ export class Manager {
   ): Promise<{ readonly records: NodeRecord[]; readonly fault?: PoolState }> {
     const records: NodeRecord[] = [];
     const faults: string[] = [];
-    await eachOf(nodes, async (node) => {
+    await forEachLimited(nodes, async (node) => {
       try {
         const before = await (await this.#api(node.address)).snapshot(signal);
         const fault = machineFault(node, before.bootId, fleet.values());
@@ -346,7 +346,10 @@ function sorted(value: unknown): unknown {
 }
 
 /** Runs `work` for each item, with limited concurrency. */
-async function eachOf<T>(items: readonly T[], work: (item: T) => Promise<void>): Promise<void> {
+async function forEachLimited<T>(
+  items: readonly T[],
+  work: (item: T) => Promise<void>,
+): Promise<void> {
   const left = items.values();
   const worker = async () => {
     for (const item of left) await work(item);

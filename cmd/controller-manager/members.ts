@@ -57,7 +57,7 @@ export function nodeFacts(node: FleetNode): NodeFacts {
 }
 
 /**
- * Returns why the machine at the address of `node`, which has this boot ID, may be another one, or undefined. A
+ * Returns why the machine that responded with `bootId` at the node's address may be another machine, or undefined. A
  * compromised node can report the address of any machine, which would then be upgraded in its place.
  */
 export function machineFault(

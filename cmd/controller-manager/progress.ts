@@ -72,13 +72,13 @@ export function step(
   observation: Observation,
   options: StepOptions,
 ): NodeRecord {
-  const next = moved(record, observation, options);
+  const next = advance(record, observation, options);
   if (!inProgress(next) || options.now <= Date.parse(record.deadline)) return next;
   const { reason, message } = overdue(next, observation);
   return failed(next, reason, message, options.now);
 }
 
-function moved(record: NodeRecord, observation: Observation, options: StepOptions): NodeRecord {
+function advance(record: NodeRecord, observation: Observation, options: StepOptions): NodeRecord {
   switch (record.phase) {
     case "Requested":
       return requested(record, observation, options);

@@ -123,7 +123,7 @@ export interface InstallerDeps {
   readonly log: (line: string) => void;
 }
 
-/** Installs or upgrades as requested. @throws {Error} */
+/** Installs, upgrades or repairs as requested. @throws {Error} */
 export async function installRelease(request: InstallRequest, deps: InstallerDeps): Promise<void> {
   const release = { version: await versionOf(request), options: request.options };
   await using disk = await openDisk(request, deps);

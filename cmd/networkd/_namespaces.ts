@@ -17,11 +17,11 @@ const root = fileURLToPath(new URL("../../", import.meta.url));
 export const NODE_MAC = "52:54:00:12:34:56";
 
 /** Maximum time for one step on a busy machine. */
-const PATIENCE_MS = 120_000;
+const TIMEOUT_MS = 120_000;
 
-/** Retries until `done` succeeds, and returns its result. */
-export async function until<T>(done: () => Promise<T>, patienceMs = PATIENCE_MS): Promise<T> {
-  const end = performance.now() + patienceMs;
+/** Retries until `done` returns a truthy value, and returns it. */
+export async function until<T>(done: () => Promise<T>, timeoutMs = TIMEOUT_MS): Promise<T> {
+  const end = performance.now() + timeoutMs;
   for (;;) {
     try {
       const value = await done();
@@ -281,7 +281,7 @@ class NetworkdProcess extends Background {
     });
   }
 
-  /** Writes settings to stdin, or text to see that it does no harm. */
+  /** Writes settings to stdin, or a string to test invalid input. */
   override line(value: SomeSettings | string): Promise<void> {
     return super.line(typeof value === "string" ? value : sentSettings(value));
   }
@@ -339,7 +339,7 @@ class NetworkdProcess extends Background {
 
   /** Returns the first reported status for which `is` holds. */
   async status(is: (status: NetworkStatus) => boolean): Promise<NetworkStatus> {
-    const signal = AbortSignal.timeout(PATIENCE_MS);
+    const signal = AbortSignal.timeout(TIMEOUT_MS);
     const feed = followFeed(`${this.dir}/run/network.sock`, readNetworkStatus, assert.fail, signal);
     for await (const status of feed) if (is(status)) return status;
     throw new Error("networkd did not report the expected status in time");

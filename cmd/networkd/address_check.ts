@@ -20,7 +20,7 @@ export interface AddressCheckDeps {
   readonly address: string;
   /** When to repeat the probe, in milliseconds, as a packet can get lost. */
   readonly repeatMs: readonly number[];
-  /** Hardware addresses of this machine, which are no conflict: Linux responds on any link for all its addresses. */
+  /** This machine's own hardware addresses. Not a conflict: Linux answers ARP on any link for all its addresses. */
   readonly ownMacs?: readonly string[];
   /** Called once, with the hardware address of the other host. */
   readonly onConflict: (mac: string) => void;

@@ -31,13 +31,13 @@ export interface Dhcp4Deps {
   readonly datagrams: (link: Link, address: string) => DatagramChannel;
 }
 
-const EVERYONE = "255.255.255.255";
+const BROADCAST = "255.255.255.255";
 /** The state machine waits 300 ms for another host to respond. */
 const REPEATED_PROBES_MS = [80, 160];
 
 /**
- * A host that claims this many addresses is no conflict: some routers respond to ARP requests for every address, so
- * that they forward the traffic between neighbors.
+ * A host that claims this many addresses counts as an ARP proxy, not as a conflict. Some routers answer ARP
+ * requests for every address, in order to forward the traffic between neighbors.
  */
 const PROXY_ADDRESSES = 3;
 
@@ -105,7 +105,7 @@ export class Dhcp4Exchange implements Exchange {
         channel.send(encodeUdpPacket({
           source: message.clientIp,
           sourcePort: DHCP4_PORT.CLIENT,
-          destination: EVERYONE,
+          destination: BROADCAST,
           destinationPort: DHCP4_PORT.SERVER,
           payload: encodeDhcp4(message),
         }));
@@ -119,7 +119,7 @@ export class Dhcp4Exchange implements Exchange {
       from,
       close: listen(channel, this.listener, (bytes) => this.#decode(bytes)),
       send: (outgoing) => {
-        const hostname = "server" in outgoing ? outgoing.server : EVERYONE;
+        const hostname = "server" in outgoing ? outgoing.server : BROADCAST;
         const bytes = encodeDhcp4(dhcp4Message(outgoing, this.link.mac));
         channel.send(bytes, { hostname, port: DHCP4_PORT.SERVER });
       },

@@ -88,7 +88,7 @@ export function dhcp6Message(outgoing: DhcpRequest, mac: string): Dhcp6Message {
       clientId: duidOf(mac),
       ...("server" in outgoing ? { serverId: bytesOf(outgoing.server) } : {}),
       identity: {
-        id: identityOf(mac),
+        id: iaidOf(mac),
         renewSeconds: 0,
         rebindSeconds: 0,
         ...("address" in outgoing
@@ -113,7 +113,7 @@ export function dhcp6Response(
   const { type, xid, options } = message;
   const { clientId, serverId, identity } = options;
   if (!clientId || formatMac(clientId) !== formatMac(duidOf(mac)) || !serverId) return undefined;
-  if (identity !== undefined && identity.id !== identityOf(mac)) return undefined;
+  if (identity !== undefined && identity.id !== iaidOf(mac)) return undefined;
   const server = formatMac(serverId);
   const granted = !options.status && !identity?.status ? usable(identity) : undefined;
   if (type === DHCP6_TYPE.ADVERTISE) {
@@ -180,7 +180,7 @@ function duidOf(mac: string): Uint8Array {
 }
 
 /** IAID: the last four bytes of the hardware address. */
-function identityOf(mac: string): number {
+function iaidOf(mac: string): number {
   return parseMac(mac).subarray(2).reduce((number, byte) => number * 256 + byte, 0);
 }
 

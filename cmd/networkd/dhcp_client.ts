@@ -95,7 +95,7 @@ export class DhcpClient {
     const { state, effects } = advance(this.#state, event, clock);
     if (state.name !== this.#state.name) this.#report(state);
     const failure = failureOf(this.#state, event, state);
-    // The client tries again within seconds, with the same result.
+    // Log each reason once, because the client retries within seconds and gets the same result.
     if (failure !== undefined && failure !== this.#failure) {
       this.#log(`${this.#exchange.protocol} server ${failure}`);
       this.#failure = failure;

@@ -27,7 +27,7 @@ export interface InterfaceConfig {
   readonly virtual?: VirtualConfig;
   /** Virtual IPs, used while this node holds them. */
   readonly sharedAddresses: readonly string[];
-  /** Whether it has VLANs. It may then go without addresses itself. */
+  /** Whether it is the parent of VLANs. It then needs no addresses of its own. */
   readonly carriesVlans: boolean;
 }
 
@@ -86,7 +86,7 @@ export function mergeInterfaces(
   return [...merged.values()];
 }
 
-/** Joins lists. Of single values, the last one wins, and a contradiction is reported. */
+/** Concatenates lists. For other fields, the last entry wins, and a conflict is reported. */
 function merge(
   former: InterfaceConfig,
   entry: InterfaceConfig,
@@ -221,7 +221,8 @@ export function addBootInterfaces(
 
 function isFree(virtual: VirtualConfig, configured: readonly InterfaceConfig[]): boolean {
   const ignored = configured.filter(({ ignore }) => ignore).map((entry) => entry.interface);
-  // An ignored member has no addresses of its own. If only some are ignored, the others have.
+  // `ignore` on a bond member means that it has no addresses of its own. If all members are ignored, the
+  // configuration does not use them otherwise.
   const isBondOnly = virtual.kind === "bond" &&
     virtual.members.every((member) => ignored.includes(member));
   return configured.every(({ interface: name, ignore, virtual: other }) => {
@@ -276,7 +277,7 @@ function bondArgument(text: string, faults: string[]): InterfaceConfig {
     // Commas separate options, so semicolons separate addresses.
     else if (option === "arpIPTarget") options.arpIPTarget = value.replaceAll(";", ",");
     else {
-      // Many options have names, and may be given by their numbers.
+      // Many options have named values, which may also be given by number.
       const names = BOND_VALUES[option];
       const name = names?.[Number(value)] ?? value.toLowerCase();
       if (names && !names.includes(name)) {

@@ -50,8 +50,8 @@ export interface InterfacePlans {
   /** The desired settings of each managed interface. */
   readonly interfaces: readonly InterfacePlan[];
   /**
-   * The same with the interfaces in bridges of network plugins. Their static addresses are on the bridge, and the node
-   * keeps the name and address that it has from them.
+   * `interfaces` plus those that a network plugin has put into a bridge. Their static addresses are now on the
+   * bridge, but still determine the name and address of the node.
    */
   readonly connected: readonly InterfacePlan[];
   /** Errors in the configuration. */
@@ -166,8 +166,8 @@ function lacksCarrier({ flags }: Link): boolean {
 }
 
 /**
- * Returns a message if the machine has an address but no default route. Connections to Kubernetes services need one, also
- * in a network without a router: the kernel looks up a route before it replaces the address of the service.
+ * Returns a message if the machine has an address but no default route. Connections to Kubernetes services need one
+ * even in a network without a router: the kernel looks up a route before it translates the service address.
  */
 export function routeFaults(
   links: readonly Link[],
@@ -203,7 +203,7 @@ export function isConnected(interfaces: readonly InterfacePlan[]): boolean {
 
 const NOTHING = { addresses: [], routes: [], shared: [] } as const;
 
-/** Returns plans that remove all addresses and routes of networkd from the ignored ones of these links. */
+/** Returns an empty plan for each ignored link, which removes networkd's addresses and routes from it. */
 export function unusedPlans(settings: Settings, links: readonly Link[]): InterfacePlan[] {
   const ignored = ignoredLinks(settings);
   return links.filter(({ name }) => ignored.has(name)).map((link) => ({ link, ...NOTHING }));

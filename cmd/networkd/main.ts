@@ -128,7 +128,7 @@ function systemCalls(
     },
     acceptRouterAdvertisements({ name }, always) {
       const parameter = `net/ipv6/conf/${name}/accept_ra`;
-      // With 1, the kernel ignores them while it forwards packets. 0 can be a setting of the user.
+      // With 1, the kernel ignores router advertisements while forwarding is on. Keep 0, which the user may have set.
       if (always || readSysctl(parameter) === "1") writeSysctl(parameter, "2");
     },
     ignoreRoutesWithLinkdown(ignore) {

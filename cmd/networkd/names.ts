@@ -122,7 +122,7 @@ function nameFrom(address: string): string {
   return `talos-${address.replaceAll(/[.:]+/g, "-")}`;
 }
 
-/** Returns whether no DHCP server had a name for the machine. Then only the first address decides about its name. */
+/** Returns whether the name in this /etc/hosts line was derived from its address, so DHCP had provided none. */
 function isNamedAfterAddress(entry: string): boolean {
   const [address = "", ...names] = entry.split(" ");
   return names.at(-1) === nameFrom(address);
@@ -190,8 +190,8 @@ function addressesOf({ addresses, link }: InterfacePlan, leases: Leases): string
 }
 
 /**
- * Returns the main address of the node, and whether DHCP may still provide a better one. It is the first address that
- * no other machine has, of the first interface with such an address. Internal interfaces come last.
+ * Returns the main address of the node, and whether DHCP may still provide a better one. The main address is the
+ * first one that is neither loopback nor link-local, in the order of the interfaces. Internal interfaces come last.
  */
 function mainAddress(
   interfaces: readonly InterfacePlan[],
@@ -218,8 +218,8 @@ function mainAddress(
 }
 
 /**
- * Returns an address from router advertisements, or one that another program has set. Prefers unique local
- * IPv6 addresses (`fd00::/8`), which are the last in order, because a provider can change the others.
+ * Returns an address from router advertisements, or one that another program has set. Prefers unique local IPv6
+ * addresses (`fd00::/8`), which sort last, because a provider can change the others.
  */
 function announcedAddress(
   present: readonly Address[],

@@ -44,7 +44,7 @@ export function networkApi(read: () => KernelNetwork): ServiceImpl<typeof Networ
   };
 }
 
-/** Returns the bits of Go's net.Flags, as Talos 0.9 does, instead of one number of the enum. */
+/** Returns a bit mask like Go's net.Flags, as Talos 0.9 does, although the API declares an enum. */
 function flagsOf({ flags }: Link): InterfaceFlags {
   const bits = [IFF.UP, IFF.BROADCAST, IFF.LOOPBACK, IFF.POINTOPOINT, IFF.MULTICAST];
   return bits.reduce<number>((sum, bit, at) => flags & bit ? sum + 2 ** at : sum, 0);
@@ -55,7 +55,7 @@ function routeOf(route: Route, names: ReadonlyMap<number, string>) {
   return {
     interface: names.get(route.index ?? 0) ?? "",
     destination: `${route.destination}/${route.prefix}`,
-    // With these prefixes in Talos 0.9: its clients parse all addresses as CIDR.
+    // Talos 0.9 appends these prefix lengths, and its clients parse all addresses as CIDR.
     gateway: `${route.gateway ?? none}/32`,
     source: `${route.source ?? none}/0`,
     metric: route.metric,

@@ -25,8 +25,8 @@ export interface NetworkPlan {
   readonly addresses: readonly Address[];
   readonly routes: readonly Route[];
   /**
-   * Links and address families that are fully configured, as settledKey(). On all others DHCP is in
-   * progress, and addresses from an earlier run stay, so that the node remains reachable.
+   * Links and address families that are fully configured, as keys from settledKey(). On all others
+   * DHCP is in progress, and addresses from an earlier run stay, so that the node remains reachable.
    */
   readonly settled: ReadonlySet<string>;
   readonly faults: readonly string[];
@@ -134,7 +134,7 @@ function usesIpv6(plan: InterfacePlan): boolean {
     plan.addresses.some(({ address }) => familyOf(address) === AF.INET6);
 }
 
-/** Returns how many VLANs are nested. */
+/** Returns the nesting depth of a VLAN, or 0 for other interfaces. */
 function vlanDepth({ link }: InterfacePlan, interfaces: readonly InterfacePlan[]): number {
   const parent = link.vlan && interfaces.find(({ link: { index } }) => index === link.vlan?.parent);
   return parent && parent.link.index !== link.index ? 1 + vlanDepth(parent, interfaces) : 0;
@@ -232,7 +232,7 @@ function staticRoutes(
 ): Route[] {
   const { link, routes, addresses } = plan;
   const own = [...addresses, ...leases];
-  // Gateways are not reachable before the lease. Other interfaces must stay in use until then.
+  // A gateway is unreachable until there is a lease, so its route would divert traffic from working interfaces.
   const awaitsLease = dhcpFamilies(plan).includes(4) &&
     !own.some(({ address }) => familyOf(address) === AF.INET);
   return routes.flatMap((config) => {
@@ -249,8 +249,8 @@ function staticRoutes(
 }
 
 /**
- * Returns a warning for a gateway outside of the networks of its interface, which is usually a wrong one. But providers
- * that assign single addresses have such gateways.
+ * Returns a warning for a gateway outside the networks of its interface, which is usually a mistake. Interfaces with
+ * only single addresses get none, because some providers use such gateways with them.
  */
 function gatewayFault(
   name: string,
@@ -289,8 +289,8 @@ function staticRoute(index: number, route: RouteConfig, own: readonly IpPrefix[]
 const LOCAL_METRIC = 1_000_000_000;
 
 /**
- * Returns the routes of a lease. With the router 0.0.0.0, every network is local: connections to Kubernetes services
- * need a default route, also without a router.
+ * Returns the routes of a lease. The router 0.0.0.0 results in an on-link default route: connections to Kubernetes
+ * services need a default route, even in a network without a router.
  */
 function dhcpRoutes({ link, dhcp }: InterfacePlan, lease: Lease): Route[] {
   if (!dhcp) return [];
@@ -343,7 +343,7 @@ function isInside(address: string, { address: own, prefix }: IpPrefix): boolean 
 }
 
 /**
- * The kernel allows one route per destination and metric. Default routes of further interfaces get
+ * The kernel allows one route per destination and metric. Later routes to the same destination get
  * the next free metric, so that the first interface stays preferred.
  */
 function withDistinctMetrics(routes: readonly Route[]): Route[] {

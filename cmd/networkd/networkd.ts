@@ -70,7 +70,7 @@ export interface NetworkdDeps extends Dhcp4Deps, Dhcp6Deps, NameserverChecksDeps
 
 const COALESCE_MS = 50;
 const RETRY_MS = 5_000;
-/** Until networkd is ready, as the modules for virtual links may still be loading. */
+/** Retry interval until networkd is ready, as the modules for virtual links may still be loading. */
 const EARLY_RETRY_MS = 1_000;
 const WRITE_RETRY_MS = 1_000;
 const DUPLICATE_RETRY_MS = 60_000;
@@ -104,7 +104,7 @@ export class Networkd {
   /** Time at which each address was added, by addressKey(). */
   readonly #addedMs = new Map<string, number>();
   /** Last options of virtual links as JSON, by name. */
-  readonly #made = new Map<string, string>();
+  readonly #linkOptions = new Map<string, string>();
   /** Last settings of WireGuard interfaces as JSON, by name. */
   readonly #tunnels = new Map<string, string>();
   readonly #endpoints: EndpointNames;
@@ -237,14 +237,14 @@ export class Networkd {
     const hostEntry = nextHostEntry(settings, connected, leases, now.addresses);
     const { previousHostEntry } = settings;
     const isKnown = hostEntry !== "" && hostEntry === previousHostEntry;
-    // After a power failure, the switch or the DHCP server can start later than the node. Then the first address need
-    // not be the one that the node is named after.
+    // After a power failure, the switch or the DHCP server can start later than the node. The node may then be named
+    // after another address than its first one, so the wait for the name restarts with the first address.
     const isFirst = hostEntry !== "" && !this.#hadEntry && this.#former.hostname === undefined;
     this.#hadEntry = hostEntry !== "";
     if (isFirst) this.#awaitName();
-    // At the last start, the DHCP servers that do not respond now did not change the name either.
+    // The entry is the same as at the last start, so DHCP servers that have not responded would not change the name.
     if (isKnown && hasTriedDhcp) this.#awaitsName = false;
-    // After the start, a new name or address comes from new settings.
+    // A changed entry is unexpected only until the node has a name. Later changes come from new settings.
     const isUnexpected = !this.#wasNamed && this.#awaitsName && previousHostEntry !== "" &&
       !isKnown;
     const names = decideNames(settings, connected, leases, this.#former, {
@@ -252,7 +252,7 @@ export class Networkd {
       formerEntry: isUnexpected ? previousHostEntry : undefined,
       present: this.#awaitsName ? undefined : now.addresses,
     });
-    // Until then, DHCP may still provide a default route.
+    // During the wait for the name, DHCP may still provide a default route.
     if (!this.#awaitsName) this.#logOnce(routeFaults(now.links, now.addresses, now.routes));
     this.#publish(names);
     this.#wasNamed ||= settings.configured && !names.isProvisional;
@@ -294,7 +294,7 @@ export class Networkd {
   #decide(settings: Settings, now: KernelNetwork): Omit<InterfacePlans, "faults"> & {
     readonly changes: readonly Change[];
   } {
-    const virtual = virtualChanges(settings, now.links, this.#made);
+    const virtual = virtualChanges(settings, now.links, this.#linkOptions);
     const tunnels = tunnelChanges(
       settings,
       now.tunnels,
@@ -333,7 +333,7 @@ export class Networkd {
         this.#logOnce([
           `${fallback.link.name}: created with its mode only, without its other options`,
         ]);
-        // As if with all options, so that later passes do not replace the bond.
+        // Record the bond with all its options, so that later passes do not replace it.
         this.#remember(change);
       } else refused.add(describe(change));
     }
@@ -349,10 +349,10 @@ export class Networkd {
         this.#addedMs.delete(addressKey(change.address));
         return void this.#owned.delete(addressKey(change.address));
       case "addLink":
-        return void this.#made.set(change.link.name, JSON.stringify(change.link));
+        return void this.#linkOptions.set(change.link.name, JSON.stringify(change.link));
       case "removeLink":
         this.#tunnels.delete(change.link.name);
-        return void this.#made.delete(change.link.name);
+        return void this.#linkOptions.delete(change.link.name);
       case "tunnel":
         return void this.#tunnels.set(change.wanted.name, JSON.stringify(change.wanted));
     }
@@ -375,7 +375,7 @@ export class Networkd {
     }
   }
 
-  /** An IPv6 pod network turns on forwarding. The kernel then drops the default route of the node. */
+  /** Keeps accepting router advertisements, or the node loses its default route when IPv6 forwarding is turned on. */
   #keepAdvertisements(interfaces: readonly InterfacePlan[]): void {
     for (const { link } of interfaces) {
       if (this.#seen.has(link.index)) continue;
@@ -387,7 +387,7 @@ export class Networkd {
   #becomeReady(): void {
     if (this.#ready || this.#closed) return;
     this.#ready = true;
-    // Being ready includes that the files are written.
+    // Report readiness only after the pending writes to /etc.
     void this.#writing.then(() => this.deps.onReady());
   }
 
@@ -418,11 +418,11 @@ export class Networkd {
     }
     if (names.hosts !== this.#names.hosts) this.#write("hosts", names.hosts);
     if (names.resolvConf !== this.#names.resolvConf) this.#write("resolv.conf", names.resolvConf);
-    // The name that is not set yet is compared again.
+    // A provisional name was not set, so keep the previous one for the next comparison.
     this.#names = names.isProvisional ? { ...names, hostname: this.#names.hostname ?? "" } : names;
   }
 
-  /** Writes one file after the other, so that the last content wins. Retries until there is a newer one. */
+  /** Serializes writes, so that the last content wins. Retries a failed write unless the content has changed. */
   #write(name: "hosts" | "resolv.conf", text: string): void {
     this.#writing = this.#writing.then(() => this.deps.writeFile(name, text))
       .catch((error: unknown) => {

@@ -106,13 +106,13 @@ function addressChanges(
     // Another machine may use the address already, so remove it even while DHCP is in progress.
     const isOurs = plan.links.some(({ index }) => index === address.index);
     if (isOurs && owned.get(key) === "temporary") return true;
-    // Otherwise the kernel would keep sending through this link, for example after a start with `ip=`.
+    // Remove an address that moved to another link, for example after `ip=`, or the kernel keeps using this link.
     const hasMoved = isOurs &&
       plan.addresses.some((one) =>
         one.address === address.address && one.index !== address.index && connected.has(one.index)
       );
     return (hasMoved || plan.settled.has(settledKey(address.index, address.family))) &&
-      (isMarked(address.protocol) || owned.has(key));
+      (isOwnProtocol(address.protocol) || owned.has(key));
   });
   // The kernel cannot change the prefix length of an IPv6 address.
   const replaced = addresses.filter((held) =>
@@ -133,13 +133,13 @@ function isSameLifetime(held: number | undefined, wanted: number | undefined): b
   return Math.abs(held - wanted) <= LIFETIME_SLACK_SECONDS;
 }
 
-function isMarked(protocol: number | undefined): boolean {
+function isOwnProtocol(protocol: number | undefined): boolean {
   return protocol === RTPROT.STATIC || protocol === RTPROT.DHCP;
 }
 
 function routeChanges(plan: NetworkPlan, routes: readonly Route[]): Change[] {
   const ours = routes.filter((route) =>
-    route.table === RT_TABLE.MAIN && isMarked(route.protocol) && route.index !== undefined
+    route.table === RT_TABLE.MAIN && isOwnProtocol(route.protocol) && route.index !== undefined
   );
   const put = plan.routes.filter((route) => !ours.some((held) => isSameRoute(held, route)));
   const gone = ours.filter((held) =>

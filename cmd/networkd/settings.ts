@@ -107,7 +107,7 @@ function vlanOf(
   const id = vlan.vlanId;
   return {
     ...commonSettings(`${parent}.${id}`, vlan, faults),
-    // Without a value it is false. Both mean the same here.
+    // The configuration has false if the field is absent, so false counts as not set.
     ...optional("dhcp", vlan.dhcp || undefined),
     ignore,
     virtual: { kind: "vlan", parent, id },
@@ -159,7 +159,7 @@ function bondOf(
   for (const option of BOND_OPTIONS) {
     if (option === "primary" || option === "arpIPTarget") continue;
     const value = bond[option];
-    // An empty text means that the option is not set, as in 0.9.
+    // An empty string means that the option is not set, as in 0.9.
     if (value === undefined || value === "") continue;
     options[option] = typeof value === "boolean" ? Number(value) : value;
   }
@@ -180,7 +180,7 @@ function wireguardOf(
   { privateKey, listenPort, firewallMark, peers = [] }: NonNullable<Device["wireguard"]>,
   faults: string[],
 ): WireguardConfig {
-  // The configuration allows any integer. The kernel would use other numbers than these.
+  // The configuration allows any integer. Values out of range would be truncated on the way to the kernel.
   const upTo = (max: number, field: string, value = 0) => {
     if (value >= 0 && value <= max) return value;
     faults.push(`${name}: Cannot use ${field} ${value}: expected a number from 0 to ${max}`);
@@ -206,7 +206,7 @@ function wireguardOf(
   };
 }
 
-/** Returns the result of `read` in a list. If it throws, reports the error of `name` and returns none. */
+/** Returns the result of `read` in a list. If it throws, adds a fault for `name` and returns an empty list. */
 function parsed<T>(name: string, read: () => T, faults: string[]): T[] {
   try {
     return [read()];

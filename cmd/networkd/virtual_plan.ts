@@ -93,7 +93,7 @@ function changesOfLink(
     faults.push(`Cannot create ${link.kind} ${link.name}: another interface has this name`);
     return [];
   }
-  const same = made.get(link.name) === JSON.stringify(link) || isMadeAs(held, link);
+  const same = made.get(link.name) === JSON.stringify(link) || hasSameOptions(held, link);
   if (held.kind !== link.kind || !same) return [removal(held)];
   return held.alias === LINK_ALIAS
     ? []
@@ -149,7 +149,7 @@ function newLink(
   }
 }
 
-function isMadeAs(held: Link, link: NewLink): boolean {
+function hasSameOptions(held: Link, link: NewLink): boolean {
   switch (link.kind) {
     case "vlan":
       return held.vlan?.parent === link.vlan.parent && held.vlan.id === link.vlan.id;

@@ -100,13 +100,13 @@ const DEFAULT_PORT = "51820";
 
 /** Parses `<host>:<port>` or `[<address>]:<port>`. @throws {SyntaxError} */
 function splitEndpoint(text: string): { readonly host: string; readonly port: number } {
-  const [, six, host, digits = DEFAULT_PORT] =
+  const [, ipv6, host, digits = DEFAULT_PORT] =
     /^(?:\[([^\]]+)\]|([^:]+))(?::(\d{1,5}))?$/.exec(text) ?? [];
-  const port = six || host ? Number(digits) : NaN;
+  const port = ipv6 || host ? Number(digits) : NaN;
   if (!(port > 0 && port < 65536)) {
     throw new SyntaxError(`Cannot use endpoint ${JSON.stringify(text)}: expected <host>:<port>`);
   }
-  return { host: six ?? host ?? "", port };
+  return { host: ipv6 ?? host ?? "", port };
 }
 
 function isIp(text: string): boolean {
@@ -129,7 +129,7 @@ function wireguardChange(
   const keys = new Set(wanted.peers.map(({ publicKey }) => publicKey));
   const gone = held.peers.filter(({ publicKey }) => !keys.has(publicKey))
     .map(({ publicKey }) => ({ publicKey, allowedIps: [], remove: true }));
-  const same = applied === JSON.stringify(wanted) && gone.length === 0 && holds(held, wanted);
+  const same = applied === JSON.stringify(wanted) && gone.length === 0 && hasSettings(held, wanted);
   if (same) return undefined;
   const before = applied === undefined ? [] : (JSON.parse(applied) as WireguardDevice).peers;
   const peers = wanted.peers.map((peer) => {
@@ -144,7 +144,7 @@ function wireguardChange(
   return { ...wanted, peers: [...peers, ...gone] };
 }
 
-function holds(held: WireguardDevice, wanted: WireguardDevice): boolean {
+function hasSettings(held: WireguardDevice, wanted: WireguardDevice): boolean {
   return (wanted.privateKey === undefined || wanted.privateKey === held.privateKey) &&
     (wanted.listenPort === undefined || wanted.listenPort === held.listenPort) &&
     wanted.firewallMark === held.firewallMark &&
@@ -175,7 +175,7 @@ function clamped(key: string): string {
 export interface EndpointNamesDeps {
   /** Returns all addresses of a host name. */
   readonly lookup: (host: string) => Promise<readonly string[]>;
-  /** Called when `find` may have a new result, and for the next attempt. */
+  /** Called when `find` may have a new result, and when the next lookup is due. */
   readonly onChange: () => void;
   readonly log: (line: string) => void;
 }
@@ -230,7 +230,7 @@ export class EndpointNames {
       this.#failed.add(host);
     }
     await systemClock.sleep(pauseMs, signal);
-    // The caller asks again, unless the peer was removed.
+    // The caller's next `find` starts the next lookup, so lookups end when the peer is removed.
     this.#queried.delete(host);
     if (!signal.aborted) this.deps.onChange();
   }

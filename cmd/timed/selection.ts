@@ -26,7 +26,7 @@ function distanceNs({ roundTripNs, rootDistanceNs }: Measurement): bigint {
 
 /**
  * Returns the time that more than half of the servers agree on, or undefined. A name with several addresses has
- * one vote, because it could outvote the other servers otherwise. Without a majority, each address has one.
+ * one vote, so that it cannot outvote the other servers. If no majority results, each address gets a vote.
  */
 export function agree(measurements: readonly Measurement[]): Agreement | undefined {
   const servers = [...Map.groupBy(measurements, ({ server }) => server).values()];
@@ -113,7 +113,7 @@ function weightedOffset(measurements: readonly Measurement[]): bigint {
   return weights > 0n ? sum / weights : 0n;
 }
 
-/** `correctedNs` is the sum of all slews up to then. */
+/** A measurement and its time. `correctedNs` is the sum of all slews up to that time. */
 interface Sample {
   readonly measurement: Measurement;
   readonly monotonicNs: bigint;
@@ -127,7 +127,7 @@ const ADDRESSES = 64;
 const AGEING_PER_MILLION = 15n;
 
 /**
- * Keeps the last eight measurements of each server (RFC 5905, 10). An old one with a short round
+ * Keeps the last eight measurements of each address (RFC 5905, 10). An old one with a short round
  * trip may be better than a new one with a long round trip, so that a burst of traffic does not
  * move the clock.
  */
@@ -135,7 +135,7 @@ export class ClockFilter {
   readonly #samples = new Map<string, readonly Sample[]>();
 
   /**
-   * Adds a measurement and returns the best one of that server, converted to the current time.
+   * Adds a measurement and returns the best one of that address, converted to the current time.
    * `correctedNs` is the sum of all slews so far; older offsets are reduced by what was slewed
    * since.
    */
@@ -151,12 +151,12 @@ export class ClockFilter {
     this.#samples.set(address, samples);
     const [oldest] = this.#samples.keys();
     if (this.#samples.size > ADDRESSES) this.#samples.delete(oldest!);
-    // The newest of equals wins.
+    // On a tie, the newest sample wins.
     return samples.map((one) => aged(one, sample))
       .reduce((best, one) => distanceNs(one) <= distanceNs(best) ? one : best);
   }
 
-  /** Drops all measurements. They are useless after a clock step, and for other servers. */
+  /** Drops all measurements. Call it after a clock step, and when the servers change. */
   clear(): void {
     this.#samples.clear();
   }

@@ -56,7 +56,7 @@ export async function addressesOf(
   server: string,
   { deadlineMs, signal }: Pick<SntpOptions, "deadlineMs" | "signal">,
 ): Promise<readonly string[]> {
-  // In the form in which the socket reports the sender.
+  // Use the canonical form, because the socket reports the sender in it.
   if (isIP(server)) return [server.includes("%") ? server : canonicalIp(server)];
   try {
     const ended = deadlineSignal(deadlineMs, signal);
@@ -227,8 +227,9 @@ function alternating(addresses: readonly string[]): string[] {
   return ranked.sort((a, b) => a.rank - b.rank).map(({ address }) => address);
 }
 
-/** The default server, and the only one of its names that has IPv6 addresses. */
+/** The default server. */
 export const POOL = "pool.ntp.org";
+/** The only name of the pool that has IPv6 addresses. */
 const POOL_WITH_IPV6 = "2.pool.ntp.org";
 
 /** The configured servers, their addresses, and which of them must not be queried for now. */
@@ -237,13 +238,13 @@ export class Sources {
     string,
     { readonly found: readonly string[]; readonly sinceNs: bigint }
   >();
-  /** Whether the last query of POOL failed, as it does without IPv4. */
+  /** Whether to resolve POOL_WITH_IPV6 instead of POOL, which needs IPv4. Toggled after each failure. */
   #usesIpv6Pool = false;
   readonly #refusals = new Map<string, { readonly untilNs: bigint; readonly waitNs: bigint }>();
 
   constructor(readonly servers: readonly string[], readonly deps: SourcesDeps) {}
 
-  /** Queries every server at once. */
+  /** Queries the first MAX_SERVERS servers concurrently. */
   async query(signal: AbortSignal): Promise<QueryResults> {
     const results = await Promise.all(
       this.servers.slice(0, MAX_SERVERS).map((server) => this.#queryServer(server, signal)),

@@ -112,9 +112,9 @@ export class Timed {
   }
 
   /**
-   * Sets a clock that is too far behind to the earliest possible time. Without a time server, that is also the one
-   * at which the CAs of the configuration became valid: before it, the node cannot open its API. A time server may
-   * set the clock back, as the CAs can be from a computer whose clock was ahead.
+   * Steps the clock forward to `notBeforeMs` if it is earlier. An unsynchronized clock is also stepped to the time
+   * at which the CAs of the configuration became valid, because the API needs them. A time server may undo that
+   * step, as the CAs can be from a computer whose clock was ahead.
    */
   #advance(): void {
     const casValidFromNs = BigInt(this.#settings?.casValidFromMs ?? 0) * 1_000_000n;
@@ -169,7 +169,7 @@ export class Timed {
   }
 
   /**
-   * Queries the start server once, next to the configured ones, since TLS needs a roughly right
+   * Queries the start server once, in addition to the configured ones, since TLS needs a roughly right
    * clock. Its response is ignored once a configured server has answered.
    */
   async #queryStartServer(signal: AbortSignal): Promise<void> {
@@ -285,7 +285,7 @@ export class Timed {
       const reason = messageOf(error);
       const isUnknown = /getaddrinfo/.test(reason);
       const fields = `machine.time.servers${isUnknown ? " and machine.network.nameservers" : ""}`;
-      // A refused time has its own remedy.
+      // The message of #refusal() already contains a remedy.
       this.deps.log(/talos\.time\.reset$/.test(reason) ? reason : `${reason}; check ${fields}`);
     }
     return retryDelayMs(failures, this.deps.random);

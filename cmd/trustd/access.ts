@@ -9,8 +9,8 @@ import { networkOf, type Status } from "$lib/grpc/mod.ts";
  */
 const CALLS = { burst: 20, perSecond: 0.5, maxKnown: 1_024 } as const;
 /**
- * Limits for wrong tokens from one address. Tokens cannot be guessed; this saves CPU time and log
- * space.
+ * Limits for wrong tokens from one IPv4 address or IPv6 /64. Tokens are too long to guess; the limit
+ * only saves CPU time and log space.
  */
 const GUESSES = { burst: 5, perSecond: 0.1, maxKnown: 1_024 } as const;
 /**
@@ -92,22 +92,22 @@ class RateLimiter {
   constructor(readonly limits: RateLimit, readonly nowMs: () => number) {}
 
   /** Counts a call and returns true, or returns false if the limit is reached. */
-  take(who: string): boolean {
-    const bucket = this.#refilled(who);
+  take(key: string): boolean {
+    const bucket = this.#refilled(key);
     if (bucket.left < 1) return false;
     bucket.left--;
     return true;
   }
 
-  #refilled(who: string): Bucket {
+  #refilled(key: string): Bucket {
     const { burst, perSecond, maxKnown } = this.limits;
     const now = this.nowMs();
-    const bucket = this.#buckets.get(who) ?? { left: burst, atMs: now };
+    const bucket = this.#buckets.get(key) ?? { left: burst, atMs: now };
     bucket.left = Math.min(burst, bucket.left + (now - bucket.atMs) / 1_000 * perSecond);
     bucket.atMs = now;
     // Reinserting the key keeps the map in order of last use.
-    this.#buckets.delete(who);
-    this.#buckets.set(who, bucket);
+    this.#buckets.delete(key);
+    this.#buckets.set(key, bucket);
     const [oldest] = this.#buckets.keys();
     if (this.#buckets.size > maxKnown && oldest !== undefined) this.#buckets.delete(oldest);
     return bucket;

@@ -132,7 +132,7 @@ function wellFormed(requested: Sans): Sans {
 /** A DNS name that clients may read as an IPv4 address: its last label is a number. */
 const NUMERIC = /(?:^|\.)(?:\d+|0x[\da-f]*)$/;
 
-/** Returns a check for canonical names: whether one may be signed for no node. */
+/** Returns a function that checks whether a canonical name is reserved. No node gets a certificate for it. */
 function reservedCheck(
   { names, domains, networks }: ReservedNames,
 ): (name: string) => boolean {
