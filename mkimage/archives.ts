@@ -183,7 +183,7 @@ export interface DownloadTimes {
 /** An error that another attempt cannot solve. */
 export class PermanentError extends Error {}
 
-/** Returns the error for an HTTP status. A retry helps only against an error of the server, or too many requests. */
+/** Returns the error for an HTTP status. Only server errors and 429 (too many requests) are retried. */
 export function statusError(status: number, text: string): Error {
   return status < 500 && status !== 429 ? new PermanentError(text) : new Error(text);
 }
@@ -192,7 +192,7 @@ export function statusError(status: number, text: string): Error {
  * Repeats `attempt` after network errors. A download may take long, but must make progress: a connection that
  * broke while the computer slept stays silent forever.
  *
- * @param server its name in the error
+ * @param server name of the server in the timeout error
  */
 export async function withRetries<T>(
   server: string,

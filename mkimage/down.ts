@@ -1,6 +1,6 @@
 /**
  * Removes the cluster of `up`: ends its processes, and deletes its state and contexts. Stops the registry
- * unless another local cluster uses it. Keeps the registry's images, and the saved cluster that the next `up`
+ * if no cluster is left in ~/.talos/clusters, but keeps its images. Keeps the saved cluster that the next `up`
  * restores, unless `--purge` is given.
  *
  *     deno task down [flags of `talosctl cluster destroy`]

@@ -139,7 +139,7 @@ export async function makeWorkDirectory(parent: string, name: string): Promise<s
   return await Deno.makeTempDir({ dir: parent, prefix });
 }
 
-/** Removes a directory, into which processes that are ending may still write for a moment. */
+/** Removes a directory. Retries, because exiting processes may still write to it. */
 function removeWhileInUse(directory: string): void {
   const pause = new Int32Array(new SharedArrayBuffer(4));
   for (let attempt = 0; attempt < 50; attempt++) {

@@ -50,7 +50,7 @@ export interface ImageManifest extends Manifest {
   readonly built: string;
   readonly runtime: string;
   readonly initramfs: readonly Part[];
-  /** Versions of programs built from Go modules. */
+  /** Versions of the components built from Go or C sources. */
   readonly components: Readonly<Record<string, string>>;
   /** Hash of types, modes and link targets in the initramfs. */
   readonly initramfsLayout: string;

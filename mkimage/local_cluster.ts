@@ -11,7 +11,7 @@ import { hostPath } from "./tools.ts";
 /** The flags of `talosctl cluster create` that identify the cluster. */
 const CLUSTER_OPTIONS = { name: { type: "string" }, state: { type: "string" } } as const;
 
-/** Returns those of the flags `args` that identify the cluster. */
+/** Returns the flags in `args` that identify the cluster. */
 export function clusterFlags(args: readonly string[]): string[] {
   const { values } = parseArgs({ args: [...args], strict: false, options: CLUSTER_OPTIONS });
   return Object.entries(values).flatMap(([name, value]) =>
@@ -20,7 +20,7 @@ export function clusterFlags(args: readonly string[]): string[] {
 }
 
 /**
- * Returns the changes in `--config-patch` of `talosctl cluster create`, which is a patch, or `@` and its file.
+ * Returns the operations in `--config-patch` of `talosctl cluster create`. Its value is a patch or `@file`.
  *
  * @throws {Error} if it is invalid
  */
@@ -81,7 +81,7 @@ export async function talosctl(
   return await waitForTalosctl(child);
 }
 
-/** Time in which talosctl ends by itself if it has received the signal, too. */
+/** Time for talosctl to exit on its own, in case it has also received the signal. */
 const GRACE_MS = 1_000;
 /** Exit code of a program that was terminated (128 + SIGTERM). */
 const TERMINATED = 143;
@@ -93,7 +93,7 @@ const TERMINATED = 143;
 export async function waitForTalosctl(child: Deno.ChildProcess): Promise<number> {
   let timer: ReturnType<typeof setTimeout> | undefined;
   const terminate = (): void => {
-    // timeout(1) sends the signal to both. A second one ends talosctl without cleaning up.
+    // timeout(1) signals both processes. A second signal would end talosctl without cleanup.
     timer ??= setTimeout(() => child.kill("SIGTERM"), GRACE_MS);
   };
   Deno.addSignalListener("SIGTERM", terminate);
@@ -145,7 +145,7 @@ export async function contextFlags(
 }
 
 /**
- * Continues the cluster that these flags select, also if it is suspended or its creation was interrupted.
+ * Starts the existing cluster that these flags select, even if it is suspended or its creation was interrupted.
  * Returns false if there is none. `remove` is the command that removes it.
  *
  * @throws {Error} if it does not start. It may contain data, so only the user removes it.

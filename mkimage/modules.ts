@@ -22,7 +22,7 @@ export const EARLY_MODULES: readonly string[] = [
   "ahci",
   "nvme",
   "e1000",
-  // The power button and the keys of the console.
+  // The power button and the console keyboard.
   "button",
   "evdev",
   // UEFI variables.
@@ -35,7 +35,7 @@ export const ALWAYS_MODULES: readonly string[] = [
   ...["crc32c_generic", "xfs"],
   // The kubelet and kube-proxy set their sysctls.
   ...["br_netfilter", "nf_conntrack"],
-  // Programs in containers load these themselves, and fail without the rights to do so.
+  // Programs in containers load these themselves, and fail without the privilege to do so.
   ...["ip_tables", "ip6_tables", "iscsi_tcp", "nvme_tcp", "rbd", "md_mod"],
   // Their device files exist only when they are loaded.
   ...["tun", "fuse", "vhost_net"],

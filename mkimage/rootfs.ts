@@ -31,7 +31,7 @@ const LIBRARIES: readonly [string, string][] = [
   ["libgcc-s1", "libgcc_s.so.1"],
 ];
 
-/** Mount points and directories that stay empty. */
+/** Mount points and other directories that must exist, even if they are empty. */
 const MOUNT_POINTS = [
   ...["/dev", "/proc", "/sys", "/run", "/tmp", "/var", "/system", "/boot", "/usr/etc/udev"],
   ...["/etc/kubernetes", "/etc/cni", "/usr/libexec/kubernetes", "/mnt", "/usr/local", "/usr/sbin"],
@@ -40,7 +40,7 @@ const MOUNT_POINTS = [
 /** Content of the root filesystem. */
 export interface RootfsParts {
   readonly inputs: Inputs;
-  /** Programs built from Go modules. */
+  /** Programs built from Go or C sources. */
   readonly components: readonly BuiltComponent[];
   /** Bundles of the node's programs. */
   readonly bundles: readonly string[];

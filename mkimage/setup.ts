@@ -253,12 +253,12 @@ const LOCK_MS = 30 * 60_000;
 /** Interval of the messages while waiting. */
 const REMINDER_MS = 30_000;
 
-/** Prevents questions of packages and restarts of services on Ubuntu. */
+/** Disables prompts during the installation, and Ubuntu's automatic service restarts. */
 const QUIET = { DEBIAN_FRONTEND: "noninteractive", NEEDRESTART_SUSPEND: "1" };
 
 /**
- * Runs `apt-get`. While another process holds a lock of the package manager, it logs that and waits, as a new
- * machine installs updates in its first minutes.
+ * Runs `apt-get`. While another process holds a lock of the package manager, it logs that and waits. This is
+ * common on a new machine, which installs updates in its first minutes.
  *
  * @throws {ProgramError} if `apt-get` fails for another reason
  */

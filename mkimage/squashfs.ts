@@ -7,7 +7,7 @@ import { run } from "./tools.ts";
 import { concat, padToBlock } from "./verity.ts";
 import { zstdCached } from "./zstd.ts";
 
-/** Twice the default. It makes an image of 80 MB 3 MB smaller. */
+/** Twice the default. It saves 3 MB in an image of 80 MB. */
 const BLOCK_BYTES = 256 * 1024;
 const ZSTD_LEVEL = 19;
 
@@ -25,7 +25,7 @@ const SUPERBLOCK = {
 } as const;
 /** Flags for uncompressed data blocks and uncompressed fragments. */
 const UNCOMPRESSED = 0x2 | 0x8;
-/** Flags for uncompressed blocks in the size of a data block and of a metadata block. */
+/** The bit in the size field of a data or metadata block that marks the block as uncompressed. */
 const STORED = { data: 1 << 24, metadata: 1 << 15 } as const;
 /** Position of a missing table. */
 const ABSENT = 0xffff_ffff_ffff_ffffn;

@@ -41,7 +41,7 @@ export async function newestSource(paths: readonly string[], above = ""): Promis
 
 /** Options of `buildOnce`. */
 export interface BuildOnce {
-  /** Path of a file that all processes lock which build the same files. */
+  /** Path of the lock file. All processes that build the same files must use the same one. */
   readonly lock: string;
   /** Returns why the files must be built, or undefined if they are up to date. */
   readonly reason: () => Promise<string | undefined>;
@@ -49,7 +49,7 @@ export interface BuildOnce {
   readonly say: (line: string) => void;
 }
 
-/** Builds files if necessary. Waits for other processes that build them, since these would damage each other's. */
+/** Builds files if necessary. Waits for other builds of them, because concurrent builds corrupt the files. */
 export async function buildOnce({ lock, reason, build, say }: BuildOnce): Promise<void> {
   await exclusively(lock, async () => {
     const why = await reason();

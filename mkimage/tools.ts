@@ -167,7 +167,7 @@ export interface CachedProgram {
   readonly directory: string;
   /** Name of the lock that prevents several processes from unpacking it at the same time. */
   readonly lock: string;
-  /** Returns whether it does not have to be unpacked any more. */
+  /** Returns whether the program is already available. */
   readonly isPresent: () => Promise<boolean>;
   /** Unpacks it into an empty directory, which is then renamed. */
   readonly unpack: (directory: string) => Promise<void>;

@@ -161,13 +161,13 @@ async function kubernetesFlags(
   const patch = registryPatch(registry, all.map(({ name }) => name), others);
   const disk = await diskTemplate({ registry, images: all, lock, cache: CACHE, say: step });
   return [
-    // The flag can be given only once, so add the changes of the user.
+    // This flag overrides the user's --config-patch, so it must include the user's changes.
     ...["--config-patch", JSON.stringify([...JSON.parse(patch), ...changes])],
     ...disk === undefined ? [] : ["--disk-template", disk],
   ];
 }
 
-/** Continues the cluster, or creates it if there is none. Returns whether it is new. */
+/** Starts the existing cluster, or creates it if there is none. Returns whether it is new. */
 async function create(flags: readonly string[]): Promise<boolean> {
   if (await continueCluster(identifyingFlags, down)) return false;
   const images = ["--vmlinuz-path", IMAGE[0] ?? "", "--initrd-path", IMAGE[1] ?? ""];

@@ -26,7 +26,7 @@ export const IMAGE_NAMES = {
  * Verifies an image without a network: its signature, the size and hash of each file, the dm-verity
  * hash tree, and the files in the initramfs. Calls `say` with each check that passes.
  *
- * @param key the trusted public key as PEM; with the key in `directory`, only integrity is proven
+ * @param key the trusted public key as PEM. Default: the key in `directory`, which proves only integrity
  * @throws {ManifestError} when a file differs from the manifest
  */
 export async function verifyImage(

@@ -101,8 +101,8 @@ const ALIGNMENT = 8;
  */
 export function signProgram(program: Bytes, key: SecureBootKey): Bytes {
   const { view, optional } = peHeaders(program, "sign program");
-  const former = view.getUint32(optional + OPTIONAL.certificates, true);
-  const length = former === 0 ? program.length : former;
+  const signatureAt = view.getUint32(optional + OPTIONAL.certificates, true);
+  const length = signatureAt === 0 ? program.length : signatureAt;
   const padded = Math.ceil(length / ALIGNMENT) * ALIGNMENT;
   const unsigned = new Uint8Array(padded);
   unsigned.set(program.subarray(0, length));
@@ -173,7 +173,7 @@ function signedData(hash: Bytes, { privateKey, certificate }: SecureBootKey): By
     integer(1),
     sequence(issuer, serial),
     sha256,
-    // The signature covers the set with the tag of a set, but here it has the tag of a field.
+    // The signature covers the attributes with the SET tag, but they are stored with the implicit tag [0].
     concat([new Uint8Array([0xa0]), attributes.subarray(1)]),
     sequence(oid(OID.rsa), nullValue()),
     octetString(sign("sha256", attributes, key)),

@@ -6,7 +6,7 @@ import { diskSizes, makeFat, partition } from "./disk.ts";
 import { type AssetOptions, bootArguments, readRelease, releaseEpoch } from "./release.ts";
 
 const MIB = 2 ** 20;
-/** Must differ from the partitions of a node, so that it is not taken for its disk. */
+/** Must differ from the partition labels of a node, so that the medium is not mistaken for the system disk. */
 const LABEL = "TALOS";
 /** The path that firmware starts from removable media. */
 const PROGRAM = "/EFI/BOOT/BOOTX64.EFI";
@@ -66,7 +66,7 @@ export interface CdOptions {
 const AT = { primary: 16, boot: 17, end: 18, catalog: 19, pathsLittle: 20, pathsBig: 21, root: 22 };
 /** Number of blocks up to the end of the root directory. */
 const DESCRIPTOR_BLOCKS = AT.root + 1;
-/** Sizes of a path table and of a directory entry without a name. */
+/** Sizes of a path table and of a directory entry, each with a one-byte name. */
 const [PATH_BYTES, ENTRY_BYTES] = [10, 34];
 const EFI = 0xef;
 const BOOTABLE = 0x88;
@@ -148,7 +148,7 @@ function bootCatalog(bootBlock: number): Uint8Array {
   for (let at = 0; at < 32; at += 2) sum += view.getUint16(at, true);
   view.setUint16(28, -sum, true);
   view.setUint8(32, BOOTABLE);
-  // Length 0 means up to the end of the medium. The real length does not fit.
+  // The sector count stays 0, which means up to the end of the medium. The real count does not fit in 16 bits.
   view.setUint32(40, bootBlock, true);
   return bytes;
 }

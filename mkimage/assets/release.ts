@@ -35,7 +35,7 @@ export interface Release {
   readonly bootloader: Uint8Array<ArrayBuffer>;
   readonly bootloaderLicence: Uint8Array<ArrayBuffer>;
   /**
-   * Returns an EFI program with kernel, arguments and initramfs, by default that of the release.
+   * Returns an EFI program with the kernel, the arguments and an initramfs. Default: the release's initramfs.
    */
   program(
     kernelArguments: readonly string[],
@@ -198,7 +198,7 @@ export function pxeScript(kernelArguments: readonly string[]): string {
   const { vmlinuz, initramfs } = IMAGE_NAMES;
   return [
     "#!ipxe",
-    // The kernel needs this argument with UEFI. Otherwise it is ignored.
+    // The kernel needs `initrd=` with UEFI, and ignores it with BIOS.
     `kernel ${vmlinuz} initrd=${initramfs} ${kernelArguments.join(" ")}`,
     `initrd ${initramfs}`,
     "boot",

@@ -45,7 +45,7 @@ const LEADER = ["", "-lease-duration", "-renew-deadline", "-resource-lock", "-re
   .concat("-resource-namespace", "-retry-period").map((end) => `leader-elect${end}`);
 const METRICS = ["allow-metric-labels", "allow-metric-labels-manifest", "disabled-metrics"];
 const VERSIONS = ["emulated-version", "min-compatibility-version"];
-/** Names in the sources of all programs that look like flags, but are none. */
+/** Names in the sources of all programs that look like flags but are not. */
 const NO_FLAGS = ["feature-gate", "log-file-size"];
 
 /** Flags in the searched sources that belong to other programs: these programs reject them. */
@@ -63,7 +63,7 @@ const FOREIGN_FLAGS: Readonly<Record<string, readonly string[]>> = {
       .map((name) => `webhook-${name}`),
   ],
   "kube-proxy": [...LEADER, ...METRICS, ...VERSIONS],
-  // Those of its proxies and of the client.
+  // Flags of etcd's proxies and of its client.
   "etcd": [
     ...["advertise-client-url", "cacert", "cert", "debug", "dial-keepalive-time"],
     ...["dial-keepalive-timeout", "endpoints", "endpoints-auto-sync-interval"],
@@ -86,7 +86,7 @@ const FORMER_FLAGS: Readonly<Record<string, readonly string[]>> = {
 const GATES = ["kubernetes/pkg/features", "apiserver/pkg/features", "component-base"]
   .concat("controller-manager/pkg/features", "kubernetes/cmd/kubeadm/app/features");
 
-/** Names of Go constants and examples in these sources, which are no gates. */
+/** Names of Go constants and examples in these sources that are not feature gates. */
 const NO_GATES = ["CPUCFSQuotaPeriod", "LoggingStableOptions", "MyFeature"]
   .concat("RuntimeClassInImageCriAPI");
 
@@ -187,7 +187,7 @@ export function apiVersionsIn(source: string): string[] {
   return versions.map(([, version]) => `${group}/${version}`);
 }
 
-/** Served by components that are modules of their own. */
+/** API versions that are defined in other Go modules. */
 const OTHER_APIS = ["apiextensions.k8s.io", "apiregistration.k8s.io"].flatMap((group) =>
   ["v1", "v1beta1"].map((version) => `${group}/${version}`)
 );

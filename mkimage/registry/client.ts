@@ -4,7 +4,7 @@ import type { BuiltImage } from "../oci/build.ts";
 /** Timeout of a request. The largest layers have about 100 MB. */
 const DEADLINE_MS = 300_000;
 
-/** This host. Programs in Go never use a proxy for it, but Deno does. */
+/** Loopback addresses. Go programs never use a proxy for them, but Deno does. */
 const LOOPBACK = "localhost,127.0.0.0/8,::1";
 
 /** Creates an HTTP client that uses the proxy in the environment, except for this host. */
@@ -20,7 +20,7 @@ export function httpClient(caCerts: string[]): Deno.HttpClient {
 /**
  * Returns the URL of a registry without a slash at the end. Call it before the images are built.
  *
- * @throws {TypeError} if it is no URL, such as `10.0.0.2:5000`
+ * @throws {TypeError} if it is not an HTTP or HTTPS URL, for example `10.0.0.2:5000`
  */
 export function registryUrl(text: string): string {
   if (/^https?:$/.test(URL.parse(text)?.protocol ?? "")) return text.replace(/\/+$/, "");

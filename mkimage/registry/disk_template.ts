@@ -2,7 +2,7 @@
  * Creates a disk with the unpacked images of a cluster. A machine that starts with a copy of it does not have
  * to download and unpack them, which takes a minute in emulation. On this host it takes seconds.
  *
- * The containerd of the node unpacks them, into the filesystem that a node creates on a blank disk.
+ * The node's containerd runs on this host and unpacks them into a filesystem like the one a node creates.
  */
 import { dirname, join } from "node:path";
 import {
@@ -65,8 +65,8 @@ export interface DiskTemplateOptions {
 }
 
 /**
- * Returns the path of a disk with the images that each cluster needs, and ignores others. Creates it if it is
- * not in the cache. Returns undefined if this host cannot create it: machines also start without it.
+ * Returns the path of a disk with those of the images that every cluster needs. Creates it if it is not in the
+ * cache. Returns undefined if this host cannot create it: machines also start without it.
  */
 export async function diskTemplate(options: DiskTemplateOptions): Promise<string | undefined> {
   const { cache, say } = options;
@@ -126,7 +126,7 @@ async function create(
   }
 }
 
-/** Creates the filesystem with the node's mkfs.xfs, because that of this host may be too new for its kernel. */
+/** Creates the filesystem with the node's mkfs.xfs. The host's may be too new for the node's kernel. */
 async function format(disk: string, { lock, cache }: DiskTemplateOptions): Promise<void> {
   const work = await Deno.makeTempDir({ prefix: "mkfs-" });
   try {

@@ -58,7 +58,7 @@ async function startOnce(directory: string): Promise<LocalRegistry> {
 
 /**
  * Returns the settings of a registry process. Pods of local clusters and other users of this host can connect
- * to it, so it accepts images only at a path that they do not know.
+ * to it, so it is read-only unless `secretPath` is set. Then it serves its API only below that path.
  */
 function settingsFor(directory: string, port: number, secretPath?: string): string {
   const file = (name: string) => join(directory, name);
