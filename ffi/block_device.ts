@@ -1,5 +1,5 @@
 /**
- * Block devices: exclusive use, partition tables, discarding data, and loop devices.
+ * Block devices: exclusive use, partition tables, zeroing, and loop devices.
  *
  * @module
  */

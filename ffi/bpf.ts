@@ -70,8 +70,8 @@ export function filterProgram(instructions: readonly Instruction[]): FilterProgr
 }
 
 /**
- * Returns a filter that accepts unfragmented UDP over IPv4 to `port`. Packets start with the IP
- * header.
+ * Returns a filter that accepts UDP over IPv4 to `port`, except fragments after the first. Packets
+ * start with the IP header.
  */
 export function udpPortFilter(port: number): Instruction[] {
   return [

@@ -23,7 +23,7 @@ export interface InputEvent {
   value: number;
 }
 
-/** Yields events until `signal` is aborted or the device is removed. Does not close `fd`. */
+/** Yields events until end-of-file. Throws when `signal` is aborted or a read fails. Does not close `fd`. */
 async function* inputEvents(
   fd: Fd,
   poller: FdPoller,
@@ -46,8 +46,9 @@ async function* inputEvents(
 }
 
 /**
- * Resolves with true when the power button at `fd` is pressed, with false when the device is
- * removed.
+ * Resolves with true when the power button at `fd` is pressed, with false at end-of-file.
+ *
+ * @throws {SyscallError} ENODEV when the device is removed
  */
 export async function powerButtonPressed(
   fd: Fd,

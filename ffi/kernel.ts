@@ -7,8 +7,8 @@ import { Fd, O } from "./fd.ts";
 import { check, cString, isSyscallError, libc, SYS } from "./libc.ts";
 
 /**
- * Returns the path of a kernel parameter. Its parts are separated by dots, as in
- * "net.ipv4.ip_forward", or by slashes if it has any, as in "net/ipv4/conf/eth0.1/rp_filter".
+ * Returns the path of a kernel parameter. As in sysctl(8), the first dot or slash decides which of
+ * them separates the parts: "net.ipv4.conf.eth0/1.rp_filter" equals "net/ipv4/conf/eth0.1/rp_filter".
  */
 export function sysctlPath(name: string, root = "/proc/sys"): string {
   const isDotted = /[./]/.exec(name)?.[0] === ".";

@@ -71,8 +71,8 @@ export class KernelLogWriter implements Disposable {
 }
 
 /**
- * Truncates a line to the size of a record. Readers get other than printable ASCII as four bytes
- * each.
+ * Truncates a line to the size of a record. The kernel escapes backslashes and all bytes outside
+ * printable ASCII as `\xNN`, so each counts as four.
  */
 function truncate(line: string): string {
   let left = LINE_BYTES;

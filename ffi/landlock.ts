@@ -38,7 +38,7 @@ export const LANDLOCK = {
 const ACCESS_BITS_BY_ABI = [0, 13, 14, 15, 15, 16];
 
 /**
- * Files and directories that stay accessible. Each list includes the rights of the lists above it.
+ * Files and directories that stay accessible. `execute` and `write` include `read`, but not each other.
  */
 export interface LandlockRules {
   read: readonly string[];

@@ -2,8 +2,8 @@
  * Starts programs with fewer privileges than this process has.
  *
  * A short-lived Worker drops the privileges of its own thread with raw system calls and calls
- * posix_spawn(3), so the program inherits the rest. Its pipes and its pidfd belong to the calling
- * thread: the Worker ends when the program runs, and one poll thread serves all programs.
+ * posix_spawn(3), so the program inherits only the remaining ones. The Worker ends once the program
+ * runs. The calling thread owns the program's pipes and pidfd, and one poll thread serves all programs.
  *
  * @module
  */
@@ -84,7 +84,7 @@ export async function launch(context: LaunchContext, spec: LaunchSpec): Promise<
   const request = launchRequest(spec, stdio);
   // Without the process ID, the reaper would treat the program as an orphan.
   using _hold = context.reaper?.hold();
-  // A Worker costs a slow machine a second. It is only necessary if its thread must lose privileges.
+  // Starting a Worker takes a second on a slow machine, so use one only to drop privileges.
   const pid = keepsPrivileges(spec.privileges)
     ? spawn(request.program)
     : await startInWorker(context, request);

@@ -104,7 +104,7 @@ export function unmount(target: string, flags = 0): void {
 }
 
 /**
- * Like unmount(), but waits on another thread, because it takes forever when data is left to write
+ * Like unmount(), but waits on another thread, because it blocks indefinitely when data is left to write
  * and the disk or the server does not answer. @throws {SyscallError} as unmount()
  */
 export async function unmountAsync(target: string, flags = 0): Promise<void> {

@@ -36,7 +36,7 @@ const ADMIN = ["os:admin"] as const;
 const OPERATOR = ["os:operator"] as const;
 const READER = ["os:reader"] as const;
 
-/** The roles of which a client needs one, for each method of the API. */
+/** The roles that may call each method of the API. A client needs one of them. */
 export const METHOD_ROLES: Readonly<Record<string, readonly AccessRole[]>> = {
   "/cluster.ClusterService/HealthCheck": READER,
   "/configuration.ConfigurationService/Check": ADMIN,
@@ -173,7 +173,7 @@ export function readOrigin(
   };
 }
 
-/** Returns the client that a component of the node is called for, in a handler of that component. */
+/** Returns the original client of a call. For use in the handlers of the node's internal services. */
 export function callOrigin({ requestHeader }: { readonly requestHeader: Headers }): CallOrigin {
   return readOrigin(Object.fromEntries(requestHeader), LOCAL_ORIGIN);
 }

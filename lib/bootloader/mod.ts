@@ -2,8 +2,8 @@
  * Boot entries of systemd-boot for the two slots of a disk (UAPI.1 Boot Loader Specification), and the
  * decision which of them is booted.
  *
- * A plan is a list of steps, each written to disk before the next. At every power failure, one of the
- * two releases is bootable.
+ * A plan is a list of steps, each written to disk before the next. After a power failure at any step,
+ * one of the two releases is bootable.
  *
  * ```ts
  * import assert from "node:assert/strict";
@@ -116,7 +116,7 @@ export function selectedSlot(value: Uint8Array): Slot | undefined {
 /** A change on the EFI system partition. Paths are relative to it. */
 export type BootStep =
   | { readonly kind: "write"; readonly path: string; readonly text: string }
-  /** Copies the release's program to `temporary` and renames it. */
+  /** Copies the release's program to `temporary`. The step `publish` renames it to `path`. */
   | { readonly kind: "program"; readonly path: string; readonly temporary: string }
   | { readonly kind: "publish"; readonly temporary: string; readonly path: string }
   | { readonly kind: "rename"; readonly from: string; readonly to: string }
@@ -244,7 +244,7 @@ export const ONE_SHOT_VARIABLE = "LoaderEntryOneShot-4a67b082-0a4c-41cf-b6c7-440
  * may be erased or broken. Deleted once a start has ended without a failure.
  */
 export const FAILURE_VARIABLE = "NodeFailure-0e4c1f0a-6f7d-4f0e-9d55-3a7c8a1b62d4";
-/** Some firmware stores at most 1,024 bytes with the name. */
+/** Some firmware limits a variable to 1,024 bytes, including its name. */
 const FAILURE_BYTES = 600;
 
 /**

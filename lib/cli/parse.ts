@@ -6,7 +6,7 @@ import { type Arguments, type Flag, type Flags, kebab, UsageError } from "./comm
 export interface Parsed {
   readonly flags: Readonly<Record<string, unknown>>;
   readonly args: readonly string[];
-  /** Names of the flags that were given, without those that have their default. */
+  /** Names of the flags that appear on the command line. */
   readonly given: ReadonlySet<string>;
   readonly help: boolean;
 }

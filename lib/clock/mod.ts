@@ -36,9 +36,9 @@ export const systemClock: Clock = {
 const PARTS = { least: 5, longestMs: 10_000 } as const;
 
 /**
- * Sleeps like `clock.sleep`, but hardly counts the time in which this process does not run: a suspended
- * laptop, a paused virtual machine, a busy host. Use it for time limits. After a pause, all timers fire at
- * once, before the process can read results that are ready. Here, only one of several short timers fires.
+ * Sleeps like `clock.sleep`, but mostly excludes the time in which this process does not run: a suspended
+ * laptop, a paused virtual machine, a busy host. Use it for time limits. After a pause, a single long timer would
+ * fire before the process can read results that are ready. With several short sleeps, a pause ends only one of them.
  */
 export async function sleepRunning(
   clock: Pick<Clock, "sleep">,

@@ -164,7 +164,7 @@ export interface ArgumentOptions {
   readonly consoles?: readonly string[];
 }
 
-/** Hardening that the boot requires, device and log settings, integrity policy. */
+/** Arguments for hardening (required to boot), devices, logging and the IMA policy. */
 const INSTALLED = [
   "init_on_alloc=1",
   "slab_nomerge=",

@@ -174,7 +174,7 @@ export function arpAnnouncement(mac: string, address: string): ArpPacket {
   return { ...arpProbe(mac, address), senderIp: address };
 }
 
-/** Whether a packet shows that another host than `mac` uses or claims `address`. */
+/** Whether a packet shows that a host other than `mac` uses or claims `address`. */
 export function isArpConflict(packet: ArpPacket, mac: string, address: string): boolean {
   if (packet.senderMac === mac) return false;
   const probes = packet.operation === "request" && packet.senderIp === "0.0.0.0";

@@ -7,7 +7,7 @@ export interface NetlinkMessage {
   readonly payload: Uint8Array;
 }
 
-/** An attribute of a message: its type without flags, and its value. */
+/** An attribute of a message: its type and its value. Decoding removes the flags from the type. */
 export type NetlinkAttribute = readonly [type: number, value: Uint8Array];
 
 /** Message types of netlink itself. */

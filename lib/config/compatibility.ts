@@ -120,7 +120,8 @@ function dropObsoleteFlags(config: Mutable<MachineConfig>, notes: Violation[]): 
 
 /**
  * Removes the sizes of node subnets that kube-controller-manager refuses: those of an address family without a pod
- * network, and those of one family beside the common size. Templates for two families often have both.
+ * network, and per-family sizes next to `node-cidr-mask-size` in a single-stack cluster. Dual-stack templates
+ * often have them.
  */
 function dropMaskSizes({ cluster }: Mutable<MachineConfig>, note: Note): void {
   const args = cluster.controllerManager?.extraArgs;
@@ -146,7 +147,7 @@ function dropMaskSizes({ cluster }: Mutable<MachineConfig>, note: Note): void {
 const PROTECTION =
   /^(admission-control-config|audit-policy|authentication|authorization|encryption-provider|token-auth)-/;
 
-/** Returns a text that the flags of a certificate and of its private key have in common. */
+/** Returns the prefix that the flags of a certificate and of its private key have in common. */
 function keyPairOf(flag: string): string {
   return flag.replace(/-(signing-)?(private-)?(certificate|cert|key)(-?file)?$/, "");
 }
@@ -181,7 +182,7 @@ type Mount = NonNullable<
   NonNullable<MachineConfig["machine"]["kubelet"]>["extraMounts"]
 >[number];
 
-/** Returns whether a mount is a directory of the machine. Some configurations have the types of fstab. */
+/** Returns whether a mount is a bind mount. Also accepts the form of fstab: type `none` or option `bind`. */
 export function isBindMount({ type, options }: Pick<Mount, "type" | "options">): boolean {
   return /^(r?bind|none)?$/i.test(type) ||
     options.some((text) => text.split(",").some((option) => /^r?bind$/.test(option)));
@@ -191,11 +192,11 @@ export function isBindMount({ type, options }: Pick<Mount, "type" | "options">):
 const BIND_OPTION =
   /^(r?(bind|private|shared|slave|unbindable|ro|rw|(no|strict|nostrict|norel|rel)?atime|(no)?(suid|dev|exec|diratime|symfollow))|(no)?(iversion|lazytime|mand)|a?sync|dirsync|silent|loud|defaults)$/;
 
-/** runc does not start the kubelet with other options for a bind mount. Talos 0.9 ignored them. */
+/** runc does not start the kubelet if a bind mount has options outside BIND_OPTION. Talos 0.9 ignored them. */
 function dropMountOptions({ machine: { kubelet } }: Mutable<MachineConfig>, note: Note): void {
   for (const [i, mount] of (kubelet?.extraMounts ?? []).entries()) {
     if (!isBindMount(mount)) continue;
-    // As in /etc/fstab, several options may be in one text.
+    // As in /etc/fstab, one string may contain several options.
     const given = mount.options.flatMap((text) => text.split(",")).filter((text) => text !== "");
     const others = given.filter((option) => !BIND_OPTION.test(option));
     if (others.length === 0) continue;

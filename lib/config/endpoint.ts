@@ -106,8 +106,8 @@ export function isCidr(text: string): boolean {
 }
 
 /**
- * Whether `text` is a valid DNS name. A hyphen at the end of a label is often a template without its value, and
- * a name of numbers an incorrect address.
+ * Whether `text` is a valid DNS name. Rejects a label that ends with a hyphen (often an empty template variable)
+ * and a name with only numbers (often a mistyped address).
  */
 export function isDnsName(text: string): boolean {
   return text.length <= 254 && !/-(\.|$)|^\d+(\.\d+)+\.?$/.test(text) &&

@@ -247,7 +247,7 @@ class Reader {
     const result: [string, unknown][] = [];
     for (const [key, field] of Object.entries(schema.fields)) {
       const entry = entries.get(key);
-      // Without an invalid value, the default applies. For a boolean, `false` could be another setting.
+      // Leave out an invalid value so that the default applies. Its zero, such as `false`, may differ from the default.
       const value = (entry && this.#field(field, entry.value, [...path, key])) ??
         (field.always ? zeroOf(field.node) : undefined);
       if (value !== undefined) result.push([key, value]);

@@ -169,7 +169,7 @@ export function isMergeKey(key: unknown): boolean {
   return isScalar(key) && key.type === "PLAIN" && keyText(key) === "<<";
 }
 
-/** Returns the type of a document that only later versions of Talos have. They are ignored. */
+/** Returns the `kind` of a document that only later versions of Talos have. Such documents are ignored. */
 export function laterKind({ contents }: Document): string | undefined {
   if (!isMap(contents) || !contents.has("apiVersion") || contents.has("machine")) return undefined;
   const kind = contents.get("kind");
@@ -228,7 +228,7 @@ export function configText(source: string | Uint8Array): string {
   return text;
 }
 
-/** Returns the size in UTF-8. The result is exact only up to the limit. */
+/** Returns the size in UTF-8, or only the length when that suffices to compare it with `MAX_CONFIG_BYTES`. */
 function utf8Bytes(text: string): number {
   if (text.length > MAX_CONFIG_BYTES) return text.length;
   return text.length * 3 <= MAX_CONFIG_BYTES ? text.length : new TextEncoder().encode(text).length;

@@ -26,7 +26,7 @@ export interface ContainerRunnerOptions {
   readonly containerd: Containerd;
   /** ID of the container and its snapshot. The names of its output pipes start with it. */
   readonly id: string;
-  /** Called at each start, like `container`, so that a restart uses the current values. */
+  /** Called at each start, like `spec`, so that a restart uses the current values. */
   readonly image: () => ContainerImage;
   readonly spec: () => ContainerSpec | Promise<ContainerSpec>;
   readonly images: ImageSource;

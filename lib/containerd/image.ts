@@ -89,7 +89,7 @@ export async function pullImage(
   }
 }
 
-/** Causes of errors of a pull, by the text of the error. The first one that matches counts. */
+/** Remedies for a failed pull, by the text of the error. The first match is used. */
 const PULL_REMEDIES: readonly (readonly [RegExp, string])[] = [
   [/proxyconnect|proxy authentication/i, "check the proxy in machine.env"],
   [/no match for platform/i, "this image does not exist for the processor of this machine"],

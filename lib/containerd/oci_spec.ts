@@ -98,8 +98,8 @@ function environment(image: readonly string[], own: Readonly<Record<string, stri
 }
 
 /**
- * Returns the base mounts and those of the container, which replace base mounts with the same
- * destination.
+ * Returns the base mounts and those of the container, which replace base mounts at the same
+ * destination or directly below it.
  */
 function mountsOf({ mounts = [] }: ContainerSpec): ContainerMount[] {
   const own = new Set(mounts.map(({ destination }) => destination));
@@ -173,7 +173,7 @@ export interface ContainerSpec {
   readonly blockDevices?: boolean;
   /** Makes the root filesystem writable. Default: false. */
   readonly writableRoot?: boolean;
-  /** Mount propagation of the root filesystem, such as `rshared`. Default: `rprivate`. */
+  /** Mount propagation of the root filesystem, such as `rshared`. Default: runc decides. */
   readonly rootPropagation?: "rprivate" | "rslave" | "rshared";
   /** Path of the control group, such as `/podruntime/etcd`. */
   readonly cgroup: string;

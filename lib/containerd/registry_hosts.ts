@@ -88,14 +88,14 @@ export function registryHosts(
   return { files, faults: [...new Set(faults)] };
 }
 
-/** Host names in image names and URLs have small letters. */
+/** Converts the keys to lower case, like the host names in image names and URLs. */
 function byHost<T>(entries: Readonly<Record<string, T>> = {}): Readonly<Record<string, T>> {
   return Object.fromEntries(
     Object.entries(entries).map(([host, one]) => [host.toLowerCase(), one]),
   );
 }
 
-/** Returns the URL of an endpoint without login. containerd appends `/v2` to a final slash. */
+/** Returns the URL of an endpoint without login and trailing slashes, since containerd may append `/v2`. */
 function addressOf({ protocol, host, pathname }: URL): string {
   return `${protocol}//${host}${pathname.replace(/\/+$/, "")}`;
 }

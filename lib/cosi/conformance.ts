@@ -2,7 +2,7 @@
  * Conformance tests for implementations of `State`:
  *
  *     for (const { name, run } of readConformance) {
- *       Deno.test(`MemoryState ${name}`, () => run(async () => ({ writer, reader })));
+ *       Deno.test(`MemoryState ${name}`, () => run({ writer, reader, history, kind }));
  *     }
  *
  * `readConformance` only tests reading, so it also suits a state behind the API.
@@ -209,7 +209,7 @@ export const writeConformance: readonly ConformanceCase[] = [
       for (let version = 1; version <= 20; version++) {
         const tries = Array.from(
           { length: 50 },
-          (_, who) => writer.update(kind, "a", { text: `${version} by ${who}` }, { version }),
+          (_, index) => writer.update(kind, "a", { text: `${version} by ${index}` }, { version }),
         );
         const results = await Promise.allSettled(tries);
         assert.equal(results.filter(({ status }) => status === "fulfilled").length, 1);

@@ -10,9 +10,7 @@ import {
 /** A kind or a single resource that a controller reads. Changes of it wake the controller. */
 export interface Input {
   readonly kind: Kind;
-  /**
-   * The controller may add finalizers to strong inputs. A registered controller must manage them.
-   */
+  /** The controller may add finalizers to a strong input, which must be an output of a registered controller. */
   readonly strength: "weak" | "strong";
   readonly id?: string;
 }
@@ -54,7 +52,7 @@ export interface Controller {
   readonly name: string;
   readonly inputs: readonly Input[];
   readonly outputs: readonly Output[];
-  /** Reconciles until `rt` yields no more passes. After an error it is logged and started again. */
+  /** Reconciles until `rt` yields no more passes. If it throws, the engine logs the error and calls it again. */
   run(rt: ControllerRuntime): Promise<void>;
 }
 

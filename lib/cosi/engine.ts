@@ -116,14 +116,14 @@ export interface RunnerDeps {
 
 /**
  * Maximum number of abandoned runs of a controller that still hang. If they wait for a dead disk, each blocks one of
- * the few threads for files, which the whole process needs.
+ * the few threads for file I/O, which the whole process needs.
  */
 const MAX_HANGING = 2;
 
 /** Runs one controller: wakes it after changes and restarts it after failures. */
 class Runner {
   readonly #backoff: Backoff;
-  /** The ends of failed runs that may still hang. */
+  /** The `ended` promises of failed runs that have not returned yet. */
   readonly #hanging = new Set<Promise<void>>();
   readonly #trigger: PassTrigger;
   #ended = false;

@@ -73,7 +73,7 @@ export class Backoff {
   }
 }
 
-/** Longer sleeps are split, because the wall clock may jump. */
+/** A longer delay is cut to this and the pass runs early, because the wall clock may jump. */
 const MAX_SLEEP_MS = 3_600_000;
 
 /** Starts the passes of a controller. Combines simultaneous changes and limits the rate. */

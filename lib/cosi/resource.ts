@@ -78,11 +78,11 @@ export function describeResource(kind: Kind, id: string): string {
 }
 
 /** Results of frozenCopy. They never change and need no second copy. */
-const ours = new WeakSet<object>();
+const frozenCopies = new WeakSet<object>();
 
 /**
- * Returns a deeply frozen copy without undefined fields. So all readers of a state share its
- * specs.
+ * Returns a deeply frozen copy without undefined fields, so that all readers of a state can share
+ * one spec.
  *
  * @throws {StateError} invalid, when it contains anything but primitives, arrays and plain
  * objects
@@ -99,7 +99,7 @@ export function oncePerSpec<S extends object, T>(derive: (spec: S) => T): (spec:
   const known = new WeakMap<S, { readonly value: T }>();
   return (spec) => {
     const found = known.get(spec) ?? { value: derive(spec) };
-    if (ours.has(spec)) known.set(spec, found);
+    if (frozenCopies.has(spec)) known.set(spec, found);
     return found.value;
   };
 }
@@ -109,14 +109,14 @@ const MAX_DEPTH = 200;
 
 function copy(value: unknown, depth: number): unknown {
   if (typeof value === "function" || typeof value === "symbol") throw notPlain(typeof value);
-  if (typeof value !== "object" || value === null || ours.has(value)) return value;
+  if (typeof value !== "object" || value === null || frozenCopies.has(value)) return value;
   if (depth > MAX_DEPTH) {
     throw new StateError("invalid", `Cannot store spec: nested more than ${MAX_DEPTH} deep`);
   }
   const made = Array.isArray(value)
     ? value.map((item) => copy(item, depth + 1))
     : copyObject(value, depth);
-  ours.add(Object.freeze(made));
+  frozenCopies.add(Object.freeze(made));
   return made;
 }
 
@@ -159,9 +159,9 @@ export function sameValue(a: unknown, b: unknown): boolean {
  * - `conflict`: it was changed in the meantime or is in use
  * - `phase`: it is being torn down
  * - `owner`: another controller owns it
- * - `refused`: the controller did not declare the kind
+ * - `refused`: the controller did not declare the kind, or its pass is over
  * - `overrun`: the watcher was too slow
- * - `invalid`: the spec is not plain data
+ * - `invalid`: the spec is not plain data, or the ID is empty
  */
 export type StateFault =
   | "notFound"

@@ -2,8 +2,7 @@
  * Shared parts of the daemons: settings on stdin, health, gRPC on a unix socket, and feeds.
  *
  * Health is served twice: as the gRPC service health.Health, and as one JSON line on a unix socket. A feed
- * sends a value to its clients as a JSON line, then every new one. PID 1 reads these lines, since HTTP/2
- * clients of the runtime can end the process (denoland/deno#36788).
+ * sends a value to its clients as a JSON line, then every new one. PID 1 reads the health lines and feeds.
  *
  * ```ts
  * import assert from "node:assert/strict";

@@ -37,7 +37,7 @@ export function deviceLinks(facts: DeviceFacts): string[] {
   ].filter(isValidLink).map((name) => `${directory}/${name}`);
 }
 
-/** Maximum length of a file name in bytes, without the ending of the temporary link. */
+/** Maximum length of a file name in bytes, without the suffix of the temporary link. */
 const NAME_BYTES = 255 - ".new".length;
 
 /**
@@ -104,7 +104,7 @@ const ISO = {
   modified: 32_768 + 830,
   timeDigits: 16,
 } as const;
-/** Offsets in a boot sector. FAT32 stores label and serial number further back. */
+/** Offsets in a boot sector. FAT32 stores label and serial number at higher offsets. */
 const FAT = {
   signature: 510,
   type16: 54,

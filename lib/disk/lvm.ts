@@ -39,7 +39,7 @@ const AREA = {
   magicAt: 4,
   locationAt: 40,
   headerBytes: 512,
-  /** Twice the size of LVM's default area. Parsing blocks PID 1, and pods can write anything to a disk. */
+  /** About the size of LVM's default area. Parsing blocks PID 1, and pods can write anything to a disk. */
   maxBytes: 1 << 20,
 } as const;
 /** LVM's checksum is a CRC-32 with another start value and without the final inversion. */

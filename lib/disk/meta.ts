@@ -80,7 +80,7 @@ export async function writeMeta(device: BlockFile, values: MetaValues): Promise<
 
 /**
  * Erases META, except for the marker of the installation at its start, and stores the first values. They
- * are in the second copy, because the marker stays until the disk can be booted.
+ * go into the second copy, because the marker occupies the first until the disk can be booted.
  */
 export async function initializeMeta(
   device: BlockFile,
@@ -181,8 +181,8 @@ async function readCopies(device: BlockFile): Promise<{
     if (typeof read === "string") faults.push(`${ordinal} copy: ${read}`);
     copies.push(typeof read === "string" ? undefined : read);
   }
-  const whole = copies.filter((copy) => copy !== undefined);
-  const newest = whole.toSorted((a, b) => Number(b.generation - a.generation))[0];
+  const valid = copies.filter((copy) => copy !== undefined);
+  const newest = valid.toSorted((a, b) => Number(b.generation - a.generation))[0];
   return { copies, newest, faults, hasReadError, usedBytes };
 }
 

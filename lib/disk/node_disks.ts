@@ -102,8 +102,8 @@ export type UserPartitionStep = "mount" | "format" | { readonly fault: string };
 const USER_PARTITION = /^USER-\d{1,3}$/;
 
 /**
- * Returns the table of a blank disk with partitions of these sizes in bytes. The last one may
- * have no size and then takes the remaining space.
+ * Returns the table of a blank disk with partitions of these sizes in bytes. The last size may
+ * be 0: that partition then takes the remaining space.
  *
  * @throws {RangeError} when the disk or a partition is too small
  */
@@ -173,11 +173,11 @@ export interface FirmwareFacts {
   readonly startedFrom?: string | undefined;
   /** The last known system disk; `null` when the node is known to have none. */
   readonly recorded?: SystemDiskRecord | null | undefined;
-  /** Whether firmware could have a record. Without UEFI there is no system disk. */
+  /** Whether the machine has UEFI, which stores the record. Without UEFI there is no system disk. */
   readonly uefi: boolean;
 }
 
-/** Volumes that a virtual disk can be meant for, as its serial number says. */
+/** Volumes that a virtual disk can hold. Its serial number is the name of the volume. */
 const VOLUMES: readonly string[] = ["STATE", "EPHEMERAL"];
 const VIRTUAL_DISK = /^vd[a-z]+$/;
 

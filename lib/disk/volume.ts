@@ -30,7 +30,7 @@ export interface Volume {
   readonly format: boolean;
 }
 
-/** Minimum size for XFS. mkfs.xfs calls sizes below 300 MB unsupported. */
+/** Minimum size for XFS. Below 300 MB, mkfs.xfs needs `--unsupported`. */
 export const MIN_XFS_BYTES = 64 << 20;
 
 /**
@@ -141,8 +141,8 @@ export function xfsLabel(bytes: Uint8Array): string | undefined {
   return text(XFS.label, XFS.labelBytes).replace(/\0.*$/s, "");
 }
 
-// Markers on a device that is being wiped, formatted or installed to. A partial filesystem can
-// neither be mounted nor is the device blank. The marker says that there is no data to lose. It
+// Markers on a device that is being wiped, formatted or installed to. After an interruption, the
+// device is neither blank nor mountable. The marker says that there is no data to lose. It
 // is removed when the work is complete.
 
 /** Work that was interrupted, for example by a power failure. */
@@ -216,7 +216,7 @@ export async function markWiping(device: BlockFile): Promise<void> {
   await device.flush();
 }
 
-/** Marks a device, which must start with zeros, as part of an installation in progress. */
+/** Marks a device as part of an installation in progress. The marker replaces its first bytes. */
 export async function markInstalling(device: BlockFile): Promise<void> {
   await device.write(0, encodeMarker("install"));
   await device.flush();

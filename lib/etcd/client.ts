@@ -126,7 +126,7 @@ interface RangeResponse {
   readonly kvs?: readonly { readonly value?: string }[];
 }
 
-/** A value with the revision of the store. Undefined when the key does not exist. */
+/** A value with the revision of the store. `value` is undefined when the key does not exist. */
 export interface KeyValue {
   readonly value: string | undefined;
   readonly revision: string;
@@ -228,7 +228,7 @@ export async function withMutex<T>(
 ): Promise<T> {
   const { name, ttlSeconds = 60, waitMs = 120_000, signal } = options;
   const outer: EtcdCall = signal ? { signal } : {};
-  // The lease starts after this moment in etcd, so it cannot expire earlier.
+  // Computed before the request, so the lease cannot expire earlier than this in etcd.
   const expiresAtMs = performance.now() + ttlSeconds * 1000;
   const { ID: lease } = await etcd.call<{ ID: string }>("lease/grant", { TTL: ttlSeconds }, outer);
   const lost = new AbortController();

@@ -153,7 +153,7 @@ const STREAMING = new Set([
   "/resource.ResourceService/Watch",
 ]);
 
-/** Returns whether the method at `path` answers with a stream. Unknown ones do if named `…Stream`. */
+/** Returns whether the method at `path` answers with a stream. Also true for any method named `…Stream`. */
 export function isStreaming(path: string): boolean {
   return STREAMING.has(path) || (path.endsWith("Stream") && !path.endsWith("/Stream"));
 }
@@ -221,7 +221,7 @@ export class CallRegistry {
     return this.#now;
   }
 
-  /** Adds a call, or returns the status that refuses it. Above the limit, another call may end for it. */
+  /** Adds a call, or returns the status that refuses it. At the limit, it may end another call to make room. */
   add(call: OpenCall): Status | undefined {
     if (this.#calls.size >= this.#limits.maxCalls && !this.#makeRoom(call)) {
       return {

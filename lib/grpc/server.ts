@@ -28,7 +28,7 @@ export interface ServeOptions {
      */
     readonly clientFault?: (socket: tls.TLSSocket) => string | undefined;
     /**
-     * Returns whether a client without a fault forwards the calls of many others. `INTERNAL_LIMITS` apply
+     * Returns whether an accepted client forwards the calls of many others. `INTERNAL_LIMITS` apply
      * to it, because one of those clients could otherwise use up the limits for all.
      */
     readonly forwards?: (socket: tls.TLSSocket) => boolean;
@@ -53,7 +53,7 @@ export interface GrpcServer {
 
 /** Limits of one server. */
 export interface ServerLimits {
-  /** Open connections. Above it, one of the network with the most connections is dropped. */
+  /** Open connections. Above it, the server drops a connection from the network that has the most. */
   readonly maxConnections: number;
   /** Time for the TLS handshake in milliseconds. */
   readonly handshakeMs: number;
@@ -63,7 +63,7 @@ export interface ServerLimits {
   readonly idleMs: number;
   /** Open calls on one connection. */
   readonly maxStreams: number;
-  /** Calls of one connection that may be reset in a row. 50 are forgiven each second. */
+  /** Maximum burst of reset calls on one connection. The allowance refills by 50 per second. */
   readonly maxResets: number;
   /**
    * Maximum number of bytes that wait to be read, here or by clients, for all connections together. Above it,
@@ -183,7 +183,7 @@ function refusal(error: Error, socket: tls.TLSSocket): string {
     `authentication (${String(code)})`;
 }
 
-/** Returns the address to listen on for all interfaces: IPv4 only if the kernel has no IPv6. */
+/** Returns the address to listen on for all interfaces: `::`, or `0.0.0.0` if the kernel has no IPv6. */
 export function allInterfaces(): "::" | "0.0.0.0" {
   try {
     Deno.listen({ hostname: "::", port: 0 }).close();
@@ -224,13 +224,13 @@ export function markAuthenticated({ session }: Http2Stream): void {
  * TLS layer keeps 18 KB per connection outside of V8's heap, which V8 does not count.
  */
 const COLLECT_AFTER = 250;
-/** Resets that are forgiven each second. */
+/** Rate at which the allowance for resets refills. */
 const RESETS_PER_SECOND = 50;
 
 interface Connection {
   readonly socket: net.Socket;
   readonly peer: string;
-  /** The network of the client, for the share of each in the connections. */
+  /** The client's network; see networkOf(). At a limit, the network that uses the most loses a connection. */
   readonly network: string;
   readonly since: number;
   session: Http2Session | undefined;
@@ -438,7 +438,7 @@ function longestIdle(connections: readonly Connection[]): Connection | undefined
   return (idle.length > 0 ? idle : connections).toSorted((a, b) => a.activeAt - b.activeAt)[0];
 }
 
-/** Returns an IPv4 address, or the /64 network of an IPv6 address, which one client controls whole. */
+/** Returns an IPv4 address, or the /64 network of an IPv6 address, since one client can use all of it. */
 export function networkOf(address = ""): string {
   if (!net.isIPv6(address)) return address;
   const mapped = /^::ffff:([\d.]+)$/i.exec(address)?.[1];

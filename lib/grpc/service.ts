@@ -398,7 +398,7 @@ export async function* requestFrames(
 
 /** Options of served services. */
 export interface ServiceOptions {
-  /** Maximum size of a request message, also by the path of the method. Default: 32 MiB. */
+  /** Maximum size of a request message, or a function that returns it for a method's path. Default: 32 MiB. */
   readonly messageBytes?: DispatchOptions["messageBytes"];
   readonly deadlines?: Partial<DeadlineRules>;
   readonly calls?: Partial<CallLimits>;
@@ -415,7 +415,7 @@ export interface UnixOptions extends ServiceOptions {
   readonly uid?: number;
 }
 
-/** Serves Connect services on a unix socket, and replaces a file at `path`. */
+/** Serves Connect services on a unix socket. Replaces an existing file at `path`. */
 export async function serveUnix(
   path: string,
   routes: Routes,

@@ -244,7 +244,7 @@ export function answerTrailers(stream: Http2Stream, trailers: OutgoingFields): v
   dropRequest(stream);
 }
 
-/** Discards the rest of an answered request. Resets the stream when nothing more comes, or too much. */
+/** Discards the rest of an answered request. Resets the stream when the client goes silent or sends for too long. */
 function dropRequest(stream: Http2Stream): void {
   stream.resume();
   if (stream.remoteEnded) return;

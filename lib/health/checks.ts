@@ -123,7 +123,7 @@ async function controlPlaneFault({ members, kube }: Cluster): Promise<string | u
   return undefined;
 }
 
-/** The configuration can disable kube-proxy. It has no pods then, although those of CoreDNS exist. */
+/** Passes when CoreDNS has pods and kube-proxy has none: the configuration has then disabled kube-proxy. */
 async function proxyFault({ kube }: Cluster): Promise<string | undefined> {
   const pods = await kube.pods(PROXY);
   if (pods.length === 0 && (await kube.pods(DNS)).length > 0) return undefined;

@@ -24,7 +24,7 @@ export function cacheDirectory(env: Readonly<Record<string, string | undefined>>
 
 /**
  * Runs `work` while no other process, and nothing else in this one, holds the lock file at `path`.
- * `onWait` is called when it is held. The system releases the lock of a process that dies.
+ * Calls `onWait` if it has to wait for the lock. The kernel releases the lock of a process that dies.
  */
 export async function exclusively<T>(
   path: string,

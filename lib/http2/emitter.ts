@@ -1,11 +1,11 @@
 interface Listener {
   readonly name: unknown;
   readonly once: boolean;
-  /** Undefined when the listener was removed; #add() then reuses the object's place. */
+  /** Undefined when the listener was removed; #add() then reuses its slot in the array. */
   call: unknown;
 }
 
-/** Listeners by event. Faster than the class of node:events, since each call adds about twenty listeners. */
+/** Listeners by event. Replaces the slower class of node:events, since each gRPC call adds about twenty listeners. */
 export class Emitter<
   Events extends { [Name in keyof Events]: [first?: unknown, second?: unknown] },
 > {

@@ -37,7 +37,7 @@ export interface FrameReaderOptions {
   readonly blockBytes: number;
 }
 
-/** A header block of which frames are missing. */
+/** A header block that waits for more CONTINUATION frames. */
 interface OpenBlock {
   readonly id: number;
   readonly ended: boolean;
@@ -53,7 +53,7 @@ const MAX_BLOCK_FRAMES = 64;
 export class FrameReader {
   #rest: Uint8Array | undefined;
   #preface: boolean;
-  #greeted = false;
+  #hasSettings = false;
   #block: OpenBlock | undefined;
   /** When the incomplete frame began, unless it is a DATA frame. */
   #frameSince: number | undefined;
@@ -109,8 +109,10 @@ export class FrameReader {
   }
 
   #frame(type: number, flags: number, id: number, payload: Uint8Array): void {
-    if (!this.#greeted && type !== FRAME.SETTINGS) throw protocolError("SETTINGS must come first");
-    this.#greeted = true;
+    if (!this.#hasSettings && type !== FRAME.SETTINGS) {
+      throw protocolError("SETTINGS must come first");
+    }
+    this.#hasSettings = true;
     if (this.#block && (type !== FRAME.CONTINUATION || id !== this.#block.id)) {
       throw protocolError("a frame interrupts a header block");
     }

@@ -165,7 +165,7 @@ export class HeaderEncoder {
   }
 
   /**
-   * Encodes `fields`, pseudo-fields first. The block must be sent, since the peer's table follows it. It
+   * Encodes `fields`, pseudo-fields first. The block must be sent, or the peer's table gets out of sync. It
    * is valid until the next call.
    * @throws {TypeError} for a value with a line end
    */

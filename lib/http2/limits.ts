@@ -6,11 +6,11 @@ import { DEFAULT_WINDOW } from "./wire.ts";
 export interface SessionLimits {
   /** Streams that the peer may have open. */
   readonly maxStreams: number;
-  /** Maximum size of a decoded header block in bytes. A connection ends at twice that, encoded. */
+  /** Maximum size of a decoded header block in bytes. An encoded block of twice that ends the connection. */
   readonly headerBytes: number;
   /** Unread bytes of one stream. */
   readonly windowBytes: number;
-  /** Streams that may end early in a row, and how many of them are forgiven each second. */
+  /** Rate limit for streams that are reset or refused: the burst size, and the refill per second. */
   readonly resets: { readonly burst: number; readonly perSecond: number };
   /**
    * Called when `bytes` more (or fewer, if negative) of `stream` wait to be read, here or by the peer. It can reset
@@ -27,7 +27,7 @@ export const SESSION_LIMITS: Omit<SessionLimits, "onWaiting"> = {
   resets: { burst: 1_000, perSecond: 50 },
 };
 
-/** Frames without a request or data that a client may send in a row, and those forgiven each second. */
+/** Rate limit for a client's idle frames, which carry neither a request nor data. */
 export const IDLE_FRAMES = { burst: 10_000, perSecond: 100 } as const;
 /** Number of idle frames that a request, a data frame or a write of the server offsets. */
 export const FRAMES_PER_USE = 8;
@@ -42,7 +42,7 @@ export const CONNECTION_WINDOW = 1 << 20;
 /** Number of locally reset streams that are remembered, so that late frames for them are ignored. */
 export const MAX_ABANDONED = 10_000;
 
-/** Counts events up to a limit, and forgives some each second. */
+/** A rate limit: allows `burst` events, and refills by `perSecond` each second. */
 export class Allowance {
   #used = 0;
   #since = performance.now();
@@ -60,7 +60,7 @@ export class Allowance {
     return this.#used <= this.burst;
   }
 
-  /** Forgives `count` events. */
+  /** Subtracts `count` from the counted events. */
   restore(count: number): void {
     this.#used = Math.max(0, this.#used - count);
   }

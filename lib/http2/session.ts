@@ -78,7 +78,7 @@ export class Http2Session extends Emitter<SessionEvents> implements FrameHandler
     this.onWaiting = limits.onWaiting ?? (() => {});
     const { resets } = this.#limits;
     this.#resets = new Allowance(resets.burst, resets.perSecond);
-    // Only components of nodes may reset any number of streams.
+    // A peer without a limit on resets is a component of a node, so its idle frames are not limited either.
     const trusted = role === "client" || resets.burst === Infinity;
     const idleBurst = trusted ? Infinity : IDLE_FRAMES.burst;
     this.#idleFrames = new Allowance(idleBurst, IDLE_FRAMES.perSecond);
@@ -119,7 +119,7 @@ export class Http2Session extends Emitter<SessionEvents> implements FrameHandler
     return this.#opened;
   }
 
-  /** When the incomplete header block began, by `performance.now()`; undefined without one. */
+  /** When the incomplete header block or frame began, by `performance.now()`. Ignores DATA frames. */
   get blockSince(): number | undefined {
     return this.#reader.blockSince;
   }

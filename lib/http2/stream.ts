@@ -29,7 +29,7 @@ export interface StreamEvents {
   trailers: [fields: HeaderFields];
   /** The peer sends no more. Follows the last "data". */
   end: [];
-  /** Everything written so far is on its way: there is room for more. */
+  /** Everything written so far was sent: there is room for more. */
   drain: [];
   /** Both sides have ended, or the stream was reset: see `errorCode`. Follows "end", if there is one. */
   close: [];
@@ -126,7 +126,7 @@ export class Http2Stream extends Emitter<StreamEvents> {
     return this;
   }
 
-  /** Sends the headers of the response. With `ended`, they are all of it. */
+  /** Sends the headers of the response. With `ended`, the response has no body and no trailers. */
   respond(fields: OutgoingFields, { ended = false }: { readonly ended?: boolean } = {}): void {
     if (this.#closed || this.#headersSent) return;
     this.#headersSent = true;

@@ -129,7 +129,7 @@ export class ByteWriter {
   take(): Uint8Array<ArrayBuffer> {
     const length = this.#length;
     this.#length = 0;
-    // Large contents leave with their buffer, which saves a copy.
+    // For large contents, return the buffer itself, which saves a copy.
     if (length < 4 * this.firstBytes) return this.#bytes.slice(0, length);
     const taken = this.#bytes.subarray(0, length);
     this.#bytes = new Uint8Array(this.firstBytes);

@@ -132,9 +132,9 @@ export const INSTALLER = {
   directory: "/usr/install",
   /** The program that installs the release, directly in `directory`. */
   program: "installer.js",
-  /** The kernel for boots over the network. It has the path of Talos 0.9, directly in `directory`. */
+  /** The kernel for network boot, directly in `directory` as in Talos 0.9. */
   kernel: "vmlinuz",
-  /** The initramfs for boots over the network, at the path of Talos 0.9, too. */
+  /** The initramfs for network boot, directly in `directory` as in Talos 0.9. */
   initramfs: "initramfs.xz",
   /** Kernel, initramfs and command line in one EFI program. */
   bootProgram: "boot.efi",

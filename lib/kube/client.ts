@@ -19,7 +19,7 @@ import {
 /** A list of objects in the API server's response. */
 export interface KubeList<T> {
   readonly items: readonly T[];
-  /** Token for requesting the next page. */
+  /** `continue` is the token for requesting the next page. */
   readonly metadata: { readonly resourceVersion: string; readonly continue?: string };
 }
 
@@ -156,7 +156,7 @@ export class KubeClient implements Disposable {
    * Applies an object on the server side. Without `force`, changing a field of another manager
    * throws `Conflict`.
    *
-   * @throws {KubeError} `NotFound` also when the API server does not know the kind yet
+   * @throws {Error} when the API server does not know the kind yet
    */
   async apply(
     object: KubeObject,
@@ -366,8 +366,8 @@ export interface PodFiles {
 const ACCOUNT = "/var/run/secrets/kubernetes.io/serviceaccount";
 
 /**
- * Returns a client for the API server of the cluster in which this pod runs. It uses the pod's
- * service account.
+ * Returns the URL, CA and token for the API server of the cluster in which this pod runs, from the
+ * pod's service account.
  * @throws {Error} outside of a pod
  */
 export async function inCluster({ readTextFile, env }: PodFiles): Promise<SecureTarget> {

@@ -37,7 +37,7 @@ export interface MergeOptions {
   readonly contextName?: string;
 }
 
-/** The lists of a kubeconfig: the key and the fields of the values in their entries. */
+/** The lists of a kubeconfig. An entry has its values under `key`, and a node may set only `fields`. */
 const LISTS = {
   clusters: { key: "cluster", fields: ["server", "certificate-authority-data"] },
   users: { key: "user", fields: ["client-certificate-data", "client-key-data"] },
@@ -165,7 +165,7 @@ class Merge {
   readonly #clusterItems: YAMLMap[];
   readonly #userItems: YAMLMap[];
   readonly #contextItems: YAMLMap[];
-  /** The names in the document, by those in the file of the node. */
+  /** Maps the names in the node's file to their names in the document. */
   readonly #clusterNames = new Map<string, string>();
   readonly #userNames = new Map<string, string>();
   /** The clusters that the document had already. */

@@ -110,15 +110,15 @@ export async function readHeader(device: Pick<Device, "name" | "read" | "sizeByt
     await readCopy(device, 0).catch(messageOf),
     await readCopy(device, 1).catch(messageOf),
   ];
-  const whole = copies.filter((copy) => typeof copy !== "string");
-  whole.sort((a, b) => a.sequence < b.sequence ? 1 : -1);
-  if (whole[0]) return whole[0];
+  const valid = copies.filter((copy) => typeof copy !== "string");
+  valid.sort((a, b) => a.sequence < b.sequence ? 1 : -1);
+  if (valid[0]) return valid[0];
   throw new Error(`Cannot read the LUKS2 header of ${device.name}: ${copies.join("; copy 2: ")}`);
 }
 
 /** Writes both copies. After a power failure at least one copy is valid. */
 export async function writeHeader(device: Device, header: Header): Promise<void> {
-  // The second copy first: the device has no volume until the first one is written.
+  // Flush each copy before overwriting the other.
   for (const index of [1, 0] as const) {
     await device.write(index * HEADER_BYTES, encodeCopy(header, index));
     await device.flush();

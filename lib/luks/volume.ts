@@ -48,7 +48,7 @@ const ITERATIONS = 600_000;
 const DIGEST_ITERATIONS = 1000;
 /** Number of key slots in LUKS2. */
 const MAX_SLOTS = 32;
-/** Marks a volume without a filesystem in its header. Other tools ignore it. */
+/** Token in the header that marks a volume without a filesystem. Other tools ignore it. */
 const UNFORMATTED = { type: "node-unmade", keyslots: [] } as const;
 
 /**
@@ -176,7 +176,7 @@ export async function syncKeys(
   const gone = Object.keys(header.metadata.keyslots).filter((slot) => !kept.has(slot));
   const missing = keys.filter(({ slot }) => !kept.has(String(slot)));
   if (gone.length === 0 && missing.length === 0) return header;
-  // Add new keys first if there is space, so that a key works after a power failure.
+  // Write new keys to unused areas before wiping old ones, so that a key works after a power failure.
   let next: Header = { ...header, sequence: header.sequence + 1n };
   const oldSlots = header.metadata.keyslots;
   for (const key of missing) {

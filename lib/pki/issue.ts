@@ -90,7 +90,7 @@ export async function selfSignedServer(
   ]);
 }
 
-/** Creates a key and a certificate that it signs itself. Adds the key identifier and `sans` to the extensions. */
+/** Creates a key and a self-signed certificate. Adds the key identifier and `sans` to the extensions. */
 async function selfSign(
   { kind, subject = {}, sans = NO_SANS, ...period }: Omit<LeafRequest, "ca" | "usages">,
   extensions: readonly x509.Extension[],
@@ -288,7 +288,7 @@ export async function readCsr(pem: string): Promise<CsrInfo> {
   if (!(await csr.verify().catch(() => false))) {
     throw new SyntaxError("Cannot use certificate request: its signature does not match its key");
   }
-  // Programs in Go read the last common name, others the first. A check could read another one than they do.
+  // Go programs use the last common name, others the first, so a check could approve the wrong one.
   if (csr.subjectName.getField("CN").length > 1) {
     throw new SyntaxError("Cannot use certificate request: it has several common names");
   }

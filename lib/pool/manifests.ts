@@ -14,7 +14,7 @@ export const CREDENTIALS = {
   registryCa: "registry-ca.crt",
 } as const;
 
-/** Port for the liveness probe of the kubelet. */
+/** Port of the program's startup and liveness probes. */
 export const HEALTH_PORT = 8080;
 
 /** User ID that no other program in the image uses. */
@@ -70,7 +70,7 @@ function rbacObjects(): KubeObject[] {
         verbs: ["get", "patch"],
       },
     ]),
-    // Events about objects without a namespace are stored there.
+    // Events about cluster-scoped objects are stored in the namespace `default`.
     role("Role", "default", [{ apiGroups: [""], resources: ["events"], verbs: ["create"] }]),
   ].flatMap((one) => [one, binding(one)]);
 }

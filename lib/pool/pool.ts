@@ -1,4 +1,4 @@
-/** The type of pools and its definition in Kubernetes. A new field is added to both. */
+/** The TypeScript types of pools and their CustomResourceDefinition. Add new fields to both. */
 import type { KubeObject, LabelSelector, ObjectMeta, ResourceType } from "$lib/kube/mod.ts";
 import type { ReleaseSnapshot } from "$lib/upgrade/mod.ts";
 import { IMAGE_PREFIX } from "$lib/version/mod.ts";
@@ -59,7 +59,7 @@ export interface PoolSpec {
     readonly node: boolean;
     /** No service of the node is unhealthy. */
     readonly services: boolean;
-    /** Time for which all conditions must hold. */
+    /** How long all health checks must pass before the upgrade counts as successful. */
     readonly settle: string;
   };
 }
@@ -119,7 +119,7 @@ export interface NodeRecord {
   readonly startedAt: string;
   readonly deadline: string;
   readonly finishedAt?: string;
-  /** Time since which all conditions hold. */
+  /** Time since which all health checks have passed. */
   readonly healthySince?: string;
   /** Number of upgrade requests sent to the node. */
   readonly requests: number;

@@ -128,7 +128,7 @@ function softIrqs(values: readonly string[]): SoftIrqs {
   return Object.fromEntries(entries) as SoftIrqs;
 }
 
-/** Setters for the lines of x86 and arm64. */
+/** Setters for the lines of `/proc/cpuinfo` on x86 and arm64. */
 const LINES: Record<string, (cpu: CPUInfo, value: string) => void> = {
   "vendor_id": (cpu, v) => cpu.vendorId = v,
   "cpu family": (cpu, v) => cpu.cpuFamily = v,
@@ -178,7 +178,7 @@ export function parseCpuinfo(text: string): CPUInfo[] {
   return cpus;
 }
 
-/** Average number of runnable tasks over 1, 5 and 15 minutes. */
+/** Average number of runnable and uninterruptible tasks over 1, 5 and 15 minutes. */
 export interface LoadAverage {
   readonly load1: number;
   readonly load5: number;
@@ -330,7 +330,7 @@ export function ticks(text: string | undefined): number {
 /** The contents of `/proc/<pid>/stat`. */
 export interface ProcessStat {
   readonly pid: number;
-  /** Command name without parentheses, at most 15 bytes. */
+  /** Command name without parentheses. At most 15 bytes, except for kernel threads. */
   readonly command: string;
   /** State: R running, S sleeping, D waiting for a disk, Z zombie, and others. */
   readonly state: string;

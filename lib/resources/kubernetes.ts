@@ -145,7 +145,7 @@ export interface KubernetesSecretsSpec {
   /** Client certificates for the API server, each with the privileges of its component. */
   readonly controllerManager: PemPair;
   readonly scheduler: PemPair;
-  /** Kubeconfig file for the components on this machine. */
+  /** Kubeconfig with an administrator's certificate, which machined uses to call the API server. */
   readonly adminKubeconfig: string;
 }
 

@@ -52,7 +52,7 @@ export const TimeStatus = define<TimeStatusSpec>({
 
 /** The running release and the result of the last upgrade. */
 export interface UpgradeStatusSpec {
-  /** The running release and its slot on the disk, `A` or `B`. */
+  /** The running release and its slot: `A`, `B`, or empty if the machine did not boot from its disk. */
   readonly version: string;
   readonly slot: string;
   /**

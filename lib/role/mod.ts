@@ -45,7 +45,7 @@ export const V8_FLAGS: readonly string[] = [
   "--expose-gc",
 ];
 
-/** V8 flags of a role. PID 1 starts everything else, so it collects garbage less often. */
+/** Returns the V8 flags of a role. PID 1 gets a larger young generation, because all other roles wait for it. */
 function v8Flags(role: Role): readonly string[] {
   if (role !== "machined") return V8_FLAGS;
   return V8_FLAGS.map((flag) => flag.replace(/^(--max-semi-space-size)=.*/, "$1=4"));

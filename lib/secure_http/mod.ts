@@ -202,8 +202,8 @@ const OUTSIDE_VALIDITY =
   /: verification time (\d+) \(UNIX\), but certificate is not valid (after|before) (\d+) \([^)]*\)/;
 
 /**
- * Replaces the seconds in the error for an expired certificate by dates. Without the time of day, because callers log
- * the message again when it changes.
+ * Replaces the Unix times in a certificate validity error with dates. Omits the current time of day, because callers
+ * log the message again whenever it changes.
  */
 function withDates(message: string): string {
   const date = (seconds: string) => new Date(Number(seconds) * 1_000).toISOString();
@@ -225,8 +225,8 @@ function shorten(text: string): string {
 const MAX_ANSWER_BYTES = 32 * 1024 * 1024;
 
 /**
- * Maximum number of objects and lists in a response. Each needs up to 70 bytes of memory, but only three in the text:
- * users who create pods could otherwise use up the memory of PID 1, which lists them.
+ * Maximum number of objects and lists in a response. Each takes three bytes of JSON but up to 70 bytes of memory.
+ * Without a limit, users who create pods could exhaust the memory of PID 1, which lists the pods.
  */
 const MAX_OBJECTS = 1_000_000;
 const [BRACE, BRACKET] = [0x7b, 0x5b];

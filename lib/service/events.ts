@@ -69,7 +69,7 @@ export class EventRing {
     options: {
       /** Number of events to keep. Default: 1000. */
       capacity?: number;
-      /** Number of oldest events at which no watch starts, since they are overwritten next. Default: 10. */
+      /** Number of oldest events that a new watch skips, because they are overwritten next. Default: 10. */
       gap?: number;
       clock?: Clock;
     } = {},

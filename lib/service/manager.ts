@@ -18,7 +18,8 @@ export interface ServiceManagerOptions {
    */
   readonly backoffMs?: number;
   /**
-   * Time in milliseconds that a stop waits for dependent services to stop first. Default: 30,000.
+   * Time in milliseconds that a stop waits for the dependents, and then again for the service itself.
+   * Default: 30,000.
    */
   readonly stopLimitMs?: number;
 }
@@ -100,7 +101,7 @@ export class ServiceManager {
   async restart(id: string): Promise<void> {
     const { supervisor } = this.#get("restart", id);
     const stopped = supervisor.stop();
-    // Before waiting, so that a shutdown can stop the service again in the meantime.
+    // Queue the start before waiting, so that a shutdown in the meantime can cancel it.
     supervisor.start();
     await this.#limited(id, stopped, "; it starts again when it has ended");
   }
@@ -170,13 +171,13 @@ export class ServiceManager {
     await this.#limited(id, this.#get("stop", id).supervisor.stop());
   }
 
-  /** Waits for `stopped`, at most until the limit. `outlook` is the end of the error message. */
-  async #limited(id: string, stopped: Promise<void>, outlook = ""): Promise<void> {
+  /** Waits for `stopped`, at most until the limit. `suffix` is appended to the error message. */
+  async #limited(id: string, stopped: Promise<void>, suffix = ""): Promise<void> {
     const limitMs = this.#options.stopLimitMs ?? 30_000;
     const over = new AbortController();
     const late = this.#clock.sleep(limitMs, over.signal).then(() => {
       if (over.signal.aborted) return;
-      throw new Error(`Cannot stop service "${id}": still running after ${limitMs} ms${outlook}`);
+      throw new Error(`Cannot stop service "${id}": still running after ${limitMs} ms${suffix}`);
     });
     try {
       await Promise.race([stopped, late]);

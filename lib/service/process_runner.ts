@@ -88,7 +88,7 @@ async function runProcess<Spec>(
     await Promise.allSettled([feeding, stopping]);
   }
   if (signal.aborted) return;
-  // A signal comes from outside, so the program does not know the reason.
+  // The last output of a process that a signal killed does not explain its end.
   const reason = status.signal ? "" : lastOutput(last);
   throw new Error(`process ${options.name} ${describeEnd(status)}${reason}`);
 }
@@ -96,7 +96,7 @@ async function runProcess<Spec>(
 /** Maximum length of the last output in an error. */
 const OUTPUT_CHARACTERS = 500;
 
-/** Returns the last line that a program has printed, for the end of an error. It often has the reason. */
+/** Formats the last output line of a program, which often has the reason, as the suffix of an error message. */
 export function lastOutput(line: string): string {
   const text = messageIn(line.trim());
   return text === "" ? "" : `: ${text.slice(0, OUTPUT_CHARACTERS)}`;

@@ -51,8 +51,8 @@ export interface Service {
   /** Runs before each start, for example to write files. May throw SkipService. */
   prepare?(signal: AbortSignal, report: Pick<RunReport, "preparing">): Promise<void>;
   /**
-   * Runs the service until `signal` is aborted and nothing of it is left. Calls `report.running`
-   * once.
+   * Runs the service until `signal` is aborted, and resolves when it has stopped completely. Calls
+   * `report.running` once.
    */
   run(signal: AbortSignal, report: RunReport): Promise<void>;
   /** Whether to restart the service after an unexpected exit or a failed start. Default: `always`. */

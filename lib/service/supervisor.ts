@@ -22,7 +22,7 @@ export interface SupervisorDeps {
 
 /** The longest delay before a restart in milliseconds. */
 const MAX_BACKOFF_MS = 160_000;
-/** How long a service has to be healthy, for its next failure to count as the first one. */
+/** How long a service must be healthy before its restart delay is reset. */
 const HEALTHY_MS = 60_000;
 
 /** Returns the delay before the restart that follows this number of failures in a row. */
@@ -70,7 +70,7 @@ export class Supervisor {
     this.#retry.notify();
   }
 
-  /** Stops the service. Resolves when nothing of it is running any more. */
+  /** Stops the service. Resolves when it has stopped completely. */
   async stop(): Promise<void> {
     if (!this.#current) return;
     this.#current.stop.abort();
@@ -283,8 +283,8 @@ export class ServiceRecord {
   }
 
   /**
-   * Records what the service waits for before it starts. Ignores a message that it has recorded since the service
-   * last left this state: one that waits for other machines can get several errors in turn for hours.
+   * Records what the service waits for before it starts. Ignores a message already recorded since the service
+   * entered `Preparing`: a service that waits for other machines can alternate between errors for hours.
    */
   prepare(text: string): void {
     const message = hideLogins(text);

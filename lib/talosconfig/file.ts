@@ -141,7 +141,7 @@ async function write(
 ): Promise<void> {
   using file = await files.open(path, { write: true, mode: 0o600, ...options });
   for (let done = 0; done < bytes.length;) done += await file.write(bytes.subarray(done));
-  // Not before, so that an old file is not emptied when the disk is full.
+  // Truncate after writing, so that a full disk does not leave an existing file empty.
   await file.truncate(bytes.length);
   // Sync before renaming. Otherwise a crash can leave an empty file.
   await file.sync();
@@ -177,7 +177,7 @@ export async function talosconfigPath(
 ): Promise<string> {
   const { TALOSCONFIG, XDG_CONFIG_HOME, HOME, SUDO_USER } = env;
   const given = flag || TALOSCONFIG;
-  // Shells do not expand it in `--talosconfig=~/file`.
+  // Shells do not expand the tilde in `--talosconfig=~/file`.
   if (given) return HOME ? given.replace(/^~(?=\/)/, HOME) : given;
   const places = [
     ...(XDG_CONFIG_HOME ? [join(XDG_CONFIG_HOME, "talos", "config.yaml")] : []),
@@ -203,7 +203,7 @@ async function hasContexts(
   try {
     return Talosconfig.parse(await files.readTextFile(path)).names.length > 0;
   } catch (error) {
-    // Choose a file that is invalid or unreadable, so that the user gets to know about it.
+    // Choose a file that is invalid or unreadable, so that the user sees the error.
     return !isNotFound(error);
   }
 }

@@ -147,7 +147,7 @@ function member(document: Document, map: unknown, key: string): unknown {
   return isAlias(value) ? value.resolve(document) : value;
 }
 
-/** Returns what the file is instead, by its keys, or undefined if it may be a talosconfig. */
+/** Guesses the kind of file from its keys. Returns undefined if it may be a talosconfig. */
 function otherKind({ items }: YAMLMap): string | undefined {
   const keys = items.map(({ key }) => keyText(key));
   if (keys.includes("current-context")) return "a kubeconfig";
@@ -243,7 +243,7 @@ export function useContext(config: Talosconfig, name: string): Talosconfig {
   return config.edit((root, document) => put(root, "context", document.createNode(name)));
 }
 
-/** Removes a context. If it was the current one, the first of the others becomes current. */
+/** Removes a context. If that leaves no current context, the first of the others becomes current. */
 export function withoutContext(config: Talosconfig, name: string): Talosconfig {
   const left = config.edit((root, document) => {
     drop(contextsOf(root, document), name);

@@ -57,14 +57,14 @@ export function upgradeProgress(
   now: ReleaseSnapshot,
   staged: boolean,
 ): UpgradeProgress {
-  // A machine that repairs its disk runs a release from elsewhere until it reboots.
+  // A machine that repairs its disk runs from another boot medium until it reboots.
   if (now.slot === "") {
     return { kind: "waiting", text: "the machine does not run from its disk yet" };
   }
   const release = `${now.version} in slot ${now.slot}`;
   if (now.state === "trial") return { kind: "waiting", text: `${release} is on trial` };
   if (now.slot !== before.slot) return { kind: "done", text: `${release} is permanent` };
-  // After the first reboot of a staged upgrade, this is still the failure of the previous
+  // After the first reboot of a staged upgrade, the message still reports the failure of the previous
   // upgrade.
   const old = staged && causeOf(now.message) === causeOf(before.message);
   if (now.bootId !== before.bootId && now.message !== "" && !old) {

@@ -8,8 +8,8 @@
 export const VERSION = "v0.1.0";
 
 /**
- * The oldest release without known security holes. Raise it when a release closes a hole that must not be
- * opened again by a downgrade. Nodes that run this release permanently refuse older ones from then on.
+ * The oldest release without known vulnerabilities. Raise it when a release fixes one that a downgrade must not
+ * reintroduce. Once this build is permanent on a node, the node refuses releases older than this one.
  */
 export const OLDEST_SAFE = "v0.1.0";
 

@@ -62,7 +62,7 @@ function staticInterfaces({ machine: { network, install } }: MachineConfig): str
  * Some of the configured ones may be missing, since other machines can have the same configuration. Machines that got
  * their address from DHCP get it again.
  *
- * @param current the running configuration. Before there is one: whether `ip=` gives the machine a static address
+ * @param current the running configuration, or if there is none yet, whether `ip=` gives the machine a static address
  */
 export function interfaceFault(
   current: MachineConfig | boolean,
@@ -120,8 +120,8 @@ function presenceFault(
 }
 
 /**
- * STATE's key settings are also stored outside the configuration, so all its keys may change at
- * once.
+ * Checks that EPHEMERAL keeps at least one key. STATE's key settings are also stored outside the
+ * configuration, so all its keys may change at once.
  */
 function keysFault(...configs: readonly [MachineConfig, MachineConfig]): string | undefined {
   const [before, after] = configs.map(({ machine }) => machine.systemDiskEncryption?.ephemeral);
@@ -157,7 +157,7 @@ export function changesEtcd(current: MachineConfig, next: MachineConfig): boolea
   return isControlPlane(next) && !isDeepStrictEqual(used(current), used(next));
 }
 
-/** Settings of `machine` whose effects a return to the previous configuration does not undo. */
+/** Settings of `machine` whose effects a rollback of the configuration does not undo. */
 const LASTING = {
   type: "the node gets another role in its cluster",
   disks: "the node formats disks",

@@ -124,7 +124,7 @@ function applyOperations(value: unknown, patch: readonly PatchOperation[]): unkn
   return result;
 }
 
-/** Returns an operation of RFC 6902 for one that `value` only allows by the rules of applyOperations(). */
+/** Rewrites an operation that relies on the extensions of applyOperations() as one that RFC 6902 allows. */
 function adaptedTo(value: unknown, operation: PatchOperation): PatchOperation {
   const { op, path } = operation;
   if (op === "replace" && isMissingKey(value, path)) return { ...operation, op: "add" };
@@ -350,7 +350,7 @@ function spliced(
   }
 }
 
-/** Changes the parsed document. This keeps comments but not the layout. */
+/** Changes the parsed document and prints it again. Loses the layout, and also the comments if there are aliases. */
 function rewritten(text: string, after: unknown): string {
   const { documents, document, value, aliases } = open(text);
   if (aliases.size > 0) document.contents = document.createNode(after) as Node;

@@ -39,7 +39,7 @@ export function kubernetesImages(version: string): {
 /** Default images. */
 export const IMAGES = {
   ...kubernetesImages(KUBERNETES_VERSION),
-  /** That of the running release, which can be built with another tag than that of the sources. */
+  /** The installer of the running release. The tag of a build can differ from the version in the sources. */
   installer: `${IMAGE_PREFIX}/installer:${buildInfo().tag}`,
   etcd: `registry.k8s.io/etcd:${ETCD_VERSION}-0`,
   coreDns: `registry.k8s.io/coredns/coredns:v${COREDNS_IMAGE_VERSION}`,

@@ -63,16 +63,16 @@ interface Form {
   readonly flags: ReadonlySet<string>;
   /** Default: all programs of Kubernetes. */
   readonly programs?: readonly Program[];
-  readonly says: string;
+  readonly description: string;
   isValid(value: string): boolean;
 }
 
-/** Flags of Kubernetes whose values have another form than a number or a text. */
+/** Flags of Kubernetes whose values have a special format, such as an address or a range. */
 const FORMS: readonly Form[] = [
   {
     flags: words("healthz-bind-address metrics-bind-address"),
     programs: ["kube-proxy"],
-    says: "an address with a port, such as 0.0.0.0:10249",
+    description: "an address with a port, such as 0.0.0.0:10249",
     isValid(value) {
       const { host, port, raw } = splitUrl(value);
       return isAddress(value) || (raw === value && isAddress(host) && isPort(port));
@@ -80,17 +80,17 @@ const FORMS: readonly Form[] = [
   },
   {
     flags: words("address advertise-address bind-address healthz-bind-address"),
-    says: "an IP address",
+    description: "an IP address",
     isValid: isAddress,
   },
   {
     flags: words("service-node-port-range"),
-    says: "a range such as 30000-32767",
+    description: "a range such as 30000-32767",
     isValid: (value) => /^\d{1,5}([-+]\d{1,5})?$/.test(value),
   },
   {
     flags: words("container-log-max-size"),
-    says: "a size such as 10Mi",
+    description: "a size such as 10Mi",
     isValid: (value) => QUANTITY.test(value),
   },
 ];
@@ -127,7 +127,7 @@ export function valueFault(program: Program, flag: string, value: string): strin
     : FORMS.find(({ flags, programs }) =>
       flags.has(flag) && (programs ?? [program]).includes(program)
     );
-  if (form && !form.isValid(value)) return `expected ${form.says}, got ${got}`;
+  if (form && !form.isValid(value)) return `expected ${form.description}, got ${got}`;
   if (flag === "container-log-max-files" && Number(value) < 2) {
     return `expected 2 or more, got ${got}`;
   }
@@ -144,7 +144,7 @@ export function valueFault(program: Program, flag: string, value: string): strin
 /** Returns why an entry of a list cannot be used, or undefined. */
 export type EntryCheck = (entry: string) => { isObsolete: boolean; problem: string } | undefined;
 
-/** Flags of Kubernetes with a list of names that the program has to know. */
+/** Flags of Kubernetes whose value is a comma-separated list, with the check for each entry. */
 export const LISTS: Readonly<Record<string, EntryCheck>> = {
   "authorization-mode": checkMode,
   "cluster-cidr": checkNetwork,
@@ -292,7 +292,7 @@ function checkApiGroup(entry: string): ReturnType<EntryCheck> {
   return { isObsolete: true, problem };
 }
 
-/** Feature gates without which Kubernetes refuses others that are on by default. */
+/** Feature gates that cannot be disabled alone, because gates that are on by default depend on them. */
 const NEEDED_GATES = words(
   "GracefulNodeShutdown MatchLabelKeysInPodTopologySpread UserNamespacesSupport",
 );
@@ -338,7 +338,7 @@ function checkPlugin(name: string): ReturnType<EntryCheck> {
   };
 }
 
-/** Returns a suggestion for a misspelled name, or an empty text. */
+/** Returns a suggestion for a misspelled name, or an empty string. */
 export function closest(name: string, known: ReadonlySet<string>): string {
   const near = suggest(name, [...known]);
   return near === undefined ? "" : `; did you mean ${JSON.stringify(near)}?`;

@@ -249,8 +249,8 @@ function pathFault(path: string, op: string): string | undefined {
 }
 
 /**
- * Returns whether `content` is all that containerd reads from a file. Appended text can continue a table of the
- * file, but text for CONTAINERD_CONFIG is written to a file of its own.
+ * Returns whether an entry of `machine.files` must be a complete TOML file for containerd. Appended text need not
+ * be, except for CONTAINERD_CONFIG: that text is written to a separate file.
  */
 function isContainerdToml(path: string, op: string): boolean {
   return op === "append" ? path === CONTAINERD_CONFIG : CONTAINERD_SETTINGS.test(plainPath(path));
@@ -293,7 +293,7 @@ const FILE_SYSTEMS = [
   ...["sysfs", "tmpfs", "tracefs", "vfat", "virtiofs", "xfs"],
 ];
 
-/** The kubelet does not start with something that cannot be mounted. */
+/** Extra mounts have a valid source and type. Otherwise, the kubelet does not start. */
 export const mountSources: Rule = {
   level: "error",
   requirements: {

@@ -68,7 +68,7 @@ export function checkArguments(program: Program, args: Arguments, path: Path): C
       report(obsolete, `${program} only accepts ${only}, the setting is ignored`);
       continue;
     }
-    // Templates leave flags empty. Without these values, the API server does not start.
+    // Templates leave flags empty. The API server does not start if these two are empty, so keep their defaults.
     if (value === "" && ["etcd-servers", "service-account-issuer"].includes(name)) continue;
     const fault = valueFault(program, name, value);
     if (fault !== undefined) {
@@ -175,12 +175,12 @@ const NEEDED_FLAGS: Readonly<Record<string, Readonly<Record<string, string>>>> =
   "eviction-soft": { "*": "eviction-soft-grace-period" },
 };
 
-/** The flags without which the others for OpenID Connect are refused. */
+/** The API server refuses all other `oidc-` flags unless both of these are set. */
 const OIDC_FLAGS = ["oidc-issuer-url", "oidc-client-id"];
 
 /**
- * Removes flags and entries that need another flag. The programs do not start with them. Templates often have
- * flags for OpenID Connect without values, which Kubernetes 1.20 accepted.
+ * Removes flags and entries that need another flag that is not set. The programs do not start with them. Templates
+ * often have flags for OpenID Connect without values, which Kubernetes 1.20 accepted.
  */
 function dropIncomplete(program: Program, args: Record<string, string>, path: Path): Violation[] {
   const notes: Violation[] = [];
@@ -189,7 +189,7 @@ function dropIncomplete(program: Program, args: Record<string, string>, path: Pa
     if (!args[flag]) continue;
     const kept = args[flag].split(",").filter((entry) => {
       const needed = (Object.hasOwn(needs, entry) ? needs[entry] : needs["*"]) ?? "";
-      // The kubelet asks the API server and has no file for this.
+      // The program may lack the needed flag: for Webhook, the kubelet asks the API server and needs no file.
       if (needed === "" || args[needed] || !FLAGS[program].has(needed)) return true;
       note(flag, `${entry} is ignored, because ${needed} is not set`);
       return false;
@@ -245,7 +245,7 @@ export function fileFault(
   if (file && (file.permissions & 0o004) === 0) {
     return `the program cannot read ${file.path}, which needs permissions 0o644`;
   }
-  // Only the second version has its own apiVersion.
+  // A KMS provider without `apiVersion: v2` has version 1.
   const count = (pattern: RegExp) => file?.content.match(pattern)?.length ?? 0;
   if (
     flag === "encryption-provider-config" && !hasKmsV1 &&

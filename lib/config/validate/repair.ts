@@ -7,7 +7,7 @@ import { checkRules, locate, type ValidateOptions } from "./validate.ts";
 
 /** A configuration that can be used, and what is missing from it. */
 export interface RepairedConfig {
-  /** Absent when a section is missing or the version is another. */
+  /** Absent when a section is missing or the version is not `v1alpha1`. */
   readonly config?: MachineConfig;
   /** The values that were left out, or that no valid value could replace. */
   readonly invalid: readonly Finding[];
@@ -29,7 +29,7 @@ export function originalPath(path: Path, positions: ListPositions): Path {
   );
 }
 
-/** Maximum number of checks. Without a value, the configuration can violate another rule. */
+/** Maximum number of validation rounds. Removing a value can make the configuration violate another rule. */
 const MAX_ROUNDS = 10;
 
 /**
@@ -63,7 +63,7 @@ export function repairConfig(parsed: ParsedConfig, options: ValidateOptions): Re
     if (removed.size === before) break;
   }
   const { config, positions } = removed.apply(original);
-  const { interfaces, notes } = reachable(config, invalid, positions);
+  const { interfaces, notes } = keepReachable(config, invalid, positions);
   const { machine } = config;
   return {
     config: interfaces
@@ -80,11 +80,11 @@ type Device = NonNullable<NonNullable<MachineSection["network"]>["interfaces"]>[
 const WITHOUT_DHCP = /^(lo|dummy\d+)$/;
 
 /**
- * Returns the interfaces so that the user may still reach the machine and correct the configuration. Interfaces
+ * Changes the interfaces so that the user can still reach the machine and correct the configuration. Interfaces
  * and VLANs whose addresses are all invalid use DHCP. Bonds with an invalid mode use 802.3ad, which also works
  * with a switch that does not support it.
  */
-function reachable(
+function keepReachable(
   { machine: { network } }: MachineConfig,
   invalid: readonly Finding[],
   positions: ListPositions,

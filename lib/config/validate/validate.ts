@@ -118,7 +118,7 @@ function resultOf(
   return options.strict ? { errors: [...errors, ...warnings], warnings: [] } : { errors, warnings };
 }
 
-/** All rules, in the order in which 0.9 reports them. Additional rules follow. */
+/** All rules, in the order in which Talos 0.9 reports them, followed by those that it lacks. */
 export const RULES: readonly Rule[] = [
   version,
   endpoint,

@@ -15,7 +15,7 @@ export interface Format {
   readonly check: Check;
 }
 
-/** Returns a format for `valid` values. */
+/** Returns a format that accepts the values for which `valid` returns true. */
 function format(requirement: string, valid: (value: string) => boolean): Format {
   return {
     requirement,
@@ -45,7 +45,7 @@ const HOST: Format = {
   },
 };
 
-/** Templates leave a missing load balancer or second server empty. */
+/** Also accepts an empty string, which templates produce for a missing load balancer or second server. */
 const HOST_OR_EMPTY: Format = {
   ...HOST,
   check: (value, key) => value === "" ? undefined : HOST.check(value, key),
@@ -131,7 +131,7 @@ const SERVICE_SUBNET = format(
 const FOREIGN_INSTALLER =
   /^factory\.talos\.dev\/|(^|\/)(siderolabs|talos-systems|autonomy)\/installer\b/;
 
-/** The installers of Talos 0 are replaced, but those of newer versions are probably meant. */
+/** Installers of Talos 0.x are replaced automatically. Newer ones are rejected: the user probably chose them. */
 const INSTALLER: Format = {
   requirement: `${IMAGE.requirement} Not an installer of Talos 1.`,
   check: (value, key) =>
@@ -157,7 +157,7 @@ export function isCertificate(pem: string): boolean {
 export function isPrivateKey(pem: string): boolean {
   if (pem === "") return true;
   try {
-    // 0.9 uses a label of its own for keys in the standard format.
+    // Talos 0.9 writes Ed25519 keys as PKCS #8, but with its own PEM label.
     return createPrivateKey(pem.replaceAll("ED25519 PRIVATE KEY", "PRIVATE KEY")).type ===
       "private";
   } catch {
@@ -209,7 +209,7 @@ function oneOf(...values: string[]): Format {
   };
 }
 
-/** Guides for other systems use the kernel's numbers for these names, their positions. */
+/** Suggests the name for a number, as guides for other systems use numbers. A name's index is its number. */
 function bondOption(names: readonly string[]): Format {
   const { requirement, check } = oneOf(...names);
   return {

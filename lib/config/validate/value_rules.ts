@@ -22,7 +22,7 @@ import {
   withoutLogin,
 } from "./value_formats.ts";
 
-/** Values have the form that their users accept. */
+/** Each value must have the format that the program that uses it accepts. */
 export const formats: Rule = {
   level: "error",
   requirements: Object.fromEntries(
@@ -31,7 +31,7 @@ export const formats: Rule = {
   check: (config) => violations(config, FORMATS),
 };
 
-/** Certificates and keys can be read. Files with shortened or removed secrets still validate. */
+/** Certificates and keys must be readable. Only a warning, so that files with redacted secrets still validate. */
 export const pem: Rule = {
   level: "warning",
   requirements: Object.fromEntries(
@@ -92,7 +92,7 @@ function* valuesAt(
   yield* found;
 }
 
-/** Both parts of a CA belong together: certificates that it signs would be invalid otherwise. */
+/** The key of a CA must match its certificate, or the certificates that it signs are invalid. */
 export const matchingKeys: Rule = {
   level: "error",
   requirements: Object.fromEntries(
@@ -118,13 +118,13 @@ export const matchingKeys: Rule = {
   },
 };
 
-/** Usual permissions in octal digits. As decimal numbers they mean something unusual. */
+/** Common file modes written without `0o`. YAML reads them as decimal numbers, which is rarely intended. */
 const OCTAL_DIGITS: ReadonlySet<number> = new Set([
   ...[400, 440, 444, 500, 550, 555, 600, 640, 644, 660, 664, 666],
   ...[700, 750, 755, 770, 775, 777],
 ]);
 
-/** Files that networkd updates, and the fields for additions. */
+/** Files that networkd updates, each with the configuration field that adds entries to it. */
 const NETWORK_FILES: Readonly<Record<string, string>> = {
   "/etc/hosts": "machine.network.extraHostEntries",
   "/etc/resolv.conf": "machine.network.nameservers",
@@ -214,7 +214,7 @@ function* pathsWithoutApi(
   }
 }
 
-/** Finds settings of registries without the port of the mirror on the same host. */
+/** Finds entries of `registries.config` that name the host of a mirror but lack its port. */
 function* otherPorts(
   { mirrors = {}, config = {} }: NonNullable<MachineConfig["machine"]["registries"]> = {},
 ): Iterable<Violation> {
