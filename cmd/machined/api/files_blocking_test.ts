@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { readFile } from "node:fs/promises";
 import { Code, ConnectError } from "@connectrpc/connect";
-import { BlockingCalls } from "./open_file.ts";
+import { BlockingCalls, openRegular } from "./open_file.ts";
 
 const forever = () => new Promise<never>(() => {});
 
@@ -64,4 +64,48 @@ Deno.test("BlockingCalls runs queued operations in order and passes on their err
     /b/,
   );
   assert.equal(calls.running, 0);
+});
+
+/** Returns whether this process has the file at `path` open. */
+function isOpen(path: string): boolean {
+  return [...Deno.readDirSync("/proc/self/fd")].some(({ name }) => {
+    try {
+      return Deno.readLinkSync(`/proc/self/fd/${name}`) === path;
+    } catch {
+      return false;
+    }
+  });
+}
+
+Deno.test("OpenFile.close() closes the file after a read has timed out in the queue", async () => {
+  const path = await Deno.realPath(await Deno.makeTempFile());
+  try {
+    const options = { deadlineMs: 60_000, maximum: 1 };
+    const calls = new BlockingCalls(options);
+    const file = await openRegular(calls, path);
+    options.deadlineMs = 30;
+    await late(calls.run('read "/x"', forever));
+    await assert.rejects(file.chunks().next(), { code: Code.DeadlineExceeded });
+    assert.ok(isOpen(path));
+    file.close();
+    for (let retries = 100; isOpen(path); retries--) {
+      assert.ok(retries > 0, "the file is still open");
+      await new Promise((resolve) => setTimeout(resolve, 50));
+    }
+  } finally {
+    await Deno.remove(path);
+  }
+});
+
+Deno.test("OpenFile.chunks() ends when the file is closed while a read is queued", async () => {
+  const calls = new BlockingCalls({ deadlineMs: 60_000, maximum: 1 });
+  const file = await openRegular(calls, "/proc/self/stat");
+  const slow = Promise.withResolvers<void>();
+  const first = calls.run("wait", () => slow.promise);
+  const next = file.chunks().next();
+  assert.equal(calls.waiting, 1);
+  file.close();
+  slow.resolve();
+  await first;
+  assert.equal((await next).done, true);
 });

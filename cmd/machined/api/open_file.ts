@@ -138,12 +138,17 @@ class OpenFile {
     const { calls, path, handle } = this.#parts;
     if (this.#closing) return new Uint8Array(0);
     const buffer = new Uint8Array(CHUNK_BYTES);
-    this.#reading = true;
-    const reading = () =>
-      handle.read(buffer, 0, CHUNK_BYTES, null).finally(() => {
+    const reading = async (): Promise<{ bytesRead: number }> => {
+      // The file may have been closed while this read was queued.
+      if (this.#closing) return { bytesRead: 0 };
+      this.#reading = true;
+      try {
+        return await handle.read(buffer, 0, CHUNK_BYTES, null);
+      } finally {
         this.#reading = false;
         if (this.#closing) this.close();
-      });
+      }
+    };
     try {
       const { bytesRead } = await calls.run(`read "${path}"`, reading);
       return buffer.subarray(0, bytesRead);
