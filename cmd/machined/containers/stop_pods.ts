@@ -213,7 +213,10 @@ async function runPreStop(
 /** Maximum number of redirects, as in Go programs such as the kubelet. */
 const MAX_REDIRECTS = 10;
 
-/** Sends a request and follows redirects. Ignores the body. Like the kubelet, does not verify certificates. */
+/**
+ * Sends a request and ignores the body. Like the kubelet, follows redirects only to the same host and does not
+ * verify certificates.
+ */
 async function get(
   url: string,
   headers: Readonly<Record<string, string>>,
@@ -236,5 +239,7 @@ async function get(
   });
   const { statusCode = 0, headers: { location } } = response;
   if (statusCode < 300 || statusCode > 399 || location === undefined || redirects === 0) return;
-  await get(new URL(location, url).href, headers, signal, redirects - 1);
+  const next = new URL(location, url);
+  if (next.hostname !== new URL(url).hostname) return;
+  await get(next.href, headers, signal, redirects - 1);
 }

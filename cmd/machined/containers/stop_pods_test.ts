@@ -127,6 +127,23 @@ Deno.test("stopPods() calls preStop hooks over HTTPS without verifying the certi
   assert.deepEqual(seen, ["/stop reboot", "/stop/ reboot"], lines.join("\n"));
 });
 
+Deno.test("stopPods() does not follow the redirect of a preStop hook to another host", async () => {
+  const seen: string[] = [];
+  await using other = Deno.serve({ hostname: "127.0.0.2", port: 0, onListen() {} }, ({ url }) => {
+    seen.push(url);
+    return new Response();
+  });
+  await using server = Deno.serve(
+    { hostname: "127.0.0.1", port: 0, onListen() {} },
+    () => Response.redirect(`http://127.0.0.2:${other.addr.port}/`),
+  );
+  const httpGet = { host: "127.0.0.1", port: server.addr.port };
+  const { lines, stop } = world(undefined, { httpGet });
+  await stop();
+  assert.deepEqual(seen, []);
+  assert.deepEqual(lines, ["pod default/web stopped", "pod default/net stopped"]);
+});
+
 Deno.test("stopPods() stops a container whose preStop hook does not respond", async () => {
   const late = Promise.withResolvers<Response>();
   const where = { hostname: "127.0.0.1", port: 0, onListen() {} };
