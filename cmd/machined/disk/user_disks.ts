@@ -366,10 +366,16 @@ async function mountPartition(
 /** Creates a mount point. Throws if its path contains a symbolic link, which a pod could have created on /var. */
 async function makeDirectory(target: string): Promise<void> {
   if (!target.startsWith("/")) throw new Error("mountpoint is not an absolute path");
-  await Deno.mkdir(target, { recursive: true, mode: DIRECTORY_MODE });
-  const real = await Deno.realPath(target);
-  if (real === target.replace(/\/+$/, "")) return;
-  throw new Error(`mountpoint leads to ${real}: remove the link in ${dirname(target)}`);
+  let path = "";
+  // Checks each directory before creating the next one, because mkdir follows links.
+  for (const name of target.split("/").filter((name) => name !== "")) {
+    path += `/${name}`;
+    await Deno.mkdir(path, { recursive: true, mode: DIRECTORY_MODE });
+    const real = await Deno.realPath(path);
+    if (real !== path) {
+      throw new Error(`mountpoint leads to ${real}: remove the link in ${dirname(path)}`);
+    }
+  }
 }
 
 /** Makes the mount point of a missing or unusable disk read-only. */

@@ -356,6 +356,28 @@ rootTest("mountDisks() does not follow a symbolic link at a mount point", async 
   assert.doesNotMatch(await Deno.readTextFile("/proc/mounts"), / \/etc (xfs|tmpfs)/);
 }, missing);
 
+Deno.test("mountDisks() creates no directory at the target of a symbolic link", async () => {
+  const directory = await Deno.realPath(await Deno.makeTempDir({ prefix: "user-disks-" }));
+  const lines: string[] = [];
+  try {
+    await Deno.mkdir(`${directory}/other`);
+    await Deno.symlink("other", `${directory}/link`);
+    const partitions = [{ mountpoint: `${directory}/link/a/b` }];
+    await mountDisks([{ device: "/dev/no-such-disk", partitions }], {
+      log: (line) => lines.push(line),
+      appearMs: 0,
+      mounter: { mount: () => assert.fail("mounted") },
+      showPartitions: () => assert.fail("partitioned"),
+      format: () => assert.fail("formatted"),
+    }, new AbortController().signal);
+    assert.deepEqual(await Array.fromAsync(Deno.readDir(`${directory}/other`)), []);
+    const fault = `mountpoint leads to ${directory}/other: remove the link in ${directory}`;
+    assert.ok(lines.at(-1)?.endsWith(fault), lines.join("\n"));
+  } finally {
+    await Deno.remove(directory, { recursive: true });
+  }
+});
+
 rootTest(
   "mountDisks() continues after a write error when the disk works again",
   async () => {
