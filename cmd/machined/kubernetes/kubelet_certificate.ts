@@ -255,11 +255,11 @@ export async function renewKubeletCertificate(
   signal: AbortSignal,
 ): Promise<boolean> {
   const logFault = logChanges(log);
-  let refusedMs = 0;
+  let untilRemovalMs = REFUSED_MS;
   // All workers get the new CA at about the same time. The delays vary, so that they do not all retry at the same time.
   const backoff = new Backoff({ initialMs: RETRY_MS, maximumMs: MAX_RETRY_MS });
   while (!signal.aborted) {
-    const retryMs = backoff.next();
+    let retryMs = backoff.next();
     try {
       const server = await target();
       if (server?.client) {
@@ -272,8 +272,12 @@ export async function renewKubeletCertificate(
       }
     } catch (error) {
       if (signal.aborted) break;
-      refusedMs = error instanceof KubeError && error.status === 401 ? refusedMs + retryMs : 0;
-      if (refusedMs > REFUSED_MS) {
+      if (!(error instanceof KubeError && error.status === 401)) {
+        untilRemovalMs = REFUSED_MS;
+      } else if (untilRemovalMs > 0) {
+        retryMs = Math.min(retryMs, untilRemovalMs);
+        untilRemovalMs -= retryMs;
+      } else {
         await Deno.remove(path);
         return true;
       }

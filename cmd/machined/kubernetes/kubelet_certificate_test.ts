@@ -16,6 +16,7 @@ import {
 } from "$lib/pki/mod.ts";
 import { SecureHttp } from "$lib/secure_http/mod.ts";
 import { testConfig } from "../controllers_testing.ts";
+import { GONE_MS } from "./approval_rules.ts";
 import {
   ensureServingCertificate,
   issueKubeletCertificate,
@@ -298,6 +299,8 @@ Deno.test("renewKubeletCertificate() removes a certificate that the API server k
     const { signal } = new AbortController();
     assert.equal(await renewKubeletCertificate(path, next.crt, refusing, signal), true);
     assert.ok(refusals > 3, `${refusals}`);
+    const waitedMs = delays.reduce((sum, ms) => sum + ms, 0);
+    assert.equal(Math.round(waitedMs), GONE_MS);
     // Workers do not retry at the same time.
     assert.ok(delays.some((ms) => ms % 5_000 !== 0), `${delays}`);
     await assert.rejects(Deno.lstat(path), Deno.errors.NotFound);
