@@ -91,6 +91,7 @@ export async function pullAhead(
  */
 async function waitForApiServer(state: StateReader, signal: AbortSignal): Promise<void> {
   for (;;) {
+    signal.throwIfAborted();
     const pods = await state.list(StaticPodStatus);
     const apiServers = pods.filter(({ metadata }) => isPodOf("kube-apiserver", metadata.id));
     if (apiServers.some(({ spec }) => isReady(spec))) return;

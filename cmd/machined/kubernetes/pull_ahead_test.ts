@@ -52,6 +52,28 @@ Deno.test("pullAhead() pulls images in the order of the pods, most of them after
   ]);
 });
 
+Deno.test("pullAhead() rejects when it is aborted while it waits for the API server", async () => {
+  const state = new MemoryState();
+  const { config } = await testConfig();
+  for (const [id, spec] of Object.entries(controlPlaneConfigs(config))) {
+    await state.create(KubernetesControlPlaneConfig, id, spec);
+  }
+  await state.create(Service, "kubelet", { running: true, healthy: true });
+  const abort = new AbortController();
+  const done = pullAhead({
+    state,
+    images: {
+      pullImage: () => Promise.resolve({ $typeName: "runtime.v1.PullImageResponse", imageRef: "" }),
+    },
+    log: () => {},
+  }, abort.signal);
+  await settle();
+  // A busy loop would block the timers of the test.
+  state.list = () => Promise.reject(new Error("polled after the abort"));
+  abort.abort(new Error("shutting down"));
+  await assert.rejects(done, /shutting down/);
+});
+
 Deno.test("hostPodImages() distinguishes a missing image from a containerd that does not respond", async () => {
   let code = Code.NotFound;
   const containers = {
