@@ -91,21 +91,23 @@ export interface StaticAddressChecksDeps {
  * the other host. The kernel itself checks only IPv6 addresses.
  */
 export class StaticAddressChecks {
-  /** Keys of the started checks: link, address, and how often the link has lost its carrier. */
-  readonly #started = new Set<string>();
+  /** Keys of the checked addresses of the last update: link, address, and how often the link has lost its carrier. */
+  #started = new Set<string>();
   readonly #running = new Map<AddressCheck, ReturnType<typeof setTimeout>>();
 
   constructor(readonly deps: StaticAddressChecksDeps) {}
 
   /** Checks new addresses, and all addresses of a link that was reconnected. */
   update(interfaces: readonly InterfacePlan[], links: readonly Link[]): void {
+    const previous = this.#started;
+    this.#started = new Set();
     for (const { link, addresses } of interfaces) {
       if (link.type !== ARPHRD.ETHER || (link.flags & IFF.LOWER_UP) === 0) continue;
       for (const { address } of addresses) {
         const key = `${link.index} ${address} ${link.carrierLosses}`;
         if (address.includes(":") || this.#started.has(key)) continue;
         this.#started.add(key);
-        this.#start(link, address, links.map(({ mac }) => mac));
+        if (!previous.has(key)) this.#start(link, address, links.map(({ mac }) => mac));
       }
     }
   }

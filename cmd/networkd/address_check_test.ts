@@ -61,6 +61,26 @@ Deno.test("StaticAddressChecks logs once that another host uses a static address
   assert.deepEqual(await conflictsWith([OTHER_MAC], leased), { log: [], probed: [] });
 });
 
+Deno.test("StaticAddressChecks checks an address again that was removed and added again", () => {
+  const probed: string[] = [];
+  const checks = new StaticAddressChecks({
+    log: () => {},
+    arpPackets: () => ({
+      send: (bytes) => void probed.push(decodeArp(bytes).targetIp),
+      receive: () => new Promise<never>(() => {}),
+      [Symbol.dispose]() {},
+    }),
+  });
+  const links = [LO, ETH0];
+  const [kept, removed] = ["10.0.0.2/24", "10.0.0.3/24"];
+  for (const addresses of [[kept, removed], [kept], [kept, removed]]) {
+    const network = { interfaces: [{ interface: "eth0", addresses }] };
+    checks.update(planned({ network }, links).interfaces, links);
+  }
+  checks.close();
+  assert.deepEqual(probed, ["10.0.0.2", "10.0.0.3", "10.0.0.3"]);
+});
+
 Deno.test("Networkd checks a static IPv6 address again that another host used, and logs that", async () => {
   const { setTimeout: original } = globalThis;
   globalThis.setTimeout =
