@@ -111,7 +111,9 @@ export async function listTags(
   try {
     const tags: string[] = [];
     let url: URL | undefined = new URL(`/v2/${path}/tags/list?n=${PAGE_TAGS}`, endpoint);
-    for (let page = 0; url && page < MAX_PAGES; page++) {
+    for (let page = 0; url; page++) {
+      // A partial list could lack the newest release.
+      if (page === MAX_PAGES) throw new Error(`the list has more than ${MAX_PAGES} pages`);
       let answer = await get(url);
       const challenge = answer.headers.get("www-authenticate");
       if (answer.status === 401 && login === "" && challenge) {

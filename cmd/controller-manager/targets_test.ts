@@ -183,6 +183,11 @@ for (
       },
       /its next page is on another host: https:\/\/127\.0\.0\.2/,
     ],
+    [
+      "has too many pages",
+      () => Response.json({ tags: ["v1"] }, { headers: { link: '</v2/a>; rel="next"' } }),
+      /the list has more than 50 pages/,
+    ],
     ["answers with something else", () => new Response("<html>"), /Cannot list .* JSON/],
   ] as [string, () => Response, RegExp][]
 ) {
