@@ -2,7 +2,12 @@
 import { resizePartition } from "$ffi/block_device.ts";
 import { growXfs } from "$ffi/mount.ts";
 import type { BlockDevice } from "$lib/disk/mod.ts";
-import { type ConfigStore, invalidValue, type SavedConfig } from "../config/store.ts";
+import {
+  type ConfigStore,
+  invalidValue,
+  type SavedConfig,
+  STATE_DIRECTORY,
+} from "../config/store.ts";
 import type { Host } from "../init/host.ts";
 import type { KernelModules } from "../init/modules.ts";
 import { blockDevices } from "./block_devices.ts";
@@ -61,7 +66,10 @@ export function nodeDisks(
     log,
     format,
     async blockDevices() {
-      const users = await userDiskNames(config.running.value?.config.machine.disks ?? []);
+      const users = await userDiskNames(config.running.value?.config.machine.disks ?? [], {
+        directory: STATE_DIRECTORY,
+        available: () => config.saved.available,
+      });
       return withoutUserDisks(await blockDevices(log), users);
     },
     disks: { resizePartition, growXfs },

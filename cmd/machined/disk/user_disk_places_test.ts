@@ -9,6 +9,7 @@ import {
   type UserDisk,
   UserDiskPlaces,
 } from "./user_disk_places.ts";
+import { userDiskNames } from "./user_disks.ts";
 
 const entry = (device: string, mountpoint: string): UserDisk => ({
   device,
@@ -200,4 +201,21 @@ Deno.test("UserDiskPlaces waits for a known disk that appears late", async () =>
     log: () => {},
   });
   assert.equal((await places.find([ETCD], NEVER)).disks[0]?.device, "/dev/nvme2n1");
+});
+
+Deno.test("userDiskNames() returns the current name of a renamed disk, and none for a missing one", async () => {
+  await using node = await machine();
+  // These devices exist on every host.
+  const disks = [entry("/dev/null", "/var/data")];
+  const names = async (ids: Record<string, string>) => [
+    ...await userDiskNames(disks, {
+      directory: node.directory,
+      available: () => true,
+      readTables: () => Promise.resolve(tablesOf(ids)),
+    }),
+  ];
+  assert.deepEqual(await names({}), ["null"]);
+  await node.boot(disks, { "/dev/null": "USER-data", "/dev/zero": "@lvm" });
+  assert.deepEqual(await names({ "/dev/null": "@lvm", "/dev/zero": "USER-data" }), ["zero"]);
+  assert.deepEqual(await names({ "/dev/null": "@lvm" }), []);
 });

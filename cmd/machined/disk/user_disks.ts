@@ -36,7 +36,7 @@ import { diskFault } from "./system_disk.ts";
 import { devicePath } from "./udevd.ts";
 import { unmountAll, type UnmountDeps } from "./unmount.ts";
 import { FORMAT_INTERRUPTED, type VolumeDeps } from "./partitions.ts";
-import { type UserDisk, UserDiskPlaces } from "./user_disk_places.ts";
+import { type PlacesDeps, type UserDisk, UserDiskPlaces } from "./user_disk_places.ts";
 
 /** Dependencies of the tasks for `machine.disks`. */
 export interface UserDiskDeps extends Pick<VolumeDeps, "format" | "log"> {
@@ -218,10 +218,17 @@ export async function mountDisks(
   return new Map([...used].filter(([, entry]) => mounted.has(entry)));
 }
 
-/** Returns the names in /dev of the configured disks that exist. */
-export async function userDiskNames(disks: readonly UserDisk[]): Promise<Set<string>> {
+/** Returns the current names in /dev of the configured disks that exist. The kernel may have renamed them. */
+export async function userDiskNames(
+  disks: readonly UserDisk[],
+  deps: Pick<PlacesDeps, "directory" | "available" | "readTables">,
+): Promise<Set<string>> {
+  // Only mountUserDisks() waits for disks and logs their new names.
+  const places = new UserDiskPlaces({ ...deps, appearMs: 0, clock: systemClock, log: () => {} });
+  const found = await places.find(disks, new AbortController().signal);
+  const present = found.disks.filter((_, i) => !found.missing.has(`machine.disks[${i}]`));
   const paths = await Promise.all(
-    disks.map(({ device = "" }) => Deno.realPath(device).catch(() => "")),
+    present.map(({ device = "" }) => Deno.realPath(device).catch(() => "")),
   );
   return new Set(paths.map((path) => path.replace(/^\/dev\//, "")));
 }
