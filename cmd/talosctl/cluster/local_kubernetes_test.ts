@@ -35,3 +35,19 @@ Deno.test("localKubernetes() is where this host reaches the local cluster of the
     await Deno.remove(home, { recursive: true });
   }
 });
+
+Deno.test("localKubernetes() skips plain files and damaged states", async () => {
+  const home = await Deno.makeTempDir({ prefix: "local-kubernetes-test-" });
+  try {
+    const output = { out: () => {}, err: () => {} };
+    const session = new Session({ context: "remote" }, output, denoHost({ HOME: home }, output));
+    const root = join(home, ".talos", "clusters");
+    await Deno.mkdir(join(root, "damaged"), { recursive: true });
+    await Deno.writeTextFile(join(root, ".DS_Store"), "");
+    assert.equal(await localKubernetes(session), "");
+    await Deno.writeTextFile(join(root, "damaged", "state.json"), "{");
+    assert.equal(await localKubernetes(session), "");
+  } finally {
+    await Deno.remove(home, { recursive: true });
+  }
+});

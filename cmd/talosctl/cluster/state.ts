@@ -210,7 +210,8 @@ export async function localKubernetes(session: Session): Promise<string> {
   const path = resolve(await session.talosconfigPath());
   const context = session.target.context || (await session.talosconfig()).current;
   for await (const { name } of files.readDir(root)) {
-    const state = await findState(files, join(root, name));
+    // A plain file or the damaged state of another cluster must not fail the command.
+    const state = await findState(files, join(root, name)).catch(() => undefined);
     const { talosconfig, endpoint = "" } = state ?? {};
     if (talosconfig?.path === path && talosconfig.context === context) return endpoint;
   }
