@@ -1,6 +1,6 @@
 /** Translates settings of older releases, and of other tools, into those that this release uses. */
 import { X509Certificate } from "node:crypto";
-import { CONTAINERD_CONFIG } from "$lib/paths/mod.ts";
+import { CONTAINERD_CONFIG, plainPath } from "$lib/paths/mod.ts";
 import { keyMatches, splitCertificates } from "$lib/pki/mod.ts";
 import { hideLogin } from "$lib/text/mod.ts";
 import { mirrorUrl } from "./endpoint.ts";
@@ -34,6 +34,7 @@ export function currentConfig(config: MachineConfig): CurrentConfig {
   dropEmptyServers(current);
   dropEmptyHosts(current, note);
   dropZeros(current);
+  normalizeFilePaths(current);
   replaceImages(current, note);
   dropObsoleteFlags(current, notes);
   dropMaskSizes(current, note);
@@ -79,6 +80,11 @@ function dropEmptyHosts({ machine: { network } }: Mutable<MachineConfig>, note: 
 function dropZeros({ cluster: { adminKubeconfig, controlPlane } }: Mutable<MachineConfig>): void {
   if (adminKubeconfig?.certLifetime === 0) delete adminKubeconfig.certLifetime;
   if (controlPlane.localAPIServerPort === 0) delete controlPlane.localAPIServerPort;
+}
+
+/** Later steps and the node recognize some files by comparing their paths as strings. */
+function normalizeFilePaths({ machine }: Mutable<MachineConfig>): void {
+  for (const file of machine.files ?? []) file.path = plainPath(file.path);
 }
 
 function replaceImages({ machine, cluster }: Mutable<MachineConfig>, note: Note): void {

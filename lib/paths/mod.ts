@@ -45,3 +45,8 @@ export const CONTAINERD_CONFIG = "/etc/cri/containerd.toml";
 
 /** Matches files with additional settings of the containerd for pods. */
 export const CONTAINERD_SETTINGS = /^\/+var\/+cri\/+conf\.d\/+[^/]+\.toml$/;
+
+/** Removes double slashes and `.` from a path, which do not change what it names. */
+export function plainPath(path: string): string {
+  return path.replaceAll(/\/(\.?\/)+/g, "/");
+}

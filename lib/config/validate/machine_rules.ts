@@ -1,5 +1,5 @@
 import { parse as parseToml, TomlError } from "smol-toml";
-import { CONTAINERD_CONFIG, CONTAINERD_SETTINGS } from "$lib/paths/mod.ts";
+import { CONTAINERD_CONFIG, CONTAINERD_SETTINGS, plainPath } from "$lib/paths/mod.ts";
 import { currentConfig, isBindMount } from "../compatibility.ts";
 import { type Path, type Rule, shorten, type Violation, violation } from "../finding.ts";
 import { KUBERNETES_VERSION, SUPPORTED_KUBERNETES } from "../generate/images.ts";
@@ -57,11 +57,6 @@ export const partitions: Rule = {
     }
   },
 };
-
-/** Removes double slashes and `.` from a path, which do not change what it names. */
-function plainPath(path: string): string {
-  return path.replaceAll(/\/(\.?\/)+/g, "/");
-}
 
 /** Extra disks are mounted at different directories under /var. */
 export const mountpoints: Rule = {
@@ -236,8 +231,9 @@ function tomlFault(text: string): string | undefined {
 /** Returns why the system cannot write a file to `path`, or undefined. */
 function pathFault(path: string, op: string): string | undefined {
   const name = JSON.stringify(path);
-  const parts = path.split("/").filter((part) => part !== "");
-  if (!path.startsWith("/") || parts.includes("..")) return `path of file ${name} is not absolute`;
+  const parts = path.split("/").filter((part) => part !== "" && part !== ".");
+  if (!path.startsWith("/")) return `path of file ${name} is not absolute`;
+  if (parts.includes("..")) return `path of file ${name} must not contain ".."`;
   if (op === "create" && parts[0] !== "var") {
     return `create operation not allowed outside of /var: ${name}${otherPlace(path)}`;
   }
@@ -253,7 +249,7 @@ function pathFault(path: string, op: string): string | undefined {
  * be, except for CONTAINERD_CONFIG: that text is written to a separate file.
  */
 function isContainerdToml(path: string, op: string): boolean {
-  return op === "append" ? path === CONTAINERD_CONFIG : CONTAINERD_SETTINGS.test(plainPath(path));
+  return op === "append" ? path === CONTAINERD_CONFIG : CONTAINERD_SETTINGS.test(path);
 }
 
 /** File operations are supported, new files are under /var, and containerd can read its settings. */
@@ -275,7 +271,7 @@ export const files: Rule = {
       const wrongPath = pathFault(path, op);
       if (wrongPath) yield { path: ["machine", "files", i, "path"], message: wrongPath };
       // containerd does not start if one of its files is invalid, and neither do the pods.
-      const wrongToml = isContainerdToml(path, op) ? tomlFault(content) : undefined;
+      const wrongToml = isContainerdToml(plainPath(path), op) ? tomlFault(content) : undefined;
       if (wrongToml) {
         const message =
           `file ${name} is not valid TOML, so containerd would not start: ${wrongToml}`;

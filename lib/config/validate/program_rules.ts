@@ -1,4 +1,5 @@
 /** Flags that the configuration adds to Kubernetes and etcd, checked against the versions in use. */
+import { plainPath } from "$lib/paths/mod.ts";
 import { parseDuration } from "$lib/text/mod.ts";
 import { type Path, type Rule, type Violation, violation } from "../finding.ts";
 import { KUBERNETES_VERSION, SUPPORTED_KUBERNETES } from "../generate/images.ts";
@@ -227,20 +228,21 @@ export function fileFault(
   files: readonly Pick<UserFile, "path" | "permissions" | "content">[] = [],
   hasKmsV1: boolean = false,
 ): string | undefined {
-  if (!FILE_FLAG.test(flag) || !value.startsWith("/") || OWN_DIRECTORIES.test(value)) {
+  const wanted = plainPath(value);
+  if (!FILE_FLAG.test(flag) || !value.startsWith("/") || OWN_DIRECTORIES.test(wanted)) {
     return undefined;
   }
   // Only this flag has a file that the program writes.
   const usable = volumes.filter((volume) => flag !== "audit-log-path" || !volume.readonly);
   const places = usable.map(({ hostPath, mountPath }) =>
-    [hostPath, mountPath].map((path) => path.replace(/\/+$/, ""))
+    [hostPath, mountPath].map((path) => plainPath(`${path}/`).slice(0, -1))
   );
-  const [from, to] = places.find(([, to]) => `${value}/`.startsWith(`${to}/`)) ?? [];
+  const [from, to] = places.find(([, to]) => `${wanted}/`.startsWith(`${to}/`)) ?? [];
   if (from === undefined || to === undefined) {
     const kind = usable.length < volumes.length ? "writable directory" : "directory";
     return `${value} is not in a ${kind} of extraVolumes`;
   }
-  const file = files.find(({ path }) => path === from + value.slice(to.length));
+  const file = files.find(({ path }) => plainPath(path) === from + wanted.slice(to.length));
   // The programs do not run as root.
   if (file && (file.permissions & 0o004) === 0) {
     return `the program cannot read ${file.path}, which needs permissions 0o644`;

@@ -2,7 +2,7 @@
 import { Buffer } from "node:buffer";
 import { createPrivateKey, createPublicKey } from "node:crypto";
 import { ipArguments, KernelCmdline } from "$lib/cmdline/mod.ts";
-import { CONTAINERD_CONFIG, CONTAINERD_SETTINGS } from "$lib/paths/mod.ts";
+import { CONTAINERD_CONFIG, CONTAINERD_SETTINGS, plainPath } from "$lib/paths/mod.ts";
 import {
   formatPath,
   type Path,
@@ -151,7 +151,8 @@ export const withoutEffect: Rule = {
     if (machine.type === "") {
       yield violation(["machine", "type"], "not set, the machine is a worker");
     }
-    for (const [i, { path, permissions, content }] of (machine.files ?? []).entries()) {
+    for (const [i, { path: given, permissions, content }] of (machine.files ?? []).entries()) {
+      const path = plainPath(given);
       const isForContainerd = path === CONTAINERD_CONFIG || CONTAINERD_SETTINGS.test(path);
       if (isForContainerd && /^\s*\[.*\bregistry\b/m.test(content)) {
         const what = "registries in this file have no effect; use machine.registries";
