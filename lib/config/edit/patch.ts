@@ -157,9 +157,13 @@ function merged(value: unknown, patch: unknown, path: string): unknown {
   if (!Array.isArray(value) || REPLACED_LISTS.includes(path)) {
     return patch.filter((item) => !isDeletion(item));
   }
-  const result = [...value];
+  let result = [...value];
   const key = MERGE_KEYS[path];
   for (const item of patch) {
+    if (key === undefined && isDeletion(item)) {
+      result = result.filter((one) => !isSelected(one, item));
+      continue;
+    }
     const at = result.findIndex((one) =>
       key !== undefined && isMapping(one) && isMapping(item) && one[key] !== undefined
         ? one[key] === item[key]
@@ -175,6 +179,12 @@ function merged(value: unknown, patch: unknown, path: string): unknown {
 /** Whether a part of a strategic merge patch removes the value in its place. */
 function isDeletion(item: unknown): boolean {
   return isMapping(item) && item["$patch"] === "delete";
+}
+
+/** Whether a list item has all fields of `deletion` other than `$patch`. Without such fields, no item is selected. */
+function isSelected(item: unknown, deletion: unknown): boolean {
+  const fields = Object.entries(deletion ?? {}).filter(([key]) => key !== "$patch");
+  return fields.length > 0 && fields.every(([key, value]) => equal(childOf(item, key), value));
 }
 
 /** Returns the keys in a JSON pointer. */

@@ -321,6 +321,28 @@ machine:
   assert.deepEqual(parse(applyPatch(source, patch)), wanted);
 });
 
+Deno.test("applyPatch() removes the items that have all fields of one with $patch: delete", () => {
+  const source = `machine:
+  files:
+    - { path: /var/a, op: create }
+    - { path: /var/a, op: append }
+    - { path: /var/b, op: create }
+cluster: {}
+`;
+  const left = (item: string) => {
+    const result = applyPatch(source, parsePatch(`machine: { files: [${item}] }`));
+    const files: { path: string; op: string }[] = parse(result).machine.files;
+    return files.map(({ path, op }) => `${op} ${path}`);
+  };
+  assert.deepEqual(left("{ path: /var/a, op: append, $patch: delete }"), [
+    "create /var/a",
+    "create /var/b",
+  ]);
+  assert.deepEqual(left("{ path: /var/a, $patch: delete }"), ["create /var/b"]);
+  assert.equal(left("{ path: /var/c, $patch: delete }").length, 3);
+  assert.equal(left("{ $patch: delete }").length, 3);
+});
+
 Deno.test("applyPatch() returns the same text when nothing changes", () => {
   const patch: PatchOperation[] = [{ op: "replace", path: "/persist", value: true }];
   assert.equal(applyPatch(controlplane, patch), controlplane);
