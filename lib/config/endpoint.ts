@@ -35,7 +35,8 @@ export function isPort(port: string): boolean {
 export function endpointFault(url: string): string | undefined {
   const { host, port, raw } = splitUrl(url);
   const colons = raw.split(":").length - 1;
-  if (colons > 2 && !(raw.includes("[") && raw.includes("]"))) {
+  // A list of endpoints has several colons too, but its fault is the comma.
+  if (colons > 1 && !raw.includes(",") && !(raw.includes("[") && raw.includes("]"))) {
     return "IPv6 addresses MUST be enclosed by square brackets";
   }
   if (/[\s,<>"\\^`{|}]/.test(raw) || /\[|\]/.test(host)) {

@@ -56,6 +56,8 @@ const FAULTS: [string, string | undefined][] = [
   ["https://a:x", "port number must be numeric"],
   ["https://:6443", "hostname must not be blank"],
   ["https://[::1]", undefined],
+  ["https://fd00::1", "IPv6 addresses MUST be enclosed by square brackets"],
+  ["https://::1", "IPv6 addresses MUST be enclosed by square brackets"],
   ["https://a b:1", 'parse "https://a b:1": invalid character in host name'],
   ["https://a:1,b:1", 'parse "https://a:1,b:1": invalid character in host name'],
 ];
