@@ -148,7 +148,9 @@ class Collection {
     if (phase !== "running") {
       throw new StateError("phase", `Cannot update ${this.#name(id)}: it is being torn down`);
     }
-    return sameValue(spec, current.spec) ? current : this.#change(current, {}, frozenCopy(spec));
+    // Compares the copy, because it has no undefined fields, like the stored spec.
+    const copy = frozenCopy(spec);
+    return sameValue(copy, current.spec) ? current : this.#change(current, {}, copy);
   }
 
   teardown(id: string, options: WriteOptions): boolean {

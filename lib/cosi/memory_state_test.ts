@@ -22,6 +22,15 @@ Deno.test("MemoryState separates kinds of the same name in two namespaces", asyn
   assert.equal(await state.resource({ ...NOTE, namespace: "other" }, "a"), undefined);
 });
 
+Deno.test("MemoryState keeps the version when an unchanged spec has undefined fields", async () => {
+  const state = new MemoryState();
+  const kind: Kind = { namespace: "test", type: "Things.test.example.org" };
+  const spec = { a: undefined, items: [{ b: 1, c: undefined }] };
+  await state.create(kind, "x", spec);
+  await state.update(kind, "x", spec);
+  assert.equal((await state.resource(kind, "x"))?.metadata.version, 1);
+});
+
 Deno.test("MemoryState rejects specs that are not plain data", async () => {
   const state = new MemoryState();
   const kind: Kind = { namespace: "test", type: "Things.test.example.org" };
