@@ -240,7 +240,7 @@ export async function withMutex<T>(
     const late = AbortSignal.timeout(waitMs);
     const waiting = { signal: signal ? AbortSignal.any([signal, late]) : late };
     await etcd.call("lock/lock", request, { ...waiting, timeoutMs: 2 * waitMs }).catch((cause) => {
-      if (signal?.aborted || cause instanceof EtcdError) throw cause;
+      if (signal?.aborted || !late.aborted || cause instanceof EtcdError) throw cause;
       throw new Error(`Cannot lock "${name}": not free within ${waitMs / 1000} s`, { cause });
     });
     lost.signal.throwIfAborted();
