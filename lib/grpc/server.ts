@@ -103,8 +103,7 @@ export const INTERNAL_LIMITS = {
 /** Listens and passes each request to `onStream`. */
 export async function serveStreams(options: ServeOptions): Promise<GrpcServer> {
   const connections = new Connections(options);
-  const server = options.tls ? secureServer(options.tls, connections) : plainServer(connections);
-  const port = await listen(server, options.listen);
+  const { server, port } = await startServer(options, connections);
   let stopped: Promise<void> | undefined;
   const stop = () => stopped ??= new Promise((resolve) => server.close(() => resolve()));
   return {
@@ -123,6 +122,22 @@ export async function serveStreams(options: ServeOptions): Promise<GrpcServer> {
       await over;
     },
   };
+}
+
+/** Creates a server and listens. If that fails, closes the server and `connections`. */
+async function startServer(
+  options: ServeOptions,
+  connections: Connections,
+): Promise<{ readonly server: net.Server; readonly port: number }> {
+  let server: net.Server | undefined;
+  try {
+    server = options.tls ? secureServer(options.tls, connections) : plainServer(connections);
+    return { server, port: await listen(server, options.listen) };
+  } catch (error) {
+    if (server?.listening) server.close();
+    connections.close();
+    throw error;
+  }
 }
 
 function plainServer(connections: Connections): net.Server {

@@ -45,6 +45,27 @@ async function serving(
 
 const version = () => ({ messages: [{ version: { tag: "v1" } }] });
 
+for (
+  const [step, name, options] of [
+    ["listen", "missing/machine.sock", {}],
+    ["change the owner of the socket", "machine.sock", { uid: 0.5 }],
+  ] as const
+) {
+  Deno.test({
+    name: `serveUnix() leaves no timer or listener when it cannot ${step}`,
+    sanitizeOps: true,
+    sanitizeResources: true,
+    async fn() {
+      await using folder = await temporaryFolder();
+      const path = `${folder.path}/${name}`;
+      await assert.rejects(
+        serveUnix(path, (router) => router.service(MachineService, {}), options),
+      );
+      await assert.rejects(Deno.connect({ transport: "unix", path }));
+    },
+  });
+}
+
 Deno.test("serveUnix() handles unary calls and streams of a Connect client", async () => {
   await serving({
     version,

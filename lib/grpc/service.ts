@@ -421,24 +421,31 @@ export async function serveUnix(
   routes: Routes,
   options: UnixOptions = {},
 ): Promise<GrpcServer> {
+  const methods = new ServedMethods(routes);
   const registry = new CallRegistry(options.calls);
   const server = await serveStreams({
     listen: { path, mode: options.mode ?? 0o600 },
     onStream: dispatch({
-      methods: new ServedMethods(routes),
+      methods,
       registry,
       deadlines: { ...DEADLINES, ...options.deadlines },
       messageBytes: options.messageBytes ?? MESSAGE_LIMIT_BYTES,
       onError: options.onError ?? (() => {}),
     }),
     limits: { ...INTERNAL_LIMITS, ...options.limits },
+  }).catch((error: unknown) => {
+    registry.close();
+    throw error;
   });
-  if (options.uid !== undefined) await chown(path, options.uid, options.uid);
-  return {
-    ...server,
-    async close() {
-      registry.close();
-      await server.close();
-    },
+  const close = async (): Promise<void> => {
+    registry.close();
+    await server.close();
   };
+  try {
+    if (options.uid !== undefined) await chown(path, options.uid, options.uid);
+  } catch (error) {
+    await close();
+    throw error;
+  }
+  return { ...server, close };
 }
