@@ -47,11 +47,11 @@ export function readableStream(
  * Returns a stream that writes to `fd` at the speed of its reader. Closing the stream closes `fd`.
  */
 export function writableStream(fd: Fd, poller: FdPoller): WritableStream<Uint8Array<ArrayBuffer>> {
-  const stop = new AbortController();
   return new WritableStream({
-    async write(chunk) {
+    // The stream calls abort() only after the pending write, but aborts `signal` at once.
+    async write(chunk, { signal }) {
       try {
-        await writeAll(fd, chunk, poller, stop.signal);
+        await writeAll(fd, chunk, poller, signal);
       } catch (error) {
         fd.close();
         throw error;
@@ -60,8 +60,7 @@ export function writableStream(fd: Fd, poller: FdPoller): WritableStream<Uint8Ar
     close() {
       fd.close();
     },
-    abort(reason) {
-      stop.abort(reason);
+    abort() {
       fd.close();
     },
   });

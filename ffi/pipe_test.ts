@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
+import { O, pipe } from "./fd.ts";
 import { SyscallError } from "./libc.ts";
-import { makeFifo } from "./pipe.ts";
+import { makeFifo, writableStream } from "./pipe.ts";
 import { FdPoller } from "./poller.ts";
 
 Deno.test("makeFifo() reads from several writers until finish()", async () => {
@@ -38,4 +39,19 @@ Deno.test("makeFifo() throws an error with the path of an existing file", async 
     (error) => error instanceof SyscallError && error.code === "EEXIST",
   );
   await Deno.remove(path);
+});
+
+Deno.test("writableStream() interrupts a write to a full pipe when it is aborted", async () => {
+  await using poller = new FdPoller();
+  const ends = pipe(O.NONBLOCK);
+  using readable = ends.readable;
+  const writer = writableStream(ends.writable, poller).getWriter();
+  const written = writer.write(new Uint8Array(4 << 20)).catch((error: unknown) => error);
+  await poller.readable(readable);
+  const reason = new Error("stopped");
+  // Without the interruption, only closing the other end makes the write fail.
+  const timer = setTimeout(() => readable.close(), 5_000);
+  await writer.abort(reason);
+  clearTimeout(timer);
+  assert.equal(await written, reason);
 });
