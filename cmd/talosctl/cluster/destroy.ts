@@ -7,11 +7,11 @@ import { changeKubeconfig } from "../commands/kubeconfig.ts";
 import { readPid } from "./host_process.ts";
 import { endProcess, readPs, startedAt } from "./process.ts";
 import { NODE_FILES } from "./qemu.ts";
-import { type ClusterState, type ContextPlace, findState } from "./state.ts";
+import { type ClusterState, type ContextPlace, DamagedStateError, findState } from "./state.ts";
 
 /**
  * Ends a cluster's processes, removes its context from the talosconfig and deletes its directory. Also cleans
- * up after an interrupted `create`. Returns false if there was no such cluster.
+ * up after an interrupted `create`, or with a damaged state. Returns false if there was no such cluster.
  */
 export async function destroyCluster(
   files: HostFiles,
@@ -19,7 +19,13 @@ export async function destroyCluster(
   say: (line: string) => void,
 ): Promise<boolean> {
   if (!await statIfPresent(files, directory)) return false;
-  const state = await findState(files, directory);
+  const state = await findState(files, directory).catch((error) => {
+    if (!(error instanceof DamagedStateError)) throw error;
+    say(
+      "the cluster's state is damaged: remove its contexts from talosconfig and kubeconfig yourself",
+    );
+    return undefined;
+  });
   for (const process of state?.processes ?? []) await endProcess(process);
   await endUnrecorded(files, directory, state);
   say(`stopped ${state?.nodes.map(({ name }) => name).join(", ") || "nothing that was recorded"}`);
@@ -29,7 +35,7 @@ export async function destroyCluster(
   return true;
 }
 
-/** Ends a QEMU that an interrupted `create` started but did not record. Its PID file names the process. */
+/** Ends each QEMU that the state does not list. Its PID file names the process. */
 async function endUnrecorded(
   files: HostFiles,
   directory: string,

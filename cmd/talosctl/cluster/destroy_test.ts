@@ -10,7 +10,7 @@ import { mergeIntoFile } from "../commands/kubeconfig.ts";
 import { KUBECONFIG } from "../testing/kubernetes.ts";
 import { destroyCluster } from "./destroy.ts";
 import { getProcessRef, isRunning } from "./process.ts";
-import { type ClusterState, saveState } from "./state.ts";
+import { type ClusterState, findState, saveState } from "./state.ts";
 
 const rename = { onConflict: () => Promise.resolve("rename" as const) };
 const PEM = { ca: "-----BEGIN A", crt: "-----BEGIN B", key: "-----BEGIN C" };
@@ -72,3 +72,35 @@ Deno.test("destroyCluster() ends a machine that an interrupted create did not re
   await bystander.status;
   await Deno.remove(root, { recursive: true });
 });
+
+for (const text of ["", '{"name":', "{}"]) {
+  Deno.test(`destroyCluster() ends only its machines and removes the files when the state is '${text}'`, async () => {
+    const root = await Deno.makeTempDir();
+    const [directory, node] = [`${root}/c`, `${root}/c/c-master-1`];
+    const ours = new Deno.Command("sh", { args: ["-c", "read line", node], stdin: "piped" })
+      .spawn();
+    const bystander = new Deno.Command("sleep", { args: ["60"] }).spawn();
+    try {
+      await Deno.mkdir(node, { recursive: true });
+      await Deno.mkdir(`${directory}/c-master-2`);
+      await Deno.writeTextFile(`${node}/qemu.pid`, String(ours.pid));
+      await Deno.writeTextFile(`${directory}/c-master-2/qemu.pid`, String(bystander.pid));
+      await Deno.writeTextFile(`${directory}/state.json`, text);
+      await assert.rejects(
+        findState(Deno, directory),
+        /"talosctl cluster destroy --name c --state /,
+      );
+      const said: string[] = [];
+      assert.equal(await destroyCluster(Deno, directory, (line) => said.push(line)), true);
+      assert.equal((await ours.status).signal, "SIGTERM");
+      assert.ok(await isRunning(await getProcessRef("qemu", bystander.pid)));
+      await assert.rejects(Deno.stat(directory), Deno.errors.NotFound);
+      assert.match(said[0]!, /state is damaged: .* contexts/);
+    } finally {
+      await ours.stdin.close();
+      bystander.kill("SIGKILL");
+      await Promise.all([ours.status, bystander.status]);
+      await Deno.remove(root, { recursive: true });
+    }
+  });
+}

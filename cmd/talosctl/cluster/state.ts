@@ -73,18 +73,40 @@ export function clusterDirectory(stateRoot: string, name: string): string {
   );
 }
 
-/** Returns the state recorded in `directory`, or undefined if there is none. */
+/** The file with the state of a cluster has invalid content. */
+export class DamagedStateError extends Error {
+  override name = "DamagedStateError";
+}
+
+/**
+ * Returns the state recorded in `directory`, or undefined if there is none.
+ *
+ * @throws {DamagedStateError} if its file is damaged
+ */
 export async function findState(
   files: HostFiles,
   directory: string,
 ): Promise<ClusterState | undefined> {
   const path = join(directory, "state.json");
   if (!await statIfPresent(files, path)) return undefined;
+  const text = await files.readTextFile(path);
   try {
-    return JSON.parse(await files.readTextFile(path)) as ClusterState;
+    const state = JSON.parse(text) as ClusterState;
+    if (Array.isArray(state.nodes) && Array.isArray(state.processes)) return state;
+    throw new TypeError("it lists no nodes or processes");
   } catch (cause) {
-    throw new Error(`Cannot read cluster state "${path}": it is not JSON`, { cause });
+    const flags = `--name ${basename(directory)} --state ${quoted(dirname(resolve(directory)))}`;
+    throw new DamagedStateError(
+      `Cannot read cluster state "${path}": it is damaged; ` +
+        `"talosctl cluster destroy ${flags}" removes the cluster`,
+      { cause },
+    );
   }
+}
+
+/** Quotes a path for a shell, if necessary. */
+function quoted(path: string): string {
+  return /^[\w./-]+$/.test(path) ? path : `'${path}'`;
 }
 
 /** Writes the state atomically. */
@@ -116,9 +138,7 @@ export class StateRecord {
     const [root, name] = [dirname(resolve(this.directory)), this.state.name];
     const flags = [
       ...name === DEFAULT_NAME ? [] : ["--name", name],
-      ...root === stateRoot(this.host)
-        ? []
-        : ["--state", /^[\w./-]+$/.test(root) ? root : `'${root}'`],
+      ...root === stateRoot(this.host) ? [] : ["--state", quoted(root)],
     ];
     return ["talosctl cluster", verb, ...flags].join(" ");
   };
