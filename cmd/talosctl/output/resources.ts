@@ -129,16 +129,35 @@ function specOf(resource: Resource): unknown {
   return parseYaml(yamlOf(resource), { uniqueKeys: false, logLevel: "silent" });
 }
 
+/** Matches a line that starts or ends a YAML document. */
+const MARKER = /^(---|\.\.\.)(\s+|$)/;
+
+/** Returns the first YAML document without directives and markers, which cannot be nested. */
+function firstDocument(text: string): string {
+  const kept: string[] = [];
+  let hasBegun = false;
+  for (const line of text.split(/\r?\n/)) {
+    if (!hasBegun && line.startsWith("%")) continue;
+    if (hasBegun && MARKER.test(line)) break;
+    hasBegun ||= !/^\s*(#|$)/.test(line);
+    const rest = line.replace(MARKER, "");
+    if (rest !== "" || rest === line) kept.push(rest);
+  }
+  return kept.join("\n");
+}
+
 /** Returns a YAML document that keeps the comments in the spec. */
 function yamlText(node: string, resource: Resource, event: string | undefined): string {
   const head = stringify(
     { node, ...(event === undefined ? {} : { event }), metadata: metadataOf(resource) },
     { indent: 4, lineWidth: 0 },
   );
-  const text = yamlOf(resource).trimEnd();
+  const text = firstDocument(yamlOf(resource)).trimEnd();
   if (text === "") return `---\n${head}`;
   const { contents } = parseDocument(text, { uniqueKeys: false, logLevel: "silent" });
-  const block = contents !== null && /^\s*[\w"'].*:|^\s*- |^\s*#/.test(text);
+  // Further lines must be indented. Those of a block scalar already are.
+  const isMultiline = text.includes("\n") && !/^[|>]/.test(text);
+  const block = contents !== null && (isMultiline || /^\s*[\w"'].*:|^\s*- |^\s*#/.test(text));
   if (!block) return `---\n${head}spec: ${text}\n`;
   const indented = text.split("\n").map((line) => line === "" ? "" : `    ${line}`).join("\n");
   return `---\n${head}spec:\n${indented}\n`;

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
+import { parse } from "yaml";
 import { EventType, type Resource, ResourceSchema } from "$proto/resource/resource_pb.ts";
 import { formatter } from "./resources.ts";
 
@@ -112,6 +113,24 @@ spec:
 `,
   );
 });
+
+for (
+  const spec of [
+    "---\na: 1\nb: 2\n",
+    "--- # why\r\na: 1\r\nb: 2\r\n",
+    "# why\n---\na: 1\nb: 2\n...\n",
+    "%YAML 1.2\n---\na: 1\nb: 2\n",
+    "a: 1\n---\nb: 2\n",
+    "--- { a: 1, b: 2 }\n",
+    '{\n"a": 1,\n"b": 2\n}\n',
+    "a: |\n  ---\n  %x\n---b: 2\n",
+  ]
+) {
+  Deno.test(`formatter() prints valid YAML for the spec ${JSON.stringify(spec)}`, () => {
+    const text = formatter("yaml", false).row("n1", resource("x", spec));
+    assert.deepEqual(parse(text).spec, parse(spec, { logLevel: "silent" }));
+  });
+}
 
 Deno.test("formatter() keeps a flow mapping on one line", () => {
   const text = formatter("yaml", false).row("n1", resource("x", "{}\n"));
