@@ -294,10 +294,10 @@ async function startInStages(
       hostCpus: navigator.hardwareConcurrency,
     });
   const tags = await inStages(next, say, async (stage) => {
-    const leftMs = limitMs === undefined ? undefined : limitMs - (performance.now() - began);
     using progress = new Progress({
       signal,
-      limitMs: leftMs,
+      limitMs,
+      spentMs: performance.now() - began,
       command: machines.spec.record.command,
     });
     return await startStage(host, machines, options, { nodes, stage, where, progress });

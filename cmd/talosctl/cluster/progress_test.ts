@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { inStages, PausedError, Progress, WaitError } from "./wait.ts";
 
 /** Returns a `Progress` with a fake clock and without a timer. */
-function progressAt(more: { limitMs?: number; signal?: AbortSignal } = {}) {
+function progressAt(more: { limitMs?: number; spentMs?: number; signal?: AbortSignal } = {}) {
   const clock = { ms: 0, now: () => 0, monotonic: () => clock.ms, sleep: () => Promise.resolve() };
   const progress = new Progress({
     signal: new AbortController().signal,
@@ -50,6 +50,17 @@ Deno.test("Progress stops at the user's limit even while there are new lines", a
   await after(50_000);
   progress.note("kubelet: Preparing");
   assert.equal(await after(90_000), "not ready within 1m30s; last: kubelet: Preparing");
+});
+
+Deno.test("Progress counts the time of earlier stages, and reports the whole limit", async () => {
+  for (
+    const [spentMs, early] of [[80_000, undefined], [95_000, "not ready within 1m30s"]] as const
+  ) {
+    const { progress, after } = progressAt({ limitMs: 90_000, spentMs });
+    using _ = progress;
+    assert.equal(await after(5_000), early);
+    assert.equal(await after(10_000), "not ready within 1m30s");
+  }
 });
 
 Deno.test("Progress waits up to a third of a long limit for a new line", async () => {

@@ -23,6 +23,8 @@ export interface ProgressOptions {
   readonly signal: AbortSignal;
   /** The user's limit for the total time. Default: none. */
   readonly limitMs?: number | undefined;
+  /** Part of the limit that earlier stages have used. Default: 0. */
+  readonly spentMs?: number;
   /** Maximum time without progress. Default: ten minutes, or a third of the limit if that is longer. */
   readonly stallMs?: number;
   readonly checkMs?: number;
@@ -136,9 +138,10 @@ export class Progress implements Disposable {
       }
     }
     const now = this.#clock.monotonic();
-    const { limitMs, stallMs = Math.max(STALL_MS, (limitMs ?? 0) / 3) } = this.#options;
+    const { limitMs, spentMs = 0, stallMs = Math.max(STALL_MS, (limitMs ?? 0) / 3) } =
+      this.#options;
     const last = this.#last === "" ? "" : `; last: ${this.#last}`;
-    if (limitMs !== undefined && now - this.#started >= limitMs) {
+    if (limitMs !== undefined && spentMs + now - this.#started >= limitMs) {
       this.#stop.abort(new WaitError(`not ready within ${formatDuration(limitMs)}${last}`));
     } else if (now - this.#changed >= stallMs) {
       this.#stop.abort(new WaitError(`no progress for ${formatDuration(stallMs)}${last}`));
