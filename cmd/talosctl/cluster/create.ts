@@ -205,6 +205,7 @@ async function beginRecord(
     name,
     nodes,
     processes: [],
+    hasKubernetes: needsKubernetes(until),
     ...needsKubernetes(until) ? { unfinished: { kubeconfig } } : {},
     ...boot.handOver === "applied" ? { unconfigured: nodes.map((node) => node.name) } : {},
     network: networkState(name, network, nodes),

@@ -63,6 +63,7 @@ Deno.test({
         "starting c-master-1 (tcg)",
       ]);
       assert.deepEqual(await Promise.all((await hanging)!.map(isRunning)), [false]);
+      assert.equal((await findState(host.files, options.directory))?.hasKubernetes, true);
       const text = await Deno.readTextFile(configFile(options.directory, { name: "c-master-1" }));
       const { install } = parseConfig(text).config!.machine;
       assert.deepEqual(install?.extraKernelArgs, EMULATED_ARGUMENTS);

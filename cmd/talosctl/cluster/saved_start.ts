@@ -93,6 +93,7 @@ export class SavedStart {
       }
       const record = await StateRecord.begin(host, options.directory, {
         ...saved.state,
+        hasKubernetes: true,
         unfinished: { kubeconfig },
       });
       const machines = await startMachines(record, {

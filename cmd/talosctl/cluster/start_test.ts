@@ -111,6 +111,57 @@ Deno.test({
 });
 
 Deno.test({
+  name: "startCluster() waits for Kubernetes when the cluster has it but no kubeconfig was merged",
+  ignore: Deno.build.os !== "linux",
+  async fn() {
+    const home = await Deno.makeTempDir({ prefix: "start-test-" });
+    const machine = new Deno.Command("sleep", { args: ["600"] }).spawn();
+    try {
+      const cluster = new HealthyCluster();
+      cluster.nodes.pop();
+      await using kube = await TestKube.start(kubeOf(cluster));
+      const routes = (router: ServiceRouter) =>
+        void router.service(MachineService, machineOf(cluster, kube.kubeconfig));
+      const pki = await testPki();
+      await using _node = await TestNode.start(pki, routes, ADDRESS, APID_PORT);
+      const network = planNetwork(DEFAULT_NETWORK);
+      const [node] = planNodes(testCreateOptions(home, "vmlinuz"), network, () => ADDRESS);
+      const [folder, talosconfig] = [join(home, node!.name), join(home, "talosconfig")];
+      await Deno.mkdir(folder);
+      await Deno.writeTextFile(join(folder, NODE_FILES.pid), `${machine.pid}\n`);
+      await Deno.writeTextFile(join(folder, NODE_FILES.console), "");
+      await using _monitor = await fakeMonitor(join(folder, NODE_FILES.monitor));
+      await Deno.writeTextFile(talosconfig, testTalosconfig(pki, { endpoints: [ADDRESS] }));
+      const processes = [await getProcessRef("qemu", machine.pid)];
+      const host = denoHost({ HOME: home }, { out: () => {}, err: () => {} });
+      for (const hasKubernetes of [false, true]) {
+        await saveState(Deno, home, {
+          provisioner: "qemu",
+          name: "c",
+          nodes: [{ ...node!, ip: "10.0.0.1" }],
+          processes,
+          network: { name: "c", cidr: network.cidr, gateway: network.gateway, mtu: network.mtu },
+          talosconfig: { path: talosconfig, context: "test" },
+          hasKubernetes,
+        });
+        const said: string[] = [];
+        await startCluster(host, home, {
+          wait: true,
+          limitMs: undefined,
+          signal: AbortSignal.timeout(60_000),
+          say: (line) => said.push(line),
+        });
+        assert.equal(said.some((line) => line.includes("k8s nodes")), hasKubernetes);
+      }
+    } finally {
+      machine.kill("SIGKILL");
+      await machine.status;
+      await Deno.remove(home, { recursive: true });
+    }
+  },
+});
+
+Deno.test({
   name: "startCluster() sends the configuration that an interrupted create did not send",
   ignore: Deno.build.os !== "linux",
   async fn() {

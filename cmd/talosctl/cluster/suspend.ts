@@ -304,8 +304,8 @@ export async function startCluster(
         nodes: step,
         kubeconfig: kubeconfig ? undefined : unfinished?.kubeconfig,
         bootstraps: index === 0 && unfinished !== undefined && nodes[0]?.type !== "init",
-        // A finished cluster counts as one with Kubernetes only if its kubeconfig was merged.
-        hasKubernetes: kubeconfig !== undefined || unfinished !== undefined,
+        hasKubernetes: state.hasKubernetes ??
+          (kubeconfig !== undefined || unfinished !== undefined),
         credentials: credentials(place.context, config.select(place.context)),
       });
     }
