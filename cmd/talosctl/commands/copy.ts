@@ -100,7 +100,7 @@ function refuseExisting(path: string, error: unknown): never {
 /** Returns the path of an entry below `root`. @throws {Error} if it is outside */
 export function insidePath(root: string, name: string): string {
   const path = normalize(join(root, name));
-  if (path === root || path.startsWith(root + sep)) return path;
+  if (path === root || path.startsWith(join(root, sep))) return path;
   throw new Error(`Cannot extract "${name}": it is outside of the target directory`);
 }
 

@@ -105,3 +105,7 @@ for (const name of ["../x", "a/../../x", "/../x"]) {
     assert.throws(() => insidePath("/r", name), /outside of the target/);
   });
 }
+
+Deno.test("insidePath() accepts entries when the target is /", () => {
+  assert.equal(insidePath("/", "etc/hosts"), "/etc/hosts");
+});
