@@ -125,16 +125,20 @@ export async function buildDisk(options: DiskOptions): Promise<PartSize[]> {
     if (format === "qcow2") {
       await run("qemu-img", ["convert", "-f", "raw", "-O", "qcow2", "-c", raw, output]);
     }
-    if (format === "raw.xz") {
-      // With a fixed block size, the result does not depend on the number of threads. Higher levels
-      // save little, since most content is already compressed.
-      await run("xz", ["-k", "-1", "-T0", "--block-size=64MiB", raw]);
-      await Deno.rename(`${raw}.xz`, output);
-    }
+    if (format === "raw.xz") await compressDisk(raw, output);
     return await diskSizes(release, { name: basename(output), output, contentBytes: sizeBytes });
   } finally {
     await Deno.remove(work, { recursive: true });
   }
+}
+
+/** Compresses `raw` with xz to `output`. Leaves a temporary file next to `raw`. */
+export async function compressDisk(raw: string, output: string): Promise<void> {
+  // With a fixed block size, the result does not depend on the number of threads. Higher levels
+  // save little, since most content is already compressed.
+  await run("xz", ["-k", "-1", "-T0", "--block-size=64MiB", raw]);
+  // A rename fails if the output is on another file system.
+  await Deno.copyFile(`${raw}.xz`, output);
 }
 
 /** Returns the files of the EFI system partition. */
