@@ -83,9 +83,12 @@ export class RegistryClient implements Disposable {
     if (existing.status === 200) return;
     const start = await this.#request("POST", `/v2/${repository}/blobs/uploads/`);
     await this.#expect(start, 202, `start an upload to ${repository}`);
-    const location = new URL(start.headers.get("location") ?? "", this.endpoint);
+    const location = new URL(start.headers.get("location") ?? "", start.url);
+    // Only the registry itself gets the credentials in its URL.
+    const { origin, username, password } = new URL(this.endpoint);
+    if (location.origin === origin) Object.assign(location, { username, password });
     location.searchParams.set("digest", digest);
-    const end = await this.#request("PUT", location.href.slice(this.endpoint.length), {
+    const end = await this.#request("PUT", location, {
       headers: { "content-type": "application/octet-stream" },
       body: await Deno.readFile(layout.path(digest)),
     });
@@ -94,7 +97,7 @@ export class RegistryClient implements Disposable {
 
   #request(
     method: string,
-    path: string,
+    target: string | URL,
     { deadlineMs = DEADLINE_MS, ...rest }: {
       readonly headers?: Record<string, string>;
       readonly body?: Uint8Array<ArrayBuffer>;
@@ -102,7 +105,8 @@ export class RegistryClient implements Disposable {
     } = {},
   ): Promise<Response> {
     const signal = AbortSignal.timeout(deadlineMs);
-    return fetch(this.endpoint + path, { method, ...rest, client: this.#http, signal });
+    const url = target instanceof URL ? target : this.endpoint + target;
+    return fetch(url, { method, ...rest, client: this.#http, signal });
   }
 
   async #expect(answer: Response, status: number, what: string): Promise<void> {

@@ -77,6 +77,36 @@ Deno.test({
   },
 });
 
+for (const place of ["a relative URL", "its own host", "another host"] as const) {
+  Deno.test(`RegistryClient uploads to ${place}, and sends credentials only to the registry`, async () => {
+    await using scratch = await Scratch.make();
+    const uploads: [server: string, authorization: string | null][] = [];
+    const options = { hostname: "127.0.0.1", port: 0, onListen: () => {} };
+    const handler = (server: string, otherOrigin = "") => async (request: Request) => {
+      const { origin, pathname } = new URL(request.url);
+      await request.arrayBuffer();
+      if (request.method === "HEAD") return new Response(null, { status: 404 });
+      if (request.method === "POST") {
+        const base = { "a relative URL": "", "its own host": origin, "another host": otherOrigin };
+        return new Response(null, { status: 202, headers: { location: `${base[place]}/upload` } });
+      }
+      if (pathname === "/upload") uploads.push([server, request.headers.get("authorization")]);
+      return new Response(null, { status: 201 });
+    };
+    await using storage = Deno.serve(options, handler("storage"));
+    const storageOrigin = `http://127.0.0.1:${storage.addr.port}`;
+    await using registry = Deno.serve(options, handler("registry", storageOrigin));
+    // Like the port 443, the leading zero is not part of the normalized URL.
+    using client = new RegistryClient(`http://user:secret@127.0.0.1:0${registry.addr.port}`);
+    const { layout, manifest } = await builtImage(scratch.path, "a.io/one:v1", "content");
+    await client.push(layout, manifest, { repository: "one", tag: "v1" });
+    const want = place === "another host"
+      ? ["storage", null]
+      : ["registry", `Basic ${btoa("user:secret")}`];
+    assert.deepEqual(uploads, [want, want]);
+  });
+}
+
 Deno.test("RegistryClient does not use a proxy for this host", async () => {
   const names = ["HTTP_PROXY", "NO_PROXY", "no_proxy"];
   const before = names.map((name) => [name, Deno.env.get(name)] as const);
