@@ -91,6 +91,9 @@ function checkOperation(operation: unknown, i: number): PatchOperation {
     throw fault(`has "op": ${JSON.stringify(op)}, expected one of ${OPERATIONS.join(", ")}`);
   }
   if (typeof path !== "string" || !/^(\/|$)/.test(path)) throw fault('has no "path"');
+  if (op === "merge" && path !== "" && path !== "/") {
+    throw fault(`has "path": ${JSON.stringify(path)}, but merge only applies to the root`);
+  }
   if ((op === "move" || op === "copy") && typeof from !== "string") throw fault('has no "from"');
   if (["add", "replace", "test", "merge"].includes(op) && !Object.hasOwn(operation, "value")) {
     throw fault('has no "value"');

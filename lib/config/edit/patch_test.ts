@@ -356,6 +356,7 @@ for (
     ['[{"op": "add", "value": 1}]', /no "path"/],
     ['[{"op": "add", "path": "/a"}]', /no "value"/],
     ['[{"op": "move", "path": "/a"}]', /no "from"/],
+    ['[{"op": "merge", "path": "/machine", "value": {}}]', /merge only applies to the root/],
     ["", /not a list/],
     [
       "kind: HostnameConfig\napiVersion: v1alpha1",
