@@ -232,17 +232,22 @@ export function fileFault(
   if (!FILE_FLAG.test(flag) || !value.startsWith("/") || OWN_DIRECTORIES.test(wanted)) {
     return undefined;
   }
+  const trimmed = (path: string) => plainPath(`${path}/`).slice(0, -1);
+  // A volume hides the files of those that are mounted above it.
+  const [volume] = volumes.filter(({ mountPath }) =>
+    `${wanted}/`.startsWith(`${trimmed(mountPath)}/`)
+  )
+    .sort((a, b) => trimmed(b.mountPath).length - trimmed(a.mountPath).length);
   // Only this flag has a file that the program writes.
-  const usable = volumes.filter((volume) => flag !== "audit-log-path" || !volume.readonly);
-  const places = usable.map(({ hostPath, mountPath }) =>
-    [hostPath, mountPath].map((path) => plainPath(`${path}/`).slice(0, -1))
-  );
-  const [from, to] = places.find(([, to]) => `${wanted}/`.startsWith(`${to}/`)) ?? [];
-  if (from === undefined || to === undefined) {
-    const kind = usable.length < volumes.length ? "writable directory" : "directory";
+  const isWritten = flag === "audit-log-path";
+  if (!volume || (isWritten && volume.readonly)) {
+    const kind = isWritten && volumes.some((one) => one.readonly)
+      ? "writable directory"
+      : "directory";
     return `${value} is not in a ${kind} of extraVolumes`;
   }
-  const file = files.find(({ path }) => plainPath(path) === from + wanted.slice(to.length));
+  const onHost = trimmed(volume.hostPath) + wanted.slice(trimmed(volume.mountPath).length);
+  const file = files.find(({ path }) => plainPath(path) === onHost);
   // The programs do not run as root.
   if (file && (file.permissions & 0o004) === 0) {
     return `the program cannot read ${file.path}, which needs permissions 0o644`;

@@ -174,6 +174,19 @@ Deno.test("fileFault() requires a writable directory for the audit log", () => {
   assert.equal(faultOf(false), undefined);
 });
 
+Deno.test("fileFault() checks the deepest of nested volumes, in any order", () => {
+  const outer = { hostPath: "/var/outer", mountPath: "/a" };
+  const inner = { hostPath: "/var/inner", mountPath: "/a/b", readonly: true };
+  const files = ["/var/outer/b/x", "/var/inner/x"]
+    .map((path) => ({ path, permissions: 0o600, content: "" }));
+  for (const volumes of [[outer, inner], [inner, outer]]) {
+    const faultOf = (flag: string, path: string) => fileFault(flag, path, volumes, files);
+    assert.match(faultOf("audit-policy-file", "/a/b/x") ?? "", /cannot read \/var\/inner\/x,/);
+    assert.match(faultOf("audit-log-path", "/a/b/log") ?? "", /is not in a writable directory/);
+    assert.equal(faultOf("audit-log-path", "/a/log"), undefined);
+  }
+});
+
 Deno.test("checkArguments() accepts the labels that a kubelet may set", () => {
   const labels = "a=b,topology.kubernetes.io/zone=z,node.kubernetes.io/instance-type=t,x.org/a=";
   const { accepted, unknown } = checkArguments("kubelet", { "node-labels": labels }, []);
