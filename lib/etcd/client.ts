@@ -61,12 +61,16 @@ export class EtcdClient implements Disposable {
     if (!member) throw new UnreachableError("Cannot reach etcd: no members given");
     const body = JSON.stringify(request);
     const lines = member.lines("POST", `/v3/${method}`, { ...options, body });
-    while (true) {
-      const { value, done } = await withEtcdErrors(method, () => lines.next());
-      if (done) return;
-      const message = JSON.parse(value) as { result?: T; error?: { message?: string } };
-      if (message.result === undefined) throw etcdError(method, 0, message.error ?? {});
-      yield message.result;
+    try {
+      while (true) {
+        const { value, done } = await withEtcdErrors(method, () => lines.next());
+        if (done) return;
+        const message = JSON.parse(value) as { result?: T; error?: { message?: string } };
+        if (message.result === undefined) throw etcdError(method, 0, message.error ?? {});
+        yield message.result;
+      }
+    } finally {
+      await lines.return();
     }
   }
 

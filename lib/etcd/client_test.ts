@@ -17,3 +17,29 @@ Deno.test("withMutex() reports that etcd is unreachable after it granted the lea
   using etcd = clientOf(server.addr.port);
   await assert.rejects(withMutex(etcd, { name: "m" }, () => Promise.resolve()), UnreachableError);
 });
+
+Deno.test("EtcdClient.stream() aborts the request when its consumer stops early", async () => {
+  const ended = Promise.withResolvers<string>();
+  let timer: ReturnType<typeof setTimeout> | undefined;
+  await using server = Deno.serve(LOOPBACK, () =>
+    new Response(
+      new ReadableStream({
+        start(body) {
+          body.enqueue(new TextEncoder().encode('{"result": 1}\n'));
+          timer = setTimeout(() => {
+            ended.resolve("by the server");
+            body.close();
+          }, 5_000);
+        },
+        cancel() {
+          clearTimeout(timer);
+          ended.resolve("by the client");
+        },
+      }),
+    ));
+  using etcd = clientOf(server.addr.port);
+  const messages = etcd.stream<number>("watch", {});
+  assert.equal((await messages.next()).value, 1);
+  await messages.return();
+  assert.equal(await ended.promise, "by the client");
+});
