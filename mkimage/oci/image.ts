@@ -175,8 +175,15 @@ export class OciLayout {
     );
   }
 
-  /** Returns the path of the content with this digest. */
+  /**
+   * Returns the path of the content with this digest.
+   *
+   * @throws {TypeError} if the digest is invalid, since it may come from a registry
+   */
   path(digest: string): string {
+    if (!/^sha256:[0-9a-f]{64}$/.test(digest)) {
+      throw new TypeError(`Cannot use ${JSON.stringify(digest)}: it is not a SHA-256 digest`);
+    }
     return join(this.directory, "blobs", ...digest.split(":"));
   }
 

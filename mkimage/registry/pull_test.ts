@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { IMAGES } from "$lib/config/mod.ts";
 import { sha256 } from "../files.ts";
-import { MEDIA } from "../oci/image.ts";
+import { json, MEDIA } from "../oci/image.ts";
 import { Scratch } from "../testing.ts";
 import { pullImages } from "./pull.ts";
 import { publicRegistry } from "./testing.ts";
@@ -63,6 +63,19 @@ Deno.test("pullImages() rejects damaged content", async () => {
   const { images, faults } = await pullImages(["a.io/one:v1"], options);
   assert.equal(images.size, 0);
   assert.match(faults.get("a.io/one:v1")!, /is damaged$/);
+});
+
+Deno.test("pullImages() rejects a digest that names a file outside of the image", async () => {
+  await using scratch = await Scratch.make();
+  await using registry = publicRegistry({});
+  await Deno.writeTextFile(join(scratch.path, "secret"), "secret");
+  const part = { mediaType: MEDIA.layer, digest: "sha256:../../../../secret", size: 6 };
+  const bytes = json({ schemaVersion: 2, config: part, layers: [part] });
+  registry.parts.set("/v2/one/manifests/v1", { type: MEDIA.manifest, bytes });
+  const options = { mirrors: { "a.io": [registry.url] }, cache: scratch.path, say: () => {} };
+  const { images, faults } = await pullImages(["a.io/one:v1"], options);
+  assert.equal(images.size, 0);
+  assert.match(faults.get("a.io/one:v1")!, /it is not a SHA-256 digest$/);
 });
 
 Deno.test("pullImages() replaces what an interrupted pull left", async () => {
