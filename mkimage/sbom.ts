@@ -4,7 +4,7 @@ import type { BuiltComponent } from "./components/build.ts";
 import type { GoModule } from "./components/recipe.ts";
 import type { Find } from "./debian_programs.ts";
 import type { Input } from "./archives.ts";
-import { type Tree, walkTree } from "./files.ts";
+import { sha256 as hashOf, type Tree, walkTree } from "./files.ts";
 
 /** Content of the bill of materials. */
 export interface SbomOptions {
@@ -36,13 +36,14 @@ export function spdxDocument({ inputs, components, stamp, bundleSha256 }: SbomOp
     })
   );
   const packages = [...archives, ...uniqueModules(components).map(goPackage)];
+  const contentHash = hashOf(JSON.stringify([stamp.built, image, packages]));
   const document = {
     spdxVersion: "SPDX-2.3",
     dataLicense: "CC0-1.0",
     SPDXID: "SPDXRef-DOCUMENT",
     name: `talos-${stamp.tag}`,
     // SPDX requires a different URI for each content. Equal builds have the same one.
-    documentNamespace: `https://spdx.invalid/talos-${stamp.tag}-${bundleSha256}`,
+    documentNamespace: `https://spdx.invalid/talos-${stamp.tag}-${contentHash}`,
     creationInfo: { created: stamp.built, creators: ["Tool: mkimage"] },
     packages: [image, ...packages],
     relationships: [
