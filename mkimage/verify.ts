@@ -57,9 +57,16 @@ export async function verifyImage(
   checkVerity(manifest, await read(IMAGE_NAMES.rootfs));
   say(`verity tree of ${IMAGE_NAMES.rootfs}`);
   const entries = await openInitramfs(await read(IMAGE_NAMES.initramfs));
-  checkInitramfs(manifest, entries, { bytes, signature, publicKey });
+  checkInitramfs(manifest, entries, { bytes, signature, publicKey: canonicalPem(publicKey) });
   say(`${manifest.initramfs.length} files of ${IMAGE_NAMES.initramfs}`);
   return manifest;
+}
+
+/** Returns an Ed25519 public key as the build writes it. Its Base64 text fits on one line. */
+function canonicalPem(pem: string): string {
+  const [begin, end] = ["-----BEGIN PUBLIC KEY-----", "-----END PUBLIC KEY-----"] as const;
+  const body = pem.split(begin)[1]?.split(end)[0] ?? "";
+  return `${begin}\n${body.replace(/\s/g, "")}\n${end}\n`;
 }
 
 function checkPart(part: Part, found: { sizeBytes: number; sha256: string }): void {

@@ -94,6 +94,14 @@ Deno.test("verifyImage() reports the checks of a valid image", async () => {
   ]);
 });
 
+Deno.test("verifyImage() accepts the key with other line ends or a comment", async () => {
+  await using scratch = await Scratch.make();
+  const key = await publicKeyOf(await makeImage(scratch.path));
+  for (const pem of [key.replaceAll("\n", "\r\n"), key.trimEnd(), `Release key\n${key}`]) {
+    await verifyImage(scratch.path, pem, quiet);
+  }
+});
+
 const FLIPS: [string, string, number, RegExp][] = [
   ["the manifest", "manifest.json", 20, /its signature does not match/],
   ["the signature", "manifest.json.sig", 63, /its signature does not match/],
