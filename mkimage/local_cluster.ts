@@ -150,7 +150,7 @@ export async function contextFlags(
  *
  * @throws {Error} if it does not start. It may contain data, so only the user removes it.
  */
-export async function continueCluster(
+export async function startExistingCluster(
   flags: readonly string[],
   remove: string,
   run: typeof talosctl = talosctl,
@@ -158,7 +158,7 @@ export async function continueCluster(
   if (await run(["cluster", "show", ...flags], { quiet: true }) !== 0) return false;
   if (await run(["cluster", "start", ...flags]) === 0) return true;
   throw new Error(
-    "Cannot continue the existing cluster. To create a new one instead, remove it first:\n\n" +
+    "Cannot start the existing cluster. To create a new one instead, remove it first:\n\n" +
       `  ${remove}\n`,
   );
 }

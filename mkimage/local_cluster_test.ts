@@ -4,7 +4,7 @@ import {
   checkUpFlags,
   clusterFlags,
   contextFlags,
-  continueCluster,
+  startExistingCluster,
   unchangedNote,
   userPatch,
   userRegistries,
@@ -83,15 +83,15 @@ for (
     ["returns false if there is no cluster", false, false, false],
   ] as const
 ) {
-  Deno.test(`continueCluster() ${title}`, async () => {
+  Deno.test(`startExistingCluster() ${title}`, async () => {
     const commands: string[] = [];
     const run = (args: readonly string[]) => {
       commands.push(args.join(" "));
       return Promise.resolve((args[1] === "show" ? exists : starts) ? 0 : 1);
     };
-    const continued = continueCluster(["--name=a"], "down --name=a", run);
-    if (want instanceof RegExp) await assert.rejects(continued, want);
-    else assert.equal(await continued, want);
+    const result = startExistingCluster(["--name=a"], "down --name=a", run);
+    if (want instanceof RegExp) await assert.rejects(result, want);
+    else assert.equal(await result, want);
     const started = exists ? ["cluster start --name=a"] : [];
     assert.deepEqual(commands, ["cluster show --name=a", ...started]);
   });

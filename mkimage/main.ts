@@ -37,7 +37,7 @@ const USAGE = `Usage: deno run -A mkimage/main.ts <command>
   controller-manager [--output DIR] [--tag TAG] [--push] [--to URL [--ca FILE]]
          Create the image of the Talos Controller Manager, and its manifests
   components [NAME…]
-         Build programs from Go modules. Default: all
+         Build programs from Go modules or C. Default: those that clusters of this release run
   images [NAME…]
          Create the container images of a cluster. A NAME selects all images that contain it, also
          agnhost and images of Kubernetes ${OLDER_KUBERNETES}, from which clusters can be upgraded

@@ -400,7 +400,9 @@ if (import.meta.main) {
   const unknown = Deno.args.find((word) => !PURPOSES.includes(word as Purpose));
   try {
     if (unknown !== undefined) {
-      throw new TypeError(`Cannot set up for "${unknown}": known are ${PURPOSES.join(", ")}`);
+      throw new TypeError(
+        `Cannot set up for "${unknown}": it must be one of ${PURPOSES.join(", ")}`,
+      );
     }
     const purposes = Deno.args.length > 0 ? Deno.args as Purpose[] : PURPOSES;
     await setUp(purposes, print);

@@ -85,7 +85,7 @@ export async function requireTools(
   if (missing.length === 0) return;
   const packages = [...new Set(missing.map((tool) => TOOLS[tool]))].join(" ");
   throw new Error(
-    `Cannot build the image: ${missing.join(", ")} not found; run: apt-get install -y ${packages}`,
+    `Cannot find ${missing.join(", ")} on this host; run: apt-get install -y ${packages}`,
   );
 }
 

@@ -14,7 +14,7 @@ Deno.test("requireTools() lists every missing program and its package once", asy
   await assert.rejects(
     requireTools(["mksquashfs", "unsquashfs", "tar", "zstd"], has),
     {
-      message: "Cannot build the image: mksquashfs, unsquashfs, zstd not found; " +
+      message: "Cannot find mksquashfs, unsquashfs, zstd on this host; " +
         "run: apt-get install -y squashfs-tools zstd",
     },
   );

@@ -20,7 +20,7 @@ import {
   checkUpFlags,
   clusterFlags,
   contextFlags,
-  continueCluster,
+  startExistingCluster,
   talosctl,
   unchangedNote,
   userPatch,
@@ -169,7 +169,7 @@ async function kubernetesFlags(
 
 /** Starts the existing cluster, or creates it if there is none. Returns whether it is new. */
 async function create(flags: readonly string[]): Promise<boolean> {
-  if (await continueCluster(identifyingFlags, down)) return false;
+  if (await startExistingCluster(identifyingFlags, down)) return false;
   const images = ["--vmlinuz-path", IMAGE[0] ?? "", "--initrd-path", IMAGE[1] ?? ""];
   // If a flag is given twice, the last one applies.
   await exitOnFailure(talosctl(["cluster", "create", ...images, ...Deno.args, ...flags]));

@@ -155,5 +155,8 @@ Deno.test("chooseRecipes() accepts parts of names, also of images that no cluste
     "registry.k8s.io/e2e-test-images/agnhost:2.59",
   ]);
   assert.equal(names([":v1.35.3"]).length, 5);
-  assert.throws(() => names(["nosuch"]), /Cannot build images "nosuch": known are registry/);
+  assert.throws(
+    () => names(["nosuch"]),
+    /Cannot build images "nosuch": no image matches; the images are registry/,
+  );
 });

@@ -126,5 +126,7 @@ export function chooseRecipes(parts: readonly string[]): readonly ImageRecipe[] 
   const chosen = all.filter(({ name }) => parts.some((part) => name.includes(part)));
   if (chosen.length > 0) return chosen;
   const known = all.map(({ name }) => name).join(", ");
-  throw new TypeError(`Cannot build images "${parts.join(" ")}": known are ${known}`);
+  throw new TypeError(
+    `Cannot build images "${parts.join(" ")}": no image matches; the images are ${known}`,
+  );
 }

@@ -83,7 +83,9 @@ async function requestTunnel(connection: Deno.Conn, proxy: URL, server: string):
   const buffer = new Uint8Array(4096);
   while (!answer.includes("\r\n\r\n")) {
     const size = await connection.read(buffer);
-    if (size === null || answer.length > MAX_HEADER_BYTES) throw new Error("it is no HTTP proxy");
+    if (size === null || answer.length > MAX_HEADER_BYTES) {
+      throw new Error("it is not an HTTP proxy");
+    }
     answer += new TextDecoder("latin1").decode(buffer.subarray(0, size));
   }
   const [, status = "", reason = ""] = /^HTTP\/1\.\d (\d{3}) ?([^\r]*)/.exec(answer) ?? [];

@@ -168,7 +168,7 @@ export class SavedStart {
     } catch (error) {
       await continueMachines(from, nodes).catch(() => {});
       await removeIfPresent(Deno, partial).catch(() => {});
-      say(`The next start will boot, because this one is not saved: ${fileReason(error)}`);
+      say(`Cannot save the cluster for a faster start: ${fileReason(error)}`);
     }
   }
 

@@ -207,8 +207,8 @@ export async function runE2eTests({ client, k8sEndpoint, say, pollMs }: E2eOptio
   const phase = await untilPodEnded(kube, client.signal, say, pollMs ?? E2E_POLL_MS);
   if (phase !== "Succeeded") {
     throw new Error(
-      `Cannot pass e2e tests: the pod ended as ${phase}, ` +
-        `look at "kubectl -n ${E2E_NAMES.namespace} logs ${E2E_NAMES.name}"`,
+      `The e2e tests failed: their pod is in phase ${phase}; ` +
+        `see "kubectl -n ${E2E_NAMES.namespace} logs ${E2E_NAMES.name}"`,
     );
   }
   await removeObjects(kube);

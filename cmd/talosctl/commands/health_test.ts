@@ -61,7 +61,10 @@ Deno.test("clientHealth() reports an unhealthy service as the reason", async () 
 });
 
 for (
-  const [phase, want] of [["Succeeded", undefined], ["Failed", /the pod ended as Failed/]] as const
+  const [phase, want] of [["Succeeded", undefined], [
+    "Failed",
+    /their pod is in phase Failed/,
+  ]] as const
 ) {
   Deno.test(`runE2eTests() follows a pod until it is ${phase}`, async () => {
     const cluster = new HealthyCluster();
