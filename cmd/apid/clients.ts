@@ -54,7 +54,7 @@ export class Clients {
   accept(socket: TLSSocket, ca: string): string | undefined {
     const { raw, valid_to: validTo, fingerprint256: fingerprint } =
       socket.getPeerCertificate(false) ?? {};
-    if (!raw) return "client certificate: none was shown";
+    if (!raw) return "client certificate: not provided";
     const fault = clientCertificateFault(raw, ca, Date.now());
     if (fault !== undefined) return fault;
     this.#clients.set(socket, {

@@ -132,7 +132,7 @@ export function eventsBetween(
       }];
     }
     if (old) return [];
-    const message = `${name} to ${version} by ${image}`;
+    const message = `Upgrading ${name} to ${version} with image ${image}`;
     return [{ type: "Normal", reason: "UpgradeStarted", message }];
   });
 }

@@ -382,8 +382,8 @@ export class ConfigChanges {
     }
     if (!next.config.persist && await this.deps.hasSource?.()) {
       return invalid(
-        "persist: with false, the next boot would not use this configuration, but read the one that " +
-          "talos.config names; set persist: true, or change that one",
+        "persist: false makes the next boot load the configuration from talos.config instead of " +
+          "this one; set persist: true, or change the configuration at that source",
       );
     }
     if (savedConfig.available) return undefined;

@@ -158,7 +158,7 @@ Deno.test("ConfigChanges.apply() refuses a configuration that the next boot woul
     const hasSource = () => Promise.resolve(isFound);
     const { changes } = nodeWith(text, { hasSource });
     const applied = changes.apply(fleeting, "onReboot");
-    if (isFound) await assert.rejects(applied, /set persist: true, or change that one/);
+    if (isFound) await assert.rejects(applied, /set persist: true, or change the configuration/);
     else await applied;
     await changes.apply(bytes(text), "onReboot");
   }

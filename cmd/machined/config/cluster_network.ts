@@ -34,7 +34,9 @@ export function nthAddress(subnet: string, n: number): string {
   const bytes = parseIp(address);
   const free = bytes.length * 8 - prefix;
   if (free < 31 && n >= 2 ** free) {
-    throw new RangeError(`Cannot take address ${n} of "${subnet}": it has ${2 ** free}`);
+    throw new RangeError(
+      `Cannot use the address at offset ${n} in "${subnet}": the subnet size is only ${2 ** free}`,
+    );
   }
   let carry = n;
   for (let at = bytes.length - 1; carry > 0 && at >= 0; at--) {

@@ -293,7 +293,7 @@ async function partitionsOf(
   await using file = await openWholeDisk(path, { writable: true });
   let gpt = await readPartitionTable(file, deps);
   if (!gpt && deps.incomplete?.has(field)) {
-    throw new Error(`it is partitioned when ${field} has no invalid values`);
+    throw new Error(`it is not partitioned yet, because ${field} has invalid values; correct them`);
   }
   gpt ??= await createPartitions(file, disk, deps);
   const partitions: Partition[] = [];

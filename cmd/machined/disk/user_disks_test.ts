@@ -188,7 +188,7 @@ rootTest(
     await bench.mount(disk);
     assert.match(
       bench.lines.join("\n"),
-      /partitioned when machine\.disks\[0\] has no invalid values/,
+      /not partitioned yet, because machine\.disks\[0\] has invalid values/,
     );
     await bench.unmount();
     bench.incomplete.clear();

@@ -134,7 +134,7 @@ Deno.test("Sequencer reports no failure for a task that started the next sequenc
 Deno.test("Sequencer aborts the running sequence on takeover, even if it ignores its signal", async () => {
   const { sequencer } = world();
   const deaf = sequencer.run(single("boot", () => new Promise<void>(() => {})));
-  const ended = assert.rejects(deaf, /took over/);
+  const ended = assert.rejects(deaf, /interrupted by a higher-priority sequence/);
   let ran = false;
   await sequencer.run(single("reboot", () => void (ran = true)), { takeover: true });
   await ended;

@@ -81,7 +81,7 @@ export function feedWatchdog(
     if (watchdog.timeout < TIMEOUT_S) watchdog.setTimeout(TIMEOUT_S);
     watchdog.feed();
   } catch (error) {
-    log(`the hardware watchdog keeps its timeout: ${describeError(error)}`);
+    log(`Cannot set the timeout of the hardware watchdog: ${describeError(error)}`);
   }
   const timer = setInterval(() => overdue() || watchdog.feed(), FEED_MS);
   log("hardware watchdog is active");

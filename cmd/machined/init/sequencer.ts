@@ -184,7 +184,7 @@ export class Sequencer {
 async function interrupt(
   running: { readonly abort: AbortController; readonly done: Promise<void> },
 ): Promise<void> {
-  running.abort.abort(new Error("a sequence with precedence took over"));
+  running.abort.abort(new Error("interrupted by a higher-priority sequence"));
   let timer: ReturnType<typeof setTimeout> | undefined;
   const grace = new Promise<void>((resolve) => timer = setTimeout(resolve, TAKEOVER_GRACE_MS));
   await Promise.race([running.done, grace]);

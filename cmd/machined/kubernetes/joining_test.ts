@@ -88,7 +88,7 @@ Deno.test("checkBootstrapCredentials() reports the endpoint if no API server res
   await assert.rejects(check("https://127.0.0.1:1", await makeCa()), {
     name: "UnreachableError",
     message:
-      /^Cannot reach "https:\/\/127\.0\.0\.1:1": .* check .*cluster\.controlPlane\.endpoint$/,
+      /^Cannot reach "https:\/\/127\.0\.0\.1:1": .* check .*cluster\.controlPlane\.endpoint is correct$/,
   });
 });
 

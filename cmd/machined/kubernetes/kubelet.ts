@@ -113,7 +113,7 @@ export function kubeletService(deps: KubeletDeps): Service {
       async check(signal) {
         const { status, body } = await fetch(HEALTH_URL, { signal });
         await body?.cancel();
-        if (status !== 200) throw new Error(`it answers ${status}`);
+        if (status !== 200) throw new Error(`the health endpoint returned HTTP ${status}`);
         // containerd may not respond. That is reported by its own service.
         const warning = await diskWarning() ??
           await podsInBackground(deps.podFault).catch(() => {});
@@ -368,8 +368,8 @@ export async function checkBootstrapCredentials(
       throw new Error(`${error.message}${certificateRemedy(error.message)}`, { cause: error });
     }
     throw new UnreachableError(
-      `${error.message}; this node cannot join Kubernetes before that: check that the control ` +
-        "plane is running, and cluster.controlPlane.endpoint",
+      `${error.message}; this node cannot join Kubernetes until the API server is reachable: ` +
+        "check that the control plane is running and that cluster.controlPlane.endpoint is correct",
       { cause: error },
     );
   }

@@ -124,11 +124,11 @@ export class PodFaults {
     if (!ended) return undefined;
     const { status } = await cri.containerStatus({ containerId: ended.id });
     if (!status || status.exitCode === 0) return undefined;
-    if (status.reason === "OOMKilled") return `${id} keeps ending because memory runs out`;
+    if (status.reason === "OOMKilled") return `${id} keeps getting OOM-killed`;
     const reason = status.message || await lastError(status.logPath);
     const pod = ended.labels["io.kubernetes.pod.name"];
     const remedy = await this.#flagRemedy(id, reason);
-    return `${id} keeps ending with code ${status.exitCode}${lastOutput(reason)}${remedy}; see ` +
+    return `${id} keeps exiting with code ${status.exitCode}${lastOutput(reason)}${remedy}; see ` +
       `"talosctl logs -k kube-system/${pod}:${id}"`;
   }
 

@@ -60,7 +60,7 @@ async function node() {
   };
 }
 
-Deno.test("PodFaults reports the error in the log of an API server that keeps ending", async () => {
+Deno.test("PodFaults reports the error in the log of an API server that keeps exiting", async () => {
   await using dir = await scratch();
   const { pods, add, clock, status } = await node();
   status.logPath = `${dir.path}/0.log`;
@@ -77,7 +77,8 @@ Deno.test("PodFaults reports the error in the log of an API server that keeps en
   add(0, EXITED, "tenant");
   await clock.advance(10_000);
   add(1, EXITED);
-  const fault = 'kube-apiserver keeps ending with code 1: "command failed" err="no such plugin"; ' +
+  const fault =
+    'kube-apiserver keeps exiting with code 1: "command failed" err="no such plugin"; ' +
     'see "talosctl logs -k kube-system/kube-apiserver-a:kube-apiserver"';
   assert.equal(await pods.find(), fault);
   await clock.advance(10_000);
@@ -118,9 +119,9 @@ Deno.test("PodFaults reports a lack of memory, and why a container was not start
   const { pods, add, status } = await node();
   add(3, EXITED);
   status.reason = "OOMKilled";
-  assert.equal(await pods.find(), "kube-apiserver keeps ending because memory runs out");
+  assert.equal(await pods.find(), "kube-apiserver keeps getting OOM-killed");
   Object.assign(status, { reason: "StartError", message: "exec: no such file" });
-  assert.match(await pods.find() ?? "", /ending with code 1: exec: no such file; see/);
+  assert.match(await pods.find() ?? "", /exiting with code 1: exec: no such file; see/);
   status.exitCode = 0;
   assert.equal(await pods.find(), undefined);
 });
@@ -132,7 +133,7 @@ Deno.test("PodFaults ignores a container that the last shutdown has killed", asy
   assert.equal(await pods.find(), undefined);
   await clock.advance(10_000);
   add(2, EXITED);
-  assert.match(await pods.find() ?? "", /keeps ending with code 137/);
+  assert.match(await pods.find() ?? "", /keeps exiting with code 137/);
 });
 
 Deno.test("PodFaults reports an image that cannot be pulled, and rarely tries to pull it", async () => {
