@@ -177,7 +177,7 @@ function superviseChild(
       await poller.readable(pidfd);
       const child = findExited({ pid });
       if (!child) {
-        throw new Error(`Cannot wait for pid ${pid}: another part of this process has done so`);
+        throw new Error(`Cannot wait for pid ${pid}: it was already reaped`);
       }
       return child.signal === undefined
         ? { code: child.code }

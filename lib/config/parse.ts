@@ -190,7 +190,7 @@ class Reader {
 
   #scalar(type: ScalarType, yaml: unknown, path: Path, secret: boolean): unknown {
     if (!isScalar(yaml)) {
-      const remedy = path.at(-2) === "extraArgs" ? "; write one text, such as a=b,c=d" : "";
+      const remedy = path.at(-2) === "extraArgs" ? "; use a single string, such as a=b,c=d" : "";
       return this.#mismatch(`expected ${type.name}`, yaml, path, remedy);
     }
     const scalar = scalarText(yaml);

@@ -241,5 +241,8 @@ Deno.test("parseConfig() says how to write several labels in a flag", () => {
 machine: { kubelet: { extraArgs: { node-labels: { example.org/pool: a } } } }
 cluster: {}
 `);
-  assert.match(errors[0]?.message ?? "", /node-labels: expected string, got a mapping; write one /);
+  assert.match(
+    errors[0]?.message ?? "",
+    /node-labels: expected string, got a mapping; use a single string/,
+  );
 });

@@ -93,7 +93,7 @@ export async function pullImage(
 const PULL_REMEDIES: readonly (readonly [RegExp, string])[] = [
   [/proxyconnect|proxy authentication/i, "check the proxy in machine.env"],
   [/no match for platform/i, "this image does not exist for the processor of this machine"],
-  [/no space left/i, "free space on /var; a machine that runs from memory needs more of it"],
+  [/no space left/i, "free space on /var, or add memory if the machine runs without a disk"],
   [
     /lookup .*(no such host|server misbehaving|timeout|refused)/i,
     "check machine.network.nameservers",

@@ -116,8 +116,8 @@ export class Run implements ControllerRuntime {
     while (this.#pass && !this.signal.aborted) {
       const leftMs = this.#passStartedMs + passLimitMs - clock.monotonic();
       if (leftMs <= 0) {
-        const fault = `it takes longer than ${passLimitMs} ms`;
-        this.#stuck.reject(new Error(`Cannot wait for the pass: ${fault}`));
+        const fault = `the pass took longer than ${passLimitMs} ms`;
+        this.#stuck.reject(new Error(`Cannot reconcile: ${fault}`));
         break;
       }
       await clock.sleep(leftMs, this.signal);

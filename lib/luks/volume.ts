@@ -236,7 +236,9 @@ function checkSupported(name: string, { segments, digests }: Metadata): void {
 function keyslotFault({ type, af, area, kdf, key_size }: Keyslot): string | undefined {
   if (type !== "luks2") return type;
   if (kdf.type !== "pbkdf2" || kdf.hash !== "sha256") return `${kdf.type} ${kdf.hash ?? ""}`.trim();
-  if (af.type !== "luks1" || af.hash !== "sha256" || af.stripes !== STRIPES) return "its splitter";
+  if (af.type !== "luks1" || af.hash !== "sha256" || af.stripes !== STRIPES) {
+    return "unsupported anti-forensic (AF) parameters";
+  }
   if (area.encryption !== CIPHER || key_size !== KEY_BYTES) return area.encryption;
   return undefined;
 }

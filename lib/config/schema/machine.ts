@@ -173,7 +173,7 @@ const encryption = object("EncryptionConfig", "The encryption of a system partit
   }),
   cipher: optional(scalar(word), {
     doc: "The cipher. By default the provider chooses it.",
-    values: ["aes-xts-plain64", "xchacha12,aes-adiantum-plain64", "xchacha20,aes-adiantum-plain64"],
+    values: ["aes-xts-plain64"],
   }),
   keys: always(list(encryptionKey), { doc: "The keys of the partition." }),
 });

@@ -136,7 +136,7 @@ const INSTALLER: Format = {
   requirement: `${IMAGE.requirement} Not an installer of Talos 1.`,
   check: (value, key) =>
     FOREIGN_INSTALLER.test(value) && effectiveInstaller(value) === value
-      ? "an installer of another system; remove it, the default is that of this release"
+      ? "Talos installers are not supported; remove the field to use this release's installer"
       : IMAGE.check(value, key),
 };
 

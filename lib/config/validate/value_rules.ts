@@ -142,7 +142,8 @@ export const withoutEffect: Rule = {
     "machine.registries.config.<host>.auth.password": "Needs `username`.",
     "machine.registries.config.<host>.tls.clientIdentity": "Needs both `crt` and `key`.",
     "machine.files[].permissions": "Decimal numbers such as 644 are probably meant to be octal.",
-    "machine.files[].path": "Files that follow the network, such as `/etc/hosts`, no longer do so.",
+    "machine.files[].path":
+      "If listed, `/etc/hosts` and `/etc/resolv.conf` are not updated when the network changes.",
     "machine.files[].content":
       "Registries for containerd belong in `machine.registries`, certificates are in PEM.",
     "cluster.network.cni.urls": "No effect for other pod networks than `custom`.",
@@ -166,7 +167,7 @@ export const withoutEffect: Rule = {
       }
       const field = Object.hasOwn(NETWORK_FILES, path) ? NETWORK_FILES[path] : undefined;
       if (field !== undefined) {
-        const what = `${path} no longer follows the network; use ${field}`;
+        const what = `${path} will not be updated when the network changes; use ${field}`;
         yield violation(["machine", "files", i, "path"], what);
       }
       if (!OCTAL_DIGITS.has(permissions)) continue;
