@@ -2,7 +2,7 @@ import { parseArgs } from "node:util";
 import { type ApidSettings, readSettings } from "$lib/daemon/mod.ts";
 import { allInterfaces, type Identity } from "$lib/grpc/mod.ts";
 import { APID_PORT, SOCKETS } from "$lib/paths/mod.ts";
-import { dropRights } from "$lib/role/mod.ts";
+import { revokePermissions } from "$lib/role/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { BACKEND_SOCKETS, startRouter } from "./router.ts";
 import { type Apid, startApid, startMaintenance } from "./server.ts";
@@ -23,7 +23,7 @@ export async function main(args: string[]): Promise<void> {
       "node-port": { type: "string", default: String(APID_PORT) },
     },
   });
-  await dropRights(Deno.permissions, ["run", "ffi", "sys", "env"]);
+  await revokePermissions(Deno.permissions, ["run", "ffi", "sys", "env"]);
   const { host, socket, "router-socket": routerSocket, machined, networkd, timed } = values;
   const port = Number(values.port);
   const backends = { machined, networkd, timed };

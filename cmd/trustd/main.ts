@@ -18,7 +18,7 @@ import {
   ServedMethods,
   serveStreams,
 } from "$lib/grpc/mod.ts";
-import { dropRights } from "$lib/role/mod.ts";
+import { revokePermissions } from "$lib/role/mod.ts";
 import { limitedLog, messageOf } from "$lib/text/mod.ts";
 import { SecurityService } from "$proto/security/security_pb.ts";
 import { AccessControl } from "./access.ts";
@@ -37,7 +37,7 @@ export async function main(args: string[]): Promise<void> {
       exchange: { type: "string", default: TRUST_EXCHANGE },
     },
   });
-  await dropRights(Deno.permissions, ["run", "ffi", "sys", "env"]);
+  await revokePermissions(Deno.permissions, ["run", "ffi", "sys", "env"]);
   const { host, exchange } = values;
   const trustd = new Trustd({ host, port: Number(values.port), exchange, clock: systemClock, log });
   for await (const settings of readSettings<TrustdSettings>(Deno.stdin.readable, log)) {

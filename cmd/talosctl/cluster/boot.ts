@@ -17,15 +17,15 @@ export type BootSource =
   | { readonly kind: "pxe"; readonly directory: string };
 
 /**
- * How machines get their configuration. `served`: from a URL on the kernel command line. `applied`: talosctl
- * sends it to the API in maintenance mode. `left`: the user sends it.
+ * How machines get their configuration. `url`: from a URL on the kernel command line. `api`: talosctl
+ * sends it to the API in maintenance mode. `manual`: the user sends it.
  */
-export type HandOver = "served" | "applied" | "left";
+export type ConfigDelivery = "url" | "api" | "manual";
 
 /** Boot options of the machines. */
 export interface Boot {
   readonly source: BootSource;
-  readonly handOver: HandOver;
+  readonly configDelivery: ConfigDelivery;
   /** Whether the firmware is UEFI. Otherwise it is a BIOS. */
   readonly uefi: boolean;
   /** Whether the machines install a boot loader on their disk and boot from it afterwards. */
@@ -92,17 +92,17 @@ export function chooseBoot(flags: BootFlags): Boot {
       "--disk-image-path is a disk with a boot loader: leave out --with-bootloader=false",
     );
   }
-  return { source, handOver: handOver(flags, isImage), uefi, bootloader };
+  return { source, configDelivery: configDelivery(flags, isImage), uefi, bootloader };
 }
 
 /** Images from `mkimage` name no configuration URL, so the configuration must be sent to the API. */
-function handOver(
+function configDelivery(
   { withApplyConfig, skipInjectingConfig }: BootFlags,
   isImage: boolean,
-): HandOver {
-  if (withApplyConfig) return "applied";
-  if (skipInjectingConfig) return "left";
-  return isImage ? "applied" : "served";
+): ConfigDelivery {
+  if (withApplyConfig) return "api";
+  if (skipInjectingConfig) return "manual";
+  return isImage ? "api" : "url";
 }
 
 function sourceOf(flags: BootFlags): BootSource {
@@ -201,7 +201,7 @@ export async function usableTemplate(
   },
   configs: ReadonlyMap<string, string>,
 ): Promise<string | undefined> {
-  if (diskTemplate === undefined || !hasStateDisk(boot) || boot.handOver === "left") {
+  if (diskTemplate === undefined || !hasStateDisk(boot) || boot.configDelivery === "manual") {
     return undefined;
   }
   const info = await statIfPresent(files, diskTemplate);
@@ -223,11 +223,11 @@ export interface ServedFiles {
 /** Returns the files for machines with these boot options: the configurations, or all files for PXE. */
 export async function servedFiles(
   { files }: { readonly files: HostFiles },
-  { source, handOver }: Pick<Boot, "source" | "handOver">,
+  { source, configDelivery }: Pick<Boot, "source" | "configDelivery">,
   nodes: readonly Pick<NodeState, "name">[],
   configFile: (name: string) => string,
 ): Promise<ServedFiles> {
-  if (source.kind === "kernel" && handOver === "served") {
+  if (source.kind === "kernel" && configDelivery === "url") {
     const paths = new Map(nodes.map(({ name }) => [name, `/${crypto.randomUUID()}/config.yaml`]));
     return {
       files: Object.fromEntries([...paths].map(([name, path]) => [path, configFile(name)])),

@@ -51,7 +51,7 @@ Deno.test("checkDisk() requires space for an installation and for the whole imag
     const path = join(directory, "disk");
     const disk: Boot = {
       source: { kind: "disk", path },
-      handOver: "applied",
+      configDelivery: "api",
       uefi: true,
       bootloader: true,
     };
@@ -76,7 +76,7 @@ Deno.test("checkDisk() requires space for an installation and for the whole imag
 
 Deno.test("servedFiles() returns one configuration per machine, behind a secret path", async () => {
   const source = { kind: "kernel", kernel: "k", initrd: "i" } as const;
-  const boot = { source, handOver: "served" } as const;
+  const boot = { source, configDelivery: "url" } as const;
   const { files, firstPath } = await servedFiles({ files: Deno }, boot, NODES, configFile);
   for (const { name } of NODES) {
     assert.match(firstPath(name), /^\/[0-9a-f-]{36}\/config\.yaml$/);
@@ -87,8 +87,8 @@ Deno.test("servedFiles() returns one configuration per machine, behind a secret 
 
 Deno.test("servedFiles() returns nothing for a kernel whose machine gets its configuration by API", async () => {
   const source = { kind: "kernel", kernel: "k", initrd: "i" } as const;
-  for (const handOver of ["applied", "left"] as const) {
-    const boot = { source, handOver };
+  for (const configDelivery of ["api", "manual"] as const) {
+    const boot = { source, configDelivery };
     const { files, firstPath } = await servedFiles({ files: Deno }, boot, NODES, configFile);
     assert.deepEqual([files, firstPath("c-master-1")], [{}, ""]);
   }
@@ -100,7 +100,7 @@ Deno.test("servedFiles() returns the files for iPXE, without a configuration", a
       await Deno.writeTextFile(join(directory, name), "");
     }
     const source = { kind: "pxe", directory } as const;
-    const boot = { source, handOver: "applied" } as const;
+    const boot = { source, configDelivery: "api" } as const;
     const { files, firstPath } = await servedFiles({ files: Deno }, boot, NODES, configFile);
     assert.deepEqual(files, {
       "/pxe/boot.ipxe": join(directory, "boot.ipxe"),
@@ -128,7 +128,7 @@ Deno.test("usableTemplate() returns no template for disks that are not /var as i
     await Deno.truncate(diskTemplate, 100 * 2 ** 20);
     const boot: Boot = {
       source: { kind: "kernel", kernel: "k", initrd: "i" },
-      handOver: "served",
+      configDelivery: "url",
       uefi: false,
       bootloader: false,
     };
@@ -147,6 +147,6 @@ Deno.test("usableTemplate() returns no template for disks that are not /var as i
     assert.equal(await use({ diskMib: 99 }), undefined);
     assert.equal(await use({ diskTemplate: join(directory, "missing.raw") }), undefined);
     assert.equal(await use({ boot: { ...boot, bootloader: true } }), undefined);
-    assert.equal(await use({ boot: { ...boot, handOver: "left" } }), undefined);
+    assert.equal(await use({ boot: { ...boot, configDelivery: "manual" } }), undefined);
   });
 });

@@ -69,15 +69,15 @@ for (
 }
 
 for (
-  const [name, flags, handOver] of [
-    ["serves a kernel's machine its configuration", {}, "served"],
-    ["applies it to what starts by itself", { pxe: "x" }, "applied"],
-    ["leaves it to the user", { skipInjectingConfig: true }, "left"],
-    ["leaves that of a CD to the user", { isoPath: "x", skipInjectingConfig: true }, "left"],
-    ["applies it when asked", { skipInjectingConfig: true, withApplyConfig: true }, "applied"],
+  const [name, flags, configDelivery] of [
+    ["serves a kernel's machine its configuration", {}, "url"],
+    ["applies it to what starts by itself", { pxe: "x" }, "api"],
+    ["leaves it to the user", { skipInjectingConfig: true }, "manual"],
+    ["leaves that of a CD to the user", { isoPath: "x", skipInjectingConfig: true }, "manual"],
+    ["applies it when asked", { skipInjectingConfig: true, withApplyConfig: true }, "api"],
   ] as const
 ) {
   Deno.test(`chooseBoot() ${name}`, () => {
-    assert.equal(chooseBoot({ ...FLAGS, ...flags }).handOver, handOver);
+    assert.equal(chooseBoot({ ...FLAGS, ...flags }).configDelivery, configDelivery);
   });
 }

@@ -141,7 +141,7 @@ async function createWith(
     const bootOf = (node: NodeState): QemuBoot => {
       const url = `${server}${services.served.firstPath(node.name)}`;
       const more = [...kernelArguments, ...addressArgument(node, network, nodes)];
-      const config = boot.handOver === "served" ? { config: url } : {};
+      const config = boot.configDelivery === "url" ? { config: url } : {};
       return qemuBoot(boot.source, { cmdline: nodeCmdline(arch, { ...config, more }), url });
     };
     if (switchDirectory) {
@@ -207,7 +207,7 @@ async function beginRecord(
     processes: [],
     hasKubernetes: needsKubernetes(until),
     ...needsKubernetes(until) ? { unfinished: { kubeconfig } } : {},
-    ...boot.handOver === "applied" ? { unconfigured: nodes.map((node) => node.name) } : {},
+    ...boot.configDelivery === "api" ? { unconfigured: nodes.map((node) => node.name) } : {},
     network: networkState(name, network, nodes),
   });
 }

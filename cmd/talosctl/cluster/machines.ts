@@ -63,13 +63,13 @@ export class Machines {
     }
   }
 
-  /** Starts a machine. Depending on `handOver`, sends it the configuration or waits until the user can. */
+  /** Starts a machine. Depending on `configDelivery`, sends it the configuration or waits until the user can. */
   async start(node: NodeState, progress: Progress): Promise<void> {
     await this.#launch(node);
     // Wait for it before the next machine starts: addresses are assigned in the order of the requests.
-    const { handOver } = this.spec.boot;
-    if (handOver === "applied") await this.#apply(node, progress);
-    if (handOver === "left") await this.#awaitUser(node, progress);
+    const { configDelivery } = this.spec.boot;
+    if (configDelivery === "api") await this.#apply(node, progress);
+    if (configDelivery === "manual") await this.#awaitUser(node, progress);
   }
 
   /**

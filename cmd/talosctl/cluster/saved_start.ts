@@ -60,8 +60,8 @@ export class SavedStart {
     options: CreateOptions,
     accelerator: Accelerator,
   ): Promise<SavedStart | undefined> {
-    const { boot: { source, handOver }, inputDirectory, until } = options;
-    const isReusable = source.kind === "kernel" && handOver !== "left" &&
+    const { boot: { source, configDelivery }, inputDirectory, until } = options;
+    const isReusable = source.kind === "kernel" && configDelivery !== "manual" &&
       inputDirectory === undefined;
     if (!options.saved || !isReusable || until !== "healthy") return undefined;
     const settings = [

@@ -184,7 +184,7 @@ export function testCreateOptions(
     userDisks: [],
     boot: {
       source: { kind: "kernel", kernel, initrd: kernel },
-      handOver: "applied",
+      configDelivery: "api",
       uefi: false,
       bootloader: false,
     },

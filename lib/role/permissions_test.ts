@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
-import { dropRights } from "./mod.ts";
+import { revokePermissions } from "./mod.ts";
 
 const SCRIPT = `
-import { dropRights } from "$lib/role/mod.ts";
-await dropRights(Deno.permissions, ["run", "ffi", "sys", "env"]);
+import { revokePermissions } from "$lib/role/mod.ts";
+await revokePermissions(Deno.permissions, ["run", "ffi", "sys", "env"]);
 const tries = {
   run: () => new Deno.Command("true").outputSync(),
   ffi: () => Deno.dlopen("libc.so.6", {}),
@@ -24,7 +24,7 @@ for (const name of ["run", "ffi", "sys", "env"]) {
 }
 `;
 
-Deno.test("dropRights() permanently revokes permissions, also of a process that started with all", async () => {
+Deno.test("revokePermissions() permanently revokes permissions, also of a process that started with all", async () => {
   const child = new Deno.Command(Deno.execPath(), {
     args: ["run", "-A", "--no-prompt", "--quiet", "--ext=ts", "-"],
     cwd: fileURLToPath(new URL("../../", import.meta.url)),
@@ -49,10 +49,10 @@ Deno.test("dropRights() permanently revokes permissions, also of a process that 
   ]);
 });
 
-Deno.test("dropRights() throws if a permission is still granted", async () => {
+Deno.test("revokePermissions() throws if a permission is still granted", async () => {
   const stubborn = { revoke: () => Promise.resolve({ state: "granted" }) };
   await assert.rejects(
-    dropRights(stubborn, ["run"]),
-    /Cannot drop right "run": it is still granted/,
+    revokePermissions(stubborn, ["run"]),
+    /Cannot revoke permission "run": it is still granted/,
   );
 });
