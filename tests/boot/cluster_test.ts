@@ -88,8 +88,11 @@ clusterTest(
     }
     await eventually(async () => assert.notEqual(await cluster.leader(), leader), JOIN_MS);
     await eventually(() => areReady(cluster.names), JOIN_MS);
-    assert.deepEqual(await cluster.members(), members);
-    assert.equal((await cluster.readMarker()).written, "without the leader");
+    // Calls can time out while the member catches up and its API server starts to serve again.
+    await eventually(async () => {
+      assert.deepEqual(await cluster.members(), members);
+      assert.equal((await cluster.readMarker()).written, "without the leader");
+    }, FAIL_OVER_MS);
   },
 );
 
