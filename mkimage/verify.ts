@@ -1,11 +1,13 @@
 import { join } from "node:path";
 import {
   findPart,
+  importSigningKey,
   ManifestError,
   parseManifest,
   type Part,
   verifyManifest,
 } from "$lib/image/mod.ts";
+import { encodePem } from "$lib/pki/mod.ts";
 import { type CpioEntry, layoutHash, readCpio } from "./initramfs.ts";
 import { hashFile, sha256 } from "./files.ts";
 import type { ImageManifest } from "./image.ts";
@@ -57,16 +59,15 @@ export async function verifyImage(
   checkVerity(manifest, await read(IMAGE_NAMES.rootfs));
   say(`verity tree of ${IMAGE_NAMES.rootfs}`);
   const entries = await openInitramfs(await read(IMAGE_NAMES.initramfs));
-  checkInitramfs(manifest, entries, { bytes, signature, publicKey: canonicalPem(publicKey) });
+  checkInitramfs(manifest, entries, { bytes, signature, publicKey: await canonicalPem(publicKey) });
   say(`${manifest.initramfs.length} files of ${IMAGE_NAMES.initramfs}`);
   return manifest;
 }
 
-/** Returns an Ed25519 public key as the build writes it. Its Base64 text fits on one line. */
-function canonicalPem(pem: string): string {
-  const [begin, end] = ["-----BEGIN PUBLIC KEY-----", "-----END PUBLIC KEY-----"] as const;
-  const body = pem.split(begin)[1]?.split(end)[0] ?? "";
-  return `${begin}\n${body.replace(/\s/g, "")}\n${end}\n`;
+/** Returns a public key as the build writes it. */
+async function canonicalPem(pem: string): Promise<string> {
+  const der = await crypto.subtle.exportKey("spki", await importSigningKey(pem));
+  return encodePem("PUBLIC KEY", new Uint8Array(der));
 }
 
 function checkPart(part: Part, found: { sizeBytes: number; sha256: string }): void {

@@ -59,7 +59,7 @@ export async function verifyManifest(
   signature: Uint8Array<ArrayBuffer>,
   key: string,
 ): Promise<Manifest> {
-  const publicKey = await importKey(key);
+  const publicKey = await importSigningKey(key);
   if (signature.length !== 64) {
     throw new ManifestError(
       `Cannot trust manifest.json: its signature has ${signature.length} bytes instead of 64`,
@@ -73,7 +73,12 @@ export async function verifyManifest(
   return parseManifest(new TextDecoder("utf-8", { fatal: true }).decode(bytes));
 }
 
-async function importKey(pem: string): Promise<CryptoKey> {
+/**
+ * Reads the public key that verifies manifests.
+ *
+ * @throws {ManifestError} when `pem` contains no Ed25519 public key
+ */
+export async function importSigningKey(pem: string): Promise<CryptoKey> {
   const body = /-----BEGIN PUBLIC KEY-----([\s\S]+?)-----END PUBLIC KEY-----/.exec(pem)?.[1];
   if (!body) throw new ManifestError("Cannot read the signing key: it is not a PEM public key");
   try {
