@@ -263,19 +263,24 @@ Deno.test("mountDisks() does not use a disk that has the name of a missing one",
   assert.deepEqual(mounted, [`tmpfs ${mountpoint}`]);
 });
 
-Deno.test("mountDisks() refuses links with names that a pod can give to its own disk", async () => {
+/** Returns what mountDisks() logs about a disk that it must not partition, format or mount. */
+async function refusalOf(disk: UserDisk): Promise<string[]> {
   const lines: string[] = [];
+  await mountDisks([disk], {
+    log: (line) => lines.push(line),
+    appearMs: 0,
+    mounter: { mount: () => assert.fail("mounted") },
+    showPartitions: () => assert.fail("partitioned"),
+    format: () => assert.fail("formatted"),
+  }, new AbortController().signal);
+  return lines;
+}
+
+Deno.test("mountDisks() refuses links with names that a pod can give to its own disk", async () => {
   for (const link of ["by-label/DATA", "by-uuid/1-2", "by-partlabel/DATA", "by-partuuid/1-2"]) {
     const disk = { device: `/dev//disk/${link}`, partitions: [{ mountpoint: "relative" }] };
-    await mountDisks([disk], {
-      log: (line) => lines.push(line),
-      appearMs: 0,
-      mounter: { mount: () => assert.fail("mounted") },
-      showPartitions: () => assert.fail("partitioned"),
-      format: () => assert.fail("formatted"),
-    }, new AbortController().signal);
+    const lines = await refusalOf(disk);
     assert.match(lines[0] ?? "", /a pod can give its own disk the same label or UUID; use a link/);
-    lines.length = 0;
   }
 });
 
@@ -358,18 +363,11 @@ rootTest("mountDisks() does not follow a symbolic link at a mount point", async 
 
 Deno.test("mountDisks() creates no directory at the target of a symbolic link", async () => {
   const directory = await Deno.realPath(await Deno.makeTempDir({ prefix: "user-disks-" }));
-  const lines: string[] = [];
   try {
     await Deno.mkdir(`${directory}/other`);
     await Deno.symlink("other", `${directory}/link`);
     const partitions = [{ mountpoint: `${directory}/link/a/b` }];
-    await mountDisks([{ device: "/dev/no-such-disk", partitions }], {
-      log: (line) => lines.push(line),
-      appearMs: 0,
-      mounter: { mount: () => assert.fail("mounted") },
-      showPartitions: () => assert.fail("partitioned"),
-      format: () => assert.fail("formatted"),
-    }, new AbortController().signal);
+    const lines = await refusalOf({ device: "/dev/no-such-disk", partitions });
     assert.deepEqual(await Array.fromAsync(Deno.readDir(`${directory}/other`)), []);
     const fault = `mountpoint leads to ${directory}/other: remove the link in ${directory}`;
     assert.ok(lines.at(-1)?.endsWith(fault), lines.join("\n"));
