@@ -1,7 +1,8 @@
 import assert from "node:assert/strict";
 import { systemClock } from "$lib/clock/mod.ts";
 import { KubeError } from "./objects.ts";
-import { type KubeEvent, Mirror } from "./client.ts";
+import type { KubeEvent } from "./client.ts";
+import { Mirror } from "./mirror.ts";
 import { type KubeObject, TYPES } from "./mod.ts";
 
 const object = (name: string, resourceVersion: string): KubeObject => (

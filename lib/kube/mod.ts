@@ -21,14 +21,13 @@ export {
   KubeConnection,
   type KubeEvent,
   type KubeList,
-  Mirror,
-  type MirrorOptions,
   pages,
   type PatchKind,
   type PodFiles,
   type WatchOptions,
 } from "./client.ts";
 export { Election, type ElectionOptions } from "./election.ts";
+export { Mirror, type MirrorOptions } from "./mirror.ts";
 export {
   conflictingFields,
   describeObject,
