@@ -3,14 +3,9 @@ import * as http2 from "node:http2";
 import * as net from "node:net";
 import * as tls from "node:tls";
 import { bodyOf, ERROR_CODE, Http2Session } from "$lib/http2/mod.ts";
+import { INTERNAL_LIMITS, type OnStream, type ServerLimits } from "./connections.ts";
 import { frameOf } from "./frames.ts";
-import {
-  type GrpcServer,
-  INTERNAL_LIMITS,
-  type OnStream,
-  type ServerLimits,
-  serveStreams,
-} from "./server.ts";
+import { type GrpcServer, serveStreams } from "./server.ts";
 import { answerStatus } from "./status.ts";
 import { answerOf, RawClient, TestPki, until } from "./testing.ts";
 

@@ -29,6 +29,13 @@ export {
   type TlsTarget,
 } from "./channel.ts";
 export {
+  INTERNAL_LIMITS,
+  markAuthenticated,
+  networkOf,
+  type OnStream,
+  type ServerLimits,
+} from "./connections.ts";
+export {
   concatBytes,
   type Frame,
   frameOf,
@@ -56,13 +63,8 @@ export {
 export {
   allInterfaces,
   type GrpcServer,
-  INTERNAL_LIMITS,
   type Listen,
-  markAuthenticated,
-  networkOf,
-  type OnStream,
   type ServeOptions,
-  type ServerLimits,
   serveStreams,
 } from "./server.ts";
 export {

@@ -2,7 +2,7 @@
 import { Code } from "@connectrpc/connect";
 import type { Socket } from "node:net";
 import type { HeaderFields, Http2Stream } from "$lib/http2/mod.ts";
-import { networkOf } from "./server.ts";
+import { networkOf } from "./connections.ts";
 import { answerHttp, answerStatus, type Status } from "./status.ts";
 
 /** Maximum size of the headers of one request in bytes. */

@@ -18,6 +18,7 @@ import {
 } from "@connectrpc/connect";
 import { chown } from "node:fs/promises";
 import { bodyOf, drained, type HeaderFields, type Http2Stream } from "$lib/http2/mod.ts";
+import { INTERNAL_LIMITS, type OnStream, type ServerLimits } from "./connections.ts";
 import { type Frame, frameOf, FrameSplitter, inflate, MESSAGE_LIMIT_BYTES } from "./frames.ts";
 import {
   acceptRequest,
@@ -28,13 +29,7 @@ import {
   DEADLINES,
   type OpenCall,
 } from "./request.ts";
-import {
-  type GrpcServer,
-  INTERNAL_LIMITS,
-  type OnStream,
-  type ServerLimits,
-  serveStreams,
-} from "./server.ts";
+import { type GrpcServer, serveStreams } from "./server.ts";
 import {
   answerHeaders,
   answerStatus,
