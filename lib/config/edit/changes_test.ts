@@ -5,7 +5,6 @@ import {
   immediateFault,
   interfaceFault,
   trialFault,
-  unifiedDiff,
   withVirtualIps,
 } from "./changes.ts";
 
@@ -135,16 +134,4 @@ Deno.test("configDiff() hides secrets that only one of the configurations has", 
     assert.match(diff, /^[-+] +password: "\*{6}"$/m);
     assert.ok(!diff.includes("secret"), diff);
   }
-});
-
-Deno.test("unifiedDiff() numbers lines like diff -u", () => {
-  const before = Array.from({ length: 20 }, (_, i) => `${i}\n`).join("");
-  const after = before.replace("2\n", "").replace("15\n", "15\nnew\n");
-  assert.equal(
-    unifiedDiff(before, after),
-    "@@ -1,6 +1,5 @@\n 0\n 1\n-2\n 3\n 4\n 5\n" +
-      "@@ -14,6 +13,7 @@\n 13\n 14\n 15\n+new\n 16\n 17\n 18\n",
-  );
-  assert.equal(unifiedDiff(before, before), "");
-  assert.equal(unifiedDiff("", "a\n"), "@@ -0,0 +1,1 @@\n+a\n");
 });

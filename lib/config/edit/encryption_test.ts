@@ -33,7 +33,7 @@ for (
       /no key of the running configuration/,
     ],
     [
-      "distinguishes a passphrase from a key of the machine's UUID",
+      "distinguishes a passphrase from a key derived from the machine's UUID",
       config(A),
       config(NODE),
       /no key/,
@@ -66,8 +66,8 @@ for (
   ] as const
 ) {
   Deno.test(`encryptionFault() ${what}`, () => {
-    const said = encryptionFault(before, after);
-    if (fault === undefined) assert.equal(said, undefined);
-    else assert.match(said ?? "", fault);
+    const actual = encryptionFault(before, after);
+    if (fault === undefined) assert.equal(actual, undefined);
+    else assert.match(actual ?? "", fault);
   });
 }

@@ -3,7 +3,7 @@ import { parse } from "yaml";
 import { generateConfigs } from "../generate/configs.ts";
 import { createSecrets } from "../generate/secrets.ts";
 import { parseConfig } from "../parse.ts";
-import { unifiedDiff } from "./changes.ts";
+import { unifiedDiff } from "./diff.ts";
 import { applyPatch, mergeChanges, parsePatch, type PatchOperation } from "./patch.ts";
 
 const secrets = await createSecrets({ now: new Date("2024-01-01T00:00:00Z") });
@@ -78,7 +78,7 @@ for (const { name, patch, want } of CASES) {
   });
 }
 
-Deno.test("applyPatch() applies all operations of a patch or none", () => {
+Deno.test("applyPatch() throws when one operation of a patch fails", () => {
   const patch = parsePatch(`[
     {"op": "replace", "path": "/machine/token", "value": "x"},
     {"op": "remove", "path": "/machine/nothing"}
@@ -90,7 +90,7 @@ Deno.test("applyPatch() applies all operations of a patch or none", () => {
   );
 });
 
-Deno.test("applyPatch() supports every kind of change in every layout", () => {
+Deno.test("applyPatch() edits flow collections, block scalars and aliases", () => {
   const text = [
     "# top",
     "version: v1alpha1",
@@ -150,7 +150,7 @@ cluster:
 for (
   const { name, patch, want } of [
     {
-      name: "an anchor keeps the value of its alias",
+      name: "the alias of a changed anchor keeps the old value",
       patch: [{ op: "add", path: "/machine/certSANs/-", value: "node-1.lab.example" }],
       want: [
         "+    - node-1.lab.example",
@@ -160,7 +160,7 @@ for (
       ],
     },
     {
-      name: "an alias keeps its anchor",
+      name: "the anchor of a changed alias keeps its value",
       patch: [{ op: "add", path: "/cluster/apiServer/certSANs/0", value: "b" }],
       want: [
         "-    certSANs: *names # the same",
@@ -202,7 +202,7 @@ for (
       ],
     },
     {
-      name: "a changed item of a list keeps its alias",
+      name: "the alias of a changed list item keeps the old value",
       patch: [{ op: "replace", path: "/cluster/extraManifests/0", value: "https://b" }],
       want: [
         "-    - &url https://lab.example/a.yaml",
@@ -244,7 +244,7 @@ Deno.test("applyPatch() sets a missing field with replace, but not below a missi
   );
 });
 
-Deno.test("applyPatch() does not connect values that a patch uses twice", () => {
+Deno.test("applyPatch() copies values instead of sharing them by reference", () => {
   const patch: PatchOperation[] = [
     { op: "copy", from: "/machine/certSANs", path: "/cluster/apiServer/certSANs" },
     { op: "add", path: "/cluster/apiServer/certSANs/-", value: "only-here" },
@@ -259,7 +259,7 @@ Deno.test("applyPatch() does not connect values that a patch uses twice", () => 
   assert.equal(applyPatch(SHARED, added), applyPatch(SHARED, added));
 });
 
-Deno.test("applyPatch() merges a part of a configuration", () => {
+Deno.test("applyPatch() merges a partial configuration", () => {
   const source = `machine:
   certSANs: [a.test] # names
   network:
@@ -301,7 +301,7 @@ cluster: { network: { podSubnets: [10.0.0.0/16] } }
   assert.equal(applyPatch(result, patch), result, "a second time changes nothing");
 });
 
-Deno.test("applyPatch() removes an interface that a merged part marks with $patch: delete", () => {
+Deno.test("applyPatch() removes an interface that a partial configuration marks with $patch: delete", () => {
   const source = `machine:
   network:
     interfaces:
@@ -321,7 +321,7 @@ machine:
   assert.deepEqual(parse(applyPatch(source, patch)), wanted);
 });
 
-Deno.test("applyPatch() removes the items that have all fields of one with $patch: delete", () => {
+Deno.test("applyPatch() removes the list items that match all fields of an item with $patch: delete", () => {
   const source = `machine:
   files:
     - { path: /var/a, op: create }
@@ -383,7 +383,7 @@ Deno.test("parsePatch() reads all documents of a patch", () => {
   assert.equal(parse(applyPatch(controlplane, patch)).cluster.proxy.disabled, true);
 });
 
-Deno.test("applyPatch() ends new lines like those of the file", () => {
+Deno.test("applyPatch() uses the line endings of the file for new lines", () => {
   const patch = parsePatch('[{"op":"add","path":"/machine/time","value":{"servers":["a"]}}]');
   const [unix, dos] = [controlplane, controlplane.replaceAll("\n", "\r\n")]
     .map((text) => applyPatch(text, patch));
@@ -391,7 +391,7 @@ Deno.test("applyPatch() ends new lines like those of the file", () => {
   assert.match(unix ?? "", /servers:\n/);
 });
 
-Deno.test("applyPatch() adds to a mapping and to a list that only have a name", () => {
+Deno.test("applyPatch() adds to a mapping and to a list whose keys have no value yet", () => {
   const text = "machine:\n  sysctls:\n  certSANs:\n  files:\ncluster: {}\n";
   const patch = parsePatch(`
 - { op: add, path: /machine/sysctls/vm.swappiness, value: "1" }
@@ -408,7 +408,7 @@ Deno.test("applyPatch() adds to a mapping and to a list that only have a name", 
   });
 });
 
-Deno.test("mergeChanges() makes the changes of one text in another, and keeps what the other changed", () => {
+Deno.test("mergeChanges() merges two changed versions of a text, and keeps comments", () => {
   const base = "machine:\n  type: join # role\n  token: a\n  sysctls:\n  persist: 1\n";
   const changed = "machine:\n  type: init\n  sysctls: { a/b: '1' }\n  persist: 1\n  debug: {}\n";
   const other = `# next\n${base.replace("persist: 1", "persist: 2")}`;
@@ -419,7 +419,7 @@ Deno.test("mergeChanges() makes the changes of one text in another, and keeps wh
   assert.match(text, /^# next\n[^]*type: init # role\n/);
 });
 
-Deno.test("mergeChanges() uses the newer value on a conflict, and treats a list as one value", () => {
+Deno.test("mergeChanges() prefers the changed text over the other on a conflict, and treats a list as one value", () => {
   const base =
     "machine: { certSANs: [a], token: a, type: join, time: { servers: [a] }, debug: true }\n";
   const changed = "machine: { certSANs: [a, b], token: b, type: init }\n";
