@@ -1,13 +1,13 @@
-// Package common stands in for a cloud's SDK that flannel links for one of its backends.
+// Package common is a stub of the Tencent Cloud SDK, which one backend of flannel imports.
 package common
 
-// StringPtr points to a copy of a string.
+// StringPtr returns a pointer to a copy of value.
 func StringPtr(value string) *string { return &value }
 
-// BoolPtr points to a copy of a truth value.
+// BoolPtr returns a pointer to a copy of value.
 func BoolPtr(value bool) *bool { return &value }
 
-// StringPtrs points to copies of strings.
+// StringPtrs returns pointers to copies of values.
 func StringPtrs(values []string) []*string {
 	var pointers []*string
 	for _, value := range values {

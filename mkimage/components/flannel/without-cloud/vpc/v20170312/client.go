@@ -1,14 +1,14 @@
-// Package v20170312 stands in for a cloud's client: each call fails and says that it is not built in.
+// Package v20170312 is a stub of the Tencent Cloud VPC client. Every API call returns errNotBuiltIn.
 package v20170312
 
 import "errors"
 
 var errNotBuiltIn = errors.New("this build has no client for Tencent Cloud")
 
-// Client calls nothing.
+// Client is a stub of the VPC client.
 type Client struct{}
 
-// Filter narrows a list.
+// Filter selects resources by the values of a field.
 type Filter struct {
 	Name   *string
 	Values []*string
@@ -33,38 +33,38 @@ type RouteTable struct {
 // DescribeRouteTablesRequest asks for route tables.
 type DescribeRouteTablesRequest struct{ Filters []*Filter }
 
-// DescribeRouteTablesResponse would hold them.
+// DescribeRouteTablesResponse contains the matching route tables.
 type DescribeRouteTablesResponse struct {
 	Response struct{ RouteTableSet []*RouteTable }
 }
 
-// RoutesRequest names routes to make or to delete.
+// RoutesRequest lists the routes to create or delete.
 type RoutesRequest struct {
 	RouteTableId *string
 	Routes       []*Route
 }
 
-// NewClientWithSecretId gives a client that can do nothing.
+// NewClientWithSecretId always returns errNotBuiltIn.
 func NewClientWithSecretId(id, secret, region string) (*Client, error) { return nil, errNotBuiltIn }
 
-// NewDescribeRouteTablesRequest gives an empty request.
+// NewDescribeRouteTablesRequest returns an empty request.
 func NewDescribeRouteTablesRequest() *DescribeRouteTablesRequest {
 	return &DescribeRouteTablesRequest{}
 }
 
-// NewCreateRoutesRequest gives an empty request.
+// NewCreateRoutesRequest returns an empty request.
 func NewCreateRoutesRequest() *RoutesRequest { return &RoutesRequest{} }
 
-// NewDeleteRoutesRequest gives an empty request.
+// NewDeleteRoutesRequest returns an empty request.
 func NewDeleteRoutesRequest() *RoutesRequest { return &RoutesRequest{} }
 
-// DescribeRouteTables fails.
+// DescribeRouteTables always returns errNotBuiltIn.
 func (*Client) DescribeRouteTables(*DescribeRouteTablesRequest) (*DescribeRouteTablesResponse, error) {
 	return nil, errNotBuiltIn
 }
 
-// CreateRoutes fails.
+// CreateRoutes always returns errNotBuiltIn.
 func (*Client) CreateRoutes(*RoutesRequest) (*RoutesRequest, error) { return nil, errNotBuiltIn }
 
-// DeleteRoutes fails.
+// DeleteRoutes always returns errNotBuiltIn.
 func (*Client) DeleteRoutes(*RoutesRequest) (*RoutesRequest, error) { return nil, errNotBuiltIn }
