@@ -196,19 +196,18 @@ const TIMED = "timed";
 /** Interval between checks. The kernel reports a clock without recent corrections as unsynchronized. */
 const CLOCK_CHECK_MS = 5_000;
 
-/** Dependencies of TimeStatusController. */
-export interface TimeStatusDeps {
-  /** Whether the kernel considers its clock synchronized, which timed reports to it. */
-  readonly isClockRight: () => boolean;
-}
-
 /** Updates the TimeStatus of the node. */
 export class TimeStatusController implements Controller {
   readonly name = "v1alpha1.TimeStatusController";
   readonly inputs = [weak(MachineConfigResource, ACTIVE_CONFIG), weak(Service, TIMED)];
   readonly outputs = [exclusive(TimeStatus)];
 
-  constructor(readonly deps: TimeStatusDeps) {}
+  constructor(
+    readonly deps: {
+      /** Whether the kernel considers its clock synchronized, which timed reports to it. */
+      readonly isClockRight: () => boolean;
+    },
+  ) {}
 
   async run(rt: ControllerRuntime): Promise<void> {
     for await (const pass of rt.passes()) {

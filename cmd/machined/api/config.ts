@@ -34,13 +34,10 @@ import type { MachineApi } from "./handlers.ts";
 const TRY_MS = 60_000;
 const MAX_TRY_MS = 24 * 3_600_000;
 
-/** Dependencies of the calls that change the configuration. */
-export interface ConfigurationDeps {
-  readonly changes: Pick<ConfigChanges, "apply" | "check" | "try" | "confirm">;
-}
-
 /** Applies a new configuration in the same way as Talos 0.9. */
-export function configurationApi({ changes }: ConfigurationDeps): MachineApi<"applyConfiguration"> {
+export function configurationApi(
+  { changes }: { readonly changes: Pick<ConfigChanges, "apply"> },
+): MachineApi<"applyConfiguration"> {
   return {
     async applyConfiguration(request) {
       await changes.apply(request.data, modeOf(request));
@@ -51,7 +48,7 @@ export function configurationApi({ changes }: ConfigurationDeps): MachineApi<"ap
 
 /** Checks a configuration without applying it, or tries one and rolls it back unless it is confirmed. */
 export function configurationService(
-  { changes }: ConfigurationDeps,
+  { changes }: { readonly changes: Pick<ConfigChanges, "check" | "try" | "confirm"> },
 ): ServiceImpl<typeof ConfigurationService> {
   return {
     async check(request) {
@@ -81,11 +78,6 @@ function modeOf(flags: { readonly immediate: boolean; readonly onReboot: boolean
   return flags.immediate ? "immediate" : flags.onReboot ? "onReboot" : "reboot";
 }
 
-/** Dependencies of `generateApi`. */
-export interface GenerateDeps {
-  readonly config: Pick<ConfigStore, "running">;
-}
-
 const KINDS: Readonly<Partial<Record<MachineType, ConfigKind>>> = {
   [MachineType.TYPE_INIT]: "init",
   [MachineType.TYPE_CONTROL_PLANE]: "controlplane",
@@ -94,7 +86,7 @@ const KINDS: Readonly<Partial<Record<MachineType, ConfigKind>>> = {
 
 /** Generates configurations for new machines and for clients of this cluster. */
 export function generateApi(
-  { config }: GenerateDeps,
+  { config }: { readonly config: Pick<ConfigStore, "running"> },
 ): MachineApi<"generateConfiguration" | "generateClientConfiguration"> {
   return {
     async generateClientConfiguration({ roles, crtTtl }) {
@@ -130,7 +122,10 @@ export function generateApi(
  * these calls fail.
  */
 export function maintenanceApi(
-  { changes, config }: { readonly changes: Pick<ConfigChanges, "apply"> } & GenerateDeps,
+  { changes, config }: {
+    readonly changes: Pick<ConfigChanges, "apply">;
+    readonly config: Pick<ConfigStore, "running">;
+  },
 ): MachineApi<"applyConfiguration" | "generateConfiguration"> {
   return {
     async applyConfiguration(request) {

@@ -6,20 +6,17 @@ import type { LogStore } from "$lib/service/mod.ts";
 import { type ContainersDeps, readLogFile } from "../containers/inventory.ts";
 import { findContainer } from "./containers.ts";
 import type { MachineApi } from "./handlers.ts";
-import type { ProcDeps } from "./statistics.ts";
-
-/** Dependencies of `logsApi`. */
-export interface LogsDeps extends Pick<ContainersDeps, "inventory"> {
-  readonly logs: LogStore;
-  /** Whether a service with this id exists, even if it has not logged anything yet. */
-  readonly isService: (id: string) => boolean;
-}
+import type { ProcReader } from "./statistics.ts";
 
 /** The namespace that stands for the services of the node. */
 const SYSTEM_NAMESPACE = "system";
 
 /** Streams the log of a service, or the log file of a container in a pod. */
-export function logsApi({ logs, isService, inventory }: LogsDeps): MachineApi<"logs"> {
+export function logsApi({ logs, isService, inventory }: Pick<ContainersDeps, "inventory"> & {
+  readonly logs: LogStore;
+  /** Whether a service with this id exists, even if it has not logged anything yet. */
+  readonly isService: (id: string) => boolean;
+}): MachineApi<"logs"> {
   return {
     async *logs({ namespace, driver, id, follow, tailLines }, { signal }) {
       if (namespace !== SYSTEM_NAMESPACE && id !== "kubelet") {
@@ -57,16 +54,13 @@ export interface KmsgSource {
   open(): Promise<KmsgReader> | KmsgReader;
 }
 
-/** Dependencies of `dmesgApi`. */
-export interface DmesgDeps extends ProcDeps {
-  readonly kmsg: KmsgSource;
-}
-
 /**
  * Streams the kernel log from its oldest message, or only new messages (`tail`). Each response has one
  * message, because clients of 0.9 print the name of the node once per response.
  */
-export function dmesgApi({ kmsg, readProc }: DmesgDeps): MachineApi<"dmesg"> {
+export function dmesgApi(
+  { kmsg, readProc }: Pick<ProcReader, "readProc"> & { readonly kmsg: KmsgSource },
+): MachineApi<"dmesg"> {
   return {
     async *dmesg({ follow, tail }, { signal }) {
       const bootMs = Date.now() - uptimeMs(await readProc("uptime"));

@@ -2,52 +2,52 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import { Code, ConnectError, type ServiceImpl } from "@connectrpc/connect";
 import { readdir, readFile } from "node:fs/promises";
-import { type EventRing, OverrunError } from "$lib/service/mod.ts";
+import {
+  type EventRing,
+  type LogStore,
+  OverrunError,
+  type ServiceManager,
+} from "$lib/service/mod.ts";
 import type { BuildInfo } from "$lib/version/mod.ts";
 import type { MachineService } from "$proto/machine/machine_pb.ts";
 import type { DiskSchema, StorageService } from "$proto/storage/storage_pb.ts";
+import type { ConfigChanges } from "../config/changes.ts";
+import type { ConfigStore } from "../config/store.ts";
 import type { ContainersDeps } from "../containers/inventory.ts";
 import { NO_DISK } from "../disk/block_devices.ts";
 import { CONTROLLER_LOG } from "../init/console.ts";
 import type { PowerDeps } from "../init/power.ts";
 import { AUDIT_LOG } from "./audit.ts";
-import {
-  configurationApi,
-  type ConfigurationDeps,
-  generateApi,
-  type GenerateDeps,
-} from "./config.ts";
+import { configurationApi, generateApi } from "./config.ts";
 import { containersApi } from "./containers.ts";
 import { copyApi, diskUsageApi, listApi, readApi } from "./files.ts";
 import type { MachineApi } from "./handlers.ts";
 import { powerApi } from "./lifecycle.ts";
-import { dmesgApi, type KmsgSource, logsApi, type LogsDeps } from "./logs.ts";
+import { dmesgApi, type KmsgSource, logsApi } from "./logs.ts";
 import { BlockingCalls } from "./open_file.ts";
-import { servicesApi, type ServicesDeps } from "./services.ts";
+import { servicesApi } from "./services.ts";
 import {
-  type FilesystemSpace,
   hostProc,
   hostStatfs,
   mountsApi,
   processesApi,
+  type Statfs,
   statisticsApi,
 } from "./statistics.ts";
 
 /** Dependencies of `machineService`. */
-export interface MachineServiceDeps
-  extends
-    VersionDeps,
-    HostnameDeps,
-    EventsDeps,
-    Pick<LogsDeps, "logs">,
-    ServicesDeps,
-    PowerDeps,
-    GenerateDeps,
-    ContainersDeps,
-    ConfigurationDeps {
+export interface MachineServiceDeps extends PowerDeps, ContainersDeps {
+  readonly build: BuildInfo;
+  readonly platform: { readonly name: string; readonly mode: string };
+  readonly hostname: () => string;
+  readonly events: EventRing;
+  readonly logs: LogStore;
+  readonly services: ServiceManager;
+  readonly config: Pick<ConfigStore, "running">;
+  readonly changes: Pick<ConfigChanges, "apply">;
   readonly kmsg: KmsgSource;
-  /** Returns the size and free space of a filesystem. Default: statfs(2). */
-  readonly statfs?: (path: string) => Promise<FilesystemSpace>;
+  /** Default: statfs(2). */
+  readonly statfs?: Statfs;
 }
 
 /** Deadline for statfs(2). A slower filesystem is shown without a size. */
@@ -87,39 +87,23 @@ export function machineService(
   };
 }
 
-/** Dependencies of `versionApi`. */
-export interface VersionDeps {
-  readonly build: BuildInfo;
-  readonly platform: { readonly name: string; readonly mode: string };
-}
-
 /** Returns the running release. The field `go_version` contains the version of the runtime. */
-function versionApi({ build, platform }: VersionDeps): MachineApi<"version"> {
+function versionApi({ build, platform }: MachineServiceDeps): MachineApi<"version"> {
   const { tag, sha, built, runtime, os, arch } = build;
   const version = { tag, sha, built, goVersion: runtime, os, arch };
   return { version: () => ({ messages: [{ version, platform }] }) };
 }
 
-/** Dependencies of `hostnameApi`. */
-export interface HostnameDeps {
-  readonly hostname: () => string;
-}
-
 /** Returns the hostname of the kernel. */
-function hostnameApi({ hostname }: HostnameDeps): MachineApi<"hostname"> {
+function hostnameApi({ hostname }: MachineServiceDeps): MachineApi<"hostname"> {
   return { hostname: () => ({ messages: [{ hostname: hostname() }] }) };
-}
-
-/** Dependencies of `eventsApi`. */
-export interface EventsDeps {
-  readonly events: EventRing;
 }
 
 /**
  * Streams events from the requested position until the client disconnects. Fails if the client reads so
  * slowly that it misses events.
  */
-function eventsApi({ events }: EventsDeps): MachineApi<"events"> {
+function eventsApi({ events }: MachineServiceDeps): MachineApi<"events"> {
   return {
     async *events(position, { signal }) {
       try {

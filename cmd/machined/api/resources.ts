@@ -24,12 +24,6 @@ import {
   type ResourceService,
 } from "$proto/resource/resource_pb.ts";
 
-/** Dependencies of `resourceService`. */
-export interface ResourceServiceDeps {
-  readonly state: StateReader;
-  readonly catalog: Catalog;
-}
-
 type ResourceMessage = MessageInitShape<typeof ResourceSchema>;
 
 /** The resource type that a request selects, with its definition. */
@@ -46,7 +40,10 @@ const EVENT_TYPES = {
 
 /** Gets, lists and watches resources. Read-only. */
 export function resourceService(
-  { state, catalog }: ResourceServiceDeps,
+  { state, catalog }: {
+    readonly state: StateReader;
+    readonly catalog: Catalog;
+  },
 ): ServiceImpl<typeof ResourceService> {
   const definitionMessage = async ({ definition }: Target): Promise<ResourceMessage> => {
     const resource = await state.resource(ResourceDefinition, definitionId(definition));
@@ -141,11 +138,6 @@ function resourceMessage(definition: Definition, resource: Resource): ResourceMe
   };
 }
 
-/** Dependencies of `inspectService`. */
-export interface InspectServiceDeps {
-  readonly controllers: { edges(): readonly DependencyEdge[] };
-}
-
 const EDGE_TYPES = {
   manages: DependencyEdgeType.MANAGES,
   strong: DependencyEdgeType.STRONG,
@@ -154,7 +146,7 @@ const EDGE_TYPES = {
 
 /** Returns which controller reads and writes which resources. */
 export function inspectService(
-  { controllers }: InspectServiceDeps,
+  { controllers }: { readonly controllers: { edges(): readonly DependencyEdge[] } },
 ): ServiceImpl<typeof InspectService> {
   return {
     controllerRuntimeDependencies() {

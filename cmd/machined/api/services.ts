@@ -5,13 +5,8 @@ import type { Service, ServiceManager, ServiceState, ServiceStatus } from "$lib/
 import { messageOf } from "$lib/text/mod.ts";
 import type { MachineApi } from "./handlers.ts";
 
-/** Dependencies of `servicesApi`. */
-export interface ServicesDeps {
-  readonly services: ServiceManager;
-}
-
 /** Lists the node's services; starts, stops and restarts those whose definition allows it. */
-export function servicesApi({ services }: ServicesDeps): MachineApi<
+export function servicesApi({ services }: { readonly services: ServiceManager }): MachineApi<
   "serviceList" | "serviceStart" | "serviceStop" | "serviceRestart"
 > {
   return {

@@ -17,14 +17,21 @@ import { readSome } from "../init/files.ts";
 import type { MachineApi } from "./handlers.ts";
 import type { BlockingCalls } from "./open_file.ts";
 
-/** Dependencies of the calls that read /proc. */
-export interface ProcDeps {
+/** Reads /proc. */
+export interface ProcReader {
   /** Reads a file in /proc, e.g. `net/dev`, or its first `maxBytes` bytes. */
   readonly readProc: (path: string, maxBytes?: number) => Promise<string>;
+  /** Lists the entries of /proc. */
+  readonly listProc: () => Promise<string[]>;
+  /** Returns the target of a symbolic link in /proc. */
+  readonly readProcLink: (path: string) => Promise<string>;
 }
 
+/** Returns the size and free space of the filesystem at `path`. */
+export type Statfs = (path: string) => Promise<FilesystemSpace>;
+
 /** Returns the counters of the kernel: CPU, memory, disks, network. */
-export function statisticsApi({ readProc }: ProcDeps): MachineApi<
+export function statisticsApi({ readProc }: Pick<ProcReader, "readProc">): MachineApi<
   "memory" | "loadAvg" | "cPUInfo" | "diskStats" | "networkDeviceStats" | "systemStat"
 > {
   return {
@@ -51,19 +58,11 @@ export function statisticsApi({ readProc }: ProcDeps): MachineApi<
   };
 }
 
-/** Dependencies of `processesApi`. */
-export interface ProcessesDeps extends ProcDeps {
-  /** Lists the entries of /proc. */
-  readonly listProc: () => Promise<string[]>;
-  /** Returns the target of a symbolic link in /proc. */
-  readonly readProcLink: (path: string) => Promise<string>;
-}
-
 /** The page size of all supported kernels. */
 const PAGE_BYTES = 4096n;
 
 /** Returns all processes, sorted by PID. Omits a process that exits while it is read. */
-export function processesApi(deps: ProcessesDeps): MachineApi<"processes"> {
+export function processesApi(deps: ProcReader): MachineApi<"processes"> {
   return {
     async processes() {
       const names = await deps.listProc();
@@ -93,7 +92,7 @@ const ARGUMENTS_BYTES = 32 * 1024;
 const TOTAL_ARGUMENTS_BYTES = 1024 * 1024;
 
 async function processInfo(
-  { readProc, readProcLink }: ProcessesDeps,
+  { readProc, readProcLink }: ProcReader,
   pid: number,
   maxBytes: number,
 ) {
@@ -121,14 +120,10 @@ export interface FilesystemSpace {
   readonly availableBytes: number;
 }
 
-/** Dependencies of `mountsApi`. */
-export interface MountsDeps extends ProcDeps {
-  /** Returns the size and free space of the filesystem at `path`. */
-  readonly statfs: (path: string) => Promise<FilesystemSpace>;
-}
-
 /** Returns all mounts. The sizes are 0 if statfs(2) fails. */
-export function mountsApi({ readProc, statfs }: MountsDeps): MachineApi<"mounts"> {
+export function mountsApi(
+  { readProc, statfs }: Pick<ProcReader, "readProc"> & { readonly statfs: Statfs },
+): MachineApi<"mounts"> {
   return {
     async mounts() {
       const entries = parseMounts(await readProc("self/mounts"));
@@ -146,7 +141,7 @@ export function mountsApi({ readProc, statfs }: MountsDeps): MachineApi<"mounts"
   };
 }
 
-async function measure(statfs: MountsDeps["statfs"], path: string): Promise<FilesystemSpace> {
+async function measure(statfs: Statfs, path: string): Promise<FilesystemSpace> {
   try {
     return await statfs(path);
   } catch {
@@ -155,7 +150,7 @@ async function measure(statfs: MountsDeps["statfs"], path: string): Promise<File
 }
 
 /** Reads /proc of this machine with deadlines, because files of a stuck process can hang. */
-export function hostProc(calls: BlockingCalls, root = "/proc"): ProcessesDeps {
+export function hostProc(calls: BlockingCalls, root = "/proc"): ProcReader {
   const run = <T>(path: string, read: (path: string) => Promise<T>): Promise<T> =>
     calls.run(`read "${root}/${path}"`, () => read(`${root}/${path}`));
   return {
@@ -173,7 +168,7 @@ export function hostProc(calls: BlockingCalls, root = "/proc"): ProcessesDeps {
 }
 
 /** Runs statfs(2) outside the main thread, because it hangs if the disk or server does not respond. */
-export function hostStatfs(calls: BlockingCalls): MountsDeps["statfs"] {
+export function hostStatfs(calls: BlockingCalls): Statfs {
   return async (path) => {
     const space = await calls.run(`measure "${path}"`, () => statfs(path));
     return { sizeBytes: space.blocks * space.bsize, availableBytes: space.bavail * space.bsize };

@@ -146,7 +146,7 @@ export interface Volumes {
 }
 
 /** Dependencies of `readConfigVolume`. */
-export interface VolumeDeps {
+export interface ConfigVolumeDeps {
   readonly modules: Pick<KernelModules, "load" | "loadDrivers">;
   readonly volumes: Volumes;
   readonly clock: Clock;
@@ -159,7 +159,7 @@ export interface VolumeDeps {
  * @throws {Error} if the volume or its configuration file is missing
  */
 export async function readConfigVolume(
-  deps: VolumeDeps,
+  deps: ConfigVolumeDeps,
   signal: AbortSignal,
 ): Promise<Uint8Array> {
   const { modules, volumes, clock, log } = deps;

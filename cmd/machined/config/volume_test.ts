@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { VOLUME_HEAD_BYTES } from "$lib/disk/mod.ts";
-import { hostVolumes, readConfigVolume, type VolumeDeps } from "./sources.ts";
+import { type ConfigVolumeDeps, hostVolumes, readConfigVolume } from "./sources.ts";
 
 const NEVER = new AbortController().signal;
 
@@ -20,18 +20,18 @@ const volume = (name: string, disk = name, readOnly = name.startsWith("sr")) => 
 });
 
 /** A machine with an empty drive and a disk. The ISO with this file appears at the third attempt. */
-function world(file: string | undefined, label = "metal-iso") {
-  let looks = 0;
+function setUp(file: string | undefined, label = "metal-iso") {
+  let scans = 0;
   let nowMs = 0;
   const log: string[] = [];
-  const deps: VolumeDeps = {
+  const deps: ConfigVolumeDeps = {
     modules: {
       load: () => Promise.resolve(),
-      loadDrivers: () => Promise.resolve(void looks++),
+      loadDrivers: () => Promise.resolve(void scans++),
     },
     volumes: {
       list: () =>
-        Promise.resolve(["sr0", "vda", ...looks > 2 ? ["sr1"] : []].map((name) => volume(name))),
+        Promise.resolve(["sr0", "vda", ...scans > 2 ? ["sr1"] : []].map((name) => volume(name))),
       head: (device) =>
         device === "/dev/sr0"
           ? Promise.reject(new Error("No medium found"))
@@ -54,14 +54,14 @@ function world(file: string | undefined, label = "metal-iso") {
 }
 
 Deno.test("readConfigVolume() waits for the labelled volume and reads its file", async () => {
-  const { deps, log } = world("version: v1alpha1\n");
+  const { deps, log } = setUp("version: v1alpha1\n");
   const bytes = await readConfigVolume(deps, NEVER);
   assert.equal(new TextDecoder().decode(bytes), "version: v1alpha1\n");
   assert.deepEqual(log, ["configuration on /dev/sr1, a volume of type iso9660"]);
 });
 
 Deno.test("readConfigVolume() fails after the time limit and names the label", async () => {
-  const { deps } = world("x", "debian 12");
+  const { deps } = setUp("x", "debian 12");
   await assert.rejects(
     readConfigVolume(deps, NEVER),
     /no ISO 9660 or FAT volume with the label "metal-iso" .* 60 s/,
@@ -69,7 +69,7 @@ Deno.test("readConfigVolume() fails after the time limit and names the label", a
 });
 
 Deno.test("readConfigVolume() names the file and the device if the file is missing", async () => {
-  const { deps } = world(undefined);
+  const { deps } = setUp(undefined);
   await assert.rejects(
     readConfigVolume(deps, NEVER),
     /Cannot read "config\.yaml" on \/dev\/sr1: No such file or directory/,
@@ -79,12 +79,12 @@ Deno.test("readConfigVolume() names the file and the device if the file is missi
 for (
   const { name, devices, want } of [
     {
-      name: "prefers a medium that this machine cannot write to",
+      name: "prefers a read-only medium",
       devices: [volume("vdb"), volume("sr0")],
       want: "/dev/sr0",
     },
     {
-      name: "takes a hybrid image once",
+      name: "counts a hybrid image and its partition as one volume",
       devices: [volume("sdb"), volume("sdb1", "sdb")],
       want: "/dev/sdb",
     },
@@ -93,7 +93,7 @@ for (
   ]
 ) {
   Deno.test(`readConfigVolume() ${name}`, async () => {
-    const { deps } = world("");
+    const { deps } = setUp("");
     const opened: string[] = [];
     const read = readConfigVolume({
       ...deps,

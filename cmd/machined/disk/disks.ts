@@ -12,7 +12,7 @@ import type { Host } from "../init/host.ts";
 import type { KernelModules } from "../init/modules.ts";
 import { blockDevices } from "./block_devices.ts";
 import { hostEncryption, openEncrypted } from "./encryption.ts";
-import type { EncryptedVarDeps } from "./ephemeral.ts";
+import type { VarDeps } from "./ephemeral.ts";
 import type { MetaStore } from "./meta.ts";
 import { type DiskGrower, formatXfs } from "./partitions.ts";
 import { userDiskNames } from "./user_disks.ts";
@@ -42,7 +42,7 @@ interface DiskParts {
 }
 
 /** Dependencies of the tasks for disks. */
-export interface Disks extends DiskParts, EncryptedVarDeps {
+export interface Disks extends DiskParts, VarDeps {
   readonly mounter: Host["mounter"];
   readonly modules: Pick<KernelModules, "load">;
   readonly savedConfig: SavedConfig;

@@ -28,10 +28,6 @@ interface PropagationSetter {
 export interface VarDeps extends VolumeDeps {
   readonly mounter: Mounter;
   readonly disks: Pick<DiskGrower, "growXfs">;
-}
-
-/** Additional dependencies for an encrypted /var. */
-export interface EncryptedVarDeps extends VarDeps {
   /** Returns the encryption settings of EPHEMERAL. Undefined: not encrypted. */
   readonly encryption: () => Encryption | undefined;
   /** Returns why there are no settings although the user has configured some. */
@@ -48,7 +44,7 @@ export interface EncryptedVarDeps extends VarDeps {
  * Mounts the EPHEMERAL volume at /var. Formats it if it is empty or if formatting was interrupted. Without
  * such a volume, /var remains the tmpfs of the initramfs.
  */
-export function mountEphemeralPartition(deps: EncryptedVarDeps): Task {
+export function mountEphemeralPartition(deps: VarDeps): Task {
   return {
     name: "mountEphemeralPartition",
     async run(signal) {
@@ -89,7 +85,7 @@ export function mountEphemeralPartition(deps: EncryptedVarDeps): Task {
 /** Returns the device with the filesystem of a volume. Encrypts and formats it as configured. */
 async function prepareVolume(
   { device, format }: Volume,
-  deps: EncryptedVarDeps,
+  deps: VarDeps,
   signal: AbortSignal,
 ): Promise<BlockDevice> {
   const encryption = deps.encryption();

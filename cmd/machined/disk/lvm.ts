@@ -1,7 +1,6 @@
 /** Activates logical volumes of LVM, so that pods can use them. */
 import { DmDevice } from "$ffi/device_mapper.ts";
 import {
-  type BlockDevice,
   type LogicalVolume,
   openBlockFile,
   type PhysicalVolume,
@@ -11,15 +10,12 @@ import {
 import { messageOf } from "$lib/text/mod.ts";
 import type { Task } from "../init/sequencer.ts";
 import { openAndRead } from "./block_devices.ts";
-
-/** Dependencies of `activateLogicalVolumes`. */
-interface LvmDeps {
-  readonly log: (line: string) => void;
-  readonly blockDevices: () => Promise<readonly BlockDevice[]>;
-}
+import type { VolumeDeps } from "./partitions.ts";
 
 /** Activates the logical volumes on all disks except the system disk. Logs errors. */
-export function activateLogicalVolumes({ log, blockDevices }: LvmDeps): Task {
+export function activateLogicalVolumes(
+  { log, blockDevices }: Pick<VolumeDeps, "log" | "blockDevices">,
+): Task {
   return {
     name: "activateLogicalVolumes",
     async run(signal) {

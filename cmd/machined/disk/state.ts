@@ -207,20 +207,17 @@ export function encryptState(disks: Disks): Task {
   };
 }
 
-/** Dependencies of `reportStateFault`. */
-export interface StateReportDeps {
-  readonly config: Pick<ConfigStore, "ignore">;
-  readonly savedConfig: Pick<SavedConfig, "read" | "fail" | "fault">;
-  readonly log: (line: string) => void;
-}
-
 /**
  * Wraps `encryptState`: reports an error as an invalid setting and continues the boot, because a reboot would
  * fail in the same way. The configuration contains secrets, so it is not saved on an unencrypted volume.
  */
 export function reportStateFault(
   task: Task,
-  { config, savedConfig, log }: StateReportDeps,
+  { config, savedConfig, log }: {
+    readonly config: Pick<ConfigStore, "ignore">;
+    readonly savedConfig: Pick<SavedConfig, "read" | "fail" | "fault">;
+    readonly log: (line: string) => void;
+  },
 ): Task {
   return handleFailure(task, async (error) => {
     const reason = messageOf(error);

@@ -30,14 +30,6 @@ export function openUevents(poller: FdPoller): UeventSocket {
   };
 }
 
-/** Dependencies of `udevdService`. */
-export interface UdevdDeps {
-  readonly open: () => UeventSocket;
-  readonly links: DeviceLinks;
-  readonly modules: Pick<KernelModules, "loadDriver" | "loadDrivers">;
-  readonly log: (line: string) => void;
-}
-
 /** Pause after an error, so that a permanent error does not cause a busy loop. */
 const FAULT_PAUSE_MS = 1_000;
 
@@ -46,7 +38,12 @@ const FAULT_PAUSE_MS = 1_000;
  * /dev/disk/by-* and /dev/serial/by-*. The kernel creates the device nodes (devtmpfs). The service runs
  * inside machined to save memory and space in the image. It is healthy when all events have been processed.
  */
-export function udevdService({ open, links, modules, log }: UdevdDeps): Service {
+export function udevdService({ open, links, modules, log }: {
+  readonly open: () => UeventSocket;
+  readonly links: DeviceLinks;
+  readonly modules: Pick<KernelModules, "loadDriver" | "loadDrivers">;
+  readonly log: (line: string) => void;
+}): Service {
   return {
     id: "udevd",
     run: inProcess(async (signal) => {

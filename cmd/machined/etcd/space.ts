@@ -69,15 +69,6 @@ function mib(bytes: number): string {
   return `${Math.ceil(bytes / 2 ** 20)} MiB`;
 }
 
-/** Dependencies of `SpaceRepair`. */
-export interface SpaceRepairDeps {
-  readonly access: Pick<EtcdAccess, "local" | "at">;
-  /** The flags of etcd in the configuration. */
-  readonly extraArgs: () => Readonly<Record<string, string>>;
-  /** Free space on the disk of the database. */
-  readonly availableBytes: () => number;
-}
-
 const IN_PROGRESS = "compacting and defragmenting it";
 /** Timeout for compacting or defragmenting a database of some gigabytes on a slow disk. */
 const REPAIR_MS = 10 * 60_000;
@@ -100,7 +91,15 @@ export class SpaceRepair {
   /** When the history was last compacted during this alarm, by the monotonic clock. */
   #compactedMs = -Infinity;
 
-  constructor(readonly deps: SpaceRepairDeps) {}
+  constructor(
+    readonly deps: {
+      readonly access: Pick<EtcdAccess, "local" | "at">;
+      /** The flags of etcd in the configuration. */
+      readonly extraArgs: () => Readonly<Record<string, string>>;
+      /** Free space on the disk of the database. */
+      readonly availableBytes: () => number;
+    },
+  ) {}
 
   /** Returns a warning while the alarm is active. Each call continues the repair in the background. */
   async check(signal: AbortSignal): Promise<string | undefined> {

@@ -42,8 +42,8 @@ import { STATIC_PODS_DIR } from "./kubelet_plan.ts";
 import {
   AdvertisedAddress,
   advertisedAddress,
-  type KubeletDeps,
   kubeletPods,
+  type KubeletPodsDeps,
   KubeletStaticPodController,
 } from "./kubelet_pods.ts";
 import {
@@ -262,7 +262,7 @@ export function podOf(
 /** Side effects of the controllers: files, kubelet, etcd, API server, network. */
 export interface KubernetesDeps {
   readonly secrets: SecretPlace;
-  readonly kubelet: KubeletDeps;
+  readonly kubelet: KubeletPodsDeps;
   readonly keys: EtcdKeys;
   readonly checkReady: CheckReady;
   readonly decideKubeletVerification: (signal: AbortSignal) => Promise<boolean>;

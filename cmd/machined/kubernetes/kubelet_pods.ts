@@ -138,7 +138,7 @@ export function advertisedAddress(proc = "/proc"): () => Promise<string | undefi
 }
 
 /** Dependencies of `KubeletStaticPodController`. */
-export interface KubeletDeps {
+export interface KubeletPodsDeps {
   /** Default: the API server never restarts because of its address. */
   readonly address?: Pick<AdvertisedAddress, "isReplaced">;
   /** Directory of the static pod manifests. */
@@ -163,7 +163,7 @@ export class KubeletStaticPodController implements Controller {
   /** Errors from creating the directories of pods. Each is logged once. */
   readonly #volumeFaults = new Set<string>();
 
-  constructor(readonly deps: KubeletDeps) {}
+  constructor(readonly deps: KubeletPodsDeps) {}
 
   async run(rt: ControllerRuntime): Promise<void> {
     for await (const pass of rt.passes()) {

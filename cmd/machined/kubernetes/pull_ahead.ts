@@ -20,13 +20,6 @@ import { messageOf } from "$lib/text/mod.ts";
 import type { Containers } from "../containers/containers.ts";
 import { isPodOf, isReady } from "./kubelet_pods.ts";
 
-/** Dependencies of `pullAhead`. */
-export interface PullAheadDeps {
-  readonly state: StateReader;
-  readonly images: Pick<CriImages, "pullImage">;
-  readonly log: (line: string) => void;
-}
-
 const POLL_MS = 2_000;
 /** Time limit for one image. */
 const PULL_MS = 30 * 60_000;
@@ -67,7 +60,11 @@ export function hostPodImages(
  * healthy, because the image of the kubelet is needed first.
  */
 export async function pullAhead(
-  { state, images, log }: PullAheadDeps,
+  { state, images, log }: {
+    readonly state: StateReader;
+    readonly images: Pick<CriImages, "pullImage">;
+    readonly log: (line: string) => void;
+  },
   signal: AbortSignal,
 ): Promise<void> {
   await until(state, KubernetesControlPlaneConfig, "system-manifests", signal);

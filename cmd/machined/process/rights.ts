@@ -1,4 +1,7 @@
-/** The privileges of each daemon: user, capabilities, system calls, files, memory. */
+/**
+ * The privileges of each daemon: user, capabilities, system calls, files, memory. The kernel enforces them. Each
+ * daemon also gives up permissions of the runtime, with `revokePermissions()` in its main.ts.
+ */
 import { UIDS } from "$lib/paths/mod.ts";
 import { NODE_FILES, type Role, roleCommand } from "$lib/role/mod.ts";
 import type { LandlockRules } from "$ffi/landlock.ts";
