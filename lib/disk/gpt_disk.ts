@@ -75,7 +75,7 @@ export async function writeGpt(disk: BlockFile, gpt: Gpt): Promise<void> {
   await disk.flush();
 }
 
-const NO_TABLE = "there is none";
+const NO_TABLE = "not found";
 
 /**
  * Reads the copy with its header in sector `own`. Returns a description of the problem when it is

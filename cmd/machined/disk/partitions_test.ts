@@ -110,7 +110,7 @@ Deno.test("preparePartitions() restores a damaged table from its other copy", as
   disk.bytes.fill(0, 512, 1024);
   const { lines } = await run(disk);
   assert.deepEqual(lines, [
-    "/dev/vda: restoring the partition table from its other copy: its first copy: there is none",
+    "/dev/vda: restoring the partition table from its other copy: its first copy: not found",
   ]);
   assert.equal((await readGpt(disk))?.fault, undefined);
 });

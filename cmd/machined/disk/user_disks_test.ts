@@ -24,12 +24,14 @@ class Bench implements AsyncDisposable {
   #shown = 0;
   constructor(readonly directory: string, readonly file: string, readonly path: string) {}
 
-  /** With `room` (MiB), writes fail with an I/O error after this amount. */
-  static async make(mib: number, content = "", room?: number): Promise<Bench> {
+  /** With `capacityMib`, writes fail with an I/O error after this amount. */
+  static async make(mib: number, content = "", capacityMib?: number): Promise<Bench> {
     const directory = await Deno.makeTempDir({ prefix: "user-disks-" });
     const store = `${directory}/store`;
     await Deno.mkdir(store);
-    if (room) mount({ source: "store", target: store, type: "tmpfs", data: `size=${room}m` });
+    if (capacityMib) {
+      mount({ source: "store", target: store, type: "tmpfs", data: `size=${capacityMib}m` });
+    }
     const file = `${store}/disk`;
     await Deno.writeTextFile(file, content);
     await Deno.truncate(file, mib * MIB);
@@ -155,10 +157,10 @@ rootTest(
       await disk.flush();
     }
     await bench.mount(bench.disk(0));
-    const said = bench.lines.join("\n");
-    assert.match(said, /restoring the partition table: its first copy: there is none/);
-    assert.match(said, /is partially formatted: creating the filesystem/);
-    assert.match(said, / is on /);
+    const logged = bench.lines.join("\n");
+    assert.match(logged, /restoring the partition table: its first copy: not found/);
+    assert.match(logged, /is partially formatted: creating the filesystem/);
+    assert.match(logged, / is on /);
   },
   missing,
 );
@@ -225,7 +227,7 @@ cluster: { controlPlane: { endpoint: "https://10.0.0.1:6443" } }
   ]);
 });
 
-Deno.test("mountDisks() ends when it is aborted while it waits for a disk", async () => {
+Deno.test("mountDisks() rejects when it is aborted while it waits for a disk", async () => {
   const abort = new AbortController();
   const unused = () => Promise.reject(new Error("the disk does not exist"));
   const mounting = mountDisks([{ device: "/dev/missing", partitions: [{ mountpoint: "/mnt" }] }], {
@@ -323,13 +325,13 @@ rootTest("mountDisks() refuses a second entry for the same disk by another name"
   await Deno.symlink(bench.path, device);
   const partitions = [{ size: 0, mountpoint: `${bench.directory}/1` }];
   await bench.mount(bench.disk(0), { device, partitions });
-  const said = bench.lines.join("\n");
-  assert.match(said, /\/0 is on \/dev\/loop\d+p1$/m);
+  const logged = bench.lines.join("\n");
+  assert.match(logged, /\/0 is on \/dev\/loop\d+p1$/m);
   assert.match(
-    said,
+    logged,
     /^Cannot mount machine\.disks\[1\]\.partitions\[0\] at .* the same disk as in machine\.disks\[0\]; list/m,
   );
-  assert.equal(said.match(/creating the filesystem/g)?.length, 1);
+  assert.equal(logged.match(/creating the filesystem/g)?.length, 1);
   await assert.rejects(Deno.writeTextFile(`${bench.directory}/1/file`, ""), /ead-only/);
 }, missing);
 
