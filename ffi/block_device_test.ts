@@ -59,7 +59,7 @@ rootTest("resizePartition() changes the size of a partition in the kernel", asyn
   await Deno.truncate(file, 32 << 20);
   const disk = (await output("losetup", ["-P", "-f", "--show", file])).trim();
   try {
-    // Some kernels cannot read partition tables.
+    // Adds the partition directly, because some kernels cannot read partition tables.
     await output("addpart", [disk, "1", "2048", "2048"]);
     const name = disk.slice("/dev/".length);
     const size = () => Deno.readTextFileSync(`/sys/block/${name}/${name}p1/size`).trim();

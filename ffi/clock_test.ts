@@ -65,7 +65,7 @@ function clockDifference(): bigint {
   return largest;
 }
 
-// The offset must be zero, since the clock belongs to this host.
+// The offset must be zero, because these calls change the real clock of the host.
 rootTest("stepClock() and slewClock() accept an offset of zero", () => {
   const before = clockDifference();
   stepClock(0n);

@@ -91,39 +91,43 @@ Deno.test("verityTarget() throws for a hash that is not hexadecimal", () => {
   assert.throws(() => verityTarget({ ...IMAGE, rootHash: "" }), TypeError);
 });
 
-rootTest("openVerity() reads valid blocks and fails for a changed one", async () => {
-  const dir = await Deno.makeTempDir({ prefix: "verity-" });
-  const blocks = 64;
-  try {
-    const path = `${dir}/image`;
-    await Deno.writeFile(path, new Uint8Array(blocks * 4096).fill(7));
-    const printed = await output("veritysetup", [
-      "format",
-      `--hash-offset=${blocks * 4096}`,
-      "--salt=0102",
-      path,
-      path,
-    ]);
-    const rootHash = /Root hash:\s+([0-9a-f]+)/.exec(printed)?.[1] ?? "";
-    {
-      using file = await Deno.open(path, { write: true });
-      await file.seek(4096 * 5, Deno.SeekMode.Start);
-      await file.write(new Uint8Array([8]));
-    }
-    using loop = attachLoop(path, { readOnly: true, autoclear: true });
-    const image = { device: loop.path, dataBlocks: blocks, rootHash, salt: "0102" };
-    const device = openVerity(`test-verity-${Deno.pid}`, image);
+rootTest(
+  "openVerity() returns a device that reads valid blocks and fails with EIO for a changed one",
+  async () => {
+    const dir = await Deno.makeTempDir({ prefix: "verity-" });
+    const blocks = 64;
     try {
-      using opened = await Deno.open(device.path());
-      const block = new Uint8Array(4096);
-      assert.equal(await opened.read(block), 4096);
-      assert.equal(block[0], 7);
-      await opened.seek(4096 * 5, Deno.SeekMode.Start);
-      await assert.rejects(opened.read(block), /os error 5/);
+      const path = `${dir}/image`;
+      await Deno.writeFile(path, new Uint8Array(blocks * 4096).fill(7));
+      const printed = await output("veritysetup", [
+        "format",
+        `--hash-offset=${blocks * 4096}`,
+        "--salt=0102",
+        path,
+        path,
+      ]);
+      const rootHash = /Root hash:\s+([0-9a-f]+)/.exec(printed)?.[1] ?? "";
+      {
+        using file = await Deno.open(path, { write: true });
+        await file.seek(4096 * 5, Deno.SeekMode.Start);
+        await file.write(new Uint8Array([8]));
+      }
+      using loop = attachLoop(path, { readOnly: true, autoclear: true });
+      const image = { device: loop.path, dataBlocks: blocks, rootHash, salt: "0102" };
+      const device = openVerity(`test-verity-${Deno.pid}`, image);
+      try {
+        using opened = await Deno.open(device.path());
+        const block = new Uint8Array(4096);
+        assert.equal(await opened.read(block), 4096);
+        assert.equal(block[0], 7);
+        await opened.seek(4096 * 5, Deno.SeekMode.Start);
+        await assert.rejects(opened.read(block), /os error 5/);
+      } finally {
+        device.remove();
+      }
     } finally {
-      device.remove();
+      await Deno.remove(dir, { recursive: true });
     }
-  } finally {
-    await Deno.remove(dir, { recursive: true });
-  }
-}, lacksDeviceMapper() ?? lacksProgram("veritysetup"));
+  },
+  lacksDeviceMapper() ?? lacksProgram("veritysetup"),
+);

@@ -31,7 +31,7 @@ function event(type: number, code: number, value: number): Uint8Array<ArrayBuffe
   return new Uint8Array(view.buffer);
 }
 
-Deno.test("powerButtonPressed() ignores other keys and releases", async () => {
+Deno.test("powerButtonPressed() ignores other keys and the release of the power key", async () => {
   await using poller = new FdPoller();
   const { readable, writable } = pipe(O.NONBLOCK);
   using _r = readable;
@@ -55,7 +55,7 @@ Deno.test("powerButtonPressed() resolves with false when the device is removed, 
   assert.equal(await powerButtonPressed(readable, poller), false);
 });
 
-Deno.test("anyPowerButtonPressed() waits for all devices, and rejects when none is left", async () => {
+Deno.test("anyPowerButtonPressed() resolves for a press on any device, closes all, and rejects if none opens", async () => {
   await using poller = new FdPoller();
   const dir = await Deno.makeTempDir();
   const paths = [`${dir}/keyboard`, `${dir}/button`];

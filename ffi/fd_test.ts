@@ -14,11 +14,11 @@ layoutTest(
   },
 );
 
-Deno.test("Fd.open() throws an error with the path of a missing file", () => {
+Deno.test("Fd.open() throws ENOENT for a missing file", () => {
   assert.throws(() => Fd.open("/nowhere"), (error) => isSyscallError(error, "ENOENT"));
 });
 
-Deno.test("Fd reads what it wrote, and using closes it", async () => {
+Deno.test("Fd writes and reads a file, can be closed twice, and has no number afterwards", async () => {
   const path = await Deno.makeTempFile();
   {
     using file = Fd.open(path, O.WRONLY | O.TRUNC);
@@ -34,7 +34,7 @@ Deno.test("Fd reads what it wrote, and using closes it", async () => {
   await Deno.remove(path);
 });
 
-Deno.test("Fd is not inherited by child processes", () => {
+Deno.test("Fd.open() sets O_CLOEXEC", () => {
   using file = Fd.open("/dev/null");
   const info = Deno.readTextFileSync(`/proc/self/fdinfo/${file.number}`);
   const flags = Number.parseInt(/flags:\s*(\d+)/.exec(info)?.[1] ?? "0", 8);

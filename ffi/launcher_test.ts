@@ -261,8 +261,7 @@ rootTest("launch() sets limits and the OOM score", async () => {
   const args = ["-c", "read go; ulimit -n; cat /proc/self/oom_score_adj"];
   await withLaunched({
     args,
-    // Works also on hosts where root has no CAP_SYS_RESOURCE, which processes of the same user do
-    // not need.
+    // Setting the limits of a process of the same user needs no CAP_SYS_RESOURCE, which root lacks on some hosts.
     privileges: { uid: 0, gid: 0 },
     rlimits: { NOFILE: { soft: 77, hard: 77 } },
     oomScoreAdj: 500,
@@ -272,7 +271,7 @@ rootTest("launch() sets limits and the OOM score", async () => {
   });
 }, missing);
 
-rootTest("launch() throws an error with the failed call", async () => {
+rootTest("launch() rejects with the errno and the path of the failed call", async () => {
   await assert.rejects(shell("true", { path: "/nowhere" }), {
     name: "SyscallError",
     code: "ENOENT",
@@ -285,7 +284,7 @@ rootTest("launch() throws an error with the failed call", async () => {
   }
 }, missing);
 
-rootTest("launch() kills the program when its limits cannot be set", async () => {
+rootTest("launch() kills the program when it cannot be moved into its cgroup", async () => {
   const dir = await Deno.makeTempDir();
   await Deno.chmod(dir, 0o777);
   // A failed launch() closes stdin, so a program that is still running would continue.

@@ -23,7 +23,7 @@ const c = libc({
   closeOnThread: { name: "close", parameters: ["i32"], result: "i32", nonblocking: true },
   // off_t lseek(int fd, off_t offset, int whence)
   lseek: { parameters: ["i32", "i64", "i32"], result: "i64" },
-  // int abs(int j), long labs(long j): C's own way to any result
+  // int abs(int j), long labs(long j): they let the test choose the result
   abs: { parameters: ["i32"], result: "i32" },
   labs: { parameters: ["i64"], result: "i64" },
   // void *mmap(void *addr, size_t length, int prot, int flags, int fd, off_t offset)

@@ -50,7 +50,7 @@ mountTest(
 );
 
 mountTest(
-  "whileMounted() unmounts, and rejects with the error of its work",
+  "whileMounted() unmounts, and returns the result or the error of its callback",
   `const request = { source: "tmpfs", target: dir, type: "tmpfs" };
    const given = await whileMounted(request, async () => "given");
    const failure = await whileMounted(request, async () => {
@@ -148,7 +148,7 @@ mountTest(
   { busy: "EBUSY", left: 0 },
 );
 
-Deno.test("unmount() throws an error with the path when nothing is mounted there", () => {
+Deno.test("unmount() throws an error with the path when the mount point does not exist", () => {
   assert.throws(() => unmount("/nowhere"), { syscall: "umount2", subject: "/nowhere" });
 });
 
@@ -226,6 +226,6 @@ rootTest("growXfs() grows the filesystem to the size of the device", async () =>
   }
 }, lacksXfs() ?? lacksPath("/dev/loop-control") ?? lacksProgram("mkfs.xfs", "unshare"));
 
-Deno.test("growXfs() throws ENOTTY with the path of another filesystem", () => {
+Deno.test("growXfs() throws ENOTTY with the path when the filesystem is not XFS", () => {
   assert.throws(() => growXfs("/proc", MIB), { code: "ENOTTY", subject: "/proc" });
 });

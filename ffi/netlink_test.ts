@@ -13,7 +13,7 @@ layoutTest("SOCKADDR_NL and NETLINK", ["sys/socket.h", "linux/netlink.h"], {
   "NETLINK_GENERIC": NETLINK.GENERIC,
 });
 
-/** struct nlmsghdr and a body of zeros request a dump. */
+/** Returns a netlink request: struct nlmsghdr followed by `body`. */
 function request(type: number, flags: number, body: Uint8Array): Uint8Array<ArrayBuffer> {
   const view = new DataView(new ArrayBuffer(16 + body.length));
   view.setUint32(0, view.byteLength, true);
@@ -95,7 +95,7 @@ rootTest("NetlinkSocket receives uevents as NUL-separated text", async () => {
   assert.ok(texts.includes("ACTION=add"));
 }, lacksProgram("unshare", "ip"));
 
-rootTest("NetlinkSocket throws EPERM when a multicast group is not allowed", async () => {
+rootTest("NetlinkSocket throws EPERM for receiveBufferBytes without CAP_NET_ADMIN", async () => {
   const result = await inOwnProcess(
     `import { NetlinkSocket } from "$ffi/netlink.ts";
      let code; try { new NetlinkSocket("ROUTE", { receiveBufferBytes: 4096 }).close(); }

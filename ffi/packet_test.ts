@@ -145,7 +145,7 @@ linkTest(
 linkTest(
   "UdpSocket with a device receives only from that device",
   `await ip("addr", "add", "10.0.0.1/24", "dev", "left"); await ip("link", "set", "lo", "up");
-   // Both ends of the link are this host's, so it drops them as spoofed by default.
+   // Both ends of the link are on this host, so by default the kernel drops the packets as spoofed.
    for (const name of ["all", "right"]) {
      Deno.writeTextFileSync("/proc/sys/net/ipv4/conf/" + name + "/accept_local", "1");
      Deno.writeTextFileSync("/proc/sys/net/ipv4/conf/" + name + "/rp_filter", "0");

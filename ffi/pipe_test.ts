@@ -17,7 +17,7 @@ Deno.test("makeFifo() reads from several writers until finish()", async () => {
   await Deno.remove(directory, { recursive: true });
 });
 
-Deno.test("cut() ends the stream after the data in the pipe, while a writer is open", async () => {
+Deno.test("Fifo.cut() ends the stream after the data in the pipe, while a writer is open", async () => {
   const directory = await Deno.makeTempDir();
   const path = `${directory}/out`;
   await using poller = new FdPoller();
@@ -31,7 +31,7 @@ Deno.test("cut() ends the stream after the data in the pipe, while a writer is o
   await Deno.remove(directory, { recursive: true });
 });
 
-Deno.test("makeFifo() throws an error with the path of an existing file", async () => {
+Deno.test("makeFifo() throws EEXIST for an existing file", async () => {
   const path = await Deno.makeTempFile();
   await using poller = new FdPoller();
   assert.throws(

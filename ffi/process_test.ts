@@ -49,7 +49,7 @@ Deno.test("kill() throws ESRCH when there is no such process", () => {
   assert.throws(() => kill(2 ** 30, 0), { code: "ESRCH", subject: String(2 ** 30) });
 });
 
-Deno.test("prctl() returns a flag and throws EINVAL for an invalid value", () => {
+Deno.test("prctl() reads no_new_privs and throws EINVAL for an invalid value", () => {
   assert.equal(prctl("GET_NO_NEW_PRIVS"), 0);
   assert.throws(() => prctl("CAPBSET_READ", 1000), { code: "EINVAL", subject: "CAPBSET_READ" });
 });
@@ -66,7 +66,7 @@ function coreLimit(): string[] {
   return /^Max core file size +(\S+) +(\S+)/m.exec(limits)!.slice(1);
 }
 
-Deno.test("setLimit() sets the soft and hard limit, and no limit for Infinity", () => {
+Deno.test("setLimit() changes the soft limit and keeps the given hard limit", () => {
   const [soft, hard] = coreLimit().map((text) => text === "unlimited" ? Infinity : Number(text));
   setLimit("CORE", { soft: 0, hard: hard! }, Deno.pid);
   assert.deepEqual(coreLimit(), ["0", hard === Infinity ? "unlimited" : String(hard)]);
@@ -126,8 +126,11 @@ const sleep = (ms: number) => new Promise((done) => setTimeout(done, ms));
 `;
 const missing = lacksPath("/bin/sh");
 
-testUnless(missing, "Reaper reaps orphans but no process in its list", async () => {
-  const result = await inOwnProcess<Record<string, number>>(`${HEAD}
+testUnless(
+  missing,
+  "Reaper reaps orphans but not the children that are registered as its own",
+  async () => {
+    const result = await inOwnProcess<Record<string, number>>(`${HEAD}
     let reaped = 0, stolen = 0;
     Deno.addSignalListener("SIGCHLD", () => { reaped += reaper.reap(); });
     const rounds = Array.from({ length: 40 }, () =>
@@ -137,8 +140,9 @@ testUnless(missing, "Reaper reaps orphans but no process in its list", async () 
     for (let i = 0; i < 3_000 && reaped < 400; i++) { await sleep(20); reaped += reaper.reap(); }
     console.log(JSON.stringify({ reaped, stolen, zombies: zombies(), own: own.size }));
     Deno.exit(0);`);
-  assert.deepEqual(result, { reaped: 400, stolen: 0, zombies: 0, own: 0 });
-});
+    assert.deepEqual(result, { reaped: 400, stolen: 0, zombies: 0, own: 0 });
+  },
+);
 
 testUnless(missing, "Reaper reaps nothing during hold()", async () => {
   const result = await inOwnProcess(`${HEAD}

@@ -26,7 +26,7 @@ Deno.test("writeFileDurable() replaces content and mode, and leaves no temporary
     assert.deepEqual(names(dir), ["config"]);
   }));
 
-Deno.test("writeFileDurable() keeps the old file and leaves no temporary file when it fails", () =>
+Deno.test("writeFileDurable() leaves no temporary file when it fails", () =>
   withDir(async (dir) => {
     await Deno.mkdir(`${dir}/config`);
     await assert.rejects(writeFileDurable(`${dir}/config`, "x"), { code: "EISDIR" });

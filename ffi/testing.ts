@@ -10,7 +10,7 @@ import { check, libc } from "./libc.ts";
 
 type Body = (t: Deno.TestContext) => void | Promise<void>;
 
-/** Abilities of this host. */
+/** Whether the tests run as root, and the installed C compiler. */
 const host = {
   root: Deno.uid() === 0,
   compiler: ["cc", "gcc", "clang"].find((name) => hasProgram(name)),
@@ -138,7 +138,7 @@ const c = libc({
   setns: { parameters: ["i32", "i32"], result: "i32" },
 });
 
-/** Namespaces. FS is the working directory, root directory and umask of a thread. */
+/** Flags of unshare(2). FS is the working directory, root directory and umask of a thread. */
 export const CLONE = {
   FS: 0x200,
   NEWNS: 0x20000,
@@ -155,10 +155,7 @@ export function unshareThread(...kinds: (keyof typeof CLONE)[]): void {
   check("unshare", c.symbols.unshare(flags), kinds.join(" "));
 }
 
-/**
- * Moves this thread into the namespace at `path`, such as /proc/1/ns/net. @throws {SyscallError}
- * EINVAL.
- */
+/** Moves this thread into the namespace at `path`, such as /proc/1/ns/net. @throws {SyscallError} EINVAL. */
 export function enterNamespace(path: string): void {
   using namespace = Fd.open(path);
   check("setns", c.symbols.setns(namespace.number, 0), path);

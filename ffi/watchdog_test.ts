@@ -13,7 +13,7 @@ Deno.test("Watchdog.arm() throws ENOENT without a watchdog", () => {
   assert.throws(() => Watchdog.arm("/dev/nowhere"), { code: "ENOENT", subject: "/dev/nowhere" });
 });
 
-Deno.test("Watchdog throws ENOTTY for another device", async () => {
+Deno.test("Watchdog.feed() throws ENOTTY for a file that is not a watchdog", async () => {
   const path = await Deno.makeTempFile();
   using watchdog = Watchdog.arm(path);
   assert.throws(() => watchdog.feed(), { syscall: "ioctl WDIOC_KEEPALIVE", code: "ENOTTY" });

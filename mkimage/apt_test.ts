@@ -10,7 +10,7 @@ const missing = (await Promise.all(
 )).flat();
 
 Deno.test({
-  name: "aptGet() waits while another process holds the lock, and names it" +
+  name: "aptGet() waits while another process holds the lock, and names that process" +
     (missing.length === 0 ? "" : ` (needs ${missing.join(" and ")})`),
   ignore: missing.length > 0,
   async fn() {
@@ -30,11 +30,11 @@ Deno.test({
     // The line feed may come in a second chunk.
     assert.match(new TextDecoder().decode((await reader.read()).value), /^held/);
 
-    const said: string[] = [];
+    const output: string[] = [];
     let released = false;
     const update = aptGet(["update"], {
       say(line) {
-        said.push(line);
+        output.push(line);
         setTimeout(async () => {
           released = true;
           await holder.stdin.close();
@@ -50,7 +50,7 @@ Deno.test({
     await update;
     assert.equal(released, true);
     const text = `waiting for process ${holder.pid} (python3), which holds the package lock`;
-    assert.deepEqual(said.map((line) => line.replace(/ \(\d+ s\)$/, "")), [text]);
+    assert.deepEqual(output.map((line) => line.replace(/ \(\d+ s\)$/, "")), [text]);
     await reader.cancel();
     await holder.status;
   },
@@ -105,9 +105,9 @@ Deno.test({
       args: ["run", "-A", join(ROOT, "mkimage", "setup.ts"), "cluster"],
       env: { PATH: bin, MKIMAGE_CACHE: join(scratch.path, "cache") },
     }).output();
-    const said = new TextDecoder().decode(stderr);
-    assert.match(said, /^setup: installing .*zstd/m);
-    assert.match(said, /^setup: this host has what it needs for cluster$/m);
+    const output = new TextDecoder().decode(stderr);
+    assert.match(output, /^setup: installing .*zstd/m);
+    assert.match(output, /^setup: this host has what it needs for cluster$/m);
     assert.equal(await Deno.readTextFile(calls), "disable --now docker-registry\n");
     assert.equal(code, 0);
   },

@@ -71,7 +71,7 @@ Deno.test("parseStanza() returns version, hash and dependencies", () => {
   assert.throws(() => parseStanza("x", ""), /apt-cache shows no version or no hash/);
 });
 
-Deno.test("downloadSnapshot() downloads the file for amd64 of a version", async () => {
+Deno.test("downloadSnapshot() downloads the amd64 file of a package version", async () => {
   await using scratch = await Scratch.make();
   const paths: string[] = [];
   await using server = Deno.serve({ port: 0, hostname: "127.0.0.1", onListen: () => {} }, (r) => {
@@ -103,7 +103,7 @@ Deno.test("downloadSnapshot() repeats requests while the server is busy", async 
   assert.equal(requests, 4);
 });
 
-Deno.test("downloadSnapshot() stops when the server sends nothing", async () => {
+Deno.test("downloadSnapshot() times out when the server sends nothing", async () => {
   await using scratch = await Scratch.make();
   using silent = Deno.listen({ hostname: "127.0.0.1", port: 0 });
   const url = `http://127.0.0.1:${silent.addr.port}`;

@@ -3,21 +3,21 @@ import { bundle, WORKERS } from "./bundle.ts";
 import { Scratch } from "./testing.ts";
 
 const SOURCE = `
-const told: string[] = [];
+const calls: string[] = [];
 class Thing {
   constructor(readonly name: string) {}
-  use() { told.push("use " + this.name); }
-  [Symbol.dispose]() { told.push("end " + this.name); }
-  async [Symbol.asyncDispose]() { told.push("end " + this.name); }
+  use() { calls.push("use " + this.name); }
+  [Symbol.dispose]() { calls.push("end " + this.name); }
+  async [Symbol.asyncDispose]() { calls.push("end " + this.name); }
 }
 function once() { using thing = new Thing("once"); thing.use(); }
 async function later() { await using thing = await Promise.resolve(new Thing("later")); thing.use(); }
 once();
 await later();
-console.log(told.join(", "));
+console.log(calls.join(", "));
 `;
 
-Deno.test("bundle() keeps the disposal of a variable that is used once", async () => {
+Deno.test("bundle() still disposes a `using` variable that is referenced only once", async () => {
   await using scratch = await Scratch.make();
   const [entry, output] = [`${scratch.path}/entry.ts`, `${scratch.path}/entry.js`];
   await Deno.writeTextFile(entry, SOURCE);

@@ -37,7 +37,7 @@ Deno.test("cpioArchive() creates an archive that cpio lists, with fixed owner an
   assert.match(listing, /5, +1 .*console/);
 });
 
-Deno.test("readCpio() throws for a truncated archive and for other files", () => {
+Deno.test("readCpio() throws for a truncated archive and for data that is not an archive", () => {
   const whole = concat([...cpioArchive(ENTRIES, 0)]);
   assert.throws(() => [...readCpio(whole.subarray(0, 240))], SyntaxError);
   assert.throws(() => [...readCpio(text("x".repeat(200)))], /no header at byte 0/);

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { cutDenort } from "./executables.ts";
 
-Deno.test("cutDenort() returns the data before the appended part", () => {
+Deno.test("cutDenort() removes the appended data, whose length is in the last 8 bytes", () => {
   const file = new Uint8Array(10 + 20);
   file.fill(7, 0, 10);
   new DataView(file.buffer).setBigUint64(22, 20n, true);

@@ -29,8 +29,8 @@ Deno.test("systemContainerdConfig() disables the Kubernetes plugins", () => {
   assert.match(systemContainerdConfig(), /^version = 3\n[^]*"io\.containerd\.grpc\.v1\.cri"/);
 });
 
-Deno.test("criContainerdConfig() pulls images with the transfer service", () => {
-  // With any of these settings, containerd pulls images in the old way, which reads other settings.
+Deno.test("criContainerdConfig() keeps the CRI enabled and has no setting that bypasses the transfer service", () => {
+  // With any of these settings, containerd bypasses the transfer service and pulls images itself.
   const text = criContainerdConfig();
   assert.doesNotMatch(
     text,

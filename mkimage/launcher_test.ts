@@ -16,11 +16,11 @@ for (
     await Deno.utime(path, packagedAt, packagedAt);
     await Deno.writeTextFile(source, "");
     await Deno.utime(source, 2_000, 2_000);
-    const said: string[] = [];
-    await writeLauncher(path, [source], (line) => said.push(line));
+    const logged: string[] = [];
+    await writeLauncher(path, [source], (line) => logged.push(line));
     const text = await Deno.readTextFile(path);
     assert.equal(text.includes("# Runs talosctl from its sources."), replaced);
-    assert.equal(said.length, replaced ? 1 : 0);
+    assert.equal(logged.length, replaced ? 1 : 0);
     await Deno.remove(root, { recursive: true });
   });
 }

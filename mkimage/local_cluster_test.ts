@@ -17,7 +17,7 @@ Deno.test("clusterFlags() returns the flags that identify the cluster", () => {
 });
 
 for (
-  const [args, parses, code, printed] of [
+  const [args, exitCode, code, printed] of [
     [["--masters=3"], 0, undefined, []],
     [["--master=3"], 1, 1, ["cluster create --master=3 --help"]],
     [["--help"], 0, 0, ["cluster create --help --help"]],
@@ -27,7 +27,7 @@ for (
     const seen: string[] = [];
     const run: Parameters<typeof checkUpFlags>[1] = (words, { quiet = false } = {}) => {
       if (!quiet) seen.push(words.join(" "));
-      return Promise.resolve(parses);
+      return Promise.resolve(exitCode);
     };
     assert.equal(await checkUpFlags(args, run), code);
     assert.deepEqual(seen, printed);
@@ -113,7 +113,7 @@ for (
   });
 }
 
-Deno.test("waitForTalosctl() terminates talosctl together with this process", async () => {
+Deno.test("waitForTalosctl() terminates the child when this process gets SIGTERM", async () => {
   const module = new URL("local_cluster.ts", import.meta.url);
   const code = `
     import { waitForTalosctl } from "${module}";

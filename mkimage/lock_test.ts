@@ -26,7 +26,7 @@ Deno.test("formatLock() sorts entries, and parseLock() reads them", () => {
   assert.ok(text.indexOf('"a"') < text.indexOf('"b"'));
 });
 
-Deno.test("parseLock() throws an error with the missing entry", () => {
+Deno.test("parseLock() throws an error that names the missing or invalid entry", () => {
   assert.throws(() => parseLock("{}"), /"kernels" is missing/);
   assert.throws(() => parseLock(JSON.stringify({ ...LOCK, pypi: undefined })), /pypi is missing/);
   const broken = { ...LOCK, npm: { deno: { version: "1", sha256: "short" } } };

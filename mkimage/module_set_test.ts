@@ -21,7 +21,7 @@ Deno.test("parseModuleInfo() returns dependencies and aliases", () => {
   });
 });
 
-Deno.test("parseModuleInfo() returns soft dependencies that come before, not after", () => {
+Deno.test("parseModuleInfo() returns the pre: soft dependencies and ignores the post: ones", () => {
   const before = (softdep: string) => parseModuleInfo(moduleWith([`softdep=${softdep}`])).before;
   assert.deepEqual(before("pre: crc32c"), ["crc32c"]);
   assert.deepEqual(before("pre: a b post: c"), ["a", "b"]);
@@ -96,11 +96,11 @@ Deno.test("indexModules() includes dependencies and leaves out built-in modules"
   ]);
   assert.deepEqual(index.modules.virtio_ring?.depends, ["virtio"]);
   assert.deepEqual(index.modules.virtio_pci?.aliases, ["pci:v1AF4*"]);
-  assert.deepEqual(index.modules.xfs?.aliases, [], "a file system is no device");
+  assert.deepEqual(index.modules.xfs?.aliases, [], "only device aliases are kept");
   assert.deepEqual(index.always, ["xfs"]);
 });
 
-Deno.test("requestIndex() lists the files to load for module names and aliases, except those of devices", async () => {
+Deno.test("requestIndex() lists the files to load for each module name and each alias that is not a device alias", async () => {
   await using scratch = await Scratch.make();
   const modules = await kernel(scratch);
   const text = await requestIndex(modules, await indexModules(modules, ["virtio-pci", "xfs"], []));
@@ -130,7 +130,7 @@ Deno.test("EARLY_MODULES starts with the watchdog", () => {
   assert.equal(EARLY_MODULES[0], "i6300esb");
 });
 
-Deno.test("allowedModules() has the filesystems and protocols of pod volumes, which no device announces", () => {
+Deno.test("allowedModules() has the filesystems and protocols of pod volumes", () => {
   const modules = allowedModules();
   for (
     const name of [

@@ -77,7 +77,7 @@ Deno.test("portableFile() fails when it is truncated, and a complete one works a
   assert.equal((await start(path, { HOME: scratch.path })).code, 0);
 });
 
-Deno.test("portableFile() without a home directory fails with the missing variable", async () => {
+Deno.test("portableFile() fails and names the variables when XDG_CACHE_HOME and HOME are unset", async () => {
   await using scratch = await Scratch.make();
   const { code, err } = await start(await portable(scratch), {});
   assert.equal(code, 1);

@@ -46,7 +46,7 @@ Deno.test("spdxDocument() is equal for equal builds", () => {
   assert.equal(spdxDocument(OPTIONS), spdxDocument(OPTIONS));
 });
 
-Deno.test("spdxDocument() has another namespace when only the packages differ", () => {
+Deno.test("spdxDocument() has a different documentNamespace when only the packages differ", () => {
   const [all, fewer] = [OPTIONS.inputs, OPTIONS.inputs.slice(1)]
     .map((inputs) => JSON.parse(spdxDocument({ ...OPTIONS, inputs })).documentNamespace);
   assert.notEqual(all, fewer);

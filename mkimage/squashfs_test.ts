@@ -39,7 +39,8 @@ Deno.test({
 });
 
 Deno.test({
-  name: "makeSquashfs() creates a smaller image with the same files if it compresses",
+  name:
+    "makeSquashfs() creates a smaller image with the same files when it is given a compression cache",
   ignore,
   async fn() {
     await using scratch = await Scratch.make();

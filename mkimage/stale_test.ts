@@ -2,9 +2,9 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { buildOnce, newestSource, oldestOf, withOutputLock } from "./stale.ts";
 
-Deno.test("newestSource() considers only sources of the image", async () => {
+Deno.test("newestSource() ignores tests and the sources of talosctl", async () => {
   const directory = await Deno.makeTempDir();
-  // Only directories of the working copy count.
+  // The directory "testing" is above the working copy, so it must not exclude the sources.
   const root = `${directory}/testing/talos`;
   await Deno.mkdir(`${root}/cmd/apid`, { recursive: true });
   await Deno.mkdir(`${root}/cmd/talosctl`, { recursive: true });
@@ -32,27 +32,27 @@ Deno.test("oldestOf() returns the earliest time, or undefined if a file is missi
   await Deno.remove(root, { recursive: true });
 });
 
-Deno.test("buildOnce() builds the image once if two processes need it at the same time", async () => {
+Deno.test("buildOnce() builds the image once when two calls run at the same time", async () => {
   const directory = await Deno.makeTempDir({ prefix: "stale-test-" });
-  const said: string[] = [];
+  const logged: string[] = [];
   const reasons: string[] = [];
   const options = {
     lock: join(directory, "lock"),
     reason: () => Promise.resolve(reasons.length === 0 ? "there is no image" : undefined),
     async build(reason: string) {
-      // The other process has to wait until this one has finished.
-      while (said.length === 0) await new Promise((resolve) => setTimeout(resolve, 10));
+      // Hold the lock until the other call reports that it is waiting.
+      while (logged.length === 0) await new Promise((resolve) => setTimeout(resolve, 10));
       reasons.push(reason);
     },
-    say: (line: string) => void said.push(line),
+    say: (line: string) => void logged.push(line),
   };
   await Promise.all([buildOnce(options), buildOnce(options)]);
   assert.deepEqual(reasons, ["there is no image"]);
-  assert.deepEqual(said, ["waiting for another build of the image"]);
+  assert.deepEqual(logged, ["waiting for another build of the image"]);
   await Deno.remove(directory, { recursive: true });
 });
 
-Deno.test("withOutputLock() lets a build wait for another one in the same directory", async () => {
+Deno.test("withOutputLock() serializes builds only when they have the same output directory", async () => {
   const cache = await Deno.makeTempDir({ prefix: "stale-test-" });
   const [output, link] = [join(cache, "dist"), join(cache, "link")];
   await Deno.symlink(output, link);

@@ -35,8 +35,6 @@ export function moduleWith(entries: readonly string[]): Uint8Array<ArrayBuffer> 
   return bytes;
 }
 
-/** EFI programs for tests. */
-
 /**
  * Returns a small EFI program with one section, space for `free` more section headers, and
  * `symbols` bytes after the section.

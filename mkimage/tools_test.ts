@@ -31,7 +31,7 @@ for (
     ["linux, x86_64, no apt-get", "linux", "x86_64", false],
   ] as const
 ) {
-  Deno.test(`requireBuildHost() says where to build images instead of on ${facts}`, async () => {
+  Deno.test(`requireBuildHost() rejects the host (${facts}) and names the supported ones`, async () => {
     await assert.rejects(requireBuildHost({ os, arch }, () => Promise.resolve(hasApt)), {
       message: `Cannot build images on this host (${facts}): use Debian or Ubuntu on an amd64 ` +
         "processor, for example in a virtual machine or a container",
@@ -39,7 +39,7 @@ for (
   });
 }
 
-Deno.test("requireNamespaces() names the setting with which Ubuntu forbids them", async () => {
+Deno.test("requireNamespaces() names Ubuntu's sysctl when unshare fails for a non-root user", async () => {
   const reason = "unshare: write failed /proc/self/uid_map: Operation not permitted";
   const fail = () => Promise.reject(new ProgramError("unshare", 1, reason));
   await assert.rejects(
@@ -83,7 +83,7 @@ Deno.test("unpackIntoCache() unpacks a program once, and keeps nothing of a fail
     await assert.rejects(unpackIntoCache({ ...program, unpack: fail }), /no space/);
     const names = async () => (await Array.fromAsync(Deno.readDir(cache))).map(({ name }) => name);
     assert.deepEqual(await names(), ["locks"]);
-    // A killed process left this.
+    // Leftover of a process that was killed while unpacking.
     await Deno.mkdir(`${cache}/.go-half/go`, { recursive: true });
     let count = 0;
     const unpack = async (work: string) => {

@@ -94,7 +94,7 @@ Deno.test("verifyImage() reports the checks of a valid image", async () => {
   ]);
 });
 
-Deno.test("verifyImage() accepts the key with other line ends or a comment", async () => {
+Deno.test("verifyImage() accepts the key with other line endings or a comment", async () => {
   await using scratch = await Scratch.make();
   const key = await publicKeyOf(await makeImage(scratch.path));
   for (const pem of [key.replaceAll("\n", "\r\n"), key.trimEnd(), `Release key\n${key}`]) {
@@ -151,7 +151,7 @@ Deno.test("verifyImage() detects a flipped bit in the compressed parts of the in
   await verifyImage(scratch.path, undefined, quiet);
 });
 
-Deno.test("verifyImage() rejects a truncated image, another key and an unsigned file", async () => {
+Deno.test("verifyImage() rejects a truncated image, another key, an unsigned file and an unsigned symlink", async () => {
   await using scratch = await Scratch.make();
   await makeImage(scratch.path);
   const other = await makeKeys(join(scratch.path, "other"));

@@ -14,7 +14,7 @@ function sample(blocks: number): Uint8Array<ArrayBuffer> {
   return bytes;
 }
 
-// One block, one full level, one block more, and three levels.
+// A hash block holds 128 hashes, so 129 data blocks need two levels and 16,385 need three.
 for (const blocks of [1, 2, 128, 129, 16_385]) {
   Deno.test({
     name: `verityTree() of ${blocks} blocks equals that of veritysetup (needs veritysetup)`,
@@ -24,18 +24,18 @@ for (const blocks of [1, 2, 128, 129, 16_385]) {
       const file = join(scratch.path, "image");
       const data = sample(blocks);
       await Deno.writeFile(file, data);
-      const said = await run("/usr/sbin/veritysetup", [
+      const output = await run("/usr/sbin/veritysetup", [
         ...["format", file, file, "--hash-offset", String(data.length), "--salt", SALT],
         ...["--uuid", UUID, "--data-blocks", String(blocks)],
       ]);
       const { appendix, verity } = verityTree(data, { saltHex: SALT, uuidHex: UUID });
-      assert.equal(verity.rootHash, /Root hash:\s+(\S+)/.exec(said)?.[1]);
+      assert.equal(verity.rootHash, /Root hash:\s+(\S+)/.exec(output)?.[1]);
       assert.equal(sha256(await Deno.readFile(file)), sha256(concat([data, appendix])));
     },
   });
 }
 
-Deno.test("verityTree() has another root hash for each changed byte", () => {
+Deno.test("verityTree() returns a different root hash when a byte of any block changes", () => {
   const data = sample(3);
   const root = () => verityTree(data, { saltHex: SALT, uuidHex: UUID }).verity.rootHash;
   const before = root();
@@ -53,7 +53,7 @@ Deno.test("verityTree() throws for incomplete blocks", () => {
   assert.throws(() => verityTree(new Uint8Array(0), options), RangeError);
 });
 
-Deno.test("padToBlock() adds zeros only to an incomplete block", () => {
+Deno.test("padToBlock() extends only an incomplete block to the block size", () => {
   assert.equal(padToBlock(new Uint8Array(1)).length, BLOCK_BYTES);
   assert.equal(padToBlock(new Uint8Array(BLOCK_BYTES)).length, BLOCK_BYTES);
 });

@@ -18,7 +18,7 @@ Deno.test("zstdCached() gives the bytes that zstd gives on one core", async () =
   assert.equal(sha256(await unzstd(compressed!)), sha256(bytes));
 });
 
-Deno.test("zstdCached() compresses each input once and removes results of more than a month ago", async () => {
+Deno.test("zstdCached() compresses each input once and does not reuse results older than a month", async () => {
   await using scratch = await Scratch.make();
   const inputs = Array.from({ length: 100 }, (_, i) => new TextEncoder().encode(`input ${i % 70}`));
   const first = await zstdCached(inputs, 1, scratch.path);

@@ -1,7 +1,7 @@
 /**
- * The wire of the 0.9 API, name by name and number by number: `wire.txt` lists every service, message,
- * enum and field, and `more.txt` what this release adds; the descriptors in `gen/` must say exactly the
- * same. What is added has a name and a number of its own, so a client of 0.9 never notices.
+ * Tests wire compatibility with the Talos 0.9 API. `wire.txt` lists every service, message, enum and field of
+ * 0.9, and `more.txt` lists the additions of this release. The descriptors in `gen/` must match both lists.
+ * Additions use new names and numbers, so they do not affect 0.9 clients.
  */
 import type { DescEnum, DescFile, DescMessage, DescService } from "@bufbuild/protobuf";
 import assert from "node:assert/strict";
@@ -33,7 +33,7 @@ const FILES: readonly DescFile[] = [
   file_time_time,
 ];
 
-/** The facts of a list, by file: `service X.M: in -> out`, `field M 1 name: type`, `enum E: A=0`. */
+/** Returns the declarations in a list by proto file, such as `Service Method: In -> Out` or `Message 1 name: type`. */
 async function expected(list: string): Promise<Map<string, string[]>> {
   const files = new Map<string, string[]>();
   let facts: string[] = [];
@@ -85,7 +85,7 @@ function messageFacts(message: DescMessage): string[] {
   ];
 }
 
-/** A field's type as protobuf writes it. */
+/** Returns a field's type in .proto syntax. */
 function typeOf(field: DescMessage["fields"][number]): string {
   const type = field.message?.typeName ?? field.enum?.typeName;
   return type ?? SCALARS[field.scalar ?? 0] ?? "unknown";
@@ -118,16 +118,16 @@ Deno.test("wire.txt, more.txt and the descriptors name the same files", () => {
 for (const file of FILES) {
   Deno.test(`descriptors of ${file.name} match wire.txt and more.txt`, () => {
     const facts = [...wire.get(file.name) ?? [], ...more.get(file.name) ?? []];
-    // The head of a message that is in both lists is one fact.
+    // A message or service that is in both lists counts once.
     assert.deepEqual(factsOf(file).toSorted(), [...new Set(facts)].toSorted());
   });
 
-  Deno.test(`more.txt reuses no name and no number of 0.9 in ${file.name}`, () => {
+  Deno.test(`more.txt reuses no method name and no field number of 0.9 in ${file.name}`, () => {
     const place = (fact: string) => /^(\S+ \d+) |^(\S+ \S+): /.exec(fact)?.[0] ?? fact;
     const taken = new Set((wire.get(file.name) ?? []).map(place));
-    const again = (more.get(file.name) ?? []).filter((fact) =>
+    const reused = (more.get(file.name) ?? []).filter((fact) =>
       taken.has(place(fact)) && !/^(service|message) /.test(fact)
     );
-    assert.deepEqual(again, []);
+    assert.deepEqual(reused, []);
   });
 }

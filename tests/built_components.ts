@@ -1,4 +1,4 @@
-/** Updates the programs that unit tests start, if this host can build them. */
+/** Builds the programs that unit tests start, if this host can build them. */
 import { ROOT } from "../mkimage/paths.ts";
 
 /** etcd and a control plane. containerd and runc are built as parts of the image. */

@@ -58,7 +58,7 @@ async function checkProto(): Promise<void> {
   try {
     await deno("run", "-A", "--quiet", BUF, "generate", "--output", work);
     const fresh = await readTree(join(work, "proto/gen"));
-    refuse(differences(await readTree(join(ROOT, "proto/gen")), fresh), "deno task gen");
+    assertUpToDate(differences(await readTree(join(ROOT, "proto/gen")), fresh), "deno task gen");
   } finally {
     await Deno.remove(work, { recursive: true });
   }
@@ -70,10 +70,10 @@ async function checkDocs(): Promise<void> {
   for (const path of fresh.keys()) {
     committed.set(path, await Deno.readTextFile(join(ROOT, path)).catch(() => ""));
   }
-  refuse(differences(committed, fresh), "deno run -A lib/config/docs.ts");
+  assertUpToDate(differences(committed, fresh), "deno run -A lib/config/docs.ts");
 }
 
-function refuse(different: readonly string[], command: string): void {
+function assertUpToDate(different: readonly string[], command: string): void {
   if (different.length === 0) return;
   throw new Error(
     `run "${command}", these are not what their sources say: ${different.join(", ")}`,

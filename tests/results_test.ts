@@ -21,7 +21,7 @@ Deno.test("readSummary() reads the totals with and without colors and skipped te
   assert.equal(readSummary("nothing"), undefined);
 });
 
-Deno.test("readErrors() returns each error with its test, shortens it, and leaves out its consequences", () => {
+Deno.test("readErrors() returns each error with its test, shortens long errors, and omits follow-up failures", () => {
   const long = Array.from({ length: 60 }, (_, i) => `line ${i}`);
   const errors = readErrors([
     ...["a() works ... FAILED (1s)", "", "\x1b[0m\x1b[1m ERRORS \x1b[0m", ""],

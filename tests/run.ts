@@ -95,14 +95,14 @@ export const SLOW: readonly string[] = [
   "cmd/trustd/reserved_names_test.ts",
   "lib/config/fuzz_test.ts",
   "tests/conformance/fuzz_test.ts",
-  // Calls that the booted node gets, too, and clock jumps
+  // Clock jumps, certificate renewal, and API calls that the boot test also makes
   "tests/conformance/clock_jumps_test.ts",
   "tests/conformance/python_test.ts",
   "tests/conformance/renewal_test.ts",
   // Power failures
   "tests/powercut/formatting_test.ts",
   "tests/powercut/run_test.ts",
-  // Local clusters that are saved
+  // Suspending and resuming local clusters
   "cmd/talosctl/cluster/suspend_test.ts",
   // Packages of talosctl, and disks, CDs and installers made of the image
   "tests/image/assets_test.ts",
@@ -180,7 +180,7 @@ function joinResults(results: readonly SuiteResult[]): SuiteResult {
   };
 }
 
-/** Calls `run` for each item, `jobs` at the same time, but only one until `other` has ended. */
+/** Calls `run` for each item, with up to `jobs` concurrent calls. Until `other` resolves, the limit is one. */
 export async function runQueue<T>(
   items: readonly T[],
   { jobs, other }: { readonly jobs: number; readonly other?: Promise<unknown> | undefined },
@@ -260,7 +260,7 @@ async function runFiles(
     failure(`${paths.join(", ")}: the test process crashed twice`);
 }
 
-/** No file is repeated later than this, so that CI ends within its 90 minutes. */
+/** Time after the start of the run at which repetitions stop, so that CI ends within its 90 minutes. */
 const REPEAT_MS = 60 * 60_000;
 
 /**

@@ -3,7 +3,7 @@ import { fileURLToPath } from "node:url";
 import { lacksProgram, output, testUnless } from "$ffi/testing.ts";
 import { allInterfaces } from "$lib/grpc/mod.ts";
 
-/** Replaces socket() with one of a kernel without IPv6. */
+/** Replaces socket() with a version that rejects AF_INET6, like a kernel without IPv6. */
 const WITHOUT_IPV6 = `
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -21,18 +21,22 @@ using listener = Deno.listen({ hostname, port: 0 });
 using _ = await Deno.connect({ hostname: "127.0.0.1", port: listener.addr.port });
 console.log(hostname);`;
 
-testUnless(lacksProgram("cc"), "allInterfaces() is IPv4 on a kernel without IPv6", async () => {
-  assert.equal(allInterfaces(), "::");
-  const folder = await Deno.makeTempDir();
-  try {
-    await Deno.writeTextFile(`${folder}/socket.c`, WITHOUT_IPV6);
-    await Deno.writeTextFile(`${folder}/child.ts`, CHILD);
-    await output("cc", ["-shared", "-fPIC", "-o", `${folder}/socket.so`, `${folder}/socket.c`]);
-    const config = fileURLToPath(new URL("../../deno.json", import.meta.url));
-    const deno = [Deno.execPath(), "run", "-A", "--quiet", "--no-check", "--config", config];
-    const args = [`LD_PRELOAD=${folder}/socket.so`, ...deno, `${folder}/child.ts`];
-    assert.equal((await output("env", args)).trim(), "0.0.0.0");
-  } finally {
-    await Deno.remove(folder, { recursive: true });
-  }
-});
+testUnless(
+  lacksProgram("cc"),
+  "allInterfaces() returns the IPv4 wildcard address on a kernel without IPv6",
+  async () => {
+    assert.equal(allInterfaces(), "::");
+    const folder = await Deno.makeTempDir();
+    try {
+      await Deno.writeTextFile(`${folder}/socket.c`, WITHOUT_IPV6);
+      await Deno.writeTextFile(`${folder}/child.ts`, CHILD);
+      await output("cc", ["-shared", "-fPIC", "-o", `${folder}/socket.so`, `${folder}/socket.c`]);
+      const config = fileURLToPath(new URL("../../deno.json", import.meta.url));
+      const deno = [Deno.execPath(), "run", "-A", "--quiet", "--no-check", "--config", config];
+      const args = [`LD_PRELOAD=${folder}/socket.so`, ...deno, `${folder}/child.ts`];
+      assert.equal((await output("env", args)).trim(), "0.0.0.0");
+    } finally {
+      await Deno.remove(folder, { recursive: true });
+    }
+  },
+);

@@ -67,7 +67,7 @@ Deno.test("startApid() allows each certificate the methods of its roles, and no 
   });
 });
 
-Deno.test("startApid() refuses methods that have no roles", async () => {
+Deno.test("startApid() refuses unknown methods and services", async () => {
   await withCluster(async ({ client }, as) => {
     await using raw = await as(client);
     for (const nodes of [{}, { nodes: "127.0.0.2" }]) {
@@ -144,7 +144,7 @@ Deno.test("startApid() ends the calls of a client when its certificate expires",
   });
 });
 
-Deno.test("startApid() ends the calls of all clients when the CA changes, and keeps them otherwise", async () => {
+Deno.test("startApid() keeps the calls of a client when a CA is added, and ends them when its CA is removed", async () => {
   await withCluster(async ({ pki, client, nodes }, as) => {
     await using raw = await as(client);
     const stream = raw.open(DMESG);
@@ -163,7 +163,7 @@ Deno.test("startApid() ends the calls of all clients when the CA changes, and ke
   });
 });
 
-Deno.test("startApid() connects to other ports only for administrators", async () => {
+Deno.test("startApid() forwards calls to a port other than the API port only for administrators", async () => {
   await withCluster(async (cluster, as) => {
     const nodes = `127.0.0.2,127.0.0.2:${cluster.port},127.0.0.2:1`;
     const outcomes = async (...roles: string[]) => {

@@ -20,6 +20,7 @@ import {
   varint,
 } from "$lib/grpc/mod.ts";
 import { bodyOf, drained, type HeaderFields, type Http2Stream } from "$lib/http2/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
 
 /** One node of a call: its name as the client wrote it, and its channel, or the status if it cannot be called. */
 export interface Node {
@@ -217,7 +218,7 @@ function nodeDeadlineMs(ms: number | undefined): number | undefined {
 
 function statusOf(error: unknown): Status {
   if (error instanceof ConnectError) return { code: error.code, message: error.rawMessage };
-  return { code: Code.Internal, message: error instanceof Error ? error.message : String(error) };
+  return { code: Code.Internal, message: messageOf(error) };
 }
 
 /** A call whose requests and responses are kept in memory. */

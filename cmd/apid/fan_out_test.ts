@@ -38,14 +38,14 @@ Deno.test("withHostname() keeps unknown fields", () => {
 
 for (
   const [what, bytes] of [
-    ["cut inside an element", [10, 5, 1]],
-    ["cut inside a varint", [10]],
-    ["of a group", [11]],
-    ["of an endless varint", [255, 255, 255, 255, 255, 255, 255, 255, 255, 255, 255, 1]],
-    ["of a length past the end", [10, 255, 255, 255, 255, 255, 255, 255, 127]],
+    ["that ends inside an element", [10, 5, 1]],
+    ["that ends inside a varint", [10]],
+    ["with a protobuf group", [11]],
+    ["with an overlong varint", [255, 255, 255, 255, 255, 255, 255, 255, 255, 255, 255, 1]],
+    ["with a length past its end", [10, 255, 255, 255, 255, 255, 255, 255, 127]],
     ["with an element whose last field would contain the host name", [10, 2, 122, FIELD.length]],
-    ["with a tag that clients read as another", [138, 128, 128, 128, 16, 0]],
-    ["of a thousand empty elements and one more", [...Array(1_001)].flatMap(() => [10, 0])],
+    ["with a tag that overflows 32 bits", [138, 128, 128, 128, 16, 0]],
+    ["with 1,001 empty elements", [...Array(1_001)].flatMap(() => [10, 0])],
   ] as const
 ) {
   Deno.test(`withHostname() rejects a reply ${what}`, () => {

@@ -15,7 +15,7 @@ import { connect, type MachineOf, plain, withCluster } from "./testing.ts";
 const EMPTY = frameOf(new Uint8Array(0));
 const VERSION = "/machine.MachineService/Version";
 
-Deno.test("startApid() refuses a call to nodes that needs too much memory, and frees the memory of finished calls", async () => {
+Deno.test("startApid() refuses a fan-out call that needs too much memory, and frees the memory of finished calls", async () => {
   let length = 2_000;
   const machineOf: MachineOf = () => ({
     version: () => ({
@@ -39,7 +39,7 @@ Deno.test("startApid() refuses a call to nodes that needs too much memory, and f
   );
 });
 
-Deno.test("startApid() ends the largest call to nodes when clients do not read their replies", async () => {
+Deno.test("startApid() resets a larger, unread fan-out call to free memory for a new one", async () => {
   let length = 200_000;
   const machineOf: MachineOf = () => ({
     version: () => ({
@@ -107,7 +107,7 @@ Deno.test("startApid() forwards calls to a node while another client has the max
   }, machineOf);
 });
 
-Deno.test("startApid() takes only small requests for methods without uploads", async () => {
+Deno.test("startApid() refuses a 16 KiB fan-out request for a method without uploads", async () => {
   await withCluster(async (_, raw) => {
     const body = frameOf(Uint8Array.of(122, 128, 128, 1, ...new Uint8Array(16_384)));
     const { status } = await raw.call(VERSION, body, { nodes: "127.0.0.1" });
@@ -115,7 +115,7 @@ Deno.test("startApid() takes only small requests for methods without uploads", a
   });
 });
 
-Deno.test("startApid() forwards a snapshot that is larger than the limit for calls to nodes", async () => {
+Deno.test("startApid() forwards a snapshot that is larger than the memory limit for fan-out calls", async () => {
   let received = 0;
   const machineOf: MachineOf = () => ({
     async etcdRecover(requests) {
@@ -140,7 +140,7 @@ Deno.test("startApid() forwards a snapshot that is larger than the limit for cal
   );
 });
 
-Deno.test("startApid() stops reading the request of a call to nodes when the call ends", async () => {
+Deno.test("startApid() ends a fan-out call at its deadline while the client is still sending", async () => {
   await withCluster(async (_, raw) => {
     const began = performance.now();
     const stream = raw.open(VERSION, { nodes: "127.0.0.2", "grpc-timeout": "1m" });
@@ -155,7 +155,7 @@ Deno.test("startApid() stops reading the request of a call to nodes when the cal
 for (
   const [what, body, code] of [
     ["a message over the limit", frameOf(new Uint8Array(1_001)), Code.ResourceExhausted],
-    ["a declared gigabyte", Uint8Array.of(0, 64, 0, 0, 0, 1), Code.ResourceExhausted],
+    ["a length prefix of 1 GiB", Uint8Array.of(0, 64, 0, 0, 0, 1), Code.ResourceExhausted],
     ["half a message", Uint8Array.of(0, 0, 0, 0, 9, 1), Code.InvalidArgument],
     ["an unknown flag", Uint8Array.of(9, 0, 0, 0, 0), Code.Internal],
   ] as const

@@ -6,7 +6,7 @@ import { frameOf, serveUnix } from "$lib/grpc/mod.ts";
 import { RawClient, temporaryFolder, TestPki, until } from "$lib/grpc/testing.ts";
 import { selfSignedServer } from "$lib/pki/mod.ts";
 import { MachineService, VersionResponseSchema } from "$proto/machine/machine_pb.ts";
-import { apidAt, machineAt, portOf } from "./testing_programs.ts";
+import { portOf, spawnApid, spawnMachineService } from "./testing_programs.ts";
 
 const ROOT = fileURLToPath(new URL("../../", import.meta.url));
 const EMPTY = frameOf(new Uint8Array(0));
@@ -22,7 +22,7 @@ async function tag(raw: RawClient): Promise<string | undefined> {
 Deno.test("apid runs as a process, renews its certificate and handles a killed backend", async (t) => {
   await using folder = await temporaryFolder();
   const pki = await TestPki.create();
-  await using apid = await apidAt(folder.path, await pki.server());
+  await using apid = await spawnApid(folder.path, await pki.server());
   const to = { host: "127.0.0.1", port: portOf(apid), identity: await pki.client() };
   await using raw = await RawClient.connect(to);
 
@@ -32,7 +32,7 @@ Deno.test("apid runs as a process, renews its certificate and handles a killed b
     assert.match(status.message, /machined/);
   });
 
-  await using first = await machineAt(folder.path);
+  await using first = await spawnMachineService(folder.path);
   await t.step("a call reaches the machine service", async () => {
     assert.equal(await tag(raw), String(first.pid));
   });
@@ -72,7 +72,7 @@ Deno.test("apid runs as a process, renews its certificate and handles a killed b
     await until("ended", () => code === String(Code.Unavailable));
     const { status } = await raw.call(VERSION, EMPTY);
     assert.equal(status?.code, Code.Unavailable);
-    await using second = await machineAt(folder.path);
+    await using second = await spawnMachineService(folder.path);
     assert.equal(await tag(raw), String(second.pid));
   });
 
@@ -81,7 +81,7 @@ Deno.test("apid runs as a process, renews its certificate and handles a killed b
   });
 });
 
-Deno.test("apid in maintenance mode calls machined's socket for clients without a certificate", async () => {
+Deno.test("apid in maintenance mode uses the maintenance socket for clients without a certificate", async () => {
   await using folder = await temporaryFolder();
   const called: string[] = [];
   const servers = await Promise.all(
@@ -97,7 +97,7 @@ Deno.test("apid in maintenance mode calls machined's socket for clients without 
   );
   const { crt, key } = await selfSignedServer({ now: new Date(), lifetimeMs: 3_600_000 });
   const identity = { ca: crt, cert: crt, key };
-  await using apid = await apidAt(folder.path, identity, { mode: "maintenance" });
+  await using apid = await spawnApid(folder.path, identity, { mode: "maintenance" });
   const to = { host: "127.0.0.1", port: portOf(apid), identity: {} };
   await using raw = await RawClient.connect(to);
   const { status } = await raw.call("/machine.MachineService/GenerateConfiguration", EMPTY);

@@ -26,7 +26,7 @@ async function selfSigned(): Promise<Identity> {
 }
 
 /** Starts the services behind apid. `apply` handles ApplyConfiguration. */
-function behind(socket: string, apply = () => Promise.resolve()): Promise<GrpcServer> {
+function startBackend(socket: string, apply = () => Promise.resolve()): Promise<GrpcServer> {
   return serveUnix(socket, (router) => {
     router.service(MachineService, {
       applyConfiguration: () => apply().then(() => ({ messages: [{}] })),
@@ -43,7 +43,7 @@ async function maintenanceApi(
   folder: string,
 ): Promise<AsyncDisposable & { readonly port: number }> {
   const socket = `${folder}/backend.sock`;
-  const backend = await behind(socket);
+  const backend = await startBackend(socket);
   const api = await startMaintenance({
     host: "127.0.0.1",
     port: 0,
@@ -76,8 +76,8 @@ Deno.test("startMaintenance() accepts only four methods from clients without a c
     assert.deepEqual(messages, []);
   }
   const apply = "/machine.MachineService/ApplyConfiguration";
-  const heavy = await raw.call(apply, frameOf(new Uint8Array(5 << 20)));
-  assert.equal(heavy.status?.code, Code.ResourceExhausted);
+  const oversized = await raw.call(apply, frameOf(new Uint8Array(5 << 20)));
+  assert.equal(oversized.status?.code, Code.ResourceExhausted);
   assert.deepEqual(open, [
     "/machine.MachineService/ApplyConfiguration",
     "/machine.MachineService/GenerateConfiguration",
@@ -87,7 +87,7 @@ Deno.test("startMaintenance() accepts only four methods from clients without a c
 });
 
 for (const addresses of [1, 20]) {
-  Deno.test(`startMaintenance() serves a client while ${addresses} others never finish their calls`, async () => {
+  Deno.test(`startMaintenance() serves a client while 20 calls from ${addresses} address(es) never finish`, async () => {
     await using folder = await temporaryFolder();
     await using api = await maintenanceApi(folder.path);
     const apply = "/machine.MachineService/ApplyConfiguration";
@@ -121,7 +121,7 @@ Deno.test("ApiListener switches from maintenance mode to the node's API after th
   const backendSocket = `${folder.path}/backend.sock`;
   const applied = Promise.withResolvers<void>();
   const received = Promise.withResolvers<void>();
-  const backend = await behind(backendSocket, () => {
+  const backend = await startBackend(backendSocket, () => {
     received.resolve();
     return applied.promise;
   });
@@ -145,10 +145,10 @@ Deno.test("ApiListener switches from maintenance mode to the node's API after th
   const answer = raw.call("/machine.MachineService/ApplyConfiguration", EMPTY);
   const pki = await TestPki.create();
   await received.promise;
-  const shown = listener.set({ mode: "node", identity: await pki.server() });
+  const switched = listener.set({ mode: "node", identity: await pki.server() });
   setTimeout(() => applied.resolve(), 200);
   assert.equal((await answer).status?.code, 0);
-  assert.equal(await shown, "opened");
+  assert.equal(await switched, "opened");
   const now = { host: "127.0.0.1", port: listener.port ?? 0 };
   await assert.rejects(dialWithoutCertificate(now), /alert|closed|reset/i);
   await using known = await RawClient.connect({ ...now, identity: await pki.client() });

@@ -10,14 +10,14 @@ import { backendOf, startRouter } from "./router.ts";
 const EMPTY = frameOf(new Uint8Array(0));
 const VERSION = "/machine.MachineService/Version";
 
-interface World {
+interface Fixture {
   readonly folder: string;
   readonly raw: RawClient;
   readonly router: GrpcServer;
 }
 
-async function routing(
-  test: (world: World) => Promise<void>,
+async function withRouter(
+  test: (fixture: Fixture) => Promise<void>,
   options: { messageBytes?: number } = {},
 ): Promise<void> {
   await using temporary = await temporaryFolder();
@@ -57,7 +57,7 @@ for (
 }
 
 Deno.test("startRouter() forwards each service to its component", async () => {
-  await routing(async ({ folder, raw }) => {
+  await withRouter(async ({ folder, raw }) => {
     const machined = await serveUnix(
       `${folder}/machined.sock`,
       (router) => router.service(MachineService, { version: () => ({}) }),
@@ -74,7 +74,7 @@ Deno.test("startRouter() forwards each service to its component", async () => {
 });
 
 Deno.test("startRouter() returns Unknown for a service without a route", async () => {
-  await routing(async ({ raw }) => {
+  await withRouter(async ({ raw }) => {
     const { headers, status } = await raw.call("/health.Health/Check", EMPTY);
     assert.equal(headers[":status"], 200);
     assert.deepEqual(status, {
@@ -85,7 +85,7 @@ Deno.test("startRouter() returns Unknown for a service without a route", async (
 });
 
 Deno.test("startRouter() returns Unavailable with the component's name until it is running", async () => {
-  await routing(async ({ folder, raw }) => {
+  await withRouter(async ({ folder, raw }) => {
     const { status } = await raw.call("/network.NetworkService/Routes", EMPTY);
     assert.equal(status?.code, Code.Unavailable);
     assert.match(status.message, /Cannot reach networkd: /);
@@ -102,7 +102,7 @@ Deno.test("startRouter() returns Unavailable with the component's name until it 
 });
 
 Deno.test("startRouter() forwards headers, messages and trailers unchanged in both directions", async () => {
-  await routing(async ({ folder, raw }) => {
+  await withRouter(async ({ folder, raw }) => {
     let seen: http2.IncomingHttpHeaders = {};
     const machined = await http2Backend(`${folder}/machined.sock`, (stream, headers) => {
       seen = headers;
@@ -137,7 +137,7 @@ Deno.test("startRouter() forwards headers, messages and trailers unchanged in bo
 });
 
 Deno.test("startRouter() adds the default deadline to a unary call, but not to a stream", async () => {
-  await routing(async ({ folder, raw }) => {
+  await withRouter(async ({ folder, raw }) => {
     const seen: unknown[] = [];
     const machined = await http2Backend(`${folder}/machined.sock`, (stream, headers) => {
       seen.push(headers["grpc-timeout"]);
@@ -154,7 +154,7 @@ Deno.test("startRouter() adds the default deadline to a unary call, but not to a
 });
 
 Deno.test("startRouter() ends a call at its deadline and cancels it at the component", async () => {
-  await routing(async ({ folder, raw }) => {
+  await withRouter(async ({ folder, raw }) => {
     let rstCode = 0;
     const machined = await http2Backend(`${folder}/machined.sock`, (stream) => {
       stream.once("close", () => rstCode = stream.rstCode ?? 0);
@@ -168,7 +168,7 @@ Deno.test("startRouter() ends a call at its deadline and cancels it at the compo
 });
 
 Deno.test("startRouter() rejects an invalid deadline", async () => {
-  await routing(async ({ raw }) => {
+  await withRouter(async ({ raw }) => {
     const { status } = await raw.call(VERSION, EMPTY, { "grpc-timeout": "soon" });
     assert.equal(status?.code, Code.Internal);
     assert.match(status.message, /Cannot parse grpc-timeout: "soon"/);
@@ -176,7 +176,7 @@ Deno.test("startRouter() rejects an invalid deadline", async () => {
 });
 
 Deno.test("startRouter() cancels the call at the component when the client cancels", async () => {
-  await routing(async ({ folder, raw }) => {
+  await withRouter(async ({ folder, raw }) => {
     let rstCode = 0;
     const machined = await http2Backend(`${folder}/machined.sock`, (stream) => {
       stream.once("close", () => rstCode = stream.rstCode ?? 0);
@@ -198,7 +198,7 @@ for (
     ["refuses the stream", (s: http2.ServerHttp2Stream) => s.close(7), Code.Unavailable],
     ["cancels the stream", (s: http2.ServerHttp2Stream) => s.close(8), Code.Canceled],
     [
-      "answers bare HTTP",
+      "responds with HTTP 404",
       (s: http2.ServerHttp2Stream) => s.respond({ ":status": 404 }, { endStream: true }),
       Code.Unimplemented,
     ],
@@ -218,7 +218,7 @@ for (
   ] as const
 ) {
   Deno.test(`startRouter() returns ${Code[code]} when the component ${what}`, async () => {
-    await routing(async ({ folder, raw }) => {
+    await withRouter(async ({ folder, raw }) => {
       const machined = await http2Backend(`${folder}/machined.sock`, (stream) => {
         stream.resume();
         answer(stream);
@@ -234,13 +234,13 @@ for (
 for (
   const [what, body, code] of [
     ["a message over the limit", frameOf(new Uint8Array(1_001)), Code.ResourceExhausted],
-    ["a declared gigabyte", Uint8Array.of(0, 64, 0, 0, 0, 1), Code.ResourceExhausted],
+    ["a length prefix of 1 GiB", Uint8Array.of(0, 64, 0, 0, 0, 1), Code.ResourceExhausted],
     ["an unknown flag", Uint8Array.of(9, 0, 0, 0, 0), Code.Internal],
     ["half a message", Uint8Array.of(0, 0, 0, 0, 9, 1), Code.InvalidArgument],
   ] as const
 ) {
   Deno.test(`startRouter() returns ${Code[code]} to ${what}, and keeps running`, async () => {
-    await routing(async ({ folder, raw }) => {
+    await withRouter(async ({ folder, raw }) => {
       const machined = await serveUnix(
         `${folder}/machined.sock`,
         (router) => router.service(MachineService, { version: () => ({}) }),
@@ -253,7 +253,7 @@ for (
 }
 
 Deno.test("startRouter() applies back-pressure while the client does not read, and loses no data", async () => {
-  await routing(async ({ folder, raw }) => {
+  await withRouter(async ({ folder, raw }) => {
     let sent = 0;
     const total = 2_000;
     const machined = await serveUnix(

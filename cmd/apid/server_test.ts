@@ -113,8 +113,8 @@ Deno.test("startApid() returns the error of a node as its element", async () => 
 });
 
 Deno.test("startApid() does not let a node answer in the name of another", async () => {
-  // The length of a field without its bytes. The host name that apid appends would be these bytes.
-  const open = { no: 15, wireType: 2, data: Uint8Array.of(2 + 2 + "127.0.0.2".length) };
+  // A truncated field: its declared length would cover the host name that apid appends.
+  const truncated = { no: 15, wireType: 2, data: Uint8Array.of(2 + 2 + "127.0.0.2".length) };
   const metadata = { hostname: "127.0.0.1" };
   await withCluster(async (_, raw) => {
     const nodes = "127.0.0.1,127.0.0.2";
@@ -131,10 +131,10 @@ Deno.test("startApid() does not let a node answer in the name of another", async
   }, (host) =>
     host === "127.0.0.1" ? plain(host) : {
       version: () => ({
-        messages: [{ ...create(VersionSchema, { metadata }), $unknown: [open] }],
+        messages: [{ ...create(VersionSchema, { metadata }), $unknown: [truncated] }],
       }),
       async *dmesg() {
-        yield { ...create(DataSchema, { metadata }), $unknown: [open] };
+        yield { ...create(DataSchema, { metadata }), $unknown: [truncated] };
       },
     });
 });
@@ -319,7 +319,7 @@ Deno.test("startApid() uses a renewed identity for new connections and keeps ope
   }));
 });
 
-Deno.test("startApid() closes connections without calls, and serves others meanwhile", async () => {
+Deno.test("startApid() closes connections that never start the TLS handshake, and serves others meanwhile", async () => {
   await withCluster(
     async ({ port }, raw) => {
       await raw.call(VERSION, EMPTY);

@@ -106,7 +106,7 @@ function role(name: string, args: string[]): string[] {
 }
 
 /** Starts a machine service on `machined.sock` in `folder`. */
-export async function machineAt(folder: string, env?: Environment): Promise<Program> {
+export async function spawnMachineService(folder: string, env?: Environment): Promise<Program> {
   await Deno.writeTextFile(`${folder}/machine.ts`, MACHINE);
   const config = ["--config", `${ROOT}deno.json`];
   const script = [`${folder}/machine.ts`, `${folder}/machined.sock`];
@@ -117,7 +117,7 @@ export async function machineAt(folder: string, env?: Environment): Promise<Prog
  * Starts apid on a free port. The sockets of the components are in `folder`. `mode` is the API that it
  * serves: the node's own, or that of maintenance mode.
  */
-export function apidAt(
+export function spawnApid(
   folder: string,
   identity: Identity,
   { env, mode = "node" }: { env?: Environment; mode?: "node" | "maintenance" } = {},

@@ -74,7 +74,7 @@ Deno.test("Manager upgrades the machine of a node", async () => {
 });
 
 for (const bootID of ["boot of worker", "boot of plane"]) {
-  Deno.test(`Manager does not upgrade the machine of another node, with the ${bootID}`, async () => {
+  Deno.test(`Manager upgrades no node that reports another node's address (boot ID "${bootID}")`, async () => {
     const worker = nodeAt("worker", "10.0.0.1", "a", bootID);
     const { asked, status } = await upgraded([nodeAt("plane", "10.0.0.1", "b"), worker], MACHINES);
     assert.deepEqual(asked, []);

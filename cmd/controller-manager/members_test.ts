@@ -35,7 +35,7 @@ Deno.test("nodeFacts() reads the release from osImage", () => {
   });
 });
 
-Deno.test("trimNode() keeps exactly what nodeFacts() needs", () => {
+Deno.test("trimNode() keeps the labels and the fields that nodeFacts() reads, and drops the image list", () => {
   const node = { apiVersion: "v1", kind: "Node", ...testNode("one", "a") };
   const images = Array.from({ length: 50 }, (_, at) => ({ names: [`image-${at}`], sizeBytes: 1 }));
   const kept = trimNode({ ...node, status: { ...node.status, images } });

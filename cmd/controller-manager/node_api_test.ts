@@ -13,7 +13,7 @@ import { MachineService } from "$proto/machine/machine_pb.ts";
 import { ResourceService } from "$proto/resource/resource_pb.ts";
 import { LogFollower, type NodeApi, TalosNode } from "./node_api.ts";
 
-Deno.test("TalosNode reads only the boot ID from a node that sends more", async () => {
+Deno.test("TalosNode.snapshot() fails and stops reading when a node sends an oversized boot ID", async () => {
   const pki = await TestPki.create();
   const registry = new CallRegistry();
   let sent = 0;
@@ -44,7 +44,7 @@ Deno.test("TalosNode reads only the boot ID from a node that sends more", async 
   await server.close();
 });
 
-Deno.test("LogFollower reads a log from its start only once after each reboot", async () => {
+Deno.test("LogFollower requests the whole log after a reboot, until it has received a line", async () => {
   const connections = [
     { boot: "old", lines: ["upgrading"] },
     { boot: "old", lines: ["rebooting"] },

@@ -23,7 +23,7 @@ function record(name: string, phase: NodeRecord["phase"], version = TARGET): Nod
   };
 }
 
-function situation(members: readonly NodeFacts[], more: Partial<PlanInput> = {}): PlanInput {
+function planInput(members: readonly NodeFacts[], more: Partial<PlanInput> = {}): PlanInput {
   return {
     spec: poolSpec({ version: TARGET }),
     target: TARGET,
@@ -36,8 +36,8 @@ function situation(members: readonly NodeFacts[], more: Partial<PlanInput> = {})
 }
 
 /** Returns the decision as `names | reason`. */
-function decided(...args: Parameters<typeof situation>): string {
-  const { start, state } = plan(situation(...args));
+function decided(...args: Parameters<typeof planInput>): string {
+  const { start, state } = plan(planInput(...args));
   return `${start.map(({ name }) => name).join(" ")} | ${state.reason}`;
 }
 
@@ -47,48 +47,57 @@ const spec = (more: object) => ({ spec: poolSpec({ version: TARGET, ...more }) }
 for (
   const [what, want, members, more] of [
     ["begins with the first node", "a | Upgrading", THREE],
-    ["begins with as many as may be away", "a b | Upgrading", THREE, spec({ concurrency: 2 })],
+    [
+      "starts as many nodes as the concurrency allows",
+      "a b | Upgrading",
+      THREE,
+      spec({ concurrency: 2 }),
+    ],
     ["waits for a running upgrade", " | Upgrading", THREE, { records: [record("a", "Upgrading")] }],
     ["continues with the next node", "b | Upgrading", THREE, {
       records: [record("a", "Upgraded")],
     }],
     ["stops at a failure", " | Stopped", THREE, { records: [record("a", "Failed")] }],
     [
-      ...["stops at a failure though more could be away", " | Stopped", THREE],
+      ...["stops at a failure although the concurrency allows more", " | Stopped", THREE],
       { records: [record("a", "Failed")], ...spec({ concurrency: 3 }) },
     ],
     [
-      ...["upgrades nodes that ran another release", "a | Upgrading", THREE],
+      ...["upgrades a node whose record is for another release", "a | Upgrading", THREE],
       { records: [record("a", "Upgraded", "v1.5.0")] },
     ],
-    ["is content with all on the release", " | UpToDate", [facts("a", { version: TARGET })]],
-    ["is content without nodes", " | Empty", []],
-    ["waits for the channel", " | Unresolved", THREE, { target: undefined }],
-    ["holds while it is paused", " | Paused", THREE, spec({ paused: true })],
+    ["reports UpToDate when all nodes run the release", " | UpToDate", [
+      facts("a", { version: TARGET }),
+    ]],
+    ["reports Empty for a pool without nodes", " | Empty", []],
+    ["waits until the channel is resolved", " | Unresolved", THREE, { target: undefined }],
+    ["starts no node while the pool is paused", " | Paused", THREE, spec({ paused: true })],
     [
       ...["waits for the window", " | OutsideWindow", THREE],
       spec({ window: { start: "13:00", duration: "1h" } }),
     ],
-    ["leaves other systems alone", " | NotTalos", [facts("a", { version: "" })]],
+    ["does not upgrade a node that does not run Talos", " | NotTalos", [
+      facts("a", { version: "" }),
+    ]],
     [
-      ...["counts a node that is not Ready as away", " | NodesNotReady"],
+      ...["counts a NotReady node against the concurrency", " | NodesNotReady"],
       [facts("a"), facts("b", { ready: false })],
     ],
     [
-      ...["does not uncordon a node that a user cordoned", " | NodesNotReady"],
+      ...["does not upgrade a node that a user cordoned", " | NodesNotReady"],
       [facts("a", { schedulable: false })],
     ],
     [
-      ...["goes on beside one that is not Ready where two may be away", "a | Upgrading"],
+      ...["starts one node when the concurrency is 2 and another is NotReady", "a | Upgrading"],
       ...[[facts("a"), facts("b", { ready: false }), facts("c")], spec({ concurrency: 2 })],
     ],
     [
-      ...["does not ask Kubernetes where that check is off", "b | Upgrading"],
+      ...["ignores the Ready condition when the node health check is off", "b | Upgrading"],
       [facts("a", { version: TARGET }), facts("b", { ready: false })],
       spec({ healthChecks: { node: false } }),
     ],
     [
-      ...["never takes two control plane nodes at once", "a c | Upgrading"],
+      ...["never upgrades two control plane nodes at once", "a c | Upgrading"],
       [facts("a", { controlPlane: true }), facts("b", { controlPlane: true }), facts("c")],
       spec({ concurrency: 3 }),
     ],
@@ -127,7 +136,7 @@ Deno.test("plan() respects the concurrency, starts no node twice and none after 
       members.some(({ name, controlPlane }) =>
         controlPlane && records.some((one) => one.name === name && inProgress(one))
       );
-    const { start, state } = plan(situation(members, {
+    const { start, state } = plan(planInput(members, {
       records,
       controlPlaneBusy,
       ...spec({ concurrency }),
@@ -163,7 +172,7 @@ Deno.test("isUpToDate() accepts a newer release for a channel, but not for a fix
   const node = facts("a", { version: "v2.1.0" });
   const channel = poolSpec({ channel: "stable" });
   assert.equal(isUpToDate(node, { spec: channel, target: TARGET, records: [] }), true);
-  const { spec } = situation([]);
+  const { spec } = planInput([]);
   assert.equal(isUpToDate(node, { spec, target: TARGET, records: [] }), false);
 });
 
@@ -180,7 +189,7 @@ Deno.test("carriedRecords() keeps a failure until the spec or the annotation cha
   assert.equal(kept(2), "c");
   assert.equal(kept(1, "first"), "c");
   assert.equal(kept(1, "second", "first"), "c");
-  // Removing the annotation is no request to retry.
+  // Removing the annotation does not request a retry.
   assert.equal(kept(1, undefined, "first"), "abc");
 });
 
@@ -191,16 +200,40 @@ for (
   const [what, window, now, want] of [
     ["now without a window", undefined, "05T12:00", "05T12:00"],
     ["now inside the window", { start: "11:00", duration: "2h" }, "05T12:00", "05T12:00"],
-    ["today's opening before it", { start: "13:00", duration: "2h" }, "05T12:00", "05T13:00"],
-    ["tomorrow's after it", { start: "09:00", duration: "2h" }, "05T12:00", "06T09:00"],
-    ["tomorrow's at its very end", { start: "10:00", duration: "2h" }, "05T12:00", "06T10:00"],
-    ["now after midnight", { start: "22:00", duration: "4h" }, "06T01:00", "06T01:00"],
     [
-      ...["now after midnight of a named day", { days: ["Mon"], start: "22:00", duration: "4h" }],
+      "today's opening before the window",
+      { start: "13:00", duration: "2h" },
+      "05T12:00",
+      "05T13:00",
+    ],
+    [
+      "tomorrow's opening after the window",
+      { start: "09:00", duration: "2h" },
+      "05T12:00",
+      "06T09:00",
+    ],
+    [
+      "tomorrow's opening at the exact end of the window",
+      { start: "10:00", duration: "2h" },
+      "05T12:00",
+      "06T10:00",
+    ],
+    [
+      "now inside a window that spans midnight",
+      { start: "22:00", duration: "4h" },
+      "06T01:00",
+      "06T01:00",
+    ],
+    [
+      ...["now inside a window that began the day before", {
+        days: ["Mon"],
+        start: "22:00",
+        duration: "4h",
+      }],
       ...["06T01:00", "06T01:00"],
     ],
     [
-      "the next named day",
+      "the opening on the next listed day",
       { days: ["Sun"], start: "22:00", duration: "4h" },
       "05T12:00",
       "11T22:00",

@@ -7,7 +7,7 @@ import { BEFORE, randomNumbers } from "./testing.ts";
 const START = Date.parse("2026-01-05T12:00:00Z");
 const MINUTE = 60_000;
 const SPEC = poolSpec({ timeout: "30m" });
-const BEGUN = startRecord({ name: "one", address: "10.0.0.1" }, {
+const STARTED = startRecord({ name: "one", address: "10.0.0.1" }, {
   version: "v2.0.0",
   image: "r/i:v2.0.0",
   before: BEFORE,
@@ -17,34 +17,34 @@ const BEGUN = startRecord({ name: "one", address: "10.0.0.1" }, {
 const ACCEPTED: Answer = { kind: "accepted", message: "Upgrade request received" };
 const AFTER: ReleaseSnapshot = { ...BEFORE, version: "v2.0.0", slot: "B", bootId: "two" };
 const FAULT = "v2.0.0 was tried and failed: it did not come up";
-const AWAY: Observation = { fault: "no route to host" };
+const UNREACHABLE: Observation = { fault: "no route to host" };
 
 /**
- * Returns the record after these observations, one minute apart. The node must be healthy for 30 s.
+ * Returns the record after these observations, `minutes` apart. The node must be healthy for 30 s.
  */
 function after(observations: readonly Observation[], minutes = 1): NodeRecord {
   let now = START;
   return observations.reduce(
     (record, observation) =>
       step(record, observation, { now: now += minutes * MINUTE, settleMs: 30_000 }),
-    BEGUN,
+    STARTED,
   );
 }
 
 Deno.test("step() tracks a node across its reboot until it has been healthy for a while", () => {
   const phases: string[] = [];
-  let record = BEGUN;
+  let record = STARTED;
   let now = START;
   for (
     const observation of [
       { answer: ACCEPTED },
       { snapshot: BEFORE },
-      AWAY,
+      UNREACHABLE,
       { snapshot: { ...AFTER, state: "trial" as const } },
       { snapshot: AFTER, unhealthy: "not Ready" },
       { snapshot: AFTER },
       { snapshot: AFTER },
-      AWAY,
+      UNREACHABLE,
     ]
   ) {
     record = step(record, observation, { now: now += MINUTE, settleMs: 30_000 });
@@ -65,27 +65,32 @@ Deno.test("step() tracks a node across its reboot until it has been healthy for 
 
 for (
   const [what, observations, reason, message] of [
-    ["refused", [{ answer: { kind: "refused", message: "no such image" } }], "Refused", /no such/],
     [
-      ...["rolled back", [{ answer: ACCEPTED }, AWAY, {
+      "refuses the request",
+      [{ answer: { kind: "refused", message: "no such image" } }],
+      "Refused",
+      /no such/,
+    ],
+    [
+      ...["rolls back", [{ answer: ACCEPTED }, UNREACHABLE, {
         snapshot: { ...BEFORE, bootId: "three", state: "rolledBack", message: FAULT },
       }]],
       ...["RolledBack", /did not come up/],
     ],
     [
-      ...["not installed", [{ answer: ACCEPTED }, {
+      ...["cannot install the release", [{ answer: ACCEPTED }, {
         snapshot: { ...BEFORE, bootId: "two", message: "the last upgrade failed: no space" },
       }]],
       ...["InstallFailed", /no space/],
     ],
     [
-      ...["running another release", [{ answer: ACCEPTED }, {
+      ...["boots another release", [{ answer: ACCEPTED }, {
         snapshot: { ...AFTER, version: "v1.9.0" },
       }]],
       ...["WrongVersion", /runs v1.9.0 instead of v2.0.0/],
     ],
     [
-      ...["rolled back while it settles", [{ answer: ACCEPTED }, {
+      ...["rolls back while it settles", [{ answer: ACCEPTED }, {
         snapshot: AFTER,
         unhealthy: "not Ready",
       }, { snapshot: { ...BEFORE, bootId: "three" } }]],
@@ -93,7 +98,7 @@ for (
     ],
   ] as [string, Observation[], string, RegExp][]
 ) {
-  Deno.test(`step() fails a node that is ${what}`, () => {
+  Deno.test(`step() fails a node that ${what}`, () => {
     const record = after(observations);
     assert.deepEqual([record.phase, record.reason], ["Failed", reason]);
     assert.match(record.message, message);
@@ -102,20 +107,20 @@ for (
 
 for (
   const [what, observations, reason, message] of [
-    ["does not respond", [{ answer: ACCEPTED }, AWAY], "Unreachable", /no route to host/],
+    ["does not respond", [{ answer: ACCEPTED }, UNREACHABLE], "Unreachable", /no route to host/],
     [
-      "is never well",
+      "is still unhealthy",
       [{ answer: ACCEPTED }, { snapshot: AFTER, unhealthy: "x" }],
       "Unhealthy",
       /: x$/,
     ],
     [
-      "does not begin",
+      "has not started the upgrade",
       [{ answer: ACCEPTED }, { snapshot: BEFORE }],
       "TimedOut",
       /is still running$/,
     ],
-    ["never confirms the request", [{}, {}], "TimedOut", /requesting upgrade/],
+    ["has not confirmed the request", [{}, {}], "TimedOut", /requesting upgrade/],
   ] as [string, Observation[], string, RegExp][]
 ) {
   Deno.test(`step() fails a node that ${what} at the deadline`, () => {
@@ -153,7 +158,9 @@ Deno.test("step() restarts the settling time when the clock was set back", () =>
 });
 
 Deno.test("step() restarts the settling time when a node becomes unhealthy", () => {
-  const record = after([{ answer: ACCEPTED }, { snapshot: AFTER }, AWAY, { snapshot: AFTER }]);
+  const record = after([{ answer: ACCEPTED }, { snapshot: AFTER }, UNREACHABLE, {
+    snapshot: AFTER,
+  }]);
   assert.equal(record.phase, "Settling");
   assert.equal(record.healthySince, "2026-01-05T12:04:00Z");
 });
@@ -171,7 +178,7 @@ Deno.test("startRecord() requests nothing from a node that runs the release", ()
 
 Deno.test("step() finishes once for any observations, and only succeeds with the new release", () => {
   const observations: Observation[] = [
-    ...[AWAY, {}, { answer: ACCEPTED }, { snapshot: BEFORE }, { snapshot: AFTER }],
+    ...[UNREACHABLE, {}, { answer: ACCEPTED }, { snapshot: BEFORE }, { snapshot: AFTER }],
     ...[{ snapshot: AFTER, unhealthy: "not Ready" }, {
       snapshot: { ...AFTER, state: "trial" as const },
     }],
@@ -181,7 +188,7 @@ Deno.test("step() finishes once for any observations, and only succeeds with the
   ];
   for (let seed = 0; seed < 500; seed++) {
     const random = randomNumbers(seed);
-    let [record, seen, end] = [BEGUN, false, ""];
+    let [record, seen, end] = [STARTED, false, ""];
     for (let minute = 1; minute < 40; minute++) {
       const observation = observations[Math.floor(random() * observations.length)] as Observation;
       seen ||= observation.snapshot?.version === "v2.0.0";

@@ -46,7 +46,7 @@ function machines(random: () => number): Machine[] {
 }
 
 /** Returns one observation of a simulated node. */
-function lookAt(machine: Machine, random: () => number): Observation {
+function observe(machine: Machine, random: () => number): Observation {
   const { fate, age = 0 } = machine;
   if (age === 1) {
     return fate === "refuses"
@@ -78,7 +78,7 @@ function pass(
     const machine = byName.get(record.name)!;
     if (!inProgress(record)) return record;
     machine.age = (machine.age ?? 0) + 1;
-    return step(record, lookAt(machine, random), { now, settleMs: 40_000 });
+    return step(record, observe(machine, random), { now, settleMs: 40_000 });
   });
   const membership = memberships([pool], fleet.map(({ node }) => node)).get("a")!;
   const controlPlaneBusy = records.some((record) =>

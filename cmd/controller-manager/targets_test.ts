@@ -12,7 +12,7 @@ const SIGNAL = new AbortController().signal;
 const SPEC = poolSpec({ channel: "stable", checkInterval: "2h" });
 
 /** Returns Targets with a clock and a registry controlled by the test. */
-function world() {
+function setUp() {
   const now = { ms: START };
   const registry = { tags: ["v1.0.0"] as readonly string[] | Error, asked: 0 };
   const clock = { ...systemClock, now: () => now.ms, monotonic: () => now.ms };
@@ -27,14 +27,14 @@ function world() {
 const KNOWN = { observedGeneration: 1, targetVersion: "v1.0.0", checkedAt: "2026-01-05T12:00:00Z" };
 
 Deno.test("Targets does not query the registry for a fixed version", async () => {
-  const { targets, registry } = world();
+  const { targets, registry } = setUp();
   const spec = poolSpec({ version: "v3.0.0" });
   assert.deepEqual(await targets.of(testPool({}), spec, SIGNAL), { version: "v3.0.0" });
   assert.equal(registry.asked, 0);
 });
 
 Deno.test("Targets queries a channel at once, then at the configured interval", async () => {
-  const { targets, registry, now } = world();
+  const { targets, registry, now } = setUp();
   const first = await targets.of(testPool({}), SPEC, SIGNAL);
   assert.deepEqual(first, { version: "v1.0.0", checkedAt: "2026-01-05T12:00:00Z" });
   const pool = testPool({}, { status: KNOWN });
@@ -47,21 +47,21 @@ Deno.test("Targets queries a channel at once, then at the configured interval", 
 });
 
 Deno.test("Targets queries a channel again when the clock was set back", async () => {
-  const { targets, registry } = world();
+  const { targets, registry } = setUp();
   registry.tags = ["v1.1.0"];
   const pool = testPool({}, { status: { ...KNOWN, checkedAt: "2030-01-05T12:00:00Z" } });
   assert.equal((await targets.of(pool, SPEC, SIGNAL)).version, "v1.1.0");
 });
 
 Deno.test("Targets queries again once the spec has changed", async () => {
-  const { targets, registry } = world();
+  const { targets, registry } = setUp();
   registry.tags = ["v2.0.0"];
   const changed = testPool({}, { status: KNOWN, metadata: { name: "a", generation: 2 } });
   assert.equal((await targets.of(changed, SPEC, SIGNAL)).version, "v2.0.0");
 });
 
 Deno.test("Targets keeps the known release while the registry fails, and reports why", async () => {
-  const { targets, registry, now } = world();
+  const { targets, registry, now } = setUp();
   registry.tags = new Error("no route to host");
   now.ms += 3 * HOUR_MS;
   const pool = testPool({}, { status: KNOWN });
@@ -76,7 +76,7 @@ Deno.test("Targets keeps the known release while the registry fails, and reports
 });
 
 Deno.test("Targets reports a channel without a release", async () => {
-  const { targets, registry } = world();
+  const { targets, registry } = setUp();
   registry.tags = ["latest", "v1.0.0-beta.1"];
   const { version, fault } = await targets.of(testPool({}), SPEC, SIGNAL);
   assert.equal(version, undefined);
@@ -102,7 +102,7 @@ Deno.test("newestTag() returns undefined if no tag is a release", () => {
   assert.equal(newestTag("stable", ["v0.1.0-alpha"]), undefined);
 });
 
-/** Runs `test` with a registry over TLS. `answer` gets its URL. */
+/** Runs `test` with a registry over TLS. `answer` receives each request and the registry's URL. */
 async function withRegistry(
   answer: (request: Request, endpoint: string) => Response,
   test: (options: { registry: string; ca: string; signal: AbortSignal }) => Promise<void>,
@@ -163,7 +163,7 @@ for (
       /Cannot list the tags of "ghcr\.io\/a\/installer" at https:\/\/127.*: it answered 404 NAME_UNK/,
     ],
     [
-      "wants a password",
+      "requires a password",
       () => new Response("", { status: 401, headers: { "www-authenticate": 'Basic realm="x"' } }),
       /it does not support anonymous tokens/,
     ],
@@ -176,7 +176,7 @@ for (
       /does not use https/,
     ],
     [
-      "sends to another host for the next page",
+      "links to a next page on another host",
       () => {
         const link = '<https://127.0.0.2/v2/a>; rel="next"';
         return Response.json({ tags: ["v1"] }, { headers: { link } });
@@ -188,7 +188,7 @@ for (
       () => Response.json({ tags: ["v1"] }, { headers: { link: '</v2/a>; rel="next"' } }),
       /the list has more than 50 pages/,
     ],
-    ["answers with something else", () => new Response("<html>"), /Cannot list .* JSON/],
+    ["does not respond with JSON", () => new Response("<html>"), /Cannot list .* JSON/],
   ] as [string, () => Response, RegExp][]
 ) {
   Deno.test(`listTags() reports a registry that ${what}`, async () => {

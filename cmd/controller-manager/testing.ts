@@ -35,7 +35,7 @@ export function facts(name: string, more: Partial<NodeFacts> = {}): NodeFacts {
   };
 }
 
-/** A node that runs the first release. */
+/** The state of a node before the upgrade. */
 export const BEFORE: ReleaseSnapshot = {
   version: "v1.0.0",
   slot: "A",

@@ -2,12 +2,12 @@ import assert from "node:assert/strict";
 import { readArguments } from "./installer.ts";
 
 Deno.test("readArguments() returns the request with the resulting kernel arguments", () => {
-  const order = readArguments([
+  const request = readArguments([
     ...["upgrade", "--disk", "/dev/nvme0n1", "--running", "b", "--platform", "metal"],
     ...["--config", "metal-iso", "--console", "tty0", "--console", "ttyS0"],
     ...["--extra-kernel-arg", "quiet"],
   ]);
-  assert.deepEqual({ ...order, options: [] }, {
+  assert.deepEqual({ ...request, options: [] }, {
     command: "upgrade",
     disk: "/dev/nvme0n1",
     running: "b",
@@ -15,12 +15,12 @@ Deno.test("readArguments() returns the request with the resulting kernel argumen
     options: [],
     source: "/usr/install/amd64",
   });
-  assert.deepEqual(order.options.slice(-5), [
+  assert.deepEqual(request.options.slice(-5), [
     ...["talos.platform=metal", "talos.config=metal-iso", "console=tty0", "console=ttyS0", "quiet"],
   ]);
 });
 
-Deno.test("readArguments() keeps the URL of the configuration when the first releases upgrade", () => {
+Deno.test("readArguments() keeps a configuration URL in the kernel arguments for an upgrade", () => {
   const config = "http://10.0.0.1/config.yaml";
   const { options } = readArguments(["upgrade", "--disk", "/dev/vda", "--config", config]);
   assert.ok(options.includes(`talos.config=${config}`));

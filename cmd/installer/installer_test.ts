@@ -31,17 +31,17 @@ async function output(program: string, args: readonly string[]): Promise<string>
 }
 
 /** The files of a release, and a disk image that stands for /dev/vda. */
-class World implements AsyncDisposable {
-  readonly said: string[] = [];
+class Fixture implements AsyncDisposable {
+  readonly logged: string[] = [];
 
   private constructor(readonly directory: string) {}
 
-  static async make(diskBytes: number): Promise<World> {
-    const world = new World(await Deno.makeTempDir({ prefix: "installer-test-" }));
-    await Deno.writeFile(world.disk, new Uint8Array());
-    await Deno.truncate(world.disk, diskBytes);
-    await world.release("v1.0.0");
-    return world;
+  static async make(diskBytes: number): Promise<Fixture> {
+    const fixture = new Fixture(await Deno.makeTempDir({ prefix: "installer-test-" }));
+    await Deno.writeFile(fixture.disk, new Uint8Array());
+    await Deno.truncate(fixture.disk, diskBytes);
+    await fixture.release("v1.0.0");
+    return fixture;
   }
 
   get disk(): string {
@@ -60,12 +60,12 @@ class World implements AsyncDisposable {
   }
 
   run(command: string, ...args: string[]): Promise<void> {
-    return installRelease(this.#order(command, args), this.#deps());
+    return installRelease(this.#request(command, args), this.#deps());
   }
 
-  /** Installs until the given step fails. */
-  cutOff(step: Partial<InstallerDeps>): Promise<void> {
-    return installRelease(this.#order("install", []), { ...this.#deps(), ...step });
+  /** Runs an installation with the given dependencies replaced. */
+  installWith(step: Partial<InstallerDeps>): Promise<void> {
+    return installRelease(this.#request("install", []), { ...this.#deps(), ...step });
   }
 
   files(): Promise<string> {
@@ -80,7 +80,7 @@ class World implements AsyncDisposable {
     await Deno.remove(this.directory, { recursive: true });
   }
 
-  #order(command: string, args: readonly string[]): InstallRequest {
+  #request(command: string, args: readonly string[]): InstallRequest {
     return readArguments([
       ...[command, "--disk", "/dev/vda", "--platform", "metal", "--source", this.directory],
       ...args,
@@ -112,19 +112,19 @@ class World implements AsyncDisposable {
         const tops = [...Deno.readDirSync(esp)].map(({ name }) => join(esp, name));
         await output("mcopy", ["-i", `${disk}@@1M`, "-s", "-Q", ...tops, "::/"]);
       },
-      log: (line) => void this.said.push(line),
+      log: (line) => void this.logged.push(line),
     };
   }
 }
 
 testUnless(missing, "installRelease() makes a blank disk bootable", async () => {
-  await using world = await World.make(640 * MIB);
-  await world.run("install", "--console", "ttyS0", "--extra-kernel-arg", "quiet");
-  const table = await output("sgdisk", ["-v", "-p", world.disk]);
+  await using fixture = await Fixture.make(640 * MIB);
+  await fixture.run("install", "--console", "ttyS0", "--extra-kernel-arg", "quiet");
+  const table = await output("sgdisk", ["-v", "-p", fixture.disk]);
   assert.match(table, /No problems found/);
   assert.deepEqual(table.match(/\w+$/gm)?.slice(-4), ["EFI", "META", "STATE", "EPHEMERAL"]);
   assert.deepEqual(
-    (await world.files()).trim().split("\n").filter((name) => !name.endsWith("/")).sort(),
+    (await fixture.files()).trim().split("\n").filter((name) => !name.endsWith("/")).sort(),
     [
       "::/EFI/BOOT/BOOTX64.EFI",
       "::/EFI/slots/a.efi",
@@ -132,7 +132,7 @@ testUnless(missing, "installRelease() makes a blank disk bootable", async () => 
       "::/loader/loader.conf",
     ],
   );
-  const entry = await world.file("/loader/entries/slot-a.conf");
+  const entry = await fixture.file("/loader/entries/slot-a.conf");
   assert.match(entry, /^title v1\.0\.0 \(slot A\)$/m);
   assert.match(entry, /^options .* talos\.platform=metal console=ttyS0 quiet$/m);
 });
@@ -141,11 +141,11 @@ testUnless(
   missing,
   "installRelease() stores the URL of the configuration in META, not among the kernel arguments",
   async () => {
-    await using world = await World.make(640 * MIB);
+    await using fixture = await Fixture.make(640 * MIB);
     const url = "http://10.0.0.1/config.yaml?uuid=";
-    await world.run("install", "--config", url);
-    assert.doesNotMatch(await world.file("/loader/entries/slot-a.conf"), /talos\.config/);
-    await using blockFile = await openBlockFile(world.disk);
+    await fixture.run("install", "--config", url);
+    assert.doesNotMatch(await fixture.file("/loader/entries/slot-a.conf"), /talos\.config/);
+    await using blockFile = await openBlockFile(fixture.disk);
     const meta = (await readGpt(blockFile))?.gpt.partitions.find(({ name }) => name === "META");
     const start = meta!.firstSector * blockFile.sectorBytes;
     const { values, fault } = await readMeta({
@@ -155,8 +155,8 @@ testUnless(
     });
     assert.equal(fault, undefined);
     assert.equal(new TextDecoder().decode(values.get(META.configUrl)), JSON.stringify(url));
-    await world.run("install", "--wipe", "--config", "metal-iso");
-    assert.match(await world.file("/loader/entries/slot-a.conf"), / talos\.config=metal-iso$/m);
+    await fixture.run("install", "--wipe", "--config", "metal-iso");
+    assert.match(await fixture.file("/loader/entries/slot-a.conf"), / talos\.config=metal-iso$/m);
   },
 );
 
@@ -164,18 +164,18 @@ testUnless(
   missing,
   "installRelease() upgrades the other slot and keeps the running one",
   async () => {
-    await using world = await World.make(640 * MIB);
-    await world.run("install");
-    await world.release("v2.0.0");
-    await world.run("upgrade", "--running", "a");
-    const files = await world.files();
+    await using fixture = await Fixture.make(640 * MIB);
+    await fixture.run("install");
+    await fixture.release("v2.0.0");
+    await fixture.run("upgrade", "--running", "a");
+    const files = await fixture.files();
     for (const name of ["slots/a.efi", "slots/b.efi", "slot-a.conf", "slot-b+1.conf"]) {
       assert.ok(files.includes(name), `${name} in ${files}`);
     }
-    assert.equal(await world.file("/EFI/slots/a.efi"), "boot program of v1.0.0");
-    assert.equal(await world.file("/EFI/slots/b.efi"), "boot program of v2.0.0");
-    assert.match(await world.file("/loader/entries/slot-b+1.conf"), /^version 2$/m);
-    assert.equal(world.said.at(-1), "v2.0.0 is installed on /dev/vda");
+    assert.equal(await fixture.file("/EFI/slots/a.efi"), "boot program of v1.0.0");
+    assert.equal(await fixture.file("/EFI/slots/b.efi"), "boot program of v2.0.0");
+    assert.match(await fixture.file("/loader/entries/slot-b+1.conf"), /^version 2$/m);
+    assert.equal(fixture.logged.at(-1), "v2.0.0 is installed on /dev/vda");
   },
 );
 
@@ -183,21 +183,21 @@ testUnless(
   missing,
   "installRelease() repairs a damaged EFI partition and keeps the others",
   async () => {
-    await using world = await World.make(640 * MIB);
-    await world.run("install");
-    const before = await output("sgdisk", ["-p", world.disk]);
+    await using fixture = await Fixture.make(640 * MIB);
+    await fixture.run("install");
+    const before = await output("sgdisk", ["-p", fixture.disk]);
     {
-      await using disk = await openBlockFile(world.disk, { writable: true });
+      await using disk = await openBlockFile(fixture.disk, { writable: true });
       await disk.write(MIB, new Uint8Array(MIB).fill(0xff));
       await disk.write(600 * MIB, new TextEncoder().encode("data of /var"));
     }
-    await Deno.remove(join(world.directory, "esp"), { recursive: true });
-    await world.release("v2.0.0");
-    await world.run("repair");
-    assert.equal(await world.file("/EFI/BOOT/BOOTX64.EFI"), "boot loader");
-    assert.match(await world.file("/loader/entries/slot-a.conf"), /^title v2\.0\.0 \(slot A\)$/m);
-    assert.equal(await output("sgdisk", ["-p", world.disk]), before);
-    await using disk = await openBlockFile(world.disk);
+    await Deno.remove(join(fixture.directory, "esp"), { recursive: true });
+    await fixture.release("v2.0.0");
+    await fixture.run("repair");
+    assert.equal(await fixture.file("/EFI/BOOT/BOOTX64.EFI"), "boot loader");
+    assert.match(await fixture.file("/loader/entries/slot-a.conf"), /^title v2\.0\.0 \(slot A\)$/m);
+    assert.equal(await output("sgdisk", ["-p", fixture.disk]), before);
+    await using disk = await openBlockFile(fixture.disk);
     assert.equal(new TextDecoder().decode(await disk.read(600 * MIB, 12)), "data of /var");
   },
 );
@@ -205,19 +205,19 @@ testUnless(
 rootTest(
   "installRelease() keeps both slots when there is no space for a release",
   async () => {
-    await using world = await World.make(640 * MIB);
-    const esp = join(world.directory, "esp");
+    await using fixture = await Fixture.make(640 * MIB);
+    const esp = join(fixture.directory, "esp");
     await Deno.mkdir(esp);
     mount({ source: "esp", target: esp, type: "tmpfs", data: "size=1m" });
     try {
-      await world.run("install");
-      await world.release("v2.0.0");
-      await world.run("upgrade", "--running", "a");
-      const before = await world.files();
-      await world.release("v3.0.0");
-      const program = join(world.directory, "boot.efi");
+      await fixture.run("install");
+      await fixture.release("v2.0.0");
+      await fixture.run("upgrade", "--running", "a");
+      const before = await fixture.files();
+      await fixture.release("v3.0.0");
+      const program = join(fixture.directory, "boot.efi");
       await Deno.writeFile(program, new Uint8Array(2 * MIB).fill(3));
-      await assert.rejects(world.run("upgrade", "--running", "a"), {
+      await assert.rejects(fixture.run("upgrade", "--running", "a"), {
         message: /^Cannot write the release to the EFI system partition: No space left/,
       });
       const left = async () =>
@@ -225,10 +225,10 @@ rootTest(
           .map(({ name }) => name).sort();
       assert.deepEqual(await left(), ["a.efi", "b.efi"]);
       assert.equal(await Deno.readTextFile(join(esp, "EFI/slots/b.efi")), "boot program of v2.0.0");
-      assert.equal(await world.files(), before);
-      await world.release("v3.0.0");
-      await world.run("upgrade", "--running", "a");
-      assert.equal(await world.file("/EFI/slots/b.efi"), "boot program of v3.0.0");
+      assert.equal(await fixture.files(), before);
+      await fixture.release("v3.0.0");
+      await fixture.run("upgrade", "--running", "a");
+      assert.equal(await fixture.file("/EFI/slots/b.efi"), "boot program of v3.0.0");
     } finally {
       unmount(esp);
     }
@@ -237,60 +237,60 @@ rootTest(
 );
 
 testUnless(missing, "installRelease() overwrites a disk only with the wipe option", async () => {
-  await using world = await World.make(640 * MIB);
-  await world.run("install");
-  const before = await output("sgdisk", ["-p", world.disk]);
-  await assert.rejects(world.run("install"), {
+  await using fixture = await Fixture.make(640 * MIB);
+  await fixture.run("install");
+  const before = await output("sgdisk", ["-p", fixture.disk]);
+  await assert.rejects(fixture.run("install"), {
     message:
       /^Cannot install to \/dev\/vda: it is not blank; set machine\.install\.wipe to true to erase/,
   });
-  assert.equal(await output("sgdisk", ["-p", world.disk]), before);
-  await world.run("install", "--wipe");
-  assert.notEqual(await output("sgdisk", ["-p", world.disk]), before);
+  assert.equal(await output("sgdisk", ["-p", fixture.disk]), before);
+  await fixture.run("install", "--wipe");
+  assert.notEqual(await output("sgdisk", ["-p", fixture.disk]), before);
 });
 
-Deno.test("installRelease() adds the boot loader only after the release is complete", async () => {
-  await using world = await World.make(640 * MIB);
-  await Deno.remove(join(world.directory, "boot.efi"));
-  const install = world.cutOff({ makeFat: () => Promise.resolve() });
+Deno.test("installRelease() writes no boot loader when it cannot write the release", async () => {
+  await using fixture = await Fixture.make(640 * MIB);
+  await Deno.remove(join(fixture.directory, "boot.efi"));
+  const install = fixture.installWith({ makeFat: () => Promise.resolve() });
   await assert.rejects(install, /^Error: Cannot write the release to the EFI system partition/);
-  const bootLoader = join(world.directory, "esp/EFI/BOOT/BOOTX64.EFI");
+  const bootLoader = join(fixture.directory, "esp/EFI/BOOT/BOOTX64.EFI");
   await assert.rejects(Deno.stat(bootLoader), Deno.errors.NotFound);
 });
 
 testUnless(
   missing,
-  "installRelease() restarts an interrupted installation, but no finished one",
+  "installRelease() restarts an interrupted installation, but refuses to overwrite a finished one",
   async () => {
-    await using world = await World.make(640 * MIB);
+    await using fixture = await Fixture.make(640 * MIB);
     for (const step of ["makeFat", "withEsp"] as const) {
       const cut = { [step]: () => Promise.reject(new Error("no power")) };
-      await assert.rejects(world.cutOff(cut), /no power/);
-      await using disk = await openBlockFile(world.disk);
+      await assert.rejects(fixture.installWith(cut), /no power/);
+      await using disk = await openBlockFile(fixture.disk);
       assert.equal(await isInstallationInterrupted(disk), true, step);
     }
-    await world.run("install");
-    assert.equal(await world.file("/EFI/BOOT/BOOTX64.EFI"), "boot loader");
-    await assert.rejects(world.run("install"), /it is not blank/);
+    await fixture.run("install");
+    assert.equal(await fixture.file("/EFI/BOOT/BOOTX64.EFI"), "boot loader");
+    await assert.rejects(fixture.run("install"), /it is not blank/);
   },
 );
 
 testUnless(
   missing,
-  "installRelease() rejects a small disk, keeps its data and names the size needed",
+  "installRelease() rejects a small disk, leaves it blank and names the size needed",
   async () => {
-    await using world = await World.make(300 * MIB);
-    await assert.rejects(world.run("install", "--wipe"), {
+    await using fixture = await Fixture.make(300 * MIB);
+    await assert.rejects(fixture.run("install", "--wipe"), {
       message:
         /^Cannot install to \/dev\/vda: Cannot lay out the disk: it has 300 MiB and the partitions .* need \d+ MiB$/,
     });
-    assert.ok((await Deno.readFile(world.disk)).every((byte) => byte === 0));
+    assert.ok((await Deno.readFile(fixture.disk)).every((byte) => byte === 0));
   },
 );
 
 Deno.test("installRelease() names the disk when it cannot be upgraded", async () => {
-  await using world = await World.make(MIB);
-  await assert.rejects(world.run("upgrade"), {
+  await using fixture = await Fixture.make(MIB);
+  await assert.rejects(fixture.run("upgrade"), {
     message: "Cannot upgrade /dev/vda: it has no EFI partition",
   });
 });

@@ -116,7 +116,7 @@ Deno.test("nodeRuntime() has only one controller for each resource type", async 
   ]);
 });
 
-Deno.test("nodeRuntime() logs a configuration without secrets, and continues when they are added", async () => {
+Deno.test("nodeRuntime() logs an error for a missing secret, and continues when it is added", async () => {
   await using it = await node();
   const { text } = await testConfig("controlplane");
   const timeout = AbortSignal.timeout(120_000);

@@ -11,7 +11,7 @@ import {
   type GenerateInput,
   type MachineConfig,
 } from "$lib/config/mod.ts";
-import type { ControllerWorld } from "$lib/cosi/testing.ts";
+import type { ControllerHarness } from "$lib/cosi/testing.ts";
 import {
   ETCD_SECRETS,
   EtcdSecrets,
@@ -57,7 +57,7 @@ export function withCluster(
 }
 
 /** A STATE volume that accepts everything and keeps nothing. */
-export const IGNORING_STATE = {
+export const NOOP_SAVED_CONFIG = {
   available: true,
   save: () => Promise.resolve(),
   saveTrial: () => Promise.resolve(),
@@ -121,7 +121,7 @@ export async function testSecrets(now = new Date()): Promise<{
 }
 
 /** Adds the secrets and settings of a control plane to the resources. */
-export async function putControlPlane(world: ControllerWorld): Promise<void> {
+export async function putControlPlane(world: ControllerHarness): Promise<void> {
   const { rootEtcd, root, etcd, certificates } = await testSecrets();
   await world.put(RootSecrets, ROOT_ETCD, rootEtcd);
   await world.put(RootSecrets, ROOT_K8S, root);

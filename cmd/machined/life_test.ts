@@ -9,9 +9,9 @@ function sequence(name: string, run: Run): Sequence {
   return { name, phases: [{ name, tasks: [{ name, run }] }] };
 }
 
-function world(runs: Record<string, Run>) {
+function setup(runs: Record<string, Run>) {
   const ran: string[] = [];
-  /** Failures for the next start. */
+  /** The arguments of saveFailure(). */
   const failures: (string | undefined)[] = [];
   const power = new PowerRequests();
   const sequencer = new Sequencer({ log: () => {}, report: () => {} });
@@ -36,26 +36,26 @@ function world(runs: Record<string, Run>) {
 }
 
 Deno.test("runUntilRequest() starts the machine and runs the requested action", async () => {
-  const { deps, ran, power } = world({ boot: () => power.request("reboot", "API") });
+  const { deps, ran, power } = setup({ boot: () => power.request("reboot", "API") });
   assert.deepEqual(await runUntilRequest(deps), { kind: "requested", action: "reboot" });
   assert.deepEqual(ran, ["initialize", "boot", "started", "reboot"]);
 });
 
 Deno.test("runUntilRequest() skips a start sequence that is undefined", async () => {
-  const { deps, ran, power } = world({ boot: () => power.request("reboot", "API") });
+  const { deps, ran, power } = setup({ boot: () => power.request("reboot", "API") });
   const [initialize, boot] = deps.start;
   await runUntilRequest({ ...deps, start: [initialize!, async () => undefined, boot!] });
   assert.deepEqual(ran, ["initialize", "boot", "started", "reboot"]);
 });
 
 Deno.test("runUntilRequest() starts no more sequences after one that requested a reboot", async () => {
-  const { deps, ran, power } = world({ initialize: () => power.request("reboot", "installation") });
+  const { deps, ran, power } = setup({ initialize: () => power.request("reboot", "installation") });
   assert.deepEqual(await runUntilRequest(deps), { kind: "requested", action: "reboot" });
   assert.deepEqual(ran, ["initialize", "started", "reboot"]);
 });
 
 Deno.test("runUntilRequest() runs a requested action while the start hangs", async () => {
-  const { deps, ran, power, failures } = world({
+  const { deps, ran, power, failures } = setup({
     initialize: () => {
       setTimeout(() => power.request("shutdown", "SIGTERM"));
       return new Promise(() => {});
@@ -67,7 +67,7 @@ Deno.test("runUntilRequest() runs a requested action while the start hangs", asy
 });
 
 Deno.test("runUntilRequest() reports a failed start and stops there", async () => {
-  const { deps, ran, failures } = world({
+  const { deps, ran, failures } = setup({
     initialize: () => {
       throw new Error("no disk");
     },
@@ -80,7 +80,7 @@ Deno.test("runUntilRequest() reports a failed start and stops there", async () =
 });
 
 Deno.test("runUntilRequest() waits for a request after a failure if the machine should stay up", async () => {
-  const { deps, ran, power } = world({
+  const { deps, ran, power } = setup({
     initialize: () => {
       setTimeout(() => power.request("shutdown", "power button"));
       throw new Error("no disk");
@@ -91,8 +91,8 @@ Deno.test("runUntilRequest() waits for a request after a failure if the machine 
   assert.deepEqual(ran, ["initialize", "started", "shutdown"]);
 });
 
-Deno.test("runUntilRequest() runs the requested action even if its sequence fails", async () => {
-  const { deps, power, failures } = world({
+Deno.test("runUntilRequest() returns the requested action and saves the failure if its sequence fails", async () => {
+  const { deps, power, failures } = setup({
     boot: () => power.request("reboot", "API"),
     reboot: () => {
       throw new Error("a service does not stop");
@@ -102,8 +102,8 @@ Deno.test("runUntilRequest() runs the requested action even if its sequence fail
   assert.equal(failures.at(-1), 'reboot failed: task "reboot" failed: a service does not stop');
 });
 
-Deno.test("runUntilRequest() saves the failure behind a request before the sequence for it runs", async () => {
-  const { deps, power, failures } = world({
+Deno.test("runUntilRequest() saves the failure that caused a request before it runs the reboot sequence", async () => {
+  const { deps, power, failures } = setup({
     reboot() {
       assert.deepEqual(failures, [undefined, "reset failed: I/O error"]);
       throw new Error("a service does not stop");
@@ -115,9 +115,9 @@ Deno.test("runUntilRequest() saves the failure behind a request before the seque
   assert.deepEqual(failures, [undefined, "reset failed: I/O error"]);
 });
 
-Deno.test("runUntilRequest() ends the machine even if its last sequence and the record hang", async () => {
+Deno.test("runUntilRequest() returns even if the reboot sequence and endTrial() hang", async () => {
   const hang = () => new Promise<void>(() => {});
-  const { deps, power } = world({ boot: () => power.request("reboot", "API"), reboot: hang });
+  const { deps, power } = setup({ boot: () => power.request("reboot", "API"), reboot: hang });
   const logged: string[] = [];
   const log = (line: string) => void logged.push(line);
   const ending = await runUntilRequest({ ...deps, endTrial: hang, finishMs: 10, log });
@@ -126,7 +126,7 @@ Deno.test("runUntilRequest() ends the machine even if its last sequence and the 
 });
 
 Deno.test("runUntilRequest() waits for the end of a reset that makes the start fail", async () => {
-  const { deps, power } = world({
+  const { deps, power } = setup({
     boot() {
       power.startWork("reset");
       setTimeout(() => power.request("shutdown", "reset"), 10);
@@ -136,8 +136,8 @@ Deno.test("runUntilRequest() waits for the end of a reset that makes the start f
   assert.deepEqual(await runUntilRequest(deps), { kind: "requested", action: "shutdown" });
 });
 
-Deno.test("runUntilRequest() ends a start that fails while a reset is refused", async () => {
-  const { deps, power } = world({
+Deno.test("runUntilRequest() reports a failed start when a pending reset is refused", async () => {
+  const { deps, power } = setup({
     boot() {
       power.startWork("reset");
       setTimeout(() => power.endWork(), 10);
@@ -147,8 +147,8 @@ Deno.test("runUntilRequest() ends a start that fails while a reset is refused", 
   assert.equal((await runUntilRequest(deps)).kind, "failed");
 });
 
-Deno.test("runUntilRequest() ends a start that fails while a reset hangs", async () => {
-  const { deps, power } = world({
+Deno.test("runUntilRequest() reports a failed start when a pending reset hangs", async () => {
+  const { deps, power } = setup({
     boot() {
       power.startWork("reset", 20);
       throw new Error("no disk");

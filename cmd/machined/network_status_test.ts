@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { ControllerWorld } from "$lib/cosi/testing.ts";
+import { ControllerHarness } from "$lib/cosi/testing.ts";
 import {
   DEFAULT_ADDRESS,
   HOSTNAME,
@@ -35,7 +35,7 @@ const LINK = {
 
 Deno.test("networkControllers() publish the reports of networkd, and remove outdated resources", async () => {
   const network = new Latest<NetworkStatus>();
-  await using world = new ControllerWorld(networkControllers(network));
+  await using world = new ControllerHarness(networkControllers(network));
   network.set({
     ...EMPTY,
     links: { eth0: LINK, eth1: { ...LINK, index: 3 } },

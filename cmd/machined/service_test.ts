@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { aborted } from "$lib/clock/mod.ts";
-import { ControllerWorld } from "$lib/cosi/testing.ts";
+import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { Service } from "$lib/resources/mod.ts";
 import { EventRing, inProcess, ServiceManager } from "$lib/service/mod.ts";
 import { ServiceController } from "./controllers.ts";
@@ -30,35 +30,35 @@ Deno.test("ServiceController publishes running services with their health, and r
   const manager = services(events, health);
   manager.start();
   await manager.waitUp(["timed", "plain"], { timeoutMs: 60_000 });
-  await using world = new ControllerWorld(new ServiceController({ events, services: manager }));
-  await world.until(Service, "timed", (spec) => spec?.healthy === true);
-  assert.deepEqual(await world.until(Service, "plain"), { running: true, healthy: false });
+  await using harness = new ControllerHarness(new ServiceController({ events, services: manager }));
+  await harness.until(Service, "timed", (spec) => spec?.healthy === true);
+  assert.deepEqual(await harness.until(Service, "plain"), { running: true, healthy: false });
   health.ok = false;
-  await world.until(Service, "timed", (spec) => spec?.healthy === false);
+  await harness.until(Service, "timed", (spec) => spec?.healthy === false);
   await manager.stop();
-  await world.until(Service, "timed", (spec) => spec === undefined);
-  await world.until(Service, "plain", (spec) => spec === undefined);
-  assert.deepEqual(world.lines, []);
+  await harness.until(Service, "timed", (spec) => spec === undefined);
+  await harness.until(Service, "plain", (spec) => spec === undefined);
+  assert.deepEqual(harness.lines, []);
 });
 
 Deno.test("ServiceController creates a new resource for a restarted service", async () => {
   const events = new EventRing();
   const manager = services(events, { ok: true });
-  await using world = new ControllerWorld(new ServiceController({ events, services: manager }));
+  await using harness = new ControllerHarness(new ServiceController({ events, services: manager }));
   manager.start("timed");
-  await world.until(Service, "timed", (spec) => spec?.healthy === true);
+  await harness.until(Service, "timed", (spec) => spec?.healthy === true);
   const seen: string[] = [];
-  const over = new AbortController();
+  const abort = new AbortController();
   const reading = (async () => {
-    for await (const { type, resource } of world.state.watch(Service, { signal: over.signal })) {
+    for await (const { type, resource } of harness.state.watch(Service, { signal: abort.signal })) {
       seen.push(`${type} ${resource.metadata.version} ${resource.spec.healthy}`);
     }
   })();
   await manager.restart("timed");
   await manager.waitUp(["timed"], { timeoutMs: 60_000 });
-  await world.until(Service, "timed", (spec) => spec?.healthy === true);
-  await world.settled();
-  over.abort();
+  await harness.until(Service, "timed", (spec) => spec?.healthy === true);
+  await harness.settled();
+  abort.abort();
   await reading;
   // The first resource has version 1 if its service was healthy at once, otherwise 2.
   const [first = "", second, third = ""] = seen;
@@ -71,15 +71,15 @@ Deno.test("ServiceController creates a new resource for a restarted service", as
 Deno.test("ServiceController continues after it has missed events", async () => {
   const events = new EventRing({ capacity: 4, gap: 0 });
   const manager = services(events, { ok: true });
-  await using world = new ControllerWorld(new ServiceController({ events, services: manager }));
-  await world.settled();
+  await using harness = new ControllerHarness(new ServiceController({ events, services: manager }));
+  await harness.settled();
   for (let round = 0; round < 5; round++) {
     manager.start();
     await manager.waitUp(["timed", "plain"], { timeoutMs: 60_000 });
     await manager.stop();
   }
   manager.start();
-  await world.until(Service, "timed", (spec) => spec?.healthy === true);
+  await harness.until(Service, "timed", (spec) => spec?.healthy === true);
   await manager.stop();
-  await world.until(Service, "timed", (spec) => spec === undefined);
+  await harness.until(Service, "timed", (spec) => spec === undefined);
 });

@@ -21,7 +21,7 @@ import {
 } from "$lib/service/mod.ts";
 import { eventually } from "$lib/service/testing.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
-import { scratch } from "./api/testing.ts";
+import { temporaryDirectory } from "./api/testing.ts";
 import type { ServiceRole } from "./process/rights.ts";
 import { type RunningConfig } from "./config/store.ts";
 import {
@@ -58,7 +58,7 @@ function programLauncher(path: string, args: string[] = []): ProcessLauncher<Ser
   };
 }
 
-function world() {
+function setup() {
   const logs = new LogStore();
   const running = new Latest<RunningConfig>();
   const current = new Latest<ApidSettings>();
@@ -88,7 +88,7 @@ Deno.test(
   "networkdService() starts without a configuration and gets each new one",
   linux,
   async () => {
-    const { manager, machine, runner, running, lines } = world();
+    const { manager, machine, runner, running, lines } = setup();
     manager.load(networkdService(runner, machine));
     manager.start();
     await eventually(() => lines("networkd").length === 1);
@@ -105,15 +105,15 @@ Deno.test(
       { ...BOOT, configured: true, network: { hostname: "a" }, sharedAddresses: [] },
       { ...BOOT, configured: true, network: { hostname: "b" }, sharedAddresses: [] },
       { ...BOOT, configured: true, network: { hostname: "b" }, sharedAddresses: ["10.5.0.250"] },
-    ], "what is the same to networkd is not written again");
+    ], "unchanged settings are not sent again");
   },
 );
 
 Deno.test(
-  "timedService() gets the configured servers, that of ip=, or the default one",
+  "timedService() gets the NTP servers from the configuration, from ip=, or the default",
   linux,
   async () => {
-    const { manager, machine, runner, running, lines } = world();
+    const { manager, machine, runner, running, lines } = setup();
     manager.load(networkdService(runner, machine), timedService(runner, machine));
     manager.start("timed");
     await eventually(() => manager.status("timed")?.state === "Waiting");
@@ -171,7 +171,7 @@ Deno.test(
   "timedService() is skipped if the configuration disables it, and counts as up",
   linux,
   async () => {
-    const { manager, machine, runner, running } = world();
+    const { manager, machine, runner, running } = setup();
     manager.load({ ...timedService(runner, machine), dependsOn: [] });
     // Start the service without a configuration.
     manager.start();
@@ -185,16 +185,16 @@ Deno.test(
 );
 
 Deno.test("timedService() can be started and restarted over the API, but not stopped", () => {
-  const { machine, runner } = world();
+  const { machine, runner } = setup();
   const { apiStart, apiRestart, apiStop } = timedService(runner, machine);
   assert.deepEqual([apiStart, apiRestart, apiStop], [true, true, undefined]);
 });
 
 Deno.test(
-  "apidService() starts without a certificate, gets each new one and logs none of them",
+  "apidService() starts without a certificate, gets each new one and keeps the key out of the service status",
   linux,
   async () => {
-    const { manager, machine, runner, current, lines } = world();
+    const { manager, machine, runner, current, lines } = setup();
     manager.load(apidService(runner, machine));
     manager.start();
     await eventually(() => manager.status("apid")?.state === "Running");
@@ -211,10 +211,10 @@ Deno.test(
 );
 
 Deno.test(
-  "apidService() writes the lines about routerd's socket to routerd's log",
+  "apidService() writes lines with the prefix routerd: to routerd's log",
   linux,
   async () => {
-    const { manager, machine, runner, lines } = world();
+    const { manager, machine, runner, lines } = setup();
     const launcher = programLauncher("/bin/sh", ["-c", "echo routerd: one; echo two; cat"]);
     manager.load(apidService({ ...runner, launcher }, machine), routerdService());
     manager.start();
@@ -225,7 +225,7 @@ Deno.test(
   },
 );
 
-Deno.test("caWarning() names the CA that expires first, two months before", async () => {
+Deno.test("caWarning() names the first CA to expire, from 60 days before its expiry", async () => {
   const days = (count: number) => count * 86_400_000;
   const issue = (lifetimeMs: number) =>
     createCa({ kind: "ed25519", subject: {}, now: new Date(0), lifetimeMs });
@@ -242,18 +242,18 @@ Deno.test("caWarning() names the CA that expires first, two months before", asyn
   assert.match(caWarning(etcd, days(3541)) ?? "", /^cluster\.etcd\.ca .* "talosctl rotate-ca"/);
 });
 
-Deno.test("a killed daemon is restarted with the same settings", linux, async () => {
-  const { manager, machine, runner, lines } = world();
+Deno.test("networkdService() restarts a killed daemon with the same settings", linux, async () => {
+  const { manager, machine, runner, lines } = setup();
   manager.load(networkdService(runner, machine));
   manager.start();
-  for (const lives of [1, 2, 3]) {
-    await eventually(() => lines("networkd").length === lives);
+  for (const starts of [1, 2, 3]) {
+    await eventually(() => lines("networkd").length === starts);
     const message = manager.status("networkd")!.events.findLast((e) =>
       e.state === "Running"
     )!.message;
     const pid = Number(/PID (\d+)$/.exec(message)?.[1]);
     assert.ok(pid > 1);
-    if (lives < 3) Deno.kill(pid, "SIGKILL");
+    if (starts < 3) Deno.kill(pid, "SIGKILL");
   }
   await manager.stop();
   assert.equal(new Set(lines("networkd")).size, 1);
@@ -263,7 +263,7 @@ Deno.test(
   "componentHealth() is healthy only if the daemon is ready and serving",
   linux,
   async () => {
-    await using dir = await scratch();
+    await using dir = await temporaryDirectory();
     const socket = `${dir.path}/component.sock`;
     const state = new HealthState();
     state.serving = false;
@@ -277,7 +277,7 @@ Deno.test(
     state.serving = true;
     await check(signal());
     await server.close();
-    await assert.rejects(check(signal()), "and again after the process went");
+    await assert.rejects(check(signal()), "unhealthy after the daemon has stopped");
   },
 );
 
@@ -285,7 +285,7 @@ Deno.test(
   "dialHealth() is healthy while a TCP or unix socket accepts connections",
   linux,
   async () => {
-    await using dir = await scratch();
+    await using dir = await temporaryDirectory();
     const path = `${dir.path}/some.sock`;
     const server = net.createServer((socket) => socket.destroy());
     await assert.rejects(dialHealth({ path })(AbortSignal.timeout(60_000)), /ENOENT/);
@@ -307,7 +307,7 @@ Deno.test(
   "machinedService() serves on a socket that only its client can use, also after a restart",
   asRoot,
   async () => {
-    await using dir = await scratch();
+    await using dir = await temporaryDirectory();
     const socket = `${dir.path}/run/machine.sock`;
     const caller = 51;
     const log: string[] = [];
@@ -345,8 +345,8 @@ Deno.test(
     assert.deepEqual([directory.mode! & 0o777, directory.uid, directory.gid], [0o750, 0, caller]);
     const client = () => createClient(MachineService, unixTransport(socket));
     assert.equal((await client().hostname({})).messages[0]?.hostname, "a");
-    const stranger = createClient(MachineService, unixTransport(maintenanceSocket));
-    assert.equal((await stranger.hostname({})).messages[0]?.hostname, "new");
+    const maintenanceClient = createClient(MachineService, unixTransport(maintenanceSocket));
+    assert.equal((await maintenanceClient.hostname({})).messages[0]?.hostname, "new");
     await assert.rejects(client().version({}));
     assert.match(log.join(), /Version failed: Error: outer[\s\S]*caused by Error: inner/);
     await manager.restart("machined");

@@ -61,7 +61,7 @@ Deno.test("StaticAddressChecks logs once that another host uses a static address
   assert.deepEqual(await conflictsWith([OTHER_MAC], leased), { log: [], probed: [] });
 });
 
-Deno.test("StaticAddressChecks checks an address again that was removed and added again", () => {
+Deno.test("StaticAddressChecks probes an address again after it was removed and added back", () => {
   const probed: string[] = [];
   const checks = new StaticAddressChecks({
     log: () => {},
@@ -81,7 +81,7 @@ Deno.test("StaticAddressChecks checks an address again that was removed and adde
   assert.deepEqual(probed, ["10.0.0.2", "10.0.0.3", "10.0.0.3"]);
 });
 
-Deno.test("Networkd checks a static IPv6 address again that another host used, and logs that", async () => {
+Deno.test("Networkd logs a duplicate static IPv6 address once, and adds it again", async () => {
   const { setTimeout: original } = globalThis;
   globalThis.setTimeout =
     ((run: () => void, ms = 0) => original(run, ms / 1_000)) as typeof original;

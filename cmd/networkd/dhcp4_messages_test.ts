@@ -24,7 +24,7 @@ function reply(options: Dhcp4Options, yourIp = "10.5.0.50"): Dhcp4Message {
 }
 
 const { DISCOVER, REQUEST, DECLINE, RELEASE } = DHCP4_TYPE;
-const asked = { requestedIp: "10.5.0.50" };
+const requested = { requestedIp: "10.5.0.50" };
 const serverId = "10.5.0.1";
 /** RFC 2131, table 5. */
 const REQUESTS: { request: DhcpMessage; clientIp: string; options: Dhcp4Options }[] = [
@@ -32,12 +32,12 @@ const REQUESTS: { request: DhcpMessage; clientIp: string; options: Dhcp4Options 
   {
     request: { kind: "request", ...OFFERED },
     clientIp: "0.0.0.0",
-    options: { type: REQUEST, ...asked, serverId },
+    options: { type: REQUEST, ...requested, serverId },
   },
   {
     request: { kind: "reboot", address: "10.5.0.50" },
     clientIp: "0.0.0.0",
-    options: { type: REQUEST, ...asked },
+    options: { type: REQUEST, ...requested },
   },
   { request: { kind: "renew", ...OFFERED }, clientIp: "10.5.0.50", options: { type: REQUEST } },
   {
@@ -48,7 +48,7 @@ const REQUESTS: { request: DhcpMessage; clientIp: string; options: Dhcp4Options 
   {
     request: { kind: "decline", ...OFFERED },
     clientIp: "0.0.0.0",
-    options: { type: DECLINE, ...asked, serverId },
+    options: { type: DECLINE, ...requested, serverId },
   },
   {
     request: { kind: "release", ...OFFERED },
@@ -63,8 +63,11 @@ for (const { request, clientIp, options } of REQUESTS) {
     assert.deepEqual([message.op, message.xid, message.secs, message.mac], ["request", 7, 3, MAC]);
     assert.deepEqual([message.clientIp, rest], [clientIp, options]);
     assert.deepEqual([...clientId ?? []], [1, 0x52, 0x54, 0, 0x12, 0x34, 0x56]);
-    const asks = options.type === DISCOVER || options.type === REQUEST;
-    assert.deepEqual([parameters !== undefined, maxMessageSize !== undefined], [asks, asks]);
+    const hasParameters = options.type === DISCOVER || options.type === REQUEST;
+    assert.deepEqual([parameters !== undefined, maxMessageSize !== undefined], [
+      hasParameters,
+      hasParameters,
+    ]);
   });
 }
 
@@ -91,7 +94,7 @@ Deno.test("dhcp4Response() ignores invalid addresses and leases with a lifetime 
 });
 
 Deno.test("leaseOf() reads all options, and derives the prefix from the class if there is no mask", () => {
-  const said = {
+  const offeredOptions = {
     routers: ["10.5.0.1"],
     routes: [{ address: "10.8.0.0", prefix: 16, gateway: "10.5.0.9" }],
     dns: ["10.5.0.1", "10.5.0.2"],
@@ -99,10 +102,10 @@ Deno.test("leaseOf() reads all options, and derives the prefix from the class if
     mtu: 1400,
   };
   const times = { renewAtMs: 1_801_000, rebindAtMs: 3_151_000, expiresAtMs: 3_601_000 };
-  assert.deepEqual(leaseOf(reply({ ...ACK, ...said, domain: "cluster.test" }), 1_000), {
+  assert.deepEqual(leaseOf(reply({ ...ACK, ...offeredOptions, domain: "cluster.test" }), 1_000), {
     ...OFFERED,
     prefix: 24,
-    ...said,
+    ...offeredOptions,
     domains: ["cluster.test"],
     ...times,
   });
@@ -119,7 +122,7 @@ Deno.test("leaseOf() assumes a lease of 30 minutes if the server sends no lease 
   assert.deepEqual([lease?.renewAtMs, lease?.expiresAtMs], [901_000, 1_801_000]);
 });
 
-Deno.test("leaseOf() leaves out routers and name servers that no host can have", () => {
+Deno.test("leaseOf() ignores and reports invalid addresses of routers and name servers", () => {
   const routers = ["0.0.0.0", "10.5.0.1"];
   const lease = leaseOf(reply({ ...ACK, prefix: 0, routers, dns: ["127.0.0.1", "10.5.0.1"] }), 0);
   assert.deepEqual([lease?.prefix, lease?.routers, lease?.dns], [8, ["10.5.0.1"], ["10.5.0.1"]]);
@@ -129,7 +132,7 @@ Deno.test("leaseOf() leaves out routers and name servers that no host can have",
   ]);
 });
 
-Deno.test("networkPlan() adds a default route if the router is 0.0.0.0, and prefers those of other interfaces", () => {
+Deno.test("networkPlan() adds a default route if the router is 0.0.0.0, and prefers the default routes of other interfaces", () => {
   const local = leaseOf(reply({ ...ACK, routers: ["0.0.0.0"] }), 0)!;
   const routesWith = (...leases: Lease[]) =>
     planned({}, undefined, new Map(leases.map((lease, at) => [at + 2, [lease]]))).plan.routes
@@ -168,8 +171,8 @@ Deno.test("Dhcp4Exchange.check() closes its socket when disposed, even if the li
   await closed.promise;
 });
 
-/** Returns what a client logs until its third request for an address. */
-async function failuresWith(respond: (request: DhcpRequest) => DhcpResponse | undefined) {
+/** Returns the log of a client up to its third DHCPDISCOVER. */
+async function logWith(respond: (request: DhcpRequest) => DhcpResponse | undefined) {
   const log: string[] = [];
   const third = Promise.withResolvers<void>();
   let nowMs = 0;
@@ -199,7 +202,7 @@ async function failuresWith(respond: (request: DhcpRequest) => DhcpResponse | un
 
 Deno.test("DhcpClient logs once why a server that offers an address does not assign it", async () => {
   const offering = (response?: Omit<DhcpResponse & { type: "refusal" }, "xid">) =>
-    failuresWith(({ kind, xid }) =>
+    logWith(({ kind, xid }) =>
       kind === "discover" ? { type: "offer", xid, ...OFFERED } : response && { ...response, xid }
     );
   assert.deepEqual(await offering(), [

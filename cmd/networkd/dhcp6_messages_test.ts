@@ -59,9 +59,9 @@ for (const { request, type, server = false, address = false } of REQUESTS) {
 Deno.test("dhcp6Response() reads offers and leases with DNS servers and domains", () => {
   const offer = message(DHCP6_TYPE.ADVERTISE, { identity: IDENTITY });
   assert.deepEqual(dhcp6Response(offer, MAC, 0), { type: "offer", xid: 7, ...OFFERED });
-  const said = { dns: ["fd05::1", "64:ff9b::808:808"], domains: ["a.test", "b.test"] };
-  const dns = ["fe80::1", ...said.dns];
-  const grant = message(DHCP6_TYPE.REPLY, { identity: IDENTITY, ...said, dns });
+  const fields = { dns: ["fd05::1", "64:ff9b::808:808"], domains: ["a.test", "b.test"] };
+  const dns = ["fe80::1", ...fields.dns];
+  const grant = message(DHCP6_TYPE.REPLY, { identity: IDENTITY, ...fields, dns });
   assert.deepEqual(dhcp6Response(grant, MAC, 1_000), {
     type: "grant",
     xid: 7,
@@ -70,7 +70,7 @@ Deno.test("dhcp6Response() reads offers and leases with DNS servers and domains"
       prefix: 128,
       routers: [],
       routes: [],
-      ...said,
+      ...fields,
       renewAtMs: 101_000,
       rebindAtMs: 161_000,
       expiresAtMs: 301_000,
@@ -79,7 +79,7 @@ Deno.test("dhcp6Response() reads offers and leases with DNS servers and domains"
   });
 });
 
-Deno.test("dhcp6Response() renews before the address is deprecated if the server sets no times", () => {
+Deno.test("dhcp6Response() derives T1 and T2 from the preferred lifetime if the server sends 0", () => {
   const identity = { ...IDENTITY, renewSeconds: 0, rebindSeconds: 0 };
   const response = dhcp6Response(message(DHCP6_TYPE.REPLY, { identity }), MAC, 0);
   assert.equal(response?.type, "grant");
@@ -92,7 +92,7 @@ Deno.test("dhcp6Response() renews before the address is deprecated if the server
   assert.equal(lasting?.type === "grant" && lasting.lease.renewAtMs, Infinity);
 });
 
-Deno.test("dhcp6Response() treats a status, an expired address or a missing one as refusal", () => {
+Deno.test("dhcp6Response() treats an error status, or an expired, invalid or missing address as a refusal", () => {
   const refusal = { type: "refusal", xid: 7, server: "00:04:ab" };
   const { address, ...bare } = IDENTITY;
   const REFUSALS: Dhcp6Options[] = [
@@ -111,7 +111,7 @@ Deno.test("dhcp6Response() treats a status, an expired address or a missing one 
   }
 });
 
-Deno.test("dhcp6Response() recognizes a server without a binding", () => {
+Deno.test("dhcp6Response() recognizes the status NoBinding", () => {
   const { address: _, ...bare } = IDENTITY;
   const identity = { ...bare, status: 3 };
   assert.deepEqual(dhcp6Response(message(DHCP6_TYPE.REPLY, { identity }), MAC, 0), {
@@ -122,13 +122,13 @@ Deno.test("dhcp6Response() recognizes a server without a binding", () => {
 });
 
 Deno.test("dhcp6Response() ignores messages for other clients and without server ID", () => {
-  const said = { identity: IDENTITY };
+  const fields = { identity: IDENTITY };
   const IGNORED = [
-    message(DHCP6_TYPE.REPLY, { ...said, clientId: DUID.slice(1) }),
+    message(DHCP6_TYPE.REPLY, { ...fields, clientId: DUID.slice(1) }),
     message(DHCP6_TYPE.REPLY, { identity: { ...IDENTITY, id: 1 } }),
-    message(DHCP6_TYPE.SOLICIT, said),
-    { type: DHCP6_TYPE.REPLY, xid: 7, options: { ...said, clientId: DUID } },
-    { type: DHCP6_TYPE.REPLY, xid: 7, options: { ...said, serverId: SERVER } },
+    message(DHCP6_TYPE.SOLICIT, fields),
+    { type: DHCP6_TYPE.REPLY, xid: 7, options: { ...fields, clientId: DUID } },
+    { type: DHCP6_TYPE.REPLY, xid: 7, options: { ...fields, serverId: SERVER } },
   ];
   for (const one of IGNORED) assert.equal(dhcp6Response(one, MAC, 0), undefined);
 });

@@ -90,12 +90,12 @@ rootTest("networkd keeps its IPv6 address after a crash and requests the same on
   });
   await first.kill();
   assert.deepEqual(await cable.addresses("eth0", "inet6"), before);
-  const asked = dnsmasq.log.length;
+  const logOffset = dnsmasq.log.length;
   const second = await cable.networkd(only6);
   await until(() => Promise.resolve(second.log.includes("leased fd05::")));
   assert.deepEqual(await cable.addresses("eth0", "inet6"), before);
-  assert.match(dnsmasq.log.slice(asked), /DHCPREBIND/);
-  assert.doesNotMatch(dnsmasq.log.slice(asked), /DHCPSOLICIT/);
+  assert.match(dnsmasq.log.slice(logOffset), /DHCPREBIND/);
+  assert.doesNotMatch(dnsmasq.log.slice(logOffset), /DHCPSOLICIT/);
 }, missing);
 
 rootTest(

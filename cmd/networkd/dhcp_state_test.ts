@@ -16,7 +16,7 @@ const SERVER = "10.5.0.1";
 const ADDRESS = "10.5.0.50";
 
 /** Runs the state machine with a simulated clock and records its effects. */
-class World {
+class TestClient {
   state: DhcpState = IDLE;
   nowMs = 0;
   effects: DhcpEffect[] = [];
@@ -103,246 +103,246 @@ function sent(effects: readonly DhcpEffect[]) {
 }
 
 Deno.test("advance() discovers, requests the offered address and is bound", () => {
-  const world = new World();
-  assert.deepEqual(sent(world.on({ type: "start" })), [{ kind: "discover" }]);
-  const first = world.xid;
-  const requests = sent(world.offer());
+  const client = new TestClient();
+  assert.deepEqual(sent(client.on({ type: "start" })), [{ kind: "discover" }]);
+  const first = client.xid;
+  const requests = sent(client.offer());
   assert.deepEqual(requests, [{ kind: "request", address: ADDRESS, server: SERVER }]);
-  assert.equal(world.xid, first);
+  assert.equal(client.xid, first);
   assert.ok(first >= 0 && first < 2 ** 24, "DHCPv6 has room for 24 bits");
-  assert.deepEqual(world.grant(), [{ type: "check", address: ADDRESS }]);
-  assert.equal(world.address, undefined, "another client may have leased it");
-  world.wake();
-  assert.equal(world.nowMs, 300);
-  assert.equal(world.address, ADDRESS);
-  assert.deepEqual([world.name, world.state.wakeMs], ["bound", 1_800_000]);
+  assert.deepEqual(client.grant(), [{ type: "check", address: ADDRESS }]);
+  assert.equal(client.address, undefined, "the address is unused until the conflict check ends");
+  client.wake();
+  assert.equal(client.nowMs, 300);
+  assert.equal(client.address, ADDRESS);
+  assert.deepEqual([client.name, client.state.wakeMs], ["bound", 1_800_000]);
 });
 
 Deno.test("advance() discovers forever with growing delays, and reports once that no server responds", () => {
-  const world = new World();
-  world.on({ type: "start" });
+  const client = new TestClient();
+  client.on({ type: "start" });
   const gaps: number[] = [];
   for (let tries = 0; tries < 200; tries++) {
-    const before = world.nowMs;
-    assert.equal(sent(world.wake()).length, 1);
-    gaps.push(world.nowMs - before);
+    const before = client.nowMs;
+    assert.equal(sent(client.wake()).length, 1);
+    gaps.push(client.nowMs - before);
   }
   const longest = (at: number) => at < 16 ? 4_000 : 32_000;
   assert.ok(gaps.every((gap, at) => gap >= 0.75 * Math.min(1_000 * 2 ** at, longest(at))));
   assert.ok(gaps.every((gap) => gap <= 40_000));
   assert.ok(new Set(gaps.slice(10).map(Math.round)).size > 100, "the delays have no jitter");
-  const unanswered = world.effects.findIndex(({ type }) => type === "unanswered");
-  assert.equal(world.effects.filter(({ type }) => type === "unanswered").length, 1);
+  const unanswered = client.effects.findIndex(({ type }) => type === "unanswered");
+  assert.equal(client.effects.filter(({ type }) => type === "unanswered").length, 1);
   assert.equal(unanswered, 4);
 });
 
-Deno.test("advance() asks again within 5 s after a switch port with spanning tree forwards its messages", () => {
+Deno.test("advance() retransmits within 5 s after the 30 s in which spanning tree blocks a switch port", () => {
   for (let seed = 0; seed < 50; seed++) {
-    const world = new World();
-    for (let skip = 0; skip < seed; skip++) world.random();
-    world.on({ type: "start" });
-    do world.wake(); while (world.nowMs < 30_000);
-    assert.ok(world.nowMs <= 35_000, `${world.nowMs} ms`);
+    const client = new TestClient();
+    for (let skip = 0; skip < seed; skip++) client.random();
+    client.on({ type: "start" });
+    do client.wake(); while (client.nowMs < 30_000);
+    assert.ok(client.nowMs <= 35_000, `${client.nowMs} ms`);
   }
 });
 
-Deno.test("advance() gives up the first attempts within ten seconds", () => {
+Deno.test("advance() reports within ten seconds that no server responds", () => {
   for (let seed = 0; seed < 50; seed++) {
-    const world = new World();
-    for (let skip = 0; skip < seed; skip++) world.random();
-    world.on({ type: "start" });
-    while (!world.wake().some(({ type }) => type === "unanswered"));
-    assert.ok(world.nowMs < 10_000, `${world.nowMs} ms`);
+    const client = new TestClient();
+    for (let skip = 0; skip < seed; skip++) client.random();
+    client.on({ type: "start" });
+    while (!client.wake().some(({ type }) => type === "unanswered"));
+    assert.ok(client.nowMs < 10_000, `${client.nowMs} ms`);
   }
 });
 
 Deno.test("advance() accepts an offer that arrives after five minutes", () => {
-  const world = new World();
-  world.on({ type: "start" });
-  while (world.nowMs < 300_000) world.wake();
-  world.offer();
-  world.grant();
-  world.wake();
-  assert.equal(world.address, ADDRESS);
+  const client = new TestClient();
+  client.on({ type: "start" });
+  while (client.nowMs < 300_000) client.wake();
+  client.offer();
+  client.grant();
+  client.wake();
+  assert.equal(client.address, ADDRESS);
 });
 
 Deno.test("advance() declines an address used by another host and restarts after ten seconds", () => {
-  const world = new World();
-  world.on({ type: "start" });
-  world.offer();
-  world.grant();
-  assert.deepEqual(sent(world.on({ type: "conflict" })), [
+  const client = new TestClient();
+  client.on({ type: "start" });
+  client.offer();
+  client.grant();
+  assert.deepEqual(sent(client.on({ type: "conflict" })), [
     { kind: "decline", address: ADDRESS, server: SERVER },
   ]);
-  assert.equal(world.address, undefined);
-  assert.deepEqual(sent(world.wake()), [{ kind: "discover" }]);
-  assert.ok(world.nowMs >= 10_000 && world.nowMs <= 15_000);
-  assert.deepEqual(world.on({ type: "conflict" }), [], "nothing is being checked");
+  assert.equal(client.address, undefined);
+  assert.deepEqual(sent(client.wake()), [{ kind: "discover" }]);
+  assert.ok(client.nowMs >= 10_000 && client.nowMs <= 15_000);
+  assert.deepEqual(client.on({ type: "conflict" }), [], "nothing is being checked");
 });
 
 Deno.test("advance() declines an address when a conflict appears later", () => {
-  const world = new World();
-  world.bind();
-  const effects = world.on({ type: "conflict" });
+  const client = new TestClient();
+  client.bind();
+  const effects = client.on({ type: "conflict" });
   assert.deepEqual(sent(effects), [{ kind: "decline", address: ADDRESS, server: SERVER }]);
-  assert.equal(world.address, undefined);
-  assert.ok(world.state.wakeMs - world.nowMs >= 10_000);
+  assert.equal(client.address, undefined);
+  assert.ok(client.state.wakeMs - client.nowMs >= 10_000);
 });
 
 Deno.test("advance() restarts when the offering server stops responding", () => {
-  const world = new World();
-  world.on({ type: "start" });
-  world.offer();
-  const first = world.xid;
-  for (let tries = 0; tries < 4; tries++) world.wake();
-  assert.equal(world.name, "selecting");
-  assert.notEqual(world.xid, first);
+  const client = new TestClient();
+  client.on({ type: "start" });
+  client.offer();
+  const first = client.xid;
+  for (let tries = 0; tries < 4; tries++) client.wake();
+  assert.equal(client.name, "selecting");
+  assert.notEqual(client.xid, first);
 });
 
 Deno.test("advance() waits before it restarts after a refusal", () => {
-  const world = new World();
-  world.on({ type: "start" });
-  world.offer();
-  assert.deepEqual(world.refuse("10.5.0.9"), []);
-  assert.equal(world.name, "requesting");
-  world.refuse(SERVER);
-  assert.equal(world.name, "idle");
-  assert.ok(world.state.wakeMs - world.nowMs >= 1_500);
-  assert.deepEqual(sent(world.wake()), [{ kind: "discover" }]);
+  const client = new TestClient();
+  client.on({ type: "start" });
+  client.offer();
+  assert.deepEqual(client.refuse("10.5.0.9"), []);
+  assert.equal(client.name, "requesting");
+  client.refuse(SERVER);
+  assert.equal(client.name, "idle");
+  assert.ok(client.state.wakeMs - client.nowMs >= 1_500);
+  assert.deepEqual(sent(client.wake()), [{ kind: "discover" }]);
 });
 
 Deno.test("advance() ignores responses to other clients and unexpected ones", () => {
-  const world = new World();
-  world.on({ type: "start" });
-  assert.deepEqual(world.offer(world.xid ^ 1), []);
-  assert.deepEqual(world.grant(), []);
-  assert.deepEqual(world.refuse(), []);
-  world.offer();
-  assert.deepEqual(world.offer(), []);
-  assert.deepEqual(world.grant(undefined, world.xid ^ 1), []);
-  assert.equal(world.address, undefined);
+  const client = new TestClient();
+  client.on({ type: "start" });
+  assert.deepEqual(client.offer(client.xid ^ 1), []);
+  assert.deepEqual(client.grant(), []);
+  assert.deepEqual(client.refuse(), []);
+  client.offer();
+  assert.deepEqual(client.offer(), []);
+  assert.deepEqual(client.grant(undefined, client.xid ^ 1), []);
+  assert.equal(client.address, undefined);
 });
 
 Deno.test("advance() renews at half of the lease time with the same server", () => {
-  const world = new World();
-  world.bind();
-  const requests = sent(world.wake());
-  assert.equal(world.nowMs, 1_800_000);
+  const client = new TestClient();
+  client.bind();
+  const requests = sent(client.wake());
+  assert.equal(client.nowMs, 1_800_000);
   assert.deepEqual(requests, [{ kind: "renew", address: ADDRESS, server: SERVER }]);
-  world.grant();
-  assert.equal(world.name, "bound");
-  assert.equal(world.state.wakeMs, world.nowMs + 1_800_000);
+  client.grant();
+  assert.equal(client.name, "bound");
+  assert.equal(client.state.wakeMs, client.nowMs + 1_800_000);
 });
 
 Deno.test("advance() asks any server after T2, and drops the address when the lease expires", () => {
-  const world = new World();
-  world.bind();
+  const client = new TestClient();
+  client.bind();
   const names: string[] = [];
-  while (world.address !== undefined) {
-    const effects = world.wake();
-    names.push(world.name);
-    if (world.name === "rebinding") assert.equal(sent(effects)[0]?.kind, "rebind");
+  while (client.address !== undefined) {
+    const effects = client.wake();
+    names.push(client.name);
+    if (client.name === "rebinding") assert.equal(sent(effects)[0]?.kind, "rebind");
   }
-  assert.equal(world.nowMs, 3_600_000);
+  assert.equal(client.nowMs, 3_600_000);
   assert.deepEqual([...new Set(names)], ["renewing", "rebinding", "selecting"]);
   assert.ok(names.length > 6 && names.length < 40, `${names.length} tries`);
 });
 
 Deno.test("advance() drops the address at once when its own server refuses renewal, but not when another does", () => {
-  const world = new World();
-  world.bind();
-  world.wake();
-  world.refuse("10.5.0.9");
-  assert.deepEqual([world.name, world.address], ["renewing", ADDRESS]);
-  world.refuse(SERVER);
-  assert.equal(world.address, undefined);
-  assert.equal(world.name, "idle");
+  const client = new TestClient();
+  client.bind();
+  client.wake();
+  client.refuse("10.5.0.9");
+  assert.deepEqual([client.name, client.address], ["renewing", ADDRESS]);
+  client.refuse(SERVER);
+  assert.equal(client.address, undefined);
+  assert.equal(client.name, "idle");
 });
 
-Deno.test("advance() requests the address again from a server that lost it, and keeps using it", () => {
+Deno.test("advance() keeps the address and requests it again when a server has no binding for it", () => {
   const other = "10.5.0.2";
   for (const end of ["granted", "refused", "forgotten"]) {
-    const world = new World();
-    world.bind();
-    world.wake();
-    const first = world.xid;
-    const requests = sent(world.forget(other));
+    const client = new TestClient();
+    client.bind();
+    client.wake();
+    const first = client.xid;
+    const requests = sent(client.forget(other));
     assert.deepEqual(requests, [{ kind: "request", address: ADDRESS, server: other }]);
-    assert.notEqual(world.xid, first, "late responses to the first request are ignored");
-    assert.deepEqual([world.name, world.address], ["renewing", ADDRESS]);
-    if (end === "granted") world.grant();
-    else if (end === "refused") world.refuse(SERVER);
-    else world.forget(other);
+    assert.notEqual(client.xid, first, "late responses to the first request are ignored");
+    assert.deepEqual([client.name, client.address], ["renewing", ADDRESS]);
+    if (end === "granted") client.grant();
+    else if (end === "refused") client.refuse(SERVER);
+    else client.forget(other);
     assert.deepEqual(
-      [world.name, world.address],
+      [client.name, client.address],
       end === "granted" ? ["bound", ADDRESS] : ["idle", undefined],
     );
   }
   // Without a response the client continues as before, and loses the address when the lease
   // expires.
-  const world = new World();
-  world.bind();
-  world.wake();
-  world.forget(other);
-  assert.deepEqual(sent(world.wake()), [{ kind: "renew", address: ADDRESS, server: SERVER }]);
-  while (world.address !== undefined) world.wake();
-  assert.equal(world.nowMs, 3_600_000);
+  const client = new TestClient();
+  client.bind();
+  client.wake();
+  client.forget(other);
+  assert.deepEqual(sent(client.wake()), [{ kind: "renew", address: ADDRESS, server: SERVER }]);
+  while (client.address !== undefined) client.wake();
+  assert.equal(client.nowMs, 3_600_000);
 });
 
 Deno.test("advance() asks for the previous address first when a link comes back", () => {
-  const world = new World();
-  world.bind();
-  world.nowMs = 60_000;
-  assert.deepEqual(sent(world.on({ type: "start" })), [{ kind: "reboot", address: ADDRESS }]);
+  const client = new TestClient();
+  client.bind();
+  client.nowMs = 60_000;
+  assert.deepEqual(sent(client.on({ type: "start" })), [{ kind: "reboot", address: ADDRESS }]);
   // Without a response the lease keeps its times.
-  while (world.name === "rebooting") world.wake();
-  assert.deepEqual([world.name, world.state.wakeMs], ["bound", 1_800_000]);
-  // A refusal, such as in another network, drops it.
-  world.on({ type: "start" });
-  world.refuse();
-  assert.equal(world.address, undefined);
+  while (client.name === "rebooting") client.wake();
+  assert.deepEqual([client.name, client.state.wakeMs], ["bound", 1_800_000]);
+  // A refusal, as from a server in another network, drops the lease.
+  client.on({ type: "start" });
+  client.refuse();
+  assert.equal(client.address, undefined);
 });
 
-Deno.test("advance() asks for a minute whether its address is valid when a link comes back", () => {
-  const world = new World();
-  world.bind();
-  world.on({ type: "start" });
+Deno.test("advance() stays in INIT-REBOOT for more than 30 s when a link comes back, unless the lease expires", () => {
+  const client = new TestClient();
+  client.bind();
+  client.on({ type: "start" });
   // A switch port with spanning tree forwards nothing for the first 30 seconds.
-  for (const endMs = world.nowMs + 30_000; world.nowMs < endMs;) world.wake();
-  assert.equal(world.address, ADDRESS);
-  assert.deepEqual(sent(world.wake()), [{ kind: "reboot", address: ADDRESS }]);
-  world.refuse();
-  assert.equal(world.address, undefined, "the link is in another network now");
-  assert.deepEqual(sent(world.wake()), [{ kind: "discover" }]);
+  for (const endMs = client.nowMs + 30_000; client.nowMs < endMs;) client.wake();
+  assert.equal(client.address, ADDRESS);
+  assert.deepEqual(sent(client.wake()), [{ kind: "reboot", address: ADDRESS }]);
+  client.refuse();
+  assert.equal(client.address, undefined, "the link is in another network now");
+  assert.deepEqual(sent(client.wake()), [{ kind: "discover" }]);
 
-  const short = new World();
+  const short = new TestClient();
   short.bind({ leaseSeconds: 20 });
   short.on({ type: "start" });
   while (short.address !== undefined) short.wake();
   assert.ok(short.nowMs < 30_000, "the lease has ended");
 });
 
-Deno.test("advance() asks for an address that is still on the link, then for any", () => {
-  const world = new World();
-  const requests = sent(world.on({ type: "start", address: "10.5.0.77" }));
+Deno.test("advance() requests an address that is still on the link, then falls back to discovery", () => {
+  const client = new TestClient();
+  const requests = sent(client.on({ type: "start", address: "10.5.0.77" }));
   assert.deepEqual(requests, [{ kind: "reboot", address: "10.5.0.77" }]);
-  world.wake();
-  assert.deepEqual(sent(world.wake()), [{ kind: "discover" }]);
+  client.wake();
+  assert.deepEqual(sent(client.wake()), [{ kind: "discover" }]);
 });
 
 Deno.test("advance() sends the release before it drops the address", () => {
-  const world = new World();
-  world.bind();
-  const effects = world.on({ type: "release" });
+  const client = new TestClient();
+  client.bind();
+  const effects = client.on({ type: "release" });
   assert.deepEqual(effects.map(({ type }) => type), ["send", "lease"]);
   assert.deepEqual(sent(effects), [{ kind: "release", address: ADDRESS, server: SERVER }]);
-  assert.equal(world.state.wakeMs, Infinity);
+  assert.equal(client.state.wakeMs, Infinity);
 });
 
 Deno.test("advance() sets no timer for a lease that never expires", () => {
-  const world = new World();
-  world.bind({ leaseSeconds: 0xffffffff });
-  assert.equal(world.state.wakeMs, Infinity);
+  const client = new TestClient();
+  client.bind({ leaseSeconds: 0xffffffff });
+  assert.equal(client.state.wakeMs, Infinity);
 });
 
 Deno.test("leaseTimes() renews after five seconds at the earliest", () => {

@@ -35,7 +35,7 @@ rootTest(
 );
 
 rootTest(
-  "networkd uses a leased address although a router responds for every address",
+  "networkd uses a leased address although a router answers ARP for every address",
   async () => {
     await using cable = await Cable.create();
     // As with `local-proxy-arp`, which separates the customers of a hosting provider.

@@ -16,7 +16,7 @@ Deno.test("linkFaults() names the interfaces of the machine if a configured one 
   ]);
 });
 
-Deno.test("linkFaults() names configured interfaces without a connection, or all if none has one", () => {
+Deno.test("linkFaults() names configured interfaces without a carrier, or all interfaces if none has a carrier", () => {
   const faults = (interfaces: object[], ...links: typeof ETH0[]) =>
     linkFaults(someSettings({ network: { interfaces } }), [LO, ...links]);
   const unplugged = { ...ETH0, flags: 0 };
@@ -40,7 +40,7 @@ Deno.test("routeFaults() reports an address without a default route", () => {
   assert.deepEqual(faults({ dhcp: true }), [], "the missing lease is reported elsewhere");
 });
 
-Deno.test("networkPlan() reports a gateway outside of the networks of its interface, but not for a single address", () => {
+Deno.test("networkPlan() reports a gateway outside of the subnets of its interface, unless the address is a /32", () => {
   const routes = [{ network: "0.0.0.0/0", gateway: "10.9.0.1" }];
   const faultsOf = (cidr: string) => planned(eth({ cidr, routes })).plan.faults.join();
   assert.match(

@@ -78,7 +78,7 @@ Deno.test("Networkd configures members of a removed bond only after the kernel h
   ]);
 });
 
-Deno.test("Networkd removes its address from an interface that the configuration ignores, but not later", async () => {
+Deno.test("Networkd removes its address from an ignored interface only with the first configuration", async () => {
   let addresses: Address[] = [];
   const changes: string[] = [];
   const networkd = testNetworkd({
@@ -108,7 +108,7 @@ Deno.test("Networkd removes its address from an interface that the configuration
   assert.deepEqual(changes, []);
 });
 
-Deno.test("Networkd keeps the name of a node whose interface a network plugin adds to its bridge", async () => {
+Deno.test("Networkd keeps the host name when a network plugin adds the interface to a bridge", async () => {
   const interfaces = [
     { interface: "eth0", cidr: "10.0.0.2/24" },
     { interface: "eth1", cidr: "10.1.0.2/24" },

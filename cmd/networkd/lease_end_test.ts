@@ -36,7 +36,7 @@ if (Deno.env.get("TEST_SIZE") === "long") {
       const count = (pattern: RegExp) => server.log.match(pattern)?.length ?? 0;
       await until(() => Promise.resolve(count(/DHCPACK/g) === 2 && count(/DHCPRENEW/g) === 1));
       assert.deepEqual(await held(), BOTH);
-      assert.equal(count(/DHCPDISCOVER|DHCPSOLICIT/g), 2, "the first ones of both");
+      assert.equal(count(/DHCPDISCOVER|DHCPSOLICIT/g), 2, "only the initial DISCOVER and SOLICIT");
 
       const silentMs = performance.now();
       await server.end();
@@ -70,13 +70,13 @@ if (Deno.env.get("TEST_SIZE") === "long") {
       const networkd = await cable.networkd({ cmdline: "", network: { interfaces: [eth0] } });
       await until(() => Promise.resolve(networkd.log.includes("leased fd05::")));
       await server.end();
-      const forgetful = await cable.dnsmasq(...served);
+      const restarted = await cable.dnsmasq(...served);
       const before = await cable.addresses("eth0", "inet6");
-      await until(() => Promise.resolve(/DHCPRENEW/.test(forgetful.log)));
+      await until(() => Promise.resolve(/DHCPRENEW/.test(restarted.log)));
       await until(() => Promise.resolve(networkd.log.split("leased fd05::").length === 3));
-      assert.match(forgetful.log, /lease not found/);
-      assert.match(forgetful.log, /DHCPREQUEST/);
-      assert.doesNotMatch(forgetful.log, /DHCPSOLICIT/);
+      assert.match(restarted.log, /lease not found/);
+      assert.match(restarted.log, /DHCPREQUEST/);
+      assert.doesNotMatch(restarted.log, /DHCPSOLICIT/);
       assert.doesNotMatch(networkd.log, /lease lost/);
       assert.deepEqual(await cable.addresses("eth0", "inet6"), before);
     },

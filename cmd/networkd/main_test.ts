@@ -7,101 +7,109 @@ const missing = lacksProgram("ip", "dnsmasq", "setpriv", "nsenter", "unshare", "
 
 const RANGE = "--dhcp-range=10.5.0.50,10.5.0.60,255.255.255.0,1h";
 const ROUTER = "--dhcp-option=option:router,10.5.0.1";
-const NOTHING = { cmdline: "", network: null };
+const DEFAULT_SETTINGS = { cmdline: "", network: null };
 
-rootTest("networkd leases an address for each NIC by default", async () => {
-  await using cable = await Cable.create();
-  await cable.dnsmasq(
-    RANGE,
-    "--dhcp-option=option:router,10.5.0.1",
-    "--dhcp-option=option:dns-server,10.5.0.1,10.5.0.2",
-    "--dhcp-option=option:mtu,1400",
-    "--dhcp-option=121,192.168.0.0/16,10.5.0.9,0.0.0.0/0,10.5.0.1",
-    "--domain=cluster.test",
-    `--dhcp-host=${NODE_MAC},node-a`,
-  );
-  const networkd = await cable.networkd(NOTHING);
-  await until(() => networkd.isReady());
-  const [address = ""] = await cable.addresses();
-  assert.match(address, /^10\.5\.0\.(5\d|60)\/24$/);
-  assert.deepEqual(await cable.addresses("lo"), ["127.0.0.1/8"]);
-  assert.deepEqual(await cable.routes(), [
-    "default via 10.5.0.1 metric 1024 dhcp",
-    "192.168.0.0/16 via 10.5.0.9 metric 1024 dhcp",
-  ]);
-  const ip = address.replace("/24", "");
-  assert.equal(
-    await networkd.file("resolv.conf"),
-    "nameserver 10.5.0.1\nnameserver 10.5.0.2\nsearch cluster.test\n" +
-      "options timeout:2 attempts:3\n",
-  );
-  assert.equal(
-    await networkd.file("hosts"),
-    `127.0.0.1 localhost\n${ip} node-a.cluster.test node-a\n` +
-      "::1 localhost ip6-localhost ip6-loopback\nff02::1 ip6-allnodes\nff02::2 ip6-allrouters\n",
-  );
-  assert.equal(await networkd.hostname(), "node-a");
-  assert.equal(await networkd.domainName(), "cluster.test");
+rootTest(
+  "networkd uses DHCP by default, applies the lease and reports it in its API and status",
+  async () => {
+    await using cable = await Cable.create();
+    await cable.dnsmasq(
+      RANGE,
+      "--dhcp-option=option:router,10.5.0.1",
+      "--dhcp-option=option:dns-server,10.5.0.1,10.5.0.2",
+      "--dhcp-option=option:mtu,1400",
+      "--dhcp-option=121,192.168.0.0/16,10.5.0.9,0.0.0.0/0,10.5.0.1",
+      "--domain=cluster.test",
+      `--dhcp-host=${NODE_MAC},node-a`,
+    );
+    const networkd = await cable.networkd(DEFAULT_SETTINGS);
+    await until(() => networkd.isReady());
+    const [address = ""] = await cable.addresses();
+    assert.match(address, /^10\.5\.0\.(5\d|60)\/24$/);
+    assert.deepEqual(await cable.addresses("lo"), ["127.0.0.1/8"]);
+    assert.deepEqual(await cable.routes(), [
+      "default via 10.5.0.1 metric 1024 dhcp",
+      "192.168.0.0/16 via 10.5.0.9 metric 1024 dhcp",
+    ]);
+    const ip = address.replace("/24", "");
+    assert.equal(
+      await networkd.file("resolv.conf"),
+      "nameserver 10.5.0.1\nnameserver 10.5.0.2\nsearch cluster.test\n" +
+        "options timeout:2 attempts:3\n",
+    );
+    assert.equal(
+      await networkd.file("hosts"),
+      `127.0.0.1 localhost\n${ip} node-a.cluster.test node-a\n` +
+        "::1 localhost ip6-localhost ip6-loopback\nff02::1 ip6-allnodes\nff02::2 ip6-allrouters\n",
+    );
+    assert.equal(await networkd.hostname(), "node-a");
+    assert.equal(await networkd.domainName(), "cluster.test");
 
-  const [interfaces] = (await networkd.network.interfaces({})).messages;
-  const eth0 = interfaces?.interfaces.find(({ name }) => name === "eth0");
-  const [link] = await cable.showOnNode<{ address: string; ifindex: number }>(
-    "link",
-    "show",
-    "eth0",
-  );
-  assert.equal(eth0?.mtu, 1400);
-  assert.equal(eth0?.index, link?.ifindex);
-  assert.equal(eth0?.hardwareaddr, link?.address);
-  assert.ok(eth0?.ipaddress.includes(address));
-  const [routes] = (await networkd.network.routes({})).messages;
-  const byDefault = routes?.routes.find(({ destination }) => destination === "0.0.0.0/0");
-  assert.equal(byDefault?.interface, "eth0");
-  assert.equal(byDefault?.gateway, "10.5.0.1/32");
-  assert.equal(byDefault?.metric, 1024);
-  assert.equal(byDefault?.protocol, RouteProtocol.RTPROT_DHCP);
-  assert.equal(byDefault?.source, `${ip}/0`);
+    const [interfaces] = (await networkd.network.interfaces({})).messages;
+    const eth0 = interfaces?.interfaces.find(({ name }) => name === "eth0");
+    const [link] = await cable.showOnNode<{ address: string; ifindex: number }>(
+      "link",
+      "show",
+      "eth0",
+    );
+    assert.equal(eth0?.mtu, 1400);
+    assert.equal(eth0?.index, link?.ifindex);
+    assert.equal(eth0?.hardwareaddr, link?.address);
+    assert.ok(eth0?.ipaddress.includes(address));
+    const [routes] = (await networkd.network.routes({})).messages;
+    const byDefault = routes?.routes.find(({ destination }) => destination === "0.0.0.0/0");
+    assert.equal(byDefault?.interface, "eth0");
+    assert.equal(byDefault?.gateway, "10.5.0.1/32");
+    assert.equal(byDefault?.metric, 1024);
+    assert.equal(byDefault?.protocol, RouteProtocol.RTPROT_DHCP);
+    assert.equal(byDefault?.source, `${ip}/0`);
 
-  const status = await networkd.status(({ nodeAddresses }) => nodeAddresses.default !== undefined);
-  assert.equal(status.links.eth0?.hardwareAddr, link?.address);
-  assert.deepEqual(status.addresses[`eth0/${address}`], {
-    address,
-    linkName: "eth0",
-    family: "inet4",
-    scope: "global",
-  });
-  const defaults = Object.values(status.routes).find((route) => route.destination === "0.0.0.0/0");
-  assert.deepEqual([defaults?.gateway, defaults?.protocol], ["10.5.0.1", "dhcp"]);
-  assert.deepEqual(status.resolvers.resolvers, {
-    dnsServers: ["10.5.0.1", "10.5.0.2"],
-    searchDomains: ["cluster.test"],
-  });
-  assert.equal(status.hostnames.hostname?.hostname, "node-a");
-  assert.deepEqual(status.nodeAddresses.default?.addresses, [address]);
-  // Changes by other programs are reported, too.
-  await cable.ipNode("address", "add", "10.5.0.200/32", "dev", "eth0");
-  await networkd.status(({ addresses }) => addresses["eth0/10.5.0.200/32"] !== undefined);
-}, missing);
+    const status = await networkd.status(({ nodeAddresses }) =>
+      nodeAddresses.default !== undefined
+    );
+    assert.equal(status.links.eth0?.hardwareAddr, link?.address);
+    assert.deepEqual(status.addresses[`eth0/${address}`], {
+      address,
+      linkName: "eth0",
+      family: "inet4",
+      scope: "global",
+    });
+    const defaults = Object.values(status.routes).find((route) =>
+      route.destination === "0.0.0.0/0"
+    );
+    assert.deepEqual([defaults?.gateway, defaults?.protocol], ["10.5.0.1", "dhcp"]);
+    assert.deepEqual(status.resolvers.resolvers, {
+      dnsServers: ["10.5.0.1", "10.5.0.2"],
+      searchDomains: ["cluster.test"],
+    });
+    assert.equal(status.hostnames.hostname?.hostname, "node-a");
+    assert.deepEqual(status.nodeAddresses.default?.addresses, [address]);
+    // Changes by other programs are reported, too.
+    await cable.ipNode("address", "add", "10.5.0.200/32", "dev", "eth0");
+    await networkd.status(({ addresses }) => addresses["eth0/10.5.0.200/32"] !== undefined);
+  },
+  missing,
+);
 
 rootTest("networkd keeps the node's address after a crash and requests the same one", async () => {
   await using cable = await Cable.create();
   const dnsmasq = await cable.dnsmasq(RANGE, ROUTER);
-  const first = await cable.networkd(NOTHING);
+  const first = await cable.networkd(DEFAULT_SETTINGS);
   await until(() => first.isReady());
   const before = [await cable.addresses(), await cable.routes()];
   await first.kill();
   assert.deepEqual([await cable.addresses(), await cable.routes()], before);
-  const asked = dnsmasq.log.length;
-  const second = await cable.networkd(NOTHING);
+  const logOffset = dnsmasq.log.length;
+  const second = await cable.networkd(DEFAULT_SETTINGS);
   await until(() => second.isReady());
   assert.deepEqual([await cable.addresses(), await cable.routes()], before);
-  assert.doesNotMatch(dnsmasq.log.slice(asked), /DHCPDISCOVER/);
+  assert.doesNotMatch(dnsmasq.log.slice(logOffset), /DHCPDISCOVER/);
 }, missing);
 
 rootTest("networkd applies new settings at run time and releases the lease", async () => {
   await using cable = await Cable.create();
   const dnsmasq = await cable.dnsmasq(RANGE, ROUTER);
-  const networkd = await cable.networkd(NOTHING);
+  const networkd = await cable.networkd(DEFAULT_SETTINGS);
   await until(() => networkd.isReady());
   assert.deepEqual(await cable.routes(), ["default via 10.5.0.1 metric 1024 dhcp"]);
   const eth0 = {
@@ -232,7 +240,7 @@ rootTest(
     assert.match(
       await networkd.file("hosts"),
       /^10\.5\.0\.77 /m,
-      "its own address stays the first",
+      "the node keeps its own address in the hosts file",
     );
     await networkd.line({ ...settings, sharedAddresses: [] });
     await until(async () => (await cable.addresses()).join() === "10.5.0.77/24");
@@ -267,7 +275,7 @@ rootTest(
   async () => {
     await using cable = await Cable.create();
     const home = await cable.dnsmasq(RANGE, ROUTER);
-    const networkd = await cable.networkd(NOTHING);
+    const networkd = await cable.networkd(DEFAULT_SETTINGS);
     await until(() => networkd.isReady());
     await home.end();
     await cable.ipServer("link", "set", "srv0", "down");
@@ -294,7 +302,7 @@ rootTest(
     await using cable = await Cable.create();
     await cable.dnsmasq(RANGE);
     await cable.ipNode("link", "set", "eth0", "name", "hidden");
-    const networkd = await cable.networkd(NOTHING);
+    const networkd = await cable.networkd(DEFAULT_SETTINGS);
     await until(() => networkd.isReady());
     assert.deepEqual(await cable.addresses("hidden"), []);
     await cable.ipNode("link", "set", "hidden", "name", "eth0");

@@ -42,30 +42,34 @@ const HOSTNAMES: { name: string; line: object; lease?: Partial<Lease>; want: str
     line: eth({ cidr: "10.0.0.2/24" }),
     want: "talos-10-0-0-2",
   },
-  { name: "a default without any address", line: {}, want: "talos-127-0-1-1" },
+  { name: "a default name if there is no address", line: {}, want: "talos-127-0-1-1" },
   {
-    name: "no name with a line break",
+    name: "the address if the leased name has a line break",
     line: {},
     lease: { hostname: "a\nb" },
     want: "talos-10-5-0-50",
   },
   {
-    name: "no name that every machine has",
+    name: "the address if the leased name is localhost",
     line: {},
     lease: { hostname: "localhost.localdomain" },
     want: "talos-10-5-0-50",
   },
   {
-    name: "the configured name, although other machines may have it",
+    name: "the configured name, even if it is localhost",
     line: { network: { hostname: "localhost" } },
     want: "localhost",
   },
   {
-    name: "no label over 63 characters",
+    name: "the default if the configured name has over 63 characters",
     line: { network: { hostname: "x".repeat(64) } },
     want: "talos-127-0-1-1",
   },
-  { name: "the first label of a full name", line: { network: { hostname: "a.b.c" } }, want: "a" },
+  {
+    name: "the first label of a fully qualified name",
+    line: { network: { hostname: "a.b.c" } },
+    want: "a",
+  },
 ];
 for (const { name, line, lease, want } of HOSTNAMES) {
   Deno.test(`decideNames() uses ${name}`, () => {
@@ -96,7 +100,7 @@ Deno.test("decideNames() keeps the previous name when a lease ends, unless there
   assert.equal(planned({}).names.isProvisional, true);
 });
 
-Deno.test("decideNames() waits for the lease of the first interface, whatever address others have", () => {
+Deno.test("decideNames() waits for the lease of the first interface, even if others have static addresses", () => {
   const others = [
     { interface: "dummy0", cidr: "169.254.20.10/32" },
     { interface: "eth1", cidr: "192.168.1.5/24" },
@@ -115,7 +119,7 @@ Deno.test("decideNames() waits for the lease of the first interface, whatever ad
   assert.equal(planned({ network }, [LO, unplugged, ETH1]).names.isProvisional, false);
 });
 
-Deno.test("decideNames() keeps the name from another interface after the wait for the first one", () => {
+Deno.test("decideNames() takes the name from another interface when the wait for DHCP has ended", () => {
   const provisional = (other: object) => {
     const settings = someSettings({ network: { interfaces: [other] } });
     const links = [LO, nic(1, "dummy0", { kind: "dummy" }), ETH0, ETH1];
@@ -160,7 +164,7 @@ Deno.test("decideNames() uses the name from the first interface even if another 
   assert.equal(decided({ [second]: "b" }, { hostname: "a", namedBy: first }), "a");
 });
 
-Deno.test("decideNames() does not rename a node that has started when its DHCP server has a name for it later", () => {
+Deno.test("decideNames() does not rename a running node when DHCP provides a name later", () => {
   const settings = someSettings({});
   const { interfaces } = interfacePlans(settings, [LO, ETH0]);
   const decided = (lease: Lease, former = {}, progress = {}) =>
@@ -174,7 +178,7 @@ Deno.test("decideNames() does not rename a node that has started when its DHCP s
   assert.equal(decided(named, {}, { present: [] }).hostname, "b");
 });
 
-Deno.test("decideNames() waits until links had time to get a carrier", () => {
+Deno.test("decideNames() keeps the name provisional while it waits for a carrier", () => {
   const settings = someSettings({
     network: { interfaces: [{ interface: "eth1", cidr: "192.168.1.5/24" }] },
   });
@@ -185,15 +189,15 @@ Deno.test("decideNames() waits until links had time to get a carrier", () => {
 });
 
 Deno.test("decideNames() uses an address from router advertisements after the wait for DHCP", () => {
-  const held = (address: string, rest: Partial<Address> = {}): Address => (
+  const addressOf = (address: string, rest: Partial<Address> = {}): Address => (
     { family: AF.INET6, index: ETH0.index, address, prefix: 64, scope: RT_SCOPE.UNIVERSE, ...rest }
   );
   const present = [
-    held("fe80::2", { scope: RT_SCOPE.LINK }),
-    held("2001:db8::2"),
-    held("fd00::2"),
-    held("fd00::9", { tentative: true }),
-    held("fd00::250", { prefix: 128 }),
+    addressOf("fe80::2", { scope: RT_SCOPE.LINK }),
+    addressOf("2001:db8::2"),
+    addressOf("fd00::2"),
+    addressOf("fd00::9", { tentative: true }),
+    addressOf("fd00::250", { prefix: 128 }),
   ];
   const settings = someSettings({ sharedAddresses: ["fd00::250"] });
   const { interfaces } = interfacePlans(settings, [LO, ETH0]);
@@ -233,7 +237,7 @@ Deno.test("decideNames() prefers configured DNS servers, then those of ip=, then
   assert.equal(resolv({ network: { nameservers: ["9.9.9.9"] } }, leases), "nameserver 9.9.9.9\n");
   assert.equal(resolv({ cmdline: "ip=:::::::1.2.3.4" }, leases), "nameserver 1.2.3.4\n");
   assert.equal(resolv({}, leases), "nameserver 10.5.0.1\n");
-  // Programs must not give up before they try the second one.
+  // Resolvers must not time out before they try the second server.
   const options = "options timeout:2 attempts:3";
   assert.equal(resolv({}), `nameserver 1.1.1.1\nnameserver 8.8.8.8\n${options}\n`);
 });
@@ -316,7 +320,7 @@ Deno.test("Networkd writes a file again after a failure", async () => {
   await networkd.close();
 });
 
-Deno.test("Networkd sets no host name that other machines can have, and waits for DHCP after each change", async () => {
+Deno.test("Networkd sets no host name without an address, and waits for DHCP again after new settings", async () => {
   const { setTimeout: original } = globalThis;
   globalThis.setTimeout =
     ((run: () => void, ms = 0) => original(run, ms / 1_000)) as typeof original;
@@ -355,7 +359,7 @@ Deno.test("Networkd sets no host name that other machines can have, and waits fo
   }
 });
 
-Deno.test("Networkd waits for a silent DHCP server only if that could change its name or address", async () => {
+Deno.test("Networkd sets the host name without waiting for DHCP only if it matches the previous boot", async () => {
   const { setTimeout: original } = globalThis;
   // Seconds pass in milliseconds, and the wait for DHCP never ends.
   globalThis.setTimeout =
@@ -398,7 +402,7 @@ Deno.test("Networkd waits for a silent DHCP server only if that could change its
   }
 });
 
-Deno.test("decideNames() waits for any DHCP server if the node had another name before the start", () => {
+Deno.test("decideNames() keeps waiting for DHCP if the node had another name in the previous boot", () => {
   const settings = someSettings({});
   const decided = (eth0: Link, leases: Leases, formerEntry?: string) => {
     const { interfaces } = interfacePlans(settings, [LO, eth0, ETH1]);
@@ -428,7 +432,7 @@ Deno.test("Networkd waits for its previous name if the whole network starts late
   const nameless = Promise.withResolvers<void>();
   const named = Promise.withResolvers<string>();
   let addresses: Address[] = [];
-  const held = (index: number, address: string): Address => (
+  const addressOf = (index: number, address: string): Address => (
     { family: AF.INET6, index, address, prefix: 64, scope: RT_SCOPE.UNIVERSE }
   );
   const networkd = testNetworkd({
@@ -447,9 +451,9 @@ Deno.test("Networkd waits for its previous name if the whole network starts late
   try {
     networkd.configure(someSettings({ previousHostEntry: "fd00::9 talos-fd00-9" }));
     await nameless.promise;
-    addresses = [held(3, "fd00::1")];
+    addresses = [addressOf(3, "fd00::1")];
     networkd.pass();
-    addresses = [held(2, "fd00::9"), ...addresses];
+    addresses = [addressOf(2, "fd00::9"), ...addresses];
     networkd.pass();
     assert.equal(await named.promise, "talos-fd00-9");
   } finally {
@@ -458,7 +462,7 @@ Deno.test("Networkd waits for its previous name if the whole network starts late
   }
 });
 
-Deno.test("Networkd takes back the name from before the configuration until DHCP confirms one", async () => {
+Deno.test("Networkd unsets the host name from ip= if the first configuration has to wait for DHCP", async () => {
   const links = [nic(2, "eth0", { flags: 0 }), nic(3, "eth1")];
   const silent = () => ({
     send() {},
@@ -488,9 +492,9 @@ Deno.test("Networkd takes back the name from before the configuration until DHCP
   ]);
   const ignored = { network: { interfaces: [{ interface: "eth0", ignore: true }] } };
   assert.deepEqual(await namesWith(ignored), [early, "(none)"]);
-  // A node that runs keeps its name until there is a new one.
+  // A running node keeps its name until there is a new one.
   assert.deepEqual(await namesWith({ network: { hostname: "b" } }, ignored), [early, "b"]);
-  // It does not wait for the DHCP server of eth1 when its address is changed.
+  // A running node does not wait for the DHCP server of eth1 when its address changes.
   const previousHostEntry = `10.0.0.5 ${early}`;
   const moved = { ...eth({ cidr: "10.0.0.7/24" }), previousHostEntry };
   const names = await namesWith({ cmdline, previousHostEntry }, moved);

@@ -49,7 +49,7 @@ Deno.test("networkApi() formats flags and addresses like Talos 0.9", async () =>
   );
 });
 
-Deno.test("Networkd reports its entry for the next start only with a configuration", async () => {
+Deno.test("Networkd reports its host entry for the next boot only when the machine is configured", async () => {
   const silent = () => ({
     send() {},
     receive: () => new Promise<never>(() => {}),

@@ -11,99 +11,105 @@ import {
 import { describe } from "./kernel.ts";
 import { eth, ETH0, ETH1, LEASE, LO, nic, planned, someSettings } from "./testing.ts";
 
-const METHODS: { name: string; line: object; links?: Link[]; want: Record<string, string> }[] = [
-  { name: "uses DHCP on every NIC by default", line: {}, want: { eth0: "dhcp", eth1: "dhcp" } },
-  {
-    name: "skips interfaces ignored by kernel argument",
-    line: { cmdline: "talos.network.interface.ignore=eth0" },
-    want: { eth1: "dhcp" },
-  },
-  {
-    name: "skips interfaces ignored by the configuration, even with ip=",
-    line: { ...eth({ ignore: true }), cmdline: "ip=10.0.0.2:::24" },
-    want: { eth1: "static" },
-  },
-  {
-    name: "uses a static address",
-    line: eth({ cidr: "10.0.0.2/24" }),
-    want: { eth0: "static", eth1: "dhcp" },
-  },
-  {
-    name: "uses DHCP if nothing is configured",
-    line: eth({}),
-    want: { eth0: "dhcp", eth1: "dhcp" },
-  },
-  {
-    name: "does not use DHCP if DHCPv4 is off",
-    line: eth({ dhcp: true, dhcpOptions: { ipv4: false } }),
-    want: { eth0: "none", eth1: "dhcp" },
-  },
-  {
-    name: "assigns ip= without a device to the first NIC",
-    line: { cmdline: "ip=10.0.0.2:::24" },
-    want: { eth0: "static", eth1: "dhcp" },
-  },
-  {
-    name: "keeps DHCP if ip= has no client address",
-    line: { cmdline: "ip=::::node:eth0:off" },
-    want: { eth0: "dhcp", eth1: "dhcp" },
-  },
-  {
-    name: "prefers the configuration to ip=",
-    line: { ...eth({ dhcp: true }), cmdline: "ip=10.0.0.2:::24::eth0" },
-    want: { eth0: "dhcp", eth1: "dhcp" },
-  },
-  {
-    name: "skips ip= if the configuration assigns its address to another interface",
-    line: {
-      network: { interfaces: [{ interface: "eth1", cidr: "10.0.0.2/24" }] },
-      cmdline: "ip=10.0.0.2::10.0.0.1:24",
+const METHODS: { name: string; settings: object; links?: Link[]; want: Record<string, string> }[] =
+  [
+    {
+      name: "uses DHCP on every NIC by default",
+      settings: {},
+      want: { eth0: "dhcp", eth1: "dhcp" },
     },
-    want: { eth0: "dhcp", eth1: "static" },
-  },
-  {
-    name: "uses DHCP instead of the configured interfaces with talos.network.reset",
-    line: { ...eth({ cidr: "10.0.0.2/24" }), cmdline: "talos.network.reset" },
-    want: { eth0: "dhcp", eth1: "dhcp" },
-  },
-  {
-    name: "uses ip= instead of the configured interfaces with talos.network.reset",
-    line: { ...eth({ dhcp: false }), cmdline: "talos.network.reset ip=10.0.0.2:::24::eth0" },
-    want: { eth0: "static", eth1: "dhcp" },
-  },
-  {
-    name: "does not use DHCP if dhcp is false",
-    line: eth({ dhcp: false }),
-    want: { eth0: "none", eth1: "dhcp" },
-  },
-  {
-    name: "uses every ip= argument",
-    line: { cmdline: "ip=10.0.0.2:::24::eth0 ip=[fd00::2]:::64::eth1" },
-    want: { eth0: "static", eth1: "static" },
-  },
-  {
-    name: "skips pod links, bridges, their members and tunnels",
-    line: {},
-    links: [
-      LO,
-      ETH0,
-      nic(4, "veth1234", { kind: "veth" }),
-      nic(5, "cni0", { kind: "bridge" }),
-      nic(6, "eth2", { master: 5 }),
-      nic(7, "flannel.1", { kind: "vxlan" }),
-      nic(8, "wg0", { type: 65534 }),
-    ],
-    want: { eth0: "dhcp" },
-  },
-  {
-    name: "leaves a configured interface to the network plugin that adds it to its bridge",
-    line: eth({ cidr: "10.0.0.2/24" }),
-    links: [LO, nic(2, "eth0", { master: 5 }), ETH1, nic(5, "br0", { kind: "openvswitch" })],
-    want: { eth1: "dhcp" },
-  },
-];
-for (const { name, line, links, want } of METHODS) {
-  Deno.test(`interfacePlans() ${name}`, () => assert.deepEqual(planned(line, links).methods, want));
+    {
+      name: "skips interfaces ignored by kernel argument",
+      settings: { cmdline: "talos.network.interface.ignore=eth0" },
+      want: { eth1: "dhcp" },
+    },
+    {
+      name: "skips interfaces ignored by the configuration, even with ip=",
+      settings: { ...eth({ ignore: true }), cmdline: "ip=10.0.0.2:::24" },
+      want: { eth1: "static" },
+    },
+    {
+      name: "uses a static address",
+      settings: eth({ cidr: "10.0.0.2/24" }),
+      want: { eth0: "static", eth1: "dhcp" },
+    },
+    {
+      name: "uses DHCP if nothing is configured",
+      settings: eth({}),
+      want: { eth0: "dhcp", eth1: "dhcp" },
+    },
+    {
+      name: "does not use DHCP if DHCPv4 is off",
+      settings: eth({ dhcp: true, dhcpOptions: { ipv4: false } }),
+      want: { eth0: "none", eth1: "dhcp" },
+    },
+    {
+      name: "assigns ip= without a device to the first NIC",
+      settings: { cmdline: "ip=10.0.0.2:::24" },
+      want: { eth0: "static", eth1: "dhcp" },
+    },
+    {
+      name: "keeps DHCP if ip= has no client address",
+      settings: { cmdline: "ip=::::node:eth0:off" },
+      want: { eth0: "dhcp", eth1: "dhcp" },
+    },
+    {
+      name: "prefers the configuration to ip=",
+      settings: { ...eth({ dhcp: true }), cmdline: "ip=10.0.0.2:::24::eth0" },
+      want: { eth0: "dhcp", eth1: "dhcp" },
+    },
+    {
+      name: "skips ip= if the configuration assigns its address to another interface",
+      settings: {
+        network: { interfaces: [{ interface: "eth1", cidr: "10.0.0.2/24" }] },
+        cmdline: "ip=10.0.0.2::10.0.0.1:24",
+      },
+      want: { eth0: "dhcp", eth1: "static" },
+    },
+    {
+      name: "uses DHCP instead of the configured interfaces with talos.network.reset",
+      settings: { ...eth({ cidr: "10.0.0.2/24" }), cmdline: "talos.network.reset" },
+      want: { eth0: "dhcp", eth1: "dhcp" },
+    },
+    {
+      name: "uses ip= instead of the configured interfaces with talos.network.reset",
+      settings: { ...eth({ dhcp: false }), cmdline: "talos.network.reset ip=10.0.0.2:::24::eth0" },
+      want: { eth0: "static", eth1: "dhcp" },
+    },
+    {
+      name: "does not use DHCP if dhcp is false",
+      settings: eth({ dhcp: false }),
+      want: { eth0: "none", eth1: "dhcp" },
+    },
+    {
+      name: "uses every ip= argument",
+      settings: { cmdline: "ip=10.0.0.2:::24::eth0 ip=[fd00::2]:::64::eth1" },
+      want: { eth0: "static", eth1: "static" },
+    },
+    {
+      name: "skips pod links, bridges, their members and tunnels",
+      settings: {},
+      links: [
+        LO,
+        ETH0,
+        nic(4, "veth1234", { kind: "veth" }),
+        nic(5, "cni0", { kind: "bridge" }),
+        nic(6, "eth2", { master: 5 }),
+        nic(7, "flannel.1", { kind: "vxlan" }),
+        nic(8, "wg0", { type: 65534 }),
+      ],
+      want: { eth0: "dhcp" },
+    },
+    {
+      name: "skips a configured interface that a network plugin has added to its bridge",
+      settings: eth({ cidr: "10.0.0.2/24" }),
+      links: [LO, nic(2, "eth0", { master: 5 }), ETH1, nic(5, "br0", { kind: "openvswitch" })],
+      want: { eth1: "dhcp" },
+    },
+  ];
+for (const { name, settings, links, want } of METHODS) {
+  Deno.test(`interfacePlans() ${name}`, () =>
+    assert.deepEqual(planned(settings, links).methods, want));
 }
 
 Deno.test("settingsOf() reports and ignores an invalid ip=", () => {
@@ -118,7 +124,7 @@ function routeLines(routes: readonly Route[]): string[] {
   );
 }
 
-Deno.test("networkPlan() spells addresses and gateways like the kernel", () => {
+Deno.test("networkPlan() normalizes IPv6 addresses and gateways as the kernel does", () => {
   const routes = [{ network: "::/0", gateway: "FE80:0::1" }];
   const { plan } = planned(eth({ cidr: "2001:DB8:0:0::5/64", routes }));
   assert.equal(plan.addresses.at(-1)?.address, "2001:db8::5");
@@ -136,8 +142,8 @@ Deno.test("networkPlan() takes a route with only a gateway as a default route", 
 });
 
 Deno.test("networkPlan() combines addresses with DHCP", () => {
-  const line = eth({ dhcp: true, addresses: ["10.0.0.2/24", "10.0.0.3", "10.0.0.400"] });
-  const { plan, methods, faults } = planned(line, undefined, new Map([[2, [LEASE]]]));
+  const settings = eth({ dhcp: true, addresses: ["10.0.0.2/24", "10.0.0.3", "10.0.0.400"] });
+  const { plan, methods, faults } = planned(settings, undefined, new Map([[2, [LEASE]]]));
   assert.equal(methods.eth0, "static+dhcp");
   const addresses = plan.addresses.filter(({ index }) => index === 2);
   assert.deepEqual(addresses.map(({ address, prefix }) => `${address}/${prefix}`), [
@@ -169,25 +175,25 @@ Deno.test("networkPlan() prefers the first NIC if two have a default route", () 
   ]);
 });
 
-Deno.test("networkPlan() reaches a router outside of the network", () => {
+Deno.test("networkPlan() sets the onlink flag for a router outside of the subnet", () => {
   const lease = { ...LEASE, prefix: 32 };
   const { plan } = planned({}, undefined, new Map([[2, [lease]]]));
   assert.deepEqual(routeLines(plan.routes), ["0.0.0.0/0 10.5.0.1 2 1024 10.5.0.50 4"]);
 });
 
-Deno.test("networkPlan() adds static routes through a router of the lease, but not before it", () => {
+Deno.test("networkPlan() adds a static route through the router of a lease only after it has the lease", () => {
   const routes = [{ network: "10.8.0.0/16", gateway: "172.31.1.1" }, { network: "10.9.0.0/16" }];
-  const line = eth({ dhcp: true, routes });
-  assert.deepEqual(routeLines(planned(line).plan.routes), ["10.9.0.0/16 - 2 10 - 0"]);
+  const settings = eth({ dhcp: true, routes });
+  assert.deepEqual(routeLines(planned(settings).plan.routes), ["10.9.0.0/16 - 2 10 - 0"]);
   const lease = { ...LEASE, prefix: 32, routers: ["172.31.1.1"] };
-  const { plan } = planned(line, undefined, new Map([[2, [lease]]]));
+  const { plan } = planned(settings, undefined, new Map([[2, [lease]]]));
   assert.deepEqual(routeLines(plan.routes).slice(0, 2), [
     "10.8.0.0/16 172.31.1.1 2 10 - 4",
     "10.9.0.0/16 - 2 10 - 0",
   ]);
 });
 
-Deno.test("networkPlan() lets the kernel check a router if the interface has no address", () => {
+Deno.test("networkPlan() does not set the onlink flag if the interface has no address", () => {
   const { plan } = planned({
     network: {
       interfaces: [{
@@ -255,7 +261,7 @@ Deno.test("networkPlan() gives a leased address a lifetime and a broadcast addre
 });
 
 /** Returns a kernel state that matches the plan. */
-function holding(plan: ReturnType<typeof planned>["plan"]): KernelNetwork {
+function kernelWith(plan: ReturnType<typeof planned>["plan"]): KernelNetwork {
   const { addresses, routes } = plan;
   return { links: [LO, ETH0, ETH1], addresses, routes, tunnels: [] };
 }
@@ -264,13 +270,13 @@ const lines = (changes: readonly Change[]) => changes.map((change) => describe(c
 
 Deno.test("changesTo() returns nothing if the kernel matches the plan", () => {
   const { plan } = planned(eth({ cidr: "10.0.0.2/24" }), undefined, new Map([[3, [LEASE]]]));
-  assert.deepEqual(changesTo(plan, holding(plan), new Map()), []);
+  assert.deepEqual(changesTo(plan, kernelWith(plan), new Map()), []);
 });
 
 Deno.test("changesTo() adds the new address before it removes the old one", () => {
   const before = planned(eth({ cidr: "10.0.0.2/24" })).plan;
   const after = planned(eth({ cidr: "10.0.0.3/24" })).plan;
-  assert.deepEqual(lines(changesTo(after, holding(before), new Map())), [
+  assert.deepEqual(lines(changesTo(after, kernelWith(before), new Map())), [
     "put address 10.0.0.3/24 on link 2",
     "remove address 10.0.0.2/24 on link 2",
   ]);
@@ -282,7 +288,7 @@ Deno.test("changesTo() replaces an IPv6 address whose prefix length changed", ()
   const { plan } = planned(
     eth({ addresses: ["fd00::2/48", "fd00::2", "10.0.0.2/24", "10.0.0.2"] }),
   );
-  assert.deepEqual(lines(changesTo(plan, holding(before), new Map())), [
+  assert.deepEqual(lines(changesTo(plan, kernelWith(before), new Map())), [
     "remove address fd00::2/64 on link 2",
     "put address fd00::2/48 on link 2",
     "put address 10.0.0.2/24 on link 2",
@@ -293,9 +299,9 @@ Deno.test("changesTo() replaces an IPv6 address whose prefix length changed", ()
 Deno.test("changesTo() keeps addresses of an earlier run while DHCP is in progress", () => {
   const leased = planned({}, undefined, new Map([[2, [LEASE]]])).plan;
   const asking = planned({}).plan;
-  assert.deepEqual(changesTo(asking, holding(leased), new Map()), []);
+  assert.deepEqual(changesTo(asking, kernelWith(leased), new Map()), []);
   const fixed = planned(eth({ cidr: "10.0.0.2/24" })).plan;
-  assert.deepEqual(lines(changesTo(fixed, holding(leased), new Map())), [
+  assert.deepEqual(lines(changesTo(fixed, kernelWith(leased), new Map())), [
     "put address 10.0.0.2/24 on link 2",
     "remove address 10.5.0.50/24 on link 2",
     "remove route 0.0.0.0/0 via 10.5.0.1 on link 2 metric 1024",
@@ -305,7 +311,7 @@ Deno.test("changesTo() keeps addresses of an earlier run while DHCP is in progre
 Deno.test("changesTo() moves an address to another connected link while DHCP is in progress", () => {
   // networkd starts before the machine has read its configuration.
   const cmdline = "ip=10.0.0.2::10.0.0.1:24";
-  const now = holding(planned({ cmdline }).plan);
+  const now = kernelWith(planned({ cmdline }).plan);
   const interfaces = [{ interface: "eth1", cidr: "10.0.0.2/24" }];
   const { plan } = planned({ cmdline, network: { interfaces } });
   const changes = (links: Link[]) => lines(changesTo(plan, { ...now, links }, new Map()));
@@ -316,7 +322,7 @@ Deno.test("changesTo() moves an address to another connected link while DHCP is 
 
 Deno.test("changesTo() removes only expired leases and virtual IPs while DHCP is in progress", () => {
   const leased = planned({}, undefined, new Map([[2, [LEASE]]])).plan;
-  const now = holding(leased);
+  const now = kernelWith(leased);
   const [held] = leased.addresses.filter(({ address }) => address === LEASE.address);
   const shared = { ...held!, address: "10.5.0.250", prefix: 32, protocol: RTPROT.STATIC };
   const own = { ...held!, address: "10.5.0.7", protocol: RTPROT.STATIC };
@@ -336,7 +342,7 @@ Deno.test("changesTo() removes only expired leases and virtual IPs while DHCP is
   assert.deepEqual(lines(changesTo(ignoring, { ...now, addresses }, owned)), []);
 });
 
-Deno.test("networkPlan() never uses an IPv6 virtual IP as the source of connections", () => {
+Deno.test("networkPlan() marks an IPv6 virtual IP as deprecated, so that it is not used as source address", () => {
   const interfaces = [
     { interface: "eth0", cidr: "10.5.0.2/24", vip: { ip: "10.5.0.250" } },
     { interface: "eth0", cidr: "fd00::2/64", vip: { ip: "FD00::250" } },
@@ -351,10 +357,10 @@ Deno.test("networkPlan() never uses an IPv6 virtual IP as the source of connecti
   assert.equal(addresses.length, 5);
 });
 
-Deno.test("changesTo() adds a virtual IP again if another host still had it", () => {
+Deno.test("changesTo() removes and adds a virtual IP again after duplicate address detection has failed", () => {
   const vip = "fd00::250";
   const { plan } = planned({ ...eth({ dhcp: true, vip: { ip: vip } }), sharedAddresses: [vip] });
-  const now = holding(plan);
+  const now = kernelWith(plan);
   const held = plan.addresses.find(({ address }) => address === vip);
   assert.ok(held);
   const owned = new Map<string, AddressOrigin>([[addressKey(held), "temporary"]]);
@@ -374,7 +380,7 @@ Deno.test("changesTo() removes only addresses that networkd added", () => {
   const { protocol: _, ...unmarked } = { ...plan.addresses[1] } as Address;
   const foreign = { ...unmarked, address: "10.0.0.200" };
   const former = { ...unmarked, address: "10.0.0.9" };
-  const now = { ...holding(plan), addresses: [...plan.addresses, foreign, former] };
+  const now = { ...kernelWith(plan), addresses: [...plan.addresses, foreign, former] };
   assert.deepEqual(lines(changesTo(plan, now, new Map([[addressKey(former), "configured"]]))), [
     "remove address 10.0.0.9/24 on link 2",
   ]);
@@ -382,21 +388,21 @@ Deno.test("changesTo() removes only addresses that networkd added", () => {
 
 Deno.test("changesTo() updates a lifetime after renewal, but not as time passes", () => {
   const { plan } = planned({}, undefined, new Map([[2, [LEASE]]]));
-  const ticking = (validSeconds: number) => ({
-    ...holding(plan),
+  const withLifetime = (validSeconds: number) => ({
+    ...kernelWith(plan),
     addresses: plan.addresses.map((address) =>
       address.validSeconds === undefined ? address : { ...address, validSeconds }
     ),
   });
-  assert.deepEqual(changesTo(plan, ticking(57), new Map()), []);
-  assert.deepEqual(lines(changesTo(plan, ticking(30), new Map())), [
+  assert.deepEqual(changesTo(plan, withLifetime(57), new Map()), []);
+  assert.deepEqual(lines(changesTo(plan, withLifetime(30), new Map())), [
     "put address 10.5.0.50/24 on link 2",
   ]);
 });
 
 Deno.test("changesTo() brings links up and sets their MTU", () => {
   const { plan } = planned(eth({ cidr: "10.0.0.2/24", mtu: 9000 }));
-  const now = { ...holding(plan), links: [LO, nic(2, "eth0", { flags: 0 }), ETH1] };
+  const now = { ...kernelWith(plan), links: [LO, nic(2, "eth0", { flags: 0 }), ETH1] };
   assert.deepEqual(lines(changesTo(plan, now, new Map())), [
     "set link 2 mtu 9000",
     "set link 2 up",
@@ -478,20 +484,20 @@ Deno.test("interfacePlans() uses the protocols in dhcpOptions unless dhcp is fal
 });
 
 Deno.test("networkPlan() keeps addresses of an earlier run until a server of that family responds", () => {
-  const line = eth({ dhcp: true, dhcpOptions: { ipv6: true } });
+  const settings = eth({ dhcp: true, dhcpOptions: { ipv6: true } });
   const held = (address: string, prefix: number, family: number): Address => (
     { address, prefix, family, index: 2, scope: 0, protocol: 16, validSeconds: 60 }
   );
   const former = [held("10.5.0.7", 24, 2), held("fd05::7", 128, 10)];
-  const gone = (leases: Lease[]) =>
+  const removed = (leases: Lease[]) =>
     changesTo(
-      planned(line, undefined, new Map([[2, leases]])).plan,
+      planned(settings, undefined, new Map([[2, leases]])).plan,
       { links: [], addresses: former, routes: [], tunnels: [] },
       new Map(),
     ).flatMap((change) => change.type === "removeAddress" ? [change.address.address] : []);
   const lease6 = { ...LEASE, address: "fd05::50", prefix: 128, routers: [] };
-  assert.deepEqual(gone([]), []);
-  assert.deepEqual(gone([LEASE]), ["10.5.0.7"]);
-  assert.deepEqual(gone([lease6]), ["fd05::7"]);
-  assert.deepEqual(gone([LEASE, lease6]), ["10.5.0.7", "fd05::7"]);
+  assert.deepEqual(removed([]), []);
+  assert.deepEqual(removed([LEASE]), ["10.5.0.7"]);
+  assert.deepEqual(removed([lease6]), ["fd05::7"]);
+  assert.deepEqual(removed([LEASE, lease6]), ["10.5.0.7", "fd05::7"]);
 });

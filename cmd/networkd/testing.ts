@@ -25,8 +25,8 @@ export function nic(index: number, name: string, rest: Partial<Link> = {}): Link
 }
 
 /**
- * Returns a networkd with these dependencies. Calls of the others have no effect, except those that need a network,
- * which fail.
+ * Returns a networkd with the given dependencies. The other dependencies do nothing, or fail the test if they need
+ * a network.
  */
 export function testNetworkd(
   deps: Pick<NetworkdDeps, "kernel"> & Partial<NetworkdDeps>,

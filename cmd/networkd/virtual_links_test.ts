@@ -27,7 +27,7 @@ Deno.test("interfacePlans() keeps the address of an interface whose bond has the
   assert.deepEqual(planned(line).methods, { eth0: "static", eth1: "none" });
 });
 
-Deno.test("settingsOf() reads options of bond= in any case, and ignores unknown values", () => {
+Deno.test("settingsOf() reads the values of bond= case-insensitively, and ignores unknown values", () => {
   const cmdline = "bond=bond0::mode=802.3AD,lacp_rate=quick,miimon=50";
   const { network, faults } = someSettings({ cmdline });
   const virtual = network.interfaces[0]?.virtual;
@@ -94,7 +94,7 @@ rootTest("networkd creates a VLAN, leases an address in it, and removes it", asy
 }, lacking("veth", "vlan"));
 
 rootTest(
-  "networkd stays reachable if a static address is on a link without a carrier",
+  "networkd routes through a connected link if a static address is on a link without a carrier",
   async () => {
     await using cable = await Cable.create();
     await cable.ipNode("link", "add", "eth1", "type", "veth", "peer", "name", "unplugged");
@@ -186,7 +186,7 @@ async function keys(cable: Cable): Promise<{ secret: string; shared: string }> {
 
 rootTest("networkd configures a WireGuard link that completes a handshake with wg", async () => {
   await using cable = await Cable.create();
-  const [own, server, stranger] = [await keys(cable), await keys(cable), await keys(cable)];
+  const [own, server, otherPeer] = [await keys(cable), await keys(cable), await keys(cable)];
   await cable.ipServer("link", "add", "wg0", "type", "wireguard");
   const file = await Deno.makeTempFile();
   await Deno.writeTextFile(file, server.secret);
@@ -200,14 +200,14 @@ rootTest("networkd configures a WireGuard link that completes a handshake with w
     endpoint: "10.5.0.1:51820",
     persistentKeepaliveInterval: "1s",
     allowedIPs: ["10.9.0.1/24", "fd00:9::1/64"],
-  }, { publicKey: stranger.shared, allowedIPs: ["10.10.0.0/16"] }];
+  }, { publicKey: otherPeer.shared, allowedIPs: ["10.10.0.0/16"] }];
   const wireguard = { privateKey: own.secret, listenPort: 51821, firewallMark: 7, peers };
   const wg0 = { interface: "wg0", cidr: "10.9.0.2/24", mtu: 1380, wireguard };
   const networkd = await cable.networkd(settings(ETH0, wg0));
   await until(() => networkd.isReady());
   await until(async () => {
-    const shaken = await cable.atServer("wg", "show", "wg0", "latest-handshakes");
-    return Number(shaken.trim().split("\t")[1]) > 0;
+    const handshakes = await cable.atServer("wg", "show", "wg0", "latest-handshakes");
+    return Number(handshakes.trim().split("\t")[1]) > 0;
   });
   const shown = async (field: string) => (await cable.atNode("wg", "show", "wg0", field)).trim();
   assert.equal(await shown("private-key"), own.secret);
@@ -215,8 +215,11 @@ rootTest("networkd configures a WireGuard link that completes a handshake with w
   const allowed = await shown("allowed-ips");
   for (const ip of ["10.9.0.0/24", "fd00:9::/64", "10.10.0.0/16"]) assert.ok(allowed.includes(ip));
   await networkd.line(settings(ETH0, { ...wg0, wireguard: { ...wireguard, peers: [peers[0]] } }));
-  await until(async () => !(await shown("peers")).includes(stranger.shared));
-  assert.ok(Number((await shown("latest-handshakes")).split("\t")[1]) > 0, "its peer was left");
+  await until(async () => !(await shown("peers")).includes(otherPeer.shared));
+  assert.ok(
+    Number((await shown("latest-handshakes")).split("\t")[1]) > 0,
+    "the remaining peer keeps its session",
+  );
   assert.ok(!networkd.log.includes(own.secret));
   await networkd.line(settings(ETH0));
   await until(async () => !(await linksOf(cable)).has("wg0"));

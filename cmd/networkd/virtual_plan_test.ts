@@ -29,23 +29,25 @@ function changed(
   made: ReadonlyMap<string, string> = new Map(),
 ) {
   const { changes, faults } = virtualChanges(settingsOf(interfaces), links, made);
-  return { said: changes.map((change) => describe(change)), changes, faults };
+  return { descriptions: changes.map((change) => describe(change)), changes, faults };
 }
 
 const BOND = { interface: "bond0", bond: { interfaces: ["eth0", "eth1"], mode: "802.3ad" } };
 const VLAN = { interface: "eth0", vlans: [{ vlanId: 5, cidr: "10.6.0.2/24", dhcp: false }] };
 
 Deno.test("virtualChanges() creates missing links on top of existing ones", () => {
-  assert.deepEqual(changed([{ interface: "d0", dummy: true }]).said, ["add dummy d0"]);
-  assert.deepEqual(changed([{ interface: "dummy0", cidr: "169.254.2.53/32" }]).said, [
+  assert.deepEqual(changed([{ interface: "d0", dummy: true }]).descriptions, ["add dummy d0"]);
+  assert.deepEqual(changed([{ interface: "dummy0", cidr: "169.254.2.53/32" }]).descriptions, [
     "add dummy dummy0",
   ]);
-  assert.deepEqual(changed([{ interface: "wg0", wireguard: {} }]).said, ["add wireguard wg0"]);
+  assert.deepEqual(changed([{ interface: "wg0", wireguard: {} }]).descriptions, [
+    "add wireguard wg0",
+  ]);
   const vlan = changed([VLAN]);
   assert.deepEqual(vlan.changes, [
     { type: "addLink", link: { name: "eth0.5", kind: "vlan", vlan: { parent: 2, id: 5 } } },
   ]);
-  assert.deepEqual(changed([VLAN], [ETH1]).said, [], "its parent does not exist");
+  assert.deepEqual(changed([VLAN], [ETH1]).descriptions, [], "its parent does not exist");
 });
 
 Deno.test("virtualChanges() passes every configured option to a bond", () => {
@@ -73,16 +75,16 @@ Deno.test("virtualChanges() passes every configured option to a bond", () => {
 
 Deno.test("virtualChanges() marks its links and removes those that are no longer configured", () => {
   const held = nic(9, "d0", { kind: "dummy" });
-  assert.deepEqual(changed([{ interface: "d0", dummy: true }], [held]).said, [
+  assert.deepEqual(changed([{ interface: "d0", dummy: true }], [held]).descriptions, [
     "set link 9 alias networkd",
   ]);
   const marked = { ...held, alias: LINK_ALIAS };
-  assert.deepEqual(changed([{ interface: "d0", dummy: true }], [marked]).said, []);
-  assert.deepEqual(changed([], [marked]).said, ["remove link d0"]);
-  assert.deepEqual(changed([], [held]).said, [], "another program's");
+  assert.deepEqual(changed([{ interface: "d0", dummy: true }], [marked]).descriptions, []);
+  assert.deepEqual(changed([], [marked]).descriptions, ["remove link d0"]);
+  assert.deepEqual(changed([], [held]).descriptions, [], "the link belongs to another program");
 });
 
-Deno.test("virtualChanges() makes a bond notice failed members unless it is configured otherwise", () => {
+Deno.test("virtualChanges() sets miimon for an active-backup bond unless link monitoring is configured", () => {
   const miimonOf = (options: object) => {
     const bond = { interfaces: ["eth0", "eth1"], mode: "active-backup", ...options };
     const [add] = changed([{ interface: "bond0", bond }]).changes;
@@ -95,7 +97,7 @@ Deno.test("virtualChanges() makes a bond notice failed members unless it is conf
   assert.equal(miimonOf({ mode: "802.3ad" }), undefined);
 });
 
-Deno.test("virtualChanges() leaves out options with which the kernel would not create the bond", () => {
+Deno.test("virtualChanges() omits and reports bond options that the kernel would reject", () => {
   const created = (bond: object) => {
     const { changes: [add], faults } = changed([{ interface: "bond0", bond }]);
     assert.ok(add?.type === "addLink" && add.link.kind === "bond");
@@ -115,7 +117,7 @@ Deno.test("virtualChanges() leaves out options with which the kernel would not c
   assert.equal(wrong.faults, "bond0: bond.resendIgmp is ignored: 300 is not between 0 and 255");
 });
 
-Deno.test("virtualChanges() leaves out bond options that do not fit its monitoring", () => {
+Deno.test("virtualChanges() omits bond options that conflict with the type of link monitoring", () => {
   const created = (options: object) => {
     const bond = { interfaces: ["eth0", "eth1"], mode: "active-backup", ...options };
     const { changes: [add], faults } = changed([{ interface: "bond0", bond }]);
@@ -139,12 +141,14 @@ Deno.test("virtualChanges() leaves out bond options that do not fit its monitori
 Deno.test("virtualChanges() recreates a VLAN or bond whose options changed", () => {
   const vlan = (id: number) =>
     nic(9, "eth0.5", { kind: "vlan", alias: LINK_ALIAS, vlan: { parent: 2, id } });
-  assert.deepEqual(changed([VLAN], [ETH0, vlan(5)]).said, []);
-  assert.deepEqual(changed([VLAN], [ETH0, vlan(6)]).said, ["remove link eth0.5"]);
+  assert.deepEqual(changed([VLAN], [ETH0, vlan(5)]).descriptions, []);
+  assert.deepEqual(changed([VLAN], [ETH0, vlan(6)]).descriptions, ["remove link eth0.5"]);
   const bond = (options: BondOptions) =>
     nic(9, "bond0", { kind: "bond", alias: LINK_ALIAS, bond: options });
-  assert.deepEqual(changed([BOND], [bond({ mode: "802.3ad", miimon: 0 })]).said, []);
-  assert.deepEqual(changed([BOND], [bond({ mode: "balance-rr" })]).said, ["remove link bond0"]);
+  assert.deepEqual(changed([BOND], [bond({ mode: "802.3ad", miimon: 0 })]).descriptions, []);
+  assert.deepEqual(changed([BOND], [bond({ mode: "balance-rr" })]).descriptions, [
+    "remove link bond0",
+  ]);
 });
 
 Deno.test("virtualChanges() keeps a bond whose options the kernel rounded", () => {
@@ -156,79 +160,82 @@ Deno.test("virtualChanges() keeps a bond whose options the kernel rounded", () =
     alias: LINK_ALIAS,
     bond: { mode: "802.3ad", miimon: 100, updelay: 200 },
   });
-  // After a restart of networkd, too: the kernel would remove the tunnels of the pod network with the bond.
-  assert.deepEqual(changed([config], [held]).said, []);
+  // Also after a restart of networkd: removing the bond would remove the tunnels of the pod network.
+  assert.deepEqual(changed([config], [held]).descriptions, []);
   const slower = { ...config, bond: { ...config.bond, updelay: 300 } };
-  assert.deepEqual(changed([slower], [held]).said, ["remove link bond0"]);
+  assert.deepEqual(changed([slower], [held]).descriptions, ["remove link bond0"]);
   assert.deepEqual(
-    changed([config], [held], new Map([["bond0", JSON.stringify(add.link)]])).said,
+    changed([config], [held], new Map([["bond0", JSON.stringify(add.link)]])).descriptions,
     [],
   );
 });
 
 Deno.test("virtualChanges() never replaces an interface of another type", () => {
-  const { said, faults } = changed([{ interface: "eth0", dummy: true }]);
-  assert.deepEqual(said, []);
+  const { descriptions, faults } = changed([{ interface: "eth0", dummy: true }]);
+  assert.deepEqual(descriptions, []);
   assert.deepEqual(faults, ["Cannot create dummy eth0: another interface has this name"]);
   const wrong = changed([{ interface: "eth0", vlans: [{ vlanId: 4095 }] }]);
-  assert.deepEqual([wrong.said, wrong.faults], [[], [
+  assert.deepEqual([wrong.descriptions, wrong.faults], [[], [
     "Cannot create VLAN eth0.4095: the ID must be from 1 to 4094",
   ]]);
 });
 
 Deno.test("virtualChanges() adds members to a bond while they are down, and removes others", () => {
   const bond = nic(9, "bond0", { kind: "bond", alias: LINK_ALIAS, bond: { mode: "802.3ad" } });
-  assert.deepEqual(changed([BOND], [ETH0, nic(3, "eth1", { flags: 0 }), bond]).said, [
+  assert.deepEqual(changed([BOND], [ETH0, nic(3, "eth1", { flags: 0 }), bond]).descriptions, [
     "set link 2 down",
     "set link 2 master link 9",
     "set link 3 master link 9",
   ]);
-  const turned = { ...BOND, bond: { ...BOND.bond, interfaces: ["eth1", "eth0"] } };
-  assert.deepEqual(changed([turned], [ETH0, nic(3, "eth1", { flags: 0 }), bond]).said, [
+  const reversed = { ...BOND, bond: { ...BOND.bond, interfaces: ["eth1", "eth0"] } };
+  assert.deepEqual(changed([reversed], [ETH0, nic(3, "eth1", { flags: 0 }), bond]).descriptions, [
     "set link 3 master link 9",
     "set link 2 down",
     "set link 2 master link 9",
   ]);
   const joined = [nic(2, "eth0", { master: 9 }), nic(3, "eth1", { master: 9 }), bond];
-  assert.deepEqual(changed([BOND], joined).said, []);
+  assert.deepEqual(changed([BOND], joined).descriptions, []);
   const one = { ...BOND, bond: { ...BOND.bond, interfaces: ["eth0"] } };
-  assert.deepEqual(changed([one], joined).said, ["set link 3 nomaster"]);
+  assert.deepEqual(changed([one], joined).descriptions, ["set link 3 nomaster"]);
 });
 
 Deno.test("virtualChanges() does not change ignored links and VLANs on them", () => {
   assert.deepEqual(
     changed([{ ...VLAN, ignore: true }, { interface: "d0", dummy: true, ignore: true }])
-      .said,
+      .descriptions,
     [],
   );
   const cmdline = "talos.network.interface.ignore=eth0";
   assert.deepEqual(virtualChanges(settingsOf([VLAN], cmdline), [ETH0], new Map()).changes, []);
 });
 
-Deno.test("virtualChanges() does not change the bond of links that a kernel argument ignores", () => {
+Deno.test("virtualChanges() neither adds nor removes a bond member that a kernel argument ignores", () => {
   const bond = nic(9, "bond0", { kind: "bond", alias: LINK_ALIAS, bond: { mode: "802.3ad" } });
   const eth0 = nic(2, "eth0", { flags: 0 });
   const eth1 = nic(3, "eth1", { flags: 0 });
-  const said = (interfaces: readonly object[], links: readonly Link[], cmdline = "") =>
+  const descriptions = (interfaces: readonly object[], links: readonly Link[], cmdline = "") =>
     virtualChanges(settingsOf(interfaces, cmdline), links, new Map()).changes.map((change) =>
       describe(change)
     );
   const cmdline = "talos.network.interface.ignore=eth0";
-  assert.deepEqual(said([BOND], [eth0, eth1, bond], cmdline), ["set link 3 master link 9"]);
+  assert.deepEqual(descriptions([BOND], [eth0, eth1, bond], cmdline), ["set link 3 master link 9"]);
   const joined = nic(2, "eth0", { master: 9 });
-  assert.deepEqual(said([{ ...BOND, bond: { mode: "802.3ad" } }], [joined, bond], cmdline), []);
+  assert.deepEqual(
+    descriptions([{ ...BOND, bond: { mode: "802.3ad" } }], [joined, bond], cmdline),
+    [],
+  );
 });
 
 Deno.test("virtualChanges() adds members to a bond although their own entries are ignored", () => {
   const bond = nic(9, "bond0", { kind: "bond", alias: LINK_ALIAS, bond: { mode: "802.3ad" } });
   const links = [nic(2, "eth0", { flags: 0 }), nic(3, "eth1", { flags: 0 }), bond];
   const entries = ["eth0", "eth1"].map((name) => ({ interface: name, ignore: true }));
-  assert.deepEqual(changed([...entries, BOND], links).said, [
+  assert.deepEqual(changed([...entries, BOND], links).descriptions, [
     "set link 2 master link 9",
     "set link 3 master link 9",
   ]);
   const ignored = [...entries, { ...BOND, ignore: true }];
-  assert.deepEqual(changed(ignored, links.slice(0, 2)).said, []);
+  assert.deepEqual(changed(ignored, links.slice(0, 2)).descriptions, []);
 });
 
 function methods(interfaces: readonly object[], links: readonly Link[], cmdline = "") {

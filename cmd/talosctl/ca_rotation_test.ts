@@ -41,7 +41,7 @@ import {
 const now = new Date();
 const keyOf = (crt: string) => inspectCertificate(crt).fingerprint;
 
-/** Two control planes, a worker, and a worker whose configuration 0.9 wrote. */
+/** Two control planes, a worker, and a worker without machine.ca, as Talos 0.9 generates it. */
 class Cluster {
   readonly texts = new Map<string, string>();
   readonly #parsed = new Map<string, MachineConfig>();
@@ -72,7 +72,7 @@ class Cluster {
     return section === "machine" ? this.next.ca : this.next.kubernetesCa;
   }
 
-  /** Takes a configuration as the node itself would. */
+  /** Validates and applies a configuration as the node would. */
   apply(node: string, text: string): void {
     const parsed = parseConfig(text);
     const { errors, warnings } = validateConfig(parsed, { mode: "metal" });
@@ -93,7 +93,7 @@ class Cluster {
     });
   }
 
-  deps(said: string[], changed: () => void = () => {}): RotationDeps {
+  deps(log: string[], changed: () => void = () => {}): RotationDeps {
     return {
       configs: () => Promise.resolve([...this.texts].map(([node, text]) => ({ node, text }))),
       change: async (node, change) => {
@@ -104,12 +104,12 @@ class Cluster {
       trusted: this.former.ca.crt + this.next.ca.crt,
       status: (node, section) => {
         const { ca, acceptedCAs = [] } = this.config(node)[section];
-        // As 0.9 writes a worker, it learns the CA from trustd.
+        // A worker of Talos 0.9 has no machine.ca, and gets the CA from trustd.
         const accepted = [ca ?? this.former.ca, ...acceptedCAs].map(({ crt }) => keyOf(crt));
         return Promise.resolve({ signedBy: accepted[0]!, accepted, waitingFor: "" });
       },
-      saveCredentials: (trusted) => Promise.resolve(void said.push(`login for ${trusted}`)),
-      say: (line) => void said.push(line),
+      saveCredentials: (trusted) => Promise.resolve(void log.push(`login for ${trusted}`)),
+      say: (line) => void log.push(line),
     };
   }
 }
@@ -121,7 +121,7 @@ const ORDER = [
 ];
 
 for (const section of ["machine", "cluster"] as const) {
-  Deno.test(`nextStep() replaces the CA of "${section}" from every interruption, while nodes trust each other`, async () => {
+  Deno.test(`nextStep() replaces the CA of "${section}" in order, and nodes trust each other after every step`, async () => {
     const cluster = await Cluster.create();
     const to = cluster.to(section);
     const done: string[] = [];
@@ -160,11 +160,11 @@ Deno.test("rotateCa() continues after a failure, and has nothing to do afterward
     if (++changes === 6) throw new Error("connection lost");
   });
   await assert.rejects(rotateCa(failing, options), /connection lost/);
-  const said: string[] = [];
-  await rotateCa(cluster.deps(said, () => void changes++), options);
+  const log: string[] = [];
+  await rotateCa(cluster.deps(log, () => void changes++), options);
   assert.equal(changes, ORDER.length);
   // Users need new credentials before nodes get new certificates, and before nodes refuse the old ones.
-  const before = (text: string) => said[said.findIndex((line) => line.includes(text)) - 1];
+  const before = (text: string) => log[log.findIndex((line) => line.includes(text)) - 1];
   assert.equal(before("replace the certificates"), "login for both");
   assert.equal(before("remove the previous CA"), "login for new");
   const again: string[] = [];
@@ -222,7 +222,7 @@ Deno.test("rotateCa() stops when another rotation runs, and nodes still trust ea
   assert.ok(cluster.trustEachOther("machine"));
 });
 
-Deno.test("rotateCa() accepts that a node made a change without a response", async () => {
+Deno.test("rotateCa() succeeds when each change is applied twice, as after a lost response", async () => {
   const cluster = await Cluster.create();
   const deps = cluster.deps([]);
   const change: RotationDeps["change"] = async (node, next) => {
@@ -233,10 +233,10 @@ Deno.test("rotateCa() accepts that a node made a change without a response", asy
   assert.equal(cluster.config("10.5.0.4").machine.acceptedCAs, undefined);
 });
 
-Deno.test("rotateCa() waits until a node uses its CAs before it changes another", async () => {
+Deno.test("rotateCa() waits until a node uses its new CAs before it changes the next node", async () => {
   const cluster = await Cluster.create();
-  const said: string[] = [];
-  const deps = cluster.deps(said);
+  const log: string[] = [];
+  const deps = cluster.deps(log);
   const status: RotationDeps["status"] = async (node, section) => ({
     ...await deps.status(node, section),
     waitingFor: cluster.config(node)[section].acceptedCAs ? "the kubelet" : "",
@@ -246,7 +246,7 @@ Deno.test("rotateCa() waits until a node uses its CAs before it changes another"
     rotateCa({ ...deps, status }, { ...options, timeoutMs: 20, pollMs: 5 }),
     /Cannot confirm the new certificates of 10\.5\.0\.2 within .+: waiting for the kubelet/,
   );
-  assert.deepEqual(said, [
+  assert.deepEqual(log, [
     ' > "10.5.0.2": accept the new CA',
     ' > "10.5.0.2": waiting for the kubelet',
   ]);
@@ -290,17 +290,17 @@ Deno.test("rotateCa() gives no key to a listed control plane without the key of 
 
 Deno.test("rotateCa() with dryRun shows every step and changes nothing", async () => {
   const cluster = await Cluster.create();
-  const said: string[] = [];
-  await rotateCa(cluster.deps(said, () => assert.fail("changed")), {
+  const log: string[] = [];
+  await rotateCa(cluster.deps(log, () => assert.fail("changed")), {
     ...OPTIONS,
     dryRun: true,
     section: "cluster",
     to: cluster.next.kubernetesCa,
   });
-  assert.equal(said.filter((line) => line.includes("would ")).length, ORDER.length);
+  assert.equal(log.filter((line) => line.includes("would ")).length, ORDER.length);
 });
 
-Deno.test("withNewCas() keeps the previous certificate of the CA of etcd, which identifies the data of a member", async () => {
+Deno.test("withNewCas() keeps the key and the previous certificate of the etcd CA", async () => {
   const first = await createSecrets({ now });
   const second = await withNewCas(first, ["cluster"], now);
   const third = await withNewCas(second, ["cluster"], now);
@@ -375,7 +375,8 @@ testsWith("etcd")(
 );
 
 Deno.test({
-  name: "pods that trust only the previous CA accept the API server, and newer pods do not need it",
+  name:
+    "withNewCas() cross-signs the Kubernetes CA, so that clients of either CA accept the API server",
   ignore: !installed("go") || !installed("openssl"),
   async fn() {
     const { former, next } = await Cluster.create();

@@ -16,20 +16,20 @@ const FAULT = "v2 was tried and failed: it did not come up";
 /**
  * Follows a node that returns these snapshots in turn. Undefined means that it does not respond.
  */
-async function followed(
-  sights: readonly (ReleaseSnapshot | undefined)[],
-  { said = [], before = BEFORE, staged = false }: {
-    readonly said?: string[];
+async function follow(
+  snapshots: readonly (ReleaseSnapshot | undefined)[],
+  { printed = [], before = BEFORE, staged = false }: {
+    readonly printed?: string[];
     readonly before?: ReleaseSnapshot;
     readonly staged?: boolean;
   } = {},
 ) {
   let now = 0;
-  let looks = 0;
+  let polls = 0;
   await followUpgrade(before, {
     look: () => {
-      const sight = sights[Math.min(looks++, sights.length - 1)];
-      return sight ? Promise.resolve(sight) : Promise.reject(new Error("unreachable"));
+      const snapshot = snapshots[Math.min(polls++, snapshots.length - 1)];
+      return snapshot ? Promise.resolve(snapshot) : Promise.reject(new Error("unreachable"));
     },
     clock: {
       ...systemClock,
@@ -37,7 +37,7 @@ async function followed(
       sleep: (ms) => Promise.resolve(void (now += ms)),
     },
     staged,
-    say: (line) => void said.push(line),
+    say: (line) => void printed.push(line),
     timeoutMs: 60_000,
     signal: new AbortController().signal,
   });
@@ -45,9 +45,9 @@ async function followed(
 
 Deno.test("followUpgrade() reports each change once until the release is confirmed", async () => {
   const trial: ReleaseSnapshot = { ...AFTER, state: "trial" };
-  const said: string[] = [];
-  await followed([BEFORE, BEFORE, undefined, undefined, trial, AFTER], { said });
-  assert.deepEqual(said, [
+  const printed: string[] = [];
+  await follow([BEFORE, BEFORE, undefined, undefined, trial, AFTER], { printed });
+  assert.deepEqual(printed, [
     ...["v1 in slot A is still running", "the node does not answer", "v2 in slot B is on trial"],
     "v2 in slot B is permanent",
   ]);
@@ -55,35 +55,43 @@ Deno.test("followUpgrade() reports each change once until the release is confirm
 
 Deno.test("followUpgrade() fails with the reason for the rollback", async () => {
   const back: ReleaseSnapshot = { ...BEFORE, bootId: "three", state: "rolledBack", message: FAULT };
-  await assert.rejects(followed([BEFORE, undefined, back]), { message: FAULT });
+  await assert.rejects(follow([BEFORE, undefined, back]), { message: FAULT });
 });
 
-Deno.test("followUpgrade() reports that a staged upgrade failed like the previous upgrade", async () => {
+Deno.test("followUpgrade() reports a repeated failure of a staged upgrade only after the second reboot", async () => {
   const before: ReleaseSnapshot = { ...BEFORE, state: "rolledBack", message: FAULT };
   const message = "the last upgrade, to v2, failed: it did not come up";
   const installing: ReleaseSnapshot = { ...BEFORE, bootId: "two", message };
   const failed = { ...installing, bootId: "three" };
-  const sights = [before, undefined, installing, installing, undefined, failed];
-  await assert.rejects(followed(sights, { before, staged: true }), { message });
-  const said: string[] = [];
-  await followed([before, undefined, installing, undefined, AFTER], { before, staged: true, said });
-  assert.equal(said.at(-1), "v2 in slot B is permanent");
+  const snapshots = [before, undefined, installing, installing, undefined, failed];
+  await assert.rejects(follow(snapshots, { before, staged: true }), { message });
+  const printed: string[] = [];
+  await follow([before, undefined, installing, undefined, AFTER], {
+    before,
+    staged: true,
+    printed,
+  });
+  assert.equal(printed.at(-1), "v2 in slot B is permanent");
 });
 
 Deno.test("followUpgrade() gives up after its timeout", async () => {
-  await assert.rejects(followed([BEFORE, undefined]), {
+  await assert.rejects(follow([BEFORE, undefined]), {
     message: /^Cannot confirm the end of the upgrade within 1m0s: the node does not answer$/,
   });
 });
 
-Deno.test("waitUntil() does not report the error of a call that an interrupt ended", async () => {
+Deno.test("waitUntil() rejects with the abort reason and does not print the error of the cancelled call", async () => {
   const stop = new AbortController();
-  const said: string[] = [];
+  const printed: string[] = [];
   const interrupted = () => {
     stop.abort(new Error("interrupted"));
     return Promise.reject(new Error("the call was cancelled"));
   };
-  const options = { timeoutMs: 1_000, signal: stop.signal, say: (line: string) => said.push(line) };
+  const options = {
+    timeoutMs: 1_000,
+    signal: stop.signal,
+    say: (line: string) => printed.push(line),
+  };
   await assert.rejects(waitUntil("the end", interrupted, options), /interrupted/);
-  assert.deepEqual(said, []);
+  assert.deepEqual(printed, []);
 });

@@ -40,7 +40,7 @@ Deno.test("press() handles typing, pasting, backspace and clearing", () => {
 Deno.test("press() moves the focus through visible fields and the button", () => {
   assert.deepEqual(["", "\t", "\t\t", "\t\t\t"].map((keys) => after(keys).at), [0, 1, 2, 0]);
   assert.equal(after("\x1b[A").at, 2);
-  assert.equal(after("\r\x1bOC\r").at, 2, "the address follows once it is there");
+  assert.equal(after("\r\x1bOC\r").at, 2, "the IP field gets the focus once it is visible");
   assert.equal(value(after("\r\x1b[C\r1.2.3.4"), "ip"), "1.2.3.4");
 });
 
@@ -50,7 +50,7 @@ Deno.test("press() cycles through choices", () => {
   assert.equal(value(after("\tx"), "by"), "dhcp");
 });
 
-Deno.test("press() sends only by the button, and moves to the first invalid field", () => {
+Deno.test("press() submits with the button, focuses an invalid field, and cancels on Esc and Ctrl-C", () => {
   assert.deepEqual(press(after("\t\t"), "\r"), {
     kind: "send",
     values: { name: "ab", by: "dhcp", ip: "" },

@@ -9,7 +9,7 @@ const host = denoHost({}, { out() {}, err() {} });
 for (let i = 0; i < 2; i++) console.log(await host.stdinLine());
 `;
 
-Deno.test("Host.stdinLine() reads a second answer", async () => {
+Deno.test("Host.stdinLine() reads one line per call", async () => {
   const module = `data:text/typescript,${encodeURIComponent(PROGRAM)}`;
   const config = join(import.meta.dirname!, "../../deno.json");
   const args = ["run", "-A", "--no-check", "--config", config, module];
@@ -24,7 +24,7 @@ Deno.test("Host.stdinLine() reads a second answer", async () => {
   await writer.close();
 });
 
-Deno.test("editorCommand() quotes the path as the shell of the system needs it", () => {
+Deno.test("editorCommand() quotes the path for /bin/sh on Linux and for cmd on Windows", () => {
   const args = ["-c", 'code --wait "$@"', "code --wait", "/tmp/a b"];
   assert.deepEqual(editorCommand("linux", "code --wait", "/tmp/a b"), ["/bin/sh", { args }]);
   assert.deepEqual(editorCommand("windows", "notepad", "C:\\a b\\c.yaml"), ["cmd", {

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { proxyExceptions, writeAll } from "./main.ts";
 
-Deno.test("proxyExceptions() adds this machine to NO_PROXY", () => {
+Deno.test("proxyExceptions() adds localhost and the loopback addresses to NO_PROXY", () => {
   const local = "localhost,127.0.0.0/8,::1";
   assert.equal(proxyExceptions({}), local);
   assert.equal(proxyExceptions({ NO_PROXY: "" }), local);
@@ -10,7 +10,7 @@ Deno.test("proxyExceptions() adds this machine to NO_PROXY", () => {
   assert.equal(proxyExceptions({ NO_PROXY: "", no_proxy: "c" }), `c,${local}`);
 });
 
-Deno.test("writeAll() waits while a non-blocking pipe is full", () => {
+Deno.test("writeAll() retries after WouldBlock and after partial writes", () => {
   const written: number[] = [];
   let calls = 0;
   const writeSync = (bytes: Uint8Array): number => {

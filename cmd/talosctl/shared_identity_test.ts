@@ -27,7 +27,7 @@ Deno.test("refuseSharedIdentity() refuses a host name or static address for seve
   }
 });
 
-Deno.test("refuseSharedIdentity() accepts what nodes can share", () => {
+Deno.test("refuseSharedIdentity() accepts name servers, a virtual IP and addresses on lo and dummy0", () => {
   for (
     const network of [
       "{nameservers: [10.0.0.1]}",

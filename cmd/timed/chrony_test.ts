@@ -9,17 +9,17 @@ const missing = lacksProgram("ip", "chronyd");
  * chronyd instances on loopback addresses of a network namespace. They serve the host's clock
  * without changing it.
  */
-class Chronies implements AsyncDisposable {
+class ChronyServers implements AsyncDisposable {
   readonly namespace = `time-${crypto.randomUUID().slice(0, 8)}`;
   readonly #children: Deno.ChildProcess[] = [];
   readonly #dirs: string[] = [];
 
-  static async start(...addresses: string[]): Promise<Chronies> {
-    const chronies = new Chronies();
-    await output("ip", ["netns", "add", chronies.namespace]);
-    await output("ip", ["-n", chronies.namespace, "link", "set", "lo", "up"]);
-    for (const address of addresses) await chronies.#add(address);
-    return chronies;
+  static async start(...addresses: string[]): Promise<ChronyServers> {
+    const chrony = new ChronyServers();
+    await output("ip", ["netns", "add", chrony.namespace]);
+    await output("ip", ["-n", chrony.namespace, "link", "set", "lo", "up"]);
+    for (const address of addresses) await chrony.#add(address);
+    return chrony;
   }
 
   async #add(address: string): Promise<void> {
@@ -56,14 +56,14 @@ class Chronies implements AsyncDisposable {
   }
 }
 
-/** `again` retries until chronyd is ready. */
+/** Imports and helpers for every script. `again()` retries a query until chronyd is ready. */
 const PRELUDE = `
   import { addressesOf, queryAddress, querySntp } from "${root}cmd/timed/sntp.ts";
   import { Timed } from "${root}cmd/timed/timed.ts";
   import { Responder } from "${root}cmd/timed/_responder.ts";
   import { clockTime } from "$ffi/clock.ts";
   const options = { deadlineMs: 2_000, nowNs: () => clockTime("REALTIME") };
-  const patient = { ...options, deadlineMs: 60_000 };
+  const longDeadline = { ...options, deadlineMs: 60_000 };
   const pause = () => new Promise((resume) => setTimeout(resume, 200));
   async function again(run) {
     for (const end = performance.now() + 60_000;; await pause()) {
@@ -71,9 +71,9 @@ const PRELUDE = `
     }
   }`;
 
-rootTest("querySntp() reads time, stratum and error of a real chronyd", async () => {
-  await using chronies = await Chronies.start("127.0.0.1");
-  const found = await chronies.run<{ stratum: number; offsetMs: number; distanceMs: number }>(`
+rootTest("querySntp() reads offset, stratum and root distance of a real chronyd", async () => {
+  await using chrony = await ChronyServers.start("127.0.0.1");
+  const found = await chrony.run<{ stratum: number; offsetMs: number; distanceMs: number }>(`
     const found = await again(() => querySntp("127.0.0.1", options));
     console.log(JSON.stringify({
       stratum: found.stratum,
@@ -86,10 +86,10 @@ rootTest("querySntp() reads time, stratum and error of a real chronyd", async ()
 }, missing);
 
 rootTest("Timed follows three chronyd servers and outvotes one that is an hour off", async () => {
-  await using chronies = await Chronies.start("127.0.0.1", "127.0.0.2", "127.0.0.3");
-  const { done, log } = await chronies.run<{ done: string[]; log: string[] }>(`
+  await using chrony = await ChronyServers.start("127.0.0.1", "127.0.0.2", "127.0.0.3");
+  const { done, log } = await chrony.run<{ done: string[]; log: string[] }>(`
     const servers = ["127.0.0.4", "127.0.0.1", "127.0.0.2", "127.0.0.3"];
-    await using liar = await Responder.start({
+    await using falseticker = await Responder.start({
       aheadMs: 3_600_000, hostname: "127.0.0.4", port: 123,
     });
     for (const server of servers) await again(() => querySntp(server, options));
@@ -103,8 +103,8 @@ rootTest("Timed follows three chronyd servers and outvotes one that is an hour o
         hardwareNs: () => undefined, isSynchronized: () => true,
       },
       nowNs: options.nowNs, monotonicNs: () => clockTime("MONOTONIC"),
-      resolve: (server) => addressesOf(server, patient),
-      query: (server, address) => queryAddress(server, address, patient),
+      resolve: (server) => addressesOf(server, longDeadline),
+      query: (server, address) => queryAddress(server, address, longDeadline),
       startServer: "127.0.0.1", random: Math.random,
       log: (line) => log.push(line), onReady: resolve,
     });

@@ -62,7 +62,7 @@ async function until(done: () => boolean | Promise<boolean>): Promise<void> {
     } catch (error) {
       if (performance.now() > end) throw error;
     }
-    assert.ok(performance.now() < end, "it did not come about in two minutes");
+    assert.ok(performance.now() < end, "the condition was not met within two minutes");
     await new Promise((resume) => setTimeout(resume, 50));
   }
 }
@@ -166,7 +166,7 @@ Deno.test({
     assert.match(
       stderr,
       /"127\.0\.0\.1": it does not respond; check machine\.time\.servers\n[^]*Cannot adjtimex: EPERM/,
-      "asked, then believed",
+      "logs the missing response, then tries to set the clock",
     );
   },
 });

@@ -12,8 +12,8 @@ import {
 } from "./correction.ts";
 import type { Measurement } from "./sntp.ts";
 
-/** Records clock changes and controls what servers respond. */
-class World {
+/** A Timed with a fake clock that records its changes, and with servers whose responses the test controls. */
+class Fixture {
   readonly done: string[] = [];
   readonly asked: string[] = [];
   readonly logged: string[] = [];
@@ -66,231 +66,239 @@ function measurement(server: string, offsetNs: bigint): Measurement {
 /** Settings of a configured machine that uses timed. */
 const ON = { disabled: false, configured: true, notBeforeMs: 0, casValidFromMs: 0 };
 
-async function turns(): Promise<void> {
+async function flushMicrotasks(): Promise<void> {
   for (let turn = 0; turn < 60; turn++) await Promise.resolve();
 }
 
 const DAY_NS = 86_400_000_000_000n;
 
-Deno.test("Timed refuses a time before the earliest one, at the start and later", async () => {
-  const world = new World();
-  world.nowNs = 100n * DAY_NS;
+Deno.test("Timed refuses a server time before notBeforeMs, at the start and later", async () => {
+  const fixture = new Fixture();
+  fixture.nowNs = 100n * DAY_NS;
   const settings = {
     servers: ["ntp.example"],
     ...ON,
     notBeforeMs: Number(99n * DAY_NS / 1_000_000n),
   };
   // Three days behind, from the start server as well.
-  world.answer = (server) => Promise.resolve(measurement(server, -3n * DAY_NS));
-  world.timed.configure(settings);
-  await turns();
-  assert.deepEqual(world.done, []);
-  assert.match(world.logged.join("\n"), /Cannot use 1970-04-08T.*before 1970-04-10T.*time\.reset/);
-  await world.timed.close();
+  fixture.answer = (server) => Promise.resolve(measurement(server, -3n * DAY_NS));
+  fixture.timed.configure(settings);
+  await flushMicrotasks();
+  assert.deepEqual(fixture.done, []);
+  assert.match(
+    fixture.logged.join("\n"),
+    /Cannot use 1970-04-08T.*before 1970-04-10T.*time\.reset/,
+  );
+  await fixture.timed.close();
 
-  const later = new World();
-  later.nowNs = world.nowNs;
+  const later = new Fixture();
+  later.nowNs = fixture.nowNs;
   later.timed.configure(settings);
-  await turns();
+  await flushMicrotasks();
   assert.equal(later.done[0], "slew 0");
   later.done.length = 0;
-  later.answer = world.answer;
+  later.answer = fixture.answer;
   later.timed.configure({ ...settings, servers: ["other.example"] });
-  await turns();
+  await flushMicrotasks();
   assert.deepEqual(later.done, []);
   await later.timed.close();
 });
 
-Deno.test("Timed sets a clock that is years behind to the earliest time, then to that of the servers", async () => {
-  const world = new World();
+Deno.test("Timed sets a clock that is years behind to notBeforeMs, then to the server's time", async () => {
+  const fixture = new Fixture();
   const yearNs = 365n * DAY_NS;
-  world.step = (offsetNs) => void (world.nowNs += offsetNs);
-  world.answer = (server) => Promise.resolve(measurement(server, 11n * yearNs - world.nowNs));
+  fixture.step = (offsetNs) => void (fixture.nowNs += offsetNs);
+  fixture.answer = (server) => Promise.resolve(measurement(server, 11n * yearNs - fixture.nowNs));
   const notBeforeMs = Number(10n * yearNs / 1_000_000n);
-  world.timed.configure({ servers: ["pool.ntp.org"], ...ON, notBeforeMs });
-  await turns();
+  fixture.timed.configure({ servers: ["pool.ntp.org"], ...ON, notBeforeMs });
+  await flushMicrotasks();
   assert.deepEqual(
-    world.done.filter((one) => one.startsWith("step")),
+    fixture.done.filter((one) => one.startsWith("step")),
     [`step ${10n * yearNs}`, `step ${yearNs}`],
   );
-  await world.timed.close();
+  await fixture.timed.close();
 });
 
 Deno.test("Timed sets an unsynchronized clock to the time at which the CAs became valid", async () => {
   for (const isSynchronized of [false, true]) {
-    const world = new World();
-    world.isSynchronized = isSynchronized;
-    world.step = (offsetNs) => void (world.nowNs += offsetNs);
-    world.answer = () => Promise.reject(new Error("Cannot ask"));
+    const fixture = new Fixture();
+    fixture.isSynchronized = isSynchronized;
+    fixture.step = (offsetNs) => void (fixture.nowNs += offsetNs);
+    fixture.answer = () => Promise.reject(new Error("Cannot ask"));
     const settings = { servers: ["pool.ntp.org"], ...ON, notBeforeMs: 86_400_000 };
-    world.timed.configure({ ...settings, casValidFromMs: 2 * 86_400_000 });
-    await turns();
-    assert.deepEqual(world.done, [`step ${isSynchronized ? DAY_NS : 2n * DAY_NS}`, "hardware"]);
-    // A time server may set the clock back to before the CAs.
-    world.answer = (server) => Promise.resolve(measurement(server, DAY_NS * 3n / 2n - world.nowNs));
-    world.timed.configure({ ...settings, servers: ["ntp.example"] });
-    await turns();
-    assert.equal(world.nowNs, DAY_NS * 3n / 2n);
-    await world.timed.close();
+    fixture.timed.configure({ ...settings, casValidFromMs: 2 * 86_400_000 });
+    await flushMicrotasks();
+    assert.deepEqual(fixture.done, [`step ${isSynchronized ? DAY_NS : 2n * DAY_NS}`, "hardware"]);
+    // A time server may set the clock back to a time before the CAs became valid.
+    fixture.answer = (server) =>
+      Promise.resolve(measurement(server, DAY_NS * 3n / 2n - fixture.nowNs));
+    fixture.timed.configure({ ...settings, servers: ["ntp.example"] });
+    await flushMicrotasks();
+    assert.equal(fixture.nowNs, DAY_NS * 3n / 2n);
+    await fixture.timed.close();
   }
 });
 
-Deno.test("Timed steps large offsets, slews small ones and sets the hardware clock", async () => {
-  const world = new World();
-  world.answer = (server) => Promise.resolve(measurement(server, 500_000_000n));
-  world.timed.configure({ servers: ["pool.ntp.org"], ...ON });
-  await turns();
-  assert.deepEqual(world.done, ["step 500000000", "right to 10001 us", "hardware"]);
-  await world.timed.close();
+Deno.test("Timed steps the clock for a large offset and sets the hardware clock", async () => {
+  const fixture = new Fixture();
+  fixture.answer = (server) => Promise.resolve(measurement(server, 500_000_000n));
+  fixture.timed.configure({ servers: ["pool.ntp.org"], ...ON });
+  await flushMicrotasks();
+  assert.deepEqual(fixture.done, ["step 500000000", "right to 10001 us", "hardware"]);
+  await fixture.timed.close();
 });
 
-Deno.test("Timed queries the default server once next to the configured one", async () => {
-  const world = new World();
-  world.answer = (server) =>
+Deno.test("Timed queries the default server once in addition to the configured one", async () => {
+  const fixture = new Fixture();
+  fixture.answer = (server) =>
     server === "pool.ntp.org"
       ? Promise.reject(new Error("Cannot ask"))
       : Promise.resolve(measurement(server, 1_000n));
-  world.timed.configure({ servers: ["ntp.example"], ...ON });
-  await turns();
-  assert.deepEqual(world.asked.sort(), ["ntp.example", "pool.ntp.org"]);
-  assert.deepEqual(world.done, ["slew 1000", "right to 10001 us", "hardware"]);
-  await world.timed.close();
+  fixture.timed.configure({ servers: ["ntp.example"], ...ON });
+  await flushMicrotasks();
+  assert.deepEqual(fixture.asked.sort(), ["ntp.example", "pool.ntp.org"]);
+  assert.deepEqual(fixture.done, ["slew 1000", "right to 10001 us", "hardware"]);
+  await fixture.timed.close();
 });
 
 Deno.test("Timed uses the default server only until the configured one has answered", async () => {
-  const world = new World();
+  const fixture = new Fixture();
   const late = Promise.withResolvers<Measurement>();
-  world.answer = (server) =>
+  fixture.answer = (server) =>
     server === "pool.ntp.org" ? late.promise : Promise.resolve(measurement(server, 1_000n));
-  world.timed.configure({ servers: ["ntp.example"], ...ON });
-  await turns();
+  fixture.timed.configure({ servers: ["ntp.example"], ...ON });
+  await flushMicrotasks();
   late.resolve(measurement("pool.ntp.org", 9_000_000_000n));
-  await turns();
-  assert.ok(!world.done.includes("step 9000000000"));
-  await world.timed.close();
+  await flushMicrotasks();
+  assert.ok(!fixture.done.includes("step 9000000000"));
+  await fixture.timed.close();
 });
 
 Deno.test("Timed queries again when the default server's time stepped the clock meanwhile", async () => {
-  const world = new World();
+  const fixture = new Fixture();
   const second = 1_000_000_000n;
   const slow = Promise.withResolvers<Measurement>();
   const answers = [slow.promise, Promise.resolve(measurement("ntp.example", 1_000n))];
-  world.answer = (server) =>
+  fixture.answer = (server) =>
     server === "pool.ntp.org"
       ? Promise.resolve(measurement(server, 3600n * second))
       : answers.shift()!;
-  world.timed.configure({ servers: ["ntp.example"], ...ON });
-  await turns();
+  fixture.timed.configure({ servers: ["ntp.example"], ...ON });
+  await flushMicrotasks();
   // Measured before the step: the clock is no longer an hour behind.
   slow.resolve(measurement("ntp.example", 3600n * second));
-  await turns();
+  await flushMicrotasks();
   assert.deepEqual(
-    world.done.filter((one) => one.startsWith("s")),
+    fixture.done.filter((one) => one.startsWith("s")),
     [`step ${3600n * second}`, "slew 1000"],
   );
-  await world.timed.close();
+  await fixture.timed.close();
 });
 
-Deno.test("Timed queries the default server before there is a configuration, and is ready after it", async () => {
-  const world = new World();
+Deno.test("Timed queries the default server without a configuration, and is ready only with one", async () => {
+  const fixture = new Fixture();
   const blank = { ...ON, servers: ["pool.ntp.org"], configured: false };
-  world.timed.configure(blank);
-  await turns();
-  assert.deepEqual([world.asked, world.done[0], world.ready], [["pool.ntp.org"], "slew 0", 0]);
-  world.timed.configure({ ...blank, configured: true });
-  assert.equal(world.ready, 1, "the servers of the configuration were asked already");
-  await world.timed.close();
+  fixture.timed.configure(blank);
+  await flushMicrotasks();
+  assert.deepEqual([fixture.asked, fixture.done[0], fixture.ready], [
+    ["pool.ntp.org"],
+    "slew 0",
+    0,
+  ]);
+  fixture.timed.configure({ ...blank, configured: true });
+  assert.equal(fixture.ready, 1, "the servers of the configuration were asked already");
+  await fixture.timed.close();
 });
 
-Deno.test("Timed queries both when the configuration comes first, and waits for the configured server", async () => {
-  const world = new World();
+Deno.test("Timed queries both servers when configured during its first query, and waits for the configured one", async () => {
+  const fixture = new Fixture();
   const own = Promise.withResolvers<Measurement>();
   const pool = [new Promise<Measurement>(() => {}), measurement("pool.ntp.org", 200_000_000n)];
-  world.answer = (server) =>
+  fixture.answer = (server) =>
     server === "pool.ntp.org" ? Promise.resolve(pool.shift()!) : own.promise;
-  world.timed.configure({ servers: ["pool.ntp.org"], ...ON, configured: false });
-  await turns();
-  world.timed.configure({ servers: ["ntp.example"], ...ON });
-  await turns();
-  assert.deepEqual(world.asked, ["pool.ntp.org", "ntp.example", "pool.ntp.org"]);
-  assert.deepEqual([world.done[0], world.ready], ["step 200000000", 0]);
+  fixture.timed.configure({ servers: ["pool.ntp.org"], ...ON, configured: false });
+  await flushMicrotasks();
+  fixture.timed.configure({ servers: ["ntp.example"], ...ON });
+  await flushMicrotasks();
+  assert.deepEqual(fixture.asked, ["pool.ntp.org", "ntp.example", "pool.ntp.org"]);
+  assert.deepEqual([fixture.done[0], fixture.ready], ["step 200000000", 0]);
   own.reject(new Error("Cannot ask"));
-  await turns();
-  assert.equal(world.ready, 1);
-  await world.timed.close();
+  await flushMicrotasks();
+  assert.equal(fixture.ready, 1);
+  await fixture.timed.close();
 });
 
-Deno.test("Timed switches to new servers at once, whatever the old ones returned", async () => {
-  const world = new World();
-  world.timed.configure({ servers: ["pool.ntp.org"], ...ON });
-  await turns();
-  world.answer = (server) => Promise.resolve(measurement(server, 3600_000_000_000n));
-  world.timed.configure({ servers: ["ntp.example"], ...ON });
-  await turns();
-  assert.ok(world.done.includes("step 3600000000000"), world.done.join());
-  await world.timed.close();
+Deno.test("Timed accepts the time of new servers at once, even if it is an hour from that of the old ones", async () => {
+  const fixture = new Fixture();
+  fixture.timed.configure({ servers: ["pool.ntp.org"], ...ON });
+  await flushMicrotasks();
+  fixture.answer = (server) => Promise.resolve(measurement(server, 3600_000_000_000n));
+  fixture.timed.configure({ servers: ["ntp.example"], ...ON });
+  await flushMicrotasks();
+  assert.ok(fixture.done.includes("step 3600000000000"), fixture.done.join());
+  await fixture.timed.close();
 });
 
 Deno.test("Timed is ready after its first attempt even if no server responds, and retries", async () => {
-  const world = new World();
-  world.answer = () => Promise.reject(new Error("Cannot query time server"));
-  world.timed.configure({ servers: ["ntp.example"], ...ON });
-  await turns();
-  assert.equal(world.ready, 1);
-  assert.deepEqual(world.done, []);
+  const fixture = new Fixture();
+  fixture.answer = () => Promise.reject(new Error("Cannot query time server"));
+  fixture.timed.configure({ servers: ["ntp.example"], ...ON });
+  await flushMicrotasks();
+  assert.equal(fixture.ready, 1);
+  assert.deepEqual(fixture.done, []);
   await new Promise((resume) => setTimeout(resume, 1_200));
-  assert.equal(world.asked.filter((server) => server === "ntp.example").length, 2);
-  assert.equal(world.logged.length, 2, "one line for each server");
+  assert.equal(fixture.asked.filter((server) => server === "ntp.example").length, 2);
+  assert.equal(fixture.logged.length, 2, "one line for each server");
   assert.ok(
-    world.logged.includes("Cannot query time server; check machine.time.servers"),
-    `${world.logged}`,
+    fixture.logged.includes("Cannot query time server; check machine.time.servers"),
+    `${fixture.logged}`,
   );
-  await world.timed.close();
+  await fixture.timed.close();
 });
 
 Deno.test("Timed can be disabled and enabled, and is ready without queries while disabled", async () => {
-  const world = new World();
-  world.timed.configure({ servers: ["a"], ...ON, disabled: true });
-  await turns();
-  assert.deepEqual([world.ready, world.asked, world.done], [1, [], []]);
-  world.timed.configure({ servers: ["a"], ...ON });
-  await turns();
-  assert.deepEqual(world.asked, ["a"]);
-  world.timed.configure({ servers: ["a"], ...ON, disabled: true });
-  world.timed.configure({ servers: ["b"], ...ON });
-  await turns();
-  assert.deepEqual(world.asked, ["a", "b"]);
-  await world.timed.close();
+  const fixture = new Fixture();
+  fixture.timed.configure({ servers: ["a"], ...ON, disabled: true });
+  await flushMicrotasks();
+  assert.deepEqual([fixture.ready, fixture.asked, fixture.done], [1, [], []]);
+  fixture.timed.configure({ servers: ["a"], ...ON });
+  await flushMicrotasks();
+  assert.deepEqual(fixture.asked, ["a"]);
+  fixture.timed.configure({ servers: ["a"], ...ON, disabled: true });
+  fixture.timed.configure({ servers: ["b"], ...ON });
+  await flushMicrotasks();
+  assert.deepEqual(fixture.asked, ["a", "b"]);
+  await fixture.timed.close();
 });
 
 Deno.test("Timed switches to another server at once, but not when the settings are equal", async () => {
-  const world = new World();
-  world.timed.configure({ servers: ["pool.ntp.org"], ...ON });
-  await turns();
-  world.timed.configure({ servers: ["pool.ntp.org"], ...ON });
-  await turns();
-  assert.deepEqual(world.asked, ["pool.ntp.org"]);
-  world.timed.configure({ servers: ["b"], ...ON });
-  await turns();
-  assert.deepEqual(world.asked, ["pool.ntp.org", "b"]);
-  await world.timed.close();
+  const fixture = new Fixture();
+  fixture.timed.configure({ servers: ["pool.ntp.org"], ...ON });
+  await flushMicrotasks();
+  fixture.timed.configure({ servers: ["pool.ntp.org"], ...ON });
+  await flushMicrotasks();
+  assert.deepEqual(fixture.asked, ["pool.ntp.org"]);
+  fixture.timed.configure({ servers: ["b"], ...ON });
+  await flushMicrotasks();
+  assert.deepEqual(fixture.asked, ["pool.ntp.org", "b"]);
+  await fixture.timed.close();
 });
 
 Deno.test("Timed continues when the clock cannot be set", async () => {
-  const world = new World();
+  const fixture = new Fixture();
   const timed = new Timed({
-    ...world.timed.deps,
+    ...fixture.timed.deps,
     clock: {
-      ...world.timed.deps.clock,
+      ...fixture.timed.deps.clock,
       slew: () => {
         throw new Error("adjtimex: EPERM");
       },
     },
   });
   timed.configure({ servers: ["a"], ...ON });
-  await turns();
-  assert.deepEqual([world.ready, world.done], [1, []]);
-  assert.ok(world.logged.includes("adjtimex: EPERM"));
+  await flushMicrotasks();
+  assert.deepEqual([fixture.ready, fixture.done], [1, []]);
+  assert.ok(fixture.logged.includes("adjtimex: EPERM"));
   await timed.close();
 });
 
@@ -298,27 +306,30 @@ const HOUR_NS = 3_600_000_000_000n;
 const FOUR = { servers: ["a", "b", "c", "d"], ...ON };
 
 Deno.test("Timed ignores one of four servers that is an hour off, and logs it", async () => {
-  const world = new World();
-  world.answer = (server) =>
+  const fixture = new Fixture();
+  fixture.answer = (server) =>
     Promise.resolve(measurement(server, server === "c" ? HOUR_NS : 4_000n));
-  world.timed.configure(FOUR);
-  await turns();
-  assert.deepEqual(world.done, ["slew 4000", "right to 10001 us", "hardware"]);
-  assert.ok(world.logged.includes("c (c): ignored, 3600000.000 ms off"), world.logged.join());
-  await world.timed.close();
+  fixture.timed.configure(FOUR);
+  await flushMicrotasks();
+  assert.deepEqual(fixture.done, ["slew 4000", "right to 10001 us", "hardware"]);
+  assert.ok(fixture.logged.includes("c (c): ignored, 3600000.000 ms off"), fixture.logged.join());
+  await fixture.timed.close();
 });
 
 Deno.test("Timed does not set the clock while two servers contradict each other", async () => {
-  const world = new World();
-  world.answer = (server) =>
+  const fixture = new Fixture();
+  fixture.answer = (server) =>
     server === "pool.ntp.org"
       ? Promise.reject(new Error("Cannot ask"))
       : Promise.resolve(measurement(server, server === "b" ? HOUR_NS : 0n));
-  world.timed.configure({ servers: ["a", "b"], ...ON });
-  await turns();
-  assert.deepEqual([world.done, world.ready], [[], 1]);
-  assert.match(world.logged.join(), /no majority among a \(a\) 0\.000 ms, b \(b\) 3600000\.000 ms/);
-  await world.timed.close();
+  fixture.timed.configure({ servers: ["a", "b"], ...ON });
+  await flushMicrotasks();
+  assert.deepEqual([fixture.done, fixture.ready], [[], 1]);
+  assert.match(
+    fixture.logged.join(),
+    /no majority among a \(a\) 0\.000 ms, b \(b\) 3600000\.000 ms/,
+  );
+  await fixture.timed.close();
 });
 
 Deno.test("suspectedJump() accepts a changed local clock at once but not a jump of the servers", () => {
@@ -351,33 +362,33 @@ Deno.test("suspectedJump() accepts a changed local clock at once but not a jump 
 });
 
 Deno.test("Timed steps the clock after the machine was suspended, and queries the servers", async () => {
-  const world = new World();
-  world.hardwareNs = 0n;
-  world.timed.configure({ servers: ["pool.ntp.org"], ...ON });
-  await turns();
-  world.done.length = 0;
-  world.asked.length = 0;
-  world.hardwareNs = HOUR_NS;
-  while (world.done.length === 0) await new Promise((resume) => setTimeout(resume, 100));
-  assert.equal(world.done[0], `step ${HOUR_NS}`);
-  assert.deepEqual(world.asked, ["pool.ntp.org"]);
-  await world.timed.close();
+  const fixture = new Fixture();
+  fixture.hardwareNs = 0n;
+  fixture.timed.configure({ servers: ["pool.ntp.org"], ...ON });
+  await flushMicrotasks();
+  fixture.done.length = 0;
+  fixture.asked.length = 0;
+  fixture.hardwareNs = HOUR_NS;
+  while (fixture.done.length === 0) await new Promise((resume) => setTimeout(resume, 100));
+  assert.equal(fixture.done[0], `step ${HOUR_NS}`);
+  assert.deepEqual(fixture.asked, ["pool.ntp.org"]);
+  await fixture.timed.close();
 });
 
 Deno.test("Timed notices a suspension after the hardware clock could not be read", async () => {
   const { sleep } = systemClock;
   systemClock.sleep = (ms, signal) => sleep(ms === SUSPENSION_CHECK_MS ? 10 : ms, signal);
-  const world = new World();
+  const fixture = new Fixture();
   try {
-    world.timed.configure({ servers: ["pool.ntp.org"], ...ON });
-    await turns();
+    fixture.timed.configure({ servers: ["pool.ntp.org"], ...ON });
+    await flushMicrotasks();
     for (const hardwareNs of [undefined, 0n, undefined, HOUR_NS]) {
-      world.hardwareNs = hardwareNs;
+      fixture.hardwareNs = hardwareNs;
       await sleep(100);
     }
-    assert.ok(world.done.includes(`step ${HOUR_NS}`), world.done.join());
+    assert.ok(fixture.done.includes(`step ${HOUR_NS}`), fixture.done.join());
   } finally {
-    await world.timed.close();
+    await fixture.timed.close();
     systemClock.sleep = sleep;
   }
 });

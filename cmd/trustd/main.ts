@@ -76,7 +76,7 @@ const LIMITS = {
   waitingBytes: 16 << 20,
 } as const;
 const MESSAGE_BYTES = 128 * 1024;
-const DEADLINES = { unaryMs: 15_000, imageMs: 15_000, maxMs: 15_000 } as const;
+const DEADLINES = { unaryMs: 15_000, imagePullMs: 15_000, maxMs: 15_000 } as const;
 
 /** Signs certificates for nodes that know the token, always with the latest settings. */
 export class Trustd {

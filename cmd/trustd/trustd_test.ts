@@ -19,14 +19,14 @@ import { AccessControl } from "./access.ts";
 import { Trustd } from "./main.ts";
 
 const TOKEN = "abcdef.0123456789abcdef";
-const AUTHORITY = "/etc/kubernetes/pki/ca.crt";
+const KUBERNETES_CA_PATH = "/etc/kubernetes/pki/ca.crt";
 
 async function certificateOf(pki: TestPki): Promise<PemPair> {
   const { cert, key } = await pki.server();
   return { crt: cert, key };
 }
 
-async function world(more: Partial<TrustdSettings> = {}) {
+async function startTrustd(more: Partial<TrustdSettings> = {}) {
   const folder = await temporaryFolder();
   const pki = await TestPki.create();
   const time = { offsetMs: 0 };
@@ -49,7 +49,7 @@ async function world(more: Partial<TrustdSettings> = {}) {
       domains: ["svc"],
       networks: ["10.96.0.0/12"],
     },
-    files: { [AUTHORITY]: pki.ca.crt },
+    files: { [KUBERNETES_CA_PATH]: pki.ca.crt },
     lifetimeMs: hoursMs(24),
     ...more,
   };
@@ -87,21 +87,21 @@ async function csrOf(
 }
 
 async function refusal(call: Promise<unknown>, code: Code): Promise<string> {
-  const error = await call.then(() => assert.fail("it was answered"), (error) => error);
+  const error = await call.then(() => assert.fail("the call succeeded"), (error) => error);
   assert.ok(error instanceof ConnectError, String(error));
   assert.equal(Code[error.code], Code[code], error.message);
   return error.rawMessage;
 }
 
 Deno.test("trustd signs a server certificate with the machine CA, valid for one day", async () => {
-  await using w = await world();
-  const { ca, crt } = await w.client.certificate({ csr: await csrOf() }, withToken());
+  await using fixture = await startTrustd();
+  const { ca, crt } = await fixture.client.certificate({ csr: await csrOf() }, withToken());
   const pem = new TextDecoder().decode(crt);
-  assert.equal(new TextDecoder().decode(ca), w.pki.ca.crt);
+  assert.equal(new TextDecoder().decode(ca), fixture.pki.ca.crt);
   const now = new Date();
   await verifyCertificate({
     crt: pem,
-    ca: w.pki.ca.crt,
+    ca: fixture.pki.ca.crt,
     now,
     usage: "serverAuth",
     host: "10.5.0.9",
@@ -114,29 +114,32 @@ Deno.test("trustd signs a server certificate with the machine CA, valid for one 
 });
 
 Deno.test("trustd refuses callers without the right token and says which one is needed", async () => {
-  await using w = await world();
+  await using fixture = await startTrustd();
   const csr = await csrOf();
   for (const options of [undefined, withToken("abcdef.0123456789abcdee"), withToken("")]) {
-    const reason = await refusal(w.client.certificate({ csr }, options), Code.Unauthenticated);
+    const reason = await refusal(
+      fixture.client.certificate({ csr }, options),
+      Code.Unauthenticated,
+    );
     assert.match(reason, /token/);
   }
-  await refusal(w.client.readFile({ path: AUTHORITY }), Code.Unauthenticated);
-  await refusal(w.client.writeFile({ path: AUTHORITY }), Code.Unauthenticated);
+  await refusal(fixture.client.readFile({ path: KUBERNETES_CA_PATH }), Code.Unauthenticated);
+  await refusal(fixture.client.writeFile({ path: KUBERNETES_CA_PATH }), Code.Unauthenticated);
   assert.ok(
-    w.lines.some((line) => /refused 127\.0\.0\.1: .*machine\.token/.test(line)),
-    `${w.lines}`,
+    fixture.lines.some((line) => /refused 127\.0\.0\.1: .*machine\.token/.test(line)),
+    `${fixture.lines}`,
   );
-  assert.ok(!w.lines.some((line) => line.includes(TOKEN)));
+  assert.ok(!fixture.lines.some((line) => line.includes(TOKEN)));
 });
 
 Deno.test("trustd limits wrong tokens from one address without locking out the right one", async () => {
-  await using w = await world();
+  await using fixture = await startTrustd();
   const csr = await csrOf();
-  const guess = () => w.client.certificate({ csr }, withToken("guess"));
+  const guess = () => fixture.client.certificate({ csr }, withToken("guess"));
   for (let i = 0; i < 5; i++) await refusal(guess(), Code.Unauthenticated);
   await refusal(guess(), Code.ResourceExhausted);
-  await w.client.certificate({ csr }, withToken());
-  w.time.offsetMs += 60_000;
+  await fixture.client.certificate({ csr }, withToken());
+  fixture.time.offsetMs += 60_000;
   await refusal(guess(), Code.Unauthenticated);
 });
 
@@ -147,7 +150,7 @@ Deno.test("AccessControl limits wrong tokens from all addresses of an IPv6 netwo
   assert.equal(access.refusal("fd00::7", TOKEN), undefined);
 });
 
-Deno.test("AccessControl admits other networks while one uses all of its IPv6 addresses", () => {
+Deno.test("AccessControl admits other networks while one IPv6 network exceeds its rate limit", () => {
   const access = new AccessControl({ token: () => TOKEN, nowMs: () => 0 });
   for (let i = 0; i < 1_000; i++) access.refusal(`fd00::${i.toString(16)}`, TOKEN);
   assert.equal(access.refusal("fd00::ffff", TOKEN)?.code, Code.ResourceExhausted);
@@ -156,34 +159,42 @@ Deno.test("AccessControl admits other networks while one uses all of its IPv6 ad
 });
 
 Deno.test("trustd limits the number of requests from one address", async () => {
-  await using w = await world();
-  for (let i = 0; i < 20; i++) await w.client.readFile({ path: AUTHORITY }, withToken());
-  await refusal(w.client.readFile({ path: AUTHORITY }, withToken()), Code.ResourceExhausted);
+  await using fixture = await startTrustd();
+  for (let i = 0; i < 20; i++) {
+    await fixture.client.readFile({ path: KUBERNETES_CA_PATH }, withToken());
+  }
+  await refusal(
+    fixture.client.readFile({ path: KUBERNETES_CA_PATH }, withToken()),
+    Code.ResourceExhausted,
+  );
 });
 
 Deno.test("trustd refuses requests that name an organization", async () => {
-  await using w = await world();
+  await using fixture = await startTrustd();
   const names = sans(["10.5.0.9"]);
   for (const organization of ["os:admin", "system:masters", "talos"]) {
     const csr = await csrOf(names, { commonName: "x", organization: [organization] });
-    const reason = await refusal(w.client.certificate({ csr }, withToken()), Code.PermissionDenied);
+    const reason = await refusal(
+      fixture.client.certificate({ csr }, withToken()),
+      Code.PermissionDenied,
+    );
     assert.match(reason, new RegExp(`"${organization}"`));
   }
 });
 
 Deno.test("trustd leaves names of control planes and services out of certificates", async () => {
-  await using w = await world();
+  await using fixture = await startTrustd();
   const reserved = ["10.5.0.2", "cluster.test", "10.96.0.1", "kubernetes.default.svc"];
   const csr = await csrOf(sans(["10.5.0.9", "127.0.0.1", ...reserved]));
-  const { crt } = await w.client.certificate({ csr }, withToken());
+  const { crt } = await fixture.client.certificate({ csr }, withToken());
   const info = inspectCertificate(new TextDecoder().decode(crt));
   assert.deepEqual(info.sans, { ips: ["10.5.0.9", "127.0.0.1"], dns: [] });
   const only = await csrOf(sans(["10.5.0.2", "master-1"]));
-  await refusal(w.client.certificate({ csr: only }, withToken()), Code.PermissionDenied);
+  await refusal(fixture.client.certificate({ csr: only }, withToken()), Code.PermissionDenied);
 });
 
 Deno.test("trustd refuses invalid requests, wildcards and requests without names", async () => {
-  await using w = await world();
+  await using fixture = await startTrustd();
   const csrs = [
     new TextEncoder().encode("no request"),
     new Uint8Array(1_000),
@@ -192,64 +203,73 @@ Deno.test("trustd refuses invalid requests, wildcards and requests without names
     await csrOf({ ips: [], dns: Array.from({ length: 65 }, (_, i) => `n${i}`) }),
   ];
   for (const csr of csrs) {
-    await refusal(w.client.certificate({ csr }, withToken()), Code.InvalidArgument);
+    await refusal(fixture.client.certificate({ csr }, withToken()), Code.InvalidArgument);
   }
 });
 
 Deno.test("trustd stores public files at known paths and reads no others", async () => {
-  await using w = await world();
-  const path = `${w.exchange}/node-a.crt`;
-  const data = new TextEncoder().encode(w.pki.ca.crt);
-  await refusal(w.client.readFile({ path }, withToken()), Code.NotFound);
-  await w.client.writeFile({ path, data, perm: 0o777 }, withToken());
-  assert.deepEqual((await w.client.readFile({ path }, withToken())).data, data);
+  await using fixture = await startTrustd();
+  const path = `${fixture.exchange}/node-a.crt`;
+  const data = new TextEncoder().encode(fixture.pki.ca.crt);
+  await refusal(fixture.client.readFile({ path }, withToken()), Code.NotFound);
+  await fixture.client.writeFile({ path, data, perm: 0o777 }, withToken());
+  assert.deepEqual((await fixture.client.readFile({ path }, withToken())).data, data);
   assert.equal((await Deno.stat(path)).mode! & 0o777, 0o600);
-  assert.deepEqual((await w.client.readFile({ path: AUTHORITY }, withToken())).data, data);
+  assert.deepEqual(
+    (await fixture.client.readFile({ path: KUBERNETES_CA_PATH }, withToken())).data,
+    data,
+  );
   for (
     const denied of [
       "/etc/passwd",
-      `${w.exchange}/../node-a.crt`,
-      `${w.exchange}/a/b.crt`,
-      `${w.exchange}/.a.crt`,
-      `${w.exchange}/a.sh`,
+      `${fixture.exchange}/../node-a.crt`,
+      `${fixture.exchange}/a/b.crt`,
+      `${fixture.exchange}/.a.crt`,
+      `${fixture.exchange}/a.sh`,
       "toString",
       "",
     ]
   ) {
-    await refusal(w.client.readFile({ path: denied }, withToken()), Code.PermissionDenied);
-    await refusal(w.client.writeFile({ path: denied, data }, withToken()), Code.PermissionDenied);
+    await refusal(fixture.client.readFile({ path: denied }, withToken()), Code.PermissionDenied);
+    await refusal(
+      fixture.client.writeFile({ path: denied, data }, withToken()),
+      Code.PermissionDenied,
+    );
   }
-  await refusal(w.client.writeFile({ path: AUTHORITY, data }, withToken()), Code.PermissionDenied);
+  await refusal(
+    fixture.client.writeFile({ path: KUBERNETES_CA_PATH, data }, withToken()),
+    Code.PermissionDenied,
+  );
 });
 
 Deno.test("trustd refuses to store private keys, large files and anything that is not PEM", async () => {
-  await using w = await world();
-  const path = `${w.exchange}/node-a.pem`;
-  for (const text of [w.pki.ca.key, "#!/bin/sh\n", w.pki.ca.crt.repeat(200)]) {
+  await using fixture = await startTrustd();
+  const path = `${fixture.exchange}/node-a.pem`;
+  for (const text of [fixture.pki.ca.key, "#!/bin/sh\n", fixture.pki.ca.crt.repeat(200)]) {
     const data = new TextEncoder().encode(text);
-    await refusal(w.client.writeFile({ path, data }, withToken()), Code.InvalidArgument);
+    await refusal(fixture.client.writeFile({ path, data }, withToken()), Code.InvalidArgument);
   }
 });
 
 Deno.test("Trustd.configure() replaces the token and the certificate without a restart", async () => {
-  await using w = await world();
-  await w.trustd.configure({ ...w.settings, token: "other" });
+  await using fixture = await startTrustd();
+  await fixture.trustd.configure({ ...fixture.settings, token: "other" });
   const csr = await csrOf();
-  await refusal(w.client.certificate({ csr }, withToken()), Code.Unauthenticated);
-  await w.client.certificate({ csr }, withToken("other"));
+  await refusal(fixture.client.certificate({ csr }, withToken()), Code.Unauthenticated);
+  await fixture.client.certificate({ csr }, withToken("other"));
   const pki = await TestPki.create();
-  await w.trustd.configure({ ...w.settings, certificate: await certificateOf(pki) });
-  using former = w.connect();
-  await refusal(former.certificate({ csr }, withToken()), Code.Unavailable);
-  using present = w.connect(pki.ca.crt);
-  await present.certificate({ csr }, withToken());
+  await fixture.trustd.configure({ ...fixture.settings, certificate: await certificateOf(pki) });
+  using oldCaClient = fixture.connect();
+  await refusal(oldCaClient.certificate({ csr }, withToken()), Code.Unavailable);
+  using newCaClient = fixture.connect(pki.ca.crt);
+  await newCaClient.certificate({ csr }, withToken());
 });
 
-Deno.test("trustd presents a certificate that only nodes of its own cluster accept", async () => {
-  await using w = await world();
-  using stranger = w.connect((await TestPki.create()).ca.crt);
+Deno.test("trustd presents a certificate that a client with another cluster's CA rejects", async () => {
+  await using fixture = await startTrustd();
+  using foreignClient = fixture.connect((await TestPki.create()).ca.crt);
   const reason = await refusal(
-    stranger.readFile({ path: AUTHORITY }, withToken()),
+    foreignClient.readFile({ path: KUBERNETES_CA_PATH }, withToken()),
     Code.Unavailable,
   );
   assert.match(reason, /certificate|self-signed|issuer/i);

@@ -74,7 +74,7 @@ Deno.test("planRollback() throws when there is no other release or it failed to 
   assert.throws(() => planRollback([OLD, failed], "a"), /v2 in slot B: it did not come up/);
 });
 
-Deno.test("planConfirm() removes the attempts of the running release once", () => {
+Deno.test("planConfirm() removes the boot counter from the running release's entry, if it has one", () => {
   const tried = { ...NEW, triesLeft: 0, triesDone: 1 };
   assert.deepEqual(planConfirm([OLD, tried], "b"), [{
     kind: "rename",
@@ -93,7 +93,7 @@ Deno.test("bootOrder() puts releases without remaining attempts last", () => {
   assert.equal(entryOf([OLD, spent, NEW], "b"), NEW);
 });
 
-Deno.test("planStart() starts a release three times, then the other one once, then stays", () => {
+Deno.test("planStart() starts a release three times, then the other one once, then stops restarting", () => {
   const plans = [1, 2, 3, 4, 5].map((number) => planStart(number, number === 4 ? "b" : "a"));
   assert.deepEqual(plans, [
     { kind: "start" },
@@ -104,7 +104,7 @@ Deno.test("planStart() starts a release three times, then the other one once, th
   ]);
 });
 
-Deno.test("planStart() stays when the number of starts is impossible", () => {
+Deno.test("planStart() stops restarting when the number of starts is out of range", () => {
   assert.deepEqual(planStart(255, "a"), { kind: "stay" });
 });
 

@@ -58,7 +58,7 @@ Deno.test("parse() returns undefined for a missing boolean without default", () 
   assert.deepEqual([wait(), wait("--wait"), wait("--wait=false")], [undefined, true, false]);
 });
 
-Deno.test("parse() does not take the value of a flag for another flag", () => {
+Deno.test("parse() accepts a flag value that looks like a flag", () => {
   assert.deepEqual(read("--nodes", "--wait=false").flags.nodes, ["--wait=false"]);
 });
 
@@ -150,7 +150,7 @@ Deno.test("parse() checks required flags unless help is requested", () => {
   assert.equal(parse(["-h"], flags, ANY).help, true);
 });
 
-Deno.test("didYouMean() asks for the most similar name, if there is one", () => {
+Deno.test("didYouMean() suggests the most similar name, if there is one", () => {
   const names = ["memory", "version", "service", "m"];
   assert.equal(didYouMean("versoin", names), ', did you mean "version"?');
   assert.equal(didYouMean("me", names), ', did you mean "memory"?');
@@ -158,7 +158,7 @@ Deno.test("didYouMean() asks for the most similar name, if there is one", () => 
   assert.equal(didYouMean("zzzzzz", names), "");
 });
 
-Deno.test("oneOf() names the closest choice, and all of them", () => {
+Deno.test("oneOf() lists all choices for an unknown value, and suggests the closest one", () => {
   const actions = ["start", "stop"] as const;
   assert.equal(oneOf("action", "stop", actions), "stop");
   assert.throws(() => oneOf("action", "strat", actions), {

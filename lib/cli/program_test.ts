@@ -4,7 +4,7 @@ import { complete, completionLines } from "./completion.ts";
 import { execute, type Output, type Program } from "./program.ts";
 
 /** Returns a program that records the arguments of its commands. */
-function world(): {
+function fixture(): {
   program: Program<string[]>;
   calls: unknown[];
   output: Output & { text: { out: string; err: string } };
@@ -66,7 +66,7 @@ function world(): {
 }
 
 Deno.test("execute() passes flags of all levels to the command, in any position", async () => {
-  const { program, calls, output } = world();
+  const { program, calls, output } = fixture();
   const tokens = ["-n", "a", "thing", "--state=/s", "add", "--size", "3", "x", "--nodes", "b,c"];
   assert.equal(await execute(program, tokens, output), 0);
   assert.deepEqual(calls, [{
@@ -78,7 +78,7 @@ Deno.test("execute() passes flags of all levels to the command, in any position"
 });
 
 Deno.test("execute() accepts flags of a command before its name", async () => {
-  const { program, calls, output } = world();
+  const { program, calls, output } = fixture();
   const tokens = ["--size", "3", "--state", "/s", "-n", "a", "thing", "--kind", "big", "add", "x"];
   assert.equal(await execute(program, tokens, output), 0);
   assert.deepEqual(calls, [{
@@ -89,19 +89,19 @@ Deno.test("execute() accepts flags of a command before its name", async () => {
 });
 
 Deno.test("execute() finds commands by their aliases", async () => {
-  const { program, calls, output } = world();
+  const { program, calls, output } = fixture();
   assert.equal(await execute(program, ["t", "new", "x"], output), 0);
   assert.equal(calls.length, 1);
 });
 
 Deno.test("execute() prints an error without the usage and returns 1", async () => {
-  const { program, output } = world();
+  const { program, output } = fixture();
   assert.equal(await execute(program, ["fail"], output), 1);
   assert.deepEqual(output.text, { out: "", err: "Cannot do it: it is broken\n" });
 });
 
-Deno.test("execute() names the file of an error of the operating system", async () => {
-  const { program, output } = world();
+Deno.test("execute() prints the path and the cause of a filesystem error", async () => {
+  const { program, output } = fixture();
   const path = await Deno.makeTempDir();
   const session = (): never => Deno.mkdirSync(path) as never;
   assert.equal(await execute({ ...program, session }, ["fail"], output), 1);
@@ -110,7 +110,7 @@ Deno.test("execute() names the file of an error of the operating system", async 
 });
 
 Deno.test("execute() prints the error of a node unchanged", async () => {
-  const { program, output } = world();
+  const { program, output } = fixture();
   const message = "rpc error: code = Unknown desc = File exists (os error 17): mkdir '/Var'";
   const session = (): never => {
     throw new Error(message);
@@ -120,7 +120,7 @@ Deno.test("execute() prints the error of a node unchanged", async () => {
 });
 
 Deno.test("execute() prints a usage error unchanged, and how to get help on the next line", async () => {
-  const { program, output } = world();
+  const { program, output } = fixture();
   assert.equal(await execute(program, ["misuse"], output), 1);
   assert.equal(
     output.text.err,
@@ -141,7 +141,7 @@ Deno.test("execute() suggests a similar command for an unknown one", async () =>
       [["thing", "add", "x", "--sze", "1"], /^unknown flag: --sze, did you mean "--size"\?\nSee /],
     ] as const
   ) {
-    const { program, output } = world();
+    const { program, output } = fixture();
     assert.equal(await execute(program, words, output), 1);
     if (typeof want === "string") assert.equal(output.text.err, want);
     else assert.match(output.text.err, want);
@@ -150,7 +150,7 @@ Deno.test("execute() suggests a similar command for an unknown one", async () =>
 
 Deno.test("execute() prints help for a group, for --help and for help <command>", async () => {
   for (const tokens of [["thing"], ["thing", "--help"], ["help", "thing"]]) {
-    const { program, output } = world();
+    const { program, output } = fixture();
     assert.equal(await execute(program, tokens, output), 0);
     assert.equal(
       output.text.out,
@@ -179,7 +179,7 @@ Use "prog thing [command] --help" for more information about a command.
 });
 
 Deno.test("execute() lists a command with a summary without loading it", async () => {
-  const { program, output } = world();
+  const { program, output } = fixture();
   let loaded = 0;
   const load = () => Promise.resolve((loaded++, command({ run: async () => {} })));
   const commands = [{ names: ["slow"] as const, summary: "Take long", load }];
@@ -192,7 +192,7 @@ Deno.test("execute() lists a command with a summary without loading it", async (
 });
 
 Deno.test("execute() reports an error of closing the session only after a successful command", async () => {
-  const { program, output } = world();
+  const { program, output } = fixture();
   const close = (): void => {
     throw new Error("1 error occurred");
   };
@@ -224,7 +224,7 @@ for (
     [["thing", "add", "--kind=s"], "--kind=small\n:none\n"],
   ] as const
 ) {
-  Deno.test(`complete() suggests for "${words.join(" ")}"`, async () => {
-    assert.equal(completionLines(await complete(world().program, words)), want);
+  Deno.test(`complete() returns the candidates for "${words.join(" ")}"`, async () => {
+    assert.equal(completionLines(await complete(fixture().program, words)), want);
   });
 }

@@ -54,7 +54,7 @@ const CASES = [
     want: { device: "bond0.5", autoconf: "dhcp", mtu: 9000, dns: [] },
   },
   {
-    name: "derives the netmask from the class",
+    name: "derives the netmask from the address class",
     line: "ip=192.168.7.2::192.168.7.1",
     want: { client: "192.168.7.2", gateway: "192.168.7.1", prefix: 24, dns: [] },
   },

@@ -52,7 +52,7 @@ function isDecoderError(error: unknown): boolean {
  * Returns how many of `inputs` the decoder rejects. Fails on any error that decoders may not
  * throw.
  */
-export function refusals(
+export function countRejected(
   decode: (bytes: Uint8Array) => unknown,
   inputs: Iterable<Uint8Array>,
 ): number {

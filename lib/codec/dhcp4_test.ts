@@ -10,7 +10,7 @@ import {
   encodeUdpPacket,
   internetChecksum,
 } from "./mod.ts";
-import { hexBytes, mutants, refusals, seededRandom } from "./_testing.ts";
+import { countRejected, hexBytes, mutants, seededRandom } from "./_testing.ts";
 import { DNSMASQ } from "./testdata/dnsmasq_answers.ts";
 
 const MESSAGE: Dhcp4Message = {
@@ -135,7 +135,7 @@ Deno.test("decodeDhcp4() leaves out malformed options that a lease does not need
   }
 });
 
-Deno.test("decodeDhcp4() rejects other messages than DHCP for Ethernet", () => {
+Deno.test("decodeDhcp4() rejects messages that are not DHCP for Ethernet", () => {
   const change = (at: number, byte: number) => {
     const bytes = encodeDhcp4(MESSAGE);
     bytes[at] = byte;
@@ -199,7 +199,7 @@ Deno.test("decodeDhcp4() joins thousands of parts of one option without copying 
   assert.equal(message, "a".repeat(120 * 255));
 });
 
-Deno.test("decodeUdpPacket() accepts a checksum that the network device would have filled in", () => {
+Deno.test("decodeUdpPacket() reports a wrong or missing UDP checksum without throwing (checksum offload)", () => {
   assert.equal(decodeUdpPacket(hexBytes(DNSMASQ.offer)).checksum, "wrong");
   const bytes = hexBytes(DNSMASQ.offer);
   bytes.fill(0, 26, 28);
@@ -239,7 +239,7 @@ Deno.test("DHCP decoders return a value or throw a decoder error for damaged mes
   for (
     const [samples, decode] of [[packets, decodeUdpPacket], [messages, decodeDhcp4]] as const
   ) {
-    faults += refusals(decode, mutants(samples, 8_000, 4));
+    faults += countRejected(decode, mutants(samples, 8_000, 4));
   }
   assert.ok(faults > 1_000, `only ${faults} mutants were refused`);
 });

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import process from "node:process";
 import { decodeDhcp6, DHCP6_TYPE, type Dhcp6Message, encodeDhcp6 } from "./mod.ts";
-import { hexBytes, mutants, refusals } from "./_testing.ts";
+import { countRejected, hexBytes, mutants } from "./_testing.ts";
 import { DNSMASQ6 } from "./testdata/dnsmasq6_answers.ts";
 
 const CLIENT = hexBytes("00030001525400123456");
@@ -94,7 +94,7 @@ for (const { name, options, message } of FAULTS) {
 
 Deno.test("decodeDhcp6() returns a value or throws a decoder error for damaged messages", () => {
   const samples = [...Object.values(DNSMASQ6).map(hexBytes), encodeDhcp6(MESSAGE)];
-  const faults = refusals(decodeDhcp6, mutants(samples, 20_000, 6));
+  const faults = countRejected(decodeDhcp6, mutants(samples, 20_000, 6));
   assert.ok(faults > 1_000, `only ${faults} mutants were refused`);
   assert.throws(() => decodeDhcp6(new Uint8Array(3)), /3 of 4 bytes/);
 });

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { arpAnnouncement, arpProbe, decodeArp, encodeArp, isArpConflict } from "./mod.ts";
-import { hexBytes, mutants, refusals } from "./_testing.ts";
+import { countRejected, hexBytes, mutants } from "./_testing.ts";
 
 /** Packets of Linux 6.18 as captured by tcpdump, without the Ethernet header. */
 const REQUEST = hexBytes("0001080006040001525400000001" + "0a050001" + "000000000000" + "0a050002");
@@ -25,13 +25,19 @@ Deno.test("decodeArp() and encodeArp() match packets of Linux", () => {
 Deno.test("isArpConflict() detects packets of hosts that use or claim the address", () => {
   const reply = decodeArp(REPLY);
   assert.ok(isArpConflict(reply, ONE, "10.5.0.2"));
-  assert.ok(!isArpConflict(reply, TWO, "10.5.0.2"), "our own");
+  assert.ok(!isArpConflict(reply, TWO, "10.5.0.2"), "a packet of this host");
   assert.ok(!isArpConflict(reply, ONE, "10.5.0.3"));
-  assert.ok(!isArpConflict(decodeArp(REQUEST), TWO, "10.5.0.2"), "a question of a neighbour");
-  assert.ok(isArpConflict(arpProbe(TWO, "10.5.0.9"), ONE, "10.5.0.9"), "two ask at once");
+  assert.ok(
+    !isArpConflict(decodeArp(REQUEST), TWO, "10.5.0.2"),
+    "an ordinary request of a neighbour",
+  );
+  assert.ok(
+    isArpConflict(arpProbe(TWO, "10.5.0.9"), ONE, "10.5.0.9"),
+    "two hosts probe at the same time",
+  );
   assert.ok(isArpConflict(arpAnnouncement(TWO, "10.5.0.9"), ONE, "10.5.0.9"));
 });
 
-Deno.test("decodeArp() accepts arbitrary bytes", () => {
-  refusals(decodeArp, mutants([REQUEST, REPLY], 5_000, 11));
+Deno.test("decodeArp() returns a value or throws a decoder error for damaged packets", () => {
+  countRejected(decodeArp, mutants([REQUEST, REPLY], 5_000, 11));
 });

@@ -41,7 +41,7 @@ for (const text of ["", "1.2.3", "1.2.3.4.5", "256.1.1.1", "1.2.3.a", " 1.2.3.4"
   });
 }
 
-Deno.test("formatIp() returns every address that parseIp() parsed", () => {
+Deno.test("parseIp() parses the result of formatIp() for random addresses", () => {
   const random = seededRandom(1);
   for (let round = 0; round < 5_000; round++) {
     const size = random(2) === 0 ? 4 : 16;
@@ -84,7 +84,7 @@ Deno.test("maskPrefix() returns the number of ones and rejects gaps", () => {
   assert.throws(() => maskPrefix(Uint8Array.of(255, 0, 255, 0)), RangeError);
 });
 
-Deno.test("parseMac() parses the result of formatMac()", () => {
+Deno.test("parseMac() accepts mixed case and rejects a short address", () => {
   assert.equal(formatMac(parseMac("52:54:00:AB:cd:ef")), "52:54:00:ab:cd:ef");
   assert.throws(() => parseMac("52:54:00:ab:cd"), SyntaxError);
 });

@@ -14,7 +14,7 @@ import {
   type NewLink,
 } from "./mod.ts";
 import { decodeAttributes } from "./netlink.ts";
-import { hexBytes, mutants, refusals } from "./_testing.ts";
+import { countRejected, hexBytes, mutants } from "./_testing.ts";
 import { VIRTUAL_LINKS, VIRTUAL_REQUESTS, WIREGUARD_REQUESTS } from "./testdata/virtual_links.ts";
 
 const key = (first: number) =>
@@ -27,7 +27,7 @@ function payloadOf(hex: string): Uint8Array {
   return message.payload;
 }
 
-/** iproute2 writes attributes in another order, so compare them without it. */
+/** Compares two link messages regardless of the order of attributes, which differs in iproute2. */
 function assertSameLink(payload: Uint8Array, hex: string): void {
   const sorted = (bytes: Uint8Array) => [
     [...bytes.subarray(0, 16)],
@@ -37,7 +37,7 @@ function assertSameLink(payload: Uint8Array, hex: string): void {
   assert.deepEqual(sorted(payload), sorted(payloadOf(hex)));
 }
 
-const MADE: readonly [keyof typeof VIRTUAL_REQUESTS, NewLink][] = [
+const NEW_LINKS: readonly [keyof typeof VIRTUAL_REQUESTS, NewLink][] = [
   ["vlan", { name: "eth0.5", kind: "vlan", vlan: { parent: 3, id: 5 } }],
   ["dummy", { name: "dummy7", kind: "dummy" }],
   ["wireguard", { name: "wg7", kind: "wireguard" }],
@@ -82,13 +82,15 @@ const MADE: readonly [keyof typeof VIRTUAL_REQUESTS, NewLink][] = [
   ["bondTlb", { name: "bond7", kind: "bond", bond: { mode: "balance-tlb", tlbDynamicLb: 0 } }],
 ];
 
-for (const [name, link] of MADE) {
+for (const [name, link] of NEW_LINKS) {
   Deno.test(`encodeNewLink() writes the same attributes as ip link add: ${name}`, () =>
     assertSameLink(encodeNewLink(link), VIRTUAL_REQUESTS[name]));
 }
 
 Deno.test("the comparison with iproute2 includes every option of a bond", () => {
-  const compared = MADE.flatMap(([, link]) => link.kind === "bond" ? Object.keys(link.bond) : []);
+  const compared = NEW_LINKS.flatMap(([, link]) =>
+    link.kind === "bond" ? Object.keys(link.bond) : []
+  );
   assert.deepEqual(new Set(compared), new Set(BOND_OPTIONS));
 });
 
@@ -180,7 +182,7 @@ Deno.test("encodeFamilyQuery() and encodeWireguardQuery() write the same as wg",
 });
 
 Deno.test("decodeWireguard() reads the kernel's response to wg", () => {
-  // The kernel adjusts private keys to the curve, and reports a keepalive of 0.
+  // The kernel clamps private keys for Curve25519, and reports a keepalive of 0.
   const [first, ...bytes] = atob(key(0));
   assert.equal(first, "\0");
   const clamped = [...bytes.slice(0, -1).map((char) => char.charCodeAt(0)), 0x5f];
@@ -209,7 +211,7 @@ Deno.test("encodeWireguard() does not show an invalid key in its error", () => {
   assert.throws(make, (error: Error) => !error.message.includes("hunter2"));
 });
 
-Deno.test("decodeLink(), decodeFamily() and decodeWireguard() accept arbitrary bytes", () => {
+Deno.test("decodeLink(), decodeFamily() and decodeWireguard() throw only decoder errors for damaged messages", () => {
   const links = Object.values(VIRTUAL_LINKS).map(payloadOf);
   const devices = [WIREGUARD_REQUESTS.answer, WIREGUARD_REQUESTS.familyAnswer].map(payloadOf);
   let faults = 0;
@@ -220,7 +222,7 @@ Deno.test("decodeLink(), decodeFamily() and decodeWireguard() accept arbitrary b
       [(bytes: Uint8Array) => decodeWireguard([bytes]), devices],
     ] as const
   ) {
-    faults += refusals(decode, mutants(samples, 4_000, 9));
+    faults += countRejected(decode, mutants(samples, 4_000, 9));
   }
   assert.ok(faults > 1_000, `only ${faults} mutants were refused`);
 });

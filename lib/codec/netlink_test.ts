@@ -17,7 +17,7 @@ import {
   NLMSG,
   RTM,
 } from "./mod.ts";
-import { hexBytes, mutants, refusals } from "./_testing.ts";
+import { countRejected, hexBytes, mutants } from "./_testing.ts";
 import { DUMPS } from "./testdata/netlink_dumps.ts";
 import { IPROUTE2 } from "./testdata/netlink_iproute2.ts";
 import { REQUESTS } from "./testdata/iproute2_requests.ts";
@@ -97,7 +97,7 @@ Deno.test("decodeRoute() reads the same from a dump as iproute2", () => {
   assert.deepEqual(lines.sort(), want.sort());
 });
 
-/** Compare attributes independently of their order. */
+/** Compares two requests regardless of the order of attributes. */
 function assertSameRequest(
   got: { type: number; flags: number; payload: Uint8Array },
   hex: string,
@@ -174,7 +174,7 @@ Deno.test("encodeRoute() encodes a table number over 255", () => {
   assert.deepEqual(decodeRoute(encodeRoute(route)), route);
 });
 
-Deno.test("encodeLink(), encodeAddress() and encodeRoute() write what the decoders read from a dump", () => {
+Deno.test("encodeAddress() and encodeRoute() round-trip the addresses and routes of a dump", () => {
   for (const { payload } of dumped("addresses", RTM.NEWADDR)) {
     const address = decodeAddress(payload);
     assert.deepEqual(decodeAddress(encodeAddress(address)), address);
@@ -221,7 +221,7 @@ Deno.test("netlink decoders return a value or throw a decoder error for damaged 
   const decode = (bytes: Uint8Array) => {
     for (const message of decodeMessages(bytes)) decoders.get(message.type)?.(message.payload);
   };
-  const faults = refusals(decode, mutants(single, 10_000, 2));
+  const faults = countRejected(decode, mutants(single, 10_000, 2));
   assert.ok(faults > 1_000, `only ${faults} mutants were refused`);
 });
 

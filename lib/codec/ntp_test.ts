@@ -9,7 +9,7 @@ import {
   roundTripNs,
   unixNsToNtp,
 } from "./mod.ts";
-import { mutants, refusals, seededRandom } from "./_testing.ts";
+import { countRejected, mutants, seededRandom } from "./_testing.ts";
 
 const NONCE = 0x0123456789abcdefn;
 
@@ -98,7 +98,7 @@ Deno.test("ntpToUnixNs() converts timestamps of this era and the next", () => {
   );
 });
 
-Deno.test("ntpToUnixNs() returns the nanosecond that unixNsToNtp() converted", () => {
+Deno.test("ntpToUnixNs() reverses unixNsToNtp() to the nanosecond", () => {
   const random = seededRandom(5);
   const first = BigInt(Date.UTC(2020, 0, 1)) * 1_000_000n;
   for (let round = 0; round < 5_000; round++) {
@@ -125,7 +125,7 @@ Deno.test("clockOffsetNs() and roundTripNs() return offset and delay of a simula
   }
 });
 
-Deno.test("decodeNtpReply() and ntpReplyFault() accept arbitrary bytes", () => {
+Deno.test("decodeNtpReply() and ntpReplyFault() throw only decoder errors for damaged replies", () => {
   const decode = (bytes: Uint8Array) => ntpReplyFault(decodeNtpReply(bytes), NONCE);
-  refusals(decode, mutants([reply(), reply({ 1: 0 })], 10_000, 7));
+  countRejected(decode, mutants([reply(), reply({ 1: 0 })], 10_000, 7));
 });

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { mutants, refusals } from "./_testing.ts";
+import { countRejected, mutants } from "./_testing.ts";
 import { decodeUevent } from "./mod.ts";
 
 /** The event that Linux 6.18 sent when a loop device got a file. */
@@ -30,7 +30,7 @@ Deno.test("decodeUevent() reads the modalias of a device that needs a driver", (
   assert.equal(decodeUevent(new TextEncoder().encode(text)).modalias, "usb:v10C4pEA60d0100");
 });
 
-Deno.test("decodeUevent() rejects messages from udev and accepts arbitrary bytes", () => {
+Deno.test("decodeUevent() rejects messages from udev, and throws only decoder errors for damaged events", () => {
   assert.throws(() => decodeUevent(new TextEncoder().encode("libudev\0\xfe\xed")), SyntaxError);
-  assert.ok(refusals(decodeUevent, mutants([EVENT], 3_000, 13)) > 0);
+  assert.ok(countRejected(decodeUevent, mutants([EVENT], 3_000, 13)) > 0);
 });

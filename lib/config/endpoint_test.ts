@@ -103,6 +103,6 @@ Deno.test("isDnsName() accepts only names that a certificate can have", () => {
   for (const name of accepted) sans([name]);
 });
 
-Deno.test("isDnsName() rejects an incorrect address", () => {
+Deno.test("isDnsName() rejects names that look like an IPv4 address", () => {
   assert.deepEqual(["10.0.0.256", "10.0.0", "10.0.0.1.", "mon.0"].filter(isDnsName), ["mon.0"]);
 });

@@ -75,7 +75,7 @@ export {
   type RawConfig,
 } from "./schema/document.ts";
 export { parseConfig, type ParsedConfig, type ParseOptions } from "./parse.ts";
-export { readBytes } from "./schema/builder.ts";
+export { parseByteSize } from "./schema/builder.ts";
 export {
   type CurrentConfig,
   currentConfig,

@@ -69,7 +69,7 @@ Deno.test("parseConfig() never repeats a secret in a message", () => {
   assert.ok(!JSON.stringify(errors.map(({ message }) => message)).includes("hunter2"));
 });
 
-Deno.test("parseConfig() reads every configuration again that it accepted, with any number of lines", () => {
+Deno.test("parseConfig() reads the result of encodeConfig() for a list of 9,000 items", () => {
   const sans = Array.from({ length: 9_000 }, () => "a").join(",");
   const { config, errors } = parseConfig(`machine: {certSANs: [${sans}]}\n${TAIL}`);
   assert.deepEqual(errors, []);
@@ -93,7 +93,7 @@ for (
   });
 }
 
-Deno.test("machineType() returns join for every value except init and controlplane", () => {
+Deno.test("machineType() returns init and controlplane unchanged, and join for worker", () => {
   for (
     const [type, want] of [["init", "init"], ["controlplane", "controlplane"], ["worker", "join"]]
   ) {
@@ -104,7 +104,7 @@ Deno.test("machineType() returns join for every value except init and controlpla
   }
 });
 
-Deno.test("effectiveInstaller() replaces the 0.9 installer by this release's", () => {
+Deno.test("effectiveInstaller() replaces the installer of Talos 0.9 with that of this release", () => {
   assert.equal(effectiveInstaller("ghcr.io/talos-systems/installer:v0.9.3"), IMAGES.installer);
   assert.equal(effectiveInstaller(undefined), IMAGES.installer);
   assert.equal(effectiveInstaller("example.org/installer:v1"), "example.org/installer:v1");
@@ -208,7 +208,7 @@ Deno.test("currentConfig() leaves out servers that a template left empty", () =>
   assert.deepEqual([network?.nameservers, time?.servers], [["10.0.0.1"], ["10.0.0.1"]]);
 });
 
-Deno.test("parseConfig() reads quoted words for booleans and encoded texts like 0.9", () => {
+Deno.test("parseConfig() reads quoted booleans and !!binary strings like Talos 0.9", () => {
   const { config, errors } = parseConfig(
     "machine: {install: {disk: /dev/vda, wipe: 'yes', bootloader: \"off\"}, token: !!binary w6R6}\n" +
       TAIL,
@@ -236,7 +236,7 @@ Deno.test("currentConfig() renames lo0 to lo, but not if it is a dummy interface
   assert.deepEqual(network?.interfaces?.map((one) => one.interface), ["lo", "lo0"]);
 });
 
-Deno.test("parseConfig() says how to write several labels in a flag", () => {
+Deno.test("parseConfig() suggests a single string when node-labels is a mapping", () => {
   const { errors } = parseConfig(`
 machine: { kubelet: { extraArgs: { node-labels: { example.org/pool: a } } } }
 cluster: {}

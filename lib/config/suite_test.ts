@@ -34,12 +34,12 @@ for (const file of invalid) {
   });
 }
 
-Deno.test("the suite has thirty files of each kind", () => {
+Deno.test("the suite has at least thirty valid and thirty invalid files", () => {
   assert.ok(valid.length >= 30, `${valid.length} valid`);
   assert.ok(invalid.length >= 30, `${invalid.length} invalid`);
 });
 
-/** The fields of 0.9, listed independently of the schema so that the test finds missing ones. */
+/** The fields of Talos 0.9, listed independently of the schema so that the test finds missing ones. */
 const FIELDS = (await Deno.readTextFile(new URL("./testdata/fields_of_0_9.txt", import.meta.url)))
   .trimEnd().split("\n");
 
@@ -56,7 +56,7 @@ const ADDED = [
     .map((field) => `machine.network.interfaces[].vlans[].${field}`),
 ];
 
-Deno.test("the schema has exactly the fields of 0.9 and those of later releases on the list", () => {
+Deno.test("the schema has exactly the fields of Talos 0.9 and the listed fields of later releases", () => {
   assert.ok(FIELDS.length > 150);
   const paths = [...schemaPaths()].map(({ path }) => path);
   assert.deepEqual(paths.sort(), [...FIELDS, ...ADDED].sort());

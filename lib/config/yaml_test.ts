@@ -69,7 +69,7 @@ Deno.test("configOfResource() changes no other text, and refuses the output of s
   assert.throws(() => configOfResource(one + one), /configurations of 2 nodes/);
 });
 
-Deno.test("parseYaml() limits the number of lines, except in files of this system", () => {
+Deno.test("parseYaml() limits the number of lines, unless own marks the text as written by encodeConfig()", () => {
   const text = `a: |\n${"\n".repeat(100_000)}`;
   assert.deepEqual(parseYaml(text).errors, [{ path: [], message: "yaml: more than 100000 lines" }]);
   assert.deepEqual(parseYaml(text, true).errors, []);

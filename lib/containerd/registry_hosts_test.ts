@@ -172,14 +172,14 @@ Deno.test("registryHosts() uses the login in the URL of a mirror unless its host
   assert.ok(text.includes('[host."https://a.test"]'), "containerd does not need the login there");
 });
 
-Deno.test("registryHosts() lets containerd use http for a registry on this machine", () => {
+Deno.test("registryHosts() writes no server line for a loopback registry, so that containerd may use http", () => {
   const auth = { username: "me", password: "pw" };
   const files = texts({ config: { "localhost:30500": { auth }, "127.0.0.1:5000": { auth } } });
   assert.equal(Object.keys(files).length, 2);
   for (const text of Object.values(files)) assert.match(text, /^\[header\]\nAuthorization/);
 });
 
-Deno.test("registryHosts() uses settings with the default port for images without it", () => {
+Deno.test("registryHosts() applies the settings of host:443 to image names without a port", () => {
   const files = texts({
     mirrors: { "gcr.io:443": { endpoints: ["https://mirror.test"] } },
     config: { "hub.test:443": { auth: { username: "me", password: "pw" } } },
@@ -188,7 +188,7 @@ Deno.test("registryHosts() uses settings with the default port for images withou
   assert.match(files["/hosts/hub.test/hosts.toml"] ?? "", /^\[header\]\nAuthorization/m);
 });
 
-Deno.test("registryHosts() uses the settings of a host with its default port", () => {
+Deno.test("registryHosts() applies the settings of host:80 to an http mirror", () => {
   const text = texts({
     mirrors: { "quay.io": { endpoints: ["http://cache.test:80"] } },
     config: { "cache.test:80": { auth: { username: "me", password: "pw" } } },

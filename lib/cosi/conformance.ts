@@ -22,7 +22,7 @@ import {
 } from "./resource.ts";
 
 /** The states under test. `reader` shows the resources of `writer`. */
-export interface ConformanceWorld {
+export interface ConformanceFixture {
   readonly writer: State;
   readonly reader: StateReader;
   /** Number of changes per kind that are kept for slow watchers. */
@@ -39,7 +39,7 @@ export interface NoteSpec {
 /** One conformance test. */
 export interface ConformanceCase {
   readonly name: string;
-  run(world: ConformanceWorld): Promise<void>;
+  run(world: ConformanceFixture): Promise<void>;
 }
 
 /** Tests of reading and watching. */

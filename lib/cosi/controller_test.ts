@@ -3,7 +3,7 @@ import { type Controller, exclusive, type Pass, shared, strong, weak } from "./c
 import { ControllerEngine } from "./engine.ts";
 import { isFault, type Kind, type StateFault } from "./resource.ts";
 import { MemoryState } from "./memory_state.ts";
-import { ControllerWorld } from "./testing.ts";
+import { ControllerHarness } from "./testing.ts";
 
 const In: Kind<{ n: number }> = { namespace: "test", type: "Ins.test.example.org" };
 const Out: Kind<{ n: number }> = { namespace: "test", type: "Outs.test.example.org" };
@@ -33,7 +33,7 @@ async function double(pass: Pass): Promise<void> {
 }
 
 Deno.test("Controller updates its outputs with its inputs and removes those it no longer puts", async () => {
-  await using world = new ControllerWorld(controller(double));
+  await using world = new ControllerHarness(controller(double));
   await world.put(In, "a", { n: 1 });
   await world.until(Out, "a", (spec) => spec?.n === 2);
   await world.put(In, "a", { n: 5 });
@@ -43,9 +43,9 @@ Deno.test("Controller updates its outputs with its inputs and removes those it n
   assert.deepEqual(world.lines, []);
 });
 
-Deno.test("Controller runs one pass for several simultaneous changes", async () => {
+Deno.test("Controller runs at most three passes for 500 changes in quick succession", async () => {
   const subject = controller(double);
-  await using world = new ControllerWorld(subject);
+  await using world = new ControllerHarness(subject);
   await world.settled();
   const before = subject.passes;
   for (let i = 0; i < 500; i++) await world.put(In, `${i}`, { n: i });
@@ -60,7 +60,7 @@ Deno.test("Controller that throws keeps its outputs, is retried and then continu
     if (count === 1) return await pass.put(Out, "first", { n: 1 });
     if (count < 5) throw new Error("Cannot do it: not yet");
   });
-  await using world = new ControllerWorld(subject);
+  await using world = new ControllerHarness(subject);
   await world.until(Out, "first");
   await world.put(In, "a", { n: 1 });
   await waitFor(() => world.lines.length > 0);
@@ -81,7 +81,7 @@ Deno.test("Controller that always throws or hangs is retried with growing delays
   });
   let tries = 0;
   const startMs = performance.now();
-  await using world = new ControllerWorld([
+  await using world = new ControllerHarness([
     bad("test.Throws", () => {
       tries++;
       throw new Error("thrown at once");
@@ -133,7 +133,7 @@ Deno.test("Controller that wakes itself continuously is slowed down and blocks n
   const ping: Kind<{ n: number }> = { namespace: "test", type: "Pings.test.example.org" };
   const pong: Kind<{ n: number }> = { namespace: "test", type: "Pongs.test.example.org" };
   const startMs = performance.now();
-  await using world = new ControllerWorld([
+  await using world = new ControllerHarness([
     spinner,
     pair("test.Ping", pong, ping),
     pair("test.Pong", ping, pong),
@@ -164,7 +164,7 @@ Deno.test("Controller that hangs cannot write after its pass was abandoned", asy
     await new Promise((resolve) => setTimeout(resolve, 250));
     await pass.put(Out, "late", { n: 1 }).then(late.resolve, late.resolve);
   });
-  await using world = new ControllerWorld(subject, { passLimitMs: 100 });
+  await using world = new ControllerHarness(subject, { passLimitMs: 100 });
   assert.ok(isFault(await late.promise, "refused"));
   assert.equal(await world.find(Out, "late"), undefined);
 });
@@ -172,7 +172,7 @@ Deno.test("Controller that hangs cannot write after its pass was abandoned", asy
 Deno.test("Controller is not restarted while two of its abandoned runs hang", async () => {
   const hanging: (() => void)[] = [];
   const subject = controller(() => new Promise<void>((resolve) => hanging.push(resolve)));
-  await using world = new ControllerWorld(subject, { passLimitMs: 20 });
+  await using world = new ControllerHarness(subject, { passLimitMs: 20 });
   await waitFor(() => world.lines.some((line) => line.endsWith("end of 2 runs that hang")));
   await new Promise((resolve) => setTimeout(resolve, 200));
   assert.equal(hanging.length, 2);
@@ -200,11 +200,11 @@ Deno.test("Controller cannot access kinds that it did not declare", async () => 
     await pass.list(Out);
     await pass.put(Out, "done", { n: refused.length });
   }, { inputs: [weak(In, "a")] });
-  await using world = new ControllerWorld(subject);
+  await using world = new ControllerHarness(subject);
   assert.deepEqual(await world.until(Out, "done"), { n: 6 });
 });
 
-Deno.test("Controller keeps its finalizer on a strong input until its outputs are removed", async () => {
+Deno.test("Controller adds its finalizer to a strong input, and removes its output when the input is removed", async () => {
   const subject = controller(async (pass) => {
     for (const { metadata: { id, phase }, spec } of await pass.list(In)) {
       if (phase === "running") {
@@ -213,7 +213,7 @@ Deno.test("Controller keeps its finalizer on a strong input until its outputs ar
       } else await pass.removeFinalizer(In, id);
     }
   }, { inputs: [strong(In)] });
-  await using world = new ControllerWorld(subject);
+  await using world = new ControllerHarness(subject);
   await world.put(In, "a", { n: 1 });
   await world.until(Out, "a");
   const held = await world.state.resource(In, "a");
@@ -223,7 +223,7 @@ Deno.test("Controller keeps its finalizer on a strong input until its outputs ar
 });
 
 Deno.test("Controller recreates an output after the finalizers of the old one are removed", async () => {
-  await using world = new ControllerWorld(controller(double));
+  await using world = new ControllerHarness(controller(double));
   await world.put(In, "a", { n: 1 });
   await world.until(Out, "a");
   await world.state.addFinalizer(Out, "a", "test");
@@ -246,7 +246,7 @@ Deno.test("Controller can replace an output by a new one in one pass", async () 
     await pass.put(Out, "a", { n });
     await pass.drop(Out, "never there");
   });
-  await using world = new ControllerWorld(subject);
+  await using world = new ControllerHarness(subject);
   const seen: string[] = [];
   const over = new AbortController();
   const reading = (async () => {
@@ -270,7 +270,7 @@ Deno.test("Controller can keep its outputs and request a pass after a delay", as
     if (count === 2) pass.keepOutputs();
     if (count < 3) pass.requeueAfter(20);
   });
-  await using world = new ControllerWorld(subject);
+  await using world = new ControllerHarness(subject);
   await waitFor(() => subject.passes === 2);
   assert.ok(await world.find(Out, "a"));
   await world.until(Out, "a", (spec) => spec === undefined);
@@ -321,7 +321,7 @@ Deno.test("ControllerEngine stops even if a controller ignores its signal", asyn
 async function waitFor(holds: () => boolean): Promise<void> {
   const end = performance.now() + 60_000;
   while (!holds()) {
-    assert.ok(performance.now() < end, "it did not happen in time");
+    assert.ok(performance.now() < end, "the condition was not met within a minute");
     await new Promise((resolve) => setTimeout(resolve, 5));
   }
 }

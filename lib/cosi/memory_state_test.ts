@@ -1,19 +1,19 @@
 import assert from "node:assert/strict";
 import v8 from "node:v8";
 import vm from "node:vm";
-import { type ConformanceWorld, readConformance, writeConformance } from "./conformance.ts";
+import { type ConformanceFixture, readConformance, writeConformance } from "./conformance.ts";
 import { MemoryState, WATCH_HISTORY } from "./memory_state.ts";
 import { isFault, type Kind, until } from "./resource.ts";
 
 const NOTE: Kind<{ text: string }> = { namespace: "test", type: "Notes.test.example.org" };
 
-function world(): ConformanceWorld {
+function conformanceFixture(): ConformanceFixture {
   const state = new MemoryState({ history: 64 });
   return { writer: state, reader: state, history: 64, kind: NOTE };
 }
 
 for (const { name, run } of [...readConformance, ...writeConformance]) {
-  Deno.test(`MemoryState: ${name}`, () => run(world()));
+  Deno.test(`MemoryState: ${name}`, () => run(conformanceFixture()));
 }
 
 Deno.test("MemoryState separates kinds of the same name in two namespaces", async () => {
@@ -34,9 +34,9 @@ Deno.test("MemoryState keeps the version when an unchanged spec has undefined fi
 Deno.test("MemoryState rejects specs that are not plain data", async () => {
   const state = new MemoryState();
   const kind: Kind = { namespace: "test", type: "Things.test.example.org" };
-  const circle: Record<string, unknown> = {};
-  circle.self = circle;
-  for (const spec of [new Map(), () => 1, { at: new Date() }, circle]) {
+  const cyclic: Record<string, unknown> = {};
+  cyclic.self = cyclic;
+  for (const spec of [new Map(), () => 1, { at: new Date() }, cyclic]) {
     await assert.rejects(state.create(kind, "x", spec), (error) => isFault(error, "invalid"));
   }
 });
@@ -48,9 +48,9 @@ Deno.test("MemoryState limits the memory for a watcher that does not read 100,00
   const slow = state.watch(NOTE);
   assert.equal((await slow.next()).value?.type, "created");
   let fast = 0;
-  const over = new AbortController();
+  const stop = new AbortController();
   const reading = (async () => {
-    for await (const { resource } of state.watch(NOTE, { signal: over.signal })) {
+    for await (const { resource } of state.watch(NOTE, { signal: stop.signal })) {
       assert.equal(resource.metadata.version, ++fast);
     }
   })();
@@ -69,7 +69,7 @@ Deno.test("MemoryState limits the memory for a watcher that does not read 100,00
       (error as Error).message ===
         `Cannot continue watching: 100000 changes were not read, ${WATCH_HISTORY} are kept`;
   });
-  over.abort();
+  stop.abort();
   await reading;
 });
 
@@ -77,10 +77,10 @@ Deno.test("MemoryState releases the memory of a watcher that ended", async () =>
   const state = new MemoryState();
   const before = await liveBytes();
   for (let i = 0; i < 20_000; i++) {
-    const over = new AbortController();
-    const events = state.watch(NOTE, { signal: over.signal });
+    const stop = new AbortController();
+    const events = state.watch(NOTE, { signal: stop.signal });
     const next = events.next();
-    over.abort();
+    stop.abort();
     assert.equal((await next).done, true);
   }
   const grown = await liveBytes() - before;

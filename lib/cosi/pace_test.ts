@@ -12,7 +12,7 @@ Deno.test("Pace without a limit never waits", () => {
   for (let i = 0; i < 1_000; i++) assert.equal(pace.take(0), 0);
 });
 
-Deno.test("Backoff doubles up to its limit and restarts after a success", () => {
+Deno.test("Backoff doubles up to its limit and restarts after reset()", () => {
   const backoff = new Backoff({ initialMs: 100, maximumMs: 500, random: () => 0.5 });
   assert.deepEqual([1, 2, 3, 4, 5].map(() => backoff.next()), [100, 200, 400, 500, 500]);
   backoff.reset();

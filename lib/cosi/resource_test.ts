@@ -2,25 +2,25 @@ import assert from "node:assert/strict";
 import { frozenCopy, oncePerSpec, sameValue } from "./resource.ts";
 
 Deno.test("frozenCopy() freezes deeply and does not change the original", () => {
-  const given = { list: [{ a: 1 }], none: undefined };
-  const made = frozenCopy(given);
-  assert.deepEqual(made, { list: [{ a: 1 }] });
-  assert.ok(Object.isFrozen(made) && Object.isFrozen(made.list) && Object.isFrozen(made.list[0]));
-  given.list.push({ a: 2 });
-  assert.equal(made.list.length, 1);
+  const original = { list: [{ a: 1 }], none: undefined };
+  const copy = frozenCopy(original);
+  assert.deepEqual(copy, { list: [{ a: 1 }] });
+  assert.ok(Object.isFrozen(copy) && Object.isFrozen(copy.list) && Object.isFrozen(copy.list[0]));
+  original.list.push({ a: 2 });
+  assert.equal(copy.list.length, 1);
 });
 
 Deno.test("frozenCopy() returns its own results unchanged", () => {
-  const made = frozenCopy({ deep: { er: 1 } });
-  assert.equal(frozenCopy(made), made);
-  assert.equal(frozenCopy({ deep: made.deep }).deep, made.deep);
+  const copy = frozenCopy({ deep: { er: 1 } });
+  assert.equal(frozenCopy(copy), copy);
+  assert.equal(frozenCopy({ deep: copy.deep }).deep, copy.deep);
 });
 
 Deno.test("frozenCopy() keeps a field named __proto__", () => {
-  const given = JSON.parse('{"__proto__": {"polluted": true}}');
-  const made = frozenCopy(given);
-  assert.equal(Object.getPrototypeOf(made), Object.prototype);
-  assert.ok(sameValue(made, given));
+  const original = JSON.parse('{"__proto__": {"polluted": true}}');
+  const copy = frozenCopy(original);
+  assert.equal(Object.getPrototypeOf(copy), Object.prototype);
+  assert.ok(sameValue(copy, original));
 });
 
 Deno.test("oncePerSpec() caches results for frozen specs only", () => {

@@ -3,7 +3,7 @@
  *
  * ```ts
  * import { type Controller, exclusive, type Kind, weak } from "$lib/cosi/mod.ts";
- * import { ControllerWorld } from "$lib/cosi/testing.ts";
+ * import { ControllerHarness } from "$lib/cosi/testing.ts";
  *
  * const In: Kind<{ n: number }> = { namespace: "docs", type: "Ins.docs.example.org" };
  * const Out: Kind<{ twice: number }> = { namespace: "docs", type: "Outs.docs.example.org" };
@@ -19,7 +19,7 @@
  *     }
  *   },
  * };
- * await using world = new ControllerWorld(doubler);
+ * await using world = new ControllerHarness(doubler);
  * await world.put(In, "a", { n: 2 });
  * await world.until(Out, "a", (spec) => spec?.twice === 4);
  * ```
@@ -34,7 +34,7 @@ import { MemoryState } from "./memory_state.ts";
 const UNTIL_MS = 60_000;
 
 /** A state with controllers running on it. */
-export class ControllerWorld implements AsyncDisposable {
+export class ControllerHarness implements AsyncDisposable {
   readonly state: MemoryState;
   readonly engine: ControllerEngine;
   /** Log lines of the controllers, including failures. */

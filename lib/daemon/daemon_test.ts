@@ -103,13 +103,13 @@ Deno.test("serveConnect() ends open calls when it closes, and removes the socket
   await watch.next();
   await server.close();
   await assert.rejects(async () => {
-    while (!(await watch.next()).done) { /* until the end of the stream shows */ }
+    while (!(await watch.next()).done) { /* Read until the stream fails. */ }
   });
   await assert.rejects(Deno.stat(socket), Deno.errors.NotFound);
   await Deno.remove(dir, { recursive: true });
 });
 
-Deno.test("readSettings() skips damaged lines without quoting them", async () => {
+Deno.test("readSettings() skips invalid lines and does not log their content", async () => {
   const servers = ["x".repeat(100_000)];
   const text = `{"a":1}\n{"a":"secret"\n\n"secret"\n[]\n${JSON.stringify({ servers })}\n{"a":3`;
   const bytes = new TextEncoder().encode(text);

@@ -19,7 +19,7 @@ Deno.test("followFeed() yields the current value, then each new one, and reconne
   feed.publish(1);
   const server = await feed.serve(path);
   assert.equal((await Deno.stat(path)).mode! & 0o777, 0o600);
-  assert.equal(await first, 1, "it was not there at first");
+  assert.equal(await first, 1, "the client waits for a socket that is created later");
   feed.publish(1);
   feed.publish("no number");
   feed.publish(2);

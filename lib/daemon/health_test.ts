@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { createServer } from "node:net";
 import { healthLineSocket, HealthState, readHealthLine, serveHealthLine } from "./mod.ts";
 
-const SOON = () => AbortSignal.timeout(60_000);
+const timeoutSignal = () => AbortSignal.timeout(60_000);
 
 async function withDirectory(run: (path: string) => Promise<void>): Promise<void> {
   const directory = await Deno.makeTempDir();
@@ -17,9 +17,9 @@ Deno.test("readHealthLine() returns the current state", async () => {
   await withDirectory(async (path) => {
     const state = new HealthState();
     const server = await serveHealthLine(path, state);
-    assert.deepEqual(await readHealthLine(path, SOON()), { ready: false, serving: true });
+    assert.deepEqual(await readHealthLine(path, timeoutSignal()), { ready: false, serving: true });
     state.ready = true;
-    assert.deepEqual(await readHealthLine(path, SOON()), { ready: true, serving: true });
+    assert.deepEqual(await readHealthLine(path, timeoutSignal()), { ready: true, serving: true });
     assert.equal((await Deno.stat(path)).mode! & 0o777, 0o600);
     await server.close();
   });
@@ -27,7 +27,7 @@ Deno.test("readHealthLine() returns the current state", async () => {
 
 Deno.test("readHealthLine() fails without a server, and without a response in time", async () => {
   await withDirectory(async (path) => {
-    await assert.rejects(readHealthLine(path, SOON()), /ENOENT/);
+    await assert.rejects(readHealthLine(path, timeoutSignal()), /ENOENT/);
     const silent = createServer(() => {});
     await new Promise<void>((resolve) => silent.listen(path, resolve));
     await assert.rejects(readHealthLine(path, AbortSignal.timeout(50)), /no answer in time/);
@@ -40,7 +40,7 @@ for (const line of ["", "null\n", "{}\n", '{"ready":1,"serving":true}\n', "x".re
     await withDirectory(async (path) => {
       const server = createServer((socket) => socket.end(line));
       await new Promise<void>((resolve) => server.listen(path, resolve));
-      await assert.rejects(readHealthLine(path, SOON()));
+      await assert.rejects(readHealthLine(path, timeoutSignal()));
       server.close();
     });
   });

@@ -39,7 +39,7 @@ Deno.test("encodeName() and idName() escape path separators", () => {
   assert.equal(idName("  QEMU  HARDDISK_QM/0 "), "QEMU_HARDDISK_QM_0");
 });
 
-Deno.test("pathIds() returns the names of a disk's port", () => {
+Deno.test("pathIds() returns the by-path names of a disk", () => {
   const pci = "/sys/devices/pci0000:00";
   const cases: readonly [string, Parameters<typeof pathIds>[1], string[]][] = [
     [`${pci}/0000:00:02.0/virtio0/block/vda`, {}, ["pci-0000:00:02.0", "virtio-pci-0000:00:02.0"]],
@@ -84,7 +84,7 @@ Deno.test("ataIdentity() reads model, serial number and world wide name", () => 
   assert.equal(ataIdentity(page.subarray(0, 100)), undefined);
 });
 
-Deno.test("filesystemId() accepts arbitrary and truncated bytes", () => {
+Deno.test("filesystemId() does not throw for random or truncated bytes", () => {
   assert.equal(filesystemId(new Uint8Array()), undefined);
   let state = 5;
   const random = () => (state = Math.imul(state, 1664525) + 1013904223 >>> 0) / 2 ** 32;

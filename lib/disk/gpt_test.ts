@@ -23,7 +23,7 @@ const PLANS = [
 ] as const;
 const TABLE = planGpt(DISK, PLANS);
 
-/** Returns a disk of 8 MiB with the table. */
+/** Returns an in-memory disk that contains the table. */
 async function disk(table: Gpt = TABLE): Promise<ReturnType<typeof memoryDisk>> {
   const made = memoryDisk(table.sectors * table.sectorBytes, table.sectorBytes);
   await writeGpt(made, table);
@@ -79,7 +79,7 @@ sgdiskTest("writeGpt() writes a table that sgdisk accepts", async (path) => {
   assert.match(second, /name: 'EPHEMERAL'/);
 });
 
-sgdiskTest("readGpt() reads a table of sgdisk", async (path) => {
+sgdiskTest("readGpt() reads a table that sgdisk wrote", async (path) => {
   execFileSync("sgdisk", [
     ...["-n", "3:2048:4095", "-c", "3:Größe 3", "-t", "3:ef00", "-A", "3:set:2"],
     ...["-u", "3:ABCDEF00-1111-4222-8333-444444444444", "-n", "7:6000:7000", path],
@@ -202,13 +202,13 @@ Deno.test("readGpt() never returns a wrong table when bytes are damaged", async 
   const { head, tail } = encodeGpt(TABLE);
   const end = damaged.sizeBytes - tail.length;
   let seed = 1;
-  const draw = (below: number) => (seed = seed * 48_271 % 0x7fff_ffff) % below;
+  const randomBelow = (below: number) => (seed = seed * 48_271 % 0x7fff_ffff) % below;
   for (let round = 0; round < 2000; round++) {
     damaged.bytes.set(head);
     damaged.bytes.set(tail, end);
-    for (let hits = draw(8); hits >= 0; hits--) {
-      const at = draw(head.length + tail.length);
-      damaged.bytes[at < head.length ? at : end + at - head.length] = draw(256);
+    for (let hits = randomBelow(8); hits >= 0; hits--) {
+      const at = randomBelow(head.length + tail.length);
+      damaged.bytes[at < head.length ? at : end + at - head.length] = randomBelow(256);
     }
     try {
       const reading = await readGpt(damaged);
@@ -221,10 +221,10 @@ Deno.test("readGpt() never returns a wrong table when bytes are damaged", async 
 
 Deno.test("writeGpt() leaves a complete table after a power failure at any write", async () => {
   const made = await disk();
-  const grown = { ...TABLE, partitions: TABLE.partitions.slice(0, 1) };
+  const updated = { ...TABLE, partitions: TABLE.partitions.slice(0, 1) };
   const before = Uint8Array.from(made.bytes);
   made.writes.length = made.flushes.length = 0;
-  await writeGpt(made, grown);
+  await writeGpt(made, updated);
   assert.deepEqual(made.flushes, [1, 2]);
   const image = memoryDisk(before);
   for (const { offset, bytes } of made.writes) {
@@ -234,7 +234,7 @@ Deno.test("writeGpt() leaves a complete table after a power failure at any write
       assert.ok(names === "EFI,EPHEMERAL" || names === "EFI", names);
     }
   }
-  assert.deepEqual(await readGpt(image), { gpt: grown });
+  assert.deepEqual(await readGpt(image), { gpt: updated });
 });
 
 for (
@@ -264,7 +264,7 @@ Deno.test("encodeGpt() rejects names that are too long and invalid numbers", () 
   assert.throws(() => encodeGpt(one({ type: "linux" })), /Cannot read "linux" as a GUID/);
 });
 
-Deno.test("planGpt() reports the required size of the disk", () => {
+Deno.test("planGpt() throws with the required size when the disk is too small", () => {
   assert.throws(
     () => planGpt({ ...DISK, sectors: 4096 }, PLANS),
     /it has 2 MiB and the partitions EFI, EPHEMERAL need 5 MiB/,
@@ -291,7 +291,7 @@ Deno.test("readGpt() reports that a disk was enlarged, and writeGpt() repairs th
   assert.equal(reading?.fault, "its backup is not at the end of the disk");
   assert.equal(reading?.gpt.sectors, 2 * DISK.sectors);
   await writeGpt(larger, growGpt(reading!.gpt, "EPHEMERAL")!);
-  const healed = await readGpt(larger);
-  assert.equal(healed?.fault, undefined);
-  assert.equal(healed?.gpt.partitions[1]?.lastSector, 2 * DISK.sectors - 2048 - 1);
+  const repaired = await readGpt(larger);
+  assert.equal(repaired?.fault, undefined);
+  assert.equal(repaired?.gpt.partitions[1]?.lastSector, 2 * DISK.sectors - 2048 - 1);
 });

@@ -39,7 +39,7 @@ function writeEfi(disk: ReturnType<typeof memoryDisk>, { partitions }: Gpt): voi
 const namesOf = (devices: readonly BlockDevice[]) => devices.map(({ volumeName }) => volumeName);
 const NAMES = ["EFI", "META", "STATE", "EPHEMERAL"];
 
-Deno.test("markInstallation() allows the next installation after a power failure at any write", async () => {
+Deno.test("isInstallationInterrupted() returns true as soon as a marked disk has a partition table", async () => {
   const after = memoryDisk(16 * MIB);
   const gpt = smallGpt(after.sizeBytes / 512);
   await markInstallation(after, gpt);
@@ -55,7 +55,7 @@ Deno.test("markInstallation() allows the next installation after a power failure
   assert.deepEqual(seen, [...Array(6).fill(false), true, true]);
 });
 
-Deno.test("markInstallation() leaves nothing of earlier volumes in the middle of the disk", async () => {
+Deno.test("markInstallation() erases the superblocks of earlier STATE and EPHEMERAL volumes", async () => {
   const disk = memoryDisk(16 * MIB);
   const gpt = smallGpt(disk.sizeBytes / 512);
   for (const { firstSector } of gpt.partitions.slice(2)) {
@@ -71,7 +71,7 @@ Deno.test("markInstallation() leaves nothing of earlier volumes in the middle of
   ]);
 });
 
-Deno.test("finishInstallation() marks the disk as a node's and changes nothing else", async () => {
+Deno.test("finishInstallation() removes the marker, so that the partitions are used as volumes", async () => {
   const disk = memoryDisk(16 * MIB);
   const gpt = smallGpt(disk.sizeBytes / 512);
   await markInstallation(disk, gpt);
@@ -112,10 +112,10 @@ Deno.test("ignoreInterruptedInstallations() checks each disk separately", () => 
     blank: true,
     ...more,
   });
-  const half = partition("vda", "META", { blank: false, unfinished: { work: "install" } });
+  const markedMeta = partition("vda", "META", { blank: false, unfinished: { work: "install" } });
   const devices = [
     { name: "vda", readOnly: false, sizeBytes: MIB, blank: false },
-    ...[half, partition("vda", "STATE"), partition("vda", "EPHEMERAL")],
+    ...[markedMeta, partition("vda", "STATE"), partition("vda", "EPHEMERAL")],
     ...["META", "STATE", "EPHEMERAL"].map((name) => partition("vdb", name)),
   ];
   const names = namesOf(ignoreInterruptedInstallations(devices));
@@ -133,7 +133,7 @@ Deno.test("targetFault() accepts a disk with an interrupted installation", async
   assert.match(await targetFault(disk, false) ?? "", /^it is not blank/);
 });
 
-Deno.test("a machine can be installed again after a reset has erased all its partitions", async () => {
+Deno.test("targetFault() accepts a disk after a reset has erased all its partitions", async () => {
   const disk = memoryDisk(640 * MIB);
   const gpt = nodeGpt(disk);
   await writeGpt(disk, gpt);

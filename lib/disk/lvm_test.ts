@@ -5,7 +5,7 @@ import { memoryDisk } from "./testing.ts";
 
 const IDS = ["6aXoaX-zL1j-z7Am-iYvZ-ESVc-q3Db-DZK6JC", "D8c27u-8XHm-xaf3-66Rs-4U05-Za6e-rhYerA"];
 
-/** As `vgcreate` and `lvcreate` of LVM 2.03 write it. */
+/** Returns the metadata of a logical volume in the format of LVM 2.03. */
 const volume = (
   name: string,
   id: string,
@@ -88,7 +88,7 @@ async function read(...disks: ReturnType<typeof diskOf>[]): Promise<PhysicalVolu
 
 Deno.test("planLvm() maps linear and striped volumes as LVM does", async () => {
   const source = metadata(BIG + WIDE);
-  // The second copy continues at the start of its area.
+  // On the second disk, the metadata wraps around the end of its ring buffer.
   const disks = await read(diskOf(0, source), diskOf(1, source, 65000));
   const { volumes, faults } = planLvm(disks);
   assert.deepEqual(faults, []);
@@ -115,13 +115,13 @@ Deno.test("planLvm() uses the newest metadata of a group", async () => {
   assert.deepEqual(planLvm(disks).volumes.map(({ name }) => name), ["big"]);
 });
 
-Deno.test("planLvm() prefers other metadata to that without a sequence number", async () => {
+Deno.test("planLvm() prefers metadata that has a sequence number", async () => {
   const damaged = metadata(WIDE).replace("seqno = 4", "");
   const disks = await read(diskOf(0, damaged), diskOf(1, metadata(BIG)));
   assert.deepEqual(planLvm(disks).volumes.map(({ name }) => name), ["big"]);
 });
 
-/** A group of volumes without segments. `onRead` is called for each time that a volume is searched. */
+/** Returns a group of volumes without segments. Calls `onRead` whenever the keys of a volume are enumerated. */
 function groupOf(count: number, onRead = () => {}): PhysicalVolume {
   const volumes = Array.from({ length: count }, (_, i) => {
     const volume = new Proxy({ status: ["VISIBLE"] }, {
@@ -136,7 +136,7 @@ function groupOf(count: number, onRead = () => {}): PhysicalVolume {
   return { id: "disk", path: "/dev/sda", group: { name: "data", values } };
 }
 
-Deno.test("planLvm() searches each volume a few times, however many there are", () => {
+Deno.test("planLvm() scans 100 volumes at most 1,000 times in total", () => {
   let reads = 0;
   assert.equal(planLvm([groupOf(100, () => reads++)]).faults.length, 100);
   assert(reads <= 1_000, `${reads} reads`);
@@ -175,7 +175,7 @@ for (
       fault: /data-0\/pool: the type "thin-pool" is not supported$/,
     },
     {
-      name: "a name that leads out of its directory",
+      name: "a volume named '..'",
       volumes: volume("..", ID, segment(1, linear(0, 1, '"pv0", 0'))),
       fault: /its name is not valid/,
     },

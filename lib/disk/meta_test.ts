@@ -23,6 +23,7 @@ function texts(read: MetaValues): Record<number, string> {
 const OLD = { 6: "A", 7: "registry.test/installer:v1 ".repeat(60) };
 const NEW = { 6: "B", 8: "preserve ".repeat(200) };
 
+/** Returns a disk to which each set of values was written in turn. */
 async function written(...all: Readonly<Record<number, string>>[]) {
   const disk = memoryDisk(SIZE);
   for (const one of all) await writeMeta(disk, values(one));
@@ -77,7 +78,7 @@ Deno.test("writeMeta() replaces a damaged copy first, so that one copy is always
 
 Deno.test("writeMeta() leaves valid values when sectors are written in any order or not at all", async () => {
   let seed = 7;
-  const draw = (below: number) => (seed = seed * 48_271 % 0x7fff_ffff) % below;
+  const randomBelow = (below: number) => (seed = seed * 48_271 % 0x7fff_ffff) % below;
   for (let round = 0; round < 300; round++) {
     const disk = await written(OLD);
     const image = memoryDisk(disk.bytes);
@@ -86,7 +87,9 @@ Deno.test("writeMeta() leaves valid values when sectors are written in any order
     // The second copy is written only after the flush.
     const [write] = disk.writes;
     for (let at = 0; at < write!.bytes.length; at += 512) {
-      if (draw(2) === 0) image.bytes.set(write!.bytes.subarray(at, at + 512), write!.offset + at);
+      if (randomBelow(2) === 0) {
+        image.bytes.set(write!.bytes.subarray(at, at + 512), write!.offset + at);
+      }
     }
     const read = JSON.stringify(texts((await readMeta(image)).values));
     assert.ok([JSON.stringify(OLD), JSON.stringify(NEW)].includes(read));

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { assignVolumes, type FirmwareFacts } from "./node_disks.ts";
 import { type BlockDevice, chooseVolume } from "./volume.ts";
 
-const UNKNOWN = { readOnly: false, sizeBytes: 1 << 30, blank: false };
+const DEVICE_DEFAULTS = { readOnly: false, sizeBytes: 1 << 30, blank: false };
 const NAMES = ["EFI", "META", "STATE", "EPHEMERAL"];
 
 /** A disk with these partitions; EFI has the GUID `id`. */
@@ -13,9 +13,9 @@ function disk(
 ): BlockDevice[] {
   const separator = /\d$/.test(name) ? "p" : "";
   return [
-    { ...UNKNOWN, name, hardware: `maker's number of ${name}` },
+    { ...DEVICE_DEFAULTS, name, hardware: `maker's number of ${name}` },
     ...partitions.map((partition, i) => ({
-      ...UNKNOWN,
+      ...DEVICE_DEFAULTS,
       name: `${name}${separator}${i + 1}`,
       disk: name,
       ...(partition.volumeName === "EFI" ? { partitionId: id } : {}),
@@ -36,18 +36,18 @@ const OWN = "0A0A0A0A-0000-4000-8000-000000000001";
 const OTHER = "0b0b0b0b-0000-4000-8000-000000000002";
 
 const FOREIGN: Readonly<Record<string, (name: string) => readonly BlockDevice[]>> = {
-  "a disk labelled STATE": (name) => [{ ...UNKNOWN, name, xfsLabel: "STATE" }],
-  "an encrypted disk labelled STATE": (name) => [{ ...UNKNOWN, name, luksLabel: "STATE" }],
-  "a disk labelled EPHEMERAL": (name) => [{ ...UNKNOWN, name, xfsLabel: "EPHEMERAL" }],
+  "a disk labelled STATE": (name) => [{ ...DEVICE_DEFAULTS, name, xfsLabel: "STATE" }],
+  "an encrypted disk labelled STATE": (name) => [{ ...DEVICE_DEFAULTS, name, luksLabel: "STATE" }],
+  "a disk labelled EPHEMERAL": (name) => [{ ...DEVICE_DEFAULTS, name, xfsLabel: "EPHEMERAL" }],
   "a disk with the serial number STATE": (name) => [
-    { ...UNKNOWN, name, serial: "STATE", xfsLabel: "STATE" },
+    { ...DEVICE_DEFAULTS, name, serial: "STATE", xfsLabel: "STATE" },
   ],
   "a partition named STATE": (name) =>
     disk(name, OTHER, [{ volumeName: "STATE", xfsLabel: "STATE" }]),
   "the disk of another node": (name) => disk(name, OTHER, PLAIN),
   "a copy of the system disk": (name) => disk(name, OWN, PLAIN),
   "an interrupted format of STATE": (name) => [
-    { ...UNKNOWN, name, unfinished: { work: "format", label: "STATE" } },
+    { ...DEVICE_DEFAULTS, name, unfinished: { work: "format", label: "STATE" } },
   ],
 };
 
@@ -55,8 +55,8 @@ const recorded = (name: string) => ({
   efiPartition: OWN.toLowerCase(),
   hardware: `maker's number of ${name}`,
 });
-/** How firmware can name the system disk `name`. */
-const STARTS: Readonly<Record<string, (name: string) => FirmwareFacts>> = {
+/** What the firmware reports for each boot source when the system disk is `name`. */
+const BOOT_SOURCES: Readonly<Record<string, (name: string) => FirmwareFacts>> = {
   "started from the disk": (name) => ({ uefi: true, startedFrom: OWN, recorded: recorded(name) }),
   "started from a CD": (name) => ({
     uefi: true,
@@ -66,13 +66,13 @@ const STARTS: Readonly<Record<string, (name: string) => FirmwareFacts>> = {
   "started from the network": (name) => ({ uefi: true, recorded: recorded(name) }),
 };
 
-/** The system disk with names that sort before and after it. */
-const SCHEMES = [["vdb", "vda", "vdc"], ["sdb", "sda", "sdc"], ["nvme1n1", "nvme0n1", "sda"]];
+/** The name of the system disk, then names that sort before and after it. */
+const DISK_NAMES = [["vdb", "vda", "vdc"], ["sdb", "sda", "sdc"], ["nvme1n1", "nvme0n1", "sda"]];
 
-for (const [start, firmware] of Object.entries(STARTS)) {
+for (const [start, firmware] of Object.entries(BOOT_SOURCES)) {
   for (const [what, foreign] of Object.entries(FOREIGN)) {
     Deno.test(`assignVolumes() ignores ${what} on a node ${start}`, () => {
-      for (const [own = "", ...others] of SCHEMES) {
+      for (const [own = "", ...others] of DISK_NAMES) {
         for (const layout of [PLAIN, ENCRYPTED]) {
           for (const other of others) {
             const system = disk(own, OWN, layout);
@@ -124,12 +124,16 @@ Deno.test("assignVolumes() recognises the system disk whose partition table is w
 });
 
 const blank = (name: string, more: Partial<BlockDevice> = {}): BlockDevice => ({
-  ...UNKNOWN,
+  ...DEVICE_DEFAULTS,
   name,
   blank: true,
   ...more,
 });
-const labelled = (name: string, xfsLabel: string): BlockDevice => ({ ...UNKNOWN, name, xfsLabel });
+const labelled = (name: string, xfsLabel: string): BlockDevice => ({
+  ...DEVICE_DEFAULTS,
+  name,
+  xfsLabel,
+});
 
 for (
   const { name, devices, want } of [

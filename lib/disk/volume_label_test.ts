@@ -33,9 +33,10 @@ for (
       bytes: head({ 32_768: "\0CD001" }),
       want: undefined,
     },
-    { name: "nothing", bytes: head({}, 0), want: undefined },
+    { name: "an empty device", bytes: head({}, 0), want: undefined },
     { name: "a truncated device", bytes: head({}, 100), want: undefined },
   ]
 ) {
-  Deno.test(`volumeLabel() reads ${name}`, () => assert.deepEqual(volumeLabel(bytes), want));
+  Deno.test(`volumeLabel() returns ${want ? "the label" : "undefined"} for ${name}`, () =>
+    assert.deepEqual(volumeLabel(bytes), want));
 }

@@ -24,7 +24,7 @@ function superblock(label: string, bytes: number): Uint8Array {
 }
 
 /** Writes like mkfs.xfs: zeros at both ends, structures in between, no flush. */
-function makeOn(disk: BlockFile, label: string) {
+function fakeMkfs(disk: BlockFile, label: string) {
   return async (bytes: number) => {
     await disk.write(0, new Uint8Array(128 << 10));
     await disk.write(SIZE - (128 << 10), new Uint8Array(128 << 10));
@@ -67,30 +67,34 @@ Deno.test("formatWithMarker() leaves a device that gets formatted or mounted aft
   const disk = memoryDisk(SIZE);
   const before = disk.bytes.slice();
   assert.equal(await nextBoot(disk), "formats");
-  await formatWithMarker(disk, "STATE", makeOn(disk, "STATE"));
+  await formatWithMarker(disk, "STATE", fakeMkfs(disk, "STATE"));
   assert.equal(await nextBoot(disk), "mounts");
   const seen: unknown[] = [];
   for (const cut of powerCuts(before, disk)) {
-    const does = await nextBoot(cut);
-    if (does === "mounts") {
-      const noteAt = filesystemBytes(SIZE);
-      assert.deepEqual(cut.bytes.subarray(0, noteAt), disk.bytes.subarray(0, noteAt), "all of it");
+    const action = await nextBoot(cut);
+    if (action === "mounts") {
+      const markerAt = filesystemBytes(SIZE);
+      assert.deepEqual(
+        cut.bytes.subarray(0, markerAt),
+        disk.bytes.subarray(0, markerAt),
+        "the filesystem is complete",
+      );
     }
-    seen.push(does);
+    seen.push(action);
   }
   assert.ok(seen.includes("mounts") && seen.length > 32);
-  assert.ok(seen.every((does) => does === "formats" || does === "mounts"));
+  assert.ok(seen.every((action) => action === "formats" || action === "mounts"));
 });
 
 Deno.test("formatWithMarker() resumes an interrupted format", async () => {
   const disk = memoryDisk(SIZE);
-  const cutOff = formatWithMarker(disk, "STATE", async (bytes) => {
+  const interrupted = formatWithMarker(disk, "STATE", async (bytes) => {
     await disk.write(bytes - BLOCK, new Uint8Array(512).fill(9));
     throw new Error("no power");
   });
-  await assert.rejects(cutOff, /no power/);
+  await assert.rejects(interrupted, /no power/);
   assert.deepEqual((await probe(disk)).unfinished, { work: "format", label: "STATE" });
-  await formatWithMarker(disk, "STATE", makeOn(disk, "STATE"));
+  await formatWithMarker(disk, "STATE", fakeMkfs(disk, "STATE"));
   assert.equal(await nextBoot(disk), "mounts");
 });
 
@@ -125,15 +129,15 @@ Deno.test("markWiping() takes precedence over the marker of a format", async () 
 
 for (
   const { name, head } of [
-    { name: "a filesystem in place of the marker", head: superblock("STATE", SIZE) },
+    { name: "an XFS filesystem that covers the whole device", head: superblock("STATE", SIZE) },
     { name: "another filesystem", head: new Uint8Array(512).fill(0x55) },
     {
-      name: "an XFS filesystem that covers the whole device",
+      name: "an XFS filesystem that ends one block after the start of the marker",
       head: superblock("", filesystemBytes(SIZE) + BLOCK),
     },
   ]
 ) {
-  Deno.test(`probe() does not treat data on ${name} as a marker`, async () => {
+  Deno.test(`probe() ignores a format marker when the device starts with ${name}`, async () => {
     const disk = memoryDisk(SIZE);
     await assert.rejects(
       formatWithMarker(disk, "STATE", () => Promise.reject(new Error("no power"))),
@@ -143,20 +147,20 @@ for (
   });
 }
 
-Deno.test("probe() reads markers, except on small devices", async () => {
+Deno.test("probe() reads an intact format marker, and finds none if it is damaged or the device is small", async () => {
   const disk = memoryDisk(SIZE);
   await assert.rejects(
     formatWithMarker(disk, "STATE", () => Promise.reject(new Error("no power"))),
   );
-  const note = disk.bytes.slice(filesystemBytes(SIZE), filesystemBytes(SIZE) + 512);
-  const noted = (bytes: Uint8Array) => {
+  const marker = disk.bytes.slice(filesystemBytes(SIZE), filesystemBytes(SIZE) + 512);
+  const probeWithMarker = (bytes: Uint8Array) => {
     const other = memoryDisk(SIZE);
     other.bytes.set(bytes, filesystemBytes(SIZE));
     return probe(other);
   };
-  assert.deepEqual((await noted(note)).unfinished, { work: "format", label: "STATE" });
-  assert.equal((await noted(note.with(511, 1))).unfinished, undefined);
-  assert.equal((await noted(note.with(0, 1))).unfinished, undefined);
+  assert.deepEqual((await probeWithMarker(marker)).unfinished, { work: "format", label: "STATE" });
+  assert.equal((await probeWithMarker(marker.with(511, 1))).unfinished, undefined);
+  assert.equal((await probeWithMarker(marker.with(0, 1))).unfinished, undefined);
   for (const sizeBytes of [0, 512, 4096, 1 << 20]) {
     assert.equal((await probe(memoryDisk(sizeBytes))).unfinished, undefined, `${sizeBytes} bytes`);
   }
@@ -194,7 +198,7 @@ Deno.test("probe() finds a LUKS2 volume although a copy of its header cannot be 
   }
 });
 
-Deno.test("probe() finds a volume with a bad sector behind its headers", async () => {
+Deno.test("probe() finds a volume with a bad sector after its headers", async () => {
   const disk = memoryDisk(SIZE);
   const damaged = {
     ...disk,

@@ -16,7 +16,7 @@ function guid(text: string): Buffer {
   return Buffer.concat([...low, Buffer.from(rest.join(""), "hex")]);
 }
 
-/** Returns a list with these entries, which have the same length. */
+/** Returns an EFI_SIGNATURE_LIST. All entries must have the same length. */
 function list(kind: string, ...entries: readonly Uint8Array[]): Uint8Array {
   const entryBytes = 16 + (entries[0]?.length ?? 0);
   const head = Buffer.alloc(12);
@@ -35,7 +35,7 @@ async function authority(name: string) {
   return { pair, certificate: new X509Certificate(pair.crt) };
 }
 
-Deno.test("secureBootFault() requires a signer that the firmware or a known issuer trusts", async () => {
+Deno.test("secureBootFault() requires that a signer or its issuer is in the signature database", async () => {
   const [known, other] = [await authority("known"), await authority("other")];
   const firmware = database(list(X509, known.certificate.raw));
   assert.equal(secureBootFault([known.certificate], firmware), undefined);

@@ -49,7 +49,7 @@ testWithEtcd("EtcdClient reports the error of etcd, or that no member is reachab
 });
 
 testWithEtcd(
-  "withMutex() runs callers one after the other, even when a holder fails or disconnects",
+  "withMutex() runs callers one after the other, also when a holder fails, and times out after waitMs",
   async () => {
     await using cluster = await TestEtcd.make();
     const member = await cluster.start({ name: "a" });
@@ -78,10 +78,12 @@ testWithEtcd(
     await withMutex(first, { name }, async () => {
       const late = withMutex(second, { name, waitMs: 300 }, () => Promise.resolve());
       await assert.rejects(late, /Cannot lock "talos:v1:testMutex": not free within 0.3 s/);
-      // The limit applies to all members together.
-      using any = cluster.client(...new Array<typeof member>(10).fill(member));
+      // `waitMs` limits the total wait, not the wait at each endpoint.
+      using tenEndpoints = cluster.client(...new Array<typeof member>(10).fill(member));
       const begunMs = performance.now();
-      await assert.rejects(withMutex(any, { name, waitMs: 2_000 }, () => Promise.resolve()));
+      await assert.rejects(
+        withMutex(tenEndpoints, { name, waitMs: 2_000 }, () => Promise.resolve()),
+      );
       assert.ok(performance.now() - begunMs < 15_000);
     });
     await withMutex(second, { name }, () => Promise.resolve());

@@ -15,35 +15,41 @@ const testWithEtcd = testsWith("etcd");
 const clientsOf = (cluster: TestEtcd) => async (urls: readonly string[]) =>
   cluster.client(...urls.map((clientUrl) => ({ clientUrl })));
 
-testWithEtcd("three etcd members join, take turns as leader, and leave", async () => {
-  await using cluster = await TestEtcd.make();
-  const a = await cluster.start({ name: "a" });
-  await cluster.healthy(a);
-  const b = await cluster.join("b", [a]);
-  const c = await cluster.join("c", [a, b]);
-  using etcd = cluster.client(a);
-  const members = await listMembers(etcd);
-  assert.deepEqual(members.map(({ name, learner }) => [name, learner]), [
-    ["a", false],
-    ["b", false],
-    ["c", false],
-  ]);
-  const at = clientsOf(cluster);
-  const next = await forfeitLeadership(etcd, at);
-  assert.ok(next === "b" || next === "c");
-  assert.equal(await forfeitLeadership(etcd, at), undefined);
-  const status = await memberStatus(etcd);
-  assert.equal(status.leader, memberNamed(members, next).id);
-  assert.equal(status.memberId, memberNamed(members, "a").id);
-  assert.ok(status.dbSizeBytes > 0n);
-  await retryUntilAccepted(() => removeMember(etcd, memberNamed(members, "c").id));
-  assert.deepEqual((await listMembers(etcd)).map(({ name }) => name), ["a", "b"]);
-  assert.throws(() => memberNamed(members, "z"), /Cannot find etcd member "z": the members are a/);
-  await c.stop();
-  // The first member is unreachable, so the client uses the next one.
-  using both = cluster.client({ clientUrl: "https://127.0.0.1:1" }, b);
-  await checkHealth(both);
-});
+testWithEtcd(
+  "forfeitLeadership() moves the leader and removeMember() removes a member in a cluster of three",
+  async () => {
+    await using cluster = await TestEtcd.make();
+    const a = await cluster.start({ name: "a" });
+    await cluster.healthy(a);
+    const b = await cluster.join("b", [a]);
+    const c = await cluster.join("c", [a, b]);
+    using etcd = cluster.client(a);
+    const members = await listMembers(etcd);
+    assert.deepEqual(members.map(({ name, learner }) => [name, learner]), [
+      ["a", false],
+      ["b", false],
+      ["c", false],
+    ]);
+    const at = clientsOf(cluster);
+    const next = await forfeitLeadership(etcd, at);
+    assert.ok(next === "b" || next === "c");
+    assert.equal(await forfeitLeadership(etcd, at), undefined);
+    const status = await memberStatus(etcd);
+    assert.equal(status.leader, memberNamed(members, next).id);
+    assert.equal(status.memberId, memberNamed(members, "a").id);
+    assert.ok(status.dbSizeBytes > 0n);
+    await retryUntilAccepted(() => removeMember(etcd, memberNamed(members, "c").id));
+    assert.deepEqual((await listMembers(etcd)).map(({ name }) => name), ["a", "b"]);
+    assert.throws(
+      () => memberNamed(members, "z"),
+      /Cannot find etcd member "z": the members are a/,
+    );
+    await c.stop();
+    // The first member is unreachable, so the client uses the next one.
+    using both = cluster.client({ clientUrl: "https://127.0.0.1:1" }, b);
+    await checkHealth(both);
+  },
+);
 
 testWithEtcd("forfeitLeadership() skips a member that is down", async () => {
   await using cluster = await TestEtcd.make();

@@ -92,7 +92,7 @@ export interface MemberStart {
    */
   readonly join?: readonly string[];
   /** Members that start the new cluster together with this one, as `name=peerUrl`. */
-  readonly founders?: readonly string[];
+  readonly initialPeers?: readonly string[];
   /** Address to listen on. Default: loopback. */
   readonly address?: string;
   /** Command that runs the program, for example in a network namespace. */
@@ -155,10 +155,10 @@ export class TestEtcd implements AsyncDisposable {
 
   /** Starts a member. Use `healthy` to wait until it serves requests. */
   async start(options: MemberStart): Promise<RunningMember> {
-    const { name, address = "127.0.0.1", join = [], founders = [], flags = [] } = options;
+    const { name, address = "127.0.0.1", join = [], initialPeers = [], flags = [] } = options;
     const clientUrl = `https://${address}:${options.clientPort ?? freePort()}`;
     const peerUrl = `https://${address}:${options.peerPort ?? freePort()}`;
-    const own = this.#arguments({ name, clientUrl, peerUrl, join, founders });
+    const own = this.#arguments({ name, clientUrl, peerUrl, join, initialPeers });
     const [program = "", ...args] = [...options.wrapper ?? [], this.program, ...own, ...flags];
     const process = new Deno.Command(program, {
       args,
@@ -194,7 +194,7 @@ export class TestEtcd implements AsyncDisposable {
   async join(name: string, members: readonly RunningMember[]): Promise<RunningMember> {
     using etcd = this.client(...members);
     const peerPort = freePort();
-    // etcd rejects another member for some seconds, until the last one counts as healthy.
+    // etcd rejects another member for some seconds, until the previously added one counts as healthy.
     const { member } = await retryUntilAccepted(() =>
       addMember(etcd, `https://127.0.0.1:${peerPort}`, { learner: true })
     );
@@ -224,12 +224,12 @@ export class TestEtcd implements AsyncDisposable {
   }
 
   #arguments(
-    { name, clientUrl, peerUrl, join, founders }: {
+    { name, clientUrl, peerUrl, join, initialPeers }: {
       name: string;
       clientUrl: string;
       peerUrl: string;
       join: readonly string[];
-      founders: readonly string[];
+      initialPeers: readonly string[];
     },
   ): string[] {
     const file = (suffix: string) => `${this.directory}/${suffix}`;
@@ -240,7 +240,7 @@ export class TestEtcd implements AsyncDisposable {
       `--advertise-client-urls=${clientUrl}`,
       `--listen-peer-urls=${peerUrl}`,
       `--initial-advertise-peer-urls=${peerUrl}`,
-      `--initial-cluster=${[...join, ...founders, `${name}=${peerUrl}`].join(",")}`,
+      `--initial-cluster=${[...join, ...initialPeers, `${name}=${peerUrl}`].join(",")}`,
       `--initial-cluster-state=${join.length > 0 ? "existing" : "new"}`,
       ...["", "peer-"].flatMap((prefix) => [
         `--${prefix}cert-file=${file("peer.crt")}`,

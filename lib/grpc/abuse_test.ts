@@ -58,7 +58,7 @@ const CASES: [string, boolean, (step: number) => Uint8Array][] = [
   }],
   ["random bytes", true, () => crypto.getRandomValues(new Uint8Array(500))],
   ["one byte of headers at a time", true, (step) => HEADER_LIST.subarray(step % 20, step % 20 + 1)],
-  // The same connection without abuse must be accepted.
+  // Control case: a client that sends valid requests keeps its connection.
   ["valid empty requests", false, (step) => {
     return frame(HEADERS, END_HEADERS | END_STREAM, step * 2 + 1, REQUEST);
   }],
@@ -108,7 +108,7 @@ for (const [what, mustEnd, next] of CASES) {
     const server = await serveUnix(
       path,
       (router) => router.service(MachineService, { version: () => ({}) }),
-      // Resets are only counted for external clients, not between components.
+      // serveUnix() does not limit resets by default, so use the limit for external clients.
       { limits: { maxResets: 1_000, ...(slow ? { firstCallMs: 3_000 } : {}) } },
     );
     const socket = net.connect(path);

@@ -45,7 +45,7 @@ Deno.test("clientCertificateFault() returns the reason for a rejection", async (
   assert.match(fault(Uint8Array.of(1, 2, 3)) ?? "", /unreadable/);
 });
 
-Deno.test("isForClients() returns false for a certificate that is truncated before its key usage", async () => {
+Deno.test("isForClients() returns false for a certificate that is truncated at any length", async () => {
   const bytes = der(await pki.client());
   assert.equal(isForClients(bytes), true);
   for (let length = 0; length < bytes.length; length++) {
@@ -53,7 +53,7 @@ Deno.test("isForClients() returns false for a certificate that is truncated befo
   }
 });
 
-Deno.test("isForClients() terminates for any damaged byte", async () => {
+Deno.test("isForClients() neither throws nor hangs when any one byte is damaged", async () => {
   const bytes = der(await pki.client());
   for (let at = 0; at < bytes.length; at++) {
     const damaged = bytes.slice();

@@ -46,7 +46,7 @@ Deno.test("Channel reconnects after a failure", async () => {
   await second.close();
 });
 
-Deno.test("Channel closes an idle session, but not one with open calls", async () => {
+Deno.test("Channel closes an idle session and opens a new one for the next call", async () => {
   await using folder = await temporaryFolder();
   const path = `${folder.path}/b.sock`;
   const server = await backend(path);
@@ -103,7 +103,7 @@ Deno.test("Channel keeps a connection that receives other data before the answer
   await new Promise((resolve) => server.close(resolve));
 });
 
-Deno.test("retire() lets open calls finish on the old session", async () => {
+Deno.test("Channel.retire() lets open calls finish on the old session", async () => {
   await using folder = await temporaryFolder();
   const path = `${folder.path}/b.sock`;
   const server = http2.createServer();

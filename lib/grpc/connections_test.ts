@@ -67,7 +67,7 @@ for (const [what, bytes] of ATTACKS) {
   });
 }
 
-Deno.test("serveStreams() ends the largest call of a connection for many clients when too much data waits", async () => {
+Deno.test("serveStreams() resets the call with the most unread data when a connection exceeds connectionBytes", async () => {
   const server = await serveStreams({
     listen: { host: "127.0.0.1", port: 0 },
     onStream(stream, headers) {
@@ -96,7 +96,7 @@ Deno.test("serveStreams() ends the largest call of a connection for many clients
   await server.close();
 });
 
-Deno.test("serveStreams() drops the client that reads nothing when too much data waits", async () => {
+Deno.test("serveStreams() disconnects a client that does not read when unread data exceeds waitingBytes", async () => {
   const reply = frameOf(new Uint8Array(100_000));
   const server = await serving((stream) => {
     stream.respond({ ":status": "200", "content-type": "application/grpc" });
@@ -134,7 +134,7 @@ Deno.test("drain() finishes an open call and rejects a new one on the same conne
   await server.close();
 });
 
-Deno.test("serveStreams() keeps a silent connection of a known client, and closes those of others", async () => {
+Deno.test("serveStreams() closes a connection without calls after firstCallMs, unless its client is authenticated", async () => {
   const known = await pki.client();
   const connect = async (needsCertificate: boolean) => {
     const server = await serveStreams({
@@ -146,12 +146,12 @@ Deno.test("serveStreams() keeps a silent connection of a known client, and close
     const client = await RawClient.connect({ ...server, host: "127.0.0.1", identity: known });
     return { server, client };
   };
-  const [silent, stranger] = [await connect(true), await connect(false)];
+  const [authenticated, anonymous] = [await connect(true), await connect(false)];
   // Both servers check their connections at the same interval.
-  await until("closed", () => stranger.client.session.destroyed);
+  await until("closed", () => anonymous.client.session.destroyed);
   await new Promise((resolve) => setTimeout(resolve, 300));
-  assert.equal((await silent.client.call(CALL, EMPTY)).status?.code, 0);
-  for (const { server, client } of [silent, stranger]) {
+  assert.equal((await authenticated.client.call(CALL, EMPTY)).status?.code, 0);
+  for (const { server, client } of [authenticated, anonymous]) {
     await client[Symbol.asyncDispose]();
     await server.close();
   }
@@ -192,7 +192,7 @@ Deno.test("serveStreams() tells each refused client the reason in a TLS alert", 
     tls: { identity, clientFault: () => undefined },
     onStream: ok,
   });
-  // In the process of the server, the client would always get the alert.
+  // Use another process: a client in the server's process would always get the alert, so the test could not fail.
   const client = new Deno.Command(Deno.execPath(), {
     args: ["eval", REFUSED_CLIENT, String(server.port)],
   });

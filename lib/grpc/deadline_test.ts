@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { deadlineMs, formatTimeout, parseTimeout } from "./request.ts";
 
-const RULES = { unaryMs: 1_000, imageMs: 30_000, maxMs: 60_000 };
+const RULES = { unaryMs: 1_000, imagePullMs: 30_000, maxMs: 60_000 };
 const UNARY = "/machine.MachineService/Version";
 const STREAM = "/machine.MachineService/Logs";
 const UPGRADE = "/machine.MachineService/Upgrade";

@@ -43,7 +43,7 @@ Deno.test("FrameWatch and FrameSplitter accept a message at the size limit and r
   assert.ok(!Array.isArray(refused) && refused.code === Code.ResourceExhausted);
 });
 
-Deno.test("FrameSplitter rejects a declared length of 1 GB without allocating it", () => {
+Deno.test("FrameSplitter rejects a header that declares a length of 1 GiB", () => {
   const refused = new FrameSplitter(1 << 25).push(Uint8Array.of(0, 0x40, 0, 0, 0));
   assert.ok(!Array.isArray(refused) && refused.code === Code.ResourceExhausted);
 });
@@ -54,7 +54,7 @@ Deno.test("FrameWatch and FrameSplitter reject an invalid flag byte", () => {
   assert.ok(!Array.isArray(refused) && refused.code === Code.Internal);
 });
 
-Deno.test("FrameSplitter needs no more memory than the message when it arrives in tiny chunks", () => {
+Deno.test("FrameSplitter counts and reassembles a message that arrives byte by byte", () => {
   const splitter = new FrameSplitter(1 << 20);
   const wire = frameOf(new Uint8Array(200_000).fill(1));
   for (let at = 0; at < wire.length - 1; at++) splitter.push(wire.subarray(at, at + 1));

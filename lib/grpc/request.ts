@@ -94,7 +94,7 @@ export interface DeadlineRules {
   /** Default for a unary call. */
   readonly unaryMs: number;
   /** Default for a unary call that pulls an image. */
-  readonly imageMs: number;
+  readonly imagePullMs: number;
   /** Maximum; a longer deadline is reduced to it. */
   readonly maxMs: number;
 }
@@ -102,7 +102,7 @@ export interface DeadlineRules {
 /** Default deadlines. */
 export const DEADLINES: DeadlineRules = {
   unaryMs: 300_000,
-  imageMs: 1_800_000,
+  imagePullMs: 1_800_000,
   maxMs: 86_400_000,
 };
 
@@ -133,7 +133,7 @@ export function deadlineMs(
 ): number | undefined {
   if (timeout !== undefined) return Math.min(parseTimeout(timeout), rules.maxMs);
   if (isStreaming(path) || path === ETCD_RECOVER) return undefined;
-  return PULLING.has(path) ? rules.imageMs : rules.unaryMs;
+  return PULLING.has(path) ? rules.imagePullMs : rules.unaryMs;
 }
 
 /** Paths of the API's methods that answer with a stream. A test compares them with the schema. */

@@ -39,7 +39,7 @@ Deno.test("isStreaming() returns true for any method named …Stream", () => {
 });
 
 Deno.test("deadlineMs() has a default for each unary method of the API, and none for streams", () => {
-  const rules = { unaryMs: 1, imageMs: 1, maxMs: 1 };
+  const rules = { unaryMs: 1, imagePullMs: 1, maxMs: 1 };
   for (const service of SERVICES) {
     for (const method of service.methods) {
       const path = `/${service.typeName}/${method.name}`;
@@ -49,7 +49,7 @@ Deno.test("deadlineMs() has a default for each unary method of the API, and none
   }
 });
 
-Deno.test("CallRegistry ends a call of the client with the most, by network and by connection", () => {
+Deno.test("CallRegistry at its limit ends a call of the busiest network and connection to admit another client", () => {
   const ended: string[] = [];
   const client = (name: string, remoteAddress: string) => {
     const stream = { session: { socket: { remoteAddress } } } as unknown as OpenCall["stream"];

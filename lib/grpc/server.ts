@@ -135,7 +135,7 @@ function secureContext({ ca, cert, key }: Identity): tls.SecureContextOptions {
   return { ca, cert, key, minVersion: "TLSv1.3" };
 }
 
-/** The TLS layer reports one code for every fault of a certificate, and not the certificate. */
+/** Returns why a handshake failed. The TLS layer reports the same code for every fault of a certificate. */
 function refusal(error: Error, socket: tls.TLSSocket): string {
   const code: unknown = socket.authorizationError;
   if (!code) return error.message;

@@ -18,7 +18,7 @@ const VERSION = "/machine.MachineService/Version";
 const LOGS = "/machine.MachineService/Logs";
 const EMPTY = frameOf(new Uint8Array(0));
 
-interface At {
+interface Fixture {
   readonly path: string;
   readonly raw: RawClient;
   readonly client: SessionTransport;
@@ -27,7 +27,7 @@ interface At {
 
 async function serving(
   impl: Partial<ServiceImpl<typeof MachineService>>,
-  test: (at: At) => Promise<void>,
+  test: (fixture: Fixture) => Promise<void>,
   options: UnixOptions = {},
 ): Promise<void> {
   await using folder = await temporaryFolder();
@@ -93,7 +93,7 @@ class Upload {
   }
 }
 
-Deno.test("serveUnix() passes a stream of requests to its handler as they arrive", async () => {
+Deno.test("serveUnix() passes all messages of a request stream to its handler", async () => {
   let sum = 0;
   await serving({
     async etcdRecover(requests) {
@@ -132,7 +132,7 @@ Deno.test("serveUnix() creates the socket with the given mode and replaces an ex
   }, { mode: 0o640 });
 });
 
-Deno.test("serveUnix() sends exactly the headers, frames and trailers of gRPC", async () => {
+Deno.test("serveUnix() sends the content type, message and status trailer of gRPC", async () => {
   await serving({ version }, async ({ raw }) => {
     const { headers, trailers, messages } = await raw.call(VERSION, EMPTY);
     assert.equal(headers[":status"], 200);
@@ -148,7 +148,11 @@ for (
     ["an unknown method", "/machine.MachineService/Nope", /unknown method Nope/],
     ["a method without implementation", "/machine.MachineService/Hostname", /unknown method/],
     ["a path without method", "/machine.MachineService", /malformed method name/],
-    ["an inherited name", "/machine.MachineService/constructor", /unknown method/],
+    [
+      "a method named like a property of Object",
+      "/machine.MachineService/constructor",
+      /unknown method/,
+    ],
   ] as const
 ) {
   Deno.test(`serveUnix() returns Unimplemented in gRPC headers for ${what}`, async () => {
@@ -180,7 +184,7 @@ for (
     ["half a header", Uint8Array.of(0, 0), Code.InvalidArgument],
     ["an unknown flag", Uint8Array.of(7, 0, 0, 0, 0), Code.Internal],
     ["compression without encoding", Uint8Array.of(1, 0, 0, 0, 0), Code.Internal],
-    ["a declared gigabyte", Uint8Array.of(0, 64, 0, 0, 0), Code.ResourceExhausted],
+    ["a declared length of 1 GiB", Uint8Array.of(0, 64, 0, 0, 0), Code.ResourceExhausted],
   ] as const
 ) {
   Deno.test(`serveUnix() returns ${Code[code]} to ${what}, and keeps running`, async () => {

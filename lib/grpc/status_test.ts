@@ -16,7 +16,7 @@ for (
 }
 
 for (const text of ["x", "ü", "😀"]) {
-  Deno.test(`encodeMessage() truncates many ${text} so that all clients accept the headers`, () => {
+  Deno.test(`encodeMessage() truncates a long message of ${text} to less than 7,600 bytes`, () => {
     const wire = encodeMessage(text.repeat(20_000));
     assert.ok(wire.length > 7_000 && wire.length < 7_600, `${wire.length}`);
     assert.match(decodeMessage(wire), new RegExp(`^(${text})+\\.\\.\\.$`, "u"));

@@ -88,7 +88,7 @@ export interface Answer {
   readonly rstCode: number;
 }
 
-/** A client that sends raw bytes, on the HTTP/2 of the runtime. */
+/** A client that sends raw bytes, built on node:http2. */
 export class RawClient implements AsyncDisposable {
   private constructor(readonly session: http2.ClientHttp2Session) {}
 

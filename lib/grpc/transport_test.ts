@@ -72,21 +72,21 @@ async function overTls(
   }
 }
 
-Deno.test("tlsTransport() calls a server of its CA", async () => {
+Deno.test("tlsTransport() calls a server whose certificate is signed by its CA", async () => {
   await overTls(
     (port) => ({ host: "127.0.0.1", port, ...client, timeoutMs: 60_000 }),
     async (tag) => assert.equal(await tag(), "v1"),
   );
 });
 
-Deno.test("tlsTransport() ignores unknown fields, which need much memory", async () => {
+Deno.test("tlsTransport() drops unknown fields of a response", async () => {
   await overTls(
     (port) => ({ host: "127.0.0.1", port, ...client, timeoutMs: 60_000 }),
     async (_, machine) => assert.equal((await machine.version({})).$unknown, undefined),
   );
 });
 
-Deno.test("tlsTransport() sends each message of an upload without waiting for an acknowledgement", async () => {
+Deno.test("tlsTransport() sends each message of an upload without waiting for a delayed TCP ACK", async () => {
   await overTls(
     (port) => ({ host: "127.0.0.1", port, ...client, timeoutMs: 60_000 }),
     async (_, machine) => {
@@ -130,7 +130,7 @@ Deno.test("tlsTransport() accepts only the pinned key if there is one", async ()
   });
 });
 
-Deno.test("tlsTransport() rejects a server of another CA", async () => {
+Deno.test("tlsTransport() rejects a server whose certificate is signed by another CA", async () => {
   const other = await TestPki.create();
   await overTls(
     (port) => ({ host: "127.0.0.1", port, ...client, ca: other.ca.crt, timeoutMs: 60_000 }),

@@ -4,6 +4,7 @@ import { HealthyCluster, readyNode, readyPod } from "./testing.ts";
 
 const quick = { timeoutMs: 0, pollMs: 1, signal: new AbortController().signal };
 
+/** Returns the last line that checkHealth() yields before it fails, or "well" if all checks pass. */
 async function verdict(change: (cluster: HealthyCluster) => void): Promise<string> {
   const cluster = new HealthyCluster();
   change(cluster);
@@ -132,7 +133,7 @@ const CASES: readonly (readonly [string, (cluster: HealthyCluster) => void])[] =
 ];
 
 for (const [want, change] of CASES) {
-  Deno.test(`checkHealth() ends at "${want}"`, async () => {
+  Deno.test(`checkHealth() fails while waiting for "${want}"`, async () => {
     assert.equal(await verdict(change), `waiting for ${want}`);
   });
 }
@@ -143,9 +144,9 @@ Deno.test("checkHealth() accepts a cluster without kube-proxy", async () => {
 
 Deno.test("checkHealth() treats a terminating pod as not ready", async () => {
   const want = "waiting for coredns to report ready: coredns-y not ready";
-  const going = readyPod("coredns-y", "kube-dns");
-  const metadata = { ...going.metadata, deletionTimestamp: "2026-01-02T03:04:05Z" };
-  assert.equal(await verdict((c) => c.pods.push({ ...going, metadata })), want);
+  const terminating = readyPod("coredns-y", "kube-dns");
+  const metadata = { ...terminating.metadata, deletionTimestamp: "2026-01-02T03:04:05Z" };
+  assert.equal(await verdict((c) => c.pods.push({ ...terminating, metadata })), want);
 });
 
 Deno.test("checkHealth() yields each new reason once, and throws the last one after the time limit", async () => {
@@ -220,11 +221,12 @@ Deno.test("findMembers() reports failed services of the called node while Kubern
   let step = await search.next();
   for (; !step.done; step = await search.next()) lines.push(step.value);
   assert.deepEqual(step.value, cluster.members);
-  const ailing = 'service "etcd" is not healthy: no leader; service "kubelet" is not registered';
+  const serviceFaults =
+    'service "etcd" is not healthy: no leader; service "kubelet" is not registered';
   assert.deepEqual(lines, [
     "waiting for control plane nodes to register: ...",
-    `waiting for control plane nodes to register: ${ailing}; Kubernetes has no such node`,
-    `waiting for control plane nodes to register: ${ailing}; connection refused`,
+    `waiting for control plane nodes to register: ${serviceFaults}; Kubernetes has no such node`,
+    `waiting for control plane nodes to register: ${serviceFaults}; connection refused`,
     "waiting for control plane nodes to register: OK",
   ]);
 });

@@ -16,7 +16,7 @@ export function readyPod(name: string, app: string, node = "cp-1"): KubePod {
   };
 }
 
-/** Returns a ready node. A control plane node has the label. */
+/** Returns a ready node. With `role`, it has the label `node-role.kubernetes.io/<role>`. */
 export function readyNode(name: string, address: string, role?: "control-plane"): KubeNode {
   const labels: Record<string, string> = role ? { [`node-role.kubernetes.io/${role}`]: "" } : {};
   return {

@@ -49,7 +49,7 @@ Deno.test("exclusively() releases the lock when the work fails", async () => {
   }
 });
 
-Deno.test("exclusively() names a file on a filesystem without locks", async () => {
+Deno.test("exclusively() throws with the path and a remedy when the filesystem has no locks", async () => {
   const directory = await Deno.makeTempDir({ prefix: "host-cache-test-" });
   const { tryLock } = Deno.FsFile.prototype;
   Deno.FsFile.prototype.tryLock = () => Promise.reject(new Error("No locks available"));

@@ -46,9 +46,9 @@ const BROKEN: readonly (readonly [what: string, hex: string])[] = [
   ["a name that is cut off", "400a637573"],
   ["a value that is cut off", "4001610a62"],
   ["a table larger than allowed", "3fe2ff01"],
-  ["a table that changes inside a block", "823f"],
+  ["a table size update after the first field", "823f"],
   ["a Huffman string with zeros as padding", "400161811800"],
-  ["a Huffman string that holds its own end", "400161843fffffff"],
+  ["a Huffman string with more than 7 bits of padding", "400161843fffffff"],
 ];
 for (const [what, hex] of BROKEN) {
   Deno.test(`HeaderDecoder rejects ${what}`, () => {
@@ -56,7 +56,7 @@ for (const [what, hex] of BROKEN) {
   });
 }
 
-Deno.test("HeaderDecoder either decodes or rejects a block with a missing end or a changed bit", () => {
+Deno.test("HeaderDecoder either decodes or rejects a block that is truncated or has a flipped bit", () => {
   const block = Uint8Array.fromHex(
     "828785bf408825a849e95ba97d7f8925a849e95bb8e8b4bf".replace("bf", "84"),
   );
@@ -133,11 +133,11 @@ const MALFORMED: readonly (readonly [string, BlockKind, readonly (readonly [stri
     ["an upper-case name", "request", [["X-A", "1"]]],
     ["an empty name", "request", [["", "1"]]],
     ["a value with a line end", "request", [["x-a", "1\n2"]]],
-    ["a path with a space behind it", "request", [[":path", "/ "]]],
+    ["a path with a trailing space", "request", [[":path", "/ "]]],
     ["a connection field", "request", [["connection", "close"]]],
-    ["te of another value", "request", [["te", "gzip"]]],
+    ["a te field other than trailers", "request", [["te", "gzip"]]],
     ["a pseudo-field twice", "request", [[":path", "/"], [":path", "/"]]],
-    ["a pseudo-field behind others", "request", [["x-a", "1"], [":path", "/"]]],
+    ["a pseudo-field after a regular field", "request", [["x-a", "1"], [":path", "/"]]],
     ["a pseudo-field of a response", "request", [[":status", "200"]]],
     ["a pseudo-field in trailers", "trailers", [[":path", "/"]]],
     ["no path", "request", [[":method", "POST"], [":scheme", "http"]]],

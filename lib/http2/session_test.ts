@@ -13,7 +13,7 @@ const LARGE_TIMES = 64;
 
 type OnStream = (stream: Http2Stream) => void;
 
-/** A server on loopback with this implementation, and the number of its sessions. */
+/** Starts an Http2Session server on loopback. Returns its port and its open sessions. */
 async function ourServer(onStream: OnStream, limits: Partial<SessionLimits> = {}) {
   const sessions = new Set<Http2Session>();
   const server = net.createServer((socket) => {
@@ -33,8 +33,8 @@ async function ourServer(onStream: OnStream, limits: Partial<SessionLimits> = {}
   };
 }
 
-/** A server with the runtime's HTTP/2. */
-async function theirServer(onStream: (stream: http2.ServerHttp2Stream) => void) {
+/** Starts a node:http2 server on loopback. */
+async function nodeServer(onStream: (stream: http2.ServerHttp2Stream) => void) {
   const server = http2.createServer();
   server.on("stream", (stream) => {
     stream.on("error", () => {});
@@ -66,7 +66,7 @@ function closed(stream: Http2Stream): Promise<void> {
   return new Promise((resolve) => stream.once("close", () => resolve()));
 }
 
-Deno.test("Http2Session serves the runtime's client with large bodies in both directions and trailers", async () => {
+Deno.test("Http2Session serves a node:http2 client with large bodies in both directions and trailers", async () => {
   await using server = await ourServer(async (stream) => {
     stream.respond({ ":status": "200" });
     const size = await sizeOf(stream);
@@ -86,8 +86,8 @@ Deno.test("Http2Session serves the runtime's client with large bodies in both di
   await new Promise<void>((resolve) => client.close(resolve));
 });
 
-Deno.test("Http2Session calls the runtime's server with large bodies in both directions and trailers", async () => {
-  await using server = await theirServer(async (stream) => {
+Deno.test("Http2Session calls a node:http2 server with large bodies in both directions and trailers", async () => {
+  await using server = await nodeServer(async (stream) => {
     stream.respond({ ":status": 200 }, { waitForTrailers: true });
     let size = 0;
     for await (const chunk of stream) size += chunk.length;
@@ -106,7 +106,7 @@ Deno.test("Http2Session calls the runtime's server with large bodies in both dir
   client.close();
 });
 
-Deno.test("Http2Session decodes every printable character that the runtime's client encodes", async () => {
+Deno.test("Http2Session decodes every printable character that a node:http2 client encodes", async () => {
   const seen: string[] = [];
   await using server = await ourServer((stream) => {
     stream.respond({ ":status": "200" }, { ended: true });
@@ -214,7 +214,7 @@ Deno.test("Http2Session ends its streams and pings when the connection is lost",
   assert.match(String(await ping), /closed/);
 });
 
-Deno.test("Http2Session survives ten thousand mutations of a client's data", async () => {
+Deno.test("Http2Session still serves a call after 200 connections that sent mutated frames", async () => {
   let calls = 0;
   await using server = await ourServer((stream) => {
     calls++;
@@ -312,7 +312,7 @@ async function rawClient(port: number) {
   };
 }
 
-Deno.test("Http2Session keeps unread data without the other bytes that it was received with", async () => {
+Deno.test("Http2Session does not retain the whole receive buffer for one unread byte", async () => {
   const streams: Http2Stream[] = [];
   await using server = await ourServer((stream) => void streams.push(stream));
   using client = await rawClient(server.port);

@@ -34,7 +34,7 @@ Deno.test("verifyManifest() accepts a manifest signed with the key", async () =>
   assert.deepEqual(await verifyManifest(bytes, signature, pem), MANIFEST);
 });
 
-Deno.test("verifyManifest() rejects any changed bit of the signature and byte of the manifest", async () => {
+Deno.test("verifyManifest() rejects a flipped bit in any byte of the signature or the manifest", async () => {
   const { bytes, signature, pem } = await signed();
   for (let i = 0; i < signature.length * 8; i += 7) {
     const flipped = signature.slice();

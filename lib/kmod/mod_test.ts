@@ -28,7 +28,7 @@ Deno.test("loadOrder() names a missing module and the one that requires it", () 
   assert.throws(() => loadOrder(INDEX, ["broken"]), /module "broken": the image has no "nowhere"/);
 });
 
-Deno.test("driverOrder() puts network drivers first, in the order of built-in ones", () => {
+Deno.test("driverOrder() puts network drivers first, in the order in which a kernel starts built-in drivers", () => {
   const files = {
     ahci: "ata/ahci.ko",
     r8169: "net/ethernet/realtek/r8169.ko",
@@ -59,7 +59,7 @@ Deno.test("AliasMatcher finds the driver of a device", () => {
   assert.deepEqual(matcher.match("acpi:PNP0C0C:"), []);
 });
 
-Deno.test("AliasMatcher supports all wildcards of fnmatch(3)", () => {
+Deno.test("AliasMatcher supports the wildcards *, ? and [] of fnmatch(3)", () => {
   const fits = (alias: string, device: string) => {
     const one = { file: "x.ko", depends: [], aliases: [alias] };
     return new AliasMatcher({ modules: { x: one }, always: [] }).match(device).length === 1;
@@ -81,6 +81,6 @@ Deno.test("AliasMatcher supports all wildcards of fnmatch(3)", () => {
   ) assert.equal(fits(alias, device), want, `${alias} on ${device}`);
 });
 
-Deno.test("moduleName() treats - and _ as equal", () => {
+Deno.test("moduleName() replaces - with _", () => {
   assert.equal(moduleName("dm-mod"), "dm_mod");
 });

@@ -7,7 +7,7 @@ import { KubeError } from "./objects.ts";
 class LeaseServer {
   // deno-lint-ignore no-explicit-any
   lease: any;
-  away = false;
+  unreachable = false;
   #version = 0;
 
   put(spec: object): void {
@@ -16,7 +16,7 @@ class LeaseServer {
 
   get kube(): ElectionOptions["kube"] {
     const answer = <T>(work: () => T): Promise<T> =>
-      this.away ? Promise.reject(new Error("no route to host")) : Promise.resolve(work());
+      this.unreachable ? Promise.reject(new Error("no route to host")) : Promise.resolve(work());
     return {
       find: () => answer(() => structuredClone(this.lease)),
       create: (_type, _place, { spec }: never) => answer(() => this.put(spec) as never),
@@ -79,21 +79,21 @@ Deno.test("Election does not take a lease that is being renewed", async () => {
     if (++waits % 5 === 0) renew();
     if (waits === 100) over.abort();
   });
-  const said: string[] = [];
-  const log = (line: string) => void said.push(line);
+  const logged: string[] = [];
+  const log = (line: string) => void logged.push(line);
   const election = new Election({ ...NAMES, ...TIMES, kube: server.kube, log, clock });
   await election.hold(over.signal, () => assert.fail("it is held by another"));
-  assert.deepEqual(said, ['waiting for lease "lease", held by other']);
+  assert.deepEqual(logged, ['waiting for lease "lease", held by other']);
 });
 
-Deno.test("Election reports a lost lease in time, however long failing calls take", async () => {
+Deno.test("Election aborts the work before the lease expires when renewals time out", async () => {
   const server = new LeaseServer();
   const over = new AbortController();
   const clock = quickClock(() => {});
   let slow = false;
   const kube: ElectionOptions["kube"] = {
     ...server.kube,
-    // This call succeeds, the next one does not.
+    // `find` succeeds shortly before its timeout, and then `patch` times out.
     patch: async (_type, _place, _patch, { timeoutMs = 0 } = {}) => {
       await clock.sleep(timeoutMs, over.signal);
       throw new Error("timed out");
@@ -118,20 +118,20 @@ Deno.test("Election stops the work before another candidate can start, and resta
   const server = new LeaseServer();
   const over = new AbortController();
   const clock = quickClock(() => {});
-  const said: string[] = [];
-  const log = (line: string) => void said.push(line);
+  const logged: string[] = [];
+  const log = (line: string) => void logged.push(line);
   const election = new Election({ ...NAMES, ...TIMES, kube: server.kube, log, clock });
   let terms = 0;
   await election.hold(over.signal, async (held) => {
     if (++terms === 2) return over.abort();
     const renewedAt = Date.parse(server.lease.spec.renewTime);
-    server.away = true;
+    server.unreachable = true;
     await new Promise<void>((resolve) => held.addEventListener("abort", () => resolve()));
     assert.ok(clock.monotonic() - renewedAt < TIMES.durationMs);
-    server.away = false;
+    server.unreachable = false;
   });
   assert.equal(terms, 2);
-  assert.deepEqual(said, [
+  assert.deepEqual(logged, [
     ...[
       'acquired lease "lease"',
       "no route to host",

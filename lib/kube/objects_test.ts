@@ -12,20 +12,29 @@ const LABELS = { pool: "a", "node-role.kubernetes.io/control-plane": "" };
 
 for (
   const [what, selector, want] of [
-    ["every object with an empty selector", {}, true],
-    ["a label with this value", { matchLabels: { pool: "a" } }, true],
-    ["no label with another value", { matchLabels: { pool: "b" } }, false],
-    ["nothing when one of two labels differs", { matchLabels: { pool: "a", zone: "x" } }, false],
-    ["one of several values", one("pool", "In", ["b", "a"]), true],
-    ["no object without a label that needs one of several values", one("zone", "In", [""]), false],
-    ["an object without a label whose values are excluded", one("zone", "NotIn", ["x"]), true],
-    ["no excluded value", one("pool", "NotIn", ["a"]), false],
-    ["a label with any value", one("node-role.kubernetes.io/control-plane", "Exists"), true],
-    ["no object with a label that must be absent", one("pool", "DoesNotExist"), false],
-    ["an object without a label that must be absent", one("zone", "DoesNotExist"), true],
+    ["an empty selector", {}, true],
+    ["matchLabels with the same value", { matchLabels: { pool: "a" } }, true],
+    ["matchLabels with another value", { matchLabels: { pool: "b" } }, false],
+    [
+      "matchLabels when one of two labels is missing",
+      { matchLabels: { pool: "a", zone: "x" } },
+      false,
+    ],
+    ["In with the value of the label", one("pool", "In", ["b", "a"]), true],
+    ["In when the label is missing", one("zone", "In", [""]), false],
+    ["NotIn when the label is missing", one("zone", "NotIn", ["x"]), true],
+    ["NotIn with the value of the label", one("pool", "NotIn", ["a"]), false],
+    [
+      "Exists when the label is present",
+      one("node-role.kubernetes.io/control-plane", "Exists"),
+      true,
+    ],
+    ["DoesNotExist when the label is present", one("pool", "DoesNotExist"), false],
+    ["DoesNotExist when the label is missing", one("zone", "DoesNotExist"), true],
   ] as [string, LabelSelector, boolean][]
 ) {
-  Deno.test(`selects() matches ${what}`, () => assert.equal(selects(selector, LABELS), want));
+  Deno.test(`selects() returns ${want} for ${what}`, () =>
+    assert.equal(selects(selector, LABELS), want));
 }
 
 function one(key: string, operator: string, values?: string[]): object {
@@ -46,13 +55,13 @@ for (
     ["a b", undefined],
   ] as const
 ) {
-  Deno.test(`kubeUrl() parses "${endpoint}"`, () => {
+  Deno.test(`kubeUrl() ${want ? "parses" : "rejects"} "${endpoint}"`, () => {
     if (want) assert.equal(kubeUrl(endpoint), want);
     else assert.throws(() => kubeUrl(endpoint), /Cannot use Kubernetes endpoint/);
   });
 }
 
-Deno.test("objectPath() uses the default namespace for an object with an empty one", () => {
+Deno.test("objectPath() uses the default namespace when a namespaced object has none", () => {
   const path = "/api/v1/namespaces/default/pods/a";
   assert.equal(objectPath(TYPES.pods, { name: "a", namespace: "" }), path);
   assert.equal(objectPath(TYPES.pods, { name: "a" }), path);

@@ -12,7 +12,7 @@ import {
 const PEM = btoa("-----BEGIN X-----\n");
 
 /** Returns the kubeconfig that a node of cluster `name` creates. */
-function handedOut(name: string, server = "https://c:6443"): string {
+function nodeKubeconfig(name: string, server = "https://c:6443"): string {
   return `apiVersion: v1
 kind: Config
 clusters:
@@ -38,14 +38,18 @@ current-context: admin@${name}
 const always = (decision: NameConflictAction) => ({ onConflict: () => Promise.resolve(decision) });
 
 Deno.test("mergeKubeconfig() writes the added entries into an empty file", async () => {
-  const { text, renames, context } = await mergeKubeconfig("", handedOut("c"), always("rename"));
-  assert.deepEqual(parse(text), parse(handedOut("c")));
+  const { text, renames, context } = await mergeKubeconfig(
+    "",
+    nodeKubeconfig("c"),
+    always("rename"),
+  );
+  assert.deepEqual(parse(text), parse(nodeKubeconfig("c")));
   assert.deepEqual([renames, context], [[], "admin@c"]);
 });
 
-Deno.test("mergeKubeconfig() renames by index and updates references", async () => {
-  const mine = handedOut("c", "https://a:6443");
-  const first = await mergeKubeconfig(mine, handedOut("c"), always("rename"));
+Deno.test("mergeKubeconfig() appends a number to conflicting names and updates references", async () => {
+  const mine = nodeKubeconfig("c", "https://a:6443");
+  const first = await mergeKubeconfig(mine, nodeKubeconfig("c"), always("rename"));
   assert.deepEqual(first.renames, [
     { component: "cluster", from: "c", to: "c-1" },
     { component: "auth info", from: "admin@c", to: "admin@c-1" },
@@ -58,7 +62,7 @@ Deno.test("mergeKubeconfig() renames by index and updates references", async () 
     namespace: "default",
     user: "admin@c-1",
   });
-  const third = handedOut("c", "https://b:6443");
+  const third = nodeKubeconfig("c", "https://b:6443");
   const second = await mergeKubeconfig(first.text, third, always("rename"));
   assert.equal(second.context, "admin@c-2");
 });
@@ -76,7 +80,7 @@ Deno.test("mergeKubeconfig() updates the entries of the same cluster", async () 
     return { text, renames, context, contexts: found, others };
   };
   // Two clusters with the same name, each fetched again with a new certificate.
-  const [one, two] = [handedOut("c"), handedOut("c", "https://d:6443")];
+  const [one, two] = [nodeKubeconfig("c"), nodeKubeconfig("c", "https://d:6443")];
   const { text: both } = await mergeKubeconfig(one, two, always("rename"));
   const mine = both.replace("namespace: default", "namespace: mine # chosen");
   for (const [added, context, user] of [[one, "admin@c", 0], [two, "admin@c-1", 1]] as const) {
@@ -95,7 +99,7 @@ Deno.test("mergeKubeconfig() updates the entries of the same cluster", async () 
   const named = await names(one, one, "lab");
   assert.deepEqual([named.context, named.contexts], ["lab", ["admin@c", "lab"]]);
   assert.equal((await names(named.text, one, "lab")).text, named.text);
-  // A context that the user renamed is still that of the cluster.
+  // A context that the user renamed is still matched to its cluster.
   const renamed = one.replaceAll("- name: admin@c\n    context", "- name: home\n    context");
   assert.deepEqual((await names(renamed, one)).contexts, ["home"]);
 });
@@ -120,25 +124,25 @@ for (
       name: "Error",
       message: new RegExp(`^Cannot use the kubeconfig of the node: .*${where}`),
     };
-    const added = handedOut("c").replace(from, () => to);
+    const added = nodeKubeconfig("c").replace(from, () => to);
     assert.throws(() => checkedKubeconfig(added), refusal);
     await assert.rejects(mergeKubeconfig("", added, always("overwrite")), refusal);
   });
 }
 
 Deno.test("checkedKubeconfig() keeps everything that gives access to a cluster", () => {
-  assert.deepEqual(parse(checkedKubeconfig(handedOut("c"))), parse(handedOut("c")));
+  assert.deepEqual(parse(checkedKubeconfig(nodeKubeconfig("c"))), parse(nodeKubeconfig("c")));
 });
 
 Deno.test("mergeKubeconfig() overwrites entries in place if requested", async () => {
-  const base = handedOut("c").replace("contexts:", "# mine\ncontexts:");
+  const base = nodeKubeconfig("c").replace("contexts:", "# mine\ncontexts:");
   const { text, renames } = await mergeKubeconfig(
     base,
-    handedOut("c", "https://d:6443"),
+    nodeKubeconfig("c", "https://d:6443"),
     always("overwrite"),
   );
   assert.deepEqual(renames, []);
-  assert.deepEqual(parse(text), parse(handedOut("c", "https://d:6443")));
+  assert.deepEqual(parse(text), parse(nodeKubeconfig("c", "https://d:6443")));
   assert.match(text, /# mine/);
 });
 
@@ -154,7 +158,7 @@ users: null
 preferences: { colors: true }
 current-context: work
 `;
-  const { text } = await mergeKubeconfig(base, handedOut("c"), always("rename"));
+  const { text } = await mergeKubeconfig(base, nodeKubeconfig("c"), always("rename"));
   assert.ok(text.startsWith("# my clusters\n"));
   assert.match(text, /name: work # do not touch\n {4}cluster: \{ server: "https:\/\/work"/);
   assert.match(text, /preferences: \{ colors: true \}\ncurrent-context: admin@c\n/);
@@ -162,7 +166,7 @@ current-context: work
 });
 
 Deno.test("mergeKubeconfig() renames the context as requested", async () => {
-  const { text, context } = await mergeKubeconfig("", handedOut("c"), {
+  const { text, context } = await mergeKubeconfig("", nodeKubeconfig("c"), {
     ...always("rename"),
     contextName: "lab",
   });
@@ -170,9 +174,9 @@ Deno.test("mergeKubeconfig() renames the context as requested", async () => {
   assert.deepEqual(parse(text).contexts[0].context.user, "admin@c");
 });
 
-Deno.test("mergeKubeconfig() asks for each existing name", async () => {
+Deno.test("mergeKubeconfig() calls onConflict for each conflicting name", async () => {
   const asked: string[] = [];
-  await mergeKubeconfig(handedOut("c"), handedOut("c", "https://d:6443"), {
+  await mergeKubeconfig(nodeKubeconfig("c"), nodeKubeconfig("c", "https://d:6443"), {
     onConflict: (component, name) => {
       asked.push(`${component} ${name}`);
       return Promise.resolve("overwrite");
@@ -181,18 +185,23 @@ Deno.test("mergeKubeconfig() asks for each existing name", async () => {
   assert.deepEqual(asked, ["cluster c", "auth info admin@c", "context admin@c"]);
 });
 
-for (const [what, text] of [["a list", "- a\n"], ["no YAML", "a: [\n"], ["tabs", "a:\n\t- b\n"]]) {
+for (
+  const [what, text] of [["a list", "- a\n"], ["invalid YAML", "a: [\n"], ["tabs", "a:\n\t- b\n"]]
+) {
   Deno.test(`mergeKubeconfig() rejects ${what}`, async () => {
     const refusal = { name: "SyntaxError", message: /^Cannot read kubeconfig: / };
-    await assert.rejects(mergeKubeconfig(text ?? "", handedOut("c"), always("rename")), refusal);
+    await assert.rejects(
+      mergeKubeconfig(text ?? "", nodeKubeconfig("c"), always("rename")),
+      refusal,
+    );
   });
 }
 
 Deno.test("withoutContext() removes a context with the cluster and user that only it uses", async () => {
-  const other = handedOut("b", "https://d:6443");
-  const { text } = await mergeKubeconfig(handedOut("a"), other, always("rename"));
+  const other = nodeKubeconfig("b", "https://d:6443");
+  const { text } = await mergeKubeconfig(nodeKubeconfig("a"), other, always("rename"));
   assert.deepEqual(parse(withoutContext(text, "admin@b")), {
-    ...parse(handedOut("a")),
+    ...parse(nodeKubeconfig("a")),
     "current-context": "",
   });
   assert.equal(withoutContext(text, "nobody"), text);
@@ -200,18 +209,21 @@ Deno.test("withoutContext() removes a context with the cluster and user that onl
   assert.equal(parse(withoutContext(shared, "admin@b")).clusters.length, 2);
 });
 
-Deno.test("accessOf() returns the access of the current context and names missing parts", () => {
-  assert.deepEqual(accessOf(handedOut("c")), {
+Deno.test("accessOf() returns the URL and credentials of the current context, and names missing parts", () => {
+  assert.deepEqual(accessOf(nodeKubeconfig("c")), {
     url: "https://c:6443",
     ca: "-----BEGIN X-----\n",
     client: { crt: "-----BEGIN X-----\n", key: "-----BEGIN X-----\n" },
   });
   for (
     const [text, message] of [
-      [handedOut("c").replace(/current-context.*/, ""), /no current-context/],
-      [handedOut("c").replace("cluster: c", "cluster: d"), /no cluster "d"/],
-      [handedOut("c").replace(/client-key-data.*/, ""), /no client-key-data/],
-      [handedOut("c").replace(/client-key-data.*/, "client-key-data: eA=="), /not base64 of PEM/],
+      [nodeKubeconfig("c").replace(/current-context.*/, ""), /no current-context/],
+      [nodeKubeconfig("c").replace("cluster: c", "cluster: d"), /no cluster "d"/],
+      [nodeKubeconfig("c").replace(/client-key-data.*/, ""), /no client-key-data/],
+      [
+        nodeKubeconfig("c").replace(/client-key-data.*/, "client-key-data: eA=="),
+        /not base64 of PEM/,
+      ],
     ] as const
   ) assert.throws(() => accessOf(text), { message });
 });

@@ -17,10 +17,13 @@ import {
 } from "./volume.ts";
 
 const MIB = 1 << 20;
-/** Iterations for keys of tests. */
-const FEW = 1_000;
+/** A low PBKDF2 iteration count, so that the tests are fast. */
+const ITERATIONS = 1_000;
 const missing = await new Deno.Command("cryptsetup", { args: ["--version"], stdout: "null" })
-  .output().then(({ success }) => success ? "" : "1", () => "cryptsetup is not installed");
+  .output().then(
+    ({ success }) => success ? "" : "cryptsetup does not run",
+    () => "cryptsetup is not installed",
+  );
 
 function key(slot: number, text: string): Key {
   return { slot, passphrase: new TextEncoder().encode(text) };
@@ -62,7 +65,7 @@ const opens = (passphrase: string, file: string, ...more: string[]) =>
 test(
   "formatLuks() creates a volume that cryptsetup opens with each of its keys only",
   async (device, file) => {
-    await formatLuks(device, "EPHEMERAL", [key(0, "one"), key(3, "two")], FEW);
+    await formatLuks(device, "EPHEMERAL", [key(0, "one"), key(3, "two")], ITERATIONS);
     assert.equal(await cryptsetup("", "isLuks", "--type", "luks2", file), 0);
     assert.equal(await opens("one", file), 0);
     assert.equal(await opens("two", file, "--key-slot", "3"), 0);
@@ -72,7 +75,7 @@ test(
 );
 
 test(
-  "openLuks() opens a volume of cryptsetup and returns the same volume key",
+  "openLuks() opens a volume that cryptsetup created and returns the same volume key",
   async (device, file) => {
     const format = ["luksFormat", "--type", "luks2", "--pbkdf", "pbkdf2", "--label", "DATA"];
     const quick = ["--pbkdf-force-iterations", "1000", "-q"];
@@ -97,33 +100,33 @@ test(
   },
 );
 
-test("openLuks() names an unsupported key slot of cryptsetup", async (device, file) => {
+test("openLuks() names a key slot that uses the unsupported argon2id", async (device, file) => {
   const memory = ["--pbkdf-memory", "32", "--pbkdf-force-iterations", "4", "-q"];
   assert.equal(await cryptsetup("pass", "luksFormat", ...memory, file, "-"), 0);
   await assert.rejects(openLuks(device, [key(0, "pass")]), /not tried: slot 0 uses argon2id/);
 });
 
 test(
-  "syncKeys() replaces the keys, also for cryptsetup",
+  "syncKeys() replaces and removes keys, and cryptsetup accepts only the current ones",
   async (device, file) => {
-    await formatLuks(device, "EPHEMERAL", [key(0, "old"), key(1, "kept")], FEW);
+    await formatLuks(device, "EPHEMERAL", [key(0, "old"), key(1, "kept")], ITERATIONS);
     const open = await openLuks(device, [key(1, "kept")]);
-    await syncKeys(device, open, [key(0, "new"), key(1, "kept")], FEW);
+    await syncKeys(device, open, [key(0, "new"), key(1, "kept")], ITERATIONS);
     assert.deepEqual(
       [await opens("old", file), await opens("new", file), await opens("kept", file)],
       [2, 0, 0],
     );
     const again = await openLuks(device, [key(0, "new")]);
-    const { sequence } = await syncKeys(device, again, [key(0, "new"), key(1, "kept")], FEW);
+    const { sequence } = await syncKeys(device, again, [key(0, "new"), key(1, "kept")], ITERATIONS);
     assert.equal(sequence, again.header.sequence);
-    await syncKeys(device, again, [key(0, "new")], FEW);
+    await syncKeys(device, again, [key(0, "new")], ITERATIONS);
     assert.deepEqual([await opens("new", file), await opens("kept", file)], [0, 2]);
   },
 );
 
 Deno.test("markFormatted() records in both copies that the filesystem exists", async () => {
   const disk = memoryDisk(DATA_OFFSET);
-  const { header } = await formatLuks(disk, "EPHEMERAL", [key(0, "one")], FEW);
+  const { header } = await formatLuks(disk, "EPHEMERAL", [key(0, "one")], ITERATIONS);
   assert.ok(needsFilesystem(await readHeader(disk)));
   await markFormatted(disk, header);
   for (const place of [0, 16384]) {
@@ -137,7 +140,7 @@ Deno.test("markFormatted() records in both copies that the filesystem exists", a
 
 Deno.test("readHeader() finds a valid header after a power failure at any write", async () => {
   const disk = memoryDisk(DATA_OFFSET);
-  const { header } = await formatLuks(disk, "EPHEMERAL", [key(0, "one")], FEW);
+  const { header } = await formatLuks(disk, "EPHEMERAL", [key(0, "one")], ITERATIONS);
   const before = disk.bytes.slice();
   disk.writes.length = 0;
   await markFormatted(disk, header);
@@ -156,7 +159,7 @@ Deno.test("readHeader() finds a valid header after a power failure at any write"
 
 Deno.test("readHeader() uses the other copy when a sector is unreadable", async () => {
   const disk = memoryDisk(DATA_OFFSET);
-  await formatLuks(disk, "EPHEMERAL", [key(0, "one")], FEW);
+  await formatLuks(disk, "EPHEMERAL", [key(0, "one")], ITERATIONS);
   for (const bad of [0, 8192, 16384]) {
     const read = (offset: number, length: number) =>
       offset <= bad && offset + length > bad

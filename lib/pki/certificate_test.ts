@@ -4,13 +4,13 @@ import { covers, hoursMs, renewAt, sans, validity, validityWithin } from "./cert
 const NOW = new Date("2026-01-02T03:04:05.678Z");
 const at = (text: string): Date => new Date(`2026-01-${text}Z`);
 
-const LIVES: [string, number, Date, Date][] = [
+const LIFETIMES: [string, number, Date, Date][] = [
   ["a day", hoursMs(24), at("01T11:04:05"), at("03T03:04:05")],
   ["two minutes", 120_000, at("02T03:02:45"), at("02T03:06:05")],
   ["a week", hoursMs(168), at("01T03:04:05"), at("09T03:04:05")],
 ];
-for (const [name, lifetimeMs, notBefore, notAfter] of LIVES) {
-  Deno.test(`validity() of ${name} starts earlier, in whole seconds`, () => {
+for (const [name, lifetimeMs, notBefore, notAfter] of LIFETIMES) {
+  Deno.test(`validity() backdates the start of a lifetime of ${name}, in whole seconds`, () => {
     assert.deepEqual(validity(NOW, lifetimeMs), { notBefore, notAfter });
   });
 }

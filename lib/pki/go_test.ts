@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { createCsr, createKey, inspectCertificate, sans } from "./mod.ts";
-import { Folder, installed, run, world } from "./testing.ts";
+import { createTestCertificates, Folder, installed, run } from "./testing.ts";
 
 // Go programs such as talosctl 0.9 must be able to read these keys and certificates.
 const PROGRAM = `package main
@@ -72,7 +72,7 @@ Deno.test({
   ignore: !installed("go"),
   async fn() {
     await using dir = await Folder.make();
-    const { ca, server, client } = await world();
+    const { ca, server, client } = await createTestCertificates();
     const key = await createKey("ed25519");
     const stdin = JSON.stringify({
       CA: ca.crt,

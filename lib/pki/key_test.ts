@@ -48,7 +48,7 @@ Deno.test("privateKey() reads an Ed25519 key with either label, and tlsKey() wri
   assert.match(publicKeyPem(ours), /^-----BEGIN PUBLIC KEY-----\n/);
 });
 
-Deno.test("errors name the expected and the found PEM label", async () => {
+Deno.test("inspectCertificate(), privateKey() and readCsr() say what is wrong with a PEM text", async () => {
   const key = await createKey("ed25519");
   assert.throws(() => inspectCertificate(key), {
     name: "SyntaxError",
@@ -70,7 +70,7 @@ Deno.test("errors name the expected and the found PEM label", async () => {
   });
 });
 
-Deno.test("decodePem() reads a text once, however many blocks begin in it", () => {
+Deno.test("decodePem() finishes for 4 MiB of BEGIN lines without an END line", () => {
   // With a search for the end of each block, these 4 MiB would take minutes.
   const begin = "-----BEGIN CERTIFICATE REQUEST-----\n";
   assert.deepEqual(decodePem(begin.repeat((4 << 20) / begin.length)), []);

@@ -18,7 +18,14 @@ import {
   signCsr,
   tlsKey,
 } from "./mod.ts";
-import { acceptedByGo, acceptedByOpenssl, Folder, installed, run, world } from "./testing.ts";
+import {
+  acceptedByGo,
+  acceptedByOpenssl,
+  createTestCertificates,
+  Folder,
+  installed,
+  run,
+} from "./testing.ts";
 
 const ignore = !installed("openssl");
 const KINDS: KeyKind[] = ["ed25519", "ecdsa-p256", "rsa-4096"];
@@ -86,7 +93,7 @@ for (const kind of KINDS) {
 }
 
 Deno.test({
-  name: "signCsr() signs each type of key with each type of CA",
+  name: "signCsr() signs Ed25519 and ECDSA keys with each type of CA",
   ignore,
   async fn() {
     await using dir = await Folder.make();
@@ -116,11 +123,12 @@ Deno.test({
 });
 
 Deno.test({
-  name: "readCsr() reads requests of openssl with P-384 and RSA keys, and signCsr() signs them",
+  name:
+    "readCsr() reads openssl requests with Ed25519, P-256, P-384 and RSA keys, and signCsr() signs them",
   ignore,
   async fn() {
     await using dir = await Folder.make();
-    const { ca } = await world();
+    const { ca } = await createTestCertificates();
     const caFile = await dir.put("ca.crt", ca.crt);
     for (const algorithm of ["ED25519", "EC:P-256", "EC:P-384", "RSA:2048"]) {
       const [name = "", detail] = algorithm.split(":");
@@ -148,7 +156,7 @@ Deno.test({
 });
 
 Deno.test({
-  name: "issueLeaf() signs with a CA and key file of openssl",
+  name: "issueLeaf() signs with a CA certificate and key that openssl created",
   ignore,
   async fn() {
     await using dir = await Folder.make();
@@ -254,7 +262,7 @@ Deno.test({
     // Go and OpenSSL encode names in different ways, and Go compares them byte by byte.
     const args = ["-key", file, "-subj", "/O=etcd", "-days", "1", "-utf8"];
     const ca = { crt: await openssl(["req", "-x509", "-new", ...args]), key };
-    // Not NOW: the certificate of OpenSSL can be newer.
+    // NOW may be before the start of the certificate that OpenSSL has just created.
     const now = new Date();
     const next = { crt: await renewCa(ca, now), key };
     const hosts = ["10.5.0.2"];

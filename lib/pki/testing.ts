@@ -65,7 +65,7 @@ export class Folder implements AsyncDisposable {
  * Creates a cluster's CA, a server certificate for loopback and an administrator's client
  * certificate.
  */
-export async function world(
+export async function createTestCertificates(
   now = new Date(),
 ): Promise<{ ca: PemPair; server: PemPair; client: PemPair }> {
   const ca = await createCa({ kind: "ed25519", subject: { organization: ["talos"] }, now });
@@ -90,7 +90,7 @@ export async function world(
   };
 }
 
-/** Asks whether a TLS client accepts a server's certificate for each of some hosts. */
+/** A server certificate, a client's trust store, and the hosts to verify the certificate for. */
 export interface ServerCheck {
   /** The certificate that the server presents. */
   readonly crt: string;
@@ -142,7 +142,7 @@ func main() {
 }
 `;
 
-/** For each check the hosts for which a client written in Go accepts the certificate. */
+/** Returns, for each check, the hosts for which a client written in Go accepts the certificate. */
 export async function acceptedByGo(checks: readonly ServerCheck[]): Promise<string[][]> {
   await using dir = await Folder.make();
   const program = await dir.put("main.go", GO_CLIENT);
@@ -152,7 +152,7 @@ export async function acceptedByGo(checks: readonly ServerCheck[]): Promise<stri
   return JSON.parse(ran.stdout);
 }
 
-/** For each check the hosts for which a client that uses OpenSSL accepts the certificate. */
+/** Returns, for each check, the hosts for which a client that uses OpenSSL accepts the certificate. */
 export async function acceptedByOpenssl(checks: readonly ServerCheck[]): Promise<string[][]> {
   await using dir = await Folder.make();
   const files = await Promise.all(checks.map(({ crt }, i) => dir.put(`${i}.pem`, crt)));

@@ -13,9 +13,9 @@ import {
   sans,
   tlsKey,
 } from "./mod.ts";
-import { world } from "./testing.ts";
+import { createTestCertificates } from "./testing.ts";
 
-/** Returns the word that the server sent, or the error of the handshake. */
+/** Returns the text that the server sent, or the error of the handshake. */
 async function handshake(
   server: PemPair,
   trusted: string,
@@ -55,12 +55,12 @@ async function handshake(
 }
 
 Deno.test("issueServerLeaf() and issueClientLeaf() create certificates for mutual TLS 1.3", async () => {
-  const { ca, server, client } = await world();
+  const { ca, server, client } = await createTestCertificates();
   assert.equal(await handshake(server, ca.crt, { ca: ca.crt, pair: client }), "TLSv1.3 hello");
 });
 
-Deno.test("a server rejects a missing, expired, premature or unknown client certificate", async () => {
-  const { ca, server, client } = await world();
+Deno.test("mutual TLS fails for a missing, expired, not yet valid, server-only or untrusted certificate", async () => {
+  const { ca, server, client } = await createTestCertificates();
   const now = new Date();
   const other = await createCa({ kind: "ed25519", subject: { organization: ["talos"] }, now });
   const lifetimeMs = hoursMs(1);
@@ -88,8 +88,8 @@ Deno.test("a server rejects a missing, expired, premature or unknown client cert
   }
 });
 
-Deno.test("issueIntermediate() makes a server certificate valid under both CAs, but no client certificate", async () => {
-  const { ca, client } = await world();
+Deno.test("issueIntermediate() cross-signs a certificate that is valid under both CAs for servers, but not for clients", async () => {
+  const { ca, client } = await createTestCertificates();
   const now = new Date();
   const lifetimeMs = hoursMs(1);
   const key = await createKey("ecdsa-p256");
@@ -110,7 +110,7 @@ Deno.test("issueIntermediate() makes a server certificate valid under both CAs, 
       const caller = { ca: known.crt, pair: client };
       assert.equal(await handshake(server, ca.crt, caller), "TLSv1.3 hello");
     }
-    // The same certificate allows both usages, the intermediate above it only one.
+    // The leaf allows serverAuth and clientAuth, but its intermediate allows only serverAuth.
     assert.notEqual(
       await handshake(server, other.crt, { ca: ca.crt, pair: server }),
       "TLSv1.3 hello",

@@ -19,7 +19,7 @@ import {
   signCsr,
   verifyCertificate,
 } from "./mod.ts";
-import { world } from "./testing.ts";
+import { createTestCertificates } from "./testing.ts";
 import { signer } from "./key.ts";
 import { x509 } from "./certificate.ts";
 
@@ -27,16 +27,16 @@ const NOW = new Date("2026-01-02T03:04:05Z");
 const later = (hours: number): Date => new Date(NOW.getTime() + hoursMs(hours));
 
 Deno.test("verifyCertificate() accepts a certificate of one of several CAs", async () => {
-  const { ca, server } = await world(NOW);
-  const other = await world(NOW);
-  const demand = { crt: server.crt, ca: other.ca.crt + ca.crt, now: NOW };
-  await verifyCertificate({ ...demand, usage: "serverAuth", host: "127.0.0.1" });
-  await verifyCertificate({ ...demand, usage: "clientAuth", host: "node-a" });
+  const { ca, server } = await createTestCertificates(NOW);
+  const other = await createTestCertificates(NOW);
+  const requirements = { crt: server.crt, ca: other.ca.crt + ca.crt, now: NOW };
+  await verifyCertificate({ ...requirements, usage: "serverAuth", host: "127.0.0.1" });
+  await verifyCertificate({ ...requirements, usage: "clientAuth", host: "node-a" });
 });
 
 Deno.test("verifyCertificate() reports why it rejects a certificate", async () => {
-  const { ca, server, client } = await world(NOW);
-  const other = await world(NOW);
+  const { ca, server, client } = await createTestCertificates(NOW);
+  const other = await createTestCertificates(NOW);
   const { keys, signature } = await signer(server.key);
   const child = await x509.X509CertificateGenerator.create({
     issuer: "CN=node-a",
@@ -61,8 +61,8 @@ Deno.test("verifyCertificate() reports why it rejects a certificate", async () =
     ["usage", { ...good, usage: "serverAuth" }, /it is for clientAuth, not for serverAuth/],
     ["name", { ...good, host: "10.0.0.9" }, /it is valid for 127\.0\.0\.1, not for "10\.0\.0\.9"/],
   ];
-  for (const [fault, demand, message] of cases) {
-    await assert.rejects(verifyCertificate(demand), (error) => {
+  for (const [fault, requirements, message] of cases) {
+    await assert.rejects(verifyCertificate(requirements), (error) => {
       assert.ok(error instanceof CertificateError);
       assert.equal(error.fault, fault);
       assert.match(error.message, message);
@@ -73,15 +73,15 @@ Deno.test("verifyCertificate() reports why it rejects a certificate", async () =
 
 for (const hours of [-12, 14]) {
   Deno.test(`certificates work between two machines whose clocks differ by ${hours} hours`, async () => {
-    const { ca, client } = await world(NOW);
+    const { ca, client } = await createTestCertificates(NOW);
     const server = await issueServerLeaf({ ca, now: later(hours), lifetimeMs: hoursMs(24) });
     await verifyCertificate({ crt: client.crt, ca: ca.crt, now: later(hours) });
     await verifyCertificate({ crt: server.crt, ca: ca.crt, now: NOW });
   });
 }
 
-Deno.test("issueLeaf() rejects a certificate that is not a CA's and a wrong CA key", async () => {
-  const { ca, server, client } = await world(NOW);
+Deno.test("issueClientLeaf() rejects an issuer that is not a CA, and a wrong CA key", async () => {
+  const { ca, server, client } = await createTestCertificates(NOW);
   const request = { now: NOW, lifetimeMs: hoursMs(1) };
   await assert.rejects(issueClientLeaf({ ...request, ca: server }), {
     message: 'Cannot sign with "CN=node-a": its certificate is not a CA',
@@ -93,7 +93,7 @@ Deno.test("issueLeaf() rejects a certificate that is not a CA's and a wrong CA k
   assert.equal(keyMatches(ca.crt, client.key), false);
 });
 
-Deno.test("issueLeaf() limits the validity to that of the CA", async () => {
+Deno.test("issueClientLeaf() limits the validity to that of the CA", async () => {
   const ca = await createCa({
     kind: "ecdsa-p256",
     subject: { commonName: "front-proxy" },
@@ -113,7 +113,7 @@ Deno.test("issueLeaf() limits the validity to that of the CA", async () => {
 });
 
 Deno.test("inspectCertificate() returns names, usage, validity, type and fingerprint", async () => {
-  const { ca, server } = await world(NOW);
+  const { ca, server } = await createTestCertificates(NOW);
   const info = inspectCertificate(server.crt);
   assert.deepEqual(info.subject, { commonName: "node-a" });
   assert.deepEqual(info.issuer, { organization: ["talos"] });
@@ -134,7 +134,7 @@ Deno.test("inspectCertificate() reads dates after 2049, which have another encod
 });
 
 Deno.test("signCsr() lets the issuer replace names and subject", async () => {
-  const { ca } = await world(NOW);
+  const { ca } = await createTestCertificates(NOW);
   const key = await createKey("ed25519");
   const subject = { commonName: "root", organization: ["os:admin"] };
   const csr = await createCsr({ key, subject, sans: sans(["evil.example"]) });
@@ -199,7 +199,7 @@ Deno.test("readCsr() rejects a request with several lists of extensions", async 
 });
 
 Deno.test("issueLeaf() uses a different serial number for every certificate", async () => {
-  const { ca } = await world(NOW);
+  const { ca } = await createTestCertificates(NOW);
   const request = { ca, kind: "ed25519", usages: ["clientAuth"], now: NOW } as const;
   const serials = new Set<string>();
   for (let i = 0; i < 20; i++) {
@@ -211,8 +211,8 @@ Deno.test("issueLeaf() uses a different serial number for every certificate", as
   assert.equal(serials.size, 20);
 });
 
-Deno.test("inspectCertificate() parses the same text once, and forgets old ones", async () => {
-  const { ca, server } = await world(NOW);
+Deno.test("inspectCertificate() caches its result by text, and evicts old entries", async () => {
+  const { ca, server } = await createTestCertificates(NOW);
   const first = inspectCertificate(server.crt);
   assert.equal(inspectCertificate(server.crt), first);
   // Leading text does not change the certificate, but makes it another text.

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { managerManifests } from "./manifests.ts";
 
-Deno.test("managerManifests() runs the program only on control planes, because its Secret controls all nodes", () => {
+Deno.test("managerManifests() schedules the pool manager only on control planes, because its Secret gives access to all nodes", () => {
   const deployment = managerManifests({ image: "example" }).find(({ kind }) =>
     kind === "Deployment"
   );

@@ -93,7 +93,7 @@ Deno.test("parseStat() converts ticks to seconds and returns every interrupt", l
   assert.ok(Number(own.bootTime) < Date.now() / 1000);
 });
 
-Deno.test("parseDiskstats() parses 11, 15 and 17 counters, and totalDiskstats() adds them", () => {
+Deno.test("parseDiskstats() parses lines with 11 and 17 counters, and totalDiskstats() adds them", () => {
   const devices = parseDiskstats(
     " 254       0 vda 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17\n" +
       "   8       0 sda 1 1 1 1 1 1 1 1 1 1 1\n garbled line\n",
@@ -128,21 +128,28 @@ Deno.test("parseMounts() decodes escaped blanks and finds the root filesystem", 
   assert.ok(parseMounts(proc("mounts")).some((mount) => mount.target === "/"));
 });
 
-Deno.test("mountOf() returns the last one of the longest matching mounts", linux, () => {
-  const mounts = parseMountinfo(
-    "22 1 253:0 / / ro - squashfs /dev/dm-0 ro\n" +
-      "23 22 0:21 / /proc rw,nosuid shared:1 - proc proc rw\n" +
-      "24 22 0:22 / /a\\040b rw - tmpfs tmpfs rw\n" +
-      "25 22 0:21 /1/net /a\\040b rw master:1 propagate_from:2 - proc proc rw\ngarbled - x\n",
-  );
-  assert.equal(mounts.length, 4);
-  assert.equal(mountOf("/etc/hosts", mounts)?.type, "squashfs");
-  assert.equal(mountOf("/proc/kmsg", mounts)?.type, "proc");
-  assert.equal(mountOf("/procedure", mounts)?.type, "squashfs");
-  assert.deepEqual(mountOf("/a b/x", mounts), { root: "/1/net", target: "/a b", type: "proc" });
-  assert.equal(mountOf("/", []), undefined);
-  assert.equal(mountOf("/proc/self/status", parseMountinfo(proc("self/mountinfo")))?.type, "proc");
-});
+Deno.test(
+  "mountOf() returns the mount with the longest matching target, and the last one on a tie",
+  linux,
+  () => {
+    const mounts = parseMountinfo(
+      "22 1 253:0 / / ro - squashfs /dev/dm-0 ro\n" +
+        "23 22 0:21 / /proc rw,nosuid shared:1 - proc proc rw\n" +
+        "24 22 0:22 / /a\\040b rw - tmpfs tmpfs rw\n" +
+        "25 22 0:21 /1/net /a\\040b rw master:1 propagate_from:2 - proc proc rw\ngarbled - x\n",
+    );
+    assert.equal(mounts.length, 4);
+    assert.equal(mountOf("/etc/hosts", mounts)?.type, "squashfs");
+    assert.equal(mountOf("/proc/kmsg", mounts)?.type, "proc");
+    assert.equal(mountOf("/procedure", mounts)?.type, "squashfs");
+    assert.deepEqual(mountOf("/a b/x", mounts), { root: "/1/net", target: "/a b", type: "proc" });
+    assert.equal(mountOf("/", []), undefined);
+    assert.equal(
+      mountOf("/proc/self/status", parseMountinfo(proc("self/mountinfo")))?.type,
+      "proc",
+    );
+  },
+);
 
 Deno.test(
   "parseProcessStat() accepts a command that looks like the rest of the line",

@@ -20,7 +20,7 @@ const EXCEPTIONS: readonly [no_proxy: string, url: string, direct: boolean][] = 
   ["", "https://127.0.0.7", true],
 ];
 for (const [no_proxy, url, direct] of EXCEPTIONS) {
-  Deno.test(`proxyFor() of ${url} is ${direct ? "none" : "set"} with no_proxy="${no_proxy}"`, () => {
+  Deno.test(`proxyFor() returns ${direct ? "no" : "the"} proxy for ${url} with no_proxy="${no_proxy}"`, () => {
     const env = { https_proxy: "proxy:3128", no_proxy };
     assert.equal(proxyFor(new URL(url), env), direct ? undefined : "http://proxy:3128");
   });

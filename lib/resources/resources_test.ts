@@ -23,7 +23,7 @@ import {
   StaticPodStatus,
 } from "./mod.ts";
 
-/** The kinds of Talos 0.9: type, display type, default namespace, aliases, columns. */
+/** The kinds that a node serves: type, display type, default namespace, aliases, columns. */
 const CONTRACT: readonly (readonly [string, string, string, string, string])[] = [
   ["Namespaces.meta.cosi.dev", "Namespace", "meta", "ns", ""],
   ["ResourceDefinitions.meta.cosi.dev", "ResourceDefinition", "meta", "rd rds", ""],
@@ -121,13 +121,13 @@ const CONTRACT: readonly (readonly [string, string, string, string, string])[] =
   ["NodeAddresses.net.talos.dev", "NodeAddress", "network", "", "Addresses"],
 ];
 
-Deno.test("NODE_DEFINITIONS contains exactly the kinds of 0.9 and the listed later ones", () => {
+Deno.test("NODE_DEFINITIONS contains exactly the expected kinds", () => {
   const types = NODE_DEFINITIONS.map(({ type }) => type).sort();
   assert.deepEqual(types, CONTRACT.map(([type]) => type).sort());
 });
 
 for (const [type, display, namespace, short, columns] of CONTRACT) {
-  Deno.test(`${display} has the names, namespace and columns of 0.9`, () => {
+  Deno.test(`${display} has the expected names, namespace and columns`, () => {
     const definition = NODE_DEFINITIONS.find((known) => known.type === type)!;
     assert.equal(displayType(definition), display);
     assert.equal(definition.namespace, namespace);
@@ -190,14 +190,14 @@ for (const definition of NODE_DEFINITIONS) {
   });
 }
 
-Deno.test("Catalog resolves no other name", () => {
+Deno.test("Catalog does not resolve unknown names or properties of Object", () => {
   for (const name of ["", "pods", "services.v1alpha2", "constructor", "__proto__"]) {
     assert.deepEqual(nodeCatalog().resolve(name), { kind: "unknown" });
   }
   assert.equal(nodeCatalog().hasNamespace("toString"), false);
 });
 
-Deno.test("Catalog accepts new kinds with their own aliases without changing existing ones", () => {
+Deno.test("Catalog gets no new ambiguous name from a kind with initials: false", () => {
   const later = define({
     type: "StatusPages.kubernetes.talos.dev",
     namespace: "controlplane",
@@ -246,7 +246,7 @@ Deno.test("specYaml() of MachineConfig returns the submitted text", () => {
   assert.equal(specYaml(MachineConfig, { text, config: {} }), text);
 });
 
-Deno.test("specYaml() formats a scalar, keys and a shared object", () => {
+Deno.test("specYaml() formats a scalar, and encodes certificates and keys as base64", () => {
   assert.equal(specYaml(MachineType, "controlplane"), "controlplane\n");
   const pair = { crt: "CERT", key: "KEY" };
   assert.equal(
@@ -274,7 +274,7 @@ Deno.test("specYaml() formats a scalar, keys and a shared object", () => {
   assert.equal(specYaml(Service, undefined), "");
 });
 
-Deno.test("specYaml() of the system manifests uses the field name of 0.9 for the server", () => {
+Deno.test("KubernetesControlPlaneConfig.view() renames the field server to string, as Talos 0.9 does", () => {
   const view = KubernetesControlPlaneConfig.view({ server: "https://x:6443" } as never);
   assert.deepEqual(view, { string: "https://x:6443" });
 });

@@ -50,9 +50,9 @@ Deno.test("revokePermissions() permanently revokes permissions, also of a proces
 });
 
 Deno.test("revokePermissions() throws if a permission is still granted", async () => {
-  const stubborn = { revoke: () => Promise.resolve({ state: "granted" }) };
+  const alwaysGranted = { revoke: () => Promise.resolve({ state: "granted" }) };
   await assert.rejects(
-    revokePermissions(stubborn, ["run"]),
+    revokePermissions(alwaysGranted, ["run"]),
     /Cannot revoke permission "run": it is still granted/,
   );
 });

@@ -15,7 +15,7 @@ function lateLine(ms: number, withHeaders: boolean): Deno.HttpServer<Deno.NetAdd
   });
 }
 
-Deno.test("SecureHttp.lines() waits for the first line as long as for any other", async () => {
+Deno.test("SecureHttp.lines() applies idleMs, not timeoutMs, to the first line after the headers", async () => {
   await using server = lateLine(4_000, true);
   using http = new SecureHttp({ url: `http://127.0.0.1:${server.addr.port}` });
   const lines = await Array.fromAsync(http.lines("GET", "/", { timeoutMs: 2_000, idleMs: 60_000 }));
@@ -76,7 +76,7 @@ Deno.test("SecureHttp sends the current token with each call", async () => {
   assert.equal(await http.text("GET", "/"), "Bearer token-2");
 });
 
-Deno.test("SecureHttp.json() refuses a response that needs far more memory than its text", async () => {
+Deno.test("SecureHttp.json() refuses a response with more than 1,000,000 objects", async () => {
   const pods = (secrets: number) => `{"items":[{"imagePullSecrets":[${"{},".repeat(secrets)}{}]}]}`;
   await using server = Deno.serve(
     { hostname: "127.0.0.1", port: 0, onListen: () => {} },

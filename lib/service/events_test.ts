@@ -31,7 +31,7 @@ async function backlog(ring: EventRing, position: Parameters<EventRing["watch"]>
 
 const range = (from: number, to: number) => Array.from({ length: to - from }, (_, i) => from + i);
 
-Deno.test("EventRing.watch() starts at the first position that is set", async () => {
+Deno.test("EventRing.watch() starts at tailEvents, else at tailId, else at tailSeconds", async () => {
   const clock = new FakeClock();
   const ring = new EventRing({ clock });
   publish(ring, 0, 20);
@@ -61,7 +61,7 @@ Deno.test("EventRing.watch() throws to a reader that fell behind instead of skip
   const over = new AbortController();
   const watch = ring.watch({ tailEvents: -1 }, over.signal);
   publish(ring, 0, 1);
-  // The generator starts at its first next() call, so read one event.
+  // Read one event, so that the error can name the last event that was read.
   const first = await watch.next();
   assert.ok(!first.done);
   publish(ring, 1, 1_001);

@@ -74,7 +74,7 @@ Deno.test("LogBuffer.follow() yields the tail, then each new line, until its sig
   assert.deepEqual(seen, ["line 3\nline 4\n", "new\n", "newer\n"]);
 });
 
-Deno.test("LogBuffer.follow() reports the missed bytes to an overtaken reader, then continues", async () => {
+Deno.test("LogBuffer.follow() reports the missed bytes to a reader that fell behind, then continues", async () => {
   const buffer = new LogBuffer();
   const over = new AbortController();
   const reader = buffer.follow(over.signal);

@@ -8,13 +8,13 @@ import { MAX_STATE_EVENTS } from "./supervisor.ts";
 import { inProcess, type Service, SkipService } from "./service.ts";
 import { FakeClock, settle } from "./testing.ts";
 
-function world(options: ServiceManagerOptions = {}) {
+function setup(options: ServiceManagerOptions = {}) {
   const clock = new FakeClock();
   return { clock, manager: new ServiceManager({ clock, ...options }) };
 }
 
 /** A service that runs until stopped and records its start and end. */
-function steady(id: string, trace: string[] = [], more: Partial<Service> = {}): Service {
+function longRunning(id: string, trace: string[] = [], more: Partial<Service> = {}): Service {
   return {
     id,
     run: inProcess(async (signal) => {
@@ -31,12 +31,12 @@ function states(manager: ServiceManager, id: string): string[] {
 }
 
 Deno.test("ServiceManager starts dependencies first and stops them last", async () => {
-  const { manager } = world();
+  const { manager } = setup();
   const trace: string[] = [];
   manager.load(
-    steady("apid", trace, { dependsOn: ["networkd"] }),
-    steady("networkd", trace, { dependsOn: ["machined"] }),
-    steady("machined", trace),
+    longRunning("apid", trace, { dependsOn: ["networkd"] }),
+    longRunning("networkd", trace, { dependsOn: ["machined"] }),
+    longRunning("machined", trace),
   );
   manager.start();
   await manager.waitUp(["apid", "networkd", "machined"]);
@@ -45,8 +45,8 @@ Deno.test("ServiceManager starts dependencies first and stops them last", async 
 });
 
 Deno.test("ServiceManager.stop() stops a service and its dependents only", async () => {
-  const { manager } = world();
-  manager.load(steady("a"), steady("b", [], { dependsOn: ["a"] }), steady("c"));
+  const { manager } = setup();
+  manager.load(longRunning("a"), longRunning("b", [], { dependsOn: ["a"] }), longRunning("c"));
   manager.start();
   await manager.waitUp(["a", "b", "c"]);
   await manager.stop("a");
@@ -56,8 +56,8 @@ Deno.test("ServiceManager.stop() stops a service and its dependents only", async
 
 Deno.test("ServiceManager emits stopping, finished, waiting, preparing, running on restart", async () => {
   const events = new EventRing();
-  const { manager } = world({ events });
-  manager.load(steady("a"), steady("timed", [], { dependsOn: ["a"] }));
+  const { manager } = setup({ events });
+  manager.load(longRunning("a"), longRunning("timed", [], { dependsOn: ["a"] }));
   manager.start();
   await manager.waitUp(["timed"]);
   const over = new AbortController();
@@ -77,15 +77,15 @@ Deno.test("ServiceManager emits stopping, finished, waiting, preparing, running 
   await manager.stop();
 });
 
-/** A service whose nth start throws after `lives[n]` milliseconds, or at once. */
-function crashing(clock: FakeClock, lives: readonly number[] = []) {
+/** A service whose nth start throws after `uptimesMs[n]` milliseconds, or at once. */
+function crashing(clock: FakeClock, uptimesMs: readonly number[] = []) {
   const startsMs: number[] = [];
   const origin = clock.monotonic();
   const service: Service = {
     id: "crashing",
     run: inProcess(async (signal) => {
       startsMs.push(clock.monotonic() - origin);
-      await clock.sleep(lives[startsMs.length - 1] ?? 0, signal);
+      await clock.sleep(uptimesMs[startsMs.length - 1] ?? 0, signal);
       throw new Error(`crash ${startsMs.length}`);
     }),
   };
@@ -93,9 +93,9 @@ function crashing(clock: FakeClock, lives: readonly number[] = []) {
 }
 
 Deno.test("ServiceManager doubles the delay before each restart of a failing service", async () => {
-  const { manager, clock } = world();
+  const { manager, clock } = setup();
   const { service, startsMs } = crashing(clock);
-  manager.load(service, steady("calm"));
+  manager.load(service, longRunning("calm"));
   manager.start();
   await clock.advance(800_000);
   assert.deepEqual(startsMs.map((ms) => ms / 1000), [0, 5, 15, 35, 75, 155, 315, 475, 635, 795]);
@@ -110,7 +110,7 @@ Deno.test("ServiceManager doubles the delay before each restart of a failing ser
 });
 
 Deno.test("ServiceManager restarts after 5 s again when the service was healthy for a minute", async () => {
-  const { manager, clock } = world();
+  const { manager, clock } = setup();
   const { service, startsMs } = crashing(clock, [0, 0, 59_000, 60_000]);
   manager.load(service);
   manager.start();
@@ -121,7 +121,7 @@ Deno.test("ServiceManager restarts after 5 s again when the service was healthy 
 });
 
 Deno.test("ServiceManager keeps the longer delay when a running service never becomes healthy", async () => {
-  const { manager, clock } = world();
+  const { manager, clock } = setup();
   const { service, startsMs } = crashing(clock, [100_000, 100_000, 100_000]);
   const check = () => Promise.reject(new Error("not ready"));
   manager.load({ ...service, health: { check } });
@@ -132,10 +132,10 @@ Deno.test("ServiceManager keeps the longer delay when a running service never be
 });
 
 Deno.test("ServiceManager.retryFailed() restarts only services that wait after a failure", async () => {
-  const { manager, clock } = world();
+  const { manager, clock } = setup();
   const { service, startsMs } = crashing(clock);
   const trace: string[] = [];
-  manager.load(service, steady("calm", trace));
+  manager.load(service, longRunning("calm", trace));
   manager.start();
   await clock.advance(80_000);
   assert.equal(startsMs.length, 5);
@@ -147,7 +147,7 @@ Deno.test("ServiceManager.retryFailed() restarts only services that wait after a
 });
 
 Deno.test("ServiceManager.restart() does not report the stopping service as up", async () => {
-  const { manager } = world();
+  const { manager } = setup();
   const ready = Promise.withResolvers<void>();
   let starts = 0;
   manager.load({
@@ -166,7 +166,7 @@ Deno.test("ServiceManager.restart() does not report the stopping service as up",
 });
 
 Deno.test("ServiceManager reports what a service waits for before it starts, each message once", async () => {
-  const { manager } = world();
+  const { manager } = setup();
   manager.load({
     id: "etcd",
     async prepare(_signal, { preparing }) {
@@ -195,8 +195,8 @@ Deno.test("ServiceManager reports what a service waits for before it starts, eac
   assert.ok(!events?.includes("Preparing: too late"));
 });
 
-Deno.test("ServiceManager.restart() starts a service again that stops after the limit", async () => {
-  const { clock, manager } = world();
+Deno.test("ServiceManager.restart() rejects after the stop timeout, and starts the service once it has stopped", async () => {
+  const { clock, manager } = setup();
   const ended = Promise.withResolvers<void>();
   let starts = 0;
   const run = inProcess(async (signal) => {
@@ -218,9 +218,9 @@ Deno.test("ServiceManager.restart() starts a service again that stops after the 
 });
 
 Deno.test("ServiceManager.stop() during a restart leaves the service stopped", async () => {
-  const { manager } = world();
+  const { manager } = setup();
   const trace: string[] = [];
-  manager.load(steady("a", trace));
+  manager.load(longRunning("a", trace));
   manager.start();
   await manager.waitUp(["a"]);
   await Promise.all([manager.restart("a"), manager.stop()]);
@@ -230,11 +230,11 @@ Deno.test("ServiceManager.stop() during a restart leaves the service stopped", a
 });
 
 Deno.test("ServiceManager leaves a service with restart: never Failed or Finished", async () => {
-  const { manager } = world();
+  const { manager } = setup();
   manager.load(
     { id: "bad", restart: "never", run: () => Promise.reject(new Error("no disk")) },
     { id: "good", restart: "never", run: inProcess(() => Promise.resolve()) },
-    steady("after", [], { dependsOn: ["good"] }),
+    longRunning("after", [], { dependsOn: ["good"] }),
   );
   manager.start();
   await manager.waitUp(["after"]);
@@ -248,10 +248,10 @@ Deno.test("ServiceManager leaves a service with restart: never Failed or Finishe
 });
 
 Deno.test("ServiceManager treats a skipped service as up and does not retry it", async () => {
-  const { manager, clock } = world();
+  const { manager, clock } = setup();
   let tries = 0;
   manager.load({
-    ...steady("udevd"),
+    ...longRunning("udevd"),
     prepare: () => {
       tries++;
       return Promise.reject(new SkipService("not in a container"));
@@ -265,20 +265,20 @@ Deno.test("ServiceManager treats a skipped service as up and does not retry it",
 });
 
 Deno.test("ServiceManager reports a service as up after its first successful health check", async () => {
-  const { manager, clock } = world();
+  const { manager, clock } = setup();
   let healthy = false;
   const check = () => healthy ? Promise.resolve() : Promise.reject(new Error("refused"));
-  manager.load(steady("apid", [], { health: { check } }));
+  manager.load(longRunning("apid", [], { health: { check } }));
   manager.start();
   await settle();
   assert.equal(manager.status("apid")?.state, "Running");
   assert.equal(manager.status("apid")?.health.unknown, true);
   await clock.advance(1_000);
-  assert.deepEqual(pick(manager), { unknown: false, healthy: false, lastMessage: "refused" });
+  assert.deepEqual(apidHealth(manager), { unknown: false, healthy: false, lastMessage: "refused" });
   assert.equal(manager.status("apid")?.up, false);
   healthy = true;
   await clock.advance(5_000);
-  assert.deepEqual(pick(manager), { unknown: false, healthy: true, lastMessage: "" });
+  assert.deepEqual(apidHealth(manager), { unknown: false, healthy: true, lastMessage: "" });
   assert.equal(manager.status("apid")?.up, true);
   assert.deepEqual(
     manager.status("apid")?.events.slice(-2).map((event) => event.message),
@@ -288,15 +288,15 @@ Deno.test("ServiceManager reports a service as up after its first successful hea
   assert.equal(manager.status("apid")?.health.unknown, true);
 });
 
-Deno.test("ServiceManager reports no logins in states, health and logs", async () => {
+Deno.test("ServiceManager removes credentials of URLs from states, health messages and logs", async () => {
   const lines: string[] = [];
-  const { manager, clock } = world({ log: (line) => void lines.push(line) });
+  const { manager, clock } = setup({ log: (line) => void lines.push(line) });
   const fault = 'Cannot get "https://me:word@a.test/b?token=abc"';
   manager.load(
-    steady("a", [], {
+    longRunning("a", [], {
       prepare: () => Promise.reject(new Error(fault)),
     }),
-    steady("b", [], {
+    longRunning("b", [], {
       health: { check: () => Promise.reject(new Error(fault)) },
     }),
   );
@@ -309,12 +309,16 @@ Deno.test("ServiceManager reports no logins in states, health and logs", async (
 });
 
 Deno.test("ServiceManager reports a new warning of a healthy service once", async () => {
-  const { manager, clock } = world();
+  const { manager, clock } = setup();
   let warning: string | undefined = "almost full";
-  manager.load(steady("apid", [], { health: { check: () => Promise.resolve(warning) } }));
+  manager.load(longRunning("apid", [], { health: { check: () => Promise.resolve(warning) } }));
   manager.start();
   await clock.advance(11_000);
-  assert.deepEqual(pick(manager), { unknown: false, healthy: true, lastMessage: "almost full" });
+  assert.deepEqual(apidHealth(manager), {
+    unknown: false,
+    healthy: true,
+    lastMessage: "almost full",
+  });
   assert.equal(manager.status("apid")?.up, true);
   warning = undefined;
   await clock.advance(5_000);
@@ -327,10 +331,12 @@ Deno.test("ServiceManager reports a new warning of a healthy service once", asyn
 });
 
 Deno.test("ServiceManager uses the shorter start period until the first successful health check", async () => {
-  const { manager, clock } = world();
+  const { manager, clock } = setup();
   let checks = 0;
   const check = () => ++checks < 4 ? Promise.reject(new Error("refused")) : Promise.resolve();
-  manager.load(steady("apid", [], { health: { initialDelayMs: 0, startPeriodMs: 250, check } }));
+  manager.load(
+    longRunning("apid", [], { health: { initialDelayMs: 0, startPeriodMs: 250, check } }),
+  );
   manager.start();
   await clock.advance(750);
   assert.equal(checks, 4);
@@ -342,15 +348,15 @@ Deno.test("ServiceManager uses the shorter start period until the first successf
   await manager.stop();
 });
 
-function pick(manager: ServiceManager) {
+function apidHealth(manager: ServiceManager) {
   const { unknown, healthy, lastMessage } = manager.status("apid")!.health;
   return { unknown, healthy, lastMessage };
 }
 
 Deno.test("ServiceManager times out a hanging health check and starts no second one", async () => {
-  const { manager, clock } = world();
+  const { manager, clock } = setup();
   let running = 0;
-  manager.load(steady("apid", [], {
+  manager.load(longRunning("apid", [], {
     health: {
       check: () => {
         running++;
@@ -366,10 +372,10 @@ Deno.test("ServiceManager times out a hanging health check and starts no second 
   await manager.stop();
 });
 
-Deno.test("ServiceManager uses the result of a health check that was ready after a pause", async () => {
-  const { manager, clock } = world();
+Deno.test("ServiceManager does not time out a health check that completes right after the process was paused", async () => {
+  const { manager, clock } = setup();
   const answer = Promise.withResolvers<void>();
-  manager.load(steady("apid", [], { health: { check: () => answer.promise } }));
+  manager.load(longRunning("apid", [], { health: { check: () => answer.promise } }));
   manager.start();
   await clock.advance(1_000);
   clock.pause(60_000);
@@ -381,8 +387,8 @@ Deno.test("ServiceManager uses the result of a health check that was ready after
 });
 
 Deno.test("ServiceManager.waitUp() names the services that are not up after the timeout", async () => {
-  const { manager, clock } = world();
-  manager.load(steady("apid", [], { dependsOn: ["missing"] }));
+  const { manager, clock } = setup();
+  manager.load(longRunning("apid", [], { dependsOn: ["missing"] }));
   manager.start();
   const failed = assert.rejects(
     manager.waitUp(["apid"], { timeoutMs: 2_000 }),
@@ -393,12 +399,12 @@ Deno.test("ServiceManager.waitUp() names the services that are not up after the 
   await manager.stop();
 });
 
-Deno.test("ServiceManager.stop() gives up on a service that ignores it and stops the others", async () => {
-  const { manager, clock } = world();
+Deno.test("ServiceManager.stop() times out for a service that ignores its signal, and stops the others", async () => {
+  const { manager, clock } = setup();
   const trace: string[] = [];
   manager.load(
     { id: "stuck", dependsOn: ["base"], run: inProcess(() => new Promise(() => {})) },
-    steady("base", trace),
+    longRunning("base", trace),
   );
   manager.start();
   await manager.waitUp(["stuck"]);
@@ -412,9 +418,9 @@ Deno.test("ServiceManager.stop() gives up on a service that ignores it and stops
 });
 
 Deno.test("ServiceManager.start() during a stop restarts the service afterwards", async () => {
-  const { manager } = world();
+  const { manager } = setup();
   const trace: string[] = [];
-  manager.load(steady("a", trace));
+  manager.load(longRunning("a", trace));
   manager.start();
   await manager.waitUp(["a"]);
   const stopping = manager.stop("a");
@@ -428,12 +434,12 @@ Deno.test("ServiceManager.start() during a stop restarts the service afterwards"
 });
 
 Deno.test("ServiceManager keeps working when its log throws", async () => {
-  const { manager } = world({
+  const { manager } = setup({
     log: () => {
       throw new Error("console gone");
     },
   });
-  manager.load(steady("a"));
+  manager.load(longRunning("a"));
   manager.start();
   await manager.waitUp(["a"]);
   await manager.stop();
@@ -441,12 +447,18 @@ Deno.test("ServiceManager keeps working when its log throws", async () => {
 });
 
 Deno.test("ServiceManager.load() rejects a duplicate ID and a dependency cycle", () => {
-  const { manager } = world();
-  manager.load(steady("a"));
-  assert.throws(() => manager.load(steady("a")), /Cannot load service "a": it is already loaded/);
+  const { manager } = setup();
+  manager.load(longRunning("a"));
+  assert.throws(
+    () => manager.load(longRunning("a")),
+    /Cannot load service "a": it is already loaded/,
+  );
   assert.throws(
     () =>
-      manager.load(steady("b", [], { dependsOn: ["c"] }), steady("c", [], { dependsOn: ["b"] })),
+      manager.load(
+        longRunning("b", [], { dependsOn: ["c"] }),
+        longRunning("c", [], { dependsOn: ["b"] }),
+      ),
     /dependency cycle b → c → b/,
   );
   assert.throws(() => manager.start("nosuch"), /Cannot start service "nosuch": it is not defined/);

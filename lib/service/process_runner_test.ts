@@ -30,7 +30,7 @@ const launcher: ProcessLauncher<readonly string[]> = {
   },
 };
 
-function world(script: string, more: { input?: Latest<string>; graceMs?: number } = {}) {
+function setup(script: string, more: { input?: Latest<string>; graceMs?: number } = {}) {
   const logs = new LogStore();
   const manager = new ServiceManager({ backoffMs: 50 });
   manager.load({
@@ -49,15 +49,15 @@ function world(script: string, more: { input?: Latest<string>; graceMs?: number 
 }
 
 Deno.test("processRunner() logs stdout and stderr by line, including a last line without line feed", async () => {
-  const { manager, lines } = world("echo one; printf three; echo two >&2; exec sleep 60");
+  const { manager, lines } = setup("echo one; printf three; echo two >&2; exec sleep 60");
   manager.start();
   await eventually(() => lines().length === 2);
   await manager.stop();
   assert.deepEqual(lines().sort(), ["one", "three", "two"]);
 });
 
-Deno.test("processRunner() restarts a process that exited or was killed, after the backoff", async () => {
-  const { manager, lines, messages } = world("echo $$; kill -KILL $$");
+Deno.test("processRunner() restarts a process that was killed, and reports the signal", async () => {
+  const { manager, lines, messages } = setup("echo $$; kill -KILL $$");
   manager.start();
   await eventually(() => lines().length >= 3);
   await manager.stop();
@@ -70,7 +70,7 @@ Deno.test("processRunner() restarts a process that exited or was killed, after t
 });
 
 Deno.test("processRunner() reports the last output of a process that failed", async () => {
-  const { manager, messages } = world("echo starting; echo disk is full; exit 3");
+  const { manager, messages } = setup("echo starting; echo disk is full; exit 3");
   const isFailed = (message: string) => message.includes("exited with code 3: disk is full");
   manager.start();
   await eventually(() => messages().some(isFailed));
@@ -78,7 +78,7 @@ Deno.test("processRunner() reports the last output of a process that failed", as
 });
 
 Deno.test("processRunner() stops with SIGTERM and lets the process exit by itself", async () => {
-  const { manager, lines, messages } = world(
+  const { manager, lines, messages } = setup(
     "trap 'echo bye; exit 0' TERM; echo up; while :; do sleep 0.05; done",
   );
   manager.start();
@@ -90,7 +90,7 @@ Deno.test("processRunner() stops with SIGTERM and lets the process exit by itsel
 });
 
 Deno.test("processRunner() kills a process that ignores SIGTERM after the grace time", async () => {
-  const { manager, lines, messages } = world(
+  const { manager, lines, messages } = setup(
     "trap '' TERM; echo up; while :; do sleep 0.05; done",
     {
       graceMs: 100,
@@ -103,7 +103,7 @@ Deno.test("processRunner() kills a process that ignores SIGTERM after the grace 
 });
 
 Deno.test("processRunner() does not wait for a grandchild that holds the output open", async () => {
-  const { manager, lines } = world("sleep 20 & echo $!; exit 1");
+  const { manager, lines } = setup("sleep 20 & echo $!; exit 1");
   manager.start();
   await eventually(() => lines().length === 2);
   await manager.stop();
@@ -119,7 +119,7 @@ Deno.test("processRunner() does not wait for a grandchild that holds the output 
 
 Deno.test("processRunner() writes the newest input at each start and later ones as they arrive", async () => {
   const input = new Latest<string>();
-  const { manager, lines } = world(
+  const { manager, lines } = setup(
     "while read -r line; do echo got $line; [ $line != die ] || exit 1; done",
     {
       input,
@@ -139,9 +139,9 @@ Deno.test("processRunner() writes the newest input at each start and later ones 
   assert.ok(!lines().includes("got superseded"));
 });
 
-Deno.test("processRunner() survives a process that never reads its stdin", async () => {
+Deno.test("processRunner() stops a process that never reads its stdin", async () => {
   const input = new Latest("x".repeat(1_000_000));
-  const { manager } = world("exec sleep 60", { input, graceMs: 5_000 });
+  const { manager } = setup("exec sleep 60", { input, graceMs: 5_000 });
   manager.start();
   await manager.waitUp(["job"], { timeoutMs: 60_000 });
   await manager.stop();

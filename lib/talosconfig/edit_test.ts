@@ -45,7 +45,7 @@ Deno.test("addContext() replaces a context with the same name", () => {
   assert.deepEqual(config.names, ["home"]);
 });
 
-Deno.test("editing functions do not change the original configuration", () => {
+Deno.test("addContext() and setNodes() do not change the original configuration", () => {
   const config = Talosconfig.parse(FILE);
   addContext(config, "lab", NEW);
   setNodes(config, ["n"]);
@@ -87,7 +87,7 @@ Deno.test("setNodes() throws without a current context", () => {
   });
 });
 
-Deno.test("mergeTalosconfig() renames by index and selects the added current context", () => {
+Deno.test("mergeTalosconfig() appends a number to conflicting names and selects the added current context", () => {
   let base = addContext(Talosconfig.empty(), "foo", NEW);
   const added = Talosconfig.parse(
     "context: foo\ncontexts:\n  foo: # theirs\n    endpoints: [x] # one\n  bar: {}\n",
@@ -129,7 +129,7 @@ Deno.test("mergeTalosconfig() overwrites if requested and keeps the current cont
   assert.deepEqual(config.select(), { endpoints: ["x"], nodes: [] });
 });
 
-Deno.test("mergeTalosconfig() resolves aliases and rejects an excessive number", () => {
+Deno.test("mergeTalosconfig() resolves YAML aliases and rejects more than 100 of them", () => {
   const base = Talosconfig.empty();
   const one = Talosconfig.parse(
     "contexts:\n  a: &a\n    endpoints: [&e x]\n  b: *a\n  c: {nodes: [*e]}\n",

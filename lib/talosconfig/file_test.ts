@@ -47,7 +47,7 @@ Deno.test("openTalosconfig() does not replace a file that another process create
     assert.equal(await Deno.readTextFile(path), "context: other\n");
   }));
 
-Deno.test("changeTalosconfig() keeps the changes of all calls at the same time", () =>
+Deno.test("changeTalosconfig() loses no change when calls run concurrently", () =>
   inFolder(async (dir) => {
     const path = `${dir}/config`;
     const names = ["a", "b", "c", "d", "e"];
@@ -194,17 +194,25 @@ const [IN_XDG, IN_HOME] = ["/cfg/talos/config.yaml", "/home/me/.talos/config"];
 const CONTEXTS = "context: a\ncontexts:\n  a:\n    endpoints: [b]\n";
 const PASSWD = { "/etc/passwd": "root:x:0:0::/root:/bin/sh\nme:x:1:1::/home/me:/bin/sh\n" };
 const CASES: [string, string, PathEnvironment, Record<string, string>, string][] = [
-  ["the flag first", "./f", { ...XDG, TALOSCONFIG: "/env" }, {}, "./f"],
-  ["then TALOSCONFIG", "", { ...XDG, TALOSCONFIG: "/env" }, { [IN_HOME]: CONTEXTS }, "/env"],
+  ["the flag before TALOSCONFIG", "./f", { ...XDG, TALOSCONFIG: "/env" }, {}, "./f"],
+  ["TALOSCONFIG before an existing file", "", { ...XDG, TALOSCONFIG: "/env" }, {
+    [IN_HOME]: CONTEXTS,
+  }, "/env"],
   ["the home directory for ~", "~/f", HOME, {}, "/home/me/f"],
   ["XDG_CONFIG_HOME for a new file", "", { ...XDG, TALOSCONFIG: "" }, {}, IN_XDG],
   ["HOME for a new file", "", { ...HOME, XDG_CONFIG_HOME: "" }, {}, IN_HOME],
   ["a file in XDG_CONFIG_HOME", "", XDG, { [IN_XDG]: CONTEXTS, [IN_HOME]: CONTEXTS }, IN_XDG],
   ["an existing file in HOME", "", XDG, { [IN_HOME]: CONTEXTS }, IN_HOME],
-  ["a file with contexts", "", XDG, { [IN_XDG]: "contexts: {}", [IN_HOME]: CONTEXTS }, IN_HOME],
-  ["an invalid file", "", XDG, { [IN_XDG]: "- a", [IN_HOME]: CONTEXTS }, IN_XDG],
+  ["the file in HOME when the one in XDG_CONFIG_HOME has no contexts", "", XDG, {
+    [IN_XDG]: "contexts: {}",
+    [IN_HOME]: CONTEXTS,
+  }, IN_HOME],
+  ["the file in XDG_CONFIG_HOME even when it is invalid", "", XDG, {
+    [IN_XDG]: "- a",
+    [IN_HOME]: CONTEXTS,
+  }, IN_XDG],
   ["the file of the sudo user", "", SUDO, { ...PASSWD, [IN_HOME]: CONTEXTS }, IN_HOME],
-  ["the home of root without one", "", SUDO, PASSWD, "/root/.talos/config"],
+  ["the home of root when the sudo user has no file", "", SUDO, PASSWD, "/root/.talos/config"],
 ];
 for (const [name, flag, env, contents, want] of CASES) {
   Deno.test(`talosconfigPath() uses ${name}`, async () => {
@@ -218,7 +226,7 @@ for (const [name, flag, env, contents, want] of CASES) {
   });
 }
 
-Deno.test("talosconfigPath() names the variables to set when there are none", async () => {
+Deno.test("talosconfigPath() names the environment variables when none of them is set", async () => {
   const message = /none of TALOSCONFIG, XDG_CONFIG_HOME and/;
   await assert.rejects(talosconfigPath(Deno, undefined, {}), message);
 });

@@ -39,7 +39,7 @@ for (const text of ["", "# nothing\n", "---\n", "contexts:\n", "context: ''\ncon
   });
 }
 
-Deno.test("Talosconfig.select() names a missing context in the words of talosctl 0.9", () => {
+Deno.test("Talosconfig.select() names a missing context with the message of talosctl 0.9", () => {
   const config = Talosconfig.parse("context: gone\ncontexts: {}\n");
   assert.throws(() => config.select("x"), { message: 'context "x" not found in config' });
   assert.throws(() => config.select(), { message: 'default context "gone" not found in config' });

@@ -42,7 +42,7 @@ Deno.test("hideLogins() does not throw for messages of several megabytes", () =>
   assert.match(hideLogins(`"${"a".repeat(20_000_000)}`), /^"a/);
 });
 
-Deno.test("hideLogins() takes linear time for quotes that do not end", () => {
+Deno.test("hideLogins() takes linear time for unterminated quotes", () => {
   const start = performance.now();
   hideLogins('\\"'.repeat(100_000));
   assert.ok(performance.now() - start < 2_000);

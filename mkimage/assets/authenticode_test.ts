@@ -39,7 +39,7 @@ Deno.test({
     for (const extra of [0, 3, 100]) {
       const program = efiProgram({ free: 4, symbols: extra });
       const signed = signProgram(program, ours);
-      assert.equal(await verify(signed, "a"), true, `${extra} bytes behind the sections`);
+      assert.equal(await verify(signed, "a"), true, `${extra} bytes after the sections`);
       assert.equal(await verify(signed, "b"), false, "another certificate");
       assert.deepEqual(signProgram(program, ours), signed, "the same bytes again");
       const resigned = signProgram(signed, other);

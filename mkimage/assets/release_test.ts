@@ -45,7 +45,7 @@ Deno.test("makeUki() adds page-aligned sections that do not overlap", () => {
 });
 
 Deno.test("makeUki() throws for a stub without space and for other files", () => {
-  // Headers are rounded up: there is space for eleven more.
+  // The headers are padded to 512 bytes, so even this stub has space for a few more sections.
   assert.throws(
     () =>
       makeUki(

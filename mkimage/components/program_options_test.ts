@@ -26,7 +26,7 @@ fs.BoolVarP(&quiet, "quiet", "q", false, "")
   );
 });
 
-Deno.test("typedFlagsIn() returns the flags with values of a type", () => {
+Deno.test("typedFlagsIn() returns the flags of the given Go type", () => {
   const source = `
 fs.BoolVar(&o.Quiet, "quiet", o.Quiet, "")
 fs.Int32Var(&o.Port, "port", 1, "")

@@ -196,8 +196,8 @@ export class OciLayout {
   }
 }
 
-/** Parts of an image reference. */
-export interface Reference {
+/** Parts of an image name. */
+export interface ImageName {
   /** Host of the registry, with an optional port. */
   readonly host: string;
   /** Repository in the registry. */
@@ -206,11 +206,11 @@ export interface Reference {
 }
 
 /**
- * Parses `host/repository:tag`.
+ * Splits `host/repository:tag`. Unlike `parseReference` of `lib/containerd`, it adds no defaults.
  *
  * @throws {TypeError} if a part is missing
  */
-export function parseReference(text: string): Reference {
+export function splitImageName(text: string): ImageName {
   const match = /^([^/]+[.:][^/]*)\/([a-z0-9._\/-]+):([\w.-]+)$/.exec(text);
   const [, host, repository, tag] = match ?? [];
   if (host && repository && tag) return { host, repository, tag };

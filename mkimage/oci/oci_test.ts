@@ -8,7 +8,7 @@ import { run } from "../tools.ts";
 import { Scratch } from "../testing.ts";
 import { unzstd, zstd } from "../zstd.ts";
 import { writeArchive } from "./build.ts";
-import { ociImage, OciLayout, parseReference, tarLayer } from "./image.ts";
+import { ociImage, OciLayout, splitImageName, tarLayer } from "./image.ts";
 import { chooseRecipes, IMAGE_RECIPES } from "./recipes.ts";
 
 async function smallTree(root: string): Promise<Tree> {
@@ -54,14 +54,14 @@ Deno.test("ociImage() has the digests of the compressed and of the uncompressed 
   const compressed = await zstd(layer, 3);
   const { manifest, blobs } = ociImage(layer, { entrypoint: ["/one"] }, compressed);
   const read = (digest: string) => JSON.parse(new TextDecoder().decode(blobs.get(digest)));
-  const { config, layers: [carried] } = read(manifest.digest);
-  assert.equal(carried.mediaType, "application/vnd.oci.image.layer.v1.tar+zstd");
-  assert.deepEqual(await unzstd(blobs.get(carried.digest)!), layer);
-  assert.equal(carried.size, compressed.length);
+  const { config, layers: [descriptor] } = read(manifest.digest);
+  assert.equal(descriptor.mediaType, "application/vnd.oci.image.layer.v1.tar+zstd");
+  assert.deepEqual(await unzstd(blobs.get(descriptor.digest)!), layer);
+  assert.equal(descriptor.size, compressed.length);
   assert.deepEqual(read(config.digest).rootfs.diff_ids, [`sha256:${sha256(layer)}`]);
 });
 
-Deno.test("OciLayout finds and replaces images, and an archive contains those of several layouts", async () => {
+Deno.test("OciLayout finds and replaces images, and writeArchive() combines images of several layouts", async () => {
   await using scratch = await Scratch.make();
   const image = (text: string) =>
     ociImage(new TextEncoder().encode(text), { entrypoint: ["/one"] });
@@ -83,9 +83,9 @@ Deno.test("OciLayout finds and replaces images, and an archive contains those of
   });
   await writeArchive([built("a.io/one:v1", layout), built("b.io/two:v1", other)], file);
   await run("tar", ["-xf", file, "-C", scratch.path]);
-  const whole = new OciLayout(scratch.path);
+  const unpacked = new OciLayout(scratch.path);
   for (const name of ["a.io/one:v1", "b.io/two:v1"]) {
-    assert.equal((await whole.find(name))?.digest, image("new").manifest.digest);
+    assert.equal((await unpacked.find(name))?.digest, image("new").manifest.digest);
   }
 });
 
@@ -115,16 +115,16 @@ Deno.test({
   },
 });
 
-Deno.test("parseReference() returns the parts of a name and rejects one without host or tag", () => {
+Deno.test("splitImageName() returns the parts of a name and rejects one without host or tag", () => {
   const { flannelCni } = IMAGES;
-  assert.deepEqual(parseReference(flannelCni), {
+  assert.deepEqual(splitImageName(flannelCni), {
     host: "ghcr.io",
     repository: "flannel-io/flannel-cni-plugin",
     tag: "v1.9.0-flannel1",
   });
-  assert.equal(parseReference("localhost:5000/one:v1").host, "localhost:5000");
+  assert.equal(splitImageName("localhost:5000/one:v1").host, "localhost:5000");
   for (const name of ["one:v1", "library/one:v1", "a.io/one", "a.io/one@sha256:00"]) {
-    assert.throws(() => parseReference(name), /not of the form host\/repository:tag/);
+    assert.throws(() => splitImageName(name), /not of the form host\/repository:tag/);
   }
 });
 
@@ -137,7 +137,7 @@ Deno.test("IMAGE_RECIPES has all images of a cluster except the installer, with 
   }
 });
 
-Deno.test("IMAGE_RECIPES provides the names of IP protocols for nft", () => {
+Deno.test("IMAGE_RECIPES adds /etc/protocols to the images that contain nft", () => {
   const withNft = IMAGE_RECIPES.filter(({ debian = [] }) => debian.includes(NFT));
   assert.deepEqual(withNft.map(({ name }) => name), [IMAGES.proxy, IMAGES.flannel]);
   for (const { etc } of withNft) {
@@ -147,7 +147,7 @@ Deno.test("IMAGE_RECIPES provides the names of IP protocols for nft", () => {
   }
 });
 
-Deno.test("chooseRecipes() accepts parts of names, also of images that no cluster needs", () => {
+Deno.test("chooseRecipes() selects images by a substring of their name, including test images", () => {
   const names = (parts: string[]) => chooseRecipes(parts).map(({ name }) => name);
   assert.deepEqual(chooseRecipes([]), IMAGE_RECIPES);
   assert.deepEqual(names(["pause", "agnhost"]), [

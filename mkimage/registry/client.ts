@@ -1,4 +1,4 @@
-import { type Descriptor, MEDIA, type OciLayout, parseReference } from "../oci/image.ts";
+import { type Descriptor, MEDIA, type OciLayout, splitImageName } from "../oci/image.ts";
 import type { BuiltImage } from "../oci/build.ts";
 
 /** Timeout of a request. The largest layers have about 100 MB. */
@@ -123,7 +123,7 @@ export async function missingImages(
 ): Promise<BuiltImage[]> {
   const missing: BuiltImage[] = [];
   for (const image of images) {
-    const { repository, tag } = parseReference(image.name);
+    const { repository, tag } = splitImageName(image.name);
     if (await client.digestOf(repository, tag) !== image.manifest.digest) missing.push(image);
   }
   return missing;
@@ -140,11 +140,11 @@ export async function fillRegistry(
 ): Promise<void> {
   for (const { name, layout, manifest } of await missingImages(client, images)) {
     say(`${name}: pushing`);
-    await client.push(layout, manifest, parseReference(name));
+    await client.push(layout, manifest, splitImageName(name));
   }
 }
 
 /** Returns the hosts of the images' public registries without duplicates. */
 export function hostsOf(images: readonly string[]): string[] {
-  return [...new Set(images.map((name) => parseReference(name).host))].sort();
+  return [...new Set(images.map((name) => splitImageName(name).host))].sort();
 }

@@ -44,19 +44,19 @@ Deno.test("findClusterImages() returns the images that the registry lacks, with 
   assert.match(found.toCompile.get(IMAGES.etcd) ?? "", /status 404/);
 });
 
-Deno.test("compilingNote() lists each reason once, and the time for the host's cores", () => {
+Deno.test("compilingNote() lists each reason once, and estimates the build time from the number of cores", () => {
   const toCompile = new Map(IMAGE_RECIPES.map(({ name }) => [name, "a.io cannot be reached"]));
   const lines = compilingNote({ toCompile }, 2).split("\n");
   assert.equal(lines[1], "  a.io cannot be reached");
   assert.match(lines[2]!, /about 15 minutes on 2 idle cores/);
-  // "mkimage mirror" prints this note, too, and does not have the flag.
+  // The note names the command, because "mkimage mirror" also prints it but has no such flag.
   assert.match(lines[3]!, /--registry-mirror \S+ to "deno task up"/);
 });
 
 Deno.test("mirror() and installer() refuse a registry without a scheme before they build images", async () => {
   const message = /^Cannot push to "10.0.0.2:5000": write a URL such as/;
   const to = ["--to", "10.0.0.2:5000"];
-  // Neither exists, so nothing would be built in any case.
+  // The image and the directory do not exist, so a missing URL check cannot start a long build.
   await assert.rejects(mirror(LOCK, ["no-such-image", ...to]), { message });
   await assert.rejects(installer(LOCK, ["/no-such-directory", ...to]), { message });
 });

@@ -35,7 +35,7 @@ async function missing(): Promise<string | undefined> {
 const needs = await missing();
 
 /** Defines a test that needs a real containerd. */
-function native(name: string, fn: (scratch: Scratch) => Promise<void>): void {
+function containerdTest(name: string, fn: (scratch: Scratch) => Promise<void>): void {
   Deno.test({
     name: needs === undefined ? name : `${name} (needs ${needs})`,
     ignore: needs !== undefined,
@@ -71,20 +71,20 @@ async function serveImages({ path }: Scratch, names: readonly string[]) {
   );
   const served = join(path, "registry");
   const registry = await serveBuilt(images, () => {}, served);
-  const said: string[] = [];
-  const options = { registry, images, cache, lock, say: (line: string) => void said.push(line) };
-  return { options, said, stop: () => stopRegistry(served) };
+  const logged: string[] = [];
+  const options = { registry, images, cache, lock, say: (line: string) => void logged.push(line) };
+  return { options, logged, stop: () => stopRegistry(served) };
 }
 
 async function containerdProgram(): Promise<string> {
   return (await buildComponents(PROGRAMS, CACHE, () => {}))[0]!.programs[0]!.path;
 }
 
-native(
+containerdTest(
   "diskTemplate() creates a disk from which containerd uses the images without a registry",
   async (scratch) => {
     const images = [IMAGES.etcd, IMAGES.pause, AGNHOST];
-    const { options, said, stop } = await serveImages(scratch, images);
+    const { options, logged, stop } = await serveImages(scratch, images);
     let disk: string | undefined;
     try {
       disk = await diskTemplate(options);
@@ -92,7 +92,7 @@ native(
     } finally {
       await stop();
     }
-    assert.deepEqual(said, ["unpacking the images, once for all machines"]);
+    assert.deepEqual(logged, ["unpacking the images, once for all machines"]);
     assert.ok(disk);
     using file = await Deno.open(disk);
     const head = new Uint8Array(512);
@@ -136,16 +136,16 @@ umount /mnt
   return text.split("\n").slice(0, -1);
 }
 
-native(
-  "criContainerdConfig() lets containerd write an image to the disk before its pull ends",
+containerdTest(
+  "criContainerdConfig() makes containerd flush an image to the disk before the pull returns",
   async (scratch) => {
     // machined pulls the first image with containerd's API, and the kubelet the second one with the CRI.
     const names = [IMAGES.etcd, IMAGES.pause];
-    const { options, said, stop } = await serveImages(scratch, names);
+    const { options, logged, stop } = await serveImages(scratch, names);
     const copies: string[] = [];
     try {
       const disk = await diskTemplate({ ...options, images: [] });
-      assert.ok(disk, said.join("\n"));
+      assert.ok(disk, logged.join("\n"));
       const containerd = await containerdProgram();
       await withContainerd({ ...options, containerd, disk }, async (root) => {
         for (const name of names) {

@@ -12,7 +12,7 @@ import {
   type ImageManifest,
   MEDIA,
   OciLayout,
-  parseReference,
+  splitImageName,
 } from "../oci/image.ts";
 import { httpClient } from "./client.ts";
 
@@ -153,7 +153,7 @@ async function pull(
     readonly cache: string;
   },
 ): Promise<void> {
-  const { host, repository, tag } = parseReference(candidate);
+  const { host, repository, tag } = splitImageName(candidate);
   const registry = await registries.get(host);
   let { bytes, mediaType } = await registry.manifest(repository, tag);
   await checkDigest(`${registry.base}/${repository}:${tag}`, digestOf(bytes), cache);

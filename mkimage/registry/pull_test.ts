@@ -7,17 +7,17 @@ import { Scratch } from "../testing.ts";
 import { pullImages } from "./pull.ts";
 import { publicRegistry } from "./testing.ts";
 
-Deno.test("pullImages() pulls the amd64 image once, and returns why another one is missing", async () => {
+Deno.test("pullImages() pulls the amd64 image once, and returns the reason for each failed pull", async () => {
   await using scratch = await Scratch.make();
   await using registry = publicRegistry({ "a.io/one/two:v1": "content" });
   const closed = Deno.listen({ hostname: "127.0.0.1", port: 0 });
   closed.close();
-  const said: string[] = [];
+  const logged: string[] = [];
   const pull = () =>
     pullImages(["a.io/one/two:v1", "a.io/none:v1", "b.io/x:v1"], {
       mirrors: { "a.io": [registry.url], "b.io": [`http://127.0.0.1:${closed.addr.port}`] },
       cache: scratch.path,
-      say: (line) => said.push(line),
+      say: (line) => logged.push(line),
     });
   const { images, faults } = await pull();
   const image = images.get("a.io/one/two:v1")!;
@@ -25,14 +25,14 @@ Deno.test("pullImages() pulls the amd64 image once, and returns why another one 
   assert.equal(await Deno.readTextFile(image.layout.path(layers[0]!.digest)), "content");
   assert.match(faults.get("a.io/none:v1")!, /\/v2\/none\/manifests\/v1: status 404$/);
   assert.match(faults.get("b.io/x:v1")!, /^127\.0\.0\.1:\d+ cannot be reached \(.*refused/);
-  assert.deepEqual(said, ["a.io/one/two:v1: pulled 0.0 MB"]);
+  assert.deepEqual(logged, ["a.io/one/two:v1: pulled 0.0 MB"]);
 
   registry.requests.length = 0;
   assert.deepEqual((await pull()).images.get("a.io/one/two:v1"), image);
   assert.ok(!registry.requests.some((path) => path.includes("one/two")), "it is in the cache");
 });
 
-Deno.test("pullImages() uses the next mirror if the first one does not respond", async () => {
+Deno.test("pullImages() uses the next mirror if the first one refuses the connection", async () => {
   await using scratch = await Scratch.make();
   await using registry = publicRegistry({ "a.io/one:v1": "content" });
   const closed = Deno.listen({ hostname: "127.0.0.1", port: 0 });
@@ -78,7 +78,7 @@ Deno.test("pullImages() rejects a digest that names a file outside of the image"
   assert.match(faults.get("a.io/one:v1")!, /it is not a SHA-256 digest$/);
 });
 
-Deno.test("pullImages() replaces what an interrupted pull left", async () => {
+Deno.test("pullImages() replaces the temporary file of an interrupted pull", async () => {
   await using scratch = await Scratch.make();
   await using registry = publicRegistry({ "a.io/one:v1": "content" });
   const blobs = join(scratch.path, "images", "public-a.io-one-v1", "blobs", "sha256");
@@ -91,7 +91,7 @@ Deno.test("pullImages() replaces what an interrupted pull left", async () => {
   assert.deepEqual(names.filter((name) => name.endsWith(".tmp")), []);
 });
 
-Deno.test("pullImages() uses a public image for the kubelet if this project's is not available", async () => {
+Deno.test("pullImages() falls back to the siderolabs kubelet image when this project's image is missing", async () => {
   await using scratch = await Scratch.make();
   const tag = IMAGES.kubelet.split(":")[1];
   await using registry = publicRegistry({ [`ghcr.io/siderolabs/kubelet:${tag}`]: "kubelet" });
@@ -101,7 +101,7 @@ Deno.test("pullImages() uses a public image for the kubelet if this project's is
   assert.equal(images.get(IMAGES.kubelet)?.name, IMAGES.kubelet);
 });
 
-Deno.test("pullImages() stops when a registry does not respond in time", async () => {
+Deno.test("pullImages() reports a timeout when a registry does not respond", async () => {
   await using scratch = await Scratch.make();
   using silent = Deno.listen({ hostname: "127.0.0.1", port: 0 });
   const mirrors = { "a.io": [`http://127.0.0.1:${silent.addr.port}`] };
@@ -126,7 +126,7 @@ Deno.test("pullImages() waits for a registry whose first response takes six seco
   assert.match(faults.get("a.io/one:v1")!, /\/one\/manifests\/v1: status 404$/);
 });
 
-Deno.test("pullImages() waits before it repeats a request that a registry rejected because of its limit", async () => {
+Deno.test("pullImages() waits and retries when a registry responds with status 429", async () => {
   await using scratch = await Scratch.make();
   await using registry = publicRegistry({ "a.io/one:v1": "content" });
   registry.busy.push("/v2/one/manifests/v1");
@@ -137,7 +137,7 @@ Deno.test("pullImages() waits before it repeats a request that a registry reject
   assert.ok(performance.now() - start >= 20);
 });
 
-Deno.test("pullImages() names a server that responds with a page instead of a manifest", async () => {
+Deno.test("pullImages() reports the URL and content type when it gets HTML instead of a manifest", async () => {
   await using scratch = await Scratch.make();
   const page = () =>
     new Response("<html>Log in</html>", { headers: { "content-type": "text/html" } });
@@ -160,17 +160,17 @@ Deno.test("pullImages() reports the progress of a slow registry", async () => {
   await using registry = publicRegistry({ "a.io/one:v1": "content" });
   const reported = Promise.withResolvers<void>();
   registry.beforeBlobs = reported.promise;
-  const said: string[] = [];
+  const logged: string[] = [];
   const say = (line: string) => {
-    said.push(line);
+    logged.push(line);
     reported.resolve();
   };
   const options = { mirrors: { "a.io": [registry.url] }, cache: scratch.path, say, reportMs: 10 };
   assert.equal((await pullImages(["a.io/one:v1"], options)).images.size, 1);
-  assert.match(said[0]!, /^a\.io\/one:v1: \d\.\d MB received so far$/);
+  assert.match(logged[0]!, /^a\.io\/one:v1: \d\.\d MB received so far$/);
 });
 
-Deno.test("pullImages() stops when the disk is full", async () => {
+Deno.test("pullImages() throws when the disk is full", async () => {
   await using scratch = await Scratch.make();
   await using registry = publicRegistry({ "a.io/one:v1": "content" });
   const options = {

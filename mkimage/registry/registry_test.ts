@@ -33,7 +33,7 @@ async function builtImage(directory: string, name: string, text: string) {
 }
 
 Deno.test({
-  name: "localRegistry() serves the images of storeImages() over TLS, and accepts none itself" +
+  name: "localRegistry() serves the images of storeImages() over TLS, and rejects pushes" +
     (installed ? "" : " (needs docker-registry)"),
   ignore: !installed,
   async fn() {
@@ -45,20 +45,20 @@ Deno.test({
       assert.equal((await localRegistry(directory)).endpoint, endpoint);
       assert.equal((await Deno.stat(join(directory, "tls.key"))).mode! & 0o777, 0o600);
       using client = new RegistryClient(endpoint, ca);
-      const said: string[] = [];
+      const logged: string[] = [];
       const fill = async (text: string) => {
         const image = await builtImage(join(scratch.path, text), "a.io/some/one:v1", text);
-        await storeImages(directory, registry, [image], (line) => said.push(line));
+        await storeImages(directory, registry, [image], (line) => logged.push(line));
         return image.manifest.digest;
       };
       assert.equal(await client.digestOf("some/one", "v1"), undefined);
       const first = await fill("first");
       assert.equal(await client.digestOf("some/one", "v1"), first);
       await fill("first");
-      assert.equal(said.length, 1, "what is there is not pushed again");
+      assert.equal(logged.length, 1, "an existing image is not pushed again");
       assert.equal(await client.digestOf("some/one", "v1"), first);
       assert.notEqual(await fill("second"), first);
-      assert.equal(said.length, 2);
+      assert.equal(logged.length, 2);
 
       const foreign = await builtImage(join(scratch.path, "foreign"), "a.io/some/one:v1", "x");
       await assert.rejects(fillRegistry(client, [foreign], () => {}), /answered 405/);
@@ -69,8 +69,12 @@ Deno.test({
         /^Error: Cannot start docker-registry: .*tls\.crt: no such file/,
       );
 
-      using stranger = new RegistryClient(endpoint);
-      assert.equal(await stranger.answers(), false, "its CA is its own");
+      using clientWithoutCa = new RegistryClient(endpoint);
+      assert.equal(
+        await clientWithoutCa.answers(),
+        false,
+        "the system's CAs do not trust the registry",
+      );
     } finally {
       assert.equal(await stopRegistry(directory), true);
     }
@@ -96,7 +100,7 @@ for (const place of ["a relative URL", "its own host", "another host"] as const)
     await using storage = Deno.serve(options, handler("storage"));
     const storageOrigin = `http://127.0.0.1:${storage.addr.port}`;
     await using registry = Deno.serve(options, handler("registry", storageOrigin));
-    // Like the port 443, the leading zero is not part of the normalized URL.
+    // URL normalization removes the port's leading zero, as it removes a default port such as 443.
     using client = new RegistryClient(`http://user:secret@127.0.0.1:0${registry.addr.port}`);
     const { layout, manifest } = await builtImage(scratch.path, "a.io/one:v1", "content");
     await client.push(layout, manifest, { repository: "one", tag: "v1" });
@@ -107,7 +111,7 @@ for (const place of ["a relative URL", "its own host", "another host"] as const)
   });
 }
 
-Deno.test("RegistryClient does not use a proxy for this host", async () => {
+Deno.test("RegistryClient ignores HTTP_PROXY for a loopback address", async () => {
   const names = ["HTTP_PROXY", "NO_PROXY", "no_proxy"];
   const before = names.map((name) => [name, Deno.env.get(name)] as const);
   const proxy = Deno.listen({ hostname: "127.0.0.1", port: 0 });
@@ -128,7 +132,7 @@ Deno.test("RegistryClient does not use a proxy for this host", async () => {
 });
 
 Deno.test({
-  name: "localRegistry() replaces a registry of which a full disk left only empty files" +
+  name: "localRegistry() replaces a registry whose files are empty, as after a full disk" +
     (installed ? "" : " (needs docker-registry)"),
   ignore: !installed,
   async fn() {
@@ -164,7 +168,7 @@ Deno.test({
   },
 });
 
-Deno.test("localRegistry() names a port that another program uses", async () => {
+Deno.test("localRegistry() throws an error with the port when another program uses it", async () => {
   await using scratch = await Scratch.make();
   using other = Deno.listen({ hostname: "127.0.0.1", port: 0 });
   await Deno.writeTextFile(join(scratch.path, "port"), `${other.addr.port}\n`);
@@ -199,7 +203,7 @@ Deno.test("registryPatch() adds the registry as a trusted mirror of each public 
   assert.equal(config?.["10.0.2.2:5001"]?.tls?.ca, secrets.ca.crt);
 });
 
-Deno.test("registryPatch() keeps the user's mirrors, with addresses for guests", () => {
+Deno.test("registryPatch() keeps the user's mirrors and replaces loopback addresses with the QEMU gateway", () => {
   const [{ value }] = JSON.parse(registryPatch({ port: 5001, ca: "" }, ["a.io/one:v1"], {
     mirrors: {
       "a.io": ["http://127.0.0.1:5000"],
@@ -227,7 +231,7 @@ Deno.test("registryPatch() uses the address of this host in the network that the
   });
 });
 
-Deno.test("asHostSees() changes only addresses that exist only for guests", () => {
+Deno.test("asHostSees() replaces the QEMU gateway with the loopback address and keeps other hosts", () => {
   assert.equal(asHostSees("http://10.0.2.2:5000/v2"), "http://127.0.0.1:5000/v2");
   assert.equal(asHostSees("https://mirror.example"), "https://mirror.example");
 });

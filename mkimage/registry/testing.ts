@@ -1,4 +1,4 @@
-import { json, MEDIA, ociImage, parseReference } from "../oci/image.ts";
+import { json, MEDIA, ociImage, splitImageName } from "../oci/image.ts";
 
 const TOKEN = "t0ken";
 
@@ -11,9 +11,9 @@ export interface TestRegistry extends AsyncDisposable {
   readonly parts: Parts;
   /** Paths of all requests. */
   readonly requests: string[];
-  /** Paths of which the next request is rejected with status 429. */
+  /** Paths whose next request is rejected with status 429. */
   readonly busy: string[];
-  /** Responses with parts of images wait for it. */
+  /** The registry awaits this promise before it serves a blob. */
   beforeBlobs: Promise<void>;
   /** Adds or replaces an image. Returns its digest. */
   put(repository: string, tag: string, content: string | Uint8Array<ArrayBuffer>): string;
@@ -46,7 +46,7 @@ export function publicRegistry(
     return manifest.digest;
   };
   for (const [name, text] of Object.entries(images)) {
-    const { repository, tag } = parseReference(name);
+    const { repository, tag } = splitImageName(name);
     put(repository, tag, text);
   }
   const server = Deno.serve(

@@ -10,7 +10,7 @@ interface LimitedRun {
   readonly onLine: (line: string) => void;
 }
 
-/** Time after SIGTERM to remove files and end machines. */
+/** Time between SIGTERM and SIGKILL, in which the program can remove its files and stop its machines. */
 const GRACE_MS = 5_000;
 
 /**
@@ -28,7 +28,7 @@ export async function runLimited(
     // The child gets its own process group, whose ID is its PID.
     detached: true,
   }).spawn();
-  let late = false;
+  let timedOut = false;
   const signal = (name: Deno.Signal) => {
     try {
       Deno.kill(-child.pid, name);
@@ -38,7 +38,7 @@ export async function runLimited(
   };
   const timers = [
     setTimeout(() => {
-      late = true;
+      timedOut = true;
       signal("SIGTERM");
     }, limitMs),
     setTimeout(() => signal("SIGKILL"), limitMs + GRACE_MS),
@@ -53,7 +53,7 @@ export async function runLimited(
   const { success, code } = await child.status;
   Deno.removeSignalListener("SIGINT", interrupt);
   for (const timer of timers) clearTimeout(timer);
-  if (late) return `was stopped after its limit of ${limitMs / 60_000} minutes`;
+  if (timedOut) return `was stopped after its limit of ${limitMs / 60_000} minutes`;
   return success ? undefined : `failed with exit code ${code}`;
 }
 

@@ -4,7 +4,7 @@ export function percentile(samples: readonly number[], share: number): number {
   return sorted[Math.min(sorted.length - 1, Math.floor(share * sorted.length))] ?? NaN;
 }
 
-/** Returns the memory of this process: private memory and memory shared with files. */
+/** Returns the memory of this process in bytes: RSS, anonymous RSS and used heap. */
 export async function machineBytes(): Promise<Record<string, number>> {
   const status = await Deno.readTextFile("/proc/self/status");
   const field = (name: string) =>

@@ -8,7 +8,7 @@ export async function cpuMs(pid: number): Promise<number> {
   return (Number(fields[11]) + Number(fields[12])) * TICK_MS;
 }
 
-/** Memory of a process: private memory, and its share of memory used by several processes. */
+/** Memory of a process: anonymous memory and proportional set size (PSS). */
 export interface Memory {
   readonly anonymousKb: number;
   readonly pssKb: number;

@@ -63,9 +63,11 @@ async function bench(calls: number): Promise<void> {
     ),
   ];
   const [go, node, others] = [servers.slice(0, 1), servers.slice(1, 3), servers.slice(3)];
-  const told = new TextEncoder().encode(`${JSON.stringify({ mode: "node", identity })}\n`);
+  const startupMessage = new TextEncoder().encode(
+    `${JSON.stringify({ mode: "node", identity })}\n`,
+  );
   const inputs = servers.slice(2).map(({ child }) => child.stdin.getWriter());
-  for (const input of inputs) await input.write(told);
+  for (const input of inputs) await input.write(startupMessage);
   try {
     for (const name of ["m", HOST, ...OTHERS]) {
       await until(`up: ${name}`, () => exists(at(`${name}.sock`)), 30_000);

@@ -17,25 +17,25 @@ import { commandLine, stageDurations } from "./_timeline.ts";
 
 const LIMIT_MS = 600_000;
 
-interface Taken {
+interface Timing {
   readonly seconds: number;
   readonly cpuSeconds: number;
 }
 
-async function busybox(cmdline: string): Promise<Taken> {
+async function busybox(cmdline: string): Promise<Timing> {
   const directory = await Deno.makeTempDir({ prefix: "bench-boot-" });
   try {
     const initrd = await busyboxInitramfs(directory);
     const start = performance.now();
     await using vm = Vm.start({ directory, kernel: `${DIST}vmlinuz-amd64`, initrd, cmdline });
     await vm.until(BUSYBOX_UP, LIMIT_MS);
-    return await taken(start, vm);
+    return await timingSince(start, vm);
   } finally {
     await Deno.remove(directory, { recursive: true });
   }
 }
 
-async function taken(start: number, vm: Vm): Promise<Taken> {
+async function timingSince(start: number, vm: Vm): Promise<Timing> {
   const seconds = (performance.now() - start) / 1000;
   return { seconds: round(seconds), cpuSeconds: round(await cpuMs(vm.pid) / 1000) };
 }
@@ -47,7 +47,7 @@ function round(value: number): number {
 const start = performance.now();
 await using node = await startNode();
 await node.ready(LIMIT_MS);
-const ours = await taken(start, node.vm);
+const ours = await timingSince(start, node.vm);
 const console = await node.vm.console();
 await node.vm[Symbol.asyncDispose]();
 const baseline = await busybox(commandLine(console));

@@ -18,12 +18,12 @@ import { print } from "./_process.ts";
 
 const PROGRAM = join(DIST, "talosctl");
 
-interface Wall {
+interface WallTime {
   readonly minMs: number;
   readonly p50Ms: number;
 }
 
-async function wall(runs: number, once: () => Promise<unknown>): Promise<Wall> {
+async function wallTime(runs: number, once: () => Promise<unknown>): Promise<WallTime> {
   // The first run unpacks files or fills caches, so it does not count.
   await once();
   const samples: number[] = [];
@@ -49,13 +49,16 @@ try {
   const empty = join(home, "empty.js");
   await Deno.writeTextFile(empty, "");
   const env = { HOME: home };
-  const baseline = await wall(
+  const baseline = await wallTime(
     runs,
     () => run(Deno.execPath(), ["run", "--no-config", empty], { env }),
   );
   const commands = { client: ["version", "--client"], node: ["version"] };
   for (const [target, args] of Object.entries(commands)) {
-    const ours = await wall(runs, () => run(PROGRAM, ["--talosconfig", config, ...args], { env }));
+    const ours = await wallTime(
+      runs,
+      () => run(PROGRAM, ["--talosconfig", config, ...args], { env }),
+    );
     print({
       command: `talosctl ${args.join(" ")}`,
       target,

@@ -34,8 +34,8 @@ const POLL_MS = 500;
 const KERNEL = /Linux version/;
 
 /**
- * Returns whether a milestone was reached by something that started after `since` (Unix time in
- * milliseconds).
+ * Returns whether a milestone was reached. Ignores heartbeats and containers from before `since` (Unix time
+ * in milliseconds).
  */
 type Reached = (cluster: Cluster, since: number) => Promise<boolean>;
 
@@ -73,7 +73,7 @@ function seconds(from: number): number {
   return Math.round((performance.now() - from) / 100) / 10;
 }
 
-async function reach(attempt: () => Promise<boolean>): Promise<void> {
+async function pollUntil(attempt: () => Promise<boolean>): Promise<void> {
   const end = performance.now() + LIMIT_MS;
   while (!await attempt().catch(() => false)) {
     if (performance.now() > end) throw new Error("The cluster did not come up in time");
@@ -91,7 +91,7 @@ async function marksOf(
   const since = Date.now() - (performance.now() - start) - 1000;
   const marks: Record<string, number> = {};
   for (const [name, reached] of MARKS) {
-    await reach(() => reached(cluster, since));
+    await pollUntil(() => reached(cluster, since));
     marks[name] = seconds(start);
     await then(name);
   }
@@ -99,23 +99,23 @@ async function marksOf(
 }
 
 /** Bootstraps the cluster and prints the times. */
-async function found(cluster: Cluster): Promise<void> {
+async function measureBootstrap(cluster: Cluster): Promise<void> {
   const start = cluster.startedAt;
   await cluster.node.ready(LIMIT_MS);
   const api = seconds(start);
   await bootstrap(cluster);
-  const founded = performance.now();
-  await reach(() => etcdHealthy(cluster, 0));
+  const bootstrappedAt = performance.now();
+  await pollUntil(() => etcdHealthy(cluster, 0));
   const etcd = seconds(start);
-  let foundedToReady = 0;
+  let bootstrapToReady = 0;
   const marks = await marksOf(cluster, start, (mark) => {
-    if (mark === "nodeReady") foundedToReady = seconds(founded);
+    if (mark === "nodeReady") bootstrapToReady = seconds(bootstrappedAt);
   });
   const memory = await memoryByRole(cluster.node);
   print({
-    case: "founded",
+    case: "new cluster",
     secondsFromStart: { etcd, ...marks },
-    bootstrapToNodeReady: foundedToReady,
+    bootstrapToNodeReady: bootstrapToReady,
     apiserverToCoreDns: Math.round((marks["coreDnsReady"]! - marks["apiserver"]!) * 10) / 10,
     memory,
     anonymousKb: Object.values(memory).reduce((sum, one) => sum + one.anonymousKb, 0),
@@ -137,7 +137,7 @@ async function reboot(
   await atKernel();
   const start = performance.now();
   await vm.monitor("cont");
-  await reach(() => etcdHealthy(cluster, 0));
+  await pollUntil(() => etcdHealthy(cluster, 0));
   const etcd = seconds(start);
   return { etcd, ...await marksOf(cluster, start) };
 }
@@ -160,7 +160,7 @@ async function plain(
 }
 
 await using cluster = await startCluster({ pullsAll: true });
-await found(cluster);
+await measureBootstrap(cluster);
 await untilHealthy(cluster);
 const recording = await record(cluster.node);
 const directory = await Deno.makeTempDir({ prefix: "bench-cluster-" });

@@ -1,5 +1,5 @@
 /**
- * Measures the seconds from the carrier to the address on the link, with networkd and dnsmasq in network
+ * Measures the seconds from link-up until the link has its address, with networkd and dnsmasq in network
  * namespaces. The baseline is busybox's udhcpc with the same server and the same time for address conflict
  * detection.
  *
@@ -17,7 +17,7 @@ import { print } from "./_process.ts";
 const ADDRESS = "10.5.0.50/24";
 const RANGE = "--dhcp-range=10.5.0.50,10.5.0.50,255.255.255.0,2m";
 const SETTINGS = { cmdline: "", network: { interfaces: [{ interface: "eth0", dhcp: true }] } };
-/** How long networkd waits for a response of another host with the address. */
+/** Duration of networkd's address conflict detection. */
 const CHECK_MS = 300;
 /** Script that udhcpc calls with the lease. */
 const SCRIPT = `#!/bin/sh
@@ -82,7 +82,7 @@ try {
   const baseline = await median(rounds, () => udhcpc(busybox, script));
   const ours = await median(rounds, networkd);
   print({
-    case: "from the cable to the address",
+    case: "from link up to an address",
     rounds,
     seconds: ours,
     baseline: { name: `udhcpc -a${CHECK_MS}`, seconds: baseline },

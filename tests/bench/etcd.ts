@@ -20,7 +20,7 @@ const CALL = { timeoutMs: 500 };
 const LIMIT_MS = 60_000;
 
 /** Starts a cluster of three members. */
-async function found(cluster: TestEtcd): Promise<RunningMember[]> {
+async function startMembers(cluster: TestEtcd): Promise<RunningMember[]> {
   const ports = ["a", "b", "c"].map((name) => ({ name, peerPort: freePort() }));
   const url = ({ name, peerPort }: (typeof ports)[0]) => `${name}=https://127.0.0.1:${peerPort}`;
   const flags = [`--heartbeat-interval=${HEARTBEAT_MS}`, `--election-timeout=${ELECTION_MS}`];
@@ -28,7 +28,7 @@ async function found(cluster: TestEtcd): Promise<RunningMember[]> {
     cluster.start({
       ...own,
       flags,
-      founders: ports.filter((other) => other !== own).map(url),
+      initialPeers: ports.filter((other) => other !== own).map(url),
     })
   ));
   for (const member of members) await cluster.healthy(member);
@@ -36,7 +36,7 @@ async function found(cluster: TestEtcd): Promise<RunningMember[]> {
 }
 
 /** Pauses the leader and returns the seconds until a write succeeds on the other members. */
-async function secondsWithout(
+async function failoverSeconds(
   cluster: TestEtcd,
   members: readonly RunningMember[],
 ): Promise<number> {
@@ -77,13 +77,13 @@ if (componentProgram("etcd") === undefined) {
 }
 const rounds = Number(Deno.args[0] ?? 7);
 await using cluster = await TestEtcd.make();
-const members = await found(cluster);
+const members = await startMembers(cluster);
 const times: number[] = [];
-for (let i = 0; i < rounds; i++) times.push(await secondsWithout(cluster, members));
+for (let i = 0; i < rounds; i++) times.push(await failoverSeconds(cluster, members));
 times.sort((a, b) => a - b);
 const rounded = (seconds: number | undefined) => Math.round((seconds ?? NaN) * 100) / 100;
 print({
-  case: "a write after the leader stands still",
+  case: "a write after the leader is paused",
   rounds,
   seconds: rounded(times[rounds >> 1]),
   slowest: rounded(times.at(-1)),

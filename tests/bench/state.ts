@@ -68,7 +68,7 @@ async function fill(count: number): Promise<MemoryState> {
   for (let id = 0; id < count; id++) plain.set(`thing-${id}`, spec(id, 0));
   const plainBytes = liveBytes() - plainBefore;
   report({
-    bench: "resources",
+    case: "resources",
     resources: plain.size,
     createsPerSecond: Math.round(count / createMs * 1000),
     bytesPerResource: Math.round(stateBytes / count),
@@ -79,11 +79,11 @@ async function fill(count: number): Promise<MemoryState> {
 
 /** Measures updates that all watchers receive. The baseline is an EventTarget with as many listeners. */
 async function watchers(state: MemoryState, resources: number, count: number): Promise<void> {
-  const over = new AbortController();
+  const stop = new AbortController();
   let seen = 0;
   const start = liveBytes();
   const readers = Array.from({ length: count }, async () => {
-    for await (const _ of state.watch(Thing, { signal: over.signal })) seen++;
+    for await (const _ of state.watch(Thing, { signal: stop.signal })) seen++;
   });
   while (seen < resources * count) await turn();
   const bytesPerWatcher = Math.round((liveBytes() - start) / count);
@@ -97,12 +97,12 @@ async function watchers(state: MemoryState, resources: number, count: number): P
   }
   while (seen < updates * count) await turn();
   const elapsedMs = performance.now() - began;
-  over.abort();
+  stop.abort();
   await Promise.all(readers);
   const eventTargetMs = await eventTarget(updates, count);
   const copyMs = copies(updates);
   report({
-    bench: "watch",
+    case: "watch",
     resources,
     watchers: count,
     updates,
@@ -139,7 +139,7 @@ function copies(updates: number): number {
 /** Measures reconciliations per second of a controller that only requeues itself. */
 async function noop(): Promise<void> {
   let passes = 0;
-  const over = new AbortController();
+  const stop = new AbortController();
   const controller: Controller = {
     name: "bench.Noop",
     inputs: [weak(Input)],
@@ -154,14 +154,14 @@ async function noop(): Promise<void> {
   const state = new MemoryState();
   const engine = new ControllerEngine({ state, pace: { perSecond: Infinity } });
   engine.register(controller);
-  const running = engine.run(over.signal);
+  const running = engine.run(stop.signal);
   await new Promise((resolve) => setTimeout(resolve, NOOP_MS));
   const counted = passes;
-  over.abort();
+  stop.abort();
   await running;
   const baseline = await turns();
   report({
-    bench: "noop controller",
+    case: "noop controller",
     reconcilesPerSecond: Math.round(counted / NOOP_MS * 1000),
     baseline: { name: "turns of the event loop", perSecond: baseline },
   });
@@ -180,7 +180,7 @@ async function turns(): Promise<number> {
 
 /** Measures the time from a change of an input to the controller's output, as a watcher sees it. */
 async function latency(): Promise<void> {
-  const over = new AbortController();
+  const stop = new AbortController();
   const state = new MemoryState();
   const engine = new ControllerEngine({ state, pace: { perSecond: Infinity } });
   engine.register({
@@ -194,9 +194,9 @@ async function latency(): Promise<void> {
       }
     },
   });
-  const running = engine.run(over.signal);
+  const running = engine.run(stop.signal);
   await state.create(Input, "in", { n: 0 });
-  const outputs = state.watch(Output, { id: "out", signal: over.signal });
+  const outputs = state.watch(Output, { id: "out", signal: stop.signal });
   const reached = async (n: number): Promise<void> => {
     for (;;) {
       const { value } = await outputs.next();
@@ -211,10 +211,10 @@ async function latency(): Promise<void> {
     await reached(n);
     samples.push(performance.now() - start);
   }
-  over.abort();
+  stop.abort();
   await running;
   report({
-    bench: "wake-up to output",
+    case: "wake-up to output",
     samples: samples.length,
     p50Us: Math.round(percentile(samples, 0.5) * 1000),
     p99Us: Math.round(percentile(samples, 0.99) * 1000),
@@ -242,4 +242,4 @@ await watchers(state, resources, count);
 await noop();
 await latency();
 collect();
-report({ bench: "memory", ...await machineBytes() });
+report({ case: "memory", ...await machineBytes() });

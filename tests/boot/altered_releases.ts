@@ -37,8 +37,8 @@ export async function brokenInstaller(
 }
 
 /**
- * Creates the installer of the built image under another tag in the directory `output`. Signs it for firmware
- * that trusts the key.
+ * Creates the installer of the built image under another tag in the directory `output`. Signs it for Secure
+ * Boot if a key is given.
  */
 export async function renamedInstaller(
   tag: string,

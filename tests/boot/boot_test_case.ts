@@ -19,7 +19,7 @@ function missing(): string | undefined {
   return undefined;
 }
 
-const why = missing();
+const skipReason = missing();
 /** Whether this run includes the long tests. */
 const long = Deno.env.get("TEST_SIZE") === "long";
 
@@ -32,8 +32,8 @@ export interface Needs {
   readonly size?: "all" | "long" | "every";
   /** Another reason to skip the test, such as a missing program. */
   readonly unless?: string | undefined;
-  /** Whether the test starts the machine for the later tests in its file. */
-  readonly bringsUp?: boolean;
+  /** Whether the later tests in the file depend on this one, usually because it boots their machine. */
+  readonly startsMachine?: boolean;
 }
 
 /** Name of the test that failed to start the machine of this file. */
@@ -46,7 +46,7 @@ let failedSetup: string | undefined;
 export function bootTest(name: string, fn: () => Promise<void>, needs: Needs = {}): void {
   const { size = "all" } = needs;
   if (size !== "every" && (size === "long") !== long) return;
-  const reason = why ?? needs.unless;
+  const reason = skipReason ?? needs.unless;
   Deno.test({
     name: reason === undefined ? name : `${name} (skipped: ${reason})`,
     ignore: reason !== undefined,
@@ -54,9 +54,9 @@ export function bootTest(name: string, fn: () => Promise<void>, needs: Needs = {
     sanitizeResources: false,
     async fn() {
       if (failedSetup !== undefined) throw new Error(`Cannot test: "${failedSetup}" failed`);
-      if (needs.bringsUp) failedSetup = name;
+      if (needs.startsMachine) failedSetup = name;
       await fn();
-      if (needs.bringsUp) failedSetup = undefined;
+      if (needs.startsMachine) failedSetup = undefined;
     },
   });
 }

@@ -25,7 +25,7 @@ Deno.test.afterAll(async () => {
   await Deno.remove(directory, { recursive: true });
 });
 
-/** A pod on a node. kube-system allows probes of other hosts. */
+/** Returns a pod on a node. It is in kube-system, where Pod Security allows a probe to set `host`. */
 function pod(name: string, nodeName: string, livenessProbe?: object): object {
   return {
     apiVersion: "v1",
@@ -58,38 +58,41 @@ clusterTest("a control plane and a worker become Ready", async () => {
     flags: KERNEL_FLAGS,
   });
   assert.deepEqual(await cluster.readyNodes(), cluster.names);
-}, { bringsUp: true });
+}, { startsMachine: true });
 
-clusterTest("a bootstrap token can claim an unused name, but not that of a node", async () => {
-  const [master, worker] = cluster.names;
-  const names = [master!, worker!, "free"];
-  for (const name of names) {
-    const subject = { organization: ["system:nodes"], commonName: `system:node:${name}` };
-    const csr = await createCsr({ key: await createKey("ecdsa-p256"), subject });
-    await cluster.kubectl.print(
-      [
-        ...["create", "-f", "-", "--as", "system:bootstrap:abcdef"],
-        ...["--as-group", "system:bootstrappers", "--as-group", "system:bootstrappers:nodes"],
-      ],
-      JSON.stringify({
-        apiVersion: "certificates.k8s.io/v1",
-        kind: "CertificateSigningRequest",
-        metadata: { name: `attack-${name}` },
-        spec: {
-          signerName: "kubernetes.io/kube-apiserver-client-kubelet",
-          usages: ["digital signature", "client auth"],
-          request: btoa(csr),
-        },
-      }),
-    );
-  }
-  const isApproved = async (name: string) => {
-    const { status } = await cluster.kubectl.get("csr", `attack-${name}`);
-    return (status.conditions ?? []).some(({ type }: { type: string }) => type === "Approved");
-  };
-  await eventually(async () => assert.ok(await isApproved("free")), SOON_MS);
-  assert.deepEqual([await isApproved(master!), await isApproved(worker!)], [false, false]);
-});
+clusterTest(
+  "a kubelet CSR from a bootstrap token is approved for an unused name, but not for an existing node",
+  async () => {
+    const [master, worker] = cluster.names;
+    const names = [master!, worker!, "free"];
+    for (const name of names) {
+      const subject = { organization: ["system:nodes"], commonName: `system:node:${name}` };
+      const csr = await createCsr({ key: await createKey("ecdsa-p256"), subject });
+      await cluster.kubectl.print(
+        [
+          ...["create", "-f", "-", "--as", "system:bootstrap:abcdef"],
+          ...["--as-group", "system:bootstrappers", "--as-group", "system:bootstrappers:nodes"],
+        ],
+        JSON.stringify({
+          apiVersion: "certificates.k8s.io/v1",
+          kind: "CertificateSigningRequest",
+          metadata: { name: `attack-${name}` },
+          spec: {
+            signerName: "kubernetes.io/kube-apiserver-client-kubelet",
+            usages: ["digital signature", "client auth"],
+            request: btoa(csr),
+          },
+        }),
+      );
+    }
+    const isApproved = async (name: string) => {
+      const { status } = await cluster.kubectl.get("csr", `attack-${name}`);
+      return (status.conditions ?? []).some(({ type }: { type: string }) => type === "Approved");
+    };
+    await eventually(async () => assert.ok(await isApproved("free")), SOON_MS);
+    assert.deepEqual([await isApproved(master!), await isApproved(worker!)], [false, false]);
+  },
+);
 
 clusterTest(
   "rotate-ca replaces both CAs while a pod responds, and old certificates are rejected",
@@ -147,8 +150,8 @@ clusterTest(
     }
     const refused = await user.run(["--talosconfig", former.talosconfig, "-n", MASTER, "version"]);
     assert.notEqual(refused.code, 0);
-    const stranger = await kubectl.run(["--kubeconfig", former.kubeconfig, "get", "nodes"]);
-    assert.notEqual(stranger.code, 0);
+    const kubectlRefused = await kubectl.run(["--kubeconfig", former.kubeconfig, "get", "nodes"]);
+    assert.notEqual(kubectlRefused.code, 0);
 
     await user.print(["-n", MASTER, "kubeconfig", "--force", kubectl.kubeconfig]);
     await eventually(

@@ -30,7 +30,7 @@ Deno.test.afterAll(async () => {
   await Deno.remove(directory, { recursive: true });
 });
 
-async function areReady(names: readonly string[]): Promise<void> {
+async function assertReady(names: readonly string[]): Promise<void> {
   assert.deepEqual(await cluster.readyNodes(), names);
 }
 
@@ -40,9 +40,9 @@ clusterTest("three control planes, one of type init, and a worker become Ready",
     workers: 1,
     flags: ["--with-init-node", ...KERNEL_FLAGS],
   });
-  await areReady(cluster.names);
+  await assertReady(cluster.names);
   assert.deepEqual(await cluster.memberNames(), cluster.masterNames);
-}, { bringsUp: true });
+}, { startsMachine: true });
 
 clusterTest("one endpoint responds for all control planes", async () => {
   const answer = await cluster.user.print(["-n", MASTERS.join(), "memory"]);
@@ -61,9 +61,9 @@ clusterTest("the init node rejoins the cluster after losing its EPHEMERAL partit
     assert.notEqual(after.get(FIRST), before.get(FIRST));
     for (const address of OTHERS) assert.equal(after.get(address), before.get(address));
   }, JOIN_MS);
-  // The member from before the loss has been removed.
+  // The node's old etcd member has been removed.
   assert.deepEqual(await cluster.memberNames(), cluster.masterNames);
-  await eventually(() => areReady(cluster.names), JOIN_MS);
+  await eventually(() => assertReady(cluster.names), JOIN_MS);
   assert.deepEqual(await cluster.readMarker(), { uid, written: "before" });
 });
 
@@ -87,7 +87,7 @@ clusterTest(
       await cluster.setLink(cut, true);
     }
     await eventually(async () => assert.notEqual(await cluster.leader(), leader), JOIN_MS);
-    await eventually(() => areReady(cluster.names), JOIN_MS);
+    await eventually(() => assertReady(cluster.names), JOIN_MS);
     // Calls can time out while the member catches up and its API server starts to serve again.
     await eventually(async () => {
       assert.deepEqual(await cluster.members(), members);
@@ -96,15 +96,18 @@ clusterTest(
   },
 );
 
-clusterTest("a worker leaves the cluster on reset, and a blank machine replaces it", async () => {
-  const [worker] = cluster.names.slice(-1);
-  const replace = await cluster.replacement(worker!);
-  await cluster.user.print(["-n", WORKER, "reset", "--graceful", "--reboot=false"]);
-  await eventually(() => areReady(cluster.masterNames), JOIN_MS);
-  await cluster.kubectl.print(["delete", "node", worker!, "--ignore-not-found"]);
-  await replace();
-  await eventually(() => areReady(cluster.names), JOIN_MS);
-});
+clusterTest(
+  "a worker is no longer Ready after a reset, and a blank machine replaces it",
+  async () => {
+    const [worker] = cluster.names.slice(-1);
+    const replace = await cluster.replacement(worker!);
+    await cluster.user.print(["-n", WORKER, "reset", "--graceful", "--reboot=false"]);
+    await eventually(() => assertReady(cluster.masterNames), JOIN_MS);
+    await cluster.kubectl.print(["delete", "node", worker!, "--ignore-not-found"]);
+    await replace();
+    await eventually(() => assertReady(cluster.names), JOIN_MS);
+  },
+);
 
 clusterTest("the cluster keeps running without its first machine", async () => {
   const [first] = cluster.masterNames;
@@ -119,14 +122,17 @@ clusterTest("the cluster keeps running without its first machine", async () => {
   assert.equal((await cluster.readMarker()).written, "without the first");
 });
 
-clusterTest("no other etcd member may leave while one is lost", async () => {
-  const [second] = OTHERS;
-  const { code, stderr } = await cluster.user.run(["-n", second!, "reset", "--graceful"]);
-  assert.equal(code, 1);
-  assert.match(stderr, /etcd member \w+ is not healthy; all members must be healthy/);
-  const answer = await cluster.user.print(["-n", OTHERS.join(), "memory"]);
-  assert.deepEqual(firstColumn(answer), OTHERS);
-});
+clusterTest(
+  "a graceful reset of a control plane is rejected while another etcd member is down",
+  async () => {
+    const [second] = OTHERS;
+    const { code, stderr } = await cluster.user.run(["-n", second!, "reset", "--graceful"]);
+    assert.equal(code, 1);
+    assert.match(stderr, /etcd member \w+ is not healthy; all members must be healthy/);
+    const answer = await cluster.user.print(["-n", OTHERS.join(), "memory"]);
+    assert.deepEqual(firstColumn(answer), OTHERS);
+  },
+);
 
 clusterTest("a blank machine replaces the lost one", async () => {
   await replaceFirst();
@@ -135,7 +141,7 @@ clusterTest("a blank machine replaces the lost one", async () => {
     JOIN_MS,
   );
   assert.deepEqual(await cluster.memberNames(), cluster.masterNames);
-  await eventually(() => areReady(cluster.names), JOIN_MS);
+  await eventually(() => assertReady(cluster.names), JOIN_MS);
   assert.equal((await cluster.readMarker()).written, "without the first");
 });
 

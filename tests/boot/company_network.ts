@@ -25,13 +25,13 @@ export interface CompanyNetwork extends AsyncDisposable {
   readonly proxy: string;
   /** Certificate of the CA. */
   readonly ca: string;
-  /** Paths that clients with the login got from the server. */
+  /** Paths that the server has served to authenticated clients. */
   readonly served: ReadonlySet<string>;
-  /** Other requests that the proxy refused, such as `CONNECT registry.k8s.io:443`. */
+  /** Requests that the proxy refused, such as `CONNECT registry.k8s.io:443`. */
   readonly refused: ReadonlySet<string>;
 }
 
-/** Starts the server and the proxy. `answer` handles the requests of clients with the login. */
+/** Starts the server and the proxy. `answer` handles the authenticated requests. */
 export async function companyNetwork(
   answer: (request: Request) => Promise<Response>,
 ): Promise<CompanyNetwork> {

@@ -17,7 +17,7 @@ import type { Identity } from "./saved_node.ts";
 import { Talosctl } from "./talosctl.ts";
 
 const DISK_BYTES = 4 * 2 ** 30;
-const OWN = { namespace: "system", driver: ContainerDriver.CONTAINERD };
+const SYSTEM = { namespace: "system", driver: ContainerDriver.CONTAINERD };
 const PODS = { namespace: "k8s.io", driver: ContainerDriver.CRI };
 const CALL = { timeoutMs: EVENT_MS };
 
@@ -44,7 +44,7 @@ function read(path: string): Promise<string> {
 }
 
 function log(id: string): Promise<string> {
-  return textOf(node.machine.logs({ ...OWN, id, tailLines: -1 }, CALL));
+  return textOf(node.machine.logs({ ...SYSTEM, id, tailLines: -1 }, CALL));
 }
 
 /** Waits until the service is in `state`. If that takes too long, the error shows its events. */
@@ -63,7 +63,7 @@ async function untilService(id: string, state: string): Promise<void> {
 }
 
 async function kubelet(): Promise<{ pid: number; status: string; image: string } | undefined> {
-  const [{ containers = [] } = {}] = (await node.machine.containers(OWN, CALL)).messages;
+  const [{ containers = [] } = {}] = (await node.machine.containers(SYSTEM, CALL)).messages;
   return containers.find(({ id }) => id === "kubelet");
 }
 
@@ -120,7 +120,7 @@ bootTest(
     const resource = await user.print([...client, "get", "mc", "-o", "json"]);
     assert.equal(JSON.parse(resource).spec.cluster.clusterName, "iso");
   },
-  { unless, bringsUp: true },
+  { unless, startsMachine: true },
 );
 
 bootTest("a blank disk is used for /var, and the console reports it", async () => {
@@ -155,7 +155,7 @@ bootTest("containers and stats list the container and the node's own processes",
   const found = await kubelet();
   assert.equal(found?.status, "RUNNING");
   assert.equal(found?.image, "registry.test/kubelet:v1.35.4");
-  const [{ stats = [] } = {}] = (await node.machine.stats(OWN, CALL)).messages;
+  const [{ stats = [] } = {}] = (await node.machine.stats(SYSTEM, CALL)).messages;
   const ids = stats.map(({ id }) => id).toSorted();
   assert.deepEqual(ids, ["apid", "kubelet", "networkd", "routerd", "timed", "trustd"]);
   for (const { id, memoryUsage } of stats) assert.ok(memoryUsage > 0n, id);
@@ -165,7 +165,7 @@ bootTest("containers and stats list the container and the node's own processes",
 
 bootTest("restart ends the container, and the service starts a new one", async () => {
   const before = await kubelet();
-  await node.machine.restart({ ...OWN, id: "kubelet" }, CALL);
+  await node.machine.restart({ ...SYSTEM, id: "kubelet" }, CALL);
   await until(
     async () => {
       const now = await kubelet();
@@ -177,21 +177,24 @@ bootTest("restart ends the container, and the service starts a new one", async (
   );
 });
 
-bootTest("a removed container leaves no mounts behind", async () => {
+bootTest("the node has fewer than 60 mounts after a container restart", async () => {
   const mounts = (await read("/proc/mounts")).split("\n").length;
   assert.ok(mounts < 60, `${mounts} mounts`);
 });
 
-bootTest("/var and its image are still there after a reboot", async () => {
-  const from = (await node.vm.console()).length;
-  const asked = registry.asked.filter((path) => path.includes("/blobs/")).length;
-  assert.ok(asked > 0);
-  await node.machine.reboot({}, CALL);
-  await node.vm.until(/reboot sequence: done/, BOOT_MS, from);
-  assert.doesNotMatch((await node.vm.console()).slice(from), /Cannot unmount/);
-  await node.vm.until(/\/var is on \/dev\/vda/, BOOT_MS, from);
-  assert.doesNotMatch((await node.vm.console()).slice(from), /is blank/);
-  await node.ready();
-  await untilService("kubelet", "Running");
-  assert.equal(registry.asked.filter((path) => path.includes("/blobs/")).length, asked);
-});
+bootTest(
+  "/var is kept across a reboot, and the kubelet's image is not downloaded again",
+  async () => {
+    const from = (await node.vm.console()).length;
+    const asked = registry.asked.filter((path) => path.includes("/blobs/")).length;
+    assert.ok(asked > 0);
+    await node.machine.reboot({}, CALL);
+    await node.vm.until(/reboot sequence: done/, BOOT_MS, from);
+    assert.doesNotMatch((await node.vm.console()).slice(from), /Cannot unmount/);
+    await node.vm.until(/\/var is on \/dev\/vda/, BOOT_MS, from);
+    assert.doesNotMatch((await node.vm.console()).slice(from), /is blank/);
+    await node.ready();
+    await untilService("kubelet", "Running");
+    assert.equal(registry.asked.filter((path) => path.includes("/blobs/")).length, asked);
+  },
+);

@@ -20,15 +20,19 @@ clusterTest("the controller manager runs from its manifests and reconciles pools
   await using cluster = await bringUpCluster({ built: [image] });
   const { kubectl, talosctl, served: { registry } } = cluster;
   await deployManager(image, { ...cluster, user: talosctl });
-  const pools = ["-n", NAMESPACE, "get", "pods", "-o", "wide"];
+  const listPods = ["-n", NAMESPACE, "get", "pods", "-o", "wide"];
   await cluster.until(async () => {
     const { status } = await kubectl.get("-n", NAMESPACE, "deployment", CONTROLLER_MANAGER);
-    assert.equal(status.readyReplicas, 1, await kubectl.print(pools));
+    assert.equal(status.readyReplicas, 1, await kubectl.print(listPods));
   }, SOON_MS);
-  say(await kubectl.print(pools));
+  say(await kubectl.print(listPods));
 
-  /** Applies the pool and waits for this condition. */
-  const stands = async (spec: Partial<Pool["spec"]>, reason: string, message: RegExp) => {
+  /** Recreates the pool with `spec` and waits until its Ready condition has this reason and message. */
+  const assertPoolCondition = async (
+    spec: Partial<Pool["spec"]>,
+    reason: string,
+    message: RegExp,
+  ) => {
     await kubectl.print(["delete", "pool", "all", "--ignore-not-found"]);
     const pool = { apiVersion: POOLS.apiVersion, kind: "Pool", metadata: { name: "all" } };
     await kubectl.apply({ ...pool, spec: { nodeSelector: {}, ...spec } });
@@ -40,13 +44,21 @@ clusterTest("the controller manager runs from its manifests and reconciles pools
     }, SOON_MS);
     say(await kubectl.print(["get", "pools", "-o", "wide"]));
   };
-  await stands({ version: VERSION }, "UpToDate", new RegExp(`^all nodes run ${VERSION}$`));
-  // Lists the tags over TLS from the pod. The manager's image is also tagged like releases.
+  await assertPoolCondition(
+    { version: VERSION },
+    "UpToDate",
+    new RegExp(`^all nodes run ${VERSION}$`),
+  );
+  // The manager lists the tags over TLS. Its own repository serves as the channel, because it has release tags.
   const repository = image.name.slice(0, image.name.lastIndexOf(":"));
   const mirror = `https://10.0.2.2:${registry.port}`;
-  await stands({ channel: "stable", repository, registry: mirror }, "UpToDate", /^all nodes run v/);
-  // This machine runs from memory, so it cannot be upgraded. Its API tells that to the pod.
-  await stands(
+  await assertPoolCondition(
+    { channel: "stable", repository, registry: mirror },
+    "UpToDate",
+    /^all nodes run v/,
+  );
+  // This machine runs from memory, so it cannot be upgraded and has no UpgradeStatus resource.
+  await assertPoolCondition(
     { version: "v99.0.0" },
     "Unreachable",
     new RegExp(`^${NODE_NAME}: resource UpgradeStatuses\\S+ doesn't exist$`),

@@ -12,7 +12,7 @@ import { parseLock } from "../../mkimage/packages.ts";
 import type { BuiltImage } from "../../mkimage/oci/build.ts";
 import { CACHE, LOCK_FILE } from "../../mkimage/paths.ts";
 import { bootTest } from "./boot_test_case.ts";
-import { diskMissing } from "./disk_image.ts";
+import { diskSkipReason } from "./disk_image.ts";
 import {
   installerOf,
   REGISTRY,
@@ -23,7 +23,7 @@ import {
 import { builtManifest, DIST, EVENT_MS, KERNEL_FLAGS, until } from "./node.ts";
 import { Talosctl } from "./talosctl.ts";
 
-const unless = await diskMissing();
+const unless = await diskSkipReason();
 const SUSPENDED_MS = 20_000;
 const CREATE = ["cluster", "create", "--skip-kubernetes", "--accelerator", "tcg"];
 
@@ -46,7 +46,7 @@ Deno.test.afterAll(async () => {
   await Deno.remove(directory, { recursive: true });
 });
 
-async function common(name: string) {
+async function buildOptions(name: string) {
   return {
     image: DIST,
     output: join(directory, name),
@@ -58,7 +58,7 @@ async function common(name: string) {
 }
 
 /** Returns the flags that make machines use this release's installer from this host. */
-async function installing(): Promise<string[]> {
+async function installerFlags(): Promise<string[]> {
   const { version: tag } = await builtManifest();
   const images: Record<string, BuiltImage> = {
     [tag]: await installerOf(DIST, join(directory, "installer")),
@@ -108,7 +108,7 @@ bootTest("cluster start resumes a machine that cluster stop has suspended", asyn
   await new Promise((resolve) => setTimeout(resolve, SUSPENDED_MS));
   await user.print(["cluster", "start"]);
   assert.equal(await bootId(), before);
-  // The clock of the machine stopped meanwhile.
+  // The machine's clock stopped during the suspension and must catch up.
   await until(async () => {
     const bootedAt = /^btime (\d+)$/m.exec(await user.print(["read", "/proc/stat"]))?.[1];
     const uptime = (await user.print(["read", "/proc/uptime"])).split(" ")[0];
@@ -126,7 +126,7 @@ bootTest("cluster create starts the API of a worker without Kubernetes", async (
 }, { unless, size: "long" });
 
 bootTest("cluster create boots a disk image and enlarges it to the size in --disk", async () => {
-  const options = { ...await common("disk.qcow2"), sizeBytes: 1280 * 2 ** 20 };
+  const options = { ...await buildOptions("disk.qcow2"), sizeBytes: 1280 * 2 ** 20 };
   await buildDisk({ ...options, format: "qcow2" });
   await user.print([...CREATE, "--disk-image-path", options.output, "--disk", "4096"]);
   assert.match(await user.print(["disks"]), /\/dev\/vda .* 4\.3 GB\n/);
@@ -134,16 +134,16 @@ bootTest("cluster create boots a disk image and enlarges it to the size in --dis
 }, { unless, size: "long" });
 
 bootTest("cluster create installs from a CD", async () => {
-  const options = await common("node.iso");
+  const options = await buildOptions("node.iso");
   await buildIso(options);
-  await user.print([...CREATE, "--iso-path", options.output, ...await installing()]);
+  await user.print([...CREATE, "--iso-path", options.output, ...await installerFlags()]);
   await runsFromDisk();
 }, { unless, size: "long" });
 
 bootTest("cluster create installs over the network", async () => {
-  const options = await common("pxe");
+  const options = await buildOptions("pxe");
   await buildPxe(options);
-  await user.print([...CREATE, "--pxe", options.output, ...await installing()]);
+  await user.print([...CREATE, "--pxe", options.output, ...await installerFlags()]);
   await runsFromDisk();
 }, { unless, size: "long" });
 
@@ -165,8 +165,8 @@ for (
     },
   ]
 ) {
-  bootTest(`cluster create runs from memory by ${name}`, async () => {
-    const options = await common(asset);
+  bootTest(`cluster create runs a node from memory when it boots from ${name}`, async () => {
+    const options = await buildOptions(asset);
     await build(options);
     await user.print([...CREATE, source, options.output, without]);
     assert.doesNotMatch(await user.print(["get", "upgradestatus"]), /permanent/);

@@ -6,16 +6,16 @@
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { bootTest } from "./boot_test_case.ts";
-import { diskMissing, openPartition } from "./disk_image.ts";
+import { diskSkipReason, openPartition } from "./disk_image.ts";
 import { BOOTED, type DiskNode, startDiskNode } from "./disk_node.ts";
 import { BOOT_MS, UPGRADE_MS } from "./node.ts";
 import { upgraded } from "./upgraded.ts";
 
-const long = { unless: await diskMissing(), size: "long" } as const;
+const long = { unless: await diskSkipReason(), size: "long" } as const;
 const REFUSED = /boot stopped: Cannot open the root filesystem of the image/g;
 const CHUNK_BYTES = 64 << 20;
-/** The watchdog would reset the machine within this time. */
-const STAYS_MS = 90_000;
+/** Time in which the machine must not reboot. It is longer than the watchdog's timeout. */
+const NO_REBOOT_MS = 90_000;
 
 let directory: string;
 let machine: DiskNode;
@@ -67,7 +67,7 @@ bootTest("a node has a release in each slot", async () => {
     kernelArguments: ["talos.upgrade.trial=500"],
   });
   await upgraded(machine, directory, { tag: "v0.1.2", slot: "B" });
-}, { ...long, bringsUp: true });
+}, { ...long, startsMachine: true });
 
 bootTest("a damaged release is tried three times, then the other slot boots", async () => {
   const { node, user } = machine;
@@ -87,13 +87,17 @@ bootTest("a damaged release is tried three times, then the other slot boots", as
     message!,
     /^v0\.1\.2 does not come up: it failed during startup 3 times in a row; last reported failure: Cannot open the root/,
   );
-}, { ...long, bringsUp: true });
+}, { ...long, startsMachine: true });
 
-bootTest("an upgrade replaces the damaged release and keeps the data of the machine", async () => {
-  await upgraded(machine, directory, { tag: "v0.1.3", slot: "B" });
-  const { version, slot, state, other } = await status();
-  assert.deepEqual([version, slot, state, other], ["v0.1.3", "B", "permanent", "v0.1.0"]);
-}, { ...long, bringsUp: true });
+bootTest(
+  "an upgrade replaces the damaged release and keeps the release in the other slot",
+  async () => {
+    await upgraded(machine, directory, { tag: "v0.1.3", slot: "B" });
+    const { version, slot, state, other } = await status();
+    assert.deepEqual([version, slot, state, other], ["v0.1.3", "B", "permanent", "v0.1.0"]);
+  },
+  { ...long, startsMachine: true },
+);
 
 bootTest(
   "with both releases damaged the machine waits, and tries again after a reset",
@@ -111,9 +115,12 @@ bootTest(
     const shown = (await node.vm.console()).slice(from);
     assert.equal(shown.match(REFUSED)?.length, 4);
     assert.match(shown, /last failure before this start: Cannot open the root filesystem/);
-    const stays = await machine.consoleOffset();
-    await new Promise((resolve) => setTimeout(resolve, STAYS_MS));
-    assert.doesNotMatch((await node.vm.console()).slice(stays), /Linux version|boot attempt \d/);
+    const waitOffset = await machine.consoleOffset();
+    await new Promise((resolve) => setTimeout(resolve, NO_REBOOT_MS));
+    assert.doesNotMatch(
+      (await node.vm.console()).slice(waitOffset),
+      /Linux version|boot attempt \d/,
+    );
     const again = await machine.consoleOffset();
     await node.vm.monitor("system_reset");
     await node.vm.until(new RegExp(REFUSED.source), BOOT_MS, again);

@@ -15,7 +15,7 @@ import type { Firmware } from "./vm.ts";
 const OVMF = "/usr/share/OVMF";
 
 /** Returns why this host cannot boot disks, or undefined if it can. */
-export async function diskMissing(): Promise<string | undefined> {
+export async function diskSkipReason(): Promise<string | undefined> {
   for (const program of ["mkfs.vfat", "mcopy"]) {
     if (!await isOnPath(program)) return `${program} is not installed`;
   }

@@ -24,7 +24,7 @@ export interface DiskNode extends AsyncDisposable {
   readonly disk: string;
   /** Installers in the registry, by tag. */
   readonly images: Record<string, BuiltImage>;
-  /** Key that the firmware requires signatures of, if Secure Boot is on. */
+  /** Signing key that the firmware trusts, if Secure Boot is on. */
   readonly secureBoot: SecureBootKey | undefined;
   /** Returns the current length of the console output, as an offset for later searches. */
   consoleOffset(): Promise<number>;

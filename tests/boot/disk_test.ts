@@ -1,20 +1,20 @@
 /**
  * Tests a disk from `mkimage disk` on a machine with UEFI: it boots, uses all remaining space of a larger
- * disk for /var, and completes interrupted operations after a power failure. The second disk belongs to the
- * user.
+ * disk for /var, and completes interrupted operations after a power failure. The second disk is a user disk
+ * (`machine.disks`).
  */
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { lacksProgram } from "$ffi/testing.ts";
 import { formatWithMarker, markWiping, openBlockFile, readGpt } from "$lib/disk/mod.ts";
 import { bootTest } from "./boot_test_case.ts";
-import { diskMissing, freshFirmware, openPartition } from "./disk_image.ts";
+import { diskSkipReason, freshFirmware, openPartition } from "./disk_image.ts";
 import { BOOTED, sharedDiskNode } from "./disk_node.ts";
 import { BOOT_MS, type Node, startNode } from "./node.ts";
 import { makeStateDisk } from "./disks.ts";
 
 const DISK_BYTES = 3 * 2 ** 30;
-const unless = await diskMissing() ?? lacksProgram("mkfs.xfs");
+const unless = await diskSkipReason() ?? lacksProgram("mkfs.xfs");
 
 let directory: string;
 let machine: Awaited<ReturnType<typeof sharedDiskNode>>;
@@ -62,7 +62,7 @@ bootTest(
     assert.equal(reading?.fault, undefined);
     assert.equal(reading?.gpt.partitions.at(-1)?.lastSector, DISK_BYTES / 512 - 2048 - 1);
   },
-  { unless, bringsUp: true },
+  { unless, startsMachine: true },
 );
 
 bootTest("a configuration turns the machine into a node with /var on EPHEMERAL", async () => {
@@ -79,7 +79,7 @@ bootTest("a configuration turns the machine into a node with /var on EPHEMERAL",
 }, { unless });
 
 bootTest(
-  "the next boot keeps the data, completes an interrupted wipe and ignores a foreign disk labelled STATE",
+  "the next boot keeps STATE and the user disk, completes an interrupted wipe and ignores a foreign disk labelled STATE",
   async () => {
     const { disk, second, node, user } = machine;
     await user.print(["shutdown"]);

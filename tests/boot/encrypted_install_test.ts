@@ -8,7 +8,7 @@ import { type Document, parseDocument } from "yaml";
 import { renamedInstaller } from "./altered_releases.ts";
 import { bootTest } from "./boot_test_case.ts";
 import { type CdNode, startCdNode } from "./cd_node.ts";
-import { diskMissing } from "./disk_image.ts";
+import { diskSkipReason } from "./disk_image.ts";
 import { BOOTED } from "./disk_node.ts";
 import { REPOSITORY } from "./installers.ts";
 import { BOOT_MS, UPGRADE_MS } from "./node.ts";
@@ -17,7 +17,7 @@ const NEXT_TAG = "v0.1.2";
 const PASSPHRASE = "a passphrase of EPHEMERAL";
 /** This argument is on the disk in plain text, because boot loaders read it. */
 const ARGUMENT = "talos.upgrade.trial=500";
-const long = { unless: await diskMissing(), size: "long" } as const;
+const long = { unless: await diskSkipReason(), size: "long" } as const;
 
 let directory: string;
 let machine: CdNode;
@@ -34,14 +34,14 @@ Deno.test.afterAll(async () => {
 /** Enables encryption in the machine's configuration. */
 function encrypt(document: Document): void {
   document.setIn(["machine", "systemDiskEncryption"], {
-    // The machine derives this key itself, because the configuration with the other key is stored on STATE.
+    // The machine derives this key itself, because it cannot read the configuration until STATE is open.
     state: { provider: "luks2", keys: [{ slot: 0, nodeID: {} }] },
     ephemeral: { provider: "luks2", keys: [{ slot: 0, static: { passphrase: PASSPHRASE } }] },
   });
 }
 
 /** Waits for the end of a boot after console offset `from`, and checks the release and the slot. */
-async function runs(tag: string, slot: "A" | "B", from: number): Promise<void> {
+async function assertRunsRelease(tag: string, slot: "A" | "B", from: number): Promise<void> {
   const { node, user, config } = machine;
   await node.vm.until(BOOTED, BOOT_MS, from);
   await node.ready();
@@ -80,23 +80,27 @@ bootTest("a machine installs itself with STATE and EPHEMERAL encrypted", async (
   const { node, user, tag } = machine;
   await machine.configure();
   const { index } = await node.vm.until(/reboot requested by installation/, UPGRADE_MS);
-  await runs(tag, "A", index);
+  await assertRunsRelease(tag, "A", index);
   assert.match(await user.print(["read", "/proc/cmdline"]), new RegExp(` ${ARGUMENT}\n?$`));
-}, { ...long, bringsUp: true });
+}, { ...long, startsMachine: true });
 
-bootTest("it upgrades and rolls back and keeps its data", async () => {
-  const { node, user, tag, images } = machine;
-  images[NEXT_TAG] = await renamedInstaller(NEXT_TAG, join(directory, "next"));
-  const shown = async () => (await node.vm.console()).length;
-  const upgrade = await shown();
-  await user.print(["upgrade", "--image", `${REPOSITORY}:${NEXT_TAG}`]);
-  await node.vm.until(/slot B is healthy and now permanent/, UPGRADE_MS, upgrade);
-  await runs(NEXT_TAG, "B", upgrade);
-  const rollback = await shown();
-  await user.print(["rollback"]);
-  await runs(tag, "A", rollback);
-  assert.doesNotMatch((await node.vm.console()).slice(upgrade), /creating the volume/);
-}, long);
+bootTest(
+  "an upgrade and a rollback keep the configuration and both encrypted volumes",
+  async () => {
+    const { node, user, tag, images } = machine;
+    images[NEXT_TAG] = await renamedInstaller(NEXT_TAG, join(directory, "next"));
+    const consoleOffset = async () => (await node.vm.console()).length;
+    const upgrade = await consoleOffset();
+    await user.print(["upgrade", "--image", `${REPOSITORY}:${NEXT_TAG}`]);
+    await node.vm.until(/slot B is healthy and now permanent/, UPGRADE_MS, upgrade);
+    await assertRunsRelease(NEXT_TAG, "B", upgrade);
+    const rollback = await consoleOffset();
+    await user.print(["rollback"]);
+    await assertRunsRelease(tag, "A", rollback);
+    assert.doesNotMatch((await node.vm.console()).slice(upgrade), /creating the volume/);
+  },
+  long,
+);
 
 bootTest("the disk contains none of the secrets in plain text", async () => {
   const { node, user, disk, config } = machine;

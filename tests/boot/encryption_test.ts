@@ -7,7 +7,7 @@ import { join } from "node:path";
 import { parseDocument } from "yaml";
 import { isOnPath } from "../../mkimage/tools.ts";
 import { bootTest } from "./boot_test_case.ts";
-import { diskMissing, freshFirmware, makeDisk, openPartition } from "./disk_image.ts";
+import { diskSkipReason, freshFirmware, makeDisk, openPartition } from "./disk_image.ts";
 import { BOOTED } from "./disk_node.ts";
 import { BOOT_MS, type Node, startNode } from "./node.ts";
 import { Talosctl } from "./talosctl.ts";
@@ -20,7 +20,7 @@ const KEYS = [{ slot: 0, nodeID: {} }, { slot: 1, static: { passphrase: PASSPHRA
 /** QEMU sets no system UUID by default. */
 const UUID = ["-uuid", crypto.randomUUID()];
 const tools = await isOnPath("cryptsetup") ? undefined : "cryptsetup is not installed";
-const long = { unless: await diskMissing() ?? tools, size: "long" } as const;
+const long = { unless: await diskSkipReason() ?? tools, size: "long" } as const;
 
 let directory: string;
 let disk: string;
@@ -64,39 +64,43 @@ async function opens(label: string, passphrase: string): Promise<boolean> {
   return (await new Deno.Command("cryptsetup", { args }).output()).success;
 }
 
-bootTest("a node has STATE and /var on LUKS2, and its API does not reveal the keys", async () => {
-  disk = await makeDisk(directory, 2 * 2 ** 30);
-  node = await startNode({
-    disks: [disk],
-    firmware: await freshFirmware(directory),
-    memoryMib: 2048,
-    args: UUID,
-    config: (text) => yaml = encrypted(text, STATE_KEYS),
-  });
-  user = await Talosctl.administrator(node);
-  await user.file("config.yaml", yaml);
-  await node.vm.until(/maintenance mode: talos\.config names no configuration/, BOOT_MS);
-  const insecure = ["--insecure", "--nodes", node.address];
-  await user.print(["apply-config", ...insecure, "--file", "config.yaml"]);
-  await node.vm.until(BOOTED, BOOT_MS);
-  await node.ready();
-  const mounts = await user.print(["read", "/proc/mounts"]);
-  assert.match(mounts, /^\/dev\/dm-\d+ \/var xfs rw,/m);
-  assert.match(mounts, /^\/dev\/dm-\d+ \/system\/state xfs rw,nosuid,nodev,noexec,/m);
-  const console = await node.vm.console();
-  assert.match(console, /\/dev\/vda4 is encrypted \(LUKS2\); opened as \/dev\/dm-/);
-  for (
-    const text of [console, await user.print(["dmesg"]), await user.print(["logs", "machined"])]
-  ) {
-    assert.ok(!text.includes(PASSPHRASE) && !text.includes(STATE_KEYS[0]!.static.passphrase));
-  }
-  const other = await user.file(
-    "other.yaml",
-    yaml.replace(PASSPHRASE, "x").replace("nodeID: {}", "static: {passphrase: y}"),
-  );
-  const refused = await user.run(["apply-config", "--on-reboot", "-f", other]);
-  assert.match(refused.stderr, /no key of the running configuration is left/);
-}, { ...long, bringsUp: true });
+bootTest(
+  "a node has STATE and /var on LUKS2, logs no passphrase and rejects the replacement of all keys",
+  async () => {
+    disk = await makeDisk(directory, 2 * 2 ** 30);
+    node = await startNode({
+      disks: [disk],
+      firmware: await freshFirmware(directory),
+      memoryMib: 2048,
+      args: UUID,
+      config: (text) => yaml = encrypted(text, STATE_KEYS),
+    });
+    user = await Talosctl.administrator(node);
+    await user.file("config.yaml", yaml);
+    await node.vm.until(/maintenance mode: talos\.config names no configuration/, BOOT_MS);
+    const insecure = ["--insecure", "--nodes", node.address];
+    await user.print(["apply-config", ...insecure, "--file", "config.yaml"]);
+    await node.vm.until(BOOTED, BOOT_MS);
+    await node.ready();
+    const mounts = await user.print(["read", "/proc/mounts"]);
+    assert.match(mounts, /^\/dev\/dm-\d+ \/var xfs rw,/m);
+    assert.match(mounts, /^\/dev\/dm-\d+ \/system\/state xfs rw,nosuid,nodev,noexec,/m);
+    const console = await node.vm.console();
+    assert.match(console, /\/dev\/vda4 is encrypted \(LUKS2\); opened as \/dev\/dm-/);
+    for (
+      const text of [console, await user.print(["dmesg"]), await user.print(["logs", "machined"])]
+    ) {
+      assert.ok(!text.includes(PASSPHRASE) && !text.includes(STATE_KEYS[0]!.static.passphrase));
+    }
+    const other = await user.file(
+      "other.yaml",
+      yaml.replace(PASSPHRASE, "x").replace("nodeID: {}", "static: {passphrase: y}"),
+    );
+    const refused = await user.run(["apply-config", "--on-reboot", "-f", other]);
+    assert.match(refused.stderr, /no key of the running configuration is left/);
+  },
+  { ...long, startsMachine: true },
+);
 
 bootTest(
   "the next boot replaces the keys of STATE and still finds the configuration",
@@ -122,7 +126,7 @@ bootTest(
     await dumpOf("STATE");
     assert.ok(!await opens("STATE", STATE_KEYS[0]!.static.passphrase));
   },
-  { ...long, bringsUp: true },
+  { ...long, startsMachine: true },
 );
 
 bootTest(
@@ -138,7 +142,7 @@ bootTest(
   long,
 );
 
-bootTest("a later boot opens both volumes with their data", async () => {
+bootTest("a later boot opens both volumes without formatting them", async () => {
   node = await startNode({
     disks: [disk],
     firmware: await freshFirmware(directory),

@@ -6,13 +6,13 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { bootTest } from "./boot_test_case.ts";
 import { type Broken, brokenInstaller } from "./altered_releases.ts";
-import { diskMissing } from "./disk_image.ts";
+import { diskSkipReason } from "./disk_image.ts";
 import { BOOTED, type DiskNode, sharedDiskNode } from "./disk_node.ts";
 import { REPOSITORY } from "./installers.ts";
 import { BOOT_MS, EVENT_MS, until } from "./node.ts";
 
-const SILENT = "it did not come up: it failed to start without reporting a reason";
-const unless = await diskMissing();
+const NO_REASON = "it did not come up: it failed to start without reporting a reason";
+const unless = await diskSkipReason();
 
 let directory: string;
 let machine: DiskNode;
@@ -28,19 +28,19 @@ Deno.test.afterAll(async () => {
 
 bootTest("a node runs from a disk with the image", async () => {
   machine = await sharedDiskNode(directory);
-}, { unless, bringsUp: true, size: "every" });
+}, { unless, startsMachine: true, size: "every" });
 
 /**
  * Upgrades to a broken release and waits until the previous one runs again. `console` must appear in the
- * console output meanwhile. The reported upgrade error must start with `cause` and contain `lack`.
+ * console output meanwhile. The reported upgrade error must start with `cause` and contain `detail`.
  */
-async function triedAndFailed(
+async function assertRollsBack(
   broken: Broken,
   tag: string,
-  { console, cause, lack = "" }: {
+  { console, cause, detail = "" }: {
     readonly console: RegExp;
     readonly cause: string;
-    readonly lack?: string;
+    readonly detail?: string;
   },
 ): Promise<void> {
   const { node, user, images } = machine;
@@ -50,56 +50,56 @@ async function triedAndFailed(
   const failure = await node.vm.until(console, BOOT_MS, from);
   const after = from + failure.index;
   const message = `${tag} was tried and failed: ${cause}`;
-  const said = await node.vm.until(/was tried and failed: .*; v\S+ runs again/, BOOT_MS, after);
-  assert.ok(said[0].includes(cause) && said[0].includes(lack), said[0]);
+  const reported = await node.vm.until(/was tried and failed: .*; v\S+ runs again/, BOOT_MS, after);
+  assert.ok(reported[0].includes(cause) && reported[0].includes(detail), reported[0]);
   await node.vm.until(BOOTED, BOOT_MS, after);
   await node.ready(EVENT_MS);
   const status = await user.print(["get", "upgradestatus", "--output", "json"]);
   const { spec } = JSON.parse(status);
   assert.equal(spec.state, "rolledBack");
-  assert.ok(spec.message.startsWith(message) && spec.message.includes(lack), spec.message);
+  assert.ok(spec.message.startsWith(message) && spec.message.includes(detail), spec.message);
   await using events = user.follow(["events", "--tail", "-1"]);
-  const told = () =>
+  const assertRollbackEvent = () =>
     assert.match(events.text, /upgrade +error: rolled back to v\S+: v\S+ was tried/);
-  await until(() => Promise.resolve(told()), EVENT_MS);
+  await until(() => Promise.resolve(assertRollbackEvent()), EVENT_MS);
   const { stderr } = await user.run(["rollback"]);
   assert.ok(stderr.includes(`Cannot roll back to ${tag} in slot B: it did not come up`), stderr);
 }
 
 bootTest("a release whose kernel panics is tried once, rolled back and reported", async () => {
-  await triedAndFailed("panic", "v0.1.2", {
+  await assertRollsBack("panic", "v0.1.2", {
     console: /Kernel panic - not syncing/,
-    cause: SILENT,
+    cause: NO_REASON,
   });
 }, { unless });
 
 bootTest("a release that does not become healthy is rolled back with the reason", async () => {
-  await triedAndFailed("noContainerd", "v0.1.3", {
+  await assertRollsBack("noContainerd", "v0.1.3", {
     console: /the release on trial has failed: not healthy within 40 s: /,
     cause: "not healthy within 40 s: the boot has not finished; service ",
     // On a busy host, other services can be unhealthy as well.
-    lack: "service containerd is ",
+    detail: "service containerd is ",
   });
 }, { unless, size: "long" });
 
 bootTest("a release with an empty root filesystem is rolled back", async () => {
-  await triedAndFailed("emptyRootfs", "v0.1.4", {
+  await assertRollsBack("emptyRootfs", "v0.1.4", {
     console: /boot stopped: .*rebooting in 1 seconds/s,
     cause: "it did not come up; last reported failure: ",
   });
 }, { unless, size: "long" });
 
 bootTest("the watchdog resets an early boot stage in an endless loop", async () => {
-  await triedAndFailed("earlySpin", "v0.1.5", {
+  await assertRollsBack("earlySpin", "v0.1.5", {
     console: /the early stage spins on purpose/,
-    cause: SILENT,
+    cause: NO_REASON,
   });
 }, { unless, size: "long" });
 
 bootTest("the watchdog resets a machined with a blocked event loop", async () => {
-  await triedAndFailed("blockedLoop", "v0.1.6", {
+  await assertRollsBack("blockedLoop", "v0.1.6", {
     console: /machined's loop is blocked on purpose/,
-    cause: SILENT,
+    cause: NO_REASON,
   });
 }, { unless, size: "long" });
 

@@ -6,14 +6,14 @@ import { run } from "../../mkimage/tools.ts";
 import { alteredImage } from "./altered_image.ts";
 import { DIST } from "./node.ts";
 
-/** Returns the options to start a machine from the fault image. `path` is the socket for `FaultLine`. */
+/** Returns the options to start a machine from the fault image. `path` is the socket for `FaultSerialPort`. */
 export async function faultMachine(path: string): Promise<{ image: string; args: string[] }> {
   const chardev = ["-chardev", `socket,id=fault,path=${path},server=on,wait=off`];
   const image = await alteredImage(join(DIST, "faults"), { program: await faultProgram() });
   return { image, args: [...chardev, "-serial", "chardev:fault"] };
 }
 
-/** Returns the bundle, preceded by the program that forks and sends signals. */
+/** Returns the bundle of faults/node.ts, with the compiled faults/forker.c embedded as base64. */
 async function faultProgram(): Promise<string> {
   const work = await Deno.makeTempDir({ prefix: "fault-image-" });
   try {

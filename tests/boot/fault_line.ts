@@ -8,16 +8,16 @@ const ANSWER_MS = 180_000;
 /**
  * A connected serial line. Commands have numbers, so that a late response is not mistaken for the next one.
  */
-export class FaultLine implements Disposable {
+export class FaultSerialPort implements Disposable {
   readonly #socket: Socket;
   readonly #waiting = new Map<string, (answer: string) => void>();
   #number = 0;
   #rest = "";
 
   /** Connects to the socket `path` once QEMU has created it. */
-  static async open(path: string): Promise<FaultLine> {
+  static async open(path: string): Promise<FaultSerialPort> {
     await until(async () => void await Deno.stat(path), EVENT_MS);
-    return new FaultLine(path);
+    return new FaultSerialPort(path);
   }
 
   private constructor(path: string) {

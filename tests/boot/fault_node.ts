@@ -9,7 +9,7 @@ import { blankDisk, makeStateDisk } from "./disks.ts";
 import { BOOTED } from "./disk_node.ts";
 import { bootTest, type Needs } from "./boot_test_case.ts";
 import { faultMachine } from "./fault_image.ts";
-import { FaultLine } from "./fault_line.ts";
+import { FaultSerialPort } from "./fault_line.ts";
 import { BOOT_MS, type Node, startNode } from "./node.ts";
 import { findSaved, restoreDisks, saveNode } from "./saved_node.ts";
 import { Talosctl } from "./talosctl.ts";
@@ -35,7 +35,7 @@ export function faultTest(name: string, fn: () => Promise<void>, needs: Needs = 
 export interface FaultNode extends AsyncDisposable {
   readonly node: Node;
   readonly user: Talosctl;
-  readonly line: FaultLine;
+  readonly line: FaultSerialPort;
   /** Returns the configuration with another host name. */
   named(name: string): string;
 }
@@ -69,7 +69,7 @@ export async function startFaultNode(directory: string): Promise<FaultNode> {
       serve: () => isFirstBoot ? new Response(config) : new Response(null, { status: 410 }),
     }),
   );
-  const line = started.use(await FaultLine.open(socket));
+  const line = started.use(await FaultSerialPort.open(socket));
   const user = started.use(await Talosctl.administrator(node));
   if (!saved) await node.vm.until(BOOTED, BOOT_MS);
   isFirstBoot = false;

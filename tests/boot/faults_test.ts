@@ -4,13 +4,13 @@
  */
 import assert from "node:assert/strict";
 import { type FaultNode, faultTest, startFaultNode } from "./fault_node.ts";
-import type { FaultLine } from "./fault_line.ts";
+import type { FaultSerialPort } from "./fault_line.ts";
 import { BOOT_MS, CLUSTER_SERVICES, EVENT_MS, type Node, until } from "./node.ts";
 
 let directory: string;
 let machine: FaultNode;
 let node: Node;
-let line: FaultLine;
+let line: FaultSerialPort;
 
 Deno.test.beforeAll(async () => {
   directory = await Deno.makeTempDir({ prefix: "faults-test-" });
@@ -27,8 +27,8 @@ async function booted(from: number): Promise<void> {
   await until(async () => void await node.machine.version({}), EVENT_MS, node.vm);
 }
 
-/** Waits until the service has another process than `pid` and is healthy again. */
-async function backAgain(id: string, from: number): Promise<void> {
+/** Waits until the service has started a new process after console offset `from` and is healthy. */
+async function untilRestarted(id: string, from: number): Promise<void> {
   await node.vm.until(new RegExp(`service\\[${id}\\].*started with PID`), EVENT_MS, from);
   await until(
     async () => {
@@ -47,12 +47,12 @@ faultTest("a node of the fault image starts", async () => {
   machine = await startFaultNode(directory);
   ({ node, line } = machine);
   await node.ready();
-}, { bringsUp: true, size: "every" });
+}, { startsMachine: true, size: "every" });
 
 faultTest("apid restarts after SIGKILL, and the API responds", async () => {
   const from = await consoleEnd();
   assert.match(await line.ask("kill apid"), /^killed \d+$/);
-  await backAgain("apid", from);
+  await untilRestarted("apid", from);
 });
 
 faultTest("10,000 double-forked orphans are reaped within a second", async () => {
@@ -81,7 +81,7 @@ faultTest(
   },
 );
 
-faultTest("an exception in a service restarts only that service", async () => {
+faultTest("an exception in a service restarts it, and the other services are running", async () => {
   const from = await consoleEnd();
   const runs = Number(await line.ask("runs"));
   assert.equal(await line.ask("service"), "failed");
@@ -93,26 +93,29 @@ faultTest("an exception in a service restarts only that service", async () => {
   }
 });
 
-faultTest("a failing controller is retried while other controllers keep running", async () => {
-  const from = await consoleEnd();
-  const passes = Number(await line.ask("controller 3"));
-  await until(async () => assert.equal(Number(await line.ask("passes")), passes + 1), EVENT_MS);
-  let log = "";
-  for await (
-    const { bytes } of node.machine.logs({
-      namespace: "system",
-      id: "controller-runtime",
-      tailLines: -1,
-    })
-  ) {
-    log += new TextDecoder().decode(bytes);
-  }
-  const failures = log.match(/test\.FaultyController.*the controller was told to fail/g) ?? [];
-  assert.equal(failures.length, 3, log);
-  // The controller of the service resources still reports the next change.
-  await node.machine.serviceRestart({ id: "timed" });
-  await backAgain("timed", from);
-});
+faultTest(
+  "a failing controller is retried until it succeeds, and each failure is logged",
+  async () => {
+    const from = await consoleEnd();
+    const passes = Number(await line.ask("controller 3"));
+    await until(async () => assert.equal(Number(await line.ask("passes")), passes + 1), EVENT_MS);
+    let log = "";
+    for await (
+      const { bytes } of node.machine.logs({
+        namespace: "system",
+        id: "controller-runtime",
+        tailLines: -1,
+      })
+    ) {
+      log += new TextDecoder().decode(bytes);
+    }
+    const failures = log.match(/test\.FaultyController.*the controller was told to fail/g) ?? [];
+    assert.equal(failures.length, 3, log);
+    // machined can still restart a service.
+    await node.machine.serviceRestart({ id: "timed" });
+    await untilRestarted("timed", from);
+  },
+);
 
 faultTest(
   "the node reboots by itself when the heap of PID 1 is exhausted",
@@ -125,7 +128,7 @@ faultTest(
     await booted(from);
     assert.notEqual(await line.ask("bootId"), before);
   },
-  { bringsUp: true },
+  { startsMachine: true },
 );
 
 faultTest("SIGINT to PID 1, as Ctrl-Alt-Del sends it, reboots", async () => {
@@ -135,7 +138,7 @@ faultTest("SIGINT to PID 1, as Ctrl-Alt-Del sends it, reboots", async () => {
   await node.vm.until(/reboot requested by SIGINT/, EVENT_MS, from);
   await booted(from);
   assert.notEqual(await line.ask("bootId"), before);
-}, { bringsUp: true, size: "long" });
+}, { startsMachine: true, size: "long" });
 
 faultTest("SIGTERM to PID 1 shuts the machine down", async () => {
   const from = await consoleEnd();

@@ -24,7 +24,7 @@ Deno.test.afterAll(async () => {
 });
 
 /** Returns whether a service is running and healthy. */
-async function isWell(id: string): Promise<boolean> {
+async function isHealthy(id: string): Promise<boolean> {
   const { messages } = await machine.node.machine.serviceList({});
   const found = messages[0]?.services.find((one) => one.id === id);
   return found?.state === "Running" && found.health?.healthy === true;
@@ -33,7 +33,7 @@ async function isWell(id: string): Promise<boolean> {
 faultTest("a node has STATE and /var on separate disks", async () => {
   machine = await startFaultNode(directory);
   assert.match(await machine.user.print(["read", "/proc/mounts"]), /^\/dev\/vdb \/var xfs /m);
-}, { bringsUp: true, size: "every" });
+}, { startsMachine: true, size: "every" });
 
 faultTest("a node with a full STATE rejects a configuration and keeps the old one", async () => {
   const { line, user, named } = machine;
@@ -54,23 +54,27 @@ faultTest("the API responds and services keep running with a full EPHEMERAL", as
   assert.equal(await line.ask("fill /var"), "full");
   await user.print(["version"]);
   for (const id of ["apid", "routerd", "trustd", "containerd", "cri"]) {
-    assert.ok(await isWell(id), id);
+    assert.ok(await isHealthy(id), id);
   }
 }, { size: "every" });
 
-faultTest("a node with full disks boots and can write the files that it needs", async () => {
-  const { node, user, named } = machine;
-  const from = (await node.vm.console()).length;
-  await node.vm.monitor("system_reset");
-  await node.vm.until(BOOTED, BOOT_MS, from);
-  await node.vm.until(/\/var is nearly full, \d+ MiB are left: free some space/, EVENT_MS, from);
-  await until(async () => assert.ok(await isWell("cri")), EVENT_MS, node.vm);
-  assert.equal(await user.print(["read", CONFIG]), named(FIRST_NAME));
-  const mounts = await user.print(["read", "/proc/mounts"]);
-  for (const layer of ["/etc/kubernetes", "/etc/cni", "/opt"]) {
-    assert.match(mounts, new RegExp(`^overlay ${layer} overlay rw,`, "m"));
-  }
-}, { bringsUp: true, size: "long" });
+faultTest(
+  "a node with full disks boots, warns about /var and mounts its overlays read-write",
+  async () => {
+    const { node, user, named } = machine;
+    const from = (await node.vm.console()).length;
+    await node.vm.monitor("system_reset");
+    await node.vm.until(BOOTED, BOOT_MS, from);
+    await node.vm.until(/\/var is nearly full, \d+ MiB are left: free some space/, EVENT_MS, from);
+    await until(async () => assert.ok(await isHealthy("cri")), EVENT_MS, node.vm);
+    assert.equal(await user.print(["read", CONFIG]), named(FIRST_NAME));
+    const mounts = await user.print(["read", "/proc/mounts"]);
+    for (const layer of ["/etc/kubernetes", "/etc/cni", "/opt"]) {
+      assert.match(mounts, new RegExp(`^overlay ${layer} overlay rw,`, "m"));
+    }
+  },
+  { startsMachine: true, size: "long" },
+);
 
 faultTest(
   "a node with free space saves a configuration again and reserves space on /var",

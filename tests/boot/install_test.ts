@@ -6,13 +6,13 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { bootTest } from "./boot_test_case.ts";
 import { type CdNode, startCdNode } from "./cd_node.ts";
-import { diskMissing } from "./disk_image.ts";
+import { diskSkipReason } from "./disk_image.ts";
 import { BOOTED } from "./disk_node.ts";
 import { installerOf, NEXT_TAG, nextImage, REPOSITORY } from "./installers.ts";
 import { BOOT_MS, EVENT_MS, until, UPGRADE_MS } from "./node.ts";
 
 const CALL = { timeoutMs: EVENT_MS };
-const unless = await diskMissing();
+const unless = await diskSkipReason();
 
 let directory: string;
 let machine: CdNode;
@@ -65,17 +65,20 @@ bootTest(
     const status = await user.print(["get", "upgradestatus"]);
     assert.match(status, new RegExp(`${tag} +A +permanent`));
   },
-  { unless, bringsUp: true },
+  { unless, startsMachine: true },
 );
 
-bootTest("an upgrade to a missing image is rejected before anything starts", async () => {
+bootTest("an upgrade to a missing image and a rollback to an empty slot are rejected", async () => {
   const { node, user, tag } = machine;
   const { code, stderr } = await user.run(["upgrade", "--image", `${REPOSITORY}:none`]);
   assert.equal(code, 1);
   assert.match(stderr, /error validating installer image "installers\.test\/installer:none": /);
-  const { code: none, stderr: why } = await user.run(["rollback"]);
-  assert.equal(none, 1);
-  assert.match(why, /cannot rollback to "B", label does not exist: slot B holds no release/);
+  const { code: rollbackCode, stderr: rollbackError } = await user.run(["rollback"]);
+  assert.equal(rollbackCode, 1);
+  assert.match(
+    rollbackError,
+    /cannot rollback to "B", label does not exist: slot B holds no release/,
+  );
   assert.equal((await node.machine.version({}, CALL)).messages[0]?.version?.tag, tag);
 }, { unless });
 
@@ -101,7 +104,7 @@ bootTest(
   { unless },
 );
 
-bootTest("a rollback boots the previous release with its data", async () => {
+bootTest("a rollback boots the previous release with the same configuration", async () => {
   const { user, tag } = machine;
   const from = await consoleBytes();
   await user.print(["rollback"]);

@@ -27,7 +27,7 @@ const SETTINGS: Readonly<Record<string, unknown>> = {
  * The paths that the node reports for these settings. The sysctl and the second file pass validation, and fail
  * when the node applies them.
  */
-const PLACES = [
+const REPORTED_PATHS = [
   "machine.certSANs[1]",
   "machine.disks[0].device",
   "machine.files[0].path",
@@ -53,11 +53,11 @@ bootTest("a node with ten invalid values starts its API and lists all ten", asyn
     async () => {
       const table = await user.print(["get", "invalidsettings"]);
       const rows = table.trimEnd().split("\n").slice(1).map((line) => line.split(/ {2,}/));
-      assert.deepEqual(rows.map((row) => row[3]).toSorted(), PLACES);
+      assert.deepEqual(rows.map((row) => row[3]).toSorted(), REPORTED_PATHS);
     },
     EVENT_MS,
     node.vm,
   );
   const warnings = (await node.vm.console()).match(/configuration: .*; this value is ignored/g);
-  assert.equal(new Set(warnings).size, PLACES.length);
+  assert.equal(new Set(warnings).size, REPORTED_PATHS.length);
 });

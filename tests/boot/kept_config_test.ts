@@ -1,13 +1,13 @@
 /**
- * Tests that a node stores its configuration on the STATE volume: it boots with it when the URL does not
- * respond, applies changes at the next boot, keeps them after a power failure, and tries changes that need a
- * reboot.
+ * Tests that a node stores its configuration on the STATE volume: the node boots with the stored copy when
+ * the URL fails, applies changes at the next boot, keeps them after a power failure, and rolls back unconfirmed
+ * `--try` changes that need a reboot.
  */
 import assert from "node:assert/strict";
 import { type FaultNode, faultTest, FIRST_NAME, startFaultNode } from "./fault_node.ts";
 import { BOOT_MS, until, UPGRADE_MS } from "./node.ts";
 
-const KEPT = "/system/state/config.yaml";
+const STORED_CONFIG = "/system/state/config.yaml";
 
 let machine: FaultNode;
 let directory: string;
@@ -37,11 +37,11 @@ faultTest("a configuration from a URL is stored on STATE and readable only by ro
   const { user, named } = machine;
   await booted(FIRST_NAME);
   assert.equal(await user.print(["read", "/proc/sys/kernel/domainname"]), "kept.test\n");
-  assert.equal(await user.print(["read", KEPT]), named(FIRST_NAME));
+  assert.equal(await user.print(["read", STORED_CONFIG]), named(FIRST_NAME));
   assert.match(await user.print(["list", "-l", "/system/state"]), /-rw-------.*config\.yaml/);
   const mounts = await user.print(["read", "/proc/mounts"]);
   assert.match(mounts, /^\/dev\/vda \/system\/state xfs rw,nosuid,nodev,noexec,/m);
-}, { bringsUp: true, size: "every" });
+}, { startsMachine: true, size: "every" });
 
 faultTest("files of the configuration exist, and those outside of /var are read-only", async () => {
   const { user } = machine;
@@ -60,8 +60,8 @@ faultTest("a change for the next boot survives an immediate power failure", asyn
   const from = (await node.vm.console()).length;
   await node.vm.monitor("system_reset");
   await booted("on-reboot", from);
-  assert.equal(await user.print(["read", KEPT]), named("on-reboot"));
-}, { bringsUp: true });
+  assert.equal(await user.print(["read", STORED_CONFIG]), named("on-reboot"));
+}, { startsMachine: true });
 
 faultTest("apply-config without a mode reboots the node and applies the change", async () => {
   const { node, user, named } = machine;
@@ -70,9 +70,9 @@ faultTest("apply-config without a mode reboots the node and applies the change",
   await user.print(["apply-config", "-f", file]);
   const { index } = await node.vm.until(/reboot sequence: done/, BOOT_MS, from);
   await booted("by-default", from + index);
-}, { bringsUp: true, size: "long" });
+}, { startsMachine: true, size: "long" });
 
-/** Tries a configuration with this host name, which needs a reboot. Returns the console offset before it. */
+/** Applies this host name with `--try`, which reboots the node. Returns the console offset before the change. */
 async function tryName(name: string, timeout: string): Promise<number> {
   const { node, user, named } = machine;
   const from = (await node.vm.console()).length;
@@ -87,15 +87,15 @@ async function hostname(): Promise<string> {
 
 faultTest("a power failure rolls back a change on trial that needed a reboot", async () => {
   const { node, user } = machine;
-  const [name, kept] = [await hostname(), await user.print(["read", KEPT])];
+  const [name, kept] = [await hostname(), await user.print(["read", STORED_CONFIG])];
   await booted("tried", await tryName("tried", "24h"));
-  assert.equal(await user.print(["read", KEPT]), kept);
+  assert.equal(await user.print(["read", STORED_CONFIG]), kept);
   const from = (await node.vm.console()).length;
   await node.vm.monitor("system_reset");
   await booted(name, from);
   const { stderr } = await user.run(["apply-config", "--confirm"]);
   assert.match(stderr, /the last one was rolled back: the machine restarted before/);
-}, { bringsUp: true });
+}, { startsMachine: true });
 
 faultTest(
   "a change on trial that needs a reboot is rolled back unless it is confirmed",
@@ -111,7 +111,7 @@ faultTest(
     await booted(name, from + index);
     await booted("confirmed", await tryName("confirmed", "24h"));
     await user.print(["apply-config", "--confirm"]);
-    assert.equal(await user.print(["read", KEPT]), named("confirmed"));
+    assert.equal(await user.print(["read", STORED_CONFIG]), named("confirmed"));
   },
-  { bringsUp: true, size: "long" },
+  { startsMachine: true, size: "long" },
 );

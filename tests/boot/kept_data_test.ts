@@ -6,12 +6,12 @@
 import assert from "node:assert/strict";
 import { openBlockFile, readGpt } from "$lib/disk/mod.ts";
 import { bootTest } from "./boot_test_case.ts";
-import { diskMissing, makeCd, openPartition } from "./disk_image.ts";
+import { diskSkipReason, makeCd, openPartition } from "./disk_image.ts";
 import { BOOTED, type DiskNode, startDiskNode } from "./disk_node.ts";
 import { BOOT_MS } from "./node.ts";
 import { upgraded } from "./upgraded.ts";
 
-const long = { unless: await diskMissing(), size: "long" } as const;
+const long = { unless: await diskSkipReason(), size: "long" } as const;
 
 let directory: string;
 let machine: DiskNode;
@@ -40,7 +40,7 @@ bootTest("a node runs from its disk and has a CD", async () => {
     kernelArguments: ["talos.upgrade.trial=500"],
     cds: [cd],
   });
-}, { ...long, bringsUp: true });
+}, { ...long, startsMachine: true });
 
 bootTest("a staged upgrade runs at the next boot and keeps the data", async () => {
   const before = await Promise.all(["STATE", "EPHEMERAL"].map(filesystemId));
@@ -67,7 +67,7 @@ bootTest("an upgrade without preserve erases only EPHEMERAL", async () => {
   assert.equal(spec.other, "v0.1.2");
 }, long);
 
-bootTest("a reset of EPHEMERAL creates an empty one and keeps everything else", async () => {
+bootTest("a reset of EPHEMERAL creates a new filesystem on it and keeps STATE", async () => {
   const { node, user } = machine;
   const [state, ephemeral] = [await filesystemId("STATE"), await filesystemId("EPHEMERAL")];
   const from = await machine.consoleOffset();

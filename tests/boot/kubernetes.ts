@@ -17,7 +17,7 @@ import { blankDisk, makeStateDisk } from "./disks.ts";
 import { bootTest, type Needs } from "./boot_test_case.ts";
 import { Kubectl } from "./kubectl.ts";
 import { BOOT_MS, type Node, type NodeOptions, startNode, until } from "./node.ts";
-import { imagesMissing, serveClusterImages, type ServedImages } from "./served_images.ts";
+import { imagesSkipReason, serveClusterImages, type ServedImages } from "./served_images.ts";
 import { Talosctl } from "./talosctl.ts";
 
 /** Image of the pods in tests. */
@@ -34,7 +34,7 @@ export const LONG_TRIAL = `talos.upgrade.trial=${CLUSTER_MS / 1000}`;
 
 const DISK_BYTES = 10 * 2 ** 30;
 const VOLUME_BYTES = 256 * 2 ** 20;
-const unless = await imagesMissing();
+const unless = await imagesSkipReason();
 
 /** Declares a test with a cluster. Default size: `long`. */
 export function clusterTest(name: string, fn: () => Promise<void>, needs: Needs = {}): void {

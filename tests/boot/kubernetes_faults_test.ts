@@ -13,7 +13,7 @@ import {
 } from "$lib/config/mod.ts";
 import type { PemPair } from "$lib/pki/mod.ts";
 import { faultMachine } from "./fault_image.ts";
-import { FaultLine } from "./fault_line.ts";
+import { FaultSerialPort } from "./fault_line.ts";
 import {
   bringUpCluster,
   type Cluster,
@@ -43,7 +43,7 @@ const unless = lacksProgram("mkfs.xfs");
 
 let directory: string;
 let cluster: Cluster;
-let line: FaultLine;
+let line: FaultSerialPort;
 let noteUid = "";
 
 Deno.test.beforeAll(async () => {
@@ -96,8 +96,8 @@ async function kubeletRelease(): Promise<string> {
   return status.nodeInfo.kubeletVersion;
 }
 
-/** Checks that the object still exists and that both pods of the workload respond. */
-async function nothingIsLost(): Promise<void> {
+/** Checks that the ConfigMap `NOTE` is unchanged and that both pods of the workload respond. */
+async function assertNothingLost(): Promise<void> {
   const { metadata, data } = await cluster.kubectl.get("configmap", NOTE.metadata.name);
   assert.deepEqual([metadata.uid, data], [noteUid, NOTE.data]);
   await cluster.until(async () => assert.equal((await respondingPods(cluster, WEB)).length, 2));
@@ -121,7 +121,7 @@ clusterTest("a cluster with the previous Kubernetes version starts", async () =>
     keepsConfig: true,
     machine: await faultMachine(socket),
   });
-  line = await FaultLine.open(socket);
+  line = await FaultSerialPort.open(socket);
   await cluster.kubectl.apply(...WORKLOAD, NOTE);
   await untilWorkloadReady(cluster);
   noteUid = (await cluster.kubectl.get("configmap", NOTE.metadata.name)).metadata.uid;
@@ -130,36 +130,36 @@ clusterTest("a cluster with the previous Kubernetes version starts", async () =>
     Object.fromEntries(CONTROL_PLANE.map((name) => [name, OLD])),
   );
   assert.deepEqual([await proxyRelease(), await kubeletRelease()], [OLD, `v${OLD}`]);
-}, { bringsUp: true, unless });
+}, { startsMachine: true, unless });
 
 clusterTest("upgrade-k8s replaces the control plane's pods one after the other", async () => {
-  const over = new AbortController();
+  const stop = new AbortController();
   const seen = new Set<string>();
   const watching = (async () => {
-    while (!over.signal.aborted) {
+    while (!stop.signal.aborted) {
       // The API server does not respond while it is replaced.
       const releases = await podReleases().catch(() => ({}));
       seen.add(CONTROL_PLANE.map((name) => (releases as Record<string, string>)[name]).join(" "));
       await new Promise((resolve) => setTimeout(resolve, 2000));
     }
   })();
-  const said = await cluster.talosctl.print(["upgrade-k8s", "--from", OLD, "--to", NEW])
-    .finally(() => over.abort());
+  const output = await cluster.talosctl.print(["upgrade-k8s", "--from", OLD, "--to", NEW])
+    .finally(() => stop.abort());
   await watching;
-  const order = [...said.matchAll(/^updating (?:daemonset )?"?([\w-]+)"? to version/gm)];
+  const order = [...output.matchAll(/^updating (?:daemonset )?"?([\w-]+)"? to version/gm)];
   assert.deepEqual(order.map(([, name]) => name), [...CONTROL_PLANE, "kube-proxy", "kubelet"]);
-  assert.match(said, /the kubelet is replaced with the next reboot/);
+  assert.match(output, /the kubelet is replaced with the next reboot/);
   const steps = CONTROL_PLANE.map((_, done) =>
     CONTROL_PLANE.map((_, i) => i < done ? NEW : OLD).join(" ")
   );
-  const whole = [...seen].filter((releases) => /^\S+ \S+ \S+$/.test(releases));
-  assert.deepEqual(whole.filter((releases) => releases !== `${NEW} ${NEW} ${NEW}`), steps);
+  const complete = [...seen].filter((releases) => /^\S+ \S+ \S+$/.test(releases));
+  assert.deepEqual(complete.filter((releases) => releases !== `${NEW} ${NEW} ${NEW}`), steps);
   assert.deepEqual(
     await podReleases(),
     Object.fromEntries(CONTROL_PLANE.map((name) => [name, NEW])),
   );
   assert.equal(await proxyRelease(), NEW);
-  await nothingIsLost();
+  await assertNothingLost();
 }, { unless });
 
 clusterTest(
@@ -173,10 +173,10 @@ clusterTest(
     await cluster.until(async () => assert.equal(await kubeletRelease(), `v${NEW}`));
     await untilHealthy(cluster);
     await untilWorkloadReady(cluster);
-    await nothingIsLost();
-    const said = await talosctl.print(["upgrade-k8s", "--from", OLD, "--to", NEW]);
-    assert.equal(said.match(/ already$/gm)?.length, 5, said);
-    assert.doesNotMatch(said, /patched/);
+    await assertNothingLost();
+    const output = await talosctl.print(["upgrade-k8s", "--from", OLD, "--to", NEW]);
+    assert.equal(output.match(/ already$/gm)?.length, 5, output);
+    assert.doesNotMatch(output, /patched/);
   },
   { unless },
 );
@@ -216,7 +216,7 @@ for (const { name, service, args } of KILLED) {
       await kubectl.print(["get", "--raw", "/readyz"]);
     }, BOOT_MS);
     await untilHealthy(cluster);
-    await nothingIsLost();
+    await assertNothingLost();
     assert.deepEqual(await containersOf(cluster), before);
   }, { unless });
 }
@@ -259,8 +259,8 @@ async function lastEvent(service: string): Promise<string> {
 async function startsWithin(service: string, ms: number): Promise<number> {
   const from = (await cluster.node.vm.console()).length;
   await new Promise((resolve) => setTimeout(resolve, ms));
-  const said = (await cluster.node.vm.console()).slice(from);
-  return said.match(new RegExp(`service\\[${service}\\].*Preparing to start`, "g"))?.length ?? 0;
+  const output = (await cluster.node.vm.console()).slice(from);
+  return output.match(new RegExp(`service\\[${service}\\].*Preparing to start`, "g"))?.length ?? 0;
 }
 
 clusterTest("a kubelet argument that the node sets itself is rejected", async () => {
@@ -271,28 +271,32 @@ clusterTest("a kubelet argument that the node sets itself is rejected", async ()
   assert.match(stderr, /extra arg "cert-dir" is not allowed: .* remove it from machine\.kubelet/);
 }, { unless });
 
-clusterTest("a manifest that cannot be downloaded is reported and blocks no other", async () => {
-  const extra = { ...NOTE, metadata: { ...NOTE.metadata, name: "extra" } };
-  await using server = Deno.serve(
-    { hostname: "127.0.0.1", port: 0, onListen: () => {} },
-    () => new Response(JSON.stringify(extra)),
-  );
-  const lost = "http://10.0.2.2:64999/lost.yaml";
-  const value = [lost, `http://10.0.2.2:${server.addr.port}/extra.yaml`];
-  await patched("--immediate", { op: "add", path: "/cluster/extraManifests", value });
-  await cluster.until(async () => void await cluster.kubectl.get("configmap", "extra"), BOOT_MS);
-  const log = () => cluster.talosctl.print(["logs", "controller-runtime"]);
-  const failures = async () =>
-    (await log()).match(/Cannot fetch manifest "http:\/\/10\.0\.2\.2:64999\/lost\.yaml": /g)
-      ?.length ??
-      0;
-  await cluster.until(async () => assert.ok(await failures() > 2), EVENT_MS);
-  const before = await failures();
-  await new Promise((resolve) => setTimeout(resolve, 20_000));
-  assert.ok(await failures() - before < 10);
-  await patched("--immediate", { op: "remove", path: "/cluster/extraManifests" });
-  await untilHealthy(cluster);
-}, { unless });
+clusterTest(
+  "a manifest that cannot be downloaded is logged and does not block the next manifest",
+  async () => {
+    const extra = { ...NOTE, metadata: { ...NOTE.metadata, name: "extra" } };
+    await using server = Deno.serve(
+      { hostname: "127.0.0.1", port: 0, onListen: () => {} },
+      () => new Response(JSON.stringify(extra)),
+    );
+    const lost = "http://10.0.2.2:64999/lost.yaml";
+    const value = [lost, `http://10.0.2.2:${server.addr.port}/extra.yaml`];
+    await patched("--immediate", { op: "add", path: "/cluster/extraManifests", value });
+    await cluster.until(async () => void await cluster.kubectl.get("configmap", "extra"), BOOT_MS);
+    const log = () => cluster.talosctl.print(["logs", "controller-runtime"]);
+    const failures = async () =>
+      (await log()).match(/Cannot fetch manifest "http:\/\/10\.0\.2\.2:64999\/lost\.yaml": /g)
+        ?.length ??
+        0;
+    await cluster.until(async () => assert.ok(await failures() > 2), EVENT_MS);
+    const before = await failures();
+    await new Promise((resolve) => setTimeout(resolve, 20_000));
+    assert.ok(await failures() - before < 10);
+    await patched("--immediate", { op: "remove", path: "/cluster/extraManifests" });
+    await untilHealthy(cluster);
+  },
+  { unless },
+);
 
 clusterTest("the scheduler keeps running while its new image cannot be pulled", async () => {
   const path = "/cluster/scheduler/image";
@@ -307,11 +311,11 @@ clusterTest("the scheduler keeps running while its new image cannot be pulled", 
   const image = kubernetesImages(NEW).scheduler;
   await patched("--immediate", { op: "add", path, value: image });
   await untilHealthy(cluster);
-  await nothingIsLost();
+  await assertNothingLost();
 }, { unless });
 
 clusterTest(
-  "the etcd service names its missing image and retries",
+  "the etcd service reports a missing image and recovers when the image is corrected",
   async () => {
     const missing = "registry.k8s.io/etcd:3.6.99-0";
     const path = "/cluster/etcd/image";
@@ -323,7 +327,7 @@ clusterTest(
     assert.ok(await startsWithin("etcd", 30_000) <= 6);
     await patched("--immediate", { op: "remove", path });
     await untilHealthy(cluster);
-    await nothingIsLost();
+    await assertNothingLost();
   },
   { unless },
 );
@@ -340,37 +344,43 @@ clusterTest("a cluster that lost its disk is recovered from a snapshot", async (
   await node.ready();
   await talosctl.print(["bootstrap", "--recover-from", snapshot]);
   await untilHealthy(cluster);
-  await nothingIsLost();
+  await assertNothingLost();
   const { code } = await kubectl.run(["get", "configmap", "later"]);
-  assert.equal(code, 1, "what was written after the snapshot is there");
+  assert.equal(code, 1, "the ConfigMap created after the snapshot still exists");
 }, { unless });
 
-let rightConfig: readonly PatchOperation[];
+let restoreConfig: readonly PatchOperation[];
 
-clusterTest("etcd data of another cluster is rejected and left unchanged", async () => {
-  const { talosctl } = cluster;
-  const { config } = parseConfig(await talosctl.print(["read", "/system/state/config.yaml"]));
-  const base64 = (text = "") => new TextEncoder().encode(text).toBase64();
-  const authority = ({ crt, key }: Partial<PemPair>) => (
-    {
-      op: "replace",
-      path: "/cluster/etcd/ca",
-      value: { crt: base64(crt), key: base64(key) },
-    } as const
-  );
-  const image = (value: string) => ({ op: "add", path: "/machine/kubelet/image", value }) as const;
-  rightConfig = [authority(config!.cluster.etcd!.ca!), image(kubernetesImages(NEW).kubelet)];
-  const { etcdCa } = await createSecrets({ now: new Date() });
-  await patched("--on-reboot", authority(etcdCa), image(MISSING_KUBELET));
-  await reboot();
-  const cause = /contains data of another cluster, .*cluster\.etcd\.ca: .* or erase the data with/;
-  await cluster.until(async () => assert.match(await lastEvent("etcd"), cause), EVENT_MS);
-  assert.match(await healthFault(), new RegExp(`service "etcd" is .*${cause.source}`));
-  assert.ok(await startsWithin("etcd", 30_000) <= 6);
-  const { code, stderr } = await talosctl.run(["bootstrap"]);
-  assert.equal(code, 1);
-  assert.match(stderr, /data directory of etcd has a member/);
-}, { unless });
+clusterTest(
+  "the etcd service and bootstrap reject a data directory of another cluster",
+  async () => {
+    const { talosctl } = cluster;
+    const { config } = parseConfig(await talosctl.print(["read", "/system/state/config.yaml"]));
+    const base64 = (text = "") => new TextEncoder().encode(text).toBase64();
+    const authority = ({ crt, key }: Partial<PemPair>) => (
+      {
+        op: "replace",
+        path: "/cluster/etcd/ca",
+        value: { crt: base64(crt), key: base64(key) },
+      } as const
+    );
+    const image = (value: string) =>
+      ({ op: "add", path: "/machine/kubelet/image", value }) as const;
+    restoreConfig = [authority(config!.cluster.etcd!.ca!), image(kubernetesImages(NEW).kubelet)];
+    const { etcdCa } = await createSecrets({ now: new Date() });
+    await patched("--on-reboot", authority(etcdCa), image(MISSING_KUBELET));
+    await reboot();
+    const cause =
+      /contains data of another cluster, .*cluster\.etcd\.ca: .* or erase the data with/;
+    await cluster.until(async () => assert.match(await lastEvent("etcd"), cause), EVENT_MS);
+    assert.match(await healthFault(), new RegExp(`service "etcd" is .*${cause.source}`));
+    assert.ok(await startsWithin("etcd", 30_000) <= 6);
+    const { code, stderr } = await talosctl.run(["bootstrap"]);
+    assert.equal(code, 1);
+    assert.match(stderr, /data directory of etcd has a member/);
+  },
+  { unless },
+);
 
 clusterTest("the kubelet keeps its last image while the configured one is missing", async () => {
   const { talosctl } = cluster;
@@ -382,10 +392,14 @@ clusterTest("the kubelet keeps its last image while the configured one is missin
   assert.equal(await startsWithin("kubelet", 30_000), 0);
 }, { unless });
 
-clusterTest("the cluster runs again with its own configuration", async () => {
-  await patched("--on-reboot", ...rightConfig);
-  await reboot();
-  await untilHealthy(cluster);
-  await untilWorkloadReady(cluster);
-  await nothingIsLost();
-}, { unless });
+clusterTest(
+  "the cluster recovers with its data when the etcd CA and the kubelet image are restored",
+  async () => {
+    await patched("--on-reboot", ...restoreConfig);
+    await reboot();
+    await untilHealthy(cluster);
+    await untilWorkloadReady(cluster);
+    await assertNothingLost();
+  },
+  { unless },
+);

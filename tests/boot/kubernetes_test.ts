@@ -9,7 +9,7 @@ import { tlsTransport } from "$lib/grpc/mod.ts";
 import { ContainerDriver } from "$proto/common/common_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { createClient } from "@connectrpc/connect";
-import { parseReference } from "../../mkimage/oci/image.ts";
+import { splitImageName } from "../../mkimage/oci/image.ts";
 import { RegistryClient } from "../../mkimage/registry/client.ts";
 import type { Needs } from "./boot_test_case.ts";
 import {
@@ -50,7 +50,7 @@ const MANIFESTS_PATH = "/etc/kubernetes/manifests";
 let cluster: Cluster;
 let nfs: NfsServer | undefined;
 
-/** Declares a test that runs in every size by default. */
+/** Declares a cluster test that by default runs for every value of `TEST_SIZE`. */
 function releaseTest(name: string, fn: () => Promise<void>, needs: Needs = {}): void {
   clusterTest(name, fn, { size: "every", ...needs });
 }
@@ -70,12 +70,12 @@ async function ids(kind: string): Promise<string[]> {
   return rows(await cluster.talosctl.print(["get", kind])).map((row) => row[3] ?? "");
 }
 
-/** Returns when a service first logged `pattern`, as Unix time in milliseconds. */
-async function saidAt(id: string, pattern: RegExp): Promise<number> {
+/** Returns the time of a service's first event that matches `pattern`, as Unix time in milliseconds. */
+async function eventTime(id: string, pattern: RegExp): Promise<number> {
   const { messages } = await cluster.node.machine.serviceList({});
   const events = messages[0]?.services.find((service) => service.id === id)?.events?.events ?? [];
   const event = events.find(({ msg, state }) => pattern.test(`${state}: ${msg}`));
-  assert.ok(event?.ts, `${id} never said ${pattern}: ${events.map(({ msg }) => msg).join("; ")}`);
+  assert.ok(event?.ts, `${id} never logged ${pattern}: ${events.map(({ msg }) => msg).join("; ")}`);
   return Number(event.ts.seconds) * 1000 + event.ts.nanos / 1e6;
 }
 
@@ -96,13 +96,13 @@ releaseTest("before the bootstrap, etcd waits and the kubelet is running", async
     assert.equal(state("kubelet"), "Running OK");
   }, BOOT_MS);
   assert.deepEqual(await ids("staticpods"), []);
-}, { bringsUp: true });
+}, { startsMachine: true });
 
 releaseTest("the cluster is healthy after the bootstrap, checked from outside", async () => {
   await bootstrap(cluster);
-  const said = await untilHealthy(cluster);
-  assert.match(said, /waiting for coredns to report ready: OK/);
-}, { bringsUp: true });
+  const output = await untilHealthy(cluster);
+  assert.match(output, /waiting for coredns to report ready: OK/);
+}, { startsMachine: true });
 
 releaseTest("the cluster is healthy, checked by the node itself", async () => {
   const { code, stdout, stderr } = await cluster.talosctl.run([
@@ -129,8 +129,8 @@ releaseTest("the boot steps run in the documented order", async () => {
   for (
     const steps of [
       [
-        ["the kubelet runs", await saidAt("kubelet", /^Running/)],
-        ["etcd is healthy", await saidAt("etcd", /Health check successful/)],
+        ["the kubelet runs", await eventTime("kubelet", /^Running/)],
+        ["etcd is healthy", await eventTime("etcd", /Health check successful/)],
         apiServer,
         ["kube-scheduler is started", modified["talos-kube-scheduler.yaml"]!],
         ["the join token is created", Date.parse(tokens[0].metadata.creationTimestamp)],
@@ -171,21 +171,24 @@ releaseTest("resources list the manifests, the static pods and their status", as
   for (const id of MANIFESTS) assert.ok(applied.includes(`- ${id}\n`), id);
 });
 
-releaseTest("every pod runs the image of the registry, and none crashes repeatedly", async () => {
-  const { kubectl, served: { registry } } = cluster;
-  using client = new RegistryClient(registry.endpoint, registry.ca);
-  const { items } = await kubectl.get("-n", "kube-system", "pods");
-  assert.equal(items.length, 7);
-  for (const { metadata, status } of items) {
-    for (const { image, imageID, restartCount } of status.containerStatuses) {
-      const { host, repository, tag } = parseReference(image);
-      const digest = await client.digestOf(repository, tag);
-      assert.equal(imageID, `${host}/${repository}@${digest}`, metadata.name);
-      // On a busy host, a liveness probe can restart a container once.
-      assert.ok(restartCount < 2, `${metadata.name} was restarted ${restartCount} times`);
+releaseTest(
+  "every kube-system pod runs the image digest that the registry serves, and none crashes repeatedly",
+  async () => {
+    const { kubectl, served: { registry } } = cluster;
+    using client = new RegistryClient(registry.endpoint, registry.ca);
+    const { items } = await kubectl.get("-n", "kube-system", "pods");
+    assert.equal(items.length, 7);
+    for (const { metadata, status } of items) {
+      for (const { image, imageID, restartCount } of status.containerStatuses) {
+        const { host, repository, tag } = splitImageName(image);
+        const digest = await client.digestOf(repository, tag);
+        assert.equal(imageID, `${host}/${repository}@${digest}`, metadata.name);
+        // On a busy host, a liveness probe can restart a container once.
+        assert.ok(restartCount < 2, `${metadata.name} was restarted ${restartCount} times`);
+      }
     }
-  }
-});
+  },
+);
 
 releaseTest("the Node object has the kernel and the release of the image's manifest", async () => {
   const { kernel, version } = await builtManifest();
@@ -297,26 +300,30 @@ releaseTest("an argument of the API server changes only its own pod", async () =
   assert.deepEqual(others, same);
 }, { size: "long" });
 
-releaseTest("a change of the kubelet's settings restarts it, and pods keep running", async () => {
-  const { node, kubectl } = cluster;
-  const pid = async () => {
-    const { messages } = await node.machine.containers({
-      namespace: "system",
-      driver: ContainerDriver.CONTAINERD,
+releaseTest(
+  "a change of the bootstrap token restarts the kubelet, and pods keep running",
+  async () => {
+    const { node, kubectl } = cluster;
+    const pid = async () => {
+      const { messages } = await node.machine.containers({
+        namespace: "system",
+        driver: ContainerDriver.CONTAINERD,
+      });
+      return messages[0]?.containers.find(({ id }) => id === "kubelet")?.pid ?? 0;
+    };
+    const before = await pid();
+    const started = await containersOf(cluster);
+    await patch("/cluster/token", "abcdef.0123456789abcdef");
+    await cluster.until(async () => {
+      const now = await pid();
+      assert.ok(now > 0 && now !== before);
     });
-    return messages[0]?.containers.find(({ id }) => id === "kubelet")?.pid ?? 0;
-  };
-  const before = await pid();
-  const started = await containersOf(cluster);
-  await patch("/cluster/token", "abcdef.0123456789abcdef");
-  await cluster.until(async () => {
-    const now = await pid();
-    assert.ok(now > 0 && now !== before);
-  });
-  await untilHealthy(cluster);
-  await kubectl.get("-n", "kube-system", "secret", "bootstrap-token-abcdef");
-  assert.deepEqual(await containersOf(cluster), started);
-}, { size: "long" });
+    await untilHealthy(cluster);
+    await kubectl.get("-n", "kube-system", "secret", "bootstrap-token-abcdef");
+    assert.deepEqual(await containersOf(cluster), started);
+  },
+  { size: "long" },
+);
 
 /** Returns the ID and the name of each etcd member. */
 async function members(): Promise<string[][]> {
@@ -342,8 +349,8 @@ releaseTest("a pod mounts a blank disk as an ext4 volume, and an NFS volume", as
     await cluster.kubectl.print(["wait", "-n", "kube-system", "pod/volumes", ...ready]);
   });
   for (const directory of ["ext4", "nfs", "plugins"]) {
-    const said = await testMounts(cluster, `--new_file_0644=/${directory}/kept`);
-    assert.match(said, /mount-tester new file/);
+    const output = await testMounts(cluster, `--new_file_0644=/${directory}/kept`);
+    assert.match(output, /mount-tester new file/);
   }
   const mounts = await read("/proc/mounts");
   assert.match(mounts, /^\/dev\/vdb \S+ ext4 rw/m);
@@ -358,7 +365,7 @@ releaseTest("a second bootstrap is rejected", async () => {
 });
 
 releaseTest(
-  "etcd and the workload are back after a reboot, also with type init",
+  "etcd and the workload are back after a reboot that changes the machine type to init",
   async () => {
     const { node, talosctl } = cluster;
     const [before, objects] = [await members(), await uids()];
@@ -371,8 +378,8 @@ releaseTest(
     await untilHealthy(cluster);
     assert.deepEqual(await members(), before);
     await cluster.until(async () => {
-      const heard = await respondingPods(cluster, "web.default.svc.cluster.local");
-      assert.equal(heard.length, 2);
+      const responding = await respondingPods(cluster, "web.default.svc.cluster.local");
+      assert.equal(responding.length, 2);
     });
     assert.deepEqual(await uids(), objects);
   },
@@ -380,12 +387,12 @@ releaseTest(
 );
 
 releaseTest(
-  "after the reboot both volumes have their data, and a program added to the node is gone",
+  "after the reboot both volumes have their data, and a file added to /opt/cni/bin is gone",
   async () => {
     await cluster.until(async () => {
       for (const directory of ["ext4", "nfs"]) {
-        const said = await testMounts(cluster, `--file_content=/${directory}/kept`);
-        assert.match(said, /mount-tester new file/);
+        const output = await testMounts(cluster, `--file_content=/${directory}/kept`);
+        assert.match(output, /mount-tester new file/);
       }
     });
     const plugins: string[] = [];

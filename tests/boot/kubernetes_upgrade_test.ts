@@ -5,7 +5,7 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { renamedInstaller } from "./altered_releases.ts";
-import { diskMissing } from "./disk_image.ts";
+import { diskSkipReason } from "./disk_image.ts";
 import { BOOTED, type DiskNode, startDiskNode } from "./disk_node.ts";
 import { REPOSITORY } from "./installers.ts";
 import { Kubectl } from "./kubectl.ts";
@@ -27,21 +27,21 @@ const NEXT_TAG = "v0.1.2";
 const NEXT = `${REPOSITORY}:${NEXT_TAG}`;
 /** Host name of the machine, which is also the name of the node. */
 const NAME = "kept";
-const unless = await diskMissing();
+const unless = await diskSkipReason();
 
 let directory: string;
 let served: ServedImages;
 let machine: DiskNode;
 let cluster: ClusterUsers;
-/** When terminating pods called the test, as Unix time in milliseconds. */
-const farewells: number[] = [];
-let ears: Deno.HttpServer<Deno.NetAddr>;
+/** Times at which preStop hooks called `hookServer`, as Unix time in milliseconds. */
+const preStopCalls: number[] = [];
+let hookServer: Deno.HttpServer<Deno.NetAddr>;
 let before: unknown;
 
 Deno.test.beforeAll(async () => {
   directory = await Deno.makeTempDir({ prefix: "kubernetes-upgrade-test-" });
-  ears = Deno.serve({ hostname: "127.0.0.1", port: 0, onListen: () => {} }, () => {
-    farewells.push(Date.now());
+  hookServer = Deno.serve({ hostname: "127.0.0.1", port: 0, onListen: () => {} }, () => {
+    preStopCalls.push(Date.now());
     return new Response("farewell");
   });
 });
@@ -49,28 +49,28 @@ Deno.test.beforeAll(async () => {
 Deno.test.afterAll(async () => {
   await machine?.[Symbol.asyncDispose]();
   await served?.[Symbol.asyncDispose]();
-  await ears.shutdown();
+  await hookServer.shutdown();
   await Deno.remove(directory, { recursive: true });
 });
 
 /**
  * A namespace without Pod Security restrictions, since the baseline policy forbids a host in lifecycle hooks.
  */
-const LENIENT = {
+const PRIVILEGED_NAMESPACE = {
   apiVersion: "v1",
   kind: "Namespace",
   metadata: { name: "lenient", labels: { "pod-security.kubernetes.io/enforce": "privileged" } },
 };
 
-/** Returns a pod that calls the test in its preStop hook. */
-function polite(port: number) {
+/** Returns a Deployment whose pod calls this port of the host in its preStop hook. */
+function preStopDeployment(port: number) {
   const labels = { app: "polite" };
   const preStop = { httpGet: { host: "10.0.2.2", port, path: "/" } };
   const container = { name: "agnhost", image: AGNHOST, args: ["pause"], lifecycle: { preStop } };
   return {
     apiVersion: "apps/v1",
     kind: "Deployment",
-    metadata: { name: "polite", namespace: LENIENT.metadata.name },
+    metadata: { name: "polite", namespace: PRIVILEGED_NAMESPACE.metadata.name },
     spec: {
       selector: { matchLabels: labels },
       template: { metadata: { labels }, spec: { containers: [container] } },
@@ -78,8 +78,8 @@ function polite(port: number) {
   };
 }
 
-/** Returns what an upgrade must not change: the UIDs of objects and the etcd members. */
-async function lasting(): Promise<unknown> {
+/** Returns the UIDs of objects and the etcd members, which an upgrade must not change. */
+async function clusterIdentity(): Promise<unknown> {
   const { kubectl, talosctl } = cluster;
   const { items } = await kubectl.get("-A", "nodes,namespaces,deployments,services");
   return {
@@ -92,7 +92,7 @@ async function lasting(): Promise<unknown> {
 }
 
 /** Waits until a release is permanent and all pods are running again. */
-async function runsOn(tag: string, from: number): Promise<void> {
+async function untilRunsRelease(tag: string, from: number): Promise<void> {
   const { node, talosctl } = cluster;
   await node.vm.until(BOOTED, BOOT_MS, from);
   await until(
@@ -108,7 +108,7 @@ async function runsOn(tag: string, from: number): Promise<void> {
   await cluster.until(async () => {
     assert.equal((await respondingPods(cluster, "web.default.svc.cluster.local")).length, 2);
   });
-  assert.deepEqual(await lasting(), before);
+  assert.deepEqual(await clusterIdentity(), before);
 }
 
 clusterTest("a node that runs from its disk bootstraps a cluster", async () => {
@@ -129,14 +129,22 @@ clusterTest("a node that runs from its disk bootstraps a cluster", async () => {
   };
   await bootstrap(cluster);
   await untilHealthy(cluster);
-  await cluster.kubectl.apply(...WORKLOAD, LENIENT, polite(ears.addr.port));
+  await cluster.kubectl.apply(
+    ...WORKLOAD,
+    PRIVILEGED_NAMESPACE,
+    preStopDeployment(hookServer.addr.port),
+  );
   await untilWorkloadReady(cluster);
   await cluster.until(async () => {
-    const { status } = await cluster.kubectl.get("-n", LENIENT.metadata.name, "deployment/polite");
+    const { status } = await cluster.kubectl.get(
+      "-n",
+      PRIVILEGED_NAMESPACE.metadata.name,
+      "deployment/polite",
+    );
     assert.equal(status.readyReplicas, 1);
   });
-  before = await lasting();
-}, { bringsUp: true, unless });
+  before = await clusterIdentity();
+}, { startsMachine: true, unless });
 
 clusterTest("an upgrade that would erase the only etcd member is rejected", async () => {
   machine.images[NEXT_TAG] = await renamedInstaller(NEXT_TAG, join(directory, NEXT_TAG));
@@ -144,11 +152,11 @@ clusterTest("an upgrade that would erase the only etcd member is rejected", asyn
   const { code, stderr } = await cluster.talosctl.run(args);
   assert.equal(code, 1);
   assert.match(stderr, /only 1 etcd member found/);
-  assert.deepEqual(await lasting(), before);
+  assert.deepEqual(await clusterIdentity(), before);
 }, { unless });
 
 clusterTest(
-  "an upgrade cordons the node, runs the pods' preStop hooks and restores everything",
+  "an upgrade cordons the node, runs preStop hooks, keeps the cluster's objects and uncordons the node",
   async () => {
     const { talosctl, kubectl } = cluster;
     const from = await machine.consoleOffset();
@@ -161,8 +169,8 @@ clusterTest(
       CLUSTER_MS,
       from,
     );
-    assert.equal(farewells.length, 1);
-    await runsOn(NEXT_TAG, from);
+    assert.equal(preStopCalls.length, 1);
+    await untilRunsRelease(NEXT_TAG, from);
     assert.equal((await kubectl.get("node", NAME)).spec.unschedulable, undefined);
   },
   { unless },
@@ -174,5 +182,5 @@ clusterTest("a rollback boots the previous release and keeps the cluster", async
     await cluster.talosctl.print(["get", "upgradestatus", "-o", "json"]),
   );
   await cluster.talosctl.print(["rollback"]);
-  await runsOn(spec.other, from);
+  await untilRunsRelease(spec.other, from);
 }, { unless });

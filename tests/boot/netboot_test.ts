@@ -10,7 +10,7 @@ import { buildPxe } from "../../mkimage/assets/release.ts";
 import { parseLock } from "../../mkimage/packages.ts";
 import { CACHE, LOCK_FILE } from "../../mkimage/paths.ts";
 import { bootTest } from "./boot_test_case.ts";
-import { diskMissing, freshFirmware } from "./disk_image.ts";
+import { diskSkipReason, freshFirmware } from "./disk_image.ts";
 import { DIST, EVENT_MS, startNode, textOf } from "./node.ts";
 
 let directory: string;
@@ -27,7 +27,7 @@ Deno.test.afterAll(async () => {
 class BootServer implements AsyncDisposable {
   config = "";
   /** UUIDs in the requests for a configuration. */
-  readonly asked: string[] = [];
+  readonly requestedUuids: string[] = [];
   readonly files = join(directory, "pxe");
   readonly #server = Deno.serve(
     { hostname: "127.0.0.1", port: 0, onListen: () => {} },
@@ -41,7 +41,7 @@ class BootServer implements AsyncDisposable {
 
   async #answer({ pathname, searchParams }: URL): Promise<Response> {
     if (pathname === "/config.yaml") {
-      this.asked.push(searchParams.get("uuid") ?? "");
+      this.requestedUuids.push(searchParams.get("uuid") ?? "");
       return new Response(this.config);
     }
     const file = await Deno.open(join(this.files, pathname)).catch(() => undefined);
@@ -58,7 +58,7 @@ class BootServer implements AsyncDisposable {
 for (
   const { name, uefi, ...needs } of [
     { name: "a BIOS", uefi: false, size: "all" },
-    { name: "UEFI", uefi: true, size: "long", unless: await diskMissing() },
+    { name: "UEFI", uefi: true, size: "long", unless: await diskSkipReason() },
   ] as const
 ) {
   bootTest(`a machine with ${name} boots over the network with its own configuration`, async () => {
@@ -84,7 +84,7 @@ for (
     });
     await node.ready();
     // A slow machine may download it more than once.
-    assert.deepEqual([...new Set(server.asked)], [uuid]);
+    assert.deepEqual([...new Set(server.requestedUuids)], [uuid]);
     const read = (path: string) => textOf(node.machine.read({ path }, { timeoutMs: EVENT_MS }));
     assert.ok((await read("/proc/cmdline")).includes(`/config.yaml?uuid=${uuid}`));
     assert.match(await read("/proc/mounts"), /^\/dev\/dm-0 \/ squashfs ro,/m);

@@ -217,7 +217,7 @@ export class NfsServer implements AsyncDisposable {
           512,
           MAX_TRANSFER,
         ];
-        // Times have a resolution of one nanosecond. All files have the same properties and can be changed.
+        // Times have a resolution of one nanosecond. The flags are FSF3_HOMOGENEOUS and FSF3_CANSETTIME.
         return Buffer.concat([
           numbers(OK),
           after(),

@@ -33,7 +33,7 @@ import {
 /** Lifetime of this node's certificates. They are renewed after half of it. */
 const CERTIFICATE_SECONDS = 60;
 /** Interval of checking the certificate with a new connection. */
-const LOOK_MS = 5_000;
+const POLL_MS = 5_000;
 const RENEWALS = 3;
 
 /** Services that run on every machine. */
@@ -52,7 +52,7 @@ const OWN_SERVICES = [
 const decoder = new TextDecoder();
 let node: Node;
 let directory: string;
-/** The kernel log of one call that stays open during the tests. */
+/** State of a `dmesg` stream that stays open during the tests. `over` is set when the stream ends. */
 const follow = { text: "", over: undefined as unknown, stop: new AbortController() };
 const fingerprints = new Set<string>();
 
@@ -70,7 +70,7 @@ function read(path: string): Promise<string> {
   return textOf(node.machine.read({ path }, { timeoutMs: EVENT_MS }));
 }
 
-/** Returns the public key in the certificate of a new connection. */
+/** Returns the fingerprint of the server certificate on a new connection. */
 function fingerprint(): Promise<string> {
   return new Promise((resolve, reject) => {
     const socket = connect({
@@ -86,7 +86,7 @@ function fingerprint(): Promise<string> {
       resolve(inspectCertificate(encodePem("CERTIFICATE", raw)).fingerprint);
     });
     socket.on("error", reject);
-    socket.setTimeout(2 * LOOK_MS, () => socket.destroy(new Error("no answer")));
+    socket.setTimeout(2 * POLL_MS, () => socket.destroy(new Error("no answer")));
   });
 }
 
@@ -105,7 +105,7 @@ async function followKernelLog(): Promise<void> {
 async function followCertificates(): Promise<void> {
   while (!follow.stop.signal.aborted) {
     await fingerprint().then((seen) => fingerprints.add(seen), () => {});
-    await new Promise((resolve) => setTimeout(resolve, LOOK_MS));
+    await new Promise((resolve) => setTimeout(resolve, POLL_MS));
   }
 }
 
@@ -148,7 +148,7 @@ bootTest("a node boots the signed image and responds over mutual TLS", async () 
   Deno.stderr.writeSync(new TextEncoder().encode(`API answers after ${seconds.toFixed(1)} s\n`));
   followKernelLog();
   followCertificates();
-}, { bringsUp: true });
+}, { startsMachine: true });
 
 bootTest(
   "the node runs the kernel of the image's manifest, not that of the host",
@@ -190,19 +190,22 @@ bootTest("PID 1 is machined, its services are running, and the boot sequence end
   await node.vm.until(/(?<!re)boot sequence: done/, BOOT_MS);
 });
 
-bootTest("the root filesystem is read-only, and services run without root privileges", async () => {
-  const mounts = await read("/proc/mounts");
-  assert.match(mounts, /^\/dev\/dm-0 \/ squashfs ro,/m);
-  const { messages } = await node.machine.processes({}, { timeoutMs: EVENT_MS });
-  const pid = messages[0]?.processes.find(({ args }) => args.endsWith("node.js apid"))?.pid;
-  const status = await read(`/proc/${pid}/status`);
-  assert.match(status, /^CapEff:\t0{16}$/m);
-  assert.match(status, /^CapBnd:\t0{16}$/m);
-  assert.match(status, /^NoNewPrivs:\t1$/m);
-  assert.doesNotMatch(status, /^Uid:\t0\t/m);
-  assert.equal((await read("/sys/module/module/parameters/sig_enforce")).trim(), "Y");
-  assert.equal((await read("/proc/sys/kernel/kptr_restrict")).trim(), "2");
-});
+bootTest(
+  "the root filesystem is read-only, apid runs without privileges, and the kernel is hardened",
+  async () => {
+    const mounts = await read("/proc/mounts");
+    assert.match(mounts, /^\/dev\/dm-0 \/ squashfs ro,/m);
+    const { messages } = await node.machine.processes({}, { timeoutMs: EVENT_MS });
+    const pid = messages[0]?.processes.find(({ args }) => args.endsWith("node.js apid"))?.pid;
+    const status = await read(`/proc/${pid}/status`);
+    assert.match(status, /^CapEff:\t0{16}$/m);
+    assert.match(status, /^CapBnd:\t0{16}$/m);
+    assert.match(status, /^NoNewPrivs:\t1$/m);
+    assert.doesNotMatch(status, /^Uid:\t0\t/m);
+    assert.equal((await read("/sys/module/module/parameters/sig_enforce")).trim(), "Y");
+    assert.equal((await read("/proc/sys/kernel/kptr_restrict")).trim(), "2");
+  },
+);
 
 const python = { unless: pythonMissing() };
 
@@ -259,13 +262,18 @@ bootTest("each certificate may call the methods of its roles, and no others", as
   }
 });
 
-bootTest("logs audit names the client that read a file", async () => {
-  const text = await textOf(node.machine.logs({ namespace: "system", id: "audit", tailLines: -1 }));
-  assert.match(
-    text,
-    /MachineService\/Read result=OK address=\S+ roles=os:admin certificate=\S{95}\n/,
-  );
-});
+bootTest(
+  "the audit log records the address, roles and certificate of a client that read a file",
+  async () => {
+    const text = await textOf(
+      node.machine.logs({ namespace: "system", id: "audit", tailLines: -1 }),
+    );
+    assert.match(
+      text,
+      /MachineService\/Read result=OK address=\S+ roles=os:admin certificate=\S{95}\n/,
+    );
+  },
+);
 
 bootTest(`a stream stays open during ${RENEWALS} renewals of the certificate`, async () => {
   const deadlineMs = (RENEWALS + 1) * CERTIFICATE_SECONDS * 1_000;
@@ -284,7 +292,7 @@ bootTest(`a stream stays open during ${RENEWALS} renewals of the certificate`, a
   }, EVENT_MS);
 });
 
-bootTest("reboot starts a new boot, and the console shows the sequence", async () => {
+bootTest("reboot runs the reboot sequence, and the node returns with a new boot ID", async () => {
   const path = "/proc/sys/kernel/random/boot_id";
   const before = await read(path);
   follow.stop.abort();
@@ -293,7 +301,7 @@ bootTest("reboot starts a new boot, and the console shows the sequence", async (
   await node.vm.until(/reboot sequence: done/, EVENT_MS, from);
   await node.vm.until(/Run \/init as init process/, BOOT_MS, from);
   await until(async () => assert.notEqual(await read(path), before), BOOT_MS, node.vm);
-}, { bringsUp: true });
+}, { startsMachine: true });
 
 bootTest("shutdown powers off the machine", async () => {
   await node.machine.shutdown({});

@@ -6,11 +6,11 @@
  */
 import assert from "node:assert/strict";
 import { VERSION } from "$lib/version/mod.ts";
-import { diskMissing } from "./disk_image.ts";
+import { diskSkipReason } from "./disk_image.ts";
 import { Fleet } from "./fleet.ts";
 import { clusterTest } from "./kubernetes.ts";
 
-const unless = await diskMissing();
+const unless = await diskSkipReason();
 
 let directory: string;
 let fleet: Fleet;
@@ -27,7 +27,7 @@ Deno.test.afterAll(async () => {
 clusterTest("a cluster of a control plane and a worker runs the controller manager", async () => {
   fleet = await Fleet.start(directory, { masters: 1, workers: 1 });
   assert.deepEqual(await fleet.releases(), Array(2).fill(`${VERSION} A permanent`));
-}, { bringsUp: true, unless });
+}, { startsMachine: true, unless });
 
 clusterTest(
   "a release that does not boot stops the upgrade at the first node",

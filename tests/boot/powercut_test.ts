@@ -1,22 +1,26 @@
 /**
- * Tests that a disk boots after a power failure at any write, from the formatting of its volumes at the first
- * boot to the end of an upgrade. `deno task powercut` tests more of these states.
+ * Tests that a disk boots after simulated power failures, sampled from the formatting of its volumes at the
+ * first boot to the end of an upgrade. `deno task powercut` takes more samples.
  */
 import assert from "node:assert/strict";
 import { isOnPath } from "../../mkimage/tools.ts";
 import { recordAndCut } from "../powercut/record_and_cut.ts";
 import { bootTest } from "./boot_test_case.ts";
-import { diskMissing } from "./disk_image.ts";
+import { diskSkipReason } from "./disk_image.ts";
 
 const BOOTS = 5;
 
-bootTest("a disk is consistent after each flush and boots after any power failure", async () => {
-  const lines: string[] = [];
-  const say = (line: string) => void lines.push(line);
-  const faults = await recordAndCut({ times: BOOTS, seed: 1, boots: BOOTS, say });
-  assert.equal(faults, 0, lines.join("\n"));
-  assert.match(lines.at(-1)!, new RegExp(`, ${BOOTS} booted; 0 faults$`));
-}, { unless: await diskMissing() ?? await readingMissing(), size: "long" });
+bootTest(
+  "a disk is consistent after each flush and boots after five sampled power failures",
+  async () => {
+    const lines: string[] = [];
+    const say = (line: string) => void lines.push(line);
+    const faults = await recordAndCut({ times: BOOTS, seed: 1, boots: BOOTS, say });
+    assert.equal(faults, 0, lines.join("\n"));
+    assert.match(lines.at(-1)!, new RegExp(`, ${BOOTS} booted; 0 faults$`));
+  },
+  { unless: await diskSkipReason() ?? await readingMissing(), size: "long" },
+);
 
 /** Returns why this host cannot read the volumes of a disk, or undefined if it can. */
 async function readingMissing(): Promise<string | undefined> {

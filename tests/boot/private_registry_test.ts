@@ -1,12 +1,12 @@
 /**
  * Tests a machine that reaches other machines only through a proxy. It pulls all images from a private
- * registry, which is the mirror of all others, requires a login, and has a certificate by the company's CA.
+ * registry, which is the mirror of all others, requires a login, and has a certificate from the company's CA.
  */
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import type { Document } from "yaml";
 import { IMAGES } from "$lib/config/mod.ts";
-import { parseReference } from "../../mkimage/oci/image.ts";
+import { splitImageName } from "../../mkimage/oci/image.ts";
 import { asHostSees } from "../../mkimage/registry/server.ts";
 import { type CdNode, startCdNode } from "./cd_node.ts";
 import {
@@ -16,7 +16,7 @@ import {
   companyNetwork,
   LOGIN,
 } from "./company_network.ts";
-import { diskMissing } from "./disk_image.ts";
+import { diskSkipReason } from "./disk_image.ts";
 import { BOOTED } from "./disk_node.ts";
 import { REGISTRY, REPOSITORY } from "./installers.ts";
 import { CLUSTER_MS, clusterTest } from "./kubernetes.ts";
@@ -24,7 +24,7 @@ import { BOOT_MS, until, UPGRADE_MS } from "./node.ts";
 import { serveClusterImages, type ServedImages } from "./served_images.ts";
 
 const MANIFEST = "/manifest.yaml";
-const unless = await diskMissing();
+const unless = await diskSkipReason();
 
 let directory: string;
 let images: ServedImages;
@@ -82,7 +82,7 @@ function behindProxy(document: Document): void {
 
 /** Checks that the machine got this image from the company's server. */
 function assertPulled(image: string): void {
-  const { repository, tag } = parseReference(image);
+  const { repository, tag } = splitImageName(image);
   const { served, refused } = company;
   assert.ok(
     served.has(`/v2/${repository}/manifests/${tag}`),
@@ -100,25 +100,29 @@ clusterTest("a machine pulls its installer through the proxy", async () => {
   const { index } = await machine.node.vm.until(/reboot requested by installation/, UPGRADE_MS);
   assertPulled(`${REPOSITORY}:${machine.tag}`);
   await machine.node.vm.until(BOOTED, BOOT_MS, index);
-}, { bringsUp: true, unless });
+}, { startsMachine: true, unless });
 
-clusterTest("etcd becomes healthy, and all other images come through the proxy, too", async () => {
-  const { node, user } = machine;
-  await until(async () => void await user.print(["bootstrap"]), BOOT_MS, node.vm);
-  await until(
-    async () => {
-      const services = (await node.machine.serviceList({})).messages[0]?.services ?? [];
-      for (const name of ["kubelet", "etcd"]) {
-        assert.equal(services.find(({ id }) => id === name)?.health?.healthy, true, name);
-      }
-      for (const image of [IMAGES.kubelet, IMAGES.etcd, IMAGES.pause, IMAGES.apiServer]) {
-        assertPulled(image);
-      }
-    },
-    CLUSTER_MS,
-    node.vm,
-  );
-}, { unless });
+clusterTest(
+  "etcd and the kubelet become healthy, and their images, pause and kube-apiserver come through the proxy",
+  async () => {
+    const { node, user } = machine;
+    await until(async () => void await user.print(["bootstrap"]), BOOT_MS, node.vm);
+    await until(
+      async () => {
+        const services = (await node.machine.serviceList({})).messages[0]?.services ?? [];
+        for (const name of ["kubelet", "etcd"]) {
+          assert.equal(services.find(({ id }) => id === name)?.health?.healthy, true, name);
+        }
+        for (const image of [IMAGES.kubelet, IMAGES.etcd, IMAGES.pause, IMAGES.apiServer]) {
+          assertPulled(image);
+        }
+      },
+      CLUSTER_MS,
+      node.vm,
+    );
+  },
+  { unless },
+);
 
 clusterTest("the machine fetches a manifest through the proxy", async () => {
   await until(

@@ -7,7 +7,7 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { VERSION } from "$lib/version/mod.ts";
 import { renamedInstaller } from "./altered_releases.ts";
-import { diskMissing } from "./disk_image.ts";
+import { diskSkipReason } from "./disk_image.ts";
 import { Fleet, NODE_UPGRADE_MS, SOON_MS } from "./fleet.ts";
 import { NEXT_TAG, REPOSITORY } from "./installers.ts";
 import { clusterTest } from "./kubernetes.ts";
@@ -16,14 +16,14 @@ import { say } from "./served_images.ts";
 import { eventually, MASTERS, type SeveralMachines } from "./several_machines.ts";
 
 /** Tag of a release that boots: the built image under another tag. */
-const LAST = "v0.1.3";
+const LAST_TAG = "v0.1.3";
 const PAUSE_MS = 10_000;
 /**
  * Time for a leader election in etcd, for the load balancer to switch to another API server, and for a call
  * to end.
  */
 const QUORUM_MS = 5 * 60_000;
-const unless = await diskMissing();
+const unless = await diskSkipReason();
 
 let directory: string;
 let fleet: Fleet;
@@ -45,7 +45,7 @@ clusterTest(
     cluster = fleet.cluster;
     assert.deepEqual(await fleet.releases(), MASTERS.map(() => `${VERSION} A permanent`));
   },
-  { bringsUp: true, unless },
+  { startsMachine: true, unless },
 );
 
 clusterTest(
@@ -63,24 +63,24 @@ clusterTest(
 clusterTest(
   "of three simultaneous upgrades without preserve, one runs and its node rejoins etcd",
   async () => {
-    fleet.installers[LAST] = await renamedInstaller(LAST, join(directory, "last"));
+    fleet.installers[LAST_TAG] = await renamedInstaller(LAST_TAG, join(directory, "last"));
     const before = await cluster.members();
-    // A fast machine would rejoin etcd before its lock expires, and the next one could upgrade, too.
+    // Delay reboots: a fast machine would rejoin etcd before its upgrade lock expires, and allow a second upgrade.
     const finishReboots = await cluster.delayReboots();
-    let over = false;
-    const asked = cluster.user.run([
+    let finished = false;
+    const upgrading = cluster.user.run([
       ...["-n", MASTERS.join(), "upgrade", "--preserve=false", "--wait=false"],
-      ...["--image", `${REPOSITORY}:${LAST}`],
-    ]).finally(() => over = true);
+      ...["--image", `${REPOSITORY}:${LAST_TAG}`],
+    ]).finally(() => finished = true);
     // The remaining members must accept writes, whichever one is missing.
     let [written, longestMs] = [performance.now(), 0];
-    while (!over) {
+    while (!finished) {
       await until(async () => void await cluster.writeMarker("meanwhile"), QUORUM_MS);
       const now = performance.now();
       [written, longestMs] = [now, Math.max(longestMs, now - written)];
       await new Promise((resolve) => setTimeout(resolve, PAUSE_MS));
     }
-    const { code, stderr } = await asked;
+    const { code, stderr } = await upgrading;
     await finishReboots();
     say(`${stderr}the longest time without a write: ${Math.round(longestMs / 1_000)} s`);
     assert.equal(code, 1);
@@ -94,7 +94,7 @@ clusterTest(
         assert.deepEqual(
           await fleet.releases(),
           MASTERS.map((one) =>
-            one === upgraded ? `${LAST} A permanent` : `${NEXT_TAG} B permanent`
+            one === upgraded ? `${LAST_TAG} A permanent` : `${NEXT_TAG} B permanent`
           ),
         );
         for (const [address, id] of await cluster.members()) {
@@ -110,19 +110,24 @@ clusterTest(
   { unless },
 );
 
-clusterTest("a machine that loses power during its upgrade releases the lock", async () => {
-  const [first, second] = MASTERS;
-  const upgrade = ["upgrade", "--wait=false", "--image", `${REPOSITORY}:${NEXT_TAG}`];
-  const from = (await cluster.console(cluster.masterNames[0]!)).length;
-  await cluster.user.print(["-n", first, ...upgrade]);
-  await until(async () => {
-    const console = await cluster.console(cluster.masterNames[0]!);
-    assert.match(console.slice(from), /upgrade sequence: \d+ phase/);
-  }, SOON_MS);
-  await cluster.kill(cluster.masterNames[0]!);
-  const began = performance.now();
-  const { code, stderr } = await cluster.user.run(["-n", second, ...upgrade]);
-  say(`answered after ${Math.round((performance.now() - began) / 1_000)} s: ${stderr}`);
-  assert.equal(code, 1);
-  assert.match(stderr, /etcd member \w+ is not healthy; all members must be healthy/);
-}, { unless });
+clusterTest(
+  "a machine that loses power during its upgrade does not keep the upgrade lock",
+  async () => {
+    const [first, second] = MASTERS;
+    const upgrade = ["upgrade", "--wait=false", "--image", `${REPOSITORY}:${NEXT_TAG}`];
+    const from = (await cluster.console(cluster.masterNames[0]!)).length;
+    await cluster.user.print(["-n", first, ...upgrade]);
+    await until(async () => {
+      const console = await cluster.console(cluster.masterNames[0]!);
+      assert.match(console.slice(from), /upgrade sequence: \d+ phase/);
+    }, SOON_MS);
+    await cluster.kill(cluster.masterNames[0]!);
+    const began = performance.now();
+    const { code, stderr } = await cluster.user.run(["-n", second, ...upgrade]);
+    say(`answered after ${Math.round((performance.now() - began) / 1_000)} s: ${stderr}`);
+    assert.equal(code, 1);
+    // The second node checks etcd's health only after it has acquired the lock.
+    assert.match(stderr, /etcd member \w+ is not healthy; all members must be healthy/);
+  },
+  { unless },
+);

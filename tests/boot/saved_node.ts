@@ -1,7 +1,7 @@
 /**
  * Nodes that one test file boots and others resume: a copy of a saved node runs within seconds.
  *
- * They are saved in `dist/saved` under a key of the image, QEMU's version and the caller's options.
+ * They are saved in `dist/saved` under a hash of the image's manifest, QEMU's version and the caller's options.
  * `tests/run.ts` removes them at the end. A copy has the address, certificates and host ports of the
  * original, so only one can run at a time.
  */
@@ -43,7 +43,7 @@ async function directoryOf(key: unknown): Promise<string> {
   return join(SAVED, sha256(JSON.stringify([image, qemu, key])).slice(0, 16));
 }
 
-/** Returns the node that was saved under this key, or undefined if it is too old or its ports are in use. */
+/** Returns the node that was saved under this key, or undefined if it is missing, too old or its ports are in use. */
 export async function findSaved(key: unknown): Promise<SavedNode | undefined> {
   const directory = await directoryOf(key);
   const text = await Deno.readTextFile(join(directory, "node.json")).catch(() => undefined);

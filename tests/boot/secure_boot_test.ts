@@ -7,7 +7,7 @@ import { join } from "node:path";
 import { signProgram } from "../../mkimage/assets/authenticode.ts";
 import { run } from "../../mkimage/tools.ts";
 import { bootTest } from "./boot_test_case.ts";
-import { diskMissing, makeDisk } from "./disk_image.ts";
+import { diskSkipReason, makeDisk } from "./disk_image.ts";
 import { renamedInstaller } from "./altered_releases.ts";
 import { BOOTED, type DiskNode, startDiskNode } from "./disk_node.ts";
 import { REPOSITORY } from "./installers.ts";
@@ -19,7 +19,7 @@ import { upgraded } from "./upgraded.ts";
 const DISK_BYTES = 2 * 2 ** 30;
 const PROGRAM = "::/EFI/slots/a.efi";
 const long = {
-  unless: await diskMissing() ?? await secureFirmwareMissing(),
+  unless: await diskSkipReason() ?? await secureFirmwareMissing(),
   size: "long",
 } as const;
 

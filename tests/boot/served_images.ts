@@ -30,7 +30,7 @@ export interface ServedImages extends AsyncDisposable {
 }
 
 /** Returns why this host cannot provide the images of a cluster, or undefined if it can. */
-export async function imagesMissing(): Promise<string | undefined> {
+export async function imagesSkipReason(): Promise<string | undefined> {
   try {
     await requireTools(["apt-get", "dpkg-deb", "gcc", "pkg-config", "docker-registry"]);
     return undefined;
@@ -85,7 +85,7 @@ async function otherImages(parts: readonly string[], options: Options): Promise<
   return [...images.values(), ...rest.length > 0 ? await buildImages(rest, options) : []];
 }
 
-/** Returns the path of kubectl. Compiles it if it can be neither found nor pulled. */
+/** Returns the path of kubectl. Compiles it if it is not in the cache and cannot be pulled. */
 async function kubectl(options: Options): Promise<string> {
   const components = chooseComponents(["kubectl"]);
   const pulled = join(CACHE, "kubectl");

@@ -214,7 +214,7 @@ export class SeveralMachines implements AsyncDisposable {
 
   /**
    * Returns a function that starts a new machine with blank disks and the same settings. Call this method while
-   * the original machine runs. The returned function waits until it is off.
+   * the original machine runs. The returned function first waits until the original is off.
    */
   async replacement(machine: string): Promise<() => Promise<void>> {
     const original = await getProcessRef("qemu", await this.#pid(machine));

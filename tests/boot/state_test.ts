@@ -16,7 +16,7 @@ import { bootTest } from "./boot_test_case.ts";
 import { BOOT_MS, type Node, startNode, until } from "./node.ts";
 import { Talosctl } from "./talosctl.ts";
 
-const KINDS = [
+const RESOURCE_TYPES = [
   "bootstrapstatuses.v1alpha1.talos.dev",
   "etcdsecrets.secrets.talos.dev",
   "kubernetescontrolplaneconfigs.config.talos.dev",
@@ -35,8 +35,8 @@ const KINDS = [
   "timestatuses.v1alpha1.talos.dev",
 ];
 const NAMESPACES = ["config", "controlplane", "extras", "meta", "network", "runtime", "secrets"];
-/** Time for a change to become visible. */
-const SHOW_MS = 240_000;
+/** Timeout for a change to become visible. */
+const VISIBLE_MS = 240_000;
 
 let node: Node;
 let user: Talosctl;
@@ -53,8 +53,8 @@ Deno.test.afterAll(async () => {
   await Deno.remove(directory, { recursive: true });
 });
 
-/** Returns a transport with an unknown client certificate. */
-function stranger() {
+/** Returns a transport without a client certificate. */
+function anonymousTransport() {
   return tlsTransport({ host: node.address, port: 50000, timeoutMs: 60_000 });
 }
 
@@ -64,7 +64,7 @@ function rows(table: string): string[][] {
 }
 
 function waitFor(condition: () => boolean | Promise<boolean>, what: () => string): Promise<void> {
-  return until(async () => assert.ok(await condition(), what()), SHOW_MS, node.vm);
+  return until(async () => assert.ok(await condition(), what()), VISIBLE_MS, node.vm);
 }
 
 function applyInsecure(...args: string[]): string[] {
@@ -89,20 +89,23 @@ bootTest("a machine without a configuration asks for one on its console", async 
   assert.match(guest ?? "", /^10\.0\.2\.\d+$|:/);
 });
 
-bootTest("maintenance mode allows only four calls without a certificate", async () => {
-  const transport = stranger();
-  const machine = createClient(MachineService, transport);
-  await until(() => assert.rejects(machine.version({}), isUnimplemented), BOOT_MS, node.vm);
-  await assert.rejects(machine.reboot({}), isUnimplemented);
-  await assert.rejects(machine.generateConfiguration({}), /config version/);
-  const links = (await createClient(NetworkService, transport).interfaces({})).messages[0];
-  assert.ok(links?.interfaces.some(({ name }) => name === "lo"));
-  const disks = (await createClient(StorageService, transport).disks({})).messages[0]?.disks;
-  assert.deepEqual(disks?.map(({ deviceName, size }) => [deviceName, size]), [
-    ["/dev/vda", 64n << 20n],
-  ]);
-  transport.close();
-});
+bootTest(
+  "maintenance mode serves GenerateConfiguration, Interfaces and Disks, but not Version or Reboot",
+  async () => {
+    const transport = anonymousTransport();
+    const machine = createClient(MachineService, transport);
+    await until(() => assert.rejects(machine.version({}), isUnimplemented), BOOT_MS, node.vm);
+    await assert.rejects(machine.reboot({}), isUnimplemented);
+    await assert.rejects(machine.generateConfiguration({}), /config version/);
+    const links = (await createClient(NetworkService, transport).interfaces({})).messages[0];
+    assert.ok(links?.interfaces.some(({ name }) => name === "lo"));
+    const disks = (await createClient(StorageService, transport).disks({})).messages[0]?.disks;
+    assert.deepEqual(disks?.map(({ deviceName, size }) => [deviceName, size]), [
+      ["/dev/vda", 64n << 20n],
+    ]);
+    transport.close();
+  },
+);
 
 function isUnimplemented(error: unknown): boolean {
   assert.ok(error instanceof ConnectError);
@@ -113,7 +116,7 @@ function isUnimplemented(error: unknown): boolean {
 bootTest(
   "talosctl applies the configuration only to the machine with that fingerprint",
   async () => {
-    const [, fingerprint = ""] = await node.vm.until(/--cert-fingerprint '([^']+)'/, SHOW_MS);
+    const [, fingerprint = ""] = await node.vm.until(/--cert-fingerprint '([^']+)'/, VISIBLE_MS);
     const wrong = await user.run(
       applyInsecure("--cert-fingerprint", "AAAA", "--file", "config.yaml"),
     );
@@ -126,7 +129,7 @@ bootTest(
     await user.print(applyInsecure("--cert-fingerprint", fingerprint, "--file", "config.yaml"));
     await node.ready();
     await node.vm.until(/(?<!re)boot sequence: done/, BOOT_MS);
-    const transport = stranger();
+    const transport = anonymousTransport();
     await assert.rejects(createClient(MachineService, transport).version({}));
     transport.close();
   },
@@ -135,7 +138,10 @@ bootTest(
 bootTest("talosctl get lists types and namespaces", async () => {
   const types = rows(await user.print(["get", "rd"]));
   assert.deepEqual(types[0], ["NODE", "NAMESPACE", "TYPE", "ID", "VERSION"]);
-  assert.deepEqual(types.slice(1).map((row) => row[3]).filter((id) => KINDS.includes(id!)), KINDS);
+  assert.deepEqual(
+    types.slice(1).map((row) => row[3]).filter((id) => RESOURCE_TYPES.includes(id!)),
+    RESOURCE_TYPES,
+  );
   assert.ok(types.slice(1).every((row) => row[0] === node.address));
   assert.ok(types.slice(1).every((row) => row[2] === "ResourceDefinition" && row[4] === "1"));
   const namespaces = rows(await user.print(["get", "namespaces"]));
@@ -187,7 +193,7 @@ bootTest("talosctl get svc -w reports a service that restarts", async () => {
   await waitFor(() => row("-").test(later()) && row("\\+").test(later()), () => watch.text);
 });
 
-bootTest("talosctl inspect dependencies prints a graph that dot accepts", async () => {
+bootTest("talosctl inspect dependencies prints a graph that Graphviz can render", async () => {
   for (const more of [[], ["--with-resources"]]) {
     const graph = await user.print(["inspect", "dependencies", ...more]);
     assert.match(graph, /^digraph {2}\{/);
@@ -231,8 +237,8 @@ function patchOf(path: string, value: unknown): string[] {
 bootTest("a patch changes one line immediately, and the controllers react to it", async () => {
   const before = (await running()).split("\n");
   const patch = ["patch", "mc", "--immediate"];
-  const said = await user.print([...patch, ...patchOf("/cluster/clusterName", "patched")]);
-  assert.equal(said, `patched mc at the node ${node.address}\n`);
+  const output = await user.print([...patch, ...patchOf("/cluster/clusterName", "patched")]);
+  assert.equal(output, `patched mc at the node ${node.address}\n`);
   const changed = (await running()).split("\n").filter((line, i) => line !== before[i]);
   assert.deepEqual(changed.map((line) => line.replace(/ #.*/, "").trim()), [
     "clusterName: patched",
@@ -246,7 +252,7 @@ bootTest("a patch changes one line immediately, and the controllers react to it"
   assert.equal(same, "Apply was skipped: no changes detected.\n");
 });
 
-bootTest("edit applies the text of a scripted editor, including comments", async () => {
+bootTest("talosctl edit applies the edited configuration and keeps its comments", async () => {
   const editor = { TALOS_EDITOR: "sed -i 's/clusterName: patched/clusterName: edited/'" };
   await user.print(["edit", "machineconfig", "--immediate"], editor);
   const text = await running();
@@ -254,26 +260,29 @@ bootTest("edit applies the text of a scripted editor, including comments", async
   assert.match(text, /# Indicates the schema used to decode the contents\./);
 });
 
-bootTest("changes that need a reboot are rejected on a running machine with a diff", async () => {
-  const before = await running();
-  const args = ["patch", "mc", ...patchOf("/machine/certSANs", ["192.0.2.7"])];
-  const immediate = await user.run([...args, "--immediate"]);
-  assert.equal(immediate.code, 1);
-  assert.match(immediate.stderr, /can't be applied in immediate mode\s+diff: @@[^]*192\.0\.2\.7/);
-  for (const mode of [[], ["--on-reboot"]]) {
-    const { code, stderr } = await user.run([...args, ...mode]);
-    assert.equal(code, 1);
-    assert.match(stderr, /this node has no STATE volume/);
-  }
-  const dry = await user.run([...args, "--dry-run", "--immediate"]);
-  assert.equal(dry.code, 1);
-  assert.match(dry.stdout, /^\+.*192\.0\.2\.7$/m);
-  assert.match(dry.stderr, /would be refused: this config change can't be applied/);
-  await user.print(["gen", "config", "other", "https://127.0.0.1:6443", "-o", "other"]);
-  const other = await user.run(["apply-config", "--immediate", "-f", "other/controlplane.yaml"]);
-  assert.match(other.stderr, /for another cluster/);
-  assert.equal(await running(), before);
-});
+bootTest(
+  "a node without a STATE volume rejects changes that need a reboot, and keeps its configuration",
+  async () => {
+    const before = await running();
+    const args = ["patch", "mc", ...patchOf("/machine/certSANs", ["192.0.2.7"])];
+    const immediate = await user.run([...args, "--immediate"]);
+    assert.equal(immediate.code, 1);
+    assert.match(immediate.stderr, /can't be applied in immediate mode\s+diff: @@[^]*192\.0\.2\.7/);
+    for (const mode of [[], ["--on-reboot"]]) {
+      const { code, stderr } = await user.run([...args, ...mode]);
+      assert.equal(code, 1);
+      assert.match(stderr, /this node has no STATE volume/);
+    }
+    const dry = await user.run([...args, "--dry-run", "--immediate"]);
+    assert.equal(dry.code, 1);
+    assert.match(dry.stdout, /^\+.*192\.0\.2\.7$/m);
+    assert.match(dry.stderr, /would be refused: this config change can't be applied/);
+    await user.print(["gen", "config", "other", "https://127.0.0.1:6443", "-o", "other"]);
+    const other = await user.run(["apply-config", "--immediate", "-f", "other/controlplane.yaml"]);
+    assert.match(other.stderr, /for another cluster/);
+    assert.equal(await running(), before);
+  },
+);
 
 bootTest("a configuration on trial is rolled back unless it is confirmed", async () => {
   const tried = patchOf("/cluster/clusterName", "tried");
@@ -294,7 +303,7 @@ bootTest("a configuration on trial is rolled back unless it is confirmed", async
 });
 
 bootTest(
-  "a large configuration is parsed outside of the event loop, and one over the limit is rejected",
+  "apply-config accepts a configuration of 600 kB and rejects one over 4 MiB",
   async () => {
     const apply = async (bytes: number) => {
       const text = `${await running()}# ${"x".repeat(bytes)}\n`;

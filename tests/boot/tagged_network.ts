@@ -82,7 +82,7 @@ export async function taggedNetwork(directory: string, id: number): Promise<Tagg
   };
 }
 
-/** Forwards packets from connections to `path` to `others`, after changing them with `change`. */
+/** Listens on the socket `path`. Passes each received packet through `change` and sends the result to `others`. */
 async function listen(
   path: string,
   own: Set<net.Socket>,

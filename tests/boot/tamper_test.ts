@@ -14,8 +14,8 @@ import {
   withFlippedRootfs,
 } from "./tampering.ts";
 
-/** Boots with the files of `make` and waits for `pattern` and for the reboot after `panic=2`. */
-async function stops(
+/** Boots the initramfs that `make` creates. Waits for `pattern` on the console, then for the reboot (`panic=2`). */
+async function assertBootStops(
   make: (directory: string) => Promise<string>,
   pattern: RegExp,
   after = /reboot: Restarting system|Rebooting in 2 seconds/,
@@ -39,7 +39,7 @@ function flipped(bytes: Uint8Array<ArrayBuffer>, at: number): Uint8Array<ArrayBu
 }
 
 bootTest("a modified manifest stops the boot", () =>
-  stops(
+  assertBootStops(
     async (directory) => {
       const manifest = await Deno.readFile(`${DIST}manifest.json`);
       return await withFile(directory, "/image/manifest.json", flipped(manifest, 30));
@@ -48,34 +48,38 @@ bootTest("a modified manifest stops the boot", () =>
   ));
 
 bootTest("a modified signature stops the boot", () =>
-  stops(async (directory) => {
+  assertBootStops(async (directory) => {
     const signature = await Deno.readFile(`${DIST}manifest.json.sig`);
     return await withFile(directory, "/image/manifest.json.sig", flipped(signature, 40));
   }, /boot stopped: Cannot trust manifest\.json/), { size: "long" });
 
-bootTest("an image signed with another key stops the boot", () =>
-  stops(async (directory) => {
-    const pair = await crypto.subtle.generateKey("Ed25519", true, ["sign"]) as CryptoKeyPair;
-    const manifest = await Deno.readFile(`${DIST}manifest.json`);
-    const signature = await crypto.subtle.sign("Ed25519", pair.privateKey, manifest);
-    return await withFile(directory, "/image/manifest.json.sig", new Uint8Array(signature));
-  }, /boot stopped: Cannot trust manifest\.json/), { size: "long" });
+bootTest(
+  "an image signed with another key stops the boot",
+  () =>
+    assertBootStops(async (directory) => {
+      const pair = await crypto.subtle.generateKey("Ed25519", true, ["sign"]) as CryptoKeyPair;
+      const manifest = await Deno.readFile(`${DIST}manifest.json`);
+      const signature = await crypto.subtle.sign("Ed25519", pair.privateKey, manifest);
+      return await withFile(directory, "/image/manifest.json.sig", new Uint8Array(signature));
+    }, /boot stopped: Cannot trust manifest\.json/),
+  { size: "long" },
+);
 
 bootTest("a truncated root filesystem stops the boot", () =>
-  stops(async (directory) => {
+  assertBootStops(async (directory) => {
     const image = await Deno.readFile(`${DIST}rootfs.sqsh`);
     return await withFile(directory, "/rootfs.sqsh", image.slice(0, image.length - 4096));
   }, /boot stopped: Cannot open rootfs\.sqsh: it has \d+ bytes instead of \d+/));
 
 bootTest("a modified superblock stops the boot", () =>
-  stops(
+  assertBootStops(
     (directory) => withFlippedRootfs(directory, [8]),
     /boot stopped: Cannot open the root filesystem of the image/,
   ), { size: "long" });
 
 bootTest("a modified hash tree stops the boot", async () => {
   const offset = treeOffset(await builtManifest());
-  await stops(
+  await assertBootStops(
     (directory) => withFlippedRootfs(directory, [offset]),
     /boot stopped: Cannot open the root filesystem of the image/,
   );
@@ -83,7 +87,7 @@ bootTest("a modified hash tree stops the boot", async () => {
 
 bootTest("modified programs cause a dm-verity panic before machined runs", async () => {
   const offsets = middleBlocks(await builtManifest());
-  await stops(
+  await assertBootStops(
     (directory) => withFlippedRootfs(directory, offsets),
     /dm-verity device corrupted|Attempted to kill init/,
   );
@@ -124,7 +128,7 @@ bootTest("a command line without the KSPP arguments stops the boot and lists the
   await node.vm.off(EVENT_MS);
 });
 
-bootTest("another platform stops the boot with one sentence", async () => {
+bootTest("an unsupported platform stops the boot with an error that names it", async () => {
   await using node = await startNode({ arguments: ["talos.platform=aws", "panic=0"] });
   await node.vm.until(/Cannot boot on platform "aws": this release supports "metal" only/, BOOT_MS);
 });

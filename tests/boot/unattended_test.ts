@@ -1,5 +1,5 @@
 /**
- * Tests a machine without any API calls: it boots from a CD, downloads its configuration from a URL,
+ * Tests an installation that needs no API calls: the machine boots from a CD, downloads its configuration from a URL,
  * installs itself, restarts the installation after a power failure, and keeps the data on its disk.
  */
 import assert from "node:assert/strict";
@@ -9,7 +9,7 @@ import { openBlockFile, readGpt } from "$lib/disk/mod.ts";
 import { EMULATED_ARGUMENTS } from "../../cmd/talosctl/cluster/qemu.ts";
 import { blankDisk } from "./disks.ts";
 import { bootTest } from "./boot_test_case.ts";
-import { diskMissing, freshFirmware, makeCd, openPartition } from "./disk_image.ts";
+import { diskSkipReason, freshFirmware, makeCd, openPartition } from "./disk_image.ts";
 import { BOOTED } from "./disk_node.ts";
 import {
   installerOf,
@@ -32,7 +32,7 @@ import {
 import { Talosctl } from "./talosctl.ts";
 
 const DISK_BYTES = 3 * 2 ** 30;
-const long = { unless: await diskMissing(), size: "long" } as const;
+const long = { unless: await diskSkipReason(), size: "long" } as const;
 
 let directory: string;
 let disk: string;
@@ -101,7 +101,7 @@ bootTest("a power failure interrupts an installation from a CD", async () => {
     node.vm,
   );
   await node[Symbol.asyncDispose]();
-}, { ...long, bringsUp: true });
+}, { ...long, startsMachine: true });
 
 bootTest("the next boot repeats the installation, and then the disk boots", async () => {
   const { address } = node;
@@ -116,27 +116,27 @@ bootTest("the next boot repeats the installation, and then the disk boots", asyn
   assert.match(await user.print(["get", "upgradestatus"]), new RegExp(`${tag} +A +permanent`));
   const mounts = await user.print(["read", "/proc/mounts"]);
   assert.match(mounts, /^\/dev\/vda4 \/var xfs rw,/m);
-}, { ...long, bringsUp: true });
+}, { ...long, startsMachine: true });
 
 bootTest("a reboot keeps the configuration, the host name and /var", async () => {
-  const kept = async () => ({
+  const persistentState = async () => ({
     config: await user.print(["read", "/system/state/config.yaml"]),
     name: await user.print(["read", "/proc/sys/kernel/hostname"]),
     state: await volumeId("STATE"),
     ephemeral: await volumeId("EPHEMERAL"),
   });
-  const before = await kept();
+  const before = await persistentState();
   assert.equal(before.name, "unattended\n");
   const from = (await node.vm.console()).length;
   await user.print(["reboot"]);
   await node.vm.until(/reboot sequence: done/, BOOT_MS, from);
   await node.vm.until(BOOTED, BOOT_MS, from);
-  assert.deepEqual(await kept(), before);
+  assert.deepEqual(await persistentState(), before);
   assert.doesNotMatch((await node.vm.console()).slice(from), /creating the volume|installer:/);
 }, long);
 
 bootTest(
-  "pods cannot read the URL, and a machine without its configuration downloads it again",
+  "/proc/cmdline hides the configuration URL, and the machine downloads it again after STATE is wiped",
   async () => {
     assert.doesNotMatch(await user.print(["read", "/proc/cmdline"]), /talos\.config|config\.yaml/);
     const [from, before] = [(await node.vm.console()).length, fetches];

@@ -6,7 +6,7 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { renamedInstaller } from "./altered_releases.ts";
 import { type CdNode, startCdNode } from "./cd_node.ts";
-import { diskMissing } from "./disk_image.ts";
+import { diskSkipReason } from "./disk_image.ts";
 import { BOOTED } from "./disk_node.ts";
 import { REPOSITORY } from "./installers.ts";
 import { Kubectl } from "./kubectl.ts";
@@ -25,7 +25,7 @@ import { addTag, removeTag, type TaggedNetwork, taggedNetwork } from "./tagged_n
 
 const VLAN = 7;
 const NEXT_TAG = "v0.1.2";
-const unless = await diskMissing();
+const unless = await diskSkipReason();
 
 let directory: string;
 let network: TaggedNetwork;
@@ -88,7 +88,7 @@ clusterTest(
     await bootstrap(cluster);
     await untilHealthy(cluster);
   },
-  { bringsUp: true, unless },
+  { startsMachine: true, unless },
 );
 
 clusterTest(

@@ -71,7 +71,7 @@ export class Vm implements AsyncDisposable {
       .map(({ address, port, guestPort }) => `,hostfwd=tcp:${address}:${port}-:${guestPort}`)
       .concat(netboot === undefined ? [] : [`,bootfile=${netboot}`])
       .join("");
-    // QEMU gives a kernel that it loads the boot index 0.
+    // QEMU reserves boot index 0 for a kernel passed with -kernel.
     const firstCd = 1 + disks.length;
     const card = netboot === undefined ? "" : `,bootindex=${firstCd + cds.length}`;
     const args = [

@@ -10,7 +10,7 @@ REFUSALS = frozenset(
     "NOT_FOUND INVALID_ARGUMENT FAILED_PRECONDITION PERMISSION_DENIED UNIMPLEMENTED UNKNOWN".split()
 )
 OK = frozenset({"OK"})
-NOBODY = "conformance-nobody"
+UNKNOWN_ID = "conformance-nobody"
 
 
 @dataclass
@@ -65,12 +65,12 @@ def machine_cases(directory, file):
     def case(method, request, check=lambda answer: None, **more):
         return Case(method, "machine.MachineService", method, request, check, **more)
 
-    def may(method, request=None, check=lambda answer: None):
-        """A method that the node may reject, depending on its state or release."""
+    def may_reject(method, request=None, check=lambda answer: None):
+        """Returns a case that the node may reject, depending on its state or release."""
         when_ok = lambda answer: check(answer) if answer.code == "OK" else None
         return case(method, request or {}, when_ok, allow=OK | REFUSALS)
 
-    def no(method, request):
+    def must_reject(method, request):
         return case(method, request, allow=REFUSALS)
 
     def destructive(method, request=None):
@@ -105,22 +105,22 @@ def machine_cases(directory, file):
         case("Read", {"path": file}, some_data),
         case("Copy", {"rootPath": directory}, gzip_tar),
         case("Events", {"tailEvents": -1}, is_event, limit=1),
-        may("Containers", {"namespace": "system"}),
-        may("Stats", {"namespace": "system"}),
-        may("Kubeconfig", None, gzip_tar),
-        may("GenerateClientConfiguration"),
-        may("GenerateConfiguration"),
-        may("EtcdMemberList"),
-        may("EtcdSnapshot", None, some_data),
-        may("EtcdStatus"),
-        may("RemoveBootkubeInitializedKey"),
-        no("Recover", {}),
-        no("Restart", {"namespace": "system", "id": NOBODY}),
-        no("ServiceStart", {"id": NOBODY}),
-        no("ServiceStop", {"id": NOBODY}),
-        no("ServiceRestart", {"id": NOBODY}),
-        no("EtcdRemoveMember", {"member": NOBODY}),
-        no("EtcdRecover", {}),
+        may_reject("Containers", {"namespace": "system"}),
+        may_reject("Stats", {"namespace": "system"}),
+        may_reject("Kubeconfig", None, gzip_tar),
+        may_reject("GenerateClientConfiguration"),
+        may_reject("GenerateConfiguration"),
+        may_reject("EtcdMemberList"),
+        may_reject("EtcdSnapshot", None, some_data),
+        may_reject("EtcdStatus"),
+        may_reject("RemoveBootkubeInitializedKey"),
+        must_reject("Recover", {}),
+        must_reject("Restart", {"namespace": "system", "id": UNKNOWN_ID}),
+        must_reject("ServiceStart", {"id": UNKNOWN_ID}),
+        must_reject("ServiceStop", {"id": UNKNOWN_ID}),
+        must_reject("ServiceRestart", {"id": UNKNOWN_ID}),
+        must_reject("EtcdRemoveMember", {"member": UNKNOWN_ID}),
+        must_reject("EtcdRecover", {}),
         *map(destructive, ["ApplyConfiguration", "Bootstrap", "EtcdForfeitLeadership"]),
         *map(destructive, ["EtcdLeaveCluster", "Reboot", "Reset", "Rollback", "Shutdown"]),
         destructive("Upgrade", {"image": "127.0.0.1:1/nowhere:none"}),
@@ -141,7 +141,7 @@ def other_cases():
 
 
 def file_cases(paths):
-    """Files that are special or must not be read. The node must reject them at once without any data."""
+    """Returns cases that read special or forbidden files. The node must reject them without sending data."""
 
     def case(path, method, key):
         return Case(f"{method} {path}", "machine.MachineService", method, {key: path}, allow=REFUSALS)
@@ -190,7 +190,7 @@ def state_cases():
     types = ["namespaces.meta.cosi.dev", "staticpods.kubernetes.talos.dev"]
     comment = "# Indicates the schema used to decode the contents."
     invalid, missing = frozenset({"INVALID_ARGUMENT"}), frozenset({"NOT_FOUND"})
-    no = lambda answer: None
+    no_check = lambda answer: None
     return [
         case("List rd", "List", {"type": "rd"}, resources_of(types)),
         case("List namespaces", "List", {"type": "namespaces"}, resources_of(namespaces)),
@@ -199,9 +199,9 @@ def state_cases():
         case("Get mc", "Get", {"type": "mc", "id": "v1alpha1"}, yaml_has(comment)),
         case("List svc", "List", {"type": "svc", "namespace": "runtime"}, resources_of(["apid"])),
         case("Watch svc", "Watch", {"type": "svc"}, resources_of(["apid"]), limit=4),
-        case("an alias of two types", "Get", {"type": "sps", "id": "x"}, no, allow=invalid),
-        case("an unknown type", "List", {"type": "nonsense"}, no, allow=missing),
-        case("an unknown namespace", "List", {"type": "rd", "namespace": "x"}, no, allow=missing),
+        case("an alias of two types", "Get", {"type": "sps", "id": "x"}, no_check, allow=invalid),
+        case("an unknown type", "List", {"type": "nonsense"}, no_check, allow=missing),
+        case("an unknown namespace", "List", {"type": "rd", "namespace": "x"}, no_check, allow=missing),
         Case(
             "ControllerRuntimeDependencies",
             "inspect.InspectService",

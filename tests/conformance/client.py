@@ -15,8 +15,8 @@ import sys
 import cases
 from wire import SERVICES, Answer, Api, credentials, open_channel, raw_call
 
-# Codes of calls that are rejected by the TLS layer or because of their name, before a service gets them.
-SHUT_OUT = ("UNAVAILABLE", "UNAUTHENTICATED")
+# Status codes of calls that fail TLS or authentication before they reach a service.
+REJECTED_EARLY = ("UNAVAILABLE", "UNAUTHENTICATED")
 
 
 class Report:
@@ -59,13 +59,13 @@ def run_cases(args, api, report, wanted):
 
 
 def fault(case, answer, nodes):
-    """Returns why a response is wrong. With `nodes`, errors are inside of messages."""
+    """Returns why a response is wrong. With `nodes`, each node reports its error in the metadata of a message."""
     code = answer.code
     if nodes and code == "OK":
         elements = elements_of(answer)
-        strangers = {m.metadata.hostname for m in elements} - set(nodes)
-        if strangers:
-            return f"answers of nodes that were not asked: {sorted(strangers)}"
+        unexpected = {m.metadata.hostname for m in elements} - set(nodes)
+        if unexpected:
+            return f"answers of nodes that were not asked: {sorted(unexpected)}"
         failures = [m.metadata for m in elements if m.metadata.error]
         if failures:
             allowed = {code_number(name) for name in case.allow}
@@ -202,8 +202,8 @@ def refused(args, api, report):
         why = None
         if answer.messages:
             why = "a message came"
-        elif answer.code not in SHUT_OUT:
-            why = f"{answer.code} is not one of {' '.join(SHUT_OUT)}: {answer.details}"
+        elif answer.code not in REJECTED_EARLY:
+            why = f"{answer.code} is not one of {' '.join(REJECTED_EARLY)}: {answer.details}"
         report.line(f"refused, {args.label}: {case.service}/{case.name}", why, answer)
     if not args.plaintext:
         old_tls(args, report)
@@ -231,22 +231,22 @@ COMMANDS = {f.__name__: f for f in (calls, nodes, unknown, files, refused, state
 
 
 def main():
-    parser = argparse.ArgumentParser(description="A foreign client of the node's API")
+    parser = argparse.ArgumentParser(description="An independent client of the node's API")
     parser.add_argument("command", choices=COMMANDS)
     parser.add_argument("--descriptors", required=True, help="file that protoc -o wrote")
     parser.add_argument("--endpoint", required=True, help="host:port")
     parser.add_argument("--ca", help="PEM file of the CA")
-    parser.add_argument("--crt", help="PEM file of the client certificate; none is shown without")
+    parser.add_argument("--crt", help="PEM file of the client certificate; default: none")
     parser.add_argument("--key", help="PEM file of its key")
     parser.add_argument("--plaintext", action="store_true", help="no TLS at all")
-    parser.add_argument("--node", action="append", default=[], help="who is to answer; repeatable")
+    parser.add_argument("--node", action="append", default=[], help="target node; repeatable")
     parser.add_argument("--dead", help="a node that does not answer")
-    parser.add_argument("--directory", default="/etc", help="a folder on the node that is small")
+    parser.add_argument("--directory", default="/etc", help="a small directory on the node")
     parser.add_argument("--file", default="/etc/os-release", help="a regular file in it")
-    parser.add_argument("--path", action="append", default=[], help="for files: must be refused")
-    parser.add_argument("--label", default="credentials", help="for refused: what is wrong")
+    parser.add_argument("--path", action="append", default=[], help="for files: a path that the node must reject")
+    parser.add_argument("--label", default="credentials", help="for refused: name of the credentials")
     parser.add_argument("--timeout", type=float, default=30.0, help="seconds for each call")
-    parser.add_argument("--destructive", action="store_true", help="also what ends or changes a node")
+    parser.add_argument("--destructive", action="store_true", help="also call methods that stop or change a node")
     args = parser.parse_args()
     if not args.plaintext and not args.ca:
         parser.error("--ca or --plaintext is needed")

@@ -7,7 +7,12 @@ import { hoursMs } from "$lib/pki/mod.ts";
 import { frameOf, FrameSplitter } from "$lib/grpc/mod.ts";
 import { RawClient, temporaryFolder, TestPki, until } from "$lib/grpc/testing.ts";
 import { EventSchema } from "$proto/machine/machine_pb.ts";
-import { apidAt, machineAt, portOf, Program } from "../../cmd/apid/testing_programs.ts";
+import {
+  portOf,
+  Program,
+  spawnApid,
+  spawnMachineService,
+} from "../../cmd/apid/testing_programs.ts";
 
 const ROOT = fileURLToPath(new URL("../../", import.meta.url));
 const FAKETIME = "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1";
@@ -17,7 +22,7 @@ const EMPTY = frameOf(new Uint8Array(0));
 /** Ten years in the past is before the image was built. */
 const JUMPS = ["+1h", "-1h", "+10y", "-10y"] as const;
 /** Jumps after which no current certificate is valid. */
-const FAR: readonly string[] = ["+10y", "-10y"];
+const FAR_JUMPS: readonly string[] = ["+10y", "-10y"];
 /** Log line of apid for a client certificate that is not valid. */
 const REFUSAL = /^refused 127\.0\.0\.1:\d+: client certificate: expired, not valid yet/m;
 
@@ -67,11 +72,11 @@ clockTest(
   "apid keeps running while the clock jumps by an hour and by ten years, and logs rejected clients",
   async (clock, folder) => {
     const pki = await TestPki.create();
-    await using _machine = await machineAt(folder, clock.env);
-    await using apid = await apidAt(folder, await pki.server(), { env: clock.env });
+    await using _machine = await spawnMachineService(folder, clock.env);
+    await using apid = await spawnApid(folder, await pki.server(), { env: clock.env });
     const identity = await pki.client(-hoursMs(2), hoursMs(24));
     const to = { host: "127.0.0.1", port: portOf(apid), identity };
-    const answers = async (): Promise<boolean> => {
+    const acceptsNewClient = async (): Promise<boolean> => {
       try {
         await using other = await RawClient.connect(to);
         return (await other.call(VERSION, EMPTY)).status?.code === 0;
@@ -103,9 +108,9 @@ clockTest(
       const tookMs = performance.now() - begunMs;
       assert.equal(status?.code, Code.DeadlineExceeded, jump);
       assert.ok(tookMs > 1_900 && tookMs < 60_000, `${jump}: a deadline of 2 s after ${tookMs} ms`);
-      assert.equal(await answers(), !FAR.includes(jump), jump);
-      if (FAR.includes(jump)) {
-        await until(`told: ${jump}`, () => REFUSAL.test(apid.log.slice(logged)));
+      assert.equal(await acceptsNewClient(), !FAR_JUMPS.includes(jump), jump);
+      if (FAR_JUMPS.includes(jump)) {
+        await until(`rejection logged after ${jump}`, () => REFUSAL.test(apid.log.slice(logged)));
       }
       assert.equal(
         (await raw.call(VERSION, EMPTY)).status?.code,
@@ -113,7 +118,7 @@ clockTest(
         "an open connection keeps working",
       );
       clock.jump("+0");
-      assert.equal(await answers(), true, `after ${jump}`);
+      assert.equal(await acceptsNewClient(), true, `after ${jump}`);
     }
     assert.deepEqual(ids, ids.map((_, at) => String(at)), "no message is missing");
     stream.close(8);
@@ -121,7 +126,7 @@ clockTest(
   },
 );
 
-/** Script that keeps an API certificate like machined, and prints each new one and each error. */
+/** Script that renews an API certificate like machined. It logs errors, and whether each new certificate is valid. */
 const KEEPER = `
 import { ApiIdentity } from "${ROOT}cmd/machined/identity/certificate.ts";
 import { inspectCertificate } from "$lib/pki/mod.ts";
@@ -162,14 +167,14 @@ clockTest(
     );
     const issued = () => keeper.log.split("holds now: true").length - 1;
     await until(
-      "told why",
+      "reason logged",
       () => /no API certificate yet.*CA is valid only from/.test(keeper.log),
       120_000,
     );
     assert.equal(issued(), 0);
     clock.jump("+0");
     await until("issued", () => issued() === 1, 120_000);
-    // After a step back by an hour it is not valid yet. After a step forward, half of its lifetime is over.
+    // After the step back, the certificate is not valid yet. After the step forward, it has expired.
     clock.jump("-1h");
     await until("issued an hour back", () => issued() === 2, 120_000);
     clock.jump("+1h");

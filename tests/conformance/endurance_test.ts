@@ -4,7 +4,12 @@
  */
 import assert from "node:assert/strict";
 import { temporaryFolder, TestPki } from "$lib/grpc/testing.ts";
-import { apidAt, machineAt, portOf, type Program } from "../../cmd/apid/testing_programs.ts";
+import {
+  portOf,
+  type Program,
+  spawnApid,
+  spawnMachineService,
+} from "../../cmd/apid/testing_programs.ts";
 import { fuzz, HARMLESS_PATHS } from "./fuzz.ts";
 
 /** Methods whose calls end. The stream of events stays open until the client cancels. */
@@ -20,32 +25,32 @@ const WARM_UP = 20_000;
  */
 const SLACK_MIB = 24;
 
-interface Held {
+interface Usage {
   readonly files: number;
   readonly anonymousMib: number;
 }
 
-async function heldBy({ pid, log }: Program): Promise<Held> {
+async function usageOf({ pid, log }: Program): Promise<Usage> {
   try {
     const files = (await Array.fromAsync(Deno.readDir(`/proc/${pid}/fd`))).length;
     const rollup = await Deno.readTextFile(`/proc/${pid}/smaps_rollup`);
     return { files, anonymousMib: Number(/^Anonymous:\s+(\d+)/m.exec(rollup)?.[1]) / 1024 };
   } catch (cause) {
-    throw new Error(`process ${pid} is gone; its last words:\n${log.slice(-2_000)}`, { cause });
+    throw new Error(`process ${pid} is gone; end of its log:\n${log.slice(-2_000)}`, { cause });
   }
 }
 
 /** Returns the resource usage after all aborted connections are closed on both sides. */
-async function settled(program: Program): Promise<Held> {
-  let held = await heldBy(program);
-  let calm = 0;
-  for (let tries = 0; calm < 5 && tries < 60; tries++) {
+async function settled(program: Program): Promise<Usage> {
+  let usage = await usageOf(program);
+  let stableSeconds = 0;
+  for (let tries = 0; stableSeconds < 5 && tries < 60; tries++) {
     await new Promise((resolve) => setTimeout(resolve, 1_000));
-    const next = await heldBy(program);
-    calm = next.files === held.files ? calm + 1 : 0;
-    held = next;
+    const next = await usageOf(program);
+    stableSeconds = next.files === usage.files ? stableSeconds + 1 : 0;
+    usage = next;
   }
-  return held;
+  return usage;
 }
 
 // The test takes 15 minutes.
@@ -53,8 +58,8 @@ if (Deno.env.get("TEST_SIZE") === "long") {
   Deno.test("100,000 invalid and 100,000 valid calls leak neither file descriptors nor memory", async () => {
     await using folder = await temporaryFolder();
     const pki = await TestPki.create();
-    await using _machine = await machineAt(folder.path);
-    await using apid = await apidAt(folder.path, await pki.server());
+    await using _machine = await spawnMachineService(folder.path);
+    await using apid = await spawnApid(folder.path, await pki.server());
     const { ca, cert, key } = await pki.client();
     const target = { host: "127.0.0.1", port: portOf(apid), ca, crt: cert, key };
     const say = (done: number): void =>

@@ -64,7 +64,7 @@ export const HARMLESS_PATHS: readonly string[] = [MachineService, NetworkService
 
 const VERSION = "/machine.MachineService/Version";
 const MAX_FAULTS = 100;
-/** One in this many cases is a connection. A TLS handshake costs as much as many calls. */
+/** Every n-th case is an invalid connection instead of a call. A TLS handshake costs as much as many calls. */
 const CONNECTION_EACH = 20;
 /** Default number of invalid calls between two valid ones. */
 const GOOD_EACH = 25;
@@ -81,7 +81,7 @@ export async function fuzz(options: FuzzOptions): Promise<FuzzReport> {
   const work = async (): Promise<void> => {
     const client = new FuzzClient(options.target, options.deadlineMs ?? 10_000);
     for (let index = next++; index < options.count; index = next++) {
-      const { kind, ending, wrong } = await one(client, options, index);
+      const { kind, ending, wrong } = await runCase(client, options, index);
       const key = `${kind}: ${ending.how}`;
       endings.set(key, (endings.get(key) ?? 0) + 1);
       if (wrong) fault(`case ${index} (${kind}): ${wrong}`);
@@ -111,7 +111,7 @@ const goodCall = {
   body: frame(new Uint8Array(0)),
 };
 
-async function one(
+async function runCase(
   client: FuzzClient,
   options: FuzzOptions,
   index: number,

@@ -6,7 +6,7 @@ import type { BadCall } from "./fuzz_calls.ts";
 import type { BadConnection } from "./fuzz_connections.ts";
 
 /**
- * The server to call and the client's credentials in PEM format. OpenSSL must support the label of the key.
+ * The server to call and the client's credentials in PEM format. The key needs a PEM label that OpenSSL supports.
  */
 export interface FuzzTarget {
   readonly host: string;

@@ -23,7 +23,7 @@ function openFiles(): number {
   return [...Deno.readDirSync("/proc/self/fd")].length;
 }
 
-Deno.test("apid rejects a thousand invalid cases and keeps running", async () => {
+Deno.test("apid handles 1,000 fuzzed calls and connections, serves valid calls and leaks no file descriptors", async () => {
   await using node = await startNode();
   const target = await targetOf(node);
   await fuzz({ target, count: 100, seed: 7, deadlineMs: 5_000 });
@@ -55,7 +55,7 @@ Deno.test("messageOf() returns messages of exactly the given size", () => {
   for (const size of [10, 100, 5_000, 1 << 20, 1 << 25]) assert.equal(messageOf(size).length, size);
 });
 
-Deno.test("fuzz() sends every kind of case within 2,000 cases", () => {
+Deno.test("badCall() and badConnection() generate every kind of case within 2,000 cases", () => {
   const kinds = new Set<string>();
   for (let index = 0; index < 2_000; index++) {
     const random = new Random(1, index);
@@ -65,14 +65,14 @@ Deno.test("fuzz() sends every kind of case within 2,000 cases", () => {
   assert.equal(kinds.size, CALL_KINDS.length + CONNECTION_KINDS.length);
 });
 
-Deno.test("fuzz() generates the same case for the same seed and number", () => {
+Deno.test("badCall() generates the same call for the same seed and index", () => {
   const made = (seed: number, index: number): unknown =>
     badCall({ random: new Random(seed, index), path: "/a/b", limitBytes: 1_000 });
   assert.deepEqual(made(3, 14), made(3, 14));
   assert.notDeepEqual(made(3, 14), made(4, 14));
 });
 
-Deno.test("fuzz() calls no methods that stop or change a node", () => {
+Deno.test("HARMLESS_PATHS excludes the methods that reboot, reset, shut down, upgrade or configure a node", () => {
   assert.ok(HARMLESS_PATHS.includes("/machine.MachineService/Read"));
   assert.ok(!HARMLESS_PATHS.some((path) => /Reboot|Reset|Shutdown|Upgrade|Apply/.test(path)));
 });
@@ -82,9 +82,9 @@ Deno.test("fuzz() reports a server that accepts everything", async () => {
   const ca = await createCa({ kind: "ed25519", subject: { organization: ["talos"] }, now });
   const names = sans(["127.0.0.1"]);
   const server = await issueServerLeaf({ ca, sans: names, now, lifetimeMs: hoursMs(1) });
-  const careless = http2.createSecureServer({ cert: server.crt, key: tlsKey(server.key) });
-  careless.on("sessionError", () => {});
-  careless.on("stream", (stream) => {
+  const permissiveServer = http2.createSecureServer({ cert: server.crt, key: tlsKey(server.key) });
+  permissiveServer.on("sessionError", () => {});
+  permissiveServer.on("stream", (stream) => {
     stream.on("error", () => {});
     stream.resume();
     stream.on("end", () => {
@@ -92,8 +92,8 @@ Deno.test("fuzz() reports a server that accepts everything", async () => {
       stream.respond({ "content-type": "application/grpc", "grpc-status": 0 }, { endStream: true });
     });
   });
-  await new Promise<void>((done) => careless.listen(0, "127.0.0.1", done));
-  const { port } = careless.address() as AddressInfo;
+  await new Promise<void>((done) => permissiveServer.listen(0, "127.0.0.1", done));
+  const { port } = permissiveServer.address() as AddressInfo;
   const target = await targetOf({ ca, port });
   const report = await fuzz({ target, count: 60, seed: 1, deadlineMs: 1_000 });
   assert.ok(report.faults.length > 10, `${report.faults.length} faults`);
@@ -101,7 +101,7 @@ Deno.test("fuzz() reports a server that accepts everything", async () => {
   await new Promise<void>((done) => {
     // The runtime's server does not always report its end.
     const timer = setTimeout(done, 1_000);
-    careless.close(() => {
+    permissiveServer.close(() => {
       clearTimeout(timer);
       done();
     });
@@ -109,21 +109,36 @@ Deno.test("fuzz() reports a server that accepts everything", async () => {
 });
 
 const CASES: [string, Parameters<typeof faultOf>[0], boolean, RegExp | undefined][] = [
-  ["a refusal", { how: "grpc 3", message: "no", data: false }, true, undefined],
-  ["OK where that cannot be", { how: "grpc 0", message: "", data: false }, true, /answered OK/],
-  ["OK where that can be", { how: "grpc 0", message: "", data: false }, false, undefined],
-  ["no answer", { how: "timeout", message: "", data: false }, false, /gave no answer/],
-  ["no connection", { how: "no connection", message: "x", data: false }, true, /not be called: x/],
+  ["an error status", { how: "grpc 3", message: "no", data: false }, true, undefined],
+  [
+    "OK for a call that must fail",
+    { how: "grpc 0", message: "", data: false },
+    true,
+    /answered OK/,
+  ],
+  ["OK for a call that may succeed", { how: "grpc 0", message: "", data: false }, false, undefined],
+  [
+    "a timeout without a response",
+    { how: "timeout", message: "", data: false },
+    false,
+    /gave no answer/,
+  ],
+  [
+    "a failed connection",
+    { how: "no connection", message: "x", data: false },
+    true,
+    /not be called: x/,
+  ],
   ["a stream that does not end", { how: "timeout", message: "", data: true }, false, undefined],
   [
-    "a stack",
+    "a stack trace in the status message",
     { how: "grpc 13", message: "Error: x\n    at f (file:///a/b.ts:1:2)", data: false },
     true,
     /answered with a stack/,
   ],
 ];
 for (const [name, ending, mustFail, want] of CASES) {
-  Deno.test(`faultOf() checks ${name}`, () => {
+  Deno.test(`faultOf() ${want ? "reports" : "accepts"} ${name}`, () => {
     const fault = faultOf(ending, mustFail, "/a/b");
     if (want) assert.match(fault ?? "", want);
     else assert.equal(fault, undefined);

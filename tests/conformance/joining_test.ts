@@ -101,13 +101,14 @@ function identityOf(config: MachineConfig, host: HostNames, port: number) {
   return { identity, lines };
 }
 
-async function kept(node: ReturnType<typeof identityOf>, done: () => boolean): Promise<void> {
-  const over = new AbortController();
-  const keeping = node.identity.keep(over.signal);
+/** Runs the certificate renewal loop of the node until `done` returns true. */
+async function runUntil(node: ReturnType<typeof identityOf>, done: () => boolean): Promise<void> {
+  const stop = new AbortController();
+  const keeping = node.identity.keep(stop.signal);
   for (let tries = 0; tries < 3_000 && !done(); tries++) {
     await new Promise((resolve) => setTimeout(resolve, 20));
   }
-  over.abort();
+  stop.abort();
   await keeping;
   assert.ok(done(), node.lines.join("\n"));
 }
@@ -118,9 +119,9 @@ async function apidOf(
   port: number,
   { identity }: Pick<ReturnType<typeof identityOf>, "identity">,
 ) {
-  const { current: { value: face } } = identity;
-  assert.ok(face && "identity" in face);
-  const shown: Identity = { ...face.identity, key: tlsKey(face.identity.key) };
+  const { current: { value: state } } = identity;
+  assert.ok(state && "identity" in state);
+  const serverIdentity: Identity = { ...state.identity, key: tlsKey(state.identity.key) };
   const backend = `${folder}/backend-${host}.sock`;
   const machine = await serveUnix(backend, (router) =>
     router.service(MachineService, {
@@ -129,7 +130,7 @@ async function apidOf(
   const apid = await startApid({
     host,
     port,
-    identity: shown,
+    identity: serverIdentity,
     log: () => {},
     backends: { machined: backend, networkd: backend, timed: backend },
     socket: `${folder}/apid-${host}.sock`,
@@ -137,7 +138,7 @@ async function apidOf(
   });
   const listens = apid.port;
   return {
-    shown,
+    serverIdentity,
     port: listens,
     async [Symbol.asyncDispose]() {
       await apid.close();
@@ -166,7 +167,7 @@ Deno.test("a worker joins, serves its API through the control plane and cannot c
   const first = identityOf(controlPlane, CONTROL_PLANE, 0);
   await first.identity.refresh();
   const second = identityOf(worker, WORKER, trustd.port);
-  await kept(second, () => second.identity.current.value !== undefined);
+  await runUntil(second, () => second.identity.current.value !== undefined);
   await using master = await apidOf(folder.path, "127.0.0.11", 0, first);
   await using joined = await apidOf(folder.path, "127.0.0.12", master.port, second);
 
@@ -199,27 +200,27 @@ Deno.test("a worker joins, serves its API through the control plane and cannot c
   await using thief = await RawClient.connect({
     host: "127.0.0.11",
     port,
-    identity: joined.shown,
+    identity: joined.serverIdentity,
   });
   const { status, messages } = await thief.call(VERSION, EMPTY);
   assert.equal(messages.length, 0);
   assert.notEqual(status?.code, 0);
 });
 
-/** Returns the configuration of a worker as `gen config` of 0.9 writes it, without the machine CA. */
-function formerly(worker: MachineConfig): MachineConfig {
+/** Returns the configuration of a worker as `gen config` of Talos 0.9 writes it, without the machine CA. */
+function asTalos09(worker: MachineConfig): MachineConfig {
   const { ca: _, ...machine } = worker.machine;
   return { ...worker, machine };
 }
 
-Deno.test("a worker of 0.9 gets the machine CA from a control plane, verified through the cluster's CA", async () => {
+Deno.test("a worker with a Talos 0.9 configuration gets the machine CA from a control plane", async () => {
   await using folder = await temporaryFolder();
   const { secrets, controlPlane, worker } = await clusterConfigs();
   await using trustd = await startTrustd(controlPlane, `${folder.path}/pki`);
-  const node = identityOf(formerly(worker), WORKER, trustd.port);
-  await kept(node, () => node.identity.current.value !== undefined);
+  const node = identityOf(asTalos09(worker), WORKER, trustd.port);
+  await runUntil(node, () => node.identity.current.value !== undefined);
   await using joined = await apidOf(folder.path, "127.0.0.12", 0, node);
-  assert.equal(joined.shown.ca, secrets.ca.crt);
+  assert.equal(joined.serverIdentity.ca, secrets.ca.crt);
 
   const admin = await issueClientLeaf({ ca: secrets.ca, now: new Date(), lifetimeMs: 3_600_000 });
   const client = { ca: secrets.ca.crt, cert: admin.crt, key: tlsKey(admin.key) };
@@ -232,7 +233,7 @@ Deno.test("a worker of 0.9 gets the machine CA from a control plane, verified th
 });
 
 Deno.test({
-  name: "the certificate of trustd is valid under the CA of Kubernetes, that of a worker is not",
+  name: "the Kubernetes CA verifies the certificate of trustd, but not the certificate of a worker",
   ignore: !installed("go") || !installed("openssl"),
   async fn() {
     await using folder = await temporaryFolder();
@@ -241,14 +242,14 @@ Deno.test({
     const service = ["kubernetes.default.svc", "10.96.0.1"];
     const attacker = { ...WORKER, addresses: [...WORKER.addresses, service[1]!] };
     const node = identityOf(worker, attacker, trustd.port);
-    await kept(node, () => node.identity.current.value !== undefined);
-    const { current: { value: face } } = node.identity;
-    assert.ok(face && "identity" in face);
+    await runUntil(node, () => node.identity.current.value !== undefined);
+    const { current: { value: state } } = node.identity;
+    assert.ok(state && "identity" in state);
     const intermediates = trustd.presented;
     const hosts = ["127.0.0.1", "127.0.0.12", "worker-1", "127.0.0.11", ...service];
     const checks = [
-      { crt: face.identity.cert, intermediates, roots: secrets.kubernetesCa.crt, hosts },
-      { crt: face.identity.cert, intermediates, roots: secrets.ca.crt, hosts },
+      { crt: state.identity.cert, intermediates, roots: secrets.kubernetesCa.crt, hosts },
+      { crt: state.identity.cert, intermediates, roots: secrets.ca.crt, hosts },
       { crt: trustd.presented, intermediates, roots: secrets.ca.crt, hosts },
       { crt: trustd.presented, intermediates, roots: secrets.kubernetesCa.crt, hosts },
     ];
@@ -263,7 +264,7 @@ Deno.test({
 Deno.test("a worker with a wrong token or a wrong CA cannot join, and logs which of them is wrong", async () => {
   await using folder = await temporaryFolder();
   const { controlPlane, worker } = await clusterConfigs();
-  const stranger = (await clusterConfigs()).worker;
+  const foreignWorker = (await clusterConfigs()).worker;
   await using trustd = await startTrustd(controlPlane, `${folder.path}/pki`);
   const withMachine = (machine: Partial<MachineConfig["machine"]>): MachineConfig => ({
     ...worker,
@@ -273,27 +274,27 @@ Deno.test("a worker with a wrong token or a wrong CA cannot join, and logs which
     const [config, reason] of [
       [withMachine({ token: "aaaaaa.aaaaaaaaaaaaaaaa" }), /token is not machine\.token of this/],
       [
-        stranger,
+        foreignWorker,
         /check that machine\.ca of this machine, or cluster\.ca if that is empty, is the one of/,
       ],
       [
-        formerly(stranger),
+        asTalos09(foreignWorker),
         /or cluster\.ca if that is empty, is the one of its control plane, and that today/,
       ],
       [withMachine({ token: "" }), /machine\.token is not set/],
       [
-        { ...formerly(worker), cluster: { ...worker.cluster, ca: { crt: "", key: "" } } },
+        { ...asTalos09(worker), cluster: { ...worker.cluster, ca: { crt: "", key: "" } } },
         /machine\.ca\.crt is not set/,
       ],
     ] as const
   ) {
     const node = identityOf(config, WORKER, trustd.port);
-    await kept(node, () => node.identity.fault !== undefined);
+    await runUntil(node, () => node.identity.fault !== undefined);
     assert.match(node.identity.fault ?? "", reason);
     assert.match(node.lines.join("\n"), reason);
     assert.equal(node.identity.current.value, undefined);
   }
-  const told = trustd.lines.join("\n");
-  assert.match(told, /refused 127\.0\.0\.1\d*: Cannot authenticate: the token is not/);
-  assert.ok(!told.includes(controlPlane.machine.token ?? ""), "a token is never logged");
+  const trustdLog = trustd.lines.join("\n");
+  assert.match(trustdLog, /refused 127\.0\.0\.1\d*: Cannot authenticate: the token is not/);
+  assert.ok(!trustdLog.includes(controlPlane.machine.token ?? ""), "a token is never logged");
 });

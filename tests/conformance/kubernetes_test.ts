@@ -32,7 +32,7 @@ clusterTest("a cluster for the Kubernetes conformance tests starts", async () =>
   const [e2e] = await buildComponents(chooseComponents(["e2e"]), CACHE, say);
   program = e2e!.programs[0]!.path;
   cluster = await bringUpCluster({ images: ["agnhost"] });
-}, { bringsUp: true });
+}, { startsMachine: true });
 
 for (const name of FOCUS) {
   clusterTest(name, async () => {

@@ -8,9 +8,9 @@ const ignore = missing !== undefined;
 const why = missing ? ` (skipped: ${missing})` : "";
 const DEAD = "127.0.0.2";
 
-/** Starts a node and returns the Python client with valid credentials. */
-async function scene(
-  test: (scene: {
+/** Starts a node and runs `test` with the Python client and the options for an admin certificate. */
+async function withNode(
+  test: (fixture: {
     client: PythonClient;
     node: TestNode;
     dir: string;
@@ -33,7 +33,7 @@ Deno.test({
   name: `grpcio calls every method of the API, including streams${why}`,
   ignore,
   fn: () =>
-    scene(async ({ client, admin, endpoint }) => {
+    withNode(async ({ client, admin, endpoint }) => {
       const results = await client.run("calls", [...endpoint, ...admin, "--destructive"]);
       allPass(results, 44);
     }),
@@ -43,7 +43,7 @@ Deno.test({
   name: `grpcio calls every method through a named node and gets its name in each response${why}`,
   ignore,
   fn: () =>
-    scene(async ({ client, admin, endpoint }) => {
+    withNode(async ({ client, admin, endpoint }) => {
       const node = ["--node", "127.0.0.1", "--destructive"];
       allPass(await client.run("calls", [...endpoint, ...admin, ...node]), 44);
     }),
@@ -53,7 +53,7 @@ Deno.test({
   name: `grpcio calls a live and a dead node and gets a response and an error${why}`,
   ignore,
   fn: () =>
-    scene(async ({ client, admin, endpoint }) => {
+    withNode(async ({ client, admin, endpoint }) => {
       const nodes = ["--node", "127.0.0.1", "--dead", DEAD];
       allPass(await client.run("nodes", [...endpoint, ...admin, ...nodes]), 10);
     }),
@@ -63,7 +63,7 @@ Deno.test({
   name: `grpcio gets an error status for unknown methods and services${why}`,
   ignore,
   fn: () =>
-    scene(async ({ client, admin, endpoint }) => {
+    withNode(async ({ client, admin, endpoint }) => {
       allPass(await client.run("unknown", [...endpoint, ...admin]), 5);
     }),
 });
@@ -72,7 +72,7 @@ Deno.test({
   name: `grpcio gets no data from paths that are not regular files${why}`,
   ignore,
   fn: () =>
-    scene(async ({ client, admin, endpoint }) => {
+    withNode(async ({ client, admin, endpoint }) => {
       const paths = ["etc/os-release", "/proc/kmsg", "/proc/1/mem"].flatMap((p) => ["--path", p]);
       allPass(await client.run("files", [...endpoint, ...admin, ...paths]), 3);
     }),
@@ -83,7 +83,7 @@ Deno.test({
     `every method rejects grpcio with an invalid certificate, and the log has its address${why}`,
   ignore,
   fn: () =>
-    scene(async ({ client, node, dir, endpoint }) => {
+    withNode(async ({ client, node, dir, endpoint }) => {
       for (const { label, pair } of await badCredentials(node.ca)) {
         const before = node.log.length;
         const options = await credentialOptions(dir, node.ca.crt, pair);
@@ -101,17 +101,17 @@ Deno.test({
   name: `every method rejects grpcio without TLS${why}`,
   ignore,
   fn: () =>
-    scene(async ({ client, endpoint }) => {
+    withNode(async ({ client, endpoint }) => {
       const args = [...endpoint, "--plaintext", "--label", "plaintext", "--destructive"];
       allPass(await client.run("refused", args), 43);
     }),
 });
 
 Deno.test({
-  name: `the test of rejected calls fails with valid credentials${why}`,
+  name: `client.py refused reports a failure when the credentials are valid${why}`,
   ignore,
   fn: () =>
-    scene(async ({ client, admin, endpoint }) => {
+    withNode(async ({ client, admin, endpoint }) => {
       const results = await client.run("refused", [...endpoint, ...admin]);
       const version = results.find((one) => one.case.endsWith("/Version"));
       assert.deepEqual([version?.pass, version?.detail], [false, "a message came"]);

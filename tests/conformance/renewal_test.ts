@@ -6,7 +6,7 @@ import { frameOf, FrameSplitter, type Identity } from "$lib/grpc/mod.ts";
 import { RawClient, temporaryFolder, TestPki, until } from "$lib/grpc/testing.ts";
 import { systemClock } from "$lib/service/mod.ts";
 import { EventSchema } from "$proto/machine/machine_pb.ts";
-import { apidAt, machineAt, portOf } from "../../cmd/apid/testing_programs.ts";
+import { portOf, spawnApid, spawnMachineService } from "../../cmd/apid/testing_programs.ts";
 import { ApiIdentity } from "../../cmd/machined/identity/certificate.ts";
 
 const LONG = Deno.env.get("TEST_SIZE") === "long";
@@ -20,7 +20,10 @@ const VERSION = "/machine.MachineService/Version";
 const EMPTY = frameOf(new Uint8Array(0));
 
 /** Returns the certificate that the server presents to a client with this identity. */
-function shown(port: number, identity: Identity): Promise<{ fingerprint: string; to: number }> {
+function serverCertificate(
+  port: number,
+  identity: Identity,
+): Promise<{ fingerprint: string; to: number }> {
   return new Promise((resolve, reject) => {
     const socket = tls.connect({ host: "127.0.0.1", port, ALPNProtocols: ["h2"], ...identity });
     socket.once("error", reject);
@@ -32,10 +35,10 @@ function shown(port: number, identity: Identity): Promise<{ fingerprint: string;
   });
 }
 
-Deno.test(`a stream and calls continue for ${SOAK_MS / 1_000} s while a certificate of ${LIFETIME_MS / 1_000} s is renewed`, async () => {
+Deno.test(`a stream and calls continue for ${SOAK_MS / 1_000} s while a certificate with a lifetime of ${LIFETIME_MS / 1_000} s is renewed`, async () => {
   await using folder = await temporaryFolder();
   const pki = await TestPki.create();
-  await using _machine = await machineAt(folder.path);
+  await using _machine = await spawnMachineService(folder.path);
   const keeper = new ApiIdentity({
     inputs: () => ({
       ca: pki.ca.crt,
@@ -51,14 +54,14 @@ Deno.test(`a stream and calls continue for ${SOAK_MS / 1_000} s while a certific
     askTrustd: () => Promise.reject(new Error("nobody is asked")),
     log: () => {},
   });
-  const over = new AbortController();
-  const keeping = keeper.keep(over.signal);
-  const faces = keeper.current.watch(over.signal);
-  const { value: first } = await faces.next();
+  const stop = new AbortController();
+  const keeping = keeper.keep(stop.signal);
+  const updates = keeper.current.watch(stop.signal);
+  const { value: first } = await updates.next();
   assert.ok(first && "identity" in first);
-  await using apid = await apidAt(folder.path, first.identity);
-  const handing = (async () => {
-    for await (const face of faces) await apid.line(face);
+  await using apid = await spawnApid(folder.path, first.identity);
+  const forwarding = (async () => {
+    for await (const update of updates) await apid.line(update);
   })();
 
   const port = portOf(apid);
@@ -84,7 +87,7 @@ Deno.test(`a stream and calls continue for ${SOAK_MS / 1_000} s while a certific
   let calls = 0;
   const endMs = performance.now() + SOAK_MS;
   while (performance.now() < endMs) {
-    const { fingerprint, to } = await shown(port, identity);
+    const { fingerprint, to } = await serverCertificate(port, identity);
     if (!seen.has(fingerprint)) seen.set(fingerprint, Date.now());
     const age = Date.now() - (to - LIFETIME_MS);
     assert.ok(age < LIFETIME_MS / 2 + SLACK_MS, `shown for ${age} ms`);
@@ -98,8 +101,8 @@ Deno.test(`a stream and calls continue for ${SOAK_MS / 1_000} s while a certific
   }
   stream.removeAllListeners("close");
   stream.close(8);
-  over.abort();
-  await Promise.all([keeping, handing]);
+  stop.abort();
+  await Promise.all([keeping, forwarding]);
   const renewals = seen.size - 1;
   const text = `${renewals} renewals, ${next} messages of one stream, ${calls} calls`;
   Deno.stderr.writeSync(new TextEncoder().encode(`${text}\n`));

@@ -8,11 +8,11 @@ import { V8_FLAGS } from "$lib/role/mod.ts";
 import { Program } from "../../cmd/apid/testing_programs.ts";
 import { memoryOf } from "../bench/_process.ts";
 
-/** trustd uses less than 40 MiB when idle, and its cgroup allows 128 MiB. */
+/** Allowed growth. trustd uses less than 40 MiB when idle, and its cgroup allows 128 MiB. */
 const LIMIT_KB = 88 * 1024;
 const CONNECTIONS = 12;
 const STREAMS = 8;
-/** Number of chunks (64 KiB) per connection: 220 MiB in total. */
+/** Number of chunks (48 kB) per connection: 167 MB in total. */
 const CHUNKS = 290;
 
 function frame(type: number, flags: number, id: number, payload: Uint8Array): number[] {
@@ -20,7 +20,7 @@ function frame(type: number, flags: number, id: number, payload: Uint8Array): nu
   return [length >>> 16, length >>> 8 & 0xff, length & 0xff, type, flags, 0, 0, 0, id, ...payload];
 }
 
-/** Returns 64 KiB with one byte of body. The rest is a frame of an unknown type, which is ignored. */
+/** Returns 48 kB with one byte of body. The rest are frames of an unknown type, which the server ignores. */
 function chunkOf(id: number): Uint8Array {
   const filler = frame(99, 0, 0, new Uint8Array(16_000));
   return Uint8Array.of(...frame(0, 0, id, Uint8Array.of(0)), ...filler, ...filler, ...filler);

@@ -2,7 +2,7 @@
 import { join } from "node:path";
 
 /** Messages of the kernel, of filesystems and of PID 1 that must not appear after a clean shutdown. */
-const TROUBLE = [
+const ERROR_PATTERNS = [
   /Kernel panic|Oops:|BUG:|WARNING: CPU|Call Trace:|lockup|blocked for more than/,
   /segfault|general protection|Out of memory|oom-kill/,
   /I\/O error|Buffer I\/O|device-mapper: .*(?:error|corrupt)/,
@@ -13,7 +13,7 @@ const TROUBLE = [
 
 /** Returns the lines that contain errors. */
 export function errorsIn(console: string): string[] {
-  return console.split("\n").filter((line) => TROUBLE.some((pattern) => pattern.test(line)))
+  return console.split("\n").filter((line) => ERROR_PATTERNS.some((pattern) => pattern.test(line)))
     .map((line) => line.trim());
 }
 

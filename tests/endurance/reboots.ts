@@ -40,7 +40,7 @@ export async function rebootRepeatedly(
     });
     const { node, user } = machine;
     const tail = new ConsoleTail(node.vm);
-    const first = await look(node);
+    const first = await readState(node);
     for (let number = 1; number <= reboots; number++) {
       const fault = (what: string) => {
         faults.push(`reboot ${number}: ${what}`);
@@ -57,7 +57,7 @@ export async function rebootRepeatedly(
       seconds.push((performance.now() - began) / 1_000);
       await until(() => healthy(node), BOOT_MS, node.vm);
       try {
-        const now = await look(node);
+        const now = await readState(node);
         assert.notEqual(now.bootId, first.bootId);
         assert.deepEqual({ ...now, bootId: first.bootId }, first);
       } catch (error) {
@@ -73,7 +73,9 @@ export async function rebootRepeatedly(
 }
 
 /** Returns the identity and the configuration of the node, and its boot ID. */
-async function look(node: Node): Promise<Record<"bootId" | "name" | "config" | "volumes", string>> {
+async function readState(
+  node: Node,
+): Promise<Record<"bootId" | "name" | "config" | "volumes", string>> {
   const read = (path: string) => textOf(node.machine.read({ path }, CALL));
   return {
     bootId: await read("/proc/sys/kernel/random/boot_id"),
@@ -87,8 +89,8 @@ async function look(node: Node): Promise<Record<"bootId" | "name" | "config" | "
 /** Checks that all services are healthy, except those that need a registry. */
 async function healthy(node: Node): Promise<void> {
   const { messages } = await node.machine.serviceList({}, CALL);
-  const sick = messages.flatMap(({ services }) => services)
+  const unhealthy = messages.flatMap(({ services }) => services)
     .filter(({ id }) => !CLUSTER_SERVICES.includes(id))
     .filter(({ state, health }) => state !== "Running" || !(health?.unknown || health?.healthy));
-  assert.deepEqual(sick.map(({ id, state }) => `${id} ${state}`), []);
+  assert.deepEqual(unhealthy.map(({ id, state }) => `${id} ${state}`), []);
 }

@@ -11,10 +11,10 @@ import { parseLock } from "../../mkimage/packages.ts";
 import { CACHE, DIST, KEY_DIR, LOCK_FILE } from "../../mkimage/paths.ts";
 import { isOnPath, run } from "../../mkimage/tools.ts";
 import { Scratch } from "../../mkimage/testing.ts";
-import { diskMissing } from "../boot/disk_image.ts";
+import { diskSkipReason } from "../boot/disk_image.ts";
 import { noImage } from "./built.ts";
 
-const missing = await noImage() ?? await diskMissing() ??
+const missing = await noImage() ?? await diskSkipReason() ??
   (await isOnPath("isoinfo") ? undefined : "isoinfo is not installed") ??
   (await isOnPath("sbverify") ? undefined : "sbverify is not installed");
 
@@ -29,42 +29,45 @@ function assetTest(name: string, fn: (directory: string) => Promise<void>): void
   });
 }
 
-async function common() {
+async function commonOptions() {
   const lock = parseLock(await Deno.readTextFile(LOCK_FILE));
   return { image: DIST, lock, cache: CACHE, extraArguments: [] as string[], say: () => {} };
 }
 
-assetTest("mkimage installer is reproducible and signs everything", async (directory) => {
-  const { privateKey } = await developmentKeys(KEY_DIR);
-  const build = async (name: string) =>
-    await buildInstaller({ ...await common(), privateKey, output: join(directory, name) });
-  const [one, two] = [await build("a"), await build("b")];
-  assert.equal(one.manifest.digest, two.manifest.digest);
-  const { layers } = await one.layout.manifest(one.manifest);
-  await run("tar", ["-xf", one.layout.path(layers[0]!.digest), "-C", directory]);
-  const installed = join(directory, "usr/install/amd64");
-  const signed = await Deno.readFile(join(installed, "manifest.json"));
-  const signature = await Deno.readFile(join(installed, "manifest.json.sig"));
-  const publicKey = await Deno.readTextFile(join(DIST, "signing.pub"));
-  const manifest = await verifyManifest(signed, signature, publicKey);
-  assert.equal(one.name, installerName(manifest.version));
-  // Each architecture has its own files, except for these. Clients of Talos 0.9 expect the latter two here.
-  for (const name of ["installer.js", "vmlinuz", "initramfs.xz"]) {
-    await Deno.rename(join(directory, "usr/install", name), join(installed, name));
-  }
-  const files = (await Array.fromAsync(Deno.readDir(installed))).map(({ name }) => name);
-  assert.deepEqual(
-    files.filter((name) => !name.startsWith("manifest.json")).sort(),
-    manifest.parts.map(({ name }) => name).sort(),
-  );
-  for (const { name } of manifest.parts) {
-    assert.deepEqual(await partOf(name, join(installed, name)), findPart(manifest, name));
-  }
-});
+assetTest(
+  "mkimage installer is reproducible, and its signed manifest covers every installed file",
+  async (directory) => {
+    const { privateKey } = await developmentKeys(KEY_DIR);
+    const build = async (name: string) =>
+      await buildInstaller({ ...await commonOptions(), privateKey, output: join(directory, name) });
+    const [one, two] = [await build("a"), await build("b")];
+    assert.equal(one.manifest.digest, two.manifest.digest);
+    const { layers } = await one.layout.manifest(one.manifest);
+    await run("tar", ["-xf", one.layout.path(layers[0]!.digest), "-C", directory]);
+    const installed = join(directory, "usr/install/amd64");
+    const signed = await Deno.readFile(join(installed, "manifest.json"));
+    const signature = await Deno.readFile(join(installed, "manifest.json.sig"));
+    const publicKey = await Deno.readTextFile(join(DIST, "signing.pub"));
+    const manifest = await verifyManifest(signed, signature, publicKey);
+    assert.equal(one.name, installerName(manifest.version));
+    // These files are outside the architecture's directory. Talos 0.9 expects vmlinuz and initramfs.xz there.
+    for (const name of ["installer.js", "vmlinuz", "initramfs.xz"]) {
+      await Deno.rename(join(directory, "usr/install", name), join(installed, name));
+    }
+    const files = (await Array.fromAsync(Deno.readDir(installed))).map(({ name }) => name);
+    assert.deepEqual(
+      files.filter((name) => !name.startsWith("manifest.json")).sort(),
+      manifest.parts.map(({ name }) => name).sort(),
+    );
+    for (const { name } of manifest.parts) {
+      assert.deepEqual(await partOf(name, join(installed, name)), findPart(manifest, name));
+    }
+  },
+);
 
 assetTest("mkimage installer rejects an image signed with another key", async (directory) => {
   const { privateKey } = await makeKeys(join(directory, "keys"));
-  const options = { ...await common(), privateKey, output: join(directory, "installer") };
+  const options = { ...await commonOptions(), privateKey, output: join(directory, "installer") };
   await assert.rejects(buildInstaller(options), { name: "ManifestError" });
 });
 
@@ -72,7 +75,11 @@ assetTest("mkimage iso reproducibly creates an image for CDs and disks", async (
   const output = join(directory, "node.iso");
   const hashes: string[] = [];
   for (let i = 0; i < 2; i++) {
-    await buildIso({ ...await common(), output, extraArguments: ["talos.config=metal-iso"] });
+    await buildIso({
+      ...await commonOptions(),
+      output,
+      extraArguments: ["talos.config=metal-iso"],
+    });
     hashes.push((await hashFile(output)).sha256);
   }
   assert.equal(hashes[0], hashes[1]);
@@ -100,7 +107,7 @@ assetTest("mkimage iso signs reproducibly for Secure Boot", async (directory) =>
   };
   const hashes: string[] = [];
   for (let i = 0; i < 2; i++) {
-    await buildIso({ ...await common(), output, secureBoot });
+    await buildIso({ ...await commonOptions(), output, secureBoot });
     hashes.push((await hashFile(output)).sha256);
   }
   assert.equal(hashes[0], hashes[1]);

@@ -3,10 +3,10 @@ import assert from "node:assert/strict";
 import { hashFile } from "../../mkimage/files.ts";
 import { isOnPath, run } from "../../mkimage/tools.ts";
 import { Scratch } from "../../mkimage/testing.ts";
-import { diskMissing, makeDisk } from "../boot/disk_image.ts";
+import { diskSkipReason, makeDisk } from "../boot/disk_image.ts";
 import { noImage } from "./built.ts";
 
-const missing = await noImage() ?? await diskMissing() ??
+const missing = await noImage() ?? await diskSkipReason() ??
   (await isOnPath("sgdisk") ? undefined : "sgdisk is not installed");
 
 Deno.test({

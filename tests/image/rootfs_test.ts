@@ -72,7 +72,7 @@ test("rootfs.sqsh contains only the listed executables: no shell, no tools, no p
   assert.deepEqual(found, CODE);
 });
 
-test("rootfs.sqsh contains all files of the layers that are mounted over it", async () => {
+test("rootfs.sqsh has empty mount points, the files hosts, resolv.conf and os-release, and no /etc/shadow", async () => {
   await using scratch = await Scratch.make();
   const root = await unpackRootfs(scratch.path);
   const points = [

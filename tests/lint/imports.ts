@@ -21,7 +21,7 @@ const ALLOWED: Record<string, readonly string[]> = {
 /** Order of the modules in lib. Each may import only earlier ones. */
 const LIB_ORDER = ["cosi", "resources", "config", "service"];
 
-/** The parts of machined. Each imports only itself, its neighbors in the same group and earlier ones. */
+/** The parts of machined. Each may import only from its own group and from earlier groups. */
 const MACHINED_ORDER: readonly (readonly string[])[] = [
   ["process", "init"],
   ["config"],

@@ -43,7 +43,7 @@ for (const [file, source] of FAULTY) {
   });
 }
 
-Deno.test("importFault() requires an order for a new folder in machined", () => {
+Deno.test("importFault() rejects a folder of machined that is not in MACHINED_ORDER", () => {
   const fault = importFault("cmd/machined/new/a.ts", "../config/load.ts") ?? "";
   assert.match(fault, /add it to MACHINED_ORDER/);
 });
@@ -56,7 +56,7 @@ Deno.test("importCycle() returns the shortest cycle of a file, or undefined outs
   assert.equal(importCycle("a", importsOf), undefined);
 });
 
-Deno.test("the rule for paths reports a path that is wrong in directories with spaces", () => {
+Deno.test("the lint rule paths reports URL.pathname of import.meta.url and accepts fileURLToPath()", () => {
   const messagesFor = (source: string) =>
     Deno.lint.runPlugin(plugin, "main.ts", source).map(({ message }) => message);
   const url = 'new URL("../", import.meta.url)';

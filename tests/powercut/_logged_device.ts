@@ -3,7 +3,7 @@ import { attachLoop } from "$ffi/block_device.ts";
 import { isOnPath, run } from "../../mkimage/tools.ts";
 
 /** Returns why this host cannot create such a device, as a suffix for test titles. Empty if it can. */
-export async function loggedMissing(
+export async function loggingSkipReason(
   filesystem: string,
   ...programs: readonly string[]
 ): Promise<string> {
@@ -26,15 +26,15 @@ export async function whileLogged<T>(
   log: string,
   work: (device: string) => Promise<T>,
 ): Promise<T> {
-  const shown = `${file}.shown`;
-  await Deno.writeFile(shown, new Uint8Array());
+  const exported = `${file}.shown`;
+  await Deno.writeFile(exported, new Uint8Array());
   await Deno.writeFile(log, new Uint8Array());
   const daemon = new Deno.Command("qemu-storage-daemon", {
     args: [
       ...["--blockdev", `driver=file,node-name=disk,filename=${file}`],
       ...["--blockdev", `driver=file,node-name=log,filename=${log}`],
       ...["--blockdev", "driver=blklogwrites,node-name=logged,file=disk,log=log"],
-      ...["--export", `type=fuse,id=shown,node-name=logged,mountpoint=${shown},writable=on`],
+      ...["--export", `type=fuse,id=shown,node-name=logged,mountpoint=${exported},writable=on`],
       ...["--pidfile", `${file}.pid`],
     ],
     stderr: "piped",
@@ -48,10 +48,10 @@ export async function whileLogged<T>(
       ]);
       if (ended) throw new Error(await new Response(daemon.stderr).text());
     }
-    using loop = attachLoop(shown, { autoclear: true });
+    using loop = attachLoop(exported, { autoclear: true });
     return await work(loop.path);
   } finally {
-    await run("umount", [shown]).catch(() => {});
+    await run("umount", [exported]).catch(() => {});
     try {
       daemon.kill("SIGTERM");
     } catch {

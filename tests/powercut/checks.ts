@@ -16,14 +16,14 @@ import { messageOf } from "$lib/text/mod.ts";
 import { sha256 } from "../../mkimage/files.ts";
 import { type MenuEntry, readEntry, startedEntry } from "./entries.ts";
 import type { LogEntry } from "./log.ts";
-import { bringUp } from "./next_boot.ts";
+import { recoverVolume } from "./next_boot.ts";
 import { checkVfat, extract, vfatFile, vfatPaths, xfsFile } from "./volumes.ts";
 
 /** The relevant content of a partition. */
 export interface Content {
   /** SHA-256 of the relevant file: the program that boots, or the saved configuration. */
   readonly hash?: string;
-  /** UUID of a filesystem that can be mounted, if nothing else matters. */
+  /** UUID of the filesystem, for a partition that only has to be mountable. */
   readonly mounts?: string;
   readonly faults: readonly string[];
 }
@@ -40,8 +40,8 @@ const READERS: Readonly<Record<string, (file: string) => Promise<Content>>> = {
 export type Contents = ReadonlyMap<string, Content>;
 
 /**
- * Reads the partitions of a disk that `changed` affects, or all. The content of others is copied from
- * `before`.
+ * Reads the partitions that the writes in `changed` affect, or all partitions without `changed`. Copies the
+ * content of the others from `before`.
  */
 export async function readContents(
   disk: string,
@@ -59,7 +59,9 @@ export async function readContents(
     const read = READERS[partition.name];
     const known = contents.get(partition.name);
     if (!read || (changed && known && !touches(changed, partition))) continue;
-    if (known?.mounts !== undefined && known.mounts === await wholeXfs(disk, partition)) continue;
+    if (known?.mounts !== undefined && known.mounts === await mountableXfsUuid(disk, partition)) {
+      continue;
+    }
     const file = join(work, partition.name);
     await extract(disk, partition, file);
     contents.set(partition.name, await read(file).catch(fault));
@@ -137,14 +139,14 @@ export function metaFaults({ fault }: MetaReading): string[] {
 }
 
 async function readState(file: string): Promise<Content> {
-  await bringUp(file, "STATE");
+  await recoverVolume(file, "STATE");
   const config = await xfsFile(file, "config.yaml");
   return config === undefined ? { faults: [] } : { hash: sha256(config), faults: [] };
 }
 
 /** It is enough that the filesystem mounts. After that, the kernel's journal protects it. */
 async function readEphemeral(file: string): Promise<Content> {
-  await bringUp(file, "EPHEMERAL");
+  await recoverVolume(file, "EPHEMERAL");
   await xfsFile(file, "lib");
   await using blockFile = await openBlockFile(file);
   return { mounts: uuidOf(await blockFile.read(0, XFS_UUID.end)), faults: [] };
@@ -158,7 +160,10 @@ function uuidOf(superblock: Uint8Array<ArrayBuffer>): string {
 }
 
 /** Returns the UUID of the partition's filesystem if the next boot would mount it. */
-async function wholeXfs(disk: string, partition: GptPartition): Promise<string | undefined> {
+async function mountableXfsUuid(
+  disk: string,
+  partition: GptPartition,
+): Promise<string | undefined> {
   const { xfsLabel, unfinished } = await probePartition(disk, partition);
   if (xfsLabel === undefined || unfinished) return undefined;
   await using blockFile = await openBlockFile(disk);

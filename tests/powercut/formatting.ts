@@ -3,7 +3,7 @@ import type { BlockFile } from "$lib/disk/mod.ts";
 import type { Epoch } from "./cuts.ts";
 
 /** Start of the marker on a volume while it is being formatted. */
-const NOTE = "NODENOTE format ";
+const MARKER = "NODENOTE format ";
 
 /** Returns the epochs from the first to the last write of each formatting. */
 export async function epochsOfFormatting(
@@ -11,17 +11,17 @@ export async function epochsOfFormatting(
   epochs: readonly Epoch[],
 ): Promise<number[]> {
   const found: number[] = [];
-  const noted = new Set<number>();
+  const markedOffsets = new Set<number>();
   for (const [i, { writes }] of epochs.entries()) {
-    let under = noted.size > 0;
+    let isFormatting = markedOffsets.size > 0;
     for (const { kind, offset, dataAt } of writes) {
       if (kind !== "write") continue;
-      const start = new TextDecoder("latin1").decode(await log.read(dataAt, NOTE.length));
-      if (start === NOTE) noted.add(offset);
-      else noted.delete(offset);
-      under ||= noted.size > 0;
+      const start = new TextDecoder("latin1").decode(await log.read(dataAt, MARKER.length));
+      if (start === MARKER) markedOffsets.add(offset);
+      else markedOffsets.delete(offset);
+      isFormatting ||= markedOffsets.size > 0;
     }
-    if (under) found.push(i);
+    if (isFormatting) found.push(i);
   }
   return found;
 }

@@ -6,18 +6,18 @@ import { mkfsArguments } from "../../cmd/machined/disk/partitions.ts";
 import { run } from "../../mkimage/tools.ts";
 import { Scratch } from "../../mkimage/testing.ts";
 import { zeroDevice } from "$ffi/block_device.ts";
-import { loggedMissing, whileLogged } from "./_logged_device.ts";
+import { loggingSkipReason, whileLogged } from "./_logged_device.ts";
 import { cutsAtFlushes, cutsBetween, epochsOf } from "./cuts.ts";
 import { epochsOfFormatting } from "./formatting.ts";
 import { readLog } from "./log.ts";
-import { bringUp } from "./next_boot.ts";
+import { recoverVolume } from "./next_boot.ts";
 import { Replay } from "./replay.ts";
 import { copyDisk, xfsFile } from "./volumes.ts";
 
 const SIZE = 100 << 20;
 const TIMES = 60;
 
-const without = await loggedMissing("xfs", "mkfs.xfs");
+const skipReason = await loggingSkipReason("xfs", "mkfs.xfs");
 
 /** Formats the volume like a node. */
 async function format(path: string, force = false): Promise<void> {
@@ -60,7 +60,7 @@ async function faultsOf(
     await replay.at(cut, async () => {
       await copyDisk(disk, copy);
       try {
-        await bringUp(copy, "STATE");
+        await recoverVolume(copy, "STATE");
         await xfsFile(copy, "config.yaml");
       } catch (error) {
         faults.push(`after flush ${cut.epochs} and ${cut.kept.length} writes: ${error}`);
@@ -70,10 +70,10 @@ async function faultsOf(
   return { cuts: cuts.length, faults, formatting: await epochsOfFormatting(log, epochs) };
 }
 
-const options = { ignore: without !== "" };
+const options = { ignore: skipReason !== "" };
 
 Deno.test(
-  `a blank volume can be used after a power failure at any point of its formatting${without}`,
+  `a blank volume can be used after a power failure at any point of its formatting${skipReason}`,
   options,
   async () => {
     const { cuts, faults, formatting } = await faultsOf(async () => {}, format);
@@ -83,29 +83,33 @@ Deno.test(
 );
 
 Deno.test(
-  `a volume can be used after a power failure at any point of reformatting it${without}`,
+  `a volume can be used after a power failure at any point of reformatting it${skipReason}`,
   options,
   async () => {
-    const halfMade = async (path: string) => {
+    const interruptFormatting = async (path: string) => {
       await using device = await openBlockFile(path, { writable: true });
-      const cutOff = formatWithMarker(device, "STATE", async (bytes) => {
+      const interrupted = formatWithMarker(device, "STATE", async (bytes) => {
         await device.write(bytes / 2, new Uint8Array(4096).fill(7));
         throw new Error("no power");
       });
-      await cutOff.catch(() => {});
+      await interrupted.catch(() => {});
     };
-    const { faults } = await faultsOf(halfMade, (path) => format(path, true));
+    const { faults } = await faultsOf(interruptFormatting, (path) => format(path, true));
     assert.deepEqual(faults, []);
   },
 );
 
-Deno.test(`a volume is usable after a power failure during a wipe${without}`, options, async () => {
-  const { faults } = await faultsOf((path) => bringUp(path, "STATE"), wipe);
-  assert.deepEqual(faults, []);
-});
+Deno.test(
+  `a volume is usable after a power failure during a wipe${skipReason}`,
+  options,
+  async () => {
+    const { faults } = await faultsOf((path) => recoverVolume(path, "STATE"), wipe);
+    assert.deepEqual(faults, []);
+  },
+);
 
 Deno.test(
-  `without the marker, a partially formatted volume stays unusable${without}`,
+  `without the marker, most power failures during formatting leave the volume unusable${skipReason}`,
   options,
   async () => {
     const { cuts, faults } = await faultsOf(async () => {}, async (path) => {

@@ -8,13 +8,13 @@ import { run } from "../../mkimage/tools.ts";
  *
  * @throws {Error} if a node could neither mount nor format the volume
  */
-export async function bringUp(file: string, label: string): Promise<void> {
+export async function recoverVolume(file: string, label: string): Promise<void> {
   const { size } = await Deno.stat(file);
-  let found = await look(file);
+  let found = await probeFile(file);
   if (found.unfinished?.work === "wipe") {
     await Deno.truncate(file, 0);
     await Deno.truncate(file, size);
-    found = await look(file);
+    found = await probeFile(file);
   }
   const device = { name: "vda", volumeName: label, readOnly: false, sizeBytes: size, ...found };
   const volume = chooseVolume(label, [device]);
@@ -24,7 +24,7 @@ export async function bringUp(file: string, label: string): Promise<void> {
   await run("/sbin/mkfs.xfs", mkfsArguments(file, plan));
 }
 
-async function look(file: string): Promise<Probe> {
+async function probeFile(file: string): Promise<Probe> {
   await using blockFile = await openBlockFile(file);
   return await probe(blockFile);
 }

@@ -22,7 +22,7 @@ export function recordingIn(directory: string): Recording {
  * configuration. It saves the configuration, is upgraded, boots from the other slot and makes the upgrade
  * permanent.
  */
-export async function recordLife(directory: string): Promise<Recording> {
+export async function recordInstallAndUpgrade(directory: string): Promise<Recording> {
   const recording = recordingIn(directory);
   const { disk, log } = recording;
   await makeDisk(directory, DISK_BYTES);

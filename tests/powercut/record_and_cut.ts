@@ -1,7 +1,7 @@
 /** A complete run: records a node, simulates power failures, and boots some of the resulting disks. */
 import { messageOf } from "$lib/text/mod.ts";
 import { bootCopy } from "./boot.ts";
-import { recordingIn, recordLife } from "./record.ts";
+import { recordingIn, recordInstallAndUpgrade } from "./record.ts";
 import { cutPower } from "./run.ts";
 
 /** Options of `recordAndCut`. */
@@ -26,7 +26,7 @@ export async function recordAndCut(options: RunOptions): Promise<number> {
     let recording = recordingIn(directory);
     if (!await Deno.stat(recording.log).catch(() => undefined)) {
       say("recording the first boot of a disk, and an upgrade");
-      recording = await recordLife(directory);
+      recording = await recordInstallAndUpgrade(directory);
     }
     const { writes, flushes, between, faults } = await cutPower(recording, {
       times,

@@ -6,7 +6,7 @@ import type { LogEntry } from "./log.ts";
 /** Size of the chunks in which data is copied. */
 const PIECE_BYTES = 4 << 20;
 
-/** The disk of a log. It starts in the state at the start of the log. */
+/** Replays a write log on a disk. The disk must be in the state that it had when the log began. */
 export class Replay {
   #epochs = 0;
   constructor(
@@ -16,10 +16,10 @@ export class Replay {
   ) {}
 
   /**
-   * Puts the disk in the state after a power failure while `look` runs, and then back in that of the last
+   * Puts the disk in the state after a power failure while `inspect` runs, and then back in that of the last
    * flush. The states must be in the order of their epochs.
    */
-  async at<T>(cut: Cut, look: (changed: readonly LogEntry[]) => Promise<T>): Promise<T> {
+  async at<T>(cut: Cut, inspect: (changed: readonly LogEntry[]) => Promise<T>): Promise<T> {
     if (cut.epochs < this.#epochs) throw new RangeError("Cannot go back to an earlier power cut");
     const passed = this.epochs.slice(this.#epochs, cut.epochs).flatMap(({ writes }) => writes);
     for (const entry of passed) await this.#put({ entry, length: entry.length });
@@ -30,7 +30,7 @@ export class Replay {
     }
     for (const kept of cut.kept) await this.#put(kept);
     try {
-      return await look([...passed, ...cut.kept.map(({ entry }) => entry)]);
+      return await inspect([...passed, ...cut.kept.map(({ entry }) => entry)]);
     } finally {
       for (const { offset, bytes } of before) await this.disk.write(offset, bytes);
     }

@@ -1,4 +1,4 @@
-/** Checks all states that a recorded disk can have after a power failure. */
+/** Checks the states of a recorded disk after simulated power failures. */
 import { join } from "node:path";
 import { openBlockFile } from "$lib/disk/mod.ts";
 import { type Contents, faultsOf, readContents } from "./checks.ts";
@@ -99,7 +99,7 @@ async function startAndEnd(
   return [start, await replay.at(whole, () => readContents(disk, { work }))];
 }
 
-/** Describes a state, such as `after flush 12, 3 of 7 writes on the disk`. */
+/** Describes a state, such as `after flush 12 and 3 writes`. */
 function nameOf({ epochs, kept }: Cut): string {
   return kept.length === 0
     ? `after flush ${epochs}`

@@ -110,7 +110,8 @@ Deno.test({
 });
 
 Deno.test({
-  name: `cutPower() finds a boot entry without its program if a flush is missing${missing}`,
+  name:
+    `cutPower() finds a problem if a boot entry is written before its program without a flush${missing}`,
   ignore: missing !== "",
   fn: async () => assert.notDeepEqual(await faults(false), []),
 });

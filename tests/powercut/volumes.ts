@@ -58,9 +58,11 @@ export function vfatFaults(report: string, needed: readonly string[]): string[] 
   for (const line of report.split("\n")) {
     if (line.startsWith("/")) place = line.trim().toUpperCase();
     else if (!line.startsWith(" ")) place = "";
-    const spared = place !== "" && !paths.some((path) => path.startsWith(`${place}/`)) &&
+    const isUnneededFile = place !== "" && !paths.some((path) => path.startsWith(`${place}/`)) &&
       !/share clusters/.test(line);
-    if (!spared && !HARMLESS.some((pattern) => pattern.test(line))) faults.push(line.trim());
+    if (!isUnneededFile && !HARMLESS.some((pattern) => pattern.test(line))) {
+      faults.push(line.trim());
+    }
   }
   return faults;
 }

@@ -21,7 +21,7 @@ Deno.test("vfatFaults() ignores the normal state of a mounted filesystem", () =>
   assert.deepEqual(vfatFaults(IN_USE, NEEDED), []);
 });
 
-Deno.test("vfatFaults() ignores only the file that was being written", () => {
+Deno.test("vfatFaults() ignores a damaged file unless it is needed for booting", () => {
   const damaged = (path: string) =>
     `${IN_USE}${path}\n  File size is 65536 bytes, cluster chain length is 0 bytes.\n` +
     "  Truncating file to 0 bytes.\n";

@@ -1,5 +1,5 @@
 /**
- * talosctl against the real apid and routerd on loopback.
+ * Tests talosctl with the real apid and fake backends on loopback.
  *
  * @module
  */

@@ -12,7 +12,7 @@ import type { Session } from "../../cmd/talosctl/session.ts";
 
 /**
  * Each line has a command with its aliases and its flags, such as `-f/--force` and `--tail=-1`. `(hidden)`
- * precedes hidden flags.
+ * follows hidden flags. `=*` accepts any default.
  */
 const CONTRACT = `
 apply-config|apply -f/--file -i/--insecure --cert-fingerprint --immediate --on-reboot --interactive --no-reboot(hidden)
@@ -95,7 +95,7 @@ async function find(path: readonly string[]): Promise<[Entry<Session>, Command<S
 }
 
 /** Formats a flag like the contract. */
-function written(name: string, flag: Command<Session>["flags"][string]): string {
+function formatFlag(name: string, flag: Command<Session>["flags"][string]): string {
   const fallback = flag.kind === "duration" && flag.fallback !== 0
     ? formatDuration(Number(flag.fallback))
     : String(flag.fallback);
@@ -108,11 +108,11 @@ for (const line of CONTRACT.trim().split("\n")) {
   const words = line.split(" ");
   const path = words.filter((word) => !word.startsWith("-"));
   const flags = words.filter((word) => word.startsWith("-"));
-  Deno.test(`talosctl ${path.join(" ")} has the aliases and flags of 0.9`, async () => {
+  Deno.test(`talosctl ${path.join(" ")} has the aliases and flags of Talos 0.9`, async () => {
     const names = path.map((word) => word.split("|")[0] ?? "");
     const [entry, command] = await find(names);
     assert.deepEqual([...entry.names], path.at(-1)?.split("|"));
-    const have = Object.entries(command.flags).map(([name, flag]) => written(name, flag));
+    const have = Object.entries(command.flags).map(([name, flag]) => formatFlag(name, flag));
     for (const flag of flags) {
       const [name = ""] = flag.split("=*");
       const fits = flag.endsWith("=*")

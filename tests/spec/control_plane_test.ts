@@ -14,8 +14,13 @@ import { type KubeClient, TYPES } from "$lib/kube/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { ResourceService } from "$proto/resource/resource_pb.ts";
 import { CONTROL_PLANE, RealControlPlane } from "../../cmd/machined/kubernetes/testing.ts";
-import { answers, TestNode, testPki, testTalosconfig } from "../../cmd/talosctl/testing/cluster.ts";
-import { machineOf } from "../../cmd/talosctl/testing/kubernetes.ts";
+import {
+  responsesPerNode,
+  TestNode,
+  testPki,
+  testTalosconfig,
+} from "../../cmd/talosctl/testing/cluster.ts";
+import { fakeMachineService } from "../../cmd/talosctl/testing/kubernetes.ts";
 import { Home } from "./spec.ts";
 
 const ADDRESS = "10.0.0.1";
@@ -30,9 +35,9 @@ cluster:
   controlPlane: { endpoint: "https://a:6443" }
 `;
 
-async function until(what: string, look: () => Promise<boolean>): Promise<void> {
+async function until(what: string, condition: () => Promise<boolean>): Promise<void> {
   const deadline = Date.now() + 300_000;
-  while (!await look().catch(() => false)) {
+  while (!await condition().catch(() => false)) {
     if (Date.now() > deadline) assert.fail(`timed out waiting for ${what}`);
     await new Promise((resolve) => setTimeout(resolve, 300));
   }
@@ -53,9 +58,9 @@ function podOf(app: string, tier: string, image: string): object {
 }
 
 /** Reports the only node of the cluster like a kubelet, and sets all pods to running immediately. */
-class ImitatedKubelet implements AsyncDisposable {
+class FakeKubelet implements AsyncDisposable {
   kubeletVersion = "v1.35.3";
-  readonly #over = new AbortController();
+  readonly #stop = new AbortController();
   readonly #loop: Promise<void>;
 
   constructor(readonly kube: KubeClient) {
@@ -63,7 +68,7 @@ class ImitatedKubelet implements AsyncDisposable {
   }
 
   async #run(): Promise<void> {
-    while (!this.#over.signal.aborted) {
+    while (!this.#stop.signal.aborted) {
       await this.#report().catch(() => {});
       await new Promise((resolve) => setTimeout(resolve, 300));
     }
@@ -92,7 +97,7 @@ class ImitatedKubelet implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    this.#over.abort();
+    this.#stop.abort();
     await this.#loop;
   }
 }
@@ -127,7 +132,7 @@ testsWith(...CONTROL_PLANE)(
         template: { metadata: { labels }, spec: { ...spec, nodeName: undefined } },
       },
     });
-    await using kubelet = new ImitatedKubelet(kube);
+    await using kubelet = new FakeKubelet(kube);
 
     const kubeconfig = encodeKubeconfig({
       cluster: "real",
@@ -141,7 +146,7 @@ testsWith(...CONTROL_PLANE)(
     const pki = await testPki();
     await using node = await TestNode.start(pki, (router) => {
       router.service(MachineService, {
-        ...machineOf(cluster, kubeconfig),
+        ...fakeMachineService(cluster, kubeconfig),
         async *etcdSnapshot() {
           using etcd = plane.etcdClient();
           for await (const bytes of snapshot(etcd)) yield { bytes };
@@ -159,12 +164,12 @@ testsWith(...CONTROL_PLANE)(
           }
           const tag = machine.kubelet?.image?.split(":").at(-1);
           if (tag) kubelet.kubeletVersion = tag;
-          return { messages: answers(requestHeader, {}) };
+          return { messages: responsesPerNode(requestHeader, {}) };
         },
       });
       router.service(ResourceService, {
         get: (_request, { requestHeader }) => ({
-          messages: answers(requestHeader, {
+          messages: responsesPerNode(requestHeader, {
             definition: { metadata: { id: "machineconfigs.config.talos.dev" } },
             resource: { spec: { yaml: new TextEncoder().encode(config) } },
           }),
@@ -175,7 +180,7 @@ testsWith(...CONTROL_PLANE)(
     const env = { TALOSCONFIG: home.at("c") };
     await Deno.writeTextFile(home.at("c"), testTalosconfig(pki, { endpoints: [node.endpoint] }));
 
-    await test.step("the kubeconfig gives a Kubernetes client access", async () => {
+    await test.step("kubeconfig saves the node's kubeconfig as ~/.kube/config", async () => {
       assert.equal((await home.run(["kubeconfig"], env)).code, 0);
       const written = await Deno.readTextFile(home.at(".kube", "config"));
       assert.deepEqual(parse(written), parse(kubeconfig));

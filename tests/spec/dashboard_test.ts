@@ -5,7 +5,7 @@
  */
 import assert from "node:assert/strict";
 import {
-  addressed,
+  targetNodes,
   TestNode,
   testPki,
   testTalosconfig,
@@ -14,7 +14,7 @@ import { machine, testRoutes } from "../../cmd/talosctl/testing/machine.ts";
 import { Home, MAIN } from "./spec.ts";
 
 /** Timeout for output on a slow machine. */
-const PATIENCE_MS = 60_000;
+const TIMEOUT_MS = 60_000;
 
 async function run(program: string, args: string[]): Promise<string> {
   const { success, stdout, stderr } = await new Deno.Command(program, { args }).output();
@@ -48,7 +48,7 @@ class Terminal implements AsyncDisposable {
 
   /** Returns the screen as soon as it matches `pattern`. */
   async shows(pattern: RegExp): Promise<string> {
-    const deadline = Date.now() + PATIENCE_MS;
+    const deadline = Date.now() + TIMEOUT_MS;
     let screen = "";
     while (Date.now() < deadline) {
       screen = await this.#tmux("capture-pane", "-p");
@@ -99,7 +99,7 @@ Deno.test("talosctl dashboard shows a node while another one hangs", async () =>
   await using node = await TestNode.start(pki, (router) =>
     testRoutes(router, {
       version: (request, context) =>
-        addressed(context.requestHeader).includes("10.0.0.2")
+        targetNodes(context.requestHeader).includes("10.0.0.2")
           ? new Promise(() => {})
           : machine.version!(request, context),
     }));

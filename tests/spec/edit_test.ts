@@ -12,7 +12,7 @@ import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { ResourceService } from "$proto/resource/resource_pb.ts";
 import {
-  addressed,
+  targetNodes,
   TestNode,
   testPki,
   testTalosconfig,
@@ -24,7 +24,7 @@ import { Home } from "./spec.ts";
 
 const linux = { ignore: Deno.build.os === "windows" };
 const CONFIG = "# ours\nversion: v1alpha1 # the first\nmachine:\n    token: abc # secret\n";
-const BAD = "config.yaml:4:5: no such token";
+const NODE_ERROR = "config.yaml:4:5: no such token";
 
 /** A configuration that a node received, and how it should be applied. */
 interface Applied {
@@ -40,7 +40,7 @@ interface Applied {
  * @param pending the configuration for the next boot. Default: none
  * @param onApply called when a node receives a configuration
  */
-async function world(nodes: readonly string[] = [], pending?: string, onApply = () => {}) {
+async function setUp(nodes: readonly string[] = [], pending?: string, onApply = () => {}) {
   const applied: Applied[] = [];
   const tried: string[] = [];
   const encoder = new TextEncoder();
@@ -52,9 +52,9 @@ async function world(nodes: readonly string[] = [], pending?: string, onApply = 
   const type = "MachineConfigs.config.talos.dev";
   const resource = { metadata: { id: "v1alpha1", type }, spec: { yaml: encoder.encode(CONFIG) } };
   const metadata = (headers: Headers) =>
-    addressed(headers).length === 0
+    targetNodes(headers).length === 0
       ? [{}]
-      : addressed(headers).map((hostname) => ({ metadata: { hostname } }));
+      : targetNodes(headers).map((hostname) => ({ metadata: { hostname } }));
   /** Answers like apid: the error of a named node is part of its message. */
   const pendingConfig = (headers: Headers) => {
     if (pending !== undefined) {
@@ -62,28 +62,28 @@ async function world(nodes: readonly string[] = [], pending?: string, onApply = 
       return { messages: metadata(headers).map((of) => ({ ...of, resource })) };
     }
     const reason = "resource on-reboot doesn't exist";
-    const nodes = addressed(headers);
+    const nodes = targetNodes(headers);
     if (nodes.length === 0) throw new ConnectError(reason, Code.NotFound);
     const error = `rpc error: code = NotFound desc = ${reason}`;
     return { messages: nodes.map((hostname) => ({ metadata: { hostname, error } })) };
   };
   const pki = await testPki();
   const home = await Home.make();
-  /** Uses the configuration in the file `rival`, if another client has applied one. */
-  const readRival = async () => {
-    const rival = await Deno.readFile(home.at("rival")).catch(() => undefined);
-    if (rival) resource.spec.yaml = rival;
+  /** Uses the configuration in the file `concurrent.yaml`, if another client has applied one. */
+  const loadConcurrentChange = async () => {
+    const yaml = await Deno.readFile(home.at("concurrent.yaml")).catch(() => undefined);
+    if (yaml) resource.spec.yaml = yaml;
   };
   const server = await TestNode.start(pki, (router) => {
     router.service(ResourceService, {
       async get({ type }, { requestHeader }) {
-        await readRival();
+        await loadConcurrentChange();
         if (type.startsWith("pendingconfigs")) return pendingConfig(requestHeader);
         const answer = { definition: definition(type), resource };
         return { messages: metadata(requestHeader).map((of) => ({ ...of, ...answer })) };
       },
       async *list({ type }, { requestHeader }) {
-        await readRival();
+        await loadConcurrentChange();
         for (const of of metadata(requestHeader)) yield { ...of, definition: definition(type) };
         for (const of of metadata(requestHeader)) yield { ...of, resource };
       },
@@ -110,14 +110,14 @@ async function world(nodes: readonly string[] = [], pending?: string, onApply = 
     router.service(MachineService, {
       applyConfiguration({ data, immediate, onReboot }, { requestHeader }) {
         const text = new TextDecoder().decode(data);
-        const [node = ""] = addressed(requestHeader);
+        const [node = ""] = targetNodes(requestHeader);
         applied.push({ node, text, immediate, onReboot });
         onApply();
         if (!text.includes("bad") && node !== "10.0.0.9") {
           return { messages: metadata(requestHeader) };
         }
-        if (node === "") throw new ConnectError(BAD, Code.InvalidArgument);
-        const error = `rpc error: code = InvalidArgument desc = ${BAD}`;
+        if (node === "") throw new ConnectError(NODE_ERROR, Code.InvalidArgument);
+        const error = `rpc error: code = InvalidArgument desc = ${NODE_ERROR}`;
         return { messages: [{ metadata: { hostname: node, error } }] };
       },
     });
@@ -160,7 +160,7 @@ const REPLACE = `sed -i 's/abc/xyz/' "$1"`;
 const CHANGED = CONFIG.replace("abc", "xyz");
 
 Deno.test("talosctl edit applies the saved text without its header", linux, async () => {
-  await using it = await world();
+  await using it = await setUp();
   const run = await it.run(["edit", "machineconfig", "--immediate"], REPLACE);
   assert.deepEqual(run, { code: 0, stdout: "", stderr: "127.0.0.1: odd\n" });
   assert.deepEqual(it.applied, [{ node: "", text: CHANGED, immediate: true, onReboot: false }]);
@@ -169,7 +169,7 @@ Deno.test("talosctl edit applies the saved text without its header", linux, asyn
 });
 
 Deno.test("talosctl edit reopens the editor with the error as a comment", linux, async () => {
-  await using it = await world(["10.0.0.2"]);
+  await using it = await setUp(["10.0.0.2"]);
   const run = await it.run(
     ["edit", "mc", "v1alpha1", "--on-reboot"],
     `sed -i 's/abc/bad/' "$1"`,
@@ -177,7 +177,7 @@ Deno.test("talosctl edit reopens the editor with the error as a comment", linux,
   );
   assert.deepEqual(run, { code: 0, stdout: "", stderr: "" });
   const second = await it.seen(2);
-  assert.ok(second.includes(`\n# It was not applied:\n# ${BAD}\n`), second);
+  assert.ok(second.includes(`\n# It was not applied:\n# ${NODE_ERROR}\n`), second);
   assert.ok(second.endsWith(CONFIG.replace("abc", "bad")), "continues with the edited text");
   assert.deepEqual(it.applied.map(({ node, text }) => [node, text]), [
     ["10.0.0.2", CONFIG.replace("abc", "bad")],
@@ -185,8 +185,8 @@ Deno.test("talosctl edit reopens the editor with the error as a comment", linux,
   ]);
 });
 
-Deno.test("talosctl edit leaves interrupts to the editor", async () => {
-  await using it = await world();
+Deno.test("talosctl edit sets Session.isEditing only while the editor runs", async () => {
+  await using it = await setUp();
   let session: Session | undefined;
   const states: (boolean | undefined)[] = [];
   const output = { out: () => {}, err: () => {} };
@@ -199,9 +199,9 @@ Deno.test("talosctl edit leaves interrupts to the editor", async () => {
   assert.deepEqual([...states, session?.isEditing], [true, false]);
 });
 
-Deno.test("talosctl patch stops at an interrupt without a message", async () => {
+Deno.test("talosctl patch skips the remaining nodes and exits silently with code 130 when interrupted", async () => {
   let session: Session | undefined;
-  await using it = await world(["10.0.0.2", "10.0.0.3"], undefined, () => session?.interrupt());
+  await using it = await setUp(["10.0.0.2", "10.0.0.3"], undefined, () => session?.interrupt());
   const errors: string[] = [];
   const output = { out: () => {}, err: (text: string) => void errors.push(text) };
   const host = denoHost({ HOME: it.home.path, TALOSCONFIG: it.home.at("cluster") }, output);
@@ -214,10 +214,10 @@ Deno.test(
   "talosctl edit stops when a rejected text is saved unchanged, and keeps the file",
   linux,
   async () => {
-    await using it = await world();
+    await using it = await setUp();
     const run = await it.run(["edit", "mc"], `sed -i 's/abc/bad/' "$1"`, "true");
     assert.equal(run.code, 1);
-    assert.ok(run.stderr.includes(BAD), run.stderr);
+    assert.ok(run.stderr.includes(NODE_ERROR), run.stderr);
     const path = /your text is saved in "(.*)"/.exec(run.stderr)?.[1] ?? "";
     assert.ok((await Deno.readTextFile(path)).endsWith(CONFIG.replace("abc", "bad")));
     await Deno.remove(dirname(path), { recursive: true });
@@ -226,9 +226,9 @@ Deno.test(
 );
 
 Deno.test("talosctl edit keeps a change that another client made meanwhile", linux, async () => {
-  await using it = await world();
-  const rival = `sed 's/# ours/# theirs/' "$1" > ${it.home.at("rival")}`;
-  const run = await it.run(["edit", "mc", "v1alpha1"], `${rival}; ${REPLACE}`);
+  await using it = await setUp();
+  const concurrentEdit = `sed 's/# ours/# theirs/' "$1" > ${it.home.at("concurrent.yaml")}`;
+  const run = await it.run(["edit", "mc", "v1alpha1"], `${concurrentEdit}; ${REPLACE}`);
   assert.equal(run.code, 1);
   assert.match(run.stderr, /configuration of 127\.0\.0\.1 has changed since the editor was opened/);
   const path = /your text is saved in "(.*)"/.exec(run.stderr)?.[1] ?? "";
@@ -239,24 +239,28 @@ Deno.test("talosctl edit keeps a change that another client made meanwhile", lin
 
 for (
   const { what, edit, says } of [
-    { what: "nothing", edit: "true", says: "Apply was skipped: no changes detected.\n" },
-    { what: "an empty file", edit: `: > "$1"`, says: "Apply was skipped: empty file.\n" },
     {
-      what: "comments alone",
+      what: "the file is unchanged",
+      edit: "true",
+      says: "Apply was skipped: no changes detected.\n",
+    },
+    { what: "the file is empty", edit: `: > "$1"`, says: "Apply was skipped: empty file.\n" },
+    {
+      what: "the file has only comments",
       edit: `grep '^#' "$1" > x; cp x "$1"`,
       says: "Apply was skipped: empty file.\n",
     },
   ]
 ) {
-  Deno.test(`talosctl edit applies nothing after ${what}`, linux, async () => {
-    await using it = await world();
+  Deno.test(`talosctl edit skips the apply when ${what}`, linux, async () => {
+    await using it = await setUp();
     assert.deepEqual(await it.run(["edit", "mc"], edit), { code: 0, stdout: says, stderr: "" });
     assert.deepEqual(it.applied, []);
   });
 }
 
 Deno.test("talosctl edit fails if the editor fails", linux, async () => {
-  await using it = await world();
+  await using it = await setUp();
   const run = await it.run(["edit", "mc"], `${REPLACE}; exit 3`);
   assert.equal(run.code, 1);
   assert.match(run.stderr, /^Cannot edit: the editor "sh .*" exited with code 3\n$/);
@@ -264,7 +268,7 @@ Deno.test("talosctl edit fails if the editor fails", linux, async () => {
 });
 
 Deno.test("talosctl edit names the variables to set if there is no editor", linux, async () => {
-  await using it = await world();
+  await using it = await setUp();
   const run = await it.run(["edit", "mc"], "exit 127");
   assert.match(
     run.stderr,
@@ -273,7 +277,7 @@ Deno.test("talosctl edit names the variables to set if there is no editor", linu
 });
 
 Deno.test("talosctl edit edits one node after the other", linux, async () => {
-  await using it = await world(["10.0.0.2", "10.0.0.3"]);
+  await using it = await setUp(["10.0.0.2", "10.0.0.3"]);
   assert.equal((await it.run(["edit", "mc"], REPLACE, REPLACE)).code, 0);
   assert.deepEqual(it.applied.map(({ node }) => node), ["10.0.0.2", "10.0.0.3"]);
   assert.match(await it.seen(2), /of node 10\.0\.0\.3\n/);
@@ -281,7 +285,7 @@ Deno.test("talosctl edit edits one node after the other", linux, async () => {
 
 for (const name of ["edit", "patch"]) {
   Deno.test(`talosctl ${name} rejects other resource types`, linux, async () => {
-    await using it = await world();
+    await using it = await setUp();
     const run = await it.run([name, "services", ...(name === "patch" ? ["-p", "[]"] : [])]);
     assert.equal(run.code, 1);
     assert.match(run.stderr, /^only the machineconfig resource can be changed, not "services"\n/);
@@ -291,7 +295,7 @@ for (const name of ["edit", "patch"]) {
 const PATCH = '[{"op": "replace", "path": "/machine/token", "value": "xyz"}]';
 
 Deno.test("talosctl patch changes only the affected line on every node", linux, async () => {
-  await using it = await world(["10.0.0.2", "10.0.0.3"]);
+  await using it = await setUp(["10.0.0.2", "10.0.0.3"]);
   const run = await it.run(["patch", "mc", "--immediate", "-p", PATCH]);
   assert.deepEqual(run, {
     code: 0,
@@ -309,18 +313,18 @@ Deno.test("talosctl patch changes only the affected line on every node", linux, 
   );
 });
 
-Deno.test("talosctl patch keeps a change of the second node while it patches the first", async () => {
-  let rival = "";
-  const theirs = CONFIG.replace("# ours", "# theirs");
-  const onApply = () => Deno.writeTextFileSync(rival, theirs);
-  await using it = await world(["10.0.0.2", "10.0.0.3"], undefined, onApply);
-  rival = it.home.at("rival");
+Deno.test("talosctl patch keeps a concurrent change to the second node", async () => {
+  let concurrentFile = "";
+  const concurrent = CONFIG.replace("# ours", "# theirs");
+  const onApply = () => Deno.writeTextFileSync(concurrentFile, concurrent);
+  await using it = await setUp(["10.0.0.2", "10.0.0.3"], undefined, onApply);
+  concurrentFile = it.home.at("concurrent.yaml");
   assert.equal((await it.run(["patch", "mc", "-p", PATCH])).code, 0);
-  assert.deepEqual(it.applied.map(({ text }) => text), [CHANGED, theirs.replace("abc", "xyz")]);
+  assert.deepEqual(it.applied.map(({ text }) => text), [CHANGED, concurrent.replace("abc", "xyz")]);
 });
 
 Deno.test("talosctl patch and edit print the warnings about new values", linux, async () => {
-  await using it = await world(["10.0.0.2"]);
+  await using it = await setUp(["10.0.0.2"]);
   const registries = "{mirrors: {docker.io: {endpoints: ['10.0.0.7:5000']}}}";
   const text = "no scheme, https://10.0.0.7:5000 is used; write http:// if it has no TLS";
   const warning = `warning: machine.registries.mirrors["docker.io"].endpoints[0]: ${text}\n`;
@@ -334,7 +338,7 @@ Deno.test("talosctl patch and edit print the warnings about new values", linux, 
 
 Deno.test("talosctl patch and edit change a pending configuration", linux, async () => {
   const next = CONFIG.replace("# ours", "# next");
-  await using it = await world(["10.0.0.2"], next);
+  await using it = await setUp(["10.0.0.2"], next);
   for (const mode of [["--on-reboot"], []]) {
     const run = await it.run(["patch", "mc", ...mode, "-p", PATCH]);
     assert.equal(run.code, 0, run.stderr);
@@ -348,8 +352,8 @@ Deno.test("talosctl patch and edit change a pending configuration", linux, async
   assert.match(await it.seen(1), /^# Editing .* of node 10\.0\.0\.2 for the next boot\n/);
 });
 
-Deno.test("talosctl patch --mode selects when a change is applied, as in later versions", async () => {
-  await using it = await world(["10.0.0.2"]);
+Deno.test("talosctl patch --mode selects when a change is applied, as in later Talos versions", async () => {
+  await using it = await setUp(["10.0.0.2"]);
   for (const mode of ["no-reboot", "staged", "reboot"]) {
     await it.run(["patch", "mc", "--mode", mode, "-p", PATCH]);
   }
@@ -364,13 +368,16 @@ Deno.test(
   "talosctl patch reads YAML from a file and reports the node that rejects it",
   linux,
   async () => {
-    await using it = await world(["10.0.0.9", "10.0.0.3"]);
+    await using it = await setUp(["10.0.0.9", "10.0.0.3"]);
     await Deno.writeTextFile(it.home.at("p.yaml"), "- op: remove\n  path: /machine/token\n");
     const args = ["patch", "machineconfig", "v1alpha1", "--on-reboot", "--patch-file", "p.yaml"];
     const run = await it.run(args);
     assert.equal(run.code, 1);
     assert.equal(run.stdout, "patched machineconfig at the node 10.0.0.3\n");
-    assert.match(run.stderr, new RegExp(`^1 error occurred:\n\t\\* 10\\.0\\.0\\.9: ${BAD}\n`));
+    assert.match(
+      run.stderr,
+      new RegExp(`^1 error occurred:\n\t\\* 10\\.0\\.0\\.9: ${NODE_ERROR}\n`),
+    );
     assert.ok(it.applied.every(({ onReboot, immediate }) => onReboot && !immediate));
   },
 );
@@ -379,12 +386,12 @@ Deno.test(
   "talosctl patch skips patches without a change and does not send invalid ones",
   linux,
   async () => {
-    await using it = await world();
+    await using it = await setUp();
     const same = await it.run(["patch", "mc", "-p", PATCH.replace("xyz", "abc")]);
     assert.deepEqual([same.code, same.stdout], [0, "Apply was skipped: no changes detected.\n"]);
-    const unfit = await it.run(["patch", "mc", "-p", PATCH.replace("/token", "/no/such")]);
-    assert.equal(unfit.code, 1);
-    assert.match(unfit.stderr, /^Cannot apply patch: /);
+    const invalid = await it.run(["patch", "mc", "-p", PATCH.replace("/token", "/no/such")]);
+    assert.equal(invalid.code, 1);
+    assert.match(invalid.stderr, /^Cannot apply patch: /);
     for (const flags of [[], ["-p", PATCH, "--patch-file", "x"]]) {
       const usage = await it.run(["patch", "mc", ...flags]);
       assert.match(
@@ -397,7 +404,7 @@ Deno.test(
 );
 
 Deno.test("talosctl patch --dry-run shows the diff and the reason for a rejection", async () => {
-  await using it = await world(["10.0.0.2"]);
+  await using it = await setUp(["10.0.0.2"]);
   const fine = await it.run(["patch", "mc", "--immediate", "--dry-run", "-p", PATCH]);
   assert.deepEqual(fine, {
     code: 0,
@@ -415,7 +422,7 @@ Deno.test("talosctl patch --dry-run shows the diff and the reason for a rejectio
 });
 
 Deno.test("talosctl patch --try applies a change on trial, and apply-config --confirm keeps it", async () => {
-  await using it = await world(["10.0.0.2"]);
+  await using it = await setUp(["10.0.0.2"]);
   const run = await it.run(["patch", "mc", "--try", "--timeout", "90s", "-p", PATCH]);
   assert.equal(run.code, 0);
   assert.match(run.stderr, /keep it with 'talosctl apply-config --confirm'/);
@@ -431,13 +438,13 @@ Deno.test("talosctl patch --try applies a change on trial, and apply-config --co
       /exclude/,
     ]] as const
   ) {
-    const unfit = await it.run(["patch", "mc", "--try", flag, "-p", PATCH]);
-    assert.match(unfit.stderr, says);
+    const invalid = await it.run(["patch", "mc", "--try", flag, "-p", PATCH]);
+    assert.match(invalid.stderr, says);
   }
 });
 
-Deno.test("talosctl apply-config and validate accept the output of talosctl get machineconfig", async () => {
-  await using it = await world(["10.0.0.2"]);
+Deno.test("talosctl apply-config and validate can parse the output of talosctl get machineconfig", async () => {
+  await using it = await setUp(["10.0.0.2"]);
   for (const format of ["yaml", "json"]) {
     const { stdout } = await it.run(["get", "mc", "-o", format]);
     await Deno.writeTextFile("saved", stdout);

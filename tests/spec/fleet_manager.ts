@@ -7,15 +7,15 @@ import type { Identity } from "$lib/grpc/mod.ts";
 import { Manager } from "../../cmd/controller-manager/manager.ts";
 import { TalosNode } from "../../cmd/controller-manager/node_api.ts";
 
-/** Retries until `look` returns a value. */
+/** Retries until `attempt` returns a truthy value. */
 export async function until<T>(
   what: string,
-  look: () => Promise<T | undefined | false>,
+  attempt: () => Promise<T | undefined | false>,
   timeoutMs = 300_000,
 ): Promise<T> {
   const deadline = Date.now() + timeoutMs;
   for (;;) {
-    const found = await look().catch(() => undefined);
+    const found = await attempt().catch(() => undefined);
     if (found) return found;
     if (Date.now() > deadline) assert.fail(`timed out waiting for ${what}`);
     await new Promise((resolve) => setTimeout(resolve, 100));
@@ -37,7 +37,7 @@ export async function deploy(kube: KubeClient): Promise<void> {
 
 /** A controller manager that runs until it is disposed. */
 export class RunningManager implements AsyncDisposable {
-  readonly #over = new AbortController();
+  readonly #stop = new AbortController();
   readonly #run: Promise<void>;
   readonly lines: string[] = [];
 
@@ -46,7 +46,7 @@ export class RunningManager implements AsyncDisposable {
     identity: Identity,
     port: number,
     tags: readonly string[] = [],
-    said: (line: string) => void = () => {},
+    onLog: (line: string) => void = () => {},
   ) {
     this.#run = new Manager({
       kube,
@@ -54,15 +54,15 @@ export class RunningManager implements AsyncDisposable {
       busyMs: 100,
       log: (line) => {
         this.lines.push(line);
-        said(line);
+        onLog(line);
       },
       node: (host) => Promise.resolve(new TalosNode({ ...identity, host, port })),
       tags: () => Promise.resolve(tags),
-    }).run(this.#over.signal);
+    }).run(this.#stop.signal);
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    this.#over.abort();
+    this.#stop.abort();
     await this.#run;
   }
 }

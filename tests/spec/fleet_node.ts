@@ -25,7 +25,7 @@ export interface FleetNodeOptions {
 }
 
 /** Duration of a reboot. */
-const AWAY_MS = 400;
+const REBOOT_MS = 400;
 const TRIAL_MS = 300;
 const START = {
   version: "v1.0.0",
@@ -45,7 +45,7 @@ export class FleetNode implements AsyncDisposable {
   refuses = false;
   /** An accepted upgrade waits for this promise before it starts. */
   held: Promise<void> = Promise.resolve();
-  /** The response to an upgrade request waits for this promise, like for pulling the image. */
+  /** The response to an upgrade request waits for this promise, which simulates the image pull. */
   pulled: Promise<void> = Promise.resolve();
   #status: UpgradeStatusSpec = START;
   #boot = 1;
@@ -137,7 +137,7 @@ export class FleetNode implements AsyncDisposable {
     const before = this.#status;
     await this.#server?.[Symbol.asyncDispose]();
     await this.#report(false);
-    await systemClock.sleep(AWAY_MS);
+    await systemClock.sleep(REBOOT_MS);
     this.#boot += this.fails ? 3 : 1;
     this.#log = [`[talos] booted`];
     this.#busy = false;

@@ -101,7 +101,7 @@ class Program implements AsyncDisposable {
 }
 
 testsWith("etcd", "kube-apiserver")(
-  "the controller manager upgrades pools of a real API server",
+  "the controller manager upgrades pools with a real API server",
   async (test) => {
     await using plane = await RealControlPlane.start();
     using admin = plane.client();
@@ -144,7 +144,7 @@ testsWith("etcd", "kube-apiserver")(
       }
     });
 
-    await test.step("the service account has exactly the permissions that the program needs", async () => {
+    await test.step("the service account can list pools and nodes, but cannot create pools, change nodes or read secrets", async () => {
       await kube.list(POOLS);
       await kube.list(TYPES.nodes);
       for (
@@ -238,7 +238,7 @@ testsWith("etcd", "kube-apiserver")(
       assert.ok(manager.lines.includes("node-1: [talos] upgrade sequence: v2.0.0"));
     });
 
-    await test.step("each step creates an event for the pool", async () => {
+    await test.step("the pool gets an event for each started, finished and failed upgrade", async () => {
       const { items } = await admin.list<{ reason: string; message: string }>(TYPES.events, {
         namespace: "default",
         fieldSelector: "involvedObject.name=workers",
@@ -251,7 +251,7 @@ testsWith("etcd", "kube-apiserver")(
       assert.match(failed?.message ?? "", /last log line: \[talos\] /);
     });
 
-    await test.step("kubectl shows the state of the pool", async () => {
+    await test.step("the API server returns the state of the pool in the table columns for kubectl get", async () => {
       using http = new SecureHttp(plane.api);
       const accept = "application/json;as=Table;v=v1;g=meta.k8s.io";
       const table = await http.json<{
@@ -267,7 +267,7 @@ testsWith("etcd", "kube-apiserver")(
       );
     });
 
-    await test.step("the upgrade continues on request, and after restarts of the manager and the API server", async () => {
+    await test.step("the retry annotation resumes the upgrade, which survives restarts of the manager and the API server", async () => {
       nodes[2]!.fails = false;
       const [reboot, pulled] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
       nodes[2]!.held = reboot.promise;
@@ -287,7 +287,7 @@ testsWith("etcd", "kube-apiserver")(
       {
         await using second = new RunningManager(kube, identity, port);
         await until(
-          "a look",
+          "a log line about node-3",
           () => Promise.resolve(second.lines.some((line) => /node-3:/.test(line))),
         );
         await plane.withoutApi(async () => {
@@ -329,7 +329,7 @@ testsWith("etcd", "kube-apiserver")(
       assert.match(record?.message ?? "", /^error validating installer image/);
     });
 
-    await test.step("the program needs no more privileges than its container has", async () => {
+    await test.step("the bundled manager upgrades a pool with its image's Deno permissions, and releases the lease on exit", async () => {
       nodes[0]!.refuses = false;
       const metadata = { annotations: { [RETRY_ANNOTATION]: "2" } };
       const spec = { version: "v2.2.0", channel: null, concurrency: 4 };

@@ -117,7 +117,7 @@ Deno.test("talosctl gen config --with-secrets uses the secrets of gen secrets", 
   assert.equal(await Deno.readTextFile("again.yaml"), await Deno.readTextFile("secrets.yaml"));
 });
 
-Deno.test("talosctl gen config creates no files if it cannot write to the output directory", async () => {
+Deno.test("talosctl gen config creates no files if the output path is not a directory", async () => {
   await using home = await Home.make();
   await Deno.writeTextFile("out", "a file");
   const { code, stderr } = await home.run([

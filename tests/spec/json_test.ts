@@ -63,7 +63,7 @@ Deno.test("talosctl -o json prints an object with the same values for each row o
   }
 });
 
-Deno.test("all talosctl commands that print a table have the flag --output", async () => {
+Deno.test("all talosctl commands that print a table, except cluster create, use tableCommand() for --output", async () => {
   const without: string[] = [];
   for await (const { name } of Deno.readDir(COMMANDS_DIRECTORY)) {
     if (!name.endsWith(".ts") || name.endsWith("_test.ts")) continue;

@@ -28,7 +28,7 @@ import type { Screen } from "../../cmd/talosctl/host.ts";
 import { Home } from "./spec.ts";
 
 /** Starts a node in maintenance mode, and creates a user with a configuration for it. */
-async function world({ prepareState = () => Promise.resolve() } = {}) {
+async function setUp({ prepareState = () => Promise.resolve() } = {}) {
   const home = await Home.make();
   const config = new ConfigStore();
   const changes = new ConfigChanges({
@@ -70,7 +70,7 @@ async function world({ prepareState = () => Promise.resolve() } = {}) {
     home,
     running: () => config.running.value,
     node: `127.0.0.1:${api.port}`,
-    stranger: () => RawClient.connect({ host: "127.0.0.1", port: api.port, identity: {} }),
+    connect: () => RawClient.connect({ host: "127.0.0.1", port: api.port, identity: {} }),
     fingerprint: inspectCertificate(crt).fingerprint,
     async [Symbol.asyncDispose]() {
       await api.close();
@@ -81,7 +81,7 @@ async function world({ prepareState = () => Promise.resolve() } = {}) {
 }
 
 /** A terminal whose user types these inputs one after the other. */
-function typing(texts: readonly string[]): Screen & { readonly drawn: string[] } {
+function fakeScreen(texts: readonly string[]): Screen & { readonly drawn: string[] } {
   const rest = [...texts];
   const drawn: string[] = [];
   return {
@@ -95,7 +95,7 @@ function typing(texts: readonly string[]): Screen & { readonly drawn: string[] }
 }
 
 Deno.test("talosctl apply-config --insecure sends a file to the node with that fingerprint", async () => {
-  await using it = await world();
+  await using it = await setUp();
   const { text } = await testConfig();
   await Deno.writeTextFile("c.yaml", text);
   const args = ["apply-config", "--insecure", "-n", it.node, "-f", "c.yaml"];
@@ -109,7 +109,7 @@ Deno.test("talosctl apply-config --insecure sends a file to the node with that f
 });
 
 Deno.test("talosctl disks --insecure lists the disks for an installation", async () => {
-  await using it = await world();
+  await using it = await setUp();
   const { code, stdout } = await it.home.run(["disks", "--insecure", "-n", it.node]);
   assert.equal(code, 0);
   assert.match(stdout, /\/dev\/sda +SLOW +8\.0 GB\n.*\/dev\/vda +disk-1 +6\.4 GB\n/);
@@ -135,9 +135,9 @@ for (
 }
 
 Deno.test("talosctl apply-config --interactive asks for each field and updates the talosconfig", async () => {
-  await using it = await world();
+  await using it = await setUp();
   const next = "\t";
-  const screen = typing([
+  const screen = fakeScreen([
     // Submitted at once, so the first required field shows an error.
     "\x1b[A\r",
     "mine",
@@ -172,9 +172,16 @@ Deno.test("talosctl apply-config --interactive asks for each field and updates t
 });
 
 Deno.test("talosctl apply-config --interactive shows the node's errors and can be cancelled", async () => {
-  await using it = await world();
+  await using it = await setUp();
   // Only the node detects this invalid domain.
-  const screen = typing(["\tmine", "\t".repeat(7), "\x15-x-", "\x1b[A".repeat(9), "\r", "\x1b"]);
+  const screen = fakeScreen([
+    "\tmine",
+    "\t".repeat(7),
+    "\x15-x-",
+    "\x1b[A".repeat(9),
+    "\r",
+    "\x1b",
+  ]);
   const args = ["apply-config", "--insecure", "--interactive", "-n", it.node];
   const run = await it.home.run(args, {}, { screen: () => screen });
   assert.deepEqual([run.code, run.stderr], [0, "nothing was applied\n"]);
@@ -186,8 +193,8 @@ Deno.test("talosctl apply-config --interactive shows the node's errors and can b
 const SUBMIT = ["\tmine", "\x1b[A\x1b[A\r", "\x1b"];
 
 Deno.test("talosctl apply-config --interactive applies nothing if it cannot save the credentials", async () => {
-  await using it = await world();
-  const screen = typing(SUBMIT);
+  await using it = await setUp();
+  const screen = fakeScreen(SUBMIT);
   const args = ["apply-config", "--insecure", "--interactive", "-n", it.node];
   await it.home.run(args, { TALOSCONFIG: "/proc/nowhere/config" }, { screen: () => screen });
   assert.match(screen.drawn.at(-1) ?? "", /Cannot write talosconfig "\/proc\/nowhere\/config"/);
@@ -195,8 +202,8 @@ Deno.test("talosctl apply-config --interactive applies nothing if it cannot save
 });
 
 Deno.test("talosctl apply-config --interactive keeps the talosconfig when the node refuses", async () => {
-  await using it = await world({ prepareState: () => Promise.reject(new Error("no disk")) });
-  const screen = typing(SUBMIT);
+  await using it = await setUp({ prepareState: () => Promise.reject(new Error("no disk")) });
+  const screen = fakeScreen(SUBMIT);
   const old = "context: a\ncontexts:\n  a:\n    endpoints: [x]\n  b:\n    endpoints: [y]\n";
   await Deno.writeTextFile(it.home.at("talosconfig"), old);
   const args = ["apply-config", "--insecure", "--interactive", "-n", it.node];
@@ -208,12 +215,12 @@ Deno.test("talosctl apply-config --interactive keeps the talosconfig when the no
   assert.deepEqual([current, names], ["a", ["a", "b"]]);
 });
 
-Deno.test("maintenance mode reveals no secrets, and rejects other configurations after the first one", async () => {
-  const { promise: prepared, resolve: prepare } = Promise.withResolvers<void>();
-  const { promise: preparing, resolve: prepares } = Promise.withResolvers<void>();
-  await using it = await world({
+Deno.test("maintenance mode rejects ApplyConfiguration and GenerateConfiguration once it has a configuration", async () => {
+  const { promise: prepared, resolve: finishPrepare } = Promise.withResolvers<void>();
+  const { promise: preparing, resolve: onPrepare } = Promise.withResolvers<void>();
+  await using it = await setUp({
     prepareState() {
-      prepares();
+      onPrepare();
       return prepared;
     },
   });
@@ -223,17 +230,17 @@ Deno.test("maintenance mode reveals no secrets, and rejects other configurations
     const request = create(ApplyConfigurationRequestSchema, { data, immediate: true });
     return frameOf(toBinary(ApplyConfigurationRequestSchema, request));
   };
-  await using operator = await it.stranger();
-  await using stranger = await it.stranger();
+  await using operator = await it.connect();
+  await using otherClient = await it.connect();
   const path = "/machine.MachineService/ApplyConfiguration";
   const accepted = operator.call(path, apply(text));
   await preparing;
   // A configuration with the same CAs and tokens counts as one of the same cluster.
   const foreign = text.replace(/clusterName: .*/, "clusterName: foreign");
   assert.notEqual(foreign, text);
-  const replaced = stranger.call(path, apply(foreign));
+  const replaced = otherClient.call(path, apply(foreign));
   await new Promise((resolve) => setTimeout(resolve, 200));
-  prepare();
+  finishPrepare();
   const { status: answer } = await accepted;
   assert.equal(answer?.code, 0, answer?.message);
   const generate = toBinary(
@@ -244,7 +251,7 @@ Deno.test("maintenance mode reveals no secrets, and rejects other configurations
       machineConfig: { type: MachineType.TYPE_CONTROL_PLANE },
     }),
   );
-  const generated = await stranger.call(
+  const generated = await otherClient.call(
     "/machine.MachineService/GenerateConfiguration",
     frameOf(generate),
   );

@@ -99,18 +99,21 @@ const PLANNERS: Readonly<Record<string, (config: MachineConfig) => unknown>> = {
   },
 };
 
-/** Returns values that few fields accept in place of `value`. */
+/** Returns replacements for `value` that are invalid in most fields. */
 function wrongValues(value: unknown): unknown[] {
   if (typeof value === "string") return ["", "://a b", "10.0.0.0/99", "a-.b"];
   return typeof value === "object" ? ["a", null] : ["a", -1];
 }
 
-/** Yields the place of every value in `node`. */
-function* places(node: unknown, path: (string | number)[] = []): Generator<(string | number)[]> {
+/** Yields the path of every value in `node`. */
+function* valuePaths(
+  node: unknown,
+  path: (string | number)[] = [],
+): Generator<(string | number)[]> {
   if (path.length > 1) yield path;
   if (typeof node !== "object" || node === null) return;
   for (const [key, value] of Object.entries(node)) {
-    yield* places(value, [...path, Array.isArray(node) ? Number(key) : key]);
+    yield* valuePaths(value, [...path, Array.isArray(node) ? Number(key) : key]);
   }
 }
 
@@ -124,13 +127,13 @@ function replaced(source: Json, path: readonly (string | number)[], value: unkno
   return copy;
 }
 
-/** There is no substitute for secrets and the endpoint. Kubernetes waits, and the log names them. */
+/** Expected errors: secrets and the endpoint have no default, so Kubernetes waits and logs the missing field. */
 const REQUIRED = /^missing cluster\.\w+ secret$|^Cannot start (the kubelet|Kubernetes): cluster\./;
 
 /** Configurations that together have every field. */
 const FILES = new URL("../../lib/config/testdata/valid/", import.meta.url);
 
-Deno.test("every program can use a configuration with an invalid value, without that value", async () => {
+Deno.test("readConfig() repairs any single invalid value, so that no planner throws an unexpected error", async () => {
   const failures = new Set<string>();
   const tried = new Set<string>();
   for await (const { name } of Deno.readDir(FILES)) {
@@ -140,7 +143,7 @@ Deno.test("every program can use a configuration with an invalid value, without 
     // Control planes use all settings.
     const machine = { ...file["machine"] as Json, type: "controlplane" };
     const source = { ...file, machine, cluster };
-    for (const path of places({ machine: file["machine"], cluster: file["cluster"] })) {
+    for (const path of valuePaths({ machine: file["machine"], cluster: file["cluster"] })) {
       if (tried.has(formatPath(path))) continue;
       tried.add(formatPath(path));
       for (const value of wrongValues(valueAt(source, path))) {

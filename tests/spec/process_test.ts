@@ -28,7 +28,7 @@ async function* endless(
 }
 
 /** Starts a node with this kernel log, by default an endless one, and creates a talosconfig for it. */
-async function world(dmesg = endless): Promise<{ home: Home; stop: () => Promise<void> }> {
+async function setUp(dmesg = endless): Promise<{ home: Home; stop: () => Promise<void> }> {
   const pki = await testPki();
   const node = await TestNode.start(pki, (router) => testRoutes(router, { dmesg }));
   const home = await Home.make();
@@ -53,8 +53,8 @@ async function lines(stream: ReadableStream<Uint8Array>, count: number): Promise
   reader.releaseLock();
 }
 
-Deno.test("talosctl exits quickly and without a message on SIGINT while it follows a log", async () => {
-  const { home, stop } = await world();
+Deno.test("talosctl exits with code 130 and no message on SIGINT while it follows a log", async () => {
+  const { home, stop } = await setUp();
   const child = home.spawn(["--talosconfig", "c", "dmesg", "-f"]);
   await lines(child.stdout, 3);
   const stderr = new Response(child.stderr).text();
@@ -66,8 +66,8 @@ Deno.test("talosctl exits quickly and without a message on SIGINT while it follo
   await stop();
 });
 
-Deno.test("talosctl exits immediately on SIGINT while it is connecting", async () => {
-  const { home, stop } = await world();
+Deno.test("talosctl exits with code 130 and no message on SIGINT while it is connecting", async () => {
+  const { home, stop } = await setUp();
   // Accepts connections but never responds.
   using silent = Deno.listen({ hostname: "127.0.0.1", port: 0 });
   const endpoint = `127.0.0.1:${silent.addr.port}`;
@@ -82,7 +82,7 @@ Deno.test("talosctl exits immediately on SIGINT while it is connecting", async (
 });
 
 Deno.test("talosctl exits without a message when the pipe of its output is closed", async () => {
-  const { home, stop } = await world();
+  const { home, stop } = await setUp();
   const child = home.spawn(["--talosconfig", "c", "dmesg", "-f"]);
   await lines(child.stdout, 2);
   await child.stdout.cancel();
@@ -93,7 +93,7 @@ Deno.test("talosctl exits without a message when the pipe of its output is close
 });
 
 Deno.test("talosctl exits with code 1 and an empty stdout on an error", async () => {
-  const { home, stop } = await world();
+  const { home, stop } = await setUp();
   const { code, stdout, stderr } = await home.spawn([
     "-e",
     "127.0.0.1:1",
@@ -144,7 +144,7 @@ Deno.test({
 });
 
 Deno.test("talosctl copy writes the unchanged archive to stdout or unpacks it", async () => {
-  const { home, stop } = await world();
+  const { home, stop } = await setUp();
   const { code, stdout } = await home.spawn(["--talosconfig", "c", "copy", "/etc", "-"]).output();
   assert.equal(code, 0);
   const tar = new Blob([stdout]).stream().pipeThrough(new DecompressionStream("gzip"));
@@ -164,7 +164,7 @@ Deno.test({
   name: "talosctl replaces control characters from a node in a terminal, but not in a pipe",
   ignore: Deno.build.os !== "linux",
   async fn() {
-    const { home, stop } = await world(async function* () {
+    const { home, stop } = await setUp(async function* () {
       yield { bytes: new TextEncoder().encode("a\x1b[2Jb\n") };
     });
     const args = ["--talosconfig", "c", "dmesg"];

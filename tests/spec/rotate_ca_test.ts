@@ -15,7 +15,12 @@ import { addContext, credentials, Talosconfig, useContext } from "$lib/talosconf
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { ResourceService } from "$proto/resource/resource_pb.ts";
 import { withNewCas } from "../../cmd/talosctl/ca_rotation.ts";
-import { answers, chunks, TestNode, testTalosconfig } from "../../cmd/talosctl/testing/cluster.ts";
+import {
+  responsesPerNode,
+  streamPerNode,
+  TestNode,
+  testTalosconfig,
+} from "../../cmd/talosctl/testing/cluster.ts";
 import { kubeconfigArchive, TestKube } from "../../cmd/talosctl/testing/kubernetes.ts";
 import { Home } from "./spec.ts";
 
@@ -32,13 +37,13 @@ Deno.test("talosctl rotate-ca replaces both CAs, and the credentials of the cont
   const input = { clusterName: "test", endpoint: "https://10.5.0.2:6443", secrets };
   let text = encodeConfig(generateConfig("controlplane", input));
   const original = text;
-  /** Whether the node is too busy for the next request for its configuration. */
+  /** Whether the next request for the configuration fails with Unavailable. */
   let isBusy = false;
   /** Whether the node refuses the next configuration. */
   let isRefusing = true;
   const config = () => parseConfig(text).config!;
   /** The talosconfig when the node got the first certificate of the new CA. */
-  let during = "";
+  let talosconfigDuringRotation = "";
   await using kube = await TestKube.start(({ path }) =>
     path === "/api/v1/nodes" ? { items: [NODE], metadata: {} } : undefined
   );
@@ -58,7 +63,7 @@ Deno.test("talosctl rotate-ca replaces both CAs, and the credentials of the cont
           throw new ConnectError("no response", Code.Unavailable);
         }
         const resource = { spec: { yaml: new TextEncoder().encode(yaml) } };
-        return { messages: answers(requestHeader, { resource }) };
+        return { messages: responsesPerNode(requestHeader, { resource }) };
       },
     });
     router.service(MachineService, {
@@ -72,7 +77,7 @@ Deno.test("talosctl rotate-ca replaces both CAs, and the credentials of the cont
         text = new TextDecoder().decode(data);
         const { ca, acceptedCAs = [] } = config().machine;
         const saved = await Deno.readTextFile("talosconfig");
-        if (ca!.crt !== secrets.ca.crt) during ||= saved;
+        if (ca!.crt !== secrets.ca.crt) talosconfigDuringRotation ||= saved;
         // The user selects another context while the command runs.
         const contexts = Talosconfig.parse(saved);
         if (!contexts.find("other")) {
@@ -81,11 +86,11 @@ Deno.test("talosctl rotate-ca replaces both CAs, and the credentials of the cont
         const leaf = await issueServerLeaf({ ca: ca!, sans: sans(["127.0.0.1"]), now, lifetimeMs });
         const accepted = [ca!, ...acceptedCAs].map(({ crt }) => crt).join("\n");
         node.server.renew({ ca: accepted, cert: leaf.crt, key: tlsKey(leaf.key) });
-        return { messages: answers(requestHeader, {}) };
+        return { messages: responsesPerNode(requestHeader, {}) };
       },
       async *kubeconfig(_request, { requestHeader }) {
         for await (const bytes of kubeconfigArchive(kube.kubeconfig)) {
-          yield* chunks(requestHeader, [{ bytes }]);
+          yield* streamPerNode(requestHeader, [{ bytes }]);
         }
       },
     });
@@ -122,9 +127,9 @@ Deno.test("talosctl rotate-ca replaces both CAs, and the credentials of the cont
     refusal.stderr,
     /run the command again with the file "new-secrets\.yaml"[^]*on trial/,
   );
-  const half = await run("--dry-run=false", "--kubernetes=false");
-  assert.deepEqual([half.code, half.stderr], [0, ""]);
-  assert.match(half.stdout, /credentials in other contexts: replace those of vpn\n/);
+  const machineOnly = await run("--dry-run=false", "--kubernetes=false");
+  assert.deepEqual([machineOnly.code, machineOnly.stderr], [0, ""]);
+  assert.match(machineOnly.stdout, /credentials in other contexts: replace those of vpn\n/);
   assert.deepEqual(config().cluster.ca, secrets.kubernetesCa);
   const done = await run("--dry-run=false", "--context", "test");
   assert.deepEqual([done.code, done.stderr], [0, ""]);
@@ -136,7 +141,10 @@ Deno.test("talosctl rotate-ca replaces both CAs, and the credentials of the cont
   assert.deepEqual([cluster.etcd?.ca, cluster.aggregatorCA], [next.etcdCa, next.aggregatorCa]);
   assert.notEqual(next.etcdCa.crt, secrets.etcdCa.crt);
   const trusted = (saved: Talosconfig) => credentials("test", saved.select("test")).ca;
-  assert.equal(trusted(Talosconfig.parse(during)), `${next.ca.crt}\n${secrets.ca.crt}`);
+  assert.equal(
+    trusted(Talosconfig.parse(talosconfigDuringRotation)),
+    `${next.ca.crt}\n${secrets.ca.crt}`,
+  );
   const after = Talosconfig.parse(await Deno.readTextFile("talosconfig"));
   assert.equal(trusted(after), next.ca.crt);
   assert.deepEqual([after.current, after.select("other")], ["other", OTHER]);

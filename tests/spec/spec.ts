@@ -33,7 +33,7 @@ export class Home implements AsyncDisposable {
   async run(
     args: readonly string[],
     env: Record<string, string> = {},
-    over: Partial<Host> = {},
+    overrides: Partial<Host> = {},
   ): Promise<Run> {
     const run = { stdout: "", stderr: "" };
     const decoder = new TextDecoder();
@@ -41,7 +41,7 @@ export class Home implements AsyncDisposable {
       out: (data) => void (run.stdout += typeof data === "string" ? data : decoder.decode(data)),
       err: (text) => void (run.stderr += text),
     };
-    const host = { ...denoHost({ HOME: this.path, ...env }, output), ...over };
+    const host = { ...denoHost({ HOME: this.path, ...env }, output), ...overrides };
     return { code: await execute(talosctl(output, host), args, output), ...run };
   }
 

@@ -4,11 +4,11 @@ import { Code, ConnectError } from "@connectrpc/connect";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { ResourceService } from "$proto/resource/resource_pb.ts";
 import {
-  addressed,
-  answers,
   bytes,
-  chunks,
   DEAD_NODE,
+  responsesPerNode,
+  streamPerNode,
+  targetNodes,
   TestNode,
   testPki,
   testTalosconfig,
@@ -16,7 +16,7 @@ import {
 import { Home, type Run } from "./spec.ts";
 
 const NODE = "10.0.0.1";
-/** The endpoint reboots while this node pulls the image. */
+/** The upgrade call to this node fails with Unavailable, as if the endpoint rebooted during the image pull. */
 const LOST_NODE = "10.0.0.3";
 /** Refuses upgrades. */
 const BUSY_NODE = "10.0.0.2";
@@ -27,33 +27,33 @@ const FAULT = "v2 was tried and failed: it did not come up";
 async function upgrade(state: typeof RUNNING, nodes: readonly string[]): Promise<Run> {
   await using home = await Home.make();
   const pki = await testPki();
-  let asked = false;
-  let looks = 0;
-  const over = () => asked && looks > 1;
+  let requested = false;
+  let polls = 0;
+  const hasRebooted = () => requested && polls > 1;
   await using node = await TestNode.start(pki, (router) => {
     router.service(MachineService, {
       upgrade(_request, { requestHeader }) {
-        asked = true;
-        if (addressed(requestHeader).includes(LOST_NODE)) {
+        requested = true;
+        if (targetNodes(requestHeader).includes(LOST_NODE)) {
           throw new ConnectError("the connection broke", Code.Unavailable);
         }
         const ack = { ack: "Upgrade request received" };
         return {
-          messages: answers(requestHeader, ack).map((answer) => {
+          messages: responsesPerNode(requestHeader, ack).map((answer) => {
             const hostname = "metadata" in answer ? answer.metadata.hostname : "";
             return hostname === BUSY_NODE ? { metadata: { hostname, error: "busy" } } : answer;
           }),
         };
       },
       async *read(_request, { requestHeader }) {
-        yield* chunks(requestHeader, [{ bytes: bytes(over() ? "two\n" : "one\n") }]);
+        yield* streamPerNode(requestHeader, [{ bytes: bytes(hasRebooted() ? "two\n" : "one\n") }]);
       },
     });
     router.service(ResourceService, {
       get(_request, { requestHeader }) {
-        if (asked) looks++;
-        const yaml = bytes(JSON.stringify(over() ? state : RUNNING));
-        return { messages: answers(requestHeader, { resource: { spec: { yaml } } }) };
+        if (requested) polls++;
+        const yaml = bytes(JSON.stringify(hasRebooted() ? state : RUNNING));
+        return { messages: responsesPerNode(requestHeader, { resource: { spec: { yaml } } }) };
       },
     });
   });
@@ -101,7 +101,7 @@ Deno.test("talosctl upgrade --wait upgrades the other nodes if one is down", asy
   assert.match(stderr, /1 error occurred:\n\t\* 10\.0\.0\.9: .*no route to host/);
 });
 
-Deno.test("talosctl upgrade --wait names the node whose connection broke, and follows the others", async () => {
+Deno.test("talosctl upgrade --wait names the node whose connection broke, and waits for the others", async () => {
   const permanent = { ...RUNNING, version: "v2", slot: "B" };
   const { code, stdout, stderr } = await upgrade(permanent, [NODE, LOST_NODE]);
   assert.equal(code, 1);

@@ -7,7 +7,7 @@ import { MachineService } from "$proto/machine/machine_pb.ts";
 import { ResourceService } from "$proto/resource/resource_pb.ts";
 import { SavedConfig } from "../config/store.ts";
 import { auditedRoutes, AuditLog, stateAuditLog } from "./audit.ts";
-import { collect, scratch } from "./testing.ts";
+import { collect, temporaryDirectory } from "./testing.ts";
 
 const CLIENT = { "talos-role": "os:admin", "talos-client": "10.0.0.9 AB:CD" };
 
@@ -19,8 +19,8 @@ function auditLog(directory: string, more: Partial<AuditLog["deps"]> = {}) {
   return { audit, faults, text: () => new TextDecoder().decode(logs.tail("audit")) };
 }
 
-Deno.test("auditedRoutes() records changes and read secrets with client and result, and nothing else", async () => {
-  await using dir = await scratch();
+Deno.test("auditedRoutes() records only changes and reads of secrets, with the client and the result", async () => {
+  await using dir = await temporaryDirectory();
   const { audit, text } = auditLog(dir.path);
   const socket = `${dir.path}/machine.sock`;
   const routes = auditedRoutes(
@@ -67,7 +67,7 @@ Deno.test("auditedRoutes() records changes and read secrets with client and resu
 });
 
 Deno.test("AuditLog keeps its records over restarts, also after a power failure during a write", async () => {
-  await using dir = await scratch();
+  await using dir = await temporaryDirectory();
   const first = auditLog(dir.path);
   first.audit.record("one");
   await first.audit.load();
@@ -82,7 +82,7 @@ Deno.test("AuditLog keeps its records over restarts, also after a power failure 
 });
 
 Deno.test("AuditLog saves the records from before the volume was mounted", async () => {
-  await using dir = await scratch();
+  await using dir = await temporaryDirectory();
   await Deno.writeTextFile(`${dir.path}/audit.log`, "earlier\n");
   let available = false;
   const { audit, text } = auditLog(dir.path, { available: () => available });
@@ -95,8 +95,8 @@ Deno.test("AuditLog saves the records from before the volume was mounted", async
   assert.equal(await Deno.readTextFile(`${dir.path}/audit.log`), "earlier\none\ntwo\n");
 });
 
-Deno.test("stateAuditLog() saves the call that installs the machine when the configuration is saved", async () => {
-  await using dir = await scratch();
+Deno.test("stateAuditLog() writes earlier records to STATE when the configuration is saved", async () => {
+  await using dir = await temporaryDirectory();
   const saved = new SavedConfig(dir.path);
   const audit = stateAuditLog(saved, { logs: new LogStore(), log: () => {}, directory: dir.path });
   audit.record("apply");
@@ -107,7 +107,7 @@ Deno.test("stateAuditLog() saves the call that installs the machine when the con
 });
 
 Deno.test("AuditLog limits the size of its files and keeps the newest records", async () => {
-  await using dir = await scratch();
+  await using dir = await temporaryDirectory();
   const { audit } = auditLog(dir.path, { fileBytes: 100 });
   for (let at = 100; at < 200; at++) audit.record(`record ${at}`);
   await audit.load();
@@ -133,7 +133,7 @@ Deno.test("AuditLog reports once that it cannot write, and keeps the records in 
 });
 
 Deno.test("AuditLog shows its records while a write to the disk hangs", async () => {
-  await using dir = await scratch();
+  await using dir = await temporaryDirectory();
   const path = `${dir.path}/audit.log`;
   const { audit, faults, text } = auditLog(dir.path, { loadMs: 50 });
   await audit.load();
@@ -148,8 +148,8 @@ Deno.test("AuditLog shows its records while a write to the disk hangs", async ()
   await audit.load();
 });
 
-Deno.test("AuditLog keeps its records in memory if those of earlier boots cannot be read", async () => {
-  await using dir = await scratch();
+Deno.test("AuditLog keeps its records in memory if the log file of earlier boots cannot be read", async () => {
+  await using dir = await temporaryDirectory();
   await Deno.mkdir(`${dir.path}/audit.log`);
   const { audit, faults, text } = auditLog(dir.path);
   audit.record("one");
@@ -160,7 +160,7 @@ Deno.test("AuditLog keeps its records in memory if those of earlier boots cannot
 });
 
 Deno.test("AuditLog limits the number of records that wait for a disk that does not answer", async () => {
-  await using dir = await scratch();
+  await using dir = await temporaryDirectory();
   const path = `${dir.path}/audit.log`;
   // Reading a named pipe without a writer hangs.
   await new Deno.Command("mkfifo", { args: [path] }).output();

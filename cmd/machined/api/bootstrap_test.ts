@@ -5,19 +5,19 @@ import { inProcess, ServiceManager } from "$lib/service/mod.ts";
 import { DataDirectory } from "../etcd/data.ts";
 import { Sequencer } from "../init/sequencer.ts";
 import { bootstrapApi, type BootstrapApiDeps } from "./etcd.ts";
-import { clientOf, fails, scratch } from "./testing.ts";
+import { assertRpcError, clientOf, temporaryDirectory } from "./testing.ts";
 
-const NOBODY: BootstrapApiDeps["access"] = {
+const NO_PEERS: BootstrapApiDeps["access"] = {
   others: () => Promise.reject(new Error("nobody")),
   findRunning: () => Promise.resolve(undefined),
 };
 const RUNNING: BootstrapApiDeps["access"] = {
-  ...NOBODY,
+  ...NO_PEERS,
   findRunning: ([host]) => Promise.resolve(`https://${host}:2379`),
 };
 
-async function world(changes: Partial<BootstrapApiDeps> = {}) {
-  const directory = await scratch();
+async function setUp(changes: Partial<BootstrapApiDeps> = {}) {
+  const directory = await temporaryDirectory();
   const data = new DataDirectory(`${directory.path}/etcd`);
   await data.make();
   await Deno.writeTextFile(`${data.path}/leftover`, "");
@@ -42,7 +42,7 @@ async function world(changes: Partial<BootstrapApiDeps> = {}) {
     bootstrap,
     isControlPlane: () => true,
     hasEtcd: () => true,
-    access: NOBODY,
+    access: NO_PEERS,
     controlPlanes: () => Promise.resolve(["10.5.0.3"]),
     snapshotFile: { exists: () => Promise.resolve(true) },
     restoreFrom: ({ skipHashCheck }) => {
@@ -71,7 +71,7 @@ async function world(changes: Partial<BootstrapApiDeps> = {}) {
 }
 
 Deno.test("bootstrapApi() restarts etcd as the first member, with an empty data directory", async () => {
-  await using node = await world();
+  await using node = await setUp();
   assert.equal((await node.client.bootstrap({})).messages.length, 1);
   await node.done();
   assert.deepEqual(node.starts, [false, true]);
@@ -80,7 +80,7 @@ Deno.test("bootstrapApi() restarts etcd as the first member, with an empty data 
 });
 
 Deno.test("bootstrapApi() restores a snapshot first if the request asks for it", async () => {
-  await using node = await world();
+  await using node = await setUp();
   await node.client.bootstrap({ recoverEtcd: true, recoverSkipHashCheck: true });
   await node.done();
   assert.deepEqual(node.restored, [true]);
@@ -88,18 +88,22 @@ Deno.test("bootstrapApi() restores a snapshot first if the request asks for it",
 });
 
 Deno.test("bootstrapApi() refuses a second bootstrap and keeps the data of the member", async () => {
-  await using node = await world();
+  await using node = await setUp();
   await Deno.mkdir(`${node.data.path}/member/wal`, { recursive: true });
   await Deno.writeTextFile(`${node.data.path}/member/wal/0.wal`, "all there is");
-  await fails(node.client.bootstrap({}), Code.AlreadyExists, /data directory of etcd has a member/);
+  await assertRpcError(
+    node.client.bootstrap({}),
+    Code.AlreadyExists,
+    /data directory of etcd has a member/,
+  );
   assert.equal(await Deno.readTextFile(`${node.data.path}/member/wal/0.wal`), "all there is");
   assert.deepEqual(node.starts, [false]);
 });
 
 Deno.test("bootstrapApi() refuses while etcd runs on another control plane", async () => {
-  await using node = await world({ access: RUNNING });
+  await using node = await setUp({ access: RUNNING });
   const message = /already bootstrapped: etcd is running at https:\/\/10\.5\.0\.3/;
-  await fails(node.client.bootstrap({}), Code.AlreadyExists, message);
+  await assertRpcError(node.client.bootstrap({}), Code.AlreadyExists, message);
   assert.deepEqual(node.starts, [false]);
 });
 
@@ -109,13 +113,17 @@ Deno.test("bootstrapApi() refuses while a member without a majority runs on anot
     _signal,
     { needsMajority = true } = {},
   ) => Promise.resolve(needsMajority ? undefined : `https://${host}:2379`);
-  await using node = await world({ access: { ...NOBODY, findRunning } });
-  await fails(node.client.bootstrap({}), Code.AlreadyExists, /restore etcd from a snapshot/);
+  await using node = await setUp({ access: { ...NO_PEERS, findRunning } });
+  await assertRpcError(
+    node.client.bootstrap({}),
+    Code.AlreadyExists,
+    /restore etcd from a snapshot/,
+  );
   assert.deepEqual(node.starts, [false]);
 });
 
 Deno.test("bootstrapApi() recovers a snapshot while etcd runs on another machine", async () => {
-  await using node = await world({ access: RUNNING });
+  await using node = await setUp({ access: RUNNING });
   await node.client.bootstrap({ recoverEtcd: true });
   await node.done();
   assert.deepEqual(node.restored, [false]);
@@ -138,7 +146,7 @@ for (
     {
       name: "in a cluster that is already bootstrapped",
       changes: {
-        access: { ...NOBODY, others: () => Promise.resolve(["https://10.5.0.3:2379"]) },
+        access: { ...NO_PEERS, others: () => Promise.resolve(["https://10.5.0.3:2379"]) },
       },
       code: Code.AlreadyExists,
       message: /already bootstrapped: etcd is running at https:\/\/10\.5\.0\.3/,
@@ -152,8 +160,8 @@ for (
   ]
 ) {
   Deno.test(`bootstrapApi() refuses ${name}`, async () => {
-    await using node = await world(changes);
-    await fails(node.client.bootstrap({ recoverEtcd: true }), code, message);
+    await using node = await setUp(changes);
+    await assertRpcError(node.client.bootstrap({ recoverEtcd: true }), code, message);
     assert.deepEqual(node.starts, [false]);
   });
 }

@@ -8,13 +8,13 @@ Deno.test("boundedText() does not change a short text", () => {
 
 for (
   const { name, line } of [
-    { name: "plain", line: "x".repeat(79) },
-    { name: "foreign", line: "ö€😀".repeat(30) },
+    { name: "ASCII", line: "x".repeat(79) },
+    { name: "non-ASCII", line: "ö€😀".repeat(30) },
     { name: "empty", line: "" },
-    { name: "endless", line: "y".repeat(10_000) },
+    { name: "very long", line: "y".repeat(10_000) },
   ]
 ) {
-  Deno.test(`boundedText() fits any number of ${name} lines into a header`, () => {
+  Deno.test(`boundedText() truncates 9,000 ${name} lines to fit into a header`, () => {
     const all = 9_000;
     const bounded = boundedText(`first\n${`${line}\n`.repeat(all)}`);
     const shown = bounded.split("\n").length - 1;

@@ -13,11 +13,11 @@ import {
 import { create, toBinary } from "@bufbuild/protobuf";
 import type { Machine } from "../machine.ts";
 import { clusterDeps, clusterService, machineReader } from "./cluster.ts";
-import { fails, serve } from "./testing.ts";
+import { assertRpcError, serve } from "./testing.ts";
 
 /** Returns the lines that HealthCheck prints about this cluster. */
 async function check(
-  well: HealthyCluster,
+  cluster: HealthyCluster,
   nodes: string[] = [],
   waitMs = 60_000,
   forceEndpoint = "https://k:6443",
@@ -26,7 +26,9 @@ async function check(
   const asked: (string | undefined)[] = [];
   const kube = {
     list: async ({ plural }: ResourceType, { labelSelector = "" } = {}) => ({
-      items: plural === "nodes" ? await well.kube.nodes() : await well.kube.pods(labelSelector),
+      items: plural === "nodes"
+        ? await cluster.kube.nodes()
+        : await cluster.kube.pods(labelSelector),
     }),
     [Symbol.dispose]() {},
   } as unknown as KubeClient;
@@ -35,7 +37,7 @@ async function check(
       asked.push(endpoint);
       return Promise.resolve(kube);
     },
-    machines: () => ({ ...well.machine, [Symbol.dispose]() {} }),
+    machines: () => ({ ...cluster.machine, [Symbol.dispose]() {} }),
   });
   const client = createClient(
     ClusterService,
@@ -72,15 +74,15 @@ Deno.test("clusterService() lets only administrators choose the Kubernetes endpo
 });
 
 Deno.test("clusterService() fails with the reason when a given node does not become healthy in time", async () => {
-  const well = new HealthyCluster();
-  well.services = [{ id: "etcd", state: "Preparing", healthy: undefined, message: "" }];
-  const { error, lines } = await check(well, ["10.0.0.1"], 1_000);
+  const cluster = new HealthyCluster();
+  cluster.services = [{ id: "etcd", state: "Preparing", healthy: undefined, message: "" }];
+  const { error, lines } = await check(cluster, ["10.0.0.1"], 1_000);
   assert.ok(error instanceof ConnectError && error.code === Code.Unavailable);
   assert.match(error.rawMessage, /last for etcd to be healthy: .*"etcd" is Preparing/);
   assert.equal(lines[0], "waiting for etcd to be healthy: ...");
 });
 
-Deno.test("clusterService() connects to no endpoint without TLS, and opens no files", async () => {
+Deno.test("clusterService() refuses a Kubernetes endpoint that is not an https URL", async () => {
   for (const endpoint of ["file:///system/state/config.yaml#", "http://10.0.0.1", "data:,"]) {
     const { error, asked } = await check(new HealthyCluster(), [], 1_000, endpoint);
     assert.ok(error instanceof ConnectError && error.code === Code.InvalidArgument);
@@ -146,5 +148,5 @@ Deno.test("clusterDeps() refuses large responses of other nodes", async () => {
   const sockets = { machined: "/nosuch", apid: apid.socket };
   const { machines } = clusterDeps({} as Machine, host, sockets);
   using machine = machines(new AbortController().signal, LOCAL_ORIGIN);
-  await fails(machine.services("10.0.0.2"), Code.ResourceExhausted, /limit/);
+  await assertRpcError(machine.services("10.0.0.2"), Code.ResourceExhausted, /limit/);
 });

@@ -29,7 +29,7 @@ Deno.test("memberFault() refuses configurations with which the data of etcd woul
   for (const [next] of faults) assert.equal(await memberFault(next, machine), undefined);
 });
 
-Deno.test("endpointPortFault() refuses a new control plane whose endpoint has a port without a server", async () => {
+Deno.test("endpointPortFault() refuses a new control plane whose endpoint is its own address with the wrong port", async () => {
   const faultOf = async (endpoint: string, localAPIServerPort?: number) => {
     const { config } = await testConfig("controlplane", { endpoint });
     const { cluster } = config;

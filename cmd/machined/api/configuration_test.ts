@@ -9,7 +9,7 @@ import { ConfigStore, SavedConfig } from "../config/store.ts";
 import { testConfig } from "../controllers_testing.ts";
 import { ConfigChanges, type ConfigChangesDeps } from "../config/changes.ts";
 import { configurationApi, configurationService, maintenanceApi } from "./config.ts";
-import { clientOf, fails, serve } from "./testing.ts";
+import { assertRpcError, clientOf, serve } from "./testing.ts";
 
 const bytes = (text: string): Uint8Array => new TextEncoder().encode(text);
 
@@ -31,9 +31,9 @@ const noTrial = () => Promise.reject(new Error("no trial needs a reboot here"));
 
 /** A node that runs the test configuration and records what it saves and requests. */
 async function node(
-  { keeps = false, broken = false, clock = systemClock }: {
-    readonly keeps?: boolean;
-    readonly broken?: boolean;
+  { hasState = false, saveFails = false, clock = systemClock }: {
+    readonly hasState?: boolean;
+    readonly saveFails?: boolean;
     readonly clock?: Clock;
   } = {},
 ) {
@@ -46,7 +46,7 @@ async function node(
     clock,
     log: (line) => done.push(line),
     power: { request: (action, origin) => done.push(`${action} by ${origin}`) },
-    ...(keeps
+    ...(hasState
       ? {
         savedConfig: {
           available: true,
@@ -54,7 +54,7 @@ async function node(
           removeTrial: noTrial,
           async save(kept) {
             await new Promise((resolve) => setTimeout(resolve, 1));
-            if (broken) throw new Error("disk is full");
+            if (saveFails) throw new Error("disk is full");
             done.push(`kept ${kept.length} characters`);
           },
         },
@@ -62,13 +62,13 @@ async function node(
       : {}),
   });
   const client = clientOf(configurationApi({ changes }));
-  const more = createClient(
+  const configClient = createClient(
     ConfigurationService,
     createRouterTransport(({ service }) => {
       service(ConfigurationService, configurationService({ changes }));
     }),
   );
-  return { text, config, client, more, done, running: config.running.value };
+  return { text, config, client, configClient, done, running: config.running.value };
 }
 
 /** Returns the configuration with another cluster name and a comment. */
@@ -124,11 +124,15 @@ Deno.test("applyConfiguration() refuses a configuration that it cannot save, wit
   const client = clientOf(configurationApi({ changes }));
   const data = bytes((await testConfig()).text);
   const code = Code.FailedPrecondition;
-  await fails(client.applyConfiguration({ data }), code, /^Cannot open the STATE volume: no key/);
+  await assertRpcError(
+    client.applyConfiguration({ data }),
+    code,
+    /^Cannot open the STATE volume: no key/,
+  );
   assert.equal(config.running.value, undefined);
   config.accept(data, () => {});
   machineFault = undefined;
-  await fails(
+  await assertRpcError(
     client.applyConfiguration({ data, onReboot: true }),
     code,
     /^Cannot keep the configuration for the next boot: Cannot open the STATE volume: no key/,
@@ -168,7 +172,7 @@ Deno.test("applyConfiguration() refuses changes that need a reboot and shows the
   const { text, config, client, running } = await node();
   const next = otherHost(text);
   assert.notEqual(next, text);
-  await fails(
+  await assertRpcError(
     client.applyConfiguration({ data: bytes(next), immediate: true }),
     Code.InvalidArgument,
     /^this config change can't be applied in immediate mode\ndiff: @@ [^]*\n\+ +hostname: x/,
@@ -185,20 +189,20 @@ Deno.test("applyConfiguration() refuses changes that need a reboot and shows the
 
 for (const mode of [{ immediate: true }, { onReboot: true }, {}]) {
   Deno.test(`applyConfiguration() lists all errors of a configuration with ${JSON.stringify(mode)}`, async () => {
-    const { text, config, client, done, running } = await node({ keeps: true });
+    const { text, config, client, done, running } = await node({ hasState: true });
     const bad = text.replace(/^ {4}disk: .*$|disk: \/dev\/sda.*/m, 'disk: ""')
       .replace(/dnsDomain: .*/, "dnsDomain: -x-");
-    await fails(
+    await assertRpcError(
       client.applyConfiguration({ data: bytes(bad), ...mode }),
       Code.InvalidArgument,
       /^2 errors occurred:\n\t\* config\.yaml:\d+:\d+: an install disk is [^\n]*\n\t\* .*"-x-" is not/,
     );
-    await fails(
+    await assertRpcError(
       client.applyConfiguration({ data: bytes("a: [\n"), ...mode }),
       Code.InvalidArgument,
       /^\d errors? occurred:\n\t\* config\.yaml:\d/,
     );
-    await fails(
+    await assertRpcError(
       client.applyConfiguration({ ...mode }),
       Code.InvalidArgument,
       /occurred/,
@@ -212,7 +216,7 @@ for (const mode of [{ onReboot: true }, {}]) {
   const named = JSON.stringify(mode);
   Deno.test(`applyConfiguration() explains why it cannot save a configuration with ${named}`, async () => {
     const { text, config, client, done, running } = await node();
-    await fails(
+    await assertRpcError(
       client.applyConfiguration({ data: bytes(otherHost(text)), ...mode }),
       Code.FailedPrecondition,
       /^Cannot keep the configuration for the next boot: this node has no STATE volume/,
@@ -222,7 +226,7 @@ for (const mode of [{ onReboot: true }, {}]) {
   });
 
   Deno.test(`applyConfiguration() saves a configuration for the next boot with ${named}`, async () => {
-    const { text, config, client, done, running } = await node({ keeps: true });
+    const { text, config, client, done, running } = await node({ hasState: true });
     const next = otherHost(text);
     await client.applyConfiguration({ data: bytes(next), ...mode });
     assert.equal(config.running.value, running);
@@ -235,7 +239,7 @@ for (const mode of [{ onReboot: true }, {}]) {
 }
 
 Deno.test("applyConfiguration() adds an immediate change to the configuration for the next boot", async () => {
-  const { text, config, client, done } = await node({ keeps: true });
+  const { text, config, client, done } = await node({ hasState: true });
   await client.applyConfiguration({ data: bytes(otherHost(text)), onReboot: true });
   await client.applyConfiguration({ data: bytes(renamed(text)), immediate: true });
   assert.equal(config.running.value?.text, renamed(text));
@@ -251,7 +255,7 @@ Deno.test("applyConfiguration() adds an immediate change to the configuration fo
 });
 
 Deno.test("applyConfiguration() refuses an immediate change that the next boot could not use", async () => {
-  const { text, config, client, more, running } = await node({ keeps: true });
+  const { text, config, client, configClient, running } = await node({ hasState: true });
   const patched = (path: string, value: unknown) =>
     bytes(applyPatch(text, [{ op: "add", path: `/cluster/${path}`, value }]));
   const small = patched("network/podSubnets", ["10.244.0.0/24"]);
@@ -259,24 +263,27 @@ Deno.test("applyConfiguration() refuses an immediate change that the next boot c
   const extraArgs = { "node-cidr-mask-size": "23" };
   const data = patched("controllerManager", { extraArgs });
   const reason = /would be invalid with this change; reboot first\n.*smaller than the \/23/;
-  await fails(
+  await assertRpcError(
     client.applyConfiguration({ data, immediate: true }),
     Code.FailedPrecondition,
     reason,
   );
-  await fails(more.try({ data }), Code.FailedPrecondition, reason);
-  assert.match((await more.check({ data, immediate: true })).messages[0]?.refusal ?? "", reason);
+  await assertRpcError(configClient.try({ data }), Code.FailedPrecondition, reason);
+  assert.match(
+    (await configClient.check({ data, immediate: true })).messages[0]?.refusal ?? "",
+    reason,
+  );
   assert.equal(config.running.value, running);
 });
 
 Deno.test("applyConfiguration() is refused in every mode during a trial, and accepted afterwards", async () => {
   const clock = new FakeClock();
-  const { text, config, client, more, running } = await node({ keeps: true, clock });
-  await more.try({ data: bytes(renamed(text)), timeout: durationFromMs(60_000) });
+  const { text, config, client, configClient, running } = await node({ hasState: true, clock });
+  await configClient.try({ data: bytes(renamed(text)), timeout: durationFromMs(60_000) });
   assert.equal(config.pending.value?.rollback, text);
   const data = bytes(renamed(text).replace("clusterName: other", "clusterName: third"));
   for (const mode of [{}, { immediate: true }, { onReboot: true }]) {
-    await fails(
+    await assertRpcError(
       client.applyConfiguration({ data, ...mode }),
       Code.FailedPrecondition,
       /on trial; keep it with 'talosctl apply-config --confirm', or wait/,
@@ -292,9 +299,9 @@ Deno.test("applyConfiguration() is refused in every mode during a trial, and acc
 });
 
 Deno.test("applyConfiguration() changes nothing if the configuration cannot be saved", async () => {
-  const { text, config, client, done, running } = await node({ keeps: true, broken: true });
+  const { text, config, client, done, running } = await node({ hasState: true, saveFails: true });
   for (const mode of [{ immediate: true }, {}]) {
-    await fails(
+    await assertRpcError(
       client.applyConfiguration({ data: bytes(renamed(text)), ...mode }),
       Code.FailedPrecondition,
       /disk is full/,
@@ -305,7 +312,7 @@ Deno.test("applyConfiguration() changes nothing if the configuration cannot be s
 });
 
 Deno.test("applyConfiguration() handles concurrent calls in order, so the last configuration wins", async () => {
-  const { text, config, client, done } = await node({ keeps: true });
+  const { text, config, client, done } = await node({ hasState: true });
   const sent = Array.from({ length: 10 }, (_, i) => text + "#".repeat(i + 1));
   await Promise.all(
     sent.map((next) => client.applyConfiguration({ data: bytes(next), immediate: true })),
@@ -343,8 +350,8 @@ Deno.test("maintenanceApi() lets clients without a certificate configure a node 
   const calls = await Promise.allSettled([apply(text), apply(renamed(text))]);
   assert.deepEqual(calls.map(({ status }) => status), ["fulfilled", "rejected"]);
   const configured = /^Cannot configure the node without a client certificate/;
-  await fails(apply(renamed(text)), Code.FailedPrecondition, configured);
-  await fails(client.generateConfiguration({}), Code.FailedPrecondition, configured);
+  await assertRpcError(apply(renamed(text)), Code.FailedPrecondition, configured);
+  await assertRpcError(client.generateConfiguration({}), Code.FailedPrecondition, configured);
   assert.equal(config.running.value?.text, text);
 });
 
@@ -354,12 +361,12 @@ Deno.test("applyConfiguration() refuses on_reboot and invalid YAML in maintenanc
   const config = new ConfigStore();
   const changes = changesOf({ config, log: () => {}, power });
   const client = clientOf(configurationApi({ changes }));
-  await fails(
+  await assertRpcError(
     client.applyConfiguration({ data: bytes(text), onReboot: true }),
     Code.InvalidArgument,
     /on reboot is not supported in maintenance mode/,
   );
-  await fails(
+  await assertRpcError(
     client.applyConfiguration({ data: bytes("machine: {}") }),
     Code.InvalidArgument,
     /cluster instructions are required/,
@@ -367,42 +374,45 @@ Deno.test("applyConfiguration() refuses on_reboot and invalid YAML in maintenanc
   assert.equal(config.running.value, undefined);
 });
 
-Deno.test("applyConfiguration() can report a configuration with a thousand errors", async () => {
+Deno.test("applyConfiguration() truncates an error message with thousands of lines", async () => {
   const { text } = await testConfig();
   const config = new ConfigStore();
   config.accept(text, () => {});
   const changes = changesOf({ config, log: () => {}, power: { request: () => {} } });
-  await using over = await serve(configurationApi({ changes }));
+  await using served = await serve(configurationApi({ changes }));
   const servers = "            - 10.0.0.1\n".repeat(4_000);
   const next = text.replace("network: {}", `network:\n        nameservers:\n${servers}`);
-  await fails(
-    over.client.applyConfiguration({ data: bytes(next), immediate: true }),
+  await assertRpcError(
+    served.client.applyConfiguration({ data: bytes(next), immediate: true }),
     Code.InvalidArgument,
     /\n\.\.\. and \d+ more lines$/,
   );
 });
 
 Deno.test("applyConfiguration() refuses a configuration of another cluster in every mode", async () => {
-  const { config, client, more, running, done } = await node({ keeps: true });
+  const { config, client, configClient, running, done } = await node({ hasState: true });
   const secrets = await createSecrets({ now: new Date() });
   const data = bytes((await testConfig("controlplane", { secrets })).text);
   for (const mode of [{}, { immediate: true }, { onReboot: true }]) {
-    await fails(
+    await assertRpcError(
       client.applyConfiguration({ data, ...mode }),
       Code.InvalidArgument,
       /^this configuration is for another cluster: .*\ndiff: @@ [^]*\*\*\* \(changed\)/,
     );
   }
-  await fails(more.try({ data }), Code.InvalidArgument, /for another cluster/);
-  assert.match((await more.check({ data })).messages[0]?.refusal ?? "", /for another cluster/);
+  await assertRpcError(configClient.try({ data }), Code.InvalidArgument, /for another cluster/);
+  assert.match(
+    (await configClient.check({ data })).messages[0]?.refusal ?? "",
+    /for another cluster/,
+  );
   assert.equal(config.running.value, running);
   assert.deepEqual(done, []);
 });
 
 Deno.test("check() reports the changes and whether they would be accepted, but applies nothing", async () => {
-  const { text, config, more, running, done } = await node();
+  const { text, config, configClient, running, done } = await node();
   const check = async (next: string, immediate = true) =>
-    (await more.check({ data: bytes(next), immediate })).messages[0]!;
+    (await configClient.check({ data: bytes(next), immediate })).messages[0]!;
   const fine = await check(`${renamed(text)}colour: blue\n`);
   assert.match(fine.diff, /^-.*clusterName: test\n\+.*clusterName: other$/m);
   assert.equal(fine.refusal, "");
@@ -412,8 +422,8 @@ Deno.test("check() reports the changes and whether they would be accepted, but a
   assert.match((await check(renamed(text), false)).refusal, /no STATE volume/);
   const secret = await check(text.replace(/token: .*/, "token: s3cr3t"));
   assert.doesNotMatch(JSON.stringify(secret), /s3cr3t/);
-  await fails(
-    more.check({ data: bytes("x: 1") }),
+  await assertRpcError(
+    configClient.check({ data: bytes("x: 1") }),
     Code.InvalidArgument,
     /missing kind/,
   );
@@ -423,23 +433,23 @@ Deno.test("check() reports the changes and whether they would be accepted, but a
 
 Deno.test("try() rolls back a configuration unless it is confirmed in time", async () => {
   const clock = new FakeClock();
-  const { text, config, more, done, running } = await node({ keeps: true, clock });
+  const { text, config, configClient, done, running } = await node({ hasState: true, clock });
   const short = { data: bytes(renamed(text)), timeout: durationFromMs(1_000) };
-  await more.try(short);
+  await configClient.try(short);
   // While the machine is suspended, the user cannot confirm.
   clock.pause(3_600_000);
   await clock.advance(0);
   assert.equal(config.running.value?.config.cluster.clusterName, "other");
   await clock.advance(1_000);
   assert.equal(config.running.value, running);
-  await fails(more.confirm({}), Code.FailedPrecondition, /none is being tried/);
-  await more.try(short);
+  await assertRpcError(configClient.confirm({}), Code.FailedPrecondition, /none is being tried/);
+  await configClient.try(short);
   // A second trial replaces the first one.
-  await more.try({
+  await configClient.try({
     ...short,
     data: bytes(text.replace("clusterName: test", "clusterName: third")),
   });
-  await more.confirm({});
+  await configClient.confirm({});
   await clock.advance(2_000);
   assert.equal(config.running.value?.config.cluster.clusterName, "third");
   assert.deepEqual(done, [
@@ -454,12 +464,12 @@ Deno.test("try() rolls back a configuration unless it is confirmed in time", asy
 
 Deno.test("try() after another trial rolls back to the configuration before both", async () => {
   const clock = new FakeClock();
-  const { text, config, more, running } = await node({ clock });
+  const { text, config, configClient, running } = await node({ clock });
   const timeout = durationFromMs(60_000);
-  await more.try({ data: bytes(renamed(text)), timeout });
+  await configClient.try({ data: bytes(renamed(text)), timeout });
   await clock.advance(30_000);
   const third = text.replace("clusterName: test", "clusterName: third");
-  await more.try({ data: bytes(third), timeout });
+  await configClient.try({ data: bytes(third), timeout });
   await clock.advance(59_000);
   assert.equal(config.running.value?.text, third);
   await clock.advance(2_000);
@@ -467,15 +477,15 @@ Deno.test("try() after another trial rolls back to the configuration before both
 });
 
 Deno.test("try() refuses changes that need a reboot without STATE, and invalid timeouts", async () => {
-  const { text, config, more, running } = await node();
-  await fails(
-    more.try({ data: bytes(otherHost(text)) }),
+  const { text, config, configClient, running } = await node();
+  await assertRpcError(
+    configClient.try({ data: bytes(otherHost(text)) }),
     Code.FailedPrecondition,
     /this node has no STATE volume/,
   );
   for (const ms of [0, 999, 90_000_000]) {
-    await fails(
-      more.try({ data: bytes(renamed(text)), timeout: durationFromMs(ms) }),
+    await assertRpcError(
+      configClient.try({ data: bytes(renamed(text)), timeout: durationFromMs(ms) }),
       Code.InvalidArgument,
       /1 second to 1 day/,
     );

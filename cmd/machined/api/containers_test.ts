@@ -5,11 +5,11 @@ import { ContainerDriver } from "$proto/common/common_pb.ts";
 import type { ContainerEntry, ContainersDeps } from "../containers/inventory.ts";
 import { containersApi } from "./containers.ts";
 import { logsApi } from "./logs.ts";
-import { clientOf, collect, fails } from "./testing.ts";
+import { assertRpcError, clientOf, collect } from "./testing.ts";
 
 const POD = "kube-system/coredns-1";
 
-function world(logPath?: string) {
+function setUp(logPath?: string) {
   const ended: string[] = [];
   const entry = (namespace: string, id: string, pid: number): ContainerEntry => ({
     namespace,
@@ -38,11 +38,11 @@ function world(logPath?: string) {
 }
 
 const PODS = { namespace: "k8s.io", driver: ContainerDriver.CRI };
-const OWN = { namespace: "system", driver: ContainerDriver.CONTAINERD };
+const SYSTEM = { namespace: "system", driver: ContainerDriver.CONTAINERD };
 
 Deno.test("containersApi() lists the containers of a namespace", async () => {
-  const { client } = world();
-  const [own] = (await client.containers(OWN)).messages;
+  const { client } = setUp();
+  const [own] = (await client.containers(SYSTEM)).messages;
   assert.deepEqual(own?.containers.map(({ id, pid }) => [id, pid]), [["etcd", 10], ["old", 0]]);
   const [pods] = (await client.containers(PODS)).messages;
   assert.deepEqual(
@@ -52,20 +52,20 @@ Deno.test("containersApi() lists the containers of a namespace", async () => {
 });
 
 Deno.test("containersApi() refuses an unknown namespace and lists the known ones", async () => {
-  const { client } = world();
+  const { client } = setUp();
   const other = { namespace: "moby", driver: ContainerDriver.CONTAINERD };
-  await fails(
+  await assertRpcError(
     client.containers(other),
     Code.InvalidArgument,
     /"moby" does not exist; available: system, k8s\.io/,
   );
-  const mixed = { ...OWN, driver: ContainerDriver.CRI };
-  await fails(client.stats(mixed), Code.InvalidArgument, /only for K8s namespace/);
+  const mixed = { ...SYSTEM, driver: ContainerDriver.CRI };
+  await assertRpcError(client.stats(mixed), Code.InvalidArgument, /only for K8s namespace/);
 });
 
 Deno.test("containersApi() reports the usage of running containers and omits stopped ones", async () => {
-  const { client } = world();
-  const [own] = (await client.stats(OWN)).messages;
+  const { client } = setUp();
+  const [own] = (await client.stats(SYSTEM)).messages;
   assert.deepEqual(own?.stats.map(({ id, memoryUsage, cpuUsage }) => [id, memoryUsage, cpuUsage]), [
     ["etcd", 5n, 7n],
   ]);
@@ -74,11 +74,11 @@ Deno.test("containersApi() reports the usage of running containers and omits sto
 });
 
 Deno.test("containersApi() kills only the given container", async () => {
-  const { client, ended } = world();
+  const { client, ended } = setUp();
   await client.restart({ ...PODS, id: `${POD}:coredns` });
   assert.deepEqual(ended, [`${POD}:coredns`]);
-  await fails(
-    client.restart({ ...OWN, id: "nobody" }),
+  await assertRpcError(
+    client.restart({ ...SYSTEM, id: "nobody" }),
     Code.NotFound,
     /container "nobody" not found/,
   );
@@ -90,15 +90,15 @@ Deno.test("logsApi() streams the log file of a pod's container", async () => {
     path,
     "2026-01-01T00:00:00Z stdout F one\n2026-01-01T00:00:01Z stdout F two\n",
   );
-  const { client } = world(path);
+  const { client } = setUp(path);
   const request = { ...PODS, id: `${POD}:coredns`, tailLines: 1 };
   assert.equal((await collect(client.logs(request))).text, "2026-01-01T00:00:01Z stdout F two\n");
   await Deno.remove(path);
 });
 
 Deno.test("logsApi() returns NotFound for a container without a log", async () => {
-  const { client } = world();
-  await fails(
+  const { client } = setUp();
+  await assertRpcError(
     collect(client.logs({ ...PODS, id: POD, tailLines: -1 })),
     Code.NotFound,
     /keeps no log/,

@@ -3,7 +3,7 @@ import { Code, ConnectError } from "@connectrpc/connect";
 import { unpackTar } from "modern-tar";
 import { copyApi, MAX_COPIES } from "./files.ts";
 import { BlockingCalls } from "./open_file.ts";
-import { clientOf, collect, scratch, serve } from "./testing.ts";
+import { clientOf, collect, serve, temporaryDirectory } from "./testing.ts";
 
 const linux = { ignore: Deno.build.os !== "linux" };
 const client = clientOf(copyApi({ calls: new BlockingCalls() }));
@@ -23,8 +23,8 @@ Deno.test(
   "copyApi() packs directories, files and links with their modes, readable by tar",
   linux,
   async () => {
-    await using dir = await scratch();
-    await using out = await scratch();
+    await using dir = await temporaryDirectory();
+    await using out = await temporaryDirectory();
     const long = `${"d".repeat(120)}/${"f".repeat(200)}`;
     await Deno.mkdir(`${dir.path}/sub/${"d".repeat(120)}`, { recursive: true });
     const large = new Uint8Array(3_000_000).map((_, i) => (i * i) % 251);
@@ -51,7 +51,7 @@ Deno.test(
 );
 
 Deno.test(
-  "copyApi() packs a single file under its name, and files of proc with their content",
+  "copyApi() packs a single file under its name, and procfs files with their content",
   linux,
   async () => {
     assert.deepEqual([...(await copy("/etc/hostname")).entries.keys()], ["hostname"]);
@@ -61,10 +61,10 @@ Deno.test(
 );
 
 Deno.test(
-  "copyApi() omits FIFOs and devices, and reports unreadable files",
+  "copyApi() omits FIFOs and reports unreadable files",
   linux,
   async () => {
-    await using dir = await scratch();
+    await using dir = await temporaryDirectory();
     await new Deno.Command("mkfifo", { args: [`${dir.path}/fifo`] }).output();
     await Deno.writeTextFile(`${dir.path}/file`, "x");
     const { entries, errors } = await copy(dir.path);
@@ -105,10 +105,10 @@ Deno.test("copyApi() refuses an invalid root before it sends data", linux, async
 });
 
 Deno.test(
-  "copyApi() creates a valid archive while one file grows and another shrinks",
+  "copyApi() creates a valid archive and reports the error when a file shrinks",
   linux,
   async () => {
-    await using dir = await scratch();
+    await using dir = await temporaryDirectory();
     const size = 20_000_000;
     await Deno.writeFile(`${dir.path}/a-shrinks`, new Uint8Array(size).fill(1));
     await Deno.writeFile(`${dir.path}/b-last`, new Uint8Array(1_000).fill(2));
@@ -130,10 +130,10 @@ Deno.test(
 );
 
 Deno.test(
-  "copyApi() limits the number of concurrent archives, and counts one less when a client disconnects",
+  "copyApi() limits the number of concurrent archives, and accepts a new one after the clients disconnect",
   linux,
   async () => {
-    await using dir = await scratch();
+    await using dir = await temporaryDirectory();
     const noise = crypto.getRandomValues(new Uint8Array(65_536));
     for (let i = 0; i < 400; i++) await Deno.writeFile(`${dir.path}/noise${i}`, noise);
     await using node = await serve(copyApi({ calls: new BlockingCalls() }));

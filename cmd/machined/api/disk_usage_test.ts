@@ -3,7 +3,7 @@ import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { DiskUsageRequestSchema } from "$proto/machine/machine_pb.ts";
 import { diskUsageApi } from "./files.ts";
 import { BlockingCalls } from "./open_file.ts";
-import { clientOf, scratch } from "./testing.ts";
+import { clientOf, temporaryDirectory } from "./testing.ts";
 
 const linux = { ignore: Deno.build.os !== "linux" };
 const client = clientOf(diskUsageApi({ calls: new BlockingCalls() }));
@@ -20,21 +20,21 @@ async function tree(path: string): Promise<void> {
   await Deno.writeFile(`${path}/a/b/three`, new Uint8Array(300_000));
 }
 
-const own = (path: string) => Deno.statSync(path).size;
+const sizeOf = (path: string) => Deno.statSync(path).size;
 
 Deno.test(
   "diskUsageApi() adds up the sizes in a directory, including the directory itself",
   linux,
   async () => {
-    await using dir = await scratch();
+    await using dir = await temporaryDirectory();
     await tree(dir.path);
-    const b = own(`${dir.path}/a/b`) + 300_000;
-    const a = own(`${dir.path}/a`) + 20_000 + b;
-    const root = own(dir.path) + 1_000 + a;
+    const b = sizeOf(`${dir.path}/a/b`) + 300_000;
+    const a = sizeOf(`${dir.path}/a`) + 20_000 + b;
+    const root = sizeOf(dir.path) + 1_000 + a;
     assert.deepEqual(
       [...await usage({ paths: [dir.path] })],
       [["a/b", b], ["a", a], [".", root]],
-      "directories after what is in them",
+      "directories come after their contents",
     );
     assert.deepEqual(
       [...await usage({ paths: [dir.path], all: true })],
@@ -50,7 +50,7 @@ Deno.test(
   "diskUsageApi() reports the same size for a path with any depth and `all`",
   linux,
   async () => {
-    await using dir = await scratch();
+    await using dir = await temporaryDirectory();
     await tree(dir.path);
     const whole = (await usage({ paths: [dir.path] })).get(".");
     for (const recursionDepth of [0, 1, 2, 3]) {
@@ -68,7 +68,7 @@ Deno.test(
 );
 
 Deno.test("diskUsageApi() omits entries below or above the threshold", linux, async () => {
-  await using dir = await scratch();
+  await using dir = await temporaryDirectory();
   await tree(dir.path);
   const over = await usage({ paths: [dir.path], all: true, threshold: 100_000n });
   assert.deepEqual([...over.keys()], ["a/b/three", "a/b", "a", "."]);
@@ -77,10 +77,10 @@ Deno.test("diskUsageApi() omits entries below or above the threshold", linux, as
 });
 
 Deno.test(
-  "diskUsageApi() reports every valid path, also without a slash, if another path is missing",
+  "diskUsageApi() reports every valid path, also without a leading slash, if another path is missing",
   linux,
   async () => {
-    await using dir = await scratch();
+    await using dir = await temporaryDirectory();
     await tree(dir.path);
     const entries = await usage({
       paths: ["/nosuch", `${dir.path}/one`, `${dir.path.slice(1)}/a`],

@@ -85,9 +85,9 @@ Deno.test("dmesgApi() prints the time of each message", async () => {
 
 Deno.test("dmesgApi() in follow mode reports an overrun, continues, and ends when the client disconnects", async () => {
   const log = fakeKmsg("6,1,1,-;one");
-  const gone = new AbortController();
+  const disconnect = new AbortController();
   await using node = await serve(dmesgApi({ kmsg: log.kmsg, readProc }));
-  const stream = node.client.dmesg({ follow: true }, { signal: gone.signal })[
+  const stream = node.client.dmesg({ follow: true }, { signal: disconnect.signal })[
     Symbol.asyncIterator
   ]();
   const next = async () => new TextDecoder().decode((await stream.next()).value?.bytes);
@@ -96,7 +96,7 @@ Deno.test("dmesgApi() in follow mode reports an overrun, continues, and ends whe
   assert.match(await next(), /kernel messages lost: the reader was too slow/);
   log.push("6,9,9,-;nine");
   assert.match(await next(), /nine\n$/);
-  gone.abort();
+  disconnect.abort();
   await assert.rejects(stream.next());
   await until("the log closed", () => log.closed === 1);
 });
@@ -120,8 +120,8 @@ Deno.test(
   async () => {
     await using poller = new FdPoller();
     const client = clientOf(dmesgApi({ kmsg: kernelLogSource(poller), readProc: readUptime }));
-    const gone = new AbortController();
-    const stream = client.dmesg({ follow: true, tail: true }, { signal: gone.signal });
+    const disconnect = new AbortController();
+    const stream = client.dmesg({ follow: true, tail: true }, { signal: disconnect.signal });
     const mark = `dmesg test ${crypto.randomUUID()}`;
     const records = stream[Symbol.asyncIterator]();
     let next = records.next();
@@ -139,7 +139,7 @@ Deno.test(
     }
     next.catch(() => {});
     assert.match(text, new RegExp(`\\]: ${mark}$`, "m"));
-    gone.abort();
+    disconnect.abort();
     const { text: all } = await collect(client.dmesg({}));
     assert.ok(all.includes(mark));
   },

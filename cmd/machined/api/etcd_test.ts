@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { Code } from "@connectrpc/connect";
-import { ControllerWorld } from "$lib/cosi/testing.ts";
+import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { listMembers } from "$lib/etcd/mod.ts";
 import { TestEtcd, testsWith } from "$lib/etcd/testing.ts";
 import { putControlPlane } from "../controllers_testing.ts";
@@ -9,16 +9,16 @@ import { ETCD_SECRETS, EtcdSecrets, ROOT_ETCD, RootSecrets } from "$lib/resource
 import { EtcdAccess } from "../etcd/access.ts";
 import { DataDirectory, SnapshotFile } from "../etcd/data.ts";
 import { etcdApi } from "./etcd.ts";
-import { clientOf, fails } from "./testing.ts";
+import { assertRpcError, clientOf } from "./testing.ts";
 
 const testWithEtcd = testsWith("etcd");
 
-/** The API of a control plane whose etcd is this one. */
-async function world(options: { worker?: boolean } = {}) {
+/** Starts a real etcd member and returns the etcd API of its control plane node. */
+async function setUp(options: { worker?: boolean } = {}) {
   const cluster = await TestEtcd.make();
   const member = await cluster.start({ name: "a" });
   await cluster.healthy(member);
-  const state = new ControllerWorld([]);
+  const state = new ControllerHarness([]);
   await putControlPlane(state);
   await state.put(RootSecrets, ROOT_ETCD, { etcdCA: cluster.ca });
   await state.put(EtcdSecrets, ETCD_SECRETS, { etcdPeer: cluster.leaf });
@@ -59,35 +59,44 @@ async function world(options: { worker?: boolean } = {}) {
   };
 }
 
-testWithEtcd("etcdApi() lists the members", async () => {
-  await using node = await world();
-  const { client } = node;
-  assert.deepEqual((await client.etcdMemberList({ queryLocal: true })).messages[0]?.members, ["a"]);
-  assert.deepEqual((await client.etcdMemberList({})).messages[0]?.members, ["a"]);
-  const status = (await client.etcdStatus({})).messages[0]?.memberStatus;
-  assert.equal(status?.leader, status?.memberId);
-  assert.equal(status?.isLearner, false);
-  await fails(
-    client.etcdRemoveMember({ member: "b" }),
-    Code.NotFound,
-    /Cannot find etcd member "b"/,
-  );
-  await fails(
-    client.etcdForfeitLeadership({}),
-    Code.Unavailable,
-    /there is no other voting member/,
-  );
-});
+testWithEtcd(
+  "etcdApi() lists a single member, and refuses to remove an unknown one or to forfeit leadership",
+  async () => {
+    await using node = await setUp();
+    const { client } = node;
+    assert.deepEqual((await client.etcdMemberList({ queryLocal: true })).messages[0]?.members, [
+      "a",
+    ]);
+    assert.deepEqual((await client.etcdMemberList({})).messages[0]?.members, ["a"]);
+    const status = (await client.etcdStatus({})).messages[0]?.memberStatus;
+    assert.equal(status?.leader, status?.memberId);
+    assert.equal(status?.isLearner, false);
+    await assertRpcError(
+      client.etcdRemoveMember({ member: "b" }),
+      Code.NotFound,
+      /Cannot find etcd member "b"/,
+    );
+    await assertRpcError(
+      client.etcdForfeitLeadership({}),
+      Code.Unavailable,
+      /there is no other voting member/,
+    );
+  },
+);
 
 testWithEtcd("etcdApi() does not let the last member leave", async () => {
-  await using node = await world();
-  await fails(node.client.etcdLeaveCluster({}), Code.FailedPrecondition, /"a" is its only member/);
+  await using node = await setUp();
+  await assertRpcError(
+    node.client.etcdLeaveCluster({}),
+    Code.FailedPrecondition,
+    /"a" is its only member/,
+  );
   assert.deepEqual(node.stopped, []);
   assert.equal(await node.data.holdsMember(), true);
 });
 
 testWithEtcd("etcdApi() leaves the cluster and removes the local data", async () => {
-  await using node = await world();
+  await using node = await setUp();
   const { client, cluster, member, bootstrap } = node;
   const other = await cluster.join("b", [member]);
   await client.etcdLeaveCluster({});
@@ -100,7 +109,7 @@ testWithEtcd("etcdApi() leaves the cluster and removes the local data", async ()
 });
 
 testWithEtcd("etcdApi() downloads and uploads a snapshot", async () => {
-  await using node = await world();
+  await using node = await setUp();
   const parts: Uint8Array<ArrayBuffer>[] = [];
   for await (const { bytes } of node.client.etcdSnapshot({})) parts.push(new Uint8Array(bytes));
   const bytes = await new Blob(parts).bytes();
@@ -113,20 +122,24 @@ testWithEtcd("etcdApi() downloads and uploads a snapshot", async () => {
 });
 
 testWithEtcd("etcdApi() on a worker refers to the control planes", async () => {
-  await using node = await world({ worker: true });
+  await using node = await setUp({ worker: true });
   const { client } = node;
   for (const call of [() => client.etcdMemberList({}), () => client.etcdLeaveCluster({})]) {
-    await fails(call(), Code.FailedPrecondition, /ask a control plane node/);
+    await assertRpcError(call(), Code.FailedPrecondition, /ask a control plane node/);
   }
 });
 
 testWithEtcd("etcdApi() on a node without a member explains what is missing", async () => {
-  await using node = await world();
+  await using node = await setUp();
   await node.member.stop();
-  await fails(node.client.etcdStatus({}), Code.Unavailable, /Cannot reach/);
+  await assertRpcError(node.client.etcdStatus({}), Code.Unavailable, /Cannot reach/);
   await node.data.wipe();
-  await fails(node.client.etcdStatus({}), Code.FailedPrecondition, /waits for a bootstrap/);
-  await fails(
+  await assertRpcError(
+    node.client.etcdStatus({}),
+    Code.FailedPrecondition,
+    /waits for a bootstrap/,
+  );
+  await assertRpcError(
     node.client.etcdRecover((async function* () {})()),
     Code.InvalidArgument,
     /the snapshot: it is empty/,

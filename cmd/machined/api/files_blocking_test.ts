@@ -5,7 +5,7 @@ import { BlockingCalls, openRegular } from "./open_file.ts";
 
 const forever = () => new Promise<never>(() => {});
 
-function late(promise: Promise<unknown>): Promise<void> {
+function assertTimesOut(promise: Promise<unknown>): Promise<void> {
   return assert.rejects(promise, (error) => {
     assert.ok(error instanceof ConnectError);
     assert.equal(error.code, Code.DeadlineExceeded);
@@ -16,10 +16,13 @@ function late(promise: Promise<unknown>): Promise<void> {
 
 Deno.test("BlockingCalls fails a hanging operation after the deadline, but still counts it", async () => {
   const calls = new BlockingCalls({ deadlineMs: 30, maximum: 2 });
-  await Promise.all([late(calls.run('read "/x"', forever)), late(calls.run('read "/x"', forever))]);
+  await Promise.all([
+    assertTimesOut(calls.run('read "/x"', forever)),
+    assertTimesOut(calls.run('read "/x"', forever)),
+  ]);
   assert.equal(calls.running, 2);
   let started = false;
-  await late(calls.run('read "/x"', () => {
+  await assertTimesOut(calls.run('read "/x"', () => {
     started = true;
     return Promise.resolve();
   }));
@@ -27,7 +30,7 @@ Deno.test("BlockingCalls fails a hanging operation after the deadline, but still
   assert.equal(calls.waiting, 0, "the queue keeps no operation after its deadline");
 });
 
-Deno.test("BlockingCalls returns a result that arrived while the process did not run", async () => {
+Deno.test("BlockingCalls returns a result that arrived while the event loop was blocked", async () => {
   const calls = new BlockingCalls({ deadlineMs: 250 });
   const read = calls.run("read", () => readFile("/proc/self/stat", "utf8"));
   const until = performance.now() + 400;
@@ -39,7 +42,7 @@ Deno.test("BlockingCalls passes a late result to onLate and then stops counting 
   const calls = new BlockingCalls({ deadlineMs: 30, maximum: 1 });
   const slow = Promise.withResolvers<string>();
   const closed: string[] = [];
-  await late(calls.run('read "/x"', () => slow.promise, (value) => closed.push(value)));
+  await assertTimesOut(calls.run('read "/x"', () => slow.promise, (value) => closed.push(value)));
   slow.resolve("handle");
   assert.equal(await calls.run("read again", () => Promise.resolve(7)), 7);
   assert.deepEqual(closed, ["handle"]);
@@ -84,7 +87,7 @@ Deno.test("OpenFile.close() closes the file after a read has timed out in the qu
     const calls = new BlockingCalls(options);
     const file = await openRegular(calls, path);
     options.deadlineMs = 30;
-    await late(calls.run('read "/x"', forever));
+    await assertTimesOut(calls.run('read "/x"', forever));
     await assert.rejects(file.chunks().next(), { code: Code.DeadlineExceeded });
     assert.ok(isOpen(path));
     file.close();

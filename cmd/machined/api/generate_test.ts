@@ -76,7 +76,7 @@ Deno.test("generateConfiguration() creates a valid configuration for the same cl
   ]);
 });
 
-Deno.test("generateConfiguration() uses its own Kubernetes version for the one that clients of 0.9 request", async () => {
+Deno.test("generateConfiguration() pins no API server image for 1.20.6, the version that talosctl 0.9 requests", async () => {
   for (const kubernetesVersion of ["1.20.6", "v1.20.6"]) {
     const machineConfig = { ...REQUEST.machineConfig, kubernetesVersion };
     const [message] =
@@ -127,7 +127,7 @@ Deno.test("generateClientConfiguration() creates a talosconfig with the requeste
   assert.ok(leftMs > 3_500_000 && leftMs <= 3_600_000, certificate.validTo);
 });
 
-Deno.test("generateClientConfiguration() refuses unknown roles and the role of nodes, and fails on workers", async () => {
+Deno.test("generateClientConfiguration() refuses unknown roles and os:impersonator, and fails on workers", async () => {
   const { client } = await node();
   for (const roles of [[], ["os:root"], ["os:reader", "os:impersonator"]]) {
     await assert.rejects(
@@ -153,31 +153,31 @@ Deno.test("generateConfiguration() does not give keys of the control plane to wo
 for (
   const { what, request, code, says } of [
     {
-      what: "another version",
+      what: "an unknown config version",
       request: { ...REQUEST, configVersion: "v2" },
       code: Code.InvalidArgument,
       says: /config version "v2" is not known/,
     },
     {
-      what: "no type",
+      what: "a request without a machine type",
       request: { ...REQUEST, machineConfig: {} },
       code: Code.InvalidArgument,
       says: /machine_config\.type is not one of/,
     },
     {
-      what: "no endpoint",
+      what: "a request without an endpoint",
       request: { ...REQUEST, clusterConfig: {} },
       code: Code.InvalidArgument,
       says: /^Cannot generate a configuration: .*endpoint/,
     },
     {
-      what: "a time after the end of the CA",
+      what: "a time after the CA expires",
       request: { ...REQUEST, overrideTime: { seconds: 2_600_000_000n, nanos: 0 } },
       code: Code.InvalidArgument,
       says: /^Cannot generate a configuration: /,
     },
     {
-      what: "a time that is none",
+      what: "a time that is out of range",
       request: { ...REQUEST, overrideTime: { seconds: 1n << 60n, nanos: 0 } },
       code: Code.InvalidArgument,
       says: /^Cannot generate a configuration: /,

@@ -6,11 +6,11 @@ import { withTimeLimit } from "$lib/clock/mod.ts";
 import { diskUsageApi, listApi, readApi } from "./files.ts";
 import { BlockingCalls } from "./open_file.ts";
 import { hostProc, hostStatfs, mountsApi } from "./statistics.ts";
-import { clientOf, collect, scratch } from "./testing.ts";
+import { clientOf, collect, temporaryDirectory } from "./testing.ts";
 
 /** A FUSE filesystem whose server never responds, so each operation hangs until it is closed. */
 async function hangingFilesystem() {
-  const dir = await scratch();
+  const dir = await temporaryDirectory();
   const server = Fd.open("/dev/fuse", O.RDWR);
   mount({
     source: "hang",
@@ -34,7 +34,7 @@ const root = {
     !Deno.readTextFileSync("/proc/filesystems").includes("\tfuse\n"),
 };
 
-async function isLate(answer: Promise<unknown>): Promise<void> {
+async function assertTimesOut(answer: Promise<unknown>): Promise<void> {
   await assert.rejects(answer, (error) => {
     assert.equal(Code[(error as ConnectError).code], "DeadlineExceeded", String(error));
     return true;
@@ -51,12 +51,14 @@ Deno.test(
     const stuck = clientOf({ ...readApi(deps), ...listApi(deps), ...diskUsageApi(deps) });
     const other = clientOf(readApi({ calls: new BlockingCalls({ deadlineMs: 60_000 }) }));
     const path = `${hang.path}/file`;
-    await isLate(collect(stuck.read({ path })));
-    await isLate(Array.fromAsync(stuck.list({ root: hang.path })));
+    await assertTimesOut(collect(stuck.read({ path })));
+    await assertTimesOut(Array.fromAsync(stuck.list({ root: hang.path })));
     const [usage] = await Array.fromAsync(stuck.diskUsage({ paths: [path] }));
     assert.match(usage?.error ?? "", /no answer within 300 ms/);
-    await Promise.all(Array.from({ length: 40 }, () => isLate(collect(stuck.read({ path })))));
-    assert.equal(calls.running, 4, "hanging operations keep their places, and there are no more");
+    await Promise.all(
+      Array.from({ length: 40 }, () => assertTimesOut(collect(stuck.read({ path })))),
+    );
+    assert.equal(calls.running, 4, "hanging operations still count, up to the limit");
     assert.equal((await collect(other.read({ path: "/etc/hostname" }))).errors.length, 0);
     hang.release();
     for (let tries = 0; calls.running > 0 && tries < 6_000; tries++) {
@@ -87,23 +89,27 @@ Deno.test(
   },
 );
 
-Deno.test("hanging calls of the API leave threads to the rest of machined", root, async () => {
-  await using hang = await hangingFilesystem();
-  // The API has a limit for files, one for /proc, and one for the sizes of filesystems.
-  const limits = [1, 2, 3].map(() => new BlockingCalls({ deadlineMs: 300 }));
-  const measure = () => Deno.stat(`${hang.path}/file`);
-  try {
-    await Promise.all(
-      limits.flatMap((calls) =>
-        Array.from({ length: 40 }, () => isLate(calls.run("measure", measure)))
-      ),
-    );
-    const read = Deno.readTextFile("/proc/mounts");
-    assert.ok(await withTimeLimit(read, 10_000, "no thread was free for"));
-  } finally {
-    hang.release();
-  }
-  for (let tries = 0; limits.some(({ running }) => running > 0) && tries < 6_000; tries++) {
-    await new Promise((resolve) => setTimeout(resolve, 10));
-  }
-});
+Deno.test(
+  "BlockingCalls does not exhaust the thread pool when a filesystem hangs",
+  root,
+  async () => {
+    await using hang = await hangingFilesystem();
+    // The API has a limit for files, one for /proc, and one for the sizes of filesystems.
+    const limits = [1, 2, 3].map(() => new BlockingCalls({ deadlineMs: 300 }));
+    const measure = () => Deno.stat(`${hang.path}/file`);
+    try {
+      await Promise.all(
+        limits.flatMap((calls) =>
+          Array.from({ length: 40 }, () => assertTimesOut(calls.run("measure", measure)))
+        ),
+      );
+      const read = Deno.readTextFile("/proc/mounts");
+      assert.ok(await withTimeLimit(read, 10_000, "no thread was free for"));
+    } finally {
+      hang.release();
+    }
+    for (let tries = 0; limits.some(({ running }) => running > 0) && tries < 6_000; tries++) {
+      await new Promise((resolve) => setTimeout(resolve, 10));
+    }
+  },
+);

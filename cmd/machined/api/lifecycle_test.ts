@@ -12,8 +12,8 @@ import type { Machine } from "../machine.ts";
 import { lifecycleApi, type LifecycleDeps, lifecycleDeps, powerApi } from "./lifecycle.ts";
 import { clientOf } from "./testing.ts";
 
-/** A machine that records the requests. */
-function world(slots: Slots | undefined, more: Partial<LifecycleDeps> = {}) {
+/** Returns a client of the lifecycle API, with fakes that record their calls. */
+function setUp(slots: Slots | undefined, more: Partial<LifecycleDeps> = {}) {
   const done: string[] = [];
   const sequencer = new Sequencer({ log: () => {}, report: () => {} });
   const sequence = (name: string) => {
@@ -79,9 +79,9 @@ const refused = (message: RegExp, code = Code.FailedPrecondition) => (error: unk
   return true;
 };
 
-Deno.test("upgrade() verifies the given image, then runs the sequence with the state before the upgrade", async () => {
+Deno.test("upgrade() verifies the given image, then runs the sequence with the list of healthy services", async () => {
   await using disk = await TestDisk.make();
-  const { done, orders, client } = world(disk.booted("a"));
+  const { done, orders, client } = setUp(disk.booted("a"));
   const { messages } = await client.upgrade({ image: "registry/installer:v2", preserve: true });
   assert.equal(messages[0]?.ack, "Upgrade request received");
   assert.deepEqual(done, ["fetch registry/installer:v2", "upgrade"]);
@@ -91,14 +91,14 @@ Deno.test("upgrade() verifies the given image, then runs the sequence with the s
 
 Deno.test("upgrade() uses the image from the configuration if none is given", async () => {
   await using disk = await TestDisk.make();
-  const { done, client } = world(disk.booted("a"));
+  const { done, client } = setUp(disk.booted("a"));
   await client.upgrade({});
   assert.equal(done[0], "fetch registry/installer:configured");
 });
 
 Deno.test("upgrade() installs an older release only if its image is given", async () => {
   await using disk = await TestDisk.make();
-  const { done, client } = world(disk.booted("a"), {
+  const { done, client } = setUp(disk.booted("a"), {
     version: "v0.2.0",
     installer: {
       fetch: (reference) => Promise.resolve({ reference, digest: "sha256:0", version: "v0.1.0" }),
@@ -116,7 +116,7 @@ for (const preserve of [true, false]) {
   Deno.test(`upgrade() saves a staged upgrade in META and runs the sequence for it (preserve: ${preserve})`, async () => {
     await using disk = await TestDisk.make();
     const slots = disk.booted("a");
-    const { done, client } = world(slots);
+    const { done, client } = setUp(slots);
     await client.upgrade({ image: "registry/installer:v2", preserve, stage: true });
     await until("staged", () => done.at(-1) === "stageUpgrade");
     assert.deepEqual(await slots.takeStaged(), {
@@ -129,7 +129,7 @@ for (const preserve of [true, false]) {
 
 Deno.test("upgrade() runs no sequence if the image is refused", async () => {
   await using disk = await TestDisk.make();
-  const { done, client } = world(disk.booted("a"), {
+  const { done, client } = setUp(disk.booted("a"), {
     installer: {
       fetch: () => Promise.reject(new Error('error validating installer image "x": corrupt')),
       forget: async () => {},
@@ -147,7 +147,7 @@ Deno.test("upgrade() is refused if etcd would lose its quorum, unless it is forc
   const acquireUpgradeLock = () => Promise.reject(new Error("only 1 etcd member found"));
   const logged: string[] = [];
   const log = (line: string) => void logged.push(line);
-  const { done, client } = world(disk.booted("a"), { acquireUpgradeLock, log });
+  const { done, client } = setUp(disk.booted("a"), { acquireUpgradeLock, log });
   await assert.rejects(client.upgrade({ image: "x" }), refused(/^only 1 etcd member found$/));
   assert.deepEqual(done, ["fetch x", "forget x"]);
   assert.ok(!logged.some((line) => /forced/.test(line)));
@@ -157,21 +157,21 @@ Deno.test("upgrade() is refused if etcd would lose its quorum, unless it is forc
 });
 
 Deno.test("upgrade() and rollback() are refused on a machine that was not started from a slot", async () => {
-  const { client } = world(undefined);
+  const { client } = setUp(undefined);
   const message = /was not started from an installed release; put its disk first in the boot order/;
   await assert.rejects(client.upgrade({ image: "x" }), refused(message));
   await assert.rejects(client.rollback({}), refused(message));
 });
 
-Deno.test("upgrade() with force repairs the disk of a machine that was started from a stick", async () => {
+Deno.test("upgrade() with force repairs the disk of a machine that was started from other media", async () => {
   const systemDisk = async () => "/dev/vda";
-  const { done, client } = world(undefined, { systemDisk });
+  const { done, client } = setUp(undefined, { systemDisk });
   await assert.rejects(client.upgrade({}), refused(/if the disk does not start, .*--force/));
   assert.deepEqual(done, []);
   await client.upgrade({ image: "x", force: true });
   assert.deepEqual(done, ["fetch x", "repair /dev/vda with x"]);
   await using disk = await TestDisk.make();
-  const installed = world(disk.booted("a"), { systemDisk });
+  const installed = setUp(disk.booted("a"), { systemDisk });
   await installed.client.upgrade({ image: "x", force: true });
   assert.deepEqual(installed.done, ["fetch x", "upgrade"]);
 });
@@ -179,17 +179,17 @@ Deno.test("upgrade() with force repairs the disk of a machine that was started f
 Deno.test("upgrade() does not replace the last release that worked while the running one is on trial", async () => {
   await using disk = await TestDisk.make();
   // With panic=0, the machine stays up although the boot has failed.
-  const { done, client } = world(undefined, {
+  const { done, client } = setUp(undefined, {
     releases: { slots: disk.booted("b"), onTrial: true },
   });
   await assert.rejects(client.upgrade({ image: "x", force: true }), refused(/is on trial/));
   assert.deepEqual(done, []);
 });
 
-Deno.test("upgrade() and reset() are refused if the end of a trial could interrupt them", async () => {
+Deno.test("upgrade() and reset() are refused while an unconfirmed configuration could reboot the machine", async () => {
   await using disk = await TestDisk.make();
   const config = { rebootsUnlessConfirmed: true };
-  const { done, client } = world(disk.booted("a"), { config });
+  const { done, client } = setUp(disk.booted("a"), { config });
   const message = /reboots at the end of the trial of its configuration; keep it with/;
   await assert.rejects(client.upgrade({ image: "x" }), refused(message));
   await assert.rejects(client.reset({ graceful: false }), refused(message));
@@ -199,7 +199,7 @@ Deno.test("upgrade() and reset() are refused if the end of a trial could interru
 Deno.test("reset() and upgrade() are not interrupted by a reboot or by each other", async () => {
   await using disk = await TestDisk.make();
   for (const work of ["reset", "upgrade"] as const) {
-    const { client, power, orders } = world(disk.booted("a"));
+    const { client, power, orders } = setUp(disk.booted("a"));
     await (work === "reset" ? client.reset({}) : client.upgrade({}));
     const machine = clientOf(powerApi({ power }));
     const message = new RegExp(`would interrupt the running ${work}; try again`);
@@ -215,7 +215,7 @@ Deno.test("reset() and upgrade() are not interrupted by a reboot or by each othe
 });
 
 Deno.test("reset() is refused when the machine reboots, and a refused reset does not prevent a reboot", async () => {
-  const { client, power, orders } = world(undefined, {
+  const { client, power, orders } = setUp(undefined, {
     checkLeave: () => Promise.reject(new Error("not healthy")),
   });
   await assert.rejects(client.reset({ graceful: true }), refused(/not healthy/));
@@ -227,7 +227,7 @@ Deno.test("reset() is refused when the machine reboots, and a refused reset does
 Deno.test("upgrade() is refused while a sequence runs", async () => {
   await using disk = await TestDisk.make();
   const sequencer = { running: "boot", run: () => Promise.resolve() };
-  const { client } = world(disk.booted("a"), { sequencer });
+  const { client } = setUp(disk.booted("a"), { sequencer });
   const busy = refused(/the machine is busy with/, Code.Unavailable);
   await assert.rejects(client.upgrade({ image: "x" }), busy);
 });
@@ -236,7 +236,7 @@ Deno.test("upgrade() that fails releases the upgrade lock, records the cause and
   await using disk = await TestDisk.make();
   const slots = disk.booted("a");
   let released = false;
-  const { done, client } = world(slots, {
+  const { done, client } = setUp(slots, {
     sequencer: { running: undefined, run: () => Promise.reject(new Error("the disk is full")) },
     acquireUpgradeLock: async () => ({ ...LOCK, release: () => void (released = true) }),
   });
@@ -251,7 +251,7 @@ Deno.test("upgrade() that fails releases the upgrade lock, records the cause and
 Deno.test("upgrade() that fails reboots the machine with the reason although its disk does not respond", async () => {
   await using disk = await TestDisk.make();
   const slots = disk.booted("a");
-  const { client, power } = world(slots, {
+  const { client, power } = setUp(slots, {
     sequencer: {
       running: undefined,
       run() {
@@ -269,7 +269,7 @@ Deno.test("upgrade() that fails reboots the machine with the reason although its
   });
 });
 
-Deno.test("upgrade() that fails keeps the result that the installation has recorded", async () => {
+Deno.test("upgrade() that fails keeps the upgrade record that the sequence has saved", async () => {
   await using disk = await TestDisk.make();
   const slots = disk.booted("a");
   const installed = {
@@ -279,7 +279,7 @@ Deno.test("upgrade() that fails keeps the result that the installation has recor
     state: "trying",
     services: [],
   } as const;
-  const { done, client } = world(slots, {
+  const { done, client } = setUp(slots, {
     sequencer: {
       running: undefined,
       async run() {
@@ -296,7 +296,7 @@ Deno.test("upgrade() that fails keeps the result that the installation has recor
 Deno.test("upgrade() releases the upgrade lock and the image if it fails before the sequence starts", async () => {
   await using disk = await TestDisk.make();
   let released = false;
-  const { done, client } = world(disk.booted("a"), {
+  const { done, client } = setUp(disk.booted("a"), {
     acquireUpgradeLock: async () => ({ ...LOCK, release: () => void (released = true) }),
     healthyParts: () => Promise.reject(new Error("no response")),
   });
@@ -308,7 +308,7 @@ Deno.test("upgrade() releases the upgrade lock and the image if it fails before 
 Deno.test("upgrade() that is staged and fails is not repeated by the next boot", async () => {
   await using disk = await TestDisk.make();
   const slots = disk.booted("a");
-  const { done, client } = world(slots, {
+  const { done, client } = setUp(slots, {
     sequencer: { running: undefined, run: () => Promise.reject(new Error("etcd cannot be left")) },
   });
   await client.upgrade({ image: "x", stage: true });
@@ -322,7 +322,7 @@ Deno.test("upgrade() that is staged and fails never makes the next boot erase da
   await using disk = await TestDisk.make();
   const slots = disk.booted("a");
   slots.takeStaged = () => new Promise(() => {});
-  const { client, power } = world(slots, {
+  const { client, power } = setUp(slots, {
     sequencer: { running: undefined, run: () => Promise.reject(new Error("etcd cannot be left")) },
     undoMs: 10,
   });
@@ -339,7 +339,7 @@ Deno.test("upgrade() waits for the upgrade lock again if it was lost during the 
     async () => LOCK,
   ];
   const waits: number[] = [];
-  const { orders, client } = world(disk.booted("a"), {
+  const { orders, client } = setUp(disk.booted("a"), {
     acquireUpgradeLock: ({ waitMs }) => {
       waits.push(waitMs);
       return answers.shift()!();
@@ -360,11 +360,11 @@ Deno.test("upgrade() waits for the upgrade lock again if it was lost during the 
 Deno.test("rollback() selects the other release and reboots, or fails if there is none", async () => {
   await using one = await TestDisk.make();
   await assert.rejects(
-    world(one.booted("a")).client.rollback({}),
+    setUp(one.booted("a")).client.rollback({}),
     refused(/slot B holds no release/),
   );
   await using two = await TestDisk.make({ upgraded: true });
-  const { done, client } = world(two.booted("b"));
+  const { done, client } = setUp(two.booted("b"));
   await client.rollback({});
   assert.deepEqual(done, ["reboot: API (rollback)"]);
 });
@@ -372,10 +372,10 @@ Deno.test("rollback() selects the other release and reboots, or fails if there i
 Deno.test("rollback() interrupts a boot that hangs, but not a staged upgrade", async () => {
   await using disk = await TestDisk.make({ upgraded: true });
   const busyWith = (running: string) => ({ sequencer: { running, run: () => Promise.resolve() } });
-  const staged = world(disk.booted("b"), busyWith("install"));
+  const staged = setUp(disk.booted("b"), busyWith("install"));
   const busy = refused(/the machine is busy with install, try again later$/, Code.Unavailable);
   await assert.rejects(staged.client.rollback({}), busy);
-  const { done, client } = world(disk.booted("b"), busyWith("boot"));
+  const { done, client } = setUp(disk.booted("b"), busyWith("boot"));
   await client.rollback({});
   assert.deepEqual(done, ["reboot: API (rollback)"]);
 });
@@ -388,14 +388,14 @@ Deno.test("rollback() does not prevent a reboot if the disk does not respond", a
     signal = given;
     return new Promise(() => {});
   };
-  const { client, power } = world(slots, { undoMs: 10 });
+  const { client, power } = setUp(slots, { undoMs: 10 });
   await assert.rejects(client.rollback({}));
   assert.equal(power.work, undefined);
   assert.equal(signal?.aborted, true, "the rollback could still take effect");
 });
 
 Deno.test("reset() accepts only the labels of system partitions", async () => {
-  const { orders, client } = world(undefined);
+  const { orders, client } = setUp(undefined);
   const spec = (label: string, wipe = true) => ({ label, wipe });
   await assert.rejects(
     client.reset({ systemPartitionsToWipe: [spec("DATA")] }),
@@ -407,7 +407,7 @@ Deno.test("reset() accepts only the labels of system partitions", async () => {
 });
 
 Deno.test("reset() is refused if the machine could not start afterwards", async () => {
-  const { done, client } = world(undefined, { resetFault: (labels) => `needs ${labels.join()}` });
+  const { done, client } = setUp(undefined, { resetFault: (labels) => `needs ${labels.join()}` });
   await assert.rejects(
     client.reset({ systemPartitionsToWipe: [{ label: "META", wipe: true }] }),
     refused(/^needs META$/),
@@ -416,7 +416,7 @@ Deno.test("reset() is refused if the machine could not start afterwards", async 
 });
 
 Deno.test("reset() with partitions that all have `wipe: false` does not erase the disk", async () => {
-  const { orders, client } = world(undefined);
+  const { orders, client } = setUp(undefined);
   await assert.rejects(
     client.reset({ systemPartitionsToWipe: [{ label: "EPHEMERAL", wipe: false }] }),
     refused(/`wipe` is false for all partitions/, Code.InvalidArgument),
@@ -431,7 +431,7 @@ Deno.test("reset() is refused if etcd would lose its quorum, unless it is not gr
   const logged: string[] = [];
   const log = (line: string) => void logged.push(line);
   const checkLeave = () => Promise.reject(new Error("etcd member 7 is not healthy"));
-  const { done, client } = world(disk.booted("a"), { checkLeave, log });
+  const { done, client } = setUp(disk.booted("a"), { checkLeave, log });
   await assert.rejects(client.reset({ graceful: true }), refused(/^etcd member 7 is not healthy$/));
   assert.deepEqual([done, logged], [[], []]);
   await client.reset({ graceful: false });

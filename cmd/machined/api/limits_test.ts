@@ -6,11 +6,11 @@ import { serveUnix, unixTransport } from "$lib/grpc/mod.ts";
 import { until } from "$lib/grpc/testing.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { limitedRoutes } from "./limits.ts";
-import { scratch } from "./testing.ts";
+import { temporaryDirectory } from "./testing.ts";
 
 /** Serves limited handlers on a unix socket. */
 async function serveLimited(handlers: Partial<ServiceImpl<typeof MachineService>>) {
-  const dir = await scratch();
+  const dir = await temporaryDirectory();
   const path = `${dir.path}/machine.sock`;
   const routes = limitedRoutes((router) => router.service(MachineService, handlers));
   const server = await serveUnix(path, routes);
@@ -25,7 +25,7 @@ async function serveLimited(handlers: Partial<ServiceImpl<typeof MachineService>
   };
 }
 
-Deno.test("limitedRoutes() lets calls of a client wait, but not those of others", async () => {
+Deno.test("limitedRoutes() queues the calls of a client above its limit, without delaying other clients", async () => {
   const started: string[] = [];
   await using served = await serveLimited({
     async *list({ root }, { signal }) {
@@ -53,7 +53,7 @@ Deno.test("limitedRoutes() lets calls of a client wait, but not those of others"
   assert.ok(!started.includes("abandoned"));
 });
 
-Deno.test("limitedRoutes() drops configurations whose client has left before their turn", async () => {
+Deno.test("limitedRoutes() drops queued ApplyConfiguration calls that the client has cancelled", async () => {
   const read: number[] = [];
   const first = Promise.withResolvers<void>();
   await using served = await serveLimited({
@@ -75,7 +75,7 @@ Deno.test("limitedRoutes() drops configurations whose client has left before the
   await until("read", () => read.length === 2);
   end.abort();
   await Promise.allSettled(abandoned);
-  // The server receives this call after the end of the others.
+  // The server receives this call after the cancellations.
   const barrier = apply("10.0.0.7", 4);
   await until("read", () => read.length === 3);
   const last = apply("10.0.0.9", 5);

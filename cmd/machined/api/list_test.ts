@@ -8,7 +8,7 @@ import {
 } from "$proto/machine/machine_pb.ts";
 import { BlockingCalls } from "./open_file.ts";
 import { listApi } from "./files.ts";
-import { clientOf, scratch } from "./testing.ts";
+import { clientOf, temporaryDirectory } from "./testing.ts";
 import { walk } from "./walk.ts";
 
 const linux = { ignore: Deno.build.os !== "linux" };
@@ -33,7 +33,7 @@ Deno.test(
   "listApi() lists the directory itself and its entries, sorted by name",
   linux,
   async () => {
-    await using dir = await scratch();
+    await using dir = await temporaryDirectory();
     await tree(dir.path);
     const entries = await list({ root: dir.path });
     assert.deepEqual(names(entries), [".", "a", "file", "link"]);
@@ -62,7 +62,7 @@ for (
     `listApi() goes down ${recursionDepth || "all"} levels when recursing`,
     linux,
     async () => {
-      await using dir = await scratch();
+      await using dir = await temporaryDirectory();
       await tree(dir.path);
       assert.deepEqual(names(await list({ root: dir.path, recurse: true, recursionDepth })), want);
     },
@@ -84,7 +84,7 @@ for (
     `listApi() with types ${types.map((t) => ListRequest_Type[t])} lists only those`,
     linux,
     async () => {
-      await using dir = await scratch();
+      await using dir = await temporaryDirectory();
       await tree(dir.path);
       assert.deepEqual(names(await list({ root: dir.path, recurse: true, types })), want);
     },
@@ -95,7 +95,7 @@ Deno.test(
   "listApi() accepts a file, and follows a link to a directory",
   linux,
   async () => {
-    await using dir = await scratch();
+    await using dir = await temporaryDirectory();
     await tree(dir.path);
     await Deno.symlink("a", `${dir.path}/to-a`);
     assert.deepEqual(names(await list({ root: `${dir.path}/file` })), ["file"]);
@@ -103,14 +103,14 @@ Deno.test(
   },
 );
 
-Deno.test("listApi() lists only / without a root", linux, async () => {
+Deno.test("listApi() lists / without recursion when the request has no root", linux, async () => {
   const entries = await list({});
   assert.ok(names(entries).includes("etc"));
   assert.ok(!entries.some((entry) => entry.name.startsWith("/etc/")));
 });
 
-Deno.test("listApi() takes a root without a slash as a path from /", linux, async () => {
-  await using dir = await scratch();
+Deno.test("listApi() resolves a relative root against /", linux, async () => {
+  await using dir = await temporaryDirectory();
   await tree(dir.path);
   const [root, ...entries] = await list({ root: `${dir.path.slice(1)}/a` });
   assert.equal(root?.name, `${dir.path}/a`);
@@ -135,7 +135,7 @@ Deno.test("listApi() lists /proc while processes start and exit", linux, async (
 });
 
 Deno.test("walk() reads a large directory in parts and visits each entry once", linux, async () => {
-  await using dir = await scratch();
+  await using dir = await temporaryDirectory();
   const files = Array.from({ length: 950 }, (_, i) => `file-${i}`);
   for (const name of files) await Deno.writeTextFile(`${dir.path}/${name}`, "");
   await Deno.mkdir(`${dir.path}/sub/sub`, { recursive: true });

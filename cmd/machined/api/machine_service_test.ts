@@ -10,7 +10,7 @@ import { ConfigStore, SavedConfig } from "../config/store.ts";
 import { machineService } from "./machine_service.ts";
 import { BlockingCalls } from "./open_file.ts";
 import { hostProc, processesApi } from "./statistics.ts";
-import { collect, fails, serve, usedHeapBytes } from "./testing.ts";
+import { assertRpcError, collect, serve, usedHeapBytes } from "./testing.ts";
 
 const linux = { ignore: Deno.build.os !== "linux" };
 
@@ -74,7 +74,7 @@ const IMPLEMENTED = [
 ];
 
 /** A machine service on a unix socket, with its dependencies. */
-async function world() {
+async function setUp() {
   const logs = new LogStore();
   const events = new EventRing();
   const services = new ServiceManager({ events, log: logs.writer("machined") });
@@ -113,7 +113,7 @@ Deno.test(
   "machineService() returns the version, the hostname and the counters of the kernel",
   linux,
   async () => {
-    await using node = await world();
+    await using node = await setUp();
     const { client } = node;
     const [version] = (await client.version({})).messages;
     assert.equal(version?.version?.tag, "v9.9.9");
@@ -142,7 +142,7 @@ Deno.test(
   "machineService() lists the process of the test with its parent, threads and memory",
   linux,
   async () => {
-    await using node = await world();
+    await using node = await setUp();
     const [{ processes = [] } = {}] = (await node.client.processes({})).messages;
     const own = processes.find((process) => process.pid === Deno.pid);
     assert.equal(own?.ppid, Deno.ppid);
@@ -157,7 +157,7 @@ Deno.test(
 );
 
 Deno.test("machineService() lists mounts, including one whose statfs fails", linux, async () => {
-  await using node = await world();
+  await using node = await setUp();
   const [{ stats = [] } = {}] = (await node.client.mounts({})).messages;
   const at = (path: string) => stats.findLast((mount) => mount.mountedOn === path);
   assert.deepEqual([at("/")?.size, at("/")?.available], [1_000n, 400n]);
@@ -168,7 +168,7 @@ Deno.test(
   "machineService() lists services and restarts only a service that allows it",
   linux,
   async () => {
-    await using node = await world();
+    await using node = await setUp();
     const { client } = node;
     const [{ services = [] } = {}] = (await client.serviceList({})).messages;
     assert.deepEqual(services.map((s) => [s.id, s.state]), [["machined", "Running"], [
@@ -184,25 +184,29 @@ Deno.test(
     assert.ok(Math.abs(Number(first?.ts?.seconds) * 1000 - Date.now()) < 300_000);
     const [restarted] = (await client.serviceRestart({ id: "timed" })).messages;
     assert.equal(restarted?.resp, 'Service "timed" restarted');
-    await fails(
+    await assertRpcError(
       client.serviceRestart({ id: "machined" }),
       Code.FailedPrecondition,
       /^service "machined" doesn't support restart operation via API$/,
     );
-    await fails(
+    await assertRpcError(
       client.serviceStop({ id: "timed" }),
       Code.FailedPrecondition,
       /^service "timed" doesn't support stop operation via API$/,
     );
-    await fails(client.serviceStart({ id: "x" }), Code.NotFound, /^service "x" is not defined$/);
+    await assertRpcError(
+      client.serviceStart({ id: "x" }),
+      Code.NotFound,
+      /^service "x" is not defined$/,
+    );
   },
 );
 
 Deno.test(
-  "machineService() returns from reboot and shutdown before they happen",
+  "machineService() passes on reboot and shutdown requests and responds",
   linux,
   async () => {
-    await using node = await world();
+    await using node = await setUp();
     assert.equal((await node.client.reboot({})).messages.length, 1);
     assert.equal((await node.client.shutdown({})).messages.length, 1);
     assert.deepEqual(node.requests, ["reboot by API", "shutdown by API"]);
@@ -221,9 +225,9 @@ Deno.test("machineService() implements exactly the listed methods", () => {
 });
 
 Deno.test("machineService() returns Unimplemented for other methods", linux, async () => {
-  await using node = await world();
-  await fails(node.client.bootstrap({}), Code.Unimplemented, /Bootstrap/);
-  await fails(node.client.etcdMemberList({}), Code.Unimplemented, /EtcdMemberList/);
+  await using node = await setUp();
+  await assertRpcError(node.client.bootstrap({}), Code.Unimplemented, /Bootstrap/);
+  await assertRpcError(node.client.etcdMemberList({}), Code.Unimplemented, /EtcdMemberList/);
 });
 
 for (const tailLines of [0, 1, 10]) {
@@ -231,7 +235,7 @@ for (const tailLines of [0, 1, 10]) {
     `machineService() returns the last ${tailLines} lines of a log`,
     linux,
     async () => {
-      await using node = await world();
+      await using node = await setUp();
       for (let i = 0; i < 100; i++) node.logs.append("machined", `line ${i}`);
       const stream = node.client.logs({ namespace: "system", id: "machined", tailLines });
       const { text, errors } = await collect(stream);
@@ -242,36 +246,48 @@ for (const tailLines of [0, 1, 10]) {
   );
 }
 
-Deno.test("machineService() follows a log: a new line arrives within 200 ms", linux, async () => {
-  await using node = await world();
-  node.logs.append("machined", "old");
-  const gone = new AbortController();
-  const stream = node.client.logs(
-    { namespace: "system", id: "machined", tailLines: 1, follow: true },
-    { signal: gone.signal },
-  )[Symbol.asyncIterator]();
-  const next = async () => new TextDecoder().decode((await stream.next()).value?.bytes);
-  assert.equal(await next(), "old\n");
-  // A busy host may delay single lines.
-  let fastestMs = Infinity;
-  for (let i = 0; fastestMs >= 200 && i < 50; i++) {
-    const started = performance.now();
-    node.logs.append("machined", `new ${i}`);
-    assert.equal(await next(), `new ${i}\n`);
-    fastestMs = Math.min(fastestMs, performance.now() - started);
-  }
-  assert.ok(fastestMs < 200, `${fastestMs} ms`);
-  gone.abort();
-  await assert.rejects(stream.next());
-});
+Deno.test(
+  "machineService() follows a log, and delivers at least one new line within 200 ms",
+  linux,
+  async () => {
+    await using node = await setUp();
+    node.logs.append("machined", "old");
+    const disconnect = new AbortController();
+    const stream = node.client.logs(
+      { namespace: "system", id: "machined", tailLines: 1, follow: true },
+      { signal: disconnect.signal },
+    )[Symbol.asyncIterator]();
+    const next = async () => new TextDecoder().decode((await stream.next()).value?.bytes);
+    assert.equal(await next(), "old\n");
+    // A busy host may delay single lines.
+    let fastestMs = Infinity;
+    for (let i = 0; fastestMs >= 200 && i < 50; i++) {
+      const started = performance.now();
+      node.logs.append("machined", `new ${i}`);
+      assert.equal(await next(), `new ${i}\n`);
+      fastestMs = Math.min(fastestMs, performance.now() - started);
+    }
+    assert.ok(fastestMs < 200, `${fastestMs} ms`);
+    disconnect.abort();
+    await assert.rejects(stream.next());
+  },
+);
 
 Deno.test("machineService() returns NotFound for an unknown log or container", linux, async () => {
-  await using node = await world();
+  await using node = await setUp();
   const logs = (namespace: string, id: string) =>
     collect(node.client.logs({ namespace, id, tailLines: -1 }));
-  await fails(logs("system", "nosuch"), Code.NotFound, /^log "nosuch" was not registered$/);
-  await fails(logs("k8s.io", "pod"), Code.NotFound, /^container "pod" not found$/);
-  await fails(logs("k8s.io", "kubelet"), Code.NotFound, /^log "kubelet" was not registered$/);
+  await assertRpcError(
+    logs("system", "nosuch"),
+    Code.NotFound,
+    /^log "nosuch" was not registered$/,
+  );
+  await assertRpcError(logs("k8s.io", "pod"), Code.NotFound, /^container "pod" not found$/);
+  await assertRpcError(
+    logs("k8s.io", "kubelet"),
+    Code.NotFound,
+    /^log "kubelet" was not registered$/,
+  );
   assert.equal((await logs("system", "timed")).text, "");
 });
 
@@ -279,18 +295,18 @@ Deno.test(
   "machineService() streams events with their type URLs and refuses a malformed id",
   linux,
   async () => {
-    await using node = await world();
+    await using node = await setUp();
     const id = node.events.publish(TaskEventSchema, { task: "mount" });
     node.events.publish(TaskEventSchema, { task: "format" });
-    const gone = new AbortController();
-    const stream = node.client.events({ tailId: id }, { signal: gone.signal })
+    const disconnect = new AbortController();
+    const stream = node.client.events({ tailId: id }, { signal: disconnect.signal })
       [Symbol.asyncIterator]();
     const { value } = await stream.next();
     assert.equal(value?.data?.typeUrl, "talos/runtime/machine.TaskEvent");
     assert.equal(fromBinary(TaskEventSchema, value!.data!.value).task, "format");
-    gone.abort();
+    disconnect.abort();
     await assert.rejects(stream.next());
-    await fails(
+    await assertRpcError(
       Array.fromAsync(node.client.events({ tailId: "x" })),
       Code.InvalidArgument,
       /"x" is not an event ID/,
@@ -302,17 +318,17 @@ Deno.test(
   "machineService() limits the memory for a client that does not read events, and reports the gap to it",
   linux,
   async () => {
-    await using node = await world();
-    const gone = new AbortController();
+    await using node = await setUp();
+    const disconnect = new AbortController();
     node.logs.append("machined", "number 0 0");
     node.events.publish(TaskEventSchema, { task: "0" });
     // A separate connection has its own flow-control window.
     const client = createClient(MachineService, unixTransport(node.socket));
     const log = client.logs(
       { namespace: "system", id: "machined", tailLines: 1, follow: true },
-      { signal: gone.signal },
+      { signal: disconnect.signal },
     )[Symbol.asyncIterator]();
-    const events = client.events({ tailEvents: 1 }, { signal: gone.signal })
+    const events = client.events({ tailEvents: 1 }, { signal: disconnect.signal })
       [Symbol.asyncIterator]();
     const [first, firstEvent] = await Promise.all([log.next(), events.next()]);
     assert.ok(!first.done && !firstEvent.done);
@@ -348,7 +364,7 @@ Deno.test(
       assert.match((error as ConnectError).rawMessage, /published unread after event/);
       return true;
     });
-    gone.abort();
+    disconnect.abort();
   },
 );
 

@@ -4,14 +4,15 @@ import { Code, ConnectError } from "@connectrpc/connect";
 import { until } from "$lib/grpc/testing.ts";
 import { BlockingCalls } from "./open_file.ts";
 import { readApi } from "./files.ts";
-import { clientOf, collect, fails, scratch } from "./testing.ts";
+import { assertRpcError, clientOf, collect, temporaryDirectory } from "./testing.ts";
 
 const linux = { ignore: Deno.build.os !== "linux" };
 const calls = new BlockingCalls();
 const client = clientOf(readApi({ calls }));
 const read = (path: string) => collect(client.read({ path }));
 
-const refuses = (path: string, code: Code, message: RegExp) => fails(read(path), code, message);
+const refuses = (path: string, code: Code, message: RegExp) =>
+  assertRpcError(read(path), code, message);
 
 async function run(command: string, ...args: string[]): Promise<void> {
   const { success, stderr } = await new Deno.Command(command, { args }).output();
@@ -22,7 +23,7 @@ Deno.test(
   "readApi() streams a large file and an empty file unchanged",
   linux,
   async () => {
-    await using dir = await scratch();
+    await using dir = await temporaryDirectory();
     const content = crypto.getRandomValues(new Uint8Array(60_000));
     const large = new Uint8Array(600_000).map((_, i) => content[i % 60_000]!);
     await Deno.writeFile(`${dir.path}/large`, large);
@@ -46,7 +47,7 @@ Deno.test(
   "readApi() follows links, also with .. in the path, and checks their target",
   linux,
   async () => {
-    await using dir = await scratch();
+    await using dir = await temporaryDirectory();
     await Deno.writeTextFile(`${dir.path}/file`, "content");
     await Deno.symlink("file", `${dir.path}/link`);
     await Deno.symlink("/dev/zero", `${dir.path}/zero`);
@@ -65,7 +66,7 @@ Deno.test(
   "readApi() refuses FIFOs, sockets, devices and directories without hanging",
   linux,
   async () => {
-    await using dir = await scratch();
+    await using dir = await temporaryDirectory();
     await run("mkfifo", `${dir.path}/fifo`);
     await refuses(`${dir.path}/fifo`, Code.InvalidArgument, /is a named pipe, not a regular file/);
     const server = net.createServer().listen(`${dir.path}/socket`);
@@ -99,7 +100,7 @@ for (
 Deno.test("readApi() refuses tracefs at any mount point", {
   ignore: Deno.build.os !== "linux" || Deno.uid() !== 0,
 }, async () => {
-  await using dir = await scratch();
+  await using dir = await temporaryDirectory();
   await run("mount", "-t", "tracefs", "tracefs", dir.path);
   try {
     for (const name of ["trace_pipe", "trace"]) {
@@ -117,7 +118,7 @@ Deno.test("readApi() refuses tracefs at any mount point", {
 Deno.test("readApi() refuses files of procfs at other mount points, including bind mounts", {
   ignore: Deno.build.os !== "linux" || Deno.uid() !== 0,
 }, async () => {
-  await using dir = await scratch();
+  await using dir = await temporaryDirectory();
   await Deno.mkdir(`${dir.path}/proc`);
   await Deno.writeTextFile(`${dir.path}/innocent`, "");
   await run("mount", "-t", "proc", "proc", `${dir.path}/proc`);
@@ -146,7 +147,7 @@ for (
   ]
 ) {
   Deno.test(
-    `readApi() answers ${JSON.stringify(path.slice(0, 20))} with the reason`,
+    `readApi() refuses ${JSON.stringify(path.slice(0, 20))} with the reason`,
     linux,
     () => {
       return refuses(path, code, message);
@@ -158,7 +159,7 @@ Deno.test(
   "readApi() closes the file, also when the client disconnects",
   linux,
   async () => {
-    await using dir = await scratch();
+    await using dir = await temporaryDirectory();
     await Deno.writeFile(`${dir.path}/large`, new Uint8Array(2_000_000));
     const open = () => Array.from(Deno.readDirSync("/proc/self/fd")).length;
     await read(`${dir.path}/large`);

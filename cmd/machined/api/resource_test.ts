@@ -11,7 +11,7 @@ import {
   type StateReader,
   type WatchOptions,
 } from "$lib/cosi/mod.ts";
-import { type ConformanceWorld, type NoteSpec, readConformance } from "$lib/cosi/conformance.ts";
+import { type ConformanceFixture, type NoteSpec, readConformance } from "$lib/cosi/conformance.ts";
 import { Catalog, define, MachineConfig, NODE_DEFINITIONS, Service } from "$lib/resources/mod.ts";
 import { serveUnix, unixTransport } from "$lib/grpc/mod.ts";
 import {
@@ -20,7 +20,7 @@ import {
   ResourceService,
 } from "$proto/resource/resource_pb.ts";
 import { resourceService } from "./resources.ts";
-import { scratch, usedHeapBytes } from "./testing.ts";
+import { temporaryDirectory, usedHeapBytes } from "./testing.ts";
 
 const NOTE = define<NoteSpec>({
   type: "Notes.test.example.org",
@@ -28,17 +28,17 @@ const NOTE = define<NoteSpec>({
   initials: false,
 });
 
-interface World extends AsyncDisposable {
+interface TestNode extends AsyncDisposable {
   readonly state: State;
   readonly client: Client<typeof ResourceService>;
 }
 
 /** The resources of a node and its API on a unix socket. */
-async function world(): Promise<World> {
+async function setUp(): Promise<TestNode> {
   const state = new MemoryState();
   const catalog = new Catalog([...NODE_DEFINITIONS, NOTE]);
   await catalog.publish(state);
-  const dir = await scratch();
+  const dir = await temporaryDirectory();
   const socket = `${dir.path}/resource.sock`;
   const handlers = resourceService({ state, catalog });
   const server = await serveUnix(socket, (router) => router.service(ResourceService, handlers));
@@ -53,9 +53,9 @@ async function world(): Promise<World> {
 }
 
 for (const { name, run } of readConformance) {
-  Deno.test(`resourceService: a state over the API ${name}`, async () => {
-    await using node = await world();
-    const parts: ConformanceWorld = {
+  Deno.test(`resourceService as a remote state ${name}`, async () => {
+    await using node = await setUp();
+    const parts: ConformanceFixture = {
       writer: node.state,
       reader: remoteState(node.client),
       history: 1000,
@@ -66,7 +66,7 @@ for (const { name, run } of readConformance) {
 }
 
 Deno.test("resourceService gets a resource by alias, with the definition of its kind", async () => {
-  await using node = await world();
+  await using node = await setUp();
   const { messages } = await node.client.get({ type: "NS", id: "config" });
   assert.equal(messages.length, 1);
   assert.deepEqual(plain(messages[0]?.resource), {
@@ -84,8 +84,8 @@ Deno.test("resourceService gets a resource by alias, with the definition of its 
   assert.match(definition.yaml, /^type: Namespaces\.meta\.cosi\.dev\ndisplayType: Namespace\n/);
 });
 
-Deno.test("resourceService lists definitions first, then resources by id", async () => {
-  await using node = await world();
+Deno.test("resourceService lists the definition first, then resources sorted by ID", async () => {
+  await using node = await setUp();
   const ids: string[] = [];
   let first = true;
   for await (const { definition, resource } of node.client.list({ type: "rd" })) {
@@ -99,7 +99,7 @@ Deno.test("resourceService lists definitions first, then resources by id", async
 });
 
 Deno.test("resourceService returns the configuration with its comments, byte for byte", async () => {
-  await using node = await world();
+  await using node = await setUp();
   const text = "version: v1alpha1 # Indicates the schema\n# last\n";
   await node.state.create(MachineConfig, "v1alpha1", { text, config: { version: "v1alpha1" } });
   const { messages } = await node.client.get({ type: "machineconfig", id: "v1alpha1" });
@@ -107,7 +107,7 @@ Deno.test("resourceService returns the configuration with its comments, byte for
 });
 
 Deno.test("resourceService lets only administrators read sensitive resources", async () => {
-  await using node = await world();
+  await using node = await setUp();
   const request = { type: "MachineConfig", id: "v1alpha1" };
   await node.state.create(MachineConfig, request.id, { text: "token: x\n", config: {} });
   const headers = { "talos-role": "os:operator" };
@@ -143,8 +143,8 @@ for (
     ],
   ] as const
 ) {
-  Deno.test(`resourceService answers ${message}`, async () => {
-    await using node = await world();
+  Deno.test(`resourceService fails with: ${message}`, async () => {
+    await using node = await setUp();
     const refused = (error: unknown) =>
       error instanceof ConnectError && error.code === code && error.rawMessage === message;
     await assert.rejects(node.client.get(request), refused);
@@ -156,7 +156,7 @@ for (
 }
 
 Deno.test("resourceService watches a missing id: first the definition and a tombstone, then changes", async () => {
-  await using node = await world();
+  await using node = await setUp();
   const over = new AbortController();
   const stream = node.client.watch({ type: "svc", id: "timed" }, { signal: over.signal });
   const messages = stream[Symbol.asyncIterator]();
@@ -176,7 +176,7 @@ Deno.test("resourceService watches a missing id: first the definition and a tomb
 });
 
 Deno.test("resourceService fails a watch whose client does not read 100,000 events, and limits the memory", async () => {
-  await using node = await world();
+  await using node = await setUp();
   await node.state.create(NOTE, "a", { text: "start" });
   const stream = node.client.watch({ type: "notes" })[Symbol.asyncIterator]();
   await stream.next();

@@ -3,10 +3,10 @@ import { mkdir, writeFile } from "node:fs/promises";
 import { createClient, createRouterTransport } from "@connectrpc/connect";
 import { StorageService } from "$proto/storage/storage_pb.ts";
 import { storageService } from "./machine_service.ts";
-import { scratch } from "./testing.ts";
+import { temporaryDirectory } from "./testing.ts";
 
 Deno.test("storageService() lists only disks, with size, model and serial number", async () => {
-  await using folder = await scratch();
+  await using folder = await temporaryDirectory();
   for (
     const [name, size, model] of [
       ["vda", "12582912", undefined],

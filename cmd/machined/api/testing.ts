@@ -31,11 +31,11 @@ export function clientOf(
   );
 }
 
-/** Creates a client that calls the handlers over a unix socket. There, handlers notice cancelled calls. */
+/** Creates a client that calls the handlers over a unix socket, so that they see cancellations. */
 export async function serve(
   handlers: Partial<ServiceImpl<typeof MachineService>>,
 ): Promise<{ client: Client<typeof MachineService>; socket: string } & AsyncDisposable> {
-  const dir = await scratch();
+  const dir = await temporaryDirectory();
   const socket = `${dir.path}/machine.sock`;
   const server = await serveUnix(socket, (router) => router.service(MachineService, handlers));
   const client = createClient(MachineService, unixTransport(socket));
@@ -64,7 +64,7 @@ export async function collect(
 }
 
 /** Creates a temporary directory that is removed after the test. */
-export async function scratch(): Promise<{ path: string } & AsyncDisposable> {
+export async function temporaryDirectory(): Promise<{ path: string } & AsyncDisposable> {
   const path = await Deno.realPath(await Deno.makeTempDir());
   return {
     path,
@@ -75,7 +75,7 @@ export async function scratch(): Promise<{ path: string } & AsyncDisposable> {
 }
 
 /** Asserts that a call fails with this code and message. */
-export function fails(call: Promise<unknown>, code: Code, message: RegExp): Promise<void> {
+export function assertRpcError(call: Promise<unknown>, code: Code, message: RegExp): Promise<void> {
   return assert.rejects(call, (error) => {
     assert.ok(error instanceof ConnectError);
     assert.equal(Code[error.code], Code[code], error.message);
@@ -84,7 +84,7 @@ export function fails(call: Promise<unknown>, code: Code, message: RegExp): Prom
   });
 }
 
-/** Returns the used heap after a garbage collection, in bytes. */
+/** Returns the used heap and external memory after a garbage collection, in bytes. */
 export function usedHeapBytes(): number {
   v8.setFlagsFromString("--expose-gc");
   const collect = vm.runInNewContext("gc") as () => void;

@@ -27,7 +27,7 @@ for (
     { path: "/var/kmsg", refused: false },
   ]
 ) {
-  Deno.test(`refusal() ${refused ? "refuses" : "lets pass"} ${path}`, () => {
+  Deno.test(`refusal() ${refused ? "refuses" : "allows"} ${path}`, () => {
     assert.equal(refusal(path, MOUNTS) !== undefined, refused);
   });
 }

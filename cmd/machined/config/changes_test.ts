@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { createSecrets, encodeConfig, type MachineConfig } from "$lib/config/mod.ts";
 import { hoursMs, issueServerLeaf, sans } from "$lib/pki/mod.ts";
 import { FakeClock } from "$lib/service/testing.ts";
-import { IGNORING_STATE, testConfig } from "../controllers_testing.ts";
+import { NOOP_SAVED_CONFIG, testConfig } from "../controllers_testing.ts";
 import { ConfigChanges, type ConfigChangesDeps } from "./changes.ts";
 import { ConfigStore, SavedConfig } from "./store.ts";
 
@@ -15,7 +15,7 @@ function nodeWith(text: string, deps: Partial<ConfigChangesDeps> = {}) {
   const changes = new ConfigChanges({
     config,
     clock: new FakeClock(),
-    savedConfig: IGNORING_STATE,
+    savedConfig: NOOP_SAVED_CONFIG,
     machineFault: () => Promise.resolve(undefined),
     prepareState: () => Promise.resolve(),
     power: { request: () => {} },
@@ -151,20 +151,20 @@ Deno.test("ConfigChanges.apply() refuses a configuration without a secret that t
   }
 });
 
-Deno.test("ConfigChanges.apply() refuses a configuration that the next boot would replace", async () => {
+Deno.test("ConfigChanges.apply() refuses persist: false when the next boot would fetch another configuration", async () => {
   const { text } = await testConfig();
-  const fleeting = bytes(text.replace("persist: true", "persist: false"));
+  const nonPersistent = bytes(text.replace("persist: true", "persist: false"));
   for (const isFound of [true, false]) {
     const hasSource = () => Promise.resolve(isFound);
     const { changes } = nodeWith(text, { hasSource });
-    const applied = changes.apply(fleeting, "onReboot");
+    const applied = changes.apply(nonPersistent, "onReboot");
     if (isFound) await assert.rejects(applied, /set persist: true, or change the configuration/);
     else await applied;
     await changes.apply(bytes(text), "onReboot");
   }
 });
 
-Deno.test("ConfigChanges says that changes of etcd need a reboot, and reboots to try them", async () => {
+Deno.test("ConfigChanges warns that changes of cluster.etcd need a reboot, and reboots in try()", async () => {
   const { text, config: { cluster, ...rest } } = await testConfig();
   const etcd = { ...cluster.etcd!, extraArgs: { "election-timeout": "5000" } };
   const next = bytes(encodeConfig({ ...rest, cluster: { ...cluster, etcd } }));

@@ -16,7 +16,7 @@ import { loadConfig, saveConfig, SavedConfigError } from "./load.ts";
 const HOST = { hostname: "node-a", addresses: ["10.0.2.15"] };
 
 /** A machine whose configuration sources return this text and record their use. */
-function world(
+function testMachine(
   cmdline: string,
   text: string | Uint8Array,
   { host = HOST, savedConfig = new SavedConfig(), slots }: {
@@ -59,7 +59,7 @@ for (
 ) {
   Deno.test(`loadConfig() loads the configuration from talos.config=${source}`, async () => {
     const { text } = await testConfig();
-    const machine = world(`talos.config=${source}`, text);
+    const machine = testMachine(`talos.config=${source}`, text);
     await machine.task.run(new AbortController().signal);
     assert.deepEqual(machine.asked, [asked]);
     assert.equal(machine.config.running.value?.text, text);
@@ -75,21 +75,21 @@ Deno.test("loadConfig() fetches the configuration from the URL in META", async (
   for (
     const [cmdline, asked] of [["quiet", "http://h/c.yaml"], ["talos.config=metal-iso", "volume"]]
   ) {
-    const machine = world(cmdline!, text, { slots });
+    const machine = testMachine(cmdline!, text, { slots });
     await machine.task.run(new AbortController().signal);
     assert.deepEqual(machine.asked, [asked]);
   }
 });
 
-Deno.test("loadConfig() never starts a machine whose role is invalid as a worker", async () => {
+Deno.test("loadConfig() refuses an invalid machine.type, and ignores the case of a valid one", async () => {
   const { text } = await testConfig();
   const typed = (type: string) => text.replace(/^( +type:).*/m, `$1 ${type}`);
-  const mistyped = world("talos.config=http://h/c.yaml", typed("master"));
+  const mistyped = testMachine("talos.config=http://h/c.yaml", typed("master"));
   await assert.rejects(
     async () => await mistyped.task.run(new AbortController().signal),
     /Cannot use the configuration from "http:\/\/h\/c\.yaml": machine\.type: "master": expected/,
   );
-  const machine = world("talos.config=http://h/c.yaml", typed("ControlPlane"));
+  const machine = testMachine("talos.config=http://h/c.yaml", typed("ControlPlane"));
   await machine.task.run(new AbortController().signal);
   assert.equal(machine.config.running.value?.config.machine.type, "controlplane");
 });
@@ -97,15 +97,15 @@ Deno.test("loadConfig() never starts a machine whose role is invalid as a worker
 Deno.test("loadConfig() reads a configuration in UTF-16", async () => {
   const { text } = await testConfig();
   const units = Uint16Array.from(`\uFEFF${text}`, (letter) => letter.charCodeAt(0));
-  const machine = world("talos.config=http://h/c.yaml", new Uint8Array(units.buffer));
+  const machine = testMachine("talos.config=http://h/c.yaml", new Uint8Array(units.buffer));
   await machine.task.run(new AbortController().signal);
   assert.equal(machine.config.running.value?.text, text);
 });
 
 for (const [cmdline, kind] of [["", "controlplane"], ["talos.config=none", "join"]] as const) {
-  Deno.test(`loadConfig() of "${cmdline}" waits in maintenance mode for a ${kind}`, async () => {
+  Deno.test(`loadConfig() with the command line "${cmdline}" waits in maintenance mode for a ${kind} configuration`, async () => {
     const { text } = await testConfig(kind);
-    const machine = world(cmdline, "");
+    const machine = testMachine(cmdline, "");
     const done = Promise.resolve(machine.task.run(new AbortController().signal));
     for (let tries = 0; tries < 1_000 && !machine.log.at(-1)?.includes("--interactive"); tries++) {
       await new Promise((resolve) => setTimeout(resolve, 5));
@@ -116,15 +116,15 @@ for (const [cmdline, kind] of [["", "controlplane"], ["talos.config=none", "join
     assert.ok(machine.log.some((line) => line.includes("--nodes 10.0.2.15")));
     machine.config.accept(text, () => {});
     await done;
-    const face = machine.identity.current.value;
-    if (kind === "join") assert.deepEqual(face, { mode: "closed" });
-    else assert.equal(face?.mode, "node");
+    const current = machine.identity.current.value;
+    if (kind === "join") assert.deepEqual(current, { mode: "closed" });
+    else assert.equal(current?.mode, "node");
     assert.deepEqual(machine.asked, []);
   });
 }
 
 Deno.test("loadConfig() enters maintenance mode even without a host name or an address", async () => {
-  const machine = world("", "", { host: { hostname: "(none)", addresses: [] } });
+  const machine = testMachine("", "", { host: { hostname: "(none)", addresses: [] } });
   const abort = new AbortController();
   const done = Promise.resolve(machine.task.run(abort.signal));
   for (let tries = 0; tries < 1_000 && !machine.log.at(-1)?.includes("waits"); tries++) {
@@ -136,7 +136,7 @@ Deno.test("loadConfig() enters maintenance mode even without a host name or an a
 });
 
 Deno.test("loadConfig() stops waiting in maintenance mode when its signal is aborted", async () => {
-  const machine = world("", "");
+  const machine = testMachine("", "");
   const abort = new AbortController();
   const done = Promise.resolve(machine.task.run(abort.signal));
   abort.abort(new Error("shutting down"));
@@ -158,10 +158,10 @@ async function volume(text?: string): Promise<{ savedConfig: SavedConfig } & Asy
 const NEVER = new AbortController().signal;
 
 for (const cmdline of ["", "talos.config=none", "talos.config=http://h/c.yaml"]) {
-  Deno.test(`loadConfig() of "${cmdline}" uses the saved configuration and no other source`, async () => {
+  Deno.test(`loadConfig() with the command line "${cmdline}" uses the saved configuration and no other source`, async () => {
     const { text } = await testConfig();
     await using state = await volume(`# saved\n${text}`);
-    const machine = world(cmdline, text, state);
+    const machine = testMachine(cmdline, text, state);
     await machine.task.run(NEVER);
     assert.equal(machine.config.running.value?.text, `# saved\n${text}`);
     assert.deepEqual(machine.asked, []);
@@ -171,27 +171,27 @@ for (const cmdline of ["", "talos.config=none", "talos.config=http://h/c.yaml"])
 
 Deno.test("loadConfig() fetches the configuration again if the saved one has persist: false", async () => {
   const { text } = await testConfig();
-  const fleeting = text.replace("persist: true", "persist: false");
-  assert.notEqual(fleeting, text);
-  await using state = await volume(fleeting);
-  const fetching = world("talos.config=http://h/c.yaml", text, state);
+  const nonPersistent = text.replace("persist: true", "persist: false");
+  assert.notEqual(nonPersistent, text);
+  await using state = await volume(nonPersistent);
+  const fetching = testMachine("talos.config=http://h/c.yaml", text, state);
   await fetching.task.run(NEVER);
   assert.equal(fetching.config.running.value?.text, text);
   // Without another source, the saved configuration is used anyway.
-  const alone = world("", "", state);
+  const alone = testMachine("", "", state);
   await alone.task.run(NEVER);
-  assert.equal(alone.config.running.value?.text, fleeting);
+  assert.equal(alone.config.running.value?.text, nonPersistent);
 });
 
 Deno.test("loadConfig() uses a saved configuration with persist: false if the other source has no valid one", async () => {
   const { text } = await testConfig();
-  const fleeting = text.replace("persist: true", "persist: false");
-  await using state = await volume(fleeting);
+  const nonPersistent = text.replace("persist: true", "persist: false");
+  await using state = await volume(nonPersistent);
   for (const other of ["", text.replace("type: controlplane", "type: master")]) {
-    const machine = world("talos.config=http://h/c.yaml", other, state);
+    const machine = testMachine("talos.config=http://h/c.yaml", other, state);
     await machine.task.run(NEVER);
     assert.deepEqual(machine.asked, ["http://h/c.yaml"]);
-    assert.equal(machine.config.running.value?.text, fleeting);
+    assert.equal(machine.config.running.value?.text, nonPersistent);
     assert.match(
       machine.log.at(-1)!,
       /^Cannot use the configuration.*; using the configuration in /,
@@ -200,17 +200,17 @@ Deno.test("loadConfig() uses a saved configuration with persist: false if the ot
 });
 
 const DAMAGES: readonly [name: string, damage: (text: string) => string, reason: RegExp][] = [
-  ["cut off", (text) => text.slice(0, 700), /cluster instructions are required/],
-  ["of nothing", () => "", /config not found/],
+  ["that is truncated", (text) => text.slice(0, 700), /cluster instructions are required/],
+  ["that is empty", () => "", /config not found/],
   ["of another version", (text) => text.replace("v1alpha1", "v2"), /version/],
-  ["too large", () => "#".repeat((4 << 20) + 1), /4194305 bytes are more than the limit/],
-  ["not text", () => "\0\0\0", /config/],
+  ["that is too large", () => "#".repeat((4 << 20) + 1), /4194305 bytes are more than the limit/],
+  ["that is not text", () => "\0\0\0", /config/],
 ];
 for (const [name, damage, reason] of DAMAGES) {
   Deno.test(`loadConfig() refuses a saved configuration ${name}, with its path and the remedy`, async () => {
     const { text } = await testConfig();
     await using state = await volume(damage(text));
-    const machine = world("", text, state);
+    const machine = testMachine("", text, state);
     await assert.rejects(Promise.resolve(machine.task.run(NEVER)), (error: Error) => {
       assert.ok(error instanceof SavedConfigError);
       assert.match(
@@ -229,7 +229,7 @@ for (const [name, damage, reason] of DAMAGES) {
 Deno.test("saveConfig() saves the fetched configuration once", async () => {
   const { text } = await testConfig();
   await using state = await volume();
-  const machine = world("talos.config=http://h/c.yaml", text, state);
+  const machine = testMachine("talos.config=http://h/c.yaml", text, state);
   await machine.task.run(NEVER);
   const save = () =>
     saveConfig({ ...machine, ...state, log: (line) => machine.log.push(line) }).run(NEVER);
@@ -242,17 +242,17 @@ Deno.test("saveConfig() saves the fetched configuration once", async () => {
 Deno.test("saveConfig() keeps a configuration that a client saved for the next boot", async () => {
   const { text } = await testConfig();
   await using state = await volume(text);
-  const machine = world("", text, state);
+  const machine = testMachine("", text, state);
   await machine.task.run(NEVER);
   await state.savedConfig.save(`# next\n${text}`);
   await saveConfig({ ...machine, ...state, log: (line) => machine.log.push(line) }).run(NEVER);
   assert.equal(new TextDecoder().decode(await state.savedConfig.read()), `# next\n${text}`);
 });
 
-Deno.test("saveConfig() saves the configuration that returns after a trial, not the one on trial", async () => {
+Deno.test("saveConfig() saves the rollback configuration, not the one on trial", async () => {
   const { text } = await testConfig();
   await using state = await volume();
-  const machine = world("talos.config=http://h/c.yaml", `# on trial\n${text}`, state);
+  const machine = testMachine("talos.config=http://h/c.yaml", `# on trial\n${text}`, state);
   await machine.task.run(NEVER);
   machine.config.pending.set({ rollback: text });
   await saveConfig({ ...machine, ...state, log: (line) => machine.log.push(line) }).run(NEVER);
@@ -263,15 +263,15 @@ Deno.test("saveConfig() logs an error and continues", async () => {
   const { text } = await testConfig();
   const state = await volume();
   await state[Symbol.asyncDispose]();
-  const machine = world("talos.config=http://h/c.yaml", text, state);
+  const machine = testMachine("talos.config=http://h/c.yaml", text, state);
   await machine.task.run(NEVER);
   await saveConfig({ ...machine, ...state, log: (line) => machine.log.push(line) }).run(NEVER);
   assert.match(machine.log.at(-1)!, /^Cannot save the configuration in /);
 });
 
-/** Boots a machine with this STATE volume, and returns its calls for changes and its requests to reboot. */
+/** Boots a machine with this STATE volume, and returns its ConfigChanges and its reboot requests. */
 async function boot(savedConfig: SavedConfig) {
-  const machine = world("", "", { savedConfig });
+  const machine = testMachine("", "", { savedConfig });
   const clock = new FakeClock();
   const reboots: string[] = [];
   const api = Promise.withResolvers<void>();
@@ -313,7 +313,7 @@ Deno.test("a configuration that needs a reboot is kept if it is confirmed after 
   assert.equal(tried.hostname, "x");
   assert.equal(tried.config.pending.value?.rollback, state.text);
   assert.equal(tried.config.rebootsUnlessConfirmed, true);
-  // A slow boot does not count.
+  // The trial timer starts only when the API is up.
   await tried.clock.advance(10 * TRIAL_MS);
   tried.apiIsUp();
   await tried.clock.advance(TRIAL_MS - 1);
@@ -362,7 +362,7 @@ Deno.test("loadConfig() uses the saved configuration if it cannot read the trial
   }
 });
 
-Deno.test("ConfigChanges tries no change with a reboot that a rollback would not undo", async () => {
+Deno.test("ConfigChanges.try() refuses a new machine.type, and a reboot while a configuration is staged", async () => {
   const { text } = await testConfig();
   await using state = await volume(text);
   const { changes, reboots } = await boot(state.savedConfig);

@@ -22,7 +22,7 @@ function proxied(machine = "") {
   return config;
 }
 
-Deno.test("programEnvironment() excepts loopback and the addresses of the cluster from the proxy", () => {
+Deno.test("programEnvironment() excludes loopback and the addresses of the cluster from the proxy", () => {
   const env = programEnvironment(proxied(`  network:
     interfaces:
       - { interface: eth0, cidr: 10.9.0.5/24, vlans: [{ vlanId: 7, cidr: 10.7.0.5/24 }] }
@@ -64,7 +64,7 @@ Deno.test("programEnvironment() joins both spellings of no_proxy, also with spac
   assert.match(exceptions, /^a\.example,b\.example,fd00::5,\*\.c,localhost,/);
 });
 
-Deno.test("programEnvironment() sets the proxy for all protocols in the variables of Go programs", () => {
+Deno.test("programEnvironment() copies ALL_PROXY to https_proxy, and keeps an explicit http_proxy", () => {
   const config = proxied();
   const env = { ALL_PROXY: "socks5://10.8.0.3:1080", http_proxy: PROXY };
   const used = programEnvironment({ ...config, machine: { ...config.machine, env } });
@@ -80,7 +80,7 @@ Deno.test("programEnvironment() returns machine.env unchanged without a proxy", 
   assert.deepEqual(programEnvironment(undefined), {});
 });
 
-Deno.test("clusterEnvironment() has the variables without the proxy", () => {
+Deno.test("clusterEnvironment() returns machine.env without the proxy variables", () => {
   const config = proxied();
   const env = { ...config.machine.env, HTTPS_PROXY: PROXY, A: "b" };
   assert.deepEqual(clusterEnvironment({ ...config, machine: { ...config.machine, env } }), {
@@ -106,7 +106,7 @@ Deno.test("setUserEnvironment() lets machined reach its own machine without the 
   }
 });
 
-Deno.test("outsideClient() sends requests with a login through the proxy", async () => {
+Deno.test("outsideClient() sends requests through the proxy, with the proxy credentials", async () => {
   const seen: string[] = [];
   await using proxy = Deno.serve({ hostname: "127.0.0.1", port: 0, onListen() {} }, (request) => {
     seen.push(`${request.url} ${request.headers.get("proxy-authorization")}`);
@@ -142,10 +142,10 @@ Deno.test("outsideClient() trusts the CAs in the machine's file, and ignores bro
     using client = await outsideClient(url, {}, bundle);
     assert.equal(await (await fetch(url, { client })).text(), "trusted");
     await Deno.writeTextFile(bundle, broken);
-    using stranger = await outsideClient(url, {}, bundle);
+    using untrusting = await outsideClient(url, {}, bundle);
     const signal = AbortSignal.timeout(30_000);
     await assert.rejects(
-      fetchText(url, { headers: {}, signal, client: stranger }),
+      fetchText(url, { headers: {}, signal, client: untrusting }),
       /^Error: Cannot fetch manifest .*invalid peer certificate/,
     );
   } finally {

@@ -9,7 +9,7 @@ const STEPS = ["immediate", "onReboot", "try", "confirm", "expire", "boot"] as c
 type Step = typeof STEPS[number] | "reboot";
 
 /** Patches the configuration like talosctl: adds `key` to the text that the change will replace. */
-function take(now: ConfigTexts, kind: Step, key: string): ConfigTexts | Refusal {
+function applyStep(now: ConfigTexts, kind: Step, key: string): ConfigTexts | Refusal {
   if (kind === "boot") return { running: textOfNextBoot(now) };
   if (kind === "confirm" || kind === "expire") return combine(now, { kind });
   const isLater = kind === "onReboot" || kind === "reboot";
@@ -57,7 +57,7 @@ for (const { steps, running, nextBoot, refused = "" } of CASES) {
     let refusals = "";
     for (const [i, kind] of steps.split(" ").entries()) {
       const key = "abcd"[i] ?? "";
-      const after = take(now, kind as Step, key);
+      const after = applyStep(now, kind as Step, key);
       if ("refusal" in after) refusals += key;
       else now = after;
     }
@@ -102,7 +102,7 @@ Deno.test("combine() keeps accepted changes and drops unconfirmed ones, for any 
     for (const kind of STEPS) {
       const steps = [...done, kind];
       const key = "abcd"[done.length] ?? "";
-      const after = take(now, kind, key);
+      const after = applyStep(now, kind, key);
       if ("refusal" in after) {
         const isDuringTrial = before.trial !== "";
         assert.equal(isDuringTrial, kind !== "confirm", `${steps.join(" ")}: ${after.refusal}`);

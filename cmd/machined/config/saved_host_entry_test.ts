@@ -4,7 +4,7 @@ import { Latest } from "$lib/service/mod.ts";
 import { eventually } from "$lib/service/testing.ts";
 import { SavedHostEntry } from "./saved_host_entry.ts";
 
-Deno.test("SavedHostEntry has the last entry from before the start, once STATE is mounted", async () => {
+Deno.test("SavedHostEntry saves each new entry, and returns the last one as `previous` after a restart", async () => {
   const directory = await Deno.makeTempDir();
   await Deno.writeTextFile(`${directory}/host-entry`, "");
   const content = () => Deno.readTextFileSync(`${directory}/host-entry`);

@@ -105,7 +105,7 @@ for (
   ] as [string, (directory: string) => Promise<void>][]
 ) {
   rootTest(
-    `SavedConfig keeps the old configuration on a volume without ${what}, and can save again afterwards`,
+    `SavedConfig keeps the old configuration on a volume without free ${what}, and can save again afterwards`,
     () =>
       withVolume(async (_, directory) => {
         const file = join(directory, "volume");

@@ -52,13 +52,13 @@ Deno.test("SavedTime saves the time while the clock is right, and never an earli
   assert.equal(await first.update(), true);
   assert.equal(earliest(first), machine.now);
   assert.equal(await Deno.readTextFile(`${machine.directory}/time`), `${machine.now}\n`);
-  // The next boot believes a time server that is three days behind, until STATE is mounted.
+  // The next boot uses a time server that is three days behind, until STATE is mounted.
   const saved = machine.now;
   machine.nowMs -= 3 * 24 * 60 * MINUTE_MS;
   const second = machine.boot();
   assert.equal(await second.update(), false);
   assert.equal(earliest(second), saved);
-  // The argument for a reset has a lasting effect, however early the machine reboots.
+  // A reset removes the saved time at once, so it also applies after an immediate reboot.
   assert.equal(await machine.boot(true).update(), true);
   assert.equal(earliest(machine.boot()), "2026-04-01T00:00:00.000Z");
   const third = machine.boot();

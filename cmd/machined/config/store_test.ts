@@ -66,7 +66,7 @@ Deno.test("ConfigStore.read() does not change the running configuration", async 
   assert.equal(store.running.value, undefined);
 });
 
-Deno.test("ConfigStore.ignore() names the place in the text when earlier items were left out", async () => {
+Deno.test("ConfigStore.ignore() reports the original list index when earlier items were dropped", async () => {
   const { text } = await testConfig();
   const store = new ConfigStore();
   const files = `    files:
@@ -88,7 +88,7 @@ Deno.test("ConfigStore.ignore() names the place in the text when earlier items w
   ]);
 });
 
-Deno.test("invalidValue() finds an encryption that is configured under an unknown key", async () => {
+Deno.test("invalidValue() reports disk encryption settings that are misspelled or malformed", async () => {
   const { text } = await testConfig();
   const store = new ConfigStore();
   for (

@@ -80,7 +80,7 @@ Deno.test("writeUserFile() replaces a file of an earlier boot", async () => {
 });
 
 rootTest(
-  "writeUserFile() keeps an unchanged file on a full /var, and reports a new one",
+  "writeUserFile() accepts an unchanged file on a full /var, and fails for a changed one",
   async () => {
     await using root = await Root.make();
     const target = join(root.path, "var");
@@ -202,13 +202,13 @@ for (
   });
 }
 
-Deno.test("bytesOf() does not change binary content", () => {
+Deno.test("bytesOf() appends to binary content without changing it", () => {
   const file = { op: "append", path: "/var/a", content: "b" };
   assert.deepEqual([...bytesOf(file, new Uint8Array([0xff, 0x0a]))], [0xff, 0x0a, 0x62]);
   assert.deepEqual([...bytesOf(file, new Uint8Array())], [0x62]);
 });
 
-Deno.test("bytesOf() puts the lines of trusted certificates at the start of lines", () => {
+Deno.test("bytesOf() normalizes indented, folded and CRLF certificates in the CA bundle", () => {
   const path = "/etc/ssl/certs/ca-certificates.crt";
   const write = (content: string) =>
     new TextDecoder().decode(bytesOf({ op: "append", path, content }, new Uint8Array()));
@@ -221,7 +221,7 @@ Deno.test("bytesOf() puts the lines of trusted certificates at the start of line
   assert.equal(write(`${folded}${folded}`), good.slice(6).repeat(2));
 });
 
-Deno.test("bytesOf() names the version of other settings for containerd 1", () => {
+Deno.test("bytesOf() adds version = 2 to containerd 1 plugin settings without a version", () => {
   const path = "/var/cri/conf.d/a.toml";
   const text = (content: string, op = "create") =>
     new TextDecoder().decode(bytesOf({ op, path, content }, undefined));

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { MAX_CONFIG_BYTES } from "$lib/config/mod.ts";
 import { systemClock } from "$lib/clock/mod.ts";
-import { IGNORING_STATE, testConfig } from "../controllers_testing.ts";
+import { NOOP_SAVED_CONFIG, testConfig } from "../controllers_testing.ts";
 import { ConfigChanges } from "./changes.ts";
 import { combineInWorker, readInWorker } from "./worker.ts";
 import { ConfigFault, ConfigStore } from "./store.ts";
@@ -62,7 +62,7 @@ Deno.test("ConfigChanges adds an immediate change to a large configuration for t
   let merges = 0;
   const changes = new ConfigChanges({
     config,
-    savedConfig: IGNORING_STATE,
+    savedConfig: NOOP_SAVED_CONFIG,
     machineFault: () => Promise.resolve(undefined),
     prepareState: () => Promise.resolve(),
     combineInWorker(request) {

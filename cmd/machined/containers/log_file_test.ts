@@ -44,16 +44,16 @@ Deno.test("readLogFile() finds lines that are several chunks before the end", as
 
 Deno.test("readLogFile() continues with the new file after a rotation", async () => {
   await using log = await temporaryLog("one\n");
-  const leaving = new AbortController();
+  const disconnect = new AbortController();
   const seen: string[] = [];
-  for await (const bytes of readLogFile(log.path, { lines: -1, follow: true }, leaving.signal)) {
+  for await (const bytes of readLogFile(log.path, { lines: -1, follow: true }, disconnect.signal)) {
     seen.push(new TextDecoder().decode(bytes));
     if (seen.join("") === "one\n") {
       await Deno.writeTextFile(log.path, "two\n", { append: true });
       await Deno.rename(log.path, `${log.path}.old`);
       await Deno.writeTextFile(log.path, "three\n");
     }
-    if (seen.join("").endsWith("three\n")) leaving.abort();
+    if (seen.join("").endsWith("three\n")) disconnect.abort();
   }
   assert.equal(seen.join(""), "one\ntwo\nthree\n");
 });
@@ -72,19 +72,19 @@ Deno.test("readLogFile() follows no symbolic links to other files", async () => 
 Deno.test("readLogFile() ignores a symbolic link that replaces a followed log", async () => {
   await using secret = await temporaryLog("key\n");
   await using log = await temporaryLog("one\n");
-  const leaving = new AbortController();
+  const disconnect = new AbortController();
   const seen: string[] = [];
   let sleeps = 0;
   const clock = {
     ...systemClock,
     async sleep() {
-      if (++sleeps > 2) return leaving.abort();
+      if (++sleeps > 2) return disconnect.abort();
       await Deno.remove(log.path);
       await Deno.symlink(secret.path, log.path);
     },
   };
   const range = { lines: -1, follow: true };
-  for await (const bytes of readLogFile(log.path, range, leaving.signal, clock)) {
+  for await (const bytes of readLogFile(log.path, range, disconnect.signal, clock)) {
     seen.push(new TextDecoder().decode(bytes));
   }
   assert.equal(seen.join(""), "one\n");

@@ -10,41 +10,41 @@ import {
 import { LogStore, ServiceManager } from "$lib/service/mod.ts";
 import { containersOf } from "./inventory.ts";
 import { outputPipes, writeRegistryHosts } from "./containers.ts";
-import { ContainerdRig, programImage, rigFault, serveImage } from "./testing.ts";
+import { containerdSkipReason, programImage, serveImage, TestContainerd } from "./testing.ts";
 
-const fault = rigFault();
+const fault = containerdSkipReason();
 
 /** Defines a test with a real containerd. It is skipped, with the reason, if this host cannot run one. */
-function native(name: string, fn: (world: World) => Promise<void>): void {
+function testWithContainerd(name: string, fn: (fixture: Fixture) => Promise<void>): void {
   Deno.test({
     name: fault === undefined ? name : `${name} (${fault})`,
     ignore: fault !== undefined,
     async fn() {
-      await using world = await World.create();
-      await fn(world);
+      await using fixture = await Fixture.create();
+      await fn(fixture);
     },
   });
 }
 
 /** A service in a container of a real containerd. */
-class World implements AsyncDisposable {
+class Fixture implements AsyncDisposable {
   readonly manager = new ServiceManager({ backoffMs: 50 });
   readonly logs = new LogStore();
   readonly poller = new FdPoller();
   readonly containerd: Containerd;
 
   private constructor(
-    readonly rig: ContainerdRig,
+    readonly rig: TestContainerd,
     readonly registry: ReturnType<typeof serveImage>,
   ) {
     this.containerd = new Containerd(rig.socket, "system");
   }
 
-  static async create(): Promise<World> {
-    const rig = await ContainerdRig.start();
+  static async create(): Promise<Fixture> {
+    const rig = await TestContainerd.start();
     const registry = serveImage(await programImage(rig.directory));
     await rig.mirror("registry.test", registry.port);
-    return new World(rig, registry);
+    return new Fixture(rig, registry);
   }
 
   load(
@@ -100,128 +100,140 @@ class World implements AsyncDisposable {
   }
 }
 
-native(
-  "containerRunner() pulls, runs, logs and stops by SIGTERM, and leaves nothing",
-  async (world) => {
-    world.load("wait", { env: { GREETING: "spec" }, user: { uid: 50, gid: 50 } });
-    await world.until(() => world.lines.includes("up"));
-    assert.match(world.lines[0]!, /^Image registry\.test\/program:v1 is sha256:[0-9a-f]{64}$/);
-    assert.equal(world.lines[1], "mode wait uid 50 greeting spec");
+testWithContainerd(
+  "containerRunner() pulls an image, logs the output, stops with SIGTERM and removes the container",
+  async (fixture) => {
+    fixture.load("wait", { env: { GREETING: "spec" }, user: { uid: 50, gid: 50 } });
+    await fixture.until(() => fixture.lines.includes("up"));
+    assert.match(fixture.lines[0]!, /^Image registry\.test\/program:v1 is sha256:[0-9a-f]{64}$/);
+    assert.equal(fixture.lines[1], "mode wait uid 50 greeting spec");
     const running = /^Running: Container job started with PID \d+$/;
-    await world.until(() => running.test(world.messages.at(-1) ?? ""));
-    await world.manager.stop();
-    assert.equal(world.lines.at(-1), "bye");
-    assert.match(world.messages.at(-2)!, /^Stopping: Sending SIGTERM to container job/);
-    assert.equal(world.messages.at(-1), "Finished: Service finished successfully");
-    assert.deepEqual(await world.tasks(), []);
-    assert.deepEqual((await world.containerd.containers.list({})).containers, []);
+    await fixture.until(() => running.test(fixture.messages.at(-1) ?? ""));
+    await fixture.manager.stop();
+    assert.equal(fixture.lines.at(-1), "bye");
+    assert.match(fixture.messages.at(-2)!, /^Stopping: Sending SIGTERM to container job/);
+    assert.equal(fixture.messages.at(-1), "Finished: Service finished successfully");
+    assert.deepEqual(await fixture.tasks(), []);
+    assert.deepEqual((await fixture.containerd.containers.list({})).containers, []);
   },
 );
 
-native(
-  "containerRunner() starts a container again that ended, and says how it ended",
-  async (world) => {
-    world.load("fail");
+testWithContainerd(
+  "containerRunner() restarts a container that exited, and reports the exit code",
+  async (fixture) => {
+    fixture.load("fail");
     // The program writes to both outputs at about the same time.
     const ended =
       /^Waiting: Error running the service: container job exited with code 7: (no such luck|mode fail .*), restarting/;
-    await world.until(() => world.messages.filter((message) => ended.test(message)).length >= 2);
-    const output = world.lines.filter((line) => !line.startsWith("Image "));
+    await fixture.until(() =>
+      fixture.messages.filter((message) => ended.test(message)).length >= 2
+    );
+    const output = fixture.lines.filter((line) => !line.startsWith("Image "));
     const once = ["mode fail uid 0 greeting image", "no such luck"];
     assert.deepEqual(output.slice(0, 4).toSorted(), [...once, ...once].toSorted());
   },
 );
 
-native("containerRunner() kills a container that ignores SIGTERM", async (world) => {
-  world.load("deaf");
-  await world.until(() => world.lines.includes("up"));
-  await world.manager.stop();
-  assert.match(world.messages.at(-2)!, /^Stopping: Sending SIGKILL/);
-  assert.deepEqual(await world.tasks(), []);
+testWithContainerd("containerRunner() kills a container that ignores SIGTERM", async (fixture) => {
+  fixture.load("deaf");
+  await fixture.until(() => fixture.lines.includes("up"));
+  await fixture.manager.stop();
+  assert.match(fixture.messages.at(-2)!, /^Stopping: Sending SIGKILL/);
+  assert.deepEqual(await fixture.tasks(), []);
 });
 
-native("containerRunner() names image and registry of a pull that fails", async (world) => {
-  world.load("wait", {}, "registry.test/program:v2");
-  await world.until(() => world.messages.some((message) => /restarting in/.test(message)));
-  const message = world.messages.find((text) => /restarting in/.test(text))!;
-  assert.match(
-    message,
-    /Cannot pull image "registry\.test\/program:v2" of registry "registry\.test": .*not found; check its name/,
-  );
-});
+testWithContainerd(
+  "containerRunner() names the image and the registry when a pull fails",
+  async (fixture) => {
+    fixture.load("wait", {}, "registry.test/program:v2");
+    await fixture.until(() => fixture.messages.some((message) => /restarting in/.test(message)));
+    const message = fixture.messages.find((text) => /restarting in/.test(text))!;
+    assert.match(
+      message,
+      /Cannot pull image "registry\.test\/program:v2" of registry "registry\.test": .*not found; check its name/,
+    );
+  },
+);
 
-native(
+testWithContainerd(
   "containerRunner() keeps the container while containerd is down, and logs each reason once",
-  async (world) => {
-    world.load("wait");
+  async (fixture) => {
+    fixture.load("wait");
     // The program can write its first line before containerd reports that it has started.
-    await world.until(() => world.messages.at(-1)?.startsWith("Running: ") ?? false);
-    await world.until(() => world.lines.includes("up"));
-    const before = await world.tasks();
-    await world.rig.kill();
-    const waiting = () => world.lines.filter((line) => line.startsWith("Waiting for containerd: "));
-    await world.until(() => waiting().length > 0);
+    await fixture.until(() => fixture.messages.at(-1)?.startsWith("Running: ") ?? false);
+    await fixture.until(() => fixture.lines.includes("up"));
+    const before = await fixture.tasks();
+    await fixture.rig.kill();
+    const waiting = () =>
+      fixture.lines.filter((line) => line.startsWith("Waiting for containerd: "));
+    await fixture.until(() => waiting().length > 0);
     // Time for three more attempts, of which two fail for the same reason.
     await new Promise((resolve) => setTimeout(resolve, 3_500));
     const logged = waiting();
     // Without containerd, a failed assertion would leave the container running on this host.
-    await world.rig.launch();
+    await fixture.rig.launch();
     assert.deepEqual(logged, [...new Set(logged)]);
-    assert.deepEqual(await world.tasks(), before);
-    await world.manager.stop();
-    assert.equal(world.lines.at(-1), "bye");
-    assert.deepEqual(await world.tasks(), []);
+    assert.deepEqual(await fixture.tasks(), before);
+    await fixture.manager.stop();
+    assert.equal(fixture.lines.at(-1), "bye");
+    assert.deepEqual(await fixture.tasks(), []);
   },
 );
 
-native(
+testWithContainerd(
   "containerRunner() restarts a container that was killed, and reports the signal",
-  async (world) => {
-    world.load("wait");
-    await world.until(() => world.lines.includes("up"));
-    const [pid] = await world.tasks();
+  async (fixture) => {
+    fixture.load("wait");
+    await fixture.until(() => fixture.lines.includes("up"));
+    const [pid] = await fixture.tasks();
     Deno.kill(pid!, "SIGKILL");
-    await world.until(() => world.lines.filter((line) => line === "up").length === 2);
-    const [next] = await world.tasks();
+    await fixture.until(() => fixture.lines.filter((line) => line === "up").length === 2);
+    const [next] = await fixture.tasks();
     assert.notEqual(next, pid);
     assert.match(
-      world.messages.join("\n"),
+      fixture.messages.join("\n"),
       /container job was terminated by SIGKILL; "talosctl dmesg" shows whether memory ran out/,
     );
   },
 );
 
-native("containersOf() lists a running container and one whose process has gone", async (world) => {
-  world.load("wait");
-  await world.until(() => world.lines.includes("up"));
-  const [job] = await containersOf(world.containerd);
-  assert.deepEqual([await world.tasks(), job?.id, job?.status], [[job?.pid], "job", "RUNNING"]);
-  assert.equal(job?.image, "registry.test/program:v1");
-  await job.terminate();
-  await world.until(() => world.lines.includes("bye"));
-});
+testWithContainerd(
+  "containersOf() lists a running container, and its terminate() stops it",
+  async (fixture) => {
+    fixture.load("wait");
+    await fixture.until(() => fixture.lines.includes("up"));
+    const [job] = await containersOf(fixture.containerd);
+    assert.deepEqual([await fixture.tasks(), job?.id, job?.status], [[job?.pid], "job", "RUNNING"]);
+    assert.equal(job?.image, "registry.test/program:v1");
+    await job.terminate();
+    await fixture.until(() => fixture.lines.includes("bye"));
+  },
+);
 
-native("pullImage() logs in with what machine.registries says", async (world) => {
-  const secret = 'p"w of mine';
-  const registry = serveImage(
-    await programImage(world.rig.directory),
-    `Basic ${btoa(`me:${secret}`)}`,
-  );
-  const endpoint = `http://127.0.0.1:${registry.port}`;
-  const settings = (password: string): Registries => ({
-    mirrors: { "private.test": { endpoints: [endpoint] } },
-    config: { [`127.0.0.1:${registry.port}`]: { auth: { username: "me", password } } },
-  });
-  const source = { hostsDirectory: world.rig.hosts, architecture: "amd64" } as const;
-  const pull = async (password: string) => {
-    await writeRegistryHosts(world.rig.hosts, settings(password), () => {});
-    const signal = AbortSignal.timeout(60_000);
-    await pullImage(world.containerd, "private.test/program:v1", source, signal);
-  };
-  try {
-    await assert.rejects(pull("wrong"), /of registry "private\.test": .*(401|authorization)/i);
-    await pull(secret);
-  } finally {
-    await registry.close();
-  }
-});
+testWithContainerd(
+  "pullImage() authenticates with the credentials in machine.registries",
+  async (fixture) => {
+    const secret = 'p"w of mine';
+    const registry = serveImage(
+      await programImage(fixture.rig.directory),
+      `Basic ${btoa(`me:${secret}`)}`,
+    );
+    const endpoint = `http://127.0.0.1:${registry.port}`;
+    const settings = (password: string): Registries => ({
+      mirrors: { "private.test": { endpoints: [endpoint] } },
+      config: { [`127.0.0.1:${registry.port}`]: { auth: { username: "me", password } } },
+    });
+    const source = { hostsDirectory: fixture.rig.hosts, architecture: "amd64" } as const;
+    const pull = async (password: string) => {
+      await writeRegistryHosts(fixture.rig.hosts, settings(password), () => {});
+      const signal = AbortSignal.timeout(60_000);
+      await pullImage(fixture.containerd, "private.test/program:v1", source, signal);
+    };
+    try {
+      await assert.rejects(pull("wrong"), /of registry "private\.test": .*(401|authorization)/i);
+      await pull(secret);
+    } finally {
+      await registry.close();
+    }
+  },
+);

@@ -17,7 +17,7 @@ function withPreStop<T extends { annotations: object }>(container: T, hook: obje
   };
 }
 
-function world(fail?: string, hook: object = { exec: { command: ["/bin/drain"] } }) {
+function setUp(fail?: string, hook: object = { exec: { command: ["/bin/drain"] } }) {
   const calls: string[] = [];
   const pod = (id: string, state = PodSandboxState.SANDBOX_READY) => ({
     id,
@@ -74,7 +74,7 @@ function world(fail?: string, hook: object = { exec: { command: ["/bin/drain"] }
 }
 
 Deno.test("stopPods() stops pods with their own network first, after the preStop hook and within the grace period", async () => {
-  const { calls, lines, stop } = world();
+  const { calls, lines, stop } = setUp();
   await stop();
   assert.ok(lines.includes("pod default/web: Cannot finish preStop: it exited with code 1"));
   assert.deepEqual(calls, [
@@ -88,14 +88,14 @@ Deno.test("stopPods() stops pods with their own network first, after the preStop
 });
 
 Deno.test("stopPods() logs a pod that cannot be stopped, and continues", async () => {
-  const { calls, lines, stop } = world("web-a");
+  const { calls, lines, stop } = setUp("web-a");
   await stop();
   assert.ok(lines.some((line) => /^Cannot stop pod default\/web: .*stuck/.test(line)));
   assert.equal(calls.at(-1), "pod net");
 });
 
 Deno.test("stopPods() stops all pods even if the status of one cannot be read", async () => {
-  const { calls, lines, stop } = world("web");
+  const { calls, lines, stop } = setUp("web");
   await stop();
   assert.ok(
     lines.some((line) => /^Cannot read the network of pod default\/web: .*no shim/.test(line)),
@@ -122,7 +122,7 @@ Deno.test("stopPods() calls preStop hooks over HTTPS without verifying the certi
   );
   const httpHeaders = [{ name: "X-Reason", value: "reboot" }];
   const where = { host: "127.0.0.1", port: server.addr.port, path: "/stop", scheme: "HTTPS" };
-  const { lines, stop } = world(undefined, { httpGet: { ...where, httpHeaders } });
+  const { lines, stop } = setUp(undefined, { httpGet: { ...where, httpHeaders } });
   await stop();
   assert.deepEqual(seen, ["/stop reboot", "/stop/ reboot"], lines.join("\n"));
 });
@@ -138,7 +138,7 @@ Deno.test("stopPods() does not follow the redirect of a preStop hook to another 
     () => Response.redirect(`http://127.0.0.2:${other.addr.port}/`),
   );
   const httpGet = { host: "127.0.0.1", port: server.addr.port };
-  const { lines, stop } = world(undefined, { httpGet });
+  const { lines, stop } = setUp(undefined, { httpGet });
   await stop();
   assert.deepEqual(seen, []);
   assert.deepEqual(lines, ["pod default/web stopped", "pod default/net stopped"]);
@@ -149,7 +149,7 @@ Deno.test("stopPods() stops a container whose preStop hook does not respond", as
   const where = { hostname: "127.0.0.1", port: 0, onListen() {} };
   await using server = Deno.serve(where, () => late.promise);
   const httpGet = { host: "127.0.0.1", port: server.addr.port };
-  const { calls, lines, stop } = world(undefined, { httpGet });
+  const { calls, lines, stop } = setUp(undefined, { httpGet });
   await stop();
   late.resolve(new Response());
   assert.ok(

@@ -13,7 +13,7 @@ import { componentProgram } from "$lib/etcd/testing.ts";
 const PROGRAMS = ["containerd", "containerd-shim-runc-v2", "runc", "gcc"] as const;
 
 /** Returns why this host cannot run containers, or undefined. */
-export function rigFault(): string | undefined {
+export function containerdSkipReason(): string | undefined {
   if (Deno.build.os !== "linux" || Deno.uid() !== 0) return "needs root on Linux";
   const missing = PROGRAMS.filter((name) => componentProgram(name) === undefined);
   return missing.length > 0 ? `needs ${missing.join(", ")}` : undefined;
@@ -112,14 +112,14 @@ export function serveImage(
 }
 
 /** A separate containerd in a temporary directory. */
-export class ContainerdRig implements AsyncDisposable {
+export class TestContainerd implements AsyncDisposable {
   #child: Deno.ChildProcess | undefined;
 
   private constructor(readonly directory: string) {}
 
   /** Creates the directory and starts containerd. */
-  static async start(): Promise<ContainerdRig> {
-    const rig = new ContainerdRig(await Deno.makeTempDir({ prefix: "rig-" }));
+  static async start(): Promise<TestContainerd> {
+    const rig = new TestContainerd(await Deno.makeTempDir({ prefix: "rig-" }));
     const { directory } = rig;
     await Deno.mkdir(rig.hosts);
     await Deno.writeTextFile(

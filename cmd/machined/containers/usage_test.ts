@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { usageOf } from "./inventory.ts";
 
-async function world(): Promise<{ paths: { proc: string; cgroups: string } } & AsyncDisposable> {
+async function fakeHost(): Promise<{ paths: { proc: string; cgroups: string } } & AsyncDisposable> {
   const root = await Deno.makeTempDir();
   const paths = { proc: `${root}/proc`, cgroups: `${root}/cgroup` };
   await Deno.mkdir(`${paths.proc}/7`, { recursive: true });
@@ -14,11 +14,11 @@ async function world(): Promise<{ paths: { proc: string; cgroups: string } } & A
 }
 
 Deno.test("usageOf() reads the memory and CPU time of a control group", async () => {
-  await using host = await world();
+  await using host = await fakeHost();
   assert.deepEqual(await usageOf(7, host.paths), { memoryBytes: 4096n, cpuNs: 12_000n });
 });
 
 Deno.test("usageOf() returns undefined for a process that has exited", async () => {
-  await using host = await world();
+  await using host = await fakeHost();
   assert.equal(await usageOf(8, host.paths), undefined);
 });

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { openBlockFile } from "$lib/disk/mod.ts";
 import { isAny, NO_DISK, openAndRead, readByDisk, readDisk } from "./block_devices.ts";
 
-Deno.test("NO_DISK leaves out volumes of pods, which hang while their storage is down", () => {
+Deno.test("NO_DISK matches the block devices of pod volumes, which hang while their storage is down", () => {
   const names = ["rbd0", "rbd0p1", "nbd1", "loop0", "dm-0", "sda", "vda1", "nvme0n1p2", "mmcblk0"];
   assert.deepEqual(
     names.filter((name) => !NO_DISK.test(name)),
@@ -26,7 +26,7 @@ Deno.test("readDisk() does not read a disk again while an earlier read hangs", a
   assert.equal(await readDisk("/dev/sda", read), "late");
 });
 
-Deno.test("readDisk() returns a result that was ready after a pause of the process", async () => {
+Deno.test("readDisk() returns a result that arrived while the event loop was blocked", async () => {
   const read = readDisk("/dev/sdc", () => Deno.readTextFile("/proc/uptime"), 200);
   const until = performance.now() + 400;
   while (performance.now() < until);
@@ -56,7 +56,7 @@ Deno.test("openAndRead() does not wait for a disk that never answers", async () 
   await Deno.remove(directory, { recursive: true });
 });
 
-Deno.test("readByDisk() reads other disks while one does not answer, but not its partitions", async () => {
+Deno.test("readByDisk() reads other disks while one hangs, and delays the partitions of that disk", async () => {
   const dead = Promise.withResolvers<void>();
   const started: string[] = [];
   const read = async (name: string) => {
@@ -73,7 +73,7 @@ Deno.test("readByDisk() reads other disks while one does not answer, but not its
   assert.deepEqual(await reading, names);
 });
 
-Deno.test("readDisk() leaves threads to the rest of the process while many disks hang", async () => {
+Deno.test("readDisk() runs at most 24 reads at a time while many disks hang", async () => {
   const dead = Promise.withResolvers<void>();
   let started = 0;
   const reads = Array.from({ length: 40 }, (_, index) =>
@@ -88,7 +88,7 @@ Deno.test("readDisk() leaves threads to the rest of the process while many disks
   assert.equal(started, 40);
 });
 
-Deno.test("isAny() does not wait for disks that hang before the one it looks for", async () => {
+Deno.test("isAny() returns true for a matching disk while an earlier disk hangs", async () => {
   const dead = new Promise<boolean>(() => {});
   assert.equal(
     await isAny(["sda", "sdb"], (name) => name === "sda" ? dead : Promise.resolve(true)),

@@ -54,20 +54,20 @@ Deno.test("devicePath() finds the device of a link that does not exist yet", asy
 
 Deno.test("DeviceLinks combines events into one scan, and scans again for later events", async () => {
   await withDev(async (dev) => {
-    let looks = 0;
+    let scans = 0;
     const links = new DeviceLinks({
       dev,
       log: assert.fail,
       facts() {
-        if (++looks === 1) links.wake();
-        return Promise.resolve([disk("vda", `look-${looks}`)]);
+        if (++scans === 1) links.wake();
+        return Promise.resolve([disk("vda", `look-${scans}`)]);
       },
     });
     assert.equal(links.isSettled, false);
     for (let event = 0; event < 50; event++) links.wake();
     assert.equal(links.isSettled, false);
     await links.idle();
-    assert.deepEqual([looks, links.isSettled], [2, true]);
+    assert.deepEqual([scans, links.isSettled], [2, true]);
     assert.equal(await Deno.readLink(`${dev}/disk/by-id/look-2`), "../../vda");
     links.wake();
     assert.equal(links.isSettled, false);

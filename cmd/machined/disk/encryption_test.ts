@@ -22,7 +22,7 @@ interface OpenOptions {
   /** Simulates a power failure before the filesystem is created. */
   readonly cut?: "format";
   readonly keepKeys?: boolean;
-  /** Derives new keys like a node, which takes a second each. */
+  /** Uses the production number of KDF iterations, which takes a second per key. */
   readonly slowKeys?: boolean;
 }
 
@@ -76,7 +76,7 @@ Deno.test("openEncrypted() creates a volume once, and opens it afterwards", asyn
   assert.deepEqual((await open(disk, SECRET)).done, [MAPPED]);
 });
 
-Deno.test("openEncrypted() creates keys that are expensive to guess", async () => {
+Deno.test("openEncrypted() derives new keys with 600,000 KDF iterations", async () => {
   const disk = memoryDisk(80 * MIB);
   await open(disk, SECRET, { slowKeys: true });
   await open(disk, BOTH, { slowKeys: true });
@@ -124,7 +124,7 @@ const OTHER = { provider: "luks2", keys: [{ slot: 0, static: { passphrase: "othe
 const BOTH = { ...SECRET, keys: [...SECRET.keys, { slot: 1, nodeID: {} }] };
 const NODE_ID = { ...SECRET, keys: [{ slot: 7, nodeID: {} }] };
 
-Deno.test("openEncrypted() can keep the keys, and accepts any key that opens the volume", async () => {
+Deno.test("openEncrypted() with keepKeys opens the volume with either key and removes none", async () => {
   const disk = memoryDisk(80 * MIB);
   await open(disk, BOTH);
   await open(disk, NODE_ID, { keepKeys: true });
@@ -143,7 +143,7 @@ Deno.test("changeKeys() uses the first keys that open the volume, and sets the n
   await open(disk, OTHER, { keepKeys: true });
 });
 
-Deno.test("changeKeys() changes nothing if no key opens the volume, and reports no key", async () => {
+Deno.test("changeKeys() changes nothing if no key opens the volume, and does not reveal the key", async () => {
   const disk = memoryDisk(80 * MIB);
   await open(disk, SECRET);
   const change = { label: "EPHEMERAL", current: [OTHER], next: OTHER };

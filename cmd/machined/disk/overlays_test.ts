@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { mountOverlayFilesystems, setupVarDirectory } from "./ephemeral.ts";
 
-Deno.test("mountOverlayFilesystems() stores no programs that run as root on /var", async () => {
+Deno.test("mountOverlayFilesystems() keeps the upper layers out of /var, and removes old layers there", async () => {
   const directory = await Deno.makeTempDir({ prefix: "overlays-" });
   try {
     const former = `${directory}/var/overlays`;
@@ -42,7 +42,7 @@ Deno.test("setupVarDirectory() replaces files and broken links that a pod left",
   }
 });
 
-Deno.test("setupVarDirectory() clears the settings of containerd without creating their directory again", async () => {
+Deno.test("setupVarDirectory() empties /var/cri/conf.d and keeps its inode", async () => {
   const root = await Deno.makeTempDir({ prefix: "var-" });
   const settings = `${root}/var/cri/conf.d`;
   const setUp = () => setupVarDirectory(root).run(new AbortController().signal);

@@ -7,7 +7,7 @@ const TMPFS = 0x01021994;
 const signal = new AbortController().signal;
 
 /** Runs `reserveSpace` with a fake filesystem. Returns the reserved size and the log. */
-async function taken(
+async function reserveAndRelease(
   filesystem: { readonly type: number; readonly availableBytes: number },
 ): Promise<{ bytes: number | undefined; lines: string[]; released: boolean }> {
   const directory = await Deno.makeTempDir({ prefix: "reserve-test-" });
@@ -27,12 +27,15 @@ async function taken(
 }
 
 Deno.test("reserveSpace() reserves 16 MiB, and releaseReservedSpace() releases them", async () => {
-  const { bytes, lines, released } = await taken({ type: XFS, availableBytes: 2 ** 30 });
+  const { bytes, lines, released } = await reserveAndRelease({
+    type: XFS,
+    availableBytes: 2 ** 30,
+  });
   assert.deepEqual([bytes, lines, released], [16 * 2 ** 20, [], true]);
 });
 
 Deno.test("reserveSpace() reserves nothing on a nearly full disk, and logs how to free space", async () => {
-  const { bytes, lines } = await taken({ type: XFS, availableBytes: 100 * 2 ** 20 });
+  const { bytes, lines } = await reserveAndRelease({ type: XFS, availableBytes: 100 * 2 ** 20 });
   assert.equal(bytes, undefined);
   assert.match(
     lines.join(),
@@ -41,7 +44,7 @@ Deno.test("reserveSpace() reserves nothing on a nearly full disk, and logs how t
 });
 
 Deno.test("reserveSpace() reserves nothing if /var is a tmpfs", async () => {
-  const { bytes, lines } = await taken({ type: TMPFS, availableBytes: 2 ** 30 });
+  const { bytes, lines } = await reserveAndRelease({ type: TMPFS, availableBytes: 2 ** 30 });
   assert.deepEqual([bytes, lines], [undefined, []]);
 });
 

@@ -21,9 +21,13 @@ for (
     ["forgets the key of a volume that is gone", { ...NONE, stored: [A] }, "forget"],
     ["encrypts a volume without a configuration", { ...NONE, wanted: A }, "encrypt"],
     ["continues an interrupted encryption", { ...NONE, wanted: A, stored: [A] }, "encrypt"],
-    ["leaves a volume with a configuration", { ...NONE, wanted: A, hasConfig: true }, "leave"],
     [
-      "leaves an encrypted volume if no key is configured",
+      "does not encrypt a volume that has a configuration",
+      { ...NONE, wanted: A, hasConfig: true },
+      "leave",
+    ],
+    [
+      "does not change an encrypted volume if no key is configured",
       { ...NONE, encrypted: true, stored: [A], hasConfig: true },
       "leave",
     ],
@@ -51,7 +55,7 @@ for (
   });
 }
 
-Deno.test("planState() reports the field if it does not change the volume", () => {
+Deno.test("planState() names the configuration field when it cannot apply it to the volume", () => {
   const { encrypted, ...rest } = NONE;
   for (
     const facts of [{ ...rest, encrypted: !encrypted }, { ...NONE, wanted: A, hasConfig: true }]
@@ -132,7 +136,7 @@ for (
     ["still uses a volume that has a configuration", "version: v1alpha1\n", "no UUID"],
   ] as const
 ) {
-  Deno.test(`reportStateFault() reports the field, continues and ${what}`, () =>
+  Deno.test(`reportStateFault() marks the encryption field as ignored, continues and ${what}`, () =>
     withEmptyState(async (savedConfig) => {
       if (text !== "") await savedConfig.save(text);
       const ignored: unknown[] = [];

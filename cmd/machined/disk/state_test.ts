@@ -78,7 +78,7 @@ Deno.test("mountStatePartition() continues without a volume, and logs that", asy
 
 for (
   const [name, device, broken, reason] of [
-    ["that holds something else", {}, false, /it has no XFS filesystem or cannot be read; /],
+    ["that has no XFS filesystem", {}, false, /it has no XFS filesystem or cannot be read; /],
     ["that is read-only", { readOnly: true }, false, /it is read-only; /],
     ["that does not mount", { xfsLabel: "STATE" }, true, /Structure needs cleaning; /],
   ] as const

@@ -106,9 +106,12 @@ async function writeStart(directory: string, from?: string, slot = false): Promi
 for (
   const [what, order, { startedFrom, slot, recorded }] of [
     ["a node of the first releases", "sysfs", { startedFrom: ID, slot: true }],
-    ["its reinstallation", "sysfs", { startedFrom: REINSTALLED, slot: true }],
-    ["such a node that is started from the network", "sysfs", { recorded: ID }],
-    ["such a node that is started from a CD", "sysfs", { startedFrom: NEW, recorded: ID }],
+    ["a reinstalled node of the first releases", "sysfs", { startedFrom: REINSTALLED, slot: true }],
+    ["a node of the first releases that boots from the network", "sysfs", { recorded: ID }],
+    ["a node of the first releases that boots from a CD", "sysfs", {
+      startedFrom: NEW,
+      recorded: ID,
+    }],
     ["a new node", "talos", { startedFrom: NEW, slot: true, recorded: ID }],
     ["a machine without an installation", "talos", { startedFrom: ID }],
   ] as readonly [string, string, { startedFrom?: string; slot?: boolean; recorded?: string }][]

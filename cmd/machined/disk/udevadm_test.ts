@@ -17,8 +17,8 @@ async function udevLinks(name: string): Promise<string[]> {
     mount --bind ${dir} /dev && mount -t tmpfs run /run && mkdir /run/udev &&
     { ${disk === name ? "" : `${test(disk)} >&2;`} ${test(name)}; }`;
   try {
-    const said = await output("unshare", ["--mount", "sh", "-c", script]);
-    const links = /^DEVLINKS=(.*)$/m.exec(said)?.[1] ?? "";
+    const stdout = await output("unshare", ["--mount", "sh", "-c", script]);
+    const links = /^DEVLINKS=(.*)$/m.exec(stdout)?.[1] ?? "";
     return links.split(" ").filter((link) => link.startsWith("/dev/disk/"))
       .map((link) => link.replace("/dev/", "")).sort();
   } finally {
@@ -64,7 +64,7 @@ const FILESYSTEMS: readonly { program: string; args: string[] }[] = [
 
 for (const { program, args } of FILESYSTEMS) {
   rootTest(
-    `blockFacts() finds the links that udev gives ${program} ${args.join(" ")}`,
+    `blockFacts() finds the same links as udev after ${program} ${args.join(" ")}`,
     async () => {
       const key = await Deno.makeTempFile();
       await Deno.writeTextFile(key, "a key of a test");

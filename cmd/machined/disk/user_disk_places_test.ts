@@ -19,8 +19,8 @@ const ETCD = entry("/dev/nvme1n1", "/var/lib/etcd");
 const DATA = entry("/dev/nvme2n1", "/var/data");
 const BOTH = [ETCD, DATA];
 /**
- * Returns disks, each written as its GUID, which begins with USER if a node has partitioned it. A copy has other
- * hardware, such as `USER-etcd@copy`. `@lvm` has no GUID.
+ * Builds disk tables from a map of device paths to `<GUID>[@<hardware>]`. The GUID begins with USER if a node has
+ * partitioned the disk. `USER-etcd@copy` is a clone on other hardware; `@lvm` has data but no GUID.
  */
 const tablesOf = (disks: Record<string, string>): DiskTables =>
   new Map(
@@ -42,7 +42,7 @@ async function machine() {
     /**
      * Boots with these disks. Returns the devices that the node mounts, or "missing".
      *
-     * @param links the disks of links in /dev/disk, by the link
+     * @param links maps each link in /dev/disk to its device
      * @param failed paths of disks that cannot be mounted
      */
     async boot(
@@ -124,11 +124,11 @@ Deno.test("placeDisks() uses the device that the user has set for other mount po
   const corrected = [entry("/dev/nvme2n1", "/var/lib/etcd"), entry("/dev/nvme1n1", "/var/new")];
   const tables = tablesOf(SWAPPED);
   assert.deepEqual(placeDisks(corrected, known, tables), ["/dev/nvme2n1", "/dev/nvme1n1"]);
-  // The name of the new entry belongs to a known disk.
+  // The device name of DATA now belongs to the known disk of ETCD.
   assert.deepEqual(placeDisks([ETCD, DATA], known, tables), ["/dev/nvme2n1", undefined]);
 });
 
-Deno.test("UserDiskPlaces uses the names when its file is damaged", async () => {
+Deno.test("UserDiskPlaces uses the configured device names when user-disks.json is damaged", async () => {
   await using node = await machine();
   await node.boot(BOTH, FIRST);
   for (const text of ["", "null", "[", '{"/dev/nvme1n1 /var/lib/etcd":1}']) {
@@ -161,7 +161,7 @@ Deno.test("UserDiskPlaces distinguishes a disk from its copies by the hardware",
   assert.deepEqual(await node.boot([ETCD], { [second]: "USER-etcd@new" }), [second]);
 });
 
-Deno.test("UserDiskPlaces does not advise to erase a volume of LVM that has the name of a missing disk", async () => {
+Deno.test("UserDiskPlaces reports a disk as missing when an LVM volume has its device name", async () => {
   await using node = await machine();
   await node.boot([ETCD], FIRST);
   assert.deepEqual(await node.boot([ETCD], { "/dev/nvme1n1": "@lvm" }), ["missing"]);
@@ -174,7 +174,7 @@ Deno.test("UserDiskPlaces does not remember a disk that was not mounted", async 
   assert.deepEqual(await node.boot([ETCD], { [second]: "stick" }), [first]);
 });
 
-Deno.test("readTable() returns the disks that have data", async () => {
+Deno.test("readTable() returns a result only for a disk that has data", async () => {
   const size = 512 << 20;
   const disk = memoryDisk(size);
   assert.equal(await readTable(disk), undefined);

@@ -16,7 +16,7 @@ async function run(
   await mountEphemeralPartition({
     mounter: {
       mount({ type, source, target, flags = 0 }) {
-        // Pods could otherwise give a process the rights of root, or open disks.
+        // Pods could otherwise gain root through setuid files, or open disks through device nodes.
         assert.equal(flags & NOSUID_NODEV, NOSUID_NODEV);
         done.push(`${type} ${source} ${target}`);
       },
@@ -86,14 +86,14 @@ Deno.test("mountEphemeralPartition() opens and mounts an encrypted volume", asyn
   assert.deepEqual(made.done, ["open vda EPHEMERAL", ...mounted]);
 });
 
-Deno.test("mountEphemeralPartition() refuses an encrypted volume without configured keys", async () => {
+Deno.test("mountEphemeralPartition() refuses a volume whose encryption does not match the configuration", async () => {
   const clear = { ...DISK, blank: false, xfsLabel: "EPHEMERAL" };
   await assert.rejects(run([clear], ENCRYPTION), /\/dev\/vda for \/var: it is not encrypted/);
   const encrypted = { ...DISK, blank: false, luksLabel: "EPHEMERAL" };
   await assert.rejects(run([encrypted]), /it is encrypted, and machine\.\S+ has no key/);
 });
 
-Deno.test("mountEphemeralPartition() continues when the journal of the filesystem was replayed", async () => {
+Deno.test("mountEphemeralPartition() grows the filesystem only after the mount has finished", async () => {
   const mounted = Promise.withResolvers<void>();
   let grew = false;
   const done = mountEphemeralPartition({

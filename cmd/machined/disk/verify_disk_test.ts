@@ -4,7 +4,7 @@ import { verifyDisk, type VerifyDiskDeps } from "./ephemeral.ts";
 
 const SIGNAL = new AbortController().signal;
 
-function world(
+function setup(
   busyFor: number,
 ): { deps: VerifyDiskDeps; logged: string[]; unmounts: () => number } {
   const logged: string[] = [];
@@ -26,21 +26,21 @@ function world(
   return { deps, logged, unmounts: () => unmounts };
 }
 
-Deno.test("verifyDisk() returns immediately if the disk is not in use", async () => {
-  const { deps, logged } = world(0);
+Deno.test("verifyDisk() succeeds and logs nothing if the disk is not in use", async () => {
+  const { deps, logged } = setup(0);
   await verifyDisk(deps).run(SIGNAL);
   assert.deepEqual(logged, []);
 });
 
 Deno.test("verifyDisk() retries unmounting, and logs the mounts once", async () => {
-  const { deps, logged, unmounts } = world(3);
+  const { deps, logged, unmounts } = setup(3);
   await verifyDisk(deps).run(SIGNAL);
   assert.equal(unmounts(), 3);
   assert.deepEqual(logged, ["/dev/vda4 in use: /dev/vda4 at /var"]);
 });
 
-Deno.test("verifyDisk() fails after three minutes with the device", async () => {
-  const { deps } = world(Infinity);
+Deno.test("verifyDisk() fails and names the device that is still in use after three minutes", async () => {
+  const { deps } = setup(Infinity);
   await assert.rejects(Promise.resolve(verifyDisk(deps).run(SIGNAL)), {
     message: "/dev/vda4 in use after 3 minutes",
   });

@@ -28,7 +28,7 @@ async function withDevices(work: (paths: readonly string[]) => Promise<void>): P
 const devices = (paths: readonly string[]) =>
   paths.map((path) => ({ name: basename(path), sizeBytes: SIZE }));
 
-async function look(path: string) {
+async function probePath(path: string) {
   await using blockFile = await openBlockFile(path, { sizeBytes: SIZE });
   return await probe(blockFile);
 }
@@ -88,7 +88,7 @@ rootTest(
       const signal = AbortSignal.abort(new Error("no power"));
       await assert.rejects(wipeDevices(devices(paths), { log: () => {}, signal }), /no power/);
       for (const path of paths) {
-        assert.deepEqual((await look(path)).unfinished, { work: "wipe" }, path);
+        assert.deepEqual((await probePath(path)).unfinished, { work: "wipe" }, path);
       }
     }),
   lacksPath("/dev/loop-control"),

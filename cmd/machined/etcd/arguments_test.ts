@@ -4,7 +4,7 @@ import { etcdArguments, memberIdentity, primaryAddress } from "./member.ts";
 
 const TOKEN = "--initial-cluster-token=";
 
-Deno.test("etcdArguments() and restoreContainer() give each new cluster another ID", () => {
+Deno.test("etcdArguments() and restoreContainer() give each new cluster a unique token", () => {
   const identity = { name: "a", address: "10.5.0.2" };
   const plan = { state: "new", initialCluster: ["a=https://10.5.0.2:2380"] } as const;
   const lines = [1, 2].flatMap(() => [

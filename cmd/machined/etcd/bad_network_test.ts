@@ -17,14 +17,14 @@ import { nowMs, type Report } from "./_register_user.ts";
 
 const ROUNDS = Deno.env.get("TEST_SIZE") === "long" ? 20 : 1;
 const NAMES = ["a", "b", "c"] as const;
-/** Total of all machines. */
+/** Total rate of all clients. */
 const WRITES_PER_SECOND = 200;
 const ELECTION_MS = 2_000;
 const TTL_SECONDS = 3;
 const CUT_MS = 5_000;
 const user = fileURLToPath(new URL("./_register_user.ts", import.meta.url));
 
-/** A process on a machine that uses the cluster. */
+/** An etcd client process on one machine. */
 class User implements AsyncDisposable {
   readonly reports: Report[] = [];
   readonly ready = Promise.withResolvers<void>();
@@ -64,7 +64,7 @@ class User implements AsyncDisposable {
     this.reports.push(report);
   }
 
-  /** The last status of its member: the ID of the leader, and its own. */
+  /** The last status of the local member: its ID and the ID of the leader. */
   get status(): Extract<Report, { type: "status" }> | undefined {
     return this.reports.findLast((report) => report.type === "status");
   }
@@ -124,7 +124,7 @@ async function testBadNetwork(t: Deno.TestContext): Promise<number> {
       wrapper,
       clientPort: 2379,
       peerPort: 2380,
-      founders: others.map((other) => `${other.name}=https://${other.address}:2380`),
+      initialPeers: others.map((other) => `${other.name}=https://${other.address}:2380`),
       flags: [`--election-timeout=${ELECTION_MS}`, `--heartbeat-interval=${ELECTION_MS / 10}`],
     });
   }));

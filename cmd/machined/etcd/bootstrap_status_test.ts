@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
-import { ControllerWorld } from "$lib/cosi/testing.ts";
+import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { BootstrapStatus, CONTROL_PLANE, Service } from "$lib/resources/mod.ts";
 import { putControlPlane } from "../controllers_testing.ts";
 import { BootstrapStatusController } from "./bootstrap_status.ts";
 
-Deno.test("BootstrapStatusController reads the key when etcd is healthy, and notices its removal", async () => {
+Deno.test("BootstrapStatusController reads the key 'initialized' when etcd is healthy, and notices its removal", async () => {
   let value: string | undefined = "true";
   const gone = Promise.withResolvers<void>();
   const asked: string[] = [];
@@ -15,7 +15,7 @@ Deno.test("BootstrapStatusController reads the key when etcd is healthy, and not
     },
     untilChanged: () => gone.promise,
   };
-  await using world = new ControllerWorld(new BootstrapStatusController({ keys }));
+  await using world = new ControllerHarness(new BootstrapStatusController({ keys }));
   await putControlPlane(world);
   await world.put(Service, "etcd", { running: true, healthy: false });
   await world.settled();

@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
-import { ControllerWorld } from "$lib/cosi/testing.ts";
+import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { createCa, hoursMs, renewCa } from "$lib/pki/mod.ts";
 import { ETCD_SECRETS, EtcdSecrets, ROOT_ETCD, RootSecrets } from "$lib/resources/mod.ts";
 import { FakeClock } from "$lib/service/testing.ts";
-import { scratch } from "../api/testing.ts";
+import { temporaryDirectory } from "../api/testing.ts";
 import { putControlPlane, testSecrets } from "../controllers_testing.ts";
 import { UNNAMED, WAITING_FOR_NAME } from "../identity/names.ts";
 import { ensureLeaf, peerRequirements } from "../kubernetes/pki.ts";
@@ -13,8 +13,8 @@ Deno.test({
   name: "renewCertificate() writes each certificate that the running etcd accepts",
   ignore: Deno.uid() !== 0,
   async fn() {
-    await using dir = await scratch();
-    await using world = new ControllerWorld([]);
+    await using dir = await temporaryDirectory();
+    await using world = new ControllerHarness([]);
     await putControlPlane(world);
     const now = new Date();
     const { etcdCA } = (await testSecrets()).rootEtcd;

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { createServer } from "node:https";
-import { ControllerWorld } from "$lib/cosi/testing.ts";
+import { ControllerHarness } from "$lib/cosi/testing.ts";
 import type { EtcdClient } from "$lib/etcd/mod.ts";
 import { TestEtcd, testsWith } from "$lib/etcd/testing.ts";
 import { APID_PORT } from "$lib/paths/mod.ts";
@@ -29,7 +29,7 @@ testWithEtcd(
     await using cluster = await TestEtcd.make({ ca, leaf });
     const member = await cluster.start({ name: "a", address, clientPort: ETCD_CLIENT_PORT });
     await cluster.healthy(member);
-    await using world = new ControllerWorld([]);
+    await using world = new ControllerHarness([]);
     await putControlPlane(world);
     await world.put(RootSecrets, ROOT_ETCD, { etcdCA: ca });
     await world.put(EtcdSecrets, ETCD_SECRETS, { etcdPeer: leaf });
@@ -59,7 +59,7 @@ Deno.test("EtcdAccess.findRunning() finds a member without a majority only on re
   });
   await once(server.listen(ETCD_CLIENT_PORT, "127.73.0.1"), "listening");
   try {
-    await using world = new ControllerWorld([]);
+    await using world = new ControllerHarness([]);
     await putControlPlane(world);
     await world.put(RootSecrets, ROOT_ETCD, { etcdCA: ca });
     await world.put(EtcdSecrets, ETCD_SECRETS, { etcdPeer: leaf });
@@ -86,9 +86,9 @@ Deno.test("findOthers() finds a known member if the endpoint is this machine, wh
   assert.deepEqual(await findOthers({ ...access, others: async () => [url] }, [], signal), [url]);
 });
 
-Deno.test("countPreceding() lets the control planes start one after the other, in the order of the hosts", async () => {
+Deno.test("countPreceding() counts the control planes that precede this machine in the list of hosts", async () => {
   const hosts = ["127.0.0.1", "10.5.0.9", "10.5.0.2", "10.5.0.3", "10.5.0.2"];
-  // The endpoint is a load balancer, which forwards the machine API to one of them.
+  // 10.5.0.9 is a load balancer: it forwards the machine API to a control plane, and does not count.
   const dial = async ({ host, port }: { host: string; port: number }) =>
     assert.ok(host !== "10.5.0.9" || port === APID_PORT);
   const count = (own: string) => countPreceding(hosts, [own], dial);

@@ -13,7 +13,7 @@ import { KubeError } from "$lib/kube/mod.ts";
 import { createCa, issueServerLeaf, sans } from "$lib/pki/mod.ts";
 import { UnreachableError } from "$lib/secure_http/mod.ts";
 import { systemClock } from "$lib/service/mod.ts";
-import { scratch } from "../api/testing.ts";
+import { temporaryDirectory } from "../api/testing.ts";
 import {
   clientUrl,
   DataDirectory,
@@ -163,7 +163,7 @@ async function members(machines: Machines, name: string) {
 testWithEtcd(
   "machines start a cluster, join it, restart, and join again after their data was erased",
   async () => {
-    await using dir = await scratch();
+    await using dir = await temporaryDirectory();
     await using machines = await Machines.make(dir.path, ["a", "b", "c"]);
     await machines.start("a", "requested");
     await machines.start("b", "never");
@@ -185,7 +185,7 @@ testWithEtcd(
 testWithEtcd(
   "a control plane whose EPHEMERAL was erased replaces its old member",
   async () => {
-    await using dir = await scratch();
+    await using dir = await temporaryDirectory();
     await using machines = await Machines.make(dir.path, ["d", "e", "f"]);
     await machines.start("d", "requested");
     await machines.start("e", "never");
@@ -219,7 +219,7 @@ testWithEtcd(
 testWithEtcd(
   "a machine replaces a member with the same name only if that one does not respond",
   async () => {
-    await using dir = await scratch();
+    await using dir = await temporaryDirectory();
     await using machines = await Machines.make(dir.path, ["p", "q", "r", "s"]);
     await machines.start("p", "requested");
     await machines.start("q", "never");
@@ -245,7 +245,7 @@ testWithEtcd(
 testWithEtcd(
   "a control plane joins again if a power failure interrupted its removal",
   async () => {
-    await using dir = await scratch();
+    await using dir = await temporaryDirectory();
     await using machines = await Machines.make(dir.path, ["w", "x"]);
     await machines.start("w", "requested");
     await machines.start("x", "never");
@@ -264,7 +264,7 @@ testWithEtcd(
 testWithEtcdutl(
   "three control planes without data recover from a snapshot: one restores it, the others join",
   async () => {
-    await using dir = await scratch();
+    await using dir = await temporaryDirectory();
     await using machines = await Machines.make(dir.path, ["k", "l", "m"]);
     await machines.start("k", "requested");
     await machines.start("l", "never");
@@ -294,9 +294,9 @@ testWithEtcdutl(
 );
 
 testWithEtcdutl(
-  "a cluster that was restored from a snapshot ignores members that still have the former data",
+  "a cluster that was restored from a snapshot ignores members that still have the old data",
   async () => {
-    await using dir = await scratch();
+    await using dir = await temporaryDirectory();
     await using machines = await Machines.make(dir.path, ["t", "u", "v"]);
     await machines.start("t", "requested");
     await machines.start("u", "never");
@@ -309,7 +309,7 @@ testWithEtcdutl(
     await new DataDirectory(`${dir.path}/t`).wipe();
     await restore("t", dir.path);
     await machines.start("t", "requested");
-    // The others send messages to this address all the time.
+    // The old members keep sending Raft messages to the address of t.
     await new Promise((resolve) => setTimeout(resolve, 5_000));
     assert.deepEqual(await members(machines, "t"), ["t"]);
     assert.deepEqual(await members(machines, "u"), ["t", "u", "v"]);
@@ -337,7 +337,7 @@ for (const [what, fault] of API_FAULTS) {
   testWithEtcd(
     `an init machine whose EPHEMERAL was erased starts no new cluster while the API servers ${what}`,
     async () => {
-      await using dir = await scratch();
+      await using dir = await temporaryDirectory();
       await using machines = await Machines.make(dir.path, ["g", "h"]);
       await machines.start("g", "ifAlone");
       await machines.start("h", "never");
@@ -352,7 +352,7 @@ for (const [what, fault] of API_FAULTS) {
       await new DataDirectory(`${dir.path}/g`).wipe();
       machines.apiFault = fault;
       const starting = machines.start("g", "ifAlone");
-      // Longer than it looks for an existing cluster.
+      // Longer than prepareMember() searches for an existing cluster.
       await new Promise((resolve) => setTimeout(resolve, 10_000));
       assert.deepEqual(await members(machines, "h"), ["h"]);
       machines.apiFault = undefined;

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { type EtcdClient, EtcdError } from "$lib/etcd/mod.ts";
 import { LogStore } from "$lib/service/mod.ts";
-import { scratch } from "../api/testing.ts";
+import { temporaryDirectory } from "../api/testing.ts";
 import { DataDirectory } from "./data.ts";
 import { etcdService, type EtcdServiceDeps } from "./service.ts";
 import { LastMemberError, type LeaveDeps, leaveEtcd } from "./quorum.ts";
@@ -18,7 +18,7 @@ const LEARNER: RawMember = { ID: "3", name: "c", isLearner: true };
 const NOT_STARTED: RawMember = { ID: "4" };
 
 /**
- * Leaves a cluster with these members, of which this machine leads. The client stops waiting during the removal.
+ * Leaves a cluster with these members; this machine is the leader. The API client aborts during the removal.
  * Returns all steps in order.
  */
 async function leave(
@@ -112,8 +112,8 @@ Deno.test("leaveEtcd() keeps its data if the others refuse its removal", async (
   assert.equal(steps.at(-1), "others: cluster/member/remove 1");
 });
 
-Deno.test("leaveEtcd() lets the next start of etcd check whether the member was removed if the response is lost", async () => {
-  await using dir = await scratch();
+Deno.test("leaveEtcd() keeps the record of the pending removal if the response is lost", async () => {
+  await using dir = await temporaryDirectory();
   const data = new DataDirectory(dir.path);
   await Deno.mkdir(`${dir.path}/member`);
   const lost = new Error("the connection was lost");
@@ -122,8 +122,8 @@ Deno.test("leaveEtcd() lets the next start of etcd check whether the member was 
   assert.equal(await data.leavingMember(), OWN.ID);
 });
 
-Deno.test("etcdService() forgets a removal that has failed as soon as the member is healthy", async () => {
-  await using dir = await scratch();
+Deno.test("etcdService() clears the record of a failed removal as soon as the member is healthy", async () => {
+  await using dir = await temporaryDirectory();
   const data = new DataDirectory(dir.path);
   await Deno.mkdir(`${dir.path}/member`);
   await data.recordLeaving(OWN.ID);

@@ -69,7 +69,7 @@ for (const { name, history, fault } of CASES) {
   });
 }
 
-Deno.test("linearizableFault() returns the same as a search of all orders", () => {
+Deno.test("linearizableFault() agrees with a brute-force search on random histories", () => {
   let refused = 0;
   for (let round = 0; round < 3_000; round++) {
     const history = randomHistory();
@@ -96,7 +96,7 @@ function randomHistory(): Operation[] {
   return [...writes, ...reads];
 }
 
-/** Whether some order of the operations that are left explains them; a lost write may be left out. */
+/** Returns whether the remaining operations have a valid order. A write of unknown outcome may be omitted. */
 function tryAll(left: readonly Operation[], value: string): boolean {
   if (left.every(({ kind, toMs }) => kind === "write" && toMs === Infinity)) return true;
   const firstEnd = Math.min(...left.map(({ toMs }) => toMs));

@@ -1,11 +1,11 @@
 import assert from "node:assert/strict";
 import { encodePem } from "$lib/pki/mod.ts";
-import { scratch } from "../api/testing.ts";
+import { temporaryDirectory } from "../api/testing.ts";
 import { checkOrigin, DataDirectory } from "./data.ts";
 
 const ca = (byte: number) => encodePem("CERTIFICATE", new Uint8Array([byte]));
 
-/** A data directory in which a member starts right after each check. */
+/** Calls `test` with checkOrigin() for a directory that has member data after the first check. */
 async function member(test: (check: (ca: string) => Promise<void>) => Promise<void>) {
   const folder = await Deno.makeTempDir();
   const path = `${folder}/etcd`;
@@ -44,7 +44,7 @@ Deno.test("checkOrigin() accepts a directory in which no member has started", as
 });
 
 Deno.test("DataDirectory.wipe() leaves no member with a part of its data after a power failure", async () => {
-  await using dir = await scratch();
+  await using dir = await temporaryDirectory();
   const data = new DataDirectory(dir.path);
   await Deno.mkdir(`${dir.path}/member/wal`, { recursive: true });
   await Deno.writeTextFile(`${dir.path}/member/wal/0.wal`, "");

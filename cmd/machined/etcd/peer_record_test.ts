@@ -1,12 +1,12 @@
 import assert from "node:assert/strict";
 import { encodePem } from "$lib/pki/mod.ts";
-import { scratch } from "../api/testing.ts";
+import { temporaryDirectory } from "../api/testing.ts";
 import { PeerRecord } from "./data.ts";
 
 const ca = (byte: number) => encodePem("CERTIFICATE", new Uint8Array([byte]));
 
 Deno.test("PeerRecord records other members of the same cluster until they are removed", async () => {
-  await using dir = await scratch();
+  await using dir = await temporaryDirectory();
   const peerRecord = () => new PeerRecord(dir.path, () => true);
   assert.equal(await peerRecord().hadPeers(ca(1)), false);
   const first = peerRecord();
@@ -17,7 +17,7 @@ Deno.test("PeerRecord records other members of the same cluster until they are r
   assert.equal(
     await peerRecord().hadPeers(ca(1) + ca(2)),
     true,
-    "an authority that is being replaced",
+    "a CA rotation",
   );
   assert.equal(await peerRecord().hadPeers(ca(2)), false, "another cluster");
   await first.record(ca(1), false);
@@ -25,12 +25,12 @@ Deno.test("PeerRecord records other members of the same cluster until they are r
 });
 
 Deno.test("PeerRecord writes nothing until STATE is mounted", async () => {
-  await using dir = await scratch();
-  let there = false;
-  const peerRecord = new PeerRecord(dir.path, () => there);
+  await using dir = await temporaryDirectory();
+  let isMounted = false;
+  const peerRecord = new PeerRecord(dir.path, () => isMounted);
   await peerRecord.record(ca(1), true);
   assert.deepEqual(await Array.fromAsync(Deno.readDir(dir.path)), []);
-  there = true;
+  isMounted = true;
   await peerRecord.record(ca(1), true);
   assert.equal(await peerRecord.hadPeers(ca(1)), true);
 });

@@ -4,7 +4,7 @@ import { KubeError } from "$lib/kube/mod.ts";
 import { UnreachableError } from "$lib/secure_http/mod.ts";
 import type { Clock } from "$lib/service/mod.ts";
 import { FakeClock, settle } from "$lib/service/testing.ts";
-import { scratch } from "../api/testing.ts";
+import { temporaryDirectory } from "../api/testing.ts";
 import { DataDirectory } from "./data.ts";
 import { joinCluster, type NewClusterPolicy, type PrepareInput, prepareMember } from "./member.ts";
 
@@ -12,7 +12,7 @@ const identity = { name: "a", address: "10.5.0.2" };
 const SILENT = new UnreachableError("Cannot reach the control plane");
 const ALONE = ["a=https://10.5.0.2:2380"];
 
-/** A member as etcd's JSON has it. */
+/** A member in the format of etcd's JSON API. */
 interface FakeMember {
   readonly ID: string;
   readonly name?: string;
@@ -67,7 +67,7 @@ function plan(
     others?: string[] | Error;
     /** The member that findCluster() finds. */
     running?: string | (() => string | undefined);
-    /** How many machines go first. */
+    /** The result of countPreceding(). */
     preceding?: number;
     client?: EtcdClient;
     log?: (line: string) => void;
@@ -108,7 +108,7 @@ for (
   ]
 ) {
   Deno.test(`prepareMember() ${name}`, async () => {
-    await using dir = await scratch();
+    await using dir = await temporaryDirectory();
     const data = new DataDirectory(dir.path);
     await Deno.mkdir(`${dir.path}/member/wal`, { recursive: true });
     await Deno.writeTextFile(`${dir.path}/member/wal/0.wal`, "data");
@@ -257,7 +257,7 @@ Deno.test("joinCluster() says how to continue if etcd refuses a new member", asy
   );
 });
 
-Deno.test("prepareMember() never starts a new cluster without a request, and stops when aborted", async () => {
+Deno.test("prepareMember() rejects when it is aborted while it waits for a cluster to join", async () => {
   const over = new AbortController();
   const waiting = plan({ newCluster: "never", others: new Error("refused") }, over.signal);
   over.abort(new Error("stopped"));
@@ -334,7 +334,7 @@ for (
   Deno.test(`prepareMember() of an init machine starts no new cluster while ${when}`, async () => {
     const clock = new FakeClock();
     const waiting = plan({ newCluster: "ifAlone", ...more }, undefined, clock);
-    // It gives up after ten minutes, and the service starts again.
+    // prepareMember() gives up after ten minutes, and the service restarts.
     await Promise.all([
       assert.rejects(
         waiting,

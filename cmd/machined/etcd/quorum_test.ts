@@ -41,7 +41,7 @@ testWithEtcd(
 );
 
 testWithEtcd(
-  "acquireUpgradeLock() has one holder at a time, and none whose check fails",
+  "acquireUpgradeLock() allows one holder at a time, and releases the lock when the check fails",
   async () => {
     await using cluster = await TestEtcd.make();
     const member = await cluster.start({ name: "a" });

@@ -11,7 +11,7 @@ import {
 
 const testWithEtcd = testsWith("etcd", "etcdutl");
 
-/** Runs what the container of the restore would run, in the directory of a test. */
+/** Runs the command of restoreContainer() with paths in the test directory. */
 async function restore(cluster: TestEtcd, { skipHashCheck }: { skipHashCheck: boolean }) {
   const identity = { name: "b", address: "10.5.0.2" };
   const [, ...args] = restoreContainer(identity, { skipHashCheck }).args.map((text) =>
@@ -50,7 +50,7 @@ testWithEtcd(
     using etcd = cluster.client(member);
     const { value, revision } = await readKey(etcd, "/registry/things/7");
     assert.equal(value, "value 7");
-    // Clients from before must not mistake an old revision for a new one.
+    // Clients from before the restore must not mistake an old revision for a new one.
     assert.ok(BigInt(revision) > BigInt(before) + 900_000_000n);
   },
 );

@@ -11,7 +11,7 @@ function configOf(type: string, ...ips: string[]): MachineConfig {
   return { machine: { type, network: { interfaces } } } as unknown as MachineConfig;
 }
 
-/** Waits for the addresses that are held. */
+/** Waits until the machine holds exactly the comma-separated addresses in `want`. */
 async function until(addresses: SharedAddresses, want: string): Promise<void> {
   for await (const held of addresses.held.watch(AbortSignal.timeout(60_000))) {
     if (held.join() === want) return;
@@ -100,7 +100,7 @@ Deno.test("SharedAddresses keeps an address when another one is added, until rel
   await until(addresses, "");
 });
 
-Deno.test("SharedAddresses leaves an address to other machines if no interface has it", async () => {
+Deno.test("SharedAddresses releases an address and backs off if no connected interface has it", async () => {
   const over = new AbortController();
   const waits: number[] = [];
   const released = Promise.withResolvers<string>();
@@ -127,7 +127,7 @@ Deno.test("electionOf() returns the same lock for each spelling of an address", 
 });
 
 testsWith("etcd")(
-  "SharedAddresses gives an address to one machine at a time, and to another one when that stops",
+  "SharedAddresses gives an address to one machine at a time, and to another one when the holder stops",
   async () => {
     await using cluster = await TestEtcd.make();
     const member = await cluster.start({ name: "a" });

@@ -24,7 +24,7 @@ function obstacleOf(step: SpaceStep): string {
   return typeof step === "object" ? step.obstacle : step;
 }
 
-Deno.test("nextStep() defragments one member after the other, and then ends the alarm", () => {
+Deno.test("nextStep() defragments one member after the other, and then disarms the alarm", () => {
   const b = { ...DATABASE, memberId: "2", memberName: "b" };
   assert.equal(stepOf(DATABASE, [b]), "defragment");
   assert.equal(obstacleOf(stepOf(b, [DATABASE])), "a has to defragment its database first");
@@ -62,7 +62,7 @@ function overfull(calls: string[]): EtcdClient {
   } as unknown as EtcdClient;
 }
 
-Deno.test("SpaceRepair does not remove the history again at each health check", async () => {
+Deno.test("SpaceRepair compacts only once during repeated health checks", async () => {
   const calls: string[] = [];
   const member = () => Promise.resolve(overfull(calls));
   const repair = new SpaceRepair({

@@ -13,35 +13,35 @@ import { acquireUpgradeLock, checkQuorum, type UpgradeLock } from "./quorum.ts";
 
 const testWithEtcd = testsWith("etcd");
 const LONG = Deno.env.get("TEST_SIZE") === "long";
-/** How often all three are asked at once. */
+/** Number of rounds in which all three members request an upgrade at once. */
 const ROUNDS = LONG ? 20 : 4;
-/** Long enough for a busy host to renew the lease in time. The lease of machines lasts a minute. */
+/** Long enough for a busy host to renew the lease in time. In production, the lease lasts a minute. */
 const TTL_SECONDS = 10;
 const HELD_SECONDS = LONG ? 60 : TTL_SECONDS;
-/** How long a machine stands still. */
-const STILL_SECONDS = LONG ? 600 : 10;
+/** How long a machine stays frozen. */
+const FROZEN_SECONDS = LONG ? 600 : 10;
 const NAMES = ["a", "b", "c"] as const;
 
-/** Three members that vote. */
-class Three implements AsyncDisposable {
+/** A cluster of three voting members. */
+class ThreeMembers implements AsyncDisposable {
   private constructor(
     readonly cluster: TestEtcd,
     readonly members: Map<string, RunningMember>,
   ) {}
 
-  static async make(): Promise<Three> {
+  static async make(): Promise<ThreeMembers> {
     const cluster = await TestEtcd.make();
     // They start the cluster together, because joining one after the other takes ten seconds.
-    const founders = NAMES.map((name) => ({ name, peerPort: freePort() }));
-    const members = await Promise.all(founders.map((founder) => {
-      const others = founders.filter((other) => other !== founder);
+    const initialPeers = NAMES.map((name) => ({ name, peerPort: freePort() }));
+    const members = await Promise.all(initialPeers.map((peer) => {
+      const others = initialPeers.filter((other) => other !== peer);
       return cluster.start({
-        ...founder,
-        founders: others.map(({ name, peerPort }) => `${name}=https://127.0.0.1:${peerPort}`),
+        ...peer,
+        initialPeers: others.map(({ name, peerPort }) => `${name}=https://127.0.0.1:${peerPort}`),
       });
     }));
     for (const member of members) await cluster.healthy(member);
-    return new Three(cluster, new Map(members.map((member) => [member.name, member])));
+    return new ThreeMembers(cluster, new Map(members.map((member) => [member.name, member])));
   }
 
   member(name: string): RunningMember {
@@ -87,11 +87,11 @@ const minutes = (count: number) => AbortSignal.timeout(count * 60_000);
 testWithEtcd(
   `three control planes that upgrade at the same time do it one by one and keep the quorum, ${ROUNDS} times`,
   async (t) => {
-    await using three = await Three.make();
+    await using three = await ThreeMembers.make();
     const signal = minutes(60);
     const down = new Set<string>();
-    let most = 0;
-    let gone = 0;
+    let maxDown = 0;
+    let upgrades = 0;
     let refusals = 0;
     for (let round = 0; round < ROUNDS; round++) {
       // Each holds the lock while its member is stopped for a moment.
@@ -102,8 +102,8 @@ testWithEtcd(
           waitMs: 300_000,
         });
         down.add(name);
-        most = Math.max(most, down.size);
-        gone++;
+        maxDown = Math.max(maxDown, down.size);
+        upgrades++;
         await three.member(name).stop();
         using others = three.client(...NAMES.filter((it) => it !== name));
         await checkHealth(others, { signal, timeoutMs: 30_000 });
@@ -119,16 +119,16 @@ testWithEtcd(
       refusals += refused.length;
       for (const name of NAMES) await three.cluster.healthy(three.member(name));
     }
-    await t.step(`${gone} went, ${refusals} were refused`, () => {
-      assert.equal(most, 1, "never two at a time");
-      assert.equal(gone + refusals, ROUNDS * NAMES.length);
-      assert.ok(gone >= ROUNDS, "one at least each time");
+    await t.step(`${upgrades} upgraded, ${refusals} were refused`, () => {
+      assert.equal(maxDown, 1, "never two at a time");
+      assert.equal(upgrades + refusals, ROUNDS * NAMES.length);
+      assert.ok(upgrades >= ROUNDS, "at least one upgrade per round on average");
     });
   },
 );
 
 testWithEtcd("a stopped member prevents upgrades and resets of the others", async () => {
-  await using three = await Three.make();
+  await using three = await ThreeMembers.make();
   const signal = minutes(5);
   await three.member("c").stop();
   using etcd = three.client("a", "b");
@@ -142,31 +142,34 @@ testWithEtcd("a stopped member prevents upgrades and resets of the others", asyn
   );
 });
 
-testWithEtcd("none of two members may leave, unless it keeps its data", async () => {
-  await using cluster = await TestEtcd.make();
-  const first = await cluster.start({ name: "a" });
-  await cluster.healthy(first);
-  const second = await cluster.join("b", [first]);
-  await cluster.healthy(second);
-  using etcd = cluster.client(first, second);
-  assert.equal((await listMembers(etcd)).length, 2);
-  const at = (endpoints: readonly string[]) =>
-    Promise.resolve(cluster.client(...endpoints.map((clientUrl) => ({ clientUrl }))));
-  const signal = minutes(2);
-  await assert.rejects(checkQuorum(etcd, { at, preserve: false }, signal), {
-    message: "etcd member count(2) is insufficient to maintain quorum if upgrade commences",
-  });
-  await retryUntilAccepted(() => checkQuorum(etcd, { at, preserve: true }, signal));
-});
+testWithEtcd(
+  "checkQuorum() refuses an upgrade in a cluster of two members unless preserve is set",
+  async () => {
+    await using cluster = await TestEtcd.make();
+    const first = await cluster.start({ name: "a" });
+    await cluster.healthy(first);
+    const second = await cluster.join("b", [first]);
+    await cluster.healthy(second);
+    using etcd = cluster.client(first, second);
+    assert.equal((await listMembers(etcd)).length, 2);
+    const at = (endpoints: readonly string[]) =>
+      Promise.resolve(cluster.client(...endpoints.map((clientUrl) => ({ clientUrl }))));
+    const signal = minutes(2);
+    await assert.rejects(checkQuorum(etcd, { at, preserve: false }, signal), {
+      message: "etcd member count(2) is insufficient to maintain quorum if upgrade commences",
+    });
+    await retryUntilAccepted(() => checkQuorum(etcd, { at, preserve: true }, signal));
+  },
+);
 
 /** A process that holds the lock, and its output. */
 class Holder implements AsyncDisposable {
-  readonly said: string[] = [];
+  readonly lines: string[] = [];
   readonly #child: Deno.ChildProcess;
   readonly #reading: Promise<void>;
 
-  /** Holds it through this member. */
-  constructor(three: Three, name: string, ttlSeconds: number) {
+  /** Starts the process, which acquires the lock through the member `name`. */
+  constructor(three: ThreeMembers, name: string, ttlSeconds: number) {
     const { directory } = three.cluster;
     this.#child = new Deno.Command(Deno.execPath(), {
       args: [
@@ -184,7 +187,7 @@ class Holder implements AsyncDisposable {
 
   async #read(): Promise<void> {
     for await (const text of this.#child.stdout.pipeThrough(new TextDecoderStream())) {
-      this.said.push(...text.trim().split("\n"));
+      this.lines.push(...text.trim().split("\n"));
     }
   }
 
@@ -192,9 +195,9 @@ class Holder implements AsyncDisposable {
     this.#child.kill(signal);
   }
 
-  async says(word: string, ms: number): Promise<void> {
+  async waitForLine(word: string, ms: number): Promise<void> {
     const endMs = performance.now() + ms;
-    while (!this.said.includes(word)) {
+    while (!this.lines.includes(word)) {
       assert.ok(performance.now() < endMs, `the holder did not say "${word}" within ${ms} ms`);
       await new Promise((resolve) => setTimeout(resolve, 20));
     }
@@ -203,22 +206,22 @@ class Holder implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     try {
       this.#child.kill("SIGKILL");
-    } catch { /* it has ended */ }
+    } catch { /* The process has exited. */ }
     await this.#child.status;
     await this.#reading;
   }
 }
 
 const nothing = () => Promise.resolve();
-/** etcd looks for leases that are over twice a second; the rest is a busy machine. */
+/** etcd checks for expired leases twice a second; the rest is a margin for a busy host. */
 const SLACK_SECONDS = 20;
 
 testWithEtcd(
   `the upgrade lock of a machine that loses power is free after its lease of ${HELD_SECONDS} s`,
   async (t) => {
-    await using three = await Three.make();
+    await using three = await ThreeMembers.make();
     await using holder = new Holder(three, "a", HELD_SECONDS);
-    await holder.says("checking", 60_000);
+    await holder.waitForLine("checking", 60_000);
     const signal = minutes(10);
     using etcd = three.client("b");
     const options = { signal, ttlSeconds: HELD_SECONDS };
@@ -240,11 +243,11 @@ testWithEtcd(
 );
 
 testWithEtcd(
-  `a machine that hangs for ${STILL_SECONDS} s loses the upgrade lock, notices it at once, and becomes healthy again`,
+  `a machine that hangs for ${FROZEN_SECONDS} s loses the upgrade lock, notices that when it resumes, and becomes healthy again`,
   async (t) => {
-    await using three = await Three.make();
+    await using three = await ThreeMembers.make();
     await using holder = new Holder(three, "a", TTL_SECONDS);
-    await holder.says("checking", 60_000);
+    await holder.waitForLine("checking", 60_000);
     holder.kill("SIGSTOP");
     three.member("a").freeze();
     const frozenMs = performance.now();
@@ -263,12 +266,12 @@ testWithEtcd(
       /is not healthy/,
     );
     await new Promise((resolve) =>
-      setTimeout(resolve, Math.max(0, STILL_SECONDS * 1_000 - (performance.now() - frozenMs)))
+      setTimeout(resolve, Math.max(0, FROZEN_SECONDS * 1_000 - (performance.now() - frozenMs)))
     );
-    assert.deepEqual(holder.said, ["checking"]);
+    assert.deepEqual(holder.lines, ["checking"]);
     three.member("a").thaw();
     holder.kill("SIGCONT");
-    await holder.says("lost", SLACK_SECONDS * 1_000);
+    await holder.waitForLine("lost", SLACK_SECONDS * 1_000);
     await three.cluster.healthy(three.member("a"));
     await retryUntilAccepted(async () => {
       await checkQuorum(etcd, { at: three.at, preserve: true }, signal).catch((cause) => {

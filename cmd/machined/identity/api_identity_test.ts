@@ -31,7 +31,7 @@ function certOf({ current }: ApiIdentity): string {
 const START = Date.UTC(2026, 0, 1);
 
 /** A STATE volume in memory. */
-function memory() {
+function memoryStore() {
   let saved: SignedIdentity | undefined;
   return {
     read: () => saved ? Promise.resolve(saved) : Promise.reject(new Error("no such file")),
@@ -39,11 +39,11 @@ function memory() {
   };
 }
 
-async function world(saved = memory()): Promise<{
+async function setup(saved = memoryStore()): Promise<{
   identity: ApiIdentity;
   inputs: { value: IdentityInputs | undefined };
   time: { ms: number };
-  asked: AskTrustd[];
+  responses: AskTrustd[];
   lines: string[];
 }> {
   const ca = await createCa({
@@ -64,18 +64,18 @@ async function world(saved = memory()): Promise<{
     monotonic: () => time.ms,
     sleep: () => new Promise((resolve) => setTimeout(resolve, 1)),
   };
-  const asked: AskTrustd[] = [];
+  const responses: AskTrustd[] = [];
   const lines: string[] = [];
-  const nobody = () => Promise.reject(new Error("no response"));
+  const noResponse = () => Promise.reject(new Error("no response"));
   const identity = new ApiIdentity({
     inputs: () => inputs.value,
     clock,
     lifetimeMs: hoursMs(24),
-    askTrustd: (request, signal) => (asked.shift() ?? nobody)(request, signal),
+    askTrustd: (request, signal) => (responses.shift() ?? noResponse)(request, signal),
     saved,
     log: (line) => void lines.push(line),
   });
-  return { identity, inputs, time, asked, lines };
+  return { identity, inputs, time, responses, lines };
 }
 
 function signing(ca: PemPair, time: { readonly ms: number }): AskTrustd {
@@ -92,12 +92,12 @@ function signing(ca: PemPair, time: { readonly ms: number }): AskTrustd {
   });
 }
 
-async function seen(test: () => boolean): Promise<void> {
+async function waitUntil(test: () => boolean): Promise<void> {
   while (!test()) await new Promise((resolve) => setTimeout(resolve, 1));
 }
 
 Deno.test("ApiIdentity issues a certificate of the machine CA with the names of the node", async () => {
-  const { identity, inputs } = await world();
+  const { identity, inputs } = await setup();
   await identity.refresh();
   const cert = certOf(identity);
   const info = inspectCertificate(cert);
@@ -112,15 +112,15 @@ Deno.test("ApiIdentity issues a certificate of the machine CA with the names of 
   assert.match(identity.fingerprint ?? "", /^[A-Za-z0-9+/=]{44}$/);
 });
 
-Deno.test("ApiIdentity waits while the machine has no configuration", async () => {
-  const { identity, inputs } = await world();
+Deno.test("ApiIdentity has no certificate while the machine has no configuration", async () => {
+  const { identity, inputs } = await setup();
   inputs.value = undefined;
   await identity.refresh();
   assert.equal(identity.current.value, undefined);
 });
 
 Deno.test("ApiIdentity keeps its certificate until half of its lifetime", async () => {
-  const { identity, time } = await world();
+  const { identity, time } = await setup();
   await identity.refresh();
   const first = certOf(identity);
   time.ms = START + hoursMs(11);
@@ -132,7 +132,7 @@ Deno.test("ApiIdentity keeps its certificate until half of its lifetime", async 
 });
 
 Deno.test("ApiIdentity renews the certificate for a new address, and when the clock is set back", async () => {
-  const { identity, inputs, time } = await world();
+  const { identity, inputs, time } = await setup();
   await identity.refresh();
   const first = certOf(identity);
   inputs.value = { ...inputs.value!, names: ["127.0.0.1", "node-a", "10.0.2.15"] };
@@ -145,7 +145,7 @@ Deno.test("ApiIdentity renews the certificate for a new address, and when the cl
 });
 
 Deno.test("ApiIdentity has no certificate while the clock is outside the validity period of the CA", async () => {
-  const { identity, time, lines } = await world();
+  const { identity, time, lines } = await setup();
   time.ms = START - hoursMs(24 * 365 * 10);
   await identity.refresh();
   await identity.refresh();
@@ -159,14 +159,14 @@ Deno.test("ApiIdentity has no certificate while the clock is outside the validit
 });
 
 Deno.test("ApiIdentity fails if the key does not match the CA", async () => {
-  const { identity, inputs } = await world();
+  const { identity, inputs } = await setup();
   const other = await createCa({ kind: "ed25519", subject: {}, now: new Date(START) });
   inputs.value = { ...inputs.value!, signer: { kind: "self", key: other.key } };
   await assert.rejects(identity.refresh());
 });
 
 Deno.test("ApiIdentity uses a self-signed certificate until there is a configuration", async () => {
-  const { identity, inputs } = await world();
+  const { identity, inputs } = await setup();
   const configured = inputs.value;
   inputs.value = undefined;
   await identity.openMaintenance();
@@ -185,7 +185,7 @@ Deno.test("ApiIdentity uses a self-signed certificate until there is a configura
 });
 
 Deno.test("ApiIdentity ends maintenance mode also if the node cannot issue its certificate", async () => {
-  const { identity, inputs } = await world();
+  const { identity, inputs } = await setup();
   inputs.value = undefined;
   await identity.openMaintenance();
   identity.closeMaintenance();
@@ -200,63 +200,63 @@ Deno.test("identityInputs() omits the name of a machine without a host name", as
 });
 
 Deno.test("ApiIdentity on a worker requests the certificate from a control plane, and renews it at half of its lifetime", async () => {
-  const { identity, inputs, time, asked, lines } = await world();
+  const { identity, inputs, time, responses, lines } = await setup();
   const ca: PemPair = {
     crt: inputs.value!.ca,
     key: (inputs.value!.signer as { key: string }).key,
   };
   inputs.value = { ...inputs.value!, signer: { kind: "trustd", token: "t" } };
   await identity.refresh();
-  assert.equal(identity.current.value, undefined, "the boot waits for nobody");
+  assert.equal(identity.current.value, undefined, "refresh() does not wait for trustd");
   const sign = signing(ca, time);
   const over = new AbortController();
   const keeping = identity.keep(over.signal);
-  await seen(() => identity.fault !== undefined);
+  await waitUntil(() => identity.fault !== undefined);
   assert.equal(identity.fault, "no response");
-  await seen(() => lines.length > 0);
-  asked.push(sign);
-  await seen(() => identity.current.value !== undefined);
-  await seen(() => identity.fault === undefined);
+  await waitUntil(() => lines.length > 0);
+  responses.push(sign);
+  await waitUntil(() => identity.current.value !== undefined);
+  await waitUntil(() => identity.fault === undefined);
   assert.equal(lines.filter((line) => line.includes("no response")).length, 1, "logged once");
   const first = certOf(identity);
   assert.deepEqual(inspectCertificate(first).sans, { ips: ["127.0.0.1"], dns: ["node-a"] });
   time.ms += hoursMs(1) + 1_000;
-  await seen(() => identity.fault !== undefined);
+  await waitUntil(() => identity.fault !== undefined);
   assert.equal(certOf(identity), first, "the certificate is kept while trustd does not respond");
   assert.equal(lines.at(-1), "API certificate not renewed, trying again: no response");
-  asked.push(sign);
-  await seen(() => certOf(identity) !== first);
+  responses.push(sign);
+  await waitUntil(() => certOf(identity) !== first);
   over.abort();
   await keeping;
 });
 
 Deno.test("ApiIdentity on a worker uses the certificate from before a reboot until it gets a new one", async () => {
-  const state = memory();
-  const before = await world(state);
+  const state = memoryStore();
+  const before = await setup(state);
   const { ca: crt, signer } = before.inputs.value!;
   const ca: PemPair = { crt, key: (signer as { key: string }).key };
   const worker = { ca: crt, signer: { kind: "trustd", token: "t" }, names: ["node-a"] } as const;
   const run = async (
-    { identity, inputs }: Awaited<ReturnType<typeof world>>,
+    { identity, inputs }: Awaited<ReturnType<typeof setup>>,
     until: () => boolean,
   ) => {
     inputs.value = worker;
     const over = new AbortController();
     const keeping = identity.keep(over.signal);
-    await seen(until);
+    await waitUntil(until);
     over.abort();
     await keeping;
   };
-  before.asked.push(signing(ca, before.time));
+  before.responses.push(signing(ca, before.time));
   await run(before, () => before.identity.current.value !== undefined);
-  const after = await world(state);
+  const after = await setup(state);
   await run(after, () => after.identity.fault !== undefined);
   assert.equal(certOf(after.identity), certOf(before.identity));
   assert.match(after.lines.at(-1)!, /^API certificate not renewed, trying again: no response/);
-  after.asked.push(signing(ca, after.time));
+  after.responses.push(signing(ca, after.time));
   await run(after, () => after.identity.fault === undefined);
   assert.notEqual(certOf(after.identity), certOf(before.identity));
-  const late = await world(state);
+  const late = await setup(state);
   late.time.ms += hoursMs(3);
   await run(late, () => late.identity.fault !== undefined);
   assert.equal(late.identity.current.value, undefined, "it has expired");
@@ -281,42 +281,42 @@ Deno.test("SavedCertificate is readable only for its owner, and needs STATE", as
 });
 
 Deno.test("ApiIdentity on a worker soon replaces a certificate that a previous CA has signed", async () => {
-  const { identity, inputs, time, asked } = await world();
+  const { identity, inputs, time, responses } = await setup();
   const { ca: crt, signer } = inputs.value!;
   const former: PemPair = { crt, key: (signer as { key: string }).key };
   const subject = { organization: ["talos"] };
   const next = await createCa({ kind: "ed25519", subject, now: new Date(START - hoursMs(24)) });
   const ca = next.crt + former.crt;
   inputs.value = { ...inputs.value!, ca, signer: { kind: "trustd", token: "t" } };
-  asked.push(signing(former, time), signing(next, time));
+  responses.push(signing(former, time), signing(next, time));
   const over = new AbortController();
   const keeping = identity.keep(over.signal);
-  await seen(() => identity.current.value !== undefined);
+  await waitUntil(() => identity.current.value !== undefined);
   const first = certOf(identity);
   assert.equal(await signerOf(first, ca), inspectCertificate(former.crt).fingerprint);
   time.ms += 60_000;
-  await seen(() => certOf(identity) !== first);
+  await waitUntil(() => certOf(identity) !== first);
   assert.equal(await signerOf(certOf(identity), ca), inspectCertificate(next.crt).fingerprint);
   over.abort();
   await keeping;
 });
 
-Deno.test("ApiIdentity.tokenFault() reports a token that the control planes refuse, also after a while", async () => {
-  const { identity, inputs, time, asked } = await world();
+Deno.test("ApiIdentity.tokenFault() reports a new token only if the control planes refuse it twice", async () => {
+  const { identity, inputs, time, responses } = await setup();
   const { ca: crt, signer } = inputs.value!;
   const sign = signing({ crt, key: (signer as { key: string }).key }, time);
   const refuse: AskTrustd = ({ token }) => Promise.reject(new TokenError(`${token} is refused`));
   assert.equal(await identity.tokenFault("new"), undefined, "control planes need no token");
   inputs.value = { ...inputs.value!, signer: { kind: "trustd", token: "t" } };
-  asked.push(refuse, refuse);
+  responses.push(refuse, refuse);
   assert.match(
     await identity.tokenFault("new") ?? "",
     /on the control planes first: new is refused/,
   );
-  // trustd has used the previous token at the first attempt.
-  asked.push(refuse, sign);
+  // At the first attempt, trustd still expects the previous token.
+  responses.push(refuse, sign);
   assert.equal(await identity.tokenFault("new"), undefined);
   assert.equal(await identity.tokenFault("new"), undefined, "no control plane responds");
-  asked.push(refuse, refuse);
-  assert.equal(await identity.tokenFault("t"), undefined, "the token stays");
+  responses.push(refuse, refuse);
+  assert.equal(await identity.tokenFault("t"), undefined, "the token is unchanged");
 });

@@ -46,7 +46,7 @@ Deno.test("trustSettings() returns undefined on a worker", async () => {
   assert.equal(await trustSettings(config, options), undefined);
 });
 
-Deno.test("TrustdCertificate.for() renews at half of the lifetime, after a change and after a clock set back", async () => {
+Deno.test("TrustdCertificate.for() renews at half of the lifetime, for new names and when the clock is set back", async () => {
   const { config } = await testConfig("controlplane");
   const certificate = new TrustdCertificate();
   const start = Date.now();
@@ -64,7 +64,7 @@ Deno.test("TrustdCertificate.for() renews at half of the lifetime, after a chang
   assert.notEqual(await at(-4, ["10.5.0.3"]), third);
 });
 
-Deno.test("ControlPlaneNames keeps the last names after a restart and without a response", async () => {
+Deno.test("ControlPlaneNames keeps the saved names after a restart, and ignores an empty list", async () => {
   const directory = await Deno.makeTempDir();
   try {
     const options = { directory, available: () => true };

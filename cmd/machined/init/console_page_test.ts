@@ -13,7 +13,7 @@ const SUMMARY: NodeSummary = {
   maintenance: false,
 };
 
-Deno.test("machineLog() writes no logins", () => {
+Deno.test("machineLog() removes credentials from image references", () => {
   const logs = new LogStore();
   const records: string[] = [];
   machineLog(logs, (text) => void records.push(text))('image "me:word@a.test/b" is invalid');

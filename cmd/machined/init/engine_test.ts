@@ -9,7 +9,7 @@ import {
   type SequenceReport,
 } from "./sequencer.ts";
 
-function world(): { lines: string[]; reports: string[]; sequencer: Sequencer } {
+function setup(): { lines: string[]; reports: string[]; sequencer: Sequencer } {
   const lines: string[] = [];
   const reports: string[] = [];
   let now = 0;
@@ -26,7 +26,7 @@ function single(name: string, run: (signal: AbortSignal) => void | Promise<void>
 }
 
 Deno.test("Sequencer logs sequences, phases and tasks with their numbers and durations", async () => {
-  const { lines, sequencer } = world();
+  const { lines, sequencer } = setup();
   await sequencer.run(single("boot", () => {}));
   assert.deepEqual(lines, [
     "boot sequence: 1 phase(s)",
@@ -39,7 +39,7 @@ Deno.test("Sequencer logs sequences, phases and tasks with their numbers and dur
 });
 
 Deno.test("Sequencer reports the start and stop of sequences, phases and tasks, also when a task fails", async () => {
-  const { reports, sequencer } = world();
+  const { reports, sequencer } = setup();
   const failing = single("boot", () => {
     throw new Error("disk on fire");
   });
@@ -56,7 +56,7 @@ Deno.test("Sequencer reports the start and stop of sequences, phases and tasks, 
 });
 
 Deno.test("Sequencer runs the tasks of a phase in parallel", async () => {
-  const { sequencer } = world();
+  const { sequencer } = setup();
   const { promise: met, resolve: meet } = Promise.withResolvers<void>();
   await sequencer.run({
     name: "boot",
@@ -68,7 +68,7 @@ Deno.test("Sequencer runs the tasks of a phase in parallel", async () => {
 });
 
 Deno.test("Sequencer aborts the other tasks of a phase when one fails", async () => {
-  const { sequencer } = world();
+  const { sequencer } = setup();
   let isAborted = false;
   const hanging = (signal: AbortSignal) =>
     new Promise<void>((_, reject) =>
@@ -89,7 +89,7 @@ Deno.test("Sequencer aborts the other tasks of a phase when one fails", async ()
 });
 
 Deno.test("Sequencer refuses a second sequence while another one runs", async () => {
-  const { sequencer, reports } = world();
+  const { sequencer, reports } = setup();
   const { promise, resolve } = Promise.withResolvers<void>();
   const first = sequencer.run(single("boot", () => promise));
   await assert.rejects(sequencer.run(single("upgrade", () => {})), LockedError);
@@ -99,7 +99,7 @@ Deno.test("Sequencer refuses a second sequence while another one runs", async ()
 });
 
 Deno.test("Sequencer runs an unlocked sequence in parallel to another one", async () => {
-  const { sequencer } = world();
+  const { sequencer } = setup();
   const { promise, resolve } = Promise.withResolvers<void>();
   const first = sequencer.run(single("boot", () => promise));
   await sequencer.run(single("bootstrap", () => {}), { unlocked: true });
@@ -108,7 +108,7 @@ Deno.test("Sequencer runs an unlocked sequence in parallel to another one", asyn
 });
 
 Deno.test("Sequencer reports no failure for a task that started the next sequence", async () => {
-  const { lines, reports, sequencer } = world();
+  const { lines, reports, sequencer } = setup();
   const asked = Promise.withResolvers<void>();
   const upgrade = sequencer.run({
     name: "upgrade",
@@ -131,10 +131,10 @@ Deno.test("Sequencer reports no failure for a task that started the next sequenc
   assert.ok(reports.includes("sequence upgrade STOP"));
 });
 
-Deno.test("Sequencer aborts the running sequence on takeover, even if it ignores its signal", async () => {
-  const { sequencer } = world();
-  const deaf = sequencer.run(single("boot", () => new Promise<void>(() => {})));
-  const ended = assert.rejects(deaf, /interrupted by a higher-priority sequence/);
+Deno.test("Sequencer aborts the running sequence on takeover, even if its task ignores the abort signal", async () => {
+  const { sequencer } = setup();
+  const hangingBoot = sequencer.run(single("boot", () => new Promise<void>(() => {})));
+  const ended = assert.rejects(hangingBoot, /interrupted by a higher-priority sequence/);
   let ran = false;
   await sequencer.run(single("reboot", () => void (ran = true)), { takeover: true });
   await ended;

@@ -45,7 +45,7 @@ Deno.test("missingArguments() accepts pti=auto only for processors without Meltd
   assert.deepEqual(missingArguments(off!, false), ["pti=on"]);
 });
 
-Deno.test("enforceKsppRequirements() fails before it changes a sysctl", () => {
+Deno.test("enforceKsppRequirements() fails before it changes a sysctl if a kernel argument is missing", () => {
   const sysctls = recorder(() => true);
   const cmdline = KernelCmdline.parse("pti=on");
   const task = enforceKsppRequirements({
@@ -68,7 +68,7 @@ Deno.test("enforceKsppRequirements() logs a sysctl that the kernel does not know
   assert.deepEqual(lines, ["sysctl dev.tty.legacy_tiocsti is not known to this kernel"]);
 });
 
-Deno.test("enforceKsppRequirements() refuses unsigned modules without module.sig_enforce=1, and boots if it cannot", () => {
+Deno.test("enforceKsppRequirements() logs the error and continues if it cannot enforce module signatures", () => {
   const lines: string[] = [];
   enforceKsppRequirements({
     cmdline: KernelCmdline.parse("slab_nomerge pti=on"),
@@ -81,7 +81,7 @@ Deno.test("enforceKsppRequirements() refuses unsigned modules without module.sig
   assert.deepEqual(lines, ["Cannot refuse unsigned kernel modules: no such parameter"]);
 });
 
-Deno.test("writeRequiredSysctls() sets no limit on the open files of all programs together", () => {
+Deno.test("writeRequiredSysctls() sets fs.file-max to the maximum", () => {
   const values = new Map<string, string>();
   const sysctls = {
     exists: () => true,

@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
-import { scratch } from "../api/testing.ts";
+import { temporaryDirectory } from "../api/testing.ts";
 import { KernelModules } from "./modules.ts";
 
 Deno.test("KernelModules.load() loads dependencies first, skips built-in modules and continues after an error", async () => {
-  await using folder = await scratch();
+  await using folder = await temporaryDirectory();
   const entry = (name: string, ...depends: string[]) => ({
     [name]: { file: `${name}.ko`, depends, aliases: [] },
   });
@@ -34,7 +34,7 @@ function showDisk(uevent: string): void {
 }
 
 Deno.test("KernelModules.loadDrivers() loads the drivers of devices that another driver has found", async () => {
-  await using folder = await scratch();
+  await using folder = await temporaryDirectory();
   const addDevice = async (bus: string, modalias: string) => {
     const device = `${folder.path}/buses/${bus}/devices/0`;
     await Deno.mkdir(device, { recursive: true });
@@ -67,7 +67,7 @@ Deno.test("KernelModules.loadDrivers() loads the drivers of devices that another
 });
 
 Deno.test("KernelModules.loadDriver() loads the drivers of a device once", async () => {
-  await using folder = await scratch();
+  await using folder = await temporaryDirectory();
   const modules = {
     usbserial: { file: "usbserial.ko", depends: [], aliases: [] },
     cp210x: { file: "cp210x.ko", depends: ["usbserial"], aliases: ["usb:v10C4pEA60d*"] },
@@ -88,7 +88,7 @@ Deno.test("KernelModules.loadDriver() loads the drivers of a device once", async
 
 for (const order of ["talos", "sysfs"] as const) {
   Deno.test(`KernelModules.loadDrivers() loads network drivers in the order "${order}"`, async () => {
-    await using folder = await scratch();
+    await using folder = await temporaryDirectory();
     const modules: Record<string, unknown> = {};
     for (const [i, vendor] of ["intel", "broadcom", "realtek", "amd"].entries()) {
       const file = `kernel/drivers/net/ethernet/${vendor}/${vendor}.ko`;

@@ -23,7 +23,7 @@ function leafOf(ca: PemPair): Promise<PemPair> {
   });
 }
 
-/** A configuration in the middle of a rotation: `to` signs, the CAs before it are accepted. */
+/** A configuration in the middle of a rotation: `to` signs, the previous CAs are still accepted. */
 async function rotated(kind: "controlplane" | "join") {
   const { config } = await testConfig(kind);
   const { config: { machine, cluster } } = await testConfig("controlplane");
@@ -38,7 +38,7 @@ async function rotated(kind: "controlplane" | "join") {
 
 const fingerprint = ({ crt }: PemPair) => inspectCertificate(crt).fingerprint;
 
-Deno.test("machineCas() waits until apid accepts the CAs, and has a certificate of the present one", async () => {
+Deno.test("machineCas() waits until apid accepts the CAs, and has a certificate of the current CA", async () => {
   const { next, to, former } = await rotated("join");
   const accepted = [fingerprint(to), fingerprint(former.machine)];
   const statusWith = async (ca: string, signer: PemPair) => {

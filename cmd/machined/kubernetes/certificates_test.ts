@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { frozenCopy } from "$lib/cosi/mod.ts";
-import { ControllerWorld } from "$lib/cosi/testing.ts";
+import { ControllerHarness } from "$lib/cosi/testing.ts";
 import {
   createCa,
   hoursMs,
@@ -40,14 +40,14 @@ import { rootEtcd, rootKubernetes } from "./root_secrets.ts";
 
 const START = Date.UTC(2026, 1, 1);
 
-/** Adds the resources that report host names and a synchronized clock. */
-async function makeReady(world: ControllerWorld): Promise<void> {
+/** Adds the resources that report a healthy networkd and a synchronized clock. */
+async function makeReady(world: ControllerHarness): Promise<void> {
   await world.put(Service, "networkd", { running: true, healthy: true });
   await world.put(TimeStatus, NODE_TIME, { synced: true });
 }
 
 async function version(
-  world: ControllerWorld,
+  world: ControllerHarness,
   kind: typeof EtcdSecrets | typeof KubernetesSecrets,
   id: string,
 ): Promise<number | undefined> {
@@ -58,7 +58,7 @@ async function version(
 Deno.test("EtcdController waits for network and time, then issues one certificate", async () => {
   const host = { hostname: "node-a", addresses: ["10.5.0.2"] };
   const clock = new FakeClock(START);
-  await using world = new ControllerWorld(
+  await using world = new ControllerHarness(
     new EtcdController({ hostNames: () => host, clock }),
     { clock },
   );
@@ -89,7 +89,7 @@ Deno.test("EtcdController replaces the certificate for a new address, and remove
   const host = { hostname: "node-a", addresses: ["10.5.0.2"] };
   const clock = new FakeClock(START);
   const controller = new EtcdController({ hostNames: () => host, clock });
-  await using world = new ControllerWorld(controller, { clock });
+  await using world = new ControllerHarness(controller, { clock });
   await world.put(RootSecrets, ROOT_ETCD, rootEtcd((await testConfig()).config));
   await makeReady(world);
   await world.until(EtcdSecrets, ETCD_SECRETS);
@@ -109,7 +109,7 @@ Deno.test("EtcdController replaces the certificate for a new address, and remove
 Deno.test("EtcdController issues a certificate as soon as the node gets its name, and each new address", async () => {
   const host = { hostname: "(none)", addresses: [] as string[] };
   const clock = new FakeClock(START);
-  await using world = new ControllerWorld(new EtcdController({ hostNames: () => host, clock }), {
+  await using world = new ControllerHarness(new EtcdController({ hostNames: () => host, clock }), {
     clock,
   });
   await world.put(RootSecrets, ROOT_ETCD, rootEtcd((await testConfig()).config));
@@ -129,9 +129,9 @@ Deno.test("EtcdController issues a certificate as soon as the node gets its name
   assert.deepEqual(world.lines, []);
 });
 
-Deno.test("KubernetesController issues the four specified certificates", async () => {
+Deno.test("KubernetesController issues the API server, kubelet client, front proxy and admin certificates", async () => {
   const clock = new FakeClock(START);
-  await using world = new ControllerWorld(new KubernetesController({ clock }), { clock });
+  await using world = new ControllerHarness(new KubernetesController({ clock }), { clock });
   const { config } = await testConfig("controlplane", { additionalSans: ["api.example.org"] });
   const root = rootKubernetes(config);
   await world.put(RootSecrets, ROOT_K8S, root);
@@ -169,7 +169,7 @@ Deno.test("KubernetesController issues the four specified certificates", async (
   assert.match(secrets.adminKubeconfig, /server: https:\/\/10\.5\.0\.1:6443\n/);
 });
 
-Deno.test("kubernetesSecrets() lets machines renew their certificates on different days, all at once", async () => {
+Deno.test("kubernetesSecrets() gives the certificates of a machine one expiry date, with a random offset", async () => {
   const root = rootKubernetes((await testConfig()).config);
   const days: number[] = [];
   for (const random of [0, 0.5, 1]) {
@@ -197,11 +197,11 @@ Deno.test("kube-controller-manager and kube-scheduler have certificates that are
   }
 });
 
-Deno.test("KubernetesController renews certificates at half of their lifetime", async () => {
+Deno.test("KubernetesController renews short-lived certificates at half of their lifetime", async () => {
   const clock = new FakeClock(START);
   // Creating keys takes real time, while the fake clock advances by hours.
   const controller = new KubernetesController({ clock });
-  await using world = new ControllerWorld(controller, { clock, passLimitMs: hoursMs(1_000) });
+  await using world = new ControllerHarness(controller, { clock, passLimitMs: hoursMs(1_000) });
   // A certificate expires with its CA, so half of the lifetime is five hours here.
   const ca = await createCa({
     kind: "ecdsa-p256",
@@ -234,7 +234,7 @@ Deno.test("KubernetesController renews certificates at half of their lifetime", 
 Deno.test("KubernetesController waits for the time, and replaces certificates that a clock step made invalid", async () => {
   const clock = new FakeClock(START);
   const controller = new KubernetesController({ clock });
-  await using world = new ControllerWorld(controller, { clock, passLimitMs: hoursMs(1_000) });
+  await using world = new ControllerHarness(controller, { clock, passLimitMs: hoursMs(1_000) });
   await world.put(RootSecrets, ROOT_K8S, rootKubernetes((await testConfig()).config));
   await world.put(Service, "networkd", { running: true, healthy: true });
   await world.put(TimeStatus, NODE_TIME, { synced: false });
@@ -258,7 +258,7 @@ Deno.test("KubernetesController waits for the time, and replaces certificates th
 
 Deno.test("KubernetesController replaces only certificates that are affected by a change", async () => {
   const clock = new FakeClock(START);
-  await using world = new ControllerWorld(new KubernetesController({ clock }), { clock });
+  await using world = new ControllerHarness(new KubernetesController({ clock }), { clock });
   const root = rootKubernetes((await testConfig()).config);
   await world.put(RootSecrets, ROOT_K8S, root);
   await makeReady(world);
@@ -283,7 +283,7 @@ Deno.test("KubernetesController replaces only certificates that are affected by 
     (spec) => spec?.apiServer.crt !== second.apiServer.crt,
   ))!;
   assert.notEqual(third.apiServerKubeletClient.crt, first.apiServerKubeletClient.crt);
-  assert.equal(third.frontProxy.crt, first.frontProxy.crt, "the aggregator's CA is another");
+  assert.equal(third.frontProxy.crt, first.frontProxy.crt, "the aggregator has its own CA");
 });
 
 Deno.test("ensureLeaf() replaces an invalid pair, and a certificate from the future", async () => {

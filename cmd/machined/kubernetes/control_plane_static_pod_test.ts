@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { IMAGES } from "$lib/config/mod.ts";
-import { ControllerWorld } from "$lib/cosi/testing.ts";
+import { ControllerHarness } from "$lib/cosi/testing.ts";
 import {
   KubernetesControlPlaneConfig,
   SecretStatus,
@@ -13,7 +13,7 @@ import { controlPlaneConfigs } from "./config.ts";
 import { putControlPlane, testConfig, withCluster } from "../controllers_testing.ts";
 import { ControlPlaneStaticPodController } from "./control_plane.ts";
 
-async function ids(world: ControllerWorld): Promise<string[]> {
+async function ids(world: ControllerHarness): Promise<string[]> {
   await world.settled();
   return (await world.state.list(StaticPod)).map(({ metadata }) => metadata.id);
 }
@@ -22,7 +22,7 @@ const HEALTHY = { running: true, healthy: true };
 
 const decideKubeletVerification = () => Promise.resolve(true);
 
-/** Images that the node has, and a directory for the records. */
+/** A fake image store that has every image, and a directory that records the last image of each pod. */
 async function testImages() {
   const records = await Deno.makeTempDir();
   return {
@@ -49,7 +49,7 @@ Deno.test("ControlPlaneStaticPodController waits for etcd, then for the API serv
     images,
     decideKubeletVerification,
   });
-  await using world = new ControllerWorld(controller, { clock });
+  await using world = new ControllerHarness(controller, { clock });
   await putControlPlane(world);
   assert.deepEqual(await ids(world), []);
   await world.put(SecretStatus, STATIC_POD_SECRETS, { ready: true, version: "2" });
@@ -73,7 +73,7 @@ Deno.test("ControlPlaneStaticPodController waits for etcd, then for the API serv
 
 Deno.test("ControlPlaneStaticPodController updates only the pod whose settings have changed", async () => {
   await using images = await testImages();
-  await using world = new ControllerWorld(
+  await using world = new ControllerHarness(
     new ControlPlaneStaticPodController({
       checkReady: () => Promise.resolve(),
       images,
@@ -107,14 +107,14 @@ Deno.test("ControlPlaneStaticPodController updates only the pod whose settings h
   assert.deepEqual(versions, [1, 1, 2]);
 });
 
-Deno.test("ControlPlaneStaticPodController keeps a pod until the image of its successor is pulled, also after a reboot", async () => {
+Deno.test("ControlPlaneStaticPodController keeps a pod until its new image is pulled, also after a reboot", async () => {
   const image = "registry.k8s.io/kube-scheduler:v1.35.99";
   const asked: string[] = [];
   let pulled = Promise.withResolvers<void>();
   let isPulled = false;
   await using images = await testImages();
   const boot = async () => {
-    const world = new ControllerWorld(
+    const world = new ControllerHarness(
       new ControlPlaneStaticPodController({
         checkReady: () => Promise.resolve(),
         decideKubeletVerification,
@@ -131,7 +131,7 @@ Deno.test("ControlPlaneStaticPodController keeps a pod until the image of its su
     await putControlPlane(world);
     return world;
   };
-  const start = async (world: ControllerWorld) => {
+  const start = async (world: ControllerHarness) => {
     await world.put(SecretStatus, STATIC_POD_SECRETS, { ready: true, version: "2" });
     await world.put(Service, "etcd", HEALTHY);
     return await world.until(StaticPod, "kube-scheduler");
@@ -173,7 +173,7 @@ Deno.test("ControlPlaneStaticPodController logs once that it cannot record an im
     decideKubeletVerification,
     images: { ...images, records: `${images.records}/absent` },
   });
-  await using world = new ControllerWorld(controller, { clock });
+  await using world = new ControllerHarness(controller, { clock });
   await putControlPlane(world);
   await world.put(SecretStatus, STATIC_POD_SECRETS, { ready: true, version: "2" });
   await world.put(Service, "etcd", HEALTHY);
@@ -187,7 +187,7 @@ Deno.test("ControlPlaneStaticPodController lets the API server verify kubelets i
   const flag = "--kubelet-certificate-authority=";
   const flagWith = async (areSigned: boolean, extraArgs: Record<string, string> = {}) => {
     await using images = await testImages();
-    await using world = new ControllerWorld(
+    await using world = new ControllerHarness(
       new ControlPlaneStaticPodController({
         checkReady: () => Promise.resolve(),
         decideKubeletVerification: () => Promise.resolve(areSigned),

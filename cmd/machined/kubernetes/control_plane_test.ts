@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { systemClock } from "$lib/clock/mod.ts";
 import { TestEtcd, testsWith } from "$lib/etcd/testing.ts";
 import { MemoryState } from "$lib/cosi/mod.ts";
-import { ControllerWorld } from "$lib/cosi/testing.ts";
+import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { deleteKey, readKey, writeKey } from "$lib/etcd/mod.ts";
 import {
   hasReason,
@@ -204,7 +204,7 @@ testWithControlPlane(
       const stolen = await request("10.96.0.1");
       const own = await request("10.5.0.9");
       const lines: string[] = [];
-      await using world = new ControllerWorld(
+      await using world = new ControllerHarness(
         new KubeletApprovalController({
           open: () => plane.client(),
           controlPlanes: { read: () => Promise.resolve([]), save: () => Promise.resolve() },

@@ -25,7 +25,7 @@ for (
   const [what, object, want] of [
     ["of a ReplicaSet", pod("a", "ReplicaSet"), true],
     ["of a DaemonSet", pod("a", "DaemonSet"), false],
-    ["of a static pod", pod("a", "Node", MIRROR), false],
+    ["that mirrors a static pod", pod("a", "Node", MIRROR), false],
     ["without an owner", pod("a"), false],
     ["that has finished", { ...pod("a", "Job"), status: { phase: "Succeeded" } }, false],
   ] as const

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { ControllerWorld } from "$lib/cosi/testing.ts";
+import { ControllerHarness } from "$lib/cosi/testing.ts";
 import {
   Endpoint,
   KUBERNETES_ENDPOINT,
@@ -13,7 +13,7 @@ import { putControlPlane } from "../controllers_testing.ts";
 import { KUBELET_KUBECONFIG, kubeletTarget } from "../etcd/access.ts";
 import { EndpointController } from "./control_plane.ts";
 
-function outside() {
+function fakeCluster() {
   const asked: SecureTarget[] = [];
   const it = {
     asked,
@@ -35,8 +35,8 @@ function outside() {
 }
 
 Deno.test("EndpointController on a worker uses the credentials of the kubelet, and saves the addresses", async () => {
-  const it = outside();
-  await using world = new ControllerWorld(new EndpointController(it.deps));
+  const it = fakeCluster();
+  await using world = new ControllerHarness(new EndpointController(it.deps));
   await world.put(MachineType, MACHINE_TYPE, "join");
   await world.settled();
   assert.equal(it.asked.length, 0);
@@ -50,9 +50,9 @@ Deno.test("EndpointController on a worker uses the credentials of the kubelet, a
 });
 
 Deno.test("EndpointController keeps the addresses while no API server responds", async () => {
-  const it = outside();
+  const it = fakeCluster();
   it.addresses = ["10.5.0.2"];
-  await using world = new ControllerWorld(new EndpointController(it.deps));
+  await using world = new ControllerHarness(new EndpointController(it.deps));
   await putControlPlane(world);
   await world.put(MachineType, MACHINE_TYPE, "controlplane");
   await world.until(Endpoint, KUBERNETES_ENDPOINT);
@@ -63,12 +63,12 @@ Deno.test("EndpointController keeps the addresses while no API server responds",
   while (it.asked.length === before) await new Promise((resolve) => setTimeout(resolve, 5));
   await world.settled();
   assert.deepEqual(await world.find(Endpoint, KUBERNETES_ENDPOINT), { addresses: ["10.5.0.2"] });
-  // There, KubeletApprovalController saves the names, too.
+  // On a control plane, KubeletApprovalController saves the addresses, together with the names.
   assert.deepEqual(it.saved, []);
 });
 
-Deno.test("EndpointController varies the time between its requests, because all nodes send them", async () => {
-  const it = outside();
+Deno.test("EndpointController adds jitter to the interval between its requests", async () => {
+  const it = fakeCluster();
   it.addresses = ["10.5.0.2"];
   const clock = new FakeClock();
   const times: number[] = [];
@@ -76,7 +76,9 @@ Deno.test("EndpointController varies the time between its requests, because all 
     times.push(clock.monotonic());
     return it.deps.list(target);
   };
-  await using world = new ControllerWorld(new EndpointController({ ...it.deps, list }), { clock });
+  await using world = new ControllerHarness(new EndpointController({ ...it.deps, list }), {
+    clock,
+  });
   await putControlPlane(world);
   await world.put(MachineType, MACHINE_TYPE, "controlplane");
   await world.until(Endpoint, KUBERNETES_ENDPOINT);

@@ -92,7 +92,7 @@ Deno.test("checkBootstrapCredentials() reports the endpoint if no API server res
   });
 });
 
-Deno.test("withFlag() names the flag in the configuration with which the kubelet does not start", async () => {
+Deno.test("withFlag() names the configured flag that the error of the kubelet mentions", async () => {
   const { config } = await testConfig();
   const kubelet = { ...config.machine.kubelet, extraArgs: { "node-ip": "10.9.0.1" } };
   const machine = { ...config.machine, kubelet } as typeof config.machine;

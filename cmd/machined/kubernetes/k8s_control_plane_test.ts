@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { IMAGES } from "$lib/config/mod.ts";
-import { ControllerWorld } from "$lib/cosi/testing.ts";
+import { ControllerHarness } from "$lib/cosi/testing.ts";
 import {
   ACTIVE_CONFIG,
   type ApiServerConfig,
@@ -21,7 +21,7 @@ import {
 } from "./config.ts";
 
 Deno.test("K8sControlPlaneController creates five resources on a control plane and none on a worker", async () => {
-  await using world = new ControllerWorld(new K8sControlPlaneController());
+  await using world = new ControllerHarness(new K8sControlPlaneController());
   const ids = async () =>
     (await world.state.list(KubernetesControlPlaneConfig)).map(({ metadata }) => metadata.id);
   await world.put(MachineConfigResource, ACTIVE_CONFIG, await testConfig("init"));
@@ -41,7 +41,7 @@ Deno.test("K8sControlPlaneController creates five resources on a control plane a
 });
 
 Deno.test("K8sControlPlaneController updates only resources that have changed", async () => {
-  await using world = new ControllerWorld(new K8sControlPlaneController());
+  await using world = new ControllerHarness(new K8sControlPlaneController());
   const config = await testConfig();
   await world.put(MachineConfigResource, ACTIVE_CONFIG, config);
   await world.until(KubernetesControlPlaneConfig, "kube-scheduler");
@@ -158,7 +158,7 @@ Deno.test("controlPlaneConfigs() gives each extra volume a name of its own", asy
   assert.deepEqual(names, ["etc-a-b", "extra-1", "extra-2"]);
 });
 
-Deno.test("controlPlaneConfigs() installs no pod network for none", async () => {
+Deno.test("controlPlaneConfigs() disables flannel if the CNI name is 'none'", async () => {
   const { config } = await testConfig("controlplane");
   const network = { cni: { name: "none" }, dnsDomain: "", podSubnets: [], serviceSubnets: [] };
   const all = controlPlaneConfigs({ ...config, cluster: { ...config.cluster, network } });

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { ControllerWorld } from "$lib/cosi/testing.ts";
+import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { systemClock } from "$lib/clock/mod.ts";
 import type { KubeEvent } from "$lib/kube/mod.ts";
 import { Endpoint, KUBERNETES_ENDPOINT } from "$lib/resources/mod.ts";
@@ -61,7 +61,7 @@ function apiServer(requests: SigningRequest[], nodes: readonly KnownNode[]) {
   return { api, approved, read, send: (event: KubeEvent) => writer.write(event) };
 }
 
-/** Lets no pass begin because of the time. */
+/** A clock whose sleep() never ends, so that no timer triggers the controller. */
 const STOPPED = { ...systemClock, sleep: () => new Promise<void>(() => {}) };
 const CLOCK = { now: () => NOW.getTime(), monotonic: () => 0 };
 const NO_NAMES = { read: () => Promise.resolve([]), save: () => Promise.resolve() };
@@ -91,7 +91,7 @@ Deno.test("KubeletApprovalController approves requests with the bootstrap token,
       if (lines.length === 3) done.resolve();
     },
   });
-  await using world = new ControllerWorld(controller);
+  await using world = new ControllerHarness(controller);
   await putControlPlane(world);
   await done.promise;
   await world.settled();
@@ -129,12 +129,12 @@ Deno.test("KubeletApprovalController lets a node join while another user sends m
       if (line === "certificate request csr-new: approved") joined.resolve();
     },
   });
-  await using world = new ControllerWorld(controller, { clock: STOPPED });
+  await using world = new ControllerHarness(controller, { clock: STOPPED });
   await putControlPlane(world);
   await joined.promise;
   await world.settled();
   assert.deepEqual(approved, ["csr-new"]);
-  // At most 50 of one user, and the one of the new node.
+  // At most 50 requests per user, plus the request of the new node.
   assert.equal(read.length, 51);
   const isLarge = (name: string) => Number(name.slice("csr-".length)) < 10;
   assert.equal(
@@ -153,7 +153,7 @@ Deno.test("KubeletApprovalController approves a new request at once when no othe
     clock: CLOCK,
     log: () => joined.resolve(),
   });
-  await using world = new ControllerWorld(controller, { clock: STOPPED });
+  await using world = new ControllerHarness(controller, { clock: STOPPED });
   await putControlPlane(world);
   await world.settled();
   requests.push(await requestOf("new"));
@@ -180,7 +180,7 @@ Deno.test("KubeletApprovalController refuses the address of an API server that n
     clock: CLOCK,
     log: logged.resolve,
   });
-  await using world = new ControllerWorld(controller);
+  await using world = new ControllerHarness(controller);
   await world.put(Endpoint, KUBERNETES_ENDPOINT, { addresses: ["192.168.7.1"] });
   await putControlPlane(world);
   assert.match(await logged.promise, /not approved: another node has the address 192\.168\.7\.1/);
@@ -209,14 +209,14 @@ Deno.test("KubeletApprovalController reserves the name of a control plane for an
     },
   });
   const sleep = (ms: number, signal?: AbortSignal) => systemClock.sleep(ms / 1_000, signal);
-  await using world = new ControllerWorld(controller, { clock: { ...systemClock, sleep } });
+  await using world = new ControllerHarness(controller, { clock: { ...systemClock, sleep } });
   await putControlPlane(world);
   await approval.promise;
   assert.deepEqual(approved, ["csr-master-9"]);
   assert.match(lines[0] ?? "", /"master-9" was a control plane less than 60 minutes ago; if it is/);
 });
 
-Deno.test("KubeletApprovalController logs why it cannot review requests, if that continues", async () => {
+Deno.test("KubeletApprovalController logs why it cannot review requests only after repeated failures", async () => {
   const { api } = apiServer([], []);
   let calls = 0;
   api.table = () => Promise.reject(new Error(`no response ${++calls}`));
@@ -228,7 +228,7 @@ Deno.test("KubeletApprovalController logs why it cannot review requests, if that
     log: logged.resolve,
   });
   const sleep = (ms: number, signal?: AbortSignal) => systemClock.sleep(ms / 1_000, signal);
-  await using world = new ControllerWorld(controller, { clock: { ...systemClock, sleep } });
+  await using world = new ControllerHarness(controller, { clock: { ...systemClock, sleep } });
   await putControlPlane(world);
   assert.equal(
     await logged.promise,

@@ -59,14 +59,14 @@ Deno.test("issueKubeletCertificate() issues a node's certificate on a control pl
     assert.notEqual(await issue("master-2", new Date(now.getTime() + hoursMs(24 * 366))), renamed);
   }));
 
-Deno.test("issueKubeletCertificate() leaves the kubelet of a worker to request its certificate", () =>
+Deno.test("issueKubeletCertificate() issues no certificate on a worker", () =>
   inDirectory(async (path) => {
     const { config } = await testConfig("join");
     await issueKubeletCertificate(path, { config, nodename: "worker-1", now: new Date() });
     await assert.rejects(Deno.stat(path), Deno.errors.NotFound);
   }));
 
-Deno.test("issueKubeletCertificate() uses a worker's certificate only while the worker has its name", () =>
+Deno.test("issueKubeletCertificate() uses a worker's certificate only while it is valid and matches the node name", () =>
   inDirectory(async (path) => {
     const [master, worker] = [await testConfig("controlplane"), await testConfig("join")];
     const now = new Date();
@@ -148,7 +148,7 @@ Deno.test("ensureServingCertificate() signs with the CA on a control plane, and 
     );
     await keep(["10.5.0.3"]);
     assert.ok((await Deno.stat(requested)).isFile);
-    // A clock from before the CA must not replace the certificate again and again.
+    // A clock before the validity period of the CA must not cause repeated replacements.
     const replaced = (at: Date) =>
       ensureServingCertificate(directory, {
         config,
@@ -182,7 +182,7 @@ Deno.test("ensureServingCertificate() does not restart a kubelet because of addr
     assert.equal(await ensure("10.5.0.2"), true);
     assert.equal(await ensure("10.5.0.2", "2001:db8::1"), false);
     assert.equal(await ensure("10.5.0.3", "2001:db8::2"), true);
-    // Without an IPv4 address, the API server has to use the other one.
+    // Without an IPv4 address, the API server has to use the IPv6 address.
     assert.equal(await ensure("2001:db8::3"), true);
   } finally {
     await Deno.remove(directory, { recursive: true });

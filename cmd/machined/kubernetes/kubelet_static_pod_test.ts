@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { ControllerWorld } from "$lib/cosi/testing.ts";
+import { ControllerHarness } from "$lib/cosi/testing.ts";
 import {
   BootstrapStatus,
   CONTROL_PLANE,
@@ -8,7 +8,7 @@ import {
   StaticPodStatus,
 } from "$lib/resources/mod.ts";
 import { FakeClock } from "$lib/service/testing.ts";
-import { scratch } from "../api/testing.ts";
+import { temporaryDirectory } from "../api/testing.ts";
 import { putControlPlane } from "../controllers_testing.ts";
 import {
   AdvertisedAddress,
@@ -36,7 +36,7 @@ async function files(path: string): Promise<string[]> {
 }
 
 Deno.test("KubeletStaticPodController writes and removes manifests, and reports the status of the pods", async () => {
-  await using dir = await scratch();
+  await using dir = await temporaryDirectory();
   await Deno.writeTextFile(`${dir.path}/talos-stale.yaml`, "");
   await Deno.writeTextFile(`${dir.path}/mine.yaml`, "");
   let pods: KubeletPod[] = [];
@@ -45,7 +45,7 @@ Deno.test("KubeletStaticPodController writes and removes manifests, and reports 
     manifests: dir.path,
     listPods: () => Promise.resolve(pods),
   });
-  await using world = new ControllerWorld(controller, { clock });
+  await using world = new ControllerHarness(controller, { clock });
   await putControlPlane(world);
   await world.put(StaticPod, "kube-apiserver", {
     kind: "Pod",
@@ -72,7 +72,7 @@ Deno.test("KubeletStaticPodController writes and removes manifests, and reports 
 });
 
 Deno.test("KubeletStaticPodController keeps the last statuses while the kubelet fails, and logs the error once", async () => {
-  await using dir = await scratch();
+  await using dir = await temporaryDirectory();
   const clock = new FakeClock();
   let refuse = false;
   const controller = new KubeletStaticPodController({
@@ -80,7 +80,7 @@ Deno.test("KubeletStaticPodController keeps the last statuses while the kubelet 
     listPods: () =>
       refuse ? Promise.reject(new Error("403 Forbidden")) : Promise.resolve([podOf("a")]),
   });
-  await using world = new ControllerWorld(controller, { clock });
+  await using world = new ControllerHarness(controller, { clock });
   await putControlPlane(world);
   await world.put(Service, "kubelet", { running: true, healthy: true });
   await world.put(StaticPod, "a", { kind: "Pod" });
@@ -95,9 +95,9 @@ Deno.test("KubeletStaticPodController keeps the last statuses while the kubelet 
 });
 
 Deno.test("KubeletStaticPodController does nothing for a self-hosted control plane", async () => {
-  await using dir = await scratch();
+  await using dir = await temporaryDirectory();
   const listPods = () => Promise.resolve([]);
-  await using world = new ControllerWorld(
+  await using world = new ControllerHarness(
     new KubeletStaticPodController({ manifests: dir.path, listPods }),
   );
   await world.put(BootstrapStatus, CONTROL_PLANE, { selfHostedControlPlane: true });
@@ -107,9 +107,9 @@ Deno.test("KubeletStaticPodController does nothing for a self-hosted control pla
 });
 
 Deno.test("KubeletStaticPodController creates the directories that the pods write to", async () => {
-  await using dir = await scratch();
+  await using dir = await temporaryDirectory();
   const listPods = () => Promise.resolve([]);
-  await using world = new ControllerWorld(
+  await using world = new ControllerHarness(
     new KubeletStaticPodController({ manifests: `${dir.path}/manifests`, listPods }),
   );
   const volume = (name: string) => ({ name, hostPath: { path: `${dir.path}/${name}/a` } });
@@ -129,12 +129,12 @@ Deno.test("KubeletStaticPodController creates the directories that the pods writ
 });
 
 Deno.test("KubeletStaticPodController lets the API server write an existing audit log, but no other directory", async () => {
-  await using dir = await scratch();
+  await using dir = await temporaryDirectory();
   const root = await Deno.realPath(dir.path);
   for (const name of ["log", "other"]) await Deno.mkdir(`${root}/${name}`, { mode: 0o700 });
   await Deno.writeTextFile(`${root}/log/audit.log`, "", { mode: 0o600 });
   const listPods = () => Promise.resolve([]);
-  await using world = new ControllerWorld(
+  await using world = new ControllerHarness(
     new KubeletStaticPodController({ manifests: `${root}/manifests`, listPods }),
   );
   await world.put(StaticPod, "kube-apiserver", {
@@ -160,7 +160,7 @@ Deno.test("KubeletStaticPodController lets the API server write an existing audi
 });
 
 Deno.test("KubeletStaticPodController logs once that it cannot create a directory", async () => {
-  await using dir = await scratch();
+  await using dir = await temporaryDirectory();
   await Deno.writeTextFile(`${dir.path}/file`, "");
   const clock = new FakeClock();
   const listPods = () => Promise.resolve([podOf("kube-apiserver", { ready: "False" })]);
@@ -168,7 +168,7 @@ Deno.test("KubeletStaticPodController logs once that it cannot create a director
     manifests: `${dir.path}/manifests`,
     listPods,
   });
-  await using world = new ControllerWorld(controller, { clock });
+  await using world = new ControllerHarness(controller, { clock });
   await putControlPlane(world);
   await world.put(Service, "kubelet", { running: true, healthy: true });
   await world.put(StaticPod, "kube-apiserver", {
@@ -186,7 +186,7 @@ Deno.test("KubeletStaticPodController logs once that it cannot create a director
 });
 
 Deno.test("KubeletStaticPodController restarts the API server when its address was replaced", async () => {
-  await using dir = await scratch();
+  await using dir = await temporaryDirectory();
   const clock = new FakeClock();
   const pod = podOf("kube-apiserver-node-a");
   let isReplaced = false;
@@ -195,7 +195,7 @@ Deno.test("KubeletStaticPodController restarts the API server when its address w
     listPods: () => Promise.resolve([{ ...pod, status: { ...pod.status, hostIP: "10.0.0.6" } }]),
     address: { isReplaced: () => Promise.resolve(isReplaced) },
   });
-  await using world = new ControllerWorld(controller, { clock });
+  await using world = new ControllerHarness(controller, { clock });
   await putControlPlane(world);
   await world.put(Service, "kubelet", { running: true, healthy: true });
   const metadata = { name: "kube-apiserver", annotations: { a: "b" } };
@@ -215,7 +215,7 @@ Deno.test("KubeletStaticPodController restarts the API server when its address w
   assert.equal(world.lines.length, 1);
 });
 
-Deno.test("AdvertisedAddress.isReplaced() ignores short changes, other networks and addresses of the user", async () => {
+Deno.test("AdvertisedAddress.isReplaced() ignores brief changes, additional addresses and an address set by the user", async () => {
   let [advertised, nowMs] = ["10.0.0.5", 0];
   let own = ["10.0.0.5"];
   const address = new AdvertisedAddress({
@@ -245,7 +245,7 @@ Deno.test("AdvertisedAddress.isReplaced() ignores short changes, other networks 
 });
 
 Deno.test("advertisedAddress() reads the command line of this node's API server", async () => {
-  await using dir = await scratch();
+  await using dir = await temporaryDirectory();
   const read = advertisedAddress(dir.path);
   assert.equal(await read(), undefined);
   const start = async (pid: string, address: string, key: string, program = "kube-apiserver") => {
@@ -256,7 +256,7 @@ Deno.test("advertisedAddress() reads the command line of this node's API server"
   };
   const key = "--tls-private-key-file=/system/secrets/kubernetes/kube-apiserver/apiserver.key";
   await start("6", "10.0.0.4", key, "cat");
-  assert.equal(await read(), undefined, "it reads the command line of another program");
+  assert.equal(await read(), undefined, "other programs are ignored");
   await start("7", "10.244.0.9", "--tls-private-key-file=/run/apiserver.key");
   await start("8", "10.0.0.5", key);
   assert.equal(await read(), "10.0.0.5");
@@ -266,7 +266,7 @@ Deno.test("advertisedAddress() reads the command line of this node's API server"
 });
 
 Deno.test("dropStaticPods() removes manifests of an earlier boot, if there are any", async () => {
-  await using dir = await scratch();
+  await using dir = await temporaryDirectory();
   await Deno.writeTextFile(`${dir.path}/talos-kube-scheduler.yaml`, "");
   await Deno.writeTextFile(`${dir.path}/mine.yaml`, "");
   await dropStaticPods(dir.path);
@@ -274,8 +274,8 @@ Deno.test("dropStaticPods() removes manifests of an earlier boot, if there are a
   await dropStaticPods(`${dir.path}/absent`);
 });
 
-Deno.test("dropAssignments() removes the kubelet's assignments of processors and memory", async () => {
-  await using dir = await scratch();
+Deno.test("dropAssignments() removes the state files of the kubelet's CPU and memory managers", async () => {
+  await using dir = await temporaryDirectory();
   const names = ["cpu_manager_state", "device-plugins", "memory_manager_state"];
   for (const name of names) await Deno.writeTextFile(`${dir.path}/${name}`, "");
   await dropAssignments(dir.path);

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { ControllerWorld } from "$lib/cosi/testing.ts";
+import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { KubeError, type KubeObject } from "$lib/kube/mod.ts";
 import {
   BootstrapStatus,
@@ -35,7 +35,7 @@ Deno.test("ManifestApplyController waits for the API server and applies each cha
       return Promise.resolve([]);
     },
   });
-  await using world = new ControllerWorld(controller, { clock });
+  await using world = new ControllerHarness(controller, { clock });
   await world.put(Manifest, "11-b", [object("ConfigMap", "b")]);
   await world.put(UserManifest, "05-https://me:pw@a.test", [
     object("ConfigMap", "a"),
@@ -68,7 +68,7 @@ Deno.test("ManifestApplyController does nothing for a self-hosted control plane"
     checkReady: () => Promise.resolve(),
     apply: () => Promise.reject(new Error("applied")),
   });
-  await using world = new ControllerWorld(controller);
+  await using world = new ControllerHarness(controller);
   await world.put(BootstrapStatus, CONTROL_PLANE, { selfHostedControlPlane: true });
   await world.put(Manifest, "11-b", [object("ConfigMap", "b")]);
   await putControlPlane(world);
@@ -139,7 +139,7 @@ Deno.test("applyObjects() keeps an object as it is if its other fields do not fi
   ]);
 });
 
-Deno.test("applyObjects() keeps the name of the DNS service in IPv6 clusters of an earlier release", async () => {
+Deno.test("applyObjects() keeps the name kube-dns-v6 of the DNS service in IPv6 clusters of an earlier release", async () => {
   const services = new Map([["fd00::a", "kube-dns-v6"], ["10.96.0.10", "other"]]);
   const api = {
     apply(it: KubeObject) {

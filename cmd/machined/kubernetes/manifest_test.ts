@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { aborted } from "$lib/clock/mod.ts";
-import { ControllerWorld } from "$lib/cosi/testing.ts";
+import { ControllerHarness } from "$lib/cosi/testing.ts";
 import {
   type ExtraManifestsConfig,
   KubernetesControlPlaneConfig,
@@ -46,7 +46,7 @@ for (
       ],
     },
     {
-      name: "omit what the configuration disables",
+      name: "omit disabled components",
       cluster: {
         proxy: { disabled: true },
         network: {
@@ -78,7 +78,7 @@ Deno.test("systemManifests() match the golden file", async () => {
 });
 
 Deno.test("ManifestController removes kube-proxy when the configuration disables it", async () => {
-  await using world = new ControllerWorld(new ManifestController());
+  await using world = new ControllerHarness(new ManifestController());
   await putControlPlane(world);
   await world.until(Manifest, "10-kube-proxy");
   const without = await manifestConfig({ proxy: { disabled: true } });
@@ -120,7 +120,7 @@ Deno.test("ExtraManifestController fetches each URL once with its headers, and r
   const config: ExtraManifestsConfig = {
     extraManifests: [source("/good.yaml"), source("/bad.yaml")],
   };
-  await using world = new ControllerWorld(new ExtraManifestController({ fetchText }));
+  await using world = new ControllerHarness(new ExtraManifestController({ fetchText }));
   await world.put(KubernetesControlPlaneConfig, "extra-manifests", config);
   await world.settled();
   assert.deepEqual(seen, []);
@@ -148,7 +148,7 @@ Deno.test("ExtraManifestController does not wait for servers that do not respond
       return TWO;
     },
   });
-  await using world = new ControllerWorld(controller);
+  await using world = new ControllerHarness(controller);
   await world.put(Service, "networkd", { running: true, healthy: true });
   await world.put(KubernetesControlPlaneConfig, "extra-manifests", config);
   await world.until(UserManifest, "99-http://good");
@@ -159,7 +159,7 @@ Deno.test("ExtraManifestController takes manifests from the configuration before
   const manifest = { name: "two", contents: TWO };
   const { config } = withCluster(await testConfig("controlplane"), { inlineManifests: [manifest] });
   const spec = (controlPlaneConfigs(config) as Record<string, unknown>)["extra-manifests"];
-  await using world = new ControllerWorld(new ExtraManifestController({ fetchText }));
+  await using world = new ControllerHarness(new ExtraManifestController({ fetchText }));
   await world.put(KubernetesControlPlaneConfig, "extra-manifests", spec as ExtraManifestsConfig);
   const objects = await world.until(UserManifest, "99-two");
   assert.deepEqual(objects?.map(({ kind }) => kind), ["Namespace", "ConfigMap"]);
@@ -181,7 +181,11 @@ for (
     ["no kind", "apiVersion: v1", /"kind" is missing/],
     ["no name", "apiVersion: v1\nkind: Pod", /"metadata.name" of Pod is missing/],
     ["broken YAML", "a: [", /Cannot read manifest "x"/],
-    ["broken YAML without quoting it", 'a: "secret" b', /^((?!secret).)*line 1 is not valid YAML$/],
+    [
+      "broken YAML, and keeps its text out of the error",
+      'a: "secret" b',
+      /^((?!secret).)*line 1 is not valid YAML$/,
+    ],
   ] as const
 ) {
   Deno.test(`parseManifest() refuses ${name}`, () => {

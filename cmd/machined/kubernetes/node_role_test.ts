@@ -29,7 +29,7 @@ Deno.test("controlPlanePatch() adds the labels and the taint to a new node", () 
   });
 });
 
-Deno.test("controlPlanePatch() adds no taint if the configuration allows workloads", () => {
+Deno.test("controlPlanePatch() removes the taint if the configuration allows workloads", () => {
   const patch = controlPlanePatch(node(LABELS, [MASTER, NOT_READY]), { schedulable: true });
   assert.deepEqual(patch?.spec.taints, [NOT_READY]);
 });

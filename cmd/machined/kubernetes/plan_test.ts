@@ -56,7 +56,7 @@ Deno.test("kubeletPlan() disables anonymous access", () => {
   assert.equal(kubelet.clusterDomain, "cluster.local");
 });
 
-Deno.test("kubeletPlan() lets the kubelet start with any sysctls", () => {
+Deno.test("kubeletPlan() disables protectKernelDefaults", () => {
   const { text } = file("/etc/kubernetes/kubelet.yaml");
   assert.equal(parse(text).protectKernelDefaults, false);
 });
@@ -72,7 +72,7 @@ Deno.test("kubeletPlan() reserves process IDs, and processor time for the static
   assert.deepEqual(reserved({}), { pid });
 });
 
-Deno.test("kubeletPlan() sets no number of image pulls if a flag allows only one", () => {
+Deno.test("kubeletPlan() omits maxParallelImagePulls if serialize-image-pulls is set", () => {
   const settings = (extraArgs: Record<string, string>) =>
     file("/etc/kubernetes/kubelet.yaml", config({ extraArgs })).text;
   assert.match(settings({}), /^maxParallelImagePulls: 5$/m);
@@ -107,7 +107,7 @@ Deno.test("kubeletPlan() lets the kubelet request a certificate for its API, unl
   assert.deepEqual([requests({}), requests({ "tls-cert-file": "/a.crt" })], [true, false]);
 });
 
-Deno.test("kubeletPlan() lets only workers request a certificate if a flag asks for it", () => {
+Deno.test("kubeletPlan() passes --rotate-server-certificates only on workers", () => {
   const flag = "--rotate-server-certificates=true";
   const worker = config({ extraArgs: { "rotate-server-certificates": "true" } });
   const controlPlane = { ...worker, machine: { ...worker.machine, type: "controlplane" } };
@@ -153,7 +153,7 @@ for (const [hostname, registerWithFQDN, want] of NAMES) {
   });
 }
 
-Deno.test("kubeletPlan() makes every extra mount of type bind a bind mount", () => {
+Deno.test("kubeletPlan() adds the option rbind to bind mounts that have neither bind nor rbind", () => {
   const place = { source: "/var/lib/blocks", destination: "/var/lib/blocks" };
   const optionsOf = (type: string, options: string[]) =>
     kubeletPlan(config({ extraMounts: [{ ...place, type, options }] }), "node-a").spec.mounts

@@ -10,7 +10,7 @@ import {
 import { HttpError } from "$lib/secure_http/mod.ts";
 import { FakeClock } from "$lib/service/testing.ts";
 import { ContainerState } from "$proto/runtime/runtime_pb.ts";
-import { scratch } from "../api/testing.ts";
+import { temporaryDirectory } from "../api/testing.ts";
 import { testConfig, testSecrets, withCluster } from "../controllers_testing.ts";
 import { controlPlaneConfigs } from "./config.ts";
 import { PodFaults, type PodFaultsDeps } from "./pod_faults.ts";
@@ -61,7 +61,7 @@ async function node() {
 }
 
 Deno.test("PodFaults reports the error in the log of an API server that keeps exiting", async () => {
-  await using dir = await scratch();
+  await using dir = await temporaryDirectory();
   const { pods, add, clock, status } = await node();
   status.logPath = `${dir.path}/0.log`;
   const time = "2026-01-02T03:04:05.678901234Z";
@@ -83,7 +83,7 @@ Deno.test("PodFaults reports the error in the log of an API server that keeps ex
   assert.equal(await pods.find(), fault);
   await clock.advance(10_000);
   add(2, RUNNING);
-  assert.equal(await pods.find(), fault, "it may end again");
+  assert.equal(await pods.find(), fault, "the container may exit again");
   await clock.advance(MINUTE_MS);
   assert.equal(await pods.find(), undefined);
 });
@@ -136,7 +136,7 @@ Deno.test("PodFaults ignores a container that the last shutdown has killed", asy
   assert.match(await pods.find() ?? "", /keeps exiting with code 137/);
 });
 
-Deno.test("PodFaults reports an image that cannot be pulled, and rarely tries to pull it", async () => {
+Deno.test("PodFaults reports an image that cannot be pulled, and does not pull it at every check", async () => {
   const { pods, clock, it, add } = await node();
   it.pullFault = "not found";
   assert.equal(await pods.find(), undefined, "the kubelet may be pulling it");
@@ -184,10 +184,10 @@ Deno.test("PodFaults reports an endpoint that does not respond for minutes, once
   await clock.advance(3 * MINUTE_MS);
   assert.equal(await pods.find(), "no response");
   fault = new Error("unknown token", { cause: new HttpError(401, "", "GET /api") });
-  assert.equal(await pods.find(), undefined, "it responds");
+  assert.equal(await pods.find(), undefined, "a 401 response shows that the endpoint is reachable");
 });
 
-Deno.test("PodFaults does not ask containerd on a worker", async () => {
+Deno.test("PodFaults does not call containerd when the node has no static pods", async () => {
   const cri = { listContainers: () => assert.fail() };
   const deps = { state: new MemoryState(), cri } as unknown as PodFaultsDeps;
   assert.equal(await new PodFaults(deps).find(), undefined);

@@ -16,7 +16,7 @@ function levelWith(pod: unknown, labels: Readonly<Record<string, string>> = {}) 
   return namespace?.metadata.labels?.[ENFORCE];
 }
 
-Deno.test("allowHostAccess() sets the level of namespaces whose pods need the host", () => {
+Deno.test("allowHostAccess() labels a namespace as privileged if its pods need host access and it has no level", () => {
   const container = (rest: object) => ({ containers: [{ name: "a", ...rest }] });
   for (
     const pod of [

@@ -74,7 +74,7 @@ Deno.test("kubeletCas() has the cluster's CA, and the kubelet's certificate if t
   assert.equal(await kubeletCas(read), "own\ncluster");
 });
 
-Deno.test("schedulerPod() has probes where the scheduler listens", async () => {
+Deno.test("schedulerPod() points the liveness probe at the address and port of the scheduler", async () => {
   const { config } = await testConfig("controlplane");
   const all = controlPlaneConfigs(config) as ControlPlaneConfigs;
   const place = (extraArgs: Readonly<Record<string, string>>) => {

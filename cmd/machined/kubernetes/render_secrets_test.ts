@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { parse } from "yaml";
-import { ControllerWorld } from "$lib/cosi/testing.ts";
+import { ControllerHarness } from "$lib/cosi/testing.ts";
 import {
   ETCD_SECRETS,
   EtcdSecrets,
@@ -12,16 +12,16 @@ import {
   SecretStatus,
   STATIC_POD_SECRETS,
 } from "$lib/resources/mod.ts";
-import { scratch } from "../api/testing.ts";
+import { temporaryDirectory } from "../api/testing.ts";
 import { putControlPlane, testSecrets } from "../controllers_testing.ts";
 import { podOf } from "./control_plane.ts";
 import { type Component, COMPONENT_UIDS } from "./pods.ts";
 import { RenderSecretsStaticPodController, secretFiles } from "./secret_files.ts";
 
 Deno.test("RenderSecretsStaticPodController writes the secret files and increments the version after a change", async () => {
-  await using dir = await scratch();
+  await using dir = await temporaryDirectory();
   const controller = new RenderSecretsStaticPodController({ secrets: { directory: dir.path } });
-  await using world = new ControllerWorld(controller);
+  await using world = new ControllerHarness(controller);
   await putControlPlane(world);
   await world.until(SecretStatus, STATIC_POD_SECRETS, (spec) => spec?.version === "1");
   const modes: Record<string, string[]> = {};
@@ -75,9 +75,9 @@ Deno.test("RenderSecretsStaticPodController writes the secret files and incremen
 });
 
 Deno.test("RenderSecretsStaticPodController restarts no pod when the addresses of the machine change", async () => {
-  await using dir = await scratch();
+  await using dir = await temporaryDirectory();
   const controller = new RenderSecretsStaticPodController({ secrets: { directory: dir.path } });
-  await using world = new ControllerWorld(controller);
+  await using world = new ControllerHarness(controller);
   await putControlPlane(world);
   await world.until(SecretStatus, STATIC_POD_SECRETS, (spec) => spec?.version === "1");
   // The certificate for etcd contains the addresses.
@@ -93,11 +93,11 @@ Deno.test({
   name: "each component has its own user, and only that user can read its secrets",
   ignore: Deno.uid() !== 0,
   async fn() {
-    await using dir = await scratch();
+    await using dir = await temporaryDirectory();
     const controller = new RenderSecretsStaticPodController({
       secrets: { directory: dir.path, uids: COMPONENT_UIDS },
     });
-    await using world = new ControllerWorld(controller);
+    await using world = new ControllerHarness(controller);
     await putControlPlane(world);
     await world.until(SecretStatus, STATIC_POD_SECRETS);
     const uids = new Set<number>();
@@ -119,7 +119,7 @@ Deno.test({
   },
 });
 
-Deno.test("secretFiles() returns only the keys of each component, with the local API server", async () => {
+Deno.test("secretFiles() points the scheduler at the local API server, and keeps the CA key from kube-apiserver", async () => {
   const secrets = await testSecrets();
   const files = secretFiles({ ...secrets, localPort: 7443 });
   const scheduler = files["kube-scheduler"].kubeconfig ?? "";
@@ -131,7 +131,7 @@ Deno.test("secretFiles() returns only the keys of each component, with the local
   assert.match(files["kube-apiserver"]["service-account.pub"] ?? "", /BEGIN PUBLIC KEY/);
 });
 
-Deno.test("secretFiles() makes kube-apiserver encrypt new Secrets, and keep them out of its audit log", async () => {
+Deno.test("secretFiles() makes kube-apiserver encrypt new Secrets, and audit only metadata", async () => {
   const secrets = await testSecrets();
   const files = secretFiles({ ...secrets, localPort: 7443 })["kube-apiserver"];
   const [{ resources, providers }] = parse(files["encryptionconfig.yaml"]!).resources;

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { ControllerWorld } from "$lib/cosi/testing.ts";
+import { ControllerHarness } from "$lib/cosi/testing.ts";
 import {
   ACTIVE_CONFIG,
   MACHINE_TYPE,
@@ -14,7 +14,7 @@ import { testConfig, withCluster } from "../controllers_testing.ts";
 import { RootController, rootEtcd, rootKubernetes } from "./root_secrets.ts";
 
 Deno.test("RootController creates the secrets on a control plane, and removes them on a worker", async () => {
-  await using world = new ControllerWorld(new RootController());
+  await using world = new ControllerHarness(new RootController());
   const control = await testConfig();
   await world.put(MachineConfigResource, ACTIVE_CONFIG, control);
   await world.settled();

@@ -11,7 +11,7 @@ const NEVER = new AbortController().signal;
 const asRoot = { ignore: Deno.build.os !== "linux" || Deno.uid() !== 0 };
 const mkfs = await Deno.stat("/sbin/mkfs.xfs").then(() => true, () => false);
 
-function world() {
+function testHost() {
   const poller = new FdPoller();
   const workerUrl = new URL("../../../ffi/launcher_main.ts", import.meta.url);
   const launcher = programLauncher({ workerUrl, poller });
@@ -26,7 +26,7 @@ Deno.test(
   "runProgram() reports the exit status and the last output of a failed program",
   asRoot,
   async () => {
-    await using host = world();
+    await using host = testHost();
     await host.run({ path: "/bin/true", args: [] });
     await assert.rejects(
       host.run({ path: "/bin/sh", args: ["-c", "echo trying; echo no such disk >&2; exit 3"] }),
@@ -36,7 +36,7 @@ Deno.test(
 );
 
 Deno.test("runProgram() runs the program with all privileges", asRoot, async () => {
-  await using host = world();
+  await using host = testHost();
   const status = await Deno.readTextFile("/proc/self/status");
   const ours = /^CapBnd:.*$/m.exec(status)?.[0] ?? "";
   const script = 'test "$(grep ^CapBnd: /proc/self/status)" = "$1" && ' +
@@ -44,8 +44,8 @@ Deno.test("runProgram() runs the program with all privileges", asRoot, async () 
   await host.run({ path: "/bin/sh", args: ["-c", script, "sh", ours] });
 });
 
-Deno.test("runProgram() kills a program after the time limit", asRoot, async () => {
-  await using host = world();
+Deno.test("runProgram() rejects when the time limit ends", asRoot, async () => {
+  await using host = testHost();
   const late = AbortSignal.timeout(200);
   await assert.rejects(host.run({ path: "/bin/sleep", args: ["60"] }, late));
 });
@@ -70,7 +70,7 @@ Deno.test(
     ignore: asRoot.ignore || !mkfs,
   },
   async () => {
-    await using host = world();
+    await using host = testHost();
     const path = await Deno.makeTempFile();
     const sizeBytes = 400 << 20;
     await Deno.truncate(path, sizeBytes);

@@ -14,7 +14,7 @@ const RECORD: UpgradeRecord = {
   node: "a",
 };
 
-function world(
+function fakeDeps(
   services: Record<string, boolean>,
   ready?: "True" | "False",
   gateway = false,
@@ -42,37 +42,37 @@ for (
   const { name, deps, record, want } of [
     {
       name: "requires neither a cluster nor trustd if they were not healthy before",
-      deps: world({ apid: true, kubelet: false, etcd: false, trustd: false }),
+      deps: fakeDeps({ apid: true, kubelet: false, etcd: false, trustd: false }),
       record: undefined,
       want: [],
     },
     {
       name: "reports a system service that is not up",
-      deps: world({ apid: false, kubelet: false }),
+      deps: fakeDeps({ apid: false, kubelet: false }),
       record: undefined,
       want: ["service apid is Waiting (exited with code 1)"],
     },
     {
       name: "requires the cluster services and the node that were healthy before",
-      deps: world({ apid: true, kubelet: false, etcd: false }, "False"),
+      deps: fakeDeps({ apid: true, kubelet: false, etcd: false }, "False"),
       record: RECORD,
       want: ["service kubelet is Waiting (exited with code 1)", 'node "a" is not Ready'],
     },
     {
-      name: "returns nothing when they are healthy again",
-      deps: world({ apid: true, kubelet: true, etcd: false }, "True"),
+      name: "returns nothing when the cluster services and the node are healthy again",
+      deps: fakeDeps({ apid: true, kubelet: true, etcd: false }, "True"),
       record: RECORD,
       want: [],
     },
     {
       name: "reports that the gateway does not respond, although all services are up",
-      deps: world({ apid: true, kubelet: true }, "True"),
+      deps: fakeDeps({ apid: true, kubelet: true }, "True"),
       record: { ...RECORD, gateway: true },
       want: ["no default gateway responds"],
     },
     {
       name: "reports that Kubernetes does not respond, and a missing service",
-      deps: world({ apid: true, kubelet: true }),
+      deps: fakeDeps({ apid: true, kubelet: true }),
       record: { ...RECORD, services: ["etcd"] },
       want: ["service etcd does not exist", 'node "a" cannot be read: no answer'],
     },
@@ -85,26 +85,26 @@ for (
 
 Deno.test("healthyParts() returns the healthy cluster services, and the node if it is Ready", async () => {
   const up = { apid: true, kubelet: true, etcd: true };
-  const { services } = await healthyParts(world({ apid: true, trustd: true }), SIGNAL);
+  const { services } = await healthyParts(fakeDeps({ apid: true, trustd: true }), SIGNAL);
   assert.deepEqual(services, ["trustd"]);
-  assert.deepEqual(await healthyParts(world(up, "True"), SIGNAL), {
+  assert.deepEqual(await healthyParts(fakeDeps(up, "True"), SIGNAL), {
     services: ["kubelet", "etcd"],
     node: "a",
   });
-  assert.deepEqual(await healthyParts(world({}, "True", true), SIGNAL), {
+  assert.deepEqual(await healthyParts(fakeDeps({}, "True", true), SIGNAL), {
     services: [],
     gateway: true,
   });
-  assert.deepEqual(await healthyParts(world(up, "False"), SIGNAL), {
+  assert.deepEqual(await healthyParts(fakeDeps(up, "False"), SIGNAL), {
     services: ["kubelet", "etcd"],
   });
-  assert.deepEqual(await healthyParts(world(up), SIGNAL), { services: ["kubelet", "etcd"] });
-  assert.deepEqual(await healthyParts(world({ apid: true, kubelet: false }), SIGNAL), {
+  assert.deepEqual(await healthyParts(fakeDeps(up), SIGNAL), { services: ["kubelet", "etcd"] });
+  assert.deepEqual(await healthyParts(fakeDeps({ apid: true, kubelet: false }), SIGNAL), {
     services: [],
   });
 });
 
-Deno.test("reachesGateway() sends to a gateway whose hardware address is unknown", async () => {
+Deno.test("reachesGateway() probes the default gateway only if the ARP table has no complete entry for it", async () => {
   const directory = await Deno.makeTempDir({ prefix: "gateway-" });
   const arp = (flags: string, device: string) =>
     Deno.writeTextFileSync(

@@ -20,14 +20,14 @@ for (
     { name: "nothing without a disk", disk: "", hasUefi: no, fault: undefined, want: undefined },
     { name: "nothing", disk: "/dev/vda", hasUefi: yes, fault: undefined, want: undefined },
     {
-      name: "the firmware",
+      name: "a machine without UEFI",
       disk: "/dev/vda",
       hasUefi: no,
       fault: undefined,
       want: "Cannot install to /dev/vda: this machine was not started by UEFI",
     },
     {
-      name: "the disk",
+      name: "an unusable disk",
       disk: "/dev/vda",
       hasUefi: yes,
       fault: "it is read-only",

@@ -55,8 +55,8 @@ Deno.test("upgradeArguments() uses extra arguments of the configuration, or else
   const kept = upgradeArguments(CMDLINE, { ...upgrade, install: undefined });
   assert.deepEqual(kept, [...head, "--extra-kernel-arg=mine=1"]);
   const install = { wipe: false, extraKernelArgs: ["other=1"] };
-  const said = upgradeArguments(CMDLINE, { ...upgrade, install });
-  assert.deepEqual(said, [...head, "--extra-kernel-arg=other=1"]);
+  const configured = upgradeArguments(CMDLINE, { ...upgrade, install });
+  assert.deepEqual(configured, [...head, "--extra-kernel-arg=other=1"]);
 });
 
 Deno.test("upgradeArguments() repairs the disk if no slot of it is running", () => {

@@ -4,10 +4,15 @@ import { createHash } from "node:crypto";
 import { Containerd, ociSpec } from "$lib/containerd/mod.ts";
 import { FdPoller } from "$ffi/poller.ts";
 import { outputPipes } from "../containers/containers.ts";
-import { ContainerdRig, imageOf, rigFault, serveImage } from "../containers/testing.ts";
+import {
+  containerdSkipReason,
+  imageOf,
+  serveImage,
+  TestContainerd,
+} from "../containers/testing.ts";
 import { Installer, installerContainer, mountOf } from "./installer.ts";
 
-const fault = rigFault();
+const fault = containerdSkipReason();
 const SIGNAL = AbortSignal.timeout(600_000);
 const encode = (text: string) => new TextEncoder().encode(text);
 
@@ -45,7 +50,7 @@ async function installerFiles() {
   return { files, key };
 }
 
-/** Defines a test with an `Installer` and its own containerd. */
+/** Calls `work` with an `Installer` and its own containerd. */
 async function withInstaller(
   files: Readonly<Record<string, Uint8Array>>,
   key: string,
@@ -55,7 +60,7 @@ async function withInstaller(
     push: (files: Readonly<Record<string, Uint8Array>>) => Promise<void>,
   ) => Promise<void>,
 ): Promise<void> {
-  await using rig = await ContainerdRig.start();
+  await using rig = await TestContainerd.start();
   const image = { ...await imageOf(files) };
   const push = async (next: typeof files) => void Object.assign(image, await imageOf(next));
   const registry = serveImage(image);
@@ -79,24 +84,27 @@ async function withInstaller(
   }
 }
 
-function native(name: string, fn: () => Promise<void>): void {
+function containerdTest(name: string, fn: () => Promise<void>): void {
   const title = fault === undefined ? name : `${name} (skipped: ${fault})`;
   // The thread of the poller runs until the process exits.
-  const lasting = { sanitizeOps: false, sanitizeResources: false };
-  Deno.test({ name: title, ignore: fault !== undefined, fn, ...lasting });
+  const noSanitizers = { sanitizeOps: false, sanitizeResources: false };
+  Deno.test({ name: title, ignore: fault !== undefined, fn, ...noSanitizers });
 }
 
-native("Installer.fetch() takes an image that this machine's key has signed", async () => {
-  const { files, key } = await installerFiles();
-  await withInstaller(files, key, async (installer) => {
-    const reference = "registry.test/installer:v1";
-    const { digest, ...verified } = await installer.fetch(reference, SIGNAL);
-    assert.deepEqual(verified, { reference, version: "v2" });
-    assert.match(digest, /^sha256:[0-9a-f]{64}$/);
-  });
-});
+containerdTest(
+  "Installer.fetch() accepts an image that is signed with the trusted key",
+  async () => {
+    const { files, key } = await installerFiles();
+    await withInstaller(files, key, async (installer) => {
+      const reference = "registry.test/installer:v1";
+      const { digest, ...verified } = await installer.fetch(reference, SIGNAL);
+      assert.deepEqual(verified, { reference, version: "v2" });
+      assert.match(digest, /^sha256:[0-9a-f]{64}$/);
+    });
+  },
+);
 
-native("Installer.run() refuses another image than the verified one", async () => {
+containerdTest("Installer.run() refuses an image that differs from the verified one", async () => {
   const { files, key } = await installerFiles();
   await withInstaller(files, key, async (installer, containerd, push) => {
     const verified = await installer.fetch("registry.test/installer:v1", SIGNAL);
@@ -111,8 +119,8 @@ native("Installer.run() refuses another image than the verified one", async () =
   });
 });
 
-native(
-  "Installer.fetch() refuses others with a sentence each, and keeps nothing of them",
+containerdTest(
+  "Installer.fetch() refuses a modified or missing image with the reason, and keeps no image",
   async () => {
     const { files, key } = await installerFiles();
     const changed = { ...files, "usr/install/installer.js": encode("Program") };
@@ -149,7 +157,7 @@ Deno.test("mountOf() uses a read-only bind mount for one layer, and an overlay f
   });
 });
 
-Deno.test("installerContainer() has one capability and the disks, and only the program of the image", () => {
+Deno.test("installerContainer() has only CAP_SYS_ADMIN and block devices, and hides the binaries of the image", () => {
   const container = installerContainer(["install", "--disk", "/dev/vda"], "talos");
   assert.deepEqual(container.capabilities, ["CAP_SYS_ADMIN"]);
   assert.equal(container.privileged, undefined);

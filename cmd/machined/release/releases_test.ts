@@ -21,20 +21,20 @@ const FOREVER = new AbortController().signal;
 const later = (text: string) => systemClock.sleep(1_000).then(() => text);
 
 /** A machine whose disk has v1 in slot A and v2, not yet started, in slot B. */
-class World implements AsyncDisposable {
+class TestMachine implements AsyncDisposable {
   readonly state = new MemoryState();
   readonly events = new EventRing();
   readonly logged: string[] = [];
   readonly asked = Promise.withResolvers<string>();
   faults: readonly string[] = [];
-  asks = 0;
+  healthChecks = 0;
 
   private constructor(readonly disk: TestDisk, readonly trialMs: number) {}
 
-  static async make(trialMs = 60_000): Promise<World> {
-    const world = new World(await TestDisk.make({ upgraded: true }), trialMs);
-    await world.disk.booted("a").saveRecord(RECORD);
-    return world;
+  static async make(trialMs = 60_000): Promise<TestMachine> {
+    const fixture = new TestMachine(await TestDisk.make({ upgraded: true }), trialMs);
+    await fixture.disk.booted("a").saveRecord(RECORD);
+    return fixture;
   }
 
   releases(more: Partial<ReleasesDeps> = {}): Releases {
@@ -46,7 +46,7 @@ class World implements AsyncDisposable {
       power: { request: (action, origin) => this.asked.resolve(`${action}: ${origin}`) },
       log: (line) => void this.logged.push(line),
       missing: () => {
-        this.asks++;
+        this.healthChecks++;
         return Promise.resolve(this.faults);
       },
       ...more,
@@ -54,7 +54,7 @@ class World implements AsyncDisposable {
   }
 
   /** Boots the release in slot B. */
-  async tried(): Promise<Releases> {
+  async bootTrial(): Promise<Releases> {
     await this.disk.count();
     const releases = this.releases();
     await releases.open(this.disk.booted("b"));
@@ -70,43 +70,43 @@ class World implements AsyncDisposable {
   }
 }
 
-Deno.test("Releases makes a healthy release permanent, and then refuses unsafe older ones", async () => {
-  await using world = await World.make();
-  const releases = await world.tried();
-  assert.equal((await world.status()).state, "trial");
-  world.faults = ["kubelet is not up"];
-  const proved = releases.confirm(FOREVER);
-  while (world.asks === 0) await new Promise((resolve) => setTimeout(resolve, 5));
+Deno.test("Releases makes a healthy release permanent, and then records the oldest safe release", async () => {
+  await using fixture = await TestMachine.make();
+  const releases = await fixture.bootTrial();
+  assert.equal((await fixture.status()).state, "trial");
+  fixture.faults = ["kubelet is not up"];
+  const confirmed = releases.confirm(FOREVER);
+  while (fixture.healthChecks === 0) await new Promise((resolve) => setTimeout(resolve, 5));
   assert.equal(releases.onTrial, true);
-  assert.equal(await world.disk.meta.read("oldestSafe"), undefined);
-  world.faults = [];
-  await proved;
+  assert.equal(await fixture.disk.meta.read("oldestSafe"), undefined);
+  fixture.faults = [];
+  await confirmed;
   assert.equal(releases.onTrial, false);
-  assert.deepEqual(await world.status(), {
+  assert.deepEqual(await fixture.status(), {
     version: "v2",
     slot: "B",
     state: "permanent",
     other: "v1",
     message: "",
   });
-  assert.ok(world.logged.includes("on trial, waiting: kubelet is not up"));
-  assert.equal((await world.disk.booted("b").record())?.state, "done");
-  assert.equal(await world.disk.meta.read("oldestSafe"), OLDEST_SAFE);
+  assert.ok(fixture.logged.includes("on trial, waiting: kubelet is not up"));
+  assert.equal((await fixture.disk.booted("b").record())?.state, "done");
+  assert.equal(await fixture.disk.meta.read("oldestSafe"), OLDEST_SAFE);
 });
 
 Deno.test("Releases rolls back an unhealthy release after the timeout, and reports the cause", async () => {
-  await using world = await World.make(5_000);
-  const releases = await world.tried();
-  world.faults = ["kubelet is not up"];
-  const proving = assert.rejects(releases.confirm(FOREVER));
-  assert.equal(await world.asked.promise, "reboot: the failed trial of v2");
-  await proving;
-  const again = world.releases();
-  assert.equal((await again.open(world.disk.booted("a"))).kind, "rolledBack");
-  const { state, version, message } = await world.status();
+  await using fixture = await TestMachine.make(5_000);
+  const releases = await fixture.bootTrial();
+  fixture.faults = ["kubelet is not up"];
+  const confirming = assert.rejects(releases.confirm(FOREVER));
+  assert.equal(await fixture.asked.promise, "reboot: the failed trial of v2");
+  await confirming;
+  const again = fixture.releases();
+  assert.equal((await again.open(fixture.disk.booted("a"))).kind, "rolledBack");
+  const { state, version, message } = await fixture.status();
   assert.deepEqual([state, version], ["rolledBack", "v1"]);
   assert.match(message, /^v2 was tried and failed: not healthy within 5 s: kubelet is not up$/);
-  const events = world.events.watch({ tailEvents: -1 }, FOREVER);
+  const events = fixture.events.watch({ tailEvents: -1 }, FOREVER);
   const { value } = await events.next();
   await events.return();
   const { sequence, error } = fromBinary(SequenceEventSchema, value!.value);
@@ -114,12 +114,12 @@ Deno.test("Releases rolls back an unhealthy release after the timeout, and repor
   assert.match(error?.message ?? "", /^rolled back to v1: v2 was tried and failed: not healthy/);
 });
 
-Deno.test("Releases reports what a release lacks if its boot hangs", async () => {
-  await using world = await World.make(0);
-  world.faults = ["service containerd is Waiting"];
-  await world.tried();
-  await world.asked.promise;
-  const { cause } = (await world.disk.booted("a").record())!;
+Deno.test("Releases records the failed health checks if the boot hangs", async () => {
+  await using fixture = await TestMachine.make(0);
+  fixture.faults = ["service containerd is Waiting"];
+  await fixture.bootTrial();
+  await fixture.asked.promise;
+  const { cause } = (await fixture.disk.booted("a").record())!;
   assert.equal(
     cause,
     "not healthy within 0 s: the boot has not finished; service containerd is Waiting",
@@ -127,14 +127,14 @@ Deno.test("Releases reports what a release lacks if its boot hangs", async () =>
 });
 
 Deno.test("Releases requests the reboot with the reason although the disk hangs", async () => {
-  await using world = await World.make(0);
-  await world.disk.count();
-  const slots = world.disk.booted("b");
+  await using fixture = await TestMachine.make(0);
+  await fixture.disk.count();
+  const slots = fixture.disk.booted("b");
   const asked = Promise.withResolvers<string | undefined>();
   const request = (...[, , failure]: string[]) => asked.resolve(failure);
   const over = Promise.withResolvers<void>();
   const clock = { ...systemClock, sleep: () => over.promise };
-  await world.releases({ power: { request }, clock, metaMs: 10 }).open(slots);
+  await fixture.releases({ power: { request }, clock, metaMs: 10 }).open(slots);
   slots.record = () => new Promise(() => {});
   over.resolve();
   assert.equal(
@@ -145,53 +145,53 @@ Deno.test("Releases requests the reboot with the reason although the disk hangs"
 });
 
 Deno.test("Releases records why a machine rebooted during the trial", async () => {
-  await using world = await World.make();
-  const releases = await world.tried();
+  await using fixture = await TestMachine.make();
+  const releases = await fixture.bootTrial();
   await releases.end('task "mountState" failed');
   await releases.end("a later reason");
-  assert.ok(!world.logged.some((line) => line.includes("a later reason")));
-  await world.releases().open(world.disk.booted("a"));
+  assert.ok(!fixture.logged.some((line) => line.includes("a later reason")));
+  await fixture.releases().open(fixture.disk.booted("a"));
   assert.match(
-    (await world.status()).message,
+    (await fixture.status()).message,
     /^v2 was tried and failed: task "mountState" failed$/,
   );
 });
 
 Deno.test("Releases.requireSlots() reboots only a release that has not found its disk", async () => {
-  await using world = await World.make(0);
-  const found = world.releases({
+  await using fixture = await TestMachine.make(0);
+  const found = fixture.releases({
     power: { request: () => assert.fail("a release that has found its disk must not reboot") },
   });
-  await found.open(world.disk.booted("a"));
+  await found.open(fixture.disk.booted("a"));
   await found.requireSlots();
   const failures: (string | undefined)[] = [];
   const request = (...[, , failure]: string[]) => void failures.push(failure);
-  await world.releases({ power: { request } }).requireSlots();
+  await fixture.releases({ power: { request } }).requireSlots();
   assert.deepEqual(failures, [
     "the release on trial has failed: it cannot read its boot entries on the system disk",
   ]);
 });
 
 Deno.test("Releases rolls back a release on trial although its boot partition can be read only once", async () => {
-  await using world = await World.make(0);
-  await world.disk.count();
-  const { deps } = world.disk.booted("b");
+  await using fixture = await TestMachine.make(0);
+  await fixture.disk.count();
+  const { deps } = fixture.disk.booted("b");
   let reads = 0;
   const slots = new Slots({
     ...deps,
     withEsp: (work) => reads++ === 0 ? deps.withEsp(work) : Promise.reject(new Error("I/O error")),
   });
-  const releases = world.releases();
+  const releases = fixture.releases();
   await releases.open(slots).catch((error) => assert.match(String(error), /I\/O error/));
   await releases.requireSlots();
   assert.match(
-    await Promise.race([world.asked.promise, later("no reboot")]),
+    await Promise.race([fixture.asked.promise, later("no reboot")]),
     /the failed trial of/,
   );
 });
 
 Deno.test("Releases does not interrupt a reset at the end of a trial", async () => {
-  await using world = await World.make(0);
+  await using fixture = await TestMachine.make(0);
   const checked = Promise.withResolvers<void>();
   const power = {
     get work() {
@@ -200,49 +200,49 @@ Deno.test("Releases does not interrupt a reset at the end of a trial", async () 
     },
     request: () => assert.fail("the reset requests the reboot"),
   };
-  const releases = world.releases({ power, clock: { ...systemClock, sleep: async () => {} } });
+  const releases = fixture.releases({ power, clock: { ...systemClock, sleep: async () => {} } });
   await releases.requireSlots();
-  await world.disk.count();
-  await releases.open(world.disk.booted("b"));
+  await fixture.disk.count();
+  await releases.open(fixture.disk.booted("b"));
   await checked.promise;
   assert.equal(releases.overdue, false);
   await releases.end("reboot before the end of its trial");
-  assert.ok(world.logged.some((line) => line.includes("has failed: reboot before the end")));
+  assert.ok(fixture.logged.some((line) => line.includes("has failed: reboot before the end")));
 });
 
 Deno.test("Releases ends the trial although a reset was requested and refused meanwhile", async () => {
-  await using world = await World.make(0);
+  await using fixture = await TestMachine.make(0);
   let checks = 0;
   const power = {
     get work() {
       return ++checks <= 3 ? "reset" : undefined;
     },
-    request: (_: string, origin: string) => world.asked.resolve(origin),
+    request: (_: string, origin: string) => fixture.asked.resolve(origin),
   };
-  const releases = world.releases({ power, clock: { ...systemClock, sleep: async () => {} } });
-  await world.disk.count();
-  await releases.open(world.disk.booted("b"));
-  assert.equal(await world.asked.promise, "the failed trial of v2");
+  const releases = fixture.releases({ power, clock: { ...systemClock, sleep: async () => {} } });
+  await fixture.disk.count();
+  await releases.open(fixture.disk.booted("b"));
+  assert.equal(await fixture.asked.promise, "the failed trial of v2");
 });
 
 Deno.test("Releases detects a reboot that hangs after a failed trial", async () => {
-  await using world = await World.make(0);
+  await using fixture = await TestMachine.make(0);
   let now = 0;
   const clock = { ...systemClock, monotonic: () => now };
-  const releases = world.releases({ clock });
-  await world.disk.count();
-  await releases.open(world.disk.booted("b"));
-  await world.asked.promise;
+  const releases = fixture.releases({ clock });
+  await fixture.disk.count();
+  await releases.open(fixture.disk.booted("b"));
+  await fixture.asked.promise;
   assert.equal(releases.overdue, false);
   now = 5 * 60_000 + 1;
   assert.equal(releases.overdue, true);
 });
 
 Deno.test("Releases continues the trial after the machine was suspended for longer than the trial", async () => {
-  await using world = await World.make();
+  await using fixture = await TestMachine.make();
   let now = 0;
   const suspended = Promise.withResolvers<void>();
-  const releases = world.releases({
+  const releases = fixture.releases({
     clock: {
       ...systemClock,
       monotonic: () => now,
@@ -250,41 +250,41 @@ Deno.test("Releases continues the trial after the machine was suspended for long
       sleep: (ms, signal) => now === 0 ? suspended.promise : systemClock.sleep(ms, signal),
     },
   });
-  await world.disk.count();
-  await releases.open(world.disk.booted("b"));
+  await fixture.disk.count();
+  await releases.open(fixture.disk.booted("b"));
   now = 10 * 3_600_000;
   suspended.resolve();
   assert.equal(releases.overdue, false, "the watchdog would reset the machine");
   await releases.confirm(FOREVER);
-  assert.equal((await world.status()).state, "permanent");
-  assert.ok(!world.logged.some((line) => line.includes("has failed")));
+  assert.equal((await fixture.status()).state, "permanent");
+  assert.ok(!fixture.logged.some((line) => line.includes("has failed")));
 });
 
 Deno.test("Releases does not start a trial for a permanent release", async () => {
-  await using world = await World.make();
+  await using fixture = await TestMachine.make();
   await using disk = await TestDisk.make();
-  const releases = world.releases();
+  const releases = fixture.releases();
   assert.deepEqual(await releases.open(disk.booted("a")), { kind: "permanent" });
   await releases.confirm(FOREVER);
   await releases.end("a reboot");
-  assert.equal(world.asks, 0);
-  assert.equal((await world.status()).state, "permanent");
+  assert.equal(fixture.healthChecks, 0);
+  assert.equal((await fixture.status()).state, "permanent");
 });
 
 Deno.test("Releases reports which release does not start when the other one runs instead", async () => {
-  await using world = await World.make();
-  const releases = await world.tried();
+  await using fixture = await TestMachine.make();
+  const releases = await fixture.bootTrial();
   await releases.confirm(FOREVER);
-  const standIn = world.releases();
-  assert.equal((await standIn.open(world.disk.booted("a"))).kind, "fallback");
-  assert.equal(standIn.onTrial, false);
-  const { state, version, other, message } = await world.status();
+  const fallbackBoot = fixture.releases();
+  assert.equal((await fallbackBoot.open(fixture.disk.booted("a"))).kind, "fallback");
+  assert.equal(fallbackBoot.onTrial, false);
+  const { state, version, other, message } = await fixture.status();
   assert.deepEqual([state, version, other], ["rolledBack", "v1", "v2"]);
   assert.match(
     message,
     /^v2 does not come up: it failed during startup 3 times in a row; .*upgrade/,
   );
-  assert.ok(world.logged.some((line) => line.endsWith("; v1 runs instead")));
+  assert.ok(fixture.logged.some((line) => line.endsWith("; v1 runs instead")));
 });
 
 Deno.test("trialMs() returns ten minutes, or the time in the kernel arguments up to an hour", () => {

@@ -97,7 +97,7 @@ Deno.test("Slots.rollback() has no effect if it is aborted while the disk does n
     const slots = new Slots({
       ...deps,
       withEsp: (work) => {
-        // The second turn writes the entry.
+        // The second call writes the entry.
         const isHanging = ++turns === 2;
         if (isHanging && hanging === "mount") abort.abort();
         const result = deps.withEsp(work);
@@ -203,7 +203,7 @@ Deno.test("Slots report a partially written release although the slot still has 
   });
 });
 
-Deno.test("readFailure() returns the last failure until it is removed, and errors are only logged", async () => {
+Deno.test("readFailure() returns the last failure until it is removed, and saveFailure() only logs errors", async () => {
   const directory = await Deno.makeTempDir({ prefix: "failure-test-" });
   const logged: string[] = [];
   const log = (line: string) => void logged.push(line);

@@ -1,4 +1,4 @@
-/** A disk with two slots in a directory, for tests of upgrades. */
+/** A disk with two boot slots, simulated in a temporary directory, for tests of upgrades. */
 import { join } from "node:path";
 import {
   applyPlan,

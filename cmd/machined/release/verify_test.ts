@@ -79,32 +79,32 @@ Deno.test("verifyRelease() accepts a release with signed files", async () => {
 
 const REFUSALS: readonly {
   readonly name: string;
-  readonly spoil: (image: Image) => Promise<void>;
+  readonly corrupt: (image: Image) => Promise<void>;
   readonly message: RegExp;
 }[] = [
   {
     name: "an image without releases",
-    spoil: (image) => Deno.remove(join(image.root, "usr"), { recursive: true }),
+    corrupt: (image) => Deno.remove(join(image.root, "usr"), { recursive: true }),
     message: /^it is not an installer: it has no \/usr\/install$/,
   },
   {
     name: "a release of another architecture",
-    spoil: (image) => Deno.rename(image.path("amd64"), image.path("arm64")),
+    corrupt: (image) => Deno.rename(image.path("amd64"), image.path("arm64")),
     message: /^its release is for arm64, this machine is amd64$/,
   },
   {
     name: "a manifest of another architecture",
-    spoil: (image) => image.sign({ arch: "arm64" }),
+    corrupt: (image) => image.sign({ arch: "arm64" }),
     message: /^its release is for arm64, this machine is amd64$/,
   },
   {
     name: "a release that is not signed",
-    spoil: (image) => Deno.remove(image.path("amd64/manifest.json.sig")),
+    corrupt: (image) => Deno.remove(image.path("amd64/manifest.json.sig")),
     message: /^its release is not signed: manifest\.json\.sig is missing$/,
   },
   {
     name: "a manifest that was changed after it was signed",
-    spoil: async (image) => {
+    corrupt: async (image) => {
       const text = await Deno.readTextFile(image.path("amd64/manifest.json"));
       await image.write("amd64/manifest.json", text.replace("v2", "v3"));
     },
@@ -112,46 +112,46 @@ const REFUSALS: readonly {
       /^its release is not trusted: .*; this machine accepts releases .* SHA-256 [0-9a-f]{64}$/,
   },
   {
-    name: "one flipped bit of the boot program",
-    spoil: (image) => image.write("amd64/boot.efi", "bood"),
+    name: "a boot program with one changed byte",
+    corrupt: (image) => image.write("amd64/boot.efi", "bood"),
     message: /^its release is corrupt: boot\.efi has another SHA-256 than the signed one$/,
   },
   {
     name: "a truncated boot program",
-    spoil: (image) => image.write("amd64/boot.efi", "boo"),
+    corrupt: (image) => image.write("amd64/boot.efi", "boo"),
     message: /^its release is corrupt: boot\.efi has 3 bytes instead of 4$/,
   },
   {
     name: "an installer that was replaced",
-    spoil: (image) => image.write("installer.js", "Program"),
+    corrupt: (image) => image.write("installer.js", "Program"),
     message: /^its release is corrupt: installer\.js has another SHA-256/,
   },
   {
     name: "a kernel that was replaced",
-    spoil: (image) => image.write("vmlinuz", "Kernel"),
+    corrupt: (image) => image.write("vmlinuz", "Kernel"),
     message: /^its release is corrupt: vmlinuz has another SHA-256/,
   },
   {
-    name: "an installer without a signature",
-    spoil: (image) => image.sign({ parts: (names) => names.filter((n) => n !== "installer.js") }),
+    name: "an installer that the signed manifest does not list",
+    corrupt: (image) => image.sign({ parts: (names) => names.filter((n) => n !== "installer.js") }),
     message: /"installer\.js".*does not list it$/,
   },
   {
     name: "a missing boot program",
-    spoil: (image) => Deno.remove(image.path("amd64/boot.efi")),
+    corrupt: (image) => Deno.remove(image.path("amd64/boot.efi")),
     message: /^its release is incomplete: boot\.efi is missing$/,
   },
   {
-    name: "a link in the place of a file",
-    async spoil(image) {
+    name: "a symbolic link instead of a file",
+    async corrupt(image) {
       await Deno.rename(image.path("installer.js"), image.path("other.js"));
       await Deno.symlink("other.js", image.path("installer.js"));
     },
     message: /^its release is incomplete: installer\.js is missing$/,
   },
   {
-    name: "a link in the place of the release's directory",
-    async spoil(image) {
+    name: "a symbolic link instead of the release's directory",
+    async corrupt(image) {
       await Deno.rename(image.path("amd64"), image.path("other"));
       await Deno.symlink("other", image.path("amd64"));
     },
@@ -159,10 +159,10 @@ const REFUSALS: readonly {
   },
 ];
 
-for (const { name, spoil, message } of REFUSALS) {
+for (const { name, corrupt, message } of REFUSALS) {
   Deno.test(`verifyRelease() refuses ${name}`, async () => {
     await using image = await Image.make();
-    await spoil(image);
+    await corrupt(image);
     await assert.rejects(image.verify(), (error: Error) => {
       assert.match(error.message, message);
       return true;
@@ -170,7 +170,7 @@ for (const { name, spoil, message } of REFUSALS) {
   });
 }
 
-Deno.test("verifyRelease() refuses a release signed with another key, and names the required one", async () => {
+Deno.test("verifyRelease() refuses a release signed with another key", async () => {
   await using image = await Image.make();
   await using other = await Image.make();
   await assert.rejects(
@@ -179,7 +179,7 @@ Deno.test("verifyRelease() refuses a release signed with another key, and names 
   );
 });
 
-Deno.test("verifyRelease() accepts an older release, unless it is older than the oldest safe one", async () => {
+Deno.test("verifyRelease() refuses only releases that are older than oldestSafe", async () => {
   await using image = await Image.make();
   const expectation = { key: image.key, architecture: "amd64", oldestSafe: "v0.3.2" };
   for (const version of ["v0.3.2", "v0.3.3-beta.1", "v1.0.0"]) {
@@ -194,7 +194,7 @@ Deno.test("verifyRelease() accepts an older release, unless it is older than the
   }
 });
 
-Deno.test("verifyRelease() requires a boot program that Secure Boot accepts, if it is enabled", async () => {
+Deno.test("verifyRelease() refuses an unsigned boot program only when Secure Boot is enabled", async () => {
   await using image = await Image.make();
   const firmware = { certificates: [], hashes: [] };
   const expectation = { key: image.key, architecture: "amd64" };

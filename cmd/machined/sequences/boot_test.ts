@@ -5,7 +5,7 @@ import { FakeClock } from "$lib/service/testing.ts";
 import type { Machine } from "../machine.ts";
 import { bootSequence, delayVarFailure, setupUserDisks } from "./boot.ts";
 
-Deno.test("delayVarFailure() leaves time to erase /var before its error reboots the machine", async () => {
+Deno.test("delayVarFailure() logs how to erase /var, and waits five minutes before it fails", async () => {
   const pauses: number[] = [];
   const lines: string[] = [];
   const clock = {
@@ -59,7 +59,7 @@ async function logOf(phase: string, broken: string): Promise<string[]> {
 
 const RESTART_MS = 7;
 
-Deno.test("bootSequence() continues although a disk delays the links in /dev/disk", async () => {
+Deno.test("bootSequence() continues although udevd never starts", async () => {
   const [line] = await logOf("udevd", "udevd");
   assert.match(line!, /^the boot continues without udevd: .*its settings are missing/);
 });
@@ -69,7 +69,7 @@ Deno.test("bootSequence() continues although trustd never starts", async () => {
   assert.match(line!, /^the boot continues without trustd: .*its settings are missing/);
 });
 
-Deno.test("bootSequence() waits for the links in /dev/disk while a disk does not answer for two minutes", async () => {
+Deno.test("bootSequence() waits for udevd when it takes two minutes to start", async () => {
   const clock = new FakeClock();
   const lines: string[] = [];
   const services = new ServiceManager({ clock });
@@ -108,7 +108,7 @@ Deno.test("bootSequence() creates the directories of /var again after it has mou
 Deno.test("setupUserDisks() logs that it cannot create a directory, and the boot continues", async () => {
   const root = await Deno.makeTempDir({ prefix: "user-disks-" });
   try {
-    // Like the read-only mount point of a missing disk, this cannot have directories.
+    // mkdir fails below a file, as it does in the read-only mount point of a missing disk.
     await Deno.writeTextFile(`${root}/var`, "");
     const lines: string[] = [];
     await setupUserDisks((line) => void lines.push(line), root).run(new AbortController().signal);

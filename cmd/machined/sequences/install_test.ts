@@ -14,7 +14,7 @@ async function phasesOf(staged?: StagedUpgrade): Promise<string[] | undefined> {
     host: { power: new PowerRequests() },
     containers: {},
     services: {},
-    // It would report why this host cannot be installed.
+    // An attempt to install would log why this host cannot be installed.
     log: (line: string) => assert.fail(line),
     config: {
       running: { value: { config: { machine: { install } } } },
@@ -26,7 +26,7 @@ async function phasesOf(staged?: StagedUpgrade): Promise<string[] | undefined> {
   return sequence?.phases.map(({ name }) => name);
 }
 
-Deno.test("installSequence() does not install a machine again that has a STATE volume", async () => {
+Deno.test("installSequence() installs nothing if the machine has a STATE volume", async () => {
   assert.equal(await phasesOf(), undefined);
 });
 
@@ -56,7 +56,7 @@ Deno.test("installSequence() wipes EPHEMERAL after a staged upgrade, unless it i
   assert.deepEqual(kept?.slice(-2), ["install", "reboot"]);
 });
 
-Deno.test("installSequence() refuses a reboot during a staged upgrade, until it fails", async () => {
+Deno.test("installSequence() refuses a reboot during a staged upgrade, and allows it after the upgrade fails", async () => {
   const power = new PowerRequests();
   const staged = { image: "registry/installer:v2", preserve: true, healthyParts: { services: [] } };
   const config = { running: {}, saved: { available: true } };
@@ -76,7 +76,7 @@ Deno.test("installSequence() refuses a reboot during a staged upgrade, until it 
   assert.equal(power.requested, true);
 });
 
-Deno.test("installSequence() boots the present release if META with a staged upgrade is broken", async () => {
+Deno.test("installSequence() logs the error and installs nothing if the staged upgrade cannot be read", async () => {
   const lines: string[] = [];
   const machine = {
     log: (line: string) => lines.push(line),
@@ -106,7 +106,7 @@ function offline(failures: number, reason: string) {
 
 const NO_ROUTE = "dial tcp: lookup ghcr.io: dial udp 1.1.1.1:53: connect: network is unreachable";
 
-Deno.test("retryUntilOnline() retries for minutes while there is no network, and logs the reason once", async () => {
+Deno.test("retryUntilOnline() retries for a limited time while there is no network, and logs once", async () => {
   const { done, log, tries } = offline(12, NO_ROUTE);
   assert.equal(await done, "installer");
   assert.equal(tries(), 13);

@@ -35,14 +35,14 @@ async function run(local: () => Promise<EtcdClient>, others = clientOf()): Promi
   return logged;
 }
 
-const silent = () => Promise.reject(new UnreachableError("Cannot reach etcd"));
+const unreachable = () => Promise.reject(new UnreachableError("Cannot reach etcd"));
 
 Deno.test("leaveEtcd() fails if etcd does not respond, so that no sequence erases the member's data", async () => {
-  await assert.rejects(run(silent, clientOf("b", Deno.hostname())), /Cannot reach etcd/);
+  await assert.rejects(run(unreachable, clientOf("b", Deno.hostname())), /Cannot reach etcd/);
 });
 
-Deno.test("leaveEtcd() continues if the member was removed before, since its etcd does not start", async () => {
-  assert.deepEqual(await run(silent, clientOf("b", "c")), [
+Deno.test("leaveEtcd() continues if the local etcd is down and the member was already removed", async () => {
+  assert.deepEqual(await run(unreachable, clientOf("b", "c")), [
     "this machine was already removed from the etcd cluster",
   ]);
 });
@@ -52,7 +52,7 @@ Deno.test("leaveEtcd() continues on the last member, and logs that this ends the
   assert.match(line!, /is its only member; continuing, although this ends the cluster$/);
 });
 
-Deno.test("leaveEtcd() releases the shared addresses before etcd stops", async () => {
+Deno.test("leaveEtcd() releases the shared addresses before it calls etcd", async () => {
   released = 0;
   let before: number | undefined;
   const local = () => {

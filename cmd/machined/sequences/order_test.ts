@@ -14,7 +14,7 @@ const MACHINE = {
   releases: {},
   log: () => {},
 } as unknown as Machine;
-const ORDER = {
+const UPGRADE = {
   slots: {} as Slots,
   installer: { reference: "registry/installer:v2", digest: "sha256:0", version: "v2" },
   healthyParts: { services: [] },
@@ -28,21 +28,21 @@ function critical({ phases }: { readonly phases: readonly { readonly name: strin
 }
 
 Deno.test("upgradeSequence() leaves etcd only with the upgrade lock, and wipes only after the upgrade", () => {
-  assert.deepEqual(critical(upgradeSequence(MACHINE, { ...ORDER, preserve: false })), [
+  assert.deepEqual(critical(upgradeSequence(MACHINE, { ...UPGRADE, preserve: false })), [
     ...["lock", "leave", "verifyDisk", "upgrade", "resetSpec"],
   ]);
 });
 
 Deno.test("upgradeSequence() neither leaves etcd nor wipes data with preserve", () => {
-  assert.deepEqual(critical(upgradeSequence(MACHINE, { ...ORDER, preserve: true })), [
+  assert.deepEqual(critical(upgradeSequence(MACHINE, { ...UPGRADE, preserve: true })), [
     ...["lock", "verifyDisk", "upgrade"],
   ]);
 });
 
 Deno.test("stageUpgradeSequence() lets the next boot erase data only after it has left etcd, and not with preserve", () => {
-  const order = { keepLock: ORDER.keepLock, stageWipe: () => Promise.resolve() };
+  const options = { keepLock: UPGRADE.keepLock, stageWipe: () => Promise.resolve() };
   const staged = (preserve: boolean) =>
-    critical(stageUpgradeSequence(MACHINE, { preserve, ...order }));
+    critical(stageUpgradeSequence(MACHINE, { preserve, ...options }));
   assert.deepEqual(staged(false), ["lock", "leave", "stageWipe"]);
   assert.deepEqual(staged(true), ["lock"]);
 });

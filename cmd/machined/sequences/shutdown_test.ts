@@ -14,7 +14,7 @@ const CASES = [
 ] as const;
 
 for (const { action, line, cmd } of CASES) {
-  Deno.test(`publishRestart() sends the command of a ${action} with "${line}"`, async () => {
+  Deno.test(`publishRestart() publishes the reboot(2) command for a ${action} with "${line}"`, async () => {
     const events = new EventRing();
     const { signal } = new AbortController();
     const host = { cmdline: KernelCmdline.parse(line) };
@@ -40,7 +40,7 @@ Deno.test("stopAllPods() releases the shared addresses before it stops the kubel
   assert.deepEqual(steps, ["release", "stop kubelet"]);
 });
 
-Deno.test("finishSequence() stops the pods and continues although the kubelet hangs", async () => {
+Deno.test("finishSequence() stops the pods and continues although the kubelet cannot be stopped", async () => {
   const lines: string[] = [];
   const steps: string[] = [];
   const machine = {

@@ -58,18 +58,21 @@ Deno.test("upgrade() records the upgrade before the installer runs", async () =>
   assert.deepEqual(await disk.booted("b").bootState(), { kind: "trial" });
 });
 
-Deno.test("upgrade() records a failure, and the next boot is permanent", async () => {
+Deno.test("upgrade() records a failure, and the running release stays permanent", async () => {
   await using disk = await TestDisk.make();
   const slots = disk.booted("a");
   const { machine: upgrading } = machine(() => Promise.reject(new Error("the disk is full")));
-  const order = { slots, installer: INSTALLER, healthyParts: HEALTHY_PARTS };
-  await assert.rejects(Promise.resolve(upgrade(upgrading, order).run(SIGNAL)), /the disk is full/);
+  const options = { slots, installer: INSTALLER, healthyParts: HEALTHY_PARTS };
+  await assert.rejects(
+    Promise.resolve(upgrade(upgrading, options).run(SIGNAL)),
+    /the disk is full/,
+  );
   const { state, cause } = (await slots.record())!;
   assert.deepEqual([state, cause], ["failed", "the disk is full"]);
   assert.deepEqual(await slots.bootState(), { kind: "permanent" });
 });
 
-Deno.test("repair() runs the installer for the disk with the configured kernel arguments", async () => {
+Deno.test("repair() runs the installer with the disk, and the platform and console of the command line", async () => {
   const calls: (readonly string[])[] = [];
   const { machine: repairing } = machine(async (args) => void calls.push(args));
   await repair(repairing, { disk: "/dev/vda", installer: INSTALLER }).run(SIGNAL);
@@ -83,7 +86,7 @@ const STAGED = { image: "registry/installer:v2", preserve: true, healthyParts: H
 const staged = (machine: UpgradeDeps) =>
   Promise.resolve(upgradeStaged(machine, STAGED, [1, 1]).run(SIGNAL));
 
-Deno.test("upgradeStaged() verifies the image again", async () => {
+Deno.test("upgradeStaged() fetches and installs the image, and fails on a machine without boot slots", async () => {
   await using disk = await TestDisk.make();
   const slots = disk.booted("a");
   const { machine: upgrading, fetched } = machine(() => disk.upgrade("v2"), { slots });
@@ -91,8 +94,8 @@ Deno.test("upgradeStaged() verifies the image again", async () => {
   assert.deepEqual(fetched, ["registry/installer:v2"]);
   assert.equal((await slots.entries()).length, 2);
   assert.equal((await slots.record())?.state, "trying");
-  const { machine: nowhere } = machine(() => disk.upgrade("v2"));
-  await assert.rejects(staged(nowhere), /was not started from its disk/);
+  const { machine: withoutSlots } = machine(() => disk.upgrade("v2"));
+  await assert.rejects(staged(withoutSlots), /was not started from its disk/);
 });
 
 Deno.test("upgradeStaged() retries the registry, and records the error", async () => {
@@ -122,8 +125,8 @@ Deno.test("upgradeStaged() does not retry an untrusted image", async () => {
   await using disk = await TestDisk.make();
   const slots = disk.booted("a");
   const fetch = () => Promise.reject(new UntrustedImageError("signed by another key"));
-  const { machine: mistrusting, fetched } = machine(() => disk.upgrade("v2"), { slots, fetch });
-  await assert.rejects(staged(mistrusting), /signed by another key/);
+  const { machine: upgrading, fetched } = machine(() => disk.upgrade("v2"), { slots, fetch });
+  await assert.rejects(staged(upgrading), /signed by another key/);
   assert.equal(fetched.length, 1);
   assert.equal((await slots.record())?.state, "failed");
 });

@@ -36,7 +36,7 @@ const UEFI = { uefi: true };
 const all = (devices: readonly BlockDevice[]) => assignVolumes(devices, UEFI);
 const names = (devices: readonly BlockDevice[]) => devices.map(({ name }) => name);
 
-Deno.test("systemDisk() returns the disk with all partitions of a node", () => {
+Deno.test("systemDisk() returns the disk that has all system partitions", () => {
   assert.equal(systemDisk(all([...FOREIGN, ...INSTALLED]))?.path, "/dev/vda");
   assert.equal(systemDisk(all(INSTALLED))?.partitions.META.name, "vda2");
   assert.equal(systemDisk(all([...FOREIGN, ...INSTALLED.slice(0, 3)])), undefined);

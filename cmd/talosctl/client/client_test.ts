@@ -53,7 +53,7 @@ Deno.test("Client sends a separate metadata entry for each node", async () => {
     lifetimeMs: hoursMs(1),
   });
   let raw: readonly string[] = [];
-  // A server of its own: headers that came twice can only be told apart in their raw form.
+  // A plain HTTP/2 server, because only the raw headers show that a header was repeated.
   const server = createSecureServer({ cert: leaf.crt, key: tlsKey(leaf.key) });
   server.on("sessionError", () => {});
   server.on("stream", (stream: ServerHttp2Stream, ...rest: unknown[]) => {
@@ -95,7 +95,7 @@ Deno.test("Client with nodes distributes calls over the endpoints, and uses the 
   const four = [await ask(), await ask(), await ask(), await ask()];
   assert.deepEqual(four.toSorted(), ["first", "first", "second", "second"]);
   await second[Symbol.asyncDispose]();
-  // The session that was open is lost; what it answers last may be its end.
+  // The next call may fail, because it can still use the closed session.
   await ask().catch(() => {});
   for (let call = 0; call < 4; call++) assert.equal(await ask(), "first");
 });
@@ -117,7 +117,7 @@ Deno.test("Client with nodes does not wait for an endpoint that does not respond
   await client.balancer.connection();
 });
 
-Deno.test("Client does not try an endpoint that is down again for each call", async () => {
+Deno.test("Client dials an endpoint that is down only once for several calls", async () => {
   const pki = await testPki();
   await using second = await named(pki, "second");
   let dials = 0;
@@ -207,7 +207,7 @@ Deno.test("Client.stream() yields messages as they arrive, and ends when the cal
   assert.equal(lines, 5);
 });
 
-Deno.test("Client.stream() transfers 12 MB without changes", async () => {
+Deno.test("Client.stream() transfers 12 MB completely", async () => {
   const pki = await testPki();
   const chunk = crypto.getRandomValues(new Uint8Array(60_000));
   await using node = await serving(pki, {
@@ -242,8 +242,8 @@ Deno.test("Client.stream() names the nodes that sent nothing before the deadline
 Deno.test("Client reports why it does not trust the certificate of a node", async () => {
   const [pki, other] = [await testPki(), await testPki()];
   await using node = await serving(pki, machine);
-  using stranger = clientOf({ ca: other.ca, client: pki.client }, [node.endpoint]);
-  await assert.rejects(stranger.unary(method.version, {}), {
+  using withOtherCa = clientOf({ ca: other.ca, client: pki.client }, [node.endpoint]);
+  await assert.rejects(withOtherCa.unary(method.version, {}), {
     message:
       `Cannot trust ${node.endpoint}: its certificate is not signed by the CA of this context, or not ` +
       `valid on ${new Date().toISOString().slice(0, 10)}, the date of this computer`,

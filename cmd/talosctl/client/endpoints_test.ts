@@ -45,7 +45,7 @@ Deno.test("dial() connects to an IPv6 address with a zone", async () => {
   });
 });
 
-Deno.test("dialFailure() names the port of Talos for an untrusted endpoint with that of Kubernetes", () => {
+Deno.test("dialFailure() suggests port 50000 for an untrusted endpoint on port 6443", () => {
   const failure = (port: number) =>
     dialFailure({ host: "10.0.0.1", port }, new Error("self signed: UnknownIssuer"));
   assert.match(failure(6443), /not signed by the CA of this context; .* Talos has 50000$/);

@@ -57,7 +57,7 @@ async function withProxy(
   await serving;
 }
 
-Deno.test("dial() connects to a node through the proxy, with its login", async () => {
+Deno.test("dial() connects to a node through the proxy, with the credentials of the proxy URL", async () => {
   const { ca } = await testPki();
   const names = { sans: sans(["10.0.0.5"]), now: new Date(), lifetimeMs: hoursMs(1) };
   const { crt, key } = await issueServerLeaf({ ca, ...names });
@@ -96,7 +96,7 @@ Deno.test("dial() names the proxy that refuses a connection, and the remedy", as
   });
 });
 
-Deno.test("dial() reports that the proxy does not respond in time, as for a node that is down", async () => {
+Deno.test("dial() times out and names the proxy when the proxy does not respond", async () => {
   using listener = Deno.listen({ hostname: "127.0.0.1", port: 0 });
   const host = `127.0.0.1:${listener.addr.port}`;
   const endpoint = { host: "10.0.0.5", port: 50_000 };

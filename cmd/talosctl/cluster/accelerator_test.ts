@@ -33,15 +33,15 @@ async function checkWith(
   }
 }
 
-const on = (name: string, script: string, test: Parameters<typeof checkWith>[1]) =>
+const testWithQemu = (name: string, script: string, test: Parameters<typeof checkWith>[1]) =>
   Deno.test({
     name: linux ? name : `${name} (needs Linux)`,
     ignore: !linux,
     fn: () => checkWith(script, test),
   });
 
-on(
-  "chooseAccelerator() emulates when QEMU runs and prints nothing, and checks that once",
+testWithQemu(
+  "chooseAccelerator() selects TCG when the kernel prints nothing, and caches the result",
   '[ "$1" = --version ] && exit\nsleep 60',
   async (check, starts) => {
     const reason = "kvm does not work here: a kernel printed nothing within 2 s";
@@ -54,8 +54,8 @@ on(
   },
 );
 
-on(
-  "chooseAccelerator() takes KVM when a kernel prints its first line",
+testWithQemu(
+  "chooseAccelerator() selects KVM when a kernel prints its first line",
   'echo "[    0.000000] Linux version 6.1.0"; sleep 60',
   async (check) => {
     const choice = { accelerator: "kvm", reason: "a kernel boots with it" };
@@ -63,8 +63,8 @@ on(
   },
 );
 
-on(
-  "chooseAccelerator() gives QEMU's reason when it ends",
+testWithQemu(
+  "chooseAccelerator() selects TCG and reports QEMU's error when QEMU exits",
   'echo "failed to initialize kvm: No such device" >&2; exit 1',
   async (check) => {
     const reason = "kvm does not work here: QEMU ended: failed to initialize kvm: No such device";
@@ -73,7 +73,7 @@ on(
   },
 );
 
-on(
+testWithQemu(
   "chooseAccelerator() checks again after an interrupt",
   '[ "$1" = --version ] && exit\necho "qemu: terminating on signal 2" >&2',
   async (check, starts) => {
@@ -82,17 +82,21 @@ on(
   },
 );
 
-on("chooseAccelerator() emulates without a device", "exit 1", async (check, starts) => {
-  const reason = "/dev/no-kvm does not exist";
-  assert.deepEqual(await chooseAccelerator({ ...check, device: "/dev/no-kvm" }), {
-    accelerator: "tcg",
-    reason,
-  });
-  assert.equal(await starts(), 0);
-});
+testWithQemu(
+  "chooseAccelerator() selects TCG without a KVM device",
+  "exit 1",
+  async (check, starts) => {
+    const reason = "/dev/no-kvm does not exist";
+    assert.deepEqual(await chooseAccelerator({ ...check, device: "/dev/no-kvm" }), {
+      accelerator: "tcg",
+      reason,
+    });
+    assert.equal(await starts(), 0);
+  },
+);
 
-on(
-  "chooseAccelerator() avoids what rejectAccelerator() has recorded",
+testWithQemu(
+  "chooseAccelerator() selects TCG without a check after rejectAccelerator() has rejected KVM",
   'echo "Linux version 6.1.0"',
   async (check, starts) => {
     await rejectAccelerator("kvm", "the console of a machine stayed empty", check);
@@ -101,7 +105,7 @@ on(
   },
 );
 
-on(
+testWithQemu(
   "chooseAccelerator() repeats a failed check after an hour",
   '[ "$1" = --version ] && exit\necho "Linux version 6.1.0"',
   async (check) => {

@@ -47,13 +47,13 @@ function call(port: number): Promise<Call> {
 
 interface Balanced {
   /** Port of the balancer. */
-  readonly at: number;
+  readonly port: number;
   /** Ports of the targets that are ready, and of those that respond but are not ready. */
-  readonly well: Set<number>;
+  readonly healthy: Set<number>;
   readonly unready: Set<number>;
   /** Resolves after `rounds` further probes of each target. */
-  asked(rounds: number): Promise<void>;
-  readonly over: AbortController;
+  probed(rounds: number): Promise<void>;
+  readonly abort: AbortController;
   readonly done: Promise<void>;
 }
 
@@ -62,54 +62,54 @@ async function balanced(
   targets: readonly BalancedTarget[],
   limits: Pick<BalancerOptions, "waitMs" | "answerMs"> = {},
 ): Promise<Balanced> {
-  const well = new Set(targets.map(({ port }) => port));
+  const healthy = new Set(targets.map(({ port }) => port));
   const unready = new Set<number>();
-  const over = new AbortController();
-  const port = Promise.withResolvers<number>();
+  const abort = new AbortController();
+  const listening = Promise.withResolvers<number>();
   const count = new Map(targets.map(({ port }) => [port, 0]));
   const done = balance({
     ...limits,
     targets,
     hostname: "127.0.0.1",
-    ready: port.resolve,
-    signal: over.signal,
+    ready: listening.resolve,
+    signal: abort.signal,
     periodMs: 5,
     probe({ port }) {
       count.set(port, count.get(port)! + 1);
-      const health = well.has(port) ? "ready" : unready.has(port) ? "unready" : "silent";
+      const health = healthy.has(port) ? "ready" : unready.has(port) ? "unready" : "silent";
       return Promise.resolve(health);
     },
   });
-  const asked = async (rounds: number) => {
+  const probed = async (rounds: number) => {
     const goal = Math.max(...count.values()) + rounds;
     while (Math.min(...count.values()) < goal) {
       await new Promise((resolve) => setTimeout(resolve, 5));
     }
   };
-  const at = await port.promise;
-  await asked(1);
-  return { at, well, unready, asked, over, done };
+  const port = await listening.promise;
+  await probed(1);
+  return { port, healthy, unready, probed, abort, done };
 }
 
 Deno.test("balance() distributes connections among ready targets and closes those to a dead one", async () => {
   using a = await namedServer("a");
   using b = await namedServer("b");
-  const { at, well, over, done } = await balanced([a.target, b.target]);
-  const calls = [await call(at), await call(at)];
+  const { port, healthy, abort, done } = await balanced([a.target, b.target]);
+  const calls = [await call(port), await call(port)];
   assert.deepEqual(calls.map(({ name }) => name).toSorted(), ["a", "b"]);
-  well.delete(a.target.port);
+  healthy.delete(a.target.port);
   await calls.find(({ name }) => name === "a")?.closed;
   for (let i = 0; i < 3; i++) {
-    const next = await call(at);
+    const next = await call(port);
     assert.equal(next.name, "b");
     next.end();
   }
-  well.add(a.target.port);
-  well.delete(b.target.port);
+  healthy.add(a.target.port);
+  healthy.delete(b.target.port);
   await calls.find(({ name }) => name === "b")?.closed;
-  const back = await call(at);
+  const back = await call(port);
   assert.equal(back.name, "a");
-  over.abort();
+  abort.abort();
   await done;
   await back.closed;
 });
@@ -117,38 +117,38 @@ Deno.test("balance() distributes connections among ready targets and closes thos
 Deno.test("balance() keeps connections to a target that is not ready, but opens no new ones", async () => {
   using a = await namedServer("a");
   using b = await namedServer("b");
-  const { at, well, unready, asked, over, done } = await balanced([a.target, b.target]);
-  const calls = [await call(at), await call(at)];
+  const { port, healthy, unready, probed, abort, done } = await balanced([a.target, b.target]);
+  const calls = [await call(port), await call(port)];
   let closed = 0;
   for (const { closed: end } of calls) end.then(() => closed++);
   unready.add(a.target.port);
-  well.delete(a.target.port);
-  await asked(5);
+  healthy.delete(a.target.port);
+  await probed(5);
   assert.equal(closed, 0);
   for (let i = 0; i < 3; i++) {
-    const next = await call(at);
+    const next = await call(port);
     assert.equal(next.name, "b");
     next.end();
   }
-  over.abort();
+  abort.abort();
   await done;
 });
 
 Deno.test("balance() keeps connections while no target responds", async () => {
   using a = await namedServer("a");
   using b = await namedServer("b");
-  const { at, well, asked, over, done } = await balanced([a.target, b.target]);
-  const calls = [await call(at), await call(at)];
+  const { port, healthy, probed, abort, done } = await balanced([a.target, b.target]);
+  const calls = [await call(port), await call(port)];
   let closed = 0;
   for (const { closed: end } of calls) end.then(() => closed++);
-  well.clear();
-  await asked(5);
+  healthy.clear();
+  await probed(5);
   assert.equal(closed, 0);
-  const more = await call(at);
+  const more = await call(port);
   assert.match(more.name, /^[ab]$/);
-  well.add(b.target.port);
+  healthy.add(b.target.port);
   await calls.find(({ name }) => name === "a")?.closed;
-  over.abort();
+  abort.abort();
   await done;
 });
 
@@ -199,21 +199,21 @@ async function client(port: number, name: string) {
 
 Deno.test("balance() lets a slow server finish two handshakes at a time, the newest client first", async () => {
   using server = await slowServer();
-  const { at, asked, over, done } = await balanced([server.target]);
-  const first = await client(at, "1");
+  const { port, probed, abort, done } = await balanced([server.target]);
+  const first = await client(port, "1");
   await server.untilArrived(1);
-  const second = await client(at, "2");
+  const second = await client(port, "2");
   await server.untilArrived(2);
   const clients = new Map<string, Awaited<ReturnType<typeof client>>>();
   for (const name of ["3", "4", "5", "6"]) {
-    clients.set(name, await client(at, name));
-    await asked(2);
+    clients.set(name, await client(port, name));
+    await probed(2);
   }
-  // One client closes its connection, another one only its direction, as the network of QEMU reports it.
+  // One client closes its connection. Another half-closes it, which is how QEMU's network reports a close.
   clients.get("6")?.socket.destroy();
   clients.get("5")?.socket.end();
   await clients.get("5")?.closed;
-  await asked(2);
+  await probed(2);
   assert.deepEqual(server.arrivals, ["1", "2"]);
 
   const answer = first.read();
@@ -228,47 +228,47 @@ Deno.test("balance() lets a slow server finish two handshakes at a time, the new
   const more = first.read();
   server.respond("1");
   assert.equal(await more, "to 1");
-  over.abort();
+  abort.abort();
   await done;
   await Promise.all([first, second, ...clients.values()].map(({ closed }) => closed));
 });
 
 Deno.test("balance() counts a handshake until the server responds, even if the client has disconnected", async () => {
   using server = await slowServer();
-  const { at, asked, over, done } = await balanced([server.target]);
+  const { port, probed, abort, done } = await balanced([server.target]);
   for (const name of ["1", "2"]) {
-    const { socket, closed } = await client(at, name);
+    const { socket, closed } = await client(port, name);
     await server.untilArrived(Number(name));
     socket.end();
     await closed;
   }
-  const third = await client(at, "3");
-  await asked(5);
+  const third = await client(port, "3");
+  await probed(5);
   assert.deepEqual(server.arrivals, ["1", "2"]);
   server.respond("1");
   await server.untilArrived(3);
   assert.equal(server.arrivals[2], "3");
-  over.abort();
+  abort.abort();
   await done;
   await third.closed;
 });
 
-Deno.test("balance() closes connections without a TLS handshake after a time", async () => {
+Deno.test("balance() closes a connection whose client sends nothing within waitMs", async () => {
   using server = await slowServer();
-  const { at, over, done } = await balanced([server.target], { waitMs: 10 });
-  const { closed } = await client(at, "");
+  const { port, abort, done } = await balanced([server.target], { waitMs: 10 });
+  const { closed } = await client(port, "");
   await closed;
   assert.deepEqual(server.arrivals, []);
-  over.abort();
+  abort.abort();
   await done;
 });
 
-Deno.test("balance() closes connections to which the server does not respond, and continues", async () => {
+Deno.test("balance() closes connections to which the server does not respond within answerMs", async () => {
   using server = await slowServer();
-  const { at, over, done } = await balanced([server.target], { answerMs: 10 });
-  const clients = await Promise.all(["1", "2", "3", "4"].map((name) => client(at, name)));
+  const { port, abort, done } = await balanced([server.target], { answerMs: 10 });
+  const clients = await Promise.all(["1", "2", "3", "4"].map((name) => client(port, name)));
   await Promise.all(clients.map(({ closed }) => closed));
-  over.abort();
+  abort.abort();
   await done;
 });
 
@@ -294,9 +294,9 @@ Deno.test("readyProbe() uses one connection, and does not repeat a request witho
   await new Promise<void>((resolve) => server.listen(0, "127.0.0.1", resolve));
   const { port } = server.address() as net.AddressInfo;
   const target = { host: "127.0.0.1", port };
-  const over = new AbortController();
+  const abort = new AbortController();
   let late = Promise.withResolvers<void>();
-  const probe = readyProbe(over.signal, { sleep: () => late.promise });
+  const probe = readyProbe(abort.signal, { sleep: () => late.promise });
   const found = [];
   for (let i = 0; i < 3; i++) found.push(await probe(target));
   const slow = probe(target);
@@ -310,6 +310,6 @@ Deno.test("readyProbe() uses one connection, and does not repeat a request witho
   server.closeAllConnections();
   while (await probe(target) !== "ready");
   assert.equal(connections, 2);
-  over.abort();
+  abort.abort();
   await new Promise((resolve) => server.close(resolve));
 });

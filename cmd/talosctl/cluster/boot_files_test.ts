@@ -121,7 +121,7 @@ Deno.test("qemuBoot() passes a command line to the kernel, and a script to iPXE"
   assert.deepEqual(qemuBoot({ kind: "disk", path: "/d" }, at), { kind: "disk", image: "/d" });
 });
 
-Deno.test("usableTemplate() returns no template for disks that are not /var as it is", async () => {
+Deno.test("usableTemplate() returns the template only if the machines can use it for /var unchanged", async () => {
   await inDirectory(async (directory) => {
     const diskTemplate = join(directory, "template.raw");
     await Deno.writeFile(diskTemplate, new Uint8Array());

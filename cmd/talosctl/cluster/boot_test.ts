@@ -70,11 +70,21 @@ for (
 
 for (
   const [name, flags, configDelivery] of [
-    ["serves a kernel's machine its configuration", {}, "url"],
-    ["applies it to what starts by itself", { pxe: "x" }, "api"],
-    ["leaves it to the user", { skipInjectingConfig: true }, "manual"],
-    ["leaves that of a CD to the user", { isoPath: "x", skipInjectingConfig: true }, "manual"],
-    ["applies it when asked", { skipInjectingConfig: true, withApplyConfig: true }, "api"],
+    ["delivers the configuration by URL for a direct kernel boot", {}, "url"],
+    ["delivers the configuration by API for iPXE", { pxe: "x" }, "api"],
+    [
+      "delivers no configuration with --skip-injecting-config",
+      { skipInjectingConfig: true },
+      "manual",
+    ],
+    ["delivers no configuration for a CD with --skip-injecting-config", {
+      isoPath: "x",
+      skipInjectingConfig: true,
+    }, "manual"],
+    ["delivers the configuration by API with --with-apply-config", {
+      skipInjectingConfig: true,
+      withApplyConfig: true,
+    }, "api"],
   ] as const
 ) {
   Deno.test(`chooseBoot() ${name}`, () => {

@@ -6,7 +6,7 @@ import { HealthyCluster } from "$lib/health/testing.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { denoHost } from "../host.ts";
 import { TestNode, testPki } from "../testing/cluster.ts";
-import { kubeOf, machineOf, TestKube } from "../testing/kubernetes.ts";
+import { fakeKubeHandler, fakeMachineService, TestKube } from "../testing/kubernetes.ts";
 import { type BringUp, bringUp } from "./bring_up.ts";
 import { getProcessRef } from "./process.ts";
 import { Progress } from "./wait.ts";
@@ -20,7 +20,7 @@ function oneNode(): HealthyCluster {
   return cluster;
 }
 
-interface Bringing {
+interface Fixture {
   readonly lines: string[];
   readonly calls: string[];
   readonly folder: string;
@@ -30,23 +30,23 @@ interface Bringing {
   readonly machine: Deno.ChildProcess;
 }
 
-interface How extends Partial<Pick<BringUp, "until" | "nodes" | "kubeconfig">> {
+interface Options extends Partial<Pick<BringUp, "until" | "nodes" | "kubeconfig">> {
   /** The time limit of 5 s is reached as soon as this returns true. */
-  readonly late?: (at: Pick<Bringing, "lines" | "merged">) => boolean;
+  readonly isTimedOut?: (at: Pick<Fixture, "lines" | "merged">) => boolean;
 }
 
-async function bringing(
+async function withBringUp(
   cluster: HealthyCluster,
-  how: How,
-  test: (at: Bringing, up: Promise<unknown>) => unknown,
+  options: Options,
+  test: (at: Fixture, up: Promise<unknown>) => unknown,
 ): Promise<void> {
   const lines: string[] = [];
   const calls: string[] = [];
-  await using kube = await TestKube.start(kubeOf(cluster));
+  await using kube = await TestKube.start(fakeKubeHandler(cluster));
   const pki = await testPki();
   await using node = await TestNode.start(pki, (router) =>
     router.service(MachineService, {
-      ...machineOf(cluster, kube.kubeconfig),
+      ...fakeMachineService(cluster, kube.kubeconfig),
       bootstrap: () => {
         calls.push("bootstrap");
         if (calls.length > 1) throw new ConnectError("it is in progress", Code.AlreadyExists);
@@ -58,7 +58,7 @@ async function bringing(
   const signal = new AbortController().signal;
   const merged: ContextPlace[] = [];
   const limitMs = 5_000;
-  const monotonic = () => how.late?.({ lines, merged }) ? limitMs : 0;
+  const monotonic = () => options.isTimedOut?.({ lines, merged }) ? limitMs : 0;
   const clock = { ...systemClock, monotonic };
   using progress = new Progress({ signal, limitMs, clock, checkMs: 100 });
   const up = bringUp(denoHost({ HOME: folder }, { out: () => {}, err: () => {} }), {
@@ -80,7 +80,7 @@ async function bringing(
       key: pki.client.key,
     },
     machines: [await getProcessRef("qemu", machine.pid)],
-    ...how,
+    ...options,
   });
   try {
     await test({ lines, calls, folder, machine, merged }, up);
@@ -97,7 +97,7 @@ async function bringing(
 }
 
 Deno.test("bringUp() bootstraps, waits until the cluster is healthy and merges the kubeconfig", async () => {
-  await bringing(oneNode(), {}, async ({ lines, calls, folder, merged }, up) => {
+  await withBringUp(oneNode(), {}, async ({ lines, calls, folder, merged }, up) => {
     const path = `${folder}/.kube/config`;
     await up;
     assert.deepEqual(merged, [{ path, context: "admin@test" }]);
@@ -114,7 +114,7 @@ Deno.test("bringUp() bootstraps, waits until the cluster is healthy and merges t
 });
 
 Deno.test("bringUp() stops after the bootstrap if nothing else was requested", async () => {
-  await bringing(oneNode(), { until: "bootstrapped" }, async ({ lines, calls }, up) => {
+  await withBringUp(oneNode(), { until: "bootstrapped" }, async ({ lines, calls }, up) => {
     await up;
     assert.deepEqual([lines, calls.length], [["bootstrapping cp-1"], 2]);
   });
@@ -124,7 +124,7 @@ Deno.test("bringUp() reports an error when the machine exits", async () => {
   const cluster = oneNode();
   cluster.services = [];
   await assert.rejects(
-    bringing(cluster, {}, async ({ machine }, up) => {
+    withBringUp(cluster, {}, async ({ machine }, up) => {
       machine.kill("SIGKILL");
       await up;
     }),
@@ -139,8 +139,8 @@ Deno.test("bringUp() prints the details of each node when Kubernetes does not st
     { name: "cp-1", type: "controlplane", ip: "10.0.0.1" },
     { name: "worker-1", type: "join", ip: "10.0.0.2" },
   ] as const;
-  const late = ({ lines }: Pick<Bringing, "lines">) => /etcd to be healthy/.test(lines.join());
-  await bringing(cluster, { nodes, late }, async ({ lines }, up) => {
+  const isTimedOut = ({ lines }: Pick<Fixture, "lines">) => /etcd to be healthy/.test(lines.join());
+  await withBringUp(cluster, { nodes, isTimedOut }, async ({ lines }, up) => {
     await assert.rejects(
       up,
       /healthy: not ready within 5s; last: waiting for etcd to be healthy: /,
@@ -152,8 +152,8 @@ Deno.test("bringUp() prints the details of each node when Kubernetes does not st
 Deno.test("bringUp() merges the kubeconfig even if the cluster is not healthy", async () => {
   const cluster = oneNode();
   cluster.services = [];
-  const late = ({ merged }: Pick<Bringing, "merged">) => merged.length > 0;
-  await bringing(cluster, { late }, async ({ merged }, up) => {
+  const isTimedOut = ({ merged }: Pick<Fixture, "merged">) => merged.length > 0;
+  await withBringUp(cluster, { isTimedOut }, async ({ merged }, up) => {
     await assert.rejects(up, /not ready within 5s/);
     assert.equal(merged.length, 1);
   });
@@ -163,9 +163,9 @@ Deno.test("bringUp() waits for a healthy cluster even if the kubeconfig cannot b
   const cluster = oneNode();
   const { services } = cluster;
   cluster.services = [];
-  // Not even root can create it.
+  // Not even root can create this file.
   const kubeconfig = "/dev/null/config";
-  await bringing(cluster, { kubeconfig }, async ({ lines }, up) => {
+  await withBringUp(cluster, { kubeconfig }, async ({ lines }, up) => {
     // The merge fails while etcd is not healthy yet.
     await new Promise((resolve) => setTimeout(resolve, 1_000));
     cluster.services = services;

@@ -32,14 +32,14 @@ Deno.test("serveConfig() serves one path on loopback and exits with its node", a
   await Deno.remove(directory, { recursive: true });
 });
 
-Deno.test("serveConfig() waits for its node while the clock of the host jumps", async () => {
-  const over = new AbortController();
+Deno.test("serveConfig() keeps waiting for its node when the clock of the host jumps", async () => {
+  const abort = new AbortController();
   const port = Promise.withResolvers<number>();
   const done = serveConfig({
     files: {},
     pidFile: "/none/qemu.pid",
     ready: port.resolve,
-    signal: over.signal,
+    signal: abort.signal,
   });
   const base = `http://127.0.0.1:${await port.promise}`;
   const { now } = Date;
@@ -50,6 +50,6 @@ Deno.test("serveConfig() waits for its node while the clock of the host jumps", 
   const response = await fetch(base);
   assert.equal(response.status, 404);
   await response.body?.cancel();
-  over.abort();
+  abort.abort();
   await done;
 });

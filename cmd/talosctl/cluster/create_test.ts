@@ -38,14 +38,14 @@ Deno.test({
     await Deno.writeTextFile(kernel, "kernel");
     await Deno.writeTextFile(join(home, "qemu-system-x86_64"), FAKE_QEMU, { mode: 0o755 });
     const user = new AbortController();
-    const said: string[] = [];
+    const lines: string[] = [];
     let hanging: Promise<readonly ProcessRef[] | undefined> | undefined;
     const options = testCreateOptions(home, kernel, {
       accelerator: "kvm",
       emptyConsoleMs: 100,
       signal: AbortSignal.any([user.signal, AbortSignal.timeout(120_000)]),
       say(line) {
-        said.push(line.replace(/ at 127[\d.]+/, ""));
+        lines.push(line.replace(/ at 127[\d.]+/, ""));
         if (line.includes("does not start")) {
           hanging = findState(host.files, options.directory).then((state) => state?.processes);
         }
@@ -56,7 +56,7 @@ Deno.test({
     Deno.env.set("PATH", `${home}:${path}`);
     try {
       await assert.rejects(createCluster(host, options), /enough/);
-      assert.deepEqual(said.filter((line) => /^(starting|the first)/.test(line)), [
+      assert.deepEqual(lines.filter((line) => /^(starting|the first)/.test(line)), [
         "starting c-master-1 (kvm)",
         "the first machine does not start with kvm: its console is still empty after 100ms. " +
         "Creating the cluster again with tcg (slower)",

@@ -90,12 +90,12 @@ for (const text of ["", '{"name":', "{}"]) {
         findState(Deno, directory),
         /"talosctl cluster destroy --name c --state /,
       );
-      const said: string[] = [];
-      assert.equal(await destroyCluster(Deno, directory, (line) => said.push(line)), true);
+      const lines: string[] = [];
+      assert.equal(await destroyCluster(Deno, directory, (line) => lines.push(line)), true);
       assert.equal((await ours.status).signal, "SIGTERM");
       assert.ok(await isRunning(await getProcessRef("qemu", bystander.pid)));
       await assert.rejects(Deno.stat(directory), Deno.errors.NotFound);
-      assert.match(said[0]!, /state is damaged: .* contexts/);
+      assert.match(lines[0]!, /state is damaged: .* contexts/);
     } finally {
       await ours.stdin.close();
       bystander.kill("SIGKILL");

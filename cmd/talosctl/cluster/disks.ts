@@ -2,7 +2,7 @@
 import { SECRET } from "../files.ts";
 import type { HostFiles } from "../host.ts";
 import { UsageError } from "$lib/cli/mod.ts";
-import { type GenerateInput, readBytes } from "$lib/config/mod.ts";
+import { type GenerateInput, parseByteSize } from "$lib/config/mod.ts";
 import { MIN_XFS_BYTES } from "$lib/disk/mod.ts";
 
 /** Magic numbers of the formats, at the start of the file. */
@@ -113,7 +113,7 @@ export function parseUserDisk(text: string): UserDisk {
     if (!mountpoint.startsWith("/var/")) {
       throw fault(`"${mountpoint}" is not a directory under /var`);
     }
-    const size = readBytes(written);
+    const size = parseByteSize(written);
     if (size === undefined) throw fault(`"${written}" is not a size, write e.g. 500MB or 1GiB`);
     if (size < MIN_XFS_BYTES) {
       throw fault(`"${written}" is too small, XFS needs ${MIN_XFS_BYTES / MIB} MiB`);

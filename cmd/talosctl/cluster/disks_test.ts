@@ -18,7 +18,7 @@ Deno.test("diskImage() distinguishes raw from qcow2 and rejects compressed image
 
 testUnless(
   lacksProgram("qemu-img"),
-  "copyDisk() makes a larger disk of either format, for its owner alone, without its holes",
+  "copyDisk() copies a raw or qcow2 image to a larger sparse file with mode 0600",
   async () => {
     const directory = await Deno.makeTempDir({ prefix: "disks-test-" });
     try {

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { findFirmware } from "./qemu.ts";
 
-Deno.test("findFirmware() returns the first pair of files, or says how to install one", async () => {
+Deno.test("findFirmware() returns the first complete pair of files, or says how to install OVMF", async () => {
   const directory = await Deno.makeTempDir({ prefix: "firmware-test-" });
   try {
     const place = (name: string) => ({

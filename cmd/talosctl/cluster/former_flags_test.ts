@@ -7,7 +7,7 @@ function notes(...tokens: string[]): string[] {
   return formerFlagNotes(flags as Parameters<typeof formerFlagNotes>[0]);
 }
 
-Deno.test("formerFlagNotes() lists flags of 0.9 that have no effect", () => {
+Deno.test("formerFlagNotes() lists flags of Talos 0.9 that have no effect", () => {
   assert.deepEqual(notes(), []);
   assert.deepEqual(notes("--cni-bundle-url=https://a/b", "-p", "80:80/tcp", "--ipv4"), [
     "--cni-bundle-url has no effect on machines in QEMU",
@@ -41,7 +41,7 @@ Deno.test("installImage() uses the tag in TAG unless the flag is set", () => {
   assert.equal(installImage({ installImage: "a/b:c" }, { env }), "a/b:c");
 });
 
-Deno.test("cluster create starts machines for amd64 on all hosts, as there are no other images", async () => {
+Deno.test("cluster create defaults to --arch amd64 on an arm64 host", async () => {
   const { build } = Deno;
   Object.defineProperty(Deno, "build", { value: { ...build, arch: "aarch64" } });
   try {

@@ -93,7 +93,7 @@ export const API_SERVER_ARGUMENTS = { "request-timeout": "5m0s" } as const;
 /** The statistics of containers take a third of an idle kubelet's time if it reads them every ten seconds. */
 const KUBELET_ARGUMENTS = { "housekeeping-interval": "30s" } as const;
 
-/** Reduces the load on a busy host, which must not cause leader elections. */
+/** Reduces the load of the nodes, and lengthens their timeouts so that a busy host causes no leader elections. */
 function forSlowHosts(given: MachineConfig, nodes: readonly NodeState[]): MachineConfig {
   const { kubelet } = given.machine;
   const extraArgs = { ...KUBELET_ARGUMENTS, ...kubelet?.extraArgs };

@@ -25,13 +25,13 @@ const NETWORK = planNetwork(DEFAULT_NETWORK);
 const ENDPOINT = "https://127.0.0.2:6443";
 const PEM = { ca: "-----BEGIN A", crt: "-----BEGIN B", key: "-----BEGIN C" };
 
-Deno.test("generate() creates a node that runs everything, and applies the patch", async () => {
+Deno.test("generate() allows workloads on a single control plane, and applies the patch", async () => {
   const patch = parsePatch(
     '[{"op": "add", "path": "/machine/registries/config", ' +
       '"value": {"r:5000": {"tls": {"insecureSkipVerify": true}}}}]',
   );
-  const asked = { name: "c", network: NETWORK, config: { debug: true }, patch };
-  const { configs } = await generate(asked, [NODE], ENDPOINT, ["pti=auto"]);
+  const options = { name: "c", network: NETWORK, config: { debug: true }, patch };
+  const { configs } = await generate(options, [NODE], ENDPOINT, ["pti=auto"]);
   const config = configs.get(NODE.name) ?? "";
   const { raw, errors } = parseConfig(config);
   assert.deepEqual(errors, []);
@@ -88,17 +88,17 @@ Deno.test("readGenerated() refuses control planes of Talos 0.8, which would not 
   await Deno.remove(folder, { recursive: true });
 });
 
-Deno.test("generate() creates the secrets that the node needs for all values of --talos-version", async () => {
-  const asked = { name: "c", network: NETWORK, config: { talosVersion: "v0.8" }, patch: [] };
-  const { configs } = await generate(asked, [NODE], ENDPOINT, []);
+Deno.test("generate() creates the aggregator CA and the service account key even with --talos-version v0.8", async () => {
+  const options = { name: "c", network: NETWORK, config: { talosVersion: "v0.8" }, patch: [] };
+  const { configs } = await generate(options, [NODE], ENDPOINT, []);
   const { cluster } = parseConfig(configs.get(NODE.name) ?? "").config!;
   assert.ok(cluster.aggregatorCA?.key && cluster.serviceAccount?.key);
 });
 
 Deno.test("generate() gives several machines the same secrets and different names", async () => {
   const worker: NodeState = { ...NODE, name: "c-worker-1", type: "join", address: "127.0.0.3" };
-  const asked = { name: "c", network: NETWORK, config: {}, patch: [] };
-  const { configs } = await generate(asked, [NODE, worker], "https://10.0.2.2:7443", []);
+  const options = { name: "c", network: NETWORK, config: {}, patch: [] };
+  const { configs } = await generate(options, [NODE, worker], "https://10.0.2.2:7443", []);
   const [master, joining] = [NODE, worker].map(({ name }) => {
     const { config, errors } = parseConfig(configs.get(name) ?? "");
     assert.deepEqual(errors, []);
@@ -117,10 +117,10 @@ Deno.test("generate() gives several machines the same secrets and different name
   assert.deepEqual(master.machine.certSANs, ["127.0.0.1", "127.0.0.2"]);
 });
 
-Deno.test("generate() lets all kubelets read the statistics of containers less often", async () => {
+Deno.test("generate() sets the housekeeping interval of all kubelets to 30 s", async () => {
   const worker: NodeState = { ...NODE, name: "c-worker-1", type: "join", address: "127.0.0.3" };
-  const asked = { name: "c", network: NETWORK, config: {}, patch: [] };
-  const { configs } = await generate(asked, [NODE, worker], "https://10.0.2.2:7443", []);
+  const options = { name: "c", network: NETWORK, config: {}, patch: [] };
+  const { configs } = await generate(options, [NODE, worker], "https://10.0.2.2:7443", []);
   for (const text of configs.values()) {
     const { kubelet } = parseConfig(text).config!.machine;
     assert.deepEqual(kubelet?.extraArgs, { "housekeeping-interval": "30s" });
@@ -130,8 +130,8 @@ Deno.test("generate() lets all kubelets read the statistics of containers less o
 Deno.test("generate() gives control planes long time limits, and a single one no leader election", async () => {
   const second: NodeState = { ...NODE, name: "c-master-2", address: "127.0.0.3" };
   const clusterOf = async (nodes: readonly NodeState[]) => {
-    const asked = { name: "c", network: NETWORK, config: {}, patch: [] };
-    const { configs } = await generate(asked, nodes, "https://10.0.2.2:7443", []);
+    const options = { name: "c", network: NETWORK, config: {}, patch: [] };
+    const { configs } = await generate(options, nodes, "https://10.0.2.2:7443", []);
     return parseConfig(configs.get(NODE.name) ?? "").config?.cluster;
   };
   const shared = await clusterOf([NODE, second]);
@@ -145,7 +145,7 @@ Deno.test("generate() gives control planes long time limits, and a single one no
   }
 });
 
-Deno.test("generate() gives control planes the shared address and all name servers", async () => {
+Deno.test("generate() gives the virtual IP only to control planes, and the name servers also to workers", async () => {
   const worker: NodeState = { ...NODE, name: "c-worker-1", type: "join", address: "127.0.0.3" };
   const network = planNetwork({
     cidr: "10.5.0.0/24",
@@ -154,8 +154,8 @@ Deno.test("generate() gives control planes the shared address and all name serve
     useVip: true,
   });
   const node = { ...NODE, ip: "10.5.0.15" };
-  const asked = { name: "c", network, config: {}, patch: [] };
-  const { configs } = await generate(asked, [node, worker], "https://10.5.0.50:6443", []);
+  const options = { name: "c", network, config: {}, patch: [] };
+  const { configs } = await generate(options, [node, worker], "https://10.5.0.50:6443", []);
   const [master, joining] = [node, worker].map(({ name }) => {
     const parsed = parseConfig(configs.get(name) ?? "");
     assert.deepEqual(validateConfig(parsed, { mode: "metal" }).errors, []);

@@ -4,7 +4,7 @@ import { denoHost } from "../host.ts";
 import { Session } from "../session.ts";
 import { localKubernetes, saveState } from "./state.ts";
 
-Deno.test("localKubernetes() is where this host reaches the local cluster of the context", async () => {
+Deno.test("localKubernetes() returns the Kubernetes URL if the context belongs to a local cluster", async () => {
   const home = await Deno.makeTempDir({ prefix: "local-kubernetes-test-" });
   try {
     const output = { out: () => {}, err: () => {} };

@@ -33,7 +33,7 @@ Deno.test({
       });
     };
     try {
-      // No machine of them is running.
+      // None of these clusters has a running machine.
       const addresses = (await Promise.all(["a", "b", "c"].map(create))).flat();
       assert.equal(new Set(addresses).size, 6);
       assert.equal((await create("a")).length, 2);
@@ -43,7 +43,7 @@ Deno.test({
   },
 });
 
-Deno.test("freeLoopback() says in one sentence which port is in use and what to do", () => {
+Deno.test("freeLoopback() says in one line which port is in use and what to do", () => {
   assert.throws(() => freeLoopback(() => false), (error: unknown) => {
     assert.ok(error instanceof Error);
     assert.match(

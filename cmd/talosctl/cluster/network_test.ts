@@ -40,9 +40,9 @@ const REFUSED: readonly [Partial<NetworkOptions>, RegExp][] = [
   ],
 ];
 
-for (const [asked, fault] of REFUSED) {
-  Deno.test(`planNetwork() rejects ${JSON.stringify(asked)}`, () => {
-    assert.throws(() => planNetwork({ ...DEFAULT_NETWORK, ...asked }), fault);
+for (const [options, fault] of REFUSED) {
+  Deno.test(`planNetwork() rejects ${JSON.stringify(options)}`, () => {
+    assert.throws(() => planNetwork({ ...DEFAULT_NETWORK, ...options }), fault);
   });
 }
 
@@ -51,7 +51,7 @@ Deno.test("planNetwork() accepts IPv4 and IPv6 name servers", () => {
   assert.deepEqual(planNetwork({ ...DEFAULT_NETWORK, nameservers }).nameservers, nameservers);
 });
 
-Deno.test("addressAfter() and maskOf() carry over to the next byte", () => {
+Deno.test("addressAfter() carries into the next byte, and maskOf() converts a prefix length", () => {
   assert.equal(addressAfter("10.0.0.250", 10), "10.0.1.4");
   assert.deepEqual([maskOf(8), maskOf(22), maskOf(26)], [
     ...["255.0.0.0", "255.255.252.0", "255.255.255.192"],

@@ -36,7 +36,7 @@ Deno.test("planNodes() makes only the first control plane an init node", () => {
   assert.deepEqual(nodes.map(({ type }) => type), ["init", "controlplane", "join"]);
 });
 
-Deno.test("a single machine keeps QEMU's network, several get theirs from the kernel command line", () => {
+Deno.test("addressArgument() and endpoints() use addresses of the cluster network only for several machines", () => {
   const alone = planNodes({ ...SIZES, masters: 1, workers: 0 }, NETWORK, loopback);
   assert.deepEqual(addressArgument(alone[0]!, NETWORK, alone), []);
   assert.deepEqual(additionalSans(alone[0]!, alone), ["127.0.0.1"]);
@@ -73,14 +73,14 @@ const NODES = planNodes({ ...SIZES, masters: 3, workers: 2 }, NETWORK, loopback)
 for (
   const [what, emulated, hostCpus, want] of [
     ["starts control planes one by one, then workers, on a small host", true, 2, [1, 1, 1, 2]],
-    ["does so until the last one, even if the host has enough CPUs for that one", true, 9, [
+    ["starts control planes one by one if the host lacks only one CPU", true, 9, [
       1,
       1,
       1,
       2,
     ]],
-    ["starts all together where the host has a CPU for each of theirs", true, 10, [5]],
-    ["starts all together when they are not emulated", false, 2, [5]],
+    ["starts all machines together if the host has a CPU for each vCPU", true, 10, [5]],
+    ["starts all machines together when they are not emulated", false, 2, [5]],
   ] as const
 ) {
   Deno.test(`nextStage() ${what}`, () => {
@@ -100,9 +100,13 @@ for (
 for (
   const [what, emulated, missing, want] of [
     ["starts all machines of a complete cluster at once", true, 0, [5]],
-    ["continues the started machines before it starts emulated ones", true, 3, [2, 3, 5]],
+    ["resumes the existing machines before it starts the missing emulated ones", true, 3, [
+      2,
+      3,
+      5,
+    ]],
     ["starts the missing machines at once when they are not emulated", false, 3, [5]],
-    ["starts the first machine of a cluster without any", true, 5, [1, 2, 3, 5]],
+    ["starts with the first machine if none was started yet", true, 5, [1, 2, 3, 5]],
   ] as const
 ) {
   Deno.test(`startSteps() ${what}`, () => {
@@ -117,10 +121,10 @@ Deno.test("overloadWarning() warns only about several control planes with less t
   assert.equal(overloadWarning(1, 1), undefined);
 });
 
-const ASKED = { cidr: "172.20.7.9/22", mtu: 1400, nameservers: [], useVip: true };
+const CUSTOM_NETWORK = { cidr: "172.20.7.9/22", mtu: 1400, nameservers: [], useVip: true };
 
-Deno.test("machines have the network that is asked for", () => {
-  const network = planNetwork(ASKED);
+Deno.test("planNodes(), addressArgument(), endpoints() and networkState() use a custom network", () => {
+  const network = planNetwork(CUSTOM_NETWORK);
   const nodes = planNodes({ ...SIZES, masters: 1, workers: 1 }, network, loopback);
   assert.deepEqual(nodes.map(({ ip }) => ip), ["172.20.4.15", "172.20.4.16"]);
   assert.deepEqual(addressArgument(nodes[1]!, network, nodes), [
@@ -135,7 +139,7 @@ Deno.test("machines have the network that is asked for", () => {
 });
 
 Deno.test("machineNetwork() uses DHCP for a single machine", () => {
-  const network = planNetwork(ASKED);
+  const network = planNetwork(CUSTOM_NETWORK);
   const alone = planNodes({ ...SIZES, masters: 1, workers: 0 }, network, loopback);
   assert.deepEqual(machineNetwork(alone[0]!, network, alone).interfaces, [
     { interface: "eth0", mtu: 0, dhcp: true, vip: { ip: "172.20.4.50" } },

@@ -52,7 +52,7 @@ Deno.test("endProcess() kills a process that ignores SIGTERM", async () => {
   assert.equal((await child.status).signal, "SIGKILL");
 });
 
-Deno.test("endProcess() does not end another process with the same ID", async () => {
+Deno.test("endProcess() does not end another process with the same PID", async () => {
   const child = new Deno.Command("sleep", { args: ["60"] }).spawn();
   const process = await getProcessRef("qemu", child.pid);
   await endProcess({ ...process, started: `${Number(process.started) - 1}` });

@@ -84,16 +84,16 @@ Deno.test("Progress stops when the user interrupts", () => {
 
 Deno.test("inStages() starts the workers even if a control plane is not ready in time", async () => {
   const started: string[] = [];
-  const said: string[] = [];
+  const lines: string[] = [];
   const start = (stage: string) => {
     started.push(stage);
     return stage === "cp-2" ? Promise.reject(new WaitError("not ready")) : Promise.resolve(stage);
   };
   const stages = ["cp-1", "cp-2", "workers"];
-  const results = await inStages(() => stages.shift(), (line) => said.push(line), start);
+  const results = await inStages(() => stages.shift(), (line) => lines.push(line), start);
   assert.deepEqual(started, ["cp-1", "cp-2", "workers"]);
   assert.deepEqual(results, ["cp-1", "workers"]);
-  assert.deepEqual(said, ["not ready\nStarting the other machines nevertheless."]);
+  assert.deepEqual(lines, ["not ready\nStarting the other machines nevertheless."]);
 });
 
 Deno.test("inStages() throws the error of the last stage, and any other error at once", async () => {

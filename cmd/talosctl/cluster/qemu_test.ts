@@ -139,7 +139,7 @@ Deno.test("qemuArguments() does not contain the URL of the configuration", () =>
   assert.ok(machineFile(spec).includes("http://10.0.2.2:1/secret/config.yaml"));
 });
 
-Deno.test("nodeCmdline() has no configuration URL if there is none", () => {
+Deno.test("nodeCmdline() omits talos.config without a configuration URL", () => {
   assert.doesNotMatch(nodeCmdline("amd64", { more: ["ip=x"] }), /talos\.config/);
 });
 

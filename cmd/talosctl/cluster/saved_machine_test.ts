@@ -79,7 +79,7 @@ Deno.test({
 });
 
 Deno.test({
-  name: "saveMachine() keeps nothing of a copy that cannot be completed",
+  name: "saveMachine() leaves no files when a disk cannot be copied",
   ignore,
   async fn() {
     const directory = await Deno.makeTempDir({ prefix: "saved-machine-" });

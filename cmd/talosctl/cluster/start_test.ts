@@ -9,7 +9,7 @@ import { APID_PORT } from "$lib/paths/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { denoHost } from "../host.ts";
 import { testCreateOptions, TestNode, testPki, testTalosconfig } from "../testing/cluster.ts";
-import { kubeOf, machineOf, TestKube } from "../testing/kubernetes.ts";
+import { fakeKubeHandler, fakeMachineService, TestKube } from "../testing/kubernetes.ts";
 import { createCluster } from "./create.ts";
 import { planMachine, plannedMachine } from "./launch.ts";
 import { DEFAULT_NETWORK, planNetwork } from "./network.ts";
@@ -56,10 +56,10 @@ Deno.test({
     try {
       const cluster = new HealthyCluster();
       cluster.nodes.pop();
-      await using kube = await TestKube.start(kubeOf(cluster));
+      await using kube = await TestKube.start(fakeKubeHandler(cluster));
       let bootstraps = 0;
       const service: Partial<ServiceImpl<typeof MachineService>> = {
-        ...machineOf(cluster, kube.kubeconfig),
+        ...fakeMachineService(cluster, kube.kubeconfig),
         bootstrap: () => {
           bootstraps++;
           return { messages: [{}] };
@@ -111,7 +111,8 @@ Deno.test({
 });
 
 Deno.test({
-  name: "startCluster() waits for Kubernetes when the cluster has it but no kubeconfig was merged",
+  name:
+    "startCluster() waits for Kubernetes only with hasKubernetes, even if no kubeconfig was merged",
   ignore: Deno.build.os !== "linux",
   async fn() {
     const home = await Deno.makeTempDir({ prefix: "start-test-" });
@@ -119,9 +120,9 @@ Deno.test({
     try {
       const cluster = new HealthyCluster();
       cluster.nodes.pop();
-      await using kube = await TestKube.start(kubeOf(cluster));
+      await using kube = await TestKube.start(fakeKubeHandler(cluster));
       const routes = (router: ServiceRouter) =>
-        void router.service(MachineService, machineOf(cluster, kube.kubeconfig));
+        void router.service(MachineService, fakeMachineService(cluster, kube.kubeconfig));
       const pki = await testPki();
       await using _node = await TestNode.start(pki, routes, ADDRESS, APID_PORT);
       const network = planNetwork(DEFAULT_NETWORK);
@@ -144,14 +145,14 @@ Deno.test({
           talosconfig: { path: talosconfig, context: "test" },
           hasKubernetes,
         });
-        const said: string[] = [];
+        const lines: string[] = [];
         await startCluster(host, home, {
           wait: true,
           limitMs: undefined,
           signal: AbortSignal.timeout(60_000),
-          say: (line) => said.push(line),
+          say: (line) => lines.push(line),
         });
-        assert.equal(said.some((line) => line.includes("k8s nodes")), hasKubernetes);
+        assert.equal(lines.some((line) => line.includes("k8s nodes")), hasKubernetes);
       }
     } finally {
       machine.kill("SIGKILL");
@@ -246,7 +247,7 @@ Deno.test("StateRecord.command() selects the cluster unless it is the default on
   await Deno.remove(home, { recursive: true });
 });
 
-/** A QEMU that only stays in the background. */
+/** A fake QEMU that only starts a background process. */
 const FAKE_QEMU = `#!/bin/sh
 while [ "$1" != -pidfile ]; do shift; done
 sleep 600 >/dev/null 2>&1 &
@@ -288,7 +289,7 @@ Deno.test({
       const [process] = await startMachines(record, { say: () => {} });
       assert.ok(process && await isRunning(process));
       assert.equal((await Deno.stat(join(directory, NODE_FILES.disk))).size, nodes[0]!.diskBytes);
-      // From now on, it keeps its disks.
+      // The plan is removed, so that later starts keep the disks.
       assert.equal(await plannedMachine(host.files, directory), undefined);
     } finally {
       Deno.env.set("PATH", path);
@@ -298,7 +299,7 @@ Deno.test({
   },
 });
 
-/** A QEMU without enough memory. */
+/** A fake QEMU that fails for lack of memory. */
 const FAILING_QEMU = "#!/bin/sh\necho 'cannot set up guest memory' >&2\nexit 1\n";
 
 Deno.test({
@@ -316,7 +317,7 @@ Deno.test({
     try {
       await assert.rejects(createCluster(host, options), /too little free memory: lower --memory/);
       await assert.rejects(Deno.stat(options.directory), Deno.errors.NotFound);
-      // Interrupted before the first machine, it does not start one.
+      // After an interrupt before the first machine, createCluster() starts no machine.
       const signal = AbortSignal.abort(new Error("interrupted"));
       await assert.rejects(createCluster(host, { ...options, signal }), /interrupted/);
       await assert.rejects(Deno.stat(options.directory), Deno.errors.NotFound);

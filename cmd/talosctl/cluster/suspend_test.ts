@@ -31,7 +31,7 @@ const ignore = lacksProgram("qemu-system-x86_64", "qemu-img", "zstd") !== undefi
 
 /** A cluster of real QEMU machines that run the counter. */
 class CountingCluster implements AsyncDisposable {
-  readonly said: string[] = [];
+  readonly lines: string[] = [];
   readonly nodes;
   readonly host;
   readonly directory;
@@ -100,7 +100,7 @@ class CountingCluster implements AsyncDisposable {
   }
 
   async start(): Promise<void> {
-    await startMachines(await this.record(), { say: (line) => this.said.push(line) });
+    await startMachines(await this.record(), { say: (line) => this.lines.push(line) });
   }
 
   async suspend(): Promise<void> {
@@ -140,7 +140,7 @@ Deno.test({
     await cluster.writeDisk(cluster.node, []);
     await cluster.start();
     await cluster.count(before);
-    assert.deepEqual(cluster.said, []);
+    assert.deepEqual(cluster.lines, []);
     // The saved memory no longer matches the disk.
     const { state } = await cluster.record();
     assert.equal(state.suspended, undefined);
@@ -165,7 +165,7 @@ Deno.test({
     const { state } = await cluster.record();
     const roles = state.processes.map(({ role }) => role);
     assert.deepEqual(roles.toSorted(), ["config-server", "qemu", "qemu", "switch"]);
-    assert.deepEqual(cluster.said, []);
+    assert.deepEqual(cluster.lines, []);
   },
 });
 
@@ -179,7 +179,7 @@ Deno.test({
     await Deno.writeTextFile(memory, "damaged");
     await cluster.start();
     await cluster.count();
-    assert.match(cluster.said.join(), /^c-master-1 boots, because it cannot continue: /);
+    assert.match(cluster.lines.join(), /^c-master-1 boots, because it cannot continue: /);
   },
 });
 
@@ -203,7 +203,7 @@ Deno.test({
   ignore,
   async fn() {
     await using cluster = await CountingCluster.create();
-    const { directory, home, host, node, said } = cluster;
+    const { directory, home, host, node, lines } = cluster;
     const image = join(home, "vmlinuz");
     await Deno.writeTextFile(image, "kernel");
     const user = new AbortController();
@@ -211,14 +211,14 @@ Deno.test({
       directory,
       saved: true,
       signal: user.signal,
-      say: (line) => said.push(line),
+      say: (line) => lines.push(line),
     });
     const startOf = async (more: Partial<CreateOptions> = {}) =>
       (await SavedStart.of(host, { ...options, ...more }, "tcg"))!;
     const before = await cluster.count();
     const credentials = { ca: "-----BEGIN A", crt: "-----BEGIN B", key: "-----BEGIN C" };
     await (await startOf()).save(await cluster.record(), credentials);
-    assert.deepEqual(said, ["saving the cluster, so that the next start takes seconds"]);
+    assert.deepEqual(lines, ["saving the cluster, so that the next start takes seconds"]);
     await cluster.count(before);
     await destroyCluster(host.files, directory, () => {});
 

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { PacketReader, SwitchTable } from "./switch.ts";
 
-const ALL = [255, 255, 255, 255, 255, 255];
-const card = (last: number): number[] => [2, 0, 0, 0, 0, last];
+const BROADCAST = [255, 255, 255, 255, 255, 255];
+const mac = (last: number): number[] => [2, 0, 0, 0, 0, last];
 const packet = (to: number[], from: number[]): Uint8Array =>
   Uint8Array.from([...to, ...from, 8, 0]);
 
@@ -12,31 +12,31 @@ function table(): SwitchTable<string> {
   return ports;
 }
 
-Deno.test("route() sends broadcasts to all ports, and unicast packets to a known port", () => {
+Deno.test("SwitchTable.route() sends broadcasts to all ports, and unicast packets to a known port", () => {
   const ports = table();
-  assert.deepEqual(ports.route("a", packet(ALL, card(1))), ["up", "b", "c"]);
-  assert.deepEqual(ports.route("b", packet(card(1), card(2))), ["a"]);
-  assert.deepEqual(ports.route("up", packet(card(2), card(9))), ["b"]);
-  assert.deepEqual(ports.route("a", packet(card(9), card(1))), ["up"]);
+  assert.deepEqual(ports.route("a", packet(BROADCAST, mac(1))), ["up", "b", "c"]);
+  assert.deepEqual(ports.route("b", packet(mac(1), mac(2))), ["a"]);
+  assert.deepEqual(ports.route("up", packet(mac(2), mac(9))), ["b"]);
+  assert.deepEqual(ports.route("a", packet(mac(9), mac(1))), ["up"]);
 });
 
-Deno.test("route() never sends packets for unknown machines to the uplink", () => {
+Deno.test("SwitchTable.route() never sends packets for unknown machines to the uplink", () => {
   const ports = table();
-  assert.deepEqual(ports.route("a", packet(card(2), card(1))), ["b", "c"]);
-  assert.deepEqual(ports.route("up", packet(card(2), card(9))), ["a", "b", "c"]);
+  assert.deepEqual(ports.route("a", packet(mac(2), mac(1))), ["b", "c"]);
+  assert.deepEqual(ports.route("up", packet(mac(2), mac(9))), ["a", "b", "c"]);
 });
 
-Deno.test("route() follows an address that moves, and removes those of an unplugged port", () => {
+Deno.test("SwitchTable.route() follows an address that moves, and removes those of an unplugged port", () => {
   const ports = table();
-  ports.route("a", packet(ALL, card(7)));
-  ports.route("b", packet(ALL, card(7)));
-  assert.deepEqual(ports.route("c", packet(card(7), card(3))), ["b"]);
+  ports.route("a", packet(BROADCAST, mac(7)));
+  ports.route("b", packet(BROADCAST, mac(7)));
+  assert.deepEqual(ports.route("c", packet(mac(7), mac(3))), ["b"]);
   ports.unplug("b");
-  assert.deepEqual(ports.route("c", packet(card(7), card(3))), ["a"]);
-  assert.deepEqual(ports.route("a", packet(card(1), card(1))), []);
+  assert.deepEqual(ports.route("c", packet(mac(7), mac(3))), ["a"]);
+  assert.deepEqual(ports.route("a", packet(mac(1), mac(1))), []);
 });
 
-Deno.test("take() returns packets with their length, however the stream is split", () => {
+Deno.test("PacketReader.take() returns packets with their length, however the stream is split", () => {
   const stream = Uint8Array.from([0, 0, 0, 2, 10, 11, 0, 0, 0, 0, 0, 0, 0, 3, 1, 2, 3]);
   const whole = new PacketReader().take(stream).map((bytes) => [...bytes]);
   assert.deepEqual(whole, [[0, 0, 0, 2, 10, 11], [0, 0, 0, 0], [0, 0, 0, 3, 1, 2, 3]]);
@@ -49,6 +49,6 @@ Deno.test("take() returns packets with their length, however the stream is split
   }
 });
 
-Deno.test("take() rejects an invalid packet length", () => {
+Deno.test("PacketReader.take() rejects an invalid packet length", () => {
   assert.throws(() => new PacketReader().take(Uint8Array.from([9, 0, 0, 0])), RangeError);
 });

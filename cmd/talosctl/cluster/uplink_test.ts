@@ -24,7 +24,7 @@ function values(args: readonly string[], flag: string): string[] {
   return args.flatMap((arg, index) => arg === flag ? [args[index + 1] ?? ""] : []);
 }
 
-Deno.test("uplinkArguments() connect the host's network and the switch", () => {
+Deno.test("uplinkArguments() connects the host's network and the switch", () => {
   const uplink = { directory: "/s/a,b", network: NETWORK, nodes: NODES };
   assert.deepEqual(values(uplinkArguments(uplink), "-netdev"), [
     "user,id=host,net=10.0.2.0/24,host=10.0.2.2,dns=10.0.2.3,dhcpstart=10.0.2.15," +
@@ -36,14 +36,14 @@ Deno.test("uplinkArguments() connect the host's network and the switch", () => {
   ]);
 });
 
-Deno.test("uplinkArguments() name the script for machines that boot over the network", () => {
+Deno.test("uplinkArguments() names the script for machines that boot over the network", () => {
   const script = "http://10.0.2.2:1/pxe/boot.ipxe";
   const uplink = { directory: "/s", network: NETWORK, nodes: [], script };
   const [network] = values(uplinkArguments(uplink), "-netdev");
   assert.ok(network?.endsWith(`,bootfile=${script}`), network);
 });
 
-Deno.test("switchArguments() gives each machine a different card", () => {
+Deno.test("switchArguments() connects a machine to the switch, with a MAC address derived from its IP", () => {
   assert.deepEqual(switchArguments("/s", NETWORK, NODES[1]!), [
     ...["-netdev", "stream,id=net,server=off,addr.type=unix,addr.path=/s/machines.sock"],
     ...["-device", "virtio-net-pci,netdev=net,mac=52:54:0a:00:02:10"],
@@ -109,10 +109,10 @@ class Cable {
   }
 }
 
-const CARDS = [15, 16].map((last) => [0x52, 0x54, 10, 0, 2, last]) as [number[], number[]];
+const MACS = [15, 16].map((last) => [0x52, 0x54, 10, 0, 2, last]) as [number[], number[]];
 
 /** An ARP request for the host's address. */
-const question = (last: number): number[] => [
+const arpRequest = (last: number): number[] => [
   ...[255, 255, 255, 255, 255, 255],
   ...[0x52, 0x54, 10, 0, 2, last],
   ...[8, 6, 0, 1, 8, 0, 6, 4, 0, 1],
@@ -122,19 +122,20 @@ const question = (last: number): number[] => [
 
 /** The first packet of a TCP connection from the first machine to the second. */
 const SYN = [
-  ...[...CARDS[1], ...CARDS[0], 8, 0],
+  ...[...MACS[1], ...MACS[0], 8, 0],
   ...[0x45, 0, 0, 40, 0, 1, 0x40, 0, 64, 6, 0x22, 0xb1, 10, 0, 2, 15, 10, 0, 2, 16],
   ...[0x9c, 0x40, 0x09, 0x4c, 0, 0, 0, 100, 0, 0, 0, 0, 0x50, 2, 0xfa, 0, 0xf7, 0xd2, 0, 0],
 ];
 
 Deno.test({
-  name: "machines reach each other and the host, which ignores packets between them",
+  name:
+    "runSwitch() connects machines and the host, and keeps packets between machines from the host",
   ignore: Deno.build.os !== "linux" || !await hasQemu(),
   async fn() {
     const directory = await Deno.makeTempDir();
-    const over = new AbortController();
+    const abort = new AbortController();
     const ready = Promise.withResolvers<void>();
-    const done = runSwitch({ directory, ready: ready.resolve, signal: over.signal });
+    const done = runSwitch({ directory, ready: ready.resolve, signal: abort.signal });
     await ready.promise;
     // Without forwarded ports, which would have to be free on this host: the test only checks packets.
     const args = uplinkArguments({ directory, network: NETWORK, nodes: NODES })
@@ -144,25 +145,25 @@ Deno.test({
     const pid = Number(await Deno.readTextFile(`${directory}/qemu.pid`));
     try {
       const second = await Cable.plug(directory);
-      assert.deepEqual((await second.ask(...question(16))).slice(28, 32), [10, 0, 2, 2]);
-      for (let life = 0; life < 2; life++) {
+      assert.deepEqual((await second.ask(...arpRequest(16))).slice(28, 32), [10, 0, 2, 2]);
+      for (let round = 0; round < 2; round++) {
         const first = await Cable.plug(directory);
-        await first.send(...question(15));
+        await first.send(...arpRequest(15));
         const response = await first.receive("response");
         assert.deepEqual(response.slice(28, 32), [10, 0, 2, 2], "the host answers");
-        assert.deepEqual((await second.receive("other")).slice(0, 42), question(15));
+        assert.deepEqual((await second.receive("other")).slice(0, 42), arpRequest(15));
         await first.send(...SYN);
         assert.deepEqual((await second.receive("other")).slice(0, SYN.length), SYN);
         // If the host had received the SYN, it would have sent a reset before this response.
-        await first.send(...question(15));
+        await first.send(...arpRequest(15));
         assert.deepEqual((await first.receive()).slice(12, 22), [8, 6, 0, 1, 8, 0, 6, 4, 0, 2]);
-        assert.deepEqual((await second.receive("other")).slice(0, 42), question(15));
+        assert.deepEqual((await second.receive("other")).slice(0, 42), arpRequest(15));
         first.socket.close();
       }
       second.socket.close();
     } finally {
       Deno.kill(pid, "SIGTERM");
-      over.abort();
+      abort.abort();
       await done;
       await Deno.remove(directory, { recursive: true });
     }

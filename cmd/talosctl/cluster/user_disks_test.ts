@@ -28,7 +28,7 @@ Deno.test("userDiskBytes() leaves space for the partition table at both ends", (
   assert.equal(userDiskBytes(parseUserDisk("/var/mnt/a:64MiB:/var/mnt/b:64MiB")), 130 * MIB);
 });
 
-Deno.test("userDisksConfig() names the disks after the machine's own", () => {
+Deno.test("userDisksConfig() assigns the device names that follow those of the system disks", () => {
   const disks = ["/var/mnt/a:64MiB", "/var/mnt/b:1GiB"].map(parseUserDisk);
   assert.deepEqual(userDisksConfig(disks, 2), {
     disks: [

@@ -8,7 +8,7 @@ Deno.test("lastLines() returns the end of a console without control characters",
   assert.deepEqual(lastLines("", 5), []);
 });
 
-Deno.test("waitForMaintenance() does not count the sleep of a laptop as the time of an empty console", async () => {
+Deno.test("waitForMaintenance() does not time out when the wall clock jumps, as after a suspend of the host", async () => {
   const { now } = Date;
   let sleptMs = 0;
   Date.now = () => now() + sleptMs;
@@ -32,9 +32,21 @@ Deno.test("waitForMaintenance() does not count the sleep of a laptop as the time
 
 for (
   const [what, console, want] of [
-    ["gives up a silent machine", "\x1b[2J\x1b[01;01H", /^its console is still empty after 100ms$/],
-    ["gives up a machine without a kernel", "BdsDxe: starting\r\n", /^no kernel .* after 600ms$/],
-    ["waits for a kernel", "BdsDxe: starting\r\n[    0.000000] Linux version 6\r\n", /^enough$/],
+    [
+      "fails when the console stays empty",
+      "\x1b[2J\x1b[01;01H",
+      /^its console is still empty after 100ms$/,
+    ],
+    [
+      "fails when the firmware starts no kernel",
+      "BdsDxe: starting\r\n",
+      /^no kernel .* after 600ms$/,
+    ],
+    [
+      "keeps waiting after a kernel has started",
+      "BdsDxe: starting\r\n[    0.000000] Linux version 6\r\n",
+      /^enough$/,
+    ],
   ] as const
 ) {
   Deno.test(`waitForMaintenance() ${what}`, async () => {

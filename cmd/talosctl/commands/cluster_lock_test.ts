@@ -38,7 +38,7 @@ for (const verb of ["stop", "destroy"]) {
 
 Deno.test({
   name: "lockCluster() does no work after the user has interrupted the wait",
-  // The interrupted call may get the lock after the last one.
+  // The interrupted call may get the lock only after the last call of the test.
   sanitizeOps: false,
   sanitizeResources: false,
   async fn() {

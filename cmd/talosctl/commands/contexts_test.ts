@@ -18,7 +18,7 @@ Deno.test("config contexts shortens the list of nodes in the table, but not in J
   await Deno.remove(path);
 });
 
-Deno.test("config endpoint and config node clear their lists only when asked to", async () => {
+Deno.test("config endpoint and config node clear their lists only with an empty argument", async () => {
   const path = await Deno.makeTempFile();
   const lists = "endpoints: [e1], nodes: [n1]";
   await Deno.writeTextFile(path, `context: a\ncontexts: {a: {${lists}}}\n`);
@@ -53,7 +53,7 @@ Deno.test("config context and config remove refuse an empty name, such as that o
   await Deno.remove(path);
 });
 
-Deno.test("config add refuses a file of another kind, and names it", async () => {
+Deno.test("config add refuses and names a file that lacks the expected certificate or key", async () => {
   const home = await Deno.makeTempDir();
   const [talosconfig, crt, key] = ["config", "a.crt", "a.key"].map((name) => `${home}/${name}`);
   await Deno.writeTextFile(crt!, "-----BEGIN CERTIFICATE-----\n");

@@ -29,7 +29,7 @@ Deno.test("crashDump() ends at an interrupt instead of showing it in each sectio
   await assert.rejects(Array.fromAsync(crashDump(client, "a")), /^Error: interrupted$/);
 });
 
-Deno.test("crashDump() reads a whole log before it is printed, which may take longer than the timeout", async () => {
+Deno.test("crashDump() yields a log only after it has read all of it", async () => {
   const pki = await testPki();
   await using server = await TestNode.start(pki, (router) => {
     testRoutes(router, {

@@ -3,7 +3,13 @@ import { execute } from "$lib/cli/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { denoHost } from "../host.ts";
 import { talosctl } from "../program.ts";
-import { addressed, answers, TestNode, testPki, testTalosconfig } from "../testing/cluster.ts";
+import {
+  responsesPerNode,
+  targetNodes,
+  TestNode,
+  testPki,
+  testTalosconfig,
+} from "../testing/cluster.ts";
 
 const NODES = ["10.0.0.1", "10.0.0.2", "10.0.0.3"];
 
@@ -16,7 +22,7 @@ async function run(...args: string[]) {
   await using node = await TestNode.start(pki, (router) => {
     router.service(MachineService, {
       async etcdLeaveCluster(_request, { requestHeader }) {
-        const nodes = addressed(requestHeader);
+        const nodes = targetNodes(requestHeader);
         mostLeaving = Math.max(mostLeaving, leaving += nodes.length);
         await new Promise((resolve) => setTimeout(resolve, 20));
         leaving -= nodes.length;
@@ -28,12 +34,12 @@ async function run(...args: string[]) {
         return { messages };
       },
       etcdRemoveMember({ member }, { requestHeader }) {
-        const nodes = addressed(requestHeader);
+        const nodes = targetNodes(requestHeader);
         if (nodes.length === 0) members.delete(member);
         const messages = nodes.map((hostname) => ({
           metadata: { hostname, error: members.delete(member) ? "" : "no such member" },
         }));
-        return { messages: nodes.length === 0 ? answers(requestHeader, {}) : messages };
+        return { messages: nodes.length === 0 ? responsesPerNode(requestHeader, {}) : messages };
       },
     });
   });

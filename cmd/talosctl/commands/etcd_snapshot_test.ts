@@ -40,7 +40,7 @@ Deno.test("saveSnapshot() keeps the previous snapshot if the new one is incomple
   await Deno.remove(folder, { recursive: true });
 });
 
-Deno.test("saveSnapshot() saves a whole snapshot while another process writes to the same path", async () => {
+Deno.test("saveSnapshot() saves a whole snapshot while another call writes to the same path", async () => {
   const folder = await Deno.makeTempDir();
   const path = `${folder}/db.snapshot`;
   const other = Promise.withResolvers<void>();
@@ -53,14 +53,14 @@ Deno.test("saveSnapshot() saves a whole snapshot while another process writes to
       yield SNAPSHOT.slice(10);
     })(),
   );
-  const rival = (async function* () {
+  const concurrent = (async function* () {
     yield SNAPSHOT.slice(0, 20);
     other.resolve();
     await slow;
     assert.deepEqual(await Deno.readFile(path), new Uint8Array(SNAPSHOT));
     yield SNAPSHOT.slice(20);
   })();
-  await saveSnapshot(Deno, path, rival);
+  await saveSnapshot(Deno, path, concurrent);
   assert.deepEqual(await Deno.readFile(path), new Uint8Array(SNAPSHOT));
   await Deno.remove(folder, { recursive: true });
 });

@@ -100,7 +100,7 @@ Deno.test("extractTarGz() fails for an incomplete archive", async () => {
 });
 
 for (const name of ["../x", "a/../../x", "/../x"]) {
-  Deno.test(`insidePath() returns a path inside of the target for "${name}" or fails`, () => {
+  Deno.test(`insidePath() rejects "${name}", which is outside of the target`, () => {
     if (name.startsWith("/")) assert.equal(insidePath("/r", "/x"), "/r/x");
     assert.throws(() => insidePath("/r", name), /outside of the target/);
   });

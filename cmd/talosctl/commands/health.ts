@@ -93,19 +93,19 @@ export async function* clientHealth(health: ClientHealth): AsyncGenerator<string
     timeoutMs: Math.max(0, timeoutMs - (performance.now() - started)),
     signal: client.signal,
   });
-  const services = () => machineReader(() => client).services("");
+  const services = () => remoteMachineReader(() => client).services("");
   const named = health.members.controlPlane.length + health.members.workers.length > 0;
   const members = named
     ? health.members
     : yield* findMembers({ kube: kube.reader, services }, options());
-  yield* checkHealth({ members, machine: machineReader(of), kube: kube.reader }, options());
+  yield* checkHealth({ members, machine: remoteMachineReader(of), kube: kube.reader }, options());
 }
 
 /** Timeout for one request. */
 const ANSWER_MS = 10_000;
 
 /** Reads the state of nodes for health checks. `of` returns a client for one node. */
-function machineReader(of: (node: string) => Client): MachineReader {
+function remoteMachineReader(of: (node: string) => Client): MachineReader {
   const { version, serviceList } = MachineService.method;
   return {
     async ready(node) {

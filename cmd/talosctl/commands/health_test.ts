@@ -4,17 +4,22 @@ import { HealthyCluster } from "$lib/health/testing.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
 import { clientOf, TestNode, testPki } from "../testing/cluster.ts";
-import { type KubeHandler, kubeOf, machineOf, TestKube } from "../testing/kubernetes.ts";
+import {
+  fakeKubeHandler,
+  fakeMachineService,
+  type KubeHandler,
+  TestKube,
+} from "../testing/kubernetes.ts";
 import { clientHealth, runE2eTests } from "./health.ts";
 
-async function calling(
+async function withClient(
   cluster: HealthyCluster,
   handler: KubeHandler,
   test: (client: Client) => Promise<void>,
 ): Promise<void> {
   await using kube = await TestKube.start(handler);
   const pki = await testPki();
-  const impl = machineOf(cluster, kube.kubeconfig);
+  const impl = fakeMachineService(cluster, kube.kubeconfig);
   await using node = await TestNode.start(pki, (router) => router.service(MachineService, impl));
   using client = clientOf(pki, [node.endpoint], { nodes: ["a"] });
   await test(client);
@@ -28,7 +33,7 @@ function healthOf(client: Client, timeoutMs = 60_000): AsyncGenerator<string> {
 
 Deno.test("clientHealth() finds the nodes in Kubernetes and checks each one", async () => {
   const cluster = new HealthyCluster();
-  await calling(cluster, kubeOf(cluster), async (client) => {
+  await withClient(cluster, fakeKubeHandler(cluster), async (client) => {
     const lines = await Array.fromAsync(healthOf(client));
     assert.deepEqual(
       lines.filter((line) => line.endsWith(": OK")),
@@ -41,7 +46,7 @@ Deno.test("clientHealth() finds the nodes in Kubernetes and checks each one", as
 Deno.test("clientHealth() reports that it found no control plane", async () => {
   const cluster = new HealthyCluster();
   cluster.nodes = [];
-  await calling(cluster, kubeOf(cluster), async (client) => {
+  await withClient(cluster, fakeKubeHandler(cluster), async (client) => {
     await assert.rejects(
       Array.fromAsync(healthOf(client, 0)),
       /control plane nodes to register: Kubernetes has no such node/,
@@ -52,7 +57,7 @@ Deno.test("clientHealth() reports that it found no control plane", async () => {
 Deno.test("clientHealth() reports an unhealthy service as the reason", async () => {
   const cluster = new HealthyCluster();
   cluster.services[2] = { id: "kubelet", state: "Running", healthy: false, message: "refused" };
-  await calling(cluster, kubeOf(cluster), async (client) => {
+  await withClient(cluster, fakeKubeHandler(cluster), async (client) => {
     await assert.rejects(
       Array.fromAsync(healthOf(client, 0)),
       /kubelet to be healthy: 10.0.0.1: service "kubelet" is not healthy: refused/,
@@ -84,9 +89,9 @@ for (
       if (call.path === "/api/v1/namespaces/talos-e2e/pods/e2e" && made.includes("Pod")) {
         return { metadata: { name: "e2e" }, status: { phase: phases.shift() } };
       }
-      return await kubeOf(cluster)(call);
+      return await fakeKubeHandler(cluster)(call);
     };
-    await calling(cluster, handler, async (client) => {
+    await withClient(cluster, handler, async (client) => {
       const lines: string[] = [];
       const say = (line: string): void => void lines.push(line);
       const run = runE2eTests({ client, k8sEndpoint: "", say, pollMs: 1 });

@@ -19,7 +19,7 @@ export const imagesCommand = tableCommand({
     }),
   },
   async run({ kubernetesVersion }, { out }: Session) {
-    const images = imageList(releaseText(parseRelease(kubernetesVersion)));
+    const images = imageList(releaseText(parseKubernetesRelease(kubernetesVersion)));
     if (out.encode) return out.table([["IMAGE"], ...images.map((image) => [image])]);
     for (const image of images) out.line(image);
   },
@@ -67,7 +67,11 @@ export interface ImageChange {
 }
 
 /** Changes the image to another release. If an image is configured, only its tag changes. */
-export function changeImage(config: string, component: Component, to: Release): ImageChange {
+export function changeImage(
+  config: string,
+  component: Component,
+  to: KubernetesRelease,
+): ImageChange {
   const { raw, errors } = parseConfig(config);
   if (!raw) throw new Error(`Cannot read the machine configuration: ${errors[0]?.message ?? ""}`);
   const [top, section] = component.section;
@@ -104,14 +108,14 @@ export function imageRelease(image: string): string | undefined {
 }
 
 /** A Kubernetes release. */
-export interface Release {
+export interface KubernetesRelease {
   readonly major: number;
   readonly minor: number;
   readonly patch: number;
 }
 
 /** Parses `1.35.4` or `v1.35.4`. @throws {TypeError} */
-export function parseRelease(text: string): Release {
+export function parseKubernetesRelease(text: string): KubernetesRelease {
   const match = /^v?(\d+)\.(\d+)\.(\d+)$/.exec(text);
   if (!match) {
     throw new TypeError(
@@ -124,7 +128,7 @@ export function parseRelease(text: string): Release {
 
 /** Returns why a new configuration cannot have this version of Kubernetes, or undefined if it can. */
 export function versionFault(text: string): string | undefined {
-  // Not parseRelease(), since there are also images of versions such as 1.35.0-rc.1.
+  // Not parseKubernetesRelease(), since there are also images of versions such as 1.35.0-rc.1.
   const minor = /^v?(\d+\.\d+)\.\d+(?:-[\w.-]+)?$/.exec(text)?.[1];
   if (minor === undefined) return `expected a version such as ${KUBERNETES_VERSION}`;
   if (SUPPORTED_KUBERNETES.includes(minor)) return undefined;
@@ -142,7 +146,7 @@ export function supportedVersion(text: string): string {
 }
 
 /** `1.35.4` */
-export function releaseText({ major, minor, patch }: Release): string {
+export function releaseText({ major, minor, patch }: KubernetesRelease): string {
   return `${major}.${minor}.${patch}`;
 }
 
@@ -151,11 +155,11 @@ export function releaseText({ major, minor, patch }: Release): string {
  * next one.
  */
 export function pathFault(
-  from: Release,
-  to: Release,
+  from: KubernetesRelease,
+  to: KubernetesRelease,
   supported: readonly string[] = SUPPORTED_KUBERNETES,
 ): string | undefined {
-  const minor = ({ major, minor }: Release): string => `${major}.${minor}`;
+  const minor = ({ major, minor }: KubernetesRelease): string => `${major}.${minor}`;
   const path = `unsupported upgrade path "${releaseText(from)}" -> "${releaseText(to)}"`;
   if (!supported.includes(minor(to))) {
     return `${path}: this release runs Kubernetes ${supported.join(", ")}`;

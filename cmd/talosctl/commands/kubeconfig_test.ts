@@ -28,7 +28,7 @@ Deno.test("targetPath() returns a file in a directory, also in one that does not
   await Deno.remove(folder, { recursive: true });
 });
 
-Deno.test("mergeIntoFile() keeps a link, restricts the mode and names an unreadable file", async () => {
+Deno.test("mergeIntoFile() keeps a symbolic link, restricts the mode and names an invalid file", async () => {
   const folder = await Deno.makeTempDir();
   const real = `${folder}/real`;
   await Deno.writeTextFile(real, "# mine\nkind: Config\n", { mode: 0o644 });
@@ -44,7 +44,7 @@ Deno.test("mergeIntoFile() keeps a link, restricts the mode and names an unreada
   await Deno.remove(folder, { recursive: true });
 });
 
-Deno.test("mergeIntoFile() keeps the contexts of all calls at the same time", async () => {
+Deno.test("mergeIntoFile() keeps the contexts of all concurrent calls", async () => {
   const folder = await Deno.makeTempDir();
   const path = `${folder}/.kube/config`;
   const names = ["a", "b", "c", "d", "e"];
@@ -61,7 +61,7 @@ Deno.test("mergeIntoFile() keeps the contexts of all calls at the same time", as
   await Deno.remove(folder, { recursive: true });
 });
 
-Deno.test("fetchKubeconfig() unpacks no more than a kubeconfig can need", async () => {
+Deno.test("fetchKubeconfig() rejects a gzip bomb, and a response that is not an archive", async () => {
   const answering = (bytes: Uint8Array) =>
     ({
       failures: [],

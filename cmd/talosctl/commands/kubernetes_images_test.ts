@@ -5,12 +5,12 @@ import {
   CONTROL_PLANE,
   imageRelease,
   KUBELET,
-  parseRelease,
+  parseKubernetesRelease,
   retagged,
 } from "./images.ts";
 
 const [apiServer, , scheduler] = CONTROL_PLANE;
-const TO = parseRelease("1.35.4");
+const TO = parseKubernetesRelease("1.35.4");
 const CONFIG = `# mine
 version: v1alpha1
 machine:

@@ -5,8 +5,8 @@ import { ResourceService } from "$proto/resource/resource_pb.ts";
 import { denoHost } from "../host.ts";
 import { talosctl } from "../program.ts";
 import {
-  addressed,
-  answers,
+  responsesPerNode,
+  targetNodes,
   TestNode,
   type TestPki,
   testPki,
@@ -17,7 +17,7 @@ import { testRoutes } from "../testing/machine.ts";
 /** Nothing listens here, as on a node that reboots. */
 const REBOOTING = "127.0.0.1:1";
 
-/** The answer that the user types on a terminal. Undefined without one. */
+/** The answer that the user types on a terminal. Undefined without a terminal. */
 let answer: string | undefined;
 
 /** Runs talosctl with a context for `target`. Returns the exit code and the errors. */
@@ -49,7 +49,7 @@ Deno.test("commands that change a node do not call the second endpoint if the fi
     testRoutes(router, {
       reset(_request, { requestHeader }) {
         resets++;
-        return { messages: answers(requestHeader, {}) };
+        return { messages: responsesPerNode(requestHeader, {}) };
       },
     });
   });
@@ -86,14 +86,14 @@ Deno.test("talosctl upgrade --wait reports why a machine without releases cannot
   assert.match(errors, new RegExp(`^1 .*${reason}\\n$`, "s"));
 });
 
-Deno.test("talosctl upgrade --force --wait follows the repair of a machine that was started from a stick", async () => {
+Deno.test("talosctl upgrade --force --wait follows the repair of a machine that was started from a USB stick", async () => {
   const pki = await testPki();
   let isRepaired = false;
   await using node = await TestNode.start(pki, (router) => {
     testRoutes(router, {
       upgrade(_request, { requestHeader }) {
         isRepaired = true;
-        return { messages: answers(requestHeader, { ack: "Upgrade request received" }) };
+        return { messages: responsesPerNode(requestHeader, { ack: "Upgrade request received" }) };
       },
       async *read() {
         yield { bytes: new TextEncoder().encode("boot-2\n") };
@@ -104,7 +104,7 @@ Deno.test("talosctl upgrade --force --wait follows the repair of a machine that 
         if (!isRepaired) throw new ConnectError("resource doesn't exist", Code.NotFound);
         const status = { version: "v0.2.0", slot: "A", state: "permanent", other: "", message: "" };
         const yaml = new TextEncoder().encode(JSON.stringify(status));
-        return { messages: answers(requestHeader, { resource: { spec: { yaml } } }) };
+        return { messages: responsesPerNode(requestHeader, { resource: { spec: { yaml } } }) };
       },
     });
   });
@@ -120,7 +120,7 @@ Deno.test("talosctl reset asks on a terminal before it erases nodes that only th
     testRoutes(router, {
       reset(_request, { requestHeader }) {
         resets++;
-        return { messages: answers(requestHeader, {}) };
+        return { messages: responsesPerNode(requestHeader, {}) };
       },
     });
   });
@@ -143,8 +143,8 @@ Deno.test("talosctl apply-config does not send the configuration of one machine 
   await using node = await TestNode.start(pki, (router) => {
     testRoutes(router, {
       applyConfiguration(_request, { requestHeader }) {
-        changed.push(...addressed(requestHeader));
-        return { messages: answers(requestHeader, {}) };
+        changed.push(...targetNodes(requestHeader));
+        return { messages: responsesPerNode(requestHeader, {}) };
       },
     });
   });
@@ -159,7 +159,7 @@ Deno.test("talosctl apply-config does not send the configuration of one machine 
   await Deno.remove(file);
 });
 
-Deno.test("talosctl refuses an empty --nodes, as of an unset variable, unless the context has nodes", async () => {
+Deno.test("talosctl refuses an empty --nodes, such as from an unset variable, unless the context has nodes", async () => {
   const pki = await testPki();
   const refused = "1 --nodes is empty, and the context has no nodes\n";
   for (const flag of [["-n", ""], ["--nodes="]]) {
@@ -179,12 +179,12 @@ Deno.test("talosctl upgrade calls each control plane through its own endpoint, s
     TestNode.start(pki, (router) => {
       testRoutes(router, {
         hostname(_request, { requestHeader }) {
-          const [hostname = own] = addressed(requestHeader);
-          return { messages: answers(requestHeader, { hostname }) };
+          const [hostname = own] = targetNodes(requestHeader);
+          return { messages: responsesPerNode(requestHeader, { hostname }) };
         },
         upgrade(_request, { requestHeader }) {
-          calls.set(addressed(requestHeader).join(), own);
-          return { messages: answers(requestHeader, { ack: "Upgrade request received" }) };
+          calls.set(targetNodes(requestHeader).join(), own);
+          return { messages: responsesPerNode(requestHeader, { ack: "Upgrade request received" }) };
         },
       });
     })

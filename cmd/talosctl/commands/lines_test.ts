@@ -3,9 +3,9 @@ import { execute } from "$lib/cli/mod.ts";
 import { denoHost } from "../host.ts";
 import { talosctl } from "../program.ts";
 import {
-  answers,
   bytes,
   DEAD_NODE,
+  responsesPerNode,
   TestNode,
   testPki,
   testTalosconfig,
@@ -37,8 +37,8 @@ Deno.test("logs --follow names a failed node at once, shows the other nodes and 
   await using node = await TestNode.start(pki, (router) => {
     testRoutes(router, {
       async *logs(_request, { requestHeader }) {
-        yield* answers(requestHeader, { bytes: bytes("one\n") });
-        // The others never end in practice, so the error must not wait for that.
+        yield* responsesPerNode(requestHeader, { bytes: bytes("one\n") });
+        // With --follow, the streams of the other nodes never end, so the error must appear before that.
         await reported.promise;
         yield { bytes: bytes("two\n"), metadata: { hostname: "a" } };
       },

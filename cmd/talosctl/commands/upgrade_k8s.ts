@@ -25,10 +25,10 @@ import {
   type ImageChange,
   imageRelease,
   KUBELET,
-  parseRelease,
+  type KubernetesRelease,
+  parseKubernetesRelease,
   pathFault,
   PROXY,
-  type Release,
   releaseText,
 } from "./images.ts";
 import { waitUntil } from "../upgrade_wait.ts";
@@ -51,8 +51,8 @@ Run the command again to continue an interrupted upgrade.`,
   },
   async run({ from, to, dryRun, endpoint, waitTimeout }, session: Session) {
     const options = {
-      from: parseRelease(from),
-      to: parseRelease(to),
+      from: parseKubernetesRelease(from),
+      to: parseKubernetesRelease(to),
       dryRun,
       timeoutMs: waitTimeout,
       signal: session.signal,
@@ -96,8 +96,8 @@ export interface UpgradeDeps {
 
 /** Options for an upgrade. */
 export interface UpgradeOptions {
-  readonly from: Release;
-  readonly to: Release;
+  readonly from: KubernetesRelease;
+  readonly to: KubernetesRelease;
   readonly dryRun: boolean;
   /** Timeout for one component on one node. */
   readonly timeoutMs: number;
@@ -158,7 +158,7 @@ async function checkRunning(deps: UpgradeDeps, { to }: UpgradeOptions): Promise<
   for (const { metadata, spec } of await deps.pods()) {
     const running = imageRelease(spec?.containers?.[0]?.image ?? "");
     if (!running) continue;
-    const fault = pathFault(parseRelease(running), to);
+    const fault = pathFault(parseKubernetesRelease(running), to);
     if (fault) throw new Error(`Cannot upgrade ${metadata.name}: ${fault}`);
   }
 }

@@ -7,9 +7,9 @@ import { execute } from "$lib/cli/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { denoHost } from "../host.ts";
 import { talosctl } from "../program.ts";
-import { addressed, TestNode, testPki, testTalosconfig } from "../testing/cluster.ts";
+import { targetNodes, TestNode, testPki, testTalosconfig } from "../testing/cluster.ts";
 import { kubeconfigArchive, TestKube } from "../testing/kubernetes.ts";
-import { parseRelease } from "./images.ts";
+import { parseKubernetesRelease } from "./images.ts";
 import {
   type DaemonSet,
   rolloutFault,
@@ -46,7 +46,7 @@ class Cluster implements UpgradeDeps {
     ["10.0.0.3", CONFIG("join")],
     ["10.0.0.4", CONFIG("join")],
   ]);
-  #looks = 0;
+  #podQueries = 0;
 
   config(node: string) {
     if (node === this.down) return Promise.reject(new Error("no route to host"));
@@ -62,7 +62,7 @@ class Cluster implements UpgradeDeps {
         const sections = { ...parse(text).cluster, ...parse(text).machine };
         this.applied.push(`${node} ${Object.keys(sections).at(-1)}`);
         this.#configs.set(node, text);
-        this.#looks = 0;
+        this.#podQueries = 0;
         return Promise.resolve();
       },
     });
@@ -83,13 +83,13 @@ class Cluster implements UpgradeDeps {
   }
 
   pods(): Promise<KubePod[]> {
-    this.#looks++;
+    this.#podQueries++;
     const old = kubernetesImages("1.35.3");
     return Promise.resolve(["cp-1", "cp-2"].flatMap((node, i) => {
       const { cluster } = parse(this.#configs.get(`10.0.0.${i + 1}`) ?? "");
       return APPS.map(([app, section]) => {
         const pod = readyPod(`${app}-${node}`, app, node);
-        const image = this.#looks < 2 ? old[section] : cluster[section]?.image ?? old[section];
+        const image = this.#podQueries < 2 ? old[section] : cluster[section]?.image ?? old[section];
         return { ...pod, spec: { ...pod.spec, containers: [{ name: app, image }] } };
       });
     }));
@@ -120,8 +120,8 @@ class Cluster implements UpgradeDeps {
 }
 
 const OPTIONS = {
-  from: parseRelease("1.35.3"),
-  to: parseRelease("1.35.4"),
+  from: parseKubernetesRelease("1.35.3"),
+  to: parseKubernetesRelease("1.35.4"),
   dryRun: false,
   timeoutMs: 10_000,
   pollMs: 1,
@@ -167,7 +167,7 @@ Deno.test("upgradeKubernetes() only reports changes in a dry run", async () => {
   );
 });
 
-Deno.test("upgradeKubernetes() leaves the kubelet to a reboot if necessary", async () => {
+Deno.test("upgradeKubernetes() saves the kubelet image for the next boot if the node cannot apply it at once", async () => {
   const cluster = new Cluster();
   cluster.kubeletWaitsForReboot = true;
   cluster.pending = "# pending\n";
@@ -248,7 +248,7 @@ Deno.test("upgrade-k8s finds Kubernetes when the context selects a worker first"
   await using node = await TestNode.start(pki, (router) => {
     router.service(MachineService, {
       async *kubeconfig(_request, { requestHeader }) {
-        const [hostname] = addressed(requestHeader);
+        const [hostname] = targetNodes(requestHeader);
         const error = "this node does not have the cluster's CA";
         if (hostname) yield { metadata: { hostname, error } };
         else for await (const bytes of kubeconfigArchive(kube.kubeconfig)) yield { bytes };
@@ -262,10 +262,10 @@ Deno.test("upgrade-k8s finds Kubernetes when the context selects a worker first"
     TALOSCONFIG,
     testTalosconfig(pki, { endpoints: [node.endpoint], nodes }),
   );
-  let said = "";
-  const output = { out: () => {}, err: (text: string) => void (said += text) };
+  let errors = "";
+  const output = { out: () => {}, err: (text: string) => void (errors += text) };
   const args = ["upgrade-k8s", "--from", "1.35.3", "--to", "1.35.4"];
   await execute(talosctl(output, denoHost({ HOME: folder, TALOSCONFIG }, output)), args, output);
   await Deno.remove(folder, { recursive: true });
-  assert.match(said, /^Cannot upgrade Kubernetes: it has no control plane nodes/);
+  assert.match(errors, /^Cannot upgrade Kubernetes: it has no control plane nodes/);
 });

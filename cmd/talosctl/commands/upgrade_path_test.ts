@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { execute } from "$lib/cli/mod.ts";
 import { denoHost } from "../host.ts";
 import { talosctl } from "../program.ts";
-import { parseRelease, pathFault, supportedVersion } from "./images.ts";
+import { parseKubernetesRelease, pathFault, supportedVersion } from "./images.ts";
 
 for (
   const [from, to, want] of [
@@ -16,15 +16,21 @@ for (
   ] as const
 ) {
   Deno.test(`pathFault() checks ${from} -> ${to}`, () => {
-    const fault = pathFault(parseRelease(from), parseRelease(to), ["1.34", "1.35"]);
+    const fault = pathFault(parseKubernetesRelease(from), parseKubernetesRelease(to), [
+      "1.34",
+      "1.35",
+    ]);
     if (want) assert.match(fault ?? "", want);
     else assert.equal(fault, undefined);
   });
 }
 
 for (const text of ["1.35", "", "latest", "1.35.4-rc.1", "1.35.4.5"]) {
-  Deno.test(`parseRelease() rejects "${text}"`, () => {
-    assert.throws(() => parseRelease(text), { name: "TypeError", message: /such as 1\.35\.4/ });
+  Deno.test(`parseKubernetesRelease() rejects "${text}"`, () => {
+    assert.throws(() => parseKubernetesRelease(text), {
+      name: "TypeError",
+      message: /such as 1\.35\.4/,
+    });
   });
 }
 

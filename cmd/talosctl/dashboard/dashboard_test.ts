@@ -134,7 +134,7 @@ Deno.test("layout() shows why a node does not respond, and keeps its last data",
   assert.match(never[2] ?? "", /^ FAULT {5}connection refused/);
 });
 
-Deno.test("layout() does not move anything when the first response arrives", () => {
+Deno.test("layout() keeps the header of the process table in its row when the first response arrives", () => {
   const head = (history: NodeHistory): number =>
     shown(state(history), 80, 30).findIndex((line) => line.includes("COMMAND"));
   assert.equal(head(NO_HISTORY), head(history(0, 1)));
@@ -150,7 +150,7 @@ Deno.test("ansi() returns escape codes, but none for colors if colors are disabl
   assert.equal(ansi(line, false), "a\x1b[1mb\x1b[0mc");
 });
 
-Deno.test("ratesOf() returns shares and bytes per second, or zero if data is missing", () => {
+Deno.test("ratesOf() returns usage ratios and bytes per second, or zero if data is missing", () => {
   assert.deepEqual(ratesOf(sample(0), sample(2)), {
     cpu: 0.25,
     memory: 0.75,
@@ -171,7 +171,7 @@ Deno.test("ratesOf() returns shares and bytes per second, or zero if data is mis
   assert.equal(ratesOf(sample(9), { ...sample(1), atMs: 10_000 }).received, 0);
 });
 
-Deno.test("busyProcesses() sorts by CPU usage, then by memory", () => {
+Deno.test("busyProcesses() puts the process with more CPU usage and memory first", () => {
   const pids = (before: Sample | undefined): number[] =>
     busyProcesses(before, sample(4)).map(({ process }) => process.pid);
   assert.deepEqual(pids(sample(0)), [1, 7]);
@@ -185,7 +185,7 @@ Deno.test("graph() draws in steps of 1/8 line, with the newest value on the righ
   assert.deepEqual(graph([], { width: 3, height: 1 }).map(plain), ["   "]);
 });
 
-Deno.test("gauge() shows the share and changes color when it is high", () => {
+Deno.test("gauge() shows the ratio and changes color when it is high", () => {
   assert.equal(plain(gauge(0.5, 12)), "[|||||     ]");
   assert.equal(plain(gauge(7, 12)), "[||||||||||]");
   assert.deepEqual([0.5, 0.7, 0.95].map((s) => gauge(s, 12)[1]?.style), ["good", "warn", "bad"]);
@@ -221,7 +221,7 @@ Deno.test("press() quits on q and Ctrl-C, and works without nodes", () => {
   assert.deepEqual(press(view, "l", { nodes: 0, processes: 0, page: 0 }), view);
 });
 
-Deno.test("processRows() leaves room for everything else", () => {
+Deno.test("processRows() returns the number of rows that the other panels leave free", () => {
   assert.equal(processRows({ columns: 80, rows: 26 }), 7);
   assert.equal(processRows({ columns: 80, rows: 21 }), 12);
   assert.equal(processRows({ columns: 80, rows: 3 }), 0);

@@ -18,12 +18,12 @@ Deno.test("rowObject() includes every column, even without a value", () => {
   });
 });
 
-Deno.test("recordObject() combines continued values into a list", () => {
+Deno.test("recordObject() appends rows without a key to the list of the previous key", () => {
   const rows = [["ID", "apid"], ["EVENTS", "two"], ["", "one"], ["", "none"]];
   assert.deepEqual(recordObject(rows), { id: "apid", events: ["two", "one", "none"] });
 });
 
-Deno.test("encoding() returns formats whose text has the same content as the object", async () => {
+Deno.test("encoding() returns JSON and YAML encoders whose output parses to the same object", async () => {
   const value = { id: "010", mac: "52:54:00:12:34:56", events: ["a: b", "yes"] };
   assert.deepEqual(JSON.parse((await encoding("json"))?.(value) ?? ""), value);
   const yaml = (await encoding("yaml"))?.(value) ?? "";

@@ -126,7 +126,7 @@ export function testTalosconfig(
 }
 
 /** Returns the nodes that a request is addressed to. */
-export function addressed(headers: Headers): string[] {
+export function targetNodes(headers: Headers): string[] {
   return (headers.get("nodes") ?? "").split(",").map((node) => node.trim()).filter((n) => n !== "");
 }
 
@@ -134,11 +134,11 @@ export function addressed(headers: Headers): string[] {
 export const DEAD_NODE = "10.0.0.9";
 
 /** Returns a response per addressed node with metadata, like apid. */
-export function answers<T extends object>(
+export function responsesPerNode<T extends object>(
   headers: Headers,
   message: T,
 ): (T | { metadata: { hostname: string; error?: string } })[] {
-  const nodes = addressed(headers);
+  const nodes = targetNodes(headers);
   if (nodes.length === 0) return [message];
   return nodes.map((hostname) =>
     hostname === DEAD_NODE
@@ -147,12 +147,12 @@ export function answers<T extends object>(
   );
 }
 
-/** Like answers(), for a stream in which each node sends all messages. */
-export function* chunks<T extends object>(
+/** Like responsesPerNode(), for a stream in which each node sends all messages. */
+export function* streamPerNode<T extends object>(
   headers: Headers,
   messages: readonly T[],
 ): Generator<T | { metadata: { hostname: string; error?: string } }> {
-  for (const message of messages) yield* answers(headers, message);
+  for (const message of messages) yield* responsesPerNode(headers, message);
 }
 
 export const bytes = (text: string): Uint8Array => new TextEncoder().encode(text);

@@ -17,7 +17,7 @@ import {
   SequenceEventSchema,
   type ServiceInfoSchema,
 } from "$proto/machine/machine_pb.ts";
-import { answers, chunks, payload } from "./cluster.ts";
+import { payload, responsesPerNode, streamPerNode } from "./cluster.ts";
 
 /** The kubeconfig of the cluster `test`. */
 export const KUBECONFIG = `apiVersion: v1
@@ -54,38 +54,40 @@ export async function* kubeconfigArchive(kubeconfig: string): AsyncGenerator<Uin
 
 /** Responses of a control plane node. */
 export const kubernetes: Partial<ServiceImpl<typeof MachineService>> = {
-  bootstrap: (_request, { requestHeader }) => ({ messages: answers(requestHeader, {}) }),
+  bootstrap: (_request, { requestHeader }) => ({ messages: responsesPerNode(requestHeader, {}) }),
   async etcdRecover(requests, { requestHeader }) {
     const parts: Uint8Array[] = [];
     for await (const { bytes } of requests) parts.push(bytes);
     if (!Buffer.concat(parts).equals(SNAPSHOT)) {
       throw new ConnectError("it is not a snapshot of etcd", Code.InvalidArgument);
     }
-    return { messages: answers(requestHeader, {}) };
+    return { messages: responsesPerNode(requestHeader, {}) };
   },
   async *kubeconfig(_request, { requestHeader }) {
     for await (const part of kubeconfigArchive(KUBECONFIG)) {
-      yield* chunks(requestHeader, [{ bytes: part }]);
+      yield* streamPerNode(requestHeader, [{ bytes: part }]);
     }
   },
   etcdMemberList: (_request, { requestHeader }) => ({
-    messages: answers(requestHeader, { members: ["cp-1", "cp-2"] }),
+    messages: responsesPerNode(requestHeader, { members: ["cp-1", "cp-2"] }),
   }),
   etcdRemoveMember: ({ member }, { requestHeader }) => {
-    if (member === "cp-2") return { messages: answers(requestHeader, {}) };
+    if (member === "cp-2") return { messages: responsesPerNode(requestHeader, {}) };
     throw new ConnectError(`etcd member "${member}" is not found`, Code.NotFound);
   },
-  etcdLeaveCluster: (_request, { requestHeader }) => ({ messages: answers(requestHeader, {}) }),
+  etcdLeaveCluster: (_request, { requestHeader }) => ({
+    messages: responsesPerNode(requestHeader, {}),
+  }),
   etcdForfeitLeadership: (_request, { requestHeader }) => ({
-    messages: answers(requestHeader, { member: "cp-2" }),
+    messages: responsesPerNode(requestHeader, { member: "cp-2" }),
   }),
   async *etcdSnapshot(_request, { requestHeader }) {
     for (let at = 0; at < SNAPSHOT.length; at += 400) {
-      yield* chunks(requestHeader, [{ bytes: SNAPSHOT.slice(at, at + 400) }]);
+      yield* streamPerNode(requestHeader, [{ bytes: SNAPSHOT.slice(at, at + 400) }]);
     }
   },
   etcdStatus: (_request, { requestHeader }) => ({
-    messages: answers(requestHeader, {
+    messages: responsesPerNode(requestHeader, {
       memberStatus: {
         memberId: 0xa1b2n,
         leader: 0xa1b2n,
@@ -99,7 +101,7 @@ export const kubernetes: Partial<ServiceImpl<typeof MachineService>> = {
     }),
   }),
   restart: ({ id }, { requestHeader }) => {
-    if (id === "apid") return { messages: answers(requestHeader, {}) };
+    if (id === "apid") return { messages: responsesPerNode(requestHeader, {}) };
     throw new ConnectError(`container "${id}" not found`, Code.NotFound);
   },
   recover: ({ source }) => {
@@ -114,7 +116,7 @@ export const kubernetes: Partial<ServiceImpl<typeof MachineService>> = {
 export const cluster: Partial<ServiceImpl<typeof ClusterService>> = {
   async *healthCheck({ waitTimeout, clusterInfo }, { requestHeader }) {
     const { controlPlaneNodes = [], workerNodes = [], forceEndpoint = "" } = clusterInfo ?? {};
-    yield* chunks(requestHeader, [
+    yield* streamPerNode(requestHeader, [
       { message: "waiting for etcd to be healthy: ..." },
       { message: "waiting for etcd to be healthy: OK" },
       { message: `${waitTimeout?.seconds}s|${controlPlaneNodes}|${workerNodes}|${forceEndpoint}` },
@@ -205,13 +207,13 @@ async function answer(
 }
 
 /** Returns the machine API for the nodes of `cluster`. */
-export function machineOf(
+export function fakeMachineService(
   cluster: Cluster,
   kubeconfig: string,
 ): Partial<ServiceImpl<typeof MachineService>> {
   return {
     version: (_request, { requestHeader }) => ({
-      messages: answers(requestHeader, { version: { tag: "v0.1.0" } }),
+      messages: responsesPerNode(requestHeader, { version: { tag: "v0.1.0" } }),
     }),
     async serviceList(_request, { requestHeader }) {
       const services = (await cluster.machine.services("")).map((
@@ -221,26 +223,26 @@ export function machineOf(
         state,
         health: { unknown: healthy === undefined, healthy: healthy === true, lastMessage: message },
       }));
-      return { messages: answers(requestHeader, { services }) };
+      return { messages: responsesPerNode(requestHeader, { services }) };
     },
     async *events(_request, { requestHeader, signal }) {
       for (const action of [SequenceEvent_Action.START, SequenceEvent_Action.STOP]) {
         const data = payload(SequenceEventSchema, { sequence: "boot", action });
-        yield* chunks(requestHeader, [{ id: "c0", data }]);
+        yield* streamPerNode(requestHeader, [{ id: "c0", data }]);
       }
       // A stream of events stays open.
       await new Promise<void>((resolve) => signal.addEventListener("abort", () => resolve()));
     },
     async *kubeconfig(_request, { requestHeader }) {
       for await (const part of kubeconfigArchive(kubeconfig)) {
-        yield* chunks(requestHeader, [{ bytes: part }]);
+        yield* streamPerNode(requestHeader, [{ bytes: part }]);
       }
     },
   };
 }
 
 /** Returns the parts of the Kubernetes API that health checks use. */
-export function kubeOf({ kube }: Cluster): KubeHandler {
+export function fakeKubeHandler({ kube }: Cluster): KubeHandler {
   return async ({ path, query }) => {
     const list = (items: readonly unknown[]) => ({ items, metadata: { resourceVersion: "1" } });
     if (path === "/api/v1/nodes") return list(await kube.nodes());

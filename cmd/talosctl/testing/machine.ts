@@ -17,18 +17,18 @@ import { NetworkService } from "$proto/network/network_pb.ts";
 import { StorageService } from "$proto/storage/storage_pb.ts";
 import { EventType, type ResourceSchema, ResourceService } from "$proto/resource/resource_pb.ts";
 import { type TimeSchema, TimeService } from "$proto/time/time_pb.ts";
-import { answers, bytes, chunks, payload } from "./cluster.ts";
+import { bytes, payload, responsesPerNode, streamPerNode } from "./cluster.ts";
 import { cluster, kubernetes } from "./kubernetes.ts";
 
 const SECOND_MS = 1_000;
 
-/** An old time, which `list` shows with the year. */
+/** Unix time in seconds, so old that `talosctl list` shows the year. */
 const LONG_AGO = 1_136_214_245n;
 
 /** Fixed responses, except for times relative to now. */
 export const machine: Partial<ServiceImpl<typeof MachineService>> = {
   version: (_request, { requestHeader }) => ({
-    messages: answers(requestHeader, {
+    messages: responsesPerNode(requestHeader, {
       version: {
         tag: "v0.1.0",
         sha: "abc1234",
@@ -40,7 +40,7 @@ export const machine: Partial<ServiceImpl<typeof MachineService>> = {
     }),
   }),
   memory: (_request, { requestHeader }) => ({
-    messages: answers(requestHeader, {
+    messages: responsesPerNode(requestHeader, {
       meminfo: {
         memtotal: 7938n * 1024n,
         memfree: 4071n * 1024n,
@@ -52,7 +52,7 @@ export const machine: Partial<ServiceImpl<typeof MachineService>> = {
     }),
   }),
   serviceList: (_request, { requestHeader }) => ({
-    messages: answers(requestHeader, {
+    messages: responsesPerNode(requestHeader, {
       services: [
         {
           id: "apid",
@@ -76,10 +76,10 @@ export const machine: Partial<ServiceImpl<typeof MachineService>> = {
     }),
   }),
   serviceRestart: ({ id }, { requestHeader }) => ({
-    messages: answers(requestHeader, { resp: `Service "${id}" restarted` }),
+    messages: responsesPerNode(requestHeader, { resp: `Service "${id}" restarted` }),
   }),
   generateClientConfiguration: ({ roles, crtTtl }, { requestHeader }) => ({
-    messages: answers(requestHeader, {
+    messages: responsesPerNode(requestHeader, {
       talosconfig: bytes(
         `context: ${roles.join("-").replaceAll(":", "-")}-${crtTtl?.seconds}\ncontexts:\n` +
           `  ${roles.join("-").replaceAll(":", "-")}-${crtTtl?.seconds}:\n    endpoints: []\n`,
@@ -87,7 +87,7 @@ export const machine: Partial<ServiceImpl<typeof MachineService>> = {
     }),
   }),
   async *dmesg(_request, { requestHeader }) {
-    yield* chunks(requestHeader, [
+    yield* streamPerNode(requestHeader, [
       { bytes: bytes("kern: info: [2026-01-02T03:04:05Z]: Linux version 6.1\n") },
       { bytes: bytes("user: warning: [2026-01-02T03:04:06Z]: [talos] booting") },
     ]);
@@ -95,13 +95,13 @@ export const machine: Partial<ServiceImpl<typeof MachineService>> = {
   async *logs({ id, tailLines }, { requestHeader }) {
     if (id !== "machined") return;
     const lines = ["one\n", "tw", "o\nthree\n"];
-    yield* chunks(
+    yield* streamPerNode(
       requestHeader,
       (tailLines === 1 ? ["three\n"] : lines).map((l) => ({ bytes: bytes(l) })),
     );
   },
   async *list({ root, recurse }, { requestHeader }) {
-    yield* chunks(requestHeader, [
+    yield* streamPerNode(requestHeader, [
       {
         relativeName: ".",
         name: root,
@@ -118,9 +118,11 @@ export const machine: Partial<ServiceImpl<typeof MachineService>> = {
   },
   async *diskUsage({ paths }, { requestHeader }) {
     if (paths.includes("/gone")) {
-      return yield* chunks(requestHeader, [{ error: "stat /gone: no such file or directory" }]);
+      return yield* streamPerNode(requestHeader, [{
+        error: "stat /gone: no such file or directory",
+      }]);
     }
-    yield* chunks(requestHeader, [
+    yield* streamPerNode(requestHeader, [
       { relativeName: "etc", size: 1_500_000n },
       { relativeName: ".", size: 2_500_000n },
     ]);
@@ -129,17 +131,17 @@ export const machine: Partial<ServiceImpl<typeof MachineService>> = {
     if (path !== "/etc/os-release") {
       throw new ConnectError(`stat ${path}: no such file or directory`, Code.NotFound);
     }
-    yield* chunks(requestHeader, [{ bytes: bytes('NAME="Talos"\n') }, {
+    yield* streamPerNode(requestHeader, [{ bytes: bytes('NAME="Talos"\n') }, {
       bytes: bytes("ID=talos\n"),
     }]);
   },
   async *copy(_request, { requestHeader }) {
     const tar = await packTar([{ header: { name: "os-release", size: 9 }, body: "ID=talos\n" }]);
     const zipped = new Blob([tar]).stream().pipeThrough(new CompressionStream("gzip"));
-    for await (const part of zipped) yield* chunks(requestHeader, [{ bytes: part }]);
+    for await (const part of zipped) yield* streamPerNode(requestHeader, [{ bytes: part }]);
   },
   mounts: (_request, { requestHeader }) => ({
-    messages: answers(requestHeader, {
+    messages: responsesPerNode(requestHeader, {
       stats: [
         { filesystem: "/dev/dm-0", size: 52_000_000n, available: 0n, mountedOn: "/" },
         { filesystem: "proc", size: 0n, available: 0n, mountedOn: "/proc" },
@@ -148,7 +150,7 @@ export const machine: Partial<ServiceImpl<typeof MachineService>> = {
     }),
   }),
   processes: (_request, { requestHeader }) => ({
-    messages: answers(requestHeader, {
+    messages: responsesPerNode(requestHeader, {
       processes: [
         { pid: 2, state: "S", threads: 1, command: "kthreadd", cpuTime: 0.5 },
         {
@@ -175,13 +177,13 @@ export const machine: Partial<ServiceImpl<typeof MachineService>> = {
         message: "Started",
       }),
     ].map((data, index) => ({ id: `c0${index}`, data }));
-    yield* chunks(
+    yield* streamPerNode(
       requestHeader,
       tailEvents < 0 ? events : events.slice(events.length - tailEvents),
     );
   },
   containers: (_request, { requestHeader }) => ({
-    messages: answers(requestHeader, {
+    messages: responsesPerNode(requestHeader, {
       containers: [
         {
           namespace: "system",
@@ -203,13 +205,13 @@ export const machine: Partial<ServiceImpl<typeof MachineService>> = {
     }),
   }),
   stats: (_request, { requestHeader }) => ({
-    messages: answers(requestHeader, {
+    messages: responsesPerNode(requestHeader, {
       stats: [
         { namespace: "system", id: "apid", podId: "apid", memoryUsage: 12_345_678n, cpuUsage: 99n },
       ],
     }),
   }),
-  reboot: (_request, { requestHeader }) => ({ messages: answers(requestHeader, {}) }),
+  reboot: (_request, { requestHeader }) => ({ messages: responsesPerNode(requestHeader, {}) }),
 };
 
 function ago(ms: number): ReturnType<typeof timestampFromMs> {
@@ -219,7 +221,7 @@ function ago(ms: number): ReturnType<typeof timestampFromMs> {
 /** Two interfaces, one of them without an address, and two routes. */
 export const network: Partial<ServiceImpl<typeof NetworkService>> = {
   interfaces: (_request, { requestHeader }) => ({
-    messages: answers(requestHeader, {
+    messages: responsesPerNode(requestHeader, {
       interfaces: [
         { index: 1, name: "lo", mtu: 65536, ipaddress: ["127.0.0.1/8", "::1/128"] },
         { index: 2, name: "eth0", mtu: 1500, hardwareaddr: "52:54:00:12:34:56" },
@@ -227,7 +229,7 @@ export const network: Partial<ServiceImpl<typeof NetworkService>> = {
     }),
   }),
   routes: (_request, { requestHeader }) => ({
-    messages: answers(requestHeader, {
+    messages: responsesPerNode(requestHeader, {
       routes: [
         { interface: "eth0", destination: "", gateway: "10.0.2.2/32", metric: 1024 },
         { interface: "eth0", destination: "10.0.2.0/24", gateway: "0.0.0.0/32" },
@@ -239,7 +241,7 @@ export const network: Partial<ServiceImpl<typeof NetworkService>> = {
 /** Two disks, one of them without details. */
 const storage: Partial<ServiceImpl<typeof StorageService>> = {
   disks: (_request, { requestHeader }) => ({
-    messages: answers(requestHeader, {
+    messages: responsesPerNode(requestHeader, {
       disks: [
         { deviceName: "/dev/sda", size: 8_000_000_000n, model: "QEMU HARDDISK", serial: "QM00001" },
         { deviceName: "/dev/vda", size: 6_442_450_944n },
@@ -251,10 +253,10 @@ const storage: Partial<ServiceImpl<typeof StorageService>> = {
 /** A fixed time. */
 export const time: Partial<ServiceImpl<typeof TimeService>> = {
   time: (_request, { requestHeader }) => ({
-    messages: answers(requestHeader, moment("pool.ntp.org")),
+    messages: responsesPerNode(requestHeader, moment("pool.ntp.org")),
   }),
   timeCheck: ({ server }, { requestHeader }) => ({
-    messages: answers(requestHeader, moment(server)),
+    messages: responsesPerNode(requestHeader, moment(server)),
   }),
 };
 
@@ -281,27 +283,27 @@ defaultNamespace: runtime
 /** One resource type, services, with one resource. */
 export const resources: Partial<ServiceImpl<typeof ResourceService>> = {
   get: ({ id }, { requestHeader }) => ({
-    messages: answers(requestHeader, {
+    messages: responsesPerNode(requestHeader, {
       definition: SERVICES_DEFINITION,
       resource: service(id, "3"),
     }),
   }),
   async *list({ type }, { requestHeader }) {
     if (type === "resourcedefinitions") {
-      yield* chunks(requestHeader, [{ resource: SERVICES_DEFINITION }]);
+      yield* streamPerNode(requestHeader, [{ resource: SERVICES_DEFINITION }]);
       return;
     }
     if (!["services", "service", "svc"].includes(type)) {
       throw new ConnectError(`resource "${type}" is not registered`, Code.NotFound);
     }
-    yield* chunks(requestHeader, [
+    yield* streamPerNode(requestHeader, [
       { definition: SERVICES_DEFINITION },
       { resource: service("apid", "2") },
       { resource: service("machined", "3") },
     ]);
   },
   async *watch(_request, { requestHeader }) {
-    yield* chunks(requestHeader, [
+    yield* streamPerNode(requestHeader, [
       { definition: SERVICES_DEFINITION },
       { eventType: EventType.CREATED, resource: service("apid", "1") },
       { eventType: EventType.UPDATED, resource: service("apid", "2") },

@@ -59,7 +59,7 @@ Deno.test("randomToken() returns different valid bootstrap tokens", () => {
       letters.set(letter, (letters.get(letter) ?? 0) + 1);
     }
   }
-  // 22,000 letters over 36: about 611 each. A bias towards the first ones would show.
+  // 22,000 letters from an alphabet of 36: about 611 each. The bounds detect only a large bias.
   assert.equal(letters.size, 36);
   for (const count of letters.values()) assert.ok(count > 450 && count < 800, `${count}`);
 });

@@ -172,7 +172,7 @@ const UNITS: Readonly<Record<string, number>> = {
 };
 
 /** Parses a size such as `1073741824`, `100 MB` or `4 GiB` to bytes. */
-export function readBytes(spelled: string): number | undefined {
+export function parseByteSize(spelled: string): number | undefined {
   const [, number, unit = ""] = /^\s*([\d,]+(?:\.\d+)?)\s*([a-zA-Z]*)\s*$/.exec(spelled) ?? [];
   const factor = UNITS[unit.toLowerCase()];
   if (number === undefined || factor === undefined) return undefined;
@@ -184,7 +184,7 @@ export function readBytes(spelled: string): number | undefined {
 export const diskSize: ScalarType<number> = {
   name: "size",
   zero: 0,
-  read: ({ text }) => readBytes(text),
+  read: ({ text }) => parseByteSize(text),
   write: (value) => value,
   jsonSchema: {
     anyOf: [

@@ -67,7 +67,7 @@ const QUOTED = [
   "a #b",
 ];
 const PLAIN = ["a", "10.0.0.1", "10.0.0.0/8", "a:b", "a#b", "v1.2", "https://a/b", "--flag", "a b"];
-Deno.test("inlineScalar() quotes strings that a YAML reader would take for another type", () => {
+Deno.test("inlineScalar() quotes strings that a YAML reader would misread", () => {
   for (const text of [...QUOTED, " a", "a ", "*", "&a", "!a", "@a", "ü", "a\nb", "~", "<<", "{a"]) {
     assert.match(inlineScalar(text), /^"/, text);
   }
@@ -75,7 +75,7 @@ Deno.test("inlineScalar() quotes strings that a YAML reader would take for anoth
 });
 
 const KNOWN = ["hostname", "interfaces", "nameservers", "wireguard", "lacpRate", "vip"];
-const MEANT: [string, string | undefined][] = [
+const SUGGESTIONS: [string, string | undefined][] = [
   ["hostnmae", "hostname"],
   ["interface", "interfaces"],
   ["wireguardConfig", "wireguard"],
@@ -84,7 +84,7 @@ const MEANT: [string, string | undefined][] = [
   ["completely", undefined],
   ["x".repeat(100), undefined],
 ];
-for (const [key, want] of MEANT) {
+for (const [key, want] of SUGGESTIONS) {
   Deno.test(`suggest() returns ${want} for "${key.slice(0, 20)}"`, () => {
     assert.equal(suggest(key, KNOWN), want);
   });

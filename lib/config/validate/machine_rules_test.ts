@@ -25,16 +25,16 @@ for (
     ["create", "/var/../x", /^path of file "\/var\/\.\.\/x" must not contain "\.\."$/],
   ] as const
 ) {
-  Deno.test(`files rejects ${op} for ${path}`, () => {
+  Deno.test(`files.check() rejects ${op} for ${path}`, () => {
     assert.match(messagesOf(files, op, path), message);
   });
 }
 
-Deno.test("files accepts a path with a dot segment outside of the reserved directories", () => {
+Deno.test("files.check() accepts a path with a dot segment outside of the reserved directories", () => {
   assert.equal(messagesOf(files, "create", "/var/./lib/.etcd/x"), "");
 });
 
-Deno.test("withoutEffect warns about /etc/hosts when its path has a dot segment", () => {
+Deno.test("withoutEffect.check() warns about /etc/hosts when its path has a dot segment", () => {
   assert.match(messagesOf(withoutEffect, "append", "/etc/./hosts"), /extraHostEntries/);
 });
 

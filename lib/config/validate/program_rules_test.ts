@@ -23,7 +23,7 @@ Deno.test("checkArguments() leaves out flags, gates and plugins of older Kuberne
   assert.deepEqual(unknown, []);
 });
 
-Deno.test("checkArguments() leaves out a gate that has one possible value", () => {
+Deno.test("checkArguments() leaves out a feature gate that is locked to one value", () => {
   const { accepted, obsolete } = checkArguments("kubelet", {
     "feature-gates": "SidecarContainers=false",
   }, []);
@@ -102,7 +102,7 @@ for (const [program, flag, value, says] of REJECTED) {
   });
 }
 
-Deno.test("checkArguments() accepts cipher suites without those for HTTP/2 where they have no effect", () => {
+Deno.test("checkArguments() does not require the cipher suite of HTTP/2 for kube-apiserver, or for a kubelet with TLS 1.3", () => {
   const args = { "tls-cipher-suites": "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384" };
   for (const program of ["kube-apiserver", "kubelet"] as const) {
     assert.deepEqual(checkArguments(program, args, []).accepted, args);
@@ -122,7 +122,7 @@ Deno.test("checkArguments() accepts addresses, taints and thresholds", () => {
   assert.deepEqual(checkArguments("kubelet", args, []).accepted, args);
 });
 
-Deno.test("checkArguments() accepts the authorization mode of kubelets, which needs no other flag", () => {
+Deno.test("checkArguments() accepts --authorization-mode=Webhook of the kubelet without other flags", () => {
   const args = { "authorization-mode": "Webhook" };
   const checked = checkArguments("kubelet", args, []);
   assert.deepEqual(checked, { accepted: args, obsolete: [], unknown: [] });
@@ -221,7 +221,7 @@ for (const [program, flag, value] of IGNORED) {
   });
 }
 
-Deno.test("checkArguments() accepts flags and plugins together with those that they need", () => {
+Deno.test("checkArguments() accepts flags and plugins together with the flags that they require", () => {
   const args = {
     "admission-control-config-file": "/etc/kubernetes/admission.yaml",
     "cors-allowed-origins": "http://localhost,//example\\.com(:|$)",
@@ -232,7 +232,7 @@ Deno.test("checkArguments() accepts flags and plugins together with those that t
   assert.deepEqual(checkArguments("kube-apiserver", args, []).accepted, args);
 });
 
-Deno.test("checkArguments() leaves out empty flags of templates without a message", () => {
+Deno.test("checkArguments() silently leaves out flags with an empty value", () => {
   const openId = { "oidc-client-id": "", "oidc-issuer-url": "", "oidc-groups-claim": "" };
   const args = { ...openId, "service-account-issuer": "" };
   assert.deepEqual(checkArguments("kube-apiserver", args, []), {
@@ -269,7 +269,7 @@ for (const [program, flag, name, value] of RENAMED) {
   });
 }
 
-Deno.test("checkArguments() accepts the API versions and preferences of runtime-config", () => {
+Deno.test("checkArguments() accepts API versions and resources in runtime-config", () => {
   const value = "api/all=true,batch/v1beta1=false,policy/v1beta1/podsecuritypolicies=true";
   assert.deepEqual(checkArguments("kube-apiserver", { "runtime-config": value }, []), {
     accepted: { "runtime-config": value },

@@ -11,7 +11,7 @@ function repair(machine: string) {
   return repairConfig(parseConfig(`${HEAD}machine:\n${machine}`), { mode: "container" });
 }
 
-Deno.test("repairConfig() leaves out invalid list items and names their original places", () => {
+Deno.test("repairConfig() leaves out invalid list items and reports their original paths and lines", () => {
   const { config, invalid } = repair(`
   type: join
   files:
@@ -123,7 +123,7 @@ Deno.test("repairConfig() returns a valid configuration unchanged", () => {
   assert.deepEqual(config?.machine.certSANs, ["a.example"]);
 });
 
-Deno.test("repairConfig() returns no configuration without its sections", () => {
+Deno.test("repairConfig() returns no configuration for invalid YAML", () => {
   const { config, invalid } = repairConfig(parseConfig("a: [b"), { mode: "container" });
   assert.equal(config, undefined);
   assert.equal(invalid.length, 1);

@@ -3,7 +3,7 @@ import { createCa, type PemPair } from "$lib/pki/mod.ts";
 import type { MachineConfig } from "../schema/document.ts";
 import { formats, matchingKeys } from "./value_rules.ts";
 
-Deno.test("matchingKeys reports every CA whose key belongs to another certificate", async () => {
+Deno.test("matchingKeys.check() reports every CA whose key belongs to another certificate", async () => {
   const request = { subject: { organization: ["talos"] }, now: new Date() };
   const ours = await createCa({ ...request, kind: "ed25519" });
   const other = await createCa({ ...request, kind: "ecdsa-p256" });
@@ -20,7 +20,7 @@ Deno.test("matchingKeys reports every CA whose key belongs to another certificat
   ]);
 });
 
-Deno.test("formats names the replacement for manifests in files of the machine", () => {
+Deno.test("formats.check() suggests inlineManifests for extraManifests that are local files", () => {
   const cluster = { extraManifests: ["/var/a.yaml", "file:///var/a.yaml", "https://a.example/"] };
   const config = { machine: {}, cluster } as unknown as MachineConfig;
   const messages = [...formats.check(config, { mode: "metal" })].map(({ message }) => message);
@@ -28,7 +28,7 @@ Deno.test("formats names the replacement for manifests in files of the machine",
   for (const message of messages) assert.match(message, /into cluster\.inlineManifests$/);
 });
 
-Deno.test("formats refuses a copy of Talos' installer in another registry", () => {
+Deno.test("formats.check() refuses a copy of Talos' installer in another registry", () => {
   const check = (image: string) => {
     const config = { machine: { install: { image } }, cluster: {} } as unknown as MachineConfig;
     return [...formats.check(config, { mode: "metal" })].length;

@@ -16,7 +16,7 @@ const LINE = "/dev/ttyS1";
 const FORKER = "/run/forker";
 /** Directory with the files that fill a filesystem. */
 const FILLING = "filling";
-/** Exceeds the number of inodes of a filesystem without free blocks. */
+/** Limit for `fill`: a filesystem without free blocks runs out of inodes before it has this many files. */
 const MAX_FILES = 100_000;
 
 /** A service whose process fails on command. */
@@ -91,7 +91,7 @@ function commands(machine: Machine, faults: Faults): Record<string, Command> {
       Deno.kill(pid, "SIGKILL");
       return `killed ${pid}`;
     },
-    // Selects processes by command line. Arguments cannot contain spaces, so `.` matches one.
+    // Selects processes by command line. The pattern cannot contain spaces, so use `.` for a space.
     pkill: (pattern) => {
       const pids = pidsOf(new RegExp(pattern));
       for (const pid of pids) Deno.kill(pid, "SIGKILL");
