@@ -14,8 +14,11 @@ layoutTest(
   },
 );
 
-Deno.test("Fd.open() throws ENOENT for a missing file", () => {
-  assert.throws(() => Fd.open("/nowhere"), (error) => isSyscallError(error, "ENOENT"));
+Deno.test("Fd.open() throws ENOENT with the path of a missing file", () => {
+  assert.throws(
+    () => Fd.open("/nowhere"),
+    (error) => isSyscallError(error, "ENOENT") && error.message.includes('"/nowhere"'),
+  );
 });
 
 Deno.test("Fd writes and reads a file, can be closed twice, and has no number afterwards", async () => {
@@ -32,6 +35,14 @@ Deno.test("Fd writes and reads a file, can be closed twice, and has no number af
   file.close();
   assert.throws(() => file.number, TypeError);
   await Deno.remove(path);
+});
+
+Deno.test("Fd is closed at the end of a using scope", () => {
+  const file = Fd.open("/dev/null");
+  {
+    using _file = file;
+  }
+  assert.ok(file.closed);
 });
 
 Deno.test("Fd.open() sets O_CLOEXEC", () => {

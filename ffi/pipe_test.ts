@@ -31,12 +31,13 @@ Deno.test("Fifo.cut() ends the stream after the data in the pipe, while a writer
   await Deno.remove(directory, { recursive: true });
 });
 
-Deno.test("makeFifo() throws EEXIST for an existing file", async () => {
+Deno.test("makeFifo() throws EEXIST with the path of an existing file", async () => {
   const path = await Deno.makeTempFile();
   await using poller = new FdPoller();
   assert.throws(
     () => makeFifo(path, poller),
-    (error) => error instanceof SyscallError && error.code === "EEXIST",
+    (error) =>
+      error instanceof SyscallError && error.code === "EEXIST" && error.message.includes(path),
   );
   await Deno.remove(path);
 });

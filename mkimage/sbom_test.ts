@@ -42,8 +42,9 @@ Deno.test("spdxDocument() lists each package and Go module once, by package URL"
   assert.deepEqual(related.toSorted(), ids.toSorted());
 });
 
-Deno.test("spdxDocument() is equal for equal builds", () => {
+Deno.test("spdxDocument() is equal for equal builds, and has the time of the build stamp", () => {
   assert.equal(spdxDocument(OPTIONS), spdxDocument(OPTIONS));
+  assert.equal(JSON.parse(spdxDocument(OPTIONS)).creationInfo.created, OPTIONS.stamp.built);
 });
 
 Deno.test("spdxDocument() has a different documentNamespace when only the packages differ", () => {

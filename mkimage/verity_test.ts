@@ -53,7 +53,7 @@ Deno.test("verityTree() throws for incomplete blocks", () => {
   assert.throws(() => verityTree(new Uint8Array(0), options), RangeError);
 });
 
-Deno.test("padToBlock() extends only an incomplete block to the block size", () => {
-  assert.equal(padToBlock(new Uint8Array(1)).length, BLOCK_BYTES);
-  assert.equal(padToBlock(new Uint8Array(BLOCK_BYTES)).length, BLOCK_BYTES);
+Deno.test("padToBlock() adds zeros only to an incomplete block", () => {
+  assert.deepEqual(padToBlock(Uint8Array.of(7)), new Uint8Array(BLOCK_BYTES).fill(7, 0, 1));
+  assert.deepEqual(padToBlock(sample(1)), sample(1));
 });

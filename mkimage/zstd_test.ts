@@ -18,7 +18,7 @@ Deno.test("zstdCached() gives the bytes that zstd gives on one core", async () =
   assert.equal(sha256(await unzstd(compressed!)), sha256(bytes));
 });
 
-Deno.test("zstdCached() compresses each input once and does not reuse results older than a month", async () => {
+Deno.test("zstdCached() compresses each input once and removes results older than a month", async () => {
   await using scratch = await Scratch.make();
   const inputs = Array.from({ length: 100 }, (_, i) => new TextEncoder().encode(`input ${i % 70}`));
   const first = await zstdCached(inputs, 1, scratch.path);
@@ -31,9 +31,13 @@ Deno.test("zstdCached() compresses each input once and does not reuse results ol
     await Deno.writeTextFile(join(directory, name), "cached");
     if (name !== names[0]) await Deno.utime(join(directory, name), monthAgo, monthAgo);
   }
+  const unused = join(directory, "unused.zst");
+  await Deno.writeTextFile(unused, "cached");
+  await Deno.utime(unused, monthAgo, monthAgo);
   const second = await zstdCached(inputs, 1, scratch.path);
   const reused = second.filter((bytes) => new TextDecoder().decode(bytes) === "cached");
   assert.ok(reused.length === 1 || reused.length === 2, "only the recent result");
+  await assert.rejects(Deno.stat(unused), Deno.errors.NotFound);
 });
 
 Deno.test("zstdCached() works while another build removes its temporary files", async () => {

@@ -107,6 +107,12 @@ function enumFact({ typeName, values }: DescEnum): string {
   return `enum ${typeName}: ${values.map(({ name, number }) => `${name}=${number}`).join(", ")}`;
 }
 
+/** Returns the name of a declaration and, for a field, its number, each prefixed with the owner. */
+function keysOf(fact: string): string[] {
+  const [owner, ...keys] = fact.replace(/:.*/, "").split(" ");
+  return keys.map((key) => `${owner} ${key}`);
+}
+
 const wire = await expected("wire.txt");
 const more = await expected("more.txt");
 
@@ -122,11 +128,10 @@ for (const file of FILES) {
     assert.deepEqual(factsOf(file).toSorted(), [...new Set(facts)].toSorted());
   });
 
-  Deno.test(`more.txt reuses no method name and no field number of 0.9 in ${file.name}`, () => {
-    const place = (fact: string) => /^(\S+ \d+) |^(\S+ \S+): /.exec(fact)?.[0] ?? fact;
-    const taken = new Set((wire.get(file.name) ?? []).map(place));
+  Deno.test(`more.txt reuses no name and no field number of 0.9 in ${file.name}`, () => {
+    const taken = new Set((wire.get(file.name) ?? []).flatMap(keysOf));
     const reused = (more.get(file.name) ?? []).filter((fact) =>
-      taken.has(place(fact)) && !/^(service|message) /.test(fact)
+      keysOf(fact).some((key) => taken.has(key)) && !/^(service|message) /.test(fact)
     );
     assert.deepEqual(reused, []);
   });

@@ -166,6 +166,7 @@ Deno.test("startApid() applies back-pressure to all nodes while the client of a 
     stream.end(EMPTY);
     await new Promise((resolve) => stream.once("response", resolve));
     stream.pause();
+    await until("started on both nodes", () => Object.keys(sent).length === 2);
     await new Promise((resolve) => setTimeout(resolve, 800));
     for (const [host, count] of Object.entries(sent)) {
       assert.ok(count < 300, `${host} sent ${count} of 1000 without a reader`);

@@ -277,14 +277,21 @@ testUnless(
 
 testUnless(
   missing,
-  "installRelease() rejects a small disk, leaves it blank and names the size needed",
+  "installRelease() rejects a small disk, keeps its data and names the size needed",
   async () => {
     await using fixture = await Fixture.make(300 * MIB);
+    const data = new TextEncoder().encode("data of the user");
+    {
+      await using disk = await openBlockFile(fixture.disk, { writable: true });
+      await disk.write(0, data);
+    }
     await assert.rejects(fixture.run("install", "--wipe"), {
       message:
         /^Cannot install to \/dev\/vda: Cannot lay out the disk: it has 300 MiB and the partitions .* need \d+ MiB$/,
     });
-    assert.ok((await Deno.readFile(fixture.disk)).every((byte) => byte === 0));
+    const bytes = await Deno.readFile(fixture.disk);
+    assert.deepEqual(bytes.slice(0, data.length), data);
+    assert.ok(bytes.subarray(data.length).every((byte) => byte === 0));
   },
 );
 

@@ -103,15 +103,17 @@ Deno.test("runUntilRequest() returns the requested action and saves the failure 
 });
 
 Deno.test("runUntilRequest() saves the failure that caused a request before it runs the reboot sequence", async () => {
+  const beforeReboot: (string | undefined)[] = [];
   const { deps, power, failures } = setup({
     reboot() {
-      assert.deepEqual(failures, [undefined, "reset failed: I/O error"]);
+      beforeReboot.push(...failures);
       throw new Error("a service does not stop");
     },
   });
   const started = () =>
     void setTimeout(() => power.request("reboot", "the failed reset", "reset failed: I/O error"));
   await runUntilRequest({ ...deps, started });
+  assert.deepEqual(beforeReboot, [undefined, "reset failed: I/O error"]);
   assert.deepEqual(failures, [undefined, "reset failed: I/O error"]);
 });
 

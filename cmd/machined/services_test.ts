@@ -191,7 +191,7 @@ Deno.test("timedService() can be started and restarted over the API, but not sto
 });
 
 Deno.test(
-  "apidService() starts without a certificate, gets each new one and keeps the key out of the service status",
+  "apidService() starts without a certificate, gets each new one and keeps the key out of its logs and status",
   linux,
   async () => {
     const { manager, machine, runner, current, lines } = setup();
@@ -205,7 +205,8 @@ Deno.test(
     await eventually(() => lines("apid").length === 2);
     await manager.stop();
     const certs = lines("apid").map((line) => JSON.parse(line).identity.cert);
-    assert.deepEqual(certs, ["ONE", "TWO"]);
+    assert.deepEqual(certs, ["ONE", "TWO"], "the log has only the output of cat");
+    assert.deepEqual(lines("routerd"), []);
     assert.ok(!JSON.stringify(manager.list()).includes("SECRET"));
   },
 );

@@ -35,15 +35,13 @@ Deno.test("querySntp() fails at its deadline when nothing responds", async () =>
   assert.ok(performance.now() - begun < 30_000);
 });
 
-Deno.test("querySntp() fails when it is aborted", async () => {
+Deno.test("querySntp() fails with the reason of an aborted signal", async () => {
   await using responder = await Responder.start({ alter: () => undefined });
-  const signal = AbortSignal.abort();
-  await assert.rejects(querySntp("127.0.0.1", {
-    deadlineMs: 60_000,
-    nowNs,
-    port: responder.port,
-    signal,
-  }));
+  const signal = AbortSignal.abort(new Error("stopped"));
+  const options = { deadlineMs: 300, nowNs, port: responder.port, signal };
+  await assert.rejects(querySntp("127.0.0.1", options), {
+    message: 'Cannot query time server "127.0.0.1": stopped',
+  });
 });
 
 Deno.test("querySntp() fails for a name without an address", async () => {

@@ -204,22 +204,31 @@ Deno.test("Controller cannot access kinds that it did not declare", async () => 
   assert.deepEqual(await world.until(Out, "done"), { n: 6 });
 });
 
-Deno.test("Controller adds its finalizer to a strong input, and removes its output when the input is removed", async () => {
+Deno.test("Controller can keep its finalizer on a strong input until its output is destroyed", async () => {
   const subject = controller(async (pass) => {
     for (const { metadata: { id, phase }, spec } of await pass.list(In)) {
       if (phase === "running") {
         await pass.addFinalizer(In, id);
         await pass.put(Out, id, spec);
-      } else await pass.removeFinalizer(In, id);
+      } else {
+        await pass.drop(Out, id);
+        if (!await pass.resource(Out, id)) await pass.removeFinalizer(In, id);
+      }
     }
   }, { inputs: [strong(In)] });
   await using world = new ControllerHarness(subject);
   await world.put(In, "a", { n: 1 });
   await world.until(Out, "a");
-  const held = await world.state.resource(In, "a");
-  assert.deepEqual(held?.metadata.finalizers, ["test.Controller"]);
-  await world.remove(In, "a");
-  await world.until(Out, "a", (spec) => spec === undefined);
+  const finalizers = async () => (await world.state.resource(In, "a"))?.metadata.finalizers;
+  await world.state.addFinalizer(Out, "a", "test");
+  await world.state.teardown(In, "a");
+  await world.settled();
+  assert.equal((await world.state.resource(Out, "a"))?.metadata.phase, "tearingDown");
+  assert.deepEqual(await finalizers(), ["test.Controller"]);
+  await world.state.removeFinalizer(Out, "a", "test");
+  await world.settled();
+  assert.equal(await world.state.resource(Out, "a"), undefined);
+  assert.deepEqual(await finalizers(), []);
 });
 
 Deno.test("Controller recreates an output after the finalizers of the old one are removed", async () => {

@@ -59,6 +59,20 @@ Deno.test("Channel closes an idle session and opens a new one for the next call"
   await server.close();
 });
 
+Deno.test("Channel keeps a session with an open call for longer than idleMs", async () => {
+  await using folder = await temporaryFolder();
+  const path = `${folder.path}/b.sock`;
+  const server = await http2Backend(path, () => {});
+  const upstream = new Channel("b", dialUnix(path), { idleMs: 20 });
+  const session = await upstream.connect();
+  upstream.request(session, REQUEST);
+  await until("accepted", () => server.accepted() === 1);
+  await new Promise((resolve) => setTimeout(resolve, 200));
+  assert.equal(upstream.session, session);
+  upstream.close();
+  await server.close();
+});
+
 Deno.test("Channel detects an unresponsive peer with a ping and ends its calls", async () => {
   // Accepts connections but never responds.
   const sockets = new Set<net.Socket>();

@@ -46,9 +46,10 @@ const BROKEN: readonly (readonly [what: string, hex: string])[] = [
   ["a name that is cut off", "400a637573"],
   ["a value that is cut off", "4001610a62"],
   ["a table larger than allowed", "3fe2ff01"],
-  ["a table size update after the first field", "823f"],
-  ["a Huffman string with zeros as padding", "400161811800"],
+  ["a table size update after the first field", "8220"],
+  ["a Huffman string with zeros as padding", "4001618118"],
   ["a Huffman string with more than 7 bits of padding", "400161843fffffff"],
+  ["a Huffman string that contains EOS", "40016185fffffffc7f"],
 ];
 for (const [what, hex] of BROKEN) {
   Deno.test(`HeaderDecoder rejects ${what}`, () => {
@@ -128,26 +129,29 @@ Deno.test("HeaderEncoder rejects a value that would start another field", () => 
   assert.throws(() => new HeaderEncoder().block({ "x-a": "1\r\nx-b: 2" }), /header "x-a"/);
 });
 
-const MALFORMED: readonly (readonly [string, BlockKind, readonly (readonly [string, string])[]])[] =
-  [
-    ["an upper-case name", "request", [["X-A", "1"]]],
-    ["an empty name", "request", [["", "1"]]],
-    ["a value with a line end", "request", [["x-a", "1\n2"]]],
-    ["a path with a trailing space", "request", [[":path", "/ "]]],
-    ["a connection field", "request", [["connection", "close"]]],
-    ["a te field other than trailers", "request", [["te", "gzip"]]],
-    ["a pseudo-field twice", "request", [[":path", "/"], [":path", "/"]]],
-    ["a pseudo-field after a regular field", "request", [["x-a", "1"], [":path", "/"]]],
-    ["a pseudo-field of a response", "request", [[":status", "200"]]],
-    ["a pseudo-field in trailers", "trailers", [[":path", "/"]]],
-    ["no path", "request", [[":method", "POST"], [":scheme", "http"]]],
-    ["no status", "response", [["x-a", "1"]]],
-  ];
-for (const [what, kind, fields] of MALFORMED) {
+type Fields = readonly (readonly [name: string, value: string])[];
+
+const MALFORMED: readonly (readonly [string, BlockKind, Fields, RegExp])[] = [
+  ["an upper-case name", "request", [["X-A", "1"]], /"X-A" is malformed/],
+  ["an empty name", "request", [["", "1"]], /"" is malformed/],
+  ["a value with a line end", "request", [["x-a", "1\n2"]], /"x-a" is malformed/],
+  ["a path with a trailing space", "request", [[":path", "/ "]], /":path" is malformed/],
+  ["a connection field", "request", [["connection", "close"]], /connection is not allowed/],
+  ["a te field other than trailers", "request", [["te", "gzip"]], /te is not trailers/],
+  ["a pseudo-field twice", "request", [[":path", "/"], [":path", "/"]], /is repeated/],
+  ["a pseudo-field after a regular field", "request", [["x-a", "1"], [":path", "/"]], /follows/],
+  ["a pseudo-field of a response", "request", [[":status", "200"]], /is unknown/],
+  ["a pseudo-field in trailers", "trailers", [[":path", "/"]], /is unknown/],
+  ["no method", "request", [[":scheme", "http"], [":path", "/"]], /is missing/],
+  ["no scheme", "request", [[":method", "POST"], [":path", "/"]], /is missing/],
+  ["no path", "request", [[":method", "POST"], [":scheme", "http"]], /is missing/],
+  ["no status", "response", [["x-a", "1"]], /:status is missing/],
+];
+for (const [what, kind, fields, why] of MALFORMED) {
   Deno.test(`FieldCollector rejects ${what} as malformed`, () => {
     const collector = new FieldCollector(kind, 1_000);
     for (const [name, value] of fields) collector.add({ name, value });
-    assert.notEqual(collector.complete(), undefined);
+    assert.match(collector.complete() ?? "", why);
   });
 }
 

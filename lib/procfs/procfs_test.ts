@@ -93,17 +93,17 @@ Deno.test("parseStat() converts ticks to seconds and returns every interrupt", l
   assert.ok(Number(own.bootTime) < Date.now() / 1000);
 });
 
-Deno.test("parseDiskstats() parses lines with 11 and 17 counters, and totalDiskstats() adds them", () => {
+Deno.test("parseDiskstats() parses lines with 11, 15 and 17 counters, and totalDiskstats() adds them", () => {
   const devices = parseDiskstats(
     " 254       0 vda 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17\n" +
+      " 254      16 vdb 2 2 2 2 2 2 2 2 2 2 2 2 2 2 3\n" +
       "   8       0 sda 1 1 1 1 1 1 1 1 1 1 1\n garbled line\n",
   );
-  assert.deepEqual(devices.map((d) => d.name), ["vda", "sda"]);
-  assert.equal(devices[0]?.discardTimeMs, 15n);
-  assert.equal(devices[1]?.discardTimeMs, 0n);
+  assert.deepEqual(devices.map((d) => d.name), ["vda", "vdb", "sda"]);
+  assert.deepEqual(devices.map((d) => d.discardTimeMs), [15n, 3n, 0n]);
   const total = totalDiskstats(devices);
-  assert.equal(total.readCompleted, 2n);
-  assert.equal(total.ioTimeWeightedMs, 12n);
+  assert.equal(total.readCompleted, 4n);
+  assert.equal(total.ioTimeWeightedMs, 14n);
 });
 
 Deno.test("parseNetDev() parses names with and without a blank after the colon", linux, () => {

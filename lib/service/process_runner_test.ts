@@ -69,6 +69,14 @@ Deno.test("processRunner() restarts a process that was killed, and reports the s
   );
 });
 
+Deno.test("processRunner() restarts a process that exited with code 0, and reports the code", async () => {
+  const { manager, lines, messages } = setup("echo up");
+  manager.start();
+  await eventually(() => lines().length >= 2);
+  await manager.stop();
+  assert.match(messages()[2]!, /^Waiting: .*\/bin\/job exited with code 0.*, restarting/);
+});
+
 Deno.test("processRunner() reports the last output of a process that failed", async () => {
   const { manager, messages } = setup("echo starting; echo disk is full; exit 3");
   const isFailed = (message: string) => message.includes("exited with code 3: disk is full");

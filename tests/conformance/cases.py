@@ -85,7 +85,7 @@ def machine_cases(directory, file):
         case("LoadAvg", {}, each(lambda m: m.load1 >= 0, "a load is negative")),
         case("CPUInfo", {}, each(lambda m: len(m.cpu_info) > 0, "there is no processor")),
         case("SystemStat", {}, each(lambda m: m.boot_time > 0, "there is no boot time")),
-        case("DiskStats", {}, each(lambda m: True, "")),
+        case("DiskStats", {}, each(lambda m: len(m.devices) > 0, "there is no disk")),
         case("NetworkDeviceStats", {}, each(lambda m: len(m.devices) > 0, "there is no device")),
         case("Mounts", {}, each(lambda m: any(s.mounted_on == "/" for s in m.stats), "no root")),
         case("Processes", {}, each(lambda m: any(p.pid == 1 for p in m.processes), "no PID 1")),

@@ -11,9 +11,10 @@ import json
 import socket
 import ssl
 import sys
+import tempfile
 
 import cases
-from wire import SERVICES, Answer, Api, credentials, open_channel, raw_call
+from wire import SERVICES, Answer, Api, credentials, open_channel, raw_call, read, read_key
 
 # Status codes of calls that fail TLS or authentication before they reach a service.
 REJECTED_EARLY = ("UNAVAILABLE", "UNAUTHENTICATED")
@@ -214,6 +215,11 @@ def old_tls(args, report):
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.load_verify_locations(args.ca)
+    if args.crt:
+        with tempfile.NamedTemporaryFile() as pair:
+            pair.write(read(args.crt) + b"\n" + read_key(args.key))
+            pair.flush()
+            context.load_cert_chain(pair.name)
     context.maximum_version = ssl.TLSVersion.TLSv1_2
     context.set_alpn_protocols(["h2"])
     host, _, port = args.endpoint.rpartition(":")

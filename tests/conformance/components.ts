@@ -40,7 +40,7 @@ export function machinedRoutes({ service }: ServiceRouter): void {
     loadAvg: () => ({ messages: [{ load1: 0.5 }] }),
     cPUInfo: () => ({ messages: [{ cpuInfo: [{ processor: 0 }] }] }),
     systemStat: () => ({ messages: [{ bootTime: 1n }] }),
-    diskStats: () => ({ messages: [{}] }),
+    diskStats: () => ({ messages: [{ devices: [{ name: "vda" }] }] }),
     networkDeviceStats: () => ({ messages: [{ devices: [{ name: "lo" }] }] }),
     mounts: () => ({ messages: [{ stats: [{ mountedOn: "/" }] }] }),
     processes: () => ({ messages: [{ processes: [{ pid: 1 }] }] }),

@@ -22,9 +22,11 @@ async function hasGo(): Promise<boolean> {
   }
 }
 
+const missing = await hasGo() ? "" : " (skipped: needs go)";
+
 Deno.test({
-  name: "startMaintenance() passes all cases of h2spec",
-  ignore: !await hasGo(),
+  name: `startMaintenance() passes all cases of h2spec${missing}`,
+  ignore: missing !== "",
   async fn() {
     const directory = await Deno.makeTempDir();
     const program = `${directory}/h2spec`;

@@ -232,9 +232,12 @@ Deno.test("a worker with a Talos 0.9 configuration gets the machine CA from a co
   assert.deepEqual(await versions(raw, "127.0.0.12"), [["127.0.0.12", "127.0.0.12", undefined]]);
 });
 
+const missing = installed("go") && installed("openssl") ? "" : " (skipped: needs go and openssl)";
+
 Deno.test({
-  name: "the Kubernetes CA verifies the certificate of trustd, but not the certificate of a worker",
-  ignore: !installed("go") || !installed("openssl"),
+  name:
+    `the Kubernetes CA verifies the certificate of trustd, but not the certificate of a worker${missing}`,
+  ignore: missing !== "",
   async fn() {
     await using folder = await temporaryFolder();
     const { secrets, controlPlane, worker } = await clusterConfigs();

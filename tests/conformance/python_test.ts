@@ -108,12 +108,13 @@ Deno.test({
 });
 
 Deno.test({
-  name: `client.py refused reports a failure when the credentials are valid${why}`,
+  name: `with valid credentials, client.py refused fails for a method but passes for TLS 1.2${why}`,
   ignore,
   fn: () =>
     withNode(async ({ client, admin, endpoint }) => {
       const results = await client.run("refused", [...endpoint, ...admin]);
       const version = results.find((one) => one.case.endsWith("/Version"));
       assert.deepEqual([version?.pass, version?.detail], [false, "a message came"]);
+      allPass(results.filter((one) => one.case.endsWith(": TLS 1.2")), 1);
     }),
 });

@@ -78,12 +78,16 @@ def read(path):
         return file.read()
 
 
+def read_key(path):
+    """Reads a private key. Converts the label ED25519 PRIVATE KEY, which BoringSSL rejects."""
+    return read(path).replace(b" ED25519 PRIVATE KEY", b" PRIVATE KEY")
+
+
 def credentials(ca, crt=None, key=None):
-    """Returns TLS credentials. Converts a key with the label ED25519 PRIVATE KEY, which BoringSSL rejects."""
+    """Returns TLS credentials."""
     if crt is None:
         return grpc.ssl_channel_credentials(read(ca))
-    private = read(key).replace(b" ED25519 PRIVATE KEY", b" PRIVATE KEY")
-    return grpc.ssl_channel_credentials(read(ca), private, read(crt))
+    return grpc.ssl_channel_credentials(read(ca), read_key(key), read(crt))
 
 
 def open_channel(endpoint, creds):

@@ -94,8 +94,10 @@ Deno.test(
       });
       await interrupted.catch(() => {});
     };
-    const { faults } = await faultsOf(interruptFormatting, (path) => format(path, true));
+    const reformat = (path: string) => format(path, true);
+    const { cuts, faults, formatting } = await faultsOf(interruptFormatting, reformat);
     assert.deepEqual(faults, []);
+    assert.ok(cuts > TIMES && formatting.length > 1);
   },
 );
 
@@ -103,8 +105,9 @@ Deno.test(
   `a volume is usable after a power failure during a wipe${skipReason}`,
   options,
   async () => {
-    const { faults } = await faultsOf((path) => recoverVolume(path, "STATE"), wipe);
+    const { cuts, faults } = await faultsOf((path) => recoverVolume(path, "STATE"), wipe);
     assert.deepEqual(faults, []);
+    assert.ok(cuts > TIMES);
   },
 );
 

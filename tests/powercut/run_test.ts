@@ -110,8 +110,10 @@ Deno.test({
 });
 
 Deno.test({
-  name:
-    `cutPower() finds a problem if a boot entry is written before its program without a flush${missing}`,
+  name: `cutPower() finds a boot entry with an incomplete program if a flush is missing${missing}`,
   ignore: missing !== "",
-  fn: async () => assert.notDeepEqual(await faults(false), []),
+  async fn() {
+    const found = await faults(false);
+    assert.match(found.join("\n"), /: EFI: [0-9a-f]{64} is neither old nor new$/m);
+  },
 });

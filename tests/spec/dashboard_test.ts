@@ -67,9 +67,11 @@ class Terminal implements AsyncDisposable {
   }
 }
 
+const missing = await hasTmux() ? "" : " (skipped: needs tmux)";
+
 Deno.test({
-  name: "talosctl dashboard shows nodes, switches between them and restores the terminal",
-  ignore: !await hasTmux(),
+  name: `talosctl dashboard shows nodes, switches between them and restores the terminal${missing}`,
+  ignore: missing !== "",
   async fn() {
     const pki = await testPki();
     await using node = await TestNode.start(pki, testRoutes);

@@ -22,9 +22,14 @@ import { talosctl } from "../../cmd/talosctl/program.ts";
 import type { Session } from "../../cmd/talosctl/session.ts";
 import { Home } from "./spec.ts";
 
-const linux = { ignore: Deno.build.os === "windows" };
 const CONFIG = "# ours\nversion: v1alpha1 # the first\nmachine:\n    token: abc # secret\n";
 const NODE_ERROR = "config.yaml:4:5: no such token";
+
+/** Defines a test that is skipped on Windows. */
+function unixTest(name: string, fn: () => Promise<void>): void {
+  const ignore = Deno.build.os === "windows";
+  Deno.test({ name: ignore ? `${name} (skipped: needs Unix)` : name, ignore, fn });
+}
 
 /** A configuration that a node received, and how it should be applied. */
 interface Applied {
@@ -159,7 +164,7 @@ async function setUp(nodes: readonly string[] = [], pending?: string, onApply = 
 const REPLACE = `sed -i 's/abc/xyz/' "$1"`;
 const CHANGED = CONFIG.replace("abc", "xyz");
 
-Deno.test("talosctl edit applies the saved text without its header", linux, async () => {
+unixTest("talosctl edit applies the saved text without its header", async () => {
   await using it = await setUp();
   const run = await it.run(["edit", "machineconfig", "--immediate"], REPLACE);
   assert.deepEqual(run, { code: 0, stdout: "", stderr: "127.0.0.1: odd\n" });
@@ -168,7 +173,7 @@ Deno.test("talosctl edit applies the saved text without its header", linux, asyn
   assert.equal((await Deno.readTextFile(it.home.at("mode"))).trim(), "600");
 });
 
-Deno.test("talosctl edit reopens the editor with the error as a comment", linux, async () => {
+unixTest("talosctl edit reopens the editor with the error as a comment", async () => {
   await using it = await setUp(["10.0.0.2"]);
   const run = await it.run(
     ["edit", "mc", "v1alpha1", "--on-reboot"],
@@ -210,9 +215,8 @@ Deno.test("talosctl patch skips the remaining nodes and exits silently with code
   assert.deepEqual([it.applied.length, errors], [1, []]);
 });
 
-Deno.test(
+unixTest(
   "talosctl edit stops when a rejected text is saved unchanged, and keeps the file",
-  linux,
   async () => {
     await using it = await setUp();
     const run = await it.run(["edit", "mc"], `sed -i 's/abc/bad/' "$1"`, "true");
@@ -225,7 +229,7 @@ Deno.test(
   },
 );
 
-Deno.test("talosctl edit keeps a change that another client made meanwhile", linux, async () => {
+unixTest("talosctl edit keeps a change that another client made meanwhile", async () => {
   await using it = await setUp();
   const concurrentEdit = `sed 's/# ours/# theirs/' "$1" > ${it.home.at("concurrent.yaml")}`;
   const run = await it.run(["edit", "mc", "v1alpha1"], `${concurrentEdit}; ${REPLACE}`);
@@ -252,14 +256,14 @@ for (
     },
   ]
 ) {
-  Deno.test(`talosctl edit skips the apply when ${what}`, linux, async () => {
+  unixTest(`talosctl edit skips the apply when ${what}`, async () => {
     await using it = await setUp();
     assert.deepEqual(await it.run(["edit", "mc"], edit), { code: 0, stdout: says, stderr: "" });
     assert.deepEqual(it.applied, []);
   });
 }
 
-Deno.test("talosctl edit fails if the editor fails", linux, async () => {
+unixTest("talosctl edit fails if the editor fails", async () => {
   await using it = await setUp();
   const run = await it.run(["edit", "mc"], `${REPLACE}; exit 3`);
   assert.equal(run.code, 1);
@@ -267,7 +271,7 @@ Deno.test("talosctl edit fails if the editor fails", linux, async () => {
   assert.deepEqual(it.applied, []);
 });
 
-Deno.test("talosctl edit names the variables to set if there is no editor", linux, async () => {
+unixTest("talosctl edit names the variables to set if there is no editor", async () => {
   await using it = await setUp();
   const run = await it.run(["edit", "mc"], "exit 127");
   assert.match(
@@ -276,7 +280,7 @@ Deno.test("talosctl edit names the variables to set if there is no editor", linu
   );
 });
 
-Deno.test("talosctl edit edits one node after the other", linux, async () => {
+unixTest("talosctl edit edits one node after the other", async () => {
   await using it = await setUp(["10.0.0.2", "10.0.0.3"]);
   assert.equal((await it.run(["edit", "mc"], REPLACE, REPLACE)).code, 0);
   assert.deepEqual(it.applied.map(({ node }) => node), ["10.0.0.2", "10.0.0.3"]);
@@ -284,7 +288,7 @@ Deno.test("talosctl edit edits one node after the other", linux, async () => {
 });
 
 for (const name of ["edit", "patch"]) {
-  Deno.test(`talosctl ${name} rejects other resource types`, linux, async () => {
+  unixTest(`talosctl ${name} rejects other resource types`, async () => {
     await using it = await setUp();
     const run = await it.run([name, "services", ...(name === "patch" ? ["-p", "[]"] : [])]);
     assert.equal(run.code, 1);
@@ -294,7 +298,7 @@ for (const name of ["edit", "patch"]) {
 
 const PATCH = '[{"op": "replace", "path": "/machine/token", "value": "xyz"}]';
 
-Deno.test("talosctl patch changes only the affected line on every node", linux, async () => {
+unixTest("talosctl patch changes only the affected line on every node", async () => {
   await using it = await setUp(["10.0.0.2", "10.0.0.3"]);
   const run = await it.run(["patch", "mc", "--immediate", "-p", PATCH]);
   assert.deepEqual(run, {
@@ -323,7 +327,7 @@ Deno.test("talosctl patch keeps a concurrent change to the second node", async (
   assert.deepEqual(it.applied.map(({ text }) => text), [CHANGED, concurrent.replace("abc", "xyz")]);
 });
 
-Deno.test("talosctl patch and edit print the warnings about new values", linux, async () => {
+unixTest("talosctl patch and edit print the warnings about new values", async () => {
   await using it = await setUp(["10.0.0.2"]);
   const registries = "{mirrors: {docker.io: {endpoints: ['10.0.0.7:5000']}}}";
   const text = "no scheme, https://10.0.0.7:5000 is used; write http:// if it has no TLS";
@@ -336,7 +340,7 @@ Deno.test("talosctl patch and edit print the warnings about new values", linux, 
   assert.deepEqual([edited.code, edited.stderr], [0, warning]);
 });
 
-Deno.test("talosctl patch and edit change a pending configuration", linux, async () => {
+unixTest("talosctl patch and edit change a pending configuration", async () => {
   const next = CONFIG.replace("# ours", "# next");
   await using it = await setUp(["10.0.0.2"], next);
   for (const mode of [["--on-reboot"], []]) {
@@ -364,9 +368,8 @@ Deno.test("talosctl patch --mode selects when a change is applied, as in later T
   ]);
 });
 
-Deno.test(
+unixTest(
   "talosctl patch reads YAML from a file and reports the node that rejects it",
-  linux,
   async () => {
     await using it = await setUp(["10.0.0.9", "10.0.0.3"]);
     await Deno.writeTextFile(it.home.at("p.yaml"), "- op: remove\n  path: /machine/token\n");
@@ -382,9 +385,8 @@ Deno.test(
   },
 );
 
-Deno.test(
+unixTest(
   "talosctl patch skips patches without a change and does not send invalid ones",
-  linux,
   async () => {
     await using it = await setUp();
     const same = await it.run(["patch", "mc", "-p", PATCH.replace("xyz", "abc")]);

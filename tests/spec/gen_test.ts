@@ -25,9 +25,11 @@ async function mode(path: string): Promise<number> {
   return ((await Deno.stat(path)).mode ?? 0) & 0o777;
 }
 
+const missing = await has("openssl") ? "" : " (skipped: needs openssl)";
+
 Deno.test({
-  name: "talosctl gen creates a CA, a request and a certificate that openssl accepts",
-  ignore: !await has("openssl"),
+  name: `talosctl gen creates a CA, a request and a certificate that openssl accepts${missing}`,
+  ignore: missing !== "",
   async fn() {
     await using home = await Home.make();
     const steps = [
@@ -56,8 +58,8 @@ Deno.test({
 });
 
 Deno.test({
-  name: "talosctl gen ca --rsa and gen keypair create certificates that openssl can read",
-  ignore: !await has("openssl"),
+  name: `talosctl gen ca --rsa and gen keypair create certificates that openssl can read${missing}`,
+  ignore: missing !== "",
   async fn() {
     await using home = await Home.make();
     assert.equal((await home.run(["gen", "ca", "--organization", "r", "--rsa"])).code, 0);

@@ -118,9 +118,11 @@ Deno.test("talosctl validate reads the configuration from stdin if the file is -
   assert.equal(new TextDecoder().decode(stdout), "- is valid for metal mode\n");
 });
 
+const missing = Deno.build.os === "linux" ? "" : " (skipped: needs Linux)";
+
 Deno.test({
-  name: "talosctl validate reads the configuration from stdin if that is a socket",
-  ignore: Deno.build.os !== "linux",
+  name: `talosctl validate reads the configuration from stdin if that is a socket${missing}`,
+  ignore: missing !== "",
   async fn() {
     await using home = await Home.make();
     await home.run(["gen", "config", "demo", "https://10.0.0.1:6443"]);
@@ -161,8 +163,9 @@ Deno.test("talosctl copy writes the unchanged archive to stdout or unpacks it", 
 });
 
 Deno.test({
-  name: "talosctl replaces control characters from a node in a terminal, but not in a pipe",
-  ignore: Deno.build.os !== "linux",
+  name:
+    `talosctl replaces control characters from a node in a terminal, but not in a pipe${missing}`,
+  ignore: missing !== "",
   async fn() {
     const { home, stop } = await setUp(async function* () {
       yield { bytes: new TextEncoder().encode("a\x1b[2Jb\n") };

@@ -161,4 +161,5 @@ Deno.test("talosctl rotate-ca replaces both CAs, and the credentials of the cont
   await Deno.remove("new-secrets.yaml");
   const refused = await run();
   assert.equal(refused.code, 1, refused.stdout);
+  assert.match(refused.stderr, /its certificate is not signed by the CA of this context/);
 });

@@ -19,6 +19,18 @@ async function copy(rootPath: string) {
   return { entries: await unpack(bytes), bytes, errors };
 }
 
+/** Copies `rootPath`, and calls `change` after the first message. */
+async function copyDuring(rootPath: string, change: () => Promise<void>) {
+  const parts: Uint8Array<ArrayBuffer>[] = [];
+  const errors: string[] = [];
+  for await (const { bytes, metadata } of client.copy({ rootPath })) {
+    parts.push(new Uint8Array(bytes));
+    if (metadata?.error) errors.push(metadata.error);
+    if (parts.length === 1) await change();
+  }
+  return { entries: await unpack(new Uint8Array(await new Blob(parts).arrayBuffer())), errors };
+}
+
 Deno.test(
   "copyApi() packs directories, files and links with their modes, readable by tar",
   linux,
@@ -61,7 +73,7 @@ Deno.test(
 );
 
 Deno.test(
-  "copyApi() omits FIFOs and reports unreadable files",
+  "copyApi() omits FIFOs and devices, and reports unreadable files",
   linux,
   async () => {
     await using dir = await temporaryDirectory();
@@ -70,6 +82,8 @@ Deno.test(
     const { entries, errors } = await copy(dir.path);
     assert.deepEqual([...entries.keys()], ["file"]);
     assert.deepEqual(errors, []);
+    const device = await copy("/dev/null");
+    assert.deepEqual([device.entries.size, device.errors], [0, []]);
     const self = await copy(`/proc/self/task/${Deno.pid}`);
     assert.ok(
       self.errors.some((error) => /mem of proc is not readable/.test(error)),
@@ -112,22 +126,25 @@ Deno.test(
     const size = 20_000_000;
     await Deno.writeFile(`${dir.path}/a-shrinks`, new Uint8Array(size).fill(1));
     await Deno.writeFile(`${dir.path}/b-last`, new Uint8Array(1_000).fill(2));
-    const stream = client.copy({ rootPath: dir.path })[Symbol.asyncIterator]();
-    const parts: Uint8Array<ArrayBuffer>[] = [];
-    const errors: string[] = [];
-    for (let at = 0;; at++) {
-      const next = await stream.next();
-      if (next.done) break;
-      parts.push(new Uint8Array(next.value.bytes));
-      if (next.value.metadata?.error) errors.push(next.value.metadata.error);
-      if (at === 0) await Deno.truncate(`${dir.path}/a-shrinks`, 100);
-    }
-    const entries = await unpack(new Uint8Array(await new Blob(parts).arrayBuffer()));
+    const shrink = () => Deno.truncate(`${dir.path}/a-shrinks`, 100);
+    const { entries, errors } = await copyDuring(dir.path, shrink);
     assert.equal(entries.get("a-shrinks")?.data?.length, size);
     assert.deepEqual(entries.get("b-last")?.data, new Uint8Array(1_000).fill(2));
     assert.match(errors.join(), /Cannot copy all of ".*a-shrinks": .*shorter/);
   },
 );
+
+Deno.test("copyApi() packs a file that grows with its original size", linux, async () => {
+  await using dir = await temporaryDirectory();
+  const size = 20_000_000;
+  await Deno.writeFile(`${dir.path}/a-grows`, new Uint8Array(size).fill(1));
+  await Deno.writeFile(`${dir.path}/b-last`, new Uint8Array(1_000).fill(2));
+  const grow = () => Deno.truncate(`${dir.path}/a-grows`, size + 100_000);
+  const { entries, errors } = await copyDuring(dir.path, grow);
+  assert.equal(entries.get("a-grows")?.data?.length, size);
+  assert.deepEqual(entries.get("b-last")?.data, new Uint8Array(1_000).fill(2));
+  assert.deepEqual(errors, []);
+});
 
 Deno.test(
   "copyApi() limits the number of concurrent archives, and accepts a new one after the clients disconnect",

@@ -127,7 +127,7 @@ Deno.test(
     assert.equal(cpus?.cpuInfo.length, navigator.hardwareConcurrency);
     const [net] = (await client.networkDeviceStats({})).messages;
     assert.ok(net?.devices.some((device) => device.name === "lo"));
-    assert.equal(net?.total?.rxBytes !== undefined, true);
+    assert.equal(net?.total?.rxBytes, net?.devices.reduce((sum, { rxBytes }) => sum + rxBytes, 0n));
     assert.equal((await client.diskStats({})).messages.length, 1);
     const [stat] = (await client.systemStat({})).messages;
     assert.ok(Math.abs(Number(stat?.bootTime) * 1000 + uptimeMs() - Date.now()) < 3_000);

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import net from "node:net";
 import { Code, ConnectError } from "@connectrpc/connect";
+import { lacksPath, testUnless } from "$ffi/testing.ts";
 import { until } from "$lib/grpc/testing.ts";
 import { BlockingCalls } from "./open_file.ts";
 import { readApi } from "./files.ts";
@@ -91,8 +92,9 @@ for (
     "/proc/../proc//self/./mem",
   ]
 ) {
-  Deno.test(`readApi() refuses ${path} by name`, linux, async () => {
-    if (path === "/proc/kcore" && !await Deno.stat(path).catch(() => undefined)) return;
+  // Only kcore depends on the configuration of the kernel.
+  const missing = lacksPath(path === "/proc/kcore" ? path : "/proc");
+  testUnless(missing, `readApi() refuses ${path} by name`, async () => {
     await refuses(path, Code.InvalidArgument, /of proc is not readable through the API/);
   });
 }

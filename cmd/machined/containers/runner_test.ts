@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { Code } from "@connectrpc/connect";
 import { FdPoller } from "$ffi/poller.ts";
 import {
   Containerd,
@@ -198,13 +199,28 @@ testWithContainerd(
 );
 
 testWithContainerd(
-  "containersOf() lists a running container, and its terminate() stops it",
+  "containersOf() lists containers with and without a process, and terminate() stops a running one",
   async (fixture) => {
     fixture.load("wait");
     await fixture.until(() => fixture.lines.includes("up"));
     const [job] = await containersOf(fixture.containerd);
     assert.deepEqual([await fixture.tasks(), job?.id, job?.status], [[job?.pid], "job", "RUNNING"]);
     assert.equal(job?.image, "registry.test/program:v1");
+    // Like a container whose task was deleted after its process had exited.
+    await fixture.containerd.containers.create({
+      container: {
+        id: "exited",
+        runtime: { name: "io.containerd.runc.v2" },
+        spec: {
+          typeUrl: "types.containerd.io/opencontainers/runtime-spec/1/Spec",
+          value: new TextEncoder().encode("{}"),
+        },
+      },
+    });
+    const exited = (await containersOf(fixture.containerd)).find(({ id }) => id === "exited");
+    assert.ok(exited);
+    assert.deepEqual([exited.pid, exited.status], [0, ""]);
+    await assert.rejects(exited.terminate(), { code: Code.FailedPrecondition });
     await job.terminate();
     await fixture.until(() => fixture.lines.includes("bye"));
   },

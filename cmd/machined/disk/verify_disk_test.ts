@@ -44,4 +44,5 @@ Deno.test("verifyDisk() fails and names the device that is still in use after th
   await assert.rejects(Promise.resolve(verifyDisk(deps).run(SIGNAL)), {
     message: "/dev/vda4 in use after 3 minutes",
   });
+  assert.equal(deps.clock.monotonic(), 3 * 60_000);
 });

@@ -257,6 +257,15 @@ Deno.test("joinCluster() says how to continue if etcd refuses a new member", asy
   );
 });
 
+Deno.test("prepareMember() starts no new cluster without a request, even when it gives up joining", async () => {
+  const clock = new FakeClock();
+  const waiting = plan({ newCluster: "never", others: SILENT }, undefined, clock);
+  await Promise.all([
+    assert.rejects(waiting, /^Error: Cannot join etcd: Cannot reach the control plane;/),
+    clock.advance(11 * 60_000),
+  ]);
+});
+
 Deno.test("prepareMember() rejects when it is aborted while it waits for a cluster to join", async () => {
   const over = new AbortController();
   const waiting = plan({ newCluster: "never", others: new Error("refused") }, over.signal);

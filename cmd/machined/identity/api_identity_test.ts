@@ -162,7 +162,9 @@ Deno.test("ApiIdentity fails if the key does not match the CA", async () => {
   const { identity, inputs } = await setup();
   const other = await createCa({ kind: "ed25519", subject: {}, now: new Date(START) });
   inputs.value = { ...inputs.value!, signer: { kind: "self", key: other.key } };
-  await assert.rejects(identity.refresh());
+  await assert.rejects(identity.refresh(), {
+    message: 'Cannot sign with "O=talos": the key does not belong to it',
+  });
 });
 
 Deno.test("ApiIdentity uses a self-signed certificate until there is a configuration", async () => {

@@ -72,6 +72,7 @@ Deno.test("ManifestApplyController does nothing for a self-hosted control plane"
   await world.put(BootstrapStatus, CONTROL_PLANE, { selfHostedControlPlane: true });
   await world.put(Manifest, "11-b", [object("ConfigMap", "b")]);
   await putControlPlane(world);
+  await world.put(StaticPod, "kube-scheduler", { kind: "Pod" });
   await world.settled();
   assert.deepEqual(world.lines, []);
 });

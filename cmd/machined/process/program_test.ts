@@ -44,10 +44,21 @@ Deno.test("runProgram() runs the program with all privileges", asRoot, async () 
   await host.run({ path: "/bin/sh", args: ["-c", script, "sh", ours] });
 });
 
-Deno.test("runProgram() rejects when the time limit ends", asRoot, async () => {
+Deno.test("runProgram() kills a running program when the time limit ends", asRoot, async () => {
   await using host = testHost();
-  const late = AbortSignal.timeout(200);
-  await assert.rejects(host.run({ path: "/bin/sleep", args: ["60"] }, late));
+  const limit = new AbortController();
+  const exit = Promise.withResolvers<ProcessStatus>();
+  const launcher = {
+    async launch(spec: ProgramSpec) {
+      const child = await host.launcher.launch(spec);
+      exit.resolve(child.status);
+      setTimeout(() => limit.abort(new Error("too late")));
+      return child;
+    },
+  };
+  const running = runProgram(launcher, { path: "/bin/sleep", args: ["60"] }, limit.signal);
+  await assert.rejects(running, /^Error: too late$/);
+  assert.equal((await exit.promise).signal, "SIGKILL");
 });
 
 Deno.test("runProgram() kills a program whose time limit ended during its launch", async () => {

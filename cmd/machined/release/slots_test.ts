@@ -209,9 +209,10 @@ Deno.test("readFailure() returns the last failure until it is removed, and saveF
   const log = (line: string) => void logged.push(line);
   try {
     assert.equal(readFailure(log, directory), undefined);
-    for (const failure of ["reset failed: /dev/vda: I/O error", "short", undefined, undefined]) {
+    // The longer text comes second: unlike efivarfs, a regular file keeps the rest of an old value.
+    for (const failure of ["short", "reset failed: /dev/vda: I/O error", undefined, undefined]) {
       saveFailure(failure, log, { directory });
-      if (failure !== "short") assert.equal(readFailure(log, directory), failure);
+      assert.equal(readFailure(log, directory), failure);
     }
     const selected = Uint8Array.of(7, 0, 0, 0, ...Buffer.from("slot-b.conf\0", "utf16le"));
     await Deno.writeFile(`${directory}/${SELECTED_VARIABLE}`, selected);

@@ -170,12 +170,17 @@ for (const { name, corrupt, message } of REFUSALS) {
   });
 }
 
-Deno.test("verifyRelease() refuses a release signed with another key", async () => {
+Deno.test("verifyRelease() refuses a release signed with another key, and names the required one", async () => {
   await using image = await Image.make();
   await using other = await Image.make();
+  const der = new Uint8Array(await crypto.subtle.exportKey("spki", other.pair.publicKey));
+  const hash = createHash("sha256").update(der).digest("hex");
   await assert.rejects(
     image.verify(other.key),
-    /signature does not match this image's signing key; this machine accepts/,
+    new RegExp(
+      "signature does not match this image's signing key; this machine accepts releases " +
+        `signed with the key of SHA-256 ${hash}$`,
+    ),
   );
 });
 

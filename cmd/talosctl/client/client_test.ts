@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { Buffer } from "node:buffer";
 import * as net from "node:net";
 import { createSecureServer, type ServerHttp2Stream } from "node:http2";
 import type { AddressInfo } from "node:net";
@@ -207,21 +208,19 @@ Deno.test("Client.stream() yields messages as they arrive, and ends when the cal
   assert.equal(lines, 5);
 });
 
-Deno.test("Client.stream() transfers 12 MB completely", async () => {
+Deno.test("Client.stream() transfers 12 MB without changes", async () => {
   const pki = await testPki();
-  const chunk = crypto.getRandomValues(new Uint8Array(60_000));
+  const chunks = Array.from({ length: 200 }, () => crypto.getRandomValues(new Uint8Array(60_000)));
   await using node = await serving(pki, {
     async *read() {
-      for (let count = 0; count < 200; count++) yield { bytes: chunk };
+      for (const bytes of chunks) yield { bytes };
     },
   });
   using client = clientOf(pki, [node.endpoint]);
-  let bytes = 0;
-  for await (const { message } of client.stream(method.read, { path: "/x" })) {
-    bytes += message.bytes.length;
-    assert.equal(message.bytes[59_999], chunk[59_999]);
-  }
-  assert.equal(bytes, 200 * chunk.length);
+  const answers = await Array.fromAsync(client.stream(method.read, { path: "/x" }));
+  const received = Buffer.concat(answers.map(({ message }) => message.bytes));
+  assert.equal(received.length, 12_000_000);
+  assert.ok(received.equals(Buffer.concat(chunks)), "the received bytes differ");
 });
 
 Deno.test("Client.stream() names the nodes that sent nothing before the deadline", async () => {

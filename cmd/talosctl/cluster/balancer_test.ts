@@ -152,7 +152,7 @@ Deno.test("balance() keeps connections while no target responds", async () => {
   await done;
 });
 
-/** Starts a server that responds to a client only when the test says so. */
+/** Starts a server that responds to a client only when the test says so, or at once to "fast". */
 async function slowServer() {
   const sockets = new Map<string, net.Socket>();
   const arrivals: string[] = [];
@@ -163,6 +163,7 @@ async function slowServer() {
       sockets.set(data.toString(), socket);
       arrivals.push(data.toString());
       arrived.resolve();
+      if (data.toString() === "fast") socket.write("to fast");
     });
   });
   await new Promise<void>((resolve) => server.listen(0, "127.0.0.1", resolve));
@@ -263,11 +264,18 @@ Deno.test("balance() closes a connection whose client sends nothing within waitM
   await done;
 });
 
-Deno.test("balance() closes connections to which the server does not respond within answerMs", async () => {
+Deno.test("balance() closes connections without a response within answerMs, and serves a later one", async () => {
   using server = await slowServer();
   const { port, abort, done } = await balanced([server.target], { answerMs: 10 });
   const clients = await Promise.all(["1", "2", "3", "4"].map((name) => client(port, name)));
   await Promise.all(clients.map(({ closed }) => closed));
+  let answer: string | undefined;
+  // On a busy host, even an immediate response can miss answerMs.
+  for (let tries = 0; answer === undefined && tries < 200; tries++) {
+    const { read, closed } = await client(port, "fast");
+    answer = await Promise.race([read(), closed.then(() => undefined)]);
+  }
+  assert.equal(answer, "to fast");
   abort.abort();
   await done;
 });

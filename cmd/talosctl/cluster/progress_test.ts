@@ -97,16 +97,16 @@ Deno.test("inStages() starts the workers even if a control plane is not ready in
 });
 
 Deno.test("inStages() throws the error of the last stage, and any other error at once", async () => {
-  const all = (start: () => Promise<never>) => {
+  const all = (start: (stage: string) => Promise<never>) => {
     const stages = ["one", "two"];
     return inStages(() => stages.shift(), () => {}, start);
   };
-  const failing = (error: Error) => all(() => Promise.reject(error));
-  await assert.rejects(failing(new WaitError("not ready")), /not ready/);
-  await assert.rejects(failing(new Error("no QEMU")), /no QEMU/);
+  const late = (stage: string) => Promise.reject(new WaitError(`${stage} is not ready`));
+  await assert.rejects(all(late), /two is not ready/);
   let calls = 0;
   const broken = () => Promise.reject(new Error(`call ${++calls}`));
   await assert.rejects(all(broken), /call 1/);
+  assert.equal(calls, 1);
 });
 
 Deno.test("Progress stops when QEMU has paused a machine", async () => {

@@ -70,7 +70,14 @@ Deno.test({
         await Deno.remove(join(directory, "monitor.sock"));
         await using machine = startQemu(directory, copy, incoming(saved));
         await resumeMachine(machine.monitor);
-        assert.ok(await machine.count() >= count);
+        const state = await monitorCommand(machine.monitor, "query-status") as { status: string };
+        assert.equal(state.status, "running");
+        const restored = await machine.count();
+        assert.ok(restored >= count);
+        for (let tries = 0; await machine.count() === restored; tries++) {
+          assert.ok(tries < 1_000, "the restored machine does not count");
+          await new Promise((resolve) => setTimeout(resolve, 20));
+        }
       }
     } finally {
       await Deno.remove(directory, { recursive: true });

@@ -99,12 +99,15 @@ Deno.test("extractTarGz() fails for an incomplete archive", async () => {
   await Deno.remove(root, { recursive: true });
 });
 
-for (const name of ["../x", "a/../../x", "/../x"]) {
+for (const name of ["../x", "a/../../x", "/../x", "../rx"]) {
   Deno.test(`insidePath() rejects "${name}", which is outside of the target`, () => {
-    if (name.startsWith("/")) assert.equal(insidePath("/r", "/x"), "/r/x");
     assert.throws(() => insidePath("/r", name), /outside of the target/);
   });
 }
+
+Deno.test("insidePath() puts an absolute name below the target", () => {
+  assert.equal(insidePath("/r", "/x"), "/r/x");
+});
 
 Deno.test("insidePath() accepts entries when the target is /", () => {
   assert.equal(insidePath("/", "etc/hosts"), "/etc/hosts");

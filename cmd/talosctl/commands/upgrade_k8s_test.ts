@@ -30,6 +30,11 @@ cluster:
   controlPlane: { endpoint: "https://a:6443" }
 `;
 
+function sectionsOf(config: string): string[] {
+  const { cluster, machine } = parse(config);
+  return Object.keys({ ...cluster, ...machine });
+}
+
 /** Two control plane nodes and two workers. Their pods are updated at the second query. */
 class Cluster implements UpgradeDeps {
   readonly lines: string[] = [];
@@ -59,8 +64,9 @@ class Cluster implements UpgradeDeps {
         if (/kubelet/.test(text) && this.kubeletWaitsForReboot && mode.immediate) {
           throw new Error("this config change can't be applied in immediate mode");
         }
-        const sections = { ...parse(text).cluster, ...parse(text).machine };
-        this.applied.push(`${node} ${Object.keys(sections).at(-1)}`);
+        const before = sectionsOf(this.#configs.get(node) ?? "");
+        const added = sectionsOf(text).filter((name) => !before.includes(name));
+        this.applied.push(`${node} ${added.join()}`);
         this.#configs.set(node, text);
         this.#podQueries = 0;
         return Promise.resolve();
@@ -131,7 +137,13 @@ const OPTIONS = {
 Deno.test("upgradeKubernetes() upgrades by component and node", async () => {
   const cluster = new Cluster();
   await upgradeKubernetes(cluster, OPTIONS);
-  assert.deepEqual(cluster.applied.length, 2 * 4 + 4);
+  assert.deepEqual(cluster.applied, [
+    ...["10.0.0.1 apiServer", "10.0.0.2 apiServer"],
+    ...["10.0.0.1 controllerManager", "10.0.0.2 controllerManager"],
+    ...["10.0.0.1 scheduler", "10.0.0.2 scheduler"],
+    ...["10.0.0.1 proxy", "10.0.0.2 proxy"],
+    ...["10.0.0.1 kubelet", "10.0.0.2 kubelet", "10.0.0.3 kubelet", "10.0.0.4 kubelet"],
+  ]);
   assert.equal(cluster.proxyImage, "registry.k8s.io/kube-proxy:v1.35.4");
   assert.deepEqual(cluster.lines.slice(0, 8), [
     'discovered control plane nodes ["10.0.0.1" "10.0.0.2"]',

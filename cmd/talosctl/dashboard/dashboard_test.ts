@@ -171,10 +171,13 @@ Deno.test("ratesOf() returns usage ratios and bytes per second, or zero if data 
   assert.equal(ratesOf(sample(9), { ...sample(1), atMs: 10_000 }).received, 0);
 });
 
-Deno.test("busyProcesses() puts the process with more CPU usage and memory first", () => {
+Deno.test("busyProcesses() sorts by CPU usage, then by memory", () => {
+  // Process 7 has less memory than process 1, but uses more CPU.
+  const processes = (sample(4).processes ?? [])
+    .map((process) => process.pid === 7 ? { ...process, cpuTime: 3 } : process);
   const pids = (before: Sample | undefined): number[] =>
-    busyProcesses(before, sample(4)).map(({ process }) => process.pid);
-  assert.deepEqual(pids(sample(0)), [1, 7]);
+    busyProcesses(before, { ...sample(4), processes }).map(({ process }) => process.pid);
+  assert.deepEqual(pids(sample(0)), [7, 1]);
   assert.deepEqual(pids(undefined), [1, 7]);
 });
 

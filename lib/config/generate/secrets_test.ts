@@ -49,9 +49,9 @@ Deno.test("contractOf() accepts releases only", () => {
   assert.throws(() => contractOf("latest"), /error parsing version "latest"/);
 });
 
-Deno.test("randomToken() returns different valid bootstrap tokens", () => {
-  const tokens = new Set(Array.from({ length: 1_000 }, randomToken));
-  assert.equal(tokens.size, 1_000);
+Deno.test("randomToken() returns different valid bootstrap tokens without modulo bias", () => {
+  const tokens = new Set(Array.from({ length: 20_000 }, randomToken));
+  assert.equal(tokens.size, 20_000);
   const letters = new Map<string, number>();
   for (const token of tokens) {
     assert.match(token, /^[a-z0-9]{6}\.[a-z0-9]{16}$/);
@@ -59,9 +59,9 @@ Deno.test("randomToken() returns different valid bootstrap tokens", () => {
       letters.set(letter, (letters.get(letter) ?? 0) + 1);
     }
   }
-  // 22,000 letters from an alphabet of 36: about 611 each. The bounds detect only a large bias.
   assert.equal(letters.size, 36);
-  for (const count of letters.values()) assert.ok(count > 450 && count < 800, `${count}`);
+  // 900 is eight standard deviations. With modulo bias, four letters occur about 13,750 times.
+  for (const count of letters.values()) assert.ok(Math.abs(count - 12_222) < 900, `${count}`);
 });
 
 Deno.test("createAdminIdentity() returns a certificate of the cluster's CA that is valid for one year", async () => {
