@@ -32,6 +32,8 @@ interface Client {
   /** When the certificate expires, by `performance.now()`: a change of the clock has no effect. */
   readonly expiresAt: number;
   readonly origin: CallOrigin;
+  /** The headers that name `origin`, for its own calls. */
+  readonly headers: HeaderFields;
   /** The reason why the client may make no more calls. */
   fault?: string | undefined;
   /** Whether its calls were ended. */
@@ -57,14 +59,16 @@ export class Clients {
     if (!raw) return "client certificate: not provided";
     const fault = clientCertificateFault(raw, ca, Date.now());
     if (fault !== undefined) return fault;
+    const origin = {
+      roles: rolesOfOrganizations(organizationsOf(raw)),
+      address: socket.remoteAddress ?? "",
+      fingerprint,
+    };
     this.#clients.set(socket, {
       certificate: raw,
       expiresAt: performance.now() + Date.parse(validTo) - Date.now(),
-      origin: {
-        roles: rolesOfOrganizations(organizationsOf(raw)),
-        address: socket.remoteAddress ?? "",
-        fingerprint,
-      },
+      origin,
+      headers: originHeaders(origin),
     });
     socket.once("close", () => this.#clients.delete(socket));
     return undefined;
@@ -90,14 +94,14 @@ export class Clients {
     const fault = hasEnded ? "the connection has ended" : client && faultOf(client);
     if (fault !== undefined) return refusalOf(fault);
     const origin = originOf(client?.origin ?? LOCAL_ORIGIN, headers);
-    const path = `/${service}/${method}`;
+    const path = headers[":path"] ?? "";
     if (!isMethod(path)) return unknownMethod(service, method);
     const denied = roleFault(method, METHOD_ROLES[path] ?? [], origin.roles);
     if (denied !== undefined) {
       this.#log(`refused ${origin.address}: ${denied} (${origin.fingerprint})`);
       return { code: Code.PermissionDenied, message: denied };
     }
-    Object.assign(headers, originHeaders(origin));
+    Object.assign(headers, origin === client?.origin ? client.headers : originHeaders(origin));
     return origin;
   }
 

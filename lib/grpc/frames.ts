@@ -1,5 +1,6 @@
 import { Code, ConnectError } from "@connectrpc/connect";
 import { gunzip } from "node:zlib";
+import { readUint32 } from "$lib/http2/mod.ts";
 import type { Status } from "./status.ts";
 
 /** Bytes before each gRPC message: one flag byte and a big-endian length. */
@@ -74,14 +75,14 @@ export class FrameSplitter {
     while (bytes.length - at >= FRAME_HEADER_BYTES) {
       const flag = bytes[at] ?? 0;
       if (flag > 1) return badFlag(flag);
-      const length = new DataView(bytes.buffer, bytes.byteOffset).getUint32(at + 1);
+      const length = readUint32(bytes, at + 1);
       if (length > this.limitBytes) return tooLarge(length, this.limitBytes);
       const end = at + FRAME_HEADER_BYTES + length;
       if (end > bytes.length) break;
       frames.push({ compressed: flag === 1, message: bytes.slice(at + FRAME_HEADER_BYTES, end) });
       at = end;
     }
-    this.#keep(bytes.subarray(at));
+    if (at < bytes.length || this.#heldBytes > 0) this.#keep(bytes.subarray(at));
     return frames;
   }
 
@@ -116,7 +117,12 @@ export class FrameSplitter {
 /** Returns the gRPC frame of a message that consists of `parts`. */
 export function frameOf(...parts: readonly Uint8Array[]): Uint8Array {
   const framed = concatBytes([new Uint8Array(FRAME_HEADER_BYTES), ...parts]);
-  new DataView(framed.buffer).setUint32(1, framed.length - FRAME_HEADER_BYTES);
+  // Not with a DataView: reading `buffer` of a small array moves it out of V8's heap, which is slow.
+  const length = framed.length - FRAME_HEADER_BYTES;
+  framed[1] = length >>> 24;
+  framed[2] = length >>> 16;
+  framed[3] = length >>> 8;
+  framed[4] = length;
   return framed;
 }
 

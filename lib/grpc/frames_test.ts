@@ -83,3 +83,7 @@ Deno.test("rawFrame() keeps the compressed flag", () => {
     5,
   ]);
 });
+
+Deno.test("frameOf() writes all four bytes of the length", () => {
+  assert.deepEqual([...frameOf(new Uint8Array(0x01020304)).subarray(0, 5)], [0, 1, 2, 3, 4]);
+});

@@ -24,7 +24,7 @@ export function acceptRequest(stream: Http2Stream, headers: HeaderFields): GrpcR
     answerHttp(stream, fields, headers[":method"] === "HEAD" ? "" : "This port serves gRPC only\n");
     return undefined;
   }
-  const request = requestOf(headers);
+  const request = requestOf(headers, stream.headerBytes);
   if ("service" in request) return request;
   answerStatus(stream, request);
   return undefined;
@@ -37,8 +37,8 @@ function httpFault(headers: HeaderFields): string | undefined {
   return type !== undefined && /^application\/grpc[+;]/.test(type) ? undefined : "415";
 }
 
-function requestOf(headers: HeaderFields): GrpcRequest | Status {
-  if (headerBytes(headers) > HEADER_LIMIT_BYTES) {
+function requestOf(headers: HeaderFields, headerBytes: number): GrpcRequest | Status {
+  if (headerBytes > HEADER_LIMIT_BYTES) {
     return {
       code: Code.ResourceExhausted,
       message: `Cannot accept call: its headers are larger than ${HEADER_LIMIT_BYTES} bytes`,
@@ -50,13 +50,6 @@ function requestOf(headers: HeaderFields): GrpcRequest | Status {
     return { code: Code.Unimplemented, message: `malformed method name: "${path.slice(0, 200)}"` };
   }
   return { service: path.slice(1, slash), method: path.slice(slash + 1) };
-}
-
-/** Returns the size of the headers as HTTP/2 counts it (RFC 9113, section 6.5.2). */
-function headerBytes(headers: HeaderFields): number {
-  let bytes = 0;
-  for (const name in headers) bytes += name.length + 32 + (headers[name] ?? "").length;
-  return bytes;
 }
 
 /** Uploads a snapshot of etcd in many messages, which can take hours over a slow network. */
@@ -111,9 +104,10 @@ const PULLING: ReadonlySet<string> = new Set(["/machine.MachineService/Upgrade"]
 
 /** Parses a `grpc-timeout` to milliseconds. @throws {SyntaxError} when it is invalid */
 export function parseTimeout(value: string): number {
-  const match = /^(\d{1,8})([HMSmun])$/.exec(value);
-  if (!match) throw new SyntaxError(`Cannot parse grpc-timeout: "${value.slice(0, 32)}"`);
-  return Number(match[1]) * (UNIT_MS[match[2] ?? ""] ?? 0);
+  if (!/^\d{1,8}[HMSmun]$/.test(value)) {
+    throw new SyntaxError(`Cannot parse grpc-timeout: "${value.slice(0, 32)}"`);
+  }
+  return parseInt(value) * (UNIT_MS[value.slice(-1)] ?? 0);
 }
 
 /** Formats `ms` as a `grpc-timeout`. */

@@ -8,6 +8,7 @@ import {
   MAX_FRAME_BYTES,
   MAX_WINDOW,
   PREFACE,
+  readUint32,
   SETTING,
 } from "./wire.ts";
 
@@ -78,12 +79,12 @@ export class FrameReader {
     }
     const { session } = this;
     while (bytes.length - at >= FRAME_HEADER_BYTES && !session.destroyed) {
-      const length = uint32(bytes, at) >>> 8;
+      const length = readUint32(bytes, at) >>> 8;
       if (length > MAX_FRAME_BYTES) throw new Http2Error("FRAME_SIZE_ERROR", "frame is too large");
       const end = at + FRAME_HEADER_BYTES + length;
       if (end > bytes.length) break;
       const payload = bytes.subarray(at + FRAME_HEADER_BYTES, end);
-      const id = uint32(bytes, at + 5) & 0x7fffffff;
+      const id = readUint32(bytes, at + 5) & 0x7fffffff;
       this.#frame(bytes[at + 3] as number, bytes[at + 4] as number, id, payload);
       this.#frameSince = undefined;
       at = end;
@@ -164,7 +165,7 @@ export class FrameReader {
       case FRAME.RST_STREAM:
         if (id === 0) throw protocolError("RST_STREAM without a stream");
         expectSize(type, payload.length === 4);
-        return session.onReset(id, uint32(payload, 0));
+        return session.onReset(id, readUint32(payload, 0));
       case FRAME.SETTINGS:
         return this.#settings(flags, id, payload);
       case FRAME.PUSH_PROMISE:
@@ -176,10 +177,10 @@ export class FrameReader {
       case FRAME.GOAWAY:
         if (id !== 0) throw protocolError("GOAWAY on a stream");
         expectSize(type, payload.length >= 8);
-        return session.onGoaway(uint32(payload, 0) & 0x7fffffff);
+        return session.onGoaway(readUint32(payload, 0) & 0x7fffffff);
       case FRAME.WINDOW_UPDATE:
         expectSize(type, payload.length === 4);
-        return session.onWindow(id, uint32(payload, 0) & 0x7fffffff);
+        return session.onWindow(id, readUint32(payload, 0) & 0x7fffffff);
     }
     // Frames of unknown types must be ignored.
   }
@@ -192,7 +193,7 @@ export class FrameReader {
     const settings = new Map<number, number>();
     for (let at = 0; at < payload.length; at += 6) {
       const name = (payload[at] as number) << 8 | (payload[at + 1] as number);
-      const value = uint32(payload, at + 2);
+      const value = readUint32(payload, at + 2);
       checkSetting(name, value);
       settings.set(name, value);
     }
@@ -221,7 +222,7 @@ function unpadded(flags: number, payload: Uint8Array, skip: number): Uint8Array 
 
 /** Returns the stream that a priority at `at` depends on. */
 function dependency(payload: Uint8Array, at: number): number {
-  return uint32(payload, at) & 0x7fffffff;
+  return readUint32(payload, at) & 0x7fffffff;
 }
 
 function expectSize(type: number, right: boolean): void {
@@ -230,11 +231,6 @@ function expectSize(type: number, right: boolean): void {
 
 function protocolError(why: string): Http2Error {
   return new Http2Error("PROTOCOL_ERROR", why);
-}
-
-function uint32(bytes: Uint8Array, at: number): number {
-  return ((bytes[at] ?? 0) << 24 | (bytes[at + 1] ?? 0) << 16 | (bytes[at + 2] ?? 0) << 8 |
-    (bytes[at + 3] ?? 0)) >>> 0;
 }
 
 function joined(first: Uint8Array, second: Uint8Array): Uint8Array {

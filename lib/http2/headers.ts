@@ -39,10 +39,15 @@ const PSEUDO: Record<BlockKind, ReadonlySet<string>> = {
 const NAME = /^:?[!#$%&'*+\-.^_`|~0-9a-z]+$/;
 const BAD_VALUE = /[\0\r\n]/;
 const COLON = 0x3a;
+/**
+ * The prototype of received fields. It is empty, so `__proto__` and `constructor` are ordinary names. Objects without
+ * any prototype would be hash tables in V8, which are slower.
+ */
+const NO_FIELDS: object = Object.freeze(Object.create(null));
 
 /** Collects the fields of one block and checks them. */
 export class FieldCollector {
-  readonly fields: HeaderFields = Object.create(null) as HeaderFields;
+  readonly fields: HeaderFields = Object.create(NO_FIELDS) as HeaderFields;
   /** The reason why the block is malformed, if it is. */
   fault: string | undefined;
   /** Size of the fields as HTTP/2 counts it: names, values and 32 bytes for each field. */
@@ -118,7 +123,6 @@ const NOT_INDEXED: ReadonlySet<string> = new Set([
   "content-length",
   "grpc-message",
   "grpc-status-details-bin",
-  "grpc-timeout",
 ]);
 /** Fields whose values are secrets, which no table may store. */
 const NEVER_INDEXED: ReadonlySet<string> = new Set([
@@ -170,15 +174,19 @@ export class HeaderEncoder {
    * @throws {TypeError} for a value with a line end
    */
   block(fields: OutgoingFields): Uint8Array {
-    for (const name in fields) check(name, fields[name]);
+    const names = Object.keys(fields);
+    for (const name of names) {
+      // A repeated value was checked before.
+      if (fields[name] !== this.#last.get(name)?.value) check(name, fields[name]);
+    }
     const out = this.#out;
     if (this.#resized) {
       this.#resized = false;
       if (this.#smallest < this.#table.limit) integer(out, 0x20, 5, this.#smallest);
       integer(out, 0x20, 5, this.#table.limit);
     }
-    for (const name in fields) if (name.charCodeAt(0) === COLON) this.#each(name, fields[name]);
-    for (const name in fields) if (name.charCodeAt(0) !== COLON) this.#each(name, fields[name]);
+    for (const name of names) if (name.charCodeAt(0) === COLON) this.#each(name, fields[name]);
+    for (const name of names) if (name.charCodeAt(0) !== COLON) this.#each(name, fields[name]);
     return out.view();
   }
 
@@ -334,7 +342,8 @@ export class HeaderDecoder {
     if (huffman) return huffmanText(bytes);
     let text = "";
     for (let at = 0; at < length; at += MAX_ARGUMENTS) {
-      text += String.fromCharCode(...bytes.subarray(at, at + MAX_ARGUMENTS));
+      // Spreading the bytes would use an iterator, which is slower.
+      text += Reflect.apply(String.fromCharCode, null, bytes.subarray(at, at + MAX_ARGUMENTS));
     }
     return text;
   }

@@ -172,3 +172,16 @@ Deno.test("FieldCollector stores no more than its limit", () => {
   assert.equal(collector.overflowed, true);
   assert.ok(Object.keys(collector.fields).length < 10);
 });
+
+Deno.test("HeaderEncoder rejects a line end in a field that had a valid value before", () => {
+  const encoder = new HeaderEncoder();
+  encoder.block({ "x-a": "1" });
+  assert.throws(() => encoder.block({ "x-a": "1\n2" }), /its value has a line end/);
+});
+
+Deno.test("FieldCollector treats the names of Object's properties like other names", () => {
+  const collector = new FieldCollector("trailers", 1 << 16);
+  collector.add({ name: "__proto__", value: "1" });
+  collector.add({ name: "constructor", value: "2" });
+  assert.deepEqual(Object.entries(collector.fields), [["__proto__", "1"], ["constructor", "2"]]);
+});

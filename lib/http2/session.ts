@@ -272,6 +272,7 @@ export class Http2Session extends Emitter<SessionEvents> implements FrameHandler
     if (refusal !== undefined) return this.#sendEarlyEnd(id, refusal, ended);
     const stream = new Http2Stream(this, this.#peerWindow, this.#limits.windowBytes);
     stream.opened(id);
+    stream.headerBytes = collector.bytes;
     const length = collector.fields["content-length"];
     if (length !== undefined) stream.bodyLeft = Number(length);
     this.#streams.set(id, stream);

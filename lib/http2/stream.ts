@@ -48,6 +48,8 @@ export class Http2Stream extends Emitter<StreamEvents> {
   uncredited = 0;
   /** Bytes of the body that are still to come by its content-length, if it has one. */
   bodyLeft: number | undefined;
+  /** Server: size of the request headers as HTTP/2 counts it (RFC 9113, section 6.5.2). */
+  headerBytes = 0;
   /** Client: the response began. */
   responded = false;
   #id = 0;

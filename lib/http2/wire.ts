@@ -1,4 +1,5 @@
 /** Numbers of HTTP/2 on the wire: RFC 9113, sections 4, 6 and 7. */
+import { Buffer } from "node:buffer";
 
 /** Frame types. */
 export const FRAME = {
@@ -71,6 +72,12 @@ export class Http2Error extends Error {
   }
 }
 
+/** Reads a big-endian number of four bytes. Faster than creating a DataView. */
+export function readUint32(bytes: Uint8Array, at: number): number {
+  return ((bytes[at] ?? 0) << 24 | (bytes[at + 1] ?? 0) << 16 | (bytes[at + 2] ?? 0) << 8 |
+    (bytes[at + 3] ?? 0)) >>> 0;
+}
+
 /** A buffer that grows at its end. */
 export class ByteWriter {
   #bytes: Uint8Array<ArrayBuffer>;
@@ -129,9 +136,14 @@ export class ByteWriter {
   take(): Uint8Array<ArrayBuffer> {
     const length = this.#length;
     this.#length = 0;
-    // For large contents, return the buffer itself, which saves a copy.
-    if (length < 4 * this.firstBytes) return this.#bytes.slice(0, length);
     const taken = this.#bytes.subarray(0, length);
+    if (length < 4 * this.firstBytes) {
+      // Small buffers come from a pool, and sockets need not convert them.
+      const copy = Buffer.allocUnsafe(length);
+      copy.set(taken);
+      return copy;
+    }
+    // For large contents, return the buffer itself, which saves a copy.
     this.#bytes = new Uint8Array(this.firstBytes);
     return taken;
   }
