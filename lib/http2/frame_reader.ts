@@ -1,4 +1,6 @@
 /** Splits received bytes into frames: RFC 9113, sections 4 and 6. */
+import { Socket } from "node:net";
+import type { Duplex } from "node:stream";
 import {
   ERROR_CODE,
   FLAG,
@@ -11,6 +13,27 @@ import {
   readUint32,
   SETTING,
 } from "./wire.ts";
+
+/**
+ * Passes all data of `socket` to `receive`, except while it is paused. Other listeners for "data" may miss some.
+ *
+ * The runtime calls `push()` of a network socket with each chunk. Taking the chunk there, if no earlier one
+ * waits, saves a tenth of the CPU time of a gRPC call.
+ */
+export function readSocket(socket: Duplex, receive: (chunk: Uint8Array) => void): void {
+  // Not as a Buffer, whose slice() does not copy.
+  const pass = ({ buffer, byteOffset, length }: Uint8Array) =>
+    receive(new Uint8Array(buffer, byteOffset, length));
+  socket.on("data", pass);
+  // Other streams produce more data only when the original push() asks for it.
+  if (!(socket instanceof Socket)) return;
+  const push = socket.push.bind(socket);
+  socket.push = (chunk: Uint8Array | null) => {
+    if (chunk === null || !socket.readableFlowing || socket.readableLength > 0) return push(chunk);
+    pass(chunk);
+    return true;
+  };
+}
 
 /** Receives the contents of frames. A violation of the protocol throws an Http2Error. */
 export interface FrameHandler {

@@ -1,7 +1,7 @@
 /** One HTTP/2 connection: RFC 9113. */
 import type { Duplex } from "node:stream";
 import { Emitter } from "./emitter.ts";
-import { type FrameHandler, FrameReader } from "./frame_reader.ts";
+import { type FrameHandler, FrameReader, readSocket } from "./frame_reader.ts";
 import { FrameWriter } from "./frame_writer.ts";
 import {
   type BlockKind,
@@ -87,12 +87,7 @@ export class Http2Session extends Emitter<SessionEvents> implements FrameHandler
       preface: role === "server",
       blockBytes: 2 * this.#limits.headerBytes,
     });
-    // Not as a Buffer, whose slice() does not copy.
-    socket.on(
-      "data",
-      ({ buffer, byteOffset, length }: Uint8Array) =>
-        this.#receive(new Uint8Array(buffer, byteOffset, length)),
-    );
+    readSocket(socket, (chunk) => this.#receive(chunk));
     socket.on("drain", () => this.#drain());
     const lost = () => this.destroy();
     socket.on("error", lost).on("end", lost).on("close", lost);
