@@ -20,8 +20,8 @@ export interface SendSocket {
 
 /** Buffered bytes at which frames are written to the socket immediately. */
 const FLUSH_BYTES = 64 * 1024;
-/** How long the acknowledgement of a ping waits for another frame, in milliseconds. */
-const PING_ACK_DELAY_MS = 10;
+/** How long the acknowledgement of a ping waits for another frame, in milliseconds. TCP in Linux waits as long. */
+const PING_ACK_DELAY_MS = 40;
 
 /**
  * Writes frames, and the bodies of streams as far as the flow-control windows allow. Frames are
