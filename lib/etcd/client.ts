@@ -243,7 +243,7 @@ export async function withMutex<T>(
     // that timed out would be.
     const late = AbortSignal.timeout(waitMs);
     const waiting = { signal: signal ? AbortSignal.any([signal, late]) : late };
-    await etcd.call("lock/lock", request, { ...waiting, timeoutMs: 2 * waitMs }).catch((cause) => {
+    await lock(etcd, request, { ...waiting, timeoutMs: 2 * waitMs }).catch((cause) => {
       if (signal?.aborted || !late.aborted || cause instanceof EtcdError) throw cause;
       throw new Error(`Cannot lock "${name}": not free within ${waitMs / 1000} s`, { cause });
     });
@@ -255,6 +255,30 @@ export async function withMutex<T>(
     // Revoking the lease also unlocks. If that fails, the lease expires by itself.
     const timeoutMs = Math.min(15_000, ttlSeconds * 1000);
     await etcd.call("lease/revoke", { ID: lease }, { timeoutMs }).catch(() => {});
+  }
+}
+
+/** Errors of requests that were lost in a change of the leader (etcd, api/v3rpc/rpctypes/error.go). */
+const LEADER_CHANGED =
+  /etcdserver: (leader changed|request timed out, possibly due to previous leader failure)/;
+const LOCK_TRIES = 3;
+
+/**
+ * Waits for a lock. Repeats the request after a change of the leader, which the holder causes when it stops its
+ * member for an upgrade. A request with the same lease has no further effect.
+ */
+async function lock(
+  etcd: EtcdClient,
+  request: { readonly name: string; readonly lease: string },
+  call: EtcdCall,
+): Promise<void> {
+  for (let tries = 1;; tries++) {
+    try {
+      return void await etcd.call("lock/lock", request, call);
+    } catch (error) {
+      const isLost = error instanceof EtcdError && LEADER_CHANGED.test(error.message);
+      if (!isLost || tries === LOCK_TRIES) throw error;
+    }
   }
 }
 

@@ -43,3 +43,43 @@ Deno.test("EtcdClient.stream() aborts the request when its consumer stops early"
   await messages.return();
   assert.equal(await ended.promise, "by the client");
 });
+
+const LOST = "etcdserver: request timed out, possibly due to previous leader failure";
+
+for (
+  const { what, errors, requests, isLocked } of [
+    {
+      what: "repeats a request that a change of the leader lost",
+      errors: [LOST, "etcdserver: leader changed"],
+      requests: 3,
+      isLocked: true,
+    },
+    {
+      what: "gives up after three lost requests",
+      errors: [LOST, LOST, LOST],
+      requests: 3,
+      isLocked: false,
+    },
+    {
+      what: "fails at once if etcd has no leader",
+      errors: ["etcdserver: no leader"],
+      requests: 1,
+      isLocked: false,
+    },
+  ]
+) {
+  Deno.test(`withMutex() ${what}`, async () => {
+    const leases: string[] = [];
+    await using server = Deno.serve(LOOPBACK, async (request) => {
+      if (!request.url.endsWith("/lock/lock")) return Response.json({ ID: "1" });
+      const message = errors[leases.length];
+      leases.push((await request.json()).lease);
+      return message ? Response.json({ code: 14, message }, { status: 503 }) : Response.json({});
+    });
+    using etcd = clientOf(server.addr.port);
+    const locked = withMutex(etcd, { name: "m" }, () => Promise.resolve());
+    if (isLocked) await locked;
+    else await assert.rejects(locked, { message: `Cannot call etcd lock/lock: ${errors.at(-1)}` });
+    assert.deepEqual(leases, Array(requests).fill("1"));
+  });
+}
