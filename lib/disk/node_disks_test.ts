@@ -55,7 +55,7 @@ const recorded = (name: string) => ({
   efiPartition: OWN.toLowerCase(),
   hardware: `maker's number of ${name}`,
 });
-/** What the firmware reports for each boot source when the system disk is `name`. */
+/** The values that the firmware reports for each boot source when the system disk is `name`. */
 const BOOT_SOURCES: Readonly<Record<string, (name: string) => FirmwareFacts>> = {
   "started from the disk": (name) => ({ uefi: true, startedFrom: OWN, recorded: recorded(name) }),
   "started from a CD": (name) => ({
