@@ -7,36 +7,22 @@ import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
 import { Fd } from "./fd.ts";
 import { check, libc } from "./libc.ts";
+import {
+  type Body,
+  exists,
+  hasProgram,
+  lacksPath,
+  lacksProgram,
+  testUnless,
+} from "./testing_skip.ts";
 
-type Body = (t: Deno.TestContext) => void | Promise<void>;
+export { exists, hasProgram, lacksPath, lacksProgram, testUnless };
 
 /** Whether the tests run as root, and the installed C compiler. */
 const host = {
   root: Deno.uid() === 0,
   compiler: ["cc", "gcc", "clang"].find((name) => hasProgram(name)),
 };
-
-/** Returns whether the program `name` is on the PATH. */
-export function hasProgram(name: string): boolean {
-  const path = `${Deno.env.get("PATH") ?? ""}:/usr/sbin:/sbin`;
-  return path.split(":").some((dir) => dir !== "" && exists(`${dir}/${name}`));
-}
-
-/** Returns whether `path` exists and is accessible. */
-export function exists(path: string): boolean {
-  try {
-    Deno.lstatSync(path);
-    return true;
-  } catch {
-    return false;
-  }
-}
-
-/** Defines a test that is skipped if `missing` names something the host lacks. */
-export function testUnless(missing: string | undefined | false, name: string, fn: Body): void {
-  const suffix = missing ? ` (skipped: ${missing})` : "";
-  Deno.test({ name: `${name}${suffix}`, ignore: Boolean(missing), fn });
-}
 
 /**
  * Defines a test that is skipped without root, or if `missing` names something else the host lacks.
@@ -45,18 +31,6 @@ export function rootTest(name: string, fn: Body, missing?: string | false): void
   // CI must run as root. Skipping the test would hide that it does not.
   const rootless = !host.root && Deno.env.get("CI") !== "true";
   testUnless(rootless ? "needs root" : missing, name, fn);
-}
-
-/** Returns "needs PROGRAM" for the first of `programs` that is not installed. */
-export function lacksProgram(...programs: string[]): string | undefined {
-  const missing = programs.find((program) => !hasProgram(program));
-  return missing && `needs ${missing}`;
-}
-
-/** Returns "needs PATH" for the first of `paths` that does not exist. */
-export function lacksPath(...paths: string[]): string | undefined {
-  const missing = paths.find((path) => !exists(path));
-  return missing && `needs ${missing}`;
 }
 
 /**

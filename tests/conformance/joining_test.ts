@@ -3,6 +3,7 @@ import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
 import { fromBinary } from "@bufbuild/protobuf";
 import { Code } from "@connectrpc/connect";
+import { testUnless } from "$ffi/testing_skip.ts";
 import { createSecrets, generateConfig, type MachineConfig } from "$lib/config/mod.ts";
 import { issueClientLeaf, tlsKey } from "$lib/pki/mod.ts";
 import { acceptedByGo, acceptedByOpenssl, installed } from "$lib/pki/testing.ts";
@@ -232,13 +233,12 @@ Deno.test("a worker with a Talos 0.9 configuration gets the machine CA from a co
   assert.deepEqual(await versions(raw, "127.0.0.12"), [["127.0.0.12", "127.0.0.12", undefined]]);
 });
 
-const missing = installed("go") && installed("openssl") ? "" : " (skipped: needs go and openssl)";
+const missing = installed("go") && installed("openssl") ? undefined : "needs go and openssl";
 
-Deno.test({
-  name:
-    `the Kubernetes CA verifies the certificate of trustd, but not the certificate of a worker${missing}`,
-  ignore: missing !== "",
-  async fn() {
+testUnless(
+  missing,
+  "the Kubernetes CA verifies the certificate of trustd, but not the certificate of a worker",
+  async () => {
     await using folder = await temporaryFolder();
     const { secrets, controlPlane, worker } = await clusterConfigs();
     await using trustd = await startTrustd(controlPlane, `${folder.path}/pki`);
@@ -262,7 +262,7 @@ Deno.test({
     // If two intermediate certificates have the same name, OpenSSL tries only one of them.
     assert.deepEqual(await acceptedByOpenssl(checks.slice(0, 3)), [[], own, control]);
   },
-});
+);
 
 Deno.test("a worker with a wrong token or a wrong CA cannot join, and logs which of them is wrong", async () => {
   await using folder = await temporaryFolder();

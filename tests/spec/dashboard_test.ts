@@ -4,6 +4,7 @@
  * @module
  */
 import assert from "node:assert/strict";
+import { testUnless } from "$ffi/testing_skip.ts";
 import {
   targetNodes,
   TestNode,
@@ -67,12 +68,12 @@ class Terminal implements AsyncDisposable {
   }
 }
 
-const missing = await hasTmux() ? "" : " (skipped: needs tmux)";
+const missing = await hasTmux() ? undefined : "needs tmux";
 
-Deno.test({
-  name: `talosctl dashboard shows nodes, switches between them and restores the terminal${missing}`,
-  ignore: missing !== "",
-  async fn() {
+testUnless(
+  missing,
+  "talosctl dashboard shows nodes, switches between them and restores the terminal",
+  async () => {
     const pki = await testPki();
     await using node = await TestNode.start(pki, testRoutes);
     await using home = await Home.make();
@@ -94,7 +95,7 @@ Deno.test({
     const after = await terminal.shows(/ended with 0/);
     assert.ok(!after.includes("deno run machined"), after);
   },
-});
+);
 
 Deno.test("talosctl dashboard shows a node while another one hangs", async () => {
   const pki = await testPki();

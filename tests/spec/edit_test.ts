@@ -7,6 +7,7 @@
 import assert from "node:assert/strict";
 import { dirname } from "node:path";
 import { Code, ConnectError } from "@connectrpc/connect";
+import { testUnless } from "$ffi/testing_skip.ts";
 import { execute } from "$lib/cli/mod.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
@@ -25,11 +26,7 @@ import { Home } from "./spec.ts";
 const CONFIG = "# ours\nversion: v1alpha1 # the first\nmachine:\n    token: abc # secret\n";
 const NODE_ERROR = "config.yaml:4:5: no such token";
 
-/** Defines a test that is skipped on Windows. */
-function unixTest(name: string, fn: () => Promise<void>): void {
-  const ignore = Deno.build.os === "windows";
-  Deno.test({ name: ignore ? `${name} (skipped: needs Unix)` : name, ignore, fn });
-}
+const missing = Deno.build.os === "windows" && "needs Unix";
 
 /** A configuration that a node received, and how it should be applied. */
 interface Applied {
@@ -164,7 +161,7 @@ async function setUp(nodes: readonly string[] = [], pending?: string, onApply = 
 const REPLACE = `sed -i 's/abc/xyz/' "$1"`;
 const CHANGED = CONFIG.replace("abc", "xyz");
 
-unixTest("talosctl edit applies the saved text without its header", async () => {
+testUnless(missing, "talosctl edit applies the saved text without its header", async () => {
   await using it = await setUp();
   const run = await it.run(["edit", "machineconfig", "--immediate"], REPLACE);
   assert.deepEqual(run, { code: 0, stdout: "", stderr: "127.0.0.1: odd\n" });
@@ -173,7 +170,7 @@ unixTest("talosctl edit applies the saved text without its header", async () => 
   assert.equal((await Deno.readTextFile(it.home.at("mode"))).trim(), "600");
 });
 
-unixTest("talosctl edit reopens the editor with the error as a comment", async () => {
+testUnless(missing, "talosctl edit reopens the editor with the error as a comment", async () => {
   await using it = await setUp(["10.0.0.2"]);
   const run = await it.run(
     ["edit", "mc", "v1alpha1", "--on-reboot"],
@@ -215,7 +212,8 @@ Deno.test("talosctl patch skips the remaining nodes and exits silently with code
   assert.deepEqual([it.applied.length, errors], [1, []]);
 });
 
-unixTest(
+testUnless(
+  missing,
   "talosctl edit stops when a rejected text is saved unchanged, and keeps the file",
   async () => {
     await using it = await setUp();
@@ -229,7 +227,7 @@ unixTest(
   },
 );
 
-unixTest("talosctl edit keeps a change that another client made meanwhile", async () => {
+testUnless(missing, "talosctl edit keeps a change that another client made meanwhile", async () => {
   await using it = await setUp();
   const concurrentEdit = `sed 's/# ours/# theirs/' "$1" > ${it.home.at("concurrent.yaml")}`;
   const run = await it.run(["edit", "mc", "v1alpha1"], `${concurrentEdit}; ${REPLACE}`);
@@ -256,14 +254,14 @@ for (
     },
   ]
 ) {
-  unixTest(`talosctl edit skips the apply when ${what}`, async () => {
+  testUnless(missing, `talosctl edit skips the apply when ${what}`, async () => {
     await using it = await setUp();
     assert.deepEqual(await it.run(["edit", "mc"], edit), { code: 0, stdout: says, stderr: "" });
     assert.deepEqual(it.applied, []);
   });
 }
 
-unixTest("talosctl edit fails if the editor fails", async () => {
+testUnless(missing, "talosctl edit fails if the editor fails", async () => {
   await using it = await setUp();
   const run = await it.run(["edit", "mc"], `${REPLACE}; exit 3`);
   assert.equal(run.code, 1);
@@ -271,7 +269,7 @@ unixTest("talosctl edit fails if the editor fails", async () => {
   assert.deepEqual(it.applied, []);
 });
 
-unixTest("talosctl edit names the variables to set if there is no editor", async () => {
+testUnless(missing, "talosctl edit names the variables to set if there is no editor", async () => {
   await using it = await setUp();
   const run = await it.run(["edit", "mc"], "exit 127");
   assert.match(
@@ -280,7 +278,7 @@ unixTest("talosctl edit names the variables to set if there is no editor", async
   );
 });
 
-unixTest("talosctl edit edits one node after the other", async () => {
+testUnless(missing, "talosctl edit edits one node after the other", async () => {
   await using it = await setUp(["10.0.0.2", "10.0.0.3"]);
   assert.equal((await it.run(["edit", "mc"], REPLACE, REPLACE)).code, 0);
   assert.deepEqual(it.applied.map(({ node }) => node), ["10.0.0.2", "10.0.0.3"]);
@@ -288,7 +286,7 @@ unixTest("talosctl edit edits one node after the other", async () => {
 });
 
 for (const name of ["edit", "patch"]) {
-  unixTest(`talosctl ${name} rejects other resource types`, async () => {
+  testUnless(missing, `talosctl ${name} rejects other resource types`, async () => {
     await using it = await setUp();
     const run = await it.run([name, "services", ...(name === "patch" ? ["-p", "[]"] : [])]);
     assert.equal(run.code, 1);
@@ -298,7 +296,7 @@ for (const name of ["edit", "patch"]) {
 
 const PATCH = '[{"op": "replace", "path": "/machine/token", "value": "xyz"}]';
 
-unixTest("talosctl patch changes only the affected line on every node", async () => {
+testUnless(missing, "talosctl patch changes only the affected line on every node", async () => {
   await using it = await setUp(["10.0.0.2", "10.0.0.3"]);
   const run = await it.run(["patch", "mc", "--immediate", "-p", PATCH]);
   assert.deepEqual(run, {
@@ -327,7 +325,7 @@ Deno.test("talosctl patch keeps a concurrent change to the second node", async (
   assert.deepEqual(it.applied.map(({ text }) => text), [CHANGED, concurrent.replace("abc", "xyz")]);
 });
 
-unixTest("talosctl patch and edit print the warnings about new values", async () => {
+testUnless(missing, "talosctl patch and edit print the warnings about new values", async () => {
   await using it = await setUp(["10.0.0.2"]);
   const registries = "{mirrors: {docker.io: {endpoints: ['10.0.0.7:5000']}}}";
   const text = "no scheme, https://10.0.0.7:5000 is used; write http:// if it has no TLS";
@@ -340,7 +338,7 @@ unixTest("talosctl patch and edit print the warnings about new values", async ()
   assert.deepEqual([edited.code, edited.stderr], [0, warning]);
 });
 
-unixTest("talosctl patch and edit change a pending configuration", async () => {
+testUnless(missing, "talosctl patch and edit change a pending configuration", async () => {
   const next = CONFIG.replace("# ours", "# next");
   await using it = await setUp(["10.0.0.2"], next);
   for (const mode of [["--on-reboot"], []]) {
@@ -368,7 +366,8 @@ Deno.test("talosctl patch --mode selects when a change is applied, as in later T
   ]);
 });
 
-unixTest(
+testUnless(
+  missing,
   "talosctl patch reads YAML from a file and reports the node that rejects it",
   async () => {
     await using it = await setUp(["10.0.0.9", "10.0.0.3"]);
@@ -385,7 +384,8 @@ unixTest(
   },
 );
 
-unixTest(
+testUnless(
+  missing,
   "talosctl patch skips patches without a change and does not send invalid ones",
   async () => {
     await using it = await setUp();

@@ -5,6 +5,7 @@
  */
 import assert from "node:assert/strict";
 import { parse } from "yaml";
+import { testUnless } from "$ffi/testing_skip.ts";
 import { Home } from "./spec.ts";
 
 async function openssl(...args: string[]): Promise<string> {
@@ -25,12 +26,12 @@ async function mode(path: string): Promise<number> {
   return ((await Deno.stat(path)).mode ?? 0) & 0o777;
 }
 
-const missing = await has("openssl") ? "" : " (skipped: needs openssl)";
+const missing = await has("openssl") ? undefined : "needs openssl";
 
-Deno.test({
-  name: `talosctl gen creates a CA, a request and a certificate that openssl accepts${missing}`,
-  ignore: missing !== "",
-  async fn() {
+testUnless(
+  missing,
+  "talosctl gen creates a CA, a request and a certificate that openssl accepts",
+  async () => {
     await using home = await Home.make();
     const steps = [
       ["gen", "ca", "--organization", "demo", "--hours", "48"],
@@ -55,12 +56,12 @@ Deno.test({
     assert.match(await Deno.readTextFile("demo.sha256"), /^sha256:[0-9a-f]{64}$/);
     assert.match(await Deno.readTextFile("demo.key"), /^-----BEGIN ED25519 PRIVATE KEY-----\n/);
   },
-});
+);
 
-Deno.test({
-  name: `talosctl gen ca --rsa and gen keypair create certificates that openssl can read${missing}`,
-  ignore: missing !== "",
-  async fn() {
+testUnless(
+  missing,
+  "talosctl gen ca --rsa and gen keypair create certificates that openssl can read",
+  async () => {
     await using home = await Home.make();
     assert.equal((await home.run(["gen", "ca", "--organization", "r", "--rsa"])).code, 0);
     assert.match(await openssl("rsa", "-in", "r.key", "-check", "-noout"), /RSA key ok/);
@@ -81,7 +82,7 @@ Deno.test({
     assert.match(shown, /subject=O ?= ?k\nissuer=O ?= ?k\n/);
     assert.match(shown, /IP Address:0:0:0:0:0:0:0:1/);
   },
-});
+);
 
 const GEN_CONFIG = ["gen", "config", "demo", "https://10.0.0.1:6443", "-o", "out"];
 

@@ -7,6 +7,7 @@ import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { unpackTar } from "modern-tar";
 import type { HandlerContext } from "@connectrpc/connect";
+import { testUnless } from "$ffi/testing_skip.ts";
 import type { DmesgRequest } from "$proto/machine/machine_pb.ts";
 import {
   DEAD_NODE,
@@ -118,12 +119,12 @@ Deno.test("talosctl validate reads the configuration from stdin if the file is -
   assert.equal(new TextDecoder().decode(stdout), "- is valid for metal mode\n");
 });
 
-const missing = Deno.build.os === "linux" ? "" : " (skipped: needs Linux)";
+const missing = Deno.build.os === "linux" ? undefined : "needs Linux";
 
-Deno.test({
-  name: `talosctl validate reads the configuration from stdin if that is a socket${missing}`,
-  ignore: missing !== "",
-  async fn() {
+testUnless(
+  missing,
+  "talosctl validate reads the configuration from stdin if that is a socket",
+  async () => {
     await using home = await Home.make();
     await home.run(["gen", "config", "demo", "https://10.0.0.1:6443"]);
     using listener = Deno.listen({ hostname: "127.0.0.1", port: 0 });
@@ -143,7 +144,7 @@ Deno.test({
     assert.equal(new TextDecoder().decode(stderr), "");
     assert.equal(new TextDecoder().decode(stdout), "- is valid for metal mode\n");
   },
-});
+);
 
 Deno.test("talosctl copy writes the unchanged archive to stdout or unpacks it", async () => {
   const { home, stop } = await setUp();
@@ -162,11 +163,10 @@ Deno.test("talosctl copy writes the unchanged archive to stdout or unpacks it", 
   await stop();
 });
 
-Deno.test({
-  name:
-    `talosctl replaces control characters from a node in a terminal, but not in a pipe${missing}`,
-  ignore: missing !== "",
-  async fn() {
+testUnless(
+  missing,
+  "talosctl replaces control characters from a node in a terminal, but not in a pipe",
+  async () => {
     const { home, stop } = await setUp(async function* () {
       yield { bytes: new TextEncoder().encode("a\x1b[2Jb\n") };
     });
@@ -183,7 +183,7 @@ Deno.test({
     assert.equal(new TextDecoder().decode(piped.stdout), "127.0.0.1: a\x1b[2Jb\n");
     await stop();
   },
-});
+);
 
 Deno.test("talosctl processes --watch ends when the user presses q, even if the node does not respond", async () => {
   const pki = await testPki();
