@@ -94,3 +94,4 @@ export {
   type RepairedConfig,
 } from "./validate/repair.ts";
 export { ETCD_FLAGS } from "./validate/cluster_rules.ts";
+export { acceptedKeys, KEY_FIELDS, type KeyName } from "./keys.ts";

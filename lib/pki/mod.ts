@@ -15,6 +15,7 @@
  *
  * @module
  */
+export { keyFingerprints, publicParts } from "./bundle.ts";
 export {
   CA_HOURS,
   type CaRequest,

@@ -1,9 +1,11 @@
 /** Reasons to refuse a configuration that depend on the etcd member and the addresses of this machine. */
 import { isIP } from "node:net";
 import { canonicalIp } from "$lib/codec/mod.ts";
-import { isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
+import { acceptedKeys, isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
+import { hoursMs, issueServerLeaf, publicParts, sans } from "$lib/pki/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
 import { sharedAddressesOf } from "../config/cluster_network.ts";
-import { ETCD_DATA_DIR } from "../etcd/data.ts";
+import { COPY_ETCD, ETCD_DATA_DIR, hasStartedWith } from "../etcd/data.ts";
 import { endpointHost } from "../identity/trust.ts";
 import { localApiPort } from "../kubernetes/config.ts";
 import type { Machine } from "../machine.ts";
@@ -20,13 +22,46 @@ export async function memberFault(
   const running = machine.config.running.value?.config;
   if (!running || !isControlPlane(next) || !await hasEtcdMember(machine)) return undefined;
   if (etcdMounts(running).join() !== etcdMounts(next).join()) {
-    return `machine.disks: the machine would no longer find its data in ${ETCD_DATA_DIR}: run "talosctl etcd ` +
-      'leave" first, or reset the machine';
+    return `machine.disks: etcd would no longer find its data in ${ETCD_DATA_DIR}: first ` +
+      `${COPY_ETCD}, and then run "talosctl etcd leave" or reset the machine`;
   }
+  const fault = await etcdCaFault(running, next, machine.etcd.data);
+  if (fault !== undefined) return `cluster.etcd.ca: ${fault}`;
   const secret = running.cluster.aescbcEncryptionSecret;
   if (!secret || secret === next.cluster.aescbcEncryptionSecret) return undefined;
   return "cluster.aescbcEncryptionSecret: keep the value of the running configuration, because " +
     "Kubernetes could not read the Secrets in etcd with another one";
+}
+
+/** Returns why the member could not start with the CA in `next`, or would lose its peers. */
+async function etcdCaFault(
+  running: MachineConfig,
+  next: MachineConfig,
+  data: Machine["etcd"]["data"],
+): Promise<string | undefined> {
+  const [before, after] = [running.cluster.etcd?.ca, next.cluster.etcd?.ca];
+  // Another check refuses a configuration without the CA.
+  if (!after?.crt || !after.key || after.crt === before?.crt) return undefined;
+  try {
+    const names = sans(["localhost"]);
+    await issueServerLeaf({ ca: after, sans: names, now: new Date(), lifetimeMs: hoursMs(1) });
+  } catch (error) {
+    return `it cannot sign the certificate of etcd: ${messageOf(error)}`;
+  }
+  const [signing] = acceptedKeys(running, "etcd");
+  const [nextSigning, ...accepted] = acceptedKeys(next, "etcd");
+  if (signing === nextSigning) return undefined;
+  if (!await hasStartedWith(data, publicParts(after.crt)[0] ?? "")) {
+    return "etcd has not started with this CA, and would refuse its data or its peers; if the " +
+      "file is older than the last 'talosctl rotate-ca', take the CA from the running " +
+      "configuration; to replace the CA, use that command";
+  }
+  // A member that cannot start with the running CA has no peers to lose.
+  if (!before || !signing || accepted.includes(signing)) return undefined;
+  if (!await hasStartedWith(data, before.crt)) return undefined;
+  return "the other members can still have certificates of the present CA; keep its certificate " +
+    "after the new one in crt, or take the CA from the running configuration if the file is " +
+    "older than the last 'talosctl rotate-ca'";
 }
 
 /** Returns the mount points of `machine.disks` that contain the data of etcd. */
@@ -75,7 +110,8 @@ export async function workerFault(
       "own address; apply the configuration of a control plane";
   }
   if (!await hasEtcdMember(machine)) return undefined;
-  return "Cannot make this control plane a worker: it is a member of etcd; run " +
+  return "Cannot make this control plane a worker: it is a member of etcd; " +
+    `${COPY_ETCD}, then run ` +
     '"talosctl reset --reboot --system-labels-to-wipe STATE,EPHEMERAL", and apply the configuration ' +
     "again with --insecure";
 }

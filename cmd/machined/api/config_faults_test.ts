@@ -1,8 +1,11 @@
 import assert from "node:assert/strict";
 import type { MachineConfig } from "$lib/config/mod.ts";
+import { createCa, hoursMs, type PemPair, renewCa } from "$lib/pki/mod.ts";
 import { testConfig } from "../controllers_testing.ts";
+import { checkOrigin } from "../etcd/data.ts";
 import type { Machine } from "../machine.ts";
 import { endpointPortFault, memberFault, workerFault } from "./config_faults.ts";
+import { temporaryDirectory } from "./testing.ts";
 
 Deno.test("memberFault() refuses configurations with which the data of etcd would be lost", async () => {
   const { config } = await testConfig();
@@ -27,6 +30,33 @@ Deno.test("memberFault() refuses configurations with which the data of etcd woul
   }
   hasMember = false;
   for (const [next] of faults) assert.equal(await memberFault(next, machine), undefined);
+});
+
+Deno.test("memberFault() accepts another CA for etcd only in steps with which the member starts", async () => {
+  await using dir = await temporaryDirectory();
+  const { config } = await testConfig();
+  const data = { path: `${dir.path}/etcd`, holdsMember: () => Promise.resolve(true) };
+  const withCa = (ca: PemPair) => ({ ...config, cluster: { ...config.cluster, etcd: { ca } } });
+  const fault = async (running: PemPair, next: PemPair) => {
+    const machine = { config: { running: { value: { config: withCa(running) } } }, etcd: { data } };
+    return await memberFault(withCa(next), machine as unknown as Machine) ?? "";
+  };
+  const now = new Date();
+  const request = { kind: "ecdsa-p256", subject: { organization: ["etcd"] }, now } as const;
+  const [a, b] = [config.cluster.etcd!.ca, await createCa(request)];
+  const [accepting, issuing] = [{ ...a, crt: a.crt + b.crt }, { ...b, crt: b.crt + a.crt }];
+  await checkOrigin(data, a.crt);
+  assert.match(await fault(a, b), /^cluster\.etcd\.ca: etcd has not started with this CA/);
+  const expired = await renewCa(a, new Date(now.getTime() - hoursMs(100_000)));
+  assert.match(await fault(a, { ...a, crt: expired }), /cannot sign the certificate of etcd/);
+  assert.equal(await fault(a, { ...a, crt: await renewCa(a, now) }), "");
+  assert.equal(await fault(b, a), "", "the repair of a member that has a foreign CA");
+  assert.equal(await fault(a, accepting), "");
+  assert.match(await fault(accepting, issuing), /etcd has not started with this CA/);
+  await checkOrigin(data, accepting.crt);
+  assert.match(await fault(accepting, b), /other members can still have certificates/);
+  assert.equal(await fault(accepting, issuing), "");
+  assert.equal(await fault(issuing, b), "");
 });
 
 Deno.test("endpointPortFault() refuses a new control plane whose endpoint is its own address with the wrong port", async () => {

@@ -4,7 +4,7 @@ import { isIP } from "node:net";
 import { join } from "node:path/posix";
 import { writeFileDurable } from "$ffi/sync.ts";
 import type { ContainerSpec } from "$lib/containerd/mod.ts";
-import { decodePem } from "$lib/pki/mod.ts";
+import { decodePem, keyFingerprints, splitCertificates } from "$lib/pki/mod.ts";
 import { entriesIn, ignoreAbsent, linesOf } from "../init/files.ts";
 
 /** The data directory of a member. */
@@ -190,8 +190,7 @@ export class PeerRecord {
   /** Returns whether there were other members with one of these CAs. */
   async hadPeers(ca: string): Promise<boolean> {
     if (!this.available()) return false;
-    const known = await linesOf(this.#path);
-    return caFingerprints(ca).some((line) => known.includes(line));
+    return namesCa(await linesOf(this.#path), ca);
   }
 
   /** Records whether there are other members. Writes the file only if that has changed. */
@@ -209,34 +208,65 @@ export class PeerRecord {
   }
 }
 
+/** Advice that copies the data of a member, also of one that does not run. */
+export const COPY_ETCD = `copy its data with "talosctl copy ${ETCD_DATA_DIR} etcd-copy"`;
+
+/** A data directory, as far as the record of its origin needs it. */
+type MemberData = Pick<DataDirectory, "path" | "holdsMember">;
+
 /**
- * Checks that the data on disk belongs to this cluster, by the fingerprints of the CAs that are stored next
- * to it. etcd would also start with the data of another cluster, and only the API server would notice when
- * it cannot decrypt it. To replace a CA, keep the old one in the bundle for a while.
+ * Checks that the data on disk belongs to this cluster, and adds the CAs in `ca` to the record that
+ * is stored next to it. etcd would also start with the data of another cluster, and only the API
+ * server would notice when it cannot decrypt it. The record keeps earlier CAs, so that the member
+ * also starts after the rollback of a configuration.
  *
- * @throws {Error} if the data was written with other CAs than those in `ca`
+ * @throws {Error} if etcd has never started with this data and one of the CAs in `ca`
  */
-export async function checkOrigin(
-  data: Pick<DataDirectory, "path" | "holdsMember">,
-  ca: string,
-): Promise<void> {
-  const file = `${data.path}.origin`;
-  const own = caFingerprints(ca);
-  const known = await data.holdsMember() ? await linesOf(file) : [];
-  if (known.length > 0 && !known.some((line) => own.includes(line))) {
+export async function checkOrigin(data: MemberData, ca: string): Promise<void> {
+  if (!await hasStartedWith(data, ca)) {
     throw new Error(
-      `${data.path} contains data of another cluster, with another cluster.etcd.ca: apply the ` +
-        "configuration of that cluster again, or erase the data with " +
-        '"talosctl reset --reboot --system-labels-to-wipe EPHEMERAL"',
+      `${data.path} contains data of another cluster, with another cluster.etcd.ca: apply a ` +
+        `configuration with the CA of that cluster, or ${COPY_ETCD} and then erase /var with ` +
+        '"talosctl reset --graceful=false --reboot --system-labels-to-wipe EPHEMERAL"',
     );
   }
-  if (known.join() === own.join()) return;
-  await writeFileDurable(file, own.map((line) => `${line}\n`).join(""));
+  const known = await originOf(data);
+  const lines = [...new Set([...known, ...caFingerprints(ca)])];
+  if (lines.length === known.length) return;
+  await writeFileDurable(`${data.path}.origin`, lines.map((line) => `${line}\n`).join(""));
 }
 
-/** Returns the fingerprints of the CAs in a bundle. */
+/** Returns whether etcd has used the data with one of these CAs. True if there is no record. */
+export async function hasStartedWith(data: MemberData, ca: string): Promise<boolean> {
+  const known = await originOf(data);
+  return known.length === 0 || namesCa(known, ca);
+}
+
+async function originOf(data: MemberData): Promise<string[]> {
+  return await data.holdsMember() ? await linesOf(`${data.path}.origin`) : [];
+}
+
+/** Prefix of the lines of a record that identify a CA by its public key. */
+const KEY_LINE = "key:";
+
+/**
+ * Returns the lines that record the CAs in a bundle: their public keys, and the hashes of their
+ * certificates. Release v0.1.0 knows only the hashes, and reads the record after a rollback.
+ */
 function caFingerprints(ca: string): string[] {
-  return decodePem(ca).map(({ der }) => createHash("sha256").update(der).digest("hex"));
+  return [
+    ...keyFingerprints(ca).map((key) => `${KEY_LINE}${key}`),
+    ...decodePem(ca).map(({ der }) => createHash("sha256").update(der).digest("hex")),
+  ];
+}
+
+/** Returns whether a record names one of the CAs in a bundle. */
+function namesCa(record: readonly string[], ca: string): boolean {
+  if (caFingerprints(ca).some((line) => record.includes(line))) return true;
+  // `rotate-ca` of v0.1.0 renewed the certificate and kept only the last two. A record of that
+  // release can name an earlier one, and nothing else shows which key it had.
+  const isRenewed = splitCertificates(ca).length > keyFingerprints(ca).length;
+  return isRenewed && record.length > 0 && !record.some((line) => line.startsWith(KEY_LINE));
 }
 
 /** Port for clients. */

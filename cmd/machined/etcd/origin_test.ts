@@ -1,9 +1,14 @@
 import assert from "node:assert/strict";
-import { encodePem } from "$lib/pki/mod.ts";
+import { createHash } from "node:crypto";
+import { createCa, decodePem, renewCa } from "$lib/pki/mod.ts";
 import { temporaryDirectory } from "../api/testing.ts";
 import { checkOrigin, DataDirectory } from "./data.ts";
 
-const ca = (byte: number) => encodePem("CERTIFICATE", new Uint8Array([byte]));
+const now = new Date();
+const CAS = await Promise.all(
+  [0, 1, 2, 3].map(() => createCa({ kind: "ecdsa-p256", subject: { commonName: "etcd" }, now })),
+);
+const ca = (index: number) => CAS[index]!.crt;
 
 /** Calls `test` with checkOrigin() for a directory that has member data after the first check. */
 async function member(test: (check: (ca: string) => Promise<void>) => Promise<void>) {
@@ -24,7 +29,7 @@ Deno.test("checkOrigin() refuses data that was written with another CA", () =>
     await check(ca(1));
     await assert.rejects(
       check(ca(2)),
-      /etcd contains data of another cluster.*talosctl reset --reboot/,
+      /etcd contains data of another cluster.*talosctl copy.*talosctl reset/,
     );
     await check(ca(1));
   }));
@@ -32,8 +37,33 @@ Deno.test("checkOrigin() refuses data that was written with another CA", () =>
 Deno.test("checkOrigin() accepts a CA that is replaced step by step", () =>
   member(async (check) => {
     for (const bundle of [ca(1), ca(1) + ca(2), ca(2), ca(2) + ca(3)]) await check(bundle);
-    await assert.rejects(check(ca(1)), /another cluster/);
+    await assert.rejects(check(ca(0)), /another cluster/);
+    // The rollback of a configuration.
+    await check(ca(1));
   }));
+
+Deno.test("checkOrigin() accepts any certificate for the key of the CA", () =>
+  member(async (check) => {
+    await check(ca(1));
+    await check(await renewCa(CAS[1]!, now));
+  }));
+
+Deno.test("checkOrigin() converts a record of v0.1.0, which can still read it", async () => {
+  await using dir = await temporaryDirectory();
+  const data = { path: `${dir.path}/etcd`, holdsMember: () => Promise.resolve(true) };
+  const file = `${data.path}.origin`;
+  const hashOf = (crt: string) => createHash("sha256").update(decodePem(crt)[0]!.der).digest("hex");
+  const renewed = await renewCa(CAS[1]!, now);
+  const renewedTwice = await renewCa(CAS[1]!, now) + renewed;
+  for (const bundle of [ca(1), renewedTwice]) {
+    await Deno.writeTextFile(file, `${hashOf(ca(1))}\n`);
+    await assert.rejects(checkOrigin(data, ca(2)), /another cluster/);
+    await checkOrigin(data, bundle);
+    assert.ok((await Deno.readTextFile(file)).split("\n").includes(hashOf(bundle)));
+    await checkOrigin(data, await renewCa(CAS[1]!, now));
+    await assert.rejects(checkOrigin(data, await renewCa(CAS[2]!, now) + ca(2)), /another cluster/);
+  }
+});
 
 Deno.test("checkOrigin() accepts a directory in which no member has started", async () => {
   const folder = await Deno.makeTempDir();

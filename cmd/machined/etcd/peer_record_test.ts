@@ -1,9 +1,13 @@
 import assert from "node:assert/strict";
-import { encodePem } from "$lib/pki/mod.ts";
+import { createCa, renewCa } from "$lib/pki/mod.ts";
 import { temporaryDirectory } from "../api/testing.ts";
 import { PeerRecord } from "./data.ts";
 
-const ca = (byte: number) => encodePem("CERTIFICATE", new Uint8Array([byte]));
+const now = new Date();
+const CAS = await Promise.all(
+  [0, 1, 2].map(() => createCa({ kind: "ecdsa-p256", subject: { commonName: "etcd" }, now })),
+);
+const ca = (index: number) => CAS[index]!.crt;
 
 Deno.test("PeerRecord records other members of the same cluster until they are removed", async () => {
   await using dir = await temporaryDirectory();
@@ -19,6 +23,7 @@ Deno.test("PeerRecord records other members of the same cluster until they are r
     true,
     "a CA rotation",
   );
+  assert.equal(await peerRecord().hadPeers(await renewCa(CAS[1]!, now)), true, "the same key");
   assert.equal(await peerRecord().hadPeers(ca(2)), false, "another cluster");
   await first.record(ca(1), false);
   assert.equal(await peerRecord().hadPeers(ca(1)), false);
