@@ -352,7 +352,8 @@ export class ConfigChanges {
     if (running && isOtherCluster(running.config, next.config)) {
       return invalid(
         "this configuration is for another cluster: it has no CA and no token in common with the " +
-          `running one\ndiff: ${configDiff(running.config, next.config)}`,
+          "running one, as is also the case for a file from before 'talosctl rotate-ca'" +
+          `\ndiff: ${configDiff(running.config, next.config)}`,
       );
     }
     const fault = await machineFault(next.config, !running && !savedConfig.available);

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { createSecrets, encodeConfig, type MachineConfig } from "$lib/config/mod.ts";
-import { hoursMs, issueServerLeaf, sans } from "$lib/pki/mod.ts";
+import { hoursMs, issueServerLeaf, publicKeyPem, sans } from "$lib/pki/mod.ts";
 import { FakeClock } from "$lib/service/testing.ts";
 import { NOOP_SAVED_CONFIG, testConfig } from "../controllers_testing.ts";
 import { ConfigChanges, type ConfigChangesDeps } from "./changes.ts";
@@ -111,6 +111,43 @@ Deno.test("ConfigChanges.apply() refuses a configuration from before the CAs wer
   await assert.rejects(apply({ ca: { crt: "not a certificate", key: "" } }), /machine\.ca: /);
   await apply({ acceptedCAs: [{ crt }] });
   await apply({ ca: { crt, key: "" } });
+});
+
+Deno.test("ConfigChanges refuses the file from before the rotation of any one key in every mode", async () => {
+  const { text, config: { cluster, ...rest } } = await testConfig();
+  const next = await createSecrets({ now: new Date() });
+  const [etcd, aggregator] = [cluster.etcd!.ca, cluster.aggregatorCA!];
+  const key = next.serviceAccountKey!;
+  /** For each key: the settings after the rotation, and a return that lists the present key. */
+  const cases = {
+    "cluster.ca": [{ ca: next.kubernetesCa }, { acceptedCAs: [{ crt: next.kubernetesCa.crt }] }],
+    "cluster.etcd.ca": [
+      { etcd: { ca: next.etcdCa } },
+      { etcd: { ca: { ...etcd, crt: etcd.crt + next.etcdCa.crt } } },
+    ],
+    "cluster.aggregatorCA": [
+      { aggregatorCA: next.aggregatorCa! },
+      { aggregatorCA: { ...aggregator, crt: aggregator.crt + next.aggregatorCa!.crt } },
+    ],
+    "cluster.serviceAccount": [
+      { serviceAccount: { key } },
+      { serviceAccount: { key: cluster.serviceAccount!.key + publicKeyPem(key) } },
+    ],
+  };
+  for (const [path, settings] of Object.entries(cases)) {
+    const [rotated, explicit] = settings.map((more) =>
+      encodeConfig({ ...rest, cluster: { ...cluster, ...more } })
+    );
+    const { config, changes } = nodeWith(rotated!);
+    const reason = new RegExp(`${path}: .* 'talosctl rotate-ca'`);
+    for (const mode of ["immediate", "onReboot", "reboot"] as const) {
+      await assert.rejects(changes.apply(bytes(text), mode), reason);
+      assert.match((await changes.check(bytes(text), mode)).refusal ?? "", reason);
+    }
+    await assert.rejects(changes.try(bytes(text), 60_000), reason);
+    assert.equal(config.running.value?.text, rotated);
+    await changes.apply(bytes(explicit!), "immediate");
+  }
 });
 
 Deno.test("ConfigChanges.apply() refuses a machine.ca that cannot sign the certificate of the API in every mode", async () => {

@@ -1,14 +1,13 @@
 /** Reasons to refuse a request, as errors of the API. */
 import { Code, ConnectError } from "@connectrpc/connect";
-import { isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
 import {
-  hoursMs,
-  inspectCertificate,
-  issueServerLeaf,
-  OutsideValidityError,
-  sans,
-  splitCertificates,
-} from "$lib/pki/mod.ts";
+  acceptedKeys,
+  isControlPlane,
+  KEY_FIELDS,
+  type KeyName,
+  type MachineConfig,
+} from "$lib/config/mod.ts";
+import { hoursMs, issueServerLeaf, OutsideValidityError, sans } from "$lib/pki/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 
 /** Returns the result of `work`. Its errors become FailedPrecondition, so that the client gets the message. */
@@ -81,28 +80,23 @@ export function secretsFault(
 }
 
 /**
- * Returns why no other node and no current client could reach the API with `next`, or undefined. A worker could not
- * even start it: it would refuse the control planes that sign its certificate. The usual cause is a file from before
- * `talosctl rotate-ca`.
+ * Returns why the node would no longer trust its cluster with `next`, or undefined. For each CA,
+ * and for the key of service accounts, `next` must keep a key that the node accepts now. The usual
+ * cause is a file from before `talosctl rotate-ca`, which would make a leaked key valid again.
  */
 export function trustFault(running: MachineConfig, next: MachineConfig): string | undefined {
-  if (!running.machine.ca?.crt || !next.machine.ca?.crt) return undefined;
-  const [before, after] = [acceptedKeys(running), acceptedKeys(next)];
-  if (before.length === 0 || after.some((key) => before.includes(key))) return undefined;
-  return "machine.ca: the running configuration accepts none of these CAs, so the node would lose its " +
-    "connection to the cluster: if the file is older than the last 'talosctl rotate-ca', take the CA " +
-    "from the running configuration; to replace the CA, also list the present one in machine.acceptedCAs";
-}
-
-/** Returns the fingerprints of the public keys of all CAs that the API accepts. Omits invalid certificates. */
-function acceptedKeys({ machine: { ca, acceptedCAs = [] } }: MachineConfig): string[] {
-  return [...(ca ? [ca] : []), ...acceptedCAs].flatMap(({ crt }) => {
-    try {
-      return splitCertificates(crt).map((crt) => inspectCertificate(crt).fingerprint);
-    } catch {
-      return [];
-    }
-  });
+  for (const [name, { path, acceptedIn, texts }] of Object.entries(KEY_FIELDS)) {
+    // Workers of 0.9 have no machine.ca, and only control planes have the last three keys.
+    if (!texts(running)[0] || !texts(next)[0]) continue;
+    const before = acceptedKeys(running, name as KeyName);
+    const after = acceptedKeys(next, name as KeyName);
+    if (before.length === 0 || after.some((key) => before.includes(key))) continue;
+    return `${path}: the running configuration accepts none of these keys, so the node would ` +
+      "lose its connection to the cluster: if the file is older than the last " +
+      "'talosctl rotate-ca', take the value from the running configuration; to replace it, " +
+      `also list the present one in ${acceptedIn}`;
+  }
+  return undefined;
 }
 
 /** Returns the error for an invalid configuration. */
