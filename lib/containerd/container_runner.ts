@@ -20,6 +20,11 @@ import {
 } from "./image.ts";
 import { type ContainerImage, type ContainerSpec, ociSpec } from "./oci_spec.ts";
 
+/** A directory of the host that is the root of a container without an image. */
+export interface RootDirectory {
+  readonly directory: string;
+}
+
 /** Options for a service that runs a container. */
 export interface ContainerRunnerOptions {
   /** The containerd to use, including its namespace. */
@@ -27,7 +32,7 @@ export interface ContainerRunnerOptions {
   /** ID of the container and its snapshot. The names of its output pipes start with it. */
   readonly id: string;
   /** Called at each start, like `spec`, so that a restart uses the current values. */
-  readonly image: () => ContainerImage;
+  readonly image: () => ContainerImage | RootDirectory;
   readonly spec: () => ContainerSpec | Promise<ContainerSpec>;
   readonly images: ImageSource;
   readonly pipes: OutputPipes;
@@ -97,15 +102,11 @@ async function runContainer(
     log(line);
   };
   await removeContainer(containerd, id);
-  const { preparing } = report;
-  const image = await ensureImage(
-    containerd,
-    options.image(),
-    options.images,
-    signal,
-    preparing,
-  );
-  log(`Image ${image.name} is ${image.digest}`);
+  const wanted = options.image();
+  const image = "directory" in wanted
+    ? wanted
+    : await ensureImage(containerd, wanted, options.images, signal, report.preparing);
+  if ("digest" in image) log(`Image ${image.name} is ${image.digest}`);
   const spec = await options.spec();
   signal.throwIfAborted();
   const outputs: Output[] = [];
@@ -199,7 +200,7 @@ const KILL_MS = 30_000;
 /** The properties of a new container. */
 export interface NewContainer {
   readonly id: string;
-  readonly image: UnpackedImage;
+  readonly image: UnpackedImage | RootDirectory;
   readonly images: ImageSource;
   readonly spec: ContainerSpec;
   /** Paths of the pipes for its output. */
@@ -213,18 +214,19 @@ async function createContainer(
   { id, image, images, spec, stdout, stderr }: NewContainer,
   signal: AbortSignal,
 ): Promise<number> {
-  const mounts = await prepareSnapshot(containerd, id, image, images, signal);
+  const { mounts, oci, origin } = "directory" in image
+    ? { mounts: [], oci: ociSpec(spec, { env: [], cwd: "/" }, image.directory), origin: {} }
+    : {
+      mounts: await prepareSnapshot(containerd, id, image, images, signal),
+      oci: ociSpec(spec, image.process),
+      origin: { image: image.name, snapshotter: SNAPSHOTTER, snapshotKey: id },
+    };
   await containerd.containers.create({
     container: {
       id,
-      image: image.name,
+      ...origin,
       runtime: { name: RUNTIME },
-      spec: {
-        typeUrl: SPEC_TYPE,
-        value: new TextEncoder().encode(JSON.stringify(ociSpec(spec, image.process))),
-      },
-      snapshotter: SNAPSHOTTER,
-      snapshotKey: id,
+      spec: { typeUrl: SPEC_TYPE, value: new TextEncoder().encode(JSON.stringify(oci)) },
     },
   }, { signal });
   // Never cancelled, because a shim that starts late would be left behind.

@@ -59,12 +59,16 @@ const READ_ONLY = [
 /** An OCI runtime specification as JSON value. */
 export type OciSpec = Readonly<Record<string, unknown>>;
 
-/** Returns the OCI runtime specification of `container` for runc. */
-export function ociSpec(container: ContainerSpec, image: ImageProcess): OciSpec {
+/**
+ * Returns the OCI runtime specification of `container` for runc.
+ *
+ * @param root the root directory. Default: the one in which containerd mounts the image.
+ */
+export function ociSpec(container: ContainerSpec, image: ImageProcess, root = "rootfs"): OciSpec {
   return {
     ociVersion: "1.2.0",
     process: processOf(container, image),
-    root: { path: "rootfs", readonly: !container.writableRoot },
+    root: { path: root, readonly: !container.writableRoot },
     mounts: mountsOf(container),
     linux: linuxOf(container),
   };
@@ -77,7 +81,7 @@ function processOf(container: ContainerSpec, image: ImageProcess): OciSpec {
     terminal: false,
     user: { uid, gid },
     args: container.args,
-    env: environment(container.ownEnvironment ? [] : image.env, container.env ?? {}),
+    env: environment(image.env, container.env ?? {}),
     cwd: container.cwd ?? image.cwd,
     capabilities: { bounding: kept, effective: kept, permitted: kept },
     rlimits: Object.entries(container.rlimits ?? {}).map(([name, limit]) => ({
@@ -156,8 +160,6 @@ export interface ContainerSpec {
   readonly args: readonly string[];
   /** Variables in addition to those of the image. */
   readonly env?: Readonly<Record<string, string>>;
-  /** Ignores the environment of the image. */
-  readonly ownEnvironment?: boolean;
   /** Working directory. Default: that of the image. */
   readonly cwd?: string;
   /** User and group. Default: root. */

@@ -64,7 +64,7 @@ export interface LifecycleDeps {
   readonly systemDisk: () => Promise<string | undefined>;
   readonly installer: {
     fetch(image: string, signal: AbortSignal): Promise<VerifiedInstaller>;
-    forget(reference: string): Promise<void>;
+    forget(): Promise<void>;
   };
   /** The installer image from the configuration, or the default. */
   readonly installImage: () => string;
@@ -232,7 +232,7 @@ async function fetchInstaller(
   const found = await refusing(() => installer.fetch(image || installImage(), signal));
   // The configuration often still has the image of the first installation.
   if (image || !isOlder(found.version, version)) return found;
-  await installer.forget(found.reference);
+  await installer.forget();
   throw precondition(
     `Cannot upgrade: machine.install.image is ${found.version}, older than the running ` +
       `${version}; set the image with --image`,
@@ -276,7 +276,7 @@ async function startUpgrade(deps: LifecycleDeps, request: UpgradeRequest): Promi
   } catch (error) {
     release();
     // The machine does not reboot, and the image would stay in its memory.
-    await deps.installer.forget(installer.reference);
+    await deps.installer.forget();
     throw error;
   }
 }

@@ -32,7 +32,7 @@ function setUp(slots: Slots | undefined, more: Partial<LifecycleDeps> = {}) {
         done.push(`fetch ${image}`);
         return { reference: image, digest: "sha256:0", version: "v2" };
       },
-      forget: async (reference) => void done.push(`forget ${reference}`),
+      forget: async () => void done.push("forget"),
     },
     installImage: () => "registry/installer:configured",
     version: "v0.1.0",
@@ -102,12 +102,12 @@ Deno.test("upgrade() installs an older release only if its image is given", asyn
     version: "v0.2.0",
     installer: {
       fetch: (reference) => Promise.resolve({ reference, digest: "sha256:0", version: "v0.1.0" }),
-      forget: async (reference) => void done.push(`forget ${reference}`),
+      forget: async () => void done.push("forget"),
     },
   });
   const message = /^Cannot upgrade: machine.install.image is v0.1.0, older than the running v0.2.0/;
   await assert.rejects(client.upgrade({}), refused(message));
-  assert.deepEqual(done, ["forget registry/installer:configured"]);
+  assert.deepEqual(done, ["forget"]);
   await client.upgrade({ image: "registry/installer:v0.1.0" });
   assert.equal(done.at(-1), "upgrade");
 });
@@ -149,7 +149,7 @@ Deno.test("upgrade() is refused if etcd would lose its quorum, unless it is forc
   const log = (line: string) => void logged.push(line);
   const { done, client } = setUp(disk.booted("a"), { acquireUpgradeLock, log });
   await assert.rejects(client.upgrade({ image: "x" }), refused(/^only 1 etcd member found$/));
-  assert.deepEqual(done, ["fetch x", "forget x"]);
+  assert.deepEqual(done, ["fetch x", "forget"]);
   assert.ok(!logged.some((line) => /forced/.test(line)));
   await client.upgrade({ image: "x", force: true });
   assert.equal(done.at(-1), "upgrade");
@@ -302,7 +302,7 @@ Deno.test("upgrade() releases the upgrade lock and the image if it fails before 
   });
   await assert.rejects(client.upgrade({ image: "r/i:v2", preserve: true }));
   assert.equal(released, true);
-  assert.deepEqual(done, ["fetch r/i:v2", "forget r/i:v2"]);
+  assert.deepEqual(done, ["fetch r/i:v2", "forget"]);
 });
 
 Deno.test("upgrade() that is staged and fails is not repeated by the next boot", async () => {

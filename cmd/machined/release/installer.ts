@@ -33,8 +33,9 @@ import { OLDEST_SAFE } from "$lib/version/mod.ts";
 import { ownInterfaceOrder, targetDiskFault } from "../disk/system_disk.ts";
 import { firmwareTrust, hasSecureBoot, type Slots } from "./slots.ts";
 import type { Containers } from "../containers/containers.ts";
+import { ignoreAbsent } from "../init/files.ts";
 import { signingKey } from "../init/image.ts";
-import { verifyRelease } from "./verify.ts";
+import { copyRelease, verifyRelease } from "./verify.ts";
 
 /** Dependencies of the checks. */
 export interface InstallFaultDeps {
@@ -116,8 +117,8 @@ export interface InstallerDeps {
   readonly oldestSafe: () => Promise<string>;
   /** Returns the order of the network interfaces, which an installation keeps. */
   readonly interfaceOrder: () => Promise<InterfaceOrder>;
-  /** Mount point for the files of an image. Default: `/system/run/installer`. */
-  readonly view?: string;
+  /** Directory for the files of an image. Default: `/system/run/installer`. */
+  readonly directory?: string;
   readonly log: (line: string) => void;
 }
 
@@ -136,17 +137,26 @@ export class UntrustedImageError extends Error {
 }
 
 const ID = "installer";
-/** Default mount point for the files of an image. */
-const VIEW = "/system/run/installer";
+const DIRECTORY = "/system/run/installer";
 
-/** Handles one installer image at a time. */
+/**
+ * Handles one installer image at a time.
+ *
+ * The image is never the root of a container: an unsigned link in it could redirect a mount, and
+ * so replace a program. The root is a new directory with copies of the signed files.
+ */
 export class Installer {
-  constructor(readonly deps: InstallerDeps) {}
+  readonly #directory: string;
+
+  constructor(readonly deps: InstallerDeps) {
+    this.#directory = deps.directory ?? DIRECTORY;
+  }
 
   /**
-   * Pulls an image and verifies its release against the signed manifest, before any of its code runs.
+   * Pulls an image, verifies its release against the signed manifest, and keeps only the signed
+   * files. They replace those of an earlier call.
    *
-   * @throws {UntrustedImageError} if verification fails; the image is removed then
+   * @throws {UntrustedImageError} if verification fails
    * @throws {Error} if the image cannot be pulled
    */
   async fetch(image: string, signal: AbortSignal): Promise<VerifiedInstaller> {
@@ -154,25 +164,33 @@ export class Installer {
     const { containerd, images } = this.deps;
     let isPulled = false;
     try {
+      await this.forget();
       // The tag may point to another image now.
       await pullImage(containerd, reference, images, signal);
       const unpacked = await ensureImage(containerd, { reference }, images, signal);
       isPulled = true;
-      const { version } = await this.#verify(unpacked, signal);
+      const { version } = await this.#extract(unpacked, signal);
       this.deps.log(
         `installer ${reference} (${unpacked.digest}) contains ${version}, its signature is valid`,
       );
       return { reference, digest: unpacked.digest, version };
     } catch (cause) {
-      await this.forget(reference);
+      await this.forget();
       const message = `error validating installer image "${reference}": ${messageOf(cause)}`;
       throw isPulled ? new UntrustedImageError(message, { cause }) : new Error(message, { cause });
+    } finally {
+      // The image is in memory, and as large as two releases.
+      await this.#removeImage(reference).catch(() => {});
     }
+  }
+
+  async #removeImage(reference: string): Promise<void> {
+    await this.deps.containerd.images.delete({ name: parseReference(reference).name, sync: true });
   }
 
   /** Runs a verified installer to completion. @throws {Error} with its last output if it fails */
   async run(
-    { reference, digest }: VerifiedInstaller,
+    { digest }: VerifiedInstaller,
     args: readonly string[],
     signal: AbortSignal,
   ): Promise<void> {
@@ -188,7 +206,7 @@ export class Installer {
       images,
       pipes,
       id: ID,
-      image: () => ({ reference, digest }),
+      image: () => ({ directory: this.#root(digest) }),
       log,
     };
     try {
@@ -199,29 +217,33 @@ export class Installer {
     }
   }
 
-  /** Removes an image, which is as large as two releases. */
-  async forget(reference: string): Promise<void> {
-    const { name } = parseReference(reference);
-    await this.deps.containerd.images.delete({ name, sync: true }).catch(() => {});
+  /** Removes the files of the last image, which are in memory. */
+  async forget(): Promise<void> {
+    await Deno.remove(this.#root(""), { recursive: true }).catch(ignoreAbsent);
   }
 
-  async #verify(image: UnpackedImage, signal: AbortSignal): Promise<Manifest> {
-    const { containerd, images, signingKey, firmware, oldestSafe, view = VIEW } = this.deps;
-    const key = `${ID}-view`;
+  /** Returns the root directory for the container of an image. */
+  #root(digest: string): string {
+    return `${this.#directory}/roots/${digest.replace(":", "-")}`;
+  }
+
+  /** Verifies an image, and copies its signed files to the root directory of its container. */
+  async #extract(image: UnpackedImage, signal: AbortSignal): Promise<Manifest> {
+    const { containerd, images: { architecture }, signingKey, firmware, oldestSafe } = this.deps;
+    const [key, view] = [`${ID}-view`, `${this.#directory}/view`];
     const viewMount = await createImageView(containerd, key, image, signal);
     try {
-      await Deno.mkdir(view, { recursive: true });
-      const { architecture } = images;
-      return await whileMounted(
-        mountOf(viewMount, view),
-        async () =>
-          await verifyRelease(view, {
-            key: await signingKey(),
-            architecture,
-            firmware: firmware(),
-            oldestSafe: await oldestSafe(),
-          }),
-      );
+      await Deno.mkdir(view, { recursive: true, mode: 0o700 });
+      return await whileMounted(mountOf(viewMount, view), async () => {
+        const manifest = await verifyRelease(view, {
+          key: await signingKey(),
+          architecture,
+          firmware: firmware(),
+          oldestSafe: await oldestSafe(),
+        });
+        await copyRelease(view, this.#root(image.digest), manifest, architecture);
+        return manifest;
+      });
     } finally {
       await removeImageView(containerd, key);
     }
@@ -270,8 +292,8 @@ const CODE_DIRECTORIES: readonly (readonly [inside: string, outside: string])[] 
 ];
 
 /**
- * Returns the container of an installer. It only executes the verified program of the image. The libraries,
- * the runtime, /etc and the environment, which could all load other code, come from the node.
+ * Returns the container of an installer. The runtime, its libraries and the environment come from
+ * the node.
  */
 export function installerContainer(
   args: readonly string[],
@@ -281,8 +303,6 @@ export function installerContainer(
   return {
     args: [NODE_FILES.runtime, ...RUNTIME_FLAGS, program, ...args],
     env: { ...ROLE_ENV, DENO_DIR: "/nonexistent", [INSTALLER.orderVariable]: order },
-    ownEnvironment: true,
-    cwd: "/",
     mounts: [
       ...CODE_DIRECTORIES.map(([destination, source]) => ({
         destination,

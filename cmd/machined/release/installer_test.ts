@@ -1,6 +1,8 @@
 /** Tests that pull and verify installer images with a real containerd. */
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
+import { readdir } from "node:fs/promises";
+import { relative } from "node:path";
 import { Containerd, ociSpec } from "$lib/containerd/mod.ts";
 import { FdPoller } from "$ffi/poller.ts";
 import { outputPipes } from "../containers/containers.ts";
@@ -54,16 +56,10 @@ async function installerFiles() {
 async function withInstaller(
   files: Readonly<Record<string, Uint8Array>>,
   key: string,
-  work: (
-    installer: Installer,
-    containerd: Containerd,
-    push: (files: Readonly<Record<string, Uint8Array>>) => Promise<void>,
-  ) => Promise<void>,
+  work: (installer: Installer, containerd: Containerd) => Promise<void>,
 ): Promise<void> {
   await using rig = await TestContainerd.start();
-  const image = { ...await imageOf(files) };
-  const push = async (next: typeof files) => void Object.assign(image, await imageOf(next));
-  const registry = serveImage(image);
+  const registry = serveImage(await imageOf(files));
   await rig.mirror("registry.test", registry.port);
   using containerd = new Containerd(rig.socket, "system");
   try {
@@ -75,10 +71,10 @@ async function withInstaller(
       firmware: () => undefined,
       oldestSafe: () => Promise.resolve("v0.1.0"),
       interfaceOrder: () => Promise.resolve("talos"),
-      view: `${rig.directory}/view`,
+      directory: `${rig.directory}/installer`,
       log: () => {},
     });
-    await work(installer, containerd, push);
+    await work(installer, containerd);
   } finally {
     await registry.close();
   }
@@ -104,18 +100,19 @@ containerdTest(
   },
 );
 
-containerdTest("Installer.run() refuses an image that differs from the verified one", async () => {
+containerdTest("Installer.fetch() keeps only the signed files, and removes the image", async () => {
   const { files, key } = await installerFiles();
-  await withInstaller(files, key, async (installer, containerd, push) => {
-    const verified = await installer.fetch("registry.test/installer:v1", SIGNAL);
-    await containerd.images.delete({ name: verified.reference, sync: true });
-    await push({ ...files, "usr/install/installer.js": encode("Program") });
-    await assert.rejects(
-      installer.run(verified, [], SIGNAL),
-      new RegExp(
-        `the installer failed: Cannot use image .*: expected ${verified.digest}, got sha256:`,
-      ),
-    );
+  const licence = { "usr/share/doc/loader/copyright": encode("text") };
+  await withInstaller({ ...files, ...licence }, key, async (installer, containerd) => {
+    const { digest } = await installer.fetch("registry.test/installer:v1", SIGNAL);
+    assert.deepEqual((await containerd.images.list({})).images, []);
+    const root = `${installer.deps.directory}/roots/${digest.replace(":", "-")}`;
+    const kept = (await readdir(root, { recursive: true, withFileTypes: true }))
+      .filter((entry) => !entry.isDirectory())
+      .map(({ parentPath, name }) => relative(root, `${parentPath}/${name}`));
+    assert.deepEqual(kept.sort(), Object.keys(files).sort());
+    await installer.forget();
+    await assert.rejects(Deno.stat(root), Deno.errors.NotFound);
   });
 });
 
@@ -157,7 +154,7 @@ Deno.test("mountOf() uses a read-only bind mount for one layer, and an overlay f
   });
 });
 
-Deno.test("installerContainer() has only CAP_SYS_ADMIN and block devices, and hides the binaries of the image", () => {
+Deno.test("installerContainer() has only CAP_SYS_ADMIN and block devices, and uses the binaries of the node", () => {
   const container = installerContainer(["install", "--disk", "/dev/vda"], "talos");
   assert.deepEqual(container.capabilities, ["CAP_SYS_ADMIN"]);
   assert.equal(container.privileged, undefined);
@@ -165,14 +162,13 @@ Deno.test("installerContainer() has only CAP_SYS_ADMIN and block devices, and hi
   for (const path of ["/usr/bin", "/usr/sbin", "/usr/lib", "/lib", "/lib64", "/etc"]) {
     assert.ok(covered.includes(path), path);
   }
-  const spec = ociSpec(container, { env: ["LD_PRELOAD=/evil.so"], cwd: "/" }) as {
+  const spec = ociSpec(container, { env: [], cwd: "/" }) as {
     process: { args: string[]; env: string[]; noNewPrivileges: boolean };
     linux: { resources: { devices: unknown[] } };
   };
   assert.equal(spec.process.args.includes("/usr/install/installer.js"), true);
   assert.equal(spec.process.noNewPrivileges, true);
   assert.ok(spec.process.env.includes("INTERFACE_ORDER=talos"));
-  assert.ok(!spec.process.env.some((line) => line.startsWith("LD_PRELOAD=/")));
   assert.deepEqual(spec.linux.resources.devices, [
     { allow: false, access: "rwm" },
     { allow: true, type: "b", access: "rw" },

@@ -1,6 +1,6 @@
 /** Verifies that the release in an installer image may be installed on this machine. */
 import { createHash } from "node:crypto";
-import { join } from "node:path/posix";
+import { dirname, join } from "node:path/posix";
 import { openBlockFile } from "$lib/disk/mod.ts";
 import { isOlder } from "$lib/version/mod.ts";
 import {
@@ -24,6 +24,11 @@ import {
 const NEEDED = [INSTALLER.program, INSTALLER.bootProgram, INSTALLER.bootloader] as const;
 /** The files that the firmware starts, so with Secure Boot it must accept their signatures. */
 const STARTED = [INSTALLER.bootProgram, INSTALLER.bootloader] as const;
+/** Large files that an installation does not need. */
+const NETWORK_BOOT = [INSTALLER.kernel, INSTALLER.initramfs]
+  .map((name) => join(INSTALLER.directory, name));
+/** The directory with licence texts, the only files that are not signed. */
+const LICENCES = "/usr/share/doc/";
 /** Maximum size of the signatures of a program. */
 const SIGNATURES_BYTES = 1 << 20;
 /** Maximum size of a manifest. */
@@ -41,8 +46,8 @@ export interface Expectation {
 }
 
 /**
- * Checks that the image files in `root` contain a release for this machine, that its manifest is signed with `key`,
- * and that the files it lists match it.
+ * Checks that the image files in `root` contain a release for this machine, that its manifest is
+ * signed with `key`, that the files it lists match it, and that there are no others.
  *
  * @throws {Error} with the reason
  */
@@ -72,10 +77,54 @@ export async function verifyRelease(
     const home = join(root, installerDirectory(part.name, architecture));
     await checkPart(home, part, NEEDED.some((name) => name === part.name));
   }
+  await refuseUnsigned(root, "/", new Set(releaseFiles(manifest, architecture)));
   if (firmware) {
     for (const name of STARTED) await checkSigners(directory, name, firmware);
   }
   return manifest;
+}
+
+/** Returns the paths in an installer image that the signature covers. Not all of them exist. */
+function releaseFiles({ parts }: Manifest, architecture: string): string[] {
+  return ["manifest.json", "manifest.json.sig", ...parts.map(({ name }) => name)]
+    .map((name) => join(installerDirectory(name, architecture), name));
+}
+
+/** Throws if `directory` contains anything but directories, `signed` files and licence texts. */
+async function refuseUnsigned(
+  root: string,
+  directory: string,
+  signed: ReadonlySet<string>,
+): Promise<void> {
+  for await (const { name, isDirectory, isFile } of Deno.readDir(join(root, directory))) {
+    const path = join(directory, name);
+    if (isDirectory) await refuseUnsigned(root, path, signed);
+    else if (!isFile || !(signed.has(path) || path.startsWith(LICENCES))) {
+      throw new Error(
+        `it contains ${JSON.stringify(path)}, which is not signed; the image was changed ` +
+          "after it was built, check the registry and its mirrors",
+      );
+    }
+  }
+}
+
+/**
+ * Copies the files that an installation needs from the verified image in `root` to the same paths
+ * below `target`. Only their contents are taken from the image, not their modes or attributes.
+ */
+export async function copyRelease(
+  root: string,
+  target: string,
+  manifest: Manifest,
+  architecture: string,
+): Promise<void> {
+  for (const path of releaseFiles(manifest, architecture)) {
+    if (NETWORK_BOOT.includes(path) || !await isFile(join(root, path))) continue;
+    const copy = join(target, path);
+    await Deno.mkdir(dirname(copy), { recursive: true, mode: 0o700 });
+    await Deno.copyFile(join(root, path), copy);
+    await Deno.chmod(copy, 0o400);
+  }
 }
 
 /** Throws if Secure Boot would refuse the program. It is unspecified what the firmware does then. */
@@ -173,7 +222,7 @@ async function readSmall(
   return await Deno.readFile(path);
 }
 
-/** Returns whether `path` is a regular file. A link could point to another file inside the container. */
+/** Returns whether `path` is a regular file. A link could lead out of the image. */
 async function isFile(path: string): Promise<boolean> {
   const info = await Deno.lstat(path).catch(() => undefined);
   return info?.isFile === true && await Deno.realPath(path) === path;

@@ -157,6 +157,32 @@ const REFUSALS: readonly {
     },
     message: /^its release is for other, this machine is amd64$/,
   },
+  {
+    name: "a symbolic link at a mount point of the container",
+    corrupt: (image) => Deno.symlink("/lib/node/../../x", join(image.root, "usr/bin")),
+    message: /^it contains "\/usr\/bin", which is not signed; /,
+  },
+  {
+    name: "a symbolic link instead of an optional part",
+    async corrupt(image) {
+      await Deno.remove(image.path("vmlinuz"));
+      await Deno.symlink("/dev/vda", image.path("vmlinuz"));
+    },
+    message: /^it contains "\/usr\/install\/vmlinuz", which is not signed; /,
+  },
+  {
+    name: "a symbolic link among the licence texts",
+    async corrupt(image) {
+      await Deno.mkdir(join(image.root, "usr/share/doc"), { recursive: true });
+      await Deno.symlink("/", join(image.root, "usr/share/doc/link"));
+    },
+    message: /^it contains "\/usr\/share\/doc\/link", which is not signed; /,
+  },
+  {
+    name: "another file beside the installer",
+    corrupt: (image) => image.write("package.json", "{}"),
+    message: /^it contains "\/usr\/install\/package\.json", which is not signed; /,
+  },
 ];
 
 for (const { name, corrupt, message } of REFUSALS) {

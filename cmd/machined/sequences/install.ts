@@ -189,7 +189,7 @@ export function install(
       try {
         await installer.run(verified, installArguments(cmdline, { ...wanted, disk }), signal);
       } finally {
-        await installer.forget(verified.reference);
+        await installer.forget();
       }
     },
   };
