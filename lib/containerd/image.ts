@@ -259,6 +259,10 @@ export interface ImageReference {
   readonly registry: string;
   /** The complete name with registry and tag or digest, as containerd requires it. */
   readonly name: string;
+  /** Empty if the name has only a digest. */
+  readonly tag: string;
+  /** Such as `sha256:…`. Empty if the name has none. */
+  readonly digest: string;
 }
 
 const DIGEST = /@sha256:[0-9a-f]{64}$/;
@@ -282,7 +286,8 @@ export function parseReference(text: string): ImageReference {
   if (!NAME.test(path)) throw new SyntaxError(`Cannot parse image name: "${text}"`);
   const repository = registry === "docker.io" && !path.includes("/") ? `library/${path}` : path;
   const version = tag === "" && digest === "" ? ":latest" : tag;
-  return { registry, name: `${registry}/${repository}${version}${digest}` };
+  const name = `${registry}/${repository}${version}${digest}`;
+  return { registry, name, tag: version.slice(1), digest: digest.slice(1) };
 }
 
 /** Number of images to keep of each repository. A rollback can need the previous one while the registry is down. */

@@ -5,13 +5,13 @@
  */
 
 /** The release of this source tree, used for image tags and by `talosctl version`. */
-export const VERSION = "v0.1.0";
+export const VERSION = "v0.2.0";
 
 /**
  * The oldest release without known vulnerabilities. Raise it when a release fixes one that a downgrade must not
  * reintroduce. Once this build is permanent on a node, the node refuses releases older than this one.
  */
-export const OLDEST_SAFE = "v0.1.0";
+export const OLDEST_SAFE = "v0.2.0";
 
 /** Prefix of the project's images, as in `<IMAGE_PREFIX>/installer:<tag>`. */
 export const IMAGE_PREFIX = "ghcr.io/talos-deno";
@@ -86,6 +86,11 @@ export function compareReleases(a: Release, b: Release): number {
 export function isOlder(tag: string, than: string): boolean {
   const [a, b] = [parseRelease(tag), parseRelease(than)];
   return a !== undefined && b !== undefined && compareReleases(a, b) < 0;
+}
+
+/** Whether a release is known to be at least `oldestSafe`. A tag such as `dev` is not. */
+export function isSafe(tag: string, oldestSafe: string): boolean {
+  return parseRelease(tag) !== undefined && !isOlder(tag, oldestSafe);
 }
 
 function compareIdentifiers(a: string | undefined, b: string | undefined): number {

@@ -1,7 +1,7 @@
 /** The installer image, from which nodes are installed and upgraded. */
 import { join } from "node:path";
 import { INSTALLER, installerDirectory } from "$lib/image/mod.ts";
-import { IMAGE_PREFIX } from "$lib/version/mod.ts";
+import { IMAGE_PREFIX, isSafe, OLDEST_SAFE } from "$lib/version/mod.ts";
 import { bundle } from "../bundle.ts";
 import { removeIfExists, sha256, Tree } from "../files.ts";
 import type { ImageManifest } from "../image.ts";
@@ -34,7 +34,15 @@ export async function buildInstaller(options: InstallerOptions): Promise<BuiltIm
   const { image, privateKey, say } = options;
   say("checking the image");
   await verifyImage(image, await publicKeyOf(privateKey), () => {});
-  return await packInstaller(await readRelease(options), options);
+  const release = await readRelease(options);
+  const { version } = release.manifest;
+  if (!isSafe(version, OLDEST_SAFE)) {
+    throw new Error(
+      `Cannot make an installer of ${version}: nodes accept only versions from ${OLDEST_SAFE} ` +
+        "on; build the image with such a --tag",
+    );
+  }
+  return await packInstaller(release, options);
 }
 
 /** Packs and signs the installer of a release. */

@@ -110,10 +110,25 @@ for (const [name, layer] of Object.entries(REFUSED)) {
   }, long);
 }
 
-bootTest("an upgrade does not run a program among the licence texts of the image", async () => {
-  const { node, user, images } = machine;
-  images[NEXT_TAG] = await withLayer({ "usr/share/doc/deno": "program", "usr/bin/": "directory" });
-  await user.print(["upgrade", "--image", IMAGE]);
-  await node.vm.until(/slot B is healthy and now permanent/, UPGRADE_MS);
-  assert.doesNotMatch(await node.vm.console(), new RegExp(MARKER));
+bootTest("an upgrade is refused if the registry serves an older release for the tag", async () => {
+  machine.images["v9.0.0"] = genuine;
+  const { stderr } = await machine.user.run(["upgrade", "--image", `${REPOSITORY}:v9.0.0`]);
+  assert.ok(stderr.includes(`it contains ${NEXT_TAG} instead of v9.0.0`), stderr);
 }, long);
+
+bootTest(
+  "a staged upgrade ignores a moved tag, and a program among the licence texts",
+  async () => {
+    const { node, user, images } = machine;
+    images[NEXT_TAG] = await withLayer({
+      "usr/share/doc/deno": "program",
+      "usr/bin/": "directory",
+    });
+    images["staged"] = images[NEXT_TAG];
+    await user.print(["upgrade", "--stage", "--image", IMAGE]);
+    images[NEXT_TAG] = await withLayer({ "usr/bin/deno": "program" });
+    await node.vm.until(/slot B is healthy and now permanent/, UPGRADE_MS);
+    assert.doesNotMatch(await node.vm.console(), new RegExp(MARKER));
+  },
+  long,
+);

@@ -66,7 +66,7 @@ bootTest("a node has a release in each slot", async () => {
     sizeBytes: 3 * 2 ** 30,
     kernelArguments: ["talos.upgrade.trial=500"],
   });
-  await upgraded(machine, directory, { tag: "v0.1.2", slot: "B" });
+  await upgraded(machine, directory, { tag: "v0.2.2", slot: "B" });
 }, { ...long, startsMachine: true });
 
 bootTest("a damaged release is tried three times, then the other slot boots", async () => {
@@ -77,7 +77,7 @@ bootTest("a damaged release is tried three times, then the other slot boots", as
   const from = await machine.consoleOffset();
   await user.print(["reboot"]);
   await node.vm.until(/slot A is next if this attempt fails/, UPGRADE_MS, from);
-  await node.vm.until(/v0\.1\.2 does not come up: .*; v0\.1\.0 runs instead/, BOOT_MS, from);
+  await node.vm.until(/v0\.2\.2 does not come up: .*; v0\.2\.0 runs instead/, BOOT_MS, from);
   await node.vm.until(BOOTED, BOOT_MS, from);
   assert.equal((await node.vm.console()).slice(from).match(REFUSED)?.length, 3);
   await node.ready();
@@ -85,16 +85,16 @@ bootTest("a damaged release is tried three times, then the other slot boots", as
   assert.deepEqual([slot, state], ["A", "rolledBack"]);
   assert.match(
     message!,
-    /^v0\.1\.2 does not come up: it failed during startup 3 times in a row; last reported failure: Cannot open the root/,
+    /^v0\.2\.2 does not come up: it failed during startup 3 times in a row; last reported failure: Cannot open the root/,
   );
 }, { ...long, startsMachine: true });
 
 bootTest(
   "an upgrade replaces the damaged release and keeps the release in the other slot",
   async () => {
-    await upgraded(machine, directory, { tag: "v0.1.3", slot: "B" });
+    await upgraded(machine, directory, { tag: "v0.2.3", slot: "B" });
     const { version, slot, state, other } = await status();
-    assert.deepEqual([version, slot, state, other], ["v0.1.3", "B", "permanent", "v0.1.0"]);
+    assert.deepEqual([version, slot, state, other], ["v0.2.3", "B", "permanent", "v0.2.0"]);
   },
   { ...long, startsMachine: true },
 );

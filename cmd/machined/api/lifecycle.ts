@@ -21,7 +21,7 @@ import { type PowerDeps, type PowerRequests, refuseDuringWork } from "../init/po
 import { LockedError, type RunOptions, type Sequence } from "../init/sequencer.ts";
 import { ownKube } from "../kubernetes/node.ts";
 import type { Machine } from "../machine.ts";
-import { nodeInstaller, type VerifiedInstaller } from "../release/installer.ts";
+import { nodeInstaller, pinnedReference, type VerifiedInstaller } from "../release/installer.ts";
 import { healthyParts, reachesGateway } from "../release/health.ts";
 import type { Releases } from "../release/releases.ts";
 import type { HealthyParts, Slots, StagedUpgrade } from "../release/slots.ts";
@@ -256,7 +256,7 @@ async function startUpgrade(deps: LifecycleDeps, request: UpgradeRequest): Promi
     const healthyParts = await deps.healthyParts(signal);
     const recordFailure = await failureRecorder(slots, installer.version, healthyParts);
     if (stage) {
-      const staged: StagedUpgrade = { image: installer.reference, preserve, healthyParts };
+      const staged: StagedUpgrade = { image: pinnedReference(installer), preserve, healthyParts };
       // The wipe is staged only after leaving etcd, so that a failure before that cannot erase the data.
       await slots.stage({ ...staged, preserve: true });
       const stageWipe = () =>

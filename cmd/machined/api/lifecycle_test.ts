@@ -30,7 +30,7 @@ function setUp(slots: Slots | undefined, more: Partial<LifecycleDeps> = {}) {
     installer: {
       fetch: async (image) => {
         done.push(`fetch ${image}`);
-        return { reference: image, digest: "sha256:0", version: "v2" };
+        return { reference: image, digest: "sha256:0", version: "v2.0.0" };
       },
       forget: async () => void done.push("forget"),
     },
@@ -82,9 +82,9 @@ const refused = (message: RegExp, code = Code.FailedPrecondition) => (error: unk
 Deno.test("upgrade() verifies the given image, then runs the sequence with the list of healthy services", async () => {
   await using disk = await TestDisk.make();
   const { done, orders, client } = setUp(disk.booted("a"));
-  const { messages } = await client.upgrade({ image: "registry/installer:v2", preserve: true });
+  const { messages } = await client.upgrade({ image: "registry/installer:v2.0.0", preserve: true });
   assert.equal(messages[0]?.ack, "Upgrade request received");
-  assert.deepEqual(done, ["fetch registry/installer:v2", "upgrade"]);
+  assert.deepEqual(done, ["fetch registry/installer:v2.0.0", "upgrade"]);
   const [order] = orders as [UpgradeOrder & LeaveOrder];
   assert.deepEqual([order.preserve, order.healthyParts], [true, { services: ["kubelet"] }]);
 });
@@ -117,10 +117,10 @@ for (const preserve of [true, false]) {
     await using disk = await TestDisk.make();
     const slots = disk.booted("a");
     const { done, client } = setUp(slots);
-    await client.upgrade({ image: "registry/installer:v2", preserve, stage: true });
+    await client.upgrade({ image: "registry/installer:v2.0.0", preserve, stage: true });
     await until("staged", () => done.at(-1) === "stageUpgrade");
     assert.deepEqual(await slots.takeStaged(), {
-      image: "registry/installer:v2",
+      image: "registry/installer:v2.0.0",
       preserve,
       healthyParts: { services: ["kubelet"] },
     });
@@ -245,7 +245,7 @@ Deno.test("upgrade() that fails releases the upgrade lock, records the cause and
   assert.equal(done.at(-1), "reboot: the failed upgrade sequence");
   assert.equal(released, true);
   const { version, slot, state, cause } = await slots.record() ?? {};
-  assert.deepEqual([version, slot, state, cause], ["v2", "b", "failed", "the disk is full"]);
+  assert.deepEqual([version, slot, state, cause], ["v2.0.0", "b", "failed", "the disk is full"]);
 });
 
 Deno.test("upgrade() that fails reboots the machine with the reason although its disk does not respond", async () => {
@@ -273,9 +273,9 @@ Deno.test("upgrade() that fails keeps the upgrade record that the sequence has s
   await using disk = await TestDisk.make();
   const slots = disk.booted("a");
   const installed = {
-    version: "v2",
+    version: "v2.0.0",
     slot: "b",
-    from: "v1",
+    from: "v1.0.0",
     state: "trying",
     services: [],
   } as const;
@@ -300,9 +300,9 @@ Deno.test("upgrade() releases the upgrade lock and the image if it fails before 
     acquireUpgradeLock: async () => ({ ...LOCK, release: () => void (released = true) }),
     healthyParts: () => Promise.reject(new Error("no response")),
   });
-  await assert.rejects(client.upgrade({ image: "r/i:v2", preserve: true }));
+  await assert.rejects(client.upgrade({ image: "r/i:v2.0.0", preserve: true }));
   assert.equal(released, true);
-  assert.deepEqual(done, ["fetch r/i:v2", "forget"]);
+  assert.deepEqual(done, ["fetch r/i:v2.0.0", "forget"]);
 });
 
 Deno.test("upgrade() that is staged and fails is not repeated by the next boot", async () => {

@@ -29,13 +29,13 @@ import type { SignatureDatabase } from "$lib/efi/mod.ts";
 import { INSTALLER, type Manifest } from "$lib/image/mod.ts";
 import { NODE_FILES, ROLE_ENV, RUNTIME_FLAGS } from "$lib/role/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { OLDEST_SAFE } from "$lib/version/mod.ts";
+import { buildInfo, OLDEST_SAFE } from "$lib/version/mod.ts";
 import { ownInterfaceOrder, targetDiskFault } from "../disk/system_disk.ts";
 import { firmwareTrust, hasSecureBoot, type Slots } from "./slots.ts";
 import type { Containers } from "../containers/containers.ts";
 import { ignoreAbsent } from "../init/files.ts";
 import { signingKey } from "../init/image.ts";
-import { copyRelease, verifyRelease } from "./verify.ts";
+import { copyRelease, verifyRelease, versionFault } from "./verify.ts";
 
 /** Dependencies of the checks. */
 export interface InstallFaultDeps {
@@ -113,6 +113,8 @@ export interface InstallerDeps {
   readonly signingKey: () => Promise<string>;
   /** Returns the Secure Boot keys of the firmware. Undefined without Secure Boot, or if unreadable. */
   readonly firmware: () => SignatureDatabase | undefined;
+  /** Release tag of the running image. */
+  readonly version: string;
   /** Returns the oldest release that may be installed. */
   readonly oldestSafe: () => Promise<string>;
   /** Returns the order of the network interfaces, which an installation keeps. */
@@ -129,6 +131,11 @@ export interface VerifiedInstaller {
   readonly digest: string;
   /** The version of its release. */
   readonly version: string;
+}
+
+/** Returns a name of the image that a registry cannot point to other contents. */
+export function pinnedReference({ reference, digest }: VerifiedInstaller): string {
+  return parseReference(reference).digest === "" ? `${reference}@${digest}` : reference;
 }
 
 /** An image was pulled, but failed verification. Pulling it again does not help. */
@@ -241,6 +248,8 @@ export class Installer {
           firmware: firmware(),
           oldestSafe: await oldestSafe(),
         });
+        const fault = versionFault(image.name, manifest.version, this.deps.version);
+        if (fault !== undefined) throw new Error(fault);
         await copyRelease(view, this.#root(image.digest), manifest, architecture);
         return manifest;
       });
@@ -265,6 +274,7 @@ export function nodeInstaller(
     pipes,
     signingKey,
     log,
+    version: buildInfo().tag,
     firmware: firmwareTrust,
     oldestSafe: async () => await releases.slots?.oldestSafe() ?? OLDEST_SAFE,
     interfaceOrder: () => ownInterfaceOrder(log),

@@ -12,7 +12,7 @@ import {
   serveImage,
   TestContainerd,
 } from "../containers/testing.ts";
-import { Installer, installerContainer, mountOf } from "./installer.ts";
+import { Installer, installerContainer, mountOf, pinnedReference } from "./installer.ts";
 
 const fault = containerdSkipReason();
 const SIGNAL = AbortSignal.timeout(600_000);
@@ -38,7 +38,7 @@ async function installerFiles() {
   const manifest = encode(JSON.stringify({
     ...{
       schema: 1,
-      version: "v2",
+      version: "v2.0.0",
       arch: "amd64",
       layout: "portable",
       kernel: "6.1",
@@ -68,6 +68,7 @@ async function withInstaller(
       images: { hostsDirectory: rig.hosts, architecture: "amd64" },
       pipes: outputPipes(`${rig.directory}/pipes`, new FdPoller()),
       signingKey: () => Promise.resolve(key),
+      version: "v1.0.0",
       firmware: () => undefined,
       oldestSafe: () => Promise.resolve("v0.1.0"),
       interfaceOrder: () => Promise.resolve("talos"),
@@ -94,7 +95,7 @@ containerdTest(
     await withInstaller(files, key, async (installer) => {
       const reference = "registry.test/installer:v1";
       const { digest, ...verified } = await installer.fetch(reference, SIGNAL);
-      assert.deepEqual(verified, { reference, version: "v2" });
+      assert.deepEqual(verified, { reference, version: "v2.0.0" });
       assert.match(digest, /^sha256:[0-9a-f]{64}$/);
     });
   },
@@ -113,6 +114,26 @@ containerdTest("Installer.fetch() keeps only the signed files, and removes the i
     assert.deepEqual(kept.sort(), Object.keys(files).sort());
     await installer.forget();
     await assert.rejects(Deno.stat(root), Deno.errors.NotFound);
+  });
+});
+
+containerdTest("Installer.fetch() refuses a release whose version is not the tag", async () => {
+  const { files, key } = await installerFiles();
+  await withInstaller(files, key, async (installer) => {
+    await assert.rejects(installer.fetch("registry.test/installer:v1.5.0", SIGNAL), {
+      name: "UntrustedImageError",
+      message: /: it contains v2\.0\.0 instead of v1\.5\.0; /,
+    });
+  });
+});
+
+containerdTest("Installer.fetch() pulls the name that pinnedReference() returns", async () => {
+  const { files, key } = await installerFiles();
+  await withInstaller(files, key, async (installer) => {
+    const verified = await installer.fetch("registry.test/installer:v1", SIGNAL);
+    // The registry does not have this tag.
+    const pinned = pinnedReference({ ...verified, reference: "registry.test/installer:v2.0.0" });
+    assert.equal((await installer.fetch(pinned, SIGNAL)).digest, verified.digest);
   });
 });
 

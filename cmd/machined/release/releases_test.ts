@@ -11,16 +11,16 @@ import { Slots, type UpgradeRecord } from "./slots.ts";
 import { TestDisk } from "./testing.ts";
 
 const RECORD: UpgradeRecord = {
-  version: "v2",
+  version: "v2.0.0",
   slot: "b",
-  from: "v1",
+  from: "v1.0.0",
   state: "trying",
   services: ["kubelet"],
 };
 const FOREVER = new AbortController().signal;
 const later = (text: string) => systemClock.sleep(1_000).then(() => text);
 
-/** A machine whose disk has v1 in slot A and v2, not yet started, in slot B. */
+/** A machine whose disk has v1.0.0 in slot A and v2.0.0, not yet started, in slot B. */
 class TestMachine implements AsyncDisposable {
   readonly state = new MemoryState();
   readonly events = new EventRing();
@@ -83,10 +83,10 @@ Deno.test("Releases makes a healthy release permanent, and then records the olde
   await confirmed;
   assert.equal(releases.onTrial, false);
   assert.deepEqual(await fixture.status(), {
-    version: "v2",
+    version: "v2.0.0",
     slot: "B",
     state: "permanent",
-    other: "v1",
+    other: "v1.0.0",
     message: "",
   });
   assert.ok(fixture.logged.includes("on trial, waiting: kubelet is not up"));
@@ -99,19 +99,22 @@ Deno.test("Releases rolls back an unhealthy release after the timeout, and repor
   const releases = await fixture.bootTrial();
   fixture.faults = ["kubelet is not up"];
   const confirming = assert.rejects(releases.confirm(FOREVER));
-  assert.equal(await fixture.asked.promise, "reboot: the failed trial of v2");
+  assert.equal(await fixture.asked.promise, "reboot: the failed trial of v2.0.0");
   await confirming;
   const again = fixture.releases();
   assert.equal((await again.open(fixture.disk.booted("a"))).kind, "rolledBack");
   const { state, version, message } = await fixture.status();
-  assert.deepEqual([state, version], ["rolledBack", "v1"]);
-  assert.match(message, /^v2 was tried and failed: not healthy within 5 s: kubelet is not up$/);
+  assert.deepEqual([state, version], ["rolledBack", "v1.0.0"]);
+  assert.match(message, /^v2.0.0 was tried and failed: not healthy within 5 s: kubelet is not up$/);
   const events = fixture.events.watch({ tailEvents: -1 }, FOREVER);
   const { value } = await events.next();
   await events.return();
   const { sequence, error } = fromBinary(SequenceEventSchema, value!.value);
   assert.equal(sequence, "upgrade");
-  assert.match(error?.message ?? "", /^rolled back to v1: v2 was tried and failed: not healthy/);
+  assert.match(
+    error?.message ?? "",
+    /^rolled back to v1.0.0: v2.0.0 was tried and failed: not healthy/,
+  );
 });
 
 Deno.test("Releases records the failed health checks if the boot hangs", async () => {
@@ -139,7 +142,7 @@ Deno.test("Releases requests the reboot with the reason although the disk hangs"
   over.resolve();
   assert.equal(
     await asked.promise,
-    "v2 failed: not healthy within 0 s: the boot has not finished; the other checks failed: " +
+    "v2.0.0 failed: not healthy within 0 s: the boot has not finished; the other checks failed: " +
       "META did not respond within 0.01 s",
   );
 });
@@ -153,7 +156,7 @@ Deno.test("Releases records why a machine rebooted during the trial", async () =
   await fixture.releases().open(fixture.disk.booted("a"));
   assert.match(
     (await fixture.status()).message,
-    /^v2 was tried and failed: task "mountState" failed$/,
+    /^v2.0.0 was tried and failed: task "mountState" failed$/,
   );
 });
 
@@ -222,7 +225,7 @@ Deno.test("Releases ends the trial although a reset was requested and refused me
   const releases = fixture.releases({ power, clock: { ...systemClock, sleep: async () => {} } });
   await fixture.disk.count();
   await releases.open(fixture.disk.booted("b"));
-  assert.equal(await fixture.asked.promise, "the failed trial of v2");
+  assert.equal(await fixture.asked.promise, "the failed trial of v2.0.0");
 });
 
 Deno.test("Releases detects a reboot that hangs after a failed trial", async () => {
@@ -279,12 +282,12 @@ Deno.test("Releases reports which release does not start when the other one runs
   assert.equal((await fallbackBoot.open(fixture.disk.booted("a"))).kind, "fallback");
   assert.equal(fallbackBoot.onTrial, false);
   const { state, version, other, message } = await fixture.status();
-  assert.deepEqual([state, version, other], ["rolledBack", "v1", "v2"]);
+  assert.deepEqual([state, version, other], ["rolledBack", "v1.0.0", "v2.0.0"]);
   assert.match(
     message,
-    /^v2 does not come up: it failed during startup 3 times in a row; .*upgrade/,
+    /^v2.0.0 does not come up: it failed during startup 3 times in a row; .*upgrade/,
   );
-  assert.ok(fixture.logged.some((line) => line.endsWith("; v1 runs instead")));
+  assert.ok(fixture.logged.some((line) => line.endsWith("; v1.0.0 runs instead")));
 });
 
 Deno.test("trialMs() returns ten minutes, or the time in the kernel arguments up to an hour", () => {

@@ -31,7 +31,7 @@ import {
 } from "$lib/bootloader/mod.ts";
 import { DATABASE_VARIABLE, readSignatureDatabase, type SignatureDatabase } from "$lib/efi/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { isOlder, OLDEST_SAFE } from "$lib/version/mod.ts";
+import { isOlder, isSafe, OLDEST_SAFE } from "$lib/version/mod.ts";
 import type { MetaStore } from "../disk/meta.ts";
 
 /** Dependencies of `Slots`. */
@@ -105,13 +105,15 @@ export class Slots {
     const oldestSafe = await this.oldestSafe();
     const entries = await this.entries();
     const other = entryOf(entries, otherSlot(this.running));
-    if (isOlder(other?.version ?? "", oldestSafe)) {
+    const record = await this.record();
+    // During a trial, any reboot returns to the other release.
+    const isTrial = record?.state === "trying" && record.slot === this.running;
+    if (other && !isTrial && !isSafe(other.version, oldestSafe)) {
       throw new SlotError(
-        `Cannot roll back: ${other?.version} has known security holes; upgrade to ${oldestSafe} or newer`,
+        `Cannot roll back: ${other.version} has known security holes; upgrade to ${oldestSafe} or newer`,
       );
     }
     const steps = planRollback(entries, this.running);
-    const record = await this.record();
     const done = record?.state === "trying" ? { ...record, state: "done" } as const : undefined;
     // The user requested the rollback, so the next boot must not report a failure.
     if (done) await this.saveRecord(done);

@@ -7,9 +7,9 @@ import { TestDisk } from "./testing.ts";
 
 const RECORD: UpgradeRecord = {
   ...{
-    version: "v2",
+    version: "v2.0.0",
     slot: "b",
-    from: "v1",
+    from: "v1.0.0",
     state: "trying",
     services: ["kubelet"],
     node: "node-a",
@@ -40,7 +40,7 @@ Deno.test("Slots report once why an upgrade failed", async () => {
   await disk.count();
   await disk.booted("b").recordFailure("kubelet is not healthy");
   await disk.booted("b").recordFailure("a later reason");
-  const rolledBack = { kind: "rolledBack", version: "v2", cause: "kubelet is not healthy" };
+  const rolledBack = { kind: "rolledBack", version: "v2.0.0", cause: "kubelet is not healthy" };
   assert.deepEqual(await slots.bootState(), rolledBack);
   assert.deepEqual(await slots.bootState(), { kind: "permanent" });
   assert.equal((await slots.record())?.cause, "kubelet is not healthy");
@@ -62,14 +62,14 @@ Deno.test("Slots report a release that crashed, and one that was never started",
   const informed = new Slots({ ...slots.deps, lastFailure });
   assert.deepEqual(await informed.bootState(), {
     kind: "rolledBack",
-    version: "v2",
+    version: "v2.0.0",
     cause: "it did not come up; last reported failure: no driver (start from slot B)",
   });
   await slots.saveRecord(RECORD);
   const unrelated = new Slots({ ...slots.deps, lastFailure: "reboot failed: /var is busy" });
   assert.deepEqual(await unrelated.bootState(), {
     kind: "rolledBack",
-    version: "v2",
+    version: "v2.0.0",
     cause: "it did not come up: it failed to start without reporting a reason",
   });
   await Deno.remove(`${disk.esp}/loader/entries/slot-b+0-1.conf`);
@@ -80,9 +80,9 @@ Deno.test("Slots roll back to the other release without reporting a failure", as
   await using disk = await TestDisk.make({ upgraded: true });
   await disk.booted("a").saveRecord(RECORD);
   await disk.count();
-  assert.equal(await disk.booted("b").rollback(NEVER), "v1");
+  assert.equal(await disk.booted("b").rollback(NEVER), "v1.0.0");
   assert.deepEqual(await disk.booted("a").bootState(), { kind: "permanent" });
-  await assert.rejects(disk.booted("a").rollback(NEVER), /v2 in slot B: it did not come up/);
+  await assert.rejects(disk.booted("a").rollback(NEVER), /v2.0.0 in slot B: it did not come up/);
 });
 
 Deno.test("Slots.rollback() has no effect if it is aborted while the disk does not respond", async () => {
@@ -116,15 +116,23 @@ Deno.test("Slots store the oldest safe release and refuse to roll back to an old
   await disk.upgrade("v0.1.1");
   const slots = disk.booted("a");
   assert.equal(await slots.oldestSafe(), OLDEST_SAFE);
-  await disk.meta.write("oldestSafe", "v0.2.0");
+  await disk.meta.write("oldestSafe", "v3.0.0");
   await slots.saveOldestSafe();
-  assert.equal(await slots.oldestSafe(), "v0.2.0");
+  assert.equal(await slots.oldestSafe(), "v3.0.0");
   await assert.rejects(slots.rollback(NEVER), {
-    message: "Cannot roll back: v0.1.1 has known security holes; upgrade to v0.2.0 or newer",
+    message: "Cannot roll back: v0.1.1 has known security holes; upgrade to v3.0.0 or newer",
   });
   await disk.meta.write("oldestSafe", "v0.0.9");
   await slots.saveOldestSafe();
   assert.equal(await disk.meta.read("oldestSafe"), OLDEST_SAFE);
+});
+
+Deno.test("Slots roll back to a release without a version only during a trial", async () => {
+  await using disk = await TestDisk.make({ first: "dev", upgraded: true });
+  const slots = disk.booted("b");
+  await assert.rejects(slots.rollback(NEVER), /Cannot roll back: dev has known security holes/);
+  await slots.saveRecord(RECORD);
+  assert.equal(await slots.rollback(NEVER), "dev");
 });
 
 Deno.test("Slots refuse to roll back if there is only one release", async () => {
@@ -136,7 +144,7 @@ Deno.test("Slots return a staged upgrade once", async () => {
   await using disk = await TestDisk.make();
   const slots = disk.booted("a");
   const staged = {
-    image: "registry/installer:v2",
+    image: "registry/installer:v2.0.0",
     preserve: true,
     healthyParts: { services: ["etcd"] },
   };
@@ -148,7 +156,7 @@ Deno.test("Slots return a staged upgrade once", async () => {
 });
 
 Deno.test("readStaged() keeps EPHEMERAL unless the staged upgrade says otherwise", () => {
-  const image = "registry/installer:v2";
+  const image = "registry/installer:v2.0.0";
   assert.equal(readStaged({ image })?.preserve, true);
   assert.equal(readStaged({ image, preserve: false })?.preserve, false);
   assert.equal(readStaged({ preserve: false }), undefined);
@@ -161,7 +169,7 @@ Deno.test("Slots report that the other release runs because the permanent one do
   const bootState = await disk.booted("a").bootState();
   assert.deepEqual(bootState, {
     kind: "fallback",
-    version: "v2",
+    version: "v2.0.0",
     cause: "it failed during startup 3 times in a row",
   });
   const lastFailure = "no driver (start from slot B)";

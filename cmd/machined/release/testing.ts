@@ -11,7 +11,7 @@ import { memoryDisk } from "$lib/disk/testing.ts";
 import { MetaStore } from "../disk/meta.ts";
 import { Slots } from "./slots.ts";
 
-/** A disk with v1 in slot A, and v2 in slot B after `upgrade`. */
+/** A disk with v1.0.0 in slot A, and v2.0.0 in slot B after `upgrade`. */
 export class TestDisk implements AsyncDisposable {
   readonly logged: string[] = [];
   readonly meta: MetaStore;
@@ -24,11 +24,11 @@ export class TestDisk implements AsyncDisposable {
     });
   }
 
-  static async make({ upgraded = false } = {}): Promise<TestDisk> {
+  static async make({ upgraded = false, first = "v1.0.0" } = {}): Promise<TestDisk> {
     const disk = new TestDisk(await Deno.makeTempDir({ prefix: "slots-" }));
     await Deno.writeTextFile(disk.#program, "program");
-    await applyPlan(disk.esp, planInstall({ version: "v1", options: ["a=1"] }), disk.#program);
-    if (upgraded) await disk.upgrade("v2");
+    await applyPlan(disk.esp, planInstall({ version: first, options: ["a=1"] }), disk.#program);
+    if (upgraded) await disk.upgrade("v2.0.0");
     return disk;
   }
 

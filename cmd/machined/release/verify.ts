@@ -1,8 +1,9 @@
 /** Verifies that the release in an installer image may be installed on this machine. */
 import { createHash } from "node:crypto";
 import { dirname, join } from "node:path/posix";
+import { parseReference } from "$lib/containerd/mod.ts";
 import { openBlockFile } from "$lib/disk/mod.ts";
-import { isOlder } from "$lib/version/mod.ts";
+import { compareReleases, isOlder, isSafe, parseRelease } from "$lib/version/mod.ts";
 import {
   HEAD_BYTES,
   secureBootFault,
@@ -67,7 +68,7 @@ export async function verifyRelease(
   if (built !== architecture) {
     throw new Error(`its release is for ${String(built)}, this machine is ${architecture}`);
   }
-  if (oldestSafe !== undefined && isOlder(manifest.version, oldestSafe)) {
+  if (oldestSafe !== undefined && !isSafe(manifest.version, oldestSafe)) {
     throw new Error(
       `its release ${manifest.version} has known security holes: install ${oldestSafe} or newer`,
     );
@@ -82,6 +83,26 @@ export async function verifyRelease(
     for (const name of STARTED) await checkSigners(directory, name, firmware);
   }
   return manifest;
+}
+
+/**
+ * Returns why the signed release `version` is not what the image name `reference` asks for, or
+ * undefined. A registry can serve any signed release under any tag.
+ */
+export function versionFault(
+  reference: string,
+  version: string,
+  running: string,
+): string | undefined {
+  const { tag, digest } = parseReference(reference);
+  const [asked, signed] = [parseRelease(tag), parseRelease(version)];
+  if (asked) {
+    if (signed && compareReleases(asked, signed) === 0) return undefined;
+    return `it contains ${version} instead of ${tag}; check the registry and its mirrors`;
+  }
+  if (digest !== "" || !isOlder(version, running)) return undefined;
+  return `it contains ${version}, which is older than the running ${running}; to downgrade, ` +
+    `name the image with the tag ${version} or with its digest`;
 }
 
 /** Returns the paths in an installer image that the signature covers. Not all of them exist. */

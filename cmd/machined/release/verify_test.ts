@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { join } from "node:path";
-import { verifyRelease } from "./verify.ts";
+import { verifyRelease, versionFault } from "./verify.ts";
 
 /** The files of an installer image, signed with a new key. */
 class Image implements AsyncDisposable {
@@ -210,18 +210,33 @@ Deno.test("verifyRelease() refuses a release signed with another key, and names 
   );
 });
 
-Deno.test("verifyRelease() refuses only releases that are older than oldestSafe", async () => {
+Deno.test("verifyRelease() refuses releases that are older than oldestSafe, or have no version", async () => {
   await using image = await Image.make();
   const expectation = { key: image.key, architecture: "amd64", oldestSafe: "v0.3.2" };
   for (const version of ["v0.3.2", "v0.3.3-beta.1", "v1.0.0"]) {
     await image.sign({ version });
     assert.equal((await verifyRelease(image.root, expectation)).version, version);
   }
-  for (const version of ["v0.3.1", "v0.3.2-beta.1"]) {
+  for (const version of ["v0.3.1", "v0.3.2-beta.1", "dev"]) {
     await image.sign({ version });
     await assert.rejects(verifyRelease(image.root, expectation), {
       message: `its release ${version} has known security holes: install v0.3.2 or newer`,
     });
+  }
+});
+
+Deno.test("versionFault() accepts an older release only by its own tag or by a digest", () => {
+  const fault = (name: string, signed: string) => versionFault(`r.test/i${name}`, signed, "v0.3.0");
+  const digest = `@sha256:${"0".repeat(64)}`;
+  for (const name of [":v0.2.0", ":0.2.0", digest, `:latest${digest}`]) {
+    assert.equal(fault(name, "v0.2.0"), undefined, name);
+  }
+  for (const name of ["", ":latest", ":v0.4"]) {
+    assert.match(fault(name, "v0.2.0")!, /^it contains v0.2.0, which is older than the running/);
+    assert.equal(fault(name, "v0.3.0"), undefined, name);
+  }
+  for (const name of [":v0.4.0", `:v0.4.0${digest}`]) {
+    assert.match(fault(name, "v0.3.0")!, /^it contains v0.3.0 instead of v0.4.0; /);
   }
 });
 

@@ -6,7 +6,7 @@ import { TestDisk } from "../release/testing.ts";
 import { repair, upgrade, type UpgradeDeps, upgradeStaged } from "./upgrade.ts";
 
 const SIGNAL = new AbortController().signal;
-const INSTALLER = { reference: "registry/installer:v2", digest: "sha256:0", version: "v2" };
+const INSTALLER = { reference: "registry/installer:v2.0.0", digest: "sha256:0", version: "v2.0.0" };
 const HEALTHY_PARTS = { services: ["kubelet"], node: "node-a" };
 
 /** A machine with fake functions to pull and run the installer. */
@@ -19,7 +19,7 @@ function machine(
 ) {
   const fetched: string[] = [];
   const parts = {
-    version: "v1",
+    version: "v1.0.0",
     cmdline: KernelCmdline.parse("talos.platform=metal console=ttyS0"),
     config: { running: { value: undefined } },
     releases: { slots },
@@ -43,13 +43,13 @@ Deno.test("upgrade() records the upgrade before the installer runs", async () =>
     // Additional kernel arguments of the running release are kept.
     assert.ok(args.includes("--extra-kernel-arg=a=1"));
     assert.deepEqual(await slots.record(), {
-      version: "v2",
+      version: "v2.0.0",
       slot: "b",
-      from: "v1",
+      from: "v1.0.0",
       state: "trying",
       ...HEALTHY_PARTS,
     });
-    await disk.upgrade("v2");
+    await disk.upgrade("v2.0.0");
   });
   await upgrade(upgrading, { slots, installer: INSTALLER, healthyParts: HEALTHY_PARTS }).run(
     SIGNAL,
@@ -81,7 +81,7 @@ Deno.test("repair() runs the installer with the disk, and the platform and conso
   ]);
 });
 
-const STAGED = { image: "registry/installer:v2", preserve: true, healthyParts: HEALTHY_PARTS };
+const STAGED = { image: "registry/installer:v2.0.0", preserve: true, healthyParts: HEALTHY_PARTS };
 /** Runs a staged upgrade with short pauses. */
 const staged = (machine: UpgradeDeps) =>
   Promise.resolve(upgradeStaged(machine, STAGED, [1, 1]).run(SIGNAL));
@@ -89,12 +89,12 @@ const staged = (machine: UpgradeDeps) =>
 Deno.test("upgradeStaged() fetches and installs the image, and fails on a machine without boot slots", async () => {
   await using disk = await TestDisk.make();
   const slots = disk.booted("a");
-  const { machine: upgrading, fetched } = machine(() => disk.upgrade("v2"), { slots });
+  const { machine: upgrading, fetched } = machine(() => disk.upgrade("v2.0.0"), { slots });
   await staged(upgrading);
-  assert.deepEqual(fetched, ["registry/installer:v2"]);
+  assert.deepEqual(fetched, ["registry/installer:v2.0.0"]);
   assert.equal((await slots.entries()).length, 2);
   assert.equal((await slots.record())?.state, "trying");
-  const { machine: withoutSlots } = machine(() => disk.upgrade("v2"));
+  const { machine: withoutSlots } = machine(() => disk.upgrade("v2.0.0"));
   await assert.rejects(staged(withoutSlots), /was not started from its disk/);
 });
 
@@ -106,15 +106,15 @@ Deno.test("upgradeStaged() retries the registry, and records the error", async (
     if (failures-- > 0) throw new Error("no route to the registry");
     return INSTALLER;
   };
-  const { machine: unreachable } = machine(() => disk.upgrade("v2"), { slots, fetch });
+  const { machine: unreachable } = machine(() => disk.upgrade("v2.0.0"), { slots, fetch });
   await staged(unreachable);
-  assert.equal((await slots.record())?.version, "v2");
+  assert.equal((await slots.record())?.version, "v2.0.0");
   failures = 9;
   await assert.rejects(staged(unreachable), /no route to the registry/);
   assert.deepEqual(await slots.record(), {
-    version: "registry/installer:v2",
+    version: "registry/installer:v2.0.0",
     slot: "b",
-    from: "v1",
+    from: "v1.0.0",
     state: "failed",
     cause: "no route to the registry",
     ...HEALTHY_PARTS,
@@ -125,7 +125,7 @@ Deno.test("upgradeStaged() does not retry an untrusted image", async () => {
   await using disk = await TestDisk.make();
   const slots = disk.booted("a");
   const fetch = () => Promise.reject(new UntrustedImageError("signed by another key"));
-  const { machine: upgrading, fetched } = machine(() => disk.upgrade("v2"), { slots, fetch });
+  const { machine: upgrading, fetched } = machine(() => disk.upgrade("v2.0.0"), { slots, fetch });
   await assert.rejects(staged(upgrading), /signed by another key/);
   assert.equal(fetched.length, 1);
   assert.equal((await slots.record())?.state, "failed");
