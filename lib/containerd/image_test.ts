@@ -71,7 +71,9 @@ const CASES: readonly [text: string, registry: string, name: string][] = [
 ];
 for (const [text, registry, name] of CASES) {
   Deno.test(`parseReference() parses ${text}`, () => {
-    assert.deepEqual(parseReference(text), { registry, name });
+    const { tag, digest, ...parsed } = parseReference(text);
+    assert.deepEqual(parsed, { registry, name });
+    assert.equal(name.replace(/.*\/[^:@]+/, ""), (tag && `:${tag}`) + (digest && `@${digest}`));
   });
 }
 

@@ -113,14 +113,14 @@ Deno.test("upgrade() installs an older release only if its image is given", asyn
 });
 
 for (const preserve of [true, false]) {
-  Deno.test(`upgrade() saves a staged upgrade in META and runs the sequence for it (preserve: ${preserve})`, async () => {
+  Deno.test(`upgrade() saves a staged upgrade with its digest in META and runs the sequence for it (preserve: ${preserve})`, async () => {
     await using disk = await TestDisk.make();
     const slots = disk.booted("a");
     const { done, client } = setUp(slots);
     await client.upgrade({ image: "registry/installer:v2.0.0", preserve, stage: true });
     await until("staged", () => done.at(-1) === "stageUpgrade");
     assert.deepEqual(await slots.takeStaged(), {
-      image: "registry/installer:v2.0.0",
+      image: "registry/installer:v2.0.0@sha256:0",
       preserve,
       healthyParts: { services: ["kubelet"] },
     });
