@@ -151,7 +151,7 @@ function originOf(sender: CallOrigin, headers: HeaderFields): CallOrigin {
 /** Returns the status for a method without an entry in METHOD_ROLES, which every new method needs. */
 function unknownMethod(service: string, method: string): Status {
   if (!backendOf(service)) {
-    return { code: Code.Unknown, message: `service ${service} is not defined` };
+    return { code: Code.Unimplemented, message: `service ${service} is not defined` };
   }
   return {
     code: Code.Unimplemented,

@@ -74,7 +74,7 @@ Deno.test("startApid() refuses unknown methods and services", async () => {
       const method = await raw.call("/machine.MachineService/Nope", EMPTY, nodes);
       assert.equal(method.status?.code, Code.Unimplemented);
       const service = await raw.call("/no.Service/Version", EMPTY, nodes);
-      assert.equal(service.status?.code, Code.Unknown);
+      assert.equal(service.status?.code, Code.Unimplemented);
     }
   });
 });

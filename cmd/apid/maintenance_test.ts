@@ -177,3 +177,20 @@ async function accepts({ host, port }: { host: string; port: number }): Promise<
     return false;
   }
 }
+
+Deno.test("startMaintenance() refuses a call whose header node names another machine", async () => {
+  await using folder = await temporaryFolder();
+  await using api = await maintenanceApi(folder.path);
+  await using raw = await RawClient.connect({ host: "127.0.0.1", port: api.port, identity: {} });
+  const codeOf = async (node: string) => {
+    const headers = { node, ":authority": "public.example:50001" };
+    return (await raw.call("/machine.MachineService/ApplyConfiguration", EMPTY, headers)).status
+      ?.code;
+  };
+  for (const node of ["", "public.example", "public.example:50001", "127.0.0.1"]) {
+    assert.equal(await codeOf(node), 0, node);
+  }
+  for (const node of ["127.0.0.9", "public.example:50002", "a b"]) {
+    assert.equal(await codeOf(node), Code.InvalidArgument, node);
+  }
+});

@@ -21,6 +21,7 @@ import {
   requestLimit,
   type Status,
 } from "$lib/grpc/mod.ts";
+import { APID_PORT } from "$lib/paths/mod.ts";
 import { ByteBudget, fanOut } from "./fan_out.ts";
 import type { Router } from "./router.ts";
 
@@ -60,9 +61,14 @@ export function proxy(options: ProxyOptions): OnStream {
     if (!request) return;
     const origin = options.authorize(stream, headers, request);
     if ("code" in origin) return answerStatus(stream, origin);
-    const nodes = headers["nodes"];
-    if (nodes !== undefined && headers["proxyfrom"] === undefined) {
-      return toNodes({ stream, headers, request, origin, budget }, nodeNames(nodes), options);
+    // An empty `node` means this node.
+    const { node = "", nodes, proxyfrom } = headers;
+    if (proxyfrom === undefined && (node !== "" || nodes !== undefined)) {
+      const call = { stream, headers, request, origin, budget };
+      if (nodes === undefined) return toNode(call, node, options);
+      if (node === "") return toNodes(call, nodeNames(nodes), options);
+      const message = 'Cannot choose a node: the call has the headers "node" and "nodes"; send one';
+      return answerStatus(stream, { code: Code.InvalidArgument, message });
     }
     const channel = options.router.channelOf(request.service);
     if ("code" in channel) return answerStatus(stream, channel);
@@ -77,6 +83,14 @@ interface NodesCall {
   readonly request: GrpcRequest;
   readonly origin: CallOrigin;
   readonly budget: ByteBudget;
+}
+
+/** Serves the header `node` of Talos 1.x: the answer and the status of that node pass unchanged. */
+function toNode(call: NodesCall, name: string, options: ProxyOptions): void {
+  const { stream, headers, origin } = call;
+  const channel = channelTo(name, call, options);
+  if ("code" in channel) return answerStatus(stream, channel);
+  relay(stream, onwardHeaders(headers, origin.address, undefined), { ...options, channel });
 }
 
 function toNodes(call: NodesCall, names: readonly string[], options: ProxyOptions): void {
@@ -137,6 +151,7 @@ export function onwardHeaders(
   deadlineMs: number | undefined,
 ): HeaderFields {
   const onward: HeaderFields = { ...headers, proxyfrom: peer };
+  delete onward["node"];
   delete onward["nodes"];
   delete onward[":authority"];
   delete onward["host"];
@@ -175,6 +190,22 @@ export function nodeAddress(name: string, defaultPort: number): NodeAddress {
     throw new SyntaxError(`Cannot read node address: "${name.slice(0, 100)}"`);
   }
   return { name, host, port };
+}
+
+/**
+ * Returns whether `name` is the address that the client has dialed, which is in `authority`, or the
+ * address at which its connection has arrived.
+ */
+export function isEndpoint(name: string, authority: string, localAddress: string): boolean {
+  try {
+    const dialed = nodeAddress(authority, APID_PORT);
+    const { host, port } = nodeAddress(name, dialed.port);
+    const isOwn = [dialed.host, localAddress.replace(/^::ffff:/, "")].includes(host);
+    return isOwn && port === dialed.port;
+  } catch (error) {
+    if (error instanceof SyntaxError) return false;
+    throw error;
+  }
 }
 
 /** Options of the channels to other nodes. */

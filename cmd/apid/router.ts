@@ -63,7 +63,7 @@ export class Router {
   channelOf(service: string): Channel | Status {
     const backend = backendOf(service);
     if (backend) return this.#channels[backend];
-    return { code: Code.Unknown, message: `service ${service} is not defined` };
+    return { code: Code.Unimplemented, message: `service ${service} is not defined` };
   }
 
   /** Closes all connections and ends the calls on them. */

@@ -73,12 +73,12 @@ Deno.test("startRouter() forwards each service to its component", async () => {
   });
 });
 
-Deno.test("startRouter() returns Unknown for a service without a route", async () => {
+Deno.test("startRouter() returns Unimplemented for a service without a route", async () => {
   await withRouter(async ({ raw }) => {
     const { headers, status } = await raw.call("/health.Health/Check", EMPTY);
     assert.equal(headers[":status"], 200);
     assert.deepEqual(status, {
-      code: Code.Unknown,
+      code: Code.Unimplemented,
       message: "service health.Health is not defined",
     });
   });

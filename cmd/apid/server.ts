@@ -19,7 +19,7 @@ import {
 } from "$lib/grpc/mod.ts";
 import { limitedLog } from "$lib/text/mod.ts";
 import { Clients } from "./clients.ts";
-import { type ForwardingPolicy, Peers, proxy } from "./proxy.ts";
+import { type ForwardingPolicy, isEndpoint, Peers, proxy } from "./proxy.ts";
 import { type BackendSockets, Router } from "./router.ts";
 
 /** Options of the node's API. */
@@ -172,8 +172,16 @@ export async function startMaintenance(options: MaintenanceOptions): Promise<Api
             "apply a configuration first",
         });
       }
-      const { nodes: _, proxyfrom: __, ...own } = headers;
-      const address = (stream.session.socket as net.Socket).remoteAddress ?? "";
+      const { node = "", nodes: _, proxyfrom: __, ...own } = headers;
+      const { remoteAddress: address = "", localAddress = "" } = stream.session
+        .socket as net.Socket;
+      if (node !== "" && !isEndpoint(node, headers[":authority"] ?? "", localAddress)) {
+        return answerStatus(stream, {
+          code: Code.InvalidArgument,
+          message: `Cannot call "${node.slice(0, 100)}": the endpoint is in maintenance mode, ` +
+            "and forwards no calls; use the same address for the node and the endpoint",
+        });
+      }
       const origin = originHeaders({ roles: [], address, fingerprint: "" });
       relay(stream, { ...own, ...origin }, {
         channel,
