@@ -49,6 +49,8 @@ import { sameDiskFault } from "./disk/user_disks.ts";
 import { etcdService } from "./etcd/service.ts";
 import { fullHostname, hostNames } from "./identity/names.ts";
 import { kubeletService } from "./kubernetes/kubelet.ts";
+import { SavedKubeletKey } from "./kubernetes/kubelet_key.ts";
+import { KUBELET_CERTIFICATE } from "./kubernetes/kubelet_plan.ts";
 import { PodFaults } from "./kubernetes/pod_faults.ts";
 import type { Machine } from "./machine.ts";
 import {
@@ -186,6 +188,12 @@ export function nodeServices(machine: Machine): Service[] {
     kubeletService({
       ...machine,
       hostname: fullHostname,
+      savedKey: new SavedKubeletKey({
+        certificate: KUBELET_CERTIFICATE,
+        directory: STATE_DIRECTORY,
+        available: () => config.saved.available,
+        log: machine.logs.writer("kubelet"),
+      }),
       podFault: () => podFaults.find(),
       dependsOn: ["cri", "networkd", "timed"],
     }),

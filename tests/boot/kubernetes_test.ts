@@ -37,6 +37,7 @@ const MANIFESTS = [
   "00-kubelet-bootstrapping-token",
   "01-csr-node-bootstrap",
   "01-csr-renewal-role-binding",
+  "01-node-deletion",
   "05-flannel",
   "10-kube-proxy",
   "11-core-dns",

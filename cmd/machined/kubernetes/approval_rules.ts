@@ -53,10 +53,7 @@ export const SERVING_SIGNER = "kubernetes.io/kubelet-serving";
 const NODE_USER = "system:node:";
 /** The characters that Kubernetes allows in the name of a node. */
 const NODE_NAME = /^[a-z0-9.-]+$/;
-/**
- * How long a node must have been unreachable before another machine may take its name. By then
- * Kubernetes has evicted its pods, so the new machine cannot read their secrets.
- */
+/** How long a node must have been unreachable before another one may use its addresses. */
 export const GONE_MS = 5 * 60_000;
 /**
  * How long the name of a control plane stays reserved after its Node was deleted. Otherwise a compromised worker
@@ -82,7 +79,7 @@ export function isControlPlaneNode({ metadata: { labels = {} } }: KnownNode): bo
   return ["control-plane", "master"].some((role) => `node-role.kubernetes.io/${role}` in labels);
 }
 
-/** Returns whether the node is unreachable for `GONE_MS`. Another machine may then take its name and addresses. */
+/** Returns whether the node has been unreachable for `GONE_MS`. */
 function isGone({ status }: KnownNode, now: Date): boolean {
   const ready = status?.conditions?.find(({ type }) => type === "Ready");
   const since = Date.parse(ready?.lastTransitionTime ?? "");
@@ -91,18 +88,19 @@ function isGone({ status }: KnownNode, now: Date): boolean {
 
 /**
  * Returns why a request must wait, or undefined when it may be approved. The bootstrap token is known
- * to every worker, so it does not prove a name: the name must be unused, or its node unreachable for
- * `GONE_MS`.
+ * to every worker, so it does not prove a name: no Node may have the name, and no pod may be bound
+ * to it. A kubelet can read the secrets of such pods, also of those that are being deleted.
  */
 export async function approvalFault(
   { spec }: Pick<SigningRequest, "spec">,
-  { nodes, controlPlanes, formerControlPlanes, now }: {
+  { nodes, controlPlanes, formerControlPlanes, findPod }: {
     readonly nodes: readonly KnownNode[];
     /** Names of control planes, also of those that Kubernetes does not list. */
     readonly controlPlanes: readonly string[];
     /** Names of control planes whose Node was deleted less than `FORMER_MS` ago. */
     readonly formerControlPlanes: readonly string[];
-    readonly now: Date;
+    /** Returns the name of a pod that is bound to this node name, if there is one. */
+    readonly findPod: (node: string) => Promise<string | undefined>;
   },
 ): Promise<string | undefined> {
   const csr = await requestIn(spec.request).catch(() => undefined);
@@ -120,9 +118,17 @@ export async function approvalFault(
     return `"${name}" was a control plane less than ${FORMER_MS / 60_000} minutes ago; if it is ` +
       "a worker now, approve the request with kubectl certificate approve";
   }
-  if (!node || isGone(node, now)) return undefined;
-  return `a node "${name}" exists; it has to be unreachable for ${GONE_MS / 60_000} minutes, or ` +
-    "its Node deleted";
+  if (node) return `a Node "${name}" exists; ${rejoinRemedy(name)}`;
+  const pod = await findPod(name);
+  if (pod === undefined) return undefined;
+  return `the pod ${pod} is still bound to "${name}"; if Kubernetes does not remove it within ` +
+    "two minutes, delete it";
+}
+
+/** Returns what to do if a machine without the key of a Node asks for its name. */
+export function rejoinRemedy(name: string): string {
+  return `if its machine was replaced or has lost its key, run "kubectl delete node ${name}"; ` +
+    "if two machines have this name, give one another machine.network.hostname";
 }
 
 /**
@@ -162,7 +168,8 @@ export async function servingFault(
   const present = nodes.filter((other) =>
     other !== node && (isControlPlaneNode(other) || !isGone(other, now))
   );
-  const others = canonical([...controlPlanes, ...present.flatMap(addressesOf)]);
+  const names = nodes.filter((other) => other !== node).map(({ metadata }) => metadata.name);
+  const others = canonical([...controlPlanes, ...names, ...present.flatMap(addressesOf)]);
   const api = [...canonical(apiServerNames(apiServer))].map((name) => sans([name]));
   for (const address of wanted) {
     // A node can report a wildcard as its own name, and it could match the API server's name.

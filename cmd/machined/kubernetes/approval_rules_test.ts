@@ -9,16 +9,18 @@ import {
 } from "./approval_rules.ts";
 import { CONTROL_PLANE_LABELS, HOUR_MS, node, NODES, NOW, requestOf } from "./approval_testing.ts";
 
-Deno.test("approvalFault() accepts unused names and those of lost nodes, but never that of a control plane", async () => {
-  const state = { nodes: NODES, controlPlanes: ["master-2"], formerControlPlanes: [], now: NOW };
+const NO_PODS = { formerControlPlanes: [], findPod: () => Promise.resolve(undefined) };
+
+Deno.test("approvalFault() accepts only unused names, not that of a lost node or a control plane", async () => {
+  const state = { ...NO_PODS, nodes: NODES, controlPlanes: ["master-2"] };
   const faults: Record<string, string | undefined> = {};
   for (const name of ["new", "reset", "running", "unready", "restarting", "master-1", "master-2"]) {
     faults[name] = await approvalFault(await requestOf(name), state);
   }
-  const { new: free, reset, ...others } = faults;
-  assert.deepEqual([free, reset], [undefined, undefined]);
-  for (const name of ["running", "unready", "restarting"]) {
-    assert.match(others[name] ?? "", /exists; it has to be unreachable for 5 minutes, or its Node/);
+  const { new: free, ...others } = faults;
+  assert.equal(free, undefined);
+  for (const name of ["reset", "running", "unready", "restarting"]) {
+    assert.match(others[name] ?? "", new RegExp(`exists; .*"kubectl delete node ${name}"`));
   }
   for (const name of ["master-1", "master-2"]) {
     assert.match(
@@ -44,7 +46,7 @@ Deno.test("approvalFault() refuses requests that are not for the client certific
     await requestOf("new", { spec: { request: "%" } }),
   ];
   for (const request of requests) {
-    const state = { nodes: [], controlPlanes: [], formerControlPlanes: [], now: NOW };
+    const state = { ...NO_PODS, nodes: [], controlPlanes: [] };
     const fault = await approvalFault(request, state);
     assert.equal(fault, "it is not for the client certificate of a kubelet");
   }
@@ -54,7 +56,7 @@ Deno.test("approvalFault() refuses a request with more than one PEM block, of wh
   const [free, taken] = [await requestOf("new"), await requestOf("running")];
   // Go ignores a block that does not begin at the start of a line.
   const request = btoa(` ${atob(free.spec.request)}${atob(taken.spec.request)}`);
-  const state = { nodes: NODES, controlPlanes: [], formerControlPlanes: [], now: NOW };
+  const state = { ...NO_PODS, nodes: NODES, controlPlanes: [] };
   const fault = await approvalFault({ spec: { ...free.spec, request } }, state);
   assert.equal(fault, "it is not for the client certificate of a kubelet");
 });
@@ -66,7 +68,7 @@ Deno.test("servingFault() accepts only addresses that no other node, service or 
   });
   const stolen = [
     ...["10.5.0.8", "10.5.0.7", "::ffff:10.5.0.1", "10.96.0.1"],
-    ...["kubernetes", "a.b.svc", "api.k8s.example.com", "*.example.com"],
+    ...["kubernetes", "a.b.svc", "api.k8s.example.com", "*.example.com", "reset"],
   ];
   const state = {
     now: NOW,
@@ -93,6 +95,7 @@ Deno.test("servingFault() accepts only addresses that no other node, service or 
       /another node has the address/,
     );
   }
+  assert.match(await fault("worker", { ips: [], dns: ["reset"] }) ?? "", /another node has/);
   for (const ip of ["10.5.0.1", "10.96.0.1"]) {
     assert.match(await fault("worker", { ips: [ip], dns: [] }) ?? "", /address of the API server/);
   }

@@ -22,6 +22,7 @@ import { nodeName } from "../config/cluster_network.ts";
 import { hostNames, UNNAMED, WAITING_FOR_NAME } from "../identity/names.ts";
 import { type ContainerHost, runContainer } from "../containers/containers.ts";
 import { KUBELET_KUBECONFIG, kubeletTarget } from "../etcd/access.ts";
+import { rejoinRemedy } from "./approval_rules.ts";
 import {
   ensureServingCertificate,
   issueKubeletCertificate,
@@ -29,6 +30,7 @@ import {
   untilServingCertificateIsNew,
 } from "./kubelet_certificate.ts";
 import { KubeletImages } from "./kubelet_image.ts";
+import type { SavedKubeletKey } from "./kubelet_key.ts";
 import {
   type BootstrapCredentials,
   bootstrapCredentials,
@@ -45,6 +47,7 @@ export interface KubeletDeps {
   readonly config: Pick<ConfigStore, "running">;
   readonly logs: LogStore;
   readonly hostname: () => string;
+  readonly savedKey: SavedKubeletKey;
   /** Services that must run before the kubelet starts. */
   readonly dependsOn: readonly string[];
   /** Returns why a static pod of the control plane does not run, or undefined. */
@@ -57,6 +60,9 @@ const HEALTH_URL = "http://127.0.0.1:10248/healthz";
 const REFUSAL_MS = 180_000;
 /** Time between two checks of the token. Each one costs the API server a TLS handshake. */
 const JOINING_PERIOD_MS = 15_000;
+
+/** How long a kubelet may wait for its certificate before the service reports that. */
+const APPROVAL_MS = 60_000;
 
 /** Time between two checks of the static pods. */
 const PODS_PERIOD_MS = 15_000;
@@ -71,6 +77,7 @@ export function kubeletService(deps: KubeletDeps): Service {
   const inBackground = repeatSlowly<void>(JOINING_PERIOD_MS, now);
   const podsInBackground = repeatSlowly<string | undefined>(PODS_PERIOD_MS, now);
   const images = imagesOf(deps);
+  let startedMs = now();
   return {
     id: "kubelet",
     dependsOn: deps.dependsOn,
@@ -82,9 +89,12 @@ export function kubeletService(deps: KubeletDeps): Service {
         const spec = await createMountSources(plan, deps.logs.writer("kubelet"));
         const config = configOf(deps.config.running.value);
         const nodename = nodeName(config, deps.hostname());
+        const credentials = bootstrapCredentials(config);
+        await deps.savedKey.restore(credentials.ca, new Date());
         await issueKubeletCertificate(KUBELET_CERTIFICATE, { config, nodename, now: new Date() });
         await ensureCertificate(config, nodename);
-        await removeStaleKubeconfig(bootstrapCredentials(config));
+        await removeStaleKubeconfig(credentials);
+        await deps.savedKey.save();
         using changed = changeOf(deps, plan, signal);
         using renewed = renewalOf(deps, { config, nodename }, signal);
         const over = AbortSignal.any([signal, changed.signal, renewed.signal]);
@@ -97,6 +107,7 @@ export function kubeletService(deps: KubeletDeps): Service {
           preparing: (message) => report.preparing(message),
           running(message) {
             report.running(message);
+            startedMs = now();
             void images.saveLast(reference);
             void cleanUp(deps);
           },
@@ -104,6 +115,8 @@ export function kubeletService(deps: KubeletDeps): Service {
         }).catch((error) => {
           throw withFlag(error, config);
         });
+        // An upgrade or a reset may erase /var next.
+        await deps.savedKey.save();
       }
     },
     health: {
@@ -120,7 +133,8 @@ export function kubeletService(deps: KubeletDeps): Service {
         if (warning !== undefined) return warning;
         // Without a certificate the kubelet reports that it is healthy, but requests one forever.
         if (await exists(KUBELET_CERTIFICATE)) return undefined;
-        const credentials = bootstrapCredentials(configOf(deps.config.running.value));
+        const config = configOf(deps.config.running.value);
+        const credentials = bootstrapCredentials(config);
         try {
           await withGracePeriod(() => inBackground(() => checkBootstrapCredentials(credentials)));
         } catch (error) {
@@ -128,10 +142,18 @@ export function kubeletService(deps: KubeletDeps): Service {
           if (error instanceof UnreachableError) return error.message;
           throw error;
         }
-        return undefined;
+        const isLate = now() - startedMs >= APPROVAL_MS;
+        return isLate ? approvalWarning(nodeName(config, deps.hostname())) : undefined;
       },
     },
   };
+}
+
+/** Explains why a kubelet gets no certificate. The token does not allow reading the Node. */
+function approvalWarning(name: string): string {
+  return "Cannot join Kubernetes: no control plane has approved the kubelet's certificate, " +
+    `probably because a Node "${name}" exists; ${rejoinRemedy(name)}. ` +
+    '"talosctl logs controller-runtime" on a control plane shows the reason';
 }
 
 /** If the kubelet's exit error mentions a flag from `extraArgs`, appends a hint to correct that flag. */
@@ -270,7 +292,7 @@ function ensureCertificate(config: MachineConfig, nodename: string): Promise<boo
  * cluster has a new CA, and on a control plane when its serving certificate is reissued, such as for a new address.
  */
 function renewalOf(
-  { logs }: KubeletDeps,
+  { logs, savedKey }: KubeletDeps,
   { config, nodename }: { readonly config: MachineConfig; readonly nodename: string },
   signal: AbortSignal,
 ): { readonly signal: AbortSignal } & Disposable {
@@ -287,7 +309,8 @@ function renewalOf(
         clock: systemClock,
         log,
       }, ended);
-    const ensure = () => ensureCertificate(config, nodename);
+    // The kubelet gets and renews its client certificate while it runs.
+    const ensure = () => savedKey.save().then(() => ensureCertificate(config, nodename));
     return isRenewed ||
       await untilServingCertificateIsNew(ensure, { clock: systemClock, log }, ended);
   };

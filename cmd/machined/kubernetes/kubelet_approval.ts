@@ -9,6 +9,7 @@ import {
   type KubeCall,
   type KubeClient,
   KubeConnection,
+  type KubeObject,
   pages,
   TYPES,
 } from "$lib/kube/mod.ts";
@@ -158,9 +159,10 @@ export class KubeletApprovalController implements Controller {
     this.#nodesListedAt = clock.monotonic();
     const known = [...await controlPlanes.read(), ...addresses];
     const now = new Date(clock.now());
+    const findPod = (node: string) => findBoundPod(api, node, call);
+    const state = { nodes, controlPlanes: known, formerControlPlanes, findPod, now, apiServer };
     for (const request of requests) {
       const { name } = request.metadata;
-      const state = { nodes, controlPlanes: known, formerControlPlanes, now, apiServer };
       const check = request.spec.signerName === SIGNER ? approvalFault : servingFault;
       const fault = await check(request, state);
       if (fault === undefined && await this.#approve(api, request, call)) continue;
@@ -285,6 +287,16 @@ async function listNodes(api: Api, call: KubeCall): Promise<KnownNode[]> {
   const list = pages((page) => api.list<KnownNode>(TYPES.nodes, page, call));
   for await (const { items } of list) nodes.push(...items);
   return nodes;
+}
+
+/** Returns a pod that is bound to a node name, as `namespace/name`. */
+async function findBoundPod(api: Api, node: string, call: KubeCall): Promise<string | undefined> {
+  const fieldSelector = `spec.nodeName=${node}`;
+  const list = pages((page) => api.list<KubeObject>(TYPES.pods, { ...page, fieldSelector }, call));
+  for await (const { items: [pod] } of list) {
+    if (pod) return `${pod.metadata.namespace}/${pod.metadata.name}`;
+  }
+  return undefined;
 }
 
 function namesOf(nodes: readonly KnownNode[]): string[] {

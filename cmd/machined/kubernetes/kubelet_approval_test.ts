@@ -33,8 +33,8 @@ function apiServer(requests: SigningRequest[], nodes: readonly KnownNode[]) {
       return Promise.resolve(requests.find(({ metadata }) => metadata.name === name) as never);
     },
     list: (type) => {
-      assert.equal(type.plural, "nodes");
-      return Promise.resolve({ items: nodes as never, metadata: { resourceVersion: "1" } });
+      const items = type.plural === "nodes" ? nodes : [];
+      return Promise.resolve({ items: items as never, metadata: { resourceVersion: "1" } });
     },
     patch: (_type, { name = "", subresource }, patch) => {
       if (name === "csr-deleted") return Promise.reject(new Error("not found"));
@@ -104,7 +104,7 @@ Deno.test("KubeletApprovalController approves requests with the bootstrap token,
   assert.equal(lines[0], "certificate request csr-deleted not approved: not found");
   assert.match(
     lines[2] ?? "",
-    /^certificate request csr-running not approved: a node "running" exists/,
+    /^certificate request csr-running not approved: a Node "running" exists/,
   );
 });
 

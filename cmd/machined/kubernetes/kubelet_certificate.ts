@@ -6,6 +6,7 @@ import { isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
 import { Backoff } from "$lib/cosi/mod.ts";
 import { type KubeClient, KubeError, TYPES } from "$lib/kube/mod.ts";
 import {
+  type CertificateInfo,
   createCsr,
   createKey,
   hoursMs,
@@ -29,7 +30,7 @@ import {
 import type { SecureTarget } from "$lib/secure_http/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
 import { clusterNetwork } from "../config/cluster_network.ts";
-import { GONE_MS, SIGNER, type SigningRequest } from "./approval_rules.ts";
+import { SIGNER, type SigningRequest } from "./approval_rules.ts";
 
 /** The kubelet itself renews the certificate long before this ends. */
 const LIFETIME_MS = hoursMs(24 * 365);
@@ -63,13 +64,13 @@ export async function issueKubeletCertificate(
 }
 
 /**
- * Removes the link to a certificate for a previous name of the node, which the kubelet would keep using. If the node
- * gets a name back, its certificate for that name is linked again: the cluster approves a new one only after the node
- * was unreachable for minutes.
+ * Removes the link to a certificate for a previous name of the node, which the kubelet would keep
+ * using, and to an expired one, with which the node would seem to have joined. If the node gets a
+ * name back, its certificate for that name is linked again: the cluster would not approve another.
  */
 async function linkCertificateOfName(path: string, wanted: Wanted): Promise<void> {
-  const present = await nameIn(path);
-  if (present === wanted.commonName) return;
+  const present = await readCertificate(path);
+  if (present?.subject.commonName === wanted.commonName && present.notAfter > wanted.now) return;
   const former = wanted.ca === "" ? undefined : await formerCertificate(path, wanted);
   if (former) await link(path, former);
   else if (present !== undefined) await Deno.remove(path);
@@ -230,11 +231,8 @@ export interface RenewalDeps {
 /** Delay after the first attempt; it doubles with each one. */
 const RETRY_MS = 5_000;
 const MAX_RETRY_MS = 300_000;
-/**
- * How long the API server must reject a certificate before it is removed. The cluster would not approve a new one
- * for this node any earlier.
- */
-const REFUSED_MS = GONE_MS;
+/** How long the API server must reject a certificate before it is removed. */
+export const REFUSED_MS = 5 * 60_000;
 /** How often, and how many times, to check whether the cluster has issued the certificate. */
 const CHECK_PERIOD_MS = 1_000;
 const MAX_CHECKS = 30;
@@ -244,7 +242,7 @@ const MAX_CHECKS = 30;
  * only towards the end of its lifetime, when the cluster no longer accepts it.
  *
  * If the machine was off while the CA was replaced, the API server rejects its certificate. It is then
- * removed, and the kubelet joins again with the bootstrap token.
+ * removed, and the kubelet asks with the bootstrap token, which needs the consent of a user.
  *
  * @returns whether to restart the kubelet, which reads its certificate only at the start
  */
@@ -332,15 +330,18 @@ interface Wanted {
 
 /** Returns the newest file next to `path` with a valid certificate for this name from the current CA. */
 async function formerCertificate(path: string, wanted: Wanted): Promise<string | undefined> {
-  const directory = dirname(path);
-  const names = await Array.fromAsync(Deno.readDir(directory), ({ name }) => name).catch(() => []);
-  const files = names.filter((name) => /^kubelet-client-\d.*\.pem$/.test(name)).toSorted()
-    .reverse();
-  for (const file of files.map((name) => join(directory, name))) {
+  for (const file of await certificateFiles(dirname(path))) {
     if (!await isValid(file, wanted)) continue;
     if (await isSignedByCurrentCa(await Deno.readTextFile(file), wanted.ca)) return file;
   }
   return undefined;
+}
+
+/** Returns the paths of the kubelet's client certificates in `directory`, the newest first. */
+export async function certificateFiles(directory: string): Promise<string[]> {
+  const names = await Array.fromAsync(Deno.readDir(directory), ({ name }) => name).catch(() => []);
+  return names.filter((name) => /^kubelet-client-\d.*\.pem$/.test(name)).toSorted().reverse()
+    .map((name) => join(directory, name));
 }
 
 /** Returns whether the certificate at `path` is valid now, for this name and under this CA. */
@@ -354,17 +355,17 @@ async function isValid(path: string, { ca, commonName, now }: Wanted): Promise<b
   }
 }
 
-/** Returns the common name of the certificate at `path`, if there is a readable one. */
-async function nameIn(path: string): Promise<string | undefined> {
+/** Returns the certificate at `path`, if there is a readable one. */
+async function readCertificate(path: string): Promise<CertificateInfo | undefined> {
   try {
-    return inspectCertificate(await Deno.readTextFile(path)).subject.commonName;
+    return inspectCertificate(await Deno.readTextFile(path));
   } catch {
     return undefined;
   }
 }
 
 /** Writes the certificate to a new file and links to it. */
-async function linkCertificate(path: string, pem: string, now: Date): Promise<void> {
+export async function linkCertificate(path: string, pem: string, now: Date): Promise<void> {
   const directory = dirname(path);
   await Deno.mkdir(directory, { recursive: true, mode: 0o700 });
   const time = now.toISOString().slice(0, 19).replace(/[T:]/g, "-");

@@ -16,10 +16,10 @@ import {
 } from "$lib/pki/mod.ts";
 import { SecureHttp } from "$lib/secure_http/mod.ts";
 import { testConfig } from "../controllers_testing.ts";
-import { GONE_MS } from "./approval_rules.ts";
 import {
   ensureServingCertificate,
   issueKubeletCertificate,
+  REFUSED_MS,
   type RenewalDeps,
   renewKubeletCertificate,
   untilServingCertificateIsNew,
@@ -79,7 +79,6 @@ Deno.test("issueKubeletCertificate() uses a worker's certificate only while it i
     await issueKubeletCertificate(path, { ...worker, nodename: "worker-1", now });
     assert.equal(await Deno.readTextFile(path), first);
     // After a year, the API server would refuse it.
-    await Deno.remove(path);
     const later = new Date(now.getTime() + hoursMs(24 * 366));
     await issueKubeletCertificate(path, { ...worker, nodename: "worker-1", now: later });
     await assert.rejects(Deno.stat(path), Deno.errors.NotFound);
@@ -300,7 +299,7 @@ Deno.test("renewKubeletCertificate() removes a certificate that the API server k
     assert.equal(await renewKubeletCertificate(path, next.crt, refusing, signal), true);
     assert.ok(refusals > 3, `${refusals}`);
     const waitedMs = delays.reduce((sum, ms) => sum + ms, 0);
-    assert.equal(Math.round(waitedMs), GONE_MS);
+    assert.equal(Math.round(waitedMs), REFUSED_MS);
     // Workers do not retry at the same time.
     assert.ok(delays.some((ms) => ms % 5_000 !== 0), `${delays}`);
     await assert.rejects(Deno.lstat(path), Deno.errors.NotFound);

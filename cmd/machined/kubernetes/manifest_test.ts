@@ -30,6 +30,7 @@ const ALWAYS = [
   "00-kubelet-bootstrapping-token",
   "01-csr-node-bootstrap",
   "01-csr-renewal-role-binding",
+  "01-node-deletion",
 ];
 
 for (

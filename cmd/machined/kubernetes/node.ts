@@ -25,15 +25,18 @@ export interface KubeMachine {
 export async function ownKube({ config, etcd }: KubeMachine): Promise<OwnKube> {
   const running = config.running.value?.config;
   if (!running) throw new Error("Cannot use Kubernetes: the machine has no configuration");
-  const kube = isControlPlane(running) ? await etcd.access.kube() : await asKubelet();
   const node = ownNodeName(running);
+  const kube = isControlPlane(running) ? await etcd.access.kube() : await asKubelet(node);
   return { kube, node, [Symbol.dispose]: () => kube[Symbol.dispose]() };
 }
 
-async function asKubelet(): Promise<KubeClient> {
+async function asKubelet(node: string): Promise<KubeClient> {
   const target = await kubeletTarget();
-  if (!target) throw new Error("Cannot use Kubernetes: the kubelet has not joined it");
-  return new KubeClient(target);
+  if (target) return new KubeClient(target);
+  throw new Error(
+    "Cannot use Kubernetes: the kubelet has not joined it; if it has lost its key, run " +
+      `"kubectl delete node ${node}"`,
+  );
 }
 
 /** Returns whether the node exists and is Ready. */

@@ -54,3 +54,13 @@ Deno.test("resetSequence() leaves etcd before it wipes the disk, and only if it 
   assert.deepEqual(reset(false, ["EPHEMERAL"]), ["verifyDisk", "resetSpec"]);
   assert.deepEqual(reset(true, ["STATE"]), ["leave", "verifyDisk", "resetSpec", "forgetStateKeys"]);
 });
+
+Deno.test("resetSequence() deletes the Node before it leaves etcd, if it is graceful and erases STATE", () => {
+  const reset = (graceful: boolean, ...labels: string[]) =>
+    resetSequence(MACHINE, { graceful, reboot: true, labels }).phases.map(({ name }) => name)
+      .filter((name) => name === "deleteNode" || name === "leave");
+  assert.deepEqual(reset(true), ["deleteNode", "leave"]);
+  assert.deepEqual(reset(true, "STATE", "EPHEMERAL"), ["deleteNode", "leave"]);
+  assert.deepEqual(reset(true, "EPHEMERAL"), ["leave"]);
+  assert.deepEqual(reset(false), []);
+});

@@ -8,6 +8,7 @@ import { forgetStateKeys } from "../disk/state.ts";
 import { verifyPhase } from "../disk/unmount.ts";
 import type { Sequence, Task } from "../init/sequencer.ts";
 import type { Machine } from "../machine.ts";
+import { deleteNode } from "./delete_node.ts";
 import { cordonAndDrainNode, leaveEtcd } from "./leave_cluster.ts";
 import {
   requestPower,
@@ -33,6 +34,8 @@ export function resetSequence(
   { graceful, reboot, labels }: ResetOrder,
 ): Sequence {
   const disks = nodeDisks(machine);
+  // With STATE the machine keeps the kubelet's key, and returns to its Node with its labels.
+  const losesKey = labels.length === 0 || labels.includes("STATE");
   return {
     name: "reset",
     phases: [
@@ -40,6 +43,7 @@ export function resetSequence(
       ...(graceful
         ? [
           { name: "drain", tasks: [cordonAndDrainNode(machine)] },
+          ...(losesKey ? [{ name: "deleteNode", tasks: [deleteNode(machine)] }] : []),
           { name: "leave", tasks: [leaveEtcd(machine)] },
         ]
         : []),

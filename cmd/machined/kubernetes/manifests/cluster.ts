@@ -9,6 +9,7 @@ import { base64 } from "$lib/text/mod.ts";
 import { coreDns, coreDnsService } from "./core_dns.ts";
 import { flannel } from "./flannel.ts";
 import { kubeconfigInCluster, kubeProxy } from "./kube_proxy.ts";
+import { clusterRole } from "./rbac.ts";
 
 /** Returns the system manifests by id. They are applied in the order of their ids. */
 export function systemManifests(
@@ -20,6 +21,7 @@ export function systemManifests(
     "00-kubelet-bootstrapping-token": bootstrapToken(root),
     "01-csr-node-bootstrap": nodeBootstrap(),
     "01-csr-renewal-role-binding": renewal(),
+    "01-node-deletion": nodeDeletion(),
     ...(config.flannelEnabled ? { "05-flannel": flannel(config) } : {}),
     ...(config.proxyEnabled ? { "10-kube-proxy": kubeProxy(config) } : {}),
     "11-core-dns": coreDns(config),
@@ -112,6 +114,15 @@ export function renewal(): ManifestSpec {
     group: "system:nodes",
     role: "system:certificates.k8s.io:certificatesigningrequests:selfnodeclient",
   })];
+}
+
+/** Allows a node to delete its Node in a reset. NodeRestriction protects those of other nodes. */
+function nodeDeletion(): ManifestSpec {
+  const name = "system-node-deletion";
+  return [
+    clusterRole(name, [{ apiGroups: [""], resources: ["nodes"], verbs: ["delete"] }]),
+    groupBinding({ name, group: "system:nodes", role: name }),
+  ];
 }
 
 function groupBinding({ name, group, role }: { name: string; group: string; role: string }) {
