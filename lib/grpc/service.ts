@@ -17,6 +17,7 @@ import {
   type ServiceImpl,
 } from "@connectrpc/connect";
 import { chown } from "node:fs/promises";
+import { isPrivileged } from "$lib/access/mod.ts";
 import { bodyOf, drained, type HeaderFields, type Http2Stream } from "$lib/http2/mod.ts";
 import { INTERNAL_LIMITS, type OnStream, type ServerLimits } from "./connections.ts";
 import { type Frame, frameOf, FrameSplitter, inflate, MESSAGE_LIMIT_BYTES } from "./frames.ts";
@@ -38,6 +39,7 @@ import {
   OK,
   type Status,
 } from "./status.ts";
+import { unknownFieldsFault } from "./unknown_fields.ts";
 
 /** Options of dispatch(). */
 export interface DispatchOptions {
@@ -157,12 +159,18 @@ class ServedCall implements OpenCall {
   }
 
   #decode(message: Uint8Array): Message {
+    const { input, parent, name } = this.served.method;
     try {
+      const fault = isPrivileged(`/${parent.typeName}/${name}`)
+        ? unknownFieldsFault(input, message)
+        : undefined;
+      if (fault !== undefined) throw new ConnectError(fault, Code.InvalidArgument);
       // Each unknown field would become an object, which needs a hundred times the memory.
-      return fromBinary(this.served.method.input, message, { readUnknownFields: false });
+      return fromBinary(input, message, { readUnknownFields: false });
     } catch (error) {
+      if (error instanceof ConnectError) throw error;
       throw new ConnectError(
-        `Cannot read request: it is not a valid ${this.served.method.input.typeName}`,
+        `Cannot read request: it is not a valid ${input.typeName}`,
         Code.InvalidArgument,
         undefined,
         undefined,
