@@ -182,7 +182,7 @@ function audited(
       const record = recorder(request, context);
       try {
         const reply = await handler(request, context);
-        record("OK");
+        record((request as { dryRun?: boolean }).dryRun ? "DryRun" : "OK");
         return reply;
       } catch (error) {
         record(resultOf(error));

@@ -26,24 +26,15 @@ import {
 } from "$proto/machine/machine_pb.ts";
 import type { ConfigChanges } from "../config/changes.ts";
 import { alreadyConfigured } from "../config/refusals.ts";
-import type { ApplyMode } from "../config/modes.ts";
 import type { ConfigStore, RunningConfig } from "../config/store.ts";
+import { applyFirstRequest, applyRequest, modeOf, trialMs } from "./apply.ts";
 import type { MachineApi } from "./handlers.ts";
 
-/** Default and maximum duration of a trial of a configuration. */
-const TRY_MS = 60_000;
-const MAX_TRY_MS = 24 * 3_600_000;
-
-/** Applies a new configuration in the same way as Talos 0.9. */
+/** Applies a new configuration. */
 export function configurationApi(
-  { changes }: { readonly changes: Pick<ConfigChanges, "apply"> },
+  { changes }: { readonly changes: Pick<ConfigChanges, "apply" | "try"> },
 ): MachineApi<"applyConfiguration"> {
-  return {
-    async applyConfiguration(request) {
-      await changes.apply(request.data, modeOf(request));
-      return { messages: [{}] };
-    },
-  };
+  return { applyConfiguration: (request, context) => applyRequest(changes, request, context) };
 }
 
 /** Checks a configuration without applying it, or tries one and rolls it back unless it is confirmed. */
@@ -56,14 +47,7 @@ export function configurationService(
       return { messages: [{ diff, refusal: refusal ?? "", warnings: [...warnings] }] };
     },
     async try({ data, timeout }) {
-      const ms = timeout === undefined ? TRY_MS : durationMs(timeout);
-      if (!(ms >= 1_000 && ms <= MAX_TRY_MS)) {
-        throw new ConnectError(
-          `Cannot try the configuration for ${ms} ms: 1 second to 1 day are allowed`,
-          Code.InvalidArgument,
-        );
-      }
-      await changes.try(data, ms);
+      await changes.try(data, trialMs(timeout));
       return { messages: [{}] };
     },
     async confirm() {
@@ -71,11 +55,6 @@ export function configurationService(
       return { messages: [{}] };
     },
   };
-}
-
-/** If both flags are set, `immediate` wins, as in Talos 0.9. */
-function modeOf(flags: { readonly immediate: boolean; readonly onReboot: boolean }): ApplyMode {
-  return flags.immediate ? "immediate" : flags.onReboot ? "onReboot" : "reboot";
 }
 
 const KINDS: Readonly<Partial<Record<MachineType, ConfigKind>>> = {
@@ -128,10 +107,7 @@ export function maintenanceApi(
   },
 ): MachineApi<"applyConfiguration" | "generateConfiguration"> {
   return {
-    async applyConfiguration(request) {
-      await changes.apply(request.data, modeOf(request), { first: true });
-      return { messages: [{}] };
-    },
+    applyConfiguration: (request) => applyFirstRequest(changes, request),
     async generateConfiguration(request) {
       if (config.running.value) throw alreadyConfigured();
       const kind = kindOf(request);

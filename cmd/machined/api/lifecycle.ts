@@ -37,7 +37,7 @@ import {
   type UpgradeOrder,
   upgradeSequence,
 } from "../sequences/upgrade.ts";
-import type { MachineApi } from "./handlers.ts";
+import { isCurrentClient, type MachineApi } from "./handlers.ts";
 
 /** Requests a reboot or a shutdown. The response is sent before the node stops. */
 export function powerApi({ power }: PowerDeps): MachineApi<"reboot" | "shutdown"> {
@@ -131,7 +131,10 @@ export function lifecycleApi(
     );
   };
   return {
-    async upgrade({ image, preserve, stage, force }, { signal, timeoutMs }) {
+    async upgrade({ image, preserve: isRequested, stage, force }, context) {
+      const { signal, timeoutMs } = context;
+      // Talos 1.x always keeps /var, so its clients leave `preserve` false.
+      const preserve = isRequested || isCurrentClient(context);
       refuseWhileBusy("upgrade", deps.sequencer.running);
       return await exclusively("upgrade", async () => {
         refuseDuringConfigTrial(deps, "upgrade");

@@ -89,6 +89,20 @@ Deno.test("upgrade() verifies the given image, then runs the sequence with the l
   assert.deepEqual([order.preserve, order.healthyParts], [true, { services: ["kubelet"] }]);
 });
 
+Deno.test("upgrade() keeps /var for a client with the header runtime, also when it is staged", async () => {
+  for (const headers of [{ runtime: "Talos" }, {}]) {
+    await using disk = await TestDisk.make();
+    const slots = disk.booted("a");
+    const direct = setUp(slots);
+    await direct.client.upgrade({}, { headers });
+    assert.equal((direct.orders[0] as LeaveOrder).preserve, "runtime" in headers);
+    const staged = setUp(slots);
+    await staged.client.upgrade({ stage: true }, { headers });
+    await until("staged", () => staged.done.includes("stageUpgrade"));
+    assert.equal((await slots.takeStaged())?.preserve, "runtime" in headers);
+  }
+});
+
 Deno.test("upgrade() uses the image from the configuration if none is given", async () => {
   await using disk = await TestDisk.make();
   const { done, client } = setUp(disk.booted("a"));

@@ -44,7 +44,7 @@ export interface MachineServiceDeps extends PowerDeps, ContainersDeps {
   readonly logs: LogStore;
   readonly services: ServiceManager;
   readonly config: Pick<ConfigStore, "running">;
-  readonly changes: Pick<ConfigChanges, "apply">;
+  readonly changes: Pick<ConfigChanges, "apply" | "try">;
   readonly kmsg: KmsgSource;
   /** Default: statfs(2). */
   readonly statfs?: Statfs;

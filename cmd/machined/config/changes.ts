@@ -39,6 +39,11 @@ const FOREVER = new AbortController().signal;
 
 const ETCD_NOTE = "cluster.etcd: the change takes effect with the next reboot";
 
+const STAGED_NOTE = "the changes that were staged earlier still take effect with the next reboot";
+
+const TRIAL_REBOOTS = "Cannot try the configuration without a reboot: use another mode, or " +
+  "'apply-config --try' with the talosctl of this system, which reboots\ndiff: ";
+
 const NO_VOLUME = "this node has no STATE volume";
 
 /** The volume with the saved configuration. */
@@ -75,6 +80,21 @@ export interface CheckResult {
   readonly warnings: readonly string[];
 }
 
+/** Options of `ConfigChanges.apply`. */
+export interface ApplyOptions {
+  /** Fail if the node has a configuration. */
+  readonly first?: boolean;
+  /** Make all checks, but change nothing. */
+  readonly dryRun?: boolean;
+  /** End a trial without a rollback, as Talos 1.x does. Otherwise the call fails during a trial. */
+  readonly endsTrial?: boolean;
+}
+
+/** The effects of an accepted configuration. Only a dry run has a diff. */
+export interface Applied extends Omit<CheckResult, "refusal"> {
+  readonly mode: ApplyMode | "try";
+}
+
 /** A configuration that is rolled back unless it is confirmed. */
 interface Trial {
   readonly before: RunningConfig;
@@ -97,24 +117,38 @@ export class ConfigChanges {
   constructor(readonly deps: ConfigChangesDeps) {}
 
   /**
-   * Applies a configuration.
+   * Applies a configuration. The mode `auto` reboots only if the change needs it.
    *
-   * @param options.first fail if the node has a configuration
    * @throws {ConnectError} with all reasons for a refusal
    */
-  apply(data: Uint8Array, mode: ApplyMode, { first = false } = {}): Promise<void> {
+  apply(
+    data: Uint8Array,
+    wanted: ApplyMode | "auto",
+    options: ApplyOptions = {},
+  ): Promise<Applied> {
+    const { first, dryRun, endsTrial } = options;
     return this.#enqueueChange(async () => {
       const { config, log, power } = this.deps;
       const running = config.running.value;
       // Checked inside the queue, so that no other call can apply a configuration in between.
       if (first && running) throw alreadyConfigured();
+      const { next, warnings } = await this.#readWithWarnings(data, dryRun);
+      const isLive = () => running && immediateFault(running.config, next.config) === undefined;
+      const mode = wanted !== "auto" ? wanted : isLive() ? "immediate" : "reboot";
       if (running && mode === "reboot") refuseDuringWork(this.deps, "apply the configuration");
-      const next = await this.#readNext(data, log);
-      const texts = await this.#plan(running, next, mode);
+      const texts = await this.#plan(running, next, mode, endsTrial);
+      if (running && mode === "immediate") {
+        warnings.push(...this.#immediateWarnings(running, next));
+        if (texts.onReboot !== undefined) warnings.push(STAGED_NOTE);
+      }
+      const applied = { mode, warnings, diff: dryRun ? diffOf(running, next) : "" };
+      if (dryRun) return applied;
       if (!running) await refusing(() => this.deps.prepareState(next.config));
+      if (this.#trial?.needsReboot) await refusing(() => this.deps.savedConfig.removeTrial());
       // Save the original text: it has the comments, and values of the platform are added at each boot.
       const saved = await this.#save(textOfNextBoot(texts));
       const replaced = config.pending.value?.onReboot !== undefined;
+      this.#endTrial();
       this.#setPending(texts);
       // A machine in maintenance mode continues its boot, so it needs no reboot.
       if (mode === "immediate" || !running) {
@@ -123,30 +157,22 @@ export class ConfigChanges {
         const more = texts.onReboot === undefined ? "" : ", more changes follow at the next boot";
         log(`configuration ${how} by API${saved ? "" : ", in memory only"}${more}`);
         if (running && changesEtcd(running.config, next.config)) log(ETCD_NOTE);
-        return;
+        return applied;
       }
       const instead = replaced ? ", replacing the previous one" : "";
       log(`configuration for the next boot saved by API${instead}`);
       if (mode === "reboot") power.request("reboot", "API");
+      return applied;
     });
   }
 
   /** Returns what `apply` would do. Throws if the text is not a valid configuration. */
   check(data: Uint8Array, mode: ApplyMode): Promise<CheckResult> {
     return this.#enqueue(async () => {
-      const warnings: string[] = [];
       const running = this.deps.config.running.value;
-      const next = await this.#readNext(data, (line) => void warnings.push(line));
-      const diff = running ? configDiff(running.config, next.config) : "";
-      if (running && mode === "immediate" && changesEtcd(running.config, next.config)) {
-        warnings.push(ETCD_NOTE);
-      }
-      const { savedConfig } = this.deps;
-      const isInMemoryOnly = !savedConfig.available && !savedConfig.isClosed;
-      if (running && mode === "immediate" && isInMemoryOnly) {
-        const reason = savedConfig.fault ?? NO_VOLUME;
-        warnings.push(`the change is only in memory, and the next reboot loses it: ${reason}`);
-      }
+      const { next, warnings } = await this.#readWithWarnings(data, true);
+      const diff = diffOf(running, next);
+      if (running && mode === "immediate") warnings.push(...this.#immediateWarnings(running, next));
       try {
         await this.#plan(running, next, mode);
         return { diff, refusal: undefined, warnings };
@@ -160,27 +186,34 @@ export class ConfigChanges {
   /**
    * Applies a configuration, and rolls it back after `ms` unless `confirm` is called. If it cannot be applied
    * immediately, the machine reboots, and the time starts when its API is up again.
+   *
+   * @param live if set, a trial that needs a reboot is refused
    */
-  try(data: Uint8Array, ms: number): Promise<void> {
+  try(data: Uint8Array, ms: number, live?: Pick<ApplyOptions, "dryRun">): Promise<Applied> {
     return this.#enqueueChange(async () => {
       const { config, log } = this.deps;
       const running = config.running.value;
       if (!running) throw precondition("Cannot try the configuration: none is running yet");
-      const next = await this.#readNext(data, log);
+      const { next, warnings } = await this.#readWithWarnings(data, live?.dryRun);
+      const diff = live?.dryRun ? diffOf(running, next) : "";
+      const applied = { mode: "try", warnings, diff } as const;
       // A second trial rolls back to the configuration before the first one.
       const { before, needsReboot } = this.#trial ?? { before: running, needsReboot: false };
-      if (
-        immediateFault(running.config, next.config) !== undefined ||
-        changesEtcd(running.config, next.config)
-      ) {
-        return await this.#tryAfterReboot({ running, before, next }, ms);
+      const reboots = immediateFault(running.config, next.config) !== undefined ||
+        changesEtcd(running.config, next.config);
+      if (live && (reboots || needsReboot)) throw invalid(TRIAL_REBOOTS + diffOf(running, next));
+      if (reboots) {
+        await this.#tryAfterReboot({ running, before, next }, ms);
+        return applied;
       }
       const texts = await this.#plan(running, next, "try");
+      if (live?.dryRun) return applied;
       this.#endTrial();
       this.#setPending(texts);
       config.running.set(next);
       this.#startTrial({ before, needsReboot, over: new AbortController() }, ms);
       log(`configuration applied on trial by API, rolled back in ${ms / 1000} s unless confirmed`);
+      return applied;
     });
   }
 
@@ -284,11 +317,14 @@ export class ConfigChanges {
     running: RunningConfig | undefined,
     next: RunningConfig,
     kind: ApplyMode | "try",
+    endsTrial = false,
   ): Promise<ConfigTexts> {
     const refusal = await this.#refusal(running, next, kind === "try" ? "immediate" : kind);
     if (refusal) throw refusal;
     if (!running) return { running: next.text };
-    const texts = await this.#combined(this.#texts(running), { kind, text: next.text });
+    let now = this.#texts(running);
+    if (endsTrial && this.#trial) now = await this.#combined(now, { kind: "confirm" });
+    const texts = await this.#combined(now, { kind, text: next.text });
     // Refuse a trial that could not be confirmed later.
     if (kind === "try") await this.#combined(texts, { kind: "confirm" });
     return texts;
@@ -331,13 +367,26 @@ export class ConfigChanges {
     return true;
   }
 
-  async #readNext(data: Uint8Array, log: (line: string) => void): Promise<RunningConfig> {
+  /** Reads a new configuration. Also logs its warnings, except in a dry run. */
+  async #readWithWarnings(data: Uint8Array, dryRun = false) {
+    const warnings: string[] = [];
     try {
-      return await this.deps.config.readInBackground(data, log);
+      const next = await this.deps.config.readInBackground(data, (line) => {
+        warnings.push(line);
+        if (!dryRun) this.deps.log(line);
+      });
+      return { next, warnings };
     } catch (error) {
       if (!(error instanceof ConfigFault)) throw error;
       throw invalid(multierror(error.findings).trimEnd());
     }
+  }
+
+  *#immediateWarnings(running: RunningConfig, next: RunningConfig): Generator<string> {
+    const { available, isClosed, fault = NO_VOLUME } = this.deps.savedConfig;
+    if (changesEtcd(running.config, next.config)) yield ETCD_NOTE;
+    if (available || isClosed) return;
+    yield `the change is only in memory, and the next reboot loses it: ${fault}`;
   }
 
   /** Returns why `next` is refused in this mode, or undefined. */
@@ -411,6 +460,10 @@ export class ConfigChanges {
     this.#last = turn.catch(() => {});
     return turn;
   }
+}
+
+function diffOf(running: RunningConfig | undefined, next: RunningConfig): string {
+  return running ? configDiff(running.config, next.config) : "";
 }
 
 /** During an upgrade, the API is available until the machine reboots. */

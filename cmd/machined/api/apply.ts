@@ -1,0 +1,107 @@
+/** Translates `ApplyConfiguration` of Talos 0.9 and of Talos 1.x into changes of the configuration. */
+import type { MessageInitShape } from "@bufbuild/protobuf";
+import { type Duration, durationMs } from "@bufbuild/protobuf/wkt";
+import type { HandlerContext } from "@connectrpc/connect";
+import {
+  type ApplyConfigurationRequest,
+  ApplyConfigurationRequest_Mode as Mode,
+  type ApplyConfigurationResponseSchema,
+} from "$proto/machine/machine_pb.ts";
+import type { Applied, ConfigChanges } from "../config/changes.ts";
+import type { ApplyMode } from "../config/modes.ts";
+import { invalid } from "../config/refusals.ts";
+import { isCurrentClient } from "./handlers.ts";
+
+type Response = MessageInitShape<typeof ApplyConfigurationResponseSchema>;
+
+/** Default and maximum duration of a trial of a configuration. */
+const TRY_MS = 60_000;
+const MAX_TRY_MS = 24 * 3_600_000;
+
+/** The meaning of each mode of Talos 1.x. */
+const MODES = {
+  [Mode.REBOOT]: "reboot",
+  [Mode.AUTO]: "auto",
+  [Mode.NO_REBOOT]: "immediate",
+  [Mode.STAGED]: "onReboot",
+  [Mode.TRY]: "try",
+} as const;
+
+/** The mode in the response, and the effect as its user reads it. */
+const EFFECTS: Readonly<Record<Applied["mode"], readonly [Mode, string]>> = {
+  reboot: [Mode.REBOOT, "applied with a reboot"],
+  immediate: [Mode.NO_REBOOT, "applied without a reboot"],
+  onReboot: [Mode.STAGED, "staged for the next reboot"],
+  try: [Mode.TRY, "applied without a reboot"],
+};
+
+/** Serves a request to a node that has a configuration. */
+export async function applyRequest(
+  changes: Pick<ConfigChanges, "apply" | "try">,
+  request: ApplyConfigurationRequest,
+  context: HandlerContext,
+): Promise<Response> {
+  const { data, dryRun } = request;
+  const mode = requestedMode(request);
+  if (mode === "try") {
+    const ms = trialMs(request.tryModeTimeout);
+    const end = `, and rolled back after ${ms / 1000} s unless it is applied in another mode`;
+    return responseOf(await changes.try(data, ms, { dryRun }), dryRun, end);
+  }
+  // Clients of 1.x have no other way to confirm a trial.
+  const endsTrial = request.mode !== Mode.REBOOT || isCurrentClient(context);
+  return responseOf(await changes.apply(data, mode, { dryRun, endsTrial }), dryRun);
+}
+
+/** Serves a request in maintenance mode. */
+export async function applyFirstRequest(
+  changes: Pick<ConfigChanges, "apply">,
+  request: ApplyConfigurationRequest,
+): Promise<Response> {
+  const { data, dryRun } = request;
+  const mode = requestedMode(request);
+  if (mode === "try" || request.mode === Mode.NO_REBOOT) {
+    throw invalid(
+      `Cannot apply the first configuration in mode ${Mode[request.mode]}: it may install the ` +
+        "system and reboot, which cannot be undone; use the mode auto",
+    );
+  }
+  const applied = await changes.apply(data, mode, { dryRun, first: true });
+  return responseOf(applied, dryRun, " if the system has to be installed");
+}
+
+/** Returns the mode for the flags of Talos 0.9. If both are set, `immediate` wins, as it does there. */
+export function modeOf(
+  flags: { readonly immediate: boolean; readonly onReboot: boolean },
+): ApplyMode {
+  return flags.immediate ? "immediate" : flags.onReboot ? "onReboot" : "reboot";
+}
+
+/** @throws {ConnectError} if the request has two different modes */
+function requestedMode(request: ApplyConfigurationRequest): ApplyMode | "auto" | "try" {
+  const [byFlags, byMode] = [modeOf(request), MODES[request.mode]];
+  // On the wire, `reboot` is the same as no value.
+  if (byMode === "reboot") return byFlags;
+  if (byFlags === "reboot" || byFlags === byMode) return byMode;
+  throw invalid(
+    `Cannot apply the configuration: mode ${Mode[request.mode]} contradicts on_reboot or ` +
+      "immediate; set only one of them",
+  );
+}
+
+/** Returns the duration of a trial in milliseconds. @throws {ConnectError} if it is out of range */
+export function trialMs(timeout: Duration | undefined): number {
+  const ms = timeout === undefined ? TRY_MS : durationMs(timeout);
+  if (ms >= 1_000 && ms <= MAX_TRY_MS) return ms;
+  throw invalid(`Cannot try the configuration for ${ms} ms: 1 second to 1 day are allowed`);
+}
+
+function responseOf(applied: Applied, dryRun: boolean, condition = ""): Response {
+  const [mode, effect] = EFFECTS[applied.mode];
+  const modeDetails = dryRun
+    ? `Dry run, nothing was changed. The configuration would be ${effect}${condition}.\n${applied.diff}`
+    : `The configuration is ${effect}${condition}.`;
+  return {
+    messages: [{ mode, modeDetails: modeDetails.trimEnd(), warnings: [...applied.warnings] }],
+  };
+}
