@@ -1,7 +1,7 @@
 /** Creates the parts of a running node and connects them. */
 import { clockState } from "$ffi/clock.ts";
-import { loadModule } from "$ffi/kernel.ts";
-import type { KernelCmdline } from "$lib/cmdline/mod.ts";
+import { loadModule, sysctlPath } from "$ffi/kernel.ts";
+import { type KernelCmdline, panicSeconds } from "$lib/cmdline/mod.ts";
 import { find } from "$lib/cosi/mod.ts";
 import { followFeed } from "$lib/daemon/mod.ts";
 import { withMutex } from "$lib/etcd/mod.ts";
@@ -44,10 +44,12 @@ import {
 import { ConsolePage, machineLog, machineLogs, Stage, writeConsole } from "./init/console.ts";
 import type { EarlyHost } from "./init/host.ts";
 import { runningImage } from "./init/image.ts";
+import { kernelSysctls } from "./init/kernel.ts";
 import { KernelModules } from "./init/modules.ts";
 import { PowerRequests } from "./init/power.ts";
 import { LockedError, Sequencer, type SequenceReport } from "./init/sequencer.ts";
 import { hostKubernetes } from "./kubernetes/control_plane.ts";
+import { kubeletSysctlController } from "./kubernetes/kubelet_sysctls.ts";
 import { ownKube } from "./kubernetes/node.ts";
 import type { Machine } from "./machine.ts";
 import { programLauncher } from "./process/program.ts";
@@ -137,6 +139,12 @@ export async function assemble(
       log,
     }),
   });
+  runtime.controllers.register(kubeletSysctlController({
+    panicSeconds: panicSeconds(cmdline),
+    read: (name) => Deno.readTextFile(sysctlPath(name)),
+    write: kernelSysctls.write,
+    log,
+  }));
   const power = new PowerRequests();
   const etcd = etcdParts({
     state: runtime.state,
