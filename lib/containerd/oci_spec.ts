@@ -68,7 +68,7 @@ export function ociSpec(container: ContainerSpec, image: ImageProcess, root = "r
   return {
     ociVersion: "1.2.0",
     process: processOf(container, image),
-    root: { path: root, readonly: !container.writableRoot },
+    root: { path: root, readonly: true },
     mounts: mountsOf(container),
     linux: linuxOf(container),
   };
@@ -154,7 +154,7 @@ export interface ContainerMount {
 /** Namespaces that a container may have. It shares the others with the host. */
 export type ContainerNamespace = "ipc" | "uts" | "pid" | "network" | "cgroup";
 
-/** A container: its process and its privileges. Everything else is denied. */
+/** A container: its process and its privileges. All else is denied, and its root is read-only. */
 export interface ContainerSpec {
   /** The command line. */
   readonly args: readonly string[];
@@ -173,8 +173,6 @@ export interface ContainerSpec {
   readonly privileged?: boolean;
   /** Allows access to disks and partitions that are mounted into the container. */
   readonly blockDevices?: boolean;
-  /** Makes the root filesystem writable. Default: false. */
-  readonly writableRoot?: boolean;
   /** Mount propagation of the root filesystem, such as `rshared`. Default: runc decides. */
   readonly rootPropagation?: "rprivate" | "rslave" | "rshared";
   /** Path of the control group, such as `/podruntime/etcd`. */

@@ -135,9 +135,10 @@ bootTest("a blank disk is used for /var, and the console reports it", async () =
       "/etc/cni",
       "/usr/libexec/kubernetes",
       "/usr/etc/udev",
-      "/opt",
+      "/opt/cni/bin",
     ]
   ) assert.ok(mounts.includes(`overlay ${path} overlay rw,`), path);
+  assert.match(mounts, /^\/dev\/vda \/opt xfs rw,nosuid,nodev/m);
 });
 
 bootTest("both containerd instances run, and the mirror served the kubelet's image", async () => {

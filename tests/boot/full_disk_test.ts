@@ -69,7 +69,7 @@ faultTest(
     await until(async () => assert.ok(await isHealthy("cri")), EVENT_MS, node.vm);
     assert.equal(await user.print(["read", CONFIG]), named(FIRST_NAME));
     const mounts = await user.print(["read", "/proc/mounts"]);
-    for (const layer of ["/etc/kubernetes", "/etc/cni", "/opt"]) {
+    for (const layer of ["/etc/kubernetes", "/etc/cni", "/opt/cni/bin"]) {
       assert.match(mounts, new RegExp(`^overlay ${layer} overlay rw,`, "m"));
     }
   },

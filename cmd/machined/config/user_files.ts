@@ -155,7 +155,9 @@ export async function writeUserFile(
   const path = join(root, file.path);
   const onVar = isOnVar(file.path);
   const store = onVar ? path : join(root, directory, file.path);
-  const link = await findLink(root, store);
+  // /opt is kept on /var, too.
+  const link = (path.startsWith(`${root}/opt/`) ? await findLink(root, path) : undefined) ??
+    await findLink(root, store);
   // A link at the path of the stored file is replaced, but "append" and "overwrite" on /var would read
   // through it.
   if (link !== undefined && (link !== store || onVar && file.op !== "create")) {

@@ -147,6 +147,7 @@ for (
     { op: "overwrite", path: "/var/app/list", link: "/var/app/list" },
     { op: "create", path: "/var/app/sub/secret", link: "/var/app/sub" },
     { op: "overwrite", path: "/etc/protocols", link: "/var/etc" },
+    { op: "append", path: "/opt/secret", link: "/opt" },
   ] as const
 ) {
   Deno.test(`writeUserFile() refuses to ${op} ${path} if ${link} is a link`, async () => {

@@ -1,4 +1,4 @@
-/** The EPHEMERAL volume: `/var` and the space reserved on it. Also mounts the overlay filesystems. */
+/** The EPHEMERAL volume: `/var` and the space reserved on it. */
 import { dirname } from "node:path/posix";
 import { type FilesystemSpace, filesystemSpace, MS } from "$ffi/mount.ts";
 import { type BlockDevice, chooseVolume, filesystemBytes, type Volume } from "$lib/disk/mod.ts";
@@ -18,11 +18,6 @@ import {
 
 /** Label of the volume at /var. */
 const EPHEMERAL = "EPHEMERAL";
-
-/** Sets mount propagation. Implemented by `$ffi/mount.ts`. */
-interface PropagationSetter {
-  setPropagation(target: string, propagation: "shared", options: { recursive: boolean }): void;
-}
 
 /** Dependencies of the /var tasks. */
 export interface VarDeps extends VolumeDeps {
@@ -165,48 +160,6 @@ async function clear(path: string): Promise<void> {
 async function removeUnlessDirectory(path: string): Promise<void> {
   const isDirectory = await Deno.stat(path).then((info) => info.isDirectory, () => false);
   if (!isDirectory) await Deno.remove(path).catch(() => {});
-}
-
-/** Read-only directories of the image that programs may add files to. */
-export const OVERLAYS = [
-  "/etc/kubernetes",
-  "/etc/cni",
-  "/usr/libexec/kubernetes",
-  "/usr/etc/udev",
-  "/opt",
-] as const;
-/**
- * The writable layers of the overlays. They are in memory, so that a reboot removes them: containerd and the
- * kubelet run programs from there as root.
- */
-const OVERLAY_LAYERS = "/system/overlays";
-/** Where earlier releases kept these layers. */
-const FORMER_LAYERS = "/var/system/overlays";
-
-/** Mounts the overlay filesystems, and makes all mounts shared with containers. */
-export function mountOverlayFilesystems(
-  { mounter, layers = OVERLAY_LAYERS, formerLayers = FORMER_LAYERS }: {
-    readonly mounter: Mounter & PropagationSetter;
-    readonly layers?: string;
-    readonly formerLayers?: string;
-  },
-): Task {
-  return {
-    name: "mountOverlayFilesystems",
-    async run() {
-      await Deno.remove(formerLayers, { recursive: true }).catch(() => {});
-      for (const target of OVERLAYS) {
-        const name = `${layers}/${target.slice(1).replaceAll("/", "-")}`;
-        const [upper, work] = [`${name}-diff`, `${name}-workdir`];
-        for (const path of [upper, work]) await Deno.mkdir(path, { recursive: true, mode: 0o755 });
-        const data = `lowerdir=${target},upperdir=${upper},workdir=${work}`;
-        const flags = MS.NOSUID | MS.NODEV;
-        await mounter.mount({ type: "overlay", source: "overlay", target, flags, data });
-      }
-      // Required before the first container starts, so that mounts of the kubelet propagate to pods.
-      mounter.setPropagation("/", "shared", { recursive: true });
-    },
-  };
 }
 
 /** Dependencies of the tasks for the reserved space. */

@@ -6,7 +6,8 @@ import { messageOf } from "$lib/text/mod.ts";
 import type { Phase, Task } from "../init/sequencer.ts";
 import { blockDevices } from "./block_devices.ts";
 import { closeEncrypted } from "./encryption.ts";
-import { OVERLAYS, verifyDisk } from "./ephemeral.ts";
+import { verifyDisk } from "./ephemeral.ts";
+import { OVERLAYS } from "./overlays.ts";
 import { systemDisk } from "./system_disk.ts";
 
 /** System calls for unmounting. Implemented by `$ffi/mount.ts`. */
@@ -24,11 +25,15 @@ export interface UnmountDeps {
 
 const ownMounts = () => Deno.readTextFile("/proc/mounts");
 
-/** Unmounts the overlay filesystems. */
+/** Unmounts the overlay filesystems, and /opt with all mounts in it. */
 export function unmountOverlayFilesystems(deps: UnmountDeps): Task {
   return {
     name: "unmountOverlayFilesystems",
-    run: () => unmountAll(deps, (target) => OVERLAYS.some((overlay) => overlay === target)),
+    run: () =>
+      unmountAll(
+        deps,
+        (target) => /^\/opt(\/|$)/.test(target) || OVERLAYS.some((overlay) => overlay === target),
+      ),
   };
 }
 
@@ -115,7 +120,7 @@ export function verifyPhase({ log, mounter }: UnmountDeps): Phase {
         log,
         mounts: ownMounts,
         async unmount() {
-          const ours = /^\/var(\/|$)|^\/system\/state$/;
+          const ours = /^\/(var|opt)(\/|$)|^\/system\/state$/;
           await unmountAll({ mounter, log }, (target) => ours.test(target));
           for (const label of ["EPHEMERAL", "STATE"]) closeEncrypted(label, log);
         },

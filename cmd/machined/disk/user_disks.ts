@@ -365,9 +365,28 @@ async function mountPartition(
     log(`${path} ${state}: creating the filesystem of ${target}`);
     await format(device, name, signal);
   }
+  const hidden = await findFile(target).catch(() => undefined);
+  if (hidden !== undefined) {
+    log(
+      `${path} hides files such as ${JSON.stringify(hidden)}; to reach them, mount the disk ` +
+        "at another directory",
+    );
+  }
   const flags = MS.NOATIME | MS.NOSUID | MS.NODEV;
   await mounter.mount({ type: "xfs", source: path, target, flags });
   log(`${target} is on ${path}`);
+}
+
+/** Returns a file below `directory`. Looks into a limited number of directories. */
+async function findFile(directory: string): Promise<string | undefined> {
+  const queue = [directory];
+  for (const parent of queue) {
+    for await (const { name, isFile, isDirectory } of Deno.readDir(parent)) {
+      if (isFile) return `${parent}/${name}`;
+      if (isDirectory && queue.length < 1_000) queue.push(`${parent}/${name}`);
+    }
+  }
+  return undefined;
 }
 
 /** Creates a mount point. Throws if its path contains a symbolic link, which a pod could have created on /var. */

@@ -137,6 +137,14 @@ rootTest(
   missing,
 );
 
+rootTest("mountDisks() logs that a disk hides files at its mount point", async () => {
+  await using bench = await Bench.make(512);
+  await Deno.mkdir(`${bench.directory}/0/pvc`, { recursive: true });
+  await Deno.writeTextFile(`${bench.directory}/0/pvc/table`, "data");
+  await bench.mount(bench.disk(0));
+  assert.match(bench.lines.join("\n"), /hides files such as ".*\/0\/pvc\/table"/);
+}, missing);
+
 rootTest(
   "mountDisks() repeats an interrupted format, and repairs the partition table",
   async () => {

@@ -1,4 +1,5 @@
 /** Derives the files, command line and container of the kubelet from the configuration. */
+import { normalize } from "node:path/posix";
 import { stringify } from "yaml";
 import { IMAGES, isBindMount, isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
 import type { ContainerMount, ContainerSpec } from "$lib/containerd/mod.ts";
@@ -65,10 +66,9 @@ export function kubeletPlan(config: MachineConfig, hostname: string, ip?: string
         }),
       ],
       env: programEnvironment(config),
-      mounts: [...HOST_MOUNTS, ...extraMounts],
+      mounts: [...HOST_MOUNTS, ...dataMounts(extraMounts), ...extraMounts],
       capabilities: "all",
       privileged: true,
-      writableRoot: true,
       rootPropagation: "rshared",
       cgroup: "/podruntime/kubelet",
       oomScoreAdj: -950,
@@ -129,7 +129,10 @@ function flags(values: Readonly<Record<string, string>>): string[] {
   return Object.entries(values).map(([name, value]) => `--${name}=${value}`);
 }
 
-/** Host directories in the kubelet's container. Mounts in the shared ones propagate to the host and pods. */
+/**
+ * Host directories in the kubelet's container. Mounts in the shared ones propagate to the host and
+ * pods. All other paths are read-only, so the kubelet cannot create a `subPath` that only it has.
+ */
 const HOST_MOUNTS: readonly ContainerMount[] = [
   shared("/dev"),
   readOnly("/sys"),
@@ -143,15 +146,31 @@ const HOST_MOUNTS: readonly ContainerMount[] = [
     "/etc/resolv.conf",
     "/etc/hosts",
     "/etc/ssl/certs",
+    // The kubelet checks the type of a `hostPath` itself.
+    ...["/etc/containerd", "/etc/cri", "/boot", "/mnt", "/system/secrets"],
   ].map(readOnly),
-  ...["/etc/kubernetes", "/etc/cni", "/usr/libexec/kubernetes", "/run"].map((path) => shared(path)),
-  shared("/run", "/var/run"),
-  ...["/var/lib/containerd", "/var/lib/kubelet", "/var/log/pods", "/var/log/containers"]
-    .map((path) => shared(path)),
+  ...["/etc/kubernetes", "/etc/cni", "/usr/libexec/kubernetes", "/usr/etc/udev", "/run"].map(
+    shared,
+  ),
 ];
 
-function shared(source: string, destination = source): ContainerMount {
-  return { source, destination, options: ["rbind", "rshared", "rw"] };
+/**
+ * Returns the mounts of the directories with the data of pods. One that contains an extra mount
+ * only receives the mounts of the host. Otherwise each start of the kubelet would add the extra
+ * mount to the host, where it would hide data.
+ */
+function dataMounts(extraMounts: readonly ContainerMount[]): ContainerMount[] {
+  return ["/var", "/opt", "/tmp"].flatMap((path) => {
+    const isInside = ({ destination }: ContainerMount) =>
+      normalize(`/${destination}/`).startsWith(`${path}/`);
+    if (!extraMounts.some(isInside)) return [shared(path)];
+    const receiving = { ...shared(path), options: ["rbind", "rslave", "rw"] };
+    return path === "/var" ? [receiving, shared("/var/lib/kubelet")] : [receiving];
+  });
+}
+
+function shared(path: string): ContainerMount {
+  return { source: path, destination: path, options: ["rbind", "rshared", "rw"] };
 }
 
 function readOnly(path: string): ContainerMount {
@@ -215,7 +234,7 @@ function kubeletConfiguration(config: MachineConfig): string {
     ...("serialize-image-pulls" in extraArgs ? {} : { maxParallelImagePulls: 5 }),
     failSwapOn: false,
     // The kubelet sets the kernel parameters that it needs. With `true`, it does not start if machine.sysctls
-    // has other values.
+    // has other values. kubelet_sysctls.ts restores those.
     protectKernelDefaults: false,
     seccompDefault: true,
     cgroupDriver: "cgroupfs",

@@ -142,6 +142,27 @@ Deno.test("kubeletPlan() adds extra mounts and creates their directories", () =>
   assert.deepEqual(plan.directories, ["/etc/kubernetes/manifests", "/var/data"]);
 });
 
+/** Returns the mount through which the kubelet sees `path`. */
+function mountAt(path: string, kubelet = {}) {
+  return kubeletPlan(config(kubelet), "node-a").spec.mounts
+    ?.findLast(({ destination }) => `${path}/`.startsWith(`${destination}/`));
+}
+
+Deno.test("kubeletPlan() shares each directory in which pods can keep data with the host", () => {
+  for (const path of ["/var/mnt/data/pvc-2", "/var/lib/db", "/var/x", "/opt/local", "/tmp/x"]) {
+    const { source, destination, options } = mountAt(path) ?? {};
+    assert.deepEqual(options, ["rbind", "rshared", "rw"], path);
+    assert.equal(source, destination);
+  }
+  assert.deepEqual(mountAt("/mnt/data")?.options, ["rbind", "ro"]);
+});
+
+Deno.test("kubeletPlan() does not let an extra mount in /var propagate to the host", () => {
+  const extraMounts = [{ destination: "/var/lib/a", source: "/var/b", type: "bind", options: [] }];
+  assert.deepEqual(mountAt("/var/lib", { extraMounts })?.options, ["rbind", "rslave", "rw"]);
+  assert.equal(mountAt("/var/lib/kubelet/pods", { extraMounts })?.options?.[1], "rshared");
+});
+
 const NAMES: readonly [hostname: string, fqdn: boolean, want: string][] = [
   ["Node-A", false, "node-a"],
   ["node-a.example.org", false, "node-a"],

@@ -6,13 +6,13 @@ import { setUserEnvironment } from "../config/environment.ts";
 import { saveConfig } from "../config/load.ts";
 import {
   mountEphemeralPartition,
-  mountOverlayFilesystems,
   releaseReservedSpace,
   reserveSpace,
   setupVarDirectory,
 } from "../disk/ephemeral.ts";
 import { nodeDisks } from "../disk/disks.ts";
 import { activateLogicalVolumes } from "../disk/lvm.ts";
+import { mountOverlayFilesystems } from "../disk/overlays.ts";
 import { encryptState, reportStateFault } from "../disk/state.ts";
 import { recordSystemDisk } from "../disk/system_disk.ts";
 import { mountUserDisks } from "../disk/user_disks.ts";
@@ -55,7 +55,7 @@ export function bootSequence(machine: Machine, controlPlaneServices: () => Servi
       { name: "ephemeral", tasks: [onVar(mountEphemeralPartition(disks))] },
       { name: "releaseReservedSpace", tasks: [onVar(releaseReservedSpace())] },
       { name: "var", tasks: [onVar(setupVarDirectory())] },
-      { name: "overlay", tasks: [mountOverlayFilesystems(host)] },
+      { name: "overlay", tasks: [mountOverlayFilesystems({ mounter: host.mounter, log })] },
       { name: "userDisks", tasks: [mountUserDisks(disks)] },
       // A disk at /var/log or /var/lib hides the directories that the kubelet needs.
       { name: "varOnUserDisks", tasks: [setupUserDisks(log)] },
