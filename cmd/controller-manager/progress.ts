@@ -110,6 +110,9 @@ function upgrading(record: NodeRecord, observation: Observation, options: StepOp
   const { kind, text } = upgradeProgress(record.before ?? snapshot, snapshot, false);
   if (kind === "waiting") return { ...record, message: text };
   if (kind === "failed") {
+    if (snapshot.bootId === record.before?.bootId) {
+      return failed(record, "Refused", text, options.now);
+    }
     const reason = snapshot.state === "rolledBack" ? "RolledBack" : "InstallFailed";
     return failed(record, reason, text, options.now);
   }

@@ -201,3 +201,9 @@ Deno.test("step() finishes once for any observations, and only succeeds with the
     else assert.ok(record.reason, `seed ${seed}`);
   }
 });
+
+Deno.test("step() fails an upgrade that the node has cancelled without a reboot", () => {
+  const message = "the last upgrade, to v2.0.0, failed: cancelled: pod apps/a may not stop";
+  const record = after([{ answer: ACCEPTED }, { snapshot: { ...BEFORE, message } }]);
+  assert.deepEqual([record.phase, record.reason, record.message], ["Failed", "Refused", message]);
+});

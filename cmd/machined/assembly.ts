@@ -51,11 +51,13 @@ import { LockedError, Sequencer, type SequenceReport } from "./init/sequencer.ts
 import { hostKubernetes } from "./kubernetes/control_plane.ts";
 import { kubeletSysctlController } from "./kubernetes/kubelet_sysctls.ts";
 import { ownKube } from "./kubernetes/node.ts";
+import { podSpecController, PodSpecs } from "./kubernetes/pod_specs.ts";
 import type { Machine } from "./machine.ts";
 import { programLauncher } from "./process/program.ts";
 import { missingFrom, reachesGateway } from "./release/health.ts";
 import { Releases, trialMs } from "./release/releases.ts";
 import { readFailure } from "./release/slots.ts";
+import { drainStep } from "./sequences/drain.ts";
 import { controlPlaneServices, nodeServices } from "./services.ts";
 
 /** Changes a machine before it starts. `ownPids` are the processes that the reaper ignores. */
@@ -175,6 +177,8 @@ export async function assemble(
         signal,
       ),
   });
+  const podSpecs = new PodSpecs(containers.cri, () => ownKube({ config, etcd }));
+  runtime.controllers.register(podSpecController(podSpecs, () => !!services.status("kubelet")?.up));
   const machine: Machine = {
     host: {
       ...early,
@@ -199,9 +203,11 @@ export async function assemble(
     runtime,
     identity,
     containers,
+    podSpecs,
     etcd: { ...etcd, controlPlaneNames, sharedAddresses },
     releases,
   };
+  power.drain = drainStep(machine);
   const trust = async () =>
     trustSettings(config.running.value?.config, {
       host: currentNames(),

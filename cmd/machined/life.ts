@@ -1,6 +1,6 @@
 /** Runs a machine from power-on until it ends. Loaded after the first processes have started. */
 import { reboot } from "$ffi/kernel.ts";
-import { systemClock, withTimeLimit } from "$lib/clock/mod.ts";
+import { sleepRunning, systemClock, withTimeLimit } from "$lib/clock/mod.ts";
 import { panicSeconds } from "$lib/cmdline/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { feedWatchdog, keepReaping } from "./init/guard.ts";
@@ -25,8 +25,8 @@ import { finishSequence } from "./sequences/shutdown.ts";
 export { saveFailure };
 
 /**
- * Time limit for the reboot and shutdown sequences. Stopping pods and unmounting hanging volumes takes up to 15
- * minutes. An unresponsive system disk can block all file I/O threads, and with them these sequences.
+ * Time limit for the reboot and shutdown sequences, without the time that pods take. Unmounting
+ * hanging volumes takes up to 15 minutes. An unresponsive system disk can block all file I/O threads, and with them these sequences.
  */
 const FINISH_MS = 20 * 60_000;
 
@@ -174,13 +174,26 @@ async function startUp(deps: LifeDeps): Promise<Error | undefined> {
   }
 }
 
+/** Waits `finishMs` for `run`, and in addition as long as it waits for pods. */
+async function limitFinish(run: Promise<void>, { power, finishMs }: LifeDeps): Promise<void> {
+  const ended = run.then(() => true);
+  for (let leftMs = finishMs; leftMs >= 1;) {
+    const waitedMs = power.podWaitMs;
+    const over = new AbortController();
+    const late = sleepRunning(systemClock, leftMs, over.signal).then(() => false);
+    if (await Promise.race([ended, late]).finally(() => over.abort())) return;
+    leftMs = power.podWaitMs - waitedMs;
+  }
+  throw new Error(`${NOT_FINISHED} ${finishMs / 1_000} s`);
+}
+
 async function finish(deps: LifeDeps, request: PowerRequest): Promise<Ending> {
   deps.log(`${request.action} requested by ${request.origin}`);
   // Saved first, because the sequence can hang until the watchdog resets the machine.
   if (request.failure !== undefined) deps.saveFailure(request.failure);
   try {
     const run = deps.run(deps.finish(request.action), { takeover: true });
-    await withTimeLimit(run, deps.finishMs, NOT_FINISHED);
+    await limitFinish(run, deps);
   } catch (error) {
     const reason = messageOf(error);
     deps.log(`${request.action} continues after an error: ${reason}`);

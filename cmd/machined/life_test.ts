@@ -158,3 +158,16 @@ Deno.test("runUntilRequest() reports a failed start when a pending reset hangs",
   });
   assert.equal((await runUntilRequest(deps)).kind, "failed");
 });
+
+Deno.test("runUntilRequest() waits for pods beyond the time limit of the reboot sequence", async () => {
+  let hasStopped = false;
+  const { deps, power } = setup({
+    boot: () => power.request("reboot", "API"),
+    async reboot() {
+      await power.waitForPods(() => new Promise((resolve) => setTimeout(resolve, 600)));
+      hasStopped = true;
+    },
+  });
+  await runUntilRequest({ ...deps, finishMs: 200 });
+  assert.ok(hasStopped);
+});

@@ -10,6 +10,7 @@ import type { ApiIdentity } from "./identity/certificate.ts";
 import type { ControlPlaneNames } from "./identity/trust.ts";
 import type { Sequencer } from "./init/sequencer.ts";
 import type { Host } from "./init/host.ts";
+import type { PodSpecs } from "./kubernetes/pod_specs.ts";
 import type { Releases } from "./release/releases.ts";
 
 export interface Machine {
@@ -32,6 +33,7 @@ export interface Machine {
   /** The API certificate. */
   readonly identity: ApiIdentity;
   readonly containers: Containers;
+  readonly podSpecs: PodSpecs;
   /** etcd, and what the control planes have in common. */
   readonly etcd: EtcdParts & {
     readonly controlPlaneNames: ControlPlaneNames;

@@ -64,6 +64,10 @@ export function upgradeProgress(
   const release = `${now.version} in slot ${now.slot}`;
   if (now.state === "trial") return { kind: "waiting", text: `${release} is on trial` };
   if (now.slot !== before.slot) return { kind: "done", text: `${release} is permanent` };
+  // The node has cancelled the upgrade, for example because of a disruption budget.
+  if (now.bootId === before.bootId && now.message !== "" && now.message !== before.message) {
+    return { kind: "failed", text: now.message };
+  }
   // After the first reboot of a staged upgrade, the message still reports the failure of the previous
   // upgrade.
   const old = staged && causeOf(now.message) === causeOf(before.message);

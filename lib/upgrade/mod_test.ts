@@ -22,6 +22,7 @@ interface Case {
 for (
   const { name, before = BEFORE, now, staged = false, want } of [
     { name: "the unchanged release", now: BEFORE, want: "waiting" },
+    { name: "a cancelled upgrade", now: { ...BEFORE, message: "cancelled" }, want: "failed" },
     { name: "a release on trial", now: { ...AFTER, state: "trial" }, want: "waiting" },
     { name: "a confirmed release", now: AFTER, want: "done" },
     {

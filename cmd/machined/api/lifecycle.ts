@@ -6,6 +6,7 @@ import { systemClock, withTimeLimit } from "$lib/clock/mod.ts";
 import { IMAGES, isControlPlane } from "$lib/config/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { isOlder } from "$lib/version/mod.ts";
+import { RebootRequest_Mode } from "$proto/machine/machine_pb.ts";
 import { hasUefi } from "$ffi/efi_variable.ts";
 import {
   acquireUpgradeLock,
@@ -17,8 +18,16 @@ import { precondition, refusing } from "../config/refusals.ts";
 import { blockDevices } from "../disk/block_devices.ts";
 import { systemDisk } from "../disk/system_disk.ts";
 import type { ConfigStore } from "../config/store.ts";
-import { type PowerDeps, type PowerRequests, refuseDuringWork } from "../init/power.ts";
+import {
+  type PowerAction,
+  type PowerDeps,
+  type PowerRequests,
+  rebootWhenDrained,
+  refuseDuringWork,
+  whenDrained,
+} from "../init/power.ts";
 import { LockedError, type RunOptions, type Sequence } from "../init/sequencer.ts";
+import { DrainError } from "../kubernetes/drain.ts";
 import { ownKube } from "../kubernetes/node.ts";
 import type { Machine } from "../machine.ts";
 import { nodeInstaller, pinnedReference, type VerifiedInstaller } from "../release/installer.ts";
@@ -40,18 +49,21 @@ import {
 import { isCurrentClient, type MachineApi } from "./handlers.ts";
 
 /** Requests a reboot or a shutdown. The response is sent before the node stops. */
-export function powerApi({ power }: PowerDeps): MachineApi<"reboot" | "shutdown"> {
+export function powerApi(
+  { power }: { readonly power: PowerDeps["power"] & Partial<Pick<PowerRequests, "hurry">> },
+): MachineApi<"reboot" | "shutdown"> {
+  const stop = async (work: PowerAction, action: string, force: boolean) => {
+    if (force && power.hurry?.(work, "API")) return { messages: [{}] };
+    refuseDuringWork({ power }, action);
+    const request = () => power.request(work, "API");
+    const remedy = `'talosctl ${work} --force' ignores disruption budgets`;
+    if (force) request();
+    else await whenDrained({ power }, work, { action, remedy }, request);
+    return { messages: [{}] };
+  };
   return {
-    reboot() {
-      refuseDuringWork({ power }, "reboot");
-      power.request("reboot", "API");
-      return { messages: [{}] };
-    },
-    shutdown() {
-      refuseDuringWork({ power }, "shut down");
-      power.request("shutdown", "API");
-      return { messages: [{}] };
-    },
+    reboot: ({ mode }) => stop("reboot", "reboot", mode === RebootRequest_Mode.FORCE),
+    shutdown: ({ force }) => stop("shutdown", "shut down", force),
   };
 }
 
@@ -59,7 +71,9 @@ export function powerApi({ power }: PowerDeps): MachineApi<"reboot" | "shutdown"
 export interface LifecycleDeps {
   readonly power: Omit<PowerRequests, "next">;
   readonly config: Pick<ConfigStore, "rebootsUnlessConfirmed">;
-  readonly releases: Pick<Releases, "slots" | "onTrial">;
+  readonly releases:
+    & Pick<Releases, "slots" | "onTrial">
+    & Partial<Pick<Releases, "reportFailedUpgrade">>;
   /** Returns the path of the disk with this installation. Undefined if there is none, or without UEFI. */
   readonly systemDisk: () => Promise<string | undefined>;
   readonly installer: {
@@ -179,7 +193,7 @@ export function lifecycleApi(
           ended.abort();
           throw error instanceof SlotError ? precondition(error.message) : error;
         }
-        power.request("reboot", "API (rollback)");
+        await rebootWhenDrained(deps, "API (rollback)");
         return { messages: [{}] };
       });
     },
@@ -208,7 +222,11 @@ export function lifecycleApi(
         if (graceful) await refusing(() => deps.checkLeave(signal));
         else deps.log("reset is not graceful: the health of etcd is not checked");
         deps.log(`reset requested by API: ${labels.join(", ") || "the whole disk"}`);
-        run(deps, deps.sequences.reset({ graceful, reboot, labels }), { unlocked: true });
+        const start = () =>
+          run(deps, deps.sequences.reset({ graceful, reboot, labels }), { unlocked: true });
+        const remedy = "use --graceful=false to reset the machine anyway";
+        if (graceful) await whenDrained(deps, "reset", { action: "reset", remedy }, start);
+        else start();
         return { messages: [{}] };
       });
     },
@@ -257,20 +275,35 @@ async function startUpgrade(deps: LifecycleDeps, request: UpgradeRequest): Promi
     if (force) deps.log("upgrade is forced: no check of etcd's health, no upgrade lock");
     else lock = await refusing(() => deps.acquireUpgradeLock({ preserve, signal, waitMs }));
     const healthyParts = await deps.healthyParts(signal);
-    const recordFailure = await failureRecorder(slots, installer.version, healthyParts);
+    const record = await failureRecorder(slots, installer.version, healthyParts);
+    const recordFailure = async (error: unknown) => {
+      if (!isCancelled(error)) return await record(error);
+      // With the time, clients can tell this attempt from an earlier one with the same cause.
+      await record(
+        `cancelled at ${new Date().toISOString()}: ${messageOf(error.cause)}; ` +
+          "'talosctl upgrade --force' ignores disruption budgets",
+      );
+      await deps.releases.reportFailedUpgrade?.();
+      await deps.installer.forget();
+    };
     if (stage) {
       const staged: StagedUpgrade = { image: pinnedReference(installer), preserve, healthyParts };
       // The wipe is staged only after leaving etcd, so that a failure before that cannot erase the data.
       await slots.stage({ ...staged, preserve: true });
       const stageWipe = () =>
         withTimeLimit(slots.stage(staged), deps.undoMs ?? UNDO_MS, "META did not respond within");
-      run(deps, sequences.stageUpgrade({ preserve, keepLock, stageWipe }), {}, async (error) => {
-        release();
-        await slots.takeStaged();
-        await recordFailure(error);
-      });
+      run(
+        deps,
+        sequences.stageUpgrade({ preserve, force, keepLock, stageWipe }),
+        {},
+        async (error) => {
+          release();
+          await slots.takeStaged();
+          await recordFailure(error);
+        },
+      );
     } else {
-      const order = { slots, installer, preserve, healthyParts, keepLock };
+      const order = { slots, installer, preserve, force, healthyParts, keepLock };
       run(deps, sequences.upgrade(order), {}, async (error) => {
         release();
         await recordFailure(error);
@@ -328,7 +361,15 @@ async function acquireLockAgain(
   }
 }
 
-/** Runs a sequence that ends with a reboot. If it fails, the machine reboots without the change. */
+/** Whether a sequence has ended before it stopped a service. */
+function isCancelled(error: unknown): error is Error {
+  return error instanceof Error && error.cause instanceof DrainError;
+}
+
+/**
+ * Runs a sequence that ends with a reboot. If it fails after the drain, the machine reboots without
+ * the change.
+ */
 function run(
   deps: LifecycleDeps,
   sequence: Sequence,
@@ -343,7 +384,7 @@ function run(
       deps.log(`Cannot undo ${sequence.name}: ${messageOf(fault)}`);
     }
     deps.power.endWork();
-    if (error instanceof LockedError) return deps.log(error.message);
+    if (error instanceof LockedError || isCancelled(error)) return deps.log(error.message);
     const failure = `${sequence.name} failed: ${messageOf(error)}`;
     deps.log(failure);
     deps.power.request("reboot", `the failed ${sequence.name} sequence`, failure);

@@ -13,7 +13,7 @@ import {
 import { sleepRunning } from "$lib/clock/mod.ts";
 import type { Clock } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { type PowerDeps, refuseDuringWork } from "../init/power.ts";
+import { type PowerDeps, rebootWhenDrained, refuseDuringWork, whenDrained } from "../init/power.ts";
 import {
   type ApplyMode,
   combine,
@@ -128,7 +128,7 @@ export class ConfigChanges {
   ): Promise<Applied> {
     const { first, dryRun, endsTrial } = options;
     return this.#enqueueChange(async () => {
-      const { config, log, power } = this.deps;
+      const { config, log } = this.deps;
       const running = config.running.value;
       // Checked inside the queue, so that no other call can apply a configuration in between.
       if (first && running) throw alreadyConfigured();
@@ -161,7 +161,7 @@ export class ConfigChanges {
       }
       const instead = replaced ? ", replacing the previous one" : "";
       log(`configuration for the next boot saved by API${instead}`);
-      if (mode === "reboot") power.request("reboot", "API");
+      if (mode === "reboot") await rebootWhenDrained(this.deps, "API");
       return applied;
     });
   }
@@ -289,9 +289,15 @@ export class ConfigChanges {
     // The boots after the trial depend on the previous configuration, which may not be saved yet.
     await this.#save(before.text);
     await refusing(() => savedConfig.saveTrial({ text: next.text, ms }));
-    this.#endTrial();
     log(`configuration for a trial of ${ms / 1000} s after a reboot saved by API`);
-    this.#reboot("API");
+    const blocked = { action: "try the configuration", remedy: "nothing was changed" };
+    await whenDrained(this.deps, "reboot", blocked, () => {
+      this.#endTrial();
+      this.#reboot("API");
+    }).catch(async (error) => {
+      await savedConfig.removeTrial();
+      throw error;
+    });
   }
 
   #reboot(origin: string): void {

@@ -1,6 +1,6 @@
 /**
- * Stops all pods before the machine reboots or shuts down: runs their `preStop` hooks and respects their grace
- * periods.
+ * Stops all pods before the machine reboots or shuts down: in the order of their priorities, with
+ * their `preStop` hooks and grace periods, and sidecars last.
  */
 import * as http from "node:http";
 import * as https from "node:https";
@@ -21,14 +21,31 @@ const GRACE_ANNOTATION = "io.kubernetes.pod.terminationGracePeriod";
 /** The default grace period of Kubernetes. */
 const DEFAULT_GRACE_S = 30;
 
+/** What a pod declares about the order in which it stops. */
+export interface StopOrder {
+  readonly priority: number;
+  /** The names of its sidecar containers, in the order of their start. */
+  readonly sidecars: readonly string[];
+}
+
 /** Options of `stopPods`. */
 export interface StopPodsOptions {
-  /** Maximum grace period. */
-  readonly limitMs: number;
+  /** Maximum grace period. Default: none. */
+  readonly limitMs?: number;
+  /** Default, and if it returns undefined: an ordinary pod without sidecars. */
+  readonly orderOf?: (uid: string) => StopOrder | undefined;
+  /** Wraps each wait for a group of pods. */
+  readonly wait?: (work: () => Promise<unknown>) => Promise<unknown>;
+  /** Is called after each group, with the UIDs of the pods that still run. */
+  readonly afterGroup?: (running: ReadonlySet<string>) => Promise<void>;
   readonly log: (line: string) => void;
   readonly signal: AbortSignal;
 }
 
+/** 24 days. A timer with a longer time would fire immediately. */
+const LONGEST_GRACE_MS = 24 * 86_400_000;
+/** Time limit for calls that do not wait for a container. */
+const CALL_MS = 60_000;
 /** Minimum time for a container to stop after its preStop hook. */
 const MIN_GRACE_MS = 2_000;
 
@@ -39,23 +56,49 @@ interface Pod {
   readonly ip: string;
 }
 
-/**
- * Stops all pods. Pods with their own network namespace are first, because the program that removes their
- * network may run in a pod with the host network. Logs pods that cannot be stopped.
- */
+/** Lists the pods that run. */
+export async function readySandboxes(cri: Cri, signal: AbortSignal): Promise<PodSandbox[]> {
+  const { items } = await cri.listPodSandbox({}, { signal, timeoutMs: CALL_MS });
+  return items.filter(({ state }) => state === PodSandboxState.SANDBOX_READY);
+}
+
+/** Whether the kubelet has the pod from a file, not from the API server. */
+export function isStatic({ annotations }: PodSandbox): boolean {
+  return annotations["kubernetes.io/config.source"] === "file";
+}
+
+/** Stops all pods, one group of `rankOf` after the other. Logs pods that cannot be stopped. */
 export async function stopPods(cri: Cri, options: StopPodsOptions): Promise<void> {
-  const { items } = await cri.listPodSandbox({}, { signal: options.signal });
-  const ready = items.filter(({ state }) => state === PodSandboxState.SANDBOX_READY);
-  const { containers } = await cri.listContainers({}, { signal: options.signal });
+  const { signal, wait = (work) => work() } = options;
+  const ready = await readySandboxes(cri, signal);
+  const { containers } = await cri.listContainers({}, { signal, timeoutMs: CALL_MS });
   const running = containers.filter(({ state }) => state === ContainerState.CONTAINER_RUNNING);
-  const pods = await Promise.all(ready.map((sandbox) => podOf(cri, sandbox, options)));
-  for (const host of [false, true]) {
-    const group = pods.filter(({ onHostNetwork }) => onHostNetwork === host);
-    await Promise.all(group.map((pod) => {
-      const inside = running.filter(({ podSandboxId }) => podSandboxId === pod.sandbox.id);
-      return stopPod(cri, pod, inside, options);
-    }));
+  let left = await Promise.all(ready.map((sandbox) => podOf(cri, sandbox, options)));
+  const groups = Map.groupBy(left, (pod) => rankOf(pod, options));
+  for (const [, group] of [...groups].sort(([a], [b]) => a - b)) {
+    await wait(() =>
+      Promise.all(group.map((pod) => {
+        const inside = running.filter(({ podSandboxId }) => podSandboxId === pod.sandbox.id);
+        return stopPod(cri, pod, inside, options);
+      }))
+    );
+    left = left.filter((pod) => !group.includes(pod));
+    await options.afterGroup?.(new Set(left.map(uidOf)));
   }
+}
+
+/**
+ * Low priorities stop first. Static pods are last, since other pods may need the API server while
+ * they stop. With the same priority, pods with their own network are first: the program that
+ * removes their network may run in a pod with the host network.
+ */
+function rankOf(pod: Pod, { orderOf }: StopPodsOptions): number {
+  const priority = isStatic(pod.sandbox) ? 2 ** 31 : orderOf?.(uidOf(pod))?.priority ?? 0;
+  return priority + (pod.onHostNetwork ? 0.5 : 0);
+}
+
+function uidOf({ sandbox }: Pod): string {
+  return sandbox.metadata?.uid ?? "";
 }
 
 /** Returns a pod with its network settings. If they cannot be read, the pod must still be stopped. */
@@ -65,7 +108,10 @@ async function podOf(
   { signal, log }: StopPodsOptions,
 ): Promise<Pod> {
   try {
-    const { status } = await cri.podSandboxStatus({ podSandboxId: sandbox.id }, { signal });
+    const { status } = await cri.podSandboxStatus({ podSandboxId: sandbox.id }, {
+      signal,
+      timeoutMs: CALL_MS,
+    });
     const network = status?.linux?.namespaces?.options?.network;
     const onHostNetwork = network === NamespaceMode.NODE;
     return { sandbox, onHostNetwork, ip: onHostNetwork ? "127.0.0.1" : status?.network?.ip ?? "" };
@@ -90,10 +136,18 @@ async function stopPod(
   const { id } = pod.sandbox;
   const name = nameOf(pod.sandbox);
   try {
-    await Promise.all(
-      containers.map((container) => stopContainer(cri, pod, container, { ...options, name })),
-    );
-    await cri.stopPodSandbox({ podSandboxId: id }, { signal, timeoutMs: 60_000 });
+    const sidecars = options.orderOf?.(uidOf(pod))?.sidecars ?? [];
+    const position = ({ metadata }: Container) => sidecars.indexOf(metadata?.name ?? "");
+    const stop = (container: Container, turn?: Promise<unknown>) =>
+      stopContainer(cri, pod, container, { ...options, name, turn });
+    const stops = containers.filter((one) => position(one) < 0).map((one) => stop(one));
+    const lastFirst = containers.filter((one) => position(one) >= 0)
+      .sort((a, b) => position(b) - position(a));
+    for (const sidecar of lastFirst) stops.push(stop(sidecar, Promise.allSettled(stops)));
+    // If one container fails, the others still get their time.
+    await Promise.allSettled(stops);
+    await Promise.all(stops);
+    await cri.stopPodSandbox({ podSandboxId: id }, { signal, timeoutMs: CALL_MS });
     log(`pod ${name} stopped`);
   } catch (error) {
     signal.throwIfAborted();
@@ -101,12 +155,18 @@ async function stopPod(
   }
 }
 
-/** Runs the preStop hook, then stops the container within the rest of the grace period, like the kubelet. */
+/**
+ * Runs the preStop hook, waits for `turn`, then stops the container within the rest of the grace
+ * period, like the kubelet. containerd sends the stop signal of the container or its image.
+ */
 async function stopContainer(
   cri: Cri,
   pod: Pod,
   { id, annotations }: Container,
-  { name, limitMs, log, signal }: StopPodsOptions & { readonly name: string },
+  { name, turn, limitMs = LONGEST_GRACE_MS, log, signal }: StopPodsOptions & {
+    readonly name: string;
+    readonly turn: Promise<unknown> | undefined;
+  },
 ): Promise<void> {
   const graceMs = Math.min(limitMs, graceSeconds(annotations) * 1_000);
   const start = performance.now();
@@ -117,6 +177,7 @@ async function stopContainer(
     signal.throwIfAborted();
     log(`pod ${name}: ${messageOf(error)}`);
   }
+  await turn;
   const leftMs = Math.max(MIN_GRACE_MS, Math.ceil(graceMs - (performance.now() - start)));
   await cri.stopContainer(
     { containerId: id, timeout: BigInt(Math.ceil(leftMs / 1_000)) },

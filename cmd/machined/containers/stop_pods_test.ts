@@ -7,7 +7,7 @@ import {
   PodSandboxState,
   RuntimeService,
 } from "$proto/runtime/runtime_pb.ts";
-import { PRE_STOP_ANNOTATION, stopPods } from "./stop_pods.ts";
+import { PRE_STOP_ANNOTATION, type StopOrder, stopPods } from "./stop_pods.ts";
 
 function withPreStop<T extends { annotations: object }>(container: T, hook: object): T {
   const handler = JSON.stringify(hook);
@@ -157,4 +157,62 @@ Deno.test("stopPods() stops a container whose preStop hook does not respond", as
     `${lines}`,
   );
   assert.ok(calls.includes("container web-a in 2 s"), `${calls}`);
+});
+
+/** Stops pods on the host network with these containers. Each container takes a moment to exit. */
+async function stepsOf(pods: Record<string, string[]>, orders: Record<string, StopOrder>) {
+  const steps: string[] = [];
+  const annotations = { "io.kubernetes.pod.terminationGracePeriod": "86400" };
+  const transport = createRouterTransport(({ service }) =>
+    service(RuntimeService, {
+      listPodSandbox: () => ({
+        items: Object.keys(pods).map((id) => ({
+          ...{ id, metadata: { uid: id }, state: PodSandboxState.SANDBOX_READY },
+          annotations: { "kubernetes.io/config.source": id === "static" ? "file" : "api" },
+        })),
+      }),
+      listContainers: () => ({
+        containers: Object.entries(pods).flatMap(([podSandboxId, names]) =>
+          names.map((name) => ({
+            ...{ id: name, podSandboxId, metadata: { name }, annotations },
+            state: ContainerState.CONTAINER_RUNNING,
+          }))
+        ),
+      }),
+      podSandboxStatus: () => ({
+        status: { linux: { namespaces: { options: { network: NamespaceMode.NODE } } } },
+      }),
+      async stopContainer({ containerId, timeout }) {
+        steps.push(`${containerId} gets ${Math.round(Number(timeout) / 3_600)} h`);
+        await new Promise((resolve) => setTimeout(resolve, 10));
+        steps.push(`${containerId} exits`);
+        return {};
+      },
+      stopPodSandbox: () => ({}),
+    })
+  );
+  await stopPods(createClient(RuntimeService, transport), {
+    orderOf: (uid) => orders[uid],
+    afterGroup: async (running) => void steps.push(`unmount all but [${[...running]}]`),
+    log() {},
+    signal: new AbortController().signal,
+  });
+  return steps;
+}
+
+Deno.test("stopPods() stops pods by priority with their whole grace period, and unmounts in between", async () => {
+  const pods = { static: ["api"], storage: ["server"], writer: ["app"] };
+  assert.deepEqual(await stepsOf(pods, { storage: { priority: 2_000_001_000, sidecars: [] } }), [
+    ...["app gets 24 h", "app exits", "unmount all but [static,storage]"],
+    ...["server gets 24 h", "server exits", "unmount all but [static]"],
+    ...["api gets 24 h", "api exits", "unmount all but []"],
+  ]);
+});
+
+Deno.test("stopPods() stops sidecars after the other containers, the last one first", async () => {
+  const order = { priority: 0, sidecars: ["proxy", "logs"] };
+  assert.deepEqual(await stepsOf({ web: ["proxy", "logs", "app"] }, { web: order }), [
+    ...["app", "logs", "proxy"].flatMap((name) => [`${name} gets 24 h`, `${name} exits`]),
+    "unmount all but []",
+  ]);
 });

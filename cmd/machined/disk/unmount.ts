@@ -45,6 +45,26 @@ export function unmountPodMounts(deps: UnmountDeps): Task {
   };
 }
 
+/** Matches the mount of a pod's volume, and captures the UID of the pod. */
+const POD_VOLUME = /^\/var\/.*?\/pods\/([^/]+)\/volume/;
+/** Matches the mount of a disk that the kubelet or a CSI driver has made for all pods. */
+const STAGED_VOLUME = /^\/var\/.*\/plugins\/kubernetes\.io\//;
+
+/** Unmounts the volumes of all pods but those with the UIDs in `running`, which may serve them. */
+export async function unmountVolumes(
+  deps: UnmountDeps,
+  running: ReadonlySet<string>,
+): Promise<void> {
+  const isUsed = (target: string) => running.has(POD_VOLUME.exec(target)?.[1] ?? "/");
+  const mounts = parseMounts(await (deps.mounts ?? ownMounts)());
+  const used = new Set(mounts.filter(({ target }) => isUsed(target)).map(({ source }) => source));
+  await unmountAll(
+    deps,
+    (target, source) =>
+      POD_VOLUME.test(target) ? !isUsed(target) : STAGED_VOLUME.test(target) && !used.has(source),
+  );
+}
+
 /** Unmounts the bind mounts of files on /var. */
 export function unmountSystemDiskBindMounts(deps: UnmountDeps): Task {
   return {

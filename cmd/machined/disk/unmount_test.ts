@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { MAX_HANGING, unmountAll } from "./unmount.ts";
+import { MAX_HANGING, unmountAll, unmountVolumes } from "./unmount.ts";
 
 Deno.test("unmountAll() continues with the other mounts when a server does not answer", async () => {
   const asked = new Set<string>();
@@ -40,4 +40,25 @@ Deno.test("unmountAll() leaves the rest mounted when many servers do not answer"
     lines.at(-1),
     "/var/29 and earlier mounts stay mounted: 10 disks or servers do not respond",
   );
+});
+
+Deno.test("unmountVolumes() keeps the volumes of running pods, with their disks", async () => {
+  const kubelet = "/var/lib/kubelet";
+  const stopped = [
+    `/dev/rbd0 ${kubelet}/plugins/kubernetes.io/csi/rbd/1/globalmount`,
+    `/dev/rbd0 ${kubelet}/pods/writer/volumes/kubernetes.io~csi/pvc/mount`,
+    `/dev/rbd0 ${kubelet}/pods/writer/volume-subpaths/pvc/app/0`,
+  ];
+  const kept = [
+    "/dev/sdb1 /var/mnt/data",
+    `/dev/sdc ${kubelet}/plugins/kubernetes.io/local-volume/mounts/osd`,
+    `/dev/sdc ${kubelet}/pods/storage/volumes/kubernetes.io~local-volume/osd`,
+  ];
+  const unmounted: string[] = [];
+  await unmountVolumes({
+    mounter: { unmount: (target) => void unmounted.push(target) },
+    mounts: async () => [...stopped, ...kept].map((line) => `${line} ext4 rw 0 0\n`).join(""),
+    log() {},
+  }, new Set(["storage"]));
+  assert.deepEqual(unmounted, stopped.map((line) => line.split(" ")[1]).reverse());
 });

@@ -20,8 +20,18 @@ export interface PowerRequest {
 /** After this time, the work that a reboot must not interrupt counts as hanging. */
 const WORK_MS = 60 * 60_000;
 
+/**
+ * Drains the node for `work`, such as `reboot`. Calls `onAllowed` as soon as no disruption budget
+ * forbids that, which can be long before the pods have stopped.
+ */
+export type DrainStep = (work: string, onAllowed: () => void) => Promise<void>;
+
 /** Keeps the first request and ignores later ones. */
 export class PowerRequests {
+  /** Set when the machine is assembled. */
+  drain: DrainStep = () => Promise.resolve();
+  readonly #hurry = new AbortController();
+  readonly #podWaits = { running: 0, drain: 0, stop: 0, sinceMs: 0, endedMs: 0 };
   readonly #first = Promise.withResolvers<PowerRequest>();
   #requested = false;
   #work: { readonly name: string; readonly endMs: number } | undefined;
@@ -30,6 +40,68 @@ export class PowerRequests {
   request(action: PowerAction, origin: string, failure?: string): void {
     this.#requested = true;
     this.#first.resolve({ action, origin, failure });
+    // After a failed trial the watchdog leaves only minutes.
+    if (failure !== undefined) this.#hurry.abort(new Error(failure));
+  }
+
+  /**
+   * Drains the node as `work`, then calls `next`. Resolves as soon as the disruption budgets allow
+   * the stop. A later refusal is only logged, by the drain.
+   */
+  async afterDrain(work: string, next: () => void): Promise<void> {
+    if (this.#requested) return;
+    const allowed = Promise.withResolvers<void>();
+    this.startWork(work);
+    const done = this.drain(work, allowed.resolve).then(() => {
+      // The power button may have been pressed meanwhile.
+      if (!this.#requested) next();
+      if (this.#requested) this.endWork();
+    }).catch((error) => {
+      this.endWork();
+      throw error;
+    });
+    await Promise.race([done, allowed.promise]);
+  }
+
+  /** Runs `work`, which takes as long as pods declare. Time limits do not count that time. */
+  async waitForPods<T>(work: () => Promise<T>, step: "drain" | "stop" = "stop"): Promise<T> {
+    const waits = this.#podWaits;
+    if (waits.running++ === 0) waits.sinceMs = performance.now();
+    waits[step]++;
+    try {
+      return await work();
+    } finally {
+      waits[step]--;
+      if (--waits.running === 0) waits.endedMs += performance.now() - waits.sinceMs;
+    }
+  }
+
+  /** Total time in `waitForPods`, in milliseconds. */
+  get podWaitMs(): number {
+    const { running, sinceMs, endedMs } = this.#podWaits;
+    return endedMs + (running > 0 ? performance.now() - sinceMs : 0);
+  }
+
+  /** Aborted when the machine no longer waits for disruption budgets and long grace periods. */
+  get hurried(): AbortSignal {
+    return this.#hurry.signal;
+  }
+
+  /**
+   * Aborts `hurried` if the machine is stopping already. Replaces work that has not stopped
+   * anything yet by `action`. Returns whether a reboot or shutdown is requested.
+   */
+  hurry(action: PowerAction, origin: string): boolean {
+    const { running, drain } = this.#podWaits;
+    if (drain > 0) this.request(action, origin);
+    if (this.#requested || running > 0) {
+      this.#hurry.abort(new Error(`${action} forced by ${origin}`));
+    }
+    return this.#requested;
+  }
+
+  #nowMs(): number {
+    return performance.now() - this.podWaitMs;
   }
 
   /** Whether a request was made. */
@@ -39,17 +111,17 @@ export class PowerRequests {
 
   /** The work that a reboot must not interrupt, such as `reset`. It requests its own reboot at the end. */
   get work(): string | undefined {
-    return this.#work && performance.now() < this.#work.endMs ? this.#work.name : undefined;
+    return this.#work && this.#nowMs() < this.#work.endMs ? this.#work.name : undefined;
   }
 
   /** Time until `work` counts as hanging, in milliseconds. */
   get workLeftMs(): number {
-    return Math.max(0, (this.#work?.endMs ?? 0) - performance.now());
+    return Math.max(0, (this.#work?.endMs ?? 0) - this.#nowMs());
   }
 
   /** Sets `work`, for an hour at most, so that a hanging machine can be rebooted. */
   startWork(name: string, limitMs = WORK_MS): void {
-    this.#work = { name, endMs: performance.now() + limitMs };
+    this.#work = { name, endMs: this.#nowMs() + limitMs };
     this.#workEnded = Promise.withResolvers<void>();
   }
 
@@ -88,6 +160,7 @@ export function listenForSignals(
   for (const [signal, action] of Object.entries(SIGNAL_ACTIONS)) {
     deps.addSignalListener(signal as Deno.Signal, () => {
       deps.log(`${signal} received: ${action}`);
+      if (requests.requested) requests.hurry(action, signal);
       requests.request(action, signal);
     });
   }
@@ -99,7 +172,10 @@ export function listenForSignals(
 /** How often to look for a power button, since its driver may load late. */
 const FIND_BUTTON_MS = 2_000;
 
-/** Requests a shutdown when the power button is pressed. Waits until the machine has a power button. */
+/**
+ * Requests a shutdown when the power button is pressed. A second press shortens the grace periods
+ * of pods. Waits until the machine has a power button.
+ */
 export async function listenForPowerButton(
   requests: PowerRequests,
   deps: { poller: FdPoller; clock: Clock; log: (line: string) => void },
@@ -110,8 +186,8 @@ export async function listenForPowerButton(
       if (buttons.length > 0) {
         await anyPowerButtonPressed(buttons, deps.poller);
         deps.log("power button pressed: shutdown");
+        if (requests.requested) requests.hurry("shutdown", "power button");
         requests.request("shutdown", "power button");
-        return;
       }
     } catch (error) {
       deps.log(`Cannot read the power button: ${messageOf(error)}`);
@@ -126,7 +202,40 @@ export interface PowerDeps {
     /** Default: none. */
     readonly work?: PowerRequests["work"];
     request(action: PowerAction, origin: string, failure?: string): void;
+    /** Default: there is nothing to drain. */
+    readonly afterDrain?: PowerRequests["afterDrain"];
   };
+}
+
+/**
+ * Calls `next` when the node is drained, which can be after this has resolved.
+ *
+ * @param refusal completes the error: `Cannot <action>: <cause>; <remedy>`
+ * @throws {ConnectError} if the pods do not allow the stop
+ */
+export async function whenDrained(
+  { power }: PowerDeps,
+  work: PowerAction | "reset",
+  refusal: { readonly action: string; readonly remedy: string },
+  next: () => void,
+): Promise<void> {
+  if (!power.afterDrain) return next();
+  try {
+    await power.afterDrain(work, next);
+  } catch (error) {
+    // The sequencer adds the name of the task.
+    const cause = messageOf((error as Error).cause ?? error);
+    const message = `Cannot ${refusal.action}: ${cause}; ${refusal.remedy}`;
+    throw new ConnectError(message, Code.FailedPrecondition);
+  }
+}
+
+/** Reboots into a change that is saved already. @throws {ConnectError} as `whenDrained` */
+export function rebootWhenDrained(deps: PowerDeps, origin: string): Promise<void> {
+  const remedy = "the change takes effect with the next reboot; 'talosctl reboot --force' " +
+    "ignores disruption budgets";
+  const next = () => deps.power.request("reboot", origin);
+  return whenDrained(deps, "reboot", { action: "reboot", remedy }, next);
 }
 
 /** @throws {ConnectError} if `what` would interrupt other work */

@@ -1,9 +1,10 @@
 import assert from "node:assert/strict";
 import { shortenSleeps } from "$lib/clock/testing.ts";
 import { KubeError, type KubeObject, type ObjectLocation } from "$lib/kube/mod.ts";
-import { cordon, drain, isEvictable, uncordon } from "./node.ts";
+import { drain, DrainError, type DrainOptions, isEvictable, movablePods } from "./drain.ts";
+import { cordon, uncordon } from "./node.ts";
 
-shortenSleeps(20);
+shortenSleeps(200);
 
 function pod(name: string, owner?: string, more: Partial<KubeObject["metadata"]> = {}): KubeObject {
   return {
@@ -35,55 +36,90 @@ for (
   });
 }
 
-/** A node with these pods. The disruption budget refuses evictions before attempt number `attempts`. */
-function fakePods(pods: KubeObject[], attempts: number) {
-  const evictions: string[] = [];
-  const kube = {
-    find: () => Promise.resolve(undefined),
-    list: () => Promise.resolve({ items: pods, metadata: { resourceVersion: "1" } }),
-    create(_type: unknown, { name = "" }: ObjectLocation) {
-      evictions.push(name);
-      if (evictions.filter((evicted) => evicted === name).length < attempts) {
-        throw new KubeError(429, "TooManyRequests", "the budget allows none");
-      }
-      pods = pods.filter(({ metadata }) => metadata.name !== name);
-      return Promise.resolve({});
-    },
-  };
-  return { evictions, kube: kube as unknown as Parameters<typeof drain>[0] };
+function withSpec(object: KubeObject, spec: object): KubeObject {
+  return { ...object, spec };
 }
 
-Deno.test("drain() retries evictions that a disruption budget refuses, and waits until the pods are gone", async () => {
-  const { kube, evictions } = fakePods([pod("a", "ReplicaSet"), pod("d", "DaemonSet")], 2);
-  const lines: string[] = [];
-  await drain(kube, "n", { signal: AbortSignal.timeout(60_000), log: (line) => lines.push(line) });
-  assert.deepEqual(evictions, ["a", "a"]);
-  assert.deepEqual(lines, ["evicted apps/a"]);
+Deno.test("movablePods() keeps pods that a pod which cannot move may need", () => {
+  const storage = withSpec(pod("storage", "StatefulSet"), { priority: 1_000 });
+  const web = pod("web", "ReplicaSet");
+  const agent = pod("agent", "DaemonSet");
+  const withClaim = withSpec(agent, { volumes: [{ persistentVolumeClaim: {} }] });
+  assert.deepEqual(movablePods([storage, web, agent]), [storage, web]);
+  assert.deepEqual(movablePods([storage, web, withClaim]), [web]);
+  assert.deepEqual(movablePods([storage, web, pod("writer")]), [web]);
 });
 
-Deno.test("drain() lists the remaining pods after a timeout", async () => {
-  const { kube } = fakePods([pod("a", "ReplicaSet")], Infinity);
-  await assert.rejects(
-    drain(kube, "n", { signal: AbortSignal.timeout(50), log: () => {} }),
-    /Cannot drain node "n" in time: still waiting for apps\/a/,
-  );
+/**
+ * A node with these pods. An evicted pod is terminating in the next `rounds` lists. `refusals` says
+ * how often the eviction of a pod is refused.
+ */
+function fakeNode(pods: KubeObject[], refusals: Record<string, number> = {}, rounds = 0) {
+  const steps: string[] = [];
+  const terminating = new Map<string, number>();
+  const kube = {
+    async list() {
+      for (const [name, left] of terminating) {
+        terminating.set(name, left - 1);
+        if (left !== 0) continue;
+        pods = pods.filter(({ metadata }) => metadata.name !== name);
+        steps.push(`${name} is gone`);
+      }
+      const mark = ({ metadata }: KubeObject) =>
+        terminating.has(metadata.name) ? { ...metadata, deletionTimestamp: "t" } : metadata;
+      return { items: pods.map((one) => ({ ...one, metadata: mark(one) })) };
+    },
+    async create(_type: unknown, { name = "" }: ObjectLocation, body: { deleteOptions?: object }) {
+      if (refusals[name] && refusals[name]--) throw new KubeError(429, "TooManyRequests", "budget");
+      if (body.deleteOptions) return assert.deepEqual(body.deleteOptions, { dryRun: ["All"] });
+      steps.push(`evict ${name}`);
+      terminating.set(name, rounds);
+    },
+  } as unknown as Parameters<typeof drain>[0];
+  const run = (options: Partial<DrainOptions> = {}) =>
+    drain(kube, "n", {
+      ...{ evicts: true, patienceMs: 60_000, log() {}, signal: AbortSignal.timeout(60_000) },
+      ...options,
+    });
+  return { steps, run };
+}
+
+Deno.test("drain() repeats a refused eviction, and evicts the other pods meanwhile", async () => {
+  const pods = [pod("a", "ReplicaSet"), pod("b", "ReplicaSet"), pod("d", "DaemonSet")];
+  const { steps, run } = fakeNode(pods, { a: 2 });
+  await run();
+  assert.deepEqual(steps, ["evict b", "b is gone", "evict a", "a is gone"]);
 });
 
-Deno.test("drain() evicts the other pods if one cannot be evicted, and reports the reason", async () => {
-  const { kube, evictions } = fakePods([pod("a", "ReplicaSet"), pod("b", "ReplicaSet")], 1);
-  const { create } = kube;
-  let refusals = 2;
-  kube.create = ((type: never, place: ObjectLocation, ...rest: never[]) => {
-    if (place.name !== "a" || refusals-- <= 0) {
-      return create(type, place as never, ...rest as [never]);
-    }
-    return Promise.reject(new KubeError(500, "InternalError", "two budgets cover it"));
-  }) as typeof create;
-  const lines: string[] = [];
-  await drain(kube, "n", { signal: AbortSignal.timeout(60_000), log: (line) => lines.push(line) });
-  assert.deepEqual(evictions, ["b", "a"]);
-  assert.match(lines[0] ?? "", /^Cannot evict apps\/a yet: .*two budgets cover it/);
-  assert.deepEqual(lines.slice(1), ["evicted apps/b", "evicted apps/a"]);
+Deno.test("drain() evicts a pod with a higher priority when the others are gone", async () => {
+  const storage = withSpec(pod("storage", "StatefulSet"), { priority: 1 });
+  const { steps, run } = fakeNode([storage, pod("web", "ReplicaSet")], {}, 3);
+  await run({ patienceMs: 0, onAllowed: () => steps.includes("allowed") || steps.push("allowed") });
+  assert.deepEqual(steps, [
+    "evict web",
+    "allowed",
+    "web is gone",
+    "evict storage",
+    "storage is gone",
+  ]);
+});
+
+for (const owner of ["StatefulSet", "DaemonSet", undefined]) {
+  Deno.test(`drain() fails if a budget protects a pod of ${owner ?? "no controller"}`, async () => {
+    const { steps, run } = fakeNode([pod("a", owner)], { a: Infinity });
+    const onAllowed = () => assert.fail("allowed");
+    const refusal = new DrainError("pod apps/a may not stop: budget");
+    await assert.rejects(run({ patienceMs: 20, onAllowed }), refusal);
+    await assert.rejects(run({ decisionMs: 20, onAllowed }), refusal);
+    assert.deepEqual(steps, []);
+  });
+}
+
+Deno.test("drain() only checks the budgets if the kubelet does not run", async () => {
+  const { steps, run } = fakeNode([pod("a", "ReplicaSet")], { a: 1 });
+  await assert.rejects(run({ evicts: false, patienceMs: 0 }), DrainError);
+  await run({ evicts: false });
+  assert.deepEqual(steps, []);
 });
 
 Deno.test("uncordon() only uncordons a node that cordon() has cordoned", async () => {

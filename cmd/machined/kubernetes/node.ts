@@ -1,6 +1,6 @@
-/** Drains, cordons and labels the Kubernetes node of this machine. */
+/** Cordons and labels the Kubernetes node of this machine. */
 import { isControlPlane } from "$lib/config/mod.ts";
-import { hasReason, type KubeCall, KubeClient, type KubeObject, TYPES } from "$lib/kube/mod.ts";
+import { type KubeCall, KubeClient, type KubeObject, TYPES } from "$lib/kube/mod.ts";
 import { systemClock } from "$lib/service/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
 import type { ConfigStore, RunningConfig } from "../config/store.ts";
@@ -88,13 +88,7 @@ export function controlPlanePatch(
 
 /** The annotation that marks a node as cordoned by its own upgrade rather than by a user. */
 const CORDONED = "talos.dev/cordoned";
-/** The annotation of mirror pods. They represent static pods and cannot be evicted. */
-const MIRROR = "kubernetes.io/config.mirror";
 
-const GRACE_SECONDS = 60;
-const EVICTION_RETRY_MS = 2_000;
-
-type Pods = Pick<KubeClient, "find" | "list" | "create">;
 type Nodes = Pick<KubeClient, "find" | "patch">;
 
 /** Cordons a node. Does not mark a node that a user has already cordoned. */
@@ -118,89 +112,8 @@ export async function uncordon(kube: Nodes, name: string, signal: AbortSignal): 
   return true;
 }
 
-/** After this time without a list of pods from the API server, draining fails. Enough for two calls. */
-const SILENCE_MS = 60_000;
-
-/**
- * Evicts the pods of a node and waits until they are gone. Retries evictions that fail or that a
- * PodDisruptionBudget refuses, while it evicts the other pods. Keeps pods of DaemonSets, which would return
- * immediately, and pods without a controller, which would not be created on another node.
- *
- * @throws {Error} with the remaining pods when `signal` is aborted, or if the pods cannot be listed
- */
-export async function drain(
-  kube: Pods,
-  name: string,
-  { signal, log }: { readonly signal: AbortSignal; readonly log: (line: string) => void },
-): Promise<void> {
-  let left: readonly KubeObject[] = [];
-  let listedMs = performance.now();
-  const logged = new Set<string>();
-  while (!signal.aborted) {
-    try {
-      const fieldSelector = `spec.nodeName=${name}`;
-      const { items } = await kube.list<KubeObject>(TYPES.pods, { fieldSelector }, { signal });
-      listedMs = performance.now();
-      left = items.filter(isEvictable);
-      if (left.length === 0) return;
-      for (const pod of left) {
-        const fault = await evict(kube, pod, { signal, log });
-        if (fault === undefined || signal.aborted || logged.has(fault)) continue;
-        logged.add(fault);
-        log(fault);
-      }
-    } catch (error) {
-      if (!signal.aborted && performance.now() - listedMs > SILENCE_MS) throw error;
-    }
-    await systemClock.sleep(EVICTION_RETRY_MS, signal);
-  }
-  const names = left.map(nameOf).join(", ");
-  throw new Error(`Cannot drain node "${name}" in time: still waiting for ${names || "its pods"}`, {
-    cause: signal.reason,
-  });
-}
-
-/** Returns whether to evict a pod: not if it is static, finished, of a DaemonSet or without a controller. */
-export function isEvictable({ metadata, status }: KubeObject): boolean {
-  const owners = metadata.ownerReferences ?? [];
-  const { phase } = (status ?? {}) as { phase?: string };
-  if (phase === "Succeeded" || phase === "Failed") return false;
-  if (metadata.annotations?.[MIRROR] !== undefined) return false;
-  return owners.length > 0 && !owners.some(({ kind }) => kind === "DaemonSet" || kind === "Node");
-}
-
-/** Evicts a pod. Returns the error, unless the pod is gone or a PodDisruptionBudget refused the eviction. */
-async function evict(
-  kube: Pods,
-  pod: KubeObject,
-  { signal, log }: { signal: AbortSignal; log: (line: string) => void },
-): Promise<string | undefined> {
-  const { name, namespace = "default", deletionTimestamp } = pod.metadata;
-  if (deletionTimestamp !== undefined) return undefined;
-  const eviction = {
-    apiVersion: "policy/v1",
-    kind: "Eviction",
-    metadata: { name, namespace },
-    deleteOptions: { gracePeriodSeconds: GRACE_SECONDS },
-  };
-  try {
-    const place = { name, namespace, subresource: "eviction" };
-    await kube.create(TYPES.pods, place, eviction, { signal });
-    log(`evicted ${nameOf(pod)}`);
-  } catch (error) {
-    // TooManyRequests: the PodDisruptionBudget allows no disruption now, but may do so later.
-    if (hasReason(error, "NotFound") || hasReason(error, "TooManyRequests")) return undefined;
-    return `Cannot evict ${nameOf(pod)} yet: ${messageOf(error)}`;
-  }
-  return undefined;
-}
-
 function isUnschedulable({ spec }: KubeObject): boolean {
   return (spec as { unschedulable?: boolean } | undefined)?.unschedulable === true;
-}
-
-function nameOf({ metadata }: KubeObject): string {
-  return `${metadata.namespace}/${metadata.name}`;
 }
 
 /** Long, to avoid load on a starting API server. */

@@ -138,15 +138,15 @@ export class Releases {
         error: { code: Code.FATAL, message: `rolled back to ${version}: ${message}` },
       });
     }
-    const record = await slots.record();
-    const failedUpgrade = record?.state === "failed"
-      ? `the last upgrade, to ${record.version}, failed: ${
-        hideLogins(record.cause ?? "unknown cause")
-      }`
-      : "";
+    const failedUpgrade = failedUpgradeOf(await slots.record());
     await this.#publish(STATES[bootState.kind], message || failedUpgrade);
     if (bootState.kind === "permanent") await this.#saveOldestSafe(slots);
     return bootState;
+  }
+
+  /** Reports the recorded failure of an upgrade that has ended without a reboot. */
+  async reportFailedUpgrade(): Promise<void> {
+    await this.#publish("permanent", failedUpgradeOf(await this.#slots?.record()));
   }
 
   /** Waits until the release on trial is healthy, and makes it permanent. */
@@ -259,6 +259,12 @@ export class Releases {
     };
     await put(this.#deps.state, UpgradeStatus, NODE_UPGRADE, spec);
   }
+}
+
+function failedUpgradeOf(record: UpgradeRecord | undefined): string {
+  if (record?.state !== "failed") return "";
+  const cause = hideLogins(record.cause ?? "unknown cause");
+  return `the last upgrade, to ${record.version}, failed: ${cause}`;
 }
 
 /** Returns why the expected release does not run, or "". */

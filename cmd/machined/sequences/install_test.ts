@@ -67,12 +67,12 @@ Deno.test("installSequence() refuses a reboot during a staged upgrade, and allow
     releases: { slots: { takeStaged: () => Promise.resolve(staged) } },
   };
   const sequence = await installSequence(machine as unknown as Machine);
-  const reboot = () => powerApi({ power }).reboot({} as never, {} as never);
-  assert.throws(reboot, /would interrupt the running staged upgrade/);
+  const reboot = async () => await powerApi({ power }).reboot({} as never, {} as never);
+  await assert.rejects(reboot, /would interrupt the running staged upgrade/);
   Object.defineProperty(config.running, "value", { get: () => assert.fail("no configuration") });
   const { signal } = new AbortController();
   await assert.rejects(async () => await sequence?.phases[0]?.tasks[0]?.run(signal), /no config/);
-  reboot();
+  await reboot();
   assert.equal(power.requested, true);
 });
 

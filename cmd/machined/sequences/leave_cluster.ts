@@ -1,17 +1,14 @@
-/** Tasks that cordon and drain the node, uncordon it, and remove it from etcd. */
+/** Tasks that uncordon the node, and remove it from etcd. */
 import { isControlPlane } from "$lib/config/mod.ts";
 import { UnreachableError } from "$lib/secure_http/mod.ts";
 import { systemClock } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { isRemoved, LastMemberError, leaveEtcd as leave } from "../etcd/quorum.ts";
 import { hostNames } from "../identity/names.ts";
-import { cordon, drain, isNodeReady, ownKube, uncordon } from "../kubernetes/node.ts";
+import { isNodeReady, ownKube, uncordon } from "../kubernetes/node.ts";
 import type { Machine } from "../machine.ts";
 import type { Task } from "../init/sequencer.ts";
 
-/** Time limits for cordoning and draining the node. */
-const CORDON_MS = 60_000;
-const DRAIN_MS = 5 * 60_000;
 /** Time limit for leaving etcd. */
 const LEAVE_MS = 2 * 60_000;
 const RETRY_MS = 10_000;
@@ -19,36 +16,10 @@ const RETRY_MS = 10_000;
 const CHECKS = 6;
 const FOREVER = new AbortController().signal;
 
-type Draining = Pick<Machine, "config" | "etcd" | "services" | "log">;
+type Uncordoning = Pick<Machine, "config" | "etcd" | "host" | "log">;
 
-/**
- * Moves the workload to other nodes. Logs pods that cannot be evicted in time, and continues: they are
- * stopped later.
- */
-export function cordonAndDrainNode(machine: Draining): Task {
-  return {
-    name: "cordonAndDrainNode",
-    async run(signal) {
-      const { services, log } = machine;
-      if (!services.status("kubelet")?.up) {
-        return log("node not drained: the kubelet is not running");
-      }
-      const timeout = (ms: number) => AbortSignal.any([signal, AbortSignal.timeout(ms)]);
-      try {
-        using own = await ownKube(machine);
-        await cordon(own.kube, own.node, timeout(CORDON_MS));
-        await drain(own.kube, own.node, { signal: timeout(DRAIN_MS), log });
-        log(`node "${own.node}" is drained`);
-      } catch (error) {
-        signal.throwIfAborted();
-        log(`Cannot drain the node, continuing: ${messageOf(error)}`);
-      }
-    },
-  };
-}
-
-/** Uncordons the node after an upgrade, as soon as it is Ready. The boot does not wait. */
-export function uncordonNode(machine: Pick<Machine, "config" | "etcd" | "log">): Task {
+/** Uncordons the node after a planned stop, as soon as it is Ready. The boot does not wait. */
+export function uncordonNode(machine: Uncordoning): Task {
   return {
     name: "uncordonNode",
     run() {
@@ -59,7 +30,7 @@ export function uncordonNode(machine: Pick<Machine, "config" | "etcd" | "log">):
   };
 }
 
-async function untilUncordoned(machine: Pick<Machine, "config" | "etcd" | "log">): Promise<void> {
+async function untilUncordoned(machine: Uncordoning): Promise<void> {
   for (;;) {
     // Requests fail before the bootstrap and while the cluster starts.
     if (await tryToUncordon(machine).catch(() => false)) return;
@@ -67,13 +38,16 @@ async function untilUncordoned(machine: Pick<Machine, "config" | "etcd" | "log">
   }
 }
 
-async function tryToUncordon(machine: Pick<Machine, "config" | "etcd" | "log">): Promise<boolean> {
+async function tryToUncordon(machine: Uncordoning): Promise<boolean> {
   using own = await ownKube(machine);
   const { kube, node } = own;
   for (let checks = 1; !await isNodeReady(kube, node, { signal: FOREVER }); checks++) {
     if (checks === CHECKS) return false;
     await systemClock.sleep(RETRY_MS, FOREVER);
   }
+  // The node may have been cordoned for the next stop meanwhile.
+  const { work, requested } = machine.host.power;
+  if (work !== undefined || requested) return false;
   if (await uncordon(kube, node, FOREVER)) machine.log(`node "${node}" is uncordoned`);
   return true;
 }

@@ -78,6 +78,7 @@ Deno.test("uncordonNode() waits for the node over one connection", async () => {
   const machine = {
     config: { running: { value: { config: { machine: { type: "controlplane" }, cluster: {} } } } },
     etcd: { access: { kube: async () => (connections++, kube) } },
+    host: { power: {} },
     log() {},
   };
   await uncordonNode(machine as unknown as Machine).run(new AbortController().signal);

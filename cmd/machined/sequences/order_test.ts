@@ -1,9 +1,11 @@
 /** The order of the steps that could lose data, or a member of etcd. */
 import assert from "node:assert/strict";
+import { KernelCmdline } from "$lib/cmdline/mod.ts";
 import type { Machine } from "../machine.ts";
 import type { Slots } from "../release/slots.ts";
 import { resetSequence } from "./reset.ts";
-import { stageUpgradeSequence, upgradeSequence } from "./upgrade.ts";
+import { finishSequence } from "./shutdown.ts";
+import { repairSequence, stageUpgradeSequence, upgradeSequence } from "./upgrade.ts";
 
 /** The sequences only use the machine when they run. */
 const MACHINE = {
@@ -63,4 +65,17 @@ Deno.test("resetSequence() deletes the Node before it leaves etcd, if it is grac
   assert.deepEqual(reset(true, "STATE", "EPHEMERAL"), ["deleteNode", "leave"]);
   assert.deepEqual(reset(true, "EPHEMERAL"), ["leave"]);
   assert.deepEqual(reset(false), []);
+});
+
+Deno.test("each sequence that stops pods drains the node first", () => {
+  const order = { ...UPGRADE, preserve: true, stageWipe: () => Promise.resolve(), disk: "" };
+  const sequences = [
+    ...[upgradeSequence, stageUpgradeSequence, repairSequence].map((make) => make(MACHINE, order)),
+    resetSequence(MACHINE, { graceful: true, reboot: true, labels: [] }),
+    finishSequence({ ...MACHINE, host: { cmdline: KernelCmdline.parse("") } } as Machine, "reboot"),
+  ];
+  for (const { name, phases } of sequences) {
+    const names = phases.map(({ name }) => name).filter((name) => /^(drain|cleanup)$/.test(name));
+    assert.deepEqual(names, ["drain", "cleanup"], name);
+  }
 });

@@ -9,7 +9,8 @@ import { verifyPhase } from "../disk/unmount.ts";
 import type { Sequence, Task } from "../init/sequencer.ts";
 import type { Machine } from "../machine.ts";
 import { deleteNode } from "./delete_node.ts";
-import { cordonAndDrainNode, leaveEtcd } from "./leave_cluster.ts";
+import { cordonAndDrainNode } from "./drain.ts";
+import { leaveEtcd } from "./leave_cluster.ts";
 import {
   requestPower,
   stopAllPods,

@@ -5,7 +5,7 @@ import { type KernelCmdline, shutdownMode } from "$lib/cmdline/mod.ts";
 import { type EventRing, systemClock } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { RestartEventSchema } from "$proto/machine/machine_pb.ts";
-import { stopPods } from "../containers/stop_pods.ts";
+import { stopPods, type StopPodsOptions } from "../containers/stop_pods.ts";
 import { nodeDisks } from "../disk/disks.ts";
 import { unmountStatePartition } from "../disk/state.ts";
 import {
@@ -13,11 +13,13 @@ import {
   unmountOverlayFilesystems,
   unmountPodMounts,
   unmountSystemDiskBindMounts,
+  unmountVolumes,
 } from "../disk/unmount.ts";
 import { unmountUserDisks } from "../disk/user_disks.ts";
 import type { PowerAction, PowerRequests } from "../init/power.ts";
 import { handleFailure, type Phase, type Sequence, type Task } from "../init/sequencer.ts";
 import type { Machine } from "../machine.ts";
+import { cordonAndDrainNode } from "./drain.ts";
 
 /** Returns the sequence that prepares `action`. */
 export function finishSequence(machine: Machine, action: PowerAction): Sequence {
@@ -30,6 +32,8 @@ export function finishSequence(machine: Machine, action: PowerAction): Sequence 
     name: action,
     phases: [
       { name: "responses", tasks: [publishRestart(machine, action), waitForResponses()] },
+      // The budgets were checked before the request, unless it is forced or has no client to ask.
+      { name: "drain", tasks: [cordonAndDrainNode(machine, { force: true, isReboot: true })] },
       { name: "cleanup", tasks: [stopAllPods(machine)] },
       { name: "stopEverything", tasks: [stopServices] },
       ...unmountPhases(machine),
@@ -75,18 +79,33 @@ export function waitForResponses(): Task {
   };
 }
 
-/** Maximum grace period of a pod during a reboot or shutdown. */
-const POD_STOP_MS = 60_000;
-/** Time limit for stopping all pods. */
-const PODS_STOP_MS = 3 * 60_000;
+/** Maximum grace period of a pod, and time limit for all pods, once the machine has to hurry. */
+const HURRIED_MS = { pod: 60_000, all: 3 * 60_000 } as const;
+/** Time limit for reading the priorities of the newest pods. */
+const SPECS_MS = 5_000;
 
-/** Releases the shared addresses, then stops the kubelet, which would restart pods, and then all pods. */
-export function stopAllPods(
-  { services, containers, etcd, log }: Pick<Machine, "services" | "containers" | "etcd" | "log">,
-): Task {
+/**
+ * Releases the shared addresses, then stops the kubelet, which would restart pods, and then all
+ * pods. Unmounts the volumes of each group of pods before the next one stops.
+ */
+export function stopAllPods(machine: Machine): Task {
+  const { services, containers, etcd, podSpecs, host: { power, mounter }, log } = machine;
+  const stop = (options: Pick<StopPodsOptions, "limitMs" | "wait" | "signal">) =>
+    stopPods(containers.cri, {
+      ...options,
+      orderOf: (uid) => podSpecs.get(uid),
+      afterGroup: (running) => unmountVolumes({ mounter, log }, running),
+      log,
+    });
   return {
     name: "stopAllPods",
     async run(signal) {
+      const within = (ms: number) => AbortSignal.any([signal, AbortSignal.timeout(ms)]);
+      const hasPods = () => services.status("cri")?.state === "Running";
+      if (hasPods()) {
+        await podSpecs.refresh(within(SPECS_MS))
+          .catch((error) => log(`Cannot read the priorities of new pods: ${messageOf(error)}`));
+      }
       etcd.sharedAddresses.release();
       try {
         await services.stop("kubelet");
@@ -94,10 +113,13 @@ export function stopAllPods(
         // The kubelet was killed, but is blocked on a disk or server. Still stop the pods gracefully.
         log(messageOf(error));
       }
-      if (services.status("cri")?.state !== "Running") return;
-      const limit = AbortSignal.any([signal, AbortSignal.timeout(PODS_STOP_MS)]);
+      if (!hasPods()) return;
       try {
-        await stopPods(containers.cri, { limitMs: POD_STOP_MS, log, signal: limit });
+        const patient = AbortSignal.any([signal, power.hurried]);
+        await stop({ signal: patient, wait: (work) => power.waitForPods(work) }).catch((error) => {
+          if (!power.hurried.aborted) throw error;
+          return stop({ signal: within(HURRIED_MS.all), limitMs: HURRIED_MS.pod });
+        });
       } catch (error) {
         signal.throwIfAborted();
         log(`pods are not stopped: ${messageOf(error)}`);

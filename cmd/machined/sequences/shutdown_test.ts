@@ -3,6 +3,7 @@ import { fromBinary } from "@bufbuild/protobuf";
 import { KernelCmdline } from "$lib/cmdline/mod.ts";
 import { EventRing } from "$lib/service/mod.ts";
 import { RestartEventSchema } from "$proto/machine/machine_pb.ts";
+import { PowerRequests } from "../init/power.ts";
 import type { Machine } from "../machine.ts";
 import { finishSequence, publishRestart, stopAllPods } from "./shutdown.ts";
 
@@ -30,6 +31,7 @@ for (const { action, line, cmd } of CASES) {
 Deno.test("stopAllPods() releases the shared addresses before it stops the kubelet", async () => {
   const steps: string[] = [];
   const machine = {
+    host: {},
     etcd: { sharedAddresses: { release: () => steps.push("release") } },
     services: {
       stop: async (id: string) => void steps.push(`stop ${id}`),
@@ -44,7 +46,8 @@ Deno.test("finishSequence() stops the pods and continues although the kubelet ca
   const lines: string[] = [];
   const steps: string[] = [];
   const machine = {
-    host: { cmdline: KernelCmdline.parse("") },
+    host: { cmdline: KernelCmdline.parse(""), power: new PowerRequests() },
+    podSpecs: { refresh: async () => {} },
     config: {},
     etcd: { sharedAddresses: { release() {} } },
     services: {

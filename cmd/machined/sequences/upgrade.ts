@@ -20,7 +20,8 @@ import {
 } from "../release/installer.ts";
 import type { Releases } from "../release/releases.ts";
 import type { HealthyParts, Slots, StagedUpgrade, UpgradeRecord } from "../release/slots.ts";
-import { cordonAndDrainNode, leaveEtcd } from "./leave_cluster.ts";
+import { cordonAndDrainNode } from "./drain.ts";
+import { leaveEtcd } from "./leave_cluster.ts";
 import { resetSystemDiskSpec } from "./reset.ts";
 import {
   requestPower,
@@ -35,6 +36,8 @@ import {
 export interface LeaveOrder {
   /** Whether to keep the EPHEMERAL partition with the data of the etcd member. */
   readonly preserve: boolean;
+  /** Whether to upgrade even if a disruption budget forbids it. Default: false. */
+  readonly force?: boolean;
   /** Acquires the upgrade lock again if it was lost. @throws {Error} if that fails */
   readonly keepLock: (signal: AbortSignal) => Promise<void>;
 }
@@ -42,13 +45,13 @@ export interface LeaveOrder {
 /** Returns the sequence that upgrades the machine and reboots. Erases EPHEMERAL without `preserve`. */
 export function upgradeSequence(
   machine: Machine,
-  { preserve, keepLock, ...order }: UpgradeOrder & LeaveOrder,
+  { preserve, force, keepLock, ...order }: UpgradeOrder & LeaveOrder,
 ): Sequence {
   return {
     name: "upgrade",
     phases: [
       { name: "responses", tasks: [waitForResponses()] },
-      { name: "drain", tasks: [cordonAndDrainNode(machine)] },
+      { name: "drain", tasks: [cordonAndDrainNode(machine, { force })] },
       // Draining can take minutes, in which the lock may be lost. The next phases stop the etcd member.
       { name: "lock", tasks: [{ name: "keepLock", run: keepLock }] },
       ...(preserve ? [] : [{ name: "leave", tasks: [leaveEtcd(machine)] }]),
@@ -79,7 +82,7 @@ export function repairSequence(machine: Machine, order: RepairOrder): Sequence {
     name: "upgrade",
     phases: [
       { name: "responses", tasks: [waitForResponses()] },
-      { name: "drain", tasks: [cordonAndDrainNode(machine)] },
+      { name: "drain", tasks: [cordonAndDrainNode(machine, { force: true })] },
       { name: "cleanup", tasks: [stopAllPods(machine)] },
       { name: "stopServices", tasks: [stopServicesForUpgrade(machine)] },
       ...unmountPhases(machine),
@@ -115,12 +118,13 @@ export interface StageOrder extends LeaveOrder {
 /** Prepares the machine for an upgrade that runs at the next boot. */
 export function stageUpgradeSequence(
   machine: Machine,
-  { preserve, keepLock, stageWipe }: StageOrder,
+  { preserve, force, keepLock, stageWipe }: StageOrder,
 ): Sequence {
   return {
     name: "stageUpgrade",
     phases: [
       { name: "responses", tasks: [waitForResponses()] },
+      { name: "drain", tasks: [cordonAndDrainNode(machine, { force })] },
       { name: "lock", tasks: [{ name: "keepLock", run: keepLock }] },
       ...(preserve ? [] : [
         { name: "leave", tasks: [leaveEtcd(machine)] },

@@ -2,7 +2,11 @@ import { flag } from "$lib/cli/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { ReleaseSnapshot } from "$lib/upgrade/mod.ts";
 import { IMAGE_PREFIX } from "$lib/version/mod.ts";
-import { MachineService, RecoverRequest_Source } from "$proto/machine/machine_pb.ts";
+import {
+  MachineService,
+  RebootRequest_Mode,
+  RecoverRequest_Source,
+} from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
 import { isNotFound, NodesError } from "../client/errors.ts";
 import { refusalText } from "../machine_configs.ts";
@@ -27,7 +31,7 @@ The node returns to its previous release if the new one does not become healthy.
     }),
     stage: flag.boolean("stage the upgrade to perform it after a reboot", { short: "s" }),
     force: flag.boolean(
-      "force the upgrade (skip checks on etcd health and members, might lead to data loss)",
+      "force the upgrade (skip checks on etcd health and members, ignore disruption budgets, might lead to data loss)",
       {
         short: "f",
       },
@@ -174,17 +178,24 @@ Nodes do not support this since Talos 0.9. Use 'talosctl bootstrap --recover-fro
   },
 });
 
+const FORCE_STOP = flag.boolean(
+  "ignore disruption budgets; if the node is stopping already, wait only a minute for each pod",
+);
+
 /** `talosctl reboot` */
 export const rebootCommand = command({
-  async run(_flags, session: Session) {
-    await (await session.changingClient()).unaryEach(MachineService.method.reboot, {});
+  flags: { force: FORCE_STOP },
+  async run({ force }, session: Session) {
+    const mode = force ? RebootRequest_Mode.FORCE : RebootRequest_Mode.DEFAULT;
+    await (await session.changingClient()).unaryEach(MachineService.method.reboot, { mode });
   },
 });
 
 /** `talosctl shutdown` */
 export const shutdownCommand = command({
-  async run(_flags, session: Session) {
-    await (await session.changingClient()).unaryEach(MachineService.method.shutdown, {});
+  flags: { force: FORCE_STOP },
+  async run({ force }, session: Session) {
+    await (await session.changingClient()).unaryEach(MachineService.method.shutdown, { force });
   },
 });
 

@@ -1,0 +1,188 @@
+/** Evicts the pods of a node in the order of their priorities, within their disruption budgets. */
+import { hasReason, type KubeClient, KubeError, type KubeObject, TYPES } from "$lib/kube/mod.ts";
+import { HttpError } from "$lib/secure_http/mod.ts";
+import { systemClock } from "$lib/service/mod.ts";
+import { logChanges } from "$lib/text/mod.ts";
+import { listPods, MIRROR, priorityOf } from "./pod_specs.ts";
+
+/** The node must not stop, because Kubernetes has not allowed it. No service was stopped. */
+export class DrainError extends Error {
+  override name = "DrainError";
+}
+
+/** Options of `drain`. */
+export interface DrainOptions {
+  /** False: only checks the disruption budgets. Without a kubelet an evicted pod never stops. */
+  readonly evicts: boolean;
+  /** How long to repeat refused evictions after the last pod has left. */
+  readonly patienceMs: number;
+  /** How long to wait for the first round in which nothing is refused. Default: no own limit. */
+  readonly decisionMs?: number;
+  /** Is called after each round in which nothing was refused. */
+  readonly onAllowed?: () => void;
+  readonly log: (line: string) => void;
+  readonly signal: AbortSignal;
+}
+
+const ROUND_PAUSE_MS = 2_000;
+/** After this time without a response from the API server, draining fails. */
+const SILENCE_MS = 60_000;
+/** Time after the grace period of a pod in which the kubelet unmounts its volumes and deletes it. */
+const CLEANUP_MS = 2 * 60_000;
+
+type Pods = Pick<KubeClient, "list" | "create">;
+
+/**
+ * Evicts the pods of a node, and waits for each as long as its grace period. Pods that cannot move
+ * stay, but their disruption budgets must allow that they stop.
+ *
+ * @throws {DrainError} with the pods whose eviction is refused, and their budgets
+ * @throws {Error} if the API server does not respond, or when `signal` is aborted
+ */
+export async function drain(kube: Pods, node: string, options: DrainOptions): Promise<void> {
+  const { signal, patienceMs, onAllowed } = options;
+  const rounds = new Rounds(kube, node, options);
+  const logRefusals = logChanges(options.log);
+  let respondedMs = systemClock.monotonic();
+  let movedMs = respondedMs;
+  let decideByMs = respondedMs + (options.decisionMs ?? Infinity);
+  for (;; await systemClock.sleep(ROUND_PAUSE_MS, signal)) {
+    signal.throwIfAborted();
+    const round = await rounds.next().catch((error) => {
+      if (systemClock.monotonic() > Math.min(respondedMs + SILENCE_MS, decideByMs)) throw error;
+    });
+    if (!round) continue;
+    respondedMs = systemClock.monotonic();
+    if (round.isMoving) movedMs = respondedMs;
+    if (round.refusals.length === 0) {
+      decideByMs = Infinity;
+      onAllowed?.();
+      if (!round.isMoving) return;
+      continue;
+    }
+    const reason = summary(round.refusals);
+    const isStuck = !round.isMoving && respondedMs - movedMs >= patienceMs;
+    if (isStuck || respondedMs >= decideByMs) throw new DrainError(reason);
+    logRefusals(`waiting: ${reason}`);
+  }
+}
+
+/** The reason is saved in META, which is small. */
+function summary(refusals: readonly string[]): string {
+  const more = refusals.length > 3 ? [`${refusals.length - 3} more pods`] : [];
+  return [...refusals.slice(0, 3).map((text) => text.slice(0, 400)), ...more].join("; ");
+}
+
+/** Goes through the pods of a node repeatedly. */
+class Rounds {
+  /** Pods whose budgets have allowed a dry run. */
+  readonly #allowed = new Set<unknown>();
+  /** Until when to wait for each terminating pod. */
+  readonly #deadlines = new Map<unknown, number>();
+
+  constructor(readonly kube: Pods, readonly node: string, readonly options: DrainOptions) {}
+
+  /** Evicts the pods whose turn it is, and checks the budgets of the others. */
+  async next(): Promise<{ readonly refusals: string[]; readonly isMoving: boolean }> {
+    const { evicts, log, signal } = this.options;
+    const pods = (await listPods(this.kube, this.node, signal)).filter(isActive);
+    const present = pods.filter(({ metadata }) => metadata["deletionTimestamp"] === undefined)
+      .sort((a, b) => priorityOf(a) - priorityOf(b));
+    const leaving = pods.filter((pod) => evicts && !present.includes(pod) && this.#isAwaited(pod));
+    const movable = evicts ? movablePods(present) : [];
+    // Budgets may have changed while the other pods left.
+    if (leaving.length + movable.length === 0) this.#allowed.clear();
+    // Pods with a higher priority may serve volumes or the network to those with a lower one.
+    const turn = Math.min(...[...leaving, ...movable].map(priorityOf));
+    const refusals: string[] = [];
+    let isMoving = leaving.length > 0;
+    for (const pod of present) {
+      const dryRun = !movable.includes(pod) || priorityOf(pod) > turn;
+      if (dryRun && this.#allowed.has(idOf(pod))) continue;
+      const refusal = await evict(this.kube, pod, { dryRun, signal });
+      if (refusal !== undefined) refusals.push(`pod ${nameOf(pod)} may not stop: ${refusal}`);
+      else if (dryRun) this.#allowed.add(idOf(pod));
+      else {
+        isMoving = true;
+        log(`evicted ${nameOf(pod)}`);
+      }
+    }
+    return { refusals, isMoving };
+  }
+
+  /** A finalizer can keep a pod long after its containers have stopped. */
+  #isAwaited(pod: KubeObject): boolean {
+    if (!this.#deadlines.has(idOf(pod))) {
+      const seconds = Number(pod.metadata["deletionGracePeriodSeconds"] ?? 0);
+      this.#deadlines.set(idOf(pod), systemClock.monotonic() + seconds * 1_000 + CLEANUP_MS);
+      this.options.log(`waiting for pod ${nameOf(pod)}, whose grace period is ${seconds} s`);
+    }
+    return systemClock.monotonic() < this.#deadlines.get(idOf(pod))!;
+  }
+}
+
+/** Whether a pod is neither finished nor static. */
+function isActive({ metadata, status }: KubeObject): boolean {
+  const { phase } = (status ?? {}) as { phase?: string };
+  return phase !== "Succeeded" && phase !== "Failed" &&
+    metadata.annotations?.[MIRROR] === undefined;
+}
+
+/** Returns whether a controller creates the pod again on another node. */
+export function isEvictable(pod: KubeObject): boolean {
+  const owners = pod.metadata.ownerReferences ?? [];
+  return isActive(pod) && owners.length > 0 &&
+    !owners.some(({ kind }) => kind === "DaemonSet" || kind === "Node");
+}
+
+/** Kinds of volumes that another pod can serve. */
+const SERVED_VOLUMES = ["persistentVolumeClaim", "ephemeral", "csi", "nfs", "iscsi"];
+
+/**
+ * Returns the pods to evict. A pod that stays may need those with a higher priority, so they stay,
+ * too. Nearly every node has DaemonSets, so their pods count only if they have such a volume.
+ */
+export function movablePods(pods: readonly KubeObject[]): KubeObject[] {
+  const mayNeedOthers = ({ metadata, spec }: KubeObject) =>
+    !metadata.ownerReferences?.length ||
+    (spec as { volumes?: readonly object[] } | undefined)?.volumes
+      ?.some((volume) => SERVED_VOLUMES.some((kind) => kind in volume));
+  const staying = pods.filter((pod) => !isEvictable(pod) && mayNeedOthers(pod));
+  const highest = Math.min(...staying.map(priorityOf));
+  return pods.filter((pod) => isEvictable(pod) && priorityOf(pod) <= highest);
+}
+
+/** Evicts a pod with its own grace period. Returns why the API server refuses that. */
+async function evict(
+  kube: Pods,
+  { metadata: { name, namespace = "default" } }: KubeObject,
+  { dryRun, signal }: { readonly dryRun: boolean; readonly signal: AbortSignal },
+): Promise<string | undefined> {
+  try {
+    await kube.create(TYPES.pods, { name, namespace, subresource: "eviction" }, {
+      apiVersion: "policy/v1",
+      kind: "Eviction",
+      metadata: { name, namespace },
+      ...(dryRun ? { deleteOptions: { dryRun: ["All"] } } : {}),
+    }, { signal });
+  } catch (error) {
+    if (!(error instanceof KubeError)) throw error;
+    if (!hasReason(error, "NotFound")) return budgetOf(error) ?? error.message;
+  }
+  return undefined;
+}
+
+/** Returns the sentence about the budget. Kubelets may not read budgets themselves. */
+function budgetOf({ cause }: KubeError): string | undefined {
+  if (!(cause instanceof HttpError)) return undefined;
+  return /"The (disruption budget [^"]+?)\.?"/.exec(cause.body)?.[1];
+}
+
+/** A StatefulSet uses the name of a pod again. */
+function idOf(pod: KubeObject): unknown {
+  return pod.metadata["uid"] ?? nameOf(pod);
+}
+
+function nameOf({ metadata }: KubeObject): string {
+  return `${metadata.namespace}/${metadata.name}`;
+}
