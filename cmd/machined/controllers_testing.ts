@@ -97,6 +97,7 @@ export function fakeKubernetesDeps(directory: string): KubernetesDeps {
       apiSettings: () => undefined,
       read: () => Promise.reject(new Deno.errors.NotFound()),
       modifiedMs: () => Promise.resolve(0),
+      podTokens: () => Promise.resolve({}),
       checkReady: noResponse,
     },
     fetchText: noResponse,

@@ -1,239 +1,29 @@
 /** Replaces the CAs of a running cluster, in steps derived from the configurations of its nodes. */
 import {
   applyPatch,
-  decodeSecrets,
-  encodeSecrets,
   isControlPlane,
+  type KeyName,
   type MachineConfig,
   parseConfig,
   type PatchOperation,
   type SecretsBundle,
   secretsOf,
 } from "$lib/config/mod.ts";
-import {
-  CA_HOURS,
-  createCa,
-  hoursMs,
-  inspectCertificate,
-  issueIntermediate,
-  keyMatches,
-  type PemPair,
-  renewCa,
-  splitCertificates,
-} from "$lib/pki/mod.ts";
-import type { CaStatusSpec } from "$lib/resources/mod.ts";
+import { keyMatches, splitCertificates } from "$lib/pki/mod.ts";
+import { type CaStatusSpec, ETCD_RESTART } from "$lib/resources/mod.ts";
 import type { NodeConfig } from "./machine_configs.ts";
+import {
+  casOf,
+  fingerprintOf,
+  haveSameKey,
+  isShared,
+  type NewKey,
+  nextStep,
+  patchFor,
+  type Step,
+  STEP_KINDS,
+} from "./rotation_steps.ts";
 import { waitUntil } from "./upgrade_wait.ts";
-
-/** A CA by its section in the configuration: that of the machine API, or that of Kubernetes. */
-export type Section = "machine" | "cluster";
-
-/**
- * Returns the secrets of a cluster with new CAs for these sections. With `cluster`, the CAs of etcd and of the aggregator
- * get new certificates, which expire later. Their keys stay, so all members of etcd accept each other at any time.
- */
-export async function withNewCas(
-  secrets: SecretsBundle,
-  sections: readonly Section[],
-  now: Date,
-): Promise<SecretsBundle> {
-  return {
-    ...secrets,
-    ...(sections.includes("machine")
-      ? { ca: await createCa({ kind: "ed25519", subject: { organization: ["talos"] }, now }) }
-      : {}),
-    ...(sections.includes("cluster")
-      ? {
-        kubernetesCa: await successorOf(secrets.kubernetesCa, now),
-        etcdCa: await renewed(secrets.etcdCa, now),
-        ...(secrets.aggregatorCa ? { aggregatorCa: await renewed(secrets.aggregatorCa, now) } : {}),
-      }
-      : {}),
-  };
-}
-
-/** The line of a secrets file that lists the sections for which a rotation has created CAs. */
-const CREATED = /^# new CAs of rotate-ca: (.*)$/m;
-
-/**
- * Returns the text of the secrets file for a rotation of `sections`. Keeps the CAs that a previous rotation has created
- * in `file`, and creates the others.
- *
- * @param file the present text, or undefined if there is no file
- * @param present the secrets that the nodes use
- */
-export async function secretsFile(
-  file: string | undefined,
-  present: SecretsBundle,
-  sections: readonly Section[],
-  now: Date,
-): Promise<string> {
-  const list = file === undefined ? "" : CREATED.exec(file)?.[1];
-  // Without the marker line, the user wrote the file, and it already has all CAs.
-  if (file !== undefined && list === undefined) return file;
-  const created = (["machine", "cluster"] as const).filter((one) =>
-    list?.split(", ").includes(one)
-  );
-  const missing = sections.filter((section) => !created.includes(section));
-  if (file !== undefined && missing.length === 0) return file;
-  const known = file === undefined ? present : decodeSecrets(file);
-  const { ca, kubernetesCa, etcdCa, aggregatorCa } = known;
-  const secrets = {
-    ...await withNewCas(present, missing, now),
-    ...(created.includes("machine") ? { ca } : {}),
-    ...(created.includes("cluster")
-      ? { kubernetesCa, etcdCa, ...(aggregatorCa ? { aggregatorCa } : {}) }
-      : {}),
-  };
-  return `# new CAs of rotate-ca: ${[...created, ...missing].join(", ")}\n${
-    encodeSecrets(secrets)
-  }`;
-}
-
-/**
- * Returns the section whose CA in `secrets` is older than that of the control planes, and not accepted by them. Such a
- * CA was replaced, perhaps because its key was stolen.
- */
-export function replacedSection(
-  secrets: SecretsBundle,
-  controlPlanes: readonly Pick<NodeConfig, "node" | "text">[],
-  sections: readonly Section[],
-): Section | undefined {
-  const configs = controlPlanes.map(({ node, text }) => ({ node, config: configOf(node, text) }));
-  return sections.find((section) => {
-    const { crt } = section === "machine" ? secrets.ca : secrets.kubernetesCa;
-    const cas = configs.map(({ node, config }) => casOf(node, config, section));
-    const used = cas.flatMap(({ issuing, accepted }) => [...issuing ? [issuing] : [], ...accepted]);
-    return !used.some((one) => haveSameKey(one, crt)) &&
-      used.some((one) => inspectCertificate(one).notBefore > inspectCertificate(crt).notBefore);
-  });
-}
-
-/** Prepends a renewed certificate. The current one stays: control planes recognise their etcd data by it. */
-async function renewed(ca: PemPair, now: Date): Promise<PemPair> {
-  return { ...ca, crt: await renewCa(ca, now) + firstCertificate(ca.crt) };
-}
-
-/** Returns the change that gives a control plane the certificates of the CAs of etcd and of the aggregator. */
-export function renewalPatch({ etcdCa, aggregatorCa }: SecretsBundle): PatchOperation[] {
-  const renew = (path: string, { crt }: PemPair): PatchOperation => ({
-    op: "add",
-    path: `/cluster/${path}/crt`,
-    value: btoa(crt),
-  });
-  return [renew("etcd/ca", etcdCa), ...(aggregatorCa ? [renew("aggregatorCA", aggregatorCa)] : [])];
-}
-
-/**
- * Creates a CA for Kubernetes. Its certificate is followed by a cross-signed one from the previous CA,
- * so that running pods, which trust only the previous CA, still accept the API server.
- */
-async function successorOf(former: PemPair, now: Date): Promise<PemPair> {
-  const subject = { organization: ["kubernetes"] };
-  const { crt, key } = await createCa({ kind: "ecdsa-p256", subject, now });
-  const lifetimeMs = hoursMs(CA_HOURS);
-  return { crt: crt + await issueIntermediate({ ca: former, key, subject, now, lifetimeMs }), key };
-}
-
-/** The CAs of one section in the configuration of a node. */
-export interface NodeCas {
-  readonly node: string;
-  readonly isControlPlane: boolean;
-  /** The certificate of the CA that signs. Workers of 0.9 have none for the machine API. */
-  readonly issuing: string | undefined;
-  readonly accepted: readonly string[];
-}
-
-/** Reads the CAs of a section. */
-export function casOf(node: string, config: MachineConfig, section: Section): NodeCas {
-  const { ca, acceptedCAs = [] } = config[section];
-  return {
-    node,
-    isControlPlane: isControlPlane(config),
-    issuing: ca?.crt || undefined,
-    accepted: acceptedCAs.map(({ crt }) => crt),
-  };
-}
-
-/** The next step, and the nodes that need it. */
-export interface Step {
-  readonly kind: "accept" | "issue" | "remove";
-  readonly nodes: readonly NodeCas[];
-}
-
-/**
- * Returns the next step towards the CA `to`, or undefined when the nodes accept no other. It depends only
- * on their configurations, so an interrupted rotation continues where it stopped.
- *
- * All nodes accept the new CA before one uses it. Control planes use it first, since they sign the
- * certificates of workers.
- */
-export function nextStep(nodes: readonly NodeCas[], to: string): Step | undefined {
-  const isNew = (crt: string | undefined) => crt !== undefined && haveSameKey(crt, to);
-  const ordered = nodes.toSorted((a, b) => Number(b.isControlPlane) - Number(a.isControlPlane));
-  const steps: Step[] = [
-    {
-      kind: "accept",
-      nodes: ordered.filter(({ issuing, accepted }) => !isNew(issuing) && !accepted.some(isNew)),
-    },
-    { kind: "issue", nodes: ordered.filter(({ issuing }) => !isNew(issuing)) },
-    { kind: "remove", nodes: ordered.filter(({ accepted }) => accepted.length > 0).toReversed() },
-  ];
-  return steps.find(({ nodes }) => nodes.length > 0);
-}
-
-/** Returns the change of a node's configuration for a step. */
-export function patchFor(
-  kind: Step["kind"],
-  node: NodeCas,
-  { section, to, former }: {
-    readonly section: Section;
-    readonly to: PemPair;
-    /** The CA that control planes still sign with, if they do. */
-    readonly former: string | undefined;
-  },
-): PatchOperation[] {
-  const path = `/${section}/acceptedCAs`;
-  const accept = (cas: readonly string[]): PatchOperation => ({
-    op: "add",
-    path,
-    value: cas.map((crt) => ({ crt: btoa(crt) })),
-  });
-  const sign = (crt: string, key = ""): PatchOperation => ({
-    op: "add",
-    path: `/${section}/ca`,
-    value: { crt: btoa(crt), key: btoa(key) },
-  });
-  if (kind === "remove") return [{ op: "remove", path }];
-  if (kind === "accept") {
-    const next = accept([...node.accepted, firstCertificate(to.crt)]);
-    if (node.issuing !== undefined) return [next];
-    // A worker of 0.9 gets the CA that the control planes have.
-    return former === undefined ? [sign(to.crt)] : [sign(former), next];
-  }
-  const others = [...node.accepted, ...(node.issuing ? [firstCertificate(node.issuing)] : [])];
-  return [
-    sign(to.crt, node.isControlPlane ? to.key : ""),
-    accept(others.filter((crt) => !haveSameKey(crt, to.crt))),
-  ];
-}
-
-function areSame(a: NodeCas, b: NodeCas): boolean {
-  return JSON.stringify(a) === JSON.stringify(b);
-}
-
-/** Returns whether two PEM texts begin with certificates for the same key. */
-function haveSameKey(a: string, b: string): boolean {
-  return fingerprintOf(a) === fingerprintOf(b);
-}
-
-function fingerprintOf(crt: string): string {
-  return inspectCertificate(crt).fingerprint;
-}
-
-function firstCertificate(crt: string): string {
-  return `${crt.split("-----END CERTIFICATE-----", 1)[0]}-----END CERTIFICATE-----\n`;
-}
 
 /** Dependencies of a rotation. */
 export interface RotationDeps {
@@ -245,7 +35,11 @@ export interface RotationDeps {
   readonly controlPlanes: readonly string[];
   /** The CAs of the machine API that the user trusts, PEM. Control planes must have the key of one. */
   readonly trusted: string;
-  readonly status: (node: string, section: Section) => Promise<CaStatusSpec>;
+  readonly status: (node: string, section: KeyName) => Promise<CaStatusSpec>;
+  /** Restarts a member of etcd. @throws {Error} if the others could lose their quorum */
+  readonly restartEtcd: (node: string) => Promise<void>;
+  /** Replaces the tokens that pods have of these keys, by their fingerprints. */
+  readonly renewPodTokens: (former: readonly string[]) => Promise<void>;
   /**
    * Saves credentials of the new CA in the talosconfig. With `both`, it also trusts the previous CA, because
    * some nodes still have a certificate of that one.
@@ -256,10 +50,8 @@ export interface RotationDeps {
 
 /** Options for a rotation. */
 export interface RotationOptions {
-  readonly section: Section;
-  readonly to: PemPair;
-  /** Further changes of each control plane, made when it gets the key of the new CA. */
-  readonly more?: readonly PatchOperation[];
+  /** The keys to replace, all in the same three steps. */
+  readonly keys: readonly NewKey[];
   readonly dryRun: boolean;
   /** Timeout for one change on one node. */
   readonly timeoutMs: number;
@@ -273,33 +65,37 @@ const STEP_LABELS: Readonly<Record<Step["kind"], string>> = {
   remove: "remove the previous CA",
 };
 
+/** A node with its parsed configuration. */
+interface ParsedNode {
+  readonly node: string;
+  readonly text: string;
+  readonly config: MachineConfig;
+}
+
 /**
- * Replaces a CA. Changes one node after the other, and waits until each uses its configured CAs. Returns
- * whether there was anything to do.
+ * Replaces CAs. Changes one node after the other, and waits until each uses its configured CAs.
+ * Returns whether there was anything to do.
  * @throws {Error} when a node does not use the CAs in its configuration within the timeout
  */
 export async function rotateCa(deps: RotationDeps, options: RotationOptions): Promise<boolean> {
-  const { section, to, dryRun, more = [] } = options;
+  const { keys, dryRun } = options;
   const planned = new Map<string, string>();
   let saved: "both" | "new" | undefined;
   for (let isFirst = true;; isFirst = false) {
-    const configs = (await deps.configs()).map((config) => ({
-      ...config,
-      text: planned.get(config.node) ?? config.text,
-    }));
-    const parsed = configs.map(({ node, text }) => ({ node, config: configOf(node, text) }));
-    const nodes = parsed.map(({ node, config }) => casOf(node, config, section));
-    const impostor = nodes.find(({ node, isControlPlane }) =>
-      isControlPlane && !deps.controlPlanes.includes(node)
-    );
+    const nodes = (await deps.configs()).map(({ node, text: present }) => {
+      const text = planned.get(node) ?? present;
+      return { node, text, config: configOf(node, text) };
+    });
+    const controlPlanes = nodes.filter(({ config }) => isControlPlane(config));
+    const impostor = controlPlanes.find(({ node }) => !deps.controlPlanes.includes(node));
     if (impostor) {
       throw new Error(
         `Cannot replace the CA: ${impostor.node} has the configuration of a control plane, but ` +
           "Kubernetes lists it as a worker",
       );
     }
-    requireKeys(deps.trusted, parsed.filter(({ config }) => isControlPlane(config)));
-    const step = nextStep(nodes, to.crt);
+    requireKeys(deps.trusted, controlPlanes);
+    const step = nextChanges(nodes, keys);
     if (!dryRun) {
       for (const node of nodes) await waitUntilCasUsed(deps, node, options);
       // The user needs the credentials as soon as the first node has a certificate of the new CA.
@@ -313,34 +109,62 @@ export async function rotateCa(deps: RotationDeps, options: RotationOptions): Pr
       deps.say(isFirst ? " < nothing to do: no node accepts another CA" : " < done");
       return !isFirst;
     }
-    const former = nodes.find(({ isControlPlane, issuing }) =>
-      isControlPlane && issuing !== undefined && !haveSameKey(issuing, to.crt)
-    )?.issuing;
-    for (const node of step.nodes) {
-      const config = configs.find((one) => one.node === node.node)!;
-      const patch = patchFor(step.kind, node, { section, to, former });
-      if (step.kind === "issue" && node.isControlPlane) patch.push(...more);
-      const text = applyPatch(config.text, patch);
-      deps.say(` > "${node.node}": ${dryRun ? "would " : ""}${STEP_LABELS[step.kind]}`);
+    if (!dryRun && step.kind === "remove" && keys.some((key) => key.section === "serviceAccount")) {
+      const former = controlPlanes.flatMap(({ node, config }) =>
+        casOf(node, config, "serviceAccount").accepted.map(fingerprintOf)
+      );
+      if (former.length > 0) await deps.renewPodTokens(former);
+    }
+    for (const [node, patch] of step.patches) {
+      const before = nodes.find((one) => one.node === node)!;
+      const text = applyPatch(before.text, patch);
+      deps.say(` > "${node}": ${dryRun ? "would " : ""}${STEP_LABELS[step.kind]}`);
       if (dryRun) {
-        planned.set(node.node, text);
+        planned.set(node, text);
         continue;
       }
-      const next = casOf(node.node, configOf(node.node, text), section);
+      const after = { node, text, config: configOf(node, text) };
+      const stateOf = (config: MachineConfig) =>
+        JSON.stringify(keys.map(({ section }) => casOf(node, config, section)));
       // Other settings can have changed since all configurations were read, which takes minutes in large clusters.
-      await deps.change(node.node, (now) => {
-        const found = casOf(node.node, configOf(node.node, now), section);
+      await deps.change(node, (now) => {
+        const found = stateOf(configOf(node, now));
         // A call that failed without a response may have changed the node.
-        if (areSame(found, next)) return now;
-        if (areSame(found, node)) return applyPatch(now, patch);
+        if (found === stateOf(after.config)) return now;
+        if (found === stateOf(before.config)) return applyPatch(now, patch);
         throw new Error(
-          `Cannot replace the CA: another client has changed the CAs of ${node.node}. ` +
+          `Cannot replace the CA: another client has changed the CAs of ${node}. ` +
             "If that is another rotation, wait until it ends; then run the command again",
         );
       });
-      await waitUntilCasUsed(deps, next, options);
+      await waitUntilCasUsed(deps, after, options);
     }
   }
+}
+
+/** Returns the earliest step that one of the keys needs, with the changes of each node in order. */
+function nextChanges(nodes: readonly ParsedNode[], keys: readonly NewKey[]) {
+  const steps = keys.map((key) => {
+    const cas = nodes.filter(({ config }) => hasKey(config, key))
+      .map(({ node, config }) => casOf(node, config, key.section));
+    const former = cas.find(({ isControlPlane, issuing }) =>
+      isControlPlane && issuing !== undefined && !haveSameKey(issuing, key.to.crt)
+    )?.issuing;
+    return { key: { ...key, former }, step: nextStep(cas, key.to.crt) };
+  });
+  const kind = STEP_KINDS.find((kind) => steps.some(({ step }) => step?.kind === kind));
+  if (kind === undefined) return undefined;
+  const patches = new Map<string, PatchOperation[]>();
+  for (const { key, step } of steps) {
+    for (const cas of step?.kind === kind ? step.nodes : []) {
+      patches.set(cas.node, [...patches.get(cas.node) ?? [], ...patchFor(kind, cas, key)]);
+    }
+  }
+  return { kind, patches };
+}
+
+function hasKey(config: MachineConfig, { section }: NewKey): boolean {
+  return isShared(section) || isControlPlane(config);
 }
 
 /**
@@ -379,22 +203,35 @@ function requireKeys(
   );
 }
 
-function configOf(node: string, text: string): MachineConfig {
+/** Parses the configuration of a node. @throws {Error} if it is invalid */
+export function configOf(node: string, text: string): MachineConfig {
   const { config } = parseConfig(text);
   if (!config) throw new Error(`Cannot read the machine configuration of ${node}: it is invalid`);
   return config;
 }
 
-/** Waits until all programs of a node use the CAs in its configuration. */
+/** Waits until all programs of a node use the CAs in its configuration. Restarts etcd for that. */
 async function waitUntilCasUsed(
-  { status, say }: RotationDeps,
-  { node, issuing, accepted }: NodeCas,
+  { status, restartEtcd, say }: RotationDeps,
+  { node, config }: ParsedNode,
   options: RotationOptions,
 ): Promise<void> {
-  const wanted = issuing && [...new Set([issuing, ...accepted].map(fingerprintOf))].join();
+  const sections = options.keys.filter((key) => hasKey(config, key)).map(({ section }) => section)
+    // The API server depends on etcd.
+    .toSorted((a, b) => Number(b === "etcd") - Number(a === "etcd"));
+  let isRestarted = false;
   await waitUntil(`the new certificates of ${node}`, async () => {
-    const found = await status(node, options.section);
-    if (wanted && found.accepted.join() !== wanted) return "waiting for the configuration";
-    return found.waitingFor === "" ? undefined : `waiting for ${found.waitingFor}`;
+    for (const section of sections) {
+      const { issuing, accepted } = casOf(node, config, section);
+      const wanted = issuing && [...new Set([issuing, ...accepted].map(fingerprintOf))].join();
+      const found = await status(node, section);
+      if (wanted && found.accepted.join() !== wanted) return "waiting for the configuration";
+      if (found.waitingFor === ETCD_RESTART && !isRestarted) {
+        await restartEtcd(node);
+        isRestarted = true;
+      }
+      if (found.waitingFor !== "") return `waiting for ${found.waitingFor}`;
+    }
+    return undefined;
   }, { ...options, say: (line) => say(` > "${node}": ${line}`) });
 }

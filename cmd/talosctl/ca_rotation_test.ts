@@ -1,43 +1,27 @@
 import assert from "node:assert/strict";
 import {
+  acceptedKeys,
   applyPatch,
   createSecrets,
-  decodeSecrets,
   encodeConfig,
-  encodeSecrets,
   generateConfig,
   immediateFault,
   isOtherCluster,
   type MachineConfig,
   parseConfig,
   type SecretsBundle,
+  secretsOf,
   validateConfig,
 } from "$lib/config/mod.ts";
-import { checkHealth, EtcdClient } from "$lib/etcd/mod.ts";
-import { TestEtcd, testsWith } from "$lib/etcd/testing.ts";
-import {
-  hoursMs,
-  inspectCertificate,
-  issueServerLeaf,
-  type PemPair,
-  sans,
-  sortCas,
-  splitCertificates,
-} from "$lib/pki/mod.ts";
-import { acceptedByGo, acceptedByOpenssl, installed } from "$lib/pki/testing.ts";
-import {
-  casOf,
-  nextStep,
-  patchFor,
-  replacedSection,
-  rotateCa,
-  type RotationDeps,
-  secretsFile,
-  secretsIn,
-  type Section,
-  withNewCas,
-} from "./ca_rotation.ts";
+import { hoursMs, inspectCertificate } from "$lib/pki/mod.ts";
+import { ETCD_RESTART } from "$lib/resources/mod.ts";
+import { rotateCa, type RotationDeps, secretsIn } from "./ca_rotation.ts";
+import { withNewSecrets } from "./rotation_secrets.ts";
+import { casOf, newKey, nextStep, patchFor, replacedSection } from "./rotation_steps.ts";
 
+type Section = "machine" | "cluster";
+
+const KUBERNETES = ["cluster", "etcd", "aggregator", "serviceAccount"] as const;
 const now = new Date();
 const keyOf = (crt: string) => inspectCertificate(crt).fingerprint;
 
@@ -58,7 +42,7 @@ class Cluster {
 
   static async create(): Promise<Cluster> {
     const secrets = await createSecrets({ now });
-    return new Cluster(secrets, await withNewCas(secrets, ["machine", "cluster"], now));
+    return new Cluster(secrets, await withNewSecrets(secrets, ["machine", ...KUBERNETES], { now }));
   }
 
   config(node: string): MachineConfig {
@@ -103,11 +87,11 @@ class Cluster {
       controlPlanes: ["10.5.0.2", "10.5.0.3"],
       trusted: this.former.ca.crt + this.next.ca.crt,
       status: (node, section) => {
-        const { ca, acceptedCAs = [] } = this.config(node)[section];
-        // A worker of Talos 0.9 has no machine.ca, and gets the CA from trustd.
-        const accepted = [ca ?? this.former.ca, ...acceptedCAs].map(({ crt }) => keyOf(crt));
-        return Promise.resolve({ signedBy: accepted[0]!, accepted, waitingFor: "" });
+        const accepted = acceptedKeys(this.config(node), section);
+        return Promise.resolve({ signedBy: accepted[0] ?? "", accepted, waitingFor: "" });
       },
+      restartEtcd: (node) => Promise.resolve(void log.push(`restart etcd on ${node}`)),
+      renewPodTokens: (former) => Promise.resolve(void log.push(`renew ${new Set(former).size}`)),
       saveCredentials: (trusted) => Promise.resolve(void log.push(`login for ${trusted}`)),
       say: (line) => void log.push(line),
     };
@@ -154,7 +138,7 @@ const OPTIONS = { dryRun: false, timeoutMs: 1_000, signal: new AbortController()
 
 Deno.test("rotateCa() continues after a failure, and has nothing to do afterwards", async () => {
   const cluster = await Cluster.create();
-  const options = { ...OPTIONS, section: "machine", to: cluster.next.ca } as const;
+  const options = { ...OPTIONS, keys: [{ section: "machine", to: cluster.next.ca }] } as const;
   let changes = 0;
   const failing = cluster.deps([], () => {
     if (++changes === 6) throw new Error("connection lost");
@@ -174,7 +158,7 @@ Deno.test("rotateCa() continues after a failure, and has nothing to do afterward
 
 Deno.test("rotateCa() continues for a user who trusts only the new CA, while a control plane has the old one", async () => {
   const cluster = await Cluster.create();
-  const options = { ...OPTIONS, section: "machine", to: cluster.next.ca } as const;
+  const options = { ...OPTIONS, keys: [{ section: "machine", to: cluster.next.ca }] } as const;
   const failing = cluster.deps([], () => {
     if (cluster.config("10.5.0.2").machine.ca?.crt === cluster.next.ca.crt) {
       throw new Error("connection lost");
@@ -199,13 +183,13 @@ Deno.test("rotateCa() keeps a setting that another client changes meanwhile", as
     if (++changes > 1) return;
     cluster.apply("10.5.0.3", applyPatch(cluster.texts.get("10.5.0.3")!, patch));
   });
-  await rotateCa(deps, { ...OPTIONS, section: "machine", to: cluster.next.ca });
+  await rotateCa(deps, { ...OPTIONS, keys: [{ section: "machine", to: cluster.next.ca }] });
   assert.deepEqual(cluster.config("10.5.0.3").cluster.apiServer?.extraArgs, value);
 });
 
 Deno.test("rotateCa() stops when another rotation runs, and nodes still trust each other", async () => {
   const cluster = await Cluster.create();
-  const other = await withNewCas(cluster.former, ["machine"], now);
+  const other = await withNewSecrets(cluster.former, ["machine"], { now });
   let changes = 0;
   const deps = cluster.deps([], () => {
     if (++changes > 1) return;
@@ -213,7 +197,7 @@ Deno.test("rotateCa() stops when another rotation runs, and nodes still trust ea
     const patch = patchFor("accept", node, { section: "machine", to: other.ca, former: undefined });
     cluster.apply("10.5.0.3", applyPatch(cluster.texts.get("10.5.0.3")!, patch));
   });
-  const options = { ...OPTIONS, section: "machine", to: cluster.next.ca } as const;
+  const options = { ...OPTIONS, keys: [{ section: "machine", to: cluster.next.ca }] } as const;
   await assert.rejects(
     rotateCa(deps, options),
     /another client has changed the CAs of 10\.5\.0\.3/,
@@ -229,7 +213,10 @@ Deno.test("rotateCa() succeeds when each change is applied twice, as after a los
     await deps.change(node, next);
     await deps.change(node, next);
   };
-  await rotateCa({ ...deps, change }, { ...OPTIONS, section: "machine", to: cluster.next.ca });
+  await rotateCa({ ...deps, change }, {
+    ...OPTIONS,
+    keys: [{ section: "machine", to: cluster.next.ca }],
+  });
   assert.equal(cluster.config("10.5.0.4").machine.acceptedCAs, undefined);
 });
 
@@ -239,9 +226,12 @@ Deno.test("rotateCa() waits until a node uses its new CAs before it changes the 
   const deps = cluster.deps(log);
   const status: RotationDeps["status"] = async (node, section) => ({
     ...await deps.status(node, section),
-    waitingFor: cluster.config(node)[section].acceptedCAs ? "the kubelet" : "",
+    waitingFor: cluster.config(node).cluster.acceptedCAs ? "the kubelet" : "",
   });
-  const options = { ...OPTIONS, section: "cluster", to: cluster.next.kubernetesCa } as const;
+  const options = {
+    ...OPTIONS,
+    keys: [{ section: "cluster", to: cluster.next.kubernetesCa }],
+  } as const;
   await assert.rejects(
     rotateCa({ ...deps, status }, { ...options, timeoutMs: 20, pollMs: 5 }),
     /Cannot confirm the new certificates of 10\.5\.0\.2 within .+: waiting for the kubelet/,
@@ -258,8 +248,7 @@ Deno.test("rotateCa() gives no key to a worker that claims to be a control plane
   await assert.rejects(
     rotateCa(cluster.deps([], () => assert.fail("changed")), {
       ...OPTIONS,
-      section: "machine",
-      to: cluster.next.ca,
+      keys: [{ section: "machine", to: cluster.next.ca }],
     }),
     /10\.5\.0\.4 has the configuration of a control plane, but Kubernetes lists it as a worker/,
   );
@@ -280,8 +269,7 @@ Deno.test("rotateCa() gives no key to a listed control plane without the key of 
     await assert.rejects(
       rotateCa({ ...deps, controlPlanes: [...deps.controlPlanes, "10.5.0.4"] }, {
         ...OPTIONS,
-        section,
-        to: cluster.to(section),
+        keys: [{ section, to: cluster.to(section) }],
       }),
       /10\.5\.0\.4 claims to be a control plane, but does not have the key/,
     );
@@ -294,107 +282,63 @@ Deno.test("rotateCa() with dryRun shows every step and changes nothing", async (
   await rotateCa(cluster.deps(log, () => assert.fail("changed")), {
     ...OPTIONS,
     dryRun: true,
-    section: "cluster",
-    to: cluster.next.kubernetesCa,
+    keys: [{ section: "cluster", to: cluster.next.kubernetesCa }],
   });
   assert.equal(log.filter((line) => line.includes("would ")).length, ORDER.length);
-});
-
-Deno.test("withNewCas() keeps the key and the previous certificate of the etcd CA", async () => {
-  const first = await createSecrets({ now });
-  const second = await withNewCas(first, ["cluster"], now);
-  const third = await withNewCas(second, ["cluster"], now);
-  const [newest, ...others] = splitCertificates(third.etcdCa.crt);
-  assert.deepEqual(others, splitCertificates(second.etcdCa.crt).slice(0, 1));
-  assert.equal(keyOf(newest!), keyOf(first.etcdCa.crt));
-});
-
-Deno.test("secretsFile() keeps the new CAs in a file, and creates only the missing ones", async () => {
-  const present = await createSecrets({ now });
-  const later = new Date(now.getTime() + hoursMs(1));
-  const first = await secretsFile(undefined, present, ["machine"], now);
-  const one = decodeSecrets(first);
-  assert.notEqual(one.ca.key, present.ca.key);
-  assert.equal(one.kubernetesCa.key, present.kubernetesCa.key);
-  assert.equal(await secretsFile(first, present, ["machine"], later), first);
-  // The nodes may still have the previous CA of the machine API.
-  const second = await secretsFile(first, present, ["machine", "cluster"], later);
-  const both = decodeSecrets(second);
-  assert.deepEqual(both.ca, one.ca);
-  assert.notEqual(both.kubernetesCa.key, present.kubernetesCa.key);
-  assert.notEqual(both.etcdCa.crt, present.etcdCa.crt);
-  assert.equal(await secretsFile(second, both, ["machine", "cluster"], later), second);
-  const own = encodeSecrets(await withNewCas(present, ["machine", "cluster"], now));
-  assert.equal(await secretsFile(own, present, ["machine", "cluster"], later), own);
 });
 
 Deno.test("replacedSection() finds CAs that a later rotation has replaced", async () => {
   const cluster = await Cluster.create();
   const all = ["machine", "cluster"] as const;
   const find = (secrets: SecretsBundle) =>
-    replacedSection(secrets, [{ node: "10.5.0.2", text: cluster.texts.get("10.5.0.2")! }], all);
+    replacedSection(all.map((name) => newKey(secrets, name)), [cluster.config("10.5.0.2")]);
   const later = new Date(now.getTime() + hoursMs(1));
-  const newest = await withNewCas(cluster.former, ["machine"], later);
+  const newest = await withNewSecrets(cluster.former, ["machine"], { now: later });
   for (const secrets of [cluster.former, cluster.next, newest]) {
     assert.equal(find(secrets), undefined);
   }
   const trusted = cluster.former.ca.crt + newest.ca.crt;
   await rotateCa({ ...cluster.deps([]), trusted }, {
     ...OPTIONS,
-    section: "machine",
-    to: newest.ca,
+    keys: [{ section: "machine", to: newest.ca }],
   });
   assert.deepEqual([find(cluster.next), find(newest)], ["machine", undefined]);
 });
 
-testsWith("etcd")(
-  "members of etcd accept each other while the certificate of their CA is replaced",
-  async () => {
-    const former = await createSecrets({ now });
-    const next = await withNewCas(former, ["cluster"], now);
-    const leafOf = (ca: PemPair) =>
-      issueServerLeaf({ ca, sans: sans(["127.0.0.1"]), now, lifetimeMs: hoursMs(1) });
-    const ca = former.etcdCa;
-    await using cluster = await TestEtcd.make({ ca, leaf: await leafOf(ca) });
-    const a = await cluster.start({ name: "a" });
-    await cluster.healthy(a);
-    // The first member reads its certificate again, but not its CA.
-    const leaf = await leafOf(next.etcdCa);
-    await Deno.writeTextFile(`${cluster.directory}/peer.key`, leaf.key);
-    await Deno.writeTextFile(`${cluster.directory}/peer.crt`, leaf.crt);
-    await Deno.writeTextFile(`${cluster.directory}/ca.crt`, next.etcdCa.crt);
-    const b = await cluster.join("b", [a]);
-    await cluster.healthy(b);
-    using client = new EtcdClient({
-      endpoints: [a.clientUrl],
-      ca: next.etcdCa.crt,
-      client: leaf,
-    });
-    await checkHealth(client);
-  },
-);
-
-Deno.test({
-  name:
-    "withNewCas() cross-signs the Kubernetes CA, so that clients of either CA accept the API server",
-  ignore: !installed("go") || !installed("openssl"),
-  async fn() {
-    const { former, next } = await Cluster.create();
-    const hosts = ["10.96.0.1"];
-    const { crt } = await issueServerLeaf({
-      ca: next.kubernetesCa,
-      sans: sans(hosts),
-      now,
-      lifetimeMs: hoursMs(1),
-    });
-    const { cas, cross } = sortCas(next.kubernetesCa.crt);
-    const checks = [
-      { crt, intermediates: cross, roots: former.kubernetesCa.crt, hosts },
-      { crt, intermediates: cross, roots: cas, hosts },
-      { crt, intermediates: cross, roots: cas + former.kubernetesCa.crt, hosts },
-      { crt, roots: former.kubernetesCa.crt, hosts },
-    ];
-    assert.deepEqual(await acceptedByGo(checks), [hosts, hosts, hosts, []]);
-    assert.deepEqual(await acceptedByOpenssl(checks), [hosts, hosts, hosts, []]);
-  },
+Deno.test("rotateCa() replaces all keys of Kubernetes in three steps, and restarts etcd twice", async () => {
+  const cluster = await Cluster.create();
+  const controlPlanes = ["10.5.0.2", "10.5.0.3"];
+  const keysOn = (node: string) => acceptedKeys(cluster.config(node), "etcd").toSorted().join();
+  const started = new Map(controlPlanes.map((node) => [node, keysOn(node)]));
+  const log: string[] = [];
+  const deps = cluster.deps(log, () => {
+    for (const name of KUBERNETES) {
+      const lists = controlPlanes.map((node) => acceptedKeys(cluster.config(node), name));
+      assert.ok(lists.every(([signing]) => lists.every((list) => list.includes(signing!))), name);
+    }
+  });
+  await rotateCa({
+    ...deps,
+    say: (line) => void (line.includes("waiting") || log.push(line)),
+    saveCredentials: () => Promise.resolve(),
+    status: async (node, section) => ({
+      ...await deps.status(node, section),
+      waitingFor: section === "etcd" && started.get(node) !== keysOn(node) ? ETCD_RESTART : "",
+    }),
+    restartEtcd(node) {
+      started.set(node, keysOn(node));
+      return deps.restartEtcd(node);
+    },
+  }, { ...OPTIONS, pollMs: 1, keys: KUBERNETES.map((name) => newKey(cluster.next, name)) });
+  assert.deepEqual(log.map((line) => line.replace(/^ > "10\.5\.0\.(\d)": (\w+).*/, "$2 $1")), [
+    ...["accept 2", "restart etcd on 10.5.0.2", "accept 3", "restart etcd on 10.5.0.3"],
+    ...["accept 4", "accept 5", "replace 2", "replace 3", "replace 4", "replace 5"],
+    ...["renew 1", "remove 5", "remove 4"],
+    ...["remove 3", "restart etcd on 10.5.0.3", "remove 2", "restart etcd on 10.5.0.2", " < done"],
+  ]);
+  for (const node of controlPlanes) {
+    assert.deepEqual(secretsOf(cluster.config(node)), { ...cluster.next, ca: cluster.former.ca });
+  }
+  const { etcd, aggregatorCA, serviceAccount } = cluster.config("10.5.0.4").cluster;
+  assert.deepEqual([etcd, aggregatorCA, serviceAccount], [undefined, undefined, undefined]);
 });

@@ -62,6 +62,7 @@ export {
   createSecrets,
   decodeSecrets,
   encodeSecrets,
+  randomToken,
   type SecretsBundle,
   secretsOf,
 } from "./generate/secrets.ts";

@@ -1,4 +1,5 @@
 /** PEM texts with several certificates or keys. Each is identified by its public key. */
+import { Buffer } from "node:buffer";
 import { inspectCertificate, spkiFingerprint } from "./certificate.ts";
 import { decodePem, encodePem, publicKeyPem } from "./key.ts";
 
@@ -27,4 +28,18 @@ export function keyFingerprints(pem: string): string[] {
 function fingerprintOf(part: string): string {
   const { label, der } = decodePem(part)[0]!;
   return label === "CERTIFICATE" ? inspectCertificate(part).fingerprint : spkiFingerprint(der);
+}
+
+/**
+ * Returns the fingerprint of the key that has signed a token of a Kubernetes service account, or
+ * undefined if `token` is none. Only reads the header, and does not verify the signature.
+ */
+export function tokenSigner(token: string): string | undefined {
+  try {
+    const { kid } = JSON.parse(Buffer.from(token.split(".")[0] ?? "", "base64url").toString());
+    // The ID of the key is the same hash in another encoding.
+    return /^[\w-]{43}$/.test(kid) ? Buffer.from(kid, "base64url").toString("base64") : undefined;
+  } catch {
+    return undefined;
+  }
 }

@@ -101,10 +101,21 @@ export interface CaCertificates {
   /** The CAs, PEM: the first certificate for each key. */
   readonly cas: string;
   /**
-   * Cross-signed certificates for the same keys, PEM. Servers present them to clients that trust only the
-   * other CA.
+   * Cross-signed certificates for the same keys and for earlier CAs, PEM. Servers present them to
+   * clients that trust only another CA.
    */
   readonly cross: string;
+}
+
+/**
+ * The PEM label of a cross-signed certificate for an earlier CA. Programs skip labels that they do
+ * not know, so none of them mistakes it for a CA to trust.
+ */
+const CROSS_LABEL = "CROSS SIGNED CERTIFICATE";
+
+/** Returns certificates in a form that `sortCas` takes for cross-signed ones, and never for CAs. */
+export function crossCertificates(pem: string): string {
+  return decodePem(pem).map(({ der }) => encodePem(CROSS_LABEL, der)).join("");
 }
 
 /** Separates CAs from their cross-signed certificates. @throws {SyntaxError} when one is unreadable */
@@ -116,7 +127,9 @@ export function sortCas(pem: string): CaCertificates {
     (keys.has(fingerprint) ? cross : cas).push(crt);
     keys.add(fingerprint);
   }
-  return { cas: cas.join(""), cross: cross.join("") };
+  const earlier = decodePem(pem).filter(({ label }) => label === CROSS_LABEL)
+    .map(({ der }) => encodePem("CERTIFICATE", der));
+  return { cas: cas.join(""), cross: [...cross, ...earlier].join("") };
 }
 
 /** The reason for rejecting a certificate. */

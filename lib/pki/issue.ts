@@ -228,6 +228,8 @@ export interface IntermediateRequest extends Omit<Issuance, "usages"> {
   /** The private key of the intermediate CA, PEM. */
   readonly key: string;
   readonly subject: Subject;
+  /** Whether further intermediate CAs may follow in a chain. Default: false. */
+  readonly signsCas?: boolean;
 }
 
 /**
@@ -237,7 +239,7 @@ export interface IntermediateRequest extends Omit<Issuance, "usages"> {
 export async function issueIntermediate(request: IntermediateRequest): Promise<string> {
   const publicKey = new x509.PublicKey(new Uint8Array(keySpki(request.key)));
   return await issue(request, { subject: request.subject, publicKey, sans: NO_SANS }, [
-    new x509.BasicConstraintsExtension(true, 0, true),
+    new x509.BasicConstraintsExtension(true, request.signsCas ? undefined : 0, true),
     new x509.KeyUsagesExtension(x509.KeyUsageFlags.keyCertSign, true),
     new x509.ExtendedKeyUsageExtension([EXTENDED.serverAuth]),
   ]);

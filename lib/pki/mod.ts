@@ -15,7 +15,7 @@
  *
  * @module
  */
-export { keyFingerprints, publicParts } from "./bundle.ts";
+export { keyFingerprints, publicParts, tokenSigner } from "./bundle.ts";
 export {
   CA_HOURS,
   type CaRequest,
@@ -43,6 +43,7 @@ export {
   type CertificateInfo,
   type CertificateRequirements,
   covers,
+  crossCertificates,
   hoursMs,
   inspectCertificate,
   isUsable,

@@ -178,12 +178,21 @@ export interface CaStatusSpec {
   readonly accepted: readonly string[];
   /** Components that do not use these CAs yet. Empty if all do. */
   readonly waitingFor: string;
+  /** For service accounts: the keys that signed the tokens of pods, each with the UID of one. */
+  readonly podTokens?: Readonly<Record<string, string>>;
 }
 
-/** ID of the status of the machine API's CAs. */
-export const MACHINE_CAS = "machine";
-/** ID of the status of Kubernetes' CAs. */
-export const KUBERNETES_CAS = "kubernetes";
+/** The ID of the status of each key. Workers have none for etcd and for the aggregator. */
+export const CA_STATUS_IDS = {
+  machine: "machine",
+  cluster: "kubernetes",
+  etcd: "etcd",
+  aggregator: "aggregator",
+  serviceAccount: "serviceaccount",
+} as const;
+
+/** What the status of etcd's CAs waits for while etcd runs with others. It reads them only once. */
+export const ETCD_RESTART = "a restart of etcd";
 
 /** Status of the CAs in the machine's configuration. `talosctl rotate-ca` waits for it. */
 export const CaStatus = define<CaStatusSpec>({

@@ -2,19 +2,23 @@
 import assert from "node:assert/strict";
 import { Code, ConnectError } from "@connectrpc/connect";
 import {
+  acceptedKeys,
   createAdminIdentity,
   createSecrets,
   decodeSecrets,
   encodeConfig,
   encodeSecrets,
   generateConfig,
+  type KeyName,
   parseConfig,
+  secretsOf,
 } from "$lib/config/mod.ts";
-import { hoursMs, inspectCertificate, issueServerLeaf, sans, tlsKey } from "$lib/pki/mod.ts";
+import { hoursMs, issueServerLeaf, sans, tlsKey } from "$lib/pki/mod.ts";
+import { CA_STATUS_IDS } from "$lib/resources/mod.ts";
 import { addContext, credentials, Talosconfig, useContext } from "$lib/talosconfig/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { ResourceService } from "$proto/resource/resource_pb.ts";
-import { withNewCas } from "../../cmd/talosctl/ca_rotation.ts";
+import { withNewSecrets } from "../../cmd/talosctl/rotation_secrets.ts";
 import {
   responsesPerNode,
   streamPerNode,
@@ -44,9 +48,12 @@ Deno.test("talosctl rotate-ca replaces both CAs, and the credentials of the cont
   const config = () => parseConfig(text).config!;
   /** The talosconfig when the node got the first certificate of the new CA. */
   let talosconfigDuringRotation = "";
-  await using kube = await TestKube.start(({ path }) =>
-    path === "/api/v1/nodes" ? { items: [NODE], metadata: {} } : undefined
-  );
+  const lists: Record<string, unknown[]> = { nodes: [NODE], pods: [], secrets: [] };
+  await using kube = await TestKube.start(({ path }) => {
+    const items = lists[/^\/api\/v1\/(\w+)(\?|$)/.exec(path)?.[1] ?? ""];
+    return items && { items, metadata: {} };
+  });
+  let members = ["master-1", "lost"];
   const client = await createAdminIdentity({ ca: secrets.ca, now });
   const pki = { ca: secrets.ca, client };
   await using node = await TestNode.start(pki, (router) => {
@@ -54,9 +61,8 @@ Deno.test("talosctl rotate-ca replaces both CAs, and the credentials of the cont
       get({ type, id }, { requestHeader }) {
         let yaml = text;
         if (!type.toLowerCase().startsWith("machineconfig")) {
-          const { ca, acceptedCAs = [] } = config()[id === "machine" ? "machine" : "cluster"];
-          const accepted = [ca!, ...acceptedCAs]
-            .map(({ crt }) => inspectCertificate(crt).fingerprint);
+          const [name] = Object.entries(CA_STATUS_IDS).find((entry) => entry[1] === id)!;
+          const accepted = acceptedKeys(config(), name as KeyName);
           yaml = JSON.stringify({ signedBy: accepted[0], accepted, waitingFor: "" });
         } else if (isBusy) {
           isBusy = false;
@@ -88,6 +94,12 @@ Deno.test("talosctl rotate-ca replaces both CAs, and the credentials of the cont
         node.server.renew({ ca: accepted, cert: leaf.crt, key: tlsKey(leaf.key) });
         return { messages: responsesPerNode(requestHeader, {}) };
       },
+      etcdStatus: (_request, { requestHeader }) => ({
+        messages: responsesPerNode(requestHeader, { memberStatus: { leader: 1n } }),
+      }),
+      etcdMemberList: (_request, { requestHeader }) => ({
+        messages: responsesPerNode(requestHeader, { members }),
+      }),
       async *kubeconfig(_request, { requestHeader }) {
         for await (const bytes of kubeconfigArchive(kube.kubeconfig)) {
           yield* streamPerNode(requestHeader, [{ bytes }]);
@@ -105,8 +117,10 @@ Deno.test("talosctl rotate-ca replaces both CAs, and the credentials of the cont
     .toString();
   await Deno.writeTextFile("talosconfig", before);
   const run = (...args: string[]) =>
-    home.run(["rotate-ca", ...args], { TALOSCONFIG: home.at("talosconfig") });
+    home.run(["rotate-ca", "--token-reload=0s", ...args], { TALOSCONFIG: home.at("talosconfig") });
 
+  assert.match((await run()).stderr, /members master-1, lost, but Kubernetes lists 1 control/);
+  members = ["master-1"];
   const dry = await run();
   assert.deepEqual([dry.code, dry.stderr], [0, ""]);
   assert.match(dry.stdout, /would accept the new CA\n[^]*would remove the previous CA\n/);
@@ -116,7 +130,7 @@ Deno.test("talosctl rotate-ca replaces both CAs, and the credentials of the cont
   ]);
 
   // An interrupted rotation may have created the secrets before it changed a node.
-  const interrupted = await withNewCas(secrets, ["machine", "cluster"], now);
+  const interrupted = await withNewSecrets(secrets, ["machine", "cluster"], { now });
   await Deno.writeTextFile("interrupted.yaml", encodeSecrets(interrupted));
   const resumed = await run("--with-secrets", "interrupted.yaml");
   assert.deepEqual([resumed.code, resumed.stderr], [0, ""]);
@@ -130,6 +144,7 @@ Deno.test("talosctl rotate-ca replaces both CAs, and the credentials of the cont
   const machineOnly = await run("--dry-run=false", "--kubernetes=false");
   assert.deepEqual([machineOnly.code, machineOnly.stderr], [0, ""]);
   assert.match(machineOnly.stdout, /credentials in other contexts: replace those of vpn\n/);
+  assert.match(machineOnly.stdout, /not replaced:\n[^]* - CA of etcd: .* with --kubernetes\n/);
   assert.deepEqual(config().cluster.ca, secrets.kubernetesCa);
   const done = await run("--dry-run=false", "--context", "test");
   assert.deepEqual([done.code, done.stderr], [0, ""]);
@@ -138,8 +153,10 @@ Deno.test("talosctl rotate-ca replaces both CAs, and the credentials of the cont
   assert.deepEqual([machine.ca, cluster.ca], [next.ca, next.kubernetesCa]);
   assert.notDeepEqual([machine.ca, cluster.ca], [secrets.ca, secrets.kubernetesCa]);
   assert.deepEqual([machine.acceptedCAs, cluster.acceptedCAs], [undefined, undefined]);
-  assert.deepEqual([cluster.etcd?.ca, cluster.aggregatorCA], [next.etcdCa, next.aggregatorCa]);
-  assert.notEqual(next.etcdCa.crt, secrets.etcdCa.crt);
+  assert.deepEqual(secretsOf(config()), next);
+  assert.notEqual(next.etcdCa.key, secrets.etcdCa.key);
+  assert.notEqual(next.machineToken, secrets.machineToken);
+  assert.match(done.stdout, /not replaced:\n - cluster\.aescbcEncryptionSecret: /);
   const trusted = (saved: Talosconfig) => credentials("test", saved.select("test")).ca;
   assert.equal(
     trusted(Talosconfig.parse(talosconfigDuringRotation)),

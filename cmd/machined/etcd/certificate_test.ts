@@ -31,6 +31,7 @@ Deno.test({
       await world.put(RootSecrets, ROOT_ETCD, { etcdCA: ca });
       await world.put(EtcdSecrets, ETCD_SECRETS, { etcdPeer: leaf });
       await renewCertificate(world.state, dir.path, etcdCA.crt, signal);
+      assert.equal(await Deno.readTextFile(`${dir.path}/ca.crt`), etcdCA.crt);
       written.push(await Deno.readTextFile(`${dir.path}/peer.crt`));
     }
     assert.deepEqual(written, [issued[0], issued[1], issued[1]]);
@@ -46,6 +47,24 @@ Deno.test("restartWarning() asks for a reboot if etcd runs with an old CA certif
   assert.match(restartWarning(ca.crt, next, days(41)) ?? "", /1970-04-11T.*: reboot this machine/);
   assert.equal(restartWarning(ca.crt, ca.crt, days(41)), undefined);
   assert.equal(restartWarning(next, next, days(41)), undefined);
+});
+
+Deno.test("restartWarning() asks for a restart if the configuration has other CAs", async () => {
+  const request = { kind: "ecdsa-p256", subject: {}, now: new Date(0) } as const;
+  const [a, b] = [(await createCa(request)).crt, (await createCa(request)).crt];
+  assert.match(restartWarning(a + b, b, 0) ?? "", /talosctl service etcd restart/);
+  assert.equal(restartWarning(a + b, b + a, 0), undefined);
+});
+
+Deno.test("ensureLeaf() replaces a certificate of a CA that is accepted, but no longer signs", async () => {
+  const request = { kind: "ecdsa-p256", subject: { commonName: "etcd" }, now: new Date() } as const;
+  const [a, b] = [await createCa(request), await createCa(request)];
+  const host = { hostname: "node-a", addresses: [] };
+  const leafOf = async (ca: typeof a, present?: typeof a) =>
+    (await ensureLeaf(present, peerRequirements(ca, host), request.now)).leaf;
+  const first = await leafOf(a);
+  assert.equal(await leafOf({ ...a, crt: a.crt + b.crt }, first), first);
+  assert.notEqual(await leafOf({ ...b, crt: b.crt + a.crt }, first), first);
 });
 
 Deno.test("reportMissingSecrets() reports why etcd gets no certificate", async () => {

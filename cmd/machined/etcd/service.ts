@@ -3,7 +3,7 @@ import { IMAGES } from "$lib/config/mod.ts";
 import { type ContainerImage, type ContainerSpec, ensureImage } from "$lib/containerd/mod.ts";
 import { type ControllerEngine, find, get, type StateReader, until } from "$lib/cosi/mod.ts";
 import { checkHealth, listMembers, memberStatus } from "$lib/etcd/mod.ts";
-import { inspectCertificate, signerOf } from "$lib/pki/mod.ts";
+import { inspectCertificate, keyFingerprints, signerOf } from "$lib/pki/mod.ts";
 import {
   ETCD_SECRETS,
   EtcdSecrets,
@@ -97,6 +97,7 @@ export function etcdService(deps: EtcdServiceDeps): Service {
   return {
     id: "etcd",
     dependsOn: ["cri", "networkd", "timed"],
+    apiRestart: true,
     async prepare(signal, { preparing }) {
       const { state, controllers } = machine.runtime;
       const issued = new AbortController();
@@ -218,11 +219,16 @@ export async function reportMissingSecrets(
   }
 }
 
-/** Waits for the certificates, and writes those that etcd needs. Returns the CA certificate. */
+/**
+ * Waits for the certificates, and writes those that etcd needs. Returns the CAs.
+ *
+ * @param running the CAs of an etcd that runs. Their file stays, and shows which ones it accepts
+ */
 async function writeSecrets(
   state: StateReader,
   directory: string,
   signal: AbortSignal,
+  running?: string,
 ): Promise<string> {
   await until(state, EtcdSecrets, ETCD_SECRETS, signal);
   await until(state, KubernetesSecrets, K8S_CERTS, signal);
@@ -230,8 +236,9 @@ async function writeSecrets(
   const { etcdCA } = await get(state, RootSecrets, ROOT_ETCD) as RootEtcdSpec;
   const place = { directory, fileMode: 0o500, uid: ETCD_UID, owns: () => true };
   const { crt, key } = etcdPeer;
-  await replaceFiles(place, { "ca.crt": etcdCA.crt, "peer.crt": crt, "peer.key": key });
-  return etcdCA.crt;
+  const ca = running ?? etcdCA.crt;
+  await replaceFiles(place, { "ca.crt": ca, "peer.crt": crt, "peer.key": key });
+  return ca;
 }
 
 /**
@@ -247,11 +254,12 @@ export async function renewCertificate(
 ): Promise<void> {
   const secrets = await find(state, EtcdSecrets, ETCD_SECRETS);
   if (!secrets || await signerOf(secrets.etcdPeer.crt, ca) === undefined) return;
-  await writeSecrets(state, directory, signal);
+  await writeSecrets(state, directory, signal, ca);
 }
 
 /**
- * Returns a warning if the CA certificate with which etcd runs expires soon, although the configuration has another.
+ * Returns a warning if etcd runs with other CAs than those in the configuration, or with an earlier
+ * certificate that expires soon.
  *
  * @param ca the CA with which etcd runs, PEM
  * @param next the CA in the configuration, PEM
@@ -261,6 +269,11 @@ export function restartWarning(
   next: string | undefined,
   nowMs: number,
 ): string | undefined {
+  const keysOf = (pem: string) => keyFingerprints(pem).toSorted().join();
+  if (next && keysOf(ca) !== keysOf(next)) {
+    return 'etcd reads the new CAs in cluster.etcd.ca when it starts: run "talosctl service etcd ' +
+      'restart" on one control plane after the other';
+  }
   const { notAfter } = inspectCertificate(ca);
   if (ca === next || notAfter.getTime() - nowMs > CA_WARNING_MS) return undefined;
   return `etcd still uses the previous certificate of cluster.etcd.ca, which expires at ${notAfter.toISOString()}: ` +

@@ -1,20 +1,21 @@
 /** Reports whether all programs of this machine use the CAs in its configuration. */
-import type { MachineConfig } from "$lib/config/mod.ts";
-import { isControlPlane } from "$lib/config/mod.ts";
+import { acceptedKeys, isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
 import { type Controller, type ControllerRuntime, exclusive, weak } from "$lib/cosi/mod.ts";
 import type { ApidSettings } from "$lib/daemon/mod.ts";
-import { inspectCertificate, signerOf, splitCertificates } from "$lib/pki/mod.ts";
+import { keyFingerprints, publicParts, signerOf } from "$lib/pki/mod.ts";
 import {
   ACTIVE_CONFIG,
+  CA_STATUS_IDS,
   CaStatus,
   type CaStatusSpec,
-  KUBERNETES_CAS,
+  ETCD_RESTART,
   type KubernetesObject,
-  MACHINE_CAS,
+  Service,
   StaticPodStatus,
 } from "$lib/resources/mod.ts";
 import { MachineConfigResource } from "../config/store.ts";
 import { kubeletTarget, localApiUrl } from "../etcd/access.ts";
+import { ETCD_PKI_DIR } from "../etcd/data.ts";
 import { acceptedCas } from "../identity/names.ts";
 import { localApiPort } from "./config.ts";
 import { isPodOf, isReady } from "./kubelet_pods.ts";
@@ -29,31 +30,47 @@ export interface CaStatusDeps {
   /** Modification time of a file, in milliseconds since 1970. */
   readonly modifiedMs: (path: string) => Promise<number>;
   readonly checkReady: CheckReady;
+  readonly podTokens: () => Promise<Readonly<Record<string, string>>>;
 }
 
-const PERIOD_MS = { waiting: 10_000, done: 60_000 } as const;
+const PERIOD_MS = { rotating: 2_000, waiting: 10_000, done: 60_000 } as const;
 
 /** Updates the CaStatus resources. */
 export class CaStatusController implements Controller {
   readonly name = "secrets.CaStatusController";
-  readonly inputs = [weak(MachineConfigResource, ACTIVE_CONFIG), weak(StaticPodStatus)];
+  readonly inputs = [
+    weak(MachineConfigResource, ACTIVE_CONFIG),
+    weak(StaticPodStatus),
+    weak(Service, "etcd"),
+  ];
   readonly outputs = [exclusive(CaStatus)];
 
   constructor(readonly deps: CaStatusDeps) {}
 
   async run(rt: ControllerRuntime): Promise<void> {
+    let wasRotating = false;
     for await (const pass of rt.passes()) {
       const config = (await pass.find(MachineConfigResource, ACTIVE_CONFIG))?.config;
       if (!config) continue;
       const pods = new Map(
         (await pass.list(StaticPodStatus)).map(({ metadata, spec }) => [metadata.id, spec]),
       );
-      const machine = await machineCas(config, this.deps.apiSettings());
-      await pass.put(CaStatus, MACHINE_CAS, machine);
-      const kubernetes = await kubernetesCas(config, pods, this.deps, rt.signal);
-      await pass.put(CaStatus, KUBERNETES_CAS, kubernetes);
-      const isDone = machine.waitingFor === "" && kubernetes.waitingFor === "";
-      pass.requeueAfter(isDone ? PERIOD_MS.done : PERIOD_MS.waiting);
+      const { deps } = this;
+      const kubernetes = await kubernetesCas(config, pods, deps, rt.signal);
+      const isEtcdHealthy = (await pass.find(Service, "etcd"))?.healthy ?? false;
+      const statuses = {
+        [CA_STATUS_IDS.machine]: await machineCas(config, deps.apiSettings()),
+        [CA_STATUS_IDS.cluster]: kubernetes,
+        ...await controlPlaneKeys(config, { ...kubernetes, isEtcdHealthy }, deps),
+      };
+      for (const [id, status] of Object.entries(statuses)) await pass.put(CaStatus, id, status);
+      const all = Object.values(statuses);
+      const isDone = all.every(({ waitingFor }) => waitingFor === "");
+      // After the last step of a rotation, nothing but the previous pass shows that there was one.
+      const hasSeveral = all.some(({ accepted }) => accepted.length > 1);
+      const isRotating: boolean = hasSeveral || (wasRotating && !isDone);
+      wasRotating = isRotating;
+      pass.requeueAfter(PERIOD_MS[isRotating ? "rotating" : isDone ? "done" : "waiting"]);
     }
   }
 }
@@ -76,7 +93,7 @@ export async function machineCas(
 export async function kubernetesCas(
   config: MachineConfig,
   pods: ReadonlyMap<string, KubernetesObject>,
-  { checkReady, read, modifiedMs }: Omit<CaStatusDeps, "apiSettings">,
+  { checkReady, read, modifiedMs }: Omit<CaStatusDeps, "apiSettings" | "podTokens">,
   signal: AbortSignal,
 ): Promise<CaStatusSpec> {
   const cas = acceptedCas(config.cluster);
@@ -87,10 +104,12 @@ export async function kubernetesCas(
   };
   if (isControlPlane(config)) {
     // The API server's files are written before its pod is replaced.
-    const path = secretPath("kube-apiserver", "ca.crt");
-    const isWritten = await read(path).catch(() => "") === cas;
+    const times = Object.entries(apiServerKeys(config)).map(async ([name, text]) => {
+      const path = secretPath("kube-apiserver", name);
+      return await read(path).catch(() => "") === text ? await modifiedMs(path) : Infinity;
+    });
     // Kubernetes reports start times in whole seconds.
-    const writtenMs = isWritten ? Math.floor(await modifiedMs(path) / 1000) * 1000 : Infinity;
+    const writtenMs = Math.floor(Math.max(...await Promise.all(times)) / 1000) * 1000;
     for (const component of Object.keys(COMPONENT_UIDS)) {
       const pod = [...pods].find(([id]) => isPodOf(component, id))?.[1];
       waiting[component] = !(pod && isReady(pod) && startedMs(pod) >= writtenMs);
@@ -105,6 +124,57 @@ export async function kubernetesCas(
   return await statusOf(cas, kubelet?.client?.crt, waiting);
 }
 
+/** Returns the files with the keys that the API server accepts, by name. */
+export function apiServerKeys({ cluster }: MachineConfig): Record<string, string> {
+  return {
+    "ca.crt": acceptedCas(cluster),
+    "etcd-client-ca.crt": cluster.etcd?.ca.crt ?? "",
+    "aggregator-ca.crt": cluster.aggregatorCA?.crt ?? "",
+    "service-account.pub": publicParts(cluster.serviceAccount?.key ?? "").join(""),
+  };
+}
+
+/**
+ * Returns the status of the keys that only control planes have, by ID. Workers report only the
+ * tokens of their pods.
+ *
+ * @param state.waitingFor what the CAs of Kubernetes wait for. The same programs use these keys
+ */
+export async function controlPlaneKeys(
+  config: MachineConfig,
+  state: { readonly waitingFor: string; readonly isEtcdHealthy: boolean },
+  deps: Pick<CaStatusDeps, "read" | "podTokens">,
+): Promise<Record<string, CaStatusSpec>> {
+  const { waitingFor, isEtcdHealthy } = state;
+  const accepted = isControlPlane(config) ? acceptedKeys(config, "serviceAccount") : [];
+  const podTokens = await deps.podTokens();
+  const accounts = {
+    [CA_STATUS_IDS.serviceAccount]: {
+      signedBy: accepted[0] ?? "",
+      accepted,
+      waitingFor,
+      podTokens,
+    },
+  };
+  if (!isControlPlane(config)) return accounts;
+  const read = (path: string) => deps.read(path).catch(() => "");
+  const { etcd, aggregatorCA } = config.cluster;
+  const kubernetes = { [waitingFor]: waitingFor !== "" };
+  const started = keyFingerprints(await read(`${ETCD_PKI_DIR}/ca.crt`)).toSorted();
+  const peer = await read(`${ETCD_PKI_DIR}/peer.crt`);
+  const proxy = await read(secretPath("kube-apiserver", "front-proxy-client.crt"));
+  return {
+    ...accounts,
+    [CA_STATUS_IDS.etcd]: await statusOf(etcd?.ca.crt ?? "", peer, {
+      [ETCD_RESTART]: started.length > 0 &&
+        started.join() !== acceptedKeys(config, "etcd").toSorted().join(),
+      "etcd": !isEtcdHealthy,
+      ...kubernetes,
+    }),
+    [CA_STATUS_IDS.aggregator]: await statusOf(aggregatorCA?.crt ?? "", proxy, kubernetes),
+  };
+}
+
 /**
  * Returns the status of some CAs.
  *
@@ -117,7 +187,7 @@ async function statusOf(
   certificate: string | undefined,
   waiting: Readonly<Record<string, boolean>>,
 ): Promise<CaStatusSpec> {
-  const accepted = splitCertificates(cas).map((crt) => inspectCertificate(crt).fingerprint);
+  const accepted = keyFingerprints(cas);
   const signedBy = certificate ? await signerOf(certificate, cas) ?? "" : "";
   const first = Object.keys(waiting).find((name) => waiting[name]);
   const isOld = signedBy !== accepted[0];

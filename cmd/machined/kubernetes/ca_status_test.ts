@@ -1,10 +1,12 @@
 import assert from "node:assert/strict";
 import type { MachineConfig } from "$lib/config/mod.ts";
 import { createCa, inspectCertificate, issueLeaf, NO_SANS, type PemPair } from "$lib/pki/mod.ts";
+import { ETCD_RESTART } from "$lib/resources/mod.ts";
 import { testConfig } from "../controllers_testing.ts";
 import { KUBELET_KUBECONFIG } from "../etcd/access.ts";
+import { ETCD_PKI_DIR } from "../etcd/data.ts";
 import { acceptedCas } from "../identity/names.ts";
-import { kubernetesCas, machineCas } from "./ca_status.ts";
+import { apiServerKeys, controlPlaneKeys, kubernetesCas, machineCas } from "./ca_status.ts";
 import { encodeKubeconfig } from "./pki.ts";
 import { secretPath } from "./pods.ts";
 
@@ -107,7 +109,9 @@ Deno.test("kubernetesCas() waits for the kubelet, and on control planes for new 
   assert.equal(await waitingFor(), "kube-apiserver");
   const components = ["kube-apiserver", "kube-controller-manager", "kube-scheduler"];
   for (const component of components) start(component, writtenMs - 5_000);
-  files.set(secretPath("kube-apiserver", "ca.crt"), ca);
+  for (const [name, text] of Object.entries(apiServerKeys(next))) {
+    files.set(secretPath("kube-apiserver", name), text);
+  }
   assert.equal(await waitingFor(), "kube-apiserver");
   for (const component of components) start(component, writtenMs - 300);
   assert.equal(await waitingFor(), "kube-apiserver");
@@ -115,4 +119,28 @@ Deno.test("kubernetesCas() waits for the kubelet, and on control planes for new 
   assert.equal(await waitingFor(), "a certificate of the present CA");
   await kubeconfig(ca, to);
   assert.equal(await waitingFor(), "");
+  files.set(secretPath("kube-apiserver", "service-account.pub"), "");
+  assert.equal(await waitingFor(), "kube-apiserver");
+});
+
+Deno.test("controlPlaneKeys() waits until etcd has restarted with its CAs, and is signed by the first", async () => {
+  const { config } = await testConfig("controlplane");
+  const former = config.cluster.etcd!.ca;
+  const to = await createCa({ kind: "ecdsa-p256", subject: { organization: ["next"] }, now });
+  const etcd = { ca: { ...to, crt: to.crt + former.crt } };
+  const next = { ...config, cluster: { ...config.cluster, etcd } };
+  const waitingFor = async (ca: string, signer: PemPair, isEtcdHealthy: boolean) => {
+    const files: Record<string, string> = { [`${ETCD_PKI_DIR}/ca.crt`]: ca };
+    files[`${ETCD_PKI_DIR}/peer.crt`] = (await leafOf(signer)).crt;
+    const statuses = await controlPlaneKeys(next, { waitingFor: "", isEtcdHealthy }, {
+      read: (path) => Promise.resolve(files[path] ?? ""),
+      podTokens: () => Promise.resolve({}),
+    });
+    return statuses["etcd"]?.waitingFor;
+  };
+  const both = former.crt + to.crt;
+  assert.equal(await waitingFor(former.crt, former, true), ETCD_RESTART);
+  assert.equal(await waitingFor(both, former, false), "etcd");
+  assert.equal(await waitingFor(both, former, true), "a certificate of the present CA");
+  assert.equal(await waitingFor(both, to, true), "");
 });

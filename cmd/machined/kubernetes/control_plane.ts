@@ -56,6 +56,7 @@ import {
   type ManifestApplyDeps,
   ManifestController,
 } from "./manifest_apply.ts";
+import { podTokens } from "./pod_tokens.ts";
 import {
   apiServerPod,
   type Component,
@@ -334,6 +335,7 @@ export function hostKubernetes(
       apiSettings,
       checkReady: readiness(),
       read: (path) => Deno.readTextFile(path),
+      podTokens,
       modifiedMs: async (path) => (await Deno.stat(path)).mtime?.getTime() ?? 0,
     },
     fetchText: async (url, options) => {

@@ -81,6 +81,7 @@ export function kubeletService(deps: KubeletDeps): Service {
   return {
     id: "kubelet",
     dependsOn: deps.dependsOn,
+    apiRestart: true,
     async run(signal, report) {
       while (!signal.aborted) {
         await waitForHostName(deps, signal, report);

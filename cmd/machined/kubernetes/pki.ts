@@ -19,6 +19,7 @@ import {
   type PemPair,
   type Sans,
   sans,
+  splitCertificates,
   type Subject,
   type Usage,
   type UsePeriod,
@@ -110,8 +111,10 @@ async function check(
   now: Date,
 ): Promise<UsePeriod | undefined> {
   try {
+    // The other CAs of a bundle are accepted, but only the first one signs.
+    const [ca = ""] = splitCertificates(requirements.ca.crt);
     // Also fails if the clock was set back to before the certificate was issued.
-    await verifyCertificate({ crt: leaf.crt, ca: requirements.ca.crt, now });
+    await verifyCertificate({ crt: leaf.crt, ca, now });
     const certificate = inspectCertificate(leaf.crt);
     const { subject, sans, usages } = certificate;
     const period = usePeriod(certificate, now);

@@ -8,7 +8,7 @@ import {
   type Pass,
   weak,
 } from "$lib/cosi/mod.ts";
-import { type PemPair, publicKeyPem, sortCas, splitCertificates } from "$lib/pki/mod.ts";
+import { type PemPair, publicParts, sortCas, splitCertificates } from "$lib/pki/mod.ts";
 import {
   type ApiServerConfig,
   ETCD_SECRETS,
@@ -147,12 +147,12 @@ function apiServerFiles({ rootEtcd, root, etcd, certificates }: SecretSources): 
     "etcd-client.crt": etcd.etcdPeer.crt,
     "etcd-client.key": etcd.etcdPeer.key,
     "ca.crt": root.acceptedCAs,
-    // Pods read the CA when they start. Those that only know the previous CA need the cross-signed certificate.
+    // Pods read the CA when they start. Those that know an earlier one need the cross-signed chain.
     "apiserver.crt": apiServer.crt + sortCas(root.ca.crt).cross,
     "apiserver.key": apiServer.key,
     "apiserver-kubelet-client.crt": apiServerKubeletClient.crt,
     "apiserver-kubelet-client.key": apiServerKubeletClient.key,
-    "service-account.pub": publicKeyPem(root.serviceAccount.key),
+    "service-account.pub": publicParts(root.serviceAccount.key).join(""),
     "service-account.key": root.serviceAccount.key,
     "aggregator-ca.crt": root.aggregatorCA.crt,
     "front-proxy-client.crt": frontProxy.crt,

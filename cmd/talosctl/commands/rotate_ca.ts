@@ -1,10 +1,14 @@
 import { Buffer } from "node:buffer";
 import { parse } from "yaml";
 import { flag, parseDurationMs } from "$lib/cli/mod.ts";
-import { systemClock } from "$lib/clock/mod.ts";
-import { createAdminIdentity, decodeSecrets, type SecretsBundle } from "$lib/config/mod.ts";
+import {
+  createAdminIdentity,
+  decodeSecrets,
+  type KeyName,
+  type SecretsBundle,
+} from "$lib/config/mod.ts";
 import { membersOf } from "$lib/health/mod.ts";
-import { CaStatus, type CaStatusSpec, KUBERNETES_CAS, MACHINE_CAS } from "$lib/resources/mod.ts";
+import { CA_STATUS_IDS, CaStatus, type CaStatusSpec } from "$lib/resources/mod.ts";
 import { splitCertificates } from "$lib/pki/mod.ts";
 import {
   addContext,
@@ -13,37 +17,51 @@ import {
   type Talosconfig,
   useContext,
 } from "$lib/talosconfig/mod.ts";
+import { MachineService } from "$proto/machine/machine_pb.ts";
 import { ResourceService } from "$proto/resource/resource_pb.ts";
-import {
-  renewalPatch,
-  replacedSection,
-  rotateCa,
-  type RotationDeps,
-  secretsFile,
-  secretsIn,
-  type Section,
-} from "../ca_rotation.ts";
-import { type Client, makeClient } from "../client/client.ts";
-import { DialError } from "../client/endpoints.ts";
-import { NodesError, RpcError } from "../client/errors.ts";
+import { configOf, rotateCa, secretsIn } from "../ca_rotation.ts";
+import type { Client } from "../client/client.ts";
+import { isNotFound, NodesError } from "../client/errors.ts";
 import { readText, SECRET, statIfPresent, writeWhole } from "../files.ts";
 import { KubeAccess } from "./health.ts";
 import { machineConfigOf, refusalText } from "../machine_configs.ts";
+import { Login, withRemedy } from "../rotation_login.ts";
+import { type SecretName, secretsFile } from "../rotation_secrets.ts";
+import { newKey, replacedSection } from "../rotation_steps.ts";
+import {
+  forgetFormerCas,
+  oldestPod,
+  renewPodTokens,
+  replaceTokens,
+  type TokenDeps,
+} from "../rotation_tokens.ts";
 import { command, type Session } from "../session.ts";
-import { resolveTarget, type Target } from "../target.ts";
+import { resolveTarget } from "../target.ts";
 import { localKubernetes } from "../cluster/state.ts";
 
 /** `talosctl rotate-ca` */
 export const rotateCaCommand = command({
   description:
-    `All nodes accept the new CA, then get certificates of it, then stop accepting the previous one.
+    `All nodes accept the new CAs, then get certificates of them, then stop accepting the previous ones.
+The key of service accounts and the tokens with which machines join are replaced, too.
 By default the command only shows what it would do. Start it with --dry-run=false to replace the CAs.
 A rotation that was interrupted continues when the command is started again with the same secrets file.`,
   flags: {
     dryRun: flag.boolean("only show what would be done", { fallback: true }),
     k8sEndpoint: flag.string("use endpoint instead of kubeconfig default"),
-    kubernetes: flag.boolean("replace the CA of Kubernetes", { fallback: true }),
+    kubernetes: flag.boolean("replace the CAs of Kubernetes, etcd and the aggregator", {
+      fallback: true,
+    }),
+    serviceAccount: flag.boolean("with --kubernetes, replace the key of service accounts", {
+      fallback: true,
+    }),
     talos: flag.boolean("replace the CA of the machine API", { fallback: true }),
+    tokenReload: flag.duration("time for pods to read their new service account tokens", {
+      fallback: parseDurationMs("1m"),
+    }),
+    tokens: flag.boolean("replace machine.token with --talos, cluster.token with --kubernetes", {
+      fallback: true,
+    }),
     waitTimeout: flag.duration("timeout to wait for each change of each node", {
       fallback: parseDurationMs("15m"),
     }),
@@ -54,11 +72,8 @@ A rotation that was interrupted continues when the command is started again with
   },
   async run(flags, session: Session) {
     const { dryRun, waitTimeout: timeoutMs, withSecrets: path } = flags;
-    const sections: Section[] = [
-      ...(flags.talos ? ["machine" as const] : []),
-      ...(flags.kubernetes ? ["cluster" as const] : []),
-    ];
-    const { files } = session.host;
+    const { host: { files }, out, signal } = session;
+    const names = SECRET_NAMES.filter((name) => SECRETS[name].flags.every((one) => flags[one]));
     const config = await session.talosconfig();
     const target = resolveTarget(config, session.target, await session.talosconfigPath());
     // The user may select another context while the command runs.
@@ -77,17 +92,37 @@ A rotation that was interrupted continues when the command is started again with
     }
     // The node that listed the control planes may be a compromised worker, so accept only secrets of a trusted CA.
     const accepted = [target.ca ?? "", known?.ca.crt ?? ""].join("\n");
-    const configs = await depsOf(session, login, controlPlane).configs();
+    const configs = await depsOf(login, controlPlane, endpoint).configs();
     const present = secretsIn(configs, accepted);
-    if (known && known.etcdCa.key !== present.etcdCa.key) {
+    // No rotation replaces this one.
+    if (known && known.aescbcEncryptionSecret !== present.aescbcEncryptionSecret) {
       throw new Error(`Cannot use "${path}": it has the secrets of another cluster`);
     }
-    const next = await secretsFile(file, present, sections, new Date());
+    const nodes = [...controlPlane, ...workers];
+    const deps = depsOf(login, nodes, endpoint);
+    const now = new Date();
+    if (flags.kubernetes) {
+      await requireRelease(deps, nodes);
+      await requireQuorum(login, controlPlane);
+    }
+    const next = await secretsFile(file, present, names, {
+      now,
+      ...flags.kubernetes ? { oldestPod: await deps.withKube((kube) => oldestPod(kube, now)) } : {},
+    });
     const secrets = decodeSecrets(next);
-    const replaced = known && replacedSection(known, configs, sections);
+    const keysOf = (sections: readonly KeyName[]) =>
+      sections.filter((name) => names.includes(name)).map((name) => newKey(secrets, name));
+    const groups = {
+      "the CA of the machine API": keysOf(["machine"]),
+      "the CAs of Kubernetes": keysOf(["cluster", "etcd", "aggregator", "serviceAccount"]),
+    };
+    const replaced = known && replacedSection(
+      Object.values(groups).flat(),
+      configs.map(({ node, text }) => configOf(node, text)),
+    );
     if (replaced) {
       throw new Error(
-        `Cannot use "${path}": the nodes have a newer CA of ${NAMES[replaced]}. ` +
+        `Cannot use "${path}": the nodes have a newer ${SECRETS[replaced].label}. ` +
           "To replace that one, set a new file with --with-secrets",
       );
     }
@@ -95,43 +130,54 @@ A rotation that was interrupted continues when the command is started again with
       // Keeps a symbolic link, for example to an encrypted disk.
       const target = file === undefined ? path : await files.realPath(path);
       await writeWhole(files, target, next, SECRET);
-      session.out.line(`${file === undefined ? "created" : "updated"} ${path}`);
+      out.line(`${file === undefined ? "created" : "updated"} ${path}`);
     }
     if (secrets.ca.crt !== known?.ca.crt) await login.add(secrets);
-    const deps = {
-      ...depsOf(session, login, [...controlPlane, ...workers]),
-      controlPlanes: controlPlane,
-      trusted: [target.ca ?? "", secrets.ca.crt].join("\n"),
-    };
-    let unchanged = 0;
-    for (const section of sections) {
-      const isMachine = section === "machine";
-      session.out.line(`replacing the CA of ${NAMES[section]}`);
-      const isChanged = await rotateCa({
-        ...deps,
-        saveCredentials: async (trusted) => {
-          const former = trusted === "both" && target.ca ? [target.ca] : [];
-          if (isMachine) await saveContext(session, context, secrets, former);
-        },
-      }, {
-        section,
-        to: isMachine ? secrets.ca : secrets.kubernetesCa,
-        more: isMachine ? [] : renewalPatch(secrets),
-        dryRun,
-        timeoutMs,
-        signal: session.signal,
-      }).catch((error) => {
-        if (!dryRun) {
-          session.out.note(
-            `the rotation is not complete: run the command again with the file "${path}" to continue`,
-          );
-        }
-        throw error;
-      });
-      if (!isChanged) unchanged++;
+    const say = (line: string) => out.line(line);
+    const options = { dryRun, timeoutMs, signal, say };
+    let isUnchanged = false;
+    try {
+      for (const [label, keys] of Object.entries(groups)) {
+        if (keys.length === 0) continue;
+        say(`replacing ${label}`);
+        const isChanged = await rotateCa({
+          ...deps,
+          say,
+          controlPlanes: controlPlane,
+          trusted: [target.ca ?? "", secrets.ca.crt].join("\n"),
+          async saveCredentials(trusted) {
+            const former = trusted === "both" && target.ca ? [target.ca] : [];
+            if (keys[0]?.section === "machine") {
+              await saveContext(session, context, secrets, former);
+            }
+          },
+          async restartEtcd(node) {
+            await requireQuorum(login, controlPlane, node);
+            await restart(login, node, "etcd");
+          },
+          renewPodTokens: (former) =>
+            renewPodTokens(deps, former, { ...options, reloadMs: flags.tokenReload }),
+        }, { ...options, keys });
+        isUnchanged ||= !isChanged;
+      }
+      if (flags.kubernetes && !dryRun) await forgetFormerCas(deps, secrets, options);
+      const tokens = {
+        ...names.includes("machineToken") ? { machine: secrets.machineToken } : {},
+        ...names.includes("bootstrapToken") ? { cluster: secrets.bootstrapToken } : {},
+      };
+      if (Object.keys(tokens).length > 0) {
+        say("replacing the tokens");
+        await replaceTokens(deps, tokens, options);
+      }
+    } catch (error) {
+      if (dryRun) throw error;
+      out.note(
+        `the rotation is not complete: run the command again with the file "${path}" to continue`,
+      );
+      throw error;
     }
-    if (unchanged > 0) {
-      session.out.line(
+    if (isUnchanged) {
+      say(
         `the nodes have the CAs in "${path}": to create new ones, set a new file with --with-secrets`,
       );
     }
@@ -139,17 +185,47 @@ A rotation that was interrupted continues when the command is started again with
       ? []
       : contextsOfCa(await session.talosconfig(), target.ca, secrets.ca.crt);
     if (flags.talos && stale.length > 0) {
-      session.out.line(
+      say(
         `the nodes refuse the credentials in other contexts: replace those of ${stale.join(", ")}`,
       );
     }
+    for (const line of notReplaced(names)) say(line);
     if (dryRun) {
-      session.out.line("nothing was changed: use --dry-run=false to replace the CAs");
+      say("nothing was changed: use --dry-run=false to replace the CAs");
     } else if (flags.kubernetes) {
-      session.out.line("replace your kubeconfig: talosctl kubeconfig --force");
+      say("replace your kubeconfig: talosctl kubeconfig --force");
     }
   },
 });
+
+/** What the user calls each secret, and the flags that all have to be set to replace it. */
+const SECRETS = {
+  machine: { label: "CA of the machine API", flags: ["talos"] },
+  cluster: { label: "CA of Kubernetes", flags: ["kubernetes"] },
+  etcd: { label: "CA of etcd", flags: ["kubernetes"] },
+  aggregator: { label: "CA of the aggregator", flags: ["kubernetes"] },
+  serviceAccount: { label: "key of service accounts", flags: ["kubernetes", "serviceAccount"] },
+  machineToken: { label: "machine.token", flags: ["talos", "tokens"] },
+  bootstrapToken: { label: "cluster.token", flags: ["kubernetes", "tokens"] },
+} as const satisfies Record<SecretName, unknown>;
+
+const SECRET_NAMES = Object.keys(SECRETS) as SecretName[];
+
+/** Returns the lines that name the secrets which a rotation of `names` leaves as they are. */
+function notReplaced(names: readonly SecretName[]): string[] {
+  return [
+    "not replaced:",
+    ...SECRET_NAMES.filter((name) => !names.includes(name)).map((name) => {
+      const { label, flags } = SECRETS[name];
+      const options = flags.map((one) => `--${one.replace("Account", "-account")}`);
+      return ` - ${label}: run the command with ${options.join(" ")}`;
+    }),
+    " - cluster.aescbcEncryptionSecret: it gives no access, but decrypts the Secrets in snapshots " +
+    'of etcd; see "Replace the encryption key" in docs/secrets.md',
+    " - secrets that you added, such as disk passphrases, WireGuard keys and registry passwords: " +
+    'change them with "talosctl edit machineconfig"',
+  ];
+}
 
 /** Returns the contexts that trust one of the CAs in `former` (PEM), but not the one that replaced it. */
 function contextsOfCa(config: Talosconfig, former: string | undefined, next: string): string[] {
@@ -160,16 +236,8 @@ function contextsOfCa(config: Talosconfig, former: string | undefined, next: str
   });
 }
 
-const NAMES: Readonly<Record<Section, string>> = {
-  machine: "the machine API",
-  cluster: "Kubernetes",
-};
-
-function depsOf(
-  { out }: Session,
-  login: Login,
-  nodes: readonly string[],
-): Omit<RotationDeps, "saveCredentials" | "controlPlanes" | "trusted"> {
+/** @param endpoint replaces the address of Kubernetes in the kubeconfig, unless it is empty */
+function depsOf(login: Login, nodes: readonly string[], endpoint: string): TokenDeps {
   return {
     configs: () =>
       Promise.all(
@@ -184,17 +252,74 @@ function depsOf(
         await config.apply(change(config.text), { immediate: true, onReboot: false });
       }),
     status: (node, section) => login.call((client) => statusOf(client.only(node), section)),
-    say: (line) => out.line(line),
+    restartKubelet: (node) => restart(login, node, "kubelet"),
+    withKube: (work) =>
+      login.call(async (client) => {
+        using kube = new KubeAccess(client.withoutNodes(), endpoint);
+        return await work(await kube.client());
+      }),
   };
 }
 
-async function statusOf(client: Client, section: Section): Promise<CaStatusSpec> {
+async function statusOf(client: Client, section: KeyName): Promise<CaStatusSpec> {
   const { namespace, type } = CaStatus;
-  const id = section === "machine" ? MACHINE_CAS : KUBERNETES_CAS;
+  const id = CA_STATUS_IDS[section];
   const answers = await client.unary(ResourceService.method.get, { namespace, type, id });
   const yaml = answers.find(({ message }) => message.resource)?.message.resource?.spec?.yaml;
   if (!yaml) throw new NodesError(client.failures);
   return parse(new TextDecoder().decode(yaml));
+}
+
+async function restart(login: Login, node: string, id: string): Promise<void> {
+  await login.call((client) =>
+    client.only(node).unary(MachineService.method.serviceRestart, { id })
+  );
+}
+
+/** @throws {Error} if a node has a release that cannot report on all keys of Kubernetes */
+async function requireRelease({ status }: TokenDeps, nodes: readonly string[]): Promise<void> {
+  for (const node of nodes) {
+    await status(node, "serviceAccount").catch((cause) => {
+      if (!isNotFound(cause)) throw withRemedy(node, cause);
+      throw new Error(
+        `Cannot replace the CAs of Kubernetes: the release of ${node} is too old; upgrade it first`,
+        { cause },
+      );
+    });
+  }
+}
+
+/**
+ * Checks that the members of etcd are these control planes, and that all of them have a leader. A
+ * member that the rotation does not reach would be locked out.
+ *
+ * @param restarting the control plane whose member is about to restart, and need not work
+ */
+async function requireQuorum(
+  login: Login,
+  controlPlanes: readonly string[],
+  restarting?: string,
+): Promise<void> {
+  const { etcdStatus, etcdMemberList } = MachineService.method;
+  const fault = (why: string) => new Error(`Cannot replace the CA of etcd: ${why}`);
+  for (const node of controlPlanes.filter((node) => node !== restarting)) {
+    const [status, list] = await login.call(async (client) =>
+      [
+        (await client.only(node).unary(etcdStatus, {}))[0]?.message.memberStatus,
+        (await client.only(node).unary(etcdMemberList, { queryLocal: true }))[0]?.message.members,
+      ] as const
+    ).catch((error) => {
+      throw fault(`its member on ${node} does not respond: ${refusalText(error)}`);
+    });
+    if (!status?.leader || status.isLearner) {
+      throw fault(`its member on ${node} is not healthy; see "talosctl -n ${node} service etcd"`);
+    }
+    if (list?.length === controlPlanes.length) continue;
+    throw fault(
+      `it has the members ${list?.join(", ")}, but Kubernetes lists ${controlPlanes.length} ` +
+        'control planes; remove lost members with "talosctl etcd remove-member"',
+    );
+  }
 }
 
 /** Replaces the credentials of a context, which then trusts the new CA and the CAs in `former`. */
@@ -214,93 +339,4 @@ async function saveContext(
     return config.find(config.current) ? useContext(next, config.current) : next;
   });
   out.line(`updated context "${name}" in ${path}`);
-}
-
-/** How long to repeat a call to a node that does not respond, and the pause between the calls. */
-const BUSY_MS = 120_000;
-const RETRY_MS = 1_000;
-/** The statuses of such calls. */
-const NO_RESPONSE = /code = (Unavailable|DeadlineExceeded) /;
-
-/** Clients with credentials of the previous and the new CA. Nodes always accept at least one of them. */
-class Login implements Disposable {
-  #clients: Client[] = [];
-
-  constructor(readonly session: Session, readonly target: Target) {
-    this.#connect(target);
-  }
-
-  /** Adds credentials of the CA in the new secrets. */
-  async add({ ca }: SecretsBundle): Promise<void> {
-    const { crt, key } = await createAdminIdentity({ ca, now: new Date() });
-    const both = { ...this.target, ca: [this.target.ca ?? "", ca.crt].join("\n") };
-    for (const client of this.#clients.splice(0)) client[Symbol.dispose]();
-    this.#connect(both);
-    this.#connect({ ...both, cert: crt, key });
-  }
-
-  #connect(target: Target): void {
-    const { signal, host: { env } } = this.session;
-    this.#clients.push(makeClient(target, { dialMs: 5_000, signal, env }));
-  }
-
-  /** Calls with the credentials that worked last, and with the others when the nodes refuse them. */
-  async call<T>(work: (client: Client) => Promise<T>): Promise<T> {
-    const refusals: unknown[] = [];
-    for (const client of [...this.#clients]) {
-      try {
-        const result = await work(client);
-        this.#clients.sort((a, b) => Number(b === client) - Number(a === client));
-        return result;
-      } catch (error) {
-        if (!isRefusal(error)) throw error;
-        refusals.push(error);
-      }
-    }
-    throw refusals[0];
-  }
-
-  /** Calls like `call`, and again for a while if a node does not respond, as it may be busy. */
-  async callWithRetry<T>(work: (client: Client) => Promise<T>): Promise<T> {
-    const { signal } = this.session;
-    const deadline = performance.now() + BUSY_MS;
-    for (;;) {
-      try {
-        return await this.call(work);
-      } catch (error) {
-        if (!isWithoutResponse(error) || performance.now() >= deadline) throw error;
-      }
-      await systemClock.sleep(RETRY_MS, signal);
-      signal.throwIfAborted();
-    }
-  }
-
-  [Symbol.dispose](): void {
-    for (const client of this.#clients) client[Symbol.dispose]();
-  }
-}
-
-/** Returns the error for a node whose configuration cannot be read, with a remedy if it does not respond. */
-export function withRemedy(node: string, error: unknown): unknown {
-  if (!(error instanceof NodesError) || !isWithoutResponse(error)) return error;
-  return new Error(
-    `Cannot replace the CA: ${
-      refusalText(error)
-    }. Start ${node}, or remove its Node object if it is ` +
-      "lost, and run the command again",
-    { cause: error },
-  );
-}
-
-function isRefusal(error: unknown): boolean {
-  return error instanceof DialError ||
-    (error instanceof RpcError && error.status === "Unauthenticated");
-}
-
-function isWithoutResponse(error: unknown): boolean {
-  if (error instanceof NodesError) {
-    return error.failures.every(({ reason }) => NO_RESPONSE.test(reason));
-  }
-  return error instanceof DialError ||
-    (error instanceof RpcError && NO_RESPONSE.test(`code = ${error.status} `));
 }

@@ -142,7 +142,7 @@ const proxy = object("ProxyConfig", "kube-proxy.", {
 const etcd = object("EtcdConfig", "etcd.", {
   image: image("etcd", IMAGES.etcd),
   ca: always(pemPair, {
-    doc: "The CA for etcd's members and clients.",
+    doc: "The CA for etcd's members and clients.\nFurther certificates in `crt` are accepted, too.",
     examples: [{ value: EXAMPLE_PEM }],
   }),
   extraArgs: optional(map("flag", scalar(text)), {
@@ -218,11 +218,13 @@ export const cluster = object("ClusterSection", "Settings for the whole cluster.
     examples: [{ value: [{ crt: EXAMPLE_PEM.crt }] }],
   }),
   aggregatorCA: optional(pemPair, {
-    doc: "The CA of the front proxy, for API server extensions.",
+    doc: "The CA of the front proxy, for API server extensions.\n" +
+      "Further certificates in `crt` are accepted, too.",
     examples: [{ value: EXAMPLE_PEM }],
   }),
   serviceAccount: optional(pemKey, {
-    doc: "The key that signs service account tokens.",
+    doc: "The key that signs service account tokens.\n" +
+      "Tokens of the public keys that follow it in `key` are accepted, too.",
     examples: [{ value: { key: EXAMPLE_PEM.key } }],
   }),
   apiServer: optional(apiServer, {

@@ -1,5 +1,5 @@
 /** The forms of single values: what the program that uses a value accepts. */
-import { createPrivateKey, X509Certificate } from "node:crypto";
+import { createPrivateKey, createPublicKey, X509Certificate } from "node:crypto";
 import { BOND_VALUES } from "$lib/codec/mod.ts";
 import { effectiveInstaller } from "../compatibility.ts";
 import { suggest } from "../parse.ts";
@@ -142,6 +142,14 @@ const INSTALLER: Format = {
 
 const CERTIFICATE = format("A certificate in PEM, in base64.", isCertificate);
 const PRIVATE_KEY = format("A private key in PEM, in base64.", isPrivateKey);
+const SIGNING_KEYS = format("A private key in PEM, in base64.", (pem) => {
+  const [signing = "", ...accepted] = pem.split(/(?=-----BEGIN PUBLIC KEY-----)/);
+  try {
+    return isPrivateKey(signing) && accepted.every((one) => createPublicKey(one).type === "public");
+  } catch {
+    return false;
+  }
+});
 
 /** Returns whether `pem` is a certificate, or empty. */
 export function isCertificate(pem: string): boolean {
@@ -366,5 +374,5 @@ export const PEM_FORMATS: Readonly<Record<string, Format>> = {
   "cluster.ca.key": PRIVATE_KEY,
   "cluster.etcd.ca.crt": CERTIFICATE,
   "cluster.etcd.ca.key": PRIVATE_KEY,
-  "cluster.serviceAccount.key": PRIVATE_KEY,
+  "cluster.serviceAccount.key": SIGNING_KEYS,
 };

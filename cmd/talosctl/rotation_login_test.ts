@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
-import { NodesError } from "../client/errors.ts";
-import { withRemedy } from "./rotate_ca.ts";
+import { NodesError } from "./client/errors.ts";
+import { withRemedy } from "./rotation_login.ts";
 
 Deno.test("withRemedy() explains how to rotate without a lost node", () => {
   const failure = (code: string) =>

@@ -1,0 +1,168 @@
+/** The parts of a rotation that replace tokens, and what Kubernetes remembers of previous keys. */
+import { systemClock } from "$lib/clock/mod.ts";
+import { applyPatch, isControlPlane, type SecretsBundle } from "$lib/config/mod.ts";
+import { type KubeClient, TYPES } from "$lib/kube/mod.ts";
+import { keyFingerprints, tokenSigner } from "$lib/pki/mod.ts";
+import { formatDuration } from "$lib/text/mod.ts";
+import { configOf, type RotationDeps } from "./ca_rotation.ts";
+import { type WaitOptions, waitUntil } from "./upgrade_wait.ts";
+
+/** Dependencies of these parts. */
+export interface TokenDeps extends Pick<RotationDeps, "configs" | "change" | "status"> {
+  readonly restartKubelet: (node: string) => Promise<void>;
+  /** Calls Kubernetes with the credentials that it accepts now. */
+  readonly withKube: <T>(work: (kube: KubeClient) => Promise<T>) => Promise<T>;
+}
+
+const SECRETS = { apiVersion: "v1", plural: "secrets", namespaced: true };
+const CONFIG_MAPS = { apiVersion: "v1", plural: "configmaps", namespaced: true };
+
+/** The parts of a Kubernetes object that a rotation reads. */
+interface Stored {
+  readonly metadata: { name: string; namespace: string; creationTimestamp: string };
+  readonly data?: Readonly<Record<string, string>>;
+}
+
+/** Yields all objects of a type, which it reads in pages. */
+async function* objectsOf(
+  kube: KubeClient,
+  ...[type, select]: Parameters<KubeClient["list"]>
+): AsyncGenerator<Stored> {
+  let next: string | undefined;
+  do {
+    const page = { ...select, limit: "500", ...next ? { continue: next } : {} };
+    const { items, metadata } = await kube.list<Stored>(type, page);
+    yield* items;
+    next = metadata.continue;
+  } while (next);
+}
+
+/** Returns when the oldest pod was created, or `now` if there is none. */
+export async function oldestPod(kube: KubeClient, now: Date): Promise<Date> {
+  let oldestMs = now.getTime();
+  for await (const { metadata } of objectsOf(kube, TYPES.pods)) {
+    oldestMs = Math.min(oldestMs, Date.parse(metadata.creationTimestamp));
+  }
+  return new Date(oldestMs);
+}
+
+/**
+ * Gives all pods tokens of the new key for service accounts. A kubelet would renew them within an
+ * hour, and does so at once when it starts.
+ *
+ * @param former the fingerprints of the keys that are about to be removed
+ * @param options.reloadMs how long the programs in pods get to read their new tokens
+ */
+export async function renewPodTokens(
+  { configs, status, restartKubelet, withKube }: TokenDeps,
+  former: readonly string[],
+  options: WaitOptions & { readonly reloadMs: number },
+): Promise<void> {
+  const { say, signal, reloadMs, clock = systemClock } = options;
+  let hasSecrets = false;
+  await waitUntil("the new tokens in Secrets", () =>
+    withKube(async (kube) => {
+      const cleared = await clearSecretTokens(kube, former);
+      hasSecrets ||= cleared !== undefined;
+      return cleared && `waiting for a new token in the Secret ${cleared}`;
+    }), { ...options, say: (line) => say(` > ${line}`) });
+  for (const { node } of await configs()) {
+    let isRestarted = false;
+    await waitUntil(`the new tokens of the pods on ${node}`, async () => {
+      const { podTokens = {} } = await status(node, "serviceAccount");
+      const pod = former.map((key) => podTokens[key]).find((uid) => uid !== undefined);
+      if (!isRestarted && (pod !== undefined || hasSecrets)) {
+        say(` > "${node}": restart the kubelet, which renews the tokens of its pods`);
+        await restartKubelet(node);
+        isRestarted = true;
+      }
+      return pod && `waiting for a new token in the pod with the UID ${pod}`;
+    }, { ...options, say: (line) => say(` > "${node}": ${line}`) });
+  }
+  say(` > waiting ${formatDuration(reloadMs)} until the pods have read their new tokens`);
+  await clock.sleep(reloadMs, signal);
+  signal.throwIfAborted();
+}
+
+/**
+ * Removes the tokens of the `former` keys from the Secrets of service accounts, after which
+ * kube-controller-manager signs new ones. Returns the name of a Secret that had such a token.
+ */
+async function clearSecretTokens(
+  kube: KubeClient,
+  former: readonly string[],
+): Promise<string | undefined> {
+  const fieldSelector = "type=kubernetes.io/service-account-token";
+  let cleared: string | undefined;
+  for await (const { metadata, data } of objectsOf(kube, SECRETS, { fieldSelector })) {
+    if (!former.includes(tokenSigner(atob(data?.["token"] ?? "")) ?? "")) continue;
+    const { namespace, name } = metadata;
+    await kube.patch(SECRETS, { namespace, name }, { data: { token: null } });
+    cleared = `${namespace}/${name}`;
+  }
+  return cleared;
+}
+
+/**
+ * Makes extensions of the API server, such as metrics-server, refuse the previous CAs. They read
+ * the CAs from a ConfigMap, to which API servers only add. They create it again if it is missing.
+ */
+export async function forgetFormerCas(
+  { withKube }: Pick<TokenDeps, "withKube">,
+  { kubernetesCa, aggregatorCa }: SecretsBundle,
+  options: WaitOptions,
+): Promise<void> {
+  const place = { namespace: "kube-system", name: "extension-apiserver-authentication" };
+  const present = keyFingerprints(kubernetesCa.crt + (aggregatorCa?.crt ?? ""));
+  await waitUntil(
+    `the removal of the previous CAs from ${place.name}`,
+    () =>
+      withKube(async (kube) => {
+        const { data = {} } = await kube.find<Stored>(CONFIG_MAPS, place) ?? {};
+        const keys = keyFingerprints(Object.values(data).join("\n"));
+        if (keys.some((key) => !present.includes(key))) await kube.delete(CONFIG_MAPS, place);
+        return undefined;
+      }),
+    options,
+  );
+}
+
+/** New tokens, by the section of the configuration that has them. */
+export type NewTokens = Readonly<Partial<Record<"machine" | "cluster", string>>>;
+
+/**
+ * Replaces `machine.token` and `cluster.token`, on control planes first: a worker refuses a token
+ * that they do not accept. Returns whether there was anything to do.
+ */
+export async function replaceTokens(
+  { configs, change, withKube }: TokenDeps,
+  tokens: NewTokens,
+  options: WaitOptions & { readonly dryRun: boolean },
+): Promise<boolean> {
+  const { say, dryRun } = options;
+  const wanted = Object.entries(tokens) as [keyof NewTokens, string][];
+  const nodes = (await configs()).map(({ node, text }) => ({ node, config: configOf(node, text) }))
+    .filter(({ config }) => wanted.some(([section, token]) => config[section].token !== token))
+    .toSorted((a, b) => Number(isControlPlane(b.config)) - Number(isControlPlane(a.config)));
+  const patch = wanted.map(([section, value]) =>
+    ({ op: "add", path: `/${section}/token`, value }) as const
+  );
+  const idOf = (token = "") => token.split(".")[0];
+  for (const { node, config } of nodes) {
+    say(` > "${node}": ${dryRun ? "would " : ""}replace the tokens`);
+    if (dryRun) continue;
+    const id = idOf(config.cluster.token);
+    const place = { namespace: "kube-system", name: `bootstrap-token-${id}` };
+    const isRevoked = tokens.cluster && isControlPlane(config) && id !== idOf(tokens.cluster);
+    await waitUntil(`the new tokens of ${node}`, async () => {
+      // First, because a command that is started again finds the name only in the configuration.
+      if (isRevoked) await withKube((kube) => kube.delete(SECRETS, place));
+      await change(node, (text) => applyPatch(text, patch));
+      // The control plane creates the Secret as long as it has the token.
+      if (isRevoked) await withKube((kube) => kube.delete(SECRETS, place));
+      return undefined;
+    }, { ...options, say: (line) => say(` > "${node}": ${line}`) });
+  }
+  say(nodes.length > 0 ? " < done" : " < nothing to do: all nodes have these tokens");
+  return nodes.length > 0;
+}
