@@ -39,7 +39,7 @@ const WAIT_MINUTES = 15;
 const NO_RELEASE_STARTS =
   "boot stopped: no release on this disk starts, after three attempts with one slot and one with " +
   `the other; trying again in ${WAIT_MINUTES} minutes or after a power cycle. ` +
-  "To reinstall, boot from other media";
+  'Boot from other media, and run "talosctl upgrade --force", which keeps all data';
 
 /** Boots from the initramfs into the image. Does not return. */
 export async function main(): Promise<void> {

@@ -242,7 +242,7 @@ testUnless(missing, "installRelease() overwrites a disk only with the wipe optio
   const before = await output("sgdisk", ["-p", fixture.disk]);
   await assert.rejects(fixture.run("install"), {
     message:
-      /^Cannot install to \/dev\/vda: it is not blank; set machine\.install\.wipe to true to erase/,
+      /^Cannot install to \/dev\/vda: it is not blank; .*"dd .* set machine\.install\.wipe to true to erase/,
   });
   assert.equal(await output("sgdisk", ["-p", fixture.disk]), before);
   await fixture.run("install", "--wipe");

@@ -7,6 +7,7 @@
  * Until a disk is bootable, a marker in META says so. Its partitions are not used, and the next installation
  * may overwrite it.
  */
+import { copyDevice } from "$lib/text/mod.ts";
 import type { BlockFile } from "./block_file.ts";
 import { type Gpt, type GptPartition, PARTITION_TYPE, type PartitionPlan, planGpt } from "./gpt.ts";
 import { GptError, readGpt } from "./gpt_disk.ts";
@@ -154,8 +155,10 @@ export function userPartitionStep(name: string, found: Probe): UserPartitionStep
   if (blank && USER_PARTITION.test(name)) return "format";
   return {
     fault: blank
-      ? "it is blank, but this node did not create it: format it with XFS, or wipe the whole disk"
-      : "it has no XFS filesystem: wipe the whole disk to erase it, or configure another disk",
+      ? "it is blank, but this node did not create it: format it with XFS, or " +
+        `${copyDevice("DISK")} and wipe the whole disk`
+      : `it has no XFS filesystem: configure another disk, or ${copyDevice("DISK")} and wipe the ` +
+        "whole disk",
   };
 }
 
@@ -411,8 +414,8 @@ export async function targetFault(disk: BlockFile, wipe: boolean): Promise<strin
     throw error;
   }
   if (wipe || await isEmpty(disk) || await isInstallationInterrupted(disk)) return undefined;
-  return "it is not blank; set machine.install.wipe to true to erase it, " +
-    "or set machine.install.disk to another disk";
+  return "it is not blank; set machine.install.disk to another disk, or " +
+    `${copyDevice("DISK")} and set machine.install.wipe to true to erase it`;
 }
 
 async function isEmpty(disk: BlockFile): Promise<boolean> {

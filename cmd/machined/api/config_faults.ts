@@ -3,9 +3,9 @@ import { isIP } from "node:net";
 import { canonicalIp } from "$lib/codec/mod.ts";
 import { acceptedKeys, isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
 import { hoursMs, issueServerLeaf, publicParts, sans } from "$lib/pki/mod.ts";
-import { messageOf } from "$lib/text/mod.ts";
+import { COPY_VAR, messageOf } from "$lib/text/mod.ts";
 import { sharedAddressesOf } from "../config/cluster_network.ts";
-import { COPY_ETCD, ETCD_DATA_DIR, hasStartedWith } from "../etcd/data.ts";
+import { ETCD_DATA_DIR, hasStartedWith } from "../etcd/data.ts";
 import { endpointHost } from "../identity/trust.ts";
 import { localApiPort } from "../kubernetes/config.ts";
 import type { Machine } from "../machine.ts";
@@ -23,7 +23,7 @@ export async function memberFault(
   if (!running || !isControlPlane(next) || !await hasEtcdMember(machine)) return undefined;
   if (etcdMounts(running).join() !== etcdMounts(next).join()) {
     return `machine.disks: etcd would no longer find its data in ${ETCD_DATA_DIR}: first ` +
-      `${COPY_ETCD}, and then run "talosctl etcd leave" or reset the machine`;
+      `${COPY_VAR}, and then run "talosctl etcd leave" or reset the machine`;
   }
   const fault = await etcdCaFault(running, next, machine.etcd.data);
   if (fault !== undefined) return `cluster.etcd.ca: ${fault}`;
@@ -111,7 +111,7 @@ export async function workerFault(
   }
   if (!await hasEtcdMember(machine)) return undefined;
   return "Cannot make this control plane a worker: it is a member of etcd; " +
-    `${COPY_ETCD}, then run ` +
+    `${COPY_VAR}, then run ` +
     '"talosctl reset --reboot --system-labels-to-wipe STATE,EPHEMERAL", and apply the configuration ' +
     "again with --insecure";
 }

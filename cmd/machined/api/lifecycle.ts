@@ -4,7 +4,7 @@ import { isDeepStrictEqual } from "node:util";
 import { otherSlot, SlotError } from "$lib/bootloader/mod.ts";
 import { systemClock, withTimeLimit } from "$lib/clock/mod.ts";
 import { IMAGES, isControlPlane } from "$lib/config/mod.ts";
-import { messageOf } from "$lib/text/mod.ts";
+import { COPY_VAR, copyDevice, messageOf } from "$lib/text/mod.ts";
 import { isOlder } from "$lib/version/mod.ts";
 import { RebootRequest_Mode } from "$proto/machine/machine_pb.ts";
 import { hasUefi } from "$ffi/efi_variable.ts";
@@ -206,8 +206,9 @@ export function lifecycleApi(
       // An empty list means the whole disk, but a request with partitions must not erase all of it.
       if (labels.length === 0 && systemPartitionsToWipe.length > 0) {
         throw new ConnectError(
-          "Cannot reset: `wipe` is false for all partitions; set it for at least one, or name no " +
-            "partitions to erase the whole disk",
+          "Cannot reset: `wipe` is false for all partitions; to erase something, " +
+            `${COPY_VAR}, and then set it for at least one, or name no partitions to erase the ` +
+            "whole disk",
           Code.InvalidArgument,
         );
       }
@@ -446,7 +447,8 @@ async function checkLeave(machine: Machine, signal: AbortSignal): Promise<void> 
   if (running && isControlPlane(running) && isStarting) {
     throw new Error(
       "Cannot reset: the node is still starting, and does not know yet whether it is a member of etcd; try " +
-        "again later, or use --graceful=false to reset it without leaving etcd",
+        `again later, or ${copyDevice("/dev/disk/by-partlabel/EPHEMERAL")} and use ` +
+        "--graceful=false to reset it without leaving etcd",
     );
   }
   if (!await hasEtcdMember(machine)) return;
@@ -458,7 +460,7 @@ async function checkLeave(machine: Machine, signal: AbortSignal): Promise<void> 
     await checkQuorum(client, { at, preserve: true, what: "a reset" }, signal);
   } catch (cause) {
     throw new Error(
-      `${messageOf(cause)}; use --graceful=false to reset the machine anyway`,
+      `${messageOf(cause)}; to reset the machine anyway, ${COPY_VAR} and use --graceful=false`,
       { cause },
     );
   }

@@ -4,7 +4,7 @@ import { type FilesystemSpace, filesystemSpace, MS } from "$ffi/mount.ts";
 import { type BlockDevice, chooseVolume, filesystemBytes, type Volume } from "$lib/disk/mod.ts";
 import { parseMounts } from "$lib/procfs/mod.ts";
 import { type Clock } from "$lib/service/mod.ts";
-import { messageOf } from "$lib/text/mod.ts";
+import { COPY_VAR, copyDevice, messageOf } from "$lib/text/mod.ts";
 import { ignoreAbsent } from "../init/files.ts";
 import type { Mounter } from "../init/rootfs.ts";
 import type { Task } from "../init/sequencer.ts";
@@ -84,8 +84,9 @@ async function prepareVolume(
   signal: AbortSignal,
 ): Promise<BlockDevice> {
   const encryption = deps.encryption();
-  const reset =
-    "reset the machine from the API with its previous configuration, or wipe the partition";
+  const reset = `apply the previous configuration, or ${
+    copyDevice(`/dev/${device.name}`)
+  } and wipe it`;
   if (encryption) {
     if (!format && device.luksLabel === undefined) {
       throw new Error(
@@ -200,7 +201,8 @@ export function reserveSpace(
         if (availableBytes >= ENOUGH_BYTES) return await fill(path);
         const left = Math.floor(availableBytes / 2 ** 20);
         log(
-          `/var is nearly full, ${left} MiB are left: free some space, or wipe it with ` +
+          `/var is nearly full, ${left} MiB are left: free some space, or ${COPY_VAR} ` +
+            "and wipe it with " +
             `"talosctl reset --reboot --system-labels-to-wipe EPHEMERAL"`,
         );
       } catch (error) {

@@ -15,7 +15,7 @@ import {
   writeGpt,
 } from "$lib/disk/mod.ts";
 import { type ProcessLauncher } from "$lib/service/mod.ts";
-import { messageOf } from "$lib/text/mod.ts";
+import { copyDevice, messageOf } from "$lib/text/mod.ts";
 import type { Task } from "../init/sequencer.ts";
 import { type ProgramSpec, runProgram } from "../process/program.ts";
 import { systemDisk } from "./system_disk.ts";
@@ -49,8 +49,8 @@ export function refuseUnusable(label: string, devices: readonly BlockDevice[]): 
 
 /** Returns how to repair the filesystem of a volume. */
 export function repairHint(label: string, path: string): string {
-  return `from another system, repair it with "xfs_repair ${path}", or format it again with ` +
-    `"mkfs.xfs -f -L ${label} ${path}", which erases its data`;
+  return `${copyDevice(path)}, and then repair it with "xfs_repair ${path}", or format it again ` +
+    `with "mkfs.xfs -f -L ${label} ${path}", which erases its data`;
 }
 
 /** The place of a partition on its disk. */

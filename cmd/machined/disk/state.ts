@@ -3,7 +3,7 @@ import { isDeepStrictEqual } from "node:util";
 import { MS } from "$ffi/mount.ts";
 import type { MachineConfig } from "$lib/config/mod.ts";
 import { type BlockDevice, chooseVolume } from "$lib/disk/mod.ts";
-import { messageOf } from "$lib/text/mod.ts";
+import { COPY_VAR, messageOf } from "$lib/text/mod.ts";
 import {
   type ConfigStore,
   invalidValue,
@@ -150,7 +150,8 @@ export function planState({ wanted, encrypted, stored, hasConfig }: StateFacts):
   if (!hasConfig) return { kind: "encrypt" };
   return {
     kind: "leave",
-    why: `STATE is not encrypted, and ${field} requires it: reset the machine to encrypt it`,
+    why: `STATE is not encrypted, and ${field} requires it: to encrypt the machine, ` +
+      `${COPY_VAR} and reset it`,
   };
 }
 

@@ -32,7 +32,10 @@ rootTest("targetDiskFault() accepts an empty disk", async () => {
 
 rootTest("targetDiskFault() refuses a disk with data, unless it may be erased", async () => {
   const disk = { mib: 1024, content: "somebody's data" };
-  assert.match(await faultOf(disk) ?? "", /^it is not blank; set machine\.install\.wipe to true/);
+  assert.match(
+    await faultOf(disk) ?? "",
+    /^it is not blank; .*"dd .* set machine\.install\.wipe to true/,
+  );
   assert.equal(await faultOf({ ...disk, wipe: true }), undefined);
 });
 

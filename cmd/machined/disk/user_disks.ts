@@ -20,7 +20,7 @@ import {
   wipeWithMarker,
   writeGpt,
 } from "$lib/disk/mod.ts";
-import { messageOf } from "$lib/text/mod.ts";
+import { copyDevice, messageOf } from "$lib/text/mod.ts";
 import { isBusy, rereadPartitions, zeroDevice } from "$ffi/block_device.ts";
 import { MS } from "$ffi/mount.ts";
 import {
@@ -337,8 +337,8 @@ async function createPartitions(
   } else if (!blank || isBusy(disk.name)) {
     const why = blank ? "it is in use" : "it is not blank, and has no partitions";
     throw new Error(
-      `${why}; set another disk, or erase this one with "wipefs -a ${disk.name}" and ` +
-        `"blkdiscard -z ${disk.name}" from another system`,
+      `${why}; set another disk, or ${copyDevice(disk.name)} and erase it there with ` +
+        `"wipefs -a ${disk.name}" and "blkdiscard -z ${disk.name}"`,
     );
   }
   const gpt = userGpt(disk, (wanted.partitions ?? []).map(({ size = 0 }) => size));

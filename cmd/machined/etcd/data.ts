@@ -5,6 +5,7 @@ import { join } from "node:path/posix";
 import { writeFileDurable } from "$ffi/sync.ts";
 import type { ContainerSpec } from "$lib/containerd/mod.ts";
 import { decodePem, keyFingerprints, splitCertificates } from "$lib/pki/mod.ts";
+import { COPY_VAR } from "$lib/text/mod.ts";
 import { entriesIn, ignoreAbsent, linesOf } from "../init/files.ts";
 
 /** The data directory of a member. */
@@ -208,9 +209,6 @@ export class PeerRecord {
   }
 }
 
-/** Advice that copies the data of a member, also of one that does not run. */
-export const COPY_ETCD = `copy its data with "talosctl copy ${ETCD_DATA_DIR} etcd-copy"`;
-
 /** A data directory, as far as the record of its origin needs it. */
 type MemberData = Pick<DataDirectory, "path" | "holdsMember">;
 
@@ -226,7 +224,7 @@ export async function checkOrigin(data: MemberData, ca: string): Promise<void> {
   if (!await hasStartedWith(data, ca)) {
     throw new Error(
       `${data.path} contains data of another cluster, with another cluster.etcd.ca: apply a ` +
-        `configuration with the CA of that cluster, or ${COPY_ETCD} and then erase /var with ` +
+        `configuration with the CA of that cluster, or ${COPY_VAR} and then erase /var with ` +
         '"talosctl reset --graceful=false --reboot --system-labels-to-wipe EPHEMERAL"',
     );
   }

@@ -1,15 +1,15 @@
 /** Explains errors of etcd that do not name their cause. */
 import type { LogStore, Service } from "$lib/service/mod.ts";
-import { messageOf } from "$lib/text/mod.ts";
+import { COPY_VAR, messageOf } from "$lib/text/mod.ts";
 import { type ContainerHost, type NodeContainer, runContainer } from "../containers/containers.ts";
-import { COPY_ETCD, ETCD_PEER_PORT } from "./data.ts";
+import { ETCD_PEER_PORT } from "./data.ts";
 
 /** Log lines that show why etcd exits, each with a message for the user. Its last line does not name the cause. */
 const CAUSES: readonly (readonly [RegExp, string])[] = [
   // etcd then logs the end of its connections, and exits with code 0.
   [
     /permanently removed from the cluster/,
-    `the cluster has removed this member: to join again, ${COPY_ETCD} and then erase /var with ` +
+    `the cluster has removed this member: to join again, ${COPY_VAR} and then erase /var with ` +
     '"talosctl reset --reboot --system-labels-to-wipe EPHEMERAL"',
   ],
   [

@@ -1,7 +1,7 @@
 /** The boot sequence: from a configuration to a running node. */
 import { isControlPlane } from "$lib/config/mod.ts";
 import { type Clock, type Service, systemClock } from "$lib/service/mod.ts";
-import { messageOf } from "$lib/text/mod.ts";
+import { copyDevice, messageOf } from "$lib/text/mod.ts";
 import { setUserEnvironment } from "../config/environment.ts";
 import { saveConfig } from "../config/load.ts";
 import {
@@ -90,7 +90,8 @@ export function delayVarFailure(
   return handleFailure(task, async (error, signal) => {
     const minutes = REACHABLE_MS / 60_000;
     log(
-      `${messageOf(error)}; rebooting in ${minutes} minutes; to erase /var, run ` +
+      `${messageOf(error)}; rebooting in ${minutes} minutes; if /var has to be erased, first ` +
+        `${copyDevice("/dev/disk/by-partlabel/EPHEMERAL")}, and then run ` +
         '"talosctl reset --graceful=false --reboot --system-labels-to-wipe EPHEMERAL"',
     );
     await clock.sleep(REACHABLE_MS, signal);

@@ -1,6 +1,7 @@
 /** The sequence that erases the system disk or some of its partitions. */
 import type { MachineConfig } from "$lib/config/mod.ts";
 import type { BlockDevice } from "$lib/disk/mod.ts";
+import { COPY_VAR } from "$lib/text/mod.ts";
 import { blockDevices } from "../disk/block_devices.ts";
 import { nodeDisks } from "../disk/disks.ts";
 import { wipeDevices } from "../disk/partitions.ts";
@@ -96,13 +97,14 @@ export function resetFault(
 ): string | undefined {
   if (labels.includes("EFI") && !PARTITIONS.every((label) => labels.includes(label))) {
     return "Cannot erase EFI alone: the machine would not start from its disk any more; leave out EFI, or " +
-      "name no partitions to erase the whole disk";
+      `${COPY_VAR} and name no partitions to erase the whole disk`;
   }
   const keys = config?.machine.systemDiskEncryption?.state?.keys ?? [];
   const isNeeded = keys.length > 0 && keys.every(({ nodeID }) => !nodeID);
   if (!isNeeded || !labels.includes("META") || labels.includes("STATE")) return undefined;
-  return "Cannot erase META: it has the only key of STATE, which contains the configuration; erase STATE, " +
-    "too, or add a key with nodeID to machine.systemDiskEncryption.state and reboot";
+  return "Cannot erase META: it has the only key of STATE, which contains the configuration; add a key " +
+    "with nodeID to machine.systemDiskEncryption.state and reboot, or copy the configuration " +
+    'with "talosctl get machineconfig -o yaml" and erase STATE, too';
 }
 
 /** Returns the node's devices for these volumes. A read-only one cannot be wiped. */

@@ -58,7 +58,10 @@ Deno.test("nodeDevices() returns the system disk or the virtual disks of the nod
 });
 
 Deno.test("resetFault() refuses to erase EFI unless all partitions are erased", () => {
-  assert.match(resetFault(["EFI"], undefined) ?? "", /leave out EFI, or name no partitions/);
+  assert.match(
+    resetFault(["EFI"], undefined) ?? "",
+    /leave out EFI, or copy .* name no partitions/,
+  );
   assert.match(resetFault(["EFI", "STATE", "EPHEMERAL"], undefined) ?? "", /would not start/);
   assert.equal(resetFault(["EFI", "BOOT", "META", "STATE", "EPHEMERAL"], undefined), undefined);
   assert.equal(resetFault(["BOOT"], undefined), undefined);

@@ -1,4 +1,5 @@
 import { isDeepStrictEqual } from "node:util";
+import { COPY_VAR } from "$lib/text/mod.ts";
 import { encodeConfig } from "../encode.ts";
 import { formatPath, type Path } from "../finding.ts";
 import type { Field, SchemaNode } from "../schema/builder.ts";
@@ -117,7 +118,8 @@ function presenceFault(
   const [before, after] = configs.map(({ machine }) => machine.systemDiskEncryption?.[partition]);
   if (!before === !after) return undefined;
   return `machine.systemDiskEncryption.${partition}: an existing volume cannot be ` +
-    `${after ? "encrypted" : "decrypted"}: reset the machine, and apply this in maintenance mode`;
+    `${after ? "encrypted" : "decrypted"}: ${COPY_VAR}, reset the machine, and apply this in ` +
+    "maintenance mode";
 }
 
 /**

@@ -42,13 +42,13 @@ for (
       "does not allow encrypting an existing volume",
       config(),
       config(A),
-      /cannot be encrypted: reset the machine/,
+      /cannot be encrypted: copy .*, reset the machine/,
     ],
     [
       "does not allow decrypting an existing volume",
       config(A),
       config(),
-      /cannot be decrypted: reset the machine/,
+      /cannot be decrypted: copy .*, reset the machine/,
     ],
     [
       "does not allow encrypting an existing STATE",
