@@ -3,7 +3,7 @@ import { isDeepStrictEqual } from "node:util";
 import { MS } from "$ffi/mount.ts";
 import type { MachineConfig } from "$lib/config/mod.ts";
 import { type BlockDevice, chooseVolume } from "$lib/disk/mod.ts";
-import { COPY_VAR, messageOf } from "$lib/text/mod.ts";
+import { COPY_VAR, copyDevice, messageOf } from "$lib/text/mod.ts";
 import {
   type ConfigStore,
   invalidValue,
@@ -184,8 +184,9 @@ async function openState(
     const tried = known.length > 0 ? "tried the keys in META" : "META has no key; tried nodeID";
     throw new Error(
       `Cannot open the STATE volume: ${tried}: ${messageOf(cause)}; its data is unchanged: ` +
-        "restore the UUID and the META partition that this machine had, or format the volume " +
-        `again from another system with "mkfs.xfs -f -L ${STATE} /dev/${device.name}", which ` +
+        "restore the UUID and the META partition that this machine had, or " +
+        `${copyDevice(`/dev/${device.name}`)} and format it there with ` +
+        `"mkfs.xfs -f -L ${STATE} /dev/${device.name}", which ` +
         "loses the saved configuration",
       { cause },
     );
