@@ -161,3 +161,32 @@ Deno.test("talosctl gen config prints each warning about the generated files onc
   assert.equal(code, 0);
   assert.match(stderr, /^warning: .*no scheme, https:\/\/mirror:5000 is used.*\n$/);
 });
+
+Deno.test("each talosctl gen command overwrites its files only with --force", async () => {
+  await using home = await Home.make();
+  const files = async () => {
+    const entries = (await Array.fromAsync(Deno.readDir("."))).filter(({ isFile }) => isFile);
+    return Object.fromEntries(entries.map(({ name }) => [name, Deno.readTextFileSync(name)]));
+  };
+  const commands = [
+    "ca --organization ca",
+    "key --name node",
+    "csr --key node.key --ip 10.0.0.5",
+    "crt --ca ca --csr node.csr --name node",
+    "keypair --organization pair",
+    "secrets",
+    "config demo https://10.0.0.5:6443",
+  ];
+  const gen = (line: string) => home.run(["gen", ...line.split(" ")]);
+  for (const line of commands) assert.equal((await gen(line)).code, 0, line);
+  const before = await files();
+  // The last two would replace a part of the files of another command.
+  for (const line of [...commands, "key --name ca", "ca --organization node"]) {
+    const { code, stderr } = await gen(line);
+    assert.equal(code, 1, line);
+    assert.match(stderr, /already exists, use --force/);
+  }
+  assert.deepEqual(await files(), before);
+  for (const line of commands) assert.equal((await gen(`${line} --force`)).code, 0, line);
+  assert.notEqual((await files())["ca.key"], before["ca.key"]);
+});

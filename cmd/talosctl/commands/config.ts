@@ -27,6 +27,7 @@ const addCommand = command({
   flags: {
     ca: flag.string("the path to the CA certificate", { required: true }),
     crt: flag.string("the path to the certificate", { required: true }),
+    force: flag.boolean("replace a context with this name that has another key"),
     key: flag.string("the path to the key", { required: true }),
   },
   async run(flags, session: Session, [name = ""]) {
@@ -36,7 +37,17 @@ const addCommand = command({
       crt: await readPem(files, flags.crt, "CERTIFICATE"),
       key: await readPem(files, flags.key, "PRIVATE KEY"),
     };
-    await edit(session, (config) => addContext(config, name, contextOf(pem)));
+    const context = contextOf(pem);
+    await edit(session, (config) => {
+      const present = config.find(name)?.key;
+      if (flags.force || !present || present === context.key) {
+        return addContext(config, name, context);
+      }
+      throw new Error(
+        `Cannot add context "${name}": it exists with another key; choose another name, or use ` +
+          "--force to overwrite it",
+      );
+    });
   },
   complete: () => Promise.resolve([]),
 });

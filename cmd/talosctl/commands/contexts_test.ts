@@ -70,3 +70,25 @@ Deno.test("config add refuses and names a file that lacks the expected certifica
   assert.equal(await add(crt!, crt!, key!), 0);
   await Deno.remove(home, { recursive: true });
 });
+
+Deno.test("config add replaces the key of a context only with --force", async () => {
+  const home = await Deno.makeTempDir();
+  const [talosconfig, pem] = [`${home}/config`, `${home}/a.pem`];
+  const output = { out: () => {}, err: () => {} };
+  const program = talosctl(output, denoHost({ TALOSCONFIG: talosconfig }, output));
+  const add = async (key: string, ...flags: string[]) => {
+    await Deno.writeTextFile(
+      pem,
+      `-----BEGIN CERTIFICATE-----\n-----BEGIN PRIVATE KEY-----\n${key}`,
+    );
+    const files = ["--ca", pem, "--crt", pem, "--key", pem];
+    return await execute(program, ["config", "add", "a", ...files, ...flags], output);
+  };
+  assert.deepEqual([await add("first"), await add("first")], [0, 0]);
+  const before = await Deno.readTextFile(talosconfig);
+  assert.equal(await add("second"), 1);
+  assert.equal(await Deno.readTextFile(talosconfig), before);
+  assert.equal(await add("second", "--force"), 0);
+  assert.notEqual(await Deno.readTextFile(talosconfig), before);
+  await Deno.remove(home, { recursive: true });
+});

@@ -12,26 +12,29 @@ import {
   sans,
   signCsr,
 } from "$lib/pki/mod.ts";
-import { readText, SECRET, writeWhole } from "../files.ts";
+import { readText, refuseToOverwrite, SECRET, writeWhole } from "../files.ts";
 import { command, type Session } from "../session.ts";
+
+const force = flag.boolean("overwrite files that exist");
 
 const caCommand = command({
   summary: "Generates a self-signed X.509 certificate authority",
   flags: {
+    force,
     organization: flag.string("X.509 distinguished name for the Organization", { required: true }),
     hours: flag.int("the hours from now on which the certificate validity period ends", {
       fallback: CA_HOURS,
     }),
     rsa: flag.boolean("generate in RSA format"),
   },
-  async run({ organization, hours, rsa }, session: Session) {
+  async run({ force, organization, hours, rsa }, session: Session) {
     const ca = await createCa({
       kind: rsa ? "rsa-4096" : "ed25519",
       subject: { organization: [organization] },
       now: new Date(),
       lifetimeMs: lifetimeMs(hours),
     });
-    await save(session, {
+    await save(session, force, {
       [`${organization}.crt`]: ca.crt,
       [`${organization}.sha256`]: spkiHash(ca.key),
       [`${organization}.key`]: ca.key,
@@ -41,30 +44,32 @@ const caCommand = command({
 
 const keyCommand = command({
   summary: "Generates an Ed25519 private key",
-  flags: { name: flag.string("the basename of the generated file", { required: true }) },
-  async run({ name }, session: Session) {
-    await save(session, { [`${name}.key`]: await createKey("ed25519") });
+  flags: { force, name: flag.string("the basename of the generated file", { required: true }) },
+  async run({ force, name }, session: Session) {
+    await save(session, force, { [`${name}.key`]: await createKey("ed25519") });
   },
 });
 
 const csrCommand = command({
   summary: "Generates a CSR using an Ed25519 private key",
   flags: {
+    force,
     key: flag.string("path to the PEM encoded EC or RSA PRIVATE KEY", { required: true }),
     ip: flag.string("generate the certificate for this IP address", { required: true }),
   },
-  async run({ key, ip }, session: Session) {
+  async run({ force, key, ip }, session: Session) {
     const csr = await createCsr({
       key: await readText(session.host.files, key),
       sans: addressSans(ip),
     });
-    await save(session, { [`${key.replace(/\.[^./\\]*$/, "")}.csr`]: csr });
+    await save(session, force, { [`${key.replace(/\.[^./\\]*$/, "")}.csr`]: csr });
   },
 });
 
 const crtCommand = command({
   summary: "Generates an X.509 Ed25519 certificate",
   flags: {
+    force,
     ca: flag.string("path to the PEM encoded CERTIFICATE", { required: true }),
     csr: flag.string("path to the PEM encoded CERTIFICATE REQUEST", { required: true }),
     name: flag.string("the basename of the generated file", { required: true }),
@@ -72,7 +77,7 @@ const crtCommand = command({
       fallback: 24,
     }),
   },
-  async run({ ca, csr, name, hours }, session: Session) {
+  async run({ force, ca, csr, name, hours }, session: Session) {
     const { files } = session.host;
     const crt = await signCsr({
       ca: { crt: await readText(files, `${ca}.crt`), key: await readText(files, `${ca}.key`) },
@@ -81,19 +86,23 @@ const crtCommand = command({
       now: new Date(),
       lifetimeMs: lifetimeMs(hours),
     });
-    await save(session, { [`${name}.crt`]: crt });
+    await save(session, force, { [`${name}.crt`]: crt });
   },
 });
 
 const keypairCommand = command({
   summary: "Generates an X.509 Ed25519 key pair",
   flags: {
+    force,
     organization: flag.string("X.509 distinguished name for the Organization", { required: true }),
     ip: flag.string("generate the certificate for this IP address"),
   },
-  async run({ organization, ip }, session: Session) {
+  async run({ force, organization, ip }, session: Session) {
     const pair = await keypair(organization, ip);
-    await save(session, { [`${organization}.crt`]: pair.crt, [`${organization}.key`]: pair.key });
+    await save(session, force, {
+      [`${organization}.crt`]: pair.crt,
+      [`${organization}.key`]: pair.key,
+    });
   },
 });
 
@@ -150,7 +159,13 @@ function spkiHash(key: string): string {
   return `sha256:${createHash("sha256").update(Buffer.from(keySpki(key))).digest("hex")}`;
 }
 
-async function save(session: Session, files: Readonly<Record<string, string>>): Promise<void> {
+/** Writes files. Without `force`, writes none if one exists: it may be the only copy of a key. */
+async function save(
+  session: Session,
+  force: boolean,
+  files: Readonly<Record<string, string>>,
+): Promise<void> {
+  if (!force) await refuseToOverwrite(session.host.files, Object.keys(files));
   for (const [path, text] of Object.entries(files)) {
     await writeWhole(session.host.files, path, text, SECRET);
   }
