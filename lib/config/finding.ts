@@ -11,6 +11,8 @@ export interface Finding {
   /** Starts at 1. Absent when the value is not in the text. */
   readonly line?: number;
   readonly column?: number;
+  /** Set in a repaired configuration for an unknown key or document: no known value is missing. */
+  readonly isUnsupported?: boolean;
 }
 
 /**

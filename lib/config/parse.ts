@@ -13,6 +13,7 @@ import {
 } from "yaml";
 import { editDistance } from "$lib/text/mod.ts";
 import { type Finding, formatPath, type Path, shorten } from "./finding.ts";
+import { mayIgnoreDocument, mayIgnoreKey } from "./ignored.ts";
 import type { Field, ObjectNode, ScalarText, ScalarType, SchemaNode } from "./schema/builder.ts";
 import {
   document as schema,
@@ -22,15 +23,7 @@ import {
   type RawConfig,
   schemaPaths,
 } from "./schema/document.ts";
-import {
-  configText,
-  findConfig,
-  isMergeKey,
-  keyText,
-  laterKind,
-  parseYaml,
-  resolveAliases,
-} from "./yaml.ts";
+import { configText, findConfig, isMergeKey, keyText, parseYaml, resolveAliases } from "./yaml.ts";
 
 /** A parsed configuration. */
 export interface ParsedConfig {
@@ -43,8 +36,10 @@ export interface ParsedConfig {
   readonly document?: Document;
   readonly lines?: LineCounter;
   readonly errors: readonly Finding[];
-  /** Problems such as unknown keys. They do not prevent loading. */
+  /** Problems such as harmless unknown keys. They do not prevent loading. */
   readonly warnings: readonly Finding[];
+  /** Keys and documents that `config` lacks, and that must not be ignored. They fail validation. */
+  readonly unsupported?: readonly Finding[];
 }
 
 /** Options for parsing a configuration. */
@@ -85,8 +80,7 @@ export function parseConfig(
   const raw = reader.read(schema, document.contents, []) as RawConfig;
   const unread = [...unknown, ...reader.errors].sort(byPlace);
   const ignored = ignoredDocuments(documents, document, lines);
-  const isError = ({ path }: Finding): boolean => path.length > 0;
-  const found = [...unread, ...missingSections(raw, unread), ...ignored.filter(isError)];
+  const found = [...unread, ...missingSections(raw, unread), ...ignored.errors];
   const { machine, cluster } = raw;
   return {
     text,
@@ -94,35 +88,44 @@ export function parseConfig(
     document,
     lines,
     errors: found,
-    warnings: [...reader.warnings, ...ignored.filter((one) => !isError(one))].sort(byPlace),
+    warnings: [...reader.warnings, ...ignored.warnings].sort(byPlace),
+    unsupported: [...reader.unsupported, ...ignored.unsupported].sort(byPlace),
     ...(machine && cluster && found.length === 0 ? { config: { ...raw, machine, cluster } } : {}),
   };
 }
 
-/**
- * Returns a finding for each additional configuration, and for each document that only later versions of Talos have.
- * Findings with a path are errors: without that document, a disk would not be encrypted.
- */
+/** Returns a finding for each document besides the `used` one. */
 function ignoredDocuments(
   documents: readonly Document[],
   used: Document,
   lines: LineCounter,
-): Finding[] {
-  return documents.flatMap((document) => {
-    const { contents } = document;
-    const isFurther = document !== used && isMap(contents) && contents.has("machine");
-    const kind = laterKind(document);
-    if (!isFurther && kind === undefined) return [];
-    const { line, col } = lines.linePos(contents?.range?.[0] ?? 0);
-    const field = kind && Object.hasOwn(LATER_DOCUMENTS, kind) ? LATER_DOCUMENTS[kind] : undefined;
-    const remedy = field === undefined ? "" : `; use ${field}`;
-    const message = isFurther
-      ? "only the first configuration in a file is used, this one is ignored"
-      : `document ${JSON.stringify(shorten(kind ?? ""))} is ignored${remedy}`;
-    const encrypts = kind === "VolumeConfig" && isMap(contents) && contents.has("encryption");
-    const path = encrypts ? ["machine", "systemDiskEncryption"] : [];
-    return [{ path, message, line, column: col }];
-  });
+): Record<"errors" | "warnings" | "unsupported", Finding[]> {
+  const found: ReturnType<typeof ignoredDocuments> = { errors: [], warnings: [], unsupported: [] };
+  for (const [index, { contents }] of documents.entries()) {
+    if (contents === used.contents || isNull(contents)) continue;
+    const { line, col: column } = lines.linePos(contents?.range?.[0] ?? 0);
+    const kind = isMap(contents) ? contents.get("kind") : undefined;
+    const add = (into: Finding[], path: Path, message: string) => {
+      if (into.length < MAX_FINDINGS) into.push({ path, message, line, column });
+    };
+    if (typeof kind !== "string") {
+      const message = "only the first configuration in a file is used; merge this document into it";
+      add(found.unsupported, ["documents", index], message);
+      continue;
+    }
+    const name = `document ${JSON.stringify(shorten(kind))}`;
+    const remedy = Object.hasOwn(LATER_DOCUMENTS, kind) ? `; use ${LATER_DOCUMENTS[kind]}` : "";
+    if (kind === "VolumeConfig" && isMap(contents) && contents.has("encryption")) {
+      // An error at this path also keeps a node from formatting a volume without encryption.
+      add(found.errors, ["machine", "systemDiskEncryption"], `${name} is ignored${remedy}`);
+    } else if (mayIgnoreDocument(kind, contents)) {
+      add(found.warnings, [], `${name} is ignored${remedy}`);
+    } else {
+      const message = `${name} is not supported${remedy || "; remove it to run without it"}`;
+      add(found.unsupported, ["documents", index], message);
+    }
+  }
+  return found;
 }
 
 function byPlace(a: Finding, b: Finding): number {
@@ -154,6 +157,7 @@ interface Entry {
 class Reader {
   readonly errors: Finding[] = [];
   readonly warnings: Finding[] = [];
+  readonly unsupported: Finding[] = [];
   readonly #aliases: ReadonlyMap<Alias, Node>;
   readonly #lines: LineCounter;
   #insideAlias = 0;
@@ -230,19 +234,8 @@ class Reader {
   #object(schema: ObjectNode, yaml: unknown, path: Path): unknown {
     const entries = this.#entries(yaml, path);
     if (!entries) return undefined;
-    const known = Object.keys(schema.fields);
-    for (const [key, entry] of entries) {
-      if (Object.hasOwn(schema.fields, key)) continue;
-      const later = LATER_FIELDS[schema.name];
-      const remedy = later && Object.hasOwn(later, key) ? later[key] : undefined;
-      const meant = !remedy && this.warnings.length < 100
-        ? suggest(key, known) ?? onlyPlaceOf(key)
-        : undefined;
-      const hint = remedy ? `: ${remedy}` : meant ? ` (did you mean "${meant}"?)` : "";
-      const message = `unknown key "${formatPath([...path, key])}"${hint}`;
-      const place = encryptionPath(schema, path, key);
-      if (place) this.#error(place, entry.key, message);
-      else this.#warn([...path, key], entry.key, message);
+    for (const key of entries.keys()) {
+      if (!Object.hasOwn(schema.fields, key)) this.#unknownKey(schema, entries, path, key);
     }
     const result: [string, unknown][] = [];
     for (const [key, field] of Object.entries(schema.fields)) {
@@ -253,6 +246,28 @@ class Reader {
       if (value !== undefined) result.push([key, value]);
     }
     return Object.fromEntries(result);
+  }
+
+  #unknownKey(schema: ObjectNode, siblings: Map<string, Entry>, path: Path, key: string): void {
+    const { key: yaml, value } = siblings.get(key) as Entry;
+    const later = LATER_FIELDS[schema.name] ?? {};
+    const remedy = Object.hasOwn(later, key) ? later[key] : undefined;
+    // Searching for similar names is slow, so further keys count as similar without a search.
+    const searches = this.warnings.length + this.unsupported.length < 100;
+    const meant = !remedy && searches
+      ? suggest(key, Object.keys(schema.fields)) ?? onlyPlaceOf(key)
+      : undefined;
+    const hint = remedy ? `: ${remedy}` : meant ? ` (did you mean "${meant}"?)` : "";
+    const message = `unknown key "${formatPath([...path, key])}"${hint}`;
+    const place = encryptionPath(schema, path, key);
+    if (place) return this.#error(place, yaml, message);
+    const resemblesField = () =>
+      !searches || meant !== undefined || FIELD_NAMES.has(key) ||
+      suggest(key, Object.keys(later)) !== undefined;
+    const isHarmless = mayIgnoreKey({ object: schema.name, key, value, siblings, resemblesField });
+    const into = isHarmless ? this.warnings : this.unsupported;
+    if (into.length >= MAX_FINDINGS) return;
+    into.push({ path: [...path, key], message, ...this.#place(yaml) });
   }
 
   #field(field: Field, yaml: unknown, path: Path): unknown {
@@ -339,12 +354,6 @@ class Reader {
       this.errors.push({ path, message, ...this.#place(yaml) });
     }
   }
-
-  #warn(path: Path, yaml: unknown, message: string): void {
-    if (this.warnings.length < MAX_FINDINGS) {
-      this.warnings.push({ path, message, ...this.#place(yaml) });
-    }
-  }
 }
 
 /**
@@ -357,6 +366,12 @@ function encryptionPath({ name }: ObjectNode, path: Path, key: string): Path | u
     ? [...path, "systemDiskEncryption"]
     : undefined;
 }
+
+/** The names of all fields, also of later versions of Talos, wherever they belong. */
+const FIELD_NAMES: ReadonlySet<string> = new Set([
+  ...[...schemaPaths()].map(({ key }) => key),
+  ...Object.values(LATER_FIELDS).flatMap((fields) => Object.keys(fields)),
+]);
 
 /** Returns the path of the field with this name, if there is only one. */
 function onlyPlaceOf(key: string): string | undefined {

@@ -4,7 +4,7 @@ import { KernelCmdline } from "$lib/cmdline/mod.ts";
 import { systemClock } from "$lib/service/mod.ts";
 import { FakeClock, settle } from "$lib/service/testing.ts";
 import { ConfigChanges } from "./changes.ts";
-import { ConfigStore, SavedConfig } from "./store.ts";
+import { ConfigStore, invalidValue, SavedConfig } from "./store.ts";
 import { testConfig } from "../controllers_testing.ts";
 import { ApiIdentity } from "../identity/certificate.ts";
 import { identityInputs } from "../identity/names.ts";
@@ -92,6 +92,31 @@ Deno.test("loadConfig() refuses an invalid machine.type, and ignores the case of
   const machine = testMachine("talos.config=http://h/c.yaml", typed("ControlPlane"));
   await machine.task.run(new AbortController().signal);
   assert.equal(machine.config.running.value?.config.machine.type, "controlplane");
+});
+
+const FIREWALL = "---\napiVersion: v1alpha1\nkind: NetworkDefaultActionConfig\ningress: block\n";
+
+Deno.test("loadConfig() refuses a fetched configuration with a part that it must not ignore", async () => {
+  const { task } = testMachine(
+    "talos.config=http://h/c.yaml",
+    (await testConfig()).text + FIREWALL,
+  );
+  await assert.rejects(
+    async () => await task.run(new AbortController().signal),
+    /c\.yaml": document "NetworkDefaultActionConfig" is not supported/,
+  );
+});
+
+Deno.test("loadConfig() boots with a saved part that it must not ignore, and reports it", async () => {
+  const { text } = await testConfig();
+  const keys = "keys: [{slot: 0, nodeID: {}}]";
+  const encryption = `systemDiskEncryption: {ephemeral: {provider: luks2, keySize: 512, ${keys}}}`;
+  await using state = await volume(text.replace("network: {}", encryption) + FIREWALL);
+  const running = (await boot(state.savedConfig)).config.running.value;
+  assert.deepEqual(running?.invalid?.map(({ path }) => path.at(-1)), ["keySize", 1]);
+  // The volume is still opened.
+  assert.ok(running.config.machine.systemDiskEncryption?.ephemeral);
+  assert.equal(invalidValue(running, "machine.systemDiskEncryption.ephemeral"), undefined);
 });
 
 Deno.test("loadConfig() reads a configuration in UTF-16", async () => {

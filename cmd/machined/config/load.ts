@@ -88,7 +88,9 @@ async function readSource(
     : await machine.fetchConfig(from, signal);
   const fetched = await machine.config.readInBackground(source, machine.log, REPAIR);
   // As a worker, the first control plane would have no API: no other node could sign its certificate.
-  const fault = invalidValue(fetched, "machine.type");
+  const fault = invalidValue(fetched, "machine.type") ??
+    // Without these parts, a new machine could erase the wrong disk, or run without its firewall.
+    fetched.invalid?.find(({ isUnsupported }) => isUnsupported)?.message;
   if (fault === undefined) return fetched;
   throw new Error(`Cannot use the configuration from "${from}": ${fault}`);
 }

@@ -69,7 +69,11 @@ export function repairConfig(parsed: ParsedConfig, options: ValidateOptions): Re
     config: interfaces
       ? { ...config, machine: { ...machine, network: { ...machine.network, interfaces } } }
       : config,
-    invalid: [...invalid.map((one) => withDefault(one, config)), ...notes.map(located)],
+    invalid: [
+      ...invalid.map((one) => withDefault(one, config)),
+      ...notes.map(located),
+      ...(parsed.unsupported ?? []).map((one) => ({ ...one, isUnsupported: true })),
+    ],
     positions,
   };
 }

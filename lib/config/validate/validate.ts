@@ -72,9 +72,9 @@ const MAX_VIOLATIONS = 100;
 
 /** Returns all errors and warnings of a parsed configuration, each with its place in the file. */
 export function validateConfig(parsed: ParsedConfig, options: ValidateOptions): ValidationResult {
-  const { raw, document, lines } = parsed;
+  const { raw, document, lines, unsupported: ignored = [] } = parsed;
   if (!raw?.machine || !raw.cluster || !document || !lines) {
-    return resultOf(parsed.errors, parsed.warnings, options);
+    return resultOf([...parsed.errors, ...ignored], parsed.warnings, options);
   }
   let located = 0;
   const place = (found: Violation): Finding =>
@@ -86,7 +86,7 @@ export function validateConfig(parsed: ParsedConfig, options: ValidateOptions): 
   const isReadable = ({ path }: Violation): boolean =>
     !unread.some((error) => isUnder(path, error.path) || isUnder(error.path, path));
   return resultOf(
-    [...parsed.errors, ...found.errors.filter(isReadable).map(place)],
+    [...parsed.errors, ...ignored, ...found.errors.filter(isReadable).map(place)],
     [...parsed.warnings, ...found.warnings.filter(isReadable).map(place)],
     options,
   );

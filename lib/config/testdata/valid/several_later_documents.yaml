@@ -1,6 +1,6 @@
 apiVersion: v1alpha1
 kind: HostnameConfig
-hostname: node-a
+auto: stable
 ---
 version: v1alpha1
 machine:

@@ -1,0 +1,177 @@
+/**
+ * Decides whether a node may ignore a key or a document that it does not know. It may not if that
+ * could give it another disk, address or protection than the author of the file intended. What the
+ * tables do not list is refused.
+ */
+import { isDeepStrictEqual } from "node:util";
+import { isMap, isNode, isScalar, isSeq } from "yaml";
+import { LATER_FIELDS } from "./schema/document.ts";
+import { keyText } from "./yaml.ts";
+
+/** Returns whether a value may be ignored. `siblings` has the other keys of its mapping. */
+type Condition = (value: unknown, siblings: { has(key: string): boolean }) => boolean;
+
+const always: Condition = () => true;
+
+const isOff: Condition = (value) =>
+  value === false || isDeepStrictEqual(value, {}) ||
+  (value as { enabled?: unknown } | undefined)?.enabled === false;
+
+function equals(expected: unknown): Condition {
+  return (value) => isDeepStrictEqual(value, expected);
+}
+
+/** What talosctl 1.x generates. Control planes of this system always enforce the same. */
+const POD_SECURITY = ["v1alpha1", "v1"].map((version) => [{
+  name: "PodSecurity",
+  configuration: {
+    apiVersion: `pod-security.admission.config.k8s.io/${version}`,
+    kind: "PodSecurityConfiguration",
+    defaults: {
+      "enforce": "baseline",
+      "enforce-version": "latest",
+      "audit": "restricted",
+      "audit-version": "latest",
+      "warn": "restricted",
+      "warn-version": "latest",
+    },
+    exemptions: { namespaces: ["kube-system"], runtimeClasses: [], usernames: [] },
+  },
+}]);
+
+/** Fields that may be ignored, by the name of their object in the schema. */
+const HARMLESS_FIELDS: Readonly<Record<string, Readonly<Record<string, Condition>>>> = {
+  MachineSection: {
+    controlPlane: always,
+    features: always,
+    kernel: isOff,
+    logging: always,
+    nodeAnnotations: isOff,
+    // This label is in all files that talosctl 1.x generates for control planes.
+    nodeLabels: (value, siblings) =>
+      isOff(value, siblings) ||
+      isDeepStrictEqual(value, { "node.kubernetes.io/exclude-from-external-load-balancers": "" }),
+    nodeTaints: isOff,
+    seccompProfiles: always,
+    sysfs: isOff,
+    udev: always,
+  },
+  KubeletConfig: {
+    credentialProviderConfig: always,
+    defaultRuntimeSeccompProfileEnabled: always,
+    disableManifestsDirectory: always,
+    extraConfig: equals({}),
+    nodeIP: isOff,
+    skipNodeRegistration: isOff,
+  },
+  NetworkConfig: { disableSearchDomain: always, kubespan: isOff },
+  WireguardPeer: { persistentKeepalive: always },
+  InstallConfig: {
+    diskSelector: isOff,
+    extensions: always,
+    // Talos 0.6 and 0.7 generated it.
+    force: always,
+    grubUseUKICmdline: always,
+    legacyBIOSSupport: always,
+  },
+  TimeConfig: { bootTimeout: always },
+  RegistryMirrorConfig: { overridePath: always, skipFallback: isOff },
+  EncryptionConfig: { blockSize: always, options: always },
+  EncryptionKey: { lockToState: equals(false) },
+  ClusterSection: {
+    allowSchedulingOnControlPlanes: isOff,
+    discovery: always,
+    externalCloudProvider: isOff,
+    id: always,
+    secret: always,
+    secretboxEncryptionSecret: (_, siblings) => siblings.has("aescbcEncryptionSecret"),
+  },
+  APIServerConfig: {
+    admissionControl: (value) => POD_SECURITY.some((one) => isDeepStrictEqual(value, one)),
+    // The policy of all generated files, which their authors have not chosen.
+    auditPolicy: equals({
+      apiVersion: "audit.k8s.io/v1",
+      kind: "Policy",
+      rules: [{ level: "Metadata" }],
+    }),
+    disablePodSecurityPolicy: always,
+    env: always,
+    resources: always,
+  },
+  ControllerManagerConfig: { env: always, resources: always },
+  SchedulerConfig: { config: always, env: always, resources: always },
+  CoreDNS: { disabled: isOff },
+};
+
+/**
+ * Objects in which files of Talos 0.9 have notes and YAML anchors under keys of their own. Such a
+ * key is only refused if it looks like a setting.
+ */
+const OPEN_OBJECTS: ReadonlySet<string> = new Set([
+  "MachineConfig",
+  "MachineSection",
+  "ClusterSection",
+]);
+
+/** Parts of the names of settings for disks, addresses and protection. */
+const SENSITIVE = /addr|auth|cert|crypt|disk|firewall|net|polic|secur|tls|volume/i;
+
+/** A key that the schema does not have. */
+export interface UnknownKey {
+  /** The name of the object in the schema. */
+  readonly object: string;
+  readonly key: string;
+  /** The node of the YAML parser. */
+  readonly value: unknown;
+  readonly siblings: { has(key: string): boolean };
+  /** Returns whether the key is probably a misspelled or misplaced field. */
+  readonly resemblesField: () => boolean;
+}
+
+/** Returns whether a node may use a configuration without this key. */
+export function mayIgnoreKey(unknown: UnknownKey): boolean {
+  const { object, key, value, siblings } = unknown;
+  if (value === null || isScalar(value) && (value.value === null || value.value === "")) {
+    return true;
+  }
+  if (isSeq(value) && value.items.length === 0) return true;
+  const condition = ownValue(HARMLESS_FIELDS[object], key);
+  if (condition) return condition === always || condition(plainValue(value), siblings);
+  if (!OPEN_OBJECTS.has(object) || ownValue(LATER_FIELDS[object], key)) return false;
+  // Keys that only hold anchors have one themselves, or one of the usual prefixes.
+  if (isNode(value) && value.anchor !== undefined || /^(x-|[._])/.test(key)) return true;
+  return !SENSITIVE.test(key) && !unknown.resemblesField();
+}
+
+/** Documents that may be ignored, by their kind. */
+const HARMLESS_DOCUMENTS: Readonly<Record<string, Condition>> = {
+  EthernetConfig: always,
+  EventSinkConfig: always,
+  ExtensionServiceConfig: always,
+  // As generated: the author has not chosen a name.
+  HostnameConfig: equals({ apiVersion: "v1alpha1", kind: "HostnameConfig", auto: "stable" }),
+  KmsgLogConfig: always,
+  OOMConfig: always,
+  WatchdogTimerConfig: always,
+};
+
+/** Returns whether a node may use a configuration without a further document of this kind. */
+export function mayIgnoreDocument(kind: string, contents: unknown): boolean {
+  const condition = ownValue(HARMLESS_DOCUMENTS, kind);
+  return condition === always || (condition?.(plainValue(contents), new Set()) ?? false);
+}
+
+function ownValue<T>(table: Readonly<Record<string, T>> | undefined, key: string): T | undefined {
+  return table && Object.hasOwn(table, key) ? table[key] : undefined;
+}
+
+/** Converts a YAML node. Aliases, and values below `depth` levels, become undefined. */
+function plainValue(node: unknown, depth = 6): unknown {
+  if (isScalar(node)) return node.value;
+  if (depth === 0) return undefined;
+  if (isSeq(node)) return node.items.map((item) => plainValue(item, depth - 1));
+  if (!isMap(node)) return undefined;
+  return Object.fromEntries(
+    node.items.map(({ key, value }) => [keyText(key), plainValue(value, depth - 1)]),
+  );
+}

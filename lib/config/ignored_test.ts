@@ -1,0 +1,94 @@
+import assert from "node:assert/strict";
+import { parseConfig } from "./parse.ts";
+import { repairConfig } from "./validate/repair.ts";
+import { validateConfig } from "./validate/validate.ts";
+
+/** Returns a valid configuration with more keys in `machine` and `cluster`, and text after them. */
+function configWith({ machine = "", cluster = "", end = "" }): string {
+  return `version: v1alpha1
+machine:
+  type: join
+  token: 328hom.uqjzh6jnn2eie9oi
+  ${machine}
+cluster:
+  controlPlane: {endpoint: "https://10.0.0.1:6443"}
+  ${cluster}
+${end}
+`;
+}
+
+const documentOf = (kind: string, more = "") => `---\napiVersion: v1alpha1\nkind: ${kind}\n${more}`;
+const encrypted = (more: string, key = "") =>
+  `systemDiskEncryption: {state: {provider: luks2, ${more} keys: [{slot: 0, nodeID: {}, ${key}}]}}`;
+
+const REFUSED: Readonly<Record<string, Parameters<typeof configWith>[0]>> = {
+  NetworkDefaultActionConfig: { end: documentOf("NetworkDefaultActionConfig", "ingress: block") },
+  NetworkRuleConfig: { end: "---\nkind: NetworkRuleConfig\nname: without apiVersion" },
+  UserVolumeConfig: { end: documentOf("UserVolumeConfig") },
+  VolumeConfig: { end: documentOf("VolumeConfig", "provisioning: {maxSize: 6GiB}") },
+  LinkConfig: { end: documentOf("LinkConfig") },
+  HostnameConfig: { end: documentOf("HostnameConfig", "hostname: a") },
+  FutureConfig: { end: documentOf("FutureConfig") },
+  "merge this document": { end: "---\ncluster: {clusterName: a}" },
+  diskSelector: { machine: "install: {disk: /dev/sda, diskSelector: {serial: a}}" },
+  diks: { machine: "install: {disk: /dev/sda, diks: /dev/sdb}" },
+  siez: { machine: "disks: [{device: /dev/sdb, partitions: [{mountpoint: /var/a, siez: 1GB}]}]" },
+  nodeIP: { machine: "kubelet: {nodeIP: {validSubnets: [10.0.0.0/8]}}" },
+  extraConfig: { machine: "kubelet: {extraConfig: {protectKernelDefaults: true}}" },
+  kubespan: { machine: "network: {kubespan: {enabled: true}}" },
+  dhpc: { machine: "network: {interfaces: [{interface: eth0, dhpc: false}]}" },
+  netwrok: { machine: "netwrok: {hostname: a}" },
+  instal: { machine: "instal: {disk: /dev/sdb}" },
+  "machine.routes": { machine: "routes: [{gateway: 10.0.0.1}]" },
+  firewall: { machine: "firewall: {ingress: block}" },
+  nodeTaint: { machine: "nodeTaint: {a: NoSchedule}" },
+  tpm: { machine: encrypted("", "tpm: {}") },
+  keySize: { machine: encrypted("keySize: 512,") },
+  'key "install"': { end: "install: {disk: /dev/sdb}" },
+  advertisedSubnets: { cluster: "etcd: {advertisedSubnets: [10.0.0.0/8]}" },
+  admissionControl: { cluster: "apiServer: {admissionControl: [{name: PodSecurity}]}" },
+  auditPolicy: { cluster: "apiServer: {auditPolicy: {rules: [{level: Request}]}}" },
+  secretboxEncryptionSecret: { cluster: "secretboxEncryptionSecret: a" },
+};
+
+for (const [named, parts] of Object.entries(REFUSED)) {
+  Deno.test(`validateConfig() refuses ${named}, and repairConfig() only reports it`, () => {
+    const parsed = parseConfig(configWith(parts));
+    const { errors } = validateConfig(parsed, { mode: "container" });
+    assert.deepEqual(errors.map(({ message }) => message.includes(named)), [true]);
+    const { config, invalid } = repairConfig(parsed, { mode: "container" });
+    assert.ok(config);
+    assert.deepEqual(config, parsed.config);
+    assert.deepEqual(invalid, [{ ...errors[0], isUnsupported: true }]);
+  });
+}
+
+const ACCEPTED: Readonly<Record<string, Parameters<typeof configWith>[0]>> = {
+  WatchdogTimerConfig: { end: `${documentOf("WatchdogTimerConfig")}---\n# empty` },
+  HostnameConfig: { end: documentOf("HostnameConfig", "auto: stable") },
+  kubespan: { machine: "network: {kubespan: {enabled: false, mtu: 1400}}" },
+  nodeIP: { machine: "kubelet: {nodeIP: {}}" },
+  features: { machine: "features: {rbac: true}" },
+  options: { machine: encrypted("options: [no_read_workqueue],") },
+  advertisedSubnets: { cluster: "etcd: {advertisedSubnets: []}" },
+  discovery: { cluster: "discovery: {enabled: true}" },
+  "x-network": { end: "x-network: {first: &shared {hostname: a}}" },
+  "network-defaults": { end: "network-defaults: &shared {hostname: a}" },
+  comment: { machine: "comment: rack 4" },
+};
+
+for (const [named, parts] of Object.entries(ACCEPTED)) {
+  Deno.test(`validateConfig() only warns about a harmless ${named}`, () => {
+    const { errors, warnings } = validateConfig(parseConfig(configWith(parts)), {
+      mode: "container",
+    });
+    assert.deepEqual(errors, []);
+    assert.ok(warnings.some(({ message }) => message.includes(named)));
+  });
+}
+
+Deno.test("validateConfig() refuses a key after more warnings than it keeps", () => {
+  const notes = Array.from({ length: 600 }, (_, i) => `x-${i}: a`).join("\n");
+  const parsed = parseConfig(configWith({ end: notes, machine: "instal: {disk: /dev/sdb}" }));
+  assert.match(validateConfig(parsed, { mode: "container" }).errors[0]?.message ?? "", /instal/);
+});
