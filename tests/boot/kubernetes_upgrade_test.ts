@@ -161,9 +161,8 @@ clusterTest(
     const { talosctl, kubectl } = cluster;
     const from = await machine.consoleOffset();
     await talosctl.print(["upgrade", "--image", NEXT, "--preserve"]);
-    await cluster.until(async () => {
-      assert.equal((await kubectl.get("node", NAME)).spec.unschedulable, true);
-    }, BOOT_MS);
+    // The API server stops seconds after the node is cordoned.
+    await cluster.node.vm.until(/node "kept" is the only one/, BOOT_MS, from);
     await cluster.node.vm.until(
       new RegExp(`installer: ${NEXT_TAG} is installed on /dev/vda`),
       CLUSTER_MS,
@@ -171,6 +170,7 @@ clusterTest(
     );
     assert.equal(preStopCalls.length, 1);
     await untilRunsRelease(NEXT_TAG, from);
+    await cluster.node.vm.until(/node "kept" is uncordoned/, BOOT_MS, from);
     assert.equal((await kubectl.get("node", NAME)).spec.unschedulable, undefined);
   },
   { unless },
