@@ -10,6 +10,7 @@ import { diskSkipReason, openPartition } from "./disk_image.ts";
 import { BOOTED, type DiskNode, startDiskNode } from "./disk_node.ts";
 import { BOOT_MS, UPGRADE_MS } from "./node.ts";
 import { upgraded } from "./upgraded.ts";
+import { assertVarDataKept, stopWritingVarData, withVarData } from "./var_data.ts";
 
 const long = { unless: await diskSkipReason(), size: "long" } as const;
 const REFUSED = /boot stopped: Cannot open the root filesystem of the image/g;
@@ -65,36 +66,44 @@ bootTest("a node has a release in each slot", async () => {
   machine = await startDiskNode(directory, {
     sizeBytes: 3 * 2 ** 30,
     kernelArguments: ["talos.upgrade.trial=500"],
+    config: withVarData,
   });
+  await stopWritingVarData(machine.user);
   await upgraded(machine, directory, { tag: "v0.2.2", slot: "B" });
 }, { ...long, startsMachine: true });
 
-bootTest("a damaged release is tried three times, then the other slot boots", async () => {
-  const { node, user } = machine;
-  const found = await rootFilesystems();
-  assert.equal(found.length, 2);
-  await damage(found[1]!);
-  const from = await machine.consoleOffset();
-  await user.print(["reboot"]);
-  await node.vm.until(/slot A is next if this attempt fails/, UPGRADE_MS, from);
-  await node.vm.until(/v0\.2\.2 does not come up: .*; v0\.2\.0 runs instead/, BOOT_MS, from);
-  await node.vm.until(BOOTED, BOOT_MS, from);
-  assert.equal((await node.vm.console()).slice(from).match(REFUSED)?.length, 3);
-  await node.ready();
-  const { slot, state, message } = await status();
-  assert.deepEqual([slot, state], ["A", "rolledBack"]);
-  assert.match(
-    message!,
-    /^v0\.2\.2 does not come up: it failed during startup 3 times in a row; last reported failure: Cannot open the root/,
-  );
-}, { ...long, startsMachine: true });
+bootTest(
+  "a damaged release is tried three times, then the other slot boots with the data",
+  async () => {
+    const { node, user } = machine;
+    const found = await rootFilesystems();
+    assert.equal(found.length, 2);
+    await damage(found[1]!);
+    const from = await machine.consoleOffset();
+    await user.print(["reboot"]);
+    await node.vm.until(/slot A is next if this attempt fails/, UPGRADE_MS, from);
+    await node.vm.until(/v0\.2\.2 does not come up: .*; v0\.2\.0 runs instead/, BOOT_MS, from);
+    await node.vm.until(BOOTED, BOOT_MS, from);
+    assert.equal((await node.vm.console()).slice(from).match(REFUSED)?.length, 3);
+    await node.ready();
+    const { slot, state, message } = await status();
+    assert.deepEqual([slot, state], ["A", "rolledBack"]);
+    await assertVarDataKept(user);
+    assert.match(
+      message!,
+      /^v0\.2\.2 does not come up: it failed during startup 3 times in a row; last reported failure: Cannot open the root/,
+    );
+  },
+  { ...long, startsMachine: true },
+);
 
 bootTest(
-  "an upgrade replaces the damaged release and keeps the release in the other slot",
+  "an upgrade replaces the damaged release and keeps the data and the other release",
   async () => {
     await upgraded(machine, directory, { tag: "v0.2.3", slot: "B" });
     const { version, slot, state, other } = await status();
     assert.deepEqual([version, slot, state, other], ["v0.2.3", "B", "permanent", "v0.2.0"]);
+    await assertVarDataKept(machine.user);
   },
   { ...long, startsMachine: true },
 );

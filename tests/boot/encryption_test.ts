@@ -11,6 +11,7 @@ import { diskSkipReason, freshFirmware, makeDisk, openPartition } from "./disk_i
 import { BOOTED } from "./disk_node.ts";
 import { BOOT_MS, type Node, startNode } from "./node.ts";
 import { Talosctl } from "./talosctl.ts";
+import { assertVarDataKept, VAR_DATA, withVarData } from "./var_data.ts";
 
 const MIB = 2 ** 20;
 const PASSPHRASE = "a passphrase of the test";
@@ -73,10 +74,11 @@ bootTest(
       firmware: await freshFirmware(directory),
       memoryMib: 2048,
       args: UUID,
-      config: (text) => yaml = encrypted(text, STATE_KEYS),
+      config: (text) => withVarData(yaml = encrypted(text, STATE_KEYS)),
     });
     user = await Talosctl.administrator(node);
-    await user.file("config.yaml", yaml);
+    // Later configurations do not write the file.
+    await user.file("config.yaml", node.identity.config);
     await node.vm.until(/maintenance mode: talos\.config names no configuration/, BOOT_MS);
     const insecure = ["--insecure", "--nodes", node.address];
     await user.print(["apply-config", ...insecure, "--file", "config.yaml"]);
@@ -103,7 +105,7 @@ bootTest(
 );
 
 bootTest(
-  "the next boot replaces the keys of STATE and still finds the configuration",
+  "the next boot replaces the keys of STATE and still finds the configuration and the data",
   async () => {
     assert.match(await dumpOf("STATE"), /Version:\s+2\n[^]*Label:\s+STATE\n/);
     assert.ok(await opens("STATE", STATE_KEYS[0]!.static.passphrase));
@@ -114,6 +116,7 @@ bootTest(
     await node.vm.until(BOOTED, BOOT_MS, from);
     await node.ready();
     assert.equal(await user.print(["read", "/system/state/config.yaml"]), next);
+    await assertVarDataKept(user);
     const { code, stderr } = await user.run([
       ...["patch", "mc", "--on-reboot", "-p"],
       JSON.stringify([{ op: "remove", path: "/machine/systemDiskEncryption/state" }]),
@@ -138,12 +141,15 @@ bootTest(
     await using partition = await openPartition(disk, "EPHEMERAL");
     const data = await partition.read(16 * MIB, 4);
     assert.notEqual(new TextDecoder().decode(data), "XFSB");
+    const search = await new Deno.Command("grep", { args: ["-qF", VAR_DATA, disk] }).output();
+    assert.equal(search.code, 1);
   },
   long,
 );
 
-bootTest("a later boot opens both volumes without formatting them", async () => {
+bootTest("a later boot opens both volumes without formatting them, and has the data", async () => {
   node = await startNode({
+    identity: node.identity,
     disks: [disk],
     firmware: await freshFirmware(directory),
     memoryMib: 2048,
@@ -155,4 +161,6 @@ bootTest("a later boot opens both volumes without formatting them", async () => 
     assert.match(console, new RegExp(`${place} is on /dev/dm-\\d+`));
   }
   assert.doesNotMatch(console, /creating (the volume|its filesystem)|maintenance mode/);
+  await node.ready();
+  await assertVarDataKept(user);
 }, long);

@@ -10,6 +10,7 @@ import { diskSkipReason } from "./disk_image.ts";
 import { BOOTED } from "./disk_node.ts";
 import { installerOf, NEXT_TAG, nextImage, REPOSITORY } from "./installers.ts";
 import { BOOT_MS, EVENT_MS, until, UPGRADE_MS } from "./node.ts";
+import { assertVarDataKept, stopWritingVarData, withVarData } from "./var_data.ts";
 
 const CALL = { timeoutMs: EVENT_MS };
 const unless = await diskSkipReason();
@@ -49,6 +50,7 @@ bootTest(
   async () => {
     machine = await startCdNode(directory, {
       kernelArguments: ["talos.upgrade.trial=500"],
+      config: withVarData,
       change: (document) => document.setIn(["machine", "network", "hostname"], "installed"),
     });
     const { node, user, tag } = machine;
@@ -64,6 +66,7 @@ bootTest(
     assert.match(mounts, /^\/dev\/vda4 \/var xfs rw,/m);
     const status = await user.print(["get", "upgradestatus"]);
     assert.match(status, new RegExp(`${tag} +A +permanent`));
+    await stopWritingVarData(user);
   },
   { unless, startsMachine: true },
 );
@@ -83,7 +86,7 @@ bootTest("an upgrade to a missing image and a rollback to an empty slot are reje
 }, { unless });
 
 bootTest(
-  "an upgrade boots the next release, which becomes permanent once it is healthy",
+  "an upgrade boots the next release with the data, and it becomes permanent once it is healthy",
   async () => {
     const { node, user, images } = machine;
     images[NEXT_TAG] = await installerOf(await nextImage(), join(directory, "next"));
@@ -100,11 +103,12 @@ bootTest(
     const status = await user.print(["get", "upgradestatus"]);
     assert.match(status, new RegExp(`${NEXT_TAG} +B +permanent`));
     assert.equal(await user.print(["read", "/proc/sys/kernel/hostname"]), "installed\n");
+    await assertVarDataKept(user);
   },
   { unless },
 );
 
-bootTest("a rollback boots the previous release with the same configuration", async () => {
+bootTest("a rollback boots the previous release with its configuration and data", async () => {
   const { user, tag } = machine;
   const from = await consoleBytes();
   await user.print(["rollback"]);
@@ -112,4 +116,5 @@ bootTest("a rollback boots the previous release with the same configuration", as
   const status = await user.print(["get", "upgradestatus"]);
   assert.match(status, new RegExp(`${tag} +A +permanent`));
   assert.equal(await user.print(["read", "/proc/sys/kernel/hostname"]), "installed\n");
+  await assertVarDataKept(user);
 }, { unless });

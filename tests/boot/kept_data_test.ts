@@ -10,6 +10,12 @@ import { diskSkipReason, makeCd, openPartition } from "./disk_image.ts";
 import { BOOTED, type DiskNode, startDiskNode } from "./disk_node.ts";
 import { BOOT_MS } from "./node.ts";
 import { upgraded } from "./upgraded.ts";
+import {
+  assertVarDataErased,
+  assertVarDataKept,
+  stopWritingVarData,
+  withVarData,
+} from "./var_data.ts";
 
 const long = { unless: await diskSkipReason(), size: "long" } as const;
 
@@ -39,7 +45,9 @@ bootTest("a node runs from its disk and has a CD", async () => {
     sizeBytes: 3 * 2 ** 30,
     kernelArguments: ["talos.upgrade.trial=500"],
     cds: [cd],
+    config: withVarData,
   });
+  await stopWritingVarData(machine.user);
 }, { ...long, startsMachine: true });
 
 bootTest("a staged upgrade runs at the next boot and keeps the data", async () => {
@@ -52,6 +60,7 @@ bootTest("a staged upgrade runs at the next boot and keeps the data", async () =
   );
   assert.doesNotMatch(console, /sequence: failed/);
   assert.deepEqual(await Promise.all(["STATE", "EPHEMERAL"].map(filesystemId)), before);
+  await assertVarDataKept(machine.user);
 }, long);
 
 bootTest("an upgrade without preserve erases only EPHEMERAL", async () => {
@@ -62,6 +71,7 @@ bootTest("an upgrade without preserve erases only EPHEMERAL", async () => {
   assert.equal(await filesystemId("STATE"), state);
   assert.notEqual(await filesystemId("EPHEMERAL"), ephemeral);
   const { user } = machine;
+  await assertVarDataErased(user);
   assert.equal(await user.print(["read", "/proc/sys/kernel/hostname"]), "kept\n");
   const { spec } = JSON.parse(await user.print(["get", "upgradestatus", "--output", "json"]));
   assert.equal(spec.other, "v0.2.2");
