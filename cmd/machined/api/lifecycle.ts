@@ -225,7 +225,7 @@ export function lifecycleApi(
         deps.log(`reset requested by API: ${labels.join(", ") || "the whole disk"}`);
         const start = () =>
           run(deps, deps.sequences.reset({ graceful, reboot, labels }), { unlocked: true });
-        const remedy = "use --graceful=false to reset the machine anyway";
+        const remedy = `to reset the machine anyway, ${COPY_VAR} and use --graceful=false`;
         if (graceful) await whenDrained(deps, "reset", { action: "reset", remedy }, start);
         else start();
         return { messages: [{}] };
