@@ -50,19 +50,34 @@ const POD_VOLUME = /^\/var\/.*?\/pods\/([^/]+)\/volume/;
 /** Matches the mount of a disk that the kubelet or a CSI driver has made for all pods. */
 const STAGED_VOLUME = /^\/var\/.*\/plugins\/kubernetes\.io\//;
 
-/** Unmounts the volumes of all pods but those with the UIDs in `running`, which may serve them. */
-export async function unmountVolumes(
+/**
+ * Returns a function that unmounts the volumes of all pods but those with the UIDs in `running`,
+ * which may serve them. It does nothing while an earlier unmount hangs: see `MAX_HANGING`.
+ */
+export function volumeUnmounter(
   deps: UnmountDeps,
-  running: ReadonlySet<string>,
-): Promise<void> {
-  const isUsed = (target: string) => running.has(POD_VOLUME.exec(target)?.[1] ?? "/");
-  const mounts = parseMounts(await (deps.mounts ?? ownMounts)());
-  const used = new Set(mounts.filter(({ target }) => isUsed(target)).map(({ source }) => source));
-  await unmountAll(
-    deps,
-    (target, source) =>
-      POD_VOLUME.test(target) ? !isUsed(target) : STAGED_VOLUME.test(target) && !used.has(source),
-  );
+  limitMs = UNMOUNT_MS,
+): (running: ReadonlySet<string>) => Promise<void> {
+  let pending = 0;
+  const mounter = {
+    async unmount(target: string) {
+      pending++;
+      try {
+        await deps.mounter.unmount(target);
+      } finally {
+        pending--;
+      }
+    },
+  };
+  return async (running) => {
+    if (pending > 0) return;
+    const isUsed = (target: string) => running.has(POD_VOLUME.exec(target)?.[1] ?? "/");
+    const mounts = parseMounts(await (deps.mounts ?? ownMounts)());
+    const used = new Set(mounts.filter(({ target }) => isUsed(target)).map(({ source }) => source));
+    const isFree = (target: string, source: string) =>
+      POD_VOLUME.test(target) ? !isUsed(target) : STAGED_VOLUME.test(target) && !used.has(source);
+    await unmountAll({ ...deps, mounter }, isFree, limitMs);
+  };
 }
 
 /** Unmounts the bind mounts of files on /var. */

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { MAX_HANGING, unmountAll, unmountVolumes } from "./unmount.ts";
+import { MAX_HANGING, unmountAll, volumeUnmounter } from "./unmount.ts";
 
 Deno.test("unmountAll() continues with the other mounts when a server does not answer", async () => {
   const asked = new Set<string>();
@@ -42,7 +42,7 @@ Deno.test("unmountAll() leaves the rest mounted when many servers do not answer"
   );
 });
 
-Deno.test("unmountVolumes() keeps the volumes of running pods, with their disks", async () => {
+Deno.test("volumeUnmounter() keeps the volumes of running pods, with their disks", async () => {
   const kubelet = "/var/lib/kubelet";
   const stopped = [
     `/dev/rbd0 ${kubelet}/plugins/kubernetes.io/csi/rbd/1/globalmount`,
@@ -55,10 +55,21 @@ Deno.test("unmountVolumes() keeps the volumes of running pods, with their disks"
     `/dev/sdc ${kubelet}/pods/storage/volumes/kubernetes.io~local-volume/osd`,
   ];
   const unmounted: string[] = [];
-  await unmountVolumes({
+  await volumeUnmounter({
     mounter: { unmount: (target) => void unmounted.push(target) },
     mounts: async () => [...stopped, ...kept].map((line) => `${line} ext4 rw 0 0\n`).join(""),
     log() {},
-  }, new Set(["storage"]));
+  })(new Set(["storage"]));
   assert.deepEqual(unmounted, stopped.map((line) => line.split(" ")[1]).reverse());
+});
+
+Deno.test("volumeUnmounter() occupies no more threads while an unmount hangs", async () => {
+  let asked = 0;
+  const unmount = volumeUnmounter({
+    mounter: { unmount: () => new Promise<void>(() => asked++) },
+    mounts: async () => "server:/ /var/lib/kubelet/pods/a/volumes/nfs/b nfs rw 0 0\n",
+    log() {},
+  }, 1);
+  for (const _group of [1, 2]) await unmount(new Set());
+  assert.equal(asked, 1);
 });

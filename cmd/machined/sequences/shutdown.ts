@@ -13,7 +13,7 @@ import {
   unmountOverlayFilesystems,
   unmountPodMounts,
   unmountSystemDiskBindMounts,
-  unmountVolumes,
+  volumeUnmounter,
 } from "../disk/unmount.ts";
 import { unmountUserDisks } from "../disk/user_disks.ts";
 import type { PowerAction, PowerRequests } from "../init/power.ts";
@@ -90,11 +90,12 @@ const SPECS_MS = 5_000;
  */
 export function stopAllPods(machine: Machine): Task {
   const { services, containers, etcd, podSpecs, host: { power, mounter }, log } = machine;
+  const afterGroup = volumeUnmounter({ mounter, log });
   const stop = (options: Pick<StopPodsOptions, "limitMs" | "wait" | "signal">) =>
     stopPods(containers.cri, {
       ...options,
       orderOf: (uid) => podSpecs.get(uid),
-      afterGroup: (running) => unmountVolumes({ mounter, log }, running),
+      afterGroup,
       log,
     });
   return {
