@@ -9,6 +9,7 @@ import { programEnvironment } from "../config/environment.ts";
 import { clusterNetwork, dnsServiceIps, nodeName } from "../config/cluster_network.ts";
 import { KUBELET_KUBECONFIG } from "../etcd/access.ts";
 import { acceptedCas } from "../identity/names.ts";
+import { TAINT } from "./node.ts";
 
 /** Directory of the static pod manifests. */
 export const STATIC_PODS_DIR = "/etc/kubernetes/manifests";
@@ -211,6 +212,10 @@ function kubeletConfiguration(config: MachineConfig): string {
     port: 10250,
     tlsMinVersion: "VersionTLS13",
     rotateCertificates: true,
+    // Otherwise pods could be scheduled before machined has added the taint.
+    ...(isControlPlane(config) && !config.cluster.allowSchedulingOnMasters
+      ? { registerWithTaints: [TAINT] }
+      : {}),
     // A control plane signs the certificate itself.
     ...(isControlPlane(config)
       ? {

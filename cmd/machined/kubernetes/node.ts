@@ -52,7 +52,7 @@ export async function isNodeReady(
 /** The old and the new label of control plane nodes. */
 const LABELS = ["node-role.kubernetes.io/master", "node-role.kubernetes.io/control-plane"] as const;
 /** The taint that prevents workloads on control plane nodes. */
-const TAINT = { key: "node-role.kubernetes.io/master", effect: "NoSchedule" } as const;
+export const TAINT = { key: "node-role.kubernetes.io/master", effect: "NoSchedule" } as const;
 
 interface Taint {
   readonly key: string;
@@ -118,6 +118,8 @@ function isUnschedulable({ spec }: KubeObject): boolean {
 
 /** Long, to avoid load on a starting API server. */
 const LABEL_RETRY_MS = 5_000;
+/** How often to check the labels. A Node that was deleted and registered again has none. */
+const LABEL_PERIOD_MS = 30_000;
 const FOREVER = new AbortController().signal;
 
 /** Dependencies of `labelNodeAsMaster`. */
@@ -128,8 +130,8 @@ interface LabelDeps extends KubeMachine {
 }
 
 /**
- * Adds the label and taint of control planes to this node when it has registered, and updates them when the
- * configuration changes. The boot does not wait, because there is no cluster before the bootstrap.
+ * Keeps the labels and the taint of control planes on this node, once it has registered. The boot
+ * does not wait, because there is no cluster before the bootstrap.
  */
 export function labelNodeAsMaster(machine: LabelDeps): Task {
   return {
@@ -163,21 +165,16 @@ async function keepLabelled(
   if (!isControlPlane(config)) return;
   const schedulable = config.cluster.allowSchedulingOnMasters ?? false;
   const logReason = logChanges(log);
-  let labelled = "";
   const pause = async (reason: string): Promise<void> => {
     if (!signal.aborted) logReason(`waiting to label the node: ${reason}`);
     await systemClock.sleep(LABEL_RETRY_MS, signal);
   };
   while (!signal.aborted) {
-    // DHCP can set or change the host name later. The kubelet then registers another node.
-    if (nameOf(config) === labelled) {
-      await systemClock.sleep(LABEL_RETRY_MS, signal);
-      continue;
-    }
     try {
-      // Keep the connection until the node registers: each TLS handshake is work for a slow API server.
+      // Keep the connection: each TLS handshake is work for a slow API server.
       using kube = await etcd.access.kube();
-      while (nameOf(config) !== labelled && !signal.aborted) {
+      while (!signal.aborted) {
+        // DHCP can set or change the host name later. The kubelet then registers another node.
         const name = nameOf(config);
         const isChanged = await label(kube, name, { schedulable, signal });
         if (isChanged === undefined) {
@@ -185,7 +182,7 @@ async function keepLabelled(
           continue;
         }
         if (isChanged) log(`node "${name}" is labelled`);
-        labelled = name;
+        await systemClock.sleep(LABEL_PERIOD_MS, signal);
       }
     } catch (error) {
       await pause(messageOf(error));

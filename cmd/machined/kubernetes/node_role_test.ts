@@ -4,6 +4,7 @@ import type { KubeObject, ObjectLocation } from "$lib/kube/mod.ts";
 import { Latest } from "$lib/service/mod.ts";
 import type { RunningConfig } from "../config/store.ts";
 import { testConfig } from "../controllers_testing.ts";
+import { kubeletPlan } from "./kubelet_plan.ts";
 import { controlPlanePatch, labelNodeAsMaster } from "./node.ts";
 
 const MASTER = { key: "node-role.kubernetes.io/master", effect: "NoSchedule" };
@@ -58,14 +59,47 @@ Deno.test("labelNodeAsMaster() labels a node that gets its name late, and again 
     },
     [Symbol.dispose]() {},
   };
+  const running = new Latest({ config } as RunningConfig);
   const machine = {
-    config: { running: new Latest({ config } as RunningConfig) },
+    config: { running },
     etcd: { access: { kube: () => Promise.resolve((connections++, kube)) } },
     nameOf: () => patched.length > 0 ? "b" : asked.length > 0 ? "a" : "(none)",
     log() {},
   } as unknown as Parameters<typeof labelNodeAsMaster>[0];
   await labelNodeAsMaster(machine).run(new AbortController().signal);
   await labelled.promise;
+  running.set(await testConfig("join"));
   assert.deepEqual(patched, ["a", "b"]);
   assert.equal(connections, 1);
+});
+
+Deno.test("labelNodeAsMaster() labels a Node again that was replaced by one without labels", async () => {
+  const running = new Latest<RunningConfig>(await testConfig());
+  const states = [node({}), node(LABELS, [MASTER]), undefined, node({})];
+  const patches: unknown[] = [];
+  const labelled = Promise.withResolvers<void>();
+  const kube = {
+    find: () => Promise.resolve(states.shift()),
+    async patch(_type: unknown, _place: unknown, patch: unknown) {
+      if (patches.push(patch) === 2) labelled.resolve();
+    },
+    [Symbol.dispose]() {},
+  };
+  const machine = {
+    config: { running },
+    etcd: { access: { kube: () => Promise.resolve(kube) } },
+    log() {},
+  } as unknown as Parameters<typeof labelNodeAsMaster>[0];
+  await labelNodeAsMaster(machine).run(new AbortController().signal);
+  await labelled.promise;
+  running.set(await testConfig("join"));
+  assert.deepEqual(patches[1], controlPlanePatch(node({}), { schedulable: false }));
+});
+
+Deno.test("kubeletPlan() registers a control plane with its taint, unless it allows workloads", async () => {
+  const { config } = await testConfig();
+  const hasTaint = (allowSchedulingOnMasters: boolean) =>
+    kubeletPlan({ ...config, cluster: { ...config.cluster, allowSchedulingOnMasters } }, "a").files
+      .some(({ text }) => text.includes(`registerWithTaints:\n  - key: ${MASTER.key}`));
+  assert.deepEqual([hasTaint(false), hasTaint(true)], [true, false]);
 });
