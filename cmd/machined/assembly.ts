@@ -48,6 +48,7 @@ import { kernelSysctls } from "./init/kernel.ts";
 import { KernelModules } from "./init/modules.ts";
 import { PowerRequests } from "./init/power.ts";
 import { LockedError, Sequencer, type SequenceReport } from "./init/sequencer.ts";
+import { ApiReadiness } from "./kubernetes/api_readiness.ts";
 import { hostKubernetes } from "./kubernetes/control_plane.ts";
 import { kubeletSysctlController } from "./kubernetes/kubelet_sysctls.ts";
 import { ownKube } from "./kubernetes/node.ts";
@@ -153,6 +154,7 @@ export async function assemble(
     addresses: () => currentNames().addresses,
     hasState: () => config.saved.available,
   });
+  const readiness = new ApiReadiness(runtime.state, etcd.access);
   const sharedAddresses = new SharedAddresses({
     async lock(name, work, signal) {
       using member = await etcd.access.local();
@@ -160,6 +162,7 @@ export async function assemble(
     },
     isPresent: (address) =>
       runtime.network.value !== undefined && isReachable(runtime.network.value, address),
+    findBetter: (signal) => readiness.findBetter(signal),
     clock: systemClock,
     log,
   });

@@ -18,18 +18,21 @@ export interface SharedAddressesDeps {
   ) => Promise<void>;
   /** Whether other machines can reach the address on this one. See isReachable(). */
   readonly isPresent: (address: string) => boolean;
+  /** Returns the host of a ready API server while that of this machine is not. Never rejects. */
+  readonly findBetter: (signal: AbortSignal) => Promise<string | undefined>;
   readonly clock: Clock;
   readonly log: (line: string) => void;
 }
 
 /** Delay after a failed attempt or a lost lock. */
 const RETRY_MS = 3_000;
-/** How often to check that other machines can reach the address. */
+/** How often to check that other machines can reach the address, and the API server. */
 const CHECK_MS = 10_000;
 /** Number of failed checks in a row after which this machine releases the address. */
 const MAX_FAILED_CHECKS = 2;
 /** Delay until this machine tries to get the address again after that. */
 const ABSENT_RETRY_MS = 60_000;
+const ABSENT = "no connected interface of this machine has it";
 
 /**
  * Name of the lock whose holder has the address. Talos 0.9 uses the same name.
@@ -99,10 +102,10 @@ export class SharedAddresses {
       let retryMs = RETRY_MS;
       try {
         await lock(electionOf(address), async (lost) => {
-          await this.#hold(address, lost);
+          const fault = await this.#apiFault(lost) ?? await this.#hold(address, lost);
           if (lost.aborted) return;
-          retryMs = ABSENT_RETRY_MS;
-          throw new Error("released, because no connected interface of this machine has it");
+          retryMs = fault === ABSENT ? ABSENT_RETRY_MS : CHECK_MS;
+          throw new Error(`released, because ${fault}`);
         }, signal);
         logFault("");
       } catch (error) {
@@ -112,16 +115,27 @@ export class SharedAddresses {
     }
   }
 
-  /** Keeps the address until the lock is lost, or no connected interface has the address. */
-  async #hold(address: string, lost: AbortSignal): Promise<void> {
+  /** Keeps the address until the lock is lost, or until the checks fail. Returns why they did. */
+  async #hold(address: string, lost: AbortSignal): Promise<string | undefined> {
+    if (lost.aborted) return undefined;
     this.deps.log(`shared address ${address} was added to this machine`);
     this.held.set([...this.held.value ?? [], address]);
     const { clock, isPresent } = this.deps;
+    let fault: string | undefined;
     for (let failed = 0; failed < MAX_FAILED_CHECKS && !lost.aborted;) {
       await clock.sleep(CHECK_MS, lost);
-      failed = isPresent(address) ? 0 : failed + 1;
+      if (lost.aborted) break;
+      fault = isPresent(address) ? await this.#apiFault(lost) : ABSENT;
+      failed = fault === undefined ? 0 : failed + 1;
     }
     this.held.set((this.held.value ?? []).filter((held) => held !== address));
     this.deps.log(`shared address ${address} was removed from this machine`);
+    return fault;
+  }
+
+  /** Without any ready API server the address stays: machines also find etcd and trustd there. */
+  async #apiFault(signal: AbortSignal): Promise<string | undefined> {
+    const host = await this.deps.findBetter(signal);
+    return host && `the API server of this machine is not ready, but the one at ${host} is`;
   }
 }

@@ -3,6 +3,7 @@ import type { MachineConfig } from "$lib/config/mod.ts";
 import { withMutex } from "$lib/etcd/mod.ts";
 import { TestEtcd, testsWith } from "$lib/etcd/testing.ts";
 import { Latest, systemClock } from "$lib/service/mod.ts";
+import { FakeClock, settle } from "$lib/service/testing.ts";
 import { sharedAddressesOf } from "../config/cluster_network.ts";
 import { electionOf, isReachable, SharedAddresses } from "./shared_addresses.ts";
 
@@ -64,6 +65,7 @@ Deno.test("SharedAddresses follows the configuration and logs each reason for a 
       await work(signal);
     },
     isPresent: () => true,
+    findBetter: () => Promise.resolve(undefined),
     clock: { ...systemClock, sleep: () => new Promise((resolve) => setTimeout(resolve, 1)) },
     log: (line) => logged.push(line),
   });
@@ -86,6 +88,7 @@ Deno.test("SharedAddresses keeps an address when another one is added, until rel
   const addresses = new SharedAddresses({
     lock: (_name, work, signal) => work(signal),
     isPresent: () => true,
+    findBetter: () => Promise.resolve(undefined),
     clock: systemClock,
     log: (line) => log.push(line),
   });
@@ -107,6 +110,7 @@ Deno.test("SharedAddresses releases an address and backs off if no connected int
   const addresses = new SharedAddresses({
     lock: (_name, work, signal) => work(signal),
     isPresent: () => false,
+    findBetter: () => Promise.resolve(undefined),
     clock: {
       ...systemClock,
       sleep(ms) {
@@ -120,6 +124,35 @@ Deno.test("SharedAddresses releases an address and backs off if no connected int
   await released.promise;
   assert.deepEqual(addresses.held.value, []);
   assert.deepEqual(waits, [10_000, 10_000, 60_000]);
+});
+
+Deno.test("SharedAddresses leaves an address to others while only their API server is ready", async () => {
+  const clock = new FakeClock();
+  const logged: string[] = [];
+  let better: string | undefined = "10.0.0.3";
+  const addresses = new SharedAddresses({
+    lock: (_name, work, signal) => work(signal),
+    isPresent: () => true,
+    findBetter: () => Promise.resolve(better),
+    clock,
+    log: (line) => logged.push(line),
+  });
+  const running = new Latest({ config: configOf("controlplane", "10.0.0.1") });
+  const run = addresses.run(running, new AbortController().signal);
+  await settle();
+  await clock.advance(60_000);
+  assert.deepEqual(logged, [
+    "shared address 10.0.0.1: released, because the API server of this machine is not ready, " +
+    "but the one at 10.0.0.3 is",
+  ]);
+  better = undefined;
+  await clock.advance(60_000);
+  assert.deepEqual(addresses.held.value, ["10.0.0.1"]);
+  better = "10.0.0.3";
+  await clock.advance(20_000);
+  assert.deepEqual(addresses.held.value, []);
+  addresses.release();
+  await run;
 });
 
 Deno.test("electionOf() returns the same lock for each spelling of an address", () => {
@@ -140,6 +173,7 @@ testsWith("etcd")(
         lock: (name, work, signal) =>
           withMutex(etcd, { name, ttlSeconds: 60, waitMs: 60_000, signal }, work),
         isPresent: () => true,
+        findBetter: () => Promise.resolve(undefined),
         clock: systemClock,
         log: () => {},
       });
