@@ -72,3 +72,11 @@ Deno.test("proxy() refuses the header node for another machine on a worker", asy
     assert.deepEqual(resets, []);
   }, resetting(resets));
 });
+
+Deno.test("proxy() refuses to bootstrap several nodes", async () => {
+  await withCluster(async (_, raw) => {
+    const nodes = "127.0.0.1,127.0.0.2";
+    const { status } = await raw.call("/machine.MachineService/Bootstrap", EMPTY, { nodes });
+    assert.match(status?.message ?? "", /^Cannot bootstrap several nodes/);
+  });
+});

@@ -104,6 +104,10 @@ function toNodes(call: NodesCall, names: readonly string[], options: ProxyOption
       message: `Cannot call ${names.length} nodes: one to ${MAX_NODES} may be named`,
     });
   }
+  if (names.length > 1 && headers[":path"] === "/machine.MachineService/Bootstrap") {
+    const message = "Cannot bootstrap several nodes: each would start a cluster; name only one";
+    return answerStatus(stream, { code: Code.InvalidArgument, message });
+  }
   fanOut(stream, {
     nodes: names.map((name) => ({ name, channel: channelTo(name, call, options) })),
     headers: onwardHeaders(headers, origin.address, deadlineMs),

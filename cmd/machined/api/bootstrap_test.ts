@@ -10,6 +10,7 @@ import { assertRpcError, clientOf, temporaryDirectory } from "./testing.ts";
 const NO_PEERS: BootstrapApiDeps["access"] = {
   others: () => Promise.reject(new Error("nobody")),
   findRunning: () => Promise.resolve(undefined),
+  endpointAnswers: () => Promise.resolve(false),
 };
 const RUNNING: BootstrapApiDeps["access"] = {
   ...NO_PEERS,
@@ -21,7 +22,7 @@ async function setUp(changes: Partial<BootstrapApiDeps> = {}) {
   const data = new DataDirectory(`${directory.path}/etcd`);
   await data.make();
   await Deno.writeTextFile(`${data.path}/leftover`, "");
-  const bootstrap = { requested: false };
+  const bootstrap = { requested: false, forced: false };
   const services = new ServiceManager();
   const starts: boolean[] = [];
   services.load({
@@ -43,6 +44,7 @@ async function setUp(changes: Partial<BootstrapApiDeps> = {}) {
     isControlPlane: () => true,
     hasEtcd: () => true,
     access: NO_PEERS,
+    wasMember: () => Promise.resolve(false),
     controlPlanes: () => Promise.resolve(["10.5.0.3"]),
     snapshotFile: { exists: () => Promise.resolve(true) },
     restoreFrom: ({ skipHashCheck }) => {
@@ -55,6 +57,7 @@ async function setUp(changes: Partial<BootstrapApiDeps> = {}) {
   }));
   return {
     client,
+    bootstrap,
     data,
     starts,
     lines,
@@ -122,12 +125,40 @@ Deno.test("bootstrapApi() refuses while a member without a majority runs on anot
   assert.deepEqual(node.starts, [false]);
 });
 
-Deno.test("bootstrapApi() recovers a snapshot while etcd runs on another machine", async () => {
+Deno.test("bootstrapApi() recovers a snapshot beside a healthy etcd only with force", async () => {
   await using node = await setUp({ access: RUNNING });
-  await node.client.bootstrap({ recoverEtcd: true });
+  for (const request of [{ recoverEtcd: true }, { force: true }]) {
+    await assertRpcError(node.client.bootstrap(request), Code.AlreadyExists, /etcd is running/);
+  }
+  await node.client.bootstrap({ recoverEtcd: true, force: true });
   await node.done();
   assert.deepEqual(node.restored, [false]);
 });
+
+for (
+  const [when, changes, message] of [
+    ["on a former member", { wasMember: () => Promise.resolve(true) }, /--recover-from.*--force/],
+    [
+      "while the endpoint responds",
+      { access: { ...NO_PEERS, endpointAnswers: () => Promise.resolve(true) } },
+      /already responds at cluster.controlPlane.endpoint.*--force/,
+    ],
+  ] as const
+) {
+  Deno.test(`bootstrapApi() needs a snapshot or force ${when}`, async () => {
+    for (const request of [{ recoverEtcd: true, force: false }, { force: true }]) {
+      await using node = await setUp(changes);
+      await assertRpcError(node.client.bootstrap({}), Code.FailedPrecondition, message);
+      await node.client.bootstrap(request);
+      await node.done();
+      assert.deepEqual(node.bootstrap, {
+        requested: true,
+        forced: request.force,
+        fault: undefined,
+      });
+    }
+  });
+}
 
 for (
   const { name, changes, code, message } of [

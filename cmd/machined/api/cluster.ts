@@ -45,7 +45,7 @@ import { type Event, MachineService } from "$proto/machine/machine_pb.ts";
 import type { ConfigStore } from "../config/store.ts";
 import { restoreContainer } from "../etcd/data.ts";
 import { memberIdentity } from "../etcd/member.ts";
-import { etcdImage } from "../etcd/service.ts";
+import { etcdImage, wasMember } from "../etcd/service.ts";
 import type { HostNames } from "../identity/names.ts";
 import { encodeKubeconfig } from "../kubernetes/pki.ts";
 import type { Machine } from "../machine.ts";
@@ -141,6 +141,7 @@ export function controlPlaneApi(
       ...shared,
       hasEtcd: () => services.find("etcd") !== undefined,
       controlPlanes: () => etcd.controlPlaneNames.candidates(config.running.value?.config),
+      wasMember: () => wasMember(etcd, config.running.value?.config.cluster.etcd?.ca.crt ?? ""),
       restoreFrom: restorer(machine, hostNames),
       sequencer,
       log,

@@ -177,11 +177,13 @@ async function apiError({ data }: EtcdApiDeps, cause: unknown): Promise<ConnectE
 }
 
 /** Dependencies of `bootstrapApi`. */
-export interface BootstrapApiDeps extends Omit<BootstrapDeps, "restore"> {
+export interface BootstrapApiDeps extends Omit<BootstrapDeps, "restore" | "force"> {
   readonly isControlPlane: () => boolean;
   /** Whether the boot sequence has registered the etcd service. */
   readonly hasEtcd: () => boolean;
-  readonly access: Pick<EtcdAccess, "others" | "findRunning">;
+  readonly access: Pick<EtcdAccess, "others" | "findRunning" | "endpointAnswers">;
+  /** Returns whether this machine has been part of a cluster. */
+  readonly wasMember: () => Promise<boolean>;
   /** Returns the names and addresses of hosts that can be other control planes. */
   readonly controlPlanes: () => Promise<readonly string[]>;
   readonly snapshotFile: Pick<SnapshotFile, "exists">;
@@ -194,11 +196,11 @@ export interface BootstrapApiDeps extends Omit<BootstrapDeps, "restore"> {
 export function bootstrapApi(deps: BootstrapApiDeps): MachineApi<"bootstrap"> {
   let running = false;
   return {
-    async bootstrap({ recoverEtcd, recoverSkipHashCheck }, { signal }) {
+    async bootstrap({ recoverEtcd, recoverSkipHashCheck, force }, { signal }) {
       if (running) throw refusal("it is in progress", Code.AlreadyExists);
       running = true;
       try {
-        await refuseBootstrap(deps, { recoverEtcd, signal });
+        await refuseBootstrap(deps, { recoverEtcd, force, signal });
       } catch (error) {
         running = false;
         throw error;
@@ -206,7 +208,7 @@ export function bootstrapApi(deps: BootstrapApiDeps): MachineApi<"bootstrap"> {
       const restore = recoverEtcd
         ? (signal: AbortSignal) => deps.restoreFrom({ skipHashCheck: recoverSkipHashCheck, signal })
         : undefined;
-      const sequence = bootstrapSequence({ ...deps, ...(restore ? { restore } : {}) });
+      const sequence = bootstrapSequence({ ...deps, force, ...(restore ? { restore } : {}) });
       deps.sequencer.run(sequence, { unlocked: true })
         .catch((error) => deps.log(`bootstrap failed: ${error.message}`))
         .finally(() => running = false);
@@ -217,9 +219,10 @@ export function bootstrapApi(deps: BootstrapApiDeps): MachineApi<"bootstrap"> {
 
 /** Throws if the cluster cannot be bootstrapped on this node now. */
 async function refuseBootstrap(
-  { isControlPlane, hasEtcd, data, access, controlPlanes, snapshotFile }: BootstrapApiDeps,
-  { recoverEtcd, signal }: { recoverEtcd: boolean; signal: AbortSignal },
+  deps: BootstrapApiDeps,
+  { recoverEtcd, force, signal }: { recoverEtcd: boolean; force: boolean; signal: AbortSignal },
 ): Promise<void> {
+  const { isControlPlane, hasEtcd, data, access, controlPlanes, snapshotFile } = deps;
   if (!isControlPlane()) {
     throw new ConnectError(
       "bootstrap can only be performed on a control plane node",
@@ -233,10 +236,10 @@ async function refuseBootstrap(
       Code.AlreadyExists,
     );
   }
-  // A recovery may replace a cluster that still runs elsewhere.
-  const hosts = recoverEtcd ? [] : await controlPlanes();
-  // Even if most members are switched off, a second cluster would split the data.
-  const existing = await findCluster(access, hosts, signal, { needsMajority: false });
+  // A forced recovery may replace a cluster that still runs elsewhere.
+  const hosts = recoverEtcd && force ? [] : await controlPlanes();
+  // Even if most members are switched off, an empty cluster would split the data.
+  const existing = await findCluster(access, hosts, signal, { needsMajority: recoverEtcd });
   if (existing !== undefined) {
     throw refusal(
       `the cluster is already bootstrapped: etcd is running at ${existing}. This node joins it when a ` +
@@ -247,7 +250,18 @@ async function refuseBootstrap(
   if (recoverEtcd && !await snapshotFile.exists()) {
     throw refusal("there is no snapshot, upload one first", Code.FailedPrecondition);
   }
+  if (recoverEtcd || force) return;
+  if (await deps.wasMember()) throw refusal(WAS_MEMBER, Code.FailedPrecondition);
+  if (await access.endpointAnswers(signal)) throw refusal(ENDPOINT_USED, Code.FailedPrecondition);
 }
+
+const WAS_MEMBER = "this node was part of a cluster, and has lost its data. Start the other " +
+  "control planes: it joins them by itself. If none has the data, restore a snapshot with " +
+  '"talosctl bootstrap --recover-from FILE". To give up all data and start an empty cluster, run ' +
+  '"talosctl bootstrap --force"';
+const ENDPOINT_USED = "an API server already responds at cluster.controlPlane.endpoint. This " +
+  'node joins that cluster by itself, and "talosctl logs etcd" shows what prevents it. To start ' +
+  'a separate cluster, change the endpoint, or run "talosctl bootstrap --force"';
 
 function refusal(why: string, code: Code): ConnectError {
   return new ConnectError(`Cannot bootstrap: ${why}`, code);

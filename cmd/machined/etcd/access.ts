@@ -4,8 +4,14 @@ import { lookup } from "node:dns/promises";
 import { parse } from "yaml";
 import { aborted } from "$lib/clock/mod.ts";
 import { get, oncePerSpec, type StateReader } from "$lib/cosi/mod.ts";
-import { checkHealth, EtcdClient, type EtcdTarget, isRunning } from "$lib/etcd/mod.ts";
-import { type KubeCall, KubeClient, TYPES } from "$lib/kube/mod.ts";
+import {
+  checkHealth,
+  EtcdClient,
+  EtcdError,
+  type EtcdTarget,
+  memberStatus,
+} from "$lib/etcd/mod.ts";
+import { type KubeCall, KubeClient, KubeError, TYPES } from "$lib/kube/mod.ts";
 import { TRUSTD_PORT } from "$lib/paths/mod.ts";
 import { decodePem, encodePem, type PemPair } from "$lib/pki/mod.ts";
 import {
@@ -22,6 +28,7 @@ import {
   RootSecrets,
 } from "$lib/resources/mod.ts";
 import type { SecureTarget } from "$lib/secure_http/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
 import { STATE_DIRECTORY } from "../config/store.ts";
 import {
   clientUrl,
@@ -30,7 +37,7 @@ import {
   ETCD_SNAPSHOT,
   ETCD_UID,
   LOCAL_ETCD,
-  PeerRecord,
+  MemberRecord,
   SnapshotFile,
 } from "./data.ts";
 
@@ -86,6 +93,20 @@ export class EtcdAccess {
   }
 
   /**
+   * Returns whether an API server runs at the control plane's endpoint. One that is not ready
+   * counts, and so does one whose certificate is refused.
+   */
+  async endpointAnswers(signal: AbortSignal): Promise<boolean> {
+    try {
+      using kube = await this.kube();
+      await kube.ready({ signal: AbortSignal.any([signal, AbortSignal.timeout(SEARCH_MS)]) });
+      return true;
+    } catch (error) {
+      return error instanceof KubeError || /invalid peer certificate/.test(messageOf(error));
+    }
+  }
+
+  /**
    * Returns the client URL of another etcd member at one of these hosts, or undefined. By default, ignores
    * members without a majority, because they can be left over from a lost cluster.
    */
@@ -102,7 +123,7 @@ export class EtcdAccess {
         const url = clientUrl(ip);
         using etcd = await this.at([url]);
         if (needsMajority) await checkHealth(etcd, { signal });
-        else if (!await isRunning(etcd, { signal })) throw new Error(`Cannot reach etcd at ${url}`);
+        else await memberStatus(etcd, { signal }).catch(unlessFromMember);
         return url;
       }));
     });
@@ -115,6 +136,14 @@ export class EtcdAccess {
   get #localUrl(): string {
     return this.deps.localUrl ?? LOCAL_ETCD;
   }
+}
+
+/**
+ * Throws an error unless it shows that a member runs. A member that holds the virtual IP has a
+ * certificate of the right CA without that address.
+ */
+function unlessFromMember(error: unknown): void {
+  if (!(error instanceof EtcdError) && !/not valid for name/.test(messageOf(error))) throw error;
 }
 
 /** Options for the search for other etcd members. */
@@ -191,6 +220,8 @@ export async function findOthers(
 export interface BootstrapRequest {
   /** Whether this machine may start a new cluster. */
   requested: boolean;
+  /** Whether it may do so although it was a member before. */
+  forced?: boolean;
   /** Why the cluster was not recovered from a snapshot. */
   fault?: string | undefined;
 }
@@ -199,7 +230,7 @@ export interface BootstrapRequest {
 export interface EtcdParts {
   readonly access: EtcdAccess;
   readonly data: DataDirectory;
-  readonly peerRecord: PeerRecord;
+  readonly memberRecord: MemberRecord;
   readonly snapshotFile: SnapshotFile;
   readonly bootstrap: BootstrapRequest;
 }
@@ -216,7 +247,7 @@ export function etcdParts(
   return {
     access: new EtcdAccess(deps),
     data: new DataDirectory(ETCD_DATA_DIR, ETCD_UID),
-    peerRecord: new PeerRecord(STATE_DIRECTORY, deps.hasState),
+    memberRecord: new MemberRecord(STATE_DIRECTORY, deps.hasState),
     snapshotFile: new SnapshotFile(ETCD_SNAPSHOT, ETCD_UID),
     bootstrap: { requested: false },
   };

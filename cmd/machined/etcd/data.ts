@@ -178,25 +178,25 @@ export const ETCD_PKI_DIR = "/etc/kubernetes/pki/etcd";
 export const ETCD_SNAPSHOT = "/var/lib/etcd.snapshot";
 
 /**
- * Records on STATE that the cluster had other members. It remains when `/var` is erased. A machine of type
- * init that finds the record never starts a second cluster, even if the first one does not respond.
+ * Records on STATE that this machine was a member. It remains when `/var` is erased. The machine
+ * then starts no empty cluster by accident, even if no other member responds.
  */
-export class PeerRecord {
+export class MemberRecord {
   /** Content of the file, once it is known. */
   #written: string | undefined;
 
   /** `available` returns whether STATE is mounted. */
   constructor(readonly directory: string, readonly available: () => boolean) {}
 
-  /** Returns whether there were other members with one of these CAs. */
-  async hadPeers(ca: string): Promise<boolean> {
+  /** Returns whether this machine was a member of a cluster with one of these CAs. */
+  async wasMember(ca: string): Promise<boolean> {
     if (!this.available()) return false;
     return namesCa(await linesOf(this.#path), ca);
   }
 
-  /** Records whether there are other members. Writes the file only if that has changed. */
-  async record(ca: string, hasPeers: boolean): Promise<void> {
-    const text = hasPeers ? caFingerprints(ca).map((line) => `${line}\n`).join("") : "";
+  /** Records the membership. Writes the file only if the CAs have changed. */
+  async record(ca: string): Promise<void> {
+    const text = caFingerprints(ca).map((line) => `${line}\n`).join("");
     if (text === this.#written || !this.available()) return;
     const before = (await linesOf(this.#path)).map((line) => `${line}\n`).join("");
     if (text !== before) await writeFileDurable(this.#path, text);

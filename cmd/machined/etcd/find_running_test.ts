@@ -5,11 +5,11 @@ import { ControllerHarness } from "$lib/cosi/testing.ts";
 import type { EtcdClient } from "$lib/etcd/mod.ts";
 import { TestEtcd, testsWith } from "$lib/etcd/testing.ts";
 import { APID_PORT } from "$lib/paths/mod.ts";
-import { createCa, issueServerLeaf, sans } from "$lib/pki/mod.ts";
-import { ETCD_SECRETS, EtcdSecrets, ROOT_ETCD, RootSecrets } from "$lib/resources/mod.ts";
+import { createCa, issueServerLeaf, sans, tlsKey } from "$lib/pki/mod.ts";
+import { ETCD_SECRETS, EtcdSecrets, ROOT_ETCD, ROOT_K8S, RootSecrets } from "$lib/resources/mod.ts";
 import { UnreachableError } from "$lib/secure_http/mod.ts";
 import { LogStore } from "$lib/service/mod.ts";
-import { putControlPlane } from "../controllers_testing.ts";
+import { putControlPlane, testSecrets } from "../controllers_testing.ts";
 import { countPreceding, EtcdAccess, findOthers } from "./access.ts";
 import { ETCD_CLIENT_PORT } from "./data.ts";
 import { etcdService, type EtcdServiceDeps } from "./service.ts";
@@ -44,7 +44,7 @@ testWithEtcd(
   },
 );
 
-Deno.test("EtcdAccess.findRunning() finds a member without a majority only on request", async () => {
+Deno.test("EtcdAccess.findRunning() finds a member without a majority, or at a virtual IP, only on request", async () => {
   const now = new Date();
   const ca = await createCa({ kind: "ecdsa-p256", subject: { organization: ["etcd"] }, now });
   const leaf = await issueServerLeaf({
@@ -58,19 +58,44 @@ Deno.test("EtcdAccess.findRunning() finds a member without a majority only on re
     response.end('{"header": {"member_id": "1"}, "code": 14, "message": "etcdserver: no leader"}');
   });
   await once(server.listen(ETCD_CLIENT_PORT, "127.73.0.1"), "listening");
+  const holder = createServer({ cert: leaf.crt, key: leaf.key });
+  await once(holder.listen(ETCD_CLIENT_PORT, "127.73.0.2"), "listening");
   try {
     await using world = new ControllerHarness([]);
     await putControlPlane(world);
     await world.put(RootSecrets, ROOT_ETCD, { etcdCA: ca });
     await world.put(EtcdSecrets, ETCD_SECRETS, { etcdPeer: leaf });
     const access = new EtcdAccess({ state: world.state, addresses: () => [] });
-    const find = (needsMajority: boolean) =>
-      access.findRunning(["127.73.0.1"], AbortSignal.timeout(60_000), { needsMajority });
+    const find = (needsMajority: boolean, host = "127.73.0.1") =>
+      access.findRunning([host], AbortSignal.timeout(60_000), { needsMajority });
     assert.equal(await find(true), undefined);
     assert.equal(await find(false), "https://127.73.0.1:2379");
+    assert.equal(await find(false, "127.73.0.2"), "https://127.73.0.2:2379");
+    assert.equal(await find(false, "127.73.0.3"), undefined);
   } finally {
+    holder.close();
     server.closeAllConnections();
     server.close();
+  }
+});
+
+Deno.test("EtcdAccess.endpointAnswers() counts an API server that fails, or has another CA", async () => {
+  const { root } = await testSecrets();
+  const now = new Date();
+  await using world = new ControllerHarness([]);
+  await putControlPlane(world);
+  const access = new EtcdAccess({ state: world.state, addresses: () => [] });
+  const answers = () => access.endpointAnswers(new AbortController().signal);
+  for (const ca of [root.ca, await createCa({ kind: "ecdsa-p256", subject: {}, now })]) {
+    const leaf = await issueServerLeaf({ ca, sans: sans(["127.0.0.1"]), now, lifetimeMs: 600_000 });
+    const server = Deno.serve(
+      { hostname: "127.0.0.1", port: 0, cert: leaf.crt, key: tlsKey(leaf.key), onListen() {} },
+      () => new Response("[-]etcd failed", { status: 500 }),
+    );
+    const endpoint = `https://127.0.0.1:${server.addr.port}`;
+    await world.put(RootSecrets, ROOT_K8S, { ...root, endpoint });
+    assert.equal(await answers().finally(() => server.shutdown()), true);
+    assert.equal(await answers(), false);
   }
 });
 

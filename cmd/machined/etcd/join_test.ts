@@ -21,7 +21,7 @@ import {
   ETCD_PKI_DIR,
   ETCD_SNAPSHOT,
   type MemberIdentity,
-  PeerRecord,
+  MemberRecord,
   peerUrl,
   restoreContainer,
   SnapshotFile,
@@ -68,14 +68,14 @@ class Machines implements AsyncDisposable {
     await data.make();
     await Deno.mkdir(`${this.directory}/${name}-state`, { recursive: true });
     const access = this.access(name);
-    const hadPeers = await this.peerRecord(name).hadPeers(this.ca);
+    const wasMember = await this.memberRecord(name).wasMember(this.ca);
     const plan = await prepareMember(
       {
         identity,
         data,
         access,
         newCluster,
-        hadPeers,
+        wasMember,
         clock: systemClock,
         log: () => {},
         findCluster: () => Promise.resolve(undefined),
@@ -95,12 +95,12 @@ class Machines implements AsyncDisposable {
 
   /** The health check of the service. */
   async check(name: string): Promise<void> {
-    const count = await checkMember(this.access(name), this.signal);
-    await this.peerRecord(name).record(this.ca, count > 1);
+    await checkMember(this.access(name), this.signal);
+    await this.memberRecord(name).record(this.ca);
   }
 
-  peerRecord(name: string): PeerRecord {
-    return new PeerRecord(`${this.directory}/${name}-state`, () => true);
+  memberRecord(name: string): MemberRecord {
+    return new MemberRecord(`${this.directory}/${name}-state`, () => true);
   }
 
   async stop(name: string): Promise<void> {
@@ -122,6 +122,7 @@ class Machines implements AsyncDisposable {
     return {
       at,
       local: () => at([urlOf(name)]),
+      endpointAnswers: () => Promise.resolve(!this.apiFault && this.#processes.size > 0),
       others: () =>
         this.apiFault
           ? Promise.reject(this.apiFault)
@@ -179,6 +180,23 @@ testWithEtcd(
     await new DataDirectory(`${dir.path}/a`).wipe();
     await machines.start("a", "ifAlone");
     assert.deepEqual(await members(machines, "a"), ["a", "b", "c"]);
+  },
+);
+
+testWithEtcd(
+  "a bootstrapped control plane that has lost its data waits for the others, which are off",
+  async () => {
+    await using dir = await temporaryDirectory();
+    const names = ["p", "q", "r"];
+    await using machines = await Machines.make(dir.path, names);
+    for (const name of names) await machines.start(name, name === "p" ? "requested" : "never");
+    using before = await machines.access("p").local();
+    await writeKey(before, "kept", "yes");
+    for (const name of names) await machines.stop(name);
+    await new DataDirectory(`${dir.path}/r`).wipe();
+    await Promise.all(names.map((name) => machines.start(name, "requested")));
+    using after = await machines.access("r").local();
+    assert.equal((await readKey(after, "kept")).value, "yes");
   },
 );
 

@@ -16,7 +16,6 @@ import {
   removeMember,
   updateMember,
 } from "$lib/etcd/mod.ts";
-import { KubeError } from "$lib/kube/mod.ts";
 import { UnreachableError } from "$lib/secure_http/mod.ts";
 import type { Clock } from "$lib/service/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
@@ -34,16 +33,16 @@ import {
 } from "./data.ts";
 
 /**
- * Whether this machine may start a new cluster: `requested` by `talosctl bootstrap`, `ifAlone` for the
- * machine type `init`.
+ * Whether this machine may start a new cluster: `requested` by `talosctl bootstrap`, `ifAlone` for
+ * the machine type `init`. A former member does so only if `forced` by `bootstrap --force`.
  */
-export type NewClusterPolicy = "requested" | "ifAlone" | "never";
+export type NewClusterPolicy = "forced" | "requested" | "ifAlone" | "never";
 
 /** Input of `prepareMember`. */
 export interface PrepareInput {
   readonly identity: MemberIdentity;
   readonly data: Pick<DataDirectory, "holdsMember" | "leavingMember" | "recordLeaving" | "wipe">;
-  readonly access: Pick<EtcdAccess, "others" | "at">;
+  readonly access: Pick<EtcdAccess, "others" | "at" | "endpointAnswers">;
   readonly newCluster: NewClusterPolicy;
   /** Why the last bootstrap failed. Then each start tries only once to join a cluster. */
   readonly bootstrapFault?: string | undefined;
@@ -51,8 +50,8 @@ export interface PrepareInput {
   readonly findCluster: (signal: AbortSignal) => Promise<string | undefined>;
   /** Returns how many other control planes have priority if several are bootstrapped at the same time. */
   readonly countPreceding: (signal: AbortSignal) => Promise<number>;
-  /** Whether the cluster of this machine had other members. */
-  readonly hadPeers: boolean;
+  /** Whether this machine has been part of a cluster, which a new one would split or replace. */
+  readonly wasMember: boolean;
   readonly clock: Pick<Clock, "monotonic" | "sleep">;
   readonly log: (line: string) => void;
 }
@@ -68,12 +67,13 @@ const ATTEMPTS = 3;
 
 /** Decides how this machine becomes a member of its cluster. Adds it to an existing cluster if necessary. */
 export async function prepareMember(input: PrepareInput, signal: AbortSignal): Promise<MemberPlan> {
-  const { identity, data, newCluster, log } = input;
+  const { identity, data, wasMember, log } = input;
+  const newCluster = wasMember && input.newCluster !== "forced" ? "never" : input.newCluster;
   const alone = [`${identity.name}=${peerUrl(identity.address)}`];
   await finishLeaving(input, signal);
   // etcd reads its cluster from the data and ignores these flags, but they must be valid.
   if (await data.holdsMember()) return { state: "existing", initialCluster: alone };
-  if (newCluster === "requested") {
+  if (newCluster === "requested" || newCluster === "forced") {
     const other = await findOther(input, signal);
     if (other === undefined) return { state: "new", initialCluster: alone };
     log(`no new cluster is started, because etcd is running at ${other}: joining it`);
@@ -133,32 +133,20 @@ async function finishLeaving(
 }
 
 async function isAlone(
-  { access, hadPeers, clock }: PrepareInput,
+  { access, findCluster, clock }: PrepareInput,
   signal: AbortSignal,
 ): Promise<boolean> {
-  // The other members may only be unreachable, and a second cluster would split the data.
-  if (hadPeers) return false;
   for (let attempt = 0; attempt < ATTEMPTS; attempt++) {
     if (attempt > 0) await clock.sleep(RETRY_MS, signal);
     signal.throwIfAborted();
-    if (await seesControlPlane(access, signal)) return false;
+    if (await access.endpointAnswers(signal) || await findCluster(signal)) return false;
   }
   return true;
 }
 
-/** Returns whether there is another control plane. One that responds with an error counts, too. */
-async function seesControlPlane(
-  access: PrepareInput["access"],
-  signal: AbortSignal,
-): Promise<boolean> {
-  try {
-    return (await access.others(signal)).length > 0;
-  } catch (error) {
-    return error instanceof KubeError;
-  }
-}
-
 const NOT_BOOTSTRAPPED = '; if the cluster is new, run "talosctl bootstrap" on one control plane';
+const DATA_LOST = "; this machine has lost the data of its cluster: start the other control " +
+  'planes, or if none has the data, restore a snapshot with "talosctl bootstrap --recover-from"';
 /** The end of an error that names the wrong clock of this machine. */
 const CLOCK = /check the clock$/;
 
@@ -168,7 +156,7 @@ const CLOCK = /check the clock$/;
  *
  * @param isFound whether Kubernetes or a control plane has reported other members
  */
-function joinRemedy(error: unknown, isFound: boolean): string {
+function joinRemedy(error: unknown, isFound: boolean, wasMember: boolean): string {
   const reason = messageOf(error);
   if (/invalid peer certificate/.test(reason)) {
     return CLOCK.test(reason)
@@ -176,14 +164,14 @@ function joinRemedy(error: unknown, isFound: boolean): string {
       : "; the control planes of a cluster need the same cluster.ca, cluster.etcd.ca and " +
         "cluster.controlPlane.endpoint";
   }
-  if (!isFound) return NOT_BOOTSTRAPPED;
+  if (!isFound) return wasMember ? DATA_LOST : NOT_BOOTSTRAPPED;
   return error instanceof UnreachableError
     ? `; open the ports ${ETCD_CLIENT_PORT} and ${ETCD_PEER_PORT} between the control planes`
     : "";
 }
 
 async function joinUntilDone(
-  { identity, access, clock, log, bootstrapFault }: PrepareInput,
+  { identity, access, clock, log, bootstrapFault, wasMember }: PrepareInput,
   signal: AbortSignal,
 ): Promise<MemberPlan> {
   const endMs = clock.monotonic() + JOIN_LIMIT_MS;
@@ -199,7 +187,7 @@ async function joinUntilDone(
     } catch (error) {
       signal.throwIfAborted();
       if (bootstrapFault !== undefined) throw new Error(bootstrapFault, { cause: error });
-      const reason = `${messageOf(error)}${joinRemedy(error, isFound)}`;
+      const reason = `${messageOf(error)}${joinRemedy(error, isFound, wasMember)}`;
       if (clock.monotonic() > endMs) {
         throw new Error(`Cannot join etcd: ${reason}`, { cause: error });
       }

@@ -53,7 +53,7 @@ function plan(
   {
     newCluster,
     fault,
-    hadPeers = false,
+    wasMember = false,
     data = NO_DATA,
     others = [],
     client,
@@ -62,7 +62,7 @@ function plan(
   }: {
     newCluster: NewClusterPolicy;
     fault?: string;
-    hadPeers?: boolean;
+    wasMember?: boolean;
     data?: PrepareInput["data"];
     others?: string[] | Error;
     /** The member that findCluster() finds. */
@@ -80,7 +80,7 @@ function plan(
     identity,
     newCluster,
     bootstrapFault: fault,
-    hadPeers,
+    wasMember,
     clock,
     data,
     findCluster: async () => typeof running === "function" ? running() : running,
@@ -88,6 +88,8 @@ function plan(
     access: {
       others: () => others instanceof Error ? Promise.reject(others) : Promise.resolve(others),
       at: () => Promise.resolve(client as EtcdClient),
+      endpointAnswers: async () =>
+        Array.isArray(others) ? others.length > 0 : others instanceof KubeError,
     },
     log,
   }, signal);
@@ -337,7 +339,7 @@ for (
       "an API server answers with errors",
       { others: new KubeError(503, "ServiceUnavailable", "etcd has no leader") },
     ],
-    ["its other members do not respond", { hadPeers: true, others: SILENT }],
+    ["a member without a majority runs", { running: "https://10.5.0.3:2379", others: SILENT }],
   ] as const
 ) {
   Deno.test(`prepareMember() of an init machine starts no new cluster while ${when}`, async () => {
@@ -354,9 +356,25 @@ for (
   });
 }
 
-Deno.test("prepareMember() of an init machine starts a new cluster if it never had other members", async () => {
+Deno.test("prepareMember() of an init machine starts a new cluster if it never was a member", async () => {
   const clock = new FakeClock();
   const planned = plan({ newCluster: "ifAlone", others: SILENT }, undefined, clock);
   await clock.advance(10_000);
   assert.deepEqual(await planned, { state: "new", initialCluster: ALONE });
+});
+
+for (const newCluster of ["requested", "ifAlone", "never"] as const) {
+  Deno.test(`prepareMember() of a former member only advises a snapshot (new cluster: ${newCluster})`, async () => {
+    const clock = new FakeClock();
+    const waiting = plan({ newCluster, wasMember: true, others: SILENT }, undefined, clock);
+    await Promise.all([
+      assert.rejects(waiting, /start the other control planes, .* --recover-from"$/),
+      clock.advance(11 * 60_000),
+    ]);
+  });
+}
+
+Deno.test("prepareMember() of a former member starts a new cluster if it is forced to", async () => {
+  const planned = await plan({ newCluster: "forced", wasMember: true, others: SILENT });
+  assert.deepEqual(planned, { state: "new", initialCluster: ALONE });
 });

@@ -2,7 +2,7 @@ import { filesystemSpace } from "$ffi/mount.ts";
 import { IMAGES } from "$lib/config/mod.ts";
 import { type ContainerImage, type ContainerSpec, ensureImage } from "$lib/containerd/mod.ts";
 import { type ControllerEngine, find, get, type StateReader, until } from "$lib/cosi/mod.ts";
-import { checkHealth, listMembers, memberStatus } from "$lib/etcd/mod.ts";
+import { checkHealth, memberStatus } from "$lib/etcd/mod.ts";
 import { inspectCertificate, keyFingerprints, signerOf } from "$lib/pki/mod.ts";
 import {
   ETCD_SECRETS,
@@ -53,7 +53,7 @@ export interface EtcdServiceDeps {
     readonly logs: LogStore;
     readonly containers: Containers;
     readonly etcd: EtcdParts & {
-      readonly controlPlaneNames: Pick<ControlPlaneNames, "candidates">;
+      readonly controlPlaneNames: Pick<ControlPlaneNames, "candidates" | "read">;
     };
   };
   readonly hostNames: () => HostNames;
@@ -65,13 +65,14 @@ const DIAL_MS = 2_000;
 /** The service `etcd`. It continues with its data, starts a new cluster, or joins one. */
 export function etcdService(deps: EtcdServiceDeps): Service {
   const { machine } = deps;
-  const { access, controlPlaneNames, peerRecord, data } = machine.etcd;
+  const { access, controlPlaneNames, memberRecord, data } = machine.etcd;
   const { containerd, images } = machine.containers;
   const log = machine.logs.writer("etcd");
   const candidates = () => controlPlaneNames.candidates(machine.config.running.value?.config);
   const members = {
     local: () => access.local(),
     at: (endpoints: readonly string[]) => access.at(endpoints),
+    endpointAnswers: (signal: AbortSignal) => access.endpointAnswers(signal),
     others: async (signal: AbortSignal) => await findOthers(access, await candidates(), signal),
   };
   const space = new SpaceRepair({
@@ -110,14 +111,13 @@ export function etcdService(deps: EtcdServiceDeps): Service {
       const newCluster = newClusterPolicy(deps);
       // Pull before joining: a cluster accepts one new member at a time, and others would have to wait.
       await ensureImage(containerd, etcdImage(machine), images, signal, preparing);
-      const hadPeers = await peerRecord.hadPeers(ca);
       const plan = await prepareMember({
         identity,
         data,
         access: members,
         newCluster,
         bootstrapFault: machine.etcd.bootstrap.fault,
-        hadPeers,
+        wasMember: await wasMember(machine.etcd, ca),
         clock: systemClock,
         log(line) {
           log(line);
@@ -134,6 +134,8 @@ export function etcdService(deps: EtcdServiceDeps): Service {
         },
       }, signal);
       machine.etcd.bootstrap.fault = undefined;
+      // The member may never become healthy. etcd also starts if STATE is full.
+      if (plan.state === "existing") await memberRecord.record(ca).catch(() => {});
       prepared = { identity, plan, ca };
       reported = "";
     },
@@ -161,12 +163,13 @@ export function etcdService(deps: EtcdServiceDeps): Service {
           await renewCertificate(machine.runtime.state, ETCD_PKI_DIR, prepared.ca, signal);
         }
         const leaving = await data.leavingMember();
-        const count = await checkMember(members, signal);
+        await checkMember(members, signal);
         // This machine is still a member. If a user removes it later, it must not join again by itself.
         if (leaving !== undefined) await data.recordLeaving("").catch(() => {});
         if (prepared) {
           // etcd is healthy even if STATE is full.
-          await peerRecord.record(prepared.ca, count > 1).catch(() => {});
+          await memberRecord.record(prepared.ca).catch(() => {});
+          machine.etcd.bootstrap.forced = false;
           await report(signal);
         }
         const next = etcdConfig(machine)?.ca.crt;
@@ -178,13 +181,23 @@ export function etcdService(deps: EtcdServiceDeps): Service {
 }
 
 /**
- * Checks that a majority responds through this member. Makes a learner a voting member first. Returns the
- * number of members.
+ * Returns whether this machine has been part of a cluster. Only a running Kubernetes reports the
+ * names of control planes. They also cover workers, and single members of release v0.1.0.
+ */
+export async function wasMember(
+  { memberRecord, controlPlaneNames }: EtcdServiceDeps["machine"]["etcd"],
+  ca: string,
+): Promise<boolean> {
+  return await memberRecord.wasMember(ca) || (await controlPlaneNames.read()).length > 0;
+}
+
+/**
+ * Checks that a majority responds through this member. Makes a learner a voting member first.
  */
 export async function checkMember(
   access: Pick<EtcdAccess, "local" | "at" | "others">,
   signal: AbortSignal,
-): Promise<number> {
+): Promise<void> {
   using etcd = await access.local();
   const { learner, memberId, leader } = await memberStatus(etcd, { signal });
   if (learner) {
@@ -194,7 +207,6 @@ export async function checkMember(
   await checkHealth(etcd, { signal }).catch((error: unknown) => {
     throw readFault(error, leader);
   });
-  return (await listMembers(etcd, { signal })).length;
 }
 
 /** How often to check why there are no certificates yet. */
@@ -286,7 +298,8 @@ export function etcdImage(machine: Pick<EtcdServiceDeps["machine"], "config">): 
 }
 
 function newClusterPolicy({ machine }: EtcdServiceDeps): NewClusterPolicy {
-  if (machine.etcd.bootstrap.requested) return "requested";
+  const { requested, forced } = machine.etcd.bootstrap;
+  if (requested) return forced ? "forced" : "requested";
   return machine.config.running.value?.config.machine.type === "init" ? "ifAlone" : "never";
 }
 

@@ -14,6 +14,8 @@ export interface BootstrapDeps {
   readonly data: Pick<DataDirectory, "holdsMember" | "wipe">;
   /** Tells the etcd service whether to create a new cluster. */
   readonly bootstrap: BootstrapRequest;
+  /** Whether the user wants a new cluster although this machine knows another one. */
+  readonly force?: boolean;
   /** Restores the data of the first member from a snapshot, to recover a cluster. */
   readonly restore?: (signal: AbortSignal) => Promise<void>;
 }
@@ -23,7 +25,7 @@ export function bootstrapSequence(deps: BootstrapDeps): Sequence {
   return { name: "bootstrap", phases: [{ name: "etcd", tasks: [bootstrapEtcd(deps)] }] };
 }
 
-function bootstrapEtcd({ services, data, bootstrap, restore }: BootstrapDeps): Task {
+function bootstrapEtcd({ services, data, bootstrap, force = false, restore }: BootstrapDeps): Task {
   return {
     name: "bootstrapEtcd",
     async run(signal) {
@@ -37,6 +39,7 @@ function bootstrapEtcd({ services, data, bootstrap, restore }: BootstrapDeps): T
       try {
         await restore?.(signal);
         bootstrap.requested = true;
+        bootstrap.forced = force;
         bootstrap.fault = undefined;
       } catch (error) {
         // The client has its response already, so the etcd service reports the reason.

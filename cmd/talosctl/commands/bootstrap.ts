@@ -8,22 +8,24 @@ export const bootstrapCommand = command({
   description:
     `Bootstrap the cluster: the node starts a new etcd cluster, which the other control plane nodes
 join. Run it once for each cluster, on one node. With --recover-from, etcd starts from a snapshot
-that 'talosctl etcd snapshot' has saved.`,
+that 'talosctl etcd snapshot' has saved. A node that was part of a cluster starts an empty one
+only with --force.`,
   flags: {
+    force: flag.boolean("start a new cluster although the node knows of another one"),
     recoverFrom: flag.string("recover etcd cluster from the snapshot"),
     recoverSkipHashCheck: flag.boolean(
       "skip integrity check when recovering etcd (use when recovering from data directory copy)",
     ),
   },
-  async run({ recoverFrom, recoverSkipHashCheck }, session: Session) {
+  async run({ force, recoverFrom, recoverSkipHashCheck }, session: Session) {
     const client = await session.oneNodeClient("bootstrap", session.changingClient());
     const { bootstrap, etcdRecover } = MachineService.method;
     if (recoverFrom === "") {
-      await client.unary(bootstrap, {});
+      await client.unary(bootstrap, { force });
       return;
     }
     await client.upload(etcdRecover, chunksOf(session, recoverFrom));
-    await client.unary(bootstrap, { recoverEtcd: true, recoverSkipHashCheck });
+    await client.unary(bootstrap, { recoverEtcd: true, recoverSkipHashCheck, force });
   },
 });
 
