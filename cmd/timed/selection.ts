@@ -24,11 +24,23 @@ function distanceNs({ roundTripNs, rootDistanceNs }: Measurement): bigint {
   return distance > MIN_DISTANCE_NS ? distance : MIN_DISTANCE_NS;
 }
 
+/** Servers that claim a larger error, as those of Windows do, are only a last resort. */
+const GOOD_ROOT_DISTANCE_NS = 3_000_000_000n;
+
 /**
- * Returns the time that more than half of the servers agree on, or undefined. A name with several addresses has
- * one vote, so that it cannot outvote the other servers. If no majority results, each address gets a vote.
+ * Returns the time that more than half of the servers agree on, or undefined. Inexact servers count
+ * only if no other one has answered: they agree with nearly any time.
  */
 export function agree(measurements: readonly Measurement[]): Agreement | undefined {
+  const good = measurements.filter(({ rootDistanceNs }) => rootDistanceNs <= GOOD_ROOT_DISTANCE_NS);
+  return vote(good.length > 0 ? good : measurements);
+}
+
+/**
+ * A name with several addresses has one vote, so that it cannot outvote the other servers. If no
+ * majority results, each address gets a vote.
+ */
+function vote(measurements: readonly Measurement[]): Agreement | undefined {
   const servers = [...Map.groupBy(measurements, ({ server }) => server).values()];
   if (servers.length > 1) {
     const votes = servers.flatMap((addresses) => majority(addresses)?.survivors[0] ?? []);
@@ -102,7 +114,7 @@ function clamp(value: bigint, { low, high }: Interval): bigint {
 
 /** Weighted by the inverse of the distance. */
 function weightedOffset(measurements: readonly Measurement[]): bigint {
-  const scale = 1_000_000_000_000n;
+  const scale = 1_000_000_000_000_000n;
   let sum = 0n;
   let weights = 0n;
   for (const measurement of measurements) {

@@ -242,3 +242,11 @@ Deno.test("Sources reports an error when every server refuses", async () => {
   assert.deepEqual([fixture.asked, measurements], [[], []]);
   assert.match(String(errors[0]), /Cannot query time server "pool": it refused earlier queries/);
 });
+
+Deno.test("agree() follows a server with a large root distance only if there is no better one", () => {
+  const windows = { ...measurement("windows", 4_000), rootDistanceNs: 10_000n * MS };
+  assert.equal(agree([windows])?.offsetNs, 4_000n * MS);
+  const others = [windows, { ...windows, server: "second", address: "second" }];
+  assert.equal(agree([...others, measurement("good", 60_000)])?.offsetNs, 60_000n * MS);
+  assert.equal(agree([windows, measurement("a", 0), measurement("b", 5_000)]), undefined);
+});

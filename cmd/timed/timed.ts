@@ -306,7 +306,8 @@ export class Timed {
         clock.slew(offsetNs);
         this.#slewedNs += offsetNs - leftNs;
       }
-      clock.markSynchronized(Number(errorNs / 1_000n) + 1);
+      // At an error of 16 s, the kernel marks the clock as not synchronized.
+      clock.markSynchronized(Math.min(Number(errorNs / 1_000n) + 1, 15_000_000));
     } catch (error) {
       log(messageOf(error));
       return false;

@@ -28,9 +28,10 @@ const MODE_SERVER = 4;
 const UNSYNCHRONISED = 3;
 const MAX_STRATUM = 15;
 /**
- * Maximum error of a server's clock. RFC 5905 allows 8 s (MAXDISP / 2), which is too inaccurate.
+ * Maximum error of a server's clock. Windows servers claim 10 s if they follow their own clock, and
+ * up to 16 s (MAXDISP of RFC 5905) more for each server above them.
  */
-const MAX_ROOT_DISTANCE_MS = 3_000;
+const MAX_ROOT_DISTANCE_MS = 60_000;
 
 /** Encodes a request. `nonce` is its transmit timestamp, which the server returns as origin. */
 export function encodeNtpRequest(nonce: bigint): Uint8Array<ArrayBuffer> {

@@ -67,6 +67,7 @@ Deno.test("ntpReplyFault() accepts a valid reply and names the problem of others
   assert.equal(fault({ 0: 0xe4 }), "server is not synchronised");
   assert.equal(fault({ 24: 0xff }), "it is for another request");
   assert.equal(fault({ 1: 16 }), "stratum is 16");
+  assert.equal(fault({ 9: 10 }), undefined, "a Windows server claims an error of 10 s");
   assert.equal(fault({ 8: 0x7f }), "server may be off by 32512156 ms");
   const zero = Object.fromEntries(Array.from({ length: 8 }, (_, at) => [40 + at, 0]));
   assert.equal(fault(zero), "a timestamp is missing");
