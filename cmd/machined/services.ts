@@ -27,6 +27,7 @@ import { auditedRoutes, stateAuditLog } from "./api/audit.ts";
 import { clusterDeps, clusterService, controlPlaneApi } from "./api/cluster.ts";
 import { configurationService, maintenanceApi } from "./api/config.ts";
 import { endpointPortFault, memberFault, workerFault } from "./api/config_faults.ts";
+import { configUrls, hidingRoutes } from "./api/config_url.ts";
 import { lifecycleApi, lifecycleDeps } from "./api/lifecycle.ts";
 import { limitedRoutes } from "./api/limits.ts";
 import { kernelLogSource } from "./api/logs.ts";
@@ -139,10 +140,14 @@ export function nodeServices(machine: Machine): Service[] {
     ...lifecycleApi(lifecycleDeps(machine)),
   };
   const audit = stateAuditLog(config.saved, { logs: machine.logs, log });
+  const urls = configUrls(
+    { cmdline: host.cmdline, releases: machine.releases },
+    () => config.running.value?.config.machine.install?.extraKernelArgs,
+  );
   return [
     machinedService({
       handlers,
-      audit: (routes) => auditedRoutes(routes, audit, runtime.catalog),
+      audit: (routes) => auditedRoutes(hidingRoutes(routes, urls), audit, runtime.catalog),
       more(router) {
         router.service(ResourceService, resourceService(runtime));
         router.service(InspectService, inspectService(runtime));

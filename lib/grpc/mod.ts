@@ -78,4 +78,4 @@ export {
   type ServiceRouter,
   type UnixOptions,
 } from "./service.ts";
-export { answerStatus, answerTrailers, OK, type Status } from "./status.ts";
+export { answerStatus, answerTrailers, failureOf, OK, type Status } from "./status.ts";
