@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { temporaryFolder } from "$lib/grpc/testing.ts";
 import { serveConfig } from "./host_process.ts";
 
 Deno.test("serveConfig() serves one path on loopback and exits with its node", async () => {
@@ -52,4 +53,37 @@ Deno.test("serveConfig() keeps waiting for its node when the clock of the host j
   await response.body?.cancel();
   abort.abort();
   await done;
+});
+
+Deno.test("serveConfig() sends a configuration once per boot, and only while the machine asks", async () => {
+  await using folder = await temporaryFolder();
+  await Deno.writeTextFile(`${folder.path}/config.yaml`, "version: v1alpha1\n");
+  const abort = new AbortController();
+  const port = Promise.withResolvers<number>();
+  const done = serveConfig({
+    files: { "/secret/config.yaml": `${folder.path}/config.yaml` },
+    pidFile: "/none/qemu.pid",
+    ready: port.resolve,
+    signal: abort.signal,
+  });
+  const statusAfter = async (...lines: string[]) => {
+    const text = lines.map((line) => `[   12.250000] [talos] ${line}\r\n`).join("");
+    await Deno.writeTextFile(`${folder.path}/console.log`, text, { append: true });
+    const response = await fetch(`http://127.0.0.1:${await port.promise}/secret/config.yaml`);
+    await response.body?.cancel();
+    return response.status;
+  };
+  const [starting, loaded] = ["starting", "done, 1s"].map((end) => `task loadConfig (1/1): ${end}`);
+  try {
+    assert.equal(await statusAfter(starting!), 200);
+    assert.equal(await statusAfter(), 403);
+    assert.equal(await statusAfter("configuration not fetched yet, trying again: timeout"), 200);
+    assert.equal(await statusAfter(loaded!), 403);
+    assert.equal(await statusAfter(`refused: [ 1.0] [talos] ${starting}`), 403);
+    assert.equal(await statusAfter(starting!, loaded!), 403, "a boot with a saved configuration");
+    assert.equal(await statusAfter(starting!), 200, "a boot after a reset");
+  } finally {
+    abort.abort();
+    await done;
+  }
 });

@@ -1,7 +1,9 @@
 /** The settings of the host process of a local cluster, and its file server for the machines. */
+import { basename, dirname, join } from "node:path";
 import { systemClock } from "$lib/clock/mod.ts";
 import type { BalancedTarget } from "./balancer.ts";
 import { isRunning, startedAt } from "./process.ts";
+import { NODE_FILES } from "./qemu.ts";
 
 /** Interval of checks whether the node's process still runs. */
 const WATCH_MS = 2_000;
@@ -35,21 +37,38 @@ export async function serveConfig(
   { files, pidFile, port = 0, ready, restartMs = RESTART_MS, signal }: ServeOptions,
 ): Promise<void> {
   const stop = new AbortController();
+  const answered = new Map<string, string>();
   const server = Deno.serve({
     hostname: "127.0.0.1",
     port,
     signal: AbortSignal.any([signal, stop.signal]),
     onListen: ({ port }) => ready(port),
     onError: () => new Response("Cannot read the file", { status: 500 }),
-  }, (request) => fileResponse(request, files));
+  }, (request) => fileResponse(request, files, answered));
   await waitForExit(pidFile, restartMs, signal);
   stop.abort();
   await Promise.race([server.finished, new Promise((resolve) => setTimeout(resolve, CLOSE_MS))]);
 }
 
+/** Lines with which a machine begins and ends an attempt to fetch its configuration. */
+const FETCH_LINES =
+  /^\[ *[\d.]+\] \[talos\] (?:task loadConfig \S+ \w+|configuration not fetched yet)/gm;
+
+/**
+ * Identifies the machine's current attempt to fetch `config`, by its console. Returns undefined if
+ * this boot has its configuration.
+ */
+async function currentAttempt(config: string): Promise<string | undefined> {
+  const text = await Deno.readTextFile(join(dirname(config), NODE_FILES.console)).catch(() => "");
+  const last = [...text.matchAll(FETCH_LINES)].at(-1);
+  return last?.[0].endsWith(" done") ? undefined : `${last?.index} ${last?.[0]}`;
+}
+
+/** `answered` has the last attempt for which each configuration was sent. */
 async function fileResponse(
   request: Request,
   files: ServeOptions["files"],
+  answered: Map<string, string>,
 ): Promise<Response> {
   if (request.method !== "GET" && request.method !== "HEAD") {
     return new Response("Only GET is answered", { status: 405 });
@@ -57,9 +76,17 @@ async function fileResponse(
   const { pathname } = new URL(request.url);
   const file = Object.hasOwn(files, pathname) ? files[pathname] : undefined;
   if (file === undefined) return new Response("Not found", { status: 404 });
+  const isHead = request.method === "HEAD";
+  // Pods can read the URL in the kernel arguments, and can reach this server.
+  if (basename(file) === NODE_FILES.config && !isHead) {
+    const attempt = await currentAttempt(file);
+    if (attempt === undefined || attempt === answered.get(file)) {
+      return new Response("The configuration is sent once per boot", { status: 403 });
+    }
+    answered.set(file, attempt);
+  }
   const opened = await Deno.open(file);
   const { size } = await opened.stat();
-  const isHead = request.method === "HEAD";
   if (isHead) opened.close();
   return new Response(isHead ? null : opened.readable, {
     headers: {
