@@ -6,6 +6,7 @@ import { writeAtomically } from "$lib/host_cache/mod.ts";
 import { type Command, NODE_FILES, type Role, roleCommand, ROLES } from "$lib/role/mod.ts";
 import { type BuildStamp, VERSION } from "$lib/version/mod.ts";
 import type { Tree } from "./files.ts";
+import { packageList } from "./npm_packages.ts";
 import { ROOT } from "./paths.ts";
 import { run } from "./tools.ts";
 
@@ -72,9 +73,14 @@ export const WORKERS: Readonly<Record<string, string>> = {
 
 /**
  * Bundles the node's programs into `directory` and returns the paths. The first program starts the
- * others by name. Modules that a program imports dynamically are separate files.
+ * others by name. Modules that a program imports dynamically are separate files. `only` selects
+ * some programs, for tests.
  */
-export async function bundleNode(directory: string, stamp: BuildStamp): Promise<string[]> {
+export async function bundleNode(
+  directory: string,
+  stamp: BuildStamp,
+  only?: readonly Role[],
+): Promise<string[]> {
   await Deno.remove(directory, { recursive: true }).catch(() => {});
   await Deno.mkdir(directory, { recursive: true });
   const start = join(directory, basename(NODE_FILES.bundle));
@@ -87,6 +93,7 @@ export async function bundleNode(directory: string, stamp: BuildStamp): Promise<
   const parts: Record<string, string> = { ...WORKERS };
   for (const role of ROLES) parts[role] = join(ROOT, "cmd", role, "main.ts");
   for (const [name, entry] of Object.entries(parts)) {
+    if (only && !only.some((role) => role === name)) continue;
     const { main, chunks } = await bundled(entry, ["--code-splitting"]);
     await write(`${name}.js`, main);
     for (const [chunk, text] of chunks) await write(chunk, text);
@@ -108,8 +115,10 @@ async function bundled(
     ], { cwd: ROOT, env: { NO_COLOR: "1" } });
     const own = basename(entry).replace(/\.ts$/, ".js");
     const names = (await Array.fromAsync(Deno.readDir(directory))).map(({ name }) => name).sort();
-    const read = async (name: string) =>
-      await minify(await Deno.readTextFile(join(directory, name)));
+    const read = async (name: string) => {
+      const text = await Deno.readTextFile(join(directory, name));
+      return await minify(text) + packageList(text);
+    };
     const chunks = names.filter((name) => name !== own)
       .map(async (name): Promise<[string, string]> => [name, await read(name)]);
     return { main: await read(own), chunks: await Promise.all(chunks) };

@@ -94,6 +94,7 @@ export const SLOW: readonly string[] = [
   // Random and hostile input
   "cmd/trustd/reserved_names_test.ts",
   "lib/config/fuzz_test.ts",
+  "tests/conformance/attacks_test.ts",
   "tests/conformance/fuzz_test.ts",
   // Clock jumps, certificate renewal, and API calls that the boot test also makes
   "tests/conformance/clock_jumps_test.ts",

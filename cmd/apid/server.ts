@@ -143,7 +143,12 @@ const OPEN_TO_ALL: ReadonlySet<string> = new Set([
 ]);
 
 /** Clients are not authenticated, and PID 1 keeps each message in memory, so allow few concurrent calls. */
-const MAINTENANCE_LIMITS = { maxConnections: 64, maxStreams: 16, idleMs: 60_000 } as const;
+const MAINTENANCE_LIMITS = {
+  maxConnections: 64,
+  maxStreams: 16,
+  idleMs: 60_000,
+  anonymousOutputBytes: 512 << 10,
+} as const;
 const MAINTENANCE_CALLS = { maxCalls: 16 } as const;
 /** A little more than the largest configuration. */
 const CONFIGURATION_BYTES = 4_500_000;

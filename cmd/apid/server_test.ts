@@ -335,7 +335,7 @@ Deno.test("startApid() closes connections that never start the TLS handshake, an
       assert.equal((await raw.call(VERSION, EMPTY)).status?.code, 0);
     },
     plain,
-    { limits: { handshakeMs: 5_000, maxConnections: 100 } },
+    { limits: { handshakeMs: 5_000, maxHandshakes: 100 } },
   );
 });
 

@@ -20,9 +20,11 @@ export class Program implements AsyncDisposable {
   readonly #output: Promise<void>;
   log = "";
 
-  constructor(args: string[], env: Environment = {}) {
-    this.#child = new Deno.Command(Deno.execPath(), {
-      args,
+  /** Runs Deno with `args`. `launcher` is a command that prepares the process first. */
+  constructor(args: string[], env: Environment = {}, launcher: readonly string[] = []) {
+    const [program = "", ...rest] = [...launcher, Deno.execPath(), ...args];
+    this.#child = new Deno.Command(program, {
+      args: rest,
       cwd: ROOT,
       env,
       stdin: "piped",

@@ -69,6 +69,9 @@ export interface TrustdOptions {
 /** Nodes send one request and wait for the answer, so few connections and streams are enough. */
 const LIMITS = {
   maxConnections: 256,
+  maxHandshakes: 256,
+  anonymousInputBytes: 24 << 10,
+  anonymousOutputBytes: 16 << 10,
   handshakeMs: 10_000,
   firstCallMs: 10_000,
   idleMs: 60_000,

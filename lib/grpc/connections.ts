@@ -1,15 +1,23 @@
 /** The open connections of a server, and the limits that decide which of them is dropped. */
 import * as net from "node:net";
+import { setImmediate } from "node:timers";
 import type * as tls from "node:tls";
 import { ERROR_CODE, type HeaderFields, Http2Session, type Http2Stream } from "$lib/http2/mod.ts";
+import { limitTlsInput } from "./tls_input.ts";
 
 /** Handles a request. Called when its headers have arrived, before any of its body is read. */
 export type OnStream = (stream: Http2Stream, headers: HeaderFields) => void;
 
 /** Limits of one server. */
 export interface ServerLimits {
-  /** Open connections. Above it, the server drops a connection from the network that has the most. */
+  /** Connections after their handshake. Above it, the network that has the most loses one. */
   readonly maxConnections: number;
+  /** The same for connections in their TLS handshake. Each needs up to 100 KiB. */
+  readonly maxHandshakes: number;
+  /** Total bytes that a client may send before it is authenticated. */
+  readonly anonymousInputBytes: number;
+  /** Total bytes that it may be sent. Those that it does not read stay in the kernel's memory. */
+  readonly anonymousOutputBytes: number;
   /** Time for the TLS handshake in milliseconds. */
   readonly handshakeMs: number;
   /** Time from the connection to the first call of an unknown client in milliseconds. */
@@ -34,7 +42,10 @@ export interface ServerLimits {
 
 /** Default limits of a server. */
 const SERVER_LIMITS: ServerLimits = {
-  maxConnections: 2_048,
+  maxConnections: 1_024,
+  maxHandshakes: 512,
+  anonymousInputBytes: Infinity,
+  anonymousOutputBytes: Infinity,
   handshakeMs: 10_000,
   firstCallMs: 20_000,
   idleMs: 600_000,
@@ -63,10 +74,12 @@ export function markAuthenticated({ session }: Http2Stream): void {
 }
 
 /**
- * Number of closed connections after which garbage is collected, where V8 runs with --expose-gc. The
- * TLS layer keeps 18 KB per connection outside of V8's heap, which V8 does not count.
+ * Memory of closed connections at which garbage is collected, where V8 runs with --expose-gc. Most
+ * of it is outside of V8's heap, so V8 does not count it.
  */
-const COLLECT_AFTER = 250;
+const COLLECT_BYTES = 5 << 20;
+/** Memory of a closed connection: a fixed part, and its buffers, which grow with the input. */
+const CLOSED_BYTES = { fixed: 18 << 10, maxBuffers: 256 << 10 } as const;
 /** Rate at which the allowance for resets refills. */
 const RESETS_PER_SECOND = 50;
 
@@ -81,6 +94,10 @@ interface Connection {
   opened: number;
   /** Bytes that wait to be read here or by the client. */
   waitingBytes: number;
+  /** The part of `waitingBytes` that is in incomplete frames and header blocks. */
+  heldBytes: number;
+  /** Total encrypted input. */
+  inputBytes: number;
   activeAt: number;
   refused: boolean;
 }
@@ -99,17 +116,22 @@ export class Connections {
   /** Sum of the waiting bytes of all open connections. */
   #waitingBytes = 0;
   readonly #open = new Map<net.Socket, Connection>();
+  /** Connections in their TLS handshake, oldest first, without those that were dropped. */
+  readonly #handshakes = new Set<Connection>();
+  /** Connections after it, without those that were dropped. */
+  readonly #served = new Set<Connection>();
   /** Includes closed sockets: a refused one is often closed before the refusal is reported. */
   readonly #bySocket = new WeakMap<net.Socket, Connection>();
   readonly #check: ReturnType<typeof setInterval>;
-  #closed = 0;
+  #garbageBytes = 0;
   #draining = false;
   #drained = (): void => {};
 
   /** @param clientsAreKnown false if anyone can connect: then a client is unknown until markAuthenticated() */
   constructor(readonly options: ConnectionOptions, readonly clientsAreKnown: boolean) {
     this.limits = { ...SERVER_LIMITS, ...options.limits };
-    const shortest = Math.min(this.limits.firstCallMs, this.limits.idleMs);
+    const { handshakeMs, firstCallMs, idleMs } = this.limits;
+    const shortest = Math.min(handshakeMs, firstCallMs, idleMs);
     this.#check = setInterval(() => this.#dropIdle(), Math.max(50, Math.min(5_000, shortest / 2)));
   }
 
@@ -117,7 +139,7 @@ export class Connections {
     return this.#open.size;
   }
 
-  /** Adds a connection. Drops one if there are too many. */
+  /** Adds a connection. */
   accept(socket: net.Socket): void {
     const now = performance.now();
     const connection: Connection = {
@@ -128,19 +150,37 @@ export class Connections {
       session: undefined,
       opened: 0,
       waitingBytes: 0,
+      heldBytes: 0,
+      inputBytes: 0,
       activeAt: now,
       refused: false,
     };
     this.#open.set(socket, connection);
     this.#bySocket.set(socket, connection);
-    socket.once("close", () => this.#forget(socket));
+    socket.once("close", () => this.#forget(connection));
     socket.on("error", () => {});
     socket.setKeepAlive?.(true, 30_000);
     socket.setNoDelay?.(true);
-    if (this.#open.size > this.limits.maxConnections) this.#makeRoom();
   }
 
-  /** Starts HTTP/2 on an accepted connection, or on the TLS socket over it. */
+  /** Limits the TLS layer of an accepted connection. Drops a handshake if there are too many. */
+  beginHandshake(socket: net.Socket): void {
+    const connection = this.#bySocket.get(socket);
+    const isLimited = connection && limitTlsInput(socket, {
+      stage: () => stageOf(connection),
+      onInput: (bytes) => this.#countInput(connection, bytes),
+      drop: (reason) => this.#drop(connection, reason),
+    });
+    if (!isLimited) return void socket.destroy();
+    this.#handshakes.add(connection);
+    if (this.#handshakes.size <= this.limits.maxHandshakes) return;
+    // Clients that send nothing and clients that send something do not displace each other.
+    const alike = largestGroup([...this.#handshakes], ({ inputBytes }) => inputBytes > 0);
+    const [oldest] = largestGroup(alike, ({ network }) => network);
+    if (oldest) this.#drop(oldest, "too many TLS handshakes");
+  }
+
+  /** Starts HTTP/2 on an accepted connection or its TLS socket. Drops one if there are too many. */
   serve(
     socket: net.Socket | tls.TLSSocket,
     limits: typeof INTERNAL_LIMITS | ServerLimits = this.limits,
@@ -157,7 +197,11 @@ export class Connections {
     });
     connection.session = session;
     if (this.clientsAreKnown) authenticated.add(session);
-    session.on("stream", this.options.onStream);
+    const { onStream } = this.options;
+    session.on("stream", this.clientsAreKnown ? onStream : this.#limitBursts(connection, onStream));
+    this.#handshakes.delete(connection);
+    this.#served.add(connection);
+    if (this.#served.size > this.limits.maxConnections) this.#makeRoom();
   }
 
   /** Ends a connection and reports the reason. */
@@ -191,35 +235,85 @@ export class Connections {
     for (const { socket } of this.#open.values()) socket.destroy();
   }
 
-  #forget(socket: net.Socket): void {
-    this.#waitingBytes -= this.#open.get(socket)?.waitingBytes ?? 0;
-    this.#open.delete(socket);
-    if (++this.#closed % COLLECT_AFTER === 0) (globalThis as { gc?: () => void }).gc?.();
+  #forget(connection: Connection): void {
+    if (!this.#open.delete(connection.socket)) return;
+    this.#release(connection);
+    const { fixed, maxBuffers } = CLOSED_BYTES;
+    this.#garbageBytes += fixed + Math.min(connection.inputBytes, maxBuffers);
+    if (this.#garbageBytes >= COLLECT_BYTES) {
+      this.#garbageBytes = 0;
+      (globalThis as { gc?: () => void }).gc?.();
+    }
     if (this.#open.size === 0) this.#drained();
   }
 
   #drop(connection: Connection, reason: string): void {
     if (connection.refused) return;
     connection.refused = true;
+    this.#release(connection);
     this.options.onRefused?.(connection.peer, reason);
-    connection.socket.destroy();
+    // After a normal close, the kernel would keep the data that the client does not read.
+    if (connection.session && connection.inputBytes > 0) connection.socket.resetAndDestroy();
+    else connection.socket.destroy();
+  }
+
+  /**
+   * Drops an anonymous client that ignores the limit on open calls. Calls that are answered at once
+   * escape that limit, but stay in memory until this turn of the event loop ends.
+   */
+  #limitBursts(connection: Connection, onStream: OnStream): OnStream {
+    let calls = 0;
+    return (stream, headers) => {
+      if (calls++ === 0) setImmediate(() => calls = 0);
+      if (calls <= 4 * this.limits.maxStreams || authenticated.has(stream.session)) {
+        return onStream(stream, headers);
+      }
+      this.#drop(connection, "too many calls at once");
+      connection.session?.destroy();
+    };
+  }
+
+  /** Stops counting a connection towards the limits. */
+  #release(connection: Connection): void {
+    this.#handshakes.delete(connection);
+    this.#served.delete(connection);
+    this.#waitingBytes -= connection.waitingBytes;
+    connection.waitingBytes = 0;
+  }
+
+  #countInput(connection: Connection, bytes: number): void {
+    connection.inputBytes += bytes;
+    const { session, heldBytes, inputBytes } = connection;
+    if (!session) return;
+    connection.heldBytes = session.heldBytes;
+    this.#countWaiting(connection, connection.heldBytes - heldBytes);
+    if (authenticated.has(session)) return;
+    const { anonymousInputBytes, anonymousOutputBytes } = this.limits;
+    const { bytesWritten } = session.socket as net.Socket;
+    if (inputBytes > anonymousInputBytes || bytesWritten > anonymousOutputBytes) {
+      this.#drop(connection, "too much traffic without authentication");
+    }
   }
 
   /**
    * Unknown clients are dropped before known ones, and those of the network with the most connections first.
    */
   #makeRoom(): void {
-    const open = [...this.#open.values()].filter(({ refused }) => !refused);
+    const open = [...this.#served];
     const newest = open.at(-1);
-    const unknownClients = open.filter(({ session }) => !session || !authenticated.has(session));
+    const unknownClients = open.filter((one) => stageOf(one) === "anonymous");
     // If the new connection is the only unknown client, drop a known one, because that will reconnect.
-    const candidates = unknownClients.some((one) => one !== newest) ? unknownClients : open;
-    const victim = longestIdle(ofLargestNetwork(candidates));
+    const areUnknown = unknownClients.some((one) => one !== newest);
+    const candidates = largestGroup(areUnknown ? unknownClients : open, ({ network }) => network);
+    // A new client has no call yet, and must not always lose to a flood of open calls.
+    const victim = longestIdle(
+      areUnknown ? largestGroup(candidates, ({ session }) => session?.size === 0) : candidates,
+    );
     if (victim) this.#drop(victim, "too many connections");
   }
 
   #countWaiting(connection: Connection, bytes: number): void {
-    if (!this.#open.has(connection.socket)) return;
+    if (bytes === 0 || !this.#served.has(connection)) return;
     connection.waitingBytes += bytes;
     this.#waitingBytes += bytes;
     if (bytes > 0 && this.#waitingBytes > this.limits.waitingBytes) this.#dropLargest();
@@ -229,7 +323,7 @@ export class Connections {
   #dropLargest(): void {
     const sizeOf = (connections: readonly Connection[]) =>
       connections.reduce((sum, { waitingBytes }) => sum + waitingBytes, 0);
-    const networks = [...Map.groupBy(this.#open.values(), ({ network }) => network).values()];
+    const networks = [...Map.groupBy(this.#served, ({ network }) => network).values()];
     const [largest = []] = networks.sort((a, b) => sizeOf(b) - sizeOf(a));
     const [victim] = largest.toSorted((a, b) => b.waitingBytes - a.waitingBytes);
     if (!victim) return;
@@ -240,8 +334,11 @@ export class Connections {
 
   #dropIdle(): void {
     const now = performance.now();
-    const { firstCallMs, idleMs } = this.limits;
-    for (const connection of this.#open.values()) {
+    const { handshakeMs, firstCallMs, idleMs } = this.limits;
+    for (const connection of this.#handshakes) {
+      if (now - connection.since > handshakeMs) this.#drop(connection, "TLS handshake timeout");
+    }
+    for (const connection of this.#served) {
       const { session, since } = connection;
       const opened = session?.opened ?? 0;
       if (opened !== connection.opened || (session?.size ?? 0) > 0) connection.activeAt = now;
@@ -278,10 +375,21 @@ function callLimiter(limitBytes: number): (bytes: number, stream: Http2Stream) =
   };
 }
 
-function ofLargestNetwork(connections: readonly Connection[]): Connection[] {
-  const networks = Map.groupBy(connections, ({ network }) => network);
+function stageOf({ refused, session }: Connection) {
+  if (refused) return "closed";
+  if (!session) return "handshake";
+  return authenticated.has(session) ? "authenticated" : "anonymous";
+}
+
+/** Returns the largest group with the same key. Among equal ones, the earliest. */
+function largestGroup(
+  connections: readonly Connection[],
+  key: (connection: Connection) => unknown,
+): Connection[] {
   let largest: Connection[] = [];
-  for (const members of networks.values()) if (members.length > largest.length) largest = members;
+  for (const members of Map.groupBy(connections, key).values()) {
+    if (members.length > largest.length) largest = members;
+  }
   return largest;
 }
 

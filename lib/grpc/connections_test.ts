@@ -41,7 +41,7 @@ for (const [what, bytes] of ATTACKS) {
     const server = await serving((stream, headers) => {
       if (headers[":method"] === "GET") stream.respond({ ":status": "405" }, { ended: true });
       else if (headers[":path"] === CALL) ok(stream, headers);
-    }, { maxConnections: 8 });
+    }, { maxConnections: 8, maxHandshakes: 8 });
     const sockets = Array.from({ length: 20 }, () => {
       const from = { host: "127.0.0.1", port: server.port, localAddress: "127.0.0.3" };
       const tcp = net.connect(from);

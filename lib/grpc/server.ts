@@ -5,6 +5,7 @@ import { chmod, rm } from "node:fs/promises";
 import { setImmediate } from "node:timers";
 import type { Identity } from "./channel.ts";
 import { type ConnectionOptions, Connections, INTERNAL_LIMITS } from "./connections.ts";
+import { stopReading } from "./tls_input.ts";
 
 /** The address of a server: TCP, or a unix socket with the mode of its file. */
 export type Listen =
@@ -101,12 +102,14 @@ function secureServer(
     requestCert: clientFault !== undefined,
     rejectUnauthorized: clientFault !== undefined,
     ALPNProtocols: ["h2"],
-    handshakeTimeout: connections.limits.handshakeMs,
+    // Disables the runtime's timer, which keeps a closed connection in memory until it fires.
+    handshakeTimeout: -1,
   });
   server.prependListener("connection", (socket: net.Socket) => {
     destroyLater(socket);
     connections.accept(socket);
   });
+  server.on("connection", (socket: net.Socket) => connections.beginHandshake(socket));
   server.on("secureConnection", (socket: tls.TLSSocket) => {
     // Clients may omit ALPN, as with Talos 0.9. If they offer only other protocols, the handshake fails.
     const fault = clientFault?.(socket);
@@ -126,6 +129,8 @@ function secureServer(
 function destroyLater(socket: net.Socket): void {
   const { destroy } = socket;
   socket.destroy = (error) => {
+    // Otherwise the runtime reads megabytes from each such connection in this turn.
+    stopReading(socket);
     setImmediate(() => destroy.call(socket, error));
     return socket;
   };

@@ -91,6 +91,11 @@ export class FrameReader {
     return this.#block?.since ?? this.#frameSince;
   }
 
+  /** Size of the incomplete header block and frame. */
+  get heldBytes(): number {
+    return (this.#block?.bytes.length ?? 0) + (this.#rest?.length ?? 0);
+  }
+
   /** Reads the next bytes. @throws {Http2Error} when they violate the protocol */
   push(chunk: Uint8Array): void {
     const bytes = this.#rest ? joined(this.#rest, chunk) : chunk;

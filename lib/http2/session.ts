@@ -119,6 +119,11 @@ export class Http2Session extends Emitter<SessionEvents> implements FrameHandler
     return this.#reader.blockSince;
   }
 
+  /** Size of the incomplete header block and frame. */
+  get heldBytes(): number {
+    return this.#reader.heldBytes;
+  }
+
   /**
    * Client: begins a request. It is sent as soon as the peer accepts another stream.
    * @throws {Error} when the session is closed

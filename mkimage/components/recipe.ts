@@ -1,5 +1,5 @@
 import { basename, dirname, join } from "node:path";
-import { findGo, type GoTool, run, type RunOptions } from "../tools.ts";
+import { findGo, GO, type GoTool, run, type RunOptions } from "../tools.ts";
 import type { CComponent, GoComponent } from "./catalog.ts";
 
 /** How to build a component. */
@@ -50,7 +50,8 @@ export function linkedModules(text: string): GoModule[] {
   return [...found.entries()].sort(([a], [b]) => a < b ? -1 : 1).map(([, module]) => module);
 }
 
-const LICENCE_FILE = /^(licen[cs]e|copying|notice|copyright)/i;
+/** Names of files with a licence. */
+export const LICENCE_FILE = /^(licen[cs]e|copying|notice|copyright)/i;
 
 /** Copies the licences of Go modules and of Go, each into a subdirectory of `directory`. */
 async function goLicences(
@@ -103,7 +104,7 @@ export async function goRecipe(
 ): Promise<Recipe> {
   const go = await findGo(cache);
   if (!go) {
-    throw new Error("Cannot build components: Go 1.25 or newer is missing; run: deno task setup");
+    throw new Error(`Cannot build components: Go ${GO.version} is missing; run: deno task setup`);
   }
   const goMod = await Deno.readTextFile(join(folder, "go.mod"));
   const version = requiredVersion(goMod, component.module);
