@@ -1,6 +1,9 @@
 import assert from "node:assert/strict";
 import { delimiter, dirname } from "node:path";
 import {
+  findGo,
+  GO,
+  goDirectory,
   hostPath,
   ProgramError,
   requireBuildHost,
@@ -53,6 +56,7 @@ Deno.test("hostPath() puts the current Deno and the unpacked Go and QEMU before 
   const cache = await Deno.makeTempDir();
   try {
     await Deno.mkdir(`${cache}/go-1.2.3/go/bin`, { recursive: true });
+    await Deno.mkdir(`${cache}/go-${GO.version}/go/bin`, { recursive: true });
     await Deno.mkdir(`${cache}/qemu-4.5.6/bin`, { recursive: true });
     await Deno.mkdir(`${cache}/debian`);
     const host = (Deno.env.get("PATH") ?? "").split(delimiter);
@@ -60,7 +64,7 @@ Deno.test("hostPath() puts the current Deno and the unpacked Go and QEMU before 
     const path = (await hostPath(cache)).split(delimiter);
     assert.equal(path[0], runtime);
     assert.deepEqual(path.slice(1, 3).sort(), [
-      `${cache}/go-1.2.3/go/bin`,
+      `${cache}/go-${GO.version}/go/bin`,
       `${cache}/qemu-4.5.6/bin`,
     ]);
     assert.deepEqual(path.slice(3), host);
@@ -95,6 +99,26 @@ Deno.test("unpackIntoCache() unpacks a program once, and keeps nothing of a fail
     assert.deepEqual((await names()).sort(), ["go-1.2.3", "locks"]);
     assert.ok(await Deno.stat(`${directory}/whole`));
   } finally {
+    await Deno.remove(cache, { recursive: true });
+  }
+});
+
+Deno.test("findGo() accepts only the pinned version", async () => {
+  const cache = await Deno.makeTempDir();
+  const path = Deno.env.get("PATH") ?? "";
+  const install = async (directory: string, version: string) => {
+    await Deno.mkdir(directory, { recursive: true });
+    const script = `#!/bin/sh\necho go version go${version} linux/amd64\n`;
+    await Deno.writeTextFile(`${directory}/go`, script, { mode: 0o755 });
+  };
+  try {
+    Deno.env.set("PATH", `${cache}/host${delimiter}${path}`);
+    await install(`${cache}/host`, `${GO.version}1`);
+    assert.equal(await findGo(cache), undefined);
+    await install(`${goDirectory(cache)}/go/bin`, GO.version);
+    assert.equal((await findGo(cache))?.path, `${goDirectory(cache)}/go/bin/go`);
+  } finally {
+    Deno.env.set("PATH", path);
     await Deno.remove(cache, { recursive: true });
   }
 });
