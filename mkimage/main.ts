@@ -15,7 +15,12 @@ import { developmentKeys, makeKeys } from "./keys.ts";
 import { DebianArchive, NPM_ARCHIVE, PYPI_ARCHIVE, resolveLock } from "./archives.ts";
 import { type Flavor, formatLock, type Lock, parseLock } from "./packages.ts";
 import { CACHE, DIST, KEY_DIR, LOCK_FILE, ROOT } from "./paths.ts";
-import { images as buildClusterImages, mirror, registry } from "./registry/cluster_images.ts";
+import {
+  images as buildClusterImages,
+  mirror,
+  registry,
+  updateDigests,
+} from "./registry/cluster_images.ts";
 import { componentTable, imageTable, print, progress, sizeTable } from "./output.ts";
 import { withKernelTable } from "./kspp.ts";
 import { withOutputLock } from "./stale.ts";
@@ -46,6 +51,8 @@ const USAGE = `Usage: deno run -A mkimage/main.ts <command>
   mirror [NAME…] --to URL [--ca FILE] | --archive FILE
          Copy these images to another registry or into a file
   lock   Select the newest packages and write packages.lock.json
+  digests
+         Ask the public registries for the digests of the default images, and write them down
   keygen DIR
          Create a signing key. Existing keys are never overwritten
   verify [DIR] [--key FILE]
@@ -165,6 +172,7 @@ const COMMANDS: Record<string, (args: string[]) => Promise<unknown>> = {
   registry: async (args) => await registry(await readLock(), args),
   mirror: async (args) => await mirror(await readLock(), args),
   lock: updateLock,
+  digests: updateDigests,
   keygen,
   verify,
   security,

@@ -15,7 +15,8 @@ import { CACHE } from "../paths.ts";
 import { setUp } from "../setup.ts";
 import { requireTools, run } from "../tools.ts";
 import { fillRegistry, RegistryClient, registryUrl } from "./client.ts";
-import { pullImages, type PullOptions } from "./pull.ts";
+import { DIGESTS_FILE } from "./pins.ts";
+import { lookUpDigests, pullImages, type PullOptions } from "./pull.ts";
 import { type LocalRegistry, localRegistry, stopRegistry, storeImages } from "./server.ts";
 
 /** Images that are available without compiling, and the rest. */
@@ -82,13 +83,25 @@ export async function completeClusterImages(
   return [...found.pulled, ...await buildImages(found.rest, options)];
 }
 
+const KUBECTL_IMAGE = `registry.k8s.io/kubectl:v${KUBERNETES_VERSION}`;
+
+/** The images that this host pulls for a cluster. */
+export const PULLED_IMAGES = [...IMAGE_RECIPES.map(({ name }) => name), KUBECTL_IMAGE];
+
+/** Writes the digests that the public registries have for the default images. */
+export async function updateDigests(): Promise<void> {
+  const table = await lookUpDigests(PULLED_IMAGES, { mirrors: {}, cache: CACHE, say: progress() });
+  await Deno.writeTextFile(DIGESTS_FILE, JSON.stringify(table, null, 2) + "\n");
+  print(DIGESTS_FILE);
+}
+
 /**
  * Extracts kubectl from its public image to `path`.
  *
  * @throws {Error} if the image cannot be pulled
  */
 export async function pullKubectl(path: string, options: PullOptions): Promise<void> {
-  const name = `registry.k8s.io/kubectl:v${KUBERNETES_VERSION}`;
+  const name = KUBECTL_IMAGE;
   const { images, faults } = await pullImages([name], options);
   const image = images.get(name);
   if (!image) throw new Error(faults.get(name));

@@ -13,11 +13,15 @@ import {
   completeClusterImages,
   findClusterImages,
   mirror,
+  PULLED_IMAGES,
   pullKubectl,
 } from "./cluster_images.ts";
+import { DIGESTS_FILE } from "./pins.ts";
 import { publicRegistry } from "./testing.ts";
 
 const LOCK = parseLock(await Deno.readTextFile(LOCK_FILE));
+/** The images of these tests are not the published ones. */
+const UNPINNED = { digests: {}, say: () => {} };
 const HOSTS = ["registry.k8s.io", "ghcr.io"];
 
 Deno.test("findClusterImages() compiles nothing if a registry has the official images", async () => {
@@ -25,7 +29,7 @@ Deno.test("findClusterImages() compiles nothing if a registry has the official i
   const images = Object.fromEntries(IMAGE_RECIPES.map(({ name }) => [name, `content of ${name}`]));
   await using registry = publicRegistry(images);
   const mirrors = Object.fromEntries(HOSTS.map((host) => [host, [registry.url]]));
-  const found = await findClusterImages({ mirrors, cache: scratch.path, say: () => {} });
+  const found = await findClusterImages({ mirrors, cache: scratch.path, ...UNPINNED });
   assert.deepEqual(found.pulled.map(({ name }) => name).sort(), Object.keys(images).sort());
   assert.deepEqual([found.rest, found.toCompile.size], [[], 0]);
   const say = (line: string) => assert.fail(line);
@@ -39,7 +43,7 @@ Deno.test("findClusterImages() returns the images that the registry lacks, with 
   delete images[IMAGES.etcd];
   await using registry = publicRegistry(images);
   const mirrors = Object.fromEntries(HOSTS.map((host) => [host, [registry.url]]));
-  const found = await findClusterImages({ mirrors, cache: scratch.path, say: () => {} });
+  const found = await findClusterImages({ mirrors, cache: scratch.path, ...UNPINNED });
   assert.deepEqual(found.rest.map(({ name }) => name), [IMAGES.etcd]);
   assert.match(found.toCompile.get(IMAGES.etcd) ?? "", /status 404/);
 });
@@ -69,7 +73,13 @@ Deno.test("pullKubectl() extracts the program from its image", async () => {
   await using registry = publicRegistry({ [name]: await tarLayer(tree) });
   const path = join(scratch.path, "kubectl");
   const mirrors = { "registry.k8s.io": [registry.url] };
-  await pullKubectl(path, { mirrors, cache: scratch.path, say: () => {} });
+  await pullKubectl(path, { mirrors, cache: scratch.path, ...UNPINNED });
   assert.equal(await Deno.readTextFile(path), "program");
   assert.equal((await Deno.stat(path)).mode! & 0o777, 0o755);
+});
+
+Deno.test("image_digests.json has only images of this release", async () => {
+  for (const name in JSON.parse(await Deno.readTextFile(DIGESTS_FILE))) {
+    assert.ok(PULLED_IMAGES.includes(name), `${name}: run "deno run -A mkimage/main.ts digests"`);
+  }
 });

@@ -1,7 +1,7 @@
 /** Pulls public images on this host, through its proxy or from a mirror that the user selected. */
 import { createHash } from "node:crypto";
 import { dirname, join } from "node:path";
-import { exclusively, writeAtomically } from "$lib/host_cache/mod.ts";
+import { exclusively } from "$lib/host_cache/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { IMAGE_PREFIX } from "$lib/version/mod.ts";
 import { type DownloadTimes, PermanentError, statusError, withRetries } from "../archives.ts";
@@ -15,6 +15,7 @@ import {
   splitImageName,
 } from "../oci/image.ts";
 import { httpClient } from "./client.ts";
+import { checkDigests, type ImageDigests } from "./pins.ts";
 
 /**
  * Timeout for the first response of a registry. If the first DNS server of this host is down, the resolver
@@ -44,6 +45,8 @@ export interface PullOptions {
   /** Mirror URLs in the order to try them, by the host of the registry. */
   readonly mirrors: Readonly<Record<string, readonly string[]>>;
   readonly cache: string;
+  /** Default: those of the default images. */
+  readonly digests?: ImageDigests;
   readonly say: (line: string) => void;
   /** Timeout for the first response of a registry. Default: 20,000. */
   readonly answerMs?: number;
@@ -117,14 +120,12 @@ async function pullOnce(
   const cached = await findImage(name, layout);
   if (cached) return cached;
   return await exclusively(join(cache, "locks", `image-${slug}`), async () => {
-    const substitute = name.replace(KUBELET.own, KUBELET.substitute);
-    const candidates = substitute === name ? [name] : [name, substitute];
     const faults: string[] = [];
-    for (const candidate of candidates) {
+    for (const candidate of candidatesFor(name)) {
       try {
         const known = await findImage(name, layout);
         if (known) return known;
-        await pull(name, candidate, { layout, registries, cache });
+        await pull(name, candidate, { layout, registries });
         const image = (await findImage(name, layout))!;
         say(`${candidate}: pulled ${(image.sizeBytes / 1e6).toFixed(1)} MB`);
         return image;
@@ -134,6 +135,38 @@ async function pullOnce(
     }
     throw new Error([...new Set(faults)].join("; "));
   });
+}
+
+/** Returns the names under which registries may have an image, in the order to try them. */
+function candidatesFor(name: string): string[] {
+  return [...new Set([name, name.replace(KUBELET.own, KUBELET.substitute)])];
+}
+
+/** Asks the registries for the digests of images. @throws {Error} if one is not available */
+export async function lookUpDigests(
+  names: readonly string[],
+  options: PullOptions,
+): Promise<ImageDigests> {
+  using client = httpClient(await hostAuthorities());
+  const registries = new Registries(options, client);
+  const table: Record<string, readonly string[]> = {};
+  for (const name of names.toSorted()) {
+    table[name] = (await resolve(candidatesFor(name).at(-1)!, registries)).digests;
+  }
+  return table;
+}
+
+/** Returns the manifest for amd64, and the digests that lead to it. */
+async function resolve(name: string, registries: Registries) {
+  const { host, repository, tag } = splitImageName(name);
+  const registry = await registries.get(host);
+  const tagged = await registry.manifest(repository, tag);
+  const digests = [digestOf(tagged.bytes)];
+  if (!INDEXES.includes(tagged.mediaType)) return { registry, repository, digests, ...tagged };
+  const digest = amd64Of(tagged.bytes, name);
+  const own = await registry.manifest(repository, digest);
+  if (digestOf(own.bytes) !== digest) throw new Error(`${name}: its manifest is damaged`);
+  return { registry, repository, digests: [...digests, digest], ...own };
 }
 
 async function findImage(name: string, layout: OciLayout): Promise<BuiltImage | undefined> {
@@ -147,21 +180,10 @@ async function findImage(name: string, layout: OciLayout): Promise<BuiltImage | 
 async function pull(
   name: string,
   candidate: string,
-  { layout, registries, cache }: {
-    readonly layout: OciLayout;
-    readonly registries: Registries;
-    readonly cache: string;
-  },
+  { layout, registries }: { readonly layout: OciLayout; readonly registries: Registries },
 ): Promise<void> {
-  const { host, repository, tag } = splitImageName(candidate);
-  const registry = await registries.get(host);
-  let { bytes, mediaType } = await registry.manifest(repository, tag);
-  await checkDigest(`${registry.base}/${repository}:${tag}`, digestOf(bytes), cache);
-  if (INDEXES.includes(mediaType)) {
-    const digest = amd64Of(bytes, candidate);
-    ({ bytes, mediaType } = await registry.manifest(repository, digest));
-    if (digestOf(bytes) !== digest) throw new Error(`${candidate}: its manifest is damaged`);
-  }
+  const { registry, repository, digests, bytes, mediaType } = await resolve(candidate, registries);
+  await checkDigests(name, digests, registries.options);
   const { config, layers } = JSON.parse(new TextDecoder().decode(bytes)) as ImageManifest;
   for (const { digest } of [config, ...layers]) {
     await registry.download(repository, digest, layout.path(digest));
@@ -192,28 +214,6 @@ function amd64Of(index: Uint8Array, name: string): string {
   );
   if (!found) throw new Error(`${name} has no image for linux on amd64`);
   return found.digest;
-}
-
-/**
- * Pins a tag to its digest at the first pull.
- *
- * @throws {Error} if the tag has another digest now
- */
-async function checkDigest(reference: string, digest: string, cache: string): Promise<void> {
-  const path = join(cache, "images.lock.json");
-  await exclusively(join(cache, "locks", "images.lock"), async () => {
-    const text = await Deno.readTextFile(path).catch(() => "{}");
-    const locked = JSON.parse(text) as Record<string, string>;
-    const known = locked[reference];
-    if (known === digest) return;
-    if (known !== undefined) {
-      throw new Error(
-        `${reference} has changed: its digest is ${digest}, it was ${known} at the first pull; ` +
-          `if that is intended, remove the line from "${path}"`,
-      );
-    }
-    await writeAtomically(path, JSON.stringify({ ...locked, [reference]: digest }, null, 2));
-  });
 }
 
 /** The registries of the images, or their mirrors. Each is probed only once. */

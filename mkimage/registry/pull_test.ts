@@ -4,7 +4,7 @@ import { IMAGES } from "$lib/config/mod.ts";
 import { sha256 } from "../files.ts";
 import { json, MEDIA } from "../oci/image.ts";
 import { Scratch } from "../testing.ts";
-import { pullImages } from "./pull.ts";
+import { lookUpDigests, pullImages } from "./pull.ts";
 import { publicRegistry } from "./testing.ts";
 
 Deno.test("pullImages() pulls the amd64 image once, and returns the reason for each failed pull", async () => {
@@ -42,15 +42,27 @@ Deno.test("pullImages() uses the next mirror if the first one refuses the connec
   assert.equal((await pullImages(["a.io/one:v1"], options)).images.size, 1);
 });
 
-Deno.test("pullImages() rejects a tag that has changed since the first pull", async () => {
+Deno.test("pullImages() rejects a tag that has changed since the first pull, also on another mirror", async () => {
   await using scratch = await Scratch.make();
   await using registry = publicRegistry({ "a.io/one:v1": "first" });
   const options = { mirrors: { "a.io": [registry.url] }, cache: scratch.path, say: () => {} };
   assert.equal((await pullImages(["a.io/one:v1"], options)).images.size, 1);
   await Deno.remove(join(scratch.path, "images"), { recursive: true });
-  registry.put("one", "v1", "second");
+  await using other = publicRegistry({ "a.io/one:v1": "second" });
+  options.mirrors["a.io"] = [other.url];
   const { faults } = await pullImages(["a.io/one:v1"], options);
   assert.match(faults.get("a.io/one:v1")!, /has changed: its digest is sha256:/);
+});
+
+Deno.test("pullImages() rejects a default image with other content while the cache is empty", async () => {
+  await using scratch = await Scratch.make();
+  await using registry = publicRegistry({ [IMAGES.pause]: "other content" });
+  const mirrors = { "registry.k8s.io": [registry.url] };
+  const options = { mirrors, cache: scratch.path, say: () => {} };
+  const { faults } = await pullImages([IMAGES.pause], options);
+  assert.match(faults.get(IMAGES.pause) ?? "", /this release expects sha256:/);
+  const digests = await lookUpDigests([IMAGES.pause], options);
+  assert.equal((await pullImages([IMAGES.pause], { ...options, digests })).images.size, 1);
 });
 
 Deno.test("pullImages() rejects damaged content", async () => {

@@ -1,0 +1,48 @@
+/** The digests that public images must have, whichever mirror serves them. */
+import { join } from "node:path";
+import { exclusively, writeAtomically } from "$lib/host_cache/mod.ts";
+import { ROOT } from "../paths.ts";
+
+/** By the name of an image: the digest of its tag and, if known, that of its manifest for amd64. */
+export type ImageDigests = Readonly<Record<string, readonly string[]>>;
+
+/** The digests of the default images. `mkimage/main.ts digests` writes the file. */
+export const DIGESTS_FILE = join(ROOT, "lib", "config", "generate", "image_digests.json");
+
+/**
+ * Checks the digests that a registry has for `name`, of which the last one is for amd64. An image
+ * that is not in `table` is pinned at its first pull.
+ *
+ * @throws {Error} if the image has other content
+ */
+export async function checkDigests(
+  name: string,
+  digests: readonly string[],
+  { cache, digests: table }: { readonly cache: string; readonly digests?: ImageDigests },
+): Promise<void> {
+  const expected =
+    (table ?? JSON.parse(await Deno.readTextFile(DIGESTS_FILE)) as ImageDigests)[name];
+  if (!expected) return await pinAtFirstPull(name, digests.at(-1)!, cache);
+  if (digests.some((digest) => expected.includes(digest))) return;
+  throw new Error(
+    `Cannot use ${name}: its digest is ${digests[0]}, this release expects ${expected[0]}; ` +
+      "use a mirror with an unchanged copy for all platforms",
+  );
+}
+
+async function pinAtFirstPull(name: string, digest: string, cache: string): Promise<void> {
+  const path = join(cache, "images.lock.json");
+  await exclusively(join(cache, "locks", "images.lock"), async () => {
+    const text = await Deno.readTextFile(path).catch(() => "{}");
+    const locked = JSON.parse(text) as Record<string, string>;
+    const known = locked[name];
+    if (known === digest) return;
+    if (known !== undefined) {
+      throw new Error(
+        `${name} has changed: its digest is ${digest}, it was ${known} at the first pull; ` +
+          `if that is intended, remove the line from "${path}"`,
+      );
+    }
+    await writeAtomically(path, JSON.stringify({ ...locked, [name]: digest }, null, 2));
+  });
+}
