@@ -13,6 +13,7 @@ import { publicKeyOf, signWith } from "./keys.ts";
 import { DENO_VERSION, type Flavor, type Lock } from "./packages.ts";
 import { findModules, indexModules, type KernelModules, orderedFiles } from "./module_set.ts";
 import { allowedModules, ALWAYS_MODULES, EARLY_MODULES } from "./modules.ts";
+import { bundledPackages, layOutNpmLicences } from "./npm_packages.ts";
 import { layOutRootfs } from "./rootfs.ts";
 import { spdxDocument } from "./sbom.ts";
 import { makeSquashfs } from "./squashfs.ts";
@@ -100,8 +101,11 @@ async function buildIn(work: string, options: ImageOptions): Promise<PartSize[]>
   });
   say("  code cache");
   await warmRoles(root, options.roles ?? ROLES.filter((role) => role !== "init"));
+  const bundled = await bundledPackages(bundles);
+  await layOutNpmLicences(root, bundled);
   const sbom = spdxDocument({
     inputs: inputs.packages,
+    bundled,
     components,
     stamp,
     bundleSha256: await hashOf(bundles),

@@ -5,20 +5,23 @@ import type { GoModule } from "./components/recipe.ts";
 import type { Find } from "./debian_programs.ts";
 import type { Input } from "./archives.ts";
 import { sha256 as hashOf, type Tree, walkTree } from "./files.ts";
+import type { NpmPackage } from "./npm_packages.ts";
 
 /** Content of the bill of materials. */
 export interface SbomOptions {
   readonly inputs: readonly Pick<Input, "name" | "version" | "sha256" | "type">[];
   readonly components: readonly Pick<BuiltComponent, "modules">[];
+  readonly bundled: readonly Omit<NpmPackage, "directory">[];
   readonly stamp: BuildStamp;
   readonly bundleSha256: string;
 }
 
 /**
- * Returns the bill of materials of an image in SPDX 2.3 format. It lists all packages and Go
- * modules.
+ * Returns the bill of materials of an image in SPDX 2.3 format. It lists all packages, also those
+ * in our bundles, and Go modules.
  */
-export function spdxDocument({ inputs, components, stamp, bundleSha256 }: SbomOptions): string {
+export function spdxDocument(options: SbomOptions): string {
+  const { inputs, components, bundled, stamp, bundleSha256 } = options;
   const image = spdxPackage({
     name: "talos",
     version: stamp.tag,
@@ -35,7 +38,11 @@ export function spdxDocument({ inputs, components, stamp, bundleSha256 }: SbomOp
       licence: type === "npm" ? "MIT" : "NOASSERTION",
     })
   );
-  const packages = [...archives, ...uniqueModules(components).map(goPackage)];
+  const libraries = bundled.map(({ name, version, licence }) => {
+    const purl = packageUrl("npm", name, version);
+    return spdxPackage({ name, version, licence, purl, id: `npm-${name}-${version}` });
+  });
+  const packages = [...archives, ...libraries, ...uniqueModules(components).map(goPackage)];
   const contentHash = hashOf(JSON.stringify([stamp.built, image, packages]));
   const document = {
     spdxVersion: "SPDX-2.3",
@@ -91,7 +98,13 @@ function uniqueModules(components: SbomOptions["components"]): GoModule[] {
   return [...new Map(modules.map((one) => [`${one.path}@${one.version}`, one])).values()];
 }
 
-function goPackage({ path, version, sum }: GoModule) {
+/** Returns the name of a module in databases of vulnerabilities. */
+function publicName(path: string): string {
+  return path === "std" ? "stdlib" : path;
+}
+
+function goPackage({ path: module, version, sum }: GoModule) {
+  const path = publicName(module);
   return spdxPackage({
     name: path,
     version,
@@ -116,7 +129,8 @@ function relationship(from: string, type: string, to: string) {
 export async function layOutGoLicences(tree: Tree, { directory }: BuiltComponent): Promise<void> {
   const licences = join(directory, "licences");
   for (const { path, info } of await walkTree(licences)) {
-    if (info.isFile) await tree.copy(join(licences, path), `/usr/share/doc/go${path}`);
+    const target = path.replace(/(?<=^\/)[^/@]+(?=@)/, publicName);
+    if (info.isFile) await tree.copy(join(licences, path), `/usr/share/doc/go${target}`);
   }
 }
 

@@ -12,9 +12,11 @@ const OPTIONS = {
       modules: [
         { path: "example.org/a", version: "v1.0.0", sum: "h1:abc=" },
         { path: "example.org/a", version: "v1.1.0" },
+        { path: "std", version: "1.26.8" },
       ],
     },
   ],
+  bundled: ["1.14.1", "2.9.1"].map((version) => ({ name: "tslib", version, licence: "0BSD" })),
   stamp: { tag: "v0.1.0", sha: "abc", built: "2026-01-01T00:00:00Z" },
   bundleSha256: "ef".repeat(32),
 };
@@ -30,8 +32,11 @@ Deno.test("spdxDocument() lists each package and Go module once, by package URL"
       "pkg:generic/talos@v0.1.0",
       "pkg:deb/debian/libc6@2.36-9%2Bdeb12u1?arch=amd64&distro=bookworm",
       "pkg:npm/%40deno/linux@2.9.6",
+      "pkg:npm/tslib@1.14.1",
+      "pkg:npm/tslib@2.9.1",
       "pkg:golang/example.org/a@v1.0.0",
       "pkg:golang/example.org/a@v1.1.0",
+      "pkg:golang/stdlib@1.26.8",
     ],
   );
   const ids = document.packages.map((one: { SPDXID: string }) => one.SPDXID);

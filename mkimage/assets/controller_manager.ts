@@ -13,6 +13,7 @@ import { type ImageSettings, ociImage, OciLayout, tarLayer } from "../oci/image.
 import { ROOT } from "../paths.ts";
 import { layOutRuntime } from "../rootfs.ts";
 import { removeIfExists, Tree } from "../files.ts";
+import { bundledPackages, layOutNpmLicences } from "../npm_packages.ts";
 import { zstd } from "../zstd.ts";
 
 const FILES = {
@@ -72,6 +73,7 @@ export async function buildControllerManager(
       await tree.copy(await licenceOf(get, name), `/usr/share/doc/${name}/copyright`);
     }
     await tree.write("/usr/share/doc/deno/copyright", DENO_LICENCE);
+    await layOutNpmLicences(tree, await bundledPackages([program]));
     say("layer");
     const layer = await tarLayer(tree);
     await removeIfExists(output);

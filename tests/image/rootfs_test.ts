@@ -7,6 +7,7 @@ import { ProgramError, run } from "../../mkimage/tools.ts";
 import { Scratch } from "../../mkimage/testing.ts";
 import { walkTree } from "../../mkimage/files.ts";
 import { noImage, unpackRootfs } from "./built.ts";
+import { bundledPackages } from "../../mkimage/npm_packages.ts";
 
 const reason = await noImage();
 const test = (name: string, fn: () => Promise<void>) =>
@@ -117,6 +118,21 @@ test("rootfs.sqsh contains a license for each Go module in the SBOM", async () =
   assert.ok(modules.length > 50, `${modules.length} modules`);
   for (const { name, versionInfo } of modules) {
     const folder = join(root, "usr/share/doc/go", `${name}@${versionInfo}`);
+    assert.ok((await Array.fromAsync(Deno.readDir(folder))).length > 0, folder);
+  }
+});
+
+test("rootfs.sqsh has each npm package of its programs in the SBOM, with a license", async () => {
+  await using scratch = await Scratch.make();
+  const root = await unpackRootfs(scratch.path);
+  const sbom = await Deno.readTextFile(join(DIST, "sbom.spdx.json"));
+  const programs = join(root, "usr/lib/node");
+  const files = (await Array.fromAsync(Deno.readDir(programs))).filter(({ isFile }) => isFile);
+  const packages = await bundledPackages(files.map(({ name }) => join(programs, name)));
+  assert.ok(packages.length > 20, `${packages.length} packages`);
+  for (const { name, version } of packages) {
+    assert.ok(sbom.includes(`"pkg:npm/${name.replace("@", "%40")}@${version}"`), name);
+    const folder = join(root, "usr/share/doc/npm", `${name}@${version}`);
     assert.ok((await Array.fromAsync(Deno.readDir(folder))).length > 0, folder);
   }
 });
