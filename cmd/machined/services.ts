@@ -15,6 +15,7 @@ import {
   serveUnix,
   type UnixOptions,
 } from "$lib/grpc/mod.ts";
+import type { NetworkStatus } from "$lib/resources/mod.ts";
 import { type Service, systemClock } from "$lib/service/mod.ts";
 import { buildInfo } from "$lib/version/mod.ts";
 import { ClusterService } from "$proto/cluster/cluster_pb.ts";
@@ -35,7 +36,7 @@ import { machineService, storageService } from "./api/machine_service.ts";
 import { inspectService, resourceService } from "./api/resources.ts";
 import { ConfigChanges } from "./config/changes.ts";
 import { otherSource } from "./config/load.ts";
-import { SavedHostEntry } from "./config/saved_host_entry.ts";
+import { SavedNetworkValue } from "./config/saved_network.ts";
 import { SavedTime } from "./config/saved_time.ts";
 import { STATE_DIRECTORY } from "./config/store.ts";
 import { combineInWorker } from "./config/worker.ts";
@@ -73,10 +74,14 @@ async function addressFault(
   running: MachineConfig | undefined,
   next: MachineConfig,
   cmdline: KernelCmdline,
+  network: NetworkStatus | undefined,
 ): Promise<string | undefined> {
   const entries = await Array.fromAsync(Deno.readDir("/sys/class/net"));
   const hasStatic = ipArguments(cmdline).valid.some(({ client }) => client !== undefined);
-  return interfaceFault(running ?? hasStatic, next, entries.map(({ name }) => name));
+  const links = Object.entries(network?.links ?? {}).map(([name, link]) => (
+    { ...link, name, hardwareAddr: link.master && link.permanentAddr || link.hardwareAddr }
+  ));
+  return interfaceFault(running ?? hasStatic, next, entries.map(({ name }) => name), links);
 }
 
 /** Returns the services that every node has. */
@@ -107,7 +112,7 @@ export function nodeServices(machine: Machine): Service[] {
         endpointPortFault(next, running, addresses) ??
         await configurationFault(install, fresh, hostInstallFaults) ??
         await sameDiskFault(disks, () => blockFacts(log)) ?? await memberFault(next, machine) ??
-        await addressFault(running, next, host.cmdline) ??
+        await addressFault(running, next, host.cmdline, runtime.network.value) ??
         (next.machine.ca?.key
           ? undefined
           : await machine.identity.tokenFault(next.machine.token ?? ""));
@@ -139,6 +144,14 @@ export function nodeServices(machine: Machine): Service[] {
     ...controlPlaneApi(machine, names),
     ...lifecycleApi(lifecycleDeps(machine)),
   };
+  const savedNetworkValue = (field: "hostEntry" | "linkNames") =>
+    new SavedNetworkValue({
+      field,
+      directory: STATE_DIRECTORY,
+      available: () => config.saved.available,
+      network: runtime.network,
+      log,
+    });
   const audit = stateAuditLog(config.saved, { logs: machine.logs, log });
   const urls = configUrls(
     { cmdline: host.cmdline, releases: machine.releases },
@@ -167,12 +180,8 @@ export function nodeServices(machine: Machine): Service[] {
       ...host,
       config,
       sharedAddresses: machine.etcd.sharedAddresses,
-      savedHostEntry: new SavedHostEntry({
-        directory: STATE_DIRECTORY,
-        available: () => config.saved.available,
-        network: runtime.network,
-        log,
-      }),
+      savedHostEntry: savedNetworkValue("hostEntry"),
+      savedLinkNames: savedNetworkValue("linkNames"),
     }),
     timedService(runner, {
       ...host,

@@ -36,7 +36,11 @@ import {
 } from "./process/daemons.ts";
 import { machinedService, nodeProblems } from "./services.ts";
 
-const BOOT = { cmdline: "talos.platform=metal ip=dhcp", previousHostEntry: "node-a" };
+const BOOT = {
+  cmdline: "talos.platform=metal ip=dhcp",
+  previousHostEntry: "node-a",
+  previousLinkNames: "eth0",
+};
 const linux = { ignore: Deno.build.os !== "linux" };
 const asRoot = { ignore: Deno.build.os !== "linux" || Deno.uid() !== 0 };
 
@@ -71,6 +75,7 @@ function setup() {
     cmdline: KernelCmdline.parse(BOOT.cmdline),
     config: { running } as unknown as Parameters<typeof timedService>[1]["config"],
     sharedAddresses: { held: new Latest<readonly string[]>([]) },
+    savedLinkNames: { previous: BOOT.previousLinkNames, keep: () => Promise.resolve() },
     savedHostEntry: { previous: BOOT.previousHostEntry, keep: () => Promise.resolve() },
     savedTime: { notBeforeMs: new Latest(7), keep: () => Promise.resolve() },
     identity: { current } as unknown as Parameters<typeof apidService>[1]["identity"],

@@ -49,10 +49,12 @@ export class DhcpClients {
       // lease then: for the new hardware address, the server would assign another address.
       const isSame = plan?.link.mac === client.link.mac ||
         (plan?.link.kind === "bond" && lease !== undefined);
-      if (plan && dhcpFamilies(plan).includes(family) && isSame) continue;
+      // The sockets of a client are bound to the name of its link.
+      const hasName = plan?.link.name === client.link.name;
+      if (hasName && dhcpFamilies(plan).includes(family) && isSame) continue;
       this.#clients.delete(key);
-      // Release the lease if the link is still managed, but not if it is gone or ignored.
-      if (plan) client.release();
+      // Release the lease if the link is still managed, but not if it is gone, renamed or ignored.
+      if (hasName) client.release();
       else client.close();
     }
     for (const plan of interfaces) {

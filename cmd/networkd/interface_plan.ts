@@ -10,6 +10,7 @@ import {
   RT_TABLE,
   RTN,
 } from "$lib/codec/mod.ts";
+import { isPhysical } from "$lib/config/device_selector.ts";
 import { FIRST_ADAPTER, type InterfaceConfig, type RouteConfig } from "./interface_config.ts";
 import type { Settings } from "./settings.ts";
 
@@ -98,9 +99,9 @@ function isUsable(link: Link): boolean {
   return link.master === undefined && isAdapter(link);
 }
 
-function isAdapter({ type, kind, name }: Link): boolean {
-  return type === ARPHRD.ETHER &&
-    (kind === undefined || (kind === "veth" && /^(en|eth)/.test(name)));
+/** Returns whether a link is Ethernet hardware. */
+export function isAdapter(link: Link): boolean {
+  return link.type === ARPHRD.ETHER && isPhysical(link);
 }
 
 /** Maps each interface to its bond, by name. */
@@ -152,7 +153,13 @@ export function linkFaults(settings: Settings, links: readonly Link[]): string[]
       return virtual.kind === "bond" ? virtual.members : [];
     });
   const isOffline = used.every(lacksCarrier);
+  const hardware = adapters.map(({ name, mac, driver, busPath }) =>
+    `${name} (${[mac, driver, busPath].filter(Boolean).join(", ")})`
+  ).join(", ");
   return [
+    ...settings.unmatched.map((selector) =>
+      `Cannot configure ${selector}: no such interface; this machine has ${hardware}`
+    ),
     ...[...new Set(names)]
       .filter((name) => name !== FIRST_ADAPTER && !links.some((link) => link.name === name))
       .map((name) => `Cannot configure ${name}: no such interface; this machine has ${found}`),

@@ -21,6 +21,7 @@ import {
   encodeWireguard,
   encodeWireguardQuery,
   GENERIC_CONTROL,
+  type Link,
   type NetlinkMessage,
   NLM_F,
   NLMSG,
@@ -28,6 +29,7 @@ import {
   WIREGUARD,
   type WireguardDevice,
 } from "$lib/codec/mod.ts";
+import { isPhysical } from "$lib/config/device_selector.ts";
 import type { Change, KernelNetwork } from "./reconcile.ts";
 import { LINK_ALIAS } from "./virtual_plan.ts";
 
@@ -132,12 +134,21 @@ const NEW = NLM_F.CREATE | NLM_F.EXCL;
 /** Errors of removals whose object does not exist. */
 const GONE = ["ESRCH", "EADDRNOTAVAIL", "ENODEV"];
 
+type Driver = Pick<Link, "driver" | "busPath">;
+
 /** Reads and changes links, addresses, routes and WireGuard interfaces. */
 export class RouteKernel {
   /** Names of the links by index, for errors. */
   #names: ReadonlyMap<number, string> = new Map();
 
-  constructor(readonly netlink: NetlinkClient, readonly tunnels: WireguardKernel) {}
+  /** Drivers of the adapters by index. */
+  #drivers: ReadonlyMap<number, Driver> = new Map();
+
+  constructor(
+    readonly netlink: NetlinkClient,
+    readonly tunnels: WireguardKernel,
+    readonly driverInfo: (name: string) => Driver = () => ({}),
+  ) {}
 
   /**
    * Reads the whole network. Includes only WireGuard interfaces created by networkd. @throws
@@ -146,8 +157,9 @@ export class RouteKernel {
   read(): KernelNetwork {
     const links = this.#dump(RTM.GETLINK, encodeLinkQuery(), RTM.NEWLINK, decodeLink);
     this.#names = new Map(links.map(({ index, name }) => [index, name]));
+    this.#drivers = new Map(links.filter(isPhysical).flatMap((link) => this.#driverOf(link)));
     return {
-      links,
+      links: links.map((link) => ({ ...link, ...this.#drivers.get(link.index) })),
       addresses: this.#dump(RTM.GETADDR, encodeAddressQuery(), RTM.NEWADDR, decodeAddress),
       routes: this.#dump(RTM.GETROUTE, encodeRouteQuery(), RTM.NEWROUTE, decodeRoute),
       tunnels: links.filter(({ kind, alias }) => kind === "wireguard" && alias === LINK_ALIAS)
@@ -184,6 +196,15 @@ export class RouteKernel {
     }
   }
 
+  #driverOf({ index, name }: Link): [number, Driver][] {
+    try {
+      return [[index, this.#drivers.get(index) ?? this.driverInfo(name)]];
+    } catch {
+      // The interface is gone, or its driver does not tell.
+      return [];
+    }
+  }
+
   #request(
     type: number,
     flags: number,
@@ -213,9 +234,10 @@ export function describe(change: Change, names: ReadonlyMap<number, string> = ne
   const nameOf = (index: number | undefined) => names.get(index ?? 0) ?? `link ${index}`;
   switch (change.type) {
     case "link": {
-      const { index, up, mtu, master, alias } = change.link;
+      const { index, name, up, mtu, master, alias } = change.link;
       return [
         `set ${nameOf(index)}`,
+        ...(name === undefined ? [] : [`name ${name}`]),
         ...(up === undefined ? [] : [up ? "up" : "down"]),
         ...(mtu === undefined ? [] : [`mtu ${mtu}`]),
         ...(master === undefined ? [] : [master > 0 ? `master ${nameOf(master)}` : "nomaster"]),

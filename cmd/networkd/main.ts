@@ -1,6 +1,7 @@
 import { lookup } from "node:dns/promises";
 import { parseArgs } from "node:util";
 import { udpPortFilter } from "$ffi/bpf.ts";
+import { driverInfo } from "$ffi/ethtool.ts";
 import { readSysctl, setDomainName, setHostname, writeSysctl } from "$ffi/kernel.ts";
 import { NetlinkSocket } from "$ffi/netlink.ts";
 import { PacketSocket } from "$ffi/packet.ts";
@@ -64,7 +65,7 @@ export async function main(args: string[]): Promise<void> {
   // ffi stays allowed, since DHCP opens sockets at any time.
   for (const name of ["run", "sys"] as const) await Deno.permissions.revoke({ name });
   const tunnels = new WireguardKernel(new NetlinkClient(generic));
-  const kernel = new RouteKernel(new NetlinkClient(requests), tunnels);
+  const kernel = new RouteKernel(new NetlinkClient(requests), tunnels, driverInfo);
   const health = new HealthState();
   const feed = new Feed<NetworkStatus>();
   const networkd = new Networkd({

@@ -15,6 +15,7 @@ import {
   routeFaults,
   unusedPlans,
 } from "./interface_plan.ts";
+import { linkNamesRecord, renames } from "./link_names.ts";
 import {
   decideNames,
   type FormerName,
@@ -110,6 +111,8 @@ export class Networkd {
   readonly #endpoints: EndpointNames;
   readonly #addressChecks: StaticAddressChecks;
   readonly #nameserverChecks: NameserverChecks;
+  /** The last renames as JSON. Links must not go down in each pass if the kernel refuses them. */
+  #renames = "";
   readonly #logged = new Set<string>();
   readonly #timers = new Map<string, ReturnType<typeof setTimeout>>();
   #names: Partial<Names> = {};
@@ -145,7 +148,9 @@ export class Networkd {
   }
 
   /** Applies new settings. */
-  configure(settings: Settings): void {
+  configure(given: Settings): void {
+    let settings = given;
+    this.#try(() => settings = given.select?.(this.deps.kernel.read().links) ?? given);
     if (!this.#settings) {
       this.#after("carrier", CARRIER_WAIT_MS, () => {
         this.#awaitsCarrier = false;
@@ -162,10 +167,10 @@ export class Networkd {
     this.#isFirstConfig = isFirstConfig;
     this.#settings = settings;
     this.#logged.clear();
-    this.#logOnce(settings.faults);
     // Drivers may still be loading.
     this.#after("links", READY_WAIT_MS, () => {
-      this.#try(() => this.#logOnce(linkFaults(settings, this.deps.kernel.read().links)));
+      const current = this.#settings ?? settings;
+      this.#try(() => this.#logOnce(linkFaults(current, this.deps.kernel.read().links)));
     });
     this.pass();
   }
@@ -216,8 +221,27 @@ export class Networkd {
     }
   }
 
-  #pass(settings: Settings): void {
-    let now = this.deps.kernel.read();
+  /** Restores the names that the adapters had before this boot. Returns the network after that. */
+  #rename(settings: Settings): KernelNetwork {
+    const now = this.deps.kernel.read();
+    const changes = renames(settings, now.links);
+    if (changes.length === 0 || JSON.stringify(changes) === this.#renames) return now;
+    this.#renames = JSON.stringify(changes);
+    this.#apply(changes, new Set());
+    const after = this.deps.kernel.read();
+    for (const { index, name, mac } of after.links) {
+      const former = now.links.find((link) => link.index === index)?.name ?? name;
+      if (former !== name) {
+        this.deps.log(`${former} (${mac}) is now ${name}: the cards have changed`);
+      }
+    }
+    return after;
+  }
+
+  #pass(given: Settings): void {
+    let now = this.#rename(given);
+    const settings = this.#settings = given.select?.(now.links) ?? given;
+    this.#logOnce(settings.faults);
     let { interfaces, connected, changes } = this.#decide(settings, now);
     const refused = new Set<string>();
     for (let round = 0; round < MAX_ROUNDS && changes.length > 0; round++) {
@@ -257,7 +281,8 @@ export class Networkd {
     this.#publish(names);
     this.#wasNamed ||= settings.configured && !names.isProvisional;
     const isFinal = settings.configured && !this.#awaitsName;
-    this.deps.onStatus(networkStatus(now, names, isFinal ? hostEntry : ""));
+    const record = settings.configured ? { linkNames: linkNamesRecord(settings, now.links) } : {};
+    this.deps.onStatus({ ...networkStatus(now, names, isFinal ? hostEntry : ""), ...record });
     if (refused.size === 0 && hasTriedDhcp) this.#becomeReady();
   }
 

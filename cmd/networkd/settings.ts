@@ -4,10 +4,12 @@ import {
   BOND_OPTIONS,
   type BondOption,
   canonicalIp,
+  type Link,
   parseCidr,
   parseHostCidr,
   parseIpv4,
 } from "$lib/codec/mod.ts";
+import { type LinkFacts, selectDevices } from "$lib/config/device_selector.ts";
 import type { NetworkdSettings, NetworkSection } from "$lib/daemon/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import {
@@ -30,6 +32,14 @@ export interface Settings {
   readonly shared: readonly string[];
   /** The machine's own line in /etc/hosts before this start. Empty if unknown. */
   readonly previousHostEntry: string;
+  /** The record of the adapters' names before this start. Empty if unknown. */
+  readonly previousLinkNames: string;
+  /** The interfaces that the configuration refers to by name. */
+  readonly namedLinks: readonly string[];
+  /** The selectors that select no interface. */
+  readonly unmatched: readonly string[];
+  /** Returns these settings for other links. Absent without selectors. */
+  readonly select?: (links: readonly Link[]) => Settings;
   /** Descriptions of the values that were skipped. */
   readonly faults: readonly string[];
 }
@@ -56,15 +66,16 @@ const RESET_ARGUMENT = "talos.network.reset";
  * Converts settings from machined. Some invalid values are only warnings for machined, as 0.9 accepts them.
  * They are skipped and reported in `faults`.
  */
-export function settingsOf(
-  { cmdline: text, configured, network, sharedAddresses, previousHostEntry }: NetworkdSettings,
-): Settings {
+export function settingsOf(sent: NetworkdSettings, links: readonly Link[] = []): Settings {
+  const { cmdline: text, configured, network, sharedAddresses, previousHostEntry } = sent;
   const faults: string[] = [];
   const cmdline = KernelCmdline.parse(text);
   const { hostname, nameservers = [], extraHostEntries = [], interfaces = [] } = network ?? {};
   const isReset = cmdline.has(RESET_ARGUMENT);
   if (isReset) faults.push(`machine.network.interfaces is ignored: ${RESET_ARGUMENT} is set`);
-  const devices = interfaces.filter((device) => device.interface !== "" && !isReset);
+  const selected = selectDevices(isReset ? [] : interfaces, links.map(factsOf));
+  const devices = selected.devices.filter((device) => device.interface !== "");
+  const hasSelectors = interfaces.some((one) => one.deviceSelector ?? one.bond?.deviceSelectors);
   const entries = devices.flatMap((device) => [
     interfaceOf(device, faults),
     ...(device.vlans ?? []).map((vlan) => vlanOf(device, vlan, faults)),
@@ -83,8 +94,19 @@ export function settingsOf(
       parsed("virtual IP", () => canonicalIp(address), faults)
     ),
     previousHostEntry,
+    previousLinkNames: sent.previousLinkNames ?? "",
+    namedLinks: interfaces.flatMap((one) => [one.interface, ...one.bond?.interfaces ?? []]),
+    unmatched: selected.unmatched,
+    ...(hasSelectors ? { select: (links: readonly Link[]) => settingsOf(sent, links) } : {}),
     faults,
   };
+}
+
+/** A bond gives its members one hardware address, so they are selected by their own. */
+function factsOf(link: Link): LinkFacts {
+  const { mac, permanentMac = "", master } = link;
+  const hardwareAddr = master !== undefined && permanentMac !== "" ? permanentMac : mac;
+  return { ...link, hardwareAddr, permanentAddr: permanentMac };
 }
 
 function interfaceOf(device: Device, faults: string[]): InterfaceConfig {

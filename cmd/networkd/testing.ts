@@ -92,6 +92,7 @@ export interface SomeSettings {
   readonly network?: object | null;
   readonly sharedAddresses?: readonly string[];
   readonly previousHostEntry?: string;
+  readonly previousLinkNames?: string;
 }
 
 /** Returns the settings that machined sends. */

@@ -21,6 +21,8 @@ export interface Link {
   readonly mtu: number;
   /** Hardware address. Empty when the interface has none. */
   readonly mac: string;
+  /** The hardware address that the card came with. A bond changes `mac`, but not this one. */
+  readonly permanentMac?: string;
   /** Number of times the carrier was lost. */
   readonly carrierLosses: number;
   /** Type of a virtual interface, such as `veth`. Absent for hardware. */
@@ -34,6 +36,9 @@ export interface Link {
   readonly operState?: string;
   /** Arbitrary text set by the creator of the interface. */
   readonly alias?: string;
+  /** For hardware: its driver and its place on the bus. Netlink does not report them. */
+  readonly driver?: string;
+  readonly busPath?: string;
   /** For a VLAN: the index of its parent interface, and its ID. */
   readonly vlan?: { readonly parent: number; readonly id: number };
   /** For a bond: its options. */
@@ -65,6 +70,7 @@ const IFLA = {
   LINKINFO: 18,
   IFALIAS: 20,
   CARRIER_DOWN_COUNT: 48,
+  PERM_ADDRESS: 54,
 } as const;
 /** IF_OPER_* by number. */
 const OPER_STATES = [
@@ -94,6 +100,7 @@ export function decodeLink(payload: Uint8Array): Link {
   const view = viewOf(payload);
   const attributes = decodeAttributes(payload.subarray(IFINFOMSG_SIZE), "link");
   const mac = attributes.get(IFLA.ADDRESS);
+  const permanentMac = attributes.get(IFLA.PERM_ADDRESS);
   const mtu = attributes.get(IFLA.MTU);
   const master = attributes.get(IFLA.MASTER);
   const losses = attributes.get(IFLA.CARRIER_DOWN_COUNT);
@@ -106,6 +113,7 @@ export function decodeLink(payload: Uint8Array): Link {
     flags: view.getUint32(8, true),
     mtu: mtu ? uint32Of(mtu, "link mtu") : 0,
     mac: mac ? formatMac(mac) : "",
+    ...(permanentMac ? { permanentMac: formatMac(permanentMac) } : {}),
     carrierLosses: losses ? uint32Of(losses, "link carrier losses") : 0,
     ...decodeKind(attributes),
     ...(master ? { master: uint32Of(master, "link master") } : {}),
@@ -131,6 +139,7 @@ function decodeKind(attributes: Map<number, Uint8Array>): Pick<Link, "kind" | "v
 /** Changes of an interface. Absent properties stay unchanged. */
 export interface LinkChange {
   readonly index: number;
+  readonly name?: string;
   readonly up?: boolean;
   readonly mtu?: number;
   /** Index of the bond or bridge to join. 0 removes the interface from its current one. */
@@ -139,13 +148,14 @@ export interface LinkChange {
 }
 
 /** Encodes the payload of an RTM_NEWLINK request that changes an existing interface. */
-export function encodeLinkChange({ index, up, mtu, master, alias }: LinkChange): Uint8Array {
+export function encodeLinkChange({ index, name, up, mtu, master, alias }: LinkChange): Uint8Array {
   const header = new Uint8Array(IFINFOMSG_SIZE);
   const view = viewOf(header);
   view.setInt32(4, index, true);
   view.setUint32(8, up === true ? IFF.UP : 0, true);
   view.setUint32(12, up === undefined ? 0 : IFF.UP, true);
   const attributes: NetlinkAttribute[] = [];
+  if (name !== undefined) attributes.push([IFLA.IFNAME, new TextEncoder().encode(`${name}\0`)]);
   if (mtu !== undefined) attributes.push([IFLA.MTU, uint32Bytes(mtu)]);
   if (master !== undefined) attributes.push([IFLA.MASTER, uint32Bytes(master)]);
   if (alias !== undefined) attributes.push([IFLA.IFALIAS, new TextEncoder().encode(alias)]);

@@ -51,6 +51,12 @@ const ADDED = [
     `${section}.acceptedCAs[].crt`,
   ]),
   "machine.network.interfaces[].addresses",
+  "machine.network.interfaces[].deviceSelector",
+  "machine.network.interfaces[].bond.deviceSelectors",
+  ...["hardwareAddr", "permanentAddr", "driver", "busPath", "physical"].flatMap((field) => [
+    `machine.network.interfaces[].deviceSelector.${field}`,
+    `machine.network.interfaces[].bond.deviceSelectors[].${field}`,
+  ]),
   ...["addresses", "mtu", "dhcpOptions", "dhcpOptions.routeMetric", "dhcpOptions.ipv4"]
     .concat("dhcpOptions.ipv6", "vip", "vip.ip")
     .map((field) => `machine.network.interfaces[].vlans[].${field}`),

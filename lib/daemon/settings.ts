@@ -31,6 +31,8 @@ export interface NetworkdSettings {
   readonly sharedAddresses: readonly string[];
   /** The last `hostEntry` of the network status before this start, or empty. */
   readonly previousHostEntry: string;
+  /** The last `linkNames` of the network status before this start. */
+  readonly previousLinkNames?: string;
 }
 
 /** The section `machine.network` of the configuration. */

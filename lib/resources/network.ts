@@ -13,6 +13,8 @@ export interface NetworkStatus {
    * networkd waits for the configuration or for a name.
    */
   readonly hostEntry: string;
+  /** The names of the network adapters, for the next boot. Absent without a configuration. */
+  readonly linkNames?: string;
 }
 
 const PARTS = [
@@ -75,6 +77,10 @@ export interface LinkStatusSpec {
   /** Type of a virtual interface, such as `bond`, `vlan` or `veth`. Empty for hardware. */
   readonly kind: string;
   readonly hardwareAddr: string;
+  /** For hardware: the values that `deviceSelector` compares, as far as they are known. */
+  readonly permanentAddr?: string;
+  readonly driver?: string;
+  readonly busPath?: string;
   readonly mtu: number;
   /** State in the kernel: `up`, `down`, `lowerlayerdown`, `unknown` and others. */
   readonly operationalState: string;

@@ -90,18 +90,22 @@ export function routerdService(): Service {
   };
 }
 
+/** A value of the network status from before this boot. */
+interface SavedValue {
+  readonly previous: string;
+  keep(signal: AbortSignal): Promise<void>;
+}
+
 /** Configures links, addresses and names. Healthy after the first pass. */
 export function networkdService(
   runner: RoleRunner,
-  { cmdline, config, sharedAddresses, savedHostEntry }: {
+  { cmdline, config, sharedAddresses, savedHostEntry, savedLinkNames }: {
     readonly cmdline: KernelCmdline;
     readonly config: Config;
     /** Shared addresses that this machine currently holds. */
     readonly sharedAddresses: { readonly held: Latest<readonly string[]> };
-    readonly savedHostEntry: {
-      readonly previous: string;
-      keep(signal: AbortSignal): Promise<void>;
-    };
+    readonly savedHostEntry: SavedValue;
+    readonly savedLinkNames: SavedValue;
   },
 ): Service {
   const run = runRole(runner, "networkd", {
@@ -111,12 +115,14 @@ export function networkdService(
       network: config.running.value?.config.machine.network ?? null,
       sharedAddresses: sharedAddresses.held.value ?? [],
       previousHostEntry: savedHostEntry.previous,
+      previousLinkNames: savedLinkNames.previous,
     }),
     sources: [config.running, sharedAddresses.held],
   });
   return {
     id: "networkd",
-    run: (signal, report) => whileKeeping(savedHostEntry, () => run(signal, report)),
+    run: (signal, report) =>
+      whileKeeping(savedHostEntry, () => whileKeeping(savedLinkNames, () => run(signal, report))),
     health: { ...HEALTH_TIMES, check: componentHealth(SOCKETS.networkd) },
   };
 }

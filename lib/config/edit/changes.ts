@@ -1,5 +1,6 @@
 import { isDeepStrictEqual } from "node:util";
 import { COPY_VAR } from "$lib/text/mod.ts";
+import { type LinkFacts, selectDevices } from "../device_selector.ts";
 import { encodeConfig } from "../encode.ts";
 import { formatPath, type Path } from "../finding.ts";
 import type { Field, SchemaNode } from "../schema/builder.ts";
@@ -65,23 +66,43 @@ function staticInterfaces({ machine: { network, install } }: MachineConfig): str
  * their address from DHCP get it again.
  *
  * @param current the running configuration, or if there is none yet, whether `ip=` gives the machine a static address
+ * @param links the hardware of its interfaces, for selectors
  */
 export function interfaceFault(
   current: MachineConfig | boolean,
-  next: MachineConfig,
+  wanted: MachineConfig,
   present: readonly string[],
+  links: readonly LinkFacts[] = [],
 ): string | undefined {
+  const next = withNames(wanted, links);
   const hardware = present.filter((name) => HARDWARE.test(name)).toSorted();
   if (hardware.length > 0 && hardware.every((name) => isIgnored(name, next))) {
     return "machine.network.interfaces: with ignore: true for all interfaces of this machine, it would have no " +
       `address; it has ${hardware.join(", ")}`;
   }
   const isFound = (names: readonly string[]) => names.some((name) => present.includes(name));
-  const isStatic = typeof current === "boolean" ? current : isFound(staticInterfaces(current));
+  const isStatic = typeof current === "boolean"
+    ? current
+    : isFound(staticInterfaces(withNames(current, links)));
   const names = staticInterfaces(next);
   if (!isStatic || names.length === 0 || isFound(names)) return undefined;
   return `machine.network.interfaces: this machine has no interface ${names.join(", ")}, ` +
     `so it would not get its static address; it has ${hardware.join(", ")}`;
+}
+
+/** Replaces selectors by names. The text of a selector stands for an interface that is missing. */
+function withNames(config: MachineConfig, links: readonly LinkFacts[]): MachineConfig {
+  const { network } = config.machine;
+  const interfaces = (network?.interfaces ?? []).flatMap((device) => {
+    const { devices, unmatched } = selectDevices([device], links);
+    if (devices.length === 0) return [{ ...device, interface: unmatched.join() }];
+    return devices.map((one) =>
+      one.bond
+        ? { ...one, bond: { ...one.bond, interfaces: [...one.bond.interfaces, ...unmatched] } }
+        : one
+    );
+  });
+  return { ...config, machine: { ...config.machine, network: { ...network, interfaces } } };
 }
 
 /** Whether an interface is not used. The members of a bond are used even if their own entries have `ignore: true`. */
@@ -94,7 +115,8 @@ function isIgnored(name: string, { machine: { network } }: MachineConfig): boole
 /** Kernel arguments can create a bond, too, so any interface of an unknown kind can be one. */
 function canHaveMember(device: Interfaces[number], name: string): boolean {
   if (device.bond) return device.bond.interfaces.includes(name);
-  return !device.wireguard && !device.dummy && !HARDWARE.test(device.interface) &&
+  return !device.wireguard && !device.dummy && !device.deviceSelector &&
+    !HARDWARE.test(device.interface) &&
     !WITHOUT_HARDWARE.test(device.interface);
 }
 

@@ -167,9 +167,10 @@ function merged(value: unknown, patch: unknown, path: string): unknown {
       result = result.filter((one) => !isSelected(one, item));
       continue;
     }
+    const id = key === "interface" && childOf(item, "deviceSelector") ? "deviceSelector" : key;
     const at = result.findIndex((one) =>
-      key !== undefined && isMapping(one) && isMapping(item) && one[key] !== undefined
-        ? one[key] === item[key]
+      id !== undefined && isMapping(one) && isMapping(item) && one[id] !== undefined
+        ? equal(one[id], item[id])
         : equal(one, item)
     );
     if (isDeletion(item)) result.splice(at, at < 0 ? 0 : 1);

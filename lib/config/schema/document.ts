@@ -146,11 +146,10 @@ export const LATER_FIELDS: Readonly<Record<string, Readonly<Record<string, strin
   Device: {
     bridge: "not supported",
     bridgePort: "not supported",
-    deviceSelector: "not supported, set the name of the device in interface",
     gateway: "use routes: [{ network: 0.0.0.0/0, gateway: ADDRESS }]",
     nameservers: "use machine.network.nameservers",
   },
-  Bond: { deviceSelectors: "not supported, set the names of the devices in interfaces" },
+  DeviceSelector: { pciID: "not supported, use driver or busPath" },
   Route: { destination: "use network", mtu: "not supported", source: "not supported" },
   DHCPOptions: { duidv6: "not supported" },
   VIP: { equinixMetal: "not supported", hcloud: "not supported" },

@@ -25,11 +25,29 @@ function bondOption<N extends ReturnType<typeof scalar>>(node: N, kernelName: st
   return optional(node, { doc: `The bonding driver's option \`${kernelName}\`.\n${BOND_DOC}` });
 }
 
+const deviceSelector = object(
+  "DeviceSelector",
+  "Selects the interfaces for which all fields match. `*` in a value stands for any text.\n`talosctl get links -o yaml` shows the values.",
+  {
+    hardwareAddr: optional(scalar(text), {
+      doc: "The hardware (MAC) address. For a member of a bond, its own one.",
+    }),
+    permanentAddr: optional(scalar(text), { doc: "The hardware address that the card came with." }),
+    driver: optional(scalar(text), { doc: "The driver, such as `igb` or `virtio_net`." }),
+    busPath: optional(scalar(text), { doc: "The place on the bus, such as `0000:01:00.0`." }),
+    physical: optional(scalar(bool), {
+      doc: "Whether to select hardware or virtual interfaces. VLANs are never selected.",
+      default: "true",
+    }),
+  },
+);
+
 const bond = object("Bond", "Options of a bonded interface.", {
   interfaces: always(list(scalar(text)), {
     doc: "The interfaces in the bond.",
     examples: [{ value: ["eth0", "eth1"] }],
   }),
+  deviceSelectors: optional(list(deviceSelector), { doc: "Selects further members of the bond." }),
   arpIPTarget: optional(list(scalar(text)), {
     doc: `The bonding driver's option \`arp_ip_target\`.\n${BOND_DOC}`,
   }),
@@ -154,6 +172,10 @@ export const device = object("Device", "A network interface.", {
   interface: always(scalar(text), {
     doc: "The name of the interface.",
     examples: [{ value: "eth0" }],
+  }),
+  deviceSelector: optional(deviceSelector, {
+    doc: "Selects interfaces by their hardware, instead of `interface`. Each gets these settings.",
+    examples: [{ value: { hardwareAddr: "52:54:00:00:00:21" } }],
   }),
   cidr: optional(scalar(text), {
     doc:

@@ -9,6 +9,7 @@ import {
 } from "$lib/codec/mod.ts";
 import { isControlPlane, type MachineSection } from "../schema/document.ts";
 import { type Path, type Rule, shorten, type Violation, violation } from "../finding.ts";
+import { isEmptySelector, selectorText } from "../device_selector.ts";
 import { isAddress, isCidr } from "../endpoint.ts";
 
 type Device = NonNullable<NonNullable<MachineSection["network"]>["interfaces"]>[number];
@@ -38,7 +39,9 @@ export const vipOnWorker: Rule = {
 export const devices: Rule = {
   level: "error",
   requirements: {
-    "machine.network.interfaces[].interface": "Required.",
+    "machine.network.interfaces[].interface": "Required without `deviceSelector`.",
+    "machine.network.interfaces[].deviceSelector":
+      "At least one field; not together with `interface`, `bond`, `dummy` or `wireguard`.",
     "machine.network.interfaces[].dhcp": "Not together with `cidr`.",
     "machine.network.interfaces[].cidr": "An address in CIDR notation; not together with `dhcp`.",
     "machine.network.interfaces[].vip.ip": "An IP address that is not assigned to any machine.",
@@ -47,14 +50,32 @@ export const devices: Rule = {
   },
   *check({ machine }) {
     for (const [i, device] of (machine.network?.interfaces ?? []).entries()) {
+      yield* selectorViolations(device, [...INTERFACES, i]);
       if (!device.ignore) yield* deviceViolations(device, [...INTERFACES, i]);
     }
   },
 };
 
+function* selectorViolations(device: Device, path: Path): Iterable<Violation> {
+  const { deviceSelector, bond } = device;
+  const empty = "expected hardwareAddr, permanentAddr, driver, busPath or physical";
+  for (const [i, selector] of (bond?.deviceSelectors ?? []).entries()) {
+    if (isEmptySelector(selector)) yield violation([...path, "bond", "deviceSelectors", i], empty);
+  }
+  if (!deviceSelector) return;
+  const other = (["interface", "bond", "dummy", "wireguard"] as const).find((key) => device[key]);
+  if (other) yield violation([...path, "deviceSelector"], `not together with ${other}`);
+  else if (isEmptySelector(deviceSelector)) yield violation([...path, "deviceSelector"], empty);
+}
+
+/** Returns the name of an interface, or its selector. */
+function labelOf({ interface: name, deviceSelector }: Device): string {
+  return deviceSelector ? selectorText(deviceSelector) : name;
+}
+
 function* deviceViolations(device: Device, path: Path): Iterable<Violation> {
-  const name = JSON.stringify(device.interface);
-  if (device.interface === "") {
+  const name = JSON.stringify(labelOf(device));
+  if (labelOf(device) === "") {
     const message = "[networking.os.device.interface]: required config section";
     yield { path: [...path, "interface"], message };
   }
@@ -109,11 +130,13 @@ export const vipAddresses: Rule = {
       if (networks.length === 0 || networks.some((one) => isInNetwork(ip, one))) continue;
       yield violation([...path, "vip", "ip"], `${ip} is not in a network of this interface`);
     }
-    for (const [i, { interface: name, dhcp, vip, ignore }] of devices.entries()) {
+    for (const [i, device] of devices.entries()) {
+      const { dhcp, vip, ignore } = device;
+      const name = labelOf(device);
       // IPv6 routers can announce an address without DHCP.
       if (dhcp !== false || ignore || !vip?.ip || isIpv6(vip.ip)) continue;
       const hasAddress = devices.some((one) =>
-        one.interface === name && (one.dhcp || one.cidr || one.addresses?.length)
+        labelOf(one) === name && (one.dhcp || one.cidr || one.addresses?.length)
       );
       if (hasAddress) continue;
       const what = `${name} has no other address than the virtual IP; set dhcp: true, or addresses`;
@@ -133,7 +156,8 @@ type Addressed =
 /** Returns all interfaces and VLANs that are not ignored. */
 export function addressed(devices: readonly Device[]): Addressed[] {
   return devices.flatMap((device, i) => {
-    const { interface: name, vlans = [] } = device;
+    const { vlans = [] } = device;
+    const name = labelOf(device);
     const path = [...INTERFACES, i];
     return device.ignore ? [] : [
       { ...device, name, path },
@@ -313,7 +337,7 @@ export const bonds: Rule = {
       for (const [option, reason] of rejectedBondOptions(bond)) {
         if (bond[option]) yield violation([...path, option], `${reason}, it is ignored`);
       }
-      if (bond.interfaces.length === 0) {
+      if (bond.interfaces.length === 0 && !bond.deviceSelectors?.length) {
         yield violation([...path, "interfaces"], "expected at least one interface");
       }
       for (const [j, member] of bond.interfaces.entries()) {

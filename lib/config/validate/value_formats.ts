@@ -174,6 +174,14 @@ export function isPrivateKey(pem: string): boolean {
 }
 
 /** The kernel limits names of interfaces to 15 bytes (`IFNAMSIZ`). */
+const HARDWARE_ADDRESS = format(
+  "A hardware address with colons, such as `52:54:00:00:00:21` or `52:54:*`.",
+  (value) =>
+    value.includes("*")
+      ? /^[\da-f:*]+$/i.test(value)
+      : /^([\da-f]{2}(:[\da-f]{2}){5,})?$/i.test(value),
+);
+
 const INTERFACE = format(
   "The name of an interface: at most 15 characters, without `/`, `:` and spaces.",
   (value) => value === "" || /^(?!\.{1,2}$)[^\s/:]{1,15}$/.test(value),
@@ -281,6 +289,14 @@ export const FORMATS: Readonly<Record<string, Format>> = {
   "machine.network.interfaces[].vlans[].mtu": MTU,
   "machine.network.interfaces[].interface": INTERFACE,
   "machine.network.interfaces[].bond.interfaces[]": INTERFACE,
+  ...Object.fromEntries(
+    ["deviceSelector", "bond.deviceSelectors[]"].flatMap((selector) =>
+      ["hardwareAddr", "permanentAddr"].map((field) => [
+        `machine.network.interfaces[].${selector}.${field}`,
+        HARDWARE_ADDRESS,
+      ])
+    ),
+  ),
   "machine.network.interfaces[].bond.arpIPTarget[]": format(
     "An IPv4 address.",
     (value) => isAddress(value) && !value.includes(":"),

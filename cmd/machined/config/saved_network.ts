@@ -1,12 +1,16 @@
-/** Name and address of the machine, saved on STATE for the next start. */
+/** Values that networkd reports, saved on STATE for the next start. */
 import { join } from "node:path/posix";
 import { writeFileDurable } from "$ffi/sync.ts";
 import type { NetworkStatus } from "$lib/resources/mod.ts";
 import type { Latest } from "$lib/service/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
 
-/** Dependencies of SavedHostEntry. */
-export interface SavedHostEntryDeps {
+/** The file on STATE for each value of the network status. */
+const FILES = { hostEntry: "host-entry", linkNames: "link-names" } as const;
+
+/** Dependencies of SavedNetworkValue. */
+export interface SavedNetworkValueDeps {
+  readonly field: keyof typeof FILES;
   /** Where STATE is mounted. */
   readonly directory: string;
   /** Whether STATE is mounted. */
@@ -17,15 +21,15 @@ export interface SavedHostEntryDeps {
 }
 
 /**
- * Saves the `hostEntry` that networkd reports, the machine's line in /etc/hosts. networkd compares it with that of the
- * previous boot to decide whether it must wait for a DHCP server, which could change the name.
+ * Saves a value that networkd needs at the next boot. With `hostEntry` it decides whether to wait
+ * for a DHCP server, which could change the name. With `linkNames` it names the adapters.
  */
-export class SavedHostEntry {
+export class SavedNetworkValue {
   /** The content of the file when the machine started. Undefined until STATE is mounted. */
   #previous: string | undefined;
   #saved: string | undefined;
 
-  constructor(readonly deps: SavedHostEntryDeps) {}
+  constructor(readonly deps: SavedNetworkValueDeps) {}
 
   /** The entry from before this start, or empty if there is none. */
   get previous(): string {
@@ -37,13 +41,13 @@ export class SavedHostEntry {
 
   /** Saves each new entry until `signal` is aborted. */
   async keep(signal: AbortSignal): Promise<void> {
-    const { network, log } = this.deps;
+    const { field, network, log } = this.deps;
     const logFault = logChanges(log);
-    for await (const { hostEntry } of network.watch(signal)) {
+    for await (const status of network.watch(signal)) {
       try {
-        await this.#save(hostEntry);
+        await this.#save(status[field] ?? "");
       } catch (error) {
-        logFault(`Cannot save the host name: ${messageOf(error)}`);
+        logFault(`Cannot save ${this.#path}: ${messageOf(error)}`);
       }
     }
   }
@@ -58,11 +62,11 @@ export class SavedHostEntry {
   }
 
   get #path(): string {
-    return join(this.deps.directory, "host-entry");
+    return join(this.deps.directory, FILES[this.deps.field]);
   }
 }
 
-/** Returns an empty string if the file is missing or damaged. networkd then waits for DHCP. */
+/** Returns an empty string if the file is missing or damaged. */
 function readEntry(path: string): string {
   try {
     return Deno.readTextFileSync(path).trim();

@@ -2,19 +2,25 @@ import assert from "node:assert/strict";
 import type { NetworkStatus } from "$lib/resources/mod.ts";
 import { Latest } from "$lib/service/mod.ts";
 import { eventually } from "$lib/service/testing.ts";
-import { SavedHostEntry } from "./saved_host_entry.ts";
+import { SavedNetworkValue } from "./saved_network.ts";
 
-Deno.test("SavedHostEntry saves each new entry, and returns the last one as `previous` after a restart", async () => {
+Deno.test("SavedNetworkValue saves each new entry, and returns the last one as `previous` after a restart", async () => {
   const directory = await Deno.makeTempDir();
   await Deno.writeTextFile(`${directory}/host-entry`, "");
   const content = () => Deno.readTextFileSync(`${directory}/host-entry`);
   const network = new Latest<NetworkStatus>();
   const report = (hostEntry: string) => network.set({ hostEntry } as NetworkStatus);
   let isMounted = false;
-  const deps = { directory, available: () => isMounted, network, log: assert.fail };
+  const deps = {
+    field: "hostEntry",
+    directory,
+    available: () => isMounted,
+    network,
+    log: assert.fail,
+  } as const;
   const ended = new AbortController();
   try {
-    const first = new SavedHostEntry(deps);
+    const first = new SavedNetworkValue(deps);
     assert.equal(first.previous, "");
     isMounted = true;
     const kept = first.keep(ended.signal);
@@ -27,7 +33,7 @@ Deno.test("SavedHostEntry saves each new entry, and returns the last one as `pre
     await eventually(() => content() === "10.0.0.3 b\n");
     ended.abort();
     await kept;
-    assert.equal(new SavedHostEntry(deps).previous, "10.0.0.3 b");
+    assert.equal(new SavedNetworkValue(deps).previous, "10.0.0.3 b");
   } finally {
     await Deno.remove(directory, { recursive: true });
   }

@@ -1,0 +1,54 @@
+import assert from "node:assert/strict";
+import { type LinkFacts, selectDevices } from "./device_selector.ts";
+import { interfaceFault } from "./edit/changes.ts";
+import { parseConfig } from "./parse.ts";
+
+const card = (name: string, address: string, driver: string, busPath: string): LinkFacts => (
+  { name, hardwareAddr: address, permanentAddr: address, driver, busPath }
+);
+const LINKS = [
+  { name: "lo", hardwareAddr: "00:00:00:00:00:00" },
+  card("eth0", "90:e2:ba:00:00:0a", "ixgbe", "0000:01:00.0"),
+  card("eth1", "90:e2:ba:00:00:0b", "ixgbe", "0000:01:00.1"),
+  card("eth2", "52:54:00:00:00:21", "r8169", "0000:02:00.0"),
+  { name: "eth2.5", kind: "vlan", hardwareAddr: "52:54:00:00:00:21" },
+  { name: "br0", kind: "bridge", hardwareAddr: "52:54:00:00:00:21" },
+];
+
+function configWith(...interfaces: object[]) {
+  const document = { version: "v1alpha1", machine: { network: { interfaces } }, cluster: {} };
+  return parseConfig(JSON.stringify(document)).config!;
+}
+
+function select(device: object) {
+  return selectDevices(configWith(device).machine.network!.interfaces!, LINKS);
+}
+
+Deno.test("selectDevices() selects the interfaces for which all fields match", () => {
+  const cases: [object, string][] = [
+    [{ hardwareAddr: "52:54:00:00:00:21" }, "eth2"],
+    [{ permanentAddr: "90:E2:BA:*:0B" }, "eth1"],
+    [{ driver: "ixgbe" }, "eth0,eth1"],
+    [{ driver: "ix*", busPath: "*:01:*.0" }, "eth0"],
+    [{ physical: true }, "eth0,eth1,eth2"],
+    [{ physical: false }, "br0"],
+    [{ driver: "ixg" }, ""],
+    [{ driver: "ixgb*gbe" }, ""],
+  ];
+  for (const [deviceSelector, names] of cases) {
+    const { devices, unmatched } = select({ deviceSelector });
+    assert.equal(devices.map((device) => device.interface).join(), names);
+    assert.equal(unmatched.length, names === "" ? 1 : 0);
+  }
+  const bond = { deviceSelectors: [{ driver: "ixgbe" }] };
+  const [device] = select({ interface: "bond0", bond }).devices;
+  assert.deepEqual(device?.bond?.interfaces, ["eth0", "eth1"]);
+});
+
+Deno.test("interfaceFault() refuses to move a static address to a selector that selects nothing", () => {
+  const on = (driver: string) => configWith({ deviceSelector: { driver }, cidr: "10.8.0.21/24" });
+  const fault = (driver: string) =>
+    interfaceFault(on("r8169"), on(driver), LINKS.map(({ name }) => name), LINKS);
+  assert.equal(fault("ixgbe"), undefined);
+  assert.match(fault("igb") ?? "", /this machine has no interface {driver: igb}/);
+});
