@@ -1,0 +1,178 @@
+/** The `talosctl` of Talos 1.12, and nodes on loopback addresses for it to call. */
+import { join } from "node:path";
+import { exists, hasProgram } from "$ffi/testing_skip.ts";
+import { systemClock } from "$lib/clock/mod.ts";
+import { serveUnix } from "$lib/grpc/mod.ts";
+import { temporaryFolder } from "$lib/grpc/testing.ts";
+import { EventRing, LogStore, ServiceManager } from "$lib/service/mod.ts";
+import { addContext, contextOf, Talosconfig } from "$lib/talosconfig/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
+import { MachineService, TaskEvent_Action, TaskEventSchema } from "$proto/machine/machine_pb.ts";
+import { startMaintenance } from "../../cmd/apid/server.ts";
+import { backendsAt, TestCluster } from "../../cmd/apid/testing.ts";
+import { maintenanceApi } from "../../cmd/machined/api/config.ts";
+import { lifecycleApi } from "../../cmd/machined/api/lifecycle.ts";
+import { machineService } from "../../cmd/machined/api/machine_service.ts";
+import { ConfigChanges } from "../../cmd/machined/config/changes.ts";
+import { ConfigStore, SavedConfig } from "../../cmd/machined/config/store.ts";
+import { PowerRequests } from "../../cmd/machined/init/power.ts";
+import { Sequencer } from "../../cmd/machined/init/sequencer.ts";
+import { TestDisk } from "../../cmd/machined/release/testing.ts";
+import { CACHE } from "../../mkimage/paths.ts";
+import { run, unpackIntoCache } from "../../mkimage/tools.ts";
+import { adminOf } from "./credentials.ts";
+
+const VERSION = "1.12.6";
+const DIRECTORY = join(CACHE, `talosctl-${VERSION}`);
+const PROGRAM = join(DIRECTORY, "prefix", "bin", "talosctl");
+
+/** Installs the client into the cache if it is missing. Returns why that is not possible. */
+export async function installClient(): Promise<string | undefined> {
+  if (exists(PROGRAM)) return undefined;
+  if (!hasProgram("micromamba")) return `needs micromamba to install talosctl ${VERSION}`;
+  const packages = ["--channel", "conda-forge", `talosctl=${VERSION}`];
+  return await unpackIntoCache({
+    directory: DIRECTORY,
+    lock: "talosctl",
+    isPresent: async () => exists(PROGRAM),
+    async unpack(work) {
+      await run("micromamba", ["create", "--yes", "--prefix", join(work, "prefix"), ...packages]);
+    },
+  }).then(() => undefined, (error) => `cannot install talosctl: ${messageOf(error)}`);
+}
+
+/**
+ * Returns the API handlers of machined, with a configuration and boot slots in temporary files. The
+ * sequences that would end this host are only listed in `done`.
+ */
+async function machine(stack: AsyncDisposableStack, text?: string) {
+  const done: string[] = [];
+  const log = () => {};
+  const slots = stack.use(await TestDisk.make()).booted("a");
+  const config = new ConfigStore();
+  const savedConfig = new SavedConfig(stack.use(await temporaryFolder()).path);
+  await savedConfig.open("/dev/test");
+  if (text !== undefined) await savedConfig.save(config.accept(text, log).text);
+  const events = new EventRing();
+  // The client waits for this event after a reset or a shutdown, and may subscribe after its request.
+  const timer = setInterval(() => {
+    if (done.length === 0) return;
+    events.publish(TaskEventSchema, { task: "stopAllServices", action: TaskEvent_Action.STOP });
+  }, 50);
+  stack.defer(() => clearInterval(timer));
+  const power = new PowerRequests();
+  const finish = (what: string) => {
+    done.push(what);
+    power.endWork();
+  };
+  power.request = finish;
+  const sequence = (name: string) => ({
+    name,
+    phases: [{ name, tasks: [{ name, run: () => finish(name) }] }],
+  });
+  const changes = new ConfigChanges({
+    config,
+    savedConfig,
+    power,
+    log,
+    clock: systemClock,
+    machineFault: async () => undefined,
+    prepareState: async () => {},
+  });
+  const handlers = {
+    ...machineService({
+      build: { tag: "v1.0.0", sha: "", built: "", runtime: "", os: "linux", arch: "amd64" },
+      platform: { name: "metal", mode: "metal" },
+      hostname: () => "node",
+      events,
+      logs: new LogStore(),
+      services: new ServiceManager({ events }),
+      config,
+      changes,
+      power,
+      kmsg: { open: () => Promise.reject(new Error("no kernel log")) },
+      inventory: { system: async () => [], "k8s.io": async () => [] },
+      usage: async () => undefined,
+    }),
+    ...lifecycleApi({
+      power,
+      config,
+      log,
+      releases: { slots, onTrial: false },
+      systemDisk: async () => undefined,
+      installer: {
+        fetch: async (reference) => ({ reference, digest: "sha256:0", version: "v2.0.0" }),
+        forget: async () => {},
+      },
+      installImage: () => "",
+      version: "v1.0.0",
+      healthyParts: async () => ({ services: [] }),
+      acquireUpgradeLock: async () => undefined,
+      resetFault: () => undefined,
+      checkLeave: async () => {},
+      sequencer: new Sequencer({ log, report: log }),
+      sequences: {
+        upgrade: ({ preserve }) => sequence(`upgrade, preserve ${preserve}`),
+        stageUpgrade: ({ preserve }) => sequence(`staged upgrade, preserve ${preserve}`),
+        repair: () => sequence("repair"),
+        reset: ({ labels }) => sequence(`reset ${labels.join() || "system disk"}`),
+      },
+    }),
+  };
+  const state = async () => ({
+    running: config.running.value?.text,
+    saved: new TextDecoder().decode(await savedConfig.read()),
+    done,
+  });
+  return { handlers, maintenance: maintenanceApi({ changes, config }), config, done, state };
+}
+
+/**
+ * Starts two nodes with the configuration `text`: `endpoint` at 127.0.0.1, and `other` at 127.0.0.2.
+ * A third one, `blank`, is in maintenance mode.
+ */
+// deno-lint-ignore explicit-module-boundary-types
+export async function startNodes(text: string) {
+  await using stack = new AsyncDisposableStack();
+  const { path } = stack.use(await temporaryFolder());
+  const [endpoint, other] = [await machine(stack, text), await machine(stack, text)];
+  const handlersOf = (host: string) => (host === "127.0.0.1" ? endpoint : other).handlers;
+  const { pki, port } = stack.use(await TestCluster.start(path, handlersOf));
+  const blank = await machine(stack);
+  const socket = join(path, "maintenance.sock");
+  const backend = await serveUnix(socket, (to) => to.service(MachineService, blank.maintenance));
+  stack.defer(() => backend.close());
+  const maintenance = await startMaintenance({
+    host: "127.0.0.1",
+    port: 0,
+    backends: backendsAt(socket),
+    identity: await pki.server(),
+    log: () => {},
+  });
+  stack.defer(() => maintenance.close());
+  const identity = { ca: pki.ca.crt, ...await adminOf(pki.ca) };
+  const context = contextOf(identity, { endpoints: [`127.0.0.1:${port}`] });
+  const env = { HOME: path, TALOSCONFIG: join(path, "talosconfig") };
+  const talosconfig = addContext(Talosconfig.empty(), "test", context).toString();
+  await Deno.writeTextFile(env.TALOSCONFIG, talosconfig, { mode: 0o600 });
+  const resources = stack.move();
+  return {
+    endpoint,
+    other,
+    blank,
+    blankAddress: `127.0.0.1:${maintenance.port}`,
+    /** Runs the client. With `file`, it gets this text as `--file`. */
+    async talosctl(command: string, file?: string): Promise<{ ok: boolean; output: string }> {
+      const args = command.split(" ");
+      if (file !== undefined) {
+        await Deno.writeTextFile(join(path, "config.yaml"), file, { mode: 0o600 });
+        args.push("--file", "config.yaml");
+      }
+      const signal = AbortSignal.timeout(30_000);
+      const options = { args, env, clearEnv: true, cwd: path, stdin: "null", signal } as const;
+      const { success, stdout, stderr } = await new Deno.Command(PROGRAM, options).output();
+      return { ok: success, output: await new Blob([stdout, stderr]).text() };
+    },
+    [Symbol.asyncDispose]: () => resources.disposeAsync(),
+  };
+}
