@@ -6,6 +6,7 @@ import {
   CallRegistry,
   Channel,
   DEADLINES,
+  type Dial,
   dialUnix,
   type GrpcServer,
   INTERNAL_LIMITS,
@@ -16,6 +17,7 @@ import {
   type Status,
 } from "$lib/grpc/mod.ts";
 import { SOCKETS } from "$lib/paths/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
 
 /** A component of the node that implements services. */
 export type Backend = "machined" | "networkd" | "timed";
@@ -47,6 +49,16 @@ export const BACKEND_SOCKETS: BackendSockets = {
   timed: SOCKETS.timed,
 };
 
+/** timed is the only component that a healthy node can lack. */
+function dialTimed(socket: string): Dial {
+  const dial = dialUnix(socket);
+  return (ms) =>
+    dial(ms).catch((cause) => {
+      const hint = "it does not run in a container, or if machine.time.disabled is set";
+      throw new Error(`${messageOf(cause)}; ${hint}`, { cause });
+    });
+}
+
 /** Channels to the components of this node. */
 export class Router {
   readonly #channels: Readonly<Record<Backend, Channel>>;
@@ -55,7 +67,7 @@ export class Router {
     this.#channels = {
       machined: new Channel("machined", dialUnix(machined)),
       networkd: new Channel("networkd", dialUnix(networkd)),
-      timed: new Channel("timed", dialUnix(timed)),
+      timed: new Channel("timed", dialTimed(timed)),
     };
   }
 

@@ -41,7 +41,14 @@ import {
   trustdEndpoints,
   trustSettings,
 } from "./identity/trust.ts";
-import { ConsolePage, machineLog, machineLogs, Stage, writeConsole } from "./init/console.ts";
+import {
+  ConsolePage,
+  machineLog,
+  machineLogs,
+  outputLog,
+  Stage,
+  writeConsole,
+} from "./init/console.ts";
 import type { EarlyHost } from "./init/host.ts";
 import { runningImage } from "./init/image.ts";
 import { kernelSysctls } from "./init/kernel.ts";
@@ -87,13 +94,14 @@ export async function assemble(
   early: EarlyHost,
   record: (text: string) => void,
 ): Promise<Assembly> {
-  const { cmdline, poller } = early;
+  const { cmdline, platform, poller } = early;
   const config = new ConfigStore({
+    mode: platform.mode,
     readInWorker: (request) => readInWorker(request, Deno.mainModule),
   });
   const logs = machineLogs(record, () => config.running.value?.config.debug ?? false);
   const log = machineLog(logs, record);
-  const lastFailure = readFailure(log);
+  const lastFailure = platform.has.firmware ? readFailure(log) : undefined;
   if (lastFailure !== undefined) log(`last failure before this start: ${lastFailure}`);
   const events = new EventRing();
   const currentNames = () => hostNames(config.running.value?.config);
@@ -121,7 +129,7 @@ export async function assemble(
     directory: STATE_DIRECTORY,
     available: () => config.saved.available,
   });
-  const containers = nodeContainers(poller);
+  const containers = nodeContainers(poller, platform);
   const runtime = nodeRuntime({
     events,
     services,
@@ -129,6 +137,7 @@ export async function assemble(
     logs,
     clock: systemClock,
     hostNames: currentNames,
+    hasClock: platform.has.clock,
     isClockRight: () => clockState().synchronized,
     network: (onFault, signal) =>
       followFeed(NETWORK_STATUS_SOCKET, readNetworkStatus, onFault, signal),
@@ -189,13 +198,14 @@ export async function assemble(
       rootHash: image?.verity.rootHash ?? "unverified",
       modules,
       power,
-      programs: programLauncher(early.launching, environment),
+      programs: programLauncher(early.launching, environment, platform),
     },
     log,
     logs,
     events,
     services,
     sequencer: new Sequencer({
+      platform,
       log,
       report: (report) => {
         stage.follow(report);
@@ -293,7 +303,7 @@ function consolePageOf(
       invalidSettings: machine.config.running.value?.invalid?.length ?? 0,
       maintenance: machine.identity.inMaintenance && machine.config.saved.fault === undefined,
     }),
-    write: writeConsole,
+    write: machine.host.platform.has.kernel ? writeConsole : outputLog,
   });
   page.keep(PAGE_PERIOD_MS, FOREVER);
   return page;

@@ -68,6 +68,8 @@ export interface NodeRuntimeDeps {
   readonly hostNames: () => HostNames;
   /** Whether the kernel considers its clock synchronized. */
   readonly isClockRight: () => boolean;
+  /** Whether the node sets the clock. Default: true. */
+  readonly hasClock?: boolean;
   /** Yields the state of the network from networkd after each change. */
   readonly network: (
     onFault: (reason: string) => void,
@@ -206,12 +208,14 @@ export class TimeStatusController implements Controller {
     readonly deps: {
       /** Whether the kernel considers its clock synchronized, which timed reports to it. */
       readonly isClockRight: () => boolean;
+      readonly hasClock?: boolean;
     },
   ) {}
 
   async run(rt: ControllerRuntime): Promise<void> {
     for await (const pass of rt.passes()) {
       const status = timeStatus({
+        ...this.deps,
         isClockRight: this.deps.isClockRight(),
         config: (await pass.find(MachineConfigResource, ACTIVE_CONFIG))?.config,
         timed: await pass.find(Service, TIMED),
@@ -224,13 +228,14 @@ export class TimeStatusController implements Controller {
 
 /** The clock counts as synchronized if timed is disabled, so that nothing waits for it. */
 export function timeStatus(
-  { config, timed, isClockRight }: {
+  { config, timed, isClockRight, hasClock = true }: {
+    readonly hasClock?: boolean;
     readonly config: Config | undefined;
     readonly timed: ServiceSpec | undefined;
     readonly isClockRight: boolean;
   },
 ): TimeStatusSpec {
-  const disabled = config?.machine.time?.disabled ?? false;
+  const disabled = !hasClock || (config?.machine.time?.disabled ?? false);
   return { synced: disabled || ((timed?.healthy ?? false) && isClockRight) };
 }
 

@@ -15,6 +15,7 @@ import {
 import type { RunOptions, Sequence } from "./init/sequencer.ts";
 import type { Ending } from "./init/shutdown.ts";
 import { assemble, type Extend } from "./assembly.ts";
+import type { Machine } from "./machine.ts";
 import { isBootCounted, resetStartCount, saveFailure } from "./release/slots.ts";
 import { bootSequence } from "./sequences/boot.ts";
 import { initializeSequence } from "./sequences/initialize.ts";
@@ -46,17 +47,11 @@ export async function run(
 ): Promise<Ending> {
   const { machine, page, controlPlaneServices } = await assemble(host, record);
   const { log } = machine;
-  const { cmdline, poller, reaper } = host;
+  const { cmdline, reaper } = host;
   extend(machine, reaper.own);
   keepReaping(reaper);
-  const feed = () => feedWatchdog(log, () => machine.releases.overdue);
-  let watchdog = feed();
-  reboot("CAD_OFF");
+  const firmware = host.platform.has.firmware ? useFirmware(machine) : undefined;
   listenForSignals(machine.host.power, { log, addSignalListener: Deno.addSignalListener });
-  listenForPowerButton(machine.host.power, { poller, clock: systemClock, log });
-  // Maintenance mode can last for hours, and the user can switch the machine off meanwhile.
-  setTimeout(() => resetFailedStarts(log), COUNTS_AS_STARTED_MS);
-  if (isBootCounted()) machine.releases.requireSlots();
   const ending = await runUntilRequest({
     run: (sequence, options) => machine.sequencer.run(sequence, options),
     start: [
@@ -64,14 +59,7 @@ export async function run(
       () => installSequence(machine),
       () => bootSequence(machine, controlPlaneServices),
     ],
-    started() {
-      resetFailedStarts(log);
-      // Try again, now that all drivers are loaded. Do not arm such a watchdog earlier: loading drivers can block
-      // this process for longer than its timeout.
-      watchdog ??= feed();
-      if (watchdog !== undefined) return;
-      log("no hardware watchdog: this machine does not restart by itself if it hangs");
-    },
+    started: () => firmware?.started(),
     finish: (action) => finishSequence(machine, action),
     endTrial: (ending) =>
       machine.releases.end(
@@ -79,7 +67,7 @@ export async function run(
           ? ending.error.message
           : `${ending.action} before the end of its trial`,
       ),
-    saveFailure: (failure, options) => saveFailure(failure, log, options),
+    saveFailure: (failure, options) => firmware?.saveFailure(failure, options),
     power: machine.host.power,
     staysAfterFailure: panicSeconds(cmdline) === 0,
     finishMs: FINISH_MS,
@@ -87,6 +75,28 @@ export async function run(
   });
   page.refresh();
   return ending;
+}
+
+/** Starts to use the watchdog, the power button and the EFI variables. */
+function useFirmware({ host, releases, log }: Machine): Pick<LifeDeps, "started" | "saveFailure"> {
+  const feed = () => feedWatchdog(log, () => releases.overdue);
+  let watchdog = feed();
+  reboot("CAD_OFF");
+  listenForPowerButton(host.power, { poller: host.poller, clock: systemClock, log });
+  // Maintenance mode can last for hours, and the user can switch the machine off meanwhile.
+  setTimeout(() => resetFailedStarts(log), COUNTS_AS_STARTED_MS);
+  if (isBootCounted()) releases.requireSlots();
+  return {
+    started() {
+      resetFailedStarts(log);
+      // Try again, now that all drivers are loaded. Do not arm such a watchdog earlier: loading
+      // drivers can block this process for longer than its timeout.
+      watchdog ??= feed();
+      if (watchdog !== undefined) return;
+      log("no hardware watchdog: this machine does not restart by itself if it hangs");
+    },
+    saveFailure: (failure, options) => saveFailure(failure, log, options),
+  };
 }
 
 /** Resets the number of failed starts that firmware keeps for each release. */

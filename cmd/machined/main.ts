@@ -11,9 +11,10 @@ import { sync } from "$ffi/sync.ts";
 import { systemClock } from "$lib/clock/mod.ts";
 import { KernelCmdline, panicSeconds, shutdownMode } from "$lib/cmdline/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { kernelLog } from "./init/console.ts";
+import { kernelLog, outputLog } from "./init/console.ts";
 import { describeError, feedWatchdogOnce, guardProcess } from "./init/guard.ts";
 import { prepareHost } from "./init/host.ts";
+import { findPlatform } from "./init/platform.ts";
 import { type Ending, endMachine, otherProcesses } from "./init/shutdown.ts";
 import type { Extend } from "./assembly.ts";
 
@@ -28,24 +29,30 @@ export async function warm(): Promise<void> {
 /**
  * Runs the machine. Never returns, because the kernel panics when PID 1 ends.
  *
+ * @param args the kernel arguments of a node in a container. Empty on a machine
  * @param extend changes the machine before it starts. Images for tests add faults with it
  */
 export async function main(
-  _args: readonly string[] = [],
+  args: readonly string[] = [],
   extend: Extend = () => {},
 ): Promise<void> {
-  const kernel = kernelLog();
+  // Throws only in a container, whose PID 1 may exit.
+  const platform = findPlatform(args);
+  const { has } = platform;
+  const kernel = has.kernel ? kernelLog() : outputLog;
+  const feed = has.firmware ? feedWatchdogOnce : () => {};
   let log = (line: string): void => kernel(`[talos] ${line}`);
   guardProcess((line) => log(line));
   // On a slow machine the next line follows after many seconds.
   log("machined starts");
-  feedWatchdogOnce();
+  feed();
   let cmdline = new KernelCmdline([]);
   try {
-    cmdline = KernelCmdline.parse((await Deno.readTextFile("/proc/cmdline")).trim());
-    const host = await prepareHost(cmdline);
+    const line = has.kernel ? await Deno.readTextFile("/proc/cmdline") : args.join(" ");
+    cmdline = KernelCmdline.parse(line.trim());
+    const host = await prepareHost(cmdline, platform);
     // Loading the rest can take most of a minute on a slow or busy host.
-    feedWatchdogOnce();
+    feed();
     const { run } = await import("./life.ts");
     const ending = await run(host, kernel, (machine, ownPids) => {
       log = machine.log;
@@ -56,6 +63,7 @@ export async function main(
     log(`machined cannot continue: ${describeError(error)}`);
     await import("./life.ts")
       .then(({ saveFailure }) =>
+        has.firmware &&
         saveFailure(`machined cannot continue: ${messageOf(error)}`, log, { ofStart: true })
       )
       .catch((fault: unknown) => log(`Cannot save the last failure: ${messageOf(fault)}`));

@@ -33,6 +33,7 @@ import { lifecycleApi, lifecycleDeps } from "./api/lifecycle.ts";
 import { limitedRoutes } from "./api/limits.ts";
 import { kernelLogSource } from "./api/logs.ts";
 import { machineService, storageService } from "./api/machine_service.ts";
+import { NO_STORAGE, platformFault, unavailableApi } from "./api/platform.ts";
 import { inspectService, resourceService } from "./api/resources.ts";
 import { ConfigChanges } from "./config/changes.ts";
 import { otherSource } from "./config/load.ts";
@@ -87,6 +88,7 @@ async function addressFault(
 /** Returns the services that every node has. */
 export function nodeServices(machine: Machine): Service[] {
   const { host, config, runtime, log } = machine;
+  const { platform } = host;
   const names = () => hostNames(config.running.value?.config);
   const build = buildInfo();
   const runner = { launcher: host.launcher, logs: machine.logs };
@@ -96,7 +98,6 @@ export function nodeServices(machine: Machine): Service[] {
     cri: machine.containers.cri,
     images: machine.containers.podImages,
   });
-  const udevdLog = machine.logs.writer("udevd");
   const changes = new ConfigChanges({
     config,
     savedConfig: config.saved,
@@ -108,9 +109,11 @@ export function nodeServices(machine: Machine): Service[] {
       const { install, disks = [] } = next.machine;
       const running = config.running.value?.config;
       const { addresses } = names();
-      return await workerFault(next, machine, addresses) ??
+      return platformFault(platform, next) ?? await workerFault(next, machine, addresses) ??
         endpointPortFault(next, running, addresses) ??
-        await configurationFault(install, fresh, hostInstallFaults) ??
+        (platform.has.disks
+          ? await configurationFault(install, fresh, hostInstallFaults)
+          : undefined) ??
         await sameDiskFault(disks, () => blockFacts(log)) ?? await memberFault(next, machine) ??
         await addressFault(running, next, host.cmdline, runtime.network.value) ??
         (next.machine.ca?.key
@@ -136,13 +139,14 @@ export function nodeServices(machine: Machine): Service[] {
       kmsg: kernelLogSource(host.poller),
       changes,
       build: { ...build, sha: `${build.sha} (root hash ${host.rootHash})` },
-      platform: { name: "metal", mode: "metal" },
+      platform: { name: platform.name, mode: platform.mode },
       hostname: () => Deno.hostname(),
       inventory: nodeInventory({ ...machine, version: host.version }),
       usage: usageOf,
     }),
     ...controlPlaneApi(machine, names),
     ...lifecycleApi(lifecycleDeps(machine)),
+    ...unavailableApi(platform),
   };
   const savedNetworkValue = (field: "hostEntry" | "linkNames") =>
     new SavedNetworkValue({
@@ -152,6 +156,7 @@ export function nodeServices(machine: Machine): Service[] {
       network: runtime.network,
       log,
     });
+  const storage = platform.has.disks ? storageService() : NO_STORAGE;
   const audit = stateAuditLog(config.saved, { logs: machine.logs, log });
   const urls = configUrls(
     { cmdline: host.cmdline, releases: machine.releases },
@@ -164,13 +169,13 @@ export function nodeServices(machine: Machine): Service[] {
       more(router) {
         router.service(ResourceService, resourceService(runtime));
         router.service(InspectService, inspectService(runtime));
-        router.service(StorageService, storageService());
+        router.service(StorageService, storage);
         router.service(ConfigurationService, configurationService({ changes }));
         router.service(ClusterService, clusterService(clusterDeps(machine, names)));
       },
       maintenance(router) {
         router.service(MachineService, maintenanceApi({ ...machine, changes }));
-        router.service(StorageService, storageService());
+        router.service(StorageService, storage);
       },
       log,
       problems: () =>
@@ -191,16 +196,12 @@ export function nodeServices(machine: Machine): Service[] {
     }),
     routerdService(),
     apidService(runner, machine),
-    udevdService({
-      open: () => openUevents(host.poller),
-      links: deviceLinks(udevdLog),
-      modules: host.modules,
-      log: udevdLog,
-    }),
+    ...platform.has.kernel ? [udevd(machine)] : [],
     containerdService(programs),
     criService({ ...programs, config }),
     kubeletService({
       ...machine,
+      platform,
       hostname: fullHostname,
       savedKey: new SavedKubeletKey({
         certificate: KUBELET_CERTIFICATE,
@@ -225,6 +226,11 @@ function savedTime({ host, config, log }: Machine): SavedTime {
     clock: systemClock,
     log,
   });
+}
+
+function udevd({ host: { modules, poller }, logs }: Machine): Service {
+  const log = logs.writer("udevd");
+  return udevdService({ open: () => openUevents(poller), links: deviceLinks(log), modules, log });
 }
 
 /** Returns the links of disks and serial ports. Each fault is logged once. */

@@ -113,6 +113,13 @@ export const NODE_COMPONENTS: readonly Component[] = [
     directory: "/usr/sbin",
     licences: ["/usr/share/doc/libc6/copyright"],
   },
+  {
+    name: "runc-no-limits",
+    language: "c",
+    folder: "runc-no-limits",
+    version: "v1.0.0",
+    licences: ["/usr/share/doc/libc6/copyright"],
+  },
 ];
 
 /** An older release of Kubernetes, for tests of upgrades. */

@@ -23,6 +23,7 @@ const CODE = [
   "/usr/bin/containerd-shim-runc-v2",
   "/usr/bin/deno",
   "/usr/bin/runc",
+  "/usr/bin/runc-no-limits",
   "/usr/lib/x86_64-linux-gnu/libblkid.so.1",
   "/usr/lib/x86_64-linux-gnu/libbsd.so.0",
   "/usr/lib/x86_64-linux-gnu/libc.so.6",

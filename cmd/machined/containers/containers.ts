@@ -31,6 +31,7 @@ import {
 import { messageOf } from "$lib/text/mod.ts";
 import type { ConfigStore, RunningConfig } from "../config/store.ts";
 import { ignoreAbsent } from "../init/files.ts";
+import { METAL } from "../init/platform.ts";
 import { HEALTH_TIMES } from "../process/daemons.ts";
 import type { ProgramSpec } from "../process/program.ts";
 
@@ -40,6 +41,8 @@ export interface ContainerHost {
   readonly containerd: Containerd;
   readonly images: ImageSource;
   readonly pipes: OutputPipes;
+  /** Default: that of a machine. */
+  readonly lowestOomScore?: number;
 }
 
 /** A container of a system service. */
@@ -47,12 +50,16 @@ export type NodeContainer = Pick<ContainerRunnerOptions, "id" | "image" | "spec"
 
 /** Returns a `run` function for a service that runs `container` and logs its output. */
 export function runContainer(
-  { containerd, images, pipes }: ContainerHost,
+  { containerd, images, pipes, lowestOomScore = METAL.lowestOomScore }: ContainerHost,
   logs: Pick<LogStore, "writer">,
   container: NodeContainer,
 ): Service["run"] {
   const log = logs.writer(container.id);
-  return containerRunner({ ...container, containerd, images, pipes, log });
+  const spec: NodeContainer["spec"] = async (...args) => {
+    const wanted = await container.spec(...args);
+    return { ...wanted, oomScoreAdj: Math.max(wanted.oomScoreAdj ?? 0, lowestOomScore) };
+  };
+  return containerRunner({ ...container, spec, containerd, images, pipes, log });
 }
 
 /** Clients of both containerd instances. */
@@ -68,8 +75,9 @@ export interface Containers extends ContainerHost {
 const PIPES_DIRECTORY = "/system/run/containers";
 
 /** Creates clients of both containerd instances. They connect on first use. */
-export function nodeContainers(poller: FdPoller): Containers {
+export function nodeContainers(poller: FdPoller, { lowestOomScore } = METAL): Containers {
   return {
+    lowestOomScore,
     system: new Containerd(CONTAINERD_SOCKETS.system, CONTAINERD_NAMESPACES.system),
     pods: new Containerd(CONTAINERD_SOCKETS.cri, CONTAINERD_NAMESPACES.pods),
     cri: criClient(CONTAINERD_SOCKETS.cri),

@@ -198,13 +198,28 @@ export async function usageOf(pid: number, paths: UsagePaths = PATHS): Promise<U
     const group = /^0::(.*)$/m.exec(await Deno.readTextFile(`${paths.proc}/${pid}/cgroup`))?.[1];
     if (group === undefined) return undefined;
     const read = (file: string) => Deno.readTextFile(`${paths.cgroups}${group}/${file}`);
-    const [memory, cpu] = await Promise.all([read("memory.current"), read("cpu.stat")]);
+    const cpu = await read("cpu.stat");
+    // The file is missing in a container whose host gives it no memory controller.
+    const memoryBytes = await read("memory.current").then(
+      (text) => BigInt(text.trim()),
+      async () => await residentBytes(await read("cgroup.procs"), paths),
+    );
     const micros = /^usage_usec (\d+)$/m.exec(cpu)?.[1] ?? "0";
-    return { memoryBytes: BigInt(memory.trim()), cpuNs: BigInt(micros) * 1000n };
+    return { memoryBytes, cpuNs: BigInt(micros) * 1000n };
   } catch (error) {
     if (error instanceof Deno.errors.NotFound) return undefined;
     throw error;
   }
+}
+
+/** Returns the sum of the resident memory of the processes in the text of cgroup.procs. */
+async function residentBytes(pids: string, { proc }: UsagePaths): Promise<bigint> {
+  let kib = 0n;
+  for (const pid of pids.match(/\d+/g) ?? []) {
+    const status = await Deno.readTextFile(`${proc}/${pid}/status`).catch(() => "");
+    kib += BigInt(/^VmRSS:\s+(\d+)/m.exec(status)?.[1] ?? 0);
+  }
+  return kib * 1024n;
 }
 
 const CHUNK_BYTES = 32 * 1024;

@@ -13,6 +13,12 @@ export function kernelLog(): (text: string) => void {
   return (text) => writer.write(text);
 }
 
+/** Writes a record to standard output, with its time. Replaces the kernel log in a container. */
+export function outputLog(text: string): void {
+  const seconds = (performance.now() / 1000).toFixed(6).padStart(12);
+  Deno.stdout.writeSync(encoder.encode(`[${seconds}] ${text}\n`));
+}
+
 /** Writes to the console directly, not through the kernel log. Ignores errors of the console. */
 export function writeConsole(text: string): void {
   try {

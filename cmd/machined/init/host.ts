@@ -6,6 +6,7 @@ import { Reaper } from "$ffi/process.ts";
 import type { KernelCmdline } from "$lib/cmdline/mod.ts";
 import { missingArguments } from "./kernel.ts";
 import type { KernelModules } from "./modules.ts";
+import type { Platform } from "./platform.ts";
 import type { PowerRequests } from "./power.ts";
 import { mountCgroups, setupSystemDirectory } from "./rootfs.ts";
 import { once, type Task } from "./sequencer.ts";
@@ -27,6 +28,7 @@ const MOUNTER = {
 
 /** The parts of the host that exist before the first processes start. */
 export interface EarlyHost {
+  readonly platform: Platform;
   readonly cmdline: KernelCmdline;
   readonly mounter: typeof MOUNTER;
   /** These tasks have already run. The first sequence shows their results. */
@@ -58,21 +60,22 @@ const EARLY_ROLES: readonly ServiceRole[] = ["networkd", "apid"];
  * Prepares the control groups and directories, and starts the first processes. Starts nothing if required kernel
  * arguments are missing or a preparation fails. The first sequence reports that error.
  */
-export async function prepareHost(cmdline: KernelCmdline): Promise<EarlyHost> {
+export async function prepareHost(cmdline: KernelCmdline, platform: Platform): Promise<EarlyHost> {
   const poller = new FdPoller();
   const reaper = new Reaper();
   const launching = { workerUrl: Deno.mainModule, poller, reaper };
   const host: EarlyHost = {
+    platform,
     cmdline,
     mounter: MOUNTER,
-    mountCgroups: once(mountCgroups({ mounter: MOUNTER })),
+    mountCgroups: once(mountCgroups({ mounter: MOUNTER, isMounted: !platform.has.kernel })),
     setupSystemDirectory: once(setupSystemDirectory()),
     launching,
-    launcher: new EarlyLauncher(serviceLauncher(launching)),
+    launcher: new EarlyLauncher(serviceLauncher(launching, platform)),
     poller,
     reaper,
   };
-  if (missingArguments(cmdline).length > 0) return host;
+  if (platform.has.kernel && missingArguments(cmdline).length > 0) return host;
   const never = new AbortController().signal;
   const tasks = [host.mountCgroups, host.setupSystemDirectory];
   const done = await Promise.allSettled(tasks.map((task) => task.run(never)));

@@ -141,6 +141,14 @@ export function writeRequiredSysctls(
   return { name: "writeRequiredSysctls", run: () => writeSysctls(REQUIRED_SYSCTLS, deps) };
 }
 
+/** Sets the sysctls that Kubernetes needs and that belong to the network namespace. */
+export function writeNetworkSysctls(
+  deps: { sysctls: Sysctls; log: (line: string) => void },
+): Task {
+  const own = Object.entries(REQUIRED_SYSCTLS).filter(([name]) => name.startsWith("net."));
+  return { name: "writeNetworkSysctls", run: () => writeSysctls(Object.fromEntries(own), deps) };
+}
+
 /** Writes sysctls. Logs names that the kernel does not know; throws if it rejects a value. */
 function writeSysctls(
   values: Readonly<Record<string, string>>,

@@ -68,11 +68,11 @@ export function mountBpfFilesystem(deps: { mounter: Mounter }): Task {
 }
 
 /** Mounts cgroup v2, moves PID 1 into its own group and enables the controllers. */
-export function mountCgroups(deps: { mounter: Mounter }): Task {
+export function mountCgroups(deps: { mounter: Mounter; isMounted?: boolean }): Task {
   return {
     name: "mountCgroups",
     async run() {
-      await mountOne(deps.mounter, CGROUP);
+      if (!deps.isMounted) await mountOne(deps.mounter, CGROUP);
       for (const group of GROUPS) await Deno.mkdir(`${CGROUP.target}/${group}`);
       // A cgroup that contains processes cannot enable controllers for its children.
       await Deno.writeTextFile(`${CGROUP.target}/init/cgroup.procs`, "1");

@@ -1,5 +1,6 @@
 /** Runs sequences: phases in order, and the tasks of a phase in parallel. */
 import { messageOf } from "$lib/text/mod.ts";
+import { type Feature, METAL, type Platform } from "./platform.ts";
 
 /** One step of a phase. If `run` throws, the sequence fails. It must stop when its signal is aborted. */
 export interface Task {
@@ -34,6 +35,10 @@ export function handleFailure(
 export interface Phase {
   readonly name: string;
   readonly tasks: readonly Task[];
+  /** The phase is left out on a platform without this feature. */
+  readonly needs?: Feature;
+  /** The phase runs only on a platform without this feature. */
+  readonly without?: Feature;
 }
 
 /** A named list of phases, run in order. */
@@ -71,6 +76,7 @@ export class Sequencer {
   readonly #log: (line: string) => void;
   readonly #report: (report: SequenceReport) => void;
   readonly #now: () => number;
+  readonly #has: Platform["has"];
   #running:
     | { readonly name: string; readonly abort: AbortController; readonly done: Promise<void> }
     | undefined;
@@ -79,7 +85,10 @@ export class Sequencer {
     log: (line: string) => void;
     report: (report: SequenceReport) => void;
     now?: () => number;
+    /** Default: a machine. */
+    platform?: Platform;
   }) {
+    this.#has = (deps.platform ?? METAL).has;
     this.#log = deps.log;
     this.#report = deps.report;
     this.#now = deps.now ?? (() => performance.now());
@@ -118,7 +127,10 @@ export class Sequencer {
   }
 
   async #execute(sequence: Sequence, abort: AbortController): Promise<void> {
-    const { name, phases } = sequence;
+    const { name } = sequence;
+    const phases = sequence.phases.filter(({ needs, without }) =>
+      (!needs || this.#has[needs]) && (!without || !this.#has[without])
+    );
     const start = this.#now();
     this.#log(`${name} sequence: ${phases.length} phase(s)`);
     this.#report({ kind: "sequence", name, action: "START" });

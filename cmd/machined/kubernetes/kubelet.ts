@@ -21,6 +21,7 @@ import type { ConfigStore, RunningConfig } from "../config/store.ts";
 import { nodeName } from "../config/cluster_network.ts";
 import { hostNames, UNNAMED, WAITING_FOR_NAME } from "../identity/names.ts";
 import { type ContainerHost, runContainer } from "../containers/containers.ts";
+import type { Platform } from "../init/platform.ts";
 import { KUBELET_KUBECONFIG, kubeletTarget } from "../etcd/access.ts";
 import { rejoinRemedy } from "./approval_rules.ts";
 import {
@@ -48,6 +49,8 @@ export interface KubeletDeps {
   readonly logs: LogStore;
   readonly hostname: () => string;
   readonly savedKey: SavedKubeletKey;
+  /** Default: a machine. */
+  readonly platform?: Platform;
   /** Services that must run before the kubelet starts. */
   readonly dependsOn: readonly string[];
   /** Returns why a static pod of the control plane does not run, or undefined. */
@@ -221,14 +224,15 @@ async function cleanUp({ config, containers, logs }: KubeletDeps): Promise<void>
 }
 
 function planOf(
-  { hostname }: Pick<KubeletDeps, "hostname">,
+  { hostname, platform }: Pick<KubeletDeps, "hostname" | "platform">,
   running: RunningConfig | undefined,
 ): KubeletPlan {
   const config = configOf(running);
   const name = hostname();
   const hosts = Deno.readTextFileSync("/etc/hosts");
   const { addresses } = hostNames(config);
-  return kubeletPlan(config, name, nodeIp(config, nodeName(config, name), { hosts, addresses }));
+  const ip = nodeIp(config, nodeName(config, name), { hosts, addresses });
+  return kubeletPlan(config, name, ip, platform);
 }
 
 function configOf(running: RunningConfig | undefined): MachineConfig {

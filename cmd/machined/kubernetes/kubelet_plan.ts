@@ -9,6 +9,7 @@ import { programEnvironment } from "../config/environment.ts";
 import { clusterNetwork, dnsServiceIps, nodeName } from "../config/cluster_network.ts";
 import { KUBELET_KUBECONFIG } from "../etcd/access.ts";
 import { acceptedCas } from "../identity/names.ts";
+import { METAL, type Platform } from "../init/platform.ts";
 import { TAINT } from "./node.ts";
 
 /** Directory of the static pod manifests. */
@@ -43,12 +44,17 @@ const PATHS = {
 export const KUBELET_CERTIFICATE = `${PATHS.certificates}/kubelet-client-current.pem`;
 
 /** Returns the plan for a configuration, a host name and the result of `nodeIp`. */
-export function kubeletPlan(config: MachineConfig, hostname: string, ip?: string): KubeletPlan {
+export function kubeletPlan(
+  config: MachineConfig,
+  hostname: string,
+  ip?: string,
+  platform = METAL,
+): KubeletPlan {
   const { kubelet } = config.machine;
   const extraMounts = (kubelet?.extraMounts ?? []).map(extraMount);
   return {
     image: kubelet?.image ?? IMAGES.kubelet,
-    files: files(config),
+    files: files(config, platform),
     directories: [
       PATHS.manifests,
       ...extraMounts.filter(({ options }) => options?.some(isBind)).map(({ source }) => source),
@@ -178,12 +184,12 @@ function readOnly(path: string): ContainerMount {
   return { source: path, destination: path, options: ["rbind", "ro"] };
 }
 
-function files(config: MachineConfig): KubeletFile[] {
+function files(config: MachineConfig, platform: Platform): KubeletFile[] {
   const credentials = bootstrapCredentials(config);
   return [
     { path: PATHS.ca, mode: 0o500, text: credentials.ca },
     { path: PATHS.bootstrap, mode: 0o600, text: bootstrapKubeconfig(credentials) },
-    { path: PATHS.config, mode: 0o600, text: kubeletConfiguration(config) },
+    { path: PATHS.config, mode: 0o600, text: kubeletConfiguration(config, platform) },
   ];
 }
 
@@ -202,7 +208,7 @@ function bootstrapKubeconfig({ endpoint, ca, token }: BootstrapCredentials): str
   }, { lineWidth: 0 });
 }
 
-function kubeletConfiguration(config: MachineConfig): string {
+function kubeletConfiguration(config: MachineConfig, platform: Platform): string {
   const network = clusterNetwork(config);
   const { extraArgs = {} } = config.machine.kubelet ?? {};
   return stringify({
@@ -248,7 +254,24 @@ function kubeletConfiguration(config: MachineConfig): string {
     kubeletCgroups: "/podruntime/kubelet",
     logging: { format: "json" },
     ...reservedResources(extraArgs),
+    ...platformSettings(platform),
   });
+}
+
+/** Returns the settings for the features that a platform lacks. */
+function platformSettings({ has, lowestOomScore }: Platform) {
+  return {
+    ...has.kernel ? {} : {
+      featureGates: { KubeletInUserNamespace: true },
+      oomScoreAdj: Math.max(-999, lowestOomScore),
+    },
+    // /var is on a disk of the host. Removing images and pods does not help if others fill it.
+    ...has.disks ? {} : {
+      imageGCHighThresholdPercent: 100,
+      evictionHard: { "nodefs.available": "0%", "imagefs.available": "0%" },
+    },
+    ...has.limits ? {} : { cgroupsPerQOS: false, enforceNodeAllocatable: [] },
+  };
 }
 
 /**

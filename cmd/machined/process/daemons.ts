@@ -25,6 +25,7 @@ import {
   SkipService,
   systemClock,
 } from "$lib/service/mod.ts";
+import { featureFault, METAL, type Platform } from "../init/platform.ts";
 import type { ServiceRole } from "./rights.ts";
 
 /** The running configuration and its changes. */
@@ -136,7 +137,8 @@ const DEFAULT_SERVERS = ["pool.ntp.org"];
  */
 export function timedService(
   runner: RoleRunner,
-  { config, cmdline, savedTime, isClockRight = () => true }: {
+  { config, cmdline, savedTime, isClockRight = () => true, platform = METAL }: {
+    readonly platform?: Platform;
     readonly config: Config;
     /** Whether the kernel considers its clock synchronized. Default: always. */
     readonly isClockRight?: () => boolean;
@@ -166,10 +168,11 @@ export function timedService(
   return {
     id: "timed",
     dependsOn: ["networkd"],
-    prepare: () =>
-      time()?.disabled
-        ? Promise.reject(new SkipService("machine.time.disabled is set"))
-        : Promise.resolve(),
+    async prepare() {
+      const fault = featureFault(platform, "clock");
+      if (fault !== undefined) throw new SkipService(fault);
+      if (time()?.disabled) throw new SkipService("machine.time.disabled is set");
+    },
     run: (signal, report) => whileKeeping(savedTime, () => run(signal, report)),
     health: {
       ...HEALTH_TIMES,

@@ -3,6 +3,7 @@ import { launch, type LaunchContext, type LaunchedProcess as RawProcess } from "
 import { UIDS } from "$lib/paths/mod.ts";
 import type { LaunchedProcess, ProcessLauncher } from "$lib/service/mod.ts";
 import { ignoreAbsent } from "../init/files.ts";
+import { METAL, type Platform } from "../init/platform.ts";
 import {
   devicesOf,
   launchSpec,
@@ -12,24 +13,27 @@ import {
 } from "./rights.ts";
 
 /** Launches the daemons of the node with the privileges from `rights.ts`. */
-export function serviceLauncher(context: LaunchContext): ProcessLauncher<ServiceRole> {
+export function serviceLauncher(
+  context: LaunchContext,
+  platform = METAL,
+): ProcessLauncher<ServiceRole> {
   return {
     async launch(role): Promise<LaunchedProcess> {
-      await prepareGroup(role);
+      await prepareGroup(role, platform);
       await prepareSocketDirectories(role);
       for (const device of devicesOf(role)) {
         await Deno.chown(device, UIDS[role], null).catch(ignoreAbsent);
       }
-      return toLaunchedProcess(await launch(context, launchSpec(role)));
+      return toLaunchedProcess(await launch(context, launchSpec(role, platform)));
     },
   };
 }
 
 /** Creates a control group for the service, to limit its memory and to show its usage in `stats`. */
-async function prepareGroup(role: ServiceRole): Promise<void> {
+async function prepareGroup(role: ServiceRole, { has }: Platform): Promise<void> {
   const group = `/sys/fs/cgroup/system/${role}`;
   await Deno.mkdir(group, { recursive: true });
-  await Deno.writeTextFile(`${group}/memory.max`, String(memoryLimitBytes(role)));
+  if (has.limits) await Deno.writeTextFile(`${group}/memory.max`, String(memoryLimitBytes(role)));
 }
 
 /** Creates the directories of the service's sockets. Only root and members of the service's group can use them. */

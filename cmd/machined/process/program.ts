@@ -7,6 +7,7 @@ import {
   textLines,
 } from "$lib/service/mod.ts";
 import { launch, type LaunchContext } from "$ffi/launcher.ts";
+import { METAL } from "../init/platform.ts";
 import { toLaunchedProcess } from "./launcher.ts";
 
 /** A program that runs as root with all privileges. */
@@ -28,6 +29,7 @@ export interface ProgramSpec {
 export function programLauncher(
   context: LaunchContext,
   environment: () => Readonly<Record<string, string>> = () => ({}),
+  { lowestOomScore } = METAL,
 ): ProcessLauncher<ProgramSpec> {
   return {
     async launch({ path, args, env = {}, cgroup, oomScoreAdj }): Promise<LaunchedProcess> {
@@ -40,7 +42,9 @@ export function programLauncher(
           env: { ...environment(), PATH: ROLE_ENV["PATH"] ?? "", ...env },
           privileges: { uid: 0, gid: 0, unrestricted: true },
           ...(group === undefined ? {} : { cgroup: group }),
-          ...(oomScoreAdj === undefined ? {} : { oomScoreAdj }),
+          ...(oomScoreAdj === undefined
+            ? {}
+            : { oomScoreAdj: Math.max(oomScoreAdj, lowestOomScore) }),
         }),
       );
     },

@@ -7,6 +7,7 @@ import { NODE_FILES, type Role, roleCommand } from "$lib/role/mod.ts";
 import type { LandlockRules } from "$ffi/landlock.ts";
 import type { LaunchSpec } from "$ffi/launcher.ts";
 import { type DeniableSyscall, deniedSyscalls } from "$ffi/seccomp.ts";
+import { METAL } from "../init/platform.ts";
 
 /** The services that run as separate processes. */
 export type ServiceRole = keyof typeof UIDS & Role;
@@ -58,7 +59,7 @@ const RIGHTS: Record<ServiceRole, Rights> = {
 const READABLE = ["/usr", "/lib", "/lib64", "/etc", "/system/etc", "/proc", "/sys", "/dev"];
 
 /** Returns how to launch `role`: command, user and minimal privileges. */
-export function launchSpec(role: ServiceRole): LaunchSpec {
+export function launchSpec(role: ServiceRole, { lowestOomScore } = METAL): LaunchSpec {
   const uid = UIDS[role];
   return {
     ...roleCommand(role),
@@ -73,7 +74,7 @@ export function launchSpec(role: ServiceRole): LaunchSpec {
     },
     cgroup: `/sys/fs/cgroup/system/${role}`,
     // The kernel kills the workload first, and never PID 1.
-    oomScoreAdj: -900,
+    oomScoreAdj: Math.max(-900, lowestOomScore),
   };
 }
 

@@ -4,6 +4,7 @@ import { type Clock, type Service, systemClock } from "$lib/service/mod.ts";
 import { copyDevice, messageOf } from "$lib/text/mod.ts";
 import { setUserEnvironment } from "../config/environment.ts";
 import { saveConfig } from "../config/load.ts";
+import { writeRuntimeSettings } from "../containers/runtime_settings.ts";
 import {
   mountEphemeralPartition,
   releaseReservedSpace,
@@ -16,7 +17,7 @@ import { mountOverlayFilesystems } from "../disk/overlays.ts";
 import { encryptState, reportStateFault } from "../disk/state.ts";
 import { recordSystemDisk } from "../disk/system_disk.ts";
 import { mountUserDisks } from "../disk/user_disks.ts";
-import { kernelSysctls, writeRequiredSysctls } from "../init/kernel.ts";
+import { kernelSysctls, writeNetworkSysctls, writeRequiredSysctls } from "../init/kernel.ts";
 import { loadKernelModules } from "../init/modules.ts";
 import { handleFailure, type Sequence, type Task } from "../init/sequencer.ts";
 import { writeUserFiles, writeUserSysctls } from "../config/user_files.ts";
@@ -44,22 +45,28 @@ export function bootSequence(machine: Machine, controlPlaneServices: () => Servi
   return {
     name: "boot",
     phases: [
-      { name: "encryptState", tasks: [reportStateFault(encryptState(disks), disks)] },
+      {
+        name: "encryptState",
+        needs: "disks",
+        tasks: [reportStateFault(encryptState(disks), disks)],
+      },
       { name: "saveConfig", tasks: [saveConfig(disks)] },
-      { name: "recordSystemDisk", tasks: [recordSystemDisk(disks)] },
+      { name: "recordSystemDisk", needs: "disks", tasks: [recordSystemDisk(disks)] },
       { name: "env", tasks: [setUserEnvironment(machine)] },
-      { name: "kernelModules", tasks: [loadKernelModules(host)] },
-      { name: "sysctls", tasks: [writeRequiredSysctls(kernel)] },
+      { name: "kernelModules", needs: "kernel", tasks: [loadKernelModules(host)] },
+      { name: "sysctls", needs: "kernel", tasks: [writeRequiredSysctls(kernel)] },
+      { name: "sysctls", without: "kernel", tasks: [writeNetworkSysctls(kernel)] },
       { name: "containerd", tasks: [startContainerd(machine)] },
-      { name: "udevd", tasks: [startUdevd(machine)] },
-      { name: "ephemeral", tasks: [onVar(mountEphemeralPartition(disks))] },
+      { name: "udevd", needs: "kernel", tasks: [startUdevd(machine)] },
+      { name: "ephemeral", needs: "disks", tasks: [onVar(mountEphemeralPartition(disks))] },
       { name: "releaseReservedSpace", tasks: [onVar(releaseReservedSpace())] },
       { name: "var", tasks: [onVar(setupVarDirectory())] },
       { name: "overlay", tasks: [mountOverlayFilesystems({ mounter: host.mounter, log })] },
-      { name: "userDisks", tasks: [mountUserDisks(disks)] },
+      { name: "userDisks", needs: "disks", tasks: [mountUserDisks(disks)] },
       // A disk at /var/log or /var/lib hides the directories that the kubelet needs.
       { name: "varOnUserDisks", tasks: [setupUserDisks(log)] },
-      { name: "lvm", tasks: [activateLogicalVolumes(disks)] },
+      { name: "runtimeSettings", without: "kernel", tasks: [writeRuntimeSettings(host)] },
+      { name: "lvm", needs: "disks", tasks: [activateLogicalVolumes(disks)] },
       { name: "staticPods", tasks: [removeOldStaticPods()] },
       {
         name: "userSetup",
@@ -71,7 +78,7 @@ export function bootSequence(machine: Machine, controlPlaneServices: () => Servi
         : []),
       { name: "uncordon", tasks: [uncordonNode(machine)] },
       { name: "bootloader", tasks: [updateBootloader(machine)] },
-      { name: "reserveSpace", tasks: [reserveSpace(machine)] },
+      { name: "reserveSpace", needs: "disks", tasks: [reserveSpace(machine)] },
     ],
   };
 }

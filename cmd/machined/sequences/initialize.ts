@@ -28,6 +28,7 @@ import {
 import { loadDrivers } from "../init/modules.ts";
 import { preparePartitions, wipeDevices } from "../disk/partitions.ts";
 import { findReleases } from "../release/releases.ts";
+import { openStateDirectory } from "../disk/directories.ts";
 import { nodeDisks } from "../disk/disks.ts";
 import { mountStatePartition, stateDeps } from "../disk/state.ts";
 import { handleFailure, type Sequence, type Task } from "../init/sequencer.ts";
@@ -45,6 +46,7 @@ export function initializeSequence(machine: Machine): Sequence {
       { name: "logger", tasks: [setupLogger(machine)] },
       {
         name: "systemRequirements",
+        needs: "kernel",
         tasks: [
           enforceKsppRequirements({ ...host, sysctls: kernelSysctls, refuseUnsignedModules, log }),
           host.setupSystemDirectory,
@@ -55,18 +57,24 @@ export function initializeSequence(machine: Machine): Sequence {
         ],
       },
       {
+        name: "systemRequirements",
+        without: "kernel",
+        tasks: [host.setupSystemDirectory, host.mountCgroups],
+      },
+      {
         name: "etc",
         tasks: [
           createEtcNetworkFiles({ ...host, owner: UIDS.networkd }),
           createOsReleaseFile(host),
-          createMachineIdFile({ ...host, uuid: machineUuid() }),
+          createMachineIdFile({ ...host, uuid: uuidOf(host) }),
         ],
       },
       { name: "services", tasks: [startEarlyServices(machine)] },
       // The initramfs has loaded the common network drivers already. This loads all others.
-      { name: "drivers", tasks: [loadDrivers(host)] },
+      { name: "drivers", needs: "kernel", tasks: [loadDrivers(host)] },
       {
         name: "systemDisk",
+        needs: "disks",
         tasks: [
           explainStateFault(
             awaitSystemDisk({ ...host, hasSystemDisk, clock: systemClock, log }),
@@ -77,14 +85,16 @@ export function initializeSequence(machine: Machine): Sequence {
       // Before any partition of the disk is mounted.
       {
         name: "disk",
+        needs: "disks",
         tasks: [
           preparePartitions({ ...disks, openDisk, wipe: wipeDevices }),
         ],
       },
-      { name: "releases", tasks: [findReleases({ ...host, releases, log })] },
+      { name: "releases", needs: "disks", tasks: [findReleases({ ...host, releases, log })] },
       { name: "discoverNetwork", tasks: [setupDiscoveryNetwork(machine)] },
       {
         name: "mountSystem",
+        needs: "disks",
         tasks: [
           explainStateFault(mountStatePartition(stateDeps(disks)), {
             ...machine,
@@ -92,6 +102,7 @@ export function initializeSequence(machine: Machine): Sequence {
           }),
         ],
       },
+      { name: "mountSystem", without: "disks", tasks: [openStateDirectory(machine.config.saved)] },
       {
         name: "config",
         tasks: [
@@ -143,6 +154,11 @@ export function explainStateFault(
   });
 }
 
+/** Returns the UUID of the node. In a container, SMBIOS has that of the host. */
+function uuidOf({ platform, cmdline }: Machine["host"]): string | undefined {
+  return platform.has.firmware ? machineUuid() : cmdline.last("talos.uuid");
+}
+
 /** Logs the version of the image, and fails for an unsupported platform. */
 function setupLogger({ host, log }: Machine): Task {
   return {
@@ -150,7 +166,7 @@ function setupLogger({ host, log }: Machine): Task {
     run() {
       log(`talos ${host.version}, image root hash ${host.rootHash}`);
       const name = platform(host.cmdline);
-      if (name !== undefined && name !== "metal") {
+      if (name !== undefined && name !== host.platform.name) {
         throw new Error(`Cannot boot on platform "${name}": this release supports "metal" only`);
       }
     },
@@ -193,7 +209,8 @@ function loadConfiguration(machine: Machine): Task {
     cmdline: host.cmdline,
     savedConfig: config.saved,
     hostNames: () => hostNames(config.running.value?.config),
-    fetchConfig: (url, signal) => fetchConfig(url, { ...deps, fetch, uuid: machineUuid }, signal),
+    fetchConfig: (url, signal) =>
+      fetchConfig(url, { ...deps, fetch, uuid: () => uuidOf(host) }, signal),
     readConfigVolume: (signal) =>
       readConfigVolume(
         { ...deps, modules: host.modules, volumes: hostVolumes(host.mounter) },

@@ -3,6 +3,7 @@ import type { MachineConfig } from "$lib/config/mod.ts";
 import type { BlockDevice } from "$lib/disk/mod.ts";
 import { COPY_VAR } from "$lib/text/mod.ts";
 import { blockDevices } from "../disk/block_devices.ts";
+import { emptyDirectories } from "../disk/directories.ts";
 import { nodeDisks } from "../disk/disks.ts";
 import { wipeDevices } from "../disk/partitions.ts";
 import { forgetStateKeys } from "../disk/state.ts";
@@ -52,12 +53,13 @@ export function resetSequence(
       { name: "cleanup", tasks: [stopAllPods(machine)] },
       { name: "stopEverything", tasks: [stopAllServices(machine)] },
       ...unmountPhases(machine),
-      verifyPhase(disks),
+      { ...verifyPhase(disks), needs: "disks" },
+      { name: "reset", without: "disks", tasks: [emptyDirectories(machine.config.saved, labels)] },
       labels.length === 0
-        ? { name: "reset", tasks: [resetSystemDisk(machine)] }
-        : { name: "resetSpec", tasks: [resetSystemDiskSpec(machine, labels)] },
+        ? { name: "reset", needs: "disks", tasks: [resetSystemDisk(machine)] }
+        : { name: "resetSpec", needs: "disks", tasks: [resetSystemDiskSpec(machine, labels)] },
       ...(labels.includes("STATE")
-        ? [{ name: "forgetStateKeys", tasks: [forgetStateKeys(disks)] }]
+        ? [{ name: "forgetStateKeys", needs: "disks", tasks: [forgetStateKeys(disks)] } as const]
         : []),
       { name: "end", tasks: [requestPower(reboot ? "reboot" : "shutdown", machine.host, "reset")] },
     ],

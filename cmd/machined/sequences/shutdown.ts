@@ -58,11 +58,12 @@ export function publishRestart(
 export function unmountPhases(machine: Machine): Phase[] {
   const disks = nodeDisks(machine);
   return [
-    { name: "unmountUser", tasks: [unmountUserDisks(disks)] },
+    { name: "unmountUser", needs: "disks", tasks: [unmountUserDisks(disks)] },
     { name: "umount", tasks: [unmountOverlayFilesystems(disks), unmountPodMounts(disks)] },
-    { name: "unmountBind", tasks: [unmountSystemDiskBindMounts(disks)] },
+    { name: "unmountBind", needs: "disks", tasks: [unmountSystemDiskBindMounts(disks)] },
     {
       name: "unmountSystem",
+      needs: "disks",
       tasks: [unmountEphemeralPartition(disks), unmountStatePartition(disks)],
     },
   ];

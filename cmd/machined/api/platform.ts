@@ -1,0 +1,43 @@
+/** Calls and settings that a platform cannot serve, each with the reason. */
+import type { ServiceImpl } from "@connectrpc/connect";
+import type { MachineConfig } from "$lib/config/mod.ts";
+import type { MachineService } from "$proto/machine/machine_pb.ts";
+import type { StorageService } from "$proto/storage/storage_pb.ts";
+import { precondition } from "../config/refusals.ts";
+import { featureFault, type Platform } from "../init/platform.ts";
+
+const NEW_IMAGE = "create the cluster again from the other image";
+
+/** For each method: the feature that it needs, what it does, and the remedy. */
+const METHODS = {
+  upgrade: ["disks", "upgrade", NEW_IMAGE],
+  rollback: ["disks", "roll back", NEW_IMAGE],
+  dmesg: ["kernel", "read the kernel log", 'see "talosctl logs machined"'],
+} as const;
+
+/** Returns handlers that refuse the methods whose feature the platform lacks. */
+export function unavailableApi(platform: Platform): Partial<ServiceImpl<typeof MachineService>> {
+  return Object.fromEntries(
+    Object.entries(METHODS).flatMap(([method, [feature, verb, remedy]]) => {
+      const fault = featureFault(platform, feature);
+      const refuse = () => {
+        throw precondition(`Cannot ${verb}: ${fault}; ${remedy}`);
+      };
+      return fault === undefined ? [] : [[method, refuse]];
+    }),
+  );
+}
+
+/** The storage service without disks. /sys/block would list those of the host. */
+export const NO_STORAGE: ServiceImpl<typeof StorageService> = {
+  disks: () => ({ messages: [{ disks: [] }] }),
+};
+
+/** Returns why the platform cannot store data where or how the configuration says, or undefined. */
+export function platformFault(platform: Platform, { machine }: MachineConfig): string | undefined {
+  const fault = featureFault(platform, "disks");
+  const { state, ephemeral } = machine.systemDiskEncryption ?? {};
+  const field = machine.disks?.length ? "disks" : (state || ephemeral) && "systemDiskEncryption";
+  if (fault === undefined || !field) return undefined;
+  return `Cannot use machine.${field}: ${fault}; remove it, or use a virtual machine`;
+}
