@@ -282,6 +282,10 @@ const COMMANDS: readonly Entry<Session>[] = [
     ["config-launch"],
     async () => (await import("./commands/config_launch.ts")).configLaunchCommand,
   ),
+  hidden(
+    ["container-launch"],
+    async () => (await import("./commands/container_launch.ts")).containerLaunchCommand,
+  ),
   hidden(["docs"], async () => (await import("./commands/docs.ts")).docsCommand),
   hidden(["__complete"], async () => (await import("./commands/completion.ts")).completeCommand),
 ];

@@ -67,9 +67,13 @@ export interface CreatedCluster {
 }
 
 /** Creates a cluster. @throws {Error} if it exists, or if another process is creating it */
-export async function createCluster(host: Host, options: CreateOptions): Promise<CreatedCluster> {
+export async function createCluster(
+  host: Host,
+  options: CreateOptions,
+  provision = create,
+): Promise<CreatedCluster> {
   const { directory, name } = options;
-  return await lockCluster(host, directory, () => create(host, options), () => {
+  return await lockCluster(host, directory, () => provision(host, options), () => {
     throw new Error(
       `Cannot create cluster "${name}": another process is creating or changing it; wait until ` +
         "that has ended, or choose another --name",
@@ -251,7 +255,7 @@ async function launchHostServices(
  * Generates the machines' configurations, or reads those of the user, and writes them to the machines'
  * directories.
  */
-async function configure(
+export async function configure(
   host: Host,
   options: CreateOptions,
   nodes: readonly NodeState[],
@@ -274,7 +278,9 @@ async function configure(
  * first machine. The load balancer of a cluster with Kubernetes does not forward trustd. A virtual IP address,
  * or an endpoint of the user, may not exist yet.
  */
-function workersReachTrustd({ until, inputDirectory, config, network }: CreateOptions): boolean {
+export function workersReachTrustd(
+  { until, inputDirectory, config, network }: CreateOptions,
+): boolean {
   return !needsKubernetes(until) && network.vip === undefined && config.endpoint === undefined &&
     inputDirectory === undefined;
 }
@@ -354,13 +360,18 @@ async function startStage(
   return tag;
 }
 
-/** @throws {Error} if a requirement is missing; the message says what to do */
-async function checkInputs(host: Host, options: CreateOptions): Promise<void> {
+/** @throws {Error} if the cluster exists */
+export async function refuseExisting(host: Host, options: CreateOptions): Promise<void> {
   if (await findState(host.files, options.directory)) {
     throw new Error(
       `Cannot create cluster "${options.name}": it exists, destroy it first or choose another --name`,
     );
   }
+}
+
+/** @throws {Error} if a requirement is missing; the message says what to do */
+async function checkInputs(host: Host, options: CreateOptions): Promise<void> {
+  await refuseExisting(host, options);
   if (options.masters + options.workers > 1) {
     checkSocketPath(join(options.directory, SWITCH, SOCKETS.machines));
   }

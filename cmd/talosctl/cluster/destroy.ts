@@ -4,6 +4,7 @@ import { withoutContext as withoutKubeContext } from "$lib/kubeconfig/mod.ts";
 import { statIfPresent } from "../files.ts";
 import type { HostFiles } from "../host.ts";
 import { changeKubeconfig } from "../commands/kubeconfig.ts";
+import { removeGroup } from "./containers/cgroup.ts";
 import { readPid } from "./host_process.ts";
 import { endProcess, readPs, startedAt } from "./process.ts";
 import { NODE_FILES } from "./qemu.ts";
@@ -27,6 +28,7 @@ export async function destroyCluster(
     return undefined;
   });
   for (const process of state?.processes ?? []) await endProcess(process);
+  await removeGroup(directory);
   await endUnrecorded(files, directory, state);
   say(`stopped ${state?.nodes.map(({ name }) => name).join(", ") || "nothing that was recorded"}`);
   if (state?.talosconfig) await removeContext(files, state.talosconfig);

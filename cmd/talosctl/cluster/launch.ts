@@ -86,7 +86,7 @@ function portsOf(line: string): HostPorts | undefined {
 }
 
 /** Returns the text up to the first line break, or what arrives within `ms`. */
-async function firstLine(stream: ReadableStream<Uint8Array>, ms: number): Promise<string> {
+export async function firstLine(stream: ReadableStream<Uint8Array>, ms: number): Promise<string> {
   const reader = stream.getReader();
   const timer = setTimeout(() => void reader.cancel().catch(() => {}), ms);
   let text = "";

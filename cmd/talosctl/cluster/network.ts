@@ -27,6 +27,8 @@ export interface ClusterNetwork {
   readonly nameservers: readonly string[];
   /** Virtual IP address of the control planes. */
   readonly vip?: string;
+  /** Set if a single node, too, needs a static address. */
+  readonly withoutDhcp?: boolean;
 }
 
 /** The default network of QEMU. The addresses of `mkimage registry` mirrors belong to it. */
@@ -44,7 +46,7 @@ const PREFIX = { min: 8, max: 26 } as const;
 /** The minimum of IPv4, and the usual maximum (jumbo frames). */
 const MTU = { min: 576, max: 9000 } as const;
 /** Networks of generated configurations. */
-const KUBERNETES_NETWORKS = { "pods": "10.244.0.0/16", "services": "10.96.0.0/12" } as const;
+export const KUBERNETES_NETWORKS = { "pods": "10.244.0.0/16", "services": "10.96.0.0/12" } as const;
 
 /** @throws {RangeError} that names the flag, its value and the allowed values */
 export function planNetwork(options: NetworkOptions): ClusterNetwork {

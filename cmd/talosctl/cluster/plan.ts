@@ -218,14 +218,14 @@ export function addressArgument(
 /** Returns the network section of a machine's configuration. */
 export function machineNetwork(
   node: NodeState,
-  { gateway, nameservers, prefix, vip }: ClusterNetwork,
+  { gateway, nameservers, prefix, vip, withoutDhcp }: ClusterNetwork,
   nodes: readonly NodeState[],
 ): NonNullable<GenerateInput["network"]> {
   const { name: hostname } = node;
   const names = nameservers.length === 0 ? { hostname } : { hostname, nameservers };
   if (vip === undefined || node.type === "join") return names;
   // An interface in the configuration ignores the kernel argument, so it needs its own addressing.
-  const addressing = haveSwitch(nodes)
+  const addressing = haveSwitch(nodes) || withoutDhcp
     ? { cidr: `${node.ip}/${prefix}`, routes: [{ network: "0.0.0.0/0", gateway }] }
     : { dhcp: true };
   return { ...names, interfaces: [{ interface: "eth0", mtu: 0, ...addressing, vip: { ip: vip } }] };

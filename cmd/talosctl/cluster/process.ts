@@ -1,6 +1,6 @@
 /** Identifies a process. The start time distinguishes it from a later process with the same ID. */
 export interface ProcessRef {
-  readonly role: "qemu" | "switch" | "config-server";
+  readonly role: "qemu" | "switch" | "config-server" | "network" | "container";
   readonly pid: number;
   /** Start time of the process, in the unit of the operating system. */
   readonly started: string;

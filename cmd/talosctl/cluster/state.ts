@@ -4,6 +4,7 @@ import { cacheDirectory, exclusively } from "$lib/host_cache/mod.ts";
 import { SECRET, statIfPresent, writeWhole } from "../files.ts";
 import type { Host, HostFiles } from "../host.ts";
 import type { Session } from "../session.ts";
+import type { ClusterNetwork } from "./network.ts";
 import type { ProcessRef } from "./process.ts";
 
 /** One machine of a local cluster. */
@@ -29,7 +30,7 @@ export interface ContextPlace {
 
 /** State of a local cluster. It exists from before the first process starts until `destroy`. */
 export interface ClusterState {
-  readonly provisioner: "qemu";
+  readonly provisioner: "qemu" | "container";
   readonly name: string;
   readonly network: {
     readonly name: string;
@@ -37,6 +38,8 @@ export interface ClusterState {
     readonly gateway: string;
     readonly mtu: number;
   };
+  /** The settings of the provisioner `container`. */
+  readonly containers?: { readonly network: ClusterNetwork; readonly balancerPort?: number };
   /** Kubernetes endpoint for the host. */
   readonly endpoint?: string;
   readonly nodes: readonly NodeState[];

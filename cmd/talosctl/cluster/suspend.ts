@@ -10,6 +10,7 @@ import { type Credentials, credentials, openTalosconfig } from "$lib/talosconfig
 import { messageOf } from "$lib/text/mod.ts";
 import { readText, removeIfPresent } from "../files.ts";
 import { bringUp } from "./bring_up.ts";
+import { startContainers, stopContainers } from "./containers/start.ts";
 import { launchQemu, plannedMachine, relaunch, relaunchHostProcess } from "./launch.ts";
 import { canListen, NODE_PORTS } from "./network.ts";
 import { configFile, targetOf, watchMachine } from "./machines.ts";
@@ -79,12 +80,16 @@ async function runningMachines(
   return machines;
 }
 
-/** Saves the memory of the running machines and ends all processes. Returns the machines. */
+/**
+ * Saves the memory of the running machines and ends all processes. Containers are shut down
+ * instead. Returns the machines.
+ */
 export async function suspendCluster(
   host: Host,
   directory: string,
   state: ClusterState,
 ): Promise<NodeState[]> {
+  if (state.containers) return await stopContainers(directory, state);
   const record = new StateRecord(host, directory, state);
   const processes = await runningProcesses(state);
   const nodes = [...(await runningMachines(record, processes)).keys()];
@@ -278,6 +283,7 @@ export async function startCluster(
     const state = await findState(host.files, directory);
     if (!state) throw new Error(`Cannot start the cluster in "${directory}": there is none`);
     const record = new StateRecord(host, directory, state);
+    if (state.containers) return await startContainers(record, options);
     const { nodes, talosconfig: place, unfinished } = state;
     const waits = options.wait && place !== undefined;
     const plans = await Promise.all(

@@ -19,7 +19,7 @@ const showCommand = tableCommand({
 });
 
 const destroyCommand = command({
-  summary: "Destroys a local QEMU based kubernetes cluster",
+  summary: "Destroys a local QEMU or container based kubernetes cluster",
   flags: {
     purge: flag.boolean("also remove the copy that makes the next start of this cluster faster"),
   },
@@ -42,9 +42,9 @@ const destroyCommand = command({
 export const clusterCommand = group<Session>({
   flags: {
     name: flag.string("the name of the cluster", { fallback: DEFAULT_NAME }),
-    provisioner: flag.string("Talos cluster provisioner to use", {
+    provisioner: flag.string("Talos cluster provisioner to use (qemu, container)", {
       fallback: "qemu",
-      choices: ["qemu"],
+      choices: ["qemu", "container"],
     }),
     state: flag.string("directory path to store cluster state", {
       shownFallback: '"~/.talos/clusters"',
@@ -53,7 +53,7 @@ export const clusterCommand = group<Session>({
   children: [
     {
       names: ["create"],
-      summary: "Creates a local QEMU based kubernetes cluster",
+      summary: "Creates a local QEMU or container based kubernetes cluster",
       load: async () => (await import("./cluster_create.ts")).clusterCreateCommand,
     },
     { names: ["destroy"], load: () => Promise.resolve(destroyCommand) },
@@ -72,7 +72,8 @@ const stopCommand = command({
       const { suspendCluster } = await import("../cluster/suspend.ts");
       const stopped = await suspendCluster(host, directory, state);
       if (stopped.length === 0) return out.note(`cluster "${name}" is not running`);
-      out.note(`suspended ${stopped.map((node) => node.name).join(", ")}`);
+      const verb = state.containers ? "shut down" : "suspended";
+      out.note(`${verb} ${stopped.map((node) => node.name).join(", ")}`);
     });
   },
 });

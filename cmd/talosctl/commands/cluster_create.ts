@@ -168,6 +168,8 @@ export const clusterCreateCommand = command({
   async run(flags, session: Session) {
     checkCounts(flags.masters, flags.workers);
     for (const note of formerFlagNotes(flags)) session.out.note(note);
+    const inContainers = session.globals.provisioner === "container";
+    if (inContainers) refuseMachineFlags(flags);
     const network = clusterNetwork(flags);
     const { skipKubernetes, skipKubeconfig } = flags;
     const { name, directory } = selectedCluster(session);
@@ -188,6 +190,9 @@ export const clusterCreateCommand = command({
     const userDisks = flags.userDisk.map(parseUserDisk);
     const { out, host, signal } = session;
     const { createCluster } = await import("../cluster/create.ts");
+    const containers = inContainers
+      ? await import("../cluster/containers/create.ts")
+      : undefined;
     const created = await createCluster(host, {
       name,
       directory,
@@ -220,7 +225,7 @@ export const clusterCreateCommand = command({
       limitMs: flags.waitTimeout || undefined,
       signal,
       say: (line) => out.note(line),
-    });
+    }, containers?.createContainers);
     const { state, context, tag } = created;
     if (tag !== "" && skipKubernetes) out.note(`the API answers: Talos ${tag}`);
     for (const node of state.nodes) {
@@ -235,6 +240,29 @@ export const clusterCreateCommand = command({
     show(session, state);
   },
 });
+
+/** Flags for the firmware, the disks and the first boot of a machine. */
+const MACHINE_FLAGS = [
+  "diskImagePath",
+  "encryptEphemeral",
+  "encryptState",
+  "isoPath",
+  "pxe",
+  "userDisk",
+  "skipInjectingConfig",
+  "withApplyConfig",
+  "withBootloader",
+  "withUefi",
+] as const;
+
+/** @throws {UsageError} for a flag that containers cannot follow */
+function refuseMachineFlags(flags: Values<typeof FLAGS>): void {
+  const name = MACHINE_FLAGS.find((name) => isSet(flags[name] ?? false));
+  const given = name ? kebab(name) : flags.arch !== "amd64" && "arch";
+  if (given) {
+    throw new UsageError(`flag --${given} needs a virtual machine: use --provisioner qemu`);
+  }
+}
 
 /** @throws {UsageError} if there is no control plane or too many nodes */
 function checkCounts(masters: number, workers: number): void {

@@ -1,0 +1,102 @@
+/** Creates a local cluster whose nodes are containers. */
+import { dirname, join, resolve } from "node:path";
+import type { Host } from "../../host.ts";
+import { configure, type CreatedCluster, refuseExisting, workersReachTrustd } from "../create.ts";
+import { destroyCluster } from "../destroy.ts";
+import { writeContext } from "../generate.ts";
+import { configFile } from "../machines.ts";
+import { canListen, freeLoopback } from "../network.ts";
+import { type CreateOptions, endpoints, haveSwitch, needsKubernetes, planNodes } from "../plan.ts";
+import { type NodeState, reserveAddresses, StateRecord } from "../state.ts";
+import { VOLUMES } from "./node_spec.ts";
+import { Containers } from "./processes.ts";
+import { NODE_IDS, unpackImage } from "./root_filesystem.ts";
+import { requireHost, startNodes } from "./start.ts";
+
+/** Creates a cluster from the image in the directory of the initramfs. */
+export async function createContainers(host: Host, given: CreateOptions): Promise<CreatedCluster> {
+  const options = { ...given, network: { ...given.network, withoutDhcp: true } };
+  const { boot, directory, name, until } = options;
+  if (boot.source.kind !== "kernel") throw new TypeError("Cannot start containers from a medium");
+  await refuseExisting(host, options);
+  requireHost(`create cluster "${name}"`, needsKubernetes(until));
+  // An interrupted command may have left files, but no state.
+  const remove = () => destroyCluster(host.files, directory, () => {});
+  await remove();
+  const source = dirname(boot.source.initrd);
+  const { record, context, credentials } = await prepare(host, options, source).catch(
+    async (error) => {
+      await remove().catch(() => {});
+      throw error;
+    },
+  );
+  const awaitsWorkers = workersReachTrustd(options);
+  const tag = await startNodes(record, { ...options, credentials, awaitsWorkers });
+  return { state: record.state, context, tag };
+}
+
+/** Creates the files and the network of a cluster. */
+async function prepare(host: Host, options: CreateOptions, source: string) {
+  const { directory, network } = options;
+  await host.files.mkdir(directory, { recursive: true, mode: 0o700 });
+  await unpackImage(source, directory);
+  const record = await reserveAddresses(host, directory, (used) => begin(host, options, used));
+  const { nodes, containers } = record.state;
+  const where = endpoints(nodes, network, containers?.balancerPort);
+  const { credentials } = await configure(host, options, nodes, where.inside, []);
+  for (const node of nodes) await createVolumes(directory, node);
+  await new Containers(directory, record.state).startNetwork(host);
+  const context = await writeContext(host, options, credentials, nodes);
+  await record.add({
+    talosconfig: { path: resolve(options.talosconfig), context },
+    ...where.inside !== where.outside ? { endpoint: where.outside } : {},
+  });
+  options.signal.throwIfAborted();
+  return { record, context, credentials };
+}
+
+/** Plans the nodes and records the cluster. */
+async function begin(
+  host: Host,
+  options: CreateOptions,
+  reserved: ReadonlySet<string>,
+): Promise<StateRecord> {
+  const { directory, kubeconfig, name, network, until } = options;
+  // Containers share the processors, the memory and the disk of the host.
+  const sizes = { ...options, cpus: 0, memoryMib: 0, diskMib: 0 };
+  const nodes = planNodes(sizes, network, (used) => freeLoopback(canListen, used.union(reserved)));
+  for (const node of nodes) {
+    await host.files.mkdir(join(directory, node.name), { recursive: true, mode: 0o700 });
+  }
+  const hasKubernetes = needsKubernetes(until);
+  return await StateRecord.begin(host, directory, {
+    provisioner: "container",
+    name,
+    nodes,
+    processes: [],
+    hasKubernetes,
+    ...hasKubernetes ? { unfinished: { kubeconfig } } : {},
+    network: { name, cidr: network.cidr, gateway: network.gateway, mtu: network.mtu },
+    containers: {
+      network,
+      ...hasKubernetes && haveSwitch(nodes) ? { balancerPort: freePort() } : {},
+    },
+  });
+}
+
+function freePort(): number {
+  using listener = Deno.listen({ hostname: "127.0.0.1", port: 0 });
+  return listener.addr.port;
+}
+
+/** Creates /var and STATE of a node. STATE has the configuration, as after an installation. */
+async function createVolumes(directory: string, node: NodeState): Promise<void> {
+  const volumes = Object.values(VOLUMES).map((name) => join(directory, node.name, name));
+  for (const path of volumes) {
+    await Deno.mkdir(path);
+    await Deno.chmod(path, 0o755);
+  }
+  const config = join(directory, node.name, VOLUMES["/system/state"], "config.yaml");
+  await Deno.copyFile(configFile(directory, node), config);
+  for (const path of [...volumes, config]) await Deno.chown(path, NODE_IDS.first, NODE_IDS.first);
+}

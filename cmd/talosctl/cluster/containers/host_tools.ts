@@ -1,0 +1,84 @@
+/** What a host needs to run nodes as containers, and how its programs are run. */
+import { runWithLimit } from "../process.ts";
+
+/** The programs, each with its Debian package. */
+const PROGRAMS = {
+  unshare: "util-linux",
+  nsenter: "util-linux",
+  mount: "mount",
+  ip: "iproute2",
+  unsquashfs: "squashfs-tools",
+} as const;
+
+/** The first release with `cgroup.kill`. Overlays in user namespaces need 5.11. */
+const OLDEST_LINUX = [5, 14] as const;
+const RUN_MS = 300_000;
+
+export interface HostFacts {
+  /** Such as `linux-x86_64`. */
+  readonly system: string;
+  readonly release: string;
+  readonly uid: number | null;
+  readonly hasProgram: (name: string) => boolean;
+  /** Returns the text of a file of the kernel, or undefined if there is none. */
+  readonly read: (path: string) => string | undefined;
+}
+
+function thisHost(): HostFacts {
+  const read = (path: string) => {
+    try {
+      return Deno.readTextFileSync(path);
+    } catch {
+      return undefined;
+    }
+  };
+  const exists = (path: string) => {
+    try {
+      return Deno.statSync(path).isFile;
+    } catch {
+      return false;
+    }
+  };
+  return {
+    system: `${Deno.build.os}-${Deno.build.arch}`,
+    release: Deno.osRelease(),
+    uid: Deno.uid(),
+    hasProgram: (name) =>
+      (Deno.env.get("PATH") ?? "").split(":").some((folder) => exists(`${folder}/${name}`)),
+    read,
+  };
+}
+
+/** Returns what the host lacks to run containers and how to get it, or undefined. */
+export function hostFault(
+  { kubernetes }: { readonly kubernetes: boolean },
+  { system, release, uid, hasProgram, read }: HostFacts = thisHost(),
+): string | undefined {
+  const instead = "use --provisioner qemu";
+  if (system !== "linux-x86_64") return `containers need Linux on amd64; ${instead}`;
+  const [major = 0, minor = 0] = release.split(".").map((part) => parseInt(part));
+  if ((major - OLDEST_LINUX[0] || minor - OLDEST_LINUX[1]) < 0) {
+    return `containers need Linux ${OLDEST_LINUX.join(".")} or later; update it, or ${instead}`;
+  }
+  if (uid !== 0) return `containers need root; run the command with sudo, or ${instead}`;
+  for (const [name, source] of Object.entries(PROGRAMS)) {
+    if (!hasProgram(name)) return `${name} is missing; install it (apt-get install ${source})`;
+  }
+  if (!/ cgroup2 rw/.test(read("/proc/self/mounts") ?? "")) {
+    return "cgroup v2 is not mounted writable; boot with systemd.unified_cgroup_hierarchy=1";
+  }
+  if (!Number(read("/proc/sys/user/max_user_namespaces"))) {
+    return 'user namespaces are off; run "sysctl user.max_user_namespaces=1000"';
+  }
+  if (kubernetes && read("/proc/sys/net/bridge/bridge-nf-call-iptables") === undefined) {
+    return 'the pod network needs a kernel module; run "modprobe br_netfilter"';
+  }
+  return undefined;
+}
+
+/** Runs a program and returns its output. @throws {Error} with its error output if it fails */
+export async function run(program: string, ...args: readonly string[]): Promise<string> {
+  const { success, stdout, stderr } = await runWithLimit(program, args, RUN_MS);
+  if (success) return stdout;
+  throw new Error(`Cannot run "${[program, ...args].join(" ")}": ${stderr.trim() || "it failed"}`);
+}

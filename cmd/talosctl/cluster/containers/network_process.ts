@@ -1,0 +1,140 @@
+/**
+ * The two background processes of a cluster of containers. One stays in the namespaces of the host.
+ * The other is PID 1 of new network, mount and PID namespaces, which contain the bridge and all
+ * nodes. When either ends, the kernel removes all of that.
+ */
+import { join } from "node:path";
+import { balance } from "../balancer.ts";
+import {
+  API_SERVER_PORT,
+  type ClusterNetwork,
+  KUBERNETES_NETWORKS,
+  NODE_PORTS,
+} from "../network.ts";
+import { mastersOf } from "../plan.ts";
+import type { NodeState } from "../state.ts";
+import { run } from "./host_tools.ts";
+import { type Destination, forward, forwardDatagrams, serveRelay } from "./relay.ts";
+import { UNPACKED } from "./root_filesystem.ts";
+
+export interface NetworkSettings {
+  readonly network: ClusterNetwork;
+  readonly nodes: readonly NodeState[];
+  /** Path of the cluster's control group. */
+  readonly group: string;
+  /** The port of the load balancer for Kubernetes, on the gateway and on 127.0.0.1 of the host. */
+  readonly balancerPort?: number | undefined;
+  /** `host:port` of the URLs in the configurations of the nodes. */
+  readonly named: readonly string[];
+  /** The DNS server of the host. */
+  readonly nameserver: string;
+}
+
+export const BRIDGE = "bridge0";
+/** A tmpfs in the cluster's mount namespace. The root of a node can reach it, unlike ~/.talos. */
+export const SCRATCH = "/dev/shm";
+/** Relative to the directory of the cluster, because paths of sockets have a short limit. */
+export const SOCKETS = { host: "host.sock", cluster: "cluster.sock" } as const;
+
+const DNS_PORT = 53;
+const WEB_PORTS = [80, 443];
+
+/** Returns `host:port` of each URL with a port in these texts. */
+export function namedServers(texts: readonly string[]): string[] {
+  return [
+    ...new Set(texts.join("\n").match(/(?<=\/\/([^\s/@]+@)?)[\w.-]+:\d{1,5}\b(?![^\s/]*@)/g)),
+  ];
+}
+
+/**
+ * Returns where the host connects for a node that calls this address, or undefined if it does not.
+ * The gateway stands for the loopback address of the host, but only with ports that a configuration
+ * names.
+ */
+export function outwardRoute(
+  { network, named, nameserver }: Pick<NetworkSettings, "network" | "named" | "nameserver">,
+  { hostname, port }: Destination,
+): Destination | undefined {
+  if (hostname === network.resolver) {
+    return port === DNS_PORT ? { hostname: nameserver, port } : undefined;
+  }
+  if (hostname !== network.gateway) return { hostname, port };
+  return named.includes(`${hostname}:${port}`) ? { hostname: "127.0.0.1", port } : undefined;
+}
+
+/**
+ * Runs the process on the host until the other one ends.
+ *
+ * @param inside the command that calls `runInside`
+ */
+export async function runOutside(
+  settings: NetworkSettings,
+  inside: readonly string[],
+): Promise<void> {
+  const { balancerPort, group, network, nodes } = settings;
+  await Deno.mkdir(join(group, "host"));
+  await Deno.writeTextFile(join(group, "host", "cgroup.procs"), String(Deno.pid));
+  serveRelay(SOCKETS.host);
+  for (const { address, ip } of nodes) {
+    for (const port of NODE_PORTS) {
+      forward({ hostname: address, port }, SOCKETS.cluster, () => ({ hostname: ip, port }));
+    }
+  }
+  if (balancerPort !== undefined) {
+    const to = { hostname: network.gateway, port: balancerPort };
+    forward({ ...to, hostname: "127.0.0.1" }, SOCKETS.cluster, () => to);
+  }
+  const child = new Deno.Command("unshare", {
+    args: ["--net", "--mount", "--pid", "--kill-child", "--mount-proc", ...inside],
+    stdin: "piped",
+  }).spawn();
+  // The pipe stays open. Its end tells the other process that this one has ended.
+  const line = JSON.stringify({ ...settings, pid: child.pid });
+  await child.stdin.getWriter().write(new TextEncoder().encode(`${line}\n`));
+  await child.status;
+}
+
+/** Creates the network and the mounts in the new namespaces, and starts to serve the nodes. */
+export async function runInside(settings: NetworkSettings): Promise<void> {
+  // Anywhere else, the following would change the host.
+  if (Deno.pid !== 1) throw new Error("Cannot create the network: this process is not PID 1");
+  const { balancerPort, group, named, network, nodes, nameserver } = settings;
+  const { gateway, mtu, prefix, resolver } = network;
+  const servers = network.nameservers.filter((address) => !address.includes(":"));
+  const commands = [
+    "link set lo up",
+    // A fixed address: by default, a bridge takes that of one of its ports.
+    `link add ${BRIDGE} address 52:54:00:00:00:01 mtu ${mtu} type bridge`,
+    `link set ${BRIDGE} up`,
+    `address add ${gateway}/${prefix} dev ${BRIDGE}`,
+    ...[resolver, ...servers].map((address) => `address replace ${address}/32 dev ${BRIDGE}`),
+    // All other addresses are local, so that a listener learns which one a node has called.
+    "route add local default dev lo table main",
+    ...Object.values(KUBERNETES_NETWORKS).map((cidr) => `route add unreachable ${cidr}`),
+  ];
+  await run("mount", "-t", "tmpfs", "-o", "mode=0711", "tmpfs", SCRATCH);
+  await Deno.writeTextFile(`${SCRATCH}/network`, commands.join("\n") + "\n");
+  await run("ip", "-batch", `${SCRATCH}/network`);
+  await Deno.mkdir(`${SCRATCH}/${UNPACKED.root}`);
+  // A node cannot make a mount writable that was read-only outside of its user namespace.
+  await run("mount", "-o", "bind,ro,nosuid,nodev", UNPACKED.root, `${SCRATCH}/${UNPACKED.root}`);
+  // runc then sees cgroup v2 and only the cluster's group, also on a host with version 1.
+  await run("mount", "--bind", group, "/sys/fs/cgroup");
+  serveRelay(SOCKETS.cluster);
+  const namedPorts = named.map((server) => Number(server.split(":")[1]));
+  for (const port of new Set([DNS_PORT, ...WEB_PORTS, ...namedPorts])) {
+    if (port === balancerPort || port < 1 || port > 0xffff) continue;
+    const route = (hostname: string) => outwardRoute(settings, { hostname, port });
+    forward({ hostname: "0.0.0.0", port }, SOCKETS.host, route);
+  }
+  for (const hostname of new Set([resolver, ...servers])) {
+    const to = { hostname: hostname === resolver ? nameserver : hostname, port: DNS_PORT };
+    forwardDatagrams({ hostname, port: DNS_PORT }, SOCKETS.host, to);
+  }
+  if (balancerPort === undefined) return;
+  await new Promise<unknown>((ready, reject) => {
+    const targets = mastersOf(nodes).map(({ ip }) => ({ host: ip, port: API_SERVER_PORT }));
+    const { signal } = new AbortController();
+    balance({ targets, hostname: gateway, port: balancerPort, ready, signal }).catch(reject);
+  });
+}
