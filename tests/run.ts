@@ -122,6 +122,15 @@ const SUITES: readonly Suite[] = [
   { name: "conformance", paths: ["tests/conformance"], jobs: 2, required: false, isolated: true },
   { name: "image", paths: ["tests/image"], required: true, image: true },
   {
+    name: "cluster",
+    paths: ["tests/cluster"],
+    // The others need the images of Kubernetes.
+    quick: ["tests/cluster/host_test.ts"],
+    required: true,
+    isolated: true,
+    image: true,
+  },
+  {
     name: "boot",
     paths: ["tests/boot"],
     quick: ["tests/boot/node_test.ts"],

@@ -11,6 +11,11 @@ function missing(): string | undefined {
   } catch {
     return "qemu-system-x86_64 is not installed";
   }
+  return imageSkipReason();
+}
+
+/** Returns why there is no image to test, or undefined. */
+export function imageSkipReason(): string | undefined {
   try {
     Deno.statSync(new URL("../../dist/manifest.json", import.meta.url));
   } catch {
@@ -39,14 +44,19 @@ export interface Needs {
 /** Name of the test that failed to start the machine of this file. */
 let failedSetup: string | undefined;
 
+/** Declares a test that needs QEMU. */
+export function bootTest(name: string, fn: () => Promise<void>, needs: Needs = {}): void {
+  declareTest(name, fn, { ...needs, unless: skipReason ?? needs.unless });
+}
+
 /**
- * Declares a boot test. The tests of a file share machines, so Deno's leak checks are off. If the machine
+ * Declares a test of nodes. The tests of a file share machines, so Deno's leak checks are off. If the machine
  * of a file does not start, its later tests fail at once instead of each waiting for it.
  */
-export function bootTest(name: string, fn: () => Promise<void>, needs: Needs = {}): void {
+export function declareTest(name: string, fn: () => Promise<void>, needs: Needs = {}): void {
   const { size = "all" } = needs;
   if (size !== "every" && (size === "long") !== long) return;
-  const reason = skipReason ?? needs.unless;
+  const reason = needs.unless;
   Deno.test({
     name: reason === undefined ? name : `${name} (skipped: ${reason})`,
     ignore: reason !== undefined,

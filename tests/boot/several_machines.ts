@@ -7,6 +7,7 @@ import { monitorCommand } from "../../cmd/talosctl/cluster/saved_machine.ts";
 import type { BuiltImage } from "../../mkimage/oci/build.ts";
 import { run } from "../../mkimage/tools.ts";
 import { registryPatch } from "../../mkimage/registry/server.ts";
+import { ClusterClients } from "./cluster_clients.ts";
 import { blankDisk } from "./disks.ts";
 import { Kubectl } from "./kubectl.ts";
 import { until } from "./node.ts";
@@ -52,21 +53,22 @@ export interface SeveralMachinesOptions {
 }
 
 /** A cluster of control planes and up to one worker. */
-export class SeveralMachines implements AsyncDisposable {
+export class SeveralMachines extends ClusterClients implements AsyncDisposable {
   readonly #replaced = new Set<string>();
 
   private constructor(
     readonly name: string,
-    /** Addresses of the control planes. */
-    readonly masters: readonly string[],
+    masters: readonly string[],
     readonly workers: 0 | 1,
     readonly served: ServedImages,
-    readonly user: Talosctl,
-    readonly kubectl: Kubectl,
+    user: Talosctl,
+    kubectl: Kubectl,
     /** Additional environment of the machines' processes. */
     private readonly env: Record<string, string>,
     private readonly all: AsyncDisposableStack,
-  ) {}
+  ) {
+    super(masters, user, kubectl);
+  }
 
   /** Creates the cluster and waits until it is healthy. The files of the registry are in `directory`. */
   static async create(
@@ -120,64 +122,6 @@ export class SeveralMachines implements AsyncDisposable {
   /** All names, sorted. */
   get names(): string[] {
     return [...this.masterNames, ...this.workers === 0 ? [] : [`${this.name}-worker-1`]];
-  }
-
-  /** Returns the sorted names of the nodes that are Ready. */
-  async readyNodes(): Promise<string[]> {
-    interface Node {
-      readonly metadata: { readonly name: string };
-      readonly status: { readonly conditions: readonly { type: string; status: string }[] };
-    }
-    const { items } = await this.kubectl.get("nodes") as { items: readonly Node[] };
-    return items.filter(({ status }) =>
-      status.conditions.some(({ type, status }) => type === "Ready" && status === "True")
-    ).map(({ metadata }) => metadata.name).toSorted();
-  }
-
-  /** Returns the names of the control planes in the member list of one etcd member. */
-  async memberNames(): Promise<string[]> {
-    const asked = this.masters.at(-1)!;
-    const table = await this.user.print(["-n", asked, "etcd", "members"]);
-    return (table.trimEnd().split(/\s+/).at(-1) ?? "").split(",").toSorted();
-  }
-
-  /** Returns the ID of each control plane's etcd member by address. Checks that there are no learners. */
-  async members(): Promise<Map<string, string>> {
-    const rows = await this.#etcdStatus(this.masters);
-    assert.ok(rows.every((row) => row.includes("false")), rows.join("\n"));
-    return new Map(rows.map(([address, id]) => [address ?? "", id ?? ""]));
-  }
-
-  /** Returns the ID of the etcd leader and checks that all these machines agree on it. */
-  async leader(addresses: readonly string[] = this.masters): Promise<string> {
-    const leaders = new Set((await this.#etcdStatus(addresses)).map((row) => row[4]));
-    const [leader = "none"] = leaders;
-    // During an election, the machines can agree that there is none.
-    assert.ok(leaders.size === 1 && leader !== "none", [...leaders].join());
-    return leader;
-  }
-
-  async #etcdStatus(addresses: readonly string[]): Promise<string[][]> {
-    const table = await this.user.print(["-n", addresses.join(), "etcd", "status"]);
-    const rows = table.trimEnd().split("\n").slice(1).map((line) => line.split(/\s{2,}/));
-    assert.equal(rows.length, addresses.length, table);
-    return rows;
-  }
-
-  /** Writes the marker: a ConfigMap that shows whether the cluster keeps its data. Returns its UID. */
-  async writeMarker(written: string): Promise<string> {
-    await this.kubectl.apply({
-      apiVersion: "v1",
-      kind: "ConfigMap",
-      data: { written },
-      metadata: { name: "note", namespace: "default" },
-    });
-    return (await this.readMarker()).uid;
-  }
-
-  async readMarker(): Promise<{ readonly uid: string; readonly written: string }> {
-    const { metadata, data } = await this.kubectl.get("configmap", "note", "-n", "default");
-    return { uid: metadata.uid, written: data.written };
   }
 
   /** Returns the console output of a machine. */

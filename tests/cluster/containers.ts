@@ -1,0 +1,215 @@
+/**
+ * Clusters of containers for tests, from `talosctl cluster create --provisioner container`.
+ *
+ * @module
+ */
+import assert from "node:assert/strict";
+import { join } from "node:path";
+import { parsePatch, type PatchOperation } from "$lib/config/mod.ts";
+import { hostFault, run } from "../../cmd/talosctl/cluster/containers/host_tools.ts";
+import { BRIDGE } from "../../cmd/talosctl/cluster/containers/network_process.ts";
+import { linkOf } from "../../cmd/talosctl/cluster/containers/node_spec.ts";
+import { Containers } from "../../cmd/talosctl/cluster/containers/processes.ts";
+import { configFile } from "../../cmd/talosctl/cluster/machines.ts";
+import { findState, type NodeState } from "../../cmd/talosctl/cluster/state.ts";
+import type { BuiltImage } from "../../mkimage/oci/build.ts";
+import { DIST } from "../../mkimage/paths.ts";
+import { registryPatch } from "../../mkimage/registry/server.ts";
+import { declareTest, imageSkipReason, type Needs } from "../boot/boot_test_case.ts";
+import { ClusterClients } from "../boot/cluster_clients.ts";
+import { Kubectl } from "../boot/kubectl.ts";
+import { until } from "../boot/node.ts";
+import { imagesSkipReason, say, serveClusterImages } from "../boot/served_images.ts";
+import { type Run, Talosctl } from "../boot/talosctl.ts";
+
+/** The virtual IP address of the control planes, with the option `vip`. */
+export const VIP = "10.0.2.50";
+/** The limit for a step that takes a minute or two on an idle host. */
+export const STEP_MS = 10 * 60_000;
+
+const withoutImages = await imagesSkipReason();
+
+/** Declares a test with containers. With `kubernetes: false` it needs no images of Kubernetes. */
+export function containerTest(
+  name: string,
+  fn: () => Promise<void>,
+  { kubernetes = true, ...needs }: Needs & { readonly kubernetes?: boolean } = {},
+): void {
+  const unless = hostFault({ kubernetes }) ?? imageSkipReason() ??
+    (kubernetes ? withoutImages : undefined) ?? needs.unless;
+  declareTest(name, fn, { ...needs, unless });
+}
+
+/** Retries until `attempt` succeeds. */
+export function eventually(attempt: () => Promise<unknown>, timeoutMs = STEP_MS): Promise<void> {
+  return until(async () => void await attempt(), timeoutMs, undefined, 1_000);
+}
+
+export interface ContainerClusterOptions {
+  /** Default: `test`. Nodes are named `<name>-master-1` and `<name>-worker-1`. */
+  readonly name?: string;
+  /** Default: 1. */
+  readonly masters?: number;
+  /** Default: 0. Without workers, the control planes run all pods. */
+  readonly workers?: number;
+  /** Whether the endpoint of Kubernetes is `VIP`. Default: a load balancer, or the only node. */
+  readonly vip?: boolean;
+  /** If false, no images are served and etcd is not bootstrapped. Default: true. */
+  readonly kubernetes?: boolean;
+  /** Changes to the generated configuration, applied after the registry is set. */
+  readonly patch?: readonly PatchOperation[];
+  /** Substrings of additional image names to serve. */
+  readonly images?: readonly string[];
+  /** Images of this project to serve. */
+  readonly built?: readonly BuiltImage[];
+  /** Additional flags of `cluster create`. */
+  readonly flags?: readonly string[];
+}
+
+/**
+ * A cluster of containers. Methods take a node by its name or its address. The addresses count from
+ * 10.0.2.15, control planes first.
+ */
+export class ContainerCluster extends ClusterClients implements AsyncDisposable {
+  readonly nodes: readonly NodeState[];
+  /** Addresses of the workers. */
+  readonly workers: readonly string[];
+
+  private constructor(
+    readonly containers: Containers,
+    user: Talosctl,
+    kubectl: Kubectl,
+    private readonly all: AsyncDisposableStack,
+  ) {
+    const { nodes } = containers.state;
+    super(nodes.filter(({ type }) => type !== "join").map(({ ip }) => ip), user, kubectl);
+    this.nodes = nodes;
+    this.workers = nodes.filter(({ type }) => type === "join").map(({ ip }) => ip);
+  }
+
+  /** Creates a cluster from the image in dist/, and waits until it is healthy. */
+  static async create(options: ContainerClusterOptions = {}): Promise<ContainerCluster> {
+    const { name = "test", masters = 1, workers = 0, kubernetes = true } = options;
+    await using all = new AsyncDisposableStack();
+    const user = all.use(await Talosctl.make(""));
+    const served = kubernetes
+      ? all.use(
+        await serveClusterImages(join(user.home, "registry"), options.images, options.built),
+      )
+      : undefined;
+    const registry = served &&
+      registryPatch(served.registry, served.images.map(({ name }) => name));
+    const patch = [...registry ? parsePatch(registry) : [], ...options.patch ?? []];
+    const kubeconfig = join(user.home, "kubeconfig");
+    const began = performance.now();
+    all.defer(async () => void await user.print(["cluster", "destroy", "--name", name]));
+    const created = await user.run([
+      ...["cluster", "create", "--provisioner", "container", "--name", name],
+      ...["--initrd-path", join(DIST, "initramfs-amd64.xz"), "--wait-timeout", `${STEP_MS}ms`],
+      ...["--masters", `${masters}`, "--workers", `${workers}`],
+      ...options.vip ? ["--use-vip"] : [],
+      ...kubernetes ? [] : ["--skip-kubernetes"],
+      ...["--config-patch", JSON.stringify(patch), ...options.flags ?? []],
+    ], { KUBECONFIG: kubeconfig });
+    assert.equal(created.code, 0, created.stderr);
+    const seconds = Math.round((performance.now() - began) / 1_000);
+    say(
+      `${masters + workers} nodes are up after ${seconds} s, load ${Deno.loadavg()[0]?.toFixed(1)}`,
+    );
+    const directory = join(user.home, ".talos", "clusters", name);
+    const containers = new Containers(directory, (await findState(Deno, directory))!);
+    const kubectl = new Kubectl(served?.kubectl ?? "kubectl", kubeconfig);
+    return new ContainerCluster(containers, user, kubectl, all.move());
+  }
+
+  /** All names, sorted. */
+  get names(): string[] {
+    return this.nodes.map(({ name }) => name).toSorted();
+  }
+
+  node(which: string): NodeState {
+    const node = this.nodes.find(({ name, ip }) => which === name || which === ip);
+    assert.ok(node, `there is no node ${which}`);
+    return node;
+  }
+
+  /** Runs talosctl against one node, without a detour through another. Returns its output. */
+  talosctl(node: string, ...args: string[]): Promise<string> {
+    const { address } = this.node(node);
+    return this.user.print(["-e", address, "-n", address, ...args]);
+  }
+
+  /** Kills all processes of a node. It stays off until `start`. */
+  async kill(node: string): Promise<void> {
+    assert.ok(await this.containers.stop(this.node(node), "SIGKILL", STEP_MS));
+  }
+
+  /** Switches a node on, unless it runs. Does not wait for it. */
+  async start(node: string): Promise<void> {
+    await this.containers.start(this.node(node));
+  }
+
+  /** Whether a node is switched on. That includes its reboots. */
+  async isOn(node: string): Promise<boolean> {
+    return await this.containers.process(this.node(node)) !== undefined;
+  }
+
+  /** Drops all packets of a node, or passes them again. A reboot connects it, too. */
+  async setLink(node: string, up: boolean): Promise<void> {
+    const bridge = up ? ["master", BRIDGE] : ["nomaster"];
+    const link = ["link", "set", linkOf(this.node(node)), ...bridge];
+    const [program = "", ...args] = await this.containers.inside("ip", ...link);
+    await run(program, ...args);
+  }
+
+  /** Sends a node in maintenance mode, as after a reset, its first configuration again. */
+  async configure(node: string): Promise<void> {
+    const { address } = this.node(node);
+    const args = ["apply-config", "--insecure", "-n", address, "-f", this.configFile(node)];
+    await eventually(() => this.user.print(args));
+  }
+
+  /** Returns the path of the configuration with which a node was created. */
+  configFile(node: string): string {
+    return configFile(this.containers.directory, this.node(node));
+  }
+
+  /** Returns the path on this host of the node's `var`, `state` or `console.log`. */
+  path(node: string, name: "var" | "state" | "console.log"): string {
+    return join(this.containers.directory, this.node(node).name, name);
+  }
+
+  /** Returns what machined has printed in all boots of a node. */
+  console(node: string): Promise<string> {
+    return Deno.readTextFile(this.path(node, "console.log"));
+  }
+
+  /** Runs a program of this host in the cluster's network, where it has the address 10.0.2.2. */
+  async inNetwork(command: readonly string[], env: Record<string, string> = {}): Promise<Run> {
+    return await output(await this.networkCommand(command), env);
+  }
+
+  /** Returns the command that `inNetwork` runs, for programs that keep running. */
+  async networkCommand(command: readonly string[]): Promise<string[]> {
+    const network = await this.containers.process();
+    assert.ok(network, "the cluster is not running");
+    return ["nsenter", `--net=/proc/${network.pid}/ns/net`, "--", ...command];
+  }
+
+  /** Runs a program of the image as root of a node. The image has no shell, but /usr/bin/deno. */
+  async onNode(node: string, command: readonly string[]): Promise<Run> {
+    const { name } = this.node(node);
+    return await output(await this.containers.runc("exec", "--cgroup", "init", name, ...command));
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.all.disposeAsync();
+  }
+}
+
+async function output([program = "", ...args]: string[], env = {}): Promise<Run> {
+  const { code, stdout, stderr } = await new Deno.Command(program, { args, env, stdin: "null" })
+    .output();
+  const decoder = new TextDecoder();
+  return { code, stdout: decoder.decode(stdout), stderr: decoder.decode(stderr) };
+}
