@@ -190,9 +190,7 @@ export const clusterCreateCommand = command({
     const userDisks = flags.userDisk.map(parseUserDisk);
     const { out, host, signal } = session;
     const { createCluster } = await import("../cluster/create.ts");
-    const containers = inContainers
-      ? await import("../cluster/containers/create.ts")
-      : undefined;
+    const containers = inContainers ? await import("../cluster/containers/create.ts") : undefined;
     const created = await createCluster(host, {
       name,
       directory,
