@@ -82,12 +82,19 @@ export function memberLabel({ name, peerUrls }: Member): string {
 
 /**
  * Returns the member with this name, label or peer URL.
- * @throws {Error} when there is none
+ * @throws {Error} when there is none, or more than one
  */
 export function memberNamed(members: readonly Member[], name: string): Member {
-  const found = members.find((member) =>
+  const [found, ...others] = members.filter((member) =>
     memberLabel(member) === name || member.peerUrls.includes(name)
   );
+  // etcd accepts any name when a member restarts with another host name.
+  if (found && others.length > 0) {
+    const urls = [found, ...others].flatMap(({ peerUrls }) => peerUrls).join(", ");
+    throw new Error(
+      `Cannot find etcd member "${name}": several have this name; use one of ${urls}`,
+    );
+  }
   if (found) return found;
   const have = members.map((member) => memberLabel(member)).join(", ");
   throw new Error(`Cannot find etcd member "${name}": the members are ${have}`);

@@ -70,3 +70,11 @@ Deno.test("memberNamed() finds a member that has not started by its label and it
   assert.equal(memberNamed(members, memberLabel(member)).id, "2");
   assert.equal(memberNamed(members, url).id, "2");
 });
+
+Deno.test("memberNamed() refuses a name that two members have, and lists their URLs", () => {
+  const members = ["1", "2"].map((id) => (
+    { id, name: "a", peerUrls: [`https://10.5.0.${id}:2380`], clientUrls: [], learner: false }
+  ));
+  assert.throws(() => memberNamed(members, "a"), /several have this name; .*0\.1:.*0\.2:2380$/);
+  assert.equal(memberNamed(members, "https://10.5.0.2:2380").id, "2");
+});
