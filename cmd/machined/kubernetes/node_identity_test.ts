@@ -5,6 +5,7 @@ import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { testsWith } from "$lib/etcd/testing.ts";
 import { KubeClient, type KubeObject, TYPES } from "$lib/kube/mod.ts";
 import { issueClientLeaf, NO_SANS } from "$lib/pki/mod.ts";
+import { SecureHttp } from "$lib/secure_http/mod.ts";
 import { putControlPlane } from "../controllers_testing.ts";
 import { requestOf } from "./approval_testing.ts";
 import { KubeletApprovalController } from "./kubelet_approval.ts";
@@ -91,10 +92,8 @@ testsWith("etcd", "kube-apiserver")(
     await assert.rejects(kubelet.delete(TYPES.nodes, { name: "other" }), /not allowed to modify/);
     assert.match(await logged(1), /not approved: the pod kube-system\/agent is still bound/);
 
-    await kube.patch(TYPES.pods, { ...POD, subresource: "status" }, {
-      status: { phase: "Failed" },
-    });
-    await kube.delete(TYPES.pods, POD);
+    using http = new SecureHttp(plane.api);
+    await http.text("DELETE", "/api/v1/namespaces/kube-system/pods/agent?gracePeriodSeconds=0");
     assert.equal(await logged(2), "certificate request csr: approved");
   },
 );

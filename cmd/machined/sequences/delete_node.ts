@@ -1,21 +1,32 @@
 /** Frees the name of a machine that is about to lose the key of its Kubernetes node. */
+import { filesystemSpace } from "$ffi/mount.ts";
+import { isControlPlane } from "$lib/config/mod.ts";
 import { TYPES } from "$lib/kube/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { Task } from "../init/sequencer.ts";
 import { ownKube } from "../kubernetes/node.ts";
 import type { Machine } from "../machine.ts";
+import { hasEtcdMember } from "./leave_cluster.ts";
 
-const DELETE_MS = 30_000;
+const DELETE_MS = 10_000;
+/** TMPFS_MAGIC in linux/magic.h. */
+const TMPFS = 0x01021994;
+
+type Deleting = Pick<Machine, "config" | "etcd" | "log">;
 
 /**
  * Deletes the Node of this machine. Only logs errors: the next machine with this name reports that
  * the Node exists.
  */
-export function deleteNode(machine: Pick<Machine, "config" | "etcd" | "log">): Task {
+export function deleteNode(machine: Deleting): Task {
   return {
     name: "deleteNode",
     async run(signal) {
       try {
+        // etcd refuses a control plane that has the name of another one, whose Node must stay.
+        if (!isWorker(machine) && !await hasEtcdMember(machine)) {
+          return machine.log("node not deleted: this control plane is not a member of etcd");
+        }
         using own = await ownKube(machine);
         await own.kube.delete(TYPES.nodes, { name: own.node }, { signal, timeoutMs: DELETE_MS });
         machine.log(`node "${own.node}" is deleted`);
@@ -25,4 +36,25 @@ export function deleteNode(machine: Pick<Machine, "config" | "etcd" | "log">): T
       }
     },
   };
+}
+
+/** Deletes the Node of a worker that has its key only in memory, before the machine stops. */
+export function deleteNodeInMemory(
+  machine: Deleting & Pick<Machine, "services">,
+  varType = () => filesystemSpace("/var").type,
+): Task {
+  return {
+    name: "deleteNodeInMemory",
+    async run(signal) {
+      // After an upgrade or a reset, the kubelet has stopped and the volumes are unmounted.
+      if (machine.services.status("kubelet")?.state !== "Running") return;
+      if (machine.config.saved.available || !isWorker(machine) || varType() !== TMPFS) return;
+      await deleteNode(machine).run(signal);
+    },
+  };
+}
+
+function isWorker({ config }: Deleting): boolean {
+  const running = config.running.value?.config;
+  return running !== undefined && !isControlPlane(running);
 }

@@ -19,6 +19,7 @@ import { unmountUserDisks } from "../disk/user_disks.ts";
 import type { PowerAction, PowerRequests } from "../init/power.ts";
 import { handleFailure, type Phase, type Sequence, type Task } from "../init/sequencer.ts";
 import type { Machine } from "../machine.ts";
+import { deleteNodeInMemory } from "./delete_node.ts";
 import { cordonAndDrainNode } from "./drain.ts";
 
 /** Returns the sequence that prepares `action`. */
@@ -34,6 +35,7 @@ export function finishSequence(machine: Machine, action: PowerAction): Sequence 
       { name: "responses", tasks: [publishRestart(machine, action), waitForResponses()] },
       // The budgets were checked before the request, unless it is forced or has no client to ask.
       { name: "drain", tasks: [cordonAndDrainNode(machine, { force: true, isReboot: true })] },
+      { name: "deleteNode", tasks: [deleteNodeInMemory(machine)] },
       { name: "cleanup", tasks: [stopAllPods(machine)] },
       { name: "stopEverything", tasks: [stopServices] },
       ...unmountPhases(machine),

@@ -1,0 +1,39 @@
+import assert from "node:assert/strict";
+import { testConfig } from "../controllers_testing.ts";
+import type { Machine } from "../machine.ts";
+import { deleteNode, deleteNodeInMemory } from "./delete_node.ts";
+
+const { signal } = new AbortController();
+
+Deno.test("deleteNode() keeps the Node if a control plane is not a member, as with a duplicate name", async () => {
+  const value = await testConfig("controlplane");
+  const countDeleted = async (isMember: boolean) => {
+    let count = 0;
+    const kube = { delete: async () => void count++, [Symbol.dispose]() {} };
+    const etcd = {
+      data: { holdsMember: async () => isMember },
+      access: { kube: async () => kube },
+    };
+    const machine = { config: { running: { value } }, etcd, log() {} };
+    await deleteNode(machine as unknown as Machine).run(signal);
+    return count;
+  };
+  assert.deepEqual([await countDeleted(true), await countDeleted(false)], [1, 0]);
+});
+
+Deno.test("deleteNodeInMemory() tries to delete the Node only without STATE and with /var in memory", async () => {
+  const value = await testConfig("join");
+  const tries = async (available: boolean, varType: number) => {
+    const logged: string[] = [];
+    const machine = {
+      config: { running: { value }, saved: { available } },
+      services: { status: () => ({ state: "Running" }) },
+      log: (line: string) => void logged.push(line),
+    };
+    await deleteNodeInMemory(machine as unknown as Machine, () => varType).run(signal);
+    return /the kubelet has not joined/.test(logged.join());
+  };
+  const [tmpfs, xfs] = [0x01021994, 0x58465342];
+  assert.equal(await tries(false, tmpfs), true);
+  assert.deepEqual([await tries(true, tmpfs), await tries(false, xfs)], [false, false]);
+});
