@@ -4,6 +4,7 @@ import { fromBinary } from "@bufbuild/protobuf";
 import { Code, ConnectError } from "@connectrpc/connect";
 import { callOrigin } from "$lib/access/mod.ts";
 import { frameOf } from "$lib/grpc/mod.ts";
+import { issueLeaf, sans, tlsKey } from "$lib/pki/mod.ts";
 import { DataSchema } from "$proto/common/common_pb.ts";
 import { VersionResponseSchema } from "$proto/machine/machine_pb.ts";
 import { connect, type MachineOf, plain, withCluster } from "./testing.ts";
@@ -63,20 +64,29 @@ Deno.test("proxy() never runs a call for another node on the endpoint", async ()
   }, resetting(resets));
 });
 
-Deno.test("proxy() refuses the header node for another machine on a worker", async () => {
+Deno.test("proxy() lets a worker answer only for its own names and for the dialed address", async () => {
   const resets: string[] = [];
-  await withCluster(async (cluster, raw) => {
-    cluster.nodes[0]!.apid.renew(await cluster.pki.leaf(["serverAuth"]));
-    const { status } = await raw.call(RESET, EMPTY, { node: "127.0.0.2" });
-    assert.equal(status?.code, Code.FailedPrecondition);
+  await withCluster(async ({ nodes: [first], pki: { ca }, port }, raw) => {
+    // As with machine.certSANs that list all machines of a cluster.
+    const names = sans(["127.0.0.1", "127.0.0.2", "worker", "nat.example"]);
+    const validity = { now: new Date(), lifetimeMs: 60_000 };
+    const leaf = await issueLeaf({
+      ca,
+      kind: "ed25519",
+      usages: ["serverAuth"],
+      sans: names,
+      ...validity,
+    });
+    const hosts = ["127.0.0.1", "worker"];
+    first!.apid.renew({ ca: ca.crt, cert: leaf.crt, key: tlsKey(leaf.key), hosts });
+    const reset = (headers: Record<string, string>) =>
+      raw.call(RESET, EMPTY, { ":authority": "nat.example:50001", ...headers });
+    for (const node of ["127.0.0.2", "127.0.0.9", "nat.example:50002", "127.0.0.1:1"]) {
+      assert.equal((await reset({ node })).status?.code, Code.FailedPrecondition, node);
+      await reset({ nodes: node });
+    }
     assert.deepEqual(resets, []);
+    const own = ["127.0.0.1", `127.0.0.1:${port}`, "Worker", "nat.example", "nat.example:50001"];
+    for (const node of own) assert.equal((await reset({ node })).status?.code, 0, node);
   }, resetting(resets));
-});
-
-Deno.test("proxy() refuses to bootstrap several nodes", async () => {
-  await withCluster(async (_, raw) => {
-    const nodes = "127.0.0.1,127.0.0.2";
-    const { status } = await raw.call("/machine.MachineService/Bootstrap", EMPTY, { nodes });
-    assert.match(status?.message ?? "", /^Cannot bootstrap several nodes/);
-  });
 });

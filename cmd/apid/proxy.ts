@@ -28,7 +28,7 @@ import type { Router } from "./router.ts";
 /** Whether this node forwards calls. Workers do not: their certificates are not valid for clients. */
 export interface ForwardingPolicy {
   readonly forwards: boolean;
-  /** True when the node's certificate is valid for `host`. */
+  /** True when `host` is the name or an address of this machine. */
   isSelf(host: string): boolean;
 }
 
@@ -123,9 +123,10 @@ function toNodes(call: NodesCall, names: readonly string[], options: ProxyOption
 /** Returns the channel to the node `name`, or why it cannot be called. A worker calls only itself. */
 function channelTo(
   name: string,
-  { request: { service }, origin: { roles } }: NodesCall,
+  call: NodesCall,
   options: ProxyOptions,
 ): Channel | Status {
+  const { request: { service }, origin: { roles } } = call;
   const { router, peers, nodePort, policy } = options;
   try {
     const address = nodeAddress(name, nodePort());
@@ -136,7 +137,9 @@ function channelTo(
       return { code: Code.PermissionDenied, message };
     }
     if (forwards) return peers.channelTo(address);
-    if (isSelf(address.host)) return router.channelOf(service);
+    // Behind NAT, another port of the same host can be another machine.
+    const isOwn = isSelf(address.host) && address.port === nodePort();
+    if (isOwn || isEndpoint(name, call)) return router.channelOf(service);
     return {
       code: Code.FailedPrecondition,
       message: `Cannot call "${name}": the endpoint is a worker, which forwards no calls; ` +
@@ -196,13 +199,14 @@ export function nodeAddress(name: string, defaultPort: number): NodeAddress {
   return { name, host, port };
 }
 
-/**
- * Returns whether `name` is the address that the client has dialed, which is in `authority`, or the
- * address at which its connection has arrived.
- */
-export function isEndpoint(name: string, authority: string, localAddress: string): boolean {
+/** Returns whether `name` is the address that the client has dialed, or at which its call has arrived. */
+export function isEndpoint(
+  name: string,
+  { stream, headers }: Pick<NodesCall, "stream" | "headers">,
+): boolean {
+  const { localAddress = "" } = stream.session.socket as net.Socket;
   try {
-    const dialed = nodeAddress(authority, APID_PORT);
+    const dialed = nodeAddress(headers[":authority"] ?? "", APID_PORT);
     const { host, port } = nodeAddress(name, dialed.port);
     const isOwn = [dialed.host, localAddress.replace(/^::ffff:/, "")].includes(host);
     return isOwn && port === dialed.port;

@@ -3,6 +3,8 @@ import { Code } from "@connectrpc/connect";
 import { X509Certificate } from "node:crypto";
 import * as net from "node:net";
 import { originHeaders } from "$lib/access/mod.ts";
+import { canonicalIp } from "$lib/codec/mod.ts";
+import type { ApidIdentity } from "$lib/daemon/mod.ts";
 import {
   acceptRequest,
   answerStatus,
@@ -31,7 +33,7 @@ export interface ApidOptions {
   readonly backends: BackendSockets;
   /** Port of the API of other nodes. */
   readonly nodePort: () => number;
-  readonly identity: Identity;
+  readonly identity: ApidIdentity;
   readonly log: (line: string) => void;
   readonly limits?: Partial<ServerLimits>;
   readonly deadlines?: Partial<DeadlineRules>;
@@ -47,7 +49,7 @@ export interface Apid {
    * Uses another identity for new connections in both directions. Open streams continue, except those of
    * clients whose certificate was signed by another CA.
    */
-  renew(identity: Identity): void;
+  renew(identity: ApidIdentity): void;
   close(): Promise<void>;
 }
 
@@ -59,7 +61,7 @@ const MAX_CALLS = 1_024;
 /** Serves the node's API on its TCP port with mutual TLS, and on its unix socket. */
 export async function startApid(options: ApidOptions): Promise<Apid> {
   let { identity } = options;
-  let policy = forwardingPolicy(identity.cert);
+  let policy = forwardingPolicy(identity);
   const registry = new CallRegistry({ maxCalls: MAX_CALLS });
   const router = new Router(options.backends);
   const peers = new Peers({ identity: () => identity });
@@ -96,7 +98,7 @@ export async function startApid(options: ApidOptions): Promise<Apid> {
     port: servers[0]?.port ?? options.port,
     renew(next) {
       // Throws if the certificate is damaged. The current identity stays in use then.
-      policy = forwardingPolicy(next.cert);
+      policy = forwardingPolicy(next);
       if (next.ca !== identity.ca) clients.rejectOtherCas(next.ca);
       identity = next;
       for (const server of servers) server.renew(next);
@@ -113,15 +115,21 @@ export async function startApid(options: ApidOptions): Promise<Apid> {
 }
 
 /** Returns the policy for forwarding calls. It depends on the node's own certificate (PEM). */
-function forwardingPolicy(cert: string): ForwardingPolicy {
+function forwardingPolicy({ cert, hosts }: ApidIdentity): ForwardingPolicy {
   const certificate = new X509Certificate(cert);
   return {
     forwards: isForClients(certificate.raw),
     isSelf(host) {
-      const named = net.isIP(host) === 0 ? certificate.checkHost(host) : certificate.checkIP(host);
-      return named !== undefined;
+      const named = net.isIP(host) === 0
+        ? certificate.checkHost(host.toLowerCase())
+        : certificate.checkIP(host);
+      return named !== undefined && (hosts?.map(canonical).includes(canonical(host)) ?? true);
     },
   };
+}
+
+function canonical(host: string): string {
+  return net.isIP(host) === 0 || host.includes("%") ? host.toLowerCase() : canonicalIp(host);
 }
 
 /** Options of the API of a node that has no configuration yet. */
@@ -178,9 +186,8 @@ export async function startMaintenance(options: MaintenanceOptions): Promise<Api
         });
       }
       const { node = "", nodes: _, proxyfrom: __, ...own } = headers;
-      const { remoteAddress: address = "", localAddress = "" } = stream.session
-        .socket as net.Socket;
-      if (node !== "" && !isEndpoint(node, headers[":authority"] ?? "", localAddress)) {
+      const address = (stream.session.socket as net.Socket).remoteAddress ?? "";
+      if (node !== "" && !isEndpoint(node, { stream, headers })) {
         return answerStatus(stream, {
           code: Code.InvalidArgument,
           message: `Cannot call "${node.slice(0, 100)}": the endpoint is in maintenance mode, ` +

@@ -36,6 +36,7 @@ import {
 import { lines } from "./settings.ts";
 
 export {
+  type ApidIdentity,
   type ApidSettings,
   type DaemonSettings,
   type NetworkdSettings,

@@ -14,9 +14,18 @@ export interface DaemonSettings {
   readonly trustd: TrustdSettings;
 }
 
+/** The certificate of apid, with its key and the accepted CAs. */
+export interface ApidIdentity extends Identity {
+  /**
+   * The host name and the addresses of this machine. Unlike the certificate, they do not include
+   * `machine.certSANs`, which can name other machines. Default: all names of the certificate.
+   */
+  readonly hosts?: readonly string[] | undefined;
+}
+
 /** The API on apid's port: the node's own, that of maintenance mode, or none. */
 export type ApidSettings =
-  | { readonly mode: "node" | "maintenance"; readonly identity: Identity }
+  | { readonly mode: "node" | "maintenance"; readonly identity: ApidIdentity }
   | { readonly mode: "closed" };
 
 /** The settings of networkd. */

@@ -201,6 +201,13 @@ Deno.test("identityInputs() omits the name of a machine without a host name", as
   assert.deepEqual(inputs?.names, ["127.0.0.1", "::1", "localhost", "10.0.2.15"]);
 });
 
+Deno.test("identityInputs() does not count machine.certSANs as hosts of the machine", async () => {
+  const { config } = await testConfig("join", { additionalSans: ["10.0.2.15", "10.0.2.16"] });
+  const inputs = identityInputs(config, { hostname: "a", addresses: ["10.0.2.15"] });
+  assert.ok(inputs?.names.includes("10.0.2.16"));
+  assert.deepEqual(inputs?.hosts, ["127.0.0.1", "::1", "localhost", "a", "10.0.2.15"]);
+});
+
 Deno.test("ApiIdentity on a worker requests the certificate from a control plane, and renews it at half of its lifetime", async () => {
   const { identity, inputs, time, responses, lines } = await setup();
   const ca: PemPair = {

@@ -39,6 +39,8 @@ export interface IdentityInputs {
   readonly signer: Signer;
   /** Names and addresses of the node, including `machine.certSANs`. */
   readonly names: readonly string[];
+  /** Those of `names` that are not only in `machine.certSANs`. */
+  readonly hosts?: readonly string[];
 }
 
 /** A certificate with its key, and the machine CA that signed it. */
@@ -215,7 +217,7 @@ export class ApiIdentity {
     if (!inputs || (inputs.signer.kind === "trustd" && !signal)) return;
     const nowMs = this.#deps.clock.now();
     const names = [...new Set(inputs.names)].toSorted();
-    const issuedFor = `${inputs.ca} ${names.join(" ")}`;
+    const issuedFor = `${inputs.ca} ${names.join(" ")} ${inputs.hosts?.toSorted()}`;
     const isCurrent = issuedFor === this.#issuedFor;
     if (isCurrent && this.#usePeriod && isUsable(nowMs, this.#usePeriod)) return;
     const { ca, crt, key } = await this.#issue(inputs, names, signal);
@@ -227,7 +229,7 @@ export class ApiIdentity {
     const isOfSigningCa = inputs.ca === "" ||
       await signerOf(crt, splitCertificates(inputs.ca)[0] ?? "") !== undefined;
     this.#usePeriod = isOfSigningCa ? period : { ...period, renewAtMs: nowMs + FORMER_CA_MS };
-    this.current.set({ mode: "node", identity: { ca, cert: crt, key } });
+    this.current.set({ mode: "node", identity: { ca, cert: crt, key, hosts: inputs.hosts } });
     this.#deps.log(
       `API certificate issued for ${
         names.join(", ")
@@ -279,7 +281,8 @@ export class ApiIdentity {
     await verifyCertificate({ crt, ca, now: new Date(clock.now()), usage: "serverAuth" });
     const { fingerprint, notAfter } = inspectCertificate(crt);
     this.#fingerprint = fingerprint;
-    this.current.set({ mode: "node", identity: { ca, cert: crt, key } });
+    const hosts = this.#deps.inputs()?.hosts;
+    this.current.set({ mode: "node", identity: { ca, cert: crt, key, hosts } });
     log(`API certificate from before the reboot is used, valid until ${notAfter.toISOString()}`);
   }
 }

@@ -42,7 +42,8 @@ export function identityInputs(
   const signer: Signer = ca?.crt && ca.key
     ? { kind: "self", key: ca.key }
     : { kind: "trustd", token: token ?? "" };
-  return { ca: acceptedCas(config.machine), signer, names: ownNames(config, host) };
+  const hosts = ownNames({ ...config, machine: { ...config.machine, certSANs: [] } }, host);
+  return { ca: acceptedCas(config.machine), signer, names: ownNames(config, host), hosts };
 }
 
 /**

@@ -244,8 +244,14 @@ export class Client implements Disposable {
     let hasStatus = false;
     const messages = call(connection.channel, {
       path: `/${method.parent.typeName}/${method.name}`,
-      // One `nodes` header per node, because servers in Go do not split a list.
-      headers: { ":scheme": "https", "user-agent": "talosctl", nodes: this.nodes },
+      headers: {
+        ":scheme": "https",
+        // A worker behind NAT recognizes itself in `nodes` by this address.
+        ":authority": connection.channel.name,
+        "user-agent": "talosctl",
+        // One `nodes` header per node, because servers in Go do not split a list.
+        nodes: this.nodes,
+      },
       body,
       timeoutMs,
       signal: this.signal,
