@@ -46,8 +46,13 @@ export class ClusterClients {
     return leader;
   }
 
+  /** Returns the flags of talosctl that call these control planes. */
+  protected through(addresses: readonly string[]): string[] {
+    return ["-n", addresses.join()];
+  }
+
   async #etcdStatus(addresses: readonly string[]): Promise<string[][]> {
-    const table = await this.user.print(["-n", addresses.join(), "etcd", "status"]);
+    const table = await this.user.print([...this.through(addresses), "etcd", "status"]);
     const rows = table.trimEnd().split("\n").slice(1).map((line) => line.split(/\s{2,}/));
     assert.equal(rows.length, addresses.length, table);
     return rows;

@@ -139,6 +139,11 @@ export class ContainerCluster extends ClusterClients implements AsyncDisposable 
     return this.user.print(["-e", address, "-n", address, ...args]);
   }
 
+  /** The endpoint is one of the nodes, because the others may be disconnected. */
+  protected override through(addresses: readonly string[]): string[] {
+    return ["-e", this.node(addresses[0]!).address, ...super.through(addresses)];
+  }
+
   /** Kills all processes of a node. It stays off until `start`. */
   async kill(node: string): Promise<void> {
     assert.ok(await this.containers.stop(this.node(node), "SIGKILL", STEP_MS));
@@ -167,6 +172,17 @@ export class ContainerCluster extends ClusterClients implements AsyncDisposable 
     const { address } = this.node(node);
     const args = ["apply-config", "--insecure", "-n", address, "-f", this.configFile(node)];
     await eventually(() => this.user.print(args));
+  }
+
+  /** Empties /var and STATE of a node that is off, as if it was replaced by a blank one. */
+  async erase(node: string): Promise<void> {
+    const volumes = [this.path(node, "var"), this.path(node, "state")];
+    await run("find", ...volumes, "-mindepth", "1", "-delete");
+  }
+
+  /** Returns how often a node has started. */
+  async boots(node: string): Promise<number> {
+    return (await this.console(node)).split("machined starts").length - 1;
   }
 
   /** Returns the path of the configuration with which a node was created. */

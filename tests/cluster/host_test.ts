@@ -42,10 +42,6 @@ async function runAsRoot(source: string, ...args: string[]): Promise<string> {
   return stdout;
 }
 
-async function boots(node: string): Promise<number> {
-  return (await cluster.console(node)).split("machined starts").length - 1;
-}
-
 containerTest("cluster create starts containers whose API answers", async () => {
   const options = { hostname: "127.0.0.1", port: 0, onListen() {} };
   servers = [0, 1].map(() => Deno.serve(options, () => new Response("from the host")));
@@ -135,7 +131,7 @@ containerTest("reboot and shutdown keep the data and the identity of a node", as
   assert.notEqual(id, await cluster.talosctl(MASTER, "read", "/etc/machine-id"));
   await Deno.writeTextFile(join(cluster.path(WORKER, "var"), "note"), "kept");
   await cluster.talosctl(WORKER, "reboot");
-  await eventually(async () => assert.equal(await boots(WORKER), 2));
+  await eventually(async () => assert.equal(await cluster.boots(WORKER), 2));
   await eventually(() => cluster.talosctl(WORKER, "version"));
   await cluster.talosctl(WORKER, "shutdown");
   await eventually(async () => assert.ok(!await cluster.isOn(WORKER)));
@@ -144,7 +140,7 @@ containerTest("reboot and shutdown keep the data and the identity of a node", as
     assert.equal(await cluster.talosctl(WORKER, "read", "/var/note"), "kept")
   );
   assert.equal(await cluster.talosctl(WORKER, "read", "/etc/machine-id"), id);
-  assert.deepEqual([await boots(MASTER), await boots(WORKER)], [1, 3]);
+  assert.deepEqual([await cluster.boots(MASTER), await cluster.boots(WORKER)], [1, 3]);
 }, BARE);
 
 containerTest("reset empties /var and STATE, and the node takes a new configuration", async () => {
