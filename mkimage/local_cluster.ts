@@ -65,6 +65,26 @@ function gatewayOf(cidr: string): string {
   return formatIp(bytes);
 }
 
+const TALOSCTL = ["run", "-A", "--no-prompt", join(ROOT, "cmd", "talosctl", "main.ts")];
+
+/**
+ * Returns the provisioner in these flags of `talosctl cluster create`, or else the one that talosctl
+ * recommends. It prints its reason.
+ */
+export async function findProvisioner(args: readonly string[]): Promise<string> {
+  const options = { provisioner: { type: "string" } } as const;
+  const { values } = parseArgs({ args: [...args], strict: false, options });
+  if (typeof values.provisioner === "string") return values.provisioner;
+  const { stdout } = await new Deno.Command(Deno.execPath(), {
+    args: [...TALOSCTL, "cluster", "create", ...args, "--print-provisioner"],
+    env: { PATH: await hostPath() },
+    stdin: "null",
+    stderr: "inherit",
+  }).output();
+  // After an error, `cluster create` reports it again.
+  return new TextDecoder().decode(stdout).trim() || "qemu";
+}
+
 /** Runs talosctl from this working copy. Returns its exit code. */
 export async function talosctl(
   args: readonly string[],
@@ -72,7 +92,7 @@ export async function talosctl(
 ): Promise<number> {
   const stdio = quiet ? "null" : "inherit";
   const child = new Deno.Command(Deno.execPath(), {
-    args: ["run", "-A", "--no-prompt", join(ROOT, "cmd", "talosctl", "main.ts"), ...args],
+    args: [...TALOSCTL, ...args],
     env: { PATH: await hostPath() },
     stdin: "null",
     stdout: stdio,

@@ -20,6 +20,7 @@ import {
   checkUpFlags,
   clusterFlags,
   contextFlags,
+  findProvisioner,
   startExistingCluster,
   talosctl,
   unchangedNote,
@@ -43,6 +44,7 @@ import { type Purpose, setUp } from "./setup.ts";
 import { buildOnce, newestSource, oldestOf, SOURCES } from "./stale.ts";
 
 const IMAGE = [join(DIST, "vmlinuz-amd64"), join(DIST, "initramfs-amd64.xz")];
+const IMAGE_FLAGS = ["--vmlinuz-path", IMAGE[0] ?? "", "--initrd-path", IMAGE[1] ?? ""];
 const KUBECTL = join(DIST, "kubectl");
 /** The command that runs tasks for this user. With npx, `deno` is not in PATH. */
 const RUNTIME = Deno.env.get("npm_command") === "exec"
@@ -80,8 +82,10 @@ async function up(): Promise<void> {
   const lock = join(CACHE, "locks", `image-${sha256(DIST).slice(0, 16)}`);
   if (why) await buildOnce({ lock, reason: buildReason, build, say: step });
   await writeLauncher(join(DIST, "talosctl"), TALOSCTL_SOURCES, step);
-  const flags = finding ? await kubernetesFlags(await finding, others, changes) : [];
-  const isNew = await create(flags);
+  const provisioner = await findProvisioner([...IMAGE_FLAGS, ...Deno.args]);
+  const hasDisks = provisioner === "qemu";
+  const flags = finding ? await kubernetesFlags(await finding, others, changes, hasDisks) : [];
+  const isNew = await create([...flags, "--provisioner", provisioner]);
   const { kubernetes, talos } = await contextFlags(Deno.args);
   await exitOnFailure(talosctl(["services", ...talos]));
   const hasKubectl = kubernetes.length > 0 &&
@@ -149,6 +153,7 @@ async function kubernetesFlags(
   { images, kubectl }: Found,
   others: OtherRegistries,
   changes: readonly PatchOperation[],
+  hasDisks: boolean,
 ): Promise<string[]> {
   const lock = parseLock(await Deno.readTextFile(LOCK_FILE));
   const all = await completeClusterImages(images, { lock, cache: CACHE, say: step });
@@ -159,7 +164,9 @@ async function kubernetesFlags(
     await installProgram(program!.programs[0]!.path, KUBECTL);
   }
   const patch = registryPatch(registry, all.map(({ name }) => name), others);
-  const disk = await diskTemplate({ registry, images: all, lock, cache: CACHE, say: step });
+  const disk = hasDisks
+    ? await diskTemplate({ registry, images: all, lock, cache: CACHE, say: step })
+    : undefined;
   return [
     // This flag overrides the user's --config-patch, so it must include the user's changes.
     ...["--config-patch", JSON.stringify([...JSON.parse(patch), ...changes])],
@@ -170,9 +177,8 @@ async function kubernetesFlags(
 /** Starts the existing cluster, or creates it if there is none. Returns whether it is new. */
 async function create(flags: readonly string[]): Promise<boolean> {
   if (await startExistingCluster(identifyingFlags, down)) return false;
-  const images = ["--vmlinuz-path", IMAGE[0] ?? "", "--initrd-path", IMAGE[1] ?? ""];
   // If a flag is given twice, the last one applies.
-  await exitOnFailure(talosctl(["cluster", "create", ...images, ...Deno.args, ...flags]));
+  await exitOnFailure(talosctl(["cluster", "create", ...IMAGE_FLAGS, ...Deno.args, ...flags]));
   return true;
 }
 

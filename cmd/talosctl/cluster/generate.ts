@@ -39,9 +39,9 @@ export interface Generated {
 
 /** Generates the configurations and applies the user's patch. `endpoint` is the Kubernetes endpoint. */
 export async function generate(
-  { name, network, config: given, patch }: Pick<
+  { name, network, config: given, patch, isNative = false }: Pick<
     CreateOptions,
-    "name" | "network" | "config" | "patch"
+    "name" | "network" | "config" | "patch" | "isNative"
   >,
   nodes: readonly NodeState[],
   endpoint: string,
@@ -63,7 +63,7 @@ export async function generate(
       allowSchedulingOnMasters: !hasWorkers,
       ...given,
     });
-    const config = forSlowHosts(generated, nodes);
+    const config = forSlowHosts(generated, nodes, isNative);
     return [node.name, patched(encodeConfig(config), patch)];
   }));
   const admin = await createAdminIdentity({ ca: secrets.ca, now });
@@ -80,6 +80,11 @@ const LEADER_ELECTION_ARGUMENTS = {
   "leader-elect-renew-deadline": "150s",
   "leader-elect-retry-period": "5s",
 } as const;
+/** Twice the default, because the nodes share the processors of the host. */
+const NATIVE_ELECTION_ARGUMENTS = {
+  "leader-elect-lease-duration": "30s",
+  "leader-elect-renew-deadline": "20s",
+} as const;
 
 /** The components of a single control plane need no lease, and do not exit when the API server is slow. */
 export const NO_ELECTION_ARGUMENTS = { "leader-elect": "false" } as const;
@@ -94,14 +99,19 @@ export const API_SERVER_ARGUMENTS = { "request-timeout": "5m0s" } as const;
 const KUBELET_ARGUMENTS = { "housekeeping-interval": "30s" } as const;
 
 /** Reduces the load of the nodes, and lengthens their timeouts so that a busy host causes no leader elections. */
-function forSlowHosts(given: MachineConfig, nodes: readonly NodeState[]): MachineConfig {
+function forSlowHosts(
+  given: MachineConfig,
+  nodes: readonly NodeState[],
+  isNative: boolean,
+): MachineConfig {
   const { kubelet } = given.machine;
   const extraArgs = { ...KUBELET_ARGUMENTS, ...kubelet?.extraArgs };
   const config = { ...given, machine: { ...given.machine, kubelet: { ...kubelet, extraArgs } } };
   const { apiServer, etcd, controllerManager, scheduler } = config.cluster;
   if (!etcd) return config;
   const isAlone = mastersOf(nodes).length === 1;
-  const election = isAlone ? NO_ELECTION_ARGUMENTS : LEADER_ELECTION_ARGUMENTS;
+  const leases = isNative ? NATIVE_ELECTION_ARGUMENTS : LEADER_ELECTION_ARGUMENTS;
+  const election = isAlone ? NO_ELECTION_ARGUMENTS : leases;
   const slower = <Component extends typeof scheduler>(
     component: Component,
     args: Readonly<Record<string, string>> = election,

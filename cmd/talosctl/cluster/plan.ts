@@ -52,6 +52,8 @@ export interface CreateOptions {
   readonly limitMs: number | undefined;
   /** How long the console of the first machine may stay empty before emulation is used. Default: 30,000. */
   readonly emptyConsoleMs?: number | undefined;
+  /** Whether the nodes run at the speed of the host. Their leader elections can be faster then. */
+  readonly isNative?: boolean;
   readonly signal: AbortSignal;
   readonly say: (line: string) => void;
 }

@@ -1,11 +1,13 @@
 import { join } from "node:path";
 import { flag, kebab, UsageError, type Values } from "$lib/cli/mod.ts";
 import { checkEndpoint, type GenerateInput, parsePatch } from "$lib/config/mod.ts";
+import { cacheDirectory } from "$lib/host_cache/mod.ts";
 import { IMAGE_PREFIX } from "$lib/version/mod.ts";
-import { chooseBoot, hasStateDisk } from "../cluster/boot.ts";
+import { type Boot, chooseBoot, hasStateDisk } from "../cluster/boot.ts";
 import { MAX_NODES, type Milestone } from "../cluster/plan.ts";
 import { type ClusterNetwork, DEFAULT_NETWORK, planNetwork } from "../cluster/network.ts";
 import { parseUserDisk, userDisksConfig } from "../cluster/disks.ts";
+import { findState } from "../cluster/state.ts";
 import { registryMirrors } from "./gen_config.ts";
 import { supportedVersion } from "./images.ts";
 import { defaultKubeconfigPath } from "./kubeconfig.ts";
@@ -113,6 +115,8 @@ const FLAGS = {
   nameservers: flag.list("list of nameservers to use", {
     shownFallback: "the nameservers of this host",
   }),
+  // Set by `deno task up`.
+  printProvisioner: flag.boolean("only print the faster provisioner for these flags", hidden),
   pxe: flag.string("directory to start machines from by iPXE (created by 'deno task pxe')"),
   registryInsecureSkipVerify: flag.list(
     "list of registry hostnames to skip TLS verification for",
@@ -169,7 +173,10 @@ export const clusterCreateCommand = command({
     checkCounts(flags.masters, flags.workers);
     for (const note of formerFlagNotes(flags)) session.out.note(note);
     const inContainers = session.globals.provisioner === "container";
-    if (inContainers) refuseMachineFlags(flags);
+    const refused = inContainers && machineFlag(flags);
+    if (refused) {
+      throw new UsageError(`flag --${refused} needs a virtual machine: use --provisioner qemu`);
+    }
     const network = clusterNetwork(flags);
     const { skipKubernetes, skipKubeconfig } = flags;
     const { name, directory } = selectedCluster(session);
@@ -187,6 +194,7 @@ export const clusterCreateCommand = command({
       skipInjectingConfig: flags.skipInjectingConfig,
       withApplyConfig: flags.withApplyConfig,
     });
+    if (flags.printProvisioner) return await printProvisioner(session, flags, boot);
     const userDisks = flags.userDisk.map(parseUserDisk);
     const { out, host, signal } = session;
     const { createCluster } = await import("../cluster/create.ts");
@@ -253,13 +261,32 @@ const MACHINE_FLAGS = [
   "withUefi",
 ] as const;
 
-/** @throws {UsageError} for a flag that containers cannot follow */
-function refuseMachineFlags(flags: Values<typeof FLAGS>): void {
+/** Returns the name of a given flag that containers cannot follow, or undefined. */
+function machineFlag(flags: Values<typeof FLAGS>): string | undefined {
+  if (flags.arch !== "amd64") return "arch";
+  if (flags.accelerator !== "auto") return "accelerator";
   const name = MACHINE_FLAGS.find((name) => isSet(flags[name] ?? false));
-  const given = name ? kebab(name) : flags.arch !== "amd64" && "arch";
-  if (given) {
-    throw new UsageError(`flag --${given} needs a virtual machine: use --provisioner qemu`);
-  }
+  return name && kebab(name);
+}
+
+/** Prints the provisioner of the selected cluster, or the one to create it with. */
+async function printProvisioner(session: Session, flags: Values<typeof FLAGS>, boot: Boot) {
+  const { host, out } = session;
+  const existing = await findState(host.files, selectedCluster(session).directory);
+  if (existing) return out.line(existing.provisioner);
+  const { chooseAccelerator, kernelOf } = await import("../cluster/accelerator.ts");
+  const { chooseProvisioner } = await import("../cluster/containers/choice.ts");
+  const { hostFault } = await import("../cluster/containers/host_tools.ts");
+  const kernel = await kernelOf(boot.source, "amd64");
+  const check = { arch: "amd64", kernel, cacheDirectory: cacheDirectory(host.env) } as const;
+  const { provisioner, note } = await chooseProvisioner({
+    nodes: flags.masters + flags.workers,
+    needsMachines: machineFlag(flags) !== undefined,
+    isEmulated: async () => (await chooseAccelerator(check)).accelerator === "tcg",
+    hostFault: hostFault({ kubernetes: !flags.skipKubernetes }),
+  });
+  if (note !== undefined) out.note(note);
+  out.line(provisioner);
 }
 
 /** @throws {UsageError} if there is no control plane or too many nodes */

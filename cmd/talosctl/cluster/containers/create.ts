@@ -15,7 +15,7 @@ import { requireHost, startNodes } from "./start.ts";
 
 /** Creates a cluster from the image in the directory of the initramfs. */
 export async function createContainers(host: Host, given: CreateOptions): Promise<CreatedCluster> {
-  const options = { ...given, network: { ...given.network, withoutDhcp: true } };
+  const options = { ...given, isNative: true, network: { ...given.network, withoutDhcp: true } };
   const { boot, directory, name, until } = options;
   if (boot.source.kind !== "kernel") throw new TypeError("Cannot start containers from a medium");
   await refuseExisting(host, options);

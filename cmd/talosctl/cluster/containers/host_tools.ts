@@ -54,13 +54,12 @@ export function hostFault(
   { kubernetes }: { readonly kubernetes: boolean },
   { system, release, uid, hasProgram, read }: HostFacts = thisHost(),
 ): string | undefined {
-  const instead = "use --provisioner qemu";
-  if (system !== "linux-x86_64") return `containers need Linux on amd64; ${instead}`;
+  if (system !== "linux-x86_64") return "containers need Linux on amd64; use such a host";
   const [major = 0, minor = 0] = release.split(".").map((part) => parseInt(part));
   if ((major - OLDEST_LINUX[0] || minor - OLDEST_LINUX[1]) < 0) {
-    return `containers need Linux ${OLDEST_LINUX.join(".")} or later; update it, or ${instead}`;
+    return `containers need Linux ${OLDEST_LINUX.join(".")} or later; update the kernel`;
   }
-  if (uid !== 0) return `containers need root; run the command with sudo, or ${instead}`;
+  if (uid !== 0) return "containers need root; run the command with sudo";
   for (const [name, source] of Object.entries(PROGRAMS)) {
     if (!hasProgram(name)) return `${name} is missing; install it (apt-get install ${source})`;
   }

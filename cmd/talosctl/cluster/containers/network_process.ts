@@ -58,6 +58,8 @@ export function outwardRoute(
   if (hostname === network.resolver) {
     return port === DNS_PORT ? { hostname: nameserver, port } : undefined;
   }
+  // The kernel drops such packets, unless the namespace has inherited `route_localnet`.
+  if (/^(0|127)\./.test(hostname)) return undefined;
   if (hostname !== network.gateway) return { hostname, port };
   return named.includes(`${hostname}:${port}`) ? { hostname: "127.0.0.1", port } : undefined;
 }

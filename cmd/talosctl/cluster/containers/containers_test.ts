@@ -1,0 +1,97 @@
+import assert from "node:assert/strict";
+import { DEFAULT_NETWORK, planNetwork } from "../network.ts";
+import { findGroup, parentGroup } from "./cgroup.ts";
+import { chooseProvisioner } from "./choice.ts";
+import { type HostFacts, hostFault } from "./host_tools.ts";
+import { namedServers, outwardRoute } from "./network_process.ts";
+
+const FILES: Readonly<Record<string, string>> = {
+  "/proc/self/mounts": "cgroup2 /sys/fs/cgroup cgroup2 rw,nosuid 0 0\n",
+  "/proc/sys/user/max_user_namespaces": "100\n",
+  "/proc/sys/net/bridge/bridge-nf-call-iptables": "1\n",
+};
+const HOST: HostFacts = {
+  system: "linux-x86_64",
+  release: "6.1.0-56-amd64",
+  uid: 0,
+  hasProgram: () => true,
+  read: (path) => FILES[path],
+};
+
+Deno.test("hostFault() names what the host lacks, and how to get it", () => {
+  const file = (end: string, text?: string) => ({
+    read: (path: string) => path.endsWith(end) ? text : FILES[path],
+  });
+  const cases: [Partial<HostFacts>, RegExp][] = [
+    [{ system: "darwin-aarch64" }, /need Linux on amd64/],
+    [{ release: "5.4.0-1" }, /need Linux 5\.14 or later/],
+    [{ uid: 1000 }, /need root; .* sudo/],
+    [{ hasProgram: (name) => name !== "ip" }, /^ip is missing; .*apt-get install iproute2/],
+    [file("mounts", "cgroup2 /sys/fs/cgroup cgroup2 ro 0 0\n"), /cgroup v2 is not mounted/],
+    [file("max_user_namespaces", "0\n"), /user namespaces are off/],
+    [file("iptables"), /modprobe br_netfilter/],
+  ];
+  for (const [facts, reason] of cases) {
+    assert.match(hostFault({ kubernetes: true }, { ...HOST, ...facts }) ?? "", reason);
+  }
+  assert.equal(hostFault({ kubernetes: true }, { ...HOST, release: "5.14.0" }), undefined);
+  assert.equal(hostFault({ kubernetes: false }, { ...HOST, ...file("iptables") }), undefined);
+});
+
+Deno.test("chooseProvisioner() takes containers only in place of several emulated nodes", async () => {
+  const facts = {
+    nodes: 2,
+    needsMachines: false,
+    isEmulated: () => Promise.resolve(true),
+    hostFault: undefined,
+  };
+  const chosen = await chooseProvisioner(facts);
+  assert.equal(chosen.provisioner, "container");
+  assert.match(chosen.note ?? "", /the nodes are containers/);
+  for (const other of [{ nodes: 1 }, { needsMachines: true }, { isEmulated: async () => false }]) {
+    assert.deepEqual(await chooseProvisioner({ ...facts, ...other }), { provisioner: "qemu" });
+  }
+  const slow = await chooseProvisioner({ ...facts, hostFault: "containers need root" });
+  assert.equal(slow.provisioner, "qemu");
+  assert.match(slow.note ?? "", /--provisioner container is much faster, but containers need root/);
+});
+
+Deno.test("parentGroup() returns the nearest group that passes on controllers, or the own", () => {
+  const own = "/user.slice/user-0.slice/session-1.scope";
+  const enabled: Record<string, string> = {
+    "/": "cpuset cpu io memory pids\n",
+    "/user.slice": "cpu memory pids\n",
+    "/user.slice/user-0.slice": "memory pids\n",
+  };
+  assert.equal(parentGroup(own, (group) => enabled[group] ?? "\n"), "/user.slice");
+  assert.equal(parentGroup(own, () => "hugetlb\n"), own);
+});
+
+Deno.test("findGroup() ignores a record that names a group of others", async () => {
+  const directory = await Deno.makeTempDir();
+  const ours = `${directory}/talos-0123456789abcdef`;
+  await Deno.mkdir(ours);
+  for (const [record, found] of [[ours, ours], [directory, undefined], ["", undefined]]) {
+    await Deno.writeTextFile(`${directory}/cgroup`, record!);
+    assert.equal(await findGroup(directory), found);
+  }
+  await Deno.remove(directory, { recursive: true });
+});
+
+Deno.test("outwardRoute() opens only the ports of the host that a URL names", () => {
+  const named = namedServers([
+    "- https://10.0.2.2:5000/v2\nhttp_proxy: http://me:123@proxy.example:3128",
+    "- https://example.org/a:1",
+  ]);
+  assert.deepEqual(named, ["10.0.2.2:5000", "proxy.example:3128"]);
+  const settings = { network: planNetwork(DEFAULT_NETWORK), named, nameserver: "127.0.0.53" };
+  const route = (hostname: string, port: number) =>
+    outwardRoute(settings, { hostname, port })?.hostname;
+  assert.equal(route("10.0.2.2", 5000), "127.0.0.1");
+  assert.equal(route("10.0.2.2", 443), undefined);
+  assert.equal(route("10.0.2.2", 3128), undefined);
+  assert.equal(route("10.0.2.3", 53), "127.0.0.53");
+  assert.equal(route("10.0.2.3", 443), undefined);
+  assert.equal(route("192.0.2.1", 443), "192.0.2.1");
+  for (const own of ["127.0.0.1", "0.0.0.0"]) assert.equal(route(own, 443), undefined);
+});
