@@ -299,16 +299,17 @@ export class Connections {
    * Unknown clients are dropped before known ones, and those of the network with the most connections first.
    */
   #makeRoom(): void {
-    const open = [...this.#served];
-    const newest = open.at(-1);
+    // The new connection stays. If it is the only unknown client, a known one will reconnect.
+    const open = [...this.#served].slice(0, -1);
+    const isIdle = ({ session }: Connection) => session?.size === 0;
+    const byNetwork = ({ network }: Connection) => network;
     const unknownClients = open.filter((one) => stageOf(one) === "anonymous");
-    // If the new connection is the only unknown client, drop a known one, because that will reconnect.
-    const areUnknown = unknownClients.some((one) => one !== newest);
-    const candidates = largestGroup(areUnknown ? unknownClients : open, ({ network }) => network);
-    // A new client has no call yet, and must not always lose to a flood of open calls.
-    const victim = longestIdle(
-      areUnknown ? largestGroup(candidates, ({ session }) => session?.size === 0) : candidates,
-    );
+    const idle = open.filter(isIdle);
+    // A client has no call at first, and must not always lose to a flood of open calls.
+    const candidates = unknownClients.length > 0
+      ? largestGroup(largestGroup(unknownClients, byNetwork), isIdle)
+      : largestGroup(idle.length > 0 ? idle : open, byNetwork);
+    const [victim] = candidates.toSorted((a, b) => a.activeAt - b.activeAt);
     if (victim) this.#drop(victim, "too many connections");
   }
 
@@ -381,21 +382,14 @@ function stageOf({ refused, session }: Connection) {
   return authenticated.has(session) ? "authenticated" : "anonymous";
 }
 
-/** Returns the largest group with the same key. Among equal ones, the earliest. */
+/** Returns the connections whose key is the most frequent one, in their order. */
 function largestGroup(
   connections: readonly Connection[],
   key: (connection: Connection) => unknown,
 ): Connection[] {
-  let largest: Connection[] = [];
-  for (const members of Map.groupBy(connections, key).values()) {
-    if (members.length > largest.length) largest = members;
-  }
-  return largest;
-}
-
-function longestIdle(connections: readonly Connection[]): Connection | undefined {
-  const idle = connections.filter(({ session }) => !session?.size);
-  return (idle.length > 0 ? idle : connections).toSorted((a, b) => a.activeAt - b.activeAt)[0];
+  const groups = Map.groupBy(connections, key);
+  const size = Math.max(...groups.values().map(({ length }) => length));
+  return connections.filter((one) => groups.get(key(one))?.length === size);
 }
 
 /** Returns an IPv4 address, or the /64 network of an IPv6 address, since one client can use all of it. */

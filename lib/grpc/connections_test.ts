@@ -67,6 +67,25 @@ for (const [what, bytes] of ATTACKS) {
   });
 }
 
+Deno.test("serveStreams() keeps an open call while idle clients connect from many addresses", async () => {
+  const server = await serveStreams({
+    listen: { host: "127.0.0.1", port: 0 },
+    onStream: (stream) => stream.respond({ ":status": "200" }),
+    limits: { maxConnections: 4 },
+  });
+  const connect = (localAddress: string) =>
+    net.connect({ host: "127.0.0.1", port: server.port, localAddress }).on("error", () => {});
+  const session = new Http2Session("client", connect("127.0.0.1"));
+  const call = session.request({ ":method": "POST", ":scheme": "http", ":path": CALL });
+  await until("open", () => call.responded);
+  const idle = Array.from({ length: 10 }, (_, i) => connect(`127.0.1.${i + 1}`).resume());
+  await until("dropped", () => call.closed || idle.filter((one) => one.destroyed).length === 7);
+  const wasClosed = call.closed;
+  for (const one of [session, ...idle]) one.destroy();
+  await server.close();
+  assert.equal(wasClosed, false);
+});
+
 Deno.test("serveStreams() resets the call with the most unread data when a connection exceeds connectionBytes", async () => {
   const server = await serveStreams({
     listen: { host: "127.0.0.1", port: 0 },
