@@ -4,8 +4,8 @@ import { buildInfo, IMAGE_PREFIX } from "$lib/version/mod.ts";
 export const KUBERNETES_VERSION = "1.35.4";
 /** Minor releases of Kubernetes that this release supports. */
 export const SUPPORTED_KUBERNETES: readonly string[] = ["1.35"];
-/** Default version of etcd. */
-export const ETCD_VERSION = "3.6.5";
+/** Default version of etcd. Its image must be published (kubernetes/k8s.io#9771). */
+export const ETCD_VERSION = "3.6.14";
 /** Version of CoreDNS in the images that this project compiles for tests. */
 export const COREDNS_VERSION = "1.14.5";
 /** Version of CoreDNS in the public image. There is no image of 1.14.5 (kubernetes/k8s.io#9712). */
