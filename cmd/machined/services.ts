@@ -124,8 +124,10 @@ export function nodeServices(machine: Machine): Service[] {
       const { cmdline } = host;
       return await otherSource({ cmdline, releases: machine.releases }) !== undefined;
     },
-    prepareState: (config) =>
-      prepareState(nodeDisks(machine), config, AbortSignal.timeout(STATE_MS)),
+    async prepareState(config) {
+      if (!platform.has.disks) return;
+      await prepareState(nodeDisks(machine), config, AbortSignal.timeout(STATE_MS));
+    },
     combineInWorker: (request) => combineInWorker(request, Deno.mainModule),
   });
   changes.resume(async () => {
