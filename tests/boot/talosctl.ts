@@ -9,6 +9,7 @@ import { addContext, contextOf, Talosconfig } from "$lib/talosconfig/mod.ts";
 import type { Node } from "./node.ts";
 
 const MAIN = fileURLToPath(new URL("../../cmd/talosctl/main.ts", import.meta.url));
+const RUN = ["run", "-A", "--quiet", MAIN];
 
 /** A node and its admin certificate. */
 type NodeCredentials = Pick<Node, "address" | "ca" | "admin">;
@@ -88,11 +89,34 @@ export class Talosctl implements AsyncDisposable {
     };
   }
 
+  /** Runs a command when the result is disposed, or when this process ends, even if it is killed. */
+  runAtEnd(args: readonly string[]): AsyncDisposable {
+    const child = new Deno.Command("sh", {
+      args: ["-c", 'read _; exec "$@"', "sh", Deno.execPath(), ...RUN, ...args],
+      env: this.#env,
+      stdin: "piped",
+      stdout: "null",
+      stderr: "null",
+      detached: true,
+    }).spawn();
+    return {
+      async [Symbol.asyncDispose]() {
+        await child.stdin.close();
+        const { code } = await child.status;
+        if (code !== 0) throw new Error(`talosctl ${args.join(" ")} exited with ${code}`);
+      },
+    };
+  }
+
+  get #env(): Record<string, string> {
+    return { HOME: this.home, TALOSCONFIG: join(this.home, "talosconfig") };
+  }
+
   #command(args: readonly string[], env: Record<string, string>): Deno.Command {
     return new Deno.Command(Deno.execPath(), {
-      args: ["run", "-A", "--quiet", MAIN, ...args],
+      args: [...RUN, ...args],
       cwd: this.home,
-      env: { HOME: this.home, TALOSCONFIG: join(this.home, "talosconfig"), ...env },
+      env: { ...this.#env, ...env },
       stdin: "null",
       stdout: "piped",
       stderr: "piped",

@@ -102,7 +102,7 @@ export class ContainerCluster extends ClusterClients implements AsyncDisposable 
     const patch = [...registry ? parsePatch(registry) : [], ...options.patch ?? []];
     const kubeconfig = join(user.home, "kubeconfig");
     const began = performance.now();
-    all.defer(async () => void await user.print(["cluster", "destroy", "--name", name]));
+    all.use(user.runAtEnd(["cluster", "destroy", "--name", name]));
     const created = await user.run([
       ...["cluster", "create", "--provisioner", "container", "--name", name],
       ...["--initrd-path", join(DIST, "initramfs-amd64.xz"), "--wait-timeout", `${STEP_MS}ms`],
