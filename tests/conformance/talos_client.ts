@@ -24,7 +24,8 @@ import { adminOf } from "./credentials.ts";
 
 const VERSION = "1.12.6";
 const DIRECTORY = join(CACHE, `talosctl-${VERSION}`);
-const PROGRAM = join(DIRECTORY, "prefix", "bin", "talosctl");
+/** The path of the client, after `installClient`. */
+export const PROGRAM = join(DIRECTORY, "prefix", "bin", "talosctl");
 
 /** Installs the client into the cache if it is missing. Returns why that is not possible. */
 export async function installClient(): Promise<string | undefined> {

@@ -1,0 +1,56 @@
+/** The `talosctl` of Talos 1.12 against running nodes. It runs inside the network of the cluster. */
+import assert from "node:assert/strict";
+import { join } from "node:path";
+import { installClient, PROGRAM } from "../conformance/talos_client.ts";
+import { ContainerCluster, containerTest, eventually } from "./containers.ts";
+
+const FIREWALL = "---\napiVersion: v1alpha1\nkind: NetworkDefaultActionConfig\ningress: block\n";
+const [ENDPOINT, WORKER, UNUSED] = ["10.0.2.15", "10.0.2.16", "10.0.2.99"];
+const LIMIT_MS = 120_000;
+
+containerTest("talosctl 1.12 changes only the node that it names, and only as asked", async () => {
+  await using cluster = await ContainerCluster.create({
+    name: "client",
+    workers: 1,
+    kubernetes: false,
+  });
+  const { home } = cluster.user;
+  const client = async (command: string) => {
+    const args = [PROGRAM, "--endpoints", ENDPOINT, ...command.split(" ")];
+    const env = { HOME: home, TALOSCONFIG: join(home, "talosconfig") };
+    const { stdout, stderr } = await cluster.inNetwork(args, env);
+    return stdout + stderr;
+  };
+  const apply = async (text: string, flags: string) =>
+    await client(`apply-config -n ${WORKER} -f ${await cluster.user.file("next", text)} ${flags}`);
+  const pathOf = (node: string) => join(cluster.path(node, "state"), "config.yaml");
+  const saved = (node: string) => Deno.readTextFile(pathOf(node));
+  await eventually(
+    async () => assert.match(await client(`services -n ${WORKER}`), /apid/),
+    LIMIT_MS,
+  );
+  const [ofEndpoint, first] = [await saved(ENDPOINT), await saved(WORKER)];
+  const next = `${first}# changed\n`;
+
+  await client(`reset -n ${UNUSED} --graceful=false --timeout 5s`);
+  const onlyUserDisks = "--graceful=false --wipe-mode user-disks --user-disks-to-wipe /dev/sdb";
+  assert.match(await client(`reset -n ${WORKER} ${onlyUserDisks}`), /does not know field 4/);
+  assert.match(await apply(next, "--dry-run --mode reboot"), /Dry run/);
+  assert.match(await apply(next + FIREWALL, "--mode auto"), /is not supported/);
+  assert.equal(await saved(WORKER), first);
+  assert.match(await apply(next, "--mode auto"), /applied without a reboot/);
+  assert.equal(await saved(WORKER), next);
+
+  // An earlier release would have saved the firewall.
+  await Deno.writeTextFile(pathOf(WORKER), next + FIREWALL);
+  await client(`reboot -n ${WORKER} --wait=false`);
+  await eventually(async () => {
+    const problems = await cluster.talosctl(WORKER, "get", "invalidsettings");
+    assert.match(problems, /"NetworkDefaultActionConfig" is not supported/);
+  }, LIMIT_MS);
+
+  await client(`reset -n ${WORKER} --graceful=false --timeout 5s`);
+  await eventually(() => assert.rejects(saved(WORKER), Deno.errors.NotFound), LIMIT_MS);
+  assert.equal(await saved(ENDPOINT), ofEndpoint);
+  assert.match(await client(`services -n ${ENDPOINT}`), /apid +Running/);
+}, { kubernetes: false, unless: await installClient() });
