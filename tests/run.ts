@@ -63,6 +63,7 @@ interface Suite {
 const OWN_TESTS = [
   "tests/bench",
   "tests/endurance",
+  "tests/faults",
   "tests/powercut",
   ...["run", "results", "built_image", "generated"]
     .map((name) => `tests/${name}_test.ts`),

@@ -1,0 +1,48 @@
+/**
+ * Kills, reboots, disconnects and resets the nodes of a cluster of containers at random.
+ *
+ *     deno task faults [-- --minutes N --seed S --workers N]
+ *
+ * @module
+ */
+import { parseArgs } from "node:util";
+import { messageOf } from "$lib/text/mod.ts";
+import { say } from "../boot/served_images.ts";
+import { buildImageIfStale } from "../built_image.ts";
+import { createCluster, runFaults, startWriters } from "./run.ts";
+
+const { values } = parseArgs({
+  args: Deno.args.filter((argument) => argument !== "--"),
+  options: {
+    minutes: { type: "string", default: "60" },
+    seed: { type: "string", default: `${Math.floor(Math.random() * 1e9)}` },
+    workers: { type: "string", default: "0" },
+  },
+});
+
+function numberOf(name: keyof typeof values): number {
+  if (/^\d{1,9}$/.test(values[name])) return Number(values[name]);
+  throw new RangeError(`Cannot use --${name} "${values[name]}": it is a number of 1 to 9 digits`);
+}
+
+async function main(): Promise<void> {
+  const options = { minutes: numberOf("minutes"), seed: numberOf("seed") };
+  const workers = numberOf("workers");
+  if (await buildImageIfStale(say) !== "ready") throw new Error("Cannot build the image");
+  // The nodes would outlive this process.
+  const interrupted = new Promise<never>((_, reject) => {
+    for (const signal of ["SIGINT", "SIGTERM"] as const) {
+      Deno.addSignalListener(signal, () => reject(new Error(`Stopped by ${signal}`)));
+    }
+  });
+  interrupted.catch(() => {});
+  await using cluster = await createCluster(workers);
+  await using writers = await startWriters(cluster);
+  await Promise.race([runFaults(cluster, writers, options), interrupted]);
+}
+
+await main().catch((error) => {
+  say(messageOf(error));
+  Deno.exitCode = 1;
+});
+Deno.exit();
