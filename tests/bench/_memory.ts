@@ -5,7 +5,9 @@ import { type Memory, memoryOf } from "./_process.ts";
 const ROLE = /node\.js (\w+)$/;
 
 /** Returns the memory of each process by role. PID 1 is machined. */
-export async function memoryByRole({ machine }: Node): Promise<Record<string, Memory>> {
+export async function memoryByRole(
+  { machine }: Pick<Node, "machine">,
+): Promise<Record<string, Memory>> {
   const { messages } = await machine.processes({});
   const found: Record<string, Memory> = {};
   for (const { args, pid } of messages[0]?.processes ?? []) {
