@@ -2,13 +2,10 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { parsePatch, type PatchOperation } from "$lib/config/mod.ts";
-import { getProcessRef, isRunning } from "../../cmd/talosctl/cluster/process.ts";
 import { monitorCommand } from "../../cmd/talosctl/cluster/saved_machine.ts";
 import type { BuiltImage } from "../../mkimage/oci/build.ts";
-import { run } from "../../mkimage/tools.ts";
 import { registryPatch } from "../../mkimage/registry/server.ts";
 import { ClusterClients } from "./cluster_clients.ts";
-import { blankDisk } from "./disks.ts";
 import { Kubectl } from "./kubectl.ts";
 import { until } from "./node.ts";
 import { say, serveClusterImages, type ServedImages } from "./served_images.ts";
@@ -17,12 +14,10 @@ import { Talosctl } from "./talosctl.ts";
 
 /** Addresses in the network of a cluster with three control planes and a worker. */
 export const MASTERS = ["10.0.2.15", "10.0.2.16", "10.0.2.17"] as const;
-export const WORKER = "10.0.2.18";
+const WORKER = "10.0.2.18";
 const ADDRESSES = [...MASTERS, WORKER];
 /** Time to create all machines on two busy cores. */
 const CREATE_MINUTES = 90;
-/** Time for a machine to erase its disk and switch off after a reset. */
-const POWER_OFF_MS = 15 * 60_000;
 const PAUSE_MS = 10_000;
 
 /**
@@ -54,8 +49,6 @@ export interface SeveralMachinesOptions {
 
 /** A cluster of control planes and up to one worker. */
 export class SeveralMachines extends ClusterClients implements AsyncDisposable {
-  readonly #replaced = new Set<string>();
-
   private constructor(
     readonly name: string,
     masters: readonly string[],
@@ -63,8 +56,6 @@ export class SeveralMachines extends ClusterClients implements AsyncDisposable {
     readonly served: ServedImages,
     user: Talosctl,
     kubectl: Kubectl,
-    /** Additional environment of the machines' processes. */
-    private readonly env: Record<string, string>,
     private readonly all: AsyncDisposableStack,
   ) {
     super(masters, user, kubectl);
@@ -104,7 +95,6 @@ export class SeveralMachines extends ClusterClients implements AsyncDisposable {
       served,
       user,
       new Kubectl(served.kubectl, kubeconfig),
-      env,
       started.move(),
     );
   }
@@ -129,11 +119,6 @@ export class SeveralMachines extends ClusterClients implements AsyncDisposable {
     return await Deno.readTextFile(join(this.#directoryOf(machine), "console.log"));
   }
 
-  /** Connects or disconnects the network of a machine. */
-  async setLink(machine: string, up: boolean): Promise<void> {
-    await monitorCommand(this.#monitorOf(machine), "set_link", { name: "net", up });
-  }
-
   /** Keeps machines that reboot switched off, like slow firmware, until the returned function is called. */
   async delayReboots(): Promise<() => Promise<void>> {
     const monitors = this.names.map((machine) => this.#monitorOf(machine));
@@ -156,25 +141,6 @@ export class SeveralMachines extends ClusterClients implements AsyncDisposable {
     Deno.kill(await this.#pid(machine), "SIGKILL");
   }
 
-  /**
-   * Returns a function that starts a new machine with blank disks and the same settings. Call this method while
-   * the original machine runs. The returned function first waits until the original is off.
-   */
-  async replacement(machine: string): Promise<() => Promise<void>> {
-    const original = await getProcessRef("qemu", await this.#pid(machine));
-    const cmdline = await Deno.readTextFile(`/proc/${original.pid}/cmdline`);
-    const [program = "", ...args] = cmdline.split("\0").slice(0, -1);
-    return async () => {
-      await until(async () => assert.ok(!await isRunning(original), "it still runs"), POWER_OFF_MS);
-      for (const disk of ["disk.raw", "state.raw"]) {
-        const path = join(this.#directoryOf(machine), disk);
-        await blankDisk(path, (await Deno.stat(path)).size);
-      }
-      await run(program, args, { env: this.env });
-      this.#replaced.add(machine);
-    };
-  }
-
   async #pid(machine: string): Promise<number> {
     return Number(await Deno.readTextFile(join(this.#directoryOf(machine), "qemu.pid")));
   }
@@ -189,8 +155,6 @@ export class SeveralMachines extends ClusterClients implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    // The state of the cluster does not record these processes.
-    for (const machine of this.#replaced) await this.kill(machine);
     await this.all.disposeAsync();
   }
 }

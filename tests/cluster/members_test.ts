@@ -1,0 +1,169 @@
+/**
+ * Tests three control planes with a virtual IP address, and a worker: nodes are lost, disconnected,
+ * reset and replaced, and etcd is restored. Each test continues with the previous one's cluster.
+ */
+import assert from "node:assert/strict";
+import { join } from "node:path";
+import { ContainerCluster, containerTest, eventually, VIP } from "./containers.ts";
+
+const MASTERS = ["10.0.2.15", "10.0.2.16", "10.0.2.17"] as const;
+const [FIRST] = MASTERS;
+const WORKER = "10.0.2.18";
+const ERASE_VAR = ["--graceful=false", "--reboot", "--system-labels-to-wipe", "EPHEMERAL"];
+
+let cluster: ContainerCluster;
+/** The UID of the marker. It stays the same unless the cluster loses its data. */
+let uid: string;
+/** The last text that was written to the marker. */
+let written: string;
+/** The control plane that is lost, and the ID of its etcd member. */
+let lost: { readonly address: string; readonly member: string | undefined };
+
+Deno.test.afterAll(async () => await cluster?.[Symbol.asyncDispose]());
+
+function othersThan(address: string): string[] {
+  return MASTERS.filter((other) => other !== address);
+}
+
+async function write(text: string): Promise<void> {
+  await eventually(() => cluster.writeMarker(text));
+  written = text;
+}
+
+/** Returns the addresses of the nodes that answer `memory`. */
+async function answering(nodes: readonly string[]): Promise<string[]> {
+  const table = await cluster.user.print(["-n", nodes.join(), "memory"]);
+  return table.trimEnd().split("\n").slice(1).map((line) => line.split(/\s+/)[0] ?? "").toSorted();
+}
+
+/** Returns the one of these nodes that has the virtual IP address. */
+async function vipHolder(nodes: readonly string[]): Promise<string> {
+  const table = await cluster.user.print(["-n", nodes.join(), "interfaces"]);
+  const rows = table.split("\n").filter((line) => line.includes(` ${VIP}/`));
+  assert.equal(rows.length, 1, table);
+  return rows[0]!.split(" ")[0]!;
+}
+
+/** Waits until the cluster has all its nodes and its data. */
+async function assertComplete(): Promise<void> {
+  await eventually(async () => {
+    assert.deepEqual(await cluster.readyNodes(), cluster.names);
+    assert.deepEqual(await cluster.memberNames(), MASTERS.map((ip) => cluster.node(ip).name));
+    assert.deepEqual(await cluster.readMarker(), { uid, written });
+  });
+}
+
+/** Waits until a control plane is a voting member of etcd with another ID than `before`. */
+function untilNewMember(address: string, before: string | undefined): Promise<void> {
+  return eventually(async () => assert.notEqual((await cluster.members()).get(address), before));
+}
+
+containerTest("three control planes, one of type init, and a worker become Ready", async () => {
+  const flags = ["--with-init-node"];
+  cluster = await ContainerCluster.create({ masters: 3, workers: 1, vip: true, flags });
+  assert.deepEqual(await cluster.readyNodes(), cluster.names);
+  assert.deepEqual(await answering([...MASTERS, WORKER]), [...MASTERS, WORKER]);
+  await write("first");
+  ({ uid } = await cluster.readMarker());
+  await assertComplete();
+}, { size: "every", startsMachine: true });
+
+containerTest("the virtual IP address moves when its control plane is lost", async () => {
+  const address = await vipHolder(MASTERS);
+  lost = { address, member: (await cluster.members()).get(address) };
+  await cluster.kill(address);
+  const { program, kubeconfig } = cluster.kubectl;
+  written = "after the loss";
+  await eventually(async () => {
+    const { code, stderr } = await cluster.inNetwork([
+      ...[program, "--kubeconfig", kubeconfig, "--server", `https://${VIP}:6443`],
+      ...["--request-timeout", "5s", "patch", "configmap", "note"],
+      ...["--patch", JSON.stringify({ data: { written } })],
+    ]);
+    assert.equal(code, 0, stderr);
+  });
+  await eventually(() => vipHolder(othersThan(address)));
+});
+
+containerTest("a graceful reset of a control plane is refused while another is down", async () => {
+  const others = othersThan(lost.address);
+  await assert.rejects(
+    cluster.talosctl(others[0]!, "reset", "--graceful"),
+    /etcd member \w+ is not healthy; all members must be healthy/,
+  );
+  assert.deepEqual(await answering(others), others);
+});
+
+containerTest("a blank node replaces the lost control plane", async () => {
+  await cluster.erase(lost.address);
+  await cluster.start(lost.address);
+  await cluster.configure(lost.address);
+  await untilNewMember(lost.address, lost.member);
+  await assertComplete();
+});
+
+containerTest("a disconnected etcd leader is replaced, and follows when it is back", async () => {
+  const members = await cluster.members();
+  const leader = await cluster.leader();
+  const cut = MASTERS.find((address) => members.get(address) === leader)!;
+  await cluster.setLink(cut, false);
+  try {
+    await eventually(async () => assert.notEqual(await cluster.leader(othersThan(cut)), leader));
+    await write("without the leader");
+  } finally {
+    await cluster.setLink(cut, true);
+  }
+  await eventually(async () => {
+    assert.notEqual(await cluster.leader(), leader);
+    assert.deepEqual(await cluster.members(), members);
+  });
+  await assertComplete();
+});
+
+containerTest("a control plane and a worker leave with a reset, and join again", async () => {
+  const leaving = [MASTERS[1], WORKER];
+  const member = (await cluster.members()).get(MASTERS[1]);
+  await Promise.all(leaving.map(async (node) => {
+    await eventually(() => cluster.talosctl(node, "reset", "--graceful"));
+    await eventually(async () => assert.ok(!await cluster.isOn(node), `${node} still runs`));
+  }));
+  const staying = othersThan(MASTERS[1]).map((address) => cluster.node(address).name);
+  await eventually(async () => {
+    assert.deepEqual(await cluster.memberNames(), staying);
+    const nodes = await cluster.kubectl.print(["get", "nodes", "-o", "name"]);
+    assert.deepEqual(nodes.trimEnd().split("\n"), staying.map((name) => `node/${name}`));
+  });
+  for (const node of leaving) await cluster.start(node);
+  for (const node of leaving) await cluster.configure(node);
+  await untilNewMember(MASTERS[1], member);
+  await assertComplete();
+});
+
+containerTest("the init node rejoins the cluster after losing /var", async () => {
+  const before = await cluster.members();
+  await cluster.talosctl(FIRST, "reset", ...ERASE_VAR);
+  await untilNewMember(FIRST, before.get(FIRST));
+  await assertComplete();
+  const after = await cluster.members();
+  for (const address of othersThan(FIRST)) assert.equal(after.get(address), before.get(address));
+}, { size: "long" });
+
+containerTest("a snapshot restores the cluster after all control planes lost /var", async () => {
+  const snapshot = join(cluster.user.home, "etcd.db");
+  await cluster.talosctl(FIRST, "etcd", "snapshot", snapshot);
+  await eventually(() => cluster.writeMarker("not in the snapshot"));
+  await Promise.all(MASTERS.map(async (node) => {
+    const boots = await cluster.boots(node);
+    await cluster.talosctl(node, "reset", ...ERASE_VAR);
+    await eventually(async () => assert.ok(await cluster.boots(node) > boots));
+  }));
+  await eventually(() => cluster.talosctl(MASTERS[2], "bootstrap", "--recover-from", snapshot));
+  await assertComplete();
+  // The snapshot says that all nodes are Ready. A new lease shows that a kubelet has returned.
+  const restoredAt = Date.now();
+  await eventually(async () => {
+    const { items } = await cluster.kubectl.get("leases", "-n", "kube-node-lease");
+    assert.equal(items.length, cluster.nodes.length);
+    for (const { spec } of items) assert.ok(Date.parse(spec.renewTime) > restoredAt);
+  });
+});
