@@ -80,6 +80,8 @@ export function markAuthenticated({ session }: Http2Stream): void {
 const COLLECT_BYTES = 5 << 20;
 /** Memory of a closed connection: a fixed part, and its buffers, which grow with the input. */
 const CLOSED_BYTES = { fixed: 18 << 10, maxBuffers: 256 << 10 } as const;
+/** Memory for each byte of an incomplete frame or header block, with the buffers that it passed. */
+const HELD_FACTOR = 4;
 /** Rate at which the allowance for resets refills. */
 const RESETS_PER_SECOND = 50;
 
@@ -94,7 +96,7 @@ interface Connection {
   opened: number;
   /** Bytes that wait to be read here or by the client. */
   waitingBytes: number;
-  /** The part of `waitingBytes` that is in incomplete frames and header blocks. */
+  /** The part of `waitingBytes` that is for incomplete frames and header blocks. */
   heldBytes: number;
   /** Total encrypted input. */
   inputBytes: number;
@@ -285,7 +287,7 @@ export class Connections {
     connection.inputBytes += bytes;
     const { session, heldBytes, inputBytes } = connection;
     if (!session) return;
-    connection.heldBytes = session.heldBytes;
+    connection.heldBytes = HELD_FACTOR * session.heldBytes;
     this.#countWaiting(connection, connection.heldBytes - heldBytes);
     if (authenticated.has(session)) return;
     const { anonymousInputBytes, anonymousOutputBytes } = this.limits;

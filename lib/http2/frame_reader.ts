@@ -66,8 +66,9 @@ interface OpenBlock {
   readonly id: number;
   readonly ended: boolean;
   readonly since: number;
-  bytes: Uint8Array;
-  frames: number;
+  /** Joined only at the end: joining each would leave several times their size as garbage. */
+  readonly parts: Uint8Array[];
+  length: number;
 }
 
 /** Maximum number of frames of one header block. The largest block needs far fewer. */
@@ -93,7 +94,7 @@ export class FrameReader {
 
   /** Size of the incomplete header block and frame. */
   get heldBytes(): number {
-    return (this.#block?.bytes.length ?? 0) + (this.#rest?.length ?? 0);
+    return (this.#block?.length ?? 0) + (this.#rest?.length ?? 0);
   }
 
   /** Reads the next bytes. @throws {Http2Error} when they violate the protocol */
@@ -166,20 +167,22 @@ export class FrameReader {
       throw protocolError("a stream depends on itself");
     }
     const ended = (flags & FLAG.END_STREAM) !== 0;
-    if (flags & FLAG.END_HEADERS) this.session.onHeaders(id, bytes, ended);
-    else this.#block = { id, ended, since: performance.now(), bytes: bytes.slice(), frames: 1 };
+    if (flags & FLAG.END_HEADERS) return this.session.onHeaders(id, bytes, ended);
+    const since = performance.now();
+    this.#block = { id, ended, since, parts: [bytes.slice()], length: bytes.length };
   }
 
   #continuation(flags: number, id: number, payload: Uint8Array): void {
     const block = this.#block;
     if (!block) throw protocolError("CONTINUATION without HEADERS");
-    block.bytes = joined(block.bytes, payload);
-    if (block.bytes.length > this.options.blockBytes || ++block.frames > MAX_BLOCK_FRAMES) {
+    block.parts.push(payload.slice());
+    block.length += payload.length;
+    if (block.length > this.options.blockBytes || block.parts.length > MAX_BLOCK_FRAMES) {
       throw new Http2Error("ENHANCE_YOUR_CALM", "a header block is too large");
     }
     if (!(flags & FLAG.END_HEADERS)) return;
     this.#block = undefined;
-    this.session.onHeaders(id, block.bytes, block.ended);
+    this.session.onHeaders(id, block.parts.reduce(joined), block.ended);
   }
 
   #control(type: number, flags: number, id: number, payload: Uint8Array): void {
