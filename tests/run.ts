@@ -84,6 +84,7 @@ export const SLOW: readonly string[] = [
   "cmd/machined/etcd/bad_network_test.ts",
   "cmd/machined/etcd/join_test.ts",
   "cmd/machined/etcd/upgrade_lock_test.ts",
+  "cmd/talosctl/rotation_steps_test.ts",
   "lib/etcd/members_test.ts",
   // A real control plane of Kubernetes
   "cmd/machined/kubernetes/control_plane_test.ts",

@@ -86,7 +86,7 @@ export async function renewPodTokens(
 
 /**
  * Removes the tokens of the `former` keys from the Secrets of service accounts, after which
- * kube-controller-manager signs new ones. Returns the name of a Secret that had such a token.
+ * kube-controller-manager signs new ones. Returns the name of a Secret that has none now.
  */
 async function clearSecretTokens(
   kube: KubeClient,
@@ -95,9 +95,10 @@ async function clearSecretTokens(
   const fieldSelector = "type=kubernetes.io/service-account-token";
   let cleared: string | undefined;
   for await (const { metadata, data } of objectsOf(kube, SECRETS, { fieldSelector })) {
-    if (!former.includes(tokenSigner(atob(data?.["token"] ?? "")) ?? "")) continue;
+    const token = data?.["token"];
+    if (token && !former.includes(tokenSigner(atob(token)) ?? "")) continue;
     const { namespace, name } = metadata;
-    await kube.patch(SECRETS, { namespace, name }, { data: { token: null } });
+    if (token) await kube.patch(SECRETS, { namespace, name }, { data: { token: null } });
     cleared = `${namespace}/${name}`;
   }
   return cleared;
