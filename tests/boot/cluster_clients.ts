@@ -30,7 +30,7 @@ export class ClusterClients {
     return (table.trimEnd().split(/\s+/).at(-1) ?? "").split(",").toSorted();
   }
 
-  /** Returns the ID of each control plane's etcd member by address. Checks that there are no learners. */
+  /** Returns the IDs of the etcd members by address. Checks that there are no learners. */
   async members(): Promise<Map<string, string>> {
     const rows = await this.#etcdStatus(this.masters);
     assert.ok(rows.every((row) => row.includes("false")), rows.join("\n"));
@@ -58,7 +58,7 @@ export class ClusterClients {
     return rows;
   }
 
-  /** Writes the marker: a ConfigMap that shows whether the cluster keeps its data. Returns its UID. */
+  /** Writes the marker: a ConfigMap that shows whether data is kept. Returns its UID. */
   async writeMarker(written: string): Promise<string> {
     await this.kubectl.apply({
       apiVersion: "v1",

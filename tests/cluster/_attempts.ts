@@ -1,5 +1,5 @@
 /**
- * Runs as root of a node and tries to change the host. Prints a JSON object with the outcome of each
+ * Runs as root of a node and tries to change the host. Prints JSON with the outcome of each
  * attempt. An attempt that succeeds does no harm: it opens a file, or sets the present value.
  *
  * Arguments: `b` or `c`, the major and the minor number for each device to create.

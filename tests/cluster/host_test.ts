@@ -153,7 +153,7 @@ containerTest("reset empties /var and STATE, and the node takes a new configurat
   await eventually(() => cluster.talosctl(WORKER, "version"));
 }, BARE);
 
-/** Returns the running processes of the cluster: those in its group or with its path as an argument. */
+/** Returns the processes that are in the group of the cluster or have its path as an argument. */
 async function processes(): Promise<{ pid: number; started: string }[]> {
   const { directory } = cluster.containers;
   const group = (await findGroup(directory))!.split("/").at(-1)!;

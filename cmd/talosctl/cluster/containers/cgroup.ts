@@ -33,7 +33,7 @@ function findParent(): string {
   return join(top, parentGroup(own, enabled));
 }
 
-/** Creates the group of the cluster in `directory`, in place of an earlier one. Returns its path. */
+/** Creates the group of the cluster in `directory`, replacing an older one. Returns its path. */
 export async function createGroup(directory: string): Promise<string> {
   await removeGroup(directory);
   const group = join(findParent(), `talos-${cacheKey(directory)}`);

@@ -38,7 +38,7 @@ Deno.test("hostFault() names what the host lacks, and how to get it", () => {
   assert.equal(hostFault({ kubernetes: false }, { ...HOST, ...file("iptables") }), undefined);
 });
 
-Deno.test("chooseProvisioner() takes containers only in place of several emulated nodes", async () => {
+Deno.test("chooseProvisioner() takes containers only for several emulated nodes", async () => {
   const facts = {
     nodes: 2,
     needsMachines: false,

@@ -32,10 +32,11 @@ cd "$1" && exec >>${NODE_FILES.console} 2>&1 || exit
 name=$2 link=$3 mac=$4 mtu=$5 group=/sys/fs/cgroup/$2
 while :; do
   ip link delete "$link" 2>/dev/null
-  ip link add "$link" mtu "$mtu" master ${BRIDGE} up type veth peer "$link"p mtu "$mtu" address "$mac" &&
+  ip link add "$link" mtu "$mtu" master ${BRIDGE} up \\
+      type veth peer "$link"p mtu "$mtu" address "$mac" &&
     mkdir -p -m 755 "$group" &&
-    chown ${NODE_IDS.first}:${NODE_IDS.first} "$group" "$group"/cgroup.procs "$group"/cgroup.threads \\
-      "$group"/cgroup.subtree_control || exit
+    chown ${NODE_IDS.first}:${NODE_IDS.first} "$group" "$group"/cgroup.procs \\
+      "$group"/cgroup.threads "$group"/cgroup.subtree_control || exit
   ../${UNPACKED.runc} --root ${SCRATCH}/runc run "$name"
   [ $? = 129 ] || exit
 done`;

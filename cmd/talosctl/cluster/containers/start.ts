@@ -85,7 +85,7 @@ export async function startNodes(record: StateRecord, options: StartOptions): Pr
   return tag;
 }
 
-/** Waits a limited time for the API server of a node. The health check reports why it is missing. */
+/** Waits a limited time for the API server of a node. The health check says why it fails. */
 async function untilApiServer({ address }: NodeState, progress: Progress): Promise<void> {
   const done = new AbortController();
   const signal = AbortSignal.any([progress.signal, done.signal, AbortSignal.timeout(90_000)]);
@@ -120,7 +120,7 @@ export async function startContainers(
   });
 }
 
-/** Shuts the nodes down, workers first, and ends the network. Returns the nodes that were running. */
+/** Shuts the nodes down, workers first, and ends the network. Returns those that were running. */
 export async function stopContainers(directory: string, state: ClusterState): Promise<NodeState[]> {
   const containers = new Containers(directory, state);
   const processes = await Promise.all(state.nodes.map((node) => containers.process(node)));
