@@ -26,7 +26,7 @@ import {
   STARTS_VARIABLE,
 } from "$lib/bootloader/mod.ts";
 import { KernelCmdline, panicSeconds } from "$lib/cmdline/mod.ts";
-import { roleCommand } from "$lib/role/mod.ts";
+import { ownLayout, roleCommand } from "$lib/role/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { armWatchdog, loadEarlyModules, log, openConsole } from "./kernel.ts";
 import { mountPseudo, openImage, switchRoot } from "./rootfs.ts";
@@ -59,7 +59,7 @@ export async function main(): Promise<void> {
     const manifest = await openImage({ cmdline, target: NEW_ROOT });
     log(`image ${manifest.version}, root hash ${manifest.verity.rootHash}`);
     switchRoot(NEW_ROOT);
-    const { path, args, env } = roleCommand("machined");
+    const { path, args, env } = roleCommand("machined", [], ownLayout());
     execve(path, [path, ...args], env);
   } catch (error) {
     await stopBoot(error, panicSeconds(cmdline));

@@ -1,4 +1,4 @@
-import { type Role, ROLES } from "$lib/role/mod.ts";
+import { NODE_FILES, type Role, ROLES, RUN_INSTALLER } from "$lib/role/mod.ts";
 
 /** The module that implements a role. */
 export interface RoleModule {
@@ -29,6 +29,7 @@ export async function dispatch(loader: ModuleLoader): Promise<void> {
     return;
   }
   const [name, ...args] = Deno.args;
+  if (name === RUN_INSTALLER) return await runInstaller(args);
   const role = ROLES.find((known) => known === name);
   if (!role) {
     throw new TypeError(
@@ -38,4 +39,14 @@ export async function dispatch(loader: ModuleLoader): Promise<void> {
   const module = await loader.role(role);
   if (args[0] === "--warm") return void await module.warm?.();
   await module.main(args);
+}
+
+/**
+ * Runs the installer of another release, for which a compiled node has no Deno. The path is fixed,
+ * so that no argument can make the program run other code.
+ */
+async function runInstaller(args: readonly string[]): Promise<void> {
+  // Installers of all releases expect only their own arguments.
+  Object.defineProperty(Deno, "args", { value: args });
+  await import(`file://${NODE_FILES.installer}`);
 }

@@ -1,7 +1,7 @@
 /**
- * Entry point of the portable layout, in which each role has its own bundle next to this file. The
- * runtime reads and parses a whole file before it runs any of it, and the largest role is fifty
- * times the size of the smallest.
+ * Entry point of an image, in which each role has its own bundle next to this file, also inside a
+ * compiled program. The runtime reads and parses a whole file before it runs any of it, and the
+ * largest role is fifty times the size of the smallest.
  *
  * @module
  */

@@ -1,9 +1,9 @@
 /**
  * The roles of the node program and the command that starts each.
  *
- * All daemons of a node are roles of one program, a JavaScript bundle that runs on Deno. Init,
- * PID 1 and the image builder must use the same command, because the flags determine whether the
- * code cache is valid.
+ * All daemons of a node are roles of one program: a JavaScript bundle that runs on Deno, or an
+ * executable of `deno compile`. Init, PID 1 and the image builder must use the same command,
+ * because the flags determine whether the code cache is valid.
  *
  * @module
  */
@@ -24,7 +24,19 @@ export const NODE_FILES = {
   runtime: "/usr/bin/deno",
   bundle: "/usr/lib/node/node.js",
   cache: "/usr/lib/node/cache",
+  /** A compiled image has this file instead of the three above. */
+  compiled: "/usr/bin/talos-node",
+  /** Exists only in the container of an installer, as a verified copy. */
+  installer: "/usr/install/installer.js",
 } as const;
+
+/** How an image contains the node program. */
+export type Layout = "portable" | "compiled";
+
+/** Returns the layout of the running node. Programs on other hosts must read the manifest. */
+export function ownLayout(): Layout {
+  return Deno.build.standalone ? "compiled" : "portable";
+}
 
 /** A program with its arguments (without argv[0]) and its complete environment. */
 export interface Command {
@@ -45,7 +57,10 @@ export const V8_FLAGS: readonly string[] = [
   "--expose-gc",
 ];
 
-/** Returns the V8 flags of a role. PID 1 gets a larger young generation, because all other roles wait for it. */
+/**
+ * Returns the V8 flags of a role. PID 1 gets a larger young generation, because all other roles
+ * wait for it. A compiled program has only `V8_FLAGS`.
+ */
 function v8Flags(role: Role): readonly string[] {
   if (role !== "machined") return V8_FLAGS;
   return V8_FLAGS.map((flag) => flag.replace(/^(--max-semi-space-size)=.*/, "$1=4"));
@@ -73,7 +88,14 @@ export const ROLE_ENV: Readonly<Record<string, string>> = {
 };
 
 /** Returns the command that starts `role`. `args` follow the role's name. */
-export function roleCommand(role: Role, args: readonly string[] = []): Command {
+export function roleCommand(
+  role: Role,
+  args: readonly string[] = [],
+  layout: Layout = "portable",
+): Command {
+  if (layout === "compiled") {
+    return { path: NODE_FILES.compiled, args: [role, ...args], env: ROLE_ENV };
+  }
   return {
     path: NODE_FILES.runtime,
     args: [
@@ -85,6 +107,29 @@ export function roleCommand(role: Role, args: readonly string[] = []): Command {
     ],
     env: ROLE_ENV,
   };
+}
+
+/** The first argument with which a compiled program runs `NODE_FILES.installer`. */
+export const RUN_INSTALLER = "installer";
+
+/** Returns the program and the arguments that run the installer of another release. */
+export function installerCommand(args: readonly string[], layout: Layout): string[] {
+  return layout === "compiled"
+    ? [NODE_FILES.compiled, RUN_INSTALLER, ...args]
+    : [NODE_FILES.runtime, ...RUNTIME_FLAGS, NODE_FILES.installer, ...args];
+}
+
+/**
+ * Returns the command line of one of our processes without the runtime and its flags, such as
+ * `["apid"]`. Returns undefined for other processes.
+ */
+export function shortCommand([path, ...args]: readonly string[]): string[] | undefined {
+  if (path === NODE_FILES.compiled) return args;
+  if (path !== NODE_FILES.runtime) return undefined;
+  const at = args.findIndex((word) => word !== "run" && !word.startsWith("-"));
+  const rest = args.slice(at + 1);
+  if (args[at] === NODE_FILES.installer) return [RUN_INSTALLER, ...rest];
+  return args[at] === NODE_FILES.bundle ? rest : undefined;
 }
 
 /** A permission of the runtime that a daemon does not need. */

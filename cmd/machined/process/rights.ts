@@ -3,7 +3,7 @@
  * daemon also gives up permissions of the runtime, with `revokePermissions()` in its main.ts.
  */
 import { UIDS } from "$lib/paths/mod.ts";
-import { NODE_FILES, type Role, roleCommand } from "$lib/role/mod.ts";
+import { ownLayout, type Role, roleCommand } from "$lib/role/mod.ts";
 import type { LandlockRules } from "$ffi/landlock.ts";
 import type { LaunchSpec } from "$ffi/launcher.ts";
 import { type DeniableSyscall, deniedSyscalls } from "$ffi/seccomp.ts";
@@ -61,8 +61,9 @@ const READABLE = ["/usr", "/lib", "/lib64", "/etc", "/system/etc", "/proc", "/sy
 /** Returns how to launch `role`: command, user and minimal privileges. */
 export function launchSpec(role: ServiceRole, { lowestOomScore } = METAL): LaunchSpec {
   const uid = UIDS[role];
+  const command = roleCommand(role, [], ownLayout());
   return {
-    ...roleCommand(role),
+    ...command,
     privileges: {
       uid,
       gid: uid,
@@ -70,7 +71,7 @@ export function launchSpec(role: ServiceRole, { lowestOomScore } = METAL): Launc
       keepCapabilities: RIGHTS[role].keepCapabilities,
       noNewPrivileges: true,
       deniedSyscalls: deniedSyscalls(RIGHTS[role].systemCalls),
-      landlock: reachableFiles(role),
+      landlock: reachableFiles(role, command.path),
     },
     cgroup: `/sys/fs/cgroup/system/${role}`,
     // The kernel kills the workload first, and never PID 1.
@@ -79,11 +80,11 @@ export function launchSpec(role: ServiceRole, { lowestOomScore } = METAL): Launc
 }
 
 /** Returns the accessible files. Landlock denies access to all others with EACCES. */
-function reachableFiles(role: ServiceRole): LandlockRules {
+function reachableFiles(role: ServiceRole, runtime: string): LandlockRules {
   return {
     read: READABLE,
     // Only the runtime itself and its loader.
-    execute: [NODE_FILES.runtime, "/lib64/ld-linux-x86-64.so.2"],
+    execute: [runtime, "/lib64/ld-linux-x86-64.so.2"],
     write: [...socketDirectories(role), ...RIGHTS[role].writes ?? []],
   };
 }

@@ -27,7 +27,7 @@ import {
 import type { InterfaceOrder } from "$lib/disk/mod.ts";
 import type { SignatureDatabase } from "$lib/efi/mod.ts";
 import { INSTALLER, type Manifest } from "$lib/image/mod.ts";
-import { NODE_FILES, ROLE_ENV, RUNTIME_FLAGS } from "$lib/role/mod.ts";
+import { installerCommand, ownLayout, ROLE_ENV } from "$lib/role/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { buildInfo, OLDEST_SAFE } from "$lib/version/mod.ts";
 import { ownInterfaceOrder, targetDiskFault } from "../disk/system_disk.ts";
@@ -309,9 +309,8 @@ export function installerContainer(
   args: readonly string[],
   order: InterfaceOrder,
 ): ContainerSpec {
-  const program = `${INSTALLER.directory}/${INSTALLER.program}`;
   return {
-    args: [NODE_FILES.runtime, ...RUNTIME_FLAGS, program, ...args],
+    args: installerCommand(args, ownLayout()),
     env: { ...ROLE_ENV, DENO_DIR: "/nonexistent", [INSTALLER.orderVariable]: order },
     mounts: [
       ...CODE_DIRECTORIES.map(([destination, source]) => ({

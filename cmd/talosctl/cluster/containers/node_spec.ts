@@ -1,6 +1,6 @@
 /** Describes the container of a node for runc. */
 import { join } from "node:path";
-import { roleCommand } from "$lib/role/mod.ts";
+import { type Layout, roleCommand } from "$lib/role/mod.ts";
 import { type ClusterNetwork, maskOf } from "../network.ts";
 import type { NodeState } from "../state.ts";
 import { SCRATCH } from "./network_process.ts";
@@ -30,13 +30,18 @@ function mount(type: string, destination: string, ...options: string[]) {
 }
 
 /** Returns config.json (OCI runtime specification) for a node of the cluster in `directory`. */
-export function nodeSpec(directory: string, node: NodeState, network: ClusterNetwork): object {
+export function nodeSpec(
+  directory: string,
+  node: NodeState,
+  network: ClusterNetwork,
+  layout: Layout,
+): object {
   const { gateway, prefix, resolver } = network;
   const { path, args, env } = roleCommand("machined", [
     "talos.platform=container",
     `talos.uuid=${node.uuid}`,
     `ip=${node.ip}::${gateway}:${maskOf(prefix)}:${node.name}::off:${resolver}`,
-  ]);
+  ], layout);
   const bind = (source: string, destination: string, access: string) => (
     { type: "bind", source, destination, options: ["bind", access] }
   );

@@ -1,6 +1,7 @@
 /** Starts and stops the network and the nodes of a cluster of containers. */
 import { join, resolve } from "node:path";
 import { systemClock } from "$lib/clock/mod.ts";
+import { parseManifest } from "$lib/image/mod.ts";
 import { removeIfPresent, SECRET, writeWhole } from "../../files.ts";
 import type { Host } from "../../host.ts";
 import { firstLine } from "../launch.ts";
@@ -98,7 +99,9 @@ export class Containers {
     const running = await this.process(node);
     if (running) return running;
     const bundle = join(this.directory, node.name);
-    const spec = JSON.stringify(nodeSpec(this.directory, node, this.#network));
+    const manifest = await Deno.readTextFile(join(this.directory, UNPACKED.image, "manifest.json"));
+    const { layout } = parseManifest(manifest);
+    const spec = JSON.stringify(nodeSpec(this.directory, node, this.#network, layout));
     await writeWhole(Deno, join(bundle, "config.json"), spec, SECRET);
     await Deno.writeTextFile(join(bundle, NODE_FILES.console), "", { append: true, mode: 0o600 });
     const values = [bundle, node.name, linkOf(node), cardAddress(node), String(this.#network.mtu)];
