@@ -1,8 +1,6 @@
+import { ROLES } from "$lib/role/mod.ts";
 import { type Node, textOf } from "../boot/node.ts";
 import { type Memory, memoryOf } from "./_process.ts";
-
-/** Matches the command line of this project's processes and captures the role. */
-const ROLE = /node\.js (\w+)$/;
 
 /** Returns the memory of each process by role. PID 1 is machined. */
 export async function memoryByRole(
@@ -10,8 +8,8 @@ export async function memoryByRole(
 ): Promise<Record<string, Memory>> {
   const { messages } = await machine.processes({});
   const found: Record<string, Memory> = {};
-  for (const { args, pid } of messages[0]?.processes ?? []) {
-    const role = ROLE.exec(args.trim())?.[1];
+  for (const { command, pid } of messages[0]?.processes ?? []) {
+    const role = ROLES.find((name) => name === command);
     if (role === undefined) continue;
     found[role] = memoryOf(await textOf(machine.read({ path: `/proc/${pid}/smaps_rollup` })));
   }

@@ -172,7 +172,7 @@ bootTest(
 bootTest("PID 1 is machined, its services are running, and the boot sequence ends", async () => {
   const { messages } = await node.machine.processes({}, { timeoutMs: EVENT_MS });
   const first = messages[0]?.processes.find(({ pid }) => pid === 1);
-  assert.match(first?.args ?? "not in the list", /node\.js machined$/);
+  assert.equal(first?.args, "machined");
   await until(
     async () => {
       const services = (await node.machine.serviceList({})).messages[0]?.services ?? [];
@@ -196,7 +196,7 @@ bootTest(
     const mounts = await read("/proc/mounts");
     assert.match(mounts, /^\/dev\/dm-0 \/ squashfs ro,/m);
     const { messages } = await node.machine.processes({}, { timeoutMs: EVENT_MS });
-    const pid = messages[0]?.processes.find(({ args }) => args.endsWith("node.js apid"))?.pid;
+    const pid = messages[0]?.processes.find(({ args }) => args === "apid")?.pid;
     const status = await read(`/proc/${pid}/status`);
     assert.match(status, /^CapEff:\t0{16}$/m);
     assert.match(status, /^CapBnd:\t0{16}$/m);

@@ -13,6 +13,7 @@ import {
   totalDiskstats,
   totalNetDev,
 } from "$lib/procfs/mod.ts";
+import { shortCommand } from "$lib/role/mod.ts";
 import { readSome } from "../init/files.ts";
 import type { MachineApi } from "./handlers.ts";
 import type { BlockingCalls } from "./open_file.ts";
@@ -99,6 +100,8 @@ async function processInfo(
   const text = await readProc(`${pid}/stat`).catch(() => "");
   const stat = parseProcessStat(text);
   if (!stat) return undefined;
+  const words = parseCmdline(await readProc(`${pid}/cmdline`, maxBytes).catch(() => ""));
+  const short = shortCommand(words);
   return {
     pid,
     ppid: stat.ppid,
@@ -107,10 +110,10 @@ async function processInfo(
     cpuTime: stat.cpuTime,
     virtualMemory: stat.virtualBytes,
     residentMemory: stat.residentPages * PAGE_BYTES,
-    command: stat.command,
+    command: short?.[0] ?? stat.command,
     // Kernel threads have no executable and no arguments. Other processes may have exited meanwhile.
     executable: (await readProcLink(`${pid}/exe`).catch(() => "")).slice(0, maxBytes),
-    args: parseCmdline(await readProc(`${pid}/cmdline`, maxBytes).catch(() => "")).join(" "),
+    args: (short ?? words).join(" "),
   };
 }
 
