@@ -6,7 +6,6 @@ import { hashFile } from "./files.ts";
 import {
   BASE_PACKAGES,
   BOOT_PACKAGES,
-  COMPILE_PAIR,
   CONTAINER_PACKAGES,
   type Flavor,
   KERNEL_METAPACKAGES,
@@ -22,7 +21,7 @@ import { concat } from "./verity.ts";
 /** A source of packages, such as a registry. */
 export interface Archive {
   /** Name of the archive and of its directory in the cache. */
-  readonly name: "debian" | "npm" | "pypi";
+  readonly name: string;
   /**
    * Downloads a package into `directory` and returns the file name. @throws {VersionNotFoundError} when this
    * version does not exist.
@@ -305,32 +304,10 @@ export const NPM_ARCHIVE: Archive = {
   },
 };
 
-/** The Python package index that is configured on this host. Downloads wheels for x86-64 Linux. */
-export const PYPI_ARCHIVE: Archive = {
-  name: "pypi",
-  async download(name, version, directory) {
-    try {
-      await run("python3", [
-        ...["-m", "pip", "download", "--quiet", "--no-deps", "--only-binary", ":all:"],
-        ...["--python-version", "3.11", "--platform", "manylinux_2_28_x86_64"],
-        ...["--platform", "manylinux_2_17_x86_64", "--platform", "manylinux2014_x86_64"],
-        ...["--platform", "manylinux_2_35_x86_64", "--dest", directory, `${name}==${version}`],
-      ]);
-    } catch (cause) {
-      const gone = cause instanceof ProgramError && /No matching distribution/.test(cause.stderr);
-      throw gone ? new VersionNotFoundError(name, version, { cause }) : cause;
-    }
-    const files = [...Deno.readDirSync(directory)].filter((file) => file.name.endsWith(".whl"));
-    if (!files[0]) throw new Error(`Cannot fetch ${name} ${version}: pip downloaded no file`);
-    return files[0].name;
-  },
-};
-
 /** The archives that a lock file refers to. */
 export interface Archives {
   readonly debian: Pick<DebianArchive, "refresh" | "newest">;
   readonly npm: Archive;
-  readonly pypi: Archive;
 }
 
 /** Creates a lock file with the newest Debian packages. The other packages have fixed versions. */
@@ -361,10 +338,7 @@ export async function resolveLock(
     npm[target.package] = await pinned(archives.npm, target.package, target.version);
     say(`npm ${target.package} ${target.version}`);
   }
-  const { wheel, wheelVersion, runtime, runtimeVersion } = COMPILE_PAIR;
-  npm[`${runtime}@${runtimeVersion}`] = await pinned(archives.npm, runtime, runtimeVersion);
-  const pypi = { [wheel]: await pinned(archives.pypi, wheel, wheelVersion) };
-  return { kernels, debian, npm, pypi };
+  return { kernels, debian, npm };
 }
 
 async function kernelPackage(archives: Archives, metapackage: string): Promise<string> {
@@ -455,13 +429,12 @@ export function finder(packages: readonly Input[]): (name: string) => Input {
 
 /** Downloads and unpacks an npm package. Returns the directory of its files. */
 export async function unpackNpm(
-  key: string,
+  name: string,
   lock: Lock,
   cache: string,
   directory: string,
 ): Promise<string> {
-  const name = key.lastIndexOf("@") > 0 ? key.slice(0, key.lastIndexOf("@")) : key;
-  const file = await fetchLocked(NPM_ARCHIVE, name, lockedPackage(lock, "npm", key), cache);
+  const file = await fetchLocked(NPM_ARCHIVE, name, lockedPackage(lock, "npm", name), cache);
   await Deno.mkdir(directory, { recursive: true });
   await run("tar", ["-xzf", file, "-C", directory]);
   return join(directory, "package");

@@ -1,18 +1,20 @@
 /**
- * Builds the programs: bundles, and executables. Without a `denort` the executables are portable
- * files.
+ * Builds the programs: bundles, and talosctl as one file. That file is compiled if possible, and
+ * otherwise portable.
  *
- *     deno task compile [--only node|talosctl] [--tag TAG] [--pair] [--all]
+ *     deno task compile [--only node|talosctl] [--tag TAG] [--all]
  *
  * @module
  */
 import { join } from "node:path";
 import { parseArgs } from "node:util";
 import { writeAtomically } from "$lib/host_cache/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
 import { buildStamp, bundle, bundleNode } from "./bundle.ts";
-import { compileBundle, fetchPair, portableFile, windowsArchive } from "./executables.ts";
+import { compileTalosctl, findCompiler } from "./compiler.ts";
+import { portableFile, windowsArchive } from "./executables.ts";
 import { unpackNpm } from "./archives.ts";
-import { DENO_VERSION, parseLock, type Target, TARGETS } from "./packages.ts";
+import { parseLock, type Target, TARGETS } from "./packages.ts";
 import { CACHE, DIST, LOCK_FILE, ROOT } from "./paths.ts";
 import { sizeText } from "./output.ts";
 import { requireTools } from "./tools.ts";
@@ -23,8 +25,6 @@ const { values } = parseArgs({
     only: { type: "string" },
     tag: { type: "string" },
     output: { type: "string", default: DIST },
-    /** Compile with an older Deno, whose `denort` is taken from a Python wheel. */
-    pair: { type: "boolean", default: false },
     /** Create portable files for all platforms. */
     all: { type: "boolean", default: false },
   },
@@ -55,28 +55,26 @@ async function makeTalosctl(): Promise<void> {
   await bundle(join(ROOT, "cmd", "talosctl", "main.ts"), script, stamp);
   await report(script);
   const native = join(values.output, "talosctl");
-  const denort = Deno.env.get("DENORT_BIN");
-  if (values.pair) {
-    const pair = await fetchPair(lock, CACHE, work);
-    const output = join(values.output, `talosctl-compiled-${pair.version}`);
-    await compileBundle(pair, script, output, join(work, "deno-dir"));
-    await report(output);
-  }
-  if (denort) {
-    const pair = { deno: Deno.execPath(), denort, version: DENO_VERSION };
-    await compileBundle(pair, script, native, join(work, "deno-dir"));
-    await report(native);
-  } else {
-    say(
-      `No denort ${DENO_VERSION}: creating portable files instead of compiled ones. ` +
-        "Set DENORT_BIN to its path to compile",
-    );
-  }
+  const isCompiled = await makeCompiled(script, native);
   for (const target of TARGETS) {
     const own = target.os === "linux" && target.arch === "amd64";
-    if (own ? denort : !values.all) continue;
+    if (own ? isCompiled : !values.all) continue;
     await makePortable(target, script, own ? native : `${native}-${target.os}-${target.arch}`);
   }
+}
+
+/** Returns false if it is not possible, and says why. */
+async function makeCompiled(script: string, output: string): Promise<boolean> {
+  const compiled = join(work, "talosctl");
+  try {
+    await compileTalosctl(await findCompiler(lock, CACHE, work), script, compiled);
+  } catch (error) {
+    say(`Cannot compile talosctl, so it is a portable file: ${messageOf(error)}`);
+    return false;
+  }
+  await writeAtomically(output, await Deno.readFile(compiled), 0o755);
+  await report(output);
+  return true;
 }
 
 async function makePortable(target: Target, script: string, output: string): Promise<void> {

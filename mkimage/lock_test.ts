@@ -1,7 +1,6 @@
 import assert from "node:assert/strict";
 import {
   BASE_PACKAGES,
-  COMPILE_PAIR,
   formatLock,
   type Lock,
   lockedPackage,
@@ -17,7 +16,6 @@ const LOCK: Lock = {
   kernels: { metal: "linux-image-1", cloud: "linux-image-1-cloud" },
   debian: { b: { version: "2", sha256: HASH }, a: { version: "1", sha256: HASH } },
   npm: {},
-  pypi: {},
 };
 
 Deno.test("formatLock() sorts entries, and parseLock() reads them", () => {
@@ -28,7 +26,7 @@ Deno.test("formatLock() sorts entries, and parseLock() reads them", () => {
 
 Deno.test("parseLock() throws an error that names the missing or invalid entry", () => {
   assert.throws(() => parseLock("{}"), /"kernels" is missing/);
-  assert.throws(() => parseLock(JSON.stringify({ ...LOCK, pypi: undefined })), /pypi is missing/);
+  assert.throws(() => parseLock(JSON.stringify({ ...LOCK, npm: undefined })), /npm is missing/);
   const broken = { ...LOCK, npm: { deno: { version: "1", sha256: "short" } } };
   assert.throws(() => parseLock(JSON.stringify(broken)), /npm deno has no version or hash/);
 });
@@ -44,18 +42,17 @@ Deno.test("packages.lock.json contains all packages of a build", async () => {
   for (const target of TARGETS) {
     assert.equal(lockedPackage(lock, "npm", target.package).version, target.version);
   }
-  assert.equal(lockedPackage(lock, "pypi", COMPILE_PAIR.wheel).version, COMPILE_PAIR.wheelVersion);
   assert.equal(await Deno.readTextFile(LOCK_FILE), formatLock(lock), "formatted");
 });
 
 Deno.test("resolveLock() finds the kernel packages through their metapackages", async () => {
-  const archive = (name: "npm" | "pypi"): Archive => ({
-    name,
+  const npm: Archive = {
+    name: "npm",
     async download(_, version, directory) {
       await Deno.writeTextFile(join(directory, "f"), version);
       return "f";
     },
-  });
+  };
   const debian = {
     refresh: () => Promise.resolve(),
     newest: (name: string) =>
@@ -67,8 +64,7 @@ Deno.test("resolveLock() finds the kernel packages through their metapackages", 
           : ["linux-image-7-cloud-amd64"],
       }),
   };
-  const archives = { debian, npm: archive("npm"), pypi: archive("pypi") };
-  const lock = await resolveLock(archives, () => {});
+  const lock = await resolveLock({ debian, npm }, () => {});
   assert.deepEqual(lock.kernels, {
     metal: "linux-image-7-amd64",
     cloud: "linux-image-7-cloud-amd64",

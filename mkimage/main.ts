@@ -12,7 +12,7 @@ import { chooseComponents, OLDER_KUBERNETES } from "./components/catalog.ts";
 import { buildImage } from "./image.ts";
 import { withTemporaryFiles } from "./files.ts";
 import { developmentKeys, makeKeys } from "./keys.ts";
-import { DebianArchive, NPM_ARCHIVE, PYPI_ARCHIVE, resolveLock } from "./archives.ts";
+import { DebianArchive, NPM_ARCHIVE, resolveLock } from "./archives.ts";
 import { type Flavor, formatLock, type Lock, parseLock } from "./packages.ts";
 import { CACHE, DIST, KEY_DIR, LOCK_FILE, ROOT } from "./paths.ts";
 import {
@@ -126,7 +126,7 @@ async function readLock(): Promise<Lock> {
 
 async function updateLock(): Promise<Lock> {
   await requireTools(["apt-get", "npm"]);
-  const archives = { debian: new DebianArchive(CACHE), npm: NPM_ARCHIVE, pypi: PYPI_ARCHIVE };
+  const archives = { debian: new DebianArchive(CACHE), npm: NPM_ARCHIVE };
   const lock = await resolveLock(archives, progress());
   await Deno.writeTextFile(LOCK_FILE, formatLock(lock));
   return lock;

@@ -66,19 +66,6 @@ export const TARGETS: readonly Target[] = [
   { os: "windows", arch: "amd64", package: "@deno/win32-x64", version: FOREIGN_VERSION },
 ];
 
-/**
- * The newest Deno for which both the compiler and `denort` are available. `denort` is extracted from
- * an executable in the wheel, which `deno compile` created.
- */
-export const COMPILE_PAIR = {
-  wheel: "bids_validator_deno",
-  wheelVersion: "2.4.0",
-  runtime: NODE_RUNTIME,
-  runtimeVersion: "2.6.8",
-  denortBytes: 91_557_152,
-  denortSha256: "23bd19ba48c11df327fca649a81c9d44f0111d9951c1e93ef05bacc219e7ecc3",
-} as const;
-
 /** Version and SHA-256 of a package. */
 export interface Locked {
   readonly version: string;
@@ -91,7 +78,6 @@ export interface Lock {
   readonly kernels: Readonly<Record<Flavor, string>>;
   readonly debian: Readonly<Record<string, Locked>>;
   readonly npm: Readonly<Record<string, Locked>>;
-  readonly pypi: Readonly<Record<string, Locked>>;
 }
 
 /** Parses a lock file. @throws {SyntaxError} when an entry has no version or hash. */
@@ -100,7 +86,7 @@ export function parseLock(text: string): Lock {
   if (!lock.kernels?.metal || !lock.kernels.cloud) {
     throw new SyntaxError('Cannot read packages.lock.json: "kernels" is missing');
   }
-  for (const archive of ["debian", "npm", "pypi"] as const) {
+  for (const archive of ["debian", "npm"] as const) {
     for (const [name, locked] of Object.entries(lock[archive] ?? missing(archive))) {
       if (!locked.version || !/^[0-9a-f]{64}$/.test(locked.sha256 ?? "")) {
         throw new SyntaxError(
@@ -128,7 +114,6 @@ export function formatLock(lock: Lock): string {
     kernels: { metal, cloud },
     debian: sorted(lock.debian),
     npm: sorted(lock.npm),
-    pypi: sorted(lock.pypi),
   };
   return JSON.stringify(value, null, 2) + "\n";
 }
@@ -138,7 +123,7 @@ export function formatLock(lock: Lock): string {
  */
 export function lockedPackage(
   lock: Lock,
-  archive: "debian" | "npm" | "pypi",
+  archive: "debian" | "npm",
   name: string,
 ): Locked {
   const locked = lock[archive][name];

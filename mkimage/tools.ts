@@ -11,6 +11,8 @@ export interface RunOptions {
   readonly env?: Readonly<Record<string, string>>;
   /** Do not inherit the environment. */
   readonly clearEnv?: boolean;
+  /** Terminates the program when it is aborted. */
+  readonly signal?: AbortSignal;
 }
 
 /** Thrown when a program fails. */
@@ -35,6 +37,7 @@ export async function run(
     env: { LC_ALL: "C.UTF-8", TZ: "UTC", ...options.env },
     ...(options.cwd ? { cwd: options.cwd } : {}),
     ...(options.clearEnv ? { clearEnv: true } : {}),
+    ...(options.signal ? { signal: options.signal } : {}),
   });
   const { code, stdout, stderr } = await command.output();
   if (code !== 0) throw new ProgramError(program, code, new TextDecoder().decode(stderr));

@@ -1,8 +1,10 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { compileTalosctl } from "../../mkimage/compiler.ts";
 import { CACHE, ROOT } from "../../mkimage/paths.ts";
 import { ProgramError, run } from "../../mkimage/tools.ts";
 import { Scratch } from "../../mkimage/testing.ts";
+import { oldCompiler } from "./old_compiler.ts";
 
 /** Directories of a build, and of a user who has only the compiled file. */
 interface Built {
@@ -34,19 +36,38 @@ async function checkTalosctl(built: Built, program: string, runtime: RegExp): Pr
   await assert.rejects(wrong, (error) => error instanceof ProgramError && error.code !== 0);
 }
 
-Deno.test("compile creates a compiled and a portable talosctl from the same bundle", async (t) => {
+Deno.test("talosctl is compiled or portable, from the same bundle", async (t) => {
   await using scratch = await Scratch.make();
   const dist = join(scratch.path, "dist");
-  await run(Deno.execPath(), [
-    ...["run", "-A", "mkimage/compile.ts", "--only", "talosctl", "--tag", "v0.0.7-test"],
-    ...["--output", dist, "--pair"],
-  ], { cwd: ROOT, env: { MKIMAGE_CACHE: CACHE } });
-  const bundle = await Deno.readFile(join(dist, "talosctl.js"));
-  const compiled = join(dist, "talosctl-compiled-2.6.8");
+  const compiler = await oldCompiler(await Deno.makeTempDir({ dir: scratch.path }));
+  const { success, stderr } = await new Deno.Command(Deno.execPath(), {
+    args: [
+      ...["run", "-A", "mkimage/compile.ts", "--only", "talosctl", "--tag", "v0.0.7-test"],
+      ...["--output", dist],
+    ],
+    cwd: ROOT,
+    env: { MKIMAGE_CACHE: CACHE, DENORT_BIN: compiler.denort },
+  }).output();
+  const messages = new TextDecoder().decode(stderr);
+  assert.ok(success, messages);
+  const script = join(dist, "talosctl.js");
+  const bundle = await Deno.readFile(script);
+  const compiled = join(scratch.path, "talosctl");
+  await compileTalosctl(compiler, script, compiled);
 
+  await t.step("the build says in one line why it does not use the denort of another Deno", () => {
+    const lines = messages.trim().split("\n").filter((line) => !line.startsWith(dist));
+    assert.equal(lines.length, 1, messages);
+    assert.match(lines[0]!, /^Cannot compile talosctl, so it is a portable file: .* Deno 2\.9\.6$/);
+  });
   await t.step("the compiled talosctl runs", async () => {
     const home = await Deno.makeTempDir({ dir: scratch.path });
     await checkTalosctl({ dist, home }, compiled, /deno2\.6\.8 \(compiled\)/);
+  });
+  await t.step("the compiled talosctl keeps no code in the temporary directory", async () => {
+    const TMPDIR = await Deno.makeTempDir({ dir: scratch.path });
+    await run(compiled, ["version", "--client"], { env: { TMPDIR } });
+    assert.deepEqual(await Array.fromAsync(Deno.readDir(TMPDIR)), []);
   });
   await t.step("the portable talosctl runs without Deno", async () => {
     const home = await Deno.makeTempDir({ dir: scratch.path });
