@@ -1,11 +1,12 @@
 import { basename, join } from "node:path";
 import { writeAtomically } from "$lib/host_cache/mod.ts";
 import type { Manifest, Part, Verity } from "$lib/image/mod.ts";
-import { type Role, ROLES } from "$lib/role/mod.ts";
+import { NODE_FILES, type Role, ROLES } from "$lib/role/mod.ts";
 import type { BuildStamp } from "$lib/version/mod.ts";
 import { buildComponents, type BuiltComponent } from "./components/build.ts";
 import { NODE_COMPONENTS } from "./components/catalog.ts";
 import { warmInit, warmRoles } from "./bundle.ts";
+import { compileNode, type Compiler } from "./compiler.ts";
 import { partOf, sha256, type Tree, walkTree } from "./files.ts";
 import { initramfsEntries, layoutHash, layOutInitramfs, packInitramfs } from "./initramfs.ts";
 import { fetchInputs, type Inputs } from "./archives.ts";
@@ -34,6 +35,8 @@ export interface ImageOptions {
   readonly say: (line: string) => void;
   /** Roles whose code cache is filled. Default: all but init. */
   readonly roles?: readonly Role[];
+  /** Compiles the bundles. Only `buildCompiledImage` checks that the result works. */
+  readonly compiler?: Compiler;
 }
 
 /** A file of an image: its size, and the size of its uncompressed content. */
@@ -89,18 +92,24 @@ async function buildIn(work: string, options: ImageOptions): Promise<PartSize[]>
 
   say("root filesystem");
   const modules = await indexModules(kernel, allowedModules(), ALWAYS_MODULES);
-  const { bundles } = options;
+  const { bundles, compiler } = options;
+  const program = join(work, basename(NODE_FILES.compiled));
+  if (compiler) await compileNode(compiler, bundles, program);
+  const compiled = compiler && program;
   const root = await layOutRootfs(join(work, "root"), {
     inputs,
     components,
     bundles,
+    compiled,
     stamp,
     kernel,
     modules,
     release,
   });
-  say("  code cache");
-  await warmRoles(root, options.roles ?? ROLES.filter((role) => role !== "init"));
+  if (!compiled) {
+    say("  code cache");
+    await warmRoles(root, options.roles ?? ROLES.filter((role) => role !== "init"));
+  }
   const bundled = await bundledPackages(bundles);
   await layOutNpmLicences(root, bundled);
   const sbom = spdxDocument({
@@ -120,9 +129,10 @@ async function buildIn(work: string, options: ImageOptions): Promise<PartSize[]>
   const early = await layOutInitramfs(join(work, "early"), {
     inputs,
     bundles,
+    compiled,
     modules: await earlyModules(kernel),
   });
-  await warmInit(early);
+  if (!compiled) await warmInit(early);
   const parts = [await partOf("rootfs.sqsh", rootfs), await partOf("vmlinuz-amd64", vmlinuz)];
   const manifest = await manifestOf(early, {
     stamp,
@@ -132,6 +142,7 @@ async function buildIn(work: string, options: ImageOptions): Promise<PartSize[]>
     parts,
     inputs,
     components,
+    compiler,
   });
   await signInto(early, manifest, options);
   const initramfs = await packInitramfs(early, rootfs, epochSeconds, cache);
@@ -151,7 +162,7 @@ async function buildIn(work: string, options: ImageOptions): Promise<PartSize[]>
 /** Returns the manifest of an image, with the files of the initramfs in `early`. */
 async function manifestOf(
   early: Tree,
-  { stamp, flavor, kernel, verity, parts, inputs, components }: {
+  { stamp, flavor, kernel, verity, parts, inputs, components, compiler }: {
     readonly stamp: BuildStamp;
     readonly flavor: Flavor;
     /** The release of the kernel. */
@@ -160,6 +171,7 @@ async function manifestOf(
     readonly parts: readonly Part[];
     readonly inputs: Inputs;
     readonly components: readonly BuiltComponent[];
+    readonly compiler: Compiler | undefined;
   },
 ): Promise<ImageManifest> {
   return {
@@ -169,9 +181,9 @@ async function manifestOf(
     built: stamp.built,
     arch: "amd64",
     flavor,
-    layout: "portable",
+    layout: compiler ? "compiled" : "portable",
     kernel,
-    runtime: `deno ${DENO_VERSION}`,
+    runtime: `deno ${compiler?.version ?? DENO_VERSION}`,
     verity,
     parts,
     initramfs: await filesOf(early),

@@ -2,8 +2,7 @@
 import { basename, join } from "node:path";
 import { NODE_FILES } from "$lib/role/mod.ts";
 import { sha256, Tree, walkTree } from "./files.ts";
-import type { Inputs } from "./archives.ts";
-import { layOutBundles, layOutRuntime } from "./rootfs.ts";
+import { layOutProgram, type ProgramParts } from "./rootfs.ts";
 import { concat } from "./verity.ts";
 import { zstdCached } from "./zstd.ts";
 
@@ -18,6 +17,9 @@ Object.defineProperty(Deno, "args", {
 await import("file://${NODE_FILES.bundle}");
 `;
 
+/** The same for a compiled program. The role ignores the words that the kernel appends. */
+const COMPILED_INIT = `#!${NODE_FILES.compiled} init\n`;
+
 /** Bundles in the initramfs. */
 const BUNDLES: ReadonlySet<string> = new Set([basename(NODE_FILES.bundle), "init.js"]);
 
@@ -28,10 +30,7 @@ const EARLY_DIRECTORY = "/usr/lib/modules/early";
 const ZSTD_LEVEL = 19;
 
 /** Content of the initramfs besides the root filesystem. */
-export interface InitramfsParts {
-  readonly inputs: Inputs;
-  /** Bundles of the node's programs. Only those for the initramfs are copied. */
-  readonly bundles: readonly string[];
+export interface InitramfsParts extends ProgramParts {
   /** Paths of kernel modules on this host, in load order. */
   readonly modules: readonly string[];
 }
@@ -42,11 +41,11 @@ export async function layOutInitramfs(root: string, parts: InitramfsParts): Prom
   await tree.directory("/");
   for (const path of ["/dev", "/sys", "/run", "/root", "/image"]) await tree.directory(path);
   await tree.linkToUsr("bin", "lib", "lib64");
-  await layOutRuntime(tree, parts.inputs, NODE_FILES.runtime);
+  const bundles = parts.bundles.filter((file) => BUNDLES.has(basename(file)));
+  await layOutProgram(tree, { ...parts, bundles });
   // The runtime reads its own path before /proc is mounted.
-  await tree.symlink("/proc/self/exe", NODE_FILES.runtime);
-  await layOutBundles(tree, parts.bundles.filter((file) => BUNDLES.has(basename(file))));
-  await tree.write("/init", INIT, 0o755);
+  await tree.symlink("/proc/self/exe", parts.compiled ? NODE_FILES.compiled : NODE_FILES.runtime);
+  await tree.write("/init", parts.compiled ? COMPILED_INIT : INIT, 0o755);
   const names: string[] = [];
   for (const path of parts.modules) {
     const name = path.slice(path.lastIndexOf("/") + 1);

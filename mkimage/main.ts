@@ -9,6 +9,7 @@ import { controllerManager, disk, installer, iso, pxe } from "./assets/commands.
 import { buildStamp, bundleNode, sourceEpoch } from "./bundle.ts";
 import { buildComponents } from "./components/build.ts";
 import { chooseComponents, OLDER_KUBERNETES } from "./components/catalog.ts";
+import { buildCompiledImage } from "./compiled_image.ts";
 import { buildImage } from "./image.ts";
 import { withTemporaryFiles } from "./files.ts";
 import { developmentKeys, makeKeys } from "./keys.ts";
@@ -31,6 +32,8 @@ const USAGE = `Usage: deno run -A mkimage/main.ts <command>
 
   image  [--flavor metal|cloud] [--tag TAG] [--output DIR] [--bundle FILE] [--key FILE] [--update-lock]
          Build an image: root filesystem, initramfs, kernel and signed manifest
+  image  --compiled [the flags above]
+         Build it with a program from "deno compile". It is kept only if it boots in QEMU
   disk   [DIR] [--format raw|qcow2|raw.xz] [--size GIB] [--output FILE] [--extra-kernel-arg ARG]…
          Create a disk image of a built image, for UEFI
   iso    [DIR] [--output FILE] [--extra-kernel-arg ARG]…
@@ -71,6 +74,7 @@ async function image(args: string[]): Promise<void> {
       tag: { type: "string" },
       output: { type: "string", default: DIST },
       bundle: { type: "string" },
+      compiled: { type: "boolean", default: false },
       key: { type: "string" },
       "update-lock": { type: "boolean", default: false },
     },
@@ -97,7 +101,7 @@ async function image(args: string[]): Promise<void> {
     const bundles = values.bundle
       ? [values.bundle]
       : await bundleNode(join(values.output, "node"), stamp);
-    return await buildImage({
+    return await (values.compiled ? buildCompiledImage : buildImage)({
       flavor: values.flavor as Flavor,
       lock: values["update-lock"] ? await updateLock() : await readLock(),
       bundles,

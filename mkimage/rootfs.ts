@@ -37,13 +37,19 @@ const MOUNT_POINTS = [
   ...["/etc/kubernetes", "/etc/cni", "/usr/libexec/kubernetes", "/mnt", "/usr/local", "/usr/sbin"],
 ];
 
-/** Content of the root filesystem. */
-export interface RootfsParts {
+/** The node's program. */
+export interface ProgramParts {
   readonly inputs: Inputs;
-  /** Programs built from Go or C sources. */
-  readonly components: readonly BuiltComponent[];
   /** Bundles of the node's programs. */
   readonly bundles: readonly string[];
+  /** Path of a compiled program, which replaces Deno and the bundles. */
+  readonly compiled?: string | undefined;
+}
+
+/** Content of the root filesystem. */
+export interface RootfsParts extends ProgramParts {
+  /** Programs built from Go or C sources. */
+  readonly components: readonly BuiltComponent[];
   readonly stamp: BuildStamp;
   readonly kernel: KernelModules;
   readonly modules: ModuleIndex;
@@ -56,10 +62,9 @@ export async function layOutRootfs(root: string, parts: RootfsParts): Promise<Tr
   await tree.directory("/");
   for (const path of MOUNT_POINTS) await tree.directory(path);
   await tree.linkToUsr("bin", "sbin", "lib", "lib64");
-  await layOutRuntime(tree, parts.inputs, NODE_FILES.runtime);
+  await layOutProgram(tree, parts);
   await layOutPrograms(tree, NODE_PROGRAMS, parts.inputs.get);
   await layOutComponents(tree, parts.components);
-  await layOutBundles(tree, parts.bundles);
   for (const [name, text] of Object.entries(etcFiles(parts.stamp))) {
     await tree.write(`/etc/${name}`, text);
   }
@@ -69,13 +74,21 @@ export async function layOutRootfs(root: string, parts: RootfsParts): Promise<Tr
   return tree;
 }
 
-/** Copies Deno and its libraries into a tree, for the root filesystem and the initramfs. */
+/** Copies the node's program into a tree, for the root filesystem and the initramfs. */
+export async function layOutProgram(tree: Tree, parts: ProgramParts): Promise<void> {
+  const { inputs, bundles, compiled } = parts;
+  await layOutRuntime(tree, inputs, compiled ? NODE_FILES.compiled : NODE_FILES.runtime, compiled);
+  if (!compiled) await layOutBundles(tree, bundles);
+}
+
+/** Copies Deno, or a program that it has compiled, and its libraries into a tree. */
 export async function layOutRuntime(
   tree: Tree,
   inputs: { readonly get: Find; readonly runtime: { readonly directory: string } },
   path: string,
+  source = join(inputs.runtime.directory, "deno"),
 ): Promise<void> {
-  await tree.copy(join(inputs.runtime.directory, "deno"), path, 0o755);
+  await tree.copy(source, path, 0o755);
   await layOutLibraries(tree, LIBRARIES, inputs.get);
   await layOutLoader(tree, inputs.get);
 }

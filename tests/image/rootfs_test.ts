@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { parseManifest } from "$lib/image/mod.ts";
 import { loadOrder } from "$lib/kmod/mod.ts";
+import { ROOTFS_LIMIT_BYTES } from "../../mkimage/compiled_image.ts";
 import { DIST } from "../../mkimage/paths.ts";
 import { ProgramError, run } from "../../mkimage/tools.ts";
 import { Scratch } from "../../mkimage/testing.ts";
@@ -167,7 +168,7 @@ test("rootfs.sqsh has an index of its modules in which all files and dependencie
 
 test("rootfs.sqsh is smaller than 80 MB", async () => {
   const { size } = await Deno.stat(join(DIST, "rootfs.sqsh"));
-  assert.ok(size < 80e6, `${size} bytes`);
+  assert.ok(size < ROOTFS_LIMIT_BYTES, `${size} bytes`);
 });
 
 test("mkimage verify accepts the built image and rejects it after one byte has changed", async () => {

@@ -1,0 +1,128 @@
+/**
+ * Tests a compiled image, as far as the old runtime of `oldCompiler` allows. apid and trustd do not
+ * run on it, so the test calls the socket of machined.
+ */
+import assert from "node:assert/strict";
+import { basename, join } from "node:path";
+import { createClient } from "@connectrpc/connect";
+import { originHeaders } from "$lib/access/mod.ts";
+import { unixTransport } from "$lib/grpc/mod.ts";
+import { SOCKETS } from "$lib/paths/mod.ts";
+import { installerCommand, NODE_FILES } from "$lib/role/mod.ts";
+import { MachineService } from "$proto/machine/machine_pb.ts";
+import { buildStamp, bundle, bundleNode } from "../../mkimage/bundle.ts";
+import { keepIfGood } from "../../mkimage/compiled_image.ts";
+import { compileNode, type Compiler } from "../../mkimage/compiler.ts";
+import { hashFile, Tree } from "../../mkimage/files.ts";
+import { buildImage } from "../../mkimage/image.ts";
+import { developmentKeys } from "../../mkimage/keys.ts";
+import { parseLock } from "../../mkimage/packages.ts";
+import { CACHE, DIST, KEY_DIR, LOCK_FILE, ROOT } from "../../mkimage/paths.ts";
+import { Scratch } from "../../mkimage/testing.ts";
+import { run } from "../../mkimage/tools.ts";
+import { verifyImage } from "../../mkimage/verify.ts";
+import { ContainerCluster, containerTest, eventually } from "../cluster/containers.ts";
+import { oldCompiler } from "../image/old_compiler.ts";
+import { bootTest } from "./boot_test_case.ts";
+import { BOOT_MS, EVENT_MS, startNode } from "./node.ts";
+
+const LONG = { size: "long" } as const;
+const CONTAINER = { ...LONG, kubernetes: false };
+
+let scratch: Scratch;
+let compiler: Compiler;
+let image: string;
+let bundles: string[];
+/** The unpacked root filesystem. */
+let root: Tree;
+
+Deno.test.afterAll(async () => await scratch?.[Symbol.asyncDispose]());
+
+const newDirectory = () => Deno.makeTempDir({ dir: scratch.path });
+
+bootTest("a compiled image has one program instead of Deno and the bundles", async () => {
+  scratch = await Scratch.make();
+  compiler = await oldCompiler(await newDirectory());
+  image = await newDirectory();
+  const stamp = await buildStamp();
+  bundles = await bundleNode(join(image, "node"), stamp);
+  await buildImage({
+    ...{ flavor: "metal", bundles, stamp, compiler, epochSeconds: 0, cache: CACHE, output: image },
+    lock: parseLock(await Deno.readTextFile(LOCK_FILE)),
+    privateKey: (await developmentKeys(KEY_DIR)).privateKey,
+    say: () => {},
+  });
+  const { layout, initramfs } = await verifyImage(image, undefined, () => {});
+  assert.equal(layout, "compiled");
+  root = new Tree(join(scratch.path, "root"));
+  await run("unsquashfs", ["-no-xattrs", "-d", root.root, join(image, "rootfs.sqsh")]);
+  await Deno.stat(root.host(NODE_FILES.compiled));
+  for (const path of [NODE_FILES.runtime, NODE_FILES.bundle]) {
+    await assert.rejects(Deno.stat(root.host(path)), Deno.errors.NotFound);
+    assert.ok(!initramfs.some(({ name }) => name === path), path);
+  }
+}, { ...LONG, startsMachine: true });
+
+bootTest("compileNode() makes the same program in another directory", async () => {
+  const directory = await newDirectory();
+  const copies = bundles.map((file) => join(directory, basename(file)));
+  for (const [at, file] of bundles.entries()) await Deno.copyFile(file, copies[at]!);
+  const program = join(await newDirectory(), basename(NODE_FILES.compiled));
+  await compileNode(compiler, copies, program);
+  assert.deepEqual(await hashFile(program), await hashFile(root.host(NODE_FILES.compiled)));
+}, LONG);
+
+containerTest("the compiled program runs an installer, but no other script", async () => {
+  await root.symlink("/proc/self/exe", NODE_FILES.compiled);
+  await root.write(NODE_FILES.installer, "");
+  const installer = root.host(NODE_FILES.installer);
+  await bundle(join(ROOT, "cmd", "installer", "main.ts"), installer, await buildStamp());
+  const command = installerCommand(["install", "--disk", "absent"], "compiled");
+  const { stdout } = await new Deno.Command("chroot", { args: [root.root, ...command] }).output();
+  assert.match(new TextDecoder().decode(stdout), /^Cannot install: --disk must .* not "absent"/);
+  const other = run("chroot", [root.root, NODE_FILES.compiled, "run", NODE_FILES.installer]);
+  await assert.rejects(other, { stderr: /Cannot start "run"/ });
+}, CONTAINER);
+
+containerTest("compiled machined starts networkd, and answers on its socket", async () => {
+  const flags = ["--initrd-path", join(image, "initramfs-amd64.xz"), "--wait=false"];
+  await using cluster = await ContainerCluster.create({ kubernetes: false, flags });
+  const headers = originHeaders({ roles: ["os:admin"], address: "::1", fingerprint: "" });
+  await eventually(async () => {
+    const [program = "", ...args] = await cluster.containers.runc("state", cluster.names[0]!);
+    const { pid } = JSON.parse(await run(program, args));
+    // That PID is valid only in the namespace of the cluster, whose /proc is found through this.
+    const proc = `/proc/${(await cluster.containers.process())!.pid}/root/proc`;
+    const transport = unixTransport(`${proc}/${pid}/root${SOCKETS.machined}`);
+    try {
+      const machine = createClient(MachineService, transport);
+      const { messages: [own] } = await machine.version({}, { headers });
+      assert.equal(own?.version?.goVersion, `deno${compiler.version} (compiled)`);
+      const { messages: [all] } = await machine.processes({}, { headers });
+      const ours = all!.processes.filter(({ executable }) => executable === NODE_FILES.compiled);
+      const names = ours.map(({ command }) => command);
+      assert.ok(names.includes("machined") && names.includes("networkd"), names.join());
+    } finally {
+      transport.close();
+    }
+  }, EVENT_MS);
+}, CONTAINER);
+
+containerTest("keepIfGood() refuses an image whose API does not answer", async () => {
+  const output = await newDirectory();
+  const flags = ["--provisioner", "container", "--wait-timeout", "15s"];
+  await assert.rejects(keepIfGood(image, output, flags), /its API did not answer: .*console/);
+  assert.deepEqual(await Array.fromAsync(Deno.readDir(output)), []);
+}, CONTAINER);
+
+bootTest("in QEMU, compiled init starts machined, which loads its configuration", async () => {
+  await using node = await startNode({ image });
+  await node.vm.until(/initialize sequence: done/, BOOT_MS);
+  await node.vm.until(/service\[timed\]\(Running\)/, EVENT_MS);
+}, LONG);
+
+bootTest("in QEMU, keepIfGood() copies an image whose API answers", async () => {
+  await using output = await Scratch.make();
+  await keepIfGood(DIST, output.path);
+  await verifyImage(output.path, undefined, () => {});
+}, LONG);
