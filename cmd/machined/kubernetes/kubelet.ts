@@ -157,7 +157,7 @@ export function kubeletService(deps: KubeletDeps): Service {
 function approvalWarning(name: string): string {
   return "Cannot join Kubernetes: no control plane has approved the kubelet's certificate, " +
     `probably because a Node "${name}" exists; ${rejoinRemedy(name)}. ` +
-    '"talosctl logs controller-runtime" on a control plane shows the reason';
+    '"talosctl logs machined" on a control plane shows the reason';
 }
 
 /** If the kubelet's exit error mentions a flag from `extraArgs`, appends a hint to correct that flag. */
