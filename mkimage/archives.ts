@@ -1,4 +1,5 @@
 /** Downloads packages, checks them against the lock file, and unpacks them. */
+import { readdir } from "node:fs/promises";
 import { join } from "node:path";
 import { exclusively, writeAtomically } from "$lib/host_cache/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
@@ -111,16 +112,8 @@ export class DebianArchive implements Archive {
   }
 
   async download(name: string, version: string, directory: string): Promise<string> {
-    const get = () =>
-      run("apt-get", [...this.#options, "download", `${name}=${version}`], {
-        cwd: directory,
-      });
     try {
-      await get().catch(async (error) => {
-        if (!(error instanceof ProgramError) || this.#ownLists) throw error;
-        await this.refresh();
-        await get();
-      });
+      await this.#apt(["download", `${name}=${version}`], directory);
     } catch (cause) {
       if (!isMissing(cause)) throw cause;
       const file = await downloadSnapshot(name, version, directory);
@@ -130,6 +123,37 @@ export class DebianArchive implements Archive {
     const files = [...Deno.readDirSync(directory)].filter((file) => file.name.endsWith(".deb"));
     if (!files[0]) throw new Error(`Cannot fetch ${name} ${version}: apt-get downloaded no file`);
     return files[0].name;
+  }
+
+  /**
+   * Puts packages into the cache with one call of apt, which takes more than a second to start.
+   * After a failure, `fetchLocked` downloads them one by one and reports the reason.
+   */
+  async prefetch(packages: readonly (readonly [string, Locked])[]): Promise<void> {
+    const directory = join(this.directory, this.name);
+    await Deno.mkdir(directory, { recursive: true });
+    const cached = new Set(await readdir(directory));
+    const missing = packages.filter((one) => !cached.has(cacheName(...one)));
+    if (missing.length < 2) return;
+    const cwd = await Deno.makeTempDir({ dir: directory, prefix: ".fetch-" });
+    const names = missing.map(([name, { version }]) => `${name}=${version}`);
+    await this.#apt(["download", ...names], cwd).catch(() => {});
+    for (const file of await readdir(cwd)) {
+      const { sha256 } = await hashFile(join(cwd, file));
+      const found = missing.find(([, locked]) => locked.sha256 === sha256);
+      if (found) await Deno.rename(join(cwd, file), join(directory, cacheName(...found)));
+    }
+    await Deno.remove(cwd, { recursive: true });
+  }
+
+  /** Runs apt-get, and once more with new package lists if it fails. */
+  async #apt(args: readonly string[], cwd: string): Promise<void> {
+    const get = () => run("apt-get", [...this.#options, ...args], { cwd });
+    await get().catch(async (error) => {
+      if (!(error instanceof ProgramError) || this.#ownLists) throw error;
+      await this.refresh();
+      await get();
+    });
   }
 
   /** Downloads new package lists into the cache, for this and later calls. */
@@ -405,9 +429,10 @@ export async function fetchDebian(
   say: (line: string) => void,
 ): Promise<Input[]> {
   const archive = new DebianArchive(cache);
+  const wanted = names.map((name) => [name, lockedPackage(lock, "debian", name)] as const);
+  await archive.prefetch(wanted);
   const packages: Input[] = [];
-  for (const name of names) {
-    const locked = lockedPackage(lock, "debian", name);
+  for (const [name, locked] of wanted) {
     say(`${name} ${locked.version}`);
     const file = await fetchLocked(archive, name, locked, cache);
     const target = join(directory, name);
