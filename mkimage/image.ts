@@ -19,6 +19,7 @@ import { layOutRootfs } from "./rootfs.ts";
 import { spdxDocument } from "./sbom.ts";
 import { makeSquashfs } from "./squashfs.ts";
 import { concat, padToBlock, verityTree } from "./verity.ts";
+import type { Compression } from "./zstd.ts";
 
 /** Options for building an image. */
 export interface ImageOptions {
@@ -33,6 +34,8 @@ export interface ImageOptions {
   readonly output: string;
   /** Called with a progress line before each step. */
   readonly say: (line: string) => void;
+  /** Default: strong. */
+  readonly compression?: Compression;
   /** Roles whose code cache is filled. Default: all but init. */
   readonly roles?: readonly Role[];
   /** Compiles the bundles. Only `buildCompiledImage` checks that the result works. */
@@ -50,6 +53,8 @@ export interface PartSize {
 export interface ImageManifest extends Manifest {
   readonly flavor: Flavor;
   readonly arch: "amd64";
+  /** Absent in older images. */
+  readonly compression?: Compression;
   readonly sha: string;
   readonly built: string;
   readonly runtime: string;
@@ -71,7 +76,7 @@ export async function buildImage(options: ImageOptions): Promise<PartSize[]> {
 }
 
 async function buildIn(work: string, options: ImageOptions): Promise<PartSize[]> {
-  const { cache, flavor, lock, output, say, stamp, epochSeconds } = options;
+  const { cache, flavor, lock, output, say, stamp, epochSeconds, compression = "strong" } = options;
   await Deno.mkdir(output, { recursive: true });
   say("components");
   const components = await buildComponents(NODE_COMPONENTS, cache, (line) => say("  " + line));
@@ -122,7 +127,7 @@ async function buildIn(work: string, options: ImageOptions): Promise<PartSize[]>
   await root.write("/usr/share/spdx/image.spdx.json", sbom);
   await Deno.writeTextFile(join(output, "sbom.spdx.json"), sbom);
   const rootfs = join(output, "rootfs.sqsh");
-  await makeSquashfs(root.root, rootfs, epochSeconds, cache);
+  await makeSquashfs(root.root, rootfs, epochSeconds, cache, compression);
   const verity = await appendVerity(rootfs);
 
   say("initramfs");
@@ -137,6 +142,7 @@ async function buildIn(work: string, options: ImageOptions): Promise<PartSize[]>
   const manifest = await manifestOf(early, {
     stamp,
     flavor,
+    compression,
     kernel: release,
     verity,
     parts,
@@ -145,7 +151,7 @@ async function buildIn(work: string, options: ImageOptions): Promise<PartSize[]>
     compiler,
   });
   await signInto(early, manifest, options);
-  const initramfs = await packInitramfs(early, rootfs, epochSeconds, cache);
+  const initramfs = await packInitramfs(early, rootfs, epochSeconds, cache, compression);
   // An incomplete file would count as up to date.
   await writeAtomically(join(output, "initramfs-amd64.xz"), initramfs);
   return [
@@ -162,9 +168,10 @@ async function buildIn(work: string, options: ImageOptions): Promise<PartSize[]>
 /** Returns the manifest of an image, with the files of the initramfs in `early`. */
 async function manifestOf(
   early: Tree,
-  { stamp, flavor, kernel, verity, parts, inputs, components, compiler }: {
+  { stamp, flavor, compression, kernel, verity, parts, inputs, components, compiler }: {
     readonly stamp: BuildStamp;
     readonly flavor: Flavor;
+    readonly compression: Compression;
     /** The release of the kernel. */
     readonly kernel: string;
     readonly verity: Verity;
@@ -181,6 +188,7 @@ async function manifestOf(
     built: stamp.built,
     arch: "amd64",
     flavor,
+    compression,
     layout: compiler ? "compiled" : "portable",
     kernel,
     runtime: `deno ${compiler?.version ?? DENO_VERSION}`,

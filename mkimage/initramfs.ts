@@ -4,7 +4,7 @@ import { NODE_FILES } from "$lib/role/mod.ts";
 import { sha256, Tree, walkTree } from "./files.ts";
 import { layOutProgram, type ProgramParts } from "./rootfs.ts";
 import { concat } from "./verity.ts";
-import { zstdCached } from "./zstd.ts";
+import { type Compression, ZSTD_LEVELS, zstdCached } from "./zstd.ts";
 
 /**
  * The /init script. It sets the role itself, because a `#!` line can have only one argument and the
@@ -25,9 +25,6 @@ const BUNDLES: ReadonlySet<string> = new Set([basename(NODE_FILES.bundle), "init
 
 /** Directory of the kernel modules and the file with their load order. */
 const EARLY_DIRECTORY = "/usr/lib/modules/early";
-
-/** Higher levels save 1 % and take minutes. */
-const ZSTD_LEVEL = 19;
 
 /** Content of the initramfs besides the root filesystem. */
 export interface InitramfsParts extends ProgramParts {
@@ -73,6 +70,7 @@ export async function packInitramfs(
   rootfs: string,
   epochSeconds: number,
   cache: string,
+  compression: Compression,
 ): Promise<Uint8Array<ArrayBuffer>> {
   const entries = await initramfsEntries(tree);
   const image: CpioEntry = {
@@ -86,7 +84,7 @@ export async function packInitramfs(
   // A fixed time keeps the runtime's archive equal for all commits.
   const first = concat([...cpioArchive(runtime, 0)]);
   const second = concat([...cpioArchive(rest, epochSeconds)]);
-  const compressed = await zstdCached([first, second], ZSTD_LEVEL, cache);
+  const compressed = await zstdCached([first, second], ZSTD_LEVELS[compression], cache);
   return concat([...cpioArchive([image], epochSeconds), ...compressed]);
 }
 

@@ -30,8 +30,10 @@ import { verifyImage } from "./verify.ts";
 
 const USAGE = `Usage: deno run -A mkimage/main.ts <command>
 
-  image  [--flavor metal|cloud] [--tag TAG] [--output DIR] [--bundle FILE] [--key FILE] [--update-lock]
-         Build an image: root filesystem, initramfs, kernel and signed manifest
+  image  [--flavor metal|cloud] [--tag TAG] [--output DIR] [--bundle FILE] [--key FILE]
+         [--update-lock] [--fast]
+         Build an image: root filesystem, initramfs, kernel and signed manifest. --fast compresses
+         less, for local clusters
   image  --compiled [the flags above]
          Build it with a program from "deno compile". It is kept only if it boots in QEMU
   disk   [DIR] [--format raw|qcow2|raw.xz] [--size GIB] [--output FILE] [--extra-kernel-arg ARG]…
@@ -76,6 +78,7 @@ async function image(args: string[]): Promise<void> {
       bundle: { type: "string" },
       compiled: { type: "boolean", default: false },
       key: { type: "string" },
+      fast: { type: "boolean", default: false },
       "update-lock": { type: "boolean", default: false },
     },
   });
@@ -104,6 +107,7 @@ async function image(args: string[]): Promise<void> {
     return await (values.compiled ? buildCompiledImage : buildImage)({
       flavor: values.flavor as Flavor,
       lock: values["update-lock"] ? await updateLock() : await readLock(),
+      compression: values.fast ? "fast" : "strong",
       bundles,
       stamp,
       epochSeconds: await sourceEpoch(),

@@ -5,11 +5,10 @@
 import { removeIfExists } from "./files.ts";
 import { run } from "./tools.ts";
 import { concat, padToBlock } from "./verity.ts";
-import { zstdCached } from "./zstd.ts";
+import { type Compression, ZSTD_LEVELS, zstdCached } from "./zstd.ts";
 
 /** Twice the default. It saves 3 MB in an image of 80 MB. */
 const BLOCK_BYTES = 256 * 1024;
-const ZSTD_LEVEL = 19;
 
 /** Offsets of numbers and positions in the superblock. */
 const SUPERBLOCK = {
@@ -39,6 +38,7 @@ export async function makeSquashfs(
   output: string,
   epochSeconds: number,
   cache?: string,
+  compression: Compression = "strong",
 ): Promise<void> {
   await removeIfExists(output);
   const time = String(epochSeconds);
@@ -52,7 +52,8 @@ export async function makeSquashfs(
     clearEnv: true,
   });
   if (cache === undefined) return;
-  await Deno.writeFile(output, await compressImage(await Deno.readFile(output), cache));
+  const image = await Deno.readFile(output);
+  await Deno.writeFile(output, await compressImage(image, cache, ZSTD_LEVELS[compression]));
 }
 
 /** A reference to a block of file contents in one of the tables. */
@@ -67,6 +68,7 @@ interface BlockReference {
 async function compressImage(
   image: Uint8Array<ArrayBuffer>,
   cache: string,
+  level: number,
 ): Promise<Uint8Array<ArrayBuffer>> {
   const superblock = new DataView(image.buffer, 0, SUPERBLOCK.size);
   const position = (field: number) => Number(superblock.getBigUint64(field, true));
@@ -92,7 +94,7 @@ async function compressImage(
   const blocks = [...new Map(references.map(({ start, bytes }) => [start, bytes]))]
     .sort(([a], [b]) => a - b)
     .map(([start, bytes]) => image.subarray(start, start + bytes));
-  const compressed = await zstdCached(blocks, ZSTD_LEVEL, cache, { checksum: false });
+  const compressed = await zstdCached(blocks, level, cache, { checksum: false });
   const moved = new Map<number, { readonly start: number; readonly size: number }>();
   const packed: Uint8Array[] = [image.subarray(0, blocks[0]?.byteOffset ?? tables)];
   let end = packed[0]!.length;

@@ -11,9 +11,9 @@ export const SOURCES = ["cmd", "lib", "ffi", "proto/gen", "mkimage", "deno.json"
 /** Matches sources that do not affect the image: tests, talosctl, container images and build scripts. */
 const NOT_IN_IMAGE = new RegExp(
   [
-    /_test\.ts$|\/testing(\/|\.ts$)|\/cmd\/talosctl\/|\/mkimage\/(up|down|launcher|local_cluster|stale|setup)\.ts$/,
+    /_test\.ts$|\/testing(\/|\.ts$)|\/cmd\/talosctl\/|\/mkimage\/(up|down|launcher|local_cluster|stale|setup|steps)\.ts$/,
     /\/cmd\/controller-manager\/|\/lib\/pool\/|\/mkimage\/assets\/controller_manager\.ts$/,
-    /\/mkimage\/(oci|registry)\/|\/mkimage\/components\/(kubernetes[^/]*|etcd|coredns|flannel|pause)\//,
+    /\/mkimage\/(oci|registry)\/|\/mkimage\/components\/(kubernetes[^/]*|etcd|flannel-cni|pause)\//,
   ].map(({ source }) => source).join("|"),
 );
 
@@ -37,6 +37,12 @@ export async function newestSource(paths: readonly string[], above = ""): Promis
     newest = Math.max(newest, time);
   }
   return newest;
+}
+
+/** Returns whether the image in `directory` was built with `--fast`, as `up` does. */
+export async function hasFastCompression(directory: string): Promise<boolean> {
+  const text = await Deno.readTextFile(join(directory, "manifest.json")).catch(() => "{}");
+  return JSON.parse(text).compression === "fast";
 }
 
 /** Options of `buildOnce`. */

@@ -2,6 +2,13 @@ import { join } from "node:path";
 import { sha256 } from "./files.ts";
 import { run } from "./tools.ts";
 
+/**
+ * Levels of compression. `strong` is for published images; higher levels save 1 % and take minutes.
+ * `fast` needs a twentieth of its time, and makes an image 7 % larger.
+ */
+export const ZSTD_LEVELS = { strong: 19, fast: 9 } as const;
+export type Compression = keyof typeof ZSTD_LEVELS;
+
 /** Number of files for each run of zstd. */
 const BATCH = 8;
 const KEEP_MS = 30 * 24 * 3_600_000;

@@ -2,7 +2,7 @@
 import { join } from "node:path";
 import { messageOf } from "$lib/text/mod.ts";
 import { DIST, ROOT } from "../mkimage/paths.ts";
-import { newestSource, oldestOf, SOURCES } from "../mkimage/stale.ts";
+import { hasFastCompression, newestSource, oldestOf, SOURCES } from "../mkimage/stale.ts";
 import { requireBuildHost, requireTools } from "../mkimage/tools.ts";
 
 /** Files that image tests read. */
@@ -31,7 +31,8 @@ export function buildReason(
 /** Builds the image if it is missing or older than its sources. */
 export async function buildImageIfStale(say: (line: string) => void): Promise<BuiltImage> {
   const oldest = await oldestOf(PARTS);
-  const why = buildReason(oldest, await newestSource(SOURCES));
+  const why = buildReason(oldest, await newestSource(SOURCES)) ??
+    (await hasFastCompression(DIST) ? "it has the fast compression of local clusters" : undefined);
   if (why === undefined) return "ready";
   try {
     await requireBuildHost();

@@ -57,6 +57,9 @@ export async function readRelease(
 ): Promise<Release> {
   const manifestText = await readManifest(image);
   const manifest: ImageManifest = JSON.parse(manifestText);
+  if (manifest.compression === "fast") {
+    say('warning: this image has fast compression; run "deno task image" before you publish it');
+  }
   const part = (name: string) => Deno.readFile(join(image, name));
   const [vmlinuz, initramfs] = [await part(IMAGE_NAMES.vmlinuz), await part(IMAGE_NAMES.initramfs)];
   say("boot loader");
