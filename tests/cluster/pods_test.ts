@@ -1,0 +1,84 @@
+/**
+ * Tests the data of pods and their planned stops on a worker. Each test continues with the cluster
+ * of the previous one.
+ */
+import assert from "node:assert/strict";
+import { IMAGES } from "$lib/config/mod.ts";
+import { assertDatabase, databaseObjects } from "../boot/database.ts";
+import { ContainerCluster, containerTest, eventually } from "./containers.ts";
+
+const WORKER = "test-worker-1";
+const SYSTEM = ["-n", "kube-system"];
+
+let cluster: ContainerCluster;
+
+Deno.test.afterAll(() => cluster?.[Symbol.asyncDispose]());
+
+/** Waits until the database runs after this number of stops, and the node is not cordoned. */
+function untilDatabase(stops: number): Promise<void> {
+  const { kubectl } = cluster;
+  const read = (path: string) => cluster.talosctl(WORKER, "read", path);
+  return eventually(async () => {
+    assert.equal((await kubectl.get("node", WORKER)).spec.unschedulable, undefined);
+    await assertDatabase({ kubectl, read }, stops);
+  });
+}
+
+/** Reboots the worker and waits for its next boot. Returns its console since the request. */
+async function reboot(...flags: string[]): Promise<string> {
+  const from = (await cluster.console(WORKER)).length;
+  const since = async () => (await cluster.console(WORKER)).slice(from);
+  await cluster.talosctl(WORKER, "reboot", ...flags);
+  await eventually(async () => assert.match(await since(), /(?<!re)boot sequence: done/));
+  return await since();
+}
+
+containerTest("a database writes to /opt, to /var and to a subPath of the node", async () => {
+  cluster = await ContainerCluster.create({ workers: 1 });
+  await cluster.kubectl.apply(...databaseObjects(WORKER));
+  await untilDatabase(0);
+}, { startsMachine: true });
+
+containerTest("a pod with a subPath that the node cannot keep does not start", async () => {
+  const volumeMounts = [{ name: "data", mountPath: "/data", subPath: "database" }];
+  await cluster.kubectl.apply({
+    apiVersion: "v1",
+    kind: "Pod",
+    metadata: { name: "lost", namespace: "kube-system" },
+    spec: {
+      nodeName: WORKER,
+      containers: [{ name: "app", image: IMAGES.pause, volumeMounts }],
+      volumes: [{ name: "data", hostPath: { path: "/data/pvc", type: "DirectoryOrCreate" } }],
+    },
+  });
+  await eventually(async () => {
+    const events = await cluster.kubectl.print(["events", ...SYSTEM, "--for", "pod/lost"]);
+    assert.match(events, /mkdir \/data: read-only file system/);
+  });
+  await cluster.kubectl.print(["delete", ...SYSTEM, "pod", "lost", "--wait=false"]);
+});
+
+containerTest(
+  "a reboot that a budget forbids is refused, and the database keeps running",
+  async () => {
+    await assert.rejects(
+      cluster.talosctl(WORKER, "reboot"),
+      /pod kube-system\/database-0 may not stop: disruption budget database needs 1 .*--force/,
+    );
+    await untilDatabase(0);
+  },
+);
+
+containerTest("a forced reboot stops the pods in order, and keeps their data", async () => {
+  assert.doesNotMatch(await reboot("--force"), /evicted kube-system\/database-0|Cannot stop pod/);
+  await untilDatabase(1);
+});
+
+containerTest(
+  "without the budget, a reboot evicts the database before its storage stops",
+  async () => {
+    await cluster.kubectl.print(["delete", ...SYSTEM, "poddisruptionbudget", "database"]);
+    assert.match(await reboot(), /evicted kube-system\/database-0/);
+    await untilDatabase(2);
+  },
+);
