@@ -29,16 +29,9 @@ async function main(): Promise<void> {
   const options = { minutes: numberOf("minutes"), seed: numberOf("seed") };
   const workers = numberOf("workers");
   if (await buildImageIfStale(say) !== "ready") throw new Error("Cannot build the image");
-  // The nodes would outlive this process.
-  const interrupted = new Promise<never>((_, reject) => {
-    for (const signal of ["SIGINT", "SIGTERM"] as const) {
-      Deno.addSignalListener(signal, () => reject(new Error(`Stopped by ${signal}`)));
-    }
-  });
-  interrupted.catch(() => {});
   await using cluster = await createCluster(workers);
   await using writers = await startWriters(cluster);
-  await Promise.race([runFaults(cluster, writers, options), interrupted]);
+  await runFaults(cluster, writers, options);
 }
 
 await main().catch((error) => {
