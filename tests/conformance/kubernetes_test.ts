@@ -4,8 +4,8 @@
  */
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { bringUpCluster, type Cluster, CLUSTER_MS, clusterTest } from "../boot/kubernetes.ts";
 import { say } from "../boot/served_images.ts";
+import { ContainerCluster, containerTest, STEP_MS } from "../cluster/containers.ts";
 import { buildComponents } from "../../mkimage/components/build.ts";
 import { chooseComponents } from "../../mkimage/components/catalog.ts";
 import { CACHE } from "../../mkimage/paths.ts";
@@ -21,24 +21,24 @@ interface Spec {
 const FOCUS = (await Deno.readTextFile(new URL("kubernetes.txt", import.meta.url)))
   .trimEnd().split("\n");
 
-let cluster: Cluster;
+let cluster: ContainerCluster;
 let program: string;
 
 Deno.test.afterAll(async () => {
   await cluster?.[Symbol.asyncDispose]();
 });
 
-clusterTest("a cluster for the Kubernetes conformance tests starts", async () => {
+containerTest("a cluster for the Kubernetes conformance tests starts", async () => {
   const [e2e] = await buildComponents(chooseComponents(["e2e"]), CACHE, say);
   program = e2e!.programs[0]!.path;
-  cluster = await bringUpCluster({ images: ["agnhost"] });
-}, { startsMachine: true });
+  cluster = await ContainerCluster.create({ images: ["agnhost"] });
+}, { size: "long", startsMachine: true });
 
 for (const name of FOCUS) {
-  clusterTest(name, async () => {
+  containerTest(name, async () => {
     const { State, Failure } = await runSpec(name);
     assert.equal(State, "passed", Failure?.Message);
-  });
+  }, { size: "long" });
 }
 
 /** Runs only the test with that name. Returns its result. */
@@ -50,7 +50,7 @@ async function runSpec(name: string): Promise<Spec> {
       args: [
         ...["--kubeconfig", cluster.kubectl.kubeconfig, "--ginkgo.no-color"],
         `--ginkgo.focus=${RegExp.escape(name)}$`,
-        `--ginkgo.timeout=${CLUSTER_MS}ms`,
+        `--ginkgo.timeout=${STEP_MS}ms`,
         `--ginkgo.json-report=${report}`,
       ],
       cwd: directory,
