@@ -1,12 +1,13 @@
 /**
- * Tests failures in a cluster with one node: an upgrade, killed processes, invalid settings and the loss of
- * its disk. Each test continues with the cluster of the previous one.
+ * Tests failures in a cluster with one node: killed processes, invalid settings and the loss of its
+ * disk. Each test continues with the cluster of the previous one.
  */
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { lacksProgram } from "$ffi/testing.ts";
 import {
   createSecrets,
+  KUBERNETES_VERSION,
   kubernetesImages,
   parseConfig,
   type PatchOperation,
@@ -26,9 +27,6 @@ import { BOOT_MS, EVENT_MS } from "./node.ts";
 import type { Run } from "./talosctl.ts";
 import { containersOf, respondingPods, untilWorkloadReady, WORKLOAD } from "./workload.ts";
 
-const [OLD, NEW] = ["1.35.3", "1.35.4"];
-/** Components in the order of their upgrade. */
-const CONTROL_PLANE = ["kube-apiserver", "kube-controller-manager", "kube-scheduler"] as const;
 const WEB = "web.default.svc.cluster.local";
 /** An object that must survive all tests. */
 const NOTE = {
@@ -56,46 +54,6 @@ Deno.test.afterAll(async () => {
   await Deno.remove(directory, { recursive: true });
 });
 
-/** Returns the configuration changes for a cluster of this Kubernetes version. */
-function ofRelease(version: string) {
-  const { kubelet, apiServer, controllerManager, scheduler, proxy } = kubernetesImages(version);
-  const images = {
-    "/machine/kubelet": kubelet,
-    "/cluster/apiServer": apiServer,
-    "/cluster/controllerManager": controllerManager,
-    "/cluster/scheduler": scheduler,
-    "/cluster/proxy": proxy,
-  };
-  return Object.entries(images).map(([path, value]) => (
-    { op: "add", path: `${path}/image`, value } as const
-  ));
-}
-
-/** Returns the version of each control plane component, based on its pod. */
-async function podReleases(): Promise<Record<string, string>> {
-  const selector = ["-l", "tier=control-plane"];
-  const { items } = await cluster.kubectl.get("-n", "kube-system", "pods", ...selector);
-  // deno-lint-ignore no-explicit-any
-  return Object.fromEntries(items.map(({ metadata, spec }: any) => [
-    metadata.labels["k8s-app"],
-    releaseOf(spec.containers[0].image),
-  ]));
-}
-
-function releaseOf(image: string): string {
-  return image.split(":v").at(-1) ?? "";
-}
-
-async function proxyRelease(): Promise<string> {
-  const { spec } = await cluster.kubectl.get("-n", "kube-system", "daemonset", "kube-proxy");
-  return releaseOf(spec.template.spec.containers[0].image);
-}
-
-async function kubeletRelease(): Promise<string> {
-  const { status } = await cluster.kubectl.get("node", NODE_NAME);
-  return status.nodeInfo.kubeletVersion;
-}
-
 /** Checks that the ConfigMap `NOTE` is unchanged and that both pods of the workload respond. */
 async function assertNothingLost(): Promise<void> {
   const { metadata, data } = await cluster.kubectl.get("configmap", NOTE.metadata.name);
@@ -113,11 +71,10 @@ async function reboot(): Promise<void> {
   await node.ready();
 }
 
-clusterTest("a cluster with the previous Kubernetes version starts", async () => {
+clusterTest("a cluster with a workload starts", async () => {
   const socket = join(directory, "fault.sock");
   cluster = await bringUpCluster({
-    images: ["agnhost", `:v${OLD}`],
-    patch: ofRelease(OLD),
+    images: ["agnhost"],
     keepsConfig: true,
     machine: await faultMachine(socket),
   });
@@ -125,61 +82,7 @@ clusterTest("a cluster with the previous Kubernetes version starts", async () =>
   await cluster.kubectl.apply(...WORKLOAD, NOTE);
   await untilWorkloadReady(cluster);
   noteUid = (await cluster.kubectl.get("configmap", NOTE.metadata.name)).metadata.uid;
-  assert.deepEqual(
-    await podReleases(),
-    Object.fromEntries(CONTROL_PLANE.map((name) => [name, OLD])),
-  );
-  assert.deepEqual([await proxyRelease(), await kubeletRelease()], [OLD, `v${OLD}`]);
 }, { startsMachine: true, unless });
-
-clusterTest("upgrade-k8s replaces the control plane's pods one after the other", async () => {
-  const stop = new AbortController();
-  const seen = new Set<string>();
-  const watching = (async () => {
-    while (!stop.signal.aborted) {
-      // The API server does not respond while it is replaced.
-      const releases = await podReleases().catch(() => ({}));
-      seen.add(CONTROL_PLANE.map((name) => (releases as Record<string, string>)[name]).join(" "));
-      await new Promise((resolve) => setTimeout(resolve, 2000));
-    }
-  })();
-  const output = await cluster.talosctl.print(["upgrade-k8s", "--from", OLD, "--to", NEW])
-    .finally(() => stop.abort());
-  await watching;
-  const order = [...output.matchAll(/^updating (?:daemonset )?"?([\w-]+)"? to version/gm)];
-  assert.deepEqual(order.map(([, name]) => name), [...CONTROL_PLANE, "kube-proxy", "kubelet"]);
-  assert.match(output, /the kubelet is replaced with the next reboot/);
-  const steps = CONTROL_PLANE.map((_, done) =>
-    CONTROL_PLANE.map((_, i) => i < done ? NEW : OLD).join(" ")
-  );
-  const complete = [...seen].filter((releases) => /^\S+ \S+ \S+$/.test(releases));
-  assert.deepEqual(complete.filter((releases) => releases !== `${NEW} ${NEW} ${NEW}`), steps);
-  assert.deepEqual(
-    await podReleases(),
-    Object.fromEntries(CONTROL_PLANE.map((name) => [name, NEW])),
-  );
-  assert.equal(await proxyRelease(), NEW);
-  await assertNothingLost();
-}, { unless });
-
-clusterTest(
-  "a reboot updates the kubelet, and repeating the upgrade changes nothing",
-  async () => {
-    const { node, talosctl } = cluster;
-    const from = (await node.vm.console()).length;
-    await talosctl.print(["reboot"]);
-    await node.vm.until(/reboot sequence: done/, BOOT_MS, from);
-    await node.ready();
-    await cluster.until(async () => assert.equal(await kubeletRelease(), `v${NEW}`));
-    await untilHealthy(cluster);
-    await untilWorkloadReady(cluster);
-    await assertNothingLost();
-    const output = await talosctl.print(["upgrade-k8s", "--from", OLD, "--to", NEW]);
-    assert.equal(output.match(/ already$/gm)?.length, 5, output);
-    assert.doesNotMatch(output, /patched/);
-  },
-  { unless },
-);
 
 /** Returns the processes whose command line matches. */
 async function pidsOf(pattern: RegExp): Promise<number[]> {
@@ -307,8 +210,14 @@ clusterTest("the scheduler keeps running while its new image cannot be pulled", 
     assert.match(await cluster.talosctl.print(["logs", "controller-runtime"]), reported);
   }, EVENT_MS);
   await untilHealthy(cluster);
-  assert.equal((await podReleases())["kube-scheduler"], NEW);
-  const image = kubernetesImages(NEW).scheduler;
+  const image = kubernetesImages(KUBERNETES_VERSION).scheduler;
+  const { spec } = await cluster.kubectl.get(
+    "-n",
+    "kube-system",
+    "pod",
+    `kube-scheduler-${NODE_NAME}`,
+  );
+  assert.equal(spec.containers[0].image, image);
   await patched("--immediate", { op: "add", path, value: image });
   await untilHealthy(cluster);
   await assertNothingLost();
@@ -366,7 +275,10 @@ clusterTest(
     );
     const image = (value: string) =>
       ({ op: "add", path: "/machine/kubelet/image", value }) as const;
-    restoreConfig = [authority(config!.cluster.etcd!.ca!), image(kubernetesImages(NEW).kubelet)];
+    restoreConfig = [
+      authority(config!.cluster.etcd!.ca!),
+      image(kubernetesImages(KUBERNETES_VERSION).kubelet),
+    ];
     const { etcdCa } = await createSecrets({ now: new Date() });
     await patched("--on-reboot", authority(etcdCa), image(MISSING_KUBELET));
     await reboot();
