@@ -1,0 +1,234 @@
+/**
+ * Tests `rotate-ca` with a control plane and a worker, or with three control planes if `TEST_SIZE`
+ * is `long`. The pods are CoreDNS, kube-proxy and flannel, which read the CA only when they start.
+ */
+import assert from "node:assert/strict";
+import { join } from "node:path";
+import { decodeSecrets, parseConfig, type SecretsBundle, secretsOf } from "$lib/config/mod.ts";
+import { EtcdClient, writeKey } from "$lib/etcd/mod.ts";
+import { createCsr, createKey, keyFingerprints, tokenSigner } from "$lib/pki/mod.ts";
+import { say } from "../boot/served_images.ts";
+import { ContainerCluster, containerTest, eventually } from "./containers.ts";
+import { ACCEPTED, clientOf, type Held, tryCredentials, urlOf } from "./credentials.ts";
+
+const IS_LONG = Deno.env.get("TEST_SIZE") === "long";
+/** Each further rotation takes minutes. */
+const LONG = { size: "long" } as const;
+const EVERY = { size: "every" } as const;
+
+let cluster: ContainerCluster;
+let first: Held;
+let present: SecretsBundle;
+let containers: string[];
+let marker: string;
+
+Deno.test.afterAll(async () => await cluster?.[Symbol.asyncDispose]());
+
+/** Runs a rotation with a new secrets file, and fetches a kubeconfig of the new CA. */
+async function rotate(name: string, ...flags: string[]): Promise<string> {
+  const { user, kubectl, masters } = cluster;
+  const file = join(user.home, name);
+  const began = performance.now();
+  const output = await user.print([
+    "rotate-ca",
+    "--dry-run=false",
+    "--with-secrets",
+    file,
+    ...flags,
+  ]);
+  say(`${output}the rotation took ${Math.round((performance.now() - began) / 1_000)} s`);
+  present = decodeSecrets(await Deno.readTextFile(file));
+  await cluster.talosctl(masters[0]!, "kubeconfig", "--force", kubectl.kubeconfig);
+  return output;
+}
+
+async function held(secrets: SecretsBundle): Promise<Held> {
+  return { secrets, token: (await cluster.kubectl.print(["create", "token", "default"])).trim() };
+}
+
+/** Returns the IDs of the containers in all pods but the static ones. A restart changes them. */
+async function containerIds(): Promise<string[]> {
+  const path = "jsonpath={.items[*].status.containerStatuses[*].containerID}";
+  const args = ["get", "pods", "-A", "-l", "tier!=control-plane", "-o", path];
+  return (await cluster.kubectl.print(args)).split(" ").toSorted();
+}
+
+/** Creates a service, and waits until each CoreDNS has read it from the API server. */
+async function untilResolved(service: string): Promise<void> {
+  const { kubectl, masters } = cluster;
+  await kubectl.print(["create", "service", "clusterip", service, "--tcp=80"]);
+  const { items } = await kubectl.get("pods", "-n", "kube-system", "-l", "k8s-app=kube-dns");
+  assert.ok(items.length > 0);
+  for (const { status: { podIP } } of items) {
+    const query = `await Deno.resolveDns("${service}.default.svc.cluster.local.", "A", ` +
+      `{ nameServer: { ipAddr: "${podIP}" } })`;
+    await eventually(async () => {
+      const { code, stderr } = await cluster.onNode(masters[0]!, ["/usr/bin/deno", "eval", query]);
+      assert.equal(code, 0, stderr);
+    });
+  }
+}
+
+/**
+ * Writes to etcd until `work` ends, with a certificate of the CA before or after the rotation.
+ * Returns the number of writes, and of those that no member accepted.
+ */
+async function writingDuring(work: Promise<unknown>, file: string) {
+  const urls = cluster.masters.map((ip) => urlOf(cluster, ip, 2379));
+  const counts = { writes: 0, failures: 0 };
+  let isOver = false;
+  const ended = work.finally(() => isOver = true);
+  ended.catch(() => {});
+  const write = async (key: string) => {
+    const next = await Deno.readTextFile(file).then(decodeSecrets, () => first.secrets);
+    const cas = [first.secrets.etcdCa, next.etcdCa];
+    const ca = cas.map(({ crt }) => crt).join("");
+    await Promise.any(urls.flatMap((url) =>
+      cas.map(async (signer) => {
+        using etcd = new EtcdClient({ endpoints: [url], ca, client: await clientOf(signer) });
+        await writeKey(etcd, key, "1", {});
+      })
+    ));
+  };
+  while (!isOver) {
+    // A leader drops requests while it hands over to another member.
+    await write(`test-${counts.writes++}`).catch(async () => {
+      await new Promise((resolve) => setTimeout(resolve, 500));
+      await write("test");
+    }).catch(() => counts.failures++);
+    await new Promise((resolve) => setTimeout(resolve, 1_000));
+  }
+  await ended;
+  return counts;
+}
+
+containerTest("the cluster accepts all credentials that are made from its secrets", async () => {
+  cluster = await ContainerCluster.create(IS_LONG ? { masters: 3 } : { workers: 1 });
+  const text = await Deno.readTextFile(cluster.configFile(cluster.masters[0]!));
+  present = secretsOf(parseConfig(text).config!);
+  first = await held(present);
+  const results = await tryCredentials(cluster, first, present);
+  assert.ok(Object.values(results).every((one) => one === ACCEPTED), JSON.stringify(results));
+  marker = await cluster.writeMarker("before");
+  await cluster.kubectl.apply({
+    apiVersion: "v1",
+    kind: "Secret",
+    type: "kubernetes.io/service-account-token",
+    metadata: { name: "legacy", annotations: { "kubernetes.io/service-account.name": "default" } },
+  });
+  await untilResolved("before");
+  containers = await containerIds();
+}, { ...EVERY, startsMachine: true });
+
+containerTest(
+  "a kubelet CSR from a bootstrap token is approved for an unused name, but not for an existing node",
+  async () => {
+    const [master, worker] = cluster.names;
+    const names = [master!, worker!, "free"];
+    for (const name of names) {
+      const subject = { organization: ["system:nodes"], commonName: `system:node:${name}` };
+      const csr = await createCsr({ key: await createKey("ecdsa-p256"), subject });
+      await cluster.kubectl.print(
+        [
+          ...["create", "-f", "-", "--as", "system:bootstrap:abcdef"],
+          ...["--as-group", "system:bootstrappers", "--as-group", "system:bootstrappers:nodes"],
+        ],
+        JSON.stringify({
+          apiVersion: "certificates.k8s.io/v1",
+          kind: "CertificateSigningRequest",
+          metadata: { name: `attack-${name}` },
+          spec: {
+            signerName: "kubernetes.io/kube-apiserver-client-kubelet",
+            usages: ["digital signature", "client auth"],
+            request: btoa(csr),
+          },
+        }),
+      );
+    }
+    const isApproved = async (name: string) => {
+      const { status } = await cluster.kubectl.get("csr", `attack-${name}`);
+      return (status.conditions ?? []).some(({ type }: { type: string }) => type === "Approved");
+    };
+    await eventually(async () => assert.ok(await isApproved("free")));
+    assert.deepEqual([await isApproved(master!), await isApproved(worker!)], [false, false]);
+  },
+);
+
+containerTest("rotate-ca replaces every key, and no pod is refused by the API server", async () => {
+  const { kubectl, user } = cluster;
+  const file = join(user.home, "first.yaml");
+  assert.match(await user.print(["rotate-ca", "--with-secrets", file]), /nothing was changed/);
+  await assert.rejects(Deno.stat(file), Deno.errors.NotFound);
+  const since = `--since-time=${new Date().toISOString()}`;
+  const rotation = rotate("first.yaml");
+  if (IS_LONG) {
+    const { writes, failures } = await writingDuring(rotation, file);
+    assert.equal(failures, 0, `of ${writes} writes to etcd`);
+  }
+  assert.match(await rotation, /not replaced:\n - cluster\.aescbcEncryptionSecret/);
+  assert.match(await rotate("first.yaml"), /(nothing to do[^]*){3}/);
+  await untilResolved("first");
+  // The API server reads the logs from the kubelets of all nodes.
+  const logs = ["logs", "-n", "kube-system", "-l", "tier!=control-plane", "--tail=-1", "--prefix"];
+  assert.doesNotMatch(await kubectl.print([...logs, since]), /Unauthorized|x509/);
+}, { ...EVERY, startsMachine: true });
+
+containerTest("servers refuse each previous credential, and accept a new one like it", async () => {
+  const { kubectl } = cluster;
+  const accepted = await tryCredentials(cluster, await held(present), present);
+  assert.ok(Object.values(accepted).every((one) => one === ACCEPTED), JSON.stringify(accepted));
+  // An API server remembers for ten seconds that a token was valid, and the reset of a connection
+  // to etcd can arrive before its alert.
+  await eventually(async () => {
+    const { machine, etcd, ...kubernetes } = await tryCredentials(cluster, first, present);
+    assert.match(machine!, /client certificate is not signed by the cluster's CA/);
+    assert.match(etcd!, /UnknownCA/);
+    assert.deepEqual(Object.values(kubernetes), Array(4).fill("HTTP 401"));
+  }, 120_000);
+  const { data: { token } } = await kubectl.get("secret", "legacy");
+  assert.equal(tokenSigner(atob(token)), keyFingerprints(present.serviceAccountKey!)[0]);
+  // Extensions of the API server take their CAs from here.
+  const { data } = await kubectl.get(
+    "cm",
+    "-n",
+    "kube-system",
+    "extension-apiserver-authentication",
+  );
+  assert.deepEqual(
+    keyFingerprints(data["client-ca-file"] + data["requestheader-client-ca-file"]),
+    keyFingerprints(present.kubernetesCa.crt + present.aggregatorCa!.crt),
+  );
+}, EVERY);
+
+containerTest("pods keep working with the API server after three rotations", async () => {
+  await rotate("second.yaml", "--token-reload=0s");
+  await rotate("third.yaml", "--talos=false", "--service-account=false", "--tokens=false");
+  await untilResolved("third");
+  assert.deepEqual(await containerIds(), containers);
+}, { ...LONG, startsMachine: true });
+
+containerTest("nodes refuse their first configuration in every mode", async () => {
+  for (const node of [cluster.masters[0]!, ...cluster.workers]) {
+    for (const mode of [[], ["--immediate"], ["--on-reboot"], ["--try"]]) {
+      const applied = cluster.talosctl(
+        node,
+        "apply-config",
+        "-f",
+        cluster.configFile(node),
+        ...mode,
+      );
+      await assert.rejects(applied, /talosctl rotate-ca/);
+    }
+  }
+}, LONG);
+
+containerTest("etcd has its data after the rotations and a reboot", async () => {
+  const master = cluster.masters[0]!;
+  assert.equal(await cluster.boots(master), 1);
+  await cluster.talosctl(master, "reboot");
+  await eventually(async () => assert.equal(await cluster.boots(master), 2));
+  await eventually(async () => {
+    assert.match(await cluster.talosctl(master, "service", "etcd"), /HEALTH +OK/);
+    assert.deepEqual(await cluster.readMarker(), { uid: marker, written: "before" });
+  });
+}, LONG);
