@@ -26,15 +26,19 @@ export async function diskSkipReason(): Promise<string | undefined> {
 /** Size of the disk image. `makeDisk` extends the file, as if the image were written to a larger disk. */
 const IMAGE_BYTES = 640 * 2 ** 20;
 
-/** Creates a disk of `sizeBytes`, at least 640 MiB. Signs it for Secure Boot if a key is given. */
+/**
+ * Creates a disk of `sizeBytes`, at least 640 MiB, with the image in the directory `image`. Signs it
+ * for Secure Boot if a key is given.
+ */
 export async function makeDisk(
   directory: string,
   sizeBytes: number,
   secureBoot?: SecureBootKey,
+  image = DIST,
 ): Promise<string> {
   const output = join(directory, "disk.raw");
   await buildDisk({
-    image: DIST,
+    image,
     output,
     format: "raw",
     sizeBytes: IMAGE_BYTES,

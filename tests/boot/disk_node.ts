@@ -31,7 +31,8 @@ export interface DiskNode extends AsyncDisposable {
 }
 
 /** Options of `startDiskNode`. */
-export interface DiskNodeOptions extends Pick<NodeOptions, "config" | "memoryMib" | "ports"> {
+export interface DiskNodeOptions
+  extends Pick<NodeOptions, "config" | "image" | "memoryMib" | "ports"> {
   readonly sizeBytes: number;
   /** Additional entries of `machine.install.extraKernelArgs`. */
   readonly kernelArguments: readonly string[];
@@ -73,7 +74,7 @@ export async function startDiskNode(
   const disks = [disk, ...moreDisks, firmware!.variables];
   if (saved) await restoreDisks(saved, disks);
   else {
-    await makeDisk(directory, sizeBytes, key);
+    await makeDisk(directory, sizeBytes, key, options.image);
     for (const path of moreDisks) await blankDisk(path, MORE_DISK_BYTES);
     await options.beforeBoot?.(disk);
   }

@@ -59,10 +59,10 @@ export function serveInstallers(
       const reference = /^\/v2\/installer\/(?:manifests|blobs)\/(.+)$/.exec(pathname)?.[1];
       if (reference === undefined) return new Response("{}");
       const digest = images[reference]?.manifest.digest ?? decodeURIComponent(reference);
-      for (const { layout, manifest } of Object.values(images)) {
+      for (const { layout } of Object.values(images)) {
         const file = await Deno.open(layout.path(digest)).catch(() => undefined);
         if (!file) continue;
-        const isManifest = manifest.digest === digest;
+        const isManifest = pathname.includes("/manifests/");
         const headers = {
           "content-type": isManifest ? MEDIA.manifest : "application/octet-stream",
           "content-length": String((await file.stat()).size),

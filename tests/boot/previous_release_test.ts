@@ -1,0 +1,165 @@
+/**
+ * Tests the upgrade of a cluster from the previous release, which is built from its commit. Each
+ * test continues with the machine of the previous one.
+ */
+import assert from "node:assert/strict";
+import { join } from "node:path";
+import { VERSION } from "$lib/version/mod.ts";
+import { CACHE, ROOT } from "../../mkimage/paths.ts";
+import { diskSkipReason } from "./disk_image.ts";
+import { BOOTED, type DiskNode, startDiskNode } from "./disk_node.ts";
+import { Kubectl } from "./kubectl.ts";
+import {
+  bootstrap,
+  CLUSTER_MS,
+  clusterConfig,
+  clusterTest,
+  type ClusterUsers,
+  LONG_TRIAL,
+  untilHealthy,
+} from "./kubernetes.ts";
+import { BOOT_MS, until } from "./node.ts";
+import { serveClusterImages, type ServedImages } from "./served_images.ts";
+import { upgraded } from "./upgraded.ts";
+
+const PREVIOUS = { tag: "v0.1.0", commit: "93f6d188" };
+const CHECKOUT = join(CACHE, "releases", PREVIOUS.tag);
+const DATA_DISK = "/var/mnt/data";
+const unless = await diskSkipReason();
+
+let directory: string;
+let served: ServedImages;
+let machine: DiskNode;
+let cluster: ClusterUsers;
+let before: unknown;
+
+Deno.test.beforeAll(async () => {
+  directory = await Deno.makeTempDir({ prefix: "previous-release-test-" });
+});
+
+Deno.test.afterAll(async () => {
+  await machine?.[Symbol.asyncDispose]();
+  await served?.[Symbol.asyncDispose]();
+  await Deno.remove(directory, { recursive: true });
+});
+
+async function run(program: string, args: string[], cwd = CHECKOUT): Promise<string> {
+  const { success, stdout, stderr } = await new Deno.Command(program, { args, cwd }).output();
+  assert.ok(success, new TextDecoder().decode(stderr));
+  return new TextDecoder().decode(stdout);
+}
+
+/** Builds the previous image, and adds the images of its cluster to the registry's data. */
+async function buildPrevious(): Promise<void> {
+  if (!await Deno.stat(CHECKOUT).catch(() => undefined)) {
+    await run("git", ["clone", "--quiet", "--no-checkout", ROOT, CHECKOUT], ROOT);
+  }
+  await run("git", ["checkout", "--quiet", PREVIOUS.commit]);
+  if (!await Deno.stat(join(CHECKOUT, "dist/manifest.json")).catch(() => undefined)) {
+    await run(Deno.execPath(), ["task", "image"]);
+  }
+  const push = `import { serveClusterImages } from "./tests/boot/served_images.ts";
+    await using _ = await serveClusterImages(Deno.args[0]);`;
+  await run(Deno.execPath(), ["eval", push, join(directory, "previous-registry")]);
+}
+
+/** Returns the versions that the previous release writes into a configuration, as a patch. */
+async function previousImages() {
+  const print = `import { kubernetesImages } from "./lib/config/generate/images.ts";
+    console.log(JSON.stringify(kubernetesImages("1.35.4")));`;
+  const images = JSON.parse(await run(Deno.execPath(), ["eval", print]));
+  return Object.entries<string>(images).map(([name, value]) => {
+    const section = name === "kubelet" ? "machine" : "cluster";
+    return { op: "add", path: `/${section}/${name}/image`, value } as const;
+  });
+}
+
+/** Returns what the upgrade must not change: the configuration, objects, and files of a pod. */
+async function snapshot(): Promise<unknown> {
+  const { kubectl, talosctl } = cluster;
+  const { items } = await kubectl.get("-A", "nodes,namespaces,secrets");
+  const read = (path: string) => talosctl.print(["read", path]);
+  return {
+    uids: items.map(({ metadata }: { metadata: { uid: string } }) => metadata.uid),
+    secret: (await kubectl.get("secret", "kept")).data,
+    config: await read("/system/state/config.yaml"),
+    files: [await read("/var/lib/kept/file"), await read(`${DATA_DISK}/file`)],
+    kubelet: (await kubectl.get("node", "kept")).status.nodeInfo.kubeletVersion,
+  };
+}
+
+/** Returns a pod that writes a random text to /var and to the data disk, once. */
+function writer(image: string): unknown {
+  const paths = { var: "/var/lib/kept", disk: DATA_DISK };
+  const script = "for name in var disk; do cat /proc/sys/kernel/random/uuid > /$name-0/file; done";
+  const volumeMounts = Object.keys(paths).map((name) => ({ name, mountPath: `/${name}-0` }));
+  return {
+    apiVersion: "v1",
+    kind: "Pod",
+    metadata: { name: "writer", namespace: "kube-system" },
+    spec: {
+      restartPolicy: "Never",
+      containers: [{ name: "writer", image, command: ["sh", "-c", script], volumeMounts }],
+      volumes: Object.entries(paths)
+        .map(([name, path]) => ({ name, hostPath: { path, type: "DirectoryOrCreate" } })),
+    },
+  };
+}
+
+clusterTest("a node with the previous release runs a cluster with data", async () => {
+  await buildPrevious();
+  served = await serveClusterImages(join(directory, "registry"));
+  const disks = [{ device: "/dev/vdb", partitions: [{ mountpoint: DATA_DISK }] }];
+  const patch = [
+    ...await previousImages(),
+    { op: "add", path: "/machine/disks", value: disks } as const,
+  ];
+  machine = await startDiskNode(directory, {
+    image: join(CHECKOUT, "dist"),
+    sizeBytes: 12 * 2 ** 30,
+    kernelArguments: [LONG_TRIAL],
+    moreDisks: [join(directory, "data.raw")],
+    memoryMib: 4096,
+    ports: [6443],
+    config: (yaml) => clusterConfig(yaml, served, patch),
+  });
+  const { node, user } = machine;
+  assert.ok((await user.print(["read", "/etc/os-release"])).includes(PREVIOUS.tag));
+  const kubectl = new Kubectl(served.kubectl, join(user.home, "kubeconfig"));
+  cluster = {
+    node,
+    kubectl,
+    talosctl: user,
+    until: (attempt, timeoutMs = CLUSTER_MS) => until(attempt, timeoutMs, node.vm, 5_000),
+  };
+  await bootstrap(cluster);
+  await untilHealthy(cluster);
+  const { items } = await kubectl.get("-n", "kube-system", "daemonsets");
+  const images: string[] = JSON.stringify(items).match(/[^"]+\/flannel:[^"\\]+/g) ?? [];
+  await kubectl.apply(writer(images[0]!));
+  await kubectl.print(["create", "secret", "generic", "kept", "--from-literal=key=value"]);
+  await cluster.until(async () => {
+    assert.equal(
+      (await kubectl.get("-n", "kube-system", "pod", "writer")).status.phase,
+      "Succeeded",
+    );
+  }, BOOT_MS);
+  before = await snapshot();
+}, { startsMachine: true, unless });
+
+clusterTest("the upgrade keeps the configuration, the cluster and the data of pods", async () => {
+  await upgraded(machine, directory, { tag: VERSION, slot: "B" });
+  await untilHealthy(cluster);
+  assert.deepEqual(await snapshot(), before);
+  assert.doesNotMatch(await machine.user.print(["get", "invalidsettings"]), /InvalidSetting/);
+}, { unless });
+
+clusterTest("the node refuses to return to the previous release, and can reboot", async () => {
+  const { stderr } = await machine.user.run(["rollback"]);
+  assert.ok(stderr.includes(`${PREVIOUS.tag} has known security holes`), stderr);
+  const from = await machine.consoleOffset();
+  await machine.user.print(["reboot"]);
+  await machine.node.vm.until(BOOTED, BOOT_MS, from);
+  await untilHealthy(cluster);
+  assert.deepEqual(await snapshot(), before);
+}, { unless });
