@@ -87,8 +87,8 @@ clusterTest("the database keeps running during three rotations of the CAs", asyn
   const { user } = machine;
   const cas = new Set([await read("/etc/kubernetes/pki/ca.crt")]);
   for (const round of [1, 2, 3]) {
-    const secrets = ["--with-secrets", join(user.home, `secrets-${round}.yaml`)];
-    await user.print(["rotate-ca", ...secrets, "--wait-timeout", "30m", "--dry-run=false"]);
+    const flags = ["--with-secrets", join(user.home, `secrets-${round}.yaml`), "--token-reload=0s"];
+    await user.print(["rotate-ca", ...flags, "--wait-timeout", "30m", "--dry-run=false"]);
     cas.add(await read("/etc/kubernetes/pki/ca.crt"));
   }
   assert.equal(cas.size, 4);

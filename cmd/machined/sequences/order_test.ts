@@ -1,6 +1,7 @@
 /** The order of the steps that could lose data, or a member of etcd. */
 import assert from "node:assert/strict";
 import { KernelCmdline } from "$lib/cmdline/mod.ts";
+import type { Sequence } from "../init/sequencer.ts";
 import type { Machine } from "../machine.ts";
 import type { Slots } from "../release/slots.ts";
 import { resetSequence } from "./reset.ts";
@@ -25,8 +26,10 @@ const UPGRADE = {
 /** Phases that change the cluster or the disk, and those that protect them. */
 const CRITICAL = /^(lock|leave|stageWipe|verifyDisk|upgrade|reset.*|forgetStateKeys)$/;
 
-function critical({ phases }: { readonly phases: readonly { readonly name: string }[] }): string[] {
-  return phases.map(({ name }) => name).filter((name) => CRITICAL.test(name));
+/** Returns the critical phases on a machine, which has all features. */
+function critical({ phases }: Sequence): string[] {
+  return phases.filter(({ name, without }) => CRITICAL.test(name) && !without)
+    .map(({ name }) => name);
 }
 
 Deno.test("upgradeSequence() leaves etcd only with the upgrade lock, and wipes only after the upgrade", () => {
