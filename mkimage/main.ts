@@ -8,7 +8,7 @@ import { parseArgs } from "node:util";
 import { controllerManager, disk, installer, iso, pxe } from "./assets/commands.ts";
 import { buildStamp, bundleNode, sourceEpoch } from "./bundle.ts";
 import { buildComponents } from "./components/build.ts";
-import { chooseComponents, OLDER_KUBERNETES } from "./components/catalog.ts";
+import { chooseComponents, COMPILED_KUBERNETES } from "./components/catalog.ts";
 import { buildCompiledImage } from "./compiled_image.ts";
 import { buildImage } from "./image.ts";
 import { withTemporaryFiles } from "./files.ts";
@@ -50,7 +50,7 @@ const USAGE = `Usage: deno run -A mkimage/main.ts <command>
          Build programs from Go modules or C. Default: those that clusters of this release run
   images [NAME…]
          Create the container images of a cluster. A NAME selects all images that contain it, also
-         agnhost and images of Kubernetes ${OLDER_KUBERNETES}, from which clusters can be upgraded
+         agnhost and images of Kubernetes ${COMPILED_KUBERNETES.join(", ")}
   registry [NAME…] | --stop
          Start a registry with these images for local nodes, or stop it
   mirror [NAME…] --to URL [--ca FILE] | --archive FILE

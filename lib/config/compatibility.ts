@@ -6,8 +6,9 @@ import { hideLogin } from "$lib/text/mod.ts";
 import { mirrorUrl } from "./endpoint.ts";
 import { type Path, shorten, type Violation, violation } from "./finding.ts";
 import { IMAGES } from "./generate/images.ts";
+import { configuredImages } from "./kubernetes/versions.ts";
 import type { MachineConfig } from "./schema/document.ts";
-import { checkArguments, fileFault, PROGRAM_SECTIONS } from "./validate/program_rules.ts";
+import { checkSection, fileFault, PROGRAM_SECTIONS } from "./validate/program_rules.ts";
 
 /** A configuration as the node uses it, with a note for each setting that was translated. */
 export interface CurrentConfig {
@@ -87,38 +88,36 @@ function normalizeFilePaths({ machine }: Mutable<MachineConfig>): void {
   for (const file of machine.files ?? []) file.path = plainPath(file.path);
 }
 
-function replaceImages({ machine, cluster }: Mutable<MachineConfig>, note: Note): void {
+function replaceImages(config: Mutable<MachineConfig>, note: Note): void {
+  const { machine, cluster } = config;
   const places = [
-    { path: ["machine", "install"], holder: machine.install, image: IMAGES.installer },
-    { path: ["machine", "kubelet"], holder: machine.kubelet, image: IMAGES.kubelet },
-    { path: ["cluster", "apiServer"], holder: cluster.apiServer, image: IMAGES.apiServer },
-    {
-      path: ["cluster", "controllerManager"],
-      holder: cluster.controllerManager,
-      image: IMAGES.controllerManager,
-    },
-    { path: ["cluster", "proxy"], holder: cluster.proxy, image: IMAGES.proxy },
-    { path: ["cluster", "scheduler"], holder: cluster.scheduler, image: IMAGES.scheduler },
-    { path: ["cluster", "etcd"], holder: cluster.etcd, image: IMAGES.etcd },
-    { path: ["cluster", "coreDNS"], holder: cluster.coreDNS, image: IMAGES.coreDns },
-  ];
-  for (const { path, holder, image } of places) {
+    { path: ["machine", "install"], holder: machine.install, name: "installer" },
+    { path: ["machine", "kubelet"], holder: machine.kubelet, name: "kubelet" },
+    ...(["apiServer", "controllerManager", "proxy", "scheduler", "etcd"] as const)
+      .map((name) => ({ path: ["cluster", name], holder: cluster[name], name })),
+    { path: ["cluster", "coreDNS"], holder: cluster.coreDNS, name: "coreDns" },
+  ] as const;
+  const former = places.flatMap(({ path, holder, name }) => {
+    const image = holder?.image;
+    if (!holder || image === undefined || (image !== "" && !FORMER_IMAGES.test(image))) return [];
+    delete holder.image;
     // An empty name means the default, like a missing one.
-    if (holder?.image === "") delete holder.image;
-    if (!holder?.image || !FORMER_IMAGES.test(holder.image)) continue;
-    const [from, to] = [holder.image, image].map((name) => JSON.stringify(name));
+    return image === "" ? [] : [{ path, holder, name, image }];
+  });
+  const images = { ...IMAGES, ...configuredImages(config as MachineConfig) };
+  for (const { path, holder, name, image } of former) {
+    holder.image = images[name];
+    const [from, to] = [image, holder.image].map((one) => JSON.stringify(one));
     note([...path, "image"], `${from} is replaced by ${to}`);
-    holder.image = image;
   }
 }
 
 /** Programs do not start with flags, feature gates and admission plugins that they do not know. */
 function dropObsoleteFlags(config: Mutable<MachineConfig>, notes: Violation[]): void {
-  for (const { program, path, of } of PROGRAM_SECTIONS) {
-    const section: { extraArgs?: Readonly<Record<string, string>> } | undefined = of(config);
+  for (const place of PROGRAM_SECTIONS) {
+    const section: { extraArgs?: Readonly<Record<string, string>> } | undefined = place.of(config);
     if (!section?.extraArgs) continue;
-    const place = [...path, "extraArgs"];
-    const { accepted, obsolete } = checkArguments(program, section.extraArgs, place);
+    const { accepted, obsolete } = checkSection(config as MachineConfig, place);
     section.extraArgs = accepted;
     notes.push(...obsolete);
   }

@@ -53,10 +53,14 @@ export {
   imageList,
   IMAGES,
   KUBERNETES_VERSION,
+  type KubernetesImages,
   kubernetesImages,
   PAUSE_VERSION,
   SUPPORTED_KUBERNETES,
 } from "./generate/images.ts";
+export { programOptions } from "./kubernetes/options.ts";
+export { KUBERNETES_RELEASES } from "./kubernetes/releases.ts";
+export { configuredImages, configuredKubernetes } from "./kubernetes/versions.ts";
 export {
   createAdminIdentity,
   createClientIdentity,

@@ -6,7 +6,7 @@ import { isControlPlane, machineType } from "./schema/document.ts";
 import { parseConfig } from "./parse.ts";
 import { currentConfig, effectiveInstaller } from "./compatibility.ts";
 import { validateConfig } from "./validate/validate.ts";
-import { IMAGES } from "./generate/images.ts";
+import { IMAGES, kubernetesImages } from "./generate/images.ts";
 
 const TAIL = "cluster: {controlPlane: {endpoint: 'https://10.0.0.1'}}\n";
 
@@ -175,7 +175,7 @@ Deno.test("currentConfig() replaces the default images of older releases", () =>
   );
   assert.ok(config);
   const { machine, cluster } = currentConfig(config).config;
-  assert.equal(machine.kubelet?.image, IMAGES.kubelet);
+  assert.equal(machine.kubelet?.image, kubernetesImages("1.35.4").kubelet);
   assert.equal(cluster.etcd?.image, IMAGES.etcd);
 });
 

@@ -25,8 +25,8 @@ test("buildComponents() builds once and then uses the cache, with version and li
 });
 
 Deno.test("chooseComponents() omits the older Kubernetes by default, and lists the valid names for an unknown one", () => {
-  assert.ok(chooseComponents([]).every(({ name }) => !name.endsWith("-1.35.3")));
-  assert.equal(chooseComponents(["kubelet-1.35.3"]).length, 1);
+  assert.ok(chooseComponents([]).every(({ name }) => !name.endsWith("-1.35.4")));
+  assert.equal(chooseComponents(["kubelet-1.35.4"]).length, 1);
   assert.throws(
     () => chooseComponents(["kublet"]),
     /component "kublet": it must be one of containerd, /,

@@ -1,4 +1,5 @@
-import { KUBERNETES_VERSION, PAUSE_VERSION } from "$lib/config/mod.ts";
+import { KUBERNETES_RELEASES, KUBERNETES_VERSION, PAUSE_VERSION } from "$lib/config/mod.ts";
+import { kubernetesFolder, PROGRAMS } from "./kubernetes_module.ts";
 
 /** One or more programs that are built from source, because no Debian package has them. */
 export type Component = GoComponent | CComponent;
@@ -34,6 +35,8 @@ export interface GoComponent extends Named {
    * image has it under each name and stores it once.
    */
   readonly merged?: boolean;
+  /** Packages that the program's `main.go` imports as plugins, and that are left out. */
+  readonly withoutImports?: readonly string[];
   /** Use a C compiler. Programs are statically linked anyway. */
   readonly cgo?: boolean;
   /** Variables that the linker sets, for a version such as `v1.2.3`. */
@@ -122,17 +125,18 @@ export const NODE_COMPONENTS: readonly Component[] = [
   },
 ];
 
-/** An older release of Kubernetes, for tests of upgrades. */
-export const OLDER_KUBERNETES = "1.35.3";
+/**
+ * The module of the default Kubernetes. It also builds the other programs that use Kubernetes'
+ * packages, so that these are compiled once.
+ */
+const SHARED = kubernetesFolder(KUBERNETES_VERSION);
 
-/** Programs in Kubernetes' container images. */
-const PROGRAMS = [
-  "kubelet",
-  "kube-apiserver",
-  "kube-controller-manager",
-  "kube-scheduler",
-  "kube-proxy",
-] as const;
+/** The versions of Kubernetes that can be compiled: one of each supported minor release. */
+export const COMPILED_KUBERNETES: readonly string[] = KUBERNETES_RELEASES
+  .map(({ version }) => version);
+
+/** The minor release before the default, for long tests of upgrades. */
+export const OLDER_KUBERNETES: string = COMPILED_KUBERNETES.at(-2)!;
 
 /** Packages with version variables. */
 const VERSION_PACKAGES = ["k8s.io/component-base/version", "k8s.io/client-go/pkg/version"];
@@ -160,26 +164,23 @@ function component(program: string, version: string): GoComponent {
   return {
     name: kubernetesComponent(program, version),
     language: "go",
-    folder: kubernetesComponent("kubernetes", version),
+    folder: kubernetesFolder(version),
     module: "k8s.io/kubernetes",
     packages: [`k8s.io/kubernetes/cmd/${program}`],
     variables: versionVariables,
   };
 }
 
-/** Kubernetes: one component for each program, and kubectl. */
-const KUBERNETES_COMPONENTS: readonly GoComponent[] = [...PROGRAMS, "kubectl"]
-  .map((program) => component(program, KUBERNETES_VERSION));
-
-/** Programs of the older Kubernetes release. */
-const OLDER_COMPONENTS: readonly GoComponent[] = PROGRAMS
-  .map((program) => component(program, OLDER_KUBERNETES));
+/** Returns a component for each program of a Kubernetes release, and for kubectl. */
+function kubernetesComponents(version: string): GoComponent[] {
+  return [...PROGRAMS, "kubectl"].map((program) => component(program, version));
+}
 
 /** Client and server for network tests in pods, from the Kubernetes project. */
 export const AGNHOST: GoComponent = {
   name: "agnhost",
   language: "go",
-  folder: "kubernetes-e2e",
+  folder: SHARED,
   module: "k8s.io/kubernetes",
   packages: ["k8s.io/kubernetes/test/images/agnhost"],
 };
@@ -188,7 +189,7 @@ export const AGNHOST: GoComponent = {
 const E2E: GoComponent = {
   name: "e2e",
   language: "go",
-  folder: "kubernetes-e2e",
+  folder: SHARED,
   module: "k8s.io/kubernetes",
   packages: ["k8s.io/kubernetes/test/e2e"],
   tests: true,
@@ -211,19 +212,18 @@ const CLUSTER_COMPONENTS: readonly Component[] = [
   {
     name: "coredns",
     language: "go",
-    folder: "coredns",
+    folder: SHARED,
     module: COREDNS,
-    packages: [COREDNS],
+    packages: ["./coredns"],
   },
   {
     name: "flannel",
     language: "go",
-    folder: "flannel",
+    folder: SHARED,
     module: FLANNEL,
     packages: [FLANNEL],
-    // The UDP backend is written in C.
-    cgo: true,
-    tags: ["netgo", "osusergo"],
+    // The UDP backend is written in C. With cgo, Go would compile all shared packages again.
+    withoutImports: ["udp", "tencentvpc"].map((name) => `${FLANNEL}/pkg/backend/${name}`),
     variables: (version) => ({ [`${FLANNEL}/pkg/version.Version`]: version }),
   },
   {
@@ -248,12 +248,17 @@ const CLUSTER_COMPONENTS: readonly Component[] = [
 /** Components of this release's clusters. */
 const CURRENT: readonly Component[] = [
   ...NODE_COMPONENTS,
-  ...KUBERNETES_COMPONENTS,
+  ...kubernetesComponents(KUBERNETES_VERSION),
   ...CLUSTER_COMPONENTS,
 ];
 
 /** All components. */
-export const COMPONENTS: readonly Component[] = [...CURRENT, ...OLDER_COMPONENTS, AGNHOST, E2E];
+export const COMPONENTS: readonly Component[] = [
+  ...CURRENT,
+  ...COMPILED_KUBERNETES.filter((one) => one !== KUBERNETES_VERSION).flatMap(kubernetesComponents),
+  AGNHOST,
+  E2E,
+];
 
 /**
  * Returns the components `names`, or all of this release. @throws {TypeError} for an unknown name.

@@ -1,19 +1,18 @@
 /**
- * Generates `program_options.ts` and `typed_flags.ts` in `lib/config/validate`: the command line flags and
- * feature gates of Kubernetes and etcd, read from the Go sources of the versions that this release uses, and
- * those of older versions that have been removed since. Run it in the top folder of the repository.
+ * Generates the file of a version in `lib/config/kubernetes` from its Go sources: command line
+ * flags, feature gates, admission plugins and APIs. Run it in the top folder of the repository.
+ *
+ *     deno run -A mkimage/components/program_options.ts 1.37.3    # also updates its Go module
+ *     deno run -A mkimage/components/program_options.ts etcd 3.6.14
  *
  * @module
  */
 import { readdir } from "node:fs/promises";
-import { ETCD_VERSION, KUBERNETES_VERSION } from "$lib/config/mod.ts";
-
-/** Versions whose options users may still have in their configurations. 0.9 used the first. */
-const FORMER_KUBERNETES = ["1.20.5", "1.24.17", "1.28.15", "1.32.8"];
-const FORMER_ETCD = "3.5.21";
+import { run } from "../tools.ts";
+import { updateModule } from "./kubernetes_module.ts";
 
 /** Sources of flags that several Kubernetes programs have, by module. */
-const COMMON = ["component-base", "klog"];
+const COMMON = ["component-base"];
 const SERVER = ["authentication", "authorization", "serving", "serving_with_loopback"]
   .concat("deprecated_insecure_serving")
   .map((name) => `apiserver/pkg/server/options/${name}.go`);
@@ -32,7 +31,8 @@ const PROGRAMS: Readonly<Record<string, readonly string[]>> = {
     ...SERVER,
     "kubernetes/cmd/kube-controller-manager/app",
     "controller-manager",
-    "cloud-provider/options",
+    "cloud-provider/options/kubecloudshared.go",
+    "cloud-provider/options/cloudprovider.go",
   ],
   "kube-scheduler": [...SERVER, "kubernetes/cmd/kube-scheduler/app"],
   "kube-proxy": ["kubernetes/cmd/kube-proxy/app"],
@@ -40,6 +40,7 @@ const PROGRAMS: Readonly<Record<string, readonly string[]>> = {
 
 /** Defined with computed names, or by libraries that are not searched. */
 const OTHER_FLAGS = ["help", "version", "v", "vmodule", "feature-gates"];
+const OTHER_KUBELET_FLAGS = [...OTHER_FLAGS, "housekeeping-interval"];
 
 const LEADER = ["", "-lease-duration", "-renew-deadline", "-resource-lock", "-resource-name"]
   .concat("-resource-namespace", "-retry-period").map((end) => `leader-elect${end}`);
@@ -57,11 +58,6 @@ const FOREIGN_FLAGS: Readonly<Record<string, readonly string[]>> = {
     ...["authentication-tolerate-lookup-failure", "authorization-always-allow-paths"],
     "authorization-kubeconfig",
   ],
-  "kube-controller-manager": [
-    ...["concurrent-node-syncs", "node-status-update-frequency", "webhooks"],
-    ...["bind-address", "cert-dir", "secure-port", "tls-cert-file", "tls-private-key-file"]
-      .map((name) => `webhook-${name}`),
-  ],
   "kube-proxy": [...LEADER, ...METRICS, ...VERSIONS],
   // Flags of etcd's proxies and of its client.
   "etcd": [
@@ -73,13 +69,6 @@ const FOREIGN_FLAGS: Readonly<Record<string, readonly string[]>> = {
     ...["metrics-addr", "namespace", "permit-without-stream", "resolver-prefix", "resolver-ttl"],
     "retry-delay",
   ],
-};
-
-/** Flags of earlier versions that the searched sources lack. */
-const FORMER_FLAGS: Readonly<Record<string, readonly string[]>> = {
-  "kubelet": ["show-hidden-metrics-for-version"],
-  // 0.9 used etcd 3.4, which is another module.
-  "etcd": ["debug", "log-output", "log-package-levels"],
 };
 
 /** Directories that define feature gates. */
@@ -102,8 +91,6 @@ async function kubernetes(version: string): Promise<Directories> {
   return await download([
     ["kubernetes", `k8s.io/kubernetes@v${version}`],
     ...staging.map((name): [string, string] => [name, `k8s.io/${name}@v0.${minor}`]),
-    // Later versions have removed the flags of klog.
-    ...(minor.startsWith("20.") ? [["klog", "k8s.io/klog/v2@v2.4.0"] as [string, string]] : []),
   ]);
 }
 
@@ -215,135 +202,77 @@ export function lockedGates(list: string): string[] {
 function listing(names: Iterable<string>): string {
   const lines = [""];
   for (const name of [...new Set(names)].sort()) {
-    if (`${lines.at(-1)} ${name}`.length > 96) lines.push("");
+    if (`${lines.at(-1)} ${name}`.length > 100) lines.push("");
     lines.push(`${lines.pop()} ${name}`.trim());
   }
-  return `words(\`\n${lines.join("\n")}\n\`)`;
+  return lines.length === 1 && lines[0]!.length < 76
+    ? `"${lines[0]}"`
+    : `\`\n${lines.join("\n")}\``;
 }
 
-/** Returns the texts of the generated files by name. */
-async function generate(): Promise<Record<string, string>> {
-  const current = await kubernetes(KUBERNETES_VERSION);
-  const former: Directories[] = [];
-  for (const version of FORMER_KUBERNETES) former.push(await kubernetes(version));
-  const flags: string[] = [];
-  const typed: string[] = [];
-  const removed: string[] = [];
-  const add = (
-    program: string,
-    source: string,
-    found: readonly string[],
-    before: readonly string[],
-  ) => {
-    const foreign = [...NO_FLAGS, ...FOREIGN_FLAGS[program] ?? []];
-    const now = found.filter((name) => !foreign.includes(name));
-    const ofType = (...types: Parameters<typeof typedFlagsIn>[1][]) =>
-      listing(
-        types.flatMap((type) => typedFlagsIn(source, type)).filter((one) => now.includes(one)),
-      );
-    typed.push(
-      `  "${program}": {`,
-      `    boolean: ${ofType("Bool")},`,
-      `    integer: ${ofType("Int", "Uint")},`,
-      `    number: ${ofType("Float")},`,
-      `    duration: ${ofType("Duration")},`,
-      "  },",
-    );
-    const gone = before.filter((name) => !found.includes(name) && !foreign.includes(name));
-    flags.push(`  "${program}": ${listing(now)},`);
-    removed.push(`  "${program}": ${listing([...gone, ...FORMER_FLAGS[program] ?? []])},`);
+/** Returns the source text of a program's `FlagTable`. */
+function flagTable(program: string, source: string, more: readonly string[]): string {
+  const foreign = [...NO_FLAGS, ...FOREIGN_FLAGS[program] ?? []];
+  const flags = new Set([...flagsIn(source), ...more]).difference(new Set(foreign));
+  const ofType = (...types: Parameters<typeof typedFlagsIn>[1][]) =>
+    types.flatMap((type) => typedFlagsIn(source, type)).filter((one) => flags.has(one));
+  const typed = {
+    boolean: ofType("Bool"),
+    integer: ofType("Int", "Uint"),
+    number: ofType("Float"),
+    duration: ofType("Duration"),
   };
-  for (const [program, paths] of Object.entries(PROGRAMS)) {
-    const read = (version: Directories) => sources(version, [...COMMON, ...paths]);
-    const source = await read(current);
-    const before = await Promise.all(former.map(read));
-    add(program, source, [...flagsIn(source), ...OTHER_FLAGS], before.flatMap(flagsIn));
-  }
-  const etcd = async (version: string) =>
-    await sources(await download([["etcd", `go.etcd.io/etcd/server/v3@v${version}`]]), [
-      "etcd/embed",
-      "etcd/etcdmain",
-      "etcd/features",
-    ]);
-  const source = await etcd(ETCD_VERSION);
-  add("etcd", source, [...flagsIn(source), "feature-gates"], flagsIn(await etcd(FORMER_ETCD)));
-  const list = await Deno.readTextFile(
-    `${
-      current.get("kubernetes")
-    }/test/compatibility_lifecycle/reference/versioned_feature_list.yaml`,
-  );
-  const names = [...list.matchAll(/^- name: (\w+)/gm)].map(([, name = ""]) => name);
-  const gates = [...names, ...gatesIn(await sources(current, GATES))]
-    .filter((name) => !NO_GATES.includes(name));
-  const plugins = pluginsIn(await sources(current, PLUGINS));
-  const before = async (paths: readonly string[]) =>
-    (await Promise.all(former.map((one) => sources(one, paths)))).join("\n");
-  const formerGates = gatesIn(await before(GATES))
-    .filter((name) => !gates.includes(name) && !NO_GATES.includes(name));
-  const formerPlugins = pluginsIn(await before(PLUGINS)).filter((name) => !plugins.includes(name));
-  const header = (content: string) =>
-    `/**
- * ${content} of Kubernetes ${KUBERNETES_VERSION} and etcd ${ETCD_VERSION}.
- *
- * Generated by mkimage/components/program_options.ts.
- *
- * @module
- */
-`;
-  const options = `${header("Command line flags and feature gates")}
-/** Returns the words of a text. */
-export function words(text: string): ReadonlySet<string> {
-  return new Set(text.match(/\\S+/g));
+  const text = flags.difference(new Set(Object.values(typed).flat()));
+  const rows = Object.entries({ ...typed, text });
+  return `{\n${rows.map(([type, names]) => `${type}: ${listing(names)},\n`).join("")}}`;
 }
 
-/** A program that gets flags from the configuration. */
-export type Program = keyof typeof FLAGS;
+async function kubernetesFields(version: string): Promise<string[]> {
+  const directories = await kubernetes(version);
+  const flags: string[] = [];
+  for (const [program, paths] of Object.entries(PROGRAMS)) {
+    let source = await sources(directories, [...COMMON, ...paths]);
+    // Until 1.36, kube-controller-manager has these flags of the cloud providers.
+    if (source.includes("cpoptions.ServiceControllerOptions")) {
+      source += await sources(directories, ["cloud-provider/options/servicecontroller.go"]);
+    }
+    const other = program === "kubelet" ? OTHER_KUBELET_FLAGS : OTHER_FLAGS;
+    flags.push(`"${program}": ${flagTable(program, source, other)},`);
+  }
+  const reference = `${directories.get("kubernetes")}/test/compatibility_lifecycle/reference`;
+  const list = await Deno.readTextFile(`${reference}/versioned_feature_list.yaml`);
+  const names = [...list.matchAll(/^- name: (\w+)/gm)].map(([, name = ""]) => name);
+  const gates = [...names, ...gatesIn(await sources(directories, GATES))]
+    .filter((name) => !NO_GATES.includes(name));
+  return [
+    `flags: {\n${flags.join("\n")}\n}`,
+    `gates: ${listing(gates)}`,
+    `lockedGates: ${listing(lockedGates(list))}`,
+    `admissionPlugins: ${listing(pluginsIn(await sources(directories, PLUGINS)))}`,
+    `apiVersions: ${listing(await apiVersions(directories))}`,
+  ];
+}
 
-/** The flags of each program. */
-export const FLAGS = {
-${flags.join("\n")}
-} as const;
+async function etcdFields(version: string): Promise<string[]> {
+  const directories = await download([["etcd", `go.etcd.io/etcd/server/v3@v${version}`]]);
+  const source = await sources(directories, ["etcd/embed", "etcd/etcdmain", "etcd/features"]);
+  return [`flags: ${flagTable("etcd", source, ["feature-gates"])}`];
+}
 
-/** Flags that earlier versions had. */
-export const REMOVED_FLAGS: Readonly<Record<Program, ReadonlySet<string>>> = {
-${removed.join("\n")}
-};
-
-/** The feature gates of Kubernetes. */
-export const FEATURE_GATES = ${listing(gates)};
-
-/** Feature gates that only accept this value. */
-export const LOCKED_GATES = ${listing(lockedGates(list))};
-
-/** Feature gates that earlier versions had. */
-export const REMOVED_GATES = ${listing(formerGates)};
-
-/** The admission plugins of the API server. */
-export const ADMISSION_PLUGINS = ${listing(plugins)};
-
-/** Admission plugins that earlier versions had. */
-export const REMOVED_PLUGINS = ${listing(formerPlugins)};
-
-/** The versions of Kubernetes' API groups. */
-export const API_VERSIONS = ${listing(await apiVersions(current))};
-`;
-  const types = `${header("Types of the command line flags")}
-import { type Program, words } from "./program_options.ts";
-
-type FlagType = "boolean" | "integer" | "number" | "duration";
-
-/** Flags whose values have a certain type. All others are texts, lists or mappings. */
-export const TYPED_FLAGS: {
-  readonly [program in Program]: { readonly [type in FlagType]: ReadonlySet<string> };
-} = {
-${typed.join("\n")}
-};
-`;
-  return { "program_options.ts": options, "typed_flags.ts": types };
+async function write(name: string, version: string, fields: readonly string[]): Promise<void> {
+  const path = `lib/config/kubernetes/${name}.ts`;
+  const header = "// Generated by mkimage/components/program_options.ts.";
+  const body = [`version: "${version}"`, ...fields].join(",\n");
+  await Deno.writeTextFile(path, `${header}\nexport default {\n${body},\n};\n`);
+  await run(Deno.execPath(), ["fmt", path]);
 }
 
 if (import.meta.main) {
-  for (const [name, text] of Object.entries(await generate())) {
-    await Deno.writeTextFile(`lib/config/validate/${name}`, text);
+  const version = Deno.args.at(-1) ?? "";
+  if (!/^\d+\.\d+\.\d+$/.test(version)) throw new TypeError("Expected a version such as 1.37.3");
+  if (Deno.args[0] === "etcd") await write("etcd", version, await etcdFields(version));
+  else {
+    await write(`v${version.split(".", 2).join("_")}`, version, await kubernetesFields(version));
+    await updateModule(version);
   }
 }

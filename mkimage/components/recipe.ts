@@ -113,11 +113,16 @@ export async function goRecipe(
   const args = buildArguments(component, version);
   return {
     version,
-    inputs: [...args, ...component.packages, flavour, go.version, component.merged ? MERGED : ""],
+    inputs: [
+      ...[...args, ...component.packages, flavour, go.version, component.merged ? MERGED : ""],
+      ...component.withoutImports ?? [],
+    ],
     async make(directory) {
       const options = { cwd: folder, env: goEnvironment(component) };
       if (component.merged) await buildMerged(component, { directory, folder, args, go });
-      else {
+      else if (component.withoutImports) {
+        await buildWithoutImports(component, { directory, folder, args, go });
+      } else {
         const output = ["-o", directory + "/", ...component.packages];
         await run(go.path, [...command, ...args, ...output], options);
       }
@@ -156,15 +161,38 @@ CASES	default:
 }
 `;
 
+interface GoBuild {
+  /** Where the programs go. */
+  readonly directory: string;
+  /** Directory of the Go module. */
+  readonly folder: string;
+  readonly args: readonly string[];
+  readonly go: GoTool;
+}
+
+/** Builds a copy of a program's `main.go` without the lines that import `withoutImports`. */
+async function buildWithoutImports(
+  component: GoComponent,
+  { directory, folder, args, go }: GoBuild,
+): Promise<void> {
+  const options = { cwd: folder, env: goEnvironment(component) };
+  const [name = ""] = component.packages;
+  const source = (await run(go.path, ["list", "-f", "{{.Dir}}", name], options)).trim();
+  const omitted = component.withoutImports?.map((path) => `_ "${path}"`);
+  const lines = (await Deno.readTextFile(join(source, "main.go"))).split("\n");
+  const main = join(directory, "main.go");
+  await Deno.writeTextFile(
+    main,
+    lines.filter((line) => !omitted?.includes(line.trim())).join("\n"),
+  );
+  await run(go.path, ["build", ...args, "-o", join(directory, basename(name)), main], options);
+  await Deno.remove(main);
+}
+
 /** Copies the main packages as libraries and links them into one program with several names. */
 async function buildMerged(
   component: GoComponent,
-  { directory, folder, args, go }: {
-    readonly directory: string;
-    readonly folder: string;
-    readonly args: readonly string[];
-    readonly go: GoTool;
-  },
+  { directory, folder, args, go }: GoBuild,
 ): Promise<void> {
   const env = goEnvironment(component);
   const work = await Deno.makeTempDir({ prefix: "merged-" });
@@ -219,6 +247,17 @@ function listing({ packages }: GoComponent): string[] {
   return ["list", "-deps", "-test", "-mod=readonly", "-f", module, ...packages];
 }
 
+/**
+ * Go reuses a compiled package only if these are equal. The linker drops debug information, so the
+ * compiler need not make it.
+ */
+const COMMON_ARGUMENTS = [
+  "-trimpath",
+  "-buildvcs=false",
+  "-mod=readonly",
+  "-gcflags=all=-dwarf=false",
+];
+
 /** Returns the arguments of `go build` that affect the result. */
 export function buildArguments(component: GoComponent, version: string): string[] {
   const link = ["-s", "-w"];
@@ -227,12 +266,15 @@ export function buildArguments(component: GoComponent, version: string): string[
   }
   if (component.cgo) link.push("-linkmode", "external", "-extldflags", "-static");
   const tags = component.tags ? ["-tags", component.tags.join(",")] : [];
-  return ["-trimpath", "-buildvcs=false", "-mod=readonly", ...tags, "-ldflags", link.join(" ")];
+  return [...COMMON_ARGUMENTS, ...tags, "-ldflags", link.join(" ")];
 }
 
 function goEnvironment(component: GoComponent): Record<string, string> {
   return {
     CGO_ENABLED: component.cgo ? "1" : "0",
+    // Less garbage collection makes the compiler a quarter faster. The limit is for each process.
+    GOGC: "400",
+    GOMEMLIMIT: "2GiB",
     GOTOOLCHAIN: "local",
     GOFLAGS: "",
     GOWORK: "off",

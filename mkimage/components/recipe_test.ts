@@ -5,7 +5,12 @@ import {
   FLANNEL_VERSION,
   KUBERNETES_VERSION,
 } from "$lib/config/mod.ts";
-import { COMPONENTS, type GoComponent, OLDER_KUBERNETES } from "./catalog.ts";
+import {
+  COMPILED_KUBERNETES,
+  COMPONENTS,
+  type GoComponent,
+  kubernetesComponent,
+} from "./catalog.ts";
 import { buildArguments, linkedModules, requiredVersion } from "./recipe.ts";
 
 const GO_MOD = `module example.org/ours
@@ -61,7 +66,7 @@ Deno.test("buildArguments() sets the version and links C statically", () => {
     tags: ["seccomp", "netgo"],
     variables: (version) => ({ "main.version": version }),
   }, "v1.2.3");
-  assert.deepEqual(args.slice(3), [
+  assert.deepEqual(args.slice(-4), [
     ...["-tags", "seccomp,netgo", "-ldflags"],
     "-s -w -X main.version=v1.2.3 -linkmode external -extldflags -static",
   ]);
@@ -79,7 +84,9 @@ Deno.test("COMPONENTS have the versions of the configuration's default images", 
   for (const name of ["kubelet", "kube-apiserver", "kube-proxy"]) {
     assert.equal(await pinned(name), `v${KUBERNETES_VERSION}`);
   }
-  assert.equal(await pinned(`kubelet-${OLDER_KUBERNETES}`), `v${OLDER_KUBERNETES}`);
+  for (const version of COMPILED_KUBERNETES) {
+    assert.equal(await pinned(kubernetesComponent("kubelet", version)), `v${version}`);
+  }
   assert.equal(await pinned("etcd"), `v${ETCD_VERSION}`);
   assert.equal(await pinned("flannel"), `v${FLANNEL_VERSION}`);
   assert.equal(await pinned("coredns"), `v${COREDNS_VERSION}`);
@@ -89,7 +96,7 @@ Deno.test("COMPONENTS list their packages as tools in go.mod", async () => {
   for (const component of COMPONENTS) {
     if (component.language !== "go" || component.tests) continue;
     const goMod = await Deno.readTextFile(new URL(`${component.folder}/go.mod`, import.meta.url));
-    for (const name of component.packages) {
+    for (const name of component.packages.filter((one) => !one.startsWith("./"))) {
       assert.match(goMod, new RegExp(`^(tool )?\\s*${name.replaceAll(".", "\\.")}$`, "m"));
     }
   }

@@ -152,9 +152,9 @@ Deno.test("chooseRecipes() selects images by a substring of their name, includin
   assert.deepEqual(chooseRecipes([]), IMAGE_RECIPES);
   assert.deepEqual(names(["pause", "agnhost"]), [
     IMAGES.pause,
-    "registry.k8s.io/e2e-test-images/agnhost:2.59",
+    "registry.k8s.io/e2e-test-images/agnhost:2.66.1",
   ]);
-  assert.equal(names([":v1.35.3"]).length, 5);
+  assert.equal(names([":v1.35.4"]).length, 5);
   assert.throws(
     () => names(["nosuch"]),
     /Cannot build images "nosuch": no image matches; the images are registry/,

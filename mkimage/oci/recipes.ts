@@ -1,5 +1,5 @@
 import { IMAGES, KUBERNETES_VERSION, kubernetesImages } from "$lib/config/mod.ts";
-import { kubernetesComponent, OLDER_KUBERNETES } from "../components/catalog.ts";
+import { COMPILED_KUBERNETES, kubernetesComponent } from "../components/catalog.ts";
 import {
   CP,
   type DebianProgram,
@@ -61,13 +61,8 @@ function kubernetesRecipes(version: string): ImageRecipe[] {
   ];
 }
 
-/**
- * The images of a cluster under their public names, except the installer. They include additional programs
- * that Kubernetes 1.35 needs: nft for packet filter rules, programs for volumes in the kubelet's image, and
- * cp for pods that install files on the node.
- */
-export const IMAGE_RECIPES: readonly ImageRecipe[] = [
-  ...kubernetesRecipes(KUBERNETES_VERSION),
+/** The images of a cluster that are the same with each version of Kubernetes. */
+const COMMON_RECIPES: readonly ImageRecipe[] = [
   {
     name: IMAGES.etcd,
     programs: [
@@ -105,11 +100,26 @@ export const IMAGE_RECIPES: readonly ImageRecipe[] = [
   },
 ];
 
-/** Images that are not part of a cluster: an older release to test upgrades, and programs for test pods. */
+/**
+ * Returns the images of a cluster under their public names, except the installer. They include
+ * additional programs that Kubernetes needs: nft for packet filter rules, programs for volumes in
+ * the kubelet's image, and cp for pods that install files on the node.
+ */
+export function clusterRecipes(version: string): ImageRecipe[] {
+  return [...kubernetesRecipes(version), ...COMMON_RECIPES];
+}
+
+/** The images of a cluster with the default version of Kubernetes. */
+export const IMAGE_RECIPES: readonly ImageRecipe[] = clusterRecipes(KUBERNETES_VERSION);
+
+/** Programs for test pods. The tag is in `test/images/agnhost/VERSION` of the default Kubernetes. */
+export const AGNHOST_IMAGE = "registry.k8s.io/e2e-test-images/agnhost:2.66.1";
+
+/** Images that a default cluster does not need. */
 const MORE_RECIPES: readonly ImageRecipe[] = [
-  ...kubernetesRecipes(OLDER_KUBERNETES),
+  ...COMPILED_KUBERNETES.filter((one) => one !== KUBERNETES_VERSION).flatMap(kubernetesRecipes),
   {
-    name: "registry.k8s.io/e2e-test-images/agnhost:2.59",
+    name: AGNHOST_IMAGE,
     programs: [["agnhost", "agnhost", "/agnhost"]],
     entrypoint: ["/agnhost"],
   },

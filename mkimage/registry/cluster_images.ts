@@ -6,7 +6,7 @@ import { join, resolve } from "node:path";
 import { parseArgs } from "node:util";
 import { KUBERNETES_VERSION } from "$lib/config/mod.ts";
 import { areBuilt } from "../components/build.ts";
-import { chooseComponents } from "../components/catalog.ts";
+import { COMPILED_KUBERNETES, type Component, COMPONENTS } from "../components/catalog.ts";
 import { buildImages, type BuiltImage, writeArchive } from "../oci/build.ts";
 import { chooseRecipes, IMAGE_RECIPES, type ImageRecipe } from "../oci/recipes.ts";
 import { imageTable, print, progress } from "../output.ts";
@@ -29,7 +29,7 @@ export interface ClusterImages {
 }
 
 /** Time to compile all of Kubernetes, in minutes on one core. */
-const CORE_MINUTES = 30;
+const CORE_MINUTES = 18;
 
 /**
  * Pulls images, by default those of a cluster. Pulls nothing if all of their programs are already compiled on
@@ -41,16 +41,38 @@ export async function findClusterImages(
 ): Promise<ClusterImages> {
   const missing = new Set<string>();
   for (const { name, programs } of recipes) {
-    const components = chooseComponents(programs.map(([component]) => component));
-    if (!await areBuilt(components, options.cache)) missing.add(name);
+    const components = componentsOf(programs);
+    if (!components || !await areBuilt(components, options.cache)) missing.add(name);
   }
   if (missing.size === 0) return { pulled: [], rest: recipes, toCompile: new Map() };
   const { images, faults } = await pullImages(recipes.map(({ name }) => name), options);
+  const rest = recipes.filter(({ name }) => !images.has(name));
+  const impossible = rest.find(({ programs }) => !componentsOf(programs))?.name;
+  if (impossible !== undefined) {
+    throw new Error(
+      `Cannot get ${impossible}: ${faults.get(impossible)}; choose a version of Kubernetes that ` +
+        `can be compiled: ${COMPILED_KUBERNETES.join(", ")}`,
+    );
+  }
   return {
     pulled: [...images.values()],
-    rest: recipes.filter(({ name }) => !images.has(name)),
+    rest,
     toCompile: new Map([...faults].filter(([name]) => missing.has(name))),
   };
+}
+
+/** Returns the components of an image, or undefined if its version cannot be compiled. */
+function componentsOf(programs: ImageRecipe["programs"]): Component[] | undefined {
+  const found = programs.map(([name]) => COMPONENTS.find((one) => one.name === name));
+  return found.every((one) => one !== undefined) ? found : undefined;
+}
+
+/** Returns how many minutes it takes to compile the missing images on idle cores. */
+export function compilingMinutes(
+  { toCompile }: Pick<ClusterImages, "toCompile">,
+  cores: number,
+): number {
+  return Math.max(1, Math.round(CORE_MINUTES * toCompile.size / IMAGE_RECIPES.length / cores));
 }
 
 /** Returns a note that explains why images are compiled and how long that takes. */
@@ -58,8 +80,7 @@ export function compilingNote(
   { toCompile }: Pick<ClusterImages, "toCompile">,
   cores: number,
 ): string {
-  const share = toCompile.size / IMAGE_RECIPES.length;
-  const minutes = Math.max(1, Math.round(CORE_MINUTES * share / cores));
+  const minutes = compilingMinutes({ toCompile }, cores);
   return [
     `${toCompile.size} images of Kubernetes and its components cannot be pulled:`,
     ...[...new Set(toCompile.values())].map((reason) => `  ${reason}`),
@@ -83,10 +104,13 @@ export async function completeClusterImages(
   return [...found.pulled, ...await buildImages(found.rest, options)];
 }
 
-const KUBECTL_IMAGE = `registry.k8s.io/kubectl:v${KUBERNETES_VERSION}`;
+const kubectlImage = (version: string) => `registry.k8s.io/kubectl:v${version}`;
 
 /** The images that this host pulls for a cluster. */
-export const PULLED_IMAGES = [...IMAGE_RECIPES.map(({ name }) => name), KUBECTL_IMAGE];
+export const PULLED_IMAGES = [
+  ...IMAGE_RECIPES.map(({ name }) => name),
+  kubectlImage(KUBERNETES_VERSION),
+];
 
 /** Writes the digests that the public registries have for the default images. */
 export async function updateDigests(): Promise<void> {
@@ -100,8 +124,12 @@ export async function updateDigests(): Promise<void> {
  *
  * @throws {Error} if the image cannot be pulled
  */
-export async function pullKubectl(path: string, options: PullOptions): Promise<void> {
-  const name = KUBECTL_IMAGE;
+export async function pullKubectl(
+  path: string,
+  options: PullOptions,
+  version = KUBERNETES_VERSION,
+): Promise<void> {
+  const name = kubectlImage(version);
   const { images, faults } = await pullImages([name], options);
   const image = images.get(name);
   if (!image) throw new Error(faults.get(name));

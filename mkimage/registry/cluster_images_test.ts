@@ -3,7 +3,7 @@ import { join } from "node:path";
 import { IMAGES, KUBERNETES_VERSION } from "$lib/config/mod.ts";
 import { installer } from "../assets/commands.ts";
 import { parseLock } from "../packages.ts";
-import { IMAGE_RECIPES } from "../oci/recipes.ts";
+import { clusterRecipes, IMAGE_RECIPES } from "../oci/recipes.ts";
 import { tarLayer } from "../oci/image.ts";
 import { LOCK_FILE } from "../paths.ts";
 import { Scratch } from "../testing.ts";
@@ -48,11 +48,22 @@ Deno.test("findClusterImages() returns the images that the registry lacks, with 
   assert.match(found.toCompile.get(IMAGES.etcd) ?? "", /status 404/);
 });
 
+Deno.test("findClusterImages() names the versions that it can compile if another cannot be pulled", async () => {
+  await using scratch = await Scratch.make();
+  await using registry = publicRegistry({});
+  const mirrors = Object.fromEntries(HOSTS.map((host) => [host, [registry.url]]));
+  const options = { mirrors, cache: scratch.path, ...UNPINNED };
+  await assert.rejects(
+    findClusterImages(options, clusterRecipes("1.36.1")),
+    /compiled: 1\.35\.4, /,
+  );
+});
+
 Deno.test("compilingNote() lists each reason once, and estimates the build time from the number of cores", () => {
   const toCompile = new Map(IMAGE_RECIPES.map(({ name }) => [name, "a.io cannot be reached"]));
   const lines = compilingNote({ toCompile }, 2).split("\n");
   assert.equal(lines[1], "  a.io cannot be reached");
-  assert.match(lines[2]!, /about 15 minutes on 2 idle cores/);
+  assert.match(lines[2]!, /about 9 minutes on 2 idle cores/);
   // The note names the command, because "mkimage mirror" also prints it but has no such flag.
   assert.match(lines[3]!, /--registry-mirror \S+ to "deno task up"/);
 });

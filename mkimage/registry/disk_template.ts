@@ -51,9 +51,11 @@ const START_MS = 30_000;
 const PULL_MS = 5 * 60_000;
 const POLL_MS = 50;
 
-const CLUSTER_IMAGES: readonly string[] = Object.values(IMAGES);
+/** Returns an image's name without its tag, since the version of Kubernetes can be chosen. */
+const repository = (name: string) => name.replace(/:[^:]*$/, "");
+const CLUSTER_IMAGES: readonly string[] = Object.values(IMAGES).map(repository);
 /** Images that machined runs itself. The others are for pods. */
-const MACHINED_IMAGES: readonly string[] = [IMAGES.etcd, IMAGES.kubelet];
+const MACHINED_IMAGES: readonly string[] = [IMAGES.etcd, IMAGES.kubelet].map(repository);
 
 /** Images, and the registry that serves them. */
 export interface DiskTemplateOptions {
@@ -70,7 +72,7 @@ export interface DiskTemplateOptions {
  */
 export async function diskTemplate(options: DiskTemplateOptions): Promise<string | undefined> {
   const { cache, say } = options;
-  const images = options.images.filter(({ name }) => CLUSTER_IMAGES.includes(name));
+  const images = options.images.filter(({ name }) => CLUSTER_IMAGES.includes(repository(name)));
   try {
     if (Deno.build.os !== "linux" || Deno.uid() !== 0) throw new Error("this needs root on Linux");
     const lock = join(cache, "locks", "disks");
@@ -245,7 +247,7 @@ async function untilServing(root: string, over: AbortSignal): Promise<void> {
 export async function pull(root: string, name: string): Promise<void> {
   const socket = join(root, CONTAINERD_SOCKETS.cri);
   const signal = AbortSignal.timeout(PULL_MS);
-  if (MACHINED_IMAGES.includes(name)) {
+  if (MACHINED_IMAGES.includes(repository(name))) {
     using client = new Containerd(socket, CONTAINERD_NAMESPACES.system);
     const source = { hostsDirectory: hostsDirectory(root), architecture: "amd64" } as const;
     await pullImage(client, name, source, signal);

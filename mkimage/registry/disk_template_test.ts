@@ -18,7 +18,7 @@ import { diskTemplate, pull, withContainerd } from "./disk_template.ts";
 import { stopRegistry } from "./server.ts";
 
 const PROGRAMS = chooseComponents(["containerd"]);
-const AGNHOST = "registry.k8s.io/e2e-test-images/agnhost:2.59";
+const AGNHOST = "registry.k8s.io/e2e-test-images/agnhost:2.66.1";
 
 /** Returns what this host lacks for the tests, or undefined if it can run them. */
 async function missing(): Promise<string | undefined> {

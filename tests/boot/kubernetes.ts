@@ -21,7 +21,7 @@ import { imagesSkipReason, serveClusterImages, type ServedImages } from "./serve
 import { Talosctl } from "./talosctl.ts";
 
 /** Image of the pods in tests. */
-export const AGNHOST = "registry.k8s.io/e2e-test-images/agnhost:2.59";
+export const AGNHOST = "registry.k8s.io/e2e-test-images/agnhost:2.66.1";
 
 /** Name of the node in Kubernetes. */
 export const NODE_NAME = "boot-test-1";

@@ -3,6 +3,7 @@
  * documentation, and its workloads. Each test continues with the cluster of the previous one.
  */
 import assert from "node:assert/strict";
+import { KUBERNETES_VERSION } from "$lib/config/mod.ts";
 import { accessOf } from "$lib/kubeconfig/mod.ts";
 import { tlsKey } from "$lib/pki/mod.ts";
 import { tlsTransport } from "$lib/grpc/mod.ts";
@@ -196,7 +197,7 @@ releaseTest("the Node object has the kernel and the release of the image's manif
   const { status: { nodeInfo } } = await cluster.kubectl.get("node", NODE_NAME);
   assert.equal(nodeInfo.kernelVersion, kernel);
   assert.equal(nodeInfo.osImage, `Talos (${version})`);
-  assert.equal(nodeInfo.kubeletVersion, "v1.35.4");
+  assert.equal(nodeInfo.kubeletVersion, `v${KUBERNETES_VERSION}`);
   assert.match(nodeInfo.containerRuntimeVersion, /^containerd:\/\/v?2\.2\./);
 });
 

@@ -5,6 +5,7 @@ import { Code, ConnectError, type ServiceImpl } from "@connectrpc/connect";
 import { CLIENT_CERT_MS, CLIENT_ROLES } from "$lib/access/mod.ts";
 import {
   type ConfigKind,
+  configuredKubernetes,
   createAdminIdentity,
   createClientIdentity,
   createSecrets,
@@ -120,8 +121,8 @@ export function maintenanceApi(
   };
 }
 
-/** The secrets and the name of a cluster. */
-type Cluster = Pick<GenerateInput, "secrets" | "clusterName">;
+/** What a new node has in common with its cluster. */
+type Cluster = Pick<GenerateInput, "secrets" | "clusterName" | "kubernetesVersion">;
 
 async function generate(
   request: GenerateConfigurationRequest,
@@ -166,7 +167,8 @@ function clusterOf(running: RunningConfig | undefined): Cluster {
   }
   try {
     const clusterName = running.config.cluster.clusterName ?? "";
-    return { secrets: secretsOf(running.config), clusterName };
+    const kubernetesVersion = configuredKubernetes(running.config);
+    return { secrets: secretsOf(running.config), clusterName, kubernetesVersion };
   } catch (error) {
     throw new ConnectError((error as Error).message, Code.FailedPrecondition);
   }
@@ -183,7 +185,7 @@ function kindOf({ configVersion, machineConfig }: GenerateConfigurationRequest):
   return kind;
 }
 
-/** Kubernetes versions that Talos 0.x clients request by default. They do not run here, so our default is used. */
+/** Kubernetes versions that Talos 0.x clients request by default. They do not run here and are ignored. */
 const OLD_KUBERNETES = /^v?1\.(19|2[0-3])\./;
 
 function inputOf(

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { X509Certificate } from "node:crypto";
 import { timestampFromDate } from "@bufbuild/protobuf/wkt";
 import { Code, ConnectError } from "@connectrpc/connect";
+import { IMAGES, KUBERNETES_VERSION } from "$lib/config/mod.ts";
 import { organizationsOf } from "$lib/grpc/mod.ts";
 import { credentials, Talosconfig } from "$lib/talosconfig/mod.ts";
 import { MachineConfig_MachineType as MachineType } from "$proto/machine/machine_pb.ts";
@@ -76,14 +77,26 @@ Deno.test("generateConfiguration() creates a valid configuration for the same cl
   ]);
 });
 
-Deno.test("generateConfiguration() pins no API server image for 1.20.6, the version that talosctl 0.9 requests", async () => {
+Deno.test("generateConfiguration() uses the default instead of 1.20.6, which talosctl 0.9 requests", async () => {
   for (const kubernetesVersion of ["1.20.6", "v1.20.6"]) {
     const machineConfig = { ...REQUEST.machineConfig, kubernetesVersion };
     const [message] =
       (await unconfigured().generateConfiguration({ ...REQUEST, machineConfig })).messages;
     const { config } = new ConfigStore().read(message!.data[0]!, () => {});
-    assert.equal(config.cluster.apiServer?.image, undefined);
+    assert.equal(config.cluster.apiServer?.image, IMAGES.apiServer);
   }
+});
+
+Deno.test("generateConfiguration() gives a new node the Kubernetes version of its cluster", async () => {
+  const config = new ConfigStore();
+  config.accept(
+    (await testConfig("controlplane")).text.replaceAll(KUBERNETES_VERSION, "1.36.2"),
+    () => {},
+  );
+  const [message] =
+    (await clientOf(generateApi({ config })).generateConfiguration(REQUEST)).messages;
+  const { cluster } = new ConfigStore().read(message!.data[0]!, () => {}).config;
+  assert.equal(cluster.apiServer?.image, "registry.k8s.io/kube-apiserver:v1.36.2");
 });
 
 Deno.test("generateConfiguration() creates a talosconfig with a certificate valid from the requested time", async () => {

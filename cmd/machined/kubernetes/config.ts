@@ -1,5 +1,11 @@
 /** Derives the settings of the control plane from the machine configuration. */
-import { IMAGES, isControlPlane, type MachineConfig, machineType } from "$lib/config/mod.ts";
+import {
+  configuredImages,
+  IMAGES,
+  isControlPlane,
+  type MachineConfig,
+  machineType,
+} from "$lib/config/mod.ts";
 import { type Controller, type ControllerRuntime, exclusive, weak } from "$lib/cosi/mod.ts";
 import {
   ACTIVE_CONFIG,
@@ -47,7 +53,7 @@ export function localApiPort({ cluster: { controlPlane, apiServer } }: MachineCo
 function apiServer(config: MachineConfig): ApiServerConfig {
   const { apiServer, controlPlane } = config.cluster;
   return {
-    image: apiServer?.image ?? IMAGES.apiServer,
+    image: configuredImages(config).apiServer,
     cloudProvider: "",
     controlPlaneEndpoint: controlPlane.endpoint,
     etcdServers: [LOCAL_ETCD],
@@ -62,7 +68,7 @@ function controllerManager(config: MachineConfig): ControllerManagerConfig {
   const { controllerManager } = config.cluster;
   const { podSubnets, serviceSubnets } = clusterNetwork(config);
   return {
-    image: controllerManager?.image ?? IMAGES.controllerManager,
+    image: configuredImages(config).controllerManager,
     cloudProvider: "",
     podCIDR: podSubnets.join(","),
     serviceCIDR: serviceSubnets.join(","),
@@ -71,9 +77,10 @@ function controllerManager(config: MachineConfig): ControllerManagerConfig {
   };
 }
 
-function scheduler({ cluster: { scheduler } }: MachineConfig): SchedulerConfig {
+function scheduler(config: MachineConfig): SchedulerConfig {
+  const { scheduler } = config.cluster;
   return {
-    image: scheduler?.image ?? IMAGES.scheduler,
+    image: configuredImages(config).scheduler,
     extraArgs: scheduler?.extraArgs ?? {},
     extraVolumes: volumes(scheduler),
   };
@@ -91,7 +98,7 @@ function systemManifests(config: MachineConfig): SystemManifestsConfig {
     podCIDRs: network.podSubnets.join(","),
     firstPodCIDR: network.podSubnets[0] ?? "",
     proxyEnabled: !(proxy?.disabled ?? false),
-    proxyImage: proxy?.image ?? IMAGES.proxy,
+    proxyImage: configuredImages(config).proxy,
     proxyMode: proxy?.mode ?? "nftables",
     proxyExtraArgs: proxy?.extraArgs ?? {},
     coreDNSImage: coreDNS?.image ?? IMAGES.coreDns,

@@ -1,7 +1,12 @@
 /** Derives the files, command line and container of the kubelet from the configuration. */
 import { normalize } from "node:path/posix";
 import { stringify } from "yaml";
-import { IMAGES, isBindMount, isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
+import {
+  configuredImages,
+  isBindMount,
+  isControlPlane,
+  type MachineConfig,
+} from "$lib/config/mod.ts";
 import type { ContainerMount, ContainerSpec } from "$lib/containerd/mod.ts";
 import { CONTAINERD_SOCKETS } from "$lib/paths/mod.ts";
 import { base64 } from "$lib/text/mod.ts";
@@ -53,7 +58,7 @@ export function kubeletPlan(
   const { kubelet } = config.machine;
   const extraMounts = (kubelet?.extraMounts ?? []).map(extraMount);
   return {
-    image: kubelet?.image ?? IMAGES.kubelet,
+    image: configuredImages(config).kubelet,
     files: files(config, platform),
     directories: [
       PATHS.manifests,

@@ -2,9 +2,12 @@
 import { flag } from "$lib/cli/mod.ts";
 import {
   applyPatch,
+  configuredImages,
+  currentConfig,
   imageList,
+  isControlPlane,
   KUBERNETES_VERSION,
-  kubernetesImages,
+  type KubernetesImages,
   parseConfig,
   type PatchOperation,
   SUPPORTED_KUBERNETES,
@@ -30,7 +33,7 @@ export interface Component {
   readonly name: string;
   /** Location of `image` in the configuration. */
   readonly section: readonly ["cluster" | "machine", string];
-  readonly image: keyof ReturnType<typeof kubernetesImages>;
+  readonly image: keyof KubernetesImages;
 }
 
 /** Components of the control plane in upgrade order. */
@@ -72,27 +75,41 @@ export function changeImage(
   component: Component,
   to: KubernetesRelease,
 ): ImageChange {
-  const { raw, errors } = parseConfig(config);
-  if (!raw) throw new Error(`Cannot read the machine configuration: ${errors[0]?.message ?? ""}`);
-  const [top, section] = component.section;
-  const sections: Sections | undefined = raw[top];
-  const before = (sections?.[section] as { image?: string } | undefined)?.image ?? "";
-  const after = before === ""
-    ? kubernetesImages(releaseText(to))[component.image]
-    : retagged(before, `v${releaseText(to)}`);
+  const { named, images } = readImages(config);
+  const before = named(component)?.image ?? "";
+  const after = retagged(images[component.image], `v${releaseText(to)}`);
   if (before === after) return { before, after, text: config };
-  return { before, after, text: applyPatch(config, steps(sections, component, after)) };
+  let text = withImage(config, component, after);
+  // Components without an image follow the others. They must wait for their turn.
+  const changed = readImages(text);
+  for (const other of changed.components) {
+    if (other === component || changed.images[other.image] === images[other.image]) continue;
+    text = withImage(text, other, images[other.image]);
+  }
+  return { before, after, text };
 }
 
-type Sections = Readonly<Record<string, unknown>>;
+type Sections = Readonly<Record<string, { readonly image?: string } | undefined>>;
 
-function steps(
-  sections: Sections | undefined,
-  { section: [top, section] }: Component,
-  image: string,
-): PatchOperation[] {
-  if (!sections?.[section]) return [{ op: "add", path: `/${top}/${section}`, value: { image } }];
-  return [{ op: "add", path: `/${top}/${section}/image`, value: image }];
+/** Returns the components of a node, their sections as written, and the images that it runs. */
+function readImages(text: string) {
+  const { raw, config, errors } = parseConfig(text);
+  if (!raw || !config) {
+    throw new Error(`Cannot read the machine configuration: ${errors[0]?.message ?? ""}`);
+  }
+  return {
+    components: isControlPlane(config) ? [...CONTROL_PLANE, PROXY, KUBELET] : [KUBELET],
+    named: ({ section: [top, name] }: Component) => (raw[top] as Sections | undefined)?.[name],
+    images: configuredImages(currentConfig(config).config),
+  };
+}
+
+function withImage(config: string, component: Component, image: string): string {
+  const path = `/${component.section.join("/")}`;
+  const step: PatchOperation = readImages(config).named(component)
+    ? { op: "add", path: `${path}/image`, value: image }
+    : { op: "add", path, value: { image } };
+  return applyPatch(config, [step]);
 }
 
 /** Replaces the tag of an image and removes its digest. */

@@ -40,6 +40,15 @@ Deno.test("changeImage() uses the default image if none is configured", () => {
   assert.match(parse(kubelet.text).machine.kubelet.image, /\/kubelet:v1\.35\.4$/);
 });
 
+Deno.test("changeImage() keeps the version of components that have no image", () => {
+  const { text } = changeImage(CONFIG, apiServer!, parseKubernetesRelease("1.36.8"));
+  const { machine, cluster } = parse(text);
+  assert.match(cluster.apiServer.image, /:v1\.36\.8$/);
+  for (const { image } of [machine.kubelet, cluster.scheduler, cluster.proxy]) {
+    assert.match(image, /:v1\.35\.4$/);
+  }
+});
+
 Deno.test("changeImage() keeps a configuration that has the image already", () => {
   const { text } = changeImage(CONFIG, apiServer!, TO);
   assert.equal(changeImage(text, apiServer!, TO).text, text);

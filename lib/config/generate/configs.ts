@@ -3,7 +3,7 @@ import { encodeConfig } from "../encode.ts";
 import type { ClusterSection, MachineConfig, MachineSection } from "../schema/document.ts";
 import { contractOf, type SecretsBundle } from "./secrets.ts";
 import { checkEndpoint, splitUrl } from "../endpoint.ts";
-import { IMAGES, kubernetesImages } from "./images.ts";
+import { IMAGES, KUBERNETES_VERSION, kubernetesImages } from "./images.ts";
 
 type Network = NonNullable<ClusterSection["network"]>;
 type Registries = NonNullable<MachineSection["registries"]>;
@@ -22,7 +22,7 @@ export interface GenerateInput {
   readonly installDisk?: string;
   readonly installImage?: string;
   readonly installExtraKernelArgs?: readonly string[];
-  /** Pins the images of all Kubernetes components. By default they follow the node's release. */
+  /** Default: the newest supported version. */
   readonly kubernetesVersion?: string;
   readonly persist?: boolean;
   readonly debug?: boolean;
@@ -72,13 +72,14 @@ export function generateConfig(kind: ConfigKind, input: GenerateInput): MachineC
 }
 
 function machineSection(input: GenerateInput, worker: boolean): Omit<MachineSection, "type"> {
-  const { kubernetesVersion: version, registryMirrors, registryConfig } = input;
+  const { kubernetesVersion: version = KUBERNETES_VERSION, registryMirrors, registryConfig } =
+    input;
   return {
     token: input.secrets.machineToken,
     // A worker verifies the control plane with the certificate and must not have the key.
     ca: worker ? withoutKey(input.secrets.ca) : input.secrets.ca,
     certSANs: input.additionalSans ?? [],
-    kubelet: version ? { image: kubernetesImages(version).kubelet } : {},
+    kubelet: { image: kubernetesImages(version).kubelet },
     network: input.network ?? {},
     ...(input.disks ? { disks: input.disks } : {}),
     install: {
@@ -97,8 +98,8 @@ function machineSection(input: GenerateInput, worker: boolean): Omit<MachineSect
 }
 
 function controlPlaneCluster(input: GenerateInput): ClusterSection {
-  const { secrets, kubernetesVersion: version } = input;
-  const images = version ? kubernetesImages(version) : undefined;
+  const { secrets, kubernetesVersion: version = KUBERNETES_VERSION } = input;
+  const images = kubernetesImages(version);
   const host = splitUrl(input.endpoint).host;
   return {
     controlPlane: { endpoint: input.endpoint },
@@ -110,12 +111,12 @@ function controlPlaneCluster(input: GenerateInput): ClusterSection {
     ...(secrets.aggregatorCa ? { aggregatorCA: secrets.aggregatorCa } : {}),
     ...(secrets.serviceAccountKey ? { serviceAccount: { key: secrets.serviceAccountKey } } : {}),
     apiServer: {
-      ...(images ? { image: images.apiServer } : {}),
+      image: images.apiServer,
       certSANs: [...new Set([host, ...(input.additionalSans ?? [])])],
     },
-    controllerManager: images ? { image: images.controllerManager } : {},
-    proxy: images ? { image: images.proxy } : {},
-    scheduler: images ? { image: images.scheduler } : {},
+    controllerManager: { image: images.controllerManager },
+    proxy: { image: images.proxy },
+    scheduler: { image: images.scheduler },
     etcd: { ca: secrets.etcdCa },
     ...(input.allowSchedulingOnMasters ? { allowSchedulingOnMasters: true } : {}),
   };

@@ -1,31 +1,42 @@
 import { buildInfo, IMAGE_PREFIX } from "$lib/version/mod.ts";
+import { KUBERNETES_RELEASES, minorVersion } from "../kubernetes/releases.ts";
 
-/** Default version of Kubernetes. */
-export const KUBERNETES_VERSION = "1.35.4";
+/** Version of Kubernetes in new configurations. */
+export const KUBERNETES_VERSION: string = KUBERNETES_RELEASES.at(-1)!.version;
+/**
+ * Version of Kubernetes in configurations that name none. The first release wrote such files.
+ * Changing it would change the Kubernetes of their clusters at the next upgrade of a node.
+ */
+export const IMPLICIT_KUBERNETES = "1.35.4";
+/** The default of a Kubernetes image, for the reference. */
+export const IMPLICIT_IMAGE =
+  `the lowest version of the other Kubernetes images, or ${IMPLICIT_KUBERNETES}`;
 /** Minor releases of Kubernetes that this release supports. */
-export const SUPPORTED_KUBERNETES: readonly string[] = ["1.35"];
+export const SUPPORTED_KUBERNETES: readonly string[] = KUBERNETES_RELEASES
+  .map(({ version }) => minorVersion(version));
 /** Default version of etcd. Its image must be published (kubernetes/k8s.io#9771). */
 export const ETCD_VERSION = "3.6.14";
-/** Version of CoreDNS in the images that this project compiles for tests. */
-export const COREDNS_VERSION = "1.14.5";
-/** Version of CoreDNS in the public image. There is no image of 1.14.5 (kubernetes/k8s.io#9712). */
-const COREDNS_IMAGE_VERSION = "1.14.6";
+/** Default version of CoreDNS. */
+export const COREDNS_VERSION = "1.14.6";
 
 /** Version of flannel, the default pod network. */
-export const FLANNEL_VERSION = "0.28.4";
+export const FLANNEL_VERSION = "0.28.11";
 /** Version of the CNI plugin in flannel's manifest. */
 const FLANNEL_CNI_VERSION = "1.9.0-flannel1";
 /** Version of the pause container, which holds the namespaces of a pod. */
 export const PAUSE_VERSION = "3.10.1";
 
-/** Returns the images of one Kubernetes version by component. */
-export function kubernetesImages(version: string): {
+/** The images of Kubernetes by component. */
+export interface KubernetesImages {
   readonly kubelet: string;
   readonly apiServer: string;
   readonly controllerManager: string;
   readonly scheduler: string;
   readonly proxy: string;
-} {
+}
+
+/** Returns the images of one Kubernetes version. */
+export function kubernetesImages(version: string): KubernetesImages {
   const tag = `v${version.replace(/^v/, "")}`;
   return {
     kubelet: `${IMAGE_PREFIX}/kubelet:${tag}`,
@@ -36,13 +47,13 @@ export function kubernetesImages(version: string): {
   };
 }
 
-/** Default images. */
+/** The images of a new cluster. `configuredImages()` has those of Kubernetes on a node. */
 export const IMAGES = {
   ...kubernetesImages(KUBERNETES_VERSION),
   /** The installer of the running release. The tag of a build can differ from the version in the sources. */
   installer: `${IMAGE_PREFIX}/installer:${buildInfo().tag}`,
   etcd: `registry.k8s.io/etcd:${ETCD_VERSION}-0`,
-  coreDns: `registry.k8s.io/coredns/coredns:v${COREDNS_IMAGE_VERSION}`,
+  coreDns: `registry.k8s.io/coredns/coredns:v${COREDNS_VERSION}`,
   flannel: `ghcr.io/flannel-io/flannel:v${FLANNEL_VERSION}`,
   flannelCni: `ghcr.io/flannel-io/flannel-cni-plugin:v${FLANNEL_CNI_VERSION}`,
   pause: `registry.k8s.io/pause:${PAUSE_VERSION}`,

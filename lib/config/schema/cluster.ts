@@ -15,7 +15,7 @@ import {
   text,
   word,
 } from "./builder.ts";
-import { IMAGES } from "../generate/images.ts";
+import { IMAGES, IMPLICIT_IMAGE } from "../generate/images.ts";
 
 const controlPlane = object("ControlPlaneConfig", "How to reach the control plane.", {
   endpoint: always(scalar(text), {
@@ -87,10 +87,10 @@ function extraArgs(component: string, example: Readonly<Record<string, string>>)
   });
 }
 
-function image(component: string, name: string) {
+function image(component: string, name: string, fallback = name) {
   return optional(scalar(text), {
     doc: `The image of ${component}.`,
-    default: name,
+    default: fallback,
     examples: [{ value: name }],
   });
 }
@@ -103,7 +103,7 @@ function extraVolumes(component: string) {
 }
 
 const apiServer = object("APIServerConfig", "The Kubernetes API server.", {
-  image: image("the API server", IMAGES.apiServer),
+  image: image("the API server", IMAGES.apiServer, IMPLICIT_IMAGE),
   extraArgs: extraArgs("the API server", { "event-ttl": "2h" }),
   extraVolumes: extraVolumes("the API server"),
   certSANs: optional(list(scalar(text)), {
@@ -113,13 +113,13 @@ const apiServer = object("APIServerConfig", "The Kubernetes API server.", {
 });
 
 const controllerManager = object("ControllerManagerConfig", "The controller manager.", {
-  image: image("the controller manager", IMAGES.controllerManager),
+  image: image("the controller manager", IMAGES.controllerManager, IMPLICIT_IMAGE),
   extraArgs: extraArgs("the controller manager", { "terminated-pod-gc-threshold": "1000" }),
   extraVolumes: extraVolumes("the controller manager"),
 });
 
 const scheduler = object("SchedulerConfig", "The scheduler.", {
-  image: image("the scheduler", IMAGES.scheduler),
+  image: image("the scheduler", IMAGES.scheduler, IMPLICIT_IMAGE),
   extraArgs: extraArgs("the scheduler", { v: "4" }),
   extraVolumes: extraVolumes("the scheduler"),
 });
@@ -130,7 +130,7 @@ const proxy = object("ProxyConfig", "kube-proxy.", {
       "In a running cluster, also run `kubectl -n kube-system delete daemonset kube-proxy`.",
     default: "false",
   }),
-  image: image("kube-proxy", IMAGES.proxy),
+  image: image("kube-proxy", IMAGES.proxy, IMPLICIT_IMAGE),
   mode: optional(scalar(word), {
     doc: "The proxy mode of kube-proxy.",
     values: ["iptables", "ipvs", "nftables"],

@@ -1,5 +1,5 @@
 import { IMAGE_PREFIX, VERSION } from "$lib/version/mod.ts";
-import { KUBERNETES_VERSION } from "../generate/images.ts";
+import { IMPLICIT_IMAGE, KUBERNETES_VERSION } from "../generate/images.ts";
 import {
   always,
   base64,
@@ -200,7 +200,7 @@ const mount = object("Mount", "A mount into a container, as in the OCI runtime s
 const kubelet = object("KubeletConfig", "The kubelet.", {
   image: optional(scalar(text), {
     doc: "The kubelet's image.",
-    default: `${IMAGE_PREFIX}/kubelet:v${KUBERNETES_VERSION}`,
+    default: IMPLICIT_IMAGE,
     examples: [{ value: `${IMAGE_PREFIX}/kubelet:v${KUBERNETES_VERSION}` }],
   }),
   extraArgs: optional(map("flag", scalar(text)), {

@@ -2,20 +2,10 @@
 import { parseDuration } from "$lib/text/mod.ts";
 import { isAddress, isCidr, isPort, splitUrl } from "../endpoint.ts";
 import { shorten } from "../finding.ts";
-import { SUPPORTED_KUBERNETES } from "../generate/images.ts";
+import { type ProgramOptions, words } from "../kubernetes/options.ts";
+import type { Program } from "../kubernetes/releases.ts";
 import { suggest } from "../parse.ts";
 import { readInteger } from "../schema/builder.ts";
-import {
-  ADMISSION_PLUGINS,
-  API_VERSIONS,
-  FEATURE_GATES,
-  LOCKED_GATES,
-  type Program,
-  REMOVED_GATES,
-  REMOVED_PLUGINS,
-  words,
-} from "./program_options.ts";
-import { TYPED_FLAGS } from "./typed_flags.ts";
 
 /** Flags of Kubernetes with a fixed set of values. */
 const CHOICES: Readonly<Record<string, readonly string[]>> = {
@@ -96,10 +86,14 @@ const FORMS: readonly Form[] = [
 ];
 
 /** Returns why the program cannot use the value of a flag, or undefined. */
-export function valueFault(program: Program, flag: string, value: string): string | undefined {
+export function valueFault(
+  { program, types }: ProgramOptions,
+  flag: string,
+  value: string,
+): string | undefined {
   // The kubelet replaces $(POD_IP) in the arguments of static pods.
   if (program.startsWith("kube-") && value.includes("$(")) return undefined;
-  const { boolean, integer, number, duration } = TYPED_FLAGS[program];
+  const { boolean, integer, number, duration } = types;
   const got = JSON.stringify(shorten(value));
   const known = program === "etcd"
     ? ETCD_CHOICES
@@ -142,7 +136,10 @@ export function valueFault(program: Program, flag: string, value: string): strin
 }
 
 /** Returns why an entry of a list cannot be used, or undefined. */
-export type EntryCheck = (entry: string) => { isObsolete: boolean; problem: string } | undefined;
+export type EntryCheck = (
+  entry: string,
+  options: ProgramOptions,
+) => { isObsolete: boolean; problem: string } | undefined;
 
 /** Flags of Kubernetes whose value is a comma-separated list, with the check for each entry. */
 export const LISTS: Readonly<Record<string, EntryCheck>> = {
@@ -277,17 +274,20 @@ function checkLabel(entry: string): ReturnType<EntryCheck> {
 const REMOVED_GROUPS = ["auditregistration.k8s.io", "settings.k8s.io"];
 
 /** The API server does not start with groups and versions that it does not have. */
-function checkApiGroup(entry: string): ReturnType<EntryCheck> {
+function checkApiGroup(
+  entry: string,
+  { minor, apiVersions }: ProgramOptions,
+): ReturnType<EntryCheck> {
   const [name = ""] = entry.split("=");
   const [group = "", version] = name.split("/");
-  if (group === "api" || API_VERSIONS.has(`${group}/${version}`)) return undefined;
-  const isKnown = [...API_VERSIONS].some((one) => one.startsWith(`${group}/`));
+  if (group === "api" || apiVersions.has(`${group}/${version}`)) return undefined;
+  const isKnown = [...apiVersions].some((one) => one.startsWith(`${group}/`));
   if (!isKnown && !REMOVED_GROUPS.includes(group)) {
-    const known = new Set([...API_VERSIONS].map((one) => one.replace(/\/.*/, "")));
+    const known = new Set([...apiVersions].map((one) => one.replace(/\/.*/, "")));
     const what = `there is no API group ${JSON.stringify(shorten(group))}${closest(group, known)}`;
     return { isObsolete: false, problem: what };
   }
-  const problem = `Kubernetes ${SUPPORTED_KUBERNETES} no longer has the API ` +
+  const problem = `Kubernetes ${minor} no longer has the API ` +
     `${isKnown ? `${group}/${version}` : group}, it is ignored`;
   return { isObsolete: true, problem };
 }
@@ -297,22 +297,25 @@ const NEEDED_GATES = words(
   "GracefulNodeShutdown MatchLabelKeysInPodTopologySpread UserNamespacesSupport",
 );
 
-function checkGate(entry: string): ReturnType<EntryCheck> {
+function checkGate(
+  entry: string,
+  { minor, gates, lockedGates }: ProgramOptions,
+): ReturnType<EntryCheck> {
   // A component can precede the name: "kube:Name=true".
   const [, name = "", value = ""] = /^(?:[\w-]+:)?([^=]*)=?(.*)$/.exec(entry) ?? [];
-  if (REMOVED_GATES.has(name)) {
-    const problem = `Kubernetes ${SUPPORTED_KUBERNETES} no longer has the feature gate ${name}, ` +
+  if (gates.removed.has(name)) {
+    const problem = `Kubernetes ${minor} no longer has the feature gate ${name}, ` +
       "it is ignored";
     return { isObsolete: true, problem };
   }
-  if (!FEATURE_GATES.has(name)) {
-    const near = closest(name, FEATURE_GATES);
+  if (!gates.known.has(name)) {
+    const near = closest(name, gates.known);
     return {
       isObsolete: false,
       problem: `there is no feature gate ${JSON.stringify(name)}${near}`,
     };
   }
-  const locked = ["true", "false"].find((fixed) => LOCKED_GATES.has(`${name}=${fixed}`));
+  const locked = ["true", "false"].find((fixed) => lockedGates.has(`${name}=${fixed}`));
   if (locked !== undefined) {
     return { isObsolete: true, problem: `${name} is always ${locked}, the setting is ignored` };
   }
@@ -324,14 +327,17 @@ function checkGate(entry: string): ReturnType<EntryCheck> {
   return { isObsolete: false, problem: `expected ${name}=true or ${name}=false` };
 }
 
-function checkPlugin(name: string): ReturnType<EntryCheck> {
-  if (ADMISSION_PLUGINS.has(name)) return undefined;
-  if (REMOVED_PLUGINS.has(name)) {
-    const problem = `Kubernetes ${SUPPORTED_KUBERNETES} no longer has the admission plugin ` +
+function checkPlugin(
+  name: string,
+  { minor, admissionPlugins }: ProgramOptions,
+): ReturnType<EntryCheck> {
+  if (admissionPlugins.known.has(name)) return undefined;
+  if (admissionPlugins.removed.has(name)) {
+    const problem = `Kubernetes ${minor} no longer has the admission plugin ` +
       `${name}, it is ignored`;
     return { isObsolete: true, problem };
   }
-  const near = closest(name, ADMISSION_PLUGINS);
+  const near = closest(name, admissionPlugins.known);
   return {
     isObsolete: false,
     problem: `there is no admission plugin ${JSON.stringify(name)}${near}`,

@@ -3,6 +3,8 @@ import { CONTAINERD_CONFIG, CONTAINERD_SETTINGS, plainPath } from "$lib/paths/mo
 import { currentConfig, isBindMount } from "../compatibility.ts";
 import { type Path, type Rule, shorten, type Violation, violation } from "../finding.ts";
 import { KUBERNETES_VERSION, SUPPORTED_KUBERNETES } from "../generate/images.ts";
+import { minorVersion } from "../kubernetes/releases.ts";
+import { imageVersion } from "../kubernetes/versions.ts";
 import type { MachineConfig, MachineSection } from "../schema/document.ts";
 
 /** The version is v1alpha1. */
@@ -321,11 +323,6 @@ function kubernetesImagesOf(config: MachineConfig): { path: Path; image: string 
   return images.flatMap(({ path, image }) => (image ? [{ path, image }] : []));
 }
 
-/** Returns the minor release in an image's tag, such as `1.35` of `…/kubelet:v1.35.4`. */
-function kubernetesMinor(image: string): string | undefined {
-  return /:v?(\d+\.\d+)(?:\.\d+)?(?:[-+_][^@]*)?(?:@.*)?$/.exec(image)?.[1];
-}
-
 const SUPPORTED = SUPPORTED_KUBERNETES.join(", ");
 
 /** Kubernetes images have a supported version. */
@@ -342,12 +339,13 @@ export const kubernetesImage: Rule = {
   ),
   *check(config) {
     for (const { path, image } of kubernetesImagesOf(currentConfig(config).config)) {
-      const minor = kubernetesMinor(image);
+      const version = imageVersion(image);
+      const minor = version && minorVersion(version);
       if (minor === undefined || SUPPORTED_KUBERNETES.includes(minor)) continue;
       const name = path.join(".");
       const quoted = JSON.stringify(image);
       const message = `${name}: ${quoted} is Kubernetes ${minor}, supported is ${SUPPORTED}; ` +
-        `use the tag v${KUBERNETES_VERSION}, or remove the image`;
+        `use a tag such as v${KUBERNETES_VERSION}`;
       yield { path, message };
     }
   },

@@ -2,10 +2,12 @@
 import { plainPath } from "$lib/paths/mod.ts";
 import { parseDuration } from "$lib/text/mod.ts";
 import { type Path, type Rule, type Violation, violation } from "../finding.ts";
-import { KUBERNETES_VERSION, SUPPORTED_KUBERNETES } from "../generate/images.ts";
+import { KUBERNETES_VERSION, type KubernetesImages } from "../generate/images.ts";
+import { type ProgramOptions, programOptions } from "../kubernetes/options.ts";
+import type { Program } from "../kubernetes/releases.ts";
+import { configuredImages, configuredKubernetes, imageVersion } from "../kubernetes/versions.ts";
 import type { MachineConfig } from "../schema/document.ts";
 import { closest, LISTS, valueFault } from "./flag_values.ts";
-import { FLAGS, type Program, REMOVED_FLAGS } from "./program_options.ts";
 
 type Arguments = Readonly<Record<string, string>>;
 
@@ -29,8 +31,15 @@ const RENAMED_FLAGS: Readonly<Record<string, string>> = {
   "service-account-api-audiences": "api-audiences",
 };
 
-/** Checks the flags for `program` in the field `path`. */
-export function checkArguments(program: Program, args: Arguments, path: Path): CheckedArguments {
+/** Checks the flags for `program` in the field `path`, with this version of Kubernetes. */
+export function checkArguments(
+  program: Program,
+  args: Arguments,
+  path: Path,
+  version: string = KUBERNETES_VERSION,
+): CheckedArguments {
+  const options = programOptions(program, version);
+  const { known, removed } = options.flags;
   const accepted: Record<string, string> = {};
   const obsolete: Violation[] = [];
   const unknown: Violation[] = [];
@@ -38,14 +47,14 @@ export function checkArguments(program: Program, args: Arguments, path: Path): C
     const place = [...path, flag];
     const report = (into: Violation[], what: string) => void into.push(violation(place, what));
     const given = flag.replace(/^--?/, "").replaceAll("_", "-");
-    const name = renamed(program, given);
+    const name = renamed(known, given);
     if (name !== given) report(obsolete, `the flag is now called ${name}`);
-    if (REMOVED_FLAGS[program].has(name)) {
+    if (removed.has(name)) {
       report(obsolete, `${program} no longer has this flag, it is ignored`);
       continue;
     }
-    if (!FLAGS[program].has(name)) {
-      report(unknown, `${program} has no such flag${closest(name, FLAGS[program])}`);
+    if (!known.has(name)) {
+      report(unknown, `${program} has no such flag${closest(name, known)}`);
       continue;
     }
     if (name === "force-new-cluster") {
@@ -64,14 +73,14 @@ export function checkArguments(program: Program, args: Arguments, path: Path): C
       report(obsolete, "ignored, because the cluster signs the certificates of all kubelets");
       continue;
     }
-    const only = Object.hasOwn(ONLY_VALUES, name) ? ONLY_VALUES[name] : undefined;
+    const only = onlyValue(name, options.minor);
     if (only !== undefined && value !== only) {
       report(obsolete, `${program} only accepts ${only}, the setting is ignored`);
       continue;
     }
     // Templates leave flags empty. The API server does not start if these two are empty, so keep their defaults.
     if (value === "" && ["etcd-servers", "service-account-issuer"].includes(name)) continue;
-    const fault = valueFault(program, name, value);
+    const fault = valueFault(options, name, value);
     if (fault !== undefined) {
       report(unknown, fault);
       continue;
@@ -83,13 +92,13 @@ export function checkArguments(program: Program, args: Arguments, path: Path): C
     }
     const kept: string[] = [];
     for (const entry of value.split(",").map((text) => text.trim()).filter((text) => text !== "")) {
-      const refusal = checkEntry(entry);
+      const refusal = checkEntry(entry, options);
       if (refusal === undefined) kept.push(entry);
       else report(refusal.isObsolete ? obsolete : unknown, refusal.problem);
     }
     if (kept.length > 0 || value.trim() === "") accepted[name] = kept.join(",");
   }
-  obsolete.push(...dropIncomplete(program, accepted, path));
+  obsolete.push(...dropIncomplete(options, accepted, path));
   for (const pair of PAIRS[program] ?? []) unknown.push(...dropPair(pair, accepted, path));
   unknown.push(...dropCiphers(program, accepted, path));
   return { accepted, obsolete, unknown };
@@ -183,7 +192,11 @@ const OIDC_FLAGS = ["oidc-issuer-url", "oidc-client-id"];
  * Removes flags and entries that need another flag that is not set. The programs do not start with them. Templates
  * often have flags for OpenID Connect without values, which Kubernetes 1.20 accepted.
  */
-function dropIncomplete(program: Program, args: Record<string, string>, path: Path): Violation[] {
+function dropIncomplete(
+  { flags }: ProgramOptions,
+  args: Record<string, string>,
+  path: Path,
+): Violation[] {
   const notes: Violation[] = [];
   const note = (flag: string, what: string) => void notes.push(violation([...path, flag], what));
   for (const [flag, needs] of Object.entries(NEEDED_FLAGS)) {
@@ -191,7 +204,7 @@ function dropIncomplete(program: Program, args: Record<string, string>, path: Pa
     const kept = args[flag].split(",").filter((entry) => {
       const needed = (Object.hasOwn(needs, entry) ? needs[entry] : needs["*"]) ?? "";
       // The program may lack the needed flag: for Webhook, the kubelet asks the API server and needs no file.
-      if (needed === "" || args[needed] || !FLAGS[program].has(needed)) return true;
+      if (needed === "" || args[needed] || !flags.known.has(needed)) return true;
       note(flag, `${entry} is ignored, because ${needed} is not set`);
       return false;
     });
@@ -264,12 +277,12 @@ export function fileFault(
   const version = /\bkubescheduler\.config\.k8s\.io\/(v\w+)/.exec(file?.content ?? "")?.[1] ?? "v1";
   return version === "v1"
     ? undefined
-    : `Kubernetes ${SUPPORTED_KUBERNETES} no longer supports the version ${version} of ${value}; use v1`;
+    : `Kubernetes no longer supports the version ${version} of ${value}; use v1`;
 }
 
-function renamed(program: Program, flag: string): string {
+function renamed(known: ReadonlySet<string>, flag: string): string {
   const name = Object.hasOwn(RENAMED_FLAGS, flag) ? RENAMED_FLAGS[flag] : undefined;
-  return name !== undefined && FLAGS[program].has(name) ? name : flag;
+  return name !== undefined && known.has(name) ? name : flag;
 }
 
 /** Flags with only one valid value. The programs do not start with the values of older versions. */
@@ -278,11 +291,22 @@ const ONLY_VALUES: Readonly<Record<string, string>> = {
   "audit-webhook-version": "audit.k8s.io/v1",
   "leader-elect-resource-lock": "leases",
   "logger": "zap",
-  "show-hidden-metrics-for-version": `1.${Number(KUBERNETES_VERSION.split(".")[1]) - 1}`,
 };
 
-/** The programs with `extraArgs`, and the section of each. */
-export const PROGRAM_SECTIONS = [
+function onlyValue(flag: string, minor: string): string | undefined {
+  if (flag === "show-hidden-metrics-for-version") return `1.${Number(minor.split(".")[1]) - 1}`;
+  return Object.hasOwn(ONLY_VALUES, flag) ? ONLY_VALUES[flag] : undefined;
+}
+
+/** The section of a program in the configuration. */
+interface ProgramSection {
+  readonly program: Program;
+  readonly path: readonly [string, keyof KubernetesImages | "etcd"];
+  readonly of: (config: MachineConfig) => { readonly extraArgs?: Arguments } | undefined;
+}
+
+/** The programs with `extraArgs`. */
+export const PROGRAM_SECTIONS: readonly ProgramSection[] = [
   { program: "kubelet", path: ["machine", "kubelet"], of: ({ machine }) => machine.kubelet },
   { program: "kube-apiserver", path: ["cluster", "apiServer"], of: (all) => all.cluster.apiServer },
   {
@@ -293,11 +317,18 @@ export const PROGRAM_SECTIONS = [
   { program: "kube-scheduler", path: ["cluster", "scheduler"], of: (all) => all.cluster.scheduler },
   { program: "kube-proxy", path: ["cluster", "proxy"], of: ({ cluster }) => cluster.proxy },
   { program: "etcd", path: ["cluster", "etcd"], of: ({ cluster }) => cluster.etcd },
-] as const satisfies readonly {
-  readonly program: Program;
-  readonly path: Path;
-  readonly of: (config: MachineConfig) => { readonly extraArgs?: Arguments } | undefined;
-}[];
+];
+
+/** Checks the flags of a program against the version of its image. */
+export function checkSection(
+  config: MachineConfig,
+  { program, path, of }: ProgramSection,
+): CheckedArguments {
+  const [, name] = path;
+  const tagged = name === "etcd" ? undefined : imageVersion(configuredImages(config)[name]);
+  const version = tagged ?? configuredKubernetes(config);
+  return checkArguments(program, of(config)?.extraArgs ?? {}, [...path, "extraArgs"], version);
+}
 
 /** The programs have the flags in `extraArgs`. They do not start with unknown ones. */
 export const knownFlags: Rule = {
@@ -309,9 +340,8 @@ export const knownFlags: Rule = {
     ]),
   ),
   *check(config) {
-    for (const { program, path, of } of PROGRAM_SECTIONS) {
-      const args = of(config)?.extraArgs;
-      if (args) yield* checkArguments(program, args, [...path, "extraArgs"]).unknown;
+    for (const section of PROGRAM_SECTIONS) {
+      if (section.of(config)?.extraArgs) yield* checkSection(config, section).unknown;
     }
   },
 };

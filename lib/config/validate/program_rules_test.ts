@@ -1,8 +1,6 @@
 import assert from "node:assert/strict";
-import { ETCD_VERSION, KUBERNETES_VERSION } from "../generate/images.ts";
-import { FLAGS, type Program } from "./program_options.ts";
+import type { Program } from "../kubernetes/releases.ts";
 import { checkArguments, fileFault } from "./program_rules.ts";
-import { TYPED_FLAGS } from "./typed_flags.ts";
 
 Deno.test("checkArguments() leaves out flags, gates and plugins of older Kubernetes versions", () => {
   const { accepted, obsolete, unknown } = checkArguments("kube-apiserver", {
@@ -24,9 +22,14 @@ Deno.test("checkArguments() leaves out flags, gates and plugins of older Kuberne
 });
 
 Deno.test("checkArguments() leaves out a feature gate that is locked to one value", () => {
-  const { accepted, obsolete } = checkArguments("kubelet", {
-    "feature-gates": "SidecarContainers=false",
-  }, []);
+  const { accepted, obsolete } = checkArguments(
+    "kubelet",
+    {
+      "feature-gates": "SidecarContainers=false",
+    },
+    [],
+    "1.35.4",
+  );
   assert.deepEqual(accepted, {});
   assert.match(obsolete[0]?.message ?? "", /SidecarContainers is always true/);
 });
@@ -276,21 +279,4 @@ Deno.test("checkArguments() accepts API versions and resources in runtime-config
     obsolete: [],
     unknown: [],
   });
-});
-
-for (const name of ["program_options.ts", "typed_flags.ts"]) {
-  Deno.test(`${name} is generated for the default versions`, async () => {
-    const text = await Deno.readTextFile(new URL(name, import.meta.url));
-    const versions = `Kubernetes ${KUBERNETES_VERSION} and etcd ${ETCD_VERSION}.`;
-    assert.ok(text.includes(versions), "run `deno run -A mkimage/components/program_options.ts`");
-  });
-}
-
-Deno.test("TYPED_FLAGS contains only flags that the programs have", () => {
-  for (const [program, types] of Object.entries(TYPED_FLAGS)) {
-    for (const names of Object.values(types)) {
-      const unknown = names.difference(FLAGS[program as Program]);
-      assert.deepEqual([...unknown], []);
-    }
-  }
 });

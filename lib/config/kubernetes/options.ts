@@ -1,0 +1,66 @@
+/** The flags, feature gates and plugins that one version of Kubernetes accepts. */
+import etcd from "./etcd.ts";
+import { FORMER_FLAGS, FORMER_GATES, FORMER_PLUGINS } from "./former.ts";
+import {
+  compareVersions,
+  type FlagTable,
+  type FlagType,
+  KUBERNETES_RELEASES,
+  type KubernetesRelease,
+  minorVersion,
+  type Program,
+} from "./releases.ts";
+
+/** Names that a version has, and those that only earlier versions had. */
+export interface Names {
+  readonly known: ReadonlySet<string>;
+  readonly removed: ReadonlySet<string>;
+}
+
+/** The options of one program in one version of Kubernetes. */
+export interface ProgramOptions {
+  readonly program: Program;
+  /** Such as `1.35`. */
+  readonly minor: string;
+  readonly flags: Names;
+  readonly types: Readonly<Record<Exclude<FlagType, "text">, ReadonlySet<string>>>;
+  readonly gates: Names;
+  /** Gates that accept only one value, as `Name=true`. */
+  readonly lockedGates: ReadonlySet<string>;
+  readonly admissionPlugins: Names;
+  readonly apiVersions: ReadonlySet<string>;
+}
+
+/** Returns the words of a text. */
+export function words(text: string): ReadonlySet<string> {
+  return new Set(text.match(/\S+/g));
+}
+
+/** Returns the options in `version`, or in the nearest supported version. */
+export function programOptions(program: Program, version: string): ProgramOptions {
+  const earlier = KUBERNETES_RELEASES.slice(0, -1)
+    .filter((one) => compareVersions(minorVersion(one.version), minorVersion(version)) < 0);
+  const release = KUBERNETES_RELEASES[earlier.length]!;
+  const names = (former: string, read: (release: KubernetesRelease) => string): Names => {
+    const known = words(read(release));
+    return { known, removed: words([former, ...earlier.map(read)].join(" ")).difference(known) };
+  };
+  const table = (one: KubernetesRelease): FlagTable =>
+    program === "etcd" ? etcd.flags : one.flags[program];
+  const { boolean, integer, number, duration } = table(release);
+  return {
+    program,
+    minor: minorVersion(release.version),
+    flags: names(FORMER_FLAGS[program], (one) => Object.values(table(one)).join(" ")),
+    types: {
+      boolean: words(boolean),
+      integer: words(integer),
+      number: words(number),
+      duration: words(duration),
+    },
+    gates: names(FORMER_GATES, (one) => one.gates),
+    lockedGates: words(release.lockedGates),
+    admissionPlugins: names(FORMER_PLUGINS, (one) => one.admissionPlugins),
+    apiVersions: words(release.apiVersions),
+  };
+}

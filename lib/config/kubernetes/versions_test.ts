@@ -1,0 +1,67 @@
+import assert from "node:assert/strict";
+import { currentConfig } from "../compatibility.ts";
+import { generateConfig } from "../generate/configs.ts";
+import { ETCD_VERSION, KUBERNETES_VERSION, kubernetesImages } from "../generate/images.ts";
+import { createSecrets } from "../generate/secrets.ts";
+import { parseConfig } from "../parse.ts";
+import type { MachineConfig } from "../schema/document.ts";
+import { knownFlags } from "../validate/program_rules.ts";
+import etcd from "./etcd.ts";
+import { configuredImages } from "./versions.ts";
+
+function configWith(kubelet: object, cluster: object = {}): MachineConfig {
+  const { config, errors } = parseConfig(JSON.stringify({
+    version: "v1alpha1",
+    machine: { type: "controlplane", token: "a", kubelet },
+    cluster: { controlPlane: { endpoint: "https://a:6443" }, ...cluster },
+  }));
+  assert.deepEqual(errors, []);
+  return config!;
+}
+
+Deno.test("configuredImages() stays at 1.35.4 when the configuration names no newer version", () => {
+  for (const image of [undefined, "", "ghcr.io/talos-systems/kubelet:v1.20.6"]) {
+    const { config } = currentConfig(configWith({ image }));
+    assert.deepEqual(configuredImages(config), kubernetesImages("1.35.4"));
+  }
+  for (const image of ["a/kubelet:latest", "a/kubelet:v1.35.9"]) {
+    const expected = { ...kubernetesImages("1.35.4"), kubelet: image };
+    assert.deepEqual(configuredImages(configWith({ image })), expected);
+  }
+});
+
+Deno.test("configuredImages() gives components without an image the lowest named version", () => {
+  const apiServer = { image: "a/kube-apiserver:v1.36.10" };
+  const images = configuredImages(configWith({ image: "a/kubelet:v1.36.9-x" }, { apiServer }));
+  assert.equal(images.scheduler, kubernetesImages("1.36.9").scheduler);
+});
+
+Deno.test("generateConfig() names the default version of Kubernetes", async () => {
+  const secrets = await createSecrets({ now: new Date() });
+  for (const kind of ["controlplane", "join"] as const) {
+    const config = generateConfig(kind, { clusterName: "a", endpoint: "https://a:6443", secrets });
+    assert.deepEqual(configuredImages(config), kubernetesImages(KUBERNETES_VERSION));
+  }
+});
+
+Deno.test("currentConfig() leaves out a flag only if the version in the image has lost it", () => {
+  const extraArgs = { containerd: "/run/a.sock" };
+  const kept = (image?: string) =>
+    currentConfig(configWith({ image, extraArgs })).config.machine.kubelet?.extraArgs;
+  assert.deepEqual(kept(), extraArgs);
+  assert.deepEqual(kept("a/kubelet:v1.36.0"), extraArgs);
+  assert.deepEqual(kept("a/kubelet:v1.37.0"), {});
+});
+
+Deno.test("knownFlags refuses a feature gate that only a newer version has", () => {
+  const extraArgs = { "feature-gates": "PodsAPI=true" };
+  const errors = (
+    image: string,
+  ) => [...knownFlags.check(configWith({ image, extraArgs }), { mode: "metal" })];
+  assert.match(errors("a/kubelet:v1.35.4")[0]!.message, /there is no feature gate/);
+  assert.deepEqual(errors("a/kubelet:v1.37.0"), []);
+});
+
+Deno.test("etcd.ts is generated for the default version", () => {
+  assert.equal(etcd.version, ETCD_VERSION, "run mkimage/components/program_options.ts");
+});

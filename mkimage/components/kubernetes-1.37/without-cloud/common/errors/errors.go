@@ -1,0 +1,2 @@
+// Package errors is empty. It lets "go mod tidy" resolve a backend of flannel that is not built.
+package errors
