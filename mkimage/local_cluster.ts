@@ -1,9 +1,16 @@
 /** Runs talosctl for the cluster that the flags of `up` and `down` select. */
 import { homedir } from "node:os";
 import { join } from "node:path";
+import { createInterface } from "node:readline";
+import { Readable } from "node:stream";
 import { parseArgs } from "node:util";
 import { formatIp, networkOf, parseCidr, parseIp } from "$lib/codec/mod.ts";
-import { parsePatch, parseRegistryMirror, type PatchOperation } from "$lib/config/mod.ts";
+import {
+  KUBERNETES_VERSION,
+  parsePatch,
+  parseRegistryMirror,
+  type PatchOperation,
+} from "$lib/config/mod.ts";
 import { ROOT } from "./paths.ts";
 import type { OtherRegistries } from "./registry/server.ts";
 import { hostPath } from "./tools.ts";
@@ -17,6 +24,13 @@ export function clusterFlags(args: readonly string[]): string[] {
   return Object.entries(values).flatMap(([name, value]) =>
     Object.hasOwn(CLUSTER_OPTIONS, name) && typeof value === "string" ? [`--${name}=${value}`] : []
   );
+}
+
+/** Returns the version of Kubernetes that these flags of `talosctl cluster create` select. */
+export function kubernetesVersion(args: readonly string[]): string {
+  const options = { "kubernetes-version": { type: "string" } } as const;
+  const { values } = parseArgs({ args: [...args], strict: false, options });
+  return String(values["kubernetes-version"] || KUBERNETES_VERSION).replace(/^v/, "");
 }
 
 /**
@@ -85,20 +99,38 @@ export async function findProvisioner(args: readonly string[]): Promise<string> 
   return new TextDecoder().decode(stdout).trim() || "qemu";
 }
 
+/** Where the output of a program goes. Default: to that of this process. */
+export interface Output {
+  readonly quiet?: boolean;
+  /** Gets each line of standard output and standard error. */
+  readonly onLine?: (line: string) => void;
+}
+
 /** Runs talosctl from this working copy. Returns its exit code. */
-export async function talosctl(
+export async function talosctl(args: readonly string[], output: Output = {}): Promise<number> {
+  return await runProgram(Deno.execPath(), [...TALOSCTL, ...args], output);
+}
+
+/** Runs a program and returns its exit code. */
+export async function runProgram(
+  program: string,
   args: readonly string[],
-  { quiet = false }: { readonly quiet?: boolean } = {},
+  { quiet = false, onLine }: Output = {},
 ): Promise<number> {
-  const stdio = quiet ? "null" : "inherit";
-  const child = new Deno.Command(Deno.execPath(), {
-    args: [...TALOSCTL, ...args],
+  const stdio = quiet ? "null" : onLine ? "piped" : "inherit";
+  const child = new Deno.Command(program, {
+    args: [...args],
     env: { PATH: await hostPath() },
     stdin: "null",
     stdout: stdio,
     stderr: stdio,
   }).spawn();
-  return await waitForTalosctl(child);
+  const reading = (stdio === "piped" ? [child.stdout, child.stderr] : []).map(async (stream) => {
+    const input = Readable.from(stream);
+    for await (const line of createInterface({ input })) onLine?.(line);
+  });
+  const [code] = await Promise.all([waitForTalosctl(child), ...reading]);
+  return code;
 }
 
 /** Time for talosctl to exit on its own, in case it has also received the signal. */

@@ -1,9 +1,9 @@
 /**
  * Creates a local cluster with one node from the sources. Installs missing programs on this host, builds the
  * image if it is missing or outdated, gets and serves the images of Kubernetes, creates the cluster, and
- * prints its nodes, its pods and the next steps.
+ * prints its nodes and the next steps. Details go to dist/up.log, and with `--verbose` to the screen.
  *
- *     deno task up [flags of `talosctl cluster create`]
+ *     deno task up [--verbose] [flags of `talosctl cluster create`]
  *
  * With `--skip-kubernetes` it only starts the machine, without the images of Kubernetes.
  *
@@ -13,7 +13,7 @@ import { join } from "node:path";
 import type { PatchOperation } from "$lib/config/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { areBuilt, buildComponents } from "./components/build.ts";
-import { chooseComponents } from "./components/catalog.ts";
+import { COMPONENTS, kubernetesComponent, NODE_COMPONENTS } from "./components/catalog.ts";
 import { sha256 } from "./files.ts";
 import { TALOSCTL_SOURCES, writeLauncher } from "./launcher.ts";
 import {
@@ -21,6 +21,8 @@ import {
   clusterFlags,
   contextFlags,
   findProvisioner,
+  kubernetesVersion,
+  runProgram,
   startExistingCluster,
   talosctl,
   unchangedNote,
@@ -28,10 +30,11 @@ import {
   userRegistries,
 } from "./local_cluster.ts";
 import { parseLock } from "./packages.ts";
-import { progress } from "./output.ts";
+import { clusterRecipes } from "./oci/recipes.ts";
 import { CACHE, DIST, LOCK_FILE, ROOT } from "./paths.ts";
 import {
   type ClusterImages,
+  compilingMinutes,
   completeClusterImages,
   findClusterImages,
   installProgram,
@@ -42,6 +45,7 @@ import { diskTemplate } from "./registry/disk_template.ts";
 import { asHostSees, type OtherRegistries, registryPatch } from "./registry/server.ts";
 import { type Purpose, setUp } from "./setup.ts";
 import { buildOnce, newestSource, oldestOf, SOURCES } from "./stale.ts";
+import { Steps } from "./steps.ts";
 
 const IMAGE = [join(DIST, "vmlinuz-amd64"), join(DIST, "initramfs-amd64.xz")];
 const IMAGE_FLAGS = ["--vmlinuz-path", IMAGE[0] ?? "", "--initrd-path", IMAGE[1] ?? ""];
@@ -50,51 +54,87 @@ const KUBECTL = join(DIST, "kubectl");
 const RUNTIME = Deno.env.get("npm_command") === "exec"
   ? `npx -y deno@${Deno.version.deno}`
   : "deno";
-const machineOnly = Deno.args.includes("--skip-kubernetes");
+const LOG = join(DIST, "up.log");
+/** The flags for `talosctl cluster create`. */
+const args = Deno.args.filter((word) => word !== "--verbose");
+const version = kubernetesVersion(args);
+/** Empty if this version can only be pulled. */
+const KUBECTL_COMPONENT = COMPONENTS
+  .filter(({ name }) => name === kubernetesComponent("kubectl", version));
+const machineOnly = args.includes("--skip-kubernetes");
 /** Flags that identify the cluster, for commands that do not support the others. */
-const identifyingFlags = clusterFlags(Deno.args);
+const identifyingFlags = clusterFlags(args);
 /** The command that removes the cluster. */
 const down = [RUNTIME, "task", "down", ...identifyingFlags].join(" ");
-const step = progress();
+const steps = new Steps({
+  write: (text) => void Deno.stderr.writeSync(new TextEncoder().encode(text)),
+  log(line) {
+    Deno.writeTextFileSync(LOG, `${new Date().toISOString()} ${line}\n`, { append: true });
+  },
+  columns: Deno.stderr.isTerminal() ? Deno.consoleSize().columns : undefined,
+  verbose: args.length < Deno.args.length,
+});
+const detail = steps.detail;
+
+/** A program has failed, and its output has the reason. */
+class ExitError extends Error {
+  constructor(readonly code: number) {
+    super(`The whole output is in ${LOG}`);
+  }
+}
 
 try {
   await up();
 } catch (error) {
   say(messageOf(error));
-  Deno.exit(1);
+  Deno.exit(error instanceof ExitError ? error.code : 1);
 }
 
 async function up(): Promise<void> {
-  const flagsCode = await checkUpFlags(Deno.args);
+  const flagsCode = await checkUpFlags(args);
   if (flagsCode !== undefined) Deno.exit(flagsCode);
-  const others = userRegistries(Deno.args);
-  const changes = await userPatch(Deno.args);
+  const others = userRegistries(args);
+  const changes = await userPatch(args);
+  await Deno.mkdir(DIST, { recursive: true });
+  await Deno.writeTextFile(LOG, "");
+  say("Details are in dist/up.log; --verbose shows them. Durations are for two idle cores.");
   const why = await buildReason();
   const purposes: Purpose[] = [
     machineOnly ? "machine" : "cluster",
     ...why ? ["image" as const] : [],
   ];
-  await setUp(purposes, step);
+  await steps.run("Installing missing packages", "up to 2 minutes", async () => {
+    await setUp(purposes, detail);
+    await writeLauncher(join(DIST, "talosctl"), TALOSCTL_SOURCES, (line) => steps.note(line));
+  });
   // Run the download in parallel with the build. They do not slow each other down.
   const finding = machineOnly ? undefined : findImages(others);
   // Avoids an unhandled rejection while the image is built. The error is handled at the await below.
   finding?.catch(() => {});
-  const lock = join(CACHE, "locks", `image-${sha256(DIST).slice(0, 16)}`);
-  if (why) await buildOnce({ lock, reason: buildReason, build, say: step });
-  await writeLauncher(join(DIST, "talosctl"), TALOSCTL_SOURCES, step);
-  const provisioner = await findProvisioner([...IMAGE_FLAGS, ...Deno.args]);
+  if (why) {
+    const lock = join(CACHE, "locks", `image-${sha256(DIST).slice(0, 16)}`);
+    const expected = await areBuilt(NODE_COMPONENTS, CACHE) ? "under a minute" : "about 3 minutes";
+    const work = () => buildOnce({ lock, reason: buildReason, build, say: detail });
+    await steps.run("Building the image", expected, work);
+  }
+  const provisioner = await findProvisioner([...IMAGE_FLAGS, ...args]);
   const hasDisks = provisioner === "qemu";
-  const flags = finding ? await kubernetesFlags(await finding, others, changes, hasDisks) : [];
-  const isNew = await create([...flags, "--provisioner", provisioner]);
-  const { kubernetes, talos } = await contextFlags(Deno.args);
-  await exitOnFailure(talosctl(["services", ...talos]));
+  const found = finding && await steps.run("Getting Kubernetes", "up to 2 minutes", () => finding);
+  const flags = found ? await kubernetesFlags(found, others, changes, hasDisks) : [];
+  const isNew = await steps.run(
+    `Starting the ${machineOnly ? "node" : "cluster"}`,
+    hasDisks ? `without KVM, about ${machineOnly ? "1 minute" : "5 minutes"}` : "1 to 2 minutes",
+    () => create([...flags, "--provisioner", provisioner]),
+  );
+  const { kubernetes, talos } = await contextFlags(args);
   const hasKubectl = kubernetes.length > 0 &&
     await Deno.stat(KUBECTL).then(() => true, () => false);
-  if (hasKubectl) {
-    for (const what of [["nodes", "-o", "wide"], ["pods", "-A", "-o", "wide"]]) {
-      await exitOnFailure(exitCodeOf(KUBECTL, [...kubernetes, "get", ...what]));
-    }
-  }
+  say("");
+  await succeeds(
+    hasKubectl
+      ? runProgram(KUBECTL, [...kubernetes, "get", "nodes"])
+      : talosctl(["services", ...talos]),
+  );
   const named = identifyingFlags.map((word) => ` ${word}`).join("");
   say(`
 The ${kubernetes.length > 0 ? "cluster" : "node"} is up. Try:
@@ -107,7 +147,7 @@ and when you are done:
 
   ${down}
 `);
-  const note = isNew ? undefined : unchangedNote(Deno.args, why !== undefined, down);
+  const note = isNew ? undefined : unchangedNote(args, why !== undefined, down);
   if (note !== undefined) say(note);
 }
 
@@ -119,8 +159,9 @@ async function buildReason(): Promise<string | undefined> {
 }
 
 async function build(why: string): Promise<void> {
-  step(`building the image: ${why}`);
-  await exitOnFailure(exitCodeOf(Deno.execPath(), ["task", "--quiet", "image"]));
+  detail(why);
+  const command = ["run", "-A", join(ROOT, "mkimage", "main.ts"), "image", "--fast"];
+  await succeeds(runProgram(Deno.execPath(), command, { onLine: detail }));
 }
 
 /** Images of Kubernetes, and whether kubectl was pulled. */
@@ -130,22 +171,24 @@ interface Found {
 }
 
 async function findImages({ gateway, mirrors: given }: OtherRegistries): Promise<Found> {
-  step("getting the images of Kubernetes");
   const mirrors = Object.fromEntries(
     Object.entries(given).map(([host, urls]) => [
       host,
       urls.map((url) => asHostSees(url, gateway)),
     ]),
   );
-  const options = { mirrors, cache: CACHE, say: step };
-  const kubectl = chooseComponents(["kubectl"]);
+  const options = { mirrors, cache: CACHE, say: detail };
   const [images, pulled] = await Promise.all([
-    findClusterImages(options),
-    areBuilt(kubectl, CACHE).then(async (built) =>
-      !built && await pullKubectl(KUBECTL, options).then(() => true, () => false)
+    findClusterImages(options, clusterRecipes(version)),
+    isKubectlBuilt().then(async (built) =>
+      !built && await pullKubectl(KUBECTL, options, version).then(() => true, () => false)
     ),
   ]);
   return { images, kubectl: pulled };
+}
+
+async function isKubectlBuilt(): Promise<boolean> {
+  return KUBECTL_COMPONENT.length > 0 && await areBuilt(KUBECTL_COMPONENT, CACHE);
 }
 
 /** Builds the missing images and serves all of them. Returns the flags that tell the node where they are. */
@@ -156,17 +199,31 @@ async function kubernetesFlags(
   hasDisks: boolean,
 ): Promise<string[]> {
   const lock = parseLock(await Deno.readTextFile(LOCK_FILE));
-  const all = await completeClusterImages(images, { lock, cache: CACHE, say: step });
-  const registry = await serveBuilt(all, step);
-  const component = chooseComponents(["kubectl"]);
-  if (!kubectl && (images.toCompile.size > 0 || await areBuilt(component, CACHE))) {
-    const [program] = await buildComponents(component, CACHE, step);
-    await installProgram(program!.programs[0]!.path, KUBECTL);
+  const options = { lock, cache: CACHE, say: detail };
+  const compiles = images.toCompile.size > 0;
+  const complete = async () => {
+    const all = await completeClusterImages(images, options);
+    if (!kubectl && (compiles || await isKubectlBuilt())) {
+      const [built] = await buildComponents(KUBECTL_COMPONENT, CACHE, detail);
+      if (built) await installProgram(built.programs[0]!.path, KUBECTL);
+    }
+    return all;
+  };
+  if (compiles) {
+    steps.note(`Cannot pull Kubernetes: ${[...images.toCompile.values()][0]}`);
+    steps.note("To pull it, set https_proxy or add --registry-mirror registry.k8s.io=URL.");
   }
-  const patch = registryPatch(registry, all.map(({ name }) => name), others);
-  const disk = hasDisks
-    ? await diskTemplate({ registry, images: all, lock, cache: CACHE, say: step })
-    : undefined;
+  const expected = `once, about ${compilingMinutes(images, 2)} minutes`;
+  const compiled = compiles &&
+    await steps.run(`Compiling Kubernetes ${version}`, expected, complete);
+  const { patch, disk } = await steps.run("Preparing its images", "up to a minute", async () => {
+    const all = compiled || await complete();
+    const registry = await serveBuilt(all, detail);
+    return {
+      patch: registryPatch(registry, all.map(({ name }) => name), others),
+      disk: hasDisks ? await diskTemplate({ ...options, registry, images: all }) : undefined,
+    };
+  });
   return [
     // This flag overrides the user's --config-patch, so it must include the user's changes.
     ...["--config-patch", JSON.stringify([...JSON.parse(patch), ...changes])],
@@ -176,22 +233,16 @@ async function kubernetesFlags(
 
 /** Starts the existing cluster, or creates it if there is none. Returns whether it is new. */
 async function create(flags: readonly string[]): Promise<boolean> {
-  if (await startExistingCluster(identifyingFlags, down)) return false;
+  const run: typeof talosctl = (words, output) => talosctl(words, { onLine: detail, ...output });
+  if (await startExistingCluster(identifyingFlags, down, run)) return false;
   // If a flag is given twice, the last one applies.
-  await exitOnFailure(talosctl(["cluster", "create", ...IMAGE_FLAGS, ...Deno.args, ...flags]));
+  await succeeds(run(["cluster", "create", ...IMAGE_FLAGS, ...args, ...flags]));
   return true;
 }
 
-/** Runs a program in the top directory of the repository. Returns its exit code. */
-async function exitCodeOf(program: string, args: readonly string[]): Promise<number> {
-  const command = new Deno.Command(program, { args: [...args], cwd: ROOT, stdin: "null" });
-  return (await command.spawn().status).code;
-}
-
-/** Exits with the code of a failed step, which has already printed the reason. */
-async function exitOnFailure(step: Promise<number>): Promise<void> {
-  const code = await step;
-  if (code !== 0) Deno.exit(code);
+async function succeeds(exit: Promise<number>): Promise<void> {
+  const code = await exit;
+  if (code !== 0) throw new ExitError(code);
 }
 
 function say(line: string): void {
