@@ -50,7 +50,7 @@ export class Steps {
     const step: Step = { heading: `${title} (${expected})`, details: [], seconds: 0 };
     const start = performance.now();
     log(step.heading);
-    write(step.heading + (verbose ? "\n" : " "));
+    write(step.heading + (verbose ? "\n" : ""));
     this.#step = step;
     const timer = setInterval(() => this.#tick(step), 1000);
     const end = (result: string) => {
@@ -87,7 +87,7 @@ export class Steps {
     const { write, log, columns, verbose } = this.output;
     log(line);
     if (!this.#step || verbose) return write(`${line}\n`);
-    write(`${columns ? CLEAR_LINE : "\n"}${line}\n${this.#step.heading} `);
+    write(`${columns ? CLEAR_LINE : "\n"}${line}\n${this.#step.heading}`);
   }
 
   #tick(step: Step): void {

@@ -126,15 +126,10 @@ async function up(): Promise<void> {
     hasDisks ? `without KVM, about ${machineOnly ? "1 minute" : "5 minutes"}` : "1 to 2 minutes",
     () => create([...flags, "--provisioner", provisioner]),
   );
-  const { kubernetes, talos } = await contextFlags(args);
+  const { kubernetes } = await contextFlags(args);
   const hasKubectl = kubernetes.length > 0 &&
     await Deno.stat(KUBECTL).then(() => true, () => false);
-  say("");
-  await succeeds(
-    hasKubectl
-      ? runProgram(KUBECTL, [...kubernetes, "get", "nodes"])
-      : talosctl(["services", ...talos]),
-  );
+  if (hasKubectl) await succeeds(runProgram(KUBECTL, [...kubernetes, "get", "nodes"]));
   const named = identifyingFlags.map((word) => ` ${word}`).join("");
   say(`
 The ${kubernetes.length > 0 ? "cluster" : "node"} is up. Try:

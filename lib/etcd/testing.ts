@@ -35,11 +35,12 @@ export function testsWith(...programs: readonly string[]): DeclareTest {
 /** Go names a program after its folder, which is `server` for etcd. */
 const BUILT_AS: Readonly<Record<string, string>> = { etcd: "server" };
 
-/** Returns the output folders of `mkimage components`. */
+/** Returns the output folders of `mkimage components`, the newest version of each first. */
 function builtComponents(): string[] {
   const cache = `${cacheDirectory(Deno.env.toObject())}/components`;
   try {
-    return [...Deno.readDirSync(cache)].map(({ name }) => `${cache}/${name}`);
+    return [...Deno.readDirSync(cache)].map(({ name }) => `${cache}/${name}`)
+      .sort((a, b) => b.localeCompare(a, "en", { numeric: true }));
   } catch {
     return [];
   }
