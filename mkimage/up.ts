@@ -1,7 +1,7 @@
 /**
  * Creates a local cluster with one node from the sources. Installs missing programs on this host, builds the
  * image if it is missing or outdated, gets and serves the images of Kubernetes, creates the cluster, and
- * prints its nodes and the next steps. Details go to dist/up.log, and with `--verbose` to the screen.
+ * prints its nodes and the next steps. Details go to dist/up.log; `--verbose` shows them.
  *
  *     deno task up [--verbose] [flags of `talosctl cluster create`]
  *

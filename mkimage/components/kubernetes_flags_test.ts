@@ -27,7 +27,7 @@ for (const program of PROGRAMS) {
       );
       const { known } = programOptions(program, KUBERNETES_VERSION).flags;
       assert.deepEqual([...listed.difference(known)], []);
-      // The help leaves out deprecated flags. A flag that does not exist stops each program at once.
+      // The help leaves out deprecated flags. An unknown flag stops each program at once.
       const unknown: string[] = [];
       for (const name of known.difference(listed)) {
         const output = await outputOf(path, [`--${name}=1`, "--no-such-flag"]);

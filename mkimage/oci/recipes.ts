@@ -112,7 +112,7 @@ export function clusterRecipes(version: string): ImageRecipe[] {
 /** The images of a cluster with the default version of Kubernetes. */
 export const IMAGE_RECIPES: readonly ImageRecipe[] = clusterRecipes(KUBERNETES_VERSION);
 
-/** Programs for test pods. The tag is in `test/images/agnhost/VERSION` of the default Kubernetes. */
+/** Programs for test pods. The tag is in `test/images/agnhost/VERSION` of Kubernetes. */
 export const AGNHOST_IMAGE = "registry.k8s.io/e2e-test-images/agnhost:2.66.1";
 
 /** Images that a default cluster does not need. */

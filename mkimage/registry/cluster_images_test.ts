@@ -48,7 +48,7 @@ Deno.test("findClusterImages() returns the images that the registry lacks, with 
   assert.match(found.toCompile.get(IMAGES.etcd) ?? "", /status 404/);
 });
 
-Deno.test("findClusterImages() names the versions that it can compile if another cannot be pulled", async () => {
+Deno.test("findClusterImages() refuses a version that it cannot pull or compile", async () => {
   await using scratch = await Scratch.make();
   await using registry = publicRegistry({});
   const mirrors = Object.fromEntries(HOSTS.map((host) => [host, [registry.url]]));

@@ -185,7 +185,7 @@ function kindOf({ configVersion, machineConfig }: GenerateConfigurationRequest):
   return kind;
 }
 
-/** Kubernetes versions that Talos 0.x clients request by default. They do not run here and are ignored. */
+/** Default versions of Talos 0.x clients. They do not run here and are ignored. */
 const OLD_KUBERNETES = /^v?1\.(19|2[0-3])\./;
 
 function inputOf(

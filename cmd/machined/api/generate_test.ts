@@ -77,7 +77,7 @@ Deno.test("generateConfiguration() creates a valid configuration for the same cl
   ]);
 });
 
-Deno.test("generateConfiguration() uses the default instead of 1.20.6, which talosctl 0.9 requests", async () => {
+Deno.test("generateConfiguration() ignores Kubernetes 1.20.6 of talosctl 0.9", async () => {
   for (const kubernetesVersion of ["1.20.6", "v1.20.6"]) {
     const machineConfig = { ...REQUEST.machineConfig, kubernetesVersion };
     const [message] =
@@ -87,7 +87,7 @@ Deno.test("generateConfiguration() uses the default instead of 1.20.6, which tal
   }
 });
 
-Deno.test("generateConfiguration() gives a new node the Kubernetes version of its cluster", async () => {
+Deno.test("generateConfiguration() uses the Kubernetes version of the cluster", async () => {
   const config = new ConfigStore();
   config.accept(
     (await testConfig("controlplane")).text.replaceAll(KUBERNETES_VERSION, "1.36.2"),

@@ -19,7 +19,7 @@ function configWith(kubelet: object, cluster: object = {}): MachineConfig {
   return config!;
 }
 
-Deno.test("configuredImages() stays at 1.35.4 when the configuration names no newer version", () => {
+Deno.test("configuredImages() stays at 1.35.4 when no image has a newer version", () => {
   for (const image of [undefined, "", "ghcr.io/talos-systems/kubelet:v1.20.6"]) {
     const { config } = currentConfig(configWith({ image }));
     assert.deepEqual(configuredImages(config), kubernetesImages("1.35.4"));
