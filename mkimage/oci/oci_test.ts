@@ -150,7 +150,7 @@ Deno.test("IMAGE_RECIPES adds /etc/protocols to the images that contain nft", ()
 Deno.test("chooseRecipes() selects images by a substring of their name, including test images", () => {
   const names = (parts: string[]) => chooseRecipes(parts).map(({ name }) => name);
   assert.deepEqual(chooseRecipes([]), IMAGE_RECIPES);
-  assert.deepEqual(names(["pause", "agnhost"]), [
+  assert.deepEqual(names([IMAGES.pause, "agnhost"]), [
     IMAGES.pause,
     "registry.k8s.io/e2e-test-images/agnhost:2.66.1",
   ]);

@@ -113,7 +113,10 @@ export function clusterRecipes(version: string): ImageRecipe[] {
 export const IMAGE_RECIPES: readonly ImageRecipe[] = clusterRecipes(KUBERNETES_VERSION);
 
 /** Programs for test pods. The tag is in `test/images/agnhost/VERSION` of Kubernetes. */
-export const AGNHOST_IMAGE = "registry.k8s.io/e2e-test-images/agnhost:2.66.1";
+const AGNHOST_IMAGE = "registry.k8s.io/e2e-test-images/agnhost:2.66.1";
+
+/** The pods of Kubernetes' conformance tests ask for this tag. */
+export const TEST_PAUSE_IMAGE = "registry.k8s.io/pause:3.10.2";
 
 /** Images that a default cluster does not need. */
 const MORE_RECIPES: readonly ImageRecipe[] = [
@@ -123,6 +126,7 @@ const MORE_RECIPES: readonly ImageRecipe[] = [
     programs: [["agnhost", "agnhost", "/agnhost"]],
     entrypoint: ["/agnhost"],
   },
+  { ...COMMON_RECIPES.find(({ name }) => name === IMAGES.pause)!, name: TEST_PAUSE_IMAGE },
 ];
 
 /**

@@ -8,6 +8,7 @@ import { say } from "../boot/served_images.ts";
 import { ContainerCluster, containerTest, STEP_MS } from "../cluster/containers.ts";
 import { buildComponents } from "../../mkimage/components/build.ts";
 import { chooseComponents } from "../../mkimage/components/catalog.ts";
+import { TEST_PAUSE_IMAGE } from "../../mkimage/oci/recipes.ts";
 import { CACHE } from "../../mkimage/paths.ts";
 
 /** Ginkgo's report of one test. */
@@ -31,7 +32,7 @@ Deno.test.afterAll(async () => {
 containerTest("a cluster for the Kubernetes conformance tests starts", async () => {
   const [e2e] = await buildComponents(chooseComponents(["e2e"]), CACHE, say);
   program = e2e!.programs[0]!.path;
-  cluster = await ContainerCluster.create({ images: ["agnhost"] });
+  cluster = await ContainerCluster.create({ images: ["agnhost", TEST_PAUSE_IMAGE] });
 }, { size: "long", startsMachine: true });
 
 for (const name of FOCUS) {
