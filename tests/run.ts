@@ -128,6 +128,9 @@ const SUITES: readonly Suite[] = [
     paths: ["tests/cluster"],
     // The others need the images of Kubernetes.
     quick: ["tests/cluster/host_test.ts"],
+    // A cluster mostly waits. The first file with Kubernetes builds the images for the others.
+    jobs: 2,
+    alone: ["tests/cluster/host_test.ts", "tests/cluster/pods_test.ts"],
     required: true,
     isolated: true,
     image: true,
