@@ -91,7 +91,8 @@ async function snapshot(): Promise<unknown> {
 /** Returns a pod that writes a random text to /var and to the data disk, once. */
 function writer(image: string): unknown {
   const paths = { var: "/var/lib/kept", disk: DATA_DISK };
-  const script = "for name in var disk; do cat /proc/sys/kernel/random/uuid > /$name-0/file; done";
+  const script =
+    "read id < /proc/sys/kernel/random/uuid; echo $id > /var-0/file; echo $id > /disk-0/file";
   const volumeMounts = Object.keys(paths).map((name) => ({ name, mountPath: `/${name}-0` }));
   return {
     apiVersion: "v1",
