@@ -119,6 +119,8 @@ const PURPOSES = Object.keys(REQUIREMENTS) as Purpose[];
 const GO_DOWNLOAD: readonly Requirement[] = [
   { probe: "curl", package: "curl" },
   { probe: "python3", package: "python3" },
+  // Any version knows the address of the module proxy.
+  { probe: "go", package: "golang-go" },
 ];
 
 /**
@@ -217,22 +219,15 @@ async function installGo(say: (line: string) => void): Promise<void> {
 
 /** Downloads Go like the `go` command does: as a module, from the first proxy in GOPROXY. */
 async function unpackGo(directory: string): Promise<void> {
-  const proxy = /https?:[^,|]*[^,|/]/.exec(Deno.env.get("GOPROXY") ?? "")?.[0] ??
-    "https://proxy.golang.org";
+  const proxies = await run("go", ["env", "GOPROXY"]);
+  const proxy = /https?:[^,|\s]*[^,|/\s]/.exec(proxies)?.[0];
+  if (proxy === undefined) {
+    throw new Error(`Cannot download Go ${GO.version}: GOPROXY has no URL; install that version`);
+  }
   const version = `v0.0.1-go${GO.version}.linux-amd64`;
   const url = `${proxy}/golang.org/toolchain/@v/${version}.zip`;
   const archive = join(directory, "go.zip");
-  await run("curl", [
-    "--fail",
-    "--silent",
-    "--show-error",
-    "-L",
-    "--retry",
-    "3",
-    "-o",
-    archive,
-    url,
-  ]);
+  await run("curl", ["-fsSL", "--retry", "3", "-o", archive, url]);
   const { sha256 } = await hashFile(archive);
   if (sha256 !== GO.sha256) {
     throw new Error(`Cannot use Go ${GO.version}: its SHA-256 is ${sha256}, not ${GO.sha256}`);
