@@ -7,6 +7,7 @@ import { join } from "node:path";
 import { decodeSecrets, parseConfig, type SecretsBundle, secretsOf } from "$lib/config/mod.ts";
 import { EtcdClient, writeKey } from "$lib/etcd/mod.ts";
 import { createCsr, createKey, keyFingerprints, tokenSigner } from "$lib/pki/mod.ts";
+import { assertDatabase, databaseObjects } from "../boot/database.ts";
 import { say } from "../boot/served_images.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 import { ACCEPTED, clientOf, type Held, tryCredentials, urlOf } from "./credentials.ts";
@@ -69,6 +70,12 @@ async function untilResolved(service: string): Promise<void> {
   }
 }
 
+/** Waits until the database on the last node runs with its data, after this number of stops. */
+function untilDatabase(stops: number): Promise<void> {
+  const read = (path: string) => cluster.talosctl(cluster.names.at(-1)!, "read", path);
+  return eventually(() => assertDatabase({ kubectl: cluster.kubectl, read }, stops));
+}
+
 /**
  * Writes to etcd until `work` ends, with a certificate of the CA before or after the rotation.
  * Returns the number of writes, and of those that no member accepted.
@@ -117,6 +124,10 @@ containerTest("the cluster accepts all credentials that are made from its secret
     metadata: { name: "legacy", annotations: { "kubernetes.io/service-account.name": "default" } },
   });
   await untilResolved("before");
+  if (IS_LONG) {
+    await cluster.kubectl.apply(...databaseObjects(cluster.names.at(-1)!));
+    await untilDatabase(0);
+  }
   containers = await containerIds();
 }, { ...EVERY, startsMachine: true });
 
@@ -231,4 +242,11 @@ containerTest("etcd has its data after the rotations and a reboot", async () => 
     assert.match(await cluster.talosctl(master, "service", "etcd"), /HEALTH +OK/);
     assert.deepEqual(await cluster.readMarker(), { uid: marker, written: "before" });
   });
+}, LONG);
+
+containerTest("a database has its data after the rotations and a reboot", async () => {
+  await untilDatabase(0);
+  // Its budget allows no stop.
+  await cluster.talosctl(cluster.names.at(-1)!, "reboot", "--force");
+  await untilDatabase(1);
 }, LONG);
