@@ -116,6 +116,7 @@ export {
   RouteStatus,
   type RouteStatusSpec,
 } from "./network.ts";
+export { type CurrentProblem, currentProblems, ProblemResource, putProblems } from "./problems.ts";
 export {
   BootstrapStatus,
   type BootstrapStatusSpec,

@@ -34,6 +34,7 @@ import {
   ResolverStatus,
   RouteStatus,
 } from "./network.ts";
+import { ProblemResource } from "./problems.ts";
 import { BootstrapStatus, Service, TimeStatus, UpgradeStatus } from "./v1alpha1.ts";
 
 /** A namespace for resource IDs. */
@@ -95,6 +96,7 @@ export const NODE_DEFINITIONS: readonly Definition[] = [
   Service,
   TimeStatus,
   UpgradeStatus,
+  ProblemResource,
   MachineConfig,
   MachineType,
   PendingConfig,

@@ -1,0 +1,95 @@
+/** The problems of a node as resources. Controllers put them; everything else only reads. */
+import { type Clock, systemClock } from "$lib/clock/mod.ts";
+import { isFault, type Pass, type StateReader } from "$lib/cosi/mod.ts";
+import { type Problem, PROBLEM_TYPES, problemId, type ProblemType } from "$lib/problems/mod.ts";
+import { hideLogins } from "$lib/text/mod.ts";
+import { define } from "./definition.ts";
+
+/** A problem with its start on the monotonic clock, because the wall clock may be set meanwhile. */
+export interface ProblemSpec extends Problem {
+  readonly startedMs: number;
+}
+
+/** A problem that a node has now. */
+export interface CurrentProblem extends Problem {
+  /** `<code>/<subject>`. */
+  readonly id: string;
+  readonly type: ProblemType;
+  /** Wall time of its start in milliseconds. */
+  readonly sinceMs: number;
+  readonly ageMs: number;
+  /** Whether it has outlasted the grace period of its type. */
+  readonly isConfirmed: boolean;
+}
+
+/** A controller declares `shared(ProblemResource)` and calls `putProblems()`. */
+export const ProblemResource = define<ProblemSpec>({
+  type: "Problems.v1alpha1.talos.dev",
+  namespace: "runtime",
+  printColumns: [{ name: "Since", jsonPath: "{.since}" }, {
+    name: "Detail",
+    jsonPath: "{.detail}",
+  }],
+  view(spec) {
+    const { code, subject, detail, type, sinceMs } = current(spec, systemClock);
+    return { code, subject, summary: type.summary, detail, since: new Date(sinceMs).toISOString() };
+  },
+});
+
+/** Maximum length of a detail, which may quote another program. */
+const MAX_DETAIL_LENGTH = 1_000;
+
+/**
+ * Reports the problems that a pass has found. Those that an earlier pass has put keep their start
+ * time, and those that this pass does not put end with it.
+ */
+export async function putProblems(
+  pass: Pick<Pass, "find" | "put">,
+  problems: Iterable<Problem>,
+  clock: Pick<Clock, "monotonic"> = systemClock,
+): Promise<void> {
+  for (const problem of problems) {
+    const subject = hideLogins(problem.subject);
+    const detail = hideLogins(problem.detail).slice(0, MAX_DETAIL_LENGTH);
+    const id = problemId({ code: problem.code, subject });
+    const startedMs = (await pass.find(ProblemResource, id))?.startedMs ?? clock.monotonic();
+    try {
+      await pass.put(ProblemResource, id, { ...problem, subject, detail, startedMs });
+    } catch (error) {
+      // Another controller reports the same problem.
+      if (!isFault(error, "owner") && !isFault(error, "conflict")) throw error;
+    }
+  }
+}
+
+/**
+ * Returns the problems of a node, sorted by ID. `unconfirmed` adds those in their grace period,
+ * which may still end by themselves.
+ */
+export async function currentProblems(
+  state: Pick<StateReader, "list">,
+  { clock = systemClock, unconfirmed = false }: {
+    readonly clock?: Pick<Clock, "monotonic" | "now">;
+    readonly unconfirmed?: boolean;
+  } = {},
+): Promise<CurrentProblem[]> {
+  return (await state.list(ProblemResource)).map(({ spec }) => current(spec, clock))
+    .filter(({ isConfirmed }) => isConfirmed || unconfirmed);
+}
+
+function current(
+  { startedMs, ...problem }: ProblemSpec,
+  clock: Pick<Clock, "monotonic" | "now">,
+): CurrentProblem {
+  const type = PROBLEM_TYPES[problem.code];
+  const ageMs = Math.max(0, clock.monotonic() - startedMs);
+  const isConfirmed = ageMs >= type.graceMs;
+  return {
+    ...problem,
+    id: problemId(problem),
+    type,
+    sinceMs: clock.now() - ageMs,
+    ageMs,
+    isConfirmed,
+  };
+}
