@@ -39,6 +39,16 @@ containerTest("a database writes to /opt, to /var and to a subPath of the node",
   await untilDatabase(0);
 }, { startsMachine: true });
 
+containerTest("a restart of the kubelet adds no mounts to the node", async () => {
+  const mounts = () => cluster.talosctl(WORKER, "read", "/proc/1/mounts");
+  const before = await mounts();
+  await cluster.talosctl(WORKER, "service", "kubelet", "restart");
+  await untilDatabase(0);
+  const outsideOfPods = (text: string) =>
+    text.split("\n").filter((line) => !/containerd|kubelet\/pods|netns/.test(line));
+  assert.deepEqual(outsideOfPods(await mounts()), outsideOfPods(before));
+});
+
 containerTest("a pod with a subPath that the node cannot keep does not start", async () => {
   const volumeMounts = [{ name: "data", mountPath: "/data", subPath: "database" }];
   await cluster.kubectl.apply({

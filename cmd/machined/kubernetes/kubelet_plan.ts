@@ -78,7 +78,7 @@ export function kubeletPlan(
         }),
       ],
       env: programEnvironment(config),
-      mounts: [...HOST_MOUNTS, ...dataMounts(extraMounts), ...extraMounts],
+      mounts: containerMounts(extraMounts),
       capabilities: "all",
       privileged: true,
       rootPropagation: "rshared",
@@ -161,24 +161,36 @@ const HOST_MOUNTS: readonly ContainerMount[] = [
     // The kubelet checks the type of a `hostPath` itself.
     ...["/etc/containerd", "/etc/cri", "/boot", "/mnt", "/system/secrets"],
   ].map(readOnly),
-  ...["/etc/kubernetes", "/etc/cni", "/usr/libexec/kubernetes", "/usr/etc/udev", "/run"].map(
-    shared,
-  ),
+  ...["/etc/kubernetes", "/etc/cni", "/usr/libexec/kubernetes", "/usr/etc/udev"].map(shared),
+  ...["/run", "/var", "/opt", "/tmp"].map(shared),
 ];
 
+/** The kubelet mounts the volumes of pods here, so the directory is always shared. */
+const POD_VOLUMES = shared("/var/lib/kubelet");
+
 /**
- * Returns the mounts of the directories with the data of pods. One that contains an extra mount
- * only receives the mounts of the host. Otherwise each start of the kubelet would add the extra
- * mount to the host, where it would hide data.
+ * Returns all mounts of the kubelet. A mount that contains a later one only receives the mounts of
+ * the host. Otherwise each start of the kubelet would copy the later one to the host, where it would
+ * hide data and double in number (mount_namespaces(7)).
  */
-function dataMounts(extraMounts: readonly ContainerMount[]): ContainerMount[] {
-  return ["/var", "/opt", "/tmp"].flatMap((path) => {
-    const isInside = ({ destination }: ContainerMount) =>
-      normalize(`/${destination}/`).startsWith(`${path}/`);
-    if (!extraMounts.some(isInside)) return [shared(path)];
-    const receiving = { ...shared(path), options: ["rbind", "rslave", "rw"] };
-    return path === "/var" ? [receiving, shared("/var/lib/kubelet")] : [receiving];
+function containerMounts(extraMounts: readonly ContainerMount[]): ContainerMount[] {
+  const extra = extraMounts
+    .filter((mount) => mount.source !== mount.destination || !contains(POD_VOLUMES, mount));
+  const isVarShared = !extra.some((mount) => contains(shared("/var"), mount));
+  const all = [...HOST_MOUNTS, ...extra];
+  // The last mount of a directory counts, and an extra mount can be /var itself.
+  const varIndex = all.findLastIndex((mount) => contains(mount, shared("/var/lib")));
+  if (!isVarShared) all.splice(varIndex + 1, 0, POD_VOLUMES);
+  return all.map((mount, index) => {
+    const { options = [] } = mount;
+    const isParent = all.slice(index + 1).some((later) => contains(mount, later));
+    if (!isParent || mount === POD_VOLUMES || !options.some(isBind)) return mount;
+    return { ...mount, options: [...options.filter((name) => !/^r?shared$/.test(name)), "rslave"] };
   });
+}
+
+function contains(outer: ContainerMount, inner: ContainerMount): boolean {
+  return normalize(`/${inner.destination}/`).startsWith(normalize(`/${outer.destination}/`));
 }
 
 function shared(path: string): ContainerMount {

@@ -159,8 +159,22 @@ Deno.test("kubeletPlan() shares each directory in which pods can keep data with 
 
 Deno.test("kubeletPlan() does not let an extra mount in /var propagate to the host", () => {
   const extraMounts = [{ destination: "/var/lib/a", source: "/var/b", type: "bind", options: [] }];
-  assert.deepEqual(mountAt("/var/lib", { extraMounts })?.options, ["rbind", "rslave", "rw"]);
+  assert.deepEqual(mountAt("/var/lib", { extraMounts })?.options, ["rbind", "rw", "rslave"]);
   assert.equal(mountAt("/var/lib/kubelet/pods", { extraMounts })?.options?.[1], "rshared");
+});
+
+Deno.test("kubeletPlan() puts no mount inside one that propagates to the host", () => {
+  for (const path of ["/x", "/run/x", "/dev/x", "/var/lib", "/var/lib/kubelet/x", "/sys/fs/bpf"]) {
+    const extraMounts = [path, `${path}/y`]
+      .map((source) => ({ source, destination: source, type: "bind", options: ["rshared"] }));
+    const { mounts = [] } = kubeletPlan(config({ extraMounts }), "node-a").spec;
+    for (const [index, { destination }] of mounts.entries()) {
+      const parent = mounts.slice(0, index)
+        .findLast((mount) => `${destination}/`.startsWith(`${mount.destination}/`));
+      assert.ok(parent?.options?.includes("rslave") ?? true, `${destination} with ${path}`);
+    }
+    assert.ok(mountAt("/var/lib/kubelet/pods", { extraMounts })?.options?.includes("rshared"));
+  }
 });
 
 const NAMES: readonly [hostname: string, fqdn: boolean, want: string][] = [
