@@ -3,10 +3,10 @@ import { Code } from "@connectrpc/connect";
 import type { Duplex } from "node:stream";
 import { TLSSocket } from "node:tls";
 import {
+  backendOf,
   type CallOrigin,
-  isMethod,
   LOCAL_ORIGIN,
-  METHOD_ROLES,
+  METHODS,
   originHeaders,
   readOrigin,
   roleFault,
@@ -20,7 +20,6 @@ import {
   type Status,
 } from "$lib/grpc/mod.ts";
 import type { HeaderFields, Http2Stream } from "$lib/http2/mod.ts";
-import { backendOf } from "./router.ts";
 
 /** Interval at which expired certificates are looked for, in milliseconds. */
 const CHECK_MS = 2_000;
@@ -94,9 +93,9 @@ export class Clients {
     const fault = hasEnded ? "the connection has ended" : client && faultOf(client);
     if (fault !== undefined) return refusalOf(fault);
     const origin = originOf(client?.origin ?? LOCAL_ORIGIN, headers);
-    const path = headers[":path"] ?? "";
-    if (!isMethod(path)) return unknownMethod(service, method);
-    const denied = roleFault(method, METHOD_ROLES[path] ?? [], origin.roles);
+    const policy = METHODS.get(headers[":path"] ?? "");
+    if (!policy) return unknownMethod(service, method);
+    const denied = roleFault(method, policy.roles, origin.roles);
     if (denied !== undefined) {
       this.#log(`refused ${origin.address}: ${denied} (${origin.fingerprint})`);
       return { code: Code.PermissionDenied, message: denied };
@@ -148,7 +147,7 @@ function originOf(sender: CallOrigin, headers: HeaderFields): CallOrigin {
   return readOrigin(headers, { ...sender, roles: [] });
 }
 
-/** Returns the status for a method without an entry in METHOD_ROLES, which every new method needs. */
+/** Returns the status for a method without an entry in METHODS, which every new method needs. */
 function unknownMethod(service: string, method: string): Status {
   if (!backendOf(service)) {
     return { code: Code.Unimplemented, message: `service ${service} is not defined` };

@@ -1,5 +1,6 @@
 /** Routes each service of the node's API to the component that implements it. */
 import { Code } from "@connectrpc/connect";
+import { type Backend, backendOf } from "$lib/access/mod.ts";
 import {
   acceptRequest,
   answerStatus,
@@ -18,26 +19,6 @@ import {
 } from "$lib/grpc/mod.ts";
 import { SOCKETS } from "$lib/paths/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-
-/** A component of the node that implements services. */
-export type Backend = "machined" | "networkd" | "timed";
-
-/** The component of each service of the node's API. */
-export const ROUTES: Readonly<Record<string, Backend>> = {
-  "machine.MachineService": "machined",
-  "resource.ResourceService": "machined",
-  "inspect.InspectService": "machined",
-  "cluster.ClusterService": "machined",
-  "configuration.ConfigurationService": "machined",
-  "network.NetworkService": "networkd",
-  "storage.StorageService": "machined",
-  "time.TimeService": "timed",
-};
-
-/** Returns the component that implements `service`, or undefined. */
-export function backendOf(service: string): Backend | undefined {
-  return Object.hasOwn(ROUTES, service) ? ROUTES[service] : undefined;
-}
 
 /** The unix socket of each component. */
 export type BackendSockets = Readonly<Record<Backend, string>>;

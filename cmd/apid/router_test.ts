@@ -5,7 +5,8 @@ import { frameOf, type GrpcServer, serveUnix } from "$lib/grpc/mod.ts";
 import { answerOf, http2Backend, RawClient, temporaryFolder, until } from "$lib/grpc/testing.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { TimeService } from "$proto/time/time_pb.ts";
-import { backendOf, startRouter } from "./router.ts";
+import { backendOf } from "$lib/access/mod.ts";
+import { startRouter } from "./router.ts";
 
 const EMPTY = frameOf(new Uint8Array(0));
 const VERSION = "/machine.MachineService/Version";

@@ -2,7 +2,7 @@
 import { Code } from "@connectrpc/connect";
 import { X509Certificate } from "node:crypto";
 import * as net from "node:net";
-import { originHeaders } from "$lib/access/mod.ts";
+import { METHODS, originHeaders } from "$lib/access/mod.ts";
 import { canonicalIp } from "$lib/codec/mod.ts";
 import type { ApidIdentity } from "$lib/daemon/mod.ts";
 import {
@@ -142,14 +142,6 @@ export interface MaintenanceOptions {
   readonly log: (line: string) => void;
 }
 
-/** Calls that need no certificate: those that are necessary to configure a node. */
-const OPEN_TO_ALL: ReadonlySet<string> = new Set([
-  "/machine.MachineService/ApplyConfiguration",
-  "/machine.MachineService/GenerateConfiguration",
-  "/network.NetworkService/Interfaces",
-  "/storage.StorageService/Disks",
-]);
-
 /** Clients are not authenticated, and PID 1 keeps each message in memory, so allow few concurrent calls. */
 const MAINTENANCE_LIMITS = {
   maxConnections: 64,
@@ -163,7 +155,7 @@ const CONFIGURATION_BYTES = 4_500_000;
 /** How long open calls may take when maintenance mode ends. */
 const DRAIN_MS = 5_000;
 
-/** Serves the API of maintenance mode: TLS without client certificates, and only the calls in `OPEN_TO_ALL`. */
+/** Serves the API of maintenance mode: TLS without client certificates, and few methods. */
 export async function startMaintenance(options: MaintenanceOptions): Promise<Apid> {
   const registry = new CallRegistry(MAINTENANCE_CALLS);
   const log = limitedLog(options.log);
@@ -178,7 +170,7 @@ export async function startMaintenance(options: MaintenanceOptions): Promise<Api
       if (!request) return;
       const path = `/${request.service}/${request.method}`;
       const channel = router.channelOf(request.service);
-      if (!OPEN_TO_ALL.has(path) || "code" in channel) {
+      if (!METHODS.get(path)?.maintenance || "code" in channel) {
         return answerStatus(stream, {
           code: Code.Unimplemented,
           message: `Cannot call ${path.slice(1)}: this node is in maintenance mode, ` +

@@ -6,16 +6,10 @@
  *
  * @module
  */
+import { ACCESS_ROLES, type AccessRole } from "./roles.ts";
 
-/** The roles of API clients. `os:impersonator` passes on the roles of other clients. */
-const ACCESS_ROLES = [
-  "os:admin",
-  "os:operator",
-  "os:reader",
-  "os:etcd:backup",
-  "os:impersonator",
-] as const;
-export type AccessRole = typeof ACCESS_ROLES[number];
+export { type Backend, backendOf, isPrivileged, METHOD_ROLES, METHODS } from "./methods.ts";
+export type { AccessRole };
 
 /** The roles that a client certificate can be created with. Only nodes are impersonators. */
 export const CLIENT_ROLES = ACCESS_ROLES.filter((role) => role !== "os:impersonator");
@@ -31,80 +25,6 @@ const INCLUDED: Readonly<Record<AccessRole, readonly AccessRole[]>> = {
   "os:etcd:backup": ["os:etcd:backup"],
   "os:impersonator": [],
 };
-
-const ADMIN = ["os:admin"] as const;
-const OPERATOR = ["os:operator"] as const;
-const READER = ["os:reader"] as const;
-
-/** The roles that may call each method of the API. A client needs one of them. */
-export const METHOD_ROLES: Readonly<Record<string, readonly AccessRole[]>> = {
-  "/cluster.ClusterService/HealthCheck": READER,
-  "/configuration.ConfigurationService/Check": ADMIN,
-  "/configuration.ConfigurationService/Confirm": ADMIN,
-  "/configuration.ConfigurationService/Try": ADMIN,
-  "/inspect.InspectService/ControllerRuntimeDependencies": READER,
-  "/machine.MachineService/ApplyConfiguration": ADMIN,
-  "/machine.MachineService/Bootstrap": ADMIN,
-  "/machine.MachineService/CPUInfo": READER,
-  "/machine.MachineService/Containers": READER,
-  "/machine.MachineService/Copy": ADMIN,
-  "/machine.MachineService/DiskStats": READER,
-  "/machine.MachineService/DiskUsage": READER,
-  "/machine.MachineService/Dmesg": READER,
-  "/machine.MachineService/EtcdForfeitLeadership": ADMIN,
-  "/machine.MachineService/EtcdLeaveCluster": ADMIN,
-  "/machine.MachineService/EtcdMemberList": ["os:reader", "os:etcd:backup"],
-  "/machine.MachineService/EtcdRecover": ADMIN,
-  "/machine.MachineService/EtcdRemoveMember": ADMIN,
-  "/machine.MachineService/EtcdSnapshot": ["os:etcd:backup"],
-  "/machine.MachineService/EtcdStatus": ["os:reader", "os:etcd:backup"],
-  "/machine.MachineService/Events": READER,
-  "/machine.MachineService/GenerateClientConfiguration": ADMIN,
-  "/machine.MachineService/GenerateConfiguration": ADMIN,
-  "/machine.MachineService/Hostname": READER,
-  "/machine.MachineService/Kubeconfig": ADMIN,
-  "/machine.MachineService/List": READER,
-  "/machine.MachineService/LoadAvg": READER,
-  "/machine.MachineService/Logs": READER,
-  "/machine.MachineService/Memory": READER,
-  "/machine.MachineService/Mounts": READER,
-  "/machine.MachineService/NetworkDeviceStats": READER,
-  "/machine.MachineService/Processes": READER,
-  "/machine.MachineService/Read": ADMIN,
-  "/machine.MachineService/Reboot": OPERATOR,
-  "/machine.MachineService/Recover": ADMIN,
-  "/machine.MachineService/RemoveBootkubeInitializedKey": ADMIN,
-  "/machine.MachineService/Reset": ADMIN,
-  "/machine.MachineService/Restart": OPERATOR,
-  "/machine.MachineService/Rollback": ADMIN,
-  "/machine.MachineService/ServiceList": READER,
-  "/machine.MachineService/ServiceRestart": OPERATOR,
-  "/machine.MachineService/ServiceStart": OPERATOR,
-  "/machine.MachineService/ServiceStop": OPERATOR,
-  "/machine.MachineService/Shutdown": OPERATOR,
-  "/machine.MachineService/Stats": READER,
-  "/machine.MachineService/SystemStat": READER,
-  "/machine.MachineService/Upgrade": ADMIN,
-  "/machine.MachineService/Version": READER,
-  "/network.NetworkService/Interfaces": READER,
-  "/network.NetworkService/Routes": READER,
-  "/resource.ResourceService/Get": READER,
-  "/resource.ResourceService/List": READER,
-  "/resource.ResourceService/Watch": READER,
-  "/storage.StorageService/Disks": READER,
-  "/time.TimeService/Time": READER,
-  "/time.TimeService/TimeCheck": READER,
-};
-
-/** Returns whether the method at `path` exists. Calls to others are refused. */
-export function isMethod(path: string): boolean {
-  return Object.hasOwn(METHOD_ROLES, path);
-}
-
-/** Returns whether the method at `path` changes a node or reads a secret: readers may not call it. */
-export function isPrivileged(path: string): boolean {
-  return isMethod(path) && !METHOD_ROLES[path]?.includes("os:reader");
-}
 
 /**
  * Returns the roles of a client certificate with these organizations. Certificates without organization

@@ -1,6 +1,7 @@
 /** Requests that a server receives: checks of their headers, deadlines, and the registry of open calls. */
 import { Code } from "@connectrpc/connect";
 import type { Socket } from "node:net";
+import { METHODS } from "$lib/access/mod.ts";
 import type { HeaderFields, Http2Stream } from "$lib/http2/mod.ts";
 import { networkOf } from "./connections.ts";
 import { answerHttp, answerStatus, type Status } from "./status.ts";
@@ -54,14 +55,7 @@ function requestOf(headers: HeaderFields, headerBytes: number): GrpcRequest | St
 
 /** Uploads a snapshot of etcd in many messages, which can take hours over a slow network. */
 export const ETCD_RECOVER = "/machine.MachineService/EtcdRecover";
-/** Methods whose requests contain a configuration or a snapshot. */
-const UPLOADS: ReadonlySet<string> = new Set([
-  "/configuration.ConfigurationService/Check",
-  "/configuration.ConfigurationService/Try",
-  "/machine.MachineService/ApplyConfiguration",
-  ETCD_RECOVER,
-]);
-/** Maximum size of the requests to all other methods of a node. */
+/** Maximum size of the requests that contain no file. */
 const REQUEST_LIMIT_BYTES = 16 * 1024;
 
 /**
@@ -69,7 +63,7 @@ const REQUEST_LIMIT_BYTES = 16 * 1024;
  * because clients with few permissions could otherwise use up the memory of the node.
  */
 export function requestLimit(path: string, uploadBytes: number): number {
-  return UPLOADS.has(path) ? uploadBytes : Math.min(uploadBytes, REQUEST_LIMIT_BYTES);
+  return METHODS.get(path)?.upload ? uploadBytes : Math.min(uploadBytes, REQUEST_LIMIT_BYTES);
 }
 
 /** Milliseconds of each unit letter of `grpc-timeout`. */
@@ -99,9 +93,6 @@ export const DEADLINES: DeadlineRules = {
   maxMs: 86_400_000,
 };
 
-/** Methods that pull an image before they answer. Clients of 0.9 call them without a deadline. */
-const PULLING: ReadonlySet<string> = new Set(["/machine.MachineService/Upgrade"]);
-
 /** Parses a `grpc-timeout` to milliseconds. @throws {SyntaxError} when it is invalid */
 export function parseTimeout(value: string): number {
   if (!/^\d{1,8}[HMSmun]$/.test(value)) {
@@ -127,29 +118,13 @@ export function deadlineMs(
 ): number | undefined {
   if (timeout !== undefined) return Math.min(parseTimeout(timeout), rules.maxMs);
   if (isStreaming(path) || path === ETCD_RECOVER) return undefined;
-  return PULLING.has(path) ? rules.imagePullMs : rules.unaryMs;
+  return METHODS.get(path)?.slow ? rules.imagePullMs : rules.unaryMs;
 }
-
-/** Paths of the API's methods that answer with a stream. A test compares them with the schema. */
-const STREAMING = new Set([
-  "/cluster.ClusterService/HealthCheck",
-  "/health.Health/Watch",
-  "/machine.MachineService/Copy",
-  "/machine.MachineService/DiskUsage",
-  "/machine.MachineService/Dmesg",
-  "/machine.MachineService/EtcdSnapshot",
-  "/machine.MachineService/Events",
-  "/machine.MachineService/Kubeconfig",
-  "/machine.MachineService/List",
-  "/machine.MachineService/Logs",
-  "/machine.MachineService/Read",
-  "/resource.ResourceService/List",
-  "/resource.ResourceService/Watch",
-]);
 
 /** Returns whether the method at `path` answers with a stream. Also true for any method named `…Stream`. */
 export function isStreaming(path: string): boolean {
-  return STREAMING.has(path) || (path.endsWith("Stream") && !path.endsWith("/Stream"));
+  if (METHODS.get(path)?.stream || path === "/health.Health/Watch") return true;
+  return (path.endsWith("Stream") && !path.endsWith("/Stream"));
 }
 
 /** Returns the deadline of a call in milliseconds, if it has one, or the status for an invalid one. */

@@ -2,7 +2,7 @@
 import type { DescMethod } from "@bufbuild/protobuf";
 import { Code, ConnectError, type HandlerContext } from "@connectrpc/connect";
 import { join } from "node:path/posix";
-import { type CallOrigin, callOrigin, hasRole, isPrivileged } from "$lib/access/mod.ts";
+import { type CallOrigin, callOrigin, hasRole, METHODS } from "$lib/access/mod.ts";
 import { withTimeLimit } from "$lib/clock/mod.ts";
 import type { Routes } from "$lib/grpc/mod.ts";
 import type { Catalog } from "$lib/resources/mod.ts";
@@ -141,13 +141,12 @@ export function stateAuditLog(
 }
 
 const LOGS = "/machine.MachineService/Logs";
-const RESOURCES = "resource.ResourceService";
 
 /** Returns `routes` with handlers that record their calls, if these change the node or read secrets. */
 export function auditedRoutes(routes: Routes, audit: AuditLog, catalog?: Catalog): Routes {
   return wrapHandlers(routes, (handler, method, path) => {
     if (path === LOGS) return afterLoading(handler, audit);
-    const mayBeRecorded = isPrivileged(path) || catalog && method.parent.typeName === RESOURCES;
+    const mayBeRecorded = METHODS.get(path)?.audit !== "none";
     return mayBeRecorded ? audited(handler, { method, path, audit, catalog }) : handler;
   });
 }
@@ -171,7 +170,7 @@ function audited(
 ): Handler {
   const recorder = (request: unknown, context: HandlerContext) => {
     const origin = callOrigin(context);
-    const recorded = isPrivileged(path) || readsSecret(request, origin, catalog);
+    const recorded = METHODS.get(path)?.audit === "all" || readsSecret(request, origin, catalog);
     return (result: string) => {
       if (!recorded || (isAnonymous(origin) && result !== "OK")) return;
       audit.record(formatRecord(new Date(), path, result, origin));
@@ -218,7 +217,7 @@ function readsSecret(
   { roles }: CallOrigin,
   catalog: Catalog | undefined,
 ): boolean {
-  const found = catalog?.resolve((request as { type: string }).type);
+  const found = catalog?.resolve((request as { type?: string }).type ?? "");
   return found?.kind === "found" && found.definition.sensitive && hasRole(roles, ["os:admin"]);
 }
 

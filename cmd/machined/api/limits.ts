@@ -1,27 +1,9 @@
 /** Limits how many expensive calls each client may run at the same time. */
 import type { HandlerContext } from "@connectrpc/connect";
-import { callOrigin } from "$lib/access/mod.ts";
+import { callOrigin, METHODS } from "$lib/access/mod.ts";
 import { unlessAborted } from "$lib/clock/mod.ts";
 import { networkOf, type Routes } from "$lib/grpc/mod.ts";
 import { type Handler, wrapHandlers } from "./handlers.ts";
-
-/**
- * Number of calls that one client may run at the same time, by method. Further ones wait. Clients with few
- * permissions could otherwise use up the memory or the CPU time of PID 1.
- */
-const MAX_RUNNING: Readonly<Record<string, number>> = {
-  // Requests the nodes and some pods from Kubernetes every two seconds.
-  "/cluster.ClusterService/HealthCheck": 8,
-  // A configuration is read to the end, and kept in memory until then, even if the client disconnects.
-  "/machine.MachineService/ApplyConfiguration": 1,
-  // Keep up to 50,000 names in memory.
-  "/machine.MachineService/DiskUsage": 8,
-  "/machine.MachineService/List": 8,
-  // Creates keys.
-  "/machine.MachineService/GenerateConfiguration": 1,
-  // Reads three files for each process.
-  "/machine.MachineService/Processes": 8,
-};
 
 /** The calls of one client. */
 interface ClientCalls {
@@ -76,7 +58,7 @@ async function waitForSlot(
 /** Returns `routes` with handlers that wait while their client runs too many of these calls. */
 export function limitedRoutes(routes: Routes): Routes {
   return wrapHandlers(routes, (handler, { methodKind }, path) => {
-    const maximum = MAX_RUNNING[path];
+    const maximum = METHODS.get(path)?.concurrent;
     return maximum === undefined ? handler : limited(handler, new ClientQueue(maximum), methodKind);
   });
 }

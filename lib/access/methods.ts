@@ -1,0 +1,141 @@
+/** The policy of each method of the API: who may call it, its limits, and what is recorded. */
+import type { AccessRole } from "./roles.ts";
+
+/** A component of the node that implements services. */
+export type Backend = "machined" | "networkd" | "timed";
+
+/** How a node treats the calls of one method. */
+export interface MethodPolicy {
+  readonly backend: Backend;
+  /** A client needs one of them. */
+  readonly roles: readonly AccessRole[];
+  /** The calls in the audit log. `secrets`: those that read a sensitive kind of resources. */
+  readonly audit: "all" | "secrets" | "none";
+  /**
+   * Number of calls that one client may run at the same time; further ones wait. Clients with few
+   * permissions could otherwise use up the memory or the CPU time of PID 1.
+   */
+  readonly concurrent?: number;
+  /** Answers with a stream, which has no default deadline. */
+  readonly stream?: true;
+  /** The request contains a file. All other requests must be small. */
+  readonly upload?: true;
+  /** Gets a longer default deadline, for example to pull an image. */
+  readonly slow?: true;
+  /** In maintenance mode, clients without a certificate may call it. */
+  readonly maintenance?: true;
+}
+
+type Row = Omit<MethodPolicy, "backend">;
+
+const ADMIN: Row = { roles: ["os:admin"], audit: "all" };
+const OPERATOR: Row = { roles: ["os:operator"], audit: "all" };
+const BACKUP: Row = { roles: ["os:etcd:backup"], audit: "all" };
+const READER: Row = { roles: ["os:reader"], audit: "none" };
+const ETCD_READER: Row = { roles: ["os:reader", "os:etcd:backup"], audit: "none" };
+/** The handlers give sensitive kinds only to administrators. */
+const RESOURCES: Row = { roles: ["os:reader"], audit: "secrets" };
+
+function service(name: string, backend: Backend, rows: Readonly<Record<string, Row>>) {
+  return Object.entries(rows).map(([method, row]) =>
+    [`/${name}/${method}`, { ...row, backend }] as const
+  );
+}
+
+/** The methods by their paths. Calls to others are refused. */
+export const METHODS: ReadonlyMap<string, MethodPolicy> = new Map([
+  ...service("cluster.ClusterService", "machined", {
+    // Requests the nodes and some pods from Kubernetes every two seconds.
+    HealthCheck: { ...READER, stream: true, concurrent: 8 },
+  }),
+  ...service("configuration.ConfigurationService", "machined", {
+    Check: { ...ADMIN, upload: true },
+    Confirm: ADMIN,
+    Try: { ...ADMIN, upload: true },
+  }),
+  ...service("inspect.InspectService", "machined", {
+    ControllerRuntimeDependencies: READER,
+  }),
+  ...service("machine.MachineService", "machined", {
+    // A configuration is read to the end and kept in memory, even if the client disconnects.
+    ApplyConfiguration: { ...ADMIN, upload: true, concurrent: 1, maintenance: true },
+    Bootstrap: ADMIN,
+    CPUInfo: READER,
+    Containers: READER,
+    Copy: { ...ADMIN, stream: true },
+    DiskStats: READER,
+    // Like List, keeps up to 50,000 names in memory.
+    DiskUsage: { ...READER, stream: true, concurrent: 8 },
+    Dmesg: { ...READER, stream: true },
+    EtcdForfeitLeadership: ADMIN,
+    EtcdLeaveCluster: ADMIN,
+    EtcdMemberList: ETCD_READER,
+    EtcdRecover: { ...ADMIN, upload: true },
+    EtcdRemoveMember: ADMIN,
+    EtcdSnapshot: { ...BACKUP, stream: true },
+    EtcdStatus: ETCD_READER,
+    Events: { ...READER, stream: true },
+    GenerateClientConfiguration: ADMIN,
+    // Creates keys.
+    GenerateConfiguration: { ...ADMIN, concurrent: 1, maintenance: true },
+    Hostname: READER,
+    Kubeconfig: { ...ADMIN, stream: true },
+    List: { ...READER, stream: true, concurrent: 8 },
+    LoadAvg: READER,
+    Logs: { ...READER, stream: true },
+    Memory: READER,
+    Mounts: READER,
+    NetworkDeviceStats: READER,
+    // Reads three files for each process.
+    Processes: { ...READER, concurrent: 8 },
+    Read: { ...ADMIN, stream: true },
+    Reboot: OPERATOR,
+    Recover: ADMIN,
+    RemoveBootkubeInitializedKey: ADMIN,
+    Reset: ADMIN,
+    Restart: OPERATOR,
+    Rollback: ADMIN,
+    ServiceList: READER,
+    ServiceRestart: OPERATOR,
+    ServiceStart: OPERATOR,
+    ServiceStop: OPERATOR,
+    Shutdown: OPERATOR,
+    Stats: READER,
+    SystemStat: READER,
+    Upgrade: { ...ADMIN, slow: true },
+    Version: READER,
+  }),
+  ...service("network.NetworkService", "networkd", {
+    Interfaces: { ...READER, maintenance: true },
+    Routes: READER,
+  }),
+  ...service("resource.ResourceService", "machined", {
+    Get: RESOURCES,
+    List: { ...RESOURCES, stream: true },
+    Watch: { ...RESOURCES, stream: true },
+  }),
+  ...service("storage.StorageService", "machined", {
+    Disks: { ...READER, maintenance: true },
+  }),
+  ...service("time.TimeService", "timed", {
+    Time: READER,
+    TimeCheck: READER,
+  }),
+]);
+
+/** The roles that may call each method. */
+export const METHOD_ROLES: Readonly<Record<string, readonly AccessRole[]>> = Object.fromEntries(
+  [...METHODS].map(([path, { roles }]) => [path, roles]),
+);
+
+/** Returns whether a method changes a node or reads a secret: readers may not call it. */
+export function isPrivileged(path: string): boolean {
+  return METHODS.get(path)?.roles.includes("os:reader") === false;
+}
+
+const BACKENDS = new Map([...METHODS].map(([path, { backend }]) => [path.split("/")[1], backend]));
+
+/** Returns the component that implements a service, or undefined. */
+export function backendOf(service: string): Backend | undefined {
+  return BACKENDS.get(service);
+}
