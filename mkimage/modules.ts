@@ -138,7 +138,7 @@ const DRIVER_MODULES: Readonly<Record<string, readonly string[]>> = {
     ...["button", "evdev", "i2c_i801", "i2c_piix4", "acpi_power_meter", "coretemp", "k10temp"],
     ...["ipmi_si", "ipmi_devintf", "ipmi_ssif", "intel_rapl_msr", "tpm_tis", "tpm_crb"],
     ...["ghash_clmulni_intel", "crc32_pclmul", "crc32c_intel", "crct10dif_pclmul", "sha512_ssse3"],
-    ...["qemu_fw_cfg", "pvpanic_pci", "vfio_pci"],
+    ...["qemu_fw_cfg", "pvpanic_pci", "vfio_pci", "efi_pstore"],
   ],
 };
 

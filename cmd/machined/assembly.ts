@@ -19,10 +19,12 @@ import {
   TaskEvent_Action,
   TaskEventSchema,
 } from "$proto/machine/machine_pb.ts";
+import { configUrls, hideUrls } from "./api/config_url.ts";
 import { programEnvironment } from "./config/environment.ts";
 import { ConfigStore, STATE_DIRECTORY } from "./config/store.ts";
 import { readInWorker } from "./config/worker.ts";
 import { nodeContainers } from "./containers/containers.ts";
+import { BootLogs, bootLogsController } from "./disk/boot_logs.ts";
 import { ownInterfaceOrder } from "./disk/system_disk.ts";
 import { hostPodImages, pullAhead } from "./kubernetes/pull_ahead.ts";
 import { type NodeRuntime, nodeRuntime, retryWithNewNetwork } from "./controllers.ts";
@@ -52,6 +54,7 @@ import {
 import type { EarlyHost } from "./init/host.ts";
 import { runningImage } from "./init/image.ts";
 import { kernelSysctls } from "./init/kernel.ts";
+import { kernelLogSource } from "./init/kmsg.ts";
 import { KernelModules } from "./init/modules.ts";
 import { PowerRequests } from "./init/power.ts";
 import { LockedError, Sequencer, type SequenceReport } from "./init/sequencer.ts";
@@ -191,6 +194,20 @@ export async function assemble(
   });
   const podSpecs = new PodSpecs(containers.cri, () => ownKube({ config, etcd }));
   runtime.controllers.register(podSpecController(podSpecs, () => !!services.status("kubelet")?.up));
+  const urls = configUrls(
+    { cmdline, releases },
+    () => config.running.value?.config.machine.install?.extraKernelArgs,
+  );
+  const bootLogs = new BootLogs({
+    directory: STATE_DIRECTORY,
+    available: () => config.saved.available,
+    logs,
+    kmsg: platform.has.kernel ? kernelLogSource(poller) : undefined,
+    // A later boot may not know these URLs, and could not hide them from readers.
+    hide: async (bytes) => hideUrls(bytes, await urls()),
+    log,
+  });
+  runtime.controllers.register(bootLogsController(bootLogs));
   const machine: Machine = {
     host: {
       ...early,
@@ -202,6 +219,7 @@ export async function assemble(
     },
     log,
     logs,
+    bootLogs,
     events,
     services,
     sequencer: new Sequencer({

@@ -4,6 +4,7 @@ import type { ControllerEngine, State } from "$lib/cosi/mod.ts";
 import type { EventRing, Latest, LogStore, ServiceManager } from "$lib/service/mod.ts";
 import type { ConfigStore } from "./config/store.ts";
 import type { Containers } from "./containers/containers.ts";
+import type { BootLogs } from "./disk/boot_logs.ts";
 import type { EtcdParts } from "./etcd/access.ts";
 import type { SharedAddresses } from "./etcd/shared_addresses.ts";
 import type { ApiIdentity } from "./identity/certificate.ts";
@@ -18,6 +19,8 @@ export interface Machine {
   /** Writes a line to the kernel log and to the log of machined. */
   readonly log: (line: string) => void;
   readonly logs: LogStore;
+  /** The logs of this and earlier boots on STATE. */
+  readonly bootLogs: BootLogs;
   readonly events: EventRing;
   readonly services: ServiceManager;
   readonly sequencer: Sequencer;

@@ -31,7 +31,6 @@ import { endpointPortFault, memberFault, workerFault } from "./api/config_faults
 import { configUrls, hidingRoutes } from "./api/config_url.ts";
 import { lifecycleApi, lifecycleDeps } from "./api/lifecycle.ts";
 import { limitedRoutes } from "./api/limits.ts";
-import { kernelLogSource } from "./api/logs.ts";
 import { machineService, storageService } from "./api/machine_service.ts";
 import { NO_STORAGE, platformFault, unavailableApi } from "./api/platform.ts";
 import { inspectService, resourceService } from "./api/resources.ts";
@@ -51,6 +50,7 @@ import { DeviceLinks, openUevents, udevdService } from "./disk/udevd.ts";
 import { sameDiskFault } from "./disk/user_disks.ts";
 import { etcdService } from "./etcd/service.ts";
 import { fullHostname, hostNames } from "./identity/names.ts";
+import { kernelLogSource } from "./init/kmsg.ts";
 import { kubeletService } from "./kubernetes/kubelet.ts";
 import { SavedKubeletKey } from "./kubernetes/kubelet_key.ts";
 import { KUBELET_CERTIFICATE } from "./kubernetes/kubelet_plan.ts";

@@ -50,3 +50,20 @@ export const CONTAINERD_SETTINGS = /^\/+var\/+cri\/+conf\.d\/+[^/]+\.toml$/;
 export function plainPath(path: string): string {
   return path.replaceAll(/\/(\.?\/)+/g, "/");
 }
+
+/** Name of the kernel's log among the logs of an earlier boot. */
+export const KERNEL_LOG = "kernel";
+
+/**
+ * Returns the name of a log of an earlier boot, such as `etcd@-1`. Every client can ask for it, and
+ * an older node refuses it. Such a node would ignore a new field, and send the wrong log.
+ */
+export function bootLogId(id: string, boot: number): string {
+  return boot === 0 ? id : `${id}@${boot}`;
+}
+
+/** The reverse of `bootLogId`. Undefined for a log of this boot. */
+export function parseBootLogId(text: string): { id: string; boot: number } | undefined {
+  const [, id, boot] = /^(.+)@(-[1-9]\d*)$/.exec(text) ?? [];
+  return id === undefined ? undefined : { id, boot: Number(boot) };
+}

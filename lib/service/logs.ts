@@ -65,6 +65,18 @@ export class LogBuffer {
     return this.#copy(start, this.#written);
   }
 
+  /** Returns the lines after `position`, or a note and the newest that fit into `limitBytes`. */
+  since(position: number, limitBytes: number): Uint8Array<ArrayBuffer> {
+    const first = Math.max(this.#written - this.#ring.length, this.#written - limitBytes);
+    if (position >= first) return this.#copy(position, this.#written);
+    const start = this.#lineFeed(first, this.#written) + 1;
+    const note = overrunNote(start - position);
+    const out = new Uint8Array(note.length + this.#written - start);
+    out.set(note);
+    out.set(this.#copy(start, this.#written), note.length);
+    return out;
+  }
+
   /**
    * Yields the last `lines` lines (all when negative), then new ones until `signal` is aborted or
    * the position `end` is reached. A reader that was overtaken gets a line with the number of bytes
@@ -185,6 +197,7 @@ export interface LogStoreOptions {
 export class LogStore {
   readonly #buffers = new Map<string, LogBuffer>();
   readonly #created = new Wake();
+  readonly #appended = new Wake();
   readonly #mirror: LogStoreOptions["mirror"];
 
   constructor(options: LogStoreOptions = {}) {
@@ -210,7 +223,18 @@ export class LogStore {
       this.#created.notify();
     }
     buffer.append(line);
+    this.#appended.notify();
     this.#mirror?.(id, line);
+  }
+
+  /** The logs that have at least one line, by name. */
+  get buffers(): ReadonlyMap<string, LogBuffer> {
+    return this.#buffers;
+  }
+
+  /** Resolves at the next line of any log, or when `signal` is aborted. */
+  appended(signal: AbortSignal): Promise<void> {
+    return this.#appended.next(signal);
   }
 
   /** Returns a function that appends to the log `id`. */

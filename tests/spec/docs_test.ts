@@ -10,7 +10,7 @@ const PAGES = [
   ...["README.md", "CHANGELOG.md", "CONTRIBUTING.md"],
   ...["architecture", "configure", "develop", "features", "install", "local-clusters", "recover"]
     .map((name) => `docs/${name}.md`),
-  ...["differences", "secrets", "security", "upgrade"].map((name) => `docs/${name}.md`),
+  ...["differences", "monitor", "secrets", "security", "upgrade"].map((name) => `docs/${name}.md`),
 ];
 
 const readPage = (page: string) => Deno.readTextFile(join(ROOT, page));

@@ -39,6 +39,11 @@ export function configUrls(
   };
 }
 
+/** Returns a part of a log without `urls`. */
+export function hideUrls(bytes: Uint8Array, urls: readonly string[]): Uint8Array {
+  return hide(bytes, patternFor(urls)) as Uint8Array;
+}
+
 /** Returns `routes` with handlers that hide `urls` in responses and errors. */
 export function hidingRoutes(routes: Routes, urls: () => Promise<readonly string[]>): Routes {
   return wrapHandlers(routes, (handler, { methodKind }, path) => (request, context) => {

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
-import { dmesgApi, formatKmsg, kernelLogSource, type KmsgReader, parseKmsg } from "./logs.ts";
+import { formatKmsg, kernelLogSource, type KmsgReader, parseKmsg } from "../init/kmsg.ts";
+import { dmesgApi } from "./logs.ts";
 import { FdPoller } from "$ffi/poller.ts";
 import { until } from "$lib/grpc/testing.ts";
 import { clientOf, collect, serve } from "./testing.ts";

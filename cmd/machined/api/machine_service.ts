@@ -16,6 +16,7 @@ import type { ConfigStore } from "../config/store.ts";
 import type { ContainersDeps } from "../containers/inventory.ts";
 import { NO_DISK } from "../disk/block_devices.ts";
 import { CONTROLLER_LOG } from "../init/console.ts";
+import type { KmsgSource } from "../init/kmsg.ts";
 import type { PowerDeps } from "../init/power.ts";
 import { AUDIT_LOG } from "./audit.ts";
 import { configurationApi, generateApi } from "./config.ts";
@@ -23,7 +24,7 @@ import { containersApi } from "./containers.ts";
 import { copyApi, diskUsageApi, listApi, readApi } from "./files.ts";
 import type { MachineApi } from "./handlers.ts";
 import { powerApi } from "./lifecycle.ts";
-import { dmesgApi, type KmsgSource, logsApi } from "./logs.ts";
+import { dmesgApi, logsApi, type LogsDeps } from "./logs.ts";
 import { BlockingCalls } from "./open_file.ts";
 import { servicesApi } from "./services.ts";
 import {
@@ -36,7 +37,7 @@ import {
 } from "./statistics.ts";
 
 /** Dependencies of `machineService`. */
-export interface MachineServiceDeps extends PowerDeps, ContainersDeps {
+export interface MachineServiceDeps extends PowerDeps, ContainersDeps, Pick<LogsDeps, "bootLogs"> {
   readonly build: BuildInfo;
   readonly platform: { readonly name: string; readonly mode: string };
   readonly hostname: () => string;

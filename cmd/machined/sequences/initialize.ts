@@ -28,6 +28,7 @@ import {
 import { loadDrivers } from "../init/modules.ts";
 import { preparePartitions, wipeDevices } from "../disk/partitions.ts";
 import { findReleases } from "../release/releases.ts";
+import { collectCrashRecords } from "../disk/crash_records.ts";
 import { openStateDirectory } from "../disk/directories.ts";
 import { nodeDisks } from "../disk/disks.ts";
 import { mountStatePartition, stateDeps } from "../disk/state.ts";
@@ -103,6 +104,11 @@ export function initializeSequence(machine: Machine): Sequence {
         ],
       },
       { name: "mountSystem", without: "disks", tasks: [openStateDirectory(machine.config.saved)] },
+      {
+        name: "crashRecords",
+        needs: "kernel",
+        tasks: [collectCrashRecords({ ...host, bootLogs: machine.bootLogs, log })],
+      },
       {
         name: "config",
         tasks: [

@@ -63,6 +63,7 @@ export function unmountPhases(machine: Machine): Phase[] {
     { name: "unmountUser", needs: "disks", tasks: [unmountUserDisks(disks)] },
     { name: "umount", tasks: [unmountOverlayFilesystems(disks), unmountPodMounts(disks)] },
     { name: "unmountBind", needs: "disks", tasks: [unmountSystemDiskBindMounts(disks)] },
+    { name: "saveLogs", tasks: [{ name: "saveLogs", run: () => machine.bootLogs.close() }] },
     {
       name: "unmountSystem",
       needs: "disks",

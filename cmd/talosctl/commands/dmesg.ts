@@ -1,19 +1,26 @@
 import { flag } from "$lib/cli/mod.ts";
+import { bootLogId, KERNEL_LOG } from "$lib/paths/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { command, type Session } from "../session.ts";
+import { BOOT_FLAG, checkBoot } from "./logs.ts";
 
 /** `talosctl dmesg` */
 export const dmesgCommand = command({
   flags: {
+    boot: BOOT_FLAG,
     follow: flag.boolean("specify if the kernel log should be streamed", { short: "f" }),
     tail: flag.boolean(
       "specify if only new messages should be sent (makes sense only when combined with --follow)",
     ),
   },
-  async run({ follow, tail }, session: Session) {
+  async run({ boot, follow, tail }, session: Session) {
+    checkBoot(boot, { follow, tail });
     const client = await session.client();
     const decoder = new TextDecoder();
-    const stream = client.stream(MachineService.method.dmesg, { follow, tail }, { follow });
+    const earlier = { namespace: "system", id: bootLogId(KERNEL_LOG, boot), tailLines: -1 };
+    const stream = boot === 0
+      ? client.stream(MachineService.method.dmesg, { follow, tail }, { follow })
+      : client.stream(MachineService.method.logs, earlier);
     for await (const { node, message } of stream) {
       // A chunk contains one or more complete kernel messages.
       const text = decoder.decode(message.bytes).replace(/\n$/, "");

@@ -1,9 +1,21 @@
-import { exactly, flag } from "$lib/cli/mod.ts";
+import { exactly, flag, UsageError } from "$lib/cli/mod.ts";
+import { bootLogId } from "$lib/paths/mod.ts";
 import { ContainerDriver } from "$proto/common/common_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { command, type Session } from "../session.ts";
 import { serviceIds } from "./_completion.ts";
 import { containerIds, containerScope, SCOPE_FLAGS } from "./containers.ts";
+
+/** The flag `--boot`. */
+export const BOOT_FLAG = flag.int("show an earlier boot: -1 is the last one, -2 the one before");
+
+/** @throws {UsageError} if `--boot` is positive, or is combined with one of the `others` */
+export function checkBoot(boot: number, others: Readonly<Record<string, boolean>>): void {
+  if (boot > 0) throw new UsageError(`Cannot use --boot ${boot}: count backwards, as in --boot -1`);
+  const [other] = Object.keys(others).filter((name) => others[name]);
+  if (boot === 0 || other === undefined) return;
+  throw new UsageError(`Cannot use --${other} with --boot: it only works for the running boot`);
+}
 
 /** `talosctl logs` */
 export const logsCommand = command({
@@ -13,24 +25,27 @@ export const logsCommand = command({
 controller-runtime (the decisions of the controllers).
 
   talosctl logs kubelet --follow
+  talosctl logs machined --boot -1  # before the last reboot, crash or power failure
   talosctl logs --kubernetes <id>   # a container of 'talosctl containers --kubernetes'`,
   args: exactly("<service>"),
   flags: {
     ...SCOPE_FLAGS,
+    boot: BOOT_FLAG,
     follow: flag.boolean("specify if the logs should be streamed", { short: "f" }),
     tail: flag.int("lines of log file to display (default is to show from the beginning)", {
       fallback: -1,
       shownFallback: "-1",
     }),
   },
-  async run({ follow, tail, kubernetes, useCri }, session: Session, [id = ""]) {
+  async run({ boot, follow, tail, kubernetes, useCri }, session: Session, [id = ""]) {
+    checkBoot(boot, { follow, kubernetes });
     const client = await session.client();
     const lines = new NodeLines();
     const { namespace, driver } = containerScope(kubernetes);
     const request = {
       namespace,
       driver: useCri ? ContainerDriver.CRI : driver,
-      id,
+      id: bootLogId(id, boot),
       follow,
       tailLines: tail,
     };

@@ -133,6 +133,10 @@ function commands(machine: Machine, faults: Faults): Record<string, Command> {
       const hoard: unknown[] = [];
       for (;;) hoard.push(new Array(100_000).fill(Math.random()));
     },
+    panic: () => {
+      machine.log("crashing the kernel on purpose");
+      Deno.writeTextFileSync("/proc/sysrq-trigger", "c");
+    },
     hang: () => {
       machine.log("blocking the loop on purpose");
       for (;;);

@@ -1,0 +1,56 @@
+/** Tests that the next boot shows a kernel panic, which the kernel records in EFI variables. */
+import assert from "node:assert/strict";
+import { join } from "node:path";
+import { BOOTED } from "./disk_node.ts";
+import { freshFirmware } from "./disk_image.ts";
+import { makeStateDisk } from "./disks.ts";
+import { faultMachine } from "./fault_image.ts";
+import { FaultSerialPort } from "./fault_line.ts";
+import { faultTest } from "./fault_node.ts";
+import { BOOT_MS, startNode } from "./node.ts";
+import { Talosctl } from "./talosctl.ts";
+
+const PANIC = /kern: +emerg: \[\S+\]: Kernel panic - not syncing: sysrq triggered crash/;
+
+faultTest("dmesg --boot -1 shows a kernel panic, and its EFI variables are freed", async () => {
+  await using stack = new AsyncDisposableStack();
+  const directory = await Deno.makeTempDir({ prefix: "panic-test-" });
+  stack.defer(() => Deno.remove(directory, { recursive: true }));
+  const [state, socket] = [join(directory, "state.img"), join(directory, "fault.sock")];
+  await makeStateDisk(state);
+  const { image, args } = await faultMachine(socket);
+  const { code, variables } = await freshFirmware(directory);
+  const flash = [`unit=0,readonly=on,file=${code}`, `unit=1,file=${variables}`]
+    .flatMap((drive) => ["-drive", `if=pflash,format=raw,${drive}`]);
+  const node = stack.use(
+    await startNode({
+      image,
+      args: [...args, ...flash],
+      arguments: ["panic=1"],
+      memoryMib: 2048,
+      disks: [{ path: state, serial: "STATE" }],
+    }),
+  );
+  const line = stack.use(await FaultSerialPort.open(socket));
+  const user = stack.use(await Talosctl.administrator(node));
+  const bootAfter = async (end: () => unknown) => {
+    const from = (await node.vm.console()).length;
+    await end();
+    await node.vm.until(/task setupNetwork.*: done/, BOOT_MS, from);
+    await node.ready();
+  };
+  await node.vm.until(BOOTED, BOOT_MS);
+
+  await bootAfter(() => line.send("panic"));
+  const last = await user.print(["dmesg", "--boot", "-1"]);
+  assert.match(last, /Linux version/);
+  assert.match(last, PANIC);
+  assert.equal(last.split("crashing the kernel on purpose").length, 2, last.slice(-12_000));
+  assert.match(await user.print(["logs", "machined", "--boot", "-1"]), /task saveConfig/);
+  assert.match(await user.print(["dmesg"]), /the kernel crashed before this boot/);
+
+  await bootAfter(() => node.vm.monitor("system_reset"));
+  assert.match(await user.print(["dmesg", "--boot", "-2"]), PANIC);
+  assert.doesNotMatch(await user.print(["dmesg", "--boot", "-1"]), PANIC);
+  assert.doesNotMatch(await user.print(["list", "/sys/firmware/efi/efivars"]), /dump-type/);
+}, { size: "long" });
