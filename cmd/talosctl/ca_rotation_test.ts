@@ -5,9 +5,9 @@ import {
   createSecrets,
   encodeConfig,
   generateConfig,
-  immediateFault,
   isOtherCluster,
   type MachineConfig,
+  needsReboot,
   parseConfig,
   type SecretsBundle,
   secretsOf,
@@ -61,7 +61,7 @@ class Cluster {
     const parsed = parseConfig(text);
     const { errors, warnings } = validateConfig(parsed, { mode: "metal" });
     assert.deepEqual([errors, warnings], [[], []]);
-    assert.equal(immediateFault(this.config(node), parsed.config!), undefined);
+    assert.equal(needsReboot(this.config(node), parsed.config!), false);
     assert.ok(!isOtherCluster(this.config(node), parsed.config!));
     this.texts.set(node, text);
   }

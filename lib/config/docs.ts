@@ -4,6 +4,7 @@
  *
  * @module
  */
+import { type FieldEffect, fieldEffects } from "./edit/plan.ts";
 import { encodeExample } from "./encode.ts";
 import type { Level } from "./finding.ts";
 import type { Field, ObjectNode, SchemaNode } from "./schema/builder.ts";
@@ -78,6 +79,9 @@ writes the documents of a new cluster, \`talosctl validate\` checks one. Editors
 Fields marked † are written even when they are empty. Keys that are not listed here are kept in the file and have no
 effect: they are warned about, and refused by \`validate --strict\`. Durations are written as in Go: \`10s\`, \`1h30m\`.
 A machine accepts a file that breaks only rules marked *warning*.
+
+*Change* says when a new value takes effect on a running node. It also holds for the items of a list
+or map. \`talosctl apply-config --dry-run\` shows it for your change.
 `;
 
 /** Returns the configuration reference in Markdown. */
@@ -113,7 +117,7 @@ function section(
     : `\nAppears at ${places.map((place) => `\`${place}\``).join(", ")}.\n`;
   const own = sentences(places, rules);
   const fields = Object.entries(node.fields).map(([key, field]) =>
-    fieldText(key, field, sentences(places.map((place) => join(place, key)), rules))
+    fieldText(key, field, places.map((place) => join(place, key)), rules)
   );
   return [`## ${title}\n\n${node.doc}\n${where}${bullet("Rule", own.join(" "))}`, ...fields]
     .join("\n");
@@ -127,12 +131,41 @@ function join(place: string, key: string): string {
   return place === "" ? key : `${place}.${key}`;
 }
 
-function fieldText(key: string, field: Field, rules: readonly string[]): string {
+const WHEN = {
+  now: "without a reboot",
+  reboot: "after a reboot",
+  install: "at the next installation or upgrade",
+} as const;
+
+function effectText({ effect, lasting }: FieldEffect): string {
+  const restarts = effect.when === "now" && effect.restarts
+    ? `; restarts ${effect.restarts.join(", ")}`
+    : "";
+  return WHEN[effect.when] + restarts + (lasting ? `; cannot be undone: ${lasting}` : "");
+}
+
+/** Describes the effect of a change of the fields at `paths`, or of the fields that they contain. */
+function changeText(paths: readonly string[]): string {
+  const isWithin = (path: string, above: string) =>
+    path.startsWith(above) && /^($|[.[])/.test(path.slice(above.length));
+  const texts = [...fieldEffects()]
+    .filter(([known]) => paths.some((path) => isWithin(path, known) || isWithin(known, path)))
+    .map(([, effect]) => effectText(effect));
+  return new Set(texts).size === 1 ? texts[0]! : "depends on the field";
+}
+
+function fieldText(
+  key: string,
+  field: Field,
+  paths: readonly string[],
+  rules: ReadonlyMap<string, string[]>,
+): string {
   const mark = field.always ? " †" : "";
   const facts = [
     bullet("Default", field.default),
     bullet("Values", field.values?.map((value) => `\`${value}\``).join(", ")),
-    bullet("Rule", rules.join(" ")),
+    bullet("Rule", sentences(paths, rules).join(" ")),
+    bullet("Change", changeText(paths)),
   ].join("");
   const examples = (field.examples ?? []).map((example) => {
     const heading = example.name ? `${example.name}:\n\n` : "";

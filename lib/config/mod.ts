@@ -20,10 +20,8 @@ export { encodeConfig, type EncodeOptions } from "./encode.ts";
 export { isPhysical, type LinkFacts, selectDevices } from "./device_selector.ts";
 export { configurationMarkdown } from "./docs.ts";
 export {
-  changesEtcd,
   configDiff,
   encryptionFault,
-  immediateFault,
   interfaceFault,
   isOtherCluster,
   trialFault,
@@ -31,6 +29,7 @@ export {
   withVirtualIps,
 } from "./edit/changes.ts";
 export { applyPatch, mergeChanges, parsePatch, type PatchOperation } from "./edit/patch.ts";
+export { fieldEffects, needsReboot, planChange, type PlannedChange } from "./edit/plan.ts";
 export {
   type Finding,
   formatFinding,
@@ -81,7 +80,7 @@ export {
   type RawConfig,
 } from "./schema/document.ts";
 export { parseConfig, type ParsedConfig, type ParseOptions } from "./parse.ts";
-export { parseByteSize } from "./schema/builder.ts";
+export { type Effect, parseByteSize } from "./schema/builder.ts";
 export {
   type CurrentConfig,
   currentConfig,

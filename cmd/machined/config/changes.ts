@@ -1,13 +1,13 @@
 import { ConnectError } from "@connectrpc/connect";
 import {
-  changesEtcd,
   configDiff,
   encryptionFault,
-  immediateFault,
   INLINE_CONFIG_BYTES,
   isOtherCluster,
   type MachineConfig,
   multierror,
+  needsReboot as changeNeedsReboot,
+  planChange,
   trialFault,
 } from "$lib/config/mod.ts";
 import { sleepRunning } from "$lib/clock/mod.ts";
@@ -133,7 +133,7 @@ export class ConfigChanges {
       // Checked inside the queue, so that no other call can apply a configuration in between.
       if (first && running) throw alreadyConfigured();
       const { next, warnings } = await this.#readWithWarnings(data, dryRun);
-      const isLive = () => running && immediateFault(running.config, next.config) === undefined;
+      const isLive = () => running && !changeNeedsReboot(running.config, next.config);
       const mode = wanted !== "auto" ? wanted : isLive() ? "immediate" : "reboot";
       if (running && mode === "reboot") refuseDuringWork(this.deps, "apply the configuration");
       const texts = await this.#plan(running, next, mode, endsTrial);
@@ -156,7 +156,7 @@ export class ConfigChanges {
         const how = running ? "replaced" : "received";
         const more = texts.onReboot === undefined ? "" : ", more changes follow at the next boot";
         log(`configuration ${how} by API${saved ? "" : ", in memory only"}${more}`);
-        if (running && changesEtcd(running.config, next.config)) log(ETCD_NOTE);
+        if (running && rebootsFor("cluster", running, next)) log(ETCD_NOTE);
         return applied;
       }
       const instead = replaced ? ", replacing the previous one" : "";
@@ -199,8 +199,7 @@ export class ConfigChanges {
       const applied = { mode: "try", warnings, diff } as const;
       // A second trial rolls back to the configuration before the first one.
       const { before, needsReboot } = this.#trial ?? { before: running, needsReboot: false };
-      const reboots = immediateFault(running.config, next.config) !== undefined ||
-        changesEtcd(running.config, next.config);
+      const reboots = changeNeedsReboot(running.config, next.config);
       if (live && (reboots || needsReboot)) throw invalid(TRIAL_REBOOTS + diffOf(running, next));
       if (reboots) {
         await this.#tryAfterReboot({ running, before, next }, ms);
@@ -390,7 +389,7 @@ export class ConfigChanges {
 
   *#immediateWarnings(running: RunningConfig, next: RunningConfig): Generator<string> {
     const { available, isClosed, fault = NO_VOLUME } = this.deps.savedConfig;
-    if (changesEtcd(running.config, next.config)) yield ETCD_NOTE;
+    if (rebootsFor("cluster", running, next)) yield ETCD_NOTE;
     if (available || isClosed) return;
     yield `the change is only in memory, and the next reboot loses it: ${fault}`;
   }
@@ -426,8 +425,10 @@ export class ConfigChanges {
     const encryption = encryptionFault(running.config, next.config);
     if (encryption !== undefined) return invalid(encryption);
     if (mode === "immediate") {
-      const fault = immediateFault(running.config, next.config);
-      return fault === undefined ? undefined : invalid(fault);
+      // Talos 0.9 accepts all of `cluster` in this mode.
+      if (!rebootsFor("machine", running, next) && !rebootsFor("persist", running, next)) return;
+      const diff = diffOf(running, next);
+      return invalid(`this config change can't be applied in immediate mode\ndiff: ${diff}`);
     }
     if (mode === "reboot" && this.deps.releases?.onTrial) {
       return precondition(
@@ -466,6 +467,11 @@ export class ConfigChanges {
     this.#last = turn.catch(() => {});
     return turn;
   }
+}
+
+function rebootsFor(section: string, running: RunningConfig, next: RunningConfig): boolean {
+  return planChange(running.config, next.config)
+    .some(({ path, effect }) => path[0] === section && effect.when === "reboot");
 }
 
 function diffOf(running: RunningConfig | undefined, next: RunningConfig): string {

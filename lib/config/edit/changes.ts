@@ -1,16 +1,11 @@
-import { isDeepStrictEqual } from "node:util";
 import { COPY_VAR } from "$lib/text/mod.ts";
 import { type LinkFacts, selectDevices } from "../device_selector.ts";
 import { encodeConfig } from "../encode.ts";
 import { formatPath, type Path } from "../finding.ts";
 import type { Field, SchemaNode } from "../schema/builder.ts";
-import {
-  document,
-  isControlPlane,
-  type MachineConfig,
-  type RawConfig,
-} from "../schema/document.ts";
+import { document, type MachineConfig, type RawConfig } from "../schema/document.ts";
 import { unifiedDiff } from "./diff.ts";
+import { planChange } from "./plan.ts";
 
 type Interfaces = NonNullable<NonNullable<MachineConfig["machine"]["network"]>["interfaces"]>;
 
@@ -165,43 +160,14 @@ function haveCommonKey(before: Keys, after: Keys): boolean {
 }
 
 /**
- * Returns why a running machine cannot apply a change, or undefined when it can. Only `cluster` and
- * the secrets of the machine API may change. The message contains a diff without secrets.
- */
-export function immediateFault(current: MachineConfig, next: MachineConfig): string | undefined {
-  const { cluster, machine: { ca, token, acceptedCAs } } = current;
-  const machine = { ...next.machine, ca, token, acceptedCAs } as MachineConfig["machine"];
-  const diff = configDiff(current, { ...next, cluster, machine });
-  if (diff === "") return undefined;
-  return `this config change can't be applied in immediate mode\ndiff: ${diff}`;
-}
-
-/** Returns whether etcd has to be restarted to use `next`, which a running machine does not do by itself. */
-export function changesEtcd(current: MachineConfig, next: MachineConfig): boolean {
-  const used = ({ cluster: { etcd } }: MachineConfig) => [etcd?.image, etcd?.extraArgs ?? {}];
-  return isControlPlane(next) && !isDeepStrictEqual(used(current), used(next));
-}
-
-/** Settings of `machine` whose effects a rollback of the configuration does not undo. */
-const LASTING = {
-  type: "the node gets another role in its cluster",
-  disks: "the node formats disks",
-  files: "the node writes files to /var",
-  systemDiskEncryption: "the node replaces keys of its disk",
-} as const;
-
-/**
  * Returns why a node cannot try a configuration that needs a reboot, or undefined when it can. After an
  * unconfirmed trial it reboots with `current`.
  */
 export function trialFault(current: MachineConfig, next: MachineConfig): string | undefined {
-  const names = Object.keys(LASTING) as (keyof typeof LASTING)[];
-  const changed = names.find((name) =>
-    !isDeepStrictEqual(current.machine[name], next.machine[name])
-  );
-  if (changed !== undefined) {
-    const effect = LASTING[changed];
-    return `machine.${changed} cannot be changed on trial: ${effect}, and cannot undo that`;
+  const change = planChange(current, next).find(({ lasting }) => lasting !== undefined);
+  if (change) {
+    const field = formatPath(change.path.slice(0, 2));
+    return `${field} cannot be changed on trial: ${change.lasting}, and cannot undo that`;
   }
   if (next.persist) return undefined;
   return "a configuration with persist: false cannot be tried with a reboot: " +

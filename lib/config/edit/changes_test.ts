@@ -1,12 +1,6 @@
 import assert from "node:assert/strict";
 import type { MachineConfig } from "../schema/document.ts";
-import {
-  configDiff,
-  immediateFault,
-  interfaceFault,
-  trialFault,
-  withVirtualIps,
-} from "./changes.ts";
+import { configDiff, interfaceFault, trialFault, withVirtualIps } from "./changes.ts";
 
 const CONFIG: MachineConfig = {
   version: "v1alpha1",
@@ -86,20 +80,6 @@ Deno.test("withVirtualIps() changes nothing without virtual IPs", () => {
   assert.deepEqual(withVirtualIps(config), config);
 });
 
-Deno.test("immediateFault() allows changes of the cluster section and of the machine API's secrets only", () => {
-  const cluster = { ...CONFIG.cluster, clusterName: "other" };
-  assert.equal(immediateFault(CONFIG, { ...CONFIG, cluster }), undefined);
-  const ca = { crt: "other", key: "other-key" };
-  const secrets = { ca, acceptedCAs: [{ crt: "public" }], token: "other" };
-  const rotated = { ...CONFIG, machine: { ...CONFIG.machine, ...secrets } };
-  assert.equal(immediateFault(CONFIG, rotated), undefined);
-  assert.equal(immediateFault(rotated, CONFIG), undefined);
-  const machine = { ...CONFIG.machine, type: "init" };
-  const fault = immediateFault(CONFIG, { ...CONFIG, machine }) ?? "";
-  assert.match(fault, /^this config change can't be applied in immediate mode\ndiff: @@/);
-  assert.ok(fault.includes("\n-    type: controlplane\n+    type: init\n"), fault);
-});
-
 Deno.test("trialFault() allows changes that a reboot with the previous configuration undoes", () => {
   const changed = (machine: Partial<MachineConfig["machine"]>) =>
     trialFault(CONFIG, { ...CONFIG, machine: { ...CONFIG.machine, ...machine } });
@@ -108,7 +88,7 @@ Deno.test("trialFault() allows changes that a reboot with the previous configura
     undefined,
   );
   assert.match(changed({ type: "join" }) ?? "", /^machine\.type cannot be changed on trial: /);
-  assert.match(changed({ files: [] }) ?? "", /^machine\.files cannot/);
+  assert.equal(changed({ files: [] }), undefined);
   const disks = [{ device: "/dev/sdb", partitions: [] }];
   assert.match(changed({ disks }) ?? "", /^machine\.disks cannot/);
   const state = { provider: "luks2", keys: [{ slot: 0, nodeID: {} }] };

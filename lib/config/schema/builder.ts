@@ -233,6 +233,21 @@ export interface Example {
   readonly value: unknown;
 }
 
+/** When a change of a field takes effect: `now`, after a `reboot`, or at the next `install`. */
+export type Effect =
+  /** `restarts` names services and static pods. */
+  | { readonly when: "now"; readonly restarts?: readonly string[] }
+  | { readonly when: "reboot" }
+  | { readonly when: "install" };
+
+/** A change takes effect without a reboot, and restarts these services and static pods. */
+export function now(...restarts: string[]): Effect {
+  return restarts.length > 0 ? { when: "now", restarts } : { when: "now" };
+}
+
+/** A change takes effect after a reboot. */
+export const REBOOT: Effect = { when: "reboot" };
+
 /** The description of a field besides its type. */
 export interface About {
   /** Describes the field. The first line becomes the comment in generated files. */
@@ -244,6 +259,10 @@ export interface About {
   readonly examples?: readonly Example[];
   /** Set for keys, tokens and passwords, which must never be logged. */
   readonly secret?: true;
+  /** Default: that of the enclosing field. A list or map has one effect for all that it contains. */
+  readonly effect?: Effect;
+  /** Why a rollback cannot undo a change of this field, or of one below it. */
+  readonly lasting?: string;
 }
 
 /**

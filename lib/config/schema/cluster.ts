@@ -6,16 +6,22 @@ import {
   int,
   list,
   map,
+  now,
   object,
   optional,
   pemCertificate,
   pemKey,
   pemPair,
+  REBOOT,
   scalar,
   text,
   word,
 } from "./builder.ts";
 import { IMAGES, IMPLICIT_IMAGE } from "../generate/images.ts";
+
+const API_SERVER = "kube-apiserver";
+/** The static pods of a control plane. */
+export const CONTROL_PLANE = [API_SERVER, "kube-controller-manager", "kube-scheduler"];
 
 const controlPlane = object("ControlPlaneConfig", "How to reach the control plane.", {
   endpoint: always(scalar(text), {
@@ -144,6 +150,7 @@ const etcd = object("EtcdConfig", "etcd.", {
   ca: always(pemPair, {
     doc: "The CA for etcd's members and clients.\nFurther certificates in `crt` are accepted, too.",
     examples: [{ value: EXAMPLE_PEM }],
+    effect: now(API_SERVER),
   }),
   extraArgs: optional(map("flag", scalar(text)), {
     doc: "Additional command line flags for etcd, without leading dashes.",
@@ -183,9 +190,11 @@ export const cluster = object("ClusterSection", "Settings for the whole cluster.
   controlPlane: always(controlPlane, {
     doc: "How to reach the control plane.",
     examples: [{ value: { endpoint: "https://1.2.3.4:6443", localAPIServerPort: 6443 } }],
+    effect: now("kubelet", ...CONTROL_PLANE),
   }),
   clusterName: optional(scalar(text), {
     doc: "The name of the cluster. The context in the kubeconfig is `admin@<name>`.",
+    effect: now(),
   }),
   network: optional(clusterNetwork, {
     doc: "The networks and the domain of the cluster.",
@@ -197,75 +206,91 @@ export const cluster = object("ClusterSection", "Settings for the whole cluster.
         serviceSubnets: ["10.96.0.0/12"],
       },
     }],
+    effect: now(),
   }),
   token: optional(scalar(text), {
     doc: "The bootstrap token with which kubelets join the cluster: `[a-z0-9]{6}.[a-z0-9]{16}`.",
     examples: [{ value: "wlzjyw.bei2zfylhs2by0wd" }],
     secret: true,
+    effect: now("kubelet"),
   }),
   aescbcEncryptionSecret: always(scalar(text), {
     doc: "The key that encrypts secrets in etcd: 32 bytes in base64.",
     examples: [{ value: "z01mye6j16bspJYtTB/5SFX8j7Ph4JXxM2Xuu4vsBPM=" }],
     secret: true,
+    effect: now(API_SERVER),
   }),
   ca: optional(pemPair, {
     doc: "The CA of Kubernetes.",
     examples: [{ value: EXAMPLE_PEM }],
+    effect: now("kubelet", ...CONTROL_PLANE),
   }),
   acceptedCAs: optional(list(pemCertificate), {
     doc:
       "Further CAs whose certificates Kubernetes accepts.\n`talosctl rotate-ca` sets them while it replaces `ca`.",
     examples: [{ value: [{ crt: EXAMPLE_PEM.crt }] }],
+    effect: now("kubelet", ...CONTROL_PLANE),
   }),
   aggregatorCA: optional(pemPair, {
     doc: "The CA of the front proxy, for API server extensions.\n" +
       "Further certificates in `crt` are accepted, too.",
     examples: [{ value: EXAMPLE_PEM }],
+    effect: now(...CONTROL_PLANE),
   }),
   serviceAccount: optional(pemKey, {
     doc: "The key that signs service account tokens.\n" +
       "Tokens of the public keys that follow it in `key` are accepted, too.",
     examples: [{ value: { key: EXAMPLE_PEM.key } }],
+    effect: now(...CONTROL_PLANE),
   }),
   apiServer: optional(apiServer, {
     doc: "Settings of the Kubernetes API server.",
     examples: [{ value: { image: IMAGES.apiServer, certSANs: ["1.2.3.4", "4.5.6.7"] } }],
+    effect: now(API_SERVER),
   }),
   controllerManager: optional(controllerManager, {
     doc: "Settings of the controller manager.",
     examples: [{ value: { image: IMAGES.controllerManager } }],
+    effect: now("kube-controller-manager"),
   }),
   proxy: optional(proxy, {
     doc: "Settings of kube-proxy.",
     examples: [{ value: { image: IMAGES.proxy, mode: "ipvs" } }],
+    effect: now("kube-proxy"),
   }),
   scheduler: optional(scheduler, {
     doc: "Settings of the scheduler.",
     examples: [{ value: { image: IMAGES.scheduler } }],
+    effect: now("kube-scheduler"),
   }),
   etcd: optional(etcd, {
     doc: "Settings of etcd.",
     examples: [{
       value: { image: IMAGES.etcd, ca: EXAMPLE_PEM, extraArgs: { "election-timeout": "5000" } },
     }],
+    effect: REBOOT,
   }),
   podCheckpointer: optional(podCheckpointer, {
     doc: "Settings of the pod checkpointer. Has no effect, and is accepted for old files.",
+    effect: now(),
   }),
   coreDNS: optional(coreDns, {
     doc: "Settings of CoreDNS.",
     examples: [{ value: { image: IMAGES.coreDns } }],
+    effect: now("coredns"),
   }),
   extraManifests: optional(list(scalar(text)), {
     doc: "URLs of additional manifests.\nThey are applied at each boot and after each change.",
     examples: [{
       value: ["https://www.example.com/manifest1.yaml", "https://www.example.com/manifest2.yaml"],
     }],
+    effect: now(),
   }),
   extraManifestHeaders: optional(map("header", scalar(text)), {
     doc: "HTTP headers for downloading `extraManifests`.",
     examples: [{ value: { "Token": "1234567", "X-ExtraInfo": "info" } }],
     secret: true,
+    effect: now(),
   }),
   inlineManifests: optional(list(inlineManifest), {
     doc: "Additional manifests.\nThey are applied at each boot and after each change.",
@@ -275,13 +300,16 @@ export const cluster = object("ClusterSection", "Settings for the whole cluster.
         contents: "apiVersion: v1\nkind: Namespace\nmetadata:\n  name: ci\n",
       }],
     }],
+    effect: now(),
   }),
   adminKubeconfig: optional(adminKubeconfig, {
     doc: "Settings of the administrator's kubeconfig.",
     examples: [{ value: { certLifetime: 3_600_000 } }],
+    effect: now(),
   }),
   allowSchedulingOnMasters: optional(scalar(bool), {
     doc: `Allows workloads on control plane nodes.`,
     default: "false",
+    effect: now(),
   }),
 });

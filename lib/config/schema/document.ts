@@ -3,9 +3,11 @@ import {
   always,
   bool,
   type Field,
+  now,
   object,
   type ObjectNode,
   optional,
+  REBOOT,
   scalar,
   type SchemaNode,
   text,
@@ -19,16 +21,19 @@ export const document = object("MachineConfig", "The configuration of one machin
   version: always(scalar(text), {
     doc: "Indicates the schema used to decode the contents.",
     values: ["v1alpha1"],
+    effect: REBOOT,
   }),
   debug: always(scalar(bool), {
     doc:
       "Enable verbose logging to the console.\nThe logs of all system services go to the console too. A slow serial console may delay the boot.",
     default: "false",
+    effect: now(),
   }),
   persist: always(scalar(bool), {
     doc:
       "Indicates whether to pull the machine config upon every boot.\n`true` keeps the configuration on disk, `false` downloads it at every boot.",
     default: "false; generated files say true",
+    effect: REBOOT,
   }),
   machine: optional(machine, {
     doc: "Provides machine specific configuration options.",

@@ -10,10 +10,12 @@ import {
   int,
   list,
   map,
+  now,
   object,
   optional,
   pemCertificate,
   pemPair,
+  REBOOT,
   scalar,
   text,
   word,
@@ -241,28 +243,35 @@ export const machine = object("MachineSection", "Settings for this machine.", {
     doc:
       "The machine's role in the cluster.\n`init` is a control plane that also bootstraps etcd, `controlplane` runs etcd and the Kubernetes\ncontrol plane, `join` (or `worker`) runs workloads only.",
     values: ["init", "controlplane", "join", "worker"],
+    effect: REBOOT,
+    lasting: "the node gets another role in its cluster",
   }),
   token: always(scalar(text), {
     doc: "The token with which a machine requests its certificate when it joins the cluster.",
     examples: [{ value: "328hom.uqjzh6jnn2eie9oi" }],
     secret: true,
+    effect: now(),
   }),
   ca: optional(pemPair, {
     doc: "The CA of the machine API. Workers have its certificate without the key.",
     examples: [{ value: EXAMPLE_PEM }],
+    effect: now(),
   }),
   acceptedCAs: optional(list(pemCertificate), {
     doc:
       "Further CAs whose certificates the machine API accepts.\n`talosctl rotate-ca` sets them while it replaces `ca`.",
     examples: [{ value: [{ crt: EXAMPLE_PEM.crt }] }],
+    effect: now(),
   }),
   certSANs: always(list(scalar(text)), {
     doc: "Additional names and addresses in the certificate of the machine API.",
     examples: [{ value: ["10.0.0.10", "172.16.0.10", "192.168.0.10"] }],
+    effect: now(),
   }),
   kubelet: optional(kubelet, {
     doc: "Settings of the kubelet.",
     examples: [{ value: { extraArgs: { "max-pods": "250" } } }],
+    effect: now("kubelet"),
   }),
   network: optional(network, {
     doc: "The network of the machine.",
@@ -278,6 +287,7 @@ export const machine = object("MachineSection", "Settings for this machine.", {
         nameservers: ["9.8.7.6", "8.7.6.5"],
       },
     }],
+    effect: now(),
   }),
   disks: optional(list(disk), {
     doc:
@@ -285,6 +295,8 @@ export const machine = object("MachineSection", "Settings for this machine.", {
     examples: [{
       value: [{ device: "/dev/sdb", partitions: [{ mountpoint: "/var/mnt/extra" }] }],
     }],
+    effect: REBOOT,
+    lasting: "the node formats disks",
   }),
   install: optional(install, {
     doc: "How to install the system to a disk.",
@@ -297,6 +309,7 @@ export const machine = object("MachineSection", "Settings for this machine.", {
         wipe: false,
       },
     }],
+    effect: { when: "install" },
   }),
   files: optional(list(file), {
     doc: "Files to write at boot.",
@@ -308,6 +321,7 @@ export const machine = object("MachineSection", "Settings for this machine.", {
         op: "create",
       }],
     }],
+    effect: now(),
   }),
   env: optional(map("name", scalar(text)), {
     doc: "Environment variables of the system and all its services.",
@@ -317,14 +331,17 @@ export const machine = object("MachineSection", "Settings for this machine.", {
       { value: { https_proxy: "http://USERNAME:PASSWORD@proxy.example:3128" } },
     ],
     secret: true,
+    effect: now("containerd", "cri", "kubelet", "etcd"),
   }),
   time: optional(time, {
     doc: "Time synchronisation.",
     examples: [{ value: { disabled: false, servers: ["time.cloudflare.com"] } }],
+    effect: now(),
   }),
   sysctls: optional(map("name", scalar(text)), {
     doc: "Kernel parameters to set.",
     examples: [{ value: { "kernel.domainname": "example.org", "net.ipv4.ip_forward": "0" } }],
+    effect: now(),
   }),
   registries: optional(registries, {
     doc: "Image registry mirrors and credentials.",
@@ -339,11 +356,14 @@ export const machine = object("MachineSection", "Settings for this machine.", {
         },
       },
     }],
+    effect: now(),
   }),
   systemDiskEncryption: optional(systemDiskEncryption, {
     doc: "The encryption of the system partitions.",
     examples: [{
       value: { ephemeral: { provider: "luks2", keys: [{ nodeID: {}, slot: 0 }] } },
     }],
+    effect: REBOOT,
+    lasting: "the node replaces keys of its disk",
   }),
 });

@@ -6,6 +6,7 @@ import {
   int,
   key,
   list,
+  now,
   object,
   optional,
   scalar,
@@ -267,6 +268,7 @@ const extraHost = object("ExtraHost", "An entry in `/etc/hosts`.", {
 export const network = object("NetworkConfig", "The network of the machine.", {
   hostname: optional(scalar(text), {
     doc: "The host name. It takes precedence over names from all other sources.",
+    effect: now("kubelet"),
   }),
   interfaces: optional(list(device), {
     doc: "The network interfaces to configure.\nAll others get their address by DHCP.",

@@ -1,0 +1,83 @@
+/** When the changes between two configurations take effect, according to the schema. */
+import { isDeepStrictEqual } from "node:util";
+import { formatPath, type Path } from "../finding.ts";
+import type { Effect, Field, ObjectNode } from "../schema/builder.ts";
+import { CONTROL_PLANE } from "../schema/cluster.ts";
+import { document, isControlPlane, type MachineConfig } from "../schema/document.ts";
+
+/** How a change of a field takes effect. */
+export interface FieldEffect {
+  readonly effect: Effect;
+  /** Why a rollback cannot undo the change. */
+  readonly lasting?: string;
+}
+
+/** A value that differs: a single value, a whole list, or one entry of a map. */
+export interface PlannedChange extends FieldEffect {
+  readonly path: Path;
+}
+
+/** A field that is not an object, with what it inherits. */
+interface Leaf extends PlannedChange {
+  readonly field: Field;
+}
+
+/** @throws {Error} for a field without an effect */
+function* leaves(node: ObjectNode, above: Partial<PlannedChange> = {}): Generator<Leaf> {
+  for (const [key, field] of Object.entries(node.fields)) {
+    const path = [...above.path ?? [], key];
+    const { effect = above.effect, lasting = above.lasting } = field;
+    const own = { path, ...(lasting === undefined ? {} : { lasting }) };
+    if (field.node.kind === "object") yield* leaves(field.node, effect ? { ...own, effect } : own);
+    else if (effect) yield { ...own, effect, field };
+    else throw new Error(`Cannot plan changes: ${formatPath(path)} has no effect in the schema`);
+  }
+}
+
+/**
+ * Returns the effect of each single value, list and map by its path, such as `machine.time.servers`.
+ *
+ * @throws {Error} for a field without an effect
+ */
+export function fieldEffects(schema: ObjectNode = document): Map<string, FieldEffect> {
+  return new Map(
+    [...leaves(schema)].map(({ path, field: _, ...effect }) => [formatPath(path), effect]),
+  );
+}
+
+/** Returns what differs, in the order of the schema. An absent value equals an empty one. */
+export function planChange(before: MachineConfig, after: MachineConfig): PlannedChange[] {
+  return [...leaves(document)].flatMap(({ field, ...leaf }) => {
+    const effect = isControlPlane(after) ? leaf.effect : onWorker(leaf.effect);
+    return differences(field, valueAt(before, leaf.path), valueAt(after, leaf.path))
+      .map((below) => ({ ...leaf, effect, path: [...leaf.path, ...below] }));
+  });
+}
+
+/** Returns whether a part of the change takes effect only after a reboot. */
+export function needsReboot(before: MachineConfig, after: MachineConfig): boolean {
+  return planChange(before, after).some(({ effect }) => effect.when === "reboot");
+}
+
+function valueAt(config: unknown, path: Path): unknown {
+  return path.reduce((value, key) => (value as Record<string, unknown> | undefined)?.[key], config);
+}
+
+/** Returns the paths below a field at which two of its values differ. */
+function differences({ node }: Field, before: unknown, after: unknown): Path[] {
+  if (node.kind !== "map") {
+    const empty = node.kind === "scalar" ? node.scalar.zero : [];
+    return isDeepStrictEqual(before ?? empty, after ?? empty) ? [] : [[]];
+  }
+  return Object.keys({ ...before as object, ...after as object }).map((key) => [key])
+    .filter((path) => !isDeepStrictEqual(valueAt(before, path), valueAt(after, path)));
+}
+
+/** Programs that the configuration of a worker does not affect. */
+const NOT_ON_WORKERS = new Set([...CONTROL_PLANE, "etcd", "kube-proxy", "coredns"]);
+
+function onWorker(effect: Effect): Effect {
+  if (effect.when !== "now") return effect;
+  const restarts = effect.restarts?.filter((name) => !NOT_ON_WORKERS.has(name)) ?? [];
+  return restarts.length > 0 ? { when: "now", restarts } : { when: "now" };
+}
