@@ -21,6 +21,7 @@ import {
 } from "$proto/machine/machine_pb.ts";
 import { configUrls, hideUrls } from "./api/config_url.ts";
 import { programEnvironment } from "./config/environment.ts";
+import { Settings } from "./config/settings.ts";
 import { ConfigStore, STATE_DIRECTORY } from "./config/store.ts";
 import { readInWorker } from "./config/worker.ts";
 import { nodeContainers } from "./containers/containers.ts";
@@ -231,6 +232,7 @@ export async function assemble(
       },
     }),
     config,
+    settings: new Settings(config, runtime.controllers),
     runtime,
     identity,
     containers,

@@ -133,3 +133,14 @@ export async function putControlPlane(world: ControllerHarness): Promise<void> {
     await world.put(KubernetesControlPlaneConfig, id, spec);
   }
 }
+
+/** Returns the text of `testConfig()` with the host name `x`, and a change that needs a reboot. */
+export function withRebootChange(text: string, field: "disks" | "etcd" = "disks"): string {
+  const named = text.replace("network: {}", "network: {hostname: x}");
+  return field === "etcd"
+    ? named.replace(/^ {4}etcd:\n/m, "$&        extraArgs: {log-level: warn}\n")
+    : named.replace(
+      /^machine:\n/m,
+      "$&    disks: [{device: /dev/sdb, partitions: [{mountpoint: /var/x}]}]\n",
+    );
+}

@@ -2,6 +2,7 @@
 import type { Catalog, NetworkStatus } from "$lib/resources/mod.ts";
 import type { ControllerEngine, State } from "$lib/cosi/mod.ts";
 import type { EventRing, Latest, LogStore, ServiceManager } from "$lib/service/mod.ts";
+import type { Settings } from "./config/settings.ts";
 import type { ConfigStore } from "./config/store.ts";
 import type { Containers } from "./containers/containers.ts";
 import type { BootLogs } from "./disk/boot_logs.ts";
@@ -25,6 +26,8 @@ export interface Machine {
   readonly services: ServiceManager;
   readonly sequencer: Sequencer;
   readonly config: ConfigStore;
+  /** Applies the running configuration. */
+  readonly settings: Settings;
   /** The resources, and the controllers that update them. */
   readonly runtime: {
     readonly state: State;

@@ -2,14 +2,14 @@
 import assert from "node:assert/strict";
 import { testUnless } from "$ffi/testing_skip.ts";
 import { until } from "$lib/grpc/testing.ts";
-import { testConfig } from "../../cmd/machined/controllers_testing.ts";
+import { testConfig, withRebootChange } from "../../cmd/machined/controllers_testing.ts";
 import { installClient, startNodes } from "./talos_client.ts";
 
 const missing = await installClient();
 
 const { text: FIRST } = await testConfig();
 const LIVE = FIRST.replace(/clusterName: test.*/, "clusterName: other");
-const NEEDS_REBOOT = FIRST.replace("network: {}", "network: {hostname: x}");
+const NEEDS_REBOOT = withRebootChange(FIRST);
 const FIREWALL = "---\napiVersion: v1alpha1\nkind: NetworkDefaultActionConfig\ningress: block\n";
 const UNCHANGED = { running: FIRST, saved: FIRST, done: [] };
 const IMAGE = "--image registry.invalid/installer:v2.0.0";

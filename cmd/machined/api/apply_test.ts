@@ -6,13 +6,13 @@ import { FakeClock } from "$lib/service/testing.ts";
 import { ApplyConfigurationRequest_Mode as Mode } from "$proto/machine/machine_pb.ts";
 import { ConfigChanges } from "../config/changes.ts";
 import { ConfigStore, SavedConfig } from "../config/store.ts";
-import { testConfig } from "../controllers_testing.ts";
+import { testConfig, withRebootChange } from "../controllers_testing.ts";
 import { configurationApi, maintenanceApi } from "./config.ts";
 import { assertRpcError, clientOf, temporaryDirectory } from "./testing.ts";
 
 const { text: FIRST } = await testConfig();
 const LIVE = FIRST.replace(/clusterName: test.*/, "clusterName: other");
-const NEEDS_REBOOT = FIRST.replace("network: {}", "network: {hostname: x}");
+const NEEDS_REBOOT = withRebootChange(FIRST);
 const UNCHANGED = { running: FIRST, saved: FIRST, reboots: 0 };
 
 /** Returns a node with a STATE directory that runs `FIRST`, or is in maintenance mode. */

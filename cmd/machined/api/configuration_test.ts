@@ -6,7 +6,7 @@ import { type Clock, systemClock } from "$lib/service/mod.ts";
 import { FakeClock } from "$lib/service/testing.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import { ConfigStore, SavedConfig } from "../config/store.ts";
-import { testConfig } from "../controllers_testing.ts";
+import { testConfig, withRebootChange } from "../controllers_testing.ts";
 import { ConfigChanges, type ConfigChangesDeps } from "../config/changes.ts";
 import { configurationApi, configurationService, maintenanceApi } from "./config.ts";
 import { assertRpcError, clientOf, serve } from "./testing.ts";
@@ -74,7 +74,7 @@ async function node(
 /** Returns the configuration with another cluster name and a comment. */
 const renamed = (text: string): string =>
   text.replace(/clusterName: test.*/, "clusterName: other # ours");
-const otherHost = (text: string): string => text.replace("network: {}", "network: {hostname: x}");
+const otherHost = (text: string): string => withRebootChange(text);
 
 Deno.test("applyConfiguration() applies changes of the cluster section immediately", async () => {
   const { text, config, client, done } = await node();
@@ -381,7 +381,10 @@ Deno.test("applyConfiguration() truncates an error message with thousands of lin
   const changes = changesOf({ config, log: () => {}, power: { request: () => {} } });
   await using served = await serve(configurationApi({ changes }));
   const servers = "            - 10.0.0.1\n".repeat(4_000);
-  const next = text.replace("network: {}", `network:\n        nameservers:\n${servers}`);
+  const next = withRebootChange(text).replace(
+    "network: {hostname: x}",
+    `network:\n        nameservers:\n${servers}`,
+  );
   await assertRpcError(
     served.client.applyConfiguration({ data: bytes(next), immediate: true }),
     Code.InvalidArgument,

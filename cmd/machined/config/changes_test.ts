@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { createSecrets, encodeConfig, type MachineConfig } from "$lib/config/mod.ts";
 import { hoursMs, issueServerLeaf, publicKeyPem, sans } from "$lib/pki/mod.ts";
 import { FakeClock } from "$lib/service/testing.ts";
-import { NOOP_SAVED_CONFIG, testConfig } from "../controllers_testing.ts";
+import { NOOP_SAVED_CONFIG, testConfig, withRebootChange } from "../controllers_testing.ts";
 import { ConfigChanges, type ConfigChangesDeps } from "./changes.ts";
 import { ConfigStore, SavedConfig } from "./store.ts";
 
@@ -30,7 +30,7 @@ Deno.test("ConfigChanges refuses changes whose reboot would interrupt a reset", 
   const { changes } = nodeWith(text, {
     power: { work: "reset", request: () => {} },
   });
-  const next = bytes(text.replace("network: {}", "network: {hostname: x}"));
+  const next = bytes(withRebootChange(text, "etcd"));
   const refusal = /would interrupt the running reset/;
   await assert.rejects(changes.apply(next, "reboot"), refusal);
   await assert.rejects(changes.try(next, 60_000), refusal);
@@ -45,7 +45,7 @@ Deno.test("ConfigChanges refuses changes whose reboot would return to the releas
     releases,
     power: { request: (_, origin) => void reboots.push(origin) },
   });
-  const next = bytes(text.replace("network: {}", "network: {hostname: x}"));
+  const next = bytes(withRebootChange(text, "etcd"));
   const refusal = /would return to the previous release.*--on-reboot/;
   await assert.rejects(changes.apply(next, "reboot"), refusal);
   await assert.rejects(changes.try(next, 60_000), refusal);

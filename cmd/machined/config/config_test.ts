@@ -5,7 +5,7 @@ import { systemClock } from "$lib/service/mod.ts";
 import { FakeClock, settle } from "$lib/service/testing.ts";
 import { ConfigChanges } from "./changes.ts";
 import { ConfigStore, invalidValue, SavedConfig } from "./store.ts";
-import { testConfig } from "../controllers_testing.ts";
+import { testConfig, withRebootChange } from "../controllers_testing.ts";
 import { ApiIdentity } from "../identity/certificate.ts";
 import { identityInputs } from "../identity/names.ts";
 import type { Releases } from "../release/releases.ts";
@@ -324,7 +324,7 @@ async function triedVolume() {
   const { text } = await testConfig();
   const state = await volume(text);
   const before = await boot(state.savedConfig);
-  const next = new TextEncoder().encode(text.replace("network: {}", "network: {hostname: x}"));
+  const next = new TextEncoder().encode(withRebootChange(text, "etcd"));
   await before.changes.try(next, TRIAL_MS);
   assert.deepEqual(before.reboots, ["API"]);
   await assert.rejects(before.changes.apply(next, "onReboot"), /the node reboots to start/);
@@ -395,7 +395,7 @@ Deno.test("ConfigChanges.try() refuses a new machine.type, and a reboot while a 
   const worker = encode(text.replace("type: controlplane", "type: join"));
   await assert.rejects(changes.try(worker, TRIAL_MS), /machine\.type cannot be changed on trial/);
   await changes.apply(encode(`# next\n${text}`), "onReboot");
-  const next = encode(text.replace("network: {}", "network: {hostname: x}"));
+  const next = encode(withRebootChange(text, "etcd"));
   await assert.rejects(changes.try(next, TRIAL_MS), /another one is saved for the next boot/);
   assert.deepEqual([reboots, await state.savedConfig.readTrial()], [[], undefined]);
 });
