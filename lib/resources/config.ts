@@ -44,6 +44,36 @@ export const PendingConfig = define<PendingConfigSpec>({
   view: ({ text }) => new YamlText(text),
 });
 
+/** A configuration that the node has accepted, and what became of it. */
+export interface ConfigChangeSpec {
+  /** Counts up from 1. It is also the ID of the resource. */
+  readonly number: number;
+  /** When it was accepted, in the format of RFC 3339. Absent for one that a boot has found. */
+  readonly time?: string;
+  readonly mode: "boot" | "immediate" | "onReboot" | "reboot" | "try";
+  /** The paths of the values that differ from the configuration that ran then. */
+  readonly fields: readonly string[];
+  /**
+   * `staged`: waits for the next boot. `trial`: runs, and is being checked. `failed`: did not pass,
+   * but cannot be undone. `replaced`: another change followed before the verdict.
+   */
+  readonly state: "staged" | "trial" | "kept" | "rolledBack" | "failed" | "replaced";
+  /** What the trial waits for, or why it failed. */
+  readonly detail: string;
+}
+
+/** The last changes of the configuration, without their values. */
+export const ConfigChange = define<ConfigChangeSpec>({
+  type: "ConfigChanges.config.talos.dev",
+  namespace: "config",
+  initials: false,
+  printColumns: [
+    { name: "Time", jsonPath: "{.time}" },
+    { name: "State", jsonPath: "{.state}" },
+    { name: "Detail", jsonPath: "{.detail}" },
+  ],
+});
+
 /** A value of the configuration that the node ignores because it is invalid. */
 export interface InvalidSettingSpec {
   /** Line in the configuration. Starts at 1. */

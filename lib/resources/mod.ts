@@ -41,6 +41,8 @@ export {
   type ApiServerConfig,
   CONFIG_ON_REBOOT,
   CONFIG_ROLLBACK,
+  ConfigChange,
+  type ConfigChangeSpec,
   type ControllerManagerConfig,
   type ControlPlaneConfigs,
   type ExtraManifest,

@@ -1,5 +1,6 @@
 import type { State } from "$lib/cosi/mod.ts";
 import {
+  ConfigChange,
   InvalidSetting,
   KubernetesControlPlaneConfig,
   MachineConfig,
@@ -100,6 +101,7 @@ export const NODE_DEFINITIONS: readonly Definition[] = [
   MachineConfig,
   MachineType,
   PendingConfig,
+  ConfigChange,
   InvalidSetting,
   KubernetesControlPlaneConfig,
   Manifest,

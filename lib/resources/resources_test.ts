@@ -45,6 +45,7 @@ const CONTRACT: readonly (readonly [string, string, string, string, string])[] =
   ],
   ["MachineConfigs.config.talos.dev", "MachineConfig", "config", "mc mcs", ""],
   ["MachineTypes.config.talos.dev", "MachineType", "config", "mt mts", "Type"],
+  ["ConfigChanges.config.talos.dev", "ConfigChange", "config", "", "Time,State,Detail"],
   ["PendingConfigs.config.talos.dev", "PendingConfig", "config", "", ""],
   ["Problems.v1alpha1.talos.dev", "Problem", "runtime", "", "Since,Detail"],
   [
