@@ -249,6 +249,11 @@ const COMMANDS: readonly Entry<Session>[] = [
     async () => (await import("./commands/containers.ts")).statsCommand,
   ),
   listed(
+    ["support"],
+    "Write one archive for a bug report, without secrets",
+    async () => (await import("./commands/support.ts")).supportCommand(COMMANDS),
+  ),
+  listed(
     ["time"],
     "Gets current server time",
     async () => (await import("./commands/time.ts")).timeCommand,

@@ -122,6 +122,13 @@ export class Session {
     return this.#client ??= maintenanceClient(this.target.nodes, fingerprints, options);
   }
 
+  /** Returns a session for a command that another one runs. It shares the connections. */
+  withClient(client: Client, output: Output): Session {
+    const session = new Session({ ...this.globals, nodes: client.nodes }, output, this.host);
+    session.#client = client;
+    return session;
+  }
+
   /** Closes connections. @throws {NodesError} if some of the nodes failed */
   close(): void {
     this.#client?.[Symbol.dispose]();

@@ -24,6 +24,8 @@ export {
   encryptionFault,
   interfaceFault,
   isOtherCluster,
+  REDACTED,
+  replaceSecrets,
   trialFault,
   virtualIps,
   withVirtualIps,

@@ -211,10 +211,10 @@ export function isOtherCluster(current: MachineConfig, next: MachineConfig): boo
 }
 
 /** Replaces secrets in diffs. */
-const REDACTED = "******";
+export const REDACTED = "******";
 
 /** Returns a copy in which each non-empty secret is replaced by the result of `instead`. */
-function replaceSecrets(
+export function replaceSecrets(
   config: RawConfig,
   instead: (value: string, path: Path) => string,
 ): RawConfig {

@@ -1,0 +1,78 @@
+import { gzipSync } from "node:zlib";
+import { packTar } from "modern-tar";
+import { type Command, type Entry, flag } from "$lib/cli/mod.ts";
+import { NodesError } from "../client/errors.ts";
+import { refuseToOverwrite, SECRET, writeWhole } from "../files.ts";
+import { command, type Session } from "../session.ts";
+import { fileName, NodeReport } from "../support/collect.ts";
+import { Secrets } from "../support/secrets.ts";
+
+/** Number of nodes that are read at the same time. */
+const WORKERS = 8;
+
+/** Returns `talosctl support`, which saves the output of some of the other `commands`. */
+export function supportCommand(commands: readonly Entry<Session>[]): Command<Session> {
+  return command({
+    description: `Write one archive for a bug report
+
+It has the problems, resources, configuration and logs of each node, also those of earlier boots.
+Keys, tokens and passwords are removed. Names and addresses remain.
+
+  talosctl support --nodes 10.0.0.1,10.0.0.2`,
+    flags: {
+      output: flag.string("the archive to write", { short: "O", fallback: "support.tar.gz" }),
+      force: flag.boolean("overwrite an existing file"),
+    },
+    async run({ output, force }, session: Session) {
+      if (!force) await refuseToOverwrite(session.host.files, [output]);
+      const client = await session.client();
+      const secrets = new Secrets();
+      const nodes = client.nodes.length > 0 ? [...new Set(client.nodes)] : [client.balancer.first];
+      const reports = nodes.map((node) => {
+        const one = client.nodes.length > 0 ? client.only(node) : client;
+        return { node, report: new NodeReport(one, { session, commands, secrets }) };
+      });
+      const faults = new Map<string, string>();
+      const waiting = reports.values();
+      await Promise.all(Array.from({ length: WORKERS }, async () => {
+        for (const { node, report } of waiting) {
+          const fault = await report.collect();
+          if (fault !== undefined) faults.set(node, fault);
+        }
+      }));
+      if (faults.size === nodes.length) {
+        throw new NodesError([...faults].map(([node, reason]) => ({ node, reason })));
+      }
+      const files = new Map<string, string>();
+      const summary = [`Written at ${new Date().toISOString()}`];
+      for (const { node, report } of reports) {
+        const fault = faults.get(node);
+        const warning = fault === undefined ? configWarning(report) : `no response: ${fault}`;
+        if (warning !== undefined) session.out.note(`warning: ${node}: ${warning}`);
+        summary.push("", `${node}: ${warning ?? `${report.files.size} files`}`);
+        if (fault !== undefined) continue;
+        for (const [name, reason] of report.errors) summary.push(`  ${name}: ${reason}`);
+        for (const [name, text] of report.files) files.set(`${fileName(node)}/${name}`, text);
+      }
+      files.set("summary.txt", `${summary.join("\n")}\n`);
+      await writeWhole(session.host.files, output, await archive(files, secrets), SECRET);
+      session.out.line(
+        `Wrote "${output}" with ${nodes.length - faults.size} of ${nodes.length} nodes`,
+      );
+    },
+  });
+}
+
+function configWarning({ errors }: NodeReport): string | undefined {
+  const reason = errors.get("config");
+  return reason && `Cannot read the configuration: ${reason}; without it, only secrets of a ` +
+      "known form are removed from the logs";
+}
+
+async function archive(files: ReadonlyMap<string, string>, secrets: Secrets): Promise<Uint8Array> {
+  const entries = [...files].map(([name, text]) => {
+    const body = new TextEncoder().encode(secrets.hide(text));
+    return { header: { name: `support/${name}`, size: body.length, mode: SECRET }, body };
+  });
+  return gzipSync(await packTar(entries));
+}
