@@ -40,14 +40,12 @@ const MACHINE: readonly Requirement[] = [
   { probe: "zstd", package: "zstd" },
 ];
 
-/** The package of the registry, and its service. */
-const REGISTRY_SERVICE = "docker-registry";
-/** Clusters start their own registry. The service would occupy port 5000 on all interfaces of this host. */
-const DISABLE_REGISTRY = ["disable", "--now", REGISTRY_SERVICE] as const;
+/** Packages whose service of the same name would occupy a port on all interfaces of this host. */
+const UNWANTED_SERVICES: readonly string[] = ["docker-registry", "prometheus"];
 
 const CLUSTER: readonly Requirement[] = [
   ...MACHINE,
-  { probe: "docker-registry", package: REGISTRY_SERVICE },
+  { probe: "docker-registry", package: "docker-registry" },
 ];
 
 const COMPILE: readonly Requirement[] = [
@@ -90,6 +88,7 @@ const TESTS: readonly Requirement[] = [
   { probe: "dot", package: "graphviz" },
   { probe: "genisoimage", package: "genisoimage" },
   { probe: "mkfs.xfs", package: "xfsprogs" },
+  { probe: "promtool", package: "prometheus" },
   { probe: "git", package: "git" },
   { probe: "sgdisk", package: "gdisk" },
   { probe: "sbverify", package: "sbsigntool" },
@@ -153,7 +152,8 @@ async function installPackages(
   const missing = await missingPackages(needed);
   if (missing.length === 0) return;
   const install = ["install", "-y", "--no-install-recommends", ...missing];
-  const startsService = missing.includes(REGISTRY_SERVICE);
+  const services = missing.filter((name) => UNWANTED_SERVICES.includes(name));
+  const disable = ["disable", "--now", ...services];
   if (!await isOnPath("apt-get")) {
     throw new Error(
       "Cannot install packages: this host has no apt-get. Install what these Debian packages " +
@@ -164,7 +164,7 @@ async function installPackages(
     throw new Error(
       "Cannot install packages without root. Run this, then try again:\n\n" +
         `  sudo apt-get update && sudo apt-get ${install.join(" ")}\n` +
-        (startsService ? `  sudo systemctl ${DISABLE_REGISTRY.join(" ")}\n` : ""),
+        (services.length > 0 ? `  sudo systemctl ${disable.join(" ")}\n` : ""),
     );
   }
   say(`installing ${missing.join(", ")}`);
@@ -177,7 +177,7 @@ async function installPackages(
     throw new Error(`Cannot install ${missing.join(", ")}: ${reasons.join("; ")}`, { cause });
   }
   // Fails in containers, where no service was started.
-  if (startsService) await run("systemctl", DISABLE_REGISTRY).catch(() => {});
+  if (services.length > 0) await run("systemctl", disable).catch(() => {});
   const still = await missingPackages(needed);
   if (still.length === 0) return;
   throw new Error(`Cannot find ${still.join(", ")} after the installation`);

@@ -65,6 +65,7 @@ import { kubeletSysctlController } from "./kubernetes/kubelet_sysctls.ts";
 import { ownKube } from "./kubernetes/node.ts";
 import { podSpecController, PodSpecs } from "./kubernetes/pod_specs.ts";
 import type { Machine } from "./machine.ts";
+import { nodeMetrics } from "./metrics/setting.ts";
 import { programLauncher } from "./process/program.ts";
 import { missingFrom, reachesGateway } from "./release/health.ts";
 import { Releases, trialMs } from "./release/releases.ts";
@@ -250,6 +251,7 @@ export async function assemble(
       now: new Date(),
     });
   services.load(...nodeServices(machine));
+  addMetrics(machine);
   identity.keep(FOREVER);
   await runtime.start(FOREVER);
   startBackgroundWork(machine, sharedAddresses);
@@ -258,6 +260,20 @@ export async function assemble(
     page: consolePageOf(machine, stage, lastFailure),
     controlPlaneServices: () => controlPlaneServices(machine, trust),
   };
+}
+
+function addMetrics({ host, logs, services, identity, settings, runtime }: Machine): void {
+  const { setting, controller } = nodeMetrics({
+    ...host,
+    logs,
+    services,
+    apiCertificate() {
+      const api = identity.current.value;
+      return api?.mode === "node" ? api.identity.cert : undefined;
+    },
+  });
+  settings.add(setting);
+  runtime.controllers.register(controller);
 }
 
 /** Creates the API certificate of the node. A worker requests it from trustd on a control plane. */

@@ -14,6 +14,7 @@ const ROLES: Record<Role, () => Promise<RoleModule>> = {
   networkd: () => import("../networkd/main.ts"),
   timed: () => import("../timed/main.ts"),
   trustd: () => import("../trustd/main.ts"),
+  metricsd: () => import("../metricsd/main.ts"),
 };
 
 const WORKERS: Record<string, () => Promise<unknown>> = {

@@ -50,6 +50,7 @@ const ADDED = [
     `${section}.acceptedCAs`,
     `${section}.acceptedCAs[].crt`,
   ]),
+  ...["", ".address", ".port"].map((end) => `machine.metrics${end}`),
   "machine.network.interfaces[].addresses",
   "machine.network.interfaces[].deviceSelector",
   "machine.network.interfaces[].bond.deviceSelectors",

@@ -39,6 +39,7 @@ export {
   type ApidIdentity,
   type ApidSettings,
   type DaemonSettings,
+  type MetricsdSettings,
   type NetworkdSettings,
   type NetworkSection,
   readSettings,

@@ -12,6 +12,16 @@ export interface DaemonSettings {
   readonly networkd: NetworkdSettings;
   readonly timed: TimedSettings;
   readonly trustd: TrustdSettings;
+  readonly metricsd: MetricsdSettings;
+}
+
+/** The settings of metricsd. */
+export interface MetricsdSettings {
+  /** Empty for all addresses. */
+  readonly address: string;
+  readonly port: number;
+  /** The metrics in the text format of Prometheus. */
+  readonly text: string;
 }
 
 /** The certificate of apid, with its key and the accepted CAs. */

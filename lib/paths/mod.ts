@@ -20,6 +20,8 @@ export const SOCKETS = {
   timed: "/system/run/timed/timed.sock",
   routerd: "/system/run/routerd/routerd.sock",
   apid: "/system/run/apid/apid.sock",
+  /** metricsd has no API, only a health socket next to this path. */
+  metricsd: "/system/run/metricsd/metricsd.sock",
 } as const;
 
 /** Socket on which networkd sends the network status to machined. */
@@ -38,7 +40,7 @@ export const CONTAINERD_NAMESPACES = { system: "system", pods: "k8s.io" } as con
 export const REGISTRY_HOSTS_DIRECTORY = "/system/etc/cri/hosts";
 
 /** User IDs of the services that do not run as root. The group ID is the same. */
-export const UIDS = { apid: 50, networkd: 52, timed: 53, trustd: 54 } as const;
+export const UIDS = { apid: 50, networkd: 52, timed: 53, trustd: 54, metricsd: 55 } as const;
 
 /** The settings of the containerd for pods. */
 export const CONTAINERD_CONFIG = "/etc/cri/containerd.toml";

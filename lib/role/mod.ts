@@ -16,6 +16,7 @@ export const ROLES = [
   "networkd",
   "timed",
   "trustd",
+  "metricsd",
 ] as const;
 export type Role = typeof ROLES[number];
 

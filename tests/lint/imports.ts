@@ -28,7 +28,7 @@ const MACHINED_ORDER: readonly (readonly string[])[] = [
   ["containers", "identity", "disk"],
   ["etcd"],
   ["kubernetes"],
-  ["release"],
+  ["release", "metrics"],
   ["machine.ts"],
   ["sequences"],
   ["api"],

@@ -154,6 +154,7 @@ const DAEMON_GROUPS = {
   networkd: "networkd",
   timed: "timed",
   trustd: "trustd",
+  metricsd: "metricsd",
 } as const;
 
 /** Lists the running daemons of the node, with `image` as the name of their image. */

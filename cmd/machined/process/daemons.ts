@@ -292,6 +292,9 @@ async function keepCurrent(
   }
 }
 
+/** The service that exists once `machine.metrics` is set. */
+export const METRICSD = "metricsd";
+
 /** Dependencies of `runRole`. */
 export interface RoleRunner {
   readonly launcher: ProcessLauncher<ServiceRole>;
@@ -311,7 +314,7 @@ export interface RoleInput<Role extends ServiceRole> {
 /**
  * Returns a `run` function that starts the daemon `role`, logs its output and writes settings to its stdin.
  */
-function runRole<Role extends ServiceRole>(
+export function runRole<Role extends ServiceRole>(
   { launcher, logs }: RoleRunner,
   role: Role,
   input: RoleInput<Role>,

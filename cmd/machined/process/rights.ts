@@ -53,6 +53,7 @@ const RIGHTS: Record<ServiceRole, Rights> = {
     memoryMib: 128,
   },
   trustd: { keepCapabilities: [], calls: [], memoryMib: 128 },
+  metricsd: { keepCapabilities: [], calls: [], memoryMib: 128 },
 };
 
 /** Directories that all services can read. */

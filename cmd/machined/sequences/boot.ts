@@ -25,6 +25,7 @@ import { STATIC_PODS_DIR } from "../kubernetes/kubelet_plan.ts";
 import { dropAssignments, dropStaticPods } from "../kubernetes/kubelet_pods.ts";
 import { labelNodeAsMaster } from "../kubernetes/node.ts";
 import type { Machine } from "../machine.ts";
+import { METRICSD } from "../process/daemons.ts";
 import { CLUSTER_SERVICES } from "../release/health.ts";
 import { updateBootloader } from "../release/releases.ts";
 import { uncordonNode } from "./leave_cluster.ts";
@@ -193,7 +194,7 @@ function startAllServices(machine: Machine, controlPlaneServices: () => Service[
       const canSign = onControlPlane(machine) && identity.fault === undefined;
       const notAwaited = canSign ? CLUSTER_SERVICES : WITHOUT_CERTIFICATE;
       const ids = services.list().map(({ id }) => id).filter((id) => !notAwaited.has(id));
-      const needed = ids.filter((id) => id !== TRUSTD);
+      const needed = ids.filter((id) => id !== TRUSTD && id !== METRICSD);
       await services.waitUp(needed, { timeoutMs: SERVICES_WAIT_MS, signal });
       if (ids.includes(TRUSTD)) await waitForOptionalService(machine, TRUSTD, TRUSTD_MS, signal);
     },

@@ -18,6 +18,7 @@ import {
   REBOOT,
   scalar,
   text,
+  uint16,
   word,
 } from "./builder.ts";
 import { network } from "./network.ts";
@@ -237,6 +238,14 @@ const time = object("TimeConfig", "Time synchronisation.", {
   }),
 });
 
+const metrics = object("MetricsConfig", "Metrics for Prometheus.", {
+  port: always(scalar(uint16), { doc: "The TCP port." }),
+  address: optional(scalar(text), {
+    doc: "The address of this machine to listen on.",
+    default: "all addresses",
+  }),
+});
+
 /** The `machine` section. */
 export const machine = object("MachineSection", "Settings for this machine.", {
   type: always(scalar(word), {
@@ -357,6 +366,11 @@ export const machine = object("MachineSection", "Settings for this machine.", {
       },
     }],
     effect: now(),
+  }),
+  metrics: optional(metrics, {
+    doc: "Serves metrics for Prometheus at `/metrics`, over HTTP and without authentication.",
+    examples: [{ value: { port: 9101 } }],
+    effect: now("metricsd"),
   }),
   systemDiskEncryption: optional(systemDiskEncryption, {
     doc: "The encryption of the system partitions.",

@@ -38,6 +38,7 @@ import {
   partitions,
   version,
 } from "./machine_rules.ts";
+import { metrics } from "./metrics_rules.ts";
 import {
   addresses,
   addressing,
@@ -153,6 +154,7 @@ export const RULES: readonly Rule[] = [
   volumePaths,
   pem,
   matchingKeys,
+  metrics,
   unsupported,
   withoutEffect,
 ];

@@ -1,0 +1,39 @@
+import { isIP } from "node:net";
+import { APID_PORT, TRUSTD_PORT } from "$lib/paths/mod.ts";
+import type { Rule } from "../finding.ts";
+
+/** If the metrics had one of these ports first, its program would not start. */
+const USED_PORTS: Readonly<Record<string, readonly number[]>> = {
+  apid: [APID_PORT],
+  trustd: [TRUSTD_PORT],
+  etcd: [2379, 2380, 2381],
+  "the kubelet": [10248, 10250],
+  "kube-proxy": [10249, 10256],
+  "kube-controller-manager": [10257],
+  "kube-scheduler": [10259],
+};
+
+/** The metrics have a port that metricsd may use. */
+export const metrics: Rule = {
+  level: "error",
+  requirements: {
+    "machine.metrics.port": "From 1024 to 65535, and not a port of the node or of Kubernetes.",
+    "machine.metrics.address": "An IP address.",
+  },
+  *check({ machine, cluster }) {
+    if (!machine.metrics) return;
+    const { port, address } = machine.metrics;
+    const apiServer = cluster.controlPlane.localAPIServerPort || 6443;
+    const [user] = Object.entries({ ...USED_PORTS, "kube-apiserver": [apiServer] })
+      .find(([, ports]) => ports.includes(port)) ?? [];
+    const fault = port < 1024 ? "it is below 1024" : user && `${user} needs it`;
+    if (fault) {
+      const message = `Cannot serve metrics on port ${port}: ${fault}; use another, such as 9101`;
+      yield { path: ["machine", "metrics", "port"], message };
+    }
+    if (address && isIP(address) === 0) {
+      const message = "Cannot serve metrics: the address is not an IP address; correct or omit it";
+      yield { path: ["machine", "metrics", "address"], message };
+    }
+  },
+};
