@@ -6,8 +6,21 @@ import { find } from "$lib/cosi/mod.ts";
 import { followFeed } from "$lib/daemon/mod.ts";
 import { withMutex } from "$lib/etcd/mod.ts";
 import { NETWORK_STATUS_SOCKET } from "$lib/paths/mod.ts";
-import { Endpoint, KUBERNETES_ENDPOINT, readNetworkStatus } from "$lib/resources/mod.ts";
-import { EventRing, type Service, ServiceManager, systemClock } from "$lib/service/mod.ts";
+import type { Problem } from "$lib/problems/mod.ts";
+import {
+  Endpoint,
+  KUBERNETES_ENDPOINT,
+  ProblemChecks,
+  readNetworkStatus,
+} from "$lib/resources/mod.ts";
+import {
+  EventRing,
+  Latest,
+  type Service,
+  ServiceManager,
+  systemClock,
+  Wake,
+} from "$lib/service/mod.ts";
 import { hideLogins, messageOf } from "$lib/text/mod.ts";
 import { buildInfo } from "$lib/version/mod.ts";
 import { Code } from "$proto/common/common_pb.ts";
@@ -26,10 +39,11 @@ import { ConfigStore, STATE_DIRECTORY } from "./config/store.ts";
 import { readInWorker } from "./config/worker.ts";
 import { nodeContainers } from "./containers/containers.ts";
 import { BootLogs, bootLogsController } from "./disk/boot_logs.ts";
+import { spaceCheck } from "./disk/space.ts";
 import { ownInterfaceOrder } from "./disk/system_disk.ts";
 import { hostPodImages, pullAhead } from "./kubernetes/pull_ahead.ts";
 import { type NodeRuntime, nodeRuntime, retryWithNewNetwork } from "./controllers.ts";
-import { etcdParts } from "./etcd/access.ts";
+import { etcdParts, kubeletTarget } from "./etcd/access.ts";
 import { isReachable, SharedAddresses } from "./etcd/shared_addresses.ts";
 import {
   API_CERTIFICATE_LIFETIME_MS,
@@ -61,11 +75,21 @@ import { PowerRequests } from "./init/power.ts";
 import { LockedError, Sequencer, type SequenceReport } from "./init/sequencer.ts";
 import { ApiReadiness } from "./kubernetes/api_readiness.ts";
 import { hostKubernetes } from "./kubernetes/control_plane.ts";
+import { joiningCheck } from "./kubernetes/joining.ts";
 import { kubeletSysctlController } from "./kubernetes/kubelet_sysctls.ts";
 import { ownKube } from "./kubernetes/node.ts";
+import { podCheck } from "./kubernetes/pod_faults.ts";
 import { podSpecController, PodSpecs } from "./kubernetes/pod_specs.ts";
 import type { Machine } from "./machine.ts";
 import { nodeMetrics } from "./metrics/setting.ts";
+import {
+  configSource,
+  controllerSource,
+  nodeProblem,
+  readerController,
+  serviceSource,
+  sourcesController,
+} from "./problems.ts";
 import { programLauncher } from "./process/program.ts";
 import { missingFrom, reachesGateway } from "./release/health.ts";
 import { Releases, trialMs } from "./release/releases.ts";
@@ -135,7 +159,9 @@ export async function assemble(
     available: () => config.saved.available,
   });
   const containers = nodeContainers(poller, platform);
+  const progress = new Wake();
   const runtime = nodeRuntime({
+    onErrors: () => progress.notify(),
     events,
     services,
     config,
@@ -229,6 +255,7 @@ export async function assemble(
       log,
       report: (report) => {
         stage.follow(report);
+        progress.notify();
         publishReport(events, report);
       },
     }),
@@ -240,7 +267,10 @@ export async function assemble(
     podSpecs,
     etcd: { ...etcd, controlPlaneNames, sharedAddresses },
     releases,
+    checks: new ProblemChecks(),
+    lastFailure,
   };
+  const roots = findProblems(machine, { stage, progress, readiness });
   power.drain = drainStep(machine);
   const trust = async () =>
     trustSettings(config.running.value?.config, {
@@ -257,7 +287,7 @@ export async function assemble(
   startBackgroundWork(machine, sharedAddresses);
   return {
     machine,
-    page: consolePageOf(machine, stage, lastFailure),
+    page: consolePageOf(machine, stage, roots),
     controlPlaneServices: () => controlPlaneServices(machine, trust),
   };
 }
@@ -274,6 +304,44 @@ function addMetrics({ host, logs, services, identity, settings, runtime }: Machi
   });
   settings.add(setting);
   runtime.controllers.register(controller);
+}
+
+/**
+ * Registers the controllers that find, publish and log problems. Returns the root causes.
+ *
+ * @param progress is notified after each step of a sequence, and when a controller fails or recovers
+ */
+function findProblems(
+  { checks, config, containers, identity, log, runtime, services }: Machine,
+  { stage, progress, readiness }: { stage: Stage; progress: Wake; readiness: ApiReadiness },
+): Latest<readonly Problem[]> {
+  const { controllers, state } = runtime;
+  const roots = new Latest<readonly Problem[]>();
+  for (
+    const check of [
+      spaceCheck(config.saved),
+      podCheck({ state, cri: containers.cri, images: containers.podImages }),
+      joiningCheck({
+        kubeletTarget,
+        checkOwnApiServer: (signal) => readiness.checkOwn(signal),
+        nodeName: ownNodeName,
+      }),
+    ]
+  ) controllers.register(checks.controller(check));
+  controllers.register(sourcesController([
+    serviceSource(services),
+    controllerSource(controllers, progress),
+    configSource(config),
+    {
+      changes: [identity.current],
+      problems: () => [
+        ...nodeProblem("boot.failed", stage.lastError),
+        ...nodeProblem("config.missing", identity.inMaintenance ? "maintenance mode" : undefined),
+      ],
+    },
+  ]));
+  controllers.register(readerController({ log, onRoots: (found) => roots.set(found) }));
+  return roots;
 }
 
 /** Creates the API certificate of the node. A worker requests it from trustd on a control plane. */
@@ -325,7 +393,7 @@ async function retryWithNewConfig({ config, services }: Machine): Promise<void> 
 function consolePageOf(
   machine: Machine,
   stage: Stage,
-  lastFailure: string | undefined,
+  roots: Latest<readonly Problem[]>,
 ): ConsolePage {
   const page = new ConsolePage({
     summary: () => ({
@@ -333,22 +401,15 @@ function consolePageOf(
       stage: stage.name,
       version: machine.host.version,
       fingerprint: machine.identity.fingerprint,
-      certificateFault: machine.identity.fault,
-      lastError: stage.lastError ?? machine.config.saved.fault ??
-        rolledBackConfig(machine.config) ?? lastFailure,
-      invalidSettings: machine.config.running.value?.invalid?.length ?? 0,
+      lastError: machine.lastFailure,
+      // The page has its own text for maintenance mode.
+      problems: roots.value?.filter(({ code }) => code !== "config.missing") ?? [],
       maintenance: machine.identity.inMaintenance && machine.config.saved.fault === undefined,
     }),
     write: machine.host.platform.has.kernel ? writeConsole : outputLog,
   });
   page.keep(PAGE_PERIOD_MS, FOREVER);
   return page;
-}
-
-/** Returns why the last configuration trial was rolled back, or undefined. */
-function rolledBackConfig({ pending }: ConfigStore): string | undefined {
-  const cause = pending.value?.rolledBack;
-  return cause === undefined ? undefined : `configuration rolled back: ${cause}`;
 }
 
 /**

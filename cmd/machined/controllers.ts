@@ -76,6 +76,8 @@ export interface NodeRuntimeDeps {
     signal: AbortSignal,
   ) => AsyncIterable<NetworkStatus>;
   readonly kubernetes: KubernetesDeps;
+  /** Called when a controller has failed, or works again. */
+  readonly onErrors?: () => void;
 }
 
 /** The resources of a node, their types, and the controllers. */
@@ -100,7 +102,12 @@ export function nodeRuntime(deps: NodeRuntimeDeps): NodeRuntime {
   const followNetwork = async (signal: AbortSignal) => {
     for await (const status of deps.network(log, signal)) network.set(status);
   };
-  const controllers = new ControllerEngine({ state, clock, log });
+  const controllers = new ControllerEngine({
+    state,
+    clock,
+    log,
+    onErrors: () => deps.onErrors?.(),
+  });
   for (
     const controller of [
       new ServiceController(deps),

@@ -1,5 +1,5 @@
 /** The parts of a running node. Sequences and the API use them; assembly.ts creates them. */
-import type { Catalog, NetworkStatus } from "$lib/resources/mod.ts";
+import type { Catalog, NetworkStatus, ProblemChecks } from "$lib/resources/mod.ts";
 import type { ControllerEngine, State } from "$lib/cosi/mod.ts";
 import type { EventRing, Latest, LogStore, ServiceManager } from "$lib/service/mod.ts";
 import type { Settings } from "./config/settings.ts";
@@ -48,4 +48,8 @@ export interface Machine {
   };
   /** The releases on the disk that the machine was started from. */
   readonly releases: Releases;
+  /** The checks for problems that no event announces. */
+  readonly checks: ProblemChecks;
+  /** How the previous start ended, if it failed. */
+  readonly lastFailure: string | undefined;
 }

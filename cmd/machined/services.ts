@@ -54,8 +54,8 @@ import { kernelLogSource } from "./init/kmsg.ts";
 import { kubeletService } from "./kubernetes/kubelet.ts";
 import { SavedKubeletKey } from "./kubernetes/kubelet_key.ts";
 import { KUBELET_CERTIFICATE } from "./kubernetes/kubelet_plan.ts";
-import { PodFaults } from "./kubernetes/pod_faults.ts";
 import type { Machine } from "./machine.ts";
+import { serviceWarning } from "./problems.ts";
 import {
   apidService,
   HEALTH_TIMES,
@@ -93,11 +93,6 @@ export function nodeServices(machine: Machine): Service[] {
   const build = buildInfo();
   const runner = { launcher: host.launcher, logs: machine.logs };
   const programs = { programs: host.programs, logs: machine.logs };
-  const podFaults = new PodFaults({
-    state: runtime.state,
-    cri: machine.containers.cri,
-    images: machine.containers.podImages,
-  });
   const changes = new ConfigChanges({
     config,
     savedConfig: config.saved,
@@ -180,8 +175,7 @@ export function nodeServices(machine: Machine): Service[] {
         router.service(StorageService, storage);
       },
       log,
-      problems: () =>
-        nodeProblems(config.running.value?.invalid ?? [], runtime.controllers.faults(FAILURES)),
+      warning: () => serviceWarning("machined", runtime.state),
     }),
     networkdService(runner, {
       ...host,
@@ -194,7 +188,6 @@ export function nodeServices(machine: Machine): Service[] {
       ...host,
       config,
       savedTime: savedTime(machine),
-      isClockRight: () => clockState().synchronized,
     }),
     routerdService(),
     apidService(runner, machine),
@@ -211,7 +204,7 @@ export function nodeServices(machine: Machine): Service[] {
         available: () => config.saved.available,
         log: machine.logs.writer("kubelet"),
       }),
-      podFault: () => podFaults.find(),
+      warning: () => serviceWarning("kubelet", runtime.state),
       dependsOn: ["cri", "networkd", "timed"],
     }),
   ];
@@ -262,22 +255,6 @@ export function controlPlaneServices(
   ];
 }
 
-/** Consecutive failures, about half a minute in total, after which the error of a controller is reported. */
-const FAILURES = 7;
-
-/** Returns the ignored values of the configuration, and the errors of controllers, such as those of a manifest. */
-export function nodeProblems(
-  invalid: readonly { readonly message: string }[],
-  faults: ReadonlyMap<string, string>,
-): string[] {
-  const [first, ...others] = invalid;
-  const more = others.length > 0 ? ` and ${others.length} more` : "";
-  const ignored = first
-    ? [`ignored in the configuration: ${first.message}${more}, see "talosctl get invalidsettings"`]
-    : [];
-  return [...ignored, ...faults.values()];
-}
-
 /** Dependencies of machinedService(). */
 export interface MachinedDeps {
   readonly handlers: Partial<ServiceImpl<typeof MachineService>>;
@@ -288,8 +265,8 @@ export interface MachinedDeps {
   /** Adds the audit log to routes. */
   readonly audit?: (routes: Routes) => Routes;
   readonly log: (line: string) => void;
-  /** Returns the problems of the node that no other service reports. Default: none. */
-  readonly problems?: () => readonly string[];
+  /** Returns the problems of the node that no other service shows. Default: none. */
+  readonly warning?: () => Promise<string>;
   readonly socket?: string;
   readonly maintenanceSocket?: string;
   /** User and group of the sockets, and group of their directory. */
@@ -304,7 +281,7 @@ export function machinedService(deps: MachinedDeps): Service {
     maintenance,
     log,
     audit = (routes) => routes,
-    problems = () => [],
+    warning = async () => "",
     socket = SOCKETS.machined,
     maintenanceSocket = SOCKETS.maintenance,
     caller = UIDS.apid,
@@ -342,7 +319,7 @@ export function machinedService(deps: MachinedDeps): Service {
       await aborted(signal);
       await Promise.all(servers.map((server) => server.close()));
     },
-    health: { ...HEALTH_TIMES, check: async () => problems().join("; ") },
+    health: { ...HEALTH_TIMES, check: warning },
   };
 }
 

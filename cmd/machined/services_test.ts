@@ -26,15 +26,14 @@ import type { ServiceRole } from "./process/rights.ts";
 import { type RunningConfig } from "./config/store.ts";
 import {
   apidService,
-  caWarning,
-  clockWarning,
+  caProblem,
   componentHealth,
   dialHealth,
   networkdService,
   routerdService,
   timedService,
 } from "./process/daemons.ts";
-import { machinedService, nodeProblems } from "./services.ts";
+import { machinedService } from "./services.ts";
 
 const BOOT = {
   cmdline: "talos.platform=metal ip=dhcp",
@@ -231,21 +230,22 @@ Deno.test(
   },
 );
 
-Deno.test("caWarning() names the first CA to expire, from 60 days before its expiry", async () => {
+Deno.test("caProblem() names the first CA to expire, from 60 days before its expiry", async () => {
   const days = (count: number) => count * 86_400_000;
   const issue = (lifetimeMs: number) =>
     createCa({ kind: "ed25519", subject: {}, now: new Date(0), lifetimeMs });
   const machine = { ca: await issue(days(3650)) };
   const cluster = { ca: await issue(days(3600)), etcd: { ca: { crt: "damaged", key: "" } } };
   const config = { machine, cluster } as unknown as RunningConfig["config"];
+  const caWarning = (...args: Parameters<typeof caProblem>) => caProblem(...args)?.detail;
   assert.equal(caWarning(undefined, days(3600)), undefined);
   assert.equal(caWarning(config, days(3539)), undefined);
   assert.equal(
     caWarning(config, days(3541)),
-    'cluster.ca expires at 1979-11-10T00:00:00.000Z: replace it with "talosctl rotate-ca" before that',
+    "cluster.ca expires at 1979-11-10T00:00:00.000Z",
   );
   const etcd = { cluster: { etcd: cluster }, machine: {} } as unknown as RunningConfig["config"];
-  assert.match(caWarning(etcd, days(3541)) ?? "", /^cluster\.etcd\.ca .* "talosctl rotate-ca"/);
+  assert.match(caWarning(etcd, days(3541)) ?? "", /^cluster\.etcd\.ca expires/);
 });
 
 Deno.test("networkdService() restarts a killed daemon with the same settings", linux, async () => {
@@ -338,7 +338,7 @@ Deno.test(
       maintenanceSocket,
       caller,
       log: (line) => log.push(line),
-      problems: () => ["a value is ignored", "a manifest is missing"],
+      warning: async () => "a value is ignored; a manifest is missing",
     }));
     manager.start();
     await manager.waitUp(["machined"], { timeoutMs: 60_000 });
@@ -366,23 +366,3 @@ Deno.test(
     await manager.stop();
   },
 );
-
-Deno.test("nodeProblems() names the first ignored value, and the errors of controllers", () => {
-  const values = ["machine.sysctls.a: unknown", "machine.files[0]: no such file"];
-  const invalid = values.map((message) => ({ message }));
-  const faults = new Map([["k8s.ExtraManifestController", "Cannot fetch manifest"]]);
-  assert.deepEqual(nodeProblems([], faults), ["Cannot fetch manifest"]);
-  assert.deepEqual(nodeProblems(invalid, faults), [
-    "ignored in the configuration: machine.sysctls.a: unknown and 1 more, " +
-    'see "talosctl get invalidsettings"',
-    "Cannot fetch manifest",
-  ]);
-});
-
-Deno.test("clockWarning() names the servers with which the clock is not synchronized", () => {
-  assert.equal(clockWarning(true, ["a"]), undefined);
-  assert.match(
-    clockWarning(false, ["a", "b"]) ?? "",
-    /not synchronized with a, b: .* machine\.time/,
-  );
-});

@@ -4,8 +4,9 @@ import { fileURLToPath } from "node:url";
 import { type Client, createClient, type Transport } from "@connectrpc/connect";
 import { createGrpcTransport, Http2SessionManager } from "@connectrpc/connect-node";
 import { output } from "$ffi/testing.ts";
-import { followFeed } from "$lib/daemon/mod.ts";
+import { followFeed, readHealthLine } from "$lib/daemon/mod.ts";
 import { UIDS } from "$lib/paths/mod.ts";
+import { problemId } from "$lib/problems/mod.ts";
 import { type NetworkStatus, readNetworkStatus } from "$lib/resources/mod.ts";
 import { Health, ReadyCheck_ReadyStatus } from "$proto/health/health_pb.ts";
 import { NetworkService } from "$proto/network/network_pb.ts";
@@ -343,6 +344,13 @@ class NetworkdProcess extends Background {
     const feed = followFeed(`${this.dir}/run/network.sock`, readNetworkStatus, assert.fail, signal);
     for await (const status of feed) if (is(status)) return status;
     throw new Error("networkd did not report the expected status in time");
+  }
+
+  /** Returns the sorted IDs of the problems in its health line. */
+  async problems(): Promise<string[]> {
+    const signal = AbortSignal.timeout(TIMEOUT_MS);
+    const { problems } = await readHealthLine(`${this.dir}/run/health.sock`, signal);
+    return problems.map(problemId).toSorted();
   }
 
   async isReady(): Promise<boolean> {

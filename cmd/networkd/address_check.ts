@@ -8,6 +8,7 @@ import {
   isArpConflict,
   type Link,
 } from "$lib/codec/mod.ts";
+import type { Problem } from "$lib/problems/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { PacketChannel } from "./dhcp_client.ts";
 import type { InterfacePlan } from "./interface_plan.ts";
@@ -77,23 +78,30 @@ export class AddressCheck implements Disposable {
 const REPEAT_MS = [1_000, 35_000];
 const END_MS = 40_000;
 
-/** Remedy if another host uses a static address. */
-export const CONFLICT_REMEDY = "change it there, or in machine.network.interfaces";
+/** Returns the problem that another host uses a static address. */
+export function conflictProblem(link: string, address: string, mac?: string): Problem {
+  const host = mac === undefined ? "another host" : `the host with hardware address ${mac}`;
+  const detail = `${link}: ${host} uses ${address}, too`;
+  return { code: "network.addressConflict", subject: address, detail };
+}
 
 /** Dependencies of StaticAddressChecks. */
 export interface StaticAddressChecksDeps {
   readonly arpPackets: (link: Link) => PacketChannel;
   readonly log: (line: string) => void;
+  readonly onProblems: (problems: Problem[]) => void;
 }
 
 /**
- * Logs which other hosts use the static IPv4 addresses of this machine. The addresses stay, since the mistake may be on
+ * Reports which other hosts use the static IPv4 addresses of this machine. The addresses stay, since the mistake may be on
  * the other host. The kernel itself checks only IPv6 addresses.
  */
 export class StaticAddressChecks {
   /** Keys of the checked addresses of the last update: link, address, and how often the link has lost its carrier. */
   #started = new Set<string>();
   readonly #running = new Map<AddressCheck, ReturnType<typeof setTimeout>>();
+  /** By the keys of `#started`. */
+  readonly #conflicts = new Map<string, Problem>();
 
   constructor(readonly deps: StaticAddressChecksDeps) {}
 
@@ -107,9 +115,16 @@ export class StaticAddressChecks {
         const key = `${link.index} ${address} ${link.carrierLosses}`;
         if (address.includes(":") || this.#started.has(key)) continue;
         this.#started.add(key);
-        if (!previous.has(key)) this.#start(link, address, links.map(({ mac }) => mac));
+        if (!previous.has(key)) this.#start(key, link, address, links.map(({ mac }) => mac));
       }
     }
+    for (const key of previous.difference(this.#started)) this.#report(key, undefined);
+  }
+
+  #report(key: string, problem: Problem | undefined): void {
+    if (problem && this.#started.has(key)) this.#conflicts.set(key, problem);
+    else this.#conflicts.delete(key);
+    this.deps.onProblems([...this.#conflicts.values()]);
   }
 
   /** Ends all checks. */
@@ -120,8 +135,10 @@ export class StaticAddressChecks {
     }
   }
 
-  #start(link: Link, address: string, ownMacs: readonly string[]): void {
+  /** Repeats the check after a conflict, until the other host has given the address up. */
+  #start(key: string, link: Link, address: string, ownMacs: readonly string[]): void {
     const { arpPackets, log } = this.deps;
+    let conflict: Problem | undefined;
     try {
       const check = new AddressCheck({
         channel: arpPackets(link),
@@ -129,14 +146,13 @@ export class StaticAddressChecks {
         address,
         repeatMs: REPEAT_MS,
         ownMacs,
-        onConflict: (mac) =>
-          log(
-            `${link.name}: the host with hardware address ${mac} uses ${address}, too; ${CONFLICT_REMEDY}`,
-          ),
+        onConflict: (mac) => this.#report(key, conflict = conflictProblem(link.name, address, mac)),
       });
       const end = () => {
         this.#running.delete(check);
         check[Symbol.dispose]();
+        if (!conflict) this.#report(key, undefined);
+        else if (this.#started.has(key)) this.#start(key, link, address, ownMacs);
       };
       this.#running.set(check, setTimeout(end, END_MS));
     } catch (error) {

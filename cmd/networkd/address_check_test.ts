@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { lacksProgram, rootTest } from "$ffi/testing.ts";
 import { type Address, type ArpPacket, decodeArp, encodeArp } from "$lib/codec/mod.ts";
+import { problemText } from "$lib/problems/mod.ts";
 import { Cable, until } from "./_namespaces.ts";
 import { StaticAddressChecks } from "./address_check.ts";
 import { describe } from "./kernel.ts";
@@ -8,13 +9,14 @@ import { eth, ETH0, ETH1, LO, planned, someSettings, testNetworkd } from "./test
 
 const OTHER_MAC = "52:54:00:00:00:99";
 
-/** Returns what is logged if the hosts with these hardware addresses respond to probes, in this order. */
+/** Returns what is reported if the hosts with these hardware addresses respond to probes, in this order. */
 async function conflictsWith(macs: readonly string[], entry: object) {
   const log: string[] = [];
   const probed: string[] = [];
   const answered = Promise.withResolvers<void>();
   const checks = new StaticAddressChecks({
-    log: (line) => void log.push(line),
+    log: assert.fail,
+    onProblems: (problems) => void log.push(...problems.map(problemText)),
     arpPackets() {
       const responses: ArpPacket[] = [];
       return {
@@ -47,7 +49,7 @@ async function conflictsWith(macs: readonly string[], entry: object) {
   return { log, probed };
 }
 
-Deno.test("StaticAddressChecks logs once that another host uses a static address", async () => {
+Deno.test("StaticAddressChecks reports once that another host uses a static address", async () => {
   const eth0 = { interface: "eth0", addresses: ["10.0.0.2/24", "fd00::2/64"] };
   const line =
     `eth0: the host with hardware address ${OTHER_MAC} uses 10.0.0.2, too; change it there, or ` +
@@ -65,6 +67,7 @@ Deno.test("StaticAddressChecks probes an address again after it was removed and 
   const probed: string[] = [];
   const checks = new StaticAddressChecks({
     log: () => {},
+    onProblems() {},
     arpPackets: () => ({
       send: (bytes) => void probed.push(decodeArp(bytes).targetIp),
       receive: () => new Promise<never>(() => {}),
@@ -81,12 +84,12 @@ Deno.test("StaticAddressChecks probes an address again after it was removed and 
   assert.deepEqual(probed, ["10.0.0.2", "10.0.0.3", "10.0.0.3"]);
 });
 
-Deno.test("Networkd logs a duplicate static IPv6 address once, and adds it again", async () => {
+Deno.test("Networkd reports a duplicate static IPv6 address, and adds it again", async () => {
   const { setTimeout: original } = globalThis;
   globalThis.setTimeout =
     ((run: () => void, ms = 0) => original(run, ms / 1_000)) as typeof original;
   let addresses: Address[] = [];
-  const log: string[] = [];
+  const reported = new Set<string>();
   const changes: string[] = [];
   const again = Promise.withResolvers<void>();
   const networkd = testNetworkd({
@@ -101,7 +104,7 @@ Deno.test("Networkd logs a duplicate static IPv6 address once, and adds it again
         if (change.type === "putAddress" && !isFirst) again.resolve();
       },
     },
-    log: (line) => void log.push(line),
+    onProblems: (problems) => problems.forEach(({ detail }) => reported.add(detail)),
   });
   try {
     networkd.configure(someSettings(eth({ cidr: "fd00::2/64" })));
@@ -113,22 +116,18 @@ Deno.test("Networkd logs a duplicate static IPv6 address once, and adds it again
   }
   const [put, remove] = ["put", "remove"].map((verb) => `${verb} address fd00::2/64 on link 2`);
   assert.deepEqual(changes, [put, remove, put]);
-  assert.equal(
-    log.filter((line) => /^eth0: another host uses fd00::2, too; .* machine\.network/.test(line))
-      .length,
-    1,
-  );
+  assert.ok(reported.has("eth0: another host uses fd00::2, too"));
 });
 
 rootTest(
-  "networkd keeps a static address that another host uses, and logs the conflict",
+  "networkd keeps a static address that another host uses, and reports the conflict",
   async () => {
     await using cable = await Cable.create();
     await cable.ipServer("route", "add", "local", "10.5.0.50", "dev", "lo");
     const interfaces = [{ interface: "eth0", cidr: "10.5.0.50/24" }];
     const networkd = await cable.networkd({ cmdline: "", network: { interfaces } });
-    await until(() =>
-      Promise.resolve(/hardware address \S+ uses 10\.5\.0\.50, too/.test(networkd.log))
+    await until(async () =>
+      (await networkd.problems()).includes("network.addressConflict/10.5.0.50")
     );
     assert.deepEqual(await cable.addresses(), ["10.5.0.50/24"]);
   },

@@ -1,15 +1,5 @@
 import { ignoredInterfaces } from "$lib/cmdline/mod.ts";
-import {
-  type Address,
-  ARPHRD,
-  IFF,
-  type IpPrefix,
-  type Link,
-  type Route,
-  RT_SCOPE,
-  RT_TABLE,
-  RTN,
-} from "$lib/codec/mod.ts";
+import { ARPHRD, IFF, type IpPrefix, type Link } from "$lib/codec/mod.ts";
 import { isPhysical } from "$lib/config/device_selector.ts";
 import { FIRST_ADAPTER, type InterfaceConfig, type RouteConfig } from "./interface_config.ts";
 import type { Settings } from "./settings.ts";
@@ -132,69 +122,6 @@ export function ignoredLinks({ cmdline, network }: Settings): ReadonlySet<string
   const configured = network.interfaces
     .filter(({ interface: name, ignore }) => ignore && !members.has(name));
   return new Set([...byArgument, ...configured.map((one) => one.interface)]);
-}
-
-/**
- * Returns a message for each configured interface, and each member of a bond, that does not exist or has no carrier.
- * Reports other adapters only if none has a carrier, because many machines have unused ones.
- */
-export function linkFaults(settings: Settings, links: readonly Link[]): string[] {
-  const ignored = ignoredLinks(settings);
-  const adapters = links.filter(isAdapter);
-  if (adapters.length === 0) {
-    return ["Cannot connect to a network: no network adapter found, or no driver for it"];
-  }
-  const used = adapters.filter(({ name }) => !ignored.has(name));
-  if (used.length === 0) return ["Cannot connect to a network: all network adapters are ignored"];
-  const found = adapters.map(({ name }) => name).join(", ");
-  const names = settings.network.interfaces.filter(({ ignore }) => !ignore)
-    .flatMap(({ interface: name, virtual }) => {
-      if (!virtual) return [name];
-      return virtual.kind === "bond" ? virtual.members : [];
-    });
-  const isOffline = used.every(lacksCarrier);
-  const hardware = adapters.map(({ name, mac, driver, busPath }) =>
-    `${name} (${[mac, driver, busPath].filter(Boolean).join(", ")})`
-  ).join(", ");
-  return [
-    ...settings.unmatched.map((selector) =>
-      `Cannot configure ${selector}: no such interface; this machine has ${hardware}`
-    ),
-    ...[...new Set(names)]
-      .filter((name) => name !== FIRST_ADAPTER && !links.some((link) => link.name === name))
-      .map((name) => `Cannot configure ${name}: no such interface; this machine has ${found}`),
-    ...used.filter((link) => lacksCarrier(link) && (isOffline || names.includes(link.name)))
-      .map(({ name }) => `${name}: no connection; check the cable and the port of the switch`),
-  ];
-}
-
-function lacksCarrier({ flags }: Link): boolean {
-  return (flags & IFF.LOWER_UP) === 0;
-}
-
-/**
- * Returns a message if the machine has an address but no default route. Connections to Kubernetes services need one
- * even in a network without a router: the kernel looks up a route before it translates the service address.
- */
-export function routeFaults(
-  links: readonly Link[],
-  addresses: readonly Address[],
-  routes: readonly Route[],
-): string[] {
-  const adapters = new Set(
-    links.filter(({ type }) => type === ARPHRD.ETHER).map((one) => one.index),
-  );
-  const isReachable = addresses.some(({ index, scope }) =>
-    adapters.has(index) && scope === RT_SCOPE.UNIVERSE
-  );
-  const hasDefault = routes.some(({ prefix, table, type }) =>
-    prefix === 0 && table === RT_TABLE.MAIN && type === RTN.UNICAST
-  );
-  if (!isReachable || hasDefault) return [];
-  return [
-    "no default route, which Kubernetes services need: set routes in machine.network.interfaces, " +
-    "or a router on the DHCP server",
-  ];
 }
 
 /**

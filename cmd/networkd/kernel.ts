@@ -6,6 +6,7 @@ import {
   decodeFamily,
   decodeLink,
   decodeMessages,
+  decodeNeighborState,
   decodeRoute,
   decodeWireguard,
   encodeAddress,
@@ -15,6 +16,7 @@ import {
   encodeLinkQuery,
   encodeLinkRemoval,
   encodeMessage,
+  encodeNeighbor,
   encodeNewLink,
   encodeRoute,
   encodeRouteQuery,
@@ -22,6 +24,8 @@ import {
   encodeWireguardQuery,
   GENERIC_CONTROL,
   type Link,
+  type Neighbor,
+  type NeighborState,
   type NetlinkMessage,
   NLM_F,
   NLMSG,
@@ -194,6 +198,18 @@ export class RouteKernel {
       case "tunnel":
         return this.tunnels.set(change.device);
     }
+  }
+
+  /** Returns what the kernel knows of a host, and lets it ask unless that is reachable. */
+  askNeighbor(neighbor: Neighbor): NeighborState {
+    const what = `ask for ${neighbor.address}`;
+    const query = { type: RTM.GETNEIGH, payload: encodeNeighbor(neighbor), what };
+    const [entry] = this.netlink.request(query, ["ENOENT"]);
+    const state = entry ? decodeNeighborState(entry.payload) : "unknown";
+    if (state !== "reachable") {
+      this.#request(RTM.NEWNEIGH, NLM_F.CREATE, encodeNeighbor(neighbor, true), what);
+    }
+    return state;
   }
 
   #driverOf({ index, name }: Link): [number, Driver][] {

@@ -33,8 +33,9 @@ import { messageOf } from "$lib/text/mod.ts";
 import type { DatagramChannel, PacketChannel } from "./dhcp_client.ts";
 import { NetlinkClient, RouteKernel, WireguardKernel } from "./kernel.ts";
 import { networkApi } from "./network_api.ts";
-import { Networkd, type NetworkdDeps } from "./networkd.ts";
+import { Networkd } from "./networkd.ts";
 import { settingsOf } from "./settings.ts";
+import type { NetworkdDeps } from "./system.ts";
 
 const WATCHED = RTMGRP.LINK | RTMGRP.IPV4_IFADDR | RTMGRP.IPV4_ROUTE | RTMGRP.IPV6_IFADDR |
   RTMGRP.IPV6_ROUTE;
@@ -74,6 +75,7 @@ export async function main(args: string[]): Promise<void> {
     log,
     writeFile: (name, text) => overwrite(`${etc}/${name}`, text),
     onStatus: (status) => feed.publish(status),
+    onProblems: (problems) => health.problems = problems,
     onReady() {
       health.ready = true;
       log("ready");
@@ -104,11 +106,12 @@ export async function main(args: string[]): Promise<void> {
 function systemCalls(
   kernel: RouteKernel,
   poller: FdPoller,
-): Omit<NetworkdDeps, "kernel" | "log" | "writeFile" | "onStatus" | "onReady"> {
+): Omit<NetworkdDeps, "kernel" | "log" | "writeFile" | "onStatus" | "onProblems" | "onReady"> {
   return {
     setHostname,
     setDomainName,
     nowMs: () => performance.now(),
+    askNeighbor: (neighbor) => kernel.askNeighbor(neighbor),
     packets: (link) => {
       const filter = udpPortFilter(DHCP4_PORT.CLIENT);
       return packetChannel(new PacketSocket(link.index, { filter }), poller);

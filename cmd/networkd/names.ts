@@ -1,5 +1,6 @@
 import { hostname as hostnameArgument, ipArguments } from "$lib/cmdline/mod.ts";
 import { type Address, ARPHRD, IFF, parseIp, RT_SCOPE } from "$lib/codec/mod.ts";
+import type { Problem } from "$lib/problems/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { InterfacePlan } from "./interface_plan.ts";
 import type { Leases } from "./dhcp_state.ts";
@@ -314,27 +315,26 @@ function resolvConfText(nameservers: readonly string[], domains: readonly string
 export interface NameserverChecksDeps {
   /** Sends a query to a name server. @throws {Error} if it does not respond */
   readonly queryNameserver: (address: string) => Promise<void>;
-  readonly log: (line: string) => void;
+  readonly onProblems: (problems: readonly Problem[]) => void;
 }
 
 /** The first check leaves time for the network to start. */
 const CHECK_MS = 60_000;
 
-/** Logs when a name server stops or resumes responding. Other programs only become slow and log nothing. */
+/** Reports name servers that do not respond. Other programs only become slow and log nothing. */
 export class NameserverChecks {
   #servers: readonly string[] = [];
-  /** The name servers that did not respond to the last query. */
-  readonly #silent = new Set<string>();
+  #hasProblems = false;
   #timer: ReturnType<typeof setInterval> | undefined;
 
   constructor(readonly deps: NameserverChecksDeps) {}
 
   /** Checks these servers every minute from now on. */
   update(servers: readonly string[]): void {
+    const isNew = servers.join() !== this.#servers.join();
     this.#servers = servers;
-    this.#timer ??= setInterval(() => {
-      for (const server of this.#servers) void this.#check(server);
-    }, CHECK_MS);
+    if (isNew && this.#hasProblems) void this.#check();
+    this.#timer ??= setInterval(() => void this.#check(), CHECK_MS);
   }
 
   /** Stops checking. */
@@ -342,19 +342,21 @@ export class NameserverChecks {
     clearInterval(this.#timer);
   }
 
-  async #check(server: string): Promise<void> {
-    try {
-      await this.deps.queryNameserver(server);
-      if (this.#silent.delete(server)) this.deps.log(`name server ${server} responds again`);
-    } catch (error) {
-      if (this.#silent.has(server)) return;
-      this.#silent.add(server);
-      this.deps.log(
-        `Cannot query name server ${server}: ${
-          messageOf(error)
-        }; check machine.network.nameservers, and ` +
-          "the gateway in machine.network.interfaces or from DHCP",
-      );
-    }
+  async #check(): Promise<void> {
+    const servers = this.#servers;
+    const silent = (await Promise.all(
+      servers.map((subject) =>
+        this.deps.queryNameserver(subject).then(() => [], (error): Problem[] => [{
+          code: "dns.serverSilent",
+          subject,
+          detail: `Cannot query name server ${subject}: ${messageOf(error)}`,
+        }])
+      ),
+    )).flat();
+    if (servers.join() !== this.#servers.join()) return;
+    this.#hasProblems = silent.length > 0;
+    const detail = silent.map((one) => one.detail).join("; ");
+    const isDown = this.#hasProblems && silent.length === servers.length;
+    this.deps.onProblems(isDown ? [{ code: "dns.noAnswer", subject: "", detail }] : silent);
   }
 }

@@ -252,14 +252,14 @@ Deno.test("decideNames() combines DNS servers of both families and uses the firs
   assert.deepEqual([names.address, names.domain, names.faults.length], ["10.5.0.50", "a.test", 1]);
 });
 
-Deno.test("NameserverChecks logs when a name server stops and starts responding", async () => {
+Deno.test("NameserverChecks reports when a name server stops and starts responding", async () => {
   const { setInterval: original } = globalThis;
   globalThis.setInterval = ((run: () => void) => original(run, 1)) as typeof original;
   const log: string[] = [];
-  const answers = [true, false, false, true, true];
+  const answers = [true, true, false, true, false, false, true, true];
   const checked = Promise.withResolvers<void>();
   const checks = new NameserverChecks({
-    log: (line) => void log.push(line),
+    onProblems: (problems) => void log.push(problems.map(({ code }) => code).join()),
     queryNameserver() {
       const answer = answers.shift();
       if (answer === undefined) checked.resolve();
@@ -267,17 +267,13 @@ Deno.test("NameserverChecks logs when a name server stops and starts responding"
     },
   });
   try {
-    checks.update(["10.0.0.1"]);
+    checks.update(["10.0.0.1", "10.0.0.2"]);
     await checked.promise;
   } finally {
     checks.close();
     globalThis.setInterval = original;
   }
-  assert.deepEqual(log, [
-    "Cannot query name server 10.0.0.1: timed out; check machine.network.nameservers, and the gateway in " +
-    "machine.network.interfaces or from DHCP",
-    "name server 10.0.0.1 responds again",
-  ]);
+  assert.deepEqual(log.slice(0, 4), ["", "dns.serverSilent", "dns.noAnswer", ""]);
 });
 
 Deno.test("decideNames() keeps waiting for DHCP if the node had another name in the previous boot", () => {

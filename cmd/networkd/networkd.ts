@@ -1,18 +1,15 @@
 import { isDeepStrictEqual } from "node:util";
-import { type Address, ARPHRD, type Link, RTPROT } from "$lib/codec/mod.ts";
-import type { NetworkStatus } from "$lib/resources/mod.ts";
+import { type Address, ARPHRD, RTPROT } from "$lib/codec/mod.ts";
+import type { Problem } from "$lib/problems/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { CONFLICT_REMEDY, StaticAddressChecks } from "./address_check.ts";
-import type { Dhcp4Deps } from "./dhcp4.ts";
-import type { Dhcp6Deps } from "./dhcp6.ts";
+import { conflictProblem, StaticAddressChecks } from "./address_check.ts";
 import { DhcpClients } from "./dhcp_clients.ts";
+import { defaultGateways, GatewayChecks } from "./gateway_check.ts";
 import {
   type InterfacePlan,
   type InterfacePlans,
   interfacePlans,
   isConnected,
-  linkFaults,
-  routeFaults,
   unusedPlans,
 } from "./interface_plan.ts";
 import { linkNamesRecord, renames } from "./link_names.ts";
@@ -21,11 +18,18 @@ import {
   type FormerName,
   type Names,
   NameserverChecks,
-  type NameserverChecksDeps,
   nextHostEntry,
 } from "./names.ts";
 import { EndpointNames, tunnelChanges } from "./wireguard.ts";
 import { networkPlan } from "./network_plan.ts";
+import {
+  dhcpProblems,
+  linkProblems,
+  NetworkProblems,
+  NO_HOSTNAME,
+  routeProblems,
+  summarized,
+} from "./problems.ts";
 import { networkStatus } from "./network_api.ts";
 import {
   addressKey,
@@ -36,38 +40,8 @@ import {
 } from "./reconcile.ts";
 import { describe } from "./kernel.ts";
 import type { Settings } from "./settings.ts";
+import type { NetworkdDeps } from "./system.ts";
 import { fallbackOf, interruptedLinks, virtualChanges } from "./virtual_plan.ts";
-
-/** The kernel's network. */
-export interface Kernel {
-  read(): KernelNetwork;
-  change(change: Change): void;
-}
-
-/** Dependencies of networkd. */
-export interface NetworkdDeps extends Dhcp4Deps, Dhcp6Deps, NameserverChecksDeps {
-  readonly kernel: Kernel;
-  readonly nowMs: () => number;
-  readonly setHostname: (name: string) => void;
-  readonly setDomainName: (name: string) => void;
-  /** Writes a file in /etc. */
-  readonly writeFile: (name: "hosts" | "resolv.conf", text: string) => Promise<void>;
-  /** Announces an address to the neighbors on a link. */
-  readonly announce: (index: number, address: string) => void;
-  /**
-   * Keeps router advertisements enabled on a link even if the node forwards packets. `always` also
-   * enables them if they are off.
-   */
-  readonly acceptRouterAdvertisements: (link: Link, always: boolean) => void;
-  /** Sets whether the kernel ignores the routes of links without a carrier. */
-  readonly ignoreRoutesWithLinkdown: (ignore: boolean) => void;
-  /** Returns all addresses of a host name. */
-  readonly lookup: (host: string) => Promise<readonly string[]>;
-  /** Called with the current network after each pass. */
-  readonly onStatus: (status: NetworkStatus) => void;
-  /** Called once static addresses are set and DHCP was tried on every link. */
-  readonly onReady: () => void;
-}
 
 const COALESCE_MS = 50;
 const RETRY_MS = 5_000;
@@ -87,9 +61,6 @@ const READY_WAIT_MS = 10_000;
 const NAME_WAIT_MS = 50_000;
 /** The host name of the kernel before one is set. The kubelet and etcd do not start with it. */
 const UNNAMED = "(none)";
-const NO_HOSTNAME =
-  "no host name yet, so the kubelet and etcd wait: no DHCP server responds, and neither " +
-  "machine.network.hostname nor an address is configured";
 /** Smaller jumps can be corrections by NTP, and no lease is that short. */
 const CLOCK_JUMP_MS = 60_000;
 /** Some changes enable others, such as creating a bond, adding members and then a VLAN. */
@@ -111,9 +82,13 @@ export class Networkd {
   readonly #endpoints: EndpointNames;
   readonly #addressChecks: StaticAddressChecks;
   readonly #nameserverChecks: NameserverChecks;
+  readonly #gatewayChecks: GatewayChecks;
+  readonly #problems: NetworkProblems;
   /** The last renames as JSON. Links must not go down in each pass if the kernel refuses them. */
   #renames = "";
   readonly #logged = new Set<string>();
+  /** The last error in #try(). */
+  #lastError = "";
   readonly #timers = new Map<string, ReturnType<typeof setTimeout>>();
   #names: Partial<Names> = {};
   #former: FormerName = {};
@@ -142,8 +117,11 @@ export class Networkd {
       onUnanswered: () => this.wake(),
     });
     this.#endpoints = new EndpointNames({ ...deps, onChange: () => this.wake() });
-    this.#addressChecks = new StaticAddressChecks(deps);
-    this.#nameserverChecks = new NameserverChecks(deps);
+    this.#problems = new NetworkProblems(deps.onProblems);
+    const reporting = (part: string) => ({ ...deps, onProblems: this.#problems.of(part) });
+    this.#addressChecks = new StaticAddressChecks(reporting("addresses"));
+    this.#gatewayChecks = new GatewayChecks(reporting("gateways"));
+    this.#nameserverChecks = new NameserverChecks(reporting("name servers"));
     this.#clockOffsetMs = Date.now() - deps.nowMs();
   }
 
@@ -167,11 +145,6 @@ export class Networkd {
     this.#isFirstConfig = isFirstConfig;
     this.#settings = settings;
     this.#logged.clear();
-    // Drivers may still be loading.
-    this.#after("links", READY_WAIT_MS, () => {
-      const current = this.#settings ?? settings;
-      this.#try(() => this.#logOnce(linkFaults(current, this.deps.kernel.read().links)));
-    });
     this.pass();
   }
 
@@ -207,6 +180,7 @@ export class Networkd {
     this.#endpoints.close();
     this.#addressChecks.close();
     this.#nameserverChecks.close();
+    this.#gatewayChecks.close();
     await this.#writing;
   }
 
@@ -227,7 +201,7 @@ export class Networkd {
     const changes = renames(settings, now.links);
     if (changes.length === 0 || JSON.stringify(changes) === this.#renames) return now;
     this.#renames = JSON.stringify(changes);
-    this.#apply(changes, new Set());
+    this.#apply(changes, new Map());
     const after = this.deps.kernel.read();
     for (const { index, name, mac } of after.links) {
       const former = now.links.find((link) => link.index === index)?.name ?? name;
@@ -241,13 +215,12 @@ export class Networkd {
   #pass(given: Settings): void {
     let now = this.#rename(given);
     const settings = this.#settings = given.select?.(now.links) ?? given;
-    this.#logOnce(settings.faults);
-    let { interfaces, connected, changes } = this.#decide(settings, now);
-    const refused = new Set<string>();
+    let { interfaces, connected, changes, faults } = this.#decide(settings, now);
+    const refused = new Map<string, string>();
     for (let round = 0; round < MAX_ROUNDS && changes.length > 0; round++) {
       this.#apply(changes, refused);
       now = this.deps.kernel.read();
-      ({ interfaces, connected, changes } = this.#decide(settings, now));
+      ({ interfaces, connected, changes, faults } = this.#decide(settings, now));
       changes = changes.filter((change) => !refused.has(describe(change)));
     }
     if (refused.size > 0) {
@@ -255,7 +228,7 @@ export class Networkd {
     }
     this.#ignoreDeadLinks(connected);
     this.#addressChecks.update(interfaces, now.links);
-    this.#recheckDuplicates(now);
+    this.#gatewayChecks.update(defaultGateways(now));
     const leases = this.#clients.leases();
     const hasTriedDhcp = this.#clients.haveTried(this.#awaitsCarrier);
     const hostEntry = nextHostEntry(settings, connected, leases, now.addresses);
@@ -276,8 +249,17 @@ export class Networkd {
       formerEntry: isUnexpected ? previousHostEntry : undefined,
       present: this.#awaitsName ? undefined : now.addresses,
     });
-    // During the wait for the name, DHCP may still provide a default route.
-    if (!this.#awaitsName) this.#logOnce(routeFaults(now.links, now.addresses, now.routes));
+    const ignored = [...settings.faults, ...faults, ...names.faults];
+    this.#logOnce(ignored);
+    this.#problems.of("pass")([
+      ...linkProblems(settings, now.links),
+      ...this.#recheckDuplicates(now),
+      ...summarized("network.changeRefused", refused.values()),
+      ...dhcpProblems(settings, interfaces, leases, now),
+      ...routeProblems(now),
+      ...names.isProvisional && !this.#awaitsName ? [NO_HOSTNAME] : [],
+      ...summarized("network.ignoredValue", ignored),
+    ]);
     this.#publish(names);
     this.#wasNamed ||= settings.configured && !names.isProvisional;
     const isFinal = settings.configured && !this.#awaitsName;
@@ -287,24 +269,24 @@ export class Networkd {
   }
 
   /**
-   * Logs static IPv6 addresses that another host uses, and adds them again later. The kernel checks an address only
+   * Returns static IPv6 addresses that another host uses, and adds them again later. The kernel checks an address only
    * once, and never uses it if that fails.
    */
-  #recheckDuplicates({ addresses, links }: KernelNetwork): void {
+  #recheckDuplicates({ addresses, links }: KernelNetwork): Problem[] {
     const duplicates = addresses.filter((address) =>
       address.duplicate && this.#owned.get(addressKey(address)) === "configured"
     );
-    if (duplicates.length === 0 || this.#timers.has("duplicates")) return;
-    this.#logOnce(duplicates.map(({ index, address }) => {
-      const name = links.find((link) => link.index === index)?.name;
-      return `${name}: another host uses ${address}, too; ${CONFLICT_REMEDY}`;
-    }));
+    const problems = duplicates.map(({ index, address }) =>
+      conflictProblem(links.find((link) => link.index === index)?.name ?? "", address)
+    );
+    if (duplicates.length === 0 || this.#timers.has("duplicates")) return problems;
     this.#after("duplicates", DUPLICATE_RETRY_MS, () => {
       for (const address of duplicates) {
         this.#try(() => this.deps.kernel.change({ type: "removeAddress", address }));
       }
       this.pass();
     });
+    return problems;
   }
 
   #ignoreDeadLinks(interfaces: readonly InterfacePlan[]): void {
@@ -316,7 +298,7 @@ export class Networkd {
   }
 
   /** Returns the changes that are needed now. */
-  #decide(settings: Settings, now: KernelNetwork): Omit<InterfacePlans, "faults"> & {
+  #decide(settings: Settings, now: KernelNetwork): InterfacePlans & {
     readonly changes: readonly Change[];
   } {
     const virtual = virtualChanges(settings, now.links, this.#linkOptions);
@@ -340,17 +322,17 @@ export class Networkd {
       this.#clients.leases(),
       this.deps.nowMs(),
     );
-    this.#logOnce([...virtual.faults, ...tunnels.faults, ...faults, ...plan.faults]);
     const changes = [
       ...virtual.changes,
       ...tunnels.changes,
       ...changesTo(plan, now, this.#owned),
     ];
-    return { interfaces, connected, changes };
+    const all = [...virtual.faults, ...tunnels.faults, ...faults, ...plan.faults];
+    return { interfaces, connected, changes, faults: all };
   }
 
-  /** Makes the changes. Logs those that the kernel refuses and adds their description to `refused`. */
-  #apply(changes: readonly Change[], refused: Set<string>): void {
+  /** Makes the changes. Logs those that the kernel refuses and adds their errors to `refused`. */
+  #apply(changes: readonly Change[], refused: Map<string, string>): void {
     for (const change of changes) {
       const fallback = fallbackOf(change);
       if (this.#try(() => this.deps.kernel.change(change))) this.#remember(change);
@@ -360,7 +342,7 @@ export class Networkd {
         ]);
         // Record the bond with all its options, so that later passes do not replace it.
         this.#remember(change);
-      } else refused.add(describe(change));
+      } else refused.set(describe(change), this.#lastError);
     }
   }
 
@@ -417,11 +399,9 @@ export class Networkd {
   }
 
   #publish(names: Names): void {
-    this.#logOnce(names.faults);
     this.#nameserverChecks.update(names.nameservers);
     if (names.isProvisional) {
       // Other machines without an address would get the same name, and a node cannot be renamed.
-      if (!this.#awaitsName) this.#logOnce([NO_HOSTNAME]);
       if (this.#isFirstConfig && this.#names.hostname) {
         this.#try(() => this.deps.setHostname(UNNAMED));
         this.#names = { ...this.#names, hostname: "" };
@@ -465,7 +445,7 @@ export class Networkd {
       run();
       return true;
     } catch (error) {
-      this.#logOnce([messageOf(error)]);
+      this.#logOnce([this.#lastError = messageOf(error)]);
       return false;
     }
   }

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { type Address, AF, RT_SCOPE } from "$lib/codec/mod.ts";
+import { NO_HOSTNAME } from "./problems.ts";
 import {
   eth,
   ETH0,
@@ -60,7 +61,7 @@ Deno.test("Networkd sets no host name without an address, and waits for DHCP aga
     packets: silent,
     arpPackets: silent,
     datagrams: silent,
-    log: (line) => /^no host name yet/.test(line) && nameless.resolve(),
+    onProblems: (problems) => problems.includes(NO_HOSTNAME) && nameless.resolve(),
     setHostname(name) {
       names.push(name);
       named.resolve(name);
@@ -103,7 +104,7 @@ Deno.test("Networkd sets the host name without waiting for DHCP only if it match
       packets: silent,
       arpPackets: silent,
       setHostname: (name) => void names.push(name),
-      log: (line) => void (/^no host name yet/.test(line) && names.push(line)),
+      onProblems: (problems) => void (problems.includes(NO_HOSTNAME) && names.push("none")),
       onReady: ready.resolve,
     });
     networkd.configure(someSettings({ network, previousHostEntry }));
@@ -142,7 +143,7 @@ Deno.test("Networkd waits for its previous name if the whole network starts late
       }),
       change() {},
     },
-    log: (line) => /^no host name yet/.test(line) && nameless.resolve(),
+    onProblems: (problems) => problems.includes(NO_HOSTNAME) && nameless.resolve(),
     setHostname: named.resolve,
   });
   try {

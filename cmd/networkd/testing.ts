@@ -7,7 +7,8 @@ import { type InterfacePlan, interfacePlans } from "./interface_plan.ts";
 import type { Lease, Leases } from "./dhcp_state.ts";
 import { decideNames, type Names } from "./names.ts";
 import { type NetworkPlan, networkPlan } from "./network_plan.ts";
-import { Networkd, type NetworkdDeps } from "./networkd.ts";
+import { Networkd } from "./networkd.ts";
+import type { NetworkdDeps } from "./system.ts";
 import { type Settings, settingsOf } from "./settings.ts";
 
 /** Returns an Ethernet link that is up. */
@@ -39,6 +40,8 @@ export function testNetworkd(
     setDomainName() {},
     onStatus() {},
     onReady() {},
+    onProblems() {},
+    askNeighbor: () => "reachable",
     packets: unused,
     arpPackets: unused,
     datagrams: unused,

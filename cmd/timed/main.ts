@@ -58,6 +58,7 @@ export async function main(args: string[]): Promise<void> {
     log,
     startServer: values["start-server"],
     random: Math.random,
+    onProblems: (problems) => health.problems = problems,
     onReady() {
       health.ready = true;
     },

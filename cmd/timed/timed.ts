@@ -1,6 +1,7 @@
 /** Keeps the system clock synchronized with time servers. */
 import { systemClock } from "$lib/clock/mod.ts";
 import type { TimedSettings } from "$lib/daemon/mod.ts";
+import { type Problem, ProblemError, problemIn, problemText } from "$lib/problems/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { agree, type Agreement, ClockFilter } from "./selection.ts";
 import { type Measurement, POOL, Sources, type SourcesDeps } from "./sntp.ts";
@@ -48,6 +49,8 @@ export interface TimedDeps extends SourcesDeps {
   readonly log: (line: string) => void;
   /** Called after the first attempt with the configured servers, even if it failed. */
   readonly onReady: () => void;
+  /** Called with the reason why the configured servers give no time, or with none. */
+  readonly onProblems?: (problems: readonly Problem[]) => void;
 }
 
 /** Keeps the clock at the time that a majority of the configured servers agrees on. */
@@ -146,11 +149,9 @@ export class Timed {
     const claimNs = this.deps.nowNs() + offsetNs;
     if (claimNs >= this.#notBeforeNs) return undefined;
     const earliest = dateOf(this.#notBeforeNs);
-    return new Error(
-      `Cannot use ${dateOf(claimNs)} of ${names(survivors)}: it is before ${earliest}, the last ` +
-        "known correct time; if that time was wrong, boot once with the kernel argument " +
-        "talos.time.reset",
-    );
+    const detail = `Cannot use ${dateOf(claimNs)} of ${names(survivors)}: it is before ` +
+      `${earliest}, the last known correct time`;
+    return new ProblemError({ code: "time.refused", subject: "", detail });
   }
 
   #reportReady(): void {
@@ -166,6 +167,7 @@ export class Timed {
   #end(): void {
     this.#polling?.abort();
     this.#polling = undefined;
+    this.deps.onProblems?.([]);
   }
 
   /**
@@ -242,6 +244,7 @@ export class Timed {
       const agreement = agree(best);
       const refusal = agreement && this.#refusal(agreement);
       failures = agreement && !refusal ? 0 : failures + 1;
+      if (failures === 0) this.deps.onProblems?.([]);
       const waitMs = agreement && !refusal
         ? this.#follow(agreement)
         : this.#fail(refusal ?? (best.length > 0 ? disagreement(best) : errors[0]), failures);
@@ -281,13 +284,11 @@ export class Timed {
    * for days. Returns the delay until the next query.
    */
   #fail(error: unknown, failures: number): number {
-    if (failures === 1 || failures % 10 === 0) {
-      const reason = messageOf(error);
-      const isUnknown = /getaddrinfo/.test(reason);
-      const fields = `machine.time.servers${isUnknown ? " and machine.network.nameservers" : ""}`;
-      // The message of #refusal() already contains a remedy.
-      this.deps.log(/talos\.time\.reset$/.test(reason) ? reason : `${reason}; check ${fields}`);
-    }
+    const detail = messageOf(error);
+    const code = /getaddrinfo/.test(detail) ? "time.unknownServer" : "time.noAnswer";
+    const problem = problemIn(error) ?? { code, subject: "", detail };
+    this.deps.onProblems?.([problem]);
+    if (failures === 1 || failures % 10 === 0) this.deps.log(problemText(problem));
     return retryDelayMs(failures, this.deps.random);
   }
 
@@ -331,9 +332,10 @@ function disagreement(measurements: readonly Measurement[]): Error {
   const offsets = measurements.map(({ server, address, offsetNs }) =>
     `${server} (${address}) ${milliseconds(offsetNs)} ms`
   );
-  return new Error(
-    `Cannot determine the time: no majority among ${offsets.join(", ") || "no servers"}`,
-  );
+  const detail = `Cannot determine the time: no majority among ${
+    offsets.join(", ") || "no servers"
+  }`;
+  return new ProblemError({ code: "time.noMajority", subject: "", detail });
 }
 
 function dateOf(ns: bigint): string {

@@ -110,6 +110,12 @@ export {
   RTPROT,
 } from "./netlink_address.ts";
 export {
+  decodeNeighborState,
+  encodeNeighbor,
+  type Neighbor,
+  type NeighborState,
+} from "./netlink_neighbor.ts";
+export {
   decodeDhcp4,
   DHCP4_OPTION,
   DHCP4_PORT,

@@ -211,6 +211,8 @@ export const RTM = {
   NEWROUTE: 24,
   DELROUTE: 25,
   GETROUTE: 26,
+  NEWNEIGH: 28,
+  GETNEIGH: 30,
 } as const;
 
 /** Bits of `nl_groups` for the multicast groups that report changes. */

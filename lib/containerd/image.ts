@@ -1,5 +1,6 @@
 import { create } from "@bufbuild/protobuf";
 import { Code, ConnectError } from "@connectrpc/connect";
+import { type Problem, type ProblemCode, ProblemError } from "$lib/problems/mod.ts";
 import {
   ImageStoreSchema,
   OCIRegistrySchema,
@@ -83,60 +84,40 @@ export async function pullImage(
       destination: packAny(ImageStoreSchema, storeSide),
     }, { signal, timeoutMs: PULL_MS });
   } catch (error) {
-    throw new Error(`Cannot pull image "${name}" of registry "${registry}": ${pullFault(error)}`, {
-      cause: error,
-    });
+    const what = `Cannot pull image "${name}" of registry "${registry}"`;
+    throw new ProblemError(pullProblem(name, what, error), { cause: error });
   }
 }
 
-/** Remedies for a failed pull, by the text of the error. The first match is used. */
-const PULL_REMEDIES: readonly (readonly [RegExp, string])[] = [
-  [/proxyconnect|proxy authentication/i, "check the proxy in machine.env"],
-  [/no match for platform/i, "this image does not exist for the processor of this machine"],
-  [/no space left/i, "free space on /var, or add memory if the machine runs without a disk"],
+/** The causes of a failed pull, by the text of containerd's error. The first match is used. */
+const PULL_CAUSES: readonly (readonly [RegExp, ProblemCode])[] = [
+  [/proxyconnect|proxy authentication/i, "image.proxyFailed"],
+  [/no match for platform/i, "image.wrongPlatform"],
+  [/no space left/i, "image.noSpace"],
   [
-    /lookup .*(no such host|server misbehaving|timeout|refused)/i,
-    "check machine.network.nameservers",
+    /lookup .*(no such host|server misbehaving|timeout|refused|unreachable|no route)/i,
+    "image.unknownHost",
   ],
-  [/expired or is not yet valid/i, "check the clock of this machine, and renew that certificate"],
-  [
-    /certificate is (not )?valid for|any IP SANs/i,
-    "use a name for the registry that its certificate contains",
-  ],
-  [/x509|certificate/i, "set the CA of the registry in machine.registries.config"],
-  [
-    /HTTP response to HTTPS/i,
-    'the registry has no TLS: set its URL with "http://" in machine.registries.mirrors',
-  ],
-  [
-    /\b429 |toomanyrequests|too many requests/i,
-    "it limits pulls: set a login in machine.registries.config, or a mirror in machine.registries.mirrors",
-  ],
-  [
-    /: 5\d\d [A-Z]/,
-    "the registry has a problem: try again later, or set a mirror in machine.registries.mirrors",
-  ],
-  [
-    /\b40[13]\b|authoriz|denied|authentication/i,
-    "check its name, or set a login in machine.registries.config",
-  ],
-  [
-    /dial tcp|timeout|deadline|unreachable/i,
-    "check the network, the proxy in machine.env, and the mirrors in machine.registries",
-  ],
+  [/expired or is not yet valid/i, "image.certificateExpired"],
+  [/certificate is (not )?valid for|any IP SANs/i, "image.wrongName"],
+  [/x509|certificate/i, "image.untrusted"],
+  [/HTTP response to HTTPS/i, "image.noTls"],
+  [/\b429 |toomanyrequests|too many requests/i, "image.rateLimited"],
+  [/: 5\d\d [A-Z]/, "image.registryError"],
+  [/\b40[13]\b|authoriz|denied|authentication/i, "image.denied"],
+  [/dial tcp|timeout|deadline|unreachable|connection reset|: EOF$/i, "image.unreachable"],
 ];
 
 /**
- * Returns why a pull has failed, and what to check. Leaves out the time and the port of this machine, because callers
- * log the message again when it changes.
+ * Returns why the pull of `image` has failed. The detail starts with `what`. It lacks the time and
+ * the port of this machine, because callers log the message again when it changes.
  */
-export function pullFault(error: unknown): string {
+export function pullProblem(image: string, what: string, error: unknown): Problem {
   const reason = ConnectError.from(error).rawMessage
     .replace(/current time (\d{4}-\d\d-\d\d)T\S+/g, "current date $1")
     .replace(/:\d+->/g, "->");
-  const remedy = PULL_REMEDIES.find(([pattern]) => pattern.test(reason))?.[1] ??
-    "check its name, and the registry's mirrors in machine.registries";
-  return `${reason}; ${remedy}`;
+  const code = PULL_CAUSES.find(([pattern]) => pattern.test(reason))?.[1] ?? "image.notFound";
+  return { code, subject: image, detail: `${what}: ${reason}` };
 }
 
 async function digestOf(

@@ -1,12 +1,13 @@
 import assert from "node:assert/strict";
 import type { Containerd } from "./client.ts";
+import { problemText } from "$lib/problems/mod.ts";
 import {
   chainId,
   configIn,
   imageConfig,
   manifestIn,
   parseReference,
-  pullFault,
+  pullProblem,
   removeOldImages,
 } from "./image.ts";
 
@@ -17,6 +18,8 @@ const INDEX = JSON.stringify({
     { digest: "sha256:c" },
   ],
 });
+
+const pullFault = (error: Error) => problemText(pullProblem("a", "Cannot pull", error));
 
 Deno.test("manifestIn() selects the manifest for the architecture", () => {
   assert.equal(manifestIn(INDEX, "amd64"), "sha256:b");
@@ -135,13 +138,13 @@ const PULL_ERRORS = {
 };
 
 for (const [reason, remedy] of Object.entries(PULL_ERRORS)) {
-  Deno.test(`pullFault() names what to check after "${reason}"`, () => {
+  Deno.test(`pullProblem() names what to check after "${reason}"`, () => {
     const fault = pullFault(new Error(reason));
     assert.ok(fault.slice(fault.indexOf("; ")).includes(remedy), fault);
   });
 }
 
-Deno.test("pullFault() returns the same text for the same error at another time and from another port", () => {
+Deno.test("pullProblem() returns the same text for the same error at another time and from another port", () => {
   const fault = (port: number, time: string) =>
     pullFault(
       new Error(`read udp 10.5.0.2:${port}->10.5.0.1:53: timeout, current time ${time} is`),

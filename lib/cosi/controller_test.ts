@@ -69,7 +69,7 @@ Deno.test("Controller that throws keeps its outputs, is retried and then continu
   assert.equal(world.lines.length, 3);
   assert.match(world.lines[0]!, /^test\.Controller: failed, retrying in \d+ ms: Cannot do it: not/);
   assert.equal(world.engine.failures("test.Controller"), 0);
-  assert.equal(world.engine.faults().size, 0);
+  assert.equal(world.engine.errors().size, 0);
 });
 
 Deno.test("Controller that always throws or hangs is retried with growing delays and affects no other", async () => {
@@ -105,8 +105,7 @@ Deno.test("Controller that always throws or hangs is retried with growing delays
   await waitFor(() => tries >= 4);
   const elapsedMs = performance.now() - startMs;
   assert.ok(tries <= 5 + elapsedMs / 160, `${tries} tries in ${elapsedMs} ms`);
-  assert.equal(world.engine.faults(3).get("test.Throws"), "thrown at once");
-  assert.equal(world.engine.faults(1_000).size, 0);
+  assert.equal(String(world.engine.errors().get("test.Throws")), "Error: thrown at once");
   assert.ok(world.lines.some((line) => /^test\.Rejects: failed.*: not even/.test(line)));
   assert.ok(world.lines.some((line) => /^test\.Hangs: failed.*longer than 100 ms/.test(line)));
 });

@@ -10,6 +10,8 @@ export interface EngineOptions {
   readonly state: State;
   /** Called with each failure of a controller and each line that controllers log. */
   readonly log?: (line: string) => void;
+  /** Called when the result of `errors()` has changed. */
+  readonly onErrors?: () => void;
   readonly clock?: Clock;
   readonly backoff?: BackoffOptions;
   readonly pace?: PaceLimits;
@@ -49,6 +51,7 @@ export class ControllerEngine {
     const runner = new Runner(controller, {
       state,
       log,
+      onErrors: this.#options.onErrors ?? (() => {}),
       clock,
       backoff: this.#options.backoff ?? {},
       pace: this.#options.pace ?? {},
@@ -92,10 +95,10 @@ export class ControllerEngine {
     return this.#runners.get(name)?.failures ?? 0;
   }
 
-  /** Returns the error of each controller that has failed at least `failures` times in a row, by its name. */
-  faults(failures = 1): Map<string, string> {
-    const failing = [...this.#runners].filter(([, runner]) => runner.failures >= failures);
-    return new Map(failing.map(([name, { fault }]) => [name, fault]));
+  /** Returns the last error of each controller that has not succeeded since, by its name. */
+  errors(): Map<string, unknown> {
+    const failing = [...this.#runners].filter(([, runner]) => runner.failures > 0);
+    return new Map(failing.map(([name, { error }]) => [name, error]));
   }
 
   #launch(runner: Runner, signal: AbortSignal): void {
@@ -109,6 +112,7 @@ export interface RunnerDeps {
   readonly state: State;
   readonly clock: Clock;
   readonly log: (line: string) => void;
+  readonly onErrors: () => void;
   readonly backoff: BackoffOptions;
   readonly pace: PaceLimits;
   readonly passLimitMs: number;
@@ -128,7 +132,7 @@ class Runner {
   readonly #trigger: PassTrigger;
   #ended = false;
   /** The last error. */
-  fault = "";
+  error: unknown;
 
   constructor(readonly controller: Controller, readonly deps: RunnerDeps) {
     this.#backoff = new Backoff(deps.backoff);
@@ -166,7 +170,11 @@ class Runner {
         ...this.deps,
         trigger: this.#trigger,
         log: (line) => this.#log(line),
-        onSuccess: () => this.#backoff.reset(),
+        onSuccess: () => {
+          const hadFailed = this.failures > 0;
+          this.#backoff.reset();
+          if (hadFailed) this.deps.onErrors();
+        },
       });
       try {
         await run.execute(signal);
@@ -175,8 +183,9 @@ class Runner {
       } catch (error) {
         if (signal.aborted) return;
         const waitMs = this.#backoff.next();
-        this.fault = messageOf(error);
-        this.#log(`failed, retrying in ${Math.round(waitMs)} ms: ${this.fault}`);
+        this.error = error;
+        this.deps.onErrors();
+        this.#log(`failed, retrying in ${Math.round(waitMs)} ms: ${messageOf(error)}`);
         const ended = run.ended.finally(() => this.#hanging.delete(ended));
         this.#hanging.add(ended);
         await this.deps.clock.sleep(waitMs, signal);

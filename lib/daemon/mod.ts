@@ -25,6 +25,7 @@ import { createConnection, createServer, type Socket } from "node:net";
 import { dirname, join } from "node:path/posix";
 import { systemClock } from "$lib/clock/mod.ts";
 import { type Routes, serveUnix } from "$lib/grpc/mod.ts";
+import { type Problem, readProblems } from "$lib/problems/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import {
   type Health,
@@ -57,6 +58,7 @@ export class HealthState {
   ready = false;
   /** Whether the component can do its work now. */
   serving = true;
+  problems: readonly Problem[] = [];
 }
 
 /** Implements health.Health for `state`. */
@@ -86,8 +88,11 @@ function intervalMs(seconds: bigint): number {
   return Math.min(requested, MAX_INTERVAL_SECONDS) * 1_000;
 }
 
-/** Maximum length of a health line, which contains two booleans. */
-const MAX_HEALTH_BYTES = 256;
+/** Maximum number of problems in a health line, and maximum length of their texts. */
+const MAX_PROBLEMS = 32;
+const MAX_TEXT_LENGTH = 500;
+/** Maximum length of a health line. JSON needs up to six characters for one. */
+const MAX_HEALTH_BYTES = 256 * 1024;
 
 /** Returns the health socket of a component that serves on `socket`. */
 export function healthLineSocket(socket: string): string {
@@ -101,7 +106,10 @@ export function serveHealthLine(
 ): Promise<RunningServer> {
   return listenPrivately(path, (socket) => {
     const { ready, serving } = state;
-    socket.end(`${JSON.stringify({ ready, serving })}\n`);
+    const problems = state.problems.slice(0, MAX_PROBLEMS).map(({ code, subject, detail }) => (
+      { code, subject: subject.slice(0, MAX_TEXT_LENGTH), detail: detail.slice(0, MAX_TEXT_LENGTH) }
+    ));
+    socket.end(`${JSON.stringify({ ready, serving, problems })}\n`);
   });
 }
 
@@ -163,11 +171,11 @@ export function readHealthLine(path: string, signal: AbortSignal): Promise<Healt
 
 function parseHealth(text: string): HealthState {
   const value: unknown = JSON.parse(text);
-  const { ready, serving } = (value ?? {}) as Partial<HealthState>;
+  const { ready, serving, problems } = (value ?? {}) as Partial<HealthState>;
   if (typeof ready !== "boolean" || typeof serving !== "boolean") {
     throw new SyntaxError("Cannot read health: the line lacks ready or serving");
   }
-  return { ready, serving };
+  return { ready, serving, problems: readProblems(problems).slice(0, MAX_PROBLEMS) };
 }
 
 /** Maximum size of a request. No method of these components needs more. */

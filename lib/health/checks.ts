@@ -49,9 +49,13 @@ async function serviceFault(
   nodes: (cluster: Cluster) => readonly string[],
 ): Promise<string | undefined> {
   for (const node of nodes(cluster)) {
-    const service = (await cluster.machine.services(node)).find((one) => one.id === id);
-    const problem = serviceProblem(service);
-    if (problem !== undefined) return `${node}: service "${id}" ${problem}`;
+    const services = await cluster.machine.services(node);
+    const problem = serviceProblem(services.find((one) => one.id === id));
+    if (problem === undefined) continue;
+    // machined shows the root causes that no other service does.
+    return [`${node}: service "${id}" ${problem}`, ...problemsOf(services, ["machined"])].join(
+      "; ",
+    );
   }
   return undefined;
 }

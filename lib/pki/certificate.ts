@@ -1,4 +1,5 @@
 // @peculiar/x509 fails to load without it, so it must come first.
+import { ProblemError } from "$lib/problems/mod.ts";
 import "reflect-metadata";
 import * as x509 from "@peculiar/x509";
 import { createHash } from "node:crypto";
@@ -330,16 +331,13 @@ export function validity(now: Date, lifetimeMs: number): Validity {
 }
 
 /** Thrown when the CA is not valid now, so that nothing that it signs would be valid. */
-export class OutsideValidityError extends RangeError {
+export class OutsideValidityError extends ProblemError {
   override readonly name = "OutsideValidityError";
   constructor({ notBefore, notAfter }: Validity, now: Date) {
     // Without the time of day, because callers log the message again when it changes.
-    super(
-      `Cannot issue a certificate on ${
-        now.toISOString().slice(0, 10)
-      }: the CA is valid only from ` +
-        `${notBefore.toISOString()} to ${notAfter.toISOString()}; check the clock`,
-    );
+    const detail = `Cannot issue a certificate on ${now.toISOString().slice(0, 10)}: the CA is ` +
+      `valid only from ${notBefore.toISOString()} to ${notAfter.toISOString()}`;
+    super({ code: "time.wrongClock", subject: "", detail });
   }
 }
 

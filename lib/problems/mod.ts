@@ -11,12 +11,17 @@
  *
  * @module
  */
+export { type Cause, type Observation, rootCauses } from "./causes.ts";
 export {
+  explaining,
   type Problem,
   PROBLEM_TYPES,
   type ProblemCode,
   ProblemError,
   problemId,
   problemIn,
+  problemRemedy,
+  problemText,
+  readProblems,
 } from "./problem.ts";
 export type { ProblemType } from "./type.ts";

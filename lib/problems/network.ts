@@ -1,12 +1,124 @@
 import type { ProblemTable } from "./type.ts";
 
+/** A switch port with spanning tree forwards nothing for the first 30 seconds. */
+const SWITCH_MS = 35_000;
+
+const UNRESOLVED = ["time.unknownServer", "image.unknownHost", "endpoint.unknownHost"];
+const OFFLINE = [
+  ...UNRESOLVED,
+  "dns.noAnswer",
+  "dns.serverSilent",
+  "time.noAnswer",
+  "trustd.unreachable",
+  "image.unreachable",
+  "image.proxyFailed",
+  "etcd.noQuorum",
+  "etcd.peersUnreachable",
+  "endpoint.unreachable",
+  "manifest.fetchFailed",
+];
+const NO_ADDRESS = ["dhcp.noAnswer", "network.noRoute", "network.noHostname"];
+
 /** Problems of links, addresses, routes and names. */
 export const NETWORK_PROBLEMS = {
+  // talosctl reports this one.
+  "node.unreachable": {
+    summary: "The node does not answer",
+    remedy: "check its power and its network; its console shows the problems that it knows",
+    explains: [],
+    graceMs: 0,
+    failsTrial: false,
+  },
+  "network.noAdapter": {
+    summary: "The machine has no network adapter",
+    remedy: "check that the image has its driver, and that the configuration does not ignore it",
+    explains: [...NO_ADDRESS],
+    graceMs: 10_000,
+    failsTrial: true,
+  },
+  "network.noInterface": {
+    summary: "A configured interface does not exist",
+    remedy: "correct its name or selector in machine.network.interfaces",
+    explains: [...NO_ADDRESS],
+    graceMs: 10_000,
+    failsTrial: false,
+    isMinor: true,
+  },
+  "network.noCarrier": {
+    summary: "An interface has no link",
+    remedy: "check the cable and the port of the switch",
+    explains: [...NO_ADDRESS],
+    graceMs: 10_000,
+    failsTrial: false,
+    isMinor: true,
+  },
+  "network.addressConflict": {
+    summary: "Another host uses an address of this node",
+    remedy: "change it there, or in machine.network.interfaces",
+    explains: ["network.gatewaySilent", ...OFFLINE],
+    graceMs: 0,
+    failsTrial: true,
+  },
+  "network.changeRefused": {
+    summary: "The kernel refuses a network setting",
+    remedy: "correct it in machine.network.interfaces",
+    explains: ["network.noRoute"],
+    graceMs: 10_000,
+    failsTrial: true,
+  },
+  "dhcp.noAnswer": {
+    summary: "No DHCP server answers",
+    remedy: "check the VLAN of the switch port, or set an address in machine.network.interfaces " +
+      "or with the kernel argument ip=",
+    explains: ["network.noRoute", "network.noHostname", ...OFFLINE],
+    graceMs: SWITCH_MS,
+    failsTrial: true,
+  },
   "network.gatewaySilent": {
     summary: "The gateway does not answer",
-    remedy: "Check the gateway, the address and the VLAN in machine.network.interfaces",
-    explains: [],
-    graceMs: 5_000,
+    remedy: "check the gateway, the address and the VLAN in machine.network.interfaces",
+    explains: [...OFFLINE],
+    graceMs: SWITCH_MS,
     failsTrial: true,
+  },
+  "network.noRoute": {
+    summary: "The node has no default route",
+    remedy: "set routes in machine.network.interfaces, or a router on the DHCP server",
+    explains: [...OFFLINE],
+    graceMs: SWITCH_MS,
+    failsTrial: true,
+  },
+  "network.noHostname": {
+    summary: "The node has no host name",
+    remedy: "set machine.network.hostname or an address in machine.network.interfaces, or start a" +
+      " DHCP server",
+    explains: ["service.down/kubelet", "service.down/etcd"],
+    graceMs: 0,
+    failsTrial: true,
+  },
+  "dns.noAnswer": {
+    summary: "No name server answers",
+    remedy: "check machine.network.nameservers, and the gateway in machine.network.interfaces or " +
+      "from DHCP",
+    explains: [...UNRESOLVED],
+    graceMs: 0,
+    failsTrial: false,
+    isMinor: true,
+  },
+  "dns.serverSilent": {
+    summary: "One of the name servers does not answer",
+    remedy: "start it, or remove it from machine.network.nameservers",
+    explains: [],
+    graceMs: 0,
+    failsTrial: false,
+    isMinor: true,
+  },
+  "network.ignoredValue": {
+    summary: "The node ignores or doubts a network setting",
+    remedy: "correct it in machine.network, or on the DHCP server",
+    explains: [],
+    graceMs: 10_000,
+    failsTrial: false,
+    isMinor: true,
   },
 } as const satisfies ProblemTable;

@@ -1,12 +1,24 @@
 import { CONFIG_PROBLEMS } from "./config.ts";
+import { DISK_PROBLEMS } from "./disk.ts";
+import { ETCD_PROBLEMS } from "./etcd.ts";
+import { IDENTITY_PROBLEMS } from "./identity.ts";
+import { IMAGE_PROBLEMS } from "./images.ts";
+import { KUBERNETES_PROBLEMS } from "./kubernetes.ts";
 import { NETWORK_PROBLEMS } from "./network.ts";
 import { SERVICE_PROBLEMS } from "./services.ts";
+import { TIME_PROBLEMS } from "./time.ts";
 import type { ProblemType } from "./type.ts";
 
 const TABLES = {
   ...NETWORK_PROBLEMS,
-  ...CONFIG_PROBLEMS,
+  ...TIME_PROBLEMS,
+  ...DISK_PROBLEMS,
+  ...IMAGE_PROBLEMS,
+  ...ETCD_PROBLEMS,
+  ...KUBERNETES_PROBLEMS,
+  ...IDENTITY_PROBLEMS,
   ...SERVICE_PROBLEMS,
+  ...CONFIG_PROBLEMS,
 };
 
 /** The stable name of a kind of problem, such as `dhcp.noAnswer`. */
@@ -22,8 +34,14 @@ export interface Problem {
   readonly subject: string;
   /** The facts, for people. It may change at any time, and must not contain secrets. */
   readonly detail: string;
+  /** Replaces the remedy of the type, if the facts allow a better one. */
+  readonly remedy?: string;
+  /** Consequences in addition to those of the type, such as the service that it stops. */
+  readonly explains?: readonly string[];
   /** The value of the configuration that the node does not use because of this problem. */
   readonly field?: readonly (string | number)[];
+  /** The line of that value, from 1. */
+  readonly line?: number;
 }
 
 /** Returns the ID of a problem's resource. */
@@ -31,24 +49,48 @@ export function problemId({ code, subject }: { code: string; subject: string }):
   return subject === "" ? code : `${code}/${subject}`;
 }
 
+/** Returns what the user can do about a problem. */
+export function problemRemedy({ code, subject, remedy }: Problem): string {
+  return remedy ?? PROBLEM_TYPES[code].remedy.replaceAll("{subject}", () => subject);
+}
+
+/** Returns a problem in the form of an error message: the facts, then the remedy. */
+export function problemText(problem: Problem): string {
+  return `${problem.detail}; ${problemRemedy(problem)}`;
+}
+
+/** Returns the valid problems in a list that another process has sent. */
+export function readProblems(value: unknown): Problem[] {
+  return (Array.isArray(value) ? value : []).flatMap((item): Problem[] => {
+    const { code, subject, detail } = item ?? {};
+    const isValid = typeof code === "string" && Object.hasOwn(PROBLEM_TYPES, code) &&
+      typeof subject === "string" && typeof detail === "string";
+    return isValid ? [{ code: code as ProblemCode, subject, detail }] : [];
+  });
+}
+
 /** An error with a known cause. Errors that wrap it keep it as their `cause`. */
 export class ProblemError extends Error {
-  override readonly name = "ProblemError";
+  override readonly name: string = "ProblemError";
 
-  /** The message is the detail of the problem. */
   constructor(readonly problem: Problem, options?: ErrorOptions) {
-    super(problem.detail, options);
+    super(problemText(problem), options);
   }
 }
 
 /** Limits the search in a chain of causes, which may be a cycle. */
 const MAX_CAUSES = 16;
 
-/** Returns the problem of the first `ProblemError` among an error and its causes. */
+/** Returns the problem of the first error that has one, among an error and its causes. */
 export function problemIn(error: unknown): Problem | undefined {
   for (let depth = 0; error instanceof Error && depth < MAX_CAUSES; depth++) {
     if (error instanceof ProblemError) return error.problem;
     error = error.cause;
   }
   return undefined;
+}
+
+/** Returns `problem` as the cause of more problems, which are given like `ProblemType.explains`. */
+export function explaining(problem: Problem, ...consequences: readonly string[]): Problem {
+  return { ...problem, explains: [...problem.explains ?? [], ...consequences] };
 }

@@ -1,12 +1,40 @@
 import type { ProblemTable } from "./type.ts";
 
-/** Problems of any service or controller. They are root causes only if nothing else is known. */
+/** Problems of any service or controller, for which no better cause is known. */
 export const SERVICE_PROBLEMS = {
   "service.exited": {
-    summary: "A service keeps stopping",
-    remedy: "Read `talosctl logs {subject}`",
+    summary: "A service keeps exiting",
+    remedy: 'see "talosctl logs {subject}"',
     explains: [],
     graceMs: 0,
     failsTrial: true,
+  },
+  "service.startFailed": {
+    summary: "A service cannot be started",
+    remedy: 'see "talosctl service {subject}"',
+    explains: [],
+    graceMs: 45_000,
+    failsTrial: true,
+  },
+  "boot.failed": {
+    summary: "The last sequence has failed",
+    remedy: 'see "talosctl logs machined"',
+    explains: [],
+    graceMs: 0,
+    failsTrial: false,
+  },
+  "service.down": {
+    summary: "A service is down",
+    remedy: 'see "talosctl logs {subject}"',
+    explains: [],
+    graceMs: 120_000,
+    failsTrial: false,
+  },
+  "controller.failing": {
+    summary: "A controller keeps failing",
+    remedy: 'see "talosctl logs controller-runtime"',
+    explains: [],
+    graceMs: 60_000,
+    failsTrial: false,
   },
 } as const satisfies ProblemTable;

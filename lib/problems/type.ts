@@ -2,17 +2,19 @@
 export interface ProblemType {
   /** What is wrong, as a short sentence without a full stop. */
   readonly summary: string;
-  /** What the user can do. `{subject}` stands for the subject of the problem. */
+  /** What the user can do, as the end of an error message. `{subject}` stands for the subject. */
   readonly remedy: string;
   /**
-   * The codes that follow from this one, directly or through others. `code/subject` names a single
-   * problem, and `code/=` the one that has the same subject as this one.
+   * The problems that follow from this one. `code` names all with that code on the same node,
+   * `code/subject` a single one, and `cluster:code` those on any node.
    */
   readonly explains: readonly string[];
   /** A problem is hidden until it has lasted so long, because it also occurs in a normal start. */
   readonly graceMs: number;
   /** Whether a change after which this problem is new is rolled back. */
   readonly failsTrial: boolean;
+  /** The node can work in spite of it, so it is shown last unless it explains another problem. */
+  readonly isMinor?: true;
 }
 
 /** Problem types by their code. Codes never change: tests, alerts and scripts compare them. */

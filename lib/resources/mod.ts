@@ -118,7 +118,14 @@ export {
   RouteStatus,
   type RouteStatusSpec,
 } from "./network.ts";
-export { type CurrentProblem, currentProblems, ProblemResource, putProblems } from "./problems.ts";
+export {
+  type CurrentProblem,
+  currentProblems,
+  type ProblemCheck,
+  ProblemChecks,
+  ProblemResource,
+  putProblems,
+} from "./problems.ts";
 export {
   BootstrapStatus,
   type BootstrapStatusSpec,

@@ -1,7 +1,20 @@
 /** The problems of a node as resources. Controllers put them; everything else only reads. */
 import { type Clock, systemClock } from "$lib/clock/mod.ts";
-import { isFault, type Pass, type StateReader } from "$lib/cosi/mod.ts";
-import { type Problem, PROBLEM_TYPES, problemId, type ProblemType } from "$lib/problems/mod.ts";
+import {
+  type Controller,
+  type Input,
+  isFault,
+  type Pass,
+  shared,
+  type StateReader,
+} from "$lib/cosi/mod.ts";
+import {
+  type Problem,
+  PROBLEM_TYPES,
+  problemId,
+  problemRemedy,
+  type ProblemType,
+} from "$lib/problems/mod.ts";
 import { hideLogins } from "$lib/text/mod.ts";
 import { define } from "./definition.ts";
 
@@ -15,6 +28,9 @@ export interface CurrentProblem extends Problem {
   /** `<code>/<subject>`. */
   readonly id: string;
   readonly type: ProblemType;
+  readonly remedy: string;
+  /** Those of its type, and its own. */
+  readonly explains: readonly string[];
   /** Wall time of its start in milliseconds. */
   readonly sinceMs: number;
   readonly ageMs: number;
@@ -31,8 +47,10 @@ export const ProblemResource = define<ProblemSpec>({
     jsonPath: "{.detail}",
   }],
   view(spec) {
-    const { code, subject, detail, type, sinceMs } = current(spec, systemClock);
-    return { code, subject, summary: type.summary, detail, since: new Date(sinceMs).toISOString() };
+    const { code, subject, detail, remedy, explains, ...rest } = current(spec, systemClock);
+    const since = new Date(rest.sinceMs).toISOString().replace(/\.\d+/, "");
+    const { type: { summary }, isConfirmed: confirmed } = rest;
+    return { code, subject, summary, detail, remedy, since, confirmed, explains };
   },
 });
 
@@ -62,6 +80,50 @@ export async function putProblems(
   }
 }
 
+/** Looks for problems that no event announces. */
+export interface ProblemCheck {
+  readonly name: string;
+  /** A change of these repeats the check at once. */
+  readonly inputs: readonly Input[];
+  /** Time until the next check in milliseconds, with and without problems. */
+  readonly periodMs: { readonly failing: number; readonly healthy: number };
+  find(pass: Pass, signal: AbortSignal): Promise<readonly Problem[]>;
+}
+
+/** Runs checks as controllers. They are rare at rest, so a client that asks repeats them. */
+export class ProblemChecks {
+  /** For each running check, a function that repeats it and resolves afterwards. */
+  readonly #repeats = new Map<string, () => Promise<void>>();
+
+  /** Returns a controller that repeats a check and reports what it finds. */
+  controller({ name, inputs, periodMs, find }: ProblemCheck): Controller {
+    let next = Promise.withResolvers<void>();
+    const repeats = this.#repeats;
+    return {
+      name,
+      inputs,
+      outputs: [shared(ProblemResource)],
+      async run(rt) {
+        repeats.set(name, () => (rt.wake(), next.promise));
+        for await (const pass of rt.passes()) {
+          const ended = next.resolve;
+          next = Promise.withResolvers();
+          const problems = await find(pass, rt.signal);
+          await putProblems(pass, problems);
+          pass.requeueAfter(problems.length > 0 ? periodMs.failing : periodMs.healthy);
+          // The engine ends the problems that were not put only after the pass.
+          setTimeout(ended, 0);
+        }
+      },
+    };
+  }
+
+  /** Repeats all checks. Resolves when they have ended, which a failing one never does. */
+  async repeat(): Promise<void> {
+    await Promise.all([...this.#repeats.values()].map((repeat) => repeat()));
+  }
+}
+
 /**
  * Returns the problems of a node, sorted by ID. `unconfirmed` adds those in their grace period,
  * which may still end by themselves.
@@ -86,6 +148,8 @@ function current(
   const isConfirmed = ageMs >= type.graceMs;
   return {
     ...problem,
+    remedy: problemRemedy(problem),
+    explains: [...type.explains, ...problem.explains ?? []],
     id: problemId(problem),
     type,
     sinceMs: clock.now() - ageMs,

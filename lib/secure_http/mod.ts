@@ -187,7 +187,31 @@ export class HttpError extends Error {
  */
 export class UnreachableError extends Error {
   override readonly name = "UnreachableError";
+  readonly kind: UnreachableCause;
+
+  /** @param reason the error of the runtime, with what was called */
+  constructor(readonly reason: string, options?: ErrorOptions) {
+    const kind = CAUSES.find(([pattern]) => pattern.test(reason))?.[1] ?? "noAnswer";
+    super(kind === "outsideValidity" ? `${reason}; check the clock` : reason, options);
+    this.kind = kind;
+  }
 }
+
+/** Why there is no response. The last three are about the certificate of the server. */
+export type UnreachableCause =
+  | "noAnswer"
+  | "unknownHost"
+  | "outsideValidity"
+  | "wrongName"
+  | "untrusted";
+
+/** The errors of the runtime, which has no codes for them. The first match is used. */
+const CAUSES: readonly (readonly [RegExp, UnreachableCause])[] = [
+  [/invalid peer certificate: certificate (expired|not valid yet)/, "outsideValidity"],
+  [/invalid peer certificate: .*not valid for name/, "wrongName"],
+  [/invalid peer certificate/, "untrusted"],
+  [/dns error|failed to lookup address/, "unknownHost"],
+];
 
 /** Returns a short reason why a call got no response. */
 export function reasonOf(error: unknown): string {
@@ -211,7 +235,7 @@ function withDates(message: string): string {
     OUTSIDE_VALIDITY,
     (_, now: string, side: string, limit: string) =>
       `: it is not valid ${side} ${date(limit)}, and the clock of this machine has the date ` +
-      `${date(now).slice(0, 10)}; check the clock`,
+      `${date(now).slice(0, 10)}`,
   );
 }
 

@@ -1,9 +1,11 @@
 import { type Clock, systemClock } from "$lib/clock/mod.ts";
+import { explaining, type Problem } from "$lib/problems/mod.ts";
 import { ServiceStateEventSchema } from "$proto/machine/machine_pb.ts";
 import type { EventRing } from "./events.ts";
 import { Wake } from "./latest.ts";
+import { ServiceRecord, type ServiceStatus, stateAction } from "./record.ts";
 import type { Service } from "./service.ts";
-import { ServiceRecord, type ServiceStatus, stateAction, Supervisor } from "./supervisor.ts";
+import { Supervisor } from "./supervisor.ts";
 
 /** Options for a service manager. */
 export interface ServiceManagerOptions {
@@ -35,6 +37,8 @@ interface Entry {
  * them in reverse order.
  */
 export class ServiceManager {
+  /** Notified when `problems()` may have changed. */
+  readonly problemsChanged = new Wake();
   readonly #entries = new Map<string, Entry>();
   readonly #changed = new Wake();
   readonly #options: ServiceManagerOptions;
@@ -121,6 +125,20 @@ export class ServiceManager {
     return [...this.#entries.keys()].sort().map((id) => this.#get("list", id).record.status);
   }
 
+  /** Returns the problems of all services. One that is down explains its dependents being down. */
+  problems(): Problem[] {
+    const entries = [...this.#entries.values()];
+    const services = entries.map(({ service }) => service);
+    return entries.flatMap(({ record }) => record.problems).map((problem) =>
+      problem.code === "service.down"
+        ? explaining(
+          problem,
+          ...dependents(services, problem.subject).map((id) => `service.down/${id}`),
+        )
+        : problem
+    );
+  }
+
   /** Returns the definition of a service, or undefined for an unknown ID. */
   find(id: string): Service | undefined {
     return this.#entries.get(id)?.service;
@@ -201,7 +219,8 @@ export class ServiceManager {
   #entry(service: Service): Entry {
     const record = new ServiceRecord(service.id, {
       hasHealthCheck: service.health !== undefined,
-      now: () => this.#clock.now(),
+      clock: this.#clock,
+      onProblems: () => this.problemsChanged.notify(),
       onEvent: (id, { state, message }, health) => {
         this.#changed.notify();
         const healthNow = {

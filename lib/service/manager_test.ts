@@ -4,7 +4,7 @@ import { aborted } from "$lib/clock/mod.ts";
 import { ServiceStateEvent_Action, ServiceStateEventSchema } from "$proto/machine/machine_pb.ts";
 import { EventRing } from "./events.ts";
 import { ServiceManager, type ServiceManagerOptions } from "./manager.ts";
-import { MAX_STATE_EVENTS } from "./supervisor.ts";
+import { MAX_STATE_EVENTS } from "./record.ts";
 import { inProcess, type Service, SkipService } from "./service.ts";
 import { FakeClock, settle } from "./testing.ts";
 

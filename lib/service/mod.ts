@@ -38,7 +38,7 @@ export {
   type ServiceState,
   SkipService,
 } from "./service.ts";
-export { Latest } from "./latest.ts";
+export { Latest, Wake } from "./latest.ts";
 export {
   LOG_BUFFER_SIZES,
   LogBuffer,
@@ -64,4 +64,4 @@ export {
   type ServiceStatus,
   stateAction,
   type StateEvent,
-} from "./supervisor.ts";
+} from "./record.ts";

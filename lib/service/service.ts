@@ -1,4 +1,5 @@
 import { type Clock, sleepRunning } from "$lib/clock/mod.ts";
+import { type Problem, problemIn } from "$lib/problems/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 
 /** The states of a service, in the order of the API's enum. */
@@ -19,7 +20,7 @@ export type ServiceState = (typeof SERVICE_STATES)[number];
 /** Callbacks with which a service reports its progress. */
 export interface RunReport {
   /** The service waits before it starts, for example until its image is pulled. */
-  preparing(message: string): void;
+  preparing(message: string, cause?: Problem): void;
   /** The service is running. Health checks start now. */
   running(message: string): void;
   /** The service is stopping, for example because a signal was sent. */
@@ -38,9 +39,18 @@ export interface ServiceHealthCheck {
   readonly timeoutMs?: number;
   /**
    * Resolves when healthy, rejects with the reason otherwise. `signal` is aborted at the timeout.
-   * A string is a warning: the service runs, but an administrator should know about a problem.
+   * A service can be healthy and have problems. A string only shows those that others report.
    */
-  check(signal: AbortSignal): Promise<string | void>;
+  check(signal: AbortSignal): Promise<readonly Problem[] | string | void>;
+}
+
+/** The result of a health check. */
+export interface HealthResult {
+  readonly healthy: boolean;
+  /** Why it failed, or a warning. */
+  readonly message: string;
+  /** The cause of the failure if it is known, or the problems of a healthy service. */
+  readonly problems: readonly Problem[];
 }
 
 /** Defines what to run and when. The service manager does the rest. */
@@ -93,7 +103,7 @@ export async function watchHealth(
   options: {
     readonly clock: Clock;
     readonly signal: AbortSignal;
-    readonly onResult: (healthy: boolean, message: string) => void;
+    readonly onResult: (result: HealthResult) => void;
   },
 ): Promise<void> {
   const { clock, signal, onResult } = options;
@@ -103,22 +113,24 @@ export async function watchHealth(
   await clock.sleep(initialDelayMs, signal);
   while (!signal.aborted) {
     // Wait for a check that ignores its timeout instead of starting more of them.
-    if (hanging) onResult(false, "an earlier check is still running");
+    if (hanging) onResult(failure("an earlier check is still running"));
     else {
-      const { fault, warning, pending } = await checkOnce(health, { clock, signal, timeoutMs });
+      const { pending, ...result } = await checkOnce(health, { clock, signal, timeoutMs });
       if (signal.aborted) return;
-      onResult(fault === undefined, fault ?? warning ?? "");
-      if (fault === undefined) pauseMs = periodMs;
+      onResult(result);
+      if (result.healthy) pauseMs = periodMs;
       if (pending) hanging = pending.finally(() => hanging = undefined);
     }
     await clock.sleep(pauseMs, signal);
   }
 }
 
-interface CheckResult {
-  /** Why it failed. */
-  readonly fault?: string;
-  readonly warning?: string;
+function failure(error: unknown): HealthResult {
+  const cause = problemIn(error);
+  return { healthy: false, message: messageOf(error), problems: cause ? [cause] : [] };
+}
+
+interface CheckResult extends HealthResult {
   /** Resolves when the check has ended, if it still runs after the timeout. */
   readonly pending?: Promise<void>;
 }
@@ -133,11 +145,15 @@ async function checkOnce(
   const over = AbortSignal.any([signal, answered.signal]);
   const late = sleepRunning(clock, timeoutMs, over).then(() => {
     deadline.abort(new Error("deadline exceeded"));
-    return { fault: `no response within ${timeoutMs} ms`, pending };
+    return { ...failure(`no response within ${timeoutMs} ms`), pending };
   });
   const checked = Promise.resolve().then(() => health.check(deadline.signal)).then(
-    (warning): CheckResult => typeof warning === "string" ? { warning } : {},
-    (error: unknown): CheckResult => ({ fault: messageOf(error) }),
+    (found): CheckResult => ({
+      healthy: true,
+      message: typeof found === "string" ? found : "",
+      problems: Array.isArray(found) ? found : [],
+    }),
+    failure,
   );
   const pending = checked.then(() => {});
   try {

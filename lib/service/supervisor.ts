@@ -1,11 +1,12 @@
 import type { Clock } from "$lib/clock/mod.ts";
-import { ServiceStateEvent_Action } from "$proto/machine/machine_pb.ts";
-import { hideLogins, messageOf } from "$lib/text/mod.ts";
+import { type Problem, problemIn } from "$lib/problems/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
 import { Wake } from "./latest.ts";
+import type { ServiceRecord } from "./record.ts";
 import {
+  type HealthResult,
   type RunReport,
   type Service,
-  type ServiceState,
   SkipService,
   watchHealth,
 } from "./service.ts";
@@ -41,6 +42,10 @@ export class Supervisor {
   /** The last call of #runUntilStopped(), until it has ended. */
   #current: { stop: AbortController; ended: Promise<void> } | undefined;
   #failures = 0;
+  /** Whether the present attempt got as far as running. */
+  #hasRun = false;
+  /** The same for the last attempt that failed. */
+  #failedRunning = false;
   #healthySinceMs: number | undefined;
 
   constructor(service: Service, deps: SupervisorDeps) {
@@ -92,6 +97,7 @@ export class Supervisor {
       fault = undefined;
       await this.#pause(delayMs, stop);
     }
+    if (stop.aborted) record.failure = undefined;
     if (fault) record.set("Failed", fault);
     else record.set("Finished", "Service finished successfully");
   }
@@ -119,6 +125,7 @@ export class Supervisor {
   async #attempt(stop: AbortSignal): Promise<string | undefined> {
     const { record } = this.#deps;
     let step = "Condition failed";
+    this.#hasRun = false;
     try {
       const waiting = this.#waitForDependencies(stop);
       if (waiting) await waiting;
@@ -126,8 +133,8 @@ export class Supervisor {
       step = "Preparation failed";
       record.set("Preparing", "Preparing to start");
       await this.#service.prepare?.(stop, {
-        preparing: (message) => {
-          if (!stop.aborted) record.prepare(message);
+        preparing: (message, cause) => {
+          if (!stop.aborted) record.prepare(message, cause);
         },
       });
       if (stop.aborted) return undefined;
@@ -140,8 +147,18 @@ export class Supervisor {
         return undefined;
       }
       const stopped = stop.aborted && (error === stop.reason || isAbort(error));
-      return stopped ? undefined : `${step}: ${messageOf(error)}`;
+      if (stopped) return undefined;
+      this.#failedRunning = this.#hasRun;
+      record.failure = problemIn(error) ?? this.#unexplained(messageOf(error));
+      return `${step}: ${messageOf(error)}`;
     }
+  }
+
+  /** A single exit is no problem, because the restart may repair it. */
+  #unexplained(detail: string): Problem | undefined {
+    const subject = this.#service.id;
+    if (!this.#hasRun) return { code: "service.startFailed", subject, detail };
+    return this.#failures > 0 ? { code: "service.exited", subject, detail } : undefined;
   }
 
   /** Waits for the services that this one depends on. Returns undefined when there are none. */
@@ -159,18 +176,21 @@ export class Supervisor {
     const ended = new AbortController();
     let checks: Promise<void> | undefined;
     const report: RunReport = {
-      preparing: (message) => {
-        if (!ended.signal.aborted && !stop.aborted) record.prepare(message);
+      preparing: (message, cause) => {
+        if (!ended.signal.aborted && !stop.aborted) record.prepare(message, cause);
       },
       running: (message) => {
         if (ended.signal.aborted || stop.aborted) return;
+        // What kept it from starting is over. Only its health shows that it no longer exits.
+        if (!this.#failedRunning) record.failure = undefined;
+        this.#hasRun = true;
         record.set("Running", message);
         if (!this.#service.health) this.#noteHealth(true);
         if (!this.#service.health || checks) return;
         const signal = AbortSignal.any([ended.signal, stop]);
-        const onResult = (healthy: boolean, message: string) => {
-          record.setHealth(healthy, message);
-          this.#noteHealth(healthy);
+        const onResult = (result: HealthResult) => {
+          record.setHealth(result);
+          this.#noteHealth(result.healthy);
         };
         checks = watchHealth(this.#service.health, { clock, signal, onResult });
       },
@@ -194,133 +214,4 @@ export class Supervisor {
 
 function isAbort(error: unknown): boolean {
   return error instanceof Error && error.name === "AbortError";
-}
-
-/** Number of state events kept per service. */
-export const MAX_STATE_EVENTS = 64;
-
-/** An entry in a service's history. */
-export interface StateEvent {
-  readonly state: ServiceState;
-  readonly message: string;
-  /** Wall time in milliseconds. */
-  readonly atMs: number;
-}
-
-/** The health of a service after its last check. */
-export interface ServiceHealth {
-  /** No check has finished since the service started, or it has no health check. */
-  readonly unknown: boolean;
-  readonly healthy: boolean;
-  readonly lastMessage: string;
-  /** Wall time of the last change in milliseconds. */
-  readonly lastChangeMs: number;
-}
-
-/** State, health and history of a service. */
-export interface ServiceStatus {
-  readonly id: string;
-  readonly state: ServiceState;
-  readonly health: ServiceHealth;
-  /**
-   * Whether dependents may start: the service is skipped, finished, or running. If it has a health check,
-   * the last result must be healthy.
-   */
-  readonly up: boolean;
-  /** The last 64 events, oldest first. */
-  readonly events: readonly StateEvent[];
-}
-
-/** Returns the action in the API's ServiceStateEvent for a state. */
-export function stateAction(state: ServiceState): ServiceStateEvent_Action {
-  const name = state.toUpperCase() as keyof typeof ServiceStateEvent_Action;
-  return ServiceStateEvent_Action[name];
-}
-
-/** Records the state, health and history of one service. Calls `onEvent` for every change. */
-export class ServiceRecord {
-  #state: ServiceState = "Initialized";
-  #health: ServiceHealth;
-  #events: StateEvent[] = [];
-
-  constructor(
-    readonly id: string,
-    readonly options: {
-      readonly hasHealthCheck: boolean;
-      readonly now: () => number;
-      readonly onEvent: (id: string, event: StateEvent, health: ServiceHealth) => void;
-    },
-  ) {
-    this.#health = this.#unknownHealth();
-  }
-
-  get state(): ServiceState {
-    return this.#state;
-  }
-
-  get up(): boolean {
-    if (this.#state === "Skipped" || this.#state === "Finished") return true;
-    return this.#state === "Running" && (!this.options.hasHealthCheck || this.#health.healthy);
-  }
-
-  get status(): ServiceStatus {
-    return {
-      id: this.id,
-      state: this.#state,
-      health: this.#health,
-      up: this.up,
-      events: [...this.#events],
-    };
-  }
-
-  /**
-   * Enters `state` with `message` as the reason. Health is unknown unless the service is running.
-   */
-  set(state: ServiceState, message: string): void {
-    if (state !== this.#state && !this.#health.unknown) this.#health = this.#unknownHealth();
-    this.#state = state;
-    this.#add(message);
-  }
-
-  /**
-   * Records what the service waits for before it starts. Ignores a message already recorded since the service
-   * entered `Preparing`: a service that waits for other machines can alternate between errors for hours.
-   */
-  prepare(text: string): void {
-    const message = hideLogins(text);
-    const start = this.#events.findLastIndex(({ state }) => state !== "Preparing") + 1;
-    if (this.#events.slice(start).some((event) => event.message === message)) return;
-    this.set("Preparing", message);
-  }
-
-  /**
-   * Records the result of a health check. `text` is the reason if it failed, otherwise a warning
-   * or empty. Only a change is an event.
-   */
-  setHealth(healthy: boolean, text: string): void {
-    if (this.#state !== "Running") return;
-    const message = hideLogins(text);
-    const changed = this.#health.unknown || this.#health.healthy !== healthy;
-    const isNewWarning = healthy && message !== this.#health.lastMessage;
-    const lastChangeMs = changed ? this.options.now() : this.#health.lastChangeMs;
-    this.#health = { unknown: false, healthy, lastMessage: message, lastChangeMs };
-    if (!changed && !isNewWarning) return;
-    if (!healthy) this.#add(`Health check failed: ${message}`);
-    else this.#add(message === "" ? "Health check successful" : `Health check warning: ${message}`);
-  }
-
-  /** Clients that may not read the configuration can read the events, so these contain no logins. */
-  #add(text: string): void {
-    const event = { state: this.#state, message: hideLogins(text), atMs: this.options.now() };
-    this.#events = [...this.#events.slice(1 - MAX_STATE_EVENTS), event];
-    try {
-      this.options.onEvent(this.id, event, this.#health);
-    } catch {
-      // A failing log or event sink must not stop the service.
-    }
-  }
-
-  #unknownHealth(): ServiceHealth {
-    return { unknown: true, healthy: false, lastMessage: "", lastChangeMs: this.options.now() };
-  }
 }

@@ -4,7 +4,6 @@ import {
   ACTIVE_CONFIG,
   CONFIG_ON_REBOOT,
   CONFIG_ROLLBACK,
-  InvalidSetting,
   PendingConfig,
   specYaml,
 } from "$lib/resources/mod.ts";
@@ -38,29 +37,6 @@ Deno.test("publishConfig() publishes each running configuration with its origina
   const resource = await state.resource(MachineConfigResource, ACTIVE_CONFIG);
   assert.equal(resource?.metadata.version, 2);
   assert.equal(specYaml(MachineConfigResource, resource?.spec), "# second\nversion: v1alpha1\n");
-  over.abort();
-  await publishing;
-});
-
-Deno.test("publishConfig() lists the invalid values of the running configuration only", async () => {
-  const state = new MemoryState();
-  const running = new Latest<RunningConfig>();
-  const over = new AbortController();
-  const publishing = publishConfig(running, state, over.signal);
-  const { config } = await testConfig();
-  const message = "machine.certSANs[1]: expected a name";
-  running.set({
-    text: "a",
-    config,
-    invalid: [{ path: ["machine", "certSANs", 1], message, line: 7 }],
-  });
-  const timeout = AbortSignal.timeout(60_000);
-  const id = "machine.certSANs[1]";
-  await until(state, InvalidSetting, id, timeout, (spec) => spec !== undefined);
-  const { spec } = await state.resource(InvalidSetting, id) ?? {};
-  assert.deepEqual(spec, { line: 7, problem: "expected a name" });
-  running.set({ text: "b", config });
-  await until(state, InvalidSetting, id, timeout, (spec) => spec === undefined);
   over.abort();
   await publishing;
 });

@@ -24,7 +24,6 @@ import {
   ACTIVE_CONFIG,
   CONFIG_ON_REBOOT,
   CONFIG_ROLLBACK,
-  InvalidSetting,
   machineConfig,
   PendingConfig,
 } from "$lib/resources/mod.ts";
@@ -400,22 +399,14 @@ function isFull(error: unknown): boolean {
 /** The running configuration, with its type. */
 export const MachineConfigResource = machineConfig<MachineConfig>();
 
-/** Publishes the running configuration and its invalid values as resources until `signal` is aborted. */
+/** Publishes the running configuration as a resource until `signal` is aborted. */
 export async function publishConfig(
   running: Latest<RunningConfig>,
   state: State,
   signal: AbortSignal,
 ): Promise<void> {
-  for await (const { text, config, invalid = [] } of running.watch(signal)) {
+  for await (const { text, config } of running.watch(signal)) {
     await put(state, MachineConfigResource, ACTIVE_CONFIG, { text, config });
-    const findings = new Map(invalid.map((finding) => [formatPath(finding.path) || "-", finding]));
-    for (const { metadata: { id } } of await state.list(InvalidSetting)) {
-      if (!findings.has(id)) await state.destroy(InvalidSetting, id);
-    }
-    for (const [id, { line, message }] of findings) {
-      const problem = message.startsWith(`${id}: `) ? message.slice(id.length + 2) : message;
-      await put(state, InvalidSetting, id, { ...(line === undefined ? {} : { line }), problem });
-    }
   }
 }
 

@@ -1,13 +1,21 @@
 import assert from "node:assert/strict";
+import { MemoryState } from "$lib/cosi/mod.ts";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { createCa, hoursMs, renewCa } from "$lib/pki/mod.ts";
 import { ETCD_SECRETS, EtcdSecrets, ROOT_ETCD, RootSecrets } from "$lib/resources/mod.ts";
+import { problemText } from "$lib/problems/mod.ts";
+import { ProblemResource } from "$lib/resources/mod.ts";
 import { FakeClock } from "$lib/service/testing.ts";
 import { temporaryDirectory } from "../api/testing.ts";
 import { putControlPlane, testSecrets } from "../controllers_testing.ts";
 import { UNNAMED, WAITING_FOR_NAME } from "../identity/names.ts";
 import { ensureLeaf, peerRequirements } from "../kubernetes/pki.ts";
-import { renewCertificate, reportMissingSecrets, restartWarning } from "./service.ts";
+import { renewCertificate, reportMissingSecrets, restartProblem } from "./service.ts";
+
+function restartWarning(...args: Parameters<typeof restartProblem>): string | undefined {
+  const problem = restartProblem(...args);
+  return problem && problemText(problem);
+}
 
 Deno.test({
   name: "renewCertificate() writes each certificate that the running etcd accepts",
@@ -38,18 +46,18 @@ Deno.test({
   },
 });
 
-Deno.test("restartWarning() asks for a reboot if etcd runs with an old CA certificate that expires soon", async () => {
+Deno.test("restartProblem() asks for a reboot if etcd runs with an old CA certificate that expires soon", async () => {
   const now = new Date(0);
   const ca = await createCa({ kind: "ecdsa-p256", subject: {}, now, lifetimeMs: hoursMs(2400) });
   const next = await renewCa(ca, now) + ca.crt;
   const days = (count: number) => hoursMs(24 * count);
   assert.equal(restartWarning(ca.crt, next, days(39)), undefined);
-  assert.match(restartWarning(ca.crt, next, days(41)) ?? "", /1970-04-11T.*: reboot this machine/);
+  assert.match(restartWarning(ca.crt, next, days(41)) ?? "", /1970-04-11T.*; reboot this machine/);
   assert.equal(restartWarning(ca.crt, ca.crt, days(41)), undefined);
   assert.equal(restartWarning(next, next, days(41)), undefined);
 });
 
-Deno.test("restartWarning() asks for a restart if the configuration has other CAs", async () => {
+Deno.test("restartProblem() asks for a restart if the configuration has other CAs", async () => {
   const request = { kind: "ecdsa-p256", subject: {}, now: new Date(0) } as const;
   const [a, b] = [(await createCa(request)).crt, (await createCa(request)).crt];
   assert.match(restartWarning(a + b, b, 0) ?? "", /talosctl service etcd restart/);
@@ -70,16 +78,24 @@ Deno.test("ensureLeaf() replaces a certificate of a CA that is accepted, but no 
 Deno.test("reportMissingSecrets() reports why etcd gets no certificate", async () => {
   const clock = new FakeClock();
   const over = new AbortController();
-  const faults = new Map([["k8s.ManifestController", "of something else"]]);
+  const state = new MemoryState();
+  const fail = (subject: string, detail: string) =>
+    state.create(ProblemResource, subject, {
+      code: "controller.failing",
+      subject,
+      detail,
+      startedMs: 0,
+    });
+  await fail("k8s.ManifestController", "of something else");
   const reported: string[] = [];
   const ended = reportMissingSecrets({
-    controllers: { faults: () => faults },
+    state,
     hostNames: () => ({ hostname: UNNAMED, addresses: [] }),
     preparing: (message) => void reported.push(message),
     clock,
   }, over.signal);
   await clock.advance(5_000);
-  faults.set("secrets.EtcdController", "the CA has expired");
+  await fail("secrets.EtcdController", "the CA has expired");
   await clock.advance(5_000);
   over.abort();
   await ended;

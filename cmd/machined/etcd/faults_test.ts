@@ -24,14 +24,14 @@ Deno.test("runMember() reports that the cluster has removed the member", async (
       '{"msg":"server error","error":"the member has been permanently removed from the cluster"}',
       '{"msg":"stopped remote peer"}',
     ),
-    /^the cluster has removed this member: .* "talosctl reset .* EPHEMERAL"$/,
+    /^the cluster has removed this member; .* "talosctl reset .* EPHEMERAL"$/,
   );
 });
 
 Deno.test("runMember() names the port if etcd cannot reach the members that it joins", async () => {
   const line =
     '{"msg":"discovery failed","error":"cannot fetch cluster info from peer urls: could not"}';
-  assert.match(await errorAfter(line), /^no other etcd member responds on port 2380: open it/);
+  assert.match(await errorAfter(line), /^no other etcd member responds on port 2380; open it/);
 });
 
 Deno.test("readFault() distinguishes a lost majority from slow disks", () => {

@@ -16,9 +16,10 @@ import {
   removeMember,
   updateMember,
 } from "$lib/etcd/mod.ts";
+import { type Problem, type ProblemCode, ProblemError, problemText } from "$lib/problems/mod.ts";
 import { UnreachableError } from "$lib/secure_http/mod.ts";
 import type { Clock } from "$lib/service/mod.ts";
-import { logChanges, messageOf } from "$lib/text/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
 import { UNNAMED } from "../identity/names.ts";
 import type { EtcdAccess } from "./access.ts";
 import {
@@ -53,7 +54,8 @@ export interface PrepareInput {
   /** Whether this machine has been part of a cluster, which a new one would split or replace. */
   readonly wasMember: boolean;
   readonly clock: Pick<Clock, "monotonic" | "sleep">;
-  readonly log: (line: string) => void;
+  /** `cause` is set if the line says why this machine cannot join. */
+  readonly log: (line: string, cause?: Problem) => void;
 }
 
 /** How long one start of the service tries to join. */
@@ -144,30 +146,17 @@ async function isAlone(
   return true;
 }
 
-const NOT_BOOTSTRAPPED = '; if the cluster is new, run "talosctl bootstrap" on one control plane';
-const DATA_LOST = "; this machine has lost the data of its cluster: start the other control " +
-  'planes, or if none has the data, restore a snapshot with "talosctl bootstrap --recover-from"';
-/** The end of an error that names the wrong clock of this machine. */
-const CLOCK = /check the clock$/;
-
 /**
- * Returns the advice to append to a failed attempt to join. Does not suggest a bootstrap if a cluster was found. Errors
- * from its members already contain advice.
+ * Returns the cause of a failed attempt to join. Does not suggest a bootstrap if a cluster was found.
  *
  * @param isFound whether Kubernetes or a control plane has reported other members
  */
-function joinRemedy(error: unknown, isFound: boolean, wasMember: boolean): string {
-  const reason = messageOf(error);
-  if (/invalid peer certificate/.test(reason)) {
-    return CLOCK.test(reason)
-      ? ""
-      : "; the control planes of a cluster need the same cluster.ca, cluster.etcd.ca and " +
-        "cluster.controlPlane.endpoint";
-  }
-  if (!isFound) return wasMember ? DATA_LOST : NOT_BOOTSTRAPPED;
-  return error instanceof UnreachableError
-    ? `; open the ports ${ETCD_CLIENT_PORT} and ${ETCD_PEER_PORT} between the control planes`
-    : "";
+function joinCause(error: unknown, isFound: boolean, wasMember: boolean): ProblemCode {
+  const kind = error instanceof UnreachableError ? error.kind : undefined;
+  if (kind === "outsideValidity") return "time.wrongClock";
+  if (kind === "untrusted" || kind === "wrongName") return "etcd.otherCluster";
+  if (!isFound) return wasMember ? "etcd.dataLost" : "etcd.notBootstrapped";
+  return kind === undefined ? "etcd.joinRefused" : "etcd.peersUnreachable";
 }
 
 async function joinUntilDone(
@@ -175,7 +164,7 @@ async function joinUntilDone(
   signal: AbortSignal,
 ): Promise<MemberPlan> {
   const endMs = clock.monotonic() + JOIN_LIMIT_MS;
-  const logFault = logChanges(log);
+  let logged = "";
   while (true) {
     let isFound = false;
     try {
@@ -187,11 +176,18 @@ async function joinUntilDone(
     } catch (error) {
       signal.throwIfAborted();
       if (bootstrapFault !== undefined) throw new Error(bootstrapFault, { cause: error });
-      const reason = `${messageOf(error)}${joinRemedy(error, isFound, wasMember)}`;
+      const code = joinCause(error, isFound, wasMember);
+      const detail = error instanceof UnreachableError ? error.reason : messageOf(error);
+      const cause: Problem = { code, subject: "", detail };
+      // The errors of a cluster that refuses this member already contain advice.
+      const reason = code === "etcd.joinRefused" ? detail : problemText(cause);
       if (clock.monotonic() > endMs) {
-        throw new Error(`Cannot join etcd: ${reason}`, { cause: error });
+        throw new Error(`Cannot join etcd: ${reason}`, {
+          cause: new ProblemError(cause, { cause: error }),
+        });
       }
-      logFault(`Cannot join etcd yet: ${reason}`);
+      if (reason !== logged) log(`Cannot join etcd yet: ${reason}`, cause);
+      logged = reason;
     }
     await clock.sleep(RETRY_MS * (1 + Math.random()), signal);
     signal.throwIfAborted();

@@ -293,10 +293,10 @@ const CERTIFICATE = "invalid peer certificate: certificate expired: it is not va
 for (
   const [what, more, remedy] of [
     ["a member with its name runs", {}, /another machine\.network\.hostname$/],
-    ["its clock is wrong", { others: new Error(`${CERTIFICATE}; check the clock`) }, /the clock$/],
+    ["its clock is wrong", { others: new UnreachableError(CERTIFICATE) }, /the clock$/],
     [
       "it has another CA",
-      { others: new Error("invalid peer certificate: BadSignature") },
+      { others: new UnreachableError("invalid peer certificate: BadSignature") },
       /the same cluster\.ca/,
     ],
     ["a member does not respond", { isSilent: true }, /; open the ports 2379 and 2380 between/],

@@ -1,10 +1,12 @@
 import { filesystemSpace } from "$ffi/mount.ts";
 import { IMAGES } from "$lib/config/mod.ts";
 import { type ContainerImage, type ContainerSpec, ensureImage } from "$lib/containerd/mod.ts";
-import { type ControllerEngine, find, get, type StateReader, until } from "$lib/cosi/mod.ts";
+import { find, get, type StateReader, until } from "$lib/cosi/mod.ts";
 import { checkHealth, memberStatus } from "$lib/etcd/mod.ts";
 import { inspectCertificate, keyFingerprints, signerOf } from "$lib/pki/mod.ts";
+import type { Problem } from "$lib/problems/mod.ts";
 import {
+  currentProblems,
   ETCD_SECRETS,
   EtcdSecrets,
   K8S_CERTS,
@@ -48,7 +50,6 @@ export interface EtcdServiceDeps {
     readonly config: Pick<ConfigStore, "running">;
     readonly runtime: {
       readonly state: StateReader;
-      readonly controllers: Pick<ControllerEngine, "faults">;
     };
     readonly logs: LogStore;
     readonly containers: Containers;
@@ -100,10 +101,10 @@ export function etcdService(deps: EtcdServiceDeps): Service {
     dependsOn: ["cri", "networkd", "timed"],
     apiRestart: true,
     async prepare(signal, { preparing }) {
-      const { state, controllers } = machine.runtime;
+      const { state } = machine.runtime;
       const issued = new AbortController();
       const waiting = AbortSignal.any([signal, issued.signal]);
-      void reportMissingSecrets({ controllers, hostNames: deps.hostNames, preparing }, waiting);
+      void reportMissingSecrets({ state, hostNames: deps.hostNames, preparing }, waiting);
       const ca = await writeSecrets(state, ETCD_PKI_DIR, signal).finally(() => issued.abort());
       await data.make();
       await checkOrigin(data, ca);
@@ -119,9 +120,9 @@ export function etcdService(deps: EtcdServiceDeps): Service {
         bootstrapFault: machine.etcd.bootstrap.fault,
         wasMember: await wasMember(machine.etcd, ca),
         clock: systemClock,
-        log(line) {
+        log(line, cause) {
           log(line);
-          preparing(line);
+          preparing(line, cause);
         },
         // A member that has just started has no majority yet.
         findCluster: async (signal) =>
@@ -173,8 +174,8 @@ export function etcdService(deps: EtcdServiceDeps): Service {
           await report(signal);
         }
         const next = etcdConfig(machine)?.ca.crt;
-        return await space.check(signal) ??
-          (prepared && restartWarning(prepared.ca, next, systemClock.now()));
+        const restart = prepared && restartProblem(prepared.ca, next, systemClock.now());
+        return [await space.check(signal), restart].filter((one) => one !== undefined);
       },
     },
   };
@@ -214,8 +215,8 @@ const SECRETS_CHECK_MS = 5_000;
 
 /** Reports until `signal` why the certificates are not issued yet. The service waits for them without a time limit. */
 export async function reportMissingSecrets(
-  { controllers, hostNames, preparing, clock = systemClock }: {
-    readonly controllers: Pick<ControllerEngine, "faults">;
+  { state, hostNames, preparing, clock = systemClock }: {
+    readonly state: StateReader;
     readonly hostNames: EtcdServiceDeps["hostNames"];
     readonly preparing: (message: string) => void;
     readonly clock?: Pick<Clock, "sleep">;
@@ -225,8 +226,11 @@ export async function reportMissingSecrets(
   while (true) {
     await clock.sleep(SECRETS_CHECK_MS, signal);
     if (signal.aborted) return;
-    const fault = [...controllers.faults()].find(([name]) => name.startsWith("secrets."))?.[1];
-    if (fault !== undefined) preparing(`Waiting for certificates: ${fault}`);
+    const cause = (await currentProblems(state, { unconfirmed: true })).find(({ code, subject }) =>
+      code === "time.wrongClock" ||
+      (code === "controller.failing" && subject.startsWith("secrets."))
+    );
+    if (cause) preparing(`Waiting for certificates: ${cause.detail}`);
     else if (hostNames().hostname === UNNAMED) preparing(WAITING_FOR_NAME);
   }
 }
@@ -270,26 +274,27 @@ export async function renewCertificate(
 }
 
 /**
- * Returns a warning if etcd runs with other CAs than those in the configuration, or with an earlier
+ * Returns a problem if etcd runs with other CAs than those in the configuration, or with an earlier
  * certificate that expires soon.
  *
  * @param ca the CA with which etcd runs, PEM
  * @param next the CA in the configuration, PEM
  */
-export function restartWarning(
+export function restartProblem(
   ca: string,
   next: string | undefined,
   nowMs: number,
-): string | undefined {
+): Problem | undefined {
+  const about = { code: "etcd.restartNeeded", subject: "" } as const;
   const keysOf = (pem: string) => keyFingerprints(pem).toSorted().join();
   if (next && keysOf(ca) !== keysOf(next)) {
-    return 'etcd reads the new CAs in cluster.etcd.ca when it starts: run "talosctl service etcd ' +
-      'restart" on one control plane after the other';
+    return { ...about, detail: "etcd reads the new CAs in cluster.etcd.ca when it starts" };
   }
   const { notAfter } = inspectCertificate(ca);
   if (ca === next || notAfter.getTime() - nowMs > CA_WARNING_MS) return undefined;
-  return `etcd still uses the previous certificate of cluster.etcd.ca, which expires at ${notAfter.toISOString()}: ` +
-    "reboot this machine before that";
+  const detail = "etcd still uses the previous certificate of cluster.etcd.ca, which expires at " +
+    notAfter.toISOString();
+  return { ...about, detail, remedy: "reboot this machine before that" };
 }
 
 /** Returns the image from the configuration, or the default. */

@@ -10,6 +10,7 @@ import {
   memberStatus,
   NO_SPACE,
 } from "$lib/etcd/mod.ts";
+import type { Problem } from "$lib/problems/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { EtcdAccess } from "./access.ts";
 
@@ -61,8 +62,11 @@ export function nextStep({ databases, ownId, availableBytes }: SpaceFacts): Spac
   }
   const neededBytes = usedBytes + SPARE_BYTES;
   if (availableBytes >= neededBytes) return "defragment";
-  // Omits the free space, which changes all the time: each new text creates a service event.
-  return { obstacle: `the defragmentation needs ${mib(neededBytes)} of free space on /var` };
+  return {
+    obstacle: `the defragmentation needs ${mib(neededBytes)} of free space on /var, which has ${
+      mib(availableBytes)
+    }`,
+  };
 }
 
 function mib(bytes: number): string {
@@ -101,8 +105,8 @@ export class SpaceRepair {
     },
   ) {}
 
-  /** Returns a warning while the alarm is active. Each call continues the repair in the background. */
-  async check(signal: AbortSignal): Promise<string | undefined> {
+  /** Returns a problem while the alarm is active. Each call continues the repair in the background. */
+  async check(signal: AbortSignal): Promise<Problem | undefined> {
     using etcd = await this.deps.access.local();
     const { errors } = await memberStatus(etcd, { signal });
     if (!errors.some((error) => error.includes(NO_SPACE))) {
@@ -111,7 +115,9 @@ export class SpaceRepair {
       return undefined;
     }
     if (!this.#running) void this.#continue();
-    return `alarm ${NO_SPACE}, etcd refuses writes because its database is full: ${this.#progress}`;
+    const detail =
+      `alarm ${NO_SPACE}, etcd refuses writes because its database is full: ${this.#progress}`;
+    return { code: "etcd.databaseFull", subject: "", detail };
   }
 
   async #continue(): Promise<void> {

@@ -74,7 +74,7 @@ Deno.test("SpaceRepair compacts only once during repeated health checks", async 
   const count = (method: string) => calls.filter((one) => one === method).length;
   while (count("cluster/member/list") < 3) {
     signal.throwIfAborted();
-    assert.match(await repair.check(signal) ?? "", /^alarm NOSPACE/);
+    assert.match((await repair.check(signal))?.detail ?? "", /^alarm NOSPACE/);
     await systemClock.sleep(1);
   }
   assert.equal(count("kv/compaction"), 1);
@@ -100,7 +100,7 @@ testWithEtcd("SpaceRepair makes etcd writable again after its database was full"
     availableBytes: () => GIB,
   });
   const signal = AbortSignal.timeout(60_000);
-  assert.match(await repair.check(signal) ?? "", /^alarm NOSPACE, etcd refuses writes/);
+  assert.match((await repair.check(signal))?.detail ?? "", /^alarm NOSPACE, etcd refuses writes/);
   while (await repair.check(signal) !== undefined) await systemClock.sleep(100, signal);
   for (let count = 0; count < 5; count++) await writeKey(etcd, "big", text);
 });

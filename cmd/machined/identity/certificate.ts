@@ -22,7 +22,7 @@ import {
 } from "$lib/pki/mod.ts";
 import type { ApidSettings } from "$lib/daemon/mod.ts";
 import { tlsTransport } from "$lib/grpc/mod.ts";
-import { TRUSTD_PORT } from "$lib/paths/mod.ts";
+import { type Problem, ProblemError, problemIn } from "$lib/problems/mod.ts";
 import { type Clock, Latest } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { SecurityService } from "$proto/security/security_pb.ts";
@@ -110,6 +110,7 @@ export class ApiIdentity {
   readonly current = new Latest<ApidSettings>();
   readonly #deps: ApiIdentityDeps;
   #fault: string | undefined;
+  #problem: Problem | undefined;
   #fingerprint: string | undefined;
   /** The CA and the names of the present certificate. */
   #issuedFor = "";
@@ -127,6 +128,11 @@ export class ApiIdentity {
   /** Why the certificate could not be issued or renewed, if that failed. */
   get fault(): string | undefined {
     return this.#fault;
+  }
+
+  /** The cause of `fault`. */
+  get problem(): Problem | undefined {
+    return this.#fault === undefined ? undefined : this.#problem;
   }
 
   /** Whether apid serves the API of maintenance mode. */
@@ -210,6 +216,8 @@ export class ApiIdentity {
       : "no API certificate yet";
     if (reason !== this.#fault) this.#deps.log(`${state}, trying again: ${reason}`);
     this.#fault = reason;
+    this.#problem = problemIn(error) ??
+      { code: "certificate.notIssued", subject: "", detail: reason };
   }
 
   async #refresh(signal: AbortSignal | undefined): Promise<void> {
@@ -326,7 +334,12 @@ export async function askTrustd(
 ): Promise<SignedIdentity> {
   const { endpoints, names, ca, clusterCa, token } = request;
   if (ca === "" && clusterCa === "") throw new Error(missing("machine.ca.crt"));
-  if (token === "") throw new TokenError(missing("machine.token"));
+  if (token === "") {
+    const detail = missing("machine.token");
+    throw new TokenError(detail, {
+      cause: new ProblemError({ code: "trustd.tokenRejected", subject: "", detail }),
+    });
+  }
   const key = await createKey("ecdsa-p256");
   const commonName = names.find((name) => /[a-z]/i.test(name) && name !== "localhost") ?? "node";
   const subject = { commonName: commonName.slice(0, 64) };
@@ -334,6 +347,7 @@ export async function askTrustd(
   const reasons: string[] = [];
   let isTokenRefused = false;
   let isUnreachable = true;
+  let isUntrusted = false;
   for (const endpoint of endpoints) {
     try {
       return { ...await requestSignature(endpoint, csr, key, request, signal), key };
@@ -341,15 +355,17 @@ export async function askTrustd(
       signal.throwIfAborted();
       isTokenRefused ||= error instanceof ConnectError && error.code === Code.Unauthenticated;
       reasons.push(`${endpoint.host}: ${reasonOf(error, request.now())}`);
+      isUntrusted ||= UNTRUSTED.test(messageOf(error)) || WRONG_NAME.test(messageOf(error));
       isUnreachable &&= UNREACHABLE.test(messageOf(error));
     }
   }
-  const remedy = isUnreachable
-    ? `; check cluster.controlPlane.endpoint, and that port ${TRUSTD_PORT} of the control planes is reachable there`
-    : "";
-  const why = `${reasons.join("; ") || "no control plane is known"}${remedy}`;
-  const message = `Cannot get a certificate from the control plane: ${why}`;
-  throw isTokenRefused ? new TokenError(message) : new Error(message);
+  const why = reasons.join("; ") || "no control plane is known";
+  const detail = `Cannot get a certificate from the control plane: ${why}`;
+  if (isUnreachable) throw new ProblemError({ code: "trustd.unreachable", subject: "", detail });
+  if (!isTokenRefused && !isUntrusted) throw new Error(detail);
+  const code = isTokenRefused ? "trustd.tokenRejected" : "trustd.untrusted";
+  const cause = new ProblemError({ code, subject: "", detail });
+  throw isTokenRefused ? new TokenError(detail, { cause }) : new Error(detail, { cause });
 }
 
 function missing(field: string): string {
@@ -385,16 +401,19 @@ async function requestSignature(
 const UNREACHABLE =
   /ECONN(REFUSED|RESET)|E(HOST|NET)UNREACH|getaddrinfo|no connection|closed the|connection broke/;
 
+const WRONG_NAME = /altnames/;
+const UNTRUSTED = /self.signed|issuer|unable to (get|verify)|signature/i;
+
 /**
  * Returns the text of an error. Names the settings that cause most errors of the verification. The runtime reports
  * an expired certificate like one of another CA, so the date of this machine is shown, too.
  */
 function reasonOf(error: unknown, now: Date): string {
   const reason = messageOf(error);
-  if (/altnames/.test(reason)) {
+  if (WRONG_NAME.test(reason)) {
     return `${reason} (add it to machine.certSANs of the control planes)`;
   }
-  return /self.signed|issuer|unable to (get|verify)|signature/i.test(reason)
+  return UNTRUSTED.test(reason)
     ? `${reason} (check that machine.ca of this machine, or cluster.ca if that is empty, is the one of ` +
       `its control plane, and that today is ${now.toISOString().slice(0, 10)})`
     : reason;

@@ -1,6 +1,7 @@
 /** The kernel log and the page that the console shows. */
 import { Fd, O } from "$ffi/fd.ts";
 import { KernelLogWriter } from "$ffi/kmsg.ts";
+import { type Problem, PROBLEM_TYPES, problemRemedy } from "$lib/problems/mod.ts";
 import { LogStore } from "$lib/service/mod.ts";
 import { hideLogins } from "$lib/text/mod.ts";
 import type { SequenceReport } from "./sequencer.ts";
@@ -114,11 +115,10 @@ export interface NodeSummary {
   readonly version: string;
   /** SHA-256 of the public key of the API certificate. Undefined before there is a certificate. */
   readonly fingerprint: string | undefined;
-  /** Why there is no API certificate. A node without one can only be seen on its console. */
-  readonly certificateFault?: string | undefined;
+  /** How the previous start ended, if it failed. */
   readonly lastError: string | undefined;
-  /** Number of values in the configuration that are ignored because they are invalid. */
-  readonly invalidSettings: number;
+  /** The root causes of the problems of the node, the most important first. */
+  readonly problems: readonly Problem[];
   /** Whether the node waits for its configuration. */
   readonly maintenance: boolean;
 }
@@ -134,19 +134,14 @@ export function consolePage(summary: NodeSummary): string[] {
     ["addresses", summary.addresses.join(", ") || "none yet"],
     ["stage", summary.stage],
     ["version", summary.version],
-    [
-      "fingerprint",
-      summary.fingerprint ??
-        ["no API certificate yet", summary.certificateFault ?? []].flat().join(": "),
-    ],
+    ["fingerprint", summary.fingerprint ?? "no API certificate yet"],
   ];
   if (summary.lastError !== undefined) rows.push(["last error", summary.lastError]);
-  if (summary.invalidSettings > 0) {
-    const count = summary.invalidSettings === 1
-      ? "1 value is"
-      : `${summary.invalidSettings} values are`;
-    rows.push(["config", `${count} invalid and ignored: talosctl get invalidsettings`]);
+  const [first, ...others] = summary.problems;
+  if (first) {
+    rows.push(["problem", titleOf(first)], ["", first.detail], ["to do", problemRemedy(first)]);
   }
+  if (others.length > 0) rows.push(["also", others.map(titleOf).join("; ")]);
   const hint = summary.maintenance ? maintenanceHint(summary.addresses, summary.fingerprint) : [];
   const rule = "-".repeat(WIDTH);
   return [
@@ -158,6 +153,10 @@ export function consolePage(summary: NodeSummary): string[] {
     ...hint.map((line) => line === "" ? line : `  ${printable(line)}`),
     ...hint.length > 0 ? [rule] : [],
   ];
+}
+
+function titleOf({ code, subject }: Problem): string {
+  return `${PROBLEM_TYPES[code].summary}${subject && ` (${subject})`}`;
 }
 
 /** Splits a value between words, or within a word that is longer than a line. */

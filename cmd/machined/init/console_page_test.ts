@@ -9,7 +9,7 @@ const SUMMARY: NodeSummary = {
   version: "v0.1.0",
   fingerprint: "ab12",
   lastError: undefined,
-  invalidSettings: 0,
+  problems: [],
   maintenance: false,
 };
 
@@ -36,12 +36,22 @@ Deno.test("consolePage() removes control characters and limits the width", () =>
   assert.ok(!/[\x00-\x1f]/.test(lines.join("")));
 });
 
-Deno.test("consolePage() shows why a node has no API certificate", () => {
+Deno.test("consolePage() shows the first problem with its remedy, and names the others", () => {
   const without = { ...SUMMARY, fingerprint: undefined };
   assert.match(consolePage(without).join("\n"), /no API certificate yet$/m);
-  const certificateFault = "10.0.0.1: wrong token";
-  const lines = consolePage({ ...without, certificateFault });
-  assert.match(lines.join("\n"), /no API certificate yet: 10\.0\.0\.1: wrong token$/m);
+  const lines = consolePage({
+    ...without,
+    problems: [
+      { code: "trustd.tokenRejected", subject: "", detail: "10.0.0.1: wrong token" },
+      { code: "network.noCarrier", subject: "eth1", detail: "eth1: no connection" },
+    ],
+  });
+  assert.deepEqual(lines.slice(6, -1), [
+    "  problem      The control planes reject machine.token",
+    "               10.0.0.1: wrong token",
+    "  to do        set the machine.token of the control planes",
+    "  also         An interface has no link (eth1)",
+  ]);
 });
 
 Deno.test("consolePage() shows a long error on several lines", () => {

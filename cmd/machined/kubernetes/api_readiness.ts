@@ -45,6 +45,11 @@ export class ApiReadiness implements Disposable {
     }
   }
 
+  /** @throws {Error} unless the API server on this machine is ready */
+  async checkOwn(signal: AbortSignal): Promise<void> {
+    await this.#own.to(await this.#target()).ready({ signal });
+  }
+
   [Symbol.dispose](): void {
     this.#own[Symbol.dispose]();
   }

@@ -1,6 +1,5 @@
 /** The kubelet service. */
 import { dirname } from "node:path/posix";
-import { type FilesystemSpace, filesystemSpace } from "$ffi/mount.ts";
 import { IMAGES, isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
 import {
   type ContainerSpec,
@@ -9,12 +8,8 @@ import {
   removeOldImages,
 } from "$lib/containerd/mod.ts";
 import { KubeClient } from "$lib/kube/mod.ts";
-import {
-  HttpError,
-  SecureHttp,
-  type SecureTarget,
-  UnreachableError,
-} from "$lib/secure_http/mod.ts";
+import { ProblemError } from "$lib/problems/mod.ts";
+import type { SecureTarget } from "$lib/secure_http/mod.ts";
 import { type LogStore, type RunReport, type Service, systemClock } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { ConfigStore, RunningConfig } from "../config/store.ts";
@@ -23,7 +18,6 @@ import { hostNames, UNNAMED, WAITING_FOR_NAME } from "../identity/names.ts";
 import { type ContainerHost, runContainer } from "../containers/containers.ts";
 import type { Platform } from "../init/platform.ts";
 import { KUBELET_KUBECONFIG, kubeletTarget } from "../etcd/access.ts";
-import { rejoinRemedy } from "./approval_rules.ts";
 import {
   ensureServingCertificate,
   issueKubeletCertificate,
@@ -53,34 +47,18 @@ export interface KubeletDeps {
   readonly platform?: Platform;
   /** Services that must run before the kubelet starts. */
   readonly dependsOn: readonly string[];
-  /** Returns why a static pod of the control plane does not run, or undefined. */
-  readonly podFault: () => Promise<string | undefined>;
+  /** Returns what keeps pods from running although the kubelet is healthy, or an empty string. */
+  readonly warning: () => Promise<string>;
 }
 
 const HEALTH_URL = "http://127.0.0.1:10248/healthz";
-
-/** How long to ignore a rejected token. A new cluster creates the token after the API server has started. */
-const REFUSAL_MS = 180_000;
-/** Time between two checks of the token. Each one costs the API server a TLS handshake. */
-const JOINING_PERIOD_MS = 15_000;
-
-/** How long a kubelet may wait for its certificate before the service reports that. */
-const APPROVAL_MS = 60_000;
-
-/** Time between two checks of the static pods. */
-const PODS_PERIOD_MS = 15_000;
 
 /** How often the host name is read. */
 const NAME_PERIOD_MS = 2_000;
 
 /** Returns the kubelet service. Restarts the kubelet when its configuration or the host name changes. */
 export function kubeletService(deps: KubeletDeps): Service {
-  const now = () => performance.now();
-  const withGracePeriod = ignoreBriefErrors(REFUSAL_MS, now);
-  const inBackground = repeatSlowly<void>(JOINING_PERIOD_MS, now);
-  const podsInBackground = repeatSlowly<string | undefined>(PODS_PERIOD_MS, now);
   const images = imagesOf(deps);
-  let startedMs = now();
   return {
     id: "kubelet",
     dependsOn: deps.dependsOn,
@@ -108,10 +86,9 @@ export function kubeletService(deps: KubeletDeps): Service {
           image: () => ({ reference }),
           spec: () => spec,
         })(AbortSignal.any([over, outdated]), {
-          preparing: (message) => report.preparing(message),
+          preparing: (message, cause) => report.preparing(message, cause),
           running(message) {
             report.running(message);
-            startedMs = now();
             void images.saveLast(reference);
             void cleanUp(deps);
           },
@@ -131,64 +108,20 @@ export function kubeletService(deps: KubeletDeps): Service {
         const { status, body } = await fetch(HEALTH_URL, { signal });
         await body?.cancel();
         if (status !== 200) throw new Error(`the health endpoint returned HTTP ${status}`);
-        // containerd may not respond. That is reported by its own service.
-        const warning = await diskWarning() ??
-          await podsInBackground(deps.podFault).catch(() => {});
-        if (warning !== undefined) return warning;
-        // Without a certificate the kubelet reports that it is healthy, but requests one forever.
-        if (await exists(KUBELET_CERTIFICATE)) return undefined;
-        const config = configOf(deps.config.running.value);
-        const credentials = bootstrapCredentials(config);
-        try {
-          await withGracePeriod(() => inBackground(() => checkBootstrapCredentials(credentials)));
-        } catch (error) {
-          // Only a warning: the kubelet must count as healthy, because it starts the first API server.
-          if (error instanceof UnreachableError) return error.message;
-          throw error;
-        }
-        const isLate = now() - startedMs >= APPROVAL_MS;
-        return isLate ? approvalWarning(nodeName(config, deps.hostname())) : undefined;
+        return await deps.warning();
       },
     },
   };
 }
 
-/** Explains why a kubelet gets no certificate. The token does not allow reading the Node. */
-function approvalWarning(name: string): string {
-  return "Cannot join Kubernetes: no control plane has approved the kubelet's certificate, " +
-    `probably because a Node "${name}" exists; ${rejoinRemedy(name)}. ` +
-    '"talosctl logs machined" on a control plane shows the reason';
-}
-
 /** If the kubelet's exit error mentions a flag from `extraArgs`, appends a hint to correct that flag. */
 export function withFlag(error: unknown, { machine }: Pick<MachineConfig, "machine">): unknown {
-  const reason = messageOf(error);
-  const remedy = flagRemedy(reason, "machine.kubelet.extraArgs", machine.kubelet?.extraArgs);
-  return remedy === "" ? error : new Error(`${reason}${remedy}`, { cause: error });
-}
-
-/** Warn below this share of free space on /var. The kubelet starts to evict pods well before that. */
-const FREE_SHARE = 0.05;
-
-/**
- * Returns a warning if the disk of /var is almost full or has failed. After a failure, XFS refuses every access
- * until the next mount. The kubelet then cannot start pods, but still reports that it is healthy.
- */
-export async function diskWarning(
-  directory = "/var/lib/kubelet",
-  spaceOf: (path: string) => Pick<FilesystemSpace, "availableBytes" | "sizeBytes"> =
-    filesystemSpace,
-): Promise<string | undefined> {
-  try {
-    (await Deno.open(directory)).close();
-    const { availableBytes, sizeBytes } = spaceOf(directory);
-    return availableBytes < sizeBytes * FREE_SHARE
-      ? '/var is almost full, so pods are evicted: "talosctl usage /var" shows what needs the space'
-      : undefined;
-  } catch (error) {
-    const remedy = "reboot the machine, and replace its disk if this happens again";
-    return `${directory} cannot be used: ${messageOf(error)}; ${remedy}`;
-  }
+  const detail = messageOf(error);
+  const remedy = flagRemedy(detail, "machine.kubelet.extraArgs", machine.kubelet?.extraArgs);
+  if (remedy === undefined) return error;
+  return new ProblemError({ code: "service.exited", subject: "kubelet", detail, remedy }, {
+    cause: error,
+  });
 }
 
 /** File with the name of the image that the kubelet ran last. */
@@ -368,87 +301,4 @@ async function writeFiles({ files }: KubeletPlan): Promise<void> {
     await Deno.chmod(`${path}.new`, mode);
     await Deno.rename(`${path}.new`, path);
   }
-}
-
-/**
- * Checks that the API server accepts the token.
- *
- * @throws {Error} if it rejects the token, or if another CA has signed its certificate
- * @throws {UnreachableError} if it does not respond; it may not be running yet
- */
-export async function checkBootstrapCredentials(
-  { endpoint, ca, token }: BootstrapCredentials,
-): Promise<void> {
-  using http = new SecureHttp({ url: endpoint, ca });
-  const headers = { authorization: `Bearer ${token}` };
-  try {
-    await http.text("GET", "/api", { headers, timeoutMs: 30_000 });
-  } catch (error) {
-    if (error instanceof HttpError && error.status === 401) {
-      throw new Error(
-        `The API server at "${endpoint}" does not know cluster.token: it has to be that of the ` +
-          "control plane's configuration",
-        { cause: error },
-      );
-    }
-    if (!(error instanceof UnreachableError)) return;
-    if (/invalid peer certificate/.test(error.message)) {
-      throw new Error(`${error.message}${certificateRemedy(error.message)}`, { cause: error });
-    }
-    throw new UnreachableError(
-      `${error.message}; this node cannot join Kubernetes until the API server is reachable: ` +
-        "check that the control plane is running and that cluster.controlPlane.endpoint is correct",
-      { cause: error },
-    );
-  }
-}
-
-/** Returns what to correct if the certificate of the API server is refused. */
-function certificateRemedy(reason: string): string {
-  if (reason.endsWith("check the clock")) return "";
-  return /not valid for name/.test(reason)
-    ? "; add the host in cluster.controlPlane.endpoint to cluster.apiServer.certSANs of the control planes"
-    : ": cluster.ca and cluster.controlPlane.endpoint have to be those of the control plane's configuration";
-}
-
-/**
- * Returns a function that immediately returns the result of the last completed attempt. It also starts the
- * next attempt, at the earliest `pauseMs` after the end of the previous one. So an attempt may take longer
- * than a health check.
- */
-export function repeatSlowly<T>(
-  pauseMs: number,
-  now: () => number,
-): (attempt: () => Promise<T>) => Promise<T | undefined> {
-  let last: Promise<T | undefined> = Promise.resolve(undefined);
-  let nextMs = -Infinity;
-  return (attempt) => {
-    if (now() >= nextMs) {
-      nextMs = Infinity;
-      const current = attempt();
-      const done = (): void => {
-        last = current;
-        nextMs = now() + pauseMs;
-      };
-      current.then(done, done);
-    }
-    return last;
-  };
-}
-
-/** Returns a function that throws the error of an attempt only after `graceMs` of failures. */
-export function ignoreBriefErrors(
-  graceMs: number,
-  now: () => number,
-): (attempt: () => Promise<void>) => Promise<void> {
-  let failingSince: number | undefined;
-  return async (attempt) => {
-    try {
-      await attempt();
-      failingSince = undefined;
-    } catch (error) {
-      failingSince ??= now();
-      if (now() - failingSince >= graceMs) throw error;
-    }
-  };
 }

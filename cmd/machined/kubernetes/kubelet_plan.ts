@@ -321,12 +321,12 @@ export function flagRemedy(
   reason: string,
   field: string,
   extraArgs: Readonly<Record<string, string>> = {},
-): string {
+): string | undefined {
   const named = Object.entries(extraArgs).find(([flag, value]) =>
     new RegExp(`--${RegExp.escape(flag)}(?![\\w-])`).test(reason) ||
     (value.startsWith("/") && reason.includes(value))
   );
-  return named === undefined ? "" : `; correct "${named[0]}" in ${field}`;
+  return named && `correct "${named[0]}" in ${field}`;
 }
 
 /** Credentials of a kubelet that has no certificate yet. */

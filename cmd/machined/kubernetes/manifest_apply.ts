@@ -19,6 +19,7 @@ import {
   kubeObject,
   withoutField,
 } from "$lib/kube/mod.ts";
+import { ProblemError } from "$lib/problems/mod.ts";
 import {
   BootstrapStatus,
   CONTROL_PLANE,
@@ -252,8 +253,8 @@ export async function applyObjects(
       else kept.push(`${describeObject(object)} stays as it is: ${reason}`);
     }
   }
-  if (faults.length > 0) throw new Error(faults.join("; "));
-  return kept;
+  if (faults.length === 0) return kept;
+  throw new ProblemError({ code: "manifest.applyFailed", subject: "", detail: faults.join("; ") });
 }
 
 /** Updates the Manifest resources that each cluster needs. */
@@ -332,7 +333,12 @@ export class ExtraManifestController implements Controller {
         }
       }));
       // The error makes the runtime retry with increasing delays.
-      if (faults.length > 0) throw new Error(faults.join("; "));
+      if (faults.length === 0) continue;
+      throw new ProblemError({
+        code: "manifest.fetchFailed",
+        subject: "",
+        detail: faults.join("; "),
+      });
     }
   }
 
@@ -368,17 +374,16 @@ export async function fetchText(
       signal: AbortSignal.any([signal, deadline]),
       ...(client ? { client } : {}),
     });
-    if (!response.ok) throw fail(`the server answered ${response.status}`);
+    if (!response.ok) throw new Error(`the server answered ${response.status}`);
     const chunks: Uint8Array<ArrayBuffer>[] = [];
     let size = 0;
     for await (const chunk of response.body ?? []) {
       size += chunk.length;
-      if (size > MAX_BYTES) throw fail(`it is larger than ${MAX_BYTES} bytes`);
+      if (size > MAX_BYTES) throw new Error(`it is larger than ${MAX_BYTES} bytes`);
       chunks.push(chunk);
     }
     return await new Blob(chunks).text();
   } catch (error) {
-    if (error instanceof Error && error.message.startsWith("Cannot fetch manifest")) throw error;
     throw fail(reasonOf(error), error);
   }
 }

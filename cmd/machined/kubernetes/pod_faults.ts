@@ -2,22 +2,20 @@
  * Finds out why a static pod of the control plane does not run. Without an API server, neither Kubernetes nor the
  * kubelet can report that.
  */
-import { type Cri, type CriImages, pullFault } from "$lib/containerd/mod.ts";
-import { find, type StateReader } from "$lib/cosi/mod.ts";
+import { type Cri, type CriImages, pullProblem } from "$lib/containerd/mod.ts";
+import { find, type StateReader, weak } from "$lib/cosi/mod.ts";
+import { explaining, type Problem } from "$lib/problems/mod.ts";
 import {
   KubernetesControlPlaneConfig,
-  ROOT_K8S,
-  type RootKubernetesSpec,
-  RootSecrets,
+  type ProblemCheck,
+  ProblemResource,
   StaticPod,
+  StaticPodStatus,
 } from "$lib/resources/mod.ts";
-import { HttpError } from "$lib/secure_http/mod.ts";
 import { type Clock, lastOutput, systemClock } from "$lib/service/mod.ts";
-import { messageOf } from "$lib/text/mod.ts";
 import { type Container, ContainerState } from "$proto/runtime/runtime_pb.ts";
 import { readLogFile } from "../containers/inventory.ts";
 import { imageOf } from "./control_plane.ts";
-import { checkBootstrapCredentials, ignoreBriefErrors } from "./kubelet.ts";
 import { flagRemedy } from "./kubelet_plan.ts";
 
 /** Dependencies of `PodFaults`. */
@@ -25,8 +23,6 @@ export interface PodFaultsDeps {
   readonly state: StateReader;
   readonly cri: Pick<Cri, "listContainers" | "containerStatus">;
   readonly images: Pick<CriImages, "imageStatus" | "pullImage">;
-  /** Throws if no API server responds at the endpoint of the cluster. Default: `checkBootstrapCredentials` */
-  readonly checkEndpoint?: typeof checkBootstrapCredentials;
   readonly clock?: Pick<Clock, "now" | "monotonic">;
 }
 
@@ -34,13 +30,17 @@ export interface PodFaultsDeps {
 const STABLE_MS = 60_000;
 /** How long a pod may have no container: the kubelet may be pulling its image. */
 const CREATION_MS = 60_000;
-/** Time between two attempts to pull a missing image, and the limit for one. */
+/** Time between two attempts to pull a missing image. */
 const PULL_PERIOD_MS = 5 * 60_000;
+/** Limit for one attempt. A pull that is only slow is no problem: the kubelet continues its own. */
+const PULL_MS = 45_000;
+/** How long the pods are checked often after one has changed, to find an early exit. */
+const STARTING_MS = 3 * 60_000;
+const STARTING_PERIOD_MS = 5_000;
 
-/** How long the endpoint may be unreachable, for example while a load balancer restarts. */
-const ENDPOINT_MS = 3 * 60_000;
-/** This pod is only created once the API server of this node is ready. */
-const POD_AFTER_API_SERVER = "kube-scheduler";
+/** Exits of a component that needs etcd or the API server, and that a restart of these causes. */
+const LOST_CONNECTION =
+  /leader ?election|connection refused|deadline exceeded|i\/o timeout|timed out|already in use|forbidden|: EOF/i;
 
 /** The field of each component in `cluster` of the configuration. */
 const FIELDS: Readonly<Record<string, string>> = {
@@ -49,73 +49,71 @@ const FIELDS: Readonly<Record<string, string>> = {
   "kube-scheduler": "scheduler",
 };
 
-/** Checks the static pods of this node, and the endpoint through which its kubelet reaches the API server. */
+/** Returns the check of the static pods. */
+export function podCheck(deps: PodFaultsDeps): ProblemCheck {
+  const { clock = systemClock } = deps;
+  const faults = new PodFaults(deps);
+  let changed = { versions: "", atMs: -Infinity };
+  return {
+    name: "k8s.StaticPodCheckController",
+    inputs: [weak(StaticPod), weak(StaticPodStatus), weak(ProblemResource, "apiserver.notReady")],
+    periodMs: { failing: 10_000, healthy: 60_000 },
+    async find(pass) {
+      const pods = await pass.list(StaticPod);
+      const versions = pods.map(({ metadata }) => `${metadata.id} ${metadata.version}`).join();
+      if (versions !== changed.versions) changed = { versions, atMs: clock.monotonic() };
+      const isStarting = clock.monotonic() - changed.atMs < STARTING_MS;
+      if (isStarting || await pass.find(ProblemResource, "apiserver.notReady")) {
+        pass.requeueAfter(STARTING_PERIOD_MS);
+      }
+      // containerd may not respond. That is reported by its own service.
+      return await faults.find().catch(() => []);
+    },
+  };
+}
+
+/** Finds the static pods of this node that do not run. */
 export class PodFaults {
-  readonly #withGracePeriod: ReturnType<typeof ignoreBriefErrors>;
   /** When each pod was first seen without a container, in monotonic time. */
   readonly #missing = new Map<string, number>();
   /** The last attempts to pull an image. */
-  readonly #pulls = new Map<string, { readonly atMs: number; readonly fault: string }>();
+  readonly #pulls = new Map<string, { readonly atMs: number; readonly problem: Problem }>();
 
-  constructor(readonly deps: PodFaultsDeps) {
-    const { clock = systemClock } = deps;
-    this.#withGracePeriod = ignoreBriefErrors(ENDPOINT_MS, () => clock.monotonic());
-  }
+  constructor(readonly deps: PodFaultsDeps) {}
 
-  /**
-   * Returns the first pod that does not run, with the reason, or why the endpoint does not work. Undefined if there is
-   * no problem, and on a worker.
-   */
-  async find(): Promise<string | undefined> {
+  /** Returns why each of the pods does not run. None on a worker. */
+  async find(): Promise<Problem[]> {
     const { state, cri } = this.deps;
     const pods = await state.list(StaticPod);
-    if (pods.length === 0) return undefined;
+    if (pods.length === 0) return [];
     const { containers } = await cri.listContainers({});
-    for (const { metadata: { id }, spec } of pods) {
+    const found = await Promise.all(pods.map(async ({ metadata: { id }, spec }) => {
       const own = containers.filter((container) => isOf(id, container))
         .toSorted((a, b) => Number(b.createdAt - a.createdAt));
-      const fault = own.length > 0
-        ? await this.#exitFault(id, own)
-        : await this.#creationFault(id, imageOf(spec));
       if (own.length > 0) this.#missing.delete(id);
-      if (fault !== undefined) return fault;
-    }
-    const isReady = pods.some(({ metadata: { id } }) => id === POD_AFTER_API_SERVER);
-    return isReady ? await this.#endpointFault() : undefined;
-  }
-
-  async #endpointFault(): Promise<string | undefined> {
-    const { state, checkEndpoint = checkBootstrapCredentials } = this.deps;
-    const root = await find(state, RootSecrets, ROOT_K8S) as RootKubernetesSpec | undefined;
-    if (!root) return undefined;
-    const { endpoint, acceptedCAs: ca, bootstrapTokenID, bootstrapTokenSecret } = root;
-    try {
-      await this.#withGracePeriod(async () => {
-        const token = `${bootstrapTokenID}.${bootstrapTokenSecret}`;
-        await checkEndpoint({ endpoint, ca, token }).catch((error: Error) => {
-          // The token may have been deleted. This node does not need it.
-          if (!(error.cause instanceof HttpError)) throw error;
-        });
-      });
-      return undefined;
-    } catch (error) {
-      return messageOf(error);
-    }
+      const problem = own.length > 0
+        ? await this.#exitProblem(id, own)
+        : await this.#creationProblem(id, imageOf(spec));
+      if (!problem) return [];
+      const stopsApi = id === "kube-apiserver" && problem.code !== "pod.restarting";
+      return [stopsApi ? explaining(problem, "apiserver.notReady") : problem];
+    }));
+    return found.flat();
   }
 
   /**
    * Returns why a container keeps exiting. Ignores a container that was never restarted, because the kubelet may be
    * replacing its pod.
    */
-  async #exitFault(
+  async #exitProblem(
     id: string,
     [newest, ...older]: readonly Container[],
-  ): Promise<string | undefined> {
+  ): Promise<Problem | undefined> {
     const { clock = systemClock, cri } = this.deps;
     if (!newest?.metadata?.attempt) return undefined;
     const ageMs = clock.now() - Number(newest.createdAt / 1_000_000n);
-    const isRunning = newest.state === ContainerState.CONTAINER_RUNNING;
-    if (isRunning && ageMs >= STABLE_MS) return undefined;
+    const hasExited = newest.state === ContainerState.CONTAINER_EXITED;
+    if (newest.state === ContainerState.CONTAINER_RUNNING && ageMs >= STABLE_MS) return undefined;
     // A container from before this boot ended because of the shutdown.
     if (ageMs > clock.monotonic()) return undefined;
     const ended = [newest, ...older].find(({ state, podSandboxId }) =>
@@ -124,40 +122,57 @@ export class PodFaults {
     if (!ended) return undefined;
     const { status } = await cri.containerStatus({ containerId: ended.id });
     if (!status || status.exitCode === 0) return undefined;
-    if (status.reason === "OOMKilled") return `${id} keeps getting OOM-killed`;
+    if (status.reason === "OOMKilled") {
+      return { code: "pod.outOfMemory", subject: id, detail: `${id} keeps getting OOM-killed` };
+    }
     const reason = status.message || await lastError(status.logPath);
-    const pod = ended.labels["io.kubernetes.pod.name"];
-    const remedy = await this.#flagRemedy(id, reason);
-    return `${id} keeps exiting with code ${status.exitCode}${lastOutput(reason)}${remedy}; see ` +
-      `"talosctl logs -k kube-system/${pod}:${id}"`;
+    const flag = await this.#flagRemedy(id, reason);
+    const isLost = flag === undefined && LOST_CONNECTION.test(reason);
+    // The restart after a single exit may have repaired it.
+    if (!hasExited && (isLost || newest.metadata.attempt === 1)) return undefined;
+    const log = `see "talosctl logs -k kube-system/${
+      ended.labels["io.kubernetes.pod.name"]
+    }:${id}"`;
+    return {
+      code: isLost ? "pod.restarting" : "pod.exited",
+      subject: id,
+      detail: `${id} keeps exiting with code ${status.exitCode}${lastOutput(reason)}`,
+      remedy: flag === undefined ? log : `${flag}; ${log}`,
+    };
   }
 
-  async #flagRemedy(id: string, reason: string): Promise<string> {
+  async #flagRemedy(id: string, reason: string): Promise<string | undefined> {
     const config = await find(this.deps.state, KubernetesControlPlaneConfig, id);
-    if (!config || !("extraArgs" in config)) return "";
+    if (!config || !("extraArgs" in config)) return undefined;
     return flagRemedy(reason, `cluster.${FIELDS[id]}.extraArgs`, config.extraArgs);
   }
 
   /** Returns why a pod has no container yet. Most often, its image cannot be pulled. */
-  async #creationFault(id: string, image: string): Promise<string | undefined> {
+  async #creationProblem(id: string, image: string): Promise<Problem | undefined> {
     const { clock = systemClock, images } = this.deps;
     const nowMs = clock.monotonic();
     const sinceMs = this.#missing.get(id) ?? nowMs;
     this.#missing.set(id, sinceMs);
     if (nowMs - sinceMs < CREATION_MS) return undefined;
     const last = this.#pulls.get(image);
-    if (last && nowMs - last.atMs < PULL_PERIOD_MS) return last.fault;
-    let fault = `${id} has no container yet; see "talosctl logs kubelet"`;
+    if (last && nowMs - last.atMs < PULL_PERIOD_MS) return last.problem;
+    let problem: Problem = {
+      code: "pod.noContainer",
+      subject: id,
+      detail: `${id} has no container yet`,
+    };
+    const signal = AbortSignal.timeout(PULL_MS);
     try {
       const present = await images.imageStatus({ image: { image } });
       if (!present.image) {
-        await images.pullImage({ image: { image } }, { timeoutMs: PULL_PERIOD_MS });
+        await images.pullImage({ image: { image } }, { signal, timeoutMs: 2 * PULL_MS });
       }
     } catch (error) {
-      fault = `${id} does not start: Cannot pull image "${image}": ${pullFault(error)}`;
+      const what = `${id} does not start: Cannot pull image "${image}"`;
+      if (!signal.aborted) problem = pullProblem(image, what, error);
     }
-    this.#pulls.set(image, { atMs: clock.monotonic(), fault });
-    return fault;
+    this.#pulls.set(image, { atMs: clock.monotonic(), problem });
+    return problem;
   }
 }
 

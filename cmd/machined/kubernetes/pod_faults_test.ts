@@ -1,17 +1,15 @@
 import assert from "node:assert/strict";
 import { MemoryState } from "$lib/cosi/mod.ts";
+import { problemText } from "$lib/problems/mod.ts";
 import {
   type ControlPlaneConfigs,
   KubernetesControlPlaneConfig,
-  ROOT_K8S,
-  RootSecrets,
   StaticPod,
 } from "$lib/resources/mod.ts";
-import { HttpError } from "$lib/secure_http/mod.ts";
 import { FakeClock } from "$lib/service/testing.ts";
 import { ContainerState } from "$proto/runtime/runtime_pb.ts";
 import { temporaryDirectory } from "../api/testing.ts";
-import { testConfig, testSecrets, withCluster } from "../controllers_testing.ts";
+import { testConfig, withCluster } from "../controllers_testing.ts";
 import { controlPlaneConfigs } from "./config.ts";
 import { PodFaults, type PodFaultsDeps } from "./pod_faults.ts";
 
@@ -42,11 +40,13 @@ async function node() {
       },
     },
   } as unknown as PodFaultsDeps;
+  const faults = new PodFaults(deps);
   return {
     ...it,
     it,
     state,
-    pods: new PodFaults(deps),
+    faults,
+    pods: { find: async () => (await faults.find()).map(problemText)[0] },
     /** Adds a container that was created now, or at `atMs`. */
     add(attempt: number, state: ContainerState, namespace = "kube-system", atMs = clock.now()) {
       const labels = {
@@ -119,7 +119,7 @@ Deno.test("PodFaults reports a lack of memory, and why a container was not start
   const { pods, add, status } = await node();
   add(3, EXITED);
   status.reason = "OOMKilled";
-  assert.equal(await pods.find(), "kube-apiserver keeps getting OOM-killed");
+  assert.match(await pods.find() ?? "", /^kube-apiserver keeps getting OOM-killed; /);
   Object.assign(status, { reason: "StartError", message: "exec: no such file" });
   assert.match(await pods.find() ?? "", /exiting with code 1: exec: no such file; see/);
   status.exitCode = 0;
@@ -152,43 +152,22 @@ Deno.test("PodFaults reports an image that cannot be pulled, and does not pull i
   assert.equal(await pods.find(), undefined);
 });
 
-Deno.test("PodFaults reports an endpoint that does not respond for minutes, once an API server runs here", async () => {
-  const clock = new FakeClock();
-  const state = new MemoryState();
-  const running = (name: string) => ({
-    metadata: { name, attempt: 0 },
-    labels: {
-      "io.kubernetes.pod.namespace": "kube-system",
-      "io.kubernetes.pod.name": `${name}-a`,
-    },
-    createdAt: 0n,
-    state: RUNNING,
-  });
-  let [fault, checks] = [new Error("no response"), 0];
-  const pods = new PodFaults({
-    state,
-    clock,
-    cri: {
-      listContainers: async () => ({
-        containers: ["kube-apiserver", "kube-scheduler"].map(running),
-      }),
-    },
-    checkEndpoint: () => Promise.reject((checks++, fault)),
-  } as unknown as PodFaultsDeps);
-  await state.create(RootSecrets, ROOT_K8S, (await testSecrets()).root);
-  const pod = { spec: { containers: [{ image: IMAGE }] } };
-  await state.create(StaticPod, "kube-apiserver", pod);
-  assert.deepEqual([await pods.find(), checks], [undefined, 0], "the cluster is not bootstrapped");
-  await state.create(StaticPod, "kube-scheduler", pod);
-  assert.deepEqual([await pods.find(), checks], [undefined, 1]);
-  await clock.advance(3 * MINUTE_MS);
-  assert.equal(await pods.find(), "no response");
-  fault = new Error("unknown token", { cause: new HttpError(401, "", "GET /api") });
-  assert.equal(await pods.find(), undefined, "a 401 response shows that the endpoint is reachable");
+Deno.test("PodFaults does not blame a component for a single exit or a lost connection", async () => {
+  const { faults, add, status, clock } = await node();
+  const codes = async () => (await faults.find()).map(({ code }) => code);
+  add(0, EXITED);
+  await clock.advance(1_000);
+  add(1, RUNNING);
+  assert.deepEqual(await codes(), []);
+  await clock.advance(1_000);
+  add(2, EXITED);
+  assert.deepEqual(await codes(), ["pod.exited"]);
+  status.message = "leaderelection lost";
+  assert.deepEqual(await codes(), ["pod.restarting"]);
 });
 
 Deno.test("PodFaults does not call containerd when the node has no static pods", async () => {
   const cri = { listContainers: () => assert.fail() };
   const deps = { state: new MemoryState(), cri } as unknown as PodFaultsDeps;
-  assert.equal(await new PodFaults(deps).find(), undefined);
+  assert.deepEqual(await new PodFaults(deps).find(), []);
 });

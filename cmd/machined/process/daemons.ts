@@ -14,6 +14,7 @@ import {
 } from "$lib/daemon/mod.ts";
 import { APID_PORT, SOCKETS, TRUSTD_PORT } from "$lib/paths/mod.ts";
 import { hoursMs, inspectCertificate, type Validity } from "$lib/pki/mod.ts";
+import { type Problem, ProblemError } from "$lib/problems/mod.ts";
 import { aborted } from "$lib/clock/mod.ts";
 import {
   Latest,
@@ -43,7 +44,7 @@ export function apidService(
     /** The settings of apid, and the error if there is no certificate. */
     readonly identity: {
       readonly current: Latest<ApidSettings>;
-      readonly fault: string | undefined;
+      readonly problem: Problem | undefined;
     };
     readonly config: Config;
   },
@@ -60,10 +61,11 @@ export function apidService(
       ...HEALTH_TIMES,
       async check(signal) {
         // Without a certificate apid does not listen, so report why there is none.
-        const { current, fault } = identity;
-        if (fault !== undefined && current.value?.mode !== "node") throw new Error(fault);
+        const { current, problem } = identity;
+        if (problem && current.value?.mode !== "node") throw new ProblemError(problem);
         await dial(signal);
-        return caWarning(config.running.value?.config, systemClock.now());
+        const expiry = caProblem(config.running.value?.config, systemClock.now());
+        return [problem, expiry].filter((one) => one !== undefined);
       },
     },
   };
@@ -137,11 +139,9 @@ const DEFAULT_SERVERS = ["pool.ntp.org"];
  */
 export function timedService(
   runner: RoleRunner,
-  { config, cmdline, savedTime, isClockRight = () => true, platform = METAL }: {
+  { config, cmdline, savedTime, platform = METAL }: {
     readonly platform?: Platform;
     readonly config: Config;
-    /** Whether the kernel considers its clock synchronized. Default: always. */
-    readonly isClockRight?: () => boolean;
     readonly cmdline: KernelCmdline;
     /** The clock never goes back before this time. */
     readonly savedTime: {
@@ -154,7 +154,6 @@ export function timedService(
   const fromArguments = ipArguments(cmdline).valid.flatMap(({ ntp }) => ntp ?? []);
   const servers = () =>
     [time()?.servers ?? [], fromArguments].find((list) => list.length > 0) ?? DEFAULT_SERVERS;
-  const checkTimed = componentHealth(SOCKETS.timed);
   const run = runRole(runner, "timed", {
     settings: () => ({
       servers: servers(),
@@ -174,23 +173,10 @@ export function timedService(
       if (time()?.disabled) throw new SkipService("machine.time.disabled is set");
     },
     run: (signal, report) => whileKeeping(savedTime, () => run(signal, report)),
-    health: {
-      ...HEALTH_TIMES,
-      async check(signal) {
-        await checkTimed(signal);
-        return clockWarning(isClockRight(), servers());
-      },
-    },
+    health: { ...HEALTH_TIMES, check: componentHealth(SOCKETS.timed) },
     apiStart: true,
     apiRestart: true,
   };
-}
-
-/** Returns a warning if the clock can be wrong. Then this and other machines refuse valid certificates. */
-export function clockWarning(isRight: boolean, servers: readonly string[]): string | undefined {
-  if (isRight) return undefined;
-  return `the clock is not synchronized with ${servers.join(", ")}: see "talosctl logs timed", ` +
-    "and set machine.time.servers to servers that this machine can reach";
 }
 
 /** Runs a daemon, and runs `saved.keep` in the background until the daemon ends. */
@@ -215,14 +201,15 @@ function casValidFromMs(config: MachineConfig | undefined): number {
 /** How long before a CA expires the node starts to warn. Replacing a CA involves all machines. */
 export const CA_WARNING_MS = hoursMs(24 * 60);
 
-/** Returns a warning if a CA expires soon: then no certificate of the cluster is valid any more. */
-export function caWarning(config: MachineConfig | undefined, nowMs: number): string | undefined {
+/** Returns a problem if a CA expires soon: then no certificate of the cluster is valid any more. */
+export function caProblem(config: MachineConfig | undefined, nowMs: number): Problem | undefined {
   const [first] = caValidities(config).toSorted((a, b) =>
     a.notAfter.getTime() - b.notAfter.getTime()
   );
   if (!first || first.notAfter.getTime() - nowMs > CA_WARNING_MS) return undefined;
   const { field, notAfter } = first;
-  return `${field} expires at ${notAfter.toISOString()}: replace it with "talosctl rotate-ca" before that`;
+  const detail = `${field} expires at ${notAfter.toISOString()}`;
+  return { code: "certificate.caExpiring", subject: field, detail };
 }
 
 /** Returns the validity periods of the CAs in a configuration. Omits unreadable ones, which other code reports. */
@@ -362,12 +349,13 @@ export const HEALTH_TIMES = {
   timeoutMs: 10_000,
 } as const;
 
-/** Returns a check that succeeds if the daemon on `socket` reports that it is ready and serving. */
+/** Returns a check that succeeds if the daemon on `socket` is ready and serving, with its problems. */
 export function componentHealth(socket: string): ServiceHealthCheck["check"] {
   return async (signal) => {
-    const { ready, serving } = await readHealthLine(healthLineSocket(socket), signal);
+    const { ready, serving, problems } = await readHealthLine(healthLineSocket(socket), signal);
     if (!ready) throw new Error("not ready");
     if (!serving) throw new Error("not serving");
+    return problems;
   };
 }
 

@@ -1,0 +1,19 @@
+import assert from "node:assert/strict";
+import { volumeProblems } from "./space.ts";
+
+Deno.test("volumeProblems() reports a directory that cannot be opened", async () => {
+  const [problem] = await volumeProblems("/nonexistent", "disk.full");
+  assert.equal(problem?.code, "disk.failed");
+});
+
+Deno.test("volumeProblems() reports less than 5% of free space, except on the root", async () => {
+  const find = (directory: string, freeMib: number) =>
+    volumeProblems(directory, "disk.full", () => (
+      { availableBytes: freeMib * 2 ** 20, sizeBytes: 100 * 2 ** 20 }
+    ));
+  assert.deepEqual(await find("/dev", 5), []);
+  assert.deepEqual(await find("/dev", 4), [
+    { code: "disk.full", subject: "", detail: "/dev has 4 of 100 MiB free" },
+  ]);
+  assert.deepEqual(await find("/", 0), []);
+});

@@ -1,0 +1,202 @@
+/** Publishes the problems of the parts that are not controllers, and logs all problems. */
+import { formatPath } from "$lib/config/mod.ts";
+import {
+  type Controller,
+  type ControllerEngine,
+  exclusive,
+  shared,
+  type StateReader,
+  weak,
+} from "$lib/cosi/mod.ts";
+import { explaining, type Problem, problemIn, problemText, rootCauses } from "$lib/problems/mod.ts";
+import {
+  type CurrentProblem,
+  currentProblems,
+  InvalidSetting,
+  ProblemResource,
+  putProblems,
+} from "$lib/resources/mod.ts";
+import {
+  type Clock,
+  Latest,
+  type ServiceManager,
+  systemClock,
+  type Wake,
+} from "$lib/service/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
+import type { ConfigStore } from "./config/store.ts";
+
+/** A part of machined that knows its own problems. */
+export interface ProblemSource {
+  problems(): readonly Problem[];
+  /** Notified or set when the problems may have changed. */
+  readonly changes: readonly (Wake | Latest<unknown>)[];
+}
+
+/** Returns the controller that publishes the problems of `sources`. It runs only after changes. */
+export function sourcesController(sources: readonly ProblemSource[]): Controller {
+  return {
+    name: "problems.SourceController",
+    inputs: [],
+    outputs: [shared(ProblemResource)],
+    async run(rt) {
+      const follow = async (change: Wake | Latest<unknown>) => {
+        if (change instanceof Latest) {
+          for await (const _ of change.watch(rt.signal)) rt.wake();
+          return;
+        }
+        while (!rt.signal.aborted) {
+          // In this order, so that no change is missed.
+          const changed = change.next(rt.signal);
+          rt.wake();
+          await changed;
+        }
+      };
+      for (const change of sources.flatMap(({ changes }) => changes)) void follow(change);
+      for await (const pass of rt.passes()) {
+        await putProblems(pass, sources.flatMap((source) => source.problems()));
+      }
+    },
+  };
+}
+
+const NO_PODS = ["apiserver.notReady", "pod.noContainer", "node.notReady", "node.notRegistered"];
+
+/** What follows if a service is down, besides the services that depend on it. */
+const CONSEQUENCES: Readonly<Record<string, readonly string[]>> = {
+  cri: NO_PODS,
+  kubelet: NO_PODS,
+  etcd: [
+    "apiserver.notReady",
+    "pod.restarting",
+    "controller.failing",
+    "cluster:endpoint.unreachable",
+  ],
+  trustd: ["cluster:trustd.unreachable"],
+};
+
+/** The services that are down, why they are, and what the daemons report. */
+export function serviceSource(
+  services: Pick<ServiceManager, "problems" | "problemsChanged">,
+): ProblemSource {
+  return {
+    changes: [services.problemsChanged],
+    problems: () =>
+      services.problems().map((one) =>
+        one.code === "service.down" ? explaining(one, ...CONSEQUENCES[one.subject] ?? []) : one
+      ),
+  };
+}
+
+/** The controllers whose last pass has failed, and why. */
+export function controllerSource(
+  controllers: Pick<ControllerEngine, "errors">,
+  changed: Wake,
+): ProblemSource {
+  return {
+    changes: [changed],
+    problems: () =>
+      [...controllers.errors()].flatMap(([subject, error]) => {
+        const failing: Problem = { code: "controller.failing", subject, detail: messageOf(error) };
+        const cause = problemIn(error);
+        if (cause) return [cause];
+        // etcd waits for the certificates that these controllers issue.
+        return [
+          subject.startsWith("secrets.") ? explaining(failing, "service.down/etcd") : failing,
+        ];
+      }),
+  };
+}
+
+/** The invalid values of the running configuration, and a volume that cannot store it. */
+export function configSource(
+  { running, pending, saved }: Pick<ConfigStore, "running" | "pending" | "saved">,
+): ProblemSource {
+  return {
+    changes: [running, pending],
+    problems: () => [
+      ...(running.value?.invalid ?? []).map(({ path, line, message }): Problem => {
+        const subject = formatPath(path) || "-";
+        const detail = message.startsWith(`${subject}: `)
+          ? message.slice(subject.length + 2)
+          : message;
+        return {
+          code: "config.invalidValue",
+          subject,
+          detail,
+          field: path,
+          ...line ? { line } : {},
+        };
+      }),
+      ...nodeProblem("config.rolledBack", pending.value?.rolledBack),
+      ...nodeProblem("disk.stateUnusable", saved.fault),
+    ],
+  };
+}
+
+/** Returns a problem of the whole node, or none without a detail. */
+export function nodeProblem(code: Problem["code"], detail: string | undefined): Problem[] {
+  return detail === undefined ? [] : [{ code, subject: "", detail }];
+}
+
+/** Returns the confirmed root causes, the most important first. */
+export function confirmedRoots(problems: readonly CurrentProblem[]): CurrentProblem[] {
+  return rootCauses(problems).filter(({ isConfirmed }) => isConfirmed).map(({ root }) => root);
+}
+
+/**
+ * Returns the controller that logs the start and the end of each confirmed problem, and lists the
+ * values of the configuration that are not used. It passes the root causes to `onRoots`.
+ */
+export function readerController(
+  { log, onRoots, clock = systemClock }: {
+    readonly log: (line: string) => void;
+    readonly onRoots: (roots: readonly CurrentProblem[]) => void;
+    readonly clock?: Clock;
+  },
+): Controller {
+  let logged = new Set<string>();
+  return {
+    name: "problems.ReaderController",
+    inputs: [weak(ProblemResource)],
+    outputs: [exclusive(InvalidSetting)],
+    async run(rt) {
+      for await (const pass of rt.passes()) {
+        const all = await currentProblems(pass, { clock, unconfirmed: true });
+        for (const { isConfirmed, type, ageMs, field, line, detail } of all) {
+          if (!isConfirmed) pass.requeueAfter(Math.ceil(type.graceMs - ageMs));
+          if (!field) continue;
+          const spec = { ...line === undefined ? {} : { line }, problem: detail };
+          await pass.put(InvalidSetting, formatPath(field) || "-", spec);
+        }
+        const confirmed = new Map(all.filter((one) => one.isConfirmed).map((one) => [one.id, one]));
+        for (const id of logged) if (!confirmed.has(id)) log(`problem ${id} has ended`);
+        for (const [id, one] of confirmed) {
+          if (!logged.has(id)) log(`problem ${id}: ${problemText(one)}`);
+        }
+        logged = new Set(confirmed.keys());
+        onRoots(confirmedRoots(all));
+      }
+    },
+  };
+}
+
+/** The subjects of the problems that keep pods from running although the kubelet is healthy. */
+const OF_KUBELET = /^(disk\.(full|failed)$|(pod|endpoint|kubelet|image)\.)/;
+
+/**
+ * Returns the warning of a service in `talosctl services`, which `talosctl health` and clients of 0.9
+ * read. machined has the root causes that no other service shows.
+ */
+export async function serviceWarning(
+  id: "kubelet" | "machined",
+  state: StateReader,
+): Promise<string> {
+  const isShownElsewhere = ({ code, explains, type }: CurrentProblem) =>
+    code === "service.down" || code === "config.missing" ||
+    explains.slice(type.explains.length).some((one) => one.startsWith("service.down/")) ||
+    (type.isMinor && !code.startsWith("config."));
+  return confirmedRoots(await currentProblems(state, { unconfirmed: true }))
+    .filter((one) => !isShownElsewhere(one) && OF_KUBELET.test(one.code) === (id === "kubelet"))
+    .map((one) => one.field ? `${one.subject}: ${problemText(one)}` : problemText(one)).join("; ");
+}

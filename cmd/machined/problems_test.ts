@@ -1,0 +1,100 @@
+import assert from "node:assert/strict";
+import { ControllerHarness } from "$lib/cosi/testing.ts";
+import { ProblemError } from "$lib/problems/mod.ts";
+import { currentProblems, InvalidSetting, ProblemResource } from "$lib/resources/mod.ts";
+import { inProcess, ServiceManager, systemClock, Wake } from "$lib/service/mod.ts";
+import { FakeClock } from "$lib/service/testing.ts";
+import { ConfigStore } from "./config/store.ts";
+import { testConfig } from "./controllers_testing.ts";
+import {
+  configSource,
+  controllerSource,
+  readerController,
+  serviceSource,
+  serviceWarning,
+  sourcesController,
+} from "./problems.ts";
+
+const isGone = (spec: unknown) => spec === undefined;
+
+Deno.test("configSource() lists and logs the invalid values of the running configuration only", async () => {
+  const store = new ConfigStore();
+  const log: string[] = [];
+  await using world = new ControllerHarness([
+    sourcesController([configSource(store)]),
+    readerController({ log: (line) => void log.push(line), onRoots() {} }),
+  ]);
+  const { config } = await testConfig();
+  const id = "machine.certSANs[1]";
+  const invalid = [{ path: ["machine", "certSANs", 1], message: `${id}: not a name`, line: 7 }];
+  store.running.set({ text: "a", config, invalid });
+  assert.deepEqual(await world.until(InvalidSetting, id), { line: 7, problem: "not a name" });
+  assert.match(await serviceWarning("machined", world.state), /^machine.certSANs\[1\]: not a name/);
+  store.running.set({ text: "b", config });
+  await world.until(InvalidSetting, id, isGone);
+  assert.deepEqual(log.map((line) => line.replace(/: .*/, "")), [
+    `problem config.invalidValue/${id}`,
+    `problem config.invalidValue/${id} has ended`,
+  ]);
+});
+
+Deno.test("serviceSource() names the service that keeps exiting as the cause for its dependents", async () => {
+  const services = new ServiceManager({ backoffMs: 5 });
+  let isBroken = true;
+  const run = inProcess((signal) => systemClock.sleep(60_000, signal));
+  services.load({
+    id: "a",
+    run: inProcess((signal) =>
+      isBroken ? Promise.reject(new Error("unknown flag")) : systemClock.sleep(60_000, signal)
+    ),
+    health: { initialDelayMs: 20, check: async () => {} },
+  }, { id: "b", dependsOn: ["a"], run });
+  await using world = new ControllerHarness(sourcesController([serviceSource(services)]));
+  services.start();
+  assert.equal((await world.until(ProblemResource, "service.exited/a"))?.detail, "unknown flag");
+  const found = await currentProblems(world.state, { unconfirmed: true });
+  assert.deepEqual(found.map(({ id, explains }) => [id, ...explains]), [
+    ["service.down/a", "service.down/b"],
+    ["service.down/b"],
+    ["service.exited/a", "service.down/a"],
+  ]);
+  isBroken = false;
+  await services.waitUp(["b"]);
+  await world.until(ProblemResource, "service.down/b", isGone);
+  assert.deepEqual(await currentProblems(world.state, { unconfirmed: true }), []);
+  await services.stop();
+});
+
+Deno.test("controllerSource() reports the cause of a controller's error until it works again", async () => {
+  const changed = new Wake();
+  let error: Error | undefined = new Error("broken");
+  await using world = new ControllerHarness({
+    name: "test.Controller",
+    inputs: [],
+    outputs: [],
+    async run(rt) {
+      for await (const _ of rt.passes()) if (error) throw error;
+    },
+  }, { onErrors: () => changed.notify() });
+  world.engine.register(sourcesController([controllerSource(world.engine, changed)]));
+  await world.until(ProblemResource, "controller.failing/test.Controller");
+  error = new ProblemError({ code: "manifest.fetchFailed", subject: "", detail: "404" });
+  await world.until(ProblemResource, "manifest.fetchFailed");
+  error = undefined;
+  await world.until(ProblemResource, "manifest.fetchFailed", isGone);
+});
+
+Deno.test("readerController() logs a problem only when its grace period is over", async () => {
+  const clock = new FakeClock();
+  const log: string[] = [];
+  await using world = new ControllerHarness(
+    readerController({ log: (line) => void log.push(line), onRoots() {}, clock }),
+    { clock },
+  );
+  const problem = { code: "network.noCarrier", subject: "eth0", detail: "no cable" } as const;
+  await world.put(ProblemResource, "a", { ...problem, startedMs: clock.monotonic() });
+  await clock.advance(9_000);
+  assert.deepEqual(log, []);
+  await clock.advance(1_000);
+  assert.match(log.join(), /^problem network.noCarrier\/eth0: no cable; check the cable/);
+});

@@ -1,0 +1,59 @@
+/** Finds the root causes among the problems of one node or of many. */
+import { PROBLEM_TYPES, type ProblemCode, problemId } from "./problem.ts";
+
+/** A problem on a node. Its code can be one of a newer release. */
+export interface Observation {
+  /** Absent if all problems are of one node. */
+  readonly node?: string;
+  readonly code: string;
+  readonly subject: string;
+  /** Those of its type, and its own. */
+  readonly explains: readonly string[];
+  /** Whether it has outlasted its grace period. */
+  readonly isConfirmed: boolean;
+}
+
+/** A problem that no other one explains, and all that follow from it, the nearest first. */
+export interface Cause<P> {
+  readonly root: P;
+  readonly consequences: readonly P[];
+  /** Whether the problem or one of its consequences is confirmed. */
+  readonly isConfirmed: boolean;
+}
+
+const CODES: readonly string[] = Object.keys(PROBLEM_TYPES);
+
+/** Returns the root causes, the most important first. Each problem is in at least one of them. */
+export function rootCauses<P extends Observation>(problems: readonly P[]): Cause<P>[] {
+  const ranked = problems.toSorted((a, b) => rank(a) - rank(b));
+  const isRoot = (one: P) => !ranked.some((other) => explains(other, one));
+  const covered = new Set<P>();
+  const causes: Cause<P>[] = [];
+  // Problems that explain each other have no root, so the first of them becomes one.
+  for (const root of [...ranked.filter(isRoot), ...ranked]) {
+    if (covered.has(root)) continue;
+    const reached = new Set([root]);
+    for (const cause of reached) {
+      covered.add(cause);
+      for (const other of ranked) if (explains(cause, other)) reached.add(other);
+    }
+    const all = [...reached];
+    causes.push({ root, consequences: all.slice(1), isConfirmed: all.some((p) => p.isConfirmed) });
+  }
+  const isMinor = ({ root, consequences }: Cause<P>) =>
+    [root, ...consequences].every(({ code }) => PROBLEM_TYPES[code as ProblemCode]?.isMinor);
+  return causes.toSorted((a, b) =>
+    Number(b.isConfirmed) - Number(a.isConfirmed) || Number(isMinor(a)) - Number(isMinor(b))
+  );
+}
+
+function rank({ code }: Observation): number {
+  return CODES.includes(code) ? CODES.indexOf(code) : CODES.length;
+}
+
+function explains(cause: Observation, effect: Observation): boolean {
+  if (cause === effect) return false;
+  const names = [`cluster:${effect.code}`];
+  if (cause.node === effect.node) names.push(effect.code, problemId(effect));
+  return names.some((name) => cause.explains.includes(name));
+}

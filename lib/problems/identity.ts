@@ -1,0 +1,42 @@
+import type { ProblemTable } from "./type.ts";
+
+/** Problems of the CAs, and of the certificate of the node's API. */
+export const IDENTITY_PROBLEMS = {
+  "trustd.tokenRejected": {
+    summary: "The control planes reject machine.token",
+    remedy: "set the machine.token of the control planes",
+    explains: ["service.down/apid"],
+    graceMs: 30_000,
+    failsTrial: true,
+  },
+  "trustd.untrusted": {
+    summary: "The certificate of the control planes is not trusted",
+    remedy: "compare machine.ca and machine.certSANs with those of the control planes",
+    explains: ["service.down/apid"],
+    graceMs: 30_000,
+    failsTrial: true,
+  },
+  "trustd.unreachable": {
+    summary: "No control plane answers the request for an API certificate",
+    remedy: "check cluster.controlPlane.endpoint, and that port 50001 of the control planes is " +
+      "reachable there",
+    explains: ["service.down/apid"],
+    graceMs: 60_000,
+    failsTrial: false,
+  },
+  "certificate.notIssued": {
+    summary: "The certificate of the API cannot be issued",
+    remedy: "check machine.ca and machine.certSANs",
+    explains: ["service.down/apid"],
+    graceMs: 30_000,
+    failsTrial: true,
+  },
+  "certificate.caExpiring": {
+    summary: "A CA expires soon",
+    remedy: 'replace it with "talosctl rotate-ca" before that',
+    explains: [],
+    graceMs: 0,
+    failsTrial: false,
+    isMinor: true,
+  },
+} as const satisfies ProblemTable;

@@ -1,0 +1,142 @@
+import type { ProblemTable } from "./type.ts";
+
+const NO_ENDPOINT = ["trustd.unreachable", "etcd.notBootstrapped", "etcd.dataLost"];
+
+/** Problems of the static pods, of the way to the API server, and of the Node. */
+export const KUBERNETES_PROBLEMS = {
+  "pod.exited": {
+    summary: "A program of the control plane keeps exiting",
+    remedy: "correct its settings in the cluster section of the configuration",
+    explains: [],
+    graceMs: 0,
+    failsTrial: true,
+  },
+  "pod.outOfMemory": {
+    summary: "A program of the control plane runs out of memory",
+    remedy: "give the machine more memory",
+    explains: [],
+    graceMs: 0,
+    failsTrial: false,
+  },
+  "pod.noContainer": {
+    summary: "A program of the control plane does not start",
+    remedy: 'see "talosctl logs kubelet"',
+    explains: [],
+    graceMs: 0,
+    failsTrial: false,
+  },
+  "apiserver.notReady": {
+    summary: "The API server of this node is not ready",
+    remedy: '"talosctl containers -k" lists it, and "talosctl logs -k" shows its log',
+    explains: [
+      "pod.restarting",
+      "manifest.applyFailed",
+      "controller.failing",
+      "cluster:endpoint.unreachable",
+    ],
+    graceMs: 120_000,
+    failsTrial: false,
+  },
+  "pod.restarting": {
+    summary: "A program of the control plane loses its connection",
+    remedy: 'check etcd and the API server with "talosctl health"',
+    explains: [],
+    graceMs: 90_000,
+    failsTrial: false,
+  },
+  "endpoint.unknownHost": {
+    summary: "The name of the cluster endpoint cannot be resolved",
+    remedy: "check cluster.controlPlane.endpoint and machine.network.nameservers",
+    explains: [...NO_ENDPOINT],
+    graceMs: 45_000,
+    failsTrial: true,
+  },
+  "endpoint.unreachable": {
+    summary: "No API server answers at the cluster endpoint",
+    remedy: "check that the control plane is running and that cluster.controlPlane.endpoint is " +
+      "correct",
+    explains: [...NO_ENDPOINT],
+    graceMs: 45_000,
+    failsTrial: true,
+  },
+  "endpoint.wrongName": {
+    summary: "The certificate of the API server lacks the endpoint",
+    remedy: "add the host in cluster.controlPlane.endpoint to cluster.apiServer.certSANs of the " +
+      "control planes",
+    explains: [...NO_ENDPOINT],
+    graceMs: 45_000,
+    failsTrial: true,
+  },
+  "endpoint.untrusted": {
+    summary: "The cluster endpoint belongs to another cluster",
+    remedy: "cluster.ca and cluster.controlPlane.endpoint have to be those of the control plane's" +
+      " configuration",
+    explains: [...NO_ENDPOINT],
+    graceMs: 30_000,
+    failsTrial: true,
+  },
+  // A new cluster creates the token after its API server has started.
+  "kubelet.tokenRejected": {
+    summary: "The API server rejects cluster.token",
+    remedy: "it has to be that of the control plane's configuration",
+    explains: [],
+    graceMs: 60_000,
+    failsTrial: false,
+  },
+  "kubelet.notApproved": {
+    summary: "No control plane approves the certificate of the kubelet",
+    remedy: '"talosctl logs machined" on a control plane shows the reason',
+    explains: [],
+    graceMs: 60_000,
+    failsTrial: false,
+  },
+  "kubelet.certificateRejected": {
+    summary: "The API server rejects the certificate of the kubelet",
+    remedy: "compare cluster.ca with that of the control planes, and check the clocks",
+    explains: [],
+    graceMs: 45_000,
+    failsTrial: false,
+  },
+  "node.notRegistered": {
+    summary: "Kubernetes does not have this node",
+    remedy: 'run "talosctl service kubelet restart", and see "talosctl logs kubelet"',
+    explains: [],
+    graceMs: 60_000,
+    failsTrial: false,
+  },
+  "manifest.fetchFailed": {
+    summary: "A manifest cannot be fetched",
+    remedy: "check its URL in cluster.extraManifests or cluster.network.cni",
+    explains: ["cluster:node.noPodNetwork"],
+    graceMs: 30_000,
+    failsTrial: false,
+  },
+  "manifest.applyFailed": {
+    summary: "A manifest cannot be applied",
+    remedy: 'correct it; "talosctl get manifests" lists all',
+    explains: ["cluster:node.noPodNetwork"],
+    graceMs: 120_000,
+    failsTrial: false,
+  },
+  "node.noPodNetwork": {
+    summary: "The node has no pod network",
+    remedy: 'install one, or check its pods with "kubectl get pods -A -o wide"',
+    explains: [],
+    graceMs: 90_000,
+    failsTrial: false,
+  },
+  "node.pressure": {
+    summary: "The node is short of a resource, so pods are evicted",
+    remedy: '"kubectl describe node" shows which pods use it',
+    explains: [],
+    graceMs: 0,
+    failsTrial: false,
+  },
+  "node.notReady": {
+    summary: "Kubernetes reports that the node is not ready",
+    remedy: 'see "talosctl logs kubelet"',
+    explains: [],
+    graceMs: 60_000,
+    failsTrial: false,
+  },
+} as const satisfies ProblemTable;

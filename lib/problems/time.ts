@@ -1,0 +1,51 @@
+import type { ProblemTable } from "./type.ts";
+
+/** Problems of the clock. */
+export const TIME_PROBLEMS = {
+  "time.unknownServer": {
+    summary: "The name of the time server cannot be resolved",
+    remedy: "check machine.time.servers and machine.network.nameservers",
+    explains: ["time.wrongClock"],
+    graceMs: 60_000,
+    failsTrial: false,
+    isMinor: true,
+  },
+  "time.noAnswer": {
+    summary: "No time server answers",
+    remedy: "check machine.time.servers",
+    explains: ["time.wrongClock"],
+    graceMs: 60_000,
+    failsTrial: false,
+    isMinor: true,
+  },
+  "time.noMajority": {
+    summary: "The time servers disagree",
+    remedy: "check machine.time.servers",
+    explains: ["time.wrongClock"],
+    graceMs: 60_000,
+    failsTrial: false,
+    isMinor: true,
+  },
+  "time.refused": {
+    summary: "The time server wants to set the clock back",
+    remedy: "if that time was wrong, boot once with the kernel argument talos.time.reset",
+    explains: ["time.wrongClock"],
+    graceMs: 0,
+    failsTrial: false,
+    isMinor: true,
+  },
+  "time.wrongClock": {
+    summary: "The clock is outside the validity of a certificate",
+    remedy: "check the clock",
+    explains: [
+      "service.down/etcd",
+      "service.down/kubelet",
+      "service.down/apid",
+      "service.down/trustd",
+      "trustd.untrusted",
+      "image.certificateExpired",
+    ],
+    graceMs: 10_000,
+    failsTrial: true,
+  },
+} as const satisfies ProblemTable;
