@@ -17,9 +17,14 @@ Deno.test("readHealthLine() returns the current state", async () => {
   await withDirectory(async (path) => {
     const state = new HealthState();
     const server = await serveHealthLine(path, state);
-    assert.deepEqual(await readHealthLine(path, timeoutSignal()), { ready: false, serving: true });
+    assert.deepEqual(await readHealthLine(path, timeoutSignal()), {
+      ready: false,
+      serving: true,
+      problems: [],
+    });
     state.ready = true;
-    assert.deepEqual(await readHealthLine(path, timeoutSignal()), { ready: true, serving: true });
+    state.problems = [{ code: "dhcp.noAnswer", subject: "eth0", detail: "no lease" }];
+    assert.deepEqual(await readHealthLine(path, timeoutSignal()), { ...state });
     assert.equal((await Deno.stat(path)).mode! & 0o777, 0o600);
     await server.close();
   });

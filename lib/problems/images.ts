@@ -95,4 +95,12 @@ export const IMAGE_PROBLEMS = {
     graceMs: 0,
     failsTrial: false,
   },
+  "image.previousInUse": {
+    summary: "A new image cannot be pulled, so the previous one still runs",
+    remedy: "correct the name of the image, or the settings of its registry",
+    explains: [],
+    graceMs: 0,
+    failsTrial: false,
+    isMinor: true,
+  },
 } as const satisfies ProblemTable;

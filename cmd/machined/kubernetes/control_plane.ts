@@ -1,10 +1,12 @@
 /** The controllers that write the static pods of the control plane. */
 import { writeFileDurable } from "$ffi/sync.ts";
+import { pullProblem } from "$lib/containerd/mod.ts";
 import {
   type Controller,
   type ControllerRuntime,
   exclusive,
   type Pass,
+  shared,
   weak,
 } from "$lib/cosi/mod.ts";
 import { type EtcdCall, EtcdClient, readKey, untilChanged, writeKey } from "$lib/etcd/mod.ts";
@@ -21,6 +23,8 @@ import {
   KubernetesSecrets,
   MACHINE_TYPE,
   MachineType,
+  ProblemResource,
+  putProblems,
   ROOT_K8S,
   type RootKubernetesSpec,
   RootSecrets,
@@ -38,6 +42,7 @@ import { apiServerAddresses, kubeletTarget, kubeTarget, localApiUrl } from "../e
 import { BootstrapStatusController, type EtcdKeys } from "../etcd/bootstrap_status.ts";
 import { CaStatusController, type CaStatusDeps } from "./ca_status.ts";
 import { KubeletApprovalController, type KubeletApprovalDeps } from "./kubelet_approval.ts";
+import { previousInUse } from "./kubelet_image.ts";
 import { STATIC_PODS_DIR } from "./kubelet_plan.ts";
 import {
   AdvertisedAddress,
@@ -105,9 +110,11 @@ export class ControlPlaneStaticPodController implements Controller {
     weak(RootSecrets, ROOT_K8S),
     weak(KubernetesSecrets, K8S_CERTS),
   ];
-  readonly outputs = [exclusive(StaticPod)];
+  readonly outputs = [exclusive(StaticPod), shared(ProblemResource)];
   /** The state of each new image that is being pulled or was pulled. */
   readonly #images = new Map<string, "pulling" | "pulled">();
+  /** The error of the last attempt to pull each new image. */
+  readonly #pullErrors = new Map<string, unknown>();
   /** The last image of each component, even if its record could not be written. */
   readonly #recorded = new Map<Component, string>();
   /** Fixed until the next boot, because changing the flag would restart the API server. */
@@ -160,6 +167,10 @@ export class ControlPlaneStaticPodController implements Controller {
     if (isUpdate && !await has(image) && (present || await has(last))) {
       this.#pull(image, rt);
       pass.requeueAfter(PULL_RETRY_MS);
+      if (this.#pullErrors.has(image)) {
+        const cause = pullProblem(image, `Cannot pull ${image}`, this.#pullErrors.get(image));
+        await putProblems(pass, [previousInUse(component, cause)]);
+      }
       pod = present
         ? withSecrets(present, secrets)
         : podOf(component, { ...settings, image: last }, versions);
@@ -179,6 +190,7 @@ export class ControlPlaneStaticPodController implements Controller {
       rt.wake();
     }, (error: unknown) => {
       this.#images.delete(image);
+      this.#pullErrors.set(image, error);
       rt.log(`Cannot pull ${image}, the pod keeps its previous image: ${messageOf(error)}`);
     });
   }

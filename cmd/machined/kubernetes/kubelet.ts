@@ -108,7 +108,7 @@ export function kubeletService(deps: KubeletDeps): Service {
         const { status, body } = await fetch(HEALTH_URL, { signal });
         await body?.cancel();
         if (status !== 200) throw new Error(`the health endpoint returned HTTP ${status}`);
-        return await deps.warning();
+        return images.problem ? [images.problem] : await deps.warning();
       },
     },
   };

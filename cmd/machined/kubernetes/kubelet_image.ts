@@ -1,6 +1,7 @@
 /** Chooses the image of the kubelet. */
 import { writeFileDurable } from "$ffi/sync.ts";
 import { systemClock } from "$lib/clock/mod.ts";
+import { type Problem, problemIn, problemRemedy } from "$lib/problems/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
 
 /** Dependencies of `KubeletImages`. */
@@ -29,6 +30,8 @@ interface Pull {
   readonly tried: AbortController;
   /** Aborted when the node has the image. */
   readonly done: AbortController;
+  /** Why the last attempt has failed. */
+  cause?: Problem | undefined;
 }
 
 const RETRY_MS = 60_000;
@@ -38,6 +41,16 @@ const RETRY_MS = 60_000;
  */
 const FIRST_PULL_MS = 30_000;
 const NEVER = new AbortController().signal;
+
+/** Returns the problem of a program that keeps its image, because the pull of the new one fails. */
+export function previousInUse(subject: string, cause: Problem): Problem {
+  return {
+    code: "image.previousInUse",
+    subject,
+    detail: cause.detail,
+    remedy: problemRemedy(cause),
+  };
+}
 
 /**
  * Lets the kubelet run with its last image until the configured one is pulled. The registry may be down, or
@@ -49,6 +62,11 @@ export class KubeletImages {
   #saved = "";
 
   constructor(readonly deps: KubeletImagesDeps) {}
+
+  /** Why the kubelet runs its last image, if a pull has failed. */
+  get problem(): Problem | undefined {
+    return this.#pull?.cause && previousInUse("kubelet", this.#pull.cause);
+  }
 
   /** Returns the image to start, after waiting up to `FIRST_PULL_MS` for the configured one. */
   async choose(configured: string, signal = NEVER): Promise<ChosenImage> {
@@ -95,13 +113,16 @@ export class KubeletImages {
     return pull;
   }
 
-  async #untilPulled({ reference, over: { signal }, tried, done }: Pull): Promise<void> {
+  async #untilPulled(pull: Pull): Promise<void> {
+    const { reference, over: { signal }, tried, done } = pull;
     const logFault = logChanges(this.deps.log);
     while (!signal.aborted) {
       try {
         await this.deps.pull(reference, signal);
+        pull.cause = undefined;
         return done.abort();
       } catch (error) {
+        pull.cause = problemIn(error);
         if (!signal.aborted) logFault(messageOf(error));
       } finally {
         tried.abort();

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { aborted, systemClock } from "$lib/clock/mod.ts";
 import { shortenSleeps } from "$lib/clock/testing.ts";
+import { ProblemError } from "$lib/problems/mod.ts";
 import { KubeletImages } from "./kubelet_image.ts";
 
 shortenSleeps(1_000);
@@ -46,12 +47,17 @@ Deno.test("KubeletImages starts the last image at once when the first attempt to
   try {
     const images = new KubeletImages({
       has: (reference) => Promise.resolve(reference === "kubelet:1"),
-      pull: () => Promise.reject(new Error("the registry does not respond")),
+      pull: (subject) =>
+        Promise.reject(new ProblemError({ code: "image.denied", subject, detail: "403" })),
       record: `${directory}/image`,
       log: () => {},
     });
     await images.saveLast("kubelet:1");
     assert.equal((await images.choose("kubelet:2")).reference, "kubelet:1");
+    assert.deepEqual([images.problem?.code, images.problem?.detail], [
+      "image.previousInUse",
+      "403",
+    ]);
   } finally {
     systemClock.sleep = sleep;
     await Deno.remove(directory, { recursive: true });

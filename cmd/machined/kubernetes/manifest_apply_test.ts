@@ -89,7 +89,10 @@ Deno.test("applyObjects() keeps changes of users, continues after an error, and 
   };
   const objects = ["a", "b", "c"].map((name) => object("ConfigMap", name));
   const signal = new AbortController().signal;
-  await assert.rejects(applyObjects(api, objects, signal), /^Error: b is not valid$/);
+  await assert.rejects(
+    applyObjects(api, objects, signal),
+    /^ProblemError: b is not valid; correct it/,
+  );
   assert.deepEqual(tried, ["a", "b", "c"]);
   const [first] = objects;
   assert.deepEqual(await applyObjects(api, first ? [first] : [], signal), [
