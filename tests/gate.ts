@@ -10,6 +10,7 @@
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { generatedDocs } from "$lib/config/docs.ts";
+import { problemDocs } from "$lib/problems/docs.ts";
 import { hostPath } from "../mkimage/tools.ts";
 import { differences, readTree } from "./generated.ts";
 
@@ -30,7 +31,8 @@ const STEPS: readonly Step[] = [
   { name: "examples", run: checkExamples },
   { name: "buf lint", run: () => deno("run", "-A", "--quiet", BUF, "lint") },
   { name: "proto/gen", run: checkProto },
-  { name: "docs", run: checkDocs },
+  { name: "docs", run: () => checkDocs(generatedDocs(), "lib/config/docs.ts") },
+  { name: "problem codes", run: () => checkDocs(problemDocs(), "lib/problems/docs.ts") },
   ...Deno.env.get("CI") === "true"
     ? []
     : [{ name: "unit tests", run: () => deno("run", "-A", "tests/run.ts", "unit") }],
@@ -64,13 +66,13 @@ async function checkProto(): Promise<void> {
   }
 }
 
-async function checkDocs(): Promise<void> {
-  const fresh = new Map(Object.entries(generatedDocs()));
+async function checkDocs(files: Record<string, string>, generator: string): Promise<void> {
+  const fresh = new Map(Object.entries(files));
   const committed = new Map<string, string>();
   for (const path of fresh.keys()) {
     committed.set(path, await Deno.readTextFile(join(ROOT, path)).catch(() => ""));
   }
-  assertUpToDate(differences(committed, fresh), "deno run -A lib/config/docs.ts");
+  assertUpToDate(differences(committed, fresh), `deno run -A ${generator}`);
 }
 
 function assertUpToDate(different: readonly string[], command: string): void {

@@ -7,6 +7,7 @@ import { METHOD_ROLES } from "$lib/access/mod.ts";
 import { selfSignedServer } from "$lib/pki/mod.ts";
 import { frameOf, type GrpcServer, type Identity, serveUnix } from "$lib/grpc/mod.ts";
 import { RawClient, temporaryFolder, TestPki } from "$lib/grpc/testing.ts";
+import { InspectService } from "$proto/inspect/inspect_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { NetworkService } from "$proto/network/network_pb.ts";
 import { StorageService } from "$proto/storage/storage_pb.ts";
@@ -33,6 +34,7 @@ function startBackend(socket: string, apply = () => Promise.resolve()): Promise<
       generateConfiguration: () => ({}),
       version: () => ({ messages: [{ version: { tag: "leaked" } }] }),
     });
+    router.service(InspectService, { problems: () => ({}) });
     router.service(NetworkService, { interfaces: () => ({}) });
     router.service(StorageService, { disks: () => ({}) });
   });
@@ -60,7 +62,7 @@ async function maintenanceApi(
   };
 }
 
-Deno.test("startMaintenance() accepts only four methods from clients without a certificate", async () => {
+Deno.test("startMaintenance() accepts only five methods from clients without a certificate", async () => {
   await using folder = await temporaryFolder();
   await using api = await maintenanceApi(folder.path);
   await using raw = await RawClient.connect({ host: "127.0.0.1", port: api.port, identity: {} });
@@ -79,6 +81,7 @@ Deno.test("startMaintenance() accepts only four methods from clients without a c
   const oversized = await raw.call(apply, frameOf(new Uint8Array(5 << 20)));
   assert.equal(oversized.status?.code, Code.ResourceExhausted);
   assert.deepEqual(open, [
+    "/inspect.InspectService/Problems",
     "/machine.MachineService/ApplyConfiguration",
     "/machine.MachineService/GenerateConfiguration",
     "/network.NetworkService/Interfaces",

@@ -33,6 +33,7 @@ import { lifecycleApi, lifecycleDeps } from "./api/lifecycle.ts";
 import { limitedRoutes } from "./api/limits.ts";
 import { machineService, storageService } from "./api/machine_service.ts";
 import { NO_STORAGE, platformFault, unavailableApi } from "./api/platform.ts";
+import { problemsApi } from "./api/problems.ts";
 import { inspectService, resourceService } from "./api/resources.ts";
 import { ConfigChanges } from "./config/changes.ts";
 import { otherSource } from "./config/load.ts";
@@ -154,6 +155,7 @@ export function nodeServices(machine: Machine): Service[] {
       log,
     });
   const storage = platform.has.disks ? storageService() : NO_STORAGE;
+  const problems = problemsApi(machine);
   const audit = stateAuditLog(config.saved, { logs: machine.logs, log });
   const urls = configUrls(
     { cmdline: host.cmdline, releases: machine.releases },
@@ -165,12 +167,13 @@ export function nodeServices(machine: Machine): Service[] {
       audit: (routes) => auditedRoutes(hidingRoutes(routes, urls), audit, runtime.catalog),
       more(router) {
         router.service(ResourceService, resourceService(runtime));
-        router.service(InspectService, inspectService(runtime));
+        router.service(InspectService, { ...inspectService(runtime), ...problems });
         router.service(StorageService, storage);
         router.service(ConfigurationService, configurationService({ changes }));
         router.service(ClusterService, clusterService(clusterDeps(machine, names)));
       },
       maintenance(router) {
+        router.service(InspectService, problems);
         router.service(MachineService, maintenanceApi({ ...machine, changes }));
         router.service(StorageService, storage);
       },

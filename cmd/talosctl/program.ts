@@ -283,6 +283,11 @@ const COMMANDS: readonly Entry<Session>[] = [
     "Prints the version",
     async () => (await import("./commands/version.ts")).versionCommand,
   ),
+  listed(
+    ["why"],
+    "Explain the problems of nodes or of the cluster",
+    async () => (await import("./commands/why.ts")).whyCommand,
+  ),
   hidden(
     ["config-launch"],
     async () => (await import("./commands/config_launch.ts")).configLaunchCommand,

@@ -55,6 +55,8 @@ export const METHODS: ReadonlyMap<string, MethodPolicy> = new Map([
   }),
   ...service("inspect.InspectService", "machined", {
     ControllerRuntimeDependencies: READER,
+    // Can request all nodes from Kubernetes.
+    Problems: { ...READER, concurrent: 2, maintenance: true },
   }),
   ...service("machine.MachineService", "machined", {
     // A configuration is read to the end and kept in memory, even if the client disconnects.

@@ -200,6 +200,15 @@ export class InterruptError extends Error {
   override readonly name = "InterruptError";
 }
 
+/** Thrown by a command that has printed its result, and reports it with this exit status. */
+export class ExitStatus extends Error {
+  override readonly name = "ExitStatus";
+
+  constructor(readonly status: number) {
+    super(`exit status ${status}`);
+  }
+}
+
 /** No positional arguments. */
 export const NO_ARGS: Arguments = { usage: "", min: 0, max: 0 };
 

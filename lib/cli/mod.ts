@@ -36,6 +36,7 @@ export {
   type Entry,
   entry,
   exactly,
+  ExitStatus,
   type Flag,
   flag,
   type FlagOptions,

@@ -3,6 +3,7 @@ import {
   type Candidate,
   type Command,
   type Entry,
+  ExitStatus,
   type Flag,
   type Flags,
   InterruptError,
@@ -220,6 +221,7 @@ export async function execute<S>(
     return 0;
   } catch (error) {
     if (error instanceof InterruptError) return INTERRUPTED;
+    if (error instanceof ExitStatus) return error.status;
     const message = errorText(error);
     if (error instanceof UsageError) {
       const command = error.command ?? (at?.path ?? [program.name]).join(" ");

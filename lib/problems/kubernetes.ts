@@ -24,6 +24,7 @@ export const KUBERNETES_PROBLEMS = {
     explains: [],
     graceMs: 0,
     failsTrial: false,
+    isSymptom: true,
   },
   "apiserver.notReady": {
     summary: "The API server of this node is not ready",
@@ -36,6 +37,7 @@ export const KUBERNETES_PROBLEMS = {
     ],
     graceMs: 120_000,
     failsTrial: false,
+    isSymptom: true,
   },
   "pod.restarting": {
     summary: "A program of the control plane loses its connection",
@@ -43,6 +45,7 @@ export const KUBERNETES_PROBLEMS = {
     explains: [],
     graceMs: 90_000,
     failsTrial: false,
+    isSymptom: true,
   },
   "endpoint.unknownHost": {
     summary: "The name of the cluster endpoint cannot be resolved",
@@ -138,5 +141,6 @@ export const KUBERNETES_PROBLEMS = {
     explains: [],
     graceMs: 60_000,
     failsTrial: false,
+    isSymptom: true,
   },
 } as const satisfies ProblemTable;

@@ -21,13 +21,21 @@ const NO_ADDRESS = ["dhcp.noAnswer", "network.noRoute", "network.noHostname"];
 
 /** Problems of links, addresses, routes and names. */
 export const NETWORK_PROBLEMS = {
-  // talosctl reports this one.
+  // talosctl reports the first two.
   "node.unreachable": {
     summary: "The node does not answer",
     remedy: "check its power and its network; its console shows the problems that it knows",
     explains: [],
     graceMs: 0,
     failsTrial: false,
+  },
+  "node.oldRelease": {
+    summary: "The release of the node does not report problems",
+    remedy: 'see "talosctl services", or upgrade it',
+    explains: [],
+    graceMs: 0,
+    failsTrial: false,
+    isMinor: true,
   },
   "network.noAdapter": {
     summary: "The machine has no network adapter",

@@ -29,6 +29,7 @@ export const SERVICE_PROBLEMS = {
     explains: [],
     graceMs: 120_000,
     failsTrial: false,
+    isSymptom: true,
   },
   "controller.failing": {
     summary: "A controller keeps failing",
@@ -36,5 +37,6 @@ export const SERVICE_PROBLEMS = {
     explains: [],
     graceMs: 60_000,
     failsTrial: false,
+    isSymptom: true,
   },
 } as const satisfies ProblemTable;

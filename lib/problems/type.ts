@@ -15,6 +15,8 @@ export interface ProblemType {
   readonly failsTrial: boolean;
   /** The node can work in spite of it, so it is shown last unless it explains another problem. */
   readonly isMinor?: true;
+  /** It only follows from something. If nothing explains it, the cause is not known. */
+  readonly isSymptom?: true;
 }
 
 /** Problem types by their code. Codes never change: tests, alerts and scripts compare them. */

@@ -147,7 +147,7 @@ const EDGE_TYPES = {
 /** Returns which controller reads and writes which resources. */
 export function inspectService(
   { controllers }: { readonly controllers: { edges(): readonly DependencyEdge[] } },
-): ServiceImpl<typeof InspectService> {
+): Omit<ServiceImpl<typeof InspectService>, "problems"> {
   return {
     controllerRuntimeDependencies() {
       const edges = controllers.edges().map(({ controller, type, kind, id = "" }) => ({

@@ -4,8 +4,8 @@
 
 import type { GenEnum, GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { enumDesc, fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
-import type { EmptySchema } from "@bufbuild/protobuf/wkt";
-import { file_google_protobuf_empty } from "@bufbuild/protobuf/wkt";
+import type { Duration, EmptySchema } from "@bufbuild/protobuf/wkt";
+import { file_google_protobuf_duration, file_google_protobuf_empty } from "@bufbuild/protobuf/wkt";
 import type { Metadata } from "../common/common_pb.ts";
 import { file_common_common } from "../common/common_pb.ts";
 import type { Message } from "@bufbuild/protobuf";
@@ -14,7 +14,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file inspect/inspect.proto.
  */
 export const file_inspect_inspect: GenFile = /*@__PURE__*/
-  fileDesc("ChVpbnNwZWN0L2luc3BlY3QucHJvdG8SB2luc3BlY3QicwobQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmN5EiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEjAKBWVkZ2VzGAIgAygLMiEuaW5zcGVjdC5Db250cm9sbGVyRGVwZW5kZW5jeUVkZ2UiXwolQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmNpZXNSZXNwb25zZRI2CghtZXNzYWdlcxgBIAMoCzIkLmluc3BlY3QuQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmN5IqsBChhDb250cm9sbGVyRGVwZW5kZW5jeUVkZ2USFwoPY29udHJvbGxlcl9uYW1lGAEgASgJEi4KCWVkZ2VfdHlwZRgCIAEoDjIbLmluc3BlY3QuRGVwZW5kZW5jeUVkZ2VUeXBlEhoKEnJlc291cmNlX25hbWVzcGFjZRgDIAEoCRIVCg1yZXNvdXJjZV90eXBlGAQgASgJEhMKC3Jlc291cmNlX2lkGAUgASgJKjcKEkRlcGVuZGVuY3lFZGdlVHlwZRILCgdNQU5BR0VTEAASCgoGU1RST05HEAESCAoEV0VBSxACMnkKDkluc3BlY3RTZXJ2aWNlEmcKHUNvbnRyb2xsZXJSdW50aW1lRGVwZW5kZW5jaWVzEhYuZ29vZ2xlLnByb3RvYnVmLkVtcHR5Gi4uaW5zcGVjdC5Db250cm9sbGVyUnVudGltZURlcGVuZGVuY2llc1Jlc3BvbnNlYgZwcm90bzM", [file_google_protobuf_empty, file_common_common]);
+  fileDesc("ChVpbnNwZWN0L2luc3BlY3QucHJvdG8SB2luc3BlY3QicwobQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmN5EiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEjAKBWVkZ2VzGAIgAygLMiEuaW5zcGVjdC5Db250cm9sbGVyRGVwZW5kZW5jeUVkZ2UiXwolQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmNpZXNSZXNwb25zZRI2CghtZXNzYWdlcxgBIAMoCzIkLmluc3BlY3QuQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmN5IqsBChhDb250cm9sbGVyRGVwZW5kZW5jeUVkZ2USFwoPY29udHJvbGxlcl9uYW1lGAEgASgJEi4KCWVkZ2VfdHlwZRgCIAEoDjIbLmluc3BlY3QuRGVwZW5kZW5jeUVkZ2VUeXBlEhoKEnJlc291cmNlX25hbWVzcGFjZRgDIAEoCRIVCg1yZXNvdXJjZV90eXBlGAQgASgJEhMKC3Jlc291cmNlX2lkGAUgASgJIiIKD1Byb2JsZW1zUmVxdWVzdBIPCgdtZW1iZXJzGAEgASgIIsABCgxOb2RlUHJvYmxlbXMSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESEAoIaG9zdG5hbWUYAiABKAkSEQoJYWRkcmVzc2VzGAMgAygJEiIKCHByb2JsZW1zGAQgAygLMhAuaW5zcGVjdC5Qcm9ibGVtEiAKB2NoYW5nZXMYBSADKAsyDy5pbnNwZWN0LkNoYW5nZRIhCgdtZW1iZXJzGAYgASgLMhAuaW5zcGVjdC5NZW1iZXJzIjsKEFByb2JsZW1zUmVzcG9uc2USJwoIbWVzc2FnZXMYASADKAsyFS5pbnNwZWN0Lk5vZGVQcm9ibGVtcyKmAQoHUHJvYmxlbRIMCgRjb2RlGAEgASgJEg8KB3N1YmplY3QYAiABKAkSDwoHc3VtbWFyeRgDIAEoCRIOCgZkZXRhaWwYBCABKAkSDgoGcmVtZWR5GAUgASgJEhAKCGV4cGxhaW5zGAYgAygJEiYKA2FnZRgHIAEoCzIZLmdvb2dsZS5wcm90b2J1Zi5EdXJhdGlvbhIRCgljb25maXJtZWQYCCABKAgiUwoGQ2hhbmdlEgwKBGtpbmQYASABKAkSEwoLZGVzY3JpcHRpb24YAiABKAkSJgoDYWdlGAMgASgLMhkuZ29vZ2xlLnByb3RvYnVmLkR1cmF0aW9uIkQKB01lbWJlcnMSFgoOY29udHJvbF9wbGFuZXMYASADKAkSDwoHd29ya2VycxgCIAMoCRIQCghjb21wbGV0ZRgDIAEoCCo3ChJEZXBlbmRlbmN5RWRnZVR5cGUSCwoHTUFOQUdFUxAAEgoKBlNUUk9ORxABEggKBFdFQUsQAjK6AQoOSW5zcGVjdFNlcnZpY2USZwodQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmNpZXMSFi5nb29nbGUucHJvdG9idWYuRW1wdHkaLi5pbnNwZWN0LkNvbnRyb2xsZXJSdW50aW1lRGVwZW5kZW5jaWVzUmVzcG9uc2USPwoIUHJvYmxlbXMSGC5pbnNwZWN0LlByb2JsZW1zUmVxdWVzdBoZLmluc3BlY3QuUHJvYmxlbXNSZXNwb25zZWIGcHJvdG8z", [file_google_protobuf_duration, file_google_protobuf_empty, file_common_common]);
 
 /**
  * @generated from message inspect.ControllerRuntimeDependency
@@ -93,6 +93,202 @@ export const ControllerDependencyEdgeSchema: GenMessage<ControllerDependencyEdge
   messageDesc(file_inspect_inspect, 2);
 
 /**
+ * @generated from message inspect.ProblemsRequest
+ */
+export type ProblemsRequest = Message<"inspect.ProblemsRequest"> & {
+  /**
+   * A control plane also lists the nodes of its cluster.
+   *
+   * @generated from field: bool members = 1;
+   */
+  members: boolean;
+};
+
+/**
+ * Describes the message inspect.ProblemsRequest.
+ * Use `create(ProblemsRequestSchema)` to create a new message.
+ */
+export const ProblemsRequestSchema: GenMessage<ProblemsRequest> = /*@__PURE__*/
+  messageDesc(file_inspect_inspect, 3);
+
+/**
+ * @generated from message inspect.NodeProblems
+ */
+export type NodeProblems = Message<"inspect.NodeProblems"> & {
+  /**
+   * @generated from field: common.Metadata metadata = 1;
+   */
+  metadata?: Metadata | undefined;
+
+  /**
+   * @generated from field: string hostname = 2;
+   */
+  hostname: string;
+
+  /**
+   * @generated from field: repeated string addresses = 3;
+   */
+  addresses: string[];
+
+  /**
+   * @generated from field: repeated inspect.Problem problems = 4;
+   */
+  problems: Problem[];
+
+  /**
+   * @generated from field: repeated inspect.Change changes = 5;
+   */
+  changes: Change[];
+
+  /**
+   * @generated from field: inspect.Members members = 6;
+   */
+  members?: Members | undefined;
+};
+
+/**
+ * Describes the message inspect.NodeProblems.
+ * Use `create(NodeProblemsSchema)` to create a new message.
+ */
+export const NodeProblemsSchema: GenMessage<NodeProblems> = /*@__PURE__*/
+  messageDesc(file_inspect_inspect, 4);
+
+/**
+ * @generated from message inspect.ProblemsResponse
+ */
+export type ProblemsResponse = Message<"inspect.ProblemsResponse"> & {
+  /**
+   * @generated from field: repeated inspect.NodeProblems messages = 1;
+   */
+  messages: NodeProblems[];
+};
+
+/**
+ * Describes the message inspect.ProblemsResponse.
+ * Use `create(ProblemsResponseSchema)` to create a new message.
+ */
+export const ProblemsResponseSchema: GenMessage<ProblemsResponse> = /*@__PURE__*/
+  messageDesc(file_inspect_inspect, 5);
+
+/**
+ * Times are ages, because the clock of a node with a problem may be wrong.
+ *
+ * @generated from message inspect.Problem
+ */
+export type Problem = Message<"inspect.Problem"> & {
+  /**
+   * Stable; docs/problems.md lists them. All texts can change.
+   *
+   * @generated from field: string code = 1;
+   */
+  code: string;
+
+  /**
+   * @generated from field: string subject = 2;
+   */
+  subject: string;
+
+  /**
+   * @generated from field: string summary = 3;
+   */
+  summary: string;
+
+  /**
+   * @generated from field: string detail = 4;
+   */
+  detail: string;
+
+  /**
+   * @generated from field: string remedy = 5;
+   */
+  remedy: string;
+
+  /**
+   * The problems that follow from it: "code", "code/subject", or "cluster:code" on any node.
+   *
+   * @generated from field: repeated string explains = 6;
+   */
+  explains: string[];
+
+  /**
+   * @generated from field: google.protobuf.Duration age = 7;
+   */
+  age?: Duration | undefined;
+
+  /**
+   * False while it may still end by itself.
+   *
+   * @generated from field: bool confirmed = 8;
+   */
+  confirmed: boolean;
+};
+
+/**
+ * Describes the message inspect.Problem.
+ * Use `create(ProblemSchema)` to create a new message.
+ */
+export const ProblemSchema: GenMessage<Problem> = /*@__PURE__*/
+  messageDesc(file_inspect_inspect, 6);
+
+/**
+ * @generated from message inspect.Change
+ */
+export type Change = Message<"inspect.Change"> & {
+  /**
+   * "boot", "upgrade" or "configuration".
+   *
+   * @generated from field: string kind = 1;
+   */
+  kind: string;
+
+  /**
+   * @generated from field: string description = 2;
+   */
+  description: string;
+
+  /**
+   * @generated from field: google.protobuf.Duration age = 3;
+   */
+  age?: Duration | undefined;
+};
+
+/**
+ * Describes the message inspect.Change.
+ * Use `create(ChangeSchema)` to create a new message.
+ */
+export const ChangeSchema: GenMessage<Change> = /*@__PURE__*/
+  messageDesc(file_inspect_inspect, 7);
+
+/**
+ * @generated from message inspect.Members
+ */
+export type Members = Message<"inspect.Members"> & {
+  /**
+   * @generated from field: repeated string control_planes = 1;
+   */
+  controlPlanes: string[];
+
+  /**
+   * @generated from field: repeated string workers = 2;
+   */
+  workers: string[];
+
+  /**
+   * False if Kubernetes has not answered, so that only the control planes are known.
+   *
+   * @generated from field: bool complete = 3;
+   */
+  complete: boolean;
+};
+
+/**
+ * Describes the message inspect.Members.
+ * Use `create(MembersSchema)` to create a new message.
+ */
+export const MembersSchema: GenMessage<Members> = /*@__PURE__*/
+  messageDesc(file_inspect_inspect, 8);
+
+/**
  * @generated from enum inspect.DependencyEdgeType
  */
 export enum DependencyEdgeType {
@@ -129,6 +325,16 @@ export const InspectService: GenService<{
     methodKind: "unary";
     input: typeof EmptySchema;
     output: typeof ControllerRuntimeDependenciesResponseSchema;
+  },
+  /**
+   * What is wrong on the node, and what has changed. It repeats the periodic checks first.
+   *
+   * @generated from rpc inspect.InspectService.Problems
+   */
+  problems: {
+    methodKind: "unary";
+    input: typeof ProblemsRequestSchema;
+    output: typeof ProblemsResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_inspect_inspect, 0);

@@ -1,0 +1,102 @@
+/** Answers `talosctl why`: the problems of this node, what has changed, and the other nodes. */
+import { isIP } from "node:net";
+import type { MessageInitShape } from "@bufbuild/protobuf";
+import { durationFromMs } from "@bufbuild/protobuf/wkt";
+import type { ServiceImpl } from "@connectrpc/connect";
+import { systemClock, unlessAborted } from "$lib/clock/mod.ts";
+import { isControlPlane } from "$lib/config/mod.ts";
+import type { StateReader } from "$lib/cosi/mod.ts";
+import { kubeReader, membersOf } from "$lib/health/mod.ts";
+import { ConfigChange, currentProblems, NODE_UPGRADE, UpgradeStatus } from "$lib/resources/mod.ts";
+import { hideLogins } from "$lib/text/mod.ts";
+import type { InspectService, NodeProblemsSchema } from "$proto/inspect/inspect_pb.ts";
+import { hostNames } from "../identity/names.ts";
+import type { Machine } from "../machine.ts";
+
+/** How long a call waits for fresh checks, and for the list of nodes. */
+const WAIT_MS = 4_000;
+/** Calls within this time share their checks, so that readers cannot keep the node busy. */
+const FRESH_MS = 2_000;
+
+/** Returns the method `Problems`. */
+export function problemsApi(
+  machine: Pick<Machine, "checks" | "config" | "etcd" | "lastFailure" | "runtime">,
+): Pick<ServiceImpl<typeof InspectService>, "problems"> {
+  const { checks, config, etcd, runtime: { state } } = machine;
+  let fresh = { atMs: -Infinity, checked: Promise.resolve() };
+  return {
+    async problems(request, { signal }) {
+      const running = config.running.value?.config;
+      const controlPlane = running !== undefined && isControlPlane(running);
+      const nowMs = systemClock.monotonic();
+      if (nowMs - fresh.atMs >= FRESH_MS) fresh = { atMs: nowMs, checked: checks.repeat() };
+      const limit = AbortSignal.any([signal, AbortSignal.timeout(WAIT_MS)]);
+      const [members] = await Promise.all([
+        request.members && controlPlane ? clusterMembers(etcd, limit) : {},
+        unlessAborted(fresh.checked, limit).catch(() => {}),
+      ]);
+      const { hostname, addresses } = hostNames(running);
+      const problems = (await currentProblems(state, { unconfirmed: true })).map((one) => ({
+        code: one.code,
+        subject: one.subject,
+        summary: one.type.summary,
+        detail: one.detail,
+        remedy: one.remedy,
+        explains: [...one.explains],
+        age: durationFromMs(Math.round(one.ageMs)),
+        confirmed: one.isConfirmed,
+      }));
+      const changes = await recentChanges(state, machine.lastFailure);
+      return { messages: [{ hostname, addresses: [...addresses], problems, changes, ...members }] };
+    },
+  };
+}
+
+type Answer = MessageInitShape<typeof NodeProblemsSchema>;
+
+/** Asks Kubernetes for the nodes. Without it, only the control planes are known. */
+async function clusterMembers(
+  { access, controlPlaneNames }: Machine["etcd"],
+  signal: AbortSignal,
+): Promise<Pick<Answer, "members">> {
+  try {
+    using kube = await access.kube();
+    const { controlPlane, workers } = membersOf(await kubeReader(kube, signal).nodes());
+    return { members: { controlPlanes: [...controlPlane], workers: [...workers], complete: true } };
+  } catch {
+    const saved = await controlPlaneNames.read().catch(() => []);
+    return { members: { controlPlanes: saved.filter((name) => isIP(name) !== 0) } };
+  }
+}
+
+/** Number of fields that the description of a change names. */
+const MAX_FIELDS = 3;
+
+/** Returns the start of the node, with an upgrade that it was part of, and the configuration changes. */
+async function recentChanges(
+  state: StateReader,
+  lastFailure: string | undefined,
+  clock = systemClock,
+) {
+  const change = (kind: string, description: string, ageMs: number) => (
+    { kind, description: hideLogins(description), age: durationFromMs(Math.round(ageMs)) }
+  );
+  const upgrade = await state.resource(UpgradeStatus, NODE_UPGRADE);
+  // The resource changes when the release of this boot passes its trial.
+  const isUpgrade = upgrade !== undefined && upgrade.spec.message === "" &&
+    (upgrade.spec.state === "trial" || upgrade.metadata.version > 1);
+  const failure = upgrade?.spec.state === "rolledBack" ? upgrade.spec.message : lastFailure;
+  const start = isUpgrade
+    ? change("upgrade", `upgrade to ${upgrade.spec.version}`, clock.monotonic())
+    : change("boot", failure ? `boot after a failure (${failure})` : "boot", clock.monotonic());
+  const configs = (await state.list(ConfigChange)).flatMap(({ spec }) => {
+    const { number, time, fields, state } = spec;
+    if (time === undefined || state === "staged") return [];
+    const more = fields.length > MAX_FIELDS ? [`${fields.length - MAX_FIELDS} more`] : [];
+    const named = [...fields.slice(0, MAX_FIELDS), ...more].join(", ");
+    const verdict = state === "rolledBack" ? ", rolled back" : "";
+    const text = `configuration ${number}${named && ` (${named})`}${verdict}`;
+    return [change("configuration", text, Math.max(0, clock.now() - Date.parse(time)))];
+  });
+  return [start, ...configs];
+}

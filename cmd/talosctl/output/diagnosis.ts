@@ -1,0 +1,220 @@
+/** Turns the problems of nodes into their root causes, and those into a few lines. */
+import { type Duration, durationMs } from "@bufbuild/protobuf/wkt";
+import { PROBLEM_TYPES, type ProblemCode, problemId, rootCauses } from "$lib/problems/mod.ts";
+import { printable } from "$lib/text/mod.ts";
+import type { NodeProblems } from "$proto/inspect/inspect_pb.ts";
+
+/** The answer of a node, or why there is none. */
+export interface NodeReport {
+  readonly node: string;
+  readonly answer?: NodeProblems;
+  readonly error?: string;
+  /** Its release does not report problems. */
+  readonly isOld?: boolean;
+  readonly isControlPlane?: boolean;
+}
+
+/** A problem that one node or several have. */
+interface Finding {
+  readonly code: string;
+  readonly subject: string;
+  readonly summary: string;
+  readonly detail: string;
+  readonly nodes: readonly string[];
+}
+
+/** A root cause. This is the format of `talosctl why -o json`. */
+export interface Explanation extends Finding {
+  readonly remedy: string;
+  /** False while it may be a part of a normal start, and end by itself. */
+  readonly confirmed: boolean;
+  /** The node can work in spite of it. */
+  readonly minor: boolean;
+  /** False if it is only a symptom. */
+  readonly causeKnown: boolean;
+  /** Absent for a node that does not answer. */
+  readonly since?: string;
+  readonly ageSeconds?: number;
+  readonly consequences: readonly Finding[];
+  /** What has changed on the first node just before, the latest first. */
+  readonly changes: readonly { kind: string; description: string; secondsBefore: number }[];
+}
+
+export interface Diagnosis {
+  readonly nodes: readonly { node: string; hostname: string; answers: boolean }[];
+  /** The most important first. */
+  readonly causes: readonly Explanation[];
+}
+
+/** What a control plane that is down explains on the other nodes. */
+const OF_CONTROL_PLANE = [
+  "etcd.noQuorum",
+  "etcd.slow",
+  "etcd.peersUnreachable",
+  "etcd.dataLost",
+  "endpoint.unreachable",
+  "trustd.unreachable",
+].map((code) => `cluster:${code}`);
+
+/** A change counts as just before a problem within this time. */
+const RECENT_MS = 15 * 60_000;
+const MAX_CHANGES = 2;
+
+function ageOf({ age }: { readonly age?: Duration | undefined }): number | undefined {
+  return age && durationMs(age);
+}
+
+function observations({ node, answer, error = "", isOld, isControlPlane }: NodeReport) {
+  const code = isOld ? "node.oldRelease" : "node.unreachable";
+  const { summary, remedy } = PROBLEM_TYPES[code];
+  const explains = isControlPlane && !isOld ? OF_CONTROL_PLANE : [];
+  const problems = answer?.problems ??
+    [{
+      code,
+      subject: "",
+      summary,
+      detail: error,
+      remedy,
+      explains,
+      confirmed: true,
+      age: undefined,
+    }];
+  return problems.map((one) => ({ ...one, node, isConfirmed: one.confirmed, answer }));
+}
+
+type Observed = ReturnType<typeof observations>[number];
+
+/** Joins the problems that several nodes have. The first one gives the detail. */
+function findings(problems: readonly Observed[]): Finding[] {
+  return [...Map.groupBy(problems, problemId).values()].map((same) => {
+    const { code, subject, summary, detail } = same[0]!;
+    return { code, subject, summary, detail, nodes: [...new Set(same.map(({ node }) => node))] };
+  });
+}
+
+/** Returns the root causes of the problems of these nodes. `nowMs` is the time of this computer. */
+export function diagnose(reports: readonly NodeReport[], nowMs: number): Diagnosis {
+  const groups = Map.groupBy(
+    rootCauses(reports.flatMap(observations)),
+    ({ root }) => problemId(root),
+  );
+  const causes = [...groups.values()].map((same): Explanation => {
+    const { root } = same[0]!;
+    const all = same.flatMap(({ root, consequences }) => [root, ...consequences]);
+    const typeOf = ({ code }: Observed) => PROBLEM_TYPES[code as ProblemCode];
+    const ageMs = ageOf(root);
+    return {
+      ...findings(same.map(({ root }) => root))[0]!,
+      remedy: root.remedy,
+      confirmed: same.some(({ isConfirmed }) => isConfirmed),
+      minor: all.every((one) => typeOf(one)?.isMinor),
+      causeKnown: !typeOf(root)?.isSymptom,
+      ...ageMs === undefined ? {} : {
+        since: new Date(nowMs - ageMs).toISOString().replace(/\.\d+/, ""),
+        ageSeconds: Math.round(ageMs / 1_000),
+      },
+      consequences: findings(same.flatMap(({ consequences }) => consequences)),
+      changes: (root.answer?.changes ?? [])
+        .map((change) => ({ ...change, beforeMs: (ageOf(change) ?? 0) - (ageMs ?? 0) }))
+        // The time of a change has whole seconds.
+        .filter(({ beforeMs }) => beforeMs > -1_000 && beforeMs <= RECENT_MS)
+        .toSorted((a, b) => a.beforeMs - b.beforeMs).slice(0, MAX_CHANGES)
+        .map(({ kind, description, beforeMs }) => (
+          { kind, description, secondsBefore: Math.max(0, Math.round(beforeMs / 1_000)) }
+        )),
+    };
+  });
+  const nodes = reports.map(({ node, answer }) => (
+    { node, hostname: answer?.hostname ?? "", answers: answer !== undefined }
+  ));
+  return { nodes, causes };
+}
+
+/** Number of causes that are explained, and of the consequences and nodes that are named. */
+const MAX_SHOWN = 3;
+const WIDTH = 100;
+const LABEL_WIDTH = 10;
+
+/** Explains the first causes that matter, and gives each other one a line. */
+export function diagnosisLines({ nodes, causes }: Diagnosis, { all = false } = {}): string[] {
+  const serious = causes.filter(({ confirmed, minor }) => confirmed && !minor);
+  const shown = all
+    ? causes
+    : serious.length > 0
+    ? serious.slice(0, MAX_SHOWN)
+    : causes.slice(0, 1);
+  const where = (some: readonly string[]) => {
+    const names = some.map((name) => {
+      const hostname = some.length === 1 && nodes.find(({ node }) => node === name)?.hostname;
+      return hostname && hostname !== name ? `${name} (${hostname})` : name;
+    });
+    return limited(names, all).join(", ");
+  };
+  const blocks = shown.map((cause) => [
+    `${where(cause.nodes)}: ${cause.summary} [${cause.code}]`,
+    ...row("What", [cause.detail]),
+    ...row("Since", sinceLines(cause)),
+    ...row(
+      "Before",
+      cause.changes.map((one) => `${one.description}, ${span(one.secondsBefore)} earlier`),
+    ),
+    ...row(
+      "Effects",
+      limited(
+        cause.consequences.map((one) =>
+          one.nodes.join() === cause.nodes.join()
+            ? title(one)
+            : `${title(one)} on ${where(one.nodes)}`
+        ),
+        all,
+      ),
+    ),
+    ...row("Cause", cause.causeKnown ? [] : ["not known"]),
+    ...row("To do", [cause.remedy]),
+  ]);
+  const others = causes.filter((cause) => !shown.includes(cause)).map((cause) =>
+    `  ${where(cause.nodes)}: ${title(cause)}${cause.confirmed ? "" : ", new"}`
+  );
+  if (others.length > 0) blocks.push(["Also (--all explains them):", ...others]);
+  return blocks.flatMap((block, at) => at === 0 ? block : ["", ...block]).map(printable);
+}
+
+function title({ code, summary, subject }: Finding): string {
+  if (code === "service.down") return `${subject} is down`;
+  return subject === "" ? summary : `${summary} (${subject})`;
+}
+
+function sinceLines({ since, ageSeconds = 0, confirmed }: Explanation): string[] {
+  if (since === undefined) return [];
+  return [
+    `${span(ageSeconds)} ago, ${since}${confirmed ? "" : "; it is new, and may end by itself"}`,
+  ];
+}
+
+function limited(items: readonly string[], all: boolean): readonly string[] {
+  if (all || items.length <= MAX_SHOWN + 1) return items;
+  return [...items.slice(0, MAX_SHOWN), `and ${items.length - MAX_SHOWN} more`];
+}
+
+/** Returns the lines of a label and its texts. Never splits a word or a quoted command. */
+function row(label: string, texts: readonly string[]): string[] {
+  const lines = texts.flatMap((text) => {
+    const parts: string[] = [];
+    for (const word of text.match(/"(?:talosctl|kubectl) [^"]*"\S*|\S+/g) ?? []) {
+      const joined = `${parts.at(-1)} ${word}`;
+      if (parts.length > 0 && joined.length <= WIDTH - LABEL_WIDTH - 2) {
+        parts[parts.length - 1] = joined;
+      } else parts.push(word);
+    }
+    return parts;
+  });
+  return lines.map((line, at) => `  ${(at === 0 ? `${label}:` : "").padEnd(LABEL_WIDTH)}${line}`);
+}
+
+/** Formats a duration with its largest unit. */
+function span(seconds: number): string {
+  if (seconds < 120) return `${seconds} s`;
+  if (seconds < 2 * 3_600) return `${Math.floor(seconds / 60)} min`;
+  if (seconds < 2 * 86_400) return `${Math.floor(seconds / 3_600)} h`;
+  return `${Math.floor(seconds / 86_400)} days`;
+}

@@ -1,0 +1,87 @@
+import assert from "node:assert/strict";
+import { create } from "@bufbuild/protobuf";
+import { durationFromMs } from "@bufbuild/protobuf/wkt";
+import { PROBLEM_TYPES, type ProblemCode } from "$lib/problems/mod.ts";
+import { NodeProblemsSchema } from "$proto/inspect/inspect_pb.ts";
+import { diagnose, diagnosisLines, type NodeReport } from "./diagnosis.ts";
+
+const NOW_MS = Date.parse("2026-01-02T03:04:05Z");
+
+function problem(code: ProblemCode, subject = "", more = {}) {
+  const { summary, remedy, explains } = PROBLEM_TYPES[code];
+  const age = durationFromMs(300_000);
+  const detail = "the facts";
+  return {
+    code,
+    subject,
+    summary,
+    remedy,
+    explains: [...explains],
+    detail,
+    age,
+    confirmed: true,
+    ...more,
+  };
+}
+
+function report(node: string, ...problems: ReturnType<typeof problem>[]): NodeReport {
+  const changes = [
+    { kind: "boot", description: "boot", age: durationFromMs(86_400_000) },
+    { kind: "configuration", description: "configuration 7", age: durationFromMs(304_000) },
+    { kind: "configuration", description: "configuration 8", age: durationFromMs(10_000) },
+  ];
+  return {
+    node,
+    answer: create(NodeProblemsSchema, { hostname: `host-${node}`, problems, changes }),
+  };
+}
+
+const lines = (...reports: NodeReport[]) => diagnosisLines(diagnose(reports, NOW_MS));
+
+Deno.test("diagnosisLines() explains the root cause, and only names a minor one", () => {
+  assert.deepEqual(
+    lines(report(
+      "a",
+      problem("certificate.caExpiring", "machine.ca"),
+      problem("service.down", "kubelet", { confirmed: false }),
+      problem("image.unreachable", "kubelet:v1", { explains: ["service.down/kubelet"] }),
+      problem("network.gatewaySilent", "10.0.0.1"),
+    )),
+    [
+      "a (host-a): The gateway does not answer [network.gatewaySilent]",
+      "  What:     the facts",
+      "  Since:    5 min ago, 2026-01-02T02:59:05Z",
+      "  Before:   configuration 7, 4 s earlier",
+      "  Effects:  A registry does not answer (kubelet:v1)",
+      "            kubelet is down",
+      "  To do:    check the gateway, the address and the VLAN in machine.network.interfaces",
+      "",
+      "Also (--all explains them):",
+      "  a (host-a): A CA expires soon (machine.ca)",
+    ],
+  );
+});
+
+Deno.test("diagnose() blames a control plane that is down for the quorum, but not a worker", () => {
+  const survivor = report("a", problem("etcd.noQuorum"));
+  const causes = (isControlPlane: boolean) =>
+    diagnose([survivor, { node: "b", error: "refused", isControlPlane }], NOW_MS).causes
+      .map(({ code, consequences }) => [code, ...consequences.map((one) => one.code)]);
+  assert.deepEqual(causes(true), [["node.unreachable", "etcd.noQuorum"]]);
+  assert.deepEqual(causes(false), [["node.unreachable"], ["etcd.noQuorum"]]);
+});
+
+Deno.test("diagnosisLines() names a problem of many nodes once", () => {
+  const reports = [..."abcde"].map((node) => report(node, problem("disk.full")));
+  assert.match(lines(...reports)[0]!, /^a, b, c, and 2 more: \/var is almost full/);
+  assert.equal(lines(...reports).length, lines(reports[0]!).length);
+});
+
+Deno.test("diagnosisLines() says that it knows no cause for a symptom, and names the log", () => {
+  const remedy = 'see "talosctl logs cri"';
+  assert.deepEqual(lines(report("a", problem("service.down", "cri", { remedy }))).slice(-2), [
+    "  Cause:    not known",
+    `  To do:    ${remedy}`,
+  ]);
+  assert.deepEqual(lines(report("a")), []);
+});

@@ -1,0 +1,54 @@
+import assert from "node:assert/strict";
+import { PROBLEM_TYPES, readProblems, rootCauses } from "./mod.ts";
+
+function seen(id: string, explains: string[] = [], more = {}) {
+  const [code = "", subject = ""] = id.split("/");
+  return { id, code, subject, explains, isConfirmed: true, ...more };
+}
+
+function chains(...problems: ReturnType<typeof seen>[]): string[] {
+  return rootCauses(problems).map(({ root, consequences }) =>
+    [root, ...consequences].map(({ id }) => id).join(" > ")
+  );
+}
+
+Deno.test("PROBLEM_TYPES explains only codes that exist", () => {
+  for (const [code, { explains }] of Object.entries(PROBLEM_TYPES)) {
+    for (const name of explains) {
+      assert.ok(name.replace(/^cluster:|\/.*/g, "") in PROBLEM_TYPES, `${code}: ${name}`);
+    }
+  }
+});
+
+Deno.test("rootCauses() follows consequences by code and by subject", () => {
+  assert.deepEqual(
+    chains(seen("down/a"), seen("down/b"), seen("pull", ["down/a"]), seen("dns", ["pull"])),
+    ["down/b", "dns > pull > down/a"],
+  );
+});
+
+Deno.test("rootCauses() crosses nodes only where a problem says so", () => {
+  const other = seen("b", [], { node: "2" });
+  assert.deepEqual(chains(seen("a", ["b"], { node: "1" }), other), ["a", "b"]);
+  assert.deepEqual(chains(seen("a", ["cluster:b"], { node: "1" }), other), ["a > b"]);
+});
+
+Deno.test("rootCauses() keeps problems that explain each other", () => {
+  assert.deepEqual(chains(seen("a", ["b"]), seen("b", ["a"])), ["a > b"]);
+});
+
+Deno.test("rootCauses() puts minor and new causes last, unless they explain more", () => {
+  const [dns, disk] = [seen("dns.noAnswer", ["image.unknownHost"]), seen("disk.full")];
+  const dhcp = seen("dhcp.noAnswer", [], { isConfirmed: false });
+  assert.deepEqual(chains(dhcp, dns, disk), ["disk.full", "dns.noAnswer", "dhcp.noAnswer"]);
+  assert.equal(chains(dns, disk, seen("image.unknownHost"))[0], "dns.noAnswer > image.unknownHost");
+});
+
+Deno.test("readProblems() drops what is not a problem with a known code", () => {
+  const valid = { code: "disk.full", subject: "", detail: "a" };
+  const sent = [null, 1, { ...valid, code: "toString" }, { ...valid, detail: 1 }, {
+    ...valid,
+    field: [],
+  }];
+  assert.deepEqual(readProblems(sent), [valid]);
+});

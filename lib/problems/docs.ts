@@ -1,0 +1,37 @@
+/** Generates the table of problem codes. Run this file to write it. */
+import { PROBLEM_TYPES } from "./problem.ts";
+
+/** Returns the generated files by their path in the repository. */
+export function problemDocs(): Record<string, string> {
+  const rows = Object.entries(PROBLEM_TYPES).map(([code, type]) => [
+    `\`${code}\``,
+    type.summary + (type.isMinor ? " (minor)" : type.isSymptom ? " (symptom)" : ""),
+    type.remedy.replaceAll("{subject}", "NAME").replace(/"([^"]+)"/g, "`$1`"),
+    `${type.graceMs / 1_000} s`,
+    type.failsTrial ? "yes" : "no",
+  ]);
+  const header = ["Code", "Meaning", "What to do", "Grace", "Rolls back"];
+  const text = [
+    "# Problem codes",
+    "",
+    "<!-- Generated from lib/problems by `deno run -A lib/problems/docs.ts`. -->",
+    "",
+    "[`talosctl why`](recover.md#ask-the-node) and `talosctl get problems` show these codes. They do not",
+    "change between releases. Of two root causes, the one that comes first here is shown first.",
+    "",
+    "- **Grace:** a problem counts as new until it has lasted so long, because it can end by itself.",
+    "- **Rolls back:** a change of the configuration is rolled back if it causes this problem.",
+    "- **Minor:** the node can work in spite of it. **Symptom:** alone, it does not tell the cause.",
+    "",
+    "<!-- deno-fmt-ignore -->",
+    ...[header, header.map(() => "---"), ...rows].map((cells) => `| ${cells.join(" | ")} |`),
+    "",
+  ].join("\n");
+  return { "docs/problems.md": text };
+}
+
+if (import.meta.main) {
+  for (const [path, text] of Object.entries(problemDocs())) {
+    await Deno.writeTextFile(new URL(`../../${path}`, import.meta.url), text);
+  }
+}
