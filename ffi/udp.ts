@@ -105,7 +105,8 @@ function familyOf(hostname: string): number {
   return hostname.includes(":") ? SOCKET.AF_INET6 : SOCKET.AF_INET;
 }
 
-function internetAddress({ hostname, port }: UdpAddress): Uint8Array<ArrayBuffer> {
+/** Returns a struct sockaddr_in or sockaddr_in6. */
+export function internetAddress({ hostname, port }: UdpAddress): Uint8Array<ArrayBuffer> {
   const family = familyOf(hostname);
   const at = family === SOCKET.AF_INET6 ? SOCKADDR_IN6 : SOCKADDR_IN;
   const bytes = new Uint8Array(at.size);

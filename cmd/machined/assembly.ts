@@ -91,7 +91,8 @@ import {
   sourcesController,
 } from "./problems.ts";
 import { programLauncher } from "./process/program.ts";
-import { missingFrom, reachesGateway } from "./release/health.ts";
+import { missingFrom } from "./release/health.ts";
+import { nodeHealth } from "./release/judge.ts";
 import { Releases, trialMs } from "./release/releases.ts";
 import { readFailure } from "./release/slots.ts";
 import { drainStep } from "./sequences/drain.ts";
@@ -147,6 +148,7 @@ export async function assemble(
   });
   const trustdCertificate = new TrustdCertificate();
   const image = await runningImage();
+  config.history.image = image?.verity.rootHash ?? buildInfo().tag;
   const services = new ServiceManager({ events, log });
   const modules = new KernelModules({
     directory: `/lib/modules/${Deno.osRelease()}`,
@@ -213,12 +215,7 @@ export async function assemble(
     clock: systemClock,
     log,
     trialMs: trialMs(cmdline),
-    missing: (record, signal) =>
-      missingFrom(
-        { services, ownKube: () => ownKube({ config, etcd }), reachesGateway },
-        record,
-        signal,
-      ),
+    missing: (record, signal) => missingFrom(nodeHealth(machine), record, signal),
   });
   const podSpecs = new PodSpecs(containers.cri, () => ownKube({ config, etcd }));
   runtime.controllers.register(podSpecController(podSpecs, () => !!services.status("kubelet")?.up));

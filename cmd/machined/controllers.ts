@@ -45,12 +45,8 @@ import {
   ServiceStateEvent_Action as Action,
   ServiceStateEventSchema,
 } from "$proto/machine/machine_pb.ts";
-import {
-  type ConfigStore,
-  MachineConfigResource,
-  publishConfig,
-  publishPending,
-} from "./config/store.ts";
+import { changeStatusController } from "./config/change_status.ts";
+import { type ConfigStore, MachineConfigResource, publishConfig } from "./config/store.ts";
 import type { HostNames } from "./identity/names.ts";
 import { CONTROLLER_LOG } from "./init/console.ts";
 import { K8sControlPlaneController, MachineTypeController } from "./kubernetes/config.ts";
@@ -114,6 +110,7 @@ export function nodeRuntime(deps: NodeRuntimeDeps): NodeRuntime {
       new TimeStatusController(deps),
       ...networkControllers(network),
       new MachineTypeController(),
+      changeStatusController(config.pending, clock),
       new K8sControlPlaneController(),
       new RootController(),
       new EtcdController(deps),
@@ -130,7 +127,6 @@ export function nodeRuntime(deps: NodeRuntimeDeps): NodeRuntime {
       await catalog.publish(state);
       const background = {
         "publishing the configuration": publishConfig(config.running, state, signal),
-        "publishing the pending configurations": publishPending(config.pending, state, signal),
         "running the controllers": controllers.run(signal),
         "reading the state of the network": followNetwork(signal),
       };

@@ -60,8 +60,9 @@ export function withCluster(
 export const NOOP_SAVED_CONFIG = {
   available: true,
   save: () => Promise.resolve(),
-  saveTrial: () => Promise.resolve(),
-  removeTrial: () => Promise.resolve(),
+  readFile: () => Promise.resolve(undefined),
+  saveFile: () => Promise.resolve(),
+  removeFile: () => Promise.resolve(),
 };
 
 /** Returns fake dependencies for controllers on a host without etcd, kubelet and API server. */

@@ -61,12 +61,13 @@ export async function run(
     ],
     started: () => firmware?.started(),
     finish: (action) => finishSequence(machine, action),
-    endTrial: (ending) =>
-      machine.releases.end(
-        ending.kind === "failed"
-          ? ending.error.message
-          : `${ending.action} before the end of its trial`,
-      ),
+    async endTrial(ending) {
+      if (ending.kind === "requested") {
+        return await machine.releases.end(`${ending.action} before the end of its trial`);
+      }
+      await machine.releases.end(ending.error.message);
+      await machine.config.beforeStop(ending.error.message);
+    },
     saveFailure: (failure, options) => firmware?.saveFailure(failure, options),
     power: machine.host.power,
     staysAfterFailure: panicSeconds(cmdline) === 0,

@@ -110,10 +110,10 @@ export function controllerSource(
 
 /** The invalid values of the running configuration, and a volume that cannot store it. */
 export function configSource(
-  { running, pending, saved }: Pick<ConfigStore, "running" | "pending" | "saved">,
+  { running, saved }: Pick<ConfigStore, "running" | "saved">,
 ): ProblemSource {
   return {
-    changes: [running, pending],
+    changes: [running],
     problems: () => [
       ...(running.value?.invalid ?? []).map(({ path, line, message }): Problem => {
         const subject = formatPath(path) || "-";
@@ -128,7 +128,6 @@ export function configSource(
           ...line ? { line } : {},
         };
       }),
-      ...nodeProblem("config.rolledBack", pending.value?.rolledBack),
       ...nodeProblem("disk.stateUnusable", saved.fault),
     ],
   };

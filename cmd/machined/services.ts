@@ -4,8 +4,7 @@ import type { ServiceImpl } from "@connectrpc/connect";
 import { chmod, chown, mkdir } from "node:fs/promises";
 import { dirname } from "node:path/posix";
 import { aborted } from "$lib/clock/mod.ts";
-import { ipArguments, type KernelCmdline } from "$lib/cmdline/mod.ts";
-import { interfaceFault, type MachineConfig, MAX_CONFIG_BYTES } from "$lib/config/mod.ts";
+import { MAX_CONFIG_BYTES } from "$lib/config/mod.ts";
 import type { TrustdSettings } from "$lib/daemon/mod.ts";
 import { SOCKETS, UIDS } from "$lib/paths/mod.ts";
 import {
@@ -15,7 +14,6 @@ import {
   serveUnix,
   type UnixOptions,
 } from "$lib/grpc/mod.ts";
-import type { NetworkStatus } from "$lib/resources/mod.ts";
 import { type Service, systemClock } from "$lib/service/mod.ts";
 import { buildInfo } from "$lib/version/mod.ts";
 import { ClusterService } from "$proto/cluster/cluster_pb.ts";
@@ -27,28 +25,22 @@ import { StorageService } from "$proto/storage/storage_pb.ts";
 import { auditedRoutes, stateAuditLog } from "./api/audit.ts";
 import { clusterDeps, clusterService, controlPlaneApi } from "./api/cluster.ts";
 import { configurationService, maintenanceApi } from "./api/config.ts";
-import { endpointPortFault, memberFault, workerFault } from "./api/config_faults.ts";
+import { nodeConfigChanges } from "./api/config_changes.ts";
 import { configUrls, hidingRoutes } from "./api/config_url.ts";
 import { lifecycleApi, lifecycleDeps } from "./api/lifecycle.ts";
 import { limitedRoutes } from "./api/limits.ts";
 import { machineService, storageService } from "./api/machine_service.ts";
-import { NO_STORAGE, platformFault, unavailableApi } from "./api/platform.ts";
+import { NO_STORAGE, unavailableApi } from "./api/platform.ts";
 import { problemsApi } from "./api/problems.ts";
 import { inspectService, resourceService } from "./api/resources.ts";
-import { ConfigChanges } from "./config/changes.ts";
-import { otherSource } from "./config/load.ts";
 import { SavedNetworkValue } from "./config/saved_network.ts";
 import { SavedTime } from "./config/saved_time.ts";
 import { STATE_DIRECTORY } from "./config/store.ts";
-import { combineInWorker } from "./config/worker.ts";
 import { containerdService, criService } from "./containers/containers.ts";
 import { nodeInventory, usageOf } from "./containers/inventory.ts";
 import { blockFacts } from "./disk/block_devices.ts";
-import { nodeDisks } from "./disk/disks.ts";
 import { serialFacts } from "./disk/serial_ports.ts";
-import { prepareState } from "./disk/state.ts";
 import { DeviceLinks, openUevents, udevdService } from "./disk/udevd.ts";
-import { sameDiskFault } from "./disk/user_disks.ts";
 import { etcdService } from "./etcd/service.ts";
 import { fullHostname, hostNames } from "./identity/names.ts";
 import { kernelLogSource } from "./init/kmsg.ts";
@@ -65,26 +57,6 @@ import {
   timedService,
   trustdService,
 } from "./process/daemons.ts";
-import { configurationFault, hostInstallFaults } from "./release/installer.ts";
-import { trialMs } from "./release/releases.ts";
-
-/** Time to format and encrypt STATE, in milliseconds. */
-const STATE_MS = 5 * 60_000;
-
-/** Returns why this machine would lose its address with `next`, or undefined. */
-async function addressFault(
-  running: MachineConfig | undefined,
-  next: MachineConfig,
-  cmdline: KernelCmdline,
-  network: NetworkStatus | undefined,
-): Promise<string | undefined> {
-  const entries = await Array.fromAsync(Deno.readDir("/sys/class/net"));
-  const hasStatic = ipArguments(cmdline).valid.some(({ client }) => client !== undefined);
-  const links = Object.entries(network?.links ?? {}).map(([name, link]) => (
-    { ...link, name, hardwareAddr: link.master && link.permanentAddr || link.hardwareAddr }
-  ));
-  return interfaceFault(running ?? hasStatic, next, entries.map(({ name }) => name), links);
-}
 
 /** Returns the services that every node has. */
 export function nodeServices(machine: Machine): Service[] {
@@ -94,42 +66,7 @@ export function nodeServices(machine: Machine): Service[] {
   const build = buildInfo();
   const runner = { launcher: host.launcher, logs: machine.logs };
   const programs = { programs: host.programs, logs: machine.logs };
-  const changes = new ConfigChanges({
-    config,
-    savedConfig: config.saved,
-    releases: machine.releases,
-    power: host.power,
-    log,
-    clock: systemClock,
-    async machineFault(next, fresh) {
-      const { install, disks = [] } = next.machine;
-      const running = config.running.value?.config;
-      const { addresses } = names();
-      return platformFault(platform, next) ?? await workerFault(next, machine, addresses) ??
-        endpointPortFault(next, running, addresses) ??
-        (platform.has.disks
-          ? await configurationFault(install, fresh, hostInstallFaults)
-          : undefined) ??
-        await sameDiskFault(disks, () => blockFacts(log)) ?? await memberFault(next, machine) ??
-        await addressFault(running, next, host.cmdline, runtime.network.value) ??
-        (next.machine.ca?.key
-          ? undefined
-          : await machine.identity.tokenFault(next.machine.token ?? ""));
-    },
-    async hasSource() {
-      const { cmdline } = host;
-      return await otherSource({ cmdline, releases: machine.releases }) !== undefined;
-    },
-    async prepareState(config) {
-      if (!platform.has.disks) return;
-      await prepareState(nodeDisks(machine), config, AbortSignal.timeout(STATE_MS));
-    },
-    combineInWorker: (request) => combineInWorker(request, Deno.mainModule),
-  });
-  changes.resume(async () => {
-    // Limit the wait, so that a configuration that keeps apid from starting is rolled back, too.
-    await machine.services.waitUp(["apid"], { timeoutMs: trialMs(host.cmdline) }).catch(() => {});
-  });
+  const changes = nodeConfigChanges(machine);
   const handlers = {
     ...machineService({
       ...machine,

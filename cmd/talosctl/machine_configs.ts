@@ -2,12 +2,17 @@ import { durationFromMs } from "@bufbuild/protobuf/wkt";
 import { flag, formatDuration, UsageError } from "$lib/cli/mod.ts";
 import type { ParsedConfig } from "$lib/config/mod.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
-import { MachineService } from "$proto/machine/machine_pb.ts";
+import {
+  ApplyConfigurationRequest_Mode as Mode,
+  MachineService,
+} from "$proto/machine/machine_pb.ts";
 import { type Resource, ResourceService } from "$proto/resource/resource_pb.ts";
 import type { Client } from "./client/client.ts";
 import { isNotFound, type NodeFailure, NodesError, reasonOf } from "./client/errors.ts";
+import { awaitVerdict, type ChangeReference, followNode, readChanges } from "./config_verdict.ts";
 import type { Printer } from "./output/printer.ts";
-import { LIST_OPTIONS } from "./session.ts";
+import { LIST_OPTIONS, type Session } from "./session.ts";
+import type { WaitOptions } from "./upgrade_wait.ts";
 
 /** The only resource type that users can change. */
 const MACHINE_CONFIG = "machineconfigs.config.talos.dev";
@@ -32,14 +37,15 @@ export interface NodeConfig {
   readonly text: string;
   /** Returns the text that the next boot uses: that of a pending configuration, or `text`. */
   textOfNextBoot(): Promise<string>;
-  apply(text: string, time: ApplyTime): Promise<void>;
+  /** With `wait`, also waits for the node's verdict. @throws {TrialError} */
+  apply(text: string, time: ApplyTime, wait?: WaitOptions): Promise<ChangeReference | void>;
 }
 
 /** A configuration that can be changed with the flags of a command. */
 export interface ChangeableConfig extends NodeConfig {
   /** Reads the configuration again. */
   reread(): Promise<ChangeableConfig>;
-  change(text: string, mode: ApplyMode, out: Printer): Promise<void>;
+  change(text: string, mode: ApplyMode, session: Session): Promise<void>;
 }
 
 /** Reads the configurations of all selected nodes. @throws {Error} for other resource types */
@@ -65,19 +71,21 @@ export async function nodeConfigs(
       async textOfNextBoot() {
         return await pendingText(target()) ?? running;
       },
-      async apply(text, { immediate, onReboot }) {
+      async apply(text, { immediate, onReboot }, wait) {
         const request = { data: encoder.encode(text), immediate, onReboot };
-        await target().unary(MachineService.method.applyConfiguration, request);
+        const [answer] = await target().unary(MachineService.method.applyConfiguration, request);
+        if (answer && wait) await awaitVerdict(answer.message, () => readChanges(target()), wait);
+        return answer?.message;
       },
       async reread() {
         const [now] = await nodeConfigs(target(), request);
         if (!now) throw new Error(`Cannot read the machine configuration of ${node}: it has none`);
         return now;
       },
-      async change(text, mode, out) {
-        await applyConfig(target(), out, encoder.encode(text), mode);
+      async change(text, mode, session) {
         // With --dry-run, the node returns all warnings.
-        if (!mode.dryRun) await noteNewWarnings(out, running, text);
+        const onAccepted = () => noteNewWarnings(session.out, running, text);
+        await applyConfig(session, target(), text, mode, onAccepted);
       },
     });
   }
@@ -140,7 +148,7 @@ export function refusalText(error: unknown): string {
   return (failure?.reason ?? reasonOf(error)).replace(/^rpc error: code = \w+ desc = /, "");
 }
 
-/** When to apply a configuration. Without either flag: now, with a reboot. */
+/** When to apply a configuration. Without either flag: now, with a reboot if it is needed. */
 export interface ApplyTime {
   readonly immediate: boolean;
   readonly onReboot: boolean;
@@ -153,11 +161,25 @@ export interface ApplyMode extends ApplyTime {
   /** Roll back after `timeout` milliseconds unless confirmed. The node reboots if the change needs it. */
   readonly try: boolean;
   readonly timeout: number;
+  /** Reboot even if the change does not need it. */
+  readonly reboot: boolean;
+  readonly skipTrial: boolean;
+  /** Whether to wait for the verdict of the node. Default: true. */
+  readonly wait?: boolean | undefined;
 }
 
 /** Flags of all commands that change a configuration. */
-export const TRIAL_FLAGS = {
-  dryRun: flag.boolean("only show the changes and whether the node would accept them"),
+export const MODE_FLAGS = {
+  immediate: flag.boolean("apply the change immediately, and fail if it needs a reboot"),
+  onReboot: flag.boolean("apply the change on the next reboot"),
+  dryRun: flag.boolean(
+    "only show the changes, their effects and whether the node would accept them",
+  ),
+  skipTrial: flag.boolean("keep the change even if something stops working"),
+  wait: flag.undecided(
+    "wait until the node has checked the change, and fail if it is rolled back",
+    "true",
+  ),
   try: flag.boolean(
     "apply now, with a reboot if needed, and roll back after --timeout unless confirmed by " +
       "'apply-config --confirm'",
@@ -166,15 +188,16 @@ export const TRIAL_FLAGS = {
     "how long --try waits for confirmation, after a reboot from when the API is up again",
     { fallback: 60_000 },
   ),
-  mode: flag.string("the other flags as one, as in later versions of Talos", {
+  mode: flag.string("auto (reboot only if needed), no-reboot, reboot, staged or try", {
     short: "m",
     choices: ["auto", "no-reboot", "reboot", "staged", "try"],
-    hidden: true,
   }),
 } as const;
 
 /** Returns the mode that the flags select. @throws {UsageError} if flags exclude each other */
-export function chosenMode({ mode, ...flags }: ApplyMode & { readonly mode: string }): ApplyMode {
+export function chosenMode(
+  { mode, ...flags }: Omit<ApplyMode, "reboot"> & { readonly mode: string },
+): ApplyMode {
   const immediate = flags.immediate || mode === "no-reboot";
   const onReboot = flags.onReboot || mode === "staged";
   const tries = flags.try || mode === "try";
@@ -182,7 +205,8 @@ export function chosenMode({ mode, ...flags }: ApplyMode & { readonly mode: stri
   if (tries && immediate) throw new UsageError("--try and --immediate exclude each other");
   if (tries && onReboot) throw new UsageError("--try and --on-reboot exclude each other");
   if (tries && flags.dryRun) throw new UsageError("--try and --dry-run exclude each other");
-  return { ...flags, immediate, onReboot, try: tries };
+  if (tries && flags.skipTrial) throw new UsageError("--try and --skip-trial exclude each other");
+  return { ...flags, immediate, onReboot, try: tries, reboot: mode === "reboot" };
 }
 
 /** Returns the text to change: the configuration that the node will have when the change takes effect. */
@@ -215,71 +239,86 @@ export function refuseSharedIdentity(
 const LOCAL = /^(lo|dummy\d+)$/;
 
 /** Returns the host name and the static addresses in a configuration. */
-function identityOf({ raw }: ParsedConfig): string[] {
-  const { hostname, interfaces = [] } = raw?.machine?.network ?? {};
-  const addresses = interfaces
-    .filter((device) => !device.ignore && !device.dummy && !LOCAL.test(device.interface))
-    .flatMap((device) => [device, ...device.vlans ?? []])
-    .flatMap(({ cidr, addresses = [] }) => [cidr, ...addresses]).filter((address) => address);
+function identityOf(parsed: ParsedConfig): string[] {
+  const hostname = parsed.raw?.machine?.network?.hostname;
   return [
     ...hostname ? [`host name "${hostname}"`] : [],
-    ...addresses.map((address) => `address ${address}`),
+    ...staticAddresses(parsed).map((address) => `address ${address}`),
   ];
 }
 
-/** Sends a configuration to the selected nodes. */
-export async function applyConfig(
-  client: Client,
-  out: Printer,
-  data: Uint8Array,
-  mode: ApplyMode,
-): Promise<void> {
-  const { immediate, onReboot } = mode;
-  if (mode.dryRun) {
-    await check(client, out, { data, immediate, onReboot });
-  } else if (mode.try) {
-    const timeout = durationFromMs(mode.timeout);
-    await client.unaryEach(ConfigurationService.method.try, { data, timeout });
-    const time = formatDuration(mode.timeout);
-    out.note(`on trial for ${time}: keep it with 'talosctl apply-config --confirm'`);
-    out.note(
-      "if the change needs a reboot, the node reboots now, and the time starts when its API is up " +
-        "again; if its address changes, confirm with --endpoints and --nodes",
-    );
-  } else {
-    const notes = immediate ? await notesOf(client, { data, immediate, onReboot }) : [];
-    await client.unaryEach(MachineService.method.applyConfiguration, { data, immediate, onReboot });
-    for (const note of notes) out.note(note);
-  }
+/** Returns the addresses of one machine in a configuration, with their prefix lengths. */
+function staticAddresses({ raw }: ParsedConfig): string[] {
+  return (raw?.machine?.network?.interfaces ?? [])
+    .filter((device) => !device.ignore && !device.dummy && !LOCAL.test(device.interface))
+    .flatMap((device) => [device, ...device.vlans ?? []])
+    .flatMap(({ cidr, addresses = [] }) => cidr ? [cidr, ...addresses] : addresses);
 }
 
-/** Timeout for reading the notes about a change. After it, the change is applied without them. */
-const NOTES_MS = 10_000;
+/** Longer than a reboot and the trial after it. */
+const VERDICT_MS = 30 * 60_000;
 
-/** Returns what users must know about a change, such as that a part of it takes effect with a reboot. */
-async function notesOf(
+/**
+ * Sends a configuration to the selected nodes, and waits for their verdicts.
+ *
+ * @throws {TrialError} if the only node does not keep it. Of several, it adds those to `failures`
+ */
+export async function applyConfig(
+  session: Session,
   client: Client,
-  request: ApplyTime & { readonly data: Uint8Array },
-): Promise<string[]> {
-  // If a node refuses this call, the one that applies the change fails too, or the node has Talos 0.9.
-  const answers = await client.withSignal(client.signal)
-    .unary(ConfigurationService.method.check, request, { timeoutMs: NOTES_MS }).catch(() => []);
-  return answers.flatMap(({ node, message: { warnings } }) =>
+  text: string,
+  mode: ApplyMode,
+  onAccepted = () => Promise.resolve(),
+): Promise<void> {
+  const { out, signal } = session;
+  const { immediate, onReboot, skipTrial, wait = true } = mode;
+  const data = new TextEncoder().encode(text);
+  const auto = !immediate && !onReboot && !mode.reboot;
+  if (mode.dryRun) return await check(client, out, { data, immediate, onReboot, auto });
+  if (mode.try) return await tryConfig(client, out, data, mode.timeout).then(onAccepted);
+  // Nodes of older releases do not know the mode, and reboot.
+  const request = { data, immediate, onReboot, skipTrial, mode: auto ? Mode.AUTO : Mode.REBOOT };
+  const answers = await client.unaryEach(MachineService.method.applyConfiguration, request);
+  await onAccepted();
+  const { parseConfig } = await import("$lib/config/mod.ts");
+  const addresses = staticAddresses(parseConfig(text)).map((cidr) => cidr.replace(/\/.*/, ""));
+  await Promise.all(answers.map(async ({ node, named, message }) => {
+    const say = (line: string) => out.note(`${node}: ${line}`);
     // Warnings about values start with this word. They do not depend on the change.
-    warnings.filter((text) => !text.startsWith("configuration:")).map((text) => `${node}: ${text}`)
+    for (const line of message.warnings) if (!line.startsWith("configuration:")) say(line);
+    if (message.change === 0 || message.mode === Mode.STAGED) return;
+    if (message.mode === Mode.REBOOT) say("the node reboots to apply the change");
+    if (!wait) return;
+    const read = followNode(session, { node, named, addresses, reference: message, say });
+    await awaitVerdict(message, read, { timeoutMs: VERDICT_MS, signal, say }).catch((error) => {
+      if (signal.aborted) say("stopped waiting: the node continues its trial");
+      if (signal.aborted || answers.length === 1) throw error;
+      client.failures.push({ node, reason: reasonOf(error) });
+    });
+  }));
+}
+
+async function tryConfig(client: Client, out: Printer, data: Uint8Array, ms: number) {
+  await client.unaryEach(ConfigurationService.method.try, { data, timeout: durationFromMs(ms) });
+  out.note(`on trial for ${formatDuration(ms)}: keep it with 'talosctl apply-config --confirm'`);
+  out.note(
+    "if the change needs a reboot, the node reboots now, and the time starts when its API is up " +
+      "again; if its address changes, confirm with --endpoints and --nodes",
   );
 }
 
 async function check(
   client: Client,
   out: Printer,
-  request: ApplyTime & { readonly data: Uint8Array },
+  request: ApplyTime & { readonly data: Uint8Array; readonly auto: boolean },
 ): Promise<void> {
   const refusals: NodeFailure[] = [];
   const answers = await client.unary(ConfigurationService.method.check, request);
-  for (const { node, message: { diff, refusal, warnings } } of answers) {
+  for (const { node, message: { diff, refusal, warnings, effects, reboots } } of answers) {
     for (const warning of warnings) out.note(`${node}: ${warning}`);
     out.line(diff === "" ? `${node}: no changes` : `${node}:\n${diff.trimEnd()}`);
+    for (const line of effects) out.line(line);
+    if (reboots && !refusal) out.line("the node would reboot");
     // The diff has been printed already.
     const [reason] = refusal.split("\ndiff: ", 1);
     if (reason) refusals.push({ node, reason: `would be refused: ${reason}` });

@@ -87,6 +87,11 @@ const COMMANDS: readonly Entry<Session>[] = [
     async () => (await import("./commands/config.ts")).configCommand,
   ),
   listed(
+    ["config-history"],
+    "List, compare and restore the last configurations of a node",
+    async () => (await import("./commands/config_history.ts")).configHistoryCommand,
+  ),
+  listed(
     ["containers", "c"],
     "List containers",
     async () => (await import("./commands/containers.ts")).containersCommand,

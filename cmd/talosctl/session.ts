@@ -15,7 +15,7 @@ import type { Client } from "./client/client.ts";
 import type { Host } from "./host.ts";
 import { NodesError } from "./client/errors.ts";
 import { encoding, Printer } from "./output/printer.ts";
-import type { TargetFlags } from "./target.ts";
+import type { Target, TargetFlags } from "./target.ts";
 
 /** Timeout for connecting to an endpoint before the next one is tried. */
 const DIAL_MS = 5_000;
@@ -129,6 +129,15 @@ export class Session {
     return session;
   }
 
+  /**
+   * Returns a new client, which the caller disposes of, for other nodes or another endpoint. Without
+   * either, it calls the first endpoint.
+   */
+  separateClient(nodes: readonly string[], endpoint?: string): Promise<Client> {
+    const endpoints = endpoint === undefined ? {} : { endpoints: [endpoint] };
+    return this.#makeClient(1, { nodes, ...endpoints });
+  }
+
   /** Closes connections. @throws {NodesError} if some of the nodes failed */
   close(): void {
     this.#client?.[Symbol.dispose]();
@@ -137,14 +146,14 @@ export class Session {
   }
 
   /** Uses at most `maxEndpoints` endpoints. If nodes are selected, uses all, since each forwards calls to them. */
-  async #makeClient(maxEndpoints = Infinity): Promise<Client> {
+  async #makeClient(maxEndpoints = Infinity, other: Partial<Target> = {}): Promise<Client> {
     const [{ resolveTarget }, config, path, { makeClient }] = await Promise.all([
       import("./target.ts"),
       this.talosconfig(),
       this.talosconfigPath(),
       import("./client/client.ts"),
     ]);
-    const target = resolveTarget(config, this.target, path);
+    const target = { ...resolveTarget(config, this.target, path), ...other };
     const endpoints = target.nodes.length > 0
       ? target.endpoints
       : target.endpoints.slice(0, maxEndpoints);

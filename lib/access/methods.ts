@@ -51,6 +51,7 @@ export const METHODS: ReadonlyMap<string, MethodPolicy> = new Map([
   ...service("configuration.ConfigurationService", "machined", {
     Check: { ...ADMIN, upload: true },
     Confirm: ADMIN,
+    Read: ADMIN,
     Try: { ...ADMIN, upload: true },
   }),
   ...service("inspect.InspectService", "machined", {

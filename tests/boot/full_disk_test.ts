@@ -84,7 +84,7 @@ faultTest(
     assert.equal(await line.ask(`free ${STATE}`), "free");
     const from = (await node.vm.console()).length;
     const file = await user.file("next.yaml", named("accepted"));
-    await user.print(["apply-config", "-f", file]);
+    await user.print(["apply-config", "--mode", "reboot", "-f", file]);
     await node.vm.until(BOOTED, BOOT_MS, from);
     await node.ready();
     assert.equal(await user.print(["read", "/proc/sys/kernel/hostname"]), "accepted\n");

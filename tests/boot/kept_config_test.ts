@@ -4,6 +4,7 @@
  * `--try` changes that need a reboot.
  */
 import assert from "node:assert/strict";
+import { applyPatch } from "$lib/config/mod.ts";
 import { type FaultNode, faultTest, FIRST_NAME, startFaultNode } from "./fault_node.ts";
 import { BOOT_MS, until, UPGRADE_MS } from "./node.ts";
 
@@ -60,23 +61,30 @@ faultTest("a change for the next boot survives an immediate power failure", asyn
   const from = (await node.vm.console()).length;
   await node.vm.monitor("system_reset");
   await booted("on-reboot", from);
+  await node.vm.until(/configuration kept: the node works as before/, BOOT_MS, from);
   assert.equal(await user.print(["read", STORED_CONFIG]), named("on-reboot"));
 }, { startsMachine: true });
 
-faultTest("apply-config without a mode reboots the node and applies the change", async () => {
+faultTest("apply-config --mode reboot reboots the node and applies the change", async () => {
   const { node, user, named } = machine;
   const file = await user.file("next.yaml", named("by-default"));
   const from = (await node.vm.console()).length;
-  await user.print(["apply-config", "-f", file]);
+  await user.print(["apply-config", "--mode", "reboot", "-f", file]);
   const { index } = await node.vm.until(/reboot sequence: done/, BOOT_MS, from);
   await booted("by-default", from + index);
 }, { startsMachine: true, size: "long" });
 
+/** Returns the configuration with this host name, and a flag of etcd that needs a reboot. */
+function rebooting(name: string): string {
+  const value = { "snapshot-count": `${10_000 + name.length}` };
+  return applyPatch(machine.named(name), [{ op: "add", path: "/cluster/etcd/extraArgs", value }]);
+}
+
 /** Applies this host name with `--try`, which reboots the node. Returns the console offset before the change. */
 async function tryName(name: string, timeout: string): Promise<number> {
-  const { node, user, named } = machine;
+  const { node, user } = machine;
   const from = (await node.vm.console()).length;
-  const file = await user.file("tried.yaml", named(name));
+  const file = await user.file("tried.yaml", rebooting(name));
   await user.print(["apply-config", "--try", "--timeout", timeout, "-f", file]);
   return from;
 }
@@ -100,7 +108,7 @@ faultTest("a power failure rolls back a change on trial that needed a reboot", a
 faultTest(
   "a change on trial that needs a reboot is rolled back unless it is confirmed",
   async () => {
-    const { node, user, named } = machine;
+    const { node, user } = machine;
     const name = await hostname();
     const from = await tryName("forgotten", "1s");
     const { index } = await node.vm.until(
@@ -111,7 +119,7 @@ faultTest(
     await booted(name, from + index);
     await booted("confirmed", await tryName("confirmed", "24h"));
     await user.print(["apply-config", "--confirm"]);
-    assert.equal(await user.print(["read", STORED_CONFIG]), named("confirmed"));
+    assert.equal(await user.print(["read", STORED_CONFIG]), rebooting("confirmed"));
   },
   { startsMachine: true, size: "long" },
 );

@@ -124,12 +124,13 @@ for (const { name, service, args } of KILLED) {
   }, { unless });
 }
 
-/** Changes the running configuration or that of the next boot. */
+/** Changes the running configuration or that of the next boot. The node keeps even a fault. */
 async function patch(
   when: "--immediate" | "--on-reboot",
   ...operations: readonly PatchOperation[]
 ): Promise<Run> {
-  return await cluster.talosctl.run(["patch", "mc", when, "-p", JSON.stringify(operations)]);
+  const text = JSON.stringify(operations);
+  return await cluster.talosctl.run(["patch", "mc", when, "--skip-trial", "-p", text]);
 }
 
 /**

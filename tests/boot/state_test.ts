@@ -264,10 +264,11 @@ bootTest(
   "a node without a STATE volume rejects changes that need a reboot, and keeps its configuration",
   async () => {
     const before = await running();
-    const args = ["patch", "mc", ...patchOf("/machine/certSANs", ["192.0.2.7"])];
+    const disks = [{ device: "/dev/sdz", partitions: [{ mountpoint: "/var/mnt/other" }] }];
+    const args = ["patch", "mc", "-p", JSON.stringify({ machine: { disks } })];
     const immediate = await user.run([...args, "--immediate"]);
     assert.equal(immediate.code, 1);
-    assert.match(immediate.stderr, /can't be applied in immediate mode\s+diff: @@[^]*192\.0\.2\.7/);
+    assert.match(immediate.stderr, /can't be applied in immediate mode\s+diff: @@[^]*\/dev\/sdz/);
     for (const mode of [[], ["--on-reboot"]]) {
       const { code, stderr } = await user.run([...args, ...mode]);
       assert.equal(code, 1);
@@ -275,7 +276,7 @@ bootTest(
     }
     const dry = await user.run([...args, "--dry-run", "--immediate"]);
     assert.equal(dry.code, 1);
-    assert.match(dry.stdout, /^\+.*192\.0\.2\.7$/m);
+    assert.match(dry.stdout, /^\+.*\/dev\/sdz$/m);
     assert.match(dry.stderr, /would be refused: this config change can't be applied/);
     await user.print(["gen", "config", "other", "https://127.0.0.1:6443", "-o", "other"]);
     const other = await user.run(["apply-config", "--immediate", "-f", "other/controlplane.yaml"]);

@@ -108,6 +108,11 @@ export class Talosctl implements AsyncDisposable {
     };
   }
 
+  /** Returns the command line and the environment of a command, for another way to run it. */
+  commandLine(args: readonly string[]): [string[], Record<string, string>] {
+    return [[Deno.execPath(), ...RUN, ...args], this.#env];
+  }
+
   get #env(): Record<string, string> {
     return { HOME: this.home, TALOSCONFIG: join(this.home, "talosconfig") };
   }

@@ -16,7 +16,7 @@ export function withVarData(yaml: string): string {
 /** Removes the file from the configuration of the next boot. */
 export async function stopWritingVarData(user: Talosctl): Promise<void> {
   const patch = JSON.stringify([{ op: "remove", path: "/machine/files" }]);
-  await user.print(["patch", "mc", "--on-reboot", "-p", patch]);
+  await user.print(["patch", "mc", "--on-reboot", "--skip-trial", "-p", patch]);
 }
 
 /** Checks that the node has the file, and has not written it again from its configuration. */

@@ -70,7 +70,7 @@ containerTest("the virtual IP address leaves a control plane whose API server fa
   const holder = await vipHolder();
   const setFlags = (value: Record<string, string>) => {
     const patch = JSON.stringify([{ op: "add", path: "/cluster/apiServer/extraArgs", value }]);
-    return cluster.talosctl(holder, "patch", "machineconfig", "--immediate", "--patch", patch);
+    return cluster.talosctl(holder, "patch", "machineconfig", "--skip-trial", "--patch", patch);
   };
   await setFlags({ "authentication-token-webhook-config-file": "/missing" });
   await eventually(async () => assert.notEqual(await vipHolder(), holder));

@@ -98,7 +98,7 @@ testUnless(missing, "talosctl 1.12: the node rolls back apply-config --mode try"
   assert.match((await nodes.talosctl(command, LIVE)).output, /rolled back after 1 s/);
   assert.equal((await tried).value?.text, LIVE);
   await seen.return();
-  await until("rolled back", () => running.value === first);
+  await until("rolled back", () => running.value?.text === first?.text);
   assert.deepEqual(await nodes.other.state(), UNCHANGED);
 });
 

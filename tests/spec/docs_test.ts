@@ -8,7 +8,16 @@ const ROOT = join(import.meta.dirname ?? ".", "..", "..");
 /** All pages except the generated reference. */
 const PAGES = [
   ...["README.md", "CHANGELOG.md", "CONTRIBUTING.md"],
-  ...["architecture", "configure", "develop", "features", "install", "local-clusters", "recover"]
+  ...[
+    "architecture",
+    "changes",
+    "configure",
+    "develop",
+    "features",
+    "install",
+    "local-clusters",
+    "recover",
+  ]
     .map((name) => `docs/${name}.md`),
   ...["differences", "monitor", "secrets", "security", "upgrade"].map((name) => `docs/${name}.md`),
 ];

@@ -116,7 +116,8 @@ async function setUp(nodes: readonly string[] = [], pending?: string, onApply = 
         applied.push({ node, text, immediate, onReboot });
         onApply();
         if (!text.includes("bad") && node !== "10.0.0.9") {
-          return { messages: metadata(requestHeader) };
+          const warnings = immediate ? ["configuration: old", "odd"] : [];
+          return { messages: metadata(requestHeader).map((of) => ({ ...of, warnings })) };
         }
         if (node === "") throw new ConnectError(NODE_ERROR, Code.InvalidArgument);
         const error = `rpc error: code = InvalidArgument desc = ${NODE_ERROR}`;

@@ -2,6 +2,7 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import { type Duration, durationMs } from "@bufbuild/protobuf/wkt";
 import type { HandlerContext } from "@connectrpc/connect";
+import { callOrigin } from "$lib/access/mod.ts";
 import {
   type ApplyConfigurationRequest,
   ApplyConfigurationRequest_Mode as Mode,
@@ -35,22 +36,28 @@ const EFFECTS: Readonly<Record<Applied["mode"], readonly [Mode, string]>> = {
   try: [Mode.TRY, "applied without a reboot"],
 };
 
+const ON_TRIAL = "; the node then checks it, and 'talosctl get configchanges' shows the verdict";
+
 /** Serves a request to a node that has a configuration. */
 export async function applyRequest(
   changes: Pick<ConfigChanges, "apply" | "try">,
   request: ApplyConfigurationRequest,
   context: HandlerContext,
 ): Promise<Response> {
-  const { data, dryRun } = request;
+  const { data, dryRun, skipTrial } = request;
   const mode = requestedMode(request);
   if (mode === "try") {
+    if (skipTrial) throw invalid("Cannot try the configuration without a trial; set only one");
     const ms = trialMs(request.tryModeTimeout);
     const end = `, and rolled back after ${ms / 1000} s unless it is applied in another mode`;
     return responseOf(await changes.try(data, ms, { dryRun }), dryRun, end);
   }
   // Clients of 1.x have no other way to confirm a trial.
   const endsTrial = request.mode !== Mode.REBOOT || isCurrentClient(context);
-  return responseOf(await changes.apply(data, mode, { dryRun, endsTrial }), dryRun);
+  const options = { dryRun, endsTrial, skipTrial, client: callOrigin(context).address };
+  const applied = await changes.apply(data, mode, options);
+  const isJudged = applied.change?.state === "trial" || applied.change?.state === "staged";
+  return responseOf(applied, dryRun, isJudged && !skipTrial ? ON_TRIAL : "");
 }
 
 /** Serves a request in maintenance mode. */
@@ -98,10 +105,11 @@ export function trialMs(timeout: Duration | undefined): number {
 
 function responseOf(applied: Applied, dryRun: boolean, condition = ""): Response {
   const [mode, effect] = EFFECTS[applied.mode];
+  const { change, effects, diff, warnings } = applied;
+  const wouldBe = `Dry run, nothing was changed. The configuration would be ${effect}${condition}.`;
   const modeDetails = dryRun
-    ? `Dry run, nothing was changed. The configuration would be ${effect}${condition}.\n${applied.diff}`
+    ? [wouldBe, ...effects, diff].join("\n").trimEnd()
     : `The configuration is ${effect}${condition}.`;
-  return {
-    messages: [{ mode, modeDetails: modeDetails.trimEnd(), warnings: [...applied.warnings] }],
-  };
+  const reference = { change: change?.number ?? 0, changeTime: change?.time ?? "" };
+  return { messages: [{ mode, modeDetails, warnings: [...warnings], ...reference }] };
 }

@@ -69,7 +69,7 @@ for (
     assert.match(dry.modeDetails, /^Dry run.*^\+.*(clusterName: other|hostname: x)/ms);
     assert.match(dry.warnings.join(), /unknown key "note"/);
     assert.deepEqual(await it.state(), UNCHANGED);
-    assert.deepEqual(it.config.pending.value, {});
+    assert.deepEqual(it.config.pending.value, { changes: [] });
     assert.equal((await it.apply(text, { mode })).mode, used);
     assert.deepEqual(await it.state(), { ...UNCHANGED, ...change });
   });

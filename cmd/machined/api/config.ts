@@ -40,12 +40,17 @@ export function configurationApi(
 
 /** Checks a configuration without applying it, or tries one and rolls it back unless it is confirmed. */
 export function configurationService(
-  { changes }: { readonly changes: Pick<ConfigChanges, "check" | "try" | "confirm"> },
+  { changes }: { readonly changes: Pick<ConfigChanges, "check" | "try" | "confirm" | "textOf"> },
 ): ServiceImpl<typeof ConfigurationService> {
   return {
     async check(request) {
-      const { diff, refusal, warnings } = await changes.check(request.data, modeOf(request));
-      return { messages: [{ diff, refusal: refusal ?? "", warnings: [...warnings] }] };
+      const checked = await changes.check(request.data, request.auto ? "auto" : modeOf(request));
+      const { diff, refusal = "", warnings, effects, mode } = checked;
+      const lists = { warnings: [...warnings], effects: [...effects] };
+      return { messages: [{ diff, refusal, ...lists, reboots: mode === "reboot" }] };
+    },
+    async read({ change }) {
+      return { messages: [{ data: new TextEncoder().encode(await changes.textOf(change)) }] };
     },
     async try({ data, timeout }) {
       await changes.try(data, trialMs(timeout));

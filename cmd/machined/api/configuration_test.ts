@@ -6,7 +6,7 @@ import { type Clock, systemClock } from "$lib/service/mod.ts";
 import { FakeClock } from "$lib/service/testing.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import { ConfigStore, SavedConfig } from "../config/store.ts";
-import { testConfig, withRebootChange } from "../controllers_testing.ts";
+import { NOOP_SAVED_CONFIG, testConfig, withRebootChange } from "../controllers_testing.ts";
 import { ConfigChanges, type ConfigChangesDeps } from "../config/changes.ts";
 import { configurationApi, configurationService, maintenanceApi } from "./config.ts";
 import { assertRpcError, clientOf, serve } from "./testing.ts";
@@ -27,8 +27,6 @@ function changesOf(
   });
 }
 
-const noTrial = () => Promise.reject(new Error("no trial needs a reboot here"));
-
 /** A node that runs the test configuration and records what it saves and requests. */
 async function node(
   { hasState = false, saveFails = false, clock = systemClock }: {
@@ -39,7 +37,7 @@ async function node(
 ) {
   const { text } = await testConfig();
   const config = new ConfigStore();
-  config.accept(text, () => {});
+  config.history.saved = config.accept(text, () => {}).text;
   const done: string[] = [];
   const changes = changesOf({
     config,
@@ -49,9 +47,7 @@ async function node(
     ...(hasState
       ? {
         savedConfig: {
-          available: true,
-          saveTrial: noTrial,
-          removeTrial: noTrial,
+          ...NOOP_SAVED_CONFIG,
           async save(kept) {
             await new Promise((resolve) => setTimeout(resolve, 1));
             if (saveFails) throw new Error("disk is full");
@@ -149,9 +145,7 @@ Deno.test("applyConfiguration() prepares STATE before a first configuration is s
       log: () => {},
       power: { request: () => {} },
       savedConfig: {
-        available: true,
-        saveTrial: noTrial,
-        removeTrial: noTrial,
+        ...NOOP_SAVED_CONFIG,
         save: () => Promise.resolve(void done.push("saved")),
       },
       prepareState({ machine: { type } }) {
@@ -280,7 +274,7 @@ Deno.test("applyConfiguration() is refused in every mode during a trial, and acc
   const clock = new FakeClock();
   const { text, config, client, configClient, running } = await node({ hasState: true, clock });
   await configClient.try({ data: bytes(renamed(text)), timeout: durationFromMs(60_000) });
-  assert.equal(config.pending.value?.rollback, text);
+  assert.equal(config.pending.value?.trial?.rollback, text);
   const data = bytes(renamed(text).replace("clusterName: other", "clusterName: third"));
   for (const mode of [{}, { immediate: true }, { onReboot: true }]) {
     await assertRpcError(
@@ -290,12 +284,9 @@ Deno.test("applyConfiguration() is refused in every mode during a trial, and acc
     );
   }
   await clock.advance(61_000);
-  assert.equal(config.running.value, running);
+  assert.deepEqual(config.running.value, running);
   await client.applyConfiguration({ data, onReboot: true });
-  assert.deepEqual(config.pending.value, {
-    onReboot: new TextDecoder().decode(data),
-    rollback: undefined,
-  });
+  assert.equal(config.pending.value?.onReboot, new TextDecoder().decode(data));
 });
 
 Deno.test("applyConfiguration() changes nothing if the configuration cannot be saved", async () => {
@@ -444,7 +435,7 @@ Deno.test("try() rolls back a configuration unless it is confirmed in time", asy
   await clock.advance(0);
   assert.equal(config.running.value?.config.cluster.clusterName, "other");
   await clock.advance(1_000);
-  assert.equal(config.running.value, running);
+  assert.deepEqual(config.running.value, running);
   await assertRpcError(configClient.confirm({}), Code.FailedPrecondition, /none is being tried/);
   await configClient.try(short);
   // A second trial replaces the first one.
@@ -476,7 +467,7 @@ Deno.test("try() after another trial rolls back to the configuration before both
   await clock.advance(59_000);
   assert.equal(config.running.value?.text, third);
   await clock.advance(2_000);
-  assert.equal(config.running.value, running);
+  assert.deepEqual(config.running.value, running);
 });
 
 Deno.test("try() refuses changes that need a reboot without STATE, and invalid timeouts", async () => {

@@ -28,12 +28,13 @@ import {
 } from "../init/power.ts";
 import { LockedError, type RunOptions, type Sequence } from "../init/sequencer.ts";
 import { DrainError } from "../kubernetes/drain.ts";
-import { ownKube } from "../kubernetes/node.ts";
+import type { HealthyParts } from "../config/modes.ts";
 import type { Machine } from "../machine.ts";
 import { nodeInstaller, pinnedReference, type VerifiedInstaller } from "../release/installer.ts";
-import { healthyParts, reachesGateway } from "../release/health.ts";
+import { healthyParts } from "../release/health.ts";
+import { nodeHealth } from "../release/judge.ts";
 import type { Releases } from "../release/releases.ts";
-import type { HealthyParts, Slots, StagedUpgrade } from "../release/slots.ts";
+import type { Slots, StagedUpgrade } from "../release/slots.ts";
 import { RESET_LABELS, resetFault, type ResetOrder, resetSequence } from "../sequences/reset.ts";
 import { INSTALL } from "../sequences/install.ts";
 import { hasEtcdMember } from "../sequences/leave_cluster.ts";
@@ -415,7 +416,7 @@ function slotsOf({ releases }: LifecycleDeps, what: string, hint = ""): Slots {
 
 /** Creates the dependencies from a machine. */
 export function lifecycleDeps(machine: Machine): LifecycleDeps {
-  const { config, services } = machine;
+  const { config } = machine;
   return {
     ...machine,
     power: machine.host.power,
@@ -424,8 +425,7 @@ export function lifecycleDeps(machine: Machine): LifecycleDeps {
     systemDisk: async () =>
       await hasUefi() ? systemDisk(await blockDevices(machine.log))?.path : undefined,
     installImage: () => config.running.value?.config.machine.install?.image ?? IMAGES.installer,
-    healthyParts: (signal) =>
-      healthyParts({ services, ownKube: () => ownKube(machine), reachesGateway }, signal),
+    healthyParts: (signal) => healthyParts(nodeHealth(machine), signal),
     acquireUpgradeLock: (options) => upgradeLockOf(machine, options),
     resetFault: (labels) => resetFault(labels, config.running.value?.config),
     checkLeave: (signal) => checkLeave(machine, signal),

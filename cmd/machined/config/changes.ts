@@ -1,118 +1,135 @@
+/** Carries out what modes.ts decides: saves configurations, runs them, and ends their trials. */
 import { ConnectError } from "@connectrpc/connect";
+import { sleepRunning } from "$lib/clock/mod.ts";
 import {
   configDiff,
-  encryptionFault,
   INLINE_CONFIG_BYTES,
-  isOtherCluster,
   type MachineConfig,
   multierror,
-  needsReboot as changeNeedsReboot,
+  needsReboot,
   planChange,
+  type PlannedChange,
   trialFault,
 } from "$lib/config/mod.ts";
-import { sleepRunning } from "$lib/clock/mod.ts";
+import type { ConfigChangeSpec } from "$lib/resources/mod.ts";
 import type { Clock } from "$lib/service/mod.ts";
-import { messageOf } from "$lib/text/mod.ts";
+import { hideLogins, messageOf } from "$lib/text/mod.ts";
 import { type PowerDeps, rebootWhenDrained, refuseDuringWork, whenDrained } from "../init/power.ts";
 import {
-  type ApplyMode,
-  combine,
-  type ConfigChange,
-  type ConfigTexts,
-  type Refusal,
-  textOfNextBoot,
-} from "./modes.ts";
-import { ConfigFault, type ConfigStore, type RunningConfig, type SavedConfig } from "./store.ts";
+  type AdmissionDeps,
+  changeWarnings,
+  closedFault,
+  effectLines,
+  fieldsOf,
+  refusalOf,
+} from "./admission.ts";
+import type { StateVolume } from "./history.ts";
 import {
-  alreadyConfigured,
-  boundedText,
-  invalid,
-  precondition,
-  refusing,
-  secretsFault,
-  signingFault,
-  trustFault,
-} from "./refusals.ts";
-import type { CombineRequest } from "./worker.ts";
+  added,
+  advance,
+  type ApplyEvent,
+  type ApplyMode,
+  type ConfigEvent,
+  type ConfigState,
+  fallbackOf,
+  type HealthyParts,
+  needsConfirmation,
+  type Refusal,
+  restated,
+  runningChange,
+  type Trial,
+} from "./modes.ts";
+import { alreadyConfigured, boundedText, invalid, precondition, refusing } from "./refusals.ts";
+import { ConfigFault, type ConfigStore, type RunningConfig } from "./store.ts";
+import type { AdvanceRequest } from "./worker.ts";
 
 const FOREVER = new AbortController().signal;
-
-const ETCD_NOTE = "cluster.etcd: the change takes effect with the next reboot";
 
 const STAGED_NOTE = "the changes that were staged earlier still take effect with the next reboot";
 
 const TRIAL_REBOOTS = "Cannot try the configuration without a reboot: use another mode, or " +
   "'apply-config --try' with the talosctl of this system, which reboots\ndiff: ";
 
-const NO_VOLUME = "this node has no STATE volume";
+/** Maximum length of the cause of a rollback, which may quote other programs. */
+const MAX_CAUSE_LENGTH = 2_000;
+/** How long `try` waits for the verdict on the previous change. */
+const TRY_WAIT_MS = 30_000;
+/** How often to check whether an upgrade or a reset, which delays a rollback, has ended. */
+const WORK_CHECK_MS = 5_000;
 
-/** The volume with the saved configuration. */
-type StateVolume =
-  & Pick<SavedConfig, "available" | "save" | "saveTrial" | "removeTrial">
-  & Partial<Pick<SavedConfig, "fault" | "isClosed">>;
-
-/** Dependencies of `ConfigChanges`. */
-export interface ConfigChangesDeps extends PowerDeps {
-  readonly config: Pick<ConfigStore, "pending" | "readInBackground" | "resumed" | "running">;
-  readonly savedConfig: StateVolume;
+/** Finds out whether the node works as well as before a change. */
+export interface Judge {
   /**
-   * Returns why a valid configuration cannot be used on this machine, because of its disks or its data. `fresh`
-   * is set if the machine would be installed now.
+   * Returns what works now and is at risk from `plan`, and all of `earlier`.
+   *
+   * @param client the address of the host that has sent the change
    */
-  readonly machineFault: (config: MachineConfig, fresh: boolean) => Promise<string | undefined>;
-  /** Returns whether a boot finds another configuration, which replaces a saved one with `persist: false`. */
-  readonly hasSource?: () => Promise<boolean>;
+  baseline(
+    plan: readonly PlannedChange[],
+    more: { readonly client?: string | undefined; readonly earlier?: HealthyParts | undefined },
+  ): Promise<HealthyParts>;
+  /** Resolves with why the trial has failed, or with undefined if it has passed. */
+  verdict(
+    trial: Trial,
+    onWait: (reason: string) => void,
+    signal: AbortSignal,
+  ): Promise<string | undefined>;
+  /** Resolves when a client can confirm a configuration after a boot. */
+  untilApiIsUp(): Promise<void>;
+}
+
+export interface ConfigChangesDeps extends PowerDeps, AdmissionDeps {
+  readonly config: Pick<ConfigStore, "history" | "pending" | "readInBackground" | "running">;
+  readonly savedConfig: StateVolume & AdmissionDeps["savedConfig"];
   /** Encrypts the STATE volume as configured, before the first configuration is saved there. */
   readonly prepareState: (config: MachineConfig) => Promise<void>;
   /** Merges large texts on another thread. Default: on this thread. */
-  readonly combineInWorker?: (request: CombineRequest) => Promise<ConfigTexts | Refusal>;
-  /** Whether the running release is on trial after an upgrade. A reboot returns to the previous one. */
-  readonly releases?: { readonly onTrial: boolean };
+  readonly advanceInWorker?: (request: AdvanceRequest) => Promise<ConfigState | Refusal>;
+  /** Default: changes are kept without a check. */
+  readonly judge?: Judge;
   readonly log: (line: string) => void;
   readonly clock: Clock;
 }
 
-/** Effects of a configuration. */
-export interface CheckResult {
+/** The effects of a configuration. Only a dry run has a diff. */
+export interface Applied {
+  readonly mode: ApplyMode | "try";
   readonly diff: string;
-  /** Why it would be refused. Undefined if it would be accepted. */
-  readonly refusal: string | undefined;
+  /** What is applied when, and what restarts. */
+  readonly effects: readonly string[];
   readonly warnings: readonly string[];
+  /** The change whose verdict the client can wait for. */
+  readonly change?: ConfigChangeSpec | undefined;
 }
 
-/** Options of `ConfigChanges.apply`. */
-export interface ApplyOptions {
+export interface ApplyOptions extends Pick<ApplyEvent, "endsTrial"> {
   /** Fail if the node has a configuration. */
   readonly first?: boolean;
   /** Make all checks, but change nothing. */
   readonly dryRun?: boolean;
-  /** End a trial without a rollback, as Talos 1.x does. Otherwise the call fails during a trial. */
-  readonly endsTrial?: boolean;
+  /** Keep the change even if something stops working. */
+  readonly skipTrial?: boolean;
+  /** The address of the caller. */
+  readonly client?: string;
 }
 
-/** The effects of an accepted configuration. Only a dry run has a diff. */
-export interface Applied extends Omit<CheckResult, "refusal"> {
-  readonly mode: ApplyMode | "try";
-}
-
-/** A configuration that is rolled back unless it is confirmed. */
-interface Trial {
-  readonly before: RunningConfig;
-  /** Whether the return to `before` needs a reboot. */
-  readonly needsReboot: boolean;
-  /** Aborted when the trial ends before its time limit. */
-  readonly over: AbortController;
+/** A valid configuration that a client has sent. */
+interface Request extends ApplyOptions {
+  readonly running: RunningConfig | undefined;
+  readonly next: RunningConfig;
+  readonly mode: ApplyMode;
+  readonly plan: readonly PlannedChange[];
+  readonly applied: Applied;
 }
 
 /**
- * Applies new configurations, immediately or at the next boot. A refused configuration changes nothing.
- * Concurrent calls are processed in order.
+ * Applies new configurations, immediately or at the next boot, and rolls back those that fail their
+ * trial. A refused configuration changes nothing. Concurrent calls are processed in order.
  */
 export class ConfigChanges {
   #last: Promise<unknown> = Promise.resolve();
-  #trial: Trial | undefined;
-  /** Whether the machine reboots to start or to end a trial. Further changes would be lost. */
-  #isRebooting = false;
+  /** The trial that is being judged. */
+  #judged: { readonly key: string; readonly over: AbortController } | undefined;
 
   constructor(readonly deps: ConfigChangesDeps) {}
 
@@ -121,233 +138,244 @@ export class ConfigChanges {
    *
    * @throws {ConnectError} with all reasons for a refusal
    */
-  apply(
-    data: Uint8Array,
-    wanted: ApplyMode | "auto",
-    options: ApplyOptions = {},
-  ): Promise<Applied> {
-    const { first, dryRun, endsTrial } = options;
-    return this.#enqueueChange(async () => {
-      const { config, log } = this.deps;
-      const running = config.running.value;
-      // Checked inside the queue, so that no other call can apply a configuration in between.
-      if (first && running) throw alreadyConfigured();
-      const { next, warnings } = await this.#readWithWarnings(data, dryRun);
-      const isLive = () => running && !changeNeedsReboot(running.config, next.config);
-      const mode = wanted !== "auto" ? wanted : isLive() ? "immediate" : "reboot";
-      if (running && mode === "reboot") refuseDuringWork(this.deps, "apply the configuration");
-      const texts = await this.#plan(running, next, mode, endsTrial);
-      if (running && mode === "immediate") {
-        warnings.push(...this.#immediateWarnings(running, next));
-        if (texts.onReboot !== undefined) warnings.push(STAGED_NOTE);
-      }
-      const applied = { mode, warnings, diff: dryRun ? diffOf(running, next) : "" };
-      if (dryRun) return applied;
-      if (!running) await refusing(() => this.deps.prepareState(next.config));
-      if (this.#trial?.needsReboot) await refusing(() => this.deps.savedConfig.removeTrial());
-      // Save the original text: it has the comments, and values of the platform are added at each boot.
-      const saved = await this.#save(textOfNextBoot(texts));
-      const replaced = config.pending.value?.onReboot !== undefined;
-      this.#endTrial();
-      this.#setPending(texts);
-      // A machine in maintenance mode continues its boot, so it needs no reboot.
-      if (mode === "immediate" || !running) {
-        config.running.set(next);
-        const how = running ? "replaced" : "received";
-        const more = texts.onReboot === undefined ? "" : ", more changes follow at the next boot";
-        log(`configuration ${how} by API${saved ? "" : ", in memory only"}${more}`);
-        if (running && rebootsFor("cluster", running, next)) log(ETCD_NOTE);
-        return applied;
-      }
-      const instead = replaced ? ", replacing the previous one" : "";
-      log(`configuration for the next boot saved by API${instead}`);
-      if (mode === "reboot") await rebootWhenDrained(this.deps, "API");
-      return applied;
-    });
+  apply(data: Uint8Array, mode: ApplyMode | "auto", options: ApplyOptions = {}): Promise<Applied> {
+    return this.#enqueue(async () => await this.#apply(await this.#read(data, mode, options)));
   }
 
-  /** Returns what `apply` would do. Throws if the text is not a valid configuration. */
-  check(data: Uint8Array, mode: ApplyMode): Promise<CheckResult> {
+  /** Returns what `apply` would do, and why it would refuse. Throws if the text is not valid. */
+  check(data: Uint8Array, mode: ApplyMode | "auto"): Promise<Applied & Partial<Refusal>> {
     return this.#enqueue(async () => {
-      const running = this.deps.config.running.value;
-      const { next, warnings } = await this.#readWithWarnings(data, true);
-      const diff = diffOf(running, next);
-      if (running && mode === "immediate") warnings.push(...this.#immediateWarnings(running, next));
-      try {
-        await this.#plan(running, next, mode);
-        return { diff, refusal: undefined, warnings };
-      } catch (error) {
+      const request = await this.#read(data, mode, { dryRun: true, endsTrial: mode === "auto" });
+      return await this.#apply(request).catch((error) => {
         if (!(error instanceof ConnectError)) throw error;
-        return { diff, refusal: error.rawMessage, warnings };
-      }
+        return { ...request.applied, refusal: error.rawMessage };
+      });
     });
   }
 
   /**
-   * Applies a configuration, and rolls it back after `ms` unless `confirm` is called. If it cannot be applied
-   * immediately, the machine reboots, and the time starts when its API is up again.
+   * Applies a configuration, and rolls it back after `ms` unless `confirm` is called. If it cannot be
+   * applied immediately, the machine reboots, and the time starts when its API is up again.
    *
    * @param live if set, a trial that needs a reboot is refused
    */
-  try(data: Uint8Array, ms: number, live?: Pick<ApplyOptions, "dryRun">): Promise<Applied> {
-    return this.#enqueueChange(async () => {
-      const { config, log } = this.deps;
-      const running = config.running.value;
+  async try(data: Uint8Array, ms: number, live?: Pick<ApplyOptions, "dryRun">): Promise<Applied> {
+    for await (
+      const { trial } of this.deps.config.pending.watch(AbortSignal.timeout(TRY_WAIT_MS))
+    ) {
+      if (!trial || needsConfirmation(trial)) break;
+    }
+    return await this.#enqueue(async () => {
+      const request = await this.#read(data, "auto", live ?? {});
+      const { running, next, mode, dryRun } = request;
       if (!running) throw precondition("Cannot try the configuration: none is running yet");
-      const { next, warnings } = await this.#readWithWarnings(data, live?.dryRun);
-      const diff = live?.dryRun ? diffOf(running, next) : "";
-      const applied = { mode: "try", warnings, diff } as const;
-      // A second trial rolls back to the configuration before the first one.
-      const { before, needsReboot } = this.#trial ?? { before: running, needsReboot: false };
-      const reboots = changeNeedsReboot(running.config, next.config);
-      if (live && (reboots || needsReboot)) throw invalid(TRIAL_REBOOTS + diffOf(running, next));
-      if (reboots) {
-        await this.#tryAfterReboot({ running, before, next }, ms);
-        return applied;
+      if (live && (mode === "reboot" || this.#state.trial?.afterBoot)) {
+        throw invalid(TRIAL_REBOOTS + configDiff(running.config, next.config));
       }
-      const texts = await this.#plan(running, next, "try");
-      if (live?.dryRun) return applied;
-      this.#endTrial();
-      this.#setPending(texts);
-      config.running.set(next);
-      this.#startTrial({ before, needsReboot, over: new AbortController() }, ms);
-      log(`configuration applied on trial by API, rolled back in ${ms / 1000} s unless confirmed`);
-      return applied;
+      await this.#admit(request);
+      const fault = mode === "reboot" ? trialFault(running.config, next.config) : undefined;
+      if (fault !== undefined) throw invalid(`Cannot try the configuration: ${fault}`);
+      const event = await this.#eventOf(request, mode === "reboot" ? "tryOnReboot" : "try", ms);
+      const state = await this.#checked(this.#state, event);
+      // Refuse a trial that could not be confirmed later.
+      if (mode !== "reboot") await this.#checked(state, { kind: "confirm" });
+      if (!dryRun) await this.#commit(state, next);
+      if (mode === "reboot") await this.#rebootToTry(ms);
+      else if (!dryRun) {
+        const end = `rolled back in ${ms / 1000} s unless confirmed`;
+        this.deps.log(`configuration applied on trial by API, ${end}`);
+      }
+      return { ...request.applied, mode: "try" };
     });
   }
 
-  /** Confirms the current trial. @throws {ConnectError} if there is none */
+  /** Keeps the configuration on trial. @throws {ConnectError} if there is none */
   confirm(): Promise<void> {
-    return this.#enqueueChange(async () => {
-      const { config, savedConfig, log } = this.deps;
-      const texts = await this.#combined(this.#texts(config.running.value), { kind: "confirm" });
-      // Removed first, so that no boot reports a rollback while the confirmed configuration runs.
-      if (this.#trial?.needsReboot) await refusing(() => savedConfig.removeTrial());
-      const saved = await this.#save(textOfNextBoot(texts));
-      this.#endTrial();
-      this.#setPending(texts);
-      log(`configuration confirmed by API${saved ? "" : ", in memory only"}`);
+    return this.#enqueue(async () => {
+      await this.#commit(await this.#checked(this.#state, { kind: "confirm" }));
+      this.deps.log(`configuration confirmed by API${this.#place}`);
     });
   }
 
-  /** Continues a trial that started with this boot. Its time starts when `untilApiIsUp` resolves. */
-  async resume(untilApiIsUp: () => Promise<void>): Promise<void> {
-    for await (const { before, ms } of this.deps.config.resumed.watch(FOREVER)) {
-      const trial = { before, needsReboot: true, over: new AbortController() };
-      this.#trial = trial;
-      await untilApiIsUp();
-      // Another trial can have replaced it meanwhile, or a client has confirmed it.
-      if (this.#trial === trial) this.#startTrial(trial, ms);
-    }
+  /** Returns the text of one of the last changes. @throws {ConnectError} if it is gone */
+  async textOf(number: number): Promise<string> {
+    const { changes, running } = this.#state;
+    if (runningChange(changes)?.number === number) return running;
+    const text = changes.some((one) => one.number === number)
+      ? await this.deps.config.history.text(this.deps.savedConfig, number)
+      : undefined;
+    if (text !== undefined) return text;
+    throw invalid(`Cannot read configuration ${number}: see 'talosctl config-history' for others`);
   }
 
-  /** Starts the time limit of a trial, after which it is rolled back. */
-  #startTrial(trial: Trial, ms: number): void {
-    this.#trial = trial;
-    sleepRunning(this.deps.clock, ms, trial.over.signal)
-      .then(() => this.#enqueue(() => this.#expire(trial)));
+  /** Judges the trial that this boot continues, if any. */
+  async resume(): Promise<void> {
+    for await (const _ of this.deps.config.running.watch(FOREVER)) return this.#follow();
   }
 
-  async #expire(trial: Trial): Promise<void> {
-    if (this.#trial !== trial) return;
-    const { config, savedConfig, log } = this.deps;
-    this.#trial = undefined;
-    const cause = "it was not confirmed in time";
-    if (trial.needsReboot) {
-      // If this save fails, the next boot still rolls back, but reports a restart as the cause.
-      await savedConfig.saveTrial({ cause }).catch((error: unknown) => log(messageOf(error)));
-      log(`rebooting to roll back the configuration: ${cause}`);
-      this.#reboot("the unconfirmed configuration");
-      return;
-    }
-    const { onReboot } = await this.#combined(this.#texts(config.running.value), {
-      kind: "expire",
+  /**
+   * Prepares for the end of this boot. The next one continues a trial, unless this one has failed.
+   *
+   * @param failure why the boot has failed
+   */
+  stop(failure?: string): Promise<void> {
+    return this.#enqueue(async () => {
+      const { trial, onRebootTerms, isRebooting, isStopping } = this.#state;
+      if (isRebooting || isStopping) return;
+      if (failure !== undefined) {
+        // A new release may be to blame. The previous one tries the configuration again.
+        if (!this.deps.releases?.onTrial) await this.#end(`the boot failed: ${failure}`, false);
+        return;
+      }
+      // What worked when the change was staged may have been stopped on purpose since.
+      const baseline = trial || !onRebootTerms ? undefined : await this.#refreshed();
+      const next = advance(this.#state, { kind: "stop", baseline }) as ConfigState;
+      this.#use(next);
+      if (trial || onRebootTerms) await this.#save(next);
+    }).catch((error) => this.deps.log(messageOf(error)));
+  }
+
+  /** Returns a new baseline for a staged change. Its client may have left long ago. */
+  async #refreshed(): Promise<HealthyParts | undefined> {
+    const { onReboot = "", changes } = this.#state;
+    if (changes.find(({ state }) => state === "staged")?.mode !== "onReboot") return undefined;
+    const [before, after] = [await this.#parsed(this.#state.running), await this.#parsed(onReboot)];
+    return await this.deps.judge?.baseline(planChange(before.config, after.config), {});
+  }
+
+  get #state(): ConfigState {
+    const { pending, running } = this.deps.config;
+    const state = { changes: [], ...pending.value, running: running.value?.text ?? "" };
+    if (state.changes.length > 0) return state;
+    return { ...state, changes: added([], { kind: "boot", fields: [] }, "kept") };
+  }
+
+  get #place(): string {
+    return this.deps.savedConfig.available ? "" : ", in memory only";
+  }
+
+  /** Reads a new configuration. Also logs its warnings, except in a dry run. */
+  async #read(data: Uint8Array, wanted: ApplyMode | "auto", options: ApplyOptions) {
+    const { config, log } = this.deps;
+    const running = config.running.value;
+    // Checked inside the queue, so that no other call can apply a configuration in between.
+    if (options.first && running) throw alreadyConfigured();
+    const warnings: string[] = [];
+    const next = await config.readInBackground(data, (line) => {
+      warnings.push(line);
+      if (!options.dryRun) log(line);
+    }).catch((error) => {
+      throw error instanceof ConfigFault ? invalid(multierror(error.findings).trimEnd()) : error;
     });
-    config.pending.set({ onReboot, rolledBack: cause });
-    config.running.set(trial.before);
-    log(`configuration rolled back: ${cause}`);
+    const isLive = running && !needsReboot(running.config, next.config);
+    const mode: ApplyMode = wanted !== "auto" ? wanted : isLive ? "immediate" : "reboot";
+    const plan = running ? planChange(running.config, next.config) : [];
+    if (running) warnings.push(...changeWarnings(this.deps, plan, mode));
+    const diff = running && options.dryRun ? configDiff(running.config, next.config) : "";
+    const applied = { mode, diff, effects: effectLines(plan, mode), warnings };
+    return { ...options, running, next, mode, plan, applied };
   }
 
-  /** Saves a configuration that only the next boot uses, and reboots. @throws {ConnectError} if it is refused */
-  async #tryAfterReboot(
-    { running, before, next }: Readonly<Record<"running" | "before" | "next", RunningConfig>>,
-    ms: number,
-  ): Promise<void> {
-    const { config, savedConfig, log } = this.deps;
-    refuseDuringWork(this.deps, "try the configuration");
-    const refusal = await this.#refusal(running, next, "reboot");
+  async #admit({ running, next, mode }: Request): Promise<void> {
+    if (running && mode === "reboot") refuseDuringWork(this.deps, "apply the configuration");
+    const refusal = await refusalOf(this.deps, running, next, mode);
     if (refusal) throw refusal;
-    const fault = trialFault(before.config, next.config);
-    if (fault !== undefined) throw invalid(`Cannot try the configuration: ${fault}`);
-    if (config.pending.value?.onReboot !== undefined) {
-      throw precondition(
-        "Cannot try the configuration: it needs a reboot, and another one is saved for the next " +
-          "boot; reboot first",
-      );
+  }
+
+  async #apply(request: Request): Promise<Applied> {
+    const { running, next, mode, dryRun, applied } = request;
+    await this.#admit(request);
+    if (!running) {
+      if (!dryRun) await this.#receive(next);
+      return applied;
     }
-    // The boots after the trial depend on the previous configuration, which may not be saved yet.
-    await this.#save(before.text);
-    await refusing(() => savedConfig.saveTrial({ text: next.text, ms }));
+    const replaces = this.#state.onReboot === undefined ? "" : ", replacing the previous one";
+    const event = await this.#eventOf(request, mode);
+    const state = await this.#checked(this.#state, event);
+    const isPartial = mode === "immediate" && state.onReboot !== undefined;
+    const warnings = [...applied.warnings, ...isPartial ? [STAGED_NOTE] : []];
+    if (dryRun) return { ...applied, warnings };
+    await this.#commit(state, next);
+    const more = isPartial ? ", more changes follow at the next boot" : "";
+    this.deps.log(
+      mode === "immediate"
+        ? `configuration replaced by API${this.#place}${more}`
+        : `configuration for the next boot saved by API${replaces}`,
+    );
+    if (mode === "reboot") await rebootWhenDrained(this.deps, "API");
+    const staged = state.changes.find((one) => mode !== "immediate" && one.state === "staged");
+    return { ...applied, warnings, change: staged ?? runningChange(state.changes) };
+  }
+
+  /** Starts the first configuration. A machine in maintenance mode continues its boot with it. */
+  async #receive(next: RunningConfig): Promise<void> {
+    const { config, savedConfig, prepareState, log } = this.deps;
+    await refusing(() => prepareState(next.config));
+    if (savedConfig.isClosed) throw closedFault();
+    // Save the original text: it has the comments, and each boot adds the values of the platform.
+    if (savedConfig.available) await refusing(() => savedConfig.save(next.text));
+    config.pending.set({ changes: this.#state.changes });
+    config.running.set(next);
+    log(`configuration received by API${this.#place}`);
+  }
+
+  /** Returns the event for a request. Measures what works, if the change is to be judged. */
+  async #eventOf(request: Request, kind: ApplyEvent["kind"], confirmMs?: number) {
+    const { next, plan, client, dryRun, skipTrial, endsTrial } = request;
+    const { judge, clock } = this.deps;
+    const now = this.#state;
+    const total = planChange((await this.#parsed(fallbackOf(now))).config, next.config);
+    const isJudged = confirmMs !== undefined || judge && !skipTrial && total.length > 0;
+    const earlier = now.trial?.baseline;
+    const measured = isJudged && !dryRun && await judge?.baseline(plan, { client, earlier });
+    const isLasting = total.some(({ lasting }) => lasting !== undefined);
+    const terms = { baseline: measured || { services: [] }, confirmMs, isLasting };
+    const entry = { time: new Date(clock.now()).toISOString(), fields: fieldsOf(plan) };
+    return { kind, text: next.text, terms: isJudged ? terms : undefined, endsTrial, ...entry };
+  }
+
+  async #parsed(text: string): Promise<RunningConfig> {
+    const { config } = this.deps;
+    if (config.running.value?.text === text) return config.running.value;
+    const data = new TextEncoder().encode(text);
+    return await config.readInBackground(data, () => {}, { repair: true });
+  }
+
+  async #rebootToTry(ms: number): Promise<void> {
+    const { config, power, log } = this.deps;
     log(`configuration for a trial of ${ms / 1000} s after a reboot saved by API`);
     const blocked = { action: "try the configuration", remedy: "nothing was changed" };
     await whenDrained(this.deps, "reboot", blocked, () => {
-      this.#endTrial();
-      this.#reboot("API");
+      config.pending.set({ ...this.#state, isRebooting: true });
+      this.#follow();
+      power.request("reboot", "API");
     }).catch(async (error) => {
-      await savedConfig.removeTrial();
+      await this.#commit(await this.#advanced(this.#state, { kind: "unstage" }));
       throw error;
     });
   }
 
-  #reboot(origin: string): void {
-    this.#isRebooting = true;
-    this.deps.power.request("reboot", origin);
+  /** Returns the state after an event. @throws {ConnectError} if it is refused */
+  async #advanced(now: ConfigState, event: ConfigEvent): Promise<ConfigState> {
+    const { advanceInWorker } = this.deps;
+    const texts = [now.running, now.onReboot, "text" in event ? event.text : ""];
+    const isLarge = texts.some((text = "") => text.length > INLINE_CONFIG_BYTES);
+    const next = advanceInWorker && now.onReboot !== undefined && isLarge
+      ? await advanceInWorker({ now, event })
+      : advance(now, event);
+    if ("refusal" in next) throw precondition(next.refusal);
+    return next;
   }
 
-  #endTrial(): void {
-    this.#trial?.over.abort();
-    this.#trial = undefined;
-  }
-
-  #texts(running: RunningConfig | undefined): ConfigTexts {
-    return { ...this.deps.config.pending.value, running: running?.text ?? "" };
-  }
-
-  #setPending({ onReboot, rollback }: ConfigTexts): void {
-    this.deps.config.pending.set({ onReboot, rollback });
-  }
-
-  /** Returns the configurations after `next` is applied. @throws {ConnectError} if it is refused */
-  async #plan(
-    running: RunningConfig | undefined,
-    next: RunningConfig,
-    kind: ApplyMode | "try",
-    endsTrial = false,
-  ): Promise<ConfigTexts> {
-    const refusal = await this.#refusal(running, next, kind === "try" ? "immediate" : kind);
-    if (refusal) throw refusal;
-    if (!running) return { running: next.text };
-    let now = this.#texts(running);
-    if (endsTrial && this.#trial) now = await this.#combined(now, { kind: "confirm" });
-    const texts = await this.#combined(now, { kind, text: next.text });
-    // Refuse a trial that could not be confirmed later.
-    if (kind === "try") await this.#combined(texts, { kind: "confirm" });
-    return texts;
-  }
-
-  /** Returns the configurations after a change. @throws {ConnectError} if they cannot be combined */
-  async #combined(now: ConfigTexts, change: ConfigChange): Promise<ConfigTexts> {
-    const isMerged = change.kind === "immediate" || change.kind === "confirm";
-    const { combineInWorker } = this.deps;
-    const texts = combineInWorker && isMerged && now.onReboot !== undefined && isLarge(now, change)
-      ? await combineInWorker({ now, change })
-      : combine(now, change);
-    if ("refusal" in texts) throw precondition(texts.refusal);
-    const { onReboot } = texts;
-    if (!isMerged || onReboot === undefined) return texts;
-    // Two changes can be valid alone, but not together.
+  /** Like `#advanced`, and refuses two changes that are valid alone, but not together. */
+  async #checked(now: ConfigState, event: ConfigEvent): Promise<ConfigState> {
+    const next = await this.#advanced(now, event);
+    const { onReboot } = next;
+    const isKnown = onReboot === now.onReboot || "text" in event && onReboot === event.text;
+    if (onReboot === undefined || isKnown) return next;
     try {
       await this.deps.config.readInBackground(new TextEncoder().encode(onReboot), () => {});
+      return next;
     } catch (error) {
       throw precondition(
         boundedText(
@@ -356,110 +384,83 @@ export class ConfigChanges {
         ),
       );
     }
-    return texts;
   }
 
-  /**
-   * Saves the text if there is a STATE volume. Returns whether it was saved.
-   *
-   * @throws {ConnectError} if that fails, or if the next boot would use an older text
-   */
-  async #save(text: string): Promise<boolean> {
-    const { savedConfig } = this.deps;
+  /** Saves a state, and then uses it. @throws {ConnectError} if it cannot be saved */
+  async #commit(next: ConfigState, parsed?: RunningConfig): Promise<void> {
+    await this.#save(next);
+    this.#use(next, parsed);
+  }
+
+  async #save(next: ConfigState): Promise<void> {
+    const { config, savedConfig, log } = this.deps;
     if (savedConfig.isClosed) throw closedFault();
-    if (!savedConfig.available) return false;
-    await refusing(() => savedConfig.save(text));
-    return true;
+    await refusing(() => config.history.save(savedConfig, { now: this.#state, next }, log));
   }
 
-  /** Reads a new configuration. Also logs its warnings, except in a dry run. */
-  async #readWithWarnings(data: Uint8Array, dryRun = false) {
-    const warnings: string[] = [];
-    try {
-      const next = await this.deps.config.readInBackground(data, (line) => {
-        warnings.push(line);
-        if (!dryRun) this.deps.log(line);
-      });
-      return { next, warnings };
-    } catch (error) {
-      if (!(error instanceof ConfigFault)) throw error;
-      throw invalid(multierror(error.findings).trimEnd());
-    }
+  #use({ running, ...pending }: ConfigState, parsed?: RunningConfig): void {
+    const { config } = this.deps;
+    config.pending.set(pending);
+    if (parsed?.text === running && parsed !== config.running.value) config.running.set(parsed);
+    this.#follow();
   }
 
-  *#immediateWarnings(running: RunningConfig, next: RunningConfig): Generator<string> {
-    const { available, isClosed, fault = NO_VOLUME } = this.deps.savedConfig;
-    if (rebootsFor("cluster", running, next)) yield ETCD_NOTE;
-    if (available || isClosed) return;
-    yield `the change is only in memory, and the next reboot loses it: ${fault}`;
+  /** Starts to judge a new trial, and stops judging one that is over. */
+  #follow(): void {
+    const { trial, changes, isStopping, isRebooting } = this.#state;
+    const isOpen = trial && !isStopping && !isRebooting;
+    const key = isOpen ? `${runningChange(changes)?.number} ${trial.confirmMs}` : undefined;
+    if (key === this.#judged?.key) return;
+    this.#judged?.over.abort();
+    this.#judged = key === undefined ? undefined : { key, over: new AbortController() };
+    if (!trial || !this.#judged) return;
+    const { signal } = this.#judged.over;
+    this.#verdict(trial, signal)
+      .catch((error) => `the checks failed: ${messageOf(error)}`)
+      .then((cause) => this.#enqueue(async () => signal.aborted || await this.#end(cause)))
+      .catch((error) => this.deps.log(`Cannot end the trial: ${messageOf(error)}`));
   }
 
-  /** Returns why `next` is refused in this mode, or undefined. */
-  async #refusal(
-    running: RunningConfig | undefined,
-    next: RunningConfig,
-    mode: ApplyMode,
-  ): Promise<ConnectError | undefined> {
-    const { savedConfig, machineFault } = this.deps;
-    // The volume can contain a configuration, which clients without a certificate must not replace.
-    if (!running && savedConfig.fault !== undefined) return precondition(savedConfig.fault);
-    if (running && isOtherCluster(running.config, next.config)) {
-      return invalid(
-        "this configuration is for another cluster: it has no CA and no token in common with the " +
-          "running one, as is also the case for a file from before 'talosctl rotate-ca'" +
-          `\ndiff: ${configDiff(running.config, next.config)}`,
-      );
+  async #verdict(trial: Trial, signal: AbortSignal): Promise<string | undefined> {
+    const { judge, clock, config, power, log } = this.deps;
+    const onWait = (reason: string) => {
+      if (signal.aborted) return;
+      const { running: _, changes, ...rest } = this.#state;
+      log(`configuration on trial, waiting: ${printable(reason)}`);
+      const waiting = restated(changes, "trial", "trial", printable(reason));
+      config.pending.set({ ...rest, changes: waiting });
+    };
+    let cause: string | undefined = "it was not confirmed in time";
+    if (needsConfirmation(trial)) {
+      if (trial.afterBoot) await judge?.untilApiIsUp();
+      await sleepRunning(clock, trial.confirmMs, signal);
+    } else cause = await judge?.verdict(trial, onWait, signal);
+    // Such work stops services on purpose, and usually ends this boot.
+    while (cause !== undefined && power.work !== undefined && !signal.aborted) {
+      await clock.sleep(WORK_CHECK_MS, signal);
     }
-    const fault = await machineFault(next.config, !running && !savedConfig.available);
-    if (fault !== undefined) return precondition(fault);
-    const incomplete = await signingFault(next.config) ??
-      secretsFault(running?.config, next.config);
-    if (incomplete !== undefined) return invalid(incomplete);
-    if (!running) {
-      return mode === "onReboot"
-        ? invalid("apply configuration on reboot is not supported in maintenance mode")
-        : undefined;
-    }
-    const untrusted = trustFault(running.config, next.config);
-    if (untrusted !== undefined) return invalid(untrusted);
-    const encryption = encryptionFault(running.config, next.config);
-    if (encryption !== undefined) return invalid(encryption);
-    if (mode === "immediate") {
-      // Talos 0.9 accepts all of `cluster` in this mode.
-      if (!rebootsFor("machine", running, next) && !rebootsFor("persist", running, next)) return;
-      const diff = diffOf(running, next);
-      return invalid(`this config change can't be applied in immediate mode\ndiff: ${diff}`);
-    }
-    if (mode === "reboot" && this.deps.releases?.onTrial) {
-      return precondition(
-        "Cannot reboot to apply the configuration: the new release is on trial, and the node would return to " +
-          "the previous release; wait until 'talosctl get upgradestatus' shows permanent, or save the " +
-          "configuration for the next boot with --on-reboot",
-      );
-    }
-    if (!next.config.persist && await this.deps.hasSource?.()) {
-      return invalid(
-        "persist: false makes the next boot load the configuration from talos.config instead of " +
-          "this one; set persist: true, or change the configuration at that source",
-      );
-    }
-    if (savedConfig.available) return undefined;
-    if (savedConfig.isClosed) return closedFault();
-    const reason = savedConfig.fault ?? NO_VOLUME;
-    return precondition(
-      `Cannot keep the configuration for the next boot: ${reason}; ` +
-        "changes under .cluster can be applied in immediate mode",
-    );
+    return cause;
   }
 
-  #enqueueChange<T>(work: () => Promise<T>): Promise<T> {
-    return this.#enqueue(async () => {
-      if (!this.#isRebooting) return await work();
-      throw precondition(
-        "Cannot change the configuration: the node reboots to start or to end a trial; try again " +
-          "when it is up",
-      );
-    });
+  /** Keeps the configuration on trial, or with a cause rolls it back, even if STATE fails. */
+  async #end(reason: string | undefined, mayReboot = true): Promise<void> {
+    const { power, log } = this.deps;
+    const now = this.#state;
+    if (!now.trial) return;
+    const cause = reason === undefined ? undefined : printable(reason);
+    const event: ConfigEvent = cause === undefined ? { kind: "pass" } : { kind: "fail", cause };
+    const next = await this.#advanced(now, event).catch(() => advance(now, event) as ConfigState);
+    // If this fails, the record of the trial remains, and the next boot rolls back.
+    await this.#save(next).catch((error) => log(messageOf(error)));
+    const parsed = next.isRebooting ? undefined : await this.#parsed(next.running).catch(() => {});
+    this.#use({ ...next, isRebooting: !parsed }, parsed ?? undefined);
+    if (cause === undefined) log("configuration kept: the node works as before");
+    else if (now.trial.isLasting) log(`configuration failed, but cannot be undone: ${cause}`);
+    else if (parsed) log(`configuration rolled back: ${cause}`);
+    else if (mayReboot) {
+      log(`rebooting to roll back the configuration: ${cause}`);
+      power.request("reboot", "the failed trial of the configuration");
+    }
   }
 
   #enqueue<T>(work: () => Promise<T>): Promise<T> {
@@ -469,25 +470,6 @@ export class ConfigChanges {
   }
 }
 
-function rebootsFor(section: string, running: RunningConfig, next: RunningConfig): boolean {
-  return planChange(running.config, next.config)
-    .some(({ path, effect }) => path[0] === section && effect.when === "reboot");
-}
-
-function diffOf(running: RunningConfig | undefined, next: RunningConfig): string {
-  return running ? configDiff(running.config, next.config) : "";
-}
-
-/** During an upgrade, the API is available until the machine reboots. */
-function closedFault(): ConnectError {
-  return precondition(
-    "Cannot change the configuration: STATE is unmounted, because the node is about to reboot; try again " +
-      "when it is up",
-  );
-}
-
-/** Returns whether merging the texts would block the event loop for too long. */
-function isLarge({ running, onReboot, rollback }: ConfigTexts, change: ConfigChange): boolean {
-  const texts = [running, onReboot, rollback, "text" in change ? change.text : undefined];
-  return texts.some((text) => text !== undefined && text.length > INLINE_CONFIG_BYTES);
+function printable(reason: string): string {
+  return hideLogins(reason).slice(0, MAX_CAUSE_LENGTH);
 }

@@ -73,7 +73,7 @@ Deno.test("ConfigChanges refuses changes that an upgrade would lose, because STA
     const refusal = /STATE is unmounted.*; try again when it is up/;
     await assert.rejects(changes.confirm(), refusal);
     assert.deepEqual(config.pending.value, before);
-    config.pending.set({});
+    config.pending.set({ changes: [] });
     for (const mode of ["immediate", "onReboot", "reboot"] as const) {
       await assert.rejects(changes.apply(named("c"), mode), refusal);
     }
@@ -210,11 +210,10 @@ Deno.test("ConfigChanges warns that changes of cluster.etcd need a reboot, and r
     log: (line) => done.push(line),
     power: { request: (action) => void done.push(action) },
   });
-  const note = "cluster.etcd: the change takes effect with the next reboot";
+  const note = "cluster.etcd: the change takes effect with the next reboot, without a trial";
   assert.deepEqual((await changes.check(next, "immediate")).warnings, [note]);
   assert.deepEqual((await changes.check(next, "reboot")).warnings, []);
-  await changes.apply(next, "immediate");
-  assert.equal(done.at(-1), note);
+  assert.deepEqual((await changes.apply(next, "immediate")).warnings, [note]);
   await changes.try(bytes(text), 60_000);
   assert.equal(done.at(-1), "reboot");
 });

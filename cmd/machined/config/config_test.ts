@@ -2,10 +2,8 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { KernelCmdline } from "$lib/cmdline/mod.ts";
 import { systemClock } from "$lib/service/mod.ts";
-import { FakeClock, settle } from "$lib/service/testing.ts";
-import { ConfigChanges } from "./changes.ts";
 import { ConfigStore, invalidValue, SavedConfig } from "./store.ts";
-import { testConfig, withRebootChange } from "../controllers_testing.ts";
+import { testConfig } from "../controllers_testing.ts";
 import { ApiIdentity } from "../identity/certificate.ts";
 import { identityInputs } from "../identity/names.ts";
 import type { Releases } from "../release/releases.ts";
@@ -112,7 +110,9 @@ Deno.test("loadConfig() boots with a saved part that it must not ignore, and rep
   const keys = "keys: [{slot: 0, nodeID: {}}]";
   const encryption = `systemDiskEncryption: {ephemeral: {provider: luks2, keySize: 512, ${keys}}}`;
   await using state = await volume(text.replace("network: {}", encryption) + FIREWALL);
-  const running = (await boot(state.savedConfig)).config.running.value;
+  const machine = testMachine("", "", state);
+  await machine.task.run(NEVER);
+  const running = machine.config.running.value;
   assert.deepEqual(running?.invalid?.map(({ path }) => path.at(-1)), ["keySize", 1]);
   // The volume is still opened.
   assert.ok(running.config.machine.systemDiskEncryption?.ephemeral);
@@ -279,7 +279,8 @@ Deno.test("saveConfig() saves the rollback configuration, not the one on trial",
   await using state = await volume();
   const machine = testMachine("talos.config=http://h/c.yaml", `# on trial\n${text}`, state);
   await machine.task.run(NEVER);
-  machine.config.pending.set({ rollback: text });
+  const trial = { rollback: text, baseline: { services: [] }, confirmMs: 1, afterBoot: false };
+  machine.config.pending.set({ changes: [], trial });
   await saveConfig({ ...machine, ...state, log: (line) => machine.log.push(line) }).run(NEVER);
   assert.equal(new TextDecoder().decode(await state.savedConfig.read()), text);
 });
@@ -292,110 +293,4 @@ Deno.test("saveConfig() logs an error and continues", async () => {
   await machine.task.run(NEVER);
   await saveConfig({ ...machine, ...state, log: (line) => machine.log.push(line) }).run(NEVER);
   assert.match(machine.log.at(-1)!, /^Cannot save the configuration in /);
-});
-
-/** Boots a machine with this STATE volume, and returns its ConfigChanges and its reboot requests. */
-async function boot(savedConfig: SavedConfig) {
-  const machine = testMachine("", "", { savedConfig });
-  const clock = new FakeClock();
-  const reboots: string[] = [];
-  const api = Promise.withResolvers<void>();
-  const changes = new ConfigChanges({
-    config: machine.config,
-    savedConfig,
-    clock,
-    machineFault: () => Promise.resolve(undefined),
-    prepareState: () => Promise.resolve(),
-    power: { request: (_, origin) => void reboots.push(origin) },
-    log: (line) => machine.log.push(line),
-  });
-  void changes.resume(() => api.promise);
-  await machine.task.run(NEVER);
-  await saveConfig({ ...machine, savedConfig, log: (line) => machine.log.push(line) }).run(NEVER);
-  await settle();
-  const hostname = machine.config.running.value?.config.machine.network?.hostname;
-  return { ...machine, changes, clock, reboots, hostname, apiIsUp: () => api.resolve() };
-}
-
-const TRIAL_MS = 60_000;
-
-/** A STATE volume whose next boot tries the host name `x`. */
-async function triedVolume() {
-  const { text } = await testConfig();
-  const state = await volume(text);
-  const before = await boot(state.savedConfig);
-  const next = new TextEncoder().encode(withRebootChange(text, "etcd"));
-  await before.changes.try(next, TRIAL_MS);
-  assert.deepEqual(before.reboots, ["API"]);
-  await assert.rejects(before.changes.apply(next, "onReboot"), /the node reboots to start/);
-  assert.equal(new TextDecoder().decode(await state.savedConfig.read()), text);
-  return { ...state, text, next };
-}
-
-Deno.test("a configuration that needs a reboot is kept if it is confirmed after the reboot", async () => {
-  await using state = await triedVolume();
-  const tried = await boot(state.savedConfig);
-  assert.equal(tried.hostname, "x");
-  assert.equal(tried.config.pending.value?.rollback, state.text);
-  assert.equal(tried.config.rebootsUnlessConfirmed, true);
-  // The trial timer starts only when the API is up.
-  await tried.clock.advance(10 * TRIAL_MS);
-  tried.apiIsUp();
-  await tried.clock.advance(TRIAL_MS - 1);
-  await tried.changes.confirm();
-  assert.equal(tried.config.rebootsUnlessConfirmed, false);
-  await tried.clock.advance(10 * TRIAL_MS);
-  assert.deepEqual(tried.reboots, []);
-  const later = await boot(state.savedConfig);
-  assert.deepEqual([later.hostname, later.config.pending.value], ["x", {}]);
-});
-
-Deno.test("a configuration that needs a reboot is rolled back unless it is confirmed", async () => {
-  await using state = await triedVolume();
-  const tried = await boot(state.savedConfig);
-  tried.apiIsUp();
-  // Another trial without a reboot still returns to the configuration before both.
-  const more = new TextDecoder().decode(state.next).replace("clusterName: test", "clusterName: b");
-  await tried.changes.try(new TextEncoder().encode(more), TRIAL_MS);
-  await tried.clock.advance(TRIAL_MS);
-  await assert.rejects(tried.changes.confirm(), /the node reboots/);
-  assert.deepEqual(tried.reboots, ["the unconfirmed configuration"]);
-  const later = await boot(state.savedConfig);
-  assert.equal(later.config.running.value?.text, state.text);
-  assert.ok(later.log.includes("configuration rolled back: it was not confirmed in time"));
-  await assert.rejects(later.changes.confirm(), /rolled back: it was not confirmed in time$/);
-  // The rollback is reported once.
-  assert.deepEqual((await boot(state.savedConfig)).config.pending.value, {});
-});
-
-Deno.test("a configuration that needs a reboot is rolled back by any restart before it is confirmed", async () => {
-  await using state = await triedVolume();
-  assert.equal((await boot(state.savedConfig)).hostname, "x");
-  const later = await boot(state.savedConfig);
-  assert.equal(later.config.running.value?.text, state.text);
-  assert.match(later.config.pending.value?.rolledBack ?? "", /^the machine restarted before/);
-});
-
-Deno.test("loadConfig() uses the saved configuration if it cannot read the trial or mark it as started", async () => {
-  for (const method of ["readTrial", "saveTrial"] as const) {
-    await using state = await triedVolume();
-    const fail = () => Promise.reject(new Error("disk failed"));
-    Object.assign(state.savedConfig, { [method]: fail });
-    const later = await boot(state.savedConfig);
-    assert.equal(later.config.running.value?.text, state.text);
-    assert.ok(later.log.includes("configuration rolled back: disk failed"));
-  }
-});
-
-Deno.test("ConfigChanges.try() refuses a new machine.type, and a reboot while a configuration is staged", async () => {
-  const { text } = await testConfig();
-  await using state = await volume(text);
-  const { changes, reboots } = await boot(state.savedConfig);
-  const encode = (text: string) => new TextEncoder().encode(text);
-  const worker = encode(text.replace("type: controlplane", "type: join"));
-  await assert.rejects(changes.try(worker, TRIAL_MS), /machine\.type cannot be changed on trial/);
-  await changes.apply(encode(`# next\n${text}`), "onReboot");
-  const next = encode(withRebootChange(text, "etcd"));
-  await assert.rejects(changes.try(next, TRIAL_MS), /another one is saved for the next boot/);
-  assert.deepEqual([reboots, await state.savedConfig.readTrial()], [[], undefined]);
 });

@@ -1,7 +1,8 @@
 /** Loads the configuration at boot: from STATE, from the kernel arguments or from the API. */
 import { type KernelCmdline, talosConfigUrl } from "$lib/cmdline/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { textOfNextBoot } from "./modes.ts";
+import { abandoned, stateAtBoot, type StateVolume } from "./history.ts";
+import { added, type ConfigState, restated, textOfNextBoot, type Trial } from "./modes.ts";
 import {
   ConfigFault,
   type ConfigStore,
@@ -24,9 +25,7 @@ interface Configs {
 
 /** Dependencies of loadConfig(). */
 export interface ConfigTaskDeps extends Configs {
-  readonly savedConfig:
-    & Configs["savedConfig"]
-    & Pick<SavedConfig, "readTrial" | "saveTrial" | "removeTrial">;
+  readonly savedConfig: Configs["savedConfig"] & StateVolume;
   readonly cmdline: KernelCmdline;
   /** Has the URL that the installer stored in META, if the machine was started from its disk. */
   readonly releases: {
@@ -47,31 +46,38 @@ export interface ConfigTaskDeps extends Configs {
 }
 
 /**
- * Loads the configuration whose trial starts with this boot, or else the saved one, unless that has
- * `persist: false` and another source has a valid one. The next sources are `talos.config` and the URL in META.
+ * Loads the saved configuration, or the one before it if its trial was interrupted. With `persist:
+ * false`, a valid one from another source has priority: `talos.config`, or else the URL in META.
  * Without any source, the machine stays in maintenance mode until a client applies a configuration.
  */
 export function loadConfig(machine: ConfigTaskDeps): Task {
+  const { config, savedConfig, log } = machine;
   return {
     name: "loadConfig",
     async run(signal) {
       const from = await otherSource(machine);
-      const saved = await readSaved(machine);
-      if (await startTrial(machine, saved)) return;
-      if (saved && (saved.config.persist || from === undefined)) {
-        machine.log(`configuration in ${machine.savedConfig.place}`);
-        machine.config.running.set(saved);
+      const saved = await resumeChanges(machine);
+      const isOnTrial = config.pending.value?.trial !== undefined;
+      if (saved && (saved.config.persist || isOnTrial || from === undefined)) {
+        log(`configuration in ${savedConfig.place}`);
+        config.running.set(saved);
         return;
       }
       if (from === undefined) return await waitInMaintenanceMode(machine, signal);
       try {
-        machine.config.running.set(await readSource(machine, from, signal));
+        const fetched = await readSource(machine, from, signal);
+        if (fetched.text !== saved?.text) {
+          const known = config.pending.value?.changes ?? [];
+          config.history.saved = undefined;
+          config.pending.set({ changes: added(known, { kind: "boot", fields: [] }, "kept") });
+        }
+        config.running.set(fetched);
       } catch (error) {
         signal.throwIfAborted();
         // Otherwise no machine could boot while the server is down, or after its CD was removed.
         if (!saved) throw error;
-        machine.log(`${messageOf(error)}; using the configuration in ${machine.savedConfig.place}`);
-        machine.config.running.set(saved);
+        log(`${messageOf(error)}; using the configuration in ${savedConfig.place}`);
+        config.running.set(saved);
       }
     },
   };
@@ -129,37 +135,47 @@ async function readSaved(
 }
 
 /**
- * Runs the configuration that was saved for a trial, and returns whether there is one. It runs only once: each
- * further boot uses `before`, unless a client has confirmed the trial and so replaced `before`. Errors end the
- * trial, and the boot continues without it.
+ * Returns the saved configuration to run, and restores the changes that led to it.
+ *
+ * @throws {SavedConfigError} if there is a file, but no configuration that can be used
  */
-async function startTrial(
-  { config, savedConfig, log }: ConfigTaskDeps,
-  before: RunningConfig | undefined,
-): Promise<boolean> {
-  let cause: string;
+async function resumeChanges(machine: ConfigTaskDeps): Promise<RunningConfig | undefined> {
+  const { config, savedConfig, log } = machine;
+  const { history } = config;
+  const logError = (error: unknown) => log(`Cannot use the history: ${messageOf(error)}`);
+  const record = await history.read(savedConfig).catch(logError) ?? undefined;
+  let found: RunningConfig | undefined;
+  let state: ConfigState;
   try {
-    const trial = await savedConfig.readTrial();
-    if (!trial) return false;
-    if (!("cause" in trial) && before) {
-      // Record the rollback first, because the configuration on trial may crash or hang the boot.
-      await savedConfig.saveTrial({ cause: "the machine restarted before it was confirmed" });
-      const next = await config.readInBackground(new TextEncoder().encode(trial.text), log);
-      config.pending.set({ rollback: before.text });
-      config.running.set(next);
-      config.resumed.set({ before, ms: trial.ms });
-      const limit = `${trial.ms / 1000} s after the API is up`;
-      log(`configuration on trial: a reboot rolls it back ${limit} unless it is confirmed`);
-      return true;
-    }
-    cause = "cause" in trial ? trial.cause : "the previous configuration is missing";
+    found = await readSaved(machine);
+    if (!found) return void await history.forget(savedConfig).catch(logError);
+    history.saved = found.text;
+    state = stateAtBoot(found.text, record, history.image);
   } catch (error) {
-    cause = messageOf(error);
+    if (!record?.trial || record.trial.isLasting) throw error;
+    const changes = restated(record.changes, "staged", "trial");
+    const cause = `the new configuration cannot be read: ${messageOf((error as Error).cause)}`;
+    state = abandoned({ running: record.trial.rollback, changes }, cause);
   }
-  config.pending.set({ rolledBack: cause });
-  log(`configuration rolled back: ${cause}`);
-  await savedConfig.removeTrial().catch((error: unknown) => log(messageOf(error)));
-  return false;
+  // The start is recorded first, because the configuration on trial may crash or hang the boot.
+  if (record) {
+    await history.saveStart(savedConfig, record, state, log).catch((error: unknown) => {
+      if (state.trial && !state.trial.isLasting) state = abandoned(state, messageOf(error));
+      else logError(error);
+    });
+  }
+  const { running, ...pending } = state;
+  config.pending.set(pending);
+  if (state.rolledBack !== undefined) log(`configuration rolled back: ${state.rolledBack}`);
+  if (state.trial) log(`configuration on trial: ${trialTerms(state.trial)}`);
+  if (running === found?.text) return found;
+  return await config.readInBackground(new TextEncoder().encode(running), log, REPAIR);
+}
+
+function trialTerms({ confirmMs }: Trial): string {
+  return confirmMs === undefined
+    ? "it is kept when the node works as before"
+    : `a reboot rolls it back ${confirmMs / 1000} s after the API is up unless it is confirmed`;
 }
 
 /**
@@ -172,8 +188,8 @@ export function saveConfig({ config, savedConfig, log }: Configs): Task {
     async run() {
       const { pending, running } = config;
       if (!savedConfig.available || !running.value) return;
-      // A configuration on trial must not survive a reboot.
-      const text = textOfNextBoot({ ...pending.value, running: running.value.text });
+      // A configuration that waits for its confirmation must not survive a reboot.
+      const text = textOfNextBoot({ changes: [], ...pending.value, running: running.value.text });
       try {
         const saved = new TextDecoder().decode(await savedConfig.read());
         if (savedConfig.written || saved === text) return;

@@ -1,67 +1,283 @@
-/** Decides which configurations a node runs and saves when they are applied with different modes. */
+/** Decides which configuration a node runs, which it saves, and to which a trial returns. */
 import { mergeChanges } from "$lib/config/mod.ts";
-import type { PendingConfigs } from "./store.ts";
+import type { ConfigChangeSpec } from "$lib/resources/mod.ts";
 
 /** When an applied configuration takes effect. */
 export type ApplyMode = "immediate" | "onReboot" | "reboot";
 
-/** The texts of all configurations of a node. */
-export interface ConfigTexts extends PendingConfigs {
+/** What worked before a change or an upgrade, and so has to work afterwards. */
+export interface HealthyParts {
+  /** Those of `etcd`, `kubelet` and `trustd` that were up. All other services are required. */
+  readonly services: readonly string[];
+  /** Other services that were down, and are not required. */
+  readonly down?: readonly string[];
+  /** Programs of Kubernetes that ran as configured. */
+  readonly programs?: readonly string[];
+  /** Name of the Kubernetes node, if it was Ready. */
+  readonly node?: string;
+  /** The endpoint through which the node was read. */
+  readonly endpoint?: string;
+  /** Set if a default gateway responded. */
+  readonly gateway?: boolean;
+  /** Set if the API had a current certificate. */
+  readonly certificate?: boolean;
+  /** Groups of other hosts of which one answered, by their role. */
+  readonly hosts?: Readonly<Record<string, readonly string[]>>;
+  /** The IDs of the problems that the node had already. Absent: problems are not compared. */
+  readonly problems?: readonly string[];
+}
+
+/** How a change is judged. */
+export interface Terms {
+  readonly baseline: HealthyParts;
+  /** If set, the node checks nothing, and a client has to confirm the change in this time. */
+  readonly confirmMs?: number | undefined;
+  /** The change cannot be undone, so a failure is only reported. */
+  readonly isLasting?: boolean;
+}
+
+/** The running configuration is on trial. */
+export interface Trial extends Terms {
+  /** The last configuration that was kept. */
+  readonly rollback: string;
+  /** Whether the machine has booted with the change. Then only a reboot undoes all its effects. */
+  readonly afterBoot: boolean;
+}
+
+/** All that a node knows about its configurations, besides the running one. */
+export interface PendingConfigs {
+  /** Saved for the next boot while another one runs. */
+  readonly onReboot?: string | undefined;
+  /** For the trial at that boot. Undefined: there is none. */
+  readonly onRebootTerms?: Terms | undefined;
+  readonly trial?: Trial | undefined;
+  /** The oldest comes first. */
+  readonly changes: readonly ConfigChangeSpec[];
+  /** Why the last trial was rolled back. Undefined after the next change. */
+  readonly rolledBack?: string | undefined;
+  /** The machine shuts down in order. The next boot continues a trial. */
+  readonly isStopping?: boolean;
+  /** The machine reboots to start or to end a trial. Further changes would be lost. */
+  readonly isRebooting?: boolean;
+}
+
+/** The configurations of a node. */
+export interface ConfigState extends PendingConfigs {
   readonly running: string;
 }
 
-/** An event that changes the configurations of a node. A trial expires if it is not confirmed in time. */
-export type ConfigChange =
-  | { readonly kind: ApplyMode | "try"; readonly text: string }
-  | { readonly kind: "confirm" }
-  | { readonly kind: "expire" };
+/** A client sends a configuration. `tryOnReboot` is a `try` that needs a reboot. */
+export interface ApplyEvent extends Pick<ConfigChangeSpec, "time" | "fields"> {
+  readonly kind: ApplyMode | "try" | "tryOnReboot";
+  readonly text: string;
+  /** Undefined: the change is kept without a trial. */
+  readonly terms: Terms | undefined;
+  /** Replace a trial that waits for its confirmation, as Talos 1.x does. Default: refuse. */
+  readonly endsTrial?: boolean | undefined;
+}
+
+/** Everything that changes a `ConfigState`. */
+export type ConfigEvent =
+  | ApplyEvent
+  /** A client keeps the configuration on trial, or the node does. */
+  | { readonly kind: "confirm" | "pass" }
+  | { readonly kind: "fail"; readonly cause: string }
+  /** The reboot for `tryOnReboot` was refused. */
+  | { readonly kind: "unstage" }
+  /** `baseline` replaces that of the configuration for the next boot. */
+  | { readonly kind: "stop"; readonly baseline?: HealthyParts | undefined };
 
 /** Why a change is refused, with the remedy. */
 export interface Refusal {
   readonly refusal: string;
 }
 
-/**
- * Returns the configurations after a change. An immediate or confirmed change is also made in the
- * configuration for the next boot. During a trial, only another trial is accepted: a client that patches the
- * running configuration would also save the unconfirmed change.
- */
-export function combine(now: ConfigTexts, change: ConfigChange): ConfigTexts | Refusal {
-  const { running, onReboot, rollback, rolledBack } = now;
-  if (change.kind === "expire") return { running: rollback ?? running, onReboot };
-  if (change.kind === "try") {
-    return { running: change.text, onReboot, rollback: rollback ?? running };
-  }
-  if (change.kind === "confirm") {
-    if (rollback !== undefined) return changeBoth(rollback, running, onReboot);
-    const last = rolledBack === undefined ? "" : `; the last one was rolled back: ${rolledBack}`;
-    return { refusal: `Cannot confirm the configuration: none is being tried${last}` };
-  }
-  if (rollback !== undefined) {
+/** Number of changes that a node remembers. */
+export const HISTORY_LENGTH = 10;
+
+/** Returns the state after an event. The caller saves it first, and then runs it. */
+export function advance(now: ConfigState, event: ConfigEvent): ConfigState | Refusal {
+  if (now.isRebooting) {
     return {
-      refusal: "Cannot change the configuration: another one is on trial; keep it with " +
-        "'talosctl apply-config --confirm', or wait until it is rolled back",
+      refusal: "Cannot change the configuration: the node reboots to start or to end a trial; " +
+        "try again when it is up",
     };
   }
-  if (change.kind === "immediate") return changeBoth(running, change.text, onReboot);
-  return { running, onReboot: change.text === running ? undefined : change.text };
+  switch (event.kind) {
+    case "confirm":
+    case "pass":
+      return now.trial ? keep(now) : nothingToConfirm(now);
+    case "fail":
+      return now.trial ? fail(now, now.trial, event.cause) : now;
+    case "unstage":
+      return unstaged(now);
+    case "stop": {
+      const { onRebootTerms: terms } = now;
+      const onRebootTerms = terms && { ...terms, baseline: event.baseline ?? terms.baseline };
+      return { ...now, onRebootTerms, isStopping: true };
+    }
+    default:
+      return apply(now, event);
+  }
 }
 
 /** Returns the configuration for the next boot, which is saved on the STATE volume. */
-export function textOfNextBoot({ running, onReboot, rollback }: ConfigTexts): string {
-  return onReboot ?? rollback ?? running;
+export function textOfNextBoot({ running, onReboot, trial }: ConfigState): string {
+  return onReboot ?? (needsConfirmation(trial) ? trial.rollback : running);
+}
+
+/** Returns the configuration to which a change that is made now would be rolled back. */
+export function fallbackOf({ running, trial }: ConfigState): string {
+  return trial && !trial.isLasting ? trial.rollback : running;
+}
+
+/** Returns whether only a client can keep the configuration on trial. */
+export function needsConfirmation(
+  trial: Trial | undefined,
+): trial is Trial & { readonly confirmMs: number } {
+  return trial?.confirmMs !== undefined;
+}
+
+/** Returns the change that has made the running configuration. */
+export function runningChange(changes: PendingConfigs["changes"]): ConfigChangeSpec | undefined {
+  return changes.findLast(({ state }) => state === "trial") ??
+    changes.findLast(({ state }) => state === "kept" || state === "failed");
+}
+
+function nothingToConfirm({ rolledBack }: ConfigState): Refusal {
+  const last = rolledBack === undefined ? "" : `; the last one was rolled back: ${rolledBack}`;
+  return { refusal: `Cannot confirm the configuration: none is being tried${last}` };
+}
+
+function apply(before: ConfigState, event: ApplyEvent): ConfigState | Refusal {
+  const isTry = event.kind === "try" || event.kind === "tryOnReboot";
+  // The next change must not return to the time before one that cannot be undone.
+  const settled = before.trial?.isLasting && event.text !== before.running ? keep(before) : before;
+  let now: ConfigState = { ...settled, rolledBack: undefined };
+  if (isTry && now.trial && !needsConfirmation(now.trial)) {
+    // The end of the time would also undo the earlier change.
+    return {
+      refusal: "Cannot try the configuration: the node still checks the previous change; try " +
+        "again when 'talosctl config-history' shows its verdict",
+    };
+  }
+  if (!isTry && needsConfirmation(now.trial)) {
+    // A client that patches the running configuration would also save the unconfirmed change.
+    if (!event.endsTrial) {
+      return {
+        refusal: "Cannot change the configuration: another one is on trial; keep it with " +
+          "'talosctl apply-config --confirm', or wait until it is rolled back",
+      };
+    }
+    now = { ...withStaged(now, now.trial.rollback), trial: { ...now.trial, confirmMs: undefined } };
+  }
+  if (event.kind === "tryOnReboot" && now.onReboot !== undefined) {
+    return {
+      refusal: "Cannot try the configuration: it needs a reboot, and another one is saved for " +
+        "the next boot; reboot first",
+    };
+  }
+  return event.kind === "immediate" || event.kind === "try" ? run(now, event) : stage(now, event);
+}
+
+/** A change during a trial joins it: both are kept, or both are rolled back. */
+function run(now: ConfigState, event: ApplyEvent): ConfigState {
+  const { kind, text, terms } = event;
+  const isNew = text !== now.running || kind === "try";
+  if (!isNew && (terms || !now.trial)) return now;
+  const afterBoot = now.trial?.afterBoot ?? false;
+  const next: ConfigState = {
+    ...now,
+    running: text,
+    trial: terms && { ...terms, rollback: fallbackOf(now), afterBoot },
+    changes: isNew ? added(now.changes, event, "trial") : now.changes,
+  };
+  const merged = kind === "try" ? next : withStaged(next, now.running);
+  return terms ? merged : keep(merged);
+}
+
+function stage(now: ConfigState, event: ApplyEvent): ConfigState {
+  const rest = unstaged(now);
+  if (event.text === now.running) return rest;
+  const changes = added(rest.changes, event, "staged");
+  return { ...rest, onReboot: event.text, onRebootTerms: event.terms, changes };
+}
+
+function unstaged(now: ConfigState): ConfigState {
+  const changes = restated(now.changes, "staged", "replaced");
+  return { ...now, onReboot: undefined, onRebootTerms: undefined, changes };
 }
 
 /**
- * Changes the running configuration from `before` to `after`, and makes the same changes in `onReboot`. If a
+ * Makes the changes from `before` to the running configuration also in that for the next boot. If a
  * changed setting has another value there, the new value replaces it.
  */
-function changeBoth(
-  before: string,
-  after: string,
-  onReboot: string | undefined,
-): ConfigTexts {
-  if (onReboot === undefined) return { running: after };
-  const text = mergeChanges(before, after, onReboot);
-  return { running: after, onReboot: text === after ? undefined : text };
+function withStaged(now: ConfigState, before: string): ConfigState {
+  if (now.onReboot === undefined) return now;
+  const onReboot = mergeChanges(before, now.running, now.onReboot);
+  return onReboot === now.running ? unstaged(now) : { ...now, onReboot };
+}
+
+function keep(now: ConfigState): ConfigState {
+  const { trial } = now;
+  const merged = needsConfirmation(trial) ? withStaged(now, trial.rollback) : now;
+  return { ...merged, trial: undefined, changes: concluded(merged.changes, "kept") };
+}
+
+function fail(now: ConfigState, trial: Trial, cause: string): ConfigState {
+  if (trial.isLasting) {
+    return { ...now, trial: undefined, changes: concluded(now.changes, "failed", cause) };
+  }
+  const back: ConfigState = {
+    ...now,
+    running: trial.rollback,
+    trial: undefined,
+    changes: restated(now.changes, "trial", "rolledBack", cause),
+    rolledBack: cause,
+    isRebooting: trial.afterBoot,
+  };
+  try {
+    return needsConfirmation(now.trial) ? back : withStaged(back, now.running);
+  } catch {
+    // Nothing may prevent a rollback. The next boot has a trial of its own.
+    return back;
+  }
+}
+
+type Changes = PendingConfigs["changes"];
+type ChangeState = ConfigChangeSpec["state"];
+
+/** Gives the changes in the state `from` another one. */
+export function restated(
+  changes: Changes,
+  from: ChangeState,
+  state: ChangeState,
+  detail = "",
+): Changes {
+  return changes.map((one) => one.state === from ? { ...one, state, detail } : one);
+}
+
+/** Ends the trial of a configuration that stays. Only the last of its changes has run alone. */
+export function concluded(changes: Changes, state: "kept" | "failed", detail = ""): Changes {
+  const last = changes.findLast((one) => one.state === "trial");
+  const ended = changes.map((one) => one === last ? { ...one, state, detail } : one);
+  return restated(ended, "trial", "replaced");
+}
+
+/** Adds a change, and forgets the oldest that the node can no longer run or return to. */
+export function added(
+  changes: Changes,
+  { kind, time, fields }: Pick<ApplyEvent, "time" | "fields"> & {
+    readonly kind: ApplyEvent["kind"] | "boot";
+  },
+  state: ChangeState,
+): Changes {
+  const number = Math.max(0, ...changes.map((one) => one.number)) + 1;
+  const mode = kind === "tryOnReboot" ? "try" : kind;
+  const kept = runningChange(changes.filter((one) => one.state !== "trial"));
+  const oldest = changes.find((one) => one !== kept && one.state !== "staged");
+  return [
+    ...changes.filter((one) => changes.length < HISTORY_LENGTH || one !== oldest),
+    { number, ...(time === undefined ? {} : { time }), mode, fields, state, detail: "" },
+  ];
 }

@@ -1,22 +1,51 @@
 import assert from "node:assert/strict";
 import { applyPatch } from "$lib/config/mod.ts";
-import { combine, type ConfigTexts, type Refusal, textOfNextBoot } from "./modes.ts";
+import {
+  advance,
+  type ApplyEvent,
+  type ConfigEvent,
+  type ConfigState,
+  HISTORY_LENGTH,
+  type Refusal,
+  textOfNextBoot,
+} from "./modes.ts";
 
 const NODE = "version: v1alpha1\nmachine:\n  type: join\ncluster:\n  clusterName: test\n";
 
-/** `boot` is a reboot, an upgrade or a power failure. */
+const START: ConfigState = {
+  running: NODE,
+  changes: [{ number: 1, mode: "boot", fields: [], state: "kept", detail: "" }],
+};
+const TERMS = { baseline: { services: [] } };
+
+/** `immediate` skips the trial, and `judged` has one. After `boot`, the trial passes. */
 const STEPS = ["immediate", "onReboot", "try", "confirm", "expire", "boot"] as const;
-type Step = typeof STEPS[number] | "reboot";
+type Step = typeof STEPS[number] | "reboot" | "judged" | "lasting" | "pass" | "fail";
+
+function applying(kind: ApplyEvent["kind"], text: string, terms?: ApplyEvent["terms"]): ApplyEvent {
+  return { kind, text, terms, fields: [] };
+}
+
+function accepted(now: ConfigState, event: ConfigEvent): ConfigState {
+  const next = advance(now, event);
+  assert.ok(!("refusal" in next), JSON.stringify(next));
+  return next;
+}
 
 /** Patches the configuration like talosctl: adds `key` to the text that the change will replace. */
-function applyStep(now: ConfigTexts, kind: Step, key: string): ConfigTexts | Refusal {
-  if (kind === "boot") return { running: textOfNextBoot(now) };
-  if (kind === "confirm" || kind === "expire") return combine(now, { kind });
+function applyStep(now: ConfigState, kind: Step, key: string): ConfigState | Refusal {
+  if (kind === "boot") return { ...START, running: textOfNextBoot(now) };
+  if (kind === "confirm" || kind === "pass") return advance(now, { kind });
+  if (kind === "expire" || kind === "fail") return advance(now, { kind: "fail", cause: "why" });
   const isLater = kind === "onReboot" || kind === "reboot";
   const before = isLater ? now.onReboot ?? now.running : now.running;
   const text = applyPatch(before, [{ op: "add", path: `/cluster/${key}`, value: true }]);
-  const after = combine(now, { kind, text });
-  return kind !== "reboot" || "refusal" in after ? after : { running: textOfNextBoot(after) };
+  if (kind === "try") return advance(now, applying(kind, text, { ...TERMS, confirmMs: 1 }));
+  if (kind === "judged" || kind === "lasting") {
+    return advance(now, applying("immediate", text, { ...TERMS, isLasting: kind === "lasting" }));
+  }
+  const after = advance(now, applying(kind, text));
+  return kind !== "reboot" || "refusal" in after ? after : applyStep(after, "boot", key);
 }
 
 /** Returns the keys that were added to a configuration, in alphabetical order. */
@@ -35,6 +64,8 @@ const CASES: readonly {
   readonly nextBoot: string;
   /** The keys of the refused steps. */
   readonly refused?: string;
+  /** The states of the changes. */
+  readonly states?: string;
 }[] = [
   { steps: "onReboot onReboot", running: "", nextBoot: "ab" },
   { steps: "onReboot reboot", running: "ab", nextBoot: "ab" },
@@ -50,10 +81,24 @@ const CASES: readonly {
   { steps: "try try confirm", running: "ab", nextBoot: "ab" },
   { steps: "try try expire", running: "", nextBoot: "" },
   { steps: "try boot confirm", running: "", nextBoot: "", refused: "c" },
+  { steps: "judged", running: "a", nextBoot: "a", states: "trial" },
+  { steps: "judged pass", running: "a", nextBoot: "a", states: "kept" },
+  { steps: "judged confirm", running: "a", nextBoot: "a", states: "kept" },
+  { steps: "judged fail", running: "", nextBoot: "", states: "rolledBack" },
+  { steps: "judged judged pass", running: "ab", nextBoot: "ab", states: "replaced kept" },
+  { steps: "judged judged fail", running: "", nextBoot: "", states: "rolledBack rolledBack" },
+  { steps: "judged pass judged fail", running: "a", nextBoot: "a", states: "kept rolledBack" },
+  { steps: "judged immediate fail", running: "ab", nextBoot: "ab", states: "replaced kept" },
+  { steps: "judged try", running: "a", nextBoot: "a", refused: "b" },
+  { steps: "judged onReboot fail", running: "", nextBoot: "b", states: "rolledBack staged" },
+  { steps: "onReboot judged", running: "b", nextBoot: "ab", states: "staged trial" },
+  { steps: "onReboot judged fail", running: "", nextBoot: "a", states: "staged rolledBack" },
+  { steps: "lasting fail", running: "a", nextBoot: "a", states: "failed" },
+  { steps: "lasting judged fail", running: "a", nextBoot: "a", states: "kept rolledBack" },
 ];
-for (const { steps, running, nextBoot, refused = "" } of CASES) {
-  Deno.test(`combine() after ${steps}: "${running}" runs, "${nextBoot}" is for the next boot`, () => {
-    let now: ConfigTexts = { running: NODE };
+for (const { steps, running, nextBoot, refused = "", states } of CASES) {
+  Deno.test(`advance() after ${steps}: "${running}" runs, "${nextBoot}" is for the next boot`, () => {
+    let now: ConfigState = START;
     let refusals = "";
     for (const [i, kind] of steps.split(" ").entries()) {
       const key = "abcd"[i] ?? "";
@@ -65,6 +110,7 @@ for (const { steps, running, nextBoot, refused = "" } of CASES) {
       [keysOf(now.running), keysOf(textOfNextBoot(now)), refusals],
       [running, nextBoot, refused],
     );
+    if (states) assert.equal(now.changes.slice(1).map(({ state }) => state).join(" "), states);
   });
 }
 
@@ -96,8 +142,8 @@ function expected({ running, nextBoot, trial }: Expected, kind: Step, key: strin
   }
 }
 
-Deno.test("combine() keeps accepted changes and drops unconfirmed ones, for any three steps", () => {
-  const explore = (now: ConfigTexts, before: Expected, done: readonly Step[]): void => {
+Deno.test("advance() keeps accepted changes and drops unconfirmed ones, for any three steps", () => {
+  const explore = (now: ConfigState, before: Expected, done: readonly Step[]): void => {
     if (done.length === 3) return;
     for (const kind of STEPS) {
       const steps = [...done, kind];
@@ -117,27 +163,37 @@ Deno.test("combine() keeps accepted changes and drops unconfirmed ones, for any 
       explore(after, want, steps);
     }
   };
-  explore({ running: NODE }, { running: "", nextBoot: "", trial: "" }, []);
+  explore(START, { running: "", nextBoot: "", trial: "" }, []);
 });
 
-Deno.test("combine() refuses to confirm a trial that was rolled back, with the cause", () => {
-  assert.deepEqual(combine({ running: NODE, rolledBack: "why" }, { kind: "confirm" }), {
+Deno.test("advance() refuses to confirm a trial that was rolled back, with the cause", () => {
+  assert.deepEqual(advance({ ...START, rolledBack: "why" }, { kind: "confirm" }), {
     refusal:
       "Cannot confirm the configuration: none is being tried; the last one was rolled back: why",
   });
 });
 
-Deno.test("combine() keeps the newer of two changes of the same setting", () => {
+Deno.test("advance() keeps the newer of two changes of the same setting", () => {
   const named = (name: string) => NODE.replace("test", name);
-  const now = { running: NODE, onReboot: named("later") };
-  assert.deepEqual(combine(now, { kind: "immediate", text: named("now") }), {
-    running: named("now"),
-    onReboot: undefined,
-  });
+  const now = { ...START, onReboot: named("later") };
+  const { running, onReboot } = accepted(now, applying("immediate", named("now")));
+  assert.deepEqual([running, onReboot], [named("now"), undefined]);
 });
 
-Deno.test("combine() discards the configuration for the next boot when the running one is saved", () => {
-  const now = { running: NODE, onReboot: `${NODE}# next\n` };
-  const after = combine(now, { kind: "onReboot", text: NODE });
-  assert.deepEqual(after, { running: NODE, onReboot: undefined });
+Deno.test("advance() discards the configuration for the next boot when the running one is saved", () => {
+  const now = { ...START, onReboot: `${NODE}# next\n` };
+  assert.equal(accepted(now, applying("onReboot", NODE)).onReboot, undefined);
+});
+
+Deno.test("advance() records no change when a client sends the running text again", () => {
+  assert.deepEqual(accepted(START, applying("immediate", NODE)).changes, START.changes);
+});
+
+Deno.test("advance() remembers ten changes, among them the last one that was kept", () => {
+  let now = START;
+  for (let i = 0; i < 2 * HISTORY_LENGTH; i++) {
+    now = accepted(now, applying("immediate", `${NODE}# ${i}\n`, TERMS));
+    now = accepted(now, { kind: "fail", cause: "why" });
+  }
+  assert.equal(now.changes.map(({ number }) => number).join(), "1,13,14,15,16,17,18,19,20,21");
 });

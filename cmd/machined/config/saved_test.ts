@@ -55,20 +55,17 @@ Deno.test("SavedConfig returns the saved text, which only root can read", () =>
     assert.equal((await Deno.stat(directory)).mode! & 0o777, 0o700);
   }));
 
-Deno.test("SavedConfig saves a trial beside the configuration until it is removed", () =>
+Deno.test("SavedConfig saves other files beside the configuration, which only root can read", () =>
   withVolume(async (saved, directory) => {
-    await assert.rejects(saved.saveTrial({ cause: "x" }), /no volume is mounted/);
+    await assert.rejects(saved.saveFile("other", "x"), /no volume is mounted/);
     await saved.open("/dev/vdb");
-    await saved.save("a: 1\n");
-    assert.equal(await saved.readTrial(), undefined);
-    for (const trial of [{ text: 'a: "ü"\n', ms: 60_000 }, { cause: "restarted" }]) {
-      await saved.saveTrial(trial);
-      assert.deepEqual(await saved.readTrial(), trial);
-    }
-    assert.equal(text(await saved.read()), "a: 1\n");
-    await saved.removeTrial();
-    await saved.removeTrial();
-    assert.deepEqual(names(directory), ["config.yaml"]);
+    assert.equal(await saved.readFile("other", 10), undefined);
+    await saved.saveFile("other", "ü");
+    assert.equal(await saved.readFile("other", 10), "ü");
+    assert.equal((await Deno.stat(join(directory, "other"))).mode! & 0o777, 0o600);
+    await saved.removeFile("other");
+    await saved.removeFile("other");
+    assert.deepEqual(names(directory), []);
   }));
 
 Deno.test("SavedConfig removes only temporary files of an interrupted save", () =>

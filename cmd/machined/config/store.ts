@@ -20,16 +20,12 @@ import {
   withVirtualIps,
 } from "$lib/config/mod.ts";
 import { put, type State } from "$lib/cosi/mod.ts";
-import {
-  ACTIVE_CONFIG,
-  CONFIG_ON_REBOOT,
-  CONFIG_ROLLBACK,
-  machineConfig,
-  PendingConfig,
-} from "$lib/resources/mod.ts";
+import { ACTIVE_CONFIG, machineConfig } from "$lib/resources/mod.ts";
 import { Latest } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { ignoreAbsent, readSome } from "../init/files.ts";
+import { ConfigHistory } from "./history.ts";
+import { needsConfirmation, type PendingConfigs } from "./modes.ts";
 
 /** The file name in error messages. */
 const CONFIG_NAME = "config.yaml";
@@ -59,31 +55,6 @@ export function invalidValue(
   })?.message;
 }
 
-/** The texts of configurations that can replace the running one. */
-export interface PendingConfigs {
-  /** Saved for the next boot while another one runs. */
-  readonly onReboot?: string | undefined;
-  /** Ran before the trial of the running one, and is restored unless the trial is confirmed. */
-  readonly rollback?: string | undefined;
-  /** Why the last trial was rolled back. Undefined after the next change. */
-  readonly rolledBack?: string | undefined;
-}
-
-/** A trial that needs a reboot, as saved on STATE beside the configuration that it can return to. */
-export type SavedTrial =
-  /** Starts at the next boot. Its time limit is `ms` milliseconds. */
-  | { readonly text: string; readonly ms: number }
-  /** Has started, so the next boot uses the previous configuration. `cause` is the reason for that. */
-  | { readonly cause: string };
-
-/** A trial that continues after its reboot. */
-export interface ResumedTrial {
-  /** The configuration on STATE, which the next boot uses unless the trial is confirmed. */
-  readonly before: RunningConfig;
-  /** Time for the confirmation in milliseconds, from when the API is up. */
-  readonly ms: number;
-}
-
 /** A text is not a valid configuration for this machine. */
 export class ConfigFault extends Error {
   override readonly name = "ConfigFault";
@@ -105,10 +76,11 @@ export interface ConfigStoreOptions {
 export class ConfigStore {
   /** Undefined in maintenance mode. */
   readonly running = new Latest<RunningConfig>();
-  /** The configurations that can replace the running one. */
-  readonly pending = new Latest<PendingConfigs>({});
-  /** Set at boot if the running configuration is on trial. */
-  readonly resumed = new Latest<ResumedTrial>();
+  /** The configurations that can replace the running one, and the last changes. */
+  readonly pending = new Latest<PendingConfigs>({ changes: [] });
+  readonly history = new ConfigHistory();
+  /** Called before the services stop, or with the reason when the boot has failed. */
+  beforeStop: (failure?: string) => Promise<void> = () => Promise.resolve();
   /** The configuration on the STATE volume. */
   readonly saved = new SavedConfig();
   readonly #mode: Mode;
@@ -121,8 +93,8 @@ export class ConfigStore {
 
   /** Whether the machine reboots soon unless a client confirms the running configuration. */
   get rebootsUnlessConfirmed(): boolean {
-    const rollback = this.pending.value?.rollback;
-    return rollback !== undefined && rollback === this.resumed.value?.before.text;
+    const trial = this.pending.value?.trial;
+    return needsConfirmation(trial) && trial.afterBoot;
   }
 
   /**
@@ -244,9 +216,6 @@ export function readConfig({ source, mode, repair, ...options }: ReadRequest): R
   };
 }
 
-/** Maximum size of a saved trial. JSON escapes line breaks and quotes with a second byte. */
-const MAX_TRIAL_BYTES = 2 * MAX_CONFIG_BYTES;
-
 /** Where the STATE volume is mounted. */
 export const STATE_DIRECTORY = "/system/state";
 
@@ -332,38 +301,24 @@ export class SavedConfig {
     }
   }
 
-  get #trialPath(): string {
-    return join(this.#directory, "trial.json");
-  }
-
-  /** Reads the saved trial, if any. @throws {Error} if the file is damaged */
-  async readTrial(): Promise<SavedTrial | undefined> {
+  /** Reads another file of the volume, if it exists. */
+  async readFile(name: string, maxBytes: number): Promise<string | undefined> {
     if (!this.available) return undefined;
-    try {
-      const bytes = await readSome(this.#trialPath, MAX_TRIAL_BYTES);
-      return JSON.parse(new TextDecoder().decode(bytes));
-    } catch (error) {
-      if (error instanceof Deno.errors.NotFound) return undefined;
-      throw error;
-    }
+    const bytes = await readSome(join(this.#directory, name), maxBytes).catch(ignoreAbsent);
+    return bytes ? new TextDecoder().decode(bytes) : undefined;
   }
 
-  /** Saves a trial durably and atomically. @throws {Error} if that fails; the old one stays then */
-  async saveTrial(trial: SavedTrial): Promise<void> {
-    if (!this.available) throw new Error("Cannot save the trial: no volume is mounted");
-    const text = JSON.stringify(trial);
-    try {
-      await writeFileDurable(this.#trialPath, text);
-    } catch (cause) {
-      throw new Error(`Cannot save the trial in "${this.#trialPath}": ${messageOf(cause)}`, {
-        cause,
-      });
-    }
+  /** Saves another file like the configuration. @throws {Error} if that fails */
+  async saveFile(name: string, text: string): Promise<void> {
+    if (!this.available) throw new Error("Cannot save the configuration: no volume is mounted");
+    await writeFileDurable(join(this.#directory, name), text).catch((cause) => {
+      throw this.#saveError(cause);
+    });
   }
 
-  /** Removes the saved trial, if any. This is durable after the next save. */
-  async removeTrial(): Promise<void> {
-    await Deno.remove(this.#trialPath).catch(ignoreAbsent);
+  /** Removes another file, if it exists. This is durable after the next save. */
+  async removeFile(name: string): Promise<void> {
+    await Deno.remove(join(this.#directory, name)).catch(ignoreAbsent);
   }
 
   /** Saves `text` durably and atomically. @throws {Error} if that fails; the old text stays then */
@@ -380,15 +335,18 @@ export class SavedConfig {
       await writeFileDurable(this.#path, bytes);
       this.#written = true;
     } catch (cause) {
-      const reason = messageOf(cause);
-      const remedy = isFull(cause) ? "; free some space on the volume and apply it again" : "";
-      throw new Error(
-        `Cannot save the configuration in ${this.place}, the previous one is kept: ` +
-          `${reason}${remedy}`,
-        { cause },
-      );
+      throw this.#saveError(cause);
     }
     await this.afterSave();
+  }
+
+  #saveError(cause: unknown): Error {
+    const remedy = isFull(cause) ? "; free some space on the volume and apply it again" : "";
+    return new Error(
+      `Cannot save the configuration in ${this.place}, the previous one is kept: ` +
+        `${messageOf(cause)}${remedy}`,
+      { cause },
+    );
   }
 }
 
@@ -407,21 +365,5 @@ export async function publishConfig(
 ): Promise<void> {
   for await (const { text, config } of running.watch(signal)) {
     await put(state, MachineConfigResource, ACTIVE_CONFIG, { text, config });
-  }
-}
-
-/** Publishes the pending configurations as resources until `signal` is aborted. */
-export async function publishPending(
-  pending: Latest<PendingConfigs>,
-  state: State,
-  signal: AbortSignal,
-): Promise<void> {
-  for await (const { onReboot, rollback } of pending.watch(signal)) {
-    const texts = { [CONFIG_ON_REBOOT]: onReboot, [CONFIG_ROLLBACK]: rollback };
-    const known = (await state.list(PendingConfig)).map(({ metadata }) => metadata.id);
-    for (const [id, text] of Object.entries(texts)) {
-      if (text !== undefined) await put(state, PendingConfig, id, { text });
-      else if (known.includes(id)) await state.destroy(PendingConfig, id);
-    }
   }
 }

@@ -1,19 +1,19 @@
 /** Parses and merges large configurations on a worker thread, so that they do not block the event loop. */
 import { Worker } from "node:worker_threads";
-import type { ConfigChange, ConfigTexts, Refusal } from "./modes.ts";
+import type { ConfigEvent, ConfigState, Refusal } from "./modes.ts";
 import type { Reading, ReadRequest } from "./store.ts";
 
 /** The worker name, by which the program selects this task. */
 const CONFIG_WORKER = "config";
 
-/** Input of `combine`. */
-export interface CombineRequest {
-  readonly now: ConfigTexts;
-  readonly change: ConfigChange;
+/** Input of `advance`. */
+export interface AdvanceRequest {
+  readonly now: ConfigState;
+  readonly event: ConfigEvent;
 }
 
 /** Input of the worker. */
-export type WorkerRequest = ReadRequest | CombineRequest;
+export type WorkerRequest = ReadRequest | AdvanceRequest;
 
 /** Time limit of the worker. The slowest input takes seconds on an emulated processor. */
 const LIMIT_MS = 45_000;
@@ -32,13 +32,13 @@ export async function readInWorker(
     { text: "", errors: [{ path: [], message }], warnings: [], invalid: [] };
 }
 
-/** Calls `combine` in a worker with the program at `workerUrl`. Refuses texts that take too much time. */
-export async function combineInWorker(
-  request: CombineRequest,
+/** Calls `advance` in a worker with the program at `workerUrl`. Refuses texts that take too much time. */
+export async function advanceInWorker(
+  request: AdvanceRequest,
   workerUrl: string,
   limitMs = LIMIT_MS,
-): Promise<ConfigTexts | Refusal> {
-  return await runWorker<ConfigTexts | Refusal>(
+): Promise<ConfigState | Refusal> {
+  return await runWorker<ConfigState | Refusal>(
     CONFIG_WORKER,
     request,
     workerUrl,

@@ -3,7 +3,7 @@ import { MAX_CONFIG_BYTES } from "$lib/config/mod.ts";
 import { systemClock } from "$lib/clock/mod.ts";
 import { NOOP_SAVED_CONFIG, testConfig } from "../controllers_testing.ts";
 import { ConfigChanges } from "./changes.ts";
-import { combineInWorker, readInWorker } from "./worker.ts";
+import { advanceInWorker, readInWorker } from "./worker.ts";
 import { ConfigFault, ConfigStore } from "./store.ts";
 
 const PROGRAM = new URL("../../node/main.ts", import.meta.url).href;
@@ -65,9 +65,9 @@ Deno.test("ConfigChanges adds an immediate change to a large configuration for t
     savedConfig: NOOP_SAVED_CONFIG,
     machineFault: () => Promise.resolve(undefined),
     prepareState: () => Promise.resolve(),
-    combineInWorker(request) {
+    advanceInWorker(request) {
       merges++;
-      return combineInWorker(request, PROGRAM);
+      return advanceInWorker(request, PROGRAM);
     },
     power: { request: () => {} },
     log: () => {},
@@ -85,9 +85,9 @@ Deno.test("ConfigChanges adds an immediate change to a large configuration for t
   assert.equal(config.pending.value?.onReboot, both);
 });
 
-Deno.test("combineInWorker() refuses a change if merging takes too much time", async () => {
+Deno.test("advanceInWorker() refuses a change if merging takes too much time", async () => {
   const text = await large(1_000_000);
-  const request = { now: { running: text }, change: { kind: "immediate", text } } as const;
-  const answer = await combineInWorker(request, PROGRAM, 1);
+  const request = { now: { running: text, changes: [] }, event: { kind: "confirm" } } as const;
+  const answer = await advanceInWorker(request, PROGRAM, 1);
   assert.match("refusal" in answer ? answer.refusal : "", /takes more than 0.001 s; reboot first/);
 });

@@ -125,7 +125,7 @@ export function withFlag(error: unknown, { machine }: Pick<MachineConfig, "machi
 }
 
 /** File with the name of the image that the kubelet ran last. */
-const LAST_IMAGE = "/var/lib/kubelet/last-image";
+export const LAST_IMAGE = "/var/lib/kubelet/last-image";
 
 function imagesOf({ containers, logs }: KubeletDeps): KubeletImages {
   const { containerd, images } = containers;

@@ -1,135 +1,215 @@
-/** Decides whether a new release is healthy: everything that was healthy before the upgrade must be so again. */
-import { type ServiceManager, systemClock } from "$lib/service/mod.ts";
+/**
+ * The rule for new releases and new configurations: what worked before works again, and the node has
+ * no new problem that fails a trial.
+ */
+import type { CurrentProblem } from "$lib/resources/mod.ts";
+import type { ServiceManager, ServiceStatus } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { UdpSocket } from "$ffi/udp.ts";
+import type { HealthyParts } from "../config/modes.ts";
 import { isNodeReady, type OwnKube } from "../kubernetes/node.ts";
-import type { HealthyParts, UpgradeRecord } from "./slots.ts";
+import { type ProgramFault, PROGRAMS } from "../kubernetes/programs.ts";
+import type { HostGroups } from "./hosts.ts";
 
-/** Dependencies of the health checks for new releases. */
+/** What the checks read. A part that is absent is not checked. */
 export interface HealthDeps {
   readonly services: Pick<ServiceManager, "list">;
   readonly ownKube: () => Promise<OwnKube>;
   /** Returns whether a default gateway responds. */
   readonly reachesGateway: () => Promise<boolean>;
+  /** Returns a reason for each group of hosts that does not answer. */
+  readonly silentHosts?: (groups: HostGroups) => Promise<string[]>;
+  readonly programFault?: (name: string, signal: AbortSignal) => Promise<ProgramFault | undefined>;
+  /** Rejects unless etcd has a majority now. The health of its service can be 20 seconds old. */
+  readonly checkEtcd?: (signal: AbortSignal) => Promise<void>;
+  /** Returns why the API has no current certificate. */
+  readonly certificateFault?: () => string | undefined;
+  /** Returns all problems, also those in their grace period. */
+  readonly problems?: () => Promise<readonly CurrentProblem[]>;
 }
 
 /** Services that depend on a registry and on other machines. The boot does not wait for them. */
 export const CLUSTER_SERVICES: ReadonlySet<string> = new Set(["etcd", "kubelet"]);
 
 /**
- * Services that a new release needs only if they were healthy before the upgrade. trustd does not start with an
- * invalid token or CA.
+ * Services that a new release needs only if they were healthy before the upgrade. trustd does not
+ * start with an invalid token or CA.
  */
 const OPTIONAL_SERVICES: ReadonlySet<string> = new Set([...CLUSTER_SERVICES, "trustd"]);
 
-/**
- * Returns why the new release is not healthy yet. All local services must be up, including the API. The optional
- * services, the node and a gateway must work if they did before the upgrade.
- */
+/** The kinds of findings. Those of one kind can be mere results of those that come before it. */
+export const LAYERS = [
+  ...["setting", "network", "service", "apiServer"],
+  ...["pod", "problem", "image", "node"],
+] as const;
+
+/** Something that does not work as before. */
+export interface Finding {
+  readonly layer: typeof LAYERS[number];
+  /** Stays the same while the text changes. */
+  readonly id: string;
+  readonly text: string;
+  /** Identifies the last time that a program has exited with an error. */
+  readonly exit?: string | undefined;
+  /** A problem that may still end by itself. */
+  readonly isUnconfirmed?: boolean;
+}
+
+/** Returns what does not work as it did in `before`. Empty: the trial can pass. */
+export async function findingsOf(
+  deps: HealthDeps,
+  before: HealthyParts,
+  signal: AbortSignal,
+): Promise<Finding[]> {
+  const found = await Promise.all([
+    networkFindings(deps, before),
+    serviceFindings(deps, before, signal),
+    programFindings(deps, before, signal),
+    nodeFindings(deps, before, signal),
+    deps.problems?.().then((problems) => problemFindings(problems, before)) ?? [],
+  ]);
+  return found.flatMap((some) => some)
+    .toSorted((a, b) => LAYERS.indexOf(a.layer) - LAYERS.indexOf(b.layer));
+}
+
+/** Returns why a new release is not healthy yet. */
 export async function missingFrom(
-  { services, ownKube, reachesGateway }: HealthDeps,
-  record: UpgradeRecord | undefined,
+  deps: HealthDeps,
+  before: HealthyParts | undefined,
   signal: AbortSignal,
 ): Promise<string[]> {
-  const required = new Set(record?.services ?? []);
+  const findings = await findingsOf(deps, before ?? { services: [] }, signal);
+  return findings.filter(({ isUnconfirmed }) => !isUnconfirmed).map(({ text }) => text);
+}
+
+/** Returns what works now. */
+export async function healthyParts(deps: HealthDeps, signal: AbortSignal): Promise<HealthyParts> {
+  const up = deps.services.list().filter(({ id, up }) => up && OPTIONAL_SERVICES.has(id));
+  const services = up.map(({ id }) => id);
+  const hasKubelet = services.includes("kubelet");
+  const names = hasKubelet && deps.programFault ? PROGRAMS : [];
+  const [gateway, node, faults, problems] = await Promise.all([
+    deps.reachesGateway(),
+    hasKubelet ? readyNode(deps, signal) : undefined,
+    Promise.all(names.map((name) => deps.programFault?.(name, signal))),
+    deps.problems?.(),
+  ]);
+  const programs = names.filter((_, i) => faults[i] === undefined);
+  const failing = problems?.filter(({ type }) => type.failsTrial);
+  return {
+    services,
+    ...gateway ? { gateway } : {},
+    ...node === undefined ? {} : { node },
+    ...programs.length > 0 ? { programs } : {},
+    ...failing ? { problems: failing.map(({ id }) => id) } : {},
+  };
+}
+
+async function readyNode({ ownKube }: HealthDeps, signal: AbortSignal) {
+  try {
+    using own = await ownKube();
+    return await isNodeReady(own.kube, own.node, { signal }) ? own.node : undefined;
+  } catch {
+    return undefined;
+  }
+}
+
+async function networkFindings(deps: HealthDeps, before: HealthyParts): Promise<Finding[]> {
+  const [hasGateway, silent = []] = await Promise.all([
+    !before.gateway || deps.reachesGateway(),
+    deps.silentHosts?.(before.hosts ?? {}),
+  ]);
+  return [...hasGateway ? [] : ["no default gateway responds"], ...silent]
+    .map((text) => ({ layer: "network", id: text, text }));
+}
+
+async function serviceFindings(
+  { services, checkEtcd, certificateFault }: HealthDeps,
+  before: HealthyParts,
+  signal: AbortSignal,
+): Promise<Finding[]> {
+  const finding = (id: string, text: string): Finding => ({ layer: "service", id, text });
   const present = services.list();
-  const down = present
-    .filter(({ id, up }) => !up && (!OPTIONAL_SERVICES.has(id) || required.has(id)))
-    .map(({ id, state, health, events }) => {
-      // A service that does not start has no health. Its last event says why.
-      const reason = health.lastMessage || (events.at(-1)?.message ?? "");
-      return `service ${id} is ${state}${reason === "" ? "" : ` (${reason})`}`;
-    });
-  const absent = [...required].filter((id) => !present.some((service) => service.id === id))
-    .map((id) => `service ${id} does not exist`);
-  const node = record?.node === undefined ? [] : await nodeFault(ownKube, record.node, signal);
-  const isOffline = record?.gateway === true && !await reachesGateway();
-  return [...down, ...absent, ...node, ...(isOffline ? ["no default gateway responds"] : [])];
-}
-
-/**
- * Returns the healthy optional services, the node if it is Ready, and whether a gateway responds. With a new
- * release, they must be healthy again.
- */
-export async function healthyParts(
-  { services, ownKube, reachesGateway }: HealthDeps,
-  signal: AbortSignal,
-): Promise<HealthyParts> {
-  const up = services.list().filter(({ id, up }) => up && OPTIONAL_SERVICES.has(id));
-  const found = {
-    services: up.map(({ id }) => id),
-    ...(await reachesGateway() ? { gateway: true } : {}),
-  };
-  if (!found.services.includes("kubelet")) return found;
-  try {
-    using own = await ownKube();
-    const ready = await isNodeReady(own.kube, own.node, { signal });
-    return ready ? { ...found, node: own.node } : found;
-  } catch {
-    return found;
+  const isRequired = (id: string) =>
+    OPTIONAL_SERVICES.has(id) ? before.services.includes(id) : !before.down?.includes(id);
+  const found = [
+    ...present.filter(({ id, up }) => !up && isRequired(id)).map(serviceFinding),
+    ...before.services.filter((id) => !present.some((service) => service.id === id))
+      .map((id) => finding(id, `service ${id} does not exist`)),
+  ];
+  const fault = before.certificate ? certificateFault?.() : undefined;
+  if (fault !== undefined) {
+    found.push(finding("certificate", `the API has no certificate: ${fault}`));
   }
+  if (!before.services.includes("etcd") || found.some(({ id }) => id === "etcd")) return found;
+  await checkEtcd?.(signal).catch((error) => {
+    found.push(finding("etcd", `etcd does not answer: ${messageOf(error)}`));
+  });
+  return found;
 }
 
-/** Time for a gateway to answer an ARP request. */
-const ARP_MS = 1_000;
-/** ATF_COM of linux/if_arp.h: the hardware address is known. */
-const RESOLVED = 2;
-/** The discard service (RFC 863). The kernel resolves the hardware address of the gateway before it sends. */
-const DISCARD_PORT = 9;
-
-interface Gateway {
-  readonly device: string;
-  readonly address: string;
-}
-
-/**
- * Returns whether an IPv4 default gateway responds. The services of a cluster with a single control plane are
- * healthy even if its address is on the wrong interface, because a machine always reaches its own addresses.
- */
-export async function reachesGateway(
-  directory = "/proc/net",
-  send: (gateway: Gateway) => void = discard,
-): Promise<boolean> {
-  const rows = async (file: string) =>
-    (await Deno.readTextFile(`${directory}/${file}`)).split("\n").map((row) => row.split(/\s+/));
-  const gateways = (await rows("route")).flatMap(([device = "", target, via = ""]): Gateway[] =>
-    target === "00000000" && via !== target
-      ? [{ device, address: Uint8Array.fromHex(via).reverse().join(".") }]
-      : []
+function serviceFinding({ id, state, health, events }: ServiceStatus): Finding {
+  // A service that does not start has no health. Its last event says why.
+  const reason = health.lastMessage || (events.at(-1)?.message ?? "");
+  const exit = events.findLast((event, i) =>
+    event.state === "Waiting" && events[i - 1]?.state === "Running"
   );
-  const isFound = async () => {
-    const known = (await rows("arp")).filter(([, , flags]) => (Number(flags) & RESOLVED) !== 0);
-    return gateways.some(({ device, address }) =>
-      known.some((row) => row[0] === address && row[5] === device)
-    );
-  };
-  if (gateways.length === 0) return false;
-  if (await isFound()) return true;
-  for (const gateway of gateways) send(gateway);
-  await systemClock.sleep(ARP_MS);
-  return await isFound();
+  const text = `service ${id} is ${state}${reason === "" ? "" : ` (${reason})`}`;
+  return { layer: "service", id, text, exit: exit && `${exit.atMs}` };
 }
 
-/** Sends a packet that the gateway ignores, so that the kernel asks for its hardware address. */
-function discard({ device, address }: Gateway): void {
-  try {
-    using socket = new UdpSocket({ hostname: "0.0.0.0", port: 0 }, { device });
-    socket.send(new Uint8Array(1), { hostname: address, port: DISCARD_PORT });
-  } catch {
-    // The interface is down, or has no address.
-  }
-}
-
-async function nodeFault(
-  ownKube: HealthDeps["ownKube"],
-  node: string,
+async function programFindings(
+  { programFault }: HealthDeps,
+  { programs = [] }: HealthyParts,
   signal: AbortSignal,
-): Promise<string[]> {
+): Promise<Finding[]> {
+  const faults = await Promise.all(programs.map((name) => programFault?.(name, signal)));
+  return programs.flatMap((id, i) => {
+    const fault = faults[i];
+    const layer = fault?.isPulling ? "image" : id === "kube-apiserver" ? "apiServer" : "pod";
+    return fault ? [{ layer, id, text: fault.text, exit: fault.exit }] : [];
+  });
+}
+
+async function nodeFindings(
+  { ownKube }: HealthDeps,
+  { node }: HealthyParts,
+  signal: AbortSignal,
+): Promise<Finding[]> {
+  if (node === undefined) return [];
   try {
     using own = await ownKube();
-    const ready = await isNodeReady(own.kube, node, { signal });
-    return ready ? [] : [`node "${node}" is not Ready`];
+    if (await isNodeReady(own.kube, node, { signal })) return [];
+    return [{ layer: "node", id: "ready", text: `node "${node}" is not Ready` }];
   } catch (error) {
-    return [`node "${node}" cannot be read: ${messageOf(error)}`];
+    const text = `node "${node}" cannot be read: ${messageOf(error)}`;
+    return [{ layer: "node", id: UNREADABLE, text }];
   }
+}
+
+/** The ID of the finding that Kubernetes does not answer at its endpoint. */
+export const UNREADABLE = "endpoint";
+
+/**
+ * Returns the new problems that fail a trial. The repair of one fault can uncover the next, so those
+ * of the network count only if it had none, and those of Kubernetes only if the node was Ready.
+ */
+function problemFindings(problems: readonly CurrentProblem[], before: HealthyParts): Finding[] {
+  const known = before.problems;
+  if (!known) return [];
+  const isOfNetwork = (id: string) => /^(network|dhcp)\./.test(id);
+  const isOfSetting = (id: string) => id.startsWith("config.");
+  const counts = (id: string) =>
+    isOfSetting(id) || (isOfNetwork(id) ? !known.some(isOfNetwork) : before.node !== undefined);
+  return problems.filter(({ id, type }) => type.failsTrial && !known.includes(id) && counts(id))
+    .map((problem) => ({
+      layer: isOfSetting(problem.id) ? "setting" : "problem",
+      id: problem.id,
+      text: problemText(problem),
+      isUnconfirmed: !problem.isConfirmed,
+    }));
+}
+
+/** Describes a problem in the cause of a rollback. */
+export function problemText({ id, type, detail }: CurrentProblem): string {
+  return `${detail || type.summary} (${id})`;
 }

@@ -1,7 +1,9 @@
 import assert from "node:assert/strict";
 import type { KubeClient } from "$lib/kube/mod.ts";
+import { PROBLEM_TYPES, type ProblemCode } from "$lib/problems/mod.ts";
+import type { CurrentProblem } from "$lib/resources/mod.ts";
 import type { ServiceStatus } from "$lib/service/mod.ts";
-import { type HealthDeps, healthyParts, missingFrom, reachesGateway } from "./health.ts";
+import { type HealthDeps, healthyParts, missingFrom } from "./health.ts";
 import type { UpgradeRecord } from "./slots.ts";
 
 const SIGNAL = new AbortController().signal;
@@ -104,38 +106,43 @@ Deno.test("healthyParts() returns the healthy cluster services, and the node if 
   });
 });
 
-Deno.test("reachesGateway() probes the default gateway only if the ARP table has no complete entry for it", async () => {
-  const directory = await Deno.makeTempDir({ prefix: "gateway-" });
-  const arp = (flags: string, device: string) =>
-    Deno.writeTextFileSync(
-      `${directory}/arp`,
-      "IP address       HW type     Flags       HW address            Mask     Device\n" +
-        `10.5.0.1         0x1         ${flags}         02:00:00:00:00:05     *        ${device}\n`,
-    );
-  const route = (...rows: string[]) =>
-    Deno.writeTextFile(
-      `${directory}/route`,
-      ["Iface\tDestination\tGateway", ...rows, ""].join("\n"),
-    );
-  const sent: string[] = [];
-  const check = (answer = () => {}) =>
-    reachesGateway(directory, ({ device, address }) => {
-      sent.push(`${device} ${address}`);
-      answer();
-    });
-  try {
-    arp("0x2", "eth0");
-    await route("eth0\t0000050A\t00000000");
-    assert.equal(await check(), false);
-    await route("eth0\t0000050A\t00000000", "eth0\t00000000\t0100050A");
-    assert.equal(await check(), true);
-    assert.deepEqual(sent, []);
-    arp("0x2", "eth1");
-    assert.equal(await check(), false);
-    arp("0x0", "eth0");
-    assert.equal(await check(() => arp("0x2", "eth0")), true);
-    assert.deepEqual(sent, ["eth0 10.5.0.1", "eth0 10.5.0.1"]);
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
+function problem(code: ProblemCode, subject: string): CurrentProblem {
+  const times = { sinceMs: 0, ageMs: 0, isConfirmed: true, remedy: "", explains: [] };
+  const id = `${code}/${subject}`;
+  return { code, subject, id, detail: "detail", type: PROBLEM_TYPES[code], ...times };
+}
+
+const SYSCTL = problem("config.sysctlRefused", "a");
+const GATEWAY = problem("network.gatewaySilent", "eth0");
+const EXITED = problem("service.exited", "udevd");
+
+for (
+  const [name, found, before, counts] of [
+    ["a new problem of a setting", SYSCTL, { problems: [GATEWAY.id] }, true],
+    ["a problem that the node had before", SYSCTL, { problems: [SYSCTL.id] }, false],
+    ["a problem after an upgrade from a release without them", SYSCTL, {}, false],
+    ["a problem that fails no trial", problem("config.invalidValue", "a"), { problems: [] }, false],
+    ["a new problem of the network", GATEWAY, { problems: [SYSCTL.id] }, true],
+    ["the next problem of a broken network", GATEWAY, { problems: ["dhcp.noAnswer/a"] }, false],
+    ["another problem of a node that was Ready", EXITED, { problems: [], node: "a" }, true],
+    ["another problem of a node that was not Ready", EXITED, { problems: [] }, false],
+  ] as const
+) {
+  Deno.test(`missingFrom() ${counts ? "reports" : "ignores"} ${name}`, async () => {
+    const deps = { ...fakeDeps({}, "True"), problems: () => Promise.resolve([found]) };
+    const missing = await missingFrom(deps, { services: [], ...before }, SIGNAL);
+    assert.deepEqual(missing, counts ? [`detail (${found.id})`] : []);
+  });
+}
+
+Deno.test("missingFrom() ignores a system service that was down before a change", async () => {
+  const before = { services: [], down: ["timed"] };
+  assert.deepEqual(await missingFrom(fakeDeps({ timed: false }), before, SIGNAL), []);
+});
+
+Deno.test("missingFrom() asks etcd itself, although its service is healthy", async () => {
+  const deps = { ...fakeDeps({ etcd: true }), checkEtcd: () => Promise.reject(new Error("late")) };
+  assert.deepEqual(await missingFrom(deps, { services: ["etcd"] }, SIGNAL), [
+    "etcd does not answer: late",
+  ]);
 });

@@ -32,6 +32,7 @@ import {
 import { DATABASE_VARIABLE, readSignatureDatabase, type SignatureDatabase } from "$lib/efi/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { isOlder, isSafe, OLDEST_SAFE } from "$lib/version/mod.ts";
+import type { HealthyParts } from "../config/modes.ts";
 import type { MetaStore } from "../disk/meta.ts";
 
 /** Dependencies of `Slots`. */
@@ -269,8 +270,8 @@ export function saveFailure(
   }
 }
 
-/** The last upgrade of this machine. */
-export interface UpgradeRecord {
+/** The last upgrade of this machine, and what worked before it. */
+export interface UpgradeRecord extends HealthyParts {
   /** The new release and its slot. */
   readonly version: string;
   readonly slot: Slot;
@@ -278,18 +279,9 @@ export interface UpgradeRecord {
   readonly from: string;
   /** `trying` from the start of the installation until the release is permanent. */
   readonly state: "trying" | "done" | "failed";
-  /** Optional services that were healthy before, so the new release needs them too, such as `etcd`. */
-  readonly services: readonly string[];
-  /** Name of the Kubernetes node, if it was Ready. */
-  readonly node?: string;
-  /** Set if a default gateway responded. */
-  readonly gateway?: boolean;
   /** Why the release failed. */
   readonly cause?: string;
 }
-
-/** The healthy parts of a node before an upgrade. They must be healthy with the new release, too. */
-export type HealthyParts = Pick<UpgradeRecord, "services" | "node" | "gateway">;
 
 /** An upgrade that runs at the next boot. */
 export interface StagedUpgrade {

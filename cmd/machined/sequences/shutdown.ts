@@ -1,6 +1,6 @@
 /** The reboot and shutdown sequences. */
 import { REBOOT } from "$ffi/kernel.ts";
-import { aborted } from "$lib/clock/mod.ts";
+import { aborted, withTimeLimit } from "$lib/clock/mod.ts";
 import { type KernelCmdline, shutdownMode } from "$lib/cmdline/mod.ts";
 import { type EventRing, systemClock } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
@@ -87,6 +87,8 @@ export function waitForResponses(): Task {
 const HURRIED_MS = { pod: 60_000, all: 3 * 60_000 } as const;
 /** Time limit for reading the priorities of the newest pods. */
 const SPECS_MS = 5_000;
+/** Time limit for saving the trial of a configuration. */
+const TRIAL_MS = 20_000;
 
 /**
  * Releases the shared addresses, then stops the kubelet, which would restart pods, and then all
@@ -105,6 +107,9 @@ export function stopAllPods(machine: Machine): Task {
   return {
     name: "stopAllPods",
     async run(signal) {
+      // Otherwise the trial of a configuration would blame it for what stops now.
+      await withTimeLimit(machine.config.beforeStop(), TRIAL_MS, "the trial is not saved after")
+        .catch((error) => log(messageOf(error)));
       const within = (ms: number) => AbortSignal.any([signal, AbortSignal.timeout(ms)]);
       const hasPods = () => services.status("cri")?.state === "Running";
       if (hasPods()) {

@@ -28,10 +28,11 @@ for (const { action, line, cmd } of CASES) {
   });
 }
 
-Deno.test("stopAllPods() releases the shared addresses before it stops the kubelet", async () => {
+Deno.test("stopAllPods() saves the trial and releases shared addresses before it stops the kubelet", async () => {
   const steps: string[] = [];
   const machine = {
     host: {},
+    config: { beforeStop: async () => void steps.push("save trial") },
     etcd: { sharedAddresses: { release: () => steps.push("release") } },
     services: {
       stop: async (id: string) => void steps.push(`stop ${id}`),
@@ -39,7 +40,7 @@ Deno.test("stopAllPods() releases the shared addresses before it stops the kubel
     },
   } as unknown as Parameters<typeof stopAllPods>[0];
   await stopAllPods(machine).run(new AbortController().signal);
-  assert.deepEqual(steps, ["release", "stop kubelet"]);
+  assert.deepEqual(steps, ["save trial", "release", "stop kubelet"]);
 });
 
 Deno.test("finishSequence() stops the pods and continues although the kubelet cannot be stopped", async () => {
@@ -48,7 +49,7 @@ Deno.test("finishSequence() stops the pods and continues although the kubelet ca
   const machine = {
     host: { cmdline: KernelCmdline.parse(""), power: new PowerRequests() },
     podSpecs: { refresh: async () => {} },
-    config: {},
+    config: { beforeStop: async () => {} },
     etcd: { sharedAddresses: { release() {} } },
     services: {
       stop: (id = "all") => Promise.reject(new Error(`Cannot stop ${id}`)),

@@ -18,8 +18,9 @@ import {
   upgradeArguments,
   type VerifiedInstaller,
 } from "../release/installer.ts";
+import type { HealthyParts } from "../config/modes.ts";
 import type { Releases } from "../release/releases.ts";
-import type { HealthyParts, Slots, StagedUpgrade, UpgradeRecord } from "../release/slots.ts";
+import type { Slots, StagedUpgrade, UpgradeRecord } from "../release/slots.ts";
 import { cordonAndDrainNode } from "./drain.ts";
 import { leaveEtcd } from "./leave_cluster.ts";
 import { resetSystemDiskSpec } from "./reset.ts";

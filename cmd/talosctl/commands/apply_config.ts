@@ -1,7 +1,7 @@
 import { flag, UsageError } from "$lib/cli/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
-import { applyConfig, chosenMode, refuseSharedIdentity, TRIAL_FLAGS } from "../machine_configs.ts";
+import { applyConfig, chosenMode, MODE_FLAGS, refuseSharedIdentity } from "../machine_configs.ts";
 import { RpcError, type StatusName } from "../client/errors.ts";
 import { readText } from "../files.ts";
 import { command, type Session } from "../session.ts";
@@ -10,7 +10,8 @@ import { command, type Session } from "../session.ts";
 export const applyConfigCommand = command({
   description: `Apply a new configuration to a node
 
-Without --immediate, --on-reboot or --try, the node reboots to use it.
+The node reboots only if the change needs it. Then it checks that everything that worked before
+works again. If not, it returns to the previous configuration, and this command fails.
 
   talosctl apply-config --insecure --nodes 10.0.0.5 --file controlplane.yaml   # for a new machine
   talosctl apply-config --file controlplane.yaml --dry-run                     # show the changes`,
@@ -26,10 +27,8 @@ Without --immediate, --on-reboot or --try, the node reboots to use it.
     certFingerprint: flag.list(
       "list of server certificate fingerprints to accept (defaults to no check)",
     ),
-    immediate: flag.boolean("apply the config immediately (without a reboot)"),
-    onReboot: flag.boolean("apply the config on reboot"),
-    ...TRIAL_FLAGS,
-    confirm: flag.boolean("keep the configuration that --try applied"),
+    ...MODE_FLAGS,
+    confirm: flag.boolean("keep the configuration that is on trial"),
     interactive: flag.boolean("apply the config using text based interactive mode"),
     noReboot: flag.boolean("apply the config only after the reboot", { hidden: true }),
   },
@@ -56,10 +55,10 @@ Without --immediate, --on-reboot or --try, the node reboots to use it.
       throw new UsageError("no filename supplied for configuration: set --file flag");
     }
     const { configOfResource, parseConfig, validateConfig } = await import("$lib/config/mod.ts");
-    const text = configOfResource(await readText(session.host.files, flags.file));
-    const data = new TextEncoder().encode(text.replace(/^\n+/, ""));
-    if (data.length < 1) throw new Error("no configuration data read");
-    const parsed = parseConfig(data);
+    const file = await readText(session.host.files, flags.file);
+    const text = configOfResource(file).replace(/^\n+/, "");
+    if (text === "") throw new Error("no configuration data read");
+    const parsed = parseConfig(new TextEncoder().encode(text));
     // The node returns warnings only with --dry-run. Otherwise it logs them.
     if (!flags.dryRun) {
       const { warnings } = validateConfig(parsed, { mode: "metal" });
@@ -69,7 +68,7 @@ Without --immediate, --on-reboot or --try, the node reboots to use it.
       ? await session.maintenanceClient(flags.certFingerprint)
       : await session.changingClient();
     refuseSharedIdentity(client.nodes, parsed);
-    await applyConfig(client, session.out, data, mode);
+    await applyConfig(session, client, text, mode);
   },
   complete: (_session, args) =>
     Promise.resolve(args.length > 0 ? [] : [{ value: "machineconfig" }]),

@@ -1,15 +1,16 @@
 import { join } from "node:path";
 import { type Candidate, flag, UsageError } from "$lib/cli/mod.ts";
+import { TrialError } from "../config_verdict.ts";
 import { readText, SECRET, textOrFile, writeWhole } from "../files.ts";
 import {
   type ApplyMode,
   type ChangeableConfig,
   chosenMode,
+  MODE_FLAGS,
   nodeConfigs,
   refusalText,
   refuseSharedIdentity,
   textToChange,
-  TRIAL_FLAGS,
 } from "../machine_configs.ts";
 import { command, type Session } from "../session.ts";
 import { resourceIds } from "./_completion.ts";
@@ -24,9 +25,7 @@ If the node refuses the configuration, the editor opens again with the reason in
   args: { usage: "<type> [<id>]", min: 1, max: 2 },
   flags: {
     namespace: flag.string("resource namespace (default is to use default namespace per resource)"),
-    immediate: flag.boolean("apply the change immediately (without a reboot)"),
-    onReboot: flag.boolean("apply the change on next reboot"),
-    ...TRIAL_FLAGS,
+    ...MODE_FLAGS,
   },
   async run({ namespace, ...flags }, session: Session, [type = "", id = ""]) {
     const mode = chosenMode(flags);
@@ -62,11 +61,13 @@ async function editOne(session: Session, config: ChangeableConfig, mode: ApplyMo
         );
       }
       try {
-        await config.change(text, mode, session.out);
+        await config.change(text, mode, session);
         unsaved = false;
         return;
       } catch (error) {
         session.signal.throwIfAborted();
+        // After a rollback the node may be rebooting, so the editor does not open again.
+        if (error instanceof TrialError) throw error;
         fault = refusalText(error);
       }
     }
@@ -156,9 +157,7 @@ Lines that the patch does not change stay as they are, comments included.
       short: "p",
     }),
     patchFile: flag.string("a file containing a patch to be applied to the resource"),
-    immediate: flag.boolean("apply the change immediately (without a reboot)"),
-    onReboot: flag.boolean("apply the change on next reboot"),
-    ...TRIAL_FLAGS,
+    ...MODE_FLAGS,
   },
   async run({ namespace, patch, patchFile, ...flags }, session: Session, [type = "", id = ""]) {
     if ((patch === "") === (patchFile === "")) {
@@ -184,13 +183,14 @@ Lines that the patch does not change stay as they are, comments included.
           continue;
         }
         refuseSharedIdentity(client.nodes, parseConfig(text), parseConfig(before));
-        await config.change(text, mode, session.out);
+        await config.change(text, mode, session);
         if (!mode.dryRun) session.out.line(`patched ${type} at the node ${config.node}`);
       } catch (error) {
         session.signal.throwIfAborted();
         if (!found.named) throw error;
-        // Continue with the other nodes and report the failure at the end.
         client.failures.push({ node: found.node, reason: refusalText(error) });
+        // The other nodes are spared a change that has done harm. After a refusal they continue.
+        if (error instanceof TrialError) return;
       }
     }
   },

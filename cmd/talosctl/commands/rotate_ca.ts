@@ -24,6 +24,7 @@ import type { Client } from "../client/client.ts";
 import { isNotFound, NodesError } from "../client/errors.ts";
 import { readText, SECRET, statIfPresent, writeWhole } from "../files.ts";
 import { KubeAccess } from "./health.ts";
+import { awaitVerdict, readChanges } from "../config_verdict.ts";
 import { machineConfigOf, refusalText } from "../machine_configs.ts";
 import { Login, withRemedy } from "../rotation_login.ts";
 import { type SecretName, secretsFile } from "../rotation_secrets.ts";
@@ -92,14 +93,14 @@ A rotation that was interrupted continues when the command is started again with
     }
     // The node that listed the control planes may be a compromised worker, so accept only secrets of a trusted CA.
     const accepted = [target.ca ?? "", known?.ca.crt ?? ""].join("\n");
-    const configs = await depsOf(login, controlPlane, endpoint).configs();
+    const configs = await depsOf(login, controlPlane, { endpoint, timeoutMs }).configs();
     const present = secretsIn(configs, accepted);
     // No rotation replaces this one.
     if (known && known.aescbcEncryptionSecret !== present.aescbcEncryptionSecret) {
       throw new Error(`Cannot use "${path}": it has the secrets of another cluster`);
     }
     const nodes = [...controlPlane, ...workers];
-    const deps = depsOf(login, nodes, endpoint);
+    const deps = depsOf(login, nodes, { endpoint, timeoutMs });
     const now = new Date();
     if (flags.kubernetes) {
       await requireRelease(deps, nodes);
@@ -237,7 +238,11 @@ function contextsOfCa(config: Talosconfig, former: string | undefined, next: str
 }
 
 /** @param endpoint replaces the address of Kubernetes in the kubeconfig, unless it is empty */
-function depsOf(login: Login, nodes: readonly string[], endpoint: string): TokenDeps {
+function depsOf(
+  login: Login,
+  nodes: readonly string[],
+  { endpoint, timeoutMs }: { readonly endpoint: string; readonly timeoutMs: number },
+): TokenDeps {
   return {
     configs: () =>
       Promise.all(
@@ -246,11 +251,17 @@ function depsOf(login: Login, nodes: readonly string[], endpoint: string): Token
             .catch((error) => Promise.reject(withRemedy(node, error)))
         ),
       ),
-    change: (node, change) =>
-      login.callWithRetry(async (client) => {
+    async change(node, change) {
+      const reference = await login.callWithRetry(async (client) => {
         const config = await machineConfigOf(client, node);
-        await config.apply(change(config.text), { immediate: true, onReboot: false });
-      }),
+        return await config.apply(change(config.text), { immediate: true, onReboot: false });
+      });
+      // The change may make the node refuse the credentials that have sent it.
+      const read = () => login.call((client) => readChanges(client.only(node)));
+      const { out, signal } = login.session;
+      const say = (line: string) => out.line(` > "${node}": ${line}`);
+      if (reference) await awaitVerdict(reference, read, { timeoutMs, signal, say });
+    },
     status: (node, section) => login.call((client) => statusOf(client.only(node), section)),
     restartKubelet: (node) => restart(login, node, "kubelet"),
     withKube: (work) =>

@@ -188,7 +188,7 @@ async function upgradePod(
 /** Changes the image of a component in the configuration of a node. */
 async function patch(
   deps: UpgradeDeps,
-  { to, dryRun }: UpgradeOptions,
+  { to, dryRun, ...wait }: UpgradeOptions,
   component: Component,
   node: string,
 ): Promise<ImageChange> {
@@ -202,7 +202,8 @@ async function patch(
     const before = change.before === "" ? "the default" : `"${change.before}"`;
     deps.say(` > "${node}": would change ${where} from ${before} to "${change.after}"`);
   } else {
-    await config.apply(change.text, { immediate: true, onReboot: false });
+    const say = (line: string) => deps.say(` > "${node}": ${line}`);
+    await config.apply(change.text, { immediate: true, onReboot: false }, { ...wait, say });
     deps.say(` > "${node}": machine configuration patched`);
   }
   return change;

@@ -17,7 +17,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file configuration/configuration.proto.
  */
 export const file_configuration_configuration: GenFile = /*@__PURE__*/
-  fileDesc("CiFjb25maWd1cmF0aW9uL2NvbmZpZ3VyYXRpb24ucHJvdG8SDWNvbmZpZ3VyYXRpb24iQgoMQ2hlY2tSZXF1ZXN0EgwKBGRhdGEYASABKAwSEQoJb25fcmVib290GAIgASgIEhEKCWltbWVkaWF0ZRgDIAEoCCJcCgVDaGVjaxIiCghtZXRhZGF0YRgBIAEoCzIQLmNvbW1vbi5NZXRhZGF0YRIMCgRkaWZmGAIgASgJEg8KB3JlZnVzYWwYAyABKAkSEAoId2FybmluZ3MYBCADKAkiNwoNQ2hlY2tSZXNwb25zZRImCghtZXNzYWdlcxgBIAMoCzIULmNvbmZpZ3VyYXRpb24uQ2hlY2siRgoKVHJ5UmVxdWVzdBIMCgRkYXRhGAEgASgMEioKB3RpbWVvdXQYAiABKAsyGS5nb29nbGUucHJvdG9idWYuRHVyYXRpb24iKQoDVHJ5EiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhIjMKC1RyeVJlc3BvbnNlEiQKCG1lc3NhZ2VzGAEgAygLMhIuY29uZmlndXJhdGlvbi5UcnkiLQoHQ29uZmlybRIiCghtZXRhZGF0YRgBIAEoCzIQLmNvbW1vbi5NZXRhZGF0YSI7Cg9Db25maXJtUmVzcG9uc2USKAoIbWVzc2FnZXMYASADKAsyFi5jb25maWd1cmF0aW9uLkNvbmZpcm0y2wEKFENvbmZpZ3VyYXRpb25TZXJ2aWNlEkIKBUNoZWNrEhsuY29uZmlndXJhdGlvbi5DaGVja1JlcXVlc3QaHC5jb25maWd1cmF0aW9uLkNoZWNrUmVzcG9uc2USPAoDVHJ5EhkuY29uZmlndXJhdGlvbi5UcnlSZXF1ZXN0GhouY29uZmlndXJhdGlvbi5UcnlSZXNwb25zZRJBCgdDb25maXJtEhYuZ29vZ2xlLnByb3RvYnVmLkVtcHR5Gh4uY29uZmlndXJhdGlvbi5Db25maXJtUmVzcG9uc2ViBnByb3RvMw", [file_google_protobuf_duration, file_google_protobuf_empty, file_common_common]);
+  fileDesc("CiFjb25maWd1cmF0aW9uL2NvbmZpZ3VyYXRpb24ucHJvdG8SDWNvbmZpZ3VyYXRpb24iUAoMQ2hlY2tSZXF1ZXN0EgwKBGRhdGEYASABKAwSEQoJb25fcmVib290GAIgASgIEhEKCWltbWVkaWF0ZRgDIAEoCBIMCgRhdXRvGAQgASgIIn4KBUNoZWNrEiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEgwKBGRpZmYYAiABKAkSDwoHcmVmdXNhbBgDIAEoCRIQCgh3YXJuaW5ncxgEIAMoCRIPCgdlZmZlY3RzGAUgAygJEg8KB3JlYm9vdHMYBiABKAgiNwoNQ2hlY2tSZXNwb25zZRImCghtZXNzYWdlcxgBIAMoCzIULmNvbmZpZ3VyYXRpb24uQ2hlY2siRgoKVHJ5UmVxdWVzdBIMCgRkYXRhGAEgASgMEioKB3RpbWVvdXQYAiABKAsyGS5nb29nbGUucHJvdG9idWYuRHVyYXRpb24iKQoDVHJ5EiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhIjMKC1RyeVJlc3BvbnNlEiQKCG1lc3NhZ2VzGAEgAygLMhIuY29uZmlndXJhdGlvbi5UcnkiLQoHQ29uZmlybRIiCghtZXRhZGF0YRgBIAEoCzIQLmNvbW1vbi5NZXRhZGF0YSI7Cg9Db25maXJtUmVzcG9uc2USKAoIbWVzc2FnZXMYASADKAsyFi5jb25maWd1cmF0aW9uLkNvbmZpcm0iHQoLUmVhZFJlcXVlc3QSDgoGY2hhbmdlGAEgASgNIjgKBFJlYWQSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESDAoEZGF0YRgCIAEoDCI1CgxSZWFkUmVzcG9uc2USJQoIbWVzc2FnZXMYASADKAsyEy5jb25maWd1cmF0aW9uLlJlYWQynAIKFENvbmZpZ3VyYXRpb25TZXJ2aWNlEkIKBUNoZWNrEhsuY29uZmlndXJhdGlvbi5DaGVja1JlcXVlc3QaHC5jb25maWd1cmF0aW9uLkNoZWNrUmVzcG9uc2USPAoDVHJ5EhkuY29uZmlndXJhdGlvbi5UcnlSZXF1ZXN0GhouY29uZmlndXJhdGlvbi5UcnlSZXNwb25zZRJBCgdDb25maXJtEhYuZ29vZ2xlLnByb3RvYnVmLkVtcHR5Gh4uY29uZmlndXJhdGlvbi5Db25maXJtUmVzcG9uc2USPwoEUmVhZBIaLmNvbmZpZ3VyYXRpb24uUmVhZFJlcXVlc3QaGy5jb25maWd1cmF0aW9uLlJlYWRSZXNwb25zZWIGcHJvdG8z", [file_google_protobuf_duration, file_google_protobuf_empty, file_common_common]);
 
 /**
  * @generated from message configuration.CheckRequest
@@ -37,6 +37,13 @@ export type CheckRequest = Message<"configuration.CheckRequest"> & {
    * @generated from field: bool immediate = 3;
    */
   immediate: boolean;
+
+  /**
+   * Reboot only if the change needs it.
+   *
+   * @generated from field: bool auto = 4;
+   */
+  auto: boolean;
 };
 
 /**
@@ -73,6 +80,18 @@ export type Check = Message<"configuration.Check"> & {
    * @generated from field: repeated string warnings = 4;
    */
   warnings: string[];
+
+  /**
+   * What is applied when, and what restarts; one line each.
+   *
+   * @generated from field: repeated string effects = 5;
+   */
+  effects: string[];
+
+  /**
+   * @generated from field: bool reboots = 6;
+   */
+  reboots: boolean;
 };
 
 /**
@@ -192,6 +211,62 @@ export const ConfirmResponseSchema: GenMessage<ConfirmResponse> = /*@__PURE__*/
   messageDesc(file_configuration_configuration, 7);
 
 /**
+ * @generated from message configuration.ReadRequest
+ */
+export type ReadRequest = Message<"configuration.ReadRequest"> & {
+  /**
+   * @generated from field: uint32 change = 1;
+   */
+  change: number;
+};
+
+/**
+ * Describes the message configuration.ReadRequest.
+ * Use `create(ReadRequestSchema)` to create a new message.
+ */
+export const ReadRequestSchema: GenMessage<ReadRequest> = /*@__PURE__*/
+  messageDesc(file_configuration_configuration, 8);
+
+/**
+ * @generated from message configuration.Read
+ */
+export type Read = Message<"configuration.Read"> & {
+  /**
+   * @generated from field: common.Metadata metadata = 1;
+   */
+  metadata?: Metadata | undefined;
+
+  /**
+   * @generated from field: bytes data = 2;
+   */
+  data: Uint8Array;
+};
+
+/**
+ * Describes the message configuration.Read.
+ * Use `create(ReadSchema)` to create a new message.
+ */
+export const ReadSchema: GenMessage<Read> = /*@__PURE__*/
+  messageDesc(file_configuration_configuration, 9);
+
+/**
+ * @generated from message configuration.ReadResponse
+ */
+export type ReadResponse = Message<"configuration.ReadResponse"> & {
+  /**
+   * @generated from field: repeated configuration.Read messages = 1;
+   */
+  messages: Read[];
+};
+
+/**
+ * Describes the message configuration.ReadResponse.
+ * Use `create(ReadResponseSchema)` to create a new message.
+ */
+export const ReadResponseSchema: GenMessage<ReadResponse> = /*@__PURE__*/
+  messageDesc(file_configuration_configuration, 10);
+
+/**
  * @generated from service configuration.ConfigurationService
  */
 export const ConfigurationService: GenService<{
@@ -225,6 +300,16 @@ export const ConfigurationService: GenService<{
     methodKind: "unary";
     input: typeof EmptySchema;
     output: typeof ConfirmResponseSchema;
+  },
+  /**
+   * Returns the text of one of the last configurations, which the ConfigChange resources list.
+   *
+   * @generated from rpc configuration.ConfigurationService.Read
+   */
+  read: {
+    methodKind: "unary";
+    input: typeof ReadRequestSchema;
+    output: typeof ReadResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_configuration_configuration, 0);

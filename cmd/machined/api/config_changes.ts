@@ -1,0 +1,79 @@
+/** Connects the changes of the configuration with the parts of a running node. */
+import { ipArguments } from "$lib/cmdline/mod.ts";
+import { interfaceFault, type MachineConfig } from "$lib/config/mod.ts";
+import { systemClock } from "$lib/service/mod.ts";
+import { ConfigChanges } from "../config/changes.ts";
+import { otherSource } from "../config/load.ts";
+import { advanceInWorker } from "../config/worker.ts";
+import { blockFacts } from "../disk/block_devices.ts";
+import { nodeDisks } from "../disk/disks.ts";
+import { prepareState } from "../disk/state.ts";
+import { sameDiskFault } from "../disk/user_disks.ts";
+import { hostNames } from "../identity/names.ts";
+import type { Machine } from "../machine.ts";
+import { configurationFault, hostInstallFaults } from "../release/installer.ts";
+import { configJudge } from "../release/judge.ts";
+import { trialMs } from "../release/releases.ts";
+import { endpointPortFault, memberFault, workerFault } from "./config_faults.ts";
+import { platformFault } from "./platform.ts";
+
+/** Time to format and encrypt STATE, in milliseconds. */
+const STATE_MS = 5 * 60_000;
+
+/** Creates the `ConfigChanges` of a node. It continues a trial once the configuration is loaded. */
+export function nodeConfigChanges(machine: Machine): ConfigChanges {
+  const { host: { cmdline, platform, power }, config, releases, log } = machine;
+  const changes = new ConfigChanges({
+    config,
+    savedConfig: config.saved,
+    releases,
+    power,
+    log,
+    clock: systemClock,
+    judge: configJudge(machine, trialMs(cmdline)),
+    machineFault: (next, fresh) => machineFault(machine, next, fresh),
+    hasSource: async () => await otherSource({ cmdline, releases }) !== undefined,
+    async prepareState(config) {
+      if (!platform.has.disks) return;
+      await prepareState(nodeDisks(machine), config, AbortSignal.timeout(STATE_MS));
+    },
+    advanceInWorker: (request) => advanceInWorker(request, Deno.mainModule),
+  });
+  config.beforeStop = (failure) => changes.stop(failure);
+  void changes.resume();
+  return changes;
+}
+
+/** Returns the first reason why this machine cannot use a valid configuration. */
+async function machineFault(machine: Machine, next: MachineConfig, fresh: boolean) {
+  const { host: { platform }, identity, log } = machine;
+  const { install, disks = [], ca, token = "" } = next.machine;
+  const running = machine.config.running.value?.config;
+  const { addresses } = hostNames(running);
+  const checks = [
+    () => platformFault(platform, next),
+    () => workerFault(next, machine, addresses),
+    () => endpointPortFault(next, running, addresses),
+    () => platform.has.disks ? configurationFault(install, fresh, hostInstallFaults) : undefined,
+    () => sameDiskFault(disks, () => blockFacts(log)),
+    () => memberFault(next, machine),
+    () => addressFault(machine, next),
+    () => ca?.key ? undefined : identity.tokenFault(token),
+  ];
+  for (const check of checks) {
+    const fault = await check();
+    if (fault !== undefined) return fault;
+  }
+  return undefined;
+}
+
+/** Returns why this machine would lose its address with `next`, or undefined. */
+async function addressFault({ host, config, runtime }: Machine, next: MachineConfig) {
+  const entries = await Array.fromAsync(Deno.readDir("/sys/class/net"));
+  const hasStatic = ipArguments(host.cmdline).valid.some(({ client }) => client !== undefined);
+  const links = Object.entries(runtime.network.value?.links ?? {}).map(([name, link]) => (
+    { ...link, name, hardwareAddr: link.master && link.permanentAddr || link.hardwareAddr }
+  ));
+  const current = config.running.value?.config ?? hasStatic;
+  return interfaceFault(current, next, entries.map(({ name }) => name), links);
+}

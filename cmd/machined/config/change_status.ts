@@ -1,0 +1,52 @@
+/** Publishes the pending configurations, the last changes, and a rollback as a problem. */
+import type { Clock } from "$lib/clock/mod.ts";
+import { type Controller, exclusive, shared } from "$lib/cosi/mod.ts";
+import {
+  CONFIG_ON_REBOOT,
+  CONFIG_ROLLBACK,
+  ConfigChange,
+  PendingConfig,
+  ProblemResource,
+  putProblems,
+} from "$lib/resources/mod.ts";
+import type { Latest } from "$lib/service/mod.ts";
+import type { PendingConfigs } from "./modes.ts";
+
+/** How long a rollback is a problem if no change follows. The node itself works again. */
+const REPORTED_MS = 60 * 60_000;
+
+/** Returns the controller for `PendingConfig`, `ConfigChange` and `config.rolledBack`. */
+export function changeStatusController(
+  pending: Latest<PendingConfigs>,
+  clock: Pick<Clock, "monotonic">,
+): Controller {
+  let rolledBackMs: number | undefined;
+  return {
+    name: "config.ChangeStatusController",
+    inputs: [],
+    outputs: [shared(PendingConfig), exclusive(ConfigChange), shared(ProblemResource)],
+    async run(rt) {
+      void (async () => {
+        for await (const _ of pending.watch(rt.signal)) rt.wake();
+      })();
+      for await (const pass of rt.passes()) {
+        const { onReboot, trial, changes = [], rolledBack } = pending.value ?? {};
+        const rollback = trial?.isLasting ? undefined : trial?.rollback;
+        const texts = { [CONFIG_ON_REBOOT]: onReboot, [CONFIG_ROLLBACK]: rollback };
+        for (const [id, text] of Object.entries(texts)) {
+          if (text !== undefined) await pass.put(PendingConfig, id, { text });
+        }
+        for (const change of changes) await pass.put(ConfigChange, `${change.number}`, change);
+        if (rolledBack === undefined) {
+          rolledBackMs = undefined;
+          continue;
+        }
+        const leftMs = (rolledBackMs ??= clock.monotonic()) + REPORTED_MS - clock.monotonic();
+        if (leftMs <= 0) continue;
+        const problem = { code: "config.rolledBack", subject: "", detail: rolledBack } as const;
+        await putProblems(pass, [problem], clock);
+        pass.requeueAfter(leftMs);
+      }
+    },
+  };
+}

@@ -1,0 +1,310 @@
+/** Trials across boots, with a real directory as STATE. The tests give the verdicts. */
+import assert from "node:assert/strict";
+import { join } from "node:path";
+import { KernelCmdline } from "$lib/cmdline/mod.ts";
+import { until } from "$lib/grpc/testing.ts";
+import { FakeClock } from "$lib/service/testing.ts";
+import { testConfig, withRebootChange } from "../controllers_testing.ts";
+import { ConfigChanges } from "./changes.ts";
+import { type ConfigTaskDeps, loadConfig } from "./load.ts";
+import type { ApplyMode } from "./modes.ts";
+import { ConfigStore, SavedConfig } from "./store.ts";
+
+const { text: OLD } = await testConfig();
+const named = (name: string, text = OLD) =>
+  text.replace("clusterName: test", `clusterName: ${name}`);
+const LIVE = named("other");
+const REBOOTS = withRebootChange(OLD, "etcd");
+const bytes = (text: string) => new TextEncoder().encode(text);
+
+/** A volume on which all writes fail after the first `writesLeft`. */
+class FailingVolume extends SavedConfig {
+  writesLeft = Infinity;
+
+  #count(): void {
+    if (this.writesLeft-- <= 0) throw new Error("the disk failed");
+  }
+
+  override async save(text: string): Promise<void> {
+    this.#count();
+    await super.save(text);
+  }
+
+  override async saveFile(name: string, text: string): Promise<void> {
+    this.#count();
+    await super.saveFile(name, text);
+  }
+
+  override async removeFile(name: string): Promise<void> {
+    this.#count();
+    await super.removeFile(name);
+  }
+}
+
+/** A machine whose STATE has `OLD`. */
+async function machine() {
+  const directory = await Deno.makeTempDir({ prefix: "state-" });
+  await Deno.writeTextFile(join(directory, "config.yaml"), OLD);
+  return {
+    directory,
+    boot: (options = {}) => boot(directory, options),
+    [Symbol.asyncDispose]: () => Deno.remove(directory, { recursive: true }),
+  };
+}
+
+async function boot(directory: string, { image = "a", writesLeft = Infinity }) {
+  const savedConfig = Object.assign(new FailingVolume(directory), { writesLeft });
+  await savedConfig.open("/dev/test");
+  const config = new ConfigStore();
+  config.history.image = image;
+  const [clock, reboots, lines] = [new FakeClock(), [] as string[], [] as string[]];
+  const log = (line: string) => void lines.push(line);
+  const api = Promise.withResolvers<void>();
+  let open: ((cause?: string) => void) | undefined;
+  const changes = new ConfigChanges({
+    ...{ config, savedConfig, clock, log },
+    machineFault: () => Promise.resolve(undefined),
+    prepareState: () => Promise.resolve(),
+    power: { request: (_, origin) => void reboots.push(origin) },
+    judge: {
+      baseline: () => Promise.resolve({ services: ["kubelet"] }),
+      verdict: () => new Promise((resolve) => open = resolve),
+      untilApiIsUp: () => api.promise,
+    },
+  });
+  const deps = { config, savedConfig, log, cmdline: KernelCmdline.parse(""), releases: {} };
+  await loadConfig(deps as unknown as ConfigTaskDeps).run(new AbortController().signal);
+  await changes.resume();
+  const isOver = () => config.pending.value?.trial === undefined;
+  return {
+    ...{ config, savedConfig, changes, clock, reboots, lines },
+    apiIsUp: () => api.resolve(),
+    apply: (text: string, mode: ApplyMode | "auto" = "auto", options = {}) =>
+      changes.apply(bytes(text), mode, options),
+    /** Ends the trial, if there is one. With a cause it fails. */
+    async decide(cause?: string) {
+      open?.(cause);
+      await until("the trial is over", isOver);
+    },
+    /** Returns the running text, and the state of each change. */
+    status: () => [
+      config.running.value?.text,
+      config.pending.value?.changes.map(({ state }) => state).join(" "),
+    ],
+  };
+}
+
+Deno.test("a change that passes its trial is kept over a power failure", async () => {
+  await using it = await machine();
+  const node = await it.boot();
+  assert.equal((await node.apply(LIVE)).change?.state, "trial");
+  await node.decide();
+  assert.deepEqual((await it.boot()).status(), [LIVE, "kept kept"]);
+});
+
+Deno.test("a change that fails its trial is rolled back without a reboot", async () => {
+  await using it = await machine();
+  const node = await it.boot();
+  await node.apply(LIVE);
+  await node.decide("no answer");
+  assert.deepEqual([node.status(), node.reboots], [[OLD, "kept rolledBack"], []]);
+  assert.equal(node.config.pending.value?.rolledBack, "no answer");
+  const later = await it.boot();
+  assert.deepEqual(later.status(), [OLD, "kept rolledBack"]);
+  assert.equal(later.config.pending.value?.changes[1]?.detail, "no answer");
+  assert.deepEqual([await later.changes.textOf(1), await later.changes.textOf(2)], [OLD, LIVE]);
+});
+
+Deno.test("a change that fails after its reboot is rolled back by another one, and reported once", async () => {
+  await using it = await machine();
+  const first = await it.boot();
+  await first.apply(REBOOTS);
+  await first.changes.stop();
+  const tried = await it.boot();
+  assert.deepEqual(tried.status(), [REBOOTS, "kept trial"]);
+  assert.deepEqual(tried.config.pending.value?.trial?.baseline, { services: ["kubelet"] });
+  await tried.decide("etcd is down");
+  assert.deepEqual(tried.reboots, ["the failed trial of the configuration"]);
+  await assert.rejects(tried.apply(LIVE), /the node reboots to start or to end a trial/);
+  const later = await it.boot();
+  assert.deepEqual(later.status(), [OLD, "kept rolledBack"]);
+  assert.ok(later.lines.includes("configuration rolled back: etcd is down"));
+  assert.equal((await it.boot()).config.pending.value?.rolledBack, undefined);
+});
+
+Deno.test("an orderly reboot continues a trial, and a power failure ends it", async () => {
+  await using it = await machine();
+  const node = await it.boot();
+  await node.apply(LIVE);
+  await node.changes.stop();
+  assert.deepEqual((await it.boot()).status(), [LIVE, "kept trial"]);
+  const later = await it.boot();
+  assert.deepEqual(later.status(), [OLD, "kept rolledBack"]);
+  assert.match(
+    later.config.pending.value?.rolledBack ?? "",
+    /after a power failure, crash or hang/,
+  );
+});
+
+Deno.test("a failed boot ends the trial with its error", async () => {
+  await using it = await machine();
+  await (await it.boot()).apply(REBOOTS);
+  await (await it.boot()).changes.stop("no /var");
+  const later = await it.boot();
+  assert.equal(later.config.running.value?.text, OLD);
+  assert.equal(later.config.pending.value?.rolledBack, "the boot failed: no /var");
+});
+
+Deno.test("the previous release tries a staged change again after a new one has crashed", async () => {
+  await using it = await machine();
+  await (await it.boot()).apply(LIVE, "onReboot");
+  await it.boot({ image: "b" });
+  assert.deepEqual((await it.boot()).status(), [LIVE, "kept trial"]);
+});
+
+Deno.test("a boot keeps a configuration that was replaced from outside during a trial", async () => {
+  await using it = await machine();
+  await (await it.boot()).apply(LIVE);
+  await Deno.writeTextFile(join(it.directory, "config.yaml"), named("repaired"));
+  assert.deepEqual((await it.boot()).status(), [named("repaired"), "kept replaced kept"]);
+});
+
+Deno.test("a boot continues with a damaged record, and rolls back a damaged configuration", async () => {
+  await using it = await machine();
+  await Deno.writeTextFile(join(it.directory, "changes.json"), "null");
+  await (await it.boot()).apply(REBOOTS);
+  await Deno.writeTextFile(join(it.directory, "config.yaml"), "[");
+  const later = await it.boot();
+  assert.deepEqual(later.status(), [OLD, "kept rolledBack"]);
+  assert.match(later.config.pending.value?.rolledBack ?? "", /cannot be read/);
+});
+
+Deno.test("a boot does not start a trial that it cannot record", async () => {
+  await using it = await machine();
+  await (await it.boot()).apply(REBOOTS);
+  const later = await it.boot({ writesLeft: 0 });
+  assert.deepEqual(later.status(), [OLD, "kept rolledBack"]);
+});
+
+Deno.test("a change with skipTrial, or of comments only, is kept at once", async () => {
+  await using it = await machine();
+  const node = await it.boot();
+  await node.apply(`# note\n${OLD}`);
+  await node.apply(LIVE, "auto", { skipTrial: true });
+  await node.apply(REBOOTS, "auto", { skipTrial: true });
+  assert.deepEqual(node.status(), [LIVE, "kept kept kept staged"]);
+  assert.deepEqual((await it.boot()).status(), [REBOOTS, "kept kept kept kept"]);
+});
+
+Deno.test("a change that cannot be undone is named, and stays although it fails", async () => {
+  await using it = await machine();
+  const disks = withRebootChange(OLD, "disks");
+  const { warnings, effects } = await (await it.boot()).apply(disks);
+  assert.match(warnings.join(), /machine\.disks: the node formats disks, which cannot be undone/);
+  assert.deepEqual(effects, [
+    "applied at the next boot: machine.network.hostname",
+    "needs a reboot: machine.disks",
+    "cannot be undone: machine.disks",
+  ]);
+  const tried = await it.boot();
+  await tried.decide("no disk");
+  assert.deepEqual([tried.status(), tried.reboots], [[disks, "kept failed"], []]);
+});
+
+Deno.test("STATE has the texts of the last ten changes only", async () => {
+  await using it = await machine();
+  const node = await it.boot();
+  for (let i = 2; i <= 12; i++) await node.apply(named(`n${i}`), "auto", { skipTrial: true });
+  const files = await Array.fromAsync(Deno.readDir(it.directory));
+  assert.equal(files.filter(({ name }) => /^config-/.test(name)).length, 10);
+  const { changes } = await it.boot();
+  assert.equal(await changes.textOf(3), named("n3"));
+  await assert.rejects(changes.textOf(2), /Cannot read configuration 2/);
+});
+
+for (const mode of ["immediate", "reboot"] as const) {
+  for (const cause of [undefined, "broken"]) {
+    const verdict = cause ? "fails" : "passes";
+    Deno.test(`a change in mode ${mode} that ${verdict} survives a power failure after any write`, async () => {
+      let isCut = true;
+      for (let writes = 0; isCut; writes++) {
+        await using it = await machine();
+        let node = await it.boot({ writesLeft: writes });
+        const isAccepted = await node.apply(LIVE, mode).then(() => true, () => false);
+        if (mode === "reboot" && node.savedConfig.writesLeft >= 0) {
+          await node.changes.stop();
+          const { writesLeft } = node.savedConfig;
+          if (writesLeft >= 0) node = await it.boot({ writesLeft });
+        }
+        await node.decide(cause);
+        isCut = node.savedConfig.writesLeft < 0;
+        const later = await it.boot();
+        // A trial that had not begun gets the same verdict now.
+        await later.decide(cause);
+        const [text, states] = (await it.boot()).status();
+        const expected = text === LIVE && !cause ? "kept kept" : "kept rolledBack";
+        assert.ok(text === OLD || text === LIVE && !cause, `after ${writes} writes`);
+        if (isAccepted) assert.equal(states, expected, `after ${writes} writes`);
+        if (!isCut) assert.equal(text, cause ? OLD : LIVE);
+      }
+    });
+  }
+}
+
+const TRY_MS = 60_000;
+
+/** Returns a machine whose next boot tries `REBOOTS` until it is confirmed. */
+async function trying() {
+  const it = await machine();
+  const node = await it.boot();
+  await node.changes.try(bytes(REBOOTS), TRY_MS);
+  assert.deepEqual(node.reboots, ["API"]);
+  await assert.rejects(node.apply(REBOOTS, "onReboot"), /the node reboots to start/);
+  return it;
+}
+
+Deno.test("try() with a reboot keeps a configuration that is confirmed after it", async () => {
+  await using it = await trying();
+  const tried = await it.boot();
+  assert.equal(tried.config.rebootsUnlessConfirmed, true);
+  // The time starts only when the API is up.
+  await tried.clock.advance(10 * TRY_MS);
+  tried.apiIsUp();
+  await tried.clock.advance(TRY_MS - 1);
+  await tried.changes.confirm();
+  assert.equal(tried.config.rebootsUnlessConfirmed, false);
+  await tried.clock.advance(10 * TRY_MS);
+  assert.deepEqual(tried.reboots, []);
+  assert.deepEqual((await it.boot()).status(), [REBOOTS, "kept kept"]);
+});
+
+Deno.test("try() with a reboot rolls back when the time is over, also after a second try()", async () => {
+  await using it = await trying();
+  const tried = await it.boot();
+  tried.apiIsUp();
+  await tried.changes.try(bytes(named("b", REBOOTS)), TRY_MS);
+  await tried.clock.advance(TRY_MS);
+  await assert.rejects(tried.changes.confirm(), /the node reboots/);
+  assert.equal(tried.reboots.length, 1);
+  const later = await it.boot();
+  assert.deepEqual(later.status(), [OLD, "kept rolledBack rolledBack"]);
+  await assert.rejects(later.changes.confirm(), /rolled back: it was not confirmed in time$/);
+});
+
+Deno.test("try() with a reboot rolls back after any further restart", async () => {
+  await using it = await trying();
+  await (await it.boot()).changes.stop();
+  const later = await it.boot();
+  assert.deepEqual(later.status(), [OLD, "kept rolledBack"]);
+  assert.match(later.config.pending.value?.rolledBack ?? "", /^the machine restarted before/);
+});
+
+Deno.test("try() refuses a new machine.type, and a reboot while a configuration is staged", async () => {
+  await using it = await machine();
+  const { changes, reboots, apply } = await it.boot();
+  const worker = bytes(OLD.replace("type: controlplane", "type: join"));
+  await assert.rejects(changes.try(worker, TRY_MS), /machine\.type cannot be changed on trial/);
+  await apply(`# next\n${OLD}`, "onReboot");
+  await assert.rejects(changes.try(bytes(REBOOTS), TRY_MS), /another one is saved for the next/);
+  assert.deepEqual(reboots, []);
+});

@@ -1,0 +1,97 @@
+/** Finds out whether the programs of Kubernetes run with the configuration that the node has now. */
+import { configuredImages, type MachineConfig } from "$lib/config/mod.ts";
+import type { Cri } from "$lib/containerd/mod.ts";
+import { find, type StateReader } from "$lib/cosi/mod.ts";
+import { KubernetesControlPlaneConfig, StaticPod, type StaticPodSpec } from "$lib/resources/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
+import { ContainerState, PodSandboxState } from "$proto/runtime/runtime_pb.ts";
+import { dialHealth } from "../process/daemons.ts";
+import { imageOf } from "./control_plane.ts";
+
+/** A program that does not run as configured. */
+export interface ProgramFault {
+  readonly text: string;
+  /** Identifies the last time that it has exited with an error. */
+  readonly exit?: string | undefined;
+  /** It runs its previous image until the new one is pulled. */
+  readonly isPulling?: boolean;
+}
+
+export interface ProgramDeps {
+  readonly state: StateReader;
+  readonly cri: Pick<Cri, "listPodSandbox" | "listContainers" | "containerStatus">;
+  /** Rejects unless the API server of this machine is ready on this port. */
+  readonly checkApiServer: (port: number, signal: AbortSignal) => Promise<void>;
+  /** Returns the image with which the kubelet has last started. */
+  readonly kubeletImage: () => Promise<string>;
+}
+
+/** The static pods. The others need the first one. */
+const PODS = ["kube-apiserver", "kube-controller-manager", "kube-scheduler"] as const;
+/** All programs that `programFault` knows. */
+export const PROGRAMS = [...PODS, "kubelet"] as const;
+
+/** A program that refuses its settings can open its port first. */
+const STARTED_MS = 4_000;
+
+/** Returns why a program does not run with the settings in `config`, or undefined if it does. */
+export async function programFault(
+  deps: ProgramDeps,
+  { name, config }: { readonly name: string; readonly config: MachineConfig },
+  signal: AbortSignal,
+): Promise<ProgramFault | undefined> {
+  const pulling = (image: string) => ({ text: `${name} waits for ${image}`, isPulling: true });
+  try {
+    if (name === "kubelet") {
+      const image = configuredImages(config).kubelet;
+      return await deps.kubeletImage() === image ? undefined : pulling(image);
+    }
+    const pod = await find(deps.state, StaticPod, name);
+    const settings = await find(deps.state, KubernetesControlPlaneConfig, name);
+    if (!pod || !settings || !("image" in settings)) return { text: `${name} has no pod yet` };
+    if (imageOf(pod) !== settings.image) return pulling(settings.image);
+    const { isRunning, exit } = await containerOf(deps.cri, name, pod, signal);
+    const serves = () =>
+      "localPort" in settings
+        ? deps.checkApiServer(settings.localPort, signal)
+        : dialProbe(pod, signal);
+    if (isRunning && await serves().then(() => true, () => false)) return undefined;
+    if (exit) return { text: `${name} exits with code ${exit.code}`, exit: exit.id };
+    return { text: `${name} is ${isRunning ? "not ready" : "starting"}` };
+  } catch (error) {
+    return { text: `${name} cannot be checked: ${messageOf(error)}` };
+  }
+}
+
+/** Only looks at the sandbox of this version of the pod. That of the last one may still run. */
+async function containerOf(
+  cri: ProgramDeps["cri"],
+  name: string,
+  pod: StaticPodSpec,
+  signal: AbortSignal,
+) {
+  const { annotations } = pod.metadata as { readonly annotations: Record<string, string> };
+  const sandboxes = (await cri.listPodSandbox({}, { signal })).items.filter((one) =>
+    one.state === PodSandboxState.SANDBOX_READY && one.labels["k8s-app"] === name &&
+    one.annotations["kubernetes.io/config.source"] === "file" &&
+    Object.entries(annotations).every(([key, value]) => one.annotations[key] === value)
+  );
+  const containers = (await cri.listContainers({}, { signal })).containers
+    .filter(({ podSandboxId }) => sandboxes.some(({ id }) => id === podSandboxId))
+    .toSorted((a, b) => Number(b.createdAt - a.createdAt));
+  const [newest] = containers;
+  const isRunning = newest?.state === ContainerState.CONTAINER_RUNNING &&
+    Math.abs(Date.now() - Number(newest.createdAt / 1_000_000n)) >= STARTED_MS;
+  const id = containers.find(({ state }) => state === ContainerState.CONTAINER_EXITED)?.id;
+  const code = id && (await cri.containerStatus({ containerId: id }, { signal })).status?.exitCode;
+  return { isRunning, exit: id && code ? { id, code } : undefined };
+}
+
+/** Rejects unless the port of the pod's probe accepts connections. Pods without one pass. */
+async function dialProbe({ spec }: StaticPodSpec, signal: AbortSignal): Promise<void> {
+  const { containers: [container] } = spec as {
+    readonly containers: readonly { startupProbe?: { httpGet: { host: string; port: number } } }[];
+  };
+  const { host, port } = container?.startupProbe?.httpGet ?? {};
+  if (host !== undefined && port !== undefined) await dialHealth({ host, port })(signal);
+}

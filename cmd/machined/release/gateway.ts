@@ -1,0 +1,53 @@
+/** Finds out whether the default gateway responds. */
+import { UdpSocket } from "$ffi/udp.ts";
+import { systemClock } from "$lib/clock/mod.ts";
+
+/** Time for a gateway to answer an ARP request. */
+const ARP_MS = 1_000;
+/** ATF_COM of linux/if_arp.h: the hardware address is known. */
+const RESOLVED = 2;
+/** The discard service (RFC 863). The kernel resolves the hardware address of the gateway before it sends. */
+const DISCARD_PORT = 9;
+
+interface Gateway {
+  readonly device: string;
+  readonly address: string;
+}
+
+/**
+ * Returns whether an IPv4 default gateway responds. The services of a cluster with a single control plane are
+ * healthy even if its address is on the wrong interface, because a machine always reaches its own addresses.
+ */
+export async function reachesGateway(
+  directory = "/proc/net",
+  send: (gateway: Gateway) => void = discard,
+): Promise<boolean> {
+  const rows = async (file: string) =>
+    (await Deno.readTextFile(`${directory}/${file}`)).split("\n").map((row) => row.split(/\s+/));
+  const gateways = (await rows("route")).flatMap(([device = "", target, via = ""]): Gateway[] =>
+    target === "00000000" && via !== target
+      ? [{ device, address: Uint8Array.fromHex(via).reverse().join(".") }]
+      : []
+  );
+  const isFound = async () => {
+    const known = (await rows("arp")).filter(([, , flags]) => (Number(flags) & RESOLVED) !== 0);
+    return gateways.some(({ device, address }) =>
+      known.some((row) => row[0] === address && row[5] === device)
+    );
+  };
+  if (gateways.length === 0) return false;
+  if (await isFound()) return true;
+  for (const gateway of gateways) send(gateway);
+  await systemClock.sleep(ARP_MS);
+  return await isFound();
+}
+
+/** Sends a packet that the gateway ignores, so that the kernel asks for its hardware address. */
+function discard({ device, address }: Gateway): void {
+  try {
+    using socket = new UdpSocket({ hostname: "0.0.0.0", port: 0 }, { device });
+    socket.send(new Uint8Array(1), { hostname: address, port: DISCARD_PORT });
+  } catch {
+    // The interface is down, or has no address.
+  }
+}

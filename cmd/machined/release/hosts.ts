@@ -1,0 +1,109 @@
+/** Finds out whether other hosts can still exchange packets with this machine. */
+import net from "node:net";
+import { Echo } from "$ffi/icmp.ts";
+import { systemClock } from "$lib/clock/mod.ts";
+import { canonicalIp } from "$lib/codec/mod.ts";
+import { APID_PORT } from "$lib/paths/mod.ts";
+import { type NetworkStatus, RESOLVERS } from "$lib/resources/mod.ts";
+
+/** Hosts by their role, as it appears in messages. One of each group has to answer. */
+export type HostGroups = Readonly<Record<string, readonly string[]>>;
+
+const CLIENT = "the host that sent the change";
+const CONTROL_PLANES = "the control planes";
+const NAME_SERVERS = "the name servers";
+const GATEWAYS = "the gateway";
+
+/** Time for a host to answer. */
+const ANSWER_MS = 1_500;
+const POLL_MS = 20;
+const DNS_PORT = 53;
+/** Number of hosts of a group that are asked. */
+const MAX_HOSTS = 5;
+
+/** The groups that a change may replace by other hosts. */
+function ofNetwork(network: NetworkStatus | undefined): HostGroups {
+  const routes = Object.values(network?.routes ?? {});
+  return {
+    [NAME_SERVERS]: network?.resolvers[RESOLVERS]?.dnsServers ?? [],
+    [GATEWAYS]: routes.filter(({ destination, gateway }) => destination.endsWith("/0") && gateway)
+      .map(({ gateway }) => gateway),
+  };
+}
+
+/** Returns the groups of which a host answers now. */
+export async function answeringHosts(
+  { network, client, controlPlanes }: {
+    readonly network: NetworkStatus | undefined;
+    readonly client: string | undefined;
+    readonly controlPlanes: readonly string[];
+  },
+  probe = answers,
+): Promise<HostGroups> {
+  const sender = client === undefined ? [] : [client.replace(/^::ffff:(?=.*\.)/, "")];
+  const all = { [CLIENT]: sender, [CONTROL_PLANES]: controlPlanes, ...ofNetwork(network) };
+  const groups = await Promise.all(
+    Object.entries(all).map(async ([role, addresses]) => {
+      const others = [...new Set(addresses)].filter((one) => net.isIP(one) !== 0 && !isOwn(one));
+      const asked = others.slice(0, MAX_HOSTS);
+      const results = await Promise.all(asked.map((one) => probe(one, portOf(role))));
+      return [role, asked.filter((_, i) => results[i])] as const;
+    }),
+  );
+  const found = groups.filter(([, addresses]) => addresses.length > 0);
+  // A new gateway may forward packets without answering any, so it is only the last resort.
+  return Object.fromEntries(found.filter(([role]) => role !== GATEWAYS || found.length === 1));
+}
+
+/** Returns a reason for each group of which no host answers any more. */
+export async function silentHosts(
+  before: HostGroups,
+  network: NetworkStatus | undefined,
+  probe = answers,
+): Promise<string[]> {
+  const current = ofNetwork(network);
+  const reasons = await Promise.all(
+    Object.entries(before).map(async ([role, known]) => {
+      const addresses = (current[role] ?? known).slice(0, MAX_HOSTS);
+      // A machine can be its own name server. If it takes another host's address, that one is lost.
+      const results = await Promise.all(
+        addresses.map((one) => isOwn(one) ? role === NAME_SERVERS : probe(one, portOf(role))),
+      );
+      if (results.includes(true)) return [];
+      return [`no answer from ${role} (${addresses.join(", ") || "none is configured"})`];
+    }),
+  );
+  return reasons.flatMap((some) => some);
+}
+
+function portOf(role: string): number {
+  return role === NAME_SERVERS ? DNS_PORT : APID_PORT;
+}
+
+function isOwn(address: string): boolean {
+  return address.startsWith("127.") ||
+    Deno.networkInterfaces().some((own) => canonicalIp(own.address) === canonicalIp(address));
+}
+
+/**
+ * Returns whether a host answers a ping, or accepts or refuses a TCP connection. Firewalls often
+ * drop one of the two. Unlike ARP, both need a right address and a way back.
+ */
+export async function answers(address: string, port: number): Promise<boolean> {
+  using stack = new DisposableStack();
+  let isAnswered = false;
+  const socket = stack.adopt(net.connect({ host: address, port }), (it) => it.destroy());
+  socket.on("connect", () => isAnswered = true);
+  socket.on("error", ({ code }: NodeJS.ErrnoException) => isAnswered ||= code === "ECONNREFUSED");
+  let echo: Echo | undefined;
+  try {
+    echo = stack.use(new Echo(address));
+  } catch {
+    // There is no route.
+  }
+  for (let waitedMs = 0; waitedMs < ANSWER_MS; waitedMs += POLL_MS) {
+    await systemClock.sleep(POLL_MS);
+    if (isAnswered || echo?.isAnswered()) return true;
+  }
+  return false;
+}

@@ -1,0 +1,168 @@
+/** Connects the rule for trials with the parts of a running node. */
+import { systemClock, unlessAborted } from "$lib/clock/mod.ts";
+import type { PlannedChange } from "$lib/config/mod.ts";
+import { type ControllerEngine, find, type StateReader } from "$lib/cosi/mod.ts";
+import { checkHealth } from "$lib/etcd/mod.ts";
+import {
+  currentProblems,
+  Endpoint,
+  KUBERNETES_ENDPOINT,
+  type NetworkStatus,
+} from "$lib/resources/mod.ts";
+import type { Latest, ServiceManager } from "$lib/service/mod.ts";
+import type { Judge } from "../config/changes.ts";
+import type { HealthyParts } from "../config/modes.ts";
+import type { Settings } from "../config/settings.ts";
+import type { ConfigStore } from "../config/store.ts";
+import { type EtcdParts, localApiUrl } from "../etcd/access.ts";
+import { ownNodeName } from "../identity/names.ts";
+import { LAST_IMAGE } from "../kubernetes/kubelet.ts";
+import { ownKube } from "../kubernetes/node.ts";
+import { type ProgramDeps, programFault } from "../kubernetes/programs.ts";
+import { reachesGateway } from "./gateway.ts";
+import { type Finding, findingsOf, type HealthDeps, healthyParts, problemText } from "./health.ts";
+import { answeringHosts, silentHosts } from "./hosts.ts";
+import { untilVerdict } from "./verdict.ts";
+
+/** The parts of a machine that the checks read. */
+export interface CheckedMachine {
+  readonly config: Pick<ConfigStore, "running">;
+  readonly services: Pick<ServiceManager, "list" | "waitUp">;
+  readonly runtime: {
+    readonly state: StateReader;
+    readonly controllers: Pick<ControllerEngine, "idle">;
+    readonly network: Latest<NetworkStatus>;
+  };
+  readonly identity: { readonly fault: string | undefined };
+  readonly containers: { readonly cri: ProgramDeps["cri"] };
+  readonly etcd: Pick<EtcdParts, "access">;
+}
+
+/** Returns the checks of a real node, for releases and for configurations. */
+export function nodeHealth(machine: CheckedMachine): HealthDeps {
+  const { config, services, runtime: { state, network }, etcd: { access } } = machine;
+  const programs: ProgramDeps = {
+    state,
+    cri: machine.containers.cri,
+    async checkApiServer(localPort, signal) {
+      using kube = await access.kube(localApiUrl({ localPort }));
+      await kube.ready({ signal });
+    },
+    kubeletImage: () => Deno.readTextFile(LAST_IMAGE),
+  };
+  return {
+    services,
+    ownKube: () => ownKube(machine),
+    reachesGateway,
+    silentHosts: (groups) => silentHosts(groups, network.value),
+    async programFault(name, signal) {
+      const running = config.running.value?.config;
+      return running && await programFault(programs, { name, config: running }, signal);
+    },
+    async checkEtcd(signal) {
+      using etcd = await access.local();
+      await checkHealth(etcd, { signal });
+    },
+    certificateFault: () => machine.identity.fault,
+    problems: () => currentProblems(state, { unconfirmed: true }),
+  };
+}
+
+/** Time limit for what is measured before a change. A client waits meanwhile. */
+const BASELINE_MS = 5_000;
+/** Time limit for the calls of one check, and for the check as a whole. */
+const CHECK_MS = { calls: 10_000, all: 20_000 } as const;
+/** How long to wait for the controllers to pass a change on. Some also wait for other machines. */
+const CONTROLLERS_MS = 10_000;
+const POLL_MS = 100;
+
+/** Returns the judge of configurations. `totalMs` limits each trial. */
+export function configJudge(
+  machine: CheckedMachine & {
+    readonly settings: Pick<Settings, "pending">;
+    readonly etcd: { readonly controlPlaneNames: { read(): Promise<readonly string[]> } };
+  },
+  totalMs: number,
+): Judge {
+  const { config, services, settings, runtime, identity } = machine;
+  const health = nodeHealth(machine);
+  const endpoint = () => config.running.value?.config.cluster.controlPlane.endpoint ?? "";
+  const hostsOf = async (client: string | undefined) => {
+    const reported = (await find(runtime.state, Endpoint, KUBERNETES_ENDPOINT))?.addresses ?? [];
+    const controlPlanes = [...reported, ...await machine.etcd.controlPlaneNames.read()];
+    return await answeringHosts({ network: runtime.network.value, client, controlPlanes });
+  };
+  const check = async (baseline: HealthyParts): Promise<readonly Finding[]> => {
+    const waiting = settings.pending().map((id): Finding => (
+      { layer: "setting", id, text: `${id} is not applied yet` }
+    ));
+    // The change may rename the node. The old Node stays Ready for a while.
+    const running = config.running.value?.config;
+    const renamed = baseline.node !== undefined && running ? { node: ownNodeName(running) } : {};
+    const calls = AbortSignal.timeout(CHECK_MS.calls);
+    const work = findingsOf(health, { ...baseline, ...renamed }, calls);
+    const found = await unlessAborted(work, AbortSignal.timeout(CHECK_MS.all))
+      .catch((error): Finding[] => [{ layer: "service", id: "checks", text: `${error}` }]);
+    // A setting can wait for the network or a service, whose findings say more.
+    return found.length > 0 ? found : waiting;
+  };
+  return {
+    async baseline(plan, { client, earlier }) {
+      const [parts, hosts] = await Promise.all([
+        healthyParts(health, AbortSignal.timeout(BASELINE_MS)),
+        plan.some(affectsNetwork) ? hostsOf(client) : {},
+      ]);
+      const down = services.list().filter(({ up }) => !up).map(({ id }) => id);
+      const certificate = identity.fault === undefined;
+      return joined({ ...parts, hosts, down, certificate, endpoint: endpoint() }, earlier);
+    },
+    async verdict({ baseline, afterBoot }, onWait, signal) {
+      // A static pod gets its new version at the end of a chain of controllers.
+      const limitMs = baseline.programs?.some((name) => name !== "kubelet") ? CONTROLLERS_MS : 0;
+      for (let ms = 0; ms < limitMs && !signal.aborted; ms += POLL_MS) {
+        await systemClock.sleep(POLL_MS, signal);
+        if (runtime.controllers.idle) break;
+      }
+      const { cause } = await untilVerdict(
+        { check: () => check(baseline), onWait, clock: systemClock },
+        {
+          totalMs,
+          afterBoot,
+          changesNetwork: Object.keys(baseline.hosts ?? {}).length > 0,
+          changesEndpoint: baseline.endpoint !== endpoint(),
+        },
+        signal,
+      );
+      if (cause === undefined) return undefined;
+      // Problems know more, such as the flag that a program has refused.
+      const more = (await currentProblems(runtime.state, { unconfirmed: true }))
+        .filter(({ id, type }) => type.failsTrial && !baseline.problems?.includes(id))
+        .map(problemText).filter((text) => !cause.includes(text));
+      return [cause, ...more.slice(0, 2)].join("; ");
+    },
+    // Limited, so that a configuration that keeps apid from starting is rolled back, too.
+    untilApiIsUp: () => services.waitUp(["apid"], { timeoutMs: totalMs }).catch(() => {}),
+  };
+}
+
+/** Other hosts are only asked after such changes. Otherwise a client that leaves would undo any. */
+function affectsNetwork({ path: [section, key, name] }: PlannedChange): boolean {
+  return section === "machine" &&
+    (key === "network" || key === "sysctls" && /^net[./]/.test(`${name}`));
+}
+
+/** Returns what worked at one of two times. A change during a trial has to repair both. */
+export function joined(now: HealthyParts, earlier: HealthyParts | undefined): HealthyParts {
+  if (!earlier) return now;
+  const either = (key: "services" | "programs") => [
+    ...new Set([...now[key] ?? [], ...earlier[key] ?? []]),
+  ];
+  return {
+    ...now,
+    ...earlier,
+    services: either("services"),
+    programs: either("programs"),
+    down: now.down?.filter((id) => earlier.down?.includes(id)) ?? [],
+    hosts: { ...now.hosts, ...earlier.hosts },
+  };
+}

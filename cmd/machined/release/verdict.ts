@@ -1,0 +1,125 @@
+/** Decides when the trial of a configuration has passed, and when it is clear that it will not. */
+import type { Clock } from "$lib/clock/mod.ts";
+import { formatDuration } from "$lib/text/mod.ts";
+import { type Finding, UNREADABLE } from "./health.ts";
+
+/** The limits of one trial. */
+export interface TrialLimits {
+  /** After this time, whatever still does not work fails the trial. */
+  readonly totalMs: number;
+  /** A boot has many steps that fail until others are done, so all limits are longer. */
+  readonly afterBoot: boolean;
+  readonly changesNetwork: boolean;
+  readonly changesEndpoint: boolean;
+}
+
+/** What a trial has seen so far. Times count from its start. */
+export interface Progress {
+  /** Since when there is no finding. */
+  readonly cleanMs?: number;
+  /** Whether anything had to start again. */
+  readonly hasWaited?: boolean;
+  /** Since when each finding has lasted without another one that explains it. */
+  readonly sinceMs?: Readonly<Record<string, number>>;
+  /** The exits of each program. They are kept, because it can seem to work between two of them. */
+  readonly exits?: Readonly<Record<string, readonly string[]>>;
+}
+
+/** The end of a trial. Without a cause it has passed. */
+export interface Verdict {
+  readonly cause: string | undefined;
+}
+
+/** How long everything has to work: without any restart, and after one or with a new network. */
+const CLEAN_MS = { untouched: 500, restarted: 2_000 } as const;
+/** A switch port with spanning tree forwards nothing for the first 30 seconds. */
+const NETWORK_MS = 40_000;
+/** A setting is applied again after one and after three seconds. */
+const SETTING_MS = 5_000;
+/** How long a problem may last after its grace period. */
+const PROBLEM_MS = 30_000;
+const ENDPOINT_MS = 45_000;
+/** The first exit that a trial sees can be from before it. */
+const MAX_EXITS = 3;
+const AFTER_BOOT = { factor: 3, ms: 60_000, exits: 5 } as const;
+
+/** Returns how long a finding may last. Only the total time limits those that can be slow starts. */
+function patienceMs({ layer, id }: Finding, limits: TrialLimits): number {
+  if (layer === "setting") return id.startsWith("config.") ? SETTING_MS : Infinity;
+  if (layer === "network") return NETWORK_MS;
+  if (layer === "problem") return PROBLEM_MS;
+  return id === UNREADABLE && limits.changesEndpoint ? ENDPOINT_MS : Infinity;
+}
+
+/** Returns the verdict after one more check, or else the progress. `findings` are in their order. */
+export function assess(
+  progress: Progress,
+  { findings, atMs }: { readonly findings: readonly Finding[]; readonly atMs: number },
+  limits: TrialLimits,
+): Progress | Verdict {
+  if (findings.length === 0) {
+    const { cleanMs = atMs, hasWaited = false } = progress;
+    const neededMs = CLEAN_MS[hasWaited || limits.changesNetwork ? "restarted" : "untouched"];
+    return atMs - cleanMs >= neededMs
+      ? { cause: undefined }
+      : { ...progress, cleanMs, sinceMs: {} };
+  }
+  const confirmed = findings.filter(({ isUnconfirmed }) => !isUnconfirmed);
+  const first = confirmed.filter(({ layer }) => layer === confirmed[0]?.layer);
+  const sinceMs = Object.fromEntries(first.map(({ id }) => [id, progress.sinceMs?.[id] ?? atMs]));
+  const exits = { ...progress.exits };
+  for (const { id, exit } of first) {
+    if (exit !== undefined) exits[id] = [...new Set([...exits[id] ?? [], exit])];
+  }
+  const isClear = first.some((finding) => {
+    const liveMs = patienceMs(finding, limits);
+    const limitMs = limits.afterBoot ? Math.max(liveMs * AFTER_BOOT.factor, AFTER_BOOT.ms) : liveMs;
+    const maxExits = limits.afterBoot ? AFTER_BOOT.exits : MAX_EXITS;
+    return (exits[finding.id]?.length ?? 0) >= maxExits || atMs - sinceMs[finding.id]! >= limitMs;
+  });
+  if (isClear) return { cause: textOf(first) };
+  if (atMs >= limits.totalMs) {
+    return { cause: `not healthy within ${formatDuration(limits.totalMs)}: ${textOf(findings)}` };
+  }
+  const hasWaited = progress.hasWaited || findings.some(({ layer }) => layer !== "setting");
+  return { hasWaited, sinceMs, exits };
+}
+
+function textOf(findings: readonly Finding[]): string {
+  return findings.map(({ text }) => text).join("; ");
+}
+
+/** The pause between two checks grows, because each asks the API server, which may be starting. */
+const PAUSE_MS = { first: 500, longest: 3_000, growth: 1 / 20 } as const;
+/** A longer time between two checks counts as this: the machine may have been suspended. */
+const MAX_STEP_MS = 30_000;
+
+/** Checks the node until there is a verdict. @throws the reason of `signal` */
+export async function untilVerdict(
+  { check, onWait, clock }: {
+    readonly check: () => Promise<readonly Finding[]>;
+    /** Called whenever the trial waits for something else. */
+    readonly onWait: (reason: string) => void;
+    readonly clock: Clock;
+  },
+  limits: TrialLimits,
+  signal: AbortSignal,
+): Promise<Verdict> {
+  let progress: Progress = {};
+  let reported = "";
+  let atMs = 0;
+  let lastMs = clock.monotonic();
+  for (;;) {
+    const findings = await check();
+    signal.throwIfAborted();
+    atMs += Math.min(clock.monotonic() - lastMs, MAX_STEP_MS);
+    lastMs = clock.monotonic();
+    const next = assess(progress, { findings, atMs }, limits);
+    if ("cause" in next) return next;
+    progress = next;
+    const reason = textOf(findings.filter(({ layer }) => layer === findings[0]?.layer));
+    if (reason !== "" && reason !== reported) onWait(reported = reason);
+    const pauseMs = Math.min(PAUSE_MS.first + atMs * PAUSE_MS.growth, PAUSE_MS.longest);
+    await clock.sleep(findings.length > 0 ? pauseMs : PAUSE_MS.first, signal);
+  }
+}

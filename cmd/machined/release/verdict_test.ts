@@ -1,0 +1,69 @@
+import assert from "node:assert/strict";
+import { type Finding, UNREADABLE } from "./health.ts";
+import { assess, type Progress, type TrialLimits } from "./verdict.ts";
+
+const LIVE = { totalMs: 600_000, afterBoot: false, changesNetwork: false, changesEndpoint: false };
+
+function finding(layer: Finding["layer"], id: string, more: Partial<Finding> = {}): Finding {
+  return { layer, id, text: id, ...more };
+}
+
+const GATEWAY = finding("network", "gateway");
+const KUBELET = finding("service", "kubelet");
+const API_SERVER = finding("apiServer", "kube-apiserver");
+const ENDPOINT = finding("node", UNREADABLE);
+/** A program that exits every ten seconds, and seems to work in between. */
+const crashing = (one: Finding, s: number) =>
+  s % 10 === 5 ? [] : [{ ...one, exit: `${s / 10 | 0}` }];
+
+const CASES: readonly (readonly [
+  title: string,
+  findingsAt: (second: number) => readonly Finding[],
+  verdict: readonly [second: number, cause?: string],
+  limits?: Partial<TrialLimits>,
+])[] = [
+  ["passes a harmless change at once", () => [], [1]],
+  ["waits longer after a change of the network", () => [], [2], { changesNetwork: true }],
+  ["passes when a slow program has started", (s) => s < 500 ? [KUBELET] : [], [502]],
+  ["fails when a program never starts", () => [KUBELET], [
+    600,
+    "not healthy within 10m0s: kubelet",
+  ]],
+  ["outlasts a switch that blocks its port", (s) => s < 35 ? [GATEWAY] : [], [37]],
+  ["blames the network, and not what follows from it", () => [GATEWAY, KUBELET], [40, "gateway"]],
+  ["gives the network of a boot more time", () => [GATEWAY], [120, "gateway"], { afterBoot: true }],
+  ["fails with the third exit of a program", (s) => crashing(API_SERVER, s), [
+    20,
+    "kube-apiserver",
+  ]],
+  [
+    "ignores the exits of a pod while the API server starts",
+    (s) => s < 100 ? [API_SERVER, ...crashing(finding("pod", "kube-scheduler"), s)] : [],
+    [102],
+  ],
+  ["fails soon with a refused setting", () => [finding("setting", "config.a")], [5, "config.a"]],
+  [
+    "neither passes nor fails during the grace period of a problem",
+    (s) => [finding("problem", "a", { isUnconfirmed: s < 60 })],
+    [90, "a"],
+  ],
+  [
+    "gives a new endpoint its time after the API server has started",
+    (s) => s < 100 ? [API_SERVER, ENDPOINT] : [ENDPOINT],
+    [145, UNREADABLE],
+    { changesEndpoint: true },
+  ],
+  ["waits for an unchanged endpoint, which may restart", (s) => s < 300 ? [ENDPOINT] : [], [302]],
+];
+
+for (const [title, findingsAt, [second, cause], limits] of CASES) {
+  Deno.test(`assess() ${title}`, () => {
+    let progress: Progress = {};
+    for (let s = 0;; s++) {
+      const check = { findings: findingsAt(s), atMs: s * 1_000 };
+      const next = assess(progress, check, { ...LIVE, ...limits });
+      if ("cause" in next) return assert.deepEqual([s, next.cause], [second, cause]);
+      progress = next;
+    }
+  });
+}

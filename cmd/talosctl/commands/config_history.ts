@@ -1,0 +1,121 @@
+/** Lists, compares and restores the last configurations of a node. */
+import { type Command, exactly, UsageError } from "$lib/cli/mod.ts";
+import {
+  acceptedKeys,
+  configDiff,
+  KEY_FIELDS,
+  type KeyName,
+  type MachineConfig,
+  parseConfig,
+} from "$lib/config/mod.ts";
+import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
+import type { Client } from "../client/client.ts";
+import { reasonOf } from "../client/errors.ts";
+import { readChanges } from "../config_verdict.ts";
+import { applyConfig, chosenMode, MODE_FLAGS, nodeConfigs } from "../machine_configs.ts";
+import { command, type Session, tableCommand } from "../session.ts";
+
+const listCommand = tableCommand({
+  summary: "List the last ten configurations, with the verdict of each",
+  async run(_flags, session: Session) {
+    const client = await session.client();
+    const rows = [];
+    for (const node of client.nodes.length > 0 ? client.nodes : [undefined]) {
+      const one = node === undefined ? client.withoutNodes() : client.only(node);
+      const changes = await readChanges(one).catch((error) => {
+        if (node === undefined) throw error;
+        client.failures.push({ node, reason: reasonOf(error) });
+        return [];
+      });
+      rows.push(...changes.map(({ number, time = "-", mode, state, fields, detail }) => {
+        const cells = [
+          `${number}`,
+          time.replace(/\.\d+/, ""),
+          mode,
+          state,
+          fields.join(","),
+          detail,
+        ];
+        return node === undefined ? cells : [node, ...cells];
+      }));
+    }
+    const header = ["NUMBER", "TIME", "MODE", "STATE", "CHANGED", "DETAIL"];
+    session.out.table([client.nodes.length > 0 ? ["NODE", ...header] : header, ...rows]);
+  },
+});
+
+const diffCommand = command({
+  summary: "Compare a configuration with another one, or with the running one",
+  description:
+    "Compare a configuration with another one, or with the running one. Secrets are hidden.",
+  args: { usage: "<number> [<number>]", min: 1, max: 2 },
+  async run(_flags, session: Session, [from = "", to]) {
+    const client = await session.oneNodeClient("config-history diff");
+    const before = await textOf(client, from);
+    const after = to === undefined ? await runningText(client) : await textOf(client, to);
+    session.out.line(configDiff(configOf(before), configOf(after)).trimEnd() || "no changes");
+  },
+});
+
+const restoreCommand = command({
+  summary: "Apply an earlier configuration again",
+  description:
+    "Apply an earlier configuration again, with the same checks and trial as any change.",
+  args: exactly("<number>"),
+  flags: MODE_FLAGS,
+  async run(flags, session: Session, [number = ""]) {
+    const mode = chosenMode(flags);
+    const client = await session.oneNodeClient("config-history restore", session.changingClient());
+    const text = await textOf(client, number);
+    const field = replacedKey(configOf(await runningText(client)), configOf(text));
+    if (field !== undefined) {
+      throw new Error(
+        `Cannot restore configuration ${number}: it has a key in ${field} that the node no longer ` +
+          `accepts; take the other values from 'talosctl config-history diff ${number}'`,
+      );
+    }
+    await applyConfig(session, client, text, mode);
+  },
+});
+
+/** `talosctl config-history`. Without a subcommand it lists. */
+export const configHistoryCommand: Command<Session> = {
+  ...listCommand,
+  children: [
+    { names: ["diff"], load: () => Promise.resolve(diffCommand) },
+    { names: ["list", "ls"], load: () => Promise.resolve(listCommand) },
+    { names: ["restore"], load: () => Promise.resolve(restoreCommand) },
+  ],
+};
+
+/**
+ * Returns the field in which `earlier` would bring back a replaced key. The node itself accepts a
+ * configuration from the middle of a rotation, because it also has the present key.
+ */
+export function replacedKey(running: MachineConfig, earlier: MachineConfig): string | undefined {
+  const name = (Object.keys(KEY_FIELDS) as KeyName[]).find((name) => {
+    const accepted = acceptedKeys(running, name);
+    return accepted.length > 0 &&
+      acceptedKeys(earlier, name).some((key) => !accepted.includes(key));
+  });
+  return name && KEY_FIELDS[name].path;
+}
+
+async function textOf(client: Client, number: string): Promise<string> {
+  if (!/^\d{1,9}$/.test(number)) {
+    throw new UsageError(`"${number}" is not a number of 'talosctl config-history list'`);
+  }
+  const [answer] = await client.unary(ConfigurationService.method.read, { change: Number(number) });
+  return new TextDecoder().decode(answer?.message.data);
+}
+
+async function runningText(client: Client): Promise<string> {
+  const request = { namespace: "", type: "machineconfig", id: "v1alpha1" };
+  return (await nodeConfigs(client, request))[0]?.text ?? "";
+}
+
+function configOf(text: string): MachineConfig {
+  const { config } = parseConfig(text);
+  if (!config) throw new Error("Cannot read the configuration: it has invalid values");
+  return config;
+}

@@ -1,0 +1,111 @@
+/** Waits for a node's verdict on a change of its configuration. */
+import { isIP } from "node:net";
+import { ConfigChange, type ConfigChangeSpec } from "$lib/resources/mod.ts";
+import { ResourceService } from "$proto/resource/resource_pb.ts";
+import { parse } from "yaml";
+import type { Answer, Client } from "./client/client.ts";
+import { NodesError } from "./client/errors.ts";
+import type { Session } from "./session.ts";
+import { type WaitOptions, waitUntil } from "./upgrade_wait.ts";
+
+/** Names a change in the response of a node. Nodes of older releases have no trials, and send 0. */
+export interface ChangeReference {
+  readonly change: number;
+  readonly changeTime: string;
+}
+
+/** A node has not passed the trial of a change. */
+export class TrialError extends Error {
+  override readonly name = "TrialError";
+}
+
+/** Time for a node to answer. One that has lost its address does not refuse connections. */
+const ANSWER_MS = 5_000;
+const POLL_MS = 500;
+
+/** Returns the last changes of one node, the oldest first. @throws {Error} if it does not answer */
+export async function readChanges(client: Client): Promise<ConfigChangeSpec[]> {
+  const { namespace, type } = ConfigChange;
+  const answers = client.stream(ResourceService.method.list, { namespace, type }, {
+    timeoutMs: ANSWER_MS,
+  });
+  const changes: ConfigChangeSpec[] = [];
+  for await (const { message: { resource } } of answers) {
+    if (resource?.spec) changes.push(parse(new TextDecoder().decode(resource.spec.yaml)));
+  }
+  if (client.failures.length > 0) throw new NodesError(client.failures.splice(0));
+  return changes.toSorted((a, b) => a.number - b.number);
+}
+
+/** Returns the change, or undefined if these are the changes of another node. */
+function findChange(changes: readonly ConfigChangeSpec[], { change, changeTime }: ChangeReference) {
+  return changes.find(({ number, time = "" }) => number === change && time === changeTime);
+}
+
+/**
+ * Waits until a node has kept a change, and reports what it waits for.
+ *
+ * @param read returns the changes of the node
+ * @throws {TrialError} with the cause, if the change has failed
+ */
+export async function awaitVerdict(
+  reference: ChangeReference,
+  read: () => Promise<readonly ConfigChangeSpec[]>,
+  options: WaitOptions,
+): Promise<void> {
+  if (reference.change === 0) return;
+  let found: ConfigChangeSpec | undefined;
+  const say = (line: string) => line === "" || options.say(line);
+  await waitUntil("the change", async () => {
+    found = findChange(await read().catch(() => []), reference);
+    if (!found) return "waiting for the node to answer";
+    if (found.state === "staged") return "waiting for the reboot";
+    if (found.state !== "trial") return undefined;
+    return found.detail && `on trial, waiting: ${found.detail}`;
+  }, { pollMs: POLL_MS, ...options, say });
+  const { state, detail } = found!;
+  if (state === "replaced") options.say("another change has replaced this one before its verdict");
+  if (state === "failed") throw new TrialError(`the change failed and cannot be undone: ${detail}`);
+  if (state === "rolledBack") throw new TrialError(`the change was rolled back: ${detail}`);
+}
+
+/**
+ * Returns a `read` for `awaitVerdict` that also looks for the node at the addresses that the change
+ * gives it. It connects anew each time, because connections to an address that is gone only hang.
+ */
+export function followNode(
+  session: Session,
+  { node, named, addresses, reference, say }: Omit<Answer<unknown>, "message"> & {
+    readonly addresses: readonly string[];
+    readonly reference: ChangeReference;
+    readonly say: (line: string) => void;
+  },
+): () => Promise<readonly ConfigChangeSpec[]> {
+  let isMoved = false;
+  const readAt = async (nodes: readonly string[], endpoint?: string) => {
+    using client = await session.separateClient(nodes, endpoint);
+    const changes = await readChanges(client);
+    if (!findChange(changes, reference)) throw new Error("another node has answered");
+    return changes;
+  };
+  const elsewhere = addresses.filter((address) => address !== node && isIP(address) !== 0);
+  // Ports of a local cluster are forwarded to loopback. Its addresses do not exist on this host.
+  const isForwarded = /^(127\.|localhost|\[?::1\b)/.test(node);
+  const search = () =>
+    Promise.any(elsewhere.flatMap((address) => {
+      const ways = [readAt([address]), ...isForwarded ? [] : [readAt([], address)]];
+      return ways.map(async (changes) => ({ address, changes: await changes }));
+    }));
+  return async () => {
+    if (!isMoved) {
+      const changes = await readAt(named ? [node] : []).catch(() => undefined);
+      if (changes) return changes;
+    }
+    const hadMoved = isMoved;
+    isMoved = false;
+    const { address, changes } = await search();
+    if (!hadMoved) say(`the node answers at ${address}`);
+    isMoved = true;
+    return changes;
+  };
+}

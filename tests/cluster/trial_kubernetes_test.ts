@@ -1,0 +1,66 @@
+/** Tests that a control plane undoes changes that stop Kubernetes, and keeps valid ones. */
+import assert from "node:assert/strict";
+import { ContainerCluster, containerTest } from "./containers.ts";
+
+const NODE = "10.0.2.15";
+const LONG = { size: "long" } as const;
+
+let cluster: ContainerCluster;
+
+Deno.test.afterAll(async () => await cluster?.[Symbol.asyncDispose]());
+
+/** Sets a value without any flag. Returns the output of talosctl, and whether the value stays. */
+async function set(path: string, value: unknown) {
+  const { address } = cluster.node(NODE);
+  const saved = () => Deno.readTextFile(`${cluster.path(NODE, "state")}/config.yaml`);
+  const before = await saved();
+  const patch = JSON.stringify([{ op: "add", path, value }]);
+  const args = ["-e", address, "-n", address, "patch", "machineconfig", "-p", patch];
+  const { code, stderr } = await cluster.user.run(args);
+  assert.equal(code, await saved() === before ? 1 : 0, stderr);
+  return { isKept: code === 0, stderr };
+}
+
+containerTest("a control plane becomes Ready", async () => {
+  cluster = await ContainerCluster.create();
+}, { ...LONG, startsMachine: true });
+
+for (
+  const { what, path, wrong, cause, valid, argument } of [
+    {
+      what: "a flag of the kubelet",
+      path: "/machine/kubelet/extraArgs",
+      wrong: { "tls-cert-file": "/missing", "tls-private-key-file": "/missing" },
+      cause: /kubelet.*\/missing/,
+      valid: { "max-pods": "77" },
+      argument: "--max-pods=77",
+    },
+    {
+      what: "a flag of the API server",
+      path: "/cluster/apiServer/extraArgs",
+      wrong: { "authentication-token-webhook-config-file": "/missing" },
+      cause: /kube-apiserver.*\/missing/,
+      valid: { "event-ttl": "47m" },
+      argument: "--event-ttl=47m",
+    },
+    {
+      what: "an endpoint",
+      path: "/cluster/controlPlane/endpoint",
+      wrong: "https://10.0.2.2:6444",
+      cause: /10\.0\.2\.2:6444/,
+      valid: "https://localhost:6443",
+      argument: "=https://localhost:6443",
+    },
+  ]
+) {
+  containerTest(`the node undoes ${what} that is wrong, and keeps a valid one`, async () => {
+    const failed = await set(path, wrong);
+    assert.match(/the change was rolled back: .*/.exec(failed.stderr)?.[0] ?? failed.stderr, cause);
+    const passed = await set(path, valid);
+    assert.ok(passed.isKept, passed.stderr);
+    // Without waiting: the verdict has to come after the start of the program.
+    assert.ok((await cluster.talosctl(NODE, "processes")).includes(argument));
+    assert.deepEqual(await cluster.readyNodes(), cluster.names);
+    assert.equal(await cluster.boots(NODE), 1);
+  }, LONG);
+}
