@@ -44,7 +44,8 @@ export class Clients {
   readonly #clients = new Map<Duplex, Client>();
   readonly #registry: CallRegistry;
   readonly #log: (line: string) => void;
-  readonly #check = setInterval(() => this.#endInvalid(), CHECK_MS);
+  /** Ends when it finds no clients. */
+  #check: ReturnType<typeof setInterval> | undefined;
 
   constructor(registry: CallRegistry, log: (line: string) => void) {
     this.#registry = registry;
@@ -69,6 +70,7 @@ export class Clients {
       origin,
       headers: originHeaders(origin),
     });
+    this.#check ??= setInterval(() => this.#endInvalid(), CHECK_MS);
     socket.once("close", () => this.#clients.delete(socket));
     return undefined;
   }
@@ -118,6 +120,10 @@ export class Clients {
 
   /** Ends the calls of a client first, so that it learns the reason, and its connection at the next check. */
   #endInvalid(): void {
+    if (this.#clients.size === 0) {
+      clearInterval(this.#check);
+      this.#check = undefined;
+    }
     for (const [socket, client] of this.#clients) {
       const fault = faultOf(client);
       if (fault === undefined) continue;

@@ -124,7 +124,9 @@ export class Connections {
   readonly #served = new Set<Connection>();
   /** Includes closed sockets: a refused one is often closed before the refusal is reported. */
   readonly #bySocket = new WeakMap<net.Socket, Connection>();
-  readonly #check: ReturnType<typeof setInterval>;
+  readonly #checkMs: number;
+  /** Runs only while there are connections. */
+  #check: ReturnType<typeof setInterval> | undefined;
   #garbageBytes = 0;
   #draining = false;
   #drained = (): void => {};
@@ -134,7 +136,7 @@ export class Connections {
     this.limits = { ...SERVER_LIMITS, ...options.limits };
     const { handshakeMs, firstCallMs, idleMs } = this.limits;
     const shortest = Math.min(handshakeMs, firstCallMs, idleMs);
-    this.#check = setInterval(() => this.#dropIdle(), Math.max(50, Math.min(5_000, shortest / 2)));
+    this.#checkMs = Math.max(50, Math.min(5_000, shortest / 2));
   }
 
   get size(): number {
@@ -158,6 +160,7 @@ export class Connections {
       refused: false,
     };
     this.#open.set(socket, connection);
+    this.#check ??= setInterval(() => this.#dropIdle(), this.#checkMs);
     this.#bySocket.set(socket, connection);
     socket.once("close", () => this.#forget(connection));
     socket.on("error", () => {});
@@ -246,7 +249,10 @@ export class Connections {
       this.#garbageBytes = 0;
       (globalThis as { gc?: () => void }).gc?.();
     }
-    if (this.#open.size === 0) this.#drained();
+    if (this.#open.size > 0) return;
+    clearInterval(this.#check);
+    this.#check = undefined;
+    this.#drained();
   }
 
   #drop(connection: Connection, reason: string): void {

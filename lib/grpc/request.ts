@@ -168,7 +168,8 @@ export class CallRegistry {
   readonly #calls = new Map<OpenCall, number>();
   readonly #limits: CallLimits;
   readonly #checkMs: number;
-  readonly #check: ReturnType<typeof setInterval>;
+  /** Ends when it finds no calls. */
+  #check: ReturnType<typeof setInterval> | undefined;
   #now = performance.now();
   /** One timer serves all deadlines: a timer for each call is expensive. */
   #timer: ReturnType<typeof setTimeout> | undefined;
@@ -177,7 +178,6 @@ export class CallRegistry {
   constructor(limits: Partial<CallLimits> = {}) {
     this.#limits = { ...CALL_LIMITS, ...limits };
     this.#checkMs = Math.min(5_000, this.#limits.stallMs / 2);
-    this.#check = setInterval(() => this.#dropStalled(), this.#checkMs);
   }
 
   /** Number of open calls. */
@@ -187,7 +187,7 @@ export class CallRegistry {
 
   /** `performance.now()` of the last check or call, which is cheaper to read. */
   get now(): number {
-    return this.#now;
+    return this.#check === undefined ? performance.now() : this.#now;
   }
 
   /** Adds a call, or returns the status that refuses it. At the limit, it may end another call to make room. */
@@ -201,6 +201,7 @@ export class CallRegistry {
     this.#now = performance.now();
     const endsAt = this.#now + (call.deadlineMs ?? Infinity);
     this.#calls.set(call, endsAt);
+    this.#check ??= setInterval(() => this.#dropStalled(), this.#checkMs);
     if (endsAt < this.#timerAt) this.#wakeAt(endsAt);
     return undefined;
   }
@@ -274,6 +275,10 @@ export class CallRegistry {
   }
 
   #dropStalled(): void {
+    if (this.#calls.size === 0) {
+      clearInterval(this.#check);
+      this.#check = undefined;
+    }
     this.#now = performance.now();
     // The time in `waitingSince` comes from `now`, which can be behind by the time between two checks.
     const before = this.#now - this.#limits.stallMs - this.#checkMs;
