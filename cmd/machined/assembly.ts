@@ -1,6 +1,7 @@
 /** Creates the parts of a running node and connects them. */
 import { clockState } from "$ffi/clock.ts";
 import { loadModule, sysctlPath } from "$ffi/kernel.ts";
+import { systemPolls } from "$lib/clock/mod.ts";
 import { type KernelCmdline, panicSeconds } from "$lib/cmdline/mod.ts";
 import { find } from "$lib/cosi/mod.ts";
 import { followFeed } from "$lib/daemon/mod.ts";
@@ -130,7 +131,12 @@ export async function assemble(
     readInWorker: (request) => readInWorker(request, Deno.mainModule),
   });
   const logs = machineLogs(record, () => config.running.value?.config.debug ?? false);
-  const log = machineLog(logs, record);
+  const writeLog = machineLog(logs, record);
+  // Each step of a sequence, each event of a service, each change and each problem has a line.
+  const log = (line: string) => {
+    systemPolls.noteActivity();
+    writeLog(line);
+  };
   const lastFailure = platform.has.firmware ? readFailure(log) : undefined;
   if (lastFailure !== undefined) log(`last failure before this start: ${lastFailure}`);
   const events = new EventRing();
@@ -174,6 +180,7 @@ export async function assemble(
     isClockRight: () => clockState().synchronized,
     network: (onFault, signal) =>
       followFeed(NETWORK_STATUS_SOCKET, readNetworkStatus, onFault, signal),
+    onNetworkChange: () => systemPolls.noteActivity(),
     kubernetes: hostKubernetes({
       environment,
       nodename: () => ownName(config),

@@ -71,6 +71,7 @@ export interface NodeRuntimeDeps {
     onFault: (reason: string) => void,
     signal: AbortSignal,
   ) => AsyncIterable<NetworkStatus>;
+  readonly onNetworkChange?: () => void;
   readonly kubernetes: KubernetesDeps;
   /** Called when a controller has failed, or works again. */
   readonly onErrors?: () => void;
@@ -96,7 +97,10 @@ export function nodeRuntime(deps: NodeRuntimeDeps): NodeRuntime {
   const catalog = nodeCatalog();
   const network = new Latest<NetworkStatus>();
   const followNetwork = async (signal: AbortSignal) => {
-    for await (const status of deps.network(log, signal)) network.set(status);
+    for await (const status of deps.network(log, signal)) {
+      network.set(status);
+      deps.onNetworkChange?.();
+    }
   };
   const controllers = new ControllerEngine({
     state,
@@ -224,7 +228,7 @@ export class TimeStatusController implements Controller {
         timed: await pass.find(Service, TIMED),
       });
       await pass.put(TimeStatus, NODE_TIME, status);
-      pass.requeueAfter(CLOCK_CHECK_MS);
+      pass.pollAfter(CLOCK_CHECK_MS);
     }
   }
 }

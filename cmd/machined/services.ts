@@ -3,7 +3,7 @@ import { clockState } from "$ffi/clock.ts";
 import type { ServiceImpl } from "@connectrpc/connect";
 import { chmod, chown, mkdir } from "node:fs/promises";
 import { dirname } from "node:path/posix";
-import { aborted } from "$lib/clock/mod.ts";
+import { aborted, systemPolls } from "$lib/clock/mod.ts";
 import { MAX_CONFIG_BYTES } from "$lib/config/mod.ts";
 import type { TrustdSettings } from "$lib/daemon/mod.ts";
 import { SOCKETS, UIDS } from "$lib/paths/mod.ts";
@@ -27,6 +27,7 @@ import { clusterDeps, clusterService, controlPlaneApi } from "./api/cluster.ts";
 import { configurationService, maintenanceApi } from "./api/config.ts";
 import { nodeConfigChanges } from "./api/config_changes.ts";
 import { configUrls, hidingRoutes } from "./api/config_url.ts";
+import { wrapHandlers } from "./api/handlers.ts";
 import { lifecycleApi, lifecycleDeps } from "./api/lifecycle.ts";
 import { limitedRoutes } from "./api/limits.ts";
 import { machineService, storageService } from "./api/machine_service.ts";
@@ -101,7 +102,8 @@ export function nodeServices(machine: Machine): Service[] {
   return [
     machinedService({
       handlers,
-      audit: (routes) => auditedRoutes(hidingRoutes(routes, urls), audit, runtime.catalog),
+      audit: (routes) =>
+        endingRest(auditedRoutes(hidingRoutes(routes, urls), audit, runtime.catalog)),
       more(router) {
         router.service(ResourceService, resourceService(runtime));
         router.service(InspectService, { ...inspectService(runtime), ...problems });
@@ -148,6 +150,14 @@ export function nodeServices(machine: Machine): Service[] {
       dependsOn: ["cri", "networkd", "timed"],
     }),
   ];
+}
+
+/** Makes each call end the rest of the node: while a client looks, the checks are frequent. */
+function endingRest(routes: Routes): Routes {
+  return wrapHandlers(routes, (handler) => (request, context) => {
+    systemPolls.noteActivity();
+    return handler(request, context);
+  });
 }
 
 /** Creates the store for the last time at which the clock was right. timed never sets the clock back before it. */

@@ -3,6 +3,9 @@
  *
  * @module
  */
+import { Polls } from "./polls.ts";
+
+export { REST_TIMES } from "./polls.ts";
 
 /** A clock. Tests use their own implementation. */
 export interface Clock {
@@ -31,6 +34,19 @@ export const systemClock: Clock = {
     });
   },
 };
+
+/** The polls of this process. */
+export const systemPolls: Polls = new Polls();
+
+/** Sleeps between two polls. With the system's clock, it sleeps longer while nothing happens. */
+export function pollPause(
+  clock: Pick<Clock, "sleep">,
+  periodMs: number,
+  signal?: AbortSignal,
+): Promise<void> {
+  const isSlowed = clock === systemClock && systemPolls.isAtRest;
+  return isSlowed ? systemPolls.pause(periodMs, signal) : clock.sleep(periodMs, signal);
+}
 
 /** `sleepRunning` divides the time into at least `least` parts, none longer than `longestMs`. */
 const PARTS = { least: 5, longestMs: 10_000 } as const;

@@ -73,9 +73,9 @@ export class Run implements ControllerRuntime {
 
   async *passes(): AsyncGenerator<Pass, void> {
     const { trigger, clock, state } = this.deps;
-    let againMs = Infinity;
+    let next = { againMs: Infinity, pollMs: Infinity };
     while (true) {
-      await trigger.next(againMs, this.signal);
+      await trigger.next(next.againMs, this.signal, next.pollMs);
       if (this.signal.aborted) return;
       const pass = new StatePass(this.controller, state);
       this.#pass = pass;
@@ -88,7 +88,7 @@ export class Run implements ControllerRuntime {
         pass.close();
         this.#pass = undefined;
       }
-      againMs = pass.againMs;
+      next = { againMs: pass.againMs, pollMs: pass.pollMs };
       this.deps.onSuccess();
     }
   }
@@ -138,6 +138,8 @@ class StatePass implements Pass {
   #keep = false;
   #open = true;
   #againMs = Infinity;
+  /** Like `againMs`, for `pollAfter()`. */
+  pollMs = Infinity;
 
   constructor(readonly controller: Controller, readonly state: State) {}
 
@@ -205,6 +207,10 @@ class StatePass implements Pass {
 
   requeueAfter(ms: number): void {
     this.#againMs = Math.min(this.#againMs, Math.max(0, ms));
+  }
+
+  pollAfter(ms: number): void {
+    this.pollMs = Math.min(this.pollMs, ms);
   }
 
   async addFinalizer(kind: Kind, id: string, finalizer = this.controller.name): Promise<void> {

@@ -93,6 +93,8 @@ export interface Pass {
   keepOutputs(): void;
   /** Requests the next pass after at most `ms` milliseconds. */
   requeueAfter(ms: number): void;
+  /** Like `requeueAfter`, but later while the node is at rest. For checks that rarely fail. */
+  pollAfter(ms: number): void;
   /** Adds a finalizer to a strong input. Default: the controller's name. */
   addFinalizer(kind: Kind, id: string, finalizer?: string): Promise<void>;
   /** Removes a finalizer from a strong input. */

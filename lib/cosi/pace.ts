@@ -1,5 +1,5 @@
 import { setImmediate } from "node:timers/promises";
-import type { Clock } from "$lib/clock/mod.ts";
+import { type Clock, pollPause } from "$lib/clock/mod.ts";
 
 /** Rate limit for the passes of a controller. */
 export interface PaceLimits {
@@ -106,11 +106,11 @@ export class PassTrigger {
   }
 
   /**
-   * Resolves after a change, after `againMs` or when stopped. Waits longer if the rate limit
-   * requires it.
+   * Resolves after a change, after `againMs`, after the poll period `pollMs` or when stopped. Waits
+   * longer if the rate limit requires it.
    */
-  async next(againMs: number, signal: AbortSignal): Promise<void> {
-    if (!this.#due && !signal.aborted) await this.#sleep(againMs);
+  async next(againMs: number, signal: AbortSignal, pollMs = Infinity): Promise<void> {
+    if (!this.#due && !signal.aborted) await this.#sleep(againMs, pollMs);
     const { clock, onThrottle } = this.deps;
     const waitMs = this.#pace.take(clock.monotonic());
     if (waitMs > 0) {
@@ -125,14 +125,18 @@ export class PassTrigger {
     this.#due = false;
   }
 
-  async #sleep(againMs: number): Promise<void> {
+  async #sleep(againMs: number, pollMs: number): Promise<void> {
     const woken = Promise.withResolvers<void>();
     this.#resume = woken.resolve;
-    if (againMs === Infinity) {
+    if (againMs === Infinity && pollMs === Infinity) {
       await woken.promise;
     } else {
       const over = new AbortController();
-      this.deps.clock.sleep(Math.min(againMs, MAX_SLEEP_MS), over.signal).then(woken.resolve);
+      const { clock } = this.deps;
+      if (pollMs < Infinity) pollPause(clock, pollMs, over.signal).then(woken.resolve);
+      if (againMs < Infinity) {
+        clock.sleep(Math.min(againMs, MAX_SLEEP_MS), over.signal).then(woken.resolve);
+      }
       await woken.promise;
       over.abort();
     }

@@ -110,7 +110,8 @@ export class ProblemChecks {
           next = Promise.withResolvers();
           const problems = await find(pass, rt.signal);
           await putProblems(pass, problems);
-          pass.requeueAfter(problems.length > 0 ? periodMs.failing : periodMs.healthy);
+          if (problems.length > 0) pass.requeueAfter(periodMs.failing);
+          else pass.pollAfter(periodMs.healthy);
           // The engine ends the problems that were not put only after the pass.
           setTimeout(ended, 0);
         }

@@ -1,4 +1,4 @@
-import { type Clock, sleepRunning } from "$lib/clock/mod.ts";
+import { type Clock, pollPause, sleepRunning } from "$lib/clock/mod.ts";
 import { type Problem, problemIn } from "$lib/problems/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 
@@ -31,7 +31,7 @@ export interface RunReport {
 export interface ServiceHealthCheck {
   /** Delay between the start of the service and the first check in milliseconds. Default: 1,000. */
   readonly initialDelayMs?: number;
-  /** Interval between checks in milliseconds. Default: 5,000. */
+  /** Interval between checks in milliseconds. Longer at rest. Default: 5,000. */
   readonly periodMs?: number;
   /** Interval until the first successful check in milliseconds. Default: `periodMs`. */
   readonly startPeriodMs?: number;
@@ -112,16 +112,18 @@ export async function watchHealth(
   let hanging: Promise<void> | undefined;
   await clock.sleep(initialDelayMs, signal);
   while (!signal.aborted) {
+    let isHealthy = false;
     // Wait for a check that ignores its timeout instead of starting more of them.
     if (hanging) onResult(failure("an earlier check is still running"));
     else {
       const { pending, ...result } = await checkOnce(health, { clock, signal, timeoutMs });
       if (signal.aborted) return;
       onResult(result);
-      if (result.healthy) pauseMs = periodMs;
+      isHealthy = result.healthy;
+      if (isHealthy) pauseMs = periodMs;
       if (pending) hanging = pending.finally(() => hanging = undefined);
     }
-    await clock.sleep(pauseMs, signal);
+    await (isHealthy ? pollPause(clock, pauseMs, signal) : clock.sleep(pauseMs, signal));
   }
 }
 

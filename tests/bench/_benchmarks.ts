@@ -58,7 +58,15 @@ export async function runLimited(
 }
 
 /** Benchmarks that measure the built image. */
-const IMAGE_BENCHMARKS: readonly string[] = ["boot", "cluster", "disk", "image", "memory", "scale"];
+const IMAGE_BENCHMARKS: readonly string[] = [
+  "boot",
+  "cluster",
+  "disk",
+  "image",
+  "memory",
+  "rest",
+  "scale",
+];
 
 /** Returns why these benchmarks cannot run, or undefined. `dist` is the directory of the built image. */
 export async function missingImage(

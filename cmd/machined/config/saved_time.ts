@@ -2,6 +2,7 @@
 import { rm } from "node:fs/promises";
 import { join } from "node:path/posix";
 import { writeFileDurable } from "$ffi/sync.ts";
+import { pollPause } from "$lib/clock/mod.ts";
 import { type Clock, Latest } from "$lib/service/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
 
@@ -52,7 +53,7 @@ export class SavedTime {
       } catch (error) {
         logFault(`Cannot save the time: ${messageOf(error)}`);
       }
-      await clock.sleep(periodMs, signal);
+      await pollPause(clock, periodMs, signal);
     }
   }
 

@@ -2,6 +2,7 @@
 import { join } from "node:path/posix";
 import { Code, ConnectError, createClient } from "@connectrpc/connect";
 import { writeFileDurable } from "$ffi/sync.ts";
+import { pollPause } from "$lib/clock/mod.ts";
 import {
   createCsr,
   createKey,
@@ -187,7 +188,7 @@ export class ApiIdentity {
       } catch (error) {
         this.#report(error);
       }
-      await this.#deps.clock.sleep(CHECK_PERIOD_MS, signal);
+      await pollPause(this.#deps.clock, CHECK_PERIOD_MS, signal);
     }
   }
 

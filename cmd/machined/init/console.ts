@@ -1,6 +1,7 @@
 /** The kernel log and the page that the console shows. */
 import { Fd, O } from "$ffi/fd.ts";
 import { KernelLogWriter } from "$ffi/kmsg.ts";
+import { pollPause, systemClock } from "$lib/clock/mod.ts";
 import { type Problem, PROBLEM_TYPES, problemRemedy } from "$lib/problems/mod.ts";
 import { LogStore } from "$lib/service/mod.ts";
 import { hideLogins } from "$lib/text/mod.ts";
@@ -192,8 +193,11 @@ export class ConsolePage {
 
   /** Refreshes the page every `periodMs` until the signal is aborted. */
   keep(periodMs: number, signal: AbortSignal): void {
-    const timer = setInterval(() => this.refresh(), periodMs);
-    signal.addEventListener("abort", () => clearInterval(timer), { once: true });
+    void pollPause(systemClock, periodMs, signal).then(() => {
+      if (signal.aborted) return;
+      this.keep(periodMs, signal);
+      this.refresh();
+    });
   }
 }
 

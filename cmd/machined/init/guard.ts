@@ -1,5 +1,6 @@
 /** Keeps PID 1 alive: handles uncaught errors, reaps orphans and feeds the watchdog. */
 import { Watchdog } from "$ffi/watchdog.ts";
+import { pollPause, systemClock } from "$lib/clock/mod.ts";
 
 const KEEPALIVE_MS = 60_000;
 
@@ -44,7 +45,11 @@ const SWEEP_MS = 1_000;
 /** Reaps orphans on each SIGCHLD, and periodically. */
 export function keepReaping(reaper: OrphanReaper): void {
   Deno.addSignalListener("SIGCHLD", () => reaper.reap());
-  setInterval(() => reaper.reap(), SWEEP_MS);
+  const sweep = (): void => {
+    void pollPause(systemClock, SWEEP_MS).then(sweep);
+    reaper.reap();
+  };
+  sweep();
 }
 
 /** Feeds the watchdog once, so that the machine has its whole timeout until `feedWatchdog` runs. */

@@ -70,7 +70,8 @@ export class CaStatusController implements Controller {
       const hasSeveral = all.some(({ accepted }) => accepted.length > 1);
       const isRotating: boolean = hasSeveral || (wasRotating && !isDone);
       wasRotating = isRotating;
-      pass.requeueAfter(PERIOD_MS[isRotating ? "rotating" : isDone ? "done" : "waiting"]);
+      if (isRotating) pass.requeueAfter(PERIOD_MS.rotating);
+      else pass.pollAfter(PERIOD_MS[isDone ? "done" : "waiting"]);
     }
   }
 }

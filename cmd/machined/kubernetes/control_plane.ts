@@ -406,8 +406,9 @@ export class EndpointController implements Controller {
         if (type === "join") await this.deps.save(known).catch(() => {});
       }
       // The period varies by 20 %, so that nodes that started together do not all ask at the same time.
-      const periodMs = known.length > 0 ? ENDPOINTS_MS : FIRST_ENDPOINTS_MS;
-      pass.requeueAfter(periodMs * (0.8 + 0.4 * Math.random()));
+      const spread = 0.8 + 0.4 * Math.random();
+      if (known.length > 0) pass.pollAfter(ENDPOINTS_MS * spread);
+      else pass.requeueAfter(FIRST_ENDPOINTS_MS * spread);
     }
   }
 }

@@ -124,7 +124,8 @@ export class KubeletApprovalController implements Controller {
           this.#log(`Cannot review certificate requests, trying again: ${messageOf(error)}`);
         }
       }
-      pass.requeueAfter(isDone ? IDLE_PERIOD_MS : PERIOD_MS);
+      if (isDone) pass.pollAfter(IDLE_PERIOD_MS);
+      else pass.requeueAfter(PERIOD_MS);
     }
   }
 

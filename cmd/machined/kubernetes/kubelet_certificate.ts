@@ -1,7 +1,7 @@
 /** The certificates of the kubelet: one to log in to the API server, and one for its own API. */
 import { dirname, join } from "node:path/posix";
 import { writeFileDurable } from "$ffi/sync.ts";
-import { type Clock } from "$lib/clock/mod.ts";
+import { type Clock, pollPause } from "$lib/clock/mod.ts";
 import { isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
 import { Backoff } from "$lib/cosi/mod.ts";
 import { type KubeClient, KubeError, TYPES } from "$lib/kube/mod.ts";
@@ -175,7 +175,7 @@ export async function untilServingCertificateIsNew(
 ): Promise<boolean> {
   const logFault = logChanges(log);
   while (true) {
-    await clock.sleep(SERVING_PERIOD_MS, signal);
+    await pollPause(clock, SERVING_PERIOD_MS, signal);
     if (signal.aborted) return false;
     try {
       if (await ensure()) return true;

@@ -230,7 +230,8 @@ export class KubeletStaticPodController implements Controller {
         if (isPodOf(API_SERVER, id)) await this.#followAddress(String(status.hostIP ?? ""), rt);
       }
       const ready = [...statuses.values()].filter((status) => status.ready).length;
-      pass.requeueAfter(ready < pods ? POLL_MS.starting : POLL_MS.ready);
+      if (ready < pods) pass.requeueAfter(POLL_MS.starting);
+      else pass.pollAfter(POLL_MS.ready);
       this.#lastFault = "";
     } catch (error) {
       pass.keepOutputs();

@@ -51,7 +51,7 @@ export function kubeletSysctlController(deps: KubeletSysctlDeps): Controller {
         const config = (await pass.find(MachineConfigResource, ACTIVE_CONFIG))?.config;
         const faults: string[] = [];
         for (const [name, value] of contested(config, deps.panicSeconds)) {
-          pass.requeueAfter(CHECK_MS);
+          pass.pollAfter(CHECK_MS);
           try {
             if ((await deps.read(name)).trim() !== KUBELET_SYSCTLS[name]) continue;
             deps.write(name, value);

@@ -1,4 +1,5 @@
 /** Cordons and labels the Kubernetes node of this machine. */
+import { pollPause } from "$lib/clock/mod.ts";
 import { isControlPlane } from "$lib/config/mod.ts";
 import { type KubeCall, KubeClient, type KubeObject, TYPES } from "$lib/kube/mod.ts";
 import { systemClock } from "$lib/service/mod.ts";
@@ -182,7 +183,7 @@ async function keepLabelled(
           continue;
         }
         if (isChanged) log(`node "${name}" is labelled`);
-        await systemClock.sleep(LABEL_PERIOD_MS, signal);
+        await pollPause(systemClock, LABEL_PERIOD_MS, signal);
       }
     } catch (error) {
       await pause(messageOf(error));

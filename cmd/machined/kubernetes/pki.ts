@@ -180,7 +180,7 @@ export class EtcdController implements Controller {
       // Keep the certificate while networkd restarts, because etcd uses it.
       pass.keepOutputs();
       if (!await canIssue(pass)) continue;
-      pass.requeueAfter(CHECK_PERIOD_MS);
+      pass.pollAfter(CHECK_PERIOD_MS);
       const host = this.deps.hostNames();
       if (host.hostname === UNNAMED) continue;
       const present = (await pass.find(EtcdSecrets, ETCD_SECRETS))?.etcdPeer;
@@ -348,7 +348,8 @@ export class KubernetesController implements Controller {
       );
       await pass.put(KubernetesSecrets, K8S_CERTS, spec);
       // Check regularly, because the clock jumps when a suspended machine resumes.
-      pass.requeueAfter(Math.min(renewAtMs - nowMs, CLOCK_PERIOD_MS));
+      pass.pollAfter(CLOCK_PERIOD_MS);
+      pass.requeueAfter(renewAtMs - nowMs);
     }
   }
 }

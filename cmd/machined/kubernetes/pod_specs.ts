@@ -72,7 +72,7 @@ export function podSpecController(specs: PodSpecs, isKubeletUp: () => boolean): 
     async run(rt) {
       const logFault = logChanges((line) => rt.log(line));
       for await (const pass of rt.passes()) {
-        pass.requeueAfter(REFRESH_MS);
+        pass.pollAfter(REFRESH_MS);
         if (!isKubeletUp()) continue;
         await specs.refresh(rt.signal)
           .catch((error) => logFault(`Cannot read the priorities of pods: ${messageOf(error)}`));

@@ -1,0 +1,108 @@
+/**
+ * Measures a control plane in a container while nothing happens: the CPU time, the wake-ups and the
+ * anonymous memory of each of our daemons. The baseline is its kube-apiserver. It needs root.
+ *
+ * Arguments name the directories of other images, such as dist/ of an earlier commit. Their
+ * clusters run at the same time as that of this one. A container has no timed.
+ *
+ * ```sh
+ * deno run -A tests/bench/rest.ts [directory …]
+ * ```
+ *
+ * @module
+ */
+import assert from "node:assert/strict";
+import { join, resolve } from "node:path";
+import { REST_TIMES, systemClock } from "$lib/clock/mod.ts";
+import { shortCommand } from "$lib/role/mod.ts";
+import { DIST } from "../../mkimage/paths.ts";
+import { ContainerCluster } from "../cluster/containers.ts";
+import { cpuMs, memoryOf, print } from "./_process.ts";
+
+/** The node finishes its start, comes to rest, and collects the garbage of its start. */
+const SETTLE_MS = REST_TIMES.quietMs + 40_000;
+/** Each poll of a node at rest runs at least once in this time. */
+const MEASURE_MS = 4 * REST_TIMES.tickMs;
+const BASELINE = "kube-apiserver";
+
+interface Counters {
+  readonly cpuMs: number;
+  /** How often each thread has gone to sleep. */
+  readonly sleeps: ReadonlyMap<string, number>;
+  readonly anonymousKb: number;
+}
+
+const read = (path: string) => Deno.readTextFile(path).catch(() => "");
+
+/** Returns the counters of the daemons and the API server of a cluster, by name. */
+async function countersOf({ containers }: ContainerCluster): Promise<Map<string, Counters>> {
+  const group = await Deno.readTextFile(join(containers.directory, "cgroup"));
+  const found = new Map<string, Counters>();
+  const visit = async (directory: string): Promise<void> => {
+    for (const pid of (await read(`${directory}/cgroup.procs`)).split("\n").filter(Boolean)) {
+      const command = (await read(`/proc/${pid}/cmdline`)).split("\0");
+      const name = command[0]?.endsWith(BASELINE) ? BASELINE : shortCommand(command)?.[0];
+      if (name) found.set(name, await processCounters(Number(pid)));
+    }
+    for await (const { name, isDirectory } of Deno.readDir(directory)) {
+      if (isDirectory) await visit(join(directory, name));
+    }
+  };
+  await visit(group);
+  return found;
+}
+
+async function processCounters(pid: number): Promise<Counters> {
+  const sleeps = new Map<string, number>();
+  for await (const { name } of Deno.readDir(`/proc/${pid}/task`)) {
+    const status = await read(`/proc/${pid}/task/${name}/status`);
+    sleeps.set(name, Number(/^voluntary_ctxt_switches:\s+(\d+)/m.exec(status)?.[1] ?? 0));
+  }
+  const { anonymousKb } = memoryOf(await read(`/proc/${pid}/smaps_rollup`));
+  return { cpuMs: await cpuMs(pid), sleeps, anonymousKb };
+}
+
+/** Returns the use per minute. The wake-ups of threads that have ended meanwhile are missing. */
+function usage(before: Counters, after: Counters) {
+  const perMinute = (count: number) => Math.round(count * 60_000 / MEASURE_MS);
+  const wakeUps = [...after.sleeps]
+    .reduce((sum, [thread, count]) => sum + count - (before.sleeps.get(thread) ?? 0), 0);
+  return {
+    cpuMsPerMinute: perMinute(after.cpuMs - before.cpuMs),
+    wakeUpsPerMinute: perMinute(wakeUps),
+    anonymousKb: after.anonymousKb,
+  };
+}
+
+function report(image: string, before: Map<string, Counters>, after: Map<string, Counters>): void {
+  const { [BASELINE]: baseline, ...daemons } = Object.fromEntries(
+    [...after].map(([name, counters]) => [name, usage(before.get(name)!, counters)]),
+  );
+  assert.ok(baseline && daemons["machined"], `found only ${[...after.keys()]}`);
+  const sum = (key: keyof typeof baseline) =>
+    Object.values(daemons).reduce((total, one) => total + one[key], 0);
+  print({
+    image,
+    cpuMsPerMinute: sum("cpuMsPerMinute"),
+    wakeUpsPerMinute: sum("wakeUpsPerMinute"),
+    anonymousKb: sum("anonymousKb"),
+    daemons,
+    baseline: { name: BASELINE, ...baseline },
+    ratio: Number((sum("cpuMsPerMinute") / baseline.cpuMsPerMinute).toFixed(3)),
+  });
+}
+
+const images = [DIST, ...Deno.args.map((directory) => resolve(directory))];
+await using stack = new AsyncDisposableStack();
+const starts = images.map(async (image, index) => {
+  const flags = ["--initrd-path", join(image, "initramfs-amd64.xz")];
+  return stack.use(await ContainerCluster.create({ name: `rest${index}`, flags }));
+});
+// If one fails, the others have to be removed, too.
+await Promise.allSettled(starts);
+const clusters = await Promise.all(starts);
+await systemClock.sleep(SETTLE_MS);
+const before = await Promise.all(clusters.map(countersOf));
+await systemClock.sleep(MEASURE_MS);
+const after = await Promise.all(clusters.map(countersOf));
+for (const [index, image] of images.entries()) report(image, before[index]!, after[index]!);
