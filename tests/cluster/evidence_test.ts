@@ -66,6 +66,7 @@ containerTest("the support archive has all nodes that respond, and no secret", a
   assert.ok(secrets.length >= 10);
   assert.deepEqual(leaks(files, secrets), []);
   const expected = [
+    `${MASTER}/why.txt`,
     `${MASTER}/logs/boot-1/machined.log`,
     `${MASTER}/resources/services.v1alpha1.talos.dev.yaml`,
     `${MASTER}/services/etcd.txt`,
@@ -73,6 +74,8 @@ containerTest("the support archive has all nodes that respond, and no secret", a
     `${WORKER}/logs/networkd.log`,
   ];
   assert.deepEqual(expected.filter((name) => !files.has(name)), [], files.get("summary.txt"));
+  await cluster.user.print(["support", "--force", "-O", path]);
+  assert.ok((await readArchive(path)).has(`${MASTER}/config/v1alpha1.yaml`));
 }, NEEDS);
 
 containerTest("a reset erases the logs of earlier boots", async () => {

@@ -1,11 +1,13 @@
 import { gzipSync } from "node:zlib";
 import { packTar } from "modern-tar";
 import { type Command, type Entry, flag } from "$lib/cli/mod.ts";
+import type { Client } from "../client/client.ts";
 import { NodesError } from "../client/errors.ts";
 import { refuseToOverwrite, SECRET, writeWhole } from "../files.ts";
 import { command, type Session } from "../session.ts";
 import { fileName, NodeReport } from "../support/collect.ts";
 import { Secrets } from "../support/secrets.ts";
+import { askCluster } from "./why.ts";
 
 /** Number of nodes that are read at the same time. */
 const WORKERS = 8;
@@ -17,8 +19,7 @@ export function supportCommand(commands: readonly Entry<Session>[]): Command<Ses
 
 It has the problems, resources, configuration and logs of each node, also those of earlier boots.
 Keys, tokens and passwords are removed. Names and addresses remain.
-
-  talosctl support --nodes 10.0.0.1,10.0.0.2`,
+Without --nodes, it has all nodes of the cluster.`,
     flags: {
       output: flag.string("the archive to write", { short: "O", fallback: "support.tar.gz" }),
       force: flag.boolean("overwrite an existing file"),
@@ -27,11 +28,10 @@ Keys, tokens and passwords are removed. Names and addresses remain.
       if (!force) await refuseToOverwrite(session.host.files, [output]);
       const client = await session.client();
       const secrets = new Secrets();
-      const nodes = client.nodes.length > 0 ? [...new Set(client.nodes)] : [client.balancer.first];
-      const reports = nodes.map((node) => {
-        const one = client.nodes.length > 0 ? client.only(node) : client;
-        return { node, report: new NodeReport(one, { session, commands, secrets }) };
-      });
+      const nodes = await chosenNodes(session, client);
+      const reports = nodes.map((node) => (
+        { node, report: new NodeReport(client.only(node), { session, commands, secrets }) }
+      ));
       const faults = new Map<string, string>();
       const waiting = reports.values();
       await Promise.all(Array.from({ length: WORKERS }, async () => {
@@ -61,6 +61,16 @@ Keys, tokens and passwords are removed. Names and addresses remain.
       );
     },
   });
+}
+
+/** Returns the nodes in `--nodes`, or else those of the cluster. */
+async function chosenNodes(session: Session, client: Client): Promise<readonly string[]> {
+  if (session.target.nodes.length > 0) return [...new Set(client.nodes)];
+  const { reports, notes } = await askCluster(client);
+  for (const note of notes) session.out.note(note);
+  // An older endpoint does not list its cluster.
+  const isListed = reports[0]?.answer !== undefined || client.nodes.length === 0;
+  return isListed ? reports.map(({ node }) => node) : [...new Set(client.nodes)];
 }
 
 function configWarning({ errors }: NodeReport): string | undefined {

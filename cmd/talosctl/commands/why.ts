@@ -55,7 +55,9 @@ function askEach(client: Client, nodes: readonly string[]): Promise<NodeReport[]
 }
 
 /** Asks an endpoint, the nodes that it knows, and those of the context. */
-async function askCluster(client: Client): Promise<{ reports: NodeReport[]; notes: string[] }> {
+export async function askCluster(
+  client: Client,
+): Promise<{ reports: NodeReport[]; notes: string[] }> {
   const endpoint = client.balancer.connections[0]?.endpoint.host ?? "";
   const first = await ask(client.withoutNodes(), endpoint, { members: true });
   if (!first.answer) return { reports: [first], notes: [] };

@@ -12,6 +12,7 @@ import { hidePaths, type Secrets } from "./secrets.ts";
 
 /** The files with the output of commands. */
 const COMMANDS: Readonly<Record<string, string>> = {
+  "why.txt": "why --all",
   "services.txt": "services",
   "processes.txt": "processes",
   "containers.txt": "containers --kubernetes",
@@ -133,7 +134,8 @@ export class NodeReport {
         output,
       );
       this.#add(name, texts.out);
-      if (code !== 0 && texts.err !== "") throw new Error(texts.err.trim());
+      // `why` has another status for the problems that it has printed.
+      if (code === 1) throw new Error(texts.err.trim());
     });
   }
 
