@@ -144,3 +144,13 @@ Deno.test("LogStore.read() yields the log up to now, and copies only what is rea
   assert.equal((await Array.fromAsync(logs.read("a", signal, 1))).map(text).join(""), "later\n");
   assert.deepEqual(await Array.fromAsync(logs.read("none", signal)), []);
 });
+
+Deno.test("LogBuffer.since() returns the new lines, or says how much does not fit", () => {
+  const log = new LogBuffer();
+  for (const line of ["one", "two", "three"]) log.append(line);
+  const since = (position: number, limitBytes: number) =>
+    new TextDecoder().decode(log.since(position, limitBytes));
+  assert.equal(since(4, 100), "two\nthree\n");
+  assert.equal(since(14, 100), "");
+  assert.match(since(0, 8), /^\[8 bytes of log lost.*\]\nthree\n$/);
+});

@@ -17,10 +17,11 @@ import type { Machine } from "../machine.ts";
 const WAIT_MS = 4_000;
 /** Calls within this time share their checks, so that readers cannot keep the node busy. */
 const FRESH_MS = 2_000;
+const KERNEL_CRASH = 'kernel panic, see "talosctl dmesg --boot -1"';
 
 /** Returns the method `Problems`. */
 export function problemsApi(
-  machine: Pick<Machine, "checks" | "config" | "etcd" | "lastFailure" | "runtime">,
+  machine: Pick<Machine, "bootLogs" | "checks" | "config" | "etcd" | "lastFailure" | "runtime">,
 ): Pick<ServiceImpl<typeof InspectService>, "problems"> {
   const { checks, config, etcd, runtime: { state } } = machine;
   let fresh = { atMs: -Infinity, checked: Promise.resolve() };
@@ -46,7 +47,8 @@ export function problemsApi(
         age: durationFromMs(Math.round(one.ageMs)),
         confirmed: one.isConfirmed,
       }));
-      const changes = await recentChanges(state, machine.lastFailure);
+      const failure = machine.bootLogs.hasCrashed ? KERNEL_CRASH : machine.lastFailure;
+      const changes = await recentChanges(state, failure);
       return { messages: [{ hostname, addresses: [...addresses], problems, changes, ...members }] };
     },
   };

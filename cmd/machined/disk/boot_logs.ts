@@ -49,6 +49,8 @@ export interface BootLogsDeps {
  * for this. Only one file operation runs at a time, so a dead disk occupies one thread.
  */
 export class BootLogs {
+  /** Whether the kernel of the last boot has crashed. */
+  hasCrashed = false;
   readonly #root: string;
   readonly #kernel = new LogBuffer({ maximumBytes: 2 * BOOT_LOG_LIMITS.fileBytes });
   /** How much of each log is saved. */
@@ -86,6 +88,7 @@ export class BootLogs {
 
   /** Adds what the kernel recorded when the last boot crashed. Without STATE it stays in memory. */
   async addCrash(lines: readonly string[]): Promise<void> {
+    this.hasCrashed = true;
     this.#crash = lines;
     this.#loaded.clear();
     await this.#saveInTime();

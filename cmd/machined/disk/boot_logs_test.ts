@@ -169,5 +169,6 @@ for (const hasState of [true, false]) {
       "kern:emerg:Kernelpanic-notsyncing:Fatalexception",
     ]);
     assert.deepEqual(names(pstore.path), []);
+    assert.ok(next.bootLogs.hasCrashed);
   });
 }

@@ -13,6 +13,7 @@ import { hidePaths, type Secrets } from "./secrets.ts";
 /** The files with the output of commands. */
 const COMMANDS: Readonly<Record<string, string>> = {
   "why.txt": "why --all",
+  "config-history.txt": "config-history list",
   "services.txt": "services",
   "processes.txt": "processes",
   "containers.txt": "containers --kubernetes",
