@@ -4,7 +4,7 @@ import { fileURLToPath } from "node:url";
 import { Code, ConnectError, createClient, type Transport } from "@connectrpc/connect";
 import { createGrpcTransport, Http2SessionManager } from "@connectrpc/connect-node";
 import { hasProgram } from "$ffi/testing.ts";
-import type { TimedSettings } from "$lib/daemon/mod.ts";
+import { healthLineSocket, readHealthLine, type TimedSettings } from "$lib/daemon/mod.ts";
 import { timestampMs } from "@bufbuild/protobuf/wkt";
 import { Health, ReadyCheck_ReadyStatus } from "$proto/health/health_pb.ts";
 import { TimeService } from "$proto/time/time_pb.ts";
@@ -16,7 +16,7 @@ const root = fileURLToPath(new URL("../../", import.meta.url));
 async function withTimed(
   port: number,
   settings: TimedSettings,
-  run: (transport: Transport) => Promise<void>,
+  run: (transport: Transport, socket: string) => Promise<void>,
 ): Promise<string> {
   const dir = await Deno.makeTempDir();
   const socket = `${dir}/timed.sock`;
@@ -41,7 +41,7 @@ async function withTimed(
   try {
     await stdin.write(new TextEncoder().encode(`${JSON.stringify(settings)}\n`));
     await until(() => Deno.statSync(socket).isSocket === true);
-    await run(transport);
+    await run(transport, socket);
   } finally {
     end();
     await stdin.close();
@@ -170,3 +170,26 @@ Deno.test({
     );
   },
 });
+
+for (
+  const [code, when, responder, settings] of [
+    ["time.notSet", "it cannot set a wrong clock", { aheadMs: 3_600_000 }, {}],
+    ["time.refused", "the server is too early", { aheadMs: -3_600_000 }, {
+      notBeforeMs: Date.now() - 1_000,
+    }],
+    ["time.noAnswer", "the server is silent", {}, { servers: ["127.0.0.8"] }],
+  ] as const
+) {
+  Deno.test({
+    name: `timed sends ${code} with its health when ${when} ${missing}`.trim(),
+    ignore: missing !== "",
+    async fn() {
+      await using server = await Responder.start(responder);
+      await withTimed(server.port, { ...SETTINGS, ...settings }, async (transport, socket) => {
+        await until(() => isReady(transport));
+        const health = await readHealthLine(healthLineSocket(socket), AbortSignal.timeout(60_000));
+        assert.deepEqual(health.problems.map((problem) => problem.code), [code]);
+      });
+    },
+  });
+}

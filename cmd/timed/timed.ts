@@ -311,6 +311,10 @@ export class Timed {
       clock.markSynchronized(Math.min(Number(errorNs / 1_000n) + 1, 15_000_000));
     } catch (error) {
       log(messageOf(error));
+      const detail = `it is ${milliseconds(offsetNs)} ms behind ${names(survivors)}: ${
+        messageOf(error)
+      }`;
+      this.deps.onProblems?.([{ code: "time.notSet", subject: "", detail }]);
       return false;
     }
     if (correction === "slew" && !always) return true;

@@ -34,6 +34,13 @@ export const TIME_PROBLEMS = {
     failsTrial: false,
     isMinor: true,
   },
+  "time.notSet": {
+    summary: "The clock is wrong, and cannot be set",
+    remedy: 'see "talosctl logs timed"',
+    explains: ["time.wrongClock"],
+    graceMs: 0,
+    failsTrial: false,
+  },
   "time.wrongClock": {
     summary: "The clock is outside the validity of a certificate",
     remedy: "check the clock",
