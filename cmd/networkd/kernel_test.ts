@@ -78,7 +78,7 @@ Deno.test("Networkd configures members of a removed bond only after the kernel h
   ]);
 });
 
-Deno.test("Networkd removes its address from an ignored interface only with the first configuration", async () => {
+Deno.test("Networkd removes its address from an interface that becomes ignored", async () => {
   let addresses: Address[] = [];
   const changes: string[] = [];
   const networkd = testNetworkd({
@@ -105,7 +105,7 @@ Deno.test("Networkd removes its address from an ignored interface only with the 
   networkd.configure(someSettings(eth({ cidr: "10.0.0.6/24" })));
   networkd.configure(ignored);
   await networkd.close();
-  assert.deepEqual(changes, []);
+  assert.deepEqual(changes, ["remove address 10.0.0.6/24 on link 2"]);
 });
 
 Deno.test("Networkd keeps the host name when a network plugin adds the interface to a bridge", async () => {

@@ -69,12 +69,13 @@ export async function main(args: string[]): Promise<void> {
   const kernel = new RouteKernel(new NetlinkClient(requests), tunnels, driverInfo);
   const health = new HealthState();
   const feed = new Feed<NetworkStatus>();
+  let revision = 0;
   const networkd = new Networkd({
     ...systemCalls(kernel, poller),
     kernel,
     log,
     writeFile: (name, text) => overwrite(`${etc}/${name}`, text),
-    onStatus: (status) => feed.publish(status),
+    onStatus: (status) => feed.publish({ ...status, revision }),
     onProblems: (problems) => health.problems = problems,
     onReady() {
       health.ready = true;
@@ -91,6 +92,7 @@ export async function main(args: string[]): Promise<void> {
   const watching = watch(watched, poller, ended.signal, () => networkd.wake());
   const clock = setInterval(() => networkd.checkClock(), CLOCK_PERIOD_MS);
   for await (const settings of readSettings<NetworkdSettings>(Deno.stdin.readable, log)) {
+    revision = settings.revision ?? 0;
     networkd.configure(settingsOf(settings));
   }
   clearInterval(clock);

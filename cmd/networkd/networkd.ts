@@ -21,6 +21,7 @@ import {
   nextHostEntry,
 } from "./names.ts";
 import { EndpointNames, tunnelChanges } from "./wireguard.ts";
+import { OriginalMtus } from "./mtus.ts";
 import { networkPlan } from "./network_plan.ts";
 import {
   dhcpProblems,
@@ -72,6 +73,7 @@ export class Networkd {
   readonly #clients: DhcpClients;
   /** Indexes of the links that were managed before. */
   readonly #seen = new Set<number>();
+  readonly #mtus = new OriginalMtus();
   readonly #owned = new Map<string, AddressOrigin>();
   /** Time at which each address was added, by addressKey(). */
   readonly #addedMs = new Map<string, number>();
@@ -137,7 +139,8 @@ export class Networkd {
       this.#after("ready", READY_WAIT_MS, () => this.#becomeReady());
     }
     const isFirstConfig = settings.configured && this.#settings?.configured === false;
-    if (isFirstConfig || !isDeepStrictEqual(settings.network, this.#settings?.network)) {
+    const naming = (one?: Settings) => [one?.network.hostname, one?.network.interfaces];
+    if (isFirstConfig || !isDeepStrictEqual(naming(settings), naming(this.#settings))) {
       // The previous name may come from the previous settings.
       this.#former = {};
       this.#awaitName();
@@ -226,6 +229,7 @@ export class Networkd {
     if (refused.size > 0) {
       this.#after("retry", this.#ready ? RETRY_MS : EARLY_RETRY_MS, () => this.pass());
     }
+    for (const { link } of unusedPlans(settings, now.links)) this.#seen.delete(link.index);
     this.#ignoreDeadLinks(connected);
     this.#addressChecks.update(interfaces, now.links);
     this.#gatewayChecks.update(defaultGateways(now));
@@ -274,7 +278,7 @@ export class Networkd {
    */
   #recheckDuplicates({ addresses, links }: KernelNetwork): Problem[] {
     const duplicates = addresses.filter((address) =>
-      address.duplicate && this.#owned.get(addressKey(address)) === "configured"
+      address.duplicate && (this.#owned.get(addressKey(address)) ?? "temporary") !== "temporary"
     );
     const problems = duplicates.map(({ index, address }) =>
       conflictProblem(links.find((link) => link.index === index)?.name ?? "", address)
@@ -310,9 +314,9 @@ export class Networkd {
     );
     const { interfaces, connected, faults } = interfacePlans(settings, now.links);
     this.#keepAdvertisements(interfaces);
-    // Before it had the configuration, the node used DHCP on the interfaces that are to be ignored.
-    const early = this.#isFirstConfig ? now.links.filter(({ index }) => this.#seen.has(index)) : [];
-    const managed = [...interfaces, ...unusedPlans(settings, early)];
+    // With its earlier settings, the node may have used the interfaces that are to be ignored.
+    const early = now.links.filter(({ index }) => this.#seen.has(index));
+    const managed = this.#mtus.plan([...interfaces, ...unusedPlans(settings, early)]);
     this.#clients.sync(managed, now);
     const loopback = now.links.find(({ type }) => type === ARPHRD.LOOPBACK)?.index;
     const interrupted = interruptedLinks(virtual.changes, now.links);
@@ -367,7 +371,7 @@ export class Networkd {
 
   #originOf({ address, protocol }: Address): AddressOrigin {
     const isTemporary = protocol === RTPROT.DHCP || this.#settings?.shared.includes(address);
-    return isTemporary ? "temporary" : "configured";
+    return isTemporary ? "temporary" : this.#settings?.configured ? "configured" : "boot";
   }
 
   /** Announces a virtual IP several times, as neighbors still have the previous node in their ARP cache. */

@@ -198,3 +198,39 @@ Deno.test("Networkd unsets the host name from ip= if the first configuration has
   const names = await namesWith({ cmdline, previousHostEntry }, moved);
   assert.deepEqual(names, [early, "talos-10-0-0-7"]);
 });
+
+/** Returns the addresses and the MTU of eth0 after each of these settings. DHCP gets no answer. */
+async function eth0After(...all: SomeSettings[]): Promise<string[]> {
+  let link = ETH0;
+  let addresses: Address[] = [];
+  const silent = () => ({
+    send() {},
+    receive: () => new Promise<never>(() => {}),
+    [Symbol.dispose]() {},
+  });
+  const networkd = testNetworkd({
+    kernel: {
+      read: () => ({ links: [link], addresses, routes: [], tunnels: [] }),
+      change(change) {
+        if (change.type === "link") link = { ...link, mtu: change.link.mtu ?? link.mtu };
+        if (change.type === "putAddress") addresses = [...addresses, change.address];
+        if (change.type === "removeAddress") {
+          addresses = addresses.filter((one) => one !== change.address);
+        }
+      },
+    },
+    packets: silent,
+    arpPackets: silent,
+  });
+  const states = all.map((settings) => {
+    networkd.configure(someSettings(settings));
+    return [...addresses.map(({ address }) => address), link.mtu].join(" ");
+  });
+  await networkd.close();
+  return states;
+}
+
+Deno.test("Networkd undoes a removed address and MTU, although DHCP does not answer", async () => {
+  const states = await eth0After(eth({ cidr: "10.0.0.2/24", mtu: 1400 }), eth({ dhcp: true }));
+  assert.deepEqual(states, ["10.0.0.2 1400", "1500"]);
+});

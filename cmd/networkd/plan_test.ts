@@ -219,7 +219,7 @@ Deno.test("changesTo() moves an address to another connected link while DHCP is 
   assert.deepEqual(changes([LO, ETH0, ETH1]), [put, "remove address 10.0.0.2/24 on link 2"]);
 });
 
-Deno.test("changesTo() removes only expired leases and virtual IPs while DHCP is in progress", () => {
+Deno.test("changesTo() keeps only the address of the kernel arguments while DHCP is in progress", () => {
   const leased = planned({}, undefined, new Map([[2, [LEASE]]])).plan;
   const now = kernelWith(leased);
   const [held] = leased.addresses.filter(({ address }) => address === LEASE.address);
@@ -228,7 +228,7 @@ Deno.test("changesTo() removes only expired leases and virtual IPs while DHCP is
   const owned = new Map<string, AddressOrigin>([
     [addressKey(held!), "temporary"],
     [addressKey(shared), "temporary"],
-    [addressKey(own), "configured"],
+    [addressKey(own), "boot"],
   ]);
   const { plan: asking } = planned({});
   const addresses = [...now.addresses, shared, own];

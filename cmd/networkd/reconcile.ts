@@ -42,9 +42,9 @@ export type Change =
 
 /**
  * Origin of an address added by this process. `temporary` ones are leased or virtual IPs, which this node can lose at
- * any time.
+ * any time. `boot` ones are from the kernel arguments, before the machine had its configuration.
  */
-export type AddressOrigin = "temporary" | "configured";
+export type AddressOrigin = "temporary" | "configured" | "boot";
 
 /** Lifetimes count down between reading and comparing. */
 const LIFETIME_SLACK_SECONDS = 5;
@@ -104,8 +104,9 @@ function addressChanges(
     // it stays unusable. The next round adds it again.
     if (wanted.has(key)) return address.duplicate === true && owned.get(key) === "temporary";
     // Another machine may use the address already, so remove it even while DHCP is in progress.
+    // A removed static address must not hide that DHCP fails, either: the next boot would lack it.
     const isOurs = plan.links.some(({ index }) => index === address.index);
-    if (isOurs && owned.get(key) === "temporary") return true;
+    if (isOurs && (owned.get(key) ?? "boot") !== "boot") return true;
     // Remove an address that moved to another link, for example after `ip=`, or the kernel keeps using this link.
     const hasMoved = isOurs &&
       plan.addresses.some((one) =>

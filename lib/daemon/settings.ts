@@ -46,6 +46,8 @@ export interface NetworkdSettings {
   readonly configured: boolean;
   /** `machine.network`, or null without a configuration. */
   readonly network: NetworkSection | null;
+  /** Counts the changes of `network`. The status repeats it once they are made. */
+  readonly revision?: number;
   /** Virtual IPs that this node holds now. */
   readonly sharedAddresses: readonly string[];
   /** The last `hostEntry` of the network status before this start, or empty. */

@@ -15,6 +15,8 @@ export interface NetworkStatus {
   readonly hostEntry: string;
   /** The names of the network adapters, for the next boot. Absent without a configuration. */
   readonly linkNames?: string;
+  /** The revision of the settings that networkd has carried out. */
+  readonly revision?: number;
 }
 
 const PARTS = [
