@@ -43,7 +43,7 @@ import { BootLogs, bootLogsController } from "./disk/boot_logs.ts";
 import { spaceCheck } from "./disk/space.ts";
 import { ownInterfaceOrder } from "./disk/system_disk.ts";
 import { hostPodImages, pullAhead } from "./kubernetes/pull_ahead.ts";
-import { type NodeRuntime, nodeRuntime, retryWithNewNetwork } from "./controllers.ts";
+import { type NodeRuntime, nodeRuntime } from "./controllers.ts";
 import { etcdParts, kubeletTarget } from "./etcd/access.ts";
 import { isReachable, SharedAddresses } from "./etcd/shared_addresses.ts";
 import {
@@ -53,12 +53,7 @@ import {
   SavedCertificate,
 } from "./identity/certificate.ts";
 import { acceptedCas, hostNames, identityInputs, ownNodeName } from "./identity/names.ts";
-import {
-  ControlPlaneNames,
-  TrustdCertificate,
-  trustdEndpoints,
-  trustSettings,
-} from "./identity/trust.ts";
+import { ControlPlaneNames, trustdEndpoints } from "./identity/trust.ts";
 import {
   ConsolePage,
   machineLog,
@@ -91,6 +86,7 @@ import {
   serviceSource,
   sourcesController,
 } from "./problems.ts";
+import { DaemonInputs } from "./process/daemons.ts";
 import { programLauncher } from "./process/program.ts";
 import { missingFrom } from "./release/health.ts";
 import { nodeHealth } from "./release/judge.ts";
@@ -98,6 +94,7 @@ import { Releases, trialMs } from "./release/releases.ts";
 import { readFailure } from "./release/slots.ts";
 import { drainStep } from "./sequences/drain.ts";
 import { controlPlaneServices, nodeServices } from "./services.ts";
+import { nodeSettings } from "./settings.ts";
 
 /** Changes a machine before it starts. `ownPids` are the processes that the reaper ignores. */
 export type Extend = (machine: Machine, ownPids: Set<number>) => void;
@@ -152,7 +149,7 @@ export async function assemble(
       saved: await controlPlaneNames.read(),
     }),
   });
-  const trustdCertificate = new TrustdCertificate();
+  const daemonInputs = new DaemonInputs();
   const image = await runningImage();
   config.history.image = image?.verity.rootHash ?? buildInfo().tag;
   const services = new ServiceManager({ events, log });
@@ -187,6 +184,7 @@ export async function assemble(
       apiSettings: () => identity.current.value,
       controlPlaneNames,
       images: hostPodImages(containers),
+      isReconfigured: () => (daemonInputs.network.value?.revision ?? 0) > 1,
       localEtcd: () => etcd.access.local(),
       log,
     }),
@@ -265,6 +263,7 @@ export async function assemble(
     }),
     config,
     settings: new Settings(config, runtime.controllers),
+    daemonInputs,
     runtime,
     identity,
     containers,
@@ -276,23 +275,17 @@ export async function assemble(
   };
   const roots = findProblems(machine, { stage, progress, readiness });
   power.drain = drainStep(machine);
-  const trust = async () =>
-    trustSettings(config.running.value?.config, {
-      host: currentNames(),
-      certificate: trustdCertificate,
-      controlPlanes: [...await controlPlanes(runtime), ...await controlPlaneNames.read()],
-      lifetimeMs,
-      now: new Date(),
-    });
   services.load(...nodeServices(machine));
   addMetrics(machine);
+  machine.settings.add(...nodeSettings(machine, lifetimeMs));
   identity.keep(FOREVER);
   await runtime.start(FOREVER);
-  startBackgroundWork(machine, sharedAddresses);
+  pullAhead({ state: runtime.state, images: containers.podImages, log }, FOREVER)
+    .catch((error) => log(`Cannot pull images ahead: ${messageOf(error)}`));
   return {
     machine,
     page: consolePageOf(machine, stage, roots),
-    controlPlaneServices: () => controlPlaneServices(machine, trust),
+    controlPlaneServices: () => controlPlaneServices(machine),
   };
 }
 
@@ -374,24 +367,6 @@ function apiIdentity(
     },
     log,
   });
-}
-
-/** Starts the work that continues as long as the machine runs. */
-function startBackgroundWork(machine: Machine, sharedAddresses: SharedAddresses): void {
-  const { config, runtime, containers, log } = machine;
-  sharedAddresses.run(config.running, FOREVER)
-    .catch((error) => log(`Cannot share addresses: ${messageOf(error)}`));
-  pullAhead({ state: runtime.state, images: containers.podImages, log }, FOREVER)
-    .catch((error) => log(`Cannot pull images ahead: ${messageOf(error)}`));
-  Promise.all([
-    retryWithNewConfig(machine),
-    retryWithNewNetwork(runtime.network, machine.services, FOREVER),
-  ]).catch((error) => log(`Cannot restart failed services: ${messageOf(error)}`));
-}
-
-/** Restarts failed services immediately when there is a new configuration, which may fix them. */
-async function retryWithNewConfig({ config, services }: Machine): Promise<void> {
-  for await (const _ of config.running.watch(FOREVER)) services.retryFailed();
 }
 
 function consolePageOf(

@@ -15,7 +15,6 @@ import {
   ACTIVE_CONFIG,
   AddressStatus,
   type Catalog,
-  DEFAULT_ADDRESS,
   HostnameStatus,
   LinkStatus,
   type NetworkStatus,
@@ -277,20 +276,6 @@ class NetworkPartController<Spec> implements Controller {
 
   async #follow(rt: ControllerRuntime): Promise<void> {
     for await (const _newer of this.network.watch(rt.signal)) rt.wake();
-  }
-}
-
-/** Restarts failed services immediately when the node has another name or main address, which some wait for. */
-export async function retryWithNewNetwork(
-  network: Latest<NetworkStatus>,
-  services: Pick<ServiceManager, "retryFailed">,
-  signal: AbortSignal,
-): Promise<void> {
-  let former = "";
-  for await (const { hostnames, nodeAddresses } of network.watch(signal)) {
-    const present = JSON.stringify([hostnames, nodeAddresses[DEFAULT_ADDRESS]]);
-    if (present !== former) services.retryFailed();
-    former = present;
   }
 }
 

@@ -13,6 +13,7 @@ import type { ControlPlaneNames } from "./identity/trust.ts";
 import type { Sequencer } from "./init/sequencer.ts";
 import type { Host } from "./init/host.ts";
 import type { PodSpecs } from "./kubernetes/pod_specs.ts";
+import type { DaemonInputs } from "./process/daemons.ts";
 import type { Releases } from "./release/releases.ts";
 
 export interface Machine {
@@ -28,6 +29,7 @@ export interface Machine {
   readonly config: ConfigStore;
   /** Applies the running configuration. */
   readonly settings: Settings;
+  readonly daemonInputs: DaemonInputs;
   /** The resources, and the controllers that update them. */
   readonly runtime: {
     readonly state: State;
@@ -44,7 +46,7 @@ export interface Machine {
   readonly etcd: EtcdParts & {
     readonly controlPlaneNames: ControlPlaneNames;
     /** Virtual IPs (`vip`). Each belongs to one control plane at a time. */
-    readonly sharedAddresses: Pick<SharedAddresses, "held" | "release">;
+    readonly sharedAddresses: Pick<SharedAddresses, "held" | "release" | "want">;
   };
   /** The releases on the disk that the machine was started from. */
   readonly releases: Releases;

@@ -1,7 +1,6 @@
 import assert from "node:assert/strict";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
 import {
-  DEFAULT_ADDRESS,
   HOSTNAME,
   HostnameStatus,
   LinkStatus,
@@ -9,8 +8,7 @@ import {
   readNetworkStatus,
 } from "$lib/resources/mod.ts";
 import { Latest } from "$lib/service/mod.ts";
-import { settle } from "$lib/service/testing.ts";
-import { networkControllers, retryWithNewNetwork } from "./controllers.ts";
+import { networkControllers } from "./controllers.ts";
 
 const EMPTY: NetworkStatus = {
   links: {},
@@ -48,31 +46,6 @@ Deno.test("networkControllers() publish the reports of networkd, and remove outd
   await world.until(LinkStatus, "eth1", (spec) => spec === undefined);
   await world.until(HostnameStatus, HOSTNAME, (spec) => spec === undefined);
   assert.deepEqual(world.lines, []);
-});
-
-Deno.test("retryWithNewNetwork() restarts failed services when the node gets a name or an address", async () => {
-  const network = new Latest<NetworkStatus>(EMPTY);
-  const ended = new AbortController();
-  let retries = 0;
-  const watching = retryWithNewNetwork(
-    network,
-    { retryFailed: () => void retries++ },
-    ended.signal,
-  );
-  const retriesWith = async (status: Partial<NetworkStatus>) => {
-    retries = 0;
-    network.set({ ...EMPTY, ...status });
-    await settle();
-    return retries;
-  };
-  await settle();
-  const hostnames = { [HOSTNAME]: { hostname: "node-a", domainname: "" } };
-  assert.equal(await retriesWith({ hostnames }), 1);
-  const nodeAddresses = { [DEFAULT_ADDRESS]: { addresses: ["10.0.0.2/24"] } };
-  assert.equal(await retriesWith({ hostnames, nodeAddresses }), 1);
-  assert.equal(await retriesWith({ hostnames, nodeAddresses, links: { eth0: LINK } }), 0);
-  ended.abort();
-  await watching;
 });
 
 Deno.test("readNetworkStatus() reports the field with the wrong type", () => {

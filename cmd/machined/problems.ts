@@ -110,11 +110,12 @@ export function controllerSource(
 
 /** The invalid values of the running configuration, and a volume that cannot store it. */
 export function configSource(
-  { running, saved }: Pick<ConfigStore, "running" | "saved">,
+  { running, saved, refusedDisks }: Pick<ConfigStore, "running" | "saved" | "refusedDisks">,
 ): ProblemSource {
   return {
-    changes: [running],
+    changes: [running, refusedDisks],
     problems: () => [
+      ...refusedDisks.value ?? [],
       ...(running.value?.invalid ?? []).map(({ path, line, message }): Problem => {
         const subject = formatPath(path) || "-";
         const detail = message.startsWith(`${subject}: `)

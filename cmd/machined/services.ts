@@ -5,7 +5,6 @@ import { chmod, chown, mkdir } from "node:fs/promises";
 import { dirname } from "node:path/posix";
 import { aborted, systemPolls } from "$lib/clock/mod.ts";
 import { MAX_CONFIG_BYTES } from "$lib/config/mod.ts";
-import type { TrustdSettings } from "$lib/daemon/mod.ts";
 import { SOCKETS, UIDS } from "$lib/paths/mod.ts";
 import {
   MESSAGE_LIMIT_BYTES,
@@ -66,7 +65,7 @@ export function nodeServices(machine: Machine): Service[] {
   const names = () => hostNames(config.running.value?.config);
   const build = buildInfo();
   const runner = { launcher: host.launcher, logs: machine.logs };
-  const programs = { programs: host.programs, logs: machine.logs };
+  const programs = { programs: host.programs, logs: machine.logs, config };
   const changes = nodeConfigChanges(machine);
   const handlers = {
     ...machineService({
@@ -121,21 +120,21 @@ export function nodeServices(machine: Machine): Service[] {
     }),
     networkdService(runner, {
       ...host,
-      config,
+      ...machine.daemonInputs,
       sharedAddresses: machine.etcd.sharedAddresses,
       savedHostEntry: savedNetworkValue("hostEntry"),
       savedLinkNames: savedNetworkValue("linkNames"),
     }),
     timedService(runner, {
       ...host,
-      config,
+      ...machine.daemonInputs,
       savedTime: savedTime(machine),
     }),
     routerdService(),
     apidService(runner, machine),
     ...platform.has.kernel ? [udevd(machine)] : [],
     containerdService(programs),
-    criService({ ...programs, config }),
+    criService(programs),
     kubeletService({
       ...machine,
       platform,
@@ -194,14 +193,11 @@ function deviceLinks(log: (line: string) => void): DeviceLinks {
 }
 
 /** Returns the services that only control planes have. */
-export function controlPlaneServices(
-  machine: Machine,
-  trust: () => Promise<TrustdSettings | undefined>,
-): Service[] {
+export function controlPlaneServices(machine: Machine): Service[] {
   const { host, config, logs } = machine;
   return [
     etcdService({ machine, hostNames: () => hostNames(config.running.value?.config) }),
-    trustdService({ launcher: host.launcher, logs }, { trust }),
+    trustdService({ launcher: host.launcher, logs }, { config, ...machine.daemonInputs }),
   ];
 }
 

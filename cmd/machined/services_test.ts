@@ -24,10 +24,12 @@ import { MachineService } from "$proto/machine/machine_pb.ts";
 import { temporaryDirectory } from "./api/testing.ts";
 import type { ServiceRole } from "./process/rights.ts";
 import { type RunningConfig } from "./config/store.ts";
+import { timeSetting } from "./config/time.ts";
 import {
   apidService,
   caProblem,
   componentHealth,
+  DaemonInputs,
   dialHealth,
   networkdService,
   routerdService,
@@ -72,7 +74,8 @@ function setup() {
   });
   const machine = {
     cmdline: KernelCmdline.parse(BOOT.cmdline),
-    config: { running } as unknown as Parameters<typeof timedService>[1]["config"],
+    config: { running } as unknown as Parameters<typeof apidService>[1]["config"],
+    ...new DaemonInputs(),
     sharedAddresses: { held: new Latest<readonly string[]>([]) },
     savedLinkNames: { previous: BOOT.previousLinkNames, keep: () => Promise.resolve() },
     savedHostEntry: { previous: BOOT.previousHostEntry, keep: () => Promise.resolve() },
@@ -88,27 +91,42 @@ function configOf(machine: Record<string, unknown>): RunningConfig {
   return { text: "", config: { machine, cluster: {} } as unknown as RunningConfig["config"] };
 }
 
+async function setTime({ time }: Pick<DaemonInputs, "time">, { config }: RunningConfig) {
+  const setting = timeSetting(time);
+  await setting.apply(
+    await setting.plan(config, {} as never),
+    undefined,
+    new AbortController().signal,
+  );
+}
+
 Deno.test(
   "networkdService() starts without a configuration and gets each new one",
   linux,
   async () => {
-    const { manager, machine, runner, running, lines } = setup();
+    const { manager, machine, runner, lines } = setup();
     manager.load(networkdService(runner, machine));
     manager.start();
     await eventually(() => lines("networkd").length === 1);
-    running.set(configOf({ network: { hostname: "a" } }));
+    machine.network.set({ network: { hostname: "a" }, revision: 1 });
     await eventually(() => lines("networkd").length === 2);
-    running.set(configOf({ network: { hostname: "a" }, env: { X: "1" } }));
-    running.set(configOf({ network: { hostname: "b" } }));
+    machine.sharedAddresses.held.set([]);
+    machine.network.set({ network: { hostname: "b" }, revision: 2 });
     await eventually(() => lines("networkd").length === 3);
     machine.sharedAddresses.held.set(["10.5.0.250"]);
     await eventually(() => lines("networkd").length === 4);
     await manager.stop();
     assert.deepEqual(lines("networkd").map((line) => JSON.parse(line)), [
       { ...BOOT, configured: false, network: null, sharedAddresses: [] },
-      { ...BOOT, configured: true, network: { hostname: "a" }, sharedAddresses: [] },
-      { ...BOOT, configured: true, network: { hostname: "b" }, sharedAddresses: [] },
-      { ...BOOT, configured: true, network: { hostname: "b" }, sharedAddresses: ["10.5.0.250"] },
+      { ...BOOT, configured: true, network: { hostname: "a" }, revision: 1, sharedAddresses: [] },
+      { ...BOOT, configured: true, network: { hostname: "b" }, revision: 2, sharedAddresses: [] },
+      {
+        ...BOOT,
+        configured: true,
+        network: { hostname: "b" },
+        revision: 2,
+        sharedAddresses: ["10.5.0.250"],
+      },
     ], "unchanged settings are not sent again");
   },
 );
@@ -117,7 +135,7 @@ Deno.test(
   "timedService() gets the NTP servers from the configuration, from ip=, or the default",
   linux,
   async () => {
-    const { manager, machine, runner, running, lines } = setup();
+    const { manager, machine, runner, lines } = setup();
     manager.load(networkdService(runner, machine), timedService(runner, machine));
     manager.start("timed");
     await eventually(() => manager.status("timed")?.state === "Waiting");
@@ -135,10 +153,10 @@ Deno.test(
       subject: {},
       now: new Date("2026-01-02T00:00:00Z"),
     });
-    running.set(configOf({ ca, time: { servers: ["ntp.example"] } }));
+    await setTime(machine, configOf({ ca, time: { servers: ["ntp.example"] } }));
     await eventually(() => lines("timed").length === 2);
     await alone.stop();
-    running.set(configOf({}));
+    await setTime(machine, configOf({}));
     const cmdline = KernelCmdline.parse("ip=:::::::::10.0.0.3");
     const booted = new ServiceManager();
     booted.load({ ...timedService(runner, { ...machine, cmdline }), dependsOn: [] });
@@ -172,19 +190,23 @@ Deno.test(
 );
 
 Deno.test(
-  "timedService() is skipped if the configuration disables it, and counts as up",
+  "timedService() is skipped while the configuration disables it, and counts as up",
   linux,
   async () => {
-    const { manager, machine, runner, running } = setup();
+    const { manager, machine, runner } = setup();
     manager.load({ ...timedService(runner, machine), dependsOn: [] });
     // Start the service without a configuration.
     manager.start();
     await eventually(() => manager.status("timed")?.state === "Running");
-    running.set(configOf({ time: { disabled: true } }));
-    await manager.stop("timed");
-    manager.start();
+    await setTime(machine, configOf({ time: { disabled: true } }));
+    assert.ok(await manager.restartIfOutdated("timed"));
     await manager.waitUp(["timed"], { timeoutMs: 60_000 });
     assert.equal(manager.status("timed")?.state, "Skipped");
+    assert.ok(!await manager.restartIfOutdated("timed"));
+    await setTime(machine, configOf({}));
+    assert.ok(await manager.restartIfOutdated("timed"));
+    await eventually(() => manager.status("timed")?.state === "Running");
+    await manager.stop();
   },
 );
 

@@ -139,7 +139,7 @@ const WHEN = {
 
 function effectText({ effect, lasting }: FieldEffect): string {
   const restarts = effect.when === "now" && effect.restarts
-    ? `; restarts ${effect.restarts.join(", ")}`
+    ? `; can restart ${effect.restarts.join(", ")}`
     : "";
   return WHEN[effect.when] + restarts + (lasting ? `; cannot be undone: ${lasting}` : "");
 }

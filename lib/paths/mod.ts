@@ -45,6 +45,9 @@ export const UIDS = { apid: 50, networkd: 52, timed: 53, trustd: 54, metricsd: 5
 /** The settings of the containerd for pods. */
 export const CONTAINERD_CONFIG = "/etc/cri/containerd.toml";
 
+/** The directories with all settings of the containerd for pods. */
+export const CRI_DIRECTORIES = ["/etc/cri/", "/var/cri/conf.d/"] as const;
+
 /** Matches files with additional settings of the containerd for pods. */
 export const CONTAINERD_SETTINGS = /^\/+var\/+cri\/+conf\.d\/+[^/]+\.toml$/;
 

@@ -110,6 +110,16 @@ export class ServiceManager {
     await this.#limited(id, stopped, "; it starts again when it has ended");
   }
 
+  /** Restarts a started or skipped service if its settings have changed. Returns whether it did. */
+  async restartIfOutdated(id: string): Promise<boolean> {
+    const { service, supervisor, record } = this.#get("restart", id);
+    const isWanted = supervisor.isStarted || record.state === "Skipped";
+    if (!isWanted || !service.isOutdated?.()) return false;
+    this.#options.log?.(`restarting ${id}, because its settings have changed`);
+    await this.restart(id);
+    return true;
+  }
+
   /** Restarts failed services now, for example because the cause may be gone. */
   retryFailed(): void {
     for (const { supervisor } of this.#entries.values()) supervisor.retry();

@@ -53,6 +53,11 @@ export class Supervisor {
     this.#deps = deps;
   }
 
+  /** Whether the service was started, and has neither been stopped nor ended for good. */
+  get isStarted(): boolean {
+    return this.#current?.stop.signal.aborted === false;
+  }
+
   /** Starts the service unless it is running. One that is stopping is started again afterwards. */
   start(): void {
     const previous = this.#current;

@@ -58,6 +58,8 @@ bootTest("a node with ten invalid values starts its API and lists all ten", asyn
     EVENT_MS,
     node.vm,
   );
-  const warnings = (await node.vm.console()).match(/configuration: .*; this value is ignored/g);
-  assert.equal(new Set(warnings).size, REPORTED_PATHS.length);
+  const output = await node.vm.console();
+  const warnings = output.match(/configuration: .*; this value is ignored/g);
+  const refused = output.match(/problem config\.(sysctl|file)Refused/g);
+  assert.deepEqual([new Set(warnings).size, new Set(refused).size], [REPORTED_PATHS.length - 2, 2]);
 });

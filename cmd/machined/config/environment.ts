@@ -2,9 +2,8 @@
 import { X509Certificate } from "node:crypto";
 import type { MachineConfig } from "$lib/config/mod.ts";
 import { exceptionsIn, LOOPBACK, proxyFor, proxyUrl } from "$lib/proxy/mod.ts";
-import type { Task } from "../init/sequencer.ts";
 import { clusterNetwork } from "./cluster_network.ts";
-import type { ConfigStore } from "./store.ts";
+import type { Setting } from "./settings.ts";
 
 export type Environment = Readonly<Record<string, string>>;
 
@@ -60,12 +59,17 @@ function clusterHosts(config: MachineConfig): string[] {
  * Sets `machine.env` for this process, except the proxy: machined mostly calls this machine, and the
  * runtime would send those requests through the proxy as well. See `outsideClient`.
  */
-export function setUserEnvironment({ config }: { readonly config: ConfigStore }): Task {
+export function environmentSetting(): Setting<Environment> {
+  const original = Deno.env.toObject();
   return {
-    name: "setUserEnvVars",
-    run() {
-      const env = clusterEnvironment(config.running.value?.config);
-      for (const [name, value] of Object.entries(env)) Deno.env.set(name, value);
+    name: "environment",
+    plan: clusterEnvironment,
+    apply(env, previous) {
+      for (const name of Object.keys({ ...previous, ...env })) {
+        const value = env[name] ?? original[name];
+        if (value === undefined) Deno.env.delete(name);
+        else Deno.env.set(name, value);
+      }
     },
   };
 }

@@ -5,11 +5,11 @@ import { proxyFor } from "$lib/proxy/mod.ts";
 import { fetchText } from "../kubernetes/manifest_apply.ts";
 import {
   clusterEnvironment,
+  environmentSetting,
   outsideClient,
   programEnvironment,
-  setUserEnvironment,
 } from "./environment.ts";
-import { ConfigStore } from "./store.ts";
+import { settingsWorld } from "./testing.ts";
 
 const TEXT = await Deno.readTextFile(
   new URL("../../../lib/config/testdata/valid/proxy.yaml", import.meta.url),
@@ -88,19 +88,20 @@ Deno.test("clusterEnvironment() returns machine.env without the proxy variables"
   });
 });
 
-Deno.test("setUserEnvironment() lets machined reach its own machine without the proxy", async () => {
-  const config = new ConfigStore();
-  config.accept(TEXT.replace("  env:\n", "  env:\n    ENVIRONMENT_TEST: set\n"), () => {});
+Deno.test("environmentSetting() sets and removes the variables of machined, but no proxy", async () => {
+  await using node = settingsWorld(environmentSetting());
   await using server = Deno.serve(
     { hostname: "127.0.0.1", port: 0, onListen() {} },
     () => new Response("direct"),
   );
   try {
-    await setUserEnvironment({ config }).run(new AbortController().signal);
+    await node.apply({ env: { ENVIRONMENT_TEST: "set", http_proxy: PROXY } });
     assert.equal(Deno.env.get("ENVIRONMENT_TEST"), "set");
     assert.equal(Deno.env.get("http_proxy"), undefined);
     const response = await fetch(`http://127.0.0.1:${server.addr.port}`);
     assert.equal(await response.text(), "direct");
+    await node.apply({});
+    assert.equal(Deno.env.get("ENVIRONMENT_TEST"), undefined);
   } finally {
     Deno.env.delete("ENVIRONMENT_TEST");
   }

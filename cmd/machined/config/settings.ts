@@ -13,7 +13,6 @@ import { type Problem, problemIn } from "$lib/problems/mod.ts";
 import { ACTIVE_CONFIG, ProblemResource, putProblems } from "$lib/resources/mod.ts";
 import { Latest } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import type { Task } from "../init/sequencer.ts";
 import { type ConfigStore, MachineConfigResource } from "./store.ts";
 
 /** Keeps one part of the node as the configuration says. */
@@ -22,6 +21,8 @@ export interface Setting<Spec = unknown> {
   readonly name: string;
   /** What `plan` reads besides the configuration. */
   readonly inputs?: readonly Input[];
+  /** Other values that `plan` reads. */
+  readonly changes?: readonly Latest<unknown>[];
   /** Starts when the boot has prepared the kernel and /var. Default: with the first configuration. */
   readonly needsBoot?: true;
   /** Returns the wanted state as plain data. It has no side effects. */
@@ -73,6 +74,11 @@ export function settingController<Spec>(
     inputs: [weak(MachineConfigResource, ACTIVE_CONFIG), ...setting.inputs ?? []],
     outputs: [shared(ProblemResource)],
     async run(rt) {
+      for (const value of setting.changes ?? []) {
+        void (async () => {
+          for await (const _ of value.watch(rt.signal)) rt.wake();
+        })();
+      }
       for await (const pass of rt.passes()) {
         const active = await pass.find(MachineConfigResource, ACTIVE_CONFIG);
         if (!active) continue;
@@ -103,6 +109,7 @@ async function dropOthers(pass: Pass, problems: readonly Problem[], owner: strin
 /** The settings of a node, and which configuration each has applied. */
 export class Settings {
   readonly #applied = new Map<Setting, string | undefined>();
+  readonly #started = new Set<Setting>();
   readonly #changed = new Latest(true);
 
   constructor(
@@ -110,7 +117,7 @@ export class Settings {
     readonly controllers: Pick<ControllerEngine, "register">,
   ) {}
 
-  /** Adds settings. Those with `needsBoot` start with `bootTask()`, the others at once. */
+  /** Adds settings. Those with `needsBoot` start with `start()`, the others at once. */
   add(...settings: Setting[]): void {
     for (const setting of settings) {
       this.#applied.set(setting, undefined);
@@ -118,15 +125,9 @@ export class Settings {
     }
   }
 
-  /** Returns the task that starts the remaining settings, and waits for all. */
-  bootTask(): Task {
-    return {
-      name: "applySettings",
-      run: (signal) => {
-        for (const setting of this.#applied.keys()) if (setting.needsBoot) this.#start(setting);
-        return this.untilApplied(signal);
-      },
-    };
+  /** Starts the settings with `needsBoot`. */
+  start(): void {
+    for (const setting of this.#applied.keys()) if (setting.needsBoot) this.#start(setting);
   }
 
   /** Returns the names of the settings that have not applied the running configuration yet. */
@@ -140,14 +141,24 @@ export class Settings {
    * Waits until every setting has applied the running configuration. Then their problems are
    * current, and the services that they restart have stopped and are not up until they work again.
    *
+   * @param names the settings to wait for; default: all
    * @throws the reason of `signal`
    */
-  async untilApplied(signal: AbortSignal): Promise<void> {
-    for await (const _ of this.#changed.watch(signal)) if (this.pending().length === 0) return;
+  async untilApplied(signal: AbortSignal, names?: readonly string[]): Promise<void> {
+    for await (const _ of this.#changed.watch(signal)) {
+      if (!this.pending().some((name) => names?.includes(name) ?? true)) return;
+    }
     signal.throwIfAborted();
   }
 
+  /** Like `untilApplied`, for the settings besides `own` that have started. */
+  untilOthersApplied(own: Setting, signal: AbortSignal): Promise<void> {
+    const others = [...this.#started].filter((setting) => setting !== own);
+    return this.untilApplied(signal, others.map(({ name }) => name));
+  }
+
   #start(setting: Setting): void {
+    this.#started.add(setting);
     this.controllers.register(settingController(setting, {
       onApplied: (text) => {
         this.#applied.set(setting, text);

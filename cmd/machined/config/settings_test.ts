@@ -57,12 +57,13 @@ Deno.test("Settings reports the error of a setting as a problem, until a retry s
   assert.deepEqual(await currentProblems(node.state), []);
 });
 
-Deno.test("Settings starts a setting with needsBoot only in its boot task", async () => {
+Deno.test("Settings starts a setting with needsBoot only after start()", async () => {
   const { calls, setting } = recording({ needsBoot: true });
   await using node = settingsWorld(setting);
   node.set({ network: { hostname: "a" } });
   await assert.rejects(node.settings.untilApplied(AbortSignal.timeout(50)));
   assert.deepEqual(calls, []);
-  await node.settings.bootTask().run(AbortSignal.timeout(10_000));
+  node.settings.start();
+  await node.settings.untilApplied(AbortSignal.timeout(10_000));
   assert.deepEqual(calls, [["a", undefined]]);
 });

@@ -20,6 +20,7 @@ import {
   withVirtualIps,
 } from "$lib/config/mod.ts";
 import { put, type State } from "$lib/cosi/mod.ts";
+import type { Problem } from "$lib/problems/mod.ts";
 import { ACTIVE_CONFIG, machineConfig } from "$lib/resources/mod.ts";
 import { Latest } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
@@ -81,6 +82,8 @@ export class ConfigStore {
   readonly history = new ConfigHistory();
   /** Called before the services stop, or with the reason when the boot has failed. */
   beforeStop: (failure?: string) => Promise<void> = () => Promise.resolve();
+  /** The results of `refuseDisk`. */
+  readonly refusedDisks = new Latest<readonly Problem[]>();
   /** The configuration on the STATE volume. */
   readonly saved = new SavedConfig();
   readonly #mode: Mode;
@@ -144,14 +147,17 @@ export class ConfigStore {
     return next;
   }
 
-  /** Reports a value of the running configuration that is valid, but that the node cannot use. */
-  ignore(place: Path, problem: string, log: (line: string) => void): void {
-    const running = this.running.value;
-    const path = running?.positions ? originalPath(place, running.positions) : place;
-    log(`configuration: ${formatPath(path)}: ${problem}; this value is ignored`);
-    if (!running) return;
-    const finding = { path, message: `${formatPath(path)}: ${problem}` };
-    this.running.set({ ...running, invalid: [...running.invalid ?? [], finding] });
+  /** Reports a valid value for a disk that this boot cannot use. Only a reboot changes that. */
+  refuseDisk(place: Path, detail: string): void {
+    const positions = this.running.value?.positions;
+    const field = positions ? originalPath(place, positions) : place;
+    const problem = {
+      code: "config.diskRefused",
+      subject: formatPath(field),
+      detail,
+      field,
+    } as const;
+    this.refusedDisks.set([...this.refusedDisks.value ?? [], problem]);
   }
 
   /** Logs the warnings and ignored values. @throws {ConfigFault} with all errors */

@@ -66,26 +66,20 @@ Deno.test("ConfigStore.read() does not change the running configuration", async 
   assert.equal(store.running.value, undefined);
 });
 
-Deno.test("ConfigStore.ignore() reports the original list index when earlier items were dropped", async () => {
-  const { text } = await testConfig();
+Deno.test("ConfigStore.refuseDisk() reports the index in the text, and keeps it over a change", async () => {
+  const { text, config } = await testConfig();
   const store = new ConfigStore();
-  const files = `    files:
-      - { op: create, path: /etc/a, permissions: 0o644, content: a }
-      - { op: overwrite, path: /etc/b, permissions: 0o644, content: b }
+  const disks = `    disks:
+      - { device: vdb, partitions: [{ mountpoint: /var/a }] }
+      - { device: /dev/vdc, partitions: [{ mountpoint: /var/b }] }
 `;
-  const bytes = new TextEncoder().encode(text.replace(/^machine:\n/m, `machine:\n${files}`));
+  const bytes = new TextEncoder().encode(text.replace(/^machine:\n/m, `machine:\n${disks}`));
   const running = await store.readInBackground(bytes, () => {}, { repair: true });
   store.running.set(running);
-  assert.deepEqual(running.config.machine.files?.map(({ path }) => path), ["/etc/b"]);
-  const log: string[] = [];
-  store.ignore(["machine", "files", 0], "there is no such file", (line) => log.push(line));
-  assert.deepEqual(log, [
-    "configuration: machine.files[1]: there is no such file; this value is ignored",
-  ]);
-  assert.deepEqual(store.running.value?.invalid?.map(({ path }) => path), [
-    ["machine", "files", 0, "path"],
-    ["machine", "files", 1],
-  ]);
+  assert.deepEqual(running.config.machine.disks?.map(({ device }) => device), ["/dev/vdc"]);
+  store.refuseDisk(["machine", "disks", 0], "there is no such disk");
+  store.running.set({ text, config });
+  assert.deepEqual(store.refusedDisks.value?.map(({ subject }) => subject), ["machine.disks[1]"]);
 });
 
 Deno.test("invalidValue() reports disk encryption settings that are misspelled or malformed", async () => {

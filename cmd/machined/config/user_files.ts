@@ -1,40 +1,22 @@
-/** Applies `machine.files` and `machine.sysctls`. */
-import { dirname, join } from "node:path/posix";
+/** Writes the entries of `machine.files`. */
+import { basename, dirname, join, normalize } from "node:path/posix";
+import { isDeepStrictEqual } from "node:util";
 import { MS } from "$ffi/mount.ts";
-import { writeFileDurable } from "$ffi/sync.ts";
 import type { MachineConfig } from "$lib/config/mod.ts";
 import { CONTAINERD_SETTINGS } from "$lib/paths/mod.ts";
-import { systemClock } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import type { Sysctls } from "../init/kernel.ts";
-import type { KernelModules } from "../init/modules.ts";
 import type { Binder } from "../init/rootfs.ts";
 import type { Task } from "../init/sequencer.ts";
 import { TRUSTED_CERTIFICATES } from "./environment.ts";
+import { type FileContent, PinnedDirectory, readContent } from "./pinned_directory.ts";
 import type { ConfigStore } from "./store.ts";
 
-type UserFile = NonNullable<MachineConfig["machine"]["files"]>[number];
-
-/** Maximum size of a file that is appended to. */
-const MAX_BYTES = 16 << 20;
+export type UserFile = NonNullable<MachineConfig["machine"]["files"]>[number];
 
 const LINE_FEED = 0x0a;
 
 /** Flags for bind mounts of files. */
 const BIND_FLAGS = MS.RDONLY | MS.NOSUID | MS.NODEV;
-
-interface UserFileDeps {
-  readonly config: ConfigStore;
-  readonly mounter: Binder;
-  readonly log: (line: string) => void;
-  /** The root directory. Default: that of this process. */
-  readonly root?: string;
-}
-
-/** Writes `machine.files`. Those that cannot be written are reported. */
-export function writeUserFiles(deps: UserFileDeps): Task {
-  return { name: "writeUserFiles", run: () => writeAll(deps, () => true) };
-}
 
 /** Directory for files while /var is not mounted. */
 const MEMORY_STORE = "/system/files";
@@ -43,80 +25,45 @@ const MEMORY_STORE = "/system/files";
  * Writes those of `machine.files` that programs need for TLS. An installation has no /var yet, and
  * pulls the installer from a registry that may have a certificate by a private CA.
  */
-export function writeUserCertificates(deps: UserFileDeps): Task {
-  return {
-    name: "writeUserCertificates",
-    run: () => writeAll(deps, (path) => nameInImage(path).startsWith("/etc/ssl/"), MEMORY_STORE),
-  };
-}
-
-async function writeAll(
-  { config, mounter, log, root = "" }: UserFileDeps,
-  wanted: (path: string) => boolean,
-  store?: string,
-): Promise<void> {
-  const { files = [] } = config.running.value?.config.machine ?? {};
-  for (const [i, file] of files.entries()) {
-    if (!wanted(file.path)) continue;
-    const later = files.slice(i + 1).filter(({ op, path }) => op === "append" && path === file.path)
-      .map(({ content }) => content);
-    const options = { mounter, log, root, later, ...(store === undefined ? {} : { store }) };
-    try {
-      await writeUserFile(file, options);
-    } catch (error) {
-      config.ignore(["machine", "files", i], messageOf(error), log);
-    }
-  }
-}
-
-/** Modules that are not loaded on every node, by the prefix of their sysctls. */
-const SYSCTL_MODULES: Readonly<Record<string, string>> = {
-  "net.ipv4.vs.": "ip_vs",
-  "net.sctp.": "sctp",
-  "fs.nfs.": "nfs",
-  "sunrpc.": "sunrpc",
-};
-
-const MODULES_DISABLED = "kernel.modules_disabled";
-
-/** Sysctls of one network interface. networkd may still be creating it. */
-const INTERFACE_SYSCTL = /^net\.ipv[46]\.(conf|neigh)\.(?!(all|default)\.)/;
-/** Maximum number of checks for missing interfaces, for all sysctls together, and their interval. */
-const MAX_POLLS = 40;
-const POLL_MS = 250;
-
-/** Sets `machine.sysctls`. Those that the kernel rejects are reported. */
-export function writeUserSysctls(
-  { config, sysctls, modules, log }: Omit<UserFileDeps, "mounter"> & {
-    readonly sysctls: Sysctls;
-    readonly modules: Pick<KernelModules, "load">;
+export function writeUserCertificates(
+  { config, mounter, log }: {
+    readonly config: Pick<ConfigStore, "running">;
+    readonly mounter: Binder;
+    readonly log: (line: string) => void;
   },
 ): Task {
   return {
-    name: "writeUserSysctls",
-    async run(signal) {
-      const values = config.running.value?.config.machine.sysctls ?? {};
-      let polls = 0;
-      for (const [name, value] of Object.entries(values)) {
-        const dotted = name.replaceAll("/", ".");
-        const prefix = Object.keys(SYSCTL_MODULES).find((prefix) => dotted.startsWith(prefix));
-        try {
-          if (dotted === MODULES_DISABLED && Number(value) !== 0) {
-            throw new Error("the pod network and volumes need modules that are loaded later");
-          }
-          if (prefix && !sysctls.exists(name)) {
-            await modules.load([SYSCTL_MODULES[prefix]!], signal);
-          }
-          while (INTERFACE_SYSCTL.test(dotted) && !sysctls.exists(name) && polls++ < MAX_POLLS) {
-            await systemClock.sleep(POLL_MS, signal);
-          }
-          sysctls.write(name, value);
-        } catch (error) {
-          config.ignore(["machine", "sysctls", name], messageOf(error), log);
-        }
+    name: "writeUserCertificates",
+    async run() {
+      const files = filesUnder(config.running.value?.config, CERTIFICATES);
+      for (const entries of Map.groupBy(files, ({ path }) => nameInImage(path)).values()) {
+        await writeUserFile(asOneEntry(entries), { mounter, log, store: MEMORY_STORE })
+          .catch((error) => log(messageOf(error)));
       }
     },
   };
+}
+
+/** The directory with the certificates that programs trust. They read it when they start. */
+export const CERTIFICATES = "/etc/ssl/";
+
+/** Returns the entries for files in these directories. */
+export function filesUnder(
+  config: MachineConfig | undefined,
+  ...directories: string[]
+): UserFile[] {
+  return (config?.machine.files ?? [])
+    .filter(({ path }) => directories.some((one) => nameInImage(path).startsWith(one)));
+}
+
+/** Combines the entries for one file outside of /var, which can be mounted only once. */
+export function asOneEntry(entries: readonly UserFile[]): UserFile {
+  return entries.reduce((first, next) => {
+    const permissions = next.permissions || first.permissions;
+    if (next.op !== "append") return { ...next, permissions };
+    const separator = /(^|\n)$/.test(first.content) ? "" : "\n";
+    return { ...first, permissions, content: first.content + separator + next.content };
+  });
 }
 
 /** Names of the file with the trusted certificates in the guides of 0.9 and on other systems. */
@@ -126,8 +73,9 @@ const CA_BUNDLE_ALIASES = [
   ...["/etc/pki/tls/certs/ca-bundle.crt", "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem"],
 ];
 
-function nameInImage(path: string): string {
-  return CA_BUNDLE_ALIASES.includes(path) ? TRUSTED_CERTIFICATES : path;
+/** Returns the one spelling of a path in `machine.files`. */
+export function nameInImage(path: string): string {
+  return CA_BUNDLE_ALIASES.includes(path) ? TRUSTED_CERTIFICATES : normalize(path);
 }
 
 /** Permissions of a new file if the configuration sets none. */
@@ -166,17 +114,18 @@ export async function writeUserFile(
       `Cannot ${file.op} "${file.path}": ${name} is a link, and a pod may have created it`,
     );
   }
-  const before = onVar && link !== undefined ? undefined : await readExisting(path, file.path);
+  const before = onVar && link !== undefined ? undefined : await readExisting(root, file.path);
   const bytes = bytesOf(file, before?.bytes, later);
   if (!before && file.op === "append") {
     if (!onVar) await createTarget(path, file.path);
     log(`${file.path}: created, because there was no file to append to`);
   }
   const permissions = file.permissions || before?.permissions || DEFAULT_PERMISSIONS;
-  await Deno.mkdir(dirname(store), { recursive: true, mode: 0o755 });
+  await using parent = await PinnedDirectory.open(root, dirname(store.slice(root.length)), 0o755);
+  const stored = await parent.read(basename(store)).catch(() => undefined);
   // Do not rewrite an unchanged file, because /var may be full.
-  if (!await isUnchanged(store, bytes, permissions)) {
-    await writeFileDurable(store, bytes, permissions);
+  if (!isDeepStrictEqual(stored, { bytes, permissions, uid: Deno.uid() })) {
+    await parent.write(basename(store), { bytes, permissions });
   }
   if (!onVar) mounter.bindMount(store, path, { flags: BIND_FLAGS });
 }
@@ -191,9 +140,8 @@ async function createTarget(path: string, name: string): Promise<void> {
 }
 
 /**
- * Returns the first symbolic link in `path`, below `root`. Pods with a host path can create links on /var.
- * Through them, this process would read or replace other files of the node. No pod runs before the files are
- * written, so the path does not change after this check.
+ * Returns the first symbolic link in `path`, below `root`, for an error message. Pods with a host
+ * path can create links at any time, so only `PinnedDirectory` protects against them.
  */
 async function findLink(root: string, path: string): Promise<string | undefined> {
   const parts = path.slice(root.length + 1).split("/");
@@ -205,34 +153,21 @@ async function findLink(root: string, path: string): Promise<string | undefined>
   return undefined;
 }
 
-/** Returns whether the file already exists with this content and these permissions. */
-async function isUnchanged(path: string, bytes: Uint8Array, permissions: number): Promise<boolean> {
-  const info = await Deno.lstat(path).catch(() => undefined);
-  if (!info?.isFile || info.uid !== Deno.uid() || info.size !== bytes.length) return false;
-  if ((info.mode! & 0o7777) !== permissions) return false;
-  const existing = await Deno.readFile(path);
-  return existing.every((byte, i) => byte === bytes[i]);
-}
-
-function isOnVar(path: string): boolean {
+/** Returns whether a path is on /var, where files outlast a reboot. */
+export function isOnVar(path: string): boolean {
   return path.split("/").find((part) => part !== "") === "var";
 }
 
 /** Reads the file. Undefined if it does not exist. */
-async function readExisting(
-  path: string,
-  name: string,
-): Promise<{ readonly bytes: Uint8Array; readonly permissions: number } | undefined> {
-  const info = await Deno.stat(path).catch((error: unknown) => {
-    if (error instanceof Deno.errors.NotFound) return undefined;
-    throw error;
-  });
-  if (!info) return undefined;
-  if (!info.isFile) throw new Error(`Cannot write "${name}": it is not a file`);
-  if (info.size > MAX_BYTES) {
-    throw new Error(`Cannot write "${name}": it has ${info.size} bytes, more than ${MAX_BYTES}`);
+async function readExisting(root: string, path: string): Promise<FileContent | undefined> {
+  try {
+    // Pods cannot change the links of the image.
+    if (!isOnVar(path) && !path.startsWith("/opt/")) return await readContent(join(root, path));
+    await using directory = await PinnedDirectory.find(root, dirname(path));
+    return await directory?.read(basename(path));
+  } catch (cause) {
+    throw new Error(`Cannot write "${path}": ${messageOf(cause)}`, { cause });
   }
-  return { bytes: await Deno.readFile(path), permissions: info.mode! & 0o7777 };
 }
 
 /**

@@ -3,11 +3,9 @@ import { join } from "node:path";
 import { mount, unmount } from "$ffi/mount.ts";
 import { rootTest } from "$ffi/testing.ts";
 import { parseConfig } from "$lib/config/mod.ts";
-import { ConfigStore } from "./store.ts";
-import { bytesOf, writeUserFile, writeUserFiles } from "./user_files.ts";
+import { bytesOf, writeUserFile } from "./user_files.ts";
 
 const CONFIGS = new URL("../../../lib/config/testdata/valid/", import.meta.url);
-const COMPANY_CA = await Deno.readTextFile(new URL("company_ca.yaml", CONFIGS));
 const SECOND_RUNTIME = await Deno.readTextFile(new URL("second_runtime.yaml", CONFIGS));
 
 type Op = "create" | "append" | "overwrite";
@@ -282,47 +280,4 @@ Deno.test("writeUserFile() appends a CA to the system certificates for the path 
   await root.write("append", "/etc/ssl/certs/ca-certificates", "second\n");
   assert.equal(await root.read(`/var${bundle}`), "first\nsecond\n");
   assert.deepEqual(root.bound, [`/var${bundle} ${bundle} 7`]);
-});
-
-Deno.test("writeUserFiles() appends several texts to one file only once, even after several boots", async () => {
-  await using root = await Root.make({ "/var/list": "a\n" });
-  const file = (content: string) => ({
-    op: "append",
-    path: "/var/list",
-    content,
-    permissions: 0o644,
-  });
-  const boot = async (...contents: string[]) => {
-    const config = new ConfigStore();
-    const machine = { files: contents.map(file) };
-    config.running.set({ text: "", config: { machine } } as never);
-    const deps = { config, mounter: { bindMount: assert.fail }, log: assert.fail, root: root.path };
-    await writeUserFiles(deps).run(new AbortController().signal);
-    return await root.read("/var/list");
-  };
-  assert.equal(await boot("b", "c\n"), "a\nb\nc\n");
-  assert.equal(await boot("b", "c\n"), "a\nb\nc\n");
-  assert.equal(await boot("b", "c\n", "d\n"), "a\nb\nc\nd\n");
-});
-
-Deno.test("writeUserFiles() reports a file that it cannot write", async () => {
-  const config = new ConfigStore();
-  config.accept(
-    COMPANY_CA.replace("/etc/ssl/certs/ca-certificates", "/etc/no-such-directory/file"),
-    () => {},
-  );
-  const lines: string[] = [];
-  const mounter = { bindMount: () => assert.fail("mounted") };
-  const log = (line: string) => lines.push(line);
-  const task = writeUserFiles({ config, mounter, log } as never);
-  await task.run(new AbortController().signal);
-  assert.deepEqual(lines, [
-    'configuration: machine.files[0]: Cannot append "/etc/no-such-directory/file": there is no such file; ' +
-    "this value is ignored",
-  ]);
-  assert.deepEqual(config.running.value?.invalid?.map(({ path }) => path), [[
-    "machine",
-    "files",
-    0,
-  ]]);
 });

@@ -1,5 +1,5 @@
 /** The node's two containerd instances and the registries that they use. */
-import { dirname } from "node:path/posix";
+import { isDeepStrictEqual } from "node:util";
 import { makeFifo } from "$ffi/pipe.ts";
 import type { FdPoller } from "$ffi/poller.ts";
 import {
@@ -12,13 +12,12 @@ import {
   criImages,
   type ImageSource,
   type OutputPipes,
-  type Registries,
-  registryHosts,
 } from "$lib/containerd/mod.ts";
 import {
   CONTAINERD_CONFIG,
   CONTAINERD_NAMESPACES,
   CONTAINERD_SOCKETS,
+  CRI_DIRECTORIES,
   REGISTRY_HOSTS_DIRECTORY,
 } from "$lib/paths/mod.ts";
 import {
@@ -28,8 +27,9 @@ import {
   type Service,
   type ServiceHealthCheck,
 } from "$lib/service/mod.ts";
-import { messageOf } from "$lib/text/mod.ts";
-import type { ConfigStore, RunningConfig } from "../config/store.ts";
+import { programEnvironment } from "../config/environment.ts";
+import type { ConfigStore } from "../config/store.ts";
+import { CERTIFICATES, filesUnder } from "../config/user_files.ts";
 import { ignoreAbsent } from "../init/files.ts";
 import { METAL } from "../init/platform.ts";
 import { HEALTH_TIMES } from "../process/daemons.ts";
@@ -103,32 +103,27 @@ export function outputPipes(directory: string, poller: FdPoller): OutputPipes {
   };
 }
 
-/** Replaces the registry settings in `directory`. Logs settings that containerd does not support. */
-export async function writeRegistryHosts(
-  directory: string,
-  registries: Registries,
-  log: (line: string) => void,
-): Promise<void> {
-  const { files, faults } = registryHosts(registries, directory);
-  for (const fault of faults) log(fault);
-  await Deno.mkdir(directory, { recursive: true, mode: 0o700 });
-  const written = new Set(files.map(({ path }) => path));
-  for (const { path, text } of files) {
-    await Deno.mkdir(dirname(path), { recursive: true, mode: 0o700 });
-    // containerd reads the file at each pull, so replace it atomically.
-    await Deno.writeTextFile(`${path}.new`, text, { mode: 0o600 });
-    await Deno.rename(`${path}.new`, path);
-  }
-  for await (const { name } of Deno.readDir(directory)) {
-    const path = `${directory}/${name}`;
-    if (!written.has(`${path}/hosts.toml`)) await Deno.remove(path, { recursive: true });
-  }
-}
-
 /** Dependencies of the containerd services. */
 interface ContainerdDeps {
   readonly programs: ProcessLauncher<ProgramSpec>;
   readonly logs: LogStore;
+  readonly config: Pick<ConfigStore, "running">;
+}
+
+/** Returns the members of a service that reads the environment and these files when it starts. */
+function readAtStart(
+  { config }: ContainerdDeps,
+  ...directories: string[]
+): Pick<Service, "prepare" | "isOutdated"> {
+  const current = () => {
+    const running = config.running.value?.config;
+    return [programEnvironment(running), filesUnder(running, CERTIFICATES, ...directories)];
+  };
+  let started: unknown;
+  return {
+    prepare: async () => void (started = current()),
+    isOutdated: () => started !== undefined && !isDeepStrictEqual(started, current()),
+  };
 }
 
 const PROGRAM = "/bin/containerd";
@@ -138,11 +133,13 @@ const OOM_SCORE_ADJ = -950;
 const ENV = { GOGC: "50" } as const;
 
 /** The system containerd. It runs containers that start before /var is mounted. */
-export function containerdService({ programs, logs }: ContainerdDeps): Service {
+export function containerdService(deps: ContainerdDeps): Service {
+  const { programs, logs } = deps;
   const address = CONTAINERD_SOCKETS.system;
   const args = ["--address", address, "--state", "/system/run/containerd"];
   return {
     id: "containerd",
+    ...readAtStart(deps),
     run: processRunner({
       launcher: programs,
       spec: {
@@ -159,19 +156,11 @@ export function containerdService({ programs, logs }: ContainerdDeps): Service {
   };
 }
 
-/**
- * The containerd of Kubernetes. It runs pods, the kubelet and etcd. Changes of the registry settings apply
- * without a restart.
- */
-export function criService(
-  { programs, logs, config }: ContainerdDeps & { readonly config: Pick<ConfigStore, "running"> },
-): Service {
+/** The containerd of Kubernetes. It runs pods, the kubelet and etcd, which outlast its restarts. */
+export function criService(deps: ContainerdDeps): Service {
+  const { programs, logs } = deps;
   const address = CONTAINERD_SOCKETS.cri;
   const log = logs.writer("cri");
-  const writeHosts = async (running: RunningConfig | undefined) => {
-    const registries = running?.config.machine.registries ?? {};
-    await writeRegistryHosts(REGISTRY_HOSTS_DIRECTORY, registries, log);
-  };
   const daemon = processRunner({
     launcher: programs,
     spec: {
@@ -187,20 +176,8 @@ export function criService(
   return {
     id: "cri",
     dependsOn: ["networkd"],
-    prepare: () => writeHosts(config.running.value),
-    async run(signal, report) {
-      const over = new AbortController();
-      const updating = (async () => {
-        const changes = config.running.watch(AbortSignal.any([signal, over.signal]));
-        for await (const running of changes) await writeHosts(running);
-      })().catch((error: unknown) => log(`Cannot write registry settings: ${messageOf(error)}`));
-      try {
-        await daemon(signal, report);
-      } finally {
-        over.abort();
-        await updating;
-      }
-    },
+    ...readAtStart(deps, ...CRI_DIRECTORIES),
+    run: daemon,
     health: { ...HEALTH_TIMES, check: containerdHealth(address) },
   };
 }

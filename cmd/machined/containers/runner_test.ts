@@ -10,7 +10,8 @@ import {
 } from "$lib/containerd/mod.ts";
 import { LogStore, ServiceManager } from "$lib/service/mod.ts";
 import { containersOf } from "./inventory.ts";
-import { outputPipes, writeRegistryHosts } from "./containers.ts";
+import { outputPipes } from "./containers.ts";
+import { writeRegistryHosts } from "./registries.ts";
 import { containerdSkipReason, programImage, serveImage, TestContainerd } from "./testing.ts";
 
 const fault = containerdSkipReason();

@@ -215,10 +215,9 @@ export function encryptState(disks: Disks): Task {
  */
 export function reportStateFault(
   task: Task,
-  { config, savedConfig, log }: {
-    readonly config: Pick<ConfigStore, "ignore">;
+  { config, savedConfig }: {
+    readonly config: Pick<ConfigStore, "refuseDisk">;
     readonly savedConfig: Pick<SavedConfig, "read" | "fail" | "fault">;
-    readonly log: (line: string) => void;
   },
 ): Task {
   return handleFailure(task, async (error) => {
@@ -226,7 +225,7 @@ export function reportStateFault(
     const isSaved = await savedConfig.read().catch(() => undefined) !== undefined;
     if (!isSaved) savedConfig.fail(savedConfig.fault ?? reason);
     const problem = isSaved ? reason : `${reason}; the configuration is not saved`;
-    config.ignore(["machine", "systemDiskEncryption", "state"], problem, log);
+    config.refuseDisk(["machine", "systemDiskEncryption", "state"], problem);
   });
 }
 

@@ -143,8 +143,7 @@ for (
       const task = { name: "encryptState", run: () => Promise.reject(new Error("no UUID")) };
       await reportStateFault(task, {
         savedConfig,
-        log: () => {},
-        config: { ignore: (path, reason) => void ignored.push(path.join("."), reason) },
+        config: { refuseDisk: (path, reason) => void ignored.push(path.join("."), reason) },
       }).run(new AbortController().signal);
       assert.deepEqual(ignored, ["machine.systemDiskEncryption.state", problem]);
       assert.equal(savedConfig.available, text !== "");

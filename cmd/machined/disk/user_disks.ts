@@ -90,7 +90,7 @@ const DIRECTORY_MODE = 0o755;
  */
 export function mountUserDisks(
   { config, savedConfig, ...deps }: Pick<UserDiskDeps, "mounter" | "format" | "log"> & {
-    readonly config: Pick<ConfigStore, "running" | "ignore">;
+    readonly config: Pick<ConfigStore, "running" | "refuseDisk">;
     readonly savedConfig: Pick<SavedConfig, "available">;
   },
 ): Task {
@@ -114,8 +114,7 @@ export function mountUserDisks(
         incomplete: incompleteDisks(config.running.value),
         missing: found.missing,
         appearMs,
-        // The log already has the line.
-        onFault: (place, problem) => config.ignore(place, problem, () => {}),
+        onFault: (place, problem) => config.refuseDisk(place, problem),
         async showPartitions(disk, gpt) {
           rereadPartitions(disk);
           await waitForPartitions(disk, gpt);

@@ -407,6 +407,11 @@ export function memberIdentity(
   return { name: hostname, address };
 }
 
+/** Returns whether the machine has lost the address `used`, and has another one instead. */
+export function hasMoved(used: string | undefined, addresses: readonly string[]): boolean {
+  return used !== undefined && !addresses.includes(used) && primaryAddress(addresses) !== undefined;
+}
+
 /** Returns the address that a member advertises: the first that is not link-local, IPv4 before IPv6. */
 export function primaryAddress(addresses: readonly string[]): string | undefined {
   const global = addresses.filter((address) => !/^(fe80:|169\.254\.)/i.test(address));

@@ -1,3 +1,4 @@
+import { isDeepStrictEqual } from "node:util";
 import { filesystemSpace } from "$ffi/mount.ts";
 import { IMAGES } from "$lib/config/mod.ts";
 import { type ContainerImage, type ContainerSpec, ensureImage } from "$lib/containerd/mod.ts";
@@ -17,7 +18,7 @@ import {
 } from "$lib/resources/mod.ts";
 import { type Clock, type LogStore, type Service, systemClock } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { clusterEnvironment } from "../config/environment.ts";
+import { clusterEnvironment, type Environment } from "../config/environment.ts";
 import type { ConfigStore } from "../config/store.ts";
 import type { Containers } from "../containers/containers.ts";
 import { type HostNames, UNNAMED, WAITING_FOR_NAME } from "../identity/names.ts";
@@ -35,6 +36,7 @@ import { checkOrigin, ETCD_PKI_DIR, ETCD_UID, type MemberIdentity } from "./data
 import { readFault, runMember } from "./faults.ts";
 import {
   etcdArguments,
+  hasMoved,
   memberIdentity,
   type MemberPlan,
   type NewClusterPolicy,
@@ -82,6 +84,8 @@ export function etcdService(deps: EtcdServiceDeps): Service {
     availableBytes: () => filesystemSpace(data.path).availableBytes,
   });
   let prepared: { identity: MemberIdentity; plan: MemberPlan; ca: string } | undefined;
+  const environment = () => clusterEnvironment(machine.config.running.value?.config);
+  let started: MemberStart | undefined;
   /** The addresses of this machine at the last successful report to the cluster. */
   let reported = "";
   const report = async (signal: AbortSignal) => {
@@ -100,7 +104,9 @@ export function etcdService(deps: EtcdServiceDeps): Service {
     id: "etcd",
     dependsOn: ["cri", "networkd", "timed"],
     apiRestart: true,
+    isOutdated: () => started !== undefined && isOutdated(started, deps.hostNames(), environment()),
     async prepare(signal, { preparing }) {
+      started = undefined;
       const { state } = machine.runtime;
       const issued = new AbortController();
       const waiting = AbortSignal.any([signal, issued.signal]);
@@ -109,6 +115,12 @@ export function etcdService(deps: EtcdServiceDeps): Service {
       await data.make();
       await checkOrigin(data, ca);
       const identity = memberIdentity(deps.hostNames(), etcdConfig(machine)?.extraArgs);
+      const isOwn = deps.hostNames().addresses.includes(identity.address);
+      started = {
+        name: identity.name,
+        address: isOwn ? identity.address : undefined,
+        env: environment(),
+      };
       const newCluster = newClusterPolicy(deps);
       // Pull before joining: a cluster accepts one new member at a time, and others would have to wait.
       await ensureImage(containerd, etcdImage(machine), images, signal, preparing);
@@ -146,7 +158,7 @@ export function etcdService(deps: EtcdServiceDeps): Service {
       spec() {
         if (!prepared) throw new Error("Cannot start etcd: its preparation has not finished");
         const extra = etcdConfig(machine)?.extraArgs ?? {};
-        const env = clusterEnvironment(machine.config.running.value?.config);
+        const env = environment();
         return {
           ...containerSpec(etcdArguments(prepared.identity, prepared.plan, extra), data.path),
           env,
@@ -179,6 +191,22 @@ export function etcdService(deps: EtcdServiceDeps): Service {
       },
     },
   };
+}
+
+/** What etcd reads only when it starts. `address` is undefined if it is not one of the machine. */
+interface MemberStart {
+  readonly name: string;
+  readonly address: string | undefined;
+  readonly env: Environment;
+}
+
+/**
+ * Returns whether etcd has to restart. It then publishes its name and its URL for clients, and gets
+ * the current certificate. The first health check reports its URL for peers.
+ */
+export function isOutdated(started: MemberStart, host: HostNames, env: Environment): boolean {
+  return (host.hostname !== UNNAMED && host.hostname !== started.name) ||
+    hasMoved(started.address, host.addresses) || !isDeepStrictEqual(started.env, env);
 }
 
 /**

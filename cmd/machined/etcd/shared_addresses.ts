@@ -1,9 +1,9 @@
 import { canonicalIp } from "$lib/codec/mod.ts";
-import type { MachineConfig } from "$lib/config/mod.ts";
 import type { NetworkStatus } from "$lib/resources/mod.ts";
 import { type Clock, Latest } from "$lib/service/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
 import { sharedAddressesOf } from "../config/cluster_network.ts";
+import type { Setting } from "../config/settings.ts";
 
 /** Dependencies of `SharedAddresses`. */
 export interface SharedAddressesDeps {
@@ -54,35 +54,35 @@ export function isReachable(
   );
 }
 
+/** The virtual IPs in `machine.network.interfaces`. */
+export function sharedAddressesSetting(
+  addresses: Pick<SharedAddresses, "want">,
+): Setting<readonly string[]> {
+  return { name: "sharedAddresses", plan: sharedAddressesOf, apply: (all) => addresses.want(all) };
+}
+
 /** Tries to get each shared address (`vip`). Only one machine of the cluster has it at a time. */
 export class SharedAddresses {
   /** The addresses that this machine has now. */
   readonly held = new Latest<readonly string[]>([]);
 
   readonly #released = new AbortController();
+  readonly #campaigns = new Map<string, AbortController>();
 
   constructor(readonly deps: SharedAddressesDeps) {}
 
-  /** Follows changes of the configuration until `signal` is aborted, and then releases all addresses. */
-  async run(
-    running: Latest<{ readonly config: MachineConfig }>,
-    signal: AbortSignal,
-  ): Promise<void> {
-    const stopped = AbortSignal.any([signal, this.#released.signal]);
-    const campaigns = new Map<string, AbortController>();
-    for await (const { config } of running.watch(stopped)) {
-      const wanted = new Set(sharedAddressesOf(config));
-      for (const [address, campaign] of campaigns) {
-        if (wanted.has(address)) continue;
-        campaign.abort();
-        campaigns.delete(address);
-      }
-      for (const address of wanted) {
-        if (campaigns.has(address)) continue;
-        const campaign = new AbortController();
-        campaigns.set(address, campaign);
-        void this.#campaign(address, AbortSignal.any([stopped, campaign.signal]));
-      }
+  /** Tries to get these addresses, and releases all others. */
+  want(addresses: readonly string[]): void {
+    for (const [address, campaign] of this.#campaigns) {
+      if (addresses.includes(address)) continue;
+      campaign.abort();
+      this.#campaigns.delete(address);
+    }
+    for (const address of addresses) {
+      if (this.#campaigns.has(address)) continue;
+      const campaign = new AbortController();
+      this.#campaigns.set(address, campaign);
+      void this.#campaign(address, AbortSignal.any([this.#released.signal, campaign.signal]));
     }
   }
 

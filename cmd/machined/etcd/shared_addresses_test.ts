@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import type { MachineConfig } from "$lib/config/mod.ts";
 import { withMutex } from "$lib/etcd/mod.ts";
 import { TestEtcd, testsWith } from "$lib/etcd/testing.ts";
-import { Latest, systemClock } from "$lib/service/mod.ts";
+import { systemClock } from "$lib/service/mod.ts";
 import { FakeClock, settle } from "$lib/service/testing.ts";
 import { sharedAddressesOf } from "../config/cluster_network.ts";
 import { electionOf, isReachable, SharedAddresses } from "./shared_addresses.ts";
@@ -55,7 +55,6 @@ Deno.test("isReachable() returns false for an address on an interface without a 
 });
 
 Deno.test("SharedAddresses follows the configuration and logs each reason for a failure once", async () => {
-  const over = new AbortController();
   const logged: string[] = [];
   const locks: string[] = [];
   const addresses = new SharedAddresses({
@@ -69,18 +68,16 @@ Deno.test("SharedAddresses follows the configuration and logs each reason for a 
     clock: { ...systemClock, sleep: () => new Promise((resolve) => setTimeout(resolve, 1)) },
     log: (line) => logged.push(line),
   });
-  const running = new Latest({ config: configOf("controlplane", "10.0.0.1", "10.0.0.2") });
-  const run = addresses.run(running, over.signal);
+  addresses.want(sharedAddressesOf(configOf("controlplane", "10.0.0.1", "10.0.0.2")));
   await until(addresses, "10.0.0.1");
   assert.equal(locks[0], "talos:v1:vip:election:10.0.0.1");
   while (locks.length < 10) await new Promise((resolve) => setTimeout(resolve, 1));
   assert.equal(logged.filter((line) => line.includes("etcd is away")).length, 1);
-  running.set({ config: configOf("controlplane", "10.0.0.3") });
+  addresses.want(sharedAddressesOf(configOf("controlplane", "10.0.0.3")));
   await until(addresses, "10.0.0.3");
-  running.set({ config: configOf("join", "10.0.0.3") });
+  addresses.want(sharedAddressesOf(configOf("join", "10.0.0.3")));
   await until(addresses, "");
-  over.abort();
-  await run;
+  addresses.release();
 });
 
 Deno.test("SharedAddresses keeps an address when another one is added, until release() is called", async () => {
@@ -92,19 +89,16 @@ Deno.test("SharedAddresses keeps an address when another one is added, until rel
     clock: systemClock,
     log: (line) => log.push(line),
   });
-  const running = new Latest({ config: configOf("controlplane", "10.0.0.1") });
-  const run = addresses.run(running, new AbortController().signal);
+  addresses.want(sharedAddressesOf(configOf("controlplane", "10.0.0.1")));
   await until(addresses, "10.0.0.1");
-  running.set({ config: configOf("controlplane", "10.0.0.1", "10.0.0.2") });
+  addresses.want(sharedAddressesOf(configOf("controlplane", "10.0.0.1", "10.0.0.2")));
   await until(addresses, "10.0.0.1,10.0.0.2");
   assert.doesNotMatch(log.join(), /removed/);
   addresses.release();
-  await run;
   await until(addresses, "");
 });
 
 Deno.test("SharedAddresses releases an address and backs off if no connected interface has it", async () => {
-  const over = new AbortController();
   const waits: number[] = [];
   const released = Promise.withResolvers<string>();
   const addresses = new SharedAddresses({
@@ -114,13 +108,13 @@ Deno.test("SharedAddresses releases an address and backs off if no connected int
     clock: {
       ...systemClock,
       sleep(ms) {
-        if (waits.push(ms) === 3) over.abort();
+        if (waits.push(ms) === 3) addresses.release();
         return Promise.resolve();
       },
     },
     log: (line) => /no connected interface/.test(line) && released.resolve(line),
   });
-  await addresses.run(new Latest({ config: configOf("controlplane", "10.0.0.1") }), over.signal);
+  addresses.want(["10.0.0.1"]);
   await released.promise;
   assert.deepEqual(addresses.held.value, []);
   assert.deepEqual(waits, [10_000, 10_000, 60_000]);
@@ -137,8 +131,7 @@ Deno.test("SharedAddresses leaves an address to others while only their API serv
     clock,
     log: (line) => logged.push(line),
   });
-  const running = new Latest({ config: configOf("controlplane", "10.0.0.1") });
-  const run = addresses.run(running, new AbortController().signal);
+  addresses.want(sharedAddressesOf(configOf("controlplane", "10.0.0.1")));
   await settle();
   await clock.advance(60_000);
   assert.deepEqual(logged, [
@@ -152,7 +145,6 @@ Deno.test("SharedAddresses leaves an address to others while only their API serv
   await clock.advance(20_000);
   assert.deepEqual(addresses.held.value, []);
   addresses.release();
-  await run;
 });
 
 Deno.test("electionOf() returns the same lock for each spelling of an address", () => {
@@ -165,9 +157,7 @@ testsWith("etcd")(
     await using cluster = await TestEtcd.make();
     const member = await cluster.start({ name: "a" });
     await cluster.healthy(member);
-    const running = new Latest({ config: configOf("controlplane", "10.0.0.1") });
     const machines = [1, 2].map(() => {
-      const over = new AbortController();
       const etcd = cluster.client(member);
       const addresses = new SharedAddresses({
         lock: (name, work, signal) =>
@@ -177,7 +167,8 @@ testsWith("etcd")(
         clock: systemClock,
         log: () => {},
       });
-      return { over, etcd, addresses, run: addresses.run(running, over.signal) };
+      addresses.want(["10.0.0.1"]);
+      return { etcd, addresses };
     });
     const [first, second] = machines;
     assert.ok(first && second);
@@ -185,12 +176,11 @@ testsWith("etcd")(
     const has = (machine: typeof first) => (machine.addresses.held.value ?? []).length > 0;
     const [holder, other] = has(first) ? [first, second] : [second, first];
     assert.equal(has(other), false);
-    holder.over.abort();
+    holder.addresses.release();
     await until(other.addresses, "10.0.0.1");
     assert.equal(has(holder), false);
-    other.over.abort();
-    for (const { run, etcd } of machines) {
-      await run;
+    other.addresses.release();
+    for (const { etcd } of machines) {
       etcd[Symbol.dispose]();
     }
   },

@@ -59,7 +59,7 @@ export type AskTrustd = (
 export const API_CERTIFICATE_LIFETIME_MS = 24 * 3_600_000;
 /** Long, because clients only compare the fingerprint in maintenance mode. */
 const MAINTENANCE_LIFETIME_MS = hoursMs(24 * 365);
-/** How often to check whether names, addresses or the clock have changed. */
+/** How often to compare the certificate with the clock, which can jump, and to retry a failure. */
 const CHECK_PERIOD_MS = 5_000;
 /** Time after which a certificate from a previous CA is replaced. */
 const FORMER_CA_MS = 30_000;
@@ -116,6 +116,7 @@ export class ApiIdentity {
   /** The CA and the names of the present certificate. */
   #issuedFor = "";
   #usePeriod: UsePeriod | undefined;
+  #last: Promise<void> = Promise.resolve();
 
   constructor(deps: ApiIdentityDeps) {
     this.#deps = deps;
@@ -179,17 +180,32 @@ export class ApiIdentity {
     return fault && `machine.token: change it on the control planes first: ${fault}`;
   }
 
-  /** Issues and renews the certificate until the signal is aborted. Logs errors and retries. */
+  /** Renews the certificate, and retries after errors, until the signal is aborted. */
   async keep(signal: AbortSignal): Promise<void> {
+    const { clock } = this.#deps;
     while (!signal.aborted) {
-      try {
-        await this.#refresh(signal);
-        this.#fault = undefined;
-      } catch (error) {
-        this.#report(error);
-      }
-      await pollPause(this.#deps.clock, CHECK_PERIOD_MS, signal);
+      const isGood = this.#fault === undefined && this.#usePeriod &&
+        isUsable(clock.now(), this.#usePeriod);
+      if (!isGood) await this.update(signal);
+      await pollPause(clock, CHECK_PERIOD_MS, signal);
     }
+  }
+
+  /** Gets a new certificate if one is needed, also from a control plane. Logs errors. */
+  async update(signal: AbortSignal): Promise<void> {
+    try {
+      await this.#inTurn(signal);
+      this.#fault = undefined;
+    } catch (error) {
+      this.#report(error);
+    }
+  }
+
+  /** Calls `#refresh` after the earlier calls have ended, so that the newest inputs win. */
+  #inTurn(signal: AbortSignal | undefined): Promise<void> {
+    const turn = this.#last.then(() => this.#refresh(signal));
+    this.#last = turn.catch(() => {});
+    return turn;
   }
 
   /**
@@ -201,7 +217,8 @@ export class ApiIdentity {
    */
   async refresh(): Promise<void> {
     try {
-      await this.#refresh(undefined);
+      if (this.#deps.inputs()?.signer.kind === "trustd") return;
+      await this.#inTurn(undefined);
       this.#fault = undefined;
     } catch (error) {
       if (!(error instanceof OutsideValidityError)) throw error;

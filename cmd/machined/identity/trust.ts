@@ -15,6 +15,7 @@ import {
   type UsePeriod,
   usePeriod,
 } from "$lib/pki/mod.ts";
+import { Latest } from "$lib/service/mod.ts";
 import { apiServerIps, clusterNetwork } from "../config/cluster_network.ts";
 import { linesOf } from "../init/files.ts";
 import type { TrustdAddress } from "./certificate.ts";
@@ -163,6 +164,8 @@ export class TrustdCertificate {
  * reserve them before Kubernetes answers, and workers request their certificate there.
  */
 export class ControlPlaneNames {
+  /** Set when there are other names. */
+  readonly changed = new Latest<true>();
   #names: readonly string[] | undefined;
   /** Whether the file contains the current `#names`. */
   #isSaved = false;
@@ -195,6 +198,7 @@ export class ControlPlaneNames {
     const isKnown = next.join() === (await this.read()).join();
     if (next.length === 0 || (isKnown && this.#isSaved)) return;
     this.#names = next;
+    if (!isKnown) this.changed.set(true);
     this.#isSaved = false;
     if (!this.options.available()) return;
     await writeFileDurable(this.#path, next.map((name) => `${name}\n`).join(""));

@@ -1,12 +1,20 @@
 /** Kernel parameters: required arguments, sysctls and resource limits. */
-import { sysctlPath, writeSysctl } from "$ffi/kernel.ts";
+import { readSysctl, sysctlPath, writeSysctl } from "$ffi/kernel.ts";
 import { setLimit } from "$ffi/process.ts";
 import type { KernelCmdline } from "$lib/cmdline/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { Task } from "./sequencer.ts";
 
 /** The sysctls of the running kernel. Errors contain the name and the value. */
-export const kernelSysctls: Sysctls = {
+export const kernelSysctls: Sysctls & { read(name: string): string | undefined } = {
+  read(name) {
+    try {
+      return readSysctl(name);
+    } catch {
+      // Some can only be written, such as vm.drop_caches.
+      return undefined;
+    }
+  },
   exists(name) {
     try {
       return Deno.statSync(sysctlPath(name)).isFile;

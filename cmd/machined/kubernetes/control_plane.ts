@@ -289,15 +289,18 @@ export interface KubernetesDeps {
 
 /** Returns the side effects for a real node. */
 export function hostKubernetes(
-  { nodename, environment, apiSettings, controlPlaneNames, images, localEtcd, log }: {
-    readonly nodename: () => string;
-    readonly environment: () => Environment;
-    readonly apiSettings: CaStatusDeps["apiSettings"];
-    readonly controlPlaneNames: KubeletApprovalDeps["controlPlanes"];
-    readonly images: PodImages;
-    readonly localEtcd: () => Promise<EtcdClient>;
-    readonly log: (line: string) => void;
-  },
+  { nodename, environment, apiSettings, controlPlaneNames, images, localEtcd, isReconfigured, log }:
+    {
+      /** Whether the configuration of the network has changed since the boot. */
+      readonly isReconfigured: () => boolean;
+      readonly nodename: () => string;
+      readonly environment: () => Environment;
+      readonly apiSettings: CaStatusDeps["apiSettings"];
+      readonly controlPlaneNames: KubeletApprovalDeps["controlPlanes"];
+      readonly images: PodImages;
+      readonly localEtcd: () => Promise<EtcdClient>;
+      readonly log: (line: string) => void;
+    },
 ): KubernetesDeps {
   const open = (target: SecureTarget) => new KubeClient(target);
   const readiness = (): CheckReady => {
@@ -312,6 +315,7 @@ export function hostKubernetes(
       listPods: kubeletPods(nodename),
       address: new AdvertisedAddress({
         advertised: advertisedAddress(),
+        isReconfigured,
         own: () => Deno.networkInterfaces().map(({ address }) => address),
         clock: systemClock,
       }),

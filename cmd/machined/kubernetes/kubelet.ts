@@ -1,5 +1,6 @@
 /** The kubelet service. */
 import { dirname } from "node:path/posix";
+import { isDeepStrictEqual } from "node:util";
 import { IMAGES, isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
 import {
   type ContainerSpec,
@@ -18,6 +19,7 @@ import { hostNames, UNNAMED, WAITING_FOR_NAME } from "../identity/names.ts";
 import { type ContainerHost, runContainer } from "../containers/containers.ts";
 import type { Platform } from "../init/platform.ts";
 import { KUBELET_KUBECONFIG, kubeletTarget } from "../etcd/access.ts";
+import { hasMoved, primaryAddress } from "../etcd/member.ts";
 import {
   ensureServingCertificate,
   issueKubeletCertificate,
@@ -56,17 +58,24 @@ const HEALTH_URL = "http://127.0.0.1:10248/healthz";
 /** How often the host name is read. */
 const NAME_PERIOD_MS = 2_000;
 
-/** Returns the kubelet service. Restarts the kubelet when its configuration or the host name changes. */
+/** Returns the kubelet service. It is outdated after a change of its plan or its main address. */
 export function kubeletService(deps: KubeletDeps): Service {
   const images = imagesOf(deps);
+  let started: { readonly plan: KubeletPlan; readonly address: string | undefined } | undefined;
+  const addresses = () => hostNames(deps.config.running.value?.config).addresses;
   return {
     id: "kubelet",
     dependsOn: deps.dependsOn,
     apiRestart: true,
+    isOutdated: () =>
+      started !== undefined && (hasMoved(started.address, addresses()) ||
+        !isDeepStrictEqual(started.plan, planOf(deps, deps.config.running.value))),
     async run(signal, report) {
       while (!signal.aborted) {
+        started = undefined;
         await waitForHostName(deps, signal, report);
         const plan = planOf(deps, deps.config.running.value);
+        started = { plan, address: primaryAddress(addresses()) };
         await writeFiles(plan);
         const spec = await createMountSources(plan, deps.logs.writer("kubelet"));
         const config = configOf(deps.config.running.value);
@@ -77,9 +86,8 @@ export function kubeletService(deps: KubeletDeps): Service {
         await ensureCertificate(config, nodename);
         await removeStaleKubeconfig(credentials);
         await deps.savedKey.save();
-        using changed = changeOf(deps, plan, signal);
         using renewed = renewalOf(deps, { config, nodename }, signal);
-        const over = AbortSignal.any([signal, changed.signal, renewed.signal]);
+        const over = AbortSignal.any([signal, renewed.signal]);
         const { reference, outdated } = await images.choose(plan.image, over);
         await runContainer(deps.containers, deps.logs, {
           id: "kubelet",
@@ -187,31 +195,6 @@ export async function waitForHostName(
     report.preparing(WAITING_FOR_NAME);
     await systemClock.sleep(NAME_PERIOD_MS, signal);
   }
-}
-
-/** Returns a signal that is aborted when the configuration or the host name changes the plan. */
-export function changeOf(
-  deps: Pick<KubeletDeps, "config" | "hostname">,
-  plan: KubeletPlan,
-  signal: AbortSignal,
-): { readonly signal: AbortSignal } & Disposable {
-  const changed = new AbortController();
-  const over = new AbortController();
-  const present = JSON.stringify(plan);
-  const either = AbortSignal.any([signal, over.signal]);
-  const check = (running: RunningConfig | undefined) => {
-    if (JSON.stringify(planOf(deps, running)) !== present) changed.abort();
-  };
-  (async () => {
-    for await (const running of deps.config.running.watch(either)) check(running);
-  })().catch((error: unknown) => changed.abort(error));
-  (async () => {
-    for (let name = deps.hostname(); !either.aborted; name = deps.hostname()) {
-      await systemClock.sleep(NAME_PERIOD_MS, either);
-      if (deps.hostname() !== name) check(deps.config.running.value);
-    }
-  })().catch((error: unknown) => changed.abort(error));
-  return { signal: changed.signal, [Symbol.dispose]: () => over.abort() };
 }
 
 /** Renews the certificate of the kubelet's API if necessary. Returns whether the kubelet has to restart to use it. */

@@ -72,16 +72,17 @@ export function kubeletPods(nodename: () => string): ListKubeletPods {
   };
 }
 
-/** How long the machine must have another address before the API server restarts with it. */
+/** How long a new address from DHCP must last before the API server restarts with it. */
 const REPLACED_MS = 5 * 60_000;
+const MAX_REPORTED = 16;
 
 /**
- * Detects that the API server advertises an address that the machine no longer has, because DHCP gave it another
- * one. The API server reads its address only when it starts.
+ * Detects that the API server advertises an address that DHCP or the configuration has replaced.
+ * The API server reads its address only when it starts.
  */
 export class AdvertisedAddress {
-  /** The last advertised address that the kubelet also reported as the address of the node. */
-  #confirmed: string | undefined;
+  /** The last addresses that the kubelet has reported for the node. Any other is from a flag. */
+  #reported: readonly string[] = [];
   #replacement: { readonly address: string; readonly sinceMs: number } | undefined;
 
   constructor(
@@ -90,6 +91,8 @@ export class AdvertisedAddress {
       readonly advertised: () => Promise<string | undefined>;
       /** Returns the addresses of all interfaces. */
       readonly own: () => readonly string[];
+      /** Whether the configuration of the network has changed since the boot. Default: false. */
+      readonly isReconfigured?: () => boolean;
       readonly clock: Pick<Clock, "monotonic">;
     },
   ) {}
@@ -98,17 +101,20 @@ export class AdvertisedAddress {
   async isReplaced(nodeAddress: string): Promise<boolean> {
     const { advertised, own, clock } = this.deps;
     const present = await advertised();
-    if (present === nodeAddress) this.#confirmed = present;
+    if (!this.#reported.includes(nodeAddress)) {
+      this.#reported = [...this.#reported.slice(-MAX_REPORTED), nodeAddress];
+    }
     const addresses = own();
     // On a machine with several networks, the kubelet may choose another address while the first one still works.
-    const isLost = present !== undefined && present === this.#confirmed &&
+    const isLost = present !== undefined && this.#reported.includes(present) &&
       !addresses.includes(present) && addresses.includes(nodeAddress);
     if (!isLost) this.#replacement = undefined;
     else if (this.#replacement?.address !== nodeAddress) {
       this.#replacement = { address: nodeAddress, sinceMs: clock.monotonic() };
     }
+    const waitMs = this.deps.isReconfigured?.() ? 0 : REPLACED_MS;
     return this.#replacement !== undefined &&
-      clock.monotonic() - this.#replacement.sinceMs >= REPLACED_MS;
+      clock.monotonic() - this.#replacement.sinceMs >= waitMs;
   }
 }
 

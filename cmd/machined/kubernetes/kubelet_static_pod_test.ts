@@ -244,6 +244,21 @@ Deno.test("AdvertisedAddress.isReplaced() ignores brief changes, additional addr
   assert.equal(await after(9, "10.0.0.6"), false, "the user has set the advertised address");
 });
 
+Deno.test("AdvertisedAddress.isReplaced() follows a configured address and its rollback at once", async () => {
+  let [advertised, own] = ["10.0.0.5", "10.0.0.5"];
+  const address = new AdvertisedAddress({
+    advertised: () => Promise.resolve(advertised),
+    own: () => [own],
+    isReconfigured: () => true,
+    clock: { monotonic: () => 0 },
+  });
+  assert.equal(await address.isReplaced(own), false);
+  own = "10.0.0.6";
+  assert.equal(await address.isReplaced(own), true);
+  [advertised, own] = ["10.0.0.6", "10.0.0.5"];
+  assert.equal(await address.isReplaced(own), true);
+});
+
 Deno.test("advertisedAddress() reads the command line of this node's API server", async () => {
   await using dir = await temporaryDirectory();
   const read = advertisedAddress(dir.path);

@@ -1,13 +1,13 @@
 /** Cordons and labels the Kubernetes node of this machine. */
 import { pollPause } from "$lib/clock/mod.ts";
-import { isControlPlane } from "$lib/config/mod.ts";
+import { isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
 import { type KubeCall, KubeClient, type KubeObject, TYPES } from "$lib/kube/mod.ts";
 import { systemClock } from "$lib/service/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
-import type { ConfigStore, RunningConfig } from "../config/store.ts";
+import type { Setting } from "../config/settings.ts";
+import type { ConfigStore } from "../config/store.ts";
 import { type EtcdParts, kubeletTarget } from "../etcd/access.ts";
 import { ownNodeName } from "../identity/names.ts";
-import type { Task } from "../init/sequencer.ts";
 import { isReady } from "./kubelet_pods.ts";
 
 /** The Kubernetes node of this machine, and a client that may change it. */
@@ -121,10 +121,8 @@ function isUnschedulable({ spec }: KubeObject): boolean {
 const LABEL_RETRY_MS = 5_000;
 /** How often to check the labels. A Node that was deleted and registered again has none. */
 const LABEL_PERIOD_MS = 30_000;
-const FOREVER = new AbortController().signal;
 
-/** Dependencies of `labelNodeAsMaster`. */
-interface LabelDeps extends KubeMachine {
+interface LabelDeps extends Pick<KubeMachine, "etcd"> {
   /** Returns the name of this machine in Kubernetes. Default: `ownNodeName`. */
   readonly nameOf?: typeof ownNodeName;
   readonly log: (line: string) => void;
@@ -134,36 +132,25 @@ interface LabelDeps extends KubeMachine {
  * Keeps the labels and the taint of control planes on this node, once it has registered. The boot
  * does not wait, because there is no cluster before the bootstrap.
  */
-export function labelNodeAsMaster(machine: LabelDeps): Task {
+export function nodeRoleSetting(machine: LabelDeps): Setting<MachineConfig | undefined> {
+  let attempt = new AbortController();
   return {
-    name: "labelNodeAsMaster",
-    run() {
-      labelAfterChanges(machine).catch((error) =>
-        machine.log(`Cannot label the node: ${error.message}`)
-      );
+    name: "nodeRole",
+    needsBoot: true,
+    plan: (config) => isControlPlane(config) ? config : undefined,
+    apply(config) {
+      attempt.abort();
+      attempt = new AbortController();
+      if (config) void keepLabelled(machine, config, attempt.signal);
     },
   };
 }
 
-/** Labels the node again after each change of the configuration. */
-async function labelAfterChanges(machine: LabelDeps): Promise<void> {
-  let attempt = new AbortController();
-  for await (const running of machine.config.running.watch(FOREVER)) {
-    attempt.abort();
-    attempt = new AbortController();
-    const { signal } = attempt;
-    keepLabelled(machine, running, signal).catch((error) => {
-      if (!signal.aborted) machine.log(`Cannot label the node: ${error.message}`);
-    });
-  }
-}
-
 async function keepLabelled(
   { etcd, log, nameOf = ownNodeName }: LabelDeps,
-  { config }: RunningConfig,
+  config: MachineConfig,
   signal: AbortSignal,
 ): Promise<void> {
-  if (!isControlPlane(config)) return;
   const schedulable = config.cluster.allowSchedulingOnMasters ?? false;
   const logReason = logChanges(log);
   const pause = async (reason: string): Promise<void> => {

@@ -1,11 +1,10 @@
 import assert from "node:assert/strict";
 import { shortenSleeps } from "$lib/clock/testing.ts";
 import type { KubeObject, ObjectLocation } from "$lib/kube/mod.ts";
-import { Latest } from "$lib/service/mod.ts";
-import type { RunningConfig } from "../config/store.ts";
+import { settingsWorld } from "../config/testing.ts";
 import { testConfig } from "../controllers_testing.ts";
 import { kubeletPlan } from "./kubelet_plan.ts";
-import { controlPlanePatch, labelNodeAsMaster } from "./node.ts";
+import { controlPlanePatch, nodeRoleSetting } from "./node.ts";
 
 const MASTER = { key: "node-role.kubernetes.io/master", effect: "NoSchedule" };
 const NOT_READY = { key: "node.kubernetes.io/not-ready", effect: "NoSchedule" };
@@ -42,8 +41,7 @@ Deno.test("controlPlanePatch() returns undefined if nothing has to change", () =
 
 shortenSleeps(100);
 
-Deno.test("labelNodeAsMaster() labels a node that gets its name late, and again when DHCP renames it", async () => {
-  const { config } = await testConfig();
+Deno.test("nodeRoleSetting() labels a node that gets its name late, and again when DHCP renames it", async () => {
   let connections = 0;
   const asked: string[] = [];
   const patched: string[] = [];
@@ -59,22 +57,21 @@ Deno.test("labelNodeAsMaster() labels a node that gets its name late, and again 
     },
     [Symbol.dispose]() {},
   };
-  const running = new Latest({ config } as RunningConfig);
   const machine = {
-    config: { running },
     etcd: { access: { kube: () => Promise.resolve((connections++, kube)) } },
     nameOf: () => patched.length > 0 ? "b" : asked.length > 0 ? "a" : "(none)",
     log() {},
-  } as unknown as Parameters<typeof labelNodeAsMaster>[0];
-  await labelNodeAsMaster(machine).run(new AbortController().signal);
+  } as unknown as Parameters<typeof nodeRoleSetting>[0];
+  await using world = settingsWorld(nodeRoleSetting(machine));
+  world.settings.start();
+  await world.apply({});
   await labelled.promise;
-  running.set(await testConfig("join"));
+  await world.apply({ type: "join" });
   assert.deepEqual(patched, ["a", "b"]);
   assert.equal(connections, 1);
 });
 
-Deno.test("labelNodeAsMaster() labels a Node again that was replaced by one without labels", async () => {
-  const running = new Latest<RunningConfig>(await testConfig());
+Deno.test("nodeRoleSetting() labels a Node again that was replaced by one without labels", async () => {
   const states = [node({}), node(LABELS, [MASTER]), undefined, node({})];
   const patches: unknown[] = [];
   const labelled = Promise.withResolvers<void>();
@@ -86,13 +83,14 @@ Deno.test("labelNodeAsMaster() labels a Node again that was replaced by one with
     [Symbol.dispose]() {},
   };
   const machine = {
-    config: { running },
     etcd: { access: { kube: () => Promise.resolve(kube) } },
     log() {},
-  } as unknown as Parameters<typeof labelNodeAsMaster>[0];
-  await labelNodeAsMaster(machine).run(new AbortController().signal);
+  } as unknown as Parameters<typeof nodeRoleSetting>[0];
+  await using world = settingsWorld(nodeRoleSetting(machine));
+  world.settings.start();
+  await world.apply({});
   await labelled.promise;
-  running.set(await testConfig("join"));
+  await world.apply({ type: "join" });
   assert.deepEqual(patches[1], controlPlanePatch(node({}), { schedulable: false }));
 });
 

@@ -9,6 +9,7 @@ import {
   type ApidSettings,
   type DaemonSettings,
   healthLineSocket,
+  type NetworkSection,
   readHealthLine,
   type TrustdSettings,
 } from "$lib/daemon/mod.ts";
@@ -93,6 +94,26 @@ export function routerdService(): Service {
   };
 }
 
+/** `machine.network`, and the number of its versions in this boot. */
+export interface NetworkInput {
+  readonly network: NetworkSection;
+  readonly revision: number;
+}
+
+/** `machine.time`, and when the CAs became valid. */
+export interface TimeInput {
+  readonly servers: readonly string[];
+  readonly disabled: boolean;
+  readonly casValidFromMs: number;
+}
+
+/** What the settings pass to the daemons. Each value is undefined without a configuration. */
+export class DaemonInputs {
+  readonly network = new Latest<NetworkInput>();
+  readonly time = new Latest<TimeInput>();
+  readonly trustd = new Latest<TrustdSettings>();
+}
+
 /** A value of the network status from before this boot. */
 interface SavedValue {
   readonly previous: string;
@@ -102,9 +123,9 @@ interface SavedValue {
 /** Configures links, addresses and names. Healthy after the first pass. */
 export function networkdService(
   runner: RoleRunner,
-  { cmdline, config, sharedAddresses, savedHostEntry, savedLinkNames }: {
+  { cmdline, network, sharedAddresses, savedHostEntry, savedLinkNames }: {
     readonly cmdline: KernelCmdline;
-    readonly config: Config;
+    readonly network: Latest<NetworkInput>;
     /** Shared addresses that this machine currently holds. */
     readonly sharedAddresses: { readonly held: Latest<readonly string[]> };
     readonly savedHostEntry: SavedValue;
@@ -114,13 +135,13 @@ export function networkdService(
   const run = runRole(runner, "networkd", {
     settings: () => ({
       cmdline: cmdline.toString(),
-      configured: config.running.value !== undefined,
-      network: config.running.value?.config.machine.network ?? null,
+      configured: network.value !== undefined,
+      ...network.value ?? { network: null },
       sharedAddresses: sharedAddresses.held.value ?? [],
       previousHostEntry: savedHostEntry.previous,
       previousLinkNames: savedLinkNames.previous,
     }),
-    sources: [config.running, sharedAddresses.held],
+    sources: [network, sharedAddresses.held],
   });
   return {
     id: "networkd",
@@ -139,9 +160,9 @@ const DEFAULT_SERVERS = ["pool.ntp.org"];
  */
 export function timedService(
   runner: RoleRunner,
-  { config, cmdline, savedTime, platform = METAL }: {
+  { time, cmdline, savedTime, platform = METAL }: {
     readonly platform?: Platform;
-    readonly config: Config;
+    readonly time: Latest<TimeInput>;
     readonly cmdline: KernelCmdline;
     /** The clock never goes back before this time. */
     readonly savedTime: {
@@ -150,19 +171,20 @@ export function timedService(
     };
   },
 ): Service {
-  const time = () => config.running.value?.config.machine.time;
+  const isDisabled = () => time.value?.disabled ?? false;
+  let wasDisabled: boolean | undefined;
   const fromArguments = ipArguments(cmdline).valid.flatMap(({ ntp }) => ntp ?? []);
   const servers = () =>
-    [time()?.servers ?? [], fromArguments].find((list) => list.length > 0) ?? DEFAULT_SERVERS;
+    [time.value?.servers ?? [], fromArguments].find((list) => list.length > 0) ?? DEFAULT_SERVERS;
   const run = runRole(runner, "timed", {
     settings: () => ({
       servers: servers(),
-      disabled: time()?.disabled ?? false,
-      configured: config.running.value !== undefined,
+      disabled: isDisabled(),
+      configured: time.value !== undefined,
       notBeforeMs: savedTime.notBeforeMs.value ?? 0,
-      casValidFromMs: casValidFromMs(config.running.value?.config),
+      casValidFromMs: time.value?.casValidFromMs ?? 0,
     }),
-    sources: [config.running, savedTime.notBeforeMs],
+    sources: [time, savedTime.notBeforeMs],
   });
   return {
     id: "timed",
@@ -170,8 +192,10 @@ export function timedService(
     async prepare() {
       const fault = featureFault(platform, "clock");
       if (fault !== undefined) throw new SkipService(fault);
-      if (time()?.disabled) throw new SkipService("machine.time.disabled is set");
+      wasDisabled = isDisabled();
+      if (wasDisabled) throw new SkipService("machine.time.disabled is set");
     },
+    isOutdated: () => wasDisabled === !isDisabled(),
     run: (signal, report) => whileKeeping(savedTime, () => run(signal, report)),
     health: { ...HEALTH_TIMES, check: componentHealth(SOCKETS.timed) },
     apiStart: true,
@@ -194,7 +218,7 @@ async function whileKeeping(
 }
 
 /** Returns when the last of the cluster's CAs became valid, in milliseconds since 1970, or 0 without CAs. */
-function casValidFromMs(config: MachineConfig | undefined): number {
+export function casValidFromMs(config: MachineConfig): number {
   return Math.max(0, ...caValidities(config).map(({ notBefore }) => notBefore.getTime()));
 }
 
@@ -233,50 +257,22 @@ function caValidities(
   });
 }
 
-/** How often to check whether the settings of trustd have changed. */
-const CHECK_PERIOD_MS = 5_000;
-
-/** Returns the settings of trustd. Undefined without the machine CA, its key or the token. */
-type Trust = () => Promise<TrustdSettings | undefined>;
-
 /** Signs the certificates of nodes that have no key of the machine CA. */
 export function trustdService(
   runner: RoleRunner,
-  { trust }: { readonly trust: Trust },
+  { config, trustd }: { readonly config: Config; readonly trustd: Latest<TrustdSettings> },
 ): Service {
   return {
     id: "trustd",
     dependsOn: ["networkd", "timed"],
     async prepare() {
-      if (await trust() !== undefined) return;
+      const { ca, token } = config.running.value?.config.machine ?? {};
+      if (ca?.crt && ca.key && token) return;
       throw new Error("Cannot start trustd: machine.ca with its key, or machine.token, is not set");
     },
-    async run(signal, report) {
-      const over = new AbortController();
-      const current = new Latest<TrustdSettings>();
-      void keepCurrent(current, trust, AbortSignal.any([signal, over.signal]));
-      try {
-        const input = { settings: () => current.value, sources: [current] };
-        await runRole(runner, "trustd", input)(signal, report);
-      } finally {
-        over.abort();
-      }
-    },
+    run: runRole(runner, "trustd", { settings: () => trustd.value, sources: [trustd] }),
     health: { ...HEALTH_TIMES, check: dialHealth({ host: "127.0.0.1", port: TRUSTD_PORT }) },
   };
-}
-
-/** Updates the settings of trustd periodically. Ignores errors, since it tries again. */
-async function keepCurrent(
-  current: Latest<TrustdSettings>,
-  trust: Trust,
-  signal: AbortSignal,
-): Promise<void> {
-  while (!signal.aborted) {
-    const settings = await trust().catch(() => undefined);
-    if (settings) current.set(settings);
-    await systemClock.sleep(CHECK_PERIOD_MS, signal);
-  }
 }
 
 /** The service that exists once `machine.metrics` is set. */

@@ -2,7 +2,6 @@
 import { isControlPlane } from "$lib/config/mod.ts";
 import { type Clock, type Service, systemClock } from "$lib/service/mod.ts";
 import { copyDevice, messageOf } from "$lib/text/mod.ts";
-import { setUserEnvironment } from "../config/environment.ts";
 import { saveConfig } from "../config/load.ts";
 import { writeRuntimeSettings } from "../containers/runtime_settings.ts";
 import {
@@ -20,10 +19,8 @@ import { mountUserDisks } from "../disk/user_disks.ts";
 import { kernelSysctls, writeNetworkSysctls, writeRequiredSysctls } from "../init/kernel.ts";
 import { loadKernelModules } from "../init/modules.ts";
 import { handleFailure, type Sequence, type Task } from "../init/sequencer.ts";
-import { writeUserFiles, writeUserSysctls } from "../config/user_files.ts";
 import { STATIC_PODS_DIR } from "../kubernetes/kubelet_plan.ts";
 import { dropAssignments, dropStaticPods } from "../kubernetes/kubelet_pods.ts";
-import { labelNodeAsMaster } from "../kubernetes/node.ts";
 import type { Machine } from "../machine.ts";
 import { METRICSD } from "../process/daemons.ts";
 import { CLUSTER_SERVICES } from "../release/health.ts";
@@ -38,7 +35,7 @@ const SERVICES_WAIT_MS = 15 * 60_000;
  * @param controlPlaneServices returns the services that only control planes have
  */
 export function bootSequence(machine: Machine, controlPlaneServices: () => Service[]): Sequence {
-  const { host, config, log } = machine;
+  const { host, log } = machine;
   const disks = nodeDisks(machine);
   const kernel = { sysctls: kernelSysctls, log };
   // A damaged filesystem can mount successfully and then fail at the first write.
@@ -53,7 +50,6 @@ export function bootSequence(machine: Machine, controlPlaneServices: () => Servi
       },
       { name: "saveConfig", tasks: [saveConfig(disks)] },
       { name: "recordSystemDisk", needs: "disks", tasks: [recordSystemDisk(disks)] },
-      { name: "env", tasks: [setUserEnvironment(machine)] },
       { name: "kernelModules", needs: "kernel", tasks: [loadKernelModules(host)] },
       { name: "sysctls", needs: "kernel", tasks: [writeRequiredSysctls(kernel)] },
       { name: "sysctls", without: "kernel", tasks: [writeNetworkSysctls(kernel)] },
@@ -69,14 +65,8 @@ export function bootSequence(machine: Machine, controlPlaneServices: () => Servi
       { name: "runtimeSettings", without: "kernel", tasks: [writeRuntimeSettings(host)] },
       { name: "lvm", needs: "disks", tasks: [activateLogicalVolumes(disks)] },
       { name: "staticPods", tasks: [removeOldStaticPods()] },
-      {
-        name: "userSetup",
-        tasks: [writeUserFiles(disks), writeUserSysctls({ ...host, ...kernel, config })],
-      },
+      { name: "userSetup", tasks: [applySettings(machine)] },
       { name: "startEverything", tasks: [startAllServices(machine, controlPlaneServices)] },
-      ...(onControlPlane(machine)
-        ? [{ name: "labelMaster", tasks: [labelNodeAsMaster(machine)] }]
-        : []),
       { name: "uncordon", tasks: [uncordonNode(machine)] },
       { name: "bootloader", tasks: [updateBootloader(machine)] },
       { name: "reserveSpace", needs: "disks", tasks: [reserveSpace(machine)] },
@@ -124,6 +114,20 @@ function removeOldStaticPods(): Task {
     async run() {
       await dropStaticPods(STATIC_PODS_DIR);
       await dropAssignments("/var/lib/kubelet");
+    },
+  };
+}
+
+/** The settings that must be in place before containerd and the kubelet start. */
+const BEFORE_SERVICES = ["environment", "registries", "sysctls", "files"];
+
+/** Starts the settings that need the kernel's modules or /var. */
+function applySettings({ settings }: Machine): Task {
+  return {
+    name: "applySettings",
+    run(signal) {
+      settings.start();
+      return settings.untilApplied(signal, BEFORE_SERVICES);
     },
   };
 }
@@ -183,13 +187,11 @@ const WITHOUT_CERTIFICATE: ReadonlySet<string> = new Set([...CLUSTER_SERVICES, "
 
 /** Starts all services, and waits for those that do not depend on other machines. */
 function startAllServices(machine: Machine, controlPlaneServices: () => Service[]): Task {
-  const { services, config, identity } = machine;
+  const { services, identity } = machine;
   return {
     name: "startAllServices",
     async run(signal) {
       if (onControlPlane(machine)) services.load(...controlPlaneServices());
-      // timed has been running since before the node had a configuration.
-      if (config.running.value?.config.machine.time?.disabled) await services.stop("timed");
       services.start();
       const canSign = onControlPlane(machine) && identity.fault === undefined;
       const notAwaited = canSign ? CLUSTER_SERVICES : WITHOUT_CERTIFICATE;

@@ -102,7 +102,7 @@ Deno.test("bootSequence() creates the directories of /var again after it has mou
     tasks.map(({ name }) => name)
   );
   assert.ok(names.lastIndexOf("setupVarDirectory") > names.indexOf("mountUserDisks"));
-  assert.ok(names.lastIndexOf("setupVarDirectory") < names.indexOf("writeUserFiles"));
+  assert.ok(names.lastIndexOf("setupVarDirectory") < names.indexOf("applySettings"));
 });
 
 Deno.test("setupUserDisks() logs that it cannot create a directory, and the boot continues", async () => {

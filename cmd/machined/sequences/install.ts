@@ -1,12 +1,9 @@
 /** The sequence that installs the first release on a disk. */
 import { IMAGES } from "$lib/config/mod.ts";
-import { REGISTRY_HOSTS_DIRECTORY } from "$lib/paths/mod.ts";
 import { type Clock, systemClock } from "$lib/service/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
 import { saveConfig } from "../config/load.ts";
-import { setUserEnvironment } from "../config/environment.ts";
 import { invalidValue } from "../config/store.ts";
-import { writeRegistryHosts } from "../containers/containers.ts";
 import { blockFacts } from "../disk/block_devices.ts";
 import { nodeDisks } from "../disk/disks.ts";
 import { encryptState, mountStatePartition, stateDeps } from "../disk/state.ts";
@@ -62,7 +59,6 @@ export async function installSequence(machine: Machine): Promise<Sequence | unde
   return {
     name: INSTALL,
     phases: [
-      { name: "env", tasks: [setUserEnvironment(machine)] },
       { name: "certificates", tasks: [writeUserCertificates(disks)] },
       { name: "containerd", tasks: [startContainerd(machine)] },
       { name: "install", tasks: [install(upgradeDeps(machine), disk)] },
@@ -84,7 +80,6 @@ function stagedSequence(machine: Machine, staged: StagedUpgrade): Sequence {
   return {
     name: INSTALL,
     phases: withoutInterruption("staged upgrade", machine.host.power, [
-      { name: "env", tasks: [setUserEnvironment(machine)] },
       { name: "certificates", tasks: [writeUserCertificates(nodeDisks(machine))] },
       { name: "containerd", tasks: [startContainerd(machine)] },
       { name: "install", tasks: [upgradeStaged(upgradeDeps(machine), staged)] },
@@ -117,15 +112,14 @@ function withoutInterruption(
 /** How long to wait for the system containerd. */
 const CONTAINERD_MS = 5 * 60_000;
 
-/** Configures the registries of the system containerd, starts it and waits until it is healthy. */
+/** Starts the system containerd once it knows the registries, and waits until it is healthy. */
 export function startContainerd(
-  { services, config, log }: Pick<Machine, "services" | "config" | "log">,
+  { services, settings }: Pick<Machine, "services" | "settings">,
 ): Task {
   return {
     name: "startContainerd",
     async run(signal) {
-      const registries = config.running.value?.config.machine.registries ?? {};
-      await writeRegistryHosts(REGISTRY_HOSTS_DIRECTORY, registries, log);
+      await settings.untilApplied(signal, ["environment", "registries"]);
       services.start("containerd");
       await services.waitUp(["containerd"], { timeoutMs: CONTAINERD_MS, signal });
     },

@@ -1,7 +1,7 @@
 /** When the changes between two configurations take effect, according to the schema. */
 import { isDeepStrictEqual } from "node:util";
 import { formatPath, type Path } from "../finding.ts";
-import type { Effect, Field, ObjectNode } from "../schema/builder.ts";
+import { type Effect, type Field, now, type ObjectNode } from "../schema/builder.ts";
 import { CONTROL_PLANE } from "../schema/cluster.ts";
 import { document, isControlPlane, type MachineConfig } from "../schema/document.ts";
 
@@ -48,9 +48,20 @@ export function fieldEffects(schema: ObjectNode = document): Map<string, FieldEf
 /** Returns what differs, in the order of the schema. An absent value equals an empty one. */
 export function planChange(before: MachineConfig, after: MachineConfig): PlannedChange[] {
   return [...leaves(document)].flatMap(({ field, ...leaf }) => {
-    const effect = isControlPlane(after) ? leaf.effect : onWorker(leaf.effect);
-    return differences(field, valueAt(before, leaf.path), valueAt(after, leaf.path))
-      .map((below) => ({ ...leaf, effect, path: [...leaf.path, ...below] }));
+    const values = [before, after].map((config) => valueAt(config, leaf.path));
+    return differences(field, values[0], values[1]).map((below) => {
+      const isAffected = (name: string) => {
+        const use = field.uses?.[name];
+        const parts = values.map((value) => use?.(valueAt(value, below) as never, `${below[0]}`));
+        const runsHere = isControlPlane(after) || !NOT_ON_WORKERS.has(name);
+        return runsHere && (!use || !isDeepStrictEqual(parts[0], parts[1]));
+      };
+      const { effect } = leaf;
+      const own = effect.when === "now"
+        ? now(...effect.restarts?.filter(isAffected) ?? [])
+        : effect;
+      return { ...leaf, effect: own, path: [...leaf.path, ...below] };
+    });
   });
 }
 
@@ -75,9 +86,3 @@ function differences({ node }: Field, before: unknown, after: unknown): Path[] {
 
 /** Programs that the configuration of a worker does not affect. */
 const NOT_ON_WORKERS = new Set([...CONTROL_PLANE, "etcd", "kube-proxy", "coredns"]);
-
-function onWorker(effect: Effect): Effect {
-  if (effect.when !== "now") return effect;
-  const restarts = effect.restarts?.filter((name) => !NOT_ON_WORKERS.has(name)) ?? [];
-  return restarts.length > 0 ? { when: "now", restarts } : { when: "now" };
-}

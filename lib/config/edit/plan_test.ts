@@ -67,6 +67,16 @@ Deno.test("planChange() names no static pods for a worker", () => {
   assert.deepEqual(effectOn("join"), now());
 });
 
+Deno.test("planChange() names only the services that use the changed part of a field", () => {
+  const effectOf = (machine: Partial<MachineConfig["machine"]>) =>
+    planChange(CONFIG, changed(machine))[0]?.effect;
+  const file = (path: string) => ({ files: [{ op: "create", path, content: "", permissions: 0 }] });
+  assert.deepEqual(effectOf(file("/var/a")), now());
+  assert.deepEqual(effectOf(file("/var/cri/conf.d/a.toml")), now("cri"));
+  assert.deepEqual(effectOf({ env: { https_proxy: "p" } }), now("containerd", "cri", "kubelet"));
+  assert.deepEqual(effectOf({ env: { A: "" } }), now("containerd", "cri", "kubelet", "etcd"));
+});
+
 Deno.test("needsReboot() is true only if a changed field needs one", () => {
   const etcd = { ca: { crt: "c", key: "k" } };
   assert.ok(!needsReboot(CONFIG, changed({ network: { hostname: "other" } }, { etcd })));

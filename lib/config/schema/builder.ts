@@ -261,6 +261,11 @@ export interface About {
   readonly secret?: true;
   /** Default: that of the enclosing field. A list or map has one effect for all that it contains. */
   readonly effect?: Effect;
+  /**
+   * For those of `restarts` that use only a part of this field: returns that part of its value, or
+   * of one entry of a map. They restart only if it changes.
+   */
+  readonly uses?: Readonly<Record<string, (value: never, key: string) => unknown>>;
   /** Why a rollback cannot undo a change of this field, or of one below it. */
   readonly lasting?: string;
 }

@@ -19,6 +19,8 @@ import {
 } from "./builder.ts";
 import { IMAGES, IMPLICIT_IMAGE } from "../generate/images.ts";
 
+const OBJECTS_STAY = "The objects of a removed one stay in Kubernetes.";
+
 const API_SERVER = "kube-apiserver";
 /** The static pods of a control plane. */
 export const CONTROL_PLANE = [API_SERVER, "kube-controller-manager", "kube-scheduler"];
@@ -27,6 +29,7 @@ const controlPlane = object("ControlPlaneConfig", "How to reach the control plan
   endpoint: always(scalar(text), {
     doc: "The URL of the Kubernetes API: an address or a name, and an optional port.",
     examples: [{ value: "https://1.2.3.4:6443" }, { value: "https://cluster1.internal:6443" }],
+    effect: now("kubelet", ...CONTROL_PLANE, "kube-proxy", "flannel"),
   }),
   localAPIServerPort: optional(scalar(int), {
     doc:
@@ -63,17 +66,20 @@ const clusterNetwork = object(
       doc: "The domain of the cluster's DNS names.",
       default: "cluster.local",
       examples: [{ value: "cluster.local" }],
+      effect: now("kubelet", ...CONTROL_PLANE),
     }),
     podSubnets: always(list(scalar(text)), {
       doc: "The subnets for pods.",
       default: "10.244.0.0/16",
       examples: [{ value: ["10.244.0.0/16"] }],
+      effect: now("kube-controller-manager", "kube-proxy"),
     }),
     serviceSubnets: always(list(scalar(text)), {
       doc:
         "The subnets for services.\nThe first address of each is that of the API, the tenth that of the DNS service.",
       default: "10.96.0.0/12",
       examples: [{ value: ["10.96.0.0/12"] }],
+      effect: now("kubelet", ...CONTROL_PLANE),
     }),
   },
 );
@@ -115,6 +121,7 @@ const apiServer = object("APIServerConfig", "The Kubernetes API server.", {
   certSANs: optional(list(scalar(text)), {
     doc: "Additional names and addresses in the API server's certificate.",
     examples: [{ value: ["1.2.3.4", "4.5.6.7"] }],
+    effect: now(...CONTROL_PLANE),
   }),
 });
 
@@ -148,9 +155,11 @@ const proxy = object("ProxyConfig", "kube-proxy.", {
 const etcd = object("EtcdConfig", "etcd.", {
   image: image("etcd", IMAGES.etcd),
   ca: always(pemPair, {
-    doc: "The CA for etcd's members and clients.\nFurther certificates in `crt` are accepted, too.",
+    doc:
+      "The CA for etcd's members and clients.\nFurther certificates in `crt` are accepted, too.\n" +
+      "etcd accepts a new CA after `talosctl service etcd restart`, which `rotate-ca` runs.",
     examples: [{ value: EXAMPLE_PEM }],
-    effect: now(API_SERVER),
+    effect: now(...CONTROL_PLANE),
   }),
   extraArgs: optional(map("flag", scalar(text)), {
     doc: "Additional command line flags for etcd, without leading dashes.",
@@ -190,11 +199,11 @@ export const cluster = object("ClusterSection", "Settings for the whole cluster.
   controlPlane: always(controlPlane, {
     doc: "How to reach the control plane.",
     examples: [{ value: { endpoint: "https://1.2.3.4:6443", localAPIServerPort: 6443 } }],
-    effect: now("kubelet", ...CONTROL_PLANE),
+    effect: now(...CONTROL_PLANE),
   }),
   clusterName: optional(scalar(text), {
     doc: "The name of the cluster. The context in the kubeconfig is `admin@<name>`.",
-    effect: now(),
+    effect: now(...CONTROL_PLANE),
   }),
   network: optional(clusterNetwork, {
     doc: "The networks and the domain of the cluster.",
@@ -218,7 +227,7 @@ export const cluster = object("ClusterSection", "Settings for the whole cluster.
     doc: "The key that encrypts secrets in etcd: 32 bytes in base64.",
     examples: [{ value: "z01mye6j16bspJYtTB/5SFX8j7Ph4JXxM2Xuu4vsBPM=" }],
     secret: true,
-    effect: now(API_SERVER),
+    effect: now(...CONTROL_PLANE),
   }),
   ca: optional(pemPair, {
     doc: "The CA of Kubernetes.",
@@ -280,7 +289,8 @@ export const cluster = object("ClusterSection", "Settings for the whole cluster.
     effect: now("coredns"),
   }),
   extraManifests: optional(list(scalar(text)), {
-    doc: "URLs of additional manifests.\nThey are applied at each boot and after each change.",
+    doc: "URLs of additional manifests.\nThey are applied at each boot and after each change. " +
+      OBJECTS_STAY,
     examples: [{
       value: ["https://www.example.com/manifest1.yaml", "https://www.example.com/manifest2.yaml"],
     }],
@@ -293,7 +303,8 @@ export const cluster = object("ClusterSection", "Settings for the whole cluster.
     effect: now(),
   }),
   inlineManifests: optional(list(inlineManifest), {
-    doc: "Additional manifests.\nThey are applied at each boot and after each change.",
+    doc: "Additional manifests.\nThey are applied at each boot and after each change. " +
+      OBJECTS_STAY,
     examples: [{
       value: [{
         name: "namespace-ci",
@@ -310,6 +321,6 @@ export const cluster = object("ClusterSection", "Settings for the whole cluster.
   allowSchedulingOnMasters: optional(scalar(bool), {
     doc: `Allows workloads on control plane nodes.`,
     default: "false",
-    effect: now(),
+    effect: now("kubelet"),
   }),
 });

@@ -1,3 +1,4 @@
+import { CRI_DIRECTORIES, plainPath } from "$lib/paths/mod.ts";
 import { IMAGE_PREFIX, VERSION } from "$lib/version/mod.ts";
 import { IMPLICIT_IMAGE, KUBERNETES_VERSION } from "../generate/images.ts";
 import {
@@ -21,6 +22,7 @@ import {
   uint16,
   word,
 } from "./builder.ts";
+import { CONTROL_PLANE } from "./cluster.ts";
 import { network } from "./network.ts";
 
 const mirror = object("RegistryMirrorConfig", "The mirrors of a registry.", {
@@ -224,6 +226,7 @@ const kubelet = object("KubeletConfig", "The kubelet.", {
   registerWithFQDN: optional(scalar(bool), {
     doc: "Registers the node with its fully qualified domain name.",
     default: "false",
+    effect: now("kubelet", ...CONTROL_PLANE),
   }),
 });
 
@@ -231,6 +234,7 @@ const time = object("TimeConfig", "Time synchronisation.", {
   disabled: always(scalar(bool), {
     doc: "Disables time synchronisation.",
     default: "false",
+    effect: now("timed"),
   }),
   servers: optional(list(scalar(text)), {
     doc: "The NTP servers. The machine follows the majority of them.",
@@ -245,6 +249,14 @@ const metrics = object("MetricsConfig", "Metrics for Prometheus.", {
     default: "all addresses",
   }),
 });
+
+/** Directories of the trusted certificates, also under their names on other systems. */
+const CERTIFICATES = ["/etc/ssl/", "/etc/pki/"];
+
+function filesIn(...directories: string[]) {
+  return (files: readonly { readonly path: string }[] = []) =>
+    files.filter(({ path }) => directories.some((one) => plainPath(path).startsWith(one)));
+}
 
 /** The `machine` section. */
 export const machine = object("MachineSection", "Settings for this machine.", {
@@ -330,7 +342,11 @@ export const machine = object("MachineSection", "Settings for this machine.", {
         op: "create",
       }],
     }],
-    effect: now(),
+    effect: now("containerd", "cri"),
+    uses: {
+      containerd: filesIn(...CERTIFICATES),
+      cri: filesIn(...CERTIFICATES, ...CRI_DIRECTORIES),
+    },
   }),
   env: optional(map("name", scalar(text)), {
     doc: "Environment variables of the system and all its services.",
@@ -341,6 +357,9 @@ export const machine = object("MachineSection", "Settings for this machine.", {
     ],
     secret: true,
     effect: now("containerd", "cri", "kubelet", "etcd"),
+    uses: {
+      etcd: (value: string, name) => /^(https?|all|no)_proxy$/i.test(name) ? undefined : value,
+    },
   }),
   time: optional(time, {
     doc: "Time synchronisation.",

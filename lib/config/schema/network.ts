@@ -16,6 +16,7 @@ import {
   uint8,
   word,
 } from "./builder.ts";
+import { CONTROL_PLANE } from "./cluster.ts";
 
 /** `REPLACE-THIS-WITH-YOUR-OWN-KEY!!` in base64. */
 const EXAMPLE_KEY = "UkVQTEFDRS1USElTLVdJVEgtWU9VUi1PV04tS0VZISE=";
@@ -264,11 +265,19 @@ const extraHost = object("ExtraHost", "An entry in `/etc/hosts`.", {
   aliases: always(list(scalar(text)), { doc: "The names of the host." }),
 });
 
+/** Programs that restart when the machine loses its main address. */
+const WITH_ADDRESS = ["kubelet", "etcd", "kube-apiserver", "flannel"];
+
+/** Returns the interfaces without what cannot change their addresses. */
+function addressSources(interfaces: readonly object[] = []): object[] {
+  return interfaces.map((one) => ({ ...one, mtu: 0, routes: [], vip: undefined }));
+}
+
 /** `machine.network`. */
 export const network = object("NetworkConfig", "The network of the machine.", {
   hostname: optional(scalar(text), {
     doc: "The host name. It takes precedence over names from all other sources.",
-    effect: now("kubelet"),
+    effect: now("kubelet", "etcd", ...CONTROL_PLANE),
   }),
   interfaces: optional(list(device), {
     doc: "The network interfaces to configure.\nAll others get their address by DHCP.",
@@ -280,6 +289,8 @@ export const network = object("NetworkConfig", "The network of the machine.", {
         mtu: 1500,
       }],
     }],
+    effect: now(...WITH_ADDRESS),
+    uses: Object.fromEntries(WITH_ADDRESS.map((name) => [name, addressSources])),
   }),
   nameservers: optional(list(scalar(text)), {
     doc: "The name servers. The first three are used.",

@@ -19,7 +19,11 @@ function cniConfig(): string {
       name: "cbr0",
       cniVersion: "0.3.1",
       plugins: [
-        { type: "flannel", delegate: { hairpinMode: true, isDefaultGateway: true } },
+        // A renamed node gets another subnet, which has to replace the address of its bridge.
+        {
+          type: "flannel",
+          delegate: { forceAddress: true, hairpinMode: true, isDefaultGateway: true },
+        },
         { type: "portmap", capabilities: { portMappings: true } },
       ],
     },

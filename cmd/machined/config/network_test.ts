@@ -1,0 +1,21 @@
+import assert from "node:assert/strict";
+import type { NetworkStatus } from "$lib/resources/mod.ts";
+import { Latest } from "$lib/service/mod.ts";
+import { eventually, settle } from "$lib/service/testing.ts";
+import type { NetworkInput } from "../process/daemons.ts";
+import { networkSetting } from "./network.ts";
+import { settingsWorld } from "./testing.ts";
+
+Deno.test("networkSetting() waits for networkd after a change, but not at boot", async () => {
+  const [input, status] = [new Latest<NetworkInput>(), new Latest<NetworkStatus>()];
+  await using node = settingsWorld(networkSetting(input, status));
+  await node.apply({});
+  const applied = node.apply({ network: { hostname: "a" } });
+  await eventually(() => input.value?.revision === 2);
+  status.set({ revision: 1 } as NetworkStatus);
+  await settle();
+  assert.deepEqual(node.settings.pending(), ["network"]);
+  status.set({ revision: 2 } as NetworkStatus);
+  await applied;
+  assert.deepEqual(input.value, { network: { hostname: "a" }, revision: 2 });
+});

@@ -1,0 +1,38 @@
+/** Makes the pod network follow a new address of the node. */
+import type { Cri } from "$lib/containerd/mod.ts";
+import { weak } from "$lib/cosi/mod.ts";
+import { NodeAddress } from "$lib/resources/mod.ts";
+import type { Setting } from "../config/settings.ts";
+import { hasMoved, primaryAddress } from "../etcd/member.ts";
+import { hostNames } from "../identity/names.ts";
+
+const FLANNEL = "kube-flannel";
+const CALL_MS = 30_000;
+const GRACE_SECONDS = 10n;
+
+/**
+ * Restarts flannel when the node has lost its main address. flannel reads it only when it starts,
+ * and the other nodes would keep sending the packets of pods there.
+ */
+export function podNetworkSetting(
+  cri: Pick<Cri, "listContainers" | "stopContainer">,
+  hasPods: () => boolean,
+): Setting<readonly string[]> {
+  let last: string | undefined;
+  return {
+    name: "podNetwork",
+    inputs: [weak(NodeAddress)],
+    plan: (config) => hostNames(config).addresses,
+    async apply(addresses, _previous, signal) {
+      if (hasMoved(last, addresses) && hasPods()) {
+        const call = { signal, timeoutMs: CALL_MS };
+        const { containers } = await cri.listContainers({}, call);
+        // The kubelet starts it again.
+        for (const { id } of containers.filter(({ metadata }) => metadata?.name === FLANNEL)) {
+          await cri.stopContainer({ containerId: id, timeout: GRACE_SECONDS }, call);
+        }
+      }
+      last = primaryAddress(addresses) ?? last;
+    },
+  };
+}

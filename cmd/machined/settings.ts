@@ -1,0 +1,34 @@
+/** The settings of a node. The controllers in controllers.ts apply those of Kubernetes. */
+import { environmentSetting } from "./config/environment.ts";
+import { filesSetting } from "./config/files.ts";
+import { networkSetting } from "./config/network.ts";
+import { restartsSetting } from "./config/restarts.ts";
+import type { Setting } from "./config/settings.ts";
+import { sysctlsSetting } from "./config/sysctls.ts";
+import { timeSetting } from "./config/time.ts";
+import { registriesSetting } from "./containers/registries.ts";
+import { sharedAddressesSetting } from "./etcd/shared_addresses.ts";
+import { apiCertificateSetting, trustdSetting } from "./identity/settings.ts";
+import { kernelSysctls } from "./init/kernel.ts";
+import { nodeRoleSetting } from "./kubernetes/node.ts";
+import { podNetworkSetting } from "./kubernetes/pod_network.ts";
+import type { Machine } from "./machine.ts";
+
+/** @param lifetimeMs of API certificates */
+export function nodeSettings(machine: Machine, lifetimeMs: number): Setting[] {
+  const { containers, daemonInputs, etcd, host, log, runtime, services } = machine;
+  return [
+    networkSetting(daemonInputs.network, runtime.network),
+    sharedAddressesSetting(etcd.sharedAddresses),
+    timeSetting(daemonInputs.time),
+    environmentSetting(),
+    registriesSetting(machine.logs.writer("cri")),
+    sysctlsSetting({ sysctls: kernelSysctls, modules: host.modules, log }),
+    filesSetting({ mounter: host.mounter, log }),
+    apiCertificateSetting(machine.identity),
+    trustdSetting(daemonInputs.trustd, { ...etcd, lifetimeMs }),
+    nodeRoleSetting(machine),
+    podNetworkSetting(containers.cri, () => services.status("cri")?.state === "Running"),
+    restartsSetting(services, machine.settings),
+  ];
+}
