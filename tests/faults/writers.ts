@@ -63,14 +63,18 @@ export class Writers implements AsyncDisposable {
     if (fault !== undefined) throw new Error(fault);
   }
 
-  /** @throws {Error} unless each API server has all acknowledged writes from this round on */
-  async checkStored(firstRound = 0): Promise<void> {
+  /** @throws {Error} unless these API servers have all acknowledged writes from this round on */
+  async checkStored(
+    firstRound = 0,
+    nodes: readonly string[] = [...this.clients.keys()],
+  ): Promise<void> {
     const writes = this.acknowledged.filter(({ round }) => round >= firstRound);
     const select = {
       ...PLACE,
       labelSelector: firstRound > 0 ? `round>${firstRound - 1}` : "round",
     };
-    for (const [node, kube] of this.clients) {
+    for (const node of nodes) {
+      const kube = this.clients.get(node)!;
       const stored = new Map<string, number>();
       await eventually(async () => {
         stored.clear();

@@ -53,7 +53,7 @@ export function trustdSetting(
     changes: [controlPlaneNames.changed],
     async plan(config, pass) {
       if (!config.machine.ca?.key) return undefined;
-      pass.requeueAfter(Math.min(RENEWAL_CHECK_MS, lifetimeMs / 10));
+      pass.pollAfter(Math.min(RENEWAL_CHECK_MS, lifetimeMs / 10));
       const reported = (await pass.find(Endpoint, KUBERNETES_ENDPOINT))?.addresses ?? [];
       const controlPlanes = [...reported, ...await controlPlaneNames.read()];
       const host = hostNames(config);

@@ -1,0 +1,341 @@
+/** For each field that needs no reboot: a change, and where a user sees its effect. */
+import {
+  configuredImages,
+  IMAGES,
+  type MachineConfig,
+  type SecretsBundle,
+} from "$lib/config/mod.ts";
+import { REGISTRY_HOSTS_DIRECTORY } from "$lib/paths/mod.ts";
+import { inspectCertificate, publicParts } from "$lib/pki/mod.ts";
+
+/** What a row can ask its node. */
+export interface Probe {
+  talosctl(...args: string[]): Promise<string>;
+  read(path: string): Promise<string>;
+  kubectl(...args: string[]): Promise<string>;
+  console(): Promise<string>;
+  /** Returns the names in the certificate on a port. */
+  certificate(port: number): Promise<string>;
+  /** Returns `accepted` if the machine API accepts an administrator of this CA. */
+  login(ca: SecretsBundle["ca"]): Promise<string>;
+  /** Fetches a path over HTTP. */
+  fetch(port: number, path: string): Promise<string>;
+  /** Returns `accepted` if trustd signs a certificate for this token. */
+  askTrustd(token: string): Promise<string>;
+}
+
+/**
+ * The node that a row needs: a container without Kubernetes, one with it, or a virtual machine.
+ * Changes that would break a running cluster are on the first kind, where the effect is in the
+ * files and resources from which Kubernetes starts.
+ */
+export type Kind = "container" | "kubernetes" | "machine";
+
+export interface Row {
+  readonly on: Kind;
+  /** The new values by the path of their field. A value for an object covers all its fields. */
+  readonly set: Readonly<Record<string, unknown>>;
+  readonly see: (node: Probe) => Promise<string>;
+  /** Is in the result of `see` with these values, and neither before nor afterwards. */
+  readonly mark: string | RegExp;
+}
+
+/** Fields that no row can test, with the reason. */
+export const WITHOUT_EFFECT = { "cluster.podCheckpointer.image": "it is accepted for old files" };
+
+/** A manifest for a web server, which has to put the request's header `X-Name` in its place. */
+export const MANIFEST = (name: string): string =>
+  `apiVersion: v1\nkind: Namespace\nmetadata:\n  name: ${name}\n`;
+
+const read = (path: string) => (node: Probe) => node.read(path).catch(String);
+const get = (type: string) => (node: Probe) => node.talosctl("get", type, "-o", "yaml");
+const secret = (name: string) => read(`/system/secrets/kubernetes/kube-apiserver/${name}`);
+const kubectl = (...args: string[]) => (node: Probe) => node.kubectl("get", ...args, "-o", "yaml");
+const hosts = (host: string) => read(`${REGISTRY_HOSTS_DIRECTORY}/${host}/hosts.toml`);
+
+/** Reads a file in /proc of the process whose command line matches. */
+const ofProcess = (command: RegExp, file: string) => async (node: Probe) => {
+  const line = (await node.talosctl("processes")).split("\n").find((one) => command.test(one));
+  if (!line) throw new Error(`no process matches ${command}`);
+  return await node.read(`/proc/${line.split(/\s+/)[1]}/${file}`);
+};
+
+/** Lists the images of the running containers. */
+const images = async (node: Probe) =>
+  (await node.talosctl("containers", "-k")).split("\n").filter((line) => /RUNNING/.test(line))
+    .join("\n");
+
+/** The last line of base64, which differs for each key. */
+const endOf = (pem: string) => pem.trim().split("\n").at(-3) ?? "";
+
+/** Another name of the local registry. */
+const ALIAS = "alias.test";
+const aliasOf = (image: string) => image.replace(/^[^/]+/, ALIAS);
+
+/**
+ * @param base the configuration before and after the changes
+ * @param next new secrets
+ * @param other CAs that are only accepted
+ * @param server the URL of a web server for `MANIFEST`
+ */
+export function liveFields(
+  base: MachineConfig,
+  { next, other, server }: { next: SecretsBundle; other: SecretsBundle; server: string },
+): Row[] {
+  const row = (on: Kind) => (set: Row["set"], see: Row["see"], mark: Row["mark"]): Row => (
+    { on, set, see, mark }
+  );
+  return [
+    ...machineRows(row("container")),
+    ...secretRows(row("container"), base, next, other),
+    ...clusterRows(row("container"), server),
+    ...kubernetesRows(row("kubernetes"), base),
+    row("machine")(
+      { "machine.time.servers": ["192.0.2.123"] },
+      (node) => node.talosctl("time").catch(String),
+      "192.0.2.123",
+    ),
+    row("machine")(
+      { "machine.sysctls": { "vm.swappiness": "17" } },
+      read("/proc/sys/vm/swappiness"),
+      "17",
+    ),
+    // In a later step than the servers, because it restarts timed.
+    row("machine")(
+      { "machine.time.disabled": true },
+      (node) => node.talosctl("services"),
+      /timed +Skipped/,
+    ),
+  ];
+}
+
+type MakeRow = (set: Row["set"], see: Row["see"], mark: Row["mark"]) => Row;
+
+function machineRows(row: MakeRow): Row[] {
+  const interfaces = [
+    {
+      interface: "eth0",
+      addresses: ["10.0.2.15/24", "192.0.2.7/24"],
+      mtu: 1400,
+      routes: [
+        { network: "0.0.0.0/0", gateway: "10.0.2.2" },
+        { network: "198.51.100.0/24", gateway: "10.0.2.2" },
+      ],
+    },
+  ];
+  const network = { "machine.network.interfaces": interfaces };
+  const files = [
+    { op: "create", path: "/var/live/file", permissions: 0o644, content: "created" },
+    { op: "append", path: "/etc/passwd", permissions: 0o644, content: "live:x:99:99::/:/\n" },
+  ];
+  /** Whether the log of a service goes to the console. Each call of the API writes one line. */
+  const debugs = async (node: Probe) => {
+    const before = (await node.console()).length;
+    await node.talosctl("kubeconfig", "-");
+    return (await node.console()).slice(before);
+  };
+  return [
+    row({ debug: true }, debugs, /Kubeconfig/),
+    row({ "machine.certSANs": ["live.test"] }, (node) => node.certificate(50000), "live.test"),
+    row(
+      { "machine.network.hostname": "renamed.live.test" },
+      read("/proc/sys/kernel/hostname"),
+      "renamed",
+    ),
+    row(network, get("addresses"), "192.0.2.7/24"),
+    row(network, get("routes"), "198.51.100.0/24"),
+    row(network, get("links"), "mtu: 1400"),
+    row(
+      { "machine.network.nameservers": ["10.0.2.3", "192.0.2.53"] },
+      read("/etc/resolv.conf"),
+      "192.0.2.53",
+    ),
+    row(
+      { "machine.network.extraHostEntries": [{ ip: "192.0.2.9", aliases: ["entry"] }] },
+      read("/etc/hosts"),
+      "192.0.2.9 entry",
+    ),
+    row(
+      { "machine.metrics": { address: "10.0.2.15", port: 9101 } },
+      (node) => node.fetch(9101, "/metrics").catch(String),
+      "# HELP",
+    ),
+    row({ "machine.files": files }, read("/var/live/file"), "created"),
+    row({ "machine.files": files }, read("/etc/passwd"), "live:x:99"),
+    row(
+      { "machine.env": { LIVE: "set" } },
+      ofProcess(/containerd .*--config/, "environ"),
+      "LIVE=set",
+    ),
+    row(
+      { "machine.sysctls": { "net.core.somaxconn": "1234" } },
+      read("/proc/sys/net/core/somaxconn"),
+      "1234",
+    ),
+    row(
+      { "machine.registries.mirrors": { "live.test": { endpoints: ["https://mirror.test"] } } },
+      hosts("live.test"),
+      "mirror.test",
+    ),
+    row(
+      { "machine.registries.config": { "other.test": { tls: { insecureSkipVerify: true } } } },
+      hosts("other.test"),
+      "skip_verify",
+    ),
+  ];
+}
+
+/** Each new key comes with the old one as an accepted key, as a node requires. */
+function secretRows(
+  row: MakeRow,
+  { machine, cluster }: MachineConfig,
+  next: SecretsBundle,
+  other: SecretsBundle,
+): Row[] {
+  const accepted = (...cas: ({ crt: string } | undefined)[]) => cas.map((ca) => ({ crt: ca!.crt }));
+  const before = (pair: SecretsBundle["ca"], old: string) => ({ ...pair, crt: pair.crt + old });
+  const machineCas = {
+    "machine.ca": next.ca,
+    "machine.acceptedCAs": accepted(machine.ca, other.ca),
+  };
+  const clusterCas = {
+    "cluster.ca": next.kubernetesCa,
+    "cluster.acceptedCAs": accepted(cluster.ca, other.kubernetesCa),
+  };
+  const key = next.serviceAccountKey! + publicParts(cluster.serviceAccount!.key).join("");
+  const bootstrap = read("/etc/kubernetes/bootstrap-kubeconfig");
+  const aescbc = next.aescbcEncryptionSecret;
+  return [
+    row(
+      { "machine.token": next.machineToken },
+      (node) => node.askTrustd(next.machineToken),
+      "accepted",
+    ),
+    row(machineCas, (node) => node.login(next.ca), "accepted"),
+    row(machineCas, (node) => node.login(other.ca), "accepted"),
+    row({ "cluster.token": next.bootstrapToken }, bootstrap, next.bootstrapToken),
+    row({ "cluster.aescbcEncryptionSecret": aescbc }, secret("encryptionconfig.yaml"), aescbc),
+    row(clusterCas, read("/etc/kubernetes/pki/ca.crt"), endOf(next.kubernetesCa.crt)),
+    row(clusterCas, secret("ca.crt"), endOf(other.kubernetesCa.crt)),
+    row(
+      { "cluster.aggregatorCA": before(next.aggregatorCa!, cluster.aggregatorCA!.crt) },
+      secret("aggregator-ca.crt"),
+      endOf(next.aggregatorCa!.crt),
+    ),
+    row(
+      { "cluster.serviceAccount": { key } },
+      secret("service-account.key"),
+      endOf(next.serviceAccountKey!),
+    ),
+    row(
+      { "cluster.etcd.ca": before(next.etcdCa, cluster.etcd!.ca.crt) },
+      secret("etcd-client-ca.crt"),
+      endOf(next.etcdCa.crt),
+    ),
+  ];
+}
+
+function clusterRows(row: MakeRow, server: string): Row[] {
+  const [settings, manifests] = [get("kubernetescontrolplaneconfigs"), get("manifests")];
+  const kubelet = read("/etc/kubernetes/kubelet.yaml");
+  const kubeconfig = (node: Probe) => node.talosctl("kubeconfig", "-");
+  const lifetime = async (node: Probe) => {
+    const pem = atob(/client-certificate-data: (\S+)/.exec(await kubeconfig(node))![1]!);
+    return `days: ${
+      Math.round((inspectCertificate(pem).notAfter.getTime() - Date.now()) / 864e5)
+    }.`;
+  };
+  const cni = { name: "custom", urls: [`${server}/network`] };
+  return [
+    row(
+      { "cluster.controlPlane.endpoint": "https://192.0.2.7:7443" },
+      read("/etc/kubernetes/bootstrap-kubeconfig"),
+      "192.0.2.7:7443",
+    ),
+    row(
+      { "cluster.controlPlane.localAPIServerPort": 7443 },
+      read("/system/secrets/kubernetes/kube-scheduler/kubeconfig"),
+      "127.0.0.1:7443",
+    ),
+    row({ "cluster.clusterName": "renamed" }, kubeconfig, "admin@renamed"),
+    row({ "cluster.network.cni": cni }, manifests, "name: network"),
+    row({ "cluster.network.dnsDomain": "live.local" }, kubelet, "live.local"),
+    row({ "cluster.network.podSubnets": ["10.200.0.0/16"] }, settings, "10.200.0.0/16"),
+    row({ "cluster.network.serviceSubnets": ["10.201.0.0/16"] }, kubelet, "10.201.0.10"),
+    row({ "cluster.proxy.disabled": true }, manifests, /^(?![^]*id: \S*kube-proxy)/),
+    row(
+      {
+        "cluster.extraManifests": [`${server}/extra`],
+        "cluster.extraManifestHeaders": { "X-Name": "from-header" },
+      },
+      manifests,
+      "name: from-header",
+    ),
+    row(
+      { "cluster.inlineManifests": [{ name: "a", contents: MANIFEST("inline") }] },
+      manifests,
+      "name: inline",
+    ),
+    row({ "cluster.adminKubeconfig.certLifetime": 3 * 864e5 }, lifetime, "days: 3."),
+    row({ "machine.kubelet.registerWithFQDN": true }, async (node) => {
+      const pem = await read("/var/lib/kubelet/pki/kubelet-client-current.pem")(node);
+      return inspectCertificate(pem).subject.commonName ?? "";
+    }, "renamed.live.test"),
+  ];
+}
+
+function kubernetesRows(row: MakeRow, base: MachineConfig): Row[] {
+  const configured = configuredImages(base);
+  const { mirrors = {} } = base.machine.registries ?? {};
+  const mirror = {
+    "machine.registries.mirrors": { ...mirrors, [ALIAS]: Object.values(mirrors)[0] },
+  };
+  const image = (field: string, name: string, see: Row["see"] = images) =>
+    row({ ...mirror, [field]: aliasOf(name) }, see, aliasOf(name).replace(/[:@].*/, ""));
+  const volumes = [{ hostPath: "/var/log", mountPath: "/live-volume", readonly: true }];
+  const components = {
+    apiServer: /\/kube-apiserver /,
+    controllerManager: /\/kube-controller-manager /,
+    scheduler: /\/kube-scheduler /,
+  } as const;
+  const mount = {
+    source: "/var/live-mount",
+    destination: "/var/live-mount",
+    type: "bind",
+    options: ["rw"],
+  };
+  const proxy = /\/kube-proxy /;
+  return [
+    image("machine.kubelet.image", configured.kubelet, read("/var/lib/kubelet/last-image")),
+    row({ "machine.kubelet.extraArgs": { "max-pods": "77" } }, kubectl("nodes"), 'pods: "77"'),
+    row(
+      { "machine.kubelet.extraMounts": [mount] },
+      ofProcess(/kubelet .*--config/, "mountinfo"),
+      "live-mount",
+    ),
+    row({ "machine.env": { LIVE: "set" } }, ofProcess(/\/etcd /, "environ"), "LIVE=set"),
+    ...Object.entries(components).flatMap(([name, command]) => [
+      image(`cluster.${name}.image`, configured[name as keyof typeof components]),
+      row({ [`cluster.${name}.extraArgs`]: { v: "1" } }, ofProcess(command, "cmdline"), "--v=1"),
+      row(
+        { [`cluster.${name}.extraVolumes`]: volumes },
+        ofProcess(command, "mountinfo"),
+        "live-volume",
+      ),
+    ]),
+    row(
+      { "cluster.apiServer.certSANs": ["127.0.0.2", "kube.live.test"] },
+      (node) => node.certificate(6443),
+      "kube.live.test",
+    ),
+    image("cluster.proxy.image", configured.proxy),
+    row({ "cluster.proxy.mode": "iptables" }, ofProcess(proxy, "cmdline"), "mode=iptables"),
+    row({ "cluster.proxy.extraArgs": { v: "1" } }, ofProcess(proxy, "cmdline"), "--v=1"),
+    image("cluster.coreDNS.image", IMAGES.coreDns, kubectl("deployments", "-n", "kube-system")),
+    row(
+      { "cluster.allowSchedulingOnMasters": false },
+      kubectl("nodes"),
+      "key: node-role.kubernetes.io/master",
+    ),
+  ];
+}
