@@ -32,7 +32,8 @@ export const BPF = {
 
 /** One instruction. A jump skips `jt` instructions if its condition holds, else `jf`. */
 export interface Instruction {
-  op: keyof typeof BPF;
+  /** A name, or the code of any instruction. The kernel checks the program. */
+  op: keyof typeof BPF | number;
   k: number;
   jt?: number;
   jf?: number;
@@ -58,7 +59,7 @@ export function filterProgram(instructions: readonly Instruction[]): FilterProgr
   const view = new DataView(filter.buffer);
   instructions.forEach(({ op, k, jt = 0, jf = 0 }, i) => {
     const at = i * SOCK_FILTER.size;
-    view.setUint16(at + SOCK_FILTER.code, BPF[op], true);
+    view.setUint16(at + SOCK_FILTER.code, typeof op === "number" ? op : BPF[op], true);
     view.setUint8(at + SOCK_FILTER.jt, jt);
     view.setUint8(at + SOCK_FILTER.jf, jf);
     view.setUint32(at + SOCK_FILTER.k, k, true);

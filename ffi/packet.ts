@@ -55,18 +55,12 @@ export class PacketSocket implements Disposable {
     // With protocol 0, no packet arrives before the filter is set.
     this.fd = openSocket(SOCKET.AF_PACKET, SOCKET.SOCK_DGRAM, 0, subject);
     try {
-      if (filter) this.#attach(filter);
+      if (filter) attachFilter(this.fd, filter);
       bindSocket(this.fd, linkAddress(ifindex, this.#protocol));
     } catch (error) {
       this.fd.close();
       throw error;
     }
-  }
-
-  #attach(filter: readonly Instruction[]): void {
-    const program = filterProgram(filter);
-    setSocketOption(this.fd, SOCKET.SOL_SOCKET, SOCKET.SO_ATTACH_FILTER, program.bytes);
-    keepAlive(program.filter);
   }
 
   /** Sends a packet to the hardware address `to`. Default: broadcast. */
@@ -104,6 +98,83 @@ export class PacketSocket implements Disposable {
   [Symbol.dispose](): void {
     this.close();
   }
+}
+
+/** Constants of linux/if_ether.h, linux/if_packet.h and linux/sockios.h. */
+const CAPTURE = {
+  ETH_P_ALL: 3,
+  SOL_PACKET: 263,
+  ADD_MEMBERSHIP: 1,
+  MR_PROMISC: 1,
+  IGNORE_OUTGOING: 23,
+  SIOCGSTAMP: 0x8906,
+} as const;
+/** The largest packet of a capture, as in tcpdump. */
+export const CAPTURE_BYTES = 262_144;
+
+/** Options of a capture. */
+export interface CaptureOptions {
+  /** Also receives packets for other hosts, until the socket is closed. */
+  readonly promiscuous: boolean;
+  /** A loopback interface would show each packet twice. */
+  readonly ignoreOutgoing: boolean;
+  /** Empty: all packets. */
+  readonly filter: readonly Instruction[];
+}
+
+/** A packet with its link header, and the time at which the kernel has received it. */
+export interface CapturedPacket {
+  readonly bytes: Uint8Array<ArrayBuffer>;
+  readonly seconds: number;
+  readonly microseconds: number;
+}
+
+/** Receives the packets of all protocols on one interface. Needs CAP_NET_RAW. */
+export class CaptureSocket implements Disposable {
+  readonly fd: Fd;
+  readonly #buffer = new Uint8Array(CAPTURE_BYTES);
+
+  /** @throws {SyscallError} EINVAL for an invalid filter, ENODEV */
+  constructor(ifindex: number, { promiscuous, ignoreOutgoing, filter }: CaptureOptions) {
+    this.fd = openSocket(SOCKET.AF_PACKET, SOCKET.SOCK_RAW, 0, `packets of interface ${ifindex}`);
+    try {
+      if (filter.length > 0) attachFilter(this.fd, filter);
+      if (ignoreOutgoing) setSocketOption(this.fd, CAPTURE.SOL_PACKET, CAPTURE.IGNORE_OUTGOING, 1);
+      // struct packet_mreq
+      const request = new Uint8Array(Int32Array.of(ifindex, CAPTURE.MR_PROMISC, 0, 0).buffer);
+      if (promiscuous) {
+        setSocketOption(this.fd, CAPTURE.SOL_PACKET, CAPTURE.ADD_MEMBERSHIP, request);
+      }
+      bindSocket(this.fd, linkAddress(ifindex, CAPTURE.ETH_P_ALL));
+    } catch (error) {
+      this.fd.close();
+      throw error;
+    }
+  }
+
+  /** Returns the next packet. Undefined when there is none, or when it was too large. */
+  tryReceive(): CapturedPacket | undefined {
+    try {
+      const bytes = receiveFrom(this.fd, this.#buffer, SOCKADDR_LL.size)?.bytes;
+      if (!bytes) return undefined;
+      const time = new BigInt64Array(2);
+      this.fd.ioctl("SIOCGSTAMP", CAPTURE.SIOCGSTAMP, time);
+      return { bytes, seconds: Number(time[0]), microseconds: Number(time[1]) };
+    } catch (error) {
+      if (error instanceof RangeError) return undefined;
+      throw error;
+    }
+  }
+
+  [Symbol.dispose](): void {
+    this.fd.close();
+  }
+}
+
+function attachFilter(fd: Fd, filter: readonly Instruction[]): void {
+  const program = filterProgram(filter);
+  setSocketOption(fd, SOCKET.SOL_SOCKET, SOCKET.SO_ATTACH_FILTER, program.bytes);
+  keepAlive(program.filter);
 }
 
 function linkAddress(ifindex: number, protocol: number, to?: Uint8Array): Uint8Array<ArrayBuffer> {

@@ -62,29 +62,31 @@ async function maintenanceApi(
   };
 }
 
-Deno.test("startMaintenance() accepts only five methods from clients without a certificate", async () => {
+Deno.test("startMaintenance() passes on only the methods of maintenance mode", async () => {
   await using folder = await temporaryFolder();
   await using api = await maintenanceApi(folder.path);
   await using raw = await RawClient.connect({ host: "127.0.0.1", port: api.port, identity: {} });
   const open: string[] = [];
   for (const path of Object.keys(METHOD_ROLES)) {
     const { status, messages } = await raw.call(path, EMPTY, { nodes: "127.0.0.9" });
-    if (status?.code === 0) {
+    if (!status?.message.includes("this node is in maintenance mode")) {
       open.push(path);
       continue;
     }
     assert.equal(status?.code, Code.Unimplemented, path);
-    assert.match(status.message, /this node is in maintenance mode/);
     assert.deepEqual(messages, []);
   }
   const apply = "/machine.MachineService/ApplyConfiguration";
   const oversized = await raw.call(apply, frameOf(new Uint8Array(5 << 20)));
   assert.equal(oversized.status?.code, Code.ResourceExhausted);
   assert.deepEqual(open, [
+    ...["Get", "List", "Watch"].map((name) => `/cosi.resource.State/${name}`),
     "/inspect.InspectService/Problems",
     "/machine.MachineService/ApplyConfiguration",
     "/machine.MachineService/GenerateConfiguration",
+    "/machine.MachineService/Version",
     "/network.NetworkService/Interfaces",
+    ...["Get", "List", "Watch"].map((name) => `/resource.ResourceService/${name}`),
     "/storage.StorageService/Disks",
   ]);
 });

@@ -5,7 +5,7 @@
  */
 import { create } from "@bufbuild/protobuf";
 import { type ServiceImpl } from "@connectrpc/connect";
-import { type GrpcServer, type Identity, serveUnix } from "$lib/grpc/mod.ts";
+import { type GrpcServer, type Identity, type Routes, serveUnix } from "$lib/grpc/mod.ts";
 import { RawClient, temporaryFolder, TestPki } from "$lib/grpc/testing.ts";
 import { MachineService, VersionSchema } from "$proto/machine/machine_pb.ts";
 import type { BackendSockets } from "./router.ts";
@@ -45,7 +45,7 @@ export class TestCluster implements AsyncDisposable {
   static async start(
     folder: string,
     machineOf: MachineOf,
-    options: Partial<ApidOptions> = {},
+    { routesOf, ...options }: Partial<ApidOptions> & { routesOf?: (host: string) => Routes } = {},
   ): Promise<TestCluster> {
     const pki = await TestPki.create();
     const nodes: TestNode[] = [];
@@ -56,7 +56,10 @@ export class TestCluster implements AsyncDisposable {
       const socket = `${folder}/apid-${host}.sock`;
       const machine = await serveUnix(
         backend,
-        (router) => router.service(MachineService, machineOf(host)),
+        (router) => {
+          router.service(MachineService, machineOf(host));
+          routesOf?.(host)(router);
+        },
       );
       const log: string[] = [];
       const identity = await pki.server();

@@ -17,22 +17,30 @@ import { type Service, systemClock } from "$lib/service/mod.ts";
 import { buildInfo } from "$lib/version/mod.ts";
 import { ClusterService } from "$proto/cluster/cluster_pb.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
+import { State } from "$proto/cosi/state_pb.ts";
 import { InspectService } from "$proto/inspect/inspect_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { ResourceService } from "$proto/resource/resource_pb.ts";
 import { StorageService } from "$proto/storage/storage_pb.ts";
 import { auditedRoutes, stateAuditLog } from "./api/audit.ts";
+import { captureApi } from "./api/capture.ts";
 import { clusterDeps, clusterService, controlPlaneApi } from "./api/cluster.ts";
+import { ComputedKinds } from "./api/computed.ts";
 import { configurationService, maintenanceApi } from "./api/config.ts";
 import { nodeConfigChanges } from "./api/config_changes.ts";
 import { configUrls, hidingRoutes } from "./api/config_url.ts";
+import { withActors } from "./api/events.ts";
 import { wrapHandlers } from "./api/handlers.ts";
+import { imagesApi } from "./api/images.ts";
 import { lifecycleApi, lifecycleDeps } from "./api/lifecycle.ts";
 import { limitedRoutes } from "./api/limits.ts";
-import { machineService, storageService } from "./api/machine_service.ts";
-import { NO_STORAGE, unavailableApi } from "./api/platform.ts";
+import { machineService, maintenanceVersion } from "./api/machine_service.ts";
+import { ownBootId, unavailableApi } from "./api/platform.ts";
 import { problemsApi } from "./api/problems.ts";
 import { inspectService, resourceService } from "./api/resources.ts";
+import { nodeSources } from "./api/sources.ts";
+import { stateService } from "./api/state.ts";
+import { hostStorage, NO_STORAGE, storageService } from "./api/storage.ts";
 import { SavedNetworkValue } from "./config/saved_network.ts";
 import { SavedTime } from "./config/saved_time.ts";
 import { STATE_DIRECTORY } from "./config/store.ts";
@@ -67,20 +75,30 @@ export function nodeServices(machine: Machine): Service[] {
   const runner = { launcher: host.launcher, logs: machine.logs };
   const programs = { programs: host.programs, logs: machine.logs, config };
   const changes = nodeConfigChanges(machine);
+  const storage = platform.has.disks ? hostStorage(log) : NO_STORAGE;
+  const computed = new ComputedKinds(runtime.state, nodeSources(machine, storage));
+  const resources = { ...runtime, computed };
+  const basic = machineService({
+    ...machine,
+    resources,
+    power: host.power,
+    kmsg: kernelLogSource(host.poller),
+    changes,
+    build: { ...build, sha: `${build.sha} (root hash ${host.rootHash})` },
+    platform: { name: platform.name, mode: platform.mode },
+    hostname: () => Deno.hostname(),
+    inventory: nodeInventory({ ...machine, version: host.version }),
+    usage: usageOf,
+  });
+  const lifecycle = lifecycleApi(lifecycleDeps(machine));
   const handlers = {
-    ...machineService({
-      ...machine,
-      power: host.power,
-      kmsg: kernelLogSource(host.poller),
-      changes,
-      build: { ...build, sha: `${build.sha} (root hash ${host.rootHash})` },
-      platform: { name: platform.name, mode: platform.mode },
-      hostname: () => Deno.hostname(),
-      inventory: nodeInventory({ ...machine, version: host.version }),
-      usage: usageOf,
-    }),
+    ...basic,
+    ...platform.has.kernel ? {} : ownBootId(basic),
     ...controlPlaneApi(machine, names),
-    ...lifecycleApi(lifecycleDeps(machine)),
+    ...imagesApi(machine.containers),
+    ...captureApi({ poller: host.poller, links: () => runtime.network.value?.links ?? {} }),
+    ...lifecycle,
+    ...withActors({ ...basic, ...lifecycle }, machine.events),
     ...unavailableApi(platform),
   };
   const savedNetworkValue = (field: "hostEntry" | "linkNames") =>
@@ -91,7 +109,6 @@ export function nodeServices(machine: Machine): Service[] {
       network: runtime.network,
       log,
     });
-  const storage = platform.has.disks ? storageService() : NO_STORAGE;
   const problems = problemsApi(machine);
   const audit = stateAuditLog(config.saved, { logs: machine.logs, log });
   const urls = configUrls(
@@ -104,16 +121,22 @@ export function nodeServices(machine: Machine): Service[] {
       audit: (routes) =>
         endingRest(auditedRoutes(hidingRoutes(routes, urls), audit, runtime.catalog)),
       more(router) {
-        router.service(ResourceService, resourceService(runtime));
+        router.service(ResourceService, resourceService(resources));
+        router.service(State, stateService(resources));
         router.service(InspectService, { ...inspectService(runtime), ...problems });
-        router.service(StorageService, storage);
+        router.service(StorageService, storageService(storage));
         router.service(ConfigurationService, configurationService({ changes }));
         router.service(ClusterService, clusterService(clusterDeps(machine, names)));
       },
       maintenance(router) {
         router.service(InspectService, problems);
-        router.service(MachineService, maintenanceApi({ ...machine, changes }));
-        router.service(StorageService, storage);
+        router.service(MachineService, {
+          ...maintenanceApi({ ...machine, changes }),
+          ...maintenanceVersion(basic),
+        });
+        router.service(ResourceService, resourceService(resources));
+        router.service(State, stateService(resources));
+        router.service(StorageService, { disks: storageService(storage).disks });
       },
       log,
       warning: () => serviceWarning("machined", runtime.state),

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import type { DescService } from "@bufbuild/protobuf";
 import { ClusterService } from "$proto/cluster/cluster_pb.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
+import { State } from "$proto/cosi/state_pb.ts";
 import { InspectService } from "$proto/inspect/inspect_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { NetworkService } from "$proto/network/network_pb.ts";
@@ -27,6 +28,7 @@ const SERVICES: readonly DescService[] = [
   MachineService,
   NetworkService,
   ResourceService,
+  State,
   StorageService,
   TimeService,
 ];
@@ -47,10 +49,16 @@ Deno.test("METHOD_ROLES gives each role its methods", () => {
   assert.equal(allowed("os:admin").length, Object.keys(METHOD_ROLES).length);
   assert.deepEqual(allowed("os:impersonator"), []);
   assert.deepEqual(allowed(), []);
-  assert.deepEqual(allowed("os:etcd:backup"), ["EtcdMemberList", "EtcdSnapshot", "EtcdStatus"]);
+  assert.deepEqual(allowed("os:etcd:backup"), [
+    "EtcdAlarmList",
+    "EtcdMemberList",
+    "EtcdSnapshot",
+    "EtcdStatus",
+  ]);
   const reader = new Set(allowed("os:reader"));
   assert.deepEqual(allowed("os:operator").filter((name) => !reader.has(name)), [
-    ...["EtcdSnapshot", "Reboot", "Restart", "ServiceRestart", "ServiceStart", "ServiceStop"],
+    ...["EtcdAlarmDisarm", "EtcdDefragment", "EtcdSnapshot", "ImagePull", "PacketCapture"],
+    ...["Reboot", "Restart", "ServiceRestart", "ServiceStart", "ServiceStop"],
     "Shutdown",
   ]);
   const privileged = Object.keys(METHOD_ROLES).filter(isPrivileged);

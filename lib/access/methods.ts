@@ -34,7 +34,12 @@ const BACKUP: Row = { roles: ["os:etcd:backup"], audit: "all" };
 const READER: Row = { roles: ["os:reader"], audit: "none" };
 const ETCD_READER: Row = { roles: ["os:reader", "os:etcd:backup"], audit: "none" };
 /** The handlers give sensitive kinds only to administrators. */
-const RESOURCES: Row = { roles: ["os:reader"], audit: "secrets" };
+const RESOURCES: Row = { roles: ["os:reader"], audit: "secrets", maintenance: true };
+const RESOURCE_METHODS: Readonly<Record<string, Row>> = {
+  Get: RESOURCES,
+  List: { ...RESOURCES, stream: true },
+  Watch: { ...RESOURCES, stream: true },
+};
 
 function service(name: string, backend: Backend, rows: Readonly<Record<string, Row>>) {
   return Object.entries(rows).map(([method, row]) =>
@@ -54,6 +59,7 @@ export const METHODS: ReadonlyMap<string, MethodPolicy> = new Map([
     Read: ADMIN,
     Try: { ...ADMIN, upload: true },
   }),
+  ...service("cosi.resource.State", "machined", RESOURCE_METHODS),
   ...service("inspect.InspectService", "machined", {
     ControllerRuntimeDependencies: READER,
     // Can request all nodes from Kubernetes.
@@ -63,6 +69,7 @@ export const METHODS: ReadonlyMap<string, MethodPolicy> = new Map([
     // A configuration is read to the end and kept in memory, even if the client disconnects.
     ApplyConfiguration: { ...ADMIN, upload: true, concurrent: 1, maintenance: true },
     Bootstrap: ADMIN,
+    CPUFreqStats: READER,
     CPUInfo: READER,
     Containers: READER,
     Copy: { ...ADMIN, stream: true },
@@ -70,11 +77,15 @@ export const METHODS: ReadonlyMap<string, MethodPolicy> = new Map([
     // Like List, keeps up to 50,000 names in memory.
     DiskUsage: { ...READER, stream: true, concurrent: 8 },
     Dmesg: { ...READER, stream: true },
+    EtcdAlarmDisarm: OPERATOR,
+    EtcdAlarmList: ETCD_READER,
+    EtcdDefragment: { ...OPERATOR, slow: true, concurrent: 1 },
     EtcdForfeitLeadership: ADMIN,
     EtcdLeaveCluster: ADMIN,
     EtcdMemberList: ETCD_READER,
     EtcdRecover: { ...ADMIN, upload: true },
     EtcdRemoveMember: ADMIN,
+    EtcdRemoveMemberByID: ADMIN,
     EtcdSnapshot: { ...BACKUP, stream: true },
     EtcdStatus: ETCD_READER,
     Events: { ...READER, stream: true },
@@ -82,13 +93,19 @@ export const METHODS: ReadonlyMap<string, MethodPolicy> = new Map([
     // Creates keys.
     GenerateConfiguration: { ...ADMIN, concurrent: 1, maintenance: true },
     Hostname: READER,
+    ImageList: { ...READER, stream: true, concurrent: 2 },
+    ImagePull: { ...OPERATOR, slow: true, concurrent: 4 },
     Kubeconfig: { ...ADMIN, stream: true },
     List: { ...READER, stream: true, concurrent: 8 },
     LoadAvg: READER,
     Logs: { ...READER, stream: true },
+    LogsContainers: READER,
     Memory: READER,
     Mounts: READER,
+    // Reads the descriptors of all processes.
+    Netstat: { ...READER, concurrent: 1 },
     NetworkDeviceStats: READER,
+    PacketCapture: { ...OPERATOR, stream: true, concurrent: 4 },
     // Reads three files for each process.
     Processes: { ...READER, concurrent: 8 },
     Read: { ...ADMIN, stream: true },
@@ -106,18 +123,15 @@ export const METHODS: ReadonlyMap<string, MethodPolicy> = new Map([
     Stats: READER,
     SystemStat: READER,
     Upgrade: { ...ADMIN, slow: true },
-    Version: READER,
+    Version: { ...READER, maintenance: true },
   }),
   ...service("network.NetworkService", "networkd", {
     Interfaces: { ...READER, maintenance: true },
     Routes: READER,
   }),
-  ...service("resource.ResourceService", "machined", {
-    Get: RESOURCES,
-    List: { ...RESOURCES, stream: true },
-    Watch: { ...RESOURCES, stream: true },
-  }),
+  ...service("resource.ResourceService", "machined", RESOURCE_METHODS),
   ...service("storage.StorageService", "machined", {
+    BlockDeviceWipe: { ...ADMIN, slow: true, concurrent: 1 },
     Disks: { ...READER, maintenance: true },
   }),
   ...service("time.TimeService", "timed", {

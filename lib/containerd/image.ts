@@ -141,12 +141,35 @@ async function unpackedImage(
   { architecture }: ImageSource,
   signal: AbortSignal,
 ): Promise<UnpackedImage> {
-  const top = await readDocument(containerd, digest, signal);
-  const inner = manifestIn(top, architecture);
-  const manifest = inner === undefined ? top : await readDocument(containerd, inner, signal);
+  const manifest = await readManifest(containerd, digest, architecture, signal);
   const config = await readDocument(containerd, configIn(manifest), signal);
   const { diffIds, process } = imageConfig(config);
   return { name, digest, snapshot: await chainId(diffIds), process };
+}
+
+/** Returns the compressed size of an image's layers and configuration for one architecture. */
+export async function imageBytes(
+  containerd: Containerd,
+  digest: string,
+  { architecture }: ImageSource,
+  signal: AbortSignal,
+): Promise<number> {
+  const manifest: unknown = JSON.parse(
+    await readManifest(containerd, digest, architecture, signal),
+  );
+  return [field(manifest, "config"), field(manifest, "layers")].flat()
+    .reduce((sum: number, part) => sum + (Number(field(part, "size")) || 0), 0);
+}
+
+async function readManifest(
+  containerd: Containerd,
+  digest: string,
+  architecture: Architecture,
+  signal: AbortSignal,
+): Promise<string> {
+  const top = await readDocument(containerd, digest, signal);
+  const inner = manifestIn(top, architecture);
+  return inner === undefined ? top : await readDocument(containerd, inner, signal);
 }
 
 /** Reads a manifest or an image configuration. */

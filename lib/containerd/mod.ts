@@ -32,6 +32,7 @@ export {
   type Architecture,
   createImageView,
   ensureImage,
+  imageBytes,
   type ImageReference,
   type ImageSource,
   parseReference,

@@ -115,6 +115,8 @@ export interface MemberStatus {
   readonly memberId: string;
   readonly leader: string;
   readonly version: string;
+  /** The version of the database format. Empty before etcd 3.6. */
+  readonly storageVersion: string;
   readonly dbSizeBytes: bigint;
   readonly dbSizeInUseBytes: bigint;
   /** Maximum of `dbSizeBytes`. 0 if it is the default, or etcd is older than 3.6. */
@@ -130,6 +132,7 @@ interface RawStatus {
   readonly header: { readonly member_id: string };
   readonly leader?: string;
   readonly version?: string;
+  readonly storageVersion?: string;
   readonly dbSize?: string;
   readonly dbSizeInUse?: string;
   readonly dbSizeQuota?: string;
@@ -147,6 +150,7 @@ export async function memberStatus(etcd: EtcdClient, call: EtcdCall = {}): Promi
     memberId: raw.header.member_id,
     leader: raw.leader ?? "0",
     version: raw.version ?? "",
+    storageVersion: raw.storageVersion ?? "",
     dbSizeBytes: BigInt(raw.dbSize ?? 0),
     dbSizeInUseBytes: BigInt(raw.dbSizeInUse ?? 0),
     dbSizeQuotaBytes: BigInt(raw.dbSizeQuota ?? 0),
@@ -206,18 +210,27 @@ export async function forfeitLeadership(
 /** The alarm of a member whose database has reached its quota. etcd refuses writes then. */
 export const NO_SPACE = "NOSPACE";
 
-interface RawAlarm {
+/** An alarm of a member, such as `NOSPACE` or `CORRUPT`. */
+export interface Alarm {
   readonly memberID?: string;
   readonly alarm?: string;
 }
 
+/** Returns the alarms of all members. */
+export async function listAlarms(etcd: EtcdClient, call: EtcdCall = {}): Promise<Alarm[]> {
+  const list = { action: "GET" };
+  return (await etcd.call<{ alarms?: Alarm[] }>("maintenance/alarm", list, call)).alarms ?? [];
+}
+
+/** Disarms an alarm. etcd raises it again if its cause remains. */
+export async function disarm(etcd: EtcdClient, alarm: Alarm, call: EtcdCall = {}): Promise<void> {
+  await etcd.call("maintenance/alarm", { action: "DEACTIVATE", ...alarm }, call);
+}
+
 /** Disarms the `NOSPACE` alarms of all members, so that etcd accepts writes again. */
 export async function disarmNoSpace(etcd: EtcdClient, call: EtcdCall = {}): Promise<void> {
-  const list = { action: "GET" };
-  const { alarms } = await etcd.call<{ alarms?: RawAlarm[] }>("maintenance/alarm", list, call);
-  for (const { memberID, alarm } of alarms ?? []) {
-    if (alarm !== NO_SPACE) continue;
-    await etcd.call("maintenance/alarm", { action: "DEACTIVATE", memberID, alarm }, call);
+  for (const one of await listAlarms(etcd, call)) {
+    if (one.alarm === NO_SPACE) await disarm(etcd, one, call);
   }
 }
 

@@ -28,10 +28,13 @@ export {
 } from "./client.ts";
 export {
   addMember,
+  type Alarm,
   defragment,
+  disarm,
   disarmNoSpace,
   forfeitLeadership,
   isRunning,
+  listAlarms,
   listMembers,
   type Member,
   memberLabel,

@@ -7,6 +7,7 @@ import { MachineService } from "$proto/machine/machine_pb.ts";
 import { NetworkService } from "$proto/network/network_pb.ts";
 import { ResourceService } from "$proto/resource/resource_pb.ts";
 import { SecurityService } from "$proto/security/security_pb.ts";
+import { State } from "$proto/cosi/state_pb.ts";
 import { StorageService } from "$proto/storage/storage_pb.ts";
 import { TimeService } from "$proto/time/time_pb.ts";
 import { CallRegistry, deadlineMs, isStreaming, type OpenCall } from "./request.ts";
@@ -19,6 +20,7 @@ const SERVICES = [
   NetworkService,
   ResourceService,
   SecurityService,
+  State,
   StorageService,
   TimeService,
 ];

@@ -25,6 +25,22 @@ export {
   type ResourceDefinitionSpec,
 } from "./node_resources.ts";
 export {
+  ClusterInfo,
+  Disk,
+  type DiskSpec,
+  KubeletSpec,
+  MACHINE_STATUS,
+  type MachineStage,
+  MachineStatus,
+  type MachineStatusSpec,
+  Member,
+  type MemberSpec,
+  Nodename,
+  SystemDisk,
+  VolumeStatus,
+  type VolumeStatusSpec,
+} from "./computed.ts";
+export {
   aliasesOf,
   columnText,
   define,

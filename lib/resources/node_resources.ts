@@ -1,4 +1,5 @@
 import type { State } from "$lib/cosi/mod.ts";
+import { COMPUTED_DEFINITIONS } from "./computed.ts";
 import {
   ConfigChange,
   InvalidSetting,
@@ -60,6 +61,8 @@ export const NAMESPACES: Readonly<Record<string, NamespaceSpec>> = {
   controlplane: { description: "Kubernetes control plane resources." },
   extras: { description: "Kubernetes extra configuration resources." },
   network: { description: "Networking resources." },
+  cluster: { description: "The cluster and its members." },
+  k8s: { description: "This machine in Kubernetes." },
   secrets: { description: "Resources with secret material." },
 };
 
@@ -120,6 +123,7 @@ export const NODE_DEFINITIONS: readonly Definition[] = [
   ResolverStatus,
   HostnameStatus,
   NodeAddress,
+  ...COMPUTED_DEFINITIONS,
 ];
 
 /** Returns the catalog of a node. */

@@ -121,6 +121,28 @@ const CONTRACT: readonly (readonly [string, string, string, string, string])[] =
     "Hostname,Domainname",
   ],
   ["NodeAddresses.net.talos.dev", "NodeAddress", "network", "", "Addresses"],
+  ["MachineStatuses.runtime.talos.dev", "MachineStatus", "runtime", "", "Stage,Ready"],
+  [
+    "Disks.block.talos.dev",
+    "Disk",
+    "runtime",
+    "",
+    "Size,Read Only,Transport,Rotational,WWID,Model,Serial",
+  ],
+  ["SystemDisks.block.talos.dev", "SystemDisk", "runtime", "", "Disk"],
+  ["VolumeStatuses.block.talos.dev", "VolumeStatus", "runtime", "", "Phase,Location,Size"],
+  ["Members.cluster.talos.dev", "Member", "cluster", "", "Hostname,Machine Type,OS,Addresses"],
+  ["Infos.cluster.talos.dev", "Info", "cluster", "", "Cluster Name"],
+  ["Nodenames.kubernetes.talos.dev", "Nodename", "k8s", "", "Nodename"],
+  ["KubeletSpecs.kubernetes.talos.dev", "KubeletSpec", "k8s", "", "Image"],
+  ["Diagnostics.runtime.talos.dev", "Diagnostic", "runtime", "", "Message"],
+  [
+    "ExtensionStatuses.runtime.talos.dev",
+    "ExtensionStatus",
+    "runtime",
+    "extensions",
+    "Name,Version",
+  ],
 ];
 
 Deno.test("NODE_DEFINITIONS contains exactly the expected kinds", () => {
@@ -215,7 +237,7 @@ Deno.test("Catalog rejects a duplicate kind and an unknown namespace", () => {
   assert.throws(() => new Catalog([lost]), /unknown namespace "nowhere"/);
 });
 
-Deno.test("Catalog publishes every kind and seven namespaces", async () => {
+Deno.test("Catalog publishes every kind and namespace", async () => {
   const state = new MemoryState();
   await nodeCatalog().publish(state);
   const kinds = await state.list(ResourceDefinition);
@@ -224,9 +246,11 @@ Deno.test("Catalog publishes every kind and seven namespaces", async () => {
     CONTRACT.map(([type]) => `${type.toLowerCase()} 1 meta`).sort(),
   );
   assert.deepEqual((await state.list(Namespace)).map(({ metadata }) => metadata.id), [
+    "cluster",
     "config",
     "controlplane",
     "extras",
+    "k8s",
     "meta",
     "network",
     "runtime",

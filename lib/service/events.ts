@@ -31,6 +31,8 @@ export interface RingEvent {
   readonly typeUrl: string;
   /** The encoded message. */
   readonly value: Uint8Array;
+  /** The call that has caused it, if known. */
+  readonly actorId?: string;
 }
 
 /** The start of a watch. The first property that is set and not zero is used. Default: now. */
@@ -64,6 +66,8 @@ export class EventRing {
   readonly #wake = new Wake();
   readonly #slots: Slot[] = [];
   #written = 0;
+  /** The actor of the events that are published from now on. */
+  actorId: string | undefined;
 
   constructor(
     options: {
@@ -88,6 +92,7 @@ export class EventRing {
       typeUrl: EVENT_TYPE_PREFIX + schema.typeName,
       value: encode(schema, init),
       atMs: this.#clock.monotonic(),
+      ...this.actorId === undefined ? {} : { actorId: this.actorId },
     };
     this.#written++;
     this.#wake.notify();
@@ -119,10 +124,10 @@ export class EventRing {
         await this.#wake.next(signal);
         continue;
       }
-      const { id, typeUrl, value } = this.#slot(position);
+      const { atMs: _, ...event } = this.#slot(position);
       position++;
-      last = id;
-      yield { id, typeUrl, value };
+      last = event.id;
+      yield event;
     }
   }
 

@@ -34,7 +34,17 @@ const RESOURCE_TYPES = [
   "staticpodstatuses.kubernetes.talos.dev",
   "timestatuses.v1alpha1.talos.dev",
 ];
-const NAMESPACES = ["config", "controlplane", "extras", "meta", "network", "runtime", "secrets"];
+const NAMESPACES = [
+  "cluster",
+  "config",
+  "controlplane",
+  "extras",
+  "k8s",
+  "meta",
+  "network",
+  "runtime",
+  "secrets",
+];
 /** Timeout for a change to become visible. */
 const VISIBLE_MS = 240_000;
 

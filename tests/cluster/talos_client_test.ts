@@ -1,6 +1,7 @@
 /** The `talosctl` of Talos 1.12 against running nodes. It runs inside the network of the cluster. */
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { IMAGES } from "$lib/config/mod.ts";
 import { installClient, PROGRAM } from "../conformance/talos_client.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 
@@ -54,3 +55,35 @@ containerTest("talosctl 1.12 changes only the node that it names, and only as as
   assert.equal(await saved(ENDPOINT), ofEndpoint);
   assert.match(await client(`services -n ${ENDPOINT}`), /apid +Running/);
 }, { kubernetes: false, unless: await installClient() });
+
+containerTest("talosctl 1.12 reads a cluster, and waits for a reboot and a reset", async () => {
+  await using cluster = await ContainerCluster.create({ name: "reader", workers: 1 });
+  const { home } = cluster.user;
+  const client = async (command: string, expected: RegExp) => {
+    const args = ["timeout", "90", PROGRAM, "--endpoints", ENDPOINT, ...command.split(" ")];
+    const env = { HOME: home, TALOSCONFIG: join(home, "talosconfig") };
+    const { code, stdout, stderr } = await cluster.inNetwork(args, env);
+    assert.equal(code, 0, `${command}: ${stdout}${stderr}`);
+    assert.match(stdout + stderr, expected, command);
+  };
+  for (
+    const [command, expected] of [
+      ["get members", /controlplane .*10\.0\.2\.15.*worker .*10\.0\.2\.16/s],
+      ["get machinestatus", /running +true/],
+      ["get kubeletspec", /kubelet:v1/],
+      ["get links", /eth0/],
+      ["etcd members", /https:\/\/10\.0\.2\.15:2380/],
+      ["etcd status", /3\.6\.0/],
+      ["etcd defrag", /^$/],
+      ["image list", /kube-apiserver.* sha256:\w+ +\d+ MB/],
+      [`image pull --namespace system ${IMAGES.pause}`, /^$/],
+      [`image pull ${IMAGES.pause}`, /^$/],
+      ["netstat --listening --programs", /:2379 .*etcd/],
+      ["netstat --listening --pods", /:6443 /],
+      ["health --server=false", /schedulable: OK/],
+      ['patch mc --patch {"debug":true}', /patched/],
+    ] as const
+  ) await client(`${command} -n ${ENDPOINT}`, expected);
+  await client(`reboot -n ${WORKER}`, /post check passed/);
+  await client(`reset -n ${WORKER} --graceful=false`, /events check condition met/);
+}, { size: "long", unless: await installClient() });

@@ -1,18 +1,38 @@
 /** The `talosctl` of Talos 1.12, and nodes on loopback addresses for it to call. */
 import { join } from "node:path";
-import { exists, hasProgram } from "$ffi/testing_skip.ts";
+import { Fd } from "$ffi/fd.ts";
+import { FdPoller } from "$ffi/poller.ts";
+import { enterNamespace, output, unshareThread } from "$ffi/testing.ts";
+import { exists, hasProgram, lacksProgram } from "$ffi/testing_skip.ts";
 import { systemClock } from "$lib/clock/mod.ts";
-import { serveUnix } from "$lib/grpc/mod.ts";
+import { MemoryState, put } from "$lib/cosi/mod.ts";
+import { type Routes, serveUnix } from "$lib/grpc/mod.ts";
 import { temporaryFolder } from "$lib/grpc/testing.ts";
+import {
+  ACTIVE_CONFIG,
+  Disk,
+  MACHINE_STATUS,
+  MachineConfig,
+  MachineStatus,
+  nodeCatalog,
+} from "$lib/resources/mod.ts";
 import { EventRing, LogStore, ServiceManager } from "$lib/service/mod.ts";
 import { addContext, contextOf, Talosconfig } from "$lib/talosconfig/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
+import { State } from "$proto/cosi/state_pb.ts";
 import { MachineService, TaskEvent_Action, TaskEventSchema } from "$proto/machine/machine_pb.ts";
 import { startMaintenance } from "../../cmd/apid/server.ts";
 import { backendsAt, TestCluster } from "../../cmd/apid/testing.ts";
+import { captureApi } from "../../cmd/machined/api/capture.ts";
+import { ComputedKinds } from "../../cmd/machined/api/computed.ts";
 import { maintenanceApi } from "../../cmd/machined/api/config.ts";
+import { withActors } from "../../cmd/machined/api/events.ts";
 import { lifecycleApi } from "../../cmd/machined/api/lifecycle.ts";
-import { machineService } from "../../cmd/machined/api/machine_service.ts";
+import { machineService, maintenanceVersion } from "../../cmd/machined/api/machine_service.ts";
+import { ownBootId } from "../../cmd/machined/api/platform.ts";
+import { machineStatus } from "../../cmd/machined/api/sources.ts";
+import { stateService } from "../../cmd/machined/api/state.ts";
+import { hostStorage } from "../../cmd/machined/api/storage.ts";
 import { ConfigChanges } from "../../cmd/machined/config/changes.ts";
 import { ConfigStore, SavedConfig } from "../../cmd/machined/config/store.ts";
 import { PowerRequests } from "../../cmd/machined/init/power.ts";
@@ -42,6 +62,38 @@ export async function installClient(): Promise<string | undefined> {
   }).then(() => undefined, (error) => `cannot install talosctl: ${messageOf(error)}`);
 }
 
+/** Returns why `startNodes` cannot run on this host. */
+export async function lacksNodes(): Promise<string | undefined> {
+  if (Deno.uid() !== 0) return "needs root for a network namespace";
+  return lacksProgram("ip", "script") ?? await installClient();
+}
+
+/** Moves this thread into an empty network, because the client calls addresses by itself. */
+async function isolate(stack: AsyncDisposableStack): Promise<void> {
+  const before = stack.use(Fd.open("/proc/thread-self/ns/net"));
+  unshareThread("NEWNET");
+  stack.defer(() => enterNamespace(`/proc/self/fd/${before.number}`));
+  await output("ip", ["link", "set", "lo", "up"]);
+}
+
+/** Returns the resources of a node with one disk. `activity` is the sequence that it runs. */
+async function resourcesOf(folder: string, activity: () => string | undefined) {
+  await Deno.mkdir(join(folder, "block/vda"), { recursive: true });
+  await Deno.writeTextFile(join(folder, "block/vda/size"), "12582912\n");
+  await Deno.writeTextFile(join(folder, "block/vda/serial"), "disk-1");
+  const [state, catalog] = [new MemoryState(), nodeCatalog()];
+  await catalog.publish(state);
+  const facts = { inMaintenance: false, services: [], pods: [], isOnTrial: false };
+  const status = () => ({
+    [MACHINE_STATUS]: machineStatus({ ...facts, activities: [activity()] }),
+  });
+  const computed = new ComputedKinds(state, [
+    { kind: MachineStatus, periodMs: 50, specs: status },
+    { kind: Disk, periodMs: 50, specs: hostStorage(() => {}, join(folder, "block")).disks },
+  ]);
+  return { state, catalog, computed };
+}
+
 /**
  * Returns the API handlers of machined, with a configuration and boot slots in temporary files. The
  * sequences that would end this host are only listed in `done`.
@@ -61,6 +113,10 @@ async function machine(stack: AsyncDisposableStack, text?: string) {
     events.publish(TaskEventSchema, { task: "stopAllServices", action: TaskEvent_Action.STOP });
   }, 50);
   stack.defer(() => clearInterval(timer));
+  const resources = await resourcesOf(stack.use(await temporaryFolder()).path, () => done.at(-1));
+  if (text !== undefined) {
+    await put(resources.state, MachineConfig, ACTIVE_CONFIG, { text, config: {} });
+  }
   const power = new PowerRequests();
   const finish = (what: string) => {
     done.push(what);
@@ -80,52 +136,67 @@ async function machine(stack: AsyncDisposableStack, text?: string) {
     machineFault: async () => undefined,
     prepareState: async () => {},
   });
+  const basic = machineService({
+    resources,
+    build: { tag: "v1.0.0", sha: "", built: "", runtime: "", os: "linux", arch: "amd64" },
+    platform: { name: "metal", mode: "metal" },
+    hostname: () => "node",
+    events,
+    logs: new LogStore(),
+    services: new ServiceManager({ events }),
+    config,
+    changes,
+    power,
+    kmsg: { open: () => Promise.reject(new Error("no kernel log")) },
+    inventory: { system: async () => [], "k8s.io": async () => [] },
+    usage: async () => undefined,
+  });
+  const lifecycle = lifecycleApi({
+    power,
+    config,
+    log,
+    releases: { slots, onTrial: false },
+    systemDisk: async () => undefined,
+    installer: {
+      fetch: async (reference) => ({ reference, digest: "sha256:0", version: "v2.0.0" }),
+      forget: async () => {},
+    },
+    installImage: () => "",
+    version: "v1.0.0",
+    healthyParts: async () => ({ services: [] }),
+    acquireUpgradeLock: async () => undefined,
+    resetFault: () => undefined,
+    checkLeave: async () => {},
+    sequencer: new Sequencer({ log, report: log }),
+    sequences: {
+      upgrade: ({ preserve }) => sequence(`upgrade, preserve ${preserve}`),
+      stageUpgrade: ({ preserve }) => sequence(`staged upgrade, preserve ${preserve}`),
+      repair: () => sequence("repair"),
+      reset: ({ labels }) => sequence(`reset ${labels.join() || "system disk"}`),
+    },
+  });
+  const links = () => ({ lo: { index: 1, type: "loopback" } });
+  let boot = ownBootId(basic);
   const handlers = {
-    ...machineService({
-      build: { tag: "v1.0.0", sha: "", built: "", runtime: "", os: "linux", arch: "amd64" },
-      platform: { name: "metal", mode: "metal" },
-      hostname: () => "node",
-      events,
-      logs: new LogStore(),
-      services: new ServiceManager({ events }),
-      config,
-      changes,
-      power,
-      kmsg: { open: () => Promise.reject(new Error("no kernel log")) },
-      inventory: { system: async () => [], "k8s.io": async () => [] },
-      usage: async () => undefined,
-    }),
-    ...lifecycleApi({
-      power,
-      config,
-      log,
-      releases: { slots, onTrial: false },
-      systemDisk: async () => undefined,
-      installer: {
-        fetch: async (reference) => ({ reference, digest: "sha256:0", version: "v2.0.0" }),
-        forget: async () => {},
-      },
-      installImage: () => "",
-      version: "v1.0.0",
-      healthyParts: async () => ({ services: [] }),
-      acquireUpgradeLock: async () => undefined,
-      resetFault: () => undefined,
-      checkLeave: async () => {},
-      sequencer: new Sequencer({ log, report: log }),
-      sequences: {
-        upgrade: ({ preserve }) => sequence(`upgrade, preserve ${preserve}`),
-        stageUpgrade: ({ preserve }) => sequence(`staged upgrade, preserve ${preserve}`),
-        repair: () => sequence("repair"),
-        reset: ({ labels }) => sequence(`reset ${labels.join() || "system disk"}`),
-      },
-    }),
+    ...basic,
+    ...lifecycle,
+    ...withActors({ ...basic, ...lifecycle }, events),
+    ...captureApi({ poller: stack.use(new FdPoller()), links }),
+    read: ((...args) => boot.read(...args)) as typeof boot.read,
   };
+  /** Ends a requested reboot. */
+  const boots = () => {
+    boot = ownBootId(basic);
+    done.push("started");
+  };
+  const routes: Routes = (router) => router.service(State, stateService(resources));
+  const maintenance = { ...maintenanceApi({ changes, config }), ...maintenanceVersion(basic) };
   const state = async () => ({
     running: config.running.value?.text,
     saved: new TextDecoder().decode(await savedConfig.read()),
     done,
   });
-  return { handlers, maintenance: maintenanceApi({ changes, config }), config, done, state };
+  return { handlers, maintenance, routes, resources, boots, config, done, state };
 }
 
 /**
@@ -135,13 +206,21 @@ async function machine(stack: AsyncDisposableStack, text?: string) {
 // deno-lint-ignore explicit-module-boundary-types
 export async function startNodes(text: string) {
   await using stack = new AsyncDisposableStack();
+  await isolate(stack);
   const { path } = stack.use(await temporaryFolder());
   const [endpoint, other] = [await machine(stack, text), await machine(stack, text)];
-  const handlersOf = (host: string) => (host === "127.0.0.1" ? endpoint : other).handlers;
-  const { pki, port } = stack.use(await TestCluster.start(path, handlersOf));
+  const nodeAt = (host: string) => host === "127.0.0.1" ? endpoint : other;
+  const { pki, port } = stack.use(
+    await TestCluster.start(path, (host) => nodeAt(host).handlers, {
+      routesOf: (host) => nodeAt(host).routes,
+    }),
+  );
   const blank = await machine(stack);
   const socket = join(path, "maintenance.sock");
-  const backend = await serveUnix(socket, (to) => to.service(MachineService, blank.maintenance));
+  const backend = await serveUnix(socket, (router) => {
+    router.service(MachineService, blank.maintenance);
+    blank.routes(router);
+  });
   stack.defer(() => backend.close());
   const maintenance = await startMaintenance({
     host: "127.0.0.1",
@@ -162,15 +241,50 @@ export async function startNodes(text: string) {
     other,
     blank,
     blankAddress: `127.0.0.1:${maintenance.port}`,
+    path,
+    /** Runs the client in a terminal until its output matches `pattern`. Returns the output. */
+    async until(
+      command: string,
+      pattern: RegExp,
+      onOutput = (_text: string) => {},
+    ): Promise<string> {
+      const line = `stty cols 200 rows 60; exec ${PROGRAM} ${command}`;
+      const child = new Deno.Command("script", {
+        args: ["--quiet", "--command", line, "/dev/null"],
+        env: { ...env, TERM: "xterm" },
+        stdin: "piped",
+        stdout: "piped",
+        signal: AbortSignal.timeout(30_000),
+      }).spawn();
+      let text = "";
+      for await (const part of child.stdout.pipeThrough(new TextDecoderStream())) {
+        const wasFound = pattern.test(text);
+        onOutput(text += part);
+        if (!wasFound && pattern.test(text)) await child.stdin.getWriter().write(Uint8Array.of(3));
+      }
+      await child.status;
+      return text;
+    },
     /** Runs the client. With `file`, it gets this text as `--file`. */
-    async talosctl(command: string, file?: string): Promise<{ ok: boolean; output: string }> {
+    async talosctl(
+      command: string,
+      file?: string,
+      more = {},
+    ): Promise<{ ok: boolean; output: string }> {
       const args = command.split(" ");
       if (file !== undefined) {
         await Deno.writeTextFile(join(path, "config.yaml"), file, { mode: 0o600 });
         args.push("--file", "config.yaml");
       }
       const signal = AbortSignal.timeout(30_000);
-      const options = { args, env, clearEnv: true, cwd: path, stdin: "null", signal } as const;
+      const options = {
+        args,
+        env: { ...env, ...more },
+        clearEnv: true,
+        cwd: path,
+        stdin: "null",
+        signal,
+      } as const;
       const { success, stdout, stderr } = await new Deno.Command(PROGRAM, options).output();
       return { ok: success, output: await new Blob([stdout, stderr]).text() };
     },

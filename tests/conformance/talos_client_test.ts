@@ -3,15 +3,16 @@ import assert from "node:assert/strict";
 import { testUnless } from "$ffi/testing_skip.ts";
 import { until } from "$lib/grpc/testing.ts";
 import { testConfig, withRebootChange } from "../../cmd/machined/controllers_testing.ts";
-import { installClient, startNodes } from "./talos_client.ts";
+import { lacksNodes, startNodes } from "./talos_client.ts";
 
-const missing = await installClient();
+const missing = await lacksNodes();
 
 const { text: FIRST } = await testConfig();
 const LIVE = FIRST.replace(/clusterName: test.*/, "clusterName: other");
 const NEEDS_REBOOT = withRebootChange(FIRST);
 const FIREWALL = "---\napiVersion: v1alpha1\nkind: NetworkDefaultActionConfig\ningress: block\n";
 const UNCHANGED = { running: FIRST, saved: FIRST, done: [] };
+const RENAME = '{"cluster":{"clusterName":"other"}}';
 const IMAGE = "--image registry.invalid/installer:v2.0.0";
 
 /** A command for the node behind the endpoint. */
@@ -63,7 +64,7 @@ const CASES: readonly Case[] = [
   { command: "meta write 10 value", error: /Unimplemented/ },
   { command: "wipe disk sdb", error: /Unimplemented/ },
   { command: "etcd remove-member 1", error: /Unimplemented/ },
-  { command: "get members", error: /Unimplemented/ },
+  { command: `patch mc --patch ${RENAME} --dry-run`, prints: /\+ +clusterName: other/ },
 ];
 
 for (const { command, file, effect, prints, error } of CASES) {

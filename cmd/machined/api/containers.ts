@@ -3,6 +3,7 @@ import { CONTAINERD_NAMESPACES } from "$lib/paths/mod.ts";
 import { ContainerDriver } from "$proto/common/common_pb.ts";
 import type { ContainerEntry, ContainersDeps, Usage } from "../containers/inventory.ts";
 import type { MachineApi } from "./handlers.ts";
+import { ownNetwork } from "./netstat.ts";
 
 /** Selects containers by namespace and runtime. */
 interface Scope {
@@ -17,7 +18,7 @@ export function containersApi(deps: ContainersDeps): MachineApi<
   return {
     async containers(request) {
       const entries = await listContainers(deps, request);
-      return { messages: [{ containers: entries.map(containerInfo) }] };
+      return { messages: [{ containers: await Promise.all(entries.map(containerInfo)) }] };
     },
     async stats(request) {
       const entries = await listContainers(deps, request);
@@ -66,8 +67,10 @@ export async function findContainer(
   return entry;
 }
 
-function containerInfo({ namespace, id, image, pid, status, podId, name }: ContainerEntry) {
-  return { namespace, id, image, pid, status, podId, name };
+async function containerInfo(entry: ContainerEntry) {
+  const { namespace, id, image, pid, status, podId, name, uid = "" } = entry;
+  const networkNamespace = uid === "" ? "" : await ownNetwork(pid);
+  return { namespace, id, image, pid, status, podId, name, uid, networkNamespace };
 }
 
 function stat({ namespace, id, podId, name }: ContainerEntry, usage: Usage) {

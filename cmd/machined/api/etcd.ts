@@ -1,10 +1,14 @@
 /** The etcd methods of the machine service, with `Bootstrap` and `EtcdRecover`. */
 import { Code, ConnectError } from "@connectrpc/connect";
 import {
+  type Alarm,
+  defragment,
   deleteKey,
+  disarm,
   type EtcdClient,
   EtcdError,
   forfeitLeadership,
+  listAlarms,
   listMembers,
   type Member,
   memberLabel,
@@ -13,6 +17,7 @@ import {
   snapshot,
 } from "$lib/etcd/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
+import { EtcdMemberAlarm_Type as AlarmType } from "$proto/machine/machine_pb.ts";
 import { type EtcdAccess, findCluster } from "../etcd/access.ts";
 import { BOOTKUBE_KEY } from "../etcd/bootstrap_status.ts";
 import type { DataDirectory, SnapshotFile } from "../etcd/data.ts";
@@ -33,6 +38,10 @@ export interface EtcdApiDeps extends Omit<LeaveDeps, "access" | "data"> {
 type EtcdApi = MachineApi<
   | "etcdMemberList"
   | "etcdRemoveMember"
+  | "etcdRemoveMemberByID"
+  | "etcdAlarmList"
+  | "etcdAlarmDisarm"
+  | "etcdDefragment"
   | "etcdLeaveCluster"
   | "etcdForfeitLeadership"
   | "etcdStatus"
@@ -54,13 +63,37 @@ export function etcdApi(deps: EtcdApiDeps): EtcdApi {
     etcdMemberList: async ({ queryLocal }, { signal }) => {
       const list = (etcd: EtcdClient) => listMembers(etcd, { signal });
       const members = queryLocal ? await local(list) : await any(signal, list);
-      return { messages: [{ members: members.map((member) => memberLabel(member)) }] };
+      const details = members.map(memberMessage);
+      return { messages: [{ members: members.map((member) => memberLabel(member)), details }] };
     },
     etcdRemoveMember: async ({ member }, { signal }) => {
       await any(signal, async (etcd) => {
         const { id } = findMember(await listMembers(etcd, { signal }), member);
         await removeWhenSettled(etcd, id, signal);
       });
+      return { messages: [{}] };
+    },
+    etcdRemoveMemberByID: async ({ memberId }, { signal }) => {
+      await any(signal, async (etcd) => {
+        const id = String(memberId);
+        if (!(await listMembers(etcd, { signal })).some((member) => member.id === id)) {
+          const message = `Cannot find etcd member ${memberId.toString(16)}: no member has this ID`;
+          throw new ConnectError(message, Code.NotFound);
+        }
+        await removeWhenSettled(etcd, id, signal);
+      });
+      return { messages: [{}] };
+    },
+    etcdAlarmList: async (_request, { signal }) =>
+      alarmResponse(await local((etcd) => listAlarms(etcd, { signal }))),
+    etcdAlarmDisarm: (_request, { signal }) =>
+      local(async (etcd) => {
+        const alarms = await listAlarms(etcd, { signal });
+        for (const alarm of alarms) await disarm(etcd, alarm, { signal });
+        return alarmResponse(alarms);
+      }),
+    etcdDefragment: async (_request, { signal }) => {
+      await local((etcd) => defragment(etcd, { signal, timeoutMs: DEFRAGMENT_MS }));
       return { messages: [{}] };
     },
     etcdLeaveCluster: async (_request, { signal }) => {
@@ -84,6 +117,7 @@ export function etcdApi(deps: EtcdApiDeps): EtcdApi {
         messages: [{
           memberStatus: {
             protocolVersion: status.version,
+            storageVersion: status.storageVersion,
             dbSize: status.dbSizeBytes,
             dbSizeInUse: status.dbSizeInUseBytes,
             leader: BigInt(status.leader),
@@ -121,6 +155,22 @@ export function etcdApi(deps: EtcdApiDeps): EtcdApi {
       return { messages: [{}] };
     },
   };
+}
+
+/** Time to rewrite a database of some gigabytes on a slow disk. */
+const DEFRAGMENT_MS = 10 * 60_000;
+
+function memberMessage({ id, name, peerUrls, clientUrls, learner }: Member) {
+  const urls = { peerUrls: [...peerUrls], clientUrls: [...clientUrls] };
+  return { id: BigInt(id), hostname: name, ...urls, isLearner: learner };
+}
+
+function alarmResponse(alarms: readonly Alarm[]) {
+  const memberAlarms = alarms.map(({ memberID = "0", alarm }) => ({
+    memberId: BigInt(memberID),
+    alarm: AlarmType[alarm as keyof typeof AlarmType] ?? AlarmType.NONE,
+  }));
+  return { messages: [{ memberAlarms }] };
 }
 
 async function* partsOf(requests: AsyncIterable<{ bytes: Uint8Array }>) {

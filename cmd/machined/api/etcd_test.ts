@@ -145,3 +145,20 @@ testWithEtcd("etcdApi() on a node without a member explains what is missing", as
     /the snapshot: it is empty/,
   );
 });
+
+testWithEtcd("etcdApi() shows member details, disarms alarms and defragments", async () => {
+  await using node = await setUp();
+  const { client } = node;
+  const [member] = (await client.etcdMemberList({})).messages[0]!.details;
+  assert.deepEqual([member?.hostname, member?.clientUrls], ["a", [node.member.clientUrl]]);
+  using etcd = node.cluster.client(node.member);
+  const alarm = { action: "ACTIVATE", memberID: String(member!.id), alarm: "NOSPACE" };
+  await etcd.call("maintenance/alarm", alarm);
+  const alarms = async (method: "etcdAlarmList" | "etcdAlarmDisarm") =>
+    (await client[method]({})).messages[0]?.memberAlarms.map((one) => [one.memberId, one.alarm]);
+  assert.deepEqual(await alarms("etcdAlarmList"), [[member!.id, 1]]);
+  await client.etcdDefragment({});
+  assert.deepEqual(await alarms("etcdAlarmDisarm"), [[member!.id, 1]]);
+  assert.deepEqual(await alarms("etcdAlarmList"), []);
+  await assertRpcError(client.etcdRemoveMemberByID({ memberId: 255n }), Code.NotFound, /member ff/);
+});

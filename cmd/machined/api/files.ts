@@ -52,6 +52,8 @@ function fileInfo({ path, relative, stats, link = "", error = "" }: WalkEntry) {
       mode: goFileMode(stats.mode),
       modified: BigInt(Math.floor(stats.mtimeMs / 1000)),
       isDir: stats.isDirectory(),
+      uid: stats.uid,
+      gid: stats.gid,
     },
   };
 }

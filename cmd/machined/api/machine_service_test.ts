@@ -43,6 +43,7 @@ const PARTS = {
 /** The implemented methods. Update this list when you add or remove a method. */
 const IMPLEMENTED = [
   "applyConfiguration",
+  "cPUFreqStats",
   "cPUInfo",
   "containers",
   "copy",
@@ -56,8 +57,10 @@ const IMPLEMENTED = [
   "list",
   "loadAvg",
   "logs",
+  "logsContainers",
   "memory",
   "mounts",
+  "netstat",
   "networkDeviceStats",
   "processes",
   "read",

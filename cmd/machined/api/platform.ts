@@ -1,10 +1,11 @@
 /** Calls and settings that a platform cannot serve, each with the reason. */
 import type { ServiceImpl } from "@connectrpc/connect";
 import type { MachineConfig } from "$lib/config/mod.ts";
+import { BOOT_ID_FILE } from "$lib/upgrade/mod.ts";
 import type { MachineService } from "$proto/machine/machine_pb.ts";
-import type { StorageService } from "$proto/storage/storage_pb.ts";
 import { precondition } from "../config/refusals.ts";
 import { featureFault, type Platform } from "../init/platform.ts";
+import type { MachineApi } from "./handlers.ts";
 
 const NEW_IMAGE = "create the cluster again from the other image";
 
@@ -28,10 +29,19 @@ export function unavailableApi(platform: Platform): Partial<ServiceImpl<typeof M
   );
 }
 
-/** The storage service without disks. /sys/block would list those of the host. */
-export const NO_STORAGE: ServiceImpl<typeof StorageService> = {
-  disks: () => ({ messages: [{ disks: [] }] }),
-};
+/**
+ * Returns a `Read` with a new boot ID for each start of a container. The kernel's is that of the
+ * host, and clients wait for another one after a reboot.
+ */
+export function ownBootId({ read }: MachineApi<"read">): MachineApi<"read"> {
+  const bytes = new TextEncoder().encode(`${crypto.randomUUID()}\n`);
+  return {
+    async *read(request, context) {
+      if (request.path === BOOT_ID_FILE) yield { bytes };
+      else yield* read(request, context);
+    },
+  };
+}
 
 /** Returns why the platform cannot store data where or how the configuration says, or undefined. */
 export function platformFault(platform: Platform, { machine }: MachineConfig): string | undefined {

@@ -23,11 +23,12 @@ import {
   type ResourceSchema,
   type ResourceService,
 } from "$proto/resource/resource_pb.ts";
+import type { ComputedKinds } from "./computed.ts";
 
 type ResourceMessage = MessageInitShape<typeof ResourceSchema>;
 
 /** The resource type that a request selects, with its definition. */
-interface Target {
+export interface Target {
   readonly definition: Definition;
   readonly kind: Kind;
 }
@@ -38,12 +39,16 @@ const EVENT_TYPES = {
   destroyed: EventType.DESTROYED,
 } as const;
 
+/** The resources that the API serves. */
+export interface ApiResources {
+  readonly state: StateReader;
+  readonly catalog: Catalog;
+  readonly computed?: Pick<ComputedKinds, "refresh" | "follow">;
+}
+
 /** Gets, lists and watches resources. Read-only. */
 export function resourceService(
-  { state, catalog }: {
-    readonly state: StateReader;
-    readonly catalog: Catalog;
-  },
+  { state, catalog, computed }: ApiResources,
 ): ServiceImpl<typeof ResourceService> {
   const definitionMessage = async ({ definition }: Target): Promise<ResourceMessage> => {
     const resource = await state.resource(ResourceDefinition, definitionId(definition));
@@ -53,6 +58,7 @@ export function resourceService(
   return {
     async get(request, context) {
       const target = readableTarget(catalog, request, context);
+      await computed?.refresh(target.kind);
       const definition = await definitionMessage(target);
       const resource = await state.resource(target.kind, request.id);
       if (!resource) throw missing(target.kind, request.id);
@@ -60,6 +66,7 @@ export function resourceService(
     },
     async *list(request, context) {
       const target = readableTarget(catalog, request, context);
+      await computed?.refresh(target.kind);
       yield { definition: await definitionMessage(target) };
       for (const resource of await state.list(target.kind)) {
         yield { resource: resourceMessage(target.definition, resource) };
@@ -68,7 +75,9 @@ export function resourceService(
     async *watch(request, context) {
       const { signal } = context;
       const target = readableTarget(catalog, request, context);
+      await computed?.refresh(target.kind);
       yield { definition: await definitionMessage(target) };
+      using _following = computed?.follow(target.kind, signal);
       const options = request.id === "" ? { signal } : { id: request.id, signal };
       try {
         for await (const { type, resource } of state.watch(target.kind, options)) {
@@ -76,15 +85,20 @@ export function resourceService(
           yield { eventType: EVENT_TYPES[type], resource: message };
         }
       } catch (error) {
-        if (!isFault(error, "overrun")) throw error;
-        throw new ConnectError((error as Error).message, Code.DataLoss);
+        throw watchError(error);
       }
     },
   };
 }
 
+/** Converts the error of a watch for the client. */
+export function watchError(error: unknown): unknown {
+  if (!isFault(error, "overrun")) return error;
+  return new ConnectError((error as Error).message, Code.DataLoss);
+}
+
 /** Like targetOf(). Only administrators may read sensitive kinds: they contain keys and tokens. */
-function readableTarget(
+export function readableTarget(
   catalog: Catalog,
   request: { type: string; namespace: string },
   context: HandlerContext,
@@ -116,7 +130,8 @@ function notRegistered(what: string, name: string): ConnectError {
   return new ConnectError(`${what} ${JSON.stringify(name)} is not registered`, Code.NotFound);
 }
 
-function missing({ type, namespace }: Kind, id: string): ConnectError {
+/** Returns the error for a resource that does not exist. */
+export function missing({ type, namespace }: Kind, id: string): ConnectError {
   return new ConnectError(
     `resource ${type}(${namespace}/${id}@undefined) doesn't exist`,
     Code.NotFound,

@@ -22,8 +22,8 @@ import type { BlockingCalls } from "./open_file.ts";
 export interface ProcReader {
   /** Reads a file in /proc, e.g. `net/dev`, or its first `maxBytes` bytes. */
   readonly readProc: (path: string, maxBytes?: number) => Promise<string>;
-  /** Lists the entries of /proc. */
-  readonly listProc: () => Promise<string[]>;
+  /** Lists the entries of /proc, or of a directory in it. */
+  readonly listProc: (path?: string) => Promise<string[]>;
   /** Returns the target of a symbolic link in /proc. */
   readonly readProcLink: (path: string) => Promise<string>;
 }
@@ -55,6 +55,31 @@ export function statisticsApi({ readProc }: Pick<ProcReader, "readProc">): Machi
     },
     async systemStat() {
       return { messages: [parseStat(await readProc("stat"))] };
+    },
+  };
+}
+
+/** Returns the frequencies of the CPUs in kHz. None without a driver, as in virtual machines. */
+export function frequencyApi(root = "/sys/devices/system/cpu"): MachineApi<"cPUFreqStats"> {
+  return {
+    async cPUFreqStats() {
+      const cpus = (await readdir(root)).filter((name) => /^cpu\d+$/.test(name))
+        .sort((a, b) => Number(a.slice(3)) - Number(b.slice(3)));
+      const cpuFreqStats = [];
+      for (const cpu of cpus) {
+        const read = (name: string) =>
+          readFile(`${root}/${cpu}/cpufreq/scaling_${name}`, "utf8").catch(() => "");
+        const kHz = async (name: string) => BigInt(parseInt(await read(`${name}_freq`)) || 0);
+        const governor = (await read("governor")).trim();
+        if (governor === "") continue;
+        cpuFreqStats.push({
+          currentFrequency: await kHz("cur"),
+          minimumFrequency: await kHz("min"),
+          maximumFrequency: await kHz("max"),
+          governor,
+        });
+      }
+      return { messages: [{ cpuFreqStats }] };
     },
   };
 }
@@ -166,7 +191,7 @@ export function hostProc(calls: BlockingCalls, root = "/proc"): ProcReader {
             : new TextDecoder().decode(await readSome(file, maxBytes)),
       ),
     readProcLink: (path) => run(path, (file) => readlink(file)),
-    listProc: () => run("", (directory) => readdir(directory)),
+    listProc: (path = "") => run(path, (directory) => readdir(directory)),
   };
 }
 

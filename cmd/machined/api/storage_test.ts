@@ -1,9 +1,12 @@
 import assert from "node:assert/strict";
 import { mkdir, writeFile } from "node:fs/promises";
-import { createClient, createRouterTransport } from "@connectrpc/connect";
+import { Code, createClient, createRouterTransport } from "@connectrpc/connect";
+import { attachLoop } from "$ffi/block_device.ts";
+import { Fd, O } from "$ffi/fd.ts";
+import { lacksPath, rootTest } from "$ffi/testing.ts";
 import { StorageService } from "$proto/storage/storage_pb.ts";
-import { storageService } from "./machine_service.ts";
-import { temporaryDirectory } from "./testing.ts";
+import { hostStorage, storageService } from "./storage.ts";
+import { assertRpcError, temporaryDirectory } from "./testing.ts";
 
 Deno.test("storageService() lists only disks, with size, model and serial number", async () => {
   await using folder = await temporaryDirectory();
@@ -26,7 +29,10 @@ Deno.test("storageService() lists only disks, with size, model and serial number
   const client = createClient(
     StorageService,
     createRouterTransport(({ service }) => {
-      service(StorageService, storageService(folder.path));
+      service(
+        StorageService,
+        storageService({ ...hostStorage(() => {}, folder.path), devices: async () => [] }),
+      );
     }),
   );
   const { messages } = await client.disks({});
@@ -37,3 +43,41 @@ Deno.test("storageService() lists only disks, with size, model and serial number
     ["/dev/vda", 6_442_450_944n, "", "disk-1"],
   ]);
 });
+
+rootTest("storageService() wipes a disk only if nothing uses it", async () => {
+  await using folder = await temporaryDirectory();
+  const [file, sizeBytes] = [`${folder.path}/disk`, 40 << 20];
+  await writeFile(file, new Uint8Array(sizeBytes).fill(7));
+  using loop = attachLoop(file, { autoclear: true });
+  const name = loop.path.slice("/dev/".length);
+  const plain = { sizeBytes, readOnly: false, blank: false };
+  const devices = async () => [
+    { ...plain, name },
+    { ...plain, name: "system", isSystemDisk: true },
+    { ...plain, name: "system1", disk: "system" },
+    { ...plain, name: "other" },
+    { ...plain, name: "other1", disk: "other", volumeName: "EPHEMERAL" },
+  ];
+  const handlers = storageService({ devices, disks: async () => ({}) });
+  const transport = createRouterTransport(({ service }) => void service(StorageService, handlers));
+  const wipe = (names: string[], method = 0) =>
+    createClient(StorageService, transport)
+      .blockDeviceWipe({ devices: names.map((device) => ({ device, method })) });
+  const samples = async () => {
+    const bytes = await Deno.readFile(loop.path);
+    return [bytes[0], bytes[sizeBytes / 2], bytes.at(-1)];
+  };
+  for (const other of ["system", "system1", "other", "other1"]) {
+    await assertRpcError(wipe([name, other]), Code.FailedPrecondition, /belongs to the system/);
+  }
+  await assertRpcError(wipe([name, "../null"]), Code.NotFound, /no such disk/);
+  {
+    using _user = Fd.open(loop.path, O.RDONLY | O.EXCL);
+    await assertRpcError(wipe([name]), Code.FailedPrecondition, /in use/);
+  }
+  assert.deepEqual(await samples(), [7, 7, 7]);
+  await wipe([name]);
+  assert.deepEqual(await samples(), [0, 7, 0]);
+  await wipe([name], 1);
+  assert.deepEqual(await samples(), [0, 0, 0]);
+}, lacksPath("/dev/loop-control"));

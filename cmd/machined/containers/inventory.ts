@@ -23,6 +23,8 @@ export interface ContainerEntry {
   /** 0 if it is not running. */
   readonly pid: number;
   readonly status: string;
+  /** The UID of its pod in Kubernetes. */
+  readonly uid?: string;
   /** Sends SIGTERM to its process. */
   terminate(): Promise<void>;
   /** Returns the path of its log file. Only containers of pods have one. */
@@ -73,6 +75,7 @@ async function podContainers(cri: Cri, pods: Containerd): Promise<ContainerEntry
     const sandbox: ContainerEntry = {
       ...entry(pod.id),
       id: podId,
+      uid: pod.metadata?.uid ?? "",
       podId,
       name: pod.metadata?.name ?? "",
       image: images.get(pod.id) ?? "",
@@ -85,6 +88,7 @@ async function podContainers(cri: Cri, pods: Containerd): Promise<ContainerEntry
         ...entry(container.id),
         id: `${podId}:${container.metadata?.name}`,
         podId,
+        uid: pod.metadata?.uid ?? "",
         name: container.metadata?.name ?? "",
         image: images.get(container.id) ?? container.image?.image ?? "",
         status: ContainerState[container.state],

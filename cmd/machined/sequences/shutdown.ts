@@ -139,8 +139,15 @@ export function stopAllPods(machine: Machine): Task {
 }
 
 /** Stops all services in the reverse order of their dependencies. */
-export function stopAllServices({ services }: Pick<Machine, "services">): Task {
-  return { name: "stopAllServices", run: () => services.stop() };
+export function stopAllServices({ services, events }: Pick<Machine, "services" | "events">): Task {
+  return {
+    name: "stopAllServices",
+    async run(signal) {
+      // A client of 1.x ends a reset or a shutdown at the event of this task, which needs apid.
+      if (events.actorId !== undefined) await systemClock.sleep(ANSWER_MS, signal);
+      await services.stop();
+    },
+  };
 }
 
 /** Services that use /var. */

@@ -49,6 +49,7 @@ Deno.test("finishSequence() stops the pods and continues although the kubelet ca
   const machine = {
     host: { cmdline: KernelCmdline.parse(""), power: new PowerRequests() },
     podSpecs: { refresh: async () => {} },
+    events: new EventRing(),
     config: { beforeStop: async () => {} },
     etcd: { sharedAddresses: { release() {} } },
     services: {

@@ -2,11 +2,11 @@
 // @generated from file storage/storage.proto (package storage, syntax proto3)
 /* eslint-disable */
 
-import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
-import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
+import type { GenEnum, GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
+import { enumDesc, fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
 import type { EmptySchema } from "@bufbuild/protobuf/wkt";
 import { file_google_protobuf_empty } from "@bufbuild/protobuf/wkt";
-import type { Metadata } from "../common/common_pb.ts";
+import type { EmptyResponseSchema, Metadata } from "../common/common_pb.ts";
 import { file_common_common } from "../common/common_pb.ts";
 import type { Message } from "@bufbuild/protobuf";
 
@@ -14,7 +14,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file storage/storage.proto.
  */
 export const file_storage_storage: GenFile = /*@__PURE__*/
-  fileDesc("ChVzdG9yYWdlL3N0b3JhZ2UucHJvdG8SB3N0b3JhZ2UiSAoERGlzaxIMCgRzaXplGAEgASgEEg0KBW1vZGVsGAIgASgJEhMKC2RldmljZV9uYW1lGAMgASgJEg4KBnNlcmlhbBgFIAEoCSJJCgVEaXNrcxIiCghtZXRhZGF0YRgBIAEoCzIQLmNvbW1vbi5NZXRhZGF0YRIcCgVkaXNrcxgCIAMoCzINLnN0b3JhZ2UuRGlzayIxCg1EaXNrc1Jlc3BvbnNlEiAKCG1lc3NhZ2VzGAEgAygLMg4uc3RvcmFnZS5EaXNrczJJCg5TdG9yYWdlU2VydmljZRI3CgVEaXNrcxIWLmdvb2dsZS5wcm90b2J1Zi5FbXB0eRoWLnN0b3JhZ2UuRGlza3NSZXNwb25zZWIGcHJvdG8z", [file_google_protobuf_empty, file_common_common]);
+  fileDesc("ChVzdG9yYWdlL3N0b3JhZ2UucHJvdG8SB3N0b3JhZ2Ui8gEKBERpc2sSDAoEc2l6ZRgBIAEoBBINCgVtb2RlbBgCIAEoCRITCgtkZXZpY2VfbmFtZRgDIAEoCRIOCgZzZXJpYWwYBSABKAkSDAoEd3dpZBgIIAEoCRIgCgR0eXBlGAkgASgOMhIuc3RvcmFnZS5EaXNrLlR5cGUSEAoIYnVzX3BhdGgYCiABKAkSEwoLc3lzdGVtX2Rpc2sYCyABKAgSEAoIcmVhZG9ubHkYDSABKAgiPwoEVHlwZRILCgdVTktOT1dOEAASBwoDU1NEEAESBwoDSEREEAISCAoETlZNRRADEgYKAlNEEAQSBgoCQ0QQBSJJCgVEaXNrcxIiCghtZXRhZGF0YRgBIAEoCzIQLmNvbW1vbi5NZXRhZGF0YRIcCgVkaXNrcxgCIAMoCzINLnN0b3JhZ2UuRGlzayIxCg1EaXNrc1Jlc3BvbnNlEiAKCG1lc3NhZ2VzGAEgAygLMg4uc3RvcmFnZS5EaXNrcyKGAQoZQmxvY2tEZXZpY2VXaXBlRGVzY3JpcHRvchIOCgZkZXZpY2UYASABKAkSOQoGbWV0aG9kGAIgASgOMikuc3RvcmFnZS5CbG9ja0RldmljZVdpcGVEZXNjcmlwdG9yLk1ldGhvZCIeCgZNZXRob2QSCAoERkFTVBAAEgoKBlpFUk9FUxABIk0KFkJsb2NrRGV2aWNlV2lwZVJlcXVlc3QSMwoHZGV2aWNlcxgBIAMoCzIiLnN0b3JhZ2UuQmxvY2tEZXZpY2VXaXBlRGVzY3JpcHRvcjKUAQoOU3RvcmFnZVNlcnZpY2USNwoFRGlza3MSFi5nb29nbGUucHJvdG9idWYuRW1wdHkaFi5zdG9yYWdlLkRpc2tzUmVzcG9uc2USSQoPQmxvY2tEZXZpY2VXaXBlEh8uc3RvcmFnZS5CbG9ja0RldmljZVdpcGVSZXF1ZXN0GhUuY29tbW9uLkVtcHR5UmVzcG9uc2ViBnByb3RvMw", [file_google_protobuf_empty, file_common_common]);
 
 /**
  * @generated from message storage.Disk
@@ -39,6 +39,33 @@ export type Disk = Message<"storage.Disk"> & {
    * @generated from field: string serial = 5;
    */
   serial: string;
+
+  /**
+   * Not in 0.9.
+   *
+   * @generated from field: string wwid = 8;
+   */
+  wwid: string;
+
+  /**
+   * @generated from field: storage.Disk.Type type = 9;
+   */
+  type: Disk_Type;
+
+  /**
+   * @generated from field: string bus_path = 10;
+   */
+  busPath: string;
+
+  /**
+   * @generated from field: bool system_disk = 11;
+   */
+  systemDisk: boolean;
+
+  /**
+   * @generated from field: bool readonly = 13;
+   */
+  readonly: boolean;
 };
 
 /**
@@ -47,6 +74,47 @@ export type Disk = Message<"storage.Disk"> & {
  */
 export const DiskSchema: GenMessage<Disk> = /*@__PURE__*/
   messageDesc(file_storage_storage, 0);
+
+/**
+ * @generated from enum storage.Disk.Type
+ */
+export enum Disk_Type {
+  /**
+   * @generated from enum value: UNKNOWN = 0;
+   */
+  UNKNOWN = 0,
+
+  /**
+   * @generated from enum value: SSD = 1;
+   */
+  SSD = 1,
+
+  /**
+   * @generated from enum value: HDD = 2;
+   */
+  HDD = 2,
+
+  /**
+   * @generated from enum value: NVME = 3;
+   */
+  NVME = 3,
+
+  /**
+   * @generated from enum value: SD = 4;
+   */
+  SD = 4,
+
+  /**
+   * @generated from enum value: CD = 5;
+   */
+  CD = 5,
+}
+
+/**
+ * Describes the enum storage.Disk.Type.
+ */
+export const Disk_TypeSchema: GenEnum<Disk_Type> = /*@__PURE__*/
+  enumDesc(file_storage_storage, 0, 0);
 
 /**
  * @generated from message storage.Disks
@@ -88,6 +156,68 @@ export const DisksResponseSchema: GenMessage<DisksResponse> = /*@__PURE__*/
   messageDesc(file_storage_storage, 2);
 
 /**
+ * The options of 1.x that skip checks or drop a partition (fields 3 to 5) are refused as unknown.
+ *
+ * @generated from message storage.BlockDeviceWipeDescriptor
+ */
+export type BlockDeviceWipeDescriptor = Message<"storage.BlockDeviceWipeDescriptor"> & {
+  /**
+   * @generated from field: string device = 1;
+   */
+  device: string;
+
+  /**
+   * @generated from field: storage.BlockDeviceWipeDescriptor.Method method = 2;
+   */
+  method: BlockDeviceWipeDescriptor_Method;
+};
+
+/**
+ * Describes the message storage.BlockDeviceWipeDescriptor.
+ * Use `create(BlockDeviceWipeDescriptorSchema)` to create a new message.
+ */
+export const BlockDeviceWipeDescriptorSchema: GenMessage<BlockDeviceWipeDescriptor> = /*@__PURE__*/
+  messageDesc(file_storage_storage, 3);
+
+/**
+ * @generated from enum storage.BlockDeviceWipeDescriptor.Method
+ */
+export enum BlockDeviceWipeDescriptor_Method {
+  /**
+   * @generated from enum value: FAST = 0;
+   */
+  FAST = 0,
+
+  /**
+   * @generated from enum value: ZEROES = 1;
+   */
+  ZEROES = 1,
+}
+
+/**
+ * Describes the enum storage.BlockDeviceWipeDescriptor.Method.
+ */
+export const BlockDeviceWipeDescriptor_MethodSchema: GenEnum<BlockDeviceWipeDescriptor_Method> = /*@__PURE__*/
+  enumDesc(file_storage_storage, 3, 0);
+
+/**
+ * @generated from message storage.BlockDeviceWipeRequest
+ */
+export type BlockDeviceWipeRequest = Message<"storage.BlockDeviceWipeRequest"> & {
+  /**
+   * @generated from field: repeated storage.BlockDeviceWipeDescriptor devices = 1;
+   */
+  devices: BlockDeviceWipeDescriptor[];
+};
+
+/**
+ * Describes the message storage.BlockDeviceWipeRequest.
+ * Use `create(BlockDeviceWipeRequestSchema)` to create a new message.
+ */
+export const BlockDeviceWipeRequestSchema: GenMessage<BlockDeviceWipeRequest> = /*@__PURE__*/
+  messageDesc(file_storage_storage, 4);
+
+/**
  * @generated from service storage.StorageService
  */
 export const StorageService: GenService<{
@@ -98,6 +228,16 @@ export const StorageService: GenService<{
     methodKind: "unary";
     input: typeof EmptySchema;
     output: typeof DisksResponseSchema;
+  },
+  /**
+   * Not in 0.9.
+   *
+   * @generated from rpc storage.StorageService.BlockDeviceWipe
+   */
+  blockDeviceWipe: {
+    methodKind: "unary";
+    input: typeof BlockDeviceWipeRequestSchema;
+    output: typeof EmptyResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_storage_storage, 0);

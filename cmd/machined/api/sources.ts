@@ -1,0 +1,198 @@
+/** How a node computes the resources of Talos 1.x. */
+import { configuredImages, isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
+import { find } from "$lib/cosi/mod.ts";
+import type { BlockDevice } from "$lib/disk/mod.ts";
+import { type KubeObject, TYPES } from "$lib/kube/mod.ts";
+import { parseMounts } from "$lib/procfs/mod.ts";
+import {
+  ClusterInfo,
+  Disk,
+  KubeletSpec,
+  MACHINE_STATUS,
+  type MachineStage,
+  MachineStatus,
+  type MachineStatusSpec,
+  Member,
+  type MemberSpec,
+  NODE_UPGRADE,
+  Nodename,
+  StaticPod,
+  StaticPodStatus,
+  SystemDisk,
+  UpgradeStatus,
+  VolumeStatus,
+  type VolumeStatusSpec,
+} from "$lib/resources/mod.ts";
+import { STATE_DIRECTORY } from "../config/store.ts";
+import { hostNames, ownNodeName } from "../identity/names.ts";
+import { isReady } from "../kubernetes/kubelet_pods.ts";
+import { ownKube } from "../kubernetes/node.ts";
+import type { Machine } from "../machine.ts";
+import type { Source } from "./computed.ts";
+import { prettySize, type Storage } from "./storage.ts";
+
+/** The stages by the name of a sequence, or of the work that has started it. */
+const STAGES: Readonly<Record<string, MachineStage>> = {
+  initialize: "booting",
+  boot: "booting",
+  install: "installing",
+  reboot: "rebooting",
+  rollback: "rebooting",
+  shutdown: "shutting down",
+  reset: "resetting",
+  upgrade: "upgrading",
+};
+
+/** Input of `machineStatus`. */
+export interface StatusFacts {
+  readonly inMaintenance: boolean;
+  /** What the machine does, such as `upgrade` and `drain`. The first known name counts. */
+  readonly activities: readonly (string | undefined)[];
+  /** The services and the static pods that are not healthy. */
+  readonly services: readonly string[];
+  readonly pods: readonly string[];
+  readonly isOnTrial: boolean;
+}
+
+/** Clients end a reboot or an upgrade when the machine is `running` and ready. */
+export function machineStatus(facts: StatusFacts): MachineStatusSpec {
+  const { services, pods } = facts;
+  const stage = facts.activities.map((name) => STAGES[name ?? ""]).find(Boolean) ?? "running";
+  if (facts.inMaintenance) {
+    return { stage: "maintenance", status: { ready: true, unmetConditions: [] } };
+  }
+  const unmetConditions = Object.entries({
+    services: services.length > 0 && `not healthy: ${services.join(", ")}`,
+    staticPods: pods.length > 0 && `not ready: ${pods.join(", ")}`,
+    release: facts.isOnTrial && "the new release is on trial",
+  }).flatMap(([name, reason]) => reason ? [{ name, reason }] : []);
+  return { stage, status: { ready: unmetConditions.length === 0, unmetConditions } };
+}
+
+async function statusFacts(machine: Machine): Promise<StatusFacts> {
+  const { host: { power }, runtime: { state } } = machine;
+  const ready = (await state.list(StaticPodStatus)).filter(({ spec }) => isReady(spec));
+  const pods = (await state.list(StaticPod)).map(({ metadata }) => metadata.id)
+    .filter((id) => !ready.some(({ metadata }) => metadata.id.startsWith(`kube-system/${id}`)));
+  return {
+    inMaintenance: machine.identity.inMaintenance,
+    activities: [power.work, machine.sequencer.running, power.requested ? "reboot" : undefined],
+    services: machine.services.list().filter(({ up }) => !up).map(({ id }) => id),
+    pods,
+    isOnTrial: (await find(state, UpgradeStatus, NODE_UPGRADE))?.state === "trial",
+  };
+}
+
+const MOUNT_POINTS: Readonly<Record<string, string>> = {
+  STATE: STATE_DIRECTORY,
+  EPHEMERAL: "/var",
+};
+
+/** Returns the volumes of the node. `mounted` are the mount points of the machine. */
+export function volumeStatuses(
+  devices: readonly Pick<BlockDevice, "name" | "sizeBytes" | "volumeName">[],
+  mounted: readonly string[],
+): Record<string, VolumeStatusSpec> {
+  return Object.fromEntries(devices.flatMap(({ name, sizeBytes: size, volumeName }) => {
+    if (volumeName === undefined) return [];
+    const path = MOUNT_POINTS[volumeName];
+    const phase = path === undefined || mounted.includes(path) ? "ready" : "located";
+    return [[volumeName, { phase, location: `/dev/${name}`, size, prettySize: prettySize(size) }]];
+  }));
+}
+
+interface NodeStatus {
+  readonly addresses?: readonly { readonly type: string; readonly address: string }[];
+  readonly nodeInfo?: { readonly osImage?: string };
+}
+
+/** Returns the member that a Node of Kubernetes describes. */
+export function nodeMember({ metadata, status }: KubeObject): MemberSpec {
+  const { addresses = [], nodeInfo } = (status ?? {}) as NodeStatus;
+  const isControl = metadata.labels?.["node-role.kubernetes.io/control-plane"] !== undefined;
+  return {
+    hostname: metadata.name ?? "",
+    machineType: isControl ? "controlplane" : "worker",
+    operatingSystem: nodeInfo?.osImage ?? "",
+    addresses: addresses.filter(({ type }) => type.endsWith("IP")).map(({ address }) => address),
+  };
+}
+
+const KUBERNETES_MS = 10_000;
+/** A Node has about 10 KiB, and a page is in the memory of PID 1. */
+const PAGE_SIZE = "100";
+
+async function members(machine: Machine, config: MachineConfig) {
+  const hostname = ownNodeName(config);
+  const machineType = isControlPlane(config) ? "controlplane" : "worker";
+  const operatingSystem = `Talos (${machine.host.version})`;
+  const { addresses } = hostNames(config);
+  const own: MemberSpec = { hostname, machineType, operatingSystem, addresses };
+  const found = new Map([[hostname, own]]);
+  // A kubelet may read only its own Node, and there is no Kubernetes before the bootstrap.
+  if (machineType === "worker" || !machine.services.status("etcd")?.up) return { [hostname]: own };
+  using client = await ownKube(machine);
+  const call = { signal: AbortSignal.timeout(KUBERNETES_MS) };
+  let next = "";
+  do {
+    const page = await client.kube.list(TYPES.nodes, { limit: PAGE_SIZE, continue: next }, call);
+    for (const member of page.items.map(nodeMember)) {
+      // A new Node has no labels yet.
+      found.set(
+        member.hostname,
+        member.hostname === hostname ? { ...member, machineType } : member,
+      );
+    }
+    next = page.metadata.continue ?? "";
+  } while (next !== "");
+  return Object.fromEntries(found);
+}
+
+/** Intervals during a watch: for what is in memory, and for what reads disks or Kubernetes. */
+const PERIOD_MS = { memory: 1_000, slow: 15_000 } as const;
+
+function source<Spec>(
+  kind: Source<Spec>["kind"],
+  cost: keyof typeof PERIOD_MS,
+  specs: Source<Spec>["specs"],
+): Source {
+  return { kind, periodMs: PERIOD_MS[cost], specs };
+}
+
+/** Returns the sources of all computed kinds. */
+export function nodeSources(machine: Machine, storage: Storage): Source[] {
+  const configured = <T>(specs: (config: MachineConfig) => T) => () => {
+    const config = machine.config.running.value?.config;
+    return config ? specs(config) : {};
+  };
+  return [
+    source(MachineStatus, "memory", async () => ({
+      [MACHINE_STATUS]: machineStatus(await statusFacts(machine)),
+    })),
+    source(Disk, "slow", storage.disks),
+    source(SystemDisk, "slow", async () => {
+      const name = (await storage.devices()).find(({ isSystemDisk }) => isSystemDisk)?.name;
+      return name ? { "system-disk": { diskID: name, devPath: `/dev/${name}` } } : {};
+    }),
+    source(VolumeStatus, "slow", async () => {
+      const mounts = parseMounts(await Deno.readTextFile("/proc/self/mounts"));
+      return volumeStatuses(await storage.devices(), mounts.map(({ target }) => target));
+    }),
+    source(Member, "slow", configured((config) => members(machine, config))),
+    source(
+      ClusterInfo,
+      "memory",
+      configured(({ cluster: { clusterName = "" } }) => ({ current: { clusterName } })),
+    ),
+    source(
+      Nodename,
+      "memory",
+      configured((config) => ({ nodename: { nodename: ownNodeName(config) } })),
+    ),
+    source(
+      KubeletSpec,
+      "memory",
+      configured((config) => ({ kubelet: { image: configuredImages(config).kubelet } })),
+    ),
+  ];
+}

@@ -1,0 +1,69 @@
+import assert from "node:assert/strict";
+import { fromBinary } from "@bufbuild/protobuf";
+import { Code, createClient, createRouterTransport } from "@connectrpc/connect";
+import { MemoryState, put } from "$lib/cosi/mod.ts";
+import { KubernetesControlPlaneConfig, nodeCatalog, Nodename } from "$lib/resources/mod.ts";
+import { EventType, State } from "$proto/cosi/state_pb.ts";
+import { ComponentConfigSchema } from "$proto/specs/specs_pb.ts";
+import { ComputedKinds, type Source } from "./computed.ts";
+import { stateService } from "./state.ts";
+import { assertRpcError } from "./testing.ts";
+
+const READER = { headers: { "talos-role": "os:reader" } };
+
+function setUp(...sources: Source[]) {
+  const [state, catalog] = [new MemoryState(), nodeCatalog()];
+  const handlers = stateService({ state, catalog, computed: new ComputedKinds(state, sources) });
+  const transport = createRouterTransport(({ service }) => void service(State, handlers));
+  return { state, catalog, client: createClient(State, transport) };
+}
+
+Deno.test("stateService() refuses every sensitive kind to readers, by any name", async () => {
+  const { catalog, client } = setUp();
+  const types = catalog.definitions.filter(({ sensitive }) => sensitive).map(({ type }) => type);
+  for (const type of [...types, "mc"]) {
+    for (
+      const call of [
+        () => client.get({ type, id: "v1alpha1" }, READER),
+        () => Array.fromAsync(client.list({ type }, READER)),
+        () => Array.fromAsync(client.watch({ type }, READER)),
+      ]
+    ) await assertRpcError(call(), Code.PermissionDenied, /requires os:admin/);
+  }
+});
+
+Deno.test("stateService() shows only the image and the version of a component", async () => {
+  const { state, client } = setUp();
+  const spec = { image: "a", extraArgs: { token: "secret" }, extraVolumes: [] };
+  await put(state, KubernetesControlPlaneConfig, "kube-scheduler", spec);
+  await put(state, KubernetesControlPlaneConfig, "kube-scheduler", { ...spec, image: "b" });
+  await put(state, KubernetesControlPlaneConfig, "extra-manifests", { extraManifests: [] });
+  const request = { namespace: "controlplane", type: "SchedulerConfigs.kubernetes.talos.dev" };
+  const [one, ...others] = await Array.fromAsync(client.list(request, READER));
+  const { metadata, spec: shown } = one!.resource!;
+  assert.deepEqual([metadata?.version, shown?.yamlSpec, others], ["2", 'image: "b"\n', []]);
+  assert.equal(fromBinary(ComponentConfigSchema, shown!.protoSpec).image, "b");
+  await assertRpcError(client.get({ ...request, id: "extra-manifests" }), Code.NotFound, /exist/);
+});
+
+Deno.test("stateService() refuses queries instead of ignoring them", async () => {
+  const request = { type: "svc", options: { idQuery: Uint8Array.of(10, 1, 97) } };
+  const listing = Array.fromAsync(setUp().client.list(request));
+  await assertRpcError(listing, Code.Unimplemented, /queries/);
+});
+
+Deno.test("stateService() reports the changes of a computed kind during a watch", async () => {
+  const names = ["a", "b"];
+  const specs = () => ({ [names[0]!]: { nodename: "" } });
+  const { client } = setUp({ kind: Nodename, periodMs: 5, specs });
+  const seen: string[] = [];
+  const over = new AbortController();
+  const request = { type: Nodename.type, options: { bootstrapContents: true } };
+  for await (const { event: [one] } of client.watch(request, { signal: over.signal })) {
+    seen.push(one ? `${EventType[one.eventType]} ${one.resource?.metadata?.id ?? ""}` : "");
+    if (one?.eventType === EventType.BOOTSTRAPPED) names.shift();
+    if (one?.eventType === EventType.DESTROYED) break;
+  }
+  over.abort();
+  assert.deepEqual(seen, ["", "CREATED a", "BOOTSTRAPPED ", "CREATED b", "DESTROYED a"]);
+});

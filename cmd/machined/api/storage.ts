@@ -1,0 +1,158 @@
+/** The storage service: lists disks, and wipes those that the node does not use. */
+import { Code, ConnectError, type ServiceImpl } from "@connectrpc/connect";
+import { readdir, readFile, realpath } from "node:fs/promises";
+import { isBusy, rereadPartitions, zeroDevice } from "$ffi/block_device.ts";
+import { withTimeLimit } from "$lib/clock/mod.ts";
+import type { BlockDevice } from "$lib/disk/mod.ts";
+import type { DiskSpec } from "$lib/resources/mod.ts";
+import {
+  BlockDeviceWipeDescriptor_Method as WipeMethod,
+  Disk_Type,
+  type StorageService,
+} from "$proto/storage/storage_pb.ts";
+import { precondition } from "../config/refusals.ts";
+import { blockDevices, NO_DISK } from "../disk/block_devices.ts";
+
+/** The disks of a machine. */
+export interface Storage {
+  /** Returns the whole disks by name. Reads only /sys. */
+  readonly disks: () => Promise<Record<string, DiskSpec>>;
+  /** Returns the disks and partitions with their roles. Reads each of them. */
+  readonly devices: () => Promise<readonly BlockDevice[]>;
+}
+
+/** A machine without disks. /sys/block would list those of the host. */
+export const NO_STORAGE: Storage = { disks: async () => ({}), devices: async () => [] };
+
+/** Returns the disks of this machine. Concurrent calls share one scan. */
+export function hostStorage(log: (line: string) => void, root = "/sys/block"): Storage {
+  let scan: Promise<BlockDevice[]> | undefined;
+  return {
+    async disks() {
+      const names = (await readdir(root)).filter((name) => !NO_DISK.test(name)).sort();
+      const entries = names.map(async (name) => [name, await diskSpec(root, name)] as const);
+      return Object.fromEntries(await Promise.all(entries));
+    },
+    devices: () => scan ??= blockDevices(log).finally(() => scan = undefined),
+  };
+}
+
+/** The unit of sizes in /sys/block, independent of the block size of the device. */
+const SECTOR_BYTES = 512;
+/** The transports by a part of the path in /sys. The first match counts. */
+const TRANSPORTS = Object.entries({
+  usb: /\/usb\d/,
+  nvme: /\/nvme/,
+  sata: /\/ata\d/,
+  virtio: /\/virtio\d/,
+  mmc: /\/mmc/,
+  iscsi: /\/session\d/,
+  sas: /\/end_device-/,
+});
+
+async function diskSpec(root: string, name: string): Promise<DiskSpec> {
+  const read = (path: string) =>
+    readFile(`${root}/${name}/${path}`, "utf8").then((text) => text.trim(), () => "");
+  const vpdPage = () => readFile(`${root}/${name}/device/vpd_pg80`).catch(() => new Uint8Array());
+  const size = Number(await read("size")) * SECTOR_BYTES;
+  const path = await realpath(`${root}/${name}`).catch(() => "");
+  return {
+    dev_path: `/dev/${name.replaceAll("!", "/")}`,
+    size,
+    pretty_size: prettySize(size),
+    readonly: await read("ro") === "1",
+    cdrom: false,
+    model: await read("device/model") || await read("device/name"),
+    serial: await read("serial") || await read("device/serial") || vpdSerial(await vpdPage()),
+    wwid: await read("wwid") || await read("device/wwid"),
+    bus_path: /\/devices(\/.*?)(\/block)?\/[^/]+$/.exec(path)?.[1] ?? "",
+    transport: TRANSPORTS.find(([, pattern]) => pattern.test(path))?.[0] ?? "",
+    rotational: await read("queue/rotational") === "1",
+  };
+}
+
+/** Returns the serial number in page 0x80 of the SCSI vital product data, after its header. */
+function vpdSerial(page: Uint8Array): string {
+  return new TextDecoder("latin1").decode(page.subarray(4)).replaceAll("\0", "").trim();
+}
+
+/** Formats a size as Talos does, such as `6.4 GB` or `105 MB`. */
+export function prettySize(bytes: number): string {
+  const power = Math.min(5, Math.floor(Math.log10(Math.max(1, bytes)) / 3));
+  const value = bytes / 1000 ** power;
+  return `${value.toFixed(power > 0 && value < 10 ? 1 : 0)} ${" kMGTP"[power]?.trim()}B`;
+}
+
+function diskType({ transport, rotational }: DiskSpec): Disk_Type {
+  if (transport === "nvme") return Disk_Type.NVME;
+  if (transport === "mmc") return Disk_Type.SD;
+  return rotational ? Disk_Type.HDD : Disk_Type.SSD;
+}
+
+/** A disk that does not respond must not hide the list, which then marks no system disk. */
+const SCAN_MS = 5_000;
+
+/** Lists the disks that the system can be installed to, and wipes unused ones. */
+export function storageService(storage: Storage): ServiceImpl<typeof StorageService> {
+  return {
+    async disks() {
+      const devices = await withTimeLimit(storage.devices(), SCAN_MS, "no scan within")
+        .catch(() => []);
+      const disks = Object.entries(await storage.disks()).map(([name, disk]) => ({
+        size: BigInt(disk.size),
+        model: disk.model,
+        deviceName: disk.dev_path,
+        serial: disk.serial,
+        wwid: disk.wwid,
+        type: diskType(disk),
+        busPath: disk.bus_path,
+        systemDisk: devices.some((device) => device.name === name && device.isSystemDisk),
+        readonly: disk.readonly,
+      }));
+      return { messages: [{ disks }] };
+    },
+    async blockDeviceWipe({ devices: requested }, { signal }) {
+      const devices = await storage.devices();
+      // All devices are checked before the first write.
+      const wipes = requested.map(({ device, method }) => ({ method, ...unused(device, devices) }));
+      for (const { method, device, partitions } of wipes) {
+        if (method === WipeMethod.ZEROES) {
+          await zeroDevice(`/dev/${device.name}`, { to: device.sizeBytes }, signal);
+        } else for (const one of [...partitions, device]) await zeroEnds(one, signal);
+        if (partitions.length > 0) rereadPartitions(`/dev/${device.name}`);
+      }
+      return { messages: [{}] };
+    },
+  };
+}
+
+/** Returns a device with its partitions. @throws {ConnectError} unless it may be wiped */
+function unused(name: string, devices: readonly BlockDevice[]) {
+  const device = devices.find((one) => one.name === name);
+  if (!device) {
+    const message = `Cannot wipe "${name}": there is no such disk or partition; use a name such ` +
+      'as sdb, from "talosctl get disks"';
+    throw new ConnectError(message, Code.NotFound);
+  }
+  const partitions = devices.filter(({ disk }) => disk === name);
+  const related = [device, ...partitions, ...devices.filter((one) => one.name === device.disk)];
+  if (related.some(({ isSystemDisk, volumeName }) => isSystemDisk || volumeName !== undefined)) {
+    throw precondition(`Cannot wipe ${name}: it belongs to the system; use "talosctl reset"`);
+  }
+  if (device.readOnly) throw precondition(`Cannot wipe ${name}: it is read-only`);
+  if (isBusy(`/dev/${name}`)) {
+    throw precondition(
+      `Cannot wipe ${name}: it is in use; remove it from machine.disks or its pod`,
+    );
+  }
+  return { device, partitions };
+}
+
+/** Covers partition tables, and the signatures of filesystems, RAID, LVM, LUKS and ZFS. */
+const END_BYTES = 16 << 20;
+
+async function zeroEnds({ name, sizeBytes }: BlockDevice, signal: AbortSignal): Promise<void> {
+  const bytes = Math.min(END_BYTES, sizeBytes);
+  await zeroDevice(`/dev/${name}`, { from: sizeBytes - bytes, to: sizeBytes }, signal);
+  await zeroDevice(`/dev/${name}`, { to: bytes }, signal);
+}

@@ -1,0 +1,146 @@
+/** Kinds of Talos 1.x. A node computes their resources when a client asks for them. */
+import { define, type Definition, type DefinitionInit } from "./definition.ts";
+
+/** Defines a kind whose columns are given as headings and paths. */
+function kind<Spec>(
+  init: Pick<DefinitionInit<Spec>, "type" | "namespace" | "aliases">,
+  columns: Readonly<Record<string, string>>,
+): Definition<Spec> {
+  const printColumns = Object.entries(columns).map(([name, path]) => (
+    { name, jsonPath: `{.${path}}` }
+  ));
+  return define({ ...init, printColumns, initials: false });
+}
+
+/** What a machine is doing. */
+export type MachineStage =
+  | "booting"
+  | "installing"
+  | "maintenance"
+  | "running"
+  | "rebooting"
+  | "shutting down"
+  | "resetting"
+  | "upgrading";
+
+/** The stage of a machine, and what it still waits for. */
+export interface MachineStatusSpec {
+  readonly stage: MachineStage;
+  readonly status: {
+    readonly ready: boolean;
+    readonly unmetConditions: readonly { readonly name: string; readonly reason: string }[];
+  };
+}
+
+/** ID of the only resource of this kind. */
+export const MACHINE_STATUS = "machine";
+
+/** The state of this machine. */
+export const MachineStatus = kind<MachineStatusSpec>(
+  { type: "MachineStatuses.runtime.talos.dev", namespace: "runtime" },
+  { Stage: "stage", Ready: "status.ready" },
+);
+
+/** A whole disk. The field names are those of Talos 1.x. */
+export interface DiskSpec {
+  readonly dev_path: string;
+  /** In bytes. */
+  readonly size: number;
+  readonly pretty_size: string;
+  readonly readonly: boolean;
+  readonly cdrom: boolean;
+  readonly model: string;
+  readonly serial: string;
+  readonly wwid: string;
+  readonly bus_path: string;
+  /** Such as `nvme`, `virtio`, `sata` or `usb`. Empty if unknown. */
+  readonly transport: string;
+  readonly rotational: boolean;
+}
+
+/** The disks that the system can be installed to, by their names in /dev. */
+export const Disk = kind<DiskSpec>({ type: "Disks.block.talos.dev", namespace: "runtime" }, {
+  "Size": "pretty_size",
+  "Read Only": "readonly",
+  "Transport": "transport",
+  "Rotational": "rotational",
+  "WWID": "wwid",
+  "Model": "model",
+  "Serial": "serial",
+});
+
+/** The disk that the node is installed on, with the ID `system-disk`. */
+export const SystemDisk = kind<{ readonly diskID: string; readonly devPath: string }>(
+  { type: "SystemDisks.block.talos.dev", namespace: "runtime" },
+  { Disk: "diskID" },
+);
+
+/** A volume of the node. `located`: its device exists, and it is not mounted. */
+export interface VolumeStatusSpec {
+  readonly phase: "located" | "ready";
+  readonly location: string;
+  /** In bytes. */
+  readonly size: number;
+  readonly prettySize: string;
+}
+
+/** The volumes of the node by their labels. */
+export const VolumeStatus = kind<VolumeStatusSpec>(
+  { type: "VolumeStatuses.block.talos.dev", namespace: "runtime" },
+  { Phase: "phase", Location: "location", Size: "prettySize" },
+);
+
+/** A machine of the cluster. */
+export interface MemberSpec {
+  readonly hostname: string;
+  readonly machineType: "controlplane" | "worker";
+  readonly operatingSystem: string;
+  readonly addresses: readonly string[];
+}
+
+/** The Nodes of Kubernetes by name. A machine that cannot list them shows only itself. */
+export const Member = kind<MemberSpec>(
+  { type: "Members.cluster.talos.dev", namespace: "cluster" },
+  {
+    "Hostname": "hostname",
+    "Machine Type": "machineType",
+    "OS": "operatingSystem",
+    "Addresses": "addresses",
+  },
+);
+
+/** The name of the cluster, with the ID `current`. */
+export const ClusterInfo = kind<{ readonly clusterName: string }>(
+  { type: "Infos.cluster.talos.dev", namespace: "cluster" },
+  { "Cluster Name": "clusterName" },
+);
+
+/** The name of this machine in Kubernetes, with the ID `nodename`. */
+export const Nodename = kind<{ readonly nodename: string }>(
+  { type: "Nodenames.kubernetes.talos.dev", namespace: "k8s" },
+  { Nodename: "nodename" },
+);
+
+/** The configured image of the kubelet, with the ID `kubelet`. */
+export const KubeletSpec = kind<{ readonly image: string }>(
+  { type: "KubeletSpecs.kubernetes.talos.dev", namespace: "k8s" },
+  { Image: "image" },
+);
+
+/** All kinds of this file. */
+export const COMPUTED_DEFINITIONS: readonly Definition[] = [
+  MachineStatus,
+  Disk,
+  SystemDisk,
+  VolumeStatus,
+  Member,
+  ClusterInfo,
+  Nodename,
+  KubeletSpec,
+  // These two are always empty. Health checks and guides list them.
+  kind({ type: "Diagnostics.runtime.talos.dev", namespace: "runtime" }, { Message: "message" }),
+  kind(
+    { type: "ExtensionStatuses.runtime.talos.dev", namespace: "runtime", aliases: ["extensions"] },
+    { Name: "metadata.name", Version: "metadata.version" },
+  ),
+];
