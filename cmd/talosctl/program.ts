@@ -149,6 +149,11 @@ const COMMANDS: readonly Entry<Session>[] = [
     async () => (await import("./commands/health.ts")).healthCommand,
   ),
   listed(
+    ["image"],
+    "List and pull the container images of a node",
+    async () => (await import("./commands/node_images.ts")).imageCommand,
+  ),
+  listed(
     ["images"],
     "List the default images used by Talos",
     async () => (await import("./commands/images.ts")).imagesCommand,
@@ -189,9 +194,19 @@ const COMMANDS: readonly Entry<Session>[] = [
     async () => (await import("./commands/mounts.ts")).mountsCommand,
   ),
   listed(
+    ["netstat"],
+    "List network connections and sockets",
+    async () => (await import("./commands/netstat.ts")).netstatCommand,
+  ),
+  listed(
     ["patch"],
     "Update field(s) of a resource using a JSON patch",
     async () => (await import("./commands/edit.ts")).patchCommand,
+  ),
+  listed(
+    ["pcap"],
+    "Capture network packets",
+    async () => (await import("./commands/pcap.ts")).pcapCommand,
   ),
   listed(
     ["processes", "p", "ps"],
@@ -292,6 +307,11 @@ const COMMANDS: readonly Entry<Session>[] = [
     ["why"],
     "Explain the problems of nodes or of the cluster",
     async () => (await import("./commands/why.ts")).whyCommand,
+  ),
+  listed(
+    ["wipe"],
+    "Erase unused disks",
+    async () => (await import("./commands/wipe.ts")).wipeCommand,
   ),
   hidden(
     ["config-launch"],

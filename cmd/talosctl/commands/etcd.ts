@@ -2,7 +2,11 @@ import { Buffer } from "node:buffer";
 import { createHash } from "node:crypto";
 import { dirname } from "node:path";
 import { exactly, group } from "$lib/cli/mod.ts";
-import { type EtcdStatus, MachineService } from "$proto/machine/machine_pb.ts";
+import {
+  EtcdMemberAlarm_Type,
+  type EtcdStatus,
+  MachineService,
+} from "$proto/machine/machine_pb.ts";
 import { command, type Session, tableCommand } from "../session.ts";
 import { humanBytes, nodeRows } from "../output/format.ts";
 import type { Client } from "../client/client.ts";
@@ -54,9 +58,45 @@ Always prefer etcd leave over this command.`,
   complete: async (session, args) => args.length > 0 ? [] : await etcdMembers(session),
 });
 
+function alarmCommand(summary: string, method: "etcdAlarmList" | "etcdAlarmDisarm") {
+  return tableCommand({
+    summary,
+    async run(_flags, session: Session) {
+      const answers = await (await session.client()).unary(MachineService.method[method], {});
+      const rows = nodeRows(
+        answers,
+        ({ memberAlarms }) =>
+          memberAlarms.map((
+            one,
+          ) => [memberId(one.memberId), EtcdMemberAlarm_Type[one.alarm] ?? ""]),
+      );
+      session.out.table([["NODE", "MEMBER", "ALARM"], ...rows]);
+    },
+  });
+}
+
+const alarmGroup = group<Session>({
+  summary: "Manage etcd alarms",
+  children: [
+    { names: ["disarm"], load: async () => alarmCommand("Disarm all alarms", "etcdAlarmDisarm") },
+    { names: ["list"], load: async () => alarmCommand("List the alarms", "etcdAlarmList") },
+  ],
+});
+
+const defragCommand = command({
+  summary: "Shrink the database of a member, which does not respond meanwhile",
+  async run(_flags, session: Session) {
+    const client = await session.changingClient();
+    const options = { inTurn: true, timeoutMs: 10 * 60_000 };
+    await client.unaryEach(MachineService.method.etcdDefragment, {}, options);
+  },
+});
+
 /** `talosctl etcd` */
 export const etcdCommand = group<Session>({
   children: [
+    { names: ["alarm"], load: () => Promise.resolve(alarmGroup) },
+    { names: ["defrag"], load: () => Promise.resolve(defragCommand) },
     { names: ["forfeit-leadership"], load: () => Promise.resolve(forfeitCommand) },
     { names: ["leave"], load: () => Promise.resolve(leaveCommand) },
     { names: ["members"], load: () => Promise.resolve(membersCommand) },

@@ -18,13 +18,14 @@ To get a list of all available resource definitions, issue 'talosctl get rd'`,
       fallback: "table",
       examples: OUTPUTS,
     }),
+    insecure: flag.boolean("ask a node in maintenance mode, without a certificate", { short: "i" }),
     watch: flag.boolean("watch resource changes", { short: "w" }),
   },
-  async run({ namespace, output, watch }, session: Session, [type = "", id = ""]) {
+  async run({ namespace, output, insecure, watch }, session: Session, [type = "", id = ""]) {
     // Loaded on demand, since help and completion do not need YAML and JSONPath.
     const { formatter } = await import("../output/resources.ts");
     const format = formatter(output, watch);
-    const client = await session.client();
+    const client = insecure ? await session.maintenanceClient([]) : await session.client();
     const request = { namespace, type };
     const print = (text: string): void => session.out.write(text);
     if (watch) {

@@ -1,0 +1,51 @@
+/** `talosctl image`: the container images on nodes. */
+import { exactly, flag, group } from "$lib/cli/mod.ts";
+import { ImageNamespace, MachineService } from "$proto/machine/machine_pb.ts";
+import { goTime, humanBytes } from "../output/format.ts";
+import { command, type Session, tableCommand } from "../session.ts";
+
+const NAMESPACE = {
+  namespace: flag.string("cri for the images of pods, system for the kubelet and etcd", {
+    fallback: "cri",
+    choices: ["cri", "system"],
+  }),
+};
+/** The node gives up a pull after this time, too. */
+const PULL_MS = 30 * 60_000;
+
+function namespaceOf(name: string): ImageNamespace {
+  return name === "system" ? ImageNamespace.NS_SYSTEM : ImageNamespace.NS_CRI;
+}
+
+const listCommand = tableCommand({
+  summary: "List the images on a node",
+  flags: NAMESPACE,
+  async run({ namespace }, session: Session) {
+    const request = { namespace: namespaceOf(namespace) };
+    const stream = (await session.client()).stream(MachineService.method.imageList, request);
+    const rows = await Array.fromAsync(stream, ({ node, message }) => {
+      const { name, digest, size, createdAt } = message;
+      return [node, name, digest, humanBytes(size), createdAt ? goTime(createdAt) : ""];
+    });
+    session.out.table([["NODE", "IMAGE", "DIGEST", "SIZE", "CREATED"], ...rows]);
+  },
+});
+
+const pullCommand = command({
+  summary: "Pull an image to a node",
+  args: exactly("<image>"),
+  flags: NAMESPACE,
+  async run({ namespace }, session: Session, [reference = ""]) {
+    const request = { namespace: namespaceOf(namespace), reference };
+    const client = await session.client();
+    await client.unary(MachineService.method.imagePull, request, { timeoutMs: PULL_MS });
+  },
+});
+
+/** `talosctl image` */
+export const imageCommand = group<Session>({
+  children: [
+    { names: ["list", "ls"], load: () => Promise.resolve(listCommand) },
+    { names: ["pull"], load: () => Promise.resolve(pullCommand) },
+  ],
+});

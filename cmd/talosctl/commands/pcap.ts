@@ -1,0 +1,54 @@
+import { flag, UsageError } from "$lib/cli/mod.ts";
+import { MachineService } from "$proto/machine/machine_pb.ts";
+import { SECRET, writeAll } from "../files.ts";
+import { command, type Session } from "../session.ts";
+
+/** `talosctl pcap` */
+export const pcapCommand = command({
+  description: `Capture the packets of an interface until you press Ctrl-C, or for --duration.
+
+  talosctl pcap -i eth0 -o - --bpf-filter "$(tcpdump -dd -y EN10MB 'port 53')" | tcpdump -r -
+
+Without a filter, the capture also contains the packets that carry it to you.`,
+  flags: {
+    interface: flag.string("the interface", { short: "i", fallback: "eth0" }),
+    output: flag.string("the pcap file to write, or - for stdout", { short: "o" }),
+    promiscuous: flag.boolean("also capture packets for other hosts"),
+    bpfFilter: flag.string("a filter, as tcpdump -dd prints it"),
+    duration: flag.duration("end the capture after this time"),
+  },
+  async run({ interface: name, output, promiscuous, bpfFilter, duration }, session: Session) {
+    if (output === "") throw new UsageError("name a file with --output, or - for stdout");
+    const request = { interface: name, promiscuous, bpfFilter: parseFilter(bpfFilter) };
+    const client = await session.oneNodeClient("pcap");
+    const over = new AbortController();
+    const timed = client.withSignal(over.signal);
+    await using stack = new AsyncDisposableStack();
+    stack.defer(() => void client.failures.push(...timed.failures));
+    let write: ((bytes: Uint8Array) => void | Promise<void>) | undefined;
+    /** Called for the first message, so that a refused call keeps an existing file. */
+    const start = async () => {
+      if (duration > 0) stack.adopt(setTimeout(() => over.abort(), duration), clearTimeout);
+      if (output === "-") return (bytes: Uint8Array) => session.out.write(bytes);
+      const options = { write: true, create: true, truncate: true, mode: SECRET };
+      const file = stack.use(await session.host.files.open(output, options));
+      return (bytes: Uint8Array) => writeAll(file, bytes);
+    };
+    try {
+      const stream = timed.stream(MachineService.method.packetCapture, request, { follow: true });
+      for await (const { message } of stream) await (write ??= await start())(message.bytes);
+    } catch (error) {
+      if (!over.signal.aborted) throw error;
+    }
+  },
+});
+
+/** Parses lines such as `{ 0x28, 0, 0, 0x0000000c },`. */
+function parseFilter(text: string): { op: number; jt: number; jf: number; k: number }[] {
+  return text.split("\n").filter((line) => line.trim() !== "").map((line) => {
+    const numbers = /^\s*\{(.*)\},?\s*$/.exec(line)?.[1]?.split(",").map(Number) ?? [];
+    const [op = 0, jt = 0, jf = 0, k = 0] = numbers;
+    if (numbers.length === 4 && numbers.every((one) => one === one >>> 0)) return { op, jt, jf, k };
+    throw new UsageError(`Cannot read --bpf-filter: "${line}" is not a line of "tcpdump -dd"`);
+  });
+}

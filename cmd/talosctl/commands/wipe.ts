@@ -1,0 +1,32 @@
+import { flag, group } from "$lib/cli/mod.ts";
+import {
+  BlockDeviceWipeDescriptor_Method as Method,
+  StorageService,
+} from "$proto/storage/storage_pb.ts";
+import { command, type Session } from "../session.ts";
+
+/** A large hard disk needs most of a day for ZEROES. */
+const WIPE_MS = 24 * 3_600_000;
+
+const diskCommand = command({
+  summary: "Erase disks or partitions that the node does not use, such as sdb",
+  args: { usage: "<device>...", min: 1, max: Infinity },
+  flags: {
+    method: flag.string("FAST erases both ends of a device, ZEROES all of it", {
+      fallback: "FAST",
+      choices: ["FAST", "ZEROES"],
+    }),
+  },
+  async run(flags, session: Session, names) {
+    // The same name can be another disk on each node.
+    const client = await session.oneNodeClient("wipe disk", session.changingClient());
+    const method = flags.method === "ZEROES" ? Method.ZEROES : Method.FAST;
+    const devices = names.map((name) => ({ device: name.replace(/^\/dev\//, ""), method }));
+    await client.unary(StorageService.method.blockDeviceWipe, { devices }, { timeoutMs: WIPE_MS });
+  },
+});
+
+/** `talosctl wipe` */
+export const wipeCommand = group<Session>({
+  children: [{ names: ["disk"], load: () => Promise.resolve(diskCommand) }],
+});
