@@ -91,6 +91,7 @@ Deno.test("nodeRuntime() issues certificates when there is a configuration and t
 Deno.test("nodeRuntime() has only one controller for each resource type", async () => {
   await using it = await node();
   const managed = it.runtime.controllers.edges().filter(({ type }) => type === "manages")
+    .filter(({ kind }) => !kind.type.startsWith("Problems."))
     .map(({ controller, kind }: DependencyEdge) => `${controller} ${kind.namespace}/${kind.type}`);
   assert.deepEqual(managed, [
     "v1alpha1.ServiceController runtime/Services.v1alpha1.talos.dev",
@@ -100,6 +101,9 @@ Deno.test("nodeRuntime() has only one controller for each resource type", async 
     ),
     "network.NodeAddressController network/NodeAddresses.net.talos.dev",
     "config.MachineTypeController config/MachineTypes.config.talos.dev",
+    ...["PendingConfigs", "ConfigChanges"].map((name) =>
+      `config.ChangeStatusController config/${name}.config.talos.dev`
+    ),
     "config.K8sControlPlaneController config/KubernetesControlPlaneConfigs.config.talos.dev",
     "secrets.RootController secrets/RootSecrets.secrets.talos.dev",
     "secrets.EtcdController secrets/EtcdSecrets.secrets.talos.dev",

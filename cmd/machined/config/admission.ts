@@ -106,11 +106,11 @@ function isForReboot({ effect }: PlannedChange): boolean {
 }
 
 /** Returns what users must know about a change that is accepted. */
-export function changeWarnings(
-  { savedConfig: { available, isClosed, fault = NO_VOLUME } }: AdmissionDeps,
-  plan: readonly PlannedChange[],
-  mode: ApplyMode,
-): string[] {
+export async function changeWarnings(
+  { savedConfig: { available, isClosed, fault = NO_VOLUME }, hasSource }: AdmissionDeps,
+  next: RunningConfig,
+  { plan, mode }: { readonly plan: readonly PlannedChange[]; readonly mode: ApplyMode },
+): Promise<string[]> {
   const warnings = plan.flatMap((change) => {
     const field = formatPath(change.path.slice(0, 2));
     if (change.lasting !== undefined) {
@@ -122,6 +122,8 @@ export function changeWarnings(
   });
   if (mode === "immediate" && !available && !isClosed) {
     warnings.push(`the change is only in memory, and the next reboot loses it: ${fault}`);
+  } else if (mode === "immediate" && !next.config.persist && await hasSource?.()) {
+    warnings.push("with persist: false, the next boot replaces this change from talos.config");
   }
   return [...new Set(warnings)];
 }

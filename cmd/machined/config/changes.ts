@@ -1,6 +1,5 @@
 /** Carries out what modes.ts decides: saves configurations, runs them, and ends their trials. */
 import { ConnectError } from "@connectrpc/connect";
-import { sleepRunning } from "$lib/clock/mod.ts";
 import {
   configDiff,
   INLINE_CONFIG_BYTES,
@@ -12,9 +11,8 @@ import {
   trialFault,
 } from "$lib/config/mod.ts";
 import type { ConfigChangeSpec } from "$lib/resources/mod.ts";
-import type { Clock } from "$lib/service/mod.ts";
 import { hideLogins, messageOf } from "$lib/text/mod.ts";
-import { type PowerDeps, rebootWhenDrained, refuseDuringWork, whenDrained } from "../init/power.ts";
+import { rebootWhenDrained, refuseDuringWork, whenDrained } from "../init/power.ts";
 import {
   type AdmissionDeps,
   changeWarnings,
@@ -37,10 +35,10 @@ import {
   type Refusal,
   restated,
   runningChange,
-  type Trial,
 } from "./modes.ts";
 import { alreadyConfigured, boundedText, invalid, precondition, refusing } from "./refusals.ts";
 import { ConfigFault, type ConfigStore, type RunningConfig } from "./store.ts";
+import { TrialWatch, type TrialWatchDeps } from "./trial_watch.ts";
 import type { AdvanceRequest } from "./worker.ts";
 
 const FOREVER = new AbortController().signal;
@@ -54,41 +52,15 @@ const TRIAL_REBOOTS = "Cannot try the configuration without a reboot: use anothe
 const MAX_CAUSE_LENGTH = 2_000;
 /** How long `try` waits for the verdict on the previous change. */
 const TRY_WAIT_MS = 30_000;
-/** How often to check whether an upgrade or a reset, which delays a rollback, has ended. */
-const WORK_CHECK_MS = 5_000;
 
-/** Finds out whether the node works as well as before a change. */
-export interface Judge {
-  /**
-   * Returns what works now and is at risk from `plan`, and all of `earlier`.
-   *
-   * @param client the address of the host that has sent the change
-   */
-  baseline(
-    plan: readonly PlannedChange[],
-    more: { readonly client?: string | undefined; readonly earlier?: HealthyParts | undefined },
-  ): Promise<HealthyParts>;
-  /** Resolves with why the trial has failed, or with undefined if it has passed. */
-  verdict(
-    trial: Trial,
-    onWait: (reason: string) => void,
-    signal: AbortSignal,
-  ): Promise<string | undefined>;
-  /** Resolves when a client can confirm a configuration after a boot. */
-  untilApiIsUp(): Promise<void>;
-}
-
-export interface ConfigChangesDeps extends PowerDeps, AdmissionDeps {
+export interface ConfigChangesDeps extends TrialWatchDeps, AdmissionDeps {
   readonly config: Pick<ConfigStore, "history" | "pending" | "readInBackground" | "running">;
   readonly savedConfig: StateVolume & AdmissionDeps["savedConfig"];
   /** Encrypts the STATE volume as configured, before the first configuration is saved there. */
   readonly prepareState: (config: MachineConfig) => Promise<void>;
   /** Merges large texts on another thread. Default: on this thread. */
   readonly advanceInWorker?: (request: AdvanceRequest) => Promise<ConfigState | Refusal>;
-  /** Default: changes are kept without a check. */
-  readonly judge?: Judge;
   readonly log: (line: string) => void;
-  readonly clock: Clock;
 }
 
 /** The effects of a configuration. Only a dry run has a diff. */
@@ -128,10 +100,16 @@ interface Request extends ApplyOptions {
  */
 export class ConfigChanges {
   #last: Promise<unknown> = Promise.resolve();
-  /** The trial that is being judged. */
-  #judged: { readonly key: string; readonly over: AbortController } | undefined;
+  readonly #watch: TrialWatch;
 
-  constructor(readonly deps: ConfigChangesDeps) {}
+  constructor(readonly deps: ConfigChangesDeps) {
+    this.#watch = new TrialWatch(deps, {
+      onWait: (reason) => this.#reportWait(printable(reason)),
+      onEnd: (cause, outdated) =>
+        void this.#enqueue(async () => outdated.aborted || await this.#end(cause))
+          .catch((error) => deps.log(`Cannot end the trial: ${messageOf(error)}`)),
+    });
+  }
 
   /**
    * Applies a configuration. The mode `auto` reboots only if the change needs it.
@@ -210,7 +188,9 @@ export class ConfigChanges {
 
   /** Judges the trial that this boot continues, if any. */
   async resume(): Promise<void> {
-    for await (const _ of this.deps.config.running.watch(FOREVER)) return this.#follow();
+    for await (const _ of this.deps.config.running.watch(FOREVER)) {
+      return this.#watch.follow(this.#state);
+    }
   }
 
   /**
@@ -270,7 +250,7 @@ export class ConfigChanges {
     const isLive = running && !needsReboot(running.config, next.config);
     const mode: ApplyMode = wanted !== "auto" ? wanted : isLive ? "immediate" : "reboot";
     const plan = running ? planChange(running.config, next.config) : [];
-    if (running) warnings.push(...changeWarnings(this.deps, plan, mode));
+    if (running) warnings.push(...await changeWarnings(this.deps, next, { plan, mode }));
     const diff = running && options.dryRun ? configDiff(running.config, next.config) : "";
     const applied = { mode, diff, effects: effectLines(plan, mode), warnings };
     return { ...options, running, next, mode, plan, applied };
@@ -342,12 +322,11 @@ export class ConfigChanges {
   }
 
   async #rebootToTry(ms: number): Promise<void> {
-    const { config, power, log } = this.deps;
+    const { power, log } = this.deps;
     log(`configuration for a trial of ${ms / 1000} s after a reboot saved by API`);
     const blocked = { action: "try the configuration", remedy: "nothing was changed" };
     await whenDrained(this.deps, "reboot", blocked, () => {
-      config.pending.set({ ...this.#state, isRebooting: true });
-      this.#follow();
+      this.#use({ ...this.#state, isRebooting: true });
       power.request("reboot", "API");
     }).catch(async (error) => {
       await this.#commit(await this.#advanced(this.#state, { kind: "unstage" }));
@@ -402,44 +381,16 @@ export class ConfigChanges {
     const { config } = this.deps;
     config.pending.set(pending);
     if (parsed?.text === running && parsed !== config.running.value) config.running.set(parsed);
-    this.#follow();
+    this.#watch.follow(this.#state);
   }
 
-  /** Starts to judge a new trial, and stops judging one that is over. */
-  #follow(): void {
-    const { trial, changes, isStopping, isRebooting } = this.#state;
-    const isOpen = trial && !isStopping && !isRebooting;
-    const key = isOpen ? `${runningChange(changes)?.number} ${trial.confirmMs}` : undefined;
-    if (key === this.#judged?.key) return;
-    this.#judged?.over.abort();
-    this.#judged = key === undefined ? undefined : { key, over: new AbortController() };
-    if (!trial || !this.#judged) return;
-    const { signal } = this.#judged.over;
-    this.#verdict(trial, signal)
-      .catch((error) => `the checks failed: ${messageOf(error)}`)
-      .then((cause) => this.#enqueue(async () => signal.aborted || await this.#end(cause)))
-      .catch((error) => this.deps.log(`Cannot end the trial: ${messageOf(error)}`));
-  }
-
-  async #verdict(trial: Trial, signal: AbortSignal): Promise<string | undefined> {
-    const { judge, clock, config, power, log } = this.deps;
-    const onWait = (reason: string) => {
-      if (signal.aborted) return;
-      const { running: _, changes, ...rest } = this.#state;
-      log(`configuration on trial, waiting: ${printable(reason)}`);
-      const waiting = restated(changes, "trial", "trial", printable(reason));
-      config.pending.set({ ...rest, changes: waiting });
-    };
-    let cause: string | undefined = "it was not confirmed in time";
-    if (needsConfirmation(trial)) {
-      if (trial.afterBoot) await judge?.untilApiIsUp();
-      await sleepRunning(clock, trial.confirmMs, signal);
-    } else cause = await judge?.verdict(trial, onWait, signal);
-    // Such work stops services on purpose, and usually ends this boot.
-    while (cause !== undefined && power.work !== undefined && !signal.aborted) {
-      await clock.sleep(WORK_CHECK_MS, signal);
-    }
-    return cause;
+  #reportWait(reason: string): void {
+    const { config: { pending }, log } = this.deps;
+    log(`configuration on trial, waiting: ${reason}`);
+    pending.set({
+      ...pending.value,
+      changes: restated(this.#state.changes, "trial", "trial", reason),
+    });
   }
 
   /** Keeps the configuration on trial, or with a cause rolls it back, even if STATE fails. */

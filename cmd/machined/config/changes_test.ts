@@ -201,6 +201,13 @@ Deno.test("ConfigChanges.apply() refuses persist: false when the next boot would
   }
 });
 
+Deno.test("ConfigChanges.apply() warns that the next boot loses a change with persist: false", async () => {
+  const text = (await testConfig()).text.replace("persist: true", "persist: false");
+  const { changes } = nodeWith(text, { hasSource: () => Promise.resolve(true) });
+  const { warnings } = await changes.apply(bytes(`# changed\n${text}`), "auto");
+  assert.match(warnings.join(), /the next boot replaces this change/);
+});
+
 Deno.test("ConfigChanges warns that changes of cluster.etcd need a reboot, and reboots in try()", async () => {
   const { text, config: { cluster, ...rest } } = await testConfig();
   const etcd = { ...cluster.etcd!, extraArgs: { "election-timeout": "5000" } };

@@ -60,12 +60,13 @@ export async function findingsOf(
   before: HealthyParts,
   signal: AbortSignal,
 ): Promise<Finding[]> {
+  const problems = await deps.problems?.() ?? [];
   const found = await Promise.all([
     networkFindings(deps, before),
     serviceFindings(deps, before, signal),
-    programFindings(deps, before, signal),
+    programFindings(deps, { ...before, found: problems }, signal),
     nodeFindings(deps, before, signal),
-    deps.problems?.().then((problems) => problemFindings(problems, before)) ?? [],
+    problemFindings(problems, before),
   ]);
   return found.flatMap((some) => some)
     .toSorted((a, b) => LAYERS.indexOf(a.layer) - LAYERS.indexOf(b.layer));
@@ -159,14 +160,19 @@ function serviceFinding({ id, state, health, events }: ServiceStatus): Finding {
 
 async function programFindings(
   { programFault }: HealthDeps,
-  { programs = [] }: HealthyParts,
+  { programs = [], found }: HealthyParts & { readonly found: readonly CurrentProblem[] },
   signal: AbortSignal,
 ): Promise<Finding[]> {
   const faults = await Promise.all(programs.map((name) => programFault?.(name, signal)));
-  return programs.flatMap((id, i) => {
+  return programs.flatMap((id, i): Finding[] => {
     const fault = faults[i];
-    const layer = fault?.isPulling ? "image" : id === "kube-apiserver" ? "apiServer" : "pod";
-    return fault ? [{ layer, id, text: fault.text, exit: fault.exit }] : [];
+    if (!fault) return [];
+    const { text, exit, isPulling } = fault;
+    if (!isPulling) {
+      return [{ layer: id === "kube-apiserver" ? "apiServer" : "pod", id, text, exit }];
+    }
+    const failed = found.find((one) => one.code === "image.previousInUse" && one.subject === id);
+    return [{ layer: "image", id: failed ? PULL_FAILED : id, text: failed?.detail ?? text }];
   });
 }
 
@@ -188,6 +194,8 @@ async function nodeFindings(
 
 /** The ID of the finding that Kubernetes does not answer at its endpoint. */
 export const UNREADABLE = "endpoint";
+/** The ID of the finding that the new image of a program cannot be pulled. */
+export const PULL_FAILED = "pull";
 
 /**
  * Returns the new problems that fail a trial. The repair of one fault can uncover the next, so those

@@ -8,9 +8,10 @@ import {
   Endpoint,
   KUBERNETES_ENDPOINT,
   type NetworkStatus,
+  type ProblemChecks,
 } from "$lib/resources/mod.ts";
 import type { Latest, ServiceManager } from "$lib/service/mod.ts";
-import type { Judge } from "../config/changes.ts";
+import type { Judge } from "../config/trial_watch.ts";
 import type { HealthyParts } from "../config/modes.ts";
 import type { Settings } from "../config/settings.ts";
 import type { ConfigStore } from "../config/store.ts";
@@ -74,12 +75,14 @@ const BASELINE_MS = 5_000;
 const CHECK_MS = { calls: 10_000, all: 20_000 } as const;
 /** How long to wait for the controllers to pass a change on. Some also wait for other machines. */
 const CONTROLLERS_MS = 10_000;
+const PROBLEMS_MS = 3_000;
 const POLL_MS = 100;
 
 /** Returns the judge of configurations. `totalMs` limits each trial. */
 export function configJudge(
   machine: CheckedMachine & {
     readonly settings: Pick<Settings, "pending">;
+    readonly checks: Pick<ProblemChecks, "repeat">;
     readonly etcd: { readonly controlPlaneNames: { read(): Promise<readonly string[]> } };
   },
   totalMs: number,
@@ -92,6 +95,8 @@ export function configJudge(
     const controlPlanes = [...reported, ...await machine.etcd.controlPlaneNames.read()];
     return await answeringHosts({ network: runtime.network.value, client, controlPlanes });
   };
+  const refreshProblems = () =>
+    unlessAborted(machine.checks.repeat(), AbortSignal.timeout(PROBLEMS_MS)).catch(() => {});
   const check = async (baseline: HealthyParts): Promise<readonly Finding[]> => {
     const waiting = settings.pending().map((id): Finding => (
       { layer: "setting", id, text: `${id} is not applied yet` }
@@ -103,6 +108,8 @@ export function configJudge(
     const work = findingsOf(health, { ...baseline, ...renamed }, calls);
     const found = await unlessAborted(work, AbortSignal.timeout(CHECK_MS.all))
       .catch((error): Finding[] => [{ layer: "service", id: "checks", text: `${error}` }]);
+    // Everything else works, so these problems may be over already.
+    if (found[0]?.layer === "problem") await refreshProblems();
     // A setting can wait for the network or a service, whose findings say more.
     return found.length > 0 ? found : waiting;
   };
@@ -135,6 +142,7 @@ export function configJudge(
       );
       if (cause === undefined) return undefined;
       // Problems know more, such as the flag that a program has refused.
+      await refreshProblems();
       const more = (await currentProblems(runtime.state, { unconfirmed: true }))
         .filter(({ id, type }) => type.failsTrial && !baseline.problems?.includes(id))
         .map(problemText).filter((text) => !cause.includes(text));

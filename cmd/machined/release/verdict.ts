@@ -1,7 +1,7 @@
 /** Decides when the trial of a configuration has passed, and when it is clear that it will not. */
 import type { Clock } from "$lib/clock/mod.ts";
 import { formatDuration } from "$lib/text/mod.ts";
-import { type Finding, UNREADABLE } from "./health.ts";
+import { type Finding, PULL_FAILED, UNREADABLE } from "./health.ts";
 
 /** The limits of one trial. */
 export interface TrialLimits {
@@ -39,6 +39,8 @@ const SETTING_MS = 5_000;
 /** How long a problem may last after its grace period. */
 const PROBLEM_MS = 30_000;
 const ENDPOINT_MS = 45_000;
+/** A failed pull is repeated within a minute. */
+const PULL_MS = 70_000;
 /** The first exit that a trial sees can be from before it. */
 const MAX_EXITS = 3;
 const AFTER_BOOT = { factor: 3, ms: 60_000, exits: 5 } as const;
@@ -48,6 +50,7 @@ function patienceMs({ layer, id }: Finding, limits: TrialLimits): number {
   if (layer === "setting") return id.startsWith("config.") ? SETTING_MS : Infinity;
   if (layer === "network") return NETWORK_MS;
   if (layer === "problem") return PROBLEM_MS;
+  if (id === PULL_FAILED) return PULL_MS;
   return id === UNREADABLE && limits.changesEndpoint ? ENDPOINT_MS : Infinity;
 }
 

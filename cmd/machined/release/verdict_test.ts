@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { type Finding, UNREADABLE } from "./health.ts";
+import { type Finding, PULL_FAILED, UNREADABLE } from "./health.ts";
 import { assess, type Progress, type TrialLimits } from "./verdict.ts";
 
 const LIVE = { totalMs: 600_000, afterBoot: false, changesNetwork: false, changesEndpoint: false };
@@ -53,6 +53,8 @@ const CASES: readonly (readonly [
     [145, UNREADABLE],
     { changesEndpoint: true },
   ],
+  ["waits for a slow pull", (s) => s < 300 ? [finding("image", "kubelet")] : [], [302]],
+  ["fails when a pull fails again", () => [finding("image", PULL_FAILED)], [70, PULL_FAILED]],
   ["waits for an unchanged endpoint, which may restart", (s) => s < 300 ? [ENDPOINT] : [], [302]],
 ];
 
