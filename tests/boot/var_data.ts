@@ -3,13 +3,18 @@ import assert from "node:assert/strict";
 import { applyPatch } from "$lib/config/mod.ts";
 import type { Talosctl } from "./talosctl.ts";
 
-const PATH = "/var/lib/kept/data";
-/** The content of the file. */
-export const VAR_DATA = `data ${crypto.randomUUID()}`;
+/**
+ * A node removes a file on /var together with its entry. The copy that it has mounted over a file
+ * of the image stays after a reboot.
+ */
+const PATH = "/etc/protocols";
+const COPY = `/var${PATH}`;
+/** The last line of the file. */
+export const VAR_DATA = `# data ${crypto.randomUUID()}`;
 
 /** Returns a configuration with which each boot writes the file. */
 export function withVarData(yaml: string): string {
-  const value = [{ path: PATH, op: "create", permissions: 0o644, content: VAR_DATA }];
+  const value = [{ path: PATH, op: "append", permissions: 0o644, content: VAR_DATA }];
   return applyPatch(yaml, [{ op: "add", path: "/machine/files", value }]);
 }
 
@@ -22,10 +27,10 @@ export async function stopWritingVarData(user: Talosctl): Promise<void> {
 /** Checks that the node has the file, and has not written it again from its configuration. */
 export async function assertVarDataKept(user: Talosctl): Promise<void> {
   assert.ok(!(await user.print(["read", "/system/state/config.yaml"])).includes(PATH));
-  assert.equal(await user.print(["read", PATH]), VAR_DATA);
+  assert.equal((await user.print(["read", COPY])).split("\n").at(-1), VAR_DATA);
 }
 
 /** Checks that the file is gone. */
 export async function assertVarDataErased(user: Talosctl): Promise<void> {
-  assert.doesNotMatch(await user.print(["list", "/var/lib"]), /\bkept\b/);
+  await assert.rejects(user.print(["read", COPY]), /no such file/i);
 }

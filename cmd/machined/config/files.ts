@@ -70,7 +70,7 @@ class UserFiles {
       this.#written.delete(path);
       // Not a problem: it would roll back each attempt to remove the entry.
       await this.#undo(path).then(
-        () => this.deps.log(`${path}: removed from machine.files, and restored`),
+        () => this.deps.log(`${path}: no longer in machine.files`),
         (error) => this.deps.log(`Cannot restore "${path}": ${messageOf(error)}`),
       );
     }
@@ -217,17 +217,20 @@ function onlyAppends(entries: readonly UserFile[]): boolean {
   return entries.every(({ op }) => op === "append");
 }
 
-/** Undoes the entries of a record. What others have appended to a file stays. */
+/** Undoes the entries of a record. What others have written to the file since then stays. */
 async function restore(
   directory: PinnedDirectory,
   { path, entries, original }: FileRecord,
 ): Promise<void> {
   const name = basename(path);
+  const present = await directory.read(name);
+  if (!present) return;
   let bytes: Uint8Array = Uint8Array.fromBase64(original?.base64 ?? "");
   if (onlyAppends(entries)) {
-    const present = await directory.read(name);
-    if (!present) return;
     bytes = entries.reduceRight((rest, { content }) => without(rest, content), present.bytes);
+  } else {
+    const written = entries.reduce((before, entry) => bytesOf(entry, before), bytes);
+    if (Buffer.compare(written, present.bytes) !== 0) return;
   }
   if (!original && bytes.length === 0) return await directory.remove(name);
   await directory.write(name, { bytes, permissions: original?.permissions ?? 0o600 });

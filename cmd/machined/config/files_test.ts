@@ -64,6 +64,15 @@ Deno.test("filesSetting() removes a file that an earlier release has created", a
   assert.equal(await root.read("/var/a"), undefined);
 });
 
+Deno.test("filesSetting() keeps a file that another program has changed", async () => {
+  await using root = await rootWith({});
+  const apply = root.boot();
+  await apply(entry("create", "/var/a", "text"));
+  await Deno.writeTextFile(join(root.path, "var/a"), "data");
+  await apply();
+  assert.equal(await root.read("/var/a"), "data");
+});
+
 Deno.test("filesSetting() appends several texts only once, even after several boots", async () => {
   await using root = await rootWith({ "/var/list": "a\n" });
   const boot = async (...contents: string[]) => {
