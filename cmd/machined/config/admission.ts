@@ -1,11 +1,14 @@
 /** Decides whether a node accepts a valid configuration, and what it says about the change. */
 import type { ConnectError } from "@connectrpc/connect";
 import {
+  applyPatch,
   configDiff,
   encryptionFault,
   formatPath,
   isOtherCluster,
   type MachineConfig,
+  type MachineSection,
+  type PatchOperation,
   planChange,
   type PlannedChange,
 } from "$lib/config/mod.ts";
@@ -105,6 +108,37 @@ function isForReboot({ effect }: PlannedChange): boolean {
   return effect.when === "reboot";
 }
 
+/** Whether a rollback can undo the rest of a change. A new role needs the rest, such as its secrets. */
+function isSeparable(plan: readonly PlannedChange[]): boolean {
+  return plan.some(({ lasting }) => lasting === undefined) &&
+    !plan.some(({ path }) => formatPath(path) === "machine.type");
+}
+
+/**
+ * Returns the patch that gives `before` the values of `next` that cannot be undone. Undefined if
+ * there are none, or if they cannot be separated from the rest.
+ */
+export async function lastingPartOf(
+  before: RunningConfig,
+  next: RunningConfig,
+  parse: (text: string) => Promise<RunningConfig>,
+): Promise<PatchOperation[] | undefined> {
+  const plan = planChange(before.config, next.config);
+  const keys = new Set(plan.filter(({ lasting }) => lasting).map(({ path }) => path[1]));
+  if (keys.size === 0 || !isSeparable(plan)) return undefined;
+  const patch = [...keys].map((key): PatchOperation => {
+    const [path, value] = [`/machine/${key}`, next.config.machine[key as keyof MachineSection]];
+    return value === undefined ? { op: "remove", path } : { op: "add", path, value };
+  });
+  try {
+    // With other keys than those of `next`, the machine could not open its disk.
+    const { config } = await parse(applyPatch(before.text, patch));
+    return planChange(config, next.config).some(({ lasting }) => lasting) ? undefined : patch;
+  } catch {
+    return undefined;
+  }
+}
+
 /** Returns what users must know about a change that is accepted. */
 export async function changeWarnings(
   { savedConfig: { available, isClosed, fault = NO_VOLUME }, hasSource }: AdmissionDeps,
@@ -114,8 +148,8 @@ export async function changeWarnings(
   const warnings = plan.flatMap((change) => {
     const field = formatPath(change.path.slice(0, 2));
     if (change.lasting !== undefined) {
-      return `${field}: ${change.lasting}, which cannot be undone; no part of this change is ` +
-        "rolled back if it fails";
+      const stays = isSeparable(plan) ? "a rollback keeps this part" : "nothing is rolled back";
+      return `${field}: ${change.lasting}, which cannot be undone; if the change fails, ${stays}`;
     }
     const isLate = mode === "immediate" && isForReboot(change);
     return isLate ? `${field}: the change takes effect with the next reboot, without a trial` : [];

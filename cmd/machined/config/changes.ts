@@ -19,6 +19,7 @@ import {
   closedFault,
   effectLines,
   fieldsOf,
+  lastingPartOf,
   refusalOf,
 } from "./admission.ts";
 import type { StateVolume } from "./history.ts";
@@ -304,12 +305,14 @@ export class ConfigChanges {
     const { next, plan, client, dryRun, skipTrial, endsTrial } = request;
     const { judge, clock } = this.deps;
     const now = this.#state;
-    const total = planChange((await this.#parsed(fallbackOf(now))).config, next.config);
+    const fallback = await this.#parsed(fallbackOf(now));
+    const total = planChange(fallback.config, next.config);
     const isJudged = confirmMs !== undefined || judge && !skipTrial && total.length > 0;
     const earlier = now.trial?.baseline;
     const measured = isJudged && !dryRun && await judge?.baseline(plan, { client, earlier });
-    const isLasting = total.some(({ lasting }) => lasting !== undefined);
-    const terms = { baseline: measured || { services: [] }, confirmMs, isLasting };
+    const lastingPart = await lastingPartOf(fallback, next, (text) => this.#parsed(text));
+    const isLasting = !lastingPart && total.some(({ lasting }) => lasting !== undefined);
+    const terms = { baseline: measured || { services: [] }, confirmMs, isLasting, lastingPart };
     const entry = { time: new Date(clock.now()).toISOString(), fields: fieldsOf(plan) };
     return { kind, text: next.text, terms: isJudged ? terms : undefined, endsTrial, ...entry };
   }

@@ -3,7 +3,7 @@
  * and the record of its trial. `config.yaml` is always that for the next boot.
  */
 import { createHash } from "node:crypto";
-import { MAX_CONFIG_BYTES } from "$lib/config/mod.ts";
+import { applyPatch, MAX_CONFIG_BYTES } from "$lib/config/mod.ts";
 import type { ConfigChangeSpec } from "$lib/resources/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import {
@@ -54,13 +54,20 @@ export function recordOf(state: ConfigState, saved: string, image: string): Chan
     : state.changes;
   const terms = onReboot !== undefined ? onRebootTerms : isLost ? undefined : trial;
   if (!terms) return { changes, digests, rolledBack: isLost ? RESTARTED : rolledBack };
-  const { baseline, confirmMs, isLasting = false } = terms;
+  const { baseline, confirmMs, isLasting = false, lastingPart } = terms;
   const isRunning = onReboot === undefined && !isStopping;
   const rollback = fallbackOf(state);
   return {
     changes,
     digests: [...digests, digestOf(saved), digestOf(rollback)],
-    trial: { baseline, confirmMs, isLasting, rollback, ...(isRunning ? { image } : {}) },
+    trial: {
+      baseline,
+      confirmMs,
+      isLasting,
+      lastingPart,
+      rollback,
+      ...(isRunning ? { image } : {}),
+    },
     rolledBack,
   };
 }
@@ -88,9 +95,10 @@ export function stateAtBoot(
     Number(a.number === staged?.number) - Number(b.number === staged?.number)
   );
   if (!trial) return { running: text, changes: concluded(changes, "kept"), rolledBack };
-  const { image: ranWith, ...terms } = trial;
+  const { image: ranWith, lastingPart, ...terms } = trial;
   if (text !== trial.rollback && ranWith !== image) {
-    return { running: text, changes, trial: { ...terms, afterBoot: true } };
+    const rollback = lastingPart ? applyPatch(trial.rollback, lastingPart) : trial.rollback;
+    return { running: text, changes, trial: { ...terms, rollback, afterBoot: true } };
   }
   if (text !== trial.rollback && trial.isLasting) {
     return { running: text, changes: concluded(changes, "failed", INTERRUPTED) };

@@ -196,19 +196,28 @@ Deno.test("a change with skipTrial, or of comments only, is kept at once", async
   assert.deepEqual((await it.boot()).status(), [REBOOTS, "kept kept kept kept"]);
 });
 
-Deno.test("a change that cannot be undone is named, and stays although it fails", async () => {
+Deno.test("a rollback keeps the part of a change that cannot be undone", async () => {
   await using it = await machine();
-  const disks = withRebootChange(OLD, "disks");
-  const { warnings, effects } = await (await it.boot()).apply(disks);
-  assert.match(warnings.join(), /machine\.disks: the node formats disks, which cannot be undone/);
+  const { warnings, effects } = await (await it.boot()).apply(withRebootChange(OLD, "disks"));
+  assert.match(warnings.join(), /^machine\.disks: .* cannot be undone; .* keeps this part$/);
   assert.deepEqual(effects, [
     "applied at the next boot: machine.network.hostname",
     "needs a reboot: machine.disks",
     "cannot be undone: machine.disks",
   ]);
+  await (await it.boot()).decide("no answer");
+  const { disks, network } = (await it.boot()).config.running.value!.config.machine;
+  assert.deepEqual([disks?.[0]?.device, network?.hostname], ["/dev/sdb", undefined]);
+});
+
+Deno.test("a change that cannot be undone at all stays although it fails", async () => {
+  await using it = await machine();
+  const worker = named("other").replace("type: controlplane", "type: join");
+  const { warnings } = await (await it.boot()).apply(worker);
+  assert.match(warnings.join(), /machine\.type: .* cannot be undone; .* nothing is rolled back/);
   const tried = await it.boot();
-  await tried.decide("no disk");
-  assert.deepEqual([tried.status(), tried.reboots], [[disks, "kept failed"], []]);
+  await tried.decide("no kubelet");
+  assert.deepEqual([tried.status(), tried.reboots], [[worker, "kept failed"], []]);
 });
 
 Deno.test("STATE has the texts of the last ten changes only", async () => {

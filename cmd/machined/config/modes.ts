@@ -1,5 +1,5 @@
 /** Decides which configuration a node runs, which it saves, and to which a trial returns. */
-import { mergeChanges } from "$lib/config/mod.ts";
+import { mergeChanges, type PatchOperation } from "$lib/config/mod.ts";
 import type { ConfigChangeSpec } from "$lib/resources/mod.ts";
 
 /** When an applied configuration takes effect. */
@@ -34,6 +34,8 @@ export interface Terms {
   readonly confirmMs?: number | undefined;
   /** The change cannot be undone, so a failure is only reported. */
   readonly isLasting?: boolean;
+  /** The part of the change that cannot be undone. Once it has run, a rollback includes it. */
+  readonly lastingPart?: readonly PatchOperation[] | undefined;
 }
 
 /** The running configuration is on trial. */
