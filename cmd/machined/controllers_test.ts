@@ -111,7 +111,6 @@ Deno.test("nodeRuntime() has only one controller for each resource type", async 
     "v1alpha1.BootstrapStatusController runtime/BootstrapStatuses.v1alpha1.talos.dev",
     "k8s.RenderSecretsStaticPodController controlplane/SecretStatuses.kubernetes.talos.dev",
     "k8s.ControlPlaneStaticPodController controlplane/StaticPods.kubernetes.talos.dev",
-    "k8s.ControlPlaneStaticPodController runtime/Problems.v1alpha1.talos.dev",
     "k8s.KubeletStaticPodController controlplane/StaticPodStatuses.kubernetes.talos.dev",
     "k8s.EndpointController controlplane/Endpoints.kubernetes.talos.dev",
     "secrets.CaStatusController secrets/CaStatuses.secrets.talos.dev",
