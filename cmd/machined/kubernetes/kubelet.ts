@@ -37,6 +37,7 @@ import {
   kubeletPlan,
   nodeIp,
 } from "./kubelet_plan.ts";
+import { dropAssignments } from "./kubelet_pods.ts";
 
 /** Dependencies of `kubeletService`. */
 export interface KubeletDeps {
@@ -62,6 +63,7 @@ const NAME_PERIOD_MS = 2_000;
 export function kubeletService(deps: KubeletDeps): Service {
   const images = imagesOf(deps);
   let started: { readonly plan: KubeletPlan; readonly address: string | undefined } | undefined;
+  let last: KubeletPlan | undefined;
   const addresses = () => hostNames(deps.config.running.value?.config).addresses;
   return {
     id: "kubelet",
@@ -76,6 +78,8 @@ export function kubeletService(deps: KubeletDeps): Service {
         await waitForHostName(deps, signal, report);
         const plan = planOf(deps, deps.config.running.value);
         started = { plan, address: primaryAddress(addresses()) };
+        if (last && changesAssignments(last, plan)) await dropAssignments("/var/lib/kubelet");
+        last = plan;
         await writeFiles(plan);
         const spec = await createMountSources(plan, deps.logs.writer("kubelet"));
         const config = configOf(deps.config.running.value);
@@ -162,6 +166,14 @@ async function cleanUp({ config, containers, logs }: KubeletDeps): Promise<void>
   } catch (error) {
     log(`Cannot remove old images: ${messageOf(error)}`);
   }
+}
+
+/** Returns whether the kubelet would refuse the saved state of its CPU and memory managers. */
+export function changesAssignments(...plans: [before: KubeletPlan, after: KubeletPlan]): boolean {
+  const [before, after] = plans.map(({ spec: { args = [] } }) =>
+    args.filter((flag) => /^--[\w-]*((cpu|memory)-manager|reserved)/.test(flag)).toSorted()
+  );
+  return !isDeepStrictEqual(before, after);
 }
 
 function planOf(

@@ -1,5 +1,7 @@
 import assert from "node:assert/strict";
-import { waitForHostName } from "./kubelet.ts";
+import { testConfig } from "../controllers_testing.ts";
+import { changesAssignments, waitForHostName } from "./kubelet.ts";
+import { kubeletPlan } from "./kubelet_plan.ts";
 
 Deno.test("waitForHostName() waits until the machine has a name", async () => {
   let name = "(none)";
@@ -11,4 +13,13 @@ Deno.test("waitForHostName() waits until the machine has a name", async () => {
   assert.match(reported.join(), /^Waiting for a host name .* see "talosctl logs networkd"$/);
   setTimeout(() => name = "node-a.example.test", 10);
   assert.equal(await named, "node-a.example.test");
+});
+
+Deno.test("changesAssignments() is true only for flags of the CPU and memory managers", async () => {
+  const { config } = await testConfig("join");
+  const plan = (extraArgs: Record<string, string>) =>
+    kubeletPlan({ ...config, machine: { ...config.machine, kubelet: { extraArgs } } }, "a");
+  assert.ok(changesAssignments(plan({}), plan({ "cpu-manager-policy": "static" })));
+  assert.ok(changesAssignments(plan({ "reserved-cpus": "0" }), plan({ "reserved-cpus": "1" })));
+  assert.ok(!changesAssignments(plan({}), plan({ "max-pods": "9" })));
 });

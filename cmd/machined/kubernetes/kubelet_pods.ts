@@ -333,7 +333,7 @@ export async function dropStaticPods(directory: string): Promise<void> {
 }
 
 /**
- * Removes the state of the kubelet's CPU and memory managers from an earlier boot. The kubelet does not start if
+ * Removes the state of the kubelet's CPU and memory managers. The kubelet does not start if
  * that state does not match its flags or the machine's CPUs.
  */
 export async function dropAssignments(directory: string): Promise<void> {
