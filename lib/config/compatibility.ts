@@ -5,7 +5,8 @@ import { keyMatches, splitCertificates } from "$lib/pki/mod.ts";
 import { hideLogin } from "$lib/text/mod.ts";
 import { mirrorUrl } from "./endpoint.ts";
 import { type Path, shorten, type Violation, violation } from "./finding.ts";
-import { IMAGES } from "./generate/images.ts";
+import { IMAGES, kubernetesImages } from "./generate/images.ts";
+import { KUBERNETES_RELEASES, minorVersion } from "./kubernetes/releases.ts";
 import { configuredImages } from "./kubernetes/versions.ts";
 import type { MachineConfig } from "./schema/document.ts";
 import { checkSection, fileFault, PROGRAM_SECTIONS } from "./validate/program_rules.ts";
@@ -37,6 +38,8 @@ export function currentConfig(config: MachineConfig): CurrentConfig {
   dropZeros(current);
   normalizeFilePaths(current);
   replaceImages(current, note);
+  replaceTalosImages(current, note);
+  renameScheduling(current);
   dropObsoleteFlags(current, notes);
   dropMaskSizes(current, note);
   dropMissingFiles(current, note);
@@ -110,6 +113,31 @@ function replaceImages(config: Mutable<MachineConfig>, note: Note): void {
     const [from, to] = [image, holder.image].map((one) => JSON.stringify(one));
     note([...path, "image"], `${from} is replaced by ${to}`);
   }
+}
+
+/** The installers that the tools of Talos 1.x write into configurations. */
+export const TALOS_INSTALLER = /^(factory\.talos\.dev\/|ghcr\.io\/siderolabs\/installer:v1\.)/;
+
+/** Replaces the images of Talos 1.x. The kubelet keeps its minor version. */
+function replaceTalosImages(
+  { machine: { install, kubelet } }: Mutable<MachineConfig>,
+  note: Note,
+): void {
+  if (install?.image && TALOS_INSTALLER.test(install.image)) {
+    install.image = IMAGES.installer;
+    const lacks = "it has no system extensions, such as iscsi-tools, qemu-guest-agent or microcode";
+    note(["machine", "install", "image"], `replaced by "${install.image}"; ${lacks}`);
+  }
+  const minor = /^ghcr\.io\/siderolabs\/kubelet:v(\d+\.\d+)\./.exec(kubelet?.image ?? "")?.[1];
+  const release = KUBERNETES_RELEASES.find(({ version }) => minorVersion(version) === minor);
+  if (kubelet && release) kubelet.image = kubernetesImages(release.version).kubelet;
+}
+
+/** The new name takes precedence, as in Talos 1.x. */
+function renameScheduling({ cluster }: Mutable<MachineConfig>): void {
+  if (cluster.allowSchedulingOnControlPlanes === undefined) return;
+  cluster.allowSchedulingOnMasters = cluster.allowSchedulingOnControlPlanes;
+  delete cluster.allowSchedulingOnControlPlanes;
 }
 
 /** Programs do not start with flags, feature gates and admission plugins that they do not know. */

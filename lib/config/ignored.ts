@@ -8,8 +8,8 @@ import { isMap, isNode, isScalar, isSeq } from "yaml";
 import { LATER_FIELDS } from "./schema/document.ts";
 import { keyText } from "./yaml.ts";
 
-/** Returns whether a value may be ignored. `siblings` has the other keys of its mapping. */
-type Condition = (value: unknown, siblings: { has(key: string): boolean }) => boolean;
+/** Returns whether a value may be ignored. */
+type Condition = (value: unknown) => boolean;
 
 const always: Condition = () => true;
 
@@ -48,8 +48,8 @@ const HARMLESS_FIELDS: Readonly<Record<string, Readonly<Record<string, Condition
     logging: always,
     nodeAnnotations: isOff,
     // This label is in all files that talosctl 1.x generates for control planes.
-    nodeLabels: (value, siblings) =>
-      isOff(value, siblings) ||
+    nodeLabels: (value) =>
+      isOff(value) ||
       isDeepStrictEqual(value, { "node.kubernetes.io/exclude-from-external-load-balancers": "" }),
     nodeTaints: isOff,
     seccompProfiles: always,
@@ -71,7 +71,6 @@ const HARMLESS_FIELDS: Readonly<Record<string, Readonly<Record<string, Condition
     extensions: always,
     // Talos 0.6 and 0.7 generated it.
     force: always,
-    grubUseUKICmdline: always,
     legacyBIOSSupport: always,
   },
   TimeConfig: { bootTimeout: always },
@@ -79,13 +78,39 @@ const HARMLESS_FIELDS: Readonly<Record<string, Readonly<Record<string, Condition
   EncryptionConfig: { blockSize: always, options: always },
   EncryptionKey: { lockToState: equals(false) },
   ClusterSection: {
-    allowSchedulingOnControlPlanes: isOff,
-    discovery: always,
     externalCloudProvider: isOff,
-    id: always,
-    secret: always,
-    secretboxEncryptionSecret: (_, siblings) => siblings.has("aescbcEncryptionSecret"),
   },
+  APIServerConfig: {
+    disablePodSecurityPolicy: always,
+    env: always,
+    resources: always,
+  },
+  ControllerManagerConfig: { env: always, resources: always },
+  SchedulerConfig: { config: always, env: always, resources: always },
+  CoreDNS: { disabled: isOff },
+  DHCPv4ConfigDocument: { ignoreHostname: equals(false) },
+  DHCPv6ConfigDocument: { ignoreHostname: equals(false) },
+  RegistryMirrorConfigDocument: { skipFallback: isOff },
+  TimeSyncConfigDocument: { bootTimeout: always },
+};
+
+/** Features that every node has, or that change nothing here. */
+const PRESENT_FEATURES = ["rbac", "apidCheckExtKeyUsage", "diskQuotaSupport"];
+
+/** Values in the files that talosctl 1.x generates, which need no warning. */
+const SATISFIED_FIELDS: typeof HARMLESS_FIELDS = {
+  MachineSection: {
+    features: (value) =>
+      Object.entries(value ?? { unknown: true }).every(([name, one]) =>
+        PRESENT_FEATURES.includes(name) ? one === true : isOff(one)
+      ),
+  },
+  KubeletConfig: {
+    defaultRuntimeSeccompProfileEnabled: equals(true),
+    disableManifestsDirectory: equals(true),
+  },
+  InstallConfig: { grubUseUKICmdline: always },
+  ClusterSection: { discovery: always, id: always, secret: always },
   APIServerConfig: {
     admissionControl: (value) => POD_SECURITY.some((one) => isDeepStrictEqual(value, one)),
     // The policy of all generated files, which their authors have not chosen.
@@ -94,14 +119,13 @@ const HARMLESS_FIELDS: Readonly<Record<string, Readonly<Record<string, Condition
       kind: "Policy",
       rules: [{ level: "Metadata" }],
     }),
-    disablePodSecurityPolicy: always,
-    env: always,
-    resources: always,
   },
-  ControllerManagerConfig: { env: always, resources: always },
-  SchedulerConfig: { config: always, env: always, resources: always },
-  CoreDNS: { disabled: isOff },
 };
+
+/** Returns whether an unknown key needs no warning. `object` is a name in the schema. */
+export function isSatisfied(object: string, key: string, value: unknown): boolean {
+  return ownValue(SATISFIED_FIELDS[object], key)?.(plainValue(value)) ?? false;
+}
 
 /**
  * Objects in which files of Talos 0.9 have notes and YAML anchors under keys of their own. Such a
@@ -123,42 +147,38 @@ export interface UnknownKey {
   readonly key: string;
   /** The node of the YAML parser. */
   readonly value: unknown;
-  readonly siblings: { has(key: string): boolean };
   /** Returns whether the key is probably a misspelled or misplaced field. */
   readonly resemblesField: () => boolean;
 }
 
 /** Returns whether a node may use a configuration without this key. */
 export function mayIgnoreKey(unknown: UnknownKey): boolean {
-  const { object, key, value, siblings } = unknown;
+  const { object, key, value } = unknown;
   if (value === null || isScalar(value) && (value.value === null || value.value === "")) {
     return true;
   }
   if (isSeq(value) && value.items.length === 0) return true;
   const condition = ownValue(HARMLESS_FIELDS[object], key);
-  if (condition) return condition === always || condition(plainValue(value), siblings);
+  if (condition) return condition === always || condition(plainValue(value));
   if (!OPEN_OBJECTS.has(object) || ownValue(LATER_FIELDS[object], key)) return false;
   // Keys that only hold anchors have one themselves, or one of the usual prefixes.
   if (isNode(value) && value.anchor !== undefined || /^(x-|[._])/.test(key)) return true;
   return !SENSITIVE.test(key) && !unknown.resemblesField();
 }
 
-/** Documents that may be ignored, by their kind. */
-const HARMLESS_DOCUMENTS: Readonly<Record<string, Condition>> = {
-  EthernetConfig: always,
-  EventSinkConfig: always,
-  ExtensionServiceConfig: always,
-  // As generated: the author has not chosen a name.
-  HostnameConfig: equals({ apiVersion: "v1alpha1", kind: "HostnameConfig", auto: "stable" }),
-  KmsgLogConfig: always,
-  OOMConfig: always,
-  WatchdogTimerConfig: always,
-};
+/** The kinds of documents that may be ignored. */
+const HARMLESS_DOCUMENTS: ReadonlySet<string> = new Set([
+  "EthernetConfig",
+  "EventSinkConfig",
+  "ExtensionServiceConfig",
+  "KmsgLogConfig",
+  "OOMConfig",
+  "WatchdogTimerConfig",
+]);
 
 /** Returns whether a node may use a configuration without a further document of this kind. */
-export function mayIgnoreDocument(kind: string, contents: unknown): boolean {
-  const condition = ownValue(HARMLESS_DOCUMENTS, kind);
-  return condition === always || (condition?.(plainValue(contents), new Set()) ?? false);
+export function mayIgnoreDocument(kind: string): boolean {
+  return HARMLESS_DOCUMENTS.has(kind);
 }
 
 function ownValue<T>(table: Readonly<Record<string, T>> | undefined, key: string): T | undefined {

@@ -26,8 +26,7 @@ const REFUSED: Readonly<Record<string, Parameters<typeof configWith>[0]>> = {
   NetworkRuleConfig: { end: "---\nkind: NetworkRuleConfig\nname: without apiVersion" },
   UserVolumeConfig: { end: documentOf("UserVolumeConfig") },
   VolumeConfig: { end: documentOf("VolumeConfig", "provisioning: {maxSize: 6GiB}") },
-  LinkConfig: { end: documentOf("LinkConfig") },
-  HostnameConfig: { end: documentOf("HostnameConfig", "hostname: a") },
+  BridgeConfig: { end: documentOf("BridgeConfig") },
   FutureConfig: { end: documentOf("FutureConfig") },
   "merge this document": { end: "---\ncluster: {clusterName: a}" },
   diskSelector: { machine: "install: {disk: /dev/sda, diskSelector: {serial: a}}" },
@@ -48,7 +47,6 @@ const REFUSED: Readonly<Record<string, Parameters<typeof configWith>[0]>> = {
   advertisedSubnets: { cluster: "etcd: {advertisedSubnets: [10.0.0.0/8]}" },
   admissionControl: { cluster: "apiServer: {admissionControl: [{name: PodSecurity}]}" },
   auditPolicy: { cluster: "apiServer: {auditPolicy: {rules: [{level: Request}]}}" },
-  secretboxEncryptionSecret: { cluster: "secretboxEncryptionSecret: a" },
 };
 
 for (const [named, parts] of Object.entries(REFUSED)) {
@@ -68,10 +66,9 @@ const ACCEPTED: Readonly<Record<string, Parameters<typeof configWith>[0]>> = {
   HostnameConfig: { end: documentOf("HostnameConfig", "auto: stable") },
   kubespan: { machine: "network: {kubespan: {enabled: false, mtu: 1400}}" },
   nodeIP: { machine: "kubelet: {nodeIP: {}}" },
-  features: { machine: "features: {rbac: true}" },
+  features: { machine: "features: {rbac: true, kubePrism: {enabled: true}}" },
   options: { machine: encrypted("options: [no_read_workqueue],") },
   advertisedSubnets: { cluster: "etcd: {advertisedSubnets: []}" },
-  discovery: { cluster: "discovery: {enabled: true}" },
   "x-network": { end: "x-network: {first: &shared {hostname: a}}" },
   "network-defaults": { end: "network-defaults: &shared {hostname: a}" },
   comment: { machine: "comment: rack 4" },

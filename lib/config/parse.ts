@@ -12,18 +12,33 @@ import {
   type YAMLMap,
 } from "yaml";
 import { editDistance } from "$lib/text/mod.ts";
+import { mergeDocuments, type Origin } from "./documents/merge.ts";
 import { type Finding, formatPath, type Path, shorten } from "./finding.ts";
-import { mayIgnoreDocument, mayIgnoreKey } from "./ignored.ts";
-import type { Field, ObjectNode, ScalarText, ScalarType, SchemaNode } from "./schema/builder.ts";
+import { isSatisfied, mayIgnoreKey } from "./ignored.ts";
+import {
+  type Field,
+  type ObjectNode,
+  type ScalarText,
+  type ScalarType,
+  type SchemaNode,
+  zeroOf,
+} from "./schema/builder.ts";
 import {
   document as schema,
-  LATER_DOCUMENTS,
   LATER_FIELDS,
   type MachineConfig,
   type RawConfig,
   schemaPaths,
 } from "./schema/document.ts";
-import { configText, findConfig, isMergeKey, keyText, parseYaml, resolveAliases } from "./yaml.ts";
+import {
+  configText,
+  findConfig,
+  isMergeKey,
+  isNull,
+  keyText,
+  parseYaml,
+  resolveAliases,
+} from "./yaml.ts";
 
 /** A parsed configuration. */
 export interface ParsedConfig {
@@ -35,6 +50,8 @@ export interface ParsedConfig {
   /** The YAML document, with comments. */
   readonly document?: Document;
   readonly lines?: LineCounter;
+  /** The settings that come from further documents. */
+  readonly origins?: readonly Origin[];
   readonly errors: readonly Finding[];
   /** Problems such as harmless unknown keys. They do not prevent loading. */
   readonly warnings: readonly Finding[];
@@ -75,57 +92,34 @@ export function parseConfig(
   if (!document) {
     return { text, errors: [{ path: [], message: missing ?? "config not found" }], warnings: [] };
   }
-  const { aliases, unknown } = resolveAliases(document, lines);
-  const reader = new Reader({ aliases, lines });
-  const raw = reader.read(schema, document.contents, []) as RawConfig;
-  const unread = [...unknown, ...reader.errors].sort(byPlace);
-  const ignored = ignoredDocuments(documents, document, lines);
-  const found = [...unread, ...missingSections(raw, unread), ...ignored.errors];
+  const read = (node: ObjectNode, one: Document, path: Path) => {
+    const { aliases, unknown } = resolveAliases(one, lines);
+    const reader = new Reader({ aliases, lines });
+    const value = reader.read(node, one.contents, path);
+    const { errors, warnings, unsupported } = reader;
+    return { value, errors: [...unknown, ...errors].sort(byPlace), warnings, unsupported };
+  };
+  const main = read(schema, document, []);
+  const further = mergeDocuments(main.value as RawConfig, {
+    documents,
+    main: document,
+    lines,
+    read,
+  });
+  const { raw, origins } = further;
+  const found = [...main.errors, ...missingSections(raw, main.errors), ...further.errors];
   const { machine, cluster } = raw;
   return {
     text,
     raw,
     document,
     lines,
+    origins,
     errors: found,
-    warnings: [...reader.warnings, ...ignored.warnings].sort(byPlace),
-    unsupported: [...reader.unsupported, ...ignored.unsupported].sort(byPlace),
+    warnings: [...main.warnings, ...further.warnings].sort(byPlace),
+    unsupported: [...main.unsupported, ...further.unsupported].sort(byPlace),
     ...(machine && cluster && found.length === 0 ? { config: { ...raw, machine, cluster } } : {}),
   };
-}
-
-/** Returns a finding for each document besides the `used` one. */
-function ignoredDocuments(
-  documents: readonly Document[],
-  used: Document,
-  lines: LineCounter,
-): Record<"errors" | "warnings" | "unsupported", Finding[]> {
-  const found: ReturnType<typeof ignoredDocuments> = { errors: [], warnings: [], unsupported: [] };
-  for (const [index, { contents }] of documents.entries()) {
-    if (contents === used.contents || isNull(contents)) continue;
-    const { line, col: column } = lines.linePos(contents?.range?.[0] ?? 0);
-    const kind = isMap(contents) ? contents.get("kind") : undefined;
-    const add = (into: Finding[], path: Path, message: string) => {
-      if (into.length < MAX_FINDINGS) into.push({ path, message, line, column });
-    };
-    if (typeof kind !== "string") {
-      const message = "only the first configuration in a file is used; merge this document into it";
-      add(found.unsupported, ["documents", index], message);
-      continue;
-    }
-    const name = `document ${JSON.stringify(shorten(kind))}`;
-    const remedy = Object.hasOwn(LATER_DOCUMENTS, kind) ? `; use ${LATER_DOCUMENTS[kind]}` : "";
-    if (kind === "VolumeConfig" && isMap(contents) && contents.has("encryption")) {
-      // An error at this path also keeps a node from formatting a volume without encryption.
-      add(found.errors, ["machine", "systemDiskEncryption"], `${name} is ignored${remedy}`);
-    } else if (mayIgnoreDocument(kind, contents)) {
-      add(found.warnings, [], `${name} is ignored${remedy}`);
-    } else {
-      const message = `${name} is not supported${remedy || "; remove it to run without it"}`;
-      add(found.unsupported, ["documents", index], message);
-    }
-  }
-  return found;
 }
 
 function byPlace(a: Finding, b: Finding): number {
@@ -250,12 +244,14 @@ class Reader {
 
   #unknownKey(schema: ObjectNode, siblings: Map<string, Entry>, path: Path, key: string): void {
     const { key: yaml, value } = siblings.get(key) as Entry;
+    if (isSatisfied(schema.name, key, value)) return;
     const later = LATER_FIELDS[schema.name] ?? {};
     const remedy = Object.hasOwn(later, key) ? later[key] : undefined;
     // Searching for similar names is slow, so further keys count as similar without a search.
     const searches = this.warnings.length + this.unsupported.length < 100;
+    const isInMain = path[0] === undefined || !/^[A-Z]/.test(String(path[0]));
     const meant = !remedy && searches
-      ? suggest(key, Object.keys(schema.fields)) ?? onlyPlaceOf(key)
+      ? suggest(key, Object.keys(schema.fields)) ?? (isInMain ? onlyPlaceOf(key) : undefined)
       : undefined;
     const hint = remedy ? `: ${remedy}` : meant ? ` (did you mean "${meant}"?)` : "";
     const message = `unknown key "${formatPath([...path, key])}"${hint}`;
@@ -264,7 +260,7 @@ class Reader {
     const resemblesField = () =>
       !searches || meant !== undefined || FIELD_NAMES.has(key) ||
       suggest(key, Object.keys(later)) !== undefined;
-    const isHarmless = mayIgnoreKey({ object: schema.name, key, value, siblings, resemblesField });
+    const isHarmless = mayIgnoreKey({ object: schema.name, key, value, resemblesField });
     const into = isHarmless ? this.warnings : this.unsupported;
     if (into.length >= MAX_FINDINGS) return;
     into.push({ path: [...path, key], message, ...this.#place(yaml) });
@@ -388,29 +384,6 @@ function remedy(type: ScalarType, { text, plain }: ScalarText): string {
   if (type.name === "size" && text === "100%") return "; leave it out to use the rest of the disk";
   const isWithoutUnit = type.name === "duration" && /^\d+$/.test(text);
   return isWithoutUnit ? `; add a unit, such as ${text}s` : "";
-}
-
-/** Returns the value of an absent field that is always present in the result. */
-export function zeroOf(schema: SchemaNode): unknown {
-  switch (schema.kind) {
-    case "scalar":
-      return schema.scalar.zero;
-    case "list":
-      return [];
-    case "map":
-      return {};
-    case "object":
-      return Object.fromEntries(
-        Object.entries(schema.fields)
-          .filter(([, field]) => field.always)
-          .map(([key, field]) => [key, zeroOf(field.node)]),
-      );
-  }
-}
-
-function isNull(yaml: unknown): boolean {
-  if (yaml === null || yaml === undefined) return true;
-  return isScalar(yaml) && yaml.value === null && yaml.type === "PLAIN";
 }
 
 const TYPED_TAG = /^tag:yaml\.org,2002:(int|float|bool|null)$/;

@@ -45,6 +45,8 @@ const FIELDS = (await Deno.readTextFile(new URL("./testdata/fields_of_0_9.txt", 
 
 /** Fields of later releases of Talos. */
 const ADDED = [
+  "cluster.allowSchedulingOnControlPlanes",
+  "cluster.secretboxEncryptionSecret",
   ...["", "[].name", "[].contents"].map((end) => `cluster.inlineManifests${end}`),
   ...["machine", "cluster"].flatMap((section) => [
     `${section}.acceptedCAs`,

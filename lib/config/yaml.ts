@@ -6,8 +6,10 @@ import {
   isAlias,
   isCollection,
   isMap,
+  isNode,
   isPair,
   isScalar,
+  isSeq,
   Lexer,
   LineCounter,
   type Node,
@@ -15,7 +17,7 @@ import {
   stringify,
   type YAMLMap,
 } from "yaml";
-import { type Finding, shorten } from "./finding.ts";
+import { type Finding, type Path, shorten } from "./finding.ts";
 
 /** Maximum number of lexical tokens in a file. Bounds the memory that parsing takes. */
 const MAX_TOKENS = 30_000;
@@ -164,12 +166,18 @@ export function keyText(key: unknown): string | undefined {
   return typeof key.source === "string" ? key.source : String(key.value ?? "");
 }
 
+/** Returns whether a node has no value. */
+export function isNull(yaml: unknown): boolean {
+  if (yaml === null || yaml === undefined) return true;
+  return isScalar(yaml) && yaml.value === null && yaml.type === "PLAIN";
+}
+
 /** Returns whether a key merges other mappings into its own. */
 export function isMergeKey(key: unknown): boolean {
   return isScalar(key) && key.type === "PLAIN" && keyText(key) === "<<";
 }
 
-/** Returns the `kind` of a document that only later versions of Talos have. Such documents are ignored. */
+/** Returns the `kind` of a document that only later versions of Talos have. */
 export function laterKind({ contents }: Document): string | undefined {
   if (!isMap(contents) || !contents.has("apiVersion") || contents.has("machine")) return undefined;
   const kind = contents.get("kind");
@@ -281,4 +289,44 @@ export function configOfResource(text: string): string {
   const block = text.slice(start, value.range[2]).split("\n");
   const shifted = block.map((line) => line.slice(Math.min(indent, line.search(/\S|$/))));
   return "\n".repeat(lines.linePos(start).line - 1) + shifted.join("\n");
+}
+
+/** Returns line and column of the value at `path`, or of its nearest existing parent. */
+export function locate(
+  document: Document,
+  lines: LineCounter,
+  path: Path,
+): { readonly line: number; readonly column: number } {
+  let node: unknown = document.contents;
+  let offset = offsetOf(node) ?? 0;
+  for (const part of path) {
+    if (isAlias(node)) node = node.resolve(document);
+    const next = child(node, part);
+    if (!next) break;
+    node = next.node;
+    offset = next.offset ?? offset;
+  }
+  const { line, col } = lines.linePos(offset);
+  return { line, column: col };
+}
+
+function child(
+  node: unknown,
+  part: string | number,
+): { node: unknown; offset: number | undefined } | undefined {
+  if (typeof part === "number") {
+    if (!isSeq(node) || part >= node.items.length) return undefined;
+    const item = node.items[part];
+    return { node: item, offset: offsetOf(item) };
+  }
+  if (!isMap(node)) return undefined;
+  const pair = node.items.find((item) => keyText(item.key) === part);
+  if (!pair) return undefined;
+  // Point at a single value itself, and at the key of a list or mapping.
+  const place = isScalar(pair.value) ? offsetOf(pair.value) : offsetOf(pair.key);
+  return { node: pair.value, offset: place };
+}
+
+function offsetOf(node: unknown): number | undefined {
+  return isNode(node) ? node.range?.[0] : undefined;
 }

@@ -108,6 +108,7 @@ export interface RootKubernetesSpec {
   readonly serviceAccount: PrivateKey;
   readonly aggregatorCA: PemPair;
   readonly aesCBCEncryptionSecret: string;
+  readonly secretboxEncryptionSecret?: string;
   readonly bootstrapTokenID: string;
   readonly bootstrapTokenSecret: string;
 }

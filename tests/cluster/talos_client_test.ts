@@ -8,6 +8,12 @@ import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 const FIREWALL = "---\napiVersion: v1alpha1\nkind: NetworkDefaultActionConfig\ningress: block\n";
 const [ENDPOINT, WORKER, UNUSED] = ["10.0.2.15", "10.0.2.16", "10.0.2.99"];
 const LIMIT_MS = 120_000;
+const PATCH = `cluster: {secretboxEncryptionSecret: "${btoa("k".repeat(32))}"}
+---
+{apiVersion: v1alpha1, kind: DummyLinkConfig, name: extra, addresses: [{address: 192.0.2.7/32}]}
+---
+{apiVersion: v1alpha1, kind: StaticHostConfig, name: 192.0.2.8, hostnames: [nas]}
+`;
 
 containerTest("talosctl 1.12 changes only the node that it names, and only as asked", async () => {
   await using cluster = await ContainerCluster.create({
@@ -84,6 +90,12 @@ containerTest("talosctl 1.12 reads a cluster, and waits for a reboot and a reset
       ['patch mc --patch {"debug":true}', /patched/],
     ] as const
   ) await client(`${command} -n ${ENDPOINT}`, expected);
+  const patch = await cluster.user.file("patch.yaml", PATCH);
+  await client(`patch mc --patch @${patch} -n ${ENDPOINT}`, /without a reboot/);
+  await eventually(() => client(`get addresses -n ${ENDPOINT}`, /extra\/192\.0\.2\.7\/32/));
+  await eventually(() => client(`read /etc/hosts -n ${ENDPOINT}`, /192\.0\.2\.8\s+nas/));
+  await client(`reboot -n ${ENDPOINT}`, /post check passed/);
+  await cluster.kubectl.print(["create", "secret", "generic", "after-the-patch"]);
   await client(`reboot -n ${WORKER}`, /post check passed/);
   await client(`reset -n ${WORKER} --graceful=false`, /events check condition met/);
 }, { size: "long", unless: await installClient() });

@@ -27,10 +27,25 @@ export async function memberFault(
   }
   const fault = await etcdCaFault(running, next, machine.etcd.data);
   if (fault !== undefined) return `cluster.etcd.ca: ${fault}`;
-  const secret = running.cluster.aescbcEncryptionSecret;
-  if (!secret || secret === next.cluster.aescbcEncryptionSecret) return undefined;
-  return "cluster.aescbcEncryptionSecret: keep the value of the running configuration, because " +
-    "Kubernetes could not read the Secrets in etcd with another one";
+  return secretKeyFault(running.cluster, next.cluster);
+}
+
+type SecretKeys = Pick<
+  MachineConfig["cluster"],
+  "aescbcEncryptionSecret" | "secretboxEncryptionSecret"
+>;
+
+/** Returns why an API server of the cluster could not read all Secrets with the keys in `next`. */
+export function secretKeyFault(running: SecretKeys, next: SecretKeys): string | undefined {
+  // A new aescbc key would encrypt at once, before the other control planes have it.
+  const kept = running.secretboxEncryptionSecret
+    ? ["aescbcEncryptionSecret", "secretboxEncryptionSecret"] as const
+    : running.aescbcEncryptionSecret
+    ? ["aescbcEncryptionSecret"] as const
+    : [];
+  const changed = kept.find((name) => running[name] !== next[name]);
+  return changed && `cluster.${changed}: keep the value of the running configuration, because ` +
+      "Kubernetes could not read the Secrets in etcd with another one";
 }
 
 /** Returns why the member could not start with the CA in `next`, or would lose its peers. */

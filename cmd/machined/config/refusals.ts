@@ -52,7 +52,10 @@ const NODE_SECRETS: readonly Secret[] = [
 
 /** Without these, a control plane does not start etcd or Kubernetes. */
 const CONTROL_PLANE_SECRETS: readonly Secret[] = [
-  ["cluster.aescbcEncryptionSecret", ({ cluster }) => cluster.aescbcEncryptionSecret],
+  [
+    "cluster.aescbcEncryptionSecret",
+    ({ cluster }) => cluster.aescbcEncryptionSecret || cluster.secretboxEncryptionSecret,
+  ],
   ["cluster.ca.key", ({ cluster }) => cluster.ca?.key],
   ["cluster.aggregatorCA.crt", ({ cluster }) => cluster.aggregatorCA?.crt],
   ["cluster.aggregatorCA.key", ({ cluster }) => cluster.aggregatorCA?.key],

@@ -44,6 +44,9 @@ export function rootKubernetes(config: MachineConfig): RootKubernetesSpec {
     serviceAccount: { key: cluster.serviceAccount.key },
     aggregatorCA,
     aesCBCEncryptionSecret: cluster.aescbcEncryptionSecret,
+    ...cluster.secretboxEncryptionSecret
+      ? { secretboxEncryptionSecret: cluster.secretboxEncryptionSecret }
+      : {},
     bootstrapTokenID,
     bootstrapTokenSecret,
   };

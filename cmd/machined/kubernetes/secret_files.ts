@@ -157,7 +157,7 @@ function apiServerFiles({ rootEtcd, root, etcd, certificates }: SecretSources): 
     "aggregator-ca.crt": root.aggregatorCA.crt,
     "front-proxy-client.crt": frontProxy.crt,
     "front-proxy-client.key": frontProxy.key,
-    "encryptionconfig.yaml": encryptionConfig(root.aesCBCEncryptionSecret),
+    "encryptionconfig.yaml": encryptionConfig(root),
     "auditpolicy.yaml": auditPolicy(),
     "admission-control-config.yaml": admissionConfig(),
   };
@@ -178,15 +178,24 @@ function kubeconfig(
   });
 }
 
-/** Encrypts new secrets in etcd. Unencrypted ones remain readable. */
-function encryptionConfig(aesCbcSecret: string): string {
+/**
+ * Encrypts new secrets in etcd with the first provider. Unencrypted ones remain readable. Unlike in
+ * Talos, aescbc is first: earlier releases accept both keys, and cannot read secretbox.
+ */
+export function encryptionConfig(
+  { aesCBCEncryptionSecret: aescbc, secretboxEncryptionSecret: secretbox }: Pick<
+    RootKubernetesSpec,
+    "aesCBCEncryptionSecret" | "secretboxEncryptionSecret"
+  >,
+): string {
   return stringify({
     apiVersion: "apiserver.config.k8s.io/v1",
     kind: "EncryptionConfiguration",
     resources: [{
       resources: ["secrets"],
       providers: [
-        { aescbc: { keys: [{ name: "key1", secret: aesCbcSecret }] } },
+        ...aescbc || !secretbox ? [{ aescbc: { keys: [{ name: "key1", secret: aescbc }] } }] : [],
+        ...secretbox ? [{ secretbox: { keys: [{ name: "key2", secret: secretbox }] } }] : [],
         { identity: {} },
       ],
     }],

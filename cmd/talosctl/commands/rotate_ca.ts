@@ -96,7 +96,9 @@ A rotation that was interrupted continues when the command is started again with
     const configs = await depsOf(login, controlPlane, { endpoint, timeoutMs }).configs();
     const present = secretsIn(configs, accepted);
     // No rotation replaces this one.
-    if (known && known.aescbcEncryptionSecret !== present.aescbcEncryptionSecret) {
+    const keyOf = (one: typeof present) =>
+      one.aescbcEncryptionSecret || one.secretboxEncryptionSecret;
+    if (known && keyOf(known) !== keyOf(present)) {
       throw new Error(`Cannot use "${path}": it has the secrets of another cluster`);
     }
     const nodes = [...controlPlane, ...workers];

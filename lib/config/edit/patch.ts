@@ -13,22 +13,15 @@ import {
 } from "yaml";
 import { messageOf } from "$lib/text/mod.ts";
 import { MAX_ALIASED } from "../parse.ts";
-import { LATER_DOCUMENTS } from "../schema/document.ts";
-import {
-  configText,
-  findConfig,
-  isMergeKey,
-  keyText,
-  laterKind,
-  parseYaml,
-  resolveAliases,
-} from "../yaml.ts";
+import { documentId, documentsIn, isDocument, withDocument } from "../documents/patch.ts";
+import { configText, findConfig, isMergeKey, keyText, parseYaml, resolveAliases } from "../yaml.ts";
 import { multierror } from "../finding.ts";
-import { applySplices, equal, isMapping, SpliceError, Splicer } from "./splice.ts";
+import { childOf, isDeletion, merged } from "./merge.ts";
+import { applySplices, equal, isMapping, type Mapping, SpliceError, Splicer } from "./splice.ts";
 
 /**
  * One operation of a JSON patch (RFC 6902), or `merge` for a strategic merge patch: a part of a
- * configuration in `value`.
+ * configuration, or a further document, in `value`.
  */
 export interface PatchOperation {
   readonly op: "add" | "remove" | "replace" | "move" | "copy" | "test" | "merge";
@@ -68,16 +61,10 @@ function operationsOf(document: Document): PatchOperation[] {
     );
   }
   const patch: unknown = document.toJS({ maxAliasCount: 1_000 });
-  if (isMapping(patch) && CONFIG_KEYS.some((key) => Object.hasOwn(patch, key))) {
+  if (
+    isDocument(patch) || isMapping(patch) && CONFIG_KEYS.some((key) => Object.hasOwn(patch, key))
+  ) {
     return [{ op: "merge", path: "", value: patch }];
-  }
-  const kind = laterKind(document);
-  if (kind !== undefined) {
-    const field = Object.hasOwn(LATER_DOCUMENTS, kind) ? LATER_DOCUMENTS[kind] : undefined;
-    const remedy = field === undefined ? "" : `; use ${field}`;
-    throw new SyntaxError(
-      `Cannot read patch: document ${JSON.stringify(kind)} is not supported${remedy}`,
-    );
   }
   if (!Array.isArray(patch)) throw new SyntaxError(NO_PATCH);
   return patch.map(checkOperation);
@@ -137,69 +124,9 @@ function adaptedTo(value: unknown, operation: PatchOperation): PatchOperation {
     : operation;
 }
 
-/** Lists that a strategic merge patch replaces. It adds its items to all others. */
-const REPLACED_LISTS = ["cluster.network.podSubnets", "cluster.network.serviceSubnets"];
-/** Lists whose items with the same value of a key are merged. */
-const MERGE_KEYS: Readonly<Record<string, string>> = {
-  "machine.network.interfaces": "interface",
-  "machine.network.interfaces.vlans": "vlanId",
-};
-
-/** Merges `patch` into `value` by the rules of later Talos versions. `null` changes nothing. */
-function merged(value: unknown, patch: unknown, path: string): unknown {
-  if (isMapping(patch)) {
-    const result: Record<string, unknown> = isMapping(value) ? { ...value } : {};
-    for (const [key, item] of Object.entries(patch)) {
-      const below = path === "" ? key : `${path}.${key}`;
-      if (isDeletion(item)) delete result[key];
-      else if (item !== null) result[key] = merged(result[key], item, below);
-    }
-    return result;
-  }
-  if (!Array.isArray(patch)) return patch;
-  if (!Array.isArray(value) || REPLACED_LISTS.includes(path)) {
-    return patch.filter((item) => !isDeletion(item));
-  }
-  let result = [...value];
-  const key = MERGE_KEYS[path];
-  for (const item of patch) {
-    if (key === undefined && isDeletion(item)) {
-      result = result.filter((one) => !isSelected(one, item));
-      continue;
-    }
-    const id = key === "interface" && childOf(item, "deviceSelector") ? "deviceSelector" : key;
-    const at = result.findIndex((one) =>
-      id !== undefined && isMapping(one) && isMapping(item) && one[id] !== undefined
-        ? equal(one[id], item[id])
-        : equal(one, item)
-    );
-    if (isDeletion(item)) result.splice(at, at < 0 ? 0 : 1);
-    else if (at < 0) result.push(item);
-    else result[at] = merged(result[at], item, path);
-  }
-  return result;
-}
-
-/** Whether a part of a strategic merge patch removes the value in its place. */
-function isDeletion(item: unknown): boolean {
-  return isMapping(item) && item["$patch"] === "delete";
-}
-
-/** Whether a list item has all fields of `deletion` other than `$patch`. Without such fields, no item is selected. */
-function isSelected(item: unknown, deletion: unknown): boolean {
-  const fields = Object.entries(deletion ?? {}).filter(([key]) => key !== "$patch");
-  return fields.length > 0 && fields.every(([key, value]) => equal(childOf(item, key), value));
-}
-
 /** Returns the keys in a JSON pointer. */
 function keysOf(pointer: string): string[] {
   return pointer.split("/").slice(1).map((key) => key.replaceAll("~1", "/").replaceAll("~0", "~"));
-}
-
-/** Returns the value of a key, or undefined. */
-function childOf(value: unknown, key: string): unknown {
-  if (typeof value !== "object" || value === null || !Object.hasOwn(value, key)) return undefined;
-  return (value as Record<string, unknown>)[key];
 }
 
 /** Returns whether the last part of a JSON pointer is a missing key of an existing mapping. */
@@ -245,6 +172,19 @@ export function applyPatch(source: string, patch: readonly PatchOperation[]): st
 }
 
 function patched(text: string, patch: readonly PatchOperation[]): string {
+  const isForDocument = ({ op, value }: PatchOperation) => op === "merge" && isDocument(value);
+  let result = patchedMain(text, patch.filter((one) => !isForDocument(one)));
+  for (const { value } of patch.filter(isForDocument)) {
+    if (!isDocument(value)) continue;
+    const id = documentId(value);
+    const before = documentsIn(result).get(id)?.value;
+    const after = isDeletion(value) ? undefined : merged(before, value, String(value.kind));
+    result = withDocument(result, id, after as Mapping | undefined);
+  }
+  return result;
+}
+
+function patchedMain(text: string, patch: readonly PatchOperation[]): string {
   const after = applyOperations(open(text).value, patch);
   let result = text;
   // A changed anchor changes its aliases too. The next round gives them their own value.
@@ -282,7 +222,14 @@ export function mergeChanges(base: string, changed: string, other: string): stri
     patch.push(after === undefined ? { op: "remove", path } : { op: "add", path, value: after });
   };
   compare([], open(base).value, open(changed).value, open(other).value);
-  return applyPatch(other, patch);
+  let result = applyPatch(other, patch);
+  // A further document is one value.
+  const [before, after] = [documentsIn(base), documentsIn(changed)];
+  for (const id of new Set([...before.keys(), ...after.keys()])) {
+    const value = after.get(id)?.value;
+    if (!equal(before.get(id)?.value, value)) result = withDocument(result, id, value);
+  }
+  return result;
 }
 
 /** A parsed configuration and its value. */

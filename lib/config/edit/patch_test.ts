@@ -358,10 +358,6 @@ for (
     ['[{"op": "move", "path": "/a"}]', /no "from"/],
     ['[{"op": "merge", "path": "/machine", "value": {}}]', /merge only applies to the root/],
     ["", /not a list/],
-    [
-      "kind: HostnameConfig\napiVersion: v1alpha1",
-      /"HostnameConfig" .*; use machine\.network\.hostname/,
-    ],
     ["- op: [", /neither JSON nor YAML: .* at line 1, column \d+$/],
   ] as const
 ) {

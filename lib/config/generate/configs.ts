@@ -1,7 +1,7 @@
 import type { PemPair } from "$lib/pki/mod.ts";
 import { encodeConfig } from "../encode.ts";
 import type { ClusterSection, MachineConfig, MachineSection } from "../schema/document.ts";
-import { contractOf, type SecretsBundle } from "./secrets.ts";
+import { contractOf, secretboxOf, type SecretsBundle } from "./secrets.ts";
 import { checkEndpoint, splitUrl } from "../endpoint.ts";
 import { IMAGES, KUBERNETES_VERSION, kubernetesImages } from "./images.ts";
 
@@ -107,6 +107,7 @@ function controlPlaneCluster(input: GenerateInput): ClusterSection {
     network: clusterNetwork(input),
     token: secrets.bootstrapToken,
     aescbcEncryptionSecret: secrets.aescbcEncryptionSecret,
+    ...secretboxOf(secrets),
     ca: secrets.kubernetesCa,
     ...(secrets.aggregatorCa ? { aggregatorCA: secrets.aggregatorCa } : {}),
     ...(secrets.serviceAccountKey ? { serviceAccount: { key: secrets.serviceAccountKey } } : {}),

@@ -49,6 +49,8 @@ export interface SecretsBundle {
   readonly bootstrapToken: string;
   /** 32 bytes in base64. */
   readonly aescbcEncryptionSecret: string;
+  /** The key that Talos 1.x generates instead. The other one may then be empty. */
+  readonly secretboxEncryptionSecret?: string;
 }
 
 /** Creates the secrets of a new cluster. */
@@ -101,7 +103,15 @@ export function secretsOf(config: MachineConfig): SecretsBundle {
     machineToken: machine.token,
     bootstrapToken: cluster.token ?? "",
     aescbcEncryptionSecret: cluster.aescbcEncryptionSecret,
+    ...secretboxOf(cluster),
   };
+}
+
+/** Returns the key for secretbox as a field to spread, or no field. */
+export function secretboxOf(
+  { secretboxEncryptionSecret }: { readonly secretboxEncryptionSecret?: string | undefined },
+): Pick<SecretsBundle, "secretboxEncryptionSecret"> {
+  return secretboxEncryptionSecret ? { secretboxEncryptionSecret } : {};
 }
 
 /** Creates an administrator's client certificate for a talosconfig. */
@@ -158,6 +168,7 @@ export function encodeSecrets(secrets: SecretsBundle): string {
     secrets: {
       bootstraptoken: secrets.bootstrapToken,
       aescbcencryptionsecret: secrets.aescbcEncryptionSecret,
+      secretboxencryptionsecret: secrets.secretboxEncryptionSecret,
     },
     trustdinfo: { token: secrets.machineToken },
     certs: {
@@ -214,9 +225,13 @@ export function decodeSecrets(text: string): SecretsBundle {
       : {}),
     machineToken: textAt("trustdinfo.token"),
     bootstrapToken: textAt("secrets.bootstraptoken"),
-    aescbcEncryptionSecret: textAt("secrets.aescbcencryptionsecret"),
+    aescbcEncryptionSecret: at(SECRETBOX) && !at(AESCBC) ? "" : textAt(AESCBC),
+    ...at(SECRETBOX) ? { secretboxEncryptionSecret: textAt(SECRETBOX) } : {},
   };
 }
+
+const AESCBC = "secrets.aescbcencryptionsecret";
+const SECRETBOX = "secrets.secretboxencryptionsecret";
 
 function parseDocument(text: string): unknown {
   try {

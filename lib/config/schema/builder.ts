@@ -328,6 +328,24 @@ export function always<N extends SchemaNode>(node: N, about: About): Field<N, tr
   return { node, always: true, ...about };
 }
 
+/** Returns the value of an absent field that is always present in the result. */
+export function zeroOf(schema: SchemaNode): unknown {
+  switch (schema.kind) {
+    case "scalar":
+      return schema.scalar.zero;
+    case "list":
+      return [];
+    case "map":
+      return {};
+    case "object":
+      return Object.fromEntries(
+        Object.entries(schema.fields)
+          .filter(([, field]) => field.always)
+          .map(([key, field]) => [key, zeroOf(field.node)]),
+      );
+  }
+}
+
 /** Truncated certificates and keys for examples, which cannot be used by mistake. */
 export const EXAMPLE_PEM = {
   crt: "-----BEGIN CERTIFICATE-----\nMIIBszCC...\n",

@@ -229,6 +229,11 @@ export const cluster = object("ClusterSection", "Settings for the whole cluster.
     secret: true,
     effect: now(...CONTROL_PLANE),
   }),
+  secretboxEncryptionSecret: optional(scalar(text), {
+    doc: "The same for secretbox, as in Talos 1.x.\nIf both keys are set, this one only decrypts.",
+    secret: true,
+    effect: now(API_SERVER),
+  }),
   ca: optional(pemPair, {
     doc: "The CA of Kubernetes.",
     examples: [{ value: EXAMPLE_PEM }],
@@ -316,6 +321,10 @@ export const cluster = object("ClusterSection", "Settings for the whole cluster.
   adminKubeconfig: optional(adminKubeconfig, {
     doc: "Settings of the administrator's kubeconfig.",
     examples: [{ value: { certLifetime: 3_600_000 } }],
+    effect: now(),
+  }),
+  allowSchedulingOnControlPlanes: optional(scalar(bool), {
+    doc: "The name of `allowSchedulingOnMasters` in Talos 1.x. It takes precedence.",
     effect: now(),
   }),
   allowSchedulingOnMasters: optional(scalar(bool), {

@@ -123,7 +123,7 @@ export const LATER_FIELDS: Readonly<Record<string, Readonly<Record<string, strin
   MachineSection: {
     baseRuntimeSpecOverrides: "not supported",
     controlPlane: "not supported, all control planes run every component",
-    features: "not needed, remove it",
+    features: "not supported: there is no kubePrism, hostDNS or API access for pods",
     kernel: "not needed, modules are loaded when something uses them",
     logging: 'not supported, read the logs with "talosctl logs"',
     nodeAnnotations: 'not supported, use "kubectl annotate node"',
@@ -162,7 +162,6 @@ export const LATER_FIELDS: Readonly<Record<string, Readonly<Record<string, strin
   InstallConfig: {
     diskSelector: "not supported, set disk, for example to a path in /dev/disk/by-id",
     extensions: "not supported",
-    grubUseUKICmdline: "not needed, remove it",
     legacyBIOSSupport: "not supported, machines need UEFI",
   },
   TimeConfig: { bootTimeout: "not supported" },
@@ -181,13 +180,8 @@ export const LATER_FIELDS: Readonly<Record<string, Readonly<Record<string, strin
     tpm: "not supported, use static or nodeID",
   },
   ClusterSection: {
-    allowSchedulingOnControlPlanes: "use cluster.allowSchedulingOnMasters",
-    discovery: "not needed, remove it",
     externalCloudProvider:
       "set cloud-provider: external in machine.kubelet.extraArgs, and add its manifests to cluster.extraManifests",
-    id: "not needed, remove it",
-    secret: "not needed, remove it",
-    secretboxEncryptionSecret: "use cluster.aescbcEncryptionSecret",
   },
   CNIConfig: { flannel: "not supported" },
   APIServerConfig: {
@@ -214,24 +208,9 @@ export const LATER_FIELDS: Readonly<Record<string, Readonly<Record<string, strin
   CoreDNS: { disabled: "not supported" },
 };
 
-/** Documents of later versions of Talos, by their kind, and the field to use instead. */
+/** Documents of Talos 1.x that are not supported, and the field to use instead. */
 export const LATER_DOCUMENTS: Readonly<Record<string, string>> = {
-  BondConfig: "machine.network.interfaces",
-  DHCPv4Config: "machine.network.interfaces",
-  DHCPv6Config: "machine.network.interfaces",
-  DummyLinkConfig: "machine.network.interfaces",
   EnvironmentConfig: "machine.env",
-  HostnameConfig: "machine.network.hostname",
-  Layer2VIPConfig: "machine.network.interfaces",
-  LinkConfig: "machine.network.interfaces",
-  RegistryAuthConfig: "machine.registries.config",
-  RegistryMirrorConfig: "machine.registries.mirrors",
-  RegistryTLSConfig: "machine.registries.config",
-  ResolverConfig: "machine.network.nameservers",
-  StaticHostConfig: "machine.network.extraHostEntries",
-  TimeSyncConfig: "machine.time",
   UserVolumeConfig: "machine.disks",
-  VLANConfig: "machine.network.interfaces",
   VolumeConfig: "machine.systemDiskEncryption",
-  WireguardConfig: "machine.network.interfaces",
 };

@@ -46,7 +46,8 @@ const registryTls = object("RegistryTLSConfig", "The TLS settings of a registry.
   }),
 });
 
-const registryAuth = object("RegistryAuthConfig", "The credentials for a registry.", {
+/** The login for a registry. */
+export const registryAuth = object("RegistryAuthConfig", "The credentials for a registry.", {
   username: optional(scalar(text), { doc: "The user name." }),
   password: optional(scalar(text), { doc: "The password.", secret: true }),
   auth: optional(scalar(text), {

@@ -44,7 +44,8 @@ const deviceSelector = object(
   },
 );
 
-const bond = object("Bond", "Options of a bonded interface.", {
+/** The options of a bond. */
+export const bond = object("Bond", "Options of a bonded interface.", {
   interfaces: always(list(scalar(text)), {
     doc: "The interfaces in the bond.",
     examples: [{ value: ["eth0", "eth1"] }],
@@ -157,7 +158,8 @@ const wireguardPeer = object("WireguardPeer", "A peer of a WireGuard interface."
   }),
 });
 
-const wireguard = object("Wireguard", "Settings of a WireGuard interface.", {
+/** The settings of a WireGuard interface. */
+export const wireguard = object("Wireguard", "Settings of a WireGuard interface.", {
   privateKey: optional(scalar(key), {
     doc: "The private key of the interface in base64.\nCreate one with `wg genkey`.",
     secret: true,

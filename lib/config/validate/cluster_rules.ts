@@ -214,16 +214,18 @@ export const clusterSecrets: Rule = {
   requirements: {
     "cluster.token": "Of the form `[a-z0-9]{6}.[a-z0-9]{16}`.",
     "cluster.aescbcEncryptionSecret": "32 bytes in base64.",
+    "cluster.secretboxEncryptionSecret": "32 bytes in base64.",
   },
   *check({ cluster }) {
-    const { token, aescbcEncryptionSecret: secret } = cluster;
+    const { token } = cluster;
     if (token && !/^[a-z0-9]{6}\.[a-z0-9]{16}$/.test(token)) {
       const message = "cluster.token: expected the form [a-z0-9]{6}.[a-z0-9]{16}";
       yield { path: ["cluster", "token"], message };
     }
-    if (secret !== "" && !/^[A-Za-z0-9+/]{43}=$/.test(secret)) {
-      const message = "cluster.aescbcEncryptionSecret: expected 32 bytes in base64";
-      yield { path: ["cluster", "aescbcEncryptionSecret"], message };
+    for (const name of ["aescbcEncryptionSecret", "secretboxEncryptionSecret"] as const) {
+      const secret = cluster[name];
+      if (!secret || /^[A-Za-z0-9+/]{43}=$/.test(secret)) continue;
+      yield { path: ["cluster", name], message: `cluster.${name}: expected 32 bytes in base64` };
     }
   },
 };

@@ -356,7 +356,7 @@ export const olderSettings: Rule = {
   level: "warning",
   requirements: {
     "machine.install.image":
-      "An installer of Talos 0 is replaced by that of this release, with a warning.",
+      "An installer of Talos is replaced by that of this release, with a warning.",
   },
   check: (config) => currentConfig(config).notes,
 };

@@ -1,9 +1,9 @@
 /** Leaves out the invalid values of a configuration, so that a node can start. */
 import { type Finding, isUnder, type Path, type Violation, violation } from "../finding.ts";
-import { type ParsedConfig, zeroOf } from "../parse.ts";
-import type { Field, SchemaNode } from "../schema/builder.ts";
+import type { ParsedConfig } from "../parse.ts";
+import { type Field, type SchemaNode, zeroOf } from "../schema/builder.ts";
 import { document as schema, type MachineConfig, type MachineSection } from "../schema/document.ts";
-import { checkRules, locate, type ValidateOptions } from "./validate.ts";
+import { checkRules, placeOf, type ValidateOptions } from "./validate.ts";
 
 /** A configuration that can be used, and what is missing from it. */
 export interface RepairedConfig {
@@ -38,17 +38,14 @@ const MAX_ROUNDS = 10;
  * user without a way to correct it.
  */
 export function repairConfig(parsed: ParsedConfig, options: ValidateOptions): RepairedConfig {
-  const { raw, document, lines } = parsed;
+  const { raw } = parsed;
   if (!raw?.machine || !raw.cluster) return { invalid: parsed.errors };
   // The values of another version may have another meaning.
   if (raw.version !== "v1alpha1") {
     return { invalid: checkRules(raw as MachineConfig, options).errors };
   }
   const original: MachineConfig = { ...raw, machine: raw.machine, cluster: raw.cluster };
-  const located = (one: Violation): Finding => ({
-    ...one,
-    ...(document && lines ? locate(document, lines, one.path) : {}),
-  });
+  const located = (one: Violation): Finding => ({ ...one, ...placeOf(parsed, one.path) });
   const invalid: Finding[] = [...parsed.errors];
   const removed = new Removals();
   for (let round = 0; round < MAX_ROUNDS; round++) {

@@ -1,5 +1,4 @@
 /** Checks a configuration with all rules. */
-import { type Document, isAlias, isMap, isNode, isScalar, isSeq, type LineCounter } from "yaml";
 import {
   type Finding,
   isUnder,
@@ -12,7 +11,7 @@ import {
 } from "../finding.ts";
 import type { ParsedConfig } from "../parse.ts";
 import type { MachineConfig } from "../schema/document.ts";
-import { keyText } from "../yaml.ts";
+import { locate } from "../yaml.ts";
 import {
   clusterSecrets,
   cni,
@@ -71,6 +70,9 @@ const MAX_LOCATED = 200;
 /** Maximum number of findings by one rule. With aliases a small file can have millions. */
 const MAX_VIOLATIONS = 100;
 
+/** Some rules quote names, which can be as long as the file. */
+const MAX_MESSAGE_LENGTH = 2_000;
+
 /** Returns all errors and warnings of a parsed configuration, each with its place in the file. */
 export function validateConfig(parsed: ParsedConfig, options: ValidateOptions): ValidationResult {
   const { raw, document, lines, unsupported: ignored = [] } = parsed;
@@ -79,7 +81,7 @@ export function validateConfig(parsed: ParsedConfig, options: ValidateOptions): 
   }
   let located = 0;
   const place = (found: Violation): Finding =>
-    ++located > MAX_LOCATED ? found : { ...found, ...locate(document, lines, found.path) };
+    ++located > MAX_LOCATED ? found : { ...found, ...placeOf(parsed, found.path) };
   const { machine, cluster } = raw;
   const found = checkRules({ ...raw, machine, cluster }, options);
   // An unreadable value has its zero value, so a rule's finding about it would be misleading.
@@ -105,7 +107,8 @@ export function checkRules(
     let found = 0;
     for (const violation of rule.check(config, options)) {
       if (++found > MAX_VIOLATIONS) break;
-      into.push(withoutSecrets(violation));
+      const { path, message } = withoutSecrets(violation);
+      into.push({ path, message: message.slice(0, MAX_MESSAGE_LENGTH) });
     }
   }
   return { errors, warnings };
@@ -159,42 +162,14 @@ export const RULES: readonly Rule[] = [
   withoutEffect,
 ];
 
-/** Returns line and column of the value at `path`, or of its nearest existing parent. */
-export function locate(
-  document: Document,
-  lines: LineCounter,
+/** Returns line and column of a setting, in the document that it comes from. */
+export function placeOf(
+  { document, lines, origins = [] }: ParsedConfig,
   path: Path,
-): { readonly line: number; readonly column: number } {
-  let node: unknown = document.contents;
-  let offset = offsetOf(node) ?? 0;
-  for (const part of path) {
-    if (isAlias(node)) node = node.resolve(document);
-    const next = child(node, part);
-    if (!next) break;
-    node = next.node;
-    offset = next.offset ?? offset;
-  }
-  const { line, col } = lines.linePos(offset);
-  return { line, column: col };
-}
-
-function child(
-  node: unknown,
-  part: string | number,
-): { node: unknown; offset: number | undefined } | undefined {
-  if (typeof part === "number") {
-    if (!isSeq(node) || part >= node.items.length) return undefined;
-    const item = node.items[part];
-    return { node: item, offset: offsetOf(item) };
-  }
-  if (!isMap(node)) return undefined;
-  const pair = node.items.find((item) => keyText(item.key) === part);
-  if (!pair) return undefined;
-  // Point at a single value itself, and at the key of a list or mapping.
-  const place = isScalar(pair.value) ? offsetOf(pair.value) : offsetOf(pair.key);
-  return { node: pair.value, offset: place };
-}
-
-function offsetOf(node: unknown): number | undefined {
-  return isNode(node) ? node.range?.[0] : undefined;
+): Pick<Finding, "line" | "column"> {
+  if (!document || !lines) return {};
+  // Later origins are those of more specific settings.
+  const origin = origins.findLast((one) => isUnder(path, one.path));
+  if (!origin) return locate(document, lines, path);
+  return locate(origin.document, lines, [...origin.key, ...path.slice(origin.path.length)]);
 }

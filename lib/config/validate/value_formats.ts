@@ -1,7 +1,7 @@
 /** The forms of single values: what the program that uses a value accepts. */
 import { createPrivateKey, createPublicKey, X509Certificate } from "node:crypto";
 import { BOND_VALUES } from "$lib/codec/mod.ts";
-import { effectiveInstaller } from "../compatibility.ts";
+import { effectiveInstaller, TALOS_INSTALLER } from "../compatibility.ts";
 import { suggest } from "../parse.ts";
 import { isAddress, isCidr, isDnsName, isPort, mirrorUrl, splitUrl } from "../endpoint.ts";
 
@@ -131,11 +131,12 @@ const SERVICE_SUBNET = format(
 const FOREIGN_INSTALLER =
   /^factory\.talos\.dev\/|(^|\/)(siderolabs|talos-systems|autonomy)\/installer\b/;
 
-/** Installers of Talos 0.x are replaced automatically. Newer ones are rejected: the user probably chose them. */
+/** Public installers of Talos are replaced. Copies are rejected: the user has chosen them. */
 const INSTALLER: Format = {
-  requirement: `${IMAGE.requirement} Not an installer of Talos 1.`,
+  requirement: `${IMAGE.requirement} Not a copy of an installer of Talos.`,
   check: (value, key) =>
-    FOREIGN_INSTALLER.test(value) && effectiveInstaller(value) === value
+    FOREIGN_INSTALLER.test(value) && !TALOS_INSTALLER.test(value) &&
+      effectiveInstaller(value) === value
       ? "Talos installers are not supported; remove the field to use this release's installer"
       : IMAGE.check(value, key),
 };

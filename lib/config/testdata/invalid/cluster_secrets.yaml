@@ -9,3 +9,4 @@ cluster:
     endpoint: https://10.0.0.1:6443
   token: abc.def
   aescbcEncryptionSecret: c2hvcnQ=
+  secretboxEncryptionSecret: c2hvcnQ=

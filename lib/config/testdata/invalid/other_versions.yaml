@@ -5,7 +5,7 @@ machine:
   token: 328hom.uqjzh6jnn2eie9oi
   install:
     disk: /dev/sda
-    image: ghcr.io/siderolabs/installer:v1.7.0
+    image: example.org/siderolabs/installer:v1.7.0
   network:
     interfaces: [{ interface: eth0, dhcp: true, mtu: 50 }]
   registries:

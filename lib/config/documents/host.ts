@@ -1,0 +1,102 @@
+/** Documents for the host name, name servers, time servers and registries. */
+import { bool, list, object, scalar, text, word } from "../schema/builder.ts";
+import { registryAuth } from "../schema/machine.ts";
+import { DocumentError, type DocumentKind, documentKind, field, required, single } from "./kind.ts";
+
+const NETWORK = ["machine", "network"] as const;
+const REGISTRIES = ["machine", "registries"] as const;
+const texts = field(list(scalar(text)));
+
+const hostname = documentKind(
+  "HostnameConfig",
+  { hostname: single(text), auto: single(word) },
+  (draft, { hostname, auto }) => {
+    if (auto !== undefined && auto !== "off" && auto !== "stable") {
+      throw new DocumentError(["auto"], "expected off or stable");
+    }
+    if (hostname) draft.set([...NETWORK, "hostname"], hostname, "hostname");
+    else if (auto === "stable") {
+      draft.on.warn(["auto"], "stable is not supported, the name is from DHCP or from the address");
+    }
+  },
+);
+
+const resolver = documentKind("ResolverConfig", {
+  nameservers: field(list(object("Nameserver", "", { address: single(text) }))),
+}, (draft, { nameservers }) => {
+  const addresses = nameservers?.map(({ address }, i) =>
+    required(address, "nameservers", i, "address")
+  );
+  draft.set([...NETWORK, "nameservers"], addresses, "nameservers");
+});
+
+const staticHost = documentKind(
+  "StaticHostConfig",
+  { name: single(text), hostnames: texts },
+  (draft, { name, hostnames }) => {
+    const entry = draft.add([...NETWORK, "extraHostEntries"], { ip: name }, "name");
+    draft.set([...entry, "aliases"], required(hostnames, "hostnames"), "hostnames");
+  },
+);
+
+const timeSync = documentKind("TimeSyncConfig", {
+  enabled: single(bool),
+  ntp: field(object("NTP", "", { servers: texts })),
+}, (draft, { enabled, ntp }) => {
+  if (enabled !== undefined) draft.set(["machine", "time", "disabled"], !enabled, "enabled");
+  draft.set(["machine", "time", "servers"], ntp?.servers, "ntp", "servers");
+});
+
+const mirror = documentKind("RegistryMirrorConfig", {
+  name: single(text),
+  endpoints: field(
+    list(object("RegistryEndpoint", "", { url: single(text), overridePath: single(bool) })),
+  ),
+}, (draft, { name = "", endpoints }) => {
+  const urls = required(endpoints, "endpoints").map(({ url, overridePath }, i) =>
+    mirrorUrl(required(url, "endpoints", i, "url"), overridePath ?? false)
+  );
+  draft.set([...REGISTRIES, "mirrors", name, "endpoints"], urls, "endpoints");
+});
+
+/** The model uses a path as it is. In a document, it ends with `/v2` unless it is overridden. */
+function mirrorUrl(url: string, overridePath: boolean): string {
+  const base = url.replace(/\/$/, "");
+  const hasPath = (URL.parse(base)?.pathname ?? "/") !== "/";
+  return !hasPath || overridePath || base.endsWith("/v2") ? url : `${base}/v2`;
+}
+
+const auth = documentKind(
+  "RegistryAuthConfig",
+  { name: single(text), ...registryAuth.fields },
+  (draft, { name = "", username, password, auth, identityToken }) => {
+    draft.set([...REGISTRIES, "config", name, "auth"], { username, password, auth, identityToken });
+  },
+);
+
+// Unlike the model, this document has plain PEM.
+const tls = documentKind("RegistryTLSConfig", {
+  name: single(text),
+  clientIdentity: field(
+    object("ClientIdentity", "", { cert: single(text), key: { ...single(text), secret: true } }),
+  ),
+  ca: single(text),
+  insecureSkipVerify: single(bool),
+}, (draft, { name = "", clientIdentity: pair, ca, insecureSkipVerify }) => {
+  const path = [...REGISTRIES, "config", name, "tls"];
+  draft.set(path, { ca, insecureSkipVerify });
+  if (pair) {
+    draft.set([...path, "clientIdentity"], { crt: pair.cert, key: pair.key }, "clientIdentity");
+  }
+});
+
+/** The kinds of this file. */
+export const HOST_KINDS: readonly DocumentKind[] = [
+  hostname,
+  resolver,
+  staticHost,
+  timeSync,
+  mirror,
+  auth,
+  tls,
+];

@@ -1,0 +1,132 @@
+/** Merges the further documents of a file into the one model, so that no other code knows them. */
+import { type Document, isMap, type LineCounter } from "yaml";
+import { type Finding, formatPath, type Path, shorten } from "../finding.ts";
+import { mayIgnoreDocument } from "../ignored.ts";
+import type { ObjectNode } from "../schema/builder.ts";
+import { LATER_DOCUMENTS, type RawConfig } from "../schema/document.ts";
+import { isNull, locate } from "../yaml.ts";
+import { HOST_KINDS } from "./host.ts";
+import { DocumentError, type DocumentKind, Draft, required } from "./kind.ts";
+import { LINK_KINDS } from "./links.ts";
+
+/** The supported kinds, in the order in which their documents are merged. */
+const KINDS: readonly DocumentKind[] = [...HOST_KINDS, ...LINK_KINDS];
+
+/** A setting of the model that comes from a further document, and its key there. */
+export interface Origin {
+  readonly path: Path;
+  readonly document: Document;
+  readonly key: Path;
+}
+
+/** Findings by their effect, as in `ParsedConfig`. */
+export type Findings = Record<"errors" | "warnings" | "unsupported", Finding[]>;
+
+/** The documents of a file. */
+export interface DocumentFile {
+  readonly documents: readonly Document[];
+  /** The one with `machine` and `cluster`. */
+  readonly main: Document;
+  readonly lines: LineCounter;
+  /** Reads a document by a schema. `path` begins the paths of the findings. */
+  read(schema: ObjectNode, document: Document, path: Path): Findings & { readonly value: unknown };
+}
+
+/** A document of a supported kind. `index` is its position in the file. */
+interface Supported {
+  readonly kind: DocumentKind;
+  readonly index: number;
+  readonly document: Document;
+  readonly value: { readonly apiVersion?: string; readonly name?: string };
+}
+
+/**
+ * Returns `raw` with the settings of all further documents. If one of them cannot be used, none is:
+ * a node that has saved such a file must not start with half of a network.
+ */
+export function mergeDocuments(
+  raw: RawConfig,
+  file: DocumentFile,
+): Findings & { readonly raw: RawConfig; readonly origins: readonly Origin[] } {
+  const found: Findings = { errors: [], warnings: [], unsupported: [] };
+  const supported = file.documents.flatMap((document, index) =>
+    document === file.main || isNull(document.contents)
+      ? []
+      : readDocument(file, index, found) ?? []
+  );
+  if (supported.length === 0 || !raw.machine) return { ...found, raw, origins: [] };
+  const origins: Origin[] = [];
+  let current: Supported;
+  const findingAt = (key: Path, what: string): Finding => ({
+    path: ["documents", current.index, ...key],
+    message: `${formatPath([current.kind.kind, ...key])}: ${what}`,
+    ...locate(current.document, file.lines, key),
+  });
+  const draft = new Draft(structuredClone(raw), {
+    set: (path, key) => void origins.push({ path, key, document: current.document }),
+    warn: (key, what) => void found.warnings.push(findingAt(key, what)),
+  });
+  const seen = new Set<string>();
+  for (current of supported.sort((a, b) => KINDS.indexOf(a.kind) - KINDS.indexOf(b.kind))) {
+    try {
+      checkHeader(current, seen);
+      current.kind.mergeInto(draft, current.value);
+    } catch (error) {
+      if (!(error instanceof DocumentError)) throw error;
+      found.unsupported.push(findingAt(error.key, error.message));
+    }
+  }
+  const isUsable = found.errors.length + found.unsupported.length === 0;
+  return { ...found, ...isUsable ? { raw: draft.config, origins } : { raw, origins: [] } };
+}
+
+function checkHeader({ kind: { kind, schema }, value }: Supported, seen: Set<string>): void {
+  if (value.apiVersion !== "v1alpha1") throw new DocumentError(["apiVersion"], "expected v1alpha1");
+  const id = `${kind} ${"name" in schema.fields ? required(value.name, "name") : ""}`;
+  if (seen.has(id)) throw new DocumentError([], "the file has this document twice; merge the two");
+  seen.add(id);
+}
+
+/** Returns a document if it is supported and readable. Adds its findings to `found`. */
+function readDocument(file: DocumentFile, index: number, found: Findings): Supported | undefined {
+  const document = file.documents[index]!;
+  const { contents } = document;
+  const name = isMap(contents) ? contents.get("kind") : undefined;
+  const kind = KINDS.find((known) => known.kind === name);
+  if (!kind) {
+    const [effect, path, message] = otherDocument(name, contents, index);
+    found[effect].push({ path, message, ...locate(document, file.lines, []) });
+    return undefined;
+  }
+  const { value, errors, warnings, unsupported } = file.read(kind.schema, document, [kind.kind]);
+  const placed = (one: Finding) => ({ ...one, path: ["documents", index, ...one.path.slice(1)] });
+  const faults = [...errors, ...unsupported].slice(0, MAX_FINDINGS);
+  found.warnings.push(...warnings.slice(0, MAX_FINDINGS).map(placed));
+  found.unsupported.push(...faults.map(placed));
+  return faults.length > 0
+    ? undefined
+    : { kind, index, document, value: value as Supported["value"] };
+}
+
+/** Maximum number of findings about one document. */
+const MAX_FINDINGS = 10;
+
+function otherDocument(
+  kind: unknown,
+  contents: unknown,
+  index: number,
+): [keyof Findings, Path, string] {
+  if (typeof kind !== "string") {
+    const message = "only the first configuration in a file is used; merge this document into it";
+    return ["unsupported", ["documents", index], message];
+  }
+  const name = `document ${JSON.stringify(shorten(kind))}`;
+  const remedy = Object.hasOwn(LATER_DOCUMENTS, kind) ? `; use ${LATER_DOCUMENTS[kind]}` : "";
+  if (kind === "VolumeConfig" && isMap(contents) && contents.has("encryption")) {
+    // An error at this path also keeps a node from formatting a volume without encryption.
+    return ["errors", ["machine", "systemDiskEncryption"], `${name} is ignored${remedy}`];
+  }
+  if (mayIgnoreDocument(kind)) return ["warnings", [], `${name} is ignored${remedy}`];
+  const message = `${name} is not supported${remedy || "; remove it to run without it"}`;
+  return ["unsupported", ["documents", index], message];
+}

@@ -1,0 +1,209 @@
+import assert from "node:assert/strict";
+import { stringify } from "yaml";
+import { currentConfig } from "../compatibility.ts";
+import { encodeConfig } from "../encode.ts";
+import { parseConfig } from "../parse.ts";
+import { repairConfig } from "../validate/repair.ts";
+import { validateConfig } from "../validate/validate.ts";
+
+const MODE = { mode: "container" } as const;
+
+/** Returns a configuration with these documents, as kinds and their other keys. */
+function file(
+  documents: readonly (readonly [string, object])[],
+  machine = {},
+  cluster = {},
+): string {
+  return [
+    stringify({
+      version: "v1alpha1",
+      machine: { type: "controlplane", token: "328hom.uqjzh6jnn2eie9oi", ...machine },
+      cluster: { controlPlane: { endpoint: "https://10.0.0.1:6443" }, ...cluster },
+    }),
+    ...documents.map(([kind, rest]) => stringify({ apiVersion: "v1alpha1", kind, ...rest })),
+  ].join("---\n");
+}
+
+const alias = (name: string, match: string) =>
+  ["LinkAliasConfig", { name, selector: { match } }] as const;
+const at = (address: string) => [{ address }];
+const KEY = "UkVQTEFDRS1USElTLVdJVEgtWU9VUi1PV04tS0VZISE=";
+
+for (
+  const [title, documents, machine] of [
+    [
+      "a card by its alias, in any order of the documents",
+      [
+        ["Layer2VIPConfig", { name: "10.0.0.1", link: "up" }],
+        ["VLANConfig", { name: "up.30", parent: "up", vlanID: 30, addresses: at("10.30.0.2/24") }],
+        ["LinkConfig", {
+          name: "up",
+          mtu: 9000,
+          addresses: at("10.0.0.2/24"),
+          routes: [{ gateway: "10.0.0.9" }],
+        }],
+        alias("up", 'link.driver == "igb" && glob("52:54:*", mac(link.permanent_addr))'),
+      ],
+      {
+        network: {
+          interfaces: [{
+            deviceSelector: { physical: true, driver: "igb", permanentAddr: "52:54:*" },
+            dhcp: false,
+            mtu: 9000,
+            addresses: ["10.0.0.2/24"],
+            routes: [{ network: "0.0.0.0/0", gateway: "10.0.0.9", metric: 1024 }],
+            vlans: [{ vlanId: 30, addresses: ["10.30.0.2/24"] }],
+            vip: { ip: "10.0.0.1" },
+          }],
+        },
+      },
+    ],
+    [
+      "a bond and DHCP",
+      [
+        alias("second", "link.bus_path == '0000:02:00.0'"),
+        ["BondConfig", {
+          name: "bond0",
+          links: ["eth0", "second"],
+          bondMode: "802.3ad",
+          miimon: 50,
+        }],
+        ["DHCPv6Config", { name: "bond0" }],
+        ["DHCPv4Config", { name: "bond0", routeMetric: 5 }],
+        ["DHCPv6Config", { name: "eth3" }],
+      ],
+      {
+        network: {
+          interfaces: [
+            {
+              interface: "bond0",
+              dhcp: true,
+              dhcpOptions: { ipv4: true, ipv6: true, routeMetric: 5 },
+              bond: {
+                interfaces: ["eth0"],
+                deviceSelectors: [{ physical: true, busPath: "0000:02:00.0" }],
+                mode: "802.3ad",
+                miimon: 50,
+              },
+            },
+            { interface: "eth3", dhcp: true, dhcpOptions: { ipv4: false, ipv6: true } },
+          ],
+        },
+      },
+    ],
+    [
+      "virtual interfaces",
+      [["DummyLinkConfig", { name: "any" }], ["WireguardConfig", { name: "wg0", privateKey: KEY }]],
+      {
+        network: {
+          interfaces: [
+            { interface: "any", dummy: true, dhcp: false },
+            { interface: "wg0", wireguard: { privateKey: KEY }, dhcp: false },
+          ],
+        },
+      },
+    ],
+    [
+      "names and time",
+      [
+        ["HostnameConfig", { auto: "off", hostname: "a" }],
+        ["ResolverConfig", { nameservers: at("10.0.0.53") }],
+        ["StaticHostConfig", { name: "10.0.0.7", hostnames: ["nas"] }],
+        ["TimeSyncConfig", { ntp: { servers: ["10.0.0.53"] } }],
+      ],
+      {
+        network: {
+          hostname: "a",
+          nameservers: ["10.0.0.53"],
+          extraHostEntries: [{ ip: "10.0.0.7", aliases: ["nas"] }],
+        },
+        time: { servers: ["10.0.0.53"] },
+      },
+    ],
+    [
+      "registries",
+      [
+        ["RegistryMirrorConfig", {
+          name: "ghcr.io",
+          endpoints: [{ url: "https://m" }, { url: "https://m/a" }, {
+            url: "https://m/b",
+            overridePath: true,
+          }],
+        }],
+        ["RegistryAuthConfig", { name: "m", username: "u", password: "p" }],
+        ["RegistryTLSConfig", { name: "m", insecureSkipVerify: true }],
+      ],
+      {
+        registries: {
+          mirrors: { "ghcr.io": { endpoints: ["https://m", "https://m/a/v2", "https://m/b"] } },
+          config: {
+            m: { auth: { username: "u", password: "p" }, tls: { insecureSkipVerify: true } },
+          },
+        },
+      },
+    ],
+  ] as const
+) {
+  Deno.test(`parseConfig() turns documents into the same settings: ${title}`, () => {
+    const parsed = parseConfig(file(documents));
+    assert.deepEqual(validateConfig(parsed, MODE).errors, []);
+    const expected = parseConfig(file([], machine)).config!;
+    assert.deepEqual(parsed.config, expected);
+    assert.equal(encodeConfig(parsed.config!), encodeConfig(expected));
+  });
+}
+
+for (
+  const [document, message] of [
+    [["LinkConfig", {}], /LinkConfig.name: required/],
+    [["LinkConfig", { name: "eth1", up: false }], /up: false is not supported/],
+    [["LinkConfig", { name: "eth1", routes: [{ table: 5 }] }], /"LinkConfig.routes\[0\].table"/],
+    [["LinkConfig", { name: "eth1", mtu: "big" }], /LinkConfig.mtu: expected uint32/],
+    [["LinkConfig", { name: "eth0" }], /has this document twice/],
+    [["LinkConfig", { name: "eth1", apiVersion: "v2" }], /expected v1alpha1/],
+    [["BondConfig", { name: "eth0", links: ["eth1"] }], /another document has this name/],
+    [["HostnameConfig", { hostname: "b" }], /machine.network.hostname is already set/],
+    [["ResolverConfig", { searchDomains: { domains: ["a"] } }], /searchDomains/],
+    [alias("a", 'link.driver != "igb"'), /expression is not supported/],
+    [alias("a", 'link.driver == "a" || link.driver == "b"'), /expression is not supported/],
+    [["BridgeConfig", { name: "br0" }], /"BridgeConfig" is not supported/],
+  ] as const
+) {
+  Deno.test(`parseConfig() uses no document if one has ${message}`, () => {
+    const machine = { network: { hostname: "a" } };
+    const parsed = parseConfig(file([["LinkConfig", { name: "eth0" }], document], machine));
+    const [error, ...others] = validateConfig(parsed, MODE).errors;
+    assert.match(error?.message ?? "", message);
+    assert.deepEqual(others, []);
+    assert.deepEqual(repairConfig(parsed, MODE).config, parseConfig(file([], machine)).config);
+  });
+}
+
+Deno.test("validateConfig() and repairConfig() give the line of a value in its document", () => {
+  const addresses = [...at("10.0.0.2/24"), ...at("10.0.0.300/24")];
+  const text = file([["HostnameConfig", { hostname: "a" }], ["LinkConfig", {
+    name: "eth0",
+    addresses,
+  }]]);
+  const parsed = parseConfig(text);
+  for (
+    const [finding] of [validateConfig(parsed, MODE).errors, repairConfig(parsed, MODE).invalid]
+  ) {
+    assert.match(text.split("\n")[finding!.line! - 1]!, /10.0.0.300/);
+  }
+});
+
+Deno.test("currentConfig() translates the images and names of Talos 1.x", () => {
+  const parsed = parseConfig(file([], {
+    install: { disk: "/dev/sda", image: "factory.talos.dev/installer/abc:v1.12.6" },
+    kubelet: { image: "ghcr.io/siderolabs/kubelet:v1.36.0" },
+  }, { allowSchedulingOnControlPlanes: true }));
+  const { errors, warnings } = validateConfig(parsed, { mode: "metal" });
+  assert.deepEqual([errors, warnings.map(({ path }) => path.join("."))], [[], [
+    "machine.install.image",
+  ]]);
+  const { machine, cluster } = currentConfig(parsed.config!).config;
+  assert.match(machine.install?.image ?? "", /talos-deno\/installer:/);
+  assert.match(machine.kubelet?.image ?? "", /talos-deno\/kubelet:v1\.36\./);
+  assert.equal(cluster.allowSchedulingOnMasters, true);
+});

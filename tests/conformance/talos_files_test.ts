@@ -1,0 +1,48 @@
+/** The files that the `talosctl` of Talos 1.12 generates. It makes no connections for this. */
+import assert from "node:assert/strict";
+import { parse } from "yaml";
+import { output, rootTest } from "$ffi/testing.ts";
+import {
+  currentConfig,
+  decodeSecrets,
+  encodeSecrets,
+  formatPath,
+  parseConfig,
+  secretsOf,
+  validateConfig,
+} from "$lib/config/mod.ts";
+import { temporaryFolder } from "$lib/grpc/testing.ts";
+import { secretKeyFault } from "../../cmd/machined/api/config_faults.ts";
+import { secretsFault } from "../../cmd/machined/config/refusals.ts";
+import { rootKubernetes } from "../../cmd/machined/kubernetes/root_secrets.ts";
+import { encryptionConfig } from "../../cmd/machined/kubernetes/secret_files.ts";
+import { installClient, PROGRAM } from "./talos_client.ts";
+
+rootTest("talosctl 1.12: a node accepts the files of gen config, and keeps their key", async () => {
+  await using folder = await temporaryFolder();
+  const args = ["gen", "config", "test", "https://10.0.0.1:6443", "--output", folder.path];
+  await output("unshare", ["--net", PROGRAM, ...args]);
+  const read = async (name: string, warned: readonly string[]) => {
+    const parsed = parseConfig(await Deno.readFile(`${folder.path}/${name}.yaml`));
+    const { errors, warnings } = validateConfig(parsed, { mode: "metal" });
+    assert.deepEqual(errors, []);
+    const always = ["documents[1].auto", "machine.features", "machine.install.image"];
+    assert.deepEqual(warnings.map(({ path }) => formatPath(path)).sort(), [...always, ...warned]);
+    const { config } = currentConfig(parsed.config!);
+    assert.equal(secretsFault(undefined, config), undefined);
+    return config;
+  };
+  await read("worker", []);
+  const config = await read("controlplane", ["machine.nodeLabels"]);
+  const { cluster } = config;
+  const secret = cluster.secretboxEncryptionSecret;
+  assert.deepEqual(parse(encryptionConfig(rootKubernetes(config))).resources[0].providers, [
+    { secretbox: { keys: [{ name: "key2", secret }] } },
+    { identity: {} },
+  ]);
+  assert.equal(decodeSecrets(encodeSecrets(secretsOf(config))).secretboxEncryptionSecret, secret);
+  assert.equal(secretKeyFault(cluster, cluster), undefined);
+  for (const name of ["secretboxEncryptionSecret", "aescbcEncryptionSecret"]) {
+    assert.match(secretKeyFault(cluster, { ...cluster, [name]: "other" }) ?? "", new RegExp(name));
+  }
+}, await installClient());
