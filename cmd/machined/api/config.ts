@@ -16,6 +16,7 @@ import {
   secretsOf,
   splitUrl,
 } from "$lib/config/mod.ts";
+import { OutsideValidityError } from "$lib/pki/mod.ts";
 import { addContext, contextOf, Talosconfig } from "$lib/talosconfig/mod.ts";
 import type { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import {
@@ -245,7 +246,8 @@ async function rejectInvalid<T>(make: () => T | Promise<T>): Promise<T> {
   try {
     return await make();
   } catch (error) {
-    const isInvalid = error instanceof TypeError || error instanceof RangeError;
+    const isInvalid = error instanceof TypeError || error instanceof RangeError ||
+      error instanceof OutsideValidityError;
     throw isInvalid ? invalid(error.message) : error;
   }
 }
