@@ -130,8 +130,8 @@ export class Session {
   }
 
   /**
-   * Returns a new client, which the caller disposes of, for other nodes or another endpoint. Without
-   * either, it calls the first endpoint.
+   * Returns a new client, which the caller disposes of, for other nodes or another endpoint.
+   * Without either, it calls the first endpoint.
    */
   separateClient(nodes: readonly string[], endpoint?: string): Promise<Client> {
     const endpoints = endpoint === undefined ? {} : { endpoints: [endpoint] };

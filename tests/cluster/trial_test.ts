@@ -1,11 +1,12 @@
 /**
- * Tests that nodes undo changes that cut them off, and survive a power failure during a change. Each
- * of the three nodes has its own cases, so that their trials run at the same time.
+ * Tests that nodes undo changes that cut them off, and survive a power failure during a change.
+ * Each of the three nodes has its own cases, so that their trials run at the same time.
  */
 import assert from "node:assert/strict";
 import { setTimeout as sleep } from "node:timers/promises";
 import { applyPatch, type PatchOperation } from "$lib/config/mod.ts";
 import { lacksLinks } from "../../cmd/networkd/_namespaces.ts";
+import { say } from "../boot/served_images.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 
 const NODES = ["10.0.2.15", "10.0.2.16", "10.0.2.17"] as const;
@@ -35,7 +36,9 @@ function staticAddress(cidr: string, gateway = GATEWAY) {
 
 const saved = (node: string) => Deno.readTextFile(`${cluster.path(node, "state")}/config.yaml`);
 
-/** Patches a node without any flag. Returns the result, and whether the node has saved the patch. */
+/**
+ * Patches a node without any flag. Returns the result, and whether the node has saved the patch.
+ */
 async function patch(node: string, operations: PatchOperation[], at = node) {
   const before = await saved(node);
   const run = await talosctl(at, "patch", "machineconfig", "-p", JSON.stringify(operations));
@@ -91,37 +94,68 @@ containerTest("config-history lists, compares and restores configurations", asyn
   assert.equal(await saved(node), await Deno.readTextFile(cluster.configFile(node)));
 }, NEEDS);
 
-/** Kills a node at a random moment of a change, and checks what it runs and says afterwards. */
-async function killDuringChange(node: string, round: number, withinMs: number): Promise<string> {
-  const before = await saved(node);
-  const next = applyPatch(before, [
-    { op: "add", path: "/machine/network/hostname", value: `round-${round}` },
-  ]);
-  const file = await cluster.user.file(`${node}.yaml`, next);
-  const mode = round % 3 === 2 ? "reboot" : "auto";
-  await cluster.talosctl(node, "apply-config", "--wait=false", "-m", mode, "-f", file);
-  await sleep(Math.random() * withinMs * (mode === "reboot" ? 4 : 1));
-  await cluster.kill(node);
-  await cluster.start(node);
-  let last = { state: "", detail: "" };
+/** Waits until the last change of a node has its verdict, and returns it. */
+async function lastChange(node: string) {
+  let last = { number: "", state: "", detail: "" };
   await eventually(async () => {
-    last = JSON.parse(await cluster.talosctl(node, "config-history", "-o", "json")).at(-1);
+    const objects = await cluster.talosctl(node, "config-history", "-o", "json");
+    last = JSON.parse(objects.slice(objects.lastIndexOf("\n{") + 1));
     assert.match(last.state, /^(kept|rolledBack)$/);
   }, LIMIT_MS);
-  assert.equal(await saved(node), last.state === "kept" ? next : before);
-  if (last.state === "rolledBack") assert.match(last.detail, /after a power failure/);
-  return last.state;
+  return last;
+}
+
+/** Sends a patch as a client of 0.9 does, which makes no further call. */
+function send(node: string, operations: PatchOperation[], mode = "no-reboot") {
+  const text = JSON.stringify(operations);
+  return talosctl(node, "patch", "machineconfig", "--wait=false", "-m", mode, "-p", text);
 }
 
 containerTest("a node that is killed during a trial returns to its old configuration", async () => {
-  assert.equal(await killDuringChange(NODES[1], 0, 0), "rolledBack");
+  const node = NODES[1];
+  const before = await saved(node);
+  assert.equal((await send(node, eth0(staticAddress("10.0.9.16/24")))).code, 0);
+  await cluster.kill(node);
+  await cluster.start(node);
+  assert.match((await lastChange(node)).detail, /after a power failure/);
+  assert.equal(await saved(node), before);
 }, NEEDS);
 
+/** Kills a node at a random moment of a valid change. Returns what became of the change. */
+async function killDuringChange(node: string, round: number): Promise<string> {
+  const [before, { number }] = [await saved(node), await lastChange(node)];
+  const operations: PatchOperation[] = [
+    { op: "add", path: "/machine/network/hostname", value: `round-${round}` },
+  ];
+  const reboots = round % 3 === 2;
+  const sent = send(node, operations, reboots ? "reboot" : "no-reboot");
+  // The first write of a change starts the random time, which is often very short.
+  const watcher = Deno.watchFs(cluster.path(node, "state"), { recursive: false });
+  for await (const { paths } of watcher) if (/\/(\.tmp|changes)/.test(paths.join())) break;
+  await sleep(Math.random() ** 3 * (reboots ? 20_000 : 5_000));
+  await cluster.kill(node);
+  const isAccepted = (await sent).code === 0;
+  await cluster.start(node);
+  const last = await lastChange(node);
+  const state = last.number === number && !isAccepted ? "not received" : last.state;
+  assert.equal(await saved(node), state === "kept" ? applyPatch(before, operations) : before);
+  if (state === "rolledBack") assert.match(last.detail, /after a power failure/);
+  return state;
+}
+
 containerTest("nodes that are killed at 21 random moments run a whole configuration", async () => {
-  const states = await Promise.all(
-    NODES.map((node) =>
-      Array.fromAsync({ length: 7 }, (_, round) => killDuringChange(node, round, 4_000))
-    ),
-  );
-  assert.ok(states.some((some) => some.includes("rolledBack")));
+  const rounds = (node: string) =>
+    Array.fromAsync({ length: 7 }, (_, round) => killDuringChange(node, round));
+  const states = (await Promise.all(NODES.map(rounds))).join();
+  say(states);
+  assert.match(states, /rolledBack/);
+}, LONG);
+
+containerTest("a node reboots again to undo a wrong address that came with a reboot", async () => {
+  const node = NODES[0];
+  const [before, boots] = [await saved(node), await cluster.boots(node)];
+  assert.equal((await send(node, eth0(staticAddress("10.0.9.15/24")), "reboot")).code, 0);
+  await eventually(async () => assert.equal(await cluster.boots(node), boots + 2));
+  assert.match((await lastChange(node)).detail, /no default gateway responds/);
+  assert.equal(await saved(node), before);
 }, LONG);

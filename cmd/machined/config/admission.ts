@@ -27,7 +27,9 @@ export interface AdmissionDeps {
    * data. `fresh` is set if the machine would be installed now.
    */
   readonly machineFault: (config: MachineConfig, fresh: boolean) => Promise<string | undefined>;
-  /** Returns whether a boot finds another configuration, which replaces one with `persist: false`. */
+  /**
+   * Returns whether a boot finds another configuration, which replaces one with `persist: false`.
+   */
   readonly hasSource?: () => Promise<boolean>;
   /** While a release is on trial, a reboot returns to the previous one. */
   readonly releases?: { readonly onTrial: boolean };
@@ -108,7 +110,9 @@ function isForReboot({ effect }: PlannedChange): boolean {
   return effect.when === "reboot";
 }
 
-/** Whether a rollback can undo the rest of a change. A new role needs the rest, such as its secrets. */
+/**
+ * Whether a rollback can undo the rest of a change. A new role needs the rest, such as its secrets.
+ */
 function isSeparable(plan: readonly PlannedChange[]): boolean {
   return plan.some(({ lasting }) => lasting === undefined) &&
     !plan.some(({ path }) => formatPath(path) === "machine.type");

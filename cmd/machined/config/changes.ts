@@ -133,8 +133,8 @@ export class ConfigChanges {
   }
 
   /**
-   * Applies a configuration, and rolls it back after `ms` unless `confirm` is called. If it cannot be
-   * applied immediately, the machine reboots, and the time starts when its API is up again.
+   * Applies a configuration, and rolls it back after `ms` unless `confirm` is called. If it cannot
+   * be applied immediately, the machine reboots, and the time starts when its API is up again.
    *
    * @param live if set, a trial that needs a reboot is refused
    */

@@ -1,6 +1,6 @@
 /**
- * Keeps a `ConfigState` on STATE, so that a power failure at any moment leaves a whole configuration
- * and the record of its trial. `config.yaml` is always that for the next boot.
+ * Keeps a `ConfigState` on STATE, so that a power failure at any moment leaves a whole
+ * configuration and the record of its trial. `config.yaml` is always that for the next boot.
  */
 import { createHash } from "node:crypto";
 import { applyPatch, MAX_CONFIG_BYTES } from "$lib/config/mod.ts";
@@ -22,8 +22,8 @@ import {
 export interface ChangeRecord {
   readonly changes: readonly ConfigChangeSpec[];
   /**
-   * SHA-256 of the texts that `config.yaml` can have. With another one, the record is out of date: a
-   * user or an older release has replaced the file.
+   * SHA-256 of the texts that `config.yaml` can have. With another one, the record is out of date:
+   * a user or an older release has replaced the file.
    */
   readonly digests: readonly string[];
   readonly trial?: Terms & {
@@ -73,8 +73,9 @@ export function recordOf(state: ConfigState, saved: string, image: string): Chan
 }
 
 /**
- * Returns the state with which a boot begins. A trial that was running when the machine went down has
- * failed, unless another image ran it: then the release may be to blame, and the trial starts again.
+ * Returns the state with which a boot begins. A trial that was running when the machine went down
+ * has failed, unless another image ran it: then the release may be to blame, and the trial starts
+ * again.
  *
  * @param text the saved configuration, or that from another source
  */

@@ -32,7 +32,10 @@ export async function readInWorker(
     { text: "", errors: [{ path: [], message }], warnings: [], invalid: [] };
 }
 
-/** Calls `advance` in a worker with the program at `workerUrl`. Refuses texts that take too much time. */
+/**
+ * Calls `advance` in a worker with the program at `workerUrl`. Refuses texts that take too much
+ * time.
+ */
 export async function advanceInWorker(
   request: AdvanceRequest,
   workerUrl: string,

@@ -1,4 +1,6 @@
-/** Finds out whether the programs of Kubernetes run with the configuration that the node has now. */
+/**
+ * Finds out whether the programs of Kubernetes run with the configuration that the node has now.
+ */
 import { configuredImages, type MachineConfig } from "$lib/config/mod.ts";
 import type { Cri } from "$lib/containerd/mod.ts";
 import { find, type StateReader } from "$lib/cosi/mod.ts";

@@ -6,7 +6,10 @@ import { systemClock } from "$lib/clock/mod.ts";
 const ARP_MS = 1_000;
 /** ATF_COM of linux/if_arp.h: the hardware address is known. */
 const RESOLVED = 2;
-/** The discard service (RFC 863). The kernel resolves the hardware address of the gateway before it sends. */
+/**
+ * The discard service (RFC 863). The kernel resolves the hardware address of the gateway before it
+ * sends.
+ */
 const DISCARD_PORT = 9;
 
 interface Gateway {
@@ -15,8 +18,9 @@ interface Gateway {
 }
 
 /**
- * Returns whether an IPv4 default gateway responds. The services of a cluster with a single control plane are
- * healthy even if its address is on the wrong interface, because a machine always reaches its own addresses.
+ * Returns whether an IPv4 default gateway responds. The services of a cluster with a single control
+ * plane are healthy even if its address is on the wrong interface, because a machine always reaches
+ * its own addresses.
  */
 export async function reachesGateway(
   directory = "/proc/net",

@@ -1,6 +1,6 @@
 /**
- * The rule for new releases and new configurations: what worked before works again, and the node has
- * no new problem that fails a trial.
+ * The rule for new releases and new configurations: what worked before works again, and the node
+ * has no new problem that fails a trial.
  */
 import type { CurrentProblem } from "$lib/resources/mod.ts";
 import type { ServiceManager, ServiceStatus } from "$lib/service/mod.ts";
@@ -198,8 +198,9 @@ export const UNREADABLE = "endpoint";
 export const PULL_FAILED = "pull";
 
 /**
- * Returns the new problems that fail a trial. The repair of one fault can uncover the next, so those
- * of the network count only if it had none, and those of Kubernetes only if the node was Ready.
+ * Returns the new problems that fail a trial. The repair of one fault can uncover the next, so
+ * those of the network count only if it had none, and those of Kubernetes only if the node was
+ * Ready.
  */
 function problemFindings(problems: readonly CurrentProblem[], before: HealthyParts): Finding[] {
   const known = before.problems;

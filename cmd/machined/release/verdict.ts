@@ -45,7 +45,9 @@ const PULL_MS = 70_000;
 const MAX_EXITS = 3;
 const AFTER_BOOT = { factor: 3, ms: 60_000, exits: 5 } as const;
 
-/** Returns how long a finding may last. Only the total time limits those that can be slow starts. */
+/**
+ * Returns how long a finding may last. Only the total time limits those that can be slow starts.
+ */
 function patienceMs({ layer, id }: Finding, limits: TrialLimits): number {
   if (layer === "setting") return id.startsWith("config.") ? SETTING_MS : Infinity;
   if (layer === "network") return NETWORK_MS;
@@ -54,7 +56,9 @@ function patienceMs({ layer, id }: Finding, limits: TrialLimits): number {
   return id === UNREADABLE && limits.changesEndpoint ? ENDPOINT_MS : Infinity;
 }
 
-/** Returns the verdict after one more check, or else the progress. `findings` are in their order. */
+/**
+ * Returns the verdict after one more check, or else the progress. `findings` are in their order.
+ */
 export function assess(
   progress: Progress,
   { findings, atMs }: { readonly findings: readonly Finding[]; readonly atMs: number },

@@ -70,8 +70,8 @@ const restoreCommand = command({
     const field = replacedKey(configOf(await runningText(client)), configOf(text));
     if (field !== undefined) {
       throw new Error(
-        `Cannot restore configuration ${number}: it has a key in ${field} that the node no longer ` +
-          `accepts; take the other values from 'talosctl config-history diff ${number}'`,
+        `Cannot restore configuration ${number}: it has a key in ${field} that the node no ` +
+          `longer accepts; take the other values from 'talosctl config-history diff ${number}'`,
       );
     }
     await applyConfig(session, client, text, mode);
