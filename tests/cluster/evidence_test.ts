@@ -23,7 +23,7 @@ containerTest("logs --boot -1 shows the last lines before a power failure", asyn
   await eventually(() => cluster.talosctl(MASTER, "version"), LIMIT_MS);
   const after = await cluster.talosctl(MASTER, "logs", "machined", "--boot", "-1");
   assert.ok(after.startsWith(before.slice(0, before.indexOf("boot sequence: done"))), after);
-  assert.match(await cluster.talosctl(MASTER, "logs", "networkd", "--boot", "-1"), /eth0/);
+  assert.match(await cluster.talosctl(MASTER, "logs", "networkd", "--boot", "-1"), /ready/);
 }, { ...NEEDS, startsMachine: true });
 
 containerTest("machine.metrics opens and closes the port without a reboot", async () => {
