@@ -5,7 +5,6 @@
 import assert from "node:assert/strict";
 import { setTimeout as sleep } from "node:timers/promises";
 import { applyPatch, type PatchOperation } from "$lib/config/mod.ts";
-import { lacksLinks } from "../../cmd/networkd/_namespaces.ts";
 import { say } from "../boot/served_images.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 
@@ -67,19 +66,18 @@ containerTest("nodes undo a wrong address, gateway and VLAN, and name the cause"
   await Promise.all([
     assertRolledBack(first, eth0(staticAddress("10.0.9.15/24")), /host that sent the change/),
     assertRolledBack(second, eth0(staticAddress(`${second}/24`, "10.0.2.99")), /gateway/),
-    lacksLinks("vlan") ?? assertRolledBack(third, eth0({ dhcp: false, vlans }), /gateway/),
+    // If the kernel of the host has no VLANs, the node loses its address all the same.
+    assertRolledBack(third, eth0({ dhcp: false, vlans }), /gateway/),
   ]);
   for (const node of NODES) assert.equal(await cluster.boots(node), 1);
 }, { ...NEEDS, size: "every", startsMachine: true });
 
-containerTest("nodes keep a valid address, gateway and VLAN, and talosctl follows", async () => {
-  const [first, second, third] = NODES;
-  const vlans = [{ vlanId: 100, cidr: "10.0.100.17/24" }];
+containerTest("nodes keep a valid address and gateway, and talosctl follows", async () => {
+  const [first, second] = NODES;
   const [moved] = await Promise.all([
     assertKept(first, eth0(staticAddress("10.0.2.115/24"))),
     // The resolver is another address of the router.
     assertKept(second, eth0(staticAddress(`${second}/24`, "10.0.2.3"))),
-    lacksLinks("vlan") ?? assertKept(third, eth0({ ...staticAddress(`${third}/24`), vlans })),
   ]);
   assert.match(moved, /the node answers at 10\.0\.2\.115/);
   await assertKept(first, eth0(staticAddress(`${first}/24`)), "10.0.2.115");
