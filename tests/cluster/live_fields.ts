@@ -47,7 +47,8 @@ export const WITHOUT_EFFECT = { "cluster.podCheckpointer.image": "it is accepted
 export const MANIFEST = (name: string): string =>
   `apiVersion: v1\nkind: Namespace\nmetadata:\n  name: ${name}\n`;
 
-const read = (path: string) => (node: Probe) => node.read(path).catch(String);
+const read = (path: string) => (node: Probe) =>
+  node.read(path).catch((error) => /no such file/.test(error) ? "" : Promise.reject(error));
 const get = (type: string) => (node: Probe) => node.talosctl("get", type, "-o", "yaml");
 const secret = (name: string) => read(`/system/secrets/kubernetes/kube-apiserver/${name}`);
 const kubectl = (...args: string[]) => (node: Probe) => node.kubectl("get", ...args, "-o", "yaml");
@@ -86,7 +87,7 @@ export function liveFields(
     { on, set, see, mark }
   );
   return [
-    ...machineRows(row("container")),
+    ...machineRows(row("container"), base),
     ...secretRows(row("container"), base, next, other),
     ...clusterRows(row("container"), server),
     ...kubernetesRows(row("kubernetes"), base),
@@ -111,7 +112,7 @@ export function liveFields(
 
 type MakeRow = (set: Row["set"], see: Row["see"], mark: Row["mark"]) => Row;
 
-function machineRows(row: MakeRow): Row[] {
+function machineRows(row: MakeRow, { machine }: MachineConfig): Row[] {
   const interfaces = [
     {
       interface: "eth0",
@@ -136,7 +137,11 @@ function machineRows(row: MakeRow): Row[] {
   };
   return [
     row({ debug: true }, debugs, /Kubeconfig/),
-    row({ "machine.certSANs": ["live.test"] }, (node) => node.certificate(50000), "live.test"),
+    row(
+      { "machine.certSANs": [...machine.certSANs, "live.test"] },
+      (node) => node.certificate(50000),
+      "live.test",
+    ),
     row(
       { "machine.network.hostname": "renamed.live.test" },
       read("/proc/sys/kernel/hostname"),
@@ -163,7 +168,7 @@ function machineRows(row: MakeRow): Row[] {
     row({ "machine.files": files }, read("/var/live/file"), "created"),
     row({ "machine.files": files }, read("/etc/passwd"), "live:x:99"),
     row(
-      { "machine.env": { LIVE: "set" } },
+      { "machine.env": { ...machine.env, LIVE: "set" } },
       ofProcess(/containerd .*--config/, "environ"),
       "LIVE=set",
     ),
@@ -324,7 +329,9 @@ function kubernetesRows(row: MakeRow, base: MachineConfig): Row[] {
       ),
     ]),
     row(
-      { "cluster.apiServer.certSANs": ["127.0.0.2", "kube.live.test"] },
+      {
+        "cluster.apiServer.certSANs": [...base.cluster.apiServer?.certSANs ?? [], "kube.live.test"],
+      },
       (node) => node.certificate(6443),
       "kube.live.test",
     ),

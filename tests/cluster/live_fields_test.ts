@@ -14,6 +14,7 @@ import {
 } from "$lib/config/mod.ts";
 import { tlsTransport } from "$lib/grpc/mod.ts";
 import { APID_PORT, TRUSTD_PORT } from "$lib/paths/mod.ts";
+import { tlsKey } from "$lib/pki/mod.ts";
 import { addContext, contextOf, Talosconfig } from "$lib/talosconfig/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { askTrustd } from "../../cmd/machined/identity/certificate.ts";
@@ -40,7 +41,7 @@ async function probeOf(cluster: ContainerCluster, base: MachineConfig): Promise<
       port: APID_PORT,
       ca,
       cert: crt,
-      key,
+      key: tlsKey(key),
       timeoutMs: 10_000,
     });
     try {
@@ -58,7 +59,7 @@ async function probeOf(cluster: ContainerCluster, base: MachineConfig): Promise<
     console: () => cluster.console(NODE),
     certificate: (port) =>
       new Promise((resolve, reject) => {
-        const client = { cert: admin.crt, key: admin.key, ALPNProtocols: ["h2"] };
+        const client = { cert: admin.crt, key: tlsKey(admin.key), ALPNProtocols: ["h2"] };
         const socket = tls.connect({ host, port, ...client, rejectUnauthorized: false }, () => {
           resolve(socket.getPeerCertificate().subjectaltname ?? "");
           socket.destroy();
