@@ -75,7 +75,8 @@ containerTest("the support archive has all nodes that respond, and no secret", a
   ];
   assert.deepEqual(expected.filter((name) => !files.has(name)), [], files.get("summary.txt"));
   await cluster.user.print(["support", "--force", "-O", path]);
-  assert.ok((await readArchive(path)).has(`${MASTER}/config/v1alpha1.yaml`));
+  // Without Kubernetes, a node is known by the address of its endpoint.
+  assert.match([...(await readArchive(path)).keys()].join("\n"), /^[\d.]+\/config\/v1alpha1/m);
 }, NEEDS);
 
 containerTest("a reset erases the logs of earlier boots", async () => {
