@@ -114,6 +114,7 @@ const PULL_CAUSES: readonly (readonly [RegExp, ProblemCode])[] = [
  */
 export function pullProblem(image: string, what: string, error: unknown): Problem {
   const reason = ConnectError.from(error).rawMessage
+    .replace(/^failed to resolve image: (failed to do request: )?/, "")
     .replace(/current time (\d{4}-\d\d-\d\d)T\S+/g, "current date $1")
     .replace(/:\d+->/g, "->");
   const code = PULL_CAUSES.find(([pattern]) => pattern.test(reason))?.[1] ?? "image.notFound";

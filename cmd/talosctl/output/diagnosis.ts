@@ -137,7 +137,11 @@ const LABEL_WIDTH = 10;
 
 /** Explains the first causes that matter, and gives each other one a line. */
 export function diagnosisLines({ nodes, causes }: Diagnosis, { all = false } = {}): string[] {
-  const serious = causes.filter(({ confirmed, minor }) => confirmed && !minor);
+  // Of the causes with the same remedy, such as two images of one registry, one is enough.
+  const serious = causes.filter(({ confirmed, minor, code, remedy }, at) =>
+    confirmed && !minor &&
+    causes.findIndex((one) => one.code === code && one.remedy === remedy) === at
+  );
   const shown = all
     ? causes
     : serious.length > 0

@@ -85,3 +85,11 @@ Deno.test("diagnosisLines() says that it knows no cause for a symptom, and names
   ]);
   assert.deepEqual(lines(report("a")), []);
 });
+
+Deno.test("diagnosisLines() explains only one of the causes that have the same remedy", () => {
+  const text = lines(report("a", problem("image.denied", "x"), problem("image.denied", "y")));
+  assert.deepEqual(text.slice(-2), [
+    "Also (--all explains them):",
+    "  a (host-a): A registry denies a pull (y)",
+  ]);
+});
