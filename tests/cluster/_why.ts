@@ -10,7 +10,7 @@ import { type ContainerCluster, eventually } from "./containers.ts";
 
 /** The address of this host in the network of a cluster. */
 export const HOST = "10.0.2.2";
-const CASE_MS = Number(Deno.env.get("WHY_CASE_MS") ?? 5 * 60_000);
+const CASE_MS = Number(Deno.env.get("WHY_CASE_MS") ?? 150_000);
 /** A new cause counts after this time. Waiting for each grace period would take many minutes. */
 const STABLE_SECONDS = 10;
 
@@ -37,16 +37,23 @@ export async function expectCause(
   args = at(cluster, node),
 ): Promise<void> {
   const startMs = performance.now();
+  let detail = "";
   await eventually(async () => {
     const { causes } = await why(cluster, ...args);
     const [first] = causes;
+    detail = first?.detail ?? "";
     assert.equal(first?.code, code, JSON.stringify(causes));
     assert.ok(!first || first.confirmed || (first.ageSeconds ?? 0) >= STABLE_SECONDS);
   }, CASE_MS).catch(async (cause) => {
+    say(`${code} is not named: ${cause.message}`);
     const tail = (await cluster.console(node)).split("\n").slice(-20).join("\n");
     throw new Error(`why does not name ${code} on ${node}: ${cause.message}\n${tail}`);
   });
-  say(`${code ?? "no problem"} after ${Math.round((performance.now() - startMs) / 1_000)} s`);
+  say(
+    `${code ?? "no problem"} after ${
+      Math.round((performance.now() - startMs) / 1_000)
+    } s ${detail}`,
+  );
 }
 
 /** Runs a program in the namespaces of the cluster. */
