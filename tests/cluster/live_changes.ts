@@ -35,7 +35,9 @@ async function untilSeen(node: Probe, rows: readonly Row[], isSet: boolean, limi
         try {
           const text = await see(node);
           const hasMark = typeof mark === "string" ? text.includes(mark) : mark.test(text);
-          if (hasMark !== isSet) faults.set(row, `${wanted} in ${text.slice(0, 1_000)}`);
+          if (hasMark !== isSet) {
+            faults.set(row, `${wanted} in ${JSON.stringify(text.slice(0, 300))}`);
+          }
         } catch (error) {
           faults.set(row, `${wanted}: ${messageOf(error)}`);
         }
@@ -67,11 +69,15 @@ export async function changeAndUndo(
   const boots = async () => (await node.console()).split("machined starts").length;
   const bootsBefore = await boots();
   let running = base;
+  const faults: string[] = [];
   const step = async (set: readonly Row[], seen: readonly Row[]) => {
     const next = withValues(base, ...set.map((row) => row.set));
     const start = (await node.console()).length;
     await apply(encodeConfig(next));
-    await untilSeen(node, seen, set.length > 0, limitMs);
+    // The later steps still run, so that one run shows all fields that fail.
+    await untilSeen(node, seen, set.length > 0, limitMs).catch((error) =>
+      faults.push(messageOf(error))
+    );
     const announced = restartsOf(running, next);
     const stopped = (await node.console()).slice(start).matchAll(/service\[(\w+)\]\(Stopping\)/g);
     assert.deepEqual([...stopped].map(([, id]) => id!).filter((id) => !announced.includes(id)), []);
@@ -82,9 +88,10 @@ export async function changeAndUndo(
     if (quiet.length > 0) await step(quiet, quiet);
     await step(rows, others);
     await step([], rows);
+    assert.equal(faults.length, 0);
     assert.equal(await boots(), bootsBefore);
   } catch (error) {
-    say((await node.console()).split("\n").slice(-150).join("\n"));
+    say((await node.console()).split("\n").slice(-150).concat(faults).join("\n"));
     throw error;
   }
 }

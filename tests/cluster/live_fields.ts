@@ -209,7 +209,7 @@ function secretRows(
   };
   const key = next.serviceAccountKey! + publicParts(cluster.serviceAccount!.key).join("");
   const bootstrap = read("/etc/kubernetes/bootstrap-kubeconfig");
-  const aescbc = next.aescbcEncryptionSecret;
+  const [aescbc, secretbox] = [next.aescbcEncryptionSecret, other.aescbcEncryptionSecret];
   return [
     row(
       { "machine.token": next.machineToken },
@@ -220,6 +220,11 @@ function secretRows(
     row(machineCas, (node) => node.login(other.ca), "accepted"),
     row({ "cluster.token": next.bootstrapToken }, bootstrap, next.bootstrapToken),
     row({ "cluster.aescbcEncryptionSecret": aescbc }, secret("encryptionconfig.yaml"), aescbc),
+    row(
+      { "cluster.secretboxEncryptionSecret": secretbox },
+      secret("encryptionconfig.yaml"),
+      secretbox,
+    ),
     row(clusterCas, read("/etc/kubernetes/pki/ca.crt"), endOf(next.kubernetesCa.crt)),
     row(clusterCas, secret("ca.crt"), endOf(other.kubernetesCa.crt)),
     row(
@@ -242,6 +247,8 @@ function secretRows(
 
 function clusterRows(row: MakeRow, server: string): Row[] {
   const [settings, manifests] = [get("kubernetescontrolplaneconfigs"), get("manifests")];
+  const extras = (node: Probe) =>
+    node.talosctl("get", "manifests", "--namespace", "extras", "-o", "yaml");
   const kubelet = read("/etc/kubernetes/kubelet.yaml");
   const kubeconfig = (node: Probe) => node.talosctl("kubeconfig", "-");
   const lifetime = async (node: Probe) => {
@@ -263,7 +270,8 @@ function clusterRows(row: MakeRow, server: string): Row[] {
       "127.0.0.1:7443",
     ),
     row({ "cluster.clusterName": "renamed" }, kubeconfig, "admin@renamed"),
-    row({ "cluster.network.cni": cni }, manifests, "name: network"),
+    row({ "cluster.network.cni": cni }, extras, "name: network"),
+    row({ "cluster.allowSchedulingOnControlPlanes": false }, kubelet, "registerWithTaints"),
     row({ "cluster.network.dnsDomain": "live.local" }, kubelet, "live.local"),
     row({ "cluster.network.podSubnets": ["10.200.0.0/16"] }, settings, "10.200.0.0/16"),
     row({ "cluster.network.serviceSubnets": ["10.201.0.0/16"] }, kubelet, "10.201.0.10"),
@@ -273,12 +281,12 @@ function clusterRows(row: MakeRow, server: string): Row[] {
         "cluster.extraManifests": [`${server}/extra`],
         "cluster.extraManifestHeaders": { "X-Name": "from-header" },
       },
-      manifests,
+      extras,
       "name: from-header",
     ),
     row(
       { "cluster.inlineManifests": [{ name: "a", contents: MANIFEST("inline") }] },
-      manifests,
+      extras,
       "name: inline",
     ),
     row({ "cluster.adminKubeconfig.certLifetime": 3 * 864e5 }, lifetime, "days: 3."),

@@ -18,7 +18,7 @@ import { tlsKey } from "$lib/pki/mod.ts";
 import { addContext, contextOf, Talosconfig } from "$lib/talosconfig/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { askTrustd } from "../../cmd/machined/identity/certificate.ts";
-import { ContainerCluster, containerTest, STEP_MS } from "./containers.ts";
+import { ContainerCluster, containerTest } from "./containers.ts";
 import { ACCEPTED, urlOf } from "./credentials.ts";
 import { changeAndUndo } from "./live_changes.ts";
 import { type Kind, liveFields, MANIFEST, type Probe, WITHOUT_EFFECT } from "./live_fields.ts";
@@ -130,6 +130,6 @@ containerTest(
 
 containerTest(
   "the kubelet and the pods of Kubernetes follow their settings without a reboot",
-  () => testRows("kubernetes", STEP_MS),
+  () => testRows("kubernetes", 180_000),
   { size: "long" },
 );

@@ -232,7 +232,7 @@ export const cluster = object("ClusterSection", "Settings for the whole cluster.
   secretboxEncryptionSecret: optional(scalar(text), {
     doc: "The same for secretbox, as in Talos 1.x.\nIf both keys are set, this one only decrypts.",
     secret: true,
-    effect: now(API_SERVER),
+    effect: now(...CONTROL_PLANE),
   }),
   ca: optional(pemPair, {
     doc: "The CA of Kubernetes.",
@@ -325,7 +325,7 @@ export const cluster = object("ClusterSection", "Settings for the whole cluster.
   }),
   allowSchedulingOnControlPlanes: optional(scalar(bool), {
     doc: "The name of `allowSchedulingOnMasters` in Talos 1.x. It takes precedence.",
-    effect: now(),
+    effect: now("kubelet"),
   }),
   allowSchedulingOnMasters: optional(scalar(bool), {
     doc: `Allows workloads on control plane nodes.`,
