@@ -281,6 +281,9 @@ function platformSettings({ has, lowestOomScore }: Platform) {
     ...has.kernel ? {} : {
       featureGates: { KubeletInUserNamespace: true },
       oomScoreAdj: Math.max(-999, lowestOomScore),
+      // A new API server refuses its own mirror pod until it has created the priority classes. The
+      // kubelet retries only at this interval, by default after a minute.
+      syncFrequency: "10s",
     },
     // /var is on a disk of the host. Removing images and pods does not help if others fill it.
     ...has.disks ? {} : {
