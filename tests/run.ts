@@ -426,12 +426,13 @@ async function main(args: readonly string[]): Promise<number> {
       `${result.failed} failed, ${result.skipped} skipped${note}`;
     return { result, line };
   };
-  // The only machine of a quick run has one CPU, so the other suites can use the second core of the host.
-  const boot = size === "quick" ? suites.find(({ name }) => name === "boot") : undefined;
-  const booting = boot && run(boot);
+  // One suite runs beside the others, which use one core meanwhile: the only machine of a quick run
+  // has one CPU, and clusters mostly wait.
+  const beside = suites.find(({ name }) => name === (size === "quick" ? "boot" : "cluster"));
+  const running = beside && run(beside);
   const results: SuiteResult[] = [];
   for (const suite of suites) {
-    const { result, line } = await (suite === boot ? booting! : run(suite, booting));
+    const { result, line } = await (suite === beside ? running! : run(suite, running));
     results.push(result);
     table.push(line);
   }
