@@ -35,6 +35,7 @@ export async function makeDisk(
   sizeBytes: number,
   secureBoot?: SecureBootKey,
   image = DIST,
+  kernelArguments: readonly string[] = [],
 ): Promise<string> {
   const output = join(directory, "disk.raw");
   await buildDisk({
@@ -42,7 +43,7 @@ export async function makeDisk(
     output,
     format: "raw",
     sizeBytes: IMAGE_BYTES,
-    extraArguments: EMULATED_ARGUMENTS,
+    extraArguments: [...EMULATED_ARGUMENTS, ...kernelArguments],
     secureBoot,
     lock: parseLock(await Deno.readTextFile(LOCK_FILE)),
     cache: CACHE,

@@ -37,6 +37,8 @@ export interface VmOptions {
   readonly adapters?: readonly string[];
   /** Additional arguments for QEMU. */
   readonly args?: readonly string[];
+  /** A command that executes QEMU, such as `nsenter`. */
+  readonly wrapper?: readonly string[];
 }
 
 /** Firmware of a virtual machine, and the file for its variables. */
@@ -103,8 +105,9 @@ export class Vm implements AsyncDisposable {
       ]),
       ...options.args ?? [],
     ];
-    const process = new Deno.Command("qemu-system-x86_64", {
-      args,
+    const [program, ...rest] = [...options.wrapper ?? [], "qemu-system-x86_64", ...args];
+    const process = new Deno.Command(program!, {
+      args: rest,
       stdin: "null",
       stdout: "null",
       stderr: "inherit",

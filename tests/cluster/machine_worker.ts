@@ -1,0 +1,105 @@
+/**
+ * A virtual machine as a worker of a cluster of containers: real disks and upgrades, without the
+ * minutes that an emulated control plane needs for each restart.
+ */
+import assert from "node:assert/strict";
+import { join } from "node:path";
+import { fileURLToPath } from "node:url";
+import {
+  applyPatch,
+  generateConfigs,
+  parseConfig,
+  type PatchOperation,
+  secretsOf,
+} from "$lib/config/mod.ts";
+import { parse } from "yaml";
+import { run } from "../../cmd/talosctl/cluster/containers/host_tools.ts";
+import { BRIDGE } from "../../cmd/talosctl/cluster/containers/network_process.ts";
+import { EMULATED_ARGUMENTS } from "../../cmd/talosctl/cluster/qemu.ts";
+import { freshFirmware, makeDisk } from "../boot/disk_image.ts";
+import { BOOTED } from "../boot/disk_node.ts";
+import { blankDisk } from "../boot/disks.ts";
+import { LONG_TRIAL } from "../boot/kubernetes.ts";
+import { BOOT_MS, DIST } from "../boot/node.ts";
+import { Vm } from "../boot/vm.ts";
+import { type ContainerCluster, eventually } from "./containers.ts";
+
+/** The machine's name, also in Kubernetes, and its address. */
+export const MACHINE = { name: "machine", ip: "10.0.2.60" } as const;
+
+const GATEWAY = "10.0.2.2";
+const TAP = "tap0";
+const TALOSCTL = fileURLToPath(new URL("../../cmd/talosctl/main.ts", import.meta.url));
+
+/**
+ * Boots the machine from a disk in `directory`, and waits until it runs with the configuration of a
+ * worker. /dev/vdb is a blank disk.
+ */
+export async function startMachineWorker(
+  cluster: ContainerCluster,
+  directory: string,
+  patch: readonly PatchOperation[] = [],
+): Promise<Vm> {
+  for (const words of [`tuntap add ${TAP} mode tap`, `link set ${TAP} master ${BRIDGE} up`]) {
+    await run("nsenter", ...(await cluster.networkCommand(["ip", ...words.split(" ")])).slice(1));
+  }
+  const address = `ip=${MACHINE.ip}::${GATEWAY}:255.255.255.0::eth0:off`;
+  const disks = [
+    await makeDisk(directory, 12 * 2 ** 30, undefined, DIST, [address]),
+    join(directory, "data.raw"),
+  ];
+  await blankDisk(disks[1]!, 2 ** 30);
+  await using started = new AsyncDisposableStack();
+  const vm = started.use(Vm.start({
+    ...{ directory, disks, kernel: "", initrd: "", cmdline: "", memoryMib: 2048 },
+    firmware: await freshFirmware(directory),
+    wrapper: await cluster.networkCommand([]),
+    adapters: [
+      ...["-netdev", `tap,id=tap,ifname=${TAP},script=no,downscript=no`],
+      ...["-device", "virtio-net-pci,netdev=tap"],
+    ],
+  }));
+  const file = await cluster.user.file("machine.yaml", await workerConfig(cluster, patch));
+  await vm.until(/maintenance mode: /, BOOT_MS);
+  const apply = ["apply-config", "--insecure", "--nodes", MACHINE.ip, "--file", file];
+  const command = [Deno.execPath(), "run", "-A", "--quiet", TALOSCTL, ...apply];
+  await eventually(async () => {
+    const { code, stderr } = await cluster.inNetwork(command);
+    assert.equal(code, 0, stderr);
+  });
+  await vm.until(BOOTED, BOOT_MS);
+  started.move();
+  return vm;
+}
+
+async function workerConfig(
+  cluster: ContainerCluster,
+  patch: readonly PatchOperation[],
+): Promise<string> {
+  const text = await Deno.readTextFile(cluster.configFile(cluster.masters[0]!));
+  const config = parseConfig(text).config!;
+  const { kubelet, registries } = parse(text).machine;
+  const { join: yaml } = generateConfigs({
+    clusterName: "test",
+    endpoint: config.cluster.controlPlane.endpoint,
+    secrets: secretsOf(config),
+    installDisk: "/dev/vda",
+  });
+  const routes = [{ network: "0.0.0.0/0", gateway: GATEWAY }];
+  const values = {
+    kubelet,
+    registries,
+    // The cluster's network has no time server.
+    time: { disabled: true },
+    network: {
+      hostname: MACHINE.name,
+      interfaces: [{ interface: "eth0", cidr: `${MACHINE.ip}/24`, routes }],
+    },
+    "install/extraKernelArgs": [...EMULATED_ARGUMENTS, LONG_TRIAL],
+  };
+  return applyPatch(yaml, [
+    ...Object.entries(values)
+      .map(([key, value]) => ({ op: "add", path: `/machine/${key}`, value } as const)),
+    ...patch,
+  ]);
+}
