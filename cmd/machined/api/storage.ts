@@ -5,6 +5,7 @@ import { isBusy, rereadPartitions, zeroDevice } from "$ffi/block_device.ts";
 import { withTimeLimit } from "$lib/clock/mod.ts";
 import type { BlockDevice } from "$lib/disk/mod.ts";
 import type { DiskSpec } from "$lib/resources/mod.ts";
+import { COPY_VAR } from "$lib/text/mod.ts";
 import {
   BlockDeviceWipeDescriptor_Method as WipeMethod,
   Disk_Type,
@@ -137,7 +138,10 @@ function unused(name: string, devices: readonly BlockDevice[]) {
   const partitions = devices.filter(({ disk }) => disk === name);
   const related = [device, ...partitions, ...devices.filter((one) => one.name === device.disk)];
   if (related.some(({ isSystemDisk, volumeName }) => isSystemDisk || volumeName !== undefined)) {
-    throw precondition(`Cannot wipe ${name}: it belongs to the system; use "talosctl reset"`);
+    throw precondition(
+      `Cannot wipe ${name}: it belongs to the system; to erase the node, ${COPY_VAR} and then ` +
+        'run "talosctl reset"',
+    );
   }
   if (device.readOnly) throw precondition(`Cannot wipe ${name}: it is read-only`);
   if (isBusy(`/dev/${name}`)) {
