@@ -134,6 +134,27 @@ Deno.test("serveStreams() disconnects a client that does not read when unread da
   await server.close();
 });
 
+Deno.test("serveStreams() counts an unfinished header block towards waitingBytes", async () => {
+  const reasons: string[] = [];
+  const server = await serveStreams({
+    listen: { host: "127.0.0.1", port: 0 },
+    tls: { identity },
+    onStream: ok,
+    onRefused: (_, reason) => reasons.push(reason),
+    limits: { waitingBytes: 4_096, firstCallMs: 5_000 },
+  });
+  const to = { host: "127.0.0.1", port: server.port };
+  const socket = tls.connect({ ...to, rejectUnauthorized: false, ALPNProtocols: ["h2"] });
+  socket.on("error", () => {}).resume();
+  socket.write(PREFACE);
+  // HEADERS of 8 KiB without END_HEADERS.
+  socket.write(Uint8Array.of(...SETTINGS, 0, 0x20, 0, 1, 0, 0, 0, 0, 1, ...new Uint8Array(0x2000)));
+  await until("dropped", () => reasons.length > 0);
+  socket.destroy();
+  await server.close();
+  assert.deepEqual(reasons, ["the client reads too slowly, or sends too much"]);
+});
+
 Deno.test("drain() finishes an open call and rejects a new one on the same connection", async () => {
   let finish = (): void => {};
   const server = await serving((stream, headers) => {

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { compareReleases, parseRelease } from "./mod.ts";
+import { compareReleases, isSafe, OLDEST_SAFE, parseRelease, VERSION } from "./mod.ts";
 
 Deno.test("compareReleases() orders releases by semantic versioning", () => {
   const ordered = [
@@ -17,4 +17,9 @@ Deno.test("parseRelease() returns undefined for other tags", () => {
   for (const tag of ["latest", "v1", "v1.2", "0123456", "v1.2.3.4", "v1.2.3-", ""]) {
     assert.equal(parseRelease(tag), undefined, tag);
   }
+});
+
+Deno.test("OLDEST_SAFE admits this release, but not v0.1.0 or a tag without a version", () => {
+  const safe = [VERSION, "v0.1.0", "dev"].filter((tag) => isSafe(tag, OLDEST_SAFE));
+  assert.deepEqual(safe, [VERSION]);
 });

@@ -1,7 +1,18 @@
 import assert from "node:assert/strict";
+import { Containerd } from "$lib/containerd/mod.ts";
+import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { createCa, renewCa } from "$lib/pki/mod.ts";
+import { LogStore } from "$lib/service/mod.ts";
 import { temporaryDirectory } from "../api/testing.ts";
-import { MemberRecord } from "./data.ts";
+import {
+  containerdSkipReason,
+  imageOf,
+  serveImage,
+  TestContainerd,
+} from "../containers/testing.ts";
+import { putControlPlane, testSecrets } from "../controllers_testing.ts";
+import { DataDirectory, MemberRecord } from "./data.ts";
+import { etcdService, type EtcdServiceDeps } from "./service.ts";
 
 const now = new Date();
 const CAS = await Promise.all(
@@ -34,4 +45,49 @@ Deno.test("MemberRecord writes nothing until STATE is mounted", async () => {
   isMounted = true;
   await memberRecord.record(ca(1));
   assert.equal(await memberRecord.wasMember(ca(1)), true);
+});
+
+Deno.test({
+  name: "etcdService() records the membership of the only member of a new cluster",
+  ignore: containerdSkipReason() !== undefined,
+  async fn() {
+    await using stack = new AsyncDisposableStack();
+    const { path } = stack.use(await temporaryDirectory());
+    const rig = stack.use(await TestContainerd.start());
+    const registry = stack.adopt(serveImage(await imageOf({})), (one) => one.close());
+    await rig.mirror("registry.test", registry.port);
+    const world = stack.use(new ControllerHarness([]));
+    await putControlPlane(world);
+    const { etcdCA } = (await testSecrets()).rootEtcd;
+    const cluster = { etcd: { ca: etcdCA, image: "registry.test/etcd:v1" } };
+    const response = { header: { member_id: "1", revision: "1" }, members: [{ ID: "1" }] };
+    const memberRecord = new MemberRecord(path, () => true);
+    const machine = {
+      config: { running: { value: { config: { machine: {}, cluster } } } },
+      runtime: world,
+      logs: new LogStore(),
+      containers: {
+        containerd: stack.use(new Containerd(rig.socket, "system")),
+        images: { hostsDirectory: rig.hosts, architecture: "amd64" },
+      },
+      etcd: {
+        access: {
+          local: async () => ({ call: async () => response, [Symbol.dispose]() {} }),
+          others: async () => [],
+          findRunning: async () => undefined,
+        },
+        data: new DataDirectory(`${path}/etcd`),
+        memberRecord,
+        bootstrap: { requested: true },
+        controlPlaneNames: { candidates: async () => [], read: async () => [] },
+      },
+    } as unknown as EtcdServiceDeps["machine"];
+    const hostNames = () => ({ hostname: "a", addresses: ["10.5.0.2"] });
+    const service = etcdService({ machine, hostNames, pkiDirectory: `${path}/pki` });
+    const { signal } = new AbortController();
+    await service.prepare?.(signal, { preparing() {} });
+    assert.equal(await memberRecord.wasMember(etcdCA.crt), false);
+    await service.health?.check(signal);
+    assert.equal(await memberRecord.wasMember(etcdCA.crt), true);
+  },
 });

@@ -60,6 +60,8 @@ export interface EtcdServiceDeps {
     };
   };
   readonly hostNames: () => HostNames;
+  /** Where the certificates are written. Default: `ETCD_PKI_DIR`. */
+  readonly pkiDirectory?: string;
 }
 
 /** How long to wait for a connection to another control plane. */
@@ -67,7 +69,7 @@ const DIAL_MS = 2_000;
 
 /** The service `etcd`. It continues with its data, starts a new cluster, or joins one. */
 export function etcdService(deps: EtcdServiceDeps): Service {
-  const { machine } = deps;
+  const { machine, pkiDirectory = ETCD_PKI_DIR } = deps;
   const { access, controlPlaneNames, memberRecord, data } = machine.etcd;
   const { containerd, images } = machine.containers;
   const log = machine.logs.writer("etcd");
@@ -111,7 +113,7 @@ export function etcdService(deps: EtcdServiceDeps): Service {
       const issued = new AbortController();
       const waiting = AbortSignal.any([signal, issued.signal]);
       void reportMissingSecrets({ state, hostNames: deps.hostNames, preparing }, waiting);
-      const ca = await writeSecrets(state, ETCD_PKI_DIR, signal).finally(() => issued.abort());
+      const ca = await writeSecrets(state, pkiDirectory, signal).finally(() => issued.abort());
       await data.make();
       await checkOrigin(data, ca);
       const identity = memberIdentity(deps.hostNames(), etcdConfig(machine)?.extraArgs);
@@ -173,7 +175,7 @@ export function etcdService(deps: EtcdServiceDeps): Service {
       async check(signal) {
         // Before the check of the member, which fails if the others refuse the certificate.
         if (prepared) {
-          await renewCertificate(machine.runtime.state, ETCD_PKI_DIR, prepared.ca, signal);
+          await renewCertificate(machine.runtime.state, pkiDirectory, prepared.ca, signal);
         }
         const leaving = await data.leavingMember();
         await checkMember(members, signal);

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { shortenSleeps } from "$lib/clock/testing.ts";
 import type { KubeObject, ObjectLocation } from "$lib/kube/mod.ts";
+import { eventually } from "$lib/service/testing.ts";
 import { settingsWorld } from "../config/testing.ts";
 import { testConfig } from "../controllers_testing.ts";
 import { kubeletPlan } from "./kubelet_plan.ts";
@@ -74,12 +75,9 @@ Deno.test("nodeRoleSetting() labels a node that gets its name late, and again wh
 Deno.test("nodeRoleSetting() labels a Node again that was replaced by one without labels", async () => {
   const states = [node({}), node(LABELS, [MASTER]), undefined, node({})];
   const patches: unknown[] = [];
-  const labelled = Promise.withResolvers<void>();
   const kube = {
     find: () => Promise.resolve(states.shift()),
-    async patch(_type: unknown, _place: unknown, patch: unknown) {
-      if (patches.push(patch) === 2) labelled.resolve();
-    },
+    patch: async (_type: unknown, _place: unknown, patch: unknown) => void patches.push(patch),
     [Symbol.dispose]() {},
   };
   const machine = {
@@ -89,7 +87,7 @@ Deno.test("nodeRoleSetting() labels a Node again that was replaced by one withou
   await using world = settingsWorld(nodeRoleSetting(machine));
   world.settings.start();
   await world.apply({});
-  await labelled.promise;
+  await eventually(() => patches.length >= 2);
   await world.apply({ type: "join" });
   assert.deepEqual(patches[1], controlPlanePatch(node({}), { schedulable: false }));
 });

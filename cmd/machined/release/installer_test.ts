@@ -117,6 +117,23 @@ containerdTest("Installer.fetch() keeps only the signed files, and removes the i
   });
 });
 
+containerdTest("Installer.run() uses the copied files as root, and no snapshot", async () => {
+  const { files, key } = await installerFiles();
+  await withInstaller(files, key, async (installer, containerd) => {
+    const verified = await installer.fetch("registry.test/installer:v1", SIGNAL);
+    // The container may write to all disks, so it must not start.
+    containerd.tasks.create = async ({ containerId = "", rootfs }) => {
+      const { container } = await containerd.containers.get({ id: containerId });
+      const { root } = JSON.parse(new TextDecoder().decode(container?.spec?.value));
+      throw new Error(`root ${root.path} with ${rootfs?.length} mounts`);
+    };
+    const copies = `${installer.deps.directory}/roots/${verified.digest.replace(":", "-")}`;
+    await assert.rejects(installer.run(verified, [], SIGNAL), {
+      message: `the installer failed: root ${copies} with 0 mounts`,
+    });
+  });
+});
+
 containerdTest("Installer.fetch() refuses a release whose version is not the tag", async () => {
   const { files, key } = await installerFiles();
   await withInstaller(files, key, async (installer) => {

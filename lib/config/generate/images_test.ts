@@ -1,4 +1,6 @@
 import assert from "node:assert/strict";
+import { isSafe } from "$lib/version/mod.ts";
+import { ETCD_VERSION } from "./images.ts";
 
 Deno.test("IMAGES has the installer of the release that the program was built for", async () => {
   // The first line of a program that was built with "--tag v0.2.0".
@@ -9,4 +11,8 @@ Deno.test("IMAGES has the installer of the release that the program was built fo
     env: { NO_COLOR: "1" },
   }).output();
   assert.equal(new TextDecoder().decode(stdout).trim(), "ghcr.io/talos-deno/installer:v0.2.0");
+});
+
+Deno.test("ETCD_VERSION is at least 3.6.14, which fixes CVE-2026-73499 and earlier holes", () => {
+  assert.ok(isSafe(ETCD_VERSION, "3.6.14"), ETCD_VERSION);
 });
