@@ -3,6 +3,7 @@ import { fromBinary } from "@bufbuild/protobuf";
 import { KernelCmdline } from "$lib/cmdline/mod.ts";
 import { EventRing } from "$lib/service/mod.ts";
 import { RestartEventSchema } from "$proto/machine/machine_pb.ts";
+import { PodSandboxState } from "$proto/runtime/runtime_pb.ts";
 import { PowerRequests } from "../init/power.ts";
 import type { Machine } from "../machine.ts";
 import { finishSequence, publishRestart, stopAllPods } from "./shutdown.ts";
@@ -74,4 +75,33 @@ Deno.test("finishSequence() stops the pods and continues although the kubelet ca
   }
   assert.deepEqual(steps, ["stop pods"]);
   assert.deepEqual(lines, ["Cannot stop kubelet", "Cannot stop all"]);
+});
+
+Deno.test("stopAllPods() stops the pods by the priorities that it has just read", async () => {
+  const priorities = new Map<string, { priority: number }>();
+  const stopped: string[] = [];
+  const items = ["storage", "writer"].map((id) => (
+    { id, metadata: { uid: id }, annotations: {}, state: PodSandboxState.SANDBOX_READY }
+  ));
+  const machine = {
+    host: { power: new PowerRequests() },
+    podSpecs: {
+      refresh: async () => void priorities.set("storage", { priority: 2_000_001_000 }),
+      get: (uid: string) => priorities.get(uid),
+    },
+    config: { beforeStop: async () => {} },
+    etcd: { sharedAddresses: { release() {} } },
+    services: { stop: async () => {}, status: () => ({ state: "Running" }) },
+    containers: {
+      cri: {
+        listPodSandbox: async () => ({ items }),
+        listContainers: async () => ({ containers: [] }),
+        podSandboxStatus: async () => ({}),
+        stopPodSandbox: async (pod: { podSandboxId: string }) => stopped.push(pod.podSandboxId),
+      },
+    },
+    log() {},
+  } as unknown as Machine;
+  await stopAllPods(machine).run(new AbortController().signal);
+  assert.deepEqual(stopped, ["writer", "storage"]);
 });
