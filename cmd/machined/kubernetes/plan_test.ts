@@ -6,6 +6,7 @@ import {
   type MachineConfig,
   parseConfig,
 } from "$lib/config/mod.ts";
+import { ociSpec } from "$lib/containerd/mod.ts";
 import { nodeName } from "../config/cluster_network.ts";
 import { kubeletPlan, nodeIp } from "./kubelet_plan.ts";
 
@@ -155,6 +156,11 @@ Deno.test("kubeletPlan() shares each directory in which pods can keep data with 
     assert.equal(source, destination);
   }
   assert.deepEqual(mountAt("/mnt/data")?.options, ["rbind", "ro"]);
+});
+
+Deno.test("kubeletPlan() has a read-only root, so that no subPath ends in the container", () => {
+  const { root } = ociSpec(kubeletPlan(config(), "node-a").spec, { env: [], cwd: "/" });
+  assert.deepEqual(root, { path: "rootfs", readonly: true });
 });
 
 Deno.test("kubeletPlan() does not let an extra mount in /var propagate to the host", () => {
