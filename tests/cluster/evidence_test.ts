@@ -24,7 +24,7 @@ containerTest("logs --boot -1 shows the last lines before a power failure", asyn
   const after = await cluster.talosctl(MASTER, "logs", "machined", "--boot", "-1");
   assert.ok(after.startsWith(before.slice(0, before.indexOf("boot sequence: done"))), after);
   assert.match(await cluster.talosctl(MASTER, "logs", "networkd", "--boot", "-1"), /ready/);
-}, { ...NEEDS, startsMachine: true });
+}, { ...NEEDS, startsMachine: true, size: "every" });
 
 containerTest("machine.metrics opens and closes the port without a reboot", async () => {
   const patch = (change: object) => {
@@ -74,10 +74,14 @@ containerTest("the support archive has all nodes that respond, and no secret", a
     `${WORKER}/logs/networkd.log`,
   ];
   assert.deepEqual(expected.filter((name) => !files.has(name)), [], files.get("summary.txt"));
-  await cluster.user.print(["support", "--force", "-O", path]);
+}, NEEDS);
+
+containerTest("support finds a node without --nodes", async () => {
+  const path = join(cluster.user.home, "cluster.tar.gz");
+  await cluster.user.print(["support", "-O", path]);
   // Without Kubernetes, a node is known by the address of its endpoint.
   assert.match([...(await readArchive(path)).keys()].join("\n"), /^[\d.]+\/config\/v1alpha1/m);
-}, NEEDS);
+}, { ...NEEDS, size: "long" });
 
 containerTest("a reset erases the logs of earlier boots", async () => {
   await cluster.talosctl(WORKER, "reset", "--graceful=false");
