@@ -116,7 +116,7 @@ function machineRows(row: MakeRow, { machine }: MachineConfig): Row[] {
   const interfaces = [
     {
       interface: "eth0",
-      addresses: ["10.0.2.15/24", "192.0.2.7/24"],
+      addresses: ["10.0.2.15/24", "10.0.2.107/24"],
       mtu: 1400,
       routes: [
         { network: "0.0.0.0/0", gateway: "10.0.2.2" },
@@ -147,7 +147,7 @@ function machineRows(row: MakeRow, { machine }: MachineConfig): Row[] {
       read("/proc/sys/kernel/hostname"),
       "renamed",
     ),
-    row(network, get("addresses"), "192.0.2.7/24"),
+    row(network, get("addresses"), "10.0.2.107/24"),
     row(network, get("routes"), "198.51.100.0/24"),
     row(network, get("links"), "mtu: 1400"),
     row(
@@ -260,9 +260,9 @@ function clusterRows(row: MakeRow, server: string): Row[] {
   const cni = { name: "custom", urls: [`${server}/network`] };
   return [
     row(
-      { "cluster.controlPlane.endpoint": "https://192.0.2.7:7443" },
+      { "cluster.controlPlane.endpoint": "https://10.0.2.107:7443" },
       read("/etc/kubernetes/bootstrap-kubeconfig"),
-      "192.0.2.7:7443",
+      "10.0.2.107:7443",
     ),
     row(
       { "cluster.controlPlane.localAPIServerPort": 7443 },

@@ -57,8 +57,10 @@ containerTest(
       }, FOLLOW_MS);
 
     try {
-      await move(OLD, NEW, "--try", "--timeout", "75s");
+      await move(OLD, NEW, "--try", "--timeout", "10m");
       await untilAt(NEW);
+      // Joins the trial, and ends it soon.
+      await move(NEW, NEW, "--try", "--timeout", "2s");
       await untilAt(OLD);
       const count = writers.acknowledged.length;
       await eventually(async () => assert.deepEqual(writers.silentSince(count), []), FOLLOW_MS);
