@@ -125,7 +125,7 @@ Deno.test("liveFields() has a row for every field that needs no reboot", () => {
 containerTest(
   "a node applies and undoes its settings, secrets and cluster settings without a reboot",
   () => testRows("container", 60_000),
-  { kubernetes: false },
+  { kubernetes: false, size: "long" },
 );
 
 containerTest(
