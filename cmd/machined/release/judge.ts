@@ -77,6 +77,8 @@ const CHECK_MS = { calls: 10_000, all: 20_000 } as const;
 const CONTROLLERS_MS = 10_000;
 const PROBLEMS_MS = 3_000;
 const POLL_MS = 100;
+/** For so long after a rollback, the next change has to leave working what worked before it. */
+const RECOVERY_MS = 180_000;
 
 /** Returns the judge of configurations. `totalMs` limits each trial. */
 export function configJudge(
@@ -113,6 +115,9 @@ export function configJudge(
     // A setting can wait for the network or a service, whose findings say more.
     return found.length > 0 ? found : waiting;
   };
+  // Programs need time to start again after a rollback. Meanwhile, the node would count as broken,
+  // and keep a second attempt that is just as wrong.
+  let recovering: { readonly baseline: HealthyParts; readonly untilMs: number } | undefined;
   return {
     async baseline(plan, { client, earlier }) {
       const [parts, hosts] = await Promise.all([
@@ -121,7 +126,9 @@ export function configJudge(
       ]);
       const down = services.list().filter(({ up }) => !up).map(({ id }) => id);
       const certificate = identity.fault === undefined;
-      return joined({ ...parts, hosts, down, certificate, endpoint: endpoint() }, earlier);
+      const now = { ...parts, hosts, down, certificate, endpoint: endpoint() };
+      const isRecovering = systemClock.monotonic() < (recovering?.untilMs ?? 0);
+      return joined(now, earlier ?? (isRecovering ? recovering?.baseline : undefined));
     },
     async verdict({ baseline, afterBoot }, onWait, signal) {
       // A static pod gets its new version at the end of a chain of controllers.
@@ -140,7 +147,9 @@ export function configJudge(
         },
         signal,
       );
+      recovering = undefined;
       if (cause === undefined) return undefined;
+      recovering = { baseline, untilMs: systemClock.monotonic() + RECOVERY_MS };
       // Problems know more, such as the flag that a program has refused.
       await refreshProblems();
       const more = (await currentProblems(runtime.state, { unconfirmed: true }))
