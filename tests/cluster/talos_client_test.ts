@@ -10,7 +10,7 @@ const [ENDPOINT, WORKER, UNUSED] = ["10.0.2.15", "10.0.2.16", "10.0.2.99"];
 const LIMIT_MS = 120_000;
 const PATCH = `cluster: {secretboxEncryptionSecret: "${btoa("k".repeat(32))}"}
 ---
-{apiVersion: v1alpha1, kind: DummyLinkConfig, name: extra, addresses: [{address: 192.0.2.7/32}]}
+{apiVersion: v1alpha1, kind: LinkConfig, name: lo, addresses: [{address: 192.0.2.7/32}]}
 ---
 {apiVersion: v1alpha1, kind: StaticHostConfig, name: 192.0.2.8, hostnames: [nas]}
 `;
@@ -92,7 +92,7 @@ containerTest("talosctl 1.12 reads a cluster, and waits for a reboot and a reset
   ) await client(`${command} -n ${ENDPOINT}`, expected);
   const patch = await cluster.user.file("patch.yaml", PATCH);
   await client(`patch mc --patch @${patch} -n ${ENDPOINT}`, /without a reboot/);
-  await eventually(() => client(`get addresses -n ${ENDPOINT}`, /extra\/192\.0\.2\.7\/32/));
+  await eventually(() => client(`get addresses -n ${ENDPOINT}`, /lo\/192\.0\.2\.7\/32/));
   await eventually(() => client(`read /etc/hosts -n ${ENDPOINT}`, /192\.0\.2\.8\s+nas/));
   await client(`reboot -n ${ENDPOINT}`, /post check passed/);
   await cluster.kubectl.print(["create", "secret", "generic", "after-the-patch"]);
