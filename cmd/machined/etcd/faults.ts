@@ -49,7 +49,7 @@ export function runMember(
 }
 
 /** ID of the leader if there is none. */
-const NO_LEADER = "0";
+export const NO_LEADER = "0";
 
 /** Adds the likely cause to the error of a read. `leader` is the leader's ID according to the local member. */
 export function readFault(error: unknown, leader: string): Error {

@@ -1,7 +1,11 @@
 import assert from "node:assert/strict";
-import { LogStore } from "$lib/service/mod.ts";
+import { TestEtcd, testsWith } from "$lib/etcd/testing.ts";
+import { memberStatus } from "$lib/etcd/mod.ts";
+import { problemIn } from "$lib/problems/mod.ts";
+import { LogStore, systemClock } from "$lib/service/mod.ts";
 import type { ContainerHost, NodeContainer } from "../containers/containers.ts";
-import { readFault, runMember } from "./faults.ts";
+import { NO_LEADER, readFault, runMember } from "./faults.ts";
+import { checkMember } from "./service.ts";
 
 const REPORT = { preparing() {}, running() {}, stopping() {} };
 
@@ -39,3 +43,23 @@ Deno.test("readFault() distinguishes a lost majority from slow disks", () => {
   assert.match(readFault(error, "0").message, /^request timed out; more than half of the etcd/);
   assert.match(readFault(error, "12").message, /^request timed out; the disks or the network/);
 });
+
+testsWith("etcd")(
+  "checkMember() reports a lost quorum before the health check times out",
+  async () => {
+    await using cluster = await TestEtcd.make();
+    const first = await cluster.start({ name: "a" });
+    await cluster.healthy(first);
+    await (await cluster.join("b", [first])).stop();
+    const local = () => Promise.resolve(cluster.client(first));
+    const access = { local, at: local, others: () => Promise.resolve([]) };
+    for (;;) {
+      using etcd = await local();
+      if ((await memberStatus(etcd)).leader === NO_LEADER) break;
+      await systemClock.sleep(200);
+    }
+    const signal = AbortSignal.timeout(15_000);
+    const error = await checkMember(access, signal).catch((error: unknown) => error);
+    assert.deepEqual([problemIn(error)?.code, signal.aborted], ["etcd.noQuorum", false]);
+  },
+);

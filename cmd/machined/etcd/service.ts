@@ -33,7 +33,7 @@ import {
   findOthers,
 } from "./access.ts";
 import { checkOrigin, ETCD_PKI_DIR, ETCD_UID, type MemberIdentity } from "./data.ts";
-import { readFault, runMember } from "./faults.ts";
+import { NO_LEADER, readFault, runMember } from "./faults.ts";
 import {
   etcdArguments,
   hasMoved,
@@ -222,6 +222,10 @@ export async function wasMember(
   return await memberRecord.wasMember(ca) || (await controlPlaneNames.read()).length > 0;
 }
 
+/** Time limits of the read in a health check: while the member knows no leader, and otherwise. */
+const ELECTION_MS = 5_000;
+const READ_MS = 13_000;
+
 /**
  * Checks that a majority responds through this member. Makes a learner a voting member first.
  */
@@ -235,7 +239,9 @@ export async function checkMember(
     using others = await access.at(await access.others(signal));
     await promote(others, memberId, signal);
   }
-  await checkHealth(etcd, { signal }).catch((error: unknown) => {
+  // Without a quorum etcd never answers, and the limit of the whole check would hide the cause.
+  const timeoutMs = leader === NO_LEADER ? ELECTION_MS : READ_MS;
+  await checkHealth(etcd, { signal, timeoutMs }).catch((error: unknown) => {
     throw readFault(error, leader);
   });
 }
