@@ -106,7 +106,16 @@ const ON_WORKERS: readonly (readonly Failure[])[] = [[
   ["kubelet.tokenRejected", (s) => withoutKubeletKey(s, set("/cluster/token", WRONG_TOKEN))],
   ["kubelet.notApproved", (s) => s.boot()],
 ], [
-  ["service.exited", (s) => s.boot(set("/machine/kubelet/extraArgs", { "node-ip": "none" }))],
+  [
+    "service.exited",
+    (s) =>
+      s.boot(
+        set("/machine/kubelet/extraArgs", {
+          "tls-cert-file": "/missing",
+          "tls-private-key-file": "/missing",
+        }),
+      ),
+  ],
   [
     "image.previousInUse",
     (s) => s.boot(set("/machine/kubelet/image", `${s.server.host}/kubelet:v${KUBERNETES_VERSION}`)),
@@ -118,7 +127,7 @@ const ON_WORKERS: readonly (readonly Failure[])[] = [[
     (s) =>
       s.boot(
         set("/machine/files", [{
-          op: "append",
+          op: "overwrite",
           path: "/var/none",
           content: "a",
           permissions: 420,
@@ -171,7 +180,12 @@ containerTest(
     await cause(SECOND, [
       [
         "pod.exited",
-        (s) => s.boot(set("/cluster/apiServer/extraArgs", { "audit-policy-file": "/none.yaml" })),
+        (s) =>
+          s.boot(
+            set("/cluster/apiServer/extraArgs", {
+              "authentication-token-webhook-config-file": "/missing",
+            }),
+          ),
       ],
     ]);
     assert.deepEqual(failed, []);

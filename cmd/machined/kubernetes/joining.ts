@@ -72,6 +72,9 @@ function validCredentials(config: MachineConfig): BootstrapCredentials | undefin
   }
 }
 
+/** The runtime starts its errors with the URL, which the detail has already. */
+const REQUEST_PREFIX = /error sending request for url \(\S+\): (client error \(\w+\): )?/;
+
 const UNREACHABLE: Readonly<Record<UnreachableCause, ProblemCode>> = {
   noAnswer: "endpoint.unreachable",
   unknownHost: "endpoint.unknownHost",
@@ -104,7 +107,9 @@ export async function joiningProblems(
     }];
   } catch (error) {
     signal.throwIfAborted();
-    if (error instanceof UnreachableError) return problem(UNREACHABLE[error.kind], error.reason);
+    if (error instanceof UnreachableError) {
+      return problem(UNREACHABLE[error.kind], error.reason.replace(REQUEST_PREFIX, ""));
+    }
     const status = error instanceof HttpError ? error.status : 0;
     const server = `the API server at "${http.url}"`;
     if (status === 401) {
