@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { TestEtcd, testsWith } from "$lib/etcd/testing.ts";
-import { memberStatus } from "$lib/etcd/mod.ts";
+import { checkHealth, memberStatus } from "$lib/etcd/mod.ts";
 import { problemIn } from "$lib/problems/mod.ts";
 import { LogStore, systemClock } from "$lib/service/mod.ts";
 import type { ContainerHost, NodeContainer } from "../containers/containers.ts";
@@ -58,8 +58,13 @@ testsWith("etcd")(
       if ((await memberStatus(etcd)).leader === NO_LEADER) break;
       await systemClock.sleep(200);
     }
-    const signal = AbortSignal.timeout(15_000);
+    // A read waits for the one before it, such as that of an API server, and each for seven seconds.
+    using other = await local();
+    const earlier = checkHealth(other).catch(() => {});
+    await systemClock.sleep(200);
+    const signal = AbortSignal.timeout(12_000);
     const error = await checkMember(access, signal).catch((error: unknown) => error);
+    await earlier;
     assert.deepEqual([problemIn(error)?.code, signal.aborted], ["etcd.noQuorum", false]);
   },
 );

@@ -239,7 +239,7 @@ export async function checkMember(
     using others = await access.at(await access.others(signal));
     await promote(others, memberId, signal);
   }
-  // Without a quorum etcd never answers, and the limit of the whole check would hide the cause.
+  // Without a quorum, reads queue up until the limit of the whole check, which hides the cause.
   const timeoutMs = leader === NO_LEADER ? ELECTION_MS : READ_MS;
   await checkHealth(etcd, { signal, timeoutMs }).catch((error: unknown) => {
     throw readFault(error, leader);
