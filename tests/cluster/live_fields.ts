@@ -61,10 +61,12 @@ const ofProcess = (command: RegExp, file: string) => async (node: Probe) => {
   return await node.read(`/proc/${line.split(/\s+/)[1]}/${file}`);
 };
 
-/** Lists the images of the running containers. */
-const images = async (node: Probe) =>
-  (await node.talosctl("containers", "-k")).split("\n").filter((line) => /RUNNING/.test(line))
-    .join("\n");
+/** Lists the images of the running pods. containerd shows any name of an image that has several. */
+const images = (node: Probe) =>
+  node.kubectl(
+    ...["get", "pods", "-A", "--field-selector", "status.phase=Running"],
+    ...["-o", "jsonpath={.items[*].spec.containers[*].image}"],
+  );
 
 /** The last line of base64, which differs for each key. */
 const endOf = (pem: string) => pem.trim().split("\n").at(-3) ?? "";
