@@ -276,7 +276,7 @@ async function runFiles(
 }
 
 /** Time after the start of the run at which repetitions stop, so that CI ends within its 90 minutes. */
-const REPEAT_MS = 60 * 60_000;
+const REPEAT_MS = 70 * 60_000;
 
 /**
  * Repeats the files with failed tests once, each alone, so that an overloaded host or a crash of the emulator
