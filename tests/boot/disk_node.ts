@@ -7,7 +7,7 @@ import type { SecureBootKey } from "../../mkimage/assets/authenticode.ts";
 import { blankDisk } from "./disks.ts";
 import { freshFirmware, makeDisk } from "./disk_image.ts";
 import { mirrorInstallers, serveInstallers } from "./installers.ts";
-import { BOOT_MS, type Node, type NodeOptions, startNode } from "./node.ts";
+import { BOOT_MS, EVENT_MS, type Node, type NodeOptions, startNode, until } from "./node.ts";
 import { findSaved, restoreDisks, saveNode } from "./saved_node.ts";
 import { secureMachine, snakeoilKey } from "./secure_firmware.ts";
 import { Talosctl } from "./talosctl.ts";
@@ -106,8 +106,10 @@ export async function startDiskNode(
   if (!saved) {
     await user.file("config.yaml", node.identity.config);
     await node.vm.until(/maintenance mode: talos\.config names no configuration/, BOOT_MS);
-    await options.inMaintenance?.(node, user);
     const insecure = ["--insecure", "--nodes", node.address];
+    // The console has that line before apid has started.
+    await until(async () => void await user.print(["disks", ...insecure]), EVENT_MS, node.vm);
+    await options.inMaintenance?.(node, user);
     await user.print(["apply-config", ...insecure, "--file", "config.yaml"]);
     await node.vm.until(BOOTED, BOOT_MS);
     if (options.shared) {
