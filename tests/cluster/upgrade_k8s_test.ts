@@ -10,6 +10,7 @@ import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 const [OLD, NEW] = [OLDER_KUBERNETES, KUBERNETES_VERSION];
 const NODE = "test-master-1";
 const COMPONENTS = [...CONTROL_PLANE, PROXY, KUBELET];
+const LONG = { size: "long" } as const;
 const POD = {
   apiVersion: "v1",
   kind: "Pod",
@@ -57,7 +58,7 @@ containerTest(`a cluster starts with Kubernetes ${OLD}`, async () => {
   await eventually(() => cluster.kubectl.apply(POD));
   assert.equal(await podVersions(COMPONENTS), Array(4).fill(OLD).join(" "));
   await assertKubelet(OLD);
-}, { startsMachine: true });
+}, { ...LONG, startsMachine: true });
 
 containerTest("upgrade-k8s replaces one component after the other, and no other pod", async () => {
   const container = await containerId();
@@ -80,7 +81,7 @@ containerTest("upgrade-k8s replaces one component after the other, and no other 
   assert.equal(await podVersions(COMPONENTS), Array(4).fill(NEW).join(" "));
   assert.match(output, /the kubelet is replaced with the next reboot/);
   assert.equal(await containerId(), container);
-});
+}, LONG);
 
 containerTest("a reboot updates the kubelet, and another upgrade changes nothing", async () => {
   await cluster.talosctl(NODE, "reboot");
@@ -90,4 +91,4 @@ containerTest("a reboot updates the kubelet, and another upgrade changes nothing
   const output = await upgrade();
   assert.equal(output.match(/ already$/gm)?.length, 5, output);
   assert.doesNotMatch(output, /patched/);
-});
+}, LONG);
