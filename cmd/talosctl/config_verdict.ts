@@ -71,7 +71,7 @@ export async function awaitVerdict(
 
 /**
  * Returns a `read` for `awaitVerdict` that also looks for the node at the addresses that the change
- * gives it. It connects anew each time, because connections to an address that is gone only hang.
+ * gives it. It reconnects each time, because connections to an address that is gone only hang.
  */
 export function followNode(
   session: Session,

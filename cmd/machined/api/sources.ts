@@ -46,7 +46,7 @@ const STAGES: Readonly<Record<string, MachineStage>> = {
 /** Input of `machineStatus`. */
 export interface StatusFacts {
   readonly inMaintenance: boolean;
-  /** What the machine does, such as `upgrade` and `drain`. The first known name counts. */
+  /** The current activities, such as `upgrade` and `drain`. The first known name counts. */
   readonly activities: readonly (string | undefined)[];
   /** The services and the static pods that are not healthy. */
   readonly services: readonly string[];

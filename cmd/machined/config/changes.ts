@@ -68,7 +68,7 @@ export interface ConfigChangesDeps extends TrialWatchDeps, AdmissionDeps {
 export interface Applied {
   readonly mode: ApplyMode | "try";
   readonly diff: string;
-  /** What is applied when, and what restarts. */
+  /** One line for each effect: when a field is applied, or which program restarts. */
   readonly effects: readonly string[];
   readonly warnings: readonly string[];
   /** The change whose verdict the client can wait for. */
