@@ -1,0 +1,141 @@
+/**
+ * Expressions of the Common Expression Language (CEL) that select a disk or a network card, with
+ * the variables, units and functions of Talos 1.x. The library is loaded at the first use.
+ *
+ * ```ts
+ * import assert from "node:assert/strict";
+ * import { expressionFault, matchesDisk } from "$lib/cel/mod.ts";
+ *
+ * assert(matchesDisk("!system_disk && disk.size >= 1u * GiB", { size: 2 ** 30 }, false));
+ * assert(expressionFault("disk", "disk.colour == 'red'"));
+ * ```
+ *
+ * @module
+ */
+import type * as Cel from "@marcbachmann/cel-js/evaluator";
+import { messageOf } from "$lib/text/mod.ts";
+import { matchesGlob } from "./glob.ts";
+import load from "./library.cjs";
+
+export { matchesGlob };
+
+let loaded: typeof Cel | undefined;
+const library = (): typeof Cel => loaded ??= load();
+
+/** The JavaScript types of the values, by their types in CEL. */
+interface Types {
+  "string": string;
+  "bool": boolean;
+  "int": number;
+  "uint": number;
+  /** A hardware address, such as `52:54:00:12:34:56`. */
+  "bytes": string;
+  "list<string>": readonly string[];
+}
+
+/** The fields of each variable. An expression with another field is refused. */
+const FIELDS = {
+  disk: {
+    dev_path: "string",
+    size: "uint",
+    pretty_size: "string",
+    io_size: "uint",
+    sector_size: "uint",
+    readonly: "bool",
+    cdrom: "bool",
+    rotational: "bool",
+    model: "string",
+    serial: "string",
+    modalias: "string",
+    wwid: "string",
+    uuid: "string",
+    bus_path: "string",
+    sub_system: "string",
+    transport: "string",
+    symlinks: "list<string>",
+  },
+  link: {
+    type: "int",
+    kind: "string",
+    hardware_addr: "bytes",
+    permanent_addr: "bytes",
+    driver: "string",
+    bus_path: "string",
+  },
+} as const satisfies Record<string, Record<string, keyof Types>>;
+
+/** What an expression selects. It is also the name of its variable. */
+export type Subject = keyof typeof FIELDS;
+
+/** The properties of a disk or a link. An absent one is empty, false or 0. */
+export type Facts<S extends Subject> = {
+  readonly [K in keyof typeof FIELDS[S]]?: Types[typeof FIELDS[S][K] & keyof Types] | undefined;
+};
+
+const TO_CEL: { readonly [T in keyof Types]: (value?: Types[T]) => unknown } = {
+  "string": (value = "") => value,
+  "bool": (value = false) => value,
+  "int": (value = 0) => BigInt(value),
+  "uint": (value = 0) => new (library().UnsignedInt)(value),
+  "bytes": (value = "") => Uint8Array.fromHex(value.replaceAll(":", "")),
+  "list<string>": (value = []) => [...value],
+};
+
+const environments = new Map<Subject, Cel.Environment>();
+
+function environmentOf(subject: Subject): Cel.Environment {
+  const known = environments.get(subject);
+  if (known) return known;
+  const { Environment, UnsignedInt } = library();
+  const environment = new Environment({ limits: { maxAstNodes: 1_000, maxDepth: 50 } })
+    .registerVariable({ name: subject, schema: FIELDS[subject] })
+    .registerFunction("glob(string, string): bool", matchesGlob)
+    .registerFunction(
+      "mac(bytes): string",
+      (bytes: Uint8Array) => bytes.toHex().replace(/..(?!$)/g, "$&:"),
+    );
+  if (subject === "disk") environment.registerVariable("system_disk", "bool");
+  for (const [i, prefix] of [..."KMGTPE"].entries()) {
+    const power = BigInt(i + 1);
+    environment.registerConstant(`${prefix}iB`, "uint", new UnsignedInt(1024n ** power));
+    environment.registerConstant(`${i ? prefix : "k"}B`, "uint", new UnsignedInt(1000n ** power));
+  }
+  environments.set(subject, environment);
+  return environment;
+}
+
+/** Returns why an expression cannot select a disk or a link, or undefined. */
+export function expressionFault(subject: Subject, expression: string): string | undefined {
+  const { valid, type, error } = environmentOf(subject).check(expression);
+  if (valid) return type === "bool" ? undefined : `expected a condition, got a value of ${type}`;
+  const fields = error?.code === "no_such_key"
+    ? `; ${subject} has ${Object.keys(FIELDS[subject]).join(", ")}`
+    : "";
+  return `${firstLine(error)}${fields}`;
+}
+
+/** @throws {Error} if the expression is invalid or fails, such as at an index beyond a list */
+export function matchesDisk(expression: string, disk: Facts<"disk">, isSystem: boolean): boolean {
+  return evaluate("disk", expression, disk, { system_disk: isSystem });
+}
+
+/** @throws {Error} if the expression is invalid or fails */
+export function matchesLink(expression: string, link: Facts<"link">): boolean {
+  return evaluate("link", expression, link);
+}
+
+function evaluate(subject: Subject, expression: string, facts: object, more = {}): boolean {
+  const values = Object.entries<keyof Types>(FIELDS[subject])
+    .map(([name, type]) => [name, TO_CEL[type](Reflect.get(facts, name))]);
+  try {
+    const variables = { ...more, [subject]: Object.fromEntries(values) };
+    return environmentOf(subject).evaluate(expression, variables) === true;
+  } catch (cause) {
+    throw new Error(`Cannot evaluate the selector: ${firstLine(cause)}`, { cause });
+  }
+}
+
+/** Further lines of the library's errors repeat the expression. */
+function firstLine(error: unknown): string {
+  return messageOf(error).split("\n", 1)[0] ?? "";
+}
