@@ -108,6 +108,12 @@ export class EventRing {
     return this.#from(this.#start(position), signal);
   }
 
+  /** Returns the events from `position` until now. @throws {RangeError} like `watch` */
+  past(position: EventPosition): RingEvent[] {
+    const start = this.#start(position);
+    return Array.from({ length: this.#written - start }, (_, i) => this.#slot(start + i));
+  }
+
   async *#from(start: number, signal: AbortSignal): AsyncGenerator<RingEvent, void> {
     let position = start;
     let last = "";

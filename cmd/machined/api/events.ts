@@ -34,11 +34,15 @@ export function eventsApi({ events, resources }: EventsDeps): MachineApi<"events
     async *events(request, context) {
       const { signal } = context;
       try {
-        let stream: AsyncIterable<RingEvent> = events.watch(request, signal);
+        const hasStatus = resources && isCurrentClient(context);
+        const past = hasStatus ? events.past(request) : [];
+        let stream: AsyncIterable<RingEvent> = events.watch(hasStatus ? {} : request, signal);
         if (isCurrentClient(context)) {
           // These clients send their request after this event, which they drop.
           yield {};
-          if (resources) stream = merge([stream, statusEvents(resources, request, signal)]);
+          if (resources) {
+            stream = withStatus(past, stream, statusEvents(resources, request, signal));
+          }
         }
         for await (const event of stream) {
           const { id, typeUrl, value } = event;
@@ -87,6 +91,19 @@ async function* statusEvents(
     if (type === "destroyed" || (type === "created" && !wantsPast)) continue;
     yield { id: ids.next(), typeUrl, value: encodeMachineStatus(resource.spec) };
   }
+}
+
+/**
+ * The status comes after the past events. `upgrade` of 1.x succeeds at the status "ready", so it
+ * must see the error of a release that was rolled back before that.
+ */
+async function* withStatus(
+  past: readonly RingEvent[],
+  future: AsyncIterable<RingEvent>,
+  status: AsyncIterable<RingEvent>,
+): AsyncGenerator<RingEvent> {
+  yield* past;
+  yield* merge([future, status]);
 }
 
 /** Yields the values of all sources as they arrive, until one of them ends or fails. */

@@ -14,11 +14,11 @@ async function take<T>(stream: AsyncIterable<T>, count: number): Promise<T[]> {
   return taken;
 }
 
-Deno.test("eventsApi() sends an empty event and the status only to clients of 1.x", async () => {
+Deno.test("eventsApi() sends 1.x an empty event, past events, and then the status", async () => {
   const [events, state] = [new EventRing(), new MemoryState()];
   const status = { ready: true, unmetConditions: [] };
   await put(state, MachineStatus, MACHINE_STATUS, { stage: "running", status });
-  events.publish(SequenceEventSchema, { sequence: "boot" });
+  for (let i = 0; i < 50; i++) events.publish(SequenceEventSchema, { sequence: "boot" });
   await using node = await serve(
     eventsApi({ events, resources: { state, catalog: nodeCatalog() } }),
   );
@@ -26,8 +26,8 @@ Deno.test("eventsApi() sends an empty event and the status only to clients of 1.
     (await take(node.client.events({ tailEvents: -1 }, options), count))
       .map(({ data }) => data?.typeUrl.split(".")[1] ?? "");
   assert.deepEqual(await types(1), ["SequenceEvent"]);
-  const [first, ...rest] = await types(3, CURRENT);
-  assert.deepEqual([first, ...rest.sort()], ["", "MachineStatusEvent", "SequenceEvent"]);
+  const past = Array(50).fill("SequenceEvent");
+  assert.deepEqual(await types(52, CURRENT), ["", ...past, "MachineStatusEvent"]);
 });
 
 Deno.test("withActors() ties events to an accepted call, except those of the boot", async () => {
