@@ -128,9 +128,14 @@ function replaceTalosImages(
     const lacks = "it has no system extensions, such as iscsi-tools, qemu-guest-agent or microcode";
     note(["machine", "install", "image"], `replaced by "${install.image}"; ${lacks}`);
   }
-  const minor = /^ghcr\.io\/siderolabs\/kubelet:v(\d+\.\d+)\./.exec(kubelet?.image ?? "")?.[1];
+  if (kubelet?.image) kubelet.image = effectiveKubelet(kubelet.image);
+}
+
+/** Returns our kubelet of the same minor version for one of Talos 1.x, and else `image`. */
+export function effectiveKubelet(image: string): string {
+  const minor = /^ghcr\.io\/siderolabs\/kubelet:v(\d+\.\d+)\./.exec(image)?.[1];
   const release = KUBERNETES_RELEASES.find(({ version }) => minorVersion(version) === minor);
-  if (kubelet && release) kubelet.image = kubernetesImages(release.version).kubelet;
+  return release ? kubernetesImages(release.version).kubelet : image;
 }
 
 /** The new name takes precedence, as in Talos 1.x. */

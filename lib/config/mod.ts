@@ -87,6 +87,7 @@ export {
   type CurrentConfig,
   currentConfig,
   effectiveInstaller,
+  effectiveKubelet,
   isBindMount,
 } from "./compatibility.ts";
 export {

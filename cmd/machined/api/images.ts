@@ -1,5 +1,6 @@
 /** `ImageList` and `ImagePull`. */
 import { Code, ConnectError } from "@connectrpc/connect";
+import { effectiveKubelet } from "$lib/config/mod.ts";
 import { imageBytes, parseReference, pullImage, pullProblem } from "$lib/containerd/mod.ts";
 import { ProblemError } from "$lib/problems/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
@@ -34,8 +35,10 @@ export function imagesApi(
     async imagePull({ namespace, reference }, { signal }) {
       const client = clientOf(namespace);
       try {
-        const { name } = parseReference(reference);
-        if (client !== containers.pods) await pullImage(client, name, containers.images, signal);
+        // `upgrade-k8s` of 1.x pulls its kubelet ahead, and the node runs ours in its place.
+        const isSystem = client !== containers.pods;
+        const { name } = parseReference(isSystem ? effectiveKubelet(reference) : reference);
+        if (isSystem) await pullImage(client, name, containers.images, signal);
         // Only a pull through the CRI writes each layer to the disk before it is recorded.
         else {
           await containers.podImages.pullImage({ image: { image: name } }, { signal, timeoutMs: 0 })
