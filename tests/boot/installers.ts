@@ -47,7 +47,7 @@ export function mirrorInstallers(document: Document, { endpoint }: ServedInstall
   document.setIn(["machine", "registries", "mirrors", REGISTRY], { endpoints: [endpoint] });
 }
 
-/** Serves installers. The keys are the tags in the repository `installer`. */
+/** Serves installers. The keys are the tags in any repository named `installer`. */
 export function serveInstallers(
   images: Readonly<Record<string, BuiltImage>>,
   port = 0,
@@ -56,7 +56,7 @@ export function serveInstallers(
     { hostname: "127.0.0.1", port, onListen: () => {} },
     async (request) => {
       const { pathname } = new URL(request.url);
-      const reference = /^\/v2\/installer\/(?:manifests|blobs)\/(.+)$/.exec(pathname)?.[1];
+      const reference = /\/installer\/(?:manifests|blobs)\/(.+)$/.exec(pathname)?.[1];
       if (reference === undefined) return new Response("{}");
       const digest = images[reference]?.manifest.digest ?? decodeURIComponent(reference);
       for (const { layout } of Object.values(images)) {

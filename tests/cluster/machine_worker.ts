@@ -21,7 +21,7 @@ import { BOOTED } from "../boot/disk_node.ts";
 import { blankDisk } from "../boot/disks.ts";
 import { LONG_TRIAL } from "../boot/kubernetes.ts";
 import { BOOT_MS, DIST } from "../boot/node.ts";
-import { Vm } from "../boot/vm.ts";
+import { Vm, type VmOptions } from "../boot/vm.ts";
 import { type ContainerCluster, eventually } from "./containers.ts";
 
 /** The machine's name, also in Kubernetes, and its address. */
@@ -30,6 +30,29 @@ export const MACHINE = { name: "machine", ip: "10.0.2.60" } as const;
 const GATEWAY = "10.0.2.2";
 const TAP = "tap0";
 const TALOSCTL = fileURLToPath(new URL("../../cmd/talosctl/main.ts", import.meta.url));
+
+/** The kernel argument that gives the machine its address. */
+export const MACHINE_ADDRESS = `ip=${MACHINE.ip}::${GATEWAY}:255.255.255.0::eth0:off`;
+
+/** Starts a machine with UEFI in the network of the cluster. */
+export async function startInNetwork(
+  cluster: ContainerCluster,
+  options: Pick<VmOptions, "directory"> & Partial<VmOptions>,
+): Promise<Vm> {
+  for (const words of [`tuntap add ${TAP} mode tap`, `link set ${TAP} master ${BRIDGE} up`]) {
+    await run("nsenter", ...(await cluster.networkCommand(["ip", ...words.split(" ")])).slice(1));
+  }
+  return Vm.start({
+    ...{ kernel: "", initrd: "", cmdline: "", memoryMib: 2048 },
+    firmware: await freshFirmware(options.directory),
+    wrapper: await cluster.networkCommand([]),
+    adapters: [
+      ...["-netdev", `tap,id=tap,ifname=${TAP},script=no,downscript=no`],
+      ...["-device", "virtio-net-pci,netdev=tap"],
+    ],
+    ...options,
+  });
+}
 
 /**
  * Boots the machine from a disk in `directory`, and waits until it runs with the configuration of a
@@ -40,25 +63,13 @@ export async function startMachineWorker(
   directory: string,
   patch: readonly PatchOperation[] = [],
 ): Promise<Vm> {
-  for (const words of [`tuntap add ${TAP} mode tap`, `link set ${TAP} master ${BRIDGE} up`]) {
-    await run("nsenter", ...(await cluster.networkCommand(["ip", ...words.split(" ")])).slice(1));
-  }
-  const address = `ip=${MACHINE.ip}::${GATEWAY}:255.255.255.0::eth0:off`;
   const disks = [
-    await makeDisk(directory, 12 * 2 ** 30, undefined, DIST, [address]),
+    await makeDisk(directory, 12 * 2 ** 30, undefined, DIST, [MACHINE_ADDRESS]),
     join(directory, "data.raw"),
   ];
   await blankDisk(disks[1]!, 2 ** 30);
   await using started = new AsyncDisposableStack();
-  const vm = started.use(Vm.start({
-    ...{ directory, disks, kernel: "", initrd: "", cmdline: "", memoryMib: 2048 },
-    firmware: await freshFirmware(directory),
-    wrapper: await cluster.networkCommand([]),
-    adapters: [
-      ...["-netdev", `tap,id=tap,ifname=${TAP},script=no,downscript=no`],
-      ...["-device", "virtio-net-pci,netdev=tap"],
-    ],
-  }));
+  const vm = started.use(await startInNetwork(cluster, { directory, disks }));
   const file = await cluster.user.file("machine.yaml", await workerConfig(cluster, patch));
   await vm.until(/maintenance mode: /, BOOT_MS);
   const apply = ["apply-config", "--insecure", "--nodes", MACHINE.ip, "--file", file];
