@@ -77,6 +77,7 @@ const TESTS: readonly Requirement[] = [
   { probe: "/usr/include/linux/loop.h", package: "linux-libc-dev" },
   { probe: "openssl", package: "openssl" },
   { probe: "ip", package: "iproute2" },
+  { probe: "nft", package: "nftables" },
   { probe: "dnsmasq", package: "dnsmasq-base" },
   { probe: "wg", package: "wireguard-tools" },
   { probe: "chronyd", package: "chrony" },

@@ -238,6 +238,23 @@ Deno.test(
 );
 
 Deno.test(
+  "apidService() gets its certificate only when the firewall is loaded",
+  linux,
+  async () => {
+    const { manager, machine, runner, current, lines } = setup();
+    const daemonInputs = new DaemonInputs();
+    current.set({ mode: "node", identity: { ca: "CA", cert: "ONE", key: "SECRET" } });
+    manager.load(apidService(runner, { ...machine, daemonInputs }));
+    manager.start();
+    await eventually(() => lines("apid").length === 1);
+    daemonInputs.firewall.set(true);
+    await eventually(() => lines("apid").length === 2);
+    await manager.stop();
+    assert.deepEqual(lines("apid").map((line) => JSON.parse(line).mode), ["closed", "node"]);
+  },
+);
+
+Deno.test(
   "apidService() writes lines with the prefix routerd: to routerd's log",
   linux,
   async () => {

@@ -1,6 +1,7 @@
 /** The settings of a node. The controllers in controllers.ts apply those of Kubernetes. */
 import { environmentSetting } from "./config/environment.ts";
 import { filesSetting } from "./config/files.ts";
+import { firewallSetting } from "./config/firewall.ts";
 import { networkSetting } from "./config/network.ts";
 import { restartsSetting } from "./config/restarts.ts";
 import type { Setting } from "./config/settings.ts";
@@ -19,6 +20,7 @@ export function nodeSettings(machine: Machine, lifetimeMs: number): Setting[] {
   const { containers, daemonInputs, etcd, host, log, runtime, services } = machine;
   return [
     networkSetting(daemonInputs.network, runtime.network),
+    firewallSetting({ ...host, isLoaded: daemonInputs.firewall }),
     sharedAddressesSetting(etcd.sharedAddresses),
     timeSetting(daemonInputs.time),
     environmentSetting(),

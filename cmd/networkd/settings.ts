@@ -10,7 +10,11 @@ import {
   parseIpv4,
 } from "$lib/codec/mod.ts";
 import { type LinkFacts, selectDevices } from "$lib/config/device_selector.ts";
-import type { NetworkdSettings, NetworkSection } from "$lib/daemon/mod.ts";
+import {
+  NETWORK_RESET_ARGUMENT,
+  type NetworkdSettings,
+  type NetworkSection,
+} from "$lib/daemon/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import {
   addBootInterfaces,
@@ -57,12 +61,6 @@ type Device = NonNullable<NetworkSection["interfaces"]>[number];
 type Vlan = NonNullable<Device["vlans"]>[number];
 
 /**
- * Kernel argument that ignores the configured interfaces. If they cut off the machine, the user starts it once
- * with this argument to correct the configuration.
- */
-const RESET_ARGUMENT = "talos.network.reset";
-
-/**
  * Converts settings from machined. Some invalid values are only warnings for machined, as 0.9 accepts them.
  * They are skipped and reported in `faults`.
  */
@@ -71,8 +69,10 @@ export function settingsOf(sent: NetworkdSettings, links: readonly Link[] = []):
   const faults: string[] = [];
   const cmdline = KernelCmdline.parse(text);
   const { hostname, nameservers = [], extraHostEntries = [], interfaces = [] } = network ?? {};
-  const isReset = cmdline.has(RESET_ARGUMENT);
-  if (isReset) faults.push(`machine.network.interfaces is ignored: ${RESET_ARGUMENT} is set`);
+  const isReset = cmdline.has(NETWORK_RESET_ARGUMENT);
+  if (isReset) {
+    faults.push(`machine.network.interfaces is ignored: ${NETWORK_RESET_ARGUMENT} is set`);
+  }
   const selected = selectDevices(isReset ? [] : interfaces, links.map(factsOf));
   const devices = selected.devices.filter((device) => device.interface !== "");
   const hasSelectors = interfaces.some((one) => one.deviceSelector ?? one.bond?.deviceSelectors);

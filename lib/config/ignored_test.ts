@@ -22,7 +22,7 @@ const encrypted = (more: string, key = "") =>
   `systemDiskEncryption: {state: {provider: luks2, ${more} keys: [{slot: 0, nodeID: {}, ${key}}]}}`;
 
 const REFUSED: Readonly<Record<string, Parameters<typeof configWith>[0]>> = {
-  NetworkDefaultActionConfig: { end: documentOf("NetworkDefaultActionConfig", "ingress: block") },
+  NetworkDefaultActionConfig: { end: documentOf("NetworkDefaultActionConfig", "egress: block") },
   NetworkRuleConfig: { end: "---\nkind: NetworkRuleConfig\nname: without apiVersion" },
   UserVolumeConfig: { end: documentOf("UserVolumeConfig") },
   VolumeConfig: { end: documentOf("VolumeConfig", "provisioning: {maxSize: 6GiB}") },

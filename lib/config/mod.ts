@@ -41,6 +41,14 @@ export {
   type Path,
 } from "./finding.ts";
 export {
+  admits,
+  closedApiFault,
+  type Firewall,
+  firewallOf,
+  type FirewallRule,
+  type Port,
+} from "./firewall.ts";
+export {
   type ConfigKind,
   generateConfig,
   generateConfigs,

@@ -53,6 +53,10 @@ const ADDED = [
     `${section}.acceptedCAs[].crt`,
   ]),
   ...["", ".address", ".port"].map((end) => `machine.metrics${end}`),
+  ...["", ".ingress", ".rules"].map((end) => `machine.network.firewall${end}`),
+  ...["name", "portSelector", "portSelector.ports", "portSelector.protocol", "ingress"]
+    .concat("ingress[].subnet", "ingress[].except")
+    .map((field) => `machine.network.firewall.rules[].${field}`),
   "machine.network.interfaces[].addresses",
   "machine.network.interfaces[].deviceSelector",
   "machine.network.interfaces[].bond.deviceSelectors",

@@ -41,6 +41,7 @@ export {
   type ApidSettings,
   type DaemonSettings,
   type MetricsdSettings,
+  NETWORK_RESET_ARGUMENT,
   type NetworkdSettings,
   type NetworkSection,
   readSettings,

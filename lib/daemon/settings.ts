@@ -56,6 +56,12 @@ export interface NetworkdSettings {
   readonly previousLinkNames?: string;
 }
 
+/**
+ * Kernel argument that ignores the configured interfaces and the firewall. If they cut off the
+ * machine, the user starts it once with this argument to correct the configuration.
+ */
+export const NETWORK_RESET_ARGUMENT = "talos.network.reset";
+
 /** The section `machine.network` of the configuration. */
 export type NetworkSection = NonNullable<MachineConfig["machine"]["network"]>;
 

@@ -29,4 +29,4 @@ export {
   totalNetDev,
 } from "./statistics.ts";
 export { type MountEntry, type MountInfo, mountOf, parseMountinfo, parseMounts } from "./mounts.ts";
-export { parseSockets } from "./sockets.ts";
+export { parseSockets, type SocketRow } from "./sockets.ts";

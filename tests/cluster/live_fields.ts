@@ -163,6 +163,16 @@ function machineRows(row: MakeRow, { machine }: MachineConfig): Row[] {
       "192.0.2.9 entry",
     ),
     row(
+      {
+        "machine.network.firewall": {
+          ingress: "accept",
+          rules: [{ portSelector: { protocol: "tcp", ports: ["7777"] }, ingress: [] }],
+        },
+      },
+      read("/system/run/firewall.nft"),
+      "tcp dport { 7777 } drop",
+    ),
+    row(
       { "machine.metrics": { address: "10.0.2.15", port: 9101 } },
       (node) => node.fetch(9101, "/metrics").catch(String),
       "# HELP",

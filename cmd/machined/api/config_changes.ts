@@ -1,6 +1,6 @@
 /** Connects the changes of the configuration with the parts of a running node. */
 import { ipArguments } from "$lib/cmdline/mod.ts";
-import { interfaceFault, type MachineConfig } from "$lib/config/mod.ts";
+import { closedApiFault, interfaceFault, type MachineConfig } from "$lib/config/mod.ts";
 import { systemClock } from "$lib/service/mod.ts";
 import { ConfigChanges } from "../config/changes.ts";
 import { otherSource } from "../config/load.ts";
@@ -58,6 +58,11 @@ async function machineFault(machine: Machine, next: MachineConfig, fresh: boolea
     () => sameDiskFault(disks, () => blockFacts(log)),
     () => memberFault(next, machine),
     () => addressFault(machine, next),
+    // The first configuration has no trial that could undo this.
+    () =>
+      running
+        ? undefined
+        : closedApiFault(next.machine)?.replace(/^/, "machine.network.firewall: "),
     () => ca?.key ? undefined : identity.tokenFault(token),
   ];
   for (const check of checks) {

@@ -23,8 +23,20 @@ export interface HealthyParts {
   readonly certificate?: boolean;
   /** Groups of other hosts of which one answered, by their role. */
   readonly hosts?: Readonly<Record<string, readonly string[]>>;
+  /** What the firewall admitted, if the change affects it. */
+  readonly connections?: readonly NeededConnection[];
   /** The IDs of the problems that the node had already. Absent: problems are not compared. */
   readonly problems?: readonly string[];
+}
+
+/** A port of this node to which one of some hosts must be able to connect. */
+export interface NeededConnection {
+  /** The hosts and the program on the port, as they appear in messages. */
+  readonly who: string;
+  readonly service: string;
+  readonly sources: readonly string[];
+  readonly protocol: "tcp" | "udp";
+  readonly port: number;
 }
 
 /** How a change is judged. */
@@ -115,7 +127,10 @@ export function advance(now: ConfigState, event: ConfigEvent): ConfigState | Ref
       return unstaged(now);
     case "stop": {
       const { onRebootTerms: terms } = now;
-      const onRebootTerms = terms && { ...terms, baseline: event.baseline ?? terms.baseline };
+      // Only the first baseline knows who has sent the change.
+      const { connections } = terms?.baseline ?? {};
+      const baseline = event.baseline && { ...event.baseline, ...connections && { connections } };
+      const onRebootTerms = terms && { ...terms, baseline: baseline ?? terms.baseline };
       return { ...now, onRebootTerms, isStopping: true };
     }
     default:

@@ -197,3 +197,13 @@ Deno.test("advance() remembers ten changes, among them the last one that was kep
   }
   assert.equal(now.changes.map(({ number }) => number).join(), "1,13,14,15,16,17,18,19,20,21");
 });
+
+Deno.test("advance() keeps the sender of a staged change when it renews the baseline", () => {
+  const connections = [
+    { who: "a", service: "b", sources: ["10.0.0.1"], protocol: "tcp", port: 50000 } as const,
+  ];
+  const terms = { baseline: { services: ["etcd"], connections } };
+  const staged = accepted(START, applying("onReboot", `${NODE}debug: true\n`, terms));
+  const stopped = accepted(staged, { kind: "stop", baseline: { services: [], connections: [] } });
+  assert.deepEqual(stopped.onRebootTerms?.baseline, { services: [], connections });
+});

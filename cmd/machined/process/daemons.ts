@@ -41,21 +41,26 @@ interface Config {
  */
 export function apidService(
   runner: RoleRunner,
-  { identity, config }: {
+  { identity, config, daemonInputs }: {
     /** The settings of apid, and the error if there is no certificate. */
     readonly identity: {
       readonly current: Latest<ApidSettings>;
       readonly problem: Problem | undefined;
     };
     readonly config: Config;
+    readonly daemonInputs?: Pick<DaemonInputs, "firewall">;
   },
 ): Service {
+  const firewall = daemonInputs?.firewall ?? new Latest(true);
   const dial = dialHealth({ host: "127.0.0.1", port: APID_PORT });
   return {
     id: "apid",
     run: runRole(runner, "apid", {
-      settings: () => identity.current.value,
-      sources: [identity.current],
+      settings: () =>
+        identity.current.value?.mode === "node" && !firewall.value
+          ? { mode: "closed" }
+          : identity.current.value,
+      sources: [identity.current, firewall],
       log: splitLog(runner.logs),
     }),
     health: {
@@ -112,6 +117,8 @@ export class DaemonInputs {
   readonly network = new Latest<NetworkInput>();
   readonly time = new Latest<TimeInput>();
   readonly trustd = new Latest<TrustdSettings>();
+  /** Set when the rules of the first configuration are loaded. apid waits for that. */
+  readonly firewall = new Latest<true>();
 }
 
 /** A value of the network status from before this boot. */

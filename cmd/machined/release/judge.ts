@@ -1,8 +1,9 @@
 /** Connects the rule for trials with the parts of a running node. */
 import { systemClock, unlessAborted } from "$lib/clock/mod.ts";
-import type { PlannedChange } from "$lib/config/mod.ts";
+import { isControlPlane, type MachineConfig, type PlannedChange } from "$lib/config/mod.ts";
 import { type ControllerEngine, find, type StateReader } from "$lib/cosi/mod.ts";
 import { checkHealth } from "$lib/etcd/mod.ts";
+import { kubeReader, membersOf } from "$lib/health/mod.ts";
 import {
   currentProblems,
   Endpoint,
@@ -16,10 +17,11 @@ import type { HealthyParts } from "../config/modes.ts";
 import type { Settings } from "../config/settings.ts";
 import type { ConfigStore } from "../config/store.ts";
 import { type EtcdParts, localApiUrl } from "../etcd/access.ts";
-import { ownNodeName } from "../identity/names.ts";
+import { hostNames, ownNodeName } from "../identity/names.ts";
 import { LAST_IMAGE } from "../kubernetes/kubelet.ts";
 import { ownKube } from "../kubernetes/node.ts";
 import { type ProgramDeps, programFault } from "../kubernetes/programs.ts";
+import { connectedPeers, lockedOut, neededConnections } from "./connections.ts";
 import { reachesGateway } from "./gateway.ts";
 import { type Finding, findingsOf, type HealthDeps, healthyParts, problemText } from "./health.ts";
 import { answeringHosts, silentHosts } from "./hosts.ts";
@@ -92,19 +94,35 @@ export function configJudge(
   const { config, services, settings, runtime, identity } = machine;
   const health = nodeHealth(machine);
   const endpoint = () => config.running.value?.config.cluster.controlPlane.endpoint ?? "";
+  const reportedPlanes = async () =>
+    (await find(runtime.state, Endpoint, KUBERNETES_ENDPOINT))?.addresses ?? [];
   const hostsOf = async (client: string | undefined) => {
-    const reported = (await find(runtime.state, Endpoint, KUBERNETES_ENDPOINT))?.addresses ?? [];
-    const controlPlanes = [...reported, ...await machine.etcd.controlPlaneNames.read()];
+    const controlPlanes = [
+      ...await reportedPlanes(),
+      ...await machine.etcd.controlPlaneNames.read(),
+    ];
     return await answeringHosts({ network: runtime.network.value, client, controlPlanes });
   };
+  const connectionsOf = async (running: MachineConfig, client: string | undefined) =>
+    neededConnections(running, {
+      client,
+      peers: await connectedPeers(),
+      controlPlanes: await reportedPlanes(),
+      workers: isControlPlane(running) && services.list().some(({ id, up }) => id === "etcd" && up)
+        ? await workersOf(machine.etcd).catch(() => [])
+        : [],
+      own: hostNames(running).addresses,
+    });
   const refreshProblems = () =>
     unlessAborted(machine.checks.repeat(), AbortSignal.timeout(PROBLEMS_MS)).catch(() => {});
   const check = async (baseline: HealthyParts): Promise<readonly Finding[]> => {
     const waiting = settings.pending().map((id): Finding => (
       { layer: "setting", id, text: `${id} is not applied yet` }
     ));
-    // The change may rename the node. The old Node stays Ready for a while.
     const running = config.running.value?.config;
+    const refused = running ? lockedOut(running, baseline.connections ?? []) : [];
+    if (refused.length > 0) return refused;
+    // The change may rename the node. The old Node stays Ready for a while.
     const renamed = baseline.node !== undefined && running ? { node: ownNodeName(running) } : {};
     const calls = AbortSignal.timeout(CHECK_MS.calls);
     const work = findingsOf(health, { ...baseline, ...renamed }, calls);
@@ -120,13 +138,15 @@ export function configJudge(
   let recovering: { readonly baseline: HealthyParts; readonly untilMs: number } | undefined;
   return {
     async baseline(plan, { client, earlier }) {
-      const [parts, hosts] = await Promise.all([
+      const running = config.running.value?.config;
+      const [parts, hosts, connections] = await Promise.all([
         healthyParts(health, AbortSignal.timeout(BASELINE_MS)),
         plan.some(affectsNetwork) ? hostsOf(client) : {},
+        running && plan.some(affectsFirewall) ? connectionsOf(running, client) : [],
       ]);
       const down = services.list().filter(({ up }) => !up).map(({ id }) => id);
       const certificate = identity.fault === undefined;
-      const now = { ...parts, hosts, down, certificate, endpoint: endpoint() };
+      const now = { ...parts, hosts, connections, down, certificate, endpoint: endpoint() };
       const isRecovering = systemClock.monotonic() < (recovering?.untilMs ?? 0);
       return joined(now, earlier ?? (isRecovering ? recovering?.baseline : undefined));
     },
@@ -168,15 +188,30 @@ function affectsNetwork({ path: [section, key, name] }: PlannedChange): boolean 
     (key === "network" || key === "sysctls" && /^net[./]/.test(`${name}`));
 }
 
+function affectsFirewall({ path }: PlannedChange): boolean {
+  return path[1] === "network" && path[2] === "firewall";
+}
+
+async function workersOf({ access }: Pick<EtcdParts, "access">): Promise<readonly string[]> {
+  using kube = await access.kube();
+  return membersOf(await kubeReader(kube, AbortSignal.timeout(BASELINE_MS)).nodes()).workers;
+}
+
 /** Returns what worked at one of two times. A change during a trial has to repair both. */
 export function joined(now: HealthyParts, earlier: HealthyParts | undefined): HealthyParts {
   if (!earlier) return now;
   const either = (key: "services" | "programs") => [
     ...new Set([...now[key] ?? [], ...earlier[key] ?? []]),
   ];
+  const connections = new Map(
+    [...now.connections ?? [], ...earlier.connections ?? []].map((
+      one,
+    ) => [JSON.stringify(one), one]),
+  );
   return {
     ...now,
     ...earlier,
+    ...connections.size > 0 ? { connections: [...connections.values()] } : {},
     services: either("services"),
     programs: either("programs"),
     down: now.down?.filter((id) => earlier.down?.includes(id)) ?? [],

@@ -119,7 +119,7 @@ function removeOldStaticPods(): Task {
 }
 
 /** The settings that must be in place before containerd and the kubelet start. */
-const BEFORE_SERVICES = ["environment", "registries", "sysctls", "files"];
+const BEFORE_SERVICES = ["environment", "registries", "sysctls", "files", "firewall"];
 
 /** Starts the settings that need the kernel's modules or /var. */
 function applySettings({ settings }: Machine): Task {

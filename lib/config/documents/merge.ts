@@ -5,12 +5,13 @@ import { mayIgnoreDocument } from "../ignored.ts";
 import type { ObjectNode } from "../schema/builder.ts";
 import { LATER_DOCUMENTS, type RawConfig } from "../schema/document.ts";
 import { isNull, locate } from "../yaml.ts";
+import { FIREWALL_KINDS } from "./firewall.ts";
 import { HOST_KINDS } from "./host.ts";
 import { DocumentError, type DocumentKind, Draft, required } from "./kind.ts";
 import { LINK_KINDS } from "./links.ts";
 
 /** The supported kinds, in the order in which their documents are merged. */
-const KINDS: readonly DocumentKind[] = [...HOST_KINDS, ...LINK_KINDS];
+const KINDS: readonly DocumentKind[] = [...HOST_KINDS, ...LINK_KINDS, ...FIREWALL_KINDS];
 
 /** A setting of the model that comes from a further document, and its key there. */
 export interface Origin {

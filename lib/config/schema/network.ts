@@ -17,6 +17,7 @@ import {
   word,
 } from "./builder.ts";
 import { CONTROL_PLANE } from "./cluster.ts";
+import { firewall } from "./firewall.ts";
 
 /** `REPLACE-THIS-WITH-YOUR-OWN-KEY!!` in base64. */
 const EXAMPLE_KEY = "UkVQTEFDRS1USElTLVdJVEgtWU9VUi1PV04tS0VZISE=";
@@ -304,5 +305,8 @@ export const network = object("NetworkConfig", "The network of the machine.", {
     examples: [{
       value: [{ ip: "192.168.1.100", aliases: ["example", "example.domain.tld"] }],
     }],
+  }),
+  firewall: optional(firewall, {
+    doc: "The firewall. `NetworkDefaultActionConfig` and `NetworkRuleConfig` set it, too.",
   }),
 });

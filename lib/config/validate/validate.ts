@@ -24,6 +24,7 @@ import {
   subnets,
   volumePaths,
 } from "./cluster_rules.ts";
+import { firewallApi, firewallValues } from "./firewall_rules.ts";
 import {
   encryption,
   encryptionProvider,
@@ -149,6 +150,8 @@ export const RULES: readonly Rule[] = [
   missingVlans,
   vipAddresses,
   bonds,
+  firewallValues,
+  firewallApi,
   formats,
   subnets,
   nodeSubnets,

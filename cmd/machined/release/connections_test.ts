@@ -1,0 +1,82 @@
+import assert from "node:assert/strict";
+import { closedApiFault, parseConfig } from "$lib/config/mod.ts";
+import { connectedPeers, type KnownHosts, lockedOut, neededConnections } from "./connections.ts";
+
+const [ADMIN, OWN, PLANE, WORKER] = ["192.168.1.5", "10.0.0.1", "10.0.0.2", "10.0.0.9"];
+const CLUSTER = "10.0.0.0/24";
+
+/** Returns a configuration that blocks all but these ports, such as `tcp 80`, for a network each. */
+function configWith(open?: Record<string, string>, type = "controlplane", cluster = {}) {
+  const rules = Object.entries(open ?? {}).map(([port, subnet]) => ({
+    portSelector: { protocol: port.slice(0, 3), ports: [port.slice(4)] },
+    ingress: [{ subnet }],
+  }));
+  const network = open ? { firewall: { ingress: "block", rules } } : {};
+  return parseConfig(JSON.stringify({ version: "v1alpha1", machine: { type, network }, cluster }))
+    .config!;
+}
+
+const OPEN = {
+  "tcp 50000": `${ADMIN}/32`,
+  "tcp 2380": `${PLANE}/32`,
+  "tcp 6443": CLUSTER,
+  "tcp 50001": CLUSTER,
+  "tcp 10250": CLUSTER,
+  "udp 4789": CLUSTER,
+};
+const peer = (remoteip: string, localport: number) => ({ remoteip, localport });
+const KNOWN: KnownHosts = {
+  client: `::ffff:${ADMIN}`,
+  peers: [
+    ...[peer("::ffff:c0a8:105", 50000), peer(PLANE, 50000), peer(PLANE, 2380)],
+    ...[peer(WORKER, 6443), peer("172.16.0.1", 6443), peer(OWN, 2380)],
+  ],
+  controlPlanes: [OWN, PLANE],
+  workers: [WORKER],
+  own: [OWN],
+};
+
+function causes(open: Record<string, string>, known = KNOWN, before = configWith()) {
+  return lockedOut(configWith(open), neededConnections(before, known)).map(({ text }) => text);
+}
+
+Deno.test("lockedOut() names each port that the client or the cluster needs", () => {
+  assert.deepEqual(causes(OPEN), []);
+  assert.deepEqual(causes({}).map((text) => text.replace("the firewall locks ", "")), [
+    `the host that sent the change (${ADMIN}) out of the API on TCP port 50000`,
+    `an etcd member (${PLANE}) out of etcd on TCP port 2380`,
+    `a node (${WORKER}) out of the API server on TCP port 6443`,
+    `a worker (${WORKER}) out of trustd on TCP port 50001`,
+    `the control planes (${PLANE}) out of the kubelet on TCP port 10250`,
+    `other nodes (${PLANE}, ${WORKER}) out of flannel on UDP port 4789`,
+  ]);
+});
+
+Deno.test("lockedOut() needs the control plane that forwarded a change, not its client", () => {
+  const known = { ...KNOWN, peers: [peer(PLANE, 50000), peer("172.16.0.1", 50000)] };
+  const before = configWith(undefined, "join");
+  assert.deepEqual(causes({ ...OPEN, "tcp 50000": CLUSTER }, known, before), []);
+  assert.match(causes(OPEN, known, before).join(), /\(10\.0\.0\.2\) out of the API on/);
+});
+
+Deno.test("neededConnections() leaves out what was closed, and flannel if it is not used", () => {
+  const { "tcp 10250": _, "udp 4789": __, ...open } = OPEN;
+  assert.deepEqual(causes(open, KNOWN, configWith(open)), []);
+  const own = configWith(undefined, "controlplane", { network: { cni: { name: "none" } } });
+  assert.doesNotMatch(causes({}, KNOWN, own).join(), /flannel/);
+});
+
+Deno.test("closedApiFault() returns a remedy only if no host can reach the API", () => {
+  assert.match(closedApiFault(configWith({ "udp 50000": CLUSTER }).machine) ?? "", /port 50000/);
+  assert.equal(closedApiFault(configWith(OPEN).machine), undefined);
+  assert.equal(closedApiFault(configWith().machine), undefined);
+});
+
+Deno.test("connectedPeers() lists the client of a port", {
+  ignore: Deno.build.os !== "linux",
+}, async () => {
+  using server = Deno.listen({ hostname: "127.0.0.1", port: 0 });
+  using _client = await Deno.connect({ hostname: "127.0.0.1", port: server.addr.port });
+  const peers = (await connectedPeers()).filter(({ localport }) => localport === server.addr.port);
+  assert.deepEqual(peers.map(({ remoteip }) => remoteip), ["127.0.0.1"]);
+});
