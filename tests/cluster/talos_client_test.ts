@@ -5,7 +5,7 @@ import { IMAGES } from "$lib/config/mod.ts";
 import { installClient, PROGRAM } from "../conformance/talos_client.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 
-const FIREWALL = "---\napiVersion: v1alpha1\nkind: NetworkDefaultActionConfig\ningress: block\n";
+const UNSUPPORTED = "---\napiVersion: v1alpha1\nkind: SideroLinkConfig\n";
 const [ENDPOINT, WORKER, UNUSED] = ["10.0.2.15", "10.0.2.16", "10.0.2.99"];
 const LIMIT_MS = 120_000;
 const PATCH = `cluster: {secretboxEncryptionSecret: "${btoa("k".repeat(32))}"}
@@ -43,17 +43,17 @@ containerTest("talosctl 1.12 changes only the node that it names, and only as as
   const onlyUserDisks = "--graceful=false --wipe-mode user-disks --user-disks-to-wipe /dev/sdb";
   assert.match(await client(`reset -n ${WORKER} ${onlyUserDisks}`), /does not know field 4/);
   assert.match(await apply(next, "--dry-run --mode reboot"), /Dry run/);
-  assert.match(await apply(next + FIREWALL, "--mode auto"), /is not supported/);
+  assert.match(await apply(next + UNSUPPORTED, "--mode auto"), /is not supported/);
   assert.equal(await saved(WORKER), first);
   assert.match(await apply(next, "--mode auto"), /applied without a reboot/);
   assert.equal(await saved(WORKER), next);
 
-  // An earlier release would have saved the firewall.
-  await Deno.writeTextFile(pathOf(WORKER), next + FIREWALL);
+  // An earlier release would have saved this document.
+  await Deno.writeTextFile(pathOf(WORKER), next + UNSUPPORTED);
   await client(`reboot -n ${WORKER} --wait=false`);
   await eventually(async () => {
     const problems = await cluster.talosctl(WORKER, "get", "invalidsettings");
-    assert.match(problems, /"NetworkDefaultActionConfig" is not supported/);
+    assert.match(problems, /"SideroLinkConfig" is not supported/);
   }, LIMIT_MS);
 
   await client(`reset -n ${WORKER} --graceful=false --timeout 5s`);

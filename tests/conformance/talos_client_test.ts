@@ -10,7 +10,7 @@ const missing = await lacksNodes();
 const { text: FIRST } = await testConfig();
 const LIVE = FIRST.replace(/clusterName: test.*/, "clusterName: other");
 const NEEDS_REBOOT = withRebootChange(FIRST);
-const FIREWALL = "---\napiVersion: v1alpha1\nkind: NetworkDefaultActionConfig\ningress: block\n";
+const UNSUPPORTED = "---\napiVersion: v1alpha1\nkind: SideroLinkConfig\n";
 const UNCHANGED = { running: FIRST, saved: FIRST, done: [] };
 const RENAME = '{"cluster":{"clusterName":"other"}}';
 const IMAGE = "--image registry.invalid/installer:v2.0.0";
@@ -60,7 +60,7 @@ const CASES: readonly Case[] = [
   { command: "apply-config --mode no-reboot", file: LIVE, effect: { running: LIVE, saved: LIVE } },
   { command: "apply-config --mode no-reboot", file: NEEDS_REBOOT, error: /immediate mode/ },
   { command: "apply-config --mode try", file: NEEDS_REBOOT, error: /without a reboot/ },
-  { command: "apply-config", file: LIVE + FIREWALL, error: /"NetworkDefaultActionConfig" is not/ },
+  { command: "apply-config", file: LIVE + UNSUPPORTED, error: /"SideroLinkConfig" is not/ },
   { command: "meta write 10 value", error: /Unimplemented/ },
   { command: "wipe disk sdb", error: /Unimplemented/ },
   { command: "etcd remove-member 1", error: /Unimplemented/ },
@@ -105,13 +105,13 @@ testUnless(missing, "talosctl 1.12: the node rolls back apply-config --mode try"
 
 testUnless(
   missing,
-  "talosctl 1.12: maintenance mode serves dry runs and refuses a firewall",
+  "talosctl 1.12: maintenance mode serves dry runs and refuses an unknown document",
   async () => {
     await using nodes = await startNodes(FIRST);
     const command = `apply-config --insecure --nodes ${nodes.blankAddress}`;
     assert.match((await nodes.talosctl(`${command} --dry-run`, FIRST)).output, /^Dry run/m);
     assert.match((await nodes.talosctl(`${command} --mode try`, FIRST)).output, /InvalidArgument/);
-    assert.match((await nodes.talosctl(command, FIRST + FIREWALL)).output, /is not supported/);
+    assert.match((await nodes.talosctl(command, FIRST + UNSUPPORTED)).output, /is not supported/);
     assert.deepEqual(await nodes.blank.state(), { running: undefined, saved: "", done: [] });
     assert.ok((await nodes.talosctl(command, FIRST)).ok);
     assert.deepEqual(await nodes.blank.state(), UNCHANGED);
