@@ -184,17 +184,24 @@ export async function readNames(fd: number, limit: number, position = 0n): Promi
   if (position !== 0n) check("lseek", await c.symbols.lseek(fd, position, SEEK_SET));
   const names: string[] = [];
   const buffer = new Uint8Array(ENTRIES_BYTES);
-  const view = new DataView(buffer.buffer);
   for (let next = position;;) {
     const size = await c.symbols.getdents64(fd, buffer, BigInt(buffer.length));
     const end = Number(check("getdents64", size));
     if (end === 0) return { names };
-    // struct linux_dirent64: u64 d_ino, s64 d_off, u16 d_reclen, u8 d_type, char d_name[]
-    for (let at = 0; at < end; at += view.getUint16(at + 16, true)) {
+    for (const entry of directoryEntries(buffer.subarray(0, end))) {
       if (names.length >= limit) return { names, next };
-      next = view.getBigInt64(at + 8, true);
-      const name = textUntilNul(buffer.subarray(at + 19, at + view.getUint16(at + 16, true)));
-      if (name !== "." && name !== "..") names.push(name);
+      next = entry.next;
+      if (entry.name !== "." && entry.name !== "..") names.push(entry.name);
     }
+  }
+}
+
+/** Yields the entries that getdents64(2) has returned, each with the position after it. */
+export function* directoryEntries(bytes: Uint8Array): Generator<{ name: string; next: bigint }> {
+  const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
+  // struct linux_dirent64: u64 d_ino, s64 d_off, u16 d_reclen, u8 d_type, char d_name[]
+  for (let at = 0; at < bytes.length; at += view.getUint16(at + 16, true)) {
+    const name = textUntilNul(bytes.subarray(at + 19, at + view.getUint16(at + 16, true)));
+    yield { name, next: view.getBigInt64(at + 8, true) };
   }
 }

@@ -6,6 +6,7 @@ import {
   BOND_VALUES,
   type BondOption,
   type BondOptions,
+  type BridgeOptions,
   type IpPrefix,
 } from "$lib/codec/mod.ts";
 
@@ -23,6 +24,9 @@ export interface InterfaceConfig {
   /** Which DHCP versions to use if DHCP is on. */
   readonly dhcp4?: boolean;
   readonly dhcp6?: boolean;
+  readonly ignoresHostname?: boolean;
+  /** The hardware address of a virtual interface. */
+  readonly mac?: string;
   /** Set for virtual interfaces only. */
   readonly virtual?: VirtualConfig;
   /** Virtual IPs, used while this node holds them. */
@@ -36,14 +40,26 @@ export interface RouteConfig {
   readonly network: string;
   readonly gateway: string;
   readonly metric?: number;
+  readonly source?: string;
+  readonly mtu?: number;
 }
 
 /** Type and options of a virtual interface. */
 export type VirtualConfig =
   | { readonly kind: "dummy" }
   | { readonly kind: "vlan"; readonly parent: string; readonly id: number }
+  | {
+    readonly kind: "bridge";
+    readonly members: readonly string[];
+    readonly options: BridgeOptions;
+  }
   | BondConfig
   | WireguardConfig;
+
+/** Returns the members of a bond, or the ports of a bridge. */
+export function membersOf(virtual: VirtualConfig | undefined): readonly string[] {
+  return virtual && "members" in virtual ? virtual.members : [];
+}
 
 /** A bond. `primary` is the name of one of its members. */
 export interface BondConfig {
@@ -126,6 +142,9 @@ function mergeVirtual(
       members: joined(former.members, entry.members),
       options: { ...former.options, ...entry.options },
     };
+  }
+  if (former.kind === "bridge" && entry.kind === "bridge") {
+    return { ...entry, members: joined(former.members, entry.members) };
   }
   if (former.kind === "wireguard" && entry.kind === "wireguard") {
     return {
@@ -229,7 +248,7 @@ function isFree(virtual: VirtualConfig, configured: readonly InterfaceConfig[]):
     if (isBondOnly && ignore) return true;
     switch (virtual.kind) {
       case "bond":
-        return ![name, ...(other?.kind === "bond" ? other.members : [])]
+        return ![name, ...membersOf(other)]
           .some((used) => virtual.members.includes(used));
       case "vlan":
         return other?.kind !== "vlan" || other.parent !== virtual.parent || other.id !== virtual.id;

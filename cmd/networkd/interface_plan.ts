@@ -1,7 +1,12 @@
 import { ignoredInterfaces } from "$lib/cmdline/mod.ts";
 import { ARPHRD, IFF, type IpPrefix, type Link } from "$lib/codec/mod.ts";
 import { isPhysical } from "$lib/config/device_selector.ts";
-import { FIRST_ADAPTER, type InterfaceConfig, type RouteConfig } from "./interface_config.ts";
+import {
+  FIRST_ADAPTER,
+  type InterfaceConfig,
+  membersOf,
+  type RouteConfig,
+} from "./interface_config.ts";
 import type { Settings } from "./settings.ts";
 
 /** Desired settings of one interface. */
@@ -16,7 +21,7 @@ export interface InterfacePlan {
   readonly routes: readonly RouteConfig[];
   /** Virtual IPs that this node holds now. */
   readonly shared: readonly string[];
-  /** Name of the bond that it belongs to. The addresses are on the bond. */
+  /** Name of the bond or bridge that it belongs to. The addresses are there. */
   readonly bond?: string;
 }
 
@@ -25,6 +30,7 @@ export interface DhcpPlan {
   readonly families: readonly IpFamily[];
   /** Metric of DHCPv4 routes. IPv6 routes come from router advertisements. */
   readonly metric: number;
+  readonly ignoresHostname?: true;
 }
 
 export type IpFamily = 4 | 6;
@@ -56,7 +62,9 @@ export function interfacePlans(settings: Settings, links: readonly Link[]): Inte
   const configs = new Map(settings.network.interfaces.map((entry) => [entry.interface, entry]));
   // Some network plugins move the addresses of an interface to a bridge. They must not come back.
   const bridges = new Set(
-    links.filter(({ kind = "" }) => BRIDGES.includes(kind)).map(({ index }) => index),
+    links.filter(({ kind = "", name }) =>
+      BRIDGES.includes(kind) && configs.get(name)?.virtual?.kind !== "bridge"
+    ).map(({ index }) => index),
   );
   const isBridged = ({ master = 0 }: Link) => bridges.has(master);
   const managed = links.filter(({ name }) => !ignored.has(name));
@@ -65,7 +73,7 @@ export function interfacePlans(settings: Settings, links: readonly Link[]): Inte
   const usable = others.filter((link) => isUsable(link) && !members.has(link.name));
   const connected = others.flatMap((link): InterfacePlan[] => {
     const bond = members.get(link.name);
-    if (bond !== undefined) return [{ link, ...NOTHING, bond }];
+    if (bond !== undefined) return [memberPlan(link, bond, configs)];
     const config = configs.get(link.name) ??
       (link === usable[0] ? configs.get(FIRST_ADAPTER) : undefined);
     if (config && isBridged(link)) return [{ link, ...NOTHING, addresses: config.addresses }];
@@ -94,14 +102,25 @@ export function isAdapter(link: Link): boolean {
   return link.type === ARPHRD.ETHER && isPhysical(link);
 }
 
-/** Maps each interface to its bond, by name. */
+/** A bond sets the MTU of its members, but a bridge does not. */
+function memberPlan(
+  link: Link,
+  bond: string,
+  configs: ReadonlyMap<string, InterfaceConfig>,
+): InterfacePlan {
+  const above = configs.get(bond);
+  const mtu = above?.virtual?.kind === "bridge" && (configs.get(link.name)?.mtu ?? above.mtu);
+  return { link, ...NOTHING, bond, ...(mtu ? { mtu } : {}) };
+}
+
+/** Maps each interface to its bond or bridge, by name. */
 export function bondMembers(settings: Settings): ReadonlyMap<string, string> {
   const ignored = ignoredLinks(settings);
   return new Map(
     settings.network.interfaces.flatMap(({ interface: bond, virtual }) =>
-      virtual?.kind === "bond" && !ignored.has(bond)
+      !ignored.has(bond)
         // The kernel cannot create a bond with the name of a member. That interface keeps its own addresses.
-        ? virtual.members.filter((member) => !ignored.has(member) && member !== bond)
+        ? membersOf(virtual).filter((member) => !ignored.has(member) && member !== bond)
           .map((member) => [member, bond] as const)
         : []
     ),
@@ -116,7 +135,7 @@ export function ignoredLinks({ cmdline, network }: Settings): ReadonlySet<string
   const byArgument = new Set(ignoredInterfaces(cmdline));
   const members = new Set(
     network.interfaces.flatMap(({ interface: name, ignore, virtual }) =>
-      virtual?.kind === "bond" && !ignore && !byArgument.has(name) ? virtual.members : []
+      !ignore && !byArgument.has(name) ? membersOf(virtual) : []
     ),
   );
   const configured = network.interfaces
@@ -197,7 +216,9 @@ function dhcpPlan(config: InterfaceConfig): DhcpPlan | undefined {
   const families: IpFamily[] = [];
   if (dhcp4 ?? true) families.push(4);
   if (dhcp6 ?? false) families.push(6);
-  return families.length === 0 ? undefined : { families, metric: dhcpMetric ?? DHCP_METRIC };
+  if (families.length === 0) return undefined;
+  const naming = config.ignoresHostname ? { ignoresHostname: true } as const : {};
+  return { families, metric: dhcpMetric ?? DHCP_METRIC, ...naming };
 }
 
 /** Returns the DHCP versions that an interface uses. */

@@ -138,7 +138,7 @@ const NEW = NLM_F.CREATE | NLM_F.EXCL;
 /** Errors of removals whose object does not exist. */
 const GONE = ["ESRCH", "EADDRNOTAVAIL", "ENODEV"];
 
-type Driver = Pick<Link, "driver" | "busPath">;
+type Driver = Pick<Link, "driver" | "busPath" | "pciId" | "altNames">;
 
 /** Reads and changes links, addresses, routes and WireGuard interfaces. */
 export class RouteKernel {
@@ -151,7 +151,7 @@ export class RouteKernel {
   constructor(
     readonly netlink: NetlinkClient,
     readonly tunnels: WireguardKernel,
-    readonly driverInfo: (name: string) => Driver = () => ({}),
+    readonly driverInfo: (link: Link) => Driver = () => ({}),
   ) {}
 
   /**
@@ -212,9 +212,9 @@ export class RouteKernel {
     return state;
   }
 
-  #driverOf({ index, name }: Link): [number, Driver][] {
+  #driverOf(link: Link): [number, Driver][] {
     try {
-      return [[index, this.#drivers.get(index) ?? this.driverInfo(name)]];
+      return [[link.index, this.#drivers.get(link.index) ?? this.driverInfo(link)]];
     } catch {
       // The interface is gone, or its driver does not tell.
       return [];
@@ -250,12 +250,13 @@ export function describe(change: Change, names: ReadonlyMap<number, string> = ne
   const nameOf = (index: number | undefined) => names.get(index ?? 0) ?? `link ${index}`;
   switch (change.type) {
     case "link": {
-      const { index, name, up, mtu, master, alias } = change.link;
+      const { index, name, up, mtu, mac, master, alias } = change.link;
       return [
         `set ${nameOf(index)}`,
         ...(name === undefined ? [] : [`name ${name}`]),
         ...(up === undefined ? [] : [up ? "up" : "down"]),
         ...(mtu === undefined ? [] : [`mtu ${mtu}`]),
+        ...(mac === undefined ? [] : [`address ${mac}`]),
         ...(master === undefined ? [] : [master > 0 ? `master ${nameOf(master)}` : "nomaster"]),
         ...(alias === undefined ? [] : [`alias ${alias}`]),
       ].join(" ");

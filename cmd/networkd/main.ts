@@ -30,6 +30,7 @@ import type { NetworkStatus } from "$lib/resources/mod.ts";
 import { Health } from "$proto/health/health_pb.ts";
 import { NetworkService } from "$proto/network/network_pb.ts";
 import { messageOf } from "$lib/text/mod.ts";
+import { identifyCard } from "./card_names.ts";
 import type { DatagramChannel, PacketChannel } from "./dhcp_client.ts";
 import { NetlinkClient, RouteKernel, WireguardKernel } from "./kernel.ts";
 import { networkApi } from "./network_api.ts";
@@ -66,7 +67,11 @@ export async function main(args: string[]): Promise<void> {
   // ffi stays allowed, since DHCP opens sockets at any time.
   for (const name of ["run", "sys"] as const) await Deno.permissions.revoke({ name });
   const tunnels = new WireguardKernel(new NetlinkClient(generic));
-  const kernel = new RouteKernel(new NetlinkClient(requests), tunnels, driverInfo);
+  const kernel = new RouteKernel(
+    new NetlinkClient(requests),
+    tunnels,
+    (link) => ({ ...driverInfo(link.name), ...identifyCard(link) }),
+  );
   const health = new HealthState();
   const feed = new Feed<NetworkStatus>();
   let revision = 0;

@@ -80,13 +80,16 @@ export function decideNames(
     : undefined;
   const given = configured ?? leasedName?.hostname ?? former.hostname;
   const namedBy = configured === undefined ? leasedName?.index ?? former.namedBy : undefined;
-  const fqdn = given ?? nameFrom(address);
+  const fqdn = given ?? settings.network.stableName ?? nameFrom(address);
   const dot = fqdn.indexOf(".");
   const hostname = dot < 0 ? fqdn : fqdn.slice(0, dot);
   const leased = inUse.map(({ domains }) => domains.filter((name) => isName(name, faults)))
     .find((names) => names.length > 0) ?? (former.domain === undefined ? [] : [former.domain]);
-  const searchDomains = dot < 0 ? leased.slice(0, MAX_DOMAINS) : [fqdn.slice(dot + 1)];
-  const [domain] = searchDomains;
+  const ownDomains = dot < 0 ? leased : [fqdn.slice(dot + 1)];
+  const [domain] = ownDomains;
+  const { searchDomains: listed = [], disableSearchDomain } = settings.network;
+  const searchDomains = [...new Set([...listed, ...disableSearchDomain ? [] : ownDomains])]
+    .slice(0, Math.max(listed.length, MAX_DOMAINS));
   const lacksIpv4 = [address, ...interfaces.flatMap((plan) => addressesOf(plan, leases))]
     .every((one) => one.includes(":") || LOCAL_ADDRESS.test(one));
   const nameservers = [
@@ -112,7 +115,7 @@ export function decideNames(
     resolvConf: resolvConfText(used, searchDomains),
     isProvisional: given === undefined
       ? LOCAL_ADDRESS.test(address) || awaitsLease ||
-        (formerEntry !== undefined && !isNamedAfterAddress(formerEntry) &&
+        (formerEntry !== undefined && !hasDefaultName(formerEntry, settings) &&
           interfaces.some(({ dhcp, link }) => dhcp && !leases.has(link.index)))
       : former.hostname === undefined && leasedName?.isProvisional === true,
     faults,
@@ -123,10 +126,10 @@ function nameFrom(address: string): string {
   return `talos-${address.replaceAll(/[.:]+/g, "-")}`;
 }
 
-/** Returns whether the name in this /etc/hosts line was derived from its address, so DHCP had provided none. */
-function isNamedAfterAddress(entry: string): boolean {
+/** Returns whether this /etc/hosts line has a name that the node uses if DHCP provides none. */
+function hasDefaultName(entry: string, { network }: Settings): boolean {
   const [address = "", ...names] = entry.split(" ");
-  return names.at(-1) === nameFrom(address);
+  return [nameFrom(address), network.stableName ?? ""].includes(names.at(-1) ?? "none");
 }
 
 /**
@@ -164,7 +167,7 @@ function leasedHostName(
   let isProvisional = false;
   for (const plan of interfaces) {
     const { dhcp, link: { index } } = plan;
-    if (!dhcp || (namedBy !== undefined && namedBy !== index)) continue;
+    if (!dhcp || dhcp.ignoresHostname || (namedBy !== undefined && namedBy !== index)) continue;
     const held = leases.get(index) ?? [];
     const hostname = held.map((lease) => lease.hostname)
       .find((name) => name !== undefined && isLeasedName(name, faults));

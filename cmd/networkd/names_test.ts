@@ -25,6 +25,19 @@ const HOSTNAMES: { name: string; line: object; lease?: Partial<Lease>; want: str
     want: "boot",
   },
   { name: "DHCP before the address", line: {}, lease: { hostname: "leased" }, want: "leased" },
+  { name: "the stable name", line: { stableName: "talos-a-b" }, lease: {}, want: "talos-a-b" },
+  {
+    name: "DHCP before the stable name",
+    line: { stableName: "talos-a-b" },
+    lease: { hostname: "leased" },
+    want: "leased",
+  },
+  {
+    name: "the address with ignoreHostname",
+    line: eth({ dhcpOptions: { ignoreHostname: true } }),
+    lease: { hostname: "leased" },
+    want: "talos-10-5-0-50",
+  },
   { name: "the leased address with dashes", line: {}, lease: {}, want: "talos-10-5-0-50" },
   {
     name: "the static address with dashes",
@@ -297,4 +310,15 @@ Deno.test("decideNames() keeps waiting for DHCP if the node had another name in 
   assert.equal(decided(ETH0, first, unnamed), "talos-10-5-0-50", "no server had a name");
   assert.equal(decided(unplugged, new Map([[3, [LEASE]]]), unnamed), undefined);
   assert.equal(decided(ETH0, new Map([[2, [{ ...LEASE, hostname: "a" }]]]), named), "a");
+});
+
+Deno.test("decideNames() searches configured domains, then its own unless disabled", () => {
+  const searched = (more: object) => {
+    const { resolvConf, domain } = planned({ network: { hostname: "a.own.test", ...more } }).names;
+    assert.equal(domain, "own.test");
+    return /^search (.*)$/m.exec(resolvConf)?.[1];
+  };
+  assert.equal(searched({ searchDomains: ["b.test"] }), "b.test own.test");
+  assert.equal(searched({ searchDomains: ["b.test"], disableSearchDomain: true }), "b.test");
+  assert.equal(searched({ disableSearchDomain: true }), undefined);
 });

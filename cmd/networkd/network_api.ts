@@ -120,6 +120,8 @@ function linkStatus(link: Link, nameOf: ReadonlyMap<number, string>): LinkStatus
     ...(link.permanentMac ? { permanentAddr: link.permanentMac } : {}),
     ...(link.driver ? { driver: link.driver } : {}),
     ...(link.busPath ? { busPath: link.busPath } : {}),
+    ...(link.pciId ? { pciID: link.pciId } : {}),
+    ...(link.altNames?.length ? { altNames: link.altNames } : {}),
     mtu: link.mtu,
     operationalState: link.operState ?? "unknown",
     linkState: (link.flags & IFF.LOWER_UP) !== 0,

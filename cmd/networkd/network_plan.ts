@@ -279,10 +279,12 @@ function staticRoute(index: number, route: RouteConfig, own: readonly IpPrefix[]
       `Cannot route ${network} through ${gateway}: one is IPv4, the other IPv6`,
     );
   }
-  return routeTo(index, to, gateway, own, {
-    metric: route.metric ?? STATIC_METRIC,
-    protocol: RTPROT.STATIC,
-  });
+  const rest = { metric: route.metric ?? STATIC_METRIC, protocol: RTPROT.STATIC };
+  return {
+    ...routeTo(index, to, gateway, own, rest),
+    ...(route.source ? { source: canonicalIp(route.source) } : {}),
+    ...(route.mtu ? { mtu: route.mtu } : {}),
+  };
 }
 
 /** Metric of the default route in a network without a router. Any other default route is better. */

@@ -130,7 +130,7 @@ export class Networkd {
   /** Applies new settings. */
   configure(given: Settings): void {
     let settings = given;
-    this.#try(() => settings = given.select?.(this.deps.kernel.read().links) ?? given);
+    this.#try(() => settings = given.select(this.deps.kernel.read().links));
     if (!this.#settings) {
       this.#after("carrier", CARRIER_WAIT_MS, () => {
         this.#awaitsCarrier = false;
@@ -139,7 +139,9 @@ export class Networkd {
       this.#after("ready", READY_WAIT_MS, () => this.#becomeReady());
     }
     const isFirstConfig = settings.configured && this.#settings?.configured === false;
-    const naming = (one?: Settings) => [one?.network.hostname, one?.network.interfaces];
+    const naming = (
+      one?: Settings,
+    ) => [one?.network.hostname, one?.network.stableName, one?.network.interfaces];
     if (isFirstConfig || !isDeepStrictEqual(naming(settings), naming(this.#settings))) {
       // The previous name may come from the previous settings.
       this.#former = {};
@@ -217,7 +219,7 @@ export class Networkd {
 
   #pass(given: Settings): void {
     let now = this.#rename(given);
-    const settings = this.#settings = given.select?.(now.links) ?? given;
+    const settings = this.#settings = given.select(now.links);
     let { interfaces, connected, changes, faults } = this.#decide(settings, now);
     const refused = new Map<string, string>();
     for (let round = 0; round < MAX_ROUNDS && changes.length > 0; round++) {

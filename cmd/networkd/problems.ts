@@ -2,7 +2,7 @@
 import { ARPHRD, IFF, type Link, RT_SCOPE, RT_TABLE, RTN } from "$lib/codec/mod.ts";
 import type { Problem } from "$lib/problems/mod.ts";
 import type { Leases } from "./dhcp_state.ts";
-import { FIRST_ADAPTER } from "./interface_config.ts";
+import { FIRST_ADAPTER, membersOf } from "./interface_config.ts";
 import { ignoredLinks, type InterfacePlan, isAdapter } from "./interface_plan.ts";
 import type { KernelNetwork } from "./reconcile.ts";
 import type { Settings } from "./settings.ts";
@@ -36,7 +36,7 @@ export function summarized(code: Problem["code"], lines: Iterable<string>): Prob
 }
 
 /**
- * Returns each configured interface, and each member of a bond, that does not exist or has no
+ * Returns each configured interface, and each member of one, that does not exist or has no
  * carrier. Reports other adapters only if none has a carrier: many machines have unused ones.
  */
 export function linkProblems(settings: Settings, links: readonly Link[]): Problem[] {
@@ -50,10 +50,7 @@ export function linkProblems(settings: Settings, links: readonly Link[]): Proble
     return summarized("network.noAdapter", [`Cannot connect to a network: ${why}`]);
   }
   const names = settings.network.interfaces.filter(({ ignore }) => !ignore)
-    .flatMap(({ interface: name, virtual }) => {
-      if (!virtual) return [name];
-      return virtual.kind === "bond" ? virtual.members : [];
-    });
+    .flatMap(({ interface: name, virtual }) => virtual ? membersOf(virtual) : [name]);
   const isOffline = used.every(lacksCarrier);
   const hardware = adapters.map(({ name, mac, driver, busPath }) =>
     `${name} (${[mac, driver, busPath].filter(Boolean).join(", ")})`
@@ -67,12 +64,16 @@ export function linkProblems(settings: Settings, links: readonly Link[]): Proble
     ...settings.unmatched.map((selector) => missing(selector, hardware)),
     ...[...new Set(names)]
       .filter((name) => name !== FIRST_ADAPTER && !links.some((link) => link.name === name))
-      .map((name) => missing(name, adapters.map((link) => link.name).join(", "))),
+      .map((name) => missing(name, adapters.map(namesOf).join(", "))),
     ...used.filter((link) => lacksCarrier(link) && (isOffline || names.includes(link.name)))
       .map(({ name }): Problem => (
         { code: "network.noCarrier", subject: name, detail: `${name}: no connection` }
       )),
   ];
+}
+
+function namesOf({ name, altNames = [] }: Link): string {
+  return altNames.length > 0 ? `${name} (${altNames.join(", ")})` : name;
 }
 
 function lacksCarrier({ flags }: Link): boolean {

@@ -161,7 +161,7 @@ function isSameKey(a: Route, b: Route): boolean {
 
 function isSameRoute(a: Route, b: Route): boolean {
   return isSameKey(a, b) && a.index === b.index && a.gateway === b.gateway &&
-    a.protocol === b.protocol && (b.source === undefined || a.source === b.source);
+    a.protocol === b.protocol && a.source === b.source && a.mtu === b.mtu;
 }
 
 /** Returns whether the link has a usable link-local address. */

@@ -1,5 +1,5 @@
 /** Converts the settings from machined, and combines them with the interfaces of the kernel arguments. */
-import { KernelCmdline } from "$lib/cmdline/mod.ts";
+import { ignoredInterfaces, KernelCmdline } from "$lib/cmdline/mod.ts";
 import {
   BOND_OPTIONS,
   type BondOption,
@@ -9,7 +9,7 @@ import {
   parseHostCidr,
   parseIpv4,
 } from "$lib/codec/mod.ts";
-import { type LinkFacts, selectDevices } from "$lib/config/device_selector.ts";
+import { kernelName, type LinkFacts, selectDevices } from "$lib/config/device_selector.ts";
 import {
   NETWORK_RESET_ARGUMENT,
   type NetworkdSettings,
@@ -42,8 +42,8 @@ export interface Settings {
   readonly namedLinks: readonly string[];
   /** The selectors that select no interface. */
   readonly unmatched: readonly string[];
-  /** Returns these settings for other links. Absent without selectors. */
-  readonly select?: (links: readonly Link[]) => Settings;
+  /** Returns these settings for other links. */
+  readonly select: (links: readonly Link[]) => Settings;
   /** Descriptions of the values that were skipped. */
   readonly faults: readonly string[];
 }
@@ -51,7 +51,11 @@ export interface Settings {
 /** The parts of `machine.network` that networkd uses. */
 export interface NetworkConfig {
   readonly hostname?: string;
+  /** The host name without one from the configuration or DHCP. */
+  readonly stableName?: string;
   readonly nameservers: readonly string[];
+  readonly searchDomains?: readonly string[];
+  readonly disableSearchDomain?: boolean;
   readonly extraHostEntries: NonNullable<NetworkSection["extraHostEntries"]>;
   /** One for each interface name, including those of the kernel arguments. */
   readonly interfaces: readonly InterfaceConfig[];
@@ -73,40 +77,72 @@ export function settingsOf(sent: NetworkdSettings, links: readonly Link[] = []):
   if (isReset) {
     faults.push(`machine.network.interfaces is ignored: ${NETWORK_RESET_ARGUMENT} is set`);
   }
-  const selected = selectDevices(isReset ? [] : interfaces, links.map(factsOf));
-  const devices = selected.devices.filter((device) => device.interface !== "");
-  const hasSelectors = interfaces.some((one) => one.deviceSelector ?? one.bond?.deviceSelectors);
+  const facts = links.map(factsOf);
+  const selected = selectDevices(isReset ? [] : interfaces, facts, network?.linkAliases);
+  const devices = selected.devices.filter((device) => device.interface !== "")
+    .map((device, _, all) => withPorts(device, all));
   const entries = devices.flatMap((device) => [
     interfaceOf(device, faults),
     ...(device.vlans ?? []).map((vlan) => vlanOf(device, vlan, faults)),
   ]);
-  const merged = mergeInterfaces(entries, faults);
+  const boot = bootInterfaces(cmdline, faults).map((entry) => withKernelNames(entry, facts));
+  const ignored = ignoredInterfaces(cmdline).flatMap((given) => {
+    const name = kernelName(given, facts);
+    return name === given ? [] : [interfaceOf({ interface: name, mtu: 0, ignore: true }, faults)];
+  });
   return {
     cmdline,
     configured,
     network: {
       ...optional("hostname", hostname || undefined),
+      ...optional("stableName", sent.stableName),
+      ...optional("searchDomains", network?.searchDomains),
+      ...optional("disableSearchDomain", network?.disableSearchDomain),
       nameservers,
       extraHostEntries,
-      interfaces: addBootInterfaces(merged, bootInterfaces(cmdline, faults)),
+      interfaces: addBootInterfaces(mergeInterfaces([...entries, ...ignored], faults), boot),
     },
     shared: sharedAddresses.flatMap((address) =>
       parsed("virtual IP", () => canonicalIp(address), faults)
     ),
     previousHostEntry,
     previousLinkNames: sent.previousLinkNames ?? "",
-    namedLinks: interfaces.flatMap((one) => [one.interface, ...one.bond?.interfaces ?? []]),
+    namedLinks: interfaces.flatMap((
+      one,
+    ) => [one.interface, ...(one.bond ?? one.bridge)?.interfaces ?? []]),
     unmatched: selected.unmatched,
-    ...(hasSelectors ? { select: (links: readonly Link[]) => settingsOf(sent, links) } : {}),
+    select: (links) => settingsOf(sent, links),
     faults,
   };
+}
+
+/** Adds the interfaces that name a bridge in `bridgePort` to it. */
+function withPorts(device: Device, all: readonly Device[]): Device {
+  const { interface: name, bridge } = device;
+  if (!bridge) return device;
+  const ports = all.filter((one) => one.bridgePort?.master === name).map((one) => one.interface);
+  return { ...device, bridge: { ...bridge, interfaces: [...bridge.interfaces, ...ports] } };
+}
+
+/** Replaces names such as `enp1s0` in an interface of the kernel arguments. */
+function withKernelNames(entry: InterfaceConfig, links: readonly LinkFacts[]): InterfaceConfig {
+  const { virtual } = entry;
+  const nameOf = (name: string) => kernelName(name, links);
+  switch (virtual?.kind) {
+    case "bond":
+      return { ...entry, virtual: { ...virtual, members: virtual.members.map(nameOf) } };
+    case "vlan":
+      return { ...entry, virtual: { ...virtual, parent: nameOf(virtual.parent) } };
+    default:
+      return { ...entry, interface: nameOf(entry.interface) };
+  }
 }
 
 /** A bond gives its members one hardware address, so they are selected by their own. */
 function factsOf(link: Link): LinkFacts {
   const { mac, permanentMac = "", master } = link;
   const hardwareAddr = master !== undefined && permanentMac !== "" ? permanentMac : mac;
-  return { ...link, hardwareAddr, permanentAddr: permanentMac };
+  return { ...link, hardwareAddr, permanentAddr: permanentMac, pciID: link.pciId ?? "" };
 }
 
 function interfaceOf(device: Device, faults: string[]): InterfaceConfig {
@@ -114,13 +150,14 @@ function interfaceOf(device: Device, faults: string[]): InterfaceConfig {
   return {
     ...commonSettings(name, device, faults),
     ...optional("dhcp", device.dhcp),
+    ...optional("mac", device.hardwareAddr?.toLowerCase() || undefined),
     ignore: device.ignore ?? false,
     ...optional("virtual", virtualOf(device, faults)),
     carriesVlans: vlans.length > 0,
   };
 }
 
-/** Turns a VLAN into a separate interface named `<parent>.<id>`. */
+/** Turns a VLAN into a separate interface. */
 function vlanOf(
   { interface: parent, ignore = false }: Device,
   vlan: Vlan,
@@ -128,7 +165,7 @@ function vlanOf(
 ): InterfaceConfig {
   const id = vlan.vlanId;
   return {
-    ...commonSettings(`${parent}.${id}`, vlan, faults),
+    ...commonSettings(vlan.name || `${parent}.${id}`, vlan, faults),
     // The configuration has false if the field is absent, so false counts as not set.
     ...optional("dhcp", vlan.dhcp || undefined),
     ignore,
@@ -150,13 +187,18 @@ function commonSettings(
       ...cidr ? parsed(name, () => parseCidr(cidr), faults) : [],
       ...addresses.flatMap((text) => parsed(name, () => parseHostCidr(text), faults)),
     ],
-    routes: routes.map(({ network, gateway, metric }) => (
-      { network, gateway, ...optional("metric", metric || undefined) }
-    )),
+    routes: routes.map(({ network, gateway, metric, source, mtu }) => ({
+      network,
+      gateway,
+      ...optional("metric", metric || undefined),
+      ...optional("source", source || undefined),
+      ...optional("mtu", mtu || undefined),
+    })),
     ...optional("mtu", mtu || undefined),
     ...optional("dhcpMetric", dhcpOptions?.routeMetric || undefined),
     ...optional("dhcp4", dhcpOptions?.ipv4),
     ...optional("dhcp6", dhcpOptions?.ipv6),
+    ...optional("ignoresHostname", dhcpOptions?.ignoreHostname),
     sharedAddresses: sharedAddress ? parsed(name, () => canonicalIp(sharedAddress), faults) : [],
   };
 }
@@ -166,8 +208,13 @@ const DUMMY_NAME = /^dummy\d+$/;
 
 /** Returns how to create a device, or undefined for hardware. */
 function virtualOf(device: Device, faults: string[]): VirtualConfig | undefined {
-  const { interface: name, bond, wireguard, dummy } = device;
+  const { interface: name, bond, bridge, wireguard, dummy } = device;
   if (bond) return bondOf(name, bond, faults);
+  if (bridge) {
+    const { interfaces: members, stp, vlan } = bridge;
+    const options = { stp: stp?.enabled ?? true, vlanFiltering: vlan?.vlanFiltering ?? false };
+    return { kind: "bridge", members, options };
+  }
   if (wireguard) return wireguardOf(name, wireguard, faults);
   return dummy || DUMMY_NAME.test(name) ? { kind: "dummy" } : undefined;
 }

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { lacksProgram, rootTest } from "$ffi/testing.ts";
 import { Cable, lacksLinks, until } from "./_namespaces.ts";
+import { membersOf } from "./interface_config.ts";
 import type { Change } from "./reconcile.ts";
 import { eth, LO, nic, planned, someSettings, testNetworkd } from "./testing.ts";
 import { LINK_ALIAS } from "./virtual_plan.ts";
@@ -224,3 +225,15 @@ rootTest("networkd configures a WireGuard link that completes a handshake with w
   await networkd.line(settings(ETH0));
   await until(async () => !(await linksOf(cable)).has("wg0"));
 }, lacking("veth", "wireguard") || lacksProgram("wg"));
+
+Deno.test("settingsOf() accepts names such as enp1s0 in kernel arguments", () => {
+  const cards = [0, 1, 2, 3].map((i) => nic(2 + i, `eth${i}`, { altNames: [`enp${i}s0`] }));
+  const cmdline = "bond=bond0:enp0s0 vlan=enp1s0.5:enp1s0 ip=enp2s0:dhcp " +
+    "talos.network.interface.ignore=enp3s0";
+  const { interfaces } = someSettings({ cmdline }).select(cards).network;
+  const [bond, parent, vlan, card, ignored] = interfaces;
+  assert.deepEqual(membersOf(bond?.virtual), ["eth0"]);
+  assert.deepEqual(vlan?.virtual, { kind: "vlan", parent: "eth1", id: 5 });
+  assert.deepEqual([parent, card, ignored].map((one) => one?.interface), ["eth1", "eth2", "eth3"]);
+  assert.ok(ignored?.ignore);
+});

@@ -1,3 +1,4 @@
+import { isDeepStrictEqual } from "node:util";
 import {
   type BondOption,
   type BondOptions,
@@ -6,7 +7,7 @@ import {
   type NewLink,
   rejectedBondOptions,
 } from "$lib/codec/mod.ts";
-import { bondMembers, ignoredLinks } from "./interface_plan.ts";
+import { bondMembers, ignoredLinks, isAdapter } from "./interface_plan.ts";
 import type { Change } from "./reconcile.ts";
 import type { InterfaceConfig } from "./interface_config.ts";
 import type { Settings } from "./settings.ts";
@@ -37,10 +38,13 @@ export function virtualChanges(
   const members = bondMembers(settings);
   // A bond takes the hardware address of its first member, and DHCP servers assign addresses by it.
   const order = [...members.keys()];
+  const own = wanted.flatMap((config) => changesOfLink(config, byName, made, faults));
+  // Its members join a link that is replaced in a later round.
+  const replaced = own.flatMap((change) => change.type === "removeLink" ? [change.link.name] : []);
   const changes = [
     ...links.filter(({ name, alias }) => alias === LINK_ALIAS && !kept.has(name)).map(removal),
-    ...wanted.flatMap((config) => changesOfLink(config, byName, made, faults)),
-    ...links.filter(({ name }) => !ignored.has(name))
+    ...own,
+    ...links.filter(({ name }) => !ignored.has(name) && !replaced.includes(members.get(name) ?? ""))
       .toSorted((a, b) => order.indexOf(a.name) - order.indexOf(b.name))
       .flatMap((link) => memberChanges(link, members, kept, byName)),
   ];
@@ -85,19 +89,35 @@ function changesOfLink(
   made: ReadonlyMap<string, string>,
   faults: string[],
 ): Change[] {
-  const link = newLink(config, byName, faults);
-  if (!link) return [];
+  const plain = newLink(config, byName, faults);
+  if (!plain) return [];
+  const link = config.mac === undefined ? plain : { ...plain, mac: config.mac };
   const held = byName.get(link.name);
   if (!held) return [{ type: "addLink", link }];
   if (held.alias !== LINK_ALIAS && held.kind !== link.kind) {
     faults.push(`Cannot create ${link.kind} ${link.name}: another interface has this name`);
     return [];
   }
-  const same = made.get(link.name) === JSON.stringify(link) || hasSameOptions(held, link);
+  const former = made.get(link.name);
+  // Only a new link forgets a hardware address that is no longer configured.
+  const hasMac = link.mac ? held.mac === link.mac : !(JSON.parse(former ?? "{}") as NewLink).mac;
+  const same = former === JSON.stringify(link) || (hasMac && hasSameOptions(held, link));
   if (held.kind !== link.kind || !same) return [removal(held)];
-  return held.alias === LINK_ALIAS
-    ? []
-    : [{ type: "link", link: { index: held.index, alias: LINK_ALIAS } }];
+  const { index } = held;
+  const mac = bridgeMac(config, byName) ?? held.mac;
+  return [
+    ...held.alias === LINK_ALIAS ? [] : [{ index, alias: LINK_ALIAS }],
+    ...mac === held.mac ? [] : [{ index, mac }],
+  ].map((link) => ({ type: "link", link }));
+}
+
+/**
+ * Returns the hardware address of the first port. By itself a bridge takes the lowest one, so each
+ * new pod in it could change the address from DHCP.
+ */
+function bridgeMac({ virtual, mac }: InterfaceConfig, byName: ReadonlyMap<string, Link>) {
+  if (virtual?.kind !== "bridge" || mac !== undefined) return undefined;
+  return virtual.members.map((name) => byName.get(name)?.mac).find(Boolean);
 }
 
 /** How often a bond checks its members. */
@@ -120,6 +140,8 @@ function newLink(
     case "dummy":
     case "wireguard":
       return { name, kind: virtual.kind };
+    case "bridge":
+      return { name, kind: "bridge", bridge: virtual.options };
     case "bond": {
       const primary = virtual.primary === undefined ? undefined : byName.get(virtual.primary);
       const given: BondOptions = {
@@ -153,6 +175,8 @@ function hasSameOptions(held: Link, link: NewLink): boolean {
   switch (link.kind) {
     case "vlan":
       return held.vlan?.parent === link.vlan.parent && held.vlan.id === link.vlan.id;
+    case "bridge":
+      return isDeepStrictEqual(held.bridge, link.bridge);
     case "bond":
       return Object.entries(link.bond).every(([option, value]) =>
         held.bond?.[option as BondOption] === reported(option, value, held.bond?.miimon)
@@ -179,7 +203,7 @@ function reported(
 }
 
 /**
- * Adds links to bonds while they are down, and removes them from bonds that no longer list them.
+ * Adds links to bridges, and to bonds while they are down. Removes those that are no longer listed.
  */
 function memberChanges(
   link: Link,
@@ -188,14 +212,16 @@ function memberChanges(
   byName: ReadonlyMap<string, Link>,
 ): Change[] {
   const master = byName.get(members.get(link.name) ?? "");
-  if (master?.kind === "bond") {
+  if (master?.kind === "bond" || master?.kind === "bridge") {
     if (link.master === master.index) return [];
     const { index } = link;
     const down: Change = { type: "link", link: { index, up: false } };
     const join: Change = { type: "link", link: { index, master: master.index } };
-    return (link.flags & IFF.UP) === 0 ? [join] : [down, join];
+    return (link.flags & IFF.UP) === 0 || master.kind === "bridge" ? [join] : [down, join];
   }
   const held = [...byName.values()].find(({ index }) => index === link.master);
-  const leaves = held?.kind === "bond" && held.alias === LINK_ALIAS && kept.has(held.name);
+  // Pods and virtual machines add their own ports to a bridge.
+  const isOurs = held?.kind === "bond" || isAdapter(link) || link.alias === LINK_ALIAS;
+  const leaves = isOurs && held?.alias === LINK_ALIAS && kept.has(held.name);
   return leaves ? [{ type: "link", link: { index: link.index, master: 0 } }] : [];
 }

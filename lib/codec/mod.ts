@@ -74,6 +74,7 @@ export {
   BOND_VALUES,
   type BondOption,
   type BondOptions,
+  type BridgeOptions,
   decodeLink,
   encodeLinkChange,
   encodeLinkQuery,

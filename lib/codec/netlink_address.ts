@@ -137,6 +137,8 @@ export interface Route {
   /** Preferred source address. */
   readonly source?: string;
   readonly metric: number;
+  /** The MTU of the path, if it is not that of the interface. */
+  readonly mtu?: number;
   readonly table: number;
   /** RTPROT_*: the creator of the route. */
   readonly protocol: number;
@@ -161,7 +163,9 @@ export const RTN = { UNICAST: 1, LOCAL: 2, BROADCAST: 3 } as const;
  */
 export const RTNH_F_ONLINK = 4;
 
-const RTA = { DST: 1, OIF: 4, GATEWAY: 5, PRIORITY: 6, PREFSRC: 7, TABLE: 15 } as const;
+const RTA = { DST: 1, OIF: 4, GATEWAY: 5, PRIORITY: 6, PREFSRC: 7, METRICS: 8, TABLE: 15 } as const;
+/** Attribute within RTA_METRICS. */
+const RTAX_MTU = 2;
 /**
  * `struct rtmsg`: family, dst_len, src_len, tos, table, protocol, scope, type (u8 @0-7), flags
  * u32 @8.
@@ -189,6 +193,8 @@ export function decodeRoute(payload: Uint8Array): Route {
   const gateway = attributes.get(RTA.GATEWAY);
   const source = attributes.get(RTA.PREFSRC);
   const index = number(RTA.OIF, "route interface");
+  const metrics = attributes.get(RTA.METRICS);
+  const mtu = metrics && decodeAttributes(metrics, "route metrics").get(RTAX_MTU);
   return {
     family,
     destination: destination ? formatIp(destination) : family === 10 ? "::" : "0.0.0.0",
@@ -197,6 +203,7 @@ export function decodeRoute(payload: Uint8Array): Route {
     ...(index === undefined ? {} : { index }),
     ...(source ? { source: formatIp(source) } : {}),
     metric: number(RTA.PRIORITY, "route metric") ?? 0,
+    ...(mtu ? { mtu: uint32Of(mtu, "route mtu") } : {}),
     table: number(RTA.TABLE, "route table") ?? view.getUint8(4),
     protocol: view.getUint8(5),
     scope: view.getUint8(6),
@@ -213,6 +220,9 @@ export function encodeRoute(route: Route): Uint8Array {
   if (route.source) attributes.push([RTA.PREFSRC, parseIp(route.source)]);
   if (route.index !== undefined) attributes.push([RTA.OIF, uint32Bytes(route.index)]);
   if (route.metric > 0) attributes.push([RTA.PRIORITY, uint32Bytes(route.metric)]);
+  if (route.mtu) {
+    attributes.push([RTA.METRICS, encodeAttributes([[RTAX_MTU, uint32Bytes(route.mtu)]])]);
+  }
   attributes.push([RTA.TABLE, uint32Bytes(route.table)]);
   const tail = encodeAttributes(attributes);
   const bytes = new Uint8Array(RTMSG_SIZE + tail.length);

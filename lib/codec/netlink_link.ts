@@ -39,10 +39,20 @@ export interface Link {
   /** For hardware: its driver and its place on the bus. Netlink does not report them. */
   readonly driver?: string;
   readonly busPath?: string;
+  /** For hardware: the IDs of its vendor and model, and names such as `enp1s0`. */
+  readonly pciId?: string;
+  readonly altNames?: readonly string[];
   /** For a VLAN: the index of its parent interface, and its ID. */
   readonly vlan?: { readonly parent: number; readonly id: number };
   /** For a bond: its options. */
   readonly bond?: BondOptions;
+  readonly bridge?: BridgeOptions;
+}
+
+/** Whether a bridge uses the spanning tree protocol, and whether it filters VLANs. */
+export interface BridgeOptions {
+  readonly stp: boolean;
+  readonly vlanFiltering: boolean;
 }
 
 /** Link flags of `<linux/if.h>`. */
@@ -86,6 +96,8 @@ const OPER_STATES = [
 const IFLA_INFO = { KIND: 1, DATA: 2 } as const;
 /** Attribute of a VLAN's ID in IFLA_INFO_DATA. */
 const IFLA_VLAN_ID = 1;
+/** Attributes of a bridge in IFLA_INFO_DATA. */
+const IFLA_BR = { STP_STATE: 5, VLAN_FILTERING: 7 } as const;
 /** `struct ifinfomsg`: family u8 @0, type u16 @2, index i32 @4, flags u32 @8, change u32 @12. */
 const IFINFOMSG_SIZE = 16;
 
@@ -122,12 +134,20 @@ export function decodeLink(payload: Uint8Array): Link {
   };
 }
 
-function decodeKind(attributes: Map<number, Uint8Array>): Pick<Link, "kind" | "vlan" | "bond"> {
+function decodeKind(
+  attributes: Map<number, Uint8Array>,
+): Pick<Link, "kind" | "vlan" | "bond" | "bridge"> {
   const info = decodeAttributes(attributes.get(IFLA.LINKINFO) ?? new Uint8Array(), "link info");
   const kind = textOf(info.get(IFLA_INFO.KIND) ?? new Uint8Array());
   const data = info.get(IFLA_INFO.DATA);
   if (kind === "") return {};
   if (kind === "bond" && data) return { kind, bond: decodeBond(data) };
+  if (kind === "bridge" && data) {
+    const options = decodeAttributes(data, "bridge");
+    const isOn = (type: number) => Boolean(options.get(type)?.[0]);
+    const bridge = { stp: isOn(IFLA_BR.STP_STATE), vlanFiltering: isOn(IFLA_BR.VLAN_FILTERING) };
+    return { kind, bridge };
+  }
   const id = kind === "vlan" && data && decodeAttributes(data, "vlan").get(IFLA_VLAN_ID);
   const parent = attributes.get(IFLA.LINK);
   if (!id || !parent) return { kind };
@@ -142,13 +162,15 @@ export interface LinkChange {
   readonly name?: string;
   readonly up?: boolean;
   readonly mtu?: number;
+  readonly mac?: string;
   /** Index of the bond or bridge to join. 0 removes the interface from its current one. */
   readonly master?: number;
   readonly alias?: string;
 }
 
 /** Encodes the payload of an RTM_NEWLINK request that changes an existing interface. */
-export function encodeLinkChange({ index, name, up, mtu, master, alias }: LinkChange): Uint8Array {
+export function encodeLinkChange(change: LinkChange): Uint8Array {
+  const { index, name, up, mtu, mac, master, alias } = change;
   const header = new Uint8Array(IFINFOMSG_SIZE);
   const view = viewOf(header);
   view.setInt32(4, index, true);
@@ -157,6 +179,7 @@ export function encodeLinkChange({ index, name, up, mtu, master, alias }: LinkCh
   const attributes: NetlinkAttribute[] = [];
   if (name !== undefined) attributes.push([IFLA.IFNAME, new TextEncoder().encode(`${name}\0`)]);
   if (mtu !== undefined) attributes.push([IFLA.MTU, uint32Bytes(mtu)]);
+  if (mac !== undefined) attributes.push([IFLA.ADDRESS, parseMac(mac)]);
   if (master !== undefined) attributes.push([IFLA.MASTER, uint32Bytes(master)]);
   if (alias !== undefined) attributes.push([IFLA.IFALIAS, new TextEncoder().encode(alias)]);
   return concat(header, encodeAttributes(attributes));
@@ -363,13 +386,14 @@ function valueOf(name: BondOption, bytes: Uint8Array): string | number {
 }
 
 /** A virtual interface to create. */
-export type NewLink = { readonly name: string } & LinkKind;
+export type NewLink = { readonly name: string; readonly mac?: string } & LinkKind;
 
 /** The type of a virtual interface and its properties. */
 export type LinkKind =
   | { readonly kind: "dummy" | "wireguard" }
   | { readonly kind: "vlan"; readonly vlan: { readonly parent: number; readonly id: number } }
-  | { readonly kind: "bond"; readonly bond: BondOptions };
+  | { readonly kind: "bond"; readonly bond: BondOptions }
+  | { readonly kind: "bridge"; readonly bridge: BridgeOptions };
 
 /**
  * Encodes the payload of RTM_NEWLINK that creates an interface.
@@ -384,6 +408,7 @@ export function encodeNewLink(link: NewLink): Uint8Array<ArrayBuffer> {
   const attributes = encodeAttributes([
     ...(link.kind === "vlan" ? [[IFLA.LINK, uint32Bytes(link.vlan.parent)] as const] : []),
     [IFLA.IFNAME, textBytes(link.name)],
+    ...(link.mac === undefined ? [] : [[IFLA.ADDRESS, parseMac(link.mac)] as const]),
     [IFLA.LINKINFO, encodeAttributes(info)],
   ]);
   return concat(new Uint8Array(IFINFOMSG_SIZE), attributes);
@@ -395,6 +420,12 @@ function dataOf(link: NewLink): Uint8Array | undefined {
       return encodeAttributes([[IFLA_VLAN_ID, uint32Bytes(link.vlan.id).subarray(0, 2)]]);
     case "bond":
       return encodeBond(link.bond);
+    case "bridge":
+      return encodeAttributes([
+        [IFLA_BR.STP_STATE, uint32Bytes(Number(link.bridge.stp))],
+        // A kernel without this feature refuses 0, too.
+        ...(link.bridge.vlanFiltering ? [[IFLA_BR.VLAN_FILTERING, Uint8Array.of(1)] as const] : []),
+      ]);
     default:
       return undefined;
   }

@@ -1,7 +1,10 @@
-/** Finds the interfaces that `deviceSelector` and `bond.deviceSelectors` describe. */
+/** Finds the interfaces that selectors, aliases and names such as `enp1s0` describe. */
+import { matchesGlob, matchesLink } from "$lib/cel/mod.ts";
+import { ARPHRD } from "$lib/codec/mod.ts";
 import type { MachineSection } from "./schema/document.ts";
 
 type Device = NonNullable<NonNullable<MachineSection["network"]>["interfaces"]>[number];
+type Alias = NonNullable<NonNullable<MachineSection["network"]>["linkAliases"]>[number];
 type Selector = NonNullable<Device["deviceSelector"]>;
 
 /** What a selector can ask about an interface. Texts are empty or absent if unknown. */
@@ -13,6 +16,8 @@ export interface LinkFacts {
   readonly permanentAddr?: string;
   readonly driver?: string;
   readonly busPath?: string;
+  readonly pciID?: string;
+  readonly altNames?: readonly string[];
 }
 
 /** Returns whether an interface is hardware, or the end of a veth pair that a container has for it. */
@@ -26,32 +31,104 @@ export function selectorText(selector: Selector): string {
 }
 
 /**
- * Replaces selectors by names. An entry is repeated for each interface that it selects, and left
- * out if there is none. `unmatched` has the selectors that select nothing.
+ * Replaces selectors and the other names of cards by the names in the kernel. An entry is repeated
+ * for each interface that it selects, and left out if there is none. `unmatched` has the selectors
+ * and aliases that select nothing.
  */
 export function selectDevices(
   devices: readonly Device[],
   links: readonly LinkFacts[],
+  aliases: readonly Alias[] = [],
 ): { readonly devices: Device[]; readonly unmatched: string[] } {
-  const unmatched: string[] = [];
-  const namesOf = (selector: Selector) => {
+  const unmatched = new Set<string>();
+  const selected = (selector: Selector) => {
     const names = links.filter((link) => matches(selector, link)).map(({ name }) => name);
-    if (names.length === 0) unmatched.push(selectorText(selector));
+    if (names.length === 0) unmatched.add(selectorText(selector));
     return names;
   };
+  const aliased = aliasedCards(aliases, links);
+  const resolved = (name: string): string[] => {
+    const alias = aliased.get(name);
+    if (!alias) return [kernelName(name, links)];
+    if (alias.cards.length === 1) return alias.cards;
+    const several = alias.cards.length > 1 ? ` matches ${alias.cards.join(" and ")}` : "";
+    unmatched.add(`${name} {${alias.match.trim().replace(/\s+/g, " ")}${several}}`);
+    return [];
+  };
   const named = devices.flatMap(({ deviceSelector, ...device }): Device[] => {
-    if (deviceSelector) {
-      return namesOf(deviceSelector).map((name) => ({ ...device, interface: name }));
-    }
-    const { bond } = device;
-    if (!bond?.deviceSelectors) return [device];
-    const interfaces = [...new Set([...bond.interfaces, ...bond.deviceSelectors.flatMap(namesOf)])];
-    return [{ ...device, bond: { ...bond, interfaces } }];
+    const { interface: given, bond, bridge, vlans } = device;
+    const members = [
+      ...(bond ?? bridge)?.interfaces.flatMap(resolved) ?? [],
+      ...bond?.deviceSelectors?.flatMap(selected) ?? [],
+    ];
+    const interfaces = [...new Set(members)];
+    const [primary] = bond?.primary ? resolved(bond.primary) : [];
+    return (deviceSelector ? selected(deviceSelector) : resolved(given)).map((name) => ({
+      ...device,
+      interface: name,
+      ...bond && { bond: { ...bond, interfaces, ...primary && { primary } } },
+      ...bridge && { bridge: { ...bridge, interfaces } },
+      ...vlans && { vlans: vlans.map((vlan) => ({ ...vlan, name: vlanName(vlan, given, name) })) },
+    }));
   });
-  return { devices: named, unmatched };
+  return { devices: named, unmatched: [...unmatched] };
 }
 
-const TEXT_FIELDS = ["hardwareAddr", "permanentAddr", "driver", "busPath"] as const;
+/** The kernel refuses longer names of interfaces (`IFNAMSIZ`). */
+export const MAX_NAME_LENGTH = 15;
+
+/** Other entries refer to a VLAN by the name that the file has for its parent. */
+function vlanName(vlan: { name?: string; vlanId: number }, given: string, parent: string): string {
+  const name = `${given}.${vlan.vlanId}`;
+  return vlan.name || (given && name.length <= MAX_NAME_LENGTH ? name : `${parent}.${vlan.vlanId}`);
+}
+
+/** Returns the name in the kernel for one such as `enp1s0`. Leaves all others unchanged. */
+export function kernelName(name: string, links: readonly LinkFacts[]): string {
+  if (links.some((link) => link.name === name)) return name;
+  // Whether a name ends with the port depends on the version of the driver.
+  const withoutPort = (text: string) => text.replace(/np\d+$/, "");
+  for (const form of [String, withoutPort]) {
+    const [card, other] = links.filter(({ altNames }) => altNames?.map(form).includes(form(name)));
+    if (card && !other) return card.name;
+  }
+  return name;
+}
+
+/** Returns the condition of each alias, and the cards that it matches. */
+function aliasedCards(aliases: readonly Alias[], links: readonly LinkFacts[]) {
+  const addressOf = (link: LinkFacts) => link.permanentAddr || link.hardwareAddr;
+  const all = links.filter(isPhysical).toSorted((a, b) => addressOf(a) < addressOf(b) ? -1 : 1);
+  return new Map(aliases.flatMap(({ name, match }): [string, AliasedCards][] => {
+    const cards = all.filter((link) => satisfies(link, match)).map((link) => link.name);
+    if (!name.includes("%d")) return [[name, { match, cards }]];
+    return cards.map((card, i) => [name.replace("%d", `${i}`), { match, cards: [card] }]);
+  }));
+}
+
+type AliasedCards = Pick<Alias, "match"> & { readonly cards: string[] };
+
+function satisfies(link: LinkFacts, match: string): boolean {
+  const [vendor, product] = link.pciID?.toLowerCase().split(":").map((id) => `0x${id}`) ?? [];
+  try {
+    return matchesLink(match, {
+      type: ARPHRD.ETHER,
+      hardware_addr: link.hardwareAddr,
+      permanent_addr: link.permanentAddr,
+      driver: link.driver,
+      bus_path: link.busPath,
+      pciid: link.pciID,
+      vendor_id: vendor,
+      product_id: product,
+      alt_names: link.altNames,
+    });
+  } catch {
+    // Such as an index beyond the list of this card. An alias without a card is reported.
+    return false;
+  }
+}
+
+const TEXT_FIELDS = ["hardwareAddr", "permanentAddr", "pciID", "driver", "busPath"] as const;
 
 /** Returns whether a selector asks for nothing. It then selects nothing. */
 export function isEmptySelector(selector: Selector): boolean {
@@ -63,20 +140,8 @@ function matches(selector: Selector, link: LinkFacts): boolean {
   // because it could get a VLAN of its own in each pass.
   if (isPhysical(link) !== (selector.physical ?? true) || link.kind === "vlan") return false;
   return link.name !== "lo" && !isEmptySelector(selector) &&
-    TEXT_FIELDS.every((field) => !selector[field] || matchesGlob(selector[field], link[field]));
-}
-
-/** `*` stands for any text. Searches the other parts in order, which takes linear time. */
-function matchesGlob(pattern: string, value = ""): boolean {
-  const [first = "", ...parts] = pattern.toLowerCase().split("*");
-  const text = value.toLowerCase();
-  const last = parts.pop();
-  if (last === undefined || text === "") return text === pattern.toLowerCase();
-  let at = first.length;
-  for (const part of parts) {
-    const found = text.indexOf(part, at);
-    if (found < 0) return false;
-    at = found + part.length;
-  }
-  return text.startsWith(first) && text.endsWith(last) && at <= text.length - last.length;
+    TEXT_FIELDS.every((field) => {
+      const [pattern, value] = [selector[field]?.toLowerCase(), link[field]?.toLowerCase()];
+      return !pattern || Boolean(value) && matchesGlob(pattern, value!);
+    });
 }

@@ -64,7 +64,7 @@ const HARMLESS_FIELDS: Readonly<Record<string, Readonly<Record<string, Condition
     nodeIP: isOff,
     skipNodeRegistration: isOff,
   },
-  NetworkConfig: { disableSearchDomain: always, kubespan: isOff },
+  NetworkConfig: { kubespan: isOff },
   WireguardPeer: { persistentKeepalive: always },
   InstallConfig: {
     diskSelector: isOff,
@@ -88,8 +88,6 @@ const HARMLESS_FIELDS: Readonly<Record<string, Readonly<Record<string, Condition
   ControllerManagerConfig: { env: always, resources: always },
   SchedulerConfig: { config: always, env: always, resources: always },
   CoreDNS: { disabled: isOff },
-  DHCPv4ConfigDocument: { ignoreHostname: equals(false) },
-  DHCPv6ConfigDocument: { ignoreHostname: equals(false) },
   RegistryMirrorConfigDocument: { skipFallback: isOff },
   TimeSyncConfigDocument: { bootTimeout: always },
 };
@@ -109,6 +107,13 @@ const SATISFIED_FIELDS: typeof HARMLESS_FIELDS = {
     defaultRuntimeSeccompProfileEnabled: equals(true),
     disableManifestsDirectory: equals(true),
   },
+  LinkConfigDocument: { multicast: equals(true) },
+  BondConfigDocument: { adLACPActive: equals("on"), multicast: equals(true) },
+  BridgeConfigDocument: { multicast: equals(true) },
+  VLANConfigDocument: { multicast: equals(true) },
+  LinkRoute: { table: equals("main") },
+  DHCPv4ConfigDocument: { clientIdentifier: equals("mac") },
+  DHCPv6ConfigDocument: { clientIdentifier: equals("mac") },
   InstallConfig: { grubUseUKICmdline: always },
   ClusterSection: { discovery: always, id: always, secret: always },
   APIServerConfig: {

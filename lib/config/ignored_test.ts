@@ -26,7 +26,7 @@ const REFUSED: Readonly<Record<string, Parameters<typeof configWith>[0]>> = {
   NetworkRuleConfig: { end: "---\nkind: NetworkRuleConfig\nname: without apiVersion" },
   UserVolumeConfig: { end: documentOf("UserVolumeConfig") },
   VolumeConfig: { end: documentOf("VolumeConfig", "provisioning: {maxSize: 6GiB}") },
-  BridgeConfig: { end: documentOf("BridgeConfig") },
+  HCloudVIPConfig: { end: documentOf("HCloudVIPConfig") },
   FutureConfig: { end: documentOf("FutureConfig") },
   "merge this document": { end: "---\ncluster: {clusterName: a}" },
   diskSelector: { machine: "install: {disk: /dev/sda, diskSelector: {serial: a}}" },
@@ -63,7 +63,6 @@ for (const [named, parts] of Object.entries(REFUSED)) {
 
 const ACCEPTED: Readonly<Record<string, Parameters<typeof configWith>[0]>> = {
   WatchdogTimerConfig: { end: `${documentOf("WatchdogTimerConfig")}---\n# empty` },
-  HostnameConfig: { end: documentOf("HostnameConfig", "auto: stable") },
   kubespan: { machine: "network: {kubespan: {enabled: false, mtu: 1400}}" },
   nodeIP: { machine: "kubelet: {nodeIP: {}}" },
   features: { machine: "features: {rbac: true, kubePrism: {enabled: true}}" },

@@ -57,15 +57,32 @@ const ADDED = [
   ...["name", "portSelector", "portSelector.ports", "portSelector.protocol", "ingress"]
     .concat("ingress[].subnet", "ingress[].except")
     .map((field) => `machine.network.firewall.rules[].${field}`),
-  "machine.network.interfaces[].addresses",
+  ...["searchDomains", "disableSearchDomain", "linkAliases", "linkAliases[].name"]
+    .concat("linkAliases[].match").map((field) => `machine.network.${field}`),
+  ...[
+    "",
+    ".interfaces",
+    ".stp",
+    ".stp.enabled",
+    ".vlan",
+    ".vlan.vlanFiltering",
+    "Port",
+    "Port.master",
+  ]
+    .map((end) => `machine.network.interfaces[].bridge${end}`),
+  ...["addresses", "hardwareAddr", "routes[].source", "routes[].mtu", "dhcpOptions.ignoreHostname"]
+    .map((field) => `machine.network.interfaces[].${field}`),
   "machine.network.interfaces[].deviceSelector",
   "machine.network.interfaces[].bond.deviceSelectors",
-  ...["hardwareAddr", "permanentAddr", "driver", "busPath", "physical"].flatMap((field) => [
+  ...["hardwareAddr", "permanentAddr", "pciID", "driver", "busPath", "physical"].flatMap((
+    field,
+  ) => [
     `machine.network.interfaces[].deviceSelector.${field}`,
     `machine.network.interfaces[].bond.deviceSelectors[].${field}`,
   ]),
   ...["addresses", "mtu", "dhcpOptions", "dhcpOptions.routeMetric", "dhcpOptions.ipv4"]
-    .concat("dhcpOptions.ipv6", "vip", "vip.ip")
+    .concat("dhcpOptions.ipv6", "dhcpOptions.ignoreHostname", "vip", "vip.ip", "name")
+    .concat("routes[].source", "routes[].mtu")
     .map((field) => `machine.network.interfaces[].vlans[].${field}`),
 ];
 

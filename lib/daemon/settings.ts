@@ -46,6 +46,8 @@ export interface NetworkdSettings {
   readonly configured: boolean;
   /** `machine.network`, or null without a configuration. */
   readonly network: NetworkSection | null;
+  /** The host name without one from `network` or DHCP. Default: it follows the address. */
+  readonly stableName?: string;
   /** Counts the changes of `network`. The status repeats it once they are made. */
   readonly revision?: number;
   /** Virtual IPs that this node holds now. */

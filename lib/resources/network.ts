@@ -83,6 +83,9 @@ export interface LinkStatusSpec {
   readonly permanentAddr?: string;
   readonly driver?: string;
   readonly busPath?: string;
+  readonly pciID?: string;
+  /** Names such as `enp1s0`, which a configuration can use, too. */
+  readonly altNames?: readonly string[];
   readonly mtu: number;
   /** State in the kernel: `up`, `down`, `lowerlayerdown`, `unknown` and others. */
   readonly operationalState: string;

@@ -115,7 +115,10 @@ export async function startNode(options: NodeOptions = {}): Promise<Node> {
     ...options,
     args: [...options.args ?? [], ...saved ? incoming(saved.directory) : []],
     directory,
-    cmdline: cmdline(server.addr.port, options.arguments ?? []),
+    cmdline: cmdline(
+      `${options.network?.host ?? "10.0.2.2"}:${server.addr.port}`,
+      options.arguments ?? [],
+    ),
   });
   const start = performance.now();
   const transport = tlsTransport({
@@ -169,11 +172,11 @@ async function newIdentity({ config: change }: NodeOptions): Promise<Identity> {
 }
 
 /** Returns the kernel command line. Arguments in `extra` replace default ones with the same key. */
-function cmdline(configPort: number, extra: readonly string[]): string {
+function cmdline(configServer: string, extra: readonly string[]): string {
   const keys = new Set(KernelCmdline.parse(extra.join(" ")).args.map(({ key }) => key));
   const defaults = defaultArguments({
     platform: "metal",
-    config: `http://10.0.2.2:${configPort}/config.yaml`,
+    config: `http://${configServer}/config.yaml`,
     consoles: ["ttyS0"],
   }).concat(EMULATED_ARGUMENTS);
   const kept = defaults.filter((argument) => !keys.has(argument.split("=")[0] ?? ""));

@@ -31,6 +31,8 @@ export interface VmOptions {
   readonly cpus?: number;
   /** Ports to forward in QEMU's user-mode network, from a host address and port to a guest port. */
   readonly forwards?: readonly { address: string; port: number; guestPort: number }[];
+  /** The addresses of that network, as options of QEMU. Default: 10.0.2.0/24. */
+  readonly network?: Readonly<Record<"net" | "host" | "dns" | "dhcpstart", string>>;
   /** Raw disk images, in the order /dev/vda, /dev/vdb, … */
   readonly disks?: readonly (string | VirtualDisk)[];
   /** Arguments that connect the machine to the user-mode network `net0`. Default: one adapter. */
@@ -72,6 +74,7 @@ export class Vm implements AsyncDisposable {
     const network = forwards
       .map(({ address, port, guestPort }) => `,hostfwd=tcp:${address}:${port}-:${guestPort}`)
       .concat(netboot === undefined ? [] : [`,bootfile=${netboot}`])
+      .concat(Object.entries(options.network ?? {}).map(([key, value]) => `,${key}=${value}`))
       .join("");
     // QEMU reserves boot index 0 for a kernel passed with -kernel.
     const firstCd = 1 + disks.length;

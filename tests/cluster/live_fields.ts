@@ -117,7 +117,7 @@ type MakeRow = (set: Row["set"], see: Row["see"], mark: Row["mark"]) => Row;
 function machineRows(row: MakeRow, { machine }: MachineConfig): Row[] {
   const interfaces = [
     {
-      interface: "eth0",
+      interface: "uplink",
       addresses: ["10.0.2.15/24", "10.0.2.107/24"],
       mtu: 1400,
       routes: [
@@ -126,7 +126,10 @@ function machineRows(row: MakeRow, { machine }: MachineConfig): Row[] {
       ],
     },
   ];
-  const network = { "machine.network.interfaces": interfaces };
+  const network = {
+    "machine.network.interfaces": interfaces,
+    "machine.network.linkAliases": [{ name: "uplink", match: 'link.driver == "veth"' }],
+  };
   const files = [
     { op: "create", path: "/var/live/file", permissions: 0o644, content: "created" },
     { op: "append", path: "/etc/passwd", permissions: 0o644, content: "live:x:99:99::/:/\n" },
@@ -156,6 +159,20 @@ function machineRows(row: MakeRow, { machine }: MachineConfig): Row[] {
       { "machine.network.nameservers": ["10.0.2.3", "192.0.2.53"] },
       read("/etc/resolv.conf"),
       "192.0.2.53",
+    ),
+    row(
+      { "machine.network.searchDomains": ["searched.test"] },
+      read("/etc/resolv.conf"),
+      "search searched.test",
+    ),
+    row(
+      {
+        "machine.network.searchDomains": ["searched.test"],
+        "machine.network.disableSearchDomain": true,
+        "machine.network.hostname": "renamed.live.test",
+      },
+      read("/etc/resolv.conf"),
+      /^search searched\.test$/m,
     ),
     row(
       { "machine.network.extraHostEntries": [{ ip: "192.0.2.9", aliases: ["entry"] }] },

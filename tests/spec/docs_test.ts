@@ -16,6 +16,7 @@ const PAGES = [
     "features",
     "install",
     "local-clusters",
+    "network",
     "recover",
   ]
     .map((name) => `docs/${name}.md`),
@@ -92,18 +93,21 @@ const BEFORE = {
 };
 
 for (const [settings, before] of Object.entries(BEFORE)) {
-  Deno.test(`the examples in docs/configure.md are valid with these network settings: ${settings}`, async () => {
+  Deno.test(`the examples are valid with these network settings: ${settings}`, async () => {
     await using home = await Home.make();
     await home.run(["gen", "config", "test", "https://10.0.0.5:6443"]);
     const generated = await Deno.readTextFile(home.at("controlplane.yaml"));
     const config = applyPatch(generated, parsePatch(before));
-    const examples = blocks(await readPage("docs/configure.md"), "yaml");
+    const examples = blocks(
+      await readPage("docs/configure.md") + await readPage("docs/network.md"),
+      "yaml",
+    );
     assert.ok(examples.length > 0);
     for (const example of examples) {
       const text = applyPatch(config, parsePatch(example));
       const { errors, warnings } = validateConfig(parseConfig(text), { mode: "metal" });
       // A member of a bond keeps its previous settings, which the node ignores with a warning.
-      const hasMember = settings !== "none" && example.includes("bond:");
+      const hasMember = settings !== "none" && /bond:|BridgeConfig/.test(example);
       const findings = hasMember ? errors : [...errors, ...warnings];
       assert.deepEqual(findings.map(({ message }) => message), [], example);
     }

@@ -102,6 +102,7 @@ export function routerdService(): Service {
 /** `machine.network`, and the number of its versions in this boot. */
 export interface NetworkInput {
   readonly network: NetworkSection;
+  readonly stableName?: string;
   readonly revision: number;
 }
 

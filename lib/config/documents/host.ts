@@ -23,11 +23,16 @@ const hostname = documentKind(
 
 const resolver = documentKind("ResolverConfig", {
   nameservers: field(list(object("Nameserver", "", { address: single(text) }))),
-}, (draft, { nameservers }) => {
+  searchDomains: field(
+    object("SearchDomains", "", { domains: texts, disableDefault: single(bool) }),
+  ),
+}, (draft, { nameservers, searchDomains: { domains, disableDefault } = {} }) => {
   const addresses = nameservers?.map(({ address }, i) =>
     required(address, "nameservers", i, "address")
   );
   draft.set([...NETWORK, "nameservers"], addresses, "nameservers");
+  draft.set([...NETWORK, "searchDomains"], domains, "searchDomains", "domains");
+  draft.set([...NETWORK, "disableSearchDomain"], disableDefault, "searchDomains", "disableDefault");
 });
 
 const staticHost = documentKind(

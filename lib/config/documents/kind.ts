@@ -56,14 +56,10 @@ export function required<T>(value: T | undefined, ...key: Path): T {
   return value;
 }
 
-/** Selects network cards, as `deviceSelector` does. */
-export type Selector = Readonly<Record<string, string | boolean>>;
-
 /** The configuration while documents are merged into it. */
 export class Draft {
   /** The place in the model of each interface that a document has named. */
   readonly links = new Map<string, Path>();
-  readonly aliases = new Map<string, Selector>();
 
   constructor(
     readonly config: RawConfig,

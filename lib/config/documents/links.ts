@@ -20,64 +20,30 @@ import {
   type Draft,
   field,
   required,
-  type Selector,
   single,
 } from "./kind.ts";
 
 const INTERFACES = ["machine", "network", "interfaces"] as const;
 
-/** The fields of `deviceSelector` by the term of CEL that has their value. */
-const SELECTOR_TERMS: ReadonlyMap<string, string> = new Map([
-  ["link.driver", "driver"],
-  ["link.bus_path", "busPath"],
-  ["mac(link.permanent_addr)", "permanentAddr"],
-  ["mac(link.hardware_addr)", "hardwareAddr"],
-]);
-const EQUALS = /^(?<term>[\w.()]+) ?== ?(?<quote>["'])(?<value>[\w.:-]+)\k<quote>$/;
-const GLOB = /^glob\((?<quote>["'])(?<value>[\w.:*-]+)\k<quote>, ?(?<term>[\w.()]+)\)$/;
-
-/** Converts the expressions of CEL that a `deviceSelector` can say. Undefined for all others. */
-function selectorOf(match: string): Selector | undefined {
-  const selector: Record<string, string | boolean> = { physical: true };
-  for (const part of match.replace(/\s+/g, " ").split("&&").map((one) => one.trim())) {
-    if (part === "true") continue;
-    const { term = "", value = "" } = (EQUALS.exec(part) ?? GLOB.exec(part))?.groups ?? {};
-    const name = SELECTOR_TERMS.get(term);
-    if (name === undefined || name in selector) return undefined;
-    selector[name] = value;
-  }
-  return selector;
-}
-
 const alias = documentKind("LinkAliasConfig", {
   name: single(text),
   selector: field(object("LinkSelector", "", { match: single(text) })),
-}, (draft, { name = "", selector }) => {
-  const found = selectorOf(required(selector?.match, "selector", "match"));
-  if (!found) {
-    const terms = [...SELECTOR_TERMS.keys()].join(", ");
-    const remedy = `compare ${terms} with == or glob(), and join these with &&`;
-    throw new DocumentError(["selector", "match"], `this expression is not supported; ${remedy}`);
-  }
-  const devices = draft.config.machine?.network?.interfaces ?? [];
-  if (devices.some((one) => one.interface === name || one.bond?.interfaces.includes(name))) {
-    throw new DocumentError(
-      ["name"],
-      "only documents can use an alias, not machine.network.interfaces",
-    );
-  }
-  draft.aliases.set(name, found);
+}, (draft, { name, selector }) => {
+  const path = draft.add(["machine", "network", "linkAliases"], { name });
+  draft.set(
+    [...path, "match"],
+    required(selector?.match, "selector", "match"),
+    "selector",
+    "match",
+  );
 });
 
 /** Returns the place of an interface in the model. Adds it if it is not there. */
 function linkAt(draft: Draft, name: string, key: string): Path {
   const index =
     draft.config.machine?.network?.interfaces?.findIndex((one) => one.interface === name) ?? -1;
-  const deviceSelector = draft.aliases.get(name);
   const path = draft.links.get(name) ??
-    (index >= 0
-      ? [...INTERFACES, index]
-      : draft.add(INTERFACES, deviceSelector ? { deviceSelector } : { interface: name }, key));
+    (index >= 0 ? [...INTERFACES, index] : draft.add(INTERFACES, { interface: name }, key));
   draft.links.set(name, path);
   return path;
 }
@@ -94,28 +60,34 @@ const LINK = {
         destination: single(text),
         gateway: single(text),
         metric: single(uint32),
+        source: single(text),
+        mtu: single(uint32),
       }),
     ),
   ),
 };
 
+/** The fields of those that create an interface with a hardware address. */
+const ETHERNET = { ...LINK, hardwareAddr: single(text) };
+
 /** The metric of a route in Talos 1.x. The model has a lower default. */
 const ROUTE_METRIC = 1024;
 
 /** Sets what all interfaces have. DHCP stays off unless a further document turns it on. */
-function configure(draft: Draft, path: Path, link: Value<ObjectNode<typeof LINK>>): void {
+function configure(draft: Draft, path: Path, link: Value<ObjectNode<typeof ETHERNET>>): void {
   if (link.up === false) throw new DocumentError(["up"], "false is not supported");
   draft.set([...path, "dhcp"], false);
   draft.set([...path, "mtu"], link.mtu, "mtu");
+  draft.set([...path, "hardwareAddr"], link.hardwareAddr, "hardwareAddr");
   for (const [i, { address }] of (link.addresses ?? []).entries()) {
     const key = ["addresses", i, "address"];
     draft.add([...path, "addresses"], required(address, ...key), ...key);
   }
   for (const [i, route] of (link.routes ?? []).entries()) {
-    const { destination, gateway, metric = ROUTE_METRIC } = route;
+    const { destination, gateway, metric = ROUTE_METRIC, source, mtu } = route;
     const network = destination ??
       (required(gateway, "routes", i, "gateway").includes(":") ? "::/0" : "0.0.0.0/0");
-    draft.add([...path, "routes"], { network, gateway, metric }, "routes", i);
+    draft.add([...path, "routes"], { network, gateway, metric, source, mtu }, "routes", i);
   }
 }
 
@@ -124,8 +96,9 @@ function newLink(draft: Draft, name = ""): Path {
   return linkAt(draft, unusedName(draft, name), "name");
 }
 
-function unusedName({ links, aliases }: Draft, name: string): string {
-  if (!links.has(name) && !aliases.has(name)) return name;
+function unusedName({ links, config }: Draft, name: string): string {
+  const isAlias = config.machine?.network?.linkAliases?.some((one) => one.name === name);
+  if (!links.has(name) && !isAlias) return name;
   throw new DocumentError(["name"], "another document has this name");
 }
 
@@ -133,7 +106,7 @@ const link = documentKind("LinkConfig", LINK, (draft, document) => {
   configure(draft, linkAt(draft, document.name ?? "", "name"), document);
 });
 
-const dummy = documentKind("DummyLinkConfig", LINK, (draft, document) => {
+const dummy = documentKind("DummyLinkConfig", ETHERNET, (draft, document) => {
   const path = newLink(draft, document.name);
   draft.set([...path, "dummy"], true);
   configure(draft, path, document);
@@ -175,23 +148,28 @@ const bond = documentKind("BondConfig", {
   ...Object.fromEntries(
     BOND_OPTIONS.map(([key, name]) => [key, field(bondSchema.fields[name].node)]),
   ) as Record<never, never>,
-  ...LINK,
+  ...ETHERNET,
   links: field(list(scalar(text))),
 }, (draft, document) => {
   const path = newLink(draft, document.name);
   draft.set([...path, "bond"], {});
-  for (const [i, member] of required(document.links, "links").entries()) {
-    const selector = draft.aliases.get(member);
-    draft.add(
-      [...path, "bond", selector ? "deviceSelectors" : "interfaces"],
-      selector ?? member,
-      "links",
-      i,
-    );
-  }
+  draft.set([...path, "bond", "interfaces"], required(document.links, "links"), "links");
   for (const [key, name] of BOND_OPTIONS) {
     draft.set([...path, "bond", name], Reflect.get(document, key), key);
   }
+  configure(draft, path, document);
+});
+
+const bridge = documentKind("BridgeConfig", {
+  ...ETHERNET,
+  links: field(list(scalar(text))),
+  stp: field(object("BridgeSTPDocument", "", { enabled: single(bool) })),
+  vlan: field(object("BridgeVLANDocument", "", { filtering: single(bool) })),
+}, (draft, document) => {
+  const path = newLink(draft, document.name);
+  draft.set([...path, "bridge"], { stp: { enabled: document.stp?.enabled ?? false } });
+  draft.set([...path, "bridge", "interfaces"], document.links, "links");
+  draft.set([...path, "bridge", "vlan", "vlanFiltering"], document.vlan?.filtering, "vlan");
   configure(draft, path, document);
 });
 
@@ -209,26 +187,22 @@ const vlan = documentKind("VLANConfig", {
   if (vlanMode !== "802.1q") throw new DocumentError(["vlanMode"], "only 802.1q is supported");
   const above = linkAt(draft, parent, "parent");
   if (above.includes("vlans")) throw new DocumentError(["parent"], "a VLAN cannot be a parent");
-  if (name !== `${parent}.${vlanId}`) {
-    draft.on.warn(
-      ["name"],
-      "only documents use this name; the interface is named <parent>.<vlanID>",
-    );
-  }
   const path = draft.add([...above, "vlans"], { vlanId });
+  if (name !== `${parent}.${vlanId}`) draft.set([...path, "name"], name, "name");
   draft.links.set(unusedName(draft, name), path);
   configure(draft, path, document);
 });
 
-const DHCP = { name: single(text), routeMetric: single(uint32) };
+const DHCP = { name: single(text), routeMetric: single(uint32), ignoreHostname: single(bool) };
 
 function dhcpKind(kind: string, family: "ipv4" | "ipv6"): DocumentKind {
-  return documentKind(kind, DHCP, (draft, { name = "", routeMetric }) => {
+  return documentKind(kind, DHCP, (draft, { name = "", routeMetric, ignoreHostname }) => {
     const path = linkAt(draft, name, "name");
     // DHCPv4 is the default of the model, and its documents are merged first.
     if (!draft.get([...path, "dhcp"])) draft.replace([...path, "dhcpOptions", "ipv4"], false);
     draft.replace([...path, "dhcp"], true);
     draft.replace([...path, "dhcpOptions", family], true);
+    if (ignoreHostname) draft.replace([...path, "dhcpOptions", "ignoreHostname"], true);
     // DHCPv6 has no routes.
     if (family === "ipv4") {
       draft.set([...path, "dhcpOptions", "routeMetric"], routeMetric, "routeMetric");
@@ -251,6 +225,7 @@ export const LINK_KINDS: readonly DocumentKind[] = [
   dummy,
   wireguard,
   bond,
+  bridge,
   vlan,
   dhcpKind("DHCPv4Config", "ipv4"),
   dhcpKind("DHCPv6Config", "ipv6"),

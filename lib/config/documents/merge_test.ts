@@ -27,6 +27,12 @@ function file(
 const alias = (name: string, match: string) =>
   ["LinkAliasConfig", { name, selector: { match } }] as const;
 const at = (address: string) => [{ address }];
+const MATCH = 'link.driver != "igb" || glob("52:54:*", mac(link.permanent_addr))';
+const RULE = {
+  name: "api",
+  portSelector: { ports: [50000, "2379-2380"], protocol: "tcp" },
+  ingress: [{ subnet: "10.0.0.0/8", except: "10.0.0.1/32" }],
+};
 const KEY = "UkVQTEFDRS1USElTLVdJVEgtWU9VUi1PV04tS0VZISE=";
 
 for (
@@ -42,12 +48,13 @@ for (
           addresses: at("10.0.0.2/24"),
           routes: [{ gateway: "10.0.0.9" }],
         }],
-        alias("up", 'link.driver == "igb" && glob("52:54:*", mac(link.permanent_addr))'),
+        alias("up", MATCH),
       ],
       {
         network: {
+          linkAliases: [{ name: "up", match: MATCH }],
           interfaces: [{
-            deviceSelector: { physical: true, driver: "igb", permanentAddr: "52:54:*" },
+            interface: "up",
             dhcp: false,
             mtu: 9000,
             addresses: ["10.0.0.2/24"],
@@ -61,10 +68,9 @@ for (
     [
       "a bond and DHCP",
       [
-        alias("second", "link.bus_path == '0000:02:00.0'"),
         ["BondConfig", {
           name: "bond0",
-          links: ["eth0", "second"],
+          links: ["eth0", "enp2s0"],
           bondMode: "802.3ad",
           miimon: 50,
         }],
@@ -80,8 +86,7 @@ for (
               dhcp: true,
               dhcpOptions: { ipv4: true, ipv6: true, routeMetric: 5 },
               bond: {
-                interfaces: ["eth0"],
-                deviceSelectors: [{ physical: true, busPath: "0000:02:00.0" }],
+                interfaces: ["eth0", "enp2s0"],
                 mode: "802.3ad",
                 miimon: 50,
               },
@@ -89,6 +94,45 @@ for (
             { interface: "eth3", dhcp: true, dhcpOptions: { ipv4: false, ipv6: true } },
           ],
         },
+      },
+    ],
+    [
+      "a bridge on a named VLAN",
+      [
+        ["BridgeConfig", { name: "br0", links: ["lan"], vlan: { filtering: true } }],
+        ["VLANConfig", { name: "lan", parent: "eth0", vlanID: 5, multicast: true }],
+        ["DHCPv4Config", { name: "br0", ignoreHostname: true, clientIdentifier: "mac" }],
+      ],
+      {
+        network: {
+          interfaces: [
+            {
+              interface: "br0",
+              bridge: {
+                interfaces: ["lan"],
+                stp: { enabled: false },
+                vlan: { vlanFiltering: true },
+              },
+              dhcp: true,
+              dhcpOptions: { ipv4: true, ignoreHostname: true },
+            },
+            { interface: "eth0", vlans: [{ vlanId: 5, name: "lan" }] },
+          ],
+        },
+      },
+    ],
+    [
+      "a firewall",
+      [["NetworkRuleConfig", RULE], ["NetworkDefaultActionConfig", { ingress: "block" }]],
+      { network: { firewall: { ingress: "block", rules: [RULE] } } },
+    ],
+    [
+      "a stable name and search domains",
+      [
+        ["ResolverConfig", { searchDomains: { domains: ["a.test"], disableDefault: true } }],
+      ],
+      {
+        network: { searchDomains: ["a.test"], disableSearchDomain: true },
       },
     ],
     [
@@ -163,10 +207,7 @@ for (
     [["LinkConfig", { name: "eth1", apiVersion: "v2" }], /expected v1alpha1/],
     [["BondConfig", { name: "eth0", links: ["eth1"] }], /another document has this name/],
     [["HostnameConfig", { hostname: "b" }], /machine.network.hostname is already set/],
-    [["ResolverConfig", { searchDomains: { domains: ["a"] } }], /searchDomains/],
-    [alias("a", 'link.driver != "igb"'), /expression is not supported/],
-    [alias("a", 'link.driver == "a" || link.driver == "b"'), /expression is not supported/],
-    [["BridgeConfig", { name: "br0" }], /"BridgeConfig" is not supported/],
+    [["HCloudVIPConfig", { name: "10.0.0.1" }], /not supported; use a load balancer/],
   ] as const
 ) {
   Deno.test(`parseConfig() uses no document if one has ${message}`, () => {

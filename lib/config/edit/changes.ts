@@ -49,7 +49,9 @@ function staticInterfaces({ machine: { network, install } }: MachineConfig): str
   const isStatic = devices.some(({ vlans = [], ...device }) =>
     [device, ...vlans].some(({ cidr, addresses }) => cidr || addresses?.length)
   );
-  const names = devices.flatMap(({ interface: name, bond }) => bond ? bond.interfaces : [name]);
+  const names = devices.flatMap(({ interface: name, bond, bridge }) =>
+    (bond ?? bridge)?.interfaces ?? [name]
+  );
   // The kernel arguments can create bonds and VLANs at the next boot.
   const created = install?.extraKernelArgs?.join(" ") ?? "";
   return isStatic && !names.some((name) => created.includes(name)) ? names : [];
@@ -89,13 +91,16 @@ export function interfaceFault(
 function withNames(config: MachineConfig, links: readonly LinkFacts[]): MachineConfig {
   const { network } = config.machine;
   const interfaces = (network?.interfaces ?? []).flatMap((device) => {
-    const { devices, unmatched } = selectDevices([device], links);
+    const { devices, unmatched } = selectDevices([device], links, network?.linkAliases);
     if (devices.length === 0) return [{ ...device, interface: unmatched.join() }];
-    return devices.map((one) =>
-      one.bond
-        ? { ...one, bond: { ...one.bond, interfaces: [...one.bond.interfaces, ...unmatched] } }
-        : one
+    const completed = <T extends { readonly interfaces: readonly string[] }>(group: T): T => (
+      { ...group, interfaces: [...group.interfaces, ...unmatched] }
     );
+    return devices.map((one) => ({
+      ...one,
+      ...one.bond && { bond: completed(one.bond) },
+      ...one.bridge && { bridge: completed(one.bridge) },
+    }));
   });
   return { ...config, machine: { ...config.machine, network: { ...network, interfaces } } };
 }
@@ -109,7 +114,8 @@ function isIgnored(name: string, { machine: { network } }: MachineConfig): boole
 
 /** Kernel arguments can create a bond, too, so any interface of an unknown kind can be one. */
 function canHaveMember(device: Interfaces[number], name: string): boolean {
-  if (device.bond) return device.bond.interfaces.includes(name);
+  const group = device.bond ?? device.bridge;
+  if (group) return group.interfaces.includes(name);
   return !device.wireguard && !device.dummy && !device.deviceSelector &&
     !HARDWARE.test(device.interface) &&
     !WITHOUT_HARDWARE.test(device.interface);

@@ -144,20 +144,18 @@ export const LATER_FIELDS: Readonly<Record<string, Readonly<Record<string, strin
     skipNodeRegistration: "set register-node in machine.kubelet.extraArgs",
   },
   NetworkConfig: {
-    disableSearchDomain: "not supported",
     kubespan: "not supported, use an interface with wireguard",
-    searchDomains: "not supported, the domain of machine.network.hostname is used",
   },
   Device: {
-    bridge: "not supported",
-    bridgePort: "not supported",
     gateway: "use routes: [{ network: 0.0.0.0/0, gateway: ADDRESS }]",
     nameservers: "use machine.network.nameservers",
   },
-  DeviceSelector: { pciID: "not supported, use driver or busPath" },
-  Route: { destination: "use network", mtu: "not supported", source: "not supported" },
+  Route: { destination: "use network" },
   DHCPOptions: { duidv6: "not supported" },
-  VIP: { equinixMetal: "not supported", hcloud: "not supported" },
+  VIP: {
+    equinixMetal: "not supported",
+    hcloud: "not supported, use a load balancer of Hetzner Cloud",
+  },
   WireguardPeer: { presharedKey: "not supported" },
   InstallConfig: {
     diskSelector: "not supported, set disk, for example to a path in /dev/disk/by-id",
@@ -211,6 +209,7 @@ export const LATER_FIELDS: Readonly<Record<string, Readonly<Record<string, strin
 /** Documents of Talos 1.x that are not supported, and the field to use instead. */
 export const LATER_DOCUMENTS: Readonly<Record<string, string>> = {
   EnvironmentConfig: "machine.env",
+  HCloudVIPConfig: "a load balancer of Hetzner Cloud",
   UserVolumeConfig: "machine.disks",
   VolumeConfig: "machine.systemDiskEncryption",
 };

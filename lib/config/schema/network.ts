@@ -36,6 +36,9 @@ const deviceSelector = object(
       doc: "The hardware (MAC) address. For a member of a bond, its own one.",
     }),
     permanentAddr: optional(scalar(text), { doc: "The hardware address that the card came with." }),
+    pciID: optional(scalar(text), {
+      doc: "The IDs of the vendor and the model, such as `8086:1533`.",
+    }),
     driver: optional(scalar(text), { doc: "The driver, such as `igb` or `virtio_net`." }),
     busPath: optional(scalar(text), { doc: "The place on the bus, such as `0000:01:00.0`." }),
     physical: optional(scalar(bool), {
@@ -85,6 +88,32 @@ export const bond = object("Bond", "Options of a bonded interface.", {
   peerNotifyDelay: bondOption(scalar(uint32), "peer_notify_delay"),
 });
 
+const bridge = object("Bridge", "Options of a bridge.", {
+  interfaces: always(list(scalar(text)), { doc: "The ports: cards, bonds or VLANs." }),
+  stp: optional(
+    object("STP", "The spanning tree protocol of a bridge.", {
+      enabled: optional(scalar(bool), {
+        doc: "Whether to use it. A port then forwards nothing for its first 30 seconds.",
+        default: "true; false in `BridgeConfig`",
+      }),
+    }),
+    { doc: "The spanning tree protocol." },
+  ),
+  vlan: optional(
+    object("BridgeVLAN", "The VLANs of a bridge.", {
+      vlanFiltering: optional(scalar(bool), {
+        doc: "Whether each port passes only its own VLANs.",
+        default: "false",
+      }),
+    }),
+    { doc: "The VLANs." },
+  ),
+});
+
+const bridgePort = object("BridgePort", "The bridge of an interface.", {
+  master: always(scalar(text), { doc: "The name of the bridge." }),
+});
+
 const route = object("Route", "A route through an interface.", {
   network: always(scalar(text), {
     doc: "The destination in CIDR notation. Without one, the route is a default route.",
@@ -98,6 +127,8 @@ const route = object("Route", "A route through an interface.", {
     doc: "The metric. The route with the lowest metric is used.",
     default: "10",
   }),
+  source: optional(scalar(text), { doc: "The address of this machine from which to connect." }),
+  mtu: optional(scalar(uint32), { doc: "The MTU of the path.", default: "that of the interface" }),
 });
 
 const ROUTES = [{ network: "0.0.0.0/0", gateway: "10.5.0.1" }, {
@@ -119,13 +150,17 @@ const dhcpOptions = object("DHCPOptions", "The DHCP options of an interface.", {
       "Whether to use DHCPv6. It provides an address with a 128-bit prefix, name servers and search domains.\nRoutes come from router advertisements.",
     default: "false",
   }),
+  ignoreHostname: optional(scalar(bool), {
+    doc: "Does not use the host name from DHCP.",
+    default: "false",
+  }),
 });
 
 const vip = object("VIP", "An address shared by the control plane nodes.", {
   ip: optional(scalar(text), { doc: "The shared address." }),
 });
 
-const vlan = object("Vlan", "A VLAN on an interface. Its own interface is `<parent>.<id>`.", {
+const vlan = object("Vlan", "A VLAN on an interface.", {
   cidr: always(scalar(text), { doc: "The static address of the VLAN interface in CIDR notation." }),
   addresses: optional(list(scalar(text)), {
     doc: "Static addresses of the VLAN interface in CIDR notation, in addition to `cidr`.",
@@ -133,6 +168,7 @@ const vlan = object("Vlan", "A VLAN on an interface. Its own interface is `<pare
   routes: always(list(route), { doc: "Routes through the VLAN interface." }),
   dhcp: always(scalar(bool), { doc: "Whether the VLAN interface gets its address by DHCP." }),
   vlanId: always(scalar(uint16), { doc: "The VLAN's id." }),
+  name: optional(scalar(text), { doc: "The name of its interface.", default: "`<parent>.<id>`" }),
   mtu: optional(scalar(int), {
     doc: "The MTU of the VLAN interface.",
     default: "that of the parent",
@@ -175,7 +211,7 @@ const PEER_NETWORK = ["192.168.1.0/24"];
 /** One network interface. */
 export const device = object("Device", "A network interface.", {
   interface: always(scalar(text), {
-    doc: "The name of the interface.",
+    doc: "The name of the interface.\nFor a card, also an alias or a name such as `enp1s0`.",
     examples: [{ value: "eth0" }],
   }),
   deviceSelector: optional(deviceSelector, {
@@ -199,6 +235,12 @@ export const device = object("Device", "A network interface.", {
   bond: optional(bond, {
     doc: "Makes this interface a bond.",
     examples: [{ value: { interfaces: ["eth0", "eth1"], mode: "802.3ad", lacpRate: "fast" } }],
+  }),
+  bridge: optional(bridge, { doc: "Makes this interface a bridge." }),
+  bridgePort: optional(bridgePort, { doc: "Makes this interface a port of a bridge." }),
+  hardwareAddr: optional(scalar(text), {
+    doc: "The hardware address of a bond, a bridge or a dummy interface.",
+    default: "that of the first member, or a random one",
   }),
   vlans: optional(list(vlan), {
     doc: "VLANs on this interface.",
@@ -268,6 +310,13 @@ const extraHost = object("ExtraHost", "An entry in `/etc/hosts`.", {
   aliases: always(list(scalar(text)), { doc: "The names of the host." }),
 });
 
+const linkAlias = object("LinkAlias", "A further name for the one card that a condition selects.", {
+  name: always(scalar(text), {
+    doc: "The name. With `%d`, it numbers several cards from 0, by their hardware addresses.",
+  }),
+  match: always(scalar(text), { doc: 'A condition in CEL, such as `link.driver == "igb"`.' }),
+});
+
 /** Programs that restart when the machine loses its main address. */
 const WITH_ADDRESS = ["kubelet", "etcd", "kube-apiserver", "flannel"];
 
@@ -295,10 +344,21 @@ export const network = object("NetworkConfig", "The network of the machine.", {
     effect: now(...WITH_ADDRESS),
     uses: Object.fromEntries(WITH_ADDRESS.map((name) => [name, addressSources])),
   }),
+  linkAliases: optional(list(linkAlias), {
+    doc: "Further names for cards. `LinkAliasConfig` sets them, too.",
+    effect: now(...WITH_ADDRESS),
+  }),
   nameservers: optional(list(scalar(text)), {
     doc: "The name servers. The first three are used.",
     default: "1.1.1.1 and 8.8.8.8, or their IPv6 addresses on machines without IPv4",
     examples: [{ value: ["8.8.8.8", "1.1.1.1"] }],
+  }),
+  searchDomains: optional(list(scalar(text)), {
+    doc: "Domains in which short names are looked up, before those of the host name or from DHCP.",
+  }),
+  disableSearchDomain: optional(scalar(bool), {
+    doc: "Does not search the domain of the host name, or those from DHCP.",
+    default: "false",
   }),
   extraHostEntries: optional(list(extraHost), {
     doc: "Additional entries in `/etc/hosts`.",

@@ -9,7 +9,7 @@ import {
 } from "$lib/codec/mod.ts";
 import { isControlPlane, type MachineSection } from "../schema/document.ts";
 import { type Path, type Rule, shorten, type Violation, violation } from "../finding.ts";
-import { isEmptySelector, selectorText } from "../device_selector.ts";
+import { isEmptySelector, MAX_NAME_LENGTH, selectorText } from "../device_selector.ts";
 import { isAddress, isCidr } from "../endpoint.ts";
 
 type Device = NonNullable<NonNullable<MachineSection["network"]>["interfaces"]>[number];
@@ -41,7 +41,7 @@ export const devices: Rule = {
   requirements: {
     "machine.network.interfaces[].interface": "Required without `deviceSelector`.",
     "machine.network.interfaces[].deviceSelector":
-      "At least one field; not together with `interface`, `bond`, `dummy` or `wireguard`.",
+      "At least one field; not together with `interface`, `bond`, `bridge`, `dummy` or `wireguard`.",
     "machine.network.interfaces[].dhcp": "Not together with `cidr`.",
     "machine.network.interfaces[].cidr": "An address in CIDR notation; not together with `dhcp`.",
     "machine.network.interfaces[].vip.ip": "An IP address that is not assigned to any machine.",
@@ -58,12 +58,14 @@ export const devices: Rule = {
 
 function* selectorViolations(device: Device, path: Path): Iterable<Violation> {
   const { deviceSelector, bond } = device;
-  const empty = "expected hardwareAddr, permanentAddr, driver, busPath or physical";
+  const empty = "expected hardwareAddr, permanentAddr, pciID, driver, busPath or physical";
   for (const [i, selector] of (bond?.deviceSelectors ?? []).entries()) {
     if (isEmptySelector(selector)) yield violation([...path, "bond", "deviceSelectors", i], empty);
   }
   if (!deviceSelector) return;
-  const other = (["interface", "bond", "dummy", "wireguard"] as const).find((key) => device[key]);
+  const other = (["interface", "bond", "bridge", "dummy", "wireguard"] as const).find((key) =>
+    device[key]
+  );
   if (other) yield violation([...path, "deviceSelector"], `not together with ${other}`);
   else if (isEmptySelector(deviceSelector)) yield violation([...path, "deviceSelector"], empty);
 }
@@ -162,7 +164,7 @@ export function addressed(devices: readonly Device[]): Addressed[] {
     return device.ignore ? [] : [
       { ...device, name, path },
       ...vlans.map((vlan, j) => (
-        { ...vlan, name: `${name}.${vlan.vlanId}`, path: [...path, "vlans", j] }
+        { ...vlan, name: vlan.name || `${name}.${vlan.vlanId}`, path: [...path, "vlans", j] }
       )),
     ];
   });
@@ -271,7 +273,7 @@ export const addresses: Rule = {
 };
 
 function* routeViolations(device: Pick<Device, "routes">, path: Path): Iterable<Violation> {
-  for (const [i, { network, gateway }] of (device.routes ?? []).entries()) {
+  for (const [i, { network, gateway, source }] of (device.routes ?? []).entries()) {
     const field = `networking.os.device.route[${i}]`;
     // Report the whole route, so that a node ignores it: dropping one field would change its meaning.
     const route = [...path, "routes", i];
@@ -279,6 +281,7 @@ function* routeViolations(device: Pick<Device, "routes">, path: Path): Iterable<
       const message = `[${field}.Network] ${JSON.stringify(network)}: invalid network address`;
       yield { path: route, message };
     }
+    if (source) yield* address(source, [...route, "source"]);
     if (gateway !== "" && !isAddress(gateway)) {
       const message = `[${field}.Gateway] ${JSON.stringify(gateway)}: invalid network address`;
       yield { path: route, message };
@@ -292,9 +295,6 @@ function isIpv6(text: string): boolean {
   return text.includes(":");
 }
 
-/** The kernel refuses longer names of interfaces (`IFNAMSIZ`). */
-const MAX_NAME_LENGTH = 15;
-
 function* vlanViolations(device: Device, path: Path): Iterable<Violation> {
   for (const [i, vlan] of (device.vlans ?? []).entries()) {
     const { cidr, vlanId } = vlan;
@@ -304,7 +304,9 @@ function* vlanViolations(device: Device, path: Path): Iterable<Violation> {
       yield violation([...path, "vlans", i, "vlanId"], `${vlanId} is not a VLAN id`);
     }
     const name = `${device.interface}.${vlanId}`;
-    if (name.length > MAX_NAME_LENGTH && device.interface.length <= MAX_NAME_LENGTH) {
+    // The VLAN of a card with a name such as enx525400123456 is named after the kernel's name.
+    const isOwn = !vlan.name && !/^en[opsxP]/.test(device.interface);
+    if (isOwn && name.length > MAX_NAME_LENGTH && device.interface.length <= MAX_NAME_LENGTH) {
       const what = `the interface ${name} would have more than ${MAX_NAME_LENGTH} characters`;
       yield violation([...path, "vlans", i, "vlanId"], what);
     }
@@ -375,7 +377,7 @@ export const missingVlans: Rule = {
   *check({ machine }) {
     const devices = machine.network?.interfaces ?? [];
     const created = devices.flatMap(({ interface: name, vlans = [] }) =>
-      vlans.map(({ vlanId }) => `${name}.${vlanId}`)
+      vlans.map((vlan) => vlan.name || `${name}.${vlan.vlanId}`)
     );
     for (const [i, { interface: name, bond, wireguard, dummy, ignore }] of devices.entries()) {
       const [, parent, id] = /^(.+)\.(\d+)$/.exec(name) ?? [];

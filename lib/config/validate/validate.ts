@@ -25,6 +25,7 @@ import {
   volumePaths,
 } from "./cluster_rules.ts";
 import { firewallApi, firewallValues } from "./firewall_rules.ts";
+import { bridgePorts, bridges, linkAliases } from "./link_rules.ts";
 import {
   encryption,
   encryptionProvider,
@@ -150,6 +151,9 @@ export const RULES: readonly Rule[] = [
   missingVlans,
   vipAddresses,
   bonds,
+  bridges,
+  bridgePorts,
+  linkAliases,
   firewallValues,
   firewallApi,
   formats,

@@ -183,6 +183,11 @@ const HARDWARE_ADDRESS = format(
       : /^([\da-f]{2}(:[\da-f]{2}){5,})?$/i.test(value),
 );
 
+const MAC = format(
+  "A hardware address, such as `02:00:00:00:00:01`.",
+  (value) => value === "" || /^([0-9a-f]{2}:){5}[0-9a-f]{2}$/i.test(value),
+);
+
 const INTERFACE = format(
   "The name of an interface: at most 15 characters, without `/`, `:` and spaces.",
   (value) => value === "" || /^(?!\.{1,2}$)[^\s/:]{1,15}$/.test(value),
@@ -290,6 +295,11 @@ export const FORMATS: Readonly<Record<string, Format>> = {
   "machine.network.interfaces[].vlans[].mtu": MTU,
   "machine.network.interfaces[].interface": INTERFACE,
   "machine.network.interfaces[].bond.interfaces[]": INTERFACE,
+  "machine.network.interfaces[].bridge.interfaces[]": INTERFACE,
+  "machine.network.interfaces[].vlans[].name": INTERFACE,
+  "machine.network.interfaces[].hardwareAddr": MAC,
+  "machine.network.linkAliases[].name": INTERFACE,
+  "machine.network.searchDomains[]": format("A DNS name.", isDnsName),
   ...Object.fromEntries(
     ["deviceSelector", "bond.deviceSelectors[]"].flatMap((selector) =>
       ["hardwareAddr", "permanentAddr"].map((field) => [
@@ -308,10 +318,7 @@ export const FORMATS: Readonly<Record<string, Format>> = {
       bondOption(names),
     ]),
   ),
-  "machine.network.interfaces[].bond.adActorSystem": format(
-    "A hardware address, such as `02:00:00:00:00:01`.",
-    (value) => value === "" || /^([0-9a-f]{2}:){5}[0-9a-f]{2}$/i.test(value),
-  ),
+  "machine.network.interfaces[].bond.adActorSystem": MAC,
   "machine.network.interfaces[].wireguard.peers[].endpoint": format(
     "`<host>:<port>`, with an IPv6 address in square brackets.",
     (value) => {

@@ -1,0 +1,138 @@
+/** Tests the firewall, bridges and selectors. Each node has its own case, so that they overlap. */
+import assert from "node:assert/strict";
+import { ContainerCluster, containerTest, eventually } from "./containers.ts";
+import { BLOCK, type Document, documents, open } from "./documents.ts";
+
+const [FIRST, SECOND, THIRD] = ["10.0.2.15", "10.0.2.16", "10.0.2.17"] as const;
+const CLIENT = "10.0.2.2/32";
+const NODES = "10.0.2.0/24";
+const LIMIT_MS = 60_000;
+
+/** Applies the first configuration of a node with further documents, and waits for the verdict. */
+async function apply(cluster: ContainerCluster, node: string, more: Document[], via = node) {
+  const first = await Deno.readTextFile(cluster.configFile(node));
+  const file = await cluster.user.file(node, first + documents(...more));
+  const args = ["-e", via, "-n", node, "apply-config", "-f", file];
+  const { code, stderr } = await cluster.inNetwork(...cluster.user.commandLine(args));
+  const lines = (await cluster.console(node)).split("\n");
+  return { code, output: [stderr, ...lines.slice(-40)].join("\n"), stderr };
+}
+
+async function assertKept(...args: Parameters<typeof apply>) {
+  const { code, output } = await apply(...args);
+  assert.equal(code, 0, output);
+}
+
+async function assertRolledBack(cause: RegExp, ...args: Parameters<typeof apply>) {
+  const { code, stderr, output } = await apply(...args);
+  assert.equal(code, 1, output);
+  assert.match(/the change was rolled back: .*/.exec(stderr)?.[0] ?? output, cause);
+}
+
+/** Returns those of the ports of a node to which another node can connect. */
+async function openPorts(cluster: ContainerCluster, from: string, to: string, ports: number[]) {
+  const script = `
+    const open = await Promise.all(${JSON.stringify(ports)}.map((port) => Promise.race([
+      Deno.connect({ hostname: "${to}", port }).then(() => [port]),
+      new Promise((resolve) => setTimeout(resolve, 1500, [])),
+    ])));
+    console.log(JSON.stringify(open.flat()));
+    Deno.exit(0);`;
+  const { code, stdout, stderr } = await cluster.onNode(from, ["/usr/bin/deno", "eval", script]);
+  assert.equal(code, 0, stderr);
+  return JSON.parse(stdout);
+}
+
+async function closesPort(cluster: ContainerCluster) {
+  const ports = [50000, 50001];
+  await assertKept(cluster, FIRST, [BLOCK, open([50000], NODES), open([50001], CLIENT)]);
+  assert.deepEqual(await openPorts(cluster, SECOND, FIRST, ports), [50000]);
+  await assertKept(cluster, FIRST, []);
+  assert.deepEqual(await openPorts(cluster, SECOND, FIRST, ports), ports);
+}
+
+async function undoesLockOut(cluster: ContainerCluster) {
+  const cause =
+    /locks the host that sent the change \(10\.0\.2\.2\) out of the API on TCP port 50000/;
+  await assertRolledBack(cause, cluster, SECOND, [BLOCK, open([50000], "192.0.2.0/24")]);
+  assert.match(await cluster.talosctl(SECOND, "get", "problems"), /config\.rolledBack/);
+}
+
+async function movesToBridge(cluster: ContainerCluster) {
+  const alias = (name: string, match: string): Document => [
+    "LinkAliasConfig",
+    { name, selector: { match } },
+  ];
+  await assertKept(cluster, THIRD, [
+    alias("uplink", 'link.driver in ["veth", "igb"]'),
+    alias("storage", 'link.driver == "mlx5_core"'),
+    ["LinkConfig", { name: "storage", mtu: 9000 }],
+    ["BridgeConfig", {
+      name: "br0",
+      links: ["uplink"],
+      addresses: [{ address: `${THIRD}/24` }],
+      routes: [{ gateway: "10.0.2.2" }],
+    }],
+  ]);
+  const addresses = () => cluster.talosctl(THIRD, "get", "addresses");
+  assert.deepEqual((await addresses()).match(/\w+(?=\/10\.0\.2\.17)/g), ["br0"]);
+  await eventually(async () => {
+    const { address } = cluster.node(THIRD);
+    const { stdout } = await cluster.user.run(["-e", address, "-n", address, "why"]);
+    assert.match(stdout, /Cannot configure storage {link\.driver == "mlx5_core"}/);
+  }, LIMIT_MS);
+  await assertKept(cluster, THIRD, []);
+  assert.deepEqual((await addresses()).match(/\w+(?=\/10\.0\.2\.17)/g), ["eth0"]);
+}
+
+containerTest("nodes close a port, undo a lock-out, and move to a bridge and back", async () => {
+  await using cluster = await ContainerCluster.create({ masters: 3, kubernetes: false });
+  const cases = [closesPort, undoesLockOut, movesToBridge].map((run) => run(cluster));
+  const failed = (await Promise.allSettled(cases)).filter((one) => one.status === "rejected");
+  assert.equal(failed.length, 0, failed.map(({ reason }) => reason.stack).join("\n\n"));
+  for (const node of [FIRST, SECOND, THIRD]) assert.equal(await cluster.boots(node), 1);
+}, { kubernetes: false, size: "every" });
+
+/** The rules that the guide recommends. */
+const ON_WORKERS = [BLOCK, open([10250, 50000], NODES), open([4789], NODES, "udp")];
+const ON_CONTROL_PLANES = [
+  ...ON_WORKERS,
+  open([6443, 50001], NODES),
+  open(["2379-2380"], `${FIRST}/32`),
+];
+
+let kubernetes: ContainerCluster;
+
+Deno.test.afterAll(async () => await kubernetes?.[Symbol.asyncDispose]());
+
+containerTest("the firewall closes etcd for a worker", async () => {
+  kubernetes = await ContainerCluster.create({ workers: 1 });
+  assert.deepEqual(await openPorts(kubernetes, SECOND, FIRST, [2379, 6443]), [2379, 6443]);
+  await assertKept(kubernetes, FIRST, ON_CONTROL_PLANES);
+  await assertKept(kubernetes, SECOND, ON_WORKERS, FIRST);
+  assert.deepEqual(await openPorts(kubernetes, SECOND, FIRST, [2379, 6443]), [6443]);
+}, { size: "long", startsMachine: true });
+
+containerTest("behind the firewall, new pods start and answer through their service", async () => {
+  const kubectl = (...args: string[]) => kubernetes.kubectl.print(["-n", "kube-system", ...args]);
+  await kubectl("delete", "pods", "-l", "k8s-app=kube-dns", "--wait=false");
+  await kubectl("rollout", "restart", "deployment/coredns");
+  await kubectl("rollout", "status", "deployment/coredns", "--timeout=120s");
+  const query = 'await Deno.resolveDns("kubernetes.default.svc.cluster.local.", "A", ' +
+    '{ nameServer: { ipAddr: "10.96.0.10" } })';
+  for (const node of [FIRST, SECOND]) {
+    await eventually(async () => {
+      const { code, stderr } = await kubernetes.onNode(node, ["/usr/bin/deno", "eval", query]);
+      assert.equal(code, 0, stderr);
+    }, LIMIT_MS);
+  }
+  assert.match(await kubectl("logs", "deployment/coredns"), /CoreDNS/);
+  await kubernetes.talosctl(FIRST, "health", "--wait-timeout", "1m");
+}, { size: "long" });
+
+containerTest("nodes undo rules that lock out each other, and name the port", async () => {
+  const forwarder = /\(10\.0\.2\.15\) out of the API on TCP port 50000.*kubelet.*flannel/;
+  await assertRolledBack(forwarder, kubernetes, SECOND, [BLOCK, open([50000], CLIENT)], FIRST);
+  const worker = /\(10\.0\.2\.16\) out of trustd on TCP port 50001/;
+  await assertRolledBack(worker, kubernetes, FIRST, [...ON_WORKERS, open([6443], NODES)]);
+}, { size: "long" });
