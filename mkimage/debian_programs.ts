@@ -85,6 +85,14 @@ const EXT_LIBRARIES = [
   ["libuuid1", "libuuid.so.1"],
 ] as const;
 
+/** Create and extend ext4, on the node for its user volumes. */
+const MKE2FS: DebianProgram = {
+  package: "e2fsprogs",
+  path: "/usr/sbin/mke2fs",
+  libraries: EXT_LIBRARIES,
+};
+const RESIZE2FS: DebianProgram = { ...MKE2FS, path: "/usr/sbin/resize2fs" };
+
 /** The Kerberos libraries are needed even where no volume uses Kerberos. */
 const NFS_LIBRARIES = [
   ...MOUNT_LIBRARIES,
@@ -104,19 +112,14 @@ export const VOLUME_PROGRAMS: readonly DebianProgram[] = [
   UMOUNT,
   { ...MOUNT, package: "util-linux", path: "/usr/sbin/blkid" },
   { ...MOUNT, package: "util-linux", path: "/usr/sbin/fsck" },
-  {
-    package: "e2fsprogs",
-    path: "/usr/sbin/mke2fs",
-    libraries: EXT_LIBRARIES,
-    names: ["mkfs.ext3", "mkfs.ext4"],
-  },
+  { ...MKE2FS, names: ["mkfs.ext3", "mkfs.ext4"] },
   {
     package: "e2fsprogs",
     path: "/usr/sbin/e2fsck",
     libraries: EXT_LIBRARIES,
     names: ["fsck.ext3", "fsck.ext4"],
   },
-  { package: "e2fsprogs", path: "/usr/sbin/resize2fs", libraries: EXT_LIBRARIES },
+  RESIZE2FS,
   MKFS_XFS,
   { ...MKFS_XFS, path: "/usr/sbin/xfs_growfs" },
   {
@@ -149,7 +152,7 @@ export const SHELL: readonly DebianProgram[] = [
 export const C_LIBRARY = [["libc6", "libc.so.6"], ["libc6", "libm.so.6"]] as const;
 
 /** Debian programs in the root filesystem. */
-export const NODE_PROGRAMS: readonly DebianProgram[] = [MKFS_XFS, MKFS_FAT, NFT];
+export const NODE_PROGRAMS: readonly DebianProgram[] = [MKFS_XFS, MKFS_FAT, MKE2FS, RESIZE2FS, NFT];
 
 /** Returns the names of all packages that the programs need. */
 export function packagesOf(programs: readonly DebianProgram[]): string[] {

@@ -28,8 +28,11 @@ const CODE = [
   "/usr/lib/x86_64-linux-gnu/libblkid.so.1",
   "/usr/lib/x86_64-linux-gnu/libbsd.so.0",
   "/usr/lib/x86_64-linux-gnu/libc.so.6",
+  "/usr/lib/x86_64-linux-gnu/libcom_err.so.2",
   "/usr/lib/x86_64-linux-gnu/libdl.so.2",
+  "/usr/lib/x86_64-linux-gnu/libe2p.so.2",
   "/usr/lib/x86_64-linux-gnu/libedit.so.2",
+  "/usr/lib/x86_64-linux-gnu/libext2fs.so.2",
   "/usr/lib/x86_64-linux-gnu/libgcc_s.so.1",
   "/usr/lib/x86_64-linux-gnu/libgmp.so.10",
   "/usr/lib/x86_64-linux-gnu/libinih.so.1",
@@ -49,10 +52,12 @@ const CODE = [
   "/usr/lib/x86_64-linux-gnu/libuuid.so.1",
   "/usr/lib/x86_64-linux-gnu/libxtables.so.12",
   "/usr/lib64/ld-linux-x86-64.so.2",
+  "/usr/sbin/mke2fs",
   "/usr/sbin/mkfs.fat",
   "/usr/sbin/mkfs.xfs",
   "/usr/sbin/modprobe",
   "/usr/sbin/nft",
+  "/usr/sbin/resize2fs",
 ];
 
 async function isCode(path: string, mode: number): Promise<boolean> {
