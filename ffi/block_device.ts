@@ -56,6 +56,7 @@ export async function zeroDevice(
 /** Request of linux/blkpg.h, and byte offsets in its two structs. */
 export const BLKPG = {
   request: 0x1269,
+  ADD: 1,
   RESIZE: 3,
   argumentSize: 24,
   operation: 0,
@@ -80,6 +81,19 @@ export interface PartitionExtent {
  * @throws {SyscallError} ENXIO when there is no such partition, EBUSY when it would overlap another
  */
 export function resizePartition(disk: string, extent: PartitionExtent): void {
+  changePartition("RESIZE", disk, extent);
+}
+
+/**
+ * Tells the kernel about a new partition, also when others of its disk are in use.
+ *
+ * @throws {SyscallError} EBUSY when it exists, or would overlap another
+ */
+export function addPartition(disk: string, extent: PartitionExtent): void {
+  changePartition("ADD", disk, extent);
+}
+
+function changePartition(operation: "ADD" | "RESIZE", disk: string, extent: PartitionExtent): void {
   const partition = new Uint8Array(BLKPG.partitionSize);
   const view = new DataView(partition.buffer);
   view.setBigInt64(BLKPG.start, BigInt(extent.startBytes), true);
@@ -87,11 +101,11 @@ export function resizePartition(disk: string, extent: PartitionExtent): void {
   view.setInt32(BLKPG.number, extent.number, true);
   const argument = new Uint8Array(BLKPG.argumentSize);
   const fields = new DataView(argument.buffer);
-  fields.setInt32(BLKPG.operation, BLKPG.RESIZE, true);
+  fields.setInt32(BLKPG.operation, BLKPG[operation], true);
   fields.setInt32(BLKPG.dataLength, partition.length, true);
   fields.setBigUint64(BLKPG.data, addressOf(partition), true);
   using fd = Fd.open(disk);
-  fd.ioctl("BLKPG_RESIZE_PARTITION", BLKPG.request, argument);
+  fd.ioctl(`BLKPG_${operation}_PARTITION`, BLKPG.request, argument);
   keepAlive(partition);
 }
 

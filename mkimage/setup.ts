@@ -92,6 +92,7 @@ const TESTS: readonly Requirement[] = [
   { probe: "promtool", package: "prometheus" },
   { probe: "git", package: "git" },
   { probe: "sgdisk", package: "gdisk" },
+  { probe: "swtpm", package: "swtpm" },
   { probe: "sbverify", package: "sbsigntool" },
   { probe: "/usr/share/OVMF/OVMF_CODE_4M.fd", package: "ovmf" },
   { probe: "/usr/lib/ipxe/qemu/efi-virtio.rom", package: "ipxe-qemu" },

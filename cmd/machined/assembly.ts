@@ -42,6 +42,9 @@ import { nodeContainers } from "./containers/containers.ts";
 import { BootLogs, bootLogsController } from "./disk/boot_logs.ts";
 import { spaceCheck } from "./disk/space.ts";
 import { ownInterfaceOrder } from "./disk/system_disk.ts";
+import { nodeDisks } from "./disk/disks.ts";
+import { Volumes } from "./disk/volumes.ts";
+import { volumesDeps } from "./disk/volumes_setting.ts";
 import { hostPodImages, pullAhead } from "./kubernetes/pull_ahead.ts";
 import { type NodeRuntime, nodeRuntime } from "./controllers.ts";
 import { etcdParts, kubeletTarget } from "./etcd/access.ts";
@@ -266,6 +269,7 @@ export async function assemble(
     daemonInputs,
     runtime,
     identity,
+    volumes: new Volumes(() => volumesDeps(nodeDisks(machine), machine.host)),
     containers,
     podSpecs,
     etcd: { ...etcd, controlPlaneNames, sharedAddresses },

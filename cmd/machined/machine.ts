@@ -6,6 +6,7 @@ import type { Settings } from "./config/settings.ts";
 import type { ConfigStore } from "./config/store.ts";
 import type { Containers } from "./containers/containers.ts";
 import type { BootLogs } from "./disk/boot_logs.ts";
+import type { Volumes } from "./disk/volumes.ts";
 import type { EtcdParts } from "./etcd/access.ts";
 import type { SharedAddresses } from "./etcd/shared_addresses.ts";
 import type { ApiIdentity } from "./identity/certificate.ts";
@@ -40,6 +41,7 @@ export interface Machine {
   };
   /** The API certificate. */
   readonly identity: ApiIdentity;
+  readonly volumes: Volumes;
   readonly containers: Containers;
   readonly podSpecs: PodSpecs;
   /** etcd, and what the control planes have in common. */

@@ -2,12 +2,15 @@
 import { environmentSetting } from "./config/environment.ts";
 import { filesSetting } from "./config/files.ts";
 import { firewallSetting } from "./config/firewall.ts";
+import { modulesSetting } from "./config/kernel_modules.ts";
 import { networkSetting } from "./config/network.ts";
 import { restartsSetting } from "./config/restarts.ts";
 import type { Setting } from "./config/settings.ts";
 import { sysctlsSetting } from "./config/sysctls.ts";
 import { timeSetting } from "./config/time.ts";
 import { registriesSetting } from "./containers/registries.ts";
+import { nodeDisks } from "./disk/disks.ts";
+import { volumesSetting } from "./disk/volumes_setting.ts";
 import { sharedAddressesSetting } from "./etcd/shared_addresses.ts";
 import { apiCertificateSetting, trustdSetting } from "./identity/settings.ts";
 import { kernelSysctls } from "./init/kernel.ts";
@@ -25,6 +28,8 @@ export function nodeSettings(machine: Machine, lifetimeMs: number): Setting[] {
     timeSetting(daemonInputs.time),
     environmentSetting(),
     registriesSetting(machine.logs.writer("cri")),
+    modulesSetting({ modules: host.platform.has.kernel ? host.modules : undefined }),
+    volumesSetting(machine.volumes, nodeDisks(machine), host.platform),
     sysctlsSetting({ sysctls: kernelSysctls, modules: host.modules, log }),
     filesSetting({ mounter: host.mounter, log }),
     apiCertificateSetting(machine.identity),

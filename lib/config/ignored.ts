@@ -44,7 +44,6 @@ const HARMLESS_FIELDS: Readonly<Record<string, Readonly<Record<string, Condition
   MachineSection: {
     controlPlane: always,
     features: always,
-    kernel: isOff,
     logging: always,
     nodeAnnotations: isOff,
     // This label is in all files that talosctl 1.x generates for control planes.
@@ -67,7 +66,6 @@ const HARMLESS_FIELDS: Readonly<Record<string, Readonly<Record<string, Condition
   NetworkConfig: { kubespan: isOff },
   WireguardPeer: { persistentKeepalive: always },
   InstallConfig: {
-    diskSelector: isOff,
     extensions: always,
     // Talos 0.6 and 0.7 generated it.
     force: always,
@@ -75,8 +73,8 @@ const HARMLESS_FIELDS: Readonly<Record<string, Readonly<Record<string, Condition
   },
   TimeConfig: { bootTimeout: always },
   RegistryMirrorConfig: { overridePath: always, skipFallback: isOff },
-  EncryptionConfig: { blockSize: always, options: always },
-  EncryptionKey: { lockToState: equals(false) },
+  EncryptionConfig: { blockSize: always, keySize: always },
+  UserVolumeConfigDocument: { mount: always },
   ClusterSection: {
     externalCloudProvider: isOff,
   },
@@ -115,6 +113,7 @@ const SATISFIED_FIELDS: typeof HARMLESS_FIELDS = {
   DHCPv4ConfigDocument: { clientIdentifier: equals("mac") },
   DHCPv6ConfigDocument: { clientIdentifier: equals("mac") },
   InstallConfig: { grubUseUKICmdline: always },
+  EncryptionConfig: { blockSize: equals(512), keySize: equals(512) },
   ClusterSection: { discovery: always, id: always, secret: always },
   APIServerConfig: {
     admissionControl: (value) => POD_SECURITY.some((one) => isDeepStrictEqual(value, one)),

@@ -36,6 +36,7 @@ export {
   type Finding,
   formatFinding,
   formatPath,
+  isUnder,
   type Mode,
   multierror,
   type Path,
@@ -111,3 +112,15 @@ export {
 } from "./validate/repair.ts";
 export { ETCD_FLAGS } from "./validate/cluster_rules.ts";
 export { acceptedKeys, KEY_FIELDS, type KeyName } from "./keys.ts";
+export { CRYPT_OPTIONS } from "./schema/storage.ts";
+export { parseSizeCondition, parseSizeLimit } from "./sizes.ts";
+export {
+  configuredVolumes,
+  encryptedVolumes,
+  type Encryption,
+  type EncryptionKey,
+  hasDiskSelector,
+  keyKind,
+  type Provisioning,
+  type VolumeConfig,
+} from "./volumes.ts";

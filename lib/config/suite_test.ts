@@ -86,9 +86,13 @@ const ADDED = [
     .map((field) => `machine.network.interfaces[].vlans[].${field}`),
 ];
 
+/** The later settings for storage, which documents/volumes_test.ts covers. */
+const STORAGE =
+  /^machine\.(volumes|kernel|install\.diskSelector|systemDisk.*\.(tpm|lockToState|options))/;
+
 Deno.test("the schema has exactly the fields of Talos 0.9 and the listed fields of later releases", () => {
   assert.ok(FIELDS.length > 150);
-  const paths = [...schemaPaths()].map(({ path }) => path);
+  const paths = [...schemaPaths()].map(({ path }) => path).filter((path) => !STORAGE.test(path));
   assert.deepEqual(paths.sort(), [...FIELDS, ...ADDED].sort());
 });
 

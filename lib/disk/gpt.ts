@@ -241,24 +241,8 @@ export function planGpt(
   return { ...disk, partitions };
 }
 
-/**
- * Returns the table of a disk that has grown, with the partition `name` enlarged. Returns
- * undefined when there is no more space or another partition follows it.
- */
-export function growGpt(gpt: Gpt, name: string): Gpt | undefined {
-  const partition = gpt.partitions.find((one) => one.name === name);
-  if (!partition) return undefined;
-  if (gpt.partitions.some(({ firstSector }) => firstSector > partition.lastSector)) {
-    return undefined;
-  }
-  const lastSector = lastAligned(gpt) - 1;
-  if (lastSector <= partition.lastSector) return undefined;
-  const partitions = gpt.partitions.map((one) => one === partition ? { ...one, lastSector } : one);
-  return { ...gpt, partitions };
-}
-
 /** Returns the end of the last aligned block that partitions may use. */
-function lastAligned(disk: Pick<Gpt, "sectorBytes" | "sectors">): number {
+export function lastAligned(disk: Pick<Gpt, "sectorBytes" | "sectors">): number {
   const step = ALIGNMENT_BYTES / disk.sectorBytes;
   return Math.floor((usableSectors(disk).last + 1) / step) * step;
 }

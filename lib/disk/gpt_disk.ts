@@ -165,7 +165,7 @@ function sector(view: DataView, at: number): number {
 }
 
 /** Whether the first sector is the protective MBR of a GPT disk. */
-async function isProtected(disk: BlockFile): Promise<boolean> {
+export async function isProtected(disk: BlockFile): Promise<boolean> {
   const first = await disk.read(0, 512);
   return first[MBR.signature] === 0x55 && first[MBR.type] === MBR_PROTECTIVE;
 }

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { crc32 } from "node:zlib";
-import { encodeGpt, type Gpt, growGpt, HEADER, PARTITION_TYPE, planGpt } from "./gpt.ts";
+import { encodeGpt, type Gpt, HEADER, PARTITION_TYPE, planGpt } from "./gpt.ts";
 import { GptError, readGpt, writeGpt } from "./gpt_disk.ts";
 import { openBlockFile } from "./block_file.ts";
 import { memoryDisk } from "./testing.ts";
@@ -273,16 +273,6 @@ Deno.test("planGpt() throws with the required size when the disk is too small", 
   assert.equal(least.partitions[1]?.lastSector, 4 * 2048 - 1);
 });
 
-Deno.test("growGpt() enlarges only the last partition", () => {
-  const large = { ...TABLE, sectors: 4 * TABLE.sectors };
-  const grown = growGpt(large, "EPHEMERAL");
-  assert.equal(grown?.partitions[1]?.lastSector, large.sectors - 2048 - 1);
-  assert.deepEqual(grown?.partitions[0], TABLE.partitions[0]);
-  assert.equal(growGpt(TABLE, "EPHEMERAL"), undefined);
-  assert.equal(growGpt(large, "EFI"), undefined);
-  assert.equal(growGpt(large, "STATE"), undefined);
-});
-
 Deno.test("readGpt() reports that a disk was enlarged, and writeGpt() repairs the table", async () => {
   const { bytes } = await disk();
   const larger = memoryDisk(2 * bytes.length);
@@ -290,8 +280,7 @@ Deno.test("readGpt() reports that a disk was enlarged, and writeGpt() repairs th
   const reading = await readGpt(larger);
   assert.equal(reading?.fault, "its backup is not at the end of the disk");
   assert.equal(reading?.gpt.sectors, 2 * DISK.sectors);
-  await writeGpt(larger, growGpt(reading!.gpt, "EPHEMERAL")!);
+  await writeGpt(larger, reading!.gpt);
   const repaired = await readGpt(larger);
   assert.equal(repaired?.fault, undefined);
-  assert.equal(repaired?.gpt.partitions[1]?.lastSector, 2 * DISK.sectors - 2048 - 1);
 });

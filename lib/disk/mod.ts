@@ -27,14 +27,7 @@ export {
   type VolumeLabel,
   volumeLabel,
 } from "./device_links.ts";
-export {
-  type Gpt,
-  type GptPartition,
-  growGpt,
-  PARTITION_TYPE,
-  type PartitionPlan,
-  planGpt,
-} from "./gpt.ts";
+export { type Gpt, type GptPartition, PARTITION_TYPE, type PartitionPlan, planGpt } from "./gpt.ts";
 export { GptError, type GptReading, readGpt, writeGpt } from "./gpt_disk.ts";
 export {
   assignVolumes,
@@ -52,6 +45,7 @@ export {
   type NodePartition,
   nodePartitions,
   partitionDevice,
+  partitionFile,
   type SystemDiskRecord,
   targetFault,
   userGpt,
@@ -77,9 +71,11 @@ export {
 export {
   type BlockDevice,
   chooseVolume,
+  clearEnds,
   filesystemBytes,
   formatWithMarker,
   isBlank,
+  markMoved,
   markWiping,
   MIN_XFS_BYTES,
   type Probe,
@@ -90,3 +86,12 @@ export {
   wipeWithMarker,
   xfsLabel,
 } from "./volume.ts";
+export {
+  freeRange,
+  isVolumeName,
+  newPartition,
+  readVolumeTable,
+  resized,
+  type VolumeTable,
+  withPartition,
+} from "./volume_table.ts";

@@ -14,6 +14,7 @@ import { GptError, readGpt } from "./gpt_disk.ts";
 import { initializeMeta } from "./meta.ts";
 import {
   type BlockDevice,
+  clearEnds,
   isBlank,
   markInstalling,
   MIN_XFS_BYTES,
@@ -304,13 +305,6 @@ export async function markInstallation(
   for (const label of FILLED_LATER) await clearEnds(partitionOf(disk, gpt, label));
 }
 
-async function clearEnds(volume: BlockFile): Promise<void> {
-  const zeros = new Uint8Array(Math.min(PROBE_BYTES, volume.sizeBytes));
-  await volume.write(0, zeros);
-  await volume.write(volume.sizeBytes - zeros.length, zeros);
-  await volume.flush();
-}
-
 /** Marks the installation as complete. */
 export async function finishInstallation(disk: BlockFile, gpt: Gpt): Promise<void> {
   await removeMarker(partitionOf(disk, gpt, "META"));
@@ -322,7 +316,8 @@ export async function isInstallationInterrupted(disk: BlockFile): Promise<boolea
     if (error instanceof GptError) return undefined;
     throw error;
   });
-  if (!gpt) return false;
+  // A reset of all partitions of the node keeps the user volumes behind them.
+  if (!gpt || gpt.partitions.length > NODE_PARTITIONS.length) return false;
   const partitions = await Promise.all(
     gpt.partitions.map(async ({ name, ...place }) => ({
       volumeName: name,
@@ -359,6 +354,11 @@ function partitionOf(disk: BlockFile, gpt: Gpt, label: NodePartition): BlockFile
   if (!place) {
     throw new RangeError(`Cannot install to ${disk.name}: no partition ${label} in its new table`);
   }
+  return partitionFile(disk, gpt, place);
+}
+
+/** Returns the part of a disk that a partition occupies. */
+export function partitionFile(disk: BlockFile, gpt: Gpt, place: GptPartition): BlockFile {
   const { start, sizeBytes } = extent(gpt, place);
   return {
     ...disk,

@@ -68,6 +68,8 @@ export interface Probe {
   readonly luksLabel?: string;
   /** Set when wiping or formatting was interrupted, so the contents may be erased. */
   readonly unfinished?: UnfinishedWork;
+  /** GUID of the partition on another disk that has the volume instead. */
+  readonly movedTo?: string;
 }
 
 /**
@@ -90,7 +92,9 @@ export async function probe(
   // A new filesystem may leave the second header of an old LUKS volume in place.
   const luks = label === undefined ? luksLabel(head) : undefined;
   const unfinished = unfinishedWork({ head, tail, sizeBytes });
+  const movedTo = MOVED.exec(new TextDecoder("latin1").decode(head.subarray(0, MARKER_BYTES)))?.[1];
   return {
+    ...(movedTo === undefined ? {} : { movedTo }),
     blank: isBlank(head) && isBlank(tail),
     ...(label === undefined ? {} : { xfsLabel: label }),
     ...(luks === undefined ? {} : { luksLabel: luks }),
@@ -163,6 +167,7 @@ export const MARKER_BYTES = 512;
 /** The largest sector size. Ranges zeroed by the kernel start at a multiple of it. */
 const SECTOR_BYTES = 4096;
 const MARKER = /^NODENOTE (?:(wipe|install)|format ([^\0]{1,12}))\0*$/;
+const MOVED = /^NODENOTE moved ([0-9a-f-]{36})\0*$/;
 /**
  * Space after the filesystem, with the marker at its start. mkfs.xfs zeroes the last 128 KiB of
  * the device even when the filesystem is smaller.
@@ -219,6 +224,20 @@ export async function markWiping(device: BlockFile): Promise<void> {
 /** Marks a device as part of an installation in progress. The marker replaces its first bytes. */
 export async function markInstalling(device: BlockFile): Promise<void> {
   await device.write(0, encodeMarker("install"));
+  await device.flush();
+}
+
+/** Writes on a blank partition which one has its volume instead. */
+export async function markMoved(device: BlockFile, partitionId: string): Promise<void> {
+  await device.write(0, encodeMarker(`moved ${partitionId}`));
+  await device.flush();
+}
+
+/** Makes a device count as blank. Its start, which can have a marker, is cleared last. */
+export async function clearEnds(device: BlockFile): Promise<void> {
+  const zeros = new Uint8Array(Math.min(PROBE_BYTES, device.sizeBytes));
+  await device.write(device.sizeBytes - zeros.length, zeros);
+  await device.write(0, zeros);
   await device.flush();
 }
 

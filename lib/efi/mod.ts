@@ -246,3 +246,6 @@ export function readDer(bytes: Uint8Array, at = 0): { readonly content: Uint8Arr
   }
   return { content: bytes.subarray(start, end), end };
 }
+
+/** The EFI variable whose one byte is 1 while Secure Boot is on. */
+export const SECURE_BOOT = "SecureBoot-8be4df61-93ca-11d2-aa0d-00e098032b8c";

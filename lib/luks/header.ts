@@ -47,12 +47,16 @@ export interface Digest {
   readonly digest: string;
 }
 
+/** Data for the programs that know its type, such as how to get the passphrase of a slot. */
+export interface Token {
+  readonly type: string;
+  readonly keyslots: readonly string[];
+}
+
 /** The JSON part. */
 export interface Metadata {
   readonly keyslots: Readonly<Record<string, Keyslot>>;
-  readonly tokens: Readonly<
-    Record<string, { readonly type: string; readonly keyslots: readonly string[] }>
-  >;
+  readonly tokens: Readonly<Record<string, Token>>;
   readonly segments: Readonly<Record<string, Segment>>;
   readonly digests: Readonly<Record<string, Digest>>;
   readonly config: { readonly json_size: string; readonly keyslots_size: string };

@@ -8,6 +8,7 @@ import {
   type Keyslot,
   type Metadata,
   readHeader,
+  type Token,
   writeHeader,
 } from "./header.ts";
 import { decryptXts, encryptXts, mergeKey, splitKey } from "./crypto.ts";
@@ -16,6 +17,11 @@ import { decryptXts, encryptXts, mergeKey, splitKey } from "./crypto.ts";
 export interface Key {
   readonly slot: number;
   readonly passphrase: Uint8Array;
+  /**
+   * Is written to the header together with the slot. It says how to get the passphrase, which must
+   * be random: it is not protected against guessing.
+   */
+  readonly token?: { readonly type: string };
 }
 
 /** An open volume. */
@@ -212,9 +218,14 @@ export async function markFormatted(device: Device, header: Header): Promise<voi
  * Returns the parameters of device mapper's `crypt` target for the data on `path`. They contain
  * the key.
  */
-export function cryptParameters(path: string, { header, volumeKey }: OpenVolume): string {
+export function cryptParameters(
+  path: string,
+  { header, volumeKey }: OpenVolume,
+  flags: readonly string[] = [],
+): string {
   const { offset, iv_tweak, encryption, sector_size } = header.metadata.segments[0]!;
-  const options = sector_size === 512 ? "" : ` 1 sector_size:${sector_size}`;
+  const all = [...flags, ...sector_size === 512 ? [] : [`sector_size:${sector_size}`]];
+  const options = all.length === 0 ? "" : ` ${all.length} ${all.join(" ")}`;
   return `${encryption} ${volumeKey.toHex()} ${iv_tweak} ${path} ${Number(offset) / 512}${options}`;
 }
 
@@ -270,13 +281,14 @@ async function isKeyOf({ salt, iterations, digest }: Digest, key: Uint8Array): P
 async function withKey(
   device: Device,
   header: Header,
-  { volumeKey, iterations }: { readonly volumeKey: Uint8Array; readonly iterations: number },
-  { slot, passphrase }: Key,
+  { volumeKey, ...kdf }: { readonly volumeKey: Uint8Array; readonly iterations: number },
+  { slot, passphrase, token }: Key,
   oldSlots: Metadata["keyslots"] = {},
 ): Promise<Header> {
   if (slot < 0 || slot >= MAX_SLOTS) {
     throw new RangeError(`Cannot use key slot ${slot}: LUKS2 has 0 to ${MAX_SLOTS - 1}`);
   }
+  const iterations = token ? DIGEST_ITERATIONS : kdf.iterations;
   const { keyslots, digests } = header.metadata;
   const used = [...Object.values(oldSlots), ...Object.values(keyslots)].map(({ area }) => area);
   const offset = freeArea(used);
@@ -299,8 +311,13 @@ async function withKey(
     kdf: { type: "pbkdf2", hash: "sha256", iterations, salt: salt.toBase64() },
   };
   const listed = [...new Set([...digests[0]!.keyslots, String(slot)])];
+  const tokens = [
+    ...tokensWithout(header.metadata, (one) => one === String(slot)),
+    ...token ? [{ ...token, keyslots: [String(slot)] }] : [],
+  ];
   const metadata = {
     ...header.metadata,
+    tokens: Object.fromEntries(tokens.entries()),
     keyslots: { ...keyslots, [slot]: keyslot },
     digests: { 0: { ...digests[0]!, keyslots: listed } },
   };
@@ -319,7 +336,12 @@ function withoutSlots(
   );
   const digest = metadata.digests[0]!;
   const listed = digest.keyslots.filter((slot) => !isGone(slot));
-  return { ...metadata, keyslots, digests: { 0: { ...digest, keyslots: listed } } };
+  const tokens = Object.fromEntries(tokensWithout(metadata, isGone).entries());
+  return { ...metadata, keyslots, tokens, digests: { 0: { ...digest, keyslots: listed } } };
+}
+
+function tokensWithout({ tokens }: Metadata, isGone: (slot: string) => boolean): Token[] {
+  return Object.values(tokens).filter(({ keyslots }) => !keyslots.some(isGone));
 }
 
 /** Returns the first gap between these areas that is large enough for another. */

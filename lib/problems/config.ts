@@ -26,6 +26,15 @@ export const CONFIG_PROBLEMS = {
     failsTrial: true,
     isMinor: true,
   },
+  "config.moduleRefused": {
+    summary: "A kernel module is not loaded as configured",
+    remedy: "correct or remove it in machine.kernel.modules",
+    explains: [],
+    graceMs: 0,
+    // Files for Talos 1.x name the modules of its extensions, and must not be rolled back for that.
+    failsTrial: false,
+    isMinor: true,
+  },
   "config.fileRefused": {
     summary: "A file of the configuration cannot be written",
     remedy: "correct or remove it in machine.files",

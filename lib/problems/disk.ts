@@ -41,4 +41,35 @@ export const DISK_PROBLEMS = {
     failsTrial: false,
     isMinor: true,
   },
+  "volume.noDisk": {
+    summary: "A volume finds no disk",
+    remedy: 'compare its selector with "talosctl get disks"; it needs a blank disk, or free space',
+    explains: [],
+    graceMs: 0,
+    // One file can be for several machines, and a disk can be attached later.
+    failsTrial: false,
+  },
+  "volume.failed": {
+    summary: "A volume cannot be used",
+    remedy: "correct its configuration, or check its disk; its data is unchanged",
+    explains: [],
+    graceMs: 0,
+    failsTrial: true,
+  },
+  "volume.inUse": {
+    summary: "A volume that was removed is still in use",
+    remedy: "stop the pods that use it",
+    explains: [],
+    graceMs: 0,
+    failsTrial: false,
+    isMinor: true,
+  },
+  "volume.notAsConfigured": {
+    summary: "/var does not have its configured size or disk",
+    remedy: "it never shrinks or moves; copy its data and reset EPHEMERAL to create it again",
+    explains: [],
+    graceMs: 0,
+    failsTrial: false,
+    isMinor: true,
+  },
 } as const satisfies ProblemTable;

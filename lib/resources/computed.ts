@@ -75,13 +75,17 @@ export const SystemDisk = kind<{ readonly diskID: string; readonly devPath: stri
   { Disk: "diskID" },
 );
 
-/** A volume of the node. `located`: its device exists, and it is not mounted. */
+/**
+ * A volume of the node. `located`: its device exists, and it is not mounted. `waiting`: it
+ * has no disk.
+ */
 export interface VolumeStatusSpec {
-  readonly phase: "located" | "ready";
+  readonly phase: "waiting" | "failed" | "located" | "ready";
   readonly location: string;
   /** In bytes. */
   readonly size: number;
   readonly prettySize: string;
+  readonly errorMessage?: string;
 }
 
 /** The volumes of the node by their labels. */

@@ -30,7 +30,7 @@ export interface CdNode extends AsyncDisposable {
 
 /** Options of `startCdNode`. */
 export interface CdNodeOptions
-  extends Pick<NodeOptions, "args" | "adapters" | "memoryMib" | "ports" | "config"> {
+  extends Pick<NodeOptions, "args" | "adapters" | "memoryMib" | "ports" | "config" | "disks"> {
   /** Kernel arguments of the CD. */
   readonly cdArguments?: readonly string[];
   /** Size of the disk. Default: 3 GiB. */

@@ -50,7 +50,6 @@ bootTest(
         const disks = await user.print(["disks", "--insecure", "--nodes", address]);
         assert.match(disks, /\/dev\/vda .* 3\.2 GB\n/);
         const console = await vm.console();
-        assert.match(console, /\/dev\/vda: EPHEMERAL has 2\d{3} MB now/);
         assert.match(
           console,
           /\/dev\/vda3 is partially formatted: creating the volume/,
@@ -67,6 +66,7 @@ bootTest(
 
 bootTest("a configuration turns the machine into a node with /var on EPHEMERAL", async () => {
   const { node, user } = machine;
+  assert.match(await node.vm.console(), /\/dev\/vda: EPHEMERAL has 2\d{3} MB now/);
   assert.match(await node.vm.console(), /\/dev\/vda4 is blank: creating the volume of \/var/);
   const mounts = await user.print(["read", "/proc/mounts"]);
   assert.match(mounts, /^\/dev\/vda4 \/var xfs rw,/m);

@@ -103,6 +103,22 @@ export function liveFields(
       read("/proc/sys/vm/swappiness"),
       "17",
     ),
+    row("container")(
+      { "machine.volumes.user": { live: { volumeType: "directory" } } },
+      get("volumestatus"),
+      "u-live",
+    ),
+    row("machine")(
+      { "machine.volumes.raw": { live: { provisioning: { diskSelector: { match: "false" } } } } },
+      get("volumestatus"),
+      "r-live",
+    ),
+    // A module that was loaded stays, so only a missing one can be undone.
+    row("container")(
+      { "machine.kernel.modules": [{ name: "live_module" }] },
+      get("problems"),
+      "config.moduleRefused/live_module",
+    ),
     // In a later step than the servers, because it restarts timed.
     row("machine")(
       { "machine.time.disabled": true },

@@ -4,13 +4,14 @@ import { ESP_FILES } from "$lib/bootloader/mod.ts";
 import {
   type Gpt,
   type GptPartition,
-  growGpt,
   type MetaReading,
   openBlockFile,
   type Probe,
   probe,
   readGpt,
   readMeta,
+  resized,
+  withPartition,
 } from "$lib/disk/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { sha256 } from "../../mkimage/files.ts";
@@ -107,9 +108,8 @@ async function readTable(
  */
 async function nextPartitions(disk: string, gpt: Gpt): Promise<readonly GptPartition[]> {
   const ephemeral = gpt.partitions.find(({ name }) => name === "EPHEMERAL");
-  const grown = growGpt(gpt, "EPHEMERAL");
-  if (!ephemeral || !grown) return gpt.partitions;
-  return (await probePartition(disk, ephemeral)).unfinished ? gpt.partitions : grown.partitions;
+  if (!ephemeral || (await probePartition(disk, ephemeral)).unfinished) return gpt.partitions;
+  return withPartition(gpt, resized(gpt, ephemeral, (bytes) => bytes)).partitions;
 }
 
 async function readEsp(file: string): Promise<Content> {

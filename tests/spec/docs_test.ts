@@ -18,6 +18,7 @@ const PAGES = [
     "local-clusters",
     "network",
     "recover",
+    "storage",
   ]
     .map((name) => `docs/${name}.md`),
   ...["differences", "monitor", "secrets", "security", "upgrade"].map((name) => `docs/${name}.md`),

@@ -6,9 +6,13 @@ import { ConfigChanges } from "../config/changes.ts";
 import { otherSource } from "../config/load.ts";
 import { advanceInWorker } from "../config/worker.ts";
 import { blockFacts } from "../disk/block_devices.ts";
+import { selectInstallDisk } from "../disk/disk_specs.ts";
 import { nodeDisks } from "../disk/disks.ts";
+import { ephemeralFault } from "../disk/ephemeral_place.ts";
+import { hostKeys, tpmFault } from "../disk/keys.ts";
 import { prepareState } from "../disk/state.ts";
 import { sameDiskFault } from "../disk/user_disks.ts";
+import { disksWithLinks } from "../disk/volume_disks.ts";
 import { hostNames } from "../identity/names.ts";
 import type { Machine } from "../machine.ts";
 import { configurationFault, hostInstallFaults } from "../release/installer.ts";
@@ -47,14 +51,14 @@ export function nodeConfigChanges(machine: Machine): ConfigChanges {
 /** Returns the first reason why this machine cannot use a valid configuration. */
 async function machineFault(machine: Machine, next: MachineConfig, fresh: boolean) {
   const { host: { platform }, identity, log } = machine;
-  const { install, disks = [], ca, token = "" } = next.machine;
+  const { disks = [], ca, token = "" } = next.machine;
   const running = machine.config.running.value?.config;
   const { addresses } = hostNames(running);
   const checks = [
     () => platformFault(platform, next),
     () => workerFault(next, machine, addresses),
     () => endpointPortFault(next, running, addresses),
-    () => platform.has.disks ? configurationFault(install, fresh, hostInstallFaults) : undefined,
+    () => platform.has.disks ? storageFault(machine, next, fresh) : undefined,
     () => sameDiskFault(disks, () => blockFacts(log)),
     () => memberFault(next, machine),
     () => addressFault(machine, next),
@@ -70,6 +74,16 @@ async function machineFault(machine: Machine, next: MachineConfig, fresh: boolea
     if (fault !== undefined) return fault;
   }
   return undefined;
+}
+
+/** Returns why this machine cannot be installed or create its volumes as `next` says. */
+async function storageFault({ config, log }: Machine, next: MachineConfig, fresh: boolean) {
+  const running = config.running.value?.config.machine;
+  const { install, volumes } = next.machine;
+  const selected = fresh ? await selectInstallDisk(install) : { install };
+  return selected.fault ?? await configurationFault(selected.install, fresh, hostInstallFaults) ??
+    await tpmFault(next.machine, running, hostKeys(config.saved)) ??
+    await ephemeralFault(!running && volumes?.ephemeral || {}, () => disksWithLinks(log));
 }
 
 /** Returns why this machine would lose its address with `next`, or undefined. */

@@ -1,7 +1,7 @@
 /** How a node computes the resources of Talos 1.x. */
 import { configuredImages, isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
 import { find } from "$lib/cosi/mod.ts";
-import type { BlockDevice } from "$lib/disk/mod.ts";
+import { type BlockDevice, isVolumeName } from "$lib/disk/mod.ts";
 import { type KubeObject, TYPES } from "$lib/kube/mod.ts";
 import { parseMounts } from "$lib/procfs/mod.ts";
 import {
@@ -24,12 +24,13 @@ import {
   type VolumeStatusSpec,
 } from "$lib/resources/mod.ts";
 import { STATE_DIRECTORY } from "../config/store.ts";
+import { prettySize } from "../disk/disk_specs.ts";
 import { hostNames, ownNodeName } from "../identity/names.ts";
 import { isReady } from "../kubernetes/kubelet_pods.ts";
 import { ownKube } from "../kubernetes/node.ts";
 import type { Machine } from "../machine.ts";
 import type { Source } from "./computed.ts";
-import { prettySize, type Storage } from "./storage.ts";
+import type { Storage } from "./storage.ts";
 
 /** The stages by the name of a sequence, or of the work that has started it. */
 const STAGES: Readonly<Record<string, MachineStage>> = {
@@ -94,7 +95,7 @@ export function volumeStatuses(
   mounted: readonly string[],
 ): Record<string, VolumeStatusSpec> {
   return Object.fromEntries(devices.flatMap(({ name, sizeBytes: size, volumeName }) => {
-    if (volumeName === undefined) return [];
+    if (volumeName === undefined || isVolumeName(volumeName)) return [];
     const path = MOUNT_POINTS[volumeName];
     const phase = path === undefined || mounted.includes(path) ? "ready" : "located";
     return [[volumeName, { phase, location: `/dev/${name}`, size, prettySize: prettySize(size) }]];
@@ -176,7 +177,8 @@ export function nodeSources(machine: Machine, storage: Storage): Source[] {
     }),
     source(VolumeStatus, "slow", async () => {
       const mounts = parseMounts(await Deno.readTextFile("/proc/self/mounts"));
-      return volumeStatuses(await storage.devices(), mounts.map(({ target }) => target));
+      const system = volumeStatuses(await storage.devices(), mounts.map(({ target }) => target));
+      return { ...system, ...machine.volumes.statuses };
     }),
     source(Member, "slow", configured((config) => members(machine, config))),
     source(

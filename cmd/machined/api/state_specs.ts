@@ -65,7 +65,7 @@ function ip(text: string): MessageInitShape<typeof pb.IpSchema> {
 }
 
 const MACHINE_TYPES = { unknown: 0, init: 1, controlplane: 2, join: 3, worker: 3 } as const;
-const VOLUME_PHASES = { located: 3, ready: 6 } as const;
+const VOLUME_PHASES = { waiting: 0, failed: 1, located: 3, ready: 6 } as const;
 const FAMILIES = { inet4: 2, inet6: 10 } as const;
 
 /** Encodes the status of a machine. The resource and the event have the same fields. */

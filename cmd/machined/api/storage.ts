@@ -1,9 +1,8 @@
 /** The storage service: lists disks, and wipes those that the node does not use. */
 import { Code, ConnectError, type ServiceImpl } from "@connectrpc/connect";
-import { readdir, readFile, realpath } from "node:fs/promises";
 import { isBusy, rereadPartitions, zeroDevice } from "$ffi/block_device.ts";
 import { withTimeLimit } from "$lib/clock/mod.ts";
-import type { BlockDevice } from "$lib/disk/mod.ts";
+import { type BlockDevice, isVolumeName } from "$lib/disk/mod.ts";
 import type { DiskSpec } from "$lib/resources/mod.ts";
 import { COPY_VAR } from "$lib/text/mod.ts";
 import {
@@ -12,7 +11,8 @@ import {
   type StorageService,
 } from "$proto/storage/storage_pb.ts";
 import { precondition } from "../config/refusals.ts";
-import { blockDevices, NO_DISK } from "../disk/block_devices.ts";
+import { blockDevices } from "../disk/block_devices.ts";
+import { diskSpecs } from "../disk/disk_specs.ts";
 
 /** The disks of a machine. */
 export interface Storage {
@@ -29,59 +29,9 @@ export const NO_STORAGE: Storage = { disks: async () => ({}), devices: async () 
 export function hostStorage(log: (line: string) => void, root = "/sys/block"): Storage {
   let scan: Promise<BlockDevice[]> | undefined;
   return {
-    async disks() {
-      const names = (await readdir(root)).filter((name) => !NO_DISK.test(name)).sort();
-      const entries = names.map(async (name) => [name, await diskSpec(root, name)] as const);
-      return Object.fromEntries(await Promise.all(entries));
-    },
+    disks: () => diskSpecs(root),
     devices: () => scan ??= blockDevices(log).finally(() => scan = undefined),
   };
-}
-
-/** The unit of sizes in /sys/block, independent of the block size of the device. */
-const SECTOR_BYTES = 512;
-/** The transports by a part of the path in /sys. The first match counts. */
-const TRANSPORTS = Object.entries({
-  usb: /\/usb\d/,
-  nvme: /\/nvme/,
-  sata: /\/ata\d/,
-  virtio: /\/virtio\d/,
-  mmc: /\/mmc/,
-  iscsi: /\/session\d/,
-  sas: /\/end_device-/,
-});
-
-async function diskSpec(root: string, name: string): Promise<DiskSpec> {
-  const read = (path: string) =>
-    readFile(`${root}/${name}/${path}`, "utf8").then((text) => text.trim(), () => "");
-  const vpdPage = () => readFile(`${root}/${name}/device/vpd_pg80`).catch(() => new Uint8Array());
-  const size = Number(await read("size")) * SECTOR_BYTES;
-  const path = await realpath(`${root}/${name}`).catch(() => "");
-  return {
-    dev_path: `/dev/${name.replaceAll("!", "/")}`,
-    size,
-    pretty_size: prettySize(size),
-    readonly: await read("ro") === "1",
-    cdrom: false,
-    model: await read("device/model") || await read("device/name"),
-    serial: await read("serial") || await read("device/serial") || vpdSerial(await vpdPage()),
-    wwid: await read("wwid") || await read("device/wwid"),
-    bus_path: /\/devices(\/.*?)(\/block)?\/[^/]+$/.exec(path)?.[1] ?? "",
-    transport: TRANSPORTS.find(([, pattern]) => pattern.test(path))?.[0] ?? "",
-    rotational: await read("queue/rotational") === "1",
-  };
-}
-
-/** Returns the serial number in page 0x80 of the SCSI vital product data, after its header. */
-function vpdSerial(page: Uint8Array): string {
-  return new TextDecoder("latin1").decode(page.subarray(4)).replaceAll("\0", "").trim();
-}
-
-/** Formats a size as Talos does, such as `6.4 GB` or `105 MB`. */
-export function prettySize(bytes: number): string {
-  const power = Math.min(5, Math.floor(Math.log10(Math.max(1, bytes)) / 3));
-  const value = bytes / 1000 ** power;
-  return `${value.toFixed(power > 0 && value < 10 ? 1 : 0)} ${" kMGTP"[power]?.trim()}B`;
 }
 
 function diskType({ transport, rotational }: DiskSpec): Disk_Type {
@@ -137,7 +87,11 @@ function unused(name: string, devices: readonly BlockDevice[]) {
   }
   const partitions = devices.filter(({ disk }) => disk === name);
   const related = [device, ...partitions, ...devices.filter((one) => one.name === device.disk)];
-  if (related.some(({ isSystemDisk, volumeName }) => isSystemDisk || volumeName !== undefined)) {
+  const isUserVolume = isVolumeName(device.volumeName ?? "");
+  if (
+    !isUserVolume &&
+    related.some(({ isSystemDisk, volumeName }) => isSystemDisk || volumeName !== undefined)
+  ) {
     throw precondition(
       `Cannot wipe ${name}: it belongs to the system; to erase the node, ${COPY_VAR} and then ` +
         'run "talosctl reset"',
@@ -146,7 +100,7 @@ function unused(name: string, devices: readonly BlockDevice[]) {
   if (device.readOnly) throw precondition(`Cannot wipe ${name}: it is read-only`);
   if (isBusy(`/dev/${name}`)) {
     throw precondition(
-      `Cannot wipe ${name}: it is in use; remove it from machine.disks or its pod`,
+      `Cannot wipe ${name}: it is in use; remove it from the configuration or its pod`,
     );
   }
   return { device, partitions };

@@ -44,7 +44,27 @@ export async function blockDevices(log: (line: string) => void): Promise<BlockDe
     return blockDevice(name, fail).catch(fail);
   });
   const found = devices.filter((device) => device !== undefined);
-  return assignVolumes(ignoreInterruptedInstallations(found), await firmwareFacts(log));
+  const firmware = await firmwareFacts(log);
+  return await followMarker(assignVolumes(ignoreInterruptedInstallations(found), firmware));
+}
+
+/**
+ * Gives the name EPHEMERAL to the partition on another disk that the system disk has a marker for.
+ * If that one is missing, the partition with the marker keeps the name.
+ */
+export async function followMarker(devices: readonly BlockDevice[]): Promise<BlockDevice[]> {
+  const marker = devices.find(({ volumeName, movedTo }) => volumeName === "EPHEMERAL" && movedTo);
+  for (const moved of marker ? devices : []) {
+    if (moved.foreignVolume !== "EPHEMERAL" || moved.disk === undefined) continue;
+    const number = Number(await fact(`${CLASS}/${moved.name}/partition`));
+    if (await partitionIdOf(moved.disk, number) !== marker?.movedTo) continue;
+    return devices.map((device) => {
+      const { volumeName: _, foreignVolume: __, ...unnamed } = device;
+      if (device === moved) return { ...unnamed, volumeName: "EPHEMERAL" };
+      return device === marker ? unnamed : device;
+    });
+  }
+  return [...devices];
 }
 
 /** Returns the names of all disks and partitions. */
@@ -112,10 +132,14 @@ async function partitionFacts(
   if (volumeName !== "EFI") return { disk, ...(volumeName === undefined ? {} : { volumeName }) };
   // The firmware identifies the boot disk by the GUID of this partition.
   const number = Number(/^PARTN=(\d+)$/m.exec(uevent)?.[1]);
+  const partitionId = await partitionIdOf(disk, number);
+  return { disk, volumeName, ...(partitionId ? { partitionId } : {}) };
+}
+
+async function partitionIdOf(disk: string, number: number): Promise<string | undefined> {
   const path = `/dev/${disk}`;
   const table = await openAndRead(path, () => openWholeDisk(path), readGpt).catch(() => undefined);
-  const entry = table?.gpt.partitions.find((partition) => partition.number === number);
-  return { disk, volumeName, ...(entry ? { partitionId: entry.id } : {}) };
+  return table?.gpt.partitions.find((partition) => partition.number === number)?.id;
 }
 
 /** Returns whether the kernel has found the system disk that firmware names. */

@@ -1,5 +1,4 @@
 /** Creates the dependencies of all tasks for disks. */
-import { resizePartition } from "$ffi/block_device.ts";
 import { growXfs } from "$ffi/mount.ts";
 import type { BlockDevice } from "$lib/disk/mod.ts";
 import {
@@ -11,11 +10,14 @@ import {
 import type { Host } from "../init/host.ts";
 import type { KernelModules } from "../init/modules.ts";
 import { blockDevices } from "./block_devices.ts";
+import { selectableDisks } from "./disk_specs.ts";
 import { hostEncryption, openEncrypted } from "./encryption.ts";
 import type { VarDeps } from "./ephemeral.ts";
+import type { EphemeralPlaceDeps } from "./ephemeral_place.ts";
 import type { MetaStore } from "./meta.ts";
 import { type DiskGrower, formatXfs } from "./partitions.ts";
 import { userDiskNames } from "./user_disks.ts";
+import { disksWithLinks, sizeLimit } from "./volume_disks.ts";
 
 /**
  * Returns the devices without the user disks and their partitions. The system disk always stays, because the
@@ -42,7 +44,7 @@ interface DiskParts {
 }
 
 /** Dependencies of the tasks for disks. */
-export interface Disks extends DiskParts, VarDeps {
+export interface Disks extends DiskParts, VarDeps, EphemeralPlaceDeps {
   readonly mounter: Host["mounter"];
   readonly modules: Pick<KernelModules, "load">;
   readonly savedConfig: SavedConfig;
@@ -56,7 +58,14 @@ export function nodeDisks(
   },
 ): Disks {
   const { mounter, modules } = host;
-  const format = formatXfs(host.programs);
+  const provisioning = () => config.running.value?.config.machine.volumes?.ephemeral ?? {};
+  // A virtual disk has no partition that could be smaller, so the filesystem has the limit, too.
+  const varBytes = (bytes: number) =>
+    provisioning().maxSize?.match(/[-%]/) ? bytes : sizeLimit(provisioning())(bytes);
+  const format = formatXfs(
+    host.programs,
+    (label, bytes) => label === "EPHEMERAL" ? varBytes(bytes) : bytes,
+  );
   return {
     mounter,
     modules,
@@ -72,11 +81,19 @@ export function nodeDisks(
       });
       return withoutUserDisks(await blockDevices(log), users);
     },
-    disks: { resizePartition, growXfs },
+    diskSpecs: (withLinks) => withLinks ? disksWithLinks(log) : selectableDisks(),
+    provisioning,
+    provisioningFault: () => invalidValue(config.running.value, "machine.volumes.ephemeral"),
+    disks: { growXfs: (target, bytes) => growXfs(target, varBytes(bytes)) },
     encryption: () => config.running.value?.config.machine.systemDiskEncryption?.ephemeral,
     encryptionFault: () =>
       invalidValue(config.running.value, "machine.systemDiskEncryption.ephemeral"),
     openEncrypted: (device, volume, signal) =>
-      openEncrypted(device, volume, hostEncryption({ format, log }), signal),
+      openEncrypted(
+        device,
+        volume,
+        hostEncryption({ format, log, savedConfig: config.saved }),
+        signal,
+      ),
   };
 }

@@ -1,63 +1,54 @@
 /** Encrypted volumes: a partition with LUKS2, a dm-crypt device for it, and XFS on that device. */
-import type { MachineConfig } from "$lib/config/mod.ts";
+import { CRYPT_OPTIONS, type Encryption } from "$lib/config/mod.ts";
 import { type BlockDevice, type BlockFile, markWiping, openBlockFile } from "$lib/disk/mod.ts";
 import {
   cryptParameters,
   dataBytes,
   formatLuks,
-  type Key,
   markFormatted,
   needsFilesystem,
   openLuks,
   type OpenVolume,
+  readHeader,
   syncKeys,
 } from "$lib/luks/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { DmDevice } from "$ffi/device_mapper.ts";
 import { isSyscallError } from "$ffi/libc.ts";
+import type { SavedConfig } from "../config/store.ts";
+import { existingKeys, hostKeys, keysOf, type KeySources } from "./keys.ts";
 import { FORMAT_INTERRUPTED, type VolumeDeps } from "./partitions.ts";
 
-/** The type of `machine.systemDiskEncryption.ephemeral` and `state`. */
-export type Encryption = NonNullable<
-  NonNullable<MachineConfig["machine"]["systemDiskEncryption"]>["ephemeral"]
->;
+export type { Encryption };
 
 /** Dependencies for opening encrypted volumes. */
-export interface EncryptionDeps extends Pick<VolumeDeps, "format" | "log"> {
-  /** Returns the SMBIOS UUID of the machine. */
-  readonly machineId: () => Promise<string>;
+export interface EncryptionDeps extends Pick<VolumeDeps, "format" | "log">, KeySources {
   readonly openDevice: (device: BlockDevice) => Promise<BlockFile & AsyncDisposable>;
   /** Creates the dm-crypt device of a volume. Returns its name in /dev. */
   readonly map: (name: string, table: { sectors: bigint; parameters: string }) => string;
+  /** Removes the dm-crypt device of the volume with this label. */
+  readonly unmap?: (label: string) => void;
   /** Iterations to derive a new key from its passphrase. Only tests set it. Default: that of `lib/luks`. */
   readonly iterations?: number;
 }
 
 const SECTOR_BYTES = 512;
-const MACHINE_ID = "/sys/class/dmi/id/product_uuid";
-/** Minimum number of different digits in a UUID. Vendors' placeholder UUIDs have fewer. */
-const MIN_DIGITS = 6;
 
 /** Returns the dependencies for the volumes of this machine. */
-export function hostEncryption(deps: Pick<VolumeDeps, "format" | "log">): EncryptionDeps {
+export function hostEncryption(
+  { format, log, savedConfig }: Pick<VolumeDeps, "format" | "log"> & {
+    readonly savedConfig: Pick<SavedConfig, "available">;
+  },
+): EncryptionDeps {
   return {
-    ...deps,
-    machineId,
+    format,
+    log,
+    ...hostKeys(savedConfig),
     openDevice: ({ name, sizeBytes }) =>
       openBlockFile(`/dev/${name}`, { writable: true, sizeBytes }),
     map,
+    unmap: (label) => closeEncrypted(label, log),
   };
-}
-
-async function machineId(): Promise<string> {
-  try {
-    return (await Deno.readTextFile(MACHINE_ID)).trim();
-  } catch (cause) {
-    if (!(cause instanceof Deno.errors.NotFound)) throw cause;
-    throw new Error("the key nodeID cannot be used: this machine has no UUID; use static", {
-      cause,
-    });
-  }
 }
 
 /**
@@ -68,31 +59,86 @@ async function machineId(): Promise<string> {
  */
 export async function openEncrypted(
   device: BlockDevice,
-  { label, format, encryption, keepKeys = false }: {
+  {
+    label,
+    format,
+    encryption,
+    keepKeys = false,
+    field = `machine.systemDiskEncryption.${label.toLowerCase()}`,
+  }: {
     readonly label: string;
     readonly format: boolean;
     readonly encryption: Encryption;
     readonly keepKeys?: boolean;
+    /** The place of `encryption` in the configuration. */
+    readonly field?: string;
   },
   deps: EncryptionDeps,
   signal: AbortSignal,
 ): Promise<BlockDevice> {
-  const field = `machine.systemDiskEncryption.${label.toLowerCase()}`;
   const path = `/dev/${device.name}`;
   try {
-    const keys = await keysOf(encryption, label, deps.machineId);
     await using partition = await deps.openDevice(device);
-    if (format) await markWiping(partition);
-    let volume = format
-      ? await formatLuks(partition, label, keys, deps.iterations)
-      : await openLuks(partition, keys);
-    if (!format && !keepKeys) {
-      volume = { ...volume, header: await syncKeys(partition, volume, keys, deps.iterations) };
-    }
-    return await mapVolume(device, { label, volume }, partition, deps, signal);
+    const volume = format
+      ? await create(partition, label, encryption, deps)
+      : await unlockAndSync(partition, { label, encryption, keepKeys }, deps);
+    const flags = CRYPT_OPTIONS.filter((option) => encryption.options?.includes(option));
+    return await mapVolume(device, { label, volume, flags }, partition, deps, signal);
   } catch (cause) {
     throw new Error(`Cannot open ${path} with ${field}: ${messageOf(cause)}`, { cause });
   }
+}
+
+async function create(
+  partition: BlockFile,
+  label: string,
+  encryption: Encryption,
+  deps: EncryptionDeps,
+): Promise<OpenVolume> {
+  const keys = await keysOf(encryption, label, deps);
+  await markWiping(partition);
+  return await formatLuks(partition, label, keys, deps.iterations);
+}
+
+/** Opens a volume, and also returns the keys that it has tried. */
+async function unlock(
+  partition: BlockFile,
+  label: string,
+  encryption: Encryption,
+  deps: Pick<EncryptionDeps, keyof KeySources | "log">,
+) {
+  const header = await readHeader(partition);
+  const { keys, fault } = await existingKeys(encryption, { label, header }, deps);
+  const volume = await openLuks(partition, keys).catch((cause) => {
+    throw fault === undefined ? cause : new Error(`${messageOf(cause)}: ${fault}`, { cause });
+  });
+  if (fault !== undefined) deps.log(`${partition.name} is opened with another key: ${fault}`);
+  return { volume, keys };
+}
+
+async function unlockAndSync(
+  partition: BlockFile,
+  { label, encryption, keepKeys }: { label: string; encryption: Encryption; keepKeys: boolean },
+  deps: EncryptionDeps,
+): Promise<OpenVolume> {
+  const { volume, keys, isUnlocked } = await unlock(partition, label, encryption, deps).then(
+    (opened) => ({ ...opened, isUnlocked: false }),
+    async (error) => {
+      // Earlier releases ignored lockToState, and a rollback to them needs the keys that they made.
+      if (!encryption.keys.some(({ lockToState }) => lockToState)) throw error;
+      const keys = encryption.keys.map((key) => ({ ...key, lockToState: false }));
+      const opened = await unlock(partition, label, { ...encryption, keys }, deps)
+        .catch(() => Promise.reject(error));
+      return { ...opened, isUnlocked: true };
+    },
+  );
+  if (isUnlocked) deps.log(`${partition.name} was created without lockToState, and keeps its keys`);
+  if (keepKeys || isUnlocked) return volume;
+  // A broken TPM must not lock a volume that another key has opened.
+  const wanted = await keysOf(encryption, label, deps, keys)
+    .catch((error) => deps.log(`${partition.name} keeps its keys: ${messageOf(error)}`));
+  if (!wanted) return volume;
+  return { ...volume, header: await syncKeys(partition, volume, wanted, deps.iterations) };
 }
 
 /**
@@ -107,17 +153,13 @@ export async function changeKeys(
     readonly current: readonly Encryption[];
     readonly next: Encryption;
   },
-  deps: EncryptionDeps,
+  deps: Omit<EncryptionDeps, "format">,
 ): Promise<void> {
   await using partition = await deps.openDevice(device);
   try {
-    const keys = await keysOf(next, label, deps.machineId);
-    const volume = await firstOf(
-      current,
-      async (encryption) =>
-        await openLuks(partition, await keysOf(encryption, label, deps.machineId)),
-    );
-    await syncKeys(partition, volume, keys, deps.iterations);
+    const { volume, keys } = await firstOf(current, (one) => unlock(partition, label, one, deps));
+    const sealed = keys.filter(({ token }) => token);
+    await syncKeys(partition, volume, await keysOf(next, label, deps, sealed), deps.iterations);
   } catch (cause) {
     throw new Error(`Cannot change the keys of /dev/${device.name}: ${messageOf(cause)}`, {
       cause,
@@ -141,54 +183,47 @@ export async function firstOf<T>(
   throw new Error(faults.join("; "));
 }
 
-/** Removes the dm-crypt device of a volume, if it exists. */
-export function closeEncrypted(label: string, log: (line: string) => void): void {
+/** Removes the dm-crypt device of a volume, if it exists. Returns whether it is gone. */
+export function closeEncrypted(label: string, log: (line: string) => void): boolean {
   try {
     DmDevice.named(nameOf(label)).remove();
+    return true;
   } catch (error) {
     const absent = isSyscallError(error, "ENXIO") || isSyscallError(error, "ENOENT");
     if (!absent) log(`Cannot close ${nameOf(label)}: ${messageOf(error)}`);
+    return absent;
   }
 }
 
-/** Returns the passphrases of a configuration. @throws {Error} if the UUID of the machine is not unique */
-export async function keysOf(
-  { keys }: Encryption,
-  label: string,
-  machineId: EncryptionDeps["machineId"],
-): Promise<Key[]> {
-  const encoder = new TextEncoder();
-  return await Promise.all(keys.map(async ({ slot, static: fixed, nodeID }) => {
-    if (!nodeID) return { slot, passphrase: encoder.encode(fixed?.passphrase ?? "") };
-    const id = await machineId();
-    if (new Set(id.toLowerCase().replaceAll(/[^0-9a-f]/g, "")).size < MIN_DIGITS) {
-      throw new Error(
-        `the key nodeID cannot be used: the machine's UUID "${id}" is not unique; ` +
-          "use static",
-      );
-    }
-    return { slot, passphrase: encoder.encode(`${id}${label}`) };
-  }));
+/** Returns the path under which Talos shows the dm-crypt device of a volume. */
+export function mapperPath(label: string): string {
+  return `/dev/mapper/${nameOf(label)}`;
 }
 
 async function mapVolume(
   device: BlockDevice,
-  { label, volume }: { readonly label: string; readonly volume: OpenVolume },
+  { label, volume, flags }: { label: string; volume: OpenVolume; flags: readonly string[] },
   partition: BlockFile,
   deps: EncryptionDeps,
   signal: AbortSignal,
 ): Promise<BlockDevice> {
   const bytes = dataBytes(volume.header, device.sizeBytes);
   const sizeBytes = bytes - bytes % SECTOR_BYTES;
-  const parameters = cryptParameters(partition.name, volume);
+  const parameters = cryptParameters(partition.name, volume, flags);
   const name = deps.map(nameOf(label), { sectors: BigInt(sizeBytes / SECTOR_BYTES), parameters });
   const opened = { name, readOnly: false, sizeBytes, blank: false, xfsLabel: label };
   deps.log(`${partition.name} is encrypted (LUKS2); opened as /dev/${name}`);
   if (needsFilesystem(volume.header)) {
     if (!device.blank) deps.log(`${partition.name} ${FORMAT_INTERRUPTED}: creating its filesystem`);
     // Random data of a new volume can look like another filesystem, so format it in any case.
-    await deps.format({ ...opened, unfinished: { work: "format", label } }, label, signal);
-    await markFormatted(partition, volume.header);
+    try {
+      await deps.format({ ...opened, unfinished: { work: "format", label } }, label, signal);
+      await markFormatted(partition, volume.header);
+    } catch (error) {
+      // Otherwise the next attempt could not create the device.
+      deps.unmap?.(label);
+      throw error;
+    }
   }
   return opened;
 }

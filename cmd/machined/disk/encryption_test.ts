@@ -2,13 +2,11 @@ import assert from "node:assert/strict";
 import { type BlockDevice, probe } from "$lib/disk/mod.ts";
 import { type MemoryDisk, memoryDisk } from "$lib/disk/testing.ts";
 import { readHeader } from "$lib/luks/mod.ts";
-import {
-  changeKeys,
-  type Encryption,
-  type EncryptionDeps,
-  keysOf,
-  openEncrypted,
-} from "./encryption.ts";
+import { extendPcr, startTpm } from "$lib/tpm/testing.ts";
+import { lacksProgram, testUnless } from "$ffi/testing.ts";
+import { temporaryDirectory } from "../api/testing.ts";
+import { changeKeys, type Encryption, type EncryptionDeps, openEncrypted } from "./encryption.ts";
+import { hostKeys, keysOf, type KeySources, tpmFault } from "./keys.ts";
 
 const MIB = 1 << 20;
 const UUID = "4c4c4544-0038-4410-8052-b7c04f4e3132";
@@ -24,23 +22,29 @@ interface OpenOptions {
   readonly keepKeys?: boolean;
   /** Uses the production number of KDF iterations, which takes a second per key. */
   readonly slowKeys?: boolean;
+  readonly sources?: Partial<KeySources>;
+}
+
+function withId(id: string): KeySources {
+  return { ...hostKeys({ available: false }), machineId: () => Promise.resolve(id) };
 }
 
 /** Fake system calls for this disk. */
 function kernelWith(
   disk: MemoryDisk,
-  { cut, slowKeys = false }: OpenOptions = {},
+  { cut, slowKeys = false, sources }: OpenOptions = {},
 ): { done: string[]; lines: string[]; deps: EncryptionDeps } {
   const done: string[] = [];
   const lines: string[] = [];
   const deps: EncryptionDeps = {
     ...slowKeys ? {} : { iterations: 1_000 },
     log: (line) => void lines.push(line),
-    machineId: () => Promise.resolve(UUID),
+    ...withId(UUID),
+    ...sources,
     openDevice: async () => ({ ...disk, [Symbol.asyncDispose]: () => Promise.resolve() }),
     map(name, { sectors, parameters }) {
-      const [cipher, , iv, path, offset] = parameters.split(" ");
-      done.push(`map ${name} ${sectors} ${cipher} ${iv} ${path} ${offset}`);
+      const [cipher, , ...rest] = parameters.split(" ");
+      done.push(`map ${name} ${sectors} ${cipher} ${rest.join(" ")}`);
       return "dm-1";
     },
     format({ name }, label) {
@@ -113,10 +117,10 @@ Deno.test("openEncrypted() adds the configured keys and removes others", async (
 
 Deno.test("keysOf() derives a key from the label and the UUID of the machine, if that is unique", async () => {
   const encryption = { provider: "luks2", keys: [{ slot: 2, nodeID: {} }] };
-  const [key] = await keysOf(encryption, "EPHEMERAL", () => Promise.resolve(UUID));
+  const [key] = await keysOf(encryption, "EPHEMERAL", withId(UUID));
   assert.equal(new TextDecoder().decode(key!.passphrase), `${UUID}EPHEMERAL`);
   assert.equal(key!.slot, 2);
-  const zeros = () => Promise.resolve("00000000-0000-0000-0000-000000000001");
+  const zeros = withId("00000000-0000-0000-0000-000000000001");
   await assert.rejects(keysOf(encryption, "EPHEMERAL", zeros), /is not unique; use static$/);
 });
 
@@ -164,4 +168,82 @@ Deno.test("a filesystem that replaced an encrypted volume is not detected as enc
   await disk.write(0, block);
   const { xfsLabel, luksLabel } = await probe(disk);
   assert.deepEqual([xfsLabel, luksLabel], ["", undefined]);
+});
+
+Deno.test("openEncrypted() passes the known options to dm-crypt", async () => {
+  const options = ["no_write_workqueue", "allow_discards", "no_read_workqueue"];
+  const { done } = await open(memoryDisk(80 * MIB), { ...SECRET, options });
+  assert.equal(done[0], `${MAPPED} 2 no_read_workqueue no_write_workqueue`);
+});
+
+Deno.test("openEncrypted() needs the secret on STATE for a key with lockToState", async () => {
+  const disk = memoryDisk(80 * MIB);
+  const locked = { ...SECRET, keys: [{ slot: 0, nodeID: {}, lockToState: true }] };
+  const state = (secret: string) => ({ sources: { stateSecret: () => Promise.resolve(secret) } });
+  await open(disk, locked, state("a"));
+  await open(disk, locked, state("a"));
+  await assert.rejects(open(disk, locked, state("b")), /no key of the configuration/);
+  await assert.rejects(open(disk, NODE_ID), /no key of the configuration/);
+});
+
+Deno.test("openEncrypted() keeps the keys of a release without lockToState", async () => {
+  const disk = memoryDisk(80 * MIB);
+  await open(disk, NODE_ID);
+  const locked = { ...SECRET, keys: [{ slot: 7, nodeID: {}, lockToState: true }] };
+  await open(disk, locked, { sources: { stateSecret: () => Promise.resolve("a") } });
+  await open(disk, NODE_ID);
+});
+
+const TPM = { ...SECRET, keys: [{ slot: 1, tpm: {} }] };
+const noSwtpm = lacksProgram("swtpm");
+
+testUnless(noSwtpm, "openEncrypted() opens a volume only with the TPM of its key", async () => {
+  await using folder = await temporaryDirectory();
+  const using = (name: string) => ({
+    sources: { openTpm: () => startTpm(`${folder.path}/${name}`) },
+  });
+  const disk = memoryDisk(80 * MIB);
+  await open(disk, TPM, using("own"));
+  const writes = disk.writes.length;
+  assert.deepEqual((await open(disk, TPM, using("own"))).done, [MAPPED]);
+  await assert.rejects(open(disk, TPM, using("other")), /: the key was sealed by another TPM/);
+  assert.equal(disk.writes.length, writes);
+});
+
+testUnless(noSwtpm, "openEncrypted() replaces a key of the TPM if another key opens", async () => {
+  await using folder = await temporaryDirectory();
+  const before = { sources: { openTpm: () => startTpm(folder.path) } };
+  const openTpm = async () => {
+    const tpm = await startTpm(folder.path);
+    await extendPcr(tpm, 7);
+    return tpm;
+  };
+  const both = { ...SECRET, keys: [...SECRET.keys, ...TPM.keys] };
+  const disk = memoryDisk(80 * MIB);
+  await open(disk, both, before);
+  const broken = { sources: { openTpm: () => Promise.reject(new Error("it is broken")) } };
+  assert.match((await open(disk, both, broken)).lines.join(), /keeps its keys: .*it is broken/);
+  await assert.rejects(open(disk, TPM, { sources: { openTpm } }), /state of Secure Boot/);
+  await open(disk, both, { sources: { openTpm } });
+  await open(disk, TPM, { sources: { openTpm }, keepKeys: true });
+  assert.equal(Object.keys((await readHeader(disk)).metadata.tokens).length, 1);
+  await open(disk, SECRET);
+  assert.deepEqual((await readHeader(disk)).metadata.tokens, {});
+});
+
+testUnless(noSwtpm, "tpmFault() refuses a new key that the machine cannot seal", async () => {
+  await using folder = await temporaryDirectory();
+  const machine = (tpm: object) => ({
+    ...{ type: "join", token: "", certSANs: [] },
+    systemDiskEncryption: { state: { ...SECRET, keys: [{ slot: 0, tpm }] } },
+  });
+  const sources = {
+    ...withId(UUID),
+    openTpm: () => startTpm(folder.path),
+    hasSecureBoot: () => false,
+  };
+  const checked = machine({ checkSecurebootStatusOnEnroll: true });
+  assert.equal(await tpmFault(machine({}), undefined, sources), undefined);
+  assert.match(await tpmFault(checked, undefined, sources) ?? "", /state: .*Secure Boot is off/);
+  assert.equal(await tpmFault(checked, checked, sources), undefined);
 });

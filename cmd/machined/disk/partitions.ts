@@ -4,9 +4,6 @@ import {
   type BlockDevice,
   type BlockFile,
   formatWithMarker,
-  type Gpt,
-  type GptPartition,
-  growGpt,
   markWiping,
   openBlockFile,
   PROBE_BYTES,
@@ -53,16 +50,8 @@ export function repairHint(label: string, path: string): string {
     `with "mkfs.xfs -f -L ${label} ${path}", which erases its data`;
 }
 
-/** The place of a partition on its disk. */
-export interface PartitionExtent {
-  readonly number: number;
-  readonly startBytes: number;
-  readonly lengthBytes: number;
-}
-
-/** System calls that resize disks in use. Implemented by `$ffi/block_device.ts` and `$ffi/mount.ts`. */
+/** System calls that resize disks in use. Implemented by `$ffi/mount.ts`. */
 export interface DiskGrower {
-  resizePartition(disk: string, extent: PartitionExtent): void;
   /** Extends the filesystem at `target` to the size of its device. Returns whether it grew. */
   growXfs(target: string, deviceBytes: number): boolean;
 }
@@ -70,13 +59,12 @@ export interface DiskGrower {
 /** Dependencies of `preparePartitions`. */
 export interface PartitionDeps extends Pick<VolumeDeps, "log" | "blockDevices"> {
   readonly openDisk: (name: string) => Promise<BlockFile & AsyncDisposable>;
-  readonly disks: Pick<DiskGrower, "resizePartition">;
   readonly wipe: typeof wipeDevices;
 }
 
 /**
- * Finishes wiping the node's disks after an interrupted reset, repairs the partition table of the system
- * disk and extends EPHEMERAL to the end of the disk. Reports disks that only claim to belong to the node.
+ * Finishes wiping the node's disks after an interrupted reset, and repairs the partition table of
+ * the system disk. Reports disks that only claim to belong to the node.
  */
 export function preparePartitions(deps: PartitionDeps): Task {
   return {
@@ -100,7 +88,7 @@ export function preparePartitions(deps: PartitionDeps): Task {
       const disk = systemDisk(devices);
       if (!disk) return;
       // The boot continues if the partition table cannot be written.
-      await repairPartitionTable(deps, disk.path.slice("/dev/".length), disk.partitions.EPHEMERAL)
+      await repairPartitionTable(deps, disk.path.slice("/dev/".length))
         .catch(
           (error) =>
             deps.log(`${disk.path}: cannot repair the partition table: ${messageOf(error)}`),
@@ -123,59 +111,33 @@ async function finishWiping(
   }
 }
 
-async function repairPartitionTable(
-  deps: PartitionDeps,
-  name: string,
-  { blank, unfinished }: Pick<BlockDevice, "blank" | "unfinished">,
-): Promise<void> {
+async function repairPartitionTable(deps: PartitionDeps, name: string): Promise<void> {
   await using disk = await deps.openDisk(name);
   const reading = await readGpt(disk);
-  if (!reading) return;
-  // The marker of an interrupted format is at the end of the partition, so it must not move.
-  const grown = unfinished ? undefined : growGpt(reading.gpt, "EPHEMERAL");
-  if (!grown && reading.fault === undefined) return;
-  if (reading.fault) {
-    deps.log(`/dev/${name}: restoring the partition table from its other copy: ${reading.fault}`);
-  }
-  if (grown && blank) await clearEnd(disk, grown);
-  await writeGpt(disk, grown ?? reading.gpt);
-  if (grown) growPartition(deps, name, grown);
-}
-
-/**
- * Overwrites the end of the extended partition with zeros. If a disk image was written over an earlier
- * system, old data remains there. The partition would not count as blank then, and would never be formatted.
- */
-async function clearEnd(disk: BlockFile, gpt: Gpt): Promise<void> {
-  const { startBytes, lengthBytes } = ephemeralExtent(gpt);
-  const clearedBytes = Math.min(PROBE_BYTES, lengthBytes);
-  await disk.write(startBytes + lengthBytes - clearedBytes, new Uint8Array(clearedBytes));
-}
-
-function growPartition({ log, disks }: PartitionDeps, name: string, gpt: Gpt): void {
-  const extent = ephemeralExtent(gpt);
-  disks.resizePartition(`/dev/${name}`, extent);
-  log(`/dev/${name}: EPHEMERAL has ${Math.floor(extent.lengthBytes / 1e6)} MB now`);
-}
-
-function ephemeralExtent({ partitions, sectorBytes }: Gpt): PartitionExtent {
-  const { number, firstSector, lastSector } = partitions.find(({ name }) =>
-    name === "EPHEMERAL"
-  ) as GptPartition;
-  const lengthBytes = (lastSector - firstSector + 1) * sectorBytes;
-  return { number, startBytes: firstSector * sectorBytes, lengthBytes };
+  if (reading?.fault === undefined) return;
+  deps.log(`/dev/${name}: restoring the partition table from its other copy: ${reading.fault}`);
+  await writeGpt(disk, reading.gpt);
 }
 
 /** Time limit of mkfs.xfs, for large and slow disks. */
-const MKFS_MS = 10 * 60_000;
+export const MKFS_MS = 10 * 60_000;
 /** Default block size of mkfs.xfs. Sizes must be a multiple of it. */
 const XFS_BLOCK_BYTES = 4096;
 
-/** Creates XFS filesystems. A marker on the device allows the next boot to repeat an interrupted format. */
-export function formatXfs(programs: ProcessLauncher<ProgramSpec>): VolumeDeps["format"] {
+/**
+ * Creates XFS filesystems. A marker on the device allows the next boot to repeat an
+ * interrupted format.
+ *
+ * @param limit returns the size of a filesystem, from the space that its device has for it
+ */
+export function formatXfs(
+  programs: ProcessLauncher<ProgramSpec>,
+  limit: (label: string, bytes: number) => number = (_, bytes) => bytes,
+): VolumeDeps["format"] {
   return async ({ name, sizeBytes, unfinished }, label, signal) => {
     await using device = await openBlockFile(`/dev/${name}`, { writable: true, sizeBytes });
-    await formatWithMarker(device, label, (bytes) => {
+    await formatWithMarker(device, label, (available) => {
+      const bytes = limit(label, available);
       const args = mkfsArguments(device.name, { label, bytes, force: unfinished !== undefined });
       const spec = { path: "/sbin/mkfs.xfs", args };
       const late = AbortSignal.timeout(MKFS_MS);

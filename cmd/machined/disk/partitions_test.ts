@@ -31,10 +31,6 @@ async function run(disk: MemoryDisk, devices: readonly BlockDevice[] = NODE, bro
       name: `/dev/${name}`,
       [Symbol.asyncDispose]: () => Promise.resolve(),
     }),
-    disks: {
-      resizePartition: (path, { number, lengthBytes }) =>
-        done.push(`${path} ${number} has ${lengthBytes / MIB} MiB`),
-    },
     wipe: async (devices) => {
       if (broken) throw new Error("Input/output error");
       done.push(`wipes ${devices.map(({ name }) => name)}`);
@@ -68,41 +64,6 @@ Deno.test("preparePartitions() reports an interrupted installation", async () =>
     lines[0]!,
     /^\/dev\/vda: an installation was interrupted, the next one starts over$/,
   );
-});
-
-Deno.test("preparePartitions() does not grow a volume whose format was interrupted", async () => {
-  const small = await nodeDisk(16);
-  const disk = memoryDisk(64 * MIB);
-  disk.bytes.set(small.bytes);
-  const unfinished = { work: "format", label: "EPHEMERAL" } as const;
-  const { done } = await run(disk, [...NODE.slice(0, 3), partition("EPHEMERAL", { unfinished })]);
-  assert.deepEqual(done, []);
-  assert.equal((await readGpt(disk))?.fault, undefined);
-});
-
-Deno.test("preparePartitions() extends EPHEMERAL to the end of a larger disk", async () => {
-  const small = await nodeDisk(16);
-  const disk = memoryDisk(64 * MIB);
-  disk.bytes.set(small.bytes);
-  const { lines, done } = await run(disk);
-  assert.deepEqual(done, ["/dev/vda 4 has 59 MiB"]);
-  assert.deepEqual(lines, [
-    "/dev/vda: restoring the partition table from its other copy: its backup is not at the end of the disk",
-    "/dev/vda: EPHEMERAL has 61 MB now",
-  ]);
-  assert.equal((await readGpt(disk))?.fault, undefined);
-});
-
-Deno.test("preparePartitions() clears the end of an extended partition only if it is blank", async () => {
-  const small = await nodeDisk(16);
-  for (const blank of [true, false]) {
-    const disk = memoryDisk(64 * MIB);
-    disk.bytes.fill(7, 62 * MIB, 63 * MIB);
-    disk.bytes.set(small.bytes);
-    await run(disk, [...NODE.slice(0, 3), partition("EPHEMERAL", { blank })]);
-    assert.equal(disk.bytes[62 * MIB], blank ? 0 : 7);
-    assert.equal((await readGpt(disk))?.fault, undefined);
-  }
 });
 
 Deno.test("preparePartitions() restores a damaged table from its other copy", async () => {

@@ -21,10 +21,10 @@ import {
   type EncryptionDeps,
   firstOf,
   hostEncryption,
-  keysOf,
   openEncrypted,
 } from "./encryption.ts";
 import type { Disks } from "./disks.ts";
+import { keysOf } from "./keys.ts";
 import { metaOf, type MetaStore } from "./meta.ts";
 import { systemDisk } from "./system_disk.ts";
 import { FORMAT_INTERRUPTED, refuseUnusable, repairHint, type VolumeDeps } from "./partitions.ts";
@@ -184,7 +184,7 @@ async function openState(
     const tried = known.length > 0 ? "tried the keys in META" : "META has no key; tried nodeID";
     throw new Error(
       `Cannot open the STATE volume: ${tried}: ${messageOf(cause)}; its data is unchanged: ` +
-        "restore the UUID and the META partition that this machine had, or " +
+        "restore the UUID, the TPM and the META partition that this machine had, or " +
         `${copyDevice(`/dev/${device.name}`)} and format it there with ` +
         `"mkfs.xfs -f -L ${STATE} /dev/${device.name}", which ` +
         "loses the saved configuration",
@@ -261,7 +261,7 @@ export async function prepareState(
         "of machine.systemDiskEncryption.state with nodeID",
     );
   }
-  await keysOf(wanted, STATE, encryption.machineId).catch((cause) => {
+  await keysOf(wanted, STATE, encryption).catch((cause) => {
     throw new Error(`Cannot encrypt STATE as configured: ${messageOf(cause)}`, { cause });
   });
   if (plan.kind === "encrypt") {

@@ -389,7 +389,7 @@ async function findFile(directory: string): Promise<string | undefined> {
 }
 
 /** Creates a mount point. Throws if its path contains a symbolic link, which a pod could have created on /var. */
-async function makeDirectory(target: string): Promise<void> {
+export async function makeDirectory(target: string): Promise<void> {
   if (!target.startsWith("/")) throw new Error("mountpoint is not an absolute path");
   let path = "";
   // Checks each directory before creating the next one, because mkdir follows links.
@@ -404,7 +404,10 @@ async function makeDirectory(target: string): Promise<void> {
 }
 
 /** Makes the mount point of a missing or unusable disk read-only. */
-async function protectMountPoint(target: string, { mounter, log }: UserDiskDeps): Promise<void> {
+export async function protectMountPoint(
+  target: string,
+  { mounter, log }: Pick<UserDiskDeps, "mounter" | "log">,
+): Promise<void> {
   try {
     await makeDirectory(target);
     const request = { type: "tmpfs", source: "missing", target, flags: MS.RDONLY, data: "size=4k" };

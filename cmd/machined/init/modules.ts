@@ -16,7 +16,7 @@ import type { Task } from "./sequencer.ts";
 /** Loads module files. Implemented by `$ffi/kernel.ts`. */
 export interface ModuleLoader {
   /** Loads a module file. Returns false if it is already loaded. Throws if the kernel rejects it. */
-  loadModule(path: string): boolean;
+  loadModule(path: string, parameters?: string): boolean;
 }
 
 /** Drivers that find their devices, such as USB network cards and SD cards, some time after they were loaded. */
@@ -93,6 +93,22 @@ export class KernelModules {
   async load(names: readonly string[], signal: AbortSignal): Promise<void> {
     const { modules } = await this.#read();
     await this.#load(names.filter((name) => Object.hasOwn(modules, moduleName(name))), signal);
+  }
+
+  /**
+   * Loads a module with parameters. Returns false if it is built in or already loaded.
+   * @throws {Error} if the image lacks it, or the kernel rejects it
+   */
+  async loadWith(name: string, parameters: string, signal: AbortSignal): Promise<boolean> {
+    const { modules } = await this.#read();
+    const entry = Object.hasOwn(modules, name) ? modules[name] : undefined;
+    if (entry) {
+      await this.#load(entry.depends, signal);
+      return this.#loader.loadModule(`${this.#directory}/${entry.file}`, parameters);
+    }
+    const builtIn = await Deno.readTextFile(`${this.#directory}/modules.builtin`);
+    if (moduleName(builtIn).includes(`/${name}.ko\n`)) return false;
+    throw new Error("this system does not have it, and cannot load the modules of Talos");
   }
 
   async #read(): Promise<ModuleIndex> {

@@ -29,7 +29,12 @@ import {
   STARTS_VARIABLE,
   writeEntry,
 } from "$lib/bootloader/mod.ts";
-import { DATABASE_VARIABLE, readSignatureDatabase, type SignatureDatabase } from "$lib/efi/mod.ts";
+import {
+  DATABASE_VARIABLE,
+  readSignatureDatabase,
+  SECURE_BOOT,
+  type SignatureDatabase,
+} from "$lib/efi/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { isOlder, isSafe, OLDEST_SAFE } from "$lib/version/mod.ts";
 import type { HealthyParts } from "../config/modes.ts";
@@ -192,8 +197,6 @@ export class Slots {
     return staged;
   }
 }
-
-const SECURE_BOOT = "SecureBoot-8be4df61-93ca-11d2-aa0d-00e098032b8c";
 
 /** Returns the booted slot. Undefined if the machine was not started by our boot loader. */
 export function bootedSlot(directory = EFI_VARIABLES): Slot | undefined {

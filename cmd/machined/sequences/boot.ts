@@ -11,11 +11,13 @@ import {
   setupVarDirectory,
 } from "../disk/ephemeral.ts";
 import { nodeDisks } from "../disk/disks.ts";
+import { placeEphemeral } from "../disk/ephemeral_place.ts";
 import { activateLogicalVolumes } from "../disk/lvm.ts";
 import { mountOverlayFilesystems } from "../disk/overlays.ts";
 import { encryptState, reportStateFault } from "../disk/state.ts";
 import { recordSystemDisk } from "../disk/system_disk.ts";
 import { mountUserDisks } from "../disk/user_disks.ts";
+import { mountVolumes } from "../disk/volumes_setting.ts";
 import { kernelSysctls, writeNetworkSysctls, writeRequiredSysctls } from "../init/kernel.ts";
 import { loadKernelModules } from "../init/modules.ts";
 import { handleFailure, type Sequence, type Task } from "../init/sequencer.ts";
@@ -50,11 +52,18 @@ export function bootSequence(machine: Machine, controlPlaneServices: () => Servi
       },
       { name: "saveConfig", tasks: [saveConfig(disks)] },
       { name: "recordSystemDisk", needs: "disks", tasks: [recordSystemDisk(disks)] },
+      // Most parameters can be set only when their module is loaded.
+      { name: "userModules", needs: "kernel", tasks: [loadUserModules(machine)] },
       { name: "kernelModules", needs: "kernel", tasks: [loadKernelModules(host)] },
       { name: "sysctls", needs: "kernel", tasks: [writeRequiredSysctls(kernel)] },
       { name: "sysctls", without: "kernel", tasks: [writeNetworkSysctls(kernel)] },
       { name: "containerd", tasks: [startContainerd(machine)] },
       { name: "udevd", needs: "kernel", tasks: [startUdevd(machine)] },
+      {
+        name: "placeEphemeral",
+        needs: "disks",
+        tasks: [onVar(placeEphemeral(disks, systemClock))],
+      },
       { name: "ephemeral", needs: "disks", tasks: [onVar(mountEphemeralPartition(disks))] },
       { name: "releaseReservedSpace", tasks: [onVar(releaseReservedSpace())] },
       { name: "var", tasks: [onVar(setupVarDirectory())] },
@@ -62,6 +71,7 @@ export function bootSequence(machine: Machine, controlPlaneServices: () => Servi
       { name: "userDisks", needs: "disks", tasks: [mountUserDisks(disks)] },
       // A disk at /var/log or /var/lib hides the directories that the kubelet needs.
       { name: "varOnUserDisks", tasks: [setupUserDisks(log)] },
+      { name: "volumes", tasks: [mountVolumes(machine.volumes, disks, systemClock)] },
       { name: "runtimeSettings", without: "kernel", tasks: [writeRuntimeSettings(host)] },
       { name: "lvm", needs: "disks", tasks: [activateLogicalVolumes(disks)] },
       { name: "staticPods", tasks: [removeOldStaticPods()] },
@@ -130,6 +140,10 @@ function applySettings({ settings }: Machine): Task {
       return settings.untilApplied(signal, BEFORE_SERVICES);
     },
   };
+}
+
+function loadUserModules({ settings }: Machine): Task {
+  return { name: "loadUserModules", run: (signal) => settings.untilApplied(signal, ["modules"]) };
 }
 
 /** Starts the system containerd. The boot does not wait for it. */

@@ -1,11 +1,13 @@
 /** The sequence that installs the first release on a disk. */
-import { IMAGES } from "$lib/config/mod.ts";
+import { hasDiskSelector, IMAGES, isUnder } from "$lib/config/mod.ts";
 import { type Clock, systemClock } from "$lib/service/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
 import { saveConfig } from "../config/load.ts";
 import { invalidValue } from "../config/store.ts";
 import { blockFacts } from "../disk/block_devices.ts";
+import { selectInstallDisk } from "../disk/disk_specs.ts";
 import { nodeDisks } from "../disk/disks.ts";
+import { hostKeys, tpmFault } from "../disk/keys.ts";
 import { encryptState, mountStatePartition, stateDeps } from "../disk/state.ts";
 import { recordSystemDisk, refuseInstalled } from "../disk/system_disk.ts";
 import { devicePath } from "../disk/udevd.ts";
@@ -27,6 +29,8 @@ import { type UpgradeDeps, upgradeDeps, upgradeStaged } from "./upgrade.ts";
 /** Name of the sequences that write a release to the disk during a boot. */
 export const INSTALL = "install";
 
+const DISK_SELECTOR = ["machine", "install", "diskSelector"];
+
 /**
  * Returns the sequence that installs the machine or runs a staged upgrade. Undefined if there is nothing to
  * install: the machine already has a STATE volume, or the configuration contains no disk. Also undefined if the
@@ -39,21 +43,22 @@ export async function installSequence(machine: Machine): Promise<Sequence | unde
     log(`Cannot start the staged upgrade: ${messageOf(error)}`);
   });
   if (staged) return stagedSequence(machine, staged);
-  const wanted = config.running.value?.config.machine.install;
-  if (config.saved.available || !wanted?.disk) return undefined;
-  const problem = invalidValue(config.running.value, "machine.systemDiskEncryption");
-  if (problem !== undefined) {
-    log(
-      `Cannot install without the configured encryption: ${problem}; the machine runs from memory`,
-    );
-    return undefined;
-  }
-  const disk = await devicePath(wanted.disk, () => blockFacts(log));
+  const running = config.running.value;
+  const wanted = running?.config.machine.install;
+  if (config.saved.available || !running || !wanted) return undefined;
+  if (!wanted.disk && !hasDiskSelector(wanted)) return undefined;
+  const skip = (fault: string) => void log(`${fault}; the machine runs from memory`);
+  const problem = invalidValue(running, "machine.systemDiskEncryption") ??
+    await tpmFault(running.config.machine, undefined, hostKeys(config.saved));
+  if (problem) return skip(`Cannot install without the configured encryption: ${problem}`);
+  // Without a part of the selector, another disk could be erased.
+  const invalid = running.invalid?.find(({ path }) => isUnder(path, DISK_SELECTOR));
+  if (invalid) return skip(`Cannot install: ${invalid.message}`);
+  const selected = await selectInstallDisk(wanted);
+  if (selected.fault) return skip(selected.fault);
+  const disk = await devicePath(selected.install?.disk ?? "", () => blockFacts(log));
   const fault = await installationFault({ ...wanted, disk }, hostInstallFaults);
-  if (fault !== undefined) {
-    log(`${fault}; the machine runs from memory`);
-    return undefined;
-  }
+  if (fault !== undefined) return skip(fault);
   const disks = nodeDisks(machine);
   refuseInstalled(await disks.blockDevices());
   return {

@@ -48,6 +48,24 @@ cluster: { controlPlane: { endpoint: "https://10.0.0.1:6443" } }
   assert.match(lines.join(), /^Cannot install without the configured encryption: .*"luks3"/);
 });
 
+Deno.test("installSequence() installs nothing if the disk selector is invalid", async () => {
+  for (const selector of ["{ size: large }", "{ seriel: a }", "{ type: tape }"]) {
+    const source = `version: v1alpha1
+machine: { install: { disk: /dev/vda, wipe: true, diskSelector: ${selector} } }
+cluster: { controlPlane: { endpoint: "https://10.0.0.1:6443" } }
+`;
+    const value = readConfig({ source, mode: "metal", repair: true });
+    const lines: string[] = [];
+    const machine = {
+      log: (line: string) => lines.push(line),
+      config: { running: { value }, saved: { available: false } },
+      releases: {},
+    };
+    assert.equal(await installSequence(machine as unknown as Machine), undefined);
+    assert.match(lines.join(), /^Cannot install: .*machine\.install\.diskSelector/);
+  }
+});
+
 Deno.test("installSequence() wipes EPHEMERAL after a staged upgrade, unless it is preserved", async () => {
   const staged = { image: "registry/installer:v2", healthyParts: { services: [] } };
   const phases = await phasesOf({ ...staged, preserve: false });

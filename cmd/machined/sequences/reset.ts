@@ -119,8 +119,10 @@ export function devicesOf(
   );
 }
 
-/** Returns the system disk, or the volumes of the node on a machine without a system disk. */
+/** Returns the system disk, and the volumes of the node that are on other disks. */
 export function nodeDevices(devices: readonly BlockDevice[]): BlockDevice[] {
   const disk = devices.filter(({ isSystemDisk }) => isSystemDisk);
-  return disk.length > 0 ? disk : devicesOf(["STATE", "EPHEMERAL"], devices);
+  const others = devicesOf(["STATE", "EPHEMERAL"], devices)
+    .filter((volume) => !disk.some(({ name }) => name === volume.disk));
+  return [...disk, ...others];
 }

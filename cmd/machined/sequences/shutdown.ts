@@ -16,6 +16,7 @@ import {
   volumeUnmounter,
 } from "../disk/unmount.ts";
 import { unmountUserDisks } from "../disk/user_disks.ts";
+import { closeVolumes } from "../disk/volumes_setting.ts";
 import type { PowerAction, PowerRequests } from "../init/power.ts";
 import { handleFailure, type Phase, type Sequence, type Task } from "../init/sequencer.ts";
 import type { Machine } from "../machine.ts";
@@ -62,7 +63,11 @@ export function unmountPhases(machine: Machine): Phase[] {
   return [
     { name: "unmountUser", needs: "disks", tasks: [unmountUserDisks(disks)] },
     { name: "umount", tasks: [unmountOverlayFilesystems(disks), unmountPodMounts(disks)] },
-    { name: "unmountBind", needs: "disks", tasks: [unmountSystemDiskBindMounts(disks)] },
+    {
+      name: "unmountBind",
+      needs: "disks",
+      tasks: [unmountSystemDiskBindMounts(disks), closeVolumes(machine)],
+    },
     { name: "saveLogs", tasks: [{ name: "saveLogs", run: () => machine.bootLogs.close() }] },
     {
       name: "unmountSystem",

@@ -9,9 +9,15 @@ import { FIREWALL_KINDS } from "./firewall.ts";
 import { HOST_KINDS } from "./host.ts";
 import { DocumentError, type DocumentKind, Draft, required } from "./kind.ts";
 import { LINK_KINDS } from "./links.ts";
+import { VOLUME_KINDS } from "./volumes.ts";
 
 /** The supported kinds, in the order in which their documents are merged. */
-const KINDS: readonly DocumentKind[] = [...HOST_KINDS, ...LINK_KINDS, ...FIREWALL_KINDS];
+const KINDS: readonly DocumentKind[] = [
+  ...HOST_KINDS,
+  ...LINK_KINDS,
+  ...FIREWALL_KINDS,
+  ...VOLUME_KINDS,
+];
 
 /** A setting of the model that comes from a further document, and its key there. */
 export interface Origin {
@@ -55,7 +61,11 @@ export function mergeDocuments(
       ? []
       : readDocument(file, index, found) ?? []
   );
-  if (supported.length === 0 || !raw.machine) return { ...found, raw, origins: [] };
+  const unmerged = () => {
+    found.errors.push(...lostEncryption(file));
+    return { ...found, raw, origins: [] };
+  };
+  if (supported.length === 0 || !raw.machine) return unmerged();
   const origins: Origin[] = [];
   let current: Supported;
   const findingAt = (key: Path, what: string): Finding => ({
@@ -78,7 +88,19 @@ export function mergeDocuments(
     }
   }
   const isUsable = found.errors.length + found.unsupported.length === 0;
-  return { ...found, ...isUsable ? { raw: draft.config, origins } : { raw, origins: [] } };
+  return isUsable ? { ...found, raw: draft.config, origins } : unmerged();
+}
+
+/** Returns errors that keep a node from creating its volumes without the encryption in the file. */
+function lostEncryption({ documents, lines }: DocumentFile): Finding[] {
+  const encrypts = ({ contents }: Document) =>
+    isMap(contents) && contents.get("kind") === "VolumeConfig" &&
+    contents.items.some(({ key }) => /encr/i.test(String(key)));
+  return documents.filter(encrypts).slice(0, 1).map((document) => ({
+    path: ["machine", "systemDiskEncryption"],
+    message: "VolumeConfig.encryption: not used, because a document has an error",
+    ...locate(document, lines, []),
+  }));
 }
 
 function checkHeader({ kind: { kind, schema }, value }: Supported, seen: Set<string>): void {
@@ -95,7 +117,7 @@ function readDocument(file: DocumentFile, index: number, found: Findings): Suppo
   const name = isMap(contents) ? contents.get("kind") : undefined;
   const kind = KINDS.find((known) => known.kind === name);
   if (!kind) {
-    const [effect, path, message] = otherDocument(name, contents, index);
+    const [effect, path, message] = otherDocument(name, index);
     found[effect].push({ path, message, ...locate(document, file.lines, []) });
     return undefined;
   }
@@ -114,7 +136,6 @@ const MAX_FINDINGS = 10;
 
 function otherDocument(
   kind: unknown,
-  contents: unknown,
   index: number,
 ): [keyof Findings, Path, string] {
   if (typeof kind !== "string") {
@@ -123,10 +144,6 @@ function otherDocument(
   }
   const name = `document ${JSON.stringify(shorten(kind))}`;
   const remedy = Object.hasOwn(LATER_DOCUMENTS, kind) ? `; use ${LATER_DOCUMENTS[kind]}` : "";
-  if (kind === "VolumeConfig" && isMap(contents) && contents.has("encryption")) {
-    // An error at this path also keeps a node from formatting a volume without encryption.
-    return ["errors", ["machine", "systemDiskEncryption"], `${name} is ignored${remedy}`];
-  }
   if (mayIgnoreDocument(kind)) return ["warnings", [], `${name} is ignored${remedy}`];
   const message = `${name} is not supported${remedy || "; remove it to run without it"}`;
   return ["unsupported", ["documents", index], message];

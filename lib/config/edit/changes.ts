@@ -4,6 +4,7 @@ import { encodeConfig } from "../encode.ts";
 import { formatPath, type Path } from "../finding.ts";
 import type { Field, SchemaNode } from "../schema/builder.ts";
 import { document, type MachineConfig, type RawConfig } from "../schema/document.ts";
+import { configuredVolumes, encryptedVolumes, type EncryptionKey, keyKind } from "../volumes.ts";
 import { unifiedDiff } from "./diff.ts";
 import { planChange } from "./plan.ts";
 
@@ -121,17 +122,13 @@ function canHaveMember(device: Interfaces[number], name: string): boolean {
     !WITHOUT_HARDWARE.test(device.interface);
 }
 
-type Keys = NonNullable<
-  NonNullable<MachineConfig["machine"]["systemDiskEncryption"]>["ephemeral"]
->["keys"];
-
 /**
  * Returns why a volume could not be opened after a reboot with `next`, or undefined when it
  * could.
  */
 export function encryptionFault(current: MachineConfig, next: MachineConfig): string | undefined {
   return presenceFault("state", current, next) ?? presenceFault("ephemeral", current, next) ??
-    keysFault(current, next);
+    volumePresenceFault(current, next) ?? keysFault(current, next);
 }
 
 function presenceFault(
@@ -145,24 +142,42 @@ function presenceFault(
     "maintenance mode";
 }
 
-/**
- * Checks that EPHEMERAL keeps at least one key. STATE's key settings are also stored outside the
- * configuration, so all its keys may change at once.
- */
-function keysFault(...configs: readonly [MachineConfig, MachineConfig]): string | undefined {
-  const [before, after] = configs.map(({ machine }) => machine.systemDiskEncryption?.ephemeral);
-  if (!before || !after || haveCommonKey(before.keys, after.keys)) return undefined;
-  return "machine.systemDiskEncryption.ephemeral.keys: no key of the running configuration is left, " +
-    "so the machine could not open the volume after a reboot: add the new keys, reboot, and remove " +
-    "the old ones afterwards";
+function volumePresenceFault(current: MachineConfig, next: MachineConfig): string | undefined {
+  const before = configuredVolumes(current.machine);
+  const changed = configuredVolumes(next.machine).find(({ id, encryption }) =>
+    before.some((old) => old.id === id && !old.encryption !== !encryption)
+  );
+  return changed && `${formatPath(changed.path)}.encryption: an existing volume cannot be ` +
+      `${
+        changed.encryption ? "encrypted" : "decrypted"
+      }: add a volume with another name, and copy ` +
+      "the data";
 }
 
-function haveCommonKey(before: Keys, after: Keys): boolean {
-  return before.some((old) =>
-    after.some((key) =>
-      old.nodeID ? key.nodeID !== undefined : old.static?.passphrase === key.static?.passphrase
+/**
+ * Checks that each volume keeps at least one key. STATE's key settings are also stored outside the
+ * configuration, so all its keys may change at once.
+ */
+function keysFault(current: MachineConfig, next: MachineConfig): string | undefined {
+  const before = encryptedVolumes(current.machine).filter(({ name }) => name !== "state");
+  const locked = encryptedVolumes(next.machine).find(({ name, encryption: { keys } }) =>
+    before.some((old) =>
+      old.name === name &&
+      !old.encryption.keys.some((one) => keys.some((key) => isSameKey(one, key)))
     )
   );
+  return locked &&
+    `${formatPath(locked.path)}.keys: no key of the running configuration is left, ` +
+      "so the machine could not open the volume after a reboot: add the new keys, reboot, and " +
+      "remove the old ones afterwards";
+}
+
+/** The header of a volume has the settings of a key in the TPM, so these can change. */
+function isSameKey(a: EncryptionKey, b: EncryptionKey): boolean {
+  const kind = keyKind(a);
+  if (kind !== keyKind(b)) return false;
+  return kind === "tpm" || !a.lockToState === !b.lockToState &&
+      (kind === "nodeID" || a.static?.passphrase === b.static?.passphrase);
 }
 
 /**

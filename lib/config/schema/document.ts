@@ -124,7 +124,6 @@ export const LATER_FIELDS: Readonly<Record<string, Readonly<Record<string, strin
     baseRuntimeSpecOverrides: "not supported",
     controlPlane: "not supported, all control planes run every component",
     features: "not supported: there is no kubePrism, hostDNS or API access for pods",
-    kernel: "not needed, modules are loaded when something uses them",
     logging: 'not supported, read the logs with "talosctl logs"',
     nodeAnnotations: 'not supported, use "kubectl annotate node"',
     nodeLabels: "set node-labels in machine.kubelet.extraArgs",
@@ -158,7 +157,6 @@ export const LATER_FIELDS: Readonly<Record<string, Readonly<Record<string, strin
   },
   WireguardPeer: { presharedKey: "not supported" },
   InstallConfig: {
-    diskSelector: "not supported, set disk, for example to a path in /dev/disk/by-id",
     extensions: "not supported",
     legacyBIOSSupport: "not supported, machines need UEFI",
   },
@@ -168,15 +166,11 @@ export const LATER_FIELDS: Readonly<Record<string, Readonly<Record<string, strin
     skipFallback: "not supported, the registry is used if no mirror answers",
   },
   EncryptionConfig: {
-    blockSize: "not supported",
-    keySize: "not supported",
-    options: "not supported",
+    blockSize: "not supported, sectors have 512 bytes",
+    keySize: "not supported, keys have 512 bits",
   },
-  EncryptionKey: {
-    kms: "not supported, use static or nodeID",
-    lockToState: "not supported",
-    tpm: "not supported, use static or nodeID",
-  },
+  EncryptionKey: { kms: "not supported, use tpm, static or nodeID" },
+  UserVolumeConfigDocument: { mount: "not supported, volumes have noatime, nosuid and nodev" },
   ClusterSection: {
     externalCloudProvider:
       "set cloud-provider: external in machine.kubelet.extraArgs, and add its manifests to cluster.extraManifests",
@@ -210,6 +204,6 @@ export const LATER_FIELDS: Readonly<Record<string, Readonly<Record<string, strin
 export const LATER_DOCUMENTS: Readonly<Record<string, string>> = {
   EnvironmentConfig: "machine.env",
   HCloudVIPConfig: "a load balancer of Hetzner Cloud",
-  UserVolumeConfig: "machine.disks",
-  VolumeConfig: "machine.systemDiskEncryption",
+  ExistingVolumeConfig: "machine.disks, or a UserVolumeConfig with volumeType: disk",
+  ExternalVolumeConfig: "a volume of Kubernetes",
 };

@@ -8,7 +8,6 @@ import {
   diskSize,
   EXAMPLE_PEM,
   fileMode,
-  int,
   list,
   map,
   now,
@@ -24,6 +23,7 @@ import {
 } from "./builder.ts";
 import { CONTROL_PLANE } from "./cluster.ts";
 import { network } from "./network.ts";
+import { encryption, installDiskSelector, kernel, volumes } from "./storage.ts";
 
 const mirror = object("RegistryMirrorConfig", "The mirrors of a registry.", {
   endpoints: always(list(scalar(text)), {
@@ -119,6 +119,9 @@ export const install = object("InstallConfig", "How to install the system to a d
     doc: "The disk to install to.",
     examples: [{ value: "/dev/sda" }, { value: "/dev/nvme0n1" }],
   }),
+  diskSelector: optional(installDiskSelector, {
+    doc: "Selects the first disk with all of these properties. It takes precedence over `disk`.",
+  }),
   extraKernelArgs: optional(list(scalar(text)), {
     doc: "Additional kernel arguments.\nA change takes effect with the next upgrade.",
     examples: [{ value: ["console=ttyS1", "panic=10"] }],
@@ -151,37 +154,6 @@ export const file = object("MachineFile", "A file to write at boot.", {
       "The operation: `create` makes a new file (only under `/var`), `overwrite` needs an existing one, and `append` creates a missing one.",
     values: ["create", "append", "overwrite"],
   }),
-});
-
-const staticKey = object("EncryptionKeyStatic", "A passphrase in the configuration.", {
-  passphrase: optional(scalar(text), { doc: "The passphrase.", secret: true }),
-});
-
-const nodeIdKey = object("EncryptionKeyNodeID", "A key derived from the machine's UUID.", {});
-
-const encryptionKey = object("EncryptionKey", "A key for an encrypted partition.", {
-  static: optional(staticKey, {
-    doc: "A passphrase in the configuration.",
-    examples: [{ value: { passphrase: "exampleKey" } }],
-  }),
-  nodeID: optional(nodeIdKey, {
-    doc: "A key derived from the machine's UUID and the partition's label.",
-    examples: [{ value: {} }],
-  }),
-  slot: always(scalar(int), { doc: "The LUKS slot of the key, different for each key." }),
-});
-
-const encryption = object("EncryptionConfig", "The encryption of a system partition.", {
-  provider: always(scalar(word), {
-    doc: "The type of encryption.",
-    values: ["luks2"],
-    default: "luks2",
-  }),
-  cipher: optional(scalar(word), {
-    doc: "The cipher. By default the provider chooses it.",
-    values: ["aes-xts-plain64"],
-  }),
-  keys: always(list(encryptionKey), { doc: "The keys of the partition." }),
 });
 
 /** `machine.systemDiskEncryption`. */
@@ -400,4 +372,6 @@ export const machine = object("MachineSection", "Settings for this machine.", {
     effect: REBOOT,
     lasting: "the node replaces keys of its disk",
   }),
+  volumes: optional(volumes, { doc: "The size of `/var`, and further volumes." }),
+  kernel: optional(kernel, { doc: "Kernel modules.", effect: now() }),
 });

@@ -5,7 +5,8 @@ import { type Path, type Rule, shorten, type Violation, violation } from "../fin
 import { KUBERNETES_VERSION, SUPPORTED_KUBERNETES } from "../generate/images.ts";
 import { minorVersion } from "../kubernetes/releases.ts";
 import { imageVersion } from "../kubernetes/versions.ts";
-import type { MachineConfig, MachineSection } from "../schema/document.ts";
+import type { MachineConfig } from "../schema/document.ts";
+import { encryptedVolumes, type Encryption, hasDiskSelector } from "../volumes.ts";
 
 /** The version is v1alpha1. */
 export const version: Rule = {
@@ -23,7 +24,8 @@ export const installDisk: Rule = {
   level: "error",
   requirements: {
     "machine.install": "Required in mode `metal`.",
-    "machine.install.disk": "Required in mode `metal`. Must exist on the machine.",
+    "machine.install.disk":
+      "Required in mode `metal` without `diskSelector`. Must exist on the machine.",
   },
   *check({ machine }, { mode }) {
     if (mode !== "metal") return;
@@ -33,7 +35,7 @@ export const installDisk: Rule = {
       return;
     }
     const disk = machine.install.disk ?? "";
-    if (disk === "") {
+    if (disk === "" && !hasDiskSelector(machine.install)) {
       const message = `an install disk is required in "${mode}" mode`;
       yield { path: [...path, "disk"], message };
     }
@@ -71,7 +73,9 @@ export const mountpoints: Rule = {
   *check({ machine }) {
     const taken = new Set<string>();
     const devices = new Set<string>();
-    const installDisk = plainPath(machine.install?.disk ?? "");
+    const installDisk = hasDiskSelector(machine.install)
+      ? ""
+      : plainPath(machine.install?.disk ?? "");
     for (const [i, { device, partitions }] of (machine.disks ?? []).entries()) {
       const fault = device === undefined
         ? "required, the path of the disk"
@@ -99,13 +103,9 @@ export const mountpoints: Rule = {
   },
 };
 
-type Encryption = NonNullable<
-  NonNullable<MachineSection["systemDiskEncryption"]>["ephemeral"]
->;
-
 const ENCRYPTION_REQUIREMENTS = {
   "keys": "At least one.",
-  "keys[]": "Has `static` or `nodeID`.",
+  "keys[]": "Has `static`, `nodeID` or `tpm`.",
   "keys[].slot": "Different for each key.",
 } as const;
 
@@ -125,9 +125,7 @@ export const encryptionSupport: Rule = {
     ]),
   ),
   *check({ machine }) {
-    for (const partition of ["ephemeral", "state"] as const) {
-      const { cipher = "", keys = [] } = machine.systemDiskEncryption?.[partition] ?? {};
-      const path = ["machine", "systemDiskEncryption", partition];
+    for (const { path, encryption: { cipher = "", keys } } of encryptedVolumes(machine)) {
       if (!["", "aes-xts-plain64"].includes(cipher)) {
         const message = `cipher ${JSON.stringify(cipher)} is not supported: use "aes-xts-plain64"`;
         yield { path: [...path, "cipher"], message };
@@ -153,10 +151,9 @@ export const encryption: Rule = {
     ),
   ),
   *check({ machine }) {
-    const { ephemeral, state } = machine.systemDiskEncryption ?? {};
-    const path = ["machine", "systemDiskEncryption"];
-    if (ephemeral) yield* encryptionViolations(ephemeral, "ephemeral", [...path, "ephemeral"]);
-    if (state) yield* encryptionViolations(state, "state", [...path, "state"]);
+    for (const { name, path, encryption } of encryptedVolumes(machine)) {
+      yield* encryptionViolations(encryption, name, path);
+    }
   },
 };
 
@@ -172,7 +169,7 @@ function* encryptionViolations(config: Encryption, name: string, path: Path): It
       yield { path: [...path, "keys", i, "slot"], message };
     }
     taken.add(key.slot);
-    if (!key.nodeID && !key.static) {
+    if (!key.nodeID && !key.static && !key.tpm) {
       const message = `encryption key at slot ${key.slot} doesn't have any settings; ` +
         "set nodeID: {} or static";
       yield { path: [...path, "keys", i], message };
@@ -188,12 +185,11 @@ export const encryptionProvider: Rule = {
     "machine.systemDiskEncryption.state.provider": "`luks2`, or empty.",
   },
   *check({ machine }) {
-    for (const partition of ["ephemeral", "state"] as const) {
-      const provider = machine.systemDiskEncryption?.[partition]?.provider;
+    for (const { path, encryption: { provider } } of encryptedVolumes(machine)) {
       // The guide of 0.9 leaves it out.
       if (!provider || provider === "luks2") continue;
       const message = `unknown encryption kind ${JSON.stringify(provider)}`;
-      yield { path: ["machine", "systemDiskEncryption", partition, "provider"], message };
+      yield { path: [...path, "provider"], message };
     }
   },
 };

@@ -51,6 +51,7 @@ import {
   wireguardKeys,
 } from "./network_rules.ts";
 import { knownFlags } from "./program_rules.ts";
+import { ignoredVolumeOptions, kernelModules, lastingKeys, volumes } from "./storage_rules.ts";
 import { formats, matchingKeys, pem, unsupported, withoutEffect } from "./value_rules.ts";
 
 /** Options for validating a configuration. */
@@ -142,6 +143,10 @@ export const RULES: readonly Rule[] = [
   files,
   mountpoints,
   mountSources,
+  volumes,
+  lastingKeys,
+  ignoredVolumeOptions,
+  kernelModules,
   clusterSecrets,
   kubernetesImage,
   olderSettings,

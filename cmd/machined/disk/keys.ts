@@ -1,0 +1,194 @@
+/** The passphrases of encrypted volumes: from the configuration, the machine's UUID or its TPM. */
+import { isDeepStrictEqual } from "node:util";
+import { readEfiVariable } from "$ffi/efi_variable.ts";
+import { writeFileDurable } from "$ffi/sync.ts";
+import {
+  encryptedVolumes,
+  type Encryption,
+  type EncryptionKey,
+  formatPath,
+  keyKind,
+  type MachineSection,
+} from "$lib/config/mod.ts";
+import { SECURE_BOOT } from "$lib/efi/mod.ts";
+import type { Header, Key } from "$lib/luks/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
+import { seal, type Sealed, type Tpm, tpmOn, unseal } from "$lib/tpm/mod.ts";
+import { type SavedConfig, STATE_DIRECTORY } from "../config/store.ts";
+import { readIfPresent } from "../init/files.ts";
+
+/** Where keys come from. */
+export interface KeySources {
+  /** Returns the SMBIOS UUID of the machine. */
+  readonly machineId: () => Promise<string>;
+  readonly openTpm: () => Promise<Tpm & AsyncDisposable>;
+  readonly hasSecureBoot: () => boolean;
+  /** Returns the secret for `lockToState`. */
+  readonly stateSecret: () => Promise<string>;
+}
+
+const MACHINE_ID = "/sys/class/dmi/id/product_uuid";
+/** Minimum number of different digits in a UUID. Vendors' placeholder UUIDs have fewer. */
+const MIN_DIGITS = 6;
+/** The kernel's resource manager, which only a TPM 2.0 has. */
+const TPM_DEVICE = "/dev/tpmrm0";
+const STATE_SECRET = `${STATE_DIRECTORY}/volume-secret`;
+/** This register contains whether Secure Boot is on, and its keys, but nothing of a release. */
+const DEFAULT_PCRS = [7];
+const TOKEN_TYPE = "node-tpm2";
+
+/** How to get a passphrase from the TPM. It is stored in the header of the volume. */
+interface TpmToken extends Sealed {
+  readonly type: typeof TOKEN_TYPE;
+  readonly lockToState: boolean;
+}
+
+/** Returns the sources of this machine. */
+export function hostKeys(savedConfig: Pick<SavedConfig, "available">): KeySources {
+  return {
+    machineId: () =>
+      Deno.readTextFile(MACHINE_ID).then(
+        (text) => text.trim(),
+        ifAbsent("the key nodeID cannot be used: this machine has no UUID; use static"),
+      ),
+    async openTpm() {
+      const file = await Deno.open(TPM_DEVICE, { read: true, write: true })
+        .catch(ifAbsent("this machine has no TPM 2.0; enable it in the firmware settings"));
+      return Object.assign(tpmOn(file), { [Symbol.asyncDispose]: async () => file.close() });
+    },
+    hasSecureBoot: () => readEfiVariable(SECURE_BOOT)?.[0] === 1,
+    async stateSecret() {
+      if (!savedConfig.available) throw new Error("lockToState needs a STATE volume; remove it");
+      const known = await readIfPresent(STATE_SECRET);
+      if (known) return known;
+      const secret = randomSecret().toHex();
+      await writeFileDurable(STATE_SECRET, secret);
+      return secret;
+    },
+  };
+}
+
+function ifAbsent(message: string): (cause: unknown) => never {
+  return (cause) => {
+    throw cause instanceof Deno.errors.NotFound ? new Error(message, { cause }) : cause;
+  };
+}
+
+function randomSecret(): Uint8Array {
+  return crypto.getRandomValues(new Uint8Array(32));
+}
+
+async function passphraseOf(
+  secret: string,
+  { lockToState }: Pick<EncryptionKey, "lockToState">,
+  sources: KeySources,
+): Promise<Uint8Array> {
+  return new TextEncoder().encode(lockToState ? secret + await sources.stateSecret() : secret);
+}
+
+/** Returns a key that is not in the TPM. @throws {Error} if the machine's UUID is not unique */
+async function plainKey(key: EncryptionKey, label: string, sources: KeySources): Promise<Key> {
+  const id = key.nodeID && await sources.machineId();
+  if (id !== undefined && new Set(id.toLowerCase().match(/[0-9a-f]/g)).size < MIN_DIGITS) {
+    throw new Error(
+      `the key nodeID cannot be used: the machine's UUID "${id}" is not unique; use static`,
+    );
+  }
+  const secret = id === undefined ? key.static?.passphrase ?? "" : `${id}${label}`;
+  return { slot: key.slot, passphrase: await passphraseOf(secret, key, sources) };
+}
+
+/** Returns the keys that may open a volume, and why the TPM does not return its key. */
+export async function existingKeys(
+  { keys }: Encryption,
+  { label, header }: { readonly label: string; readonly header: Header },
+  sources: KeySources,
+): Promise<{ readonly keys: Key[]; readonly fault: string | undefined }> {
+  const found: Key[] = [];
+  let fault: string | undefined;
+  const usesTpm = keys.some((key) => keyKind(key) === "tpm");
+  for (const stored of Object.values(header.metadata.tokens)) {
+    if (!usesTpm || stored.type !== TOKEN_TYPE) continue;
+    const token = stored as typeof stored & TpmToken;
+    try {
+      await using tpm = await sources.openTpm();
+      const passphrase = await passphraseOf((await unseal(tpm, token)).toHex(), token, sources);
+      found.push({ slot: Number(token.keyslots[0]), passphrase, token });
+    } catch (error) {
+      fault = `the TPM does not return its key: ${messageOf(error)}`;
+    }
+  }
+  for (const key of keys) {
+    if (keyKind(key) !== "tpm") found.push(await plainKey(key, label, sources));
+  }
+  return { keys: found, fault };
+}
+
+/**
+ * Returns the keys that a volume should have. Seals a new one for each key of the TPM that is not
+ * among the `existing` ones.
+ */
+export async function keysOf(
+  { keys }: Encryption,
+  label: string,
+  sources: KeySources,
+  existing: readonly Key[] = [],
+): Promise<Key[]> {
+  const wanted: Key[] = [];
+  for (const key of keys) {
+    const isSealed = keyKind(key) === "tpm";
+    const known = existing.find(({ slot, token }) =>
+      slot === key.slot && (token ? isSealed && isSealedAs(token as TpmToken, key) : !isSealed)
+    );
+    wanted.push(
+      known ?? await (isSealed ? sealedKey(key, sources) : plainKey(key, label, sources)),
+    );
+  }
+  return wanted;
+}
+
+function pcrsOf({ tpm }: EncryptionKey): readonly number[] {
+  return tpm?.options?.pcrs ?? DEFAULT_PCRS;
+}
+
+function isSealedAs({ pcrs, lockToState }: TpmToken, key: EncryptionKey): boolean {
+  return isDeepStrictEqual(pcrs, pcrsOf(key)) && lockToState === (key.lockToState ?? false);
+}
+
+async function sealedKey(key: EncryptionKey, sources: KeySources): Promise<Key> {
+  const { slot, lockToState = false } = key;
+  try {
+    if (key.tpm?.checkSecurebootStatusOnEnroll && !sources.hasSecureBoot()) {
+      throw new Error("Secure Boot is off; turn it on, or remove checkSecurebootStatusOnEnroll");
+    }
+    await using tpm = await sources.openTpm();
+    const sealed = await seal(tpm, randomSecret(), pcrsOf(key));
+    const token: TpmToken = { type: TOKEN_TYPE, ...sealed, lockToState };
+    // No data may depend on a key that the TPM has not returned at least once.
+    const secret = (await unseal(tpm, sealed)).toHex();
+    return { slot, passphrase: await passphraseOf(secret, key, sources), token };
+  } catch (cause) {
+    throw new Error(`the key tpm cannot be used: ${messageOf(cause)}`, { cause });
+  }
+}
+
+/** Returns why this machine cannot seal a key that `next` has and `running` lacks, or undefined. */
+export async function tpmFault(
+  next: MachineSection,
+  running: MachineSection | undefined,
+  sources: KeySources,
+): Promise<string | undefined> {
+  const known = running ? encryptedVolumes(running) : [];
+  for (const { name, path, encryption } of encryptedVolumes(next)) {
+    const before = known.find((volume) => volume.name === name)?.encryption.keys ?? [];
+    for (const key of encryption.keys) {
+      if (keyKind(key) !== "tpm" || before.some((old) => isDeepStrictEqual(old, key))) continue;
+      try {
+        await sealedKey({ ...key, lockToState: false }, sources);
+      } catch (error) {
+        return `${formatPath(path)}: ${messageOf(error)}`;
+      }
+    }
+  }
+  return undefined;
+}

@@ -1,0 +1,195 @@
+/** Finds the partition of a volume, or the place for a new one, and writes partition tables. */
+import { addPartition, isBusy, resizePartition } from "$ffi/block_device.ts";
+import { matchesDisk } from "$lib/cel/mod.ts";
+import { parseSizeLimit, type Provisioning } from "$lib/config/mod.ts";
+import {
+  type BlockDevice,
+  clearEnds,
+  freeRange,
+  type Gpt,
+  type GptPartition,
+  isNodeGpt,
+  markWiping,
+  newPartition,
+  openWholeDisk,
+  partitionDevice,
+  partitionFile,
+  readVolumeTable,
+  resized,
+  type VolumeTable,
+  waitForPartitions,
+  withPartition,
+  writeGpt,
+} from "$lib/disk/mod.ts";
+import { ProblemError } from "$lib/problems/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
+import { blockDevice, blockFacts, fact, openAndRead, openDisk } from "./block_devices.ts";
+import { prettySize, type SelectableDisk, selectableDisks } from "./disk_specs.ts";
+import { wantedLinks } from "./udevd.ts";
+
+/** A disk that a selector can choose. */
+export interface VolumeDisk {
+  readonly spec: SelectableDisk;
+  /** The value of `system_disk`. */
+  readonly isSystem: boolean;
+  /** Absent if the disk cannot be read. */
+  readonly table?: VolumeTable;
+  /** Why nothing may be created on it. Follows its name in messages. */
+  readonly fault?: string;
+}
+
+/** Time limit for reading the table of a disk. */
+const READ_MS = 30_000;
+
+/** Returns the disks of this machine with their links, which udevd may not have created yet. */
+export async function disksWithLinks(log: (line: string) => void): Promise<SelectableDisk[]> {
+  const links = [...wantedLinks(await blockFacts(log))];
+  return (await selectableDisks()).map((disk) => ({
+    ...disk,
+    symlinks: links.filter(([, name]) => name === disk.id).map(([link]) => `/dev/${link}`),
+  }));
+}
+
+/** Reads the partition tables. A disk that `devices` lacks belongs to `machine.disks`. */
+export function readVolumeDisks(
+  specs: readonly SelectableDisk[],
+  devices: readonly Pick<BlockDevice, "name" | "isSystemDisk" | "volumeName">[],
+): Promise<VolumeDisk[]> {
+  return Promise.all(specs.map(async (spec): Promise<VolumeDisk> => {
+    const device = devices.find(({ name }) => name === spec.id);
+    if (!device) return { spec, isSystem: false, fault: "is in machine.disks, or cannot be read" };
+    if (device.volumeName) return { spec, isSystem: true, fault: `is ${device.volumeName}` };
+    const [path, isSystem] = [spec.dev_path, device.isSystemDisk === true];
+    try {
+      const table = await openAndRead(path, () => openWholeDisk(path), readVolumeTable, READ_MS);
+      const fault = spec.readonly
+        ? "is read-only"
+        : table.content === "other" && !(isSystem && isNodeGpt(table.gpt))
+        ? "has other data"
+        : table.content === "nothing" && isBusy(path) && "is in use";
+      return { spec, isSystem, table, ...fault ? { fault } : {} };
+    } catch (error) {
+      return { spec, isSystem, fault: `cannot be read: ${messageOf(error)}` };
+    }
+  }));
+}
+
+/** Returns whether the selector of a volume matches a disk. Without one, the system disk does. */
+export function isSelected(
+  { diskSelector }: Provisioning,
+  { spec, isSystem }: VolumeDisk,
+): boolean {
+  return matchesDisk(diskSelector?.match || "system_disk", spec, isSystem);
+}
+
+/** Returns a function from the free bytes to those that a volume may have. */
+export function sizeLimit({ maxSize = "" }: Provisioning = {}): (freeBytes: number) => number {
+  return parseSizeLimit(maxSize) ?? ((freeBytes) => freeBytes);
+}
+
+/** A partition that exists, or that is to be written to the table. */
+export interface Place {
+  readonly disk: VolumeDisk;
+  readonly gpt: Gpt;
+  readonly partition: GptPartition;
+}
+
+/** The free space that a volume needs by default, as in Talos. */
+const MIN_BYTES = 100 << 20;
+
+/** Returns the error of a volume that waits for a disk. */
+export function noDisk(name: string, reasons: readonly string[]): ProblemError {
+  const cause = reasons.join(", ") || "no disk matches its selector";
+  return new ProblemError({ code: "volume.noDisk", subject: name, detail: `${name}: ${cause}` });
+}
+
+/**
+ * Returns the partition `name`, or a new one on the first selected disk with enough space. Never
+ * returns a new one if the data may be somewhere else.
+ *
+ * @param knownId the GUID of the partition that the volume has used before
+ * @throws {Error} if there is no place; a `ProblemError` if only a suitable disk is missing
+ */
+export function placeVolume(
+  name: string,
+  wanted: Provisioning,
+  disks: readonly VolumeDisk[],
+  knownId?: string,
+): Place {
+  const named = disks.flatMap((disk) => {
+    const gpt = disk.table?.gpt;
+    const found = gpt?.partitions.filter((one) =>
+      one.name === name && one.id === (knownId ?? one.id)
+    );
+    return gpt && found ? found.map((partition) => ({ disk, gpt, partition })) : [];
+  });
+  const paths = named.map(({ disk }) => disk.spec.dev_path).join(" and ");
+  // Anyone who can write to a disk can name a partition, so the name alone is not enough.
+  const own = knownId && named.length === 1
+    ? named
+    : named.filter(({ disk }) => isSelected(wanted, disk));
+  if (own.length === 1) return own[0]!;
+  if (named.length > 0) {
+    throw new Error(`a partition ${name} is on ${paths}; select exactly one disk that has it`);
+  }
+  if (knownId) {
+    throw new Error(
+      "its partition is missing; attach its disk, or remove the volume from the configuration " +
+        "and add it again to get an empty one",
+    );
+  }
+  const reasons: string[] = [];
+  for (const disk of disks.filter((one) => isSelected(wanted, one))) {
+    const gpt = disk.fault === undefined ? disk.table?.gpt : undefined;
+    const freeBytes = gpt ? freeRange(gpt).bytes : 0;
+    const bytes = sizeLimit(wanted)(freeBytes);
+    const fits = wanted.minSize ? bytes >= wanted.minSize : freeBytes >= MIN_BYTES;
+    const partition = gpt && fits ? newPartition(gpt, name, bytes) : undefined;
+    if (gpt && partition) return { disk, gpt, partition };
+    reasons.push(`${disk.spec.dev_path} ${disk.fault ?? `has only ${prettySize(freeBytes)} free`}`);
+  }
+  throw noDisk(name, reasons);
+}
+
+/** Returns a place with the size that `maxSize` allows. Only a blank partition may shrink. */
+export function withSize(place: Place, wanted: Provisioning, mayShrink = false): Place {
+  const partition = resized(place.gpt, place.partition, sizeLimit(wanted));
+  const isAllowed = mayShrink || partition.lastSector > place.partition.lastSector;
+  return isAllowed && place.disk.fault === undefined ? { ...place, partition } : place;
+}
+
+/**
+ * Writes a new or resized partition to the table, and returns its device.
+ *
+ * @param isBlank whether an existing partition has no data, and must count as blank afterwards
+ */
+export async function usePlace(
+  { disk: { spec, table }, gpt, partition }: Place,
+  { log, isBlank = false }: { readonly log: (line: string) => void; readonly isBlank?: boolean },
+): Promise<BlockDevice> {
+  const before = gpt.partitions.find(({ id }) => id === partition.id);
+  const { number, name, firstSector, lastSector } = partition;
+  const startBytes = firstSector * gpt.sectorBytes;
+  const lengthBytes = (lastSector + 1) * gpt.sectorBytes - startBytes;
+  if (before?.lastSector !== lastSector) {
+    await using disk = await openDisk(spec.id);
+    // The marker lets a half-written table count as nothing after a power failure.
+    if (table?.content === "nothing") await markWiping(disk);
+    // Old data in the free space would be taken for the content of the volume.
+    if (!before || isBlank) await clearEnds(partitionFile(disk, gpt, partition));
+    await writeGpt(disk, withPartition(gpt, partition));
+    log(`${spec.dev_path}: ${name} has ${Math.floor(lengthBytes / 1e6)} MB now`);
+  }
+  const device = partitionDevice(spec.id, number);
+  const [start, length] = await Promise.all(
+    ["start", "size"].map(async (file) =>
+      Number(await fact(`/sys/class/block/${device}/${file}`)) * 512
+    ),
+  );
+  const extent = { number, startBytes, lengthBytes };
+  if (start === 0) addPartition(spec.dev_path, extent);
+  else if (start !== startBytes) throw new Error(`the kernel has another /dev/${device}; reboot`);
+  else if (length !== lengthBytes) resizePartition(spec.dev_path, extent);
+  await waitForPartitions(spec.dev_path, { partitions: [partition] });
+  return (await blockDevice(device))!;
+}

@@ -1,0 +1,235 @@
+/** Tests of user volumes with loop devices and real filesystems. */
+import assert from "node:assert/strict";
+import { filesystemSpace, mount, unmount } from "$ffi/mount.ts";
+import { lacksDeviceMapper, lacksPath, lacksProgram, output, rootTest } from "$ffi/testing.ts";
+import { parseMounts } from "$lib/procfs/mod.ts";
+import { hostEncryption } from "./encryption.ts";
+import { type LoopDisk, loopDisk, partitionsOf } from "./testing.ts";
+import { readVolumeDisks } from "./volume_disks.ts";
+import { Volumes, type WantedVolume } from "./volumes.ts";
+
+const missing = lacksPath("/dev/loop-control") ??
+  lacksProgram("mkfs.xfs", "mke2fs", "partx", "sgdisk");
+const MIB = 1 << 20;
+
+/** A machine with disks. */
+class Bench implements AsyncDisposable {
+  readonly directory = Deno.makeTempDirSync({ prefix: "volumes-" });
+  readonly detached = new Set<LoopDisk>();
+  readonly #disks: LoopDisk[] = [];
+  /** The program that fails after it has run, as in a power failure. */
+  interrupted = "";
+  volumes = this.#start();
+
+  #start(): Volumes {
+    const log = () => {};
+    const host = hostEncryption({ log, format: async () => {}, savedConfig: { available: false } });
+    return new Volumes(() => ({
+      log,
+      mounter: { mount, unmount },
+      disks: () => {
+        const specs = this.#disks.filter((one) => !this.detached.has(one)).map(({ spec }) => spec);
+        return readVolumeDisks(specs, specs.map(({ id }) => ({ name: id })));
+      },
+      run: async (path, args) => {
+        await output(path, [...args]);
+        if (path.endsWith(`/${this.interrupted}`)) throw new Error("no power");
+      },
+      encryption: { ...host, iterations: 1_000 },
+      recordPath: () => `${this.directory}/record`,
+    }));
+  }
+
+  async disk(serial: string, mib: number): Promise<LoopDisk> {
+    this.#disks.push(await loopDisk(this.directory, serial, mib));
+    return this.#disks.at(-1)!;
+  }
+
+  volume(name: string, provisioning = {}, more: Partial<WantedVolume> = {}): WantedVolume {
+    const mountPoint = `${this.directory}/mnt/${name}`;
+    const all = { diskSelector: { match: "!system_disk" }, ...provisioning };
+    return { id: `u-${name}`, name, path: [name], mountPoint, provisioning: all, ...more };
+  }
+
+  /** Returns the problems as texts. */
+  async apply(...wanted: WantedVolume[]): Promise<string[]> {
+    const problems = await this.volumes.apply(wanted, new AbortController().signal);
+    return problems.map(({ code, detail }) => `${code} ${detail}`);
+  }
+
+  async reboot(): Promise<void> {
+    await this.volumes.stop();
+    this.volumes = this.#start();
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.volumes.stop();
+    for (const disk of this.#disks) await disk[Symbol.asyncDispose]();
+    await Deno.remove(this.directory, { recursive: true });
+  }
+}
+
+async function mountOf({ mountPoint }: WantedVolume): Promise<string | undefined> {
+  const mounts = parseMounts(await Deno.readTextFile("/proc/mounts"));
+  const found = mounts.findLast(({ target }) => target === mountPoint);
+  return found && `${found.source} ${found.type}`;
+}
+
+const write = ({ mountPoint }: WantedVolume) => Deno.writeTextFile(`${mountPoint}/file`, "kept");
+const read = ({ mountPoint }: WantedVolume) => Deno.readTextFile(`${mountPoint}/file`);
+const checksum = ({ file }: LoopDisk) => output("cksum", [file]);
+
+rootTest(
+  "Volumes creates volumes beside mounted ones, and removing one keeps its data",
+  async () => {
+    await using bench = new Bench();
+    const { spec: { dev_path: path } } = await bench.disk("a", 400);
+    const first = bench.volume("first-with-a-long-name", { maxSize: "80MiB" });
+    const rest = bench.volume("rest", {}, { filesystem: { type: "ext4" } });
+    const { mountPoint: _, ...raw } = bench.volume("raw", { maxSize: "20MiB" }, { id: "r-raw" });
+    assert.deepEqual(await bench.apply(first), []);
+    await write(first);
+    assert.deepEqual(await bench.apply(rest, raw, first), []);
+    assert.deepEqual([await mountOf(first), await mountOf(rest)], [
+      `${path}p1 xfs`,
+      `${path}p3 ext4`,
+    ]);
+    const sizes = Object.values(bench.volumes.statuses).map((
+      { phase, size },
+    ) => [phase, size / MIB]);
+    assert.deepEqual(sizes, [["ready", 20], ["ready", 80], ["ready", 298]]);
+    assert.match(
+      await output("sgdisk", ["-v", "-p", path]),
+      /No problems.*u-first.*r-raw.*u-rest/s,
+    );
+    assert.deepEqual(await bench.apply(), []);
+    assert.equal(await mountOf(first), undefined);
+    const asExt4 = { ...first, filesystem: { type: "ext4" } };
+    assert.match((await bench.apply(asExt4)).join(), /^volume.failed .*has xfs, not ext4/);
+    assert.deepEqual(await bench.apply(first), []);
+    assert.equal(await read(first), "kept");
+  },
+  missing,
+);
+
+rootTest("Volumes leaves disks with other data unchanged, and waits for a blank one", async () => {
+  await using bench = new Bench();
+  const [whole, parted] = [await bench.disk("whole", 120), await bench.disk("parted", 120)];
+  await output("mke2fs", ["-q", whole.spec.dev_path]);
+  await output("sgdisk", ["-n", "1:0:+4M", parted.file]);
+  const before = [await checksum(whole), await checksum(parted)];
+  const volume = bench.volume("data");
+  assert.match((await bench.apply(volume)).join(), /^volume.noDisk .*other data, .*other data$/);
+  assert.equal(bench.volumes.statuses["u-data"]?.phase, "waiting");
+  await assert.rejects(write(volume), /Read-only/);
+  for (const serial of ["whole", "parted"]) {
+    const selector = { diskSelector: { match: `disk.serial == "${serial}"` } };
+    assert.equal(
+      (await bench.apply(bench.volume("all", selector, { volumeType: "disk" }))).length,
+      1,
+    );
+  }
+  await bench.disk("small", 50);
+  assert.match((await bench.apply(volume)).join(), /has only 50 MB free$/);
+  const blank = await bench.disk("blank", 120);
+  assert.deepEqual(await bench.apply(volume), []);
+  assert.equal(await mountOf(volume), `${blank.spec.dev_path}p1 xfs`);
+  assert.deepEqual([await checksum(whole), await checksum(parted)], before);
+}, missing);
+
+rootTest("Volumes does not replace a volume whose disk is missing or not selected", async () => {
+  await using bench = new Bench();
+  const [own, spare] = [await bench.disk("own", 120), await bench.disk("spare", 120)];
+  const volume = bench.volume("data");
+  await bench.apply(volume);
+  await write(volume);
+  await bench.reboot();
+  bench.detached.add(own);
+  assert.match((await bench.apply(volume)).join(), /^volume.failed .*its partition is missing/);
+  bench.detached.clear();
+  const elsewhere = bench.volume("data", { diskSelector: { match: "disk.serial == 'spare'" } });
+  assert.deepEqual(await bench.apply(elsewhere), []);
+  assert.equal(await read(volume), "kept");
+  await bench.apply();
+  assert.match((await bench.apply(elsewhere)).join(), /a partition u-data is on/);
+  assert.deepEqual(await partitionsOf(spare.spec.id), []);
+}, missing);
+
+for (const [type, program] of [["xfs", "mkfs.xfs"], ["ext4", "mke2fs"]] as const) {
+  rootTest(`Volumes repeats an interrupted format of ${type}`, async () => {
+    await using bench = new Bench();
+    await bench.disk("a", 120);
+    const volume = bench.volume("data", { grow: true }, { filesystem: { type } });
+    bench.interrupted = program;
+    assert.match((await bench.apply(volume)).join(), /no power/);
+    bench.interrupted = "";
+    await bench.reboot();
+    assert.deepEqual(await bench.apply(volume), []);
+    assert.match(await mountOf(volume) ?? "", new RegExp(` ${type}$`));
+  }, missing);
+}
+
+rootTest("Volumes extends a mounted volume only with grow, and never shrinks it", async () => {
+  await using bench = new Bench();
+  await bench.disk("a", 300);
+  const mibAfter = async (maxSize: string, grow: boolean) => {
+    const volume = bench.volume("data", { maxSize, grow });
+    assert.deepEqual(await bench.apply(volume), []);
+    return filesystemSpace(volume.mountPoint!).sizeBytes / MIB;
+  };
+  const small = await mibAfter("80MiB", true);
+  assert.equal(await mibAfter("250MiB", false), small);
+  assert.equal(await mibAfter("250MiB", true), small + 170);
+  assert.equal(await mibAfter("80MiB", true), small + 170);
+}, missing);
+
+rootTest("Volumes formats a whole disk only if the selector matches no other", async () => {
+  await using bench = new Bench();
+  const [own, other] = [await bench.disk("own", 120), await bench.disk("other", 120)];
+  const volume = bench.volume("all", {}, { volumeType: "disk" });
+  assert.match((await bench.apply(volume)).join(), /not one disk/);
+  bench.detached.add(other);
+  assert.deepEqual(await bench.apply(volume), []);
+  await write(volume);
+  await bench.reboot();
+  assert.deepEqual(await bench.apply(volume), []);
+  assert.deepEqual([await mountOf(volume), await read(volume)], [
+    `${own.spec.dev_path} xfs`,
+    "kept",
+  ]);
+}, missing);
+
+rootTest("Volumes creates nothing for a volume with an invalid value", async () => {
+  await using bench = new Bench();
+  const { spec } = await bench.disk("a", 120);
+  const problems = await bench.apply(bench.volume("data", {}, { fault: "unknown encryption" }));
+  assert.deepEqual(problems, ["volume.failed u-data: unknown encryption"]);
+  assert.deepEqual(await partitionsOf(spec.id), []);
+}, missing);
+
+rootTest(
+  "Volumes encrypts a volume, changes its keys, and keeps its data without them",
+  async () => {
+    await using bench = new Bench();
+    await bench.disk("a", 120);
+    const name = `test-${Deno.pid}`;
+    const withKeys = (...passphrases: string[]) => {
+      const keys = passphrases.map((passphrase, slot) => ({ slot, static: { passphrase } }));
+      const options = ["no_read_workqueue"];
+      return bench.volume(name, {}, { encryption: { provider: "luks2", keys, options } });
+    };
+    assert.deepEqual(await bench.apply(withKeys("a")), []);
+    assert.match(await mountOf(withKeys()) ?? "", /^\/dev\/(dm-|mapper)/);
+    await write(withKeys());
+    assert.deepEqual(await bench.apply(withKeys("a", "b")), []);
+    await bench.reboot();
+    assert.match((await bench.apply(withKeys("c"))).join(), /no key of the configuration opens/);
+    assert.match(
+      (await bench.apply(bench.volume(name))).join(),
+      /is encrypted, and the volume has/,
+    );
+    assert.deepEqual(await bench.apply(withKeys("b")), []);
+    assert.equal(await read(withKeys()), "kept");
+  },
+  missing ?? lacksDeviceMapper(),
+);

@@ -1,0 +1,147 @@
+/** Rules for disk selectors, volumes, the keys of encrypted volumes, and kernel modules. */
+import { expressionFault } from "$lib/cel/mod.ts";
+import { type Path, type Rule, shorten, type Violation, violation } from "../finding.ts";
+import { CRYPT_OPTIONS } from "../schema/storage.ts";
+import { parseSizeLimit } from "../sizes.ts";
+import {
+  configuredVolumes,
+  encryptedVolumes,
+  type Provisioning,
+  type VolumeConfig,
+} from "../volumes.ts";
+
+function* oneOf(path: Path, value: string | undefined, known: string[]): Iterable<Violation> {
+  if (!value || known.includes(value)) return;
+  yield violation(path, `${JSON.stringify(shorten(value))}: expected ${known.join(", ")}`);
+}
+
+/** A partition name has at most 36 characters, including the prefix. */
+const VOLUME_NAME = /^[a-zA-Z0-9-]{1,34}$/;
+
+/** Volumes have a valid name, type, selector and size. */
+export const volumes: Rule = {
+  level: "error",
+  requirements: {
+    "machine.install.diskSelector.type": "`ssd`, `hdd`, `nvme` or `sd`.",
+    "machine.volumes.user.<name>.provisioning.diskSelector.match":
+      "Required, except for a directory.",
+    "machine.volumes.raw.<name>.provisioning.diskSelector.match": "Required.",
+  },
+  *check({ machine }) {
+    const { type } = machine.install?.diskSelector ?? {};
+    yield* oneOf(["machine", "install", "diskSelector", "type"], type, [
+      "ssd",
+      "hdd",
+      "nvme",
+      "sd",
+    ]);
+    yield* provisioningViolations(machine.volumes?.ephemeral, ["machine", "volumes", "ephemeral"]);
+    const taken = (machine.disks ?? []).flatMap(({ partitions = [] }) => partitions)
+      .map(({ mountpoint = "" }) => mountpoint.replace(/\/?$/, "/"));
+    for (const volume of configuredVolumes(machine)) {
+      yield* volumeViolations(volume);
+      if (taken.some((path) => path.startsWith(`${volume.mountPoint}/`))) {
+        yield violation(
+          volume.path,
+          `machine.disks uses ${volume.mountPoint}; choose another name`,
+        );
+      }
+    }
+  },
+};
+
+function* volumeViolations(volume: VolumeConfig): Iterable<Violation> {
+  const { name, path, volumeType, provisioning, filesystem } = volume;
+  if (!VOLUME_NAME.test(name)) {
+    yield violation(path, "expected a name of up to 34 letters, digits and hyphens");
+  }
+  yield* oneOf([...path, "volumeType"], volumeType, ["partition", "disk", "directory"]);
+  yield* oneOf([...path, "filesystem", "type"], filesystem?.type, ["xfs", "ext4"]);
+  const place = [...path, "provisioning"];
+  if (volumeType === "directory") {
+    for (const key of ["provisioning", "filesystem", "encryption"] as const) {
+      if (Object.keys(volume[key] ?? {}).length === 0) continue;
+      yield violation([...path, key], "a directory is a part of /var; remove this, or volumeType");
+    }
+  } else if (!provisioning?.diskSelector?.match) {
+    yield violation([...place, "diskSelector", "match"], "required, such as '!system_disk'");
+  } else if (volumeType === "disk" && (provisioning.minSize || provisioning.maxSize)) {
+    yield violation(place, "a volume of the type disk has the size of its disk; remove the size");
+  }
+  yield* provisioningViolations(provisioning, place);
+}
+
+function* provisioningViolations(given: Provisioning | undefined, path: Path): Iterable<Violation> {
+  const { diskSelector, minSize = 0, maxSize = "" } = given ?? {};
+  const fault = diskSelector?.match && expressionFault("disk", diskSelector.match);
+  if (fault) yield violation([...path, "diskSelector", "match"], fault);
+  if (minSize > (parseSizeLimit(maxSize)?.(Number.MAX_SAFE_INTEGER) ?? Infinity)) {
+    yield violation([...path, "minSize"], "it is larger than maxSize");
+  }
+}
+
+/**
+ * Registers that firmware sets to the same values for the installation medium and for each release.
+ * The others contain the boot order, the partition table, the kernel or its arguments.
+ */
+const STABLE_PCRS = [0, 2, 3, 7];
+
+/** Keys still open their volume after an upgrade. */
+export const lastingKeys: Rule = {
+  level: "error",
+  requirements: {
+    "machine.systemDiskEncryption.state.keys[].lockToState": "Not for STATE.",
+    "machine.systemDiskEncryption.state.keys[].tpm.options.pcrs": "Only 0, 2, 3 and 7.",
+  },
+  *check({ machine }) {
+    for (const { name, path, encryption } of encryptedVolumes(machine)) {
+      for (const [i, { tpm, lockToState }] of encryption.keys.entries()) {
+        const key = [...path, "keys", i];
+        if (lockToState && name === "state") {
+          yield violation([...key, "lockToState"], "STATE cannot be locked to itself; remove it");
+        }
+        const pcr = tpm?.options?.pcrs?.find((one) => !STABLE_PCRS.includes(one));
+        if (pcr === undefined) continue;
+        yield violation(
+          [...key, "tpm", "options", "pcrs"],
+          `an upgrade can change PCR ${pcr}, which would lock the disk; use 0, 2, 3 or 7`,
+        );
+      }
+    }
+  },
+};
+
+/** Modules have a name, and their parameters fit on one line. */
+export const kernelModules: Rule = {
+  level: "error",
+  requirements: { "machine.kernel.modules[].name": "Letters, digits, `_` and `-`." },
+  *check({ machine }) {
+    for (const [i, { name, parameters = [] }] of (machine.kernel?.modules ?? []).entries()) {
+      const path = ["machine", "kernel", "modules", i];
+      if (!/^[\w-]{1,64}$/.test(name)) {
+        yield violation([...path, "name"], "expected the name of a module, such as dm_crypt");
+      }
+      for (const [j, parameter] of parameters.entries()) {
+        if (/^\w[\w.-]*([= ][ -~]*)?$/.test(parameter)) continue;
+        yield violation([...path, "parameters", j], "expected NAME=VALUE");
+      }
+    }
+  },
+};
+
+/** Settings of volumes that a node ignores. */
+export const ignoredVolumeOptions: Rule = {
+  level: "warning",
+  requirements: {},
+  *check({ machine }) {
+    for (const { path, encryption: { options = [] } } of encryptedVolumes(machine)) {
+      for (const [i, option] of options.entries()) {
+        yield* oneOf([...path, "options", i], option, CRYPT_OPTIONS);
+      }
+    }
+    for (const { path, filesystem } of configuredVolumes(machine)) {
+      if (filesystem?.type !== "ext4" || !filesystem.projectQuotaSupport) continue;
+      yield violation([...path, "filesystem", "projectQuotaSupport"], "ignored, it needs xfs");
+    }
+  },
+};

@@ -1,0 +1,70 @@
+/** Lists the volumes of a configuration and their encryption. */
+import type { Path } from "./finding.ts";
+import type { Value } from "./schema/builder.ts";
+import type { MachineSection } from "./schema/document.ts";
+import type { encryption, provisioning, userVolume } from "./schema/storage.ts";
+
+/** The encryption of a volume. */
+export type Encryption = Value<typeof encryption>;
+/** One of its keys. */
+export type EncryptionKey = Encryption["keys"][number];
+/** The disk and the size of a volume. */
+export type Provisioning = Value<typeof provisioning>;
+
+/** A user volume or a raw volume. */
+export interface VolumeConfig extends Value<typeof userVolume> {
+  /** `u-NAME` or `r-NAME`, which is also the name of its partition. */
+  readonly id: string;
+  readonly name: string;
+  readonly path: Path;
+  /** Absent for a raw volume. */
+  readonly mountPoint?: string;
+}
+
+/** Returns the user volumes and the raw volumes. */
+export function configuredVolumes({ volumes }: MachineSection): VolumeConfig[] {
+  return (["user", "raw"] as const).flatMap((kind) =>
+    Object.entries(volumes?.[kind] ?? {}).map(([name, volume]) => ({
+      ...volume,
+      id: `${kind[0]}-${name}`,
+      name,
+      path: ["machine", "volumes", kind, name],
+      ...kind === "user" ? { mountPoint: `/var/mnt/${name}` } : {},
+    }))
+  );
+}
+
+/** The settings of an encrypted volume, and their place. */
+export interface EncryptedVolume {
+  /** `state`, `ephemeral`, or the ID of another volume. */
+  readonly name: string;
+  readonly path: Path;
+  readonly encryption: Encryption;
+}
+
+/** Returns all encrypted volumes, including those of the system. */
+export function encryptedVolumes(machine: MachineSection): EncryptedVolume[] {
+  const system = (["ephemeral", "state"] as const).map((name) => ({
+    name,
+    path: ["machine", "systemDiskEncryption", name],
+    encryption: machine.systemDiskEncryption?.[name],
+  }));
+  const others = configuredVolumes(machine)
+    .map(({ id, path, encryption }) => ({ name: id, path: [...path, "encryption"], encryption }));
+  return [...system, ...others]
+    .flatMap(({ encryption, ...volume }) => encryption ? [{ ...volume, encryption }] : []);
+}
+
+/** Returns where a key comes from. Earlier releases ignored `tpm` next to one of the others. */
+export function keyKind(
+  { nodeID, static: fixed, tpm }: EncryptionKey,
+): "nodeID" | "static" | "tpm" {
+  return nodeID ? "nodeID" : tpm && !fixed ? "tpm" : "static";
+}
+
+/** Returns whether `diskSelector` asks for anything. If it does not, `disk` counts. */
+export function hasDiskSelector(install: Pick<Install, "diskSelector"> | undefined): boolean {
+  return Object.values(install?.diskSelector ?? {}).some(Boolean);
+}
+
+type Install = NonNullable<MachineSection["install"]>;

@@ -1,0 +1,92 @@
+/** Partition tables with the volumes of a node. They never change a disk with other data. */
+import type { BlockFile } from "./block_file.ts";
+import { type Gpt, type GptPartition, lastAligned, PARTITION_TYPE } from "./gpt.ts";
+import { isProtected, readGpt } from "./gpt_disk.ts";
+import { isBlank, probe, PROBE_BYTES } from "./volume.ts";
+
+const MIB = 1 << 20;
+const MAX_PARTITIONS = 128;
+
+/** Whether a partition has the name of a user volume or a raw volume. */
+export function isVolumeName(name: string): boolean {
+  return /^[ur]-[a-zA-Z0-9-]+$/.test(name);
+}
+
+/** What a disk contains. */
+export interface VolumeTable {
+  /** Without partitions if the disk has no table. */
+  readonly gpt: Gpt;
+  /** `volumes`: only partitions of volumes. `other`: anything else, which must not be changed. */
+  readonly content: "nothing" | "volumes" | "other";
+}
+
+/** @throws {Error} if the disk or its partition table cannot be read */
+export async function readVolumeTable(disk: BlockFile): Promise<VolumeTable> {
+  const { sizeBytes, sectorBytes } = disk;
+  const sectors = Math.floor(sizeBytes / sectorBytes);
+  const empty = { diskId: crypto.randomUUID(), sectorBytes, sectors, partitions: [] };
+  // A filesystem on the whole disk can leave the backup of an earlier table intact.
+  const gpt = await isProtected(disk) ? (await readGpt(disk))?.gpt : undefined;
+  if (!gpt) {
+    const { blank, unfinished } = await probe(disk);
+    return { gpt: empty, content: blank || unfinished?.work === "wipe" ? "nothing" : "other" };
+  }
+  const isOwn = gpt.partitions.length === 0
+    // The data of a deleted partition can still be recovered.
+    ? isBlank(await disk.read(MIB, Math.min(PROBE_BYTES, sizeBytes - 2 * MIB)))
+    : gpt.partitions.every(({ name, type }) =>
+      type === PARTITION_TYPE.linux && (isVolumeName(name) || name === "EPHEMERAL")
+    );
+  return { gpt, content: isOwn ? "volumes" : "other" };
+}
+
+/** Returns the largest range that no partition uses, in whole MiB. */
+export function freeRange(gpt: Gpt): { readonly firstSector: number; readonly bytes: number } {
+  const step = MIB / gpt.sectorBytes;
+  const starts = [step, ...gpt.partitions.map(({ lastSector }) => lastSector + 1)];
+  const ranges = starts.map((start) => {
+    const firstSector = Math.ceil(start / step) * step;
+    const later = gpt.partitions.filter(({ lastSector }) => lastSector >= firstSector);
+    const end = Math.min(lastAligned(gpt), ...later.map((one) => one.firstSector));
+    return { firstSector, bytes: Math.max(0, Math.floor((end - firstSector) / step)) * MIB };
+  });
+  return ranges.reduce((largest, range) => range.bytes > largest.bytes ? range : largest);
+}
+
+/** Returns a new partition of at most `bytes` at the start of `freeRange`, if one fits. */
+export function newPartition(gpt: Gpt, name: string, bytes: number): GptPartition | undefined {
+  const { firstSector, bytes: freeBytes } = freeRange(gpt);
+  const sectors = Math.floor(Math.min(bytes, freeBytes) / MIB) * MIB / gpt.sectorBytes;
+  let number = 1;
+  while (gpt.partitions.some((partition) => partition.number === number)) number++;
+  if (sectors <= 0 || number > MAX_PARTITIONS) return undefined;
+  const [type, id, lastSector] = [
+    PARTITION_TYPE.linux,
+    crypto.randomUUID(),
+    firstSector + sectors - 1,
+  ];
+  return { number, type, id, name, firstSector, lastSector, attributes: 0n };
+}
+
+/** Returns the table with a partition added, or instead of the one with its number. */
+export function withPartition(gpt: Gpt, partition: GptPartition): Gpt {
+  const others = gpt.partitions.filter(({ number }) => number !== partition.number);
+  return { ...gpt, partitions: [...others, partition].sort((a, b) => a.number - b.number) };
+}
+
+/**
+ * Returns a partition with the size that `limit` gives for the space up to the next partition. It
+ * can be smaller than before.
+ */
+export function resized(
+  gpt: Gpt,
+  partition: GptPartition,
+  limit: (availableBytes: number) => number,
+): GptPartition {
+  const { firstSector } = partition;
+  const later = gpt.partitions.map((one) => one.firstSector).filter((one) => one > firstSector);
+  const availableBytes = (Math.min(lastAligned(gpt), ...later) - firstSector) * gpt.sectorBytes;
+  const bytes = Math.max(1, Math.floor(Math.min(availableBytes, limit(availableBytes)) / MIB)) *
+    MIB;
+  return { ...partition, lastSector: firstSector + bytes / gpt.sectorBytes - 1 };
+}
