@@ -48,6 +48,7 @@ import { containerdService, criService } from "./containers/containers.ts";
 import { nodeInventory, usageOf } from "./containers/inventory.ts";
 import { blockFacts } from "./disk/block_devices.ts";
 import { serialFacts } from "./disk/serial_ports.ts";
+import { writeUdevDatabase } from "./disk/udev_database.ts";
 import { DeviceLinks, openUevents, udevdService } from "./disk/udevd.ts";
 import { etcdService } from "./etcd/service.ts";
 import { fullHostname, hostNames } from "./identity/names.ts";
@@ -212,7 +213,7 @@ function deviceLinks(log: (line: string) => void): DeviceLinks {
     ...await blockFacts(once),
     ...await serialFacts("/sys"),
   ];
-  return new DeviceLinks({ dev: "/dev", facts, log: once });
+  return new DeviceLinks({ dev: "/dev", facts, record: writeUdevDatabase, log: once });
 }
 
 /** Returns the services that only control planes have. */

@@ -16,6 +16,8 @@ export interface DeviceFacts {
   /** The kernel's sequence number of the disk since the machine started. */
   readonly sequence?: string;
   readonly filesystem?: FilesystemId;
+  /** The result of `contentProperties`. */
+  readonly content?: Readonly<Record<string, string | undefined>>;
   /** GUID and name in the partition table. */
   readonly partitionId?: string;
   readonly partitionName?: string;

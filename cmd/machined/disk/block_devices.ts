@@ -6,9 +6,9 @@ import {
   ataIdentity,
   type BlockDevice,
   type BlockFile,
+  contentProperties,
   type DeviceFacts,
   FILESYSTEM_HEAD_BYTES,
-  type FilesystemId,
   filesystemId,
   type FirmwareFacts,
   type GptPartition,
@@ -290,11 +290,12 @@ class Device {
     const devpath = await Deno.realPath(`${CLASS}/${this.name}`);
     const number = await this.#fact("partition");
     const disk = number === "" ? this : new Device(basename(dirname(devpath)));
-    const filesystem = await readDisk(`/dev/${this.name}`, () => this.#filesystem()).catch(
+    const head = await readDisk(`/dev/${this.name}`, () => this.#head()).catch(
       (error: Error) => {
         log(`Cannot read the content of ${this.name}: ${error.message}`);
       },
     );
+    const filesystem = head && filesystemId(head);
     const sequence = await this.#fact("diskseq");
     return {
       name: this.name,
@@ -302,6 +303,7 @@ class Device {
       paths: await disk.#paths(devpath),
       ...(sequence === "" ? {} : { sequence }),
       ...(filesystem ? { filesystem } : {}),
+      ...(head ? { content: contentProperties(head) } : {}),
       ...(number === "" ? {} : {
         partition: Number(number),
         ...await readDisk(`/dev/${disk.name}`, () => disk.#partition(Number(number))).catch(
@@ -311,11 +313,9 @@ class Device {
     };
   }
 
-  async #filesystem(): Promise<FilesystemId | undefined> {
+  async #head(): Promise<Uint8Array> {
     await using blockFile = await this.#open();
-    return filesystemId(
-      await blockFile.read(0, Math.min(FILESYSTEM_HEAD_BYTES, blockFile.sizeBytes)),
-    );
+    return await blockFile.read(0, Math.min(FILESYSTEM_HEAD_BYTES, blockFile.sizeBytes));
   }
 
   async #open(): Promise<BlockFile & AsyncDisposable> {

@@ -3,6 +3,7 @@ import { basename, dirname } from "node:path/posix";
 import { exists, lacksProgram, output, rootTest } from "$ffi/testing.ts";
 import { deviceLinks } from "$lib/disk/mod.ts";
 import { blockFacts } from "./block_devices.ts";
+import { writeUdevDatabase } from "./udev_database.ts";
 
 const missing = lacksProgram("udevadm", "losetup", "sgdisk", "addpart", "unshare");
 
@@ -32,6 +33,23 @@ async function ownLinks(name: string): Promise<string[]> {
   return deviceLinks(facts).sort();
 }
 
+/** Returns what udevadm reads about the content of a device from our database, and what blkid finds. */
+async function contentOf(name: string): Promise<{ own: string[]; probed: string[] }> {
+  const run = await Deno.makeTempDir();
+  try {
+    await writeUdevDatabase(await blockFacts(() => {}), `${run}/udev/data`);
+    const script = `mount --bind ${run} /run && udevadm info --query=property /dev/${name}`;
+    const lines = (text: string) =>
+      text.match(/^ID_(FS_(TYPE|USAGE|UUID|LABEL_ENC)|PART_TABLE_TYPE)=.*/gm)?.sort() ?? [];
+    return {
+      own: lines(await output("unshare", ["--mount", "sh", "-c", script])),
+      probed: lines(await output("blkid", ["--probe", "--output=udev", `/dev/${name}`])),
+    };
+  } finally {
+    await Deno.remove(run, { recursive: true });
+  }
+}
+
 /** Creates a loop device with a sparse file of 512 MiB that `make` has filled. */
 async function withLoop(
   make: (path: string) => Promise<unknown>,
@@ -51,6 +69,7 @@ async function withLoop(
 
 const FILESYSTEMS: readonly { program: string; args: string[] }[] = [
   { program: "mkfs.ext4", args: ["-q", "-L", "daten für uns"] },
+  { program: "mkfs.ext3", args: ["-q", "-L", "a\nE:X=1"] },
   { program: "mkfs.vfat", args: ["-n", "EFI BOOT"] },
   { program: "mkfs.vfat", args: ["-F", "32"] },
   { program: "mkfs.xfs", args: ["-q", "-L", "EPHEMERAL"] },
@@ -64,7 +83,7 @@ const FILESYSTEMS: readonly { program: string; args: string[] }[] = [
 
 for (const { program, args } of FILESYSTEMS) {
   rootTest(
-    `blockFacts() finds the same links as udev after ${program} ${args.join(" ")}`,
+    `blockFacts() finds the same links and properties as udev after ${program} ${args.join(" ")}`,
     async () => {
       const key = await Deno.makeTempFile();
       await Deno.writeTextFile(key, "a key of a test");
@@ -73,6 +92,8 @@ for (const { program, args } of FILESYSTEMS) {
         const own = await ownLinks(name);
         assert.deepEqual(own, await udevLinks(name));
         assert.ok(own.some((link) => link.startsWith("disk/by-uuid/")), own.join());
+        const content = await contentOf(name);
+        assert.deepEqual(content.own, content.probed);
       });
       await Deno.remove(key);
     },
@@ -99,8 +120,34 @@ rootTest("blockFacts() finds the same links for partitions as udev", async () =>
     const names = [name, `${name}p1`, `${name}p2`];
     assert.ok((await ownLinks(`${name}p1`)).includes("disk/by-partlabel/EFI\\x20system"));
     for (const name of names) assert.deepEqual(await ownLinks(name), await udevLinks(name), name);
+    assert.deepEqual((await contentOf(name)).own, ["ID_PART_TABLE_TYPE=gpt"]);
   });
 }, missing);
+
+rootTest("writeUdevDatabase() does not describe an OSD of Ceph as a blank disk", async () => {
+  const label = (path: string) =>
+    Deno.writeTextFile(path, "bluestore block device\n").then(() => Deno.truncate(path, 8 << 20));
+  await withLoop(label, async (name) => {
+    const { own, probed } = await contentOf(name);
+    assert.deepEqual(own, probed);
+    assert.ok(own.includes("ID_FS_TYPE=ceph_bluestore"));
+  });
+}, missing);
+
+rootTest("writeUdevDatabase() has a file for each block device, and for no other", async () => {
+  const directory = await Deno.makeTempDir();
+  const names = (path: string) => Array.fromAsync(Deno.readDir(path), ({ name }) => name);
+  await Deno.writeTextFile(`${directory}/b999:0`, "");
+  // Other tests add and remove devices meanwhile.
+  const before = await names("/sys/dev/block");
+  await writeUdevDatabase([], directory);
+  const [files, after] = [await names(directory), await names("/sys/dev/block")];
+  for (const number of new Set(before).intersection(new Set(after))) {
+    assert.ok(files.includes(`b${number}`), number);
+  }
+  assert.ok(!files.includes("b999:0"));
+  await Deno.remove(directory, { recursive: true });
+});
 
 rootTest("blockFacts() finds the same links for the disks of this host as udev", async () => {
   const names = (await Array.fromAsync(Deno.readDir("/sys/class/block"))).map(({ name }) => name)

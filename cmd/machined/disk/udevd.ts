@@ -103,6 +103,8 @@ function eventIn(bytes: Uint8Array): Uevent | undefined {
 export interface DeviceLinksDeps {
   readonly dev: string;
   readonly facts: () => Promise<readonly DeviceFacts[]>;
+  /** Is called with the devices of each scan, when their links exist. */
+  readonly record?: (devices: readonly DeviceFacts[]) => Promise<void>;
   readonly log: (line: string) => void;
 }
 
@@ -139,7 +141,11 @@ export class DeviceLinks {
       await systemClock.sleep(COALESCE_MS);
       const seen = this.#seen;
       try {
-        await updateLinks(this.deps.dev, wantedLinks(await this.deps.facts()));
+        const devices = await this.deps.facts();
+        await updateLinks(this.deps.dev, wantedLinks(devices));
+        await this.deps.record?.(devices).catch((error) =>
+          this.deps.log(`Cannot update /run/udev/data: ${messageOf(error)}`)
+        );
       } catch (error) {
         this.deps.log(`Cannot update the links in /dev: ${messageOf(error)}`);
       }
