@@ -10,6 +10,8 @@ export interface DebianProgram {
   readonly libraries: readonly (readonly [string, string])[];
   /** Symbolic links to the program, in the same directory. */
   readonly names?: readonly string[];
+  /** A directory of the package with libraries that the program loads when it needs them. */
+  readonly plugins?: string;
 }
 
 /** Formats /var. */
@@ -59,6 +61,13 @@ export const IPTABLES: DebianProgram = {
     ["libnftnl11", "libnftnl.so.11"],
     ["libxtables12", "libxtables.so.12"],
   ],
+};
+
+/** For CNI plugins: `firewall` has no other backend, and Istio's and Linkerd's run it, too. */
+const NODE_IPTABLES: DebianProgram = {
+  ...IPTABLES,
+  names: ["iptables", "ip6tables"].flatMap((name) => [name, `${name}-save`, `${name}-restore`]),
+  plugins: "/usr/lib/x86_64-linux-gnu/xtables",
 };
 
 /** Needed by `cp` and by libmount. */
@@ -152,7 +161,10 @@ export const SHELL: readonly DebianProgram[] = [
 export const C_LIBRARY = [["libc6", "libc.so.6"], ["libc6", "libm.so.6"]] as const;
 
 /** Debian programs in the root filesystem. */
-export const NODE_PROGRAMS: readonly DebianProgram[] = [MKFS_XFS, MKFS_FAT, MKE2FS, RESIZE2FS, NFT];
+export const NODE_PROGRAMS: readonly DebianProgram[] = [
+  ...[MKFS_XFS, MKFS_FAT, MKE2FS, RESIZE2FS],
+  ...[NFT, NODE_IPTABLES],
+];
 
 /** Returns the names of all packages that the programs need. */
 export function packagesOf(programs: readonly DebianProgram[]): string[] {
@@ -172,10 +184,14 @@ export async function layOutPrograms(
   programs: readonly DebianProgram[],
   find: Find,
 ): Promise<void> {
-  for (const { package: name, path, libraries, names = [] } of programs) {
+  for (const { package: name, path, libraries, names = [], plugins } of programs) {
     await tree.copy(await fileOf(find(name).directory, path), path, 0o755);
     for (const other of names) await tree.symlink(join(dirname(path), other), basename(path));
     await layOutLibraries(tree, libraries, find);
+    if (plugins === undefined) continue;
+    for await (const { name: file } of Deno.readDir(join(find(name).directory, plugins))) {
+      await tree.copy(join(find(name).directory, plugins, file), join(plugins, file));
+    }
   }
 }
 

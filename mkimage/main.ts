@@ -91,6 +91,7 @@ async function image(args: string[]): Promise<void> {
     "apt-get",
     "dpkg-deb",
     "mksquashfs",
+    "depmod",
     "zstd",
     "npm",
     "tar",

@@ -14,6 +14,7 @@ import {
   NODE_PROGRAMS,
 } from "./debian_programs.ts";
 import { Tree } from "./files.ts";
+import { layOutHostFiles, layOutModuleIndex } from "./host_files.ts";
 import type { Inputs } from "./archives.ts";
 import { type KernelModules, requestIndex } from "./module_set.ts";
 import { DENO_LICENCE, layOutGoLicences, licenceOf } from "./sbom.ts";
@@ -69,7 +70,9 @@ export async function layOutRootfs(root: string, parts: RootfsParts): Promise<Tr
     await tree.write(`/etc/${name}`, text);
   }
   await tree.write("/etc/ssl/certs/ca-certificates.crt", await certificates(parts.inputs.get));
+  await layOutHostFiles(tree);
   await layOutModules(tree, parts);
+  await layOutModuleIndex(tree, parts.kernel, parts.release);
   await layOutLicences(tree, parts.inputs);
   return tree;
 }
@@ -104,7 +107,12 @@ export async function layOutBundles(tree: Tree, bundles: readonly string[]): Pro
 async function layOutComponents(tree: Tree, components: readonly BuiltComponent[]): Promise<void> {
   for (const built of components) {
     const target = built.component.directory ?? "/usr/bin";
-    for (const { name, path } of built.programs) await tree.copy(path, `${target}/${name}`, 0o755);
+    for (const { name, path, sha256 } of built.programs) {
+      const first = built.programs.find((one) => one.sha256 === sha256)!.name;
+      // With symbolic links, an add-on that overwrites one CNI plugin would overwrite all.
+      if (first === name) await tree.copy(path, `${target}/${name}`, 0o755);
+      else await Deno.link(tree.host(`${target}/${first}`), tree.host(`${target}/${name}`));
+    }
     await layOutGoLicences(tree, built);
   }
 }
@@ -166,6 +174,9 @@ export function etcFiles(stamp: BuildStamp): Record<string, string> {
     "hosts": "127.0.0.1 localhost\n::1 localhost\n",
     "resolv.conf": "",
     "machine-id": "",
+    "iscsi/initiatorname.iscsi": "",
+    "nvme/hostid": "",
+    "nvme/hostnqn": "",
     "containerd/config.toml": systemContainerdConfig(),
     "cri/containerd.toml": criContainerdConfig(),
     "nsswitch.conf": "passwd: files\ngroup: files\nhosts: files dns\n",

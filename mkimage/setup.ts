@@ -58,6 +58,7 @@ const COMPILE: readonly Requirement[] = [
 
 const IMAGE: readonly Requirement[] = [
   { probe: "mksquashfs", package: "squashfs-tools" },
+  { probe: "depmod", package: "kmod" },
   { probe: "npm", package: "npm" },
   ...COMPILE,
 ];

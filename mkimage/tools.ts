@@ -55,6 +55,7 @@ const TOOLS = {
   "dpkg-deb": "dpkg",
   mksquashfs: "squashfs-tools",
   unsquashfs: "squashfs-tools",
+  depmod: "kmod",
   zstd: "zstd",
   xz: "xz-utils",
   tar: "tar",

@@ -28,14 +28,6 @@ export {
   volumeLabel,
 } from "./device_links.ts";
 export { type Gpt, type GptPartition, PARTITION_TYPE, type PartitionPlan, planGpt } from "./gpt.ts";
-export {
-  type Gpt,
-  type GptPartition,
-  growGpt,
-  PARTITION_TYPE,
-  type PartitionPlan,
-  planGpt,
-} from "./gpt.ts";
 export { contentProperties, mapperProperties, udevEntry } from "./udev_properties.ts";
 export { GptError, type GptReading, readGpt, writeGpt } from "./gpt_disk.ts";
 export {

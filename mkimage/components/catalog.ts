@@ -18,6 +18,8 @@ interface Named {
 export interface CComponent extends Named {
   readonly language: "c";
   readonly version: string;
+  /** Use the C library of the node, which saves 0.3 MB. Only for old, basic functions. */
+  readonly dynamic?: boolean;
 }
 
 /** Programs built from a Go module in this repository, which pins the versions of other modules. */
@@ -101,8 +103,22 @@ export const NODE_COMPONENTS: readonly Component[] = [
     language: "go",
     folder: "cni-plugins",
     module: PLUGINS,
-    packages: ["main/bridge", "main/loopback", "ipam/host-local", "meta/portmap"]
-      .map((name) => `${PLUGINS}/plugins/${name}`),
+    packages: Object.entries({
+      main: [
+        "bridge",
+        "dummy",
+        "host-device",
+        "ipvlan",
+        "loopback",
+        "macvlan",
+        "ptp",
+        "tap",
+        "vlan",
+      ],
+      // `dhcp` would double the size: with net/rpc, the linker cannot remove unused methods.
+      ipam: ["host-local", "static"],
+      meta: ["bandwidth", "firewall", "portmap", "sbr", "tuning", "vrf"],
+    }).flatMap(([group, names]) => names.map((name) => `${PLUGINS}/plugins/${group}/${name}`)),
     merged: true,
     directory: CNI_DIRECTORY,
     variables: pluginVersion,
@@ -113,6 +129,15 @@ export const NODE_COMPONENTS: readonly Component[] = [
     folder: "modprobe",
     version: "v1.0.0",
     // The kernel runs it by this path.
+    directory: "/usr/sbin",
+    licences: ["/usr/share/doc/libc6/copyright"],
+  },
+  {
+    name: "poweroff",
+    language: "c",
+    folder: "poweroff",
+    version: "v1.0.0",
+    dynamic: true,
     directory: "/usr/sbin",
     licences: ["/usr/share/doc/libc6/copyright"],
   },

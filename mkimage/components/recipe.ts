@@ -219,7 +219,9 @@ async function buildMerged(
     await Deno.writeTextFile(join(work, "main.go"), main);
     const program = join(work, "merged");
     await run(go.path, ["build", ...args, "-o", program, "."], { cwd: work, env });
-    for (const { name } of programs) await Deno.copyFile(program, join(directory, name));
+    const [first = "", ...others] = programs.map(({ name }) => join(directory, name));
+    await Deno.copyFile(program, first);
+    for (const path of others) await Deno.link(first, path);
   } finally {
     await Deno.remove(work, { recursive: true });
   }
@@ -269,7 +271,8 @@ export function buildArguments(component: GoComponent, version: string): string[
   return [...COMMON_ARGUMENTS, ...tags, "-ldflags", link.join(" ")];
 }
 
-function goEnvironment(component: GoComponent): Record<string, string> {
+/** Returns the environment of Go. Builds share compiled packages only if it is the same. */
+export function goEnvironment(component: GoComponent): Record<string, string> {
   return {
     CGO_ENABLED: component.cgo ? "1" : "0",
     // Less garbage collection makes the compiler a quarter faster. The limit is for each process.
@@ -284,12 +287,13 @@ function goEnvironment(component: GoComponent): Record<string, string> {
 const FLAGS = ["-std=gnu17", "-Os", "-Wall", "-Werror", "-static", "-s", "-Wl,--build-id=none"];
 
 /** Returns how to build a component from its C file in `folder`. */
-export function cRecipe({ name, version }: CComponent, folder: string): Recipe {
+export function cRecipe({ name, version, dynamic }: CComponent, folder: string): Recipe {
+  const flags = FLAGS.filter((flag) => !dynamic || flag !== "-static");
   return {
     version,
-    inputs: FLAGS,
+    inputs: flags,
     async make(directory) {
-      await run("gcc", [...FLAGS, "-o", join(directory, name), `${name}.c`], { cwd: folder });
+      await run("gcc", [...flags, "-o", join(directory, name), `${name}.c`], { cwd: folder });
       return { programs: [name], modules: [] };
     },
   };

@@ -16,10 +16,10 @@ const test = (name: string, fn: () => Promise<void>) =>
 
 /** All files that the kernel executes or a program loads as code. Review each addition. */
 const CODE = [
-  "/opt/cni/bin/bridge",
-  "/opt/cni/bin/host-local",
-  "/opt/cni/bin/loopback",
-  "/opt/cni/bin/portmap",
+  ...[
+    ...["bandwidth", "bridge", "dummy", "firewall", "host-device", "host-local", "ipvlan"],
+    ...["loopback", "macvlan", "portmap", "ptp", "sbr", "static", "tap", "tuning", "vlan", "vrf"],
+  ].map((name) => `/opt/cni/bin/${name}`),
   "/usr/bin/containerd",
   "/usr/bin/containerd-shim-runc-v2",
   "/usr/bin/deno",
@@ -57,8 +57,12 @@ const CODE = [
   "/usr/sbin/mkfs.xfs",
   "/usr/sbin/modprobe",
   "/usr/sbin/nft",
+  "/usr/sbin/poweroff",
   "/usr/sbin/resize2fs",
+  "/usr/sbin/xtables-nft-multi",
 ];
+/** The extensions of iptables: all of Debian's package. */
+const XTABLES = /^\/usr\/lib\/x86_64-linux-gnu\/xtables\/lib\w+\.so$/;
 
 async function isCode(path: string, mode: number): Promise<boolean> {
   using file = await Deno.open(path);
@@ -73,7 +77,7 @@ test("rootfs.sqsh contains only the listed executables: no shell, no tools, no p
   const root = await unpackRootfs(scratch.path);
   const found: string[] = [];
   for (const { path, info } of await walkTree(root)) {
-    if (!info.isFile || path.endsWith(".ko")) continue;
+    if (!info.isFile || path.endsWith(".ko") || XTABLES.test(path)) continue;
     if (await isCode(join(root, path), info.mode ?? 0)) found.push(path);
     assert.equal((info.mode ?? 0) & 0o7022, 0, `${path} is setuid or others may write it`);
   }

@@ -24,7 +24,7 @@ function cniConfig(): string {
           type: "flannel",
           delegate: { forceAddress: true, hairpinMode: true, isDefaultGateway: true },
         },
-        { type: "portmap", capabilities: { portMappings: true } },
+        { type: "portmap", backend: "nftables", capabilities: { portMappings: true } },
       ],
     },
     null,
