@@ -77,15 +77,18 @@ const REQUIRED_SYSCTLS: Readonly<Record<string, string>> = {
   "kernel.pid_max": "262144",
   "vm.overcommit_memory": "1",
   "fs.file-max": "9223372036854775807",
+  // Ceph's OSDs and some databases need more than the default of 65536.
+  "fs.aio-max-nr": "1048576",
   "fs.inotify.max_user_instances": "8192",
   "fs.inotify.max_user_watches": "524288",
 };
 
 /**
- * Set before modules are loaded, so that tunnel modules do not create default devices (gre0, tunl0, sit0).
+ * Set before modules are loaded, so that tunnel modules create their default devices (gre0, tunl0,
+ * sit0) only on the host, not in each pod. Calico up to 3.30 needs tunl0.
  */
 const EARLY_SYSCTLS: Readonly<Record<string, string>> = {
-  "net.core.fb_tunnels_only_for_init_net": "2",
+  "net.core.fb_tunnels_only_for_init_net": "1",
 };
 
 /**

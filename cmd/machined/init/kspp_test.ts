@@ -89,3 +89,14 @@ Deno.test("writeRequiredSysctls() sets fs.file-max to the maximum", () => {
 Deno.test("KSPP_SYSCTLS allow debuggers in pods, which trace their own children", () => {
   assert.equal(KSPP_SYSCTLS["kernel.yama.ptrace_scope"], "1");
 });
+
+Deno.test("enforceKsppRequirements() lets tunnel modules create tunl0 on the host only", () => {
+  const values = new Map<string, string>();
+  enforceKsppRequirements({
+    cmdline: KernelCmdline.parse("slab_nomerge pti=on"),
+    sysctls: { exists: () => true, write: (name, value) => void values.set(name, value) },
+    refuseUnsignedModules() {},
+    log: assert.fail,
+  }).run(SIGNAL);
+  assert.equal(values.get("net.core.fb_tunnels_only_for_init_net"), "1");
+});

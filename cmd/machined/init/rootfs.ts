@@ -1,5 +1,6 @@
 /** Mounts pseudo filesystems and writes the generated files in /etc. */
 import { MS } from "$ffi/mount.ts";
+import { messageOf } from "$lib/text/mod.ts";
 import type { Task } from "./sequencer.ts";
 
 /** System calls for mounts. Implemented by `$ffi/mount.ts`. */
@@ -58,6 +59,34 @@ export function mountPseudoFilesystems(deps: { mounter: Mounter }): Task {
     name: "mountPseudoFilesystems",
     async run() {
       for (const filesystem of PSEUDO) await mountOne(deps.mounter, filesystem);
+    },
+  };
+}
+
+/** Add-ons mount these from the host: eBPF tracers the first two, storage targets the third. */
+const FOR_ADDONS: readonly Filesystem[] = [
+  { type: "tracefs", target: "/sys/kernel/tracing", flags: RESTRICTED, data: "mode=0700" },
+  { type: "debugfs", target: "/sys/kernel/debug", flags: RESTRICTED },
+  { type: "configfs", target: "/sys/kernel/config", flags: RESTRICTED },
+];
+
+/** Mounts the filesystems that only add-ons need. Logs errors: kernel arguments can disable them. */
+export function mountAddonFilesystems(
+  { mounter, modules, log }: {
+    readonly mounter: Mounter;
+    readonly modules: { load(names: readonly string[], signal: AbortSignal): Promise<void> };
+    readonly log: (line: string) => void;
+  },
+): Task {
+  return {
+    name: "mountAddonFilesystems",
+    async run(signal) {
+      // The module creates its mount point.
+      await modules.load(["configfs"], signal);
+      for (const filesystem of FOR_ADDONS) {
+        await mountOne(mounter, filesystem)
+          .catch((error) => log(`${filesystem.target} is not mounted: ${messageOf(error)}`));
+      }
     },
   };
 }
@@ -157,18 +186,30 @@ export function createOsReleaseFile(deps: { mounter: Binder; version: string }):
 }
 
 /**
- * Writes machine-id, which identifies the machine in Kubernetes, and bind-mounts it into /etc. It stays
- * the same across reboots if the machine has an SMBIOS UUID.
+ * Writes the files that identify the machine to Kubernetes and to storage servers, and bind-mounts
+ * them into /etc. They stay the same across reboots if the machine has an SMBIOS UUID.
  */
 export function createMachineIdFile(deps: { mounter: Binder; uuid: string | undefined }): Task {
   return {
     name: "createMachineIDFile",
-    run: async () =>
-      await writeEtcFile(
-        deps.mounter,
-        "machine-id",
-        await machineId(deps.uuid ?? crypto.randomUUID()),
-      ),
+    async run() {
+      const files = await identityFiles(deps.uuid ?? crypto.randomUUID());
+      for (const [name, text] of Object.entries(files)) {
+        await writeEtcFile(deps.mounter, name, text);
+      }
+    },
+  };
+}
+
+/** Returns the files by their names in /etc. Storage servers do not learn the machine-id. */
+export async function identityFiles(uuid: string): Promise<Record<string, string>> {
+  const id = (await machineId(`storage ${uuid}`)).trim();
+  const hostId = id.replace(/^(.{8})(.{4})(.{4})(.{4})/, "$1-$2-$3-$4-");
+  return {
+    "machine-id": await machineId(uuid),
+    "iscsi/initiatorname.iscsi": `InitiatorName=iqn.2017-11.dev.talos:${id}\n`,
+    "nvme/hostid": `${hostId}\n`,
+    "nvme/hostnqn": `nqn.2014-08.org.nvmexpress:uuid:${hostId}\n`,
   };
 }
 
@@ -193,7 +234,7 @@ export function osRelease(version: string): string {
 
 /** Writes a file below /system/etc, and bind-mounts it over the file in the read-only /etc. */
 async function writeEtcFile(mounter: Binder, name: string, text: string): Promise<void> {
-  const source = `/system/etc/${name}`;
+  const source = `/system/etc/${name.replace("/", "-")}`;
   await Deno.writeTextFile(source, text);
   await Deno.chmod(source, 0o644);
   mounter.bindMount(source, `/etc/${name}`);
