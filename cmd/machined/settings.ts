@@ -16,6 +16,7 @@ import { apiCertificateSetting, trustdSetting } from "./identity/settings.ts";
 import { kernelSysctls } from "./init/kernel.ts";
 import { nodeRoleSetting } from "./kubernetes/node.ts";
 import { podNetworkSetting } from "./kubernetes/pod_network.ts";
+import { userPodsSetting } from "./kubernetes/user_pods.ts";
 import type { Machine } from "./machine.ts";
 
 /** @param lifetimeMs of API certificates */
@@ -32,6 +33,7 @@ export function nodeSettings(machine: Machine, lifetimeMs: number): Setting[] {
     volumesSetting(machine.volumes, nodeDisks(machine), host.platform),
     sysctlsSetting({ sysctls: kernelSysctls, modules: host.modules, log }),
     filesSetting({ mounter: host.mounter, log }),
+    userPodsSetting(),
     apiCertificateSetting(machine.identity),
     trustdSetting(daemonInputs.trustd, { ...etcd, lifetimeMs }),
     nodeRoleSetting(machine),

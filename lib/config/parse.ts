@@ -17,10 +17,12 @@ import { type Finding, formatPath, type Path, shorten } from "./finding.ts";
 import { isSatisfied, mayIgnoreKey } from "./ignored.ts";
 import {
   type Field,
+  mapping,
   type ObjectNode,
   type ScalarText,
   type ScalarType,
   type SchemaNode,
+  untypedValue,
   zeroOf,
 } from "./schema/builder.ts";
 import {
@@ -142,6 +144,9 @@ const MAX_FINDINGS = 500;
 /** Maximum number of values read through aliases. Stops "billion laughs" files. */
 export const MAX_ALIASED = 5_000;
 
+/** Maximum depth of a value without a schema. */
+const MAX_PATH = 50;
+
 interface Entry {
   readonly key: Node;
   readonly value: unknown;
@@ -187,6 +192,10 @@ class Reader {
   }
 
   #scalar(type: ScalarType, yaml: unknown, path: Path, secret: boolean): unknown {
+    if (type === mapping) {
+      if (!isMap(yaml)) return this.#mismatch("expected a mapping", yaml, path);
+      return JSON.stringify(this.#untyped(yaml, path));
+    }
     if (!isScalar(yaml)) {
       const remedy = path.at(-2) === "extraArgs" ? "; use a single string, such as a=b,c=d" : "";
       return this.#mismatch(`expected ${type.name}`, yaml, path, remedy);
@@ -204,6 +213,21 @@ class Reader {
       `${formatPath(path)}: expected ${type.name}${got}${remedy(type, scalar)}`,
     );
     return undefined;
+  }
+
+  /** Reads a part of a `mapping`. Each value counts as aliased if an alias leads to it. */
+  #untyped(given: unknown, path: Path, isAliased = this.#insideAlias > 0): unknown {
+    const yaml = isAlias(given) ? this.#aliases.get(given) : given;
+    isAliased ||= isAlias(given);
+    if (isNull(yaml) || isAliased && !this.#mayRead(1, yaml, path)) return null;
+    // An alias can refer to a value that contains it.
+    if (path.length > MAX_PATH) return this.#error(path.slice(0, 3), yaml, "nested too deeply");
+    if (isScalar(yaml)) return untypedValue(scalarText(yaml));
+    const below = (key: string | number, one: unknown) =>
+      this.#untyped(one, [...path, key], isAliased);
+    if (isSeq(yaml)) return yaml.items.map((item, i) => below(i, item));
+    const entries = [...this.#entries(yaml, path) ?? []];
+    return Object.fromEntries(entries.map(([key, { value }]) => [key, below(key, value)]));
   }
 
   #list(item: SchemaNode, yaml: unknown, path: Path): unknown[] | undefined {

@@ -72,6 +72,7 @@ const ADDED = [
     .map((end) => `machine.network.interfaces[].bridge${end}`),
   ...["addresses", "hardwareAddr", "routes[].source", "routes[].mtu", "dhcpOptions.ignoreHostname"]
     .map((field) => `machine.network.interfaces[].${field}`),
+  "machine.pods",
   "machine.network.interfaces[].deviceSelector",
   "machine.network.interfaces[].bond.deviceSelectors",
   ...["hardwareAddr", "permanentAddr", "pciID", "driver", "busPath", "physical"].flatMap((

@@ -56,6 +56,15 @@ export function plainPath(path: string): string {
   return path.replaceAll(/\/(\.?\/)+/g, "/");
 }
 
+/** The kubelet runs the pods in this directory without an API server. */
+export const STATIC_PODS_DIR = "/etc/kubernetes/manifests";
+
+/** Returns whether a file is a static pod of the user. The control plane has `talos-*.yaml`. */
+export function isStaticPodFile(path: string): boolean {
+  const [, directory, name = ""] = /^(.*)\/([^/.][^/]*)$/.exec(plainPath(path)) ?? [];
+  return directory === STATIC_PODS_DIR && !/^talos-.*\.yaml$/.test(name);
+}
+
 /** Name of the kernel's log among the logs of an earlier boot. */
 export const KERNEL_LOG = "kernel";
 

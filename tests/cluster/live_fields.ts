@@ -150,6 +150,10 @@ function machineRows(row: MakeRow, { machine }: MachineConfig): Row[] {
     { op: "create", path: "/var/live/file", permissions: 0o644, content: "created" },
     { op: "append", path: "/etc/passwd", permissions: 0o644, content: "live:x:99:99::/:/\n" },
   ];
+  const pod = {
+    metadata: { name: "live" },
+    spec: { containers: [{ name: "live", image: IMAGES.pause }] },
+  };
   /** Whether the log of a service goes to the console. Each call of the API writes one line. */
   const debugs = async (node: Probe) => {
     const before = (await node.console()).length;
@@ -212,6 +216,11 @@ function machineRows(row: MakeRow, { machine }: MachineConfig): Row[] {
     ),
     row({ "machine.files": files }, read("/var/live/file"), "created"),
     row({ "machine.files": files }, read("/etc/passwd"), "live:x:99"),
+    row(
+      { "machine.pods": [JSON.stringify(pod)] },
+      read("/etc/kubernetes/manifests/pod_default_live.json"),
+      IMAGES.pause,
+    ),
     row(
       { "machine.env": { ...machine.env, LIVE: "set" } },
       ofProcess(/containerd .*--config/, "environ"),

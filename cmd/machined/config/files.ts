@@ -4,6 +4,7 @@ import { createHash } from "node:crypto";
 import { basename, dirname, join } from "node:path/posix";
 import { isDeepStrictEqual } from "node:util";
 import { UMOUNT } from "$ffi/mount.ts";
+import { isStaticPodFile } from "$lib/paths/mod.ts";
 import type { Problem } from "$lib/problems/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { Binder } from "../init/rootfs.ts";
@@ -62,7 +63,11 @@ class UserFiles {
 
   async replaceBy(files: readonly UserFile[]): Promise<Problem[]> {
     const records = this.#records ??= await this.#readRecords();
-    const wanted = Map.groupBy(files, ({ path }) => path);
+    // `userPodsSetting` writes static pods. The kubelet would not notice a mount over its file.
+    const wanted = Map.groupBy(
+      files.filter(({ path }) => !isStaticPodFile(path)),
+      ({ path }) => path,
+    );
     for (
       const path of new Set([...records.keys(), ...this.#mounts.keys(), ...this.#written.keys()])
     ) {

@@ -11,6 +11,7 @@ import {
 } from "$lib/cosi/mod.ts";
 import { type EtcdCall, EtcdClient, readKey, untilChanged, writeKey } from "$lib/etcd/mod.ts";
 import { KubeClient, KubeConnection } from "$lib/kube/mod.ts";
+import { STATIC_PODS_DIR } from "$lib/paths/mod.ts";
 import {
   type ApiServerConfig,
   type ControllerManagerConfig,
@@ -43,7 +44,6 @@ import { BootstrapStatusController, type EtcdKeys } from "../etcd/bootstrap_stat
 import { CaStatusController, type CaStatusDeps } from "./ca_status.ts";
 import { KubeletApprovalController, type KubeletApprovalDeps } from "./kubelet_approval.ts";
 import { previousInUse } from "./kubelet_image.ts";
-import { STATIC_PODS_DIR } from "./kubelet_plan.ts";
 import {
   AdvertisedAddress,
   advertisedAddress,

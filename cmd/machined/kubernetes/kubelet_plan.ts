@@ -8,7 +8,7 @@ import {
   type MachineConfig,
 } from "$lib/config/mod.ts";
 import type { ContainerMount, ContainerSpec } from "$lib/containerd/mod.ts";
-import { CONTAINERD_SOCKETS } from "$lib/paths/mod.ts";
+import { CONTAINERD_SOCKETS, STATIC_PODS_DIR } from "$lib/paths/mod.ts";
 import { base64 } from "$lib/text/mod.ts";
 import { programEnvironment } from "../config/environment.ts";
 import { clusterNetwork, dnsServiceIps, nodeName } from "../config/cluster_network.ts";
@@ -16,9 +16,6 @@ import { KUBELET_KUBECONFIG } from "../etcd/access.ts";
 import { acceptedCas } from "../identity/names.ts";
 import { METAL, type Platform } from "../init/platform.ts";
 import { TAINT } from "./node.ts";
-
-/** Directory of the static pod manifests. */
-export const STATIC_PODS_DIR = "/etc/kubernetes/manifests";
 
 /** A configuration file of the kubelet. */
 export interface KubeletFile {
@@ -160,6 +157,9 @@ const HOST_MOUNTS: readonly ContainerMount[] = [
     "/etc/ssl/certs",
     // The kubelet checks the type of a `hostPath` itself.
     ...["/etc/containerd", "/etc/cri", "/boot", "/mnt", "/system/secrets"],
+    ...["/etc/localtime", "/etc/timezone", "/usr/share/zoneinfo", "/etc/iscsi", "/etc/nvme"],
+    ...["/etc/pki", "/etc/ca-certificates", "/usr/share/ca-certificates", "/usr/src"],
+    "/usr/local/share/ca-certificates",
   ].map(readOnly),
   ...["/etc/kubernetes", "/etc/cni", "/usr/libexec/kubernetes", "/usr/etc/udev"].map(shared),
   ...["/run", "/var", "/opt", "/tmp"].map(shared),

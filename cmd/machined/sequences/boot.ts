@@ -1,5 +1,6 @@
 /** The boot sequence: from a configuration to a running node. */
 import { isControlPlane } from "$lib/config/mod.ts";
+import { STATIC_PODS_DIR } from "$lib/paths/mod.ts";
 import { type Clock, type Service, systemClock } from "$lib/service/mod.ts";
 import { copyDevice, messageOf } from "$lib/text/mod.ts";
 import { saveConfig } from "../config/load.ts";
@@ -20,8 +21,8 @@ import { mountUserDisks } from "../disk/user_disks.ts";
 import { mountVolumes } from "../disk/volumes_setting.ts";
 import { kernelSysctls, writeNetworkSysctls, writeRequiredSysctls } from "../init/kernel.ts";
 import { loadKernelModules } from "../init/modules.ts";
+import { mountAddonFilesystems } from "../init/rootfs.ts";
 import { handleFailure, type Sequence, type Task } from "../init/sequencer.ts";
-import { STATIC_PODS_DIR } from "../kubernetes/kubelet_plan.ts";
 import { dropAssignments, dropStaticPods } from "../kubernetes/kubelet_pods.ts";
 import type { Machine } from "../machine.ts";
 import { METRICSD } from "../process/daemons.ts";
@@ -55,6 +56,7 @@ export function bootSequence(machine: Machine, controlPlaneServices: () => Servi
       // Most parameters can be set only when their module is loaded.
       { name: "userModules", needs: "kernel", tasks: [loadUserModules(machine)] },
       { name: "kernelModules", needs: "kernel", tasks: [loadKernelModules(host)] },
+      { name: "addonMounts", needs: "kernel", tasks: [mountAddonFilesystems({ ...host, log })] },
       { name: "sysctls", needs: "kernel", tasks: [writeRequiredSysctls(kernel)] },
       { name: "sysctls", without: "kernel", tasks: [writeNetworkSysctls(kernel)] },
       { name: "containerd", tasks: [startContainerd(machine)] },

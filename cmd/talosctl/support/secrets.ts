@@ -12,7 +12,7 @@ const FRAGMENT_LENGTH = 12;
 /** Of longer files, only the words that look like secrets are searched in other encodings. */
 const MAX_ENCODED_BYTES = 8_192;
 /** Fields that may contain secrets, as opposed to being one. */
-const FREE_TEXT = /^machine\.(env|files)\.|^cluster\.inlineManifests\./;
+const FREE_TEXT = /^machine\.(env|files|pods)\.|^cluster\.inlineManifests\./;
 
 const SECRET_NAME = "(?:password|passwd|passphrase|secret|token|api[_-]?key|access[_-]?key)";
 /** `name: value` or `name=value` in a configuration or a file. */
@@ -52,6 +52,9 @@ export class Secrets {
       const field = path.join(".");
       if (!FREE_TEXT.test(field)) this.#add(value, MIN_LENGTH);
       else if (!/^machine\.env\.no_proxy$/i.test(field)) this.#addText(value);
+      if (field.startsWith("machine.pods.")) {
+        this.#addNamed(value.replace(/"name":"([^"]+)","value":/g, "$1="));
+      }
       // A token begins with its ID, and the value of a header with its scheme.
       if (/token$|Headers\./.test(field)) this.#add(value.split(/[. ]/).at(-1)!, MIN_TEXT_LENGTH);
       if (field.endsWith(".auth")) this.#add(decode(value).replace(/^[^:]*:/, ""), MIN_LENGTH);

@@ -194,6 +194,32 @@ export const diskSize: ScalarType<number> = {
   },
 };
 
+/**
+ * A mapping without a schema, such as a pod. Its value is the text of the mapping in JSON, so it is
+ * compared and hidden as a whole.
+ */
+export const mapping: ScalarType<string> = {
+  name: "mapping",
+  zero: "{}",
+  read: () => undefined,
+  // JSON is valid YAML, except for some control characters. A hidden secret is not JSON.
+  write: (value) =>
+    value.startsWith("{")
+      ? {
+        raw: value.replace(/[^ -~]/g, (one) =>
+          `\\u${one.charCodeAt(0).toString(16).padStart(4, "0")}`),
+      }
+      : value,
+  jsonSchema: { type: "object" },
+};
+
+/** Returns the value of a scalar in a `mapping`. */
+export function untypedValue({ text, plain }: ScalarText): string | number | boolean {
+  if (!plain) return text;
+  if (/^(true|false)$/i.test(text)) return TRUE.has(text);
+  return readInteger(text) ?? (/^-?\d*\.\d+$/.test(text) ? Number(text) : text);
+}
+
 /** A single value: a string, number or boolean. */
 export interface ScalarNode<T = unknown> {
   readonly kind: "scalar";

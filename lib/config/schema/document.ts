@@ -128,7 +128,6 @@ export const LATER_FIELDS: Readonly<Record<string, Readonly<Record<string, strin
     nodeAnnotations: 'not supported, use "kubectl annotate node"',
     nodeLabels: "set node-labels in machine.kubelet.extraArgs",
     nodeTaints: "set register-with-taints in machine.kubelet.extraArgs",
-    pods: "not supported, use cluster.inlineManifests",
     seccompProfiles: "not supported",
     sysfs: "not supported",
     udev: "not supported",

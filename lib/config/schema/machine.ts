@@ -10,6 +10,7 @@ import {
   fileMode,
   list,
   map,
+  mapping,
   now,
   object,
   optional,
@@ -151,7 +152,7 @@ export const file = object("MachineFile", "A file to write at boot.", {
   }),
   op: always(scalar(word), {
     doc:
-      "The operation: `create` makes a new file (only under `/var`), `overwrite` needs an existing one, and `append` creates a missing one.",
+      "The operation: `create` makes a new file (only under `/var` or in `/etc/kubernetes/manifests`), `overwrite` needs an existing one, and `append` creates a missing one.",
     values: ["create", "append", "overwrite"],
   }),
 });
@@ -320,6 +321,17 @@ export const machine = object("MachineSection", "Settings for this machine.", {
       containerd: filesIn(...CERTIFICATES),
       cri: filesIn(...CERTIFICATES, ...CRI_DIRECTORIES),
     },
+  }),
+  pods: optional(list(scalar(mapping)), {
+    doc: "Static pods, which the kubelet runs without an API server.",
+    examples: [{
+      value: [JSON.stringify({
+        metadata: { name: "web" },
+        spec: { containers: [{ name: "web", image: "nginx" }] },
+      })],
+    }],
+    secret: true,
+    effect: now(),
   }),
   env: optional(map("name", scalar(text)), {
     doc: "Environment variables of the system and all its services.",

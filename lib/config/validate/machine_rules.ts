@@ -1,5 +1,11 @@
 import { parse as parseToml, TomlError } from "smol-toml";
-import { CONTAINERD_CONFIG, CONTAINERD_SETTINGS, plainPath } from "$lib/paths/mod.ts";
+import {
+  CONTAINERD_CONFIG,
+  CONTAINERD_SETTINGS,
+  isStaticPodFile,
+  plainPath,
+  STATIC_PODS_DIR,
+} from "$lib/paths/mod.ts";
 import { currentConfig, isBindMount } from "../compatibility.ts";
 import { type Path, type Rule, shorten, type Violation, violation } from "../finding.ts";
 import { KUBERNETES_VERSION, SUPPORTED_KUBERNETES } from "../generate/images.ts";
@@ -208,6 +214,10 @@ const RESERVED: readonly [directories: readonly string[], reason: string][] = [
 
 /** Returns what to do instead of creating a file outside of /var. */
 function otherPlace(path: string): string {
+  if (path.startsWith(`${STATIC_PODS_DIR}/`)) {
+    return `; a static pod is ${STATIC_PODS_DIR}/NAME.yaml, and NAME must not start with ` +
+      '"talos-" or a dot';
+  }
   if (/^\/etc\/cri\/conf\.d\//.test(path)) return "; use a file /var/cri/conf.d/NAME.toml";
   return /\/(ssl|pki|ca-certificates)\/|\.(crt|pem)$/.test(path)
     ? "; to trust a CA, append it to /etc/ssl/certs/ca-certificates.crt"
@@ -232,7 +242,7 @@ function pathFault(path: string, op: string): string | undefined {
   const parts = path.split("/").filter((part) => part !== "" && part !== ".");
   if (!path.startsWith("/")) return `path of file ${name} is not absolute`;
   if (parts.includes("..")) return `path of file ${name} must not contain ".."`;
-  if (op === "create" && parts[0] !== "var") {
+  if (op === "create" && parts[0] !== "var" && !isStaticPodFile(path)) {
     return `create operation not allowed outside of /var: ${name}${otherPlace(path)}`;
   }
   const directory = `/${parts.join("/")}/`;
@@ -255,7 +265,8 @@ export const files: Rule = {
   level: "error",
   requirements: {
     "machine.files[].op": "`create`, `append` or `overwrite`.",
-    "machine.files[].path": "Absolute; under `/var` for `create`. Not in " +
+    "machine.files[].path": "Absolute; for `create` under `/var`, or in " +
+      `\`${STATIC_PODS_DIR}\`. Not in ` +
       `${RESERVED.flatMap(([names]) => names.map((name) => `\`${name}\``)).join(", ")}.`,
     "machine.files[].content": "Valid TOML in `/var/cri/conf.d/*.toml`.",
   },

@@ -50,6 +50,7 @@ import {
   vipOnWorker,
   wireguardKeys,
 } from "./network_rules.ts";
+import { staticPods } from "./pod_rules.ts";
 import { knownFlags } from "./program_rules.ts";
 import { ignoredVolumeOptions, kernelModules, lastingKeys, volumes } from "./storage_rules.ts";
 import { formats, matchingKeys, pem, unsupported, withoutEffect } from "./value_rules.ts";
@@ -141,6 +142,7 @@ export const RULES: readonly Rule[] = [
   extraArgs,
   knownFlags,
   files,
+  staticPods,
   mountpoints,
   mountSources,
   volumes,

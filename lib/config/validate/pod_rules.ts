@@ -1,0 +1,62 @@
+/** Rules for the user's static pods. The kubelet would only log these faults. */
+import { isStaticPodFile } from "$lib/paths/mod.ts";
+import type { Rule } from "../finding.ts";
+
+/** Short enough for the name of a file, together with a namespace. */
+const NAME = /^[a-z0-9]([-a-z0-9.]{0,148}[a-z0-9])?$/;
+const NAMESPACE = /^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$/;
+const CONTROL_PLANE = ["kube-apiserver", "kube-controller-manager", "kube-scheduler"];
+
+/** The parts of a pod that the rule reads, as the user may have written them. */
+interface Pod {
+  readonly apiVersion?: unknown;
+  readonly kind?: unknown;
+  readonly metadata?: { readonly name?: unknown; readonly namespace?: unknown } | null;
+  readonly spec?: { readonly containers?: unknown } | null;
+}
+
+/** Returns why the kubelet cannot run a pod. Adds its name to `taken`. */
+function podFault(pod: Pod, taken: Set<string>): string | undefined {
+  const { apiVersion = "v1", kind = "Pod", metadata, spec } = pod;
+  const [name, namespace] = [metadata?.name, metadata?.namespace || "default"];
+  if (apiVersion !== "v1" || kind !== "Pod") {
+    return "it is not a Pod of apiVersion v1; put other objects in cluster.inlineManifests";
+  }
+  if (typeof name !== "string" || !NAME.test(name)) {
+    return "metadata.name must be a DNS name in lower case, of at most 150 characters";
+  }
+  if (typeof namespace !== "string" || !NAMESPACE.test(namespace)) {
+    return "metadata.namespace must be a DNS label in lower case";
+  }
+  const id = `${namespace}/${name}`;
+  if (taken.has(id)) return `the node has another pod ${id}; choose another name`;
+  taken.add(id);
+  return Array.isArray(spec?.containers) && spec.containers.length > 0
+    ? undefined
+    : "spec.containers must list a container";
+}
+
+/** Each entry of `machine.pods` is a pod with its own name, and the kubelet reads their files. */
+export const staticPods: Rule = {
+  level: "error",
+  requirements: {
+    "machine.pods": "Pods with a container and a name that no other static pod has. Not with " +
+      "the kubelet's flag `pod-manifest-path`.",
+  },
+  *check({ machine: { pods = [], files = [], kubelet } }) {
+    const taken = new Set(CONTROL_PLANE.map((name) => `kube-system/${name}`));
+    for (const [i, pod] of pods.entries()) {
+      const fault = podFault(JSON.parse(pod), taken);
+      if (fault) yield { path: ["machine", "pods", i], message: `invalid static pod: ${fault}` };
+    }
+    const hasPods = pods.length > 0 ||
+      files.some(({ op, path }) => op === "create" && isStaticPodFile(path));
+    if (hasPods && kubelet?.extraArgs?.["pod-manifest-path"] !== undefined) {
+      yield {
+        path: ["machine", "kubelet", "extraArgs", "pod-manifest-path"],
+        message: "with pod-manifest-path the kubelet ignores the static pods of this " +
+          "configuration; remove the flag",
+      };
+    }
+  },
+};
