@@ -11,16 +11,19 @@ echo busybox runs
 exec /bin/busybox sleep 1000000
 `;
 
-/** Downloads a static busybox from Debian's archive to `directory`. Returns its path. */
-export async function fetchBusybox(directory: string): Promise<string> {
-  await run("apt-get", ["-o", "APT::Sandbox::User=root", "download", "busybox-static"], {
-    cwd: directory,
-  });
+/** Downloads a package from Debian's archive to `directory`. Returns the path of its files. */
+export async function unpackDebian(name: string, directory: string): Promise<string> {
+  await run("apt-get", ["-o", "APT::Sandbox::User=root", "download", name], { cwd: directory });
   const files = (await Array.fromAsync(Deno.readDir(directory))).map(({ name }) => name);
-  const archive = files.find((name) => name.endsWith(".deb"));
-  if (!archive) throw new Error("Cannot fetch busybox-static: apt-get left no file");
-  await run("dpkg-deb", ["-x", join(directory, archive), join(directory, "busybox")]);
-  return join(directory, "busybox", "bin", "busybox");
+  const archive = files.find((file) => file.endsWith(".deb"));
+  if (!archive) throw new Error(`Cannot fetch ${name}: apt-get left no file`);
+  await run("dpkg-deb", ["-x", join(directory, archive), join(directory, name)]);
+  return join(directory, name);
+}
+
+/** Downloads a static busybox to `directory`. Returns its path. */
+export async function fetchBusybox(directory: string): Promise<string> {
+  return join(await unpackDebian("busybox-static", directory), "bin", "busybox");
 }
 
 /** Creates a minimal initramfs with busybox and an init. Returns its path. */

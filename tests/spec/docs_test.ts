@@ -9,6 +9,7 @@ const ROOT = join(import.meta.dirname ?? ".", "..", "..");
 const PAGES = [
   ...["README.md", "CHANGELOG.md", "CONTRIBUTING.md"],
   ...[
+    "addons",
     "architecture",
     "changes",
     "configure",

@@ -1,0 +1,91 @@
+/**
+ * Compiles real add-ons for long tests, once. They use the packages of our module for Kubernetes,
+ * so that Go takes client-go and the API server's libraries from its cache.
+ *
+ *     deno run -A tests/addons/programs.ts
+ *
+ * @module
+ */
+import assert from "node:assert/strict";
+import { join } from "node:path";
+import { KUBERNETES_VERSION } from "$lib/config/mod.ts";
+import type { GoComponent } from "../../mkimage/components/catalog.ts";
+import { kubernetesFolder } from "../../mkimage/components/kubernetes_module.ts";
+import { buildArguments, goEnvironment } from "../../mkimage/components/recipe.ts";
+import { sha256 } from "../../mkimage/files.ts";
+import { CACHE, ROOT } from "../../mkimage/paths.ts";
+import { Scratch } from "../../mkimage/testing.ts";
+import { findGo, run } from "../../mkimage/tools.ts";
+
+export const LOCAL_PATH = "github.com/rancher/local-path-provisioner";
+export const METRICS_SERVER = "sigs.k8s.io/metrics-server";
+
+/** The add-ons, and those of their dependencies that Kubernetes does not have. */
+const MODULES: Readonly<Record<string, readonly [version: string, sum: string]>> = {
+  "github.com/rancher/local-path-provisioner": [
+    "v0.0.37",
+    "h1:xRGhYXH31HtfbYWA9Qe8zAqCmHuw4dDRZNrDlWe0OQg=",
+  ],
+  "sigs.k8s.io/metrics-server": ["v0.9.0", "h1:nlqqZ2H0Xfko8eJC/1qaNVVT17hu4rxndkOi22KTZ4w="],
+  "github.com/prometheus/prometheus": [
+    "v0.313.0",
+    "h1:DH5Rcybaem9nuKaFYtY+Kmogmp/NiNPpS9WBIRlSy6E=",
+  ],
+  "github.com/urfave/cli/v3": ["v3.10.1", "h1:7Kx9H50hrHbRbyxgO1KP6/BcbiGRz0uYh5YyQ30JEEY="],
+  "sigs.k8s.io/sig-storage-lib-external-provisioner/v11": [
+    "v11.0.1",
+    "h1:yB7zWcVJFLN9wB8XIOLaYL7H+XnnvwH94gcPuWZx7sk=",
+  ],
+  "github.com/grafana/regexp": [
+    "v0.0.0-20250905093917-f7b3be9d1853",
+    "h1:cLN4IBkmkYZNnk7EAJ0BHIethd+J6LqxFNw5mSiI2bM=",
+  ],
+  "github.com/gogo/protobuf": ["v1.3.2", "h1:Ov1cvc58UF3b5XjBnZv7+opcTcQFZebYjWzi34vdm4Q="],
+};
+
+const FOLDER = kubernetesFolder(KUBERNETES_VERSION);
+
+const ADDONS: GoComponent = {
+  name: "addons",
+  language: "go",
+  folder: FOLDER,
+  module: "k8s.io/kubernetes",
+  packages: [LOCAL_PATH, `${METRICS_SERVER}/cmd/metrics-server`],
+};
+
+async function go(args: readonly string[], cwd: string): Promise<string> {
+  const tool = await findGo(CACHE);
+  assert.ok(tool, "Go is missing; run: deno task setup");
+  return await run(tool.path, args, { cwd, env: goEnvironment(ADDONS) });
+}
+
+/** Returns the directory with the sources of a module, which include its manifests. */
+export async function moduleSources(module: string): Promise<string> {
+  const [version, sum] = MODULES[module]!;
+  const found = JSON.parse(await go(["mod", "download", "-json", `${module}@${version}`], "/"));
+  assert.equal(found.Sum, sum, module);
+  return found.Dir;
+}
+
+/** Returns the directory with `local-path-provisioner` and `metrics-server`. */
+export async function compiledAddons(): Promise<string> {
+  const directory = join(CACHE, "addons", sha256(JSON.stringify([MODULES, FOLDER])).slice(0, 16));
+  if (await Deno.stat(directory).catch(() => undefined)) return directory;
+  await using work = await Scratch.make();
+  await run("cp", ["-rT", join(ROOT, "mkimage/components", FOLDER), work.path]);
+  for (const [module, [version]] of Object.entries(MODULES)) {
+    const copy = join(work.path, "modules", sha256(module));
+    await Deno.mkdir(copy, { recursive: true });
+    await run("cp", ["-rT", "--no-preserve=mode", await moduleSources(module), copy]);
+    // Its requirements would raise the versions of shared modules.
+    await Deno.writeTextFile(join(copy, "go.mod"), `module ${module}\n\ngo 1.26\n`);
+    const edit = [`-require=${module}@${version}`, `-replace=${module}=${copy}`];
+    await go(["mod", "edit", ...edit], work.path);
+  }
+  const output = ["-o", `${directory}.new/`, ...ADDONS.packages];
+  await go(["build", ...buildArguments(ADDONS, KUBERNETES_VERSION), ...output], work.path);
+  await Deno.rename(`${directory}.new`, directory);
+  return directory;
+}
+
+if (import.meta.main) await compiledAddons();

@@ -1,0 +1,79 @@
+/**
+ * Tests what add-ons require of a node's kernel. The pods are static, and the cluster is never
+ * bootstrapped, so the machine runs no control plane.
+ */
+import assert from "node:assert/strict";
+import { lacksProgram } from "$ffi/testing.ts";
+import { Scratch } from "../../mkimage/testing.ts";
+import { HOST_TOOLS, toolsImage } from "../addons/images.ts";
+import {
+  ADDONS,
+  assertStepsPassed,
+  hostPod,
+  requirementsPod,
+  resultPath,
+} from "../addons/requirements.ts";
+import { type Cluster, clusterTest, startCluster } from "./kubernetes.ts";
+import { EVENT_MS } from "./node.ts";
+
+const unless = lacksProgram(...HOST_TOOLS);
+
+const all = new AsyncDisposableStack();
+let cluster: Cluster;
+
+Deno.test.afterAll(() => all.disposeAsync());
+
+async function outputOf(pod: string, timeoutMs: number): Promise<string> {
+  const { talosctl } = cluster;
+  let output = "";
+  await cluster.until(async () => {
+    output = await talosctl.print(["read", resultPath(pod)]);
+  }, timeoutMs).catch(async (cause) => {
+    const { stdout } = await talosctl.run(["logs", "kubelet"]);
+    const lines = stdout.split("\n").filter((line) => line.includes(`${pod}-`)).slice(-10);
+    throw new Error(`The pod ${pod} has not ended:\n${lines.join("\n")}`, { cause });
+  });
+  return output;
+}
+
+clusterTest("a static pod of machine.files runs before the bootstrap", async () => {
+  const { path } = all.use(await Scratch.make());
+  const file = {
+    op: "create",
+    path: "/etc/kubernetes/manifests/announcer.yaml",
+    permissions: 0o644,
+    content: JSON.stringify(hostPod("announcer", ["ip address add 10.0.2.50/32 dev eth0"])),
+  };
+  cluster = all.use(
+    await startCluster({
+      built: [await toolsImage(path)],
+      hasVolumeDisk: true,
+      patch: [
+        { op: "add", path: "/machine/files", value: [file] },
+        {
+          op: "add",
+          path: "/machine/pods",
+          value: ADDONS.map((one) => requirementsPod(one, true)),
+        },
+      ],
+    }),
+  );
+  await cluster.node.ready();
+  assertStepsPassed(await outputOf("announcer", EVENT_MS));
+}, { unless, startsMachine: true });
+
+for (const addon of ADDONS) {
+  clusterTest(`a pod performs the first steps of ${addon}`, async () => {
+    assertStepsPassed(await outputOf(addon, EVENT_MS / 2));
+  }, { unless });
+}
+
+clusterTest("/sbin/poweroff, which the kernel runs, starts the shutdown sequence", async () => {
+  const { node: { vm }, talosctl } = cluster;
+  // The delay lets the call end first.
+  const value = [hostPod("poweroff", ["sleep 3; nsenter -t 1 -m /sbin/poweroff"])];
+  const patch = JSON.stringify([{ op: "replace", path: "/machine/pods", value }]);
+  await talosctl.print(["patch", "mc", "--skip-trial", "--patch", patch]);
+  await vm.off(EVENT_MS);
+  assert.match(await vm.console(), /SIGPWR received[^]*shutdown sequence: done/);
+}, { unless });
