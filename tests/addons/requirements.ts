@@ -200,7 +200,7 @@ export function requirementsPod(addon: Addon, hasKernel: boolean): Record<string
   return hostPod(addon, [...steps, ...hasKernel ? kernelSteps : []], paths);
 }
 
-/** Returns the file on the node with the output of a `hostPod`. It exists when the pod has ended. */
+/** Returns the file with the output of a `hostPod`, which exists when it has ended. */
 export function resultPath(name: string): string {
   return `${RESULTS}/${name}`;
 }

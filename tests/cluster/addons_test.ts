@@ -1,4 +1,4 @@
-/** Runs real add-ons from their own manifests, and the first steps of others. See docs/addons.md. */
+/** Runs real add-ons from their own manifests, and the first steps of others. */
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { lacksProgram } from "$ffi/testing.ts";

@@ -33,7 +33,7 @@ async function ownLinks(name: string): Promise<string[]> {
   return deviceLinks(facts).sort();
 }
 
-/** Returns what udevadm reads about the content of a device from our database, and what blkid finds. */
+/** Returns the content of a device according to udevadm with our database, and to blkid. */
 async function contentOf(name: string): Promise<{ own: string[]; probed: string[] }> {
   const run = await Deno.makeTempDir();
   try {

@@ -70,7 +70,7 @@ const FOR_ADDONS: readonly Filesystem[] = [
   { type: "configfs", target: "/sys/kernel/config", flags: RESTRICTED },
 ];
 
-/** Mounts the filesystems that only add-ons need. Logs errors: kernel arguments can disable them. */
+/** Mounts the filesystems that add-ons need. Logs errors: kernel arguments can disable them. */
 export function mountAddonFilesystems(
   { mounter, modules, log }: {
     readonly mounter: Mounter;

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { identityFiles } from "./rootfs.ts";
 
-Deno.test("identityFiles() depend only on the UUID, and contain a valid name for NVMe", async () => {
+Deno.test("identityFiles() depend only on the UUID, and have a valid NVMe name", async () => {
   const [files, other] = [await identityFiles("a"), await identityFiles("b")];
   assert.deepEqual(await identityFiles("a"), files);
   for (const [name, text] of Object.entries(files)) {
