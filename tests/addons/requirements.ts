@@ -10,7 +10,7 @@ interface Requirements {
   readonly paths: Readonly<Record<string, string>>;
   /** Shell commands that succeed on every node. */
   readonly steps: readonly string[];
-  /** Those that need a node with its own kernel, and the blank disk `volume` as /dev/vdb. */
+  /** Those that need a node with its own kernel, and the blank disk `volume` as /dev/vdc. */
   readonly kernelSteps: readonly string[];
 }
 
@@ -24,6 +24,7 @@ function cni(type: string, settings: string): string {
   return `echo '${config}' | CNI_COMMAND=ADD CNI_CONTAINERID=second CNI_IFNAME=net1 ` +
     `CNI_NETNS=/proc/$pod/ns/net CNI_PATH=/opt/cni/bin ${HOST} /opt/cni/bin/${type}`;
 }
+const FLEX_VOLUME = "/usr/libexec/kubernetes/kubelet-plugins/volume/exec/nodeagent~uds";
 const NEW_POD = "unshare -n sleep 60 >/dev/null 2>&1 & pod=$!; sleep 1";
 const RESULT = '"prevResult":{"cniVersion":"1.0.0","ips":[{"address":"192.0.2.7/24"}]}';
 
@@ -65,11 +66,11 @@ export const REQUIREMENTS = {
       "/var/run/calico": "DirectoryOrCreate",
       "/var/lib/calico": "DirectoryOrCreate",
       "/var/log/calico/cni": "",
-      "/usr/libexec/kubernetes/kubelet-plugins/volume/exec/nodeagent~uds": "DirectoryOrCreate",
+      [FLEX_VOLUME]: "DirectoryOrCreate",
       "/opt/cni/bin": "DirectoryOrCreate",
     },
     steps: [
-      "touch /host/var/lib/calico/nodename /host/usr/libexec/kubernetes/*/*/*/nodeagent~uds/.uds",
+      `touch /host/var/lib/calico/nodename /host${FLEX_VOLUME}/.uds`,
       // Its installer overwrites some of the standard plugins.
       "cat /bin/busybox > /host/opt/cni/bin/tuning",
       `${HOST} /opt/cni/bin/bandwidth 2>&1 | grep 'CNI bandwidth plugin'`,
@@ -126,11 +127,12 @@ export const REQUIREMENTS = {
     kernelSteps: [
       "modprobe ceph; grep -w ceph /proc/filesystems",
       "modprobe -a rbd nbd",
-      "grep -x E:ID_SERIAL=volume /run/udev/data/b$(cat /sys/class/block/vdb/dev)",
+      "grep -x E:ID_SERIAL=volume /run/udev/data/b$(cat /sys/class/block/vdc/dev)",
       "udevadm info --query=property /dev/vda | grep -x ID_FS_TYPE=xfs",
       "lsblk -no FSTYPE /dev/vda | grep -x xfs",
-      "printf 'bluestore block device\\n' > /dev/vdb; udevadm trigger --action=change /dev/vdb",
-      "timeout 30 sh -c 'until lsblk -no FSTYPE /dev/vdb | grep bluestore; do sleep 1; done'",
+      "printf 'bluestore block device\\n' > /dev/vdc; sync",
+      "echo change > /sys/class/block/vdc/uevent",
+      "timeout 30 sh -c 'until lsblk -no FSTYPE /dev/vdc | grep bluestore; do sleep 1; done'",
       "test $(cat /proc/sys/fs/aio-max-nr) -ge 1048576",
     ],
   },
@@ -206,5 +208,5 @@ export function resultPath(name: string): string {
 }
 
 export function assertStepsPassed(output: string): void {
-  assert.ok(output.startsWith("+ ") && !/^FAILED: /m.test(output), output);
+  assert.ok(output.startsWith("+ ") && !output.includes("FAILED: "), output);
 }

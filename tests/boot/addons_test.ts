@@ -38,15 +38,17 @@ async function outputOf(pod: string, timeoutMs: number): Promise<string> {
 
 clusterTest("a static pod of machine.files runs before the bootstrap", async () => {
   const { path } = all.use(await Scratch.make());
+  const steps = ["add", "delete"].map((verb) => `ip address ${verb} 10.0.2.50/32 dev eth0`);
   const file = {
     op: "create",
     path: "/etc/kubernetes/manifests/announcer.yaml",
     permissions: 0o644,
-    content: JSON.stringify(hostPod("announcer", ["ip address add 10.0.2.50/32 dev eth0"])),
+    content: JSON.stringify(hostPod("announcer", steps)),
   };
   cluster = all.use(
     await startCluster({
       built: [await toolsImage(path)],
+      keepsConfig: true,
       hasVolumeDisk: true,
       patch: [
         { op: "add", path: "/machine/files", value: [file] },
