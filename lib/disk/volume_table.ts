@@ -75,8 +75,9 @@ export function withPartition(gpt: Gpt, partition: GptPartition): Gpt {
 }
 
 /**
- * Returns a partition with the size that `limit` gives for the space up to the next partition. It
- * can be smaller than before.
+ * Returns a partition with the size that `limit` gives, at most up to the next partition. It can be
+ * smaller than before. `limit` gets the space up to the end of the disk, so that a percentage keeps
+ * its meaning when other volumes follow.
  */
 export function resized(
   gpt: Gpt,
@@ -85,8 +86,9 @@ export function resized(
 ): GptPartition {
   const { firstSector } = partition;
   const later = gpt.partitions.map((one) => one.firstSector).filter((one) => one > firstSector);
-  const availableBytes = (Math.min(lastAligned(gpt), ...later) - firstSector) * gpt.sectorBytes;
-  const bytes = Math.max(1, Math.floor(Math.min(availableBytes, limit(availableBytes)) / MIB)) *
-    MIB;
+  const bytesTo = (sector: number) => (sector - firstSector) * gpt.sectorBytes;
+  const end = lastAligned(gpt);
+  const wanted = Math.min(bytesTo(Math.min(end, ...later)), limit(bytesTo(end)));
+  const bytes = Math.max(1, Math.floor(wanted / MIB)) * MIB;
   return { ...partition, lastSector: firstSector + bytes / gpt.sectorBytes - 1 };
 }

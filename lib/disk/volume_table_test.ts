@@ -54,5 +54,6 @@ Deno.test("resized() ends before the next partition and before the end of the di
   const { gpt } = await diskWith("u-a", "u-b");
   const ends = gpt.partitions.map((one) => resized(gpt, one, () => Infinity).lastSector + 1);
   assert.deepEqual(ends, [5 * 2048, 31 * 2048]);
+  assert.deepEqual(resized(gpt, gpt.partitions[0]!, (bytes) => bytes / 2), gpt.partitions[0]);
   assert.equal(resized(gpt, gpt.partitions[1]!, (bytes) => bytes / 2).lastSector + 1, 18 * 2048);
 });
