@@ -14,10 +14,7 @@
  */
 import type * as Cel from "@marcbachmann/cel-js/evaluator";
 import { messageOf } from "$lib/text/mod.ts";
-import { matchesGlob } from "./glob.ts";
 import load from "./library.cjs";
-
-export { matchesGlob };
 
 let loaded: typeof Cel | undefined;
 const library = (): typeof Cel => loaded ??= load();
@@ -142,4 +139,18 @@ function evaluate(subject: Subject, expression: string, facts: object, more = {}
 /** Further lines of the library's errors repeat the expression. */
 function firstLine(error: unknown): string {
   return messageOf(error).split("\n", 1)[0] ?? "";
+}
+
+/** `*` stands for any text. Searches the other parts in order, which takes linear time. */
+export function matchesGlob(pattern: string, text: string): boolean {
+  const [first = "", ...parts] = pattern.split("*");
+  const last = parts.pop();
+  if (last === undefined) return text === pattern;
+  let at = first.length;
+  for (const part of parts) {
+    const found = text.indexOf(part, at);
+    if (found < 0) return false;
+    at = found + part.length;
+  }
+  return text.startsWith(first) && text.endsWith(last) && at <= text.length - last.length;
 }

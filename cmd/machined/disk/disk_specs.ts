@@ -1,7 +1,6 @@
 /** The properties of whole disks, and the disk that `machine.install` selects. */
 import { readdir, readFile, realpath } from "node:fs/promises";
-import { matchesGlob } from "$lib/cel/glob.ts";
-import type { Facts } from "$lib/cel/mod.ts";
+import { type Facts, matchesGlob } from "$lib/cel/mod.ts";
 import { hasDiskSelector, type MachineSection, parseSizeCondition } from "$lib/config/mod.ts";
 import type { DiskSpec } from "$lib/resources/mod.ts";
 import { fact, NO_DISK } from "./block_devices.ts";
