@@ -57,6 +57,7 @@ export async function zeroDevice(
 export const BLKPG = {
   request: 0x1269,
   ADD: 1,
+  DEL: 2,
   RESIZE: 3,
   argumentSize: 24,
   operation: 0,
@@ -93,7 +94,16 @@ export function addPartition(disk: string, extent: PartitionExtent): void {
   changePartition("ADD", disk, extent);
 }
 
-function changePartition(operation: "ADD" | "RESIZE", disk: string, extent: PartitionExtent): void {
+/** Makes the kernel forget a partition. @throws {SyscallError} EBUSY when it is open */
+export function removePartition(disk: string, number: number): void {
+  changePartition("DEL", disk, { number, startBytes: 0, lengthBytes: 0 });
+}
+
+function changePartition(
+  operation: "ADD" | "DEL" | "RESIZE",
+  disk: string,
+  extent: PartitionExtent,
+): void {
   const partition = new Uint8Array(BLKPG.partitionSize);
   const view = new DataView(partition.buffer);
   view.setBigInt64(BLKPG.start, BigInt(extent.startBytes), true);

@@ -44,6 +44,7 @@ rootTest("isBusy() throws an error with the path when the device cannot be opene
 layoutTest("BLKPG", ["linux/fs.h", "linux/blkpg.h"], {
   "BLKPG": BLKPG.request,
   "BLKPG_ADD_PARTITION": BLKPG.ADD,
+  "BLKPG_DEL_PARTITION": BLKPG.DEL,
   "BLKPG_RESIZE_PARTITION": BLKPG.RESIZE,
   "sizeof(struct blkpg_ioctl_arg)": BLKPG.argumentSize,
   "offsetof(struct blkpg_ioctl_arg, op)": BLKPG.operation,

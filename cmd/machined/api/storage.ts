@@ -13,6 +13,7 @@ import {
 import { precondition } from "../config/refusals.ts";
 import { blockDevices } from "../disk/block_devices.ts";
 import { diskSpecs } from "../disk/disk_specs.ts";
+import { partitionRemover } from "../disk/volume_disks.ts";
 
 /** The disks of a machine. */
 export interface Storage {
@@ -65,12 +66,22 @@ export function storageService(storage: Storage): ServiceImpl<typeof StorageServ
     async blockDeviceWipe({ devices: requested }, { signal }) {
       const devices = await storage.devices();
       // All devices are checked before the first write.
-      const wipes = requested.map(({ device, method }) => ({ method, ...unused(device, devices) }));
-      for (const { method, device, partitions } of wipes) {
+      const wipes = await Promise.all(
+        requested.map(async ({ device: name, method, dropPartition }) => {
+          const found = unused(name, devices);
+          return {
+            ...found,
+            method,
+            drop: dropPartition ? await dropper(found.device) : undefined,
+          };
+        }),
+      );
+      for (const { method, device, partitions, drop } of wipes) {
         if (method === WipeMethod.ZEROES) {
           await zeroDevice(`/dev/${device.name}`, { to: device.sizeBytes }, signal);
         } else for (const one of [...partitions, device]) await zeroEnds(one, signal);
         if (partitions.length > 0) rereadPartitions(`/dev/${device.name}`);
+        await drop?.();
       }
       return { messages: [{}] };
     },
@@ -104,6 +115,15 @@ function unused(name: string, devices: readonly BlockDevice[]) {
     );
   }
   return { device, partitions };
+}
+
+async function dropper(device: BlockDevice): Promise<() => Promise<void>> {
+  const remove = await partitionRemover(device);
+  if (remove) return remove;
+  throw precondition(
+    `Cannot drop ${device.name}: it is not the partition of a user volume or raw volume on a ` +
+      "disk of this node; leave out --drop-partition",
+  );
 }
 
 /** Covers partition tables, and the signatures of filesystems, RAID, LVM, LUKS and ZFS. */

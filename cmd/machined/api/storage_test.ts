@@ -3,8 +3,9 @@ import { mkdir, writeFile } from "node:fs/promises";
 import { Code, createClient, createRouterTransport } from "@connectrpc/connect";
 import { attachLoop } from "$ffi/block_device.ts";
 import { Fd, O } from "$ffi/fd.ts";
-import { lacksPath, rootTest } from "$ffi/testing.ts";
+import { lacksPath, lacksProgram, output, rootTest } from "$ffi/testing.ts";
 import { StorageService } from "$proto/storage/storage_pb.ts";
+import { loopDisk, partitionsOf } from "../disk/testing.ts";
 import { hostStorage, storageService } from "./storage.ts";
 import { assertRpcError, temporaryDirectory } from "./testing.ts";
 
@@ -81,3 +82,24 @@ rootTest("storageService() wipes a disk only if nothing uses it", async () => {
   await wipe([name], 1);
   assert.deepEqual(await samples(), [0, 0, 0]);
 }, lacksPath("/dev/loop-control"));
+
+rootTest("storageService() drops only the partition of a volume, beside one in use", async () => {
+  await using folder = await temporaryDirectory();
+  await using loop = await loopDisk(folder.path, "disk", 40);
+  const { id: disk, dev_path: path } = loop.spec;
+  await output("sgdisk", ["-n1:0:+8M", "-c1:EPHEMERAL", "-n2:0:+8M", "-c2:u-data", loop.file]);
+  await output("partx", ["--add", path]);
+  const devices = async () =>
+    [`${disk}p1`, `${disk}p2`]
+      .map((name) => ({ name, disk, sizeBytes: 8 << 20, readOnly: false, blank: false }));
+  const handlers = storageService({ devices, disks: async () => ({}) });
+  const transport = createRouterTransport(({ service }) => void service(StorageService, handlers));
+  const drop = (device: string) =>
+    createClient(StorageService, transport)
+      .blockDeviceWipe({ devices: [{ device, dropPartition: true }] });
+  await assertRpcError(drop(`${disk}p1`), Code.FailedPrecondition, /not the partition of a user/);
+  using _user = Fd.open(`${path}p1`, O.RDONLY | O.EXCL);
+  await drop(`${disk}p2`);
+  assert.deepEqual(await partitionsOf(disk), [`${disk}p1`]);
+  assert.match(await output("sgdisk", ["-p", loop.file]), /EPHEMERAL\s*$/);
+}, lacksPath("/dev/loop-control") ?? lacksProgram("sgdisk", "partx"));

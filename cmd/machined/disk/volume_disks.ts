@@ -1,5 +1,5 @@
 /** Finds the partition of a volume, or the place for a new one, and writes partition tables. */
-import { addPartition, isBusy, resizePartition } from "$ffi/block_device.ts";
+import { addPartition, isBusy, removePartition, resizePartition } from "$ffi/block_device.ts";
 import { matchesDisk } from "$lib/cel/mod.ts";
 import { parseSizeLimit, type Provisioning } from "$lib/config/mod.ts";
 import {
@@ -9,6 +9,7 @@ import {
   type Gpt,
   type GptPartition,
   isNodeGpt,
+  isVolumeName,
   markWiping,
   newPartition,
   openWholeDisk,
@@ -192,4 +193,22 @@ export async function usePlace(
   else if (length !== lengthBytes) resizePartition(spec.dev_path, extent);
   await waitForPartitions(spec.dev_path, { partitions: [partition] });
   return (await blockDevice(device))!;
+}
+
+/** Returns a function that removes a partition from its table, if it is that of a volume. */
+export async function partitionRemover(
+  { name, disk }: Pick<BlockDevice, "name" | "disk">,
+): Promise<(() => Promise<void>) | undefined> {
+  if (disk === undefined) return undefined;
+  const path = `/dev/${disk}`;
+  const read = () => openAndRead(path, () => openWholeDisk(path), readVolumeTable, READ_MS);
+  const { gpt, content } = await read();
+  const own = gpt.partitions.find(({ number }) => partitionDevice(disk, number) === name);
+  if (!own || !isVolumeName(own.name) || content === "other" && !isNodeGpt(gpt)) return undefined;
+  return async () => {
+    const { gpt } = await read();
+    removePartition(path, own.number);
+    await using file = await openDisk(disk);
+    await writeGpt(file, { ...gpt, partitions: gpt.partitions.filter(({ id }) => id !== own.id) });
+  };
 }

@@ -12,6 +12,7 @@ const diskCommand = command({
   summary: "Erase disks or partitions that the node does not use, such as sdb",
   args: { usage: "<device>...", min: 1, max: Infinity },
   flags: {
+    "drop-partition": flag.boolean("also remove the partition of a volume"),
     method: flag.string("FAST erases both ends of a device, ZEROES all of it", {
       fallback: "FAST",
       choices: ["FAST", "ZEROES"],
@@ -21,7 +22,11 @@ const diskCommand = command({
     // The same name can be another disk on each node.
     const client = await session.oneNodeClient("wipe disk", session.changingClient());
     const method = flags.method === "ZEROES" ? Method.ZEROES : Method.FAST;
-    const devices = names.map((name) => ({ device: name.replace(/^\/dev\//, ""), method }));
+    const devices = names.map((name) => ({
+      device: name.replace(/^\/dev\//, ""),
+      method,
+      dropPartition: flags["drop-partition"],
+    }));
     await client.unary(StorageService.method.blockDeviceWipe, { devices }, { timeoutMs: WIPE_MS });
   },
 });
