@@ -3,6 +3,7 @@ import { clockState } from "$ffi/clock.ts";
 import { loadModule, sysctlPath } from "$ffi/kernel.ts";
 import { systemPolls } from "$lib/clock/mod.ts";
 import { type KernelCmdline, panicSeconds } from "$lib/cmdline/mod.ts";
+import { kubePrismUrl } from "$lib/config/mod.ts";
 import { find } from "$lib/cosi/mod.ts";
 import { followFeed } from "$lib/daemon/mod.ts";
 import { withMutex } from "$lib/etcd/mod.ts";
@@ -77,6 +78,7 @@ import { hostKubernetes } from "./kubernetes/control_plane.ts";
 import { joiningCheck } from "./kubernetes/joining.ts";
 import { kubeletSysctlController } from "./kubernetes/kubelet_sysctls.ts";
 import { ownKube } from "./kubernetes/node.ts";
+import { nodeMetadataController } from "./kubernetes/node_metadata.ts";
 import { podCheck } from "./kubernetes/pod_faults.ts";
 import { podSpecController, PodSpecs } from "./kubernetes/pod_specs.ts";
 import type { Machine } from "./machine.ts";
@@ -166,6 +168,8 @@ export async function assemble(
     directory: STATE_DIRECTORY,
     available: () => config.saved.available,
   });
+  const apiServers = new ControlPlaneNames({ ...controlPlaneNames.options, file: "api-servers" });
+  const balancerUrl = () => kubePrismUrl(config.running.value?.config);
   const containers = nodeContainers(poller, platform);
   const progress = new Wake();
   const runtime = nodeRuntime({
@@ -186,6 +190,8 @@ export async function assemble(
       nodename: () => ownName(config),
       apiSettings: () => identity.current.value,
       controlPlaneNames,
+      apiServers,
+      balancerUrl,
       images: hostPodImages(containers),
       isReconfigured: () => (daemonInputs.network.value?.revision ?? 0) > 1,
       localEtcd: () => etcd.access.local(),
@@ -202,6 +208,7 @@ export async function assemble(
   const etcd = etcdParts({
     state: runtime.state,
     addresses: () => currentNames().addresses,
+    balancerUrl,
     hasState: () => config.saved.available,
   });
   const readiness = new ApiReadiness(runtime.state, etcd.access);
@@ -227,6 +234,10 @@ export async function assemble(
   });
   const podSpecs = new PodSpecs(containers.cri, () => ownKube({ config, etcd }));
   runtime.controllers.register(podSpecController(podSpecs, () => !!services.status("kubelet")?.up));
+  runtime.controllers.register(nodeMetadataController({
+    ownKube: () => ownKube({ config, etcd }),
+    names: (running) => ({ ...hostNames(running), node: ownNodeName(running) }),
+  }));
   const urls = configUrls(
     { cmdline, releases },
     () => config.running.value?.config.machine.install?.extraKernelArgs,
@@ -272,7 +283,7 @@ export async function assemble(
     volumes: new Volumes(() => volumesDeps(nodeDisks(machine), machine.host)),
     containers,
     podSpecs,
-    etcd: { ...etcd, controlPlaneNames, sharedAddresses },
+    etcd: { ...etcd, apiServers, controlPlaneNames, sharedAddresses },
     releases,
     checks: new ProblemChecks(),
     lastFailure,

@@ -47,6 +47,8 @@ export interface Machine {
   /** etcd, and what the control planes have in common. */
   readonly etcd: EtcdParts & {
     readonly controlPlaneNames: ControlPlaneNames;
+    /** The API servers as `host:port`. */
+    readonly apiServers: ControlPlaneNames;
     /** Virtual IPs (`vip`). Each belongs to one control plane at a time. */
     readonly sharedAddresses: Pick<SharedAddresses, "held" | "release" | "want">;
   };

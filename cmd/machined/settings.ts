@@ -13,15 +13,20 @@ import { nodeDisks } from "./disk/disks.ts";
 import { volumesSetting } from "./disk/volumes_setting.ts";
 import { sharedAddressesSetting } from "./etcd/shared_addresses.ts";
 import { apiCertificateSetting, trustdSetting } from "./identity/settings.ts";
+import { subnetsSetting } from "./identity/subnets.ts";
 import { kernelSysctls } from "./init/kernel.ts";
-import { nodeRoleSetting } from "./kubernetes/node.ts";
-import { podNetworkSetting } from "./kubernetes/pod_network.ts";
+import { kubePrism } from "./kubernetes/kubeprism.ts";
+import { containerRestarter, podNetworkSetting } from "./kubernetes/pod_network.ts";
 import { userPodsSetting } from "./kubernetes/user_pods.ts";
 import type { Machine } from "./machine.ts";
 
 /** @param lifetimeMs of API certificates */
 export function nodeSettings(machine: Machine, lifetimeMs: number): Setting[] {
   const { containers, daemonInputs, etcd, host, log, runtime, services } = machine;
+  const hasPods = () => services.status("cri")?.state === "Running";
+  const restart = containerRestarter(containers.cri, hasPods);
+  const prism = kubePrism({ ...etcd, restart });
+  runtime.controllers.register(prism.controller);
   return [
     networkSetting(daemonInputs.network, runtime.network),
     firewallSetting({ ...host, isLoaded: daemonInputs.firewall }),
@@ -36,8 +41,9 @@ export function nodeSettings(machine: Machine, lifetimeMs: number): Setting[] {
     userPodsSetting(),
     apiCertificateSetting(machine.identity),
     trustdSetting(daemonInputs.trustd, { ...etcd, lifetimeMs }),
-    nodeRoleSetting(machine),
-    podNetworkSetting(containers.cri, () => services.status("cri")?.state === "Running"),
+    subnetsSetting(),
+    prism.setting,
+    podNetworkSetting(restart),
     restartsSetting(services, machine.settings),
   ];
 }

@@ -1,11 +1,13 @@
 /** Translates settings of older releases, and of other tools, into those that this release uses. */
 import { X509Certificate } from "node:crypto";
-import { CONTAINERD_CONFIG, plainPath } from "$lib/paths/mod.ts";
+import { CONTAINERD_CONFIG, CONTAINERD_PARTS, plainPath } from "$lib/paths/mod.ts";
 import { keyMatches, splitCertificates } from "$lib/pki/mod.ts";
 import { hideLogin } from "$lib/text/mod.ts";
+import { isMapping } from "./edit/splice.ts";
 import { mirrorUrl } from "./endpoint.ts";
 import { type Path, shorten, type Violation, violation } from "./finding.ts";
 import { IMAGES, kubernetesImages } from "./generate/images.ts";
+import { programOptions } from "./kubernetes/options.ts";
 import { KUBERNETES_RELEASES, minorVersion } from "./kubernetes/releases.ts";
 import { configuredImages } from "./kubernetes/versions.ts";
 import type { MachineConfig } from "./schema/document.ts";
@@ -41,6 +43,7 @@ export function currentConfig(config: MachineConfig): CurrentConfig {
   replaceTalosImages(current, note);
   renameScheduling(current);
   dropObsoleteFlags(current, notes);
+  dropObsoleteGates(current, note);
   dropMaskSizes(current, note);
   dropMissingFiles(current, note);
   dropMountOptions(current, note);
@@ -156,6 +159,20 @@ function dropObsoleteFlags(config: Mutable<MachineConfig>, notes: Violation[]): 
   }
 }
 
+/** The same for the feature gates in the kubelet's file. */
+function dropObsoleteGates(config: Mutable<MachineConfig>, note: Note): void {
+  const given = config.machine.kubelet?.extraConfig?.featureGates;
+  if (!isMapping(given)) return;
+  const tag = /:v(\d+\.\d+)/.exec(configuredImages(config as MachineConfig).kubelet)?.[1];
+  if (tag === undefined) return;
+  const { gates, minor } = programOptions("kubelet", tag);
+  for (const name of Object.keys(given).filter((name) => gates.removed.has(name))) {
+    Reflect.deleteProperty(given, name);
+    const path = ["machine", "kubelet", "extraConfig", "featureGates", name];
+    note(path, `ignored, because Kubernetes ${minor} no longer has this gate`);
+  }
+}
+
 /**
  * Removes the sizes of node subnets that kube-controller-manager refuses: those of an address family without a pod
  * network, and per-family sizes next to `node-cidr-mask-size` in a single-stack cluster. Dual-stack templates
@@ -260,6 +277,11 @@ function convertAuditPolicies({ machine }: Mutable<MachineConfig>, note: Note): 
 /** TOML allows each table only once, so settings cannot be appended to the file of the image. */
 function moveContainerdSettings({ machine }: Mutable<MachineConfig>, note: Note): void {
   for (const [i, file] of (machine.files ?? []).entries()) {
+    const part = CONTAINERD_PARTS.exec(file.path)?.[1];
+    if (part !== undefined) {
+      file.path = `/var/cri/conf.d/${part}.toml`;
+      if (file.op === "overwrite") file.op = "create";
+    }
     if (file.path !== CONTAINERD_CONFIG || file.op !== "append") continue;
     file.path = `/var/cri/conf.d/appended-${i}.toml`;
     file.op = "create";

@@ -148,9 +148,9 @@ const NON_STRING =
 
 /** Returns a value as YAML on one line. */
 export function inlineScalar(value: string | number | boolean | RawScalar): string {
-  if (typeof value === "object") return value.raw;
+  if (typeof value === "object") return escaped(value.raw);
   if (typeof value !== "string") return String(value);
-  return isUnquoted(value) ? value : quoted(value);
+  return isUnquoted(value) ? value : escaped(JSON.stringify(value));
 }
 
 /** Reports whether a string needs no quotes. */
@@ -163,9 +163,9 @@ function isUnquoted(value: string): boolean {
     !NON_STRING.test(value);
 }
 
-function quoted(value: string): string {
+function escaped(json: string): string {
   // JSON is valid YAML except for a few characters that YAML requires to be escaped.
-  return JSON.stringify(value).replace(
+  return json.replace(
     /[\x7F-\x9F\u2028\u2029\uFEFF\uFFFE\uFFFF]/g,
     (char) => `\\u${char.charCodeAt(0).toString(16).padStart(4, "0")}`,
   );

@@ -21,46 +21,28 @@ function equals(expected: unknown): Condition {
   return (value) => isDeepStrictEqual(value, expected);
 }
 
-/** What talosctl 1.x generates. Control planes of this system always enforce the same. */
-const POD_SECURITY = ["v1alpha1", "v1"].map((version) => [{
-  name: "PodSecurity",
-  configuration: {
-    apiVersion: `pod-security.admission.config.k8s.io/${version}`,
-    kind: "PodSecurityConfiguration",
-    defaults: {
-      "enforce": "baseline",
-      "enforce-version": "latest",
-      "audit": "restricted",
-      "audit-version": "latest",
-      "warn": "restricted",
-      "warn-version": "latest",
-    },
-    exemptions: { namespaces: ["kube-system"], runtimeClasses: [], usernames: [] },
-  },
-}]);
-
 /** Fields that may be ignored, by the name of their object in the schema. */
 const HARMLESS_FIELDS: Readonly<Record<string, Readonly<Record<string, Condition>>>> = {
   MachineSection: {
     controlPlane: always,
-    features: always,
     logging: always,
-    nodeAnnotations: isOff,
-    // This label is in all files that talosctl 1.x generates for control planes.
-    nodeLabels: (value) =>
-      isOff(value) ||
-      isDeepStrictEqual(value, { "node.kubernetes.io/exclude-from-external-load-balancers": "" }),
-    nodeTaints: isOff,
     seccompProfiles: always,
     sysfs: isOff,
     udev: always,
   },
+  FeaturesConfig: {
+    apidCheckExtKeyUsage: always,
+    diskQuotaSupport: always,
+    hostDNS: always,
+    imageCache: always,
+    kubernetesTalosAPIAccess: always,
+    nodeAddressSortAlgorithm: always,
+    rbac: always,
+    stableHostname: always,
+  },
   KubeletConfig: {
     credentialProviderConfig: always,
-    defaultRuntimeSeccompProfileEnabled: always,
     disableManifestsDirectory: always,
-    extraConfig: equals({}),
-    nodeIP: isOff,
     skipNodeRegistration: isOff,
   },
   NetworkConfig: { kubespan: isOff },
@@ -75,36 +57,22 @@ const HARMLESS_FIELDS: Readonly<Record<string, Readonly<Record<string, Condition
   RegistryMirrorConfig: { overridePath: always, skipFallback: isOff },
   EncryptionConfig: { blockSize: always, keySize: always },
   UserVolumeConfigDocument: { mount: always },
-  ClusterSection: {
-    externalCloudProvider: isOff,
-  },
-  APIServerConfig: {
-    disablePodSecurityPolicy: always,
-    env: always,
-    resources: always,
-  },
-  ControllerManagerConfig: { env: always, resources: always },
-  SchedulerConfig: { config: always, env: always, resources: always },
-  CoreDNS: { disabled: isOff },
+  APIServerConfig: { disablePodSecurityPolicy: always },
   RegistryMirrorConfigDocument: { skipFallback: isOff },
   TimeSyncConfigDocument: { bootTimeout: always },
 };
 
-/** Features that every node has, or that change nothing here. */
-const PRESENT_FEATURES = ["rbac", "apidCheckExtKeyUsage", "diskQuotaSupport"];
-
 /** Values in the files that talosctl 1.x generates, which need no warning. */
 const SATISFIED_FIELDS: typeof HARMLESS_FIELDS = {
-  MachineSection: {
-    features: (value) =>
-      Object.entries(value ?? { unknown: true }).every(([name, one]) =>
-        PRESENT_FEATURES.includes(name) ? one === true : isOff(one)
-      ),
+  FeaturesConfig: {
+    apidCheckExtKeyUsage: equals(true),
+    diskQuotaSupport: always,
+    hostDNS: isOff,
+    kubernetesTalosAPIAccess: isOff,
+    rbac: equals(true),
+    stableHostname: isOff,
   },
-  KubeletConfig: {
-    defaultRuntimeSeccompProfileEnabled: equals(true),
-    disableManifestsDirectory: equals(true),
-  },
+  KubeletConfig: { disableManifestsDirectory: equals(true) },
   LinkConfigDocument: { multicast: equals(true) },
   BondConfigDocument: { adLACPActive: equals("on"), multicast: equals(true) },
   BridgeConfigDocument: { multicast: equals(true) },
@@ -115,15 +83,7 @@ const SATISFIED_FIELDS: typeof HARMLESS_FIELDS = {
   InstallConfig: { grubUseUKICmdline: always },
   EncryptionConfig: { blockSize: equals(512), keySize: equals(512) },
   ClusterSection: { discovery: always, id: always, secret: always },
-  APIServerConfig: {
-    admissionControl: (value) => POD_SECURITY.some((one) => isDeepStrictEqual(value, one)),
-    // The policy of all generated files, which their authors have not chosen.
-    auditPolicy: equals({
-      apiVersion: "audit.k8s.io/v1",
-      kind: "Policy",
-      rules: [{ level: "Metadata" }],
-    }),
-  },
+  APIServerConfig: { disablePodSecurityPolicy: equals(true) },
 };
 
 /** Returns whether an unknown key needs no warning. `object` is a name in the schema. */

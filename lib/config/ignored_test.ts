@@ -32,8 +32,6 @@ const REFUSED: Readonly<Record<string, Parameters<typeof configWith>[0]>> = {
   seriel: { machine: "install: {disk: /dev/sda, diskSelector: {seriel: a}}" },
   diks: { machine: "install: {disk: /dev/sda, diks: /dev/sdb}" },
   siez: { machine: "disks: [{device: /dev/sdb, partitions: [{mountpoint: /var/a, siez: 1GB}]}]" },
-  nodeIP: { machine: "kubelet: {nodeIP: {validSubnets: [10.0.0.0/8]}}" },
-  extraConfig: { machine: "kubelet: {extraConfig: {protectKernelDefaults: true}}" },
   kubespan: { machine: "network: {kubespan: {enabled: true}}" },
   dhpc: { machine: "network: {interfaces: [{interface: eth0, dhpc: false}]}" },
   netwrok: { machine: "netwrok: {hostname: a}" },
@@ -43,9 +41,6 @@ const REFUSED: Readonly<Record<string, Parameters<typeof configWith>[0]>> = {
   nodeTaint: { machine: "nodeTaint: {a: NoSchedule}" },
   kms: { machine: encrypted("", "kms: {endpoint: a}") },
   'key "install"': { end: "install: {disk: /dev/sdb}" },
-  advertisedSubnets: { cluster: "etcd: {advertisedSubnets: [10.0.0.0/8]}" },
-  admissionControl: { cluster: "apiServer: {admissionControl: [{name: PodSecurity}]}" },
-  auditPolicy: { cluster: "apiServer: {auditPolicy: {rules: [{level: Request}]}}" },
 };
 
 for (const [named, parts] of Object.entries(REFUSED)) {
@@ -63,11 +58,9 @@ for (const [named, parts] of Object.entries(REFUSED)) {
 const ACCEPTED: Readonly<Record<string, Parameters<typeof configWith>[0]>> = {
   WatchdogTimerConfig: { end: `${documentOf("WatchdogTimerConfig")}---\n# empty` },
   kubespan: { machine: "network: {kubespan: {enabled: false, mtu: 1400}}" },
-  nodeIP: { machine: "kubelet: {nodeIP: {}}" },
-  features: { machine: "features: {rbac: true, kubePrism: {enabled: true}}" },
+  hostDNS: { machine: "features: {rbac: true, hostDNS: {enabled: true}}" },
   options: { machine: encrypted("options: [high_priority],") },
   keySize: { machine: encrypted("keySize: 256,") },
-  advertisedSubnets: { cluster: "etcd: {advertisedSubnets: []}" },
   "x-network": { end: "x-network: {first: &shared {hostname: a}}" },
   "network-defaults": { end: "network-defaults: &shared {hostname: a}" },
   comment: { machine: "comment: rack 4" },

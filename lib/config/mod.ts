@@ -68,7 +68,9 @@ export {
   PAUSE_VERSION,
   SUPPORTED_KUBERNETES,
 } from "./generate/images.ts";
+export { kubePrismPort, kubePrismUrl } from "./kubeprism.ts";
 export { programOptions } from "./kubernetes/options.ts";
+export { parseQuantity, type Taint, taintOf } from "./kubernetes/values.ts";
 export { KUBERNETES_RELEASES } from "./kubernetes/releases.ts";
 export { configuredImages, configuredKubernetes } from "./kubernetes/versions.ts";
 export {

@@ -16,6 +16,7 @@ import { mergeDocuments, type Origin } from "./documents/merge.ts";
 import { type Finding, formatPath, type Path, shorten } from "./finding.ts";
 import { isSatisfied, mayIgnoreKey } from "./ignored.ts";
 import {
+  anyValue,
   type Field,
   mapping,
   type ObjectNode,
@@ -192,6 +193,7 @@ class Reader {
   }
 
   #scalar(type: ScalarType, yaml: unknown, path: Path, secret: boolean): unknown {
+    if (type === anyValue) return this.#untyped(yaml, path);
     if (type === mapping) {
       if (!isMap(yaml)) return this.#mismatch("expected a mapping", yaml, path);
       return JSON.stringify(this.#untyped(yaml, path));

@@ -47,6 +47,20 @@ const FIELDS = (await Deno.readTextFile(new URL("./testdata/fields_of_0_9.txt", 
 const ADDED = [
   "cluster.allowSchedulingOnControlPlanes",
   "cluster.secretboxEncryptionSecret",
+  ...["nodeLabels", "nodeAnnotations", "nodeTaints"].map((field) => `machine.${field}`),
+  ...["extraConfig", "clusterDNS", "nodeIP", "nodeIP.validSubnets"]
+    .concat("defaultRuntimeSeccompProfileEnabled").map((field) => `machine.kubelet.${field}`),
+  ...["apiServer", "controllerManager", "scheduler"].flatMap((name) =>
+    ["env", "resources", "resources.requests", "resources.limits"]
+      .map((field) => `cluster.${name}.${field}`)
+  ),
+  ...["", "[].name", "[].configuration"].map((end) => `cluster.apiServer.admissionControl${end}`),
+  ...["", ".enabled", ".manifests"].map((end) => `cluster.externalCloudProvider${end}`),
+  ...["apiServer.auditPolicy", "scheduler.config", "coreDNS.disabled", "network.cni.flannel"]
+    .concat("network.cni.flannel.extraArgs", "etcd.advertisedSubnets", "etcd.listenSubnets")
+    .map((field) => `cluster.${field}`),
+  "machine.features",
+  ...["", ".enabled", ".port"].map((end) => `machine.features.kubePrism${end}`),
   ...["", "[].name", "[].contents"].map((end) => `cluster.inlineManifests${end}`),
   ...["machine", "cluster"].flatMap((section) => [
     `${section}.acceptedCAs`,

@@ -142,6 +142,14 @@ Deno.test("checkHealth() accepts a cluster without kube-proxy", async () => {
   assert.equal(await verdict((c) => c.pods.splice(3, 1)), "well");
 });
 
+Deno.test("checkHealth() accepts a cluster without CoreDNS and kube-proxy", async () => {
+  const disable = (c: HealthyCluster) => {
+    c.pods.splice(3, 2);
+    Object.assign(c.kube, { isWithoutDns: () => Promise.resolve(true) });
+  };
+  assert.equal(await verdict(disable), "well");
+});
+
 Deno.test("checkHealth() treats a terminating pod as not ready", async () => {
   const want = "waiting for coredns to report ready: coredns-y not ready";
   const terminating = readyPod("coredns-y", "kube-dns");

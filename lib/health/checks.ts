@@ -32,7 +32,7 @@ export const CHECKS: readonly Check[] = [
   { name: "all k8s nodes to report ready", fault: readyFault },
   { name: "all control plane components to be ready", fault: controlPlaneFault },
   { name: "kube-proxy to report ready", fault: proxyFault },
-  { name: "coredns to report ready", fault: async ({ kube }) => podsFault(await kube.pods(DNS)) },
+  { name: "coredns to report ready", fault: dnsFault },
   { name: "all k8s nodes to report schedulable", fault: schedulableFault },
 ];
 
@@ -127,11 +127,17 @@ async function controlPlaneFault({ members, kube }: Cluster): Promise<string | u
   return undefined;
 }
 
-/** Passes when CoreDNS has pods and kube-proxy has none: the configuration has then disabled kube-proxy. */
+/** kube-proxy is disabled if it has no pods although the later manifest of CoreDNS is done. */
 async function proxyFault({ kube }: Cluster): Promise<string | undefined> {
   const pods = await kube.pods(PROXY);
-  if (pods.length === 0 && (await kube.pods(DNS)).length > 0) return undefined;
-  return podsFault(pods);
+  const isDisabled = pods.length === 0 &&
+    ((await kube.pods(DNS)).length > 0 || await kube.isWithoutDns?.());
+  return isDisabled ? undefined : podsFault(pods);
+}
+
+async function dnsFault({ kube }: Cluster): Promise<string | undefined> {
+  const pods = await kube.pods(DNS);
+  return pods.length === 0 && await kube.isWithoutDns?.() ? undefined : podsFault(pods);
 }
 
 function podsFault(pods: readonly KubePod[]): string | undefined {

@@ -1,5 +1,5 @@
 import { fromBinary } from "@bufbuild/protobuf";
-import { type KubeClient, TYPES } from "$lib/kube/mod.ts";
+import { type KubeClient, type ResourceType, TYPES } from "$lib/kube/mod.ts";
 import {
   type Event,
   SequenceEvent_Action,
@@ -86,6 +86,8 @@ export interface KubeReader {
   nodes(): Promise<readonly KubeNode[]>;
   /** Returns the pods in `kube-system` with these labels. */
   pods(labelSelector: string): Promise<readonly KubePod[]>;
+  /** Returns whether the manifests of the cluster were applied without CoreDNS. */
+  isWithoutDns?(): Promise<boolean>;
 }
 
 /** The data sources of the checks. */
@@ -130,13 +132,25 @@ export function sequenceMarks({ data }: Pick<Event, "data">): SequenceMark[] {
 }
 
 /** Returns a reader for a cluster's Kubernetes API. */
-export function kubeReader(client: Pick<KubeClient, "list">, signal?: AbortSignal): KubeReader {
+export function kubeReader(
+  client: Pick<KubeClient, "list">,
+  signal?: AbortSignal,
+): Required<KubeReader> {
   const call = signal ? { signal } : {};
   return {
     nodes: async () => (await client.list<KubeNode>(TYPES.nodes, {}, call)).items,
     pods: async (labelSelector) => {
       const select = { namespace: "kube-system", labelSelector };
       return (await client.list<KubePod>(TYPES.pods, select, call)).items;
+    },
+    async isWithoutDns() {
+      const has = async (type: ResourceType, name: string) => {
+        const select = { namespace: "kube-system", fieldSelector: `metadata.name=${name}` };
+        return (await client.list(type, select, call)).items.length > 0;
+      };
+      // This object is applied after those of kube-proxy and CoreDNS.
+      return await has(TYPES.configMaps, "kubeconfig-in-cluster") &&
+        !await has(TYPES.deployments, "coredns");
     },
   };
 }

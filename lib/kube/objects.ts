@@ -57,6 +57,7 @@ export interface ResourceType {
 export const TYPES = {
   nodes: { apiVersion: "v1", plural: "nodes", namespaced: false },
   pods: { apiVersion: "v1", plural: "pods", namespaced: true },
+  configMaps: { apiVersion: "v1", plural: "configmaps", namespaced: true },
   endpoints: { apiVersion: "v1", plural: "endpoints", namespaced: true },
   daemonSets: { apiVersion: "apps/v1", plural: "daemonsets", namespaced: true },
   events: { apiVersion: "v1", plural: "events", namespaced: true },

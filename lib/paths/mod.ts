@@ -51,6 +51,9 @@ export const CRI_DIRECTORIES = ["/etc/cri/", "/var/cri/conf.d/"] as const;
 /** Matches files with additional settings of the containerd for pods. */
 export const CONTAINERD_SETTINGS = /^\/+var\/+cri\/+conf\.d\/+[^/]+\.toml$/;
 
+/** Matches the files for such settings in Talos 1.x. The first group is their name. */
+export const CONTAINERD_PARTS = /^\/etc\/cri\/conf\.d\/([^/]+)\.part$/;
+
 /** Removes double slashes and `.` from a path, which do not change what it names. */
 export function plainPath(path: string): string {
   return path.replaceAll(/\/(\.?\/)+/g, "/");

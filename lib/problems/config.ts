@@ -50,6 +50,14 @@ export const CONFIG_PROBLEMS = {
     graceMs: 0,
     failsTrial: true,
   },
+  // DHCP may still be answering.
+  "config.noAddress": {
+    summary: "The machine has no address in the subnets of a setting",
+    remedy: 'compare {subject} with "talosctl get addresses"',
+    explains: ["service.down/kubelet", "service.down/etcd", "service.startFailed/etcd"],
+    graceMs: 20_000,
+    failsTrial: true,
+  },
   "config.settingFailed": {
     summary: "A setting cannot be applied",
     remedy: "correct the setting; the node keeps trying",

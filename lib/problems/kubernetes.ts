@@ -128,6 +128,14 @@ export const KUBERNETES_PROBLEMS = {
     graceMs: 90_000,
     failsTrial: false,
   },
+  "node.changeRefused": {
+    summary: "Kubernetes does not let the node change a label or taint",
+    remedy: "make the change with kubectl",
+    explains: [],
+    graceMs: 0,
+    failsTrial: false,
+    isMinor: true,
+  },
   "node.pressure": {
     summary: "The node is short of a resource, so pods are evicted",
     remedy: '"kubectl describe node" shows which pods use it',

@@ -113,8 +113,25 @@ export interface ExtraVolume {
   readonly readonly: boolean;
 }
 
+/** Values in the format of another program. */
+type FreeForm = Readonly<Record<string, unknown>>;
+
+/** Settings of any static pod. They are absent unless the user has set them. */
+export interface PodSettings {
+  readonly env?: Readonly<Record<string, string>>;
+  readonly resources?: {
+    readonly requests?: Readonly<Record<string, string>>;
+    readonly limits?: Readonly<Record<string, string>>;
+  };
+}
+
 /** Settings of the API server. */
-export interface ApiServerConfig {
+export interface ApiServerConfig extends PodSettings {
+  readonly admissionControl?: readonly {
+    readonly name?: string;
+    readonly configuration?: FreeForm;
+  }[];
+  readonly auditPolicy?: FreeForm;
   readonly image: string;
   readonly cloudProvider: string;
   readonly controlPlaneEndpoint: string;
@@ -126,7 +143,7 @@ export interface ApiServerConfig {
 }
 
 /** Settings of the controller manager. */
-export interface ControllerManagerConfig {
+export interface ControllerManagerConfig extends PodSettings {
   readonly image: string;
   readonly cloudProvider: string;
   readonly podCIDR: string;
@@ -136,7 +153,8 @@ export interface ControllerManagerConfig {
 }
 
 /** Settings of the scheduler. */
-export interface SchedulerConfig {
+export interface SchedulerConfig extends PodSettings {
+  readonly config?: FreeForm;
   readonly image: string;
   readonly extraArgs: Readonly<Record<string, string>>;
   readonly extraVolumes: readonly ExtraVolume[];
@@ -154,10 +172,12 @@ export interface SystemManifestsConfig {
   readonly proxyImage: string;
   readonly proxyMode: string;
   readonly proxyExtraArgs: Readonly<Record<string, string>>;
+  readonly coreDNSDisabled?: boolean;
   readonly coreDNSImage: string;
   readonly dnsServiceIP: string;
   readonly dnsServiceIPv6: string;
   readonly flannelEnabled: boolean;
+  readonly flannelExtraArgs?: readonly string[];
   readonly flannelImage: string;
   readonly flannelCNIImage: string;
 }

@@ -88,6 +88,14 @@ export const Endpoint = define<EndpointSpec>({
   printColumns: [{ name: "Addresses", jsonPath: "{.addresses}" }],
 });
 
+/** The servers of KubePrism by `host:port`, with the result of their last check. */
+export const KubePrismEndpoint = define<{ readonly health: string }>({
+  type: "KubePrismEndpoints.kubernetes.talos.dev",
+  namespace: "controlplane",
+  initials: false,
+  printColumns: [{ name: "Health", jsonPath: "{.health}" }],
+});
+
 /** The CA of etcd. */
 export interface RootEtcdSpec {
   readonly etcdCA: PemPair;

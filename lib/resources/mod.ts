@@ -91,6 +91,7 @@ export {
   type EtcdSecretsSpec,
   EXTRAS,
   K8S_CERTS,
+  KubePrismEndpoint,
   KUBERNETES_ENDPOINT,
   type KubernetesObject,
   KubernetesSecrets,

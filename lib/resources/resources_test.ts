@@ -85,6 +85,7 @@ const CONTRACT: readonly (readonly [string, string, string, string, string])[] =
   ["CaStatuses.secrets.talos.dev", "CaStatus", "secrets", "", "Signed By,Accepted,Waiting For"],
   // Kinds of later Talos releases.
   ["Endpoints.kubernetes.talos.dev", "Endpoint", "controlplane", "", "Addresses"],
+  ["KubePrismEndpoints.kubernetes.talos.dev", "KubePrismEndpoint", "controlplane", "", "Health"],
   [
     "LinkStatuses.net.talos.dev",
     "LinkStatus",

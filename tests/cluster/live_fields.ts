@@ -41,7 +41,12 @@ export interface Row {
 }
 
 /** Fields that no row can test, with the reason. */
-export const WITHOUT_EFFECT = { "cluster.podCheckpointer.image": "it is accepted for old files" };
+export const WITHOUT_EFFECT = {
+  "cluster.podCheckpointer.image": "it is accepted for old files",
+  "machine.kubelet.nodeIP": "it needs a second network",
+  "cluster.etcd.advertisedSubnets": "it needs a second network",
+  "cluster.etcd.listenSubnets": "it needs a second network",
+};
 
 /** A manifest for a web server, which has to put the request's header `X-Name` in its place. */
 export const MANIFEST = (name: string): string =>
@@ -93,6 +98,7 @@ export function liveFields(
     ...secretRows(row("container"), base, next, other),
     ...clusterRows(row("container"), server),
     ...kubernetesRows(row("kubernetes"), base),
+    ...laterRows(row("container"), row("kubernetes"), server),
     row("machine")(
       { "machine.time.servers": ["192.0.2.123"] },
       (node) => node.talosctl("time").catch(String),
@@ -315,8 +321,13 @@ function clusterRows(row: MakeRow, server: string): Row[] {
   return [
     row(
       { "cluster.controlPlane.endpoint": "https://10.0.2.107:7443" },
-      read("/etc/kubernetes/bootstrap-kubeconfig"),
+      kubeconfig,
       "10.0.2.107:7443",
+    ),
+    row(
+      { "machine.features.kubePrism": { enabled: true, port: 7446 } },
+      read("/etc/kubernetes/bootstrap-kubeconfig"),
+      "127.0.0.1:7446",
     ),
     row(
       { "cluster.controlPlane.localAPIServerPort": 7443 },
@@ -348,6 +359,60 @@ function clusterRows(row: MakeRow, server: string): Row[] {
       const pem = await read("/var/lib/kubelet/pki/kubelet-client-current.pem")(node);
       return inspectCertificate(pem).subject.commonName ?? "";
     }, "renamed.live.test"),
+  ];
+}
+
+/** Settings of Kubernetes from Talos 1.x. kubernetes_settings_test.ts has those for networks. */
+function laterRows(row: MakeRow, running: MakeRow, server: string): Row[] {
+  const kubelet = read("/etc/kubernetes/kubelet.yaml");
+  const [manifests, pods] = [get("manifests"), kubectl("pods", "-n", "kube-system")];
+  const cloud = { enabled: true, manifests: [`${server}/cloud`] };
+  const admission = [{ name: "PodSecurity", configuration: { defaults: { warn: "privileged" } } }];
+  return [
+    row({ "machine.kubelet.extraConfig": { maxPods: 66 } }, kubelet, "maxPods: 66"),
+    row({ "machine.kubelet.clusterDNS": ["192.0.2.54"] }, kubelet, "192.0.2.54"),
+    row(
+      { "machine.kubelet.defaultRuntimeSeccompProfileEnabled": false },
+      kubelet,
+      "seccompDefault: false",
+    ),
+    row({ "cluster.coreDNS.disabled": true }, manifests, /^(?![^]*id: \S*core-dns)/),
+    row(
+      { "cluster.externalCloudProvider": cloud },
+      get("kcpc"),
+      /external[^]*\/cloud|\/cloud[^]*external/,
+    ),
+    row(
+      { "cluster.apiServer.admissionControl": admission },
+      secret("admission-control-config.yaml"),
+      "warn: privileged",
+    ),
+    row(
+      { "cluster.apiServer.auditPolicy": { rules: [{ level: "None" }] } },
+      secret("auditpolicy.yaml"),
+      "level: None",
+    ),
+    ...["Labels", "Annotations", "Taints"].map((kind) =>
+      running(
+        { [`machine.node${kind}`]: { [`live.test/${kind}`]: "PreferNoSchedule" } },
+        kubectl("nodes"),
+        new RegExp(`live.test/${kind}(:|\n)`),
+      )
+    ),
+    ...["apiServer", "controllerManager", "scheduler"].flatMap((name, i) => [
+      running({ [`cluster.${name}.env`]: { LIVE: name } }, pods, `value: ${name}`),
+      running({ [`cluster.${name}.resources`]: { requests: { cpu: `7${i}m` } } }, pods, `: 7${i}m`),
+    ]),
+    running(
+      { "cluster.scheduler.config": { parallelism: 7 } },
+      ofProcess(/\/kube-scheduler /, "cmdline"),
+      "--config=",
+    ),
+    running(
+      { "cluster.network.cni.flannel.extraArgs": ["--iface=eth0"] },
+      ofProcess(/flanneld/, "cmdline"),
+      "--iface=eth0",
+    ),
   ];
 }
 

@@ -22,18 +22,18 @@ rootTest("talosctl 1.12: a node accepts the files of gen config, and keeps their
   await using folder = await temporaryFolder();
   const args = ["gen", "config", "test", "https://10.0.0.1:6443", "--output", folder.path];
   await output("unshare", ["--net", PROGRAM, ...args]);
-  const read = async (name: string, warned: readonly string[]) => {
+  const read = async (name: string) => {
     const parsed = parseConfig(await Deno.readFile(`${folder.path}/${name}.yaml`));
     const { errors, warnings } = validateConfig(parsed, { mode: "metal" });
     assert.deepEqual(errors, []);
-    const always = ["documents[1].auto", "machine.features", "machine.install.image"];
-    assert.deepEqual(warnings.map(({ path }) => formatPath(path)).sort(), [...always, ...warned]);
+    const always = ["documents[1].auto", "machine.features.hostDNS", "machine.install.image"];
+    assert.deepEqual(warnings.map(({ path }) => formatPath(path)).sort(), always);
     const { config } = currentConfig(parsed.config!);
     assert.equal(secretsFault(undefined, config), undefined);
     return config;
   };
-  await read("worker", []);
-  const config = await read("controlplane", ["machine.nodeLabels"]);
+  await read("worker");
+  const config = await read("controlplane");
   const { cluster } = config;
   const secret = cluster.secretboxEncryptionSecret;
   assert.deepEqual(parse(encryptionConfig(rootKubernetes(config))).resources[0].providers, [

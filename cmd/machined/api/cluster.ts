@@ -158,8 +158,8 @@ function restorer(machine: Machine, hostNames: () => HostNames) {
   ): Promise<void> => {
     const { data, snapshotFile } = machine.etcd;
     await data.make();
-    const extraArgs = machine.config.running.value?.config.cluster.etcd?.extraArgs;
-    const spec = restoreContainer(memberIdentity(hostNames(), extraArgs), { skipHashCheck });
+    const etcd = machine.config.running.value?.config.cluster.etcd;
+    const spec = restoreContainer(memberIdentity(hostNames(), etcd), { skipHashCheck });
     const image = () => etcdImage(machine);
     const log = machine.logs.writer("etcd");
     const container = { ...machine.containers, id: "etcd-restore", image, spec: () => spec, log };

@@ -60,7 +60,11 @@ async function makeNode(
   const sandbox = { state: PodSandboxState.SANDBOX_READY, annotations: {} };
   const machine = {
     host: { power },
-    config: { running: { value: { config: { machine: { type: "controlplane" }, cluster: {} } } } },
+    config: {
+      running: {
+        value: { config: { machine: { type: "controlplane" }, cluster: { controlPlane: {} } } },
+      },
+    },
     services: { status: () => ({ state: "Running" }) },
     containers: { cri: { listPodSandbox: async () => ({ items: [sandbox] }) } },
     etcd: { access: { kube: async () => isApiUp ? kube : assert.fail("connection refused") } },

@@ -62,7 +62,7 @@ async function clusterMembers(
   signal: AbortSignal,
 ): Promise<Pick<Answer, "members">> {
   try {
-    using kube = await access.kube();
+    using kube = await access.anyKube();
     const { controlPlane, workers } = membersOf(await kubeReader(kube, signal).nodes());
     return { members: { controlPlanes: [...controlPlane], workers: [...workers], complete: true } };
   } catch {

@@ -17,6 +17,8 @@ export interface HealthyParts {
   readonly node?: string;
   /** The endpoint through which the node was read. */
   readonly endpoint?: string;
+  /** Set if the endpoint did not answer, and the node was read through KubePrism. */
+  readonly isEndpointDown?: boolean;
   /** Set if a default gateway responded. */
   readonly gateway?: boolean;
   /** Set if the API had a current certificate. */

@@ -50,6 +50,8 @@ export class EtcdAccess {
       readonly addresses: () => readonly string[];
       /** URL of its own member. Default: on loopback. */
       readonly localUrl?: string;
+      /** Returns the URL of KubePrism, if it is on. */
+      readonly balancerUrl?: () => string | undefined;
     },
   ) {}
 
@@ -80,6 +82,11 @@ export class EtcdAccess {
     return new KubeClient(kubeTarget(endpoint ?? root.endpoint, root, certificates));
   }
 
+  /** Like `kube()`, through KubePrism if it is on. */
+  async anyKube(): Promise<KubeClient> {
+    return await this.kube(this.deps.balancerUrl?.());
+  }
+
   /**
    * Returns the URLs of the other members. Each runs next to an API server, and Kubernetes lists those as the endpoints
    * of its own service.
@@ -87,9 +94,18 @@ export class EtcdAccess {
    * @throws {KubeError | UnreachableError} if no API server responds at the control plane's endpoint
    */
   async others(signal: AbortSignal): Promise<string[]> {
-    using kube = await this.kube();
     const own = new Set(this.deps.addresses());
-    return (await apiServerAddresses(kube, { signal })).filter((ip) => !own.has(ip)).map(clientUrl);
+    const ask = async (url?: string) => {
+      using kube = await this.kube(url);
+      const others = (await apiServersOf(kube, { signal })).filter(({ ip }) => !own.has(ip));
+      const chosen = await chosenAddresses(kube, { signal }).catch(() => undefined);
+      return others.map(({ ip }) => clientUrl(chosen?.get(ip) ?? ip));
+    };
+    // The error of the endpoint says more than that of KubePrism.
+    return await ask().catch((error) => {
+      const url = this.deps.balancerUrl?.();
+      return url ? ask(url).catch(() => Promise.reject(error)) : Promise.reject(error);
+    });
   }
 
   /**
@@ -240,6 +256,7 @@ export function etcdParts(
   deps: {
     readonly state: StateReader;
     readonly addresses: () => readonly string[];
+    readonly balancerUrl: () => string | undefined;
     /** Whether STATE is mounted. */
     readonly hasState: () => boolean;
   },
@@ -280,7 +297,10 @@ export function localApiUrl({ localPort }: { readonly localPort: number }): stri
 
 /** The parts of the Endpoints object that name addresses. */
 interface Endpoints {
-  readonly subsets?: readonly { readonly addresses?: readonly { readonly ip: string }[] }[];
+  readonly subsets?: readonly {
+    readonly addresses?: readonly { readonly ip: string }[];
+    readonly ports?: readonly { readonly port: number }[];
+  }[];
 }
 
 /** How long to look for other members. After that, only the local one is called. */
@@ -289,11 +309,33 @@ const ENDPOINT_TIMEOUT_MS = 10_000;
 /** The kubeconfig that the kubelet writes when it has a certificate. */
 export const KUBELET_KUBECONFIG = "/etc/kubernetes/kubeconfig-kubelet";
 
-/** Returns the addresses of the API servers, which Kubernetes lists as the endpoints of its own service. */
-export async function apiServerAddresses(kube: KubeClient, call: KubeCall): Promise<string[]> {
+/** The annotation of a Node with the address of its member, if subnets have chosen it. */
+export const ETCD_ADDRESS = "talos.dev/etcd-address";
+
+/** Returns these addresses by those of their Nodes, at which etcd may not listen. */
+async function chosenAddresses(kube: KubeClient, call: KubeCall): Promise<Map<string, string>> {
+  const select = { labelSelector: "node-role.kubernetes.io/control-plane" };
+  const { items } = await kube.list(TYPES.nodes, select, call);
+  return new Map(items.flatMap(({ metadata, status }) => {
+    const chosen = metadata.annotations?.[ETCD_ADDRESS];
+    const { addresses = [] } = (status ?? {}) as { addresses?: { address: string }[] };
+    return chosen ? addresses.map(({ address }) => [address, chosen] as const) : [];
+  }));
+}
+
+/** Where an API server listens. */
+export interface ApiServer {
+  readonly ip: string;
+  readonly port: number;
+}
+
+/** Returns the API servers, which Kubernetes lists as the endpoints of its own service. */
+export async function apiServersOf(kube: KubeClient, call: KubeCall): Promise<ApiServer[]> {
   const place = { namespace: "default", name: "kubernetes" };
   const endpoints = await kube.find<Endpoints>(TYPES.endpoints, place, call);
-  return (endpoints?.subsets ?? []).flatMap(({ addresses = [] }) => addresses.map(({ ip }) => ip));
+  return (endpoints?.subsets ?? []).flatMap(({ addresses = [], ports }) =>
+    addresses.map(({ ip }) => ({ ip, port: ports?.[0]?.port ?? 6443 }))
+  );
 }
 
 /** The kubeconfig of the kubelet that was parsed last. It is read every few seconds and rarely changes. */

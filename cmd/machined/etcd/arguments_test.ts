@@ -61,7 +61,7 @@ Deno.test("etcdArguments() refuses a flag that the node sets itself", () => {
 Deno.test("memberIdentity() has the address that the configuration advertises", () => {
   const host = { hostname: "a", addresses: ["203.0.113.7", "10.5.0.2"] };
   const addressOf = (url: string) =>
-    memberIdentity(host, { "initial-advertise-peer-urls": url }).address;
+    memberIdentity(host, { extraArgs: { "initial-advertise-peer-urls": url } }).address;
   assert.equal(memberIdentity(host).address, "203.0.113.7");
   assert.equal(addressOf("https://10.5.0.2:2380"), "10.5.0.2");
   assert.equal(addressOf("https://[fd00::2]:2380"), "fd00::2");
@@ -79,3 +79,19 @@ for (
     assert.equal(primaryAddress(addresses), want);
   });
 }
+
+Deno.test("etcdArguments() advertises and listens only in the configured subnets", () => {
+  const host = { hostname: "a", addresses: ["203.0.113.7", "10.1.0.2", "fd00::2"] };
+  const urls = (config: Parameters<typeof memberIdentity>[1]) =>
+    etcdArguments(memberIdentity(host, config), { state: "existing", initialCluster: [] }, {})
+      .filter((arg) => /^--(listen|advertise)/.test(arg)).map((arg) => arg.replace(/.*=/, ""));
+  const advertisedSubnets = ["10.0.0.0/8"];
+  assert.deepEqual(urls({ advertisedSubnets }), [
+    "https://10.1.0.2:2380",
+    "https://127.0.0.1:2379,https://10.1.0.2:2379",
+    "https://10.1.0.2:2379",
+  ]);
+  const [peers] = urls({ advertisedSubnets, listenSubnets: ["fd00::/8"] });
+  assert.equal(peers, "https://10.1.0.2:2380,https://[fd00::2]:2380");
+  assert.throws(() => urls({ advertisedSubnets: ["192.0.2.0/24"] }), /no address in the subnets/);
+});

@@ -280,6 +280,8 @@ export const LOCAL_ETCD = `https://127.0.0.1:${ETCD_CLIENT_PORT}`;
 export interface MemberIdentity {
   readonly name: string;
   readonly address: string;
+  /** The addresses to listen on. Default: all. */
+  readonly listen?: readonly string[];
 }
 
 /** Returns the URL of a member for other members. */

@@ -21,11 +21,11 @@ import { UnreachableError } from "$lib/secure_http/mod.ts";
 import type { Clock } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { UNNAMED } from "../identity/names.ts";
+import { etcdAddresses, type EtcdSubnets } from "../identity/subnets.ts";
 import type { EtcdAccess } from "./access.ts";
 import {
   clientUrl,
   type DataDirectory,
-  ETCD_CLIENT_PORT,
   ETCD_DATA_DIR,
   ETCD_PEER_PORT,
   ETCD_PKI_DIR,
@@ -347,7 +347,7 @@ export interface MemberPlan {
  * @throws {RangeError} for a flag in the configuration that is not allowed
  */
 export function etcdArguments(
-  { name, address }: MemberIdentity,
+  { name, address, listen }: MemberIdentity,
   { state, initialCluster }: MemberPlan,
   extraArgs: Readonly<Record<string, string>>,
 ): string[] {
@@ -357,12 +357,12 @@ export function etcdArguments(
       `Cannot start etcd: extra arg "${denied}" of cluster.etcd.extraArgs is not allowed`,
     );
   }
-  const all = isIP(address) === 6 ? "[::]" : "0.0.0.0";
+  const all = [isIP(address) === 6 ? "::" : "0.0.0.0"];
   const flags: Record<string, string> = {
     "name": name,
     "data-dir": ETCD_DATA_DIR,
-    "listen-peer-urls": `https://${all}:${ETCD_PEER_PORT}`,
-    "listen-client-urls": `https://${all}:${ETCD_CLIENT_PORT}`,
+    "listen-peer-urls": (listen ?? all).map(peerUrl).join(","),
+    "listen-client-urls": (listen ? ["127.0.0.1", ...listen] : all).map(clientUrl).join(","),
     "initial-advertise-peer-urls": peerUrl(address),
     "advertise-client-urls": clientUrl(address),
     "initial-cluster-state": state,
@@ -389,22 +389,30 @@ function certificateFlags(prefix: "" | "peer-"): Record<string, string> {
 
 /**
  * Returns the name and address of this machine's member. On a machine with several networks, users can choose the
- * address with `initial-advertise-peer-urls` in `extraArgs`.
+ * address with subnets, or with `initial-advertise-peer-urls` in `extraArgs`.
  *
  * @throws {Error} while it has no name, or no address that others can reach
  */
 export function memberIdentity(
   { hostname, addresses }: { readonly hostname: string; readonly addresses: readonly string[] },
-  extraArgs: Readonly<Record<string, string>> = {},
+  config: EtcdSubnets & { readonly extraArgs?: Readonly<Record<string, string>> } = {},
 ): MemberIdentity {
+  const { extraArgs = {} } = config;
+  const { advertised, listen } = etcdAddresses(config, addresses);
+  if (advertised?.length === 0 || listen?.length === 0) {
+    throw new Error(
+      "Cannot start etcd: this machine has no address in the subnets of cluster.etcd",
+    );
+  }
   const [url = ""] = (extraArgs["initial-advertise-peer-urls"] ?? "").split(",");
   const chosen = URL.parse(url)?.hostname.replace(/^\[|\]$/g, "") ?? "";
-  const address = isIP(chosen) === 0 ? primaryAddress(addresses) : chosen;
+  const address = isIP(chosen) === 0 ? advertised?.[0] ?? primaryAddress(addresses) : chosen;
   if (address === undefined) {
     throw new Error("Cannot start etcd: this machine has no address that others can reach");
   }
   if (hostname === UNNAMED) throw new Error("Cannot start etcd: this machine has no host name yet");
-  return { name: hostname, address };
+  const own = addresses.filter((one) => one === address || listen?.includes(one));
+  return { name: hostname, address, ...listen ? { listen: own } : {} };
 }
 
 /** Returns whether the machine has lost the address `used`, and has another one instead. */

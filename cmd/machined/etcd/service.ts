@@ -22,6 +22,7 @@ import { clusterEnvironment, type Environment } from "../config/environment.ts";
 import type { ConfigStore } from "../config/store.ts";
 import type { Containers } from "../containers/containers.ts";
 import { type HostNames, UNNAMED, WAITING_FOR_NAME } from "../identity/names.ts";
+import { etcdAddresses } from "../identity/subnets.ts";
 import type { ControlPlaneNames } from "../identity/trust.ts";
 import { replaceFiles } from "../init/files.ts";
 import { CA_WARNING_MS, dialHealth } from "../process/daemons.ts";
@@ -88,10 +89,24 @@ export function etcdService(deps: EtcdServiceDeps): Service {
   let prepared: { identity: MemberIdentity; plan: MemberPlan; ca: string } | undefined;
   const environment = () => clusterEnvironment(machine.config.running.value?.config);
   let started: MemberStart | undefined;
+  const currentSubnets = () => {
+    const { advertisedSubnets = [], listenSubnets = [] } = etcdConfig(machine) ?? {};
+    return JSON.stringify([advertisedSubnets, listenSubnets]);
+  };
+  /** Those of the last start. */
+  let subnets = "";
+  /** Once subnets have chosen the address, no other address of the machine is valid for peers. */
+  let isChosen = false;
+  // etcd would not start again.
+  const lacksAddress = () =>
+    Object.values(etcdAddresses(etcdConfig(machine), deps.hostNames().addresses))
+      .some(({ length }) => length === 0);
   /** The addresses of this machine at the last successful report to the cluster. */
   let reported = "";
   const report = async (signal: AbortSignal) => {
-    const { addresses } = deps.hostNames();
+    const addresses = isChosen && prepared
+      ? [prepared.identity.address]
+      : deps.hostNames().addresses;
     const isConfigured = "initial-advertise-peer-urls" in (etcdConfig(machine)?.extraArgs ?? {});
     if (reported === addresses.join() || isConfigured) return;
     try {
@@ -106,7 +121,9 @@ export function etcdService(deps: EtcdServiceDeps): Service {
     id: "etcd",
     dependsOn: ["cri", "networkd", "timed"],
     apiRestart: true,
-    isOutdated: () => started !== undefined && isOutdated(started, deps.hostNames(), environment()),
+    isOutdated: () =>
+      started !== undefined && !lacksAddress() &&
+      (subnets !== currentSubnets() || isOutdated(started, deps.hostNames(), environment())),
     async prepare(signal, { preparing }) {
       started = undefined;
       const { state } = machine.runtime;
@@ -116,7 +133,9 @@ export function etcdService(deps: EtcdServiceDeps): Service {
       const ca = await writeSecrets(state, pkiDirectory, signal).finally(() => issued.abort());
       await data.make();
       await checkOrigin(data, ca);
-      const identity = memberIdentity(deps.hostNames(), etcdConfig(machine)?.extraArgs);
+      const identity = memberIdentity(deps.hostNames(), etcdConfig(machine));
+      subnets = currentSubnets();
+      isChosen ||= identity.listen !== undefined;
       const isOwn = deps.hostNames().addresses.includes(identity.address);
       started = {
         name: identity.name,

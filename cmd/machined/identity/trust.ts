@@ -173,6 +173,8 @@ export class ControlPlaneNames {
   constructor(
     readonly options: {
       readonly directory: string;
+      /** Default: `control-planes`. */
+      readonly file?: string;
       /** Whether STATE is mounted. */
       readonly available: () => boolean;
     },
@@ -206,6 +208,6 @@ export class ControlPlaneNames {
   }
 
   get #path(): string {
-    return join(this.options.directory, "control-planes");
+    return join(this.options.directory, this.options.file ?? "control-planes");
   }
 }

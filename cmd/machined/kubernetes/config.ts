@@ -18,25 +18,30 @@ import {
   KubernetesControlPlaneConfig,
   MACHINE_TYPE,
   MachineType,
+  NodeAddress,
   type SchedulerConfig,
   type SystemManifestsConfig,
 } from "$lib/resources/mod.ts";
 import { clusterNetwork, dnsServiceIps } from "../config/cluster_network.ts";
 import { MachineConfigResource } from "../config/store.ts";
 import { LOCAL_ETCD } from "../etcd/data.ts";
+import { hostNames } from "../identity/names.ts";
+import { nodeAddresses } from "../identity/subnets.ts";
 
 const API_PORT = 6443;
 /** ID prefix that sorts the manifests of the pod network before those of the user. */
 const CNI_PRIORITY = "05";
+const CLOUD_PRIORITY = "30";
 const EXTRA_PRIORITY = "99";
 
 /** Returns the settings of the control plane components. Empty on a worker. */
 export function controlPlaneConfigs(
   config: MachineConfig,
+  addresses: readonly string[] = [],
 ): ControlPlaneConfigs | Record<never, never> {
   if (!isControlPlane(config)) return {};
   return {
-    "kube-apiserver": apiServer(config),
+    "kube-apiserver": apiServer(config, addresses),
     "kube-controller-manager": controllerManager(config),
     "kube-scheduler": scheduler(config),
     "system-manifests": systemManifests(config),
@@ -50,16 +55,25 @@ export function localApiPort({ cluster: { controlPlane, apiServer } }: MachineCo
   return flag || (controlPlane.localAPIServerPort ?? API_PORT);
 }
 
-function apiServer(config: MachineConfig): ApiServerConfig {
+/** Returns those of the fields that are set. */
+function given<T extends object, K extends keyof T>(section: T | undefined, ...keys: K[]) {
+  const entries = keys.flatMap((key) => section?.[key] === undefined ? [] : [[key, section[key]]]);
+  return Object.fromEntries(entries) as Partial<Pick<T, K>>;
+}
+
+function apiServer(config: MachineConfig, addresses: readonly string[]): ApiServerConfig {
   const { apiServer, controlPlane } = config.cluster;
+  // With the flag, the pod restarts when another address is chosen.
+  const [address] = nodeAddresses(config, addresses) ?? [];
   return {
+    ...given(apiServer, "env", "resources", "admissionControl", "auditPolicy"),
     image: configuredImages(config).apiServer,
     cloudProvider: "",
     controlPlaneEndpoint: controlPlane.endpoint,
     etcdServers: [LOCAL_ETCD],
     localPort: localApiPort(config),
     serviceCIDR: clusterNetwork(config).serviceSubnets.join(","),
-    extraArgs: apiServer?.extraArgs ?? {},
+    extraArgs: { ...address ? { "advertise-address": address } : {}, ...apiServer?.extraArgs },
     extraVolumes: volumes(apiServer),
   };
 }
@@ -68,8 +82,9 @@ function controllerManager(config: MachineConfig): ControllerManagerConfig {
   const { controllerManager } = config.cluster;
   const { podSubnets, serviceSubnets } = clusterNetwork(config);
   return {
+    ...given(controllerManager, "env", "resources"),
     image: configuredImages(config).controllerManager,
-    cloudProvider: "",
+    cloudProvider: config.cluster.externalCloudProvider?.enabled ? "external" : "",
     podCIDR: podSubnets.join(","),
     serviceCIDR: serviceSubnets.join(","),
     extraArgs: controllerManager?.extraArgs ?? {},
@@ -80,6 +95,7 @@ function controllerManager(config: MachineConfig): ControllerManagerConfig {
 function scheduler(config: MachineConfig): SchedulerConfig {
   const { scheduler } = config.cluster;
   return {
+    ...given(scheduler, "env", "resources", "config"),
     image: configuredImages(config).scheduler,
     extraArgs: scheduler?.extraArgs ?? {},
     extraVolumes: volumes(scheduler),
@@ -101,10 +117,12 @@ function systemManifests(config: MachineConfig): SystemManifestsConfig {
     proxyImage: configuredImages(config).proxy,
     proxyMode: proxy?.mode ?? "nftables",
     proxyExtraArgs: proxy?.extraArgs ?? {},
+    ...coreDNS?.disabled ? { coreDNSDisabled: true } : {},
     coreDNSImage: coreDNS?.image ?? IMAGES.coreDns,
     dnsServiceIP,
     dnsServiceIPv6: dnsIps.find((ip) => ip !== dnsServiceIP && ip.includes(":")) ?? "",
     flannelEnabled: !["custom", "none"].includes(cni?.name ?? "flannel"),
+    ...cni?.flannel?.extraArgs ? { flannelExtraArgs: cni.flannel.extraArgs } : {},
     flannelImage: IMAGES.flannel,
     flannelCNIImage: IMAGES.flannelCni,
   };
@@ -112,11 +130,13 @@ function systemManifests(config: MachineConfig): SystemManifestsConfig {
 
 function extraManifests({ cluster }: MachineConfig): ExtraManifestsConfig {
   const { network: { cni } = {}, extraManifests = [], extraManifestHeaders = {} } = cluster;
-  const { inlineManifests = [] } = cluster;
+  const { inlineManifests = [], externalCloudProvider: cloud } = cluster;
   const cniUrls = cni?.name === "custom" ? cni.urls ?? [] : [];
   return {
     extraManifests: [
       ...cniUrls.map((url): ExtraManifest => ({ url, priority: CNI_PRIORITY, extraHeaders: {} })),
+      ...(cloud?.enabled ? cloud.manifests ?? [] : [])
+        .map((url): ExtraManifest => ({ url, priority: CLOUD_PRIORITY, extraHeaders: {} })),
       ...extraManifests.map((url): ExtraManifest => ({
         url,
         priority: EXTRA_PRIORITY,
@@ -163,13 +183,13 @@ export function volumeName(mountPath: string): string {
 /** Updates the KubernetesControlPlaneConfig resources on control planes. */
 export class K8sControlPlaneController implements Controller {
   readonly name = "config.K8sControlPlaneController";
-  readonly inputs = [weak(MachineConfigResource, ACTIVE_CONFIG)];
+  readonly inputs = [weak(MachineConfigResource, ACTIVE_CONFIG), weak(NodeAddress)];
   readonly outputs = [exclusive(KubernetesControlPlaneConfig)];
 
   async run(rt: ControllerRuntime): Promise<void> {
     for await (const pass of rt.passes()) {
       const config = (await pass.find(MachineConfigResource, ACTIVE_CONFIG))?.config;
-      const specs = config ? controlPlaneConfigs(config) : {};
+      const specs = config ? controlPlaneConfigs(config, hostNames(config).addresses) : {};
       for (const [id, spec] of Object.entries(specs)) {
         await pass.put(KubernetesControlPlaneConfig, id, spec);
       }

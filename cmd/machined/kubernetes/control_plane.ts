@@ -16,14 +16,10 @@ import {
   type ApiServerConfig,
   type ControllerManagerConfig,
   type ControlPlaneConfigs,
-  Endpoint,
   K8S_CERTS,
-  KUBERNETES_ENDPOINT,
   KubernetesControlPlaneConfig,
   type KubernetesObject,
   KubernetesSecrets,
-  MACHINE_TYPE,
-  MachineType,
   ProblemResource,
   putProblems,
   ROOT_K8S,
@@ -39,9 +35,10 @@ import type { SecureTarget } from "$lib/secure_http/mod.ts";
 import { systemClock } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { type Environment, outsideClient } from "../config/environment.ts";
-import { apiServerAddresses, kubeletTarget, kubeTarget, localApiUrl } from "../etcd/access.ts";
+import { apiServersOf, kubeletTarget, kubeTarget, localApiUrl } from "../etcd/access.ts";
 import { BootstrapStatusController, type EtcdKeys } from "../etcd/bootstrap_status.ts";
 import { CaStatusController, type CaStatusDeps } from "./ca_status.ts";
+import { EndpointController, type EndpointDeps } from "./endpoint.ts";
 import { KubeletApprovalController, type KubeletApprovalDeps } from "./kubelet_approval.ts";
 import { previousInUse } from "./kubelet_image.ts";
 import {
@@ -289,19 +286,22 @@ export interface KubernetesDeps {
 
 /** Returns the side effects for a real node. */
 export function hostKubernetes(
-  { nodename, environment, apiSettings, controlPlaneNames, images, localEtcd, isReconfigured, log }:
-    {
-      /** Whether the configuration of the network has changed since the boot. */
-      readonly isReconfigured: () => boolean;
-      readonly nodename: () => string;
-      readonly environment: () => Environment;
-      readonly apiSettings: CaStatusDeps["apiSettings"];
-      readonly controlPlaneNames: KubeletApprovalDeps["controlPlanes"];
-      readonly images: PodImages;
-      readonly localEtcd: () => Promise<EtcdClient>;
-      readonly log: (line: string) => void;
-    },
+  host: {
+    /** Whether the configuration of the network has changed since the boot. */
+    readonly isReconfigured: () => boolean;
+    readonly nodename: () => string;
+    readonly environment: () => Environment;
+    readonly apiSettings: CaStatusDeps["apiSettings"];
+    readonly controlPlaneNames: KubeletApprovalDeps["controlPlanes"];
+    readonly apiServers: NonNullable<EndpointDeps["apiServers"]>;
+    readonly balancerUrl: () => string | undefined;
+    readonly images: PodImages;
+    readonly localEtcd: () => Promise<EtcdClient>;
+    readonly log: (line: string) => void;
+  },
 ): KubernetesDeps {
+  const { nodename, environment, apiSettings, controlPlaneNames, images } = host;
+  const { apiServers, balancerUrl, localEtcd, isReconfigured, log } = host;
   const open = (target: SecureTarget) => new KubeClient(target);
   const readiness = (): CheckReady => {
     const connection = new KubeConnection(open);
@@ -337,8 +337,10 @@ export function hostKubernetes(
     },
     checkReady: readiness(),
     controlPlanes: {
+      apiServers,
+      balancerUrl,
       asKubelet: () => kubeletTarget(),
-      list: async (target, signal) => await apiServerAddresses(endpoints.to(target), { signal }),
+      list: async (target, signal) => await apiServersOf(endpoints.to(target), { signal }),
       save: (addresses) => controlPlaneNames.save(addresses),
     },
     approval: {
@@ -360,59 +362,4 @@ export function hostKubernetes(
     },
     apply: applyToCluster,
   };
-}
-
-/** Dependencies of `EndpointController`. */
-export interface EndpointDeps {
-  /** Returns the API server's URL with the kubelet's credentials. Undefined before the kubelet has registered. */
-  readonly asKubelet: () => Promise<SecureTarget | undefined>;
-  /** Lists the addresses of all API servers. */
-  readonly list: (target: SecureTarget, signal: AbortSignal) => Promise<readonly string[]>;
-  /** Saves the addresses on a worker, which needs a control plane for the certificate of its API. */
-  readonly save: (addresses: readonly string[]) => Promise<void>;
-}
-
-/** How often to update the addresses of the API servers. */
-const ENDPOINTS_MS = 60_000;
-/** How often to try while no address is known. */
-const FIRST_ENDPOINTS_MS = 10_000;
-
-/** Updates the addresses of the control planes. Keeps the last ones while no API server responds. */
-export class EndpointController implements Controller {
-  readonly name = "k8s.EndpointController";
-  readonly inputs = [
-    weak(MachineType, MACHINE_TYPE),
-    weak(RootSecrets, ROOT_K8S),
-    weak(KubernetesSecrets, K8S_CERTS),
-    weak(Service, "kubelet"),
-  ];
-  readonly outputs = [exclusive(Endpoint)];
-
-  constructor(readonly deps: EndpointDeps) {}
-
-  async run(rt: ControllerRuntime): Promise<void> {
-    let known: readonly string[] = [];
-    for await (const pass of rt.passes()) {
-      pass.keepOutputs();
-      const type = await pass.find(MachineType, MACHINE_TYPE);
-      if (type === undefined || type === "unknown") continue;
-      const root = await pass.find(RootSecrets, ROOT_K8S) as RootKubernetesSpec | undefined;
-      const certificates = await pass.find(KubernetesSecrets, K8S_CERTS);
-      const target = root && certificates
-        ? kubeTarget(root.endpoint, root, certificates)
-        : await this.deps.asKubelet();
-      // Do not log errors, because they are normal while the cluster starts.
-      const found = target ? await this.deps.list(target, rt.signal).catch(() => []) : [];
-      if (found.length > 0) {
-        known = found.toSorted();
-        await pass.put(Endpoint, KUBERNETES_ENDPOINT, { addresses: known });
-        // STATE may be full. The next pass tries again.
-        if (type === "join") await this.deps.save(known).catch(() => {});
-      }
-      // The period varies by 20 %, so that nodes that started together do not all ask at the same time.
-      const spread = 0.8 + 0.4 * Math.random();
-      if (known.length > 0) pass.pollAfter(ENDPOINTS_MS * spread);
-      else pass.requeueAfter(FIRST_ENDPOINTS_MS * spread);
-    }
-  }
 }

@@ -11,7 +11,7 @@ import type { SecureTarget } from "$lib/secure_http/mod.ts";
 import { FakeClock } from "$lib/service/testing.ts";
 import { putControlPlane } from "../controllers_testing.ts";
 import { KUBELET_KUBECONFIG, kubeletTarget } from "../etcd/access.ts";
-import { EndpointController } from "./control_plane.ts";
+import { EndpointController, serversToKeep } from "./endpoint.ts";
 
 function fakeCluster() {
   const asked: SecureTarget[] = [];
@@ -26,7 +26,7 @@ function fakeCluster() {
       list(target: SecureTarget) {
         asked.push(target);
         return it.addresses.length > 0
-          ? Promise.resolve(it.addresses)
+          ? Promise.resolve(it.addresses.map((ip) => ({ ip, port: 6443 })))
           : Promise.reject(new Error("no response"));
       },
     },
@@ -69,7 +69,7 @@ Deno.test("EndpointController keeps the addresses while no API server responds",
 
 Deno.test("EndpointController adds jitter to the interval between its requests", async () => {
   const it = fakeCluster();
-  it.addresses = ["10.5.0.2"];
+  it.addresses = ["10.5.0.2", "10.5.0.3", "10.5.0.4"];
   const clock = new FakeClock();
   const times: number[] = [];
   const list: typeof it.deps.list = (target) => {
@@ -90,6 +90,13 @@ Deno.test("EndpointController adds jitter to the interval between its requests",
   }
   const periods = times.slice(first).map((ms, i) => ms - times[first + i - 1]!);
   assert.ok(new Set(periods).size > 1, `${periods}`);
+});
+
+Deno.test("serversToKeep() remembers control planes that are off until others replace them", () => {
+  const found = (...ips: string[]) => ips.map((ip) => ({ ip, port: 443 }));
+  const former = ["a:443", "b:443", "c:443"];
+  assert.deepEqual(serversToKeep(found("b"), former).toSorted(), former);
+  assert.deepEqual(serversToKeep(found("b", "c", "::2"), former), ["b:443", "c:443", "[::2]:443"]);
 });
 
 Deno.test("kubeletTarget() reads the kubeconfig and the certificate of the kubelet", async () => {

@@ -16,6 +16,7 @@ import { messageOf } from "$lib/text/mod.ts";
 import type { ConfigStore, RunningConfig } from "../config/store.ts";
 import { nodeName } from "../config/cluster_network.ts";
 import { hostNames, UNNAMED, WAITING_FOR_NAME } from "../identity/names.ts";
+import { nodeAddresses } from "../identity/subnets.ts";
 import { type ContainerHost, runContainer } from "../containers/containers.ts";
 import type { Platform } from "../init/platform.ts";
 import { KUBELET_KUBECONFIG, kubeletTarget } from "../etcd/access.ts";
@@ -65,17 +66,25 @@ export function kubeletService(deps: KubeletDeps): Service {
   let started: { readonly plan: KubeletPlan; readonly address: string | undefined } | undefined;
   let last: KubeletPlan | undefined;
   const addresses = () => hostNames(deps.config.running.value?.config).addresses;
+  // The kubelet would choose an address in another network.
+  const lacksAddress = () =>
+    nodeAddresses(configOf(deps.config.running.value), addresses())?.length === 0;
   return {
     id: "kubelet",
     dependsOn: deps.dependsOn,
     apiRestart: true,
     isOutdated: () =>
-      started !== undefined && (hasMoved(started.address, addresses()) ||
+      started !== undefined && !lacksAddress() && (hasMoved(started.address, addresses()) ||
         !isDeepStrictEqual(started.plan, planOf(deps, deps.config.running.value))),
     async run(signal, report) {
       while (!signal.aborted) {
         started = undefined;
         await waitForHostName(deps, signal, report);
+        while (lacksAddress()) {
+          report.preparing("Waiting for an address in machine.kubelet.nodeIP.validSubnets");
+          await systemClock.sleep(NAME_PERIOD_MS, signal);
+          if (signal.aborted) return;
+        }
         const plan = planOf(deps, deps.config.running.value);
         started = { plan, address: primaryAddress(addresses()) };
         if (last && changesAssignments(last, plan)) await dropAssignments("/var/lib/kubelet");
@@ -169,11 +178,8 @@ async function cleanUp({ config, containers, logs }: KubeletDeps): Promise<void>
 }
 
 /** Returns whether the kubelet would refuse the saved state of its CPU and memory managers. */
-export function changesAssignments(...plans: [before: KubeletPlan, after: KubeletPlan]): boolean {
-  const [before, after] = plans.map(({ spec: { args = [] } }) =>
-    args.filter((flag) => /^--[\w-]*((cpu|memory)-manager|reserved)/.test(flag)).toSorted()
-  );
-  return !isDeepStrictEqual(before, after);
+export function changesAssignments(before: KubeletPlan, after: KubeletPlan): boolean {
+  return !isDeepStrictEqual(before.assignments, after.assignments);
 }
 
 function planOf(
@@ -184,7 +190,8 @@ function planOf(
   const name = hostname();
   const hosts = Deno.readTextFileSync("/etc/hosts");
   const { addresses } = hostNames(config);
-  const ip = nodeIp(config, nodeName(config, name), { hosts, addresses });
+  const ip = nodeAddresses(config, addresses)?.join(",") ||
+    nodeIp(config, nodeName(config, name), { hosts, addresses });
   return kubeletPlan(config, name, ip, platform);
 }
 
@@ -256,10 +263,10 @@ function renewalOf(
  * Removes the kubelet's kubeconfig when it has another API server or other CAs than the configuration. The
  * kubelet writes it only when there is none.
  */
-async function removeStaleKubeconfig({ endpoint, ca }: BootstrapCredentials): Promise<void> {
+async function removeStaleKubeconfig({ server, ca }: BootstrapCredentials): Promise<void> {
   try {
     const target = await kubeletTarget();
-    if (!target || (target.url === endpoint && target.ca === ca)) return;
+    if (!target || (target.url === server && target.ca === ca)) return;
   } catch {
     // The file is damaged.
   }

@@ -5,6 +5,7 @@ import {
   configuredImages,
   isBindMount,
   isControlPlane,
+  kubePrismUrl,
   type MachineConfig,
 } from "$lib/config/mod.ts";
 import type { ContainerMount, ContainerSpec } from "$lib/containerd/mod.ts";
@@ -15,7 +16,8 @@ import { clusterNetwork, dnsServiceIps, nodeName } from "../config/cluster_netwo
 import { KUBELET_KUBECONFIG } from "../etcd/access.ts";
 import { acceptedCas } from "../identity/names.ts";
 import { METAL, type Platform } from "../init/platform.ts";
-import { TAINT } from "./node.ts";
+import { wantedTaints } from "./node_metadata.ts";
+import { kubernetesYaml, overlay } from "./policies.ts";
 
 /** A configuration file of the kubelet. */
 export interface KubeletFile {
@@ -30,6 +32,8 @@ export interface KubeletPlan {
   readonly files: readonly KubeletFile[];
   readonly spec: ContainerSpec;
   readonly directories: readonly string[];
+  /** The settings on which the saved state of the CPU and memory managers depends. */
+  readonly assignments: readonly string[];
 }
 
 /** Paths of the kubelet's files. */
@@ -57,6 +61,9 @@ export function kubeletPlan(
   return {
     image: configuredImages(config).kubelet,
     files: files(config, platform),
+    assignments: Object.entries({ ...kubelet?.extraArgs, ...kubelet?.extraConfig })
+      .filter(([name]) => /(cpu|memory)-?manager|reserved/i.test(name))
+      .map((entry) => JSON.stringify(entry)).toSorted(),
     directories: [
       PATHS.manifests,
       ...extraMounts.filter(({ options }) => options?.some(isBind)).map(({ source }) => source),
@@ -71,6 +78,9 @@ export function kubeletPlan(
           "cert-dir": PATHS.certificates,
           "hostname-override": nodeName(config, hostname),
           ...(ip === undefined ? {} : { "node-ip": ip }),
+          ...(config.cluster.externalCloudProvider?.enabled
+            ? { "cloud-provider": "external" }
+            : {}),
           ...extraFlags(config),
         }),
       ],
@@ -211,13 +221,13 @@ function files(config: MachineConfig, platform: Platform): KubeletFile[] {
 }
 
 /** Returns the kubeconfig with which the kubelet requests its first certificate. */
-function bootstrapKubeconfig({ endpoint, ca, token }: BootstrapCredentials): string {
+function bootstrapKubeconfig({ server, ca, token }: BootstrapCredentials): string {
   return stringify({
     apiVersion: "v1",
     kind: "Config",
     clusters: [{
       name: "local",
-      cluster: { server: endpoint, "certificate-authority-data": base64(ca) },
+      cluster: { server, "certificate-authority-data": base64(ca) },
     }],
     users: [{ name: "kubelet", user: { token } }],
     contexts: [{ name: "local", context: { cluster: "local", user: "kubelet" } }],
@@ -227,18 +237,25 @@ function bootstrapKubeconfig({ endpoint, ca, token }: BootstrapCredentials): str
 
 function kubeletConfiguration(config: MachineConfig, platform: Platform): string {
   const network = clusterNetwork(config);
-  const { extraArgs = {} } = config.machine.kubelet ?? {};
-  return stringify({
+  const { kubelet = {} } = config.machine;
+  const { extraArgs = {}, extraConfig = {}, clusterDNS = [] } = kubelet;
+  const { registerWithTaints: more, ...own }: Record<string, unknown> = extraConfig;
+  // Like its flag; see `extraFlags`.
+  if (isControlPlane(config)) delete own.serverTLSBootstrap;
+  // Kubernetes refuses a Node that has a taint twice.
+  const taints = new Map(
+    [...wantedTaints(config), ...Array.isArray(more) ? more : []]
+      .map((taint) => [`${taint?.key} ${taint?.effect}`, taint]),
+  );
+  const isSerial = "serialize-image-pulls" in extraArgs || own.serializeImagePulls === true;
+  return kubernetesYaml(overlay({
     apiVersion: "kubelet.config.k8s.io/v1beta1",
     kind: "KubeletConfiguration",
     staticPodPath: PATHS.manifests,
     port: 10250,
     tlsMinVersion: "VersionTLS13",
     rotateCertificates: true,
-    // Otherwise pods could be scheduled before machined has added the taint.
-    ...(isControlPlane(config) && !config.cluster.allowSchedulingOnMasters
-      ? { registerWithTaints: [TAINT] }
-      : {}),
+    ...(taints.size > 0 ? { registerWithTaints: [...taints.values()] } : {}),
     // A control plane signs the certificate itself.
     ...(isControlPlane(config)
       ? {
@@ -246,7 +263,7 @@ function kubeletConfiguration(config: MachineConfig, platform: Platform): string
         tlsPrivateKeyFile: `${PATHS.certificates}/kubelet-server.key`,
       }
       // If the user has configured a certificate, the kubelet must not request one.
-      : { serverTLSBootstrap: extraArgs["tls-cert-file"] === undefined }),
+      : { serverTLSBootstrap: !extraArgs["tls-cert-file"] && !own.tlsCertFile }),
     authentication: {
       anonymous: { enabled: false },
       webhook: { enabled: true },
@@ -255,24 +272,24 @@ function kubeletConfiguration(config: MachineConfig, platform: Platform): string
     authorization: { mode: "Webhook" },
     containerRuntimeEndpoint: `unix://${CONTAINERD_SOCKETS.cri}`,
     clusterDomain: network.dnsDomain,
-    clusterDNS: dnsServiceIps(network),
+    clusterDNS: clusterDNS.length > 0 ? clusterDNS : dnsServiceIps(network),
     resolvConf: "/etc/resolv.conf",
     serializeImagePulls: false,
-    // If a flag of the user allows only one pull at a time, the kubelet refuses this field.
-    ...("serialize-image-pulls" in extraArgs ? {} : { maxParallelImagePulls: 5 }),
+    // If the user allows only one pull at a time, the kubelet refuses this field.
+    ...(isSerial ? {} : { maxParallelImagePulls: 5 }),
     failSwapOn: false,
     // The kubelet sets the kernel parameters that it needs. With `true`, it does not start if machine.sysctls
     // has other values. kubelet_sysctls.ts restores those.
     protectKernelDefaults: false,
-    seccompDefault: true,
+    seccompDefault: kubelet.defaultRuntimeSeccompProfileEnabled ?? true,
     cgroupDriver: "cgroupfs",
     cgroupRoot: "/",
     systemCgroups: "/system",
     kubeletCgroups: "/podruntime/kubelet",
     logging: { format: "json" },
-    ...reservedResources(extraArgs),
+    ...reservedResources(extraArgs, own.cpuManagerPolicy),
     ...platformSettings(platform),
-  });
+  }, own));
 }
 
 /** Returns the settings for the features that a platform lacks. */
@@ -306,9 +323,9 @@ const RESERVED_PIDS = "1500";
  * none, because the kubelet would not start. Sets both fields, since the flag `system-reserved` or `kube-reserved`
  * replaces its whole field.
  */
-function reservedResources(extraArgs: Readonly<Record<string, string>>) {
+function reservedResources(extraArgs: Readonly<Record<string, string>>, policy: unknown) {
   const { "system-reserved": system = "", "kube-reserved": kube = "" } = extraArgs;
-  const needsCpu = extraArgs["cpu-manager-policy"] === "static" &&
+  const needsCpu = (extraArgs["cpu-manager-policy"] ?? policy) === "static" &&
     ![system, kube].some((flag) => /(^|,)\s*cpu=/.test(flag));
   const reserved = { pid: RESERVED_PIDS, ...(needsCpu ? { cpu: "50m" } : {}) };
   return { systemReserved: reserved, kubeReserved: reserved };
@@ -334,8 +351,10 @@ export function flagRemedy(
 
 /** Credentials of a kubelet that has no certificate yet. */
 export interface BootstrapCredentials {
-  /** The API server, `https://host:port`. */
+  /** The endpoint of the cluster, `https://host:port`. */
   readonly endpoint: string;
+  /** The URL that the kubelet uses: that of KubePrism, or else the endpoint. */
+  readonly server: string;
   /** PEM of the CAs that may have signed its certificate. */
   readonly ca: string;
   /** The bootstrap token. */
@@ -343,10 +362,11 @@ export interface BootstrapCredentials {
 }
 
 /** Returns the credentials from the configuration. @throws {Error} if one is missing */
-export function bootstrapCredentials({ cluster }: MachineConfig): BootstrapCredentials {
+export function bootstrapCredentials(config: MachineConfig): BootstrapCredentials {
+  const { cluster } = config;
   const { token, controlPlane: { endpoint } } = cluster;
   const ca = acceptedCas(cluster);
   if (ca === "") throw new Error("Cannot start the kubelet: cluster.ca has no certificate");
   if (!token) throw new Error("Cannot start the kubelet: cluster.token is not set");
-  return { endpoint, ca, token };
+  return { endpoint, server: kubePrismUrl(config) ?? endpoint, ca, token };
 }

@@ -39,12 +39,19 @@ Deno.test("kubeletPlan() writes the CA and the bootstrap token", () => {
   const { text, mode } = file("/etc/kubernetes/bootstrap-kubeconfig");
   assert.equal(mode, 0o600);
   const kubeconfig = parse(text);
-  assert.equal(kubeconfig.clusters[0].cluster.server, "https://10.5.0.2:6443");
+  assert.equal(kubeconfig.clusters[0].cluster.server, "https://127.0.0.1:7445");
   assert.equal(kubeconfig.users[0].user.token, config().cluster.token);
   const ca = new TextDecoder().decode(
     Uint8Array.fromBase64(kubeconfig.clusters[0].cluster["certificate-authority-data"]),
   );
   assert.equal(ca, config().cluster.ca?.crt);
+});
+
+Deno.test("kubeletPlan() uses the endpoint if KubePrism is disabled", () => {
+  const { machine, ...rest } = config();
+  const off = { ...rest, machine: { ...machine, features: { kubePrism: { enabled: false } } } };
+  const { clusters } = parse(file("/etc/kubernetes/bootstrap-kubeconfig", off).text);
+  assert.equal(clusters[0].cluster.server, "https://10.5.0.2:6443");
 });
 
 Deno.test("kubeletPlan() disables anonymous access", () => {

@@ -10,13 +10,28 @@ const FLANNEL = "kube-flannel";
 const CALL_MS = 30_000;
 const GRACE_SECONDS = 10n;
 
+/** Returns a function that stops the containers with some names. The kubelet starts them again. */
+export function containerRestarter(
+  cri: Pick<Cri, "listContainers" | "stopContainer">,
+  hasPods: () => boolean,
+): (names: readonly string[], signal: AbortSignal) => Promise<void> {
+  return async (names, signal) => {
+    if (!hasPods()) return;
+    const call = { signal, timeoutMs: CALL_MS };
+    const { containers } = await cri.listContainers({}, call);
+    for (const { id, metadata } of containers) {
+      if (!names.includes(metadata?.name ?? "")) continue;
+      await cri.stopContainer({ containerId: id, timeout: GRACE_SECONDS }, call);
+    }
+  };
+}
+
 /**
  * Restarts flannel when the node has lost its main address. flannel reads it only when it starts,
  * and the other nodes would keep sending the packets of pods there.
  */
 export function podNetworkSetting(
-  cri: Pick<Cri, "listContainers" | "stopContainer">,
-  hasPods: () => boolean,
+  restart: ReturnType<typeof containerRestarter>,
 ): Setting<readonly string[]> {
   let last: string | undefined;
   return {
@@ -24,14 +39,7 @@ export function podNetworkSetting(
     inputs: [weak(NodeAddress)],
     plan: (config) => hostNames(config).addresses,
     async apply(addresses, _previous, signal) {
-      if (hasMoved(last, addresses) && hasPods()) {
-        const call = { signal, timeoutMs: CALL_MS };
-        const { containers } = await cri.listContainers({}, call);
-        // The kubelet starts it again.
-        for (const { id } of containers.filter(({ metadata }) => metadata?.name === FLANNEL)) {
-          await cri.stopContainer({ containerId: id, timeout: GRACE_SECONDS }, call);
-        }
-      }
+      if (hasMoved(last, addresses)) await restart([FLANNEL], signal);
       last = primaryAddress(addresses) ?? last;
     },
   };

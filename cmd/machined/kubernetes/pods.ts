@@ -1,6 +1,7 @@
 /**
  * The static pods of the control plane: kube-apiserver, kube-controller-manager and kube-scheduler.
  */
+import { parseQuantity } from "$lib/config/mod.ts";
 import type {
   ApiServerConfig,
   ControllerManagerConfig,
@@ -33,7 +34,7 @@ export interface PodVersions {
 /** The parts of a static pod that are specific to a component. */
 export interface PodParts {
   readonly component: Component;
-  readonly config: Pick<SchedulerConfig, "image" | "extraVolumes">;
+  readonly config: Pick<SchedulerConfig, "image" | "extraVolumes" | "env" | "resources">;
   readonly versions: PodVersions;
   readonly flags: Flags;
   readonly requests: Readonly<Record<string, string>>;
@@ -58,10 +59,22 @@ export function withSecrets(pod: KubernetesObject, version: string): KubernetesO
   return { ...pod, metadata: { ...metadata, annotations } };
 }
 
+/** Returns the resources. A default request above the user's limit would make the pod invalid. */
+function resourcesOf({ requests: usual, config: { resources } }: PodParts): KubernetesObject {
+  const { requests = {}, limits } = resources ?? {};
+  const fitting = Object.entries(usual)
+    .filter(([name, value]) => !(parseQuantity(value) > parseQuantity(limits?.[name] ?? "")));
+  return { requests: { ...Object.fromEntries(fitting), ...requests }, ...limits ? { limits } : {} };
+}
+
 /** Creates a static pod of the control plane. */
 function staticPod(parts: PodParts): KubernetesObject {
   const { component, versions, config: { image, extraVolumes } } = parts;
   const directory = `${SECRETS_DIR}/${component}`;
+  // The kubelet would expand `$(NAME)`.
+  const own = Object.entries(parts.config.env ?? {})
+    .map(([name, value]) => ({ name, value: value.replaceAll("$", () => "$$") }));
+  const env = [...parts.env ?? [], ...own];
   return {
     apiVersion: "v1",
     kind: "Pod",
@@ -90,9 +103,9 @@ function staticPod(parts: PodParts): KubernetesObject {
         name: component,
         image,
         command: commandLine(`/usr/local/bin/${component}`, parts.flags),
-        ...(parts.env ? { env: parts.env } : {}),
+        ...(env.length > 0 ? { env } : {}),
         ...parts.probes,
-        resources: { requests: parts.requests },
+        resources: resourcesOf(parts),
         securityContext: {
           allowPrivilegeEscalation: false,
           capabilities: {
@@ -296,6 +309,7 @@ export function controllerManagerFlags(config: ControllerManagerConfig): Flags {
     "authentication-kubeconfig": kubeconfig,
     "authorization-kubeconfig": kubeconfig,
     "bind-address": "127.0.0.1",
+    ...config.cloudProvider ? { "cloud-provider": config.cloudProvider } : {},
     "cluster-cidr": config.podCIDR,
     "cluster-signing-cert-file": file("signing-ca.crt"),
     "cluster-signing-key-file": file("signing-ca.key"),
@@ -331,13 +345,14 @@ export function controllerManagerPod(
 }
 
 /** Returns the flags of kube-scheduler. */
-export function schedulerFlags({ extraArgs }: SchedulerConfig): Flags {
+export function schedulerFlags({ extraArgs, config }: SchedulerConfig): Flags {
   const file = (name: string) => secretPath("kube-scheduler", name);
   const kubeconfig = file("kubeconfig");
   return mergeFlags({
     "authentication-kubeconfig": kubeconfig,
     "authorization-kubeconfig": kubeconfig,
     "bind-address": "127.0.0.1",
+    ...config ? { config: file("config.yaml") } : {},
     "kubeconfig": kubeconfig,
     "leader-elect": "true",
     "profiling": "false",

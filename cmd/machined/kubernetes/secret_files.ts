@@ -23,11 +23,13 @@ import {
   type RootEtcdSpec,
   type RootKubernetesSpec,
   RootSecrets,
+  type SchedulerConfig,
   SecretStatus,
   STATIC_POD_SECRETS,
 } from "$lib/resources/mod.ts";
 import { replaceFiles } from "../init/files.ts";
 import { encodeKubeconfig } from "./pki.ts";
+import { admissionConfig, auditPolicy, schedulerConfig } from "./policies.ts";
 import type { Component } from "./pods.ts";
 
 /** Directory and owners of the files. */
@@ -45,7 +47,7 @@ export class RenderSecretsStaticPodController implements Controller {
     weak(EtcdSecrets, ETCD_SECRETS),
     weak(RootSecrets, ROOT_ETCD),
     weak(RootSecrets, ROOT_K8S),
-    weak(KubernetesControlPlaneConfig, "kube-apiserver"),
+    weak(KubernetesControlPlaneConfig),
   ];
   readonly outputs = [exclusive(SecretStatus)];
   /** Incremented when the files change that the pods read at their start, which restarts them. */
@@ -57,7 +59,9 @@ export class RenderSecretsStaticPodController implements Controller {
     for await (const pass of rt.passes()) {
       const sources = await sourcesOf(pass);
       if (!sources) continue;
-      if (await this.#write(sources)) this.#version++;
+      const scheduler = await pass.find(KubernetesControlPlaneConfig, "kube-scheduler");
+      const { config } = (scheduler ?? {}) as Partial<SchedulerConfig>;
+      if (await this.#write({ ...sources, scheduler: config })) this.#version++;
       await pass.put(SecretStatus, STATIC_POD_SECRETS, {
         ready: true,
         version: String(this.#version),
@@ -98,8 +102,8 @@ export async function sourcesOf(pass: Pass): Promise<SecretSources | undefined> 
   const certificates = await pass.find(KubernetesSecrets, K8S_CERTS);
   const config = await pass.find(KubernetesControlPlaneConfig, "kube-apiserver");
   if (!rootEtcd || !root || !etcd || !certificates || !config) return undefined;
-  const { localPort } = config as ApiServerConfig;
-  return { rootEtcd, root, etcd, certificates, localPort };
+  const apiServer = config as ApiServerConfig;
+  return { rootEtcd, root, etcd, certificates, localPort: apiServer.localPort, apiServer };
 }
 
 /** Inputs of `secretFiles`. */
@@ -110,6 +114,8 @@ export interface SecretSources {
   readonly certificates: KubernetesSecretsSpec;
   /** Port of the local API server. */
   readonly localPort: number;
+  readonly apiServer?: Pick<ApiServerConfig, "admissionControl" | "auditPolicy">;
+  readonly scheduler?: SchedulerConfig["config"];
 }
 
 /** The content of a component's files, by file name. */
@@ -130,6 +136,7 @@ export function secretFiles(sources: SecretSources): Readonly<Record<Component, 
     },
     "kube-scheduler": {
       "kubeconfig": kubeconfig(sources, "kube-scheduler"),
+      ...sources.scheduler ? { "config.yaml": schedulerConfig(sources.scheduler) } : {},
       ...serverFiles(sources.certificates.scheduler),
     },
   };
@@ -140,7 +147,8 @@ function serverFiles({ crt, key }: PemPair): SecretFiles {
   return { "server.crt": crt, "server.key": key };
 }
 
-function apiServerFiles({ rootEtcd, root, etcd, certificates }: SecretSources): SecretFiles {
+function apiServerFiles(sources: SecretSources): SecretFiles {
+  const { rootEtcd, root, etcd, certificates } = sources;
   const { apiServer, apiServerKubeletClient, frontProxy } = certificates;
   return {
     "etcd-client-ca.crt": rootEtcd.etcdCA.crt,
@@ -158,8 +166,8 @@ function apiServerFiles({ rootEtcd, root, etcd, certificates }: SecretSources): 
     "front-proxy-client.crt": frontProxy.crt,
     "front-proxy-client.key": frontProxy.key,
     "encryptionconfig.yaml": encryptionConfig(root),
-    "auditpolicy.yaml": auditPolicy(),
-    "admission-control-config.yaml": admissionConfig(),
+    "auditpolicy.yaml": auditPolicy(sources.apiServer?.auditPolicy),
+    "admission-control-config.yaml": admissionConfig(sources.apiServer?.admissionControl),
   };
 }
 
@@ -198,44 +206,6 @@ export function encryptionConfig(
         ...secretbox ? [{ secretbox: { keys: [{ name: "key2", secret: secretbox }] } }] : [],
         { identity: {} },
       ],
-    }],
-  });
-}
-
-/** Logs the metadata of each request once, when it completes. */
-export function auditPolicy(): string {
-  return stringify({
-    apiVersion: "audit.k8s.io/v1",
-    kind: "Policy",
-    omitStages: ["RequestReceived"],
-    rules: [{ level: "Metadata" }],
-  });
-}
-
-/**
- * Enforces the Pod Security level `baseline`, except in kube-system, whose pods need the host network.
- * Violations of `restricted` only cause warnings and audit entries.
- */
-function admissionConfig(): string {
-  const version = "latest";
-  return stringify({
-    apiVersion: "apiserver.config.k8s.io/v1",
-    kind: "AdmissionConfiguration",
-    plugins: [{
-      name: "PodSecurity",
-      configuration: {
-        apiVersion: "pod-security.admission.config.k8s.io/v1",
-        kind: "PodSecurityConfiguration",
-        defaults: {
-          "enforce": "baseline",
-          "enforce-version": version,
-          "audit": "restricted",
-          "audit-version": version,
-          "warn": "restricted",
-          "warn-version": version,
-        },
-        exemptions: { usernames: [], runtimeClasses: [], namespaces: ["kube-system"] },
-      },
     }],
   });
 }

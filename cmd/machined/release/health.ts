@@ -13,7 +13,7 @@ import type { HostGroups } from "./hosts.ts";
 /** What the checks read. A part that is absent is not checked. */
 export interface HealthDeps {
   readonly services: Pick<ServiceManager, "list">;
-  readonly ownKube: () => Promise<OwnKube>;
+  readonly ownKube: (atEndpoint: boolean) => Promise<OwnKube>;
   /** Returns whether a default gateway responds. */
   readonly reachesGateway: () => Promise<boolean>;
   /** Returns a reason for each group of hosts that does not answer. */
@@ -88,26 +88,29 @@ export async function healthyParts(deps: HealthDeps, signal: AbortSignal): Promi
   const services = up.map(({ id }) => id);
   const hasKubelet = services.includes("kubelet");
   const names = hasKubelet && deps.programFault ? PROGRAMS : [];
-  const [gateway, node, faults, problems] = await Promise.all([
+  const [gateway, atEndpoint, atBalancer, faults, problems] = await Promise.all([
     deps.reachesGateway(),
-    hasKubelet ? readyNode(deps, signal) : undefined,
+    hasKubelet ? readyNode(deps, true, signal) : undefined,
+    hasKubelet ? readyNode(deps, false, signal) : undefined,
     Promise.all(names.map((name) => deps.programFault?.(name, signal))),
     deps.problems?.(),
   ]);
+  const node = atEndpoint ?? atBalancer;
   const programs = names.filter((_, i) => faults[i] === undefined);
   const failing = problems?.filter(({ type }) => type.failsTrial);
   return {
     services,
     ...gateway ? { gateway } : {},
     ...node === undefined ? {} : { node },
+    ...node === atEndpoint ? {} : { isEndpointDown: true },
     ...programs.length > 0 ? { programs } : {},
     ...failing ? { problems: failing.map(({ id }) => id) } : {},
   };
 }
 
-async function readyNode({ ownKube }: HealthDeps, signal: AbortSignal) {
+async function readyNode({ ownKube }: HealthDeps, atEndpoint: boolean, signal: AbortSignal) {
   try {
-    using own = await ownKube();
+    using own = await ownKube(atEndpoint);
     return await isNodeReady(own.kube, own.node, { signal }) ? own.node : undefined;
   } catch {
     return undefined;
@@ -178,12 +181,13 @@ async function programFindings(
 
 async function nodeFindings(
   { ownKube }: HealthDeps,
-  { node }: HealthyParts,
+  { node, isEndpointDown }: HealthyParts,
   signal: AbortSignal,
 ): Promise<Finding[]> {
   if (node === undefined) return [];
   try {
-    using own = await ownKube();
+    // KubePrism would hide a change that breaks the endpoint, which users and new nodes need.
+    using own = await ownKube(!isEndpointDown);
     if (await isNodeReady(own.kube, node, { signal })) return [];
     return [{ layer: "node", id: "ready", text: `node "${node}" is not Ready` }];
   } catch (error) {

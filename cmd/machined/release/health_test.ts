@@ -146,3 +146,18 @@ Deno.test("missingFrom() asks etcd itself, although its service is healthy", asy
     "etcd does not answer: late",
   ]);
 });
+
+Deno.test("missingFrom() requires the endpoint only if it answered before the change", async () => {
+  const healthy = fakeDeps({ kubelet: true }, "True");
+  const down: HealthDeps = {
+    ...healthy,
+    ownKube: (atEndpoint) => atEndpoint ? Promise.reject(new Error("off")) : healthy.ownKube(false),
+  };
+  const missing = async (before: HealthDeps, after: HealthDeps) =>
+    await missingFrom(after, await healthyParts(before, SIGNAL), SIGNAL);
+  assert.deepEqual(await missing(healthy, down), ['node "a" cannot be read: off']);
+  assert.deepEqual(await missing(down, down), []);
+  assert.deepEqual(await missing(down, fakeDeps({ kubelet: true }, "False")), [
+    'node "a" is not Ready',
+  ]);
+});

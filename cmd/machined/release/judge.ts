@@ -55,7 +55,7 @@ export function nodeHealth(machine: CheckedMachine): HealthDeps {
   };
   return {
     services,
-    ownKube: () => ownKube(machine),
+    ownKube: (atEndpoint) => ownKube(machine, atEndpoint),
     reachesGateway,
     silentHosts: (groups) => silentHosts(groups, network.value),
     async programFault(name, signal) {
@@ -124,8 +124,9 @@ export function configJudge(
     if (refused.length > 0) return refused;
     // The change may rename the node. The old Node stays Ready for a while.
     const renamed = baseline.node !== undefined && running ? { node: ownNodeName(running) } : {};
+    const moved = baseline.endpoint === endpoint() ? {} : { isEndpointDown: false };
     const calls = AbortSignal.timeout(CHECK_MS.calls);
-    const work = findingsOf(health, { ...baseline, ...renamed }, calls);
+    const work = findingsOf(health, { ...baseline, ...renamed, ...moved }, calls);
     const found = await unlessAborted(work, AbortSignal.timeout(CHECK_MS.all))
       .catch((error): Finding[] => [{ layer: "service", id: "checks", text: `${error}` }]);
     // Everything else works, so these problems may be over already.
@@ -212,6 +213,9 @@ export function joined(now: HealthyParts, earlier: HealthyParts | undefined): He
     ...now,
     ...earlier,
     ...connections.size > 0 ? { connections: [...connections.values()] } : {},
+    ...earlier.node !== undefined && now.isEndpointDown && !earlier.isEndpointDown
+      ? { isEndpointDown: false }
+      : {},
     services: either("services"),
     programs: either("programs"),
     down: now.down?.filter((id) => earlier.down?.includes(id)) ?? [],

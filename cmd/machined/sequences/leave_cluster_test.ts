@@ -23,7 +23,11 @@ let released = 0;
 async function run(local: () => Promise<EtcdClient>, others = clientOf()): Promise<string[]> {
   const logged: string[] = [];
   const machine = {
-    config: { running: { value: { config: { machine: { type: "controlplane" }, cluster: {} } } } },
+    config: {
+      running: {
+        value: { config: { machine: { type: "controlplane" }, cluster: { controlPlane: {} } } },
+      },
+    },
     etcd: {
       data: { holdsMember: async () => true },
       access: { local, others: async () => ["https://10.5.0.3:2379"], at: async () => others },
@@ -76,7 +80,11 @@ Deno.test("uncordonNode() waits for the node over one connection", async () => {
     [Symbol.dispose]() {},
   };
   const machine = {
-    config: { running: { value: { config: { machine: { type: "controlplane" }, cluster: {} } } } },
+    config: {
+      running: {
+        value: { config: { machine: { type: "controlplane" }, cluster: { controlPlane: {} } } },
+      },
+    },
     etcd: { access: { kube: async () => (connections++, kube) } },
     host: { power: {} },
     log() {},

@@ -165,6 +165,7 @@ export class KubeAccess implements Disposable {
     return {
       nodes: async () => await kubeReader(await this.client(), signal).nodes(),
       pods: async (selector) => await kubeReader(await this.client(), signal).pods(selector),
+      isWithoutDns: async () => await kubeReader(await this.client(), signal).isWithoutDns(),
     };
   }
 

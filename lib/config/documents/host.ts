@@ -95,6 +95,16 @@ const tls = documentKind("RegistryTLSConfig", {
   }
 });
 
+const trustedRoots = documentKind(
+  "TrustedRootsConfig",
+  { name: single(text), certificates: single(text) },
+  (draft, { certificates }) => {
+    const path = "/etc/ssl/certs/ca-certificates.crt";
+    const file = draft.add(["machine", "files"], { path, op: "append", permissions: 0o644 });
+    draft.set([...file, "content"], required(certificates, "certificates"), "certificates");
+  },
+);
+
 /** The kinds of this file. */
 export const HOST_KINDS: readonly DocumentKind[] = [
   hostname,
@@ -104,4 +114,5 @@ export const HOST_KINDS: readonly DocumentKind[] = [
   mirror,
   auth,
   tls,
+  trustedRoots,
 ];

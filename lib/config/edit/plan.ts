@@ -75,9 +75,10 @@ function valueAt(config: unknown, path: Path): unknown {
 }
 
 /** Returns the paths below a field at which two of its values differ. */
-function differences({ node }: Field, before: unknown, after: unknown): Path[] {
+function differences(field: Field, before: unknown, after: unknown): Path[] {
+  const { node } = field;
   if (node.kind !== "map") {
-    const empty = node.kind === "scalar" ? node.scalar.zero : [];
+    const empty = node.kind === "scalar" ? field.default === "true" || node.scalar.zero : [];
     return isDeepStrictEqual(before ?? empty, after ?? empty) ? [] : [[]];
   }
   return Object.keys({ ...before as object, ...after as object }).map((key) => [key])

@@ -220,6 +220,15 @@ export function untypedValue({ text, plain }: ScalarText): string | number | boo
   return readInteger(text) ?? (/^-?\d*\.\d+$/.test(text) ? Number(text) : text);
 }
 
+/** Any YAML, for the formats of other programs. The parser also accepts lists and mappings. */
+export const anyValue: ScalarType<unknown> = {
+  name: "any",
+  zero: null,
+  read: untypedValue,
+  write: (value) => ({ raw: JSON.stringify(value) }),
+  jsonSchema: {},
+};
+
 /** A single value: a string, number or boolean. */
 export interface ScalarNode<T = unknown> {
   readonly kind: "scalar";

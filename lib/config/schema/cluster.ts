@@ -18,6 +18,7 @@ import {
   word,
 } from "./builder.ts";
 import { IMAGES, IMPLICIT_IMAGE } from "../generate/images.ts";
+import { admissionPlugin, cloudProvider, freeForm, POD_FIELDS, subnets } from "./kubernetes.ts";
 
 const OBJECTS_STAY = "The objects of a removed one stay in Kubernetes.";
 
@@ -38,6 +39,12 @@ const controlPlane = object("ControlPlaneConfig", "How to reach the control plan
   }),
 });
 
+const flannel = object("FlannelCNIConfig", "flannel.", {
+  extraArgs: optional(list(scalar(text)), {
+    doc: "Additional arguments, such as `--iface-can-reach=10.0.0.1` to choose the network.",
+  }),
+});
+
 const cni = object("CNIConfig", "The pod network.", {
   name: always(scalar(word), {
     doc: "The type of pod network. With `none`, install one after the bootstrap.\n" +
@@ -49,6 +56,7 @@ const cni = object("CNIConfig", "The pod network.", {
   urls: optional(list(scalar(text)), {
     doc: "The manifests of a `custom` pod network.",
   }),
+  flannel: optional(flannel, { doc: "Settings of flannel.", effect: now("flannel") }),
 });
 
 const clusterNetwork = object(
@@ -118,6 +126,18 @@ const apiServer = object("APIServerConfig", "The Kubernetes API server.", {
   image: image("the API server", IMAGES.apiServer, IMPLICIT_IMAGE),
   extraArgs: extraArgs("the API server", { "event-ttl": "2h" }),
   extraVolumes: extraVolumes("the API server"),
+  ...POD_FIELDS,
+  admissionControl: optional(list(admissionPlugin), {
+    doc: "The configuration of admission plugins.\n" +
+      "That of `PodSecurity` is merged with the default. A list without it turns it off.",
+    default: "`PodSecurity` enforces `baseline`, except in `kube-system`",
+    effect: now(...CONTROL_PLANE),
+  }),
+  auditPolicy: freeForm({
+    doc: "The audit policy. The entries are in the log of the pod.",
+    default: "the metadata of all requests",
+    effect: now(...CONTROL_PLANE),
+  }),
   certSANs: optional(list(scalar(text)), {
     doc: "Additional names and addresses in the API server's certificate.",
     examples: [{ value: ["1.2.3.4", "4.5.6.7"] }],
@@ -129,12 +149,18 @@ const controllerManager = object("ControllerManagerConfig", "The controller mana
   image: image("the controller manager", IMAGES.controllerManager, IMPLICIT_IMAGE),
   extraArgs: extraArgs("the controller manager", { "terminated-pod-gc-threshold": "1000" }),
   extraVolumes: extraVolumes("the controller manager"),
+  ...POD_FIELDS,
 });
 
 const scheduler = object("SchedulerConfig", "The scheduler.", {
   image: image("the scheduler", IMAGES.scheduler, IMPLICIT_IMAGE),
   extraArgs: extraArgs("the scheduler", { v: "4" }),
   extraVolumes: extraVolumes("the scheduler"),
+  ...POD_FIELDS,
+  config: freeForm({
+    doc: "Fields of the `KubeSchedulerConfiguration`.",
+    effect: now(...CONTROL_PLANE),
+  }),
 });
 
 const proxy = object("ProxyConfig", "kube-proxy.", {
@@ -165,6 +191,14 @@ const etcd = object("EtcdConfig", "etcd.", {
     doc: "Additional command line flags for etcd, without leading dashes.",
     examples: [{ value: { "election-timeout": "5000" } }],
   }),
+  advertisedSubnets: subnets("The networks in which the members reach each other.", {
+    default: "`listenSubnets`, or the first address",
+    effect: now("etcd"),
+  }),
+  listenSubnets: subnets("The networks in which etcd listens, besides its advertised address.", {
+    default: "`advertisedSubnets`, or all",
+    effect: now("etcd"),
+  }),
 });
 
 const podCheckpointer = object(
@@ -176,6 +210,11 @@ const podCheckpointer = object(
 );
 
 const coreDns = object("CoreDNS", "The DNS service of the cluster.", {
+  disabled: optional(scalar(bool), {
+    doc: "Disables CoreDNS.\nIn a running cluster, also run " +
+      "`kubectl -n kube-system delete deployment/coredns service/kube-dns`.",
+    default: "false",
+  }),
   image: image("CoreDNS", IMAGES.coreDns),
 });
 
@@ -293,6 +332,7 @@ export const cluster = object("ClusterSection", "Settings for the whole cluster.
     examples: [{ value: { image: IMAGES.coreDns } }],
     effect: now("coredns"),
   }),
+  externalCloudProvider: optional(cloudProvider, { doc: "A cloud controller manager." }),
   extraManifests: optional(list(scalar(text)), {
     doc: "URLs of additional manifests.\nThey are applied at each boot and after each change. " +
       OBJECTS_STAY,

@@ -123,22 +123,21 @@ export const LATER_FIELDS: Readonly<Record<string, Readonly<Record<string, strin
   MachineSection: {
     baseRuntimeSpecOverrides: "not supported",
     controlPlane: "not supported, all control planes run every component",
-    features: "not supported: there is no kubePrism, hostDNS or API access for pods",
     logging: 'not supported, read the logs with "talosctl logs"',
-    nodeAnnotations: 'not supported, use "kubectl annotate node"',
-    nodeLabels: "set node-labels in machine.kubelet.extraArgs",
-    nodeTaints: "set register-with-taints in machine.kubelet.extraArgs",
     seccompProfiles: "not supported",
     sysfs: "not supported",
     udev: "not supported",
   },
+  FeaturesConfig: {
+    hostDNS: "not supported, the node and CoreDNS ask the name servers directly",
+    imageCache: "not supported, use machine.registries",
+    kubernetesTalosAPIAccess: "not supported",
+    nodeAddressSortAlgorithm: "not supported",
+    stableHostname: "not supported",
+  },
   KubeletConfig: {
-    clusterDNS: "set cluster-dns in machine.kubelet.extraArgs",
     credentialProviderConfig: "not supported, use machine.registries.config",
-    defaultRuntimeSeccompProfileEnabled: "not needed, it is always enabled",
     disableManifestsDirectory: "not supported",
-    extraConfig: "use the flags of the kubelet in machine.kubelet.extraArgs",
-    nodeIP: "set node-ip in machine.kubelet.extraArgs",
     skipNodeRegistration: "set register-node in machine.kubelet.extraArgs",
   },
   NetworkConfig: {
@@ -170,33 +169,13 @@ export const LATER_FIELDS: Readonly<Record<string, Readonly<Record<string, strin
   },
   EncryptionKey: { kms: "not supported, use tpm, static or nodeID" },
   UserVolumeConfigDocument: { mount: "not supported, volumes have noatime, nosuid and nodev" },
-  ClusterSection: {
-    externalCloudProvider:
-      "set cloud-provider: external in machine.kubelet.extraArgs, and add its manifests to cluster.extraManifests",
-  },
-  CNIConfig: { flannel: "not supported" },
   APIServerConfig: {
-    admissionControl:
-      "set admission-control-config-file in cluster.apiServer.extraArgs, and its directory in extraVolumes",
-    auditPolicy:
-      "set audit-policy-file in cluster.apiServer.extraArgs, and its directory in extraVolumes",
     authorizationConfig: "set authorization-mode in cluster.apiServer.extraArgs",
     disablePodSecurityPolicy: "not needed, Kubernetes no longer has pod security policies",
-    env: "not supported",
-    resources: "not supported",
-  },
-  ControllerManagerConfig: { env: "not supported", resources: "not supported" },
-  SchedulerConfig: {
-    config: "not supported",
-    env: "not supported",
-    resources: "not supported",
   },
   EtcdConfig: {
-    advertisedSubnets: "set initial-advertise-peer-urls in cluster.etcd.extraArgs",
-    listenSubnets: "not supported",
-    subnet: "set initial-advertise-peer-urls in cluster.etcd.extraArgs",
+    subnet: "use advertisedSubnets",
   },
-  CoreDNS: { disabled: "not supported" },
 };
 
 /** Documents of Talos 1.x that are not supported, and the field to use instead. */

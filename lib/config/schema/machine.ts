@@ -23,6 +23,7 @@ import {
   word,
 } from "./builder.ts";
 import { CONTROL_PLANE } from "./cluster.ts";
+import { KUBELET_FIELDS, NODE_FIELDS } from "./kubernetes.ts";
 import { network } from "./network.ts";
 import { encryption, installDiskSelector, kernel, volumes } from "./storage.ts";
 
@@ -148,7 +149,8 @@ export const file = object("MachineFile", "A file to write at boot.", {
   permissions: always(scalar(fileMode), { doc: "The permissions of the file in octal." }),
   path: always(scalar(text), {
     doc:
-      "The path of the file.\nA file outside of `/var` is stored in `/var/<path>` and mounted read-only over its path.",
+      "The path of the file.\nA file outside of `/var` is stored in `/var/<path>` and mounted read-only over its path.\n" +
+      "`/etc/cri/conf.d/NAME.part` for containerd becomes `/var/cri/conf.d/NAME.toml`.",
   }),
   op: always(scalar(word), {
     doc:
@@ -197,6 +199,7 @@ const kubelet = object("KubeletConfig", "The kubelet.", {
       }],
     }],
   }),
+  ...KUBELET_FIELDS,
   registerWithFQDN: optional(scalar(bool), {
     doc: "Registers the node with its fully qualified domain name.",
     default: "false",
@@ -221,6 +224,21 @@ const metrics = object("MetricsConfig", "Metrics for Prometheus.", {
   address: optional(scalar(text), {
     doc: "The address of this machine to listen on.",
     default: "all addresses",
+  }),
+});
+
+const kubePrism = object("KubePrism", "The balancer for the Kubernetes API on each node.", {
+  enabled: optional(scalar(bool), {
+    doc: "Serves the API on `127.0.0.1`. Without it, the kubelet uses only the endpoint.",
+    default: "true",
+  }),
+  port: optional(scalar(uint16), { doc: "The TCP port.", default: "7445" }),
+});
+
+const features = object("FeaturesConfig", "Features of the node.", {
+  kubePrism: optional(kubePrism, {
+    doc: "A balancer on the node, to the endpoint and to all API servers.",
+    effect: now("kubelet", "kube-proxy", "flannel"),
   }),
 });
 
@@ -371,6 +389,8 @@ export const machine = object("MachineSection", "Settings for this machine.", {
     }],
     effect: now(),
   }),
+  ...NODE_FIELDS,
+  features: optional(features, { doc: "Features of the node." }),
   metrics: optional(metrics, {
     doc: "Serves metrics for Prometheus at `/metrics`, over HTTP and without authentication.",
     examples: [{ value: { port: 9101 } }],

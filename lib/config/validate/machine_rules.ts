@@ -1,6 +1,7 @@
 import { parse as parseToml, TomlError } from "smol-toml";
 import {
   CONTAINERD_CONFIG,
+  CONTAINERD_PARTS,
   CONTAINERD_SETTINGS,
   isStaticPodFile,
   plainPath,
@@ -242,7 +243,8 @@ function pathFault(path: string, op: string): string | undefined {
   const parts = path.split("/").filter((part) => part !== "" && part !== ".");
   if (!path.startsWith("/")) return `path of file ${name} is not absolute`;
   if (parts.includes("..")) return `path of file ${name} must not contain ".."`;
-  if (op === "create" && parts[0] !== "var" && !isStaticPodFile(path)) {
+  const mayCreate = isStaticPodFile(path) || CONTAINERD_PARTS.test(plainPath(path));
+  if (op === "create" && parts[0] !== "var" && !mayCreate) {
     return `create operation not allowed outside of /var: ${name}${otherPlace(path)}`;
   }
   const directory = `/${parts.join("/")}/`;
@@ -257,6 +259,7 @@ function pathFault(path: string, op: string): string | undefined {
  * be, except for CONTAINERD_CONFIG: that text is written to a separate file.
  */
 function isContainerdToml(path: string, op: string): boolean {
+  if (CONTAINERD_PARTS.test(path)) return true;
   return op === "append" ? path === CONTAINERD_CONFIG : CONTAINERD_SETTINGS.test(path);
 }
 

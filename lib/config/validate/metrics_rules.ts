@@ -1,8 +1,9 @@
 import { isIP } from "node:net";
 import { APID_PORT, TRUSTD_PORT } from "$lib/paths/mod.ts";
-import type { Rule } from "../finding.ts";
+import { type Rule, violation } from "../finding.ts";
+import { kubePrismPort } from "../kubeprism.ts";
 
-/** If the metrics had one of these ports first, its program would not start. */
+/** If the metrics or KubePrism had one of these ports first, its program would not start. */
 const USED_PORTS: Readonly<Record<string, readonly number[]>> = {
   apid: [APID_PORT],
   trustd: [TRUSTD_PORT],
@@ -35,5 +36,22 @@ export const metrics: Rule = {
       const message = "Cannot serve metrics: the address is not an IP address; correct or omit it";
       yield { path: ["machine", "metrics", "address"], message };
     }
+  },
+};
+
+/** KubePrism has a port that no other program of the node needs. */
+export const kubePrism: Rule = {
+  level: "error",
+  requirements: { "machine.features.kubePrism.port": "Not a port of the node or of Kubernetes." },
+  *check(config) {
+    const port = kubePrismPort(config);
+    const [user] = Object.entries({
+      ...USED_PORTS,
+      "kube-apiserver": [config.cluster.controlPlane.localAPIServerPort || 6443],
+      "machine.metrics": [config.machine.metrics?.port],
+    }).find(([, ports]) => port !== undefined && ports.includes(port)) ?? [];
+    if (user === undefined) return;
+    const path = ["machine", "features", "kubePrism", "port"];
+    yield violation(path, `${user} needs port ${port}; use another`);
   },
 };

@@ -27,6 +27,13 @@ import {
 import { firewallApi, firewallValues } from "./firewall_rules.ts";
 import { bridgePorts, bridges, linkAliases } from "./link_rules.ts";
 import {
+  addressLists,
+  kubeletConfig,
+  nodeMetadata,
+  podResources,
+  policies,
+} from "./kubernetes_rules.ts";
+import {
   encryption,
   encryptionProvider,
   encryptionSupport,
@@ -39,7 +46,7 @@ import {
   partitions,
   version,
 } from "./machine_rules.ts";
-import { metrics } from "./metrics_rules.ts";
+import { kubePrism, metrics } from "./metrics_rules.ts";
 import {
   addresses,
   addressing,
@@ -171,6 +178,12 @@ export const RULES: readonly Rule[] = [
   volumePaths,
   pem,
   matchingKeys,
+  nodeMetadata,
+  kubeletConfig,
+  addressLists,
+  podResources,
+  policies,
+  kubePrism,
   metrics,
   unsupported,
   withoutEffect,

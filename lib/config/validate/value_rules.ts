@@ -2,7 +2,12 @@
 import { Buffer } from "node:buffer";
 import { createPrivateKey, createPublicKey } from "node:crypto";
 import { ipArguments, KernelCmdline } from "$lib/cmdline/mod.ts";
-import { CONTAINERD_CONFIG, CONTAINERD_SETTINGS, plainPath } from "$lib/paths/mod.ts";
+import {
+  CONTAINERD_CONFIG,
+  CONTAINERD_PARTS,
+  CONTAINERD_SETTINGS,
+  plainPath,
+} from "$lib/paths/mod.ts";
 import {
   formatPath,
   type Path,
@@ -154,7 +159,8 @@ export const withoutEffect: Rule = {
     }
     for (const [i, { path: given, permissions, content }] of (machine.files ?? []).entries()) {
       const path = plainPath(given);
-      const isForContainerd = path === CONTAINERD_CONFIG || CONTAINERD_SETTINGS.test(path);
+      const isForContainerd = path === CONTAINERD_CONFIG || CONTAINERD_SETTINGS.test(path) ||
+        CONTAINERD_PARTS.test(path);
       if (isForContainerd && /^\s*\[.*\bregistry\b/m.test(content)) {
         const what = "registries in this file have no effect; use machine.registries";
         yield violation(["machine", "files", i, "content"], what);

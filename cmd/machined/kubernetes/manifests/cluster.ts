@@ -16,7 +16,6 @@ export function systemManifests(
   config: SystemManifestsConfig,
   root: RootKubernetesSpec,
 ): Readonly<Record<string, ManifestSpec>> {
-  const { dnsServiceIP, dnsServiceIPv6 } = config;
   return {
     "00-kubelet-bootstrapping-token": bootstrapToken(root),
     "01-csr-node-bootstrap": nodeBootstrap(),
@@ -24,6 +23,14 @@ export function systemManifests(
     "01-node-deletion": nodeDeletion(),
     ...(config.flannelEnabled ? { "05-flannel": flannel(config) } : {}),
     ...(config.proxyEnabled ? { "10-kube-proxy": kubeProxy(config) } : {}),
+    ...(config.coreDNSDisabled ? {} : dnsManifests(config)),
+    "11-kube-config-in-cluster": kubeconfigInCluster(config),
+  };
+}
+
+function dnsManifests(config: SystemManifestsConfig): Record<string, ManifestSpec> {
+  const { dnsServiceIP, dnsServiceIPv6 } = config;
+  return {
     "11-core-dns": coreDns(config),
     ...(dnsServiceIP
       ? { "11-core-dns-svc": coreDnsService({ name: "kube-dns", ip: dnsServiceIP }) }
@@ -31,7 +38,6 @@ export function systemManifests(
     ...(dnsServiceIPv6
       ? { "11-core-dns-v6-svc": coreDnsService({ name: "kube-dns-v6", ip: dnsServiceIPv6 }) }
       : {}),
-    "11-kube-config-in-cluster": kubeconfigInCluster(config),
   };
 }
 

@@ -108,15 +108,15 @@ function deployment({ coreDNSImage }: SystemManifestsConfig): KubernetesObject {
 }
 
 function podSpec(image: string) {
-  const controlPlanes = ["master", "control-plane"].map((role) => ({
-    key: `node-role.kubernetes.io/${role}`,
-    operator: "Exists",
-    effect: "NoSchedule",
-  }));
+  const tolerations = [
+    ...["master", "control-plane"].map((role) => `node-role.kubernetes.io/${role}`),
+    // A cloud controller manager needs DNS to initialize the nodes.
+    "node.cloudprovider.kubernetes.io/uninitialized",
+  ].map((key) => ({ key, operator: "Exists", effect: "NoSchedule" }));
   return {
     priorityClassName: "system-cluster-critical",
     serviceAccountName: "coredns",
-    tolerations: controlPlanes,
+    tolerations,
     affinity: {
       podAntiAffinity: {
         preferredDuringSchedulingIgnoredDuringExecution: [{

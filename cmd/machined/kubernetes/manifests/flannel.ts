@@ -1,4 +1,5 @@
 import type { KubernetesObject, ManifestSpec, SystemManifestsConfig } from "$lib/resources/mod.ts";
+import { apiAccess } from "./kube_proxy.ts";
 import { accountBinding, clusterRole, serviceAccount } from "./rbac.ts";
 
 const LABELS = { "k8s-app": "flannel", tier: "node" };
@@ -137,7 +138,9 @@ function daemonSet(config: SystemManifestsConfig): KubernetesObject {
   };
 }
 
-function podSpec({ flannelImage, flannelCNIImage, server }: SystemManifestsConfig) {
+function podSpec(settings: SystemManifestsConfig) {
+  const { flannelImage, flannelCNIImage } = settings;
+  const access = apiAccess(settings);
   const config = { name: "flannel-cfg", mountPath: "/etc/kube-flannel/" };
   const run = { name: "run", mountPath: "/run/flannel" };
   return {
@@ -158,34 +161,31 @@ function podSpec({ flannelImage, flannelCNIImage, server }: SystemManifestsConfi
       name: "kube-flannel",
       image: flannelImage,
       command: ["/opt/bin/flanneld"],
-      args: ["--ip-masq", "--kube-subnet-mgr"],
+      args: [
+        "--ip-masq",
+        "--kube-subnet-mgr",
+        `--kubeconfig-file=${access.mount.mountPath}`,
+        ...settings.flannelExtraArgs ?? [],
+      ],
       lifecycle: { postStart: { exec: { command: ["sh", "-c", INSTALL_CONFIG] } } },
       env: [
         { name: "POD_NAME", valueFrom: { fieldRef: { fieldPath: "metadata.name" } } },
         { name: "POD_NAMESPACE", valueFrom: { fieldRef: { fieldPath: "metadata.namespace" } } },
-        ...endpointEnv(server),
+        ...access.env,
       ],
       resources: { requests: { cpu: "100m", memory: "50Mi" } },
       securityContext: {
         privileged: false,
         capabilities: { add: ["NET_ADMIN", "NET_RAW"] },
       },
-      volumeMounts: [run, { name: "cni", mountPath: "/etc/cni/net.d" }, config],
+      volumeMounts: [run, { name: "cni", mountPath: "/etc/cni/net.d" }, config, access.mount],
     }],
     volumes: [
       { name: "run", hostPath: { path: "/run/flannel", type: "DirectoryOrCreate" } },
       { name: "cni-plugin", hostPath: { path: "/opt/cni/bin", type: "DirectoryOrCreate" } },
       { name: "cni", hostPath: { path: "/etc/cni/net.d", type: "DirectoryOrCreate" } },
       { name: "flannel-cfg", configMap: { name: "kube-flannel-cfg" } },
+      access.volume,
     ],
   };
-}
-
-/** Sets the address of the API server: without kube-proxy, the service `kubernetes` does not work yet. */
-function endpointEnv(server: string) {
-  const { hostname, port } = new URL(server);
-  return [
-    { name: "KUBERNETES_SERVICE_HOST", value: hostname.replace(/^\[|\]$/g, "") },
-    { name: "KUBERNETES_SERVICE_PORT", value: port === "" ? "443" : port },
-  ];
 }

@@ -6,8 +6,34 @@ import { accountBinding, serviceAccount } from "./rbac.ts";
 const LABELS = { tier: "node", "k8s-app": "kube-proxy" };
 const KUBECONFIG_DIRECTORY = "/etc/kubernetes";
 
+/** A kubeconfig for KubePrism on this node. It is in memory, so a rollback does not find it. */
+export const NODE_KUBECONFIG = "/run/kubeprism-kubeconfig";
+
+/**
+ * Returns the parts of a pod that needs the API before the service `kubernetes` works. It uses
+ * KubePrism on the nodes that have it. On the others the kubeconfig is empty, and client-go then
+ * uses the endpoint in the environment. So one DaemonSet fits all releases and ports.
+ */
+export function apiAccess({ server }: SystemManifestsConfig): {
+  readonly env: readonly object[];
+  readonly mount: { name: string; mountPath: string; readOnly: boolean };
+  readonly volume: object;
+} {
+  const { hostname, port } = new URL(server);
+  const name = "kubeprism";
+  return {
+    env: [
+      { name: "KUBERNETES_SERVICE_HOST", value: hostname.replace(/^\[|\]$/g, "") },
+      { name: "KUBERNETES_SERVICE_PORT", value: port === "" ? "443" : port },
+    ],
+    mount: { name, mountPath: "/etc/kubeprism/kubeconfig", readOnly: true },
+    volume: { name, hostPath: { path: NODE_KUBECONFIG, type: "FileOrCreate" } },
+  };
+}
+
 /** Returns the manifest of kube-proxy, which runs on each node. */
 export function kubeProxy(config: SystemManifestsConfig): ManifestSpec {
+  const access = apiAccess(config);
   const flags = mergeFlags({
     "cluster-cidr": config.podCIDRs,
     // 0 keeps the limits of the kernel, which a pod should not change.
@@ -15,7 +41,7 @@ export function kubeProxy(config: SystemManifestsConfig): ManifestSpec {
     // Only on loopback, because it is unencrypted HTTP.
     "healthz-bind-address": "127.0.0.1:10256",
     "hostname-override": "$(NODE_NAME)",
-    "kubeconfig": `${KUBECONFIG_DIRECTORY}/kubeconfig`,
+    "kubeconfig": access.mount.mountPath,
     "proxy-mode": config.proxyMode,
   }, config.proxyExtraArgs);
   return [
@@ -40,16 +66,18 @@ export function kubeProxy(config: SystemManifestsConfig): ManifestSpec {
               env: [{
                 name: "NODE_NAME",
                 valueFrom: { fieldRef: { fieldPath: "spec.nodeName" } },
-              }],
+              }, ...access.env],
               securityContext: { privileged: true },
               volumeMounts: [
                 { name: "lib-modules", mountPath: "/lib/modules", readOnly: true },
                 { name: "kubeconfig", mountPath: KUBECONFIG_DIRECTORY, readOnly: true },
+                access.mount,
               ],
             }],
             volumes: [
               { name: "lib-modules", hostPath: { path: "/lib/modules" } },
               { name: "kubeconfig", configMap: { name: "kubeconfig-in-cluster" } },
+              access.volume,
             ],
           },
         },
@@ -66,23 +94,26 @@ export function kubeProxy(config: SystemManifestsConfig): ManifestSpec {
 
 /** Returns a kubeconfig for pods that need the API server before kube-proxy is running. */
 export function kubeconfigInCluster({ server }: SystemManifestsConfig): ManifestSpec {
-  const account = "/var/run/secrets/kubernetes.io/serviceaccount";
   return [{
     apiVersion: "v1",
     kind: "ConfigMap",
     metadata: { name: "kubeconfig-in-cluster", namespace: "kube-system" },
-    data: {
-      kubeconfig: stringify({
-        apiVersion: "v1",
-        kind: "Config",
-        clusters: [{
-          name: "local",
-          cluster: { server, "certificate-authority": `${account}/ca.crt` },
-        }],
-        users: [{ name: "service-account", user: { tokenFile: `${account}/token` } }],
-        contexts: [{ name: "local", context: { cluster: "local", user: "service-account" } }],
-        "current-context": "local",
-      }),
-    },
+    data: { kubeconfig: podKubeconfig(server) },
   }];
+}
+
+/** Returns a kubeconfig with the service account of the pod that reads it. */
+export function podKubeconfig(server: string): string {
+  const account = "/var/run/secrets/kubernetes.io/serviceaccount";
+  return stringify({
+    apiVersion: "v1",
+    kind: "Config",
+    clusters: [{
+      name: "local",
+      cluster: { server, "certificate-authority": `${account}/ca.crt` },
+    }],
+    users: [{ name: "service-account", user: { tokenFile: `${account}/token` } }],
+    contexts: [{ name: "local", context: { cluster: "local", user: "service-account" } }],
+    "current-context": "local",
+  });
 }

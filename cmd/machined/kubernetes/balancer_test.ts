@@ -1,0 +1,103 @@
+import assert from "node:assert/strict";
+import { createCa, hoursMs, issueServerLeaf, type PemPair, sans, tlsKey } from "$lib/pki/mod.ts";
+import { eventually } from "$lib/service/testing.ts";
+import { Balancer } from "./balancer.ts";
+
+const now = new Date();
+const newCa = () => createCa({ kind: "ecdsa-p256", subject: { commonName: "test" }, now });
+const CA = await newCa();
+
+/** A server that answers /readyz with `status`, and other requests with its name and their body. */
+async function server(name: string, status = 200, ca: PemPair = CA) {
+  const leaf = await issueServerLeaf({
+    ca,
+    sans: sans(["127.0.0.1"]),
+    now,
+    lifetimeMs: hoursMs(1),
+  });
+  const stop = new AbortController();
+  const tls = { cert: leaf.crt, key: tlsKey(leaf.key) };
+  const served = Deno.serve(
+    { hostname: "127.0.0.1", port: 0, onListen() {}, signal: stop.signal, ...tls },
+    async (request) =>
+      request.url.endsWith("/readyz")
+        ? new Response(null, { status })
+        : new Response(name + await request.text()),
+  );
+  return {
+    address: `127.0.0.1:${served.addr.port}`,
+    [Symbol.asyncDispose]: () => (stop.abort(), served.finished),
+  };
+}
+
+/** The kernel accepts connections for it, but nothing answers. */
+function silentServer() {
+  const listener = Deno.listen({ hostname: "127.0.0.1", port: 0 });
+  return { address: `127.0.0.1:${listener.addr.port}`, [Symbol.dispose]: () => listener.close() };
+}
+
+function balancerOf(preferred: string, ...others: string[]): Balancer {
+  const balancer = new Balancer({ connectMs: 2_000, stallMs: 20, checkMs: 1_500 });
+  balancer.setServers([preferred, ...others], preferred);
+  balancer.listen(0);
+  return balancer;
+}
+
+async function call({ port }: Balancer, body = ""): Promise<string> {
+  using client = Deno.createHttpClient({ caCerts: [CA.crt] });
+  return await (await fetch(`https://127.0.0.1:${port}`, { client, method: "POST", body })).text();
+}
+
+Deno.test("Balancer forwards large messages to the preferred server", async () => {
+  await using a = await server("a");
+  await using b = await server("b");
+  using balancer = balancerOf(a.address, b.address);
+  const body = crypto.randomUUID().repeat(100_000);
+  assert.ok(await call(balancer, body) === `a${body}`);
+});
+
+Deno.test("Balancer tries the next server if one refuses the connection", async () => {
+  await using b = await server("b");
+  using balancer = balancerOf("127.0.0.1:1", b.address);
+  assert.equal(await call(balancer), "b");
+});
+
+Deno.test("Balancer avoids servers that are not ready or belong to another cluster", async () => {
+  await using unready = await server("unready", 500);
+  await using foreign = await server("foreign", 200, await newCa());
+  await using withLogin = await server("ready", 401);
+  using balancer = balancerOf(unready.address, foreign.address, withLogin.address);
+  await balancer.check(CA.crt);
+  assert.deepEqual(balancer.servers.map(({ health }) => health), ["unready", "silent", "ready"]);
+  assert.equal(await call(balancer), "ready");
+});
+
+Deno.test("Balancer disconnects a silent server only if another is ready", async () => {
+  using silent = silentServer();
+  await using b = await server("b");
+  using balancer = balancerOf(silent.address);
+  let [doubts, isClosed] = [0, false];
+  balancer.onDoubt = () => void doubts++;
+  using client = await Deno.connect({ hostname: "127.0.0.1", port: balancer.port! });
+  const closed = client.read(new Uint8Array(1)).catch(() => {}).then(() => isClosed = true);
+  await eventually(() => doubts === 1);
+  await client.write(new Uint8Array(1));
+  await eventually(() => doubts === 2);
+  await balancer.check(CA.crt);
+  balancer.setServers([silent.address, b.address]);
+  const checked = balancer.check(CA.crt);
+  await new Promise((resolve) => setTimeout(resolve, 50));
+  assert.equal(isClosed, false);
+  await Promise.all([checked, closed]);
+  assert.equal(await call(balancer), "b");
+});
+
+Deno.test("Balancer keeps its port if the next one is in use", () => {
+  using other = Deno.listen({ hostname: "127.0.0.1", port: 0 });
+  using balancer = balancerOf("127.0.0.1:1");
+  const port = balancer.port!;
+  assert.throws(() => balancer.listen(other.addr.port), Deno.errors.AddrInUse);
+  assert.equal(balancer.port, port);
+  balancer.listen(undefined);
+  assert.equal(balancer.port, undefined);
+});

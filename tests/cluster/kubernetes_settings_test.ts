@@ -1,0 +1,175 @@
+/** Settings of Talos 1.x for Kubernetes. Later tests share one cluster. */
+import assert from "node:assert/strict";
+import { fileURLToPath } from "node:url";
+import { IMAGES, parsePatch, type PatchOperation } from "$lib/config/mod.ts";
+import { say } from "../boot/served_images.ts";
+import { at, HOST, set, why } from "./_why.ts";
+import { ContainerCluster, containerTest, eventually } from "./containers.ts";
+
+const [FIRST, SECOND, WORKER] = ["10.0.2.15", "10.0.2.16", "10.0.2.17"];
+const LIMIT_MS = 90_000;
+const LONG = { size: "long" } as const;
+
+let cluster: ContainerCluster;
+
+Deno.test.afterAll(() => cluster?.[Symbol.asyncDispose]());
+
+function test(name: string, node: string, fn: () => Promise<void>): void {
+  containerTest(name, () =>
+    fn().catch(async (error) => {
+      say(`${name}: ${error}`);
+      say((await cluster.console(node)).split("\n").slice(-40).join("\n"));
+      say((await cluster.user.run(["why", ...at(cluster, node)])).stdout);
+      throw error;
+    }), LONG);
+}
+
+const soon = (attempt: () => Promise<unknown>) => eventually(attempt, LIMIT_MS);
+const fileOf = (name: string) => fileURLToPath(new URL(`patches/${name}.yaml`, import.meta.url));
+const nodeOf = (ip: string) => cluster.kubectl.get("node", cluster.node(ip).name);
+const remove = (path: string): PatchOperation => ({ op: "remove", path });
+const listening = (node: string) => cluster.talosctl(node, "netstat", "--listening");
+
+function patch(node: string, change: string | PatchOperation[]): Promise<string> {
+  const given = typeof change === "string" ? `@${fileOf(change)}` : JSON.stringify(change);
+  return cluster.talosctl(node, "patch", "machineconfig", "--mode", "no-reboot", "-p", given);
+}
+
+/** Returns the address of a node in another network. */
+const inNetwork = (network: 8 | 9, ip: string) => ip.replace("10.0.2.", `10.${network}.0.`);
+
+function networksOf(ip: string): PatchOperation {
+  const addresses = [ip, inNetwork(8, ip), inNetwork(9, ip)].map((one) => `${one}/24`);
+  const routes = [{ network: "0.0.0.0/0", gateway: HOST }];
+  return set("/machine/network/interfaces", [{ interface: "eth0", addresses, routes }]);
+}
+
+containerTest("a cluster without add-ons has only the control plane and KubePrism", async () => {
+  const labels = { "node.kubernetes.io/exclude-from-external-load-balancers": "", kept: "yes" };
+  await using bare = await ContainerCluster.create({
+    name: "bare",
+    patch: [
+      set("/machine/nodeLabels", labels),
+      ...parsePatch(await Deno.readTextFile(fileOf("bare_network"))),
+    ],
+    flags: ["--wait=false"],
+  });
+  const { kubectl } = bare;
+  await eventually(async () => {
+    await Deno.writeTextFile(kubectl.kubeconfig, await bare.talosctl(FIRST, "kubeconfig", "-"));
+    await kubectl.get("configmap", "-n", "kube-system", "kubeconfig-in-cluster");
+    const { metadata, spec } = await kubectl.get("node", bare.names[0]!);
+    assert.equal(metadata.labels.kept, "yes");
+    assert.doesNotMatch(JSON.stringify([metadata.labels, spec.taints]), /exclude-|master","effect/);
+  }, 2 * LIMIT_MS);
+  const objects = await kubectl.print(["get", "all,configmaps,clusterroles", "-A", "-o", "name"]);
+  assert.doesNotMatch(objects, /flannel|\/kube-proxy|coredns|service\/kube-dns/);
+  const script = `const ca = Deno.readTextFileSync("/etc/kubernetes/pki/ca.crt");
+    const client = Deno.createHttpClient({ caCerts: [ca] });
+    console.log(await (await fetch("https://localhost:7445/version", { client })).text());`;
+  const { stdout, stderr } = await bare.onNode(FIRST, ["/usr/bin/deno", "eval", script]);
+  assert.match(stdout, /gitVersion/, stderr);
+}, LONG);
+
+containerTest("a cluster with two control planes and a worker starts", async () => {
+  cluster = await ContainerCluster.create({ name: "settings", masters: 2, workers: 1 });
+}, { ...LONG, startsMachine: true });
+
+test("a control plane sets and removes labels, annotations and taints", FIRST, async () => {
+  await patch(FIRST, "node");
+  await soon(async () => {
+    const { metadata: { labels, annotations }, spec, status } = await nodeOf(FIRST);
+    assert.equal(labels["topology.kubernetes.io/zone"], "hall-b");
+    assert.equal(annotations["example.com/slot"], "12");
+    assert.match(JSON.stringify(spec.taints), /dedicated","value":"jobs"/);
+    assert.equal(status.capacity.pods, "180");
+  });
+  assert.match(await listening(FIRST), /127\.0\.0\.1:11234/);
+  const gone = ["nodeLabels/example.com~1storage", "nodeAnnotations", "nodeTaints", "files"];
+  await patch(FIRST, gone.map((field) => remove(`/machine/${field}`)));
+  await soon(async () => {
+    const { metadata: { labels, annotations }, spec } = await nodeOf(FIRST);
+    assert.doesNotMatch(JSON.stringify([labels, annotations, spec]), /example\.com/);
+    assert.equal(labels["topology.kubernetes.io/zone"], "hall-b");
+  });
+  assert.doesNotMatch(await listening(FIRST), /:11234/);
+});
+
+test("a worker sets its labels, and says how to set its taint", WORKER, async () => {
+  await patch(WORKER, "node");
+  const causes = async () => (await why(cluster, ...at(cluster, WORKER))).causes;
+  await soon(async () => {
+    assert.equal((await nodeOf(WORKER)).metadata.labels["example.com/storage"], "nvme");
+    assert.deepEqual((await causes()).map(({ code }) => code), ["node.changeRefused"]);
+  });
+  const command = /"kubectl (.*)"/.exec((await causes())[0]!.remedy)![1]!;
+  await cluster.kubectl.print(command.split(" "));
+  await soon(async () => assert.deepEqual(await causes(), []));
+});
+
+test("the API servers admit privileged pods in one more namespace", FIRST, async () => {
+  const { kubectl } = cluster;
+  await kubectl.print(["create", "namespace", "storage-system"]);
+  for (const node of [FIRST, SECOND]) await patch(node, "control_plane");
+  const run = (namespace: string) =>
+    kubectl.print(["run", "root", "-n", namespace, "--image", IMAGES.pause, "--privileged"]);
+  await soon(() => run("storage-system"));
+  await soon(() => run("kube-system"));
+  await assert.rejects(run("default"), /violates PodSecurity "baseline/);
+  await soon(async () => {
+    const name = cluster.node(FIRST).name;
+    const { spec } = await kubectl.get("pod", "-n", "kube-system", `kube-apiserver-${name}`);
+    assert.deepEqual(spec.containers[0].resources, {
+      requests: { cpu: "210m", memory: "512Mi" },
+      limits: { memory: "4Gi" },
+    });
+    const { status } = await kubectl.get("pod", "-n", "kube-system", "root");
+    assert.equal(status.phase, "Running");
+  });
+});
+
+test("a node rolls back subnets in which it has no address", WORKER, async () => {
+  const wrong = set("/machine/kubelet/nodeIP", { validSubnets: ["192.0.2.0/24"] });
+  await assert.rejects(patch(WORKER, [wrong]), /rolled back: .*validSubnets matches none of/);
+});
+
+test("Nodes and etcd move to the networks that their subnets select", SECOND, async () => {
+  for (const ip of [FIRST, SECOND, WORKER]) await patch(ip, [networksOf(ip)]);
+  const nodeIp = set("/machine/kubelet/nodeIP", { validSubnets: ["10.0.0.0/8", "!10.0.2.0/24"] });
+  await patch(WORKER, [nodeIp]);
+  await patch(SECOND, [nodeIp]);
+  for (const ip of [FIRST, SECOND]) {
+    await patch(ip, [set("/cluster/etcd/advertisedSubnets", ["10.9.0.0/24"])]);
+  }
+  await soon(async () => {
+    for (const ip of [SECOND, WORKER]) {
+      assert.equal((await nodeOf(ip)).status.addresses[0].address, inNetwork(8, ip));
+    }
+    assert.match(await cluster.kubectl.print(["get", "endpoints", "kubernetes"]), /10\.8\.0\.16/);
+    const sockets = await cluster.talosctl(SECOND, "netstat");
+    assert.match(sockets, /10\.9\.0\.16:2380 +\S+ +ESTABLISHED/);
+    assert.match(sockets, /10\.9\.0\.15:2380 +ESTABLISHED/);
+  });
+  assert.deepEqual((await listening(SECOND)).match(/\S+:2380/g), ["10.9.0.16:2380"]);
+  const { name } = cluster.node(WORKER);
+  await soon(() => cluster.kubectl.print(["get", "--raw", `/api/v1/nodes/${name}/proxy/healthz`]));
+});
+
+test("a control plane joins an etcd that listens in another network", SECOND, async () => {
+  const before = await cluster.members();
+  await cluster.talosctl(SECOND, "etcd", "leave");
+  await cluster.kill(SECOND);
+  await cluster.start(SECOND);
+  await eventually(async () => {
+    assert.notEqual((await cluster.members()).get(SECOND), before.get(SECOND));
+  }, 2 * LIMIT_MS);
+});
+
+test("a Node and etcd return to the first network without subnets", FIRST, async () => {
+  await patch(WORKER, [remove("/machine/kubelet/nodeIP")]);
+  await patch(FIRST, [remove("/cluster/etcd/advertisedSubnets")]);
+  await soon(async () => {
+    assert.equal((await nodeOf(WORKER)).status.addresses[0].address, WORKER);
+    assert.match(await cluster.talosctl(SECOND, "netstat"), /10\.0\.2\.15:2380 +ESTABLISHED/);
+  });
+});
