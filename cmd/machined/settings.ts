@@ -6,6 +6,8 @@ import { modulesSetting } from "./config/kernel_modules.ts";
 import { networkSetting } from "./config/network.ts";
 import { restartsSetting } from "./config/restarts.ts";
 import type { Setting } from "./config/settings.ts";
+import { StableName } from "./config/stable_name.ts";
+import { STATE_DIRECTORY } from "./config/store.ts";
 import { sysctlsSetting } from "./config/sysctls.ts";
 import { timeSetting } from "./config/time.ts";
 import { registriesSetting } from "./containers/registries.ts";
@@ -14,6 +16,7 @@ import { volumesSetting } from "./disk/volumes_setting.ts";
 import { sharedAddressesSetting } from "./etcd/shared_addresses.ts";
 import { apiCertificateSetting, trustdSetting } from "./identity/settings.ts";
 import { subnetsSetting } from "./identity/subnets.ts";
+import { machineUuid } from "./init/image.ts";
 import { kernelSysctls } from "./init/kernel.ts";
 import { kubePrism } from "./kubernetes/kubeprism.ts";
 import { containerRestarter, podNetworkSetting } from "./kubernetes/pod_network.ts";
@@ -27,8 +30,14 @@ export function nodeSettings(machine: Machine, lifetimeMs: number): Setting[] {
   const restart = containerRestarter(containers.cri, hasPods);
   const prism = kubePrism({ ...etcd, restart });
   runtime.controllers.register(prism.controller);
+  const stableName = new StableName({
+    directory: STATE_DIRECTORY,
+    available: () => machine.config.saved.available,
+    uuid: machineUuid(),
+    network: runtime.network,
+  });
   return [
-    networkSetting(daemonInputs.network, runtime.network),
+    networkSetting(daemonInputs.network, runtime.network, stableName),
     firewallSetting({ ...host, isLoaded: daemonInputs.firewall }),
     sharedAddressesSetting(etcd.sharedAddresses),
     timeSetting(daemonInputs.time),

@@ -38,7 +38,6 @@ const HARMLESS_FIELDS: Readonly<Record<string, Readonly<Record<string, Condition
     kubernetesTalosAPIAccess: always,
     nodeAddressSortAlgorithm: always,
     rbac: always,
-    stableHostname: always,
   },
   KubeletConfig: {
     credentialProviderConfig: always,
@@ -59,6 +58,7 @@ const HARMLESS_FIELDS: Readonly<Record<string, Readonly<Record<string, Condition
   UserVolumeConfigDocument: { mount: always },
   APIServerConfig: { disablePodSecurityPolicy: always },
   RegistryMirrorConfigDocument: { skipFallback: isOff },
+  DHCPv4ConfigDocument: { clientIdentifier: equals("none") },
   TimeSyncConfigDocument: { bootTimeout: always },
 };
 
@@ -70,7 +70,6 @@ const SATISFIED_FIELDS: typeof HARMLESS_FIELDS = {
     hostDNS: isOff,
     kubernetesTalosAPIAccess: isOff,
     rbac: equals(true),
-    stableHostname: isOff,
   },
   KubeletConfig: { disableManifestsDirectory: equals(true) },
   LinkConfigDocument: { multicast: equals(true) },

@@ -125,6 +125,12 @@ export function liveFields(
       get("problems"),
       "config.moduleRefused/live_module",
     ),
+    // Containers have a configured name.
+    row("machine")(
+      { "machine.features.stableHostname": true },
+      read("/proc/sys/kernel/hostname"),
+      /^talos-\w{3}-\w{3}$/m,
+    ),
     // In a later step than the servers, because it restarts timed.
     row("machine")(
       { "machine.time.disabled": true },

@@ -5,6 +5,7 @@ import type { NetworkStatus } from "$lib/resources/mod.ts";
 import { type Latest, systemClock } from "$lib/service/mod.ts";
 import type { NetworkInput } from "../process/daemons.ts";
 import type { Setting } from "./settings.ts";
+import type { StableName } from "./stable_name.ts";
 
 /** Time for the response to the client's request, which may need the present address. */
 const RESPONSE_MS = 500;
@@ -15,16 +16,21 @@ const NETWORKD_MS = 30_000;
 export function networkSetting(
   input: Latest<NetworkInput>,
   status: Latest<NetworkStatus>,
-): Setting<NetworkSection> {
+  stable: Pick<StableName, "get">,
+): Setting<{ readonly network: NetworkSection; readonly isStable: boolean }> {
   return {
     name: "network",
-    plan: ({ machine }) => machine.network ?? {},
-    async apply(network, previous, signal) {
-      if (previous && !isDeepStrictEqual(network.interfaces, previous.interfaces)) {
+    plan: ({ machine: { network = {}, features } }) => (
+      { network, isStable: features?.stableHostname ?? false }
+    ),
+    async apply({ network, isStable }, previous, signal) {
+      const links = (one: NetworkSection) => [one.interfaces, one.linkAliases];
+      if (previous && !isDeepStrictEqual(links(network), links(previous.network))) {
         await systemClock.sleep(RESPONSE_MS, signal);
       }
       const revision = (input.value?.revision ?? 0) + 1;
-      input.set({ network, revision });
+      const stableName = await stable.get(isStable);
+      input.set({ network, revision, ...isStable ? { stableName } : {} });
       // The boot waits for the services that need the network.
       if (revision === 1) return;
       const limit = AbortSignal.any([signal, AbortSignal.timeout(NETWORKD_MS)]);

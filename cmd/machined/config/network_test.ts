@@ -8,14 +8,20 @@ import { settingsWorld } from "./testing.ts";
 
 Deno.test("networkSetting() waits for networkd after a change, but not at boot", async () => {
   const [input, status] = [new Latest<NetworkInput>(), new Latest<NetworkStatus>()];
-  await using node = settingsWorld(networkSetting(input, status));
+  await using node = settingsWorld(
+    networkSetting(input, status, { get: () => Promise.resolve("talos-a-b") }),
+  );
   await node.apply({});
-  const applied = node.apply({ network: { hostname: "a" } });
+  const applied = node.apply({ network: { hostname: "a" }, features: { stableHostname: true } });
   await eventually(() => input.value?.revision === 2);
   status.set({ revision: 1 } as NetworkStatus);
   await settle();
   assert.deepEqual(node.settings.pending(), ["network"]);
   status.set({ revision: 2 } as NetworkStatus);
   await applied;
-  assert.deepEqual(input.value, { network: { hostname: "a" }, revision: 2 });
+  assert.deepEqual(input.value, {
+    network: { hostname: "a" },
+    revision: 2,
+    stableName: "talos-a-b",
+  });
 });

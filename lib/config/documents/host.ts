@@ -15,9 +15,7 @@ const hostname = documentKind(
       throw new DocumentError(["auto"], "expected off or stable");
     }
     if (hostname) draft.set([...NETWORK, "hostname"], hostname, "hostname");
-    else if (auto === "stable") {
-      draft.on.warn(["auto"], "stable is not supported, the name is from DHCP or from the address");
-    }
+    else if (auto === "stable") draft.set(["machine", "features", "stableHostname"], true, "auto");
   },
 );
 

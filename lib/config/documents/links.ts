@@ -214,7 +214,11 @@ const vip = documentKind(
   "Layer2VIPConfig",
   { name: single(text), link: single(text) },
   (draft, { name, link }) => {
-    draft.set([...linkAt(draft, required(link, "link"), "link"), "vip"], { ip: name }, "name");
+    const first = linkAt(draft, required(link, "link"), "link");
+    // An entry has one shared address, but an interface can have several entries.
+    const isTaken = draft.get([...first, "vip"]) !== undefined;
+    const path = isTaken ? draft.add(INTERFACES, { interface: link }, "link") : first;
+    draft.set([...path, "vip"], { ip: name }, "name");
   },
 );
 

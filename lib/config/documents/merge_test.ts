@@ -122,6 +122,18 @@ for (
       },
     ],
     [
+      "two shared addresses on one card",
+      [["Layer2VIPConfig", { name: "10.0.0.1", link: "eth0" }], ["Layer2VIPConfig", {
+        name: "fd00::1",
+        link: "eth0",
+      }]],
+      {
+        network: {
+          interfaces: ["10.0.0.1", "fd00::1"].map((ip) => ({ interface: "eth0", vip: { ip } })),
+        },
+      },
+    ],
+    [
       "a firewall",
       [["NetworkRuleConfig", RULE], ["NetworkDefaultActionConfig", { ingress: "block" }]],
       { network: { firewall: { ingress: "block", rules: [RULE] } } },
@@ -129,9 +141,11 @@ for (
     [
       "a stable name and search domains",
       [
+        ["HostnameConfig", { auto: "stable" }],
         ["ResolverConfig", { searchDomains: { domains: ["a.test"], disableDefault: true } }],
       ],
       {
+        features: { stableHostname: true },
         network: { searchDomains: ["a.test"], disableSearchDomain: true },
       },
     ],

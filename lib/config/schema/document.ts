@@ -133,7 +133,6 @@ export const LATER_FIELDS: Readonly<Record<string, Readonly<Record<string, strin
     imageCache: "not supported, use machine.registries",
     kubernetesTalosAPIAccess: "not supported",
     nodeAddressSortAlgorithm: "not supported",
-    stableHostname: "not supported",
   },
   KubeletConfig: {
     credentialProviderConfig: "not supported, use machine.registries.config",
@@ -168,6 +167,7 @@ export const LATER_FIELDS: Readonly<Record<string, Readonly<Record<string, strin
     keySize: "not supported, keys have 512 bits",
   },
   EncryptionKey: { kms: "not supported, use tpm, static or nodeID" },
+  DHCPv4ConfigDocument: { clientIdentifier: "not supported, it is the hardware address" },
   UserVolumeConfigDocument: { mount: "not supported, volumes have noatime, nosuid and nodev" },
   APIServerConfig: {
     authorizationConfig: "set authorization-mode in cluster.apiServer.extraArgs",

@@ -240,6 +240,11 @@ const features = object("FeaturesConfig", "Features of the node.", {
     doc: "A balancer on the node, to the endpoint and to all API servers.",
     effect: now("kubelet", "kube-proxy", "flannel"),
   }),
+  stableHostname: optional(scalar(bool), {
+    doc: "Without a name from the configuration or DHCP, uses one that is not from the address.",
+    default: "false",
+    effect: now("kubelet", "etcd", ...CONTROL_PLANE),
+  }),
 });
 
 /** Directories of the trusted certificates, also under their names on other systems. */
