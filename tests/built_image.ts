@@ -28,11 +28,20 @@ export function buildReason(
   return undefined;
 }
 
-/** Builds the image if it is missing or older than its sources. */
-export async function buildImageIfStale(say: (line: string) => void): Promise<BuiltImage> {
+/**
+ * Builds the image if it is missing or older than its sources.
+ *
+ * @param fast whether the fast compression of local clusters is enough
+ */
+export async function buildImageIfStale(
+  say: (line: string) => void,
+  { fast = false } = {},
+): Promise<BuiltImage> {
   const oldest = await oldestOf(PARTS);
   const why = buildReason(oldest, await newestSource(SOURCES)) ??
-    (await hasFastCompression(DIST) ? "it has the fast compression of local clusters" : undefined);
+    (!fast && await hasFastCompression(DIST)
+      ? "it has the fast compression of local clusters"
+      : undefined);
   if (why === undefined) return "ready";
   try {
     await requireBuildHost();
@@ -44,7 +53,7 @@ export async function buildImageIfStale(say: (line: string) => void): Promise<Bu
   }
   say(`building the image: ${why} (minutes on two cores)`);
   const { success } = await new Deno.Command(Deno.execPath(), {
-    args: ["task", "--quiet", "image"],
+    args: ["task", "--quiet", "image", ...fast ? ["--fast"] : []],
     cwd: ROOT,
     stdin: "null",
   }).spawn().status;

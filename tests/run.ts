@@ -4,7 +4,7 @@
  *
  *     deno run -A tests/run.ts [--all | --long] [suite …]
  *
- * By default it runs the tests for a commit, which take at most ten minutes on two cores: all suites, but no
+ * By default it runs the tests for a commit, which take at most ten minutes on two cores: no clusters, and no
  * slow files that a change rarely breaks. One file boots a node, on one core, while the others run on the
  * other core. With CI=true it runs all suites, and as many boot tests as fit into the time of CI. `--all` runs
  * everything that a release requires. It is the default for selected suites. `--long` runs the tests that take
@@ -84,6 +84,7 @@ export const SLOW: readonly string[] = [
   "cmd/machined/etcd/bad_network_test.ts",
   "cmd/machined/etcd/join_test.ts",
   "cmd/machined/etcd/upgrade_lock_test.ts",
+  "cmd/talosctl/rotation_secrets_test.ts",
   "cmd/talosctl/rotation_steps_test.ts",
   "lib/etcd/members_test.ts",
   // A real control plane of Kubernetes
@@ -102,6 +103,10 @@ export const SLOW: readonly string[] = [
   "tests/conformance/clock_jumps_test.ts",
   "tests/conformance/python_test.ts",
   "tests/conformance/renewal_test.ts",
+  // Other people's clients
+  "tests/conformance/h2spec_test.ts",
+  "tests/conformance/talos_client_read_test.ts",
+  "tests/conformance/talos_client_test.ts",
   // Power failures
   "tests/powercut/formatting_test.ts",
   "tests/powercut/run_test.ts",
@@ -126,8 +131,7 @@ const SUITES: readonly Suite[] = [
   {
     name: "cluster",
     paths: ["tests/cluster"],
-    // The others need the images of Kubernetes.
-    quick: ["tests/cluster/host_test.ts"],
+    quick: [],
     // A cluster mostly waits. The first file with Kubernetes builds the images for the others.
     jobs: 2,
     alone: ["tests/cluster/host_test.ts", "tests/cluster/pods_test.ts"],
@@ -399,7 +403,7 @@ export function readArgs(
 
 /** Builds the image and, unless the run is a quick one, the programs that unit tests start. */
 async function build(size: Size): Promise<BuiltImage> {
-  const image = await buildImageIfStale(say);
+  const image = await buildImageIfStale(say, { fast: size === "quick" });
   if (image === "absent" || size === "quick") return image;
   return await buildComponents(say) ? image : "broken";
 }

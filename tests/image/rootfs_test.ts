@@ -4,6 +4,7 @@ import { parseManifest } from "$lib/image/mod.ts";
 import { loadOrder } from "$lib/kmod/mod.ts";
 import { ROOTFS_LIMIT_BYTES } from "../../mkimage/compiled_image.ts";
 import { DIST } from "../../mkimage/paths.ts";
+import { hasFastCompression } from "../../mkimage/stale.ts";
 import { ProgramError, run } from "../../mkimage/tools.ts";
 import { Scratch } from "../../mkimage/testing.ts";
 import { walkTree } from "../../mkimage/files.ts";
@@ -11,8 +12,11 @@ import { noImage, unpackRootfs } from "./built.ts";
 import { bundledPackages } from "../../mkimage/npm_packages.ts";
 
 const reason = await noImage();
-const test = (name: string, fn: () => Promise<void>) =>
-  Deno.test({ name: reason ? `${name} (${reason})` : name, ignore: reason !== undefined, fn });
+const test = (name: string, fn: () => Promise<void>, unless = reason) =>
+  Deno.test({ name: unless ? `${name} (${unless})` : name, ignore: unless !== undefined, fn });
+const fast = await hasFastCompression(DIST)
+  ? "skipped: the image has the fast compression"
+  : undefined;
 
 /** All files that the kernel executes or a program loads as code. Review each addition. */
 const CODE = [
@@ -178,7 +182,7 @@ test("rootfs.sqsh has an index of its modules in which all files and dependencie
 test("rootfs.sqsh is smaller than 80 MB", async () => {
   const { size } = await Deno.stat(join(DIST, "rootfs.sqsh"));
   assert.ok(size < ROOTFS_LIMIT_BYTES, `${size} bytes`);
-});
+}, reason ?? fast);
 
 test("mkimage verify accepts the built image and rejects it after one byte has changed", async () => {
   await using scratch = await Scratch.make();
