@@ -62,6 +62,8 @@ export interface ContainerClusterOptions {
   readonly images?: readonly string[];
   /** Images of this project to serve. */
   readonly built?: readonly BuiltImage[];
+  /** Returns a second name under which an image is served. */
+  readonly alias?: (name: string) => string;
   /** Additional flags of `cluster create`. */
   readonly flags?: readonly string[];
 }
@@ -94,7 +96,12 @@ export class ContainerCluster extends ClusterClients implements AsyncDisposable 
     const user = all.use(await Talosctl.make(""));
     const served = kubernetes
       ? all.use(
-        await serveClusterImages(join(user.home, "registry"), options.images, options.built),
+        await serveClusterImages(
+          join(user.home, "registry"),
+          options.images,
+          options.built,
+          options.alias,
+        ),
       )
       : undefined;
     const registry = served &&

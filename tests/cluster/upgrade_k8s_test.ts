@@ -1,5 +1,8 @@
 /**
  * Tests `upgrade-k8s` on one node. Each test continues with the cluster of the previous one.
+ *
+ * The long tests start with the previous minor version. The others compile only one version, and
+ * start with its images under the tag of an earlier patch release.
  */
 import assert from "node:assert/strict";
 import { IMAGES, KUBERNETES_VERSION } from "$lib/config/mod.ts";
@@ -7,10 +10,12 @@ import { CONTROL_PLANE, KUBELET, PROXY } from "../../cmd/talosctl/commands/image
 import { OLDER_KUBERNETES } from "../../mkimage/components/catalog.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 
-const [OLD, NEW] = [OLDER_KUBERNETES, KUBERNETES_VERSION];
+const isLong = Deno.env.get("TEST_SIZE") === "long";
+const NEW = KUBERNETES_VERSION;
+const OLD = isLong ? OLDER_KUBERNETES : NEW.replace(/\d+$/, "0");
 const NODE = "test-master-1";
 const COMPONENTS = [...CONTROL_PLANE, PROXY, KUBELET];
-const LONG = { size: "long" } as const;
+const ALWAYS = { size: "every" } as const;
 const POD = {
   apiVersion: "v1",
   kind: "Pod",
@@ -42,8 +47,10 @@ async function containerId(): Promise<string> {
 }
 
 async function assertKubelet(version: string): Promise<void> {
+  const image = await cluster.talosctl(NODE, "read", "/var/lib/kubelet/last-image");
+  assert.equal(image.trim().split(":v").at(-1), version);
   const { status } = await cluster.kubectl.get("node", NODE);
-  assert.equal(status.nodeInfo.kubeletVersion, `v${version}`);
+  assert.equal(status.nodeInfo.kubeletVersion, `v${isLong ? version : NEW}`);
 }
 
 function upgrade(): Promise<string> {
@@ -52,13 +59,17 @@ function upgrade(): Promise<string> {
 
 containerTest(`a cluster starts with Kubernetes ${OLD}`, async () => {
   const flags = ["--kubernetes-version", OLD];
-  cluster = await ContainerCluster.create({ images: [`:v${OLD}`], flags });
+  const alias = (name: string) => name.replace(`:v${NEW}`, `:v${OLD}`);
+  cluster = await ContainerCluster.create({
+    flags,
+    ...isLong ? { images: [`:v${OLD}`] } : { alias },
+  });
   await cluster.writeMarker("before the upgrade");
   marker = await cluster.readMarker();
   await eventually(() => cluster.kubectl.apply(POD));
   assert.equal(await podVersions(COMPONENTS), Array(4).fill(OLD).join(" "));
   await assertKubelet(OLD);
-}, { ...LONG, startsMachine: true });
+}, { ...ALWAYS, startsMachine: true });
 
 containerTest("upgrade-k8s replaces one component after the other, and no other pod", async () => {
   const container = await containerId();
@@ -79,16 +90,14 @@ containerTest("upgrade-k8s replaces one component after the other, and no other 
   const complete = [...seen].filter((versions) => /^\S+ \S+ \S+$/.test(versions));
   assert.deepEqual(complete, steps.filter((step) => seen.has(step)));
   assert.equal(await podVersions(COMPONENTS), Array(4).fill(NEW).join(" "));
-  assert.match(output, /the kubelet is replaced with the next reboot/);
+  await assertKubelet(NEW);
   assert.equal(await containerId(), container);
-}, LONG);
+}, ALWAYS);
 
-containerTest("a reboot updates the kubelet, and another upgrade changes nothing", async () => {
-  await cluster.talosctl(NODE, "reboot");
-  await eventually(() => assertKubelet(NEW));
+containerTest("the cluster keeps its data, and another upgrade changes nothing", async () => {
   await cluster.talosctl(NODE, "health");
   assert.deepEqual(await cluster.readMarker(), marker);
   const output = await upgrade();
   assert.equal(output.match(/ already$/gm)?.length, 5, output);
   assert.doesNotMatch(output, /patched/);
-}, LONG);
+}, ALWAYS);
