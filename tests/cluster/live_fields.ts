@@ -346,6 +346,8 @@ function clusterRows(row: MakeRow, server: string): Row[] {
     row({ "cluster.network.dnsDomain": "live.local" }, kubelet, "live.local"),
     row({ "cluster.network.podSubnets": ["10.200.0.0/16"] }, settings, "10.200.0.0/16"),
     row({ "cluster.network.serviceSubnets": ["10.201.0.0/16"] }, kubelet, "10.201.0.10"),
+    // The image of kube-proxy that is compiled here has no iptables to run this mode.
+    row({ "cluster.proxy.mode": "iptables" }, settings, "iptables"),
     row({ "cluster.proxy.disabled": true }, manifests, /^(?![^]*id: \S*kube-proxy)/),
     row(
       {
@@ -469,7 +471,6 @@ function kubernetesRows(row: MakeRow, base: MachineConfig): Row[] {
       "kube.live.test",
     ),
     image("cluster.proxy.image", configured.proxy),
-    row({ "cluster.proxy.mode": "iptables" }, ofProcess(proxy, "cmdline"), "mode=iptables"),
     row({ "cluster.proxy.extraArgs": { v: "1" } }, ofProcess(proxy, "cmdline"), "--v=1"),
     image("cluster.coreDNS.image", IMAGES.coreDns, kubectl("deployments", "-n", "kube-system")),
     row(

@@ -44,6 +44,16 @@ for (
       argument: "--event-ttl=47m",
     },
     {
+      what: "a flag of kube-proxy",
+      path: "/cluster/proxy",
+      wrong: {
+        extraArgs: { "metrics-bind-address": "192.0.2.1:10249", "bind-address-hard-fail": "true" },
+      },
+      cause: /kube-proxy.*192\.0\.2\.1/,
+      valid: { extraArgs: { "iptables-sync-period": "47s" } },
+      argument: "--iptables-sync-period=47s",
+    },
+    {
       what: "an endpoint",
       path: "/cluster/controlPlane/endpoint",
       wrong: "https://10.0.2.2:6444",

@@ -13,6 +13,8 @@ export interface HealthyParts {
   readonly down?: readonly string[];
   /** Programs of Kubernetes that ran as configured. */
   readonly programs?: readonly string[];
+  /** Workloads in `kube-system` that the change replaces, and whose pods were all ready. */
+  readonly workloads?: readonly string[];
   /** Name of the Kubernetes node, if it was Ready. */
   readonly node?: string;
   /** The endpoint through which the node was read. */

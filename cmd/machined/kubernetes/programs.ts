@@ -34,7 +34,7 @@ const PODS = ["kube-apiserver", "kube-controller-manager", "kube-scheduler"] as 
 export const PROGRAMS = [...PODS, "kubelet"] as const;
 
 /** A program that refuses its settings can open its port first. */
-const STARTED_MS = 4_000;
+export const STARTED_MS = 4_000;
 
 /** Returns why a program does not run with the settings in `config`, or undefined if it does. */
 export async function programFault(

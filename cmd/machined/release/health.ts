@@ -19,6 +19,7 @@ export interface HealthDeps {
   /** Returns a reason for each group of hosts that does not answer. */
   readonly silentHosts?: (groups: HostGroups) => Promise<string[]>;
   readonly programFault?: (name: string, signal: AbortSignal) => Promise<ProgramFault | undefined>;
+  readonly workloadFault?: HealthDeps["programFault"];
   /** Rejects unless etcd has a majority now. The health of its service can be 20 seconds old. */
   readonly checkEtcd?: (signal: AbortSignal) => Promise<void>;
   /** Returns why the API has no current certificate. */
@@ -39,7 +40,7 @@ const OPTIONAL_SERVICES: ReadonlySet<string> = new Set([...CLUSTER_SERVICES, "tr
 /** The kinds of findings. Those of one kind can be mere results of those that come before it. */
 export const LAYERS = [
   ...["setting", "network", "service", "apiServer"],
-  ...["pod", "problem", "image", "node"],
+  ...["pod", "problem", "image", "node", "workload"],
 ] as const;
 
 /** Something that does not work as before. */
@@ -65,6 +66,7 @@ export async function findingsOf(
     networkFindings(deps, before),
     serviceFindings(deps, before, signal),
     programFindings(deps, { ...before, found: problems }, signal),
+    workloadFindings(deps, before, signal),
     nodeFindings(deps, before, signal),
     problemFindings(problems, before),
   ]);
@@ -176,6 +178,20 @@ async function programFindings(
     }
     const failed = found.find((one) => one.code === "image.previousInUse" && one.subject === id);
     return [{ layer: "image", id: failed ? PULL_FAILED : id, text: failed?.detail ?? text }];
+  });
+}
+
+async function workloadFindings(
+  { workloadFault }: HealthDeps,
+  { workloads = [] }: HealthyParts,
+  signal: AbortSignal,
+): Promise<Finding[]> {
+  const faults = await Promise.all(workloads.map((name) => workloadFault?.(name, signal)));
+  return workloads.flatMap((name, i): Finding[] => {
+    const fault = faults[i];
+    if (!fault) return [];
+    const { text, exit, isPulling } = fault;
+    return [{ layer: "workload", id: isPulling ? PULL_FAILED : name, text, exit }];
   });
 }
 

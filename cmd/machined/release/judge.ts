@@ -12,6 +12,7 @@ import {
   type ProblemChecks,
 } from "$lib/resources/mod.ts";
 import type { Latest, ServiceManager } from "$lib/service/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
 import type { Judge } from "../config/trial_watch.ts";
 import type { HealthyParts } from "../config/modes.ts";
 import type { Settings } from "../config/settings.ts";
@@ -21,6 +22,12 @@ import { hostNames, ownNodeName } from "../identity/names.ts";
 import { LAST_IMAGE } from "../kubernetes/kubelet.ts";
 import { ownKube } from "../kubernetes/node.ts";
 import { type ProgramDeps, programFault } from "../kubernetes/programs.ts";
+import {
+  changedWorkloads,
+  isRolledOut,
+  readWorkload,
+  workloadFault,
+} from "../kubernetes/workloads.ts";
 import { connectedPeers, lockedOut, neededConnections } from "./connections.ts";
 import { reachesGateway } from "./gateway.ts";
 import { type Finding, findingsOf, type HealthDeps, healthyParts, problemText } from "./health.ts";
@@ -62,6 +69,11 @@ export function nodeHealth(machine: CheckedMachine): HealthDeps {
       const running = config.running.value?.config;
       return running && await programFault(programs, { name, config: running }, signal);
     },
+    workloadFault: (name, signal) =>
+      readWorkload({ state, kube: () => access.kube() }, name, signal).then(
+        (workload) => workload && workloadFault(workload, Date.now()),
+        (error) => ({ text: `${name} cannot be checked: ${messageOf(error)}` }),
+      ),
     async checkEtcd(signal) {
       using etcd = await access.local();
       await checkHealth(etcd, { signal });
@@ -113,6 +125,12 @@ export function configJudge(
         : [],
       own: hostNames(running).addresses,
     });
+  const rolledOut = async (names: readonly string[]) => {
+    const deps = { state: runtime.state, kube: () => machine.etcd.access.kube() };
+    const read = (name: string) => readWorkload(deps, name, AbortSignal.timeout(BASELINE_MS));
+    const found = await Promise.all(names.map((name) => read(name).catch(() => undefined)));
+    return names.filter((_, i) => found[i] && isRolledOut(found[i]));
+  };
   const refreshProblems = () =>
     unlessAborted(machine.checks.repeat(), AbortSignal.timeout(PROBLEMS_MS)).catch(() => {});
   const check = async (baseline: HealthyParts): Promise<readonly Finding[]> => {
@@ -140,14 +158,23 @@ export function configJudge(
   return {
     async baseline(plan, { client, earlier }) {
       const running = config.running.value?.config;
-      const [parts, hosts, connections] = await Promise.all([
+      const [parts, hosts, connections, workloads] = await Promise.all([
         healthyParts(health, AbortSignal.timeout(BASELINE_MS)),
         plan.some(affectsNetwork) ? hostsOf(client) : {},
         running && plan.some(affectsFirewall) ? connectionsOf(running, client) : [],
+        rolledOut(changedWorkloads(plan)),
       ]);
       const down = services.list().filter(({ up }) => !up).map(({ id }) => id);
       const certificate = identity.fault === undefined;
-      const now = { ...parts, hosts, connections, down, certificate, endpoint: endpoint() };
+      const now = {
+        ...parts,
+        hosts,
+        connections,
+        workloads,
+        down,
+        certificate,
+        endpoint: endpoint(),
+      };
       const isRecovering = systemClock.monotonic() < (recovering?.untilMs ?? 0);
       return joined(now, earlier ?? (isRecovering ? recovering?.baseline : undefined));
     },
@@ -201,7 +228,7 @@ async function workersOf({ access }: Pick<EtcdParts, "access">): Promise<readonl
 /** Returns what worked at one of two times. A change during a trial has to repair both. */
 export function joined(now: HealthyParts, earlier: HealthyParts | undefined): HealthyParts {
   if (!earlier) return now;
-  const either = (key: "services" | "programs") => [
+  const either = (key: "services" | "programs" | "workloads") => [
     ...new Set([...now[key] ?? [], ...earlier[key] ?? []]),
   ];
   const connections = new Map(
@@ -218,6 +245,7 @@ export function joined(now: HealthyParts, earlier: HealthyParts | undefined): He
       : {},
     services: either("services"),
     programs: either("programs"),
+    workloads: either("workloads"),
     down: now.down?.filter((id) => earlier.down?.includes(id)) ?? [],
     hosts: { ...now.hosts, ...earlier.hosts },
   };

@@ -135,6 +135,7 @@ function podSpec(image: string) {
       name: "coredns",
       image,
       args: ["-conf", "/etc/coredns/Corefile"],
+      terminationMessagePolicy: "FallbackToLogsOnError",
       resources: { limits: { memory: "170Mi" }, requests: { cpu: "100m", memory: "70Mi" } },
       ports: [
         { name: "dns", containerPort: 53, protocol: "UDP" },

@@ -52,6 +52,8 @@ export function kubeProxy(config: SystemManifestsConfig): ManifestSpec {
       spec: {
         selector: { matchLabels: LABELS },
         updateStrategy: { type: "RollingUpdate", rollingUpdate: { maxUnavailable: 1 } },
+        // kube-proxy has no probe. Without this, a pod that exits at once would reach all nodes.
+        minReadySeconds: 5,
         template: {
           metadata: { labels: LABELS },
           spec: {
@@ -68,6 +70,7 @@ export function kubeProxy(config: SystemManifestsConfig): ManifestSpec {
                 valueFrom: { fieldRef: { fieldPath: "spec.nodeName" } },
               }, ...access.env],
               securityContext: { privileged: true },
+              terminationMessagePolicy: "FallbackToLogsOnError",
               volumeMounts: [
                 { name: "lib-modules", mountPath: "/lib/modules", readOnly: true },
                 { name: "kubeconfig", mountPath: KUBECONFIG_DIRECTORY, readOnly: true },

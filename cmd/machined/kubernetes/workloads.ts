@@ -1,0 +1,110 @@
+/**
+ * Finds out whether kube-proxy and CoreDNS run as the manifests of this node say. Kubernetes may
+ * start their first new pod on any node, so only its API knows.
+ */
+import type { PlannedChange } from "$lib/config/mod.ts";
+import { sameValue, type StateReader } from "$lib/cosi/mod.ts";
+import { type KubePod, podReady } from "$lib/health/mod.ts";
+import { type KubeClient, TYPES } from "$lib/kube/mod.ts";
+import { Manifest } from "$lib/resources/mod.ts";
+import { lastOutput } from "$lib/service/mod.ts";
+import { type ProgramFault, STARTED_MS } from "./programs.ts";
+
+/** The DaemonSet or Deployment that each key of `cluster` configures. */
+const WORKLOADS: Readonly<Record<string, string>> = { proxy: "kube-proxy", coreDNS: "coredns" };
+
+/** What the configuration sets in a container. */
+export interface Container {
+  readonly name: string;
+  readonly image?: string;
+  readonly command?: readonly string[];
+}
+
+interface ContainerState {
+  readonly running?: { readonly startedAt: string };
+  readonly waiting?: { readonly reason?: string; readonly message?: string };
+  readonly terminated?: {
+    readonly exitCode: number;
+    readonly containerID?: string;
+    readonly message?: string;
+  };
+}
+
+/** The parts of a pod that are read here. */
+export type Pod = KubePod & {
+  readonly spec?: { readonly containers?: readonly Container[] };
+  readonly status?: {
+    readonly containerStatuses?: readonly { state?: ContainerState; lastState?: ContainerState }[];
+  };
+};
+
+/** The container that a manifest asks for, and the pods that exist. */
+export interface Workload {
+  readonly wanted: Container;
+  readonly pods: readonly Pod[];
+}
+
+interface WorkloadSpec {
+  readonly selector: { readonly matchLabels: Readonly<Record<string, string>> };
+  readonly template: { readonly spec: { readonly containers: readonly [Container] } };
+}
+
+/** Returns the names of the workloads that a change replaces. */
+export function changedWorkloads(plan: readonly PlannedChange[]): string[] {
+  const keys = plan.filter(({ path }) => path[0] === "cluster").map(({ path }) => `${path[1]}`);
+  return [...new Set(keys)].flatMap((key) => WORKLOADS[key] ?? []);
+}
+
+/** Returns undefined if this node has no such manifest. @throws if Kubernetes does not answer */
+export async function readWorkload(
+  { state, kube }: { readonly state: StateReader; readonly kube: () => Promise<KubeClient> },
+  name: string,
+  signal: AbortSignal,
+): Promise<Workload | undefined> {
+  const spec = (await state.list(Manifest)).flatMap((manifest) => manifest.spec)
+    .find(({ apiVersion, metadata }) =>
+      apiVersion === "apps/v1" && (metadata as { name: string }).name === name
+    )?.spec as WorkloadSpec | undefined;
+  if (!spec) return undefined;
+  const labels = Object.entries(spec.selector.matchLabels).map((pair) => pair.join("="));
+  using client = await kube();
+  const select = { namespace: "kube-system", labelSelector: labels.join() };
+  const { items } = await client.list<Pod>(TYPES.pods, select, { signal });
+  return { wanted: spec.template.spec.containers[0], pods: items };
+}
+
+/**
+ * Returns whether Kubernetes would start a new pod after a change. It does not while a pod is not
+ * ready, nor if another program has taken over a field of the manifest.
+ */
+export function isRolledOut({ wanted, pods }: Workload): boolean {
+  return pods.every(podReady) && pods.some((pod) => runs(pod, wanted));
+}
+
+/** Returns why no pod runs as wanted. One is enough: the others can take long in a large cluster. */
+export function workloadFault({ wanted, pods }: Workload, nowMs: number): ProgramFault | undefined {
+  const current = pods.filter((pod) => runs(pod, wanted)).map((pod) => {
+    const [status] = pod.status?.containerStatuses ?? [];
+    const state: ContainerState = status?.state ?? {};
+    return { pod, state, exit: state.terminated ?? status?.lastState?.terminated };
+  });
+  const works = current.some(({ pod, state: { running } }) =>
+    podReady(pod) && running && Math.abs(nowMs - Date.parse(running.startedAt)) >= STARTED_MS
+  );
+  if (works) return undefined;
+  for (const { pod, state: { waiting }, exit } of current) {
+    const name = `${wanted.name} on ${pod.spec?.nodeName}`;
+    if (waiting?.reason?.includes("Image")) {
+      return { text: `${name} gets no image: ${waiting.message}`, isPulling: true };
+    }
+    if (!exit) continue;
+    const output = lastOutput(exit.message?.trimEnd().split("\n").at(-1) ?? "");
+    return { text: `${name} exits with code ${exit.exitCode}${output}`, exit: exit.containerID };
+  }
+  return { text: `${wanted.name} is starting` };
+}
+
+function runs({ spec }: Pod, wanted: Container): boolean {
+  const found = spec?.containers?.[0] as Container | undefined;
+  return found?.image === wanted.image && sameValue(found?.command ?? [], wanted.command ?? []);
+}

@@ -1,0 +1,42 @@
+import assert from "node:assert/strict";
+import { isRolledOut, type Pod, workloadFault } from "./workloads.ts";
+
+const wanted = { name: "kube-proxy", image: "proxy:2", command: ["kube-proxy", "--v=1"] };
+const NOW_MS = Date.parse("2026-01-01T00:01:00Z");
+const RUNNING = { state: { running: { startedAt: "2026-01-01T00:00:00Z" } } };
+const STARTED = { state: { running: { startedAt: "2026-01-01T00:00:59Z" } } };
+const EXITED = {
+  state: { waiting: { reason: "CrashLoopBackOff" } },
+  lastState: { terminated: { exitCode: 1, containerID: "a", message: "starting\nno iptables\n" } },
+};
+const NO_IMAGE = { state: { waiting: { reason: "ImagePullBackOff", message: "not found" } } };
+
+function pod(status: { state: object }, container = {}): Pod {
+  const conditions = [{ type: "Ready", status: "running" in status.state ? "True" : "False" }];
+  return {
+    metadata: { name: "a" },
+    spec: { nodeName: "worker", containers: [{ ...wanted, ...container }] },
+    status: { conditions, containerStatuses: [status] },
+  };
+}
+
+const OLD = pod(RUNNING, { command: ["kube-proxy"] });
+
+for (
+  const [what, pods, text] of [
+    ["accepts one new pod among old ones", [OLD, pod(RUNNING)], undefined],
+    ["does not accept a pod with the previous flags", [OLD], "kube-proxy is starting"],
+    ["waits until a pod has run for some seconds", [pod(STARTED)], "kube-proxy is starting"],
+    ["quotes an exit", [OLD, pod(EXITED)], "kube-proxy on worker exits with code 1: no iptables"],
+    ["reports a failed pull", [pod(NO_IMAGE)], "kube-proxy on worker gets no image: not found"],
+  ] as const
+) {
+  Deno.test(`workloadFault() ${what}`, () => {
+    assert.equal(workloadFault({ wanted, pods }, NOW_MS)?.text, text);
+  });
+}
+
+Deno.test("isRolledOut() requires ready pods, and one that follows the manifest", () => {
+  const cases = [[pod(RUNNING), OLD], [pod(RUNNING), pod(EXITED)], [OLD]];
+  assert.deepEqual(cases.map((pods) => isRolledOut({ wanted, pods })), [true, false, false]);
+});
