@@ -91,6 +91,7 @@ const TESTS: readonly Requirement[] = [
   { probe: "genisoimage", package: "genisoimage" },
   { probe: "mkfs.xfs", package: "xfsprogs" },
   { probe: "promtool", package: "prometheus" },
+  { probe: "rsyslogd", package: "rsyslog" },
   { probe: "git", package: "git" },
   { probe: "sgdisk", package: "gdisk" },
   { probe: "swtpm", package: "swtpm" },

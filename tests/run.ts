@@ -88,6 +88,7 @@ export const SLOW: readonly string[] = [
   "cmd/talosctl/rotation_steps_test.ts",
   "lib/etcd/members_test.ts",
   // A real control plane of Kubernetes
+  "cmd/machined/kubernetes/api_access_test.ts",
   "cmd/machined/kubernetes/control_plane_test.ts",
   "tests/spec/control_plane_test.ts",
   "tests/spec/fleet_test.ts",

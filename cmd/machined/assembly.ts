@@ -34,7 +34,7 @@ import {
   TaskEvent_Action,
   TaskEventSchema,
 } from "$proto/machine/machine_pb.ts";
-import { configUrls, hideUrls } from "./api/config_url.ts";
+import { configUrls, hideUrls, urlHider } from "./api/config_url.ts";
 import { programEnvironment } from "./config/environment.ts";
 import { Settings } from "./config/settings.ts";
 import { ConfigStore, STATE_DIRECTORY } from "./config/store.ts";
@@ -73,6 +73,7 @@ import { kernelLogSource } from "./init/kmsg.ts";
 import { KernelModules } from "./init/modules.ts";
 import { PowerRequests } from "./init/power.ts";
 import { LockedError, Sequencer, type SequenceReport } from "./init/sequencer.ts";
+import { ApiAccessController } from "./kubernetes/api_access.ts";
 import { ApiReadiness } from "./kubernetes/api_readiness.ts";
 import { hostKubernetes } from "./kubernetes/control_plane.ts";
 import { joiningCheck } from "./kubernetes/joining.ts";
@@ -81,6 +82,7 @@ import { ownKube } from "./kubernetes/node.ts";
 import { nodeMetadataController } from "./kubernetes/node_metadata.ts";
 import { podCheck } from "./kubernetes/pod_faults.ts";
 import { podSpecController, PodSpecs } from "./kubernetes/pod_specs.ts";
+import { loggingController } from "./logging/controller.ts";
 import type { Machine } from "./machine.ts";
 import { nodeMetrics } from "./metrics/setting.ts";
 import {
@@ -242,16 +244,21 @@ export async function assemble(
     { cmdline, releases },
     () => config.running.value?.config.machine.install?.extraKernelArgs,
   );
+  const kmsg = platform.has.kernel ? kernelLogSource(poller) : undefined;
   const bootLogs = new BootLogs({
     directory: STATE_DIRECTORY,
     available: () => config.saved.available,
     logs,
-    kmsg: platform.has.kernel ? kernelLogSource(poller) : undefined,
+    kmsg,
     // A later boot may not know these URLs, and could not hide them from readers.
     hide: async (bytes) => hideUrls(bytes, await urls()),
     log,
   });
   runtime.controllers.register(bootLogsController(bootLogs));
+  runtime.controllers.register(
+    loggingController({ logs, kmsg, hiding: async () => urlHider(await urls()) }),
+  );
+  runtime.controllers.register(new ApiAccessController({ nodename: () => ownName(config) }));
   const machine: Machine = {
     host: {
       ...early,

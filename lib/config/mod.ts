@@ -126,3 +126,4 @@ export {
   type Provisioning,
   type VolumeConfig,
 } from "./volumes.ts";
+export { type LogEndpoint, logEndpoint } from "./validate/logging_rules.ts";

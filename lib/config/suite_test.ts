@@ -88,6 +88,11 @@ const ADDED = [
   ...["addresses", "hardwareAddr", "routes[].source", "routes[].mtu", "dhcpOptions.ignoreHostname"]
     .map((field) => `machine.network.interfaces[].${field}`),
   "machine.pods",
+  ...["", ".enabled", ".allowedRoles", ".allowedKubernetesNamespaces"]
+    .map((end) => `machine.features.kubernetesTalosAPIAccess${end}`),
+  "machine.logging",
+  ...["", "[].endpoint", "[].format", "[].extraTags", "[].kernel"]
+    .map((end) => `machine.logging.destinations${end}`),
   "machine.network.interfaces[].deviceSelector",
   "machine.network.interfaces[].bond.deviceSelectors",
   ...["hardwareAddr", "permanentAddr", "pciID", "driver", "busPath", "physical"].flatMap((

@@ -121,6 +121,14 @@ export const KUBERNETES_PROBLEMS = {
     graceMs: 120_000,
     failsTrial: false,
   },
+  "kubernetes.apiAccessFailed": {
+    summary: "Pods cannot get a talosconfig",
+    remedy: 'see "kubectl get serviceaccounts.talos.dev -A"',
+    explains: [],
+    graceMs: 120_000,
+    failsTrial: false,
+    isMinor: true,
+  },
   "node.noPodNetwork": {
     summary: "The node has no pod network",
     remedy: 'install one, or check its pods with "kubectl get pods -A -o wide"',

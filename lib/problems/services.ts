@@ -31,6 +31,15 @@ export const SERVICE_PROBLEMS = {
     failsTrial: false,
     isSymptom: true,
   },
+  "logging.unreachable": {
+    summary: "A log server cannot be reached",
+    remedy: "start it, or correct its address in machine.logging or KmsgLogConfig",
+    explains: [],
+    graceMs: 10_000,
+    // The server often runs in the cluster, and starts after the node.
+    failsTrial: false,
+    isMinor: true,
+  },
   "controller.failing": {
     summary: "A controller keeps failing",
     remedy: 'see "talosctl logs controller-runtime"',

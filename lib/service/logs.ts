@@ -198,10 +198,10 @@ export class LogStore {
   readonly #buffers = new Map<string, LogBuffer>();
   readonly #created = new Wake();
   readonly #appended = new Wake();
-  readonly #mirror: LogStoreOptions["mirror"];
+  readonly #listeners = new Set<(id: string, line: string) => void>();
 
   constructor(options: LogStoreOptions = {}) {
-    this.#mirror = options.mirror;
+    if (options.mirror) this.#listeners.add(options.mirror);
   }
 
   /** The names of all logs with at least one line, sorted. */
@@ -224,7 +224,14 @@ export class LogStore {
     }
     buffer.append(line);
     this.#appended.notify();
-    this.#mirror?.(id, line);
+    for (const listener of this.#listeners) listener(id, line);
+  }
+
+  /** Calls `listener` with each new line of any log, until `signal` is aborted. */
+  listen(listener: (id: string, line: string) => void, signal: AbortSignal): void {
+    if (signal.aborted) return;
+    this.#listeners.add(listener);
+    signal.addEventListener("abort", () => this.#listeners.delete(listener), { once: true });
   }
 
   /** The logs that have at least one line, by name. */

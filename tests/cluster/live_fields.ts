@@ -226,6 +226,22 @@ function machineRows(row: MakeRow, { machine }: MachineConfig): Row[] {
       (node) => node.fetch(9101, "/metrics").catch(String),
       "# HELP",
     ),
+    row(
+      { "machine.logging": { destinations: [{ endpoint: "tcp://127.0.0.1:5140" }] } },
+      get("problems"),
+      "Cannot send logs to tcp://127.0.0.1:5140",
+    ),
+    row(
+      {
+        "machine.features.kubernetesTalosAPIAccess": {
+          enabled: true,
+          allowedRoles: ["os:reader"],
+          allowedKubernetesNamespaces: ["kube-system"],
+        },
+      },
+      (node) => node.certificate(50000),
+      "talos.default",
+    ),
     row({ "machine.files": files }, read("/var/live/file"), "created"),
     row({ "machine.files": files }, read("/etc/passwd"), "live:x:99"),
     row(

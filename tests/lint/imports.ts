@@ -28,7 +28,7 @@ const MACHINED_ORDER: readonly (readonly string[])[] = [
   ["containers", "identity", "disk"],
   ["etcd"],
   ["kubernetes"],
-  ["release", "metrics"],
+  ["release", "metrics", "logging"],
   ["machine.ts"],
   ["sequences"],
   ["api"],

@@ -44,6 +44,12 @@ export function hideUrls(bytes: Uint8Array, urls: readonly string[]): Uint8Array
   return hide(bytes, patternFor(urls)) as Uint8Array;
 }
 
+/** Returns a function that removes `urls` from a line. */
+export function urlHider(urls: readonly string[]): (line: string) => string {
+  const pattern = patternFor(urls);
+  return (line) => hide(line, pattern) as string;
+}
+
 /** Returns `routes` with handlers that hide `urls` in responses and errors. */
 export function hidingRoutes(routes: Routes, urls: () => Promise<readonly string[]>): Routes {
   return wrapHandlers(routes, (handler, { methodKind }, path) => (request, context) => {

@@ -1,6 +1,6 @@
 /** The names and addresses of this machine. */
 import { isInNetwork, parseCidr } from "$lib/codec/mod.ts";
-import type { MachineConfig } from "$lib/config/mod.ts";
+import { isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
 import { sortCas } from "$lib/pki/mod.ts";
 import { clusterNetwork, nodeName, sharedAddressesOf } from "../config/cluster_network.ts";
 import type { IdentityInputs, Signer } from "./certificate.ts";
@@ -57,6 +57,14 @@ export function acceptedCas(
   return sortCas([ca, ...acceptedCAs].map(({ crt }) => crt).join("\n")).cas;
 }
 
+/** The name at which pods call the machine API. */
+export const API_SERVICE_HOST = "talos.default";
+
+/** Returns whether this node is one of those behind `API_SERVICE_HOST`. */
+export function servesPods(config: MachineConfig): boolean {
+  return isControlPlane(config) && !!config.machine.features?.kubernetesTalosAPIAccess?.enabled;
+}
+
 /** Returns the names and addresses of the node, including `machine.certSANs`. */
 export function ownNames(config: MachineConfig, host: HostNames): string[] {
   const names = [
@@ -66,6 +74,7 @@ export function ownNames(config: MachineConfig, host: HostNames): string[] {
     host.hostname,
     ...host.addresses,
     ...sharedAddressesOf(config),
+    ...servesPods(config) ? [API_SERVICE_HOST] : [],
     ...config.machine.certSANs ?? [],
   ];
   return names.filter((name) => name !== "" && name !== UNNAMED);

@@ -19,7 +19,7 @@ import { Latest } from "$lib/service/mod.ts";
 import { apiServerIps, clusterNetwork } from "../config/cluster_network.ts";
 import { linesOf } from "../init/files.ts";
 import type { TrustdAddress } from "./certificate.ts";
-import { acceptedCas, type HostNames, ownNames } from "./names.ts";
+import { acceptedCas, API_SERVICE_HOST, type HostNames, ownNames } from "./names.ts";
 
 /** The CA certificates that trustd's ReadFile returns, by their path on a node. */
 const SHARED_AUTHORITIES = {
@@ -74,7 +74,7 @@ function reservedNames(
         ...endpointHost(config),
         ...cluster.apiServer?.certSANs ?? [],
         ...apiServerIps(network),
-        ...["kubernetes", "kubernetes.default"],
+        ...["kubernetes", "kubernetes.default", API_SERVICE_HOST],
       ]),
     ],
     domains: ["svc", `svc.${dnsDomain}`, `pod.${dnsDomain}`],

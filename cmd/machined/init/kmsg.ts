@@ -21,15 +21,22 @@ export interface KmsgSource {
 
 /** Returns the next message, or undefined if there is none yet. */
 export async function readMessage(reader: KmsgReader, bootMs: number): Promise<string | undefined> {
+  const record = await readRecord(reader);
+  if (record === "lost") return "[kernel messages lost: the reader was too slow]\n";
+  return record && formatKmsg(record, bootMs);
+}
+
+/** Returns the next record, "lost" if some were overwritten, or undefined if there is none yet. */
+export async function readRecord(reader: KmsgReader): Promise<KmsgRecord | "lost" | undefined> {
   for (;;) {
     try {
       const bytes = await reader.read();
       if (!bytes) return undefined;
       const record = parseKmsg(new TextDecoder().decode(bytes));
-      if (record) return formatKmsg(record, bootMs);
+      if (record) return record;
     } catch (error) {
       if (!isOverrun(error)) throw error;
-      return "[kernel messages lost: the reader was too slow]\n";
+      return "lost";
     }
   }
 }

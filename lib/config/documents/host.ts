@@ -1,4 +1,4 @@
-/** Documents for the host name, name servers, time servers and registries. */
+/** Documents for the host name, name servers, time servers, registries and logs. */
 import { bool, list, object, scalar, text, word } from "../schema/builder.ts";
 import { registryAuth } from "../schema/machine.ts";
 import { DocumentError, type DocumentKind, documentKind, field, required, single } from "./kind.ts";
@@ -103,6 +103,15 @@ const trustedRoots = documentKind(
   },
 );
 
+const kmsgLog = documentKind(
+  "KmsgLogConfig",
+  { name: single(text), url: single(text) },
+  (draft, { url }) => {
+    const destination = draft.add(["machine", "logging", "destinations"], { kernel: true });
+    draft.set([...destination, "endpoint"], required(url, "url"), "url");
+  },
+);
+
 /** The kinds of this file. */
 export const HOST_KINDS: readonly DocumentKind[] = [
   hostname,
@@ -113,4 +122,5 @@ export const HOST_KINDS: readonly DocumentKind[] = [
   auth,
   tls,
   trustedRoots,
+  kmsgLog,
 ];

@@ -1,6 +1,7 @@
 import { CRI_DIRECTORIES, plainPath } from "$lib/paths/mod.ts";
 import { IMAGE_PREFIX, VERSION } from "$lib/version/mod.ts";
 import { IMPLICIT_IMAGE, KUBERNETES_VERSION } from "../generate/images.ts";
+import { apiAccess } from "./api_access.ts";
 import {
   always,
   base64,
@@ -24,6 +25,7 @@ import {
 } from "./builder.ts";
 import { CONTROL_PLANE } from "./cluster.ts";
 import { KUBELET_FIELDS, NODE_FIELDS } from "./kubernetes.ts";
+import { logging } from "./logging.ts";
 import { network } from "./network.ts";
 import { encryption, installDiskSelector, kernel, volumes } from "./storage.ts";
 
@@ -245,6 +247,10 @@ const features = object("FeaturesConfig", "Features of the node.", {
     default: "false",
     effect: now("kubelet", "etcd", ...CONTROL_PLANE),
   }),
+  kubernetesTalosAPIAccess: optional(apiAccess, {
+    doc: "Lets pods call the machine API.",
+    effect: now(),
+  }),
 });
 
 /** Directories of the trusted certificates, also under their names on other systems. */
@@ -396,6 +402,10 @@ export const machine = object("MachineSection", "Settings for this machine.", {
   }),
   ...NODE_FIELDS,
   features: optional(features, { doc: "Features of the node." }),
+  logging: optional(logging, {
+    doc: "Sends the logs of services to servers.",
+    effect: now(),
+  }),
   metrics: optional(metrics, {
     doc: "Serves metrics for Prometheus at `/metrics`, over HTTP and without authentication.",
     examples: [{ value: { port: 9101 } }],

@@ -12,6 +12,7 @@ import {
 import type { ParsedConfig } from "../parse.ts";
 import type { MachineConfig } from "../schema/document.ts";
 import { locate } from "../yaml.ts";
+import { apiAccess } from "./api_access_rules.ts";
 import {
   clusterSecrets,
   cni,
@@ -46,6 +47,7 @@ import {
   partitions,
   version,
 } from "./machine_rules.ts";
+import { logging } from "./logging_rules.ts";
 import { kubePrism, metrics } from "./metrics_rules.ts";
 import {
   addresses,
@@ -185,6 +187,8 @@ export const RULES: readonly Rule[] = [
   policies,
   kubePrism,
   metrics,
+  logging,
+  apiAccess,
   unsupported,
   withoutEffect,
 ];

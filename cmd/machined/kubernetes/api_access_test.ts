@@ -1,0 +1,127 @@
+import assert from "node:assert/strict";
+import { X509Certificate } from "node:crypto";
+import { ControllerHarness } from "$lib/cosi/testing.ts";
+import { testsWith } from "$lib/etcd/testing.ts";
+import type { KubeObject } from "$lib/kube/mod.ts";
+import { ACTIVE_CONFIG } from "$lib/resources/mod.ts";
+import { credentials, Talosconfig } from "$lib/talosconfig/mod.ts";
+import { MachineConfigResource } from "../config/store.ts";
+import { putControlPlane, testConfig } from "../controllers_testing.ts";
+import { ownNames } from "../identity/names.ts";
+import { ApiAccessController } from "./api_access.ts";
+import { type Account, ACCOUNTS, LIFETIME_MS } from "./api_accounts.ts";
+import { RealControlPlane } from "./testing.ts";
+
+const ACCOUNT = { apiVersion: ACCOUNTS.apiVersion, kind: "ServiceAccount" };
+
+async function withAccess(enabled: boolean, allowedRoles: string[], kind?: "join") {
+  const { text, config } = await testConfig(kind);
+  const access = { enabled, allowedRoles, allowedKubernetesNamespaces: ["kube-system"] };
+  const features = { kubernetesTalosAPIAccess: access };
+  return { text, config: { ...config, machine: { ...config.machine, features } } };
+}
+
+async function eventually(attempt: () => Promise<unknown>): Promise<void> {
+  for (const endMs = Date.now() + 60_000;;) {
+    try {
+      return void await attempt();
+    } catch (error) {
+      if (Date.now() > endMs) throw error;
+      await new Promise((resolve) => setTimeout(resolve, 100));
+    }
+  }
+}
+
+Deno.test("ownNames() has talos.default only on control planes that serve pods", async () => {
+  const has = async (enabled: boolean, kind?: "join") =>
+    ownNames((await withAccess(enabled, [], kind)).config, { hostname: "a", addresses: [] })
+      .includes("talos.default");
+  assert.deepEqual([await has(true), await has(false), await has(true, "join")], [
+    true,
+    false,
+    false,
+  ]);
+});
+
+const testWithApiServer = testsWith("etcd", "kube-apiserver");
+
+testWithApiServer("ApiAccessController keeps the Secrets of allowed accounts", async (test) => {
+  await using plane = await RealControlPlane.start();
+  using kube = plane.client();
+  let aheadMs = 0;
+  await using world = new ControllerHarness(
+    new ApiAccessController({
+      nodename: () => "a",
+      open: () => plane.client(),
+      clock: { now: () => Date.now() + aheadMs },
+    }),
+  );
+  const configure = async (enabled: boolean, ...roles: string[]) =>
+    await world.put(MachineConfigResource, ACTIVE_CONFIG, await withAccess(enabled, roles));
+  const find = (plural: string, name: string, namespace = "kube-system", apiVersion = "v1") =>
+    kube.find({ apiVersion, plural, namespaced: true }, { namespace, name });
+  const apply = (object: KubeObject) => kube.apply(object, { manager: "test" });
+  const ask = (name: string, roles: string[], namespace = "kube-system") =>
+    apply({ ...ACCOUNT, metadata: { namespace, name }, spec: { roles } });
+  const failure = async (name: string, namespace = "kube-system") =>
+    (await kube.find<Account>(ACCOUNTS, { namespace, name }))?.status?.failureReason ?? "";
+  const issued = async (name: string) => {
+    const { config } = (await find("secrets", name))?.data as { config: string };
+    const file = Talosconfig.parse(atob(config));
+    assert.deepEqual(file.select().endpoints, ["talos.default"]);
+    return new X509Certificate(credentials(file.current, file.select()).crt);
+  };
+  await putControlPlane(world);
+  await configure(true, "os:reader", "os:etcd:backup", "os:impersonator");
+  await eventually(() => ask("good", ["os:reader"]));
+
+  await test.step("an allowed account gets its roles for six hours, and a Service", async () => {
+    await eventually(() => issued("good"));
+    const { subject, validToDate } = await issued("good");
+    assert.equal(subject, "O=os:reader");
+    assert.ok(Math.abs(validToDate.getTime() - Date.now() - LIFETIME_MS) < 10 * 60_000);
+    const slice = await find("endpointslices", "talos-ipv4", "default", "discovery.k8s.io/v1");
+    assert.match(JSON.stringify(slice?.endpoints), /10\.5\.0\.2/);
+  });
+
+  await test.step("any other account gets the reason, and no Secret", async () => {
+    const metadata = { namespace: "kube-system", name: "taken" };
+    await apply({ apiVersion: "v1", kind: "Secret", metadata, data: { own: "" } });
+    const cases = [
+      ["admin", ["os:reader", "os:admin"], "kube-system", /^Roles not allowed: os:admin;/],
+      ["node", ["os:impersonator"], "kube-system", /^Roles not allowed/],
+      ["none", [], "kube-system", /^Roles not found/],
+      ["elsewhere", ["os:reader"], "default", /^Namespace is not allowed: default/],
+      ["taken", ["os:reader"], "kube-system", /already exists/],
+    ] as const;
+    for (const [name, roles, namespace] of cases) await ask(name, [...roles], namespace);
+    for (const [name, _, namespace, reason] of cases) {
+      await eventually(async () => assert.match(await failure(name, namespace), reason));
+      const data = (await find("secrets", name, namespace))?.data;
+      assert.deepEqual(data, name === "taken" ? { own: "" } : undefined);
+    }
+  });
+
+  await test.step("a Secret changes with its roles, and after half of its lifetime", async () => {
+    const first = await issued("good");
+    await ask("admin", ["os:etcd:backup"]);
+    await eventually(async () => assert.equal(await failure("admin"), ""));
+    assert.equal((await issued("good")).serialNumber, first.serialNumber);
+    aheadMs = LIFETIME_MS / 2;
+    await ask("admin", ["os:reader"]);
+    await eventually(async () => assert.ok((await issued("good")).validToDate > first.validToDate));
+    await eventually(async () => assert.equal((await issued("admin")).subject, "O=os:reader"));
+  });
+
+  await test.step("Secrets go with their permission, and with the feature", async () => {
+    await configure(true, "os:etcd:backup");
+    await eventually(async () => assert.equal(await find("secrets", "good"), undefined));
+    await ask("good", ["os:etcd:backup"]);
+    await eventually(() => issued("good"));
+    await configure(false);
+    await eventually(async () => assert.match(await failure("taken"), /is disabled/));
+    assert.equal(await find("secrets", "good"), undefined);
+    assert.equal(await find("services", "talos", "default"), undefined);
+    assert.ok(await find("secrets", "taken"));
+  });
+});

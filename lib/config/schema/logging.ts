@@ -1,0 +1,26 @@
+import { always, bool, list, map, object, optional, scalar, text, word } from "./builder.ts";
+
+const destination = object("LoggingDestination", "A server that receives logs.", {
+  endpoint: always(scalar(text), {
+    doc: "The protocol, host and port of the server.",
+    examples: [{ value: "tcp://10.0.0.2:5140" }, { value: "udp://127.0.0.1:5140" }],
+  }),
+  format: optional(scalar(word), {
+    doc: "One JSON object for each line of a TCP stream, or for each UDP packet.",
+    values: ["json_lines"],
+    default: "json_lines",
+  }),
+  extraTags: optional(map("name", scalar(text)), {
+    doc: "Fields to add to each message.",
+    examples: [{ value: { cluster: "orchard" } }],
+  }),
+  kernel: optional(scalar(bool), {
+    doc: "Sends the kernel log instead of the logs of services, as a `KmsgLogConfig` does.",
+    default: "false",
+  }),
+});
+
+/** `machine.logging`. */
+export const logging = object("LoggingConfig", "Sending logs to servers.", {
+  destinations: optional(list(destination), { doc: "The servers. Each gets all lines." }),
+});
