@@ -1,6 +1,6 @@
 /**
- * Generates `docs/configuration.md` and `docs/v1alpha1.schema.json` from the configuration
- * schema. Run it in the top folder of the repository.
+ * Generates the reference, the JSON Schema and the page about the settings of Talos 1.x from the
+ * configuration schema. Run it in the top folder of the repository.
  *
  * @module
  */
@@ -9,12 +9,14 @@ import { encodeExample } from "./encode.ts";
 import type { Level } from "./finding.ts";
 import type { Field, ObjectNode, SchemaNode } from "./schema/builder.ts";
 import { document, schemaObjects } from "./schema/document.ts";
+import { supportMarkdown } from "./support.ts";
 import { RULES } from "./validate/validate.ts";
 
 /** Returns the generated files by their path in the repository. */
 export function generatedDocs(): Readonly<Record<string, string>> {
   return {
     "docs/configuration.md": configurationMarkdown(),
+    "docs/talos-settings.md": supportMarkdown(),
     "docs/v1alpha1.schema.json": `${JSON.stringify(jsonSchema(), null, 2)}\n`,
   };
 }

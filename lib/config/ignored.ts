@@ -5,7 +5,7 @@
  */
 import { isDeepStrictEqual } from "node:util";
 import { isMap, isNode, isScalar, isSeq } from "yaml";
-import { LATER_FIELDS } from "./schema/document.ts";
+import { LATER_FIELDS } from "./later.ts";
 import { keyText } from "./yaml.ts";
 
 /** Returns whether a value may be ignored. */
@@ -25,7 +25,6 @@ function equals(expected: unknown): Condition {
 const HARMLESS_FIELDS: Readonly<Record<string, Readonly<Record<string, Condition>>>> = {
   MachineSection: {
     controlPlane: always,
-    logging: always,
     seccompProfiles: always,
     sysfs: isOff,
     udev: always,
@@ -35,7 +34,6 @@ const HARMLESS_FIELDS: Readonly<Record<string, Readonly<Record<string, Condition
     diskQuotaSupport: always,
     hostDNS: always,
     imageCache: always,
-    kubernetesTalosAPIAccess: always,
     nodeAddressSortAlgorithm: always,
     rbac: always,
   },
@@ -55,7 +53,9 @@ const HARMLESS_FIELDS: Readonly<Record<string, Readonly<Record<string, Condition
   TimeConfig: { bootTimeout: always },
   RegistryMirrorConfig: { overridePath: always, skipFallback: isOff },
   EncryptionConfig: { blockSize: always, keySize: always },
-  UserVolumeConfigDocument: { mount: always },
+  UserVolumeConfigDocument: { mount: always, scrub: always, trim: always },
+  VolumeConfigDocument: { scrub: always, trim: always },
+  ResolverConfigDocument: { hostDNS: always },
   APIServerConfig: { disablePodSecurityPolicy: always },
   RegistryMirrorConfigDocument: { skipFallback: isOff },
   DHCPv4ConfigDocument: { clientIdentifier: equals("none") },
@@ -68,13 +68,14 @@ const SATISFIED_FIELDS: typeof HARMLESS_FIELDS = {
     apidCheckExtKeyUsage: equals(true),
     diskQuotaSupport: always,
     hostDNS: isOff,
-    kubernetesTalosAPIAccess: isOff,
     rbac: equals(true),
   },
   KubeletConfig: { disableManifestsDirectory: equals(true) },
   LinkConfigDocument: { multicast: equals(true) },
   BondConfigDocument: { adLACPActive: equals("on"), multicast: equals(true) },
   BridgeConfigDocument: { multicast: equals(true) },
+  DummyLinkConfigDocument: { multicast: equals(true) },
+  WireguardConfigDocument: { multicast: equals(true) },
   VLANConfigDocument: { multicast: equals(true) },
   LinkRoute: { table: equals("main") },
   DHCPv4ConfigDocument: { clientIdentifier: equals("mac") },
@@ -131,12 +132,21 @@ export function mayIgnoreKey(unknown: UnknownKey): boolean {
 
 /** The kinds of documents that may be ignored. */
 const HARMLESS_DOCUMENTS: ReadonlySet<string> = new Set([
+  "DiscoveryIdentityConfig",
+  "DiscoveryServiceConfig",
   "EthernetConfig",
   "EventSinkConfig",
   "ExtensionServiceConfig",
-  "KmsgLogConfig",
+  "FilesystemScrubConfig",
+  "FilesystemTrimConfig",
+  "HTTPProbeConfig",
+  "ImageCacheConfig",
+  "KubeSpanEndpointsConfig",
   "OOMConfig",
+  "TCPProbeConfig",
+  "UdevRulesConfig",
   "WatchdogTimerConfig",
+  "ZswapConfig",
 ]);
 
 /** Returns whether a node may use a configuration without a further document of this kind. */

@@ -15,6 +15,7 @@ import { editDistance } from "$lib/text/mod.ts";
 import { mergeDocuments, type Origin } from "./documents/merge.ts";
 import { type Finding, formatPath, type Path, shorten } from "./finding.ts";
 import { isSatisfied, mayIgnoreKey } from "./ignored.ts";
+import { LATER_FIELDS } from "./later.ts";
 import {
   anyValue,
   type Field,
@@ -28,7 +29,6 @@ import {
 } from "./schema/builder.ts";
 import {
   document as schema,
-  LATER_FIELDS,
   type MachineConfig,
   type RawConfig,
   schemaPaths,

@@ -11,6 +11,7 @@ import {
   secretsOf,
   validateConfig,
 } from "$lib/config/mod.ts";
+import { talosSettings } from "$lib/config/support.ts";
 import { temporaryFolder } from "$lib/grpc/testing.ts";
 import { secretKeyFault } from "../../cmd/machined/api/config_faults.ts";
 import { secretsFault } from "../../cmd/machined/config/refusals.ts";
@@ -45,4 +46,24 @@ rootTest("talosctl 1.12: a node accepts the files of gen config, and keeps their
   for (const name of ["secretboxEncryptionSecret", "aescbcEncryptionSecret"]) {
     assert.match(secretKeyFault(cluster, { ...cluster, [name]: "other" }) ?? "", new RegExp(name));
   }
+}, await installClient());
+
+rootTest("talosctl 1.12: the page of settings knows all fields of its reference", async () => {
+  await using folder = await temporaryFolder();
+  await output("unshare", ["--net", PROGRAM, "docs", "--config", folder.path]);
+  const paths: string[] = [];
+  for (
+    const file of (await output("find", [folder.path, "-name", "[a-z]*.md"])).trim().split("\n")
+  ) {
+    const text = await Deno.readTextFile(file);
+    let parent = /^title: (\w+)/m.exec(text)![1]!;
+    for (const [, heading, key] of text.matchAll(/^#+ .*\{#(.+)\}$|^\|`([\w-]+)` \|/gm)) {
+      // Headings have an empty part for an item of a list.
+      if (heading) parent = heading.replace(/\.(?=\.|$)/g, "[]");
+      else paths.push(`${parent}.${key}`.replace(/^Config\./, ""));
+    }
+  }
+  assert.ok(paths.length > 500);
+  const known = talosSettings();
+  assert.deepEqual(paths.filter((path) => !known.has(path)), []);
 }, await installClient());

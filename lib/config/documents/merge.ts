@@ -2,8 +2,9 @@
 import { type Document, isMap, type LineCounter } from "yaml";
 import { type Finding, formatPath, type Path, shorten } from "../finding.ts";
 import { mayIgnoreDocument } from "../ignored.ts";
+import { LATER_DOCUMENTS } from "../later.ts";
 import type { ObjectNode } from "../schema/builder.ts";
-import { LATER_DOCUMENTS, type RawConfig } from "../schema/document.ts";
+import type { RawConfig } from "../schema/document.ts";
 import { isNull, locate } from "../yaml.ts";
 import { FIREWALL_KINDS } from "./firewall.ts";
 import { HOST_KINDS } from "./host.ts";
@@ -12,7 +13,7 @@ import { LINK_KINDS } from "./links.ts";
 import { VOLUME_KINDS } from "./volumes.ts";
 
 /** The supported kinds, in the order in which their documents are merged. */
-const KINDS: readonly DocumentKind[] = [
+export const KINDS: readonly DocumentKind[] = [
   ...HOST_KINDS,
   ...LINK_KINDS,
   ...FIREWALL_KINDS,

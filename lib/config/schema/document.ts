@@ -1,4 +1,4 @@
-/** The schema of the document, and the fields that only later versions of Talos have. */
+/** The schema of the document. */
 import {
   always,
   bool,
@@ -114,74 +114,3 @@ export function machineType(config: RawConfig): MachineType {
 export function isControlPlane(config: RawConfig): boolean {
   return machineType(config) !== "join";
 }
-
-/**
- * Fields of later versions of Talos, by the name of the object in the schema that they belong to,
- * and what to use instead.
- */
-export const LATER_FIELDS: Readonly<Record<string, Readonly<Record<string, string>>>> = {
-  MachineSection: {
-    baseRuntimeSpecOverrides: "not supported",
-    controlPlane: "not supported, all control planes run every component",
-    logging: 'not supported, read the logs with "talosctl logs"',
-    seccompProfiles: "not supported",
-    sysfs: "not supported",
-    udev: "not supported",
-  },
-  FeaturesConfig: {
-    hostDNS: "not supported, the node and CoreDNS ask the name servers directly",
-    imageCache: "not supported, use machine.registries",
-    kubernetesTalosAPIAccess: "not supported",
-    nodeAddressSortAlgorithm: "not supported",
-  },
-  KubeletConfig: {
-    credentialProviderConfig: "not supported, use machine.registries.config",
-    disableManifestsDirectory: "not supported",
-    skipNodeRegistration: "set register-node in machine.kubelet.extraArgs",
-  },
-  NetworkConfig: {
-    kubespan: "not supported, use an interface with wireguard",
-  },
-  Device: {
-    gateway: "use routes: [{ network: 0.0.0.0/0, gateway: ADDRESS }]",
-    nameservers: "use machine.network.nameservers",
-  },
-  Route: { destination: "use network" },
-  DHCPOptions: { duidv6: "not supported" },
-  VIP: {
-    equinixMetal: "not supported",
-    hcloud: "not supported, use a load balancer of Hetzner Cloud",
-  },
-  WireguardPeer: { presharedKey: "not supported" },
-  InstallConfig: {
-    extensions: "not supported",
-    legacyBIOSSupport: "not supported, machines need UEFI",
-  },
-  TimeConfig: { bootTimeout: "not supported" },
-  RegistryMirrorConfig: {
-    overridePath: "not needed, a path in endpoints is always used as it is",
-    skipFallback: "not supported, the registry is used if no mirror answers",
-  },
-  EncryptionConfig: {
-    blockSize: "not supported, sectors have 512 bytes",
-    keySize: "not supported, keys have 512 bits",
-  },
-  EncryptionKey: { kms: "not supported, use tpm, static or nodeID" },
-  DHCPv4ConfigDocument: { clientIdentifier: "not supported, it is the hardware address" },
-  UserVolumeConfigDocument: { mount: "not supported, volumes have noatime, nosuid and nodev" },
-  APIServerConfig: {
-    authorizationConfig: "set authorization-mode in cluster.apiServer.extraArgs",
-    disablePodSecurityPolicy: "not needed, Kubernetes no longer has pod security policies",
-  },
-  EtcdConfig: {
-    subnet: "use advertisedSubnets",
-  },
-};
-
-/** Documents of Talos 1.x that are not supported, and the field to use instead. */
-export const LATER_DOCUMENTS: Readonly<Record<string, string>> = {
-  EnvironmentConfig: "machine.env",
-  HCloudVIPConfig: "a load balancer of Hetzner Cloud",
-  ExistingVolumeConfig: "machine.disks, or a UserVolumeConfig with volumeType: disk",
-  ExternalVolumeConfig: "a volume of Kubernetes",
-};

@@ -1,0 +1,145 @@
+/** What the messages say about the fields and documents of Talos 1.x that a node lacks. */
+
+const LINK = { multicast: "not supported, it is always on" };
+const DHCP = {
+  clientIdentifier: "not supported, it is the hardware address",
+  duidRaw: "not supported, the identifier is from the hardware address",
+};
+const UPKEEP = { scrub: "not supported", trim: "not supported" };
+const HOST_DNS = "not supported, the node and CoreDNS ask the name servers directly";
+const SKIP_FALLBACK = "not supported, the registry is used if no mirror answers";
+
+/**
+ * Fields of later versions of Talos, by the name of the object in the schema that they belong to,
+ * and what to use instead.
+ */
+export const LATER_FIELDS: Readonly<Record<string, Readonly<Record<string, string>>>> = {
+  MachineSection: {
+    baseRuntimeSpecOverrides: "not supported",
+    controlPlane: "not supported, all control planes run every component",
+    seccompProfiles: "not supported",
+    sysfs: "not supported",
+    udev: "not supported",
+  },
+  FeaturesConfig: {
+    apidCheckExtKeyUsage: "not needed, the usage of certificates is always checked",
+    hostDNS: HOST_DNS,
+    imageCache: "not supported, use machine.registries",
+    nodeAddressSortAlgorithm: "not supported",
+    rbac: "not needed, roles are always checked",
+  },
+  KubeletConfig: {
+    credentialProviderConfig: "not supported, use machine.registries.config",
+    disableManifestsDirectory: "not supported",
+    skipNodeRegistration: "set register-node in machine.kubelet.extraArgs",
+  },
+  NetworkConfig: {
+    kubespan: "not supported, use an interface with wireguard",
+  },
+  Device: {
+    gateway: "use routes: [{ network: 0.0.0.0/0, gateway: ADDRESS }]",
+    nameservers: "use machine.network.nameservers",
+  },
+  Route: { destination: "use network" },
+  DHCPOptions: { duidv6: "not supported" },
+  VIP: {
+    equinixMetal: "not supported",
+    hcloud: "not supported, use a load balancer of Hetzner Cloud",
+  },
+  WireguardPeer: { presharedKey: "not supported" },
+  InstallConfig: {
+    extensions: "not supported",
+    legacyBIOSSupport: "not supported, machines need UEFI",
+  },
+  TimeConfig: { bootTimeout: "not supported" },
+  RegistryMirrorConfig: {
+    overridePath: "not needed, a path in endpoints is always used as it is",
+    skipFallback: SKIP_FALLBACK,
+  },
+  EncryptionConfig: {
+    allowDiscards: "not supported",
+    blockSize: "not supported, sectors have 512 bytes",
+    keySize: "not supported, keys have 512 bits",
+  },
+  EncryptionKey: { kms: "not supported, use tpm, static or nodeID" },
+  UserVolumeConfigDocument: {
+    ...UPKEEP,
+    mount: "not supported, volumes have noatime, nosuid and nodev",
+  },
+  VolumeConfigDocument: { ...UPKEEP, filesystem: "not supported", mount: "not supported" },
+  VolumeFilesystem: { xfs: "not supported" },
+  APIServerConfig: {
+    authorizationConfig: "set authorization-mode in cluster.apiServer.extraArgs",
+    disablePodSecurityPolicy: "not needed, Kubernetes no longer has pod security policies",
+  },
+  FlannelCNIConfig: {
+    kubeNetworkPoliciesEnabled: "not supported, use a pod network with policies",
+  },
+  Mount: { gidMappings: "not supported", uidMappings: "not supported" },
+  LinkConfigDocument: LINK,
+  BridgeConfigDocument: LINK,
+  DummyLinkConfigDocument: LINK,
+  VLANConfigDocument: LINK,
+  WireguardConfigDocument: LINK,
+  BondConfigDocument: {
+    ...LINK,
+    adLACPActive: "not supported, it is always on",
+    missedMax: "not supported",
+    nsIp6Targets: "not supported, use miimon or arpIpTargets",
+  },
+  LinkAddress: { routePriority: "not supported" },
+  LinkRoute: { table: "not supported, all routes are in the table main" },
+  DHCPv4ConfigDocument: { ...DHCP, ignoreRoutes: "not supported, use routeMetric" },
+  DHCPv6ConfigDocument: DHCP,
+  ResolverConfigDocument: { hostDNS: HOST_DNS },
+  Nameserver: {
+    protocol: "not supported, queries are not encrypted",
+    tlsServerName: "not supported, queries are not encrypted",
+  },
+  RegistryMirrorConfigDocument: { skipFallback: SKIP_FALLBACK },
+  TimeSyncConfigDocument: { bootTimeout: "not supported", ptp: "not supported, use ntp" },
+  NTP: { useNTS: "not supported" },
+  EtcdConfig: {
+    subnet: "use advertisedSubnets",
+  },
+};
+
+/** Documents of Talos 1.x that are not supported, and what to use instead. */
+export const LATER_DOCUMENTS: Readonly<Record<string, string>> = {
+  CRICustomizationConfig: "/etc/cri/conf.d/20-customization.part in machine.files",
+  EnvironmentConfig: "machine.env",
+  EtcFileConfig: "machine.files",
+  EventSinkConfig: "machine.logging",
+  ExistingVolumeConfig: "machine.disks, or a UserVolumeConfig with volumeType: disk",
+  ExternalVolumeConfig: "a volume of Kubernetes",
+  HCloudVIPConfig: "a load balancer of Hetzner Cloud",
+  ImageCacheConfig: "machine.registries",
+  KernelModuleConfig: "machine.kernel.modules",
+  KubeAdmissionControlConfig: "cluster.apiServer.admissionControl",
+  KubeAggregatorCAConfig: "cluster.aggregatorCA",
+  KubeAPIServerCAConfig: "cluster.ca",
+  KubeAPIServerConfig: "cluster.apiServer",
+  KubeAuditPolicyConfig: "cluster.apiServer.auditPolicy",
+  KubeAuthenticationConfig: "authentication-config in cluster.apiServer.extraArgs",
+  KubeAuthorizerConfig: "authorization-mode in cluster.apiServer.extraArgs",
+  KubeClusterConfig: "cluster.clusterName and cluster.controlPlane",
+  KubeControllerManagerConfig: "cluster.controllerManager",
+  KubeCoreDNSConfig: "cluster.coreDNS",
+  KubeCredentialProviderConfig: "machine.registries.config",
+  KubeEtcdEncryptionConfig: "cluster.secretboxEncryptionSecret",
+  KubeExternalManifestConfig: "cluster.extraManifests",
+  KubeFlannelCNIConfig: "cluster.network.cni",
+  KubeInlineManifestConfig: "cluster.inlineManifests",
+  KubeletConfig: "machine.kubelet",
+  KubeNetworkConfig: "cluster.network",
+  KubeNodeConfig: "machine.kubelet, machine.nodeLabels and machine.nodeTaints",
+  KubePrismConfig: "machine.features.kubePrism",
+  KubeProxyConfig: "cluster.proxy",
+  KubeSchedulerConfig: "cluster.scheduler",
+  KubeServiceAccountConfig: "cluster.serviceAccount",
+  KubeSpanConfig: "a WireguardConfig",
+  KubeStaticPodConfig: "machine.pods",
+  KubeTalosAPIAccessConfig: "machine.features.kubernetesTalosAPIAccess",
+  SysctlConfig: "machine.sysctls",
+  UnattendedInstallConfig: "machine.install",
+};
