@@ -15,6 +15,7 @@ const PAGES = [
     "configure",
     "develop",
     "features",
+    "from-talos",
     "install",
     "local-clusters",
     "network",
