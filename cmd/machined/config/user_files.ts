@@ -1,6 +1,7 @@
 /** Writes the entries of `machine.files`. */
 import { basename, dirname, join, normalize } from "node:path/posix";
 import { isDeepStrictEqual } from "node:util";
+import { parse as parseToml } from "smol-toml";
 import { MS } from "$ffi/mount.ts";
 import type { MachineConfig } from "$lib/config/mod.ts";
 import { CONTAINERD_SETTINGS } from "$lib/paths/mod.ts";
@@ -240,8 +241,16 @@ function runtimeConfig(path: string, given: string): string {
     const lacksVersion = V1_CRI_TABLE.test(content) && !/^\s*version\s*=/m.test(content);
     return lacksVersion && !/\.\s*registry\b/.test(content) ? `version = 2\n${content}` : content;
   }
-  return moveImageSettings(current).replace(V1_CRI_TABLE, '$1"io.containerd.cri.v1.runtime"')
+  const renamed = moveImageSettings(current)
+    .replace(V1_CRI_TABLE, '$1"io.containerd.cri.v1.runtime"')
     .replace(/^(\s*version\s*=\s*)[12]\b/m, (_, key: string) => `${key}3`);
+  try {
+    parseToml(renamed);
+    return renamed;
+  } catch {
+    // The file has a setting in several places. containerd then reads only the current one.
+    return content;
+  }
 }
 
 /** Settings of containerd 1 that containerd 2 has in its plugin for images. */

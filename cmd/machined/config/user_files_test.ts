@@ -281,3 +281,12 @@ Deno.test("writeUserFile() appends a CA to the system certificates for the path 
   assert.equal(await root.read(`/var${bundle}`), "first\nsecond\n");
   assert.deepEqual(root.bound, [`/var${bundle} ${bundle} 7`]);
 });
+
+Deno.test("bytesOf() keeps settings of containerd that would be invalid with the new names", () => {
+  const content = `[plugins."io.containerd.grpc.v1.cri"]
+[plugins."io.containerd.grpc.v1.cri".containerd]
+[plugins."io.containerd.cri.v1.runtime"]
+`;
+  const bytes = bytesOf({ op: "create", path: "/var/cri/conf.d/a.toml", content }, undefined);
+  assert.equal(new TextDecoder().decode(bytes), content);
+});
