@@ -1,4 +1,6 @@
 /** Forwards TCP connections from a loopback port to an API server that works. */
+import * as net from "node:net";
+import * as tls from "node:tls";
 import { systemClock, unlessAborted } from "$lib/clock/mod.ts";
 
 /** `silent` also stands for a server whose certificate clients would refuse. */
@@ -96,7 +98,9 @@ export class Balancer implements Disposable {
   async check(ca: string): Promise<void> {
     const failed = await Promise.all(this.#servers.map(async (server) => {
       const { reads } = server;
-      server.health = await healthOf(server.address, ca, AbortSignal.timeout(this.times.checkMs));
+      server.health = await healthOf(server.address, ca, this.times.checkMs).catch(() =>
+        "silent" as const
+      );
       server.failures = server.health === "ready" ? 0 : server.failures + 1;
       const hasFailed = server.health === "silent"
         ? server.reads === reads
@@ -193,9 +197,13 @@ async function copy(from: Deno.TcpConn, to: Deno.TcpConn, onData: () => void): P
   }
 }
 
-async function dial(address: string, signal: AbortSignal): Promise<Deno.TcpConn> {
+function placeOf(address: string): { hostname: string; port: number } {
   const [, hostname = "", port] = /^\[?(.*?)\]?:(\d+)$/.exec(address) ?? [];
-  const connecting = Deno.connect({ hostname, port: Number(port), signal });
+  return { hostname, port: Number(port) };
+}
+
+async function dial(address: string, signal: AbortSignal): Promise<Deno.TcpConn> {
+  const connecting = Deno.connect({ ...placeOf(address), signal });
   try {
     // The signal does not end the search for a name.
     return await unlessAborted(connecting, signal);
@@ -205,26 +213,32 @@ async function dial(address: string, signal: AbortSignal): Promise<Deno.TcpConn>
   }
 }
 
-const REQUEST = new TextEncoder().encode(
-  "GET /readyz HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n",
-);
+const REQUEST = "GET /readyz HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n";
 
-/** Asks a server like a client of the balancer. One that requires a login counts as ready. */
-async function healthOf(address: string, ca: string, signal: AbortSignal): Promise<ServerHealth> {
-  let connection: Deno.Conn | undefined;
-  try {
-    const plain = connection = await dial(address, signal);
-    const secure = connection = await Deno.startTls(plain, {
-      hostname: "127.0.0.1",
-      caCerts: [ca],
+/**
+ * Asks a server like a client of the balancer. One that requires a login counts as ready. This does
+ * not use `Deno.startTls`, whose socket stays open as long as the server delays the handshake.
+ */
+async function healthOf(address: string, ca: string, limitMs: number): Promise<ServerHealth> {
+  const { hostname: host, port } = placeOf(address);
+  const { promise, resolve } = Promise.withResolvers<ServerHealth>();
+  const silent = () => resolve("silent");
+  const late = setTimeout(silent, limitMs);
+  let secure: tls.TLSSocket | undefined;
+  // In two steps, because the runtime leaks memory for each tls.connect() that fails to connect.
+  const socket = net.connect({ host, port }).on("error", silent).once("connect", () => {
+    secure = tls.connect(
+      { socket, host: "127.0.0.1", servername: "", ca },
+      () => secure?.write(REQUEST),
+    );
+    secure.on("error", silent).on("close", silent).once("data", (answer) => {
+      const status = /^HTTP\/1\.\d (\d{3})/.exec(String(answer))?.[1];
+      resolve(status === undefined ? "silent" : Number(status) < 500 ? "ready" : "unready");
     });
-    const answer = new Uint8Array(1024);
-    await unlessAborted(secure.write(REQUEST).then(() => secure.read(answer)), signal);
-    const status = /^HTTP\/1\.\d (\d{3})/.exec(new TextDecoder().decode(answer))?.[1];
-    return status === undefined ? "silent" : Number(status) < 500 ? "ready" : "unready";
-  } catch {
-    return "silent";
-  } finally {
-    if (connection) close(connection);
-  }
+  });
+  return await promise.finally(() => {
+    clearTimeout(late);
+    secure?.destroy();
+    socket.destroy();
+  });
 }

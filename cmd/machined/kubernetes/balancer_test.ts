@@ -101,3 +101,13 @@ Deno.test("Balancer keeps its port if the next one is in use", () => {
   balancer.listen(undefined);
   assert.equal(balancer.port, undefined);
 });
+
+Deno.test("Balancer closes the connection of a check that gets no answer", async () => {
+  using listener = Deno.listen({ hostname: "127.0.0.1", port: 0 });
+  using balancer = new Balancer({ connectMs: 100, stallMs: 100, checkMs: 200 });
+  balancer.setServers([`127.0.0.1:${listener.addr.port}`]);
+  const checked = balancer.check(CA.crt);
+  using accepted = await listener.accept();
+  await checked;
+  await accepted.readable.pipeTo(new WritableStream(), { signal: AbortSignal.timeout(20_000) });
+});
