@@ -140,7 +140,7 @@ export const KUBERNETES_PROBLEMS = {
     summary: "Kubernetes does not let the node change a label or taint",
     remedy: "make the change with kubectl",
     explains: [],
-    graceMs: 0,
+    graceMs: 15_000,
     failsTrial: false,
     isMinor: true,
   },

@@ -95,12 +95,17 @@ test("a control plane sets and removes labels, annotations and taints", FIRST, a
   assert.doesNotMatch(await listening(FIRST), /:11234/);
 });
 
-test("a worker sets its labels, and says how to set its taint", WORKER, async () => {
+test("a worker gets its labels and its taint, and says how to set its role", WORKER, async () => {
   await patch(WORKER, "node");
+  await patch(WORKER, [set("/machine/nodeLabels/node-role.kubernetes.io~1worker", "")]);
   const causes = async () => (await why(cluster, ...at(cluster, WORKER))).causes;
   await soon(async () => {
-    assert.equal((await nodeOf(WORKER)).metadata.labels["example.com/storage"], "nvme");
-    assert.deepEqual((await causes()).map(({ code }) => code), ["node.changeRefused"]);
+    const { metadata, spec } = await nodeOf(WORKER);
+    assert.equal(metadata.labels["example.com/storage"], "nvme");
+    assert.match(JSON.stringify(spec.taints), /dedicated","value":"jobs"/);
+    assert.deepEqual((await causes()).map((one) => one.subject), [
+      "node-role.kubernetes.io/worker",
+    ]);
   });
   const command = /"kubectl (.*)"/.exec((await causes())[0]!.remedy)![1]!;
   await cluster.kubectl.print(command.split(" "));

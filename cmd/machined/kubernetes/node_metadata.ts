@@ -1,5 +1,5 @@
 /** Keeps the labels, annotations and taints of the configuration on the Node of this machine. */
-import { isDeepStrictEqual } from "node:util";
+import { systemClock } from "$lib/clock/mod.ts";
 import { isControlPlane, type MachineConfig, type Taint, taintOf } from "$lib/config/mod.ts";
 import { type Controller, shared, weak } from "$lib/cosi/mod.ts";
 import { hasReason, type KubeClient, type KubeObject, TYPES } from "$lib/kube/mod.ts";
@@ -17,17 +17,19 @@ import { MachineConfigResource } from "../config/store.ts";
 import { ETCD_ADDRESS } from "../etcd/access.ts";
 import { etcdAddresses } from "../identity/subnets.ts";
 import type { OwnKube } from "./node.ts";
+import {
+  KINDS,
+  type NodeChange,
+  nodeChanges,
+  type NodeMetadata,
+  nodePatch,
+  ROLES,
+  taintText,
+} from "./node_changes.ts";
+import { grantTaints, requestTaints } from "./taint_requests.ts";
 
-/** The old and the new label of control plane nodes. */
-const ROLES = { "node-role.kubernetes.io/master": "", "node-role.kubernetes.io/control-plane": "" };
 /** The taint that prevents workloads on control plane nodes. */
 const ROLE_TAINT = "node-role.kubernetes.io/master";
-
-const KINDS = ["labels", "annotations", "taints"] as const;
-type Kind = typeof KINDS[number];
-
-/** The values by their keys, taints as `value:effect`. Null stands for one that must not exist. */
-export type NodeMetadata = Readonly<Record<Kind, Readonly<Record<string, string | null>>>>;
 
 /** Returns what the configuration wants on the Node of a machine with these addresses. */
 export function wantedMetadata(config: MachineConfig, addresses: readonly string[]): NodeMetadata {
@@ -51,79 +53,6 @@ export function wantedMetadata(config: MachineConfig, addresses: readonly string
 export function wantedTaints(config: MachineConfig): Taint[] {
   return Object.entries(wantedMetadata(config, []).taints)
     .flatMap(([key, text]) => text === null ? [] : [taintOf([key, text])]);
-}
-
-function taintText({ value = "", effect }: Taint): string {
-  return `${value}:${effect}`;
-}
-
-function taintsOf({ spec }: KubeObject): readonly Taint[] {
-  return (spec as { taints?: readonly Taint[] } | undefined)?.taints ?? [];
-}
-
-/** As in Talos 1.x, annotations list the keys from the configuration, to remove them later. */
-function ownedKeys({ metadata }: KubeObject, kind: Kind): string[] {
-  try {
-    return JSON.parse(metadata.annotations?.[`talos.dev/owned-${kind}`] ?? "[]").map(String);
-  } catch {
-    return [];
-  }
-}
-
-/** One value to set, or with null to remove. */
-export interface NodeChange {
-  readonly kind: Kind;
-  readonly key: string;
-  readonly value: string | null;
-}
-
-/** Returns what has to change. A value that is right but not listed as owned counts, too. */
-export function nodeChanges(node: KubeObject, wanted: NodeMetadata): NodeChange[] {
-  return KINDS.flatMap((kind) => {
-    const present = kind === "taints"
-      ? taintsOf(node).map((taint) => [taint.key, taintText(taint)])
-      : Object.entries(node.metadata[kind] ?? {});
-    const owned = ownedKeys(node, kind);
-    const all = { ...Object.fromEntries(owned.map((key) => [key, null])), ...wanted[kind] };
-    return Object.entries(all).map(([key, value]) => ({ kind, key, value })).filter((change) => {
-      const { key, value } = change;
-      const values = present.filter(([name]) => name === key).map(([, text]) => text);
-      // Other tools give the labels of the role a value, or its taint another effect.
-      if (kind === "labels" && key in ROLES && value === "") return values.length === 0;
-      return value === null
-        ? values.includes(":NoSchedule") || owned.includes(key)
-        : !values.includes(value) || !owned.includes(key);
-    });
-  });
-}
-
-/** Returns a merge patch. The API server rejects it if the Node has changed meanwhile. */
-export function nodePatch(node: KubeObject, changes: readonly NodeChange[]): object {
-  const values = { labels: new Map(), annotations: new Map() };
-  let taints = taintsOf(node);
-  for (const [kind, some] of Map.groupBy(changes, ({ kind }) => kind)) {
-    const owned = new Set(ownedKeys(node, kind));
-    for (const { key, value } of some) {
-      if (value === null) owned.delete(key);
-      else owned.add(key);
-      if (kind !== "taints") values[kind].set(key, value);
-      // Even another order of the same taints is forbidden for a worker.
-      else if (!taints.some((one) => one.key === key && taintText(one) === value)) {
-        const others = taints.filter((one) => one.key !== key);
-        taints = value === null ? others : [...others, taintOf([key, value])];
-      }
-    }
-    const text = owned.size > 0 ? JSON.stringify([...owned].sort()) : null;
-    values.annotations.set(`talos.dev/owned-${kind}`, text);
-  }
-  return {
-    metadata: {
-      resourceVersion: node.metadata.resourceVersion,
-      labels: Object.fromEntries(values.labels),
-      annotations: Object.fromEntries(values.annotations),
-    },
-    ...isDeepStrictEqual(taints, taintsOf(node)) ? {} : { spec: { taints } },
-  };
 }
 
 /**
@@ -151,14 +80,17 @@ export async function updateNode(
     }
   };
   const changes = nodeChanges(node, wanted);
-  if (changes.length === 0 || await refusalOf(changes) === undefined) return [];
+  const isDone = changes.length === 0 || await refusalOf(changes) === undefined;
+  const refused: NodeChange[] = [];
   const problems: Problem[] = [];
-  for (const change of changes) {
+  for (const change of isDone ? [] : changes) {
     const detail = await refusalOf([change]);
     if (detail === undefined) continue;
+    refused.push(change);
     const remedy = `run "${kubectlCommand(name, change)}" as an administrator`;
     problems.push({ code: "node.changeRefused", subject: change.key, detail, remedy });
   }
+  await requestTaints(kube, node, refused, signal);
   return problems;
 }
 
@@ -194,6 +126,8 @@ export function nodeMetadataController({ ownKube, names }: NodeMetadataDeps): Co
       const logReason = logChanges((line) => rt.log(line));
       // It is kept, because each TLS handshake is work for a slow API server.
       let own: OwnKube | undefined;
+      let hadProblems = false;
+      let granting: Promise<void> | undefined;
       for await (const pass of rt.passes()) {
         const config = (await pass.find(MachineConfigResource, ACTIVE_CONFIG))?.config;
         if (!config || !await pass.find(Service, "kubelet")) continue;
@@ -203,6 +137,17 @@ export function nodeMetadataController({ ownKube, names }: NodeMetadataDeps): Co
           own ??= await ownKube();
           const problems = await updateNode({ kube: own.kube, node }, wanted, rt.signal);
           await putProblems(pass, problems);
+          if (isControlPlane(config)) {
+            // The next pass reports errors of the API server.
+            granting ??= grantTaints(own.kube, rt.signal).catch(() => {}).then(async () => {
+              await systemClock.sleep(RETRY_MS, rt.signal);
+              granting = undefined;
+              rt.wake();
+            });
+          }
+          // A control plane usually grants a request at once.
+          if (problems.length > 0 && !hadProblems) pass.requeueAfter(RETRY_MS);
+          hadProblems = problems.length > 0;
           const hasValues = KINDS.some((kind) => Object.keys(wanted[kind]).length > 0);
           if (hasValues || problems.length > 0) {
             pass.pollAfter(PERIOD_MS);

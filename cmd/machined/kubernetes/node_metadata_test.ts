@@ -9,6 +9,7 @@ import { systemClock } from "$lib/service/mod.ts";
 import { MachineConfigResource } from "../config/store.ts";
 import { testConfig } from "../controllers_testing.ts";
 import { nodeMetadataController, updateNode, wantedMetadata } from "./node_metadata.ts";
+import { grantTaints } from "./taint_requests.ts";
 import { RealControlPlane } from "./testing.ts";
 
 const { config: BASE } = await testConfig();
@@ -43,6 +44,14 @@ async function valuesOf(kube: KubeClient, name: string): Promise<string[]> {
   ].filter((text) => !/^talos\.dev|not-ready/.test(text)).toSorted();
 }
 
+async function untilValues(kube: KubeClient, name: string, test: (values: string[]) => boolean) {
+  const limit = AbortSignal.timeout(30_000);
+  while (!test(await valuesOf(kube, name))) {
+    limit.throwIfAborted();
+    await systemClock.sleep(50);
+  }
+}
+
 testsWith("etcd", "kube-apiserver")("the Node follows the configuration", async (test) => {
   await using plane = await RealControlPlane.start();
   using admin = plane.client();
@@ -60,7 +69,7 @@ testsWith("etcd", "kube-apiserver")("the Node follows the configuration", async 
     assert.deepEqual(await valuesOf(admin, "a"), lasting);
   });
 
-  await test.step("a worker sets what it may, and reports the rest", async () => {
+  await test.step("a worker sets what it may, and gets its taints from a control plane", async () => {
     const subject = { commonName: "system:node:b", organization: ["system:nodes"] };
     const leaf = { subject, sans: NO_SANS, now: new Date(), lifetimeMs: 3_600_000 };
     const client = await issueClientLeaf({ ...leaf, ca: plane.sources.root.ca });
@@ -73,8 +82,16 @@ testsWith("etcd", "kube-apiserver")("the Node follows the configuration", async 
       "kubectl taint node b --overwrite slow=disk:PreferNoSchedule",
     ]);
     assert.deepEqual(await valuesOf(admin, "b"), ["note=a b", "rack=4"]);
+    const over = new AbortController();
+    const granting = grantTaints(admin, over.signal).catch(() => {});
+    await untilValues(admin, "b", (values) => values.includes("slow=disk:PreferNoSchedule"));
+    await update(kubelet, "b", configOf({ type: "join" }));
+    await untilValues(admin, "b", (values) => values.length === 0);
     assert.deepEqual(await update(kubelet, "b", configOf({ type: "join" })), []);
-    assert.deepEqual(await valuesOf(admin, "b"), []);
+    const node = await admin.find<KubeObject>(TYPES.nodes, { name: "b" });
+    assert.deepEqual([node?.metadata.labels, node?.metadata.annotations], [undefined, undefined]);
+    over.abort();
+    await granting;
   });
 
   await test.step("the controller labels a Node that registers late or anew", async () => {
@@ -90,11 +107,7 @@ testsWith("etcd", "kube-apiserver")("the Node follows the configuration", async 
     await world.settled();
     for (node of ["c", "d"]) {
       await register(admin, node);
-      const limit = AbortSignal.timeout(30_000);
-      while (!(await valuesOf(admin, node)).includes("rack=4")) {
-        limit.throwIfAborted();
-        await systemClock.sleep(50);
-      }
+      await untilValues(admin, node, (values) => values.includes("rack=4"));
     }
   });
 });

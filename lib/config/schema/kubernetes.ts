@@ -47,8 +47,7 @@ export const NODE_FIELDS = {
     effect: now(),
   }),
   nodeTaints: optional(map("key", scalar(text)), {
-    doc: `Taints of the Kubernetes Node, as \`value:effect\` or \`effect\`.\n${KEPT} ` +
-      "Kubernetes lets a worker set taints only when it joins.",
+    doc: `Taints of the Kubernetes Node, as \`value:effect\` or \`effect\`.\n${KEPT}`,
     effect: now("kubelet"),
   }),
 };

@@ -1,0 +1,90 @@
+/** Compares a Node with the wanted labels, annotations and taints. */
+import { isDeepStrictEqual } from "node:util";
+import { type Taint, taintOf } from "$lib/config/mod.ts";
+import type { KubeObject } from "$lib/kube/mod.ts";
+
+/** The old and the new label of control plane nodes. */
+export const ROLES = {
+  "node-role.kubernetes.io/master": "",
+  "node-role.kubernetes.io/control-plane": "",
+};
+
+export const KINDS = ["labels", "annotations", "taints"] as const;
+type Kind = typeof KINDS[number];
+
+/** The values by their keys, taints as `value:effect`. Null stands for one that must not exist. */
+export type NodeMetadata = Readonly<Record<Kind, Readonly<Record<string, string | null>>>>;
+
+/** The reverse of `taintOf`. */
+export function taintText({ value = "", effect }: Taint): string {
+  return `${value}:${effect}`;
+}
+
+function taintsOf({ spec }: KubeObject): readonly Taint[] {
+  return (spec as { taints?: readonly Taint[] } | undefined)?.taints ?? [];
+}
+
+/** As in Talos 1.x, annotations list the keys from the configuration, to remove them later. */
+function ownedKeys({ metadata }: KubeObject, kind: Kind): string[] {
+  try {
+    return JSON.parse(metadata.annotations?.[`talos.dev/owned-${kind}`] ?? "[]").map(String);
+  } catch {
+    return [];
+  }
+}
+
+/** One value to set, or with null to remove. */
+export interface NodeChange {
+  readonly kind: Kind;
+  readonly key: string;
+  readonly value: string | null;
+}
+
+/** Returns what has to change. A value that is right but not listed as owned counts, too. */
+export function nodeChanges(node: KubeObject, wanted: NodeMetadata): NodeChange[] {
+  return KINDS.flatMap((kind) => {
+    const present = kind === "taints"
+      ? taintsOf(node).map((taint) => [taint.key, taintText(taint)])
+      : Object.entries(node.metadata[kind] ?? {});
+    const owned = ownedKeys(node, kind);
+    const all = { ...Object.fromEntries(owned.map((key) => [key, null])), ...wanted[kind] };
+    return Object.entries(all).map(([key, value]) => ({ kind, key, value })).filter((change) => {
+      const { key, value } = change;
+      const values = present.filter(([name]) => name === key).map(([, text]) => text);
+      // Other tools give the labels of the role a value, or its taint another effect.
+      if (kind === "labels" && key in ROLES && value === "") return values.length === 0;
+      return value === null
+        ? values.includes(":NoSchedule") || owned.includes(key)
+        : !values.includes(value) || !owned.includes(key);
+    });
+  });
+}
+
+/** Returns a merge patch. The API server rejects it if the Node has changed meanwhile. */
+export function nodePatch(node: KubeObject, changes: readonly NodeChange[]): object {
+  const values = { labels: new Map(), annotations: new Map() };
+  let taints = taintsOf(node);
+  for (const [kind, some] of Map.groupBy(changes, ({ kind }) => kind)) {
+    const owned = new Set(ownedKeys(node, kind));
+    for (const { key, value } of some) {
+      if (value === null) owned.delete(key);
+      else owned.add(key);
+      if (kind !== "taints") values[kind].set(key, value);
+      // Even another order of the same taints is forbidden for a worker.
+      else if (!taints.some((one) => one.key === key && taintText(one) === value)) {
+        const others = taints.filter((one) => one.key !== key);
+        taints = value === null ? others : [...others, taintOf([key, value])];
+      }
+    }
+    const text = owned.size > 0 ? JSON.stringify([...owned].sort()) : null;
+    values.annotations.set(`talos.dev/owned-${kind}`, text);
+  }
+  return {
+    metadata: {
+      resourceVersion: node.metadata.resourceVersion,
+      labels: Object.fromEntries(values.labels),
+      annotations: Object.fromEntries(values.annotations),
+    },
+    ...isDeepStrictEqual(taints, taintsOf(node)) ? {} : { spec: { taints } },
+  };
+}
