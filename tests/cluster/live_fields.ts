@@ -7,38 +7,20 @@ import {
 } from "$lib/config/mod.ts";
 import { REGISTRY_HOSTS_DIRECTORY } from "$lib/paths/mod.ts";
 import { inspectCertificate, publicParts } from "$lib/pki/mod.ts";
+import { laterRows } from "./live_kubernetes_fields.ts";
+import {
+  get,
+  type Kind,
+  kubectl,
+  type MakeRow,
+  ofProcess,
+  type Probe,
+  read,
+  type Row,
+  secret,
+} from "./live_rows.ts";
 
-/** What a row can ask its node. */
-export interface Probe {
-  talosctl(...args: string[]): Promise<string>;
-  read(path: string): Promise<string>;
-  kubectl(...args: string[]): Promise<string>;
-  console(): Promise<string>;
-  /** Returns the names in the certificate on a port. */
-  certificate(port: number): Promise<string>;
-  /** Returns `accepted` if the machine API accepts an administrator of this CA. */
-  login(ca: SecretsBundle["ca"]): Promise<string>;
-  /** Fetches a path over HTTP. */
-  fetch(port: number, path: string): Promise<string>;
-  /** Returns `accepted` if trustd signs a certificate for this token. */
-  askTrustd(token: string): Promise<string>;
-}
-
-/**
- * The node that a row needs: a container without Kubernetes, one with it, or a virtual machine.
- * Changes that would break a running cluster are on the first kind, where the effect is in the
- * files and resources from which Kubernetes starts.
- */
-export type Kind = "container" | "kubernetes" | "machine";
-
-export interface Row {
-  readonly on: Kind;
-  /** The new values by the path of their field. A value for an object covers all its fields. */
-  readonly set: Readonly<Record<string, unknown>>;
-  readonly see: (node: Probe) => Promise<string>;
-  /** Is in the result of `see` with these values, and neither before nor afterwards. */
-  readonly mark: string | RegExp;
-}
+export type { Kind, Probe, Row };
 
 /** Fields that no row can test, with the reason. */
 export const WITHOUT_EFFECT = {
@@ -52,19 +34,7 @@ export const WITHOUT_EFFECT = {
 export const MANIFEST = (name: string): string =>
   `apiVersion: v1\nkind: Namespace\nmetadata:\n  name: ${name}\n`;
 
-const read = (path: string) => (node: Probe) =>
-  node.read(path).catch((error) => /no such file/.test(error) ? "" : Promise.reject(error));
-const get = (type: string) => (node: Probe) => node.talosctl("get", type, "-o", "yaml");
-const secret = (name: string) => read(`/system/secrets/kubernetes/kube-apiserver/${name}`);
-const kubectl = (...args: string[]) => (node: Probe) => node.kubectl("get", ...args, "-o", "yaml");
 const hosts = (host: string) => read(`${REGISTRY_HOSTS_DIRECTORY}/${host}/hosts.toml`);
-
-/** Reads a file in /proc of the process whose command line matches. */
-const ofProcess = (command: RegExp, file: string) => async (node: Probe) => {
-  const line = (await node.talosctl("processes")).split("\n").find((one) => command.test(one));
-  if (!line) throw new Error(`no process matches ${command}`);
-  return await node.read(`/proc/${line.split(/\s+/)[1]}/${file}`);
-};
 
 /** Lists the images of the running pods. containerd shows any name of an image that has several. */
 const images = (node: Probe) =>
@@ -139,8 +109,6 @@ export function liveFields(
     ),
   ];
 }
-
-type MakeRow = (set: Row["set"], see: Row["see"], mark: Row["mark"]) => Row;
 
 function machineRows(row: MakeRow, { machine }: MachineConfig): Row[] {
   const interfaces = [
@@ -383,60 +351,6 @@ function clusterRows(row: MakeRow, server: string): Row[] {
       const pem = await read("/var/lib/kubelet/pki/kubelet-client-current.pem")(node);
       return inspectCertificate(pem).subject.commonName ?? "";
     }, "renamed.live.test"),
-  ];
-}
-
-/** Settings of Kubernetes from Talos 1.x. kubernetes_settings_test.ts has those for networks. */
-function laterRows(row: MakeRow, running: MakeRow, server: string): Row[] {
-  const kubelet = read("/etc/kubernetes/kubelet.yaml");
-  const [manifests, pods] = [get("manifests"), kubectl("pods", "-n", "kube-system")];
-  const cloud = { enabled: true, manifests: [`${server}/cloud`] };
-  const admission = [{ name: "PodSecurity", configuration: { defaults: { warn: "privileged" } } }];
-  return [
-    row({ "machine.kubelet.extraConfig": { maxPods: 66 } }, kubelet, "maxPods: 66"),
-    row({ "machine.kubelet.clusterDNS": ["192.0.2.54"] }, kubelet, "192.0.2.54"),
-    row(
-      { "machine.kubelet.defaultRuntimeSeccompProfileEnabled": false },
-      kubelet,
-      "seccompDefault: false",
-    ),
-    row({ "cluster.coreDNS.disabled": true }, manifests, /^(?![^]*id: \S*core-dns)/),
-    row(
-      { "cluster.externalCloudProvider": cloud },
-      get("kcpc"),
-      /external[^]*\/cloud|\/cloud[^]*external/,
-    ),
-    row(
-      { "cluster.apiServer.admissionControl": admission },
-      secret("admission-control-config.yaml"),
-      "warn: privileged",
-    ),
-    row(
-      { "cluster.apiServer.auditPolicy": { rules: [{ level: "None" }] } },
-      secret("auditpolicy.yaml"),
-      "level: None",
-    ),
-    ...["Labels", "Annotations", "Taints"].map((kind) =>
-      running(
-        { [`machine.node${kind}`]: { [`live.test/${kind}`]: "PreferNoSchedule" } },
-        kubectl("nodes"),
-        new RegExp(`live.test/${kind}(:|\n)`),
-      )
-    ),
-    ...["apiServer", "controllerManager", "scheduler"].flatMap((name, i) => [
-      running({ [`cluster.${name}.env`]: { LIVE: name } }, pods, `value: ${name}`),
-      running({ [`cluster.${name}.resources`]: { requests: { cpu: `7${i}m` } } }, pods, `: 7${i}m`),
-    ]),
-    running(
-      { "cluster.scheduler.config": { parallelism: 7 } },
-      ofProcess(/\/kube-scheduler /, "cmdline"),
-      "--config=",
-    ),
-    running(
-      { "cluster.network.cni.flannel.extraArgs": ["--iface=eth0"] },
-      ofProcess(/flanneld/, "cmdline"),
-      "--iface=eth0",
-    ),
   ];
 }
 
