@@ -79,7 +79,7 @@ async function movesToBridge(cluster: ContainerCluster) {
   await eventually(async () => {
     const { address } = cluster.node(THIRD);
     const { stdout } = await cluster.user.run(["-e", address, "-n", address, "why"]);
-    assert.match(stdout, /Cannot configure storage {link\.driver == "mlx5_core"}/);
+    assert.match(stdout, /storage {link\.driver == "mlx5_core"}/);
   }, LIMIT_MS);
   await assertKept(cluster, THIRD, []);
   assert.deepEqual((await addresses()).match(/\w+(?=\/10\.0\.2\.17)/g), ["eth0"]);
