@@ -12,7 +12,7 @@ export interface Recommendation {
   readonly runtime?: string;
 }
 
-/** Recommendations for x86-64 and Linux 6.1 from https://kspp.github.io/Recommended_Settings. */
+/** Recommendations for x86-64 and Linux 6.12 from https://kspp.github.io/Recommended_Settings. */
 export const RECOMMENDATIONS: readonly Recommendation[] = [
   ...wanted("y", [
     ...["BUG", "BUG_ON_DATA_CORRUPTION", "STRICT_KERNEL_RWX", "STRICT_MODULE_RWX", "VMAP_STACK"],
@@ -21,18 +21,19 @@ export const RECOMMENDATIONS: readonly Recommendation[] = [
     ...["SECURITY", "SECURITY_YAMA", "SECURITY_LANDLOCK", "SECURITY_LOCKDOWN_LSM"],
     ...["SECURITY_LOCKDOWN_LSM_EARLY", "HARDENED_USERCOPY"],
     ...["FORTIFY_SOURCE", "SLAB_FREELIST_RANDOM"],
-    ...["SLAB_FREELIST_HARDENED", "SHUFFLE_PAGE_ALLOCATOR", "RANDOM_TRUST_CPU"],
-    ...["UBSAN", "UBSAN_BOUNDS"],
-    ...["UBSAN_TRAP", "KFENCE", "DEBUG_LIST", "DEBUG_SG", "DEBUG_NOTIFIERS", "DEBUG_CREDENTIALS"],
-    ...["INIT_ON_FREE_DEFAULT_ON", "GCC_PLUGIN_LATENT_ENTROPY", "GCC_PLUGIN_STRUCTLEAK_BYREF_ALL"],
-    ...["GCC_PLUGIN_RANDSTRUCT", "GCC_PLUGIN_STACKLEAK", "ZERO_CALL_USED_REGS"],
+    ...["SLAB_FREELIST_HARDENED", "SHUFFLE_PAGE_ALLOCATOR", "SLAB_BUCKETS"],
+    ...["RANDOM_KMALLOC_CACHES", "PAGE_TABLE_CHECK", "UBSAN", "UBSAN_BOUNDS"],
+    ...["X86_KERNEL_IBT", "X86_USER_SHADOW_STACK", "MITIGATION_SLS"],
+    ...["UBSAN_TRAP", "KFENCE", "DEBUG_LIST", "DEBUG_SG", "DEBUG_NOTIFIERS", "LIST_HARDENED"],
+    ...["INIT_ON_FREE_DEFAULT_ON", "GCC_PLUGIN_LATENT_ENTROPY", "INIT_STACK_ALL_ZERO"],
+    ...["RANDSTRUCT_FULL", "GCC_PLUGIN_STACKLEAK", "ZERO_CALL_USED_REGS"],
     ...["RANDOMIZE_BASE", "RANDOMIZE_MEMORY", "X86_64", "X86_UMIP", "LEGACY_VSYSCALL_NONE"],
     ...["IOMMU_SUPPORT", "INTEL_IOMMU_DEFAULT_ON"],
     ...["EFI_DISABLE_PCI_DMA", "RESET_ATTACK_MITIGATION"],
     ...["MODULE_SIG", "STATIC_USERMODEHELPER", "SECURITY_DMESG_RESTRICT"],
   ]),
   { option: "INIT_ON_ALLOC_DEFAULT_ON", want: "y", runtime: "init_on_alloc=1" },
-  { option: "PAGE_TABLE_ISOLATION", want: "y", runtime: "pti=on" },
+  { option: "MITIGATION_PAGE_TABLE_ISOLATION", want: "y", runtime: "pti=on" },
   { option: "MODULE_SIG_FORCE", want: "y", runtime: "module.sig_enforce=1" },
   { option: "SLAB_MERGE_DEFAULT", want: "n", runtime: "slab_nomerge" },
   { option: "RANDOMIZE_KSTACK_OFFSET_DEFAULT", want: "y" },
@@ -50,12 +51,12 @@ export const RECOMMENDATIONS: readonly Recommendation[] = [
   { option: "LEGACY_TIOCSTI", want: "n", runtime: "dev.tty.legacy_tiocsti=0" },
   { option: "USERFAULTFD", want: "n", runtime: "vm.unprivileged_userfaultfd=0" },
   { option: "KEXEC", want: "n", runtime: "kernel.kexec_load_disabled=1" },
+  { option: "KEXEC_FILE", want: "n", runtime: "kernel.kexec_load_disabled=1" },
   ...wanted("n", [
-    ...["ACPI_CUSTOM_METHOD", "BINFMT_MISC", "COMPAT_BRK", "COMPAT_VDSO", "DEVKMEM", "DEVMEM"],
-    ...["HIBERNATION", "IA32_EMULATION", "INET_DIAG", "KEXEC_FILE_LOAD", "LEGACY_PTYS"],
-    ...["MODIFY_LDT_SYSCALL", "PROC_KCORE", "SECURITY_SELINUX_DISABLE", "X86_MSR", "X86_X32_ABI"],
-    ...["HARDENED_USERCOPY_FALLBACK", "HARDENED_USERCOPY_PAGESPAN", "X86_VSYSCALL_EMULATION"],
-    ...["SECURITY_WRITABLE_HOOKS", "MODULE_FORCE_LOAD", "PROC_PAGE_MONITOR", "DEBUG_FS"],
+    ...["BINFMT_MISC", "COMPAT_BRK", "COMPAT_VDSO", "DEVMEM"],
+    ...["HIBERNATION", "IA32_EMULATION", "INET_DIAG", "LEGACY_PTYS"],
+    ...["MODIFY_LDT_SYSCALL", "PROC_KCORE", "X86_MSR", "X86_X32_ABI"],
+    ...["X86_VSYSCALL_EMULATION", "MODULE_FORCE_LOAD", "PROC_PAGE_MONITOR", "DEBUG_FS"],
   ]),
 ];
 
@@ -68,14 +69,13 @@ function wanted(want: string, options: readonly string[]): Recommendation[] {
  * Remove an option when a new kernel meets it; a test fails until then.
  */
 export const ACCEPTED: readonly string[] = [
-  ...["BINFMT_MISC", "DEBUG_CREDENTIALS", "DEBUG_FS", "DEBUG_NOTIFIERS", "DEBUG_SG", "DEVMEM"],
-  ...["EFI_DISABLE_PCI_DMA", "GCC_PLUGIN_LATENT_ENTROPY", "GCC_PLUGIN_RANDSTRUCT"],
-  ...["GCC_PLUGIN_STACKLEAK", "GCC_PLUGIN_STRUCTLEAK_BYREF_ALL", "HIBERNATION", "IA32_EMULATION"],
-  ...["INET_DIAG", "INIT_ON_FREE_DEFAULT_ON", "INTEL_IOMMU_DEFAULT_ON"],
-  ...["KFENCE", "MODIFY_LDT_SYSCALL"],
-  ...["MODULE_FORCE_LOAD", "PROC_KCORE", "PROC_PAGE_MONITOR", "STATIC_USERMODEHELPER", "UBSAN"],
+  ...["BINFMT_MISC", "DEBUG_FS", "DEBUG_NOTIFIERS", "DEBUG_SG", "DEVMEM", "EFI_DISABLE_PCI_DMA"],
+  ...["GCC_PLUGIN_LATENT_ENTROPY", "GCC_PLUGIN_STACKLEAK", "HIBERNATION", "IA32_EMULATION"],
+  ...["INET_DIAG", "INIT_ON_FREE_DEFAULT_ON", "INTEL_IOMMU_DEFAULT_ON", "MODIFY_LDT_SYSCALL"],
+  ...["MODULE_FORCE_LOAD", "PAGE_TABLE_CHECK", "PROC_KCORE", "PROC_PAGE_MONITOR"],
+  ...["RANDOM_KMALLOC_CACHES", "RANDSTRUCT_FULL", "STATIC_USERMODEHELPER", "UBSAN"],
   ...["UBSAN_BOUNDS", "UBSAN_TRAP", "X86_MSR", "X86_VSYSCALL_EMULATION", "X86_X32_ABI"],
-  "ZERO_CALL_USED_REGS",
+  ...["ZERO_CALL_USED_REGS"],
 ];
 
 /** A recommendation compared with a kernel. */

@@ -59,7 +59,7 @@ Deno.test("resolveLock() finds the kernel packages through their metapackages", 
       Promise.resolve({
         version: "9",
         sha256: HASH,
-        depends: name === "linux-image-amd64"
+        depends: name === "linux-image-6.12-amd64"
           ? ["linux-base", "linux-image-7-amd64"]
           : ["linux-image-7-cloud-amd64"],
       }),
@@ -70,5 +70,5 @@ Deno.test("resolveLock() finds the kernel packages through their metapackages", 
     cloud: "linux-image-7-cloud-amd64",
   });
   assert.equal(lock.debian["linux-image-7-amd64"]?.version, "9");
-  assert.equal(lock.debian["linux-image-amd64"], undefined);
+  assert.equal(lock.debian["linux-image-6.12-amd64"], undefined);
 });

@@ -93,6 +93,7 @@ async function image(args: string[]): Promise<void> {
     "mksquashfs",
     "depmod",
     "zstd",
+    "xz",
     "npm",
     "tar",
     "gcc",

@@ -1,5 +1,13 @@
-import { basename, join } from "node:path";
-import { loadOrder, type ModuleEntry, type ModuleIndex, moduleName } from "$lib/kmod/mod.ts";
+import { existsSync } from "node:fs";
+import { join } from "node:path";
+import {
+  loadOrder,
+  type ModuleEntry,
+  type ModuleIndex,
+  moduleName,
+  nameOfFile,
+} from "$lib/kmod/mod.ts";
+import { run } from "./tools.ts";
 
 /** Metadata of a kernel module. */
 export interface ModuleInfo {
@@ -64,32 +72,49 @@ function section(bytes: Uint8Array<ArrayBuffer>, wanted: string): Uint8Array {
   throw new SyntaxError(`Cannot read module: it has no ${wanted} section`);
 }
 
-/** The modules of a kernel package: paths by name. */
+/** The modules of a kernel package. */
 export interface KernelModules {
   readonly directory: string;
+  /** Paths by name. A module that Debian has compressed gets this file when it is indexed. */
   readonly files: ReadonlyMap<string, string>;
   /** Modules that are part of the kernel image and have no file. */
   readonly builtin: ReadonlySet<string>;
 }
 
-/** Returns the modules in the directory `/lib/modules/RELEASE` of a kernel package. */
+/**
+ * Returns the modules in the directory `/lib/modules/RELEASE` of a kernel package.
+ *
+ * @throws {Error} when it has none
+ */
 export async function findModules(directory: string): Promise<KernelModules> {
   const files = new Map<string, string>();
   const walk = async (below: string): Promise<void> => {
     for await (const entry of Deno.readDir(join(directory, below))) {
-      const path = join(below, entry.name);
+      const path = join(below, entry.name.replace(/\.xz$/, ""));
       if (entry.isDirectory) await walk(path);
-      else if (entry.name.endsWith(".ko")) files.set(nameOf(entry.name), path);
+      else if (path.endsWith(".ko")) files.set(nameOfFile(path), path);
     }
   };
   await walk("kernel");
+  if (files.size === 0) {
+    throw new Error(`Cannot find modules in ${directory}: no file ends with .ko or .ko.xz`);
+  }
   const text = await Deno.readTextFile(join(directory, "modules.builtin"));
-  const builtin = new Set(text.split("\n").filter((line) => line).map(nameOf));
-  return { directory, files, builtin };
+  const builtin = new Set(text.split("\n").filter((line) => line).map(nameOfFile));
+  return { directory, files: new Map([...files].sort(([a], [b]) => a < b ? -1 : 1)), builtin };
 }
 
-function nameOf(file: string): string {
-  return moduleName(basename(file, ".ko"));
+/** Unpacks modules where necessary, and returns their metadata by name. */
+async function readModules(
+  { directory, files }: KernelModules,
+  names: Iterable<string>,
+): Promise<Map<string, ModuleInfo>> {
+  const paths = [...names].map((name) => join(directory, files.get(name)!));
+  const packed = paths.filter((path) => !existsSync(path)).map((path) => `${path}.xz`);
+  if (packed.length > 0) await run("xz", ["--decompress", "--keep", ...packed]);
+  const infos = new Map<string, ModuleInfo>();
+  for (const path of paths) infos.set(nameOfFile(path), parseModuleInfo(await Deno.readFile(path)));
+  return infos;
 }
 
 /**
@@ -103,19 +128,19 @@ export async function indexModules(
 ): Promise<ModuleIndex> {
   const modules: Record<string, ModuleEntry> = {};
   const ciphers = await cipherAliases(kernel);
-  const add = async (name: string): Promise<void> => {
-    const file = kernel.files.get(name);
-    if (modules[name] || !file) return;
-    const info = parseModuleInfo(await Deno.readFile(join(kernel.directory, file)));
-    const before = info.before.map((alias) => ciphers.get(alias) ?? moduleName(alias));
-    const depends = [
-      ...info.depends.map(moduleName).filter((needed) => !kernel.builtin.has(needed)),
-      ...before.filter((needed) => kernel.files.has(needed)),
-    ];
-    modules[name] = { file, depends, aliases: info.aliases.filter(isDevice) };
-    for (const needed of depends) await add(needed);
-  };
-  for (const name of names) await add(moduleName(name));
+  for (let wanted = names.map(moduleName); wanted.length > 0;) {
+    const added = new Set(wanted.filter((name) => !modules[name] && kernel.files.has(name)));
+    for (const [name, info] of await readModules(kernel, added)) {
+      const before = info.before.map((alias) => ciphers.get(alias) ?? moduleName(alias));
+      const depends = [
+        ...info.depends.map(moduleName).filter((needed) => !kernel.builtin.has(needed)),
+        ...before.filter((needed) => kernel.files.has(needed)),
+      ];
+      const file = kernel.files.get(name)!;
+      modules[name] = { file, depends, aliases: info.aliases.filter(isDevice) };
+    }
+    wanted = [...added].flatMap((name) => modules[name]!.depends);
+  }
   const present = always.map(moduleName).filter((name) => modules[name]);
   const sorted = Object.fromEntries(
     Object.entries(modules).sort(([a], [b]) => a < b ? -1 : 1),
@@ -125,19 +150,20 @@ export async function indexModules(
 
 /** Returns the generic module for each algorithm that other modules request from the crypto API. */
 async function cipherAliases(kernel: KernelModules): Promise<Map<string, string>> {
-  const found = new Map<string, string>();
-  for (const [name, file] of kernel.files) {
-    if (!file.startsWith("kernel/crypto/")) continue;
-    const { aliases } = parseModuleInfo(await Deno.readFile(join(kernel.directory, file)));
-    for (const alias of aliases) found.set(alias, name);
-  }
-  return found;
+  const ciphers = [...kernel.files].filter(([, file]) => file.startsWith("kernel/crypto/"));
+  const infos = await readModules(kernel, ciphers.map(([name]) => name));
+  return new Map([...infos].flatMap(([name, { aliases }]) => aliases.map((one) => [one, name])));
 }
+
+const BUSES = [
+  ...["pci", "virtio", "acpi", "acpi*", "mmc", "usb", "hid", "input", "dmi", "vmbus", "xen", "of"],
+  ...["platform", "mdio", "sdio", "scsi", "cpu", "i2c", "rtc", "serio", "nvme", "ishtp", "pnp"],
+  ...["wmi", "mei", "tee", "ssb", "bcma", "auxiliary"],
+];
 
 /** Returns whether an alias matches devices. Such aliases start with the name of a bus. */
 function isDevice(alias: string): boolean {
-  return /^(pci|virtio|acpi\*?|mmc|usb|hid|input|dmi|vmbus|xen|of|platform|mdio|sdio|scsi|cpu|i2c|rtc|serio|nvme|ishtp|pnp|wmi|mei|tee|ssb|bcma):/
-    .test(alias);
+  return BUSES.some((bus) => alias.startsWith(`${bus}:`));
 }
 
 /** Options that prevent modules from creating default devices. */
@@ -153,8 +179,7 @@ const OPTIONS: Readonly<Record<string, string>> = {
  */
 export async function requestIndex(kernel: KernelModules, index: ModuleIndex): Promise<string> {
   const lines: string[] = [];
-  for (const [name, { file }] of Object.entries(index.modules)) {
-    const info = parseModuleInfo(await Deno.readFile(join(kernel.directory, file)));
+  for (const [name, info] of await readModules(kernel, Object.keys(index.modules))) {
     const files = loadOrder(index, [name]).map((needed) => {
       const options = OPTIONS[needed];
       return index.modules[needed]!.file + (options === undefined ? "" : ` ${options}`);

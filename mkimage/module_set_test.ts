@@ -69,6 +69,7 @@ async function kernel(scratch: Scratch): Promise<KernelModules> {
     "lib/libcrc32c.ko": ["depends=", "softdep=pre: crc32c gone"],
     "crypto/crc32c_generic.ko": ["depends=", "alias=crypto-crc32c", "alias=crc32c"],
     "fs/unwanted.ko": ["depends="],
+    "drivers/net/mlx4_en.ko": ["depends=", "alias=auxiliary:mlx4_core.eth"],
   };
   for (const [file, info] of Object.entries(modules)) {
     const path = join(scratch.path, "kernel", file);
@@ -98,6 +99,35 @@ Deno.test("indexModules() includes dependencies and leaves out built-in modules"
   assert.deepEqual(index.modules.virtio_pci?.aliases, ["pci:v1AF4*"]);
   assert.deepEqual(index.modules.xfs?.aliases, [], "only device aliases are kept");
   assert.deepEqual(index.always, ["xfs"]);
+});
+
+Deno.test("indexModules() keeps the aliases of the auxiliary bus, on which mlx4_en finds its cards", async () => {
+  await using scratch = await Scratch.make();
+  const { modules } = await indexModules(await kernel(scratch), ["mlx4_en"], []);
+  assert.deepEqual(modules.mlx4_en?.aliases, ["auxiliary:mlx4_core.eth"]);
+});
+
+Deno.test({
+  name: "indexModules() unpacks the compressed modules that it needs, and no others (needs xz)",
+  ignore: !await isOnPath("xz"),
+  async fn() {
+    await using scratch = await Scratch.make();
+    const { directory, files } = await kernel(scratch);
+    const path = (name: string) => join(directory, files.get(name)!);
+    const before = await Deno.readFile(path("libcrc32c"));
+    await run("xz", [...files.keys()].map(path));
+    const index = await indexModules(await findModules(directory), ["xfs"], []);
+    assert.deepEqual(Object.keys(index.modules), ["crc32c_generic", "libcrc32c", "xfs"]);
+    assert.deepEqual(await Deno.readFile(path("libcrc32c")), before);
+    await assert.rejects(Deno.stat(path("unwanted")), Deno.errors.NotFound);
+  },
+});
+
+Deno.test("findModules() throws if it knows the format of no module", async () => {
+  await using scratch = await Scratch.make();
+  await Deno.mkdir(join(scratch.path, "kernel"));
+  await Deno.writeTextFile(join(scratch.path, "kernel", "xfs.ko.zst"), "");
+  await assert.rejects(findModules(scratch.path), /no file ends with \.ko or \.ko\.xz/);
 });
 
 Deno.test("requestIndex() lists the files to load for each module name and each alias that is not a device alias", async () => {

@@ -71,7 +71,7 @@ export const REQUESTED_MODULES: Readonly<Record<string, readonly string[]>> = {
   nftables: [
     ...["nf_tables", "nfnetlink", "nft_compat", "nft_ct", "nft_chain_nat", "nft_fib"],
     ...["nft_fib_inet", "nft_fib_ipv4", "nft_fib_ipv6", "nft_hash", "nft_limit", "nft_log"],
-    ...["nft_masq", "nft_nat", "nft_numgen", "nft_objref", "nft_queue", "nft_quota", "nft_redir"],
+    ...["nft_masq", "nft_nat", "nft_numgen", "nft_queue", "nft_quota", "nft_redir"],
     ...["nft_reject", "nft_reject_inet", "nft_reject_ipv4", "nft_reject_ipv6", "nft_tproxy"],
     ...["nft_socket", "nft_connlimit", "nft_dup_ipv4", "nft_fwd_netdev", "nft_flow_offload"],
     ...["nft_synproxy", "nft_tunnel", "nft_xfrm"],
@@ -119,7 +119,7 @@ const DRIVER_MODULES: Readonly<Record<string, readonly string[]>> = {
     ...["aacraid", "smartpqi", "isci", "mptsas", "mptspi", "sym53c8xx", "arcmsr"],
   ],
   "USB and SD storage": [
-    ...["xhci_pci", "ehci_pci", "uhci_hcd", "ohci_pci"],
+    ...["xhci_pci", "ehci_pci", "uhci_hcd", "ohci_pci", "xhci_pci_renesas"],
     ...["usb_storage", "uas", "usbhid", "hid_generic"],
     ...["sdhci_pci", "sdhci_acpi", "mmc_block"],
   ],

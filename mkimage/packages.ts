@@ -17,8 +17,8 @@ export type Flavor = "metal" | "cloud";
 
 /** Metapackages that depend on the current kernel package of each flavor. */
 export const KERNEL_METAPACKAGES: Readonly<Record<Flavor, string>> = {
-  metal: "linux-image-amd64",
-  cloud: "linux-image-cloud-amd64",
+  metal: "linux-image-6.12-amd64",
+  cloud: "linux-image-6.12-cloud-amd64",
 };
 
 /** Debian packages in every image. */

@@ -60,14 +60,14 @@ const IMAGE: readonly Requirement[] = [
   { probe: "mksquashfs", package: "squashfs-tools" },
   { probe: "depmod", package: "kmod" },
   { probe: "npm", package: "npm" },
+  { probe: "xz", package: "xz-utils" },
   ...COMPILE,
 ];
 
 const MEDIA: readonly Requirement[] = [
   { probe: "mkfs.vfat", package: "dosfstools" },
   { probe: "mcopy", package: "mtools" },
-  // For the disk formats raw.xz and qcow2.
-  { probe: "xz", package: "xz-utils" },
+  // For the disk format qcow2.
   { probe: "qemu-img", package: "qemu-utils" },
 ];
 

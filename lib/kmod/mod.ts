@@ -29,6 +29,11 @@ export function moduleName(name: string): string {
   return name.replaceAll("-", "_");
 }
 
+/** Returns the name of the module in a file, which may be compressed. */
+export function nameOfFile(path: string): string {
+  return moduleName(path.replace(/^.*\/|\.ko(\.xz)?$/g, ""));
+}
+
 /**
  * Returns the modules to load for `names` once each, dependencies first.
  *

@@ -36,7 +36,7 @@ test("kmod finds each module of the image, its aliases, and built-in modules", a
   const all = await plan(...names);
   assert.deepEqual(files.filter((path) => !all.includes(path)), []);
   assert.match(await plan("fs-ceph"), /\/libceph\.ko[^]*\/ceph\.ko/);
-  assert.equal(await plan("unix"), "builtin unix\n");
+  assert.equal(await plan("ipv6"), "builtin ipv6\n");
 });
 
 test("the time zone is UTC, and the certificates have the paths of Talos", async (root) => {
