@@ -4,7 +4,7 @@
  * @module
  */
 import { Fd, O } from "./fd.ts";
-import { check, cString, isSyscallError, libc, SYS } from "./libc.ts";
+import { check, cString, isSyscallError, keepAlive, libc, SYS } from "./libc.ts";
 
 /**
  * Returns the path of a kernel parameter. As in sysctl(8), the first dot or slash decides which of
@@ -52,7 +52,12 @@ export function writeSysctl(name: string, value: string): void {
 
 const c = libc({
   // int syscall(SYS_finit_module, int fd, const char *param_values, int flags)
-  finitModule: { name: "syscall", parameters: ["i64", "i32", "buffer", "i32"], result: "i64" },
+  finitModule: {
+    name: "syscall",
+    parameters: ["i64", "i32", "buffer", "i32"],
+    result: "i64",
+    nonblocking: true,
+  },
   // int sethostname(const char *name, size_t len)
   sethostname: { parameters: ["buffer", "usize"], result: "i32" },
   // int setdomainname(const char *name, size_t len)
@@ -61,22 +66,25 @@ const c = libc({
   reboot: { parameters: ["u32"], result: "i32" },
 });
 
+/** The flag of finit_module(2) that lets the kernel unpack a module. */
+const MODULE_INIT_COMPRESSED_FILE = 4;
+
 /**
  * Loads a kernel module with `params` as for modprobe(8). The modules it depends on must be loaded
- * first. Returns false when a module with this name is already loaded.
+ * first. Returns false when a module with this name is already loaded. Waits on another thread,
+ * because a driver can take minutes to start its devices.
  *
  * @throws {SyscallError} ENOENT for a missing file or symbol, ENODEV, EKEYREJECTED for a missing
  * signature, EPERM when module loading is disabled
  */
-export function loadModule(path: string, params = ""): boolean {
+export async function loadModule(path: string, params = ""): Promise<boolean> {
   using file = Fd.open(path);
   try {
     const text = cString(params);
-    check(
-      "finit_module",
-      c.symbols.finitModule(SYS.finit_module, file.number, text, 0),
-      path,
-    );
+    const flags = path.endsWith(".xz") ? MODULE_INIT_COMPRESSED_FILE : 0;
+    const result = await c.symbols.finitModule(SYS.finit_module, file.number, text, flags);
+    keepAlive(text);
+    check("finit_module", result, path);
     return true;
   } catch (error) {
     if (isSyscallError(error, "EEXIST")) return false;

@@ -57,15 +57,15 @@ Deno.test("writeSysctl() throws ENOENT for an unknown parameter", () => {
   assert.throws(() => writeSysctl("kernel.none", "1"), { code: "ENOENT" });
 });
 
-Deno.test("loadModule() throws ENOENT for a missing file", () => {
-  assert.throws(() => loadModule("/nowhere.ko"), { code: "ENOENT", subject: "/nowhere.ko" });
+Deno.test("loadModule() throws ENOENT for a missing file", async () => {
+  await assert.rejects(loadModule("/nowhere.ko"), { code: "ENOENT", subject: "/nowhere.ko" });
 });
 
 rootTest("loadModule() throws the kernel's error for a file that is not a module", async () => {
   const path = await Deno.makeTempFile({ suffix: ".ko" });
   try {
     await Deno.writeTextFile(path, "no module");
-    assert.throws(() => loadModule(path), (error) => {
+    await assert.rejects(loadModule(path), (error) => {
       assert.ok(error instanceof SyscallError);
       // ENOSYS on a kernel without module support, else ENOEXEC.
       assert.ok(["ENOEXEC", "ENOSYS"].includes(error.code), error.message);

@@ -1,6 +1,10 @@
 /** The kernel log, the watchdog and the kernel modules of the early boot stage. */
 import { Fd, O } from "$ffi/fd.ts";
 import { loadModule } from "$ffi/kernel.ts";
+import type { KernelCmdline } from "$lib/cmdline/mod.ts";
+import { isBlacklisted, withArguments } from "$lib/kmod/arguments.ts";
+import { nameOfFile } from "$lib/kmod/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
 
 const encoder = new TextEncoder();
 
@@ -55,32 +59,27 @@ export function armWatchdog(): void {
 
 const DIRECTORY = "/lib/modules/early";
 
-/** Module options. `nowayout` keeps the watchdog armed when its device is closed. */
-const OPTIONS: Readonly<Record<string, string>> = { "i6300esb.ko": "nowayout=1 heartbeat=60" };
+/** Default parameters. `nowayout` keeps the watchdog armed when its device is closed. */
+const PARAMETERS: Readonly<Record<string, string>> = { i6300esb: "nowayout=1 heartbeat=60" };
 
 /** The kernel refuses this module if UEFI did not start the machine. */
 const NEEDS_UEFI = "efivarfs.ko";
 
 /**
- * Loads the kernel modules in the order given by the image, watchdog drivers first. Calls
- * `afterWatchdog` right after those, so that the watchdog covers the loading of all others.
- *
- * @throws {SyscallError} if the kernel refuses a module
+ * Loads the kernel modules in the order given by the image, watchdog drivers first, so that the
+ * watchdog covers the loading of all others. Logs a module that the kernel refuses, and continues.
  */
-export function loadEarlyModules(
-  { afterWatchdog, uefi }: {
-    readonly afterWatchdog: () => void;
-    readonly uefi: boolean;
-  },
-): void {
-  const order: string[] = JSON.parse(Deno.readTextFileSync(`${DIRECTORY}/order.json`));
-  let armed = false;
-  for (const file of order) {
-    if (!armed && !/watchdog|i6300esb/.test(file)) {
-      afterWatchdog();
-      armed = true;
-    }
-    if (file === NEEDS_UEFI && !uefi) continue;
-    loadModule(`${DIRECTORY}/${file}`, OPTIONS[file]);
-  }
+export async function loadEarlyModules(cmdline: KernelCmdline, uefi: boolean): Promise<void> {
+  const loadFile = withArguments(loadModule, cmdline, log);
+  const load = async (file: string): Promise<void> => {
+    const name = nameOfFile(file);
+    if (isBlacklisted(cmdline, name)) return;
+    await loadFile(`${DIRECTORY}/${file}`, PARAMETERS[name])
+      .catch((error) => log(`kernel module ${name} was refused: ${messageOf(error)}`));
+  };
+  const order: string[] = JSON.parse(await Deno.readTextFile(`${DIRECTORY}/order.json`));
+  const others = order.findIndex((file) => !/watchdog|i6300esb/.test(file));
+  for (const file of order.slice(0, others)) await load(file);
+  armWatchdog();
+  for (const file of order.slice(others)) if (uefi || file !== NEEDS_UEFI) await load(file);
 }

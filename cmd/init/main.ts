@@ -51,7 +51,7 @@ export async function main(): Promise<void> {
     openConsole();
     cmdline = KernelCmdline.parse((await Deno.readTextFile("/proc/cmdline")).trim());
     const uefi = await hasUefi();
-    loadEarlyModules({ afterWatchdog: armWatchdog, uefi });
+    await loadEarlyModules(cmdline, uefi);
     if (uefi && countBootAttempt() === "stay") {
       logLastFailure();
       await halt(NO_RELEASE_STARTS, WAIT_MINUTES * 60_000);

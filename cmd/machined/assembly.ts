@@ -1,6 +1,6 @@
 /** Creates the parts of a running node and connects them. */
 import { clockState } from "$ffi/clock.ts";
-import { loadModule, sysctlPath } from "$ffi/kernel.ts";
+import { sysctlPath } from "$ffi/kernel.ts";
 import { systemPolls } from "$lib/clock/mod.ts";
 import { type KernelCmdline, panicSeconds } from "$lib/cmdline/mod.ts";
 import { kubePrismUrl } from "$lib/config/mod.ts";
@@ -70,7 +70,7 @@ import type { EarlyHost } from "./init/host.ts";
 import { runningImage } from "./init/image.ts";
 import { kernelSysctls } from "./init/kernel.ts";
 import { kernelLogSource } from "./init/kmsg.ts";
-import { KernelModules } from "./init/modules.ts";
+import { kernelLoader, KernelModules } from "./init/modules.ts";
 import { PowerRequests } from "./init/power.ts";
 import { LockedError, Sequencer, type SequenceReport } from "./init/sequencer.ts";
 import { ApiAccessController } from "./kubernetes/api_access.ts";
@@ -162,7 +162,8 @@ export async function assemble(
   const services = new ServiceManager({ events, log });
   const modules = new KernelModules({
     directory: `/lib/modules/${Deno.osRelease()}`,
-    loader: { loadModule },
+    loader: kernelLoader(cmdline, log),
+    cmdline,
     interfaceOrder: () => ownInterfaceOrder(log),
     log,
   });

@@ -90,8 +90,7 @@ function useFirmware({ host, releases, log }: Machine): Pick<LifeDeps, "started"
   return {
     started() {
       resetFailedStarts(log);
-      // Try again, now that all drivers are loaded. Do not arm such a watchdog earlier: loading
-      // drivers can block this process for longer than its timeout.
+      // Try again, now that all drivers are loaded.
       watchdog ??= feed();
       if (watchdog !== undefined) return;
       log("no hardware watchdog: this machine does not restart by itself if it hangs");

@@ -171,6 +171,7 @@ const INSTALLED = [
   "pti=on",
   "consoleblank=0",
   "nvme_core.io_timeout=4294967295",
+  "memhp_default_state=online",
   "random.trust_cpu=on",
   "printk.devkmsg=on",
   "ima_template=ima-ng",

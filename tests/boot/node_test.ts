@@ -207,6 +207,11 @@ bootTest(
   },
 );
 
+bootTest("the default kernel arguments take effect, also for modules", async () => {
+  assert.equal(await read("/sys/module/nvme_core/parameters/io_timeout"), "4294967295\n");
+  assert.equal(await read("/sys/devices/system/memory/auto_online_blocks"), "online\n");
+});
+
 const python = { unless: pythonMissing() };
 
 bootTest("grpcio calls every method of the node", async () => {

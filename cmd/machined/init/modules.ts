@@ -2,21 +2,41 @@
  * Loads kernel modules: drivers for the found devices, then those that each node needs. For all others,
  * the kernel runs modprobe.
  */
+import { loadModule, readKernelFile } from "$ffi/kernel.ts";
+import { withTimeLimit } from "$lib/clock/mod.ts";
+import { KernelCmdline } from "$lib/cmdline/mod.ts";
+import { isBlacklisted, withArguments } from "$lib/kmod/arguments.ts";
 import {
   AliasMatcher,
   driverOrder,
   loadOrder,
   type ModuleIndex,
   moduleName,
+  nameOfFile,
 } from "$lib/kmod/mod.ts";
 import type { InterfaceOrder } from "$lib/disk/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { Task } from "./sequencer.ts";
 
-/** Loads module files. Implemented by `$ffi/kernel.ts`. */
+/** Loads module files. */
 export interface ModuleLoader {
   /** Loads a module file. Returns false if it is already loaded. Throws if the kernel rejects it. */
-  loadModule(path: string, parameters?: string): boolean;
+  loadModule(path: string, parameters?: string): boolean | Promise<boolean>;
+}
+
+/** After this time the boot continues without a driver that is still starting its devices. */
+const LOAD_MS = 5 * 60_000;
+
+/** Returns the loader of the running kernel, which applies the kernel arguments. */
+export function kernelLoader(cmdline: KernelCmdline, log: (line: string) => void): ModuleLoader {
+  const load = withArguments(loadModule, cmdline, log);
+  return {
+    async loadModule(path, parameters) {
+      // The kernel would notice this only after it has read the file and checked its signature.
+      if (readKernelFile(`/sys/module/${nameOfFile(path)}/initstate`) === "live") return false;
+      return await withTimeLimit(load(path, parameters), LOAD_MS, "it has not started after");
+    },
+  };
 }
 
 /** Drivers that find their devices, such as USB network cards and SD cards, some time after they were loaded. */
@@ -29,6 +49,7 @@ export class KernelModules {
   readonly #loader: ModuleLoader;
   readonly #log: (line: string) => void;
   readonly #buses: string;
+  readonly #cmdline: KernelCmdline;
   readonly #readOrder: () => Promise<InterfaceOrder>;
   /** The order of the interfaces. It is read from firmware once, because it does not change. */
   #interfaceOrder: Promise<InterfaceOrder> | undefined;
@@ -40,6 +61,8 @@ export class KernelModules {
     readonly directory: string;
     readonly loader: ModuleLoader;
     readonly log: (line: string) => void;
+    /** Default: empty. */
+    readonly cmdline?: KernelCmdline;
     /** Default: `/sys/bus` */
     readonly buses?: string;
     /** Default: `talos` */
@@ -48,6 +71,7 @@ export class KernelModules {
     this.#directory = deps.directory;
     this.#loader = deps.loader;
     this.#log = deps.log;
+    this.#cmdline = deps.cmdline ?? new KernelCmdline([]);
     this.#buses = deps.buses ?? "/sys/bus";
     this.#readOrder = deps.interfaceOrder ?? (() => Promise.resolve("talos"));
   }
@@ -75,8 +99,10 @@ export class KernelModules {
     matcher: AliasMatcher,
     signal: AbortSignal,
   ): Promise<ReadonlySet<string>> {
-    const names = new Set(aliases.flatMap((alias) => matcher.match(alias)))
-      .difference(this.#drivers);
+    const names = new Set(
+      aliases.flatMap((alias) => matcher.match(alias))
+        .filter((name) => !this.#drivers.has(name) && !isBlacklisted(this.#cmdline, name)),
+    );
     for (const name of names) this.#drivers.add(name);
     if (names.size === 0) return names;
     const isSorted = await (this.#interfaceOrder ??= this.#readOrder()) === "talos";
@@ -125,13 +151,11 @@ export class KernelModules {
       signal.throwIfAborted();
       try {
         const file = `${this.#directory}/${index.modules[name]?.file}`;
-        this.#loader.loadModule(file);
+        await this.#loader.loadModule(file);
       } catch (error) {
         const reason = messageOf(error);
         this.#log(`kernel module ${name} was refused: ${reason}`);
       }
-      // Each load blocks the thread for milliseconds, so let other tasks run in between.
-      await new Promise((resolve) => setTimeout(resolve));
     }
   }
 }

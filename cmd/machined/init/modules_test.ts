@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { KernelCmdline } from "$lib/cmdline/mod.ts";
 import { temporaryDirectory } from "../api/testing.ts";
 import { KernelModules } from "./modules.ts";
 
@@ -66,16 +67,18 @@ Deno.test("KernelModules.loadDrivers() loads the drivers of devices that another
   assert.equal(loaded.length, 2);
 });
 
-Deno.test("KernelModules.loadDriver() loads the drivers of a device once", async () => {
+Deno.test("KernelModules.loadDriver() loads the drivers of a device once, unless they are blacklisted", async () => {
   await using folder = await temporaryDirectory();
   const modules = {
     usbserial: { file: "usbserial.ko", depends: [], aliases: [] },
     cp210x: { file: "cp210x.ko", depends: ["usbserial"], aliases: ["usb:v10C4pEA60d*"] },
+    hub: { file: "hub.ko", depends: [], aliases: ["usb:v1D6B*"] },
   };
   await Deno.writeTextFile(`${folder.path}/index.json`, JSON.stringify({ modules, always: [] }));
   const loaded: string[] = [];
   const kernel = new KernelModules({
     directory: folder.path,
+    cmdline: KernelCmdline.parse("modprobe.blacklist=hub"),
     loader: { loadModule: (path) => loaded.push(path.slice(folder.path.length + 1)) > 0 },
     log: (line) => assert.fail(line),
   });

@@ -24,20 +24,57 @@ static void report(const char *file) {
   close(log);
 }
 
-/* Loads one file. Succeeds if its module is already loaded. */
-static int load(char *file) {
-  char *options = strchr(file, ' ');
-  if (options) *options++ = '\0';
-  int module = open(file, O_RDONLY | O_CLOEXEC);
-  if (module >= 0) {
-    int failed = syscall(SYS_finit_module, module, options ? options : "", 0) != 0;
-    int error = errno;
-    close(module);
-    if (!failed || error == EEXIST) return 0;
-    errno = error;
+static char cmdline[4096];
+
+/* Returns the length of "module." if a word starts with it, else 0. `name` is that of a file. */
+static size_t prefix(const char *word, const char *name) {
+  for (size_t at = 0; name[at]; at++) {
+    if ((word[at] == '-' ? '_' : word[at]) != (name[at] == '-' ? '_' : name[at])) break;
+    if (name[at] == '.') return at + 1;
   }
-  report(file);
-  return -1;
+  return 0;
+}
+
+/* Appends the kernel arguments for a module to `options`, like lib/kmod/arguments.ts. */
+static void add_arguments(char *options, const char *name) {
+  for (const char *word = cmdline, *end; *(word += strspn(word, " \t\n")); word = end) {
+    int quoted = 0;
+    for (end = word; *end && (quoted || !strchr(" \t\n", *end)); end++) quoted ^= *end == '"';
+    if (end - word == 2 && !strncmp(word, "--", 2)) return;
+    int quote = *word == '"';
+    size_t length = prefix(word + quote, name);
+    if (!length) continue;
+    strcat(options, quote ? " \"" : " ");
+    strncat(options, word + quote + length, end - word - quote - length);
+  }
+}
+
+/* The flag of finit_module(2) that lets the kernel unpack a module. */
+#define COMPRESSED_FILE 4
+
+/* Returns 0 if the module is loaded afterwards, else the error. */
+static int insert(const char *file, const char *options) {
+  int module = open(file, O_RDONLY | O_CLOEXEC);
+  if (module < 0) return errno;
+  int flags = strstr(file, ".ko.xz") ? COMPRESSED_FILE : 0;
+  int error = syscall(SYS_finit_module, module, options, flags) ? errno : 0;
+  close(module);
+  return error == EEXIST ? 0 : error;
+}
+
+/* Loads one file. Leaves out kernel arguments that its module rejects; the kernel logs those. */
+static int load(char *entry) {
+  char *file = strsep(&entry, " ");
+  const char *defaults = entry ? entry : "";
+  char options[2 * sizeof cmdline];
+  snprintf(options, sizeof cmdline, "%s", defaults);
+  add_arguments(options, basename(file));
+  int error = insert(file, options);
+  int invalid = error == EINVAL || error == ERANGE || error == ENOSPC;
+  if (invalid && strcmp(options, defaults)) error = insert(file, defaults);
+  errno = error;
+  if (error) report(file);
+  return error;
 }
 
 int main(int count, char **arguments) {
@@ -52,6 +89,8 @@ int main(int count, char **arguments) {
     report(directory);
     return 2;
   }
+  FILE *arguments_file = fopen("/proc/cmdline", "re");
+  if (arguments_file && !fgets(cmdline, sizeof cmdline, arguments_file)) *cmdline = '\0';
   char *line = NULL;
   size_t size = 0;
   /* Several modules may offer the same cipher. One that does not support this processor is no error. */

@@ -9,7 +9,7 @@ import { roleCommand } from "$lib/role/mod.ts";
 import { execve } from "$ffi/process.ts";
 import { bindMount } from "$ffi/mount.ts";
 import { Watchdog } from "$ffi/watchdog.ts";
-import { armWatchdog, loadEarlyModules, log, openConsole } from "../../../cmd/init/kernel.ts";
+import { loadEarlyModules, log, openConsole } from "../../../cmd/init/kernel.ts";
 import { mountPseudo, openImage, switchRoot } from "../../../cmd/init/rootfs.ts";
 import { countBootAttempt } from "../../../cmd/init/main.ts";
 
@@ -29,7 +29,7 @@ export async function main(): Promise<void> {
   mountPseudo();
   openConsole();
   const cmdline = KernelCmdline.parse((await Deno.readTextFile("/proc/cmdline")).trim());
-  loadEarlyModules({ afterWatchdog: armWatchdog, uefi: true });
+  await loadEarlyModules(cmdline, true);
   countBootAttempt();
   if (fault === "earlySpin") spin();
   await openImage({ cmdline, target: NEW_ROOT });

@@ -1,0 +1,57 @@
+/** Tests drivers and their kernel arguments on a machine with unusual devices. */
+import assert from "node:assert/strict";
+import { applyPatch } from "$lib/config/mod.ts";
+import { bootTest } from "./boot_test_case.ts";
+import { BOOTED } from "./disk_node.ts";
+import { BOOT_MS, EVENT_MS, type Node, startNode, textOf, until } from "./node.ts";
+
+const ARGUMENTS = [
+  // For a driver of the initramfs, one of the root filesystem, and one that the kernel requests.
+  ...["nvme-core.default_ps_max_latency_us=0", "e1000e.copybreak=128", "dummy.numdummies=2"],
+  "virtio_blk.queue_depth=many",
+];
+const CARDS = ["e1000e"].flatMap((model, i) => [
+  ...["-netdev", `hubport,id=card${i},hubid=${1 + i}`],
+  ...["-device", `${model},netdev=card${i},romfile=`],
+]);
+const MACHINE = [
+  ...CARDS,
+  ...["-m", "1024,slots=1,maxmem=2G"],
+];
+const long = { size: "long" } as const;
+
+let node: Node;
+
+Deno.test.afterAll(async () => await node?.[Symbol.asyncDispose]());
+
+async function read(path: string): Promise<string> {
+  return (await textOf(node.machine.read({ path }, { timeoutMs: EVENT_MS }))).trim();
+}
+
+bootTest("a node boots although a module rejects its kernel argument", async () => {
+  const network = { interfaces: [{ interface: "extra", dummy: true, cidr: "10.9.0.1/32" }] };
+  node = await startNode({
+    arguments: ARGUMENTS,
+    args: MACHINE,
+    config: (yaml) => applyPatch(yaml, [{ op: "add", path: "/machine/network", value: network }]),
+  });
+  await node.vm.until(BOOTED, BOOT_MS);
+  await node.ready();
+  assert.match(await node.vm.console(), /module virtio_blk rejects its kernel arguments/);
+  assert.equal(await read("/sys/module/virtio_blk/initstate"), "live");
+}, { ...long, startsMachine: true });
+
+bootTest("kernel arguments reach the modules of all three loaders", async () => {
+  assert.equal(await read("/sys/module/nvme_core/parameters/default_ps_max_latency_us"), "0");
+  assert.equal(await read("/sys/module/e1000e/parameters/copybreak"), "128");
+  assert.match(await read("/proc/net/dev"), /dummy1:/);
+}, long);
+
+bootTest("the node uses memory that is added while it runs", async () => {
+  const totalKib = async () => Number(/MemTotal: +(\d+)/.exec(await read("/proc/meminfo"))![1]);
+  const before = await totalKib();
+  const size = 256 << 20;
+  await node.vm.monitor("object-add", { "qom-type": "memory-backend-ram", id: "added", size });
+  await node.vm.monitor("device_add", { driver: "pc-dimm", memdev: "added" });
+  await until(async () => assert.equal(await totalKib() - before, size / 1024), 60_000, node.vm);
+}, long);
