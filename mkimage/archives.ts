@@ -8,6 +8,7 @@ import {
   BASE_PACKAGES,
   BOOT_PACKAGES,
   CONTAINER_PACKAGES,
+  FIRMWARE_PACKAGES,
   type Flavor,
   KERNEL_METAPACKAGES,
   type Lock,
@@ -96,6 +97,9 @@ const DEBIAN_SOURCES = [
   "http://deb.debian.org/debian-security bookworm-security main",
 ];
 
+/** Hosts do not have this source. */
+const FIRMWARE_SOURCE = "http://deb.debian.org/debian bookworm-backports non-free-firmware";
+
 /**
  * The Debian archive, through apt. If the package lists of the host are outdated, missing or of
  * another system, new lists are stored in the cache. This needs no root and does not change the
@@ -105,10 +109,21 @@ export class DebianArchive implements Archive {
   readonly name = "debian";
   #options: string[];
   #ownLists: boolean;
+  readonly #state: string;
 
-  constructor(readonly directory: string, readonly osRelease = "/etc/os-release") {
+  constructor(
+    readonly directory: string,
+    readonly osRelease = "/etc/os-release",
+    readonly isFirmware = false,
+  ) {
+    this.#state = join(directory, isFirmware ? "apt-firmware" : "apt");
     this.#options = ["-o", "APT::Sandbox::User=root", "-o", "Acquire::Retries=3"];
     this.#ownLists = false;
+  }
+
+  /** Returns the archive of `FIRMWARE_PACKAGES`. */
+  static firmware(directory: string): DebianArchive {
+    return new DebianArchive(directory, undefined, true);
   }
 
   async download(name: string, version: string, directory: string): Promise<string> {
@@ -158,8 +173,8 @@ export class DebianArchive implements Archive {
 
   /** Downloads new package lists into the cache, for this and later calls. */
   async refresh(): Promise<void> {
-    const lists = join(this.directory, "apt", "lists");
-    const cache = join(this.directory, "apt", "cache");
+    const lists = join(this.#state, "lists");
+    const cache = join(this.#state, "cache");
     await Deno.mkdir(join(lists, "partial"), { recursive: true });
     await Deno.mkdir(join(cache, "archives", "partial"), { recursive: true });
     this.#options.push("-o", `Dir::State::lists=${lists}`, "-o", `Dir::Cache=${cache}`);
@@ -170,13 +185,15 @@ export class DebianArchive implements Archive {
     await exclusively(lock, () => run("apt-get", [...this.#options, "update"]));
   }
 
-  /** Returns options that replace the package sources of the host if it has another release. */
+  /** Returns options that replace the package sources of the host if they lack our packages. */
   async #foreignSources(): Promise<string[]> {
     const release = await Deno.readTextFile(this.osRelease).catch(() => "");
-    if (/^VERSION_CODENAME=bookworm$/m.test(release)) return [];
-    const list = join(this.directory, "apt", "debian.list");
-    // Such hosts often lack Debian's keys. The hashes in packages.lock.json protect the packages.
-    const lines = DEBIAN_SOURCES.map((source) => `deb [arch=amd64 trusted=yes] ${source}\n`);
+    const isSame = /^VERSION_CODENAME=bookworm$/m.test(release);
+    if (isSame && !this.isFirmware) return [];
+    const list = join(this.#state, "debian.list");
+    // Other hosts often lack Debian's keys. The hashes in packages.lock.json protect the packages.
+    const lines = (this.isFirmware ? [FIRMWARE_SOURCE] : DEBIAN_SOURCES)
+      .map((source) => `deb [arch=amd64${isSame ? "" : " trusted=yes"}] ${source}\n`);
     await writeAtomically(list, lines.join(""));
     return ["-o", `Dir::Etc::sourcelist=${list}`, "-o", "Dir::Etc::sourceparts=/dev/null"];
   }
@@ -331,6 +348,7 @@ export const NPM_ARCHIVE: Archive = {
 /** The archives that a lock file refers to. */
 export interface Archives {
   readonly debian: Pick<DebianArchive, "refresh" | "newest">;
+  readonly firmware: Archives["debian"];
   readonly npm: Archive;
 }
 
@@ -340,6 +358,7 @@ export async function resolveLock(
   say: (line: string) => void,
 ): Promise<Lock> {
   await archives.debian.refresh();
+  await archives.firmware.refresh();
   const kernels = {
     metal: await kernelPackage(archives, KERNEL_METAPACKAGES.metal),
     cloud: await kernelPackage(archives, KERNEL_METAPACKAGES.cloud),
@@ -349,11 +368,13 @@ export async function resolveLock(
     ...BASE_PACKAGES,
     ...CONTAINER_PACKAGES,
     ...BOOT_PACKAGES,
+    ...FIRMWARE_PACKAGES,
     kernels.metal,
     kernels.cloud,
   ];
   for (const name of new Set(names)) {
-    const { version, sha256 } = await archives.debian.newest(name);
+    const archive = FIRMWARE_PACKAGES.includes(name) ? archives.firmware : archives.debian;
+    const { version, sha256 } = await archive.newest(name);
     debian[name] = { version, sha256 };
     say(`debian ${name} ${version}`);
   }
@@ -412,6 +433,8 @@ export async function fetchInputs(
 ): Promise<Inputs> {
   const kernel = lock.kernels[flavor];
   const packages = await fetchDebian([...BASE_PACKAGES, kernel], lock, cache, directory, say);
+  const firmware = DebianArchive.firmware(cache);
+  packages.push(...await fetchDebian(FIRMWARE_PACKAGES, lock, cache, directory, say, firmware));
   const locked = lockedPackage(lock, "npm", NODE_RUNTIME);
   say(`${NODE_RUNTIME} ${locked.version}`);
   const target = await unpackNpm(NODE_RUNTIME, lock, cache, join(directory, "runtime"));
@@ -427,8 +450,8 @@ export async function fetchDebian(
   cache: string,
   directory: string,
   say: (line: string) => void,
+  archive = new DebianArchive(cache),
 ): Promise<Input[]> {
-  const archive = new DebianArchive(cache);
   const wanted = names.map((name) => [name, lockedPackage(lock, "debian", name)] as const);
   await archive.prefetch(wanted);
   const packages: Input[] = [];

@@ -7,13 +7,14 @@ import { buildComponents, type BuiltComponent } from "./components/build.ts";
 import { NODE_COMPONENTS } from "./components/catalog.ts";
 import { warmInit, warmRoles } from "./bundle.ts";
 import { compileNode, type Compiler } from "./compiler.ts";
+import { imageModules } from "./drivers.ts";
 import { partOf, sha256, type Tree, walkTree } from "./files.ts";
 import { initramfsEntries, layoutHash, layOutInitramfs, packInitramfs } from "./initramfs.ts";
 import { fetchInputs, type Inputs } from "./archives.ts";
 import { publicKeyOf, signWith } from "./keys.ts";
 import { DENO_VERSION, type Flavor, type Lock } from "./packages.ts";
 import { findModules, indexModules, type KernelModules, orderedFiles } from "./module_set.ts";
-import { allowedModules, ALWAYS_MODULES, EARLY_MODULES } from "./modules.ts";
+import { EARLY_MODULES } from "./modules.ts";
 import { bundledPackages, layOutNpmLicences } from "./npm_packages.ts";
 import { layOutRootfs } from "./rootfs.ts";
 import { spdxDocument } from "./sbom.ts";
@@ -96,7 +97,7 @@ async function buildIn(work: string, options: ImageOptions): Promise<PartSize[]>
   await Deno.copyFile(config, join(output, "kernel-config-amd64"));
 
   say("root filesystem");
-  const modules = await indexModules(kernel, allowedModules(), ALWAYS_MODULES);
+  const modules = await imageModules(kernel);
   const { bundles, compiler } = options;
   const program = join(work, basename(NODE_FILES.compiled));
   if (compiler) await compileNode(compiler, bundles, program);

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import {
   BASE_PACKAGES,
+  FIRMWARE_PACKAGES,
   formatLock,
   type Lock,
   lockedPackage,
@@ -38,7 +39,9 @@ Deno.test("lockedPackage() throws an error with the remedy for a missing package
 Deno.test("packages.lock.json contains all packages of a build", async () => {
   const lock = parseLock(await Deno.readTextFile(LOCK_FILE));
   const { metal, cloud } = lock.kernels;
-  for (const name of [...BASE_PACKAGES, metal, cloud]) lockedPackage(lock, "debian", name);
+  for (const name of [...BASE_PACKAGES, ...FIRMWARE_PACKAGES, metal, cloud]) {
+    lockedPackage(lock, "debian", name);
+  }
   for (const target of TARGETS) {
     assert.equal(lockedPackage(lock, "npm", target.package).version, target.version);
   }
@@ -64,7 +67,7 @@ Deno.test("resolveLock() finds the kernel packages through their metapackages", 
           : ["linux-image-7-cloud-amd64"],
       }),
   };
-  const lock = await resolveLock({ debian, npm }, () => {});
+  const lock = await resolveLock({ debian, firmware: debian, npm }, () => {});
   assert.deepEqual(lock.kernels, {
     metal: "linux-image-7-amd64",
     cloud: "linux-image-7-cloud-amd64",

@@ -136,8 +136,8 @@ async function readLock(): Promise<Lock> {
 
 async function updateLock(): Promise<Lock> {
   await requireTools(["apt-get", "npm"]);
-  const archives = { debian: new DebianArchive(CACHE), npm: NPM_ARCHIVE };
-  const lock = await resolveLock(archives, progress());
+  const [debian, firmware] = [new DebianArchive(CACHE), DebianArchive.firmware(CACHE)];
+  const lock = await resolveLock({ debian, firmware, npm: NPM_ARCHIVE }, progress());
   await Deno.writeTextFile(LOCK_FILE, formatLock(lock));
   return lock;
 }

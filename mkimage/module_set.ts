@@ -15,6 +15,8 @@ export interface ModuleInfo {
   /** Names or aliases of modules that must be loaded first (soft dependencies). */
   readonly before: readonly string[];
   readonly aliases: readonly string[];
+  /** Files in /lib/firmware that it may request. */
+  readonly firmware: readonly string[];
 }
 
 /**
@@ -27,6 +29,7 @@ export function parseModuleInfo(bytes: Uint8Array<ArrayBuffer>): ModuleInfo {
   const depends: string[] = [];
   const before: string[] = [];
   const aliases: string[] = [];
+  const firmware: string[] = [];
   for (const entry of text.split("\0")) {
     const at = entry.indexOf("=");
     const value = entry.slice(at + 1);
@@ -36,8 +39,9 @@ export function parseModuleInfo(bytes: Uint8Array<ArrayBuffer>): ModuleInfo {
       before.push(...names.split(/\s+/).filter((name) => name));
     }
     if (entry.startsWith("alias=")) aliases.push(value);
+    if (entry.startsWith("firmware=")) firmware.push(value);
   }
-  return { depends, before, aliases };
+  return { depends, before, aliases, firmware };
 }
 
 /** Byte offsets in the file header and section headers of ELF64. */
@@ -105,7 +109,7 @@ export async function findModules(directory: string): Promise<KernelModules> {
 }
 
 /** Unpacks modules where necessary, and returns their metadata by name. */
-async function readModules(
+export async function readModules(
   { directory, files }: KernelModules,
   names: Iterable<string>,
 ): Promise<Map<string, ModuleInfo>> {
@@ -116,6 +120,11 @@ async function readModules(
   for (const path of paths) infos.set(nameOfFile(path), parseModuleInfo(await Deno.readFile(path)));
   return infos;
 }
+
+/** Modules that others need without declaring or requesting them. */
+const UNDECLARED: Readonly<Record<string, readonly string[]>> = {
+  vfio_pci: ["vfio_iommu_type1"],
+};
 
 /**
  * Returns an index of the modules `names` and their dependencies, without those that this kernel
@@ -131,7 +140,9 @@ export async function indexModules(
   for (let wanted = names.map(moduleName); wanted.length > 0;) {
     const added = new Set(wanted.filter((name) => !modules[name] && kernel.files.has(name)));
     for (const [name, info] of await readModules(kernel, added)) {
-      const before = info.before.map((alias) => ciphers.get(alias) ?? moduleName(alias));
+      const before = [...info.before, ...UNDECLARED[name] ?? []].map((alias) =>
+        ciphers.get(alias) ?? moduleName(alias)
+      );
       const depends = [
         ...info.depends.map(moduleName).filter((needed) => !kernel.builtin.has(needed)),
         ...before.filter((needed) => kernel.files.has(needed)),
@@ -184,8 +195,9 @@ export async function requestIndex(kernel: KernelModules, index: ModuleIndex): P
       const options = OPTIONS[needed];
       return index.modules[needed]!.file + (options === undefined ? "" : ` ${options}`);
     });
-    // machined loads the drivers of devices.
-    const requests = [name, ...info.aliases.filter((alias) => !isDevice(alias)).map(moduleName)];
+    // machined loads the drivers of devices. For a PHY that is too late: it gets a generic driver.
+    const aliases = info.aliases.filter((alias) => !isDevice(alias) || alias.startsWith("mdio:"));
+    const requests = [name, ...aliases.map(moduleName)];
     for (const request of new Set(requests)) lines.push([request, ...files].join("\t"));
   }
   return lines.sort().map((line) => `${line}\n`).join("");

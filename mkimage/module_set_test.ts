@@ -18,6 +18,7 @@ Deno.test("parseModuleInfo() returns dependencies and aliases", () => {
     depends: ["a", "b-c"],
     before: [],
     aliases: ["pci:v1*", "fs-x"],
+    firmware: [],
   });
 });
 
@@ -33,6 +34,7 @@ Deno.test("parseModuleInfo() returns no dependencies for an empty list", () => {
     depends: [],
     before: [],
     aliases: [],
+    firmware: [],
   });
 });
 

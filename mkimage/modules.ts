@@ -59,7 +59,7 @@ export const REQUESTED_MODULES: Readonly<Record<string, readonly string[]>> = {
   ],
   ciphers: [
     ...["aesni_intel", "xts", "ecb", "essiv", "gcm", "cmac", "ccm", "ctr", "cbc", "seqiv"],
-    ...["sha256_ssse3", "authenc", "echainiv"],
+    ...["sha256_ssse3", "authenc", "echainiv", "ghash_generic"],
   ],
   links: [
     ...["bridge", "veth", "8021q", "bonding", "dummy", "vxlan", "geneve", "wireguard", "ipvlan"],
@@ -110,7 +110,7 @@ const DRIVER_MODULES: Readonly<Record<string, readonly string[]>> = {
     ...["virtio_pci", "virtio_mmio", "virtio_net", "virtio_blk", "virtio_scsi", "virtio_balloon"],
     ...["virtio_console", "virtio_rng", "9pnet_virtio", "9p", "virtiofs", "hv_vmbus", "hv_netvsc"],
     ...["hv_storvsc", "hv_utils", "hv_balloon", "vmxnet3", "vmw_pvscsi", "vmw_balloon", "ena"],
-    ...["xen_blkfront", "xen_netfront", "gve"],
+    ...["xen_blkfront", "xen_netfront", "gve", "virtio_mem"],
   ],
   "hosts of virtual machines": ["kvm_intel", "kvm_amd"],
   "watchdogs": ["i6300esb", "iTCO_wdt", "sp5100_tco", "softdog", "ipmi_watchdog", "wdat_wdt"],
@@ -126,7 +126,7 @@ const DRIVER_MODULES: Readonly<Record<string, readonly string[]>> = {
   // For example radios for home automation.
   "USB serial adapters": ["cdc_acm", "ch341", "cp210x", "ftdi_sio", "pl2303"],
   "network adapters": [
-    // Not bnx2, bnx2x and qede: they need firmware that is not free.
+    // Those of v0.1.0. One more here could rename interfaces: add it in drivers.ts.
     ...["e1000", "e1000e", "igb", "igbvf", "igc", "amd_xgbe"],
     ...["ixgbe", "ixgbevf", "i40e", "iavf", "ice"],
     ...["tg3", "bnxt_en", "mlx4_core", "mlx4_en", "mlx5_core", "r8169", "8139cp"],

@@ -30,6 +30,12 @@ export const BASE_PACKAGES: readonly string[] = [
   ...packagesOf(NODE_PROGRAMS),
 ];
 
+/** Packages with the firmware of drivers. They come from backports, to match the kernel. */
+export const FIRMWARE_PACKAGES: readonly string[] = [
+  ...["firmware-bnx2", "firmware-bnx2x", "firmware-intel-misc", "firmware-misc-nonfree"],
+  ...["firmware-qlogic", "firmware-realtek"],
+];
+
 /** Debian packages in container images. */
 export const CONTAINER_PACKAGES: readonly string[] = [
   "libc6",

@@ -13,10 +13,12 @@ import {
   layOutPrograms,
   NODE_PROGRAMS,
 } from "./debian_programs.ts";
+import { layOutFirmware } from "./drivers.ts";
 import { Tree } from "./files.ts";
 import { layOutHostFiles, layOutModuleIndex } from "./host_files.ts";
 import type { Inputs } from "./archives.ts";
 import { type KernelModules, requestIndex } from "./module_set.ts";
+import { FIRMWARE_PACKAGES } from "./packages.ts";
 import { DENO_LICENCE, layOutGoLicences, licenceOf } from "./sbom.ts";
 
 /** Libraries of Deno, and those that glibc loads to resolve names. */
@@ -129,7 +131,7 @@ export async function certificates(find: Find): Promise<string> {
   return (await Promise.all(texts)).map((text) => text.trimEnd() + "\n").join("");
 }
 
-/** Copies the kernel modules, with an index for machined and one for modprobe. */
+/** Copies the kernel modules and their firmware, with indexes for machined and modprobe. */
 async function layOutModules(tree: Tree, parts: RootfsParts): Promise<void> {
   const directory = `/usr/lib/modules/${parts.release}`;
   for (const { file } of Object.values(parts.modules.modules)) {
@@ -138,6 +140,8 @@ async function layOutModules(tree: Tree, parts: RootfsParts): Promise<void> {
   await tree.copy(join(parts.kernel.directory, "modules.builtin"), `${directory}/modules.builtin`);
   await tree.write(`${directory}/index.json`, JSON.stringify(parts.modules));
   await tree.write(`${directory}/requests`, await requestIndex(parts.kernel, parts.modules));
+  const packages = FIRMWARE_PACKAGES.map((name) => parts.inputs.get(name).directory);
+  await layOutFirmware(tree, parts, packages);
 }
 
 async function layOutLicences(tree: Tree, inputs: Inputs): Promise<void> {

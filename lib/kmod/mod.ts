@@ -15,6 +15,8 @@ export interface ModuleEntry {
   readonly depends: readonly string[];
   /** Modalias patterns of its devices, with `*`, `?` and `[…]` as in fnmatch(3). */
   readonly aliases: readonly string[];
+  /** Loaded after all other drivers, so that their interfaces and disks keep their names. */
+  readonly late?: true;
 }
 
 /** The kernel modules of the image. */
@@ -80,9 +82,27 @@ export function driverOrder({ modules }: ModuleIndex, names: Iterable<string>): 
   });
 }
 
+/** Network cards that drivers of v0.1.0 support only since Linux 6.12, by vendor. */
+const LATE_CARDS = Object.entries({
+  "10EC": "8126",
+  "14E4": "176[0-3]|181[9B]",
+  "1924": "[028A]C03",
+  "8086": "12D[1-58ACDE]|579[C-F]|57A[01]|57B[3-9A]",
+}).map(([vendor, devices]) => new RegExp(`^pci:v0000${vendor}d0000(${devices})`));
+
+/** Returns whether a driver must wait for the others, because v0.1.0 could not use this device. */
+export function isLate({ modules }: ModuleIndex, name: string, modalias: string): boolean {
+  return modules[name]?.late === true || LATE_CARDS.some((cards) => cards.test(modalias));
+}
+
+/** More kinds of devices than a machine has. Programs can create devices without end. */
+const MAX_MATCHES = 2_000;
+
 /** Finds the modules for devices. */
 export class AliasMatcher {
   readonly #byBus = new Map<string, { readonly alias: string; readonly name: string }[]>();
+  /** A boot asks for each device several times. */
+  readonly #matches = new Map<string, readonly string[]>();
 
   constructor(index: ModuleIndex) {
     for (const [name, { aliases }] of Object.entries(index.modules)) {
@@ -96,10 +116,14 @@ export class AliasMatcher {
   }
 
   /** Returns the modules whose patterns match a device's modalias, in the order of the index. */
-  match(modalias: string): string[] {
+  match(modalias: string): readonly string[] {
+    const known = this.#matches.get(modalias);
+    if (known) return known;
     const candidates = this.#byBus.get(busOf(modalias)) ?? [];
     const fitting = candidates.filter(({ alias }) => globFits(alias, modalias));
-    return [...new Set(fitting.map(({ name }) => name))];
+    const names = [...new Set(fitting.map(({ name }) => name))];
+    if (this.#matches.size < MAX_MATCHES) this.#matches.set(modalias, names);
+    return names;
   }
 }
 

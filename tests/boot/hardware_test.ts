@@ -10,7 +10,8 @@ const ARGUMENTS = [
   ...["nvme-core.default_ps_max_latency_us=0", "e1000e.copybreak=128", "dummy.numdummies=2"],
   "virtio_blk.queue_depth=many",
 ];
-const CARDS = ["e1000e"].flatMap((model, i) => [
+/** The driver of the first card is a late one, and needs firmware. */
+const CARDS = ["i82551", "e1000e"].flatMap((model, i) => [
   ...["-netdev", `hubport,id=card${i},hubid=${1 + i}`],
   ...["-device", `${model},netdev=card${i},romfile=`],
 ]);
@@ -45,6 +46,14 @@ bootTest("kernel arguments reach the modules of all three loaders", async () => 
   assert.equal(await read("/sys/module/nvme_core/parameters/default_ps_max_latency_us"), "0");
   assert.equal(await read("/sys/module/e1000e/parameters/copybreak"), "128");
   assert.match(await read("/proc/net/dev"), /dummy1:/);
+}, long);
+
+bootTest("a card whose driver v0.1.0 lacked gets the last name, and its firmware", async () => {
+  for (const [i, driver] of ["virtio_net", "e1000e", "e100"].entries()) {
+    assert.match(await read(`/sys/class/net/eth${i}/device/uevent`), RegExp(`^DRIVER=${driver}\n`));
+  }
+  // Without its firmware, the driver refuses to set the flag IFF_UP.
+  assert.equal(Number(await read("/sys/class/net/eth2/flags")) & 1, 1);
 }, long);
 
 bootTest("the node uses memory that is added while it runs", async () => {

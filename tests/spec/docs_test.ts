@@ -16,6 +16,7 @@ const PAGES = [
     "develop",
     "features",
     "from-talos",
+    "hardware",
     "install",
     "local-clusters",
     "network",

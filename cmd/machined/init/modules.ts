@@ -9,6 +9,7 @@ import { isBlacklisted, withArguments } from "$lib/kmod/arguments.ts";
 import {
   AliasMatcher,
   driverOrder,
+  isLate,
   loadOrder,
   type ModuleIndex,
   moduleName,
@@ -56,6 +57,7 @@ export class KernelModules {
   /** Drivers that were loaded or refused. */
   readonly #drivers = new Set<string>();
   #index: ModuleIndex | undefined;
+  #matcher: AliasMatcher | undefined;
 
   constructor(deps: {
     readonly directory: string;
@@ -78,9 +80,8 @@ export class KernelModules {
 
   /** Loads the drivers for all devices. Repeats, because a new driver can make more devices appear. */
   async loadDrivers(signal: AbortSignal): Promise<void> {
-    const matcher = new AliasMatcher(await this.#read());
     for (;;) {
-      const names = await this.#loadFor(modaliases(this.#buses), matcher, signal);
+      const names = await this.#loadFor(modaliases(this.#buses), signal);
       if (names.size === 0) return;
       if ([...names].some((name) => SLOW_BUS.test(name))) {
         await new Promise((resolve) => setTimeout(resolve, SLOW_BUS_MS));
@@ -90,23 +91,24 @@ export class KernelModules {
 
   /** Loads the drivers for a device that was attached after the boot. */
   async loadDriver(modalias: string, signal: AbortSignal): Promise<void> {
-    await this.#loadFor([modalias], new AliasMatcher(await this.#read()), signal);
+    while ((await this.#loadFor([modalias], signal)).size > 0);
   }
 
-  /** Loads the drivers for these devices, except those that earlier calls have tried. Returns their names. */
-  async #loadFor(
-    aliases: readonly string[],
-    matcher: AliasMatcher,
-    signal: AbortSignal,
-  ): Promise<ReadonlySet<string>> {
-    const names = new Set(
-      aliases.flatMap((alias) => matcher.match(alias))
-        .filter((name) => !this.#drivers.has(name) && !isBlacklisted(this.#cmdline, name)),
-    );
+  /**
+   * Loads drivers for these devices that earlier calls have not tried: the late ones only if there
+   * are no others. Returns their names.
+   */
+  async #loadFor(aliases: readonly string[], signal: AbortSignal): Promise<ReadonlySet<string>> {
+    const index = await this.#read();
+    const matcher = this.#matcher ??= new AliasMatcher(index);
+    const found = aliases.flatMap((alias) => matcher.match(alias).map((name) => ({ name, alias })))
+      .filter(({ name }) => !this.#drivers.has(name) && !isBlacklisted(this.#cmdline, name));
+    const first = found.filter(({ name, alias }) => !isLate(index, name, alias));
+    const names = new Set((first.length > 0 ? first : found).map(({ name }) => name));
     for (const name of names) this.#drivers.add(name);
     if (names.size === 0) return names;
     const isSorted = await (this.#interfaceOrder ??= this.#readOrder()) === "talos";
-    await this.#load(isSorted ? driverOrder(await this.#read(), names) : names, signal);
+    await this.#load(isSorted ? driverOrder(index, names) : names, signal);
     return names;
   }
 

@@ -116,3 +116,38 @@ for (const order of ["talos", "sysfs"] as const) {
     assert.deepEqual(loaded, order === "talos" ? vendors.toSorted() : listed);
   });
 }
+
+Deno.test("KernelModules.loadDrivers() loads the drivers of new cards after those of v0.1.0", async () => {
+  await using folder = await temporaryDirectory();
+  const addDevice = (modalias: string) => {
+    const device = `${folder.path}/buses/all/devices/${modalias}`;
+    Deno.mkdirSync(device, { recursive: true });
+    Deno.writeTextFileSync(`${device}/uevent`, `MODALIAS=${modalias}\n`);
+  };
+  const driver = (path: string, alias: string) => (
+    { file: `kernel/drivers/${path}.ko`, depends: [], aliases: [alias] }
+  );
+  const modules = {
+    bnx2: { ...driver("net/ethernet/broadcom/bnx2", "pci:v000014E4*"), late: true },
+    e1000e: driver("net/ethernet/intel/e1000e", "pci:v00008086*"),
+    r8169: driver("net/ethernet/realtek/r8169", "pci:v000010EC*"),
+    hub: driver("usb/hub", "pci:hub"),
+    r8152: driver("net/usb/r8152", "usb:card"),
+  };
+  // Linux 6.1 has e1000e, but not for this card.
+  ["pci:v000014E4d00001639", "pci:v00008086d000057A0", "pci:v000010ECd00008168", "pci:hub"]
+    .forEach(addDevice);
+  await Deno.writeTextFile(`${folder.path}/index.json`, JSON.stringify({ modules, always: [] }));
+  const loaded: string[] = [];
+  const loadModule = (path: string) => {
+    if (path.endsWith("hub.ko")) addDevice("usb:card");
+    return loaded.push(/(\w+)\.ko$/.exec(path)![1]!) > 0;
+  };
+  await new KernelModules({
+    directory: folder.path,
+    buses: `${folder.path}/buses`,
+    loader: { loadModule },
+    log: (line) => assert.fail(line),
+  }).loadDrivers(new AbortController().signal);
+  assert.deepEqual(loaded, ["r8169", "hub", "r8152", "bnx2", "e1000e"]);
+});

@@ -1,0 +1,61 @@
+import assert from "node:assert/strict";
+import { dirname, join } from "node:path";
+import { imageModules, layOutFirmware } from "./drivers.ts";
+import { Tree, walkTree } from "./files.ts";
+import { findModules, type KernelModules, requestIndex } from "./module_set.ts";
+import { moduleWith, Scratch } from "./testing.ts";
+
+const MODULES: Record<string, string[]> = {
+  "net/ethernet/intel/igb/igb.ko": ["depends="],
+  "net/ethernet/example/card.ko": ["firmware=example/card.bin", "firmware=cxgb4/t6fw.bin"],
+  "net/ethernet/3com/3c59x.ko": [],
+  "net/phy/example-phy.ko": ["alias=mdio:0001????"],
+  "ata/pata_via.ko": [],
+  "scsi/st.ko": [],
+  "gpu/drm/i915/i915.ko": [],
+  "vfio/vfio-pci.ko": [],
+  "vfio/vfio_iommu_type1.ko": [],
+};
+
+async function kernelIn({ path }: Scratch): Promise<KernelModules> {
+  for (const [file, info] of Object.entries(MODULES)) {
+    await Deno.mkdir(dirname(join(path, "kernel/drivers", file)), { recursive: true });
+    await Deno.writeFile(join(path, "kernel/drivers", file), moduleWith(info));
+  }
+  await Deno.writeTextFile(join(path, "modules.builtin"), "");
+  return await findModules(path);
+}
+
+Deno.test("imageModules() adds unlisted drivers as late ones, without the exceptions", async () => {
+  await using scratch = await Scratch.make();
+  const { modules } = await imageModules(await kernelIn(scratch));
+  assert.deepEqual(
+    Object.entries(modules).map(([name, { late }]) => late ? `late ${name}` : name),
+    ["igb", "vfio_iommu_type1", "vfio_pci", "late card", "late example_phy"],
+  );
+  assert.deepEqual(modules.vfio_pci?.depends, ["vfio_iommu_type1"]);
+});
+
+Deno.test("requestIndex() has the drivers of PHYs, for which a network driver waits", async () => {
+  await using scratch = await Scratch.make();
+  const kernel = await kernelIn(scratch);
+  const requests = await requestIndex(kernel, await imageModules(kernel));
+  assert.match(requests, /^mdio:0001\?{4}\t.*example-phy\.ko$/m);
+});
+
+Deno.test("layOutFirmware() copies the files that modules need, and throws for a missing one", async () => {
+  await using scratch = await Scratch.make();
+  const kernel = await kernelIn(scratch);
+  const parts = { kernel, modules: await imageModules(kernel) };
+  const [from, to] = [new Tree(join(scratch.path, "package")), new Tree(join(scratch.path, "to"))];
+  await assert.rejects(
+    layOutFirmware(to, parts, [from.root]),
+    /firmware example\/card.bin of card/,
+  );
+  for (const name of ["example/card.bin", "example/other.bin", "cxgb4/t6fw.bin"]) {
+    await from.write(`/lib/firmware/${name}`, name);
+  }
+  await layOutFirmware(to, parts, [from.root]);
+  const files = (await walkTree(to.root)).filter(({ info }) => info.isFile);
+  assert.deepEqual(files.map(({ path }) => path), ["/usr/lib/firmware/example/card.bin"]);
+});
