@@ -70,6 +70,7 @@ import type { EarlyHost } from "./init/host.ts";
 import { runningImage } from "./init/image.ts";
 import { kernelSysctls } from "./init/kernel.ts";
 import { kernelLogSource } from "./init/kmsg.ts";
+import { driverCheck } from "./init/devices.ts";
 import { kernelLoader, KernelModules } from "./init/modules.ts";
 import { PowerRequests } from "./init/power.ts";
 import { LockedError, Sequencer, type SequenceReport } from "./init/sequencer.ts";
@@ -332,7 +333,7 @@ function addMetrics({ host, logs, services, identity, settings, runtime }: Machi
  * @param progress is notified after each step of a sequence, and when a controller fails or recovers
  */
 function findProblems(
-  { checks, config, containers, identity, log, runtime, services }: Machine,
+  { checks, config, containers, host, identity, log, runtime, services }: Machine,
   { stage, progress, readiness }: { stage: Stage; progress: Wake; readiness: ApiReadiness },
 ): Latest<readonly Problem[]> {
   const { controllers, state } = runtime;
@@ -340,6 +341,7 @@ function findProblems(
   for (
     const check of [
       spaceCheck(config.saved),
+      driverCheck(host.modules),
       podCheck({ state, cri: containers.cri, images: containers.podImages }),
       joiningCheck({
         kubeletTarget,

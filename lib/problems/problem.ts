@@ -1,6 +1,7 @@
 import { CONFIG_PROBLEMS } from "./config.ts";
 import { DISK_PROBLEMS } from "./disk.ts";
 import { ETCD_PROBLEMS } from "./etcd.ts";
+import { HARDWARE_PROBLEMS } from "./hardware.ts";
 import { IDENTITY_PROBLEMS } from "./identity.ts";
 import { IMAGE_PROBLEMS } from "./images.ts";
 import { KUBERNETES_PROBLEMS } from "./kubernetes.ts";
@@ -19,6 +20,7 @@ const TABLES = {
   ...IDENTITY_PROBLEMS,
   ...SERVICE_PROBLEMS,
   ...CONFIG_PROBLEMS,
+  ...HARDWARE_PROBLEMS,
 };
 
 /** The stable name of a kind of problem, such as `dhcp.noAnswer`. */

@@ -4,6 +4,7 @@ import { applyPatch } from "$lib/config/mod.ts";
 import { bootTest } from "./boot_test_case.ts";
 import { BOOTED } from "./disk_node.ts";
 import { BOOT_MS, EVENT_MS, type Node, startNode, textOf, until } from "./node.ts";
+import { Talosctl } from "./talosctl.ts";
 
 const ARGUMENTS = [
   // For a driver of the initramfs, one of the root filesystem, and one that the kernel requests.
@@ -17,6 +18,8 @@ const CARDS = ["i82551", "e1000e"].flatMap((model, i) => [
 ]);
 const MACHINE = [
   ...CARDS,
+  // A controller for parallel SCSI, whose driver is left out.
+  ...["-device", "dc390,addr=0x12"],
   ...["-m", "1024,slots=1,maxmem=2G"],
 ];
 const long = { size: "long" } as const;
@@ -54,6 +57,15 @@ bootTest("a card whose driver v0.1.0 lacked gets the last name, and its firmware
   }
   // Without its firmware, the driver refuses to set the flag IFF_UP.
   assert.equal(Number(await read("/sys/class/net/eth2/flags")) & 1, 1);
+}, long);
+
+bootTest("why names the one device that has no driver", async () => {
+  await node.vm.until(/problem hardware\.noDriver\/1022:2020: .* at 0000:00:12\.0/, 30_000);
+  await using user = await Talosctl.administrator(node);
+  const { stdout } = await user.run(["why"]);
+  assert.match(stdout, /has no driver \(1022:2020\)/);
+  const problems = await user.print(["get", "problems"]);
+  assert.deepEqual(problems.match(/hardware\.\S+/g), ["hardware.noDriver/1022:2020"]);
 }, long);
 
 bootTest("the node uses memory that is added while it runs", async () => {

@@ -46,6 +46,8 @@ const SLOW_BUS_MS = 1_000;
 
 /** The modules of the running image. */
 export class KernelModules {
+  /** Whether `loadDrivers` has ended once. */
+  hasLoadedDrivers = false;
   readonly #directory: string;
   readonly #loader: ModuleLoader;
   readonly #log: (line: string) => void;
@@ -82,11 +84,19 @@ export class KernelModules {
   async loadDrivers(signal: AbortSignal): Promise<void> {
     for (;;) {
       const names = await this.#loadFor(modaliases(this.#buses), signal);
-      if (names.size === 0) return;
+      if (names.size === 0) break;
       if ([...names].some((name) => SLOW_BUS.test(name))) {
         await new Promise((resolve) => setTimeout(resolve, SLOW_BUS_MS));
       }
     }
+    this.hasLoadedDrivers = true;
+  }
+
+  /** Returns the drivers that the image has for a device. */
+  async driversOf(modalias: string): Promise<{ name: string; isBlacklisted: boolean }[]> {
+    this.#matcher ??= new AliasMatcher(await this.#read());
+    return this.#matcher.match(modalias)
+      .map((name) => ({ name, isBlacklisted: isBlacklisted(this.#cmdline, name) }));
   }
 
   /** Loads the drivers for a device that was attached after the boot. */
