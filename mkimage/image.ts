@@ -14,7 +14,7 @@ import { fetchInputs, type Inputs } from "./archives.ts";
 import { publicKeyOf, signWith } from "./keys.ts";
 import { DENO_VERSION, type Flavor, type Lock } from "./packages.ts";
 import { findModules, indexModules, type KernelModules, orderedFiles } from "./module_set.ts";
-import { EARLY_MODULES } from "./modules.ts";
+import { EARLY_MODULES, EARLY_WATCHDOGS } from "./modules.ts";
 import { bundledPackages, layOutNpmLicences } from "./npm_packages.ts";
 import { layOutRootfs } from "./rootfs.ts";
 import { spdxDocument } from "./sbom.ts";
@@ -137,6 +137,10 @@ async function buildIn(work: string, options: ImageOptions): Promise<PartSize[]>
     bundles,
     compiled,
     modules: await earlyModules(kernel),
+    watchdogs: {
+      directory: kernel.directory,
+      index: await indexModules(kernel, EARLY_WATCHDOGS, EARLY_WATCHDOGS),
+    },
   });
   if (!compiled) await warmInit(early);
   const parts = [await partOf("rootfs.sqsh", rootfs), await partOf("vmlinuz-amd64", vmlinuz)];

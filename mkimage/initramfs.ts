@@ -1,5 +1,6 @@
 /** The initramfs: its content, and its format, cpio. */
 import { basename, join } from "node:path";
+import type { ModuleIndex } from "$lib/kmod/mod.ts";
 import { NODE_FILES } from "$lib/role/mod.ts";
 import { sha256, Tree, walkTree } from "./files.ts";
 import { layOutProgram, type ProgramParts } from "./rootfs.ts";
@@ -30,6 +31,8 @@ const EARLY_DIRECTORY = "/usr/lib/modules/early";
 export interface InitramfsParts extends ProgramParts {
   /** Paths of kernel modules on this host, in load order. */
   readonly modules: readonly string[];
+  /** Drivers of watchdogs. `always` has the order in which to try them. */
+  readonly watchdogs: { readonly directory: string; readonly index: ModuleIndex };
 }
 
 /** Creates the files of the initramfs in the directory `root`, without the root filesystem. */
@@ -50,6 +53,11 @@ export async function layOutInitramfs(root: string, parts: InitramfsParts): Prom
     names.push(name);
   }
   await tree.write(`${EARLY_DIRECTORY}/order.json`, JSON.stringify(names));
+  const { directory, index } = parts.watchdogs;
+  for (const { file } of Object.values(index.modules)) {
+    await tree.copy(join(directory, file), `${EARLY_DIRECTORY}/${basename(file)}`);
+  }
+  await tree.write(`${EARLY_DIRECTORY}/watchdogs.json`, JSON.stringify(index));
   return tree;
 }
 

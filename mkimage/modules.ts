@@ -29,6 +29,19 @@ export const EARLY_MODULES: readonly string[] = [
   "efivarfs",
 ];
 
+/**
+ * The watchdogs of real machines. The initramfs loads those that have a device, in this order,
+ * until it has a watchdog. lpc_ich and i2c_i801 create the device of iTCO_wdt.
+ */
+export const EARLY_WATCHDOGS: readonly string[] = [
+  "wdat_wdt",
+  "hpwdt",
+  "sp5100_tco",
+  "lpc_ich",
+  "i2c_i801",
+  "iTCO_wdt",
+];
+
 /** Loaded on every node from the root filesystem, because the kernel never asks for them. */
 export const ALWAYS_MODULES: readonly string[] = [
   // The filesystem of /var. xfs needs crc32c_generic, which libcrc32c requests when it is loaded.

@@ -1,9 +1,10 @@
 /** The kernel log, the watchdog and the kernel modules of the early boot stage. */
 import { Fd, O } from "$ffi/fd.ts";
 import { loadModule } from "$ffi/kernel.ts";
+import { modaliases } from "$ffi/modalias.ts";
 import type { KernelCmdline } from "$lib/cmdline/mod.ts";
 import { isBlacklisted, withArguments } from "$lib/kmod/arguments.ts";
-import { nameOfFile } from "$lib/kmod/mod.ts";
+import { AliasMatcher, loadOrder, type ModuleIndex, nameOfFile } from "$lib/kmod/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 
 const encoder = new TextEncoder();
@@ -46,21 +47,32 @@ function logToConsole(line: string): void {
 
 /**
  * Arms or feeds the hardware watchdog, if there is one. Closing the device does not disarm it
- * (`nowayout`).
+ * (`nowayout`). Returns whether there is one.
  */
-export function armWatchdog(): void {
+export function armWatchdog(): boolean {
   try {
     using device = Fd.open("/dev/watchdog", O.WRONLY);
     device.write(new Uint8Array([0]));
+    return true;
   } catch {
     // No watchdog device. machined logs whether the machine has one.
+    return false;
   }
 }
 
 const DIRECTORY = "/lib/modules/early";
 
-/** Default parameters. `nowayout` keeps the watchdog armed when its device is closed. */
-const PARAMETERS: Readonly<Record<string, string>> = { i6300esb: "nowayout=1 heartbeat=60" };
+/**
+ * Default parameters. `nowayout` keeps the watchdog armed when its device is closed. Real machines
+ * get more time, because the drivers of this stage wait for disks, for minutes if one is broken.
+ */
+const PARAMETERS: Readonly<Record<string, string>> = {
+  i6300esb: "nowayout=1 heartbeat=60",
+  wdat_wdt: "timeout=300",
+  hpwdt: "timeout=300 pretimeout=0",
+  sp5100_tco: "heartbeat=300",
+  iTCO_wdt: "heartbeat=300",
+};
 
 /** The kernel refuses this module if UEFI did not start the machine. */
 const NEEDS_UEFI = "efivarfs.ko";
@@ -80,6 +92,22 @@ export async function loadEarlyModules(cmdline: KernelCmdline, uefi: boolean): P
   const order: string[] = JSON.parse(await Deno.readTextFile(`${DIRECTORY}/order.json`));
   const others = order.findIndex((file) => !/watchdog|i6300esb/.test(file));
   for (const file of order.slice(0, others)) await load(file);
-  armWatchdog();
+  if (!armWatchdog()) await findWatchdog(load);
   for (const file of order.slice(others)) if (uefi || file !== NEEDS_UEFI) await load(file);
+}
+
+/** Loads the watchdog drivers that have a device on this machine, until one of them works. */
+async function findWatchdog(load: (file: string) => Promise<void>): Promise<void> {
+  const index: ModuleIndex = JSON.parse(await Deno.readTextFile(`${DIRECTORY}/watchdogs.json`));
+  const matcher = new AliasMatcher(index);
+  const scan = () => modaliases().flatMap((alias) => matcher.match(alias));
+  let present = scan();
+  for (const name of index.always) {
+    if (!present.includes(name)) continue;
+    for (const needed of loadOrder(index, [name])) {
+      await load(index.modules[needed]!.file.replace(/.*\//, ""));
+    }
+    if (armWatchdog()) return log(`the watchdog of ${name} covers the boot`);
+    present = scan();
+  }
 }

@@ -132,7 +132,7 @@ async function stopBoot(error: unknown, panicSeconds = DEFAULT_SECONDS): Promise
   return await new Promise(() => {});
 }
 
-/** Interval for feeding the watchdog, which resets the machine after 60 s. */
+/** Interval for feeding the watchdog, which resets the machine after 60 s or more. */
 const FEED_MS = 10_000;
 
 /**

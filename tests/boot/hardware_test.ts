@@ -10,6 +10,8 @@ const ARGUMENTS = [
   // For a driver of the initramfs, one of the root filesystem, and one that the kernel requests.
   ...["nvme-core.default_ps_max_latency_us=0", "e1000e.copybreak=128", "dummy.numdummies=2"],
   "virtio_blk.queue_depth=many",
+  // Leaves only the watchdog of the chipset, as on a real machine.
+  "modprobe.blacklist=i6300esb",
 ];
 /** The driver of the first card is a late one, and needs firmware. */
 const CARDS = ["i82551", "e1000e"].flatMap((model, i) => [
@@ -66,6 +68,13 @@ bootTest("why names the one device that has no driver", async () => {
   assert.match(stdout, /has no driver \(1022:2020\)/);
   const problems = await user.print(["get", "problems"]);
   assert.deepEqual(problems.match(/hardware\.\S+/g), ["hardware.noDriver/1022:2020"]);
+}, long);
+
+bootTest("the watchdog of the chipset runs before the image is opened", async () => {
+  assert.match(await node.vm.console(), /watchdog of iTCO_wdt covers the boot[^]*root hash/);
+  assert.equal(await read("/sys/class/watchdog/watchdog0/identity"), "iTCO_wdt");
+  assert.equal(await read("/sys/class/watchdog/watchdog0/state"), "active");
+  assert.equal(await read("/sys/class/watchdog/watchdog0/timeout"), "300");
 }, long);
 
 bootTest("the node uses memory that is added while it runs", async () => {

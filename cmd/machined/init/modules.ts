@@ -3,6 +3,7 @@
  * the kernel runs modprobe.
  */
 import { loadModule, readKernelFile } from "$ffi/kernel.ts";
+import { modaliases } from "$ffi/modalias.ts";
 import { withTimeLimit } from "$lib/clock/mod.ts";
 import { KernelCmdline } from "$lib/cmdline/mod.ts";
 import { isBlacklisted, withArguments } from "$lib/kmod/arguments.ts";
@@ -170,25 +171,6 @@ export class KernelModules {
       }
     }
   }
-}
-
-/** Returns the modalias of each device. */
-function modaliases(buses: string): string[] {
-  const found: string[] = [];
-  for (const bus of Deno.readDirSync(buses)) {
-    const devices = `${buses}/${bus.name}/devices`;
-    for (const device of Deno.readDirSync(devices)) {
-      try {
-        // All devices have a uevent file, but most have no modalias file, and each error costs time.
-        const event = Deno.readTextFileSync(`${devices}/${device.name}/uevent`);
-        const modalias = /^MODALIAS=(.+)$/m.exec(event)?.[1];
-        if (modalias !== undefined) found.push(modalias);
-      } catch {
-        // The device was removed meanwhile.
-      }
-    }
-  }
-  return found;
 }
 
 /** Loads the drivers for the devices of the machine. */
