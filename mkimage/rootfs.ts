@@ -19,6 +19,7 @@ import { layOutHostFiles, layOutModuleIndex } from "./host_files.ts";
 import type { Inputs } from "./archives.ts";
 import { type KernelModules, requestIndex } from "./module_set.ts";
 import { FIRMWARE_PACKAGES } from "./packages.ts";
+import { withoutTools } from "./runtime.ts";
 import { DENO_LICENCE, layOutGoLicences, licenceOf } from "./sbom.ts";
 
 /** Libraries of Deno, and those that glibc loads to resolve names. */
@@ -83,7 +84,10 @@ export async function layOutRootfs(root: string, parts: RootfsParts): Promise<Tr
 export async function layOutProgram(tree: Tree, parts: ProgramParts): Promise<void> {
   const { inputs, bundles, compiled } = parts;
   await layOutRuntime(tree, inputs, compiled ? NODE_FILES.compiled : NODE_FILES.runtime, compiled);
-  if (!compiled) await layOutBundles(tree, bundles);
+  if (compiled) return;
+  const runtime = await Deno.readFile(tree.host(NODE_FILES.runtime));
+  await tree.write(NODE_FILES.runtime, withoutTools(runtime), 0o755);
+  await layOutBundles(tree, bundles);
 }
 
 /** Copies Deno, or a program that it has compiled, and its libraries into a tree. */
