@@ -2,9 +2,9 @@
  * Selects the drivers of disk controllers and network cards, and their firmware. The image has all
  * that Debian has in `DIRECTORIES`, with the exceptions below. docs/hardware.md lists these, too.
  */
-import { existsSync } from "node:fs";
+import { existsSync, statSync } from "node:fs";
 import { join } from "node:path";
-import type { ModuleIndex } from "$lib/kmod/mod.ts";
+import { loadOrder, type ModuleIndex } from "$lib/kmod/mod.ts";
 import type { Tree } from "./files.ts";
 import { indexModules, type KernelModules, readModules } from "./module_set.ts";
 import { allowedModules, ALWAYS_MODULES } from "./modules.ts";
@@ -95,4 +95,30 @@ export async function layOutFirmware(
       await tree.copy(source, `/usr/lib/firmware/${file}`);
     }
   }
+}
+
+/** From this size, Debian's compressed module is smaller than the module in the root filesystem. */
+const LARGE_BYTES = 100_000;
+
+/** Modules that most boots load besides `always`. xz would take too long to unpack them. */
+const COMMON_MODULES = [
+  ...["aesni_intel", "bridge", "dm_crypt", "isofs", "kvm_amd", "kvm_intel", "nf_tables", "vfat"],
+  "vxlan",
+];
+
+/** Returns the index with Debian's compressed file for each large module that few nodes load. */
+export function withCompressedFiles({ directory }: KernelModules, index: ModuleIndex): ModuleIndex {
+  const common = loadOrder(index, [
+    ...index.always,
+    ...COMMON_MODULES.filter((one) => index.modules[one]),
+  ]);
+  const entries = Object.entries(index.modules).map(([name, entry]) => {
+    const path = join(directory, entry.file);
+    const isLarge = statSync(path).size >= LARGE_BYTES && existsSync(`${path}.xz`);
+    return [
+      name,
+      isLarge && !common.includes(name) ? { ...entry, file: `${entry.file}.xz` } : entry,
+    ];
+  });
+  return { ...index, modules: Object.fromEntries(entries) };
 }

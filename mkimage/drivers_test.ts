@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { dirname, join } from "node:path";
-import { imageModules, layOutFirmware } from "./drivers.ts";
+import type { ModuleEntry } from "$lib/kmod/mod.ts";
+import { imageModules, layOutFirmware, withCompressedFiles } from "./drivers.ts";
 import { Tree, walkTree } from "./files.ts";
 import { findModules, type KernelModules, requestIndex } from "./module_set.ts";
 import { moduleWith, Scratch } from "./testing.ts";
@@ -58,4 +59,17 @@ Deno.test("layOutFirmware() copies the files that modules need, and throws for a
   await layOutFirmware(to, parts, [from.root]);
   const files = (await walkTree(to.root)).filter(({ info }) => info.isFile);
   assert.deepEqual(files.map(({ path }) => path), ["/usr/lib/firmware/example/card.bin"]);
+});
+
+Deno.test("withCompressedFiles() selects xz for large modules, unless each boot loads them", async () => {
+  await using scratch = await Scratch.make();
+  const modules: Record<string, ModuleEntry> = {};
+  for (const [name, size] of Object.entries({ small: 9, large: 200_000, xfs: 200_000 })) {
+    modules[name] = { file: `${name}.ko`, depends: [], aliases: [] };
+    await Deno.writeFile(join(scratch.path, `${name}.ko`), new Uint8Array(size));
+    await Deno.writeFile(join(scratch.path, `${name}.ko.xz`), new Uint8Array(1));
+  }
+  const index = withCompressedFiles(await kernelIn(scratch), { modules, always: ["xfs"] });
+  const files = Object.values(index.modules).map(({ file }) => file);
+  assert.deepEqual(files, ["small.ko", "large.ko.xz", "xfs.ko"]);
 });

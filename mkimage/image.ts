@@ -7,7 +7,7 @@ import { buildComponents, type BuiltComponent } from "./components/build.ts";
 import { NODE_COMPONENTS } from "./components/catalog.ts";
 import { warmInit, warmRoles } from "./bundle.ts";
 import { compileNode, type Compiler } from "./compiler.ts";
-import { imageModules } from "./drivers.ts";
+import { imageModules, withCompressedFiles } from "./drivers.ts";
 import { partOf, sha256, type Tree, walkTree } from "./files.ts";
 import { initramfsEntries, layoutHash, layOutInitramfs, packInitramfs } from "./initramfs.ts";
 import { fetchInputs, type Inputs } from "./archives.ts";
@@ -97,7 +97,7 @@ async function buildIn(work: string, options: ImageOptions): Promise<PartSize[]>
   await Deno.copyFile(config, join(output, "kernel-config-amd64"));
 
   say("root filesystem");
-  const modules = await imageModules(kernel);
+  const modules = withCompressedFiles(kernel, await imageModules(kernel));
   const { bundles, compiler } = options;
   const program = join(work, basename(NODE_FILES.compiled));
   if (compiler) await compileNode(compiler, bundles, program);
