@@ -39,6 +39,8 @@ export interface GoComponent extends Named {
   readonly merged?: boolean;
   /** Packages that the program's `main.go` imports as plugins, and that are left out. */
   readonly withoutImports?: readonly string[];
+  /** Let the linker remove unused methods, which templates can then not call. */
+  readonly withoutUnusedMethods?: boolean;
   /** Use a C compiler. Programs are statically linked anyway. */
   readonly cgo?: boolean;
   /** Variables that the linker sets, for a version such as `v1.2.3`. */
@@ -75,6 +77,7 @@ export const NODE_COMPONENTS: readonly Component[] = [
       ...["no_btrfs", "no_devmapper", "no_zfs", "no_tracing", "nri_no_wasm"],
       "urfave_cli_no_docs",
     ],
+    withoutUnusedMethods: true,
     variables: containerdVersion,
   },
   {

@@ -1,6 +1,8 @@
 import { basename, dirname, join } from "node:path";
+import { removeIfExists } from "../files.ts";
 import { findGo, GO, type GoTool, run, type RunOptions } from "../tools.ts";
 import type { CComponent, GoComponent } from "./catalog.ts";
+import { FIXED_LOOKUP, templateOverlay } from "./template_overlay.ts";
 
 /** How to build a component. */
 export interface Recipe {
@@ -116,6 +118,7 @@ export async function goRecipe(
     inputs: [
       ...[...args, ...component.packages, flavour, go.version, component.merged ? MERGED : ""],
       ...component.withoutImports ?? [],
+      ...component.withoutUnusedMethods ? [FIXED_LOOKUP] : [],
     ],
     async make(directory) {
       const options = { cwd: folder, env: goEnvironment(component) };
@@ -124,7 +127,10 @@ export async function goRecipe(
         await buildWithoutImports(component, { directory, folder, args, go });
       } else {
         const output = ["-o", directory + "/", ...component.packages];
-        await run(go.path, [...command, ...args, ...output], options);
+        const work = join(directory, "overlay");
+        const overlay = component.withoutUnusedMethods ? await templateOverlay(go, work) : [];
+        await run(go.path, [...command, ...args, ...overlay, ...output], options);
+        await removeIfExists(work);
       }
       const programs = (await Array.fromAsync(Deno.readDir(directory))).map(({ name }) => name)
         .sort();
