@@ -19,7 +19,7 @@ import { layOutHostFiles, layOutModuleIndex } from "./host_files.ts";
 import type { Inputs } from "./archives.ts";
 import { type KernelModules, requestIndex } from "./module_set.ts";
 import { FIRMWARE_PACKAGES } from "./packages.ts";
-import { withoutTools } from "./runtime.ts";
+import { withoutLanguages, withoutTools } from "./runtime.ts";
 import { DENO_LICENCE, layOutGoLicences, licenceOf } from "./sbom.ts";
 
 /** Libraries of Deno, and those that glibc loads to resolve names. */
@@ -86,7 +86,7 @@ export async function layOutProgram(tree: Tree, parts: ProgramParts): Promise<vo
   await layOutRuntime(tree, inputs, compiled ? NODE_FILES.compiled : NODE_FILES.runtime, compiled);
   if (compiled) return;
   const runtime = await Deno.readFile(tree.host(NODE_FILES.runtime));
-  await tree.write(NODE_FILES.runtime, withoutTools(runtime), 0o755);
+  await tree.write(NODE_FILES.runtime, withoutLanguages(withoutTools(runtime)), 0o755);
   await layOutBundles(tree, bundles);
 }
 

@@ -1,6 +1,8 @@
 import assert from "node:assert/strict";
-import { withoutTools } from "./runtime.ts";
-import { isOnPath } from "./tools.ts";
+import { join } from "node:path";
+import { withoutLanguages, withoutTools } from "./runtime.ts";
+import { Scratch } from "./testing.ts";
+import { isOnPath, run } from "./tools.ts";
 import { concat } from "./verity.ts";
 import { zstd } from "./zstd.ts";
 
@@ -18,5 +20,34 @@ Deno.test({
     }
     assert.deepEqual(withoutTools(concat(program), 3), concat(expected));
     assert.throws(() => withoutTools(concat(program), 2), /embeds 3 compressed files instead of 2/);
+  },
+});
+
+const TEXTS = `console.log(JSON.stringify([
+  (1234.5).toLocaleString(),
+  new Date(0).toLocaleString("en-US", { timeZone: "Asia/Tokyo", timeZoneName: "long" }),
+  new Date(0).toString(),
+  ["b", "Ä", "a"].sort((a, b) => a.localeCompare(b)),
+  "é".normalize("NFD").toLocaleUpperCase(),
+  [...new Intl.Segmenter().segment("日本é")].length,
+  /\\p{Script=Han}/u.test("日"),
+  new URL("http://bücher.example").host,
+  new TextDecoder("shift_jis").decode(Uint8Array.of(0x93, 0xfa)),
+]))`;
+
+Deno.test({
+  name: "withoutLanguages() erases megabytes, and Deno still handles English and Unicode",
+  ignore: Deno.build.os !== "linux",
+  async fn() {
+    await using scratch = await Scratch.make();
+    const deno = await Deno.readFile(Deno.execPath());
+    const changed = withoutLanguages(deno);
+    let erased = 0;
+    for (let at = 0; at < deno.length; at++) if (deno[at] !== changed[at]) erased++;
+    assert.ok(erased > 5e6, `${erased} bytes`);
+    await Deno.writeFile(join(scratch.path, "deno"), changed, { mode: 0o755 });
+    const texts = (path: string) =>
+      run(path, ["eval", "--no-config", TEXTS], { env: { LC_ALL: "C" } });
+    assert.equal(await texts(join(scratch.path, "deno")), await texts(Deno.execPath()));
   },
 });
