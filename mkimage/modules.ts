@@ -7,7 +7,8 @@
 export const EARLY_MODULES: readonly string[] = [
   // The watchdog comes first, so that the machine restarts if it hangs afterwards.
   "i6300esb",
-  // The root filesystem.
+  // The root filesystem. dm-verity keeps the fastest SHA-256 that is loaded when it starts.
+  "sha256_ssse3",
   "loop",
   "squashfs",
   "overlay",
