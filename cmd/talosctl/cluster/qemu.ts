@@ -17,8 +17,9 @@ export type Arch = "amd64" | "arm64";
  * CPU model for emulation: the instruction set of Nehalem with the model number of Bonnell. Bonnell has no
  * speculative execution, so the kernel knows that it is not affected by Meltdown. The SHA instructions make
  * containerd unpack images twice as fast; Go uses them only together with AVX. QEMU before 8.2 ignores them.
+ * Without RDRAND or UEFI, /init waits until the kernel has collected random numbers.
  */
-export const EMULATED_CPU = "Nehalem,model=28,+avx,+xsave,+xsaveopt,+sha-ni";
+export const EMULATED_CPU = "Nehalem,model=28,+avx,+xsave,+xsaveopt,+sha-ni,+rdrand";
 /**
  * `pti=auto` lets the kernel disable page table isolation on this CPU, which would make system calls ten
  * times slower. `tsc=nowatchdog` keeps the TSC as the clock: on a busy host, the kernel would consider it
