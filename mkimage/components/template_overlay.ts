@@ -5,7 +5,10 @@
 import { join } from "node:path";
 import { type GoTool, run } from "../tools.ts";
 
-/** What the help of urfave/cli calls. The other templates of containerd use only fields. */
+/**
+ * Enough for the start of `containerd --help`, which nobody runs on a node. The other templates of
+ * containerd use only fields and functions.
+ */
 const METHODS = [
   ...["Names", "VisibleCategories", "VisibleCommands", "VisibleFlagCategories", "VisibleFlags"],
 ];
