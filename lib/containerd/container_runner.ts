@@ -4,6 +4,7 @@ import {
   type Clock,
   describeEnd,
   lastOutput,
+  lastReason,
   type RunReport,
   type Service,
   systemClock,
@@ -98,7 +99,7 @@ async function runContainer(
   const { containerd, id, pipes, log } = options;
   let last = "";
   const logOutput = (line: string) => {
-    last = line;
+    last = lastReason(last, line);
     log(line);
   };
   await removeContainer(containerd, id);

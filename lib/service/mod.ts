@@ -52,6 +52,7 @@ export { ServiceManager, type ServiceManagerOptions } from "./manager.ts";
 export {
   describeEnd,
   lastOutput,
+  lastReason,
   type LaunchedProcess,
   type ProcessLauncher,
   processRunner,

@@ -69,7 +69,7 @@ async function runProcess<Spec>(
   const drained = new AbortController();
   let last = "";
   const log = (line: string) => {
-    last = line;
+    last = lastReason(last, line);
     options.log(line);
   };
   const outputs = [child.stdout, child.stderr].map((stream) =>
@@ -91,6 +91,14 @@ async function runProcess<Spec>(
   // The last output of a process that a signal killed does not explain its end.
   const reason = status.signal ? "" : lastOutput(last);
   throw new Error(`process ${options.name} ${describeEnd(status)}${reason}`);
+}
+
+/** The first line with which a Go program crashes. */
+const CRASH = /^(panic|fatal error): /;
+
+/** Returns which of two lines explains an exit: the later one, unless it is in a stack trace. */
+export function lastReason(earlier: string, later: string): string {
+  return CRASH.test(earlier) ? earlier : later;
 }
 
 /** Maximum length of the last output in an error. */

@@ -4,6 +4,7 @@ import { LogStore } from "./logs.ts";
 import { ServiceManager } from "./manager.ts";
 import {
   lastOutput,
+  lastReason,
   type LaunchedProcess,
   type ProcessLauncher,
   processRunner,
@@ -191,4 +192,10 @@ Deno.test("lastOutput() returns the message and the error of a log line in JSON"
     ": cannot bind: in use",
   );
   assert.equal(lastOutput('{"msg":"bye"}'), ": bye");
+});
+
+Deno.test("lastReason() returns the panic of a Go program instead of its stack trace", () => {
+  const lines = ["started", "panic: nil map", "", "goroutine 1 [running]:", "\tmain.go:9 +0x17"];
+  assert.equal(lines.reduce(lastReason), "panic: nil map");
+  assert.equal(["started", "no such flag"].reduce(lastReason), "no such flag");
 });
