@@ -154,6 +154,9 @@ function podSpec(settings: SystemManifestsConfig) {
         image: flannelCNIImage,
         command: ["cp"],
         args: ["-f", "/flannel", "/opt/cni/bin/flannel"],
+        // This counts for the whole pod. On a later container, it crashes the kubelet 1.36 of a
+        // node without cgroup controllers.
+        resources: { requests: { cpu: "100m", memory: "50Mi" } },
         volumeMounts: [{ name: "cni-plugin", mountPath: "/opt/cni/bin" }],
       },
     ],
@@ -173,7 +176,6 @@ function podSpec(settings: SystemManifestsConfig) {
         { name: "POD_NAMESPACE", valueFrom: { fieldRef: { fieldPath: "metadata.namespace" } } },
         ...access.env,
       ],
-      resources: { requests: { cpu: "100m", memory: "50Mi" } },
       securityContext: {
         privileged: false,
         capabilities: { add: ["NET_ADMIN", "NET_RAW"] },
