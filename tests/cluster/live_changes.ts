@@ -87,6 +87,9 @@ export async function changeAndUndo(
     await untilSeen(node, rows, false, limitMs);
     if (quiet.length > 0) await step(quiet, quiet);
     await step(rows, others);
+    // A node refuses a configuration that has no secret in common with the running one.
+    const token = rows.filter(({ set }) => "machine.token" in set);
+    if (token.length > 0) await step(token, token);
     await step([], rows);
     assert.equal(faults.length, 0);
     assert.equal(await boots(), bootsBefore);

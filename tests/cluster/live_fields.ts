@@ -329,7 +329,7 @@ function clusterRows(row: MakeRow, server: string): Row[] {
     row({ "cluster.allowSchedulingOnControlPlanes": false }, kubelet, "registerWithTaints"),
     row({ "cluster.network.dnsDomain": "live.local" }, kubelet, "live.local"),
     row({ "cluster.network.podSubnets": ["10.200.0.0/16"] }, settings, "10.200.0.0/16"),
-    row({ "cluster.network.serviceSubnets": ["10.201.0.0/16"] }, kubelet, "10.201.0.10"),
+    row({ "cluster.network.serviceSubnets": ["10.201.0.0/16"] }, settings, "10.201.0.0/16"),
     // The image of kube-proxy that is compiled here has no iptables to run this mode.
     row({ "cluster.proxy.mode": "iptables" }, settings, "iptables"),
     row({ "cluster.proxy.disabled": true }, manifests, /^(?![^]*id: \S*kube-proxy)/),

@@ -47,7 +47,7 @@ export function laterRows(row: MakeRow, running: MakeRow, server: string): Row[]
       "--config=",
     ),
     running(
-      { "cluster.network.cni.flannel.extraArgs": ["--iface=eth0"] },
+      { "cluster.network.cni": { name: "flannel", flannel: { extraArgs: ["--iface=eth0"] } } },
       ofProcess(/flanneld/, "cmdline"),
       "--iface=eth0",
     ),
