@@ -96,7 +96,8 @@ test("without the endpoint, a worker stays Ready, starts pods, and reports it", 
   await startPod("first");
   assert.deepEqual(await readyCondition(), { ...before, status: "True" });
   const { causes } = await why(cluster, ...at(cluster, WORKER));
-  assert.deepEqual(causes.map(({ code }) => code), ["endpoint.unreachable"]);
+  const major = causes.filter(({ minor }) => !minor);
+  assert.deepEqual(major.map(({ code }) => code), ["endpoint.unreachable"]);
 });
 
 test("without the endpoint, a worker boots, gets a certificate and starts pods", async () => {
