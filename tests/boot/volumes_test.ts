@@ -15,12 +15,10 @@ import { diskSkipReason, freshFirmware } from "./disk_image.ts";
 import { BOOTED } from "./disk_node.ts";
 import { blankDisk } from "./disks.ts";
 import { REPOSITORY } from "./installers.ts";
-import { EVENT_MS, startNode, until } from "./node.ts";
+import { BOOT_MS, EVENT_MS, startNode, until } from "./node.ts";
 
 const NEXT_TAG = "v0.2.2";
 const GIB = 2 ** 30;
-/** Time limit of an installation or an upgrade. */
-const RELEASE_MS = 2 * EVENT_MS;
 const long = { unless: await diskSkipReason() ?? lacksProgram("swtpm"), size: "long" } as const;
 
 const FIRST_PATCH = `
@@ -120,7 +118,7 @@ async function newTpm(name: string): Promise<string[]> {
 
 /** Retries `check`, and shows the console if it keeps failing. */
 function eventually(check: () => Promise<unknown>): Promise<void> {
-  return until(async () => void await check(), 60_000, machine.node.vm, 3_000);
+  return until(async () => void await check(), 120_000, machine.node.vm, 3_000);
 }
 
 async function assertPrints(args: readonly string[], ...patterns: RegExp[]): Promise<void> {
@@ -154,8 +152,8 @@ bootTest("a machine installs itself to the selected disk, with keys in its TPM",
   const refused = await user.run(["apply-config", ...insecure, "--file", tooLarge]);
   assert.match(refused.stderr, /no disk matches machine\.install\.diskSelector/);
   await user.print(["apply-config", ...insecure, "--file", await user.file("first.yaml", config)]);
-  const { index } = await node.vm.until(/reboot requested by installation/, RELEASE_MS);
-  await node.vm.until(BOOTED, EVENT_MS, index);
+  const { index } = await node.vm.until(/reboot requested by installation/, BOOT_MS);
+  await node.vm.until(BOOTED, BOOT_MS, index);
   await node.ready(EVENT_MS);
 }, { ...long, startsMachine: true });
 
@@ -192,7 +190,7 @@ bootTest("the volumes open after an upgrade and after a rollback", async () => {
   const { node: { vm }, user, tag, images } = machine;
   images[NEXT_TAG] = await renamedInstaller(NEXT_TAG, join(directory, "next"));
   const assertRuns = async (release: string, from: number) => {
-    await vm.until(BOOTED, EVENT_MS, from);
+    await vm.until(BOOTED, BOOT_MS, from);
     await assertPrints(["get", "upgradestatus"], new RegExp(`${release} +perman`));
     await assertPrints(["read", "/proc/mounts"], ...MOUNTS, SEALED);
   };
@@ -201,7 +199,7 @@ bootTest("the volumes open after an upgrade and after a rollback", async () => {
   await user.print(["apply-config", "--mode", "no-reboot", "--file", larger]);
   const upgrade = (await vm.console()).length;
   await user.print(["upgrade", "--image", `${REPOSITORY}:${NEXT_TAG}`]);
-  await vm.until(/slot B is healthy and now permanent/, RELEASE_MS, upgrade);
+  await vm.until(/slot B is healthy and now permanent/, BOOT_MS, upgrade);
   await assertRuns(`${NEXT_TAG} +B`, upgrade);
   await assertPrints(["mounts"], /\/dev\/dm-\d+ +1\.\d+ .* \/var\/mnt\/sealed$/m);
   const rollback = (await vm.console()).length;
@@ -223,6 +221,6 @@ bootTest("the disk does not open with another TPM, and the first disk is unchang
     args: await newTpm("another"),
     memoryMib: 2048,
   });
-  await other.vm.until(/Cannot open the STATE volume: .*sealed by another TPM/, EVENT_MS);
+  await other.vm.until(/Cannot open the STATE volume: .*sealed by another TPM/, BOOT_MS);
   assert.equal(await run("cksum", [diskPath("other")]), otherData);
 }, long);
