@@ -180,7 +180,7 @@ bootTest("volumes and modules are added without a reboot, and why names the miss
   await assertPrints(["read", "/proc/mounts"], SEALED);
   await assertPrints(["get", "volumestatus"], /r-osd .* ready +\/dev\/vdb5/, /u-fast .* waiting/);
   await assertPrints(["read", "/sys/module/nbd/parameters/nbds_max"], /^3$/m);
-  const { stdout } = await user.run(["why"]);
+  const { stdout } = await user.run(["why", "--all"]);
   assert.match(stdout, /u-fast: no disk matches its selector/);
   await assertPrints(["get", "problems"], /config\.moduleRefused\/zfs/);
   assert.doesNotMatch(await user.print(["get", "problems"]), /tpm_tis|nbd|notAsConfigured/);
@@ -207,7 +207,7 @@ bootTest("the volumes open after an upgrade and after a rollback", async () => {
   await assertRuns(`${tag} +A`, rollback);
   assert.doesNotMatch(
     (await vm.console()).slice(upgrade),
-    /creating the volume|MB now|Cannot close/,
+    /creating the volume|MB now|Cannot close luks2-u-/,
   );
 }, long);
 

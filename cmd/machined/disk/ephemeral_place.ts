@@ -66,7 +66,9 @@ export function placeEphemeral(deps: EphemeralPlaceDeps, clock: Pick<Clock, "sle
       }
       if (!own.blank && wanted.grow === false) return;
       try {
-        const place = withSize(placeOn(current), wanted, own.blank);
+        const before = placeOn(current);
+        const place = withSize(before, wanted, own.blank);
+        if (place.partition.lastSector === before.partition.lastSector) return;
         await usePlace(place, { log: deps.log, isBlank: own.blank });
       } catch (error) {
         // The boot continues if the partition table cannot be written.
