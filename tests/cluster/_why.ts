@@ -56,6 +56,18 @@ export async function expectCause(
   );
 }
 
+/** Prints the console and the problems of a node, and throws `error` again. */
+export async function explain(
+  cluster: ContainerCluster,
+  node: string,
+  error: unknown,
+): Promise<never> {
+  say(String(error));
+  say((await cluster.console(node)).split("\n").slice(-40).join("\n"));
+  say((await cluster.user.run(["why", ...at(cluster, node)])).stdout);
+  throw error;
+}
+
 /** Runs a program in the namespaces of the cluster. */
 export async function inside(cluster: ContainerCluster, ...command: string[]): Promise<void> {
   const [program = "", ...args] = await cluster.containers.inside(...command);

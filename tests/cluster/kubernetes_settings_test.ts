@@ -2,8 +2,7 @@
 import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
 import { IMAGES, parsePatch, type PatchOperation } from "$lib/config/mod.ts";
-import { say } from "../boot/served_images.ts";
-import { at, HOST, set, why } from "./_why.ts";
+import { at, explain, set, why } from "./_why.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 
 const [FIRST, SECOND, WORKER] = ["10.0.2.15", "10.0.2.16", "10.0.2.17"];
@@ -15,13 +14,7 @@ let cluster: ContainerCluster;
 Deno.test.afterAll(() => cluster?.[Symbol.asyncDispose]());
 
 function test(name: string, node: string, fn: () => Promise<void>): void {
-  containerTest(name, () =>
-    fn().catch(async (error) => {
-      say(`${name}: ${error}`);
-      say((await cluster.console(node)).split("\n").slice(-40).join("\n"));
-      say((await cluster.user.run(["why", ...at(cluster, node)])).stdout);
-      throw error;
-    }), LONG);
+  containerTest(name, () => fn().catch((error) => explain(cluster, node, error)), LONG);
 }
 
 const soon = (attempt: () => Promise<unknown>) => eventually(attempt, LIMIT_MS);
@@ -33,15 +26,6 @@ const listening = (node: string) => cluster.talosctl(node, "netstat", "--listeni
 function patch(node: string, change: string | PatchOperation[]): Promise<string> {
   const given = typeof change === "string" ? `@${fileOf(change)}` : JSON.stringify(change);
   return cluster.talosctl(node, "patch", "machineconfig", "--mode", "no-reboot", "-p", given);
-}
-
-/** Returns the address of a node in another network. */
-const inNetwork = (network: 8 | 9, ip: string) => ip.replace("10.0.2.", `10.${network}.0.`);
-
-function networksOf(ip: string): PatchOperation {
-  const addresses = [ip, inNetwork(8, ip), inNetwork(9, ip)].map((one) => `${one}/24`);
-  const routes = [{ network: "0.0.0.0/0", gateway: HOST }];
-  return set("/machine/network/interfaces", [{ interface: "eth0", addresses, routes }]);
 }
 
 containerTest("a cluster without add-ons has only the control plane and KubePrism", async () => {
@@ -130,51 +114,5 @@ test("the API servers admit privileged pods in one more namespace", FIRST, async
     });
     const { status } = await kubectl.get("pod", "-n", "kube-system", "root");
     assert.equal(status.phase, "Running");
-  });
-});
-
-test("a node rolls back subnets in which it has no address", WORKER, async () => {
-  const wrong = set("/machine/kubelet/nodeIP", { validSubnets: ["192.0.2.0/24"] });
-  await assert.rejects(patch(WORKER, [wrong]), /rolled back: .*validSubnets matches none of/);
-});
-
-test("Nodes and etcd move to the networks that their subnets select", SECOND, async () => {
-  for (const ip of [FIRST, SECOND, WORKER]) await patch(ip, [networksOf(ip)]);
-  const nodeIp = set("/machine/kubelet/nodeIP", { validSubnets: ["10.0.0.0/8", "!10.0.2.0/24"] });
-  await patch(WORKER, [nodeIp]);
-  await patch(SECOND, [nodeIp]);
-  for (const ip of [FIRST, SECOND]) {
-    await patch(ip, [set("/cluster/etcd/advertisedSubnets", ["10.9.0.0/24"])]);
-  }
-  await soon(async () => {
-    for (const ip of [SECOND, WORKER]) {
-      assert.equal((await nodeOf(ip)).status.addresses[0].address, inNetwork(8, ip));
-    }
-    assert.match(await cluster.kubectl.print(["get", "endpoints", "kubernetes"]), /10\.8\.0\.16/);
-    const sockets = await cluster.talosctl(SECOND, "netstat");
-    assert.match(sockets, /10\.9\.0\.16:2380 +\S+ +ESTABLISHED/);
-    assert.match(sockets, /10\.9\.0\.15:2380 +ESTABLISHED/);
-  });
-  assert.deepEqual((await listening(SECOND)).match(/\S+:2380/g), ["10.9.0.16:2380"]);
-  const { name } = cluster.node(WORKER);
-  await soon(() => cluster.kubectl.print(["get", "--raw", `/api/v1/nodes/${name}/proxy/healthz`]));
-});
-
-test("a control plane joins an etcd that listens in another network", SECOND, async () => {
-  const before = await cluster.members();
-  await cluster.talosctl(SECOND, "etcd", "leave");
-  await cluster.kill(SECOND);
-  await cluster.start(SECOND);
-  await eventually(async () => {
-    assert.notEqual((await cluster.members()).get(SECOND), before.get(SECOND));
-  }, 2 * LIMIT_MS);
-});
-
-test("a Node and etcd return to the first network without subnets", FIRST, async () => {
-  await patch(WORKER, [remove("/machine/kubelet/nodeIP")]);
-  await patch(FIRST, [remove("/cluster/etcd/advertisedSubnets")]);
-  await soon(async () => {
-    assert.equal((await nodeOf(WORKER)).status.addresses[0].address, WORKER);
-    assert.match(await cluster.talosctl(SECOND, "netstat"), /10\.0\.2\.15:2380 +ESTABLISHED/);
   });
 });

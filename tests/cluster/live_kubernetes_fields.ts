@@ -1,6 +1,6 @@
 import { get, kubectl, type MakeRow, ofProcess, read, type Row, secret } from "./live_rows.ts";
 
-/** Settings of Kubernetes from Talos 1.x. kubernetes_settings_test.ts has those for networks. */
+/** Settings of Kubernetes from Talos 1.x. subnets_test.ts has those for networks. */
 export function laterRows(row: MakeRow, running: MakeRow, server: string): Row[] {
   const kubelet = read("/etc/kubernetes/kubelet.yaml");
   const [manifests, pods] = [get("manifests"), kubectl("pods", "-n", "kube-system")];
