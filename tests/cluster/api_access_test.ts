@@ -8,6 +8,8 @@ import { installClient, PROGRAM } from "../conformance/talos_client.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 
 const [CONTROL_PLANE, WORKER, HOST] = ["10.0.2.15", "10.0.2.16", "10.0.2.2"];
+/** The client needs this program, but no library. */
+const LOADER = "/lib64/ld-linux-x86-64.so.2";
 const LIMIT_MS = 120_000;
 const NEEDS = { size: "long", unless: lacksProgram("rsyslogd") ?? await installClient() } as const;
 
@@ -35,6 +37,7 @@ containerTest("a pod calls talos.default with the roles of its account", async (
   const account = { apiVersion: "talos.dev/v1alpha1", kind: "ServiceAccount", metadata };
   await eventually(() => kubectl.apply({ ...account, spec: { roles: ["os:reader"] } }), LIMIT_MS);
   await Deno.copyFile(PROGRAM, join(cluster.path(WORKER, "var"), "talosctl"));
+  await Deno.copyFile(LOADER, join(cluster.path(WORKER, "var"), "loader"));
   await kubectl.apply({
     apiVersion: "v1",
     kind: "Pod",
@@ -45,11 +48,13 @@ containerTest("a pod calls talos.default with the roles of its account", async (
         image: IMAGES.pause,
         volumeMounts: [
           { name: "client", mountPath: "/talosctl" },
+          { name: "loader", mountPath: LOADER },
           { name: "config", mountPath: "/var/run/secrets/talos.dev" },
         ],
       }],
       volumes: [
         { name: "client", hostPath: { path: "/var/talosctl" } },
+        { name: "loader", hostPath: { path: "/var/loader" } },
         { name: "config", secret: { secretName: metadata.name } },
       ],
     },
@@ -68,7 +73,7 @@ containerTest("a pod calls talos.default with the roles of its account", async (
     async () => assert.match(await inPod(`services -n ${CONTROL_PLANE}`), /etcd +Running/),
     LIMIT_MS,
   ).catch(async (cause) => {
-    const objects = await kubectl.print(["get", "tsa,pods,svc,endpointslices,events", "-A"]);
+    const objects = await kubectl.print(["get", "tsa,pods,svc,endpointslices", "-A"]);
     const log = await cluster.talosctl(CONTROL_PLANE, "logs", "controller-runtime", "--tail", "20");
     throw new Error(objects + log, { cause });
   });
