@@ -141,7 +141,6 @@ async function layOutModules(tree: Tree, parts: RootfsParts): Promise<void> {
   for (const { file } of Object.values(parts.modules.modules)) {
     await tree.copy(join(parts.kernel.directory, file), `${directory}/${file}`);
   }
-  await tree.copy(join(parts.kernel.directory, "modules.builtin"), `${directory}/modules.builtin`);
   await tree.write(`${directory}/index.json`, JSON.stringify(parts.modules));
   await tree.write(`${directory}/requests`, await requestIndex(parts.kernel, parts.modules));
   const packages = FIRMWARE_PACKAGES.map((name) => parts.inputs.get(name).directory);
