@@ -257,6 +257,8 @@ export function verifyDisk(deps: VerifyDiskDeps): Task {
 }
 
 async function mountsOf({ mounts }: VerifyDiskDeps, busy: readonly string[]): Promise<string> {
-  const inUse = parseMounts(await mounts()).filter(({ source }) => busy.includes(source));
+  const inUse = parseMounts(await mounts()).filter(({ source, options }) =>
+    busy.includes(source) || options.some((option) => option.startsWith("upperdir=/var/"))
+  );
   return inUse.map(({ source, target }) => `${source} at ${target}`).join(", ") || "not mounted";
 }

@@ -141,6 +141,25 @@ export async function unmountAll(
   }
 }
 
+/**
+ * Kills what is left of pods, and unmounts all that depends on the system disk. A container that the
+ * kubelet was starting when it stopped outlives containerd, and its root filesystem keeps /var busy.
+ */
+export async function removeLeftovers(
+  deps: UnmountDeps,
+  cgroups = "/sys/fs/cgroup",
+): Promise<void> {
+  for (const group of ["kubepods", "podruntime"]) {
+    await Deno.writeTextFile(`${cgroups}/${group}/cgroup.kill`, "1").catch((error) => {
+      if (!(error instanceof Deno.errors.NotFound)) {
+        deps.log(`Cannot end ${group}: ${messageOf(error)}`);
+      }
+    });
+  }
+  const ours = /^\/(var|opt|run\/containerd)(\/|$)|^\/system\/state$/;
+  await unmountAll(deps, (target) => ours.test(target));
+}
+
 /** Returns the phase that checks that the disk is not in use before it is written to. */
 export function verifyPhase({ log, mounter }: UnmountDeps): Phase {
   const task: Task = {
@@ -155,8 +174,7 @@ export function verifyPhase({ log, mounter }: UnmountDeps): Phase {
         log,
         mounts: ownMounts,
         async unmount() {
-          const ours = /^\/(var|opt)(\/|$)|^\/system\/state$/;
-          await unmountAll({ mounter, log }, (target) => ours.test(target));
+          await removeLeftovers({ mounter, log });
           for (const label of ["EPHEMERAL", "STATE"]) closeEncrypted(label, log);
         },
       }).run(signal);

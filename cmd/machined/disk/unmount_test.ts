@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { MAX_HANGING, unmountAll, volumeUnmounter } from "./unmount.ts";
+import { MAX_HANGING, removeLeftovers, unmountAll, volumeUnmounter } from "./unmount.ts";
 
 Deno.test("unmountAll() continues with the other mounts when a server does not answer", async () => {
   const asked = new Set<string>();
@@ -72,4 +72,20 @@ Deno.test("volumeUnmounter() occupies no more threads while an unmount hangs", a
   }, 1);
   for (const _group of [1, 2]) await unmount(new Set());
   assert.equal(asked, 1);
+});
+
+Deno.test("removeLeftovers() kills pods, and unmounts the root filesystems of containers", async () => {
+  const cgroups = await Deno.makeTempDir();
+  await Deno.mkdir(`${cgroups}/kubepods`);
+  const rootfs = "/run/containerd/io.containerd.runtime.v2.task/k8s.io/a/rootfs";
+  const targets = ["/run", "/system/run/containerd/installer", rootfs];
+  const done: string[] = [];
+  await removeLeftovers({
+    mounter: { unmount: (target) => void done.push(target) },
+    log: (line) => done.push(line),
+    mounts: async () => targets.map((target) => `overlay ${target} overlay rw 0 0\n`).join(""),
+  }, cgroups);
+  assert.equal(await Deno.readTextFile(`${cgroups}/kubepods/cgroup.kill`), "1");
+  await Deno.remove(cgroups, { recursive: true });
+  assert.deepEqual(done, [rootfs]);
 });
