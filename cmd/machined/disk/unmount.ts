@@ -156,7 +156,7 @@ export async function removeLeftovers(
       }
     });
   }
-  const ours = /^\/(var|opt|run\/containerd)(\/|$)|^\/system\/state$/;
+  const ours = /^\/(var|opt|system\/run\/cri)(\/|$)|^\/system\/state$/;
   await unmountAll(deps, (target) => ours.test(target));
 }
 

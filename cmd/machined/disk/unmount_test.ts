@@ -77,7 +77,7 @@ Deno.test("volumeUnmounter() occupies no more threads while an unmount hangs", a
 Deno.test("removeLeftovers() kills pods, and unmounts the root filesystems of containers", async () => {
   const cgroups = await Deno.makeTempDir();
   await Deno.mkdir(`${cgroups}/kubepods`);
-  const rootfs = "/run/containerd/io.containerd.runtime.v2.task/k8s.io/a/rootfs";
+  const rootfs = "/system/run/cri/io.containerd.runtime.v2.task/k8s.io/a/rootfs";
   const targets = ["/run", "/system/run/containerd/installer", rootfs];
   const done: string[] = [];
   await removeLeftovers({
