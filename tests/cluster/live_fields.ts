@@ -105,7 +105,7 @@ export function liveFields(
     row("machine")(
       { "machine.time.disabled": true },
       (node) => node.talosctl("services"),
-      /timed +Skipped/,
+      /^(?![^]* timed )/,
     ),
   ];
 }
