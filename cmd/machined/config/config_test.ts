@@ -92,24 +92,24 @@ Deno.test("loadConfig() refuses an invalid machine.type, and ignores the case of
   assert.equal(machine.config.running.value?.config.machine.type, "controlplane");
 });
 
-const FIREWALL = "---\napiVersion: v1alpha1\nkind: NetworkDefaultActionConfig\ningress: block\n";
+const UNSUPPORTED = "---\napiVersion: v1alpha1\nkind: SideroLinkConfig\n";
 
 Deno.test("loadConfig() refuses a fetched configuration with a part that it must not ignore", async () => {
   const { task } = testMachine(
     "talos.config=http://h/c.yaml",
-    (await testConfig()).text + FIREWALL,
+    (await testConfig()).text + UNSUPPORTED,
   );
   await assert.rejects(
     async () => await task.run(new AbortController().signal),
-    /c\.yaml": document "NetworkDefaultActionConfig" is not supported/,
+    /c\.yaml": document "SideroLinkConfig" is not supported/,
   );
 });
 
 Deno.test("loadConfig() boots with a saved part that it must not ignore, and reports it", async () => {
   const { text } = await testConfig();
   const keys = "keys: [{slot: 0, nodeID: {}}]";
-  const encryption = `systemDiskEncryption: {ephemeral: {provider: luks2, keySize: 512, ${keys}}}`;
-  await using state = await volume(text.replace("network: {}", encryption) + FIREWALL);
+  const encryption = `systemDiskEncryption: {ephemeral: {provider: luks2, keySize: 256, ${keys}}}`;
+  await using state = await volume(text.replace("network: {}", encryption) + UNSUPPORTED);
   const machine = testMachine("", "", state);
   await machine.task.run(NEVER);
   const running = machine.config.running.value;
