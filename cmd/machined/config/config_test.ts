@@ -108,12 +108,12 @@ Deno.test("loadConfig() refuses a fetched configuration with a part that it must
 Deno.test("loadConfig() boots with a saved part that it must not ignore, and reports it", async () => {
   const { text } = await testConfig();
   const keys = "keys: [{slot: 0, nodeID: {}}]";
-  const encryption = `systemDiskEncryption: {ephemeral: {provider: luks2, keySize: 256, ${keys}}}`;
+  const encryption = `systemDiskEncryption: {ephemeral: {provider: luks2, pbkdf: x, ${keys}}}`;
   await using state = await volume(text.replace("network: {}", encryption) + UNSUPPORTED);
   const machine = testMachine("", "", state);
   await machine.task.run(NEVER);
   const running = machine.config.running.value;
-  assert.deepEqual(running?.invalid?.map(({ path }) => path.at(-1)), ["keySize", 1]);
+  assert.deepEqual(running?.invalid?.map(({ path }) => path.at(-1)), ["pbkdf", 1]);
   // The volume is still opened.
   assert.ok(running.config.machine.systemDiskEncryption?.ephemeral);
   assert.equal(invalidValue(running, "machine.systemDiskEncryption.ephemeral"), undefined);
