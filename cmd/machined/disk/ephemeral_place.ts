@@ -3,7 +3,7 @@ import { matchesDisk } from "$lib/cel/mod.ts";
 import type { Provisioning } from "$lib/config/mod.ts";
 import { type BlockDevice, clearEnds, markMoved, openBlockFile } from "$lib/disk/mod.ts";
 import type { Clock } from "$lib/service/mod.ts";
-import { messageOf } from "$lib/text/mod.ts";
+import { copyDevice, messageOf } from "$lib/text/mod.ts";
 import type { Task } from "../init/sequencer.ts";
 import { prettySize, type SelectableDisk } from "./disk_specs.ts";
 import { systemDisk } from "./system_disk.ts";
@@ -117,8 +117,9 @@ async function move(
   const place = placeVolume(EPHEMERAL, wanted, selected);
   const device = await usePlace(place, { log });
   if (!device.blank && device.unfinished?.work !== "wipe") {
+    const path = `/dev/${device.name}`;
     throw new Error(
-      `/dev/${device.name} has the data of an earlier installation; copy and wipe it`,
+      `${path} has the data of an earlier installation; ${copyDevice(path)}, and wipe it`,
     );
   }
   await using file = await open(device);

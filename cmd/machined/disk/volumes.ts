@@ -7,7 +7,7 @@ import { formatPath, type VolumeConfig } from "$lib/config/mod.ts";
 import { type BlockDevice, clearEnds } from "$lib/disk/mod.ts";
 import { type Problem, problemIn } from "$lib/problems/mod.ts";
 import type { VolumeStatusSpec } from "$lib/resources/mod.ts";
-import { messageOf } from "$lib/text/mod.ts";
+import { copyDevice, messageOf } from "$lib/text/mod.ts";
 import { ignoreAbsent, readIfPresent } from "../init/files.ts";
 import type { Mounter } from "../init/rootfs.ts";
 import { blockDevice } from "./block_devices.ts";
@@ -305,7 +305,7 @@ async function mount(
 ): Promise<void> {
   const [type, source, found] = [typeOf(volume), `/dev/${device.name}`, await filesystemOn(device)];
   if (found !== type) {
-    const remedy = "correct filesystem.type or the selector, or copy its data and wipe it";
+    const remedy = `correct filesystem.type or the selector, or ${copyDevice(source)} and wipe it`;
     throw new Error(`${source} has ${found ?? "unknown content"}, not ${type}; ${remedy}`);
   }
   await makeDirectory(target);
