@@ -37,15 +37,10 @@ machine:
   systemDiskEncryption: { ephemeral: { provider: luks3, keys: [{ slot: 0, nodeID: {} }] } }
 cluster: { controlPlane: { endpoint: "https://10.0.0.1:6443" } }
 `;
-  const value = readConfig({ source, mode: "metal", repair: true });
-  const lines: string[] = [];
-  const machine = {
-    log: (line: string) => lines.push(line),
-    config: { running: { value }, saved: { available: false } },
-    releases: {},
-  };
-  assert.equal(await installSequence(machine as unknown as Machine), undefined);
-  assert.match(lines.join(), /^Cannot install without the configured encryption: .*"luks3"/);
+  assert.match(
+    await skippedInstall(source),
+    /^Cannot install without the configured encryption: .*"luks3"/,
+  );
 });
 
 Deno.test("installSequence() installs nothing if the disk selector is invalid", async () => {
@@ -54,15 +49,7 @@ Deno.test("installSequence() installs nothing if the disk selector is invalid", 
 machine: { install: { disk: /dev/vda, wipe: true, diskSelector: ${selector} } }
 cluster: { controlPlane: { endpoint: "https://10.0.0.1:6443" } }
 `;
-    const value = readConfig({ source, mode: "metal", repair: true });
-    const lines: string[] = [];
-    const machine = {
-      log: (line: string) => lines.push(line),
-      config: { running: { value }, saved: { available: false } },
-      releases: {},
-    };
-    assert.equal(await installSequence(machine as unknown as Machine), undefined);
-    assert.match(lines.join(), /^Cannot install: .*machine\.install\.diskSelector/);
+    assert.match(await skippedInstall(source), /^Cannot install: .*machine\.install\.diskSelector/);
   }
 });
 
@@ -156,3 +143,16 @@ Deno.test("install() gives the installer the device, not a link in /dev/disk", a
   await task.run(new AbortController().signal);
   assert.deepEqual(runs[0]?.slice(0, 3), ["install", "--disk", "/dev/sda"]);
 });
+
+/** Asserts that a machine with this configuration installs nothing. Returns its log. */
+async function skippedInstall(source: string): Promise<string> {
+  const value = readConfig({ source, mode: "metal", repair: true });
+  const lines: string[] = [];
+  const machine = {
+    log: (line: string) => lines.push(line),
+    config: { running: { value }, saved: { available: false } },
+    releases: {},
+  };
+  assert.equal(await installSequence(machine as unknown as Machine), undefined);
+  return lines.join();
+}
