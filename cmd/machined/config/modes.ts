@@ -27,7 +27,7 @@ export interface HealthyParts {
   readonly certificate?: boolean;
   /** Groups of other hosts of which one answered, by their role. */
   readonly hosts?: Readonly<Record<string, readonly string[]>>;
-  /** What the firewall admitted, if the change affects it. */
+  /** Connections that the firewall admitted, if the change affects it. */
   readonly connections?: readonly NeededConnection[];
   /** The IDs of the problems that the node had already. Absent: problems are not compared. */
   readonly problems?: readonly string[];

@@ -19,7 +19,7 @@ import {
 } from "./volume_disks.ts";
 
 const EPHEMERAL = "EPHEMERAL";
-/** What remains of the partition on the system disk when the volume is on another one. */
+/** Size of the partition on the system disk when the volume is on another one. */
 const MARKER_SIZE = "8MiB";
 /** Hard disks and RAID controllers can take half a minute to start. */
 const APPEAR = { times: 30, ms: 2_000 } as const;

@@ -31,7 +31,7 @@ import { grantTaints, requestTaints } from "./taint_requests.ts";
 /** The taint that prevents workloads on control plane nodes. */
 const ROLE_TAINT = "node-role.kubernetes.io/master";
 
-/** Returns what the configuration wants on the Node of a machine with these addresses. */
+/** Returns what the configuration requires on the Node of a machine with these addresses. */
 export function wantedMetadata(config: MachineConfig, addresses: readonly string[]): NodeMetadata {
   const { nodeLabels = {}, nodeAnnotations = {}, nodeTaints = {} } = config.machine;
   const taints = Object.fromEntries(

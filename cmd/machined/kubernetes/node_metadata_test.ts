@@ -94,7 +94,7 @@ testsWith("etcd", "kube-apiserver")("the Node follows the configuration", async 
     await granting;
   });
 
-  await test.step("the controller labels a Node that registers late or anew", async () => {
+  await test.step("the controller labels a Node that registers late or again", async () => {
     let node = "c";
     const sleep = (ms: number, signal?: AbortSignal) => systemClock.sleep(ms / 100, signal);
     const controller = nodeMetadataController({
