@@ -5,8 +5,8 @@
  *     deno run -A tests/run.ts [--all | --long] [suite …]
  *
  * By default it runs the tests for a commit, which take at most ten minutes on two cores: no clusters, and no
- * slow files that a change rarely breaks. One file boots a node, on one core, while the others run on the
- * other core. With CI=true it runs all suites, and as many boot tests as fit into the time of CI. `--all` runs
+ * slow files that a change rarely breaks. One file boots a node, on one core, while the others
+ * run. With CI=true it runs all suites, and as many boot tests as fit into the time of CI. `--all` runs
  * everything that a release requires. It is the default for selected suites. `--long` runs the tests that take
  * many minutes.
  *
@@ -30,148 +30,12 @@ import {
   total,
   withRepetition,
 } from "./results.ts";
-
-/** Selects tests by their duration. Tests read it from the environment variable TEST_SIZE. */
-export type Size = "quick" | "ci" | "all" | "long";
-
-/** Test files with the same requirements. */
-interface Suite {
-  readonly name: string;
-  readonly paths: readonly string[];
-  /** Files to run in size `quick`. Default: all except those in `SLOW`. */
-  readonly quick?: readonly string[];
-  /** Files to run in size `ci`, which has a time limit. Default: all. */
-  readonly ci?: readonly string[];
-  /**
-   * Whether to run each file in its own process. Required for HTTP/2 clients and servers, because an error in
-   * one session can crash the process (denoland/deno#36788).
-   */
-  readonly isolated?: boolean;
-  /** Number of concurrent processes. Default: 1. */
-  readonly jobs?: number;
-  /** Isolated files that must not run concurrently with others. They run first. */
-  readonly alone?: readonly string[];
-  /** Isolated files that must run in this order, because the later ones resume machines of the first. */
-  readonly chains?: readonly (readonly string[])[];
-  /** Whether a skipped test counts as a failure with CI=true. */
-  readonly required: boolean;
-  /** Whether the suite tests the image in dist/. */
-  readonly image?: boolean;
-}
-
-/** Tests of the test tools. */
-const OWN_TESTS = [
-  "tests/bench",
-  "tests/endurance",
-  "tests/faults",
-  "tests/powercut",
-  ...["run", "results", "built_image", "generated"]
-    .map((name) => `tests/${name}_test.ts`),
-];
-
-/** Boot tests that run for every change. Run `deno task test --all` before a release. */
-const CI_BOOT_TESTS: readonly string[] = [
-  ...["kubernetes", "node", "disk", "state", "invalid_values", "install", "fallback"],
-].map((name) => `tests/boot/${name}_test.ts`);
-
-/**
- * Files that size `quick` leaves out. Each of them takes more than ten seconds, and tests rare events, several
- * machines or packaging, which most changes do not touch. A file that tests what each node does on each boot
- * does not belong here: make it faster instead.
- */
-export const SLOW: readonly string[] = [
-  // Several etcd members, or a bad network
-  "cmd/machined/etcd/bad_network_test.ts",
-  "cmd/machined/etcd/join_test.ts",
-  "cmd/machined/etcd/upgrade_lock_test.ts",
-  "cmd/talosctl/rotation_secrets_test.ts",
-  "cmd/talosctl/rotation_steps_test.ts",
-  "lib/etcd/members_test.ts",
-  // A real control plane of Kubernetes
-  "cmd/machined/kubernetes/api_access_test.ts",
-  "cmd/machined/kubernetes/control_plane_test.ts",
-  "tests/spec/control_plane_test.ts",
-  "tests/spec/fleet_test.ts",
-  // DHCPv6, and DHCP servers that do not respond
-  "cmd/networkd/dhcp6_test.ts",
-  "cmd/networkd/dhcp_timeouts_test.ts",
-  // Random and hostile input
-  "cmd/trustd/reserved_names_test.ts",
-  "lib/config/fuzz_test.ts",
-  "tests/conformance/attacks_test.ts",
-  "tests/conformance/fuzz_test.ts",
-  // Clock jumps, certificate renewal, and API calls that the boot test also makes
-  "tests/conformance/clock_jumps_test.ts",
-  "tests/conformance/python_test.ts",
-  "tests/conformance/renewal_test.ts",
-  // Other people's clients
-  "tests/conformance/h2spec_test.ts",
-  "tests/conformance/talos_client_read_test.ts",
-  "tests/conformance/talos_client_test.ts",
-  // Power failures
-  "tests/powercut/formatting_test.ts",
-  "tests/powercut/run_test.ts",
-  // Suspending and resuming local clusters
-  "cmd/talosctl/cluster/suspend_test.ts",
-  // Packages of talosctl, and disks, CDs and installers made of the image
-  "tests/image/assets_test.ts",
-  "tests/image/compile_test.ts",
-  "tests/image/disk_test.ts",
-];
-
-const SUITES: readonly Suite[] = [
-  {
-    name: "unit",
-    paths: ["cmd", "lib", "ffi", "proto", "mkimage", "tests/lint", ...OWN_TESTS],
-    jobs: 2,
-    required: false,
-  },
-  { name: "spec", paths: ["tests/spec"], jobs: 2, required: false, isolated: true },
-  { name: "conformance", paths: ["tests/conformance"], jobs: 2, required: false, isolated: true },
-  { name: "image", paths: ["tests/image"], required: true, image: true },
-  {
-    name: "cluster",
-    paths: ["tests/cluster"],
-    quick: [],
-    // A cluster mostly waits. The first file with Kubernetes builds the images for the others.
-    jobs: 2,
-    alone: ["tests/cluster/host_test.ts", "tests/cluster/pods_test.ts"],
-    required: true,
-    isolated: true,
-    image: true,
-  },
-  {
-    name: "boot",
-    paths: ["tests/boot"],
-    quick: ["tests/boot/node_test.ts"],
-    ci: CI_BOOT_TESTS,
-    // A machine with one CPU uses only half of a small host, but two CPUs often wait for each other.
-    jobs: 2,
-    alone: ["tests/boot/kubernetes_test.ts"],
-    chains: [
-      ["tests/boot/disk_test.ts", "tests/boot/fallback_test.ts"],
-      [
-        ...["tests/boot/kept_config_test.ts", "tests/boot/full_disk_test.ts"],
-        "tests/boot/faults_test.ts",
-      ],
-    ],
-    required: true,
-    isolated: true,
-    image: true,
-  },
-];
+import { filesOf, type Size, type Suite, SUITES } from "./suites.ts";
 
 interface SuiteResult extends Outcome {
   readonly files: readonly FileResult[];
   /** The errors of failed tests, as `deno test` prints them. */
   readonly errors: string;
-}
-
-/** Returns the files of a suite that a run of this size includes. */
-export async function filesOf(suite: Suite, size: Size): Promise<string[]> {
-  const selected = { quick: suite.quick, ci: suite.ci, all: undefined, long: undefined }[size];
-  const files = (await Promise.all((selected ?? suite.paths).map(testFiles))).flat();
-  return size === "quick" ? files.filter((file) => !SLOW.includes(file)) : files;
 }
 
 /** Runs a suite. `other` is a process that runs at the same time and needs a core until it ends. */
@@ -254,16 +118,6 @@ interface Run {
   readonly concurrent: boolean;
 }
 
-/** Returns the test files at or below a path. */
-async function testFiles(path: string): Promise<string[]> {
-  if (path.endsWith(".ts")) return [path];
-  const entries = await Array.fromAsync(Deno.readDir(path));
-  const found = entries.map(({ name, isDirectory }) =>
-    isDirectory || name.endsWith("_test.ts") ? testFiles(`${path}/${name}`) : []
-  );
-  return (await Promise.all(found)).flat();
-}
-
 /**
  * Runs files in one process. Repeats the run if the process crashed before it printed its totals, which
  * Deno's HTTP/2 can cause.
@@ -301,7 +155,9 @@ async function repeatFailed(
   for (const file of result.files.filter(({ failed }) => failed > 0)) {
     if (performance.now() > endMs) break;
     say(`${file.path}: ${file.failed} failed, repeating the file`);
-    const again = await runFiles(suite, [file.path], { size, concurrent: false });
+    // A saved machine resumes only with the number of CPUs that it had.
+    const concurrent = suite.chains?.flat().includes(file.path) ?? false;
+    const again = await runFiles(suite, [file.path], { size, concurrent });
     outcome = withRepetition(outcome, file, again);
     if (again.failed === 0) repeated.push(file.path);
   }
@@ -431,13 +287,14 @@ async function main(args: readonly string[]): Promise<number> {
       `${result.failed} failed, ${result.skipped} skipped${note}`;
     return { result, line };
   };
-  // One suite runs beside the others, which use one core meanwhile: the only machine of a quick run
-  // has one CPU, and clusters mostly wait.
+  // One suite runs beside the others. The only machine of a quick run has one CPU, and unit tests
+  // wait half of the time. Clusters mostly wait, too, but leave room for only one more process.
   const beside = suites.find(({ name }) => name === (size === "quick" ? "boot" : "cluster"));
   const running = beside && run(beside);
   const results: SuiteResult[] = [];
   for (const suite of suites) {
-    const { result, line } = await (suite === beside ? running! : run(suite, running));
+    const other = size === "quick" ? undefined : running;
+    const { result, line } = await (suite === beside ? running! : run(suite, other));
     results.push(result);
     table.push(line);
   }

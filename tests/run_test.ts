@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
-import { filesOf, planProcesses, readArgs, runQueue, SLOW } from "./run.ts";
+import { planProcesses, readArgs, runQueue } from "./run.ts";
+import { filesOf, SLOW } from "./suites.ts";
 
 Deno.test("readArgs() selects every suite in size quick, and in size ci with CI=true", () => {
   const { size, suites } = readArgs([]);
