@@ -56,6 +56,8 @@ export function sysctlsSetting({ sysctls, modules, log }: SysctlDeps): Setting<r
     const { name, value } = sysctl;
     const dotted = name.replaceAll("/", ".");
     if (dotted === MODULES_DISABLED && Number(value) !== 0) {
+      // A kernel without loadable modules does not have it, and already does what it asks for.
+      if (!sysctls.exists(name)) return;
       throw new Error("the pod network and volumes need modules that are loaded later");
     }
     const [, module] = Object.entries(SYSCTL_MODULES).find(([it]) => dotted.startsWith(it)) ?? [];

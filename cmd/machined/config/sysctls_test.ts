@@ -72,6 +72,12 @@ Deno.test("sysctlsSetting() loads the module of a sysctl, and refuses kernel.mod
   assert.match((await node.problems())[0]!.detail, /modules that are loaded later$/);
 });
 
+Deno.test("sysctlsSetting() accepts kernel.modules_disabled without modules", async () => {
+  await using node = nodeWith({});
+  await node.apply({ sysctls: { "kernel.modules_disabled": "1" } });
+  assert.deepEqual(await node.problems(), []);
+});
+
 Deno.test("sysctlsSetting() waits for an interface, but not forever, and follows a new one", async () => {
   const [name, missing] = ["net.ipv6.conf.eth0.100.accept_ra", "net.ipv4.conf.eth9.rp_filter"];
   const kernel: Record<string, string> = {};

@@ -4,7 +4,7 @@ import type { Problem } from "$lib/problems/mod.ts";
 import { type ProblemCheck, Service } from "$lib/resources/mod.ts";
 import type { KernelModules } from "./modules.ts";
 
-type Modules = Pick<KernelModules, "hasLoadedDrivers" | "driversOf">;
+type Modules = Pick<KernelModules, "hasLoadedDrivers" | "hasModules" | "driversOf">;
 
 /** SCSI, RAID, SATA, SAS, NVMe, UFS and Fibre Channel. Unused IDE controllers are common. */
 const DISK_CLASS = /^(10[046-9]|C04)..$/;
@@ -45,12 +45,13 @@ export async function driverProblems(
     const id = field("PCI_ID").toLowerCase();
     const device = `the ${kind} ${id} at ${name}`;
     const names = drivers.map((driver) => driver.name).join(" or ");
+    const missing = await modules.hasModules()
+      ? "the image has no driver for"
+      : "no built-in driver has started";
     problems.push({
       code: names ? "hardware.driverFailed" : "hardware.noDriver",
       subject: id,
-      detail: names
-        ? `${names} has not started ${device}`
-        : `the image has no driver for ${device}`,
+      detail: names ? `${names} has not started ${device}` : `${missing} ${device}`,
       explains: isCard ? ["network.noAdapter"] : [],
     });
   }

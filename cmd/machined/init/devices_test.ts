@@ -48,3 +48,21 @@ Deno.test("driverProblems() names the disk controllers and cards that should hav
   ]);
   assert.deepEqual(await driverProblems(modules, `${folder.path}/missing`), []);
 });
+
+Deno.test("driverProblems() does not claim that a built-in driver is missing", async () => {
+  await using folder = await temporaryDirectory();
+  const directory = `${folder.path}/buses/pci/devices`;
+  await Deno.mkdir(`${directory}/card`, { recursive: true });
+  await Deno.writeTextFile(`${directory}/card/uevent`, "PCI_CLASS=20000\nPCI_ID=8086:10FB\n");
+  await Deno.writeTextFile(`${folder.path}/index.json`, '{"modules":{},"always":[]}');
+  const modules = new KernelModules({
+    directory: folder.path,
+    buses: `${folder.path}/buses`,
+    loader: { loadModule: () => assert.fail() },
+    log: (line) => assert.fail(line),
+  });
+  await modules.loadDrivers(new AbortController().signal);
+  assert.deepEqual((await driverProblems(modules, directory)).map(({ detail }) => detail), [
+    "no built-in driver has started the network card 8086:10fb at card",
+  ]);
+});

@@ -1,4 +1,5 @@
 /** Kernel parameters: required arguments, sysctls and resource limits. */
+import { existsSync } from "node:fs";
 import { readSysctl, sysctlPath, writeSysctl } from "$ffi/kernel.ts";
 import { setLimit } from "$ffi/process.ts";
 import type { KernelCmdline } from "$lib/cmdline/mod.ts";
@@ -113,6 +114,8 @@ function hasMeltdown(): boolean {
 
 /** Makes the kernel refuse unsigned modules until the next boot, like `module.sig_enforce=1`. */
 export function refuseUnsignedModules(): void {
+  // The kernel of the flavor `hardened` loads no modules at all.
+  if (!existsSync("/proc/modules")) return;
   Deno.writeTextFileSync("/sys/module/module/parameters/sig_enforce", "Y");
 }
 

@@ -100,6 +100,11 @@ export class KernelModules {
       .map((name) => ({ name, isBlacklisted: isBlacklisted(this.#cmdline, name) }));
   }
 
+  /** Returns false if all drivers are part of the kernel. `driversOf` does not know those. */
+  async hasModules(): Promise<boolean> {
+    return Object.keys((await this.#read()).modules).length > 0;
+  }
+
   /** Loads the drivers for a device that was attached after the boot. */
   async loadDriver(modalias: string, signal: AbortSignal): Promise<void> {
     while ((await this.#loadFor([modalias], signal)).size > 0);
