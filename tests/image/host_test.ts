@@ -49,11 +49,12 @@ test("the time zone is UTC, and the certificates have the paths of Talos", async
   }
 });
 
-test("poweroff and reboot signal PID 1, and refuse arguments", async (root) => {
+test("poweroff and reboot signal PID 1, and refuse arguments and other names", async (root) => {
   const script = `trap "echo shutdown" PWR; trap "echo reboot" INT
     chroot $0 /sbin/poweroff; chroot $0 /sbin/reboot
-    chroot $0 /sbin/poweroff --help 2>/dev/null || echo refused`;
-  assert.equal(await isolated(script, root), "shutdown\nreboot\nrefused\n");
+    chroot $0 /sbin/poweroff --help 2>/dev/null || echo refused
+    ln -s poweroff $0/sbin/helper; chroot $0 /sbin/helper 2>/dev/null || echo refused`;
+  assert.equal(await isolated(script, root), "shutdown\nreboot\nrefused\nrefused\n");
 });
 
 test("the CNI plugins add a macvlan, a host port and firewall rules", async (root) => {
