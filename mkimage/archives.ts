@@ -9,8 +9,8 @@ import {
   BOOT_PACKAGES,
   CONTAINER_PACKAGES,
   FIRMWARE_PACKAGES,
-  type Flavor,
   KERNEL_METAPACKAGES,
+  KERNEL_SOURCE,
   type Lock,
   type Locked,
   lockedPackage,
@@ -369,8 +369,7 @@ export async function resolveLock(
     ...CONTAINER_PACKAGES,
     ...BOOT_PACKAGES,
     ...FIRMWARE_PACKAGES,
-    kernels.metal,
-    kernels.cloud,
+    ...[kernels.metal, kernels.cloud, KERNEL_SOURCE],
   ];
   for (const name of new Set(names)) {
     const archive = FIRMWARE_PACKAGES.includes(name) ? archives.firmware : archives.debian;
@@ -423,16 +422,15 @@ export interface Inputs {
   readonly runtime: Input;
 }
 
-/** Downloads and unpacks the packages of an image into `directory`. */
+/** Downloads and unpacks the other packages of an image into `directory`. */
 export async function fetchInputs(
   lock: Lock,
-  flavor: Flavor,
+  kernel: Input,
   cache: string,
   directory: string,
   say: (line: string) => void,
 ): Promise<Inputs> {
-  const kernel = lock.kernels[flavor];
-  const packages = await fetchDebian([...BASE_PACKAGES, kernel], lock, cache, directory, say);
+  const packages = [...await fetchDebian(BASE_PACKAGES, lock, cache, directory, say), kernel];
   const firmware = DebianArchive.firmware(cache);
   packages.push(...await fetchDebian(FIRMWARE_PACKAGES, lock, cache, directory, say, firmware));
   const locked = lockedPackage(lock, "npm", NODE_RUNTIME);
@@ -440,7 +438,7 @@ export async function fetchInputs(
   const target = await unpackNpm(NODE_RUNTIME, lock, cache, join(directory, "runtime"));
   packages.push({ name: NODE_RUNTIME, ...locked, type: "npm", directory: target });
   const get = finder(packages);
-  return { packages, get, kernel: get(kernel), runtime: get(NODE_RUNTIME) };
+  return { packages, get, kernel, runtime: get(NODE_RUNTIME) };
 }
 
 /** Downloads Debian packages and unpacks each into a subdirectory of `directory`. */

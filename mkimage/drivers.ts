@@ -5,9 +5,11 @@
 import { existsSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { loadOrder, type ModuleIndex } from "$lib/kmod/mod.ts";
+import type { Inputs } from "./archives.ts";
 import type { Tree } from "./files.ts";
-import { indexModules, type KernelModules, readModules } from "./module_set.ts";
+import { builtinFirmware, indexModules, type KernelModules, readModules } from "./module_set.ts";
 import { allowedModules, ALWAYS_MODULES } from "./modules.ts";
+import { FIRMWARE_PACKAGES } from "./packages.ts";
 
 /** Directories below kernel/drivers. */
 const DIRECTORIES = [
@@ -72,8 +74,14 @@ const UNUSED_FIRMWARE = [
   /^amd\/amd_sev_/,
 ];
 
+/** Returns the directories of the packages with firmware. */
+export function firmwareOf(inputs: Inputs): string[] {
+  return FIRMWARE_PACKAGES.map((name) => inputs.get(name).directory);
+}
+
 /**
- * Copies the firmware that the modules name from the unpacked packages in `directories`.
+ * Copies the firmware that the modules name from the unpacked packages in `directories`. For a
+ * kernel without modules, these are its built-in drivers.
  *
  * @throws {Error} if none of them has a file
  */
@@ -82,7 +90,10 @@ export async function layOutFirmware(
   { kernel, modules }: { readonly kernel: KernelModules; readonly modules: ModuleIndex },
   directories: readonly string[],
 ): Promise<void> {
-  for (const [name, { firmware }] of await readModules(kernel, Object.keys(modules.modules))) {
+  const drivers = kernel.files.size === 0
+    ? await builtinFirmware(kernel)
+    : await readModules(kernel, Object.keys(modules.modules));
+  for (const [name, { firmware }] of drivers) {
     for (const file of firmware.filter((one) => !UNUSED_FIRMWARE.some((rule) => rule.test(one)))) {
       const source = directories.map((directory) => join(directory, "lib/firmware", file))
         .find((path) => existsSync(path));

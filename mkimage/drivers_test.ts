@@ -61,6 +61,19 @@ Deno.test("layOutFirmware() copies the files that modules need, and throws for a
   assert.deepEqual(files.map(({ path }) => path), ["/usr/lib/firmware/example/card.bin"]);
 });
 
+Deno.test("layOutFirmware() copies that of built-in drivers if there are no modules", async () => {
+  await using scratch = await Scratch.make();
+  const [from, to] = [new Tree(join(scratch.path, "package")), new Tree(join(scratch.path, "to"))];
+  await from.write("/modules.builtin", "kernel/drivers/net/card.ko\n");
+  await from.write("/modules.builtin.modinfo", "card.license=GPL\0card.firmware=a/card.bin\0");
+  await from.write("/lib/firmware/a/card.bin", "code");
+  const kernel = await findModules(from.root);
+  const modules = await imageModules(kernel);
+  assert.deepEqual(modules, { modules: {}, always: [] });
+  await layOutFirmware(to, { kernel, modules }, [from.root]);
+  assert.equal(await Deno.readTextFile(to.host("/usr/lib/firmware/a/card.bin")), "code");
+});
+
 Deno.test("withCompressedFiles() selects xz for large modules, unless each boot loads them", async () => {
   await using scratch = await Scratch.make();
   const modules: Record<string, ModuleEntry> = {};

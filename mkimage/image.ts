@@ -7,13 +7,14 @@ import { buildComponents, type BuiltComponent } from "./components/build.ts";
 import { NODE_COMPONENTS } from "./components/catalog.ts";
 import { warmInit, warmRoles } from "./bundle.ts";
 import { compileNode, type Compiler } from "./compiler.ts";
-import { imageModules, withCompressedFiles } from "./drivers.ts";
+import { firmwareOf, imageModules, layOutFirmware, withCompressedFiles } from "./drivers.ts";
 import { partOf, sha256, type Tree, walkTree } from "./files.ts";
 import { initramfsEntries, layoutHash, layOutInitramfs, packInitramfs } from "./initramfs.ts";
-import { fetchInputs, type Inputs } from "./archives.ts";
+import { fetchDebian, fetchInputs, type Input, type Inputs } from "./archives.ts";
+import { hardenedKernel } from "./kernel/build.ts";
 import { publicKeyOf, signWith } from "./keys.ts";
 import { DENO_VERSION, type Flavor, type Lock } from "./packages.ts";
-import { findModules, indexModules, type KernelModules, orderedFiles } from "./module_set.ts";
+import { indexModules, type KernelModules, orderedFiles, packageModules } from "./module_set.ts";
 import { EARLY_MODULES, EARLY_WATCHDOGS } from "./modules.ts";
 import { bundledPackages, layOutNpmLicences } from "./npm_packages.ts";
 import { layOutRootfs } from "./rootfs.ts";
@@ -84,13 +85,13 @@ async function buildIn(work: string, options: ImageOptions): Promise<PartSize[]>
   say("packages");
   const inputs = await fetchInputs(
     lock,
-    flavor,
+    await fetchKernel(options, join(work, "in")),
     cache,
     join(work, "in"),
     (line) => say("  " + line),
   );
-  const release = inputs.kernel.name.replace("linux-image-", "");
-  const kernel = await findModules(join(inputs.kernel.directory, "lib/modules", release));
+  const kernel = await packageModules(inputs.kernel.directory);
+  const release = basename(kernel.directory);
   const vmlinuz = join(output, "vmlinuz-amd64");
   await Deno.copyFile(join(inputs.kernel.directory, "boot", `vmlinuz-${release}`), vmlinuz);
   const config = join(inputs.kernel.directory, "boot", `config-${release}`);
@@ -142,6 +143,8 @@ async function buildIn(work: string, options: ImageOptions): Promise<PartSize[]>
       index: await indexModules(kernel, EARLY_WATCHDOGS, EARLY_WATCHDOGS),
     },
   });
+  // Built-in drivers start before the root filesystem is mounted, and some need firmware for that.
+  if (flavor === "hardened") await layOutFirmware(early, { kernel, modules }, firmwareOf(inputs));
   if (!compiled) await warmInit(early);
   const parts = [await partOf("rootfs.sqsh", rootfs), await partOf("vmlinuz-amd64", vmlinuz)];
   const manifest = await manifestOf(early, {
@@ -168,6 +171,14 @@ async function buildIn(work: string, options: ImageOptions): Promise<PartSize[]>
     },
     { name: "vmlinuz-amd64", contentBytes: parts[1]!.sizeBytes, sizeBytes: parts[1]!.sizeBytes },
   ];
+}
+
+/** Returns the kernel of the flavor. A package of Debian is unpacked below `directory`. */
+async function fetchKernel(options: ImageOptions, directory: string): Promise<Input> {
+  const { flavor, lock, cache } = options;
+  const say = (line: string) => options.say("  " + line);
+  if (flavor === "hardened") return await hardenedKernel(lock, cache, say);
+  return (await fetchDebian([lock.kernels[flavor]], lock, cache, directory, say))[0]!;
 }
 
 /** Returns the manifest of an image, with the files of the initramfs in `early`. */

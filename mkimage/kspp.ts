@@ -1,5 +1,6 @@
 import { join } from "node:path";
-import { parseManifest } from "$lib/image/mod.ts";
+import type { ImageManifest } from "./image.ts";
+import { parseOptions } from "./kernel/options.ts";
 
 /** Whether a recommendation of the Kernel Self Protection Project is met. */
 export type KsppResult = "met" | "at run time" | "not met";
@@ -10,13 +11,15 @@ export interface Recommendation {
   readonly want: string;
   /** Kernel parameter that has the same effect on a running node. */
   readonly runtime?: string;
+  /** The option that it restricts. A kernel without that one meets the recommendation. */
+  readonly restricts?: string;
 }
 
 /** Recommendations for x86-64 and Linux 6.12 from https://kspp.github.io/Recommended_Settings. */
 export const RECOMMENDATIONS: readonly Recommendation[] = [
   ...wanted("y", [
-    ...["BUG", "BUG_ON_DATA_CORRUPTION", "STRICT_KERNEL_RWX", "STRICT_MODULE_RWX", "VMAP_STACK"],
-    ...["STACKPROTECTOR", "STACKPROTECTOR_STRONG", "STRICT_DEVMEM", "IO_STRICT_DEVMEM"],
+    ...["BUG", "BUG_ON_DATA_CORRUPTION", "STRICT_KERNEL_RWX", "VMAP_STACK"],
+    ...["STACKPROTECTOR", "STACKPROTECTOR_STRONG"],
     ...["SYN_COOKIES", "DEBUG_WX", "SCHED_STACK_END_CHECK", "SECCOMP", "SECCOMP_FILTER"],
     ...["SECURITY", "SECURITY_YAMA", "SECURITY_LANDLOCK", "SECURITY_LOCKDOWN_LSM"],
     ...["SECURITY_LOCKDOWN_LSM_EARLY", "HARDENED_USERCOPY"],
@@ -30,11 +33,15 @@ export const RECOMMENDATIONS: readonly Recommendation[] = [
     ...["RANDOMIZE_BASE", "RANDOMIZE_MEMORY", "X86_64", "X86_UMIP", "LEGACY_VSYSCALL_NONE"],
     ...["IOMMU_SUPPORT", "INTEL_IOMMU_DEFAULT_ON"],
     ...["EFI_DISABLE_PCI_DMA", "RESET_ATTACK_MITIGATION"],
-    ...["MODULE_SIG", "STATIC_USERMODEHELPER", "SECURITY_DMESG_RESTRICT"],
+    ...["STATIC_USERMODEHELPER", "SECURITY_DMESG_RESTRICT"],
   ]),
+  { option: "STRICT_DEVMEM", want: "y", restricts: "DEVMEM" },
+  { option: "IO_STRICT_DEVMEM", want: "y", restricts: "DEVMEM" },
+  { option: "STRICT_MODULE_RWX", want: "y", restricts: "MODULES" },
+  { option: "MODULE_SIG", want: "y", restricts: "MODULES" },
   { option: "INIT_ON_ALLOC_DEFAULT_ON", want: "y", runtime: "init_on_alloc=1" },
   { option: "MITIGATION_PAGE_TABLE_ISOLATION", want: "y", runtime: "pti=on" },
-  { option: "MODULE_SIG_FORCE", want: "y", runtime: "module.sig_enforce=1" },
+  { option: "MODULE_SIG_FORCE", want: "y", runtime: "module.sig_enforce=1", restricts: "MODULES" },
   { option: "SLAB_MERGE_DEFAULT", want: "n", runtime: "slab_nomerge" },
   { option: "RANDOMIZE_KSTACK_OFFSET_DEFAULT", want: "y" },
   { option: "PANIC_ON_OOPS", want: "y", runtime: "oops=panic" },
@@ -78,6 +85,13 @@ export const ACCEPTED: readonly string[] = [
   ...["ZERO_CALL_USED_REGS"],
 ];
 
+/** The same for the flavor `hardened`. docs/security.md has the reasons. */
+export const ACCEPTED_IF_HARDENED: readonly string[] = [
+  "EFI_DISABLE_PCI_DMA",
+  "INET_DIAG",
+  "PROC_PAGE_MONITOR",
+];
+
 /** A recommendation compared with a kernel. */
 export interface Finding extends Recommendation {
   readonly has: string;
@@ -89,21 +103,22 @@ export function compareConfig(
   config: string,
   recommendations: readonly Recommendation[] = RECOMMENDATIONS,
 ): Finding[] {
-  const values = new Map<string, string>();
-  for (const line of config.split("\n")) {
-    const match = /^CONFIG_(\w+)=(.*)$/.exec(line);
-    if (match) values.set(match[1]!, match[2]!);
-  }
+  const values = parseOptions(config);
+  const valueOf = (option: string) => values.get(option) ?? "n";
   return recommendations.map((recommendation) => {
-    const has = values.get(recommendation.option) ?? "n";
-    const otherwise: KsppResult = recommendation.runtime ? "at run time" : "not met";
-    return { ...recommendation, has, result: has === recommendation.want ? "met" : otherwise };
+    const { option, want, runtime, restricts } = recommendation;
+    const has = valueOf(option);
+    const isMet = has === want || (restricts !== undefined && valueOf(restricts) === "n");
+    return { ...recommendation, has, result: isMet ? "met" : runtime ? "at run time" : "not met" };
   });
 }
 
-/** Returns the findings as a Markdown table, unmet recommendations first. */
-export function securityTable(release: string, findings: readonly Finding[]): string {
-  const order: KsppResult[] = ["not met", "at run time", "met"];
+/** Returns the counts of the findings, and a Markdown table of those with a result in `order`. */
+export function securityTable(
+  release: string,
+  findings: readonly Finding[],
+  order: readonly KsppResult[] = ["not met", "at run time", "met"],
+): string {
   const count = (result: KsppResult) => findings.filter((one) => one.result === result).length;
   const rows = order.flatMap((result) =>
     findings.filter((one) => one.result === result)
@@ -121,21 +136,24 @@ export function securityTable(release: string, findings: readonly Finding[]): st
   ].join("\n");
 }
 
-/** Lines before and after the table in docs/security.md. */
-const MARKS = { start: "<!-- kernel table: made by mkimage security -->", end: "<!-- end -->" };
+/** The line after each table in docs/security.md. */
+const END_MARK = "<!-- end -->";
 
 /**
  * Updates the table in a document for the kernel of a built image. @throws {Error} when a mark is
  * missing.
  */
 export async function withKernelTable(document: string, dist: string): Promise<string> {
-  const { kernel } = parseManifest(await Deno.readTextFile(join(dist, "manifest.json")));
+  const manifest = await Deno.readTextFile(join(dist, "manifest.json"));
+  const { kernel, flavor }: ImageManifest = JSON.parse(manifest);
+  const mark = `<!-- kernel table of ${flavor}: made by mkimage security -->`;
   const config = await Deno.readTextFile(join(dist, "kernel-config-amd64"));
-  const start = document.indexOf(MARKS.start);
-  const end = document.indexOf(MARKS.end, start);
+  const start = document.indexOf(mark);
+  const end = document.indexOf(END_MARK, start);
   if (start < 0 || end < 0) {
-    throw new Error("Cannot update docs/security.md: the marks of the kernel table are missing");
+    throw new Error(`Cannot update docs/security.md: it has no kernel table of ${flavor}`);
   }
-  const table = securityTable(kernel, compareConfig(config));
-  return document.slice(0, start + MARKS.start.length) + `\n\n${table}\n\n` + document.slice(end);
+  const shown = flavor === "hardened" ? ["not met", "at run time"] as const : undefined;
+  const table = securityTable(kernel, compareConfig(config), shown);
+  return document.slice(0, start + mark.length) + `\n\n${table}\n\n` + document.slice(end);
 }

@@ -18,6 +18,12 @@ Deno.test("compareConfig() treats a missing option as n", () => {
   assert.deepEqual(results, ["not met", "met", "met"]);
 });
 
+Deno.test("compareConfig() counts the restriction of a missing feature as met", () => {
+  const signed = [{ option: "SIGNED", want: "y", restricts: "MODULES" }];
+  assert.equal(compareConfig("# CONFIG_MODULES is not set\n", signed)[0]?.result, "met");
+  assert.equal(compareConfig("CONFIG_MODULES=y\n", signed)[0]?.result, "not met");
+});
+
 Deno.test("securityTable() starts with the counts and the unmet recommendations", () => {
   const lines = securityTable("6.1", compareConfig("CONFIG_C=y\n", SAMPLE)).split("\n");
   assert.equal(lines[0], "Kernel 6.1: 1 met, 0 set at run time, 2 not met.");

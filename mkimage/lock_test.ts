@@ -3,6 +3,7 @@ import {
   BASE_PACKAGES,
   FIRMWARE_PACKAGES,
   formatLock,
+  KERNEL_SOURCE,
   type Lock,
   lockedPackage,
   parseLock,
@@ -39,7 +40,7 @@ Deno.test("lockedPackage() throws an error with the remedy for a missing package
 Deno.test("packages.lock.json contains all packages of a build", async () => {
   const lock = parseLock(await Deno.readTextFile(LOCK_FILE));
   const { metal, cloud } = lock.kernels;
-  for (const name of [...BASE_PACKAGES, ...FIRMWARE_PACKAGES, metal, cloud]) {
+  for (const name of [...BASE_PACKAGES, ...FIRMWARE_PACKAGES, metal, cloud, KERNEL_SOURCE]) {
     lockedPackage(lock, "debian", name);
   }
   for (const target of TARGETS) {

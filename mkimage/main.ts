@@ -12,9 +12,10 @@ import { chooseComponents, COMPILED_KUBERNETES } from "./components/catalog.ts";
 import { buildCompiledImage } from "./compiled_image.ts";
 import { buildImage } from "./image.ts";
 import { withTemporaryFiles } from "./files.ts";
+import { hardenedKernel, recordBuiltin } from "./kernel/build.ts";
 import { developmentKeys, makeKeys } from "./keys.ts";
 import { DebianArchive, NPM_ARCHIVE, resolveLock } from "./archives.ts";
-import { type Flavor, formatLock, type Lock, parseLock } from "./packages.ts";
+import { type Flavor, FLAVORS, formatLock, type Lock, parseLock } from "./packages.ts";
 import { CACHE, DIST, KEY_DIR, LOCK_FILE, ROOT } from "./paths.ts";
 import {
   images as buildClusterImages,
@@ -30,8 +31,8 @@ import { verifyImage } from "./verify.ts";
 
 const USAGE = `Usage: deno run -A mkimage/main.ts <command>
 
-  image  [--flavor metal|cloud] [--tag TAG] [--output DIR] [--bundle FILE] [--key FILE]
-         [--update-lock] [--fast]
+  image  [--flavor metal|cloud|hardened] [--tag TAG] [--output DIR] [--bundle FILE]
+         [--key FILE] [--update-lock] [--fast]
          Build an image: root filesystem, initramfs, kernel and signed manifest. --fast compresses
          less, for local clusters
   image  --compiled [the flags above]
@@ -48,6 +49,7 @@ const USAGE = `Usage: deno run -A mkimage/main.ts <command>
          Create the image of the Talos Controller Manager, and its manifests
   components [NAME…]
          Build programs from Go modules or C. Default: those that clusters of this release run
+  kernel Compile the kernel of the flavor hardened. It continues an interrupted build
   images [NAME…]
          Create the container images of a cluster. A NAME selects all images that contain it, also
          agnhost and images of Kubernetes ${COMPILED_KUBERNETES.join(", ")}
@@ -63,7 +65,7 @@ const USAGE = `Usage: deno run -A mkimage/main.ts <command>
   verify [DIR] [--key FILE]
          Verify signature, hashes and content of a built image
   security
-         Update the table of kernel options in docs/security.md from the built image
+         Update the table of kernel options in docs/security.md for the flavor of the built image
 
 disk, iso and installer sign for Secure Boot with --secure-boot-key FILE and --secure-boot-cert FILE, an
 RSA key and its certificate in PEM format. --push pushes an image to the registry for local nodes.`;
@@ -82,8 +84,8 @@ async function image(args: string[]): Promise<void> {
       "update-lock": { type: "boolean", default: false },
     },
   });
-  if (values.flavor !== "metal" && values.flavor !== "cloud") {
-    throw new TypeError(`Cannot build flavor "${values.flavor}": it must be metal or cloud`);
+  if (!FLAVORS.includes(values.flavor as Flavor)) {
+    throw new TypeError(`Cannot build flavor "${values.flavor}": use one of ${FLAVORS.join(", ")}`);
   }
   await requireBuildHost();
   await requireNamespaces();
@@ -128,6 +130,15 @@ async function components(names: string[]): Promise<void> {
     await requireTools(["gcc", "pkg-config"]);
   }
   print(componentTable(await buildComponents(chosen, CACHE, progress())));
+}
+
+async function kernel(args: string[]): Promise<void> {
+  parseArgs({ args });
+  await requireBuildHost();
+  await requireTools(["dpkg-deb", "tar", "gcc"]);
+  const built = await hardenedKernel(await readLock(), CACHE, progress());
+  await recordBuiltin(built);
+  print(built.directory);
 }
 
 async function readLock(): Promise<Lock> {
@@ -178,6 +189,7 @@ const COMMANDS: Record<string, (args: string[]) => Promise<unknown>> = {
   installer: async (args) => await installer(await readLock(), args),
   "controller-manager": async (args) => await controllerManager(await readLock(), args),
   components,
+  kernel,
   images,
   registry: async (args) => await registry(await readLock(), args),
   mirror: async (args) => await mirror(await readLock(), args),

@@ -88,7 +88,7 @@ export interface KernelModules {
 /**
  * Returns the modules in the directory `/lib/modules/RELEASE` of a kernel package.
  *
- * @throws {Error} when it has none
+ * @throws {Error} when its directory `kernel` has none. A kernel without modules lacks that one.
  */
 export async function findModules(directory: string): Promise<KernelModules> {
   const files = new Map<string, string>();
@@ -99,13 +99,30 @@ export async function findModules(directory: string): Promise<KernelModules> {
       else if (path.endsWith(".ko")) files.set(nameOfFile(path), path);
     }
   };
-  await walk("kernel");
-  if (files.size === 0) {
+  const isModular = existsSync(join(directory, "kernel"));
+  if (isModular) await walk("kernel");
+  if (isModular && files.size === 0) {
     throw new Error(`Cannot find modules in ${directory}: no file ends with .ko or .ko.xz`);
   }
   const text = await Deno.readTextFile(join(directory, "modules.builtin"));
   const builtin = new Set(text.split("\n").filter((line) => line).map(nameOfFile));
   return { directory, files: new Map([...files].sort(([a], [b]) => a < b ? -1 : 1)), builtin };
+}
+
+/** Returns the modules of the only kernel in an unpacked package. */
+export async function packageModules(directory: string): Promise<KernelModules> {
+  const [release] = await Array.fromAsync(Deno.readDir(join(directory, "lib/modules")));
+  return await findModules(join(directory, "lib/modules", release!.name));
+}
+
+/** Returns the firmware that built-in drivers may request, by driver. */
+export async function builtinFirmware(
+  { directory }: KernelModules,
+): Promise<Map<string, Pick<ModuleInfo, "firmware">>> {
+  const text = await Deno.readTextFile(join(directory, "modules.builtin.modinfo"));
+  const found = text.split("\0").map((entry) => entry.split(".firmware=")).filter((one) => one[1]);
+  const drivers = [...Map.groupBy(found, ([name]) => name!)];
+  return new Map(drivers.map(([name, all]) => [name, { firmware: all.map((one) => one[1]!) }]));
 }
 
 /** Unpacks modules where necessary, and returns their metadata by name. */
@@ -186,10 +203,11 @@ const OPTIONS: Readonly<Record<string, string>> = {
 
 /**
  * Returns the index for `components/modprobe`, which loads the modules that the kernel requests. Each
- * line has a pattern for names and the files to load, separated by tabs.
+ * line has a pattern for names and the files to load, separated by tabs. A built-in module has no
+ * files, so that modprobe succeeds for add-ons that run it.
  */
 export async function requestIndex(kernel: KernelModules, index: ModuleIndex): Promise<string> {
-  const lines: string[] = [];
+  const lines = [...kernel.builtin];
   for (const [name, info] of await readModules(kernel, Object.keys(index.modules))) {
     const files = loadOrder(index, [name]).map((needed) => {
       const options = OPTIONS[needed];

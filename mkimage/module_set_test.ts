@@ -142,8 +142,9 @@ Deno.test("requestIndex() lists the files to load for each module name and each 
     rows.find(([request]) => request === "fs_xfs"),
     ["fs_xfs", ...files.map((file) => `kernel/${file}`)],
   );
+  assert.deepEqual(rows[0], ["crc32"], "a built-in module");
   assert.deepEqual(rows.map(([request]) => request), [
-    ...["crc32c", "crc32c_generic", "crypto_crc32c", "fs_xfs", "libcrc32c"],
+    ...["crc32", "crc32c", "crc32c_generic", "crypto_crc32c", "fs_xfs", "libcrc32c"],
     ...["virtio", "virtio_pci", "virtio_ring", "xfs"],
   ]);
 });

@@ -11,12 +11,21 @@ import {
 
 /**
  * Kernel flavors: `metal` supports physical machines, `cloud` is smaller and only supports virtual
- * ones.
+ * ones, and `hardened` is compiled here, without loadable modules.
  */
-export type Flavor = "metal" | "cloud";
+export const FLAVORS = ["metal", "cloud", "hardened"] as const;
+
+/** A kernel flavor. */
+export type Flavor = typeof FLAVORS[number];
+
+/** A flavor whose kernel Debian has compiled. */
+export type DebianFlavor = Exclude<Flavor, "hardened">;
+
+/** The package with the source of the flavor `hardened`. */
+export const KERNEL_SOURCE = "linux-source-6.12";
 
 /** Metapackages that depend on the current kernel package of each flavor. */
-export const KERNEL_METAPACKAGES: Readonly<Record<Flavor, string>> = {
+export const KERNEL_METAPACKAGES: Readonly<Record<DebianFlavor, string>> = {
   metal: "linux-image-6.12-amd64",
   cloud: "linux-image-6.12-cloud-amd64",
 };
@@ -81,7 +90,7 @@ export interface Locked {
 /** The lock file: all packages that a build may use, by name. */
 export interface Lock {
   /** The kernel package of each flavor. */
-  readonly kernels: Readonly<Record<Flavor, string>>;
+  readonly kernels: Readonly<Record<DebianFlavor, string>>;
   readonly debian: Readonly<Record<string, Locked>>;
   readonly npm: Readonly<Record<string, Locked>>;
 }

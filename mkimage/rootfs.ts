@@ -13,12 +13,11 @@ import {
   layOutPrograms,
   NODE_PROGRAMS,
 } from "./debian_programs.ts";
-import { layOutFirmware } from "./drivers.ts";
+import { firmwareOf, layOutFirmware } from "./drivers.ts";
 import { Tree } from "./files.ts";
 import { layOutHostFiles, layOutModuleIndex } from "./host_files.ts";
 import type { Inputs } from "./archives.ts";
 import { type KernelModules, requestIndex } from "./module_set.ts";
-import { FIRMWARE_PACKAGES } from "./packages.ts";
 import { withoutLanguages, withoutTools } from "./runtime.ts";
 import { DENO_LICENCE, layOutGoLicences, licenceOf } from "./sbom.ts";
 
@@ -143,8 +142,7 @@ async function layOutModules(tree: Tree, parts: RootfsParts): Promise<void> {
   }
   await tree.write(`${directory}/index.json`, JSON.stringify(parts.modules));
   await tree.write(`${directory}/requests`, await requestIndex(parts.kernel, parts.modules));
-  const packages = FIRMWARE_PACKAGES.map((name) => parts.inputs.get(name).directory);
-  await layOutFirmware(tree, parts, packages);
+  await layOutFirmware(tree, parts, firmwareOf(parts.inputs));
 }
 
 async function layOutLicences(tree: Tree, inputs: Inputs): Promise<void> {

@@ -149,7 +149,8 @@ export async function setUp(
   if (emulates) await installEmulator(say);
 }
 
-async function installPackages(
+/** Installs the missing packages. @throws {Error} with the command to run, if that needs root */
+export async function installPackages(
   needed: readonly Requirement[],
   say: (line: string) => void,
 ): Promise<void> {

@@ -11,7 +11,7 @@ import { buildComponents } from "../../mkimage/components/build.ts";
 import { chooseComponents } from "../../mkimage/components/catalog.ts";
 import { cpioArchive, type CpioEntry } from "../../mkimage/initramfs.ts";
 import { fetchDebian } from "../../mkimage/archives.ts";
-import { type Flavor, parseLock } from "../../mkimage/packages.ts";
+import { type DebianFlavor, parseLock } from "../../mkimage/packages.ts";
 import { findModules, indexModules, orderedFiles } from "../../mkimage/module_set.ts";
 import { REQUESTED_MODULES } from "../../mkimage/modules.ts";
 import { CACHE, LOCK_FILE } from "../../mkimage/paths.ts";
@@ -154,7 +154,7 @@ interface Modules {
 async function unpackModules(directory: string): Promise<Modules> {
   const lock = parseLock(await Deno.readTextFile(LOCK_FILE));
   const manifest = JSON.parse(await Deno.readTextFile(`${DIST}manifest.json`));
-  const name = lock.kernels[manifest.flavor as Flavor];
+  const name = lock.kernels[manifest.flavor as DebianFlavor];
   const [kernel] = await fetchDebian([name], lock, CACHE, directory, say);
   const found = join(kernel!.directory, "lib/modules", manifest.kernel);
   return {

@@ -1,6 +1,11 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { ACCEPTED, compareConfig, withKernelTable } from "../../mkimage/kspp.ts";
+import {
+  ACCEPTED,
+  ACCEPTED_IF_HARDENED,
+  compareConfig,
+  withKernelTable,
+} from "../../mkimage/kspp.ts";
 import { DIST, ROOT } from "../../mkimage/paths.ts";
 import { noImage } from "./built.ts";
 
@@ -11,7 +16,9 @@ const test = (name: string, fn: () => Promise<void>) =>
 test("compareConfig() returns exactly the kernel options in ACCEPTED as unmet", async () => {
   const config = await Deno.readTextFile(join(DIST, "kernel-config-amd64"));
   const unmet = compareConfig(config).filter(({ result }) => result === "not met");
-  assert.deepEqual(unmet.map(({ option }) => option).sort(), [...ACCEPTED].sort());
+  const { flavor } = JSON.parse(await Deno.readTextFile(join(DIST, "manifest.json")));
+  const accepted = flavor === "hardened" ? ACCEPTED_IF_HARDENED : ACCEPTED;
+  assert.deepEqual(unmet.map(({ option }) => option).sort(), [...accepted].sort());
 });
 
 test("docs/security.md contains the current table of kernel options (run mkimage security)", async () => {

@@ -16,6 +16,7 @@ const PAGES = [
     "develop",
     "features",
     "from-talos",
+    "hardened",
     "hardware",
     "install",
     "local-clusters",
