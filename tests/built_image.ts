@@ -28,8 +28,12 @@ export function buildReason(
   return undefined;
 }
 
+async function builtFlavor(): Promise<string> {
+  return JSON.parse(await Deno.readTextFile(join(DIST, "manifest.json"))).flavor;
+}
+
 /**
- * Builds the image if it is missing or older than its sources.
+ * Builds the image if it is missing, older than its sources, or not of the flavor `TEST_FLAVOR`.
  *
  * @param fast whether the fast compression of local clusters is enough
  */
@@ -38,7 +42,9 @@ export async function buildImageIfStale(
   { fast = false } = {},
 ): Promise<BuiltImage> {
   const oldest = await oldestOf(PARTS);
+  const flavor = Deno.env.get("TEST_FLAVOR") ?? "metal";
   const why = buildReason(oldest, await newestSource(SOURCES)) ??
+    (await builtFlavor() === flavor ? undefined : `its flavor is not ${flavor}`) ??
     (!fast && await hasFastCompression(DIST)
       ? "it has the fast compression of local clusters"
       : undefined);
@@ -53,7 +59,7 @@ export async function buildImageIfStale(
   }
   say(`building the image: ${why} (minutes on two cores)`);
   const { success } = await new Deno.Command(Deno.execPath(), {
-    args: ["task", "--quiet", "image", ...fast ? ["--fast"] : []],
+    args: ["task", "--quiet", "image", "--flavor", flavor, ...fast ? ["--fast"] : []],
     cwd: ROOT,
     stdin: "null",
   }).spawn().status;

@@ -2,13 +2,13 @@
  * Runs the test suites. Prints the result and the duration of each file. At the end it repeats the errors of
  * all failed tests, and prints the result of each suite, the ten slowest files, and the totals in the last line.
  *
- *     deno run -A tests/run.ts [--all | --long] [suite …]
+ *     deno run -A tests/run.ts [--all | --ci | --long] [suite …]
  *
  * By default it runs the tests for a commit, which take at most ten minutes on two cores: no clusters, and no
  * slow files that a change rarely breaks. One file boots a node, on one core, while the others
  * run. With CI=true it runs all suites, and as many boot tests as fit into the time of CI. `--all` runs
  * everything that a release requires. It is the default for selected suites. `--long` runs the tests that take
- * many minutes.
+ * many minutes. `--ci` selects the files of CI, also of selected suites.
  *
  * The image is built first if it is missing or older than its sources. Tests that this host cannot run are
  * skipped with the reason in their title. With CI=true a skipped image or boot test counts as a failure, and
@@ -242,18 +242,19 @@ export function readArgs(
 ): { readonly size: Size; readonly suites: readonly Suite[] } {
   const names = args.filter((arg) => !arg.startsWith("--"));
   const options = args.filter((arg) => arg.startsWith("--") && arg !== "--");
-  const unknownOption = options.find((option) => !["--all", "--long"].includes(option));
+  const unknownOption = options.find((option) => !["--all", "--ci", "--long"].includes(option));
   if (unknownOption !== undefined) {
-    throw new TypeError(`Cannot use option "${unknownOption}": the options are --all and --long`);
+    throw new TypeError(`Cannot use option "${unknownOption}": use --all, --ci or --long`);
   }
   const unknown = names.find((name) => !SUITES.some((suite) => suite.name === name));
   if (unknown !== undefined) {
     const known = SUITES.map(({ name }) => name).join(", ");
     throw new TypeError(`Cannot run suite "${unknown}": the suites are ${known}`);
   }
-  const all = names.length > 0 || options.includes("--all");
+  const asCi = options.includes("--ci");
+  const all = (names.length > 0 && !asCi) || options.includes("--all");
   return {
-    size: options.includes("--long") ? "long" : all ? "all" : ci ? "ci" : "quick",
+    size: options.includes("--long") ? "long" : all ? "all" : ci || asCi ? "ci" : "quick",
     suites: names.length ? SUITES.filter(({ name }) => names.includes(name)) : SUITES,
   };
 }

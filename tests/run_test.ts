@@ -17,11 +17,12 @@ Deno.test("readArgs() runs all tests of a selected suite, and its long ones with
   assert.equal(size, "all");
   assert.deepEqual(suites.map(({ name }) => name), ["unit", "boot"]);
   assert.equal(readArgs(["boot", "--long"], true).size, "long");
+  assert.equal(readArgs(["boot", "--ci"]).size, "ci");
 });
 
 Deno.test("readArgs() rejects an unknown suite and an unknown option", () => {
   assert.throws(() => readArgs(["bot"]), /Cannot run suite "bot": the suites are unit, spec/);
-  assert.throws(() => readArgs(["--fast"]), /Cannot use option "--fast": the options are --all/);
+  assert.throws(() => readArgs(["--fast"]), /Cannot use option "--fast": use --all/);
 });
 
 Deno.test("readArgs() returns suites whose paths exist", async () => {

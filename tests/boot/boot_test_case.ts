@@ -24,6 +24,14 @@ export function imageSkipReason(): string | undefined {
   return undefined;
 }
 
+/** Returns why a test of kernel modules does not apply to the built image, or undefined. */
+export function lacksModules(): string | undefined {
+  if (imageSkipReason() !== undefined) return undefined;
+  const manifest = Deno.readTextFileSync(new URL("../../dist/manifest.json", import.meta.url));
+  const { flavor } = JSON.parse(manifest);
+  return flavor === "hardened" ? "the flavor hardened has no kernel modules" : undefined;
+}
+
 const skipReason = missing();
 /** Whether this run includes the long tests. */
 const long = Deno.env.get("TEST_SIZE") === "long";

@@ -7,6 +7,7 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { lacksProgram } from "$ffi/testing.ts";
 import { formatWithMarker, markWiping, openBlockFile, readGpt } from "$lib/disk/mod.ts";
+import { EMULATED_ARGUMENTS } from "../../cmd/talosctl/cluster/qemu.ts";
 import { bootTest } from "./boot_test_case.ts";
 import { diskSkipReason, freshFirmware, openPartition } from "./disk_image.ts";
 import { BOOTED, sharedDiskNode } from "./disk_node.ts";
@@ -72,10 +73,9 @@ bootTest("a configuration turns the machine into a node with /var on EPHEMERAL",
   assert.match(mounts, /^\/dev\/vda4 \/var xfs rw,/m);
   assert.match(mounts, /^\/dev\/vdb1 \/var\/mnt\/small xfs rw,.*noatime/m);
   assert.match(await user.print(["mounts"]), / \/dev\/vdb2 .* \/var\/mnt\/rest$/m);
-  assert.match(
-    await user.print(["read", "/proc/cmdline"]),
-    / talos\.platform=metal console=tty0 console=ttyS0 pti=auto tsc=nowatchdog highres=off$/m,
-  );
+  const cmdline = (await user.print(["read", "/proc/cmdline"])).trimEnd();
+  const last = ` talos.platform=metal console=tty0 console=ttyS0 ${EMULATED_ARGUMENTS.join(" ")}`;
+  assert.ok(cmdline.endsWith(last), cmdline);
 }, { unless });
 
 bootTest(

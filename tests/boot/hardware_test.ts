@@ -1,7 +1,7 @@
 /** Tests drivers and their kernel arguments on a machine with unusual devices. */
 import assert from "node:assert/strict";
 import { applyPatch } from "$lib/config/mod.ts";
-import { bootTest } from "./boot_test_case.ts";
+import { bootTest, lacksModules } from "./boot_test_case.ts";
 import { BOOTED } from "./disk_node.ts";
 import { BOOT_MS, EVENT_MS, type Node, startNode, textOf, until } from "./node.ts";
 import { Talosctl } from "./talosctl.ts";
@@ -24,7 +24,7 @@ const MACHINE = [
   ...["-device", "dc390,addr=0x12"],
   ...["-m", "1024,slots=1,maxmem=2G"],
 ];
-const long = { size: "long" } as const;
+const long = { size: "long", unless: lacksModules() } as const;
 
 let node: Node;
 

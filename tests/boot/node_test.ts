@@ -18,7 +18,7 @@ import {
 } from "$lib/pki/mod.ts";
 import { badCredentials, credentialOptions } from "../conformance/credentials.ts";
 import { allPass, pythonClient, pythonMissing } from "../conformance/python.ts";
-import { bootTest } from "./boot_test_case.ts";
+import { bootTest, lacksModules } from "./boot_test_case.ts";
 import {
   BOOT_MS,
   builtManifest,
@@ -202,10 +202,22 @@ bootTest(
     assert.match(status, /^CapBnd:\t0{16}$/m);
     assert.match(status, /^NoNewPrivs:\t1$/m);
     assert.doesNotMatch(status, /^Uid:\t0\t/m);
-    assert.equal((await read("/sys/module/module/parameters/sig_enforce")).trim(), "Y");
     assert.equal((await read("/proc/sys/kernel/kptr_restrict")).trim(), "2");
   },
 );
+
+bootTest("the kernel loads only signed modules", async () => {
+  assert.equal(await read("/sys/module/module/parameters/sig_enforce"), "Y\n");
+}, { unless: lacksModules() });
+
+if (lacksModules()) {
+  bootTest("the kernel cannot load modules, and has started the watchdog", async () => {
+    await assert.rejects(read("/proc/modules"), /no such file/i);
+    const output = await node.vm.console();
+    assert.match(output, /hardware watchdog is active/);
+    assert.doesNotMatch(output, /unsigned kernel modules|problem hardware\.|WARNING: CPU/);
+  });
+}
 
 bootTest("the default kernel arguments take effect, also for modules", async () => {
   assert.equal(await read("/sys/module/nvme_core/parameters/io_timeout"), "4294967295\n");

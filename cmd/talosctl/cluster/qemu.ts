@@ -25,9 +25,15 @@ export const EMULATED_CPU = "Nehalem,model=28,+avx,+xsave,+xsaveopt,+sha-ni,+rdr
  * times slower. `tsc=nowatchdog` keeps the TSC as the clock: on a busy host, the kernel would consider it
  * unstable and use the HPET, which is a slow emulated device. `highres=off` limits timers to 250 Hz: Go programs
  * sleep for 20 µs thousands of times per second, and each context switch is expensive. Kubernetes starts in
- * 150 instead of 210 seconds with it.
+ * 150 instead of 210 seconds with it. Without `init_on_free=0`, the flavor `hardened` would first
+ * clear all memory, which takes seconds.
  */
-export const EMULATED_ARGUMENTS: readonly string[] = ["pti=auto", "tsc=nowatchdog", "highres=off"];
+export const EMULATED_ARGUMENTS: readonly string[] = [
+  "init_on_free=0",
+  "pti=auto",
+  "tsc=nowatchdog",
+  "highres=off",
+];
 
 /**
  * Returns QEMU's options for emulation. The code that it translates while Kubernetes starts needs 2 GB. With the
