@@ -52,6 +52,9 @@ Deno.test("serviceSource() names the service that keeps exiting as the cause for
   await using world = new ControllerHarness(sourcesController([serviceSource(services)]));
   services.start();
   assert.equal((await world.until(ProblemResource, "service.exited/a"))?.detail, "unknown flag");
+  // The controller writes and removes one problem after the other.
+  const ids = ["service.exited/a", "service.down/a", "service.down/b"];
+  for (const id of ids) await world.until(ProblemResource, id);
   const found = await currentProblems(world.state, { unconfirmed: true });
   assert.deepEqual(found.map(({ id, explains }) => [id, ...explains]), [
     ["service.down/a", "service.down/b"],
@@ -60,7 +63,7 @@ Deno.test("serviceSource() names the service that keeps exiting as the cause for
   ]);
   isBroken = false;
   await services.waitUp(["b"]);
-  await world.until(ProblemResource, "service.down/b", isGone);
+  for (const id of ids) await world.until(ProblemResource, id, isGone);
   assert.deepEqual(await currentProblems(world.state, { unconfirmed: true }), []);
   await services.stop();
 });

@@ -112,9 +112,10 @@ Deno.test("processRunner() kills a process that ignores SIGTERM after the grace 
 });
 
 Deno.test("processRunner() does not wait for a grandchild that holds the output open", async () => {
-  const { manager, lines } = setup("sleep 20 & echo $!; exit 1");
+  // It outlasts the time limit of eventually().
+  const { manager, lines } = setup("sleep 90 & echo $!; exit 1");
   manager.start();
-  await eventually(() => lines().length === 2);
+  await eventually(() => lines().length >= 2);
   await manager.stop();
   for (const line of lines()) {
     assert.match(line, /^\d+$/);
