@@ -6,6 +6,7 @@ import {
   encryptionFault,
   formatPath,
   isOtherCluster,
+  isUnder,
   type MachineConfig,
   type MachineSection,
   type PatchOperation,
@@ -143,6 +144,12 @@ export async function lastingPartOf(
   }
 }
 
+/** Nodes never delete objects, because their replacements often have the same names. */
+const ADD_ON_OBJECTS = [
+  ["proxy", "daemonset/kube-proxy"],
+  ["coreDNS", "deployment/coredns service/kube-dns"],
+] as const;
+
 /** Returns what users must know about a change that is accepted. */
 export async function changeWarnings(
   { savedConfig: { available, isClosed, fault = NO_VOLUME }, hasSource }: AdmissionDeps,
@@ -158,6 +165,14 @@ export async function changeWarnings(
     const isLate = mode === "immediate" && isForReboot(change);
     return isLate ? `${field}: the change takes effect with the next reboot, without a trial` : [];
   });
+  for (const [name, objects] of ADD_ON_OBJECTS) {
+    const isSwitched = plan.some(({ path }) => isUnder(["cluster", name, "disabled"], path));
+    if (!isSwitched || !next.config.cluster[name]?.disabled) continue;
+    warnings.push(
+      `cluster.${name}.disabled: its pods keep running; once all control planes have this ` +
+        `setting, run 'kubectl -n kube-system delete ${objects}'`,
+    );
+  }
   if (mode === "immediate" && !available && !isClosed) {
     warnings.push(`the change is only in memory, and the next reboot loses it: ${fault}`);
   } else if (mode === "immediate" && !next.config.persist && await hasSource?.()) {

@@ -208,6 +208,18 @@ Deno.test("ConfigChanges.apply() warns that the next boot loses a change with pe
   assert.match(warnings.join(), /the next boot replaces this change/);
 });
 
+Deno.test("ConfigChanges says once how to delete disabled add-ons", async () => {
+  const { text, config: { cluster, ...rest } } = await testConfig();
+  const off = { ...cluster, proxy: { disabled: true }, coreDNS: { disabled: true } };
+  const { changes } = nodeWith(text);
+  const warningsOf = async (clusterName: string) => {
+    const next = encodeConfig({ ...rest, cluster: { ...off, clusterName } });
+    return (await changes.apply(bytes(next), "immediate")).warnings.join("\n");
+  };
+  assert.match(await warningsOf("a"), /delete daemonset\/kube-proxy'\n.* deployment\/coredns /);
+  assert.equal(await warningsOf("b"), "");
+});
+
 Deno.test("ConfigChanges warns that changes of cluster.etcd need a reboot, and reboots in try()", async () => {
   const { text, config: { cluster, ...rest } } = await testConfig();
   const etcd = { ...cluster.etcd!, extraArgs: { "election-timeout": "5000" } };

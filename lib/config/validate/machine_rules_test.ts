@@ -38,6 +38,14 @@ Deno.test("withoutEffect.check() warns about /etc/hosts when its path has a dot 
   assert.match(messagesOf(withoutEffect, "append", "/etc/./hosts"), /extraHostEntries/);
 });
 
+Deno.test("withoutEffect.check() warns about the kubelet's periods for a shutdown", () => {
+  const { machine, ...rest } = withFile("create", "/var/a");
+  const kubelet = { extraConfig: { shutdownGracePeriod: "45s", maxPods: 5 } };
+  const config = { ...rest, machine: { ...machine, kubelet } } as unknown as MachineConfig;
+  const paths = [...withoutEffect.check(config, { mode: "metal" })].map(({ path }) => path.at(-1));
+  assert.deepEqual(paths, ["shutdownGracePeriod"]);
+});
+
 Deno.test("currentConfig() removes dot segments and double slashes from the path of a file", () => {
   const pathOf = (op: string, path: string) =>
     currentConfig(withFile(op, path)).config.machine.files?.[0]?.path;

@@ -142,6 +142,7 @@ export const withoutEffect: Rule = {
     "machine.type": "Without one, the machine is a worker.",
     "machine.install.extraKernelArgs": "An invalid `ip=` is ignored.",
     "machine.install.bootloader": "`false` has no effect: a boot loader is always installed.",
+    "machine.kubelet.extraConfig": "`shutdownGracePeriod` and related fields have no effect.",
     "machine.registries.mirrors.<host>.endpoints": "A path contains `/v2`.",
     "machine.registries.config": "For a mirror with its own port, the host needs this port, too.",
     "machine.registries.config.<host>.auth.password": "Needs `username`.",
@@ -191,6 +192,11 @@ export const withoutEffect: Rule = {
       for (const fault of ipArguments(KernelCmdline.parse(text)).faults) {
         yield violation(["machine", "install", "extraKernelArgs", i], `${fault}, it is ignored`);
       }
+    }
+    for (const key of Object.keys(machine.kubelet?.extraConfig ?? {})) {
+      if (!key.startsWith("shutdownGracePeriod")) continue;
+      const what = "no effect, the node gives each pod its terminationGracePeriodSeconds";
+      yield violation(["machine", "kubelet", "extraConfig", key], what);
     }
     yield* pathsWithoutApi(machine.registries);
     yield* otherPorts(machine.registries);
