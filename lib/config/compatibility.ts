@@ -43,7 +43,7 @@ export function currentConfig(config: MachineConfig): CurrentConfig {
   replaceTalosImages(current, note);
   renameScheduling(current);
   dropObsoleteFlags(current, notes);
-  dropObsoleteGates(current, note);
+  dropObsoleteGates(current, notes);
   dropMaskSizes(current, note);
   dropMissingFiles(current, note);
   dropMountOptions(current, note);
@@ -160,17 +160,29 @@ function dropObsoleteFlags(config: Mutable<MachineConfig>, notes: Violation[]): 
 }
 
 /** The same for the feature gates in the kubelet's file. */
-function dropObsoleteGates(config: Mutable<MachineConfig>, note: Note): void {
+function dropObsoleteGates(config: Mutable<MachineConfig>, notes: Violation[]): void {
   const given = config.machine.kubelet?.extraConfig?.featureGates;
   if (!isMapping(given)) return;
   const tag = /:v(\d+\.\d+)/.exec(configuredImages(config as MachineConfig).kubelet)?.[1];
   if (tag === undefined) return;
-  const { gates, minor } = programOptions("kubelet", tag);
-  for (const name of Object.keys(given).filter((name) => gates.removed.has(name))) {
-    Reflect.deleteProperty(given, name);
-    const path = ["machine", "kubelet", "extraConfig", "featureGates", name];
-    note(path, `ignored, because Kubernetes ${minor} no longer has this gate`);
+  for (const found of obsoleteKubeletGates(config as MachineConfig, tag)) {
+    Reflect.deleteProperty(given, found.path.at(-1)!);
+    notes.push(found);
   }
+}
+
+/** Returns the gates in the kubelet's file that `version` lacks, or locks to another value. */
+export function obsoleteKubeletGates({ machine }: MachineConfig, version: string): Violation[] {
+  const given = machine.kubelet?.extraConfig?.featureGates;
+  if (!isMapping(given)) return [];
+  const { gates, lockedGates, minor } = programOptions("kubelet", version);
+  return Object.entries(given).flatMap(([name, value]) => {
+    const cause = gates.removed.has(name)
+      ? "no longer has this gate"
+      : lockedGates.has(`${name}=${!value}`) && `always sets it to ${!value}`;
+    const path = ["machine", "kubelet", "extraConfig", "featureGates", name];
+    return cause ? violation(path, `ignored, because Kubernetes ${minor} ${cause}`) : [];
+  });
 }
 
 /**

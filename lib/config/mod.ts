@@ -70,6 +70,7 @@ export {
 } from "./generate/images.ts";
 export { kubePrismPort, kubePrismUrl } from "./kubeprism.ts";
 export { programOptions } from "./kubernetes/options.ts";
+export { lostSettings } from "./kubernetes/upgrade.ts";
 export { parseQuantity, type Taint, taintOf } from "./kubernetes/values.ts";
 export { KUBERNETES_RELEASES } from "./kubernetes/releases.ts";
 export { configuredImages, configuredKubernetes } from "./kubernetes/versions.ts";

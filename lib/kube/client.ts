@@ -82,6 +82,25 @@ export class KubeClient implements Disposable {
     await withKubeErrors("use the API server", () => this.#http.text("GET", "/readyz", call));
   }
 
+  /** Returns the labels of each series of one of the API server's metrics. */
+  async metric(name: string, call: KubeCall = {}): Promise<Record<string, string>[]> {
+    const series: Record<string, string>[] = [];
+    await withKubeErrors("read the metrics of the API server", async () => {
+      const lines = this.#http.lines("GET", "/metrics", { ...call, idleMs: TIMEOUT_MS });
+      for await (const line of lines) {
+        if (!line.startsWith(`${name}{`)) continue;
+        const labels = line.matchAll(/(\w+)="([^"]*)"/g).map(([, key, value]) => [key, value]);
+        series.push(Object.fromEntries(labels));
+      }
+    });
+    return series;
+  }
+
+  /** Returns the types of an API version, or none if the server does not have it. */
+  async types(apiVersion: string, { signal }: KubeCall = {}): Promise<ResourceType[]> {
+    return [...(await this.#discovery.load(apiVersion, signal)).values()];
+  }
+
   /** Returns an object, or undefined when it does not exist. */
   async find<T = KubeObject>(
     type: ResourceType,
@@ -275,12 +294,13 @@ class Discovery {
   ): Promise<ResourceType | undefined> {
     const known = this.#groups.get(apiVersion)?.get(kind);
     if (known) return known;
-    const group = await this.#load(apiVersion, signal);
+    const group = await this.load(apiVersion, signal);
     this.#groups.set(apiVersion, group);
     return group.get(kind);
   }
 
-  async #load(apiVersion: string, signal?: AbortSignal): Promise<Map<string, ResourceType>> {
+  /** Returns the types of an API version by their kinds. */
+  async load(apiVersion: string, signal?: AbortSignal): Promise<Map<string, ResourceType>> {
     const types = new Map<string, ResourceType>();
     try {
       const { resources } = await withKubeErrors(

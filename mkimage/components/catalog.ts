@@ -163,9 +163,6 @@ const SHARED = kubernetesFolder(KUBERNETES_VERSION);
 export const COMPILED_KUBERNETES: readonly string[] = KUBERNETES_RELEASES
   .map(({ version }) => version);
 
-/** The minor release before the default, for long tests of upgrades. */
-export const OLDER_KUBERNETES: string = COMPILED_KUBERNETES.at(-2)!;
-
 /** Packages with version variables. */
 const VERSION_PACKAGES = ["k8s.io/component-base/version", "k8s.io/client-go/pkg/version"];
 

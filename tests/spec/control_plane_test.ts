@@ -168,6 +168,8 @@ testsWith(...CONTROL_PLANE)(
         },
       });
       router.service(ResourceService, {
+        // The node has no changes on trial.
+        async *list() {},
         get: (_request, { requestHeader }) => ({
           messages: responsesPerNode(requestHeader, {
             definition: { metadata: { id: "machineconfigs.config.talos.dev" } },
@@ -213,6 +215,14 @@ testsWith(...CONTROL_PLANE)(
       const pods = JSON.stringify((await kube.list(TYPES.pods, KUBE_SYSTEM)).items);
       assert.doesNotMatch(pods, /"image":"[^"]*v1\.35\.3/);
       assert.match(run.stdout, /successfully updated\n$/);
+    });
+
+    await test.step("KubeClient reads metrics and the types of an API", async () => {
+      await kube.list(TYPES.endpoints);
+      const series = await kube.metric("apiserver_requested_deprecated_apis");
+      assert.ok(series.some((one) => one.resource === "endpoints" && one.removed_release === ""));
+      assert.ok((await kube.types("apps/v1")).some(({ plural }) => plural === "daemonsets"));
+      assert.deepEqual(await kube.types("scheduling.k8s.io/v1alpha2"), []);
     });
 
     await test.step("etcd snapshot saves the data of etcd with its checksum", async () => {

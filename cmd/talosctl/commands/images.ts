@@ -8,6 +8,7 @@ import {
   isControlPlane,
   KUBERNETES_VERSION,
   type KubernetesImages,
+  lostSettings,
   parseConfig,
   type PatchOperation,
   SUPPORTED_KUBERNETES,
@@ -89,6 +90,31 @@ export function changeImage(
   return { before, after, text };
 }
 
+/** What an upgrade means for one node. */
+export interface NodeUpgrade {
+  /** The images of the components that the node runs, in upgrade order. */
+  readonly images: ReadonlyMap<Component, Pick<ImageChange, "before" | "after">>;
+  /** One line for each setting that the new release would ignore. */
+  readonly lost: readonly string[];
+  /** The configuration after the last step. */
+  readonly text: string;
+}
+
+/** Plans the upgrade of a node with this configuration. */
+export function nodeUpgrade(text: string, to: KubernetesRelease): NodeUpgrade {
+  const { config, components, images } = readImages(text);
+  const changes = components.filter((one) => one !== PROXY || !config.cluster.proxy?.disabled)
+    .map((component) => {
+      const before = images[component.image];
+      return [component, { before, after: retagged(before, `v${releaseText(to)}`) }] as const;
+    });
+  return {
+    images: new Map(changes),
+    lost: lostSettings(config, releaseText(to)).map(({ message }) => message),
+    text: changes.reduce((done, [component, { after }]) => withImage(done, component, after), text),
+  };
+}
+
 type Sections = Readonly<Record<string, { readonly image?: string } | undefined>>;
 
 /** Returns the components of a node, their sections as written, and the images that it runs. */
@@ -98,6 +124,7 @@ function readImages(text: string) {
     throw new Error(`Cannot read the machine configuration: ${errors[0]?.message ?? ""}`);
   }
   return {
+    config,
     components: isControlPlane(config) ? [...CONTROL_PLANE, PROXY, KUBELET] : [KUBELET],
     named: ({ section: [top, name] }: Component) => (raw[top] as Sections | undefined)?.[name],
     images: configuredImages(currentConfig(config).config),
@@ -121,7 +148,7 @@ export function retagged(image: string, tag: string): string {
 
 /** Returns the release in the tag of an image, or undefined. */
 export function imageRelease(image: string): string | undefined {
-  return /:v?(\d+\.\d+\.\d+)(?:@.*)?$/.exec(image)?.[1];
+  return /:v?(\d+\.\d+\.\d+)(?:[-+][\w.+-]*)?(?:@.*)?$/.exec(image)?.[1];
 }
 
 /** A Kubernetes release. */

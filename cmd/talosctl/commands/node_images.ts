@@ -11,7 +11,7 @@ const NAMESPACE = {
   }),
 };
 /** The node gives up a pull after this time, too. */
-const PULL_MS = 30 * 60_000;
+export const PULL_MS = 30 * 60_000;
 
 function namespaceOf(name: string): ImageNamespace {
   return name === "system" ? ImageNamespace.NS_SYSTEM : ImageNamespace.NS_CRI;

@@ -1,21 +1,15 @@
 /** Upgrades the Kubernetes components of a cluster, node by node. */
 import { flag, parseDurationMs } from "$lib/cli/mod.ts";
 import { KUBERNETES_VERSION } from "$lib/config/mod.ts";
-import {
-  condition,
-  isNode,
-  type KubeNode,
-  type KubePod,
-  kubeReader,
-  type Members,
-  membersOf,
-  podReady,
-} from "$lib/health/mod.ts";
+import { condition, isNode, kubeReader, type Members, podReady } from "$lib/health/mod.ts";
 import { type KubeClient, TYPES } from "$lib/kube/mod.ts";
+import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
+import { ImageNamespace, MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
-import { type NodeFailure, NodesError } from "../client/errors.ts";
+import { isNotFound, type NodeFailure, NodesError } from "../client/errors.ts";
+import { readChanges } from "../config_verdict.ts";
 import { KubeAccess } from "./health.ts";
-import { machineConfigOf, type NodeConfig, refusalText } from "../machine_configs.ts";
+import { machineConfigOf, refusalText } from "../machine_configs.ts";
 import { command, type Session } from "../session.ts";
 import { localKubernetes } from "../cluster/state.ts";
 import {
@@ -23,24 +17,32 @@ import {
   type Component,
   CONTROL_PLANE,
   type ImageChange,
-  imageRelease,
   KUBELET,
   type KubernetesRelease,
   parseKubernetesRelease,
-  pathFault,
   PROXY,
   releaseText,
 } from "./images.ts";
+import { PULL_MS } from "./node_images.ts";
+import { removedApis } from "./removed_apis.ts";
+import {
+  type CheckDeps,
+  prepareUpgrade,
+  quoted,
+  type UpgradeOptions,
+} from "./upgrade_k8s_checks.ts";
 import { waitUntil } from "../upgrade_wait.ts";
 
 /** `talosctl upgrade-k8s` */
 export const upgradeK8sCommand = command({
   description:
     `Command runs upgrade of Kubernetes components between specified versions, node by node.
+It first checks for removed APIs and flags, and pulls the new images.
 Run the command again to continue an interrupted upgrade.`,
   flags: {
-    dryRun: flag.boolean("print what would be changed, change nothing"),
+    dryRun: flag.boolean("run the checks and print what would be changed, change nothing"),
     endpoint: flag.string("the cluster control plane endpoint"),
+    force: flag.boolean("upgrade even if the cluster uses removed APIs, flags or feature gates"),
     from: flag.string("the Kubernetes control plane version to upgrade from", { required: true }),
     to: flag.string("the Kubernetes control plane version to upgrade to", {
       fallback: KUBERNETES_VERSION,
@@ -49,11 +51,12 @@ Run the command again to continue an interrupted upgrade.`,
       fallback: parseDurationMs("15m"),
     }),
   },
-  async run({ from, to, dryRun, endpoint, waitTimeout }, session: Session) {
+  async run({ from, to, dryRun, force, endpoint, waitTimeout }, session: Session) {
     const options = {
       from: parseKubernetesRelease(from),
       to: parseKubernetesRelease(to),
       dryRun,
+      force,
       timeoutMs: waitTimeout,
       signal: session.signal,
     };
@@ -61,16 +64,34 @@ Run the command again to continue an interrupted upgrade.`,
     const client = (await session.client()).withoutNodes();
     using access = new KubeAccess(client, endpoint || await localKubernetes(session));
     const kube = await access.client();
-    await upgradeKubernetes(depsOf(session, client, kube), options);
+    await upgradeKubernetes(depsOf(session, client, kube, options.to), options);
   },
 });
 
 const PROXY_DAEMON_SET = { namespace: "kube-system", name: "kube-proxy" };
 
-function depsOf({ out, signal }: Session, client: Client, kube: KubeClient): UpgradeDeps {
+function depsOf(
+  { out, signal }: Session,
+  client: Client,
+  kube: KubeClient,
+  to: KubernetesRelease,
+): UpgradeDeps {
   const reader = kubeReader(kube, signal);
   return {
     config: (node) => machineConfigOf(client, node),
+    async isOnTrial(node) {
+      const changes = await readChanges(client.only(node)).catch((error) => {
+        if (!isNotFound(error)) throw error;
+      });
+      return changes?.some(({ state }) => state === "trial") ?? false;
+    },
+    async validate(node, text) {
+      const request = { data: new TextEncoder().encode(text), immediate: true };
+      await client.only(node).unary(ConfigurationService.method.check, request)
+        .catch(unlessUnimplemented);
+    },
+    pull: (node, image, store) => pull(client.only(node), image, store),
+    removedApis: (from) => removedApis(kube, { from, to }, { signal }),
     nodes: () => reader.nodes(),
     pods: () => reader.pods("tier=control-plane"),
     proxy: () => kube.find<DaemonSet>(TYPES.daemonSets, PROXY_DAEMON_SET, { signal }),
@@ -82,85 +103,48 @@ function depsOf({ out, signal }: Session, client: Client, kube: KubeClient): Upg
   };
 }
 
-/** Dependencies of an upgrade. */
-export interface UpgradeDeps {
-  config(node: string): Promise<NodeConfig>;
-  nodes(): Promise<readonly KubeNode[]>;
-  /** Returns the pods of the control plane. */
-  pods(): Promise<readonly KubePod[]>;
+/** Ignores that a node of an older release lacks a call. The upgrade also works without it. */
+function unlessUnimplemented(error: unknown): void {
+  const reasons = error instanceof NodesError
+    ? error.failures.map(({ reason }) => reason)
+    : [error];
+  if (!reasons.every((reason) => /code = Unimplemented /.test(`${reason}`))) throw error;
+}
+
+/** Pulls an image, unless the node has it and only the registry is missing. */
+async function pull(client: Client, reference: string, store: "pods" | "system"): Promise<void> {
+  const { imageList, imagePull } = MachineService.method;
+  const namespace = store === "pods" ? ImageNamespace.NS_CRI : ImageNamespace.NS_SYSTEM;
+  try {
+    await client.unary(imagePull, { namespace, reference }, { timeoutMs: PULL_MS });
+  } catch (error) {
+    const images = await Array.fromAsync(client.stream(imageList, { namespace })).catch(() => []);
+    if (!images.some(({ message }) => message.name === reference)) unlessUnimplemented(error);
+  }
+}
+
+/** The calls that an upgrade makes to a cluster. */
+export interface UpgradeDeps extends CheckDeps {
   /** Returns the DaemonSet of kube-proxy, or undefined if it is disabled. */
   proxy(): Promise<DaemonSet | undefined>;
   setProxyImage(container: string, image: string): Promise<void>;
-  say(line: string): void;
-}
-
-/** Options for an upgrade. */
-export interface UpgradeOptions {
-  readonly from: KubernetesRelease;
-  readonly to: KubernetesRelease;
-  readonly dryRun: boolean;
-  /** Timeout for one component on one node. */
-  readonly timeoutMs: number;
-  readonly signal: AbortSignal;
-  readonly pollMs?: number;
 }
 
 /**
  * Upgrades Kubernetes by component and node: changes the image in the configuration and waits for
- * the new version. Skips finished steps, so that an interrupted upgrade can continue.
+ * the new version. Skips finished steps, so that an interrupted upgrade can continue. No component
+ * may be newer than any API server, so these are first.
  *
  * @throws {Error} with the last status of a component that is not updated in time
  */
 export async function upgradeKubernetes(deps: UpgradeDeps, options: UpgradeOptions): Promise<void> {
-  const fault = pathFault(options.from, options.to);
-  if (fault) throw new Error(fault);
-  const nodes = await deps.nodes();
-  const members = membersOf(nodes);
-  if (members.controlPlane.length === 0) {
-    throw new Error("Cannot upgrade Kubernetes: it has no control plane nodes");
-  }
-  await checkRunning(deps, options);
-  deps.say(`discovered control plane nodes ${quoted(members.controlPlane)}`);
-  if (members.workers.length > 0) deps.say(`discovered worker nodes ${quoted(members.workers)}`);
-  // Check this first, or the upgrade could stop with different versions on the control planes.
-  const unreadable = await unreadableConfigs(deps, options, members.controlPlane);
-  if (unreadable.length > 0) throw new NodesError(unreadable);
+  const members = await prepareUpgrade(deps, options);
   for (const component of CONTROL_PLANE) {
     deps.say(`updating "${component.name}" to version "${releaseText(options.to)}"`);
     for (const node of members.controlPlane) await upgradePod(deps, options, component, node);
   }
   await upgradeProxy(deps, options, members);
   await upgradeKubelets(deps, options, members);
-}
-
-/** Returns the nodes whose configuration cannot be read, for example because they are down. */
-async function unreadableConfigs(
-  deps: UpgradeDeps,
-  { signal }: UpgradeOptions,
-  nodes: readonly string[],
-): Promise<NodeFailure[]> {
-  const failures: NodeFailure[] = [];
-  for (const node of nodes) {
-    await deps.config(node).catch((error) => {
-      signal.throwIfAborted();
-      failures.push({ node, reason: `Cannot upgrade Kubernetes: ${refusalText(error)}` });
-    });
-  }
-  return failures;
-}
-
-function quoted(names: readonly string[]): string {
-  return `[${names.map((name) => `"${name}"`).join(" ")}]`;
-}
-
-/** Checks the upgrade path from the running version, in case `--from` is wrong. */
-async function checkRunning(deps: UpgradeDeps, { to }: UpgradeOptions): Promise<void> {
-  for (const { metadata, spec } of await deps.pods()) {
-    const running = imageRelease(spec?.containers?.[0]?.image ?? "");
-    if (!running) continue;
-    const fault = pathFault(parseKubernetesRelease(running), to);
-    if (fault) throw new Error(`Cannot upgrade ${metadata.name}: ${fault}`);
-  }
 }
 
 async function upgradePod(
@@ -250,11 +234,13 @@ async function upgradeKubelets(
   const skipped: NodeFailure[] = [];
   for (const node of [...members.controlPlane, ...members.workers]) {
     const say = (line: string): void => deps.say(` > "${node}": ${line}`);
-    const [failure] = await unreadableConfigs(deps, options, [node]);
-    if (failure) {
+    try {
+      await deps.config(node);
+    } catch (error) {
+      options.signal.throwIfAborted();
       // The other nodes do not depend on it.
       say("skipped, run the command again when the node is up");
-      skipped.push(failure);
+      skipped.push({ node, reason: `Cannot upgrade Kubernetes: ${refusalText(error)}` });
       continue;
     }
     if (!await patchKubelet(deps, options, node)) {

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { parse } from "yaml";
+import { parse, stringify } from "yaml";
 import type { KubeNode, KubePod } from "$lib/health/mod.ts";
 import { readyNode, readyPod } from "$lib/health/testing.ts";
 import { kubernetesImages } from "$lib/config/mod.ts";
@@ -45,7 +45,8 @@ class Cluster implements UpgradeDeps {
   down = "";
   /** A comment in the configurations that are saved for the next boot. */
   pending = "";
-  readonly #configs = new Map([
+  readonly pulled: string[] = [];
+  readonly configs = new Map([
     ["10.0.0.1", CONFIG("controlplane")],
     ["10.0.0.2", CONFIG("controlplane")],
     ["10.0.0.3", CONFIG("join")],
@@ -58,20 +59,36 @@ class Cluster implements UpgradeDeps {
     return Promise.resolve({
       node,
       named: true,
-      text: this.#configs.get(node) ?? "",
-      textOfNextBoot: () => Promise.resolve(`${this.pending}${this.#configs.get(node) ?? ""}`),
+      text: this.configs.get(node) ?? "",
+      textOfNextBoot: () => Promise.resolve(`${this.pending}${this.configs.get(node) ?? ""}`),
       apply: (text: string, mode: { immediate: boolean; onReboot: boolean }) => {
         if (/kubelet/.test(text) && this.kubeletWaitsForReboot && mode.immediate) {
           throw new Error("this config change can't be applied in immediate mode");
         }
-        const before = sectionsOf(this.#configs.get(node) ?? "");
+        const before = sectionsOf(this.configs.get(node) ?? "");
         const added = sectionsOf(text).filter((name) => !before.includes(name));
         this.applied.push(`${node} ${added.join()}`);
-        this.#configs.set(node, text);
+        this.configs.set(node, text);
         this.#podQueries = 0;
         return Promise.resolve();
       },
     });
+  }
+
+  isOnTrial = (_node: string) => Promise.resolve(false);
+  validate = (_node: string, _text: string) => Promise.resolve();
+  removedApis = (): Promise<string[]> => Promise.resolve([]);
+
+  pull(node: string, image: string, store: string): Promise<void> {
+    assert.deepEqual(this.applied, []);
+    this.pulled.push(`${node} ${store} ${image.replace(/.*\//, "")}`);
+    return Promise.resolve();
+  }
+
+  /** Adds fields to a section of a node's configuration. */
+  configure(node: string, section: "machine" | "cluster", fields: object): void {
+    const config = parse(this.configs.get(node)!);
+    this.configs.set(node, stringify({ ...config, [section]: { ...config[section], ...fields } }));
   }
 
   nodes(): Promise<KubeNode[]> {
@@ -81,7 +98,7 @@ class Cluster implements UpgradeDeps {
     const workers = [1, 2].map((i) => readyNode(`worker-${i}`, `10.0.0.${i + 2}`));
     return Promise.resolve([...named, ...workers].map((node, i) => {
       const address = `10.0.0.${i + 1}`;
-      const image = parse(this.#configs.get(address) ?? "").machine.kubelet?.image;
+      const image = parse(this.configs.get(address) ?? "").machine.kubelet?.image;
       const kubeletVersion = image?.split(":")[1] ?? "v1.35.3";
       const status = { ...node.status, nodeInfo: { kubeletVersion } };
       return { ...node, status: address === this.down ? { ...status, conditions: [] } : status };
@@ -92,7 +109,7 @@ class Cluster implements UpgradeDeps {
     this.#podQueries++;
     const old = kubernetesImages("1.35.3");
     return Promise.resolve(["cp-1", "cp-2"].flatMap((node, i) => {
-      const { cluster } = parse(this.#configs.get(`10.0.0.${i + 1}`) ?? "");
+      const { cluster } = parse(this.configs.get(`10.0.0.${i + 1}`) ?? "");
       return APPS.map(([app, section]) => {
         const pod = readyPod(`${app}-${node}`, app, node);
         const image = this.#podQueries < 2 ? old[section] : cluster[section]?.image ?? old[section];
@@ -129,6 +146,7 @@ const OPTIONS = {
   from: parseKubernetesRelease("1.35.3"),
   to: parseKubernetesRelease("1.35.4"),
   dryRun: false,
+  force: false,
   timeoutMs: 10_000,
   pollMs: 1,
   signal: new AbortController().signal,
@@ -145,9 +163,11 @@ Deno.test("upgradeKubernetes() upgrades by component and node", async () => {
     ...["10.0.0.1 kubelet", "10.0.0.2 kubelet", "10.0.0.3 kubelet", "10.0.0.4 kubelet"],
   ]);
   assert.equal(cluster.proxyImage, "registry.k8s.io/kube-proxy:v1.35.4");
-  assert.deepEqual(cluster.lines.slice(0, 8), [
+  assert.deepEqual(cluster.lines.slice(0, 10), [
     'discovered control plane nodes ["10.0.0.1" "10.0.0.2"]',
     'discovered worker nodes ["10.0.0.3" "10.0.0.4"]',
+    'checking versions, flags and APIs for "1.35.4"',
+    'pulling the images of version "1.35.4"',
     'updating "kube-apiserver" to version "1.35.4"',
     ' > "10.0.0.1": starting update',
     ' > "10.0.0.1": machine configuration patched',
@@ -221,6 +241,81 @@ Deno.test("upgradeKubernetes() rejects an unsupported path from the running vers
     /Cannot upgrade kube-apiserver-cp-1: unsupported upgrade path "1.33.0"/,
   );
   assert.deepEqual(cluster.applied, []);
+});
+
+const MINOR = { ...OPTIONS, to: parseKubernetesRelease("1.36.8") };
+
+Deno.test("upgradeKubernetes() pulls the images before the first change", async () => {
+  const cluster = new Cluster();
+  await upgradeKubernetes(cluster, MINOR);
+  const of = (node: string) => cluster.pulled.filter((line) => line.startsWith(node));
+  assert.equal(of("10.0.0.2").length, 5);
+  assert.deepEqual(of("10.0.0.3"), [
+    "10.0.0.3 system kubelet:v1.36.8",
+    "10.0.0.3 pods kube-proxy:v1.36.8",
+  ]);
+  const dry = new Cluster();
+  await upgradeKubernetes(dry, { ...MINOR, dryRun: true });
+  assert.deepEqual(dry.pulled, []);
+});
+
+const REFUSALS: readonly [what: string, prepare: (cluster: Cluster) => void, error: RegExp][] = [
+  ["a worker cannot pull an image", (cluster) => {
+    cluster.pull = (node) =>
+      node === "10.0.0.4" ? Promise.reject(new Error("not found")) : Promise.resolve();
+  }, /10\.0\.0\.4: Cannot upgrade Kubernetes: not found/],
+  ["a node does not know the version", (cluster) => {
+    cluster.validate = (_, text) =>
+      /kubelet:v1\.36/.test(text) ? Promise.reject(new Error("unsupported")) : Promise.resolve();
+  }, /4 errors.*unsupported/s],
+  ["a kubelet would skip a version", (cluster) => {
+    const kubelet = { image: "kubelet:v1.34.2" };
+    cluster.configure("10.0.0.4", "machine", { kubelet });
+  }, /kubelet on worker-2: .* upgrade to 1\.35 first/],
+  ["a configured version would be downgraded", (cluster) => {
+    cluster.configure("10.0.0.2", "cluster", { proxy: { image: "kube-proxy:v1.37.0" } });
+  }, / on 10\.0\.0\.2: .* cannot go back/],
+  ["a removed API is in use", (cluster) => {
+    cluster.removedApis = () => Promise.resolve(["workloads"]);
+  }, /--force\n\t\* workloads$/],
+  ["a setting would be ignored", (cluster) => {
+    const extraArgs = { "runtime-config": "scheduling.k8s.io/v1alpha1=true" };
+    cluster.configure("10.0.0.2", "cluster", { apiServer: { extraArgs } });
+  }, /10\.0\.0\.2: cluster\.apiServer\.extraArgs\.runtime-config: Kubernetes 1\.36 no longer/],
+];
+
+for (const [what, prepare, error] of REFUSALS) {
+  Deno.test(`upgradeKubernetes() changes nothing if ${what}`, async () => {
+    const cluster = new Cluster();
+    prepare(cluster);
+    await assert.rejects(upgradeKubernetes(cluster, MINOR), error);
+    assert.deepEqual(cluster.applied, []);
+  });
+}
+
+Deno.test("upgradeKubernetes() only warns about removed APIs with force", async () => {
+  const cluster = new Cluster();
+  cluster.removedApis = () => Promise.resolve(["workloads"]);
+  await upgradeKubernetes(cluster, { ...MINOR, force: true });
+  assert.ok(cluster.lines.includes(" > warning: workloads"));
+  assert.equal(cluster.applied.length, 12);
+});
+
+Deno.test("upgradeKubernetes() first waits for the API server and for trials", async () => {
+  const cluster = new Cluster();
+  const [node, before] = ["10.0.0.1", cluster.configs.get("10.0.0.1")!];
+  cluster.configure(node, "cluster", { apiServer: { image: "kube-apiserver:v1.36.8" } });
+  const nodes = cluster.nodes.bind(cluster);
+  let calls = 0;
+  cluster.nodes = () => calls++ < 2 ? Promise.reject(new Error("refused")) : nodes();
+  let checks = 0;
+  cluster.isOnTrial = (one) => {
+    // The trial ends with a rollback.
+    if (one === node && ++checks === 3) cluster.configs.set(node, before);
+    return Promise.resolve(one === node && checks < 3);
+  };
+  await upgradeKubernetes(cluster, MINOR);
+  assert.match(cluster.applied[0]!, /^10\.0\.0\.1 apiServer/);
 });
 
 Deno.test("upgradeKubernetes() fails with the last reason after its timeout", async () => {

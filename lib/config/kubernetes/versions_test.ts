@@ -7,6 +7,7 @@ import { parseConfig } from "../parse.ts";
 import type { MachineConfig } from "../schema/document.ts";
 import { knownFlags } from "../validate/program_rules.ts";
 import etcd from "./etcd.ts";
+import { lostSettings } from "./upgrade.ts";
 import { configuredImages } from "./versions.ts";
 
 function configWith(kubelet: object, cluster: object = {}): MachineConfig {
@@ -60,6 +61,30 @@ Deno.test("knownFlags refuses a feature gate that only a newer version has", () 
   ) => [...knownFlags.check(configWith({ image, extraArgs }), { mode: "metal" })];
   assert.match(errors("a/kubelet:v1.35.4")[0]!.message, /there is no feature gate/);
   assert.deepEqual(errors("a/kubelet:v1.37.0"), []);
+});
+
+Deno.test("lostSettings() names what has an effect now, but not with the next version", () => {
+  const image = "a/kubelet:v1.36.8";
+  const gates = (list: string) => ({ extraArgs: { "feature-gates": list } });
+  const config = configWith({
+    image,
+    extraArgs: { "--containerd": "/run/a.sock", "network-plugin": "cni", "v": "2" },
+    extraConfig: {
+      featureGates: { PreventStaticPodAPIReferences: false, PLEGOnDemandRelist: false },
+    },
+  }, {
+    apiServer: { extraArgs: { "runtime-config": "scheduling.k8s.io/v1alpha2=true" } },
+    controllerManager: gates("NodeDeclaredFeatures=true,ServerSideApply=true"),
+    scheduler: gates("NodeDeclaredFeatures=false"),
+  });
+  assert.deepEqual(lostSettings(config, "1.36.9"), []);
+  assert.deepEqual(lostSettings(config, "1.37.3").map(({ path }) => `${path[1]} ${path.at(-1)}`), [
+    "kubelet containerd",
+    "apiServer runtime-config",
+    "scheduler feature-gates",
+    "kubelet PreventStaticPodAPIReferences",
+    "kubelet PLEGOnDemandRelist",
+  ]);
 });
 
 Deno.test("etcd.ts is generated for the default version", () => {

@@ -316,7 +316,8 @@ function checkGate(
     };
   }
   const locked = ["true", "false"].find((fixed) => lockedGates.has(`${name}=${fixed}`));
-  if (locked !== undefined) {
+  // A gate that had to be set in one version must not prevent the upgrade to the next.
+  if (locked !== undefined && locked !== String(/^(t|true|1)$/i.test(value))) {
     return { isObsolete: true, problem: `${name} is always ${locked}, the setting is ignored` };
   }
   if (/^(f|false|0)$/i.test(value) && NEEDED_GATES.has(name)) {

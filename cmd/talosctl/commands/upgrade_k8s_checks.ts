@@ -1,0 +1,233 @@
+/** What `upgrade-k8s` does before it changes anything: checks, and pulls of the new images. */
+import { type KubeNode, type KubePod, type Members, membersOf } from "$lib/health/mod.ts";
+import { type NodeFailure, NodesError } from "../client/errors.ts";
+import { type NodeConfig, refusalText } from "../machine_configs.ts";
+import { waitUntil } from "../upgrade_wait.ts";
+import {
+  imageRelease,
+  KUBELET,
+  type KubernetesRelease,
+  type NodeUpgrade,
+  nodeUpgrade,
+  parseKubernetesRelease,
+  pathFault,
+  PROXY,
+  releaseText,
+} from "./images.ts";
+
+/** The calls to a cluster that change neither its configuration nor its programs. */
+export interface CheckDeps {
+  config(node: string): Promise<NodeConfig>;
+  /** Returns whether a node may still roll back its last change. */
+  isOnTrial(node: string): Promise<boolean>;
+  /** Rejects if a node finds a configuration invalid. */
+  validate(node: string, text: string): Promise<void>;
+  /** Resolves when a node has an image. The kubelet is not a pod, and has its own store. */
+  pull(node: string, image: string, store: "pods" | "system"): Promise<void>;
+  nodes(): Promise<readonly KubeNode[]>;
+  /** Returns the pods of the control plane. */
+  pods(): Promise<readonly KubePod[]>;
+  /** Returns a line for each API that the cluster uses, and that only `from` has. */
+  removedApis(from: KubernetesRelease): Promise<readonly string[]>;
+  say(line: string): void;
+}
+
+/** Options for an upgrade. */
+export interface UpgradeOptions {
+  readonly from: KubernetesRelease;
+  readonly to: KubernetesRelease;
+  readonly dryRun: boolean;
+  /** Upgrade even if the cluster uses APIs or settings that `to` no longer has. */
+  readonly force: boolean;
+  /** Timeout for one component on one node. */
+  readonly timeoutMs: number;
+  readonly signal: AbortSignal;
+  readonly pollMs?: number;
+}
+
+/** How long to wait for the API server. An interrupted upgrade may just be replacing it. */
+const API_MS = 3 * 60_000;
+/** Number of nodes that are called at the same time. It limits the load of the registry. */
+const NODES_AT_ONCE = 10;
+
+/**
+ * Checks that all nodes can be upgraded, and lets them pull the images. Workers that are down are
+ * left out, because no other node depends on them.
+ *
+ * @throws {Error} with everything that prevents the upgrade
+ */
+export async function prepareUpgrade(deps: CheckDeps, options: UpgradeOptions): Promise<Members> {
+  const { from, to, dryRun } = options;
+  const fault = pathFault(from, to);
+  if (fault) throw new Error(fault);
+  const nodes = await fromKubernetes(deps, options, () => deps.nodes());
+  const members = membersOf(nodes);
+  if (members.controlPlane.length === 0) {
+    throw new Error("Cannot upgrade Kubernetes: it has no control plane nodes");
+  }
+  deps.say(`discovered control plane nodes ${quoted(members.controlPlane)}`);
+  if (members.workers.length > 0) deps.say(`discovered worker nodes ${quoted(members.workers)}`);
+  const upgrades = await readUpgrades(deps, options, members);
+  deps.say(`checking versions, flags and APIs for "${releaseText(to)}"`);
+  const pods = await fromKubernetes(deps, options, () => deps.pods());
+  checkVersions({ nodes, pods, upgrades }, to);
+  await checkLosses(deps, options, { pods, upgrades });
+  await onNodes(
+    upgrades.keys(),
+    options,
+    (node) => deps.validate(node, upgrades.get(node)!.text).catch(refuse),
+  );
+  await pullImages(deps, options, upgrades);
+  if (dryRun) deps.say("a dry run does not test whether these images exist");
+  return members;
+}
+
+/** Formats names like `%q` of Go. */
+export function quoted(names: readonly string[]): string {
+  return `[${names.map((name) => `"${name}"`).join(" ")}]`;
+}
+
+function refuse(error: unknown): never {
+  throw new Error(`Cannot upgrade Kubernetes: ${refusalText(error)}`);
+}
+
+/** Repeats a read until the API server answers. */
+async function fromKubernetes<T>(
+  deps: CheckDeps,
+  options: UpgradeOptions,
+  read: () => Promise<T>,
+): Promise<T> {
+  let result: T | undefined;
+  await waitUntil("that Kubernetes answers", async () => void (result = await read()), {
+    ...options,
+    timeoutMs: Math.min(options.timeoutMs, API_MS),
+    say: (line) => deps.say(` > waiting for Kubernetes: ${line}`),
+  });
+  return result!;
+}
+
+/** Calls `work` for all nodes, even if some fail. @throws {NodesError} with those */
+async function onNodes(
+  nodes: Iterable<string>,
+  { signal }: UpgradeOptions,
+  work: (node: string) => Promise<void>,
+): Promise<void> {
+  const failures: NodeFailure[] = [];
+  const queue = [...nodes].values();
+  await Promise.all(Array.from({ length: NODES_AT_ONCE }, async () => {
+    for (const node of queue) {
+      await work(node).catch((error) => failures.push({ node, reason: refusalText(error) }));
+    }
+  }));
+  signal.throwIfAborted();
+  if (failures.length > 0) throw new NodesError(failures);
+}
+
+/** The upgrade of each node that answers, by its address. */
+type Upgrades = ReadonlyMap<string, NodeUpgrade>;
+
+/**
+ * Reads the configurations once their trials are over. After an interruption, a node could
+ * otherwise roll back its API server when the next component is already newer.
+ */
+async function readUpgrades(
+  deps: CheckDeps,
+  options: UpgradeOptions,
+  { controlPlane, workers }: Members,
+): Promise<Upgrades> {
+  const found = new Map<string, NodeUpgrade>();
+  const all = [...controlPlane, ...workers];
+  await onNodes(all, options, async (node) => {
+    const say = (line: string) => deps.say(` > "${node}": ${line}`);
+    const read = () =>
+      deps.config(node).catch((error) => {
+        if (controlPlane.includes(node)) refuse(error);
+        say(`not checked: ${refusalText(error)}`);
+      });
+    if (!await read()) return;
+    if (!options.dryRun) {
+      await waitUntil(
+        "the previous change",
+        async () => await deps.isOnTrial(node) ? "waiting, its last change is on trial" : undefined,
+        { ...options, say },
+      );
+    }
+    const config = await read();
+    if (config) found.set(node, nodeUpgrade(config.text, options.to));
+  });
+  return new Map(all.flatMap((node) => found.has(node) ? [[node, found.get(node)!]] : []));
+}
+
+function podRelease({ spec }: KubePod): string | undefined {
+  return imageRelease(spec?.containers?.[0]?.image ?? "");
+}
+
+/** Checks the path of each component that runs or is configured, because `--from` can be wrong. */
+function checkVersions(
+  { nodes, pods, upgrades }: {
+    readonly nodes: readonly KubeNode[];
+    readonly pods: readonly KubePod[];
+    readonly upgrades: Upgrades;
+  },
+  to: KubernetesRelease,
+): void {
+  const check = (what: string, release: string | undefined) => {
+    const fault = release && pathFault(parseKubernetesRelease(release), to);
+    if (fault) throw new Error(`Cannot upgrade ${what}: ${fault}`);
+  };
+  for (const pod of pods) check(pod.metadata.name, podRelease(pod));
+  for (const { metadata, status } of nodes) {
+    const release = imageRelease(`:${status?.nodeInfo?.kubeletVersion}`);
+    check(`kubelet on ${metadata.name}`, release);
+  }
+  for (const [node, { images }] of upgrades) {
+    for (const [{ name }, { before }] of images) check(`${name} on ${node}`, imageRelease(before));
+  }
+}
+
+/** Refuses an upgrade after which settings or APIs that are in use would be gone. */
+async function checkLosses(
+  deps: CheckDeps,
+  options: UpgradeOptions,
+  { pods, upgrades }: { readonly pods: readonly KubePod[]; readonly upgrades: Upgrades },
+): Promise<void> {
+  const { from, to, force } = options;
+  const [oldest = from] = pods
+    .filter(({ metadata }) => metadata.labels?.["k8s-app"] === "kube-apiserver")
+    .flatMap((pod) => podRelease(pod) ?? []).map(parseKubernetesRelease)
+    .sort((a, b) => a.minor - b.minor);
+  const losses = [
+    ...oldest.minor < to.minor
+      ? await fromKubernetes(deps, options, () => deps.removedApis(oldest))
+      : [],
+    ...[...upgrades].flatMap(([node, { lost }]) => lost.map((line) => `${node}: ${line}`)),
+  ];
+  if (losses.length > 0 && !force) {
+    throw new Error(
+      `Cannot upgrade Kubernetes: the cluster uses APIs or settings that ${releaseText(to)} ` +
+        "no longer has; remove them, or upgrade without them with --force\n" +
+        losses.map((line) => `\t* ${line}`).join("\n"),
+    );
+  }
+  for (const line of losses) deps.say(` > warning: ${line}`);
+}
+
+async function pullImages(
+  deps: CheckDeps,
+  options: UpgradeOptions,
+  upgrades: Upgrades,
+): Promise<void> {
+  deps.say(`pulling the images of version "${releaseText(options.to)}"`);
+  // Workers run the kube-proxy of the control planes.
+  const [proxy] = [...upgrades.values()].flatMap(({ images }) => images.get(PROXY) ?? []);
+  await onNodes(upgrades.keys(), options, async (node) => {
+    const images = new Map(upgrades.get(node)!.images);
+    if (proxy && !images.has(PROXY)) images.set(PROXY, proxy);
+    for (const [component, { before, after }] of images) {
+      if (before === after) continue;
+      deps.say(` > "${node}": ${options.dryRun ? "would pull" : "pulling"} "${after}"`);
+      if (options.dryRun) continue;
+      await deps.pull(node, after, component === KUBELET ? "system" : "pods").catch(refuse);
+    }
+  });
+}
