@@ -1,0 +1,178 @@
+/** Converts links in the terms of cloud-init and OpenStack to `machine.network`. */
+import {
+  BOND_MODES,
+  canonicalIp,
+  formatMac,
+  maskPrefix,
+  parseHostCidr,
+  parseIp,
+  parseMac,
+} from "$lib/codec/mod.ts";
+import type { Device, PlatformNetwork } from "./cloud.ts";
+import { count, type Fields, text } from "./values.ts";
+
+type Route = NonNullable<Device["routes"]>[number];
+type Bond = NonNullable<Device["bond"]>;
+type Selector = NonNullable<Device["deviceSelector"]>;
+
+/** How a link gets its addresses. */
+export interface Addressing {
+  readonly addresses?: readonly string[];
+  readonly routes?: readonly Route[];
+  readonly dhcp4?: boolean;
+  readonly dhcp6?: boolean;
+  readonly nameservers?: readonly string[];
+  readonly searchDomains?: readonly string[];
+}
+
+/** A card, or a bond, bridge or VLAN. Links refer to each other by `id`. */
+export interface Link {
+  readonly id: string;
+  /** The name of the interface. Default: `id`. */
+  readonly name?: string;
+  /** Selects a card instead of its name. */
+  readonly selector?: Selector | undefined;
+  readonly mac?: string;
+  readonly mtu: number;
+  readonly addressing: readonly Addressing[];
+  readonly bond?: { readonly members: readonly string[]; readonly options: Fields };
+  readonly bridge?: { readonly members: readonly string[]; readonly stp: boolean };
+  readonly vlan?: { readonly parent: string; readonly id: number };
+}
+
+/** Returns the selector of the card with a hardware address, or undefined without one. */
+export function byMac(mac: unknown): Selector | undefined {
+  return text(mac) === "" ? undefined : { hardwareAddr: formatMac(parseMac(text(mac))) };
+}
+
+/** Returns CIDR notation. The mask is a prefix length or an address, and may follow a slash. */
+export function cidr(address: unknown, mask?: unknown): string {
+  const [host = "", given = text(mask)] = text(address).split("/");
+  const bits = /[.:]/.test(given) ? maskPrefix(parseIp(given)) : given;
+  const parsed = parseHostCidr(bits === "" ? host : `${host}/${bits}`);
+  return `${parsed.address}/${parsed.prefix}`;
+}
+
+/** Returns a route. An empty network stands for the default route, and needs a gateway. */
+export function route(network: string, gateway: unknown, metric?: unknown): Route {
+  const via = text(gateway) && canonicalIp(text(gateway));
+  return {
+    network: network || (via.includes(":") ? "::/0" : "0.0.0.0/0"),
+    gateway: via,
+    ...count(metric) ? { metric: count(metric) } : {},
+  };
+}
+
+/** Returns the default route through a gateway, if there is one. */
+export function defaultRoutes(gateway: unknown, metric?: unknown): Route[] {
+  return text(gateway) === "" ? [] : [route("", gateway, metric)];
+}
+
+/**
+ * Returns the network with these links.
+ *
+ * @param more name servers that belong to no link
+ * @throws {SyntaxError} if a link refers to one that does not exist
+ */
+export function networkOf(
+  links: readonly Link[],
+  more: readonly Addressing[] = [],
+): PlatformNetwork {
+  const find = (id: string) => {
+    const link = links.find((one) => one.id === id);
+    if (link) return link;
+    throw new SyntaxError(`Cannot read the network: it has no link "${id.slice(0, 40)}"`);
+  };
+  for (const { vlan, bridge } of links) {
+    bridge?.members.forEach(find);
+    if (vlan && find(vlan.parent).vlan) {
+      throw new SyntaxError("Cannot read the network: a VLAN on a VLAN is not supported");
+    }
+  }
+  const all = [...links.flatMap(({ addressing }) => addressing), ...more];
+  return {
+    interfaces: links.filter(({ vlan }) => !vlan).map((link) => deviceOf(link, links, find)),
+    nameservers: [...new Set(all.flatMap((one) => one.nameservers ?? []).map(canonicalIp))],
+    searchDomains: [...new Set(all.flatMap((one) => one.searchDomains ?? []))],
+  };
+}
+
+function nameOf({ name, id }: Link): string {
+  return name ?? id;
+}
+
+function deviceOf(link: Link, links: readonly Link[], find: (id: string) => Link): Device {
+  const { selector, bond, bridge, mac } = link;
+  const master = links.find((one) => one.bridge?.members.includes(link.id));
+  const vlans = links.filter(({ vlan }) => vlan?.parent === link.id).map((one) => ({
+    ...settingsOf(one),
+    cidr: "",
+    vlanId: one.vlan!.id,
+    name: nameOf(one),
+  }));
+  return {
+    ...selector ? { interface: "", deviceSelector: selector } : { interface: nameOf(link) },
+    ...settingsOf(link),
+    ...mac ? { hardwareAddr: formatMac(parseMac(mac)) } : {},
+    ...vlans.length > 0 ? { vlans } : {},
+    ...bond ? { bond: bondOf(bond.members.map(find), bond.options) } : {},
+    // Cards join with `bridgePort`, because a bridge has no selectors.
+    ...master ? { bridgePort: { master: nameOf(master) } } : {},
+    ...bridge && {
+      bridge: {
+        interfaces: bridge.members.map(find).filter(({ vlan }) => vlan).map(nameOf),
+        stp: { enabled: bridge.stp },
+      },
+    },
+  };
+}
+
+function settingsOf({ addressing, mtu }: Link) {
+  const [ipv4, ipv6] = [addressing.some((one) => one.dhcp4), addressing.some((one) => one.dhcp6)];
+  return {
+    addresses: addressing.flatMap((one) => one.addresses ?? []),
+    routes: addressing.flatMap((one) => one.routes ?? []),
+    mtu,
+    dhcp: ipv4 || ipv6,
+    ...ipv6 ? { dhcpOptions: { routeMetric: 0, ipv4, ipv6 } } : {},
+  };
+}
+
+/** The options of bonds, with their names in cloud-init's version 1 and in netplan. */
+const BOND_WORDS = {
+  xmitHashPolicy: ["xmit-hash-policy", "transmit-hash-policy"],
+  lacpRate: ["lacp-rate"],
+} as const;
+const BOND_NUMBERS = {
+  miimon: ["miimon", "mii-monitor-interval"],
+  updelay: ["updelay", "up-delay"],
+  downdelay: ["downdelay", "down-delay"],
+  minLinks: ["min-links"],
+} as const;
+
+function bondOf(members: readonly Link[], given: Fields): Bond {
+  const options = new Map(
+    Object.entries(given).map(([key, value]) => [
+      key.replaceAll("_", "-").replace(/^bond-/, ""),
+      value,
+    ]),
+  );
+  const read = <T>(table: Readonly<Record<string, readonly string[]>>, as: (value: string) => T) =>
+    Object.fromEntries(
+      Object.entries(table).flatMap(([option, keys]) =>
+        keys.filter((key) => options.has(key)).map((key) => [option, as(text(options.get(key)))])
+      ),
+    );
+  const word = text(options.get("mode") ?? 0);
+  const mode = BOND_MODES.find((known, number) => [known, `${number}`].includes(word));
+  if (!mode) {
+    throw new SyntaxError(`Cannot read the network: "${word.slice(0, 40)}" is not a bond mode`);
+  }
+  return {
+    interfaces: members.filter(({ selector }) => !selector).map(nameOf),
+    deviceSelectors: members.flatMap(({ selector }) => selector ?? []),
+    mode,
+    ...read(BOND_WORDS, String),
+    ...read(BOND_NUMBERS, (value) => count(value.replace(/ms$/, ""))),
+  };
+}
