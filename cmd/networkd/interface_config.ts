@@ -238,6 +238,22 @@ export function addBootInterfaces(
   return [...further, ...completed];
 }
 
+/**
+ * Adds the interfaces of a cloud's metadata like those of the kernel arguments. An entry of the
+ * configuration without addresses or `dhcp`, such as one with only a virtual IP, keeps the cloud's.
+ */
+export function addPlatformInterfaces(
+  configured: readonly InterfaceConfig[],
+  provided: readonly InterfaceConfig[],
+): InterfaceConfig[] {
+  const completed = configured.map((entry) => {
+    const below = provided.find((one) => one.interface === entry.interface);
+    const hasOwn = entry.addresses.length > 0 || entry.dhcp !== undefined || entry.ignore;
+    return below && !hasOwn ? merge(below, entry, []) : entry;
+  });
+  return addBootInterfaces(completed, provided);
+}
+
 function isFree(virtual: VirtualConfig, configured: readonly InterfaceConfig[]): boolean {
   const ignored = configured.filter(({ ignore }) => ignore).map((entry) => entry.interface);
   // `ignore` on a bond member means that it has no addresses of its own. If all members are ignored, the

@@ -74,6 +74,7 @@ export function decideNames(
     settings.network.hostname,
     hostnameArgument(settings.cmdline),
     ...boot.map(({ hostname }) => hostname),
+    settings.network.platformHostname,
   ].find((name) => name !== undefined && isName(name, faults));
   const leasedName = configured === undefined
     ? leasedHostName(interfaces, leases, former, progress, faults)
@@ -95,6 +96,7 @@ export function decideNames(
   const nameservers = [
     settings.network.nameservers,
     boot.flatMap(({ dns }) => dns),
+    settings.network.platformNameservers ?? [],
     inUse.flatMap((lease) => lease.dns),
     address.includes(":") && lacksIpv4 ? DEFAULT_NAMESERVERS6 : DEFAULT_NAMESERVERS,
   ].map((list) => list.filter((server) => isAddress(server, faults)))

@@ -140,8 +140,8 @@ export class Networkd {
     }
     const isFirstConfig = settings.configured && this.#settings?.configured === false;
     const naming = (
-      one?: Settings,
-    ) => [one?.network.hostname, one?.network.stableName, one?.network.interfaces];
+      { network: one }: Partial<Settings> = {},
+    ) => [one?.hostname, one?.platformHostname, one?.stableName, one?.interfaces];
     if (isFirstConfig || !isDeepStrictEqual(naming(settings), naming(this.#settings))) {
       // The previous name may come from the previous settings.
       this.#former = {};

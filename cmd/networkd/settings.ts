@@ -18,6 +18,7 @@ import {
 import { messageOf } from "$lib/text/mod.ts";
 import {
   addBootInterfaces,
+  addPlatformInterfaces,
   type BondConfig,
   bootInterfaces,
   type InterfaceConfig,
@@ -53,6 +54,9 @@ export interface NetworkConfig {
   readonly hostname?: string;
   /** The host name without one from the configuration or DHCP. */
   readonly stableName?: string;
+  /** From the metadata of a cloud. They rank between the kernel arguments and DHCP. */
+  readonly platformHostname?: string;
+  readonly platformNameservers?: readonly string[];
   readonly nameservers: readonly string[];
   readonly searchDomains?: readonly string[];
   readonly disableSearchDomain?: boolean;
@@ -79,12 +83,10 @@ export function settingsOf(sent: NetworkdSettings, links: readonly Link[] = []):
   }
   const facts = links.map(factsOf);
   const selected = selectDevices(isReset ? [] : interfaces, facts, network?.linkAliases);
-  const devices = selected.devices.filter((device) => device.interface !== "")
-    .map((device, _, all) => withPorts(device, all));
-  const entries = devices.flatMap((device) => [
-    interfaceOf(device, faults),
-    ...(device.vlans ?? []).map((vlan) => vlanOf(device, vlan, faults)),
-  ]);
+  const entries = entriesOf(selected.devices, faults);
+  const { platform = {} } = sent;
+  const provided = selectDevices(platform.interfaces ?? [], facts);
+  faults.push(...provided.unmatched.map((one) => `the card ${one} of the metadata is missing`));
   const boot = bootInterfaces(cmdline, faults).map((entry) => withKernelNames(entry, facts));
   const ignored = ignoredInterfaces(cmdline).flatMap((given) => {
     const name = kernelName(given, facts);
@@ -96,11 +98,19 @@ export function settingsOf(sent: NetworkdSettings, links: readonly Link[] = []):
     network: {
       ...optional("hostname", hostname || undefined),
       ...optional("stableName", sent.stableName),
-      ...optional("searchDomains", network?.searchDomains),
+      ...optional("platformHostname", platform.hostname || undefined),
+      ...optional("platformNameservers", platform.nameservers),
+      ...optional("searchDomains", network?.searchDomains ?? platform.searchDomains),
       ...optional("disableSearchDomain", network?.disableSearchDomain),
       nameservers,
       extraHostEntries,
-      interfaces: addBootInterfaces(mergeInterfaces([...entries, ...ignored], faults), boot),
+      interfaces: addBootInterfaces(
+        addPlatformInterfaces(
+          mergeInterfaces([...entries, ...ignored], faults),
+          mergeInterfaces(entriesOf(provided.devices, faults), faults),
+        ),
+        boot,
+      ),
     },
     shared: sharedAddresses.flatMap((address) =>
       parsed("virtual IP", () => canonicalIp(address), faults)
@@ -114,6 +124,16 @@ export function settingsOf(sent: NetworkdSettings, links: readonly Link[] = []):
     select: (links) => settingsOf(sent, links),
     faults,
   };
+}
+
+/** Returns an entry for each device, and for each of its VLANs. */
+function entriesOf(devices: readonly Device[], faults: string[]): InterfaceConfig[] {
+  return devices.filter((device) => device.interface !== "")
+    .map((device, _, all) => withPorts(device, all))
+    .flatMap((device) => [
+      interfaceOf(device, faults),
+      ...(device.vlans ?? []).map((vlan) => vlanOf(device, vlan, faults)),
+    ]);
 }
 
 /** Adds the interfaces that name a bridge in `bridgePort` to it. */

@@ -94,6 +94,7 @@ export interface SomeSettings {
   readonly configured?: boolean;
   readonly network?: object | null;
   readonly sharedAddresses?: readonly string[];
+  readonly platform?: NetworkdSettings["platform"];
   readonly stableName?: string;
   readonly previousHostEntry?: string;
   readonly previousLinkNames?: string;

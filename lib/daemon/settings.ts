@@ -5,6 +5,7 @@
 import type { MachineConfig } from "$lib/config/mod.ts";
 import type { Identity } from "$lib/grpc/mod.ts";
 import type { PemPair } from "$lib/pki/mod.ts";
+import type { PlatformNetwork } from "$lib/platform/mod.ts";
 
 /** The type of the settings of each daemon, by its name. */
 export interface DaemonSettings {
@@ -46,6 +47,8 @@ export interface NetworkdSettings {
   readonly configured: boolean;
   /** `machine.network`, or null without a configuration. */
   readonly network: NetworkSection | null;
+  /** The network from the metadata of a cloud. `network` overrides it. */
+  readonly platform?: PlatformNetwork | undefined;
   /** The host name without one from `network` or DHCP. Default: it follows the address. */
   readonly stableName?: string;
   /** Counts the changes of `network`. The status repeats it once they are made. */
