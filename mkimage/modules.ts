@@ -64,7 +64,7 @@ export const ALWAYS_MODULES: readonly string[] = [
 export const REQUESTED_MODULES: Readonly<Record<string, readonly string[]>> = {
   filesystems: [
     ...["overlay", "vfat", "nls_cp437", "nls_iso8859_1", "nls_ascii", "nls_utf8", "isofs", "ext4"],
-    ...["nfs", "nfsv3", "nfsv4", "cifs", "ceph", "configfs"],
+    ...["nfs", "nfsv3", "nfsv4", "cifs", "ceph", "configfs", "udf"],
   ],
   disks: [
     ...["dm_mod", "dm_crypt", "dm_snapshot", "dm_thin_pool", "dm_mirror", "dm_zero"],
@@ -82,6 +82,7 @@ export const REQUESTED_MODULES: Readonly<Record<string, readonly string[]>> = {
   tunnels: ["ip_gre", "ipip", "sit", "ip6_tunnel", "ip_tunnel", "ip6_gre", "ip_vti", "fou"],
   ipsec: ["esp4", "esp6", "xfrm_user", "xfrm_interface", "af_key"],
   sockets: ["sctp", "vsock", "vhost_vsock", "vmw_vsock_virtio_transport", "af_packet_diag"],
+  guestinfo: ["vmw_vsock_vmci_transport"],
   nftables: [
     ...["nf_tables", "nfnetlink", "nft_compat", "nft_ct", "nft_chain_nat", "nft_fib"],
     ...["nft_fib_inet", "nft_fib_ipv4", "nft_fib_ipv6", "nft_hash", "nft_limit", "nft_log"],

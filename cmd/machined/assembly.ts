@@ -86,6 +86,7 @@ import { podSpecController, PodSpecs } from "./kubernetes/pod_specs.ts";
 import { loggingController } from "./logging/controller.ts";
 import type { Machine } from "./machine.ts";
 import { nodeMetrics } from "./metrics/setting.ts";
+import { cloudParts } from "./platform/host.ts";
 import {
   configSource,
   controllerSource,
@@ -149,15 +150,16 @@ export async function assemble(
   const environment = () => programEnvironment(config.running.value?.config);
   const stage = new Stage();
   const lifetimeMs = certificateLifetimeMs(cmdline);
+  const daemonInputs = new DaemonInputs();
   const identity = apiIdentity(config, {
     lifetimeMs,
+    external: () => daemonInputs.facts.value?.externalNames,
     log,
     controlPlanes: async () => ({
       reported: await controlPlanes(runtime),
       saved: await controlPlaneNames.read(),
     }),
   });
-  const daemonInputs = new DaemonInputs();
   const image = await runningImage();
   config.history.image = image?.verity.rootHash ?? buildInfo().tag;
   const services = new ServiceManager({ events, log });
@@ -261,15 +263,19 @@ export async function assemble(
     loggingController({ logs, kmsg, hiding: async () => urlHider(await urls()) }),
   );
   runtime.controllers.register(new ApiAccessController({ nodename: () => ownName(config) }));
+  const host = {
+    ...early,
+    version: buildInfo().tag,
+    rootHash: image?.verity.rootHash ?? "unverified",
+    modules,
+    power,
+    programs: programLauncher(early.launching, environment, platform),
+  };
+  const cloud = cloudParts({ host, config, facts: daemonInputs.facts, log });
+  if (cloud) runtime.controllers.register(cloud.metadata.controller());
   const machine: Machine = {
-    host: {
-      ...early,
-      version: buildInfo().tag,
-      rootHash: image?.verity.rootHash ?? "unverified",
-      modules,
-      power,
-      programs: programLauncher(early.launching, environment, platform),
-    },
+    host,
+    metadata: cloud?.metadata,
     log,
     logs,
     bootLogs,
@@ -301,7 +307,7 @@ export async function assemble(
   power.drain = drainStep(machine);
   services.load(...nodeServices(machine));
   addMetrics(machine);
-  machine.settings.add(...nodeSettings(machine, lifetimeMs));
+  machine.settings.add(...nodeSettings(machine, lifetimeMs), ...cloud?.settings ?? []);
   identity.keep(FOREVER);
   await runtime.start(FOREVER);
   pullAhead({ state: runtime.state, images: containers.podImages, log }, FOREVER)
@@ -369,15 +375,16 @@ function findProblems(
 /** Creates the API certificate of the node. A worker requests it from trustd on a control plane. */
 function apiIdentity(
   config: ConfigStore,
-  { lifetimeMs, controlPlanes, log }: {
+  { lifetimeMs, external, controlPlanes, log }: {
     readonly lifetimeMs: number;
+    readonly external: () => readonly string[] | undefined;
     readonly controlPlanes: () => Promise<Parameters<typeof trustdEndpoints>[1]>;
     readonly log: (line: string) => void;
   },
 ): ApiIdentity {
   const running = () => config.running.value?.config;
   return new ApiIdentity({
-    inputs: () => identityInputs(running(), hostNames(running())),
+    inputs: () => identityInputs(running(), { ...hostNames(running()), external: external() }),
     clock: systemClock,
     lifetimeMs,
     saved: new SavedCertificate({

@@ -14,6 +14,7 @@ import type { ControlPlaneNames } from "./identity/trust.ts";
 import type { Sequencer } from "./init/sequencer.ts";
 import type { Host } from "./init/host.ts";
 import type { PodSpecs } from "./kubernetes/pod_specs.ts";
+import type { Metadata } from "./platform/metadata.ts";
 import type { DaemonInputs } from "./process/daemons.ts";
 import type { Releases } from "./release/releases.ts";
 
@@ -41,6 +42,8 @@ export interface Machine {
   };
   /** The API certificate. */
   readonly identity: ApiIdentity;
+  /** Undefined outside of clouds. */
+  readonly metadata?: Metadata | undefined;
   readonly volumes: Volumes;
   readonly containers: Containers;
   readonly podSpecs: PodSpecs;

@@ -14,7 +14,7 @@ import { messageOf } from "$lib/text/mod.ts";
 import { kernelLog, outputLog } from "./init/console.ts";
 import { describeError, feedWatchdogOnce, guardProcess } from "./init/guard.ts";
 import { prepareHost } from "./init/host.ts";
-import { findPlatform } from "./init/platform.ts";
+import { findPlatform, machinePlatform } from "./init/platform.ts";
 import { type Ending, endMachine, otherProcesses } from "./init/shutdown.ts";
 import type { Extend } from "./assembly.ts";
 
@@ -50,7 +50,7 @@ export async function main(
   try {
     const line = has.kernel ? await Deno.readTextFile("/proc/cmdline") : args.join(" ");
     cmdline = KernelCmdline.parse(line.trim());
-    const host = await prepareHost(cmdline, platform);
+    const host = await prepareHost(cmdline, has.kernel ? machinePlatform(cmdline) : platform);
     // Loading the rest can take most of a minute on a slow or busy host.
     feed();
     const { run } = await import("./life.ts");

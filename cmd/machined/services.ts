@@ -162,6 +162,7 @@ export function nodeServices(machine: Machine): Service[] {
     kubeletService({
       ...machine,
       platform,
+      providerId: () => machine.daemonInputs.facts.value?.providerId,
       hostname: fullHostname,
       savedKey: new SavedKubeletKey({
         certificate: KUBELET_CERTIFICATE,

@@ -60,6 +60,7 @@ const ADDED = [
     .concat("network.cni.flannel.extraArgs", "etcd.advertisedSubnets", "etcd.listenSubnets")
     .map((field) => `cluster.${field}`),
   "machine.features",
+  "machine.features.podMetadataAccess",
   "machine.features.stableHostname",
   ...["", ".enabled", ".port"].map((end) => `machine.features.kubePrism${end}`),
   ...["", "[].name", "[].contents"].map((end) => `cluster.inlineManifests${end}`),

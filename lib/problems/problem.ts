@@ -6,6 +6,7 @@ import { IDENTITY_PROBLEMS } from "./identity.ts";
 import { IMAGE_PROBLEMS } from "./images.ts";
 import { KUBERNETES_PROBLEMS } from "./kubernetes.ts";
 import { NETWORK_PROBLEMS } from "./network.ts";
+import { PLATFORM_PROBLEMS } from "./platform.ts";
 import { SERVICE_PROBLEMS } from "./services.ts";
 import { TIME_PROBLEMS } from "./time.ts";
 import type { ProblemType } from "./type.ts";
@@ -19,6 +20,7 @@ const TABLES = {
   ...KUBERNETES_PROBLEMS,
   ...IDENTITY_PROBLEMS,
   ...SERVICE_PROBLEMS,
+  ...PLATFORM_PROBLEMS,
   ...CONFIG_PROBLEMS,
   ...HARDWARE_PROBLEMS,
 };

@@ -149,6 +149,8 @@ export {
   CONTROL_PLANE,
   NODE_TIME,
   NODE_UPGRADE,
+  PLATFORM_METADATA,
+  PlatformMetadata,
   Service,
   type ServiceSpec,
   TimeStatus,

@@ -38,7 +38,13 @@ import {
   RouteStatus,
 } from "./network.ts";
 import { ProblemResource } from "./problems.ts";
-import { BootstrapStatus, Service, TimeStatus, UpgradeStatus } from "./v1alpha1.ts";
+import {
+  BootstrapStatus,
+  PlatformMetadata,
+  Service,
+  TimeStatus,
+  UpgradeStatus,
+} from "./v1alpha1.ts";
 
 /** A namespace for resource IDs. */
 export interface NamespaceSpec {
@@ -101,6 +107,7 @@ export const NODE_DEFINITIONS: readonly Definition[] = [
   Service,
   TimeStatus,
   UpgradeStatus,
+  PlatformMetadata,
   ProblemResource,
   MachineConfig,
   MachineType,

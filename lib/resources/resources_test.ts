@@ -43,6 +43,13 @@ const CONTRACT: readonly (readonly [string, string, string, string, string])[] =
     "us",
     "Release,Slot,State,Message",
   ],
+  [
+    "PlatformMetadatas.runtime.talos.dev",
+    "PlatformMetadata",
+    "runtime",
+    "",
+    "Platform,Hostname,External",
+  ],
   ["MachineConfigs.config.talos.dev", "MachineConfig", "config", "mc mcs", ""],
   ["MachineTypes.config.talos.dev", "MachineType", "config", "mt mts", "Type"],
   ["ConfigChanges.config.talos.dev", "ConfigChange", "config", "", "Time,State,Detail"],

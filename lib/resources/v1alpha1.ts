@@ -80,3 +80,27 @@ export const UpgradeStatus = define<UpgradeStatusSpec>({
     { name: "Message", jsonPath: "{.message}" },
   ],
 });
+
+/** What the metadata of a cloud says about the machine. Unknown values are empty. */
+export interface PlatformMetadataSpec {
+  readonly platform: string;
+  readonly hostname: string;
+  /** Public addresses and names. They are in the certificates of the node. */
+  readonly externalNames: readonly string[];
+  readonly providerId: string;
+}
+
+/** ID of the only resource of this kind. */
+export const PLATFORM_METADATA = "platformmetadata";
+
+/** The metadata in use. The platforms `metal` and `container` have none. */
+export const PlatformMetadata = define<PlatformMetadataSpec>({
+  type: "PlatformMetadatas.runtime.talos.dev",
+  namespace: "runtime",
+  initials: false,
+  printColumns: [
+    { name: "Platform", jsonPath: "{.platform}" },
+    { name: "Hostname", jsonPath: "{.hostname}" },
+    { name: "External", jsonPath: "{.externalNames}" },
+  ],
+});

@@ -129,6 +129,9 @@ bootTest("a command line without the KSPP arguments stops the boot and lists the
 });
 
 bootTest("an unsupported platform stops the boot with an error that names it", async () => {
-  await using node = await startNode({ arguments: ["talos.platform=aws", "panic=0"] });
-  await node.vm.until(/Cannot boot on platform "aws": this release supports "metal" only/, BOOT_MS);
+  await using node = await startNode({ arguments: ["talos.platform=packet", "panic=0"] });
+  await node.vm.until(
+    /Cannot boot on platform "packet": this release supports metal, aws/,
+    BOOT_MS,
+  );
 });

@@ -25,6 +25,7 @@ export type { Kind, Probe, Row };
 /** Fields that no row can test, with the reason. */
 export const WITHOUT_EFFECT = {
   "cluster.podCheckpointer.image": "it is accepted for old files",
+  "machine.features.podMetadataAccess": "it needs a cloud; see pod_access_test.ts",
   "machine.kubelet.nodeIP": "it needs a second network",
   "cluster.etcd.advertisedSubnets": "it needs a second network",
   "cluster.etcd.listenSubnets": "it needs a second network",

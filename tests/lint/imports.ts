@@ -25,7 +25,7 @@ const LIB_ORDER = ["cosi", "resources", "config", "service"];
 const MACHINED_ORDER: readonly (readonly string[])[] = [
   ["process", "init"],
   ["config"],
-  ["containers", "identity", "disk"],
+  ["containers", "identity", "disk", "platform"],
   ["etcd"],
   ["kubernetes"],
   ["release", "metrics", "logging"],

@@ -36,7 +36,8 @@ export function nodeConfigChanges(machine: Machine): ConfigChanges {
     clock: systemClock,
     judge: configJudge(machine, trialMs(cmdline)),
     machineFault: (next, fresh) => machineFault(machine, next, fresh),
-    hasSource: async () => await otherSource({ cmdline, releases }) !== undefined,
+    hasSource: async () =>
+      await otherSource({ cmdline, releases, userData: machine.metadata }) !== undefined,
     async prepareState(config) {
       if (!platform.has.disks) return;
       await prepareState(nodeDisks(machine), config, AbortSignal.timeout(STATE_MS));

@@ -96,7 +96,19 @@ export function ruleset({ blocks, rules }: Firewall, cluster: readonly IpPrefix[
   return `${REMOVAL}${TABLE} {\n${body.join("")}}\n`;
 }
 
-/** Loads the rules with nft(8), which keeps the present ones if it fails. */
+/** Writes commands to a file and runs nft(8), which keeps the present rules if it fails. */
+export async function loadRules(
+  programs: ProcessLauncher<ProgramSpec>,
+  { commands, file }: { readonly commands: string; readonly file: string },
+  signal: AbortSignal,
+): Promise<void> {
+  await Deno.mkdir(dirname(file), { recursive: true });
+  await Deno.writeTextFile(file, commands);
+  const limit = AbortSignal.any([signal, AbortSignal.timeout(NFT_MS)]);
+  await runProgram(programs, { path: "/usr/sbin/nft", args: ["-f", file] }, limit);
+}
+
+/** Keeps the table as the configuration says. */
 export function firewallSetting(
   { cmdline, programs, isLoaded, file = RULES_FILE }: {
     readonly cmdline: KernelCmdline;
@@ -116,11 +128,7 @@ export function firewallSetting(
     },
     async apply(commands, previous = REMOVAL, signal) {
       try {
-        if (commands === previous) return;
-        await Deno.mkdir(dirname(file), { recursive: true });
-        await Deno.writeTextFile(file, commands);
-        const limit = AbortSignal.any([signal, AbortSignal.timeout(NFT_MS)]);
-        await runProgram(programs, { path: "/usr/sbin/nft", args: ["-f", file] }, limit);
+        if (commands !== previous) await loadRules(programs, { commands, file }, signal);
       } finally {
         if (!isLoaded.value) isLoaded.set(true);
       }

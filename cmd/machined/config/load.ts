@@ -1,5 +1,6 @@
-/** Loads the configuration at boot: from STATE, from the kernel arguments or from the API. */
+/** Loads the configuration at boot: from STATE, the kernel arguments, user data or the API. */
 import { type KernelCmdline, talosConfigUrl } from "$lib/cmdline/mod.ts";
+import { type Clock, systemClock } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { abandoned, stateAtBoot, type StateVolume } from "./history.ts";
 import { added, type ConfigState, restated, textOfNextBoot, type Trial } from "./modes.ts";
@@ -23,8 +24,25 @@ interface Configs {
   readonly log: (line: string) => void;
 }
 
+/** The source of a cloud, unless `talos.config` names another. */
+const USER_DATA = "user data";
+/** How often a machine in maintenance mode reads its user data again. */
+const USER_DATA_RETRY_MS = 30_000;
+
+/** The user data of a cloud. */
+export interface UserDataSource {
+  /** @throws {Error} if it has no configuration */
+  read(signal: AbortSignal): Promise<Uint8Array>;
+  /** Reports why the machine waits in maintenance mode. */
+  refuse(reason: string): void;
+}
+
 /** Dependencies of loadConfig(). */
 export interface ConfigTaskDeps extends Configs {
+  /** Undefined outside of clouds. */
+  readonly userData?: UserDataSource | undefined;
+  /** Default: that of the system. */
+  readonly clock?: Pick<Clock, "sleep">;
   readonly savedConfig: Configs["savedConfig"] & StateVolume;
   readonly cmdline: KernelCmdline;
   /** Has the URL that the installer stored in META, if the machine was started from its disk. */
@@ -47,8 +65,9 @@ export interface ConfigTaskDeps extends Configs {
 
 /**
  * Loads the saved configuration, or the one before it if its trial was interrupted. With `persist:
- * false`, a valid one from another source has priority: `talos.config`, or else the URL in META.
- * Without any source, the machine stays in maintenance mode until a client applies a configuration.
+ * false`, a valid one from another source has priority: `talos.config`, the URL in META, or user
+ * data. Without any source, or without usable user data, the machine stays in maintenance mode
+ * until a client applies a configuration.
  */
 export function loadConfig(machine: ConfigTaskDeps): Task {
   const { config, savedConfig, log } = machine;
@@ -63,17 +82,16 @@ export function loadConfig(machine: ConfigTaskDeps): Task {
         config.running.set(saved);
         return;
       }
-      if (from === undefined) return await waitInMaintenanceMode(machine, signal);
+      if (from === undefined) {
+        const reason = "talos.config names no configuration";
+        machine.userData?.refuse(reason);
+        return await waitInMaintenanceMode(machine, reason, signal);
+      }
       try {
-        const fetched = await readSource(machine, from, signal);
-        if (fetched.text !== saved?.text) {
-          const known = config.pending.value?.changes ?? [];
-          config.history.saved = undefined;
-          config.pending.set({ changes: added(known, { kind: "boot", fields: [] }, "kept") });
-        }
-        config.running.set(fetched);
+        runFetched(config, await readSource(machine, from, signal), saved?.text);
       } catch (error) {
         signal.throwIfAborted();
+        if (!saved && from === USER_DATA) return await waitForUserData(machine, error, signal);
         // Otherwise no machine could boot while the server is down, or after its CD was removed.
         if (!saved) throw error;
         log(`${messageOf(error)}; using the configuration in ${savedConfig.place}`);
@@ -83,13 +101,52 @@ export function loadConfig(machine: ConfigTaskDeps): Task {
   };
 }
 
-/** Reads the configuration from `metal-iso` or a URL. @throws {Error} if there is no valid one */
+/** Waits in maintenance mode until a client applies a configuration, or the user data has one. */
+async function waitForUserData(
+  machine: ConfigTaskDeps,
+  error: unknown,
+  signal: AbortSignal,
+): Promise<void> {
+  const { config, userData, clock = systemClock } = machine;
+  const over = new AbortController();
+  const limit = AbortSignal.any([signal, over.signal]);
+  const retry = async () => {
+    for (let fault = error; !limit.aborted;) {
+      userData?.refuse(messageOf(fault));
+      try {
+        await clock.sleep(USER_DATA_RETRY_MS, limit);
+        limit.throwIfAborted();
+        const fetched = await readSource({ ...machine, log() {} }, USER_DATA, limit);
+        if (config.running.value || machine.savedConfig.written) return;
+        return runFetched(config, fetched, undefined);
+      } catch (next) {
+        fault = next;
+      }
+    }
+  };
+  const waiting = waitInMaintenanceMode(machine, messageOf(error), signal);
+  await Promise.all([waiting.finally(() => over.abort()), retry()]);
+}
+
+/** Runs a configuration from another source, and records it as a change. */
+function runFetched(config: ConfigStore, fetched: RunningConfig, saved: string | undefined): void {
+  if (fetched.text !== saved) {
+    const known = config.pending.value?.changes ?? [];
+    config.history.saved = undefined;
+    config.pending.set({ changes: added(known, { kind: "boot", fields: [] }, "kept") });
+  }
+  config.running.set(fetched);
+}
+
+/** Reads the configuration from a result of `otherSource`. @throws {Error} without a valid one */
 async function readSource(
   machine: ConfigTaskDeps,
   from: string,
   signal: AbortSignal,
 ): Promise<RunningConfig> {
-  const source = from === "metal-iso"
+  const source = from === USER_DATA && machine.userData
+    ? await machine.userData.read(signal)
+    : from === "metal-iso"
     ? await machine.readConfigVolume(signal)
     : await machine.fetchConfig(from, signal);
   const fetched = await machine.config.readInBackground(source, machine.log, REPAIR);
@@ -101,11 +158,16 @@ async function readSource(
   throw new Error(`Cannot use the configuration from "${from}": ${fault}`);
 }
 
-/** Returns where a boot finds a configuration besides the saved one: `metal-iso` or a URL. Undefined if nowhere. */
+/**
+ * Returns where a boot finds a configuration besides the saved one: `metal-iso`, a URL or the user
+ * data. Undefined if nowhere.
+ */
 export async function otherSource(
-  { cmdline, releases }: Pick<ConfigTaskDeps, "cmdline" | "releases">,
+  { cmdline, releases, userData }: Pick<ConfigTaskDeps, "cmdline" | "releases" | "userData">,
 ): Promise<string | undefined> {
   const url = talosConfigUrl(cmdline) ?? await releases.slots?.configUrl();
+  // The images of Talos 0.9 for VMware have `talos.config=guestinfo`.
+  if (userData && (url === undefined || url === "guestinfo")) return USER_DATA;
   return url === "none" ? undefined : url;
 }
 
@@ -203,10 +265,14 @@ export function saveConfig({ config, savedConfig, log }: Configs): Task {
 }
 
 /** Serves the API of maintenance mode until a client applies a configuration. */
-async function waitInMaintenanceMode(machine: ConfigTaskDeps, signal: AbortSignal): Promise<void> {
+async function waitInMaintenanceMode(
+  machine: ConfigTaskDeps,
+  reason: string,
+  signal: AbortSignal,
+): Promise<void> {
   const { identity, hostNames, config, log } = machine;
   await identity.openMaintenance();
-  log("maintenance mode: talos.config names no configuration");
+  log(`maintenance mode: ${reason}`);
   for (const line of maintenanceHint(hostNames().addresses, identity.fingerprint)) {
     log(`maintenance: ${line}`);
   }

@@ -95,7 +95,8 @@ async function readConfigBytes(
     : bytes;
 }
 
-async function readBounded(
+/** @throws {Error} if the content is larger than a configuration may be */
+export async function readBounded(
   stream: ReadableStream<Uint8Array> | null,
 ): Promise<Uint8Array<ArrayBuffer>> {
   const chunks: Uint8Array[] = [];
@@ -121,7 +122,14 @@ const LABEL = "metal-iso";
 /** Name of the configuration file on the volume. */
 const FILE = "config.yaml";
 /** Kernel modules for optical drives and the supported filesystems. */
-const MODULES = ["sr_mod", "isofs", "vfat", "nls_cp437", "nls_iso8859_1", "nls_ascii"];
+export const VOLUME_MODULES = [
+  "sr_mod",
+  "isofs",
+  "vfat",
+  "nls_cp437",
+  "nls_iso8859_1",
+  "nls_ascii",
+];
 /** How long, and how often, to look for the volume. */
 const SEARCH_LIMIT_MS = 60_000;
 const SEARCH_STEP_MS = 1_000;
@@ -141,7 +149,7 @@ export interface Volumes {
   list(): Promise<VolumeDevice[]>;
   /** Reads the first bytes of a device. */
   head(device: string, bytes: number): Promise<Uint8Array>;
-  /** Opens a file in the root directory of the filesystem on a device. */
+  /** Opens a file of the filesystem on a device. */
   open(device: string, type: string, file: string): Promise<ReadableStream<Uint8Array>>;
 }
 
@@ -163,12 +171,12 @@ export async function readConfigVolume(
   signal: AbortSignal,
 ): Promise<Uint8Array> {
   const { modules, volumes, clock, log } = deps;
-  await modules.load(MODULES, signal);
+  await modules.load(VOLUME_MODULES, signal);
   const deadline = clock.monotonic() + SEARCH_LIMIT_MS;
   for (;;) {
     // The kernel may have found more devices since the last attempt.
     await modules.loadDrivers(signal);
-    const found = await findVolume(volumes);
+    const found = await findVolume(volumes, LABEL);
     if (found) {
       log(`configuration on ${found.path}, a volume of type ${found.type}`);
       return await readFrom(found, volumes);
@@ -190,7 +198,7 @@ interface Found extends VolumeLabel, VolumeDevice {}
  * Returns the volume with the label. A pod of an earlier boot could have written the label to a disk.
  * Therefore read-only media are preferred, and several volumes with the label are an error.
  */
-async function findVolume(volumes: Volumes): Promise<Found | undefined> {
+export async function findVolume(volumes: Volumes, label: string): Promise<Found | undefined> {
   const found: Found[] = [];
   for (const device of await volumes.list()) {
     // Skip drives without a medium, and removed devices.
@@ -198,14 +206,14 @@ async function findVolume(volumes: Volumes): Promise<Found | undefined> {
     const volume = volumeLabel(head);
     // With a hybrid ISO image, both the disk and a partition have the label.
     const isSeen = found.some(({ disk }) => disk === device.disk);
-    if (volume?.label.toLowerCase() === LABEL && !isSeen) found.push({ ...volume, ...device });
+    if (volume?.label.toLowerCase() === label && !isSeen) found.push({ ...volume, ...device });
   }
   const readOnly = found.filter((volume) => volume.readOnly);
   const [volume, ...others] = readOnly.length > 0 ? readOnly : found;
   if (others.length === 0) return volume;
   const paths = [volume!, ...others].map(({ path }) => path).join(" and ");
   throw new Error(
-    `Cannot read the configuration: ${paths} are both labelled "${LABEL}"; detach all but one`,
+    `Cannot read the configuration: ${paths} are both labelled "${label}"; detach all but one`,
   );
 }
 

@@ -16,6 +16,8 @@ export const WAITING_FOR_NAME = "Waiting for a host name from machine.network.ho
 export interface HostNames {
   readonly hostname: string;
   readonly addresses: readonly string[];
+  /** The public addresses and names in a cloud, for certificates. */
+  readonly external?: readonly string[] | undefined;
 }
 
 /** Loopback and link-local networks. */
@@ -73,6 +75,7 @@ export function ownNames(config: MachineConfig, host: HostNames): string[] {
     "localhost",
     host.hostname,
     ...host.addresses,
+    ...host.external ?? [],
     ...sharedAddressesOf(config),
     ...servesPods(config) ? [API_SERVICE_HOST] : [],
     ...config.machine.certSANs ?? [],

@@ -1,22 +1,30 @@
 /** The certificates of apid and trustd follow the configuration, the names and the addresses. */
 import { unlessAborted } from "$lib/clock/mod.ts";
-import { weak } from "$lib/cosi/mod.ts";
+import type { MachineConfig } from "$lib/config/mod.ts";
+import { type Pass, weak } from "$lib/cosi/mod.ts";
 import type { TrustdSettings } from "$lib/daemon/mod.ts";
 import {
   Endpoint,
   HostnameStatus,
   KUBERNETES_ENDPOINT,
   NodeAddress,
+  PLATFORM_METADATA,
+  PlatformMetadata,
   Service,
   TimeStatus,
 } from "$lib/resources/mod.ts";
 import type { Latest } from "$lib/service/mod.ts";
 import type { Setting } from "../config/settings.ts";
 import type { ApiIdentity } from "./certificate.ts";
-import { hostNames, identityInputs } from "./names.ts";
+import { type HostNames, hostNames, identityInputs } from "./names.ts";
 import { type ControlPlaneNames, TrustdCertificate, trustSettings } from "./trust.ts";
 
-const NAMES = [weak(HostnameStatus), weak(NodeAddress)];
+const NAMES = [weak(HostnameStatus), weak(NodeAddress), weak(PlatformMetadata)];
+
+async function allNames(config: MachineConfig, pass: Pass): Promise<HostNames> {
+  const metadata = await pass.find(PlatformMetadata, PLATFORM_METADATA);
+  return { ...hostNames(config), external: metadata?.externalNames };
+}
 
 /** How long to wait for a control plane's signature. `ApiIdentity` keeps trying afterwards. */
 const SIGNATURE_MS = 10_000;
@@ -26,7 +34,7 @@ export function apiCertificateSetting(identity: Pick<ApiIdentity, "update">): Se
   return {
     name: "apiCertificate",
     inputs: NAMES,
-    plan: (config) => identityInputs(config, hostNames(config)),
+    plan: async (config, pass) => identityInputs(config, await allNames(config, pass)),
     async apply(_inputs, previous, signal) {
       const updated = identity.update(signal);
       // The boot does not wait for other machines.
@@ -56,7 +64,7 @@ export function trustdSetting(
       pass.pollAfter(Math.min(RENEWAL_CHECK_MS, lifetimeMs / 10));
       const reported = (await pass.find(Endpoint, KUBERNETES_ENDPOINT))?.addresses ?? [];
       const controlPlanes = [...reported, ...await controlPlaneNames.read()];
-      const host = hostNames(config);
+      const host = await allNames(config, pass);
       return await trustSettings(config, {
         host,
         certificate,

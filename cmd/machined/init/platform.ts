@@ -11,9 +11,10 @@ import { KernelCmdline, platform as platformName } from "$lib/cmdline/mod.ts";
 export type Feature = "kernel" | "disks" | "firmware" | "clock" | "limits";
 
 export interface Platform {
-  readonly name: "metal" | "container";
+  /** `metal`, `container`, or a cloud of `$lib/platform`. */
+  readonly name: string;
   /** The mode in which configurations are validated. */
-  readonly mode: "metal" | "container";
+  readonly mode: "metal" | "cloud" | "container";
   readonly has: Readonly<Record<Feature, boolean>>;
   /** The lowest `oom_score_adj` that the kernel lets this node set. */
   readonly lowestOomScore: number;
@@ -73,6 +74,12 @@ export function findPlatform(args: readonly string[]): Platform {
     controllers: Deno.readTextFileSync("/sys/fs/cgroup/cgroup.controllers"),
     oomScore: Deno.readTextFileSync("/proc/self/oom_score_adj"),
   });
+}
+
+/** Returns the platform of a machine with these kernel arguments. A cloud has all features. */
+export function machinePlatform(cmdline: KernelCmdline): Platform {
+  const name = platformName(cmdline) ?? METAL.name;
+  return name === METAL.name ? METAL : { ...METAL, name, mode: "cloud" };
 }
 
 /** The reason for a refusal, for each feature that a platform can lack. */

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
-import { containerPlatform, findPlatform, METAL } from "./platform.ts";
+import { KernelCmdline } from "$lib/cmdline/mod.ts";
+import { containerPlatform, findPlatform, machinePlatform, METAL } from "./platform.ts";
 import { Sequencer } from "./sequencer.ts";
 
 const FACTS = {
@@ -41,4 +42,10 @@ Deno.test("Sequencer runs the phases for the features of its platform", async ()
     });
     assert.deepEqual(ran, [own, "all"]);
   }
+});
+
+Deno.test("machinePlatform() returns a cloud with all features, and metal by default", () => {
+  const of = (line: string) => machinePlatform(KernelCmdline.parse(line));
+  assert.deepEqual([of(""), of("talos.platform=metal")], [METAL, METAL]);
+  assert.deepEqual(of("talos.platform=aws"), { ...METAL, name: "aws", mode: "cloud" });
 });

@@ -49,6 +49,8 @@ export interface KubeletDeps {
   readonly savedKey: SavedKubeletKey;
   /** Default: a machine. */
   readonly platform?: Platform;
+  /** Returns the ID of the machine in its cloud. */
+  readonly providerId?: () => string | undefined;
   /** Services that must run before the kubelet starts. */
   readonly dependsOn: readonly string[];
   /** Returns what keeps pods from running although the kubelet is healthy, or an empty string. */
@@ -183,7 +185,7 @@ export function changesAssignments(before: KubeletPlan, after: KubeletPlan): boo
 }
 
 function planOf(
-  { hostname, platform }: Pick<KubeletDeps, "hostname" | "platform">,
+  { hostname, platform, providerId }: Pick<KubeletDeps, "hostname" | "platform" | "providerId">,
   running: RunningConfig | undefined,
 ): KubeletPlan {
   const config = configOf(running);
@@ -192,7 +194,7 @@ function planOf(
   const { addresses } = hostNames(config);
   const ip = nodeAddresses(config, addresses)?.join(",") ||
     nodeIp(config, nodeName(config, name), { hosts, addresses });
-  return kubeletPlan(config, name, ip, platform);
+  return kubeletPlan(config, name, ip, platform, providerId?.());
 }
 
 function configOf(running: RunningConfig | undefined): MachineConfig {

@@ -55,6 +55,7 @@ export function kubeletPlan(
   hostname: string,
   ip?: string,
   platform = METAL,
+  providerId?: string,
 ): KubeletPlan {
   const { kubelet } = config.machine;
   const extraMounts = (kubelet?.extraMounts ?? []).map(extraMount);
@@ -79,7 +80,7 @@ export function kubeletPlan(
           "hostname-override": nodeName(config, hostname),
           ...(ip === undefined ? {} : { "node-ip": ip }),
           ...(config.cluster.externalCloudProvider?.enabled
-            ? { "cloud-provider": "external" }
+            ? { "cloud-provider": "external", ...providerFlag(config, providerId) }
             : {}),
           ...extraFlags(config),
         }),
@@ -93,6 +94,11 @@ export function kubeletPlan(
       oomScoreAdj: -950,
     },
   };
+}
+
+/** The flag would override the user's ID in the configuration file. */
+function providerFlag({ machine }: MachineConfig, id: string | undefined) {
+  return id && !machine.kubelet?.extraConfig?.providerID ? { "provider-id": id } : {};
 }
 
 /**

@@ -104,3 +104,13 @@ Deno.test("parseConfig() refuses a value in extraConfig that contains itself", (
   const { errors } = parseConfig("machine: {kubelet: {extraConfig: {a: &a {b: *a}}}}\ncluster: {}");
   assert.ok(errors.length > 0);
 });
+
+Deno.test("kubeletPlan() passes the ID of a cloud only for a cloud provider, and not over the user's", () => {
+  const flags = (patch: string) =>
+    kubeletPlan(configOf(patch), "a", undefined, undefined, "hcloud://42").spec.args!
+      .filter((flag) => flag.startsWith("--provider-id"));
+  const external = "cluster: {externalCloudProvider: {enabled: true}}\n";
+  assert.deepEqual(flags("machine: {}"), []);
+  assert.deepEqual(flags(external), ["--provider-id=hcloud://42"]);
+  assert.deepEqual(flags(`${external}machine: {kubelet: {extraConfig: {providerID: b}}}`), []);
+});

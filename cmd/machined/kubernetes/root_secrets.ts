@@ -6,6 +6,8 @@ import {
   ACTIVE_CONFIG,
   MACHINE_TYPE,
   MachineType,
+  PLATFORM_METADATA,
+  PlatformMetadata,
   ROOT_ETCD,
   ROOT_K8S,
   type RootEtcdSpec,
@@ -68,7 +70,11 @@ function missing(name: string): Error {
 /** Updates the RootSecrets resources on control planes. */
 export class RootController implements Controller {
   readonly name = "secrets.RootController";
-  readonly inputs = [weak(MachineConfigResource, ACTIVE_CONFIG), weak(MachineType, MACHINE_TYPE)];
+  readonly inputs = [
+    weak(MachineConfigResource, ACTIVE_CONFIG),
+    weak(MachineType, MACHINE_TYPE),
+    weak(PlatformMetadata),
+  ];
   readonly outputs = [exclusive(RootSecrets)];
 
   async run(rt: ControllerRuntime): Promise<void> {
@@ -77,7 +83,9 @@ export class RootController implements Controller {
       const type = await pass.find(MachineType, MACHINE_TYPE);
       if (!config || (type !== "init" && type !== "controlplane")) continue;
       await pass.put(RootSecrets, ROOT_ETCD, rootEtcd(config));
-      await pass.put(RootSecrets, ROOT_K8S, rootKubernetes(config));
+      const root = rootKubernetes(config);
+      const external = (await pass.find(PlatformMetadata, PLATFORM_METADATA))?.externalNames ?? [];
+      await pass.put(RootSecrets, ROOT_K8S, { ...root, certSANs: [...root.certSANs, ...external] });
     }
   }
 }

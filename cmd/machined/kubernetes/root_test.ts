@@ -4,6 +4,8 @@ import {
   ACTIVE_CONFIG,
   MACHINE_TYPE,
   MachineType,
+  PLATFORM_METADATA,
+  PlatformMetadata,
   ROOT_ETCD,
   ROOT_K8S,
   type RootKubernetesSpec,
@@ -53,4 +55,14 @@ Deno.test("rootKubernetes() and rootEtcd() report missing fields", async () => {
     const read = () => [rootEtcd(config), rootKubernetes(config)];
     assert.throws(read, { message });
   }
+});
+
+Deno.test("RootController adds the public addresses in a cloud to the names of the API server", async () => {
+  await using world = new ControllerHarness(new RootController());
+  await world.put(MachineConfigResource, ACTIVE_CONFIG, await testConfig());
+  await world.put(MachineType, MACHINE_TYPE, "controlplane");
+  await world.until(RootSecrets, ROOT_K8S);
+  const metadata = { platform: "aws", hostname: "", externalNames: ["192.0.2.54"], providerId: "" };
+  await world.put(PlatformMetadata, PLATFORM_METADATA, metadata);
+  await world.until(RootSecrets, ROOT_K8S, (spec) => JSON.stringify(spec).includes("192.0.2.54"));
 });

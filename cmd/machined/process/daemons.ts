@@ -15,6 +15,7 @@ import {
 } from "$lib/daemon/mod.ts";
 import { APID_PORT, SOCKETS, TRUSTD_PORT } from "$lib/paths/mod.ts";
 import { hoursMs, inspectCertificate, type Validity } from "$lib/pki/mod.ts";
+import { findCloud, type PlatformFacts } from "$lib/platform/mod.ts";
 import { type Problem, ProblemError } from "$lib/problems/mod.ts";
 import { aborted } from "$lib/clock/mod.ts";
 import {
@@ -118,6 +119,8 @@ export class DaemonInputs {
   readonly network = new Latest<NetworkInput>();
   readonly time = new Latest<TimeInput>();
   readonly trustd = new Latest<TrustdSettings>();
+  /** From the metadata of a cloud, also without a configuration. */
+  readonly facts = new Latest<PlatformFacts>();
   /** Set when the rules of the first configuration are loaded. apid waits for that. */
   readonly firewall = new Latest<true>();
 }
@@ -131,8 +134,9 @@ interface SavedValue {
 /** Configures links, addresses and names. Healthy after the first pass. */
 export function networkdService(
   runner: RoleRunner,
-  { cmdline, network, sharedAddresses, savedHostEntry, savedLinkNames }: {
+  { cmdline, network, facts = new Latest(), sharedAddresses, savedHostEntry, savedLinkNames }: {
     readonly cmdline: KernelCmdline;
+    readonly facts?: Latest<PlatformFacts>;
     readonly network: Latest<NetworkInput>;
     /** Shared addresses that this machine currently holds. */
     readonly sharedAddresses: { readonly held: Latest<readonly string[]> };
@@ -145,11 +149,12 @@ export function networkdService(
       cmdline: cmdline.toString(),
       configured: network.value !== undefined,
       ...network.value ?? { network: null },
+      platform: facts.value?.network,
       sharedAddresses: sharedAddresses.held.value ?? [],
       previousHostEntry: savedHostEntry.previous,
       previousLinkNames: savedLinkNames.previous,
     }),
-    sources: [network, sharedAddresses.held],
+    sources: [network, facts, sharedAddresses.held],
   });
   return {
     id: "networkd",
@@ -164,7 +169,7 @@ const DEFAULT_SERVERS = ["pool.ntp.org"];
 
 /**
  * Synchronizes the clock. The only daemon that users can start and restart over the API. Without configured
- * servers it uses those of the kernel argument `ip=`.
+ * servers it uses those of the kernel argument `ip=`, or else those of its cloud.
  */
 export function timedService(
   runner: RoleRunner,
@@ -182,8 +187,10 @@ export function timedService(
   const isDisabled = () => time.value?.disabled ?? false;
   let wasDisabled: boolean | undefined;
   const fromArguments = ipArguments(cmdline).valid.flatMap(({ ntp }) => ntp ?? []);
+  const ofCloud = findCloud(platform.name)?.timeServers ?? [];
   const servers = () =>
-    [time.value?.servers ?? [], fromArguments].find((list) => list.length > 0) ?? DEFAULT_SERVERS;
+    [time.value?.servers ?? [], fromArguments, ofCloud].find((list) => list.length > 0) ??
+      DEFAULT_SERVERS;
   const run = runRole(runner, "timed", {
     settings: () => ({
       servers: servers(),

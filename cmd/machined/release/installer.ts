@@ -401,7 +401,9 @@ export function upgradeArguments(
     consoles: cmdline.all("console"),
   }));
   const extra = install?.extraKernelArgs ??
-    (entry?.options ?? []).filter((option) => !defaults.has(option));
+    (entry?.options ?? []).filter((one) =>
+      !defaults.has(one) && !one.startsWith("talos.platform=")
+    );
   const source = configSource(cmdline, extra);
   return [
     ...(running ? ["upgrade", "--disk", disk, "--running", running] : ["repair", "--disk", disk]),

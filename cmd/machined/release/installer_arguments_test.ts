@@ -74,3 +74,11 @@ Deno.test("upgradeArguments() keeps a value of talos.config that is not a URL", 
   const args = upgradeArguments(cmdline, upgrade);
   assert.equal(args[args.indexOf("--config") + 1], "metal-iso");
 });
+
+Deno.test("upgradeArguments() keeps the platform that the kernel has used", () => {
+  const options = [...defaultArguments({ platform: "metal" }), "talos.platform=nocloud"];
+  const entry = { slot: "a", generation: 1, version: "v1", options } as const;
+  const upgrade = { disk: "/dev/vda", running: "a", entry, install: undefined } as const;
+  const args = upgradeArguments(KernelCmdline.parse(options.join(" ")), upgrade);
+  assert.deepEqual(args.slice(5), ["--platform", "nocloud"]);
+});

@@ -25,6 +25,7 @@ import { mountAddonFilesystems } from "../init/rootfs.ts";
 import { handleFailure, type Sequence, type Task } from "../init/sequencer.ts";
 import { dropAssignments, dropStaticPods } from "../kubernetes/kubelet_pods.ts";
 import type { Machine } from "../machine.ts";
+import { metadataPhases } from "../platform/metadata.ts";
 import { METRICSD } from "../process/daemons.ts";
 import { CLUSTER_SERVICES } from "../release/health.ts";
 import { updateBootloader } from "../release/releases.ts";
@@ -52,6 +53,7 @@ export function bootSequence(machine: Machine, controlPlaneServices: () => Servi
         tasks: [reportStateFault(encryptState(disks), disks)],
       },
       { name: "saveConfig", tasks: [saveConfig(disks)] },
+      ...metadataPhases(machine.metadata, "finish"),
       { name: "recordSystemDisk", needs: "disks", tasks: [recordSystemDisk(disks)] },
       // Most parameters can be set only when their module is loaded.
       { name: "userModules", needs: "kernel", tasks: [loadUserModules(machine)] },
@@ -131,7 +133,15 @@ function removeOldStaticPods(): Task {
 }
 
 /** The settings that must be in place before containerd and the kubelet start. */
-const BEFORE_SERVICES = ["environment", "registries", "sysctls", "files", "firewall"];
+const BEFORE_SERVICES = [
+  "environment",
+  "registries",
+  "sysctls",
+  "files",
+  "firewall",
+  "metadataFilter",
+  "userData",
+];
 
 /** Starts the settings that need the kernel's modules or /var. */
 function applySettings({ settings }: Machine): Task {

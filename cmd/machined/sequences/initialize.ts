@@ -1,6 +1,6 @@
 /** The initialize sequence: kernel settings, filesystems, network and the configuration. */
-import { platform } from "$lib/cmdline/mod.ts";
 import { UIDS } from "$lib/paths/mod.ts";
+import { PLATFORM_NAMES } from "$lib/platform/mod.ts";
 import { type Clock, systemClock } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { Machine } from "../machine.ts";
@@ -27,6 +27,7 @@ import {
 } from "../init/kernel.ts";
 import { loadDrivers } from "../init/modules.ts";
 import { preparePartitions, wipeDevices } from "../disk/partitions.ts";
+import { metadataPhases } from "../platform/metadata.ts";
 import { findReleases } from "../release/releases.ts";
 import { collectCrashRecords } from "../disk/crash_records.ts";
 import { openStateDirectory } from "../disk/directories.ts";
@@ -109,6 +110,7 @@ export function initializeSequence(machine: Machine): Sequence {
         needs: "kernel",
         tasks: [collectCrashRecords({ ...host, bootLogs: machine.bootLogs, log })],
       },
+      ...metadataPhases(machine.metadata, "load"),
       {
         name: "config",
         tasks: [
@@ -171,10 +173,11 @@ function setupLogger({ host, log }: Machine): Task {
     name: "setupLogger",
     run() {
       log(`talos ${host.version}, image root hash ${host.rootHash}`);
-      const name = platform(host.cmdline);
-      if (name !== undefined && name !== host.platform.name) {
-        throw new Error(`Cannot boot on platform "${name}": this release supports "metal" only`);
-      }
+      const { name, mode } = host.platform;
+      if (mode !== "cloud" || PLATFORM_NAMES.includes(name)) return;
+      throw new Error(
+        `Cannot boot on platform "${name}": this release supports ${PLATFORM_NAMES.join(", ")}`,
+      );
     },
   };
 }
@@ -214,6 +217,7 @@ function loadConfiguration(machine: Machine): Task {
     ...machine,
     cmdline: host.cmdline,
     savedConfig: config.saved,
+    userData: machine.metadata,
     hostNames: () => hostNames(config.running.value?.config),
     fetchConfig: (url, signal) =>
       fetchConfig(url, { ...deps, fetch, uuid: () => uuidOf(host) }, signal),

@@ -15,6 +15,7 @@ import type { PowerRequests } from "../init/power.ts";
 import { handleFailure, type Phase, type Sequence, type Task } from "../init/sequencer.ts";
 import { writeUserCertificates } from "../config/user_files.ts";
 import type { Machine } from "../machine.ts";
+import { metadataPhases } from "../platform/metadata.ts";
 import {
   hostInstallFaults,
   installArguments,
@@ -74,6 +75,7 @@ export async function installSequence(machine: Machine): Promise<Sequence | unde
       },
       { name: "encryptState", tasks: [encryptState(disks)] },
       { name: "saveConfig", tasks: [saveConfig(disks)] },
+      ...metadataPhases(machine.metadata, "finish"),
       // The reboot sequence stops the services and unmounts STATE.
       { name: "reboot", tasks: [requestPower("reboot", host, "installation")] },
     ],

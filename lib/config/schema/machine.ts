@@ -251,6 +251,11 @@ const features = object("FeaturesConfig", "Features of the node.", {
     doc: "Lets pods call the machine API.",
     effect: now(),
   }),
+  podMetadataAccess: optional(scalar(bool), {
+    doc: "Lets pods read the metadata of a cloud, and so the secrets in the user data.",
+    default: "false",
+    effect: now(),
+  }),
 });
 
 /** Directories of the trusted certificates, also under their names on other systems. */

@@ -1,6 +1,7 @@
 /** The forms of single values: what the program that uses a value accepts. */
 import { createPrivateKey, createPublicKey, X509Certificate } from "node:crypto";
 import { BOND_VALUES } from "$lib/codec/mod.ts";
+import { PLATFORM_NAMES } from "$lib/platform/mod.ts";
 import { effectiveInstaller, TALOS_INSTALLER } from "../compatibility.ts";
 import { suggest } from "../parse.ts";
 import { isAddress, isCidr, isDnsName, isPort, mirrorUrl, splitUrl } from "../endpoint.ts";
@@ -200,16 +201,15 @@ const MTU = format(
 
 /** With other values, the installed system refuses to boot. */
 const KERNEL_ARGUMENT: Format = {
-  requirement: "One line. Not `pti=off` and no other `talos.platform` than `metal`.",
+  requirement: "One line. Not `pti=off` and no unknown `talos.platform`.",
   check(value) {
     if (/[\r\n]/.test(value)) return "expected one line";
     for (const argument of value.split(/\s+/)) {
       if (/^pti=(?!on$|auto$)/.test(argument)) {
         return "the system only boots with pti=on; remove it";
       }
-      if (/^talos\.platform=(?!metal$)/.test(argument)) {
-        return "the only platform is metal; remove it";
-      }
+      const [, platform = "metal"] = /^talos\.platform=(.*)/.exec(argument) ?? [];
+      if (!PLATFORM_NAMES.includes(platform)) return "this platform is unknown; remove it";
     }
     return undefined;
   },

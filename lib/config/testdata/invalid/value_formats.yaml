@@ -7,7 +7,7 @@ machine:
   certSANs: [10.8.0.11, "10.8.0.11:50000", "https://api.lab.example:50000"]
   install:
     disk: sda
-    extraKernelArgs: [pti=off, "quiet talos.platform=aws"]
+    extraKernelArgs: [pti=off, "quiet talos.platform=packet"]
     bootloader: false
     image: "installer v0.1.0"
   disks:

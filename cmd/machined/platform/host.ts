@@ -1,0 +1,42 @@
+/** Connects the metadata of a cloud to the parts of a machine. */
+import { findCloud, type PlatformFacts } from "$lib/platform/mod.ts";
+import { type Latest, systemClock } from "$lib/service/mod.ts";
+import type { Setting } from "../config/settings.ts";
+import { hostVolumes } from "../config/sources.ts";
+import type { ConfigStore } from "../config/store.ts";
+import type { Host } from "../init/host.ts";
+import { type Attempt, platformIo } from "./io.ts";
+import { Metadata } from "./metadata.ts";
+import { metadataFilterSetting, userDataSetting } from "./pod_access.ts";
+
+/** The parts that only a machine in a cloud has. */
+export interface CloudParts {
+  readonly metadata: Metadata;
+  readonly settings: readonly Setting[];
+}
+
+/** Returns undefined on a platform without metadata. */
+export function cloudParts(
+  { host, config: { saved, running }, facts, log }: {
+    readonly host: Host;
+    readonly config: Pick<ConfigStore, "saved" | "running">;
+    readonly facts: Latest<PlatformFacts>;
+    readonly log: (line: string) => void;
+  },
+): CloudParts | undefined {
+  const cloud = findCloud(host.platform.name);
+  if (!cloud) return undefined;
+  const deps = { ...host, fetch, volumes: hostVolumes(host.mounter) };
+  const io = (attempt: Attempt) => platformIo(deps, attempt);
+  return {
+    metadata: new Metadata({ cloud, io, saved, running, facts, clock: systemClock, log }),
+    settings: [
+      metadataFilterSetting({ ...host, cloud, facts, log }),
+      userDataSetting({
+        cloud,
+        saved,
+        io: (signal) => io({ signal, acceptsWritable: () => false }),
+      }),
+    ],
+  };
+}

@@ -1,0 +1,224 @@
+/** The metadata of a cloud: read once in each boot, and saved for boots at which it is missing. */
+import { type Controller, exclusive, shared } from "$lib/cosi/mod.ts";
+import { requestedSans, sans } from "$lib/pki/mod.ts";
+import { type Cloud, configIn, type PlatformFacts, type PlatformIo } from "$lib/platform/mod.ts";
+import type { Problem } from "$lib/problems/mod.ts";
+import {
+  PLATFORM_METADATA,
+  PlatformMetadata,
+  ProblemResource,
+  putProblems,
+} from "$lib/resources/mod.ts";
+import { type Clock, Latest } from "$lib/service/mod.ts";
+import { logChanges, messageOf } from "$lib/text/mod.ts";
+import type { UserDataSource } from "../config/load.ts";
+import type { SavedConfig } from "../config/store.ts";
+import type { Phase } from "../init/sequencer.ts";
+import type { Attempt } from "./io.ts";
+
+/** How long a boot tries: a new machine, and one that has the metadata of an earlier boot. */
+const WAIT_MS = { first: 70_000, saved: 10_000 } as const;
+const PAUSE_MS = 1_000;
+/** The period of later attempts. */
+const RETRY_MS = 30_000;
+const FILE = "platform.json";
+const MAX_FILE_BYTES = 1 << 20;
+
+/** The content of `FILE`. */
+interface SavedFacts {
+  readonly platform: string;
+  readonly facts: PlatformFacts;
+  /** They are from a volume that can be written, which only the first boot trusts. */
+  readonly isFinal: boolean;
+}
+
+export interface MetadataDeps {
+  readonly cloud: Cloud;
+  readonly io: (attempt: Attempt) => PlatformIo;
+  readonly saved: Pick<SavedConfig, "available" | "read" | "readFile" | "saveFile">;
+  /** Has a value once the machine has a configuration. */
+  readonly running: Latest<unknown>;
+  /** Gets the facts, for networkd and the certificates. */
+  readonly facts: Latest<PlatformFacts>;
+  readonly clock: Clock;
+  readonly log: (line: string) => void;
+}
+
+/** Reads the facts and the user data, and reports to the platform. */
+export class Metadata implements UserDataSource {
+  readonly #changed = new Latest(true);
+  readonly #faults = new Map<Problem["code"], string>();
+  /** The newest facts, of this boot or an earlier one. */
+  #known: SavedFacts | undefined;
+  /** Whether an earlier boot may have run pods, which can put any label on their volumes. */
+  #hasRun = false;
+  #report: "later" | "due" | "done" = "later";
+
+  constructor(readonly deps: MetadataDeps) {}
+
+  /** Uses the saved facts until it has read new ones. A failure becomes a problem. */
+  async load(signal: AbortSignal): Promise<void> {
+    const { cloud, facts, saved, log } = this.deps;
+    this.#known = await this.#readSaved();
+    this.#hasRun = await saved.read().then((bytes) => bytes !== undefined, () => true);
+    facts.set(this.#known?.facts ?? { network: cloud.firstNetwork ?? {} });
+    if (this.#hasRun && this.#known?.isFinal) return log("using the metadata of the first boot");
+    const limitMs = this.#known && this.#hasRun ? WAIT_MS.saved : WAIT_MS.first;
+    await this.#refresh(signal, limitMs);
+  }
+
+  async read(signal: AbortSignal): Promise<Uint8Array> {
+    // Without its name and its network, a new node would join the cluster as another one.
+    const fault = this.#faults.get("platform.noMetadata");
+    if (fault !== undefined) throw new Error(fault);
+    const attempt = { signal, acceptsWritable: () => !this.#hasRun };
+    const limitMs = this.#hasRun ? WAIT_MS.saved : this.#report === "later" ? WAIT_MS.first : 0;
+    return await configIn(
+      await this.#retry((io) => this.deps.cloud.userData(io), attempt, limitMs),
+    );
+  }
+
+  refuse(reason: string): void {
+    if (this.#faults.has("platform.noMetadata")) return;
+    this.#setFault("platform.noUserData", reason);
+    this.#requestReport();
+  }
+
+  /** Call this when STATE has the configuration. An installation or encryption has formatted it. */
+  async finish(): Promise<void> {
+    await this.#save();
+    this.#requestReport();
+  }
+
+  /** Azure then removes the CD with the user data, so it must be saved or useless by now. */
+  #requestReport(): void {
+    if (this.#report !== "later") return;
+    this.#report = "due";
+    this.#changed.set(true);
+  }
+
+  /** Returns the controller that publishes the facts and problems, and repeats what has failed. */
+  controller(): Controller {
+    const { cloud, facts, running, clock } = this.deps;
+    const changes = [this.#changed, facts, running];
+    let retryAtMs: number | undefined;
+    const publish: Controller["run"] = async (rt) => {
+      for (const change of changes) {
+        void (async () => {
+          for await (const _ of change.watch(rt.signal)) rt.wake();
+        })();
+      }
+      for await (const pass of rt.passes()) {
+        const isDue = clock.monotonic() >= (retryAtMs ?? Infinity);
+        if (isDue) retryAtMs = undefined;
+        if (isDue && this.#faults.has("platform.noMetadata")) await this.#refresh(rt.signal, 0);
+        if (isDue || !this.#faults.has("platform.notReported")) await this.#sendReport(rt.signal);
+        if (running.value) this.#faults.delete("platform.noUserData");
+        if (facts.value) {
+          const { network: { hostname = "" }, externalNames = [], providerId = "" } = facts.value;
+          const spec = { platform: cloud.name, hostname, externalNames, providerId };
+          await pass.put(PlatformMetadata, PLATFORM_METADATA, spec);
+        }
+        const problems = [...this.#faults].map(([code, detail]) => ({ code, subject: "", detail }));
+        await putProblems(pass, problems);
+        if (problems.every(({ code }) => code === "platform.noUserData")) continue;
+        retryAtMs ??= clock.monotonic() + RETRY_MS;
+        pass.requeueAfter(Math.max(1, Math.ceil(retryAtMs - clock.monotonic())));
+      }
+    };
+    return {
+      name: "runtime.PlatformMetadataController",
+      inputs: [],
+      outputs: [exclusive(PlatformMetadata), shared(ProblemResource)],
+      run: publish,
+    };
+  }
+
+  async #sendReport(signal: AbortSignal): Promise<void> {
+    const { cloud, io, log } = this.deps;
+    if (this.#report !== "due" || !cloud.reportReady) return;
+    try {
+      await cloud.reportReady(io({ signal, acceptsWritable: () => false }));
+      this.#report = "done";
+      this.#faults.delete("platform.notReported");
+      log(`reported to ${cloud.name} that the machine is ready`);
+    } catch (error) {
+      this.#faults.set("platform.notReported", messageOf(error));
+    }
+  }
+
+  async #refresh(signal: AbortSignal, limitMs: number): Promise<void> {
+    const { cloud, facts, running, log } = this.deps;
+    let isFinal = false;
+    const acceptsWritable = () => isFinal = !this.#hasRun && !running.value;
+    try {
+      const read = await this.#retry((io) => cloud.facts(io), { signal, acceptsWritable }, limitMs);
+      // With an invalid name, the node would get no certificate for its API.
+      requestedSans(sans(read.externalNames ?? []));
+      this.#known = { platform: cloud.name, facts: read, isFinal };
+      facts.set(read);
+      this.#setFault("platform.noMetadata", undefined);
+      log(`metadata of ${cloud.name}: host name ${read.network.hostname || "not set"}`);
+      await this.#save();
+    } catch (error) {
+      signal.throwIfAborted();
+      const state = this.#known ? "; the node uses the metadata of an earlier boot" : "";
+      this.#setFault("platform.noMetadata", messageOf(error) + state);
+    }
+  }
+
+  /** Repeats `read` for up to `limitMs`, unless the metadata is damaged. */
+  async #retry<T>(read: (io: PlatformIo) => Promise<T>, attempt: Attempt, limitMs: number) {
+    const { clock, io, log } = this.deps;
+    const deadline = clock.monotonic() + limitMs;
+    const logFault = logChanges(log);
+    for (;;) {
+      try {
+        return await read(io(attempt));
+      } catch (error) {
+        attempt.signal.throwIfAborted();
+        if (error instanceof SyntaxError || clock.monotonic() + PAUSE_MS > deadline) throw error;
+        logFault(`no metadata yet, trying again: ${messageOf(error)}`);
+        await clock.sleep(PAUSE_MS, attempt.signal);
+      }
+    }
+  }
+
+  #setFault(code: Problem["code"], detail: string | undefined): void {
+    if (detail === undefined) this.#faults.delete(code);
+    else this.#faults.set(code, detail);
+    this.#changed.set(true);
+  }
+
+  async #readSaved(): Promise<SavedFacts | undefined> {
+    const { cloud, saved, log } = this.deps;
+    try {
+      const found: SavedFacts | null = JSON.parse(
+        await saved.readFile(FILE, MAX_FILE_BYTES) ?? "null",
+      );
+      return found?.platform === cloud.name && found.facts.network ? found : undefined;
+    } catch (error) {
+      log(`Cannot read the saved metadata: ${messageOf(error)}`);
+      return undefined;
+    }
+  }
+
+  /** Only logs errors, because the machine can run without the copy. */
+  async #save(): Promise<void> {
+    const { saved, log } = this.deps;
+    const text = JSON.stringify(this.#known);
+    if (!saved.available || !this.#known || text === JSON.stringify(await this.#readSaved())) {
+      return;
+    }
+    await saved.saveFile(FILE, text).catch((error) =>
+      log(`metadata not saved: ${messageOf(error)}`)
+    );
+  }
+}
+
+/** Returns the phase of a sequence that calls a method of `metadata`, or none outside of clouds. */
+export function metadataPhases(metadata: Metadata | undefined, step: "load" | "finish"): Phase[] {
+  if (!metadata) return [];
+  const task = { name: `${step}Metadata`, run: (signal: AbortSignal) => metadata[step](signal) };
+  return [{ name: "platform", tasks: [task] }];
+}

@@ -1,0 +1,81 @@
+/** The setting `machine.features.podMetadataAccess`: user data has the keys of the cluster. */
+import type { MachineConfig } from "$lib/config/mod.ts";
+import type { Cloud, MetadataServer, PlatformFacts, PlatformIo } from "$lib/platform/mod.ts";
+import type { Latest, ProcessLauncher } from "$lib/service/mod.ts";
+import { loadRules } from "../config/firewall.ts";
+import type { Setting } from "../config/settings.ts";
+import type { SavedConfig } from "../config/store.ts";
+import type { ProgramSpec } from "../process/program.ts";
+
+const TABLE = "table inet talos_metadata";
+const REMOVAL = `add ${TABLE}\ndelete ${TABLE}\n`;
+const RULES_FILE = "/system/run/metadata.nft";
+
+function isAllowed({ machine }: MachineConfig): boolean {
+  return machine.features?.podMetadataAccess ?? false;
+}
+
+/**
+ * Returns the commands that replace the table. The node forwards the packets of pods, and sends its
+ * own. The hook comes after NAT, so a Service that leads to a server is no way around it.
+ */
+function ruleset(servers: readonly MetadataServer[]): string {
+  if (servers.length === 0) return REMOVAL;
+  const rules = servers.flatMap(({ address, port }) => {
+    const to = `${address.includes(":") ? "ip6" : "ip"} daddr ${address}`;
+    // The same address can be the name server and the time server.
+    return port === undefined
+      ? [`${to} tcp dport != 53 reject`, `${to} udp dport != { 53, 123 } reject`]
+      : [`${to} tcp dport ${port} reject`];
+  });
+  const lines = [
+    "type filter hook forward priority -10; policy accept;",
+    // Azure's load balancers probe pods from such an address.
+    "ct direction reply accept",
+    ...rules,
+  ];
+  return `${REMOVAL}${TABLE} {\n  chain forward {\n    ${lines.join("\n    ")}\n  }\n}\n`;
+}
+
+/** Keeps pods from the servers that have the user data. */
+export function metadataFilterSetting(
+  { cloud, facts, programs, log, file = RULES_FILE }: {
+    readonly cloud: Pick<Cloud, "servers">;
+    readonly facts: Latest<PlatformFacts>;
+    readonly programs: ProcessLauncher<ProgramSpec>;
+    readonly log: (line: string) => void;
+    readonly file?: string;
+  },
+): Setting<string> {
+  return {
+    name: "metadataFilter",
+    changes: [facts],
+    plan: (config) =>
+      ruleset(isAllowed(config) ? [] : [...cloud.servers, ...facts.value?.servers ?? []]),
+    async apply(commands, previous = REMOVAL, signal) {
+      if (commands === previous) return;
+      await loadRules(programs, { commands, file }, signal);
+      log(`pods ${commands === REMOVAL ? "can" : "cannot"} reach the metadata service`);
+    },
+  };
+}
+
+/** Erases user data that no filter can hide, once STATE has the configuration. */
+export function userDataSetting(
+  { cloud, io, saved }: {
+    readonly cloud: Pick<Cloud, "eraseUserData">;
+    readonly io: (signal: AbortSignal) => PlatformIo;
+    readonly saved: Pick<SavedConfig, "read">;
+  },
+): Setting<boolean> {
+  return {
+    name: "userData",
+    needsBoot: true,
+    plan: isAllowed,
+    async apply(isKept, _previous, signal) {
+      if (isKept || !cloud.eraseUserData) return;
+      if (await saved.read()) return await cloud.eraseUserData(io(signal));
+      throw new Error("Cannot hide the user data from pods: the configuration is not saved");
+    },
+  };
+}
