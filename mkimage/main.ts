@@ -67,6 +67,9 @@ const USAGE = `Usage: deno run -A mkimage/main.ts <command>
   security
          Update the table of kernel options in docs/security.md for the flavor of the built image
 
+disk, iso, pxe and installer take --platform NAME for a cloud; disk then writes the format that it
+imports: also raw.gz, tar.gz, vhd or ova.
+
 disk, iso and installer sign for Secure Boot with --secure-boot-key FILE and --secure-boot-cert FILE, an
 RSA key and its certificate in PEM format. --push pushes an image to the registry for local nodes.`;
 

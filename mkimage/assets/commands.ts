@@ -1,6 +1,7 @@
 /** The commands of mkimage that create boot assets, installers and the controller manager. */
 import { join } from "node:path";
 import { parseArgs } from "node:util";
+import { findCloud, PLATFORM_NAMES } from "$lib/platform/mod.ts";
 import { developmentKeys } from "../keys.ts";
 import type { Lock } from "../packages.ts";
 import type { BuiltImage } from "../oci/build.ts";
@@ -12,13 +13,14 @@ import { buildStamp } from "../bundle.ts";
 import { requireTools } from "../tools.ts";
 import { buildControllerManager, controllerManagerYaml } from "./controller_manager.ts";
 import type { SecureBootKey } from "./authenticode.ts";
-import { buildDisk, DISK_FORMATS } from "./disk.ts";
+import { ALL_FORMATS, buildDiskImage } from "./disk_formats.ts";
 import { buildInstaller, installerLayout } from "./installer.ts";
 import { buildIso } from "./iso.ts";
 import { type AssetOptions, buildPxe } from "./release.ts";
 
 const ARGUMENTS = {
   output: { type: "string" },
+  platform: { type: "string", default: "metal" },
   "extra-kernel-arg": { type: "string", multiple: true, default: [] as string[] },
 } as const;
 /** Options of assets that firmware starts. */
@@ -41,17 +43,19 @@ export async function disk(lock: Lock, args: string[]): Promise<void> {
     allowPositionals: true,
     options: {
       ...SIGNED,
-      format: { type: "string", default: "raw" },
-      size: { type: "string", default: "1.25" },
+      format: { type: "string" },
+      size: { type: "string" },
     },
   });
-  const format = DISK_FORMATS.find((known) => known === values.format);
+  const cloud = findCloud(values.platform);
+  const format = ALL_FORMATS.find((known) => known === (values.format ?? cloud?.format ?? "raw"));
   if (!format) {
     throw new TypeError(
-      `Cannot create disk of format "${values.format}": it must be ${DISK_FORMATS.join(" or ")}`,
+      `Cannot create disk of format "${values.format}": it must be ${ALL_FORMATS.join(" or ")}`,
     );
   }
-  const gib = Number(values.size);
+  // VMware uses the size of the image, while clouds ask for one.
+  const gib = Number(values.size ?? (format === "ova" ? 10 : 1.25));
   if (!(gib > 0 && gib <= 1024)) {
     throw new RangeError(
       `Cannot create disk of "${values.size}" GiB: the size must be above 0 and at most 1024`,
@@ -59,12 +63,17 @@ export async function disk(lock: Lock, args: string[]): Promise<void> {
   }
   await requireTools([
     ...["apt-get", "dpkg-deb", "mkfs.vfat", "mcopy"] as const,
-    ...format === "qcow2" ? ["qemu-img"] as const : [],
+    ...["qcow2", "vhd", "ova"].includes(format) ? ["qemu-img"] as const : [],
     ...format === "raw.xz" ? ["xz"] as const : [],
   ]);
-  const options = await assetOptions(lock, image, values, `disk-amd64.${format}`);
+  const options = await assetOptions(
+    lock,
+    image,
+    values,
+    `${cloud?.name ?? "disk"}-amd64.${format}`,
+  );
   const sizeBytes = Math.floor(gib * 2 ** 30);
-  print(sizeTable(await buildDisk({ ...options, format, sizeBytes })));
+  print(sizeTable(await buildDiskImage({ ...options, format, sizeBytes })));
   print(options.output);
 }
 
@@ -162,6 +171,7 @@ async function pushIfRequested(
 
 interface AssetValues {
   readonly output?: string | undefined;
+  readonly platform: string;
   readonly "extra-kernel-arg": string[];
   readonly "secure-boot-key"?: string | undefined;
   readonly "secure-boot-cert"?: string | undefined;
@@ -173,13 +183,19 @@ async function assetOptions(
   values: AssetValues,
   name: string,
 ): Promise<AssetOptions> {
+  const { platform } = values;
+  if (!PLATFORM_NAMES.includes(platform)) {
+    throw new TypeError(
+      `Cannot build for platform "${platform}": it must be one of ${PLATFORM_NAMES.join(", ")}`,
+    );
+  }
   return {
     image,
     lock,
     cache: CACHE,
     say: progress(),
     output: values.output ?? join(image, name),
-    extraArguments: values["extra-kernel-arg"],
+    extraArguments: [`talos.platform=${platform}`, ...values["extra-kernel-arg"]],
     secureBoot: await secureBootKey(values),
   };
 }

@@ -43,9 +43,12 @@ export interface Release {
   ): Uint8Array<ArrayBuffer>;
 }
 
-/** Returns the default kernel arguments followed by `extra`. */
+/** Returns the default kernel arguments followed by `extra`. Its platform replaces `metal`. */
 export function bootArguments(extra: readonly string[] = []): string[] {
-  return [...defaultArguments({ platform: "metal", consoles: ["tty0", "ttyS0"] }), ...extra];
+  const isPlatform = (argument: string) => /^talos\.platform=\S+$/.test(argument);
+  const platform = extra.findLast(isPlatform)?.split("=")[1] ?? "metal";
+  const others = extra.filter((argument) => !isPlatform(argument));
+  return [...defaultArguments({ platform, consoles: ["tty0", "ttyS0"] }), ...others];
 }
 
 /** Reads a built image and downloads the boot loader. @throws {Error} when there is no image */

@@ -94,3 +94,10 @@ Deno.test("pxeScript() boots kernel and initramfs from its own directory", () =>
   assert.match(kernel!, /^kernel vmlinuz-amd64 initrd=initramfs-amd64\.xz init_on_alloc=1 /);
   assert.ok(kernel!.endsWith(` ${extra}`));
 });
+
+Deno.test("bootArguments() has one platform: that of the extra arguments, or metal", () => {
+  const platforms = (...extra: string[]) =>
+    bootArguments(extra).filter((one) => one.startsWith("talos.platform="));
+  assert.deepEqual(platforms("quiet"), ["talos.platform=metal"]);
+  assert.deepEqual(platforms("talos.platform=metal", "talos.platform=aws"), ["talos.platform=aws"]);
+});
