@@ -1,0 +1,218 @@
+/**
+ * Boots the disk image of each platform in a simulated cloud, until the API answers with the
+ * configuration and the host name of the metadata. `TEST_PLATFORMS=nocloud,aws` selects platforms.
+ */
+import assert from "node:assert/strict";
+import { Buffer } from "node:buffer";
+import { dirname, join } from "node:path";
+import { gzipSync } from "node:zlib";
+import { createClient } from "@connectrpc/connect";
+import { lacksPath, lacksProgram } from "$ffi/testing.ts";
+import { createAdminIdentity, createSecrets, generateConfigs } from "$lib/config/mod.ts";
+import { tlsTransport } from "$lib/grpc/mod.ts";
+import { tlsKey } from "$lib/pki/mod.ts";
+import { type Cloud, CLOUDS, type ImageFormat } from "$lib/platform/mod.ts";
+import { bytesOf, MACHINE, NETPLAN, type Offer, OFFERS } from "$lib/platform/testing.ts";
+import { MachineService } from "$proto/machine/machine_pb.ts";
+import { EMULATED_ARGUMENTS } from "../../cmd/talosctl/cluster/qemu.ts";
+import { buildDiskImage } from "../../mkimage/assets/disk_formats.ts";
+import { parseLock } from "../../mkimage/packages.ts";
+import { CACHE, LOCK_FILE } from "../../mkimage/paths.ts";
+import { Scratch } from "../../mkimage/testing.ts";
+import { run } from "../../mkimage/tools.ts";
+import { bootTest } from "./boot_test_case.ts";
+import { CloudNetwork, TAP } from "./cloud_network.ts";
+import { awsMock, cloudLocalds } from "./cloud_tools.ts";
+import { diskSkipReason, freshFirmware } from "./disk_image.ts";
+import { DIST, EVENT_MS, until } from "./node.ts";
+import { Talosctl } from "./talosctl.ts";
+import { Vm } from "./vm.ts";
+
+const now = new Date();
+const secrets = await createSecrets({ now });
+const admin = await createAdminIdentity({ ca: secrets.ca, now });
+// A control plane signs its own certificate. It is stopped before Kubernetes starts.
+const USER_DATA = gzipSync(
+  generateConfigs({ clusterName: "cloud", endpoint: "https://10.8.0.100:6443", secrets })
+    .controlplane,
+);
+
+/** What a platform does with an imported image: commands that turn `image` into `disk.raw`. */
+const IMPORTS: Readonly<Record<ImageFormat, string>> = {
+  "raw": "mv image disk.raw",
+  "raw.xz": "xz -d < image > disk.raw",
+  "raw.gz": "gunzip < image | cp --sparse=always /dev/stdin disk.raw",
+  "tar.gz": "tar -xzf image",
+  "vhd": "qemu-img convert -f vpc image disk.raw",
+  "ova": "tar -xf image && qemu-img convert -f vmdk disk.vmdk disk.raw",
+};
+
+async function importImage({ name, format }: Cloud, work: string): Promise<void> {
+  await buildDiskImage({
+    image: DIST,
+    output: join(work, "image"),
+    format,
+    sizeBytes: 640 * 2 ** 20,
+    extraArguments: [`talos.platform=${name}`, ...EMULATED_ARGUMENTS],
+    lock: parseLock(await Deno.readTextFile(LOCK_FILE)),
+    cache: CACHE,
+    say() {},
+  });
+  await run("sh", ["-c", `${IMPORTS[format]} && truncate -s 3G disk.raw`], { cwd: work });
+}
+
+/** Writes files to a new directory, and returns it. */
+async function directoryOf(work: string, files: Offer["cd"] = {}): Promise<string> {
+  const directory = await Deno.makeTempDir({ dir: work });
+  for (const [name, content = ""] of Object.entries(files)) {
+    await Deno.mkdir(dirname(join(directory, name)), { recursive: true });
+    await Deno.writeFile(join(directory, name), bytesOf(content));
+  }
+  return directory;
+}
+
+async function makeCd(work: string, files: Offer["cd"], options: string[]): Promise<string> {
+  const cd = join(work, "metadata.iso");
+  await run("genisoimage", ["-quiet", ...options, "-o", cd, await directoryOf(work, files)]);
+  return cd;
+}
+
+/** A machine with the image of a platform, in its cloud. */
+class Machine {
+  vm!: Vm;
+
+  constructor(
+    readonly cloud: Cloud,
+    readonly network: CloudNetwork,
+    readonly work: string,
+    readonly stack: AsyncDisposableStack,
+  ) {}
+
+  async start(cds: string[] = []): Promise<void> {
+    const directory = await Deno.makeTempDir({ dir: this.work });
+    this.vm = this.stack.use(Vm.start({
+      ...{ directory, kernel: "", initrd: "", cmdline: "", memoryMib: 2048, cds },
+      firmware: await freshFirmware(directory),
+      disks: [join(this.work, "disk.raw")],
+      adapters: [
+        ...["-netdev", `tap,id=cloud,ifname=${TAP},script=no,downscript=no`],
+        ...["-device", `virtio-net-pci,netdev=cloud,mac=${MACHINE.mac}`],
+      ],
+    }));
+  }
+
+  /** Waits until the API answers at an address, with a certificate for it and the right name. */
+  async answersAt(host: string): Promise<void> {
+    const credentials = { ca: secrets.ca.crt, cert: admin.crt, key: tlsKey(admin.key) };
+    const transport = tlsTransport({ host, port: 50000, timeoutMs: 10_000, ...credentials });
+    const client = createClient(MachineService, transport);
+    await this.vm.until(/API certificate issued/, EVENT_MS);
+    const check = async () => {
+      const platform = (await client.version({})).messages[0]?.platform;
+      const hostname = (await client.hostname({})).messages[0]?.hostname;
+      assert.deepEqual(
+        [platform?.name, platform?.mode, hostname],
+        [this.cloud.name, "cloud", MACHINE.hostname],
+      );
+    };
+    await until(check, 45_000, this.vm);
+    assert.doesNotMatch(await this.vm.console(), /config\.settingFailed|network\.changeRefused/);
+  }
+}
+
+/** Downloads or compiles what a case needs, because the cloud has no way out. */
+const TOOLS: Readonly<Record<string, () => Promise<string>>> = {
+  aws: awsMock,
+  nocloud: cloudLocalds,
+};
+
+const CASES: Readonly<
+  Record<string, [what: string, test: (machine: Machine, tool: string) => Promise<void>]>
+> = {
+  "aws": ["the mock of AWS, and loads the filter for pods", async (machine, mock) => {
+    const settings = join(machine.work, "mock.json");
+    const userdata = { values: { userdata: Buffer.from(USER_DATA).toString("base64") } };
+    const metadata = { values: { hostname: `${MACHINE.hostname}.ec2.internal` } };
+    await Deno.writeTextFile(settings, JSON.stringify({ userdata, metadata }));
+    machine.network.start(mock, ["--imdsv2", "--port", "80", "--config-file", settings]);
+    machine.network.serveDhcp();
+    await machine.start();
+    await machine.answersAt(MACHINE.publicAddress);
+    await machine.vm.until(/pods cannot reach the metadata service/, 60_000);
+  }],
+  "azure": ["a UDF CD and a server, and reports that it is ready", async (machine) => {
+    const offer = OFFERS.azure!(USER_DATA);
+    machine.network.serve(offer);
+    machine.network.serveDhcp();
+    // At this level, only UDF has the full name of the file.
+    await machine.start([await makeCd(machine.work, offer.cd, ["-udf", "-iso-level", "1"])]);
+    await machine.answersAt(MACHINE.publicAddress);
+    await machine.vm.until(/reported to azure that the machine is ready/, 60_000);
+    assert.match(machine.network.posted.join(), /<State>Ready</);
+  }],
+  "digital-ocean": ["a server, without DHCP", async (machine) => {
+    machine.network.serve(OFFERS["digital-ocean"]!(USER_DATA));
+    await machine.start();
+    await machine.answersAt(MACHINE.publicAddress);
+  }],
+  "gcp": ["a server", async (machine) => {
+    machine.network.serve(OFFERS.gcp!(USER_DATA));
+    machine.network.serveDhcp();
+    await machine.start();
+    await machine.answersAt(MACHINE.publicAddress);
+  }],
+  "hcloud": ["a server, after maintenance mode for damaged metadata", async (machine) => {
+    const { network } = machine;
+    network.serve({ http: { "GET http://169.254.169.254/hetzner/v1/metadata": "hostname: [" } });
+    network.serveDhcp();
+    await machine.start();
+    await machine.vm.until(/problem +The metadata of the platform is missing or damaged/, EVENT_MS);
+    await using user = await Talosctl.make("context: ''\ncontexts: {}\n");
+    const why = async () => {
+      const { stdout, stderr } = await user.run(["why", "--insecure", "--nodes", MACHINE.address]);
+      assert.match(stdout + stderr, /neither YAML nor JSON/);
+    };
+    await until(why, 45_000, machine.vm, 2_000);
+    network.offer = OFFERS.hcloud!(USER_DATA);
+    await machine.answersAt(MACHINE.publicAddress);
+  }],
+  "nocloud": ["a volume of cloud-localds, without DHCP", async (machine, localds) => {
+    const cwd = await directoryOf(machine.work, { user: USER_DATA, network: NETPLAN });
+    await run(localds, ["-H", MACHINE.hostname, "-N", "network", "seed.iso", "user"], { cwd });
+    await machine.start([join(cwd, "seed.iso")]);
+    await machine.answersAt(MACHINE.address);
+  }],
+  "openstack": ["a config drive, and boots again without any metadata", async (machine) => {
+    const { files } = OFFERS["openstack/drive"]!(USER_DATA).volume!;
+    await machine.start([await makeCd(machine.work, files, ["-J", "-r", "-V", "config-2"])]);
+    await machine.answersAt(MACHINE.publicAddress);
+    await machine.vm.until(/configuration saved in/, 60_000);
+    await machine.vm[Symbol.asyncDispose]();
+    await machine.start();
+    await machine.answersAt(MACHINE.publicAddress);
+    await machine.vm.until(/the node uses the metadata of an earlier boot/, 60_000);
+  }],
+  // QEMU has no guestinfo.
+  "vmware": ["an OVF environment on a CD", async (machine) => {
+    machine.network.serveDhcp();
+    const { cd } = OFFERS["vmware/cd"]!(USER_DATA);
+    await machine.start([await makeCd(machine.work, cd, ["-J", "-r", "-V", "OVF ENV"])]);
+    await machine.answersAt(MACHINE.address);
+  }],
+};
+
+const selected = Deno.env.get("TEST_PLATFORMS")?.split(",");
+const unless = await diskSkipReason() ?? lacksPath("/dev/net/tun") ??
+  lacksProgram("ip", "nft", "dnsmasq", "genisoimage", "qemu-img") ??
+  (Deno.uid() === 0 ? undefined : "needs root");
+
+for (const cloud of CLOUDS.filter(({ name }) => selected?.includes(name) ?? true)) {
+  const [what, test] = CASES[cloud.name]!;
+  bootTest(`the image for ${cloud.name} is configured by ${what}`, async () => {
+    await using stack = new AsyncDisposableStack();
+    const { path } = stack.use(await Scratch.make());
+    const tool = await TOOLS[cloud.name]?.() ?? "";
+    await importImage(cloud, path);
+    await test(new Machine(cloud, stack.use(await CloudNetwork.enter()), path, stack), tool);
+  }, { unless, size: "long" });
+}
