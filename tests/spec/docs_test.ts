@@ -12,6 +12,7 @@ const PAGES = [
     "addons",
     "architecture",
     "changes",
+    "clouds",
     "configure",
     "develop",
     "features",
