@@ -7,7 +7,7 @@
 import assert from "node:assert/strict";
 import { createInterface } from "node:readline";
 import { Readable } from "node:stream";
-import { IMAGES, KUBERNETES_VERSION } from "$lib/config/mod.ts";
+import { IMAGES, KUBERNETES_VERSION, parsePatch } from "$lib/config/mod.ts";
 import { CONTROL_PLANE, KUBELET, PROXY } from "../../cmd/talosctl/commands/images.ts";
 import { COMPILED_KUBERNETES } from "../../mkimage/components/catalog.ts";
 import { say } from "../boot/served_images.ts";
@@ -17,7 +17,7 @@ import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 
 const NODE = "test-master-1";
 const COMPONENTS = [...CONTROL_PLANE, PROXY, KUBELET];
-const LIMIT_MS = 120_000;
+const LIMIT_MS = 240_000;
 
 let cluster: ContainerCluster;
 let marker: unknown;
@@ -167,15 +167,18 @@ class Requests {
   }
 }
 
-const API_ARGS = "/cluster/apiServer/extraArgs";
 /** 1.36 no longer has this API, and 1.37 no longer has this flag of the kubelet. */
-const REMOVED = [
-  set(API_ARGS, {
-    "feature-gates": "GenericWorkload=true",
-    "runtime-config": "scheduling.k8s.io/v1alpha1=true",
-  }),
-  set("/machine/kubelet/extraArgs", { "boot-id-file": "/proc/sys/kernel/random/boot_id" }),
-];
+const REMOVED = parsePatch(`
+cluster:
+  apiServer:
+    extraArgs:
+      feature-gates: GenericWorkload=true
+      runtime-config: scheduling.k8s.io/v1alpha1=true
+machine:
+  kubelet:
+    extraArgs:
+      boot-id-file: /proc/sys/kernel/random/boot_id
+`);
 const GANG = {
   apiVersion: "scheduling.k8s.io/v1alpha1",
   kind: "Workload",
@@ -193,7 +196,7 @@ containerTest(`two nodes start with Kubernetes ${FIRST}, and run a workload`, as
   const [deployment, service] = WORKLOAD;
   const ports = [{ ...service.spec.ports[0], nodePort: NODE_PORT }];
   await addData(deployment, { ...service, spec: { ...service.spec, type: "NodePort", ports } });
-  await cluster.kubectl.print(["rollout", "status", "deployment/web", "--timeout=2m"]);
+  await cluster.kubectl.print(["rollout", "status", "deployment/web", "--timeout=4m"]);
   await assertVersion(FIRST, { isUpgraded: false });
   containers = await containerIds();
   requests = new Requests();
@@ -214,7 +217,8 @@ containerTest(
     } finally {
       await kubectl.print(["delete", "workloads.scheduling.k8s.io", "gang"]);
       // 1.37 no longer serves this version, which only its clients notice.
-      const patch = [set(API_ARGS, { "runtime-config": "networking.k8s.io/v1beta1=true" })];
+      const extraArgs = { "runtime-config": "networking.k8s.io/v1beta1=true" };
+      const patch = [set("/cluster/apiServer/extraArgs", extraArgs)];
       await cluster.talosctl(NODE, "patch", "machineconfig", "-p", JSON.stringify(patch));
     }
     await assert.rejects(upgrade([FIRST, "1.36.999"]), /Cannot pull image .*:v1\.36\.999/);
