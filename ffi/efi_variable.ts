@@ -73,6 +73,19 @@ export function removeEfiVariable(name: string, directory = EFI_VARIABLES): void
   }
 }
 
+/** Returns the functions above for one directory. */
+export function efiVariables(directory = EFI_VARIABLES): {
+  read(name: string): Uint8Array | undefined;
+  write(name: string, value: Uint8Array): void;
+  remove(name: string): void;
+} {
+  return {
+    read: (name) => readEfiVariable(name, directory),
+    write: (name, value) => writeEfiVariable(name, value, directory),
+    remove: (name) => removeEfiVariable(name, directory),
+  };
+}
+
 /** Clears the immutable flag, which efivarfs sets on variables it does not know. */
 function clearImmutable(path: string): void {
   try {

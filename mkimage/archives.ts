@@ -9,6 +9,7 @@ import {
   BOOT_PACKAGES,
   CONTAINER_PACKAGES,
   FIRMWARE_PACKAGES,
+  GRUB_PACKAGES,
   KERNEL_METAPACKAGES,
   KERNEL_SOURCE,
   type Lock,
@@ -368,6 +369,7 @@ export async function resolveLock(
     ...BASE_PACKAGES,
     ...CONTAINER_PACKAGES,
     ...BOOT_PACKAGES,
+    ...GRUB_PACKAGES,
     ...FIRMWARE_PACKAGES,
     ...[kernels.metal, kernels.cloud, KERNEL_SOURCE],
   ];

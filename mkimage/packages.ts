@@ -55,6 +55,9 @@ export const CONTAINER_PACKAGES: readonly string[] = [
 /** Debian packages with boot loaders. */
 export const BOOT_PACKAGES: readonly string[] = ["systemd-boot-efi"];
 
+/** Debian packages from which GRUB is built. */
+export const GRUB_PACKAGES: readonly string[] = ["grub-common", "grub-pc-bin"];
+
 /** Version of Deno in images and portable files. */
 export const DENO_VERSION = "2.9.6";
 

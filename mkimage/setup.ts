@@ -67,6 +67,10 @@ const IMAGE: readonly Requirement[] = [
 const MEDIA: readonly Requirement[] = [
   { probe: "mkfs.vfat", package: "dosfstools" },
   { probe: "mcopy", package: "mtools" },
+  { probe: "xorriso", package: "xorriso" },
+  { probe: "osslsigncode", package: "osslsigncode" },
+  // For grub-mkimage.
+  { probe: "/usr/lib/x86_64-linux-gnu/libdevmapper.so.1.02.1", package: "libdevmapper1.02.1" },
   // For the disk format qcow2.
   { probe: "qemu-img", package: "qemu-utils" },
 ];

@@ -68,6 +68,8 @@ const TOOLS = {
   chroot: "coreutils",
   "mkfs.vfat": "dosfstools",
   mcopy: "mtools",
+  xorriso: "xorriso",
+  osslsigncode: "osslsigncode",
   "qemu-img": "qemu-utils",
   python3: "python3 python3-pip",
 } as const;

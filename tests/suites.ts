@@ -84,6 +84,7 @@ export const SLOW: readonly string[] = [
   "cmd/talosctl/cluster/suspend_test.ts",
   // Packages of talosctl, and disks, CDs and installers made of the image
   "tests/image/assets_test.ts",
+  "tests/image/bootloader_test.ts",
   "tests/image/compile_test.ts",
   "tests/image/disk_test.ts",
 ];

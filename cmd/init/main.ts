@@ -5,26 +5,13 @@
  *
  * @module
  */
-import {
-  hasUefi,
-  mountEfiVariables,
-  readEfiVariable,
-  removeEfiVariable,
-  writeEfiVariable,
-} from "$ffi/efi_variable.ts";
+import { efiVariables, hasUefi, mountEfiVariables } from "$ffi/efi_variable.ts";
 import { execve } from "$ffi/process.ts";
 import { reboot } from "$ffi/kernel.ts";
-import {
-  encodeFailure,
-  FAILURE_VARIABLE,
-  ONE_SHOT_VARIABLE,
-  oneShot,
-  planStart,
-  SELECTED_VARIABLE,
-  selectedSlot,
-  type StartPlan,
-  STARTS_VARIABLE,
-} from "$lib/bootloader/mod.ts";
+import { Grub, isStartedByGrub } from "$lib/bootloader/grub.ts";
+import type { Bootloader } from "$lib/bootloader/loader.ts";
+import { encodeFailure, planStart, type StartPlan } from "$lib/bootloader/mod.ts";
+import { SystemdBoot } from "$lib/bootloader/systemd_boot.ts";
 import { KernelCmdline, panicSeconds } from "$lib/cmdline/mod.ts";
 import { ownLayout, roleCommand } from "$lib/role/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
@@ -52,8 +39,8 @@ export async function main(): Promise<void> {
     cmdline = KernelCmdline.parse((await Deno.readTextFile("/proc/cmdline")).trim());
     const uefi = await hasUefi();
     await loadEarlyModules(cmdline, uefi);
-    if (uefi && countBootAttempt() === "stay") {
-      logLastFailure();
+    if (countBootAttempt(cmdline, uefi) === "stay") {
+      await logLastFailure(cmdline);
       await halt(NO_RELEASE_STARTS, WAIT_MINUTES * 60_000);
     }
     const manifest = await openImage({ cmdline, target: NEW_ROOT });
@@ -62,7 +49,7 @@ export async function main(): Promise<void> {
     const { path, args, env } = roleCommand("machined", [], ownLayout());
     execve(path, [path, ...args], env);
   } catch (error) {
-    await stopBoot(error, panicSeconds(cmdline));
+    await stopBoot(error, cmdline);
   }
 }
 
@@ -71,25 +58,17 @@ export async function main(): Promise<void> {
  * next boot. Returns "stay" if that one has failed, too: the machine then waits instead of booting.
  * Errors are logged and do not stop the boot, as some firmware does not store variables.
  */
-export function countBootAttempt(): StartPlan["kind"] {
+export function countBootAttempt(cmdline: KernelCmdline, uefi: boolean): StartPlan["kind"] {
   try {
-    mountEfiVariables();
-    const selected = readEfiVariable(SELECTED_VARIABLE);
-    const slot = selected && selectedSlot(selected);
+    if (uefi) mountEfiVariables();
+    const bootloader = bootloaderOf(cmdline);
+    const slot = bootloader.start()?.slot;
     if (!slot) return "start";
-    const number = (readEfiVariable(STARTS_VARIABLE)?.[0] ?? 0) + 1;
+    const number = bootloader.countStart();
     const plan = planStart(number, slot);
-    if (plan.kind === "stay") {
-      // The next boot starts counting from zero.
-      removeEfiVariable(STARTS_VARIABLE);
-      return plan.kind;
-    }
-    writeEfiVariable(STARTS_VARIABLE, Uint8Array.of(number));
+    if (plan.kind === "stay") return plan.kind;
     if (number > 1) log(`boot attempt ${number}: the earlier ones ended before the release was up`);
-    if (plan.nextSlot) {
-      writeEfiVariable(ONE_SHOT_VARIABLE, oneShot(plan.nextSlot));
-      log(`slot ${plan.nextSlot.toUpperCase()} is next if this attempt fails`);
-    }
+    if (plan.nextSlot) log(`slot ${plan.nextSlot.toUpperCase()} is next if this attempt fails`);
     return plan.kind;
   } catch (error) {
     log(`cannot count boot attempts: ${messageOf(error)}`);
@@ -97,13 +76,25 @@ export function countBootAttempt(): StartPlan["kind"] {
   }
 }
 
+/** Without UEFI and without GRUB, there are no variables, and so no slot. */
+function bootloaderOf(cmdline: KernelCmdline): Bootloader {
+  return isStartedByGrub(cmdline) ? new Grub(cmdline) : new SystemdBoot(efiVariables());
+}
+
+/** A disk that hangs must not prevent the reboot. */
+const DISK_MS = 5_000;
+
+function limited<T>(work: Promise<T>): Promise<T | void> {
+  return Promise.race([work, new Promise<void>((resolve) => setTimeout(resolve, DISK_MS))]);
+}
+
 /** Shows why no release starts, for users at the console. */
-function logLastFailure(): void {
+async function logLastFailure(cmdline: KernelCmdline): Promise<void> {
   try {
-    const value = readEfiVariable(FAILURE_VARIABLE);
-    if (value) log(`last failure before this start: ${new TextDecoder().decode(value)}`);
+    const failure = await limited(bootloaderOf(cmdline).readFailure());
+    if (failure) log(`last failure before this start: ${failure}`);
   } catch (error) {
-    log(`cannot read the last failure from firmware: ${messageOf(error)}`);
+    log(`cannot read the last failure: ${messageOf(error)}`);
   }
 }
 
@@ -114,17 +105,18 @@ const DEFAULT_SECONDS = 10;
  * Logs why the boot stopped, counts down and reboots. With `panic=0` it halts instead, so that the
  * console can be read. Never returns.
  */
-async function stopBoot(error: unknown, panicSeconds = DEFAULT_SECONDS): Promise<never> {
+async function stopBoot(error: unknown, cmdline: KernelCmdline): Promise<never> {
   const reason = messageOf(error);
   log(`boot stopped: ${reason}`);
   try {
-    const selected = readEfiVariable(SELECTED_VARIABLE);
-    writeEfiVariable(FAILURE_VARIABLE, encodeFailure(reason, selected && selectedSlot(selected)));
+    const bootloader = bootloaderOf(cmdline);
+    await limited(bootloader.writeFailure(encodeFailure(reason, bootloader.start()?.slot)));
   } catch {
-    // Without UEFI variables, only the console has the reason.
+    // Only the console has the reason.
   }
-  if (panicSeconds === 0) return await halt("panic=0: halted");
-  for (let seconds = Math.abs(panicSeconds); seconds > 0; seconds--) {
+  const delay = panicSeconds(cmdline) ?? DEFAULT_SECONDS;
+  if (delay === 0) return await halt("panic=0: halted");
+  for (let seconds = Math.abs(delay); seconds > 0; seconds--) {
     log(`rebooting in ${seconds} seconds`);
     await new Promise((resolve) => setTimeout(resolve, 1000));
   }

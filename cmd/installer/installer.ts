@@ -5,10 +5,13 @@
 import { readFile } from "node:fs/promises";
 import { join } from "node:path/posix";
 import { parseArgs } from "node:util";
+import { writeBootArea } from "$lib/bootloader/boot_area.ts";
+import { GRUB_FILES, GRUB_SCRIPT, NO_COUNTERS } from "$lib/bootloader/grub_files.ts";
 import {
   applyPlan,
   copyDurable,
   ESP_FILES,
+  kernelSectors,
   LOADER_SETTINGS,
   type NewRelease,
   planInstall,
@@ -26,11 +29,13 @@ import {
   type InterfaceOrder,
   markInstallation,
   nodeGpt,
+  openBlockFile,
   partitionDevice,
   readGpt,
   targetFault,
   writeGpt,
 } from "$lib/disk/mod.ts";
+import { HEAD_BYTES } from "$lib/efi/mod.ts";
 import { INSTALLER, parseManifest } from "$lib/image/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 
@@ -125,18 +130,18 @@ export interface InstallerDeps {
 
 /** Installs, upgrades or repairs as requested. @throws {Error} */
 export async function installRelease(request: InstallRequest, deps: InstallerDeps): Promise<void> {
-  const release = { version: await versionOf(request), options: request.options };
+  const release = await releaseOf(request);
   await using disk = await openDisk(request, deps);
   if (request.command === "install") {
     deps.log(`installing ${release.version} to ${request.disk}`);
     const gpt = await partition(disk, request, deps);
-    await createEsp(partitionDevice(disk.name, 1), request, release, deps);
+    await makeBootable(disk, partitionDevice(disk.name, 1), request, release, deps);
     await finishInstallation(disk, gpt);
   } else if (request.command === "repair") {
     deps.log(
       `formatting the EFI partition of ${request.disk}, and writing ${release.version} to it`,
     );
-    await createEsp(await espOf(disk, request), request, release, deps);
+    await makeBootable(disk, await espOf(disk, request), request, release, deps);
   } else {
     deps.log(`writing ${release.version} to the inactive slot of ${request.disk}`);
     await deps.withEsp(await espOf(disk, request), async (root) => {
@@ -147,24 +152,32 @@ export async function installRelease(request: InstallRequest, deps: InstallerDep
   deps.log(`${release.version} is installed on ${request.disk}`);
 }
 
-/** Formats the EFI partition, and makes the disk bootable with one release. */
-async function createEsp(
+/** Formats the EFI partition, and makes the disk bootable with one release, by UEFI and by a BIOS. */
+async function makeBootable(
+  disk: BlockFile,
   esp: string,
   { source }: InstallRequest,
   release: NewRelease,
   deps: InstallerDeps,
 ): Promise<void> {
   await deps.makeFat(esp, "EFI");
+  // Until it has its script, GRUB lets the BIOS try the next device.
+  await writeBootArea(disk, await readFile(join(source, INSTALLER.biosBootloader)));
   await deps.withEsp(esp, async (root) => {
     await applyPlan(root, planInstall(release), join(source, INSTALLER.bootProgram));
     await writeDurable(join(root, ESP_FILES.settings), LOADER_SETTINGS);
-    // Written last: without it the firmware does not boot from this disk.
+    await writeDurable(join(root, GRUB_FILES.counters), NO_COUNTERS);
+    // Written last: without these the firmware does not boot from this disk.
+    await writeDurable(join(root, GRUB_FILES.script), GRUB_SCRIPT);
     await copyDurable(join(source, INSTALLER.bootloader), join(root, ESP_FILES.bootloader));
   });
 }
 
-async function versionOf({ source }: InstallRequest): Promise<string> {
-  return parseManifest(await readFile(join(source, "manifest.json"), "utf8")).version;
+async function releaseOf({ source, options }: InstallRequest): Promise<NewRelease> {
+  const { version } = parseManifest(await readFile(join(source, "manifest.json"), "utf8"));
+  await using program = await openBlockFile(join(source, INSTALLER.bootProgram));
+  const head = await program.read(0, Math.min(HEAD_BYTES, program.sizeBytes));
+  return { version, options, sectors: kernelSectors(head) };
 }
 
 async function openDisk({ command, disk }: InstallRequest, deps: InstallerDeps) {

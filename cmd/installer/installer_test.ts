@@ -57,6 +57,7 @@ class Fixture implements AsyncDisposable {
     await write("manifest.json", JSON.stringify(manifest));
     await write("boot.efi", `boot program of ${version}`);
     await write("systemd-bootx64.efi", "boot loader");
+    await write("grub-i386-pc.img", "code".padEnd(512, ".") + "core");
   }
 
   run(command: string, ...args: string[]): Promise<void> {
@@ -129,9 +130,14 @@ testUnless(missing, "installRelease() makes a blank disk bootable", async () => 
       "::/EFI/BOOT/BOOTX64.EFI",
       "::/EFI/slots/a.efi",
       "::/loader/entries/slot-a.conf",
+      "::/loader/grub.cfg",
+      "::/loader/grub.env",
       "::/loader/loader.conf",
     ],
   );
+  await using disk = await openBlockFile(fixture.disk);
+  const text = async (offset: number) => new TextDecoder().decode(await disk.read(offset, 4));
+  assert.deepEqual([await text(0), await text(34 * 512)], ["code", "core"]);
   const entry = await fixture.file("/loader/entries/slot-a.conf");
   assert.match(entry, /^title v1\.0\.0 \(slot A\)$/m);
   assert.match(entry, /^options .* talos\.platform=metal console=ttyS0 quiet$/m);
@@ -251,11 +257,13 @@ testUnless(missing, "installRelease() overwrites a disk only with the wipe optio
 
 Deno.test("installRelease() writes no boot loader when it cannot write the release", async () => {
   await using fixture = await Fixture.make(640 * MIB);
-  await Deno.remove(join(fixture.directory, "boot.efi"));
+  await Deno.mkdir(join(fixture.directory, "esp/EFI"), { recursive: true });
+  await Deno.writeTextFile(join(fixture.directory, "esp/EFI/slots"), "not a directory");
   const install = fixture.installWith({ makeFat: () => Promise.resolve() });
   await assert.rejects(install, /^Error: Cannot write the release to the EFI system partition/);
-  const bootLoader = join(fixture.directory, "esp/EFI/BOOT/BOOTX64.EFI");
-  await assert.rejects(Deno.stat(bootLoader), Deno.errors.NotFound);
+  for (const path of ["esp/EFI/BOOT/BOOTX64.EFI", "esp/loader/grub.cfg"]) {
+    await assert.rejects(Deno.stat(join(fixture.directory, path)), Deno.errors.NotFound);
+  }
 });
 
 testUnless(

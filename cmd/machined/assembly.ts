@@ -42,6 +42,7 @@ import { readInWorker } from "./config/worker.ts";
 import { nodeContainers } from "./containers/containers.ts";
 import { BootLogs, bootLogsController } from "./disk/boot_logs.ts";
 import { spaceCheck } from "./disk/space.ts";
+import { findOwnBootloader } from "./disk/bootloader.ts";
 import { ownInterfaceOrder } from "./disk/system_disk.ts";
 import { nodeDisks } from "./disk/disks.ts";
 import { Volumes } from "./disk/volumes.ts";
@@ -100,7 +101,6 @@ import { programLauncher } from "./process/program.ts";
 import { missingFrom } from "./release/health.ts";
 import { nodeHealth } from "./release/judge.ts";
 import { Releases, trialMs } from "./release/releases.ts";
-import { readFailure } from "./release/slots.ts";
 import { drainStep } from "./sequences/drain.ts";
 import { controlPlaneServices, nodeServices } from "./services.ts";
 import { nodeSettings } from "./settings.ts";
@@ -143,8 +143,7 @@ export async function assemble(
     systemPolls.noteActivity();
     writeLog(line);
   };
-  const lastFailure = platform.has.firmware ? readFailure(log) : undefined;
-  if (lastFailure !== undefined) log(`last failure before this start: ${lastFailure}`);
+  if (platform.has.firmware) await findOwnBootloader();
   const events = new EventRing();
   const currentNames = () => hostNames(config.running.value?.config);
   const environment = () => programEnvironment(config.running.value?.config);
@@ -301,7 +300,9 @@ export async function assemble(
     etcd: { ...etcd, apiServers, controlPlaneNames, sharedAddresses },
     releases,
     checks: new ProblemChecks(),
-    lastFailure,
+    get lastFailure() {
+      return releases.lastFailure;
+    },
   };
   const roots = findProblems(machine, { stage, progress, readiness });
   power.drain = drainStep(machine);
@@ -309,6 +310,7 @@ export async function assemble(
   addMetrics(machine);
   machine.settings.add(...nodeSettings(machine, lifetimeMs), ...cloud?.settings ?? []);
   identity.keep(FOREVER);
+  await releases.readLastFailure();
   await runtime.start(FOREVER);
   pullAhead({ state: runtime.state, images: containers.podImages, log }, FOREVER)
     .catch((error) => log(`Cannot pull images ahead: ${messageOf(error)}`));

@@ -3,6 +3,7 @@ import { reboot } from "$ffi/kernel.ts";
 import { sleepRunning, systemClock, withTimeLimit } from "$lib/clock/mod.ts";
 import { panicSeconds } from "$lib/cmdline/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
+import { attempt, findOwnBootloader, ownBootloader, saveFailure } from "./disk/bootloader.ts";
 import { feedWatchdog, keepReaping } from "./init/guard.ts";
 import type { EarlyHost } from "./init/host.ts";
 import {
@@ -16,14 +17,19 @@ import type { RunOptions, Sequence } from "./init/sequencer.ts";
 import type { Ending } from "./init/shutdown.ts";
 import { assemble, type Extend } from "./assembly.ts";
 import type { Machine } from "./machine.ts";
-import { isBootCounted, resetStartCount, saveFailure } from "./release/slots.ts";
 import { bootSequence } from "./sequences/boot.ts";
 import { initializeSequence } from "./sequences/initialize.ts";
 import { installSequence } from "./sequences/install.ts";
 import { finishSequence } from "./sequences/shutdown.ts";
 
-/** Re-exported for main.ts, which must load quickly and therefore imports this file only when it is needed. */
-export { saveFailure };
+/** For main.ts, which must load quickly and therefore imports this file only when it is needed. */
+export async function saveStartFailure(
+  failure: string,
+  log: (line: string) => void,
+): Promise<void> {
+  await findOwnBootloader();
+  await saveFailure(failure, log, { ofStart: true });
+}
 
 /**
  * Time limit for the reboot and shutdown sequences, without the time that pods take. Unmounting
@@ -78,34 +84,32 @@ export async function run(
   return ending;
 }
 
-/** Starts to use the watchdog, the power button and the EFI variables. */
+/** Starts to use the watchdog, the power button and the boot loader. */
 function useFirmware({ host, releases, log }: Machine): Pick<LifeDeps, "started" | "saveFailure"> {
   const feed = () => feedWatchdog(log, () => releases.overdue);
   let watchdog = feed();
   reboot("CAD_OFF");
   listenForPowerButton(host.power, { poller: host.poller, clock: systemClock, log });
+  const bootloader = ownBootloader();
+  const resetStarts = () =>
+    attempt("reset the number of failed starts", log, () => bootloader?.resetStarts());
+  let resetting: Promise<void> | undefined;
   // Maintenance mode can last for hours, and the user can switch the machine off meanwhile.
-  setTimeout(() => resetFailedStarts(log), COUNTS_AS_STARTED_MS);
-  if (isBootCounted()) releases.requireSlots();
+  setTimeout(resetStarts, COUNTS_AS_STARTED_MS);
+  if (bootloader?.start()?.isTrial) releases.requireSlots();
   return {
     started() {
-      resetFailedStarts(log);
+      resetting = resetStarts();
       // Try again, now that all drivers are loaded.
       watchdog ??= feed();
       if (watchdog !== undefined) return;
       log("no hardware watchdog: this machine does not restart by itself if it hangs");
     },
-    saveFailure: (failure, options) => saveFailure(failure, log, options),
+    async saveFailure(failure, options) {
+      // A reboot can follow at once.
+      await Promise.all([saveFailure(failure, log, options), resetting]);
+    },
   };
-}
-
-/** Resets the number of failed starts that firmware keeps for each release. */
-function resetFailedStarts(log: (line: string) => void): void {
-  try {
-    resetStartCount();
-  } catch (error) {
-    log(`Cannot reset the number of failed starts in firmware: ${messageOf(error)}`);
-  }
 }
 
 /** Dependencies of runUntilRequest(). */
@@ -119,7 +123,10 @@ export interface LifeDeps {
   /** Ends the trial of a new release, and saves why the machine ends. */
   readonly endTrial: (ending: Ending) => Promise<void>;
   /** Saves a failure for the next start. Undefined: this start had none. */
-  readonly saveFailure: (failure?: string, options?: { readonly ofStart: boolean }) => void;
+  readonly saveFailure: (
+    failure?: string,
+    options?: { readonly ofStart: boolean },
+  ) => Promise<void> | undefined;
   readonly power: PowerRequests;
   /** A machine whose start failed stays up until it is asked to end (`panic=0`). */
   readonly staysAfterFailure: boolean;
@@ -157,14 +164,14 @@ async function untilEnding(deps: LifeDeps): Promise<Ending> {
     }
     // A request interrupts the start, which then fails as well. The request has priority.
     if (!deps.power.requested) {
-      deps.saveFailure(outcome.message, { ofStart: true });
+      await deps.saveFailure(outcome.message, { ofStart: true });
       if (!deps.staysAfterFailure) return { kind: "failed", error: outcome };
       deps.log("panic=0: the machine stays up after the failure");
     }
     return await finish(deps, await request);
   }
   // Clear the failure that an earlier start has saved, even if a request has interrupted this start.
-  deps.saveFailure();
+  await deps.saveFailure();
   return await finish(deps, outcome ?? await request);
 }
 
@@ -200,7 +207,7 @@ async function limitFinish(run: Promise<void>, { power, finishMs }: LifeDeps): P
 async function finish(deps: LifeDeps, request: PowerRequest): Promise<Ending> {
   deps.log(`${request.action} requested by ${request.origin}`);
   // Saved first, because the sequence can hang until the watchdog resets the machine.
-  if (request.failure !== undefined) deps.saveFailure(request.failure);
+  if (request.failure !== undefined) await deps.saveFailure(request.failure);
   try {
     const run = deps.run(deps.finish(request.action), { takeover: true });
     await limitFinish(run, deps);
@@ -208,7 +215,9 @@ async function finish(deps: LifeDeps, request: PowerRequest): Promise<Ending> {
     const reason = messageOf(error);
     deps.log(`${request.action} continues after an error: ${reason}`);
     // Do not overwrite the first failure, which may have caused this one.
-    if (request.failure === undefined) deps.saveFailure(`${request.action} failed: ${reason}`);
+    if (request.failure === undefined) {
+      await deps.saveFailure(`${request.action} failed: ${reason}`);
+    }
   }
   return { kind: "requested", action: request.action };
 }

@@ -62,10 +62,11 @@ export async function main(
   } catch (error) {
     log(`machined cannot continue: ${describeError(error)}`);
     await import("./life.ts")
-      .then(({ saveFailure }) =>
-        has.firmware &&
-        saveFailure(`machined cannot continue: ${messageOf(error)}`, log, { ofStart: true })
-      )
+      .then(async ({ saveStartFailure }) => {
+        if (has.firmware) {
+          await saveStartFailure(`machined cannot continue: ${messageOf(error)}`, log);
+        }
+      })
       .catch((fault: unknown) => log(`Cannot save the last failure: ${messageOf(fault)}`));
     if (panicSeconds(cmdline) !== 0) {
       await end({ kind: "failed", error: new Error("machined failed") }, cmdline, log);

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { entryFile, entryText, readEntry, selectedSlot } from "./mod.ts";
+import { entryFile, entryText, readEntry } from "./mod.ts";
 
 Deno.test("entryText() contains the slot's program and its kernel arguments", () => {
   const entry = { slot: "a", generation: 3, version: "v1.2.3", options: ["panic=10", "quiet"] };
@@ -48,14 +48,14 @@ for (
   });
 }
 
-function variable(name: string): Uint8Array {
-  const units = Uint16Array.from(`${name}\0`, (character) => character.charCodeAt(0));
-  return new Uint8Array(units.buffer);
-}
-
-Deno.test("selectedSlot() reads the slot from an entry's name with and without attempts", () => {
-  assert.equal(selectedSlot(variable("slot-a.conf")), "a");
-  assert.equal(selectedSlot(variable("slot-b+0-1.conf")), "b");
-  assert.equal(selectedSlot(variable("auto-reboot-to-firmware-setup")), undefined);
-  assert.equal(selectedSlot(new Uint8Array()), undefined);
+Deno.test("entryText() starts with the values for GRUB, and readEntry() keeps them", () => {
+  const sectors = { kernel: "140+16108", initrd: "16248+223320" };
+  const entry = { slot: "a", generation: 3, version: "v1", options: ["a=\\"], sectors } as const;
+  const text = entryText(entry);
+  assert.equal(
+    text.split("title ")[0],
+    "# GRUB Environment Block\ngeneration=3\nkernel=140+16108\ninitrd=16248+223320\n" +
+      "arguments='a=\\\\'\n",
+  );
+  assert.deepEqual(readEntry("slot-a.conf", text), entry);
 });

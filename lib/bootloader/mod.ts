@@ -1,6 +1,6 @@
 /**
- * Boot entries of systemd-boot for the two slots of a disk (UAPI.1 Boot Loader Specification), and the
- * decision which of them is booted.
+ * Boot entries for the two slots of a disk (UAPI.1 Boot Loader Specification), and the decision
+ * which of them is booted. systemd-boot and GRUB read the same entries; `loader.ts` has the rest.
  *
  * A plan is a list of steps, each written to disk before the next. After a power failure at any step,
  * one of the two releases is bootable.
@@ -16,7 +16,10 @@
  */
 import { copyFile, mkdir, open, readdir, readFile, rename, rm } from "node:fs/promises";
 import { dirname, join } from "node:path/posix";
+import { findSection } from "$lib/efi/headers.ts";
 import { hideLogins, messageOf } from "$lib/text/mod.ts";
+import { BIOS_SECTOR_BYTES } from "./boot_area.ts";
+import { environment, scriptWords } from "./grub_files.ts";
 
 /** The two places for releases on a disk. */
 export const SLOTS = ["a", "b"] as const;
@@ -31,10 +34,33 @@ export interface SlotEntry {
   readonly version: string;
   /** Kernel arguments. */
   readonly options: readonly string[];
+  /** Absent in the entries of releases that GRUB cannot start. */
+  readonly sectors?: KernelSectors | undefined;
   /** Remaining boot attempts before the other slot is booted. Absent for a confirmed release. */
   readonly triesLeft?: number;
   /** Failed boot attempts, where they are counted. */
   readonly triesDone?: number;
+}
+
+/** Where a program has its kernel and its initramfs, as `FIRST+COUNT` in sectors. */
+export interface KernelSectors {
+  readonly kernel: string;
+  readonly initrd: string;
+}
+
+/**
+ * Reads them from the headers of a program. Undefined if it is no unified kernel image.
+ *
+ * @param start offset of the program in the file that GRUB reads, in bytes
+ */
+export function kernelSectors(head: Uint8Array<ArrayBuffer>, start = 0): KernelSectors | undefined {
+  const [kernel, initrd] = [".linux", ".initrd"].map((name) => {
+    const section = findSection(head, name);
+    const numbers = section && [start + section.offset, section.length];
+    if (!numbers || numbers.some((bytes) => bytes % BIOS_SECTOR_BYTES !== 0)) return undefined;
+    return numbers.map((bytes) => bytes / BIOS_SECTOR_BYTES).join("+");
+  });
+  return kernel && initrd ? { kernel, initrd } : undefined;
 }
 
 /** Files on the EFI system partition. */
@@ -64,11 +90,19 @@ export function entryFile(
   return `${ESP_FILES.entries}/slot-${slot}${counter}.conf`;
 }
 
-/** Returns the content of an entry's file. */
+/** Returns the content of an entry's file. Each boot loader ignores the lines of the other. */
 export function entryText(
-  { slot, generation, version, options }: Omit<SlotEntry, "triesLeft" | "triesDone">,
+  { slot, generation, version, options, sectors }: Omit<SlotEntry, "triesLeft" | "triesDone">,
 ): string {
-  return [
+  const forGrub = sectors
+    ? environment({
+      generation,
+      kernel: sectors.kernel,
+      initrd: sectors.initrd,
+      arguments: scriptWords(options),
+    })
+    : "";
+  return forGrub + [
     `title ${version} (slot ${slot.toUpperCase()})`,
     // With equal sort keys, the version alone determines the order.
     "sort-key node",
@@ -91,26 +125,16 @@ export function readEntry(name: string, text: string): SlotEntry | undefined {
   if (slot === undefined || !Number.isSafeInteger(generation) || title === undefined) {
     return undefined;
   }
+  const [, kernel, initrd] = /^kernel=(.+)\ninitrd=(.+)$/m.exec(text) ?? [];
   return {
     slot: slot as Slot,
     generation,
     version: title.replace(/ \(slot [AB]\)$/, ""),
     options: (field("options") ?? "").split(/[ \t]+/).filter((option) => option !== ""),
+    ...(kernel && initrd ? { sectors: { kernel, initrd } } : {}),
     ...(left === undefined ? {} : { triesLeft: Number(left) }),
     ...(done === undefined ? {} : { triesDone: Number(done) }),
   };
-}
-
-/** EFI variable in which systemd-boot stores the name of the booted entry. */
-export const SELECTED_VARIABLE = "LoaderEntrySelected-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
-
-/** EFI variable that systemd-boot sets only if it counts the attempts of the booted entry. */
-export const COUNTED_VARIABLE = "LoaderBootCountPath-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
-
-/** Returns the booted slot from the value of SELECTED_VARIABLE. */
-export function selectedSlot(value: Uint8Array): Slot | undefined {
-  const name = new TextDecoder("utf-16le").decode(value);
-  return /^slot-([ab])\b/.exec(name)?.[1] as Slot | undefined;
 }
 
 /** A change on the EFI system partition. Paths are relative to it. */
@@ -123,7 +147,7 @@ export type BootStep =
   | { readonly kind: "remove"; readonly path: string };
 
 /** The properties of a release in its boot entry. */
-export type NewRelease = Pick<SlotEntry, "version" | "options">;
+export type NewRelease = Pick<SlotEntry, "version" | "options" | "sectors">;
 
 /** Thrown when an operation is impossible with the entries on this disk. */
 export class SlotError extends Error {
@@ -227,28 +251,16 @@ function nextGeneration(entries: readonly SlotEntry[]): number {
   return Math.max(0, ...entries.map(({ generation }) => generation)) + 1;
 }
 
-// A confirmed release may be damaged on disk. So an EFI variable counts starts that did not
-// complete. After three the other slot is started once. If it fails too, the machine stays up for
-// a while and reports the problem.
+// A confirmed release may be damaged on disk. So starts that did not complete are counted. After
+// three the other slot is started once. If it fails too, the machine stays up for a while and
+// reports the problem. The last failure is kept outside of all filesystems, because logs are lost
+// on reboot, and the disk may be erased or broken.
 
-/**
- * EFI variable with the number of incomplete starts in one byte. Deleted once a release has
- * booted.
- */
-export const STARTS_VARIABLE = "NodeStarts-0e4c1f0a-6f7d-4f0e-9d55-3a7c8a1b62d4";
-/** EFI variable of systemd-boot with the entry to boot next, once. */
-export const ONE_SHOT_VARIABLE = "LoaderEntryOneShot-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
-
-/**
- * EFI variable with the last failure of this machine, in UTF-8. Logs are lost on reboot, and the disk
- * may be erased or broken. Deleted once a start has ended without a failure.
- */
-export const FAILURE_VARIABLE = "NodeFailure-0e4c1f0a-6f7d-4f0e-9d55-3a7c8a1b62d4";
 /** Some firmware limits a variable to 1,024 bytes, including its name. */
 const FAILURE_BYTES = 600;
 
 /**
- * Returns the value of FAILURE_VARIABLE: one line of limited size. Removes everything but the host from URLs,
+ * Returns a failure as one line of limited size. Removes everything but the host from URLs,
  * because they can contain passwords and tokens.
  *
  * @param slot the slot of the release that did not start. Undefined for the failure of a running release
@@ -264,7 +276,7 @@ export function encodeFailure(failure: string, slot?: Slot): Uint8Array<ArrayBuf
   return Uint8Array.of(...bytes.subarray(0, written), ...suffix);
 }
 
-/** Returns whether the text of FAILURE_VARIABLE is the reason why the release in `slot` did not start. */
+/** Returns whether the saved failure is the reason why the release in `slot` did not start. */
 export function isStartFailure(failure: string, slot: Slot): boolean {
   return failure.endsWith(slotSuffix(slot));
 }
@@ -291,13 +303,6 @@ export function planStart(number: number, slot: Slot): StartPlan {
   if (number > MAX_FAILED_STARTS + 1) return { kind: "stay" };
   if (number !== MAX_FAILED_STARTS) return { kind: "start" };
   return { kind: "start", nextSlot: otherSlot(slot) };
-}
-
-/** Returns the value of ONE_SHOT_VARIABLE for a slot with a confirmed release. */
-export function oneShot(slot: Slot): Uint8Array<ArrayBuffer> {
-  const name = entryFile({ slot }).split("/").at(-1)!;
-  const units = Uint16Array.from(`${name}\0`, (character) => character.charCodeAt(0));
-  return new Uint8Array(units.buffer);
 }
 
 /** Returns the boot entries of the partition mounted at `root`. Ignores other entries. */

@@ -3,14 +3,12 @@ import {
   bootOrder,
   encodeFailure,
   entryOf,
-  oneShot,
   onTrial,
   planConfirm,
   planInstall,
   planRollback,
   planStart,
   planUpgrade,
-  selectedSlot,
   type SlotEntry,
   SlotError,
 } from "./mod.ts";
@@ -106,12 +104,6 @@ Deno.test("planStart() starts a release three times, then the other one once, th
 
 Deno.test("planStart() stops restarting when the number of starts is out of range", () => {
   assert.deepEqual(planStart(255, "a"), { kind: "stay" });
-});
-
-Deno.test("oneShot() returns the entry's name in the format of the boot loader", () => {
-  for (const slot of ["a", "b"] as const) {
-    assert.equal(selectedSlot(oneShot(slot)), slot);
-  }
 });
 
 Deno.test("encodeFailure() returns one line without the secrets that URLs can contain", () => {

@@ -49,7 +49,7 @@ export const LATER_FIELDS: Readonly<Record<string, Readonly<Record<string, strin
   WireguardPeer: { presharedKey: "not supported" },
   InstallConfig: {
     extensions: "not supported",
-    legacyBIOSSupport: "not supported, machines need UEFI",
+    legacyBIOSSupport: "a BIOS works without it; the boot flag of the MBR is not set",
   },
   TimeConfig: { bootTimeout: "not supported" },
   RegistryMirrorConfig: {

@@ -62,7 +62,14 @@ export const ENTRY = {
 /** Number of entries in new tables. */
 const ENTRY_COUNT = 128;
 /** Offsets in the protective MBR, which keeps tools without GPT support from using the disk. */
-export const MBR = { entry: 446, type: 450, first: 454, count: 458, signature: 510 } as const;
+export const MBR = {
+  codeBytes: 440,
+  entry: 446,
+  type: 450,
+  first: 454,
+  count: 458,
+  signature: 510,
+} as const;
 export const MBR_PROTECTIVE = 0xee;
 
 /** Returns the number of sectors for the partition entries. */
@@ -182,10 +189,17 @@ function encodeHeader(
   return bytes;
 }
 
+/**
+ * `int 0x18`, which makes a BIOS try the next device, and then a halt. A BIOS runs the first sector
+ * of any disk with a table, and would hang on zeros.
+ */
+const NEXT_DEVICE = [0xcd, 0x18, 0xf4, 0xeb, 0xfd] as const;
+
 /** Returns an MBR with one partition over the whole disk. */
 function protectiveMbr(sectors: number): Uint8Array<ArrayBuffer> {
   const bytes = new Uint8Array(512);
   const view = new DataView(bytes.buffer);
+  bytes.set(NEXT_DEVICE);
   bytes.set([0, 0, 2, 0, MBR_PROTECTIVE, 0xff, 0xff, 0xff], MBR.entry);
   view.setUint32(MBR.first, 1, true);
   view.setUint32(MBR.count, Math.min(sectors - 1, 0xffff_ffff), true);

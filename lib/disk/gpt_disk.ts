@@ -65,10 +65,14 @@ export async function readGpt(disk: BlockFile): Promise<GptReading | undefined> 
 
 /**
  * Writes both copies of a table. After a power failure at any time, at least one copy is valid:
- * the old or the new one.
+ * the old or the new one. Keeps the boot code of a disk that has a table already.
  */
 export async function writeGpt(disk: BlockFile, gpt: Gpt): Promise<void> {
   const { head, tail } = encodeGpt(gpt);
+  // Writing can repair an unreadable sector.
+  const first = await disk.read(0, 512).catch(() => new Uint8Array());
+  const code = first.subarray(0, MBR.codeBytes);
+  if (isProtective(first) && code.some((byte) => byte !== 0)) head.set(code);
   await disk.write(gpt.sectors * gpt.sectorBytes - tail.length, tail);
   await disk.flush();
   await disk.write(0, head);
@@ -166,6 +170,9 @@ function sector(view: DataView, at: number): number {
 
 /** Whether the first sector is the protective MBR of a GPT disk. */
 export async function isProtected(disk: BlockFile): Promise<boolean> {
-  const first = await disk.read(0, 512);
+  return isProtective(await disk.read(0, 512));
+}
+
+function isProtective(first: Uint8Array): boolean {
   return first[MBR.signature] === 0x55 && first[MBR.type] === MBR_PROTECTIVE;
 }

@@ -177,8 +177,13 @@ export interface FirmwareFacts {
   readonly startedFrom?: string | undefined;
   /** The last known system disk; `null` when the node is known to have none. */
   readonly recorded?: SystemDiskRecord | null | undefined;
-  /** Whether the machine has UEFI, which stores the record. Without UEFI there is no system disk. */
+  /** Whether the machine has UEFI, which stores the record. */
   readonly uefi: boolean;
+  /**
+   * Whether it starts from its devices with a BIOS. It then has a record only after a start from the
+   * system disk. With neither firmware there is no system disk.
+   */
+  readonly bios?: boolean;
 }
 
 /** Volumes that a virtual disk can hold. Its serial number is the name of the volume. */
@@ -218,7 +223,7 @@ export function assignVolumes(
  */
 function systemDiskName(
   devices: readonly BlockDevice[],
-  { startedFrom, recorded, uefi }: FirmwareFacts,
+  { startedFrom, recorded, uefi, bios }: FirmwareFacts,
 ): string | undefined {
   const complete = byName(devices).filter(({ name }) =>
     efiPartitionOf(devices, name) !== undefined
@@ -233,8 +238,11 @@ function systemDiskName(
   const named = started.length > 0 ? started : withEfi(recorded?.efiPartition);
   const original = named.find(({ hardware }) => hardware === recorded?.hardware) ?? named[0];
   if (original) return original.name;
-  // Installed by a release that kept no record, and now started from another medium.
-  return uefi && recorded === undefined && complete.length === 1 ? complete[0]!.name : undefined;
+  // Started from another medium without a record: a BIOS keeps none, and the first releases kept
+  // none. Ignoring the disk would let any client configure the machine, and install over its data.
+  const hasStateDisk = devices.some(({ serial }) => serial === "STATE");
+  const canGuess = (uefi || (bios && !hasStateDisk)) && recorded === undefined;
+  return canGuess && complete.length === 1 ? complete[0]!.name : undefined;
 }
 
 /** The EFI partition of a disk that has all partitions of a node. */
@@ -247,10 +255,12 @@ function efiPartitionOf(devices: readonly BlockDevice[], disk: string): BlockDev
 /** Whether an interrupted reset left the system disk without its partition table. */
 function isHalfWiped(
   { disk, hardware, unfinished }: BlockDevice,
-  { recorded }: FirmwareFacts,
+  { recorded, bios }: FirmwareFacts,
 ): boolean {
-  return disk === undefined && unfinished?.work === "wipe" && hardware !== undefined &&
-    hardware === recorded?.hardware;
+  if (disk !== undefined || unfinished?.work !== "wipe") return false;
+  // With a BIOS, the record was on that disk.
+  if (bios && recorded === undefined) return true;
+  return hardware !== undefined && hardware === recorded?.hardware;
 }
 
 /**

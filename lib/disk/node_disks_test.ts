@@ -115,6 +115,19 @@ Deno.test("assignVolumes() takes the only installed disk when firmware has no re
   assert.deepEqual(names(assignVolumes([...first, ...disk("vdb", OWN, PLAIN)], firmware)), []);
 });
 
+Deno.test("assignVolumes() takes the only installed disk with a BIOS, unless STATE has a disk", () => {
+  const [first, firmware] = [disk("vda", OTHER, PLAIN), { uefi: false, bios: true }];
+  assert.equal(names(assignVolumes(first, firmware)).length, 4);
+  const state = blank("vdb", { serial: "STATE" });
+  assert.deepEqual(names(assignVolumes([...first, state], firmware)), ["vdb STATE"]);
+});
+
+Deno.test("assignVolumes() lets a machine with a BIOS finish the wipe that erased its record", () => {
+  const wiped = [blank("sda", { unfinished: { work: "wipe" } })];
+  assert.equal(assignVolumes(wiped, { uefi: false, bios: true })[0]?.isSystemDisk, true);
+  assert.equal(assignVolumes(wiped, { uefi: true })[0]?.isSystemDisk, undefined);
+});
+
 Deno.test("assignVolumes() recognises the system disk whose partition table is wiped", () => {
   const unfinished = { work: "wipe" } as const;
   const wiped = disk("vda", OWN, []).map((device) => ({ ...device, unfinished }));

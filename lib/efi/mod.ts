@@ -12,6 +12,9 @@
  * @module
  */
 import { X509Certificate } from "node:crypto";
+import { type Extent, OPTIONAL, peHeaders } from "./headers.ts";
+
+export { OPTIONAL, peHeaders, SECTION } from "./headers.ts";
 
 /** Number of bytes at the start of a program that contain all headers. */
 export const HEAD_BYTES = 4096;
@@ -19,12 +22,6 @@ export const HEAD_BYTES = 4096;
 const SIGNATURE = { headerBytes: 8, kind: 6, pkcs7: 2, alignment: 8 } as const;
 /** The tag of an optional field. */
 const OPTIONAL_TAG = 0xa0;
-
-/** A part of a file. */
-export interface Extent {
-  readonly offset: number;
-  readonly length: number;
-}
 
 /**
  * Finds the signatures in a program's file by its first `HEAD_BYTES`. The length is 0 when it is
@@ -172,69 +169,8 @@ function certificateOf(der: Uint8Array): X509Certificate | undefined {
   }
 }
 
-/** Magic numbers and offsets in the headers. The DOS header contains the offset of the PE header. */
-const DOS = { magic: 0x5a4d, peAt: 0x3c } as const;
-const PE = { magic: 0x4550, sections: 6, optionalBytes: 20, optional: 24 } as const;
-/** Offsets in the optional header. */
-export const OPTIONAL = {
-  initializedBytes: 8,
-  sectionAlignment: 32,
-  fileAlignment: 36,
-  imageBytes: 56,
-  headerBytes: 60,
-  checksum: 64,
-  /** Offset and length of the signatures at the end of the file. */
-  certificates: 144,
-} as const;
-/** Offsets in the section table. */
-export const SECTION = {
-  size: 40,
-  virtualBytes: 8,
-  address: 12,
-  fileBytes: 16,
-  fileAt: 20,
-  flags: 36,
-} as const;
-
-/** The headers of a program. */
-export interface PeHeaders {
-  readonly view: DataView<ArrayBuffer>;
-  /** Offset of the number of sections. */
-  readonly countAt: number;
-  /** Number of sections. */
-  readonly count: number;
-  /** Offset of the optional header. */
-  readonly optional: number;
-  /** Offset of the section table. */
-  readonly table: number;
-}
-
-/**
- * Finds the headers of a program. `operation` and `name` are for the error.
- *
- * @throws {SyntaxError} when it is not an EFI program
- */
-export function peHeaders(
-  program: Uint8Array<ArrayBuffer>,
-  operation: string,
-  name = "it",
-): PeHeaders {
-  const view = new DataView(program.buffer, program.byteOffset, program.byteLength);
-  const pe = program.length < 64 || view.getUint16(0, true) !== DOS.magic
-    ? program.length
-    : view.getUint32(DOS.peAt, true);
-  if (pe + PE.optional > program.length || view.getUint32(pe, true) !== PE.magic) {
-    throw new SyntaxError(`Cannot ${operation}: ${name} is not an EFI program`);
-  }
-  const optional = pe + PE.optional;
-  const countAt = pe + PE.sections;
-  const count = view.getUint16(countAt, true);
-  const table = optional + view.getUint16(pe + PE.optionalBytes, true);
-  return { view, countAt, count, optional, table };
-}
-
 /** Returns the content of the DER value at `at`, and the offset of the next one. */
-export function readDer(bytes: Uint8Array, at = 0): { readonly content: Uint8Array; end: number } {
+function readDer(bytes: Uint8Array, at = 0): { readonly content: Uint8Array; end: number } {
   const first = bytes[at + 1] ?? 0;
   const digits = first < 0x80 ? 0 : first & 0x7f;
   let length = digits === 0 ? first : 0;

@@ -144,6 +144,8 @@ export const INSTALLER = {
   /** Kernel, initramfs and command line in one EFI program. */
   bootProgram: "boot.efi",
   bootloader: "systemd-bootx64.efi",
+  /** GRUB, for the start of a disk. Releases without it cannot run on machines with a BIOS. */
+  biosBootloader: "grub-i386-pc.img",
   /** Environment variable with the `InterfaceOrder` of the node. Unknown to older installers and nodes. */
   orderVariable: "INTERFACE_ORDER",
 } as const;

@@ -84,7 +84,7 @@ export async function iso(lock: Lock, args: string[]): Promise<void> {
     allowPositionals: true,
     options: SIGNED,
   });
-  await requireTools(["apt-get", "dpkg-deb", "mkfs.vfat", "mcopy"]);
+  await requireTools(["apt-get", "dpkg-deb", "mkfs.vfat", "mcopy", "xorriso"]);
   const options = await assetOptions(lock, image, values, "talos-amd64.iso");
   print(sizeTable(await buildIso(options)));
   print(options.output);
@@ -211,6 +211,7 @@ async function secureBootKey(values: AssetValues): Promise<SecureBootKey | undef
         `set ${key ? "--secure-boot-cert" : "--secure-boot-key"} too`,
     );
   }
+  await requireTools(["osslsigncode"]);
   return {
     privateKey: await Deno.readTextFile(key),
     certificate: await Deno.readTextFile(certificate),

@@ -1,9 +1,12 @@
-/** Disk images that boot on UEFI machines, and their FAT file system. */
+/** Disk images that boot with UEFI and with a BIOS, and their FAT file system. */
 import { basename, dirname, join } from "node:path";
+import { writeBootArea } from "$lib/bootloader/boot_area.ts";
+import { GRUB_FILES, GRUB_SCRIPT, NO_COUNTERS } from "$lib/bootloader/grub_files.ts";
 import {
   entryFile,
   entryText,
   ESP_FILES,
+  kernelSectors,
   LOADER_SETTINGS,
   slotProgram,
 } from "$lib/bootloader/mod.ts";
@@ -59,7 +62,7 @@ export interface FatOptions {
   readonly offsetBytes: number;
   readonly sizeBytes: number;
   readonly label: string;
-  readonly bits: 16 | 32;
+  readonly bits: 12 | 16 | 32;
   /** Time of all files in seconds since 1970. */
   readonly epochSeconds: number;
 }
@@ -121,6 +124,10 @@ export async function buildDisk(options: DiskOptions): Promise<PartSize[]> {
       bits: 32,
       epochSeconds: releaseEpoch(release),
     });
+    {
+      await using disk = await openBlockFile(raw, { writable: true });
+      await writeBootArea(disk, release.grub.disk);
+    }
     if (format !== "raw") say(format);
     if (format === "qcow2") {
       await run("qemu-img", ["convert", "-f", "raw", "-O", "qcow2", "-c", raw, output]);
@@ -143,14 +150,19 @@ export async function compressDisk(raw: string, output: string): Promise<void> {
 
 /** Returns the files of the EFI system partition. */
 function espFiles(release: Release, options: readonly string[]): FatFiles {
-  const entry = { slot: "a", generation: 1, version: release.manifest.version, options } as const;
+  const program = release.program(options);
+  const [{ version }, sectors] = [release.manifest, kernelSectors(program)];
+  const entry = { slot: "a", generation: 1, version, options, sectors } as const;
   const text = (content: string) => new TextEncoder().encode(content);
   return [
     [ESP_FILES.bootloader, release.bootloader],
     ["/licences/systemd-boot-efi.txt", release.bootloaderLicence],
     [ESP_FILES.settings, text(LOADER_SETTINGS)],
+    ["/licences/grub.txt", release.grub.licence],
+    [GRUB_FILES.script, text(GRUB_SCRIPT)],
+    [GRUB_FILES.counters, text(NO_COUNTERS)],
     [entryFile(entry), text(entryText(entry))],
-    [slotProgram(entry.slot), release.program(options)],
+    [slotProgram(entry.slot), program],
   ];
 }
 

@@ -60,6 +60,7 @@ export async function packInstaller(
     [INSTALLER.initramfs]: release.initramfs,
     [INSTALLER.bootProgram]: release.program(bootArguments(extraArguments)),
     [INSTALLER.bootloader]: release.bootloader,
+    [INSTALLER.biosBootloader]: release.grub.disk,
     [INSTALLER.program]: await bundleInstaller(manifest),
   };
   const signed = new TextEncoder().encode(installerManifest(manifest, files));
@@ -76,6 +77,7 @@ export async function packInstaller(
       await tree.write(`${installerDirectory(name, ARCHITECTURE)}/${name}`, content);
     }
     await tree.write("/usr/share/doc/systemd-boot-efi/copyright", release.bootloaderLicence);
+    await tree.write("/usr/share/doc/grub-pc-bin/copyright", release.grub.licence);
     const layer = await tarLayer(tree);
     await removeIfExists(output);
     const layout = new OciLayout(output);

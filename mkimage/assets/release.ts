@@ -8,6 +8,7 @@ import { fetchDebian, finder } from "../archives.ts";
 import { BOOT_PACKAGES, type Lock } from "../packages.ts";
 import { IMAGE_NAMES } from "../verify.ts";
 import { type SecureBootKey, signProgram } from "./authenticode.ts";
+import { type GrubImages, readGrub } from "./grub.ts";
 
 /** Options for building an asset. */
 export interface AssetOptions {
@@ -34,6 +35,7 @@ export interface Release {
   /** systemd-boot. */
   readonly bootloader: Uint8Array<ArrayBuffer>;
   readonly bootloaderLicence: Uint8Array<ArrayBuffer>;
+  readonly grub: GrubImages;
   /**
    * Returns an EFI program with the kernel, the arguments and an initramfs. Default: the release's initramfs.
    */
@@ -89,6 +91,7 @@ export async function readRelease(
       initramfs,
       bootloader: signed(await file(`${efi}/systemd-bootx64.efi`)),
       bootloaderLicence: await file("usr/share/doc/systemd-boot-efi/copyright"),
+      grub: await readGrub(lock, cache),
       program: (kernelArguments, content = initramfs) =>
         signed(makeUki(stub, [
           { name: ".osrel", content: text(`ID=talos\nVERSION_ID=${manifest.version}\n`) },

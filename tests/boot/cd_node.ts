@@ -4,7 +4,7 @@ import { type Document, parseDocument } from "yaml";
 import { EMULATED_ARGUMENTS } from "../../cmd/talosctl/cluster/qemu.ts";
 import type { BuiltImage } from "../../mkimage/oci/build.ts";
 import { blankDisk } from "./disks.ts";
-import { freshFirmware, makeCd } from "./disk_image.ts";
+import { makeCd, testFirmware } from "./disk_image.ts";
 import { installerOf, mirrorInstallers, REPOSITORY, serveInstallers } from "./installers.ts";
 import { BOOT_MS, builtManifest, DIST, type Node, type NodeOptions, startNode } from "./node.ts";
 import { Talosctl } from "./talosctl.ts";
@@ -59,7 +59,7 @@ export async function startCdNode(
     await startNode({
       disks: [disk],
       cds: [cd],
-      firmware: await freshFirmware(directory),
+      firmware: await testFirmware(directory),
       memoryMib: 2048,
       ...machine,
       config(text) {

@@ -140,12 +140,15 @@ bootTest("cluster create installs from a CD", async () => {
   await runsFromDisk();
 }, { unless, size: "long" });
 
-bootTest("cluster create installs over the network", async () => {
-  const options = await buildOptions("pxe");
-  await buildPxe(options);
-  await user.print([...CREATE, "--pxe", options.output, ...await installerFlags()]);
-  await runsFromDisk();
-}, { unless, size: "long" });
+for (const uefi of [true, false]) {
+  bootTest(`cluster create installs over the network with --with-uefi=${uefi}`, async () => {
+    const options = await buildOptions("pxe");
+    await buildPxe(options);
+    const source = ["--pxe", options.output, `--with-uefi=${uefi}`];
+    await user.print([...CREATE, ...source, ...await installerFlags()]);
+    await runsFromDisk();
+  }, { unless, size: "long" });
+}
 
 for (
   const { name, asset, build, source, without } of [
@@ -154,21 +157,21 @@ for (
       asset: "pxe",
       build: buildPxe,
       source: "--pxe",
-      without: "--with-uefi=false",
+      without: ["--with-uefi=false", "--with-bootloader=false"],
     },
     {
       name: "a CD on machines without a boot loader",
       asset: "node.iso",
       build: buildIso,
       source: "--iso-path",
-      without: "--with-bootloader=false",
+      without: ["--with-bootloader=false"],
     },
   ]
 ) {
   bootTest(`cluster create runs a node from memory when it boots from ${name}`, async () => {
     const options = await buildOptions(asset);
     await build(options);
-    await user.print([...CREATE, source, options.output, without]);
+    await user.print([...CREATE, source, options.output, ...without]);
     assert.doesNotMatch(await user.print(["get", "upgradestatus"]), /permanent/);
     const mounts = await user.print(["read", "/proc/mounts"]);
     assert.match(mounts, /^\/dev\/vdb \/system\/state xfs /m);

@@ -16,7 +16,7 @@ const OVMF = "/usr/share/OVMF";
 
 /** Returns why this host cannot boot disks, or undefined if it can. */
 export async function diskSkipReason(): Promise<string | undefined> {
-  for (const program of ["mkfs.vfat", "mcopy"]) {
+  for (const program of ["mkfs.vfat", "mcopy", "xorriso"]) {
     if (!await isOnPath(program)) return `${program} is not installed`;
   }
   const found = await Deno.stat(`${OVMF}/OVMF_CODE_4M.fd`).catch(() => undefined);
@@ -96,4 +96,15 @@ export async function freshFirmware(directory: string): Promise<Firmware> {
   const variables = join(directory, "variables.fd");
   await Deno.copyFile(`${OVMF}/OVMF_VARS_4M.fd`, variables);
   return { code: `${OVMF}/OVMF_CODE_4M.fd`, variables };
+}
+
+/** Returns the firmware that TEST_FIRMWARE names, or else `usual`. */
+export async function testFirmware(
+  directory: string,
+  usual: "uefi" | "bios" = "uefi",
+): Promise<Firmware | "bios"> {
+  const name = Deno.env.get("TEST_FIRMWARE") ?? usual;
+  if (name === "uefi") return await freshFirmware(directory);
+  if (name === "bios") return name;
+  throw new Error(`Cannot use TEST_FIRMWARE=${name}: it must be uefi or bios`);
 }

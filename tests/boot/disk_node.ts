@@ -5,7 +5,7 @@ import { EMULATED_ARGUMENTS } from "../../cmd/talosctl/cluster/qemu.ts";
 import type { BuiltImage } from "../../mkimage/oci/build.ts";
 import type { SecureBootKey } from "../../mkimage/assets/authenticode.ts";
 import { blankDisk } from "./disks.ts";
-import { freshFirmware, makeDisk } from "./disk_image.ts";
+import { makeDisk, testFirmware } from "./disk_image.ts";
 import { mirrorInstallers, serveInstallers } from "./installers.ts";
 import { BOOT_MS, EVENT_MS, type Node, type NodeOptions, startNode, until } from "./node.ts";
 import { findSaved, restoreDisks, saveNode } from "./saved_node.ts";
@@ -41,6 +41,8 @@ export interface DiskNodeOptions
   readonly moreDisks?: readonly string[];
   /** Whether to use Secure Boot with a single trusted key, which also signs the disk. */
   readonly secureBoot?: boolean;
+  /** The firmware, unless TEST_FIRMWARE is set. Default: UEFI. */
+  readonly usualFirmware?: "uefi" | "bios";
   /** Changes the disk before the first boot. */
   readonly beforeBoot?: (disk: string) => Promise<void>;
   /** Called while the machine is in maintenance mode. */
@@ -60,18 +62,22 @@ export async function startDiskNode(
   options: DiskNodeOptions,
 ): Promise<DiskNode> {
   const { sizeBytes, kernelArguments, secureBoot = false, moreDisks = [] } = options;
-  const savedKey = ["disk node", sizeBytes, kernelArguments, moreDisks.length, `${options.config}`];
+  const { firmware, args = [] } = secureBoot
+    ? await secureMachine(directory)
+    : { firmware: await testFirmware(directory, options.usualFirmware) };
+  // The file with the firmware's variables must be saved like a disk.
+  const variables = firmware === "bios" ? [] : [firmware!.variables];
+  const savedKey = [
+    ...["disk node", sizeBytes, kernelArguments],
+    ...[moreDisks.length, variables.length, `${options.config}`],
+  ];
   const saved = options.shared && !options.inMaintenance ? await findSaved(savedKey) : undefined;
   await using started = new AsyncDisposableStack();
   const images: Record<string, BuiltImage> = {};
   const registry = started.use(serveInstallers(images, saved?.ports["registry"]));
   const key = secureBoot ? await snakeoilKey() : undefined;
-  const { firmware, args = [] } = secureBoot
-    ? await secureMachine(directory)
-    : { firmware: await freshFirmware(directory) };
   const disk = join(directory, "disk.raw");
-  // The file with the firmware's variables must be saved like a disk.
-  const disks = [disk, ...moreDisks, firmware!.variables];
+  const disks = [disk, ...moreDisks, ...variables];
   if (saved) await restoreDisks(saved, disks);
   else {
     await makeDisk(directory, sizeBytes, key, options.image);
@@ -130,7 +136,8 @@ export async function startDiskNode(
 
 /**
  * Starts a node whose configuration partitions the second disk and limits upgrade trials to 40 seconds.
- * Several test files use it, and only the first one boots it.
+ * Several test files use it, and only the first one boots it. It has a BIOS, since the other
+ * tests of upgrades have UEFI.
  */
 export async function sharedDiskNode(
   directory: string,
@@ -143,6 +150,7 @@ export async function sharedDiskNode(
     moreDisks: [second],
     config: withSecondDisk,
     shared: true,
+    usualFirmware: "bios",
     ...hooks,
   });
   return { ...machine, second };

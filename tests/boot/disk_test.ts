@@ -1,5 +1,5 @@
 /**
- * Tests a disk from `mkimage disk` on a machine with UEFI: it boots, uses all remaining space of a larger
+ * Tests a disk from `mkimage disk` with a BIOS, then with UEFI: it boots, uses all space of a larger
  * disk for /var, and completes interrupted operations after a power failure. The second disk is a user disk
  * (`machine.disks`).
  */
@@ -9,7 +9,7 @@ import { lacksProgram } from "$ffi/testing.ts";
 import { formatWithMarker, markWiping, openBlockFile, readGpt } from "$lib/disk/mod.ts";
 import { EMULATED_ARGUMENTS } from "../../cmd/talosctl/cluster/qemu.ts";
 import { bootTest } from "./boot_test_case.ts";
-import { diskSkipReason, freshFirmware, openPartition } from "./disk_image.ts";
+import { diskSkipReason, openPartition, testFirmware } from "./disk_image.ts";
 import { BOOTED, sharedDiskNode } from "./disk_node.ts";
 import { BOOT_MS, type Node, startNode } from "./node.ts";
 import { makeStateDisk } from "./disks.ts";
@@ -43,7 +43,7 @@ async function interruptFormatting(disk: string): Promise<void> {
 }
 
 bootTest(
-  "a disk boots with UEFI into maintenance mode, uses the whole disk and completes an interrupted formatting",
+  "a disk boots into maintenance mode, uses the whole disk and completes an interrupted formatting",
   async () => {
     machine = await sharedDiskNode(directory, {
       beforeBoot: interruptFormatting,
@@ -93,7 +93,7 @@ bootTest(
     later = await startNode({
       ...{
         disks: [disk, second, foreign],
-        firmware: await freshFirmware(directory),
+        firmware: await testFirmware(directory),
         memoryMib: 2048,
       },
     });

@@ -7,7 +7,7 @@ import { join } from "node:path";
 import { parseDocument } from "yaml";
 import { isOnPath } from "../../mkimage/tools.ts";
 import { bootTest } from "./boot_test_case.ts";
-import { diskSkipReason, freshFirmware, makeDisk, openPartition } from "./disk_image.ts";
+import { diskSkipReason, makeDisk, openPartition, testFirmware } from "./disk_image.ts";
 import { BOOTED } from "./disk_node.ts";
 import { BOOT_MS, type Node, startNode } from "./node.ts";
 import { Talosctl } from "./talosctl.ts";
@@ -71,7 +71,7 @@ bootTest(
     disk = await makeDisk(directory, 2 * 2 ** 30);
     node = await startNode({
       disks: [disk],
-      firmware: await freshFirmware(directory),
+      firmware: await testFirmware(directory),
       memoryMib: 2048,
       args: UUID,
       config: (text) => withVarData(yaml = encrypted(text, STATE_KEYS)),
@@ -151,7 +151,7 @@ bootTest("a later boot opens both volumes without formatting them, and has the d
   node = await startNode({
     identity: node.identity,
     disks: [disk],
-    firmware: await freshFirmware(directory),
+    firmware: await testFirmware(directory),
     memoryMib: 2048,
     args: UUID,
   });

@@ -1,5 +1,5 @@
 /**
- * Tests the installation of a machine with UEFI, an empty disk and a CD: it boots from its disk, rejects
+ * Tests the installation of a machine with an empty disk and a CD: it boots from its disk, rejects
  * invalid images, upgrades to the next release and rolls back.
  */
 import assert from "node:assert/strict";

@@ -9,7 +9,7 @@ import { openBlockFile, readGpt } from "$lib/disk/mod.ts";
 import { EMULATED_ARGUMENTS } from "../../cmd/talosctl/cluster/qemu.ts";
 import { blankDisk } from "./disks.ts";
 import { bootTest } from "./boot_test_case.ts";
-import { diskSkipReason, freshFirmware, makeCd, openPartition } from "./disk_image.ts";
+import { diskSkipReason, makeCd, openPartition, testFirmware } from "./disk_image.ts";
 import { BOOTED } from "./disk_node.ts";
 import {
   installerOf,
@@ -83,7 +83,7 @@ bootTest("a power failure interrupts an installation from a CD", async () => {
     disks: [disk],
     cds: [cd],
     memoryMib: 2048,
-    firmware: await freshFirmware(directory),
+    firmware: await testFirmware(directory),
   };
   node = await startNode({
     ...machine,

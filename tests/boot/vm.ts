@@ -21,11 +21,11 @@ export interface VmOptions {
   readonly kernel: string;
   readonly initrd: string;
   readonly cmdline: string;
-  /** UEFI firmware, which boots from the disks instead of the kernel above. */
-  readonly firmware?: Firmware;
+  /** UEFI or a BIOS, which boots from the disks instead of the kernel above. */
+  readonly firmware?: Firmware | "bios";
   /** URL of a script for iPXE in the network card, which is booted instead of the kernel above. */
   readonly netboot?: string;
-  /** CD images. With UEFI, the first one is booted if no disk is bootable. */
+  /** CD images. With `firmware`, the first one is booted if no disk is bootable. */
   readonly cds?: readonly string[];
   readonly memoryMib?: number;
   readonly cpus?: number;
@@ -179,6 +179,7 @@ export class Vm implements AsyncDisposable {
 }
 
 function startArguments({ firmware, netboot, kernel, initrd, cmdline }: VmOptions): string[] {
+  if (firmware === "bios") return [];
   if (!firmware) {
     return netboot ? [] : ["-kernel", kernel, "-initrd", initrd, "-append", cmdline];
   }

@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { findPart, verifyManifest } from "$lib/image/mod.ts";
-import { openBlockFile, readGpt } from "$lib/disk/mod.ts";
+import { openBlockFile, PARTITION_TYPE, readGpt } from "$lib/disk/mod.ts";
 import { buildInstaller, installerName } from "../../mkimage/assets/installer.ts";
 import { buildIso } from "../../mkimage/assets/iso.ts";
 import { hashFile, partOf } from "../../mkimage/files.ts";
@@ -71,6 +71,15 @@ assetTest("mkimage installer rejects an image signed with another key", async (d
   await assert.rejects(buildInstaller(options), { name: "ManifestError" });
 });
 
+/** Returns the EFI system partition of an image, as mtools names it. */
+async function espOf(image: string): Promise<string> {
+  await using blockFile = await openBlockFile(image);
+  const reading = await readGpt(blockFile);
+  assert.equal(reading?.fault, undefined);
+  const esp = reading?.gpt.partitions.find(({ type }) => type === PARTITION_TYPE.esp);
+  return `${image}@@${esp!.firstSector * 512}`;
+}
+
 assetTest("mkimage iso reproducibly creates an image for CDs and disks", async (directory) => {
   const output = join(directory, "node.iso");
   const hashes: string[] = [];
@@ -85,12 +94,7 @@ assetTest("mkimage iso reproducibly creates an image for CDs and disks", async (
   assert.equal(hashes[0], hashes[1]);
   const cd = await run("isoinfo", ["-d", "-i", output]);
   assert.match(cd, /^Volume id: TALOS$/m);
-  assert.match(cd, /Bootoff 200 512$/m);
-  await using blockFile = await openBlockFile(output);
-  const reading = await readGpt(blockFile);
-  assert.equal(reading?.fault, undefined);
-  assert.deepEqual(reading?.gpt.partitions.map(({ firstSector }) => firstSector), [512 * 4]);
-  const files = await run("mdir", ["-i", `${output}@@1M`, "-/", "-b", "::/"]);
+  const files = await run("mdir", ["-i", await espOf(output), "-/", "-b", "::/"]);
   assert.match(files, /^::\/EFI\/BOOT\/BOOTX64\.EFI$/m);
 });
 
@@ -112,6 +116,6 @@ assetTest("mkimage iso signs reproducibly for Secure Boot", async (directory) =>
   }
   assert.equal(hashes[0], hashes[1]);
   const program = join(directory, "boot.efi");
-  await run("mcopy", ["-i", `${output}@@1M`, "::/EFI/BOOT/BOOTX64.EFI", program]);
+  await run("mcopy", ["-i", await espOf(output), "::/EFI/BOOT/BOOTX64.EFI", program]);
   await run("sbverify", ["--cert", crt, program]);
 });

@@ -31,8 +31,11 @@ Deno.test({
     assert.deepEqual(files.trim().split("\n").filter((name) => !name.endsWith("/")).sort(), [
       "::/EFI/BOOT/BOOTX64.EFI",
       "::/EFI/slots/a.efi",
+      "::/licences/grub.txt",
       "::/licences/systemd-boot-efi.txt",
       "::/loader/entries/slot-a.conf",
+      "::/loader/grub.cfg",
+      "::/loader/grub.env",
       "::/loader/loader.conf",
     ]);
   },

@@ -7,7 +7,6 @@ import { IMAGES, isControlPlane } from "$lib/config/mod.ts";
 import { COPY_VAR, copyDevice, messageOf } from "$lib/text/mod.ts";
 import { isOlder } from "$lib/version/mod.ts";
 import { RebootRequest_Mode } from "$proto/machine/machine_pb.ts";
-import { hasUefi } from "$ffi/efi_variable.ts";
 import {
   acquireUpgradeLock,
   checkQuorum,
@@ -16,6 +15,7 @@ import {
 } from "../etcd/quorum.ts";
 import { precondition, refusing } from "../config/refusals.ts";
 import { blockDevices } from "../disk/block_devices.ts";
+import { ownBootloader } from "../disk/bootloader.ts";
 import { systemDisk } from "../disk/system_disk.ts";
 import type { ConfigStore } from "../config/store.ts";
 import {
@@ -423,7 +423,7 @@ export function lifecycleDeps(machine: Machine): LifecycleDeps {
     version: machine.host.version,
     installer: nodeInstaller(machine),
     systemDisk: async () =>
-      await hasUefi() ? systemDisk(await blockDevices(machine.log))?.path : undefined,
+      ownBootloader() ? systemDisk(await blockDevices(machine.log))?.path : undefined,
     installImage: () => config.running.value?.config.machine.install?.image ?? IMAGES.installer,
     healthyParts: (signal) => healthyParts(nodeHealth(machine), signal),
     acquireUpgradeLock: (options) => upgradeLockOf(machine, options),

@@ -44,7 +44,7 @@ export async function blockDevices(log: (line: string) => void): Promise<BlockDe
     return blockDevice(name, fail).catch(fail);
   });
   const found = devices.filter((device) => device !== undefined);
-  const firmware = await firmwareFacts(log);
+  const firmware = firmwareFacts(log);
   return await followMarker(assignVolumes(ignoreInterruptedInstallations(found), firmware));
 }
 

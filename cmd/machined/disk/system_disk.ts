@@ -1,8 +1,8 @@
 /** The disk that the node is installed on, the record of it in firmware, and checks before an installation. */
 import { basename } from "node:path/posix";
 import { isBusy } from "$ffi/block_device.ts";
-import { EFI_VARIABLES, hasUefi, readEfiVariable, writeEfiVariable } from "$ffi/efi_variable.ts";
-import { SELECTED_VARIABLE } from "$lib/bootloader/mod.ts";
+import { BIOS_SECTOR_BYTES } from "$lib/bootloader/boot_area.ts";
+import type { Bootloader } from "$lib/bootloader/loader.ts";
 import {
   type BlockDevice,
   type FirmwareFacts,
@@ -17,6 +17,7 @@ import type { Clock } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { KernelModules } from "../init/modules.ts";
 import type { Task } from "../init/sequencer.ts";
+import { ownBootloader } from "./bootloader.ts";
 
 /** The disk and its partitions. */
 export interface SystemDisk {
@@ -58,6 +59,9 @@ export async function targetDiskFault(path: string, wipe: boolean): Promise<stri
   if (fault !== undefined) return fault;
   if (isBusy(path)) return "it, or a partition of it, is in use";
   await using disk = await openWholeDisk(path);
+  if (ownBootloader()?.name === "GRUB" && disk.sectorBytes !== BIOS_SECTOR_BYTES) {
+    return `a BIOS cannot start a disk with sectors of ${disk.sectorBytes} bytes; use UEFI`;
+  }
   return await targetFault(disk, wipe);
 }
 
@@ -74,29 +78,26 @@ export async function diskFault(path: string): Promise<string | undefined> {
   return readOnly ? "it is read-only" : undefined;
 }
 
-/** EFI variable of systemd-boot: GUID of the partition that it was started from, in UTF-16. */
-const STARTED_FROM = "LoaderDevicePartUUID-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
-/** EFI variable with the JSON of a `SystemDiskRecord`, or `null` on a node without a system disk. */
-const RECORD = "NodeDisk-0e4c1f0a-6f7d-4f0e-9d55-3a7c8a1b62d4";
-
-/** Reads from firmware which disk is the system disk. A record that cannot be read counts as none. */
-export async function firmwareFacts(
+/**
+ * Asks the boot loader which disk is the system disk. Its record is the JSON of a
+ * `SystemDiskRecord`, or `null` on a node without one. A record that cannot be read counts as none.
+ */
+export function firmwareFacts(
   log: (line: string) => void,
-  directory?: string,
-): Promise<FirmwareFacts> {
-  const uefi = directory !== undefined || await hasUefi();
-  if (!uefi) return { uefi };
+  bootloader = ownBootloader(),
+): FirmwareFacts {
+  if (!bootloader) return { uefi: false };
+  const firmware = bootloader.name === "GRUB" ? { uefi: false, bios: true } : { uefi: true };
   try {
-    const started = readEfiVariable(STARTED_FROM, directory);
-    const record = readEfiVariable(RECORD, directory);
+    const record = bootloader.readDiskRecord();
     return {
-      uefi,
-      startedFrom: started && new TextDecoder("utf-16le").decode(started).replace(/\0.*$/s, ""),
-      recorded: record && readRecord(new TextDecoder().decode(record)),
+      ...firmware,
+      startedFrom: bootloader.partition(),
+      recorded: record === undefined ? undefined : readRecord(record),
     };
   } catch (error) {
     log(`Cannot read the system disk from firmware: ${messageOf(error)}`);
-    return { uefi };
+    return firmware;
   }
 }
 
@@ -106,22 +107,17 @@ export async function firmwareFacts(
  */
 export async function ownInterfaceOrder(
   log: (line: string) => void,
-  directory?: string,
+  bootloader?: Bootloader,
 ): Promise<InterfaceOrder> {
-  const { startedFrom, recorded } = await bootFacts(log, directory);
+  const { startedFrom, recorded } = bootFacts(log, bootloader);
   return interfaceOrder(startedFrom ?? recorded?.efiPartition);
 }
 
 /** Returns `firmwareFacts()`, with `startedFrom` only if the machine was started from a slot. */
-async function bootFacts(
-  log: (line: string) => void,
-  directory = EFI_VARIABLES,
-): Promise<FirmwareFacts> {
-  const facts = await firmwareFacts(log, directory);
+function bootFacts(log: (line: string) => void, bootloader = ownBootloader()): FirmwareFacts {
+  const facts = firmwareFacts(log, bootloader);
   // A CD also has a partition that the machine was started from, but no boot loader that selects a slot.
-  const isFromSlot = await Deno.stat(`${directory}/${SELECTED_VARIABLE}`)
-    .then(() => true, () => false);
-  return isFromSlot ? facts : { ...facts, startedFrom: undefined };
+  return facts.startedFrom && bootloader?.start() ? facts : { ...facts, startedFrom: undefined };
 }
 
 /** How long to wait for the system disk. Hard disks and RAID controllers can take half a minute to start. */
@@ -136,8 +132,8 @@ interface SystemDiskWait {
   readonly hasSystemDisk: (facts: FirmwareFacts) => Promise<boolean>;
   readonly clock: Pick<Clock, "sleep">;
   readonly log: (line: string) => void;
-  /** Directory of the EFI variables. Default: that of this machine. */
-  readonly directory?: string;
+  /** Default: that of this machine. */
+  readonly bootloader?: Bootloader;
 }
 
 /**
@@ -147,12 +143,12 @@ interface SystemDiskWait {
  * does not find it.
  */
 export function awaitSystemDisk(
-  { modules, hasSystemDisk, clock, log, directory }: SystemDiskWait,
+  { modules, hasSystemDisk, clock, log, bootloader }: SystemDiskWait,
 ): Task {
   return {
     name: "awaitSystemDisk",
     async run(signal) {
-      const facts = await bootFacts(log, directory);
+      const facts = bootFacts(log, bootloader);
       if (facts.startedFrom === undefined && !facts.recorded) return;
       // Count the pauses instead of reading a clock: the machine may be suspended while it waits.
       for (let waitedMs = 0; !await hasSystemDisk(facts); waitedMs += POLL_MS) {
@@ -225,29 +221,30 @@ export function recordSystemDisk(
   return {
     name: "recordSystemDisk",
     async run() {
-      const { uefi, recorded } = await firmwareFacts(log);
-      if (!uefi) return;
+      const bootloader = ownBootloader();
+      if (!bootloader) return;
+      const { recorded } = firmwareFacts(log);
       const name = installed && basename(await Deno.realPath(installed));
-      writeRecord(await blockDevices(), { recorded, installed: name }, log);
+      await writeRecord(await blockDevices(), { recorded, installed: name }, log, bootloader);
     },
   };
 }
 
 /** Writes the record if it has changed. A disk that is missing at one boot stays recorded. */
-export function writeRecord(
+export async function writeRecord(
   devices: readonly BlockDevice[],
   { recorded, installed }: Pick<FirmwareFacts, "recorded"> & {
     /** Name of the disk that was just installed to. */
     readonly installed?: string | undefined;
   },
   log: (line: string) => void,
-  directory?: string,
-): void {
+  bootloader: Bootloader,
+): Promise<void> {
   const record = installed ? recordOfDisk(devices, installed) : recordOf(devices);
   if (record === undefined || (record === null && recorded !== undefined)) return;
   if (JSON.stringify(record) === JSON.stringify(recorded)) return;
   try {
-    writeEfiVariable(RECORD, new TextEncoder().encode(JSON.stringify(record)), directory);
+    await bootloader.writeDiskRecord(JSON.stringify(record));
   } catch (error) {
     log(`Cannot record the system disk in firmware: ${messageOf(error)}`);
   }

@@ -1,4 +1,7 @@
 import assert from "node:assert/strict";
+import { Buffer } from "node:buffer";
+import { efiVariables } from "$ffi/efi_variable.ts";
+import { SystemdBoot } from "$lib/bootloader/systemd_boot.ts";
 import { assignVolumes, type BlockDevice, nodeGpt, nodePartitions } from "$lib/disk/mod.ts";
 import { withoutUserDisks } from "./disks.ts";
 import {
@@ -21,6 +24,7 @@ const DISK: readonly BlockDevice[] = ["", "EFI", "META", "STATE", "EPHEMERAL"].m
 }));
 
 const log = (line: string) => assert.fail(line);
+const loader = (directory: string) => new SystemdBoot(efiVariables(directory));
 
 async function withVariables(work: (directory: string) => Promise<void>): Promise<void> {
   const directory = await Deno.makeTempDir({ prefix: "system-disk-" });
@@ -33,19 +37,19 @@ async function withVariables(work: (directory: string) => Promise<void>): Promis
 
 Deno.test("writeRecord() keeps the recorded system disk if it is missing later", () =>
   withVariables(async (directory) => {
-    const facts = () => firmwareFacts(log, directory);
-    assert.deepEqual(await facts(), { uefi: true, startedFrom: undefined, recorded: undefined });
+    const facts = () => firmwareFacts(log, loader(directory));
+    assert.deepEqual(facts(), { uefi: true, startedFrom: undefined, recorded: undefined });
     const record = { efiPartition: ID, hardware: "wwid" };
     for (const devices of [DISK, []]) {
-      writeRecord(assignVolumes(devices, { uefi: true }), await facts(), log, directory);
-      assert.deepEqual((await facts()).recorded, record);
+      await writeRecord(assignVolumes(devices, { uefi: true }), facts(), log, loader(directory));
+      assert.deepEqual(facts().recorded, record);
     }
   }));
 
 Deno.test("writeRecord() records that a node has no system disk", () =>
   withVariables(async (directory) => {
-    writeRecord([], {}, log, directory);
-    assert.equal((await firmwareFacts(log, directory)).recorded, null);
+    await writeRecord([], {}, log, loader(directory));
+    assert.equal(firmwareFacts(log, loader(directory)).recorded, null);
   }));
 
 Deno.test("firmwareFacts() reads the partition that the boot loader was started from", () =>
@@ -56,7 +60,7 @@ Deno.test("firmwareFacts() reads the partition that the boot loader was started 
       `${directory}/LoaderDevicePartUUID-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f`,
       Uint8Array.of(6, 0, 0, 0, ...new Uint8Array(units.buffer)),
     );
-    assert.equal((await firmwareFacts(log, directory)).startedFrom, ID.toUpperCase());
+    assert.equal(firmwareFacts(log, loader(directory)).startedFrom, ID.toUpperCase());
   }));
 
 for (
@@ -67,13 +71,13 @@ for (
 ) {
   Deno.test(`writeRecord() replaces a record ${what} after an installation from a CD`, () =>
     withVariables(async (directory) => {
-      const facts = () => firmwareFacts(log, directory);
+      const facts = () => firmwareFacts(log, loader(directory));
       const path = `${directory}/NodeDisk-0e4c1f0a-6f7d-4f0e-9d55-3a7c8a1b62d4`;
       await Deno.writeTextFile(path, `\x07\0\0\0${JSON.stringify(earlier)}`);
-      const { recorded } = await facts();
+      const { recorded } = facts();
       const devices = assignVolumes(DISK, { uefi: true, recorded });
-      writeRecord(devices, { recorded, installed: "vda" }, log, directory);
-      const names = assignVolumes(DISK, await facts()).map(({ volumeName }) => volumeName);
+      await writeRecord(devices, { recorded, installed: "vda" }, log, loader(directory));
+      const names = assignVolumes(DISK, facts()).map(({ volumeName }) => volumeName);
       assert.deepEqual(names, [undefined, "EFI", "META", "STATE", "EPHEMERAL"]);
     }));
 }
@@ -94,13 +98,14 @@ async function writeRecorded(directory: string, efiPartition: string): Promise<v
 
 /** Writes the variables of a boot loader on the partition `from`. */
 async function writeStart(directory: string, from?: string, slot = false): Promise<void> {
-  const loader = "4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
+  const vendor = "4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
   if (from) {
     const units = Uint16Array.from(from.toUpperCase(), (letter) => letter.charCodeAt(0));
     const bytes = new Uint8Array(units.buffer);
-    await writeVariable(directory, `LoaderDevicePartUUID-${loader}`, bytes);
+    await writeVariable(directory, `LoaderDevicePartUUID-${vendor}`, bytes);
   }
-  if (slot) await writeVariable(directory, `LoaderEntrySelected-${loader}`, new Uint8Array());
+  const entry = Buffer.from("slot-a.conf", "utf16le");
+  if (slot) await writeVariable(directory, `LoaderEntrySelected-${vendor}`, entry);
 }
 
 for (
@@ -120,7 +125,7 @@ for (
     withVariables(async (directory) => {
       await writeStart(directory, startedFrom, slot);
       if (recorded) await writeRecorded(directory, recorded);
-      assert.equal(await ownInterfaceOrder(log, directory), order);
+      assert.equal(await ownInterfaceOrder(log, loader(directory)), order);
     }));
 }
 
@@ -175,7 +180,7 @@ for (
           sleep: (ms) => Promise.resolve(void (nowMs += ms + (nowMs === 0 ? suspendedMs : 0))),
         },
         log: () => {},
-        directory,
+        bootloader: loader(directory),
       });
       const end = await Promise.resolve(task.run(new AbortController().signal))
         .then(() => nowMs, (error: Error) => error.message.split(";")[0]);

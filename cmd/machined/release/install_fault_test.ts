@@ -16,20 +16,33 @@ Deno.test("argumentsFault() returns the field and the remedy, but only with Secu
 });
 
 for (
-  const { name, disk, hasUefi, fault, want } of [
-    { name: "nothing without a disk", disk: "", hasUefi: no, fault: undefined, want: undefined },
-    { name: "nothing", disk: "/dev/vda", hasUefi: yes, fault: undefined, want: undefined },
+  const { name, disk, startsDisks, fault, want } of [
     {
-      name: "a machine without UEFI",
-      disk: "/dev/vda",
-      hasUefi: no,
+      name: "nothing without a disk",
+      disk: "",
+      startsDisks: () => false,
       fault: undefined,
-      want: "Cannot install to /dev/vda: this machine was not started by UEFI",
+      want: undefined,
+    },
+    {
+      name: "nothing",
+      disk: "/dev/vda",
+      startsDisks: () => true,
+      fault: undefined,
+      want: undefined,
+    },
+    {
+      name: "a machine that starts no disks",
+      disk: "/dev/vda",
+      startsDisks: () => false,
+      fault: undefined,
+      want: "Cannot install to /dev/vda: the hypervisor loads the kernel of this machine, so it " +
+        "would not start from that disk",
     },
     {
       name: "an unusable disk",
       disk: "/dev/vda",
-      hasUefi: yes,
+      startsDisks: () => true,
       fault: "it is read-only",
       want: "Cannot install to /dev/vda: it is read-only",
     },
@@ -37,19 +50,22 @@ for (
 ) {
   Deno.test(`installationFault() reports ${name}`, async () => {
     const diskFault = () => Promise.resolve(fault);
-    const deps = { hasUefi, hasSecureBoot: no, diskFault };
+    const deps = { startsDisks, hasSecureBoot: no, diskFault };
     assert.equal(await installationFault({ disk, wipe: false }, deps), want);
   });
 }
 
 Deno.test("configurationFault() checks the disk only if the machine would be installed", async () => {
   const diskFault = () => Promise.resolve("it is not blank");
-  const uefi = { hasUefi: yes, hasSecureBoot: no, diskFault };
+  const uefi = { startsDisks: () => true, hasSecureBoot: no, diskFault };
   const install = { disk: "/dev/vda", wipe: false };
   const fault = "Cannot install to /dev/vda: it is not blank";
   assert.equal(await configurationFault(install, true, uefi), fault);
   assert.equal(await configurationFault(install, false, uefi), undefined);
-  assert.equal(await configurationFault(install, true, { ...uefi, hasUefi: no }), undefined);
+  assert.equal(
+    await configurationFault(install, true, { ...uefi, startsDisks: () => false }),
+    undefined,
+  );
   const linked = { ...install, disk: "/dev/disk/by-id/virtio-1" };
   assert.equal(await configurationFault(linked, true, uefi), undefined);
   const more = { ...install, extraKernelArgs: ["quiet"] };

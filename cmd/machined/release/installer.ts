@@ -1,5 +1,4 @@
 /** Checks whether an installation would succeed; pulls, verifies and runs installer images. */
-import { hasUefi } from "$ffi/efi_variable.ts";
 import { type MountRequest, MS, whileMounted } from "$ffi/mount.ts";
 import type { Slot, SlotEntry } from "$lib/bootloader/mod.ts";
 import {
@@ -30,6 +29,7 @@ import { INSTALLER, type Manifest } from "$lib/image/mod.ts";
 import { installerCommand, ownLayout, ROLE_ENV } from "$lib/role/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { buildInfo, OLDEST_SAFE } from "$lib/version/mod.ts";
+import { ownBootloader } from "../disk/bootloader.ts";
 import { ownInterfaceOrder, targetDiskFault } from "../disk/system_disk.ts";
 import { firmwareTrust, hasSecureBoot, type Slots } from "./slots.ts";
 import type { Containers } from "../containers/containers.ts";
@@ -39,7 +39,8 @@ import { copyRelease, verifyRelease, versionFault } from "./verify.ts";
 
 /** Dependencies of the checks. */
 export interface InstallFaultDeps {
-  readonly hasUefi: () => Promise<boolean>;
+  /** Whether the machine would start from an installed disk. */
+  readonly startsDisks: () => boolean;
   readonly hasSecureBoot: () => Promise<boolean>;
   readonly diskFault: (path: string, wipe: boolean) => Promise<string | undefined>;
 }
@@ -65,9 +66,9 @@ export async function installationFault(
 ): Promise<string | undefined> {
   const { disk, wipe = false } = install ?? {};
   if (!disk) return undefined;
-  const fault = await deps.hasUefi()
+  const fault = deps.startsDisks()
     ? await deps.diskFault(disk, wipe)
-    : "this machine was not started by UEFI";
+    : "the hypervisor loads the kernel of this machine, so it would not start from that disk";
   return fault === undefined ? undefined : `Cannot install to ${disk}: ${fault}`;
 }
 
@@ -76,7 +77,7 @@ const DISK_LINKS = "/dev/disk/";
 
 /**
  * Returns why `machine.install` of a configuration is refused, or undefined. `fresh` is set if the machine
- * would be installed with it. Machines without UEFI run from memory and are never installed.
+ * would be installed with it. Machines that start no disks run from memory and are never installed.
  */
 export async function configurationFault(
   install: Partial<InstallConfig> | undefined,
@@ -85,12 +86,12 @@ export async function configurationFault(
 ): Promise<string | undefined> {
   const fault = await argumentsFault(install, deps);
   if (fault !== undefined || !fresh || install?.disk?.startsWith(DISK_LINKS)) return fault;
-  return await deps.hasUefi() ? await installationFault(install, deps) : undefined;
+  return deps.startsDisks() ? await installationFault(install, deps) : undefined;
 }
 
 /** The checks of this machine. */
 export const hostInstallFaults: InstallFaultDeps = {
-  hasUefi: () => hasUefi(),
+  startsDisks: () => ownBootloader() !== undefined,
   hasSecureBoot: async () => hasSecureBoot(),
   diskFault: targetDiskFault,
 };
@@ -246,6 +247,7 @@ export class Installer {
           key: await signingKey(),
           architecture,
           firmware: firmware(),
+          bios: ownBootloader()?.name === "GRUB",
           oldestSafe: await oldestSafe(),
         });
         const fault = versionFault(image.name, manifest.version, this.deps.version);

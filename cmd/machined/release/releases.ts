@@ -10,12 +10,12 @@ import { Backoff, put, type State } from "$lib/cosi/mod.ts";
 import { NODE_UPGRADE, UpgradeStatus, type UpgradeStatusSpec } from "$lib/resources/mod.ts";
 import type { Clock, EventRing } from "$lib/service/mod.ts";
 import { hideLogins, logChanges, messageOf } from "$lib/text/mod.ts";
-import { hasUefi } from "$ffi/efi_variable.ts";
 import { MS, whileMounted } from "$ffi/mount.ts";
 import { Code } from "$proto/common/common_pb.ts";
 import { SequenceEvent_Action, SequenceEventSchema } from "$proto/machine/machine_pb.ts";
-import { bootedSlot, type BootState, readFailure, Slots, type UpgradeRecord } from "./slots.ts";
+import { type BootState, Slots, type UpgradeRecord } from "./slots.ts";
 import { blockDevices } from "../disk/block_devices.ts";
+import { ownBootloader, readFailure } from "../disk/bootloader.ts";
 import { metaOf } from "../disk/meta.ts";
 import { type SystemDisk, systemDisk } from "../disk/system_disk.ts";
 import type { KernelModules } from "../init/modules.ts";
@@ -78,6 +78,7 @@ export class Releases {
   #trial: AbortController | undefined;
   #deadlineMs = Infinity;
   #confirming = false;
+  #lastFailure: string | undefined;
 
   constructor(deps: ReleasesDeps) {
     this.#deps = deps;
@@ -86,6 +87,19 @@ export class Releases {
   /** The slots on the system disk. Undefined if the machine was not started from a disk. */
   get slots(): Slots | undefined {
     return this.#slots;
+  }
+
+  /** How the previous start ended, if it failed. */
+  get lastFailure(): string | undefined {
+    return this.#lastFailure;
+  }
+
+  /** Reads and logs `lastFailure`, unless it is known. With a BIOS it is on the system disk. */
+  async readLastFailure(): Promise<string | undefined> {
+    if (this.#lastFailure !== undefined) return this.#lastFailure;
+    const failure = this.#lastFailure = await readFailure(this.#deps.log);
+    if (failure !== undefined) this.#deps.log(`last failure before this start: ${failure}`);
+    return failure;
   }
 
   /** Whether the running release is on trial. */
@@ -292,7 +306,7 @@ const MODULES = ["vfat", "nls_cp437", "nls_iso8859_1", "nls_ascii"];
 /** Dependencies of `findReleases`. */
 interface FindDeps {
   readonly modules: Pick<KernelModules, "load">;
-  readonly releases: Pick<Releases, "open">;
+  readonly releases: Pick<Releases, "open" | "readLastFailure">;
   readonly log: (line: string) => void;
 }
 
@@ -312,17 +326,19 @@ export function findReleases(machine: FindDeps): Task {
 
 async function openReleases({ log, modules, releases }: FindDeps, signal: AbortSignal) {
   const disk = systemDisk(await blockDevices(log));
-  if (!await hasUefi()) return;
+  const bootloader = ownBootloader();
+  if (!bootloader) return;
   await modules.load(MODULES, signal);
-  const running = bootedSlot();
-  if (!disk || !running) return;
-  const slots = new Slots({
-    disk: disk.path,
-    running,
-    meta: metaOf(disk, log),
-    withEsp: espOf(disk),
-    lastFailure: readFailure(log),
-  });
+  if (!disk) return;
+  const withEsp = espOf(disk);
+  // The trial must start even if the partition cannot be written.
+  await bootloader.open({ path: disk.path, withEsp })
+    .catch((error) => log(`Cannot mark a release as tried: ${messageOf(error)}`));
+  const lastFailure = await releases.readLastFailure();
+  const running = bootloader.start()?.slot;
+  if (!running) return;
+  const meta = metaOf(disk, log);
+  const slots = new Slots({ disk: disk.path, running, meta, withEsp, lastFailure });
   await releases.open(slots);
   log(`started from slot ${running.toUpperCase()} of ${disk.path}`);
 }

@@ -1,32 +1,20 @@
-/** The two boot slots on the system disk, and the UEFI variables that select one. */
+/** The two boot slots on the system disk, and what Secure Boot allows in them. */
 import { isDeepStrictEqual } from "node:util";
-import {
-  EFI_VARIABLES,
-  readEfiVariable,
-  removeEfiVariable,
-  writeEfiVariable,
-} from "$ffi/efi_variable.ts";
+import { EFI_VARIABLES, readEfiVariable } from "$ffi/efi_variable.ts";
 import {
   applyPlan,
   bootOrder,
-  COUNTED_VARIABLE,
-  encodeFailure,
   entryOf,
-  FAILURE_VARIABLE,
   isStartFailure,
   MAX_FAILED_STARTS,
-  ONE_SHOT_VARIABLE,
   onTrial,
   otherSlot,
   planConfirm,
   planRollback,
   readEntries,
-  SELECTED_VARIABLE,
-  selectedSlot,
   type Slot,
   type SlotEntry,
   SlotError,
-  STARTS_VARIABLE,
   writeEntry,
 } from "$lib/bootloader/mod.ts";
 import {
@@ -35,7 +23,6 @@ import {
   SECURE_BOOT,
   type SignatureDatabase,
 } from "$lib/efi/mod.ts";
-import { messageOf } from "$lib/text/mod.ts";
 import { isOlder, isSafe, OLDEST_SAFE } from "$lib/version/mod.ts";
 import type { HealthyParts } from "../config/modes.ts";
 import type { MetaStore } from "../disk/meta.ts";
@@ -48,7 +35,7 @@ export interface SlotsDeps {
   readonly meta: Pick<MetaStore, "read" | "write">;
   /** Calls `work` with the mount point of the EFI system partition. */
   readonly withEsp: <T>(work: (root: string) => Promise<T>) => Promise<T>;
-  /** The last failure of this machine, from firmware. */
+  /** The last failure of this machine. */
   readonly lastFailure?: string | undefined;
 }
 
@@ -198,22 +185,6 @@ export class Slots {
   }
 }
 
-/** Returns the booted slot. Undefined if the machine was not started by our boot loader. */
-export function bootedSlot(directory = EFI_VARIABLES): Slot | undefined {
-  const value = readEfiVariable(SELECTED_VARIABLE, directory);
-  return value && selectedSlot(value);
-}
-
-/** Returns whether the boot loader has started the running release on trial. Does not need the disk. */
-export function isBootCounted(directory = EFI_VARIABLES): boolean {
-  try {
-    Deno.statSync(`${directory}/${COUNTED_VARIABLE}`);
-    return true;
-  } catch {
-    return false;
-  }
-}
-
 /** Returns whether Secure Boot is enabled. The kernel arguments are signed then, too. */
 export function hasSecureBoot(directory = EFI_VARIABLES): boolean {
   return readEfiVariable(SECURE_BOOT, directory)?.[0] === 1;
@@ -230,46 +201,6 @@ export function firmwareTrust(directory = EFI_VARIABLES): SignatureDatabase | un
     // The firmware may still accept it, so do not refuse a release that could start.
     if (!(error instanceof SyntaxError)) throw error;
     return undefined;
-  }
-}
-
-/** Resets the number of failed starts, because this release has started. */
-export function resetStartCount(directory = EFI_VARIABLES): void {
-  // Remove the count last, so that a power failure in between cannot start the other slot.
-  for (const name of [ONE_SHOT_VARIABLE, STARTS_VARIABLE]) removeEfiVariable(name, directory);
-}
-
-/** Reads the last failure of this machine from firmware. Undefined if there was none since the last start. */
-export function readFailure(
-  log: (line: string) => void,
-  directory = EFI_VARIABLES,
-): string | undefined {
-  try {
-    const value = readEfiVariable(FAILURE_VARIABLE, directory);
-    return value && new TextDecoder().decode(value);
-  } catch (error) {
-    log(`Cannot read the last failure from firmware: ${messageOf(error)}`);
-    return undefined;
-  }
-}
-
-/**
- * Saves a failure in firmware, so that the next start can report it. Undefined removes it. Errors are only
- * logged, because they must not prevent a reboot.
- *
- * @param ofStart whether the running release did not start
- */
-export function saveFailure(
-  failure: string | undefined,
-  log: (line: string) => void,
-  { ofStart = false, directory = EFI_VARIABLES } = {},
-): void {
-  try {
-    if (failure === undefined) return removeEfiVariable(FAILURE_VARIABLE, directory);
-    const slot = ofStart ? bootedSlot(directory) : undefined;
-    writeEfiVariable(FAILURE_VARIABLE, encodeFailure(failure, slot), directory);
-  } catch (error) {
-    log(`Cannot save the last failure in firmware: ${messageOf(error)}`);
   }
 }
 

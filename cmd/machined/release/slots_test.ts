@@ -1,8 +1,6 @@
 import assert from "node:assert/strict";
-import { Buffer } from "node:buffer";
-import { SELECTED_VARIABLE } from "$lib/bootloader/mod.ts";
 import { OLDEST_SAFE } from "$lib/version/mod.ts";
-import { readFailure, readStaged, saveFailure, Slots, type UpgradeRecord } from "./slots.ts";
+import { readStaged, Slots, type UpgradeRecord } from "./slots.ts";
 import { TestDisk } from "./testing.ts";
 
 const RECORD: UpgradeRecord = {
@@ -209,27 +207,4 @@ Deno.test("Slots report a partially written release although the slot still has 
     version: "v3",
     cause: "it was only partially written",
   });
-});
-
-Deno.test("readFailure() returns the last failure until it is removed, and saveFailure() only logs errors", async () => {
-  const directory = await Deno.makeTempDir({ prefix: "failure-test-" });
-  const logged: string[] = [];
-  const log = (line: string) => void logged.push(line);
-  try {
-    assert.equal(readFailure(log, directory), undefined);
-    // The longer text comes second: unlike efivarfs, a regular file keeps the rest of an old value.
-    for (const failure of ["short", "reset failed: /dev/vda: I/O error", undefined, undefined]) {
-      saveFailure(failure, log, { directory });
-      assert.equal(readFailure(log, directory), failure);
-    }
-    const selected = Uint8Array.of(7, 0, 0, 0, ...Buffer.from("slot-b.conf\0", "utf16le"));
-    await Deno.writeFile(`${directory}/${SELECTED_VARIABLE}`, selected);
-    saveFailure("no driver", log, { ofStart: true, directory });
-    assert.equal(readFailure(log, directory), "no driver (start from slot B)");
-    assert.deepEqual(logged, []);
-    saveFailure("reset failed", log, { directory: `${directory}/missing` });
-    assert.match(logged.join(), /^Cannot save the last failure in firmware: /);
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
 });

@@ -42,6 +42,8 @@ export interface Expectation {
   readonly architecture: string;
   /** The Secure Boot keys of the firmware. Undefined without Secure Boot, or if unreadable. */
   readonly firmware?: SignatureDatabase | undefined;
+  /** Whether a BIOS starts this machine. */
+  readonly bios?: boolean;
   /** Older releases have known security holes. */
   readonly oldestSafe?: string;
 }
@@ -54,7 +56,7 @@ export interface Expectation {
  */
 export async function verifyRelease(
   root: string,
-  { key, architecture, firmware, oldestSafe }: Expectation,
+  { key, architecture, firmware, bios, oldestSafe }: Expectation,
 ): Promise<Manifest> {
   const install = join(root, INSTALLER.directory);
   const directory = join(install, architecture);
@@ -73,10 +75,16 @@ export async function verifyRelease(
       `its release ${manifest.version} has known security holes: install ${oldestSafe} or newer`,
     );
   }
+  if (bios && !manifest.parts.some(({ name }) => name === INSTALLER.biosBootloader)) {
+    throw new Error(
+      `its release ${manifest.version} needs UEFI, but this machine has a BIOS; use a newer one`,
+    );
+  }
   for (const name of NEEDED) findPart(manifest, name);
   for (const part of manifest.parts) {
     const home = join(root, installerDirectory(part.name, architecture));
-    await checkPart(home, part, NEEDED.some((name) => name === part.name));
+    const isNeeded = [...NEEDED, INSTALLER.biosBootloader].some((name) => name === part.name);
+    await checkPart(home, part, isNeeded);
   }
   await refuseUnsigned(root, "/", new Set(releaseFiles(manifest, architecture)));
   if (firmware) {

@@ -72,6 +72,18 @@ async function pemOf({ publicKey }: CryptoKeyPair): Promise<string> {
   return `-----BEGIN PUBLIC KEY-----\n${der.toBase64()}\n-----END PUBLIC KEY-----\n`;
 }
 
+Deno.test("verifyRelease() refuses a release without GRUB on a machine with a BIOS", async () => {
+  await using image = await Image.make();
+  const verify = () =>
+    verifyRelease(image.root, { key: image.key, architecture: "amd64", bios: true });
+  await assert.rejects(verify, /its release v2 needs UEFI, but this machine has a BIOS/);
+  await image.write("amd64/grub-i386-pc.img", "GRUB");
+  await image.sign({ parts: (names) => [...names, "amd64/grub-i386-pc.img"] });
+  await verify();
+  await Deno.remove(image.path("amd64/grub-i386-pc.img"));
+  await assert.rejects(verify, /grub-i386-pc\.img is missing/);
+});
+
 Deno.test("verifyRelease() accepts a release with signed files", async () => {
   await using image = await Image.make();
   assert.equal((await image.verify()).version, "v2");

@@ -75,17 +75,11 @@ export function chooseBoot(flags: BootFlags): Boot {
       `${isImage ? flag : "--with-uefi"} is for machines of amd64, --arch is "${arch}"`,
     );
   }
-  if (!uefi && (source.kind === "iso" || source.kind === "disk")) {
-    throw new UsageError(`${flag} needs UEFI: leave out --with-uefi=false`);
-  }
-  const bootloader = withBootloader ?? (isImage && uefi);
+  const bootloader = withBootloader ?? isImage;
   if (bootloader && !isImage) {
     throw new UsageError(
       "--with-bootloader needs an image to boot from: set --iso-path, --disk-image-path or --pxe",
     );
-  }
-  if (bootloader && !uefi) {
-    throw new UsageError("--with-bootloader needs UEFI: leave out --with-uefi=false");
   }
   if (!bootloader && source.kind === "disk") {
     throw new UsageError(

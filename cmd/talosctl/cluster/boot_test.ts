@@ -22,7 +22,9 @@ for (
     ["a CD that runs from memory", { isoPath: "x", withBootloader: false }, "iso", true, false],
     ["a disk image", { diskImagePath: "x" }, "disk", true, true],
     ["iPXE that installs", { pxe: "x" }, "pxe", true, true],
-    ["iPXE with a BIOS, which cannot install", { pxe: "x", withUefi: false }, "pxe", false, false],
+    ["iPXE with a BIOS", { pxe: "x", withUefi: false }, "pxe", false, true],
+    ["a CD with a BIOS", { isoPath: "x", withUefi: false }, "iso", false, true],
+    ["a disk image with a BIOS", { diskImagePath: "x", withUefi: false }, "disk", false, true],
   ] as const
 ) {
   Deno.test(`chooseBoot() boots machines from ${name}`, () => {
@@ -46,16 +48,8 @@ for (
       '--with-uefi is for machines of amd64, --arch is "arm64"',
     ],
     [
-      { isoPath: "x", withUefi: false },
-      "--iso-path needs UEFI: leave out --with-uefi=false",
-    ],
-    [
       { withBootloader: true },
       "--with-bootloader needs an image to boot from: set --iso-path, --disk-image-path or --pxe",
-    ],
-    [
-      { pxe: "x", withUefi: false, withBootloader: true },
-      "--with-bootloader needs UEFI: leave out --with-uefi=false",
     ],
     [
       { diskImagePath: "x", withBootloader: false },

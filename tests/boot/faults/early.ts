@@ -6,6 +6,7 @@
  */
 import { KernelCmdline } from "$lib/cmdline/mod.ts";
 import { roleCommand } from "$lib/role/mod.ts";
+import { hasUefi } from "$ffi/efi_variable.ts";
 import { execve } from "$ffi/process.ts";
 import { bindMount } from "$ffi/mount.ts";
 import { Watchdog } from "$ffi/watchdog.ts";
@@ -29,8 +30,9 @@ export async function main(): Promise<void> {
   mountPseudo();
   openConsole();
   const cmdline = KernelCmdline.parse((await Deno.readTextFile("/proc/cmdline")).trim());
-  await loadEarlyModules(cmdline, true);
-  countBootAttempt();
+  const uefi = await hasUefi();
+  await loadEarlyModules(cmdline, uefi);
+  countBootAttempt(cmdline, uefi);
   if (fault === "earlySpin") spin();
   await openImage({ cmdline, target: NEW_ROOT });
   switchRoot(NEW_ROOT);

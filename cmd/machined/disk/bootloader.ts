@@ -1,0 +1,90 @@
+/** The boot loader of this machine, and the last failure that it keeps. */
+import { efiVariables, hasUefi } from "$ffi/efi_variable.ts";
+import { Grub, isStartedByGrub } from "$lib/bootloader/grub.ts";
+import type { Bootloader } from "$lib/bootloader/loader.ts";
+import { encodeFailure } from "$lib/bootloader/mod.ts";
+import { SystemdBoot } from "$lib/bootloader/systemd_boot.ts";
+import { withTimeLimit } from "$lib/clock/mod.ts";
+import { KernelCmdline } from "$lib/cmdline/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
+
+/** What has started the kernel. */
+export interface Starter {
+  readonly uefi: boolean;
+  readonly cmdline: KernelCmdline;
+  /** The kernel's `boot_params` (Documentation/arch/x86/zero-page.rst), if it has them. */
+  readonly parameters: Uint8Array | undefined;
+}
+
+/** The upper half of the byte `type_of_loader`. */
+const LOADER_ID = { at: 0x210, qemu: 0xb } as const;
+
+/**
+ * Returns the boot loader that this machine has, or would have after an installation. Undefined if
+ * QEMU has loaded the kernel itself: it does so at each start, and never starts a disk.
+ */
+export function chooseBootloader({ uefi, cmdline, parameters }: Starter): Bootloader | undefined {
+  if (isStartedByGrub(cmdline)) return new Grub(cmdline);
+  if (uefi) return new SystemdBoot(efiVariables());
+  const id = parameters?.[LOADER_ID.at];
+  return id === undefined || id >> 4 === LOADER_ID.qemu ? undefined : new Grub(cmdline);
+}
+
+let own: Bootloader | undefined;
+
+/** Sets the result of `ownBootloader()`. Not for containers, which would see that of their host. */
+export async function findOwnBootloader(): Promise<void> {
+  own ??= chooseBootloader({
+    uefi: await hasUefi(),
+    cmdline: KernelCmdline.parse(await Deno.readTextFile("/proc/cmdline")),
+    parameters: await Deno.readFile("/sys/kernel/boot_params/data").catch(() => undefined),
+  });
+}
+
+/** Undefined if this machine cannot start from a disk. */
+export function ownBootloader(): Bootloader | undefined {
+  return own;
+}
+
+/** A disk that hangs must not prevent a start or a reboot. */
+const DISK_MS = 10_000;
+
+/** Runs `work`, and only logs if it fails or hangs. `action` completes "Cannot". */
+export async function attempt<T>(
+  action: string,
+  log: (line: string) => void,
+  work: () => Promise<T> | undefined,
+): Promise<T | undefined> {
+  try {
+    return await withTimeLimit(work(), DISK_MS, "the disk did not respond within");
+  } catch (error) {
+    log(`Cannot ${action}: ${messageOf(error)}`);
+    return undefined;
+  }
+}
+
+/** Reads the last failure of this machine. Undefined if there was none since the last start. */
+export function readFailure(
+  log: (line: string) => void,
+  bootloader = own,
+): Promise<string | undefined> {
+  return attempt("read the last failure", log, () => bootloader?.readFailure());
+}
+
+/**
+ * Saves a failure, so that the next start can report it. Undefined removes it.
+ *
+ * @param ofStart whether the running release did not start
+ */
+export function saveFailure(
+  failure: string | undefined,
+  log: (line: string) => void,
+  { ofStart = false, bootloader = own } = {},
+): Promise<void> {
+  return attempt("save the last failure", log, () => {
+    const slot = ofStart ? bootloader?.start()?.slot : undefined;
+    return bootloader?.writeFailure(
+      failure === undefined ? undefined : encodeFailure(failure, slot),
+    );
+  });
+}

@@ -1,0 +1,46 @@
+import assert from "node:assert/strict";
+import { Buffer } from "node:buffer";
+import { efiVariables } from "$ffi/efi_variable.ts";
+import { SystemdBoot, VARIABLES } from "$lib/bootloader/systemd_boot.ts";
+import { KernelCmdline } from "$lib/cmdline/mod.ts";
+import { chooseBootloader, readFailure, saveFailure } from "./bootloader.ts";
+
+const FROM_GRUB = "BOOT_IMAGE=(slotb)1+2 talos.boot.slot=b";
+
+for (
+  const [what, uefi, line, loader, name] of [
+    ["UEFI", true, "panic=10 oops=panic talos.boot.slot=b", 0x21, "systemd-boot"],
+    ["GRUB on a disk", false, FROM_GRUB, 0x72, "GRUB"],
+    ["GRUB on UEFI", true, FROM_GRUB, undefined, "GRUB"],
+    ["iPXE with a BIOS", false, "panic=10", 0x40, "GRUB"],
+    ["a kernel that QEMU has loaded", false, "panic=10", 0xb0, undefined],
+    ["an unknown loader", false, "panic=10", undefined, undefined],
+  ] as const
+) {
+  Deno.test(`chooseBootloader() returns ${name} for ${what}`, () => {
+    const parameters = loader && new Uint8Array(4096).fill(loader, 0x210, 0x211);
+    const cmdline = KernelCmdline.parse(line);
+    assert.equal(chooseBootloader({ uefi, cmdline, parameters })?.name, name);
+  });
+}
+
+Deno.test("saveFailure() names the slot of a failed start, and only logs errors", async () => {
+  const directory = await Deno.makeTempDir({ prefix: "failure-test-" });
+  const logged: string[] = [];
+  const log = (line: string) => void logged.push(line);
+  const bootloader = new SystemdBoot(efiVariables(directory));
+  try {
+    bootloader.variables.write(VARIABLES.selected, Buffer.from("slot-b.conf\0", "utf16le"));
+    for (const failure of ["reset failed", undefined]) {
+      await saveFailure(failure, log, { bootloader });
+      assert.equal(await readFailure(log, bootloader), failure);
+    }
+    await saveFailure("no driver", log, { ofStart: true, bootloader });
+    assert.equal(await readFailure(log, bootloader), "no driver (start from slot B)");
+    assert.deepEqual(logged, []);
+  } finally {
+    await Deno.remove(directory, { recursive: true });
+  }
+  await saveFailure("reset failed", log, { bootloader });
+  assert.match(logged.join(), /^Cannot save the last failure: /);
+});
