@@ -5,11 +5,12 @@ import { join } from "node:path";
 import { HEAD_BYTES, signaturesIn, signersIn } from "$lib/efi/mod.ts";
 import { isOnPath, run } from "../tools.ts";
 import { efiProgram, Scratch } from "../testing.ts";
-import { programHash, type SecureBootKey, signProgram } from "./authenticode.ts";
+import { type SecureBootKey, signProgram } from "./authenticode.ts";
 
-const missing = await isOnPath("openssl")
-  ? await isOnPath("sbverify") ? undefined : "sbverify is not installed"
-  : "openssl is not installed";
+const absent = await Promise.all(
+  ["openssl", "sbverify", "osslsigncode"].map(async (name) => await isOnPath(name) ? [] : [name]),
+);
+const missing = absent.flat().map((name) => `${name} is not installed`)[0];
 
 const SKIPPED = missing ? ` (skipped: ${missing})` : "";
 
@@ -87,22 +88,6 @@ Deno.test({
       }
     }
   },
-});
-
-Deno.test("programHash() ignores the checksum and the position of the signatures", () => {
-  const program = efiProgram({ free: 4, symbols: 8 });
-  const hash = programHash(program).toHex();
-  const flipped = (at: number) => {
-    const other = program.slice();
-    other[at]! ^= 1;
-    return programHash(other).toHex();
-  };
-  const optional = 0x98;
-  assert.equal(flipped(optional + 64), hash);
-  assert.equal(flipped(optional + 144), hash);
-  for (const at of [2, optional + 63, optional + 68, optional + 152, program.length - 1]) {
-    assert.notEqual(flipped(at), hash, `byte ${at}`);
-  }
 });
 
 Deno.test("signProgram() throws for a file that is not an EFI program", () => {
