@@ -10,6 +10,7 @@ import {
   CONTAINER_PACKAGES,
   FIRMWARE_PACKAGES,
   GRUB_PACKAGES,
+  isFirmware,
   KERNEL_METAPACKAGES,
   KERNEL_SOURCE,
   type Lock,
@@ -98,8 +99,11 @@ const DEBIAN_SOURCES = [
   "http://deb.debian.org/debian-security bookworm-security main",
 ];
 
-/** Hosts do not have this source. */
-const FIRMWARE_SOURCE = "http://deb.debian.org/debian bookworm-backports non-free-firmware";
+/** Hosts do not have these sources. Backports have no microcode. */
+const FIRMWARE_SOURCES = [
+  "http://deb.debian.org/debian bookworm-backports non-free-firmware",
+  ...DEBIAN_SOURCES.map((source) => source.replace(/main$/, "non-free-firmware")),
+];
 
 /**
  * The Debian archive, through apt. If the package lists of the host are outdated, missing or of
@@ -193,7 +197,7 @@ export class DebianArchive implements Archive {
     if (isSame && !this.isFirmware) return [];
     const list = join(this.#state, "debian.list");
     // Other hosts often lack Debian's keys. The hashes in packages.lock.json protect the packages.
-    const lines = (this.isFirmware ? [FIRMWARE_SOURCE] : DEBIAN_SOURCES)
+    const lines = (this.isFirmware ? FIRMWARE_SOURCES : DEBIAN_SOURCES)
       .map((source) => `deb [arch=amd64${isSame ? "" : " trusted=yes"}] ${source}\n`);
     await writeAtomically(list, lines.join(""));
     return ["-o", `Dir::Etc::sourcelist=${list}`, "-o", "Dir::Etc::sourceparts=/dev/null"];
@@ -203,6 +207,7 @@ export class DebianArchive implements Archive {
   async newest(name: string): Promise<Locked & { depends: string[] }> {
     const text = await run("apt-cache", [
       ...this.#options,
+      ...this.isFirmware ? ["--target-release", "bookworm-backports"] : [],
       "--no-all-versions",
       "show",
       name,
@@ -357,6 +362,7 @@ export interface Archives {
 export async function resolveLock(
   archives: Archives,
   say: (line: string) => void,
+  ofExtensions: readonly string[] = [],
 ): Promise<Lock> {
   await archives.debian.refresh();
   await archives.firmware.refresh();
@@ -371,10 +377,11 @@ export async function resolveLock(
     ...BOOT_PACKAGES,
     ...GRUB_PACKAGES,
     ...FIRMWARE_PACKAGES,
+    ...ofExtensions,
     ...[kernels.metal, kernels.cloud, KERNEL_SOURCE],
   ];
   for (const name of new Set(names)) {
-    const archive = FIRMWARE_PACKAGES.includes(name) ? archives.firmware : archives.debian;
+    const archive = isFirmware(name) ? archives.firmware : archives.debian;
     const { version, sha256 } = await archive.newest(name);
     debian[name] = { version, sha256 };
     say(`debian ${name} ${version}`);

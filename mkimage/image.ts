@@ -8,7 +8,11 @@ import { NODE_COMPONENTS } from "./components/catalog.ts";
 import { warmInit, warmRoles } from "./bundle.ts";
 import { compileNode, type Compiler } from "./compiler.ts";
 import { firmwareOf, imageModules, layOutFirmware, withCompressedFiles } from "./drivers.ts";
-import { partOf, sha256, type Tree, walkTree } from "./files.ts";
+import type { Extension } from "./extensions/definition.ts";
+import { layOutExtensions, refuseDrivers, sizeFault } from "./extensions/layout.ts";
+import { layOutMicrocode } from "./extensions/microcode.ts";
+import { withExtensionPackages } from "./extensions/packages.ts";
+import { partOf, removeIfExists, sha256, type Tree, walkTree } from "./files.ts";
 import { initramfsEntries, layoutHash, layOutInitramfs, packInitramfs } from "./initramfs.ts";
 import { fetchDebian, fetchInputs, type Input, type Inputs } from "./archives.ts";
 import { hardenedKernel } from "./kernel/build.ts";
@@ -36,6 +40,8 @@ export interface ImageOptions {
   readonly output: string;
   /** Called with a progress line before each step. */
   readonly say: (line: string) => void;
+  /** Default: none. `lock` must have their packages. */
+  readonly extensions?: readonly Extension[];
   /** Default: strong. */
   readonly compression?: Compression;
   /** Roles whose code cache is filled. Default: all but init. */
@@ -83,18 +89,21 @@ async function buildIn(work: string, options: ImageOptions): Promise<PartSize[]>
   say("components");
   const components = await buildComponents(NODE_COMPONENTS, cache, (line) => say("  " + line));
   say("packages");
-  const inputs = await fetchInputs(
+  const base = await fetchInputs(
     lock,
     await fetchKernel(options, join(work, "in")),
     cache,
     join(work, "in"),
     (line) => say("  " + line),
   );
+  const { extensions = [] } = options;
+  const inputs = await withExtensionPackages(base, options, join(work, "in"));
   const kernel = await packageModules(inputs.kernel.directory);
   const release = basename(kernel.directory);
   const vmlinuz = join(output, "vmlinuz-amd64");
-  await Deno.copyFile(join(inputs.kernel.directory, "boot", `vmlinuz-${release}`), vmlinuz);
   const config = join(inputs.kernel.directory, "boot", `config-${release}`);
+  refuseDrivers(extensions, await Deno.readTextFile(config));
+  await Deno.copyFile(join(inputs.kernel.directory, "boot", `vmlinuz-${release}`), vmlinuz);
   await Deno.copyFile(config, join(output, "kernel-config-amd64"));
 
   say("root filesystem");
@@ -112,6 +121,13 @@ async function buildIn(work: string, options: ImageOptions): Promise<PartSize[]>
     kernel,
     modules,
     release,
+  });
+  const added = await layOutExtensions(root, extensions, {
+    inputs,
+    kernel,
+    modules,
+    release,
+    stamp,
   });
   if (!compiled) {
     say("  code cache");
@@ -146,6 +162,7 @@ async function buildIn(work: string, options: ImageOptions): Promise<PartSize[]>
   // Built-in drivers start before the root filesystem is mounted, and some need firmware for that.
   if (flavor === "hardened") await layOutFirmware(early, { kernel, modules }, firmwareOf(inputs));
   if (!compiled) await warmInit(early);
+  await layOutMicrocode(early, extensions, inputs.get);
   const parts = [await partOf("rootfs.sqsh", rootfs), await partOf("vmlinuz-amd64", vmlinuz)];
   const manifest = await manifestOf(early, {
     stamp,
@@ -158,8 +175,14 @@ async function buildIn(work: string, options: ImageOptions): Promise<PartSize[]>
     components,
     compiler,
   });
-  await signInto(early, manifest, options);
+  await signInto(early, added.length > 0 ? { ...manifest, extensions: added } : manifest, options);
   const initramfs = await packInitramfs(early, rootfs, epochSeconds, cache, compression);
+  const fault = added.length > 0 ? sizeFault(initramfs.length + parts[1]!.sizeBytes) : undefined;
+  if (fault !== undefined) {
+    // The one of an earlier build does not belong to the new manifest.
+    await removeIfExists(join(output, "initramfs-amd64.xz"));
+    throw new Error(fault);
+  }
   // An incomplete file would count as up to date.
   await writeAtomically(join(output, "initramfs-amd64.xz"), initramfs);
   return [

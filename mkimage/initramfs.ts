@@ -70,7 +70,7 @@ function isRuntime(path: string): boolean {
 }
 
 /**
- * Creates the initramfs from three archives: the root filesystem image, uncompressed, then the
+ * Creates the initramfs from three archives: microcode and root filesystem, uncompressed, then the
  * runtime and all other files, both compressed. The kernel unpacks one after the other.
  */
 export async function packInitramfs(
@@ -80,7 +80,14 @@ export async function packInitramfs(
   cache: string,
   compression: Compression,
 ): Promise<Uint8Array<ArrayBuffer>> {
-  const entries = await initramfsEntries(tree);
+  const all = await initramfsEntries(tree);
+  // Directories first, then Intel's file: see layOutMicrocode().
+  const ofKernel = all.filter(({ path }) => /^\/kernel(\/|$)/.test(path));
+  const microcode = [
+    ...ofKernel.filter(({ type }) => type !== "file"),
+    ...ofKernel.filter(({ type }) => type === "file").reverse(),
+  ];
+  const entries = all.filter((entry) => !ofKernel.includes(entry));
   const image: CpioEntry = {
     type: "file",
     path: "/rootfs.sqsh",
@@ -93,7 +100,7 @@ export async function packInitramfs(
   const first = concat([...cpioArchive(runtime, 0)]);
   const second = concat([...cpioArchive(rest, epochSeconds)]);
   const compressed = await zstdCached([first, second], ZSTD_LEVELS[compression], cache);
-  return concat([...cpioArchive([image], epochSeconds), ...compressed]);
+  return concat([...cpioArchive([...microcode, image], epochSeconds), ...compressed]);
 }
 
 /** Returns the entries of a tree, and /dev/console, which the kernel opens for /init. */

@@ -26,6 +26,17 @@ export function clusterFlags(args: readonly string[]): string[] {
   );
 }
 
+/** Separates the values of `--extension` from the other arguments. */
+export function splitExtensions(args: readonly string[]): { given: string[]; rest: string[] } {
+  const [given, rest, words] = [[] as string[], [] as string[], [...args]];
+  for (let word; (word = words.shift()) !== undefined;) {
+    const match = /^--extension(?:=(.*))?$/.exec(word);
+    if (match) given.push(match[1] ?? words.shift() ?? "");
+    else rest.push(word);
+  }
+  return { given, rest };
+}
+
 /** Returns the version of Kubernetes that these flags of `talosctl cluster create` select. */
 export function kubernetesVersion(args: readonly string[]): string {
   const options = { "kubernetes-version": { type: "string" } } as const;

@@ -4,6 +4,7 @@ import {
   checkUpFlags,
   clusterFlags,
   contextFlags,
+  splitExtensions,
   startExistingCluster,
   unchangedNote,
   userPatch,
@@ -133,4 +134,11 @@ Deno.test("waitForTalosctl() terminates the child when this process gets SIGTERM
   await up.status;
   await output.cancel();
   assert.throws(() => Deno.kill(pid, "SIGKILL"), Deno.errors.NotFound);
+});
+
+Deno.test("splitExtensions() takes both forms of --extension out of the flags", () => {
+  assert.deepEqual(splitExtensions(["--extension", "a", "--name", "b", "--extension=c.yaml"]), {
+    given: ["a", "c.yaml"],
+    rest: ["--name", "b"],
+  });
 });

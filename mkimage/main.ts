@@ -11,6 +11,8 @@ import { buildComponents } from "./components/build.ts";
 import { chooseComponents, COMPILED_KUBERNETES } from "./components/catalog.ts";
 import { buildCompiledImage } from "./compiled_image.ts";
 import { buildImage } from "./image.ts";
+import { providedNames, readExtensions } from "./extensions/definition.ts";
+import { lockExtensions, newestIn } from "./extensions/packages.ts";
 import { withTemporaryFiles } from "./files.ts";
 import { hardenedKernel, recordBuiltin } from "./kernel/build.ts";
 import { developmentKeys, makeKeys } from "./keys.ts";
@@ -32,9 +34,9 @@ import { verifyImage } from "./verify.ts";
 const USAGE = `Usage: deno run -A mkimage/main.ts <command>
 
   image  [--flavor metal|cloud|hardened] [--tag TAG] [--output DIR] [--bundle FILE]
-         [--key FILE] [--update-lock] [--fast]
+         [--key FILE] [--update-lock] [--fast] [--extension NAME|FILE]…
          Build an image: root filesystem, initramfs, kernel and signed manifest. --fast compresses
-         less, for local clusters
+         less, for local clusters. docs/extensions.md lists the extensions
   image  --compiled [the flags above]
          Build it with a program from "deno compile". It is kept only if it boots in QEMU
   disk   [DIR] [--format raw|qcow2|raw.xz] [--size GIB] [--output FILE] [--extra-kernel-arg ARG]…
@@ -84,12 +86,14 @@ async function image(args: string[]): Promise<void> {
       compiled: { type: "boolean", default: false },
       key: { type: "string" },
       fast: { type: "boolean", default: false },
+      extension: { type: "string", multiple: true, default: [] },
       "update-lock": { type: "boolean", default: false },
     },
   });
   if (!FLAVORS.includes(values.flavor as Flavor)) {
     throw new TypeError(`Cannot build flavor "${values.flavor}": use one of ${FLAVORS.join(", ")}`);
   }
+  const extensions = await readExtensions(values.extension);
   await requireBuildHost();
   await requireNamespaces();
   await requireTools([
@@ -111,9 +115,12 @@ async function image(args: string[]): Promise<void> {
     const bundles = values.bundle
       ? [values.bundle]
       : await bundleNode(join(values.output, "node"), stamp);
+    const update = values["update-lock"];
+    const lock = update ? await updateLock() : await readLock();
     return await (values.compiled ? buildCompiledImage : buildImage)({
       flavor: values.flavor as Flavor,
-      lock: values["update-lock"] ? await updateLock() : await readLock(),
+      lock: await lockExtensions(lock, extensions, { newest: newestIn(CACHE), update }),
+      extensions,
       compression: values.fast ? "fast" : "strong",
       bundles,
       stamp,
@@ -151,7 +158,8 @@ async function readLock(): Promise<Lock> {
 async function updateLock(): Promise<Lock> {
   await requireTools(["apt-get", "npm"]);
   const [debian, firmware] = [new DebianArchive(CACHE), DebianArchive.firmware(CACHE)];
-  const lock = await resolveLock({ debian, firmware, npm: NPM_ARCHIVE }, progress());
+  const more = (await readExtensions(await providedNames())).flatMap(({ packages }) => packages);
+  const lock = await resolveLock({ debian, firmware, npm: NPM_ARCHIVE }, progress(), more);
   await Deno.writeTextFile(LOCK_FILE, formatLock(lock));
   return lock;
 }

@@ -54,7 +54,8 @@ const ELF = {
   size: 0x20,
 } as const;
 
-function section(bytes: Uint8Array<ArrayBuffer>, wanted: string): Uint8Array {
+/** Returns a section of an ELF file. @throws {SyntaxError} as `parseModuleInfo` */
+export function section(bytes: Uint8Array<ArrayBuffer>, wanted: string): Uint8Array {
   const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength);
   if (bytes.length < 64 || view.getUint32(0) !== 0x7f454c46 || bytes[4] !== 2) {
     throw new SyntaxError("Cannot read module: it is not a 64-bit ELF file");

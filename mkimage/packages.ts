@@ -45,6 +45,11 @@ export const FIRMWARE_PACKAGES: readonly string[] = [
   ...["firmware-qlogic", "firmware-realtek"],
 ];
 
+/** Returns whether a package is in Debian's component non-free-firmware. */
+export function isFirmware(name: string): boolean {
+  return /^firmware-|-microcode$/.test(name) && !/-free$/.test(name);
+}
+
 /** Debian packages in container images. */
 export const CONTAINER_PACKAGES: readonly string[] = [
   "libc6",

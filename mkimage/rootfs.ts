@@ -74,6 +74,7 @@ export async function layOutRootfs(root: string, parts: RootfsParts): Promise<Tr
   await tree.write("/etc/ssl/certs/ca-certificates.crt", await certificates(parts.inputs.get));
   await layOutHostFiles(tree);
   await layOutModules(tree, parts);
+  await layOutFirmware(tree, parts, firmwareOf(parts.inputs));
   await layOutModuleIndex(tree, parts.kernel, parts.release);
   await layOutLicences(tree, parts.inputs);
   return tree;
@@ -134,15 +135,17 @@ export async function certificates(find: Find): Promise<string> {
   return (await Promise.all(texts)).map((text) => text.trimEnd() + "\n").join("");
 }
 
-/** Copies the kernel modules and their firmware, with indexes for machined and modprobe. */
-async function layOutModules(tree: Tree, parts: RootfsParts): Promise<void> {
+/** Copies the kernel modules, with indexes for machined and modprobe. */
+export async function layOutModules(
+  tree: Tree,
+  parts: Pick<RootfsParts, "kernel" | "modules" | "release">,
+): Promise<void> {
   const directory = `/usr/lib/modules/${parts.release}`;
   for (const { file } of Object.values(parts.modules.modules)) {
     await tree.copy(join(parts.kernel.directory, file), `${directory}/${file}`);
   }
   await tree.write(`${directory}/index.json`, JSON.stringify(parts.modules));
   await tree.write(`${directory}/requests`, await requestIndex(parts.kernel, parts.modules));
-  await layOutFirmware(tree, parts, firmwareOf(parts.inputs));
 }
 
 async function layOutLicences(tree: Tree, inputs: Inputs): Promise<void> {

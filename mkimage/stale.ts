@@ -45,6 +45,12 @@ export async function hasFastCompression(directory: string): Promise<boolean> {
   return JSON.parse(text).compression === "fast";
 }
 
+/** Returns the names of the extensions of the image in `directory`. */
+export async function builtExtensions(directory: string): Promise<string[]> {
+  const text = await Deno.readTextFile(join(directory, "manifest.json")).catch(() => "{}");
+  return (JSON.parse(text).extensions ?? []).map(({ name }: { name: string }) => name);
+}
+
 /** Options of `buildOnce`. */
 export interface BuildOnce {
   /** Path of the lock file. All processes that build the same files must use the same one. */

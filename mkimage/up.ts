@@ -3,7 +3,7 @@
  * image if it is missing or outdated, gets and serves the images of Kubernetes, creates the cluster, and
  * prints its nodes and the next steps. Details go to dist/up.log; `--verbose` shows them.
  *
- *     deno task up [--verbose] [flags of `talosctl cluster create`]
+ *     deno task up [--verbose] [--extension NAME]… [flags of `talosctl cluster create`]
  *
  * With `--skip-kubernetes` it only starts the machine, without the images of Kubernetes.
  *
@@ -14,6 +14,7 @@ import type { PatchOperation } from "$lib/config/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { areBuilt, buildComponents } from "./components/build.ts";
 import { COMPONENTS, kubernetesComponent, NODE_COMPONENTS } from "./components/catalog.ts";
+import { readExtensions } from "./extensions/definition.ts";
 import { sha256 } from "./files.ts";
 import { TALOSCTL_SOURCES, writeLauncher } from "./launcher.ts";
 import {
@@ -23,6 +24,7 @@ import {
   findProvisioner,
   kubernetesVersion,
   runProgram,
+  splitExtensions,
   startExistingCluster,
   talosctl,
   unchangedNote,
@@ -44,7 +46,7 @@ import {
 import { diskTemplate } from "./registry/disk_template.ts";
 import { asHostSees, type OtherRegistries, registryPatch } from "./registry/server.ts";
 import { type Purpose, setUp } from "./setup.ts";
-import { buildOnce, newestSource, oldestOf, SOURCES } from "./stale.ts";
+import { buildOnce, builtExtensions, newestSource, oldestOf, SOURCES } from "./stale.ts";
 import { Steps } from "./steps.ts";
 
 const IMAGE = [join(DIST, "vmlinuz-amd64"), join(DIST, "initramfs-amd64.xz")];
@@ -55,8 +57,9 @@ const RUNTIME = Deno.env.get("npm_command") === "exec"
   ? `npx -y deno@${Deno.version.deno}`
   : "deno";
 const LOG = join(DIST, "up.log");
+const { given: extensions, rest } = splitExtensions(Deno.args);
 /** The flags for `talosctl cluster create`. */
-const args = Deno.args.filter((word) => word !== "--verbose");
+const args = rest.filter((word) => word !== "--verbose");
 const version = kubernetesVersion(args);
 /** Empty if this version can only be pulled. */
 const KUBECTL_COMPONENT = COMPONENTS
@@ -72,7 +75,7 @@ const steps = new Steps({
     Deno.writeTextFileSync(LOG, `${new Date().toISOString()} ${line}\n`, { append: true });
   },
   columns: Deno.stderr.isTerminal() ? Deno.consoleSize().columns : undefined,
-  verbose: args.length < Deno.args.length,
+  verbose: args.length < rest.length,
 });
 const detail = steps.detail;
 
@@ -148,14 +151,21 @@ and when you are done:
 
 /** Returns why the image must be built, or undefined if the one in dist/ is up to date. */
 async function buildReason(): Promise<string | undefined> {
+  const wanted = await readExtensions(extensions);
   const oldest = await oldestOf(IMAGE);
   if (oldest === undefined) return "there is no image in dist/";
-  return await newestSource(SOURCES) > oldest ? "the image is older than its sources" : undefined;
+  const names = wanted.map(({ name }) => name);
+  if (names.length > 0 && `${names}` !== `${await builtExtensions(DIST)}`) {
+    return "the image has other extensions";
+  }
+  const sources = [...SOURCES, ...wanted.map(({ file }) => file)];
+  return await newestSource(sources) > oldest ? "the image is older than its sources" : undefined;
 }
 
 async function build(why: string): Promise<void> {
   detail(why);
   const command = ["run", "-A", join(ROOT, "mkimage", "main.ts"), "image", "--fast"];
+  command.push(...extensions.map((name) => `--extension=${name}`));
   await succeeds(runProgram(Deno.execPath(), command, { onLine: detail }));
 }
 

@@ -2,7 +2,13 @@
 import { join } from "node:path";
 import { messageOf } from "$lib/text/mod.ts";
 import { DIST, ROOT } from "../mkimage/paths.ts";
-import { hasFastCompression, newestSource, oldestOf, SOURCES } from "../mkimage/stale.ts";
+import {
+  builtExtensions,
+  hasFastCompression,
+  newestSource,
+  oldestOf,
+  SOURCES,
+} from "../mkimage/stale.ts";
 import { requireBuildHost, requireTools } from "../mkimage/tools.ts";
 
 /** Files that image tests read. */
@@ -45,6 +51,7 @@ export async function buildImageIfStale(
   const flavor = Deno.env.get("TEST_FLAVOR") ?? "metal";
   const why = buildReason(oldest, await newestSource(SOURCES)) ??
     (await builtFlavor() === flavor ? undefined : `its flavor is not ${flavor}`) ??
+    ((await builtExtensions(DIST)).length > 0 ? "it has extensions" : undefined) ??
     (!fast && await hasFastCompression(DIST)
       ? "it has the fast compression of local clusters"
       : undefined);

@@ -38,11 +38,30 @@ export async function openImage(
     () =>
       mount({ source: path, target, type: "squashfs", flags: MS.RDONLY | MS.NODEV | MS.NOSUID }),
   );
+  if (manifest.extensions) await readAllBlocks(path);
   openPart("dm-verity device", () => {
     device.load([verityTarget({ ...image, onCorruption: "panic" })], { readOnly: true });
     device.resume();
   });
   return manifest;
+}
+
+/**
+ * Lets dm-verity check the whole image. The files of extensions are read late or rarely, and a
+ * changed byte would then cause a panic when the release has already been confirmed.
+ */
+async function readAllBlocks(device: string): Promise<void> {
+  using file = await Deno.open(device);
+  const buffer = new Uint8Array(1 << 20);
+  try {
+    while (await file.read(buffer) !== null);
+  } catch (cause) {
+    throw new ManifestError(
+      "Cannot trust the image or one of its extensions: a block differs from the signed one; " +
+        "download the image again",
+      { cause },
+    );
+  }
 }
 
 async function readManifest(): Promise<Manifest> {

@@ -266,6 +266,7 @@ export async function assemble(
     ...early,
     version: buildInfo().tag,
     rootHash: image?.verity.rootHash ?? "unverified",
+    extensions: image?.extensions ?? [],
     modules,
     power,
     programs: programLauncher(early.launching, environment, platform),

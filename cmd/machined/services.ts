@@ -66,6 +66,7 @@ import {
   timedService,
   trustdService,
 } from "./process/daemons.ts";
+import { extensionService } from "./process/extensions.ts";
 
 /** Returns the services that every node has. */
 export function nodeServices(machine: Machine): Service[] {
@@ -163,6 +164,7 @@ export function nodeServices(machine: Machine): Service[] {
       ...machine,
       platform,
       providerId: () => machine.daemonInputs.facts.value?.providerId,
+      additions: host.extensions.map(({ kubelet }) => kubelet),
       hostname: fullHostname,
       savedKey: new SavedKubeletKey({
         certificate: KUBELET_CERTIFICATE,
@@ -173,6 +175,8 @@ export function nodeServices(machine: Machine): Service[] {
       warning: () => serviceWarning("kubelet", runtime.state),
       dependsOn: ["cri", "networkd", "timed"],
     }),
+    ...host.extensions.flatMap(({ services }) => services)
+      .map((service) => extensionService(service, { ...host, logs: machine.logs })),
   ];
 }
 

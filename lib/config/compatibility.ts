@@ -128,7 +128,7 @@ function replaceTalosImages(
 ): void {
   if (install?.image && TALOS_INSTALLER.test(install.image)) {
     install.image = IMAGES.installer;
-    const lacks = "it has no system extensions, such as iscsi-tools, qemu-guest-agent or microcode";
+    const lacks = "it has no system extensions; add them with 'deno task image --extension NAME'";
     note(["machine", "install", "image"], `replaced by "${install.image}"; ${lacks}`);
   }
   if (kubelet?.image) kubelet.image = effectiveKubelet(kubelet.image);

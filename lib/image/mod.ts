@@ -7,6 +7,9 @@
  *
  * @module
  */
+import type { ImageExtension } from "./extensions.ts";
+
+export * from "./extensions.ts";
 
 /** A file of an image. */
 export interface Part {
@@ -41,6 +44,8 @@ export interface Manifest {
   readonly parts: readonly Part[];
   /** Versions of the included packages by name. */
   readonly packages: Readonly<Record<string, string>>;
+  /** Absent without extensions. */
+  readonly extensions?: readonly ImageExtension[];
 }
 
 /** Thrown for an invalid manifest or signature. */

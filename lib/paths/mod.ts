@@ -42,6 +42,9 @@ export const REGISTRY_HOSTS_DIRECTORY = "/system/etc/cri/hosts";
 /** User IDs of the services that do not run as root. The group ID is the same. */
 export const UIDS = { apid: 50, networkd: 52, timed: 53, trustd: 54, metricsd: 55 } as const;
 
+/** In a container, it runs the program of the host that has the name under which it is called. */
+export const ON_HOST = "/usr/libexec/on-host";
+
 /** The settings of the containerd for pods. */
 export const CONTAINERD_CONFIG = "/etc/cri/containerd.toml";
 

@@ -16,6 +16,15 @@ export const SERVICE_PROBLEMS = {
     graceMs: 45_000,
     failsTrial: true,
   },
+  "extension.failed": {
+    summary: "The service of an extension has failed",
+    remedy: 'see "talosctl logs {subject}", or upgrade to an image without the extension',
+    explains: [],
+    graceMs: 0,
+    // A trial fails if the service worked before it.
+    failsTrial: false,
+    isMinor: true,
+  },
   "boot.failed": {
     summary: "The last sequence has failed",
     remedy: 'see "talosctl logs machined"',

@@ -131,6 +131,14 @@ export const KubeletSpec = kind<{ readonly image: string }>(
   { Image: "image" },
 );
 
+/** The extensions of the running image, numbered from 0 as in Talos 1.x. */
+export const ExtensionStatus = kind<
+  { readonly metadata: Readonly<Record<"name" | "version" | "description", string>> }
+>(
+  { type: "ExtensionStatuses.runtime.talos.dev", namespace: "runtime", aliases: ["extensions"] },
+  { Name: "metadata.name", Version: "metadata.version" },
+);
+
 /** All kinds of this file. */
 export const COMPUTED_DEFINITIONS: readonly Definition[] = [
   MachineStatus,
@@ -141,10 +149,7 @@ export const COMPUTED_DEFINITIONS: readonly Definition[] = [
   ClusterInfo,
   Nodename,
   KubeletSpec,
-  // These two are always empty. Health checks and guides list them.
+  // Always empty. Health checks list it.
   kind({ type: "Diagnostics.runtime.talos.dev", namespace: "runtime" }, { Message: "message" }),
-  kind(
-    { type: "ExtensionStatuses.runtime.talos.dev", namespace: "runtime", aliases: ["extensions"] },
-    { Name: "metadata.name", Version: "metadata.version" },
-  ),
+  ExtensionStatus,
 ];

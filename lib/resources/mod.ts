@@ -28,6 +28,7 @@ export {
   ClusterInfo,
   Disk,
   type DiskSpec,
+  ExtensionStatus,
   KubeletSpec,
   MACHINE_STATUS,
   type MachineStage,

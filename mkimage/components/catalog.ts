@@ -145,6 +145,15 @@ export const NODE_COMPONENTS: readonly Component[] = [
     licences: ["/usr/share/doc/libc6/copyright"],
   },
   {
+    name: "on-host",
+    language: "c",
+    folder: "on-host",
+    version: "v1.0.0",
+    dynamic: true,
+    directory: "/usr/libexec",
+    licences: ["/usr/share/doc/libc6/copyright"],
+  },
+  {
     name: "runc-no-limits",
     language: "c",
     folder: "runc-no-limits",

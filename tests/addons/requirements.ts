@@ -111,7 +111,7 @@ export const REQUIREMENTS = {
       "fallocate -l 1M /host/var/lib/longhorn/replica",
       "grep '^InitiatorName=iqn' /host/etc/iscsi/initiatorname.iscsi",
       "grep '^nqn' /host/etc/nvme/hostnqn",
-      // The one requirement that is not met, as docs/addons.md says.
+      // It comes with an extension: see tests/boot/extensions_test.ts.
       `${HOST} iscsiadm --version 2>&1 | grep 'No such file'`,
     ],
     kernelSteps: [

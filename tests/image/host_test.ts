@@ -57,6 +57,14 @@ test("poweroff and reboot signal PID 1, and refuse arguments and other names", a
   assert.equal(await isolated(script, root), "shutdown\nreboot\nrefused\nrefused\n");
 });
 
+test("as shutdown, poweroff accepts the arguments of QEMU's guest agent", async (root) => {
+  const script = `trap "echo shutdown" PWR; trap "echo reboot" INT
+    ln -s $0/sbin/poweroff $0/tmp/shutdown
+    $0/tmp/shutdown -h -P +0 message; $0/tmp/shutdown -h -r +0 message
+    for words in -c "-h +5" -r; do $0/tmp/shutdown $words 2>/dev/null || echo refused; done`;
+  assert.equal(await isolated(script, root), "shutdown\nreboot\n" + "refused\n".repeat(3));
+});
+
 test("the CNI plugins add a macvlan, a host port and firewall rules", async (root) => {
   const address = '[{"address":"192.0.2.7/24"}]';
   const result = `"prevResult":{"cniVersion":"1.0.0","ips":${address}}`;

@@ -15,6 +15,7 @@ const PAGES = [
     "clouds",
     "configure",
     "develop",
+    "extensions",
     "features",
     "from-talos",
     "hardened",

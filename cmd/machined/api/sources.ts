@@ -2,11 +2,13 @@
 import { configuredImages, isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
 import { find } from "$lib/cosi/mod.ts";
 import { type BlockDevice, isVolumeName } from "$lib/disk/mod.ts";
+import { isExtensionService } from "$lib/image/mod.ts";
 import { type KubeObject, TYPES } from "$lib/kube/mod.ts";
 import { parseMounts } from "$lib/procfs/mod.ts";
 import {
   ClusterInfo,
   Disk,
+  ExtensionStatus,
   KubeletSpec,
   MACHINE_STATUS,
   type MachineStage,
@@ -78,7 +80,8 @@ async function statusFacts(machine: Machine): Promise<StatusFacts> {
   return {
     inMaintenance: machine.identity.inMaintenance,
     activities: [power.work, machine.sequencer.running, power.requested ? "reboot" : undefined],
-    services: machine.services.list().filter(({ up }) => !up).map(({ id }) => id),
+    services: machine.services.list().filter(({ id, up }) => !up && !isExtensionService(id))
+      .map(({ id }) => id),
     pods,
     isOnTrial: (await find(state, UpgradeStatus, NODE_UPGRADE))?.state === "trial",
   };
@@ -180,6 +183,17 @@ export function nodeSources(machine: Machine, storage: Storage): Source[] {
       const system = volumeStatuses(await storage.devices(), mounts.map(({ target }) => target));
       return { ...system, ...machine.volumes.statuses };
     }),
+    source(
+      ExtensionStatus,
+      "slow",
+      () =>
+        Object.fromEntries(
+          machine.host.extensions.map((
+            { name, version, description },
+            i,
+          ) => [i, { metadata: { name, version, description } }]),
+        ),
+    ),
     source(Member, "slow", configured((config) => members(machine, config))),
     source(
       ClusterInfo,

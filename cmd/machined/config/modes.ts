@@ -9,6 +9,8 @@ export type ApplyMode = "immediate" | "onReboot" | "reboot";
 export interface HealthyParts {
   /** Those of `etcd`, `kubelet` and `trustd` that were up. All other services are required. */
   readonly services: readonly string[];
+  /** The services of extensions that ran. Only these are required, if the image has them. */
+  readonly extensions?: readonly string[];
   /** Other services that were down, and are not required. */
   readonly down?: readonly string[];
   /** Programs of Kubernetes that ran as configured. */

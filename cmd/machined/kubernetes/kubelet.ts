@@ -8,6 +8,7 @@ import {
   parseReference,
   removeOldImages,
 } from "$lib/containerd/mod.ts";
+import type { KubeletAdditions } from "$lib/image/mod.ts";
 import { KubeClient } from "$lib/kube/mod.ts";
 import { ProblemError } from "$lib/problems/mod.ts";
 import type { SecureTarget } from "$lib/secure_http/mod.ts";
@@ -51,6 +52,8 @@ export interface KubeletDeps {
   readonly platform?: Platform;
   /** Returns the ID of the machine in its cloud. */
   readonly providerId?: () => string | undefined;
+  /** What extensions add to its container. Default: nothing. */
+  readonly additions?: readonly KubeletAdditions[];
   /** Services that must run before the kubelet starts. */
   readonly dependsOn: readonly string[];
   /** Returns what keeps pods from running although the kubelet is healthy, or an empty string. */
@@ -185,7 +188,7 @@ export function changesAssignments(before: KubeletPlan, after: KubeletPlan): boo
 }
 
 function planOf(
-  { hostname, platform, providerId }: Pick<KubeletDeps, "hostname" | "platform" | "providerId">,
+  { hostname, platform, providerId, additions }: KubeletDeps,
   running: RunningConfig | undefined,
 ): KubeletPlan {
   const config = configOf(running);
@@ -194,7 +197,7 @@ function planOf(
   const { addresses } = hostNames(config);
   const ip = nodeAddresses(config, addresses)?.join(",") ||
     nodeIp(config, nodeName(config, name), { hosts, addresses });
-  return kubeletPlan(config, name, ip, platform, providerId?.());
+  return kubeletPlan(config, name, ip, platform, providerId?.(), additions);
 }
 
 function configOf(running: RunningConfig | undefined): MachineConfig {

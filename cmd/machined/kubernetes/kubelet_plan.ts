@@ -9,7 +9,8 @@ import {
   type MachineConfig,
 } from "$lib/config/mod.ts";
 import type { ContainerMount, ContainerSpec } from "$lib/containerd/mod.ts";
-import { CONTAINERD_SOCKETS, STATIC_PODS_DIR } from "$lib/paths/mod.ts";
+import type { KubeletAdditions } from "$lib/image/mod.ts";
+import { CONTAINERD_SOCKETS, ON_HOST, STATIC_PODS_DIR } from "$lib/paths/mod.ts";
 import { base64 } from "$lib/text/mod.ts";
 import { programEnvironment } from "../config/environment.ts";
 import { clusterNetwork, dnsServiceIps, nodeName } from "../config/cluster_network.ts";
@@ -56,6 +57,7 @@ export function kubeletPlan(
   ip?: string,
   platform = METAL,
   providerId?: string,
+  additions: readonly KubeletAdditions[] = [],
 ): KubeletPlan {
   const { kubelet } = config.machine;
   const extraMounts = (kubelet?.extraMounts ?? []).map(extraMount);
@@ -86,7 +88,7 @@ export function kubeletPlan(
         }),
       ],
       env: programEnvironment(config),
-      mounts: containerMounts(extraMounts),
+      mounts: containerMounts([...additions.flatMap(extensionMounts), ...extraMounts]),
       capabilities: "all",
       privileged: true,
       rootPropagation: "rshared",
@@ -144,6 +146,13 @@ function extraMount({ destination, source, type, options }: ExtraMount): Contain
     ...(type === "" ? {} : { type }),
     ...(all.length === 0 ? {} : { options: all }),
   };
+}
+
+function extensionMounts({ programs, writes }: KubeletAdditions): ContainerMount[] {
+  return [
+    ...programs.map((name) => ({ ...readOnly(ON_HOST), destination: `/usr/local/sbin/${name}` })),
+    ...writes.map((path) => ({ source: path, destination: path, options: ["rbind", "rw"] })),
+  ];
 }
 
 function isBind(option: string): boolean {

@@ -2,6 +2,7 @@
  * The rule for new releases and new configurations: what worked before works again, and the node
  * has no new problem that fails a trial.
  */
+import { isExtensionService } from "$lib/image/mod.ts";
 import type { CurrentProblem } from "$lib/resources/mod.ts";
 import type { ServiceManager, ServiceStatus } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
@@ -88,6 +89,9 @@ export async function missingFrom(
 export async function healthyParts(deps: HealthDeps, signal: AbortSignal): Promise<HealthyParts> {
   const up = deps.services.list().filter(({ id, up }) => up && OPTIONAL_SERVICES.has(id));
   const services = up.map(({ id }) => id);
+  const extensions = deps.services.list()
+    .filter(({ id, up, state }) => isExtensionService(id) && up && state === "Running")
+    .map(({ id }) => id);
   const hasKubelet = services.includes("kubelet");
   const names = hasKubelet && deps.programFault ? PROGRAMS : [];
   const [gateway, atEndpoint, atBalancer, faults, problems] = await Promise.all([
@@ -102,6 +106,7 @@ export async function healthyParts(deps: HealthDeps, signal: AbortSignal): Promi
   const failing = problems?.filter(({ type }) => type.failsTrial);
   return {
     services,
+    ...extensions.length > 0 ? { extensions } : {},
     ...gateway ? { gateway } : {},
     ...node === undefined ? {} : { node },
     ...node === atEndpoint ? {} : { isEndpointDown: true },
@@ -135,8 +140,10 @@ async function serviceFindings(
 ): Promise<Finding[]> {
   const finding = (id: string, text: string): Finding => ({ layer: "service", id, text });
   const present = services.list();
-  const isRequired = (id: string) =>
-    OPTIONAL_SERVICES.has(id) ? before.services.includes(id) : !before.down?.includes(id);
+  const isRequired = (id: string) => {
+    if (isExtensionService(id)) return before.extensions?.includes(id);
+    return OPTIONAL_SERVICES.has(id) ? before.services.includes(id) : !before.down?.includes(id);
+  };
   const found = [
     ...present.filter(({ id, up }) => !up && isRequired(id)).map(serviceFinding),
     ...before.services.filter((id) => !present.some((service) => service.id === id))

@@ -55,6 +55,12 @@ for (
       want: ["service apid is Waiting (exited with code 1)"],
     },
     {
+      name: "requires only those services of extensions that ran before and still exist",
+      deps: fakeDeps({ apid: true, "ext-new": false, "ext-old": false }),
+      record: { services: [], extensions: ["ext-old", "ext-removed"] },
+      want: ["service ext-old is Waiting (exited with code 1)"],
+    },
+    {
       name: "requires the cluster services and the node that were healthy before",
       deps: fakeDeps({ apid: true, kubelet: false, etcd: false }, "False"),
       record: RECORD,
@@ -160,4 +166,9 @@ Deno.test("missingFrom() requires the endpoint only if it answered before the ch
   assert.deepEqual(await missing(down, fakeDeps({ kubelet: true }, "False")), [
     'node "a" is not Ready',
   ]);
+});
+
+Deno.test("healthyParts() lists the running services of extensions separately", async () => {
+  const parts = await healthyParts(fakeDeps({ "ext-a": true, "ext-b": false }), SIGNAL);
+  assert.deepEqual(parts, { services: [], extensions: ["ext-a"] });
 });

@@ -1,5 +1,6 @@
 /** The boot sequence: from a configuration to a running node. */
 import { isControlPlane } from "$lib/config/mod.ts";
+import { isExtensionService } from "$lib/image/mod.ts";
 import { STATIC_PODS_DIR } from "$lib/paths/mod.ts";
 import { type Clock, type Service, systemClock } from "$lib/service/mod.ts";
 import { copyDevice, messageOf } from "$lib/text/mod.ts";
@@ -222,7 +223,9 @@ function startAllServices(machine: Machine, controlPlaneServices: () => Service[
       const canSign = onControlPlane(machine) && identity.fault === undefined;
       const notAwaited = canSign ? CLUSTER_SERVICES : WITHOUT_CERTIFICATE;
       const ids = services.list().map(({ id }) => id).filter((id) => !notAwaited.has(id));
-      const needed = ids.filter((id) => id !== TRUSTD && id !== METRICSD);
+      const needed = ids.filter((id) =>
+        id !== TRUSTD && id !== METRICSD && !isExtensionService(id)
+      );
       await services.waitUp(needed, { timeoutMs: SERVICES_WAIT_MS, signal });
       if (ids.includes(TRUSTD)) await waitForOptionalService(machine, TRUSTD, TRUSTD_MS, signal);
     },

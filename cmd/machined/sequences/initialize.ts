@@ -1,4 +1,5 @@
 /** The initialize sequence: kernel settings, filesystems, network and the configuration. */
+import { extensionServiceId } from "$lib/image/mod.ts";
 import { UIDS } from "$lib/paths/mod.ts";
 import { PLATFORM_NAMES } from "$lib/platform/mod.ts";
 import { type Clock, systemClock } from "$lib/service/mod.ts";
@@ -33,7 +34,7 @@ import { collectCrashRecords } from "../disk/crash_records.ts";
 import { openStateDirectory } from "../disk/directories.ts";
 import { nodeDisks } from "../disk/disks.ts";
 import { mountStatePartition, stateDeps } from "../disk/state.ts";
-import { handleFailure, type Sequence, type Task } from "../init/sequencer.ts";
+import { handleFailure, type Phase, type Sequence, type Task } from "../init/sequencer.ts";
 
 /** How long to wait for the first network setup. Later addresses are used as well. */
 const NETWORK_WAIT_MS = 20_000;
@@ -74,6 +75,7 @@ export function initializeSequence(machine: Machine): Sequence {
       { name: "services", tasks: [startEarlyServices(machine)] },
       // The initramfs has loaded the common network drivers already. This loads all others.
       { name: "drivers", needs: "kernel", tasks: [loadDrivers(host)] },
+      ...extensionPhases(machine),
       {
         name: "systemDisk",
         needs: "disks",
@@ -188,6 +190,14 @@ function startEarlyServices({ services }: Machine): Task {
     name: "startEarlyServices",
     run: () => services.start("machined", "networkd", "routerd", "apid"),
   };
+}
+
+/** Starts the services of extensions that also run in maintenance mode, if the image has any. */
+function extensionPhases({ host, services }: Machine): Phase[] {
+  const ids = host.extensions.flatMap((extension) => extension.services)
+    .filter(({ startsEarly }) => startsEarly).map(extensionServiceId);
+  const task = { name: "startEarlyExtensions", run: () => services.start(...ids) };
+  return ids.length > 0 ? [{ name: "extensions", tasks: [task] }] : [];
 }
 
 /**

@@ -2,6 +2,7 @@
 import { REBOOT } from "$ffi/kernel.ts";
 import { aborted, withTimeLimit } from "$lib/clock/mod.ts";
 import { type KernelCmdline, shutdownMode } from "$lib/cmdline/mod.ts";
+import { isExtensionService } from "$lib/image/mod.ts";
 import { type EventRing, systemClock } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { RestartEventSchema } from "$proto/machine/machine_pb.ts";
@@ -156,13 +157,16 @@ export function stopAllServices({ services, events }: Pick<Machine, "services" |
 }
 
 /** Services that use /var. */
-const ON_VAR = ["kubelet", "etcd", "cri"] as const;
+const ON_VAR: readonly string[] = ["kubelet", "etcd", "cri"];
 
 /** Stops the services that use the system disk. The API and the system containerd continue to run. */
 export function stopServicesForUpgrade({ services }: Pick<Machine, "services">): Task {
   return {
     name: "stopServicesForUpgrade",
-    run: () => services.stop(...ON_VAR.filter((id) => services.find(id) !== undefined)),
+    run() {
+      const ids = services.list().map(({ id }) => id);
+      return services.stop(...ids.filter((id) => ON_VAR.includes(id) || isExtensionService(id)));
+    },
   };
 }
 

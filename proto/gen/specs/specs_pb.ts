@@ -13,7 +13,7 @@ import type { JsonObject, Message } from "@bufbuild/protobuf";
  * Describes the file specs/specs.proto.
  */
 export const file_specs_specs: GenFile = /*@__PURE__*/
-  fileDesc("ChFzcGVjcy9zcGVjcy5wcm90bxIFc3BlY3MiKgoCSXASDQoFYnl0ZXMYASABKAwSFQoNcHJlZml4X2xlbmd0aBgCIAEoBSLwAQoSUmVzb3VyY2VEZWZpbml0aW9uEgwKBHR5cGUYASABKAkSFAoMZGlzcGxheV90eXBlGAIgASgJEhkKEWRlZmF1bHRfbmFtZXNwYWNlGAMgASgJEg8KB2FsaWFzZXMYBCADKAkSEwoLYWxsX2FsaWFzZXMYBSADKAkSNwoNcHJpbnRfY29sdW1ucxgGIAMoCzIgLnNwZWNzLlJlc291cmNlRGVmaW5pdGlvbi5Db2x1bW4SEQoJc2Vuc2l0aXZlGAcgASgIGikKBkNvbHVtbhIMCgRuYW1lGAEgASgJEhEKCWpzb25fcGF0aBgCIAEoCSIUCgRUZXh0EgwKBHRleHQYASABKAkiGwoLTWFjaGluZVR5cGUSDAoEdHlwZRgBIAEoBSIrCgdTZXJ2aWNlEg8KB3J1bm5pbmcYASABKAgSDwoHaGVhbHRoeRgCIAEoCCIcCgpUaW1lU3RhdHVzEg4KBnN5bmNlZBgBIAEoCCJSCgxWb2x1bWVTdGF0dXMSDQoFcGhhc2UYASABKAUSEAoIbG9jYXRpb24YAiABKAkSDAoEc2l6ZRgJIAEoBBITCgtwcmV0dHlfc2l6ZRgNIAEoCSLCAQoERGlzaxIMCgRzaXplGAEgASgEEhAKCHJlYWRvbmx5GAQgASgIEg0KBW1vZGVsGAUgASgJEg4KBnNlcmlhbBgGIAEoCRIMCgR3d2lkGAggASgJEhAKCGJ1c19wYXRoGAkgASgJEhEKCXRyYW5zcG9ydBgLIAEoCRISCgpyb3RhdGlvbmFsGAwgASgIEg0KBWNkcm9tGA0gASgIEhAKCGRldl9wYXRoGA4gASgJEhMKC3ByZXR0eV9zaXplGA8gASgJIi8KClN5c3RlbURpc2sSDwoHZGlza19pZBgBIAEoCRIQCghkZXZfcGF0aBgCIAEoCSJoCgZNZW1iZXISHAoJYWRkcmVzc2VzGAIgAygLMgkuc3BlY3MuSXASEAoIaG9zdG5hbWUYAyABKAkSFAoMbWFjaGluZV90eXBlGAQgASgFEhgKEG9wZXJhdGluZ19zeXN0ZW0YBSABKAkiIwoLQ2x1c3RlckluZm8SFAoMY2x1c3Rlcl9uYW1lGAIgASgJIjEKD0NvbXBvbmVudENvbmZpZxIPCgdlbmFibGVkGAEgASgIEg0KBWltYWdlGAIgASgJIjsKEEt1YmVybmV0ZXNPYmplY3QSJwoGb2JqZWN0GAEgASgLMhcuZ29vZ2xlLnByb3RvYnVmLlN0cnVjdCIyCghNYW5pZmVzdBImCgVpdGVtcxgBIAMoCzIXLnNwZWNzLkt1YmVybmV0ZXNPYmplY3QiNgoOSG9zdG5hbWVTdGF0dXMSEAoIaG9zdG5hbWUYASABKAkSEgoKZG9tYWlubmFtZRgCIAEoCSIrCgtOb2RlQWRkcmVzcxIcCglhZGRyZXNzZXMYASADKAsyCS5zcGVjcy5JcCJICg5SZXNvbHZlclN0YXR1cxIeCgtkbnNfc2VydmVycxgBIAMoCzIJLnNwZWNzLklwEhYKDnNlYXJjaF9kb21haW5zGAIgAygJIp0BCgtSb3V0ZVN0YXR1cxIOCgZmYW1pbHkYASABKAUSHgoLZGVzdGluYXRpb24YAiABKAsyCS5zcGVjcy5JcBIZCgZzb3VyY2UYAyABKAsyCS5zcGVjcy5JcBIaCgdnYXRld2F5GAQgASgLMgkuc3BlY3MuSXASFQoNb3V0X2xpbmtfbmFtZRgGIAEoCRIQCghwcmlvcml0eRgIIAEoDWIGcHJvdG8z", [file_google_protobuf_struct]);
+  fileDesc("ChFzcGVjcy9zcGVjcy5wcm90bxIFc3BlY3MiKgoCSXASDQoFYnl0ZXMYASABKAwSFQoNcHJlZml4X2xlbmd0aBgCIAEoBSLwAQoSUmVzb3VyY2VEZWZpbml0aW9uEgwKBHR5cGUYASABKAkSFAoMZGlzcGxheV90eXBlGAIgASgJEhkKEWRlZmF1bHRfbmFtZXNwYWNlGAMgASgJEg8KB2FsaWFzZXMYBCADKAkSEwoLYWxsX2FsaWFzZXMYBSADKAkSNwoNcHJpbnRfY29sdW1ucxgGIAMoCzIgLnNwZWNzLlJlc291cmNlRGVmaW5pdGlvbi5Db2x1bW4SEQoJc2Vuc2l0aXZlGAcgASgIGikKBkNvbHVtbhIMCgRuYW1lGAEgASgJEhEKCWpzb25fcGF0aBgCIAEoCSIUCgRUZXh0EgwKBHRleHQYASABKAkiGwoLTWFjaGluZVR5cGUSDAoEdHlwZRgBIAEoBSIrCgdTZXJ2aWNlEg8KB3J1bm5pbmcYASABKAgSDwoHaGVhbHRoeRgCIAEoCCIcCgpUaW1lU3RhdHVzEg4KBnN5bmNlZBgBIAEoCCJSCgxWb2x1bWVTdGF0dXMSDQoFcGhhc2UYASABKAUSEAoIbG9jYXRpb24YAiABKAkSDAoEc2l6ZRgJIAEoBBITCgtwcmV0dHlfc2l6ZRgNIAEoCSLCAQoERGlzaxIMCgRzaXplGAEgASgEEhAKCHJlYWRvbmx5GAQgASgIEg0KBW1vZGVsGAUgASgJEg4KBnNlcmlhbBgGIAEoCRIMCgR3d2lkGAggASgJEhAKCGJ1c19wYXRoGAkgASgJEhEKCXRyYW5zcG9ydBgLIAEoCRISCgpyb3RhdGlvbmFsGAwgASgIEg0KBWNkcm9tGA0gASgIEhAKCGRldl9wYXRoGA4gASgJEhMKC3ByZXR0eV9zaXplGA8gASgJIi8KClN5c3RlbURpc2sSDwoHZGlza19pZBgBIAEoCRIQCghkZXZfcGF0aBgCIAEoCSKEAQoPRXh0ZW5zaW9uU3RhdHVzEjEKCG1ldGFkYXRhGAIgASgLMh8uc3BlY3MuRXh0ZW5zaW9uU3RhdHVzLk1ldGFkYXRhGj4KCE1ldGFkYXRhEgwKBG5hbWUYASABKAkSDwoHdmVyc2lvbhgCIAEoCRITCgtkZXNjcmlwdGlvbhgEIAEoCSJoCgZNZW1iZXISHAoJYWRkcmVzc2VzGAIgAygLMgkuc3BlY3MuSXASEAoIaG9zdG5hbWUYAyABKAkSFAoMbWFjaGluZV90eXBlGAQgASgFEhgKEG9wZXJhdGluZ19zeXN0ZW0YBSABKAkiIwoLQ2x1c3RlckluZm8SFAoMY2x1c3Rlcl9uYW1lGAIgASgJIjEKD0NvbXBvbmVudENvbmZpZxIPCgdlbmFibGVkGAEgASgIEg0KBWltYWdlGAIgASgJIjsKEEt1YmVybmV0ZXNPYmplY3QSJwoGb2JqZWN0GAEgASgLMhcuZ29vZ2xlLnByb3RvYnVmLlN0cnVjdCIyCghNYW5pZmVzdBImCgVpdGVtcxgBIAMoCzIXLnNwZWNzLkt1YmVybmV0ZXNPYmplY3QiNgoOSG9zdG5hbWVTdGF0dXMSEAoIaG9zdG5hbWUYASABKAkSEgoKZG9tYWlubmFtZRgCIAEoCSIrCgtOb2RlQWRkcmVzcxIcCglhZGRyZXNzZXMYASADKAsyCS5zcGVjcy5JcCJICg5SZXNvbHZlclN0YXR1cxIeCgtkbnNfc2VydmVycxgBIAMoCzIJLnNwZWNzLklwEhYKDnNlYXJjaF9kb21haW5zGAIgAygJIp0BCgtSb3V0ZVN0YXR1cxIOCgZmYW1pbHkYASABKAUSHgoLZGVzdGluYXRpb24YAiABKAsyCS5zcGVjcy5JcBIZCgZzb3VyY2UYAyABKAsyCS5zcGVjcy5JcBIaCgdnYXRld2F5GAQgASgLMgkuc3BlY3MuSXASFQoNb3V0X2xpbmtfbmFtZRgGIAEoCRIQCghwcmlvcml0eRgIIAEoDWIGcHJvdG8z", [file_google_protobuf_struct]);
 
 /**
  * An address in binary, with the length of its prefix if it has one.
@@ -305,6 +305,50 @@ export const SystemDiskSchema: GenMessage<SystemDisk> = /*@__PURE__*/
   messageDesc(file_specs_specs, 8);
 
 /**
+ * @generated from message specs.ExtensionStatus
+ */
+export type ExtensionStatus = Message<"specs.ExtensionStatus"> & {
+  /**
+   * @generated from field: specs.ExtensionStatus.Metadata metadata = 2;
+   */
+  metadata?: ExtensionStatus_Metadata | undefined;
+};
+
+/**
+ * Describes the message specs.ExtensionStatus.
+ * Use `create(ExtensionStatusSchema)` to create a new message.
+ */
+export const ExtensionStatusSchema: GenMessage<ExtensionStatus> = /*@__PURE__*/
+  messageDesc(file_specs_specs, 9);
+
+/**
+ * @generated from message specs.ExtensionStatus.Metadata
+ */
+export type ExtensionStatus_Metadata = Message<"specs.ExtensionStatus.Metadata"> & {
+  /**
+   * @generated from field: string name = 1;
+   */
+  name: string;
+
+  /**
+   * @generated from field: string version = 2;
+   */
+  version: string;
+
+  /**
+   * @generated from field: string description = 4;
+   */
+  description: string;
+};
+
+/**
+ * Describes the message specs.ExtensionStatus.Metadata.
+ * Use `create(ExtensionStatus_MetadataSchema)` to create a new message.
+ */
+export const ExtensionStatus_MetadataSchema: GenMessage<ExtensionStatus_Metadata> = /*@__PURE__*/
+  messageDesc(file_specs_specs, 9, 0);
+
+/**
  * @generated from message specs.Member
  */
 export type Member = Message<"specs.Member"> & {
@@ -334,7 +378,7 @@ export type Member = Message<"specs.Member"> & {
  * Use `create(MemberSchema)` to create a new message.
  */
 export const MemberSchema: GenMessage<Member> = /*@__PURE__*/
-  messageDesc(file_specs_specs, 9);
+  messageDesc(file_specs_specs, 10);
 
 /**
  * @generated from message specs.ClusterInfo
@@ -351,7 +395,7 @@ export type ClusterInfo = Message<"specs.ClusterInfo"> & {
  * Use `create(ClusterInfoSchema)` to create a new message.
  */
 export const ClusterInfoSchema: GenMessage<ClusterInfo> = /*@__PURE__*/
-  messageDesc(file_specs_specs, 10);
+  messageDesc(file_specs_specs, 11);
 
 /**
  * Of the controller manager and of the scheduler.
@@ -375,7 +419,7 @@ export type ComponentConfig = Message<"specs.ComponentConfig"> & {
  * Use `create(ComponentConfigSchema)` to create a new message.
  */
 export const ComponentConfigSchema: GenMessage<ComponentConfig> = /*@__PURE__*/
-  messageDesc(file_specs_specs, 11);
+  messageDesc(file_specs_specs, 12);
 
 /**
  * @generated from message specs.KubernetesObject
@@ -392,7 +436,7 @@ export type KubernetesObject = Message<"specs.KubernetesObject"> & {
  * Use `create(KubernetesObjectSchema)` to create a new message.
  */
 export const KubernetesObjectSchema: GenMessage<KubernetesObject> = /*@__PURE__*/
-  messageDesc(file_specs_specs, 12);
+  messageDesc(file_specs_specs, 13);
 
 /**
  * @generated from message specs.Manifest
@@ -409,7 +453,7 @@ export type Manifest = Message<"specs.Manifest"> & {
  * Use `create(ManifestSchema)` to create a new message.
  */
 export const ManifestSchema: GenMessage<Manifest> = /*@__PURE__*/
-  messageDesc(file_specs_specs, 13);
+  messageDesc(file_specs_specs, 14);
 
 /**
  * @generated from message specs.HostnameStatus
@@ -431,7 +475,7 @@ export type HostnameStatus = Message<"specs.HostnameStatus"> & {
  * Use `create(HostnameStatusSchema)` to create a new message.
  */
 export const HostnameStatusSchema: GenMessage<HostnameStatus> = /*@__PURE__*/
-  messageDesc(file_specs_specs, 14);
+  messageDesc(file_specs_specs, 15);
 
 /**
  * @generated from message specs.NodeAddress
@@ -448,7 +492,7 @@ export type NodeAddress = Message<"specs.NodeAddress"> & {
  * Use `create(NodeAddressSchema)` to create a new message.
  */
 export const NodeAddressSchema: GenMessage<NodeAddress> = /*@__PURE__*/
-  messageDesc(file_specs_specs, 15);
+  messageDesc(file_specs_specs, 16);
 
 /**
  * @generated from message specs.ResolverStatus
@@ -470,7 +514,7 @@ export type ResolverStatus = Message<"specs.ResolverStatus"> & {
  * Use `create(ResolverStatusSchema)` to create a new message.
  */
 export const ResolverStatusSchema: GenMessage<ResolverStatus> = /*@__PURE__*/
-  messageDesc(file_specs_specs, 16);
+  messageDesc(file_specs_specs, 17);
 
 /**
  * @generated from message specs.RouteStatus
@@ -512,5 +556,5 @@ export type RouteStatus = Message<"specs.RouteStatus"> & {
  * Use `create(RouteStatusSchema)` to create a new message.
  */
 export const RouteStatusSchema: GenMessage<RouteStatus> = /*@__PURE__*/
-  messageDesc(file_specs_specs, 17);
+  messageDesc(file_specs_specs, 18);
 

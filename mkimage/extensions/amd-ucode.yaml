@@ -1,0 +1,3 @@
+description: Microcode for AMD processors
+packages: [amd64-microcode]
+microcode: amd

@@ -1,0 +1,3 @@
+description: Microcode for Intel processors
+packages: [intel-microcode]
+microcode: intel

@@ -1,0 +1,77 @@
+/** The Debian packages of extensions. */
+import { DebianArchive, fetchDebian, finder, type Inputs } from "../archives.ts";
+import { isFirmware, type Lock, type Locked } from "../packages.ts";
+import type { Extension } from "./definition.ts";
+
+/**
+ * Adds the packages that `lock` lacks. Their versions are in `NAME.lock.json` next to the
+ * definition. The first build writes that file, and `update` replaces it.
+ */
+export async function lockExtensions(
+  lock: Lock,
+  extensions: readonly Extension[],
+  { newest, update }: {
+    readonly newest: (name: string) => Promise<Locked>;
+    readonly update: boolean;
+  },
+): Promise<Lock> {
+  const debian = { ...lock.debian };
+  for (const { file, packages } of extensions) {
+    const names = packages.filter((name) => !lock.debian[name]).sort();
+    if (names.length === 0) continue;
+    const path = file.replace(/\.\w+$/, ".lock.json");
+    const saved = await Deno.readTextFile(path).catch(() => "{}");
+    const known: Record<string, Locked> = update ? {} : JSON.parse(saved);
+    const own: Record<string, Locked> = {};
+    for (const name of names) {
+      const { version, sha256 } = known[name] ?? debian[name] ?? await newest(name);
+      if (debian[name] && debian[name].sha256 !== sha256) {
+        throw new Error(
+          `Cannot use ${name} ${version} of ${path}: another extension has ` +
+            `${debian[name].version}; run with --update-lock`,
+        );
+      }
+      own[name] = debian[name] = { version, sha256 };
+    }
+    const text = JSON.stringify(own, null, 2) + "\n";
+    if (text !== saved) await Deno.writeTextFile(path, text);
+  }
+  return { ...lock, debian };
+}
+
+/** Returns a function that finds the newest version of a package, with new package lists. */
+export function newestIn(cache: string): (name: string) => Promise<Locked> {
+  const [debian, firmware] = [new DebianArchive(cache), DebianArchive.firmware(cache)];
+  const refreshed = new Set<DebianArchive>();
+  return async (name) => {
+    const archive = isFirmware(name) ? firmware : debian;
+    if (!refreshed.has(archive)) await archive.refresh();
+    refreshed.add(archive);
+    return await archive.newest(name).catch((cause) => {
+      throw new Error(`Cannot find the package ${name}: Debian 12 does not have it`, { cause });
+    });
+  };
+}
+
+/** Returns `inputs` with the packages of the extensions, which it unpacks into `directory`. */
+export async function withExtensionPackages(
+  inputs: Inputs,
+  { extensions = [], lock, cache, say }: {
+    readonly extensions?: readonly Extension[];
+    readonly lock: Lock;
+    readonly cache: string;
+    readonly say: (line: string) => void;
+  },
+  directory: string,
+): Promise<Inputs> {
+  const names = [...new Set(extensions.flatMap(({ packages }) => packages))]
+    .filter((name) => !inputs.packages.some((input) => input.name === name));
+  const fetch = (some: readonly string[], archive?: DebianArchive) =>
+    fetchDebian(some, lock, cache, directory, (line) => say(`  ${line}`), archive);
+  const packages = [
+    ...inputs.packages,
+    ...await fetch(names.filter((name) => !isFirmware(name))),
+    ...await fetch(names.filter(isFirmware), DebianArchive.firmware(cache)),
+  ];
+  return { ...inputs, packages, get: finder(packages) };
+}
