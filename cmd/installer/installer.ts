@@ -152,7 +152,7 @@ export async function installRelease(request: InstallRequest, deps: InstallerDep
   deps.log(`${release.version} is installed on ${request.disk}`);
 }
 
-/** Formats the EFI partition, and makes the disk bootable with one release, by UEFI and by a BIOS. */
+/** Formats the EFI partition, and lets UEFI and a BIOS start the disk with one release. */
 async function makeBootable(
   disk: BlockFile,
   esp: string,

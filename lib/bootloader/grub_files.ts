@@ -7,7 +7,7 @@ import { KernelCmdline } from "$lib/cmdline/mod.ts";
 /** Paths on the EFI system partition. */
 export const GRUB_FILES = {
   script: "/loader/grub.cfg",
-  /** Has `tried` and `starts`. GRUB overwrites it in place, since it cannot create or rename files. */
+  /** Has `tried` and `starts`. GRUB overwrites it in place, since it cannot rename files. */
   counters: "/loader/grub.env",
   /** Has `disk`, the record of the system disk. */
   disk: "/loader/disk.env",

@@ -6,7 +6,7 @@ export interface Extent {
   readonly length: number;
 }
 
-/** Magic numbers and offsets in the headers. The DOS header contains the offset of the PE header. */
+/** Magic numbers and offsets in the headers. The DOS header has the offset of the PE header. */
 const DOS = { magic: 0x5a4d, peAt: 0x3c } as const;
 const PE = { magic: 0x4550, sections: 6, optionalBytes: 20, optional: 24 } as const;
 /** Offsets in the optional header. */
@@ -67,7 +67,7 @@ export function peHeaders(
   return { view, countAt, count, optional, table };
 }
 
-/** Returns where a section is in the file. Undefined if it is missing, or this is no EFI program. */
+/** Returns where a section is in the file. Undefined if it is missing, or for other files. */
 export function findSection(head: Uint8Array<ArrayBuffer>, name: string): Extent | undefined {
   if (head[0] !== (DOS.magic & 0xff) || head[1] !== DOS.magic >> 8) return undefined;
   const { view, count, table } = peHeaders(head, `find the section ${name}`);

@@ -35,7 +35,7 @@ const CORES = {
   cd: ["-O", "i386-pc-eltorito", "-p", "/loader", ...MODULES, "iso9660"],
 } as const;
 
-/** Without `exit`, GRUB would wait at its prompt instead of letting the BIOS try the next device. */
+/** Without `exit`, GRUB would wait at its prompt, and the BIOS not try the next device. */
 const EMBEDDED = `configfile ${GRUB_FILES.script}\nexit\n`;
 
 /** The fields that grub-install would set: where the core starts, and where it continues. */

@@ -1,7 +1,7 @@
 /**
- * Tests a disk from `mkimage disk` with a BIOS, then with UEFI: it boots, uses all space of a larger
- * disk for /var, and completes interrupted operations after a power failure. The second disk is a user disk
- * (`machine.disks`).
+ * Tests a disk from `mkimage disk` with a BIOS, then with UEFI: it boots, uses all space of a
+ * larger disk for /var, and completes interrupted operations after a power failure. The second
+ * disk is a user disk (`machine.disks`).
  */
 import assert from "node:assert/strict";
 import { join } from "node:path";

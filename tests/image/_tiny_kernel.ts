@@ -2,7 +2,7 @@
 import { makeUki } from "../../mkimage/assets/release.ts";
 import { efiProgram } from "../../mkimage/testing.ts";
 
-/** `mov esi, [ebx + field]`, then `lodsb; out dx, al; test al, al; jnz` until the end of the text. */
+/** `mov esi, [ebx + field]`, then `lodsb; out dx, al; test al, al; jnz` up to a zero. */
 const print = (field: number) => [0x8b, 0xb3, field & 0xff, field >> 8, 0, 0, ...PRINT_LOOP];
 const PRINT_LOOP = [0xac, 0xee, 0x84, 0xc0, 0x75, 0xfa];
 /** `out 0xf4, al`, which ends QEMU. */

@@ -16,18 +16,20 @@ export interface Starter {
   readonly parameters: Uint8Array | undefined;
 }
 
-/** The upper half of the byte `type_of_loader`. */
-const LOADER_ID = { at: 0x210, qemu: 0xb } as const;
+/** Offset of `type_of_loader`, whose upper half is an ID. */
+const LOADER_AT = 0x210;
+/** The ID of QEMU, and the one for none, which Firecracker and Cloud Hypervisor use. */
+const HYPERVISORS: readonly number[] = [0xb, 0xf];
 
 /**
  * Returns the boot loader that this machine has, or would have after an installation. Undefined if
- * QEMU has loaded the kernel itself: it does so at each start, and never starts a disk.
+ * a hypervisor has loaded the kernel: it does so at each start, and never starts a disk.
  */
 export function chooseBootloader({ uefi, cmdline, parameters }: Starter): Bootloader | undefined {
   if (isStartedByGrub(cmdline)) return new Grub(cmdline);
   if (uefi) return new SystemdBoot(efiVariables());
-  const id = parameters?.[LOADER_ID.at];
-  return id === undefined || id >> 4 === LOADER_ID.qemu ? undefined : new Grub(cmdline);
+  const type = parameters?.[LOADER_AT];
+  return type === undefined || HYPERVISORS.includes(type >> 4) ? undefined : new Grub(cmdline);
 }
 
 let own: Bootloader | undefined;

@@ -14,6 +14,7 @@ for (
     ["GRUB on UEFI", true, FROM_GRUB, undefined, "GRUB"],
     ["iPXE with a BIOS", false, "panic=10", 0x40, "GRUB"],
     ["a kernel that QEMU has loaded", false, "panic=10", 0xb0, undefined],
+    ["a loader without an ID", false, "panic=10", 0xff, undefined],
     ["an unknown loader", false, "panic=10", undefined, undefined],
   ] as const
 ) {
