@@ -11,7 +11,7 @@ network:
       name: bond0
       mtu: 9000
       bond_interfaces: [a, eth1]
-      params: { bond-mode: 802.3ad, bond-miimon: 100, bond-xmit-hash-policy: layer3+4 }
+      params: { bond-mode: 802.3ad, bond-miimon: 100, bond-xmit_hash_policy: layer3+4 }
       subnets:
         - type: static
           address: 10.8.0.7
@@ -26,5 +26,6 @@ network:
     - type: bridge
       name: br0
       bridge_interfaces: [c]
+      params: { bridge_stp: "off" }
       subnets: [{ type: dhcp4 }, { type: dhcp6 }]
     - { type: nameserver, address: [10.8.0.1], search: [example.test] }

@@ -9,7 +9,7 @@ network:
     bond0:
       mtu: 9000
       interfaces: [a, eth1]
-      parameters: { mode: 802.3ad, mii-monitor-interval: 100, transmit-hash-policy: layer3+4 }
+      parameters: { mode: 802.3ad, mii-monitor-interval: 100ms, transmit-hash-policy: layer3+4 }
       addresses: [10.8.0.7/24]
       gateway4: 10.8.0.1
       routes: [{ to: 10.9.0.0/16, via: 10.8.0.2, metric: 5 }]
