@@ -114,6 +114,7 @@ export interface InstallerDeps {
   readonly signingKey: () => Promise<string>;
   /** Returns the Secure Boot keys of the firmware. Undefined without Secure Boot, or if unreadable. */
   readonly firmware: () => SignatureDatabase | undefined;
+  readonly platform?: () => string;
   /** Release tag of the running image. */
   readonly version: string;
   /** Returns the oldest release that may be installed. */
@@ -247,6 +248,7 @@ export class Installer {
           key: await signingKey(),
           architecture,
           firmware: firmware(),
+          platform: this.deps.platform?.(),
           bios: ownBootloader()?.name === "GRUB",
           oldestSafe: await oldestSafe(),
         });
@@ -263,7 +265,8 @@ export class Installer {
 
 /** Returns the installer of this machine. */
 export function nodeInstaller(
-  { containers, releases, log }: {
+  { host, containers, releases, log }: {
+    readonly host: { readonly platform: { readonly name: string } };
     readonly containers: Pick<Containers, "system" | "images" | "pipes">;
     readonly releases: { readonly slots: Pick<Slots, "oldestSafe"> | undefined };
     readonly log: (line: string) => void;
@@ -278,6 +281,7 @@ export function nodeInstaller(
     log,
     version: buildInfo().tag,
     firmware: firmwareTrust,
+    platform: () => host.platform.name,
     oldestSafe: async () => await releases.slots?.oldestSafe() ?? OLDEST_SAFE,
     interfaceOrder: () => ownInterfaceOrder(log),
   });

@@ -1,9 +1,11 @@
 /** Verifies that the release in an installer image may be installed on this machine. */
 import { createHash } from "node:crypto";
 import { dirname, join } from "node:path/posix";
+import { KernelCmdline, platform as platformName } from "$lib/cmdline/mod.ts";
 import { parseReference } from "$lib/containerd/mod.ts";
 import { openBlockFile } from "$lib/disk/mod.ts";
 import { compareReleases, isOlder, isSafe, parseRelease } from "$lib/version/mod.ts";
+import { findSection } from "$lib/efi/headers.ts";
 import {
   HEAD_BYTES,
   secureBootFault,
@@ -42,6 +44,8 @@ export interface Expectation {
   readonly architecture: string;
   /** The Secure Boot keys of the firmware. Undefined without Secure Boot, or if unreadable. */
   readonly firmware?: SignatureDatabase | undefined;
+  /** The platform of this machine. Default: any. */
+  readonly platform?: string | undefined;
   /** Whether a BIOS starts this machine. */
   readonly bios?: boolean;
   /** Older releases have known security holes. */
@@ -56,7 +60,7 @@ export interface Expectation {
  */
 export async function verifyRelease(
   root: string,
-  { key, architecture, firmware, bios, oldestSafe }: Expectation,
+  { key, architecture, firmware, platform, bios, oldestSafe }: Expectation,
 ): Promise<Manifest> {
   const install = join(root, INSTALLER.directory);
   const directory = join(install, architecture);
@@ -88,6 +92,7 @@ export async function verifyRelease(
   }
   await refuseUnsigned(root, "/", new Set(releaseFiles(manifest, architecture)));
   if (firmware) {
+    if (platform !== undefined) await checkPlatform(directory, platform);
     for (const name of STARTED) await checkSigners(directory, name, firmware);
   }
   return manifest;
@@ -154,6 +159,20 @@ export async function copyRelease(
     await Deno.copyFile(join(root, path), copy);
     await Deno.chmod(copy, 0o400);
   }
+}
+
+/** With Secure Boot, the kernel gets the arguments in the boot program, not the inherited ones. */
+async function checkPlatform(directory: string, platform: string): Promise<void> {
+  await using file = await openBlockFile(join(directory, INSTALLER.bootProgram));
+  const section = findSection(await file.read(0, Math.min(HEAD_BYTES, file.sizeBytes)), ".cmdline");
+  const bytes = section && await file.read(section.offset, section.length);
+  const text = new TextDecoder().decode(bytes).replaceAll("\0", "");
+  const signed = platformName(KernelCmdline.parse(text)) ?? "metal";
+  if (signed === platform) return;
+  throw new Error(
+    `its signed kernel arguments are for the platform ${signed}, and Secure Boot would use them; ` +
+      `create an installer with: mkimage installer --platform ${platform}`,
+  );
 }
 
 /** Throws if Secure Boot would refuse the program. It is unspecified what the firmware does then. */

@@ -269,5 +269,22 @@ Deno.test("verifyRelease() refuses an unsigned boot program only when Secure Boo
   await verifyRelease(image.root, expectation);
 });
 
+Deno.test("verifyRelease() refuses the signed arguments of another platform", async () => {
+  await using image = await Image.make();
+  // One section of 32 bytes at offset 256, after an empty optional header.
+  const headers = `${UNSIGNED.slice(0, 0x46)}\x01${"\0".repeat(17)}`;
+  const section = `.cmdline${"\0".repeat(8)}\x20\0\0\0\0\x01\0\0`;
+  const content = "quiet talos.platform=aws".padEnd(64, "\0");
+  await image.write("amd64/boot.efi", (headers + section).padEnd(256, "\0") + content);
+  await image.sign();
+  const expectation = { key: image.key, architecture: "amd64" };
+  const firmware = { certificates: [], hashes: [] };
+  const verify = (platform: string) =>
+    verifyRelease(image.root, { ...expectation, firmware, platform });
+  await assert.rejects(verify("gcp"), /for the platform aws, .* installer --platform gcp$/);
+  await assert.rejects(verify("aws"), /it is not signed/);
+  await verifyRelease(image.root, { ...expectation, platform: "gcp" });
+});
+
 /** The headers of an unsigned EFI program. */
 const UNSIGNED = `MZ${"\0".repeat(0x3a)}\x40\0\0\0PE${"\0".repeat(300)}`;
