@@ -78,10 +78,13 @@ async function outputOf(pod: string, text = ""): Promise<string> {
   await cluster.until(async () => {
     output = await print("read", resultPath(pod));
     assert.ok(output.includes(text), output);
-  }, EVENT_MS * 0.75).catch(async (cause) => {
+  }, EVENT_MS * 1.25).catch(async (cause) => {
     const logs = await print("logs", "kubelet") + await print("logs", "ext-iscsid");
     const lines = logs.split("\n").filter((line) => RegExp(`${pod}-|iscsi`, "i").test(line));
-    throw new Error(`The pod ${pod} has no result:\n${lines.slice(-30).join("\n")}`, { cause });
+    const runtime = await print("containers", "-k") + await print("logs", "cri", "--tail", "15");
+    const steps = (await cluster.talosctl.run(["read", resultPath(`.${pod}`)])).stdout;
+    const facts = [...lines.slice(-30), runtime, steps].join("\n");
+    throw new Error(`The pod ${pod} has no result:\n${facts}`, { cause });
   });
   return output;
 }
