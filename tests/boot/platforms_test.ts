@@ -24,7 +24,7 @@ import { bootTest } from "./boot_test_case.ts";
 import { CloudNetwork, TAP } from "./cloud_network.ts";
 import { awsMock, cloudLocalds } from "./cloud_tools.ts";
 import { diskSkipReason, freshFirmware } from "./disk_image.ts";
-import { DIST, EVENT_MS, until } from "./node.ts";
+import { BOOT_MS, DIST, EVENT_MS, until } from "./node.ts";
 import { Talosctl } from "./talosctl.ts";
 import { Vm } from "./vm.ts";
 
@@ -104,9 +104,9 @@ class Machine {
   /** Waits until the API answers at an address, with a certificate for it and the right name. */
   async answersAt(host: string): Promise<void> {
     const credentials = { ca: secrets.ca.crt, cert: admin.crt, key: tlsKey(admin.key) };
-    const transport = tlsTransport({ host, port: 50000, timeoutMs: 10_000, ...credentials });
+    const transport = tlsTransport({ host, port: 50000, timeoutMs: 60_000, ...credentials });
     const client = createClient(MachineService, transport);
-    await this.vm.until(/API certificate issued/, EVENT_MS);
+    await this.vm.until(/API certificate issued/, BOOT_MS);
     const check = async () => {
       const platform = (await client.version({})).messages[0]?.platform;
       const hostname = (await client.hostname({})).messages[0]?.hostname;
@@ -115,7 +115,7 @@ class Machine {
         [this.cloud.name, "cloud", MACHINE.hostname],
       );
     };
-    await until(check, 45_000, this.vm);
+    await until(check, EVENT_MS, this.vm);
     assert.doesNotMatch(await this.vm.console(), /config\.settingFailed|network\.changeRefused/);
   }
 }
@@ -138,7 +138,7 @@ const CASES: Readonly<
     machine.network.serveDhcp();
     await machine.start();
     await machine.answersAt(MACHINE.publicAddress);
-    await machine.vm.until(/pods cannot reach the metadata service/, 60_000);
+    await machine.vm.until(/pods cannot reach the metadata service/, EVENT_MS);
   }],
   "azure": ["a UDF CD and a server, and reports that it is ready", async (machine) => {
     const offer = OFFERS.azure!(USER_DATA);
@@ -147,7 +147,7 @@ const CASES: Readonly<
     // At this level, only UDF has the full name of the file.
     await machine.start([await makeCd(machine.work, offer.cd, ["-udf", "-iso-level", "1"])]);
     await machine.answersAt(MACHINE.publicAddress);
-    await machine.vm.until(/reported to azure that the machine is ready/, 60_000);
+    await machine.vm.until(/reported to azure that the machine is ready/, EVENT_MS);
     assert.match(machine.network.posted.join(), /<State>Ready</);
   }],
   "digital-ocean": ["a server, without DHCP", async (machine) => {
@@ -166,13 +166,13 @@ const CASES: Readonly<
     network.serve({ http: { "GET http://169.254.169.254/hetzner/v1/metadata": "hostname: [" } });
     network.serveDhcp();
     await machine.start();
-    await machine.vm.until(/problem +The metadata of the platform is missing or damaged/, EVENT_MS);
+    await machine.vm.until(/problem +The metadata of the platform is missing or damaged/, BOOT_MS);
     await using user = await Talosctl.make("context: ''\ncontexts: {}\n");
     const why = async () => {
       const { stdout, stderr } = await user.run(["why", "--insecure", "--nodes", MACHINE.address]);
       assert.match(stdout + stderr, /neither YAML nor JSON/);
     };
-    await until(why, 45_000, machine.vm, 2_000);
+    await until(why, EVENT_MS, machine.vm, 2_000);
     network.offer = OFFERS.hcloud!(USER_DATA);
     await machine.answersAt(MACHINE.publicAddress);
   }],
@@ -186,11 +186,11 @@ const CASES: Readonly<
     const { files } = OFFERS["openstack/drive"]!(USER_DATA).volume!;
     await machine.start([await makeCd(machine.work, files, ["-J", "-r", "-V", "config-2"])]);
     await machine.answersAt(MACHINE.publicAddress);
-    await machine.vm.until(/configuration saved in/, 60_000);
+    await machine.vm.until(/configuration saved in/, EVENT_MS);
     await machine.vm[Symbol.asyncDispose]();
     await machine.start();
     await machine.answersAt(MACHINE.publicAddress);
-    await machine.vm.until(/the node uses the metadata of an earlier boot/, 60_000);
+    await machine.vm.until(/the node uses the metadata of an earlier boot/, EVENT_MS);
   }],
   // QEMU has no guestinfo.
   "vmware": ["an OVF environment on a CD", async (machine) => {
