@@ -62,8 +62,8 @@ async function upgrade(
   return output;
 }
 
-/** Checks the images of all components, and that those of the control plane came in order. */
-async function assertVersion(version: string, { isUpgraded = true } = {}): Promise<void> {
+/** Checks the images of all components. Returns when the pods of the control plane were created. */
+async function assertVersion(version: string): Promise<string[]> {
   const { items } = await cluster.kubectl.get("-n", "kube-system", "pods");
   const podsOf = ({ name }: { name: string }) =>
     // deno-lint-ignore no-explicit-any
@@ -75,9 +75,7 @@ async function assertVersion(version: string, { isUpgraded = true } = {}): Promi
   }
   const count = CONTROL_PLANE.length + 2 * cluster.names.length;
   assert.deepEqual(images.map((one) => one.trim().split(":v").at(-1)), Array(count).fill(version));
-  if (!isUpgraded) return;
-  const created = CONTROL_PLANE.flatMap(podsOf).map(({ metadata }) => metadata.creationTimestamp);
-  assert.deepEqual(created, [...new Set(created)].sort());
+  return CONTROL_PLANE.flatMap(podsOf).map(({ metadata }) => metadata.creationTimestamp);
 }
 
 /** Waits until the pods in the namespace `default` run. Returns the IDs of their containers. */
@@ -109,7 +107,7 @@ containerTest(`a cluster starts with Kubernetes ${PATCH[0]}`, async () => {
     metadata: { name: "idle" },
     spec: { containers: [{ name: "pause", image: IMAGES.pause }] },
   });
-  await assertVersion(PATCH[0], { isUpgraded: false });
+  await assertVersion(PATCH[0]);
   containers = await containerIds();
 }, { startsMachine: true });
 
@@ -117,7 +115,8 @@ containerTest("upgrade-k8s replaces one component after the other", async () => 
   const output = await upgrade(PATCH);
   const order = [...output.matchAll(/^updating (?:daemonset )?"?([\w-]+)"? to version/gm)];
   assert.deepEqual(order.map(([, name]) => name), COMPONENTS.map(({ name }) => name));
-  await assertVersion(PATCH[1]);
+  const created = await assertVersion(PATCH[1]);
+  assert.deepEqual(created, created.toSorted());
 });
 
 const LONG = { size: "long" } as const;
@@ -197,7 +196,7 @@ containerTest(`two nodes start with Kubernetes ${FIRST}, and run a workload`, as
   const ports = [{ ...service.spec.ports[0], nodePort: NODE_PORT }];
   await addData(deployment, { ...service, spec: { ...service.spec, type: "NodePort", ports } });
   await cluster.kubectl.print(["rollout", "status", "deployment/web", "--timeout=4m"]);
-  await assertVersion(FIRST, { isUpgraded: false });
+  await assertVersion(FIRST);
   containers = await containerIds();
   requests = new Requests();
   await requests.start();
@@ -223,7 +222,7 @@ containerTest(
     }
     await assert.rejects(upgrade([FIRST, "1.36.999"]), /Cannot pull image .*:v1\.36\.999/);
     assert.match(await upgrade([FIRST, SECOND], { flags: ["--dry-run"] }), /would change/);
-    await assertVersion(FIRST, { isUpgraded: false });
+    await assertVersion(FIRST);
   },
   LONG,
 );
@@ -234,7 +233,7 @@ containerTest(`upgrade-k8s reaches ${SECOND} although it is killed three times`,
   }
   await upgrade([FIRST, SECOND]);
   await assertVersion(SECOND);
-}, { ...LONG, startsMachine: true });
+}, LONG);
 
 containerTest("upgrade-k8s refuses a downgrade, a removed flag and a requested API", async () => {
   await assert.rejects(upgrade([FIRST, FIRST]), /cannot go back to an earlier minor release/);

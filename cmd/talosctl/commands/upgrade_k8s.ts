@@ -254,7 +254,14 @@ async function upgradeKubelets(
       const running = found?.status?.nodeInfo?.kubeletVersion ?? "nothing";
       if (running !== version) return `kubelet: waiting, node runs ${running}`;
       const ready = condition(found?.status?.conditions, "Ready");
-      return ready ? undefined : "kubelet: waiting, node is not ready";
+      if (!ready) return "kubelet: waiting, node is not ready";
+      // The kubelet of another minor version restarts all static pods.
+      const pods = (await deps.pods()).filter(({ spec }) =>
+        spec?.nodeName === found?.metadata.name
+      );
+      const expected = members.controlPlane.includes(node) ? CONTROL_PLANE.length : 0;
+      if (pods.filter(podReady).length >= expected) return undefined;
+      return "kubelet: waiting, control plane pods are not ready";
     }, { ...options, say });
     deps.say(` < "${node}": successfully updated`);
   }

@@ -318,6 +318,16 @@ Deno.test("upgradeKubernetes() first waits for the API server and for trials", a
   assert.match(cluster.applied[0]!, /^10\.0\.0\.1 apiServer/);
 });
 
+Deno.test("upgradeKubernetes() waits for the static pods that a new kubelet restarts", async () => {
+  const cluster = new Cluster();
+  const pods = cluster.pods.bind(cluster);
+  cluster.pods = async () => (await pods()).slice(cluster.applied.length > 8 ? 1 : 0);
+  await assert.rejects(
+    upgradeKubernetes(cluster, { ...OPTIONS, timeoutMs: 500 }),
+    /the new kubelet on 10\.0\.0\.1 .* control plane pods are not ready/,
+  );
+});
+
 Deno.test("upgradeKubernetes() fails with the last reason after its timeout", async () => {
   const cluster = new Cluster();
   cluster.proxy = () => Promise.reject(new Error("no answer"));
