@@ -35,7 +35,7 @@ export function cloudParts(
       userDataSetting({
         cloud,
         saved,
-        io: (signal) => io({ signal, acceptsWritable: () => false }),
+        io: (signal) => io({ signal, acceptsDisk: () => false }),
       }),
     ],
   };

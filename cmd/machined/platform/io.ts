@@ -14,7 +14,13 @@ import {
   type PlatformIo,
 } from "$lib/platform/mod.ts";
 import { reasonOf } from "$lib/secure_http/mod.ts";
-import { findVolume, readBounded, VOLUME_MODULES, type Volumes } from "../config/sources.ts";
+import {
+  findVolume,
+  readBounded,
+  VOLUME_MODULES,
+  type VolumeDevice,
+  type Volumes,
+} from "../config/sources.ts";
 import { ignoreAbsent } from "../init/files.ts";
 import type { KernelModules } from "../init/modules.ts";
 
@@ -33,11 +39,11 @@ export interface IoDeps {
 /** One attempt to read metadata. */
 export interface Attempt {
   readonly signal: AbortSignal;
-  /** Whether to use a volume that can be written. Called only if the volume is such a one. */
-  readonly acceptsWritable: () => boolean;
+  /** Whether to use a volume that is not a CD. Called only if the volume is such a one. */
+  readonly acceptsDisk: () => boolean;
 }
 
-export function platformIo(deps: IoDeps, { signal, acceptsWritable }: Attempt): PlatformIo {
+export function platformIo(deps: IoDeps, { signal, acceptsDisk }: Attempt): PlatformIo {
   const { volumes, modules } = deps;
   const limit = () => AbortSignal.any([signal, AbortSignal.timeout(REQUEST_MS)]);
   const loadModules = async (names: readonly string[]) => {
@@ -52,7 +58,7 @@ export function platformIo(deps: IoDeps, { signal, acceptsWritable }: Attempt): 
     async volume(label, names) {
       await loadModules(VOLUME_MODULES);
       const found = await findVolume(volumes, label);
-      if (!found || !(found.readOnly || acceptsWritable())) return undefined;
+      if (!found || !(isCd(found) || acceptsDisk())) return undefined;
       const files: Record<string, Uint8Array> = {};
       for (const name of names) {
         const bytes = await read(found.path, found.type, name).catch(ignoreAbsent);
@@ -62,7 +68,7 @@ export function platformIo(deps: IoDeps, { signal, acceptsWritable }: Attempt): 
     },
     async cd(file) {
       await loadModules(["sr_mod"]);
-      for (const { path } of (await volumes.list()).filter(({ disk }) => disk.startsWith("sr"))) {
+      for (const { path } of (await volumes.list()).filter(isCd)) {
         for (const type of ["udf", "iso9660"]) {
           // The drive may be empty, or have another filesystem.
           const bytes = await read(path, type, file).catch(() => undefined);
@@ -90,6 +96,11 @@ export function platformIo(deps: IoDeps, { signal, acceptsWritable }: Attempt): 
       }
     },
   };
+}
+
+/** A read-only disk is not as trustworthy: a pod can have its volume attached that way. */
+function isCd({ disk }: VolumeDevice): boolean {
+  return disk.startsWith("sr");
 }
 
 async function request(

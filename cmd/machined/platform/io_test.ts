@@ -11,12 +11,12 @@ import { callGuestRpc, platformIo } from "./io.ts";
 
 const NEVER = new AbortController().signal;
 
-function ioOf(poller: FdPoller, { readOnly = true, acceptsWritable = false } = {}) {
+function ioOf(poller: FdPoller, { disk = "sr0", acceptsDisk = false } = {}) {
   const head = new Uint8Array(VOLUME_HEAD_BYTES);
   head.set(bytesOf("\x01CD001"), 32_768);
   head.set(bytesOf("CIDATA".padEnd(32)), 32_808);
   const volumes: Volumes = {
-    list: async () => [{ path: "/dev/vdb", disk: "vdb", readOnly }],
+    list: async () => [{ path: `/dev/${disk}`, disk, readOnly: true }],
     head: async () => head,
     async open(_device, _type, file) {
       if (file === "meta-data") return new Blob(["a"]).stream();
@@ -27,7 +27,7 @@ function ioOf(poller: FdPoller, { readOnly = true, acceptsWritable = false } = {
   const cmdline = KernelCmdline.parse("ds=nocloud;s=http://h/");
   return platformIo({ fetch, volumes, modules, cmdline, poller }, {
     signal: NEVER,
-    acceptsWritable: () => acceptsWritable,
+    acceptsDisk: () => acceptsDisk,
   });
 }
 
@@ -45,13 +45,13 @@ Deno.test("platformIo() tells 404 from errors, which do not show the whole URL",
   await assert.rejects(get(200), ({ message }: Error) => /^(?!.*secret).*refused/i.test(message));
 });
 
-Deno.test("platformIo() reads a volume that can be written only if the attempt accepts it", async () => {
+Deno.test("platformIo() reads a volume on a disk only if the attempt accepts it", async () => {
   await using poller = new FdPoller();
   const read = (options: object) => ioOf(poller, options).volume("cidata", ["meta-data", "other"]);
   const files = { "meta-data": bytesOf("a") };
   assert.deepEqual(await read({}), files);
-  assert.deepEqual(await read({ readOnly: false, acceptsWritable: true }), files);
-  assert.equal(await read({ readOnly: false }), undefined);
+  assert.deepEqual(await read({ disk: "vdb", acceptsDisk: true }), files);
+  assert.equal(await read({ disk: "vdb" }), undefined);
   assert.equal((await ioOf(poller).bootWords()).at(-1), "ds=nocloud;s=http://h/");
 });
 

@@ -28,7 +28,7 @@ const MAX_FILE_BYTES = 1 << 20;
 interface SavedFacts {
   readonly platform: string;
   readonly facts: PlatformFacts;
-  /** They are from a volume that can be written, which only the first boot trusts. */
+  /** They are from a volume on a disk, which only the first boot trusts. */
   readonly isFinal: boolean;
 }
 
@@ -71,7 +71,7 @@ export class Metadata implements UserDataSource {
     // Without its name and its network, a new node would join the cluster as another one.
     const fault = this.#faults.get("platform.noMetadata");
     if (fault !== undefined) throw new Error(fault);
-    const attempt = { signal, acceptsWritable: () => !this.#hasRun };
+    const attempt = { signal, acceptsDisk: () => !this.#hasRun };
     const limitMs = this.#hasRun ? WAIT_MS.saved : this.#report === "later" ? WAIT_MS.first : 0;
     return await configIn(
       await this.#retry((io) => this.deps.cloud.userData(io), attempt, limitMs),
@@ -138,7 +138,7 @@ export class Metadata implements UserDataSource {
     const { cloud, io, log } = this.deps;
     if (this.#report !== "due" || !cloud.reportReady) return;
     try {
-      await cloud.reportReady(io({ signal, acceptsWritable: () => false }));
+      await cloud.reportReady(io({ signal, acceptsDisk: () => false }));
       this.#report = "done";
       this.#faults.delete("platform.notReported");
       log(`reported to ${cloud.name} that the machine is ready`);
@@ -150,9 +150,9 @@ export class Metadata implements UserDataSource {
   async #refresh(signal: AbortSignal, limitMs: number): Promise<void> {
     const { cloud, facts, running, log } = this.deps;
     let isFinal = false;
-    const acceptsWritable = () => isFinal = !this.#hasRun && !running.value;
+    const acceptsDisk = () => isFinal = !this.#hasRun && !running.value;
     try {
-      const read = await this.#retry((io) => cloud.facts(io), { signal, acceptsWritable }, limitMs);
+      const read = await this.#retry((io) => cloud.facts(io), { signal, acceptsDisk }, limitMs);
       // With an invalid name, the node would get no certificate for its API.
       requestedSans(sans(read.externalNames ?? []));
       this.#known = { platform: cloud.name, facts: read, isFinal };

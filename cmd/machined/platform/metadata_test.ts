@@ -24,7 +24,7 @@ async function boot(
   name: string,
   offer: Offer,
   directory: string,
-  { cmdline = "", isWritable = false } = {},
+  { cmdline = "", isDisk = false } = {},
 ) {
   const [config, saved] = [new ConfigStore({ mode: "cloud" }), new SavedConfig(directory)];
   await saved.open("/dev/vda3");
@@ -38,9 +38,9 @@ async function boot(
   const [facts, over, maintenance] = [new Latest<PlatformFacts>(), new AbortController(), [false]];
   const metadata = new Metadata({
     cloud: findCloud(name)!,
-    io({ acceptsWritable }) {
+    io({ acceptsDisk }) {
       const io = offerIo(platform.offer, platform.posted);
-      return isWritable && !acceptsWritable() ? { ...io, volume: async () => undefined } : io;
+      return isDisk && !acceptsDisk() ? { ...io, volume: async () => undefined } : io;
     },
     saved,
     running: config.running,
@@ -162,20 +162,20 @@ Deno.test("loadConfig() prefers the URL in talos.config to user data, but not gu
   }
 });
 
-Deno.test("Metadata trusts a volume that can be written only in the first boot", async () => {
+Deno.test("Metadata trusts a volume on a disk only in the first boot", async () => {
   const forged = { volume: { label: "cidata", files: { "meta-data": "local-hostname: forged" } } };
-  for (const isWritable of [true, false]) {
+  for (const isDisk of [true, false]) {
     await using state = await stateVolume();
     await using first = await boot("nocloud", OFFERS.nocloud!(USER_DATA), state.path, {
-      isWritable,
+      isDisk,
     });
     await first.done;
-    await using later = await boot("nocloud", forged, state.path, { isWritable: true });
+    await using later = await boot("nocloud", forged, state.path, { isDisk: true });
     await later.done;
     assert.equal(later.facts.value?.network.hostname, MACHINE.hostname);
     await later.world.settled();
     const problem = await later.world.find(ProblemResource, "platform.noMetadata");
-    assert.equal(problem === undefined, isWritable);
+    assert.equal(problem === undefined, isDisk);
   }
 });
 
