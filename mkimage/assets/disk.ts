@@ -75,6 +75,8 @@ export async function makeFat(path: string, files: FatFiles, options: FatOptions
   const env = { SOURCE_DATE_EPOCH: String(epochSeconds), MTOOLS_SKIP_CHECK: "1" };
   await run("/sbin/mkfs.vfat", [
     ...["-F", String(bits), "-n", label, "--invariant"],
+    // mkfs.vfat would size the clusters for the whole disk, and FAT32 would have too few.
+    ...bits === 32 ? ["-s", sizeBytes > 260 * 2 ** 20 ? "8" : "1"] : [],
     ...["--offset", String(offsetBytes / SECTOR_BYTES), path, String(sizeBytes / 1024)],
   ], { env });
   const place = `${path}@@${offsetBytes}`;

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { Scratch } from "../testing.ts";
 import { isOnPath, run } from "../tools.ts";
-import { compressDisk } from "./disk.ts";
+import { compressDisk, makeFat } from "./disk.ts";
 
 Deno.test({
   name: "compressDisk() writes to another file system",
@@ -18,5 +18,20 @@ Deno.test({
     } finally {
       await Deno.remove(other, { recursive: true });
     }
+  },
+});
+
+Deno.test({
+  name: "makeFat() creates an EFI partition on a disk of 10 GiB",
+  ignore: !await isOnPath("mcopy"),
+  async fn() {
+    await using scratch = await Scratch.make();
+    const path = join(scratch.path, "disk.raw");
+    await Deno.writeTextFile(path, "");
+    await Deno.truncate(path, 10 * 2 ** 30);
+    const place = { offsetBytes: 2 ** 20, sizeBytes: 512 * 2 ** 20 };
+    const files = [["/EFI/a", new TextEncoder().encode("content")]] as const;
+    await makeFat(path, files, { ...place, label: "EFI", bits: 32, epochSeconds: 1e9 });
+    assert.equal(await run("mtype", ["-i", `${path}@@1M`, "::/EFI/a"]), "content");
   },
 });
