@@ -6,7 +6,16 @@ import type { BuiltImage } from "../../mkimage/oci/build.ts";
 import { blankDisk } from "./disks.ts";
 import { makeCd, testFirmware } from "./disk_image.ts";
 import { installerOf, mirrorInstallers, REPOSITORY, serveInstallers } from "./installers.ts";
-import { BOOT_MS, builtManifest, DIST, type Node, type NodeOptions, startNode } from "./node.ts";
+import {
+  BOOT_MS,
+  builtManifest,
+  DIST,
+  EVENT_MS,
+  type Node,
+  type NodeOptions,
+  startNode,
+  until,
+} from "./node.ts";
 import { Talosctl } from "./talosctl.ts";
 
 const DISK_BYTES = 3 * 2 ** 30;
@@ -88,7 +97,10 @@ export async function startCdNode(
     config,
     images,
     async configure() {
-      await user.print(["apply-config", "--insecure", "--nodes", node.address, "--file", file]);
+      const insecure = ["--insecure", "--nodes", node.address];
+      // The console shows maintenance mode before apid has started.
+      await until(async () => void await user.print(["disks", ...insecure]), EVENT_MS, node.vm);
+      await user.print(["apply-config", ...insecure, "--file", file]);
     },
     [Symbol.asyncDispose]: () => all.disposeAsync(),
   };
