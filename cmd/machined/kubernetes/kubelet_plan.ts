@@ -61,6 +61,12 @@ export function kubeletPlan(
 ): KubeletPlan {
   const { kubelet } = config.machine;
   const extraMounts = (kubelet?.extraMounts ?? []).map(extraMount);
+  // In a container, /sys cannot become writable.
+  const writes = platform.has.kernel ? additions.flatMap(({ writes }) => writes) : [];
+  const added = extensionMounts({
+    programs: additions.flatMap(({ programs }) => programs),
+    writes,
+  });
   return {
     image: configuredImages(config).kubelet,
     files: files(config, platform),
@@ -69,6 +75,7 @@ export function kubeletPlan(
       .map((entry) => JSON.stringify(entry)).toSorted(),
     directories: [
       PATHS.manifests,
+      ...writes,
       ...extraMounts.filter(({ options }) => options?.some(isBind)).map(({ source }) => source),
     ],
     spec: {
@@ -88,7 +95,7 @@ export function kubeletPlan(
         }),
       ],
       env: programEnvironment(config),
-      mounts: containerMounts([...additions.flatMap(extensionMounts), ...extraMounts]),
+      mounts: containerMounts([...added, ...extraMounts]),
       capabilities: "all",
       privileged: true,
       rootPropagation: "rshared",

@@ -8,6 +8,8 @@ import {
 } from "$lib/config/mod.ts";
 import { ociSpec } from "$lib/containerd/mod.ts";
 import { nodeName } from "../config/cluster_network.ts";
+import { testConfig } from "../controllers_testing.ts";
+import { METAL } from "../init/platform.ts";
 import { kubeletPlan, nodeIp } from "./kubelet_plan.ts";
 
 const secrets = await createSecrets({ now: new Date() });
@@ -212,4 +214,17 @@ Deno.test("kubeletPlan() adds the option rbind to bind mounts that have neither 
   assert.deepEqual(optionsOf("bind", ["bind", "ro"]), ["bind", "ro"]);
   assert.deepEqual(optionsOf("bind", ["rw,rshared"]), ["rbind", "rw", "rshared"]);
   assert.deepEqual(optionsOf("tmpfs", ["size=1m"]), ["size=1m"]);
+});
+
+Deno.test("kubeletPlan() adds the mounts of extensions, in a container not of /sys", async () => {
+  const { config } = await testConfig("join");
+  const additions = [{ programs: ["iscsiadm"], writes: ["/sys/devices"] }];
+  const added = (kernel: boolean) => {
+    const platform = { ...METAL, has: { ...METAL.has, kernel } };
+    const { mounts = [] } =
+      kubeletPlan(config, "a", undefined, platform, undefined, additions).spec;
+    return mounts.map(({ destination }) => destination).filter((to) => /iscsiadm|devices/.test(to));
+  };
+  assert.deepEqual(added(true), ["/usr/local/sbin/iscsiadm", "/sys/devices"]);
+  assert.deepEqual(added(false), ["/usr/local/sbin/iscsiadm"]);
 });
