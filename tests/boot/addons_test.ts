@@ -14,7 +14,7 @@ import {
   resultPath,
 } from "../addons/requirements.ts";
 import { type Cluster, clusterTest, startCluster } from "./kubernetes.ts";
-import { EVENT_MS } from "./node.ts";
+import { BOOT_MS, EVENT_MS, textOf, until } from "./node.ts";
 
 const unless = lacksProgram(...HOST_TOOLS);
 
@@ -24,11 +24,11 @@ let cluster: Cluster;
 Deno.test.afterAll(() => all.disposeAsync());
 
 async function outputOf(pod: string, timeoutMs: number): Promise<string> {
-  const { talosctl } = cluster;
+  const { node, talosctl } = cluster;
   let output = "";
-  await cluster.until(async () => {
-    output = await talosctl.print(["read", resultPath(pod)]);
-  }, timeoutMs).catch(async (cause) => {
+  const read = async () =>
+    void (output = await textOf(node.machine.read({ path: resultPath(pod) })));
+  await until(read, timeoutMs, node.vm, 3_000).catch(async (cause) => {
     const { stdout } = await talosctl.run(["logs", "kubelet"]);
     const lines = stdout.split("\n").filter((line) => line.includes(`${pod}-`)).slice(-10);
     throw new Error(`The pod ${pod} has not ended:\n${lines.join("\n")}`, { cause });
@@ -61,12 +61,12 @@ clusterTest("a static pod of machine.files runs before the bootstrap", async () 
     }),
   );
   await cluster.node.ready();
-  assertStepsPassed(await outputOf("announcer", EVENT_MS));
+  assertStepsPassed(await outputOf("announcer", BOOT_MS));
 }, { unless, startsMachine: true });
 
 for (const addon of ADDONS) {
   clusterTest(`a pod performs the first steps of ${addon}`, async () => {
-    assertStepsPassed(await outputOf(addon, EVENT_MS / 2));
+    assertStepsPassed(await outputOf(addon, EVENT_MS));
   }, { unless });
 }
 

@@ -56,8 +56,10 @@ for (let at = 0; at < Deno.args.length; at += 3) {
 for (const type of ["devtmpfs", "efivarfs", "tmpfs"]) {
   call(`mount ${type}`, mount(type, `/tmp/${type}`));
 }
-/** MS_REMOUNT | MS_BIND, without MS_RDONLY. */
-call("writable root", mount("", "/", 0x1020n));
+/** MS_REMOUNT without MS_RDONLY. With MS_BIND it changes only the mount, as runc does for pods. */
+call("writable root", mount("", "/", 0x20n));
+call("writable mount", mount("", "/", 0x1020n));
+file("file in root", () => Deno.writeTextFileSync("/usr/added", ""));
 /** init_module(2) without a module. */
 const loaded = libc.syscall(175n, null, 0n, text(""));
 call("kernel module", loaded);

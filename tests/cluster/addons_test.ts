@@ -12,7 +12,10 @@ import {
   requirementsPod,
   resultPath,
 } from "../addons/requirements.ts";
+import { diskSkipReason } from "../boot/disk_image.ts";
+import { BOOT_MS } from "../boot/node.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
+import { MACHINE, startMachineWorker } from "./machine_worker.ts";
 
 const [MASTER, WORKER] = ["test-master-1", "test-worker-1"];
 const LIMIT_MS = 120_000;
@@ -27,8 +30,9 @@ Deno.test.afterAll(() => all.disposeAsync());
 async function untilWorks(
   [namespace, workload]: readonly [string, string],
   attempt: () => Promise<unknown>,
+  timeoutMs = LIMIT_MS,
 ): Promise<void> {
-  await eventually(attempt, LIMIT_MS).catch(async (cause) => {
+  await eventually(attempt, timeoutMs).catch(async (cause) => {
     const texts = [["get", "pods"], ["events", "--types=Warning"], ["logs", "--tail=40", workload]]
       .map((args) => cluster.kubectl.run([...args, "-n", namespace]));
     const shown = (await Promise.all(texts)).map(({ stdout, stderr }) => stdout + stderr);
@@ -121,6 +125,8 @@ containerTest("a cluster accepts the manifests of the add-ons", async () => {
   cluster = all.use(
     await ContainerCluster.create({
       workers: 1,
+      // Otherwise the endpoint is a loopback address, which the virtual machine cannot reach.
+      vip: true,
       built: [await toolsImage(path), ...await addonImages(path)],
       patch: [
         { op: "add", path: "/machine/files", value: [file] },
@@ -173,19 +179,6 @@ containerTest("node-exporter reports the system, the memory and /var of its node
   });
 }, LONG);
 
-containerTest(
-  "metrics-server verifies the kubelets, and kubectl top lists both nodes",
-  async () => {
-    await untilWorks(["kube-system", "deployment/metrics-server"], async () => {
-      const table = await cluster.kubectl.print(["top", "nodes"]);
-      for (const node of [MASTER, WORKER]) {
-        assert.match(table, new RegExp(`^${node} +[1-9]\\d*m +\\d+% +[1-9]\\d*Mi`, "m"));
-      }
-    });
-  },
-  LONG,
-);
-
 containerTest("a volume of local-path-provisioner survives a reboot by /sbin/reboot", async () => {
   const untilStarts = (count: number) =>
     untilWorks(["local-path-storage", "deployment/local-path-provisioner"], async () => {
@@ -201,3 +194,13 @@ containerTest("a volume of local-path-provisioner survives a reboot by /sbin/reb
   assert.match(await cluster.console(WORKER), /reboot sequence: done/);
   await untilStarts(2);
 }, LONG);
+
+// Containers report no use of memory on a host whose cgroup v2 lacks that controller.
+containerTest("metrics-server verifies a machine's kubelet, and kubectl top lists it", async () => {
+  const { path } = all.use(await Scratch.make());
+  all.use(await startMachineWorker(cluster, path));
+  await untilWorks(["kube-system", "deployment/metrics-server"], async () => {
+    const table = await cluster.kubectl.print(["top", "nodes"]);
+    assert.match(table, new RegExp(`^${MACHINE.name} +[1-9]\\d*m +\\d+% +[1-9]\\d*Mi`, "m"));
+  }, BOOT_MS / 2);
+}, { ...LONG, unless: LONG.unless ?? await diskSkipReason() });

@@ -63,7 +63,9 @@ containerTest("root of a node cannot change the host", async () => {
   const report = JSON.parse(
     await runAsRoot(source, ...devices.flatMap((text) => text.split(/[ :]/))),
   );
-  const { "mount efivarfs": firmware, "kernel module": module, ...outcomes } = report.outcomes;
+  const { "mount efivarfs": firmware, "kernel module": module, ...others } = report.outcomes;
+  const { "file in root": written, ...outcomes } = others;
+  assert.match(written, /Read-only file system/);
   // The kernel of the host may have neither: ENODEV and ENOSYS.
   assert.match(firmware, /^(denied|errno 19)$/);
   assert.match(module, /^(denied|errno 38)$/);
@@ -79,6 +81,7 @@ containerTest("root of a node cannot change the host", async () => {
     // These belong to the node, and show that the program has all capabilities.
     "sysctl net/ipv4/ip_forward": "done",
     "mount tmpfs": "done",
+    "writable mount": "done",
   });
   assert.deepEqual(
     report.devices.filter((name: string) => name !== "core").join(" "),

@@ -117,9 +117,11 @@ export async function runInside(settings: NetworkSettings): Promise<void> {
   await run("mount", "-t", "tmpfs", "-o", "mode=0711", "tmpfs", SCRATCH);
   await Deno.writeTextFile(`${SCRATCH}/network`, commands.join("\n") + "\n");
   await run("ip", "-batch", `${SCRATCH}/network`);
-  await Deno.mkdir(`${SCRATCH}/${UNPACKED.root}`);
-  // A node cannot make a mount writable that was read-only outside of its user namespace.
-  await run("mount", "-o", "bind,ro,nosuid,nodev", UNPACKED.root, `${SCRATCH}/${UNPACKED.root}`);
+  const [root, empty] = [`${SCRATCH}/${UNPACKED.root}`, `${SCRATCH}/empty`];
+  for (const path of [root, empty]) await Deno.mkdir(path);
+  // An overlay without an upper layer is read-only, like the SquashFS of a machine. The mount has no
+  // flags: a node could not clear them, and runc would refuse pods that mount a path of the image.
+  await run("mount", "-t", "overlay", "-o", `lowerdir=${UNPACKED.root}:${empty}`, "overlay", root);
   // runc then sees cgroup v2 and only the cluster's group, also on a host with version 1.
   await run("mount", "--bind", group, "/sys/fs/cgroup");
   serveRelay(SOCKETS.cluster);
