@@ -145,8 +145,9 @@ clusterTest("a node boots with extensions, although one of their services fails"
 clusterTest("why names a service that reads a disk without the right to it", async () => {
   await cluster.until(async () => {
     const { stdout } = await cluster.talosctl.run(["why"]);
-    assert.match(stdout, /cannot open '\/dev\/vda' for reading: Permission denied/);
-    assert.match(stdout, /talosctl logs ext-reader/);
+    const text = stdout.replaceAll(/\s+/g, " ");
+    assert.match(text, /cannot open '\/dev\/vda' for reading: Permission denied/);
+    assert.match(text, /talosctl logs ext-reader/);
   }, EVENT_MS / 4);
   assert.match(await print("logs", "ext-reader"), /Permission denied/);
 }, { unless });
