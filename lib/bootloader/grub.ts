@@ -13,7 +13,9 @@ import { applyPlan, entryFile, readEntries, SLOTS, writeDurable } from "./mod.ts
 
 /** Returns whether the script of a system disk has started the kernel. */
 export function isStartedByGrub(cmdline: KernelCmdline): boolean {
-  return cmdline.args[1]?.key === "talos.boot.slot";
+  // The hardened kernel puts its built-in parameters of modules before GRUB's BOOT_IMAGE.
+  const first = cmdline.args.findIndex(({ key }) => !key.includes("."));
+  return cmdline.args[first + 1]?.key === "talos.boot.slot";
 }
 
 /** The boot loader of a machine with a BIOS. */

@@ -12,6 +12,7 @@ for (
     ["UEFI", true, "panic=10 oops=panic talos.boot.slot=b", 0x21, "systemd-boot"],
     ["GRUB on a disk", false, FROM_GRUB, 0x72, "GRUB"],
     ["GRUB on UEFI", true, FROM_GRUB, undefined, "GRUB"],
+    ["GRUB and built-in arguments", true, `ifb.numifbs=0 ${FROM_GRUB}`, undefined, "GRUB"],
     ["iPXE with a BIOS", false, "panic=10", 0x40, "GRUB"],
     ["a kernel that QEMU has loaded", false, "panic=10", 0xb0, undefined],
     ["a loader without an ID", false, "panic=10", 0xff, undefined],
