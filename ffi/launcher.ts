@@ -42,6 +42,8 @@ export interface LaunchSpec {
   /** Directory of the program's cgroup. */
   cgroup?: string;
   oomScoreAdj?: number;
+  /** Whether it gets its own session and process group. Default: false. */
+  ownSession?: boolean;
 }
 
 /** Dependencies of launch(). */
@@ -114,11 +116,12 @@ function launchRequest(
   spec: LaunchSpec,
   [stdin, stdout, stderr]: readonly [Fd, Fd, Fd],
 ): LaunchRequest {
-  const { path, args, env, privileges } = spec;
+  const { path, args, env, privileges, ownSession = false } = spec;
   const program = {
     path,
     args: [path, ...args],
     env,
+    ownSession,
     stdio: [stdin.number, stdout.number, stderr.number] as const,
   };
   return { privileges, program };

@@ -328,3 +328,9 @@ rootTest(
   },
   missing,
 );
+
+rootTest("launch() gives a program its own process group with ownSession", async () => {
+  const script = "read pid _ _ _ group _ < /proc/$$/stat; test $pid = $group";
+  assert.equal((await shell(script))[1], 1);
+  assert.equal((await shell(script, { ownSession: true }))[1], 0);
+}, missing);

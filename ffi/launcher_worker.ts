@@ -47,6 +47,7 @@ export const SPAWN = {
   signalSetSize: 128,
   SETSIGDEF: 4,
   SETSIGMASK: 8,
+  SETSID: 0x80,
 } as const;
 
 /** A program with its arguments, environment and descriptors. */
@@ -57,6 +58,8 @@ export interface SpawnRequest {
   env: Readonly<Record<string, string>>;
   /** Descriptors that become 0, 1 and 2 of the program. It inherits no others. */
   stdio: readonly [number, number, number];
+  /** Whether it gets its own session and process group. Default: false. */
+  ownSession?: boolean;
 }
 
 /**
@@ -66,7 +69,7 @@ export interface SpawnRequest {
  *
  * @throws {SyscallError} as execve(2)
  */
-export function spawn({ path, args, env, stdio }: SpawnRequest): number {
+export function spawn({ path, args, env, stdio, ownSession = false }: SpawnRequest): number {
   const actions = new Uint8Array(SPAWN.fileActionsSize);
   const attributes = new Uint8Array(SPAWN.attributesSize);
   const argv = new StringVector(args);
@@ -76,7 +79,7 @@ export function spawn({ path, args, env, stdio }: SpawnRequest): number {
   checkErrno("posix_spawnattr_init", c.symbols.posix_spawnattr_init(attributes));
   try {
     addFileActions(actions, stdio);
-    setAttributes(attributes);
+    setAttributes(attributes, ownSession);
     const program = cString(path);
     const { vector } = argv;
     checkErrno(
@@ -110,11 +113,11 @@ function addFileActions(
   );
 }
 
-function setAttributes(attributes: Uint8Array<ArrayBuffer>): void {
+function setAttributes(attributes: Uint8Array<ArrayBuffer>, ownSession: boolean): void {
   const none = new Uint8Array(SPAWN.signalSetSize);
   // Not sigfillset(3): it leaves out glibc's own two signals, which spawn then ignores permanently.
   const all = new Uint8Array(SPAWN.signalSetSize).fill(0xff);
-  const flags = SPAWN.SETSIGDEF | SPAWN.SETSIGMASK;
+  const flags = SPAWN.SETSIGDEF | SPAWN.SETSIGMASK | (ownSession ? SPAWN.SETSID : 0);
   checkErrno("posix_spawnattr_setflags", c.symbols.posix_spawnattr_setflags(attributes, flags));
   checkErrno("posix_spawnattr_setsigmask", c.symbols.posix_spawnattr_setsigmask(attributes, none));
   checkErrno(

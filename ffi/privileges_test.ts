@@ -39,6 +39,7 @@ layoutTest("SPAWN", ["spawn.h", "signal.h"], {
   "sizeof(sigset_t)": SPAWN.signalSetSize,
   "POSIX_SPAWN_SETSIGDEF": SPAWN.SETSIGDEF,
   "POSIX_SPAWN_SETSIGMASK": SPAWN.SETSIGMASK,
+  "POSIX_SPAWN_SETSID": SPAWN.SETSID,
 });
 
 const numbers = Object.entries(DENIABLE[Deno.build.arch]).filter(([, n]) => n !== undefined);

@@ -54,6 +54,9 @@ bootTest("an upgrade removes the extensions, and a rollback restores them", asyn
     await until(runsIscsid, EVENT_MS / 4, node.vm, 2_000);
   };
   await assertExtensions();
+  await user.print(["service", "ext-iscsid", "restart"]);
+  assert.doesNotMatch(await node.vm.console(), /SIGTERM received/);
+  await assertExtensions();
   assert.match(
     await user.print(["logs", "ext-qemu-guest-agent"]),
     /this machine has no \/dev\/vir/,

@@ -83,6 +83,8 @@ export function extensionSpec(definition: ExtensionService): LaunchSpec {
     path,
     args,
     env: { PATH: "/usr/sbin:/usr/bin" },
+    // iscsid ends by sending SIGTERM to its process group. PID 1 would shut the machine down.
+    ownSession: true,
     privileges: {
       uid,
       gid: uid,
