@@ -25,7 +25,7 @@ function cni(type: string, settings: string): string {
     `CNI_NETNS=/proc/$pod/ns/net CNI_PATH=/opt/cni/bin ${HOST} /opt/cni/bin/${type}`;
 }
 const FLEX_VOLUME = "/usr/libexec/kubernetes/kubelet-plugins/volume/exec/nodeagent~uds";
-const NEW_POD = "unshare -n sleep 60 >/dev/null 2>&1 & pod=$!; sleep 1";
+const NEW_POD = "unshare -n sleep 600 >/dev/null 2>&1 & pod=$!; sleep 1";
 const RESULT = '"prevResult":{"cniVersion":"1.0.0","ips":[{"address":"192.0.2.7/24"}]}';
 
 export const REQUIREMENTS = {
@@ -196,10 +196,25 @@ function withRealTools(step: string): string {
   return step.replace(/(?<=^|[ '])(modprobe|ip|nsenter)(?= )/g, "/usr/bin/$1");
 }
 
-/** Returns the pod of an add-on, for a node with or without its own kernel. */
-export function requirementsPod(addon: Addon, hasKernel: boolean): Record<string, unknown> {
-  const { paths, steps, kernelSteps } = REQUIREMENTS[addon];
-  return hostPod(addon, [...steps, ...hasKernel ? kernelSteps : []], paths);
+/** Returns the pod of an add-on, for a node without its own kernel. */
+export function requirementsPod(addon: Addon): Record<string, unknown> {
+  const { paths, steps } = REQUIREMENTS[addon];
+  return hostPod(addon, steps, paths);
+}
+
+/**
+ * Returns one pod with all steps of all add-ons. An emulated machine cannot start a pod for each at
+ * the same time within the timeouts of containerd.
+ */
+export function machinePod(name: string): Record<string, unknown> {
+  const all = Object.entries<Requirements>(REQUIREMENTS);
+  const steps = all.flatMap(([addon, one]) => [`: ${addon}`, ...one.steps, ...one.kernelSteps]);
+  return hostPod(name, steps, Object.assign({}, ...all.map(([, { paths }]) => paths)));
+}
+
+/** Returns the part of an add-on in the output of `machinePod`. */
+export function outputPart(output: string, addon: Addon): string {
+  return output.split(/^(?=\+ : )/m).find((part) => part.startsWith(`+ : ${addon}\n`)) ?? "";
 }
 
 /** Returns the file with the output of a `hostPod`, which exists when it has ended. */

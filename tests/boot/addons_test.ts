@@ -10,7 +10,8 @@ import {
   ADDONS,
   assertStepsPassed,
   hostPod,
-  requirementsPod,
+  machinePod,
+  outputPart,
   resultPath,
 } from "../addons/requirements.ts";
 import { type Cluster, clusterTest, startCluster } from "./kubernetes.ts";
@@ -52,11 +53,7 @@ clusterTest("a static pod of machine.files runs before the bootstrap", async () 
       hasVolumeDisk: true,
       patch: [
         { op: "add", path: "/machine/files", value: [file] },
-        {
-          op: "add",
-          path: "/machine/pods",
-          value: ADDONS.map((one) => requirementsPod(one, true)),
-        },
+        { op: "add", path: "/machine/pods", value: [machinePod("addons")] },
       ],
     }),
   );
@@ -66,7 +63,7 @@ clusterTest("a static pod of machine.files runs before the bootstrap", async () 
 
 for (const addon of ADDONS) {
   clusterTest(`a pod performs the first steps of ${addon}`, async () => {
-    assertStepsPassed(await outputOf(addon, EVENT_MS));
+    assertStepsPassed(outputPart(await outputOf("addons", BOOT_MS), addon));
   }, { unless });
 }
 

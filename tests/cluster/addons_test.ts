@@ -140,7 +140,7 @@ containerTest("a cluster accepts the manifests of the add-ons", async () => {
   const label = "pod-security.kubernetes.io/enforce=privileged";
   await kubectl.print(["label", "namespace", "local-path-storage", label]);
   await kubectl.print(["apply", "-k", join(await moduleSources(METRICS_SERVER), "manifests/base")]);
-  await kubectl.apply(...WRITER, EXPORTER, ...ADDONS.map((name) => requirementsPod(name, false)));
+  await kubectl.apply(...WRITER, EXPORTER, ...ADDONS.map(requirementsPod));
 }, { ...LONG, startsMachine: true });
 
 for (const addon of ADDONS) {
