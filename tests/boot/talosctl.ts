@@ -6,6 +6,7 @@
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { addContext, contextOf, Talosconfig } from "$lib/talosconfig/mod.ts";
+import { DENO_DIR } from "../deno_cache.ts";
 import type { Node } from "./node.ts";
 
 const MAIN = fileURLToPath(new URL("../../cmd/talosctl/main.ts", import.meta.url));
@@ -114,7 +115,7 @@ export class Talosctl implements AsyncDisposable {
   }
 
   get #env(): Record<string, string> {
-    return { HOME: this.home, TALOSCONFIG: join(this.home, "talosconfig") };
+    return { DENO_DIR, HOME: this.home, TALOSCONFIG: join(this.home, "talosconfig") };
   }
 
   #command(args: readonly string[], env: Record<string, string>): Deno.Command {

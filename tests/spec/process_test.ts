@@ -16,6 +16,7 @@ import {
   testTalosconfig,
 } from "../../cmd/talosctl/testing/cluster.ts";
 import { testRoutes } from "../../cmd/talosctl/testing/machine.ts";
+import { DENO_DIR } from "../deno_cache.ts";
 import { Home, MAIN } from "./spec.ts";
 
 async function* endless(
@@ -132,7 +133,7 @@ testUnless(
     const command = [Deno.execPath(), "run", "-A", "--quiet", MAIN, ...args].join(" ");
     const child = new Deno.Command("bash", {
       args: ["-c", `exec ${command} < /dev/tcp/127.0.0.1/${listener.addr.port}`],
-      env: { HOME: home.path, TALOSCONFIG: "" },
+      env: { DENO_DIR, HOME: home.path, TALOSCONFIG: "" },
       stdout: "piped",
       stderr: "piped",
     }).spawn();
@@ -175,7 +176,7 @@ testUnless(
     // script(1) runs the command in a pseudo-terminal.
     const { stdout } = await new Deno.Command("script", {
       args: ["-qec", command, "/dev/null"],
-      env: { HOME: home.path, TALOSCONFIG: "" },
+      env: { DENO_DIR, HOME: home.path, TALOSCONFIG: "" },
       stdin: "null",
     }).output();
     assert.equal(new TextDecoder().decode(stdout), "127.0.0.1: a�[2Jb\r\n");

@@ -3,6 +3,7 @@ import { fileURLToPath } from "node:url";
 import { execute, type Output } from "$lib/cli/mod.ts";
 import { denoHost, type Host } from "../../cmd/talosctl/host.ts";
 import { talosctl } from "../../cmd/talosctl/program.ts";
+import { DENO_DIR } from "../deno_cache.ts";
 
 /** Entry point of talosctl in this working copy. */
 export const MAIN = join(
@@ -52,7 +53,7 @@ export class Home implements AsyncDisposable {
   ): Deno.ChildProcess {
     return new Deno.Command(Deno.execPath(), {
       args: ["run", "-A", "--quiet", MAIN, ...args],
-      env: { HOME: this.path, TALOSCONFIG: "" },
+      env: { DENO_DIR, HOME: this.path, TALOSCONFIG: "" },
       stdin: "null",
       stdout: "piped",
       stderr: "piped",
