@@ -48,8 +48,8 @@ export const LATER_FIELDS: Readonly<Record<string, Readonly<Record<string, strin
   },
   WireguardPeer: { presharedKey: "not supported" },
   InstallConfig: {
-    extensions: "not supported",
-    legacyBIOSSupport: "a BIOS works without it; the boot flag of the MBR is not set",
+    extensions: "not supported, build the image with --extension",
+    legacyBIOSSupport: "not needed for a BIOS; the boot flag of the MBR is not set",
   },
   TimeConfig: { bootTimeout: "not supported" },
   RegistryMirrorConfig: {
