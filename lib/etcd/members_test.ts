@@ -39,7 +39,9 @@ testWithEtcd(
     assert.equal(status.memberId, memberNamed(members, "a").id);
     assert.ok(status.dbSizeBytes > 0n);
     await retryUntilAccepted(() => removeMember(etcd, memberNamed(members, "c").id));
-    assert.deepEqual((await listMembers(etcd)).map(({ name }) => name), ["a", "b"]);
+    // If "c" was the leader, the others elect a new one now.
+    const left = await retryUntilAccepted(() => listMembers(etcd));
+    assert.deepEqual(left.map(({ name }) => name), ["a", "b"]);
     assert.throws(
       () => memberNamed(members, "z"),
       /Cannot find etcd member "z": the members are a/,
