@@ -49,7 +49,7 @@ export interface KernelSectors {
 }
 
 /**
- * Reads them from the headers of a program. Undefined if it is no unified kernel image.
+ * Reads them from the headers of a program. Undefined if it is not a unified kernel image.
  *
  * @param start offset of the program in the file that GRUB reads, in bytes
  */

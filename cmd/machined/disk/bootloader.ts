@@ -8,7 +8,7 @@ import { withTimeLimit } from "$lib/clock/mod.ts";
 import { KernelCmdline } from "$lib/cmdline/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 
-/** What has started the kernel. */
+/** Facts that show which firmware or loader started the kernel. */
 export interface Starter {
   readonly uefi: boolean;
   readonly cmdline: KernelCmdline;

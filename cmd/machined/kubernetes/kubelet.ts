@@ -52,7 +52,7 @@ export interface KubeletDeps {
   readonly platform?: Platform;
   /** Returns the ID of the machine in its cloud. */
   readonly providerId?: () => string | undefined;
-  /** What extensions add to its container. Default: nothing. */
+  /** Programs and writable directories of extensions, for its container. Default: none. */
   readonly additions?: readonly KubeletAdditions[];
   /** Services that must run before the kubelet starts. */
   readonly dependsOn: readonly string[];
