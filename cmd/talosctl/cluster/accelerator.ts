@@ -1,9 +1,11 @@
 /** Chooses the accelerator (KVM, HVF or emulation) of local virtual machines. */
 import { dirname, join } from "node:path";
+import { type ArchName, ARCHS, HOST_ARCH } from "$lib/arch/mod.ts";
 import { writeAtomically } from "$lib/host_cache/mod.ts";
 import type { BootSource } from "./boot.ts";
 import { runWithLimit } from "./process.ts";
-import { type Accelerator, type Arch, qemuProgram } from "./qemu.ts";
+import { HARDWARE, machineOption, qemuProgram } from "./hardware.ts";
+import type { Accelerator } from "./qemu.ts";
 
 /** How long a kernel may take to its first console line. It needs less than a second where KVM works. */
 const FIRST_LINE_MS = 8_000;
@@ -18,7 +20,7 @@ export interface AcceleratorChoice {
 
 /** Options of `chooseAccelerator`. */
 export interface AcceleratorCheck {
-  readonly arch: Arch;
+  readonly arch: ArchName;
   /** A kernel to boot as a test. If undefined, it is enough that the accelerator's device can be opened. */
   readonly kernel: string | undefined;
   /** Directory where the result is cached: a success until the host reboots, a failure for an hour. */
@@ -33,7 +35,7 @@ export interface AcceleratorCheck {
 
 /** Returns the fastest accelerator that boots a kernel on this host. */
 export async function chooseAccelerator(check: AcceleratorCheck): Promise<AcceleratorChoice> {
-  const host: Arch = Deno.build.arch === "x86_64" ? "amd64" : "arm64";
+  const host = HOST_ARCH.name;
   const emulate = (reason: string): AcceleratorChoice => ({ accelerator: "tcg", reason });
   if (host !== check.arch) return emulate(`this host is ${host}, the machines are ${check.arch}`);
   const accelerator = Deno.build.os === "darwin" ? "hvf" : "kvm";
@@ -68,7 +70,7 @@ export async function rejectAccelerator(
 }
 
 /** Returns the kernel for the test: the one that the machines boot, or the one next to their image. */
-export async function kernelOf(source: BootSource, arch: Arch): Promise<string | undefined> {
+export async function kernelOf(source: BootSource, arch: ArchName): Promise<string | undefined> {
   const path = source.kind === "kernel"
     ? source.kernel
     : join(source.kind === "pxe" ? source.directory : dirname(source.path), `vmlinuz-${arch}`);
@@ -96,12 +98,11 @@ async function bootFault(
   kernel: string,
   { arch, program = qemuProgram(arch), firstLineMs = FIRST_LINE_MS }: AcceleratorCheck,
 ): Promise<string | undefined> {
-  const [machine, console] = arch === "amd64" ? ["q35", "ttyS0"] : ["virt", "ttyAMA0"];
-  const early = arch === "amd64" ? "earlyprintk=ttyS0" : "earlycon";
+  const cmdline = `console=${ARCHS[arch].console} ${HARDWARE[arch].earlyConsole} panic=-1`;
   const args = [
-    ...["-M", machine, "-accel", accelerator, "-cpu", "host", "-m", "256"],
+    ...["-M", machineOption(arch), "-accel", accelerator, "-cpu", "host", "-m", "256"],
     ...["-nodefaults", "-no-user-config", "-display", "none", "-no-reboot", "-serial", "stdio"],
-    ...["-kernel", kernel, "-append", `console=${console} ${early} panic=-1`],
+    ...["-kernel", kernel, "-append", cmdline],
   ];
   const hasBooted = (output: string): boolean => output.includes("Linux version");
   const { stdout, stderr, timedOut } = await runWithLimit(program, args, firstLineMs, hasBooted);

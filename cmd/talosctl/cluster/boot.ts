@@ -1,10 +1,11 @@
 /** Boot sources of the machines of a local cluster. */
 import { join, resolve } from "node:path";
+import type { ArchName } from "$lib/arch/mod.ts";
 import { UsageError } from "$lib/cli/mod.ts";
 import { parseConfig } from "$lib/config/mod.ts";
 import { PXE_SCRIPT } from "$lib/image/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import type { Arch, QemuBoot } from "./qemu.ts";
+import type { QemuBoot } from "./qemu.ts";
 import { fileReason, statIfPresent } from "../files.ts";
 import type { HostFiles } from "../host.ts";
 import { readDiskImage } from "./disks.ts";
@@ -26,7 +27,7 @@ export type ConfigDelivery = "url" | "api" | "manual";
 export interface Boot {
   readonly source: BootSource;
   readonly configDelivery: ConfigDelivery;
-  /** Whether the firmware is UEFI. Otherwise it is a BIOS. */
+  /** Whether the firmware is UEFI. Otherwise it is a BIOS, or there is none on arm64. */
   readonly uefi: boolean;
   /** Whether the machines install a boot loader on their disk and boot from it afterwards. */
   readonly bootloader: boolean;
@@ -34,7 +35,7 @@ export interface Boot {
 
 /** The boot flags of `cluster create` as the user wrote them; empty or undefined if absent. */
 export interface BootFlags {
-  readonly arch: Arch;
+  readonly arch: ArchName;
   readonly vmlinuzPath: string;
   readonly initrdPath: string;
   readonly isoPath: string;
@@ -70,10 +71,13 @@ export function chooseBoot(flags: BootFlags): Boot {
   const flag = SOURCE_FLAG[source.kind];
   const isImage = source.kind !== "kernel";
   const uefi = withUefi ?? isImage;
-  if (arch !== "amd64" && (isImage || uefi)) {
+  if (arch === "arm64" && source.kind === "pxe") {
     throw new UsageError(
-      `${isImage ? flag : "--with-uefi"} is for machines of amd64, --arch is "${arch}"`,
+      "--pxe needs the iPXE of QEMU's network card, which is not for arm64: set --iso-path",
     );
+  }
+  if (arch === "arm64" && isImage && !uefi) {
+    throw new UsageError(`arm64 has no BIOS to start ${flag}: leave out --with-uefi=false`);
   }
   const bootloader = withBootloader ?? isImage;
   if (bootloader && !isImage) {

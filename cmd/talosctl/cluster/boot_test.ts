@@ -40,12 +40,12 @@ for (
       "machines can start from one source only: set one of --iso-path and --pxe",
     ],
     [
-      { arch: "arm64", isoPath: "x" },
-      '--iso-path is for machines of amd64, --arch is "arm64"',
+      { arch: "arm64", isoPath: "x", withUefi: false },
+      "arm64 has no BIOS to start --iso-path: leave out --with-uefi=false",
     ],
     [
-      { arch: "arm64", withUefi: true },
-      '--with-uefi is for machines of amd64, --arch is "arm64"',
+      { arch: "arm64", pxe: "x" },
+      "--pxe needs the iPXE of QEMU's network card, which is not for arm64: set --iso-path",
     ],
     [
       { withBootloader: true },

@@ -21,14 +21,13 @@ import { bringUp } from "./bring_up.ts";
 import {
   checkSocketPath,
   EMULATED_ARGUMENTS,
-  findFirmware,
   NODE_FILES,
   nodeCmdline,
   type QemuBoot,
-  qemuProgram,
 } from "./qemu.ts";
 import { destroyCluster } from "./destroy.ts";
 import { generate, type Generated, readGenerated, writeContext } from "./generate.ts";
+import { findFirmware, qemuProgram } from "./hardware.ts";
 import type { HostPorts } from "./host_process.ts";
 import { launchHostProcess, launchUplink, requireQemu } from "./launch.ts";
 import { API_SERVER_PORT, canListen, freeLoopback } from "./network.ts";
@@ -85,7 +84,7 @@ export async function createCluster(
 async function create(host: Host, options: CreateOptions): Promise<CreatedCluster> {
   const { arch, boot, directory, say } = options;
   await checkInputs(host, options);
-  const firmware = boot.uefi ? await findFirmware(host.files) : undefined;
+  const firmware = boot.uefi ? await findFirmware(host.files, arch) : undefined;
   const check: AcceleratorCheck = {
     arch,
     kernel: await kernelOf(boot.source, arch),

@@ -41,14 +41,16 @@ Deno.test("installImage() uses the tag in TAG unless the flag is set", () => {
   assert.equal(installImage({ installImage: "a/b:c" }, { env }), "a/b:c");
 });
 
-Deno.test("cluster create defaults to --arch amd64 on an arm64 host", async () => {
-  const { build } = Deno;
-  Object.defineProperty(Deno, "build", { value: { ...build, arch: "aarch64" } });
-  try {
-    const { clusterCreateCommand } = await import("../commands/cluster_create.ts?host=arm64");
-    const { flags } = parse([], clusterCreateCommand.flags, { usage: "", min: 0, max: 0 });
-    assert.equal(flags.arch, "amd64");
-  } finally {
-    Object.defineProperty(Deno, "build", { value: build });
-  }
+Deno.test("cluster create defaults to --arch arm64 on an arm64 host", async () => {
+  const script = `
+    Object.defineProperty(Deno, "build", { value: { ...Deno.build, arch: "aarch64" } });
+    const { clusterCreateCommand } = await import("../commands/cluster_create.ts");
+    const { parse } = await import("$lib/cli/mod.ts");
+    console.log(parse([], clusterCreateCommand.flags, { usage: "", min: 0, max: 0 }).flags.arch);`;
+  const { stdout } = await new Deno.Command(Deno.execPath(), {
+    args: ["eval", script],
+    cwd: import.meta.dirname!,
+    stderr: "inherit",
+  }).output();
+  assert.equal(new TextDecoder().decode(stdout), "arm64\n");
 });

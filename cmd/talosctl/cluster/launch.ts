@@ -1,19 +1,13 @@
 import { join } from "node:path";
+import type { ArchName } from "$lib/arch/mod.ts";
 import { readText, removeIfPresent, SECRET, statIfPresent, writeWhole } from "../files.ts";
 import type { Host, HostFiles } from "../host.ts";
 import { type HostPorts, type HostSettings, readHostSettings, readPid } from "./host_process.ts";
 import { copyDisk, makeDisk, userDiskBytes, userDiskFile } from "./disks.ts";
 import { canListen } from "./network.ts";
 import { getProcessRef, type LimitedOutput, type ProcessRef, runWithLimit } from "./process.ts";
-import {
-  type Arch,
-  machineFile,
-  NODE_FILES,
-  qemuArguments,
-  qemuFault,
-  qemuProgram,
-  type QemuSpec,
-} from "./qemu.ts";
+import { machineFile, NODE_FILES, qemuArguments, qemuFault, type QemuSpec } from "./qemu.ts";
+import { qemuProgram } from "./hardware.ts";
 import { type Uplink, uplinkArguments } from "./switch.ts";
 
 /** The running host process of a cluster and its ports. */
@@ -107,7 +101,7 @@ export async function firstLine(stream: ReadableStream<Uint8Array>, ms: number):
  */
 export async function launchUplink(
   { files }: Pick<Host, "files">,
-  arch: Arch,
+  arch: ArchName,
   uplink: Uplink,
 ): Promise<ProcessRef> {
   return await startInBackground(files, uplink.directory, {

@@ -1,8 +1,9 @@
 /** Options of `cluster create`, and the machines planned from them. */
+import type { ArchName } from "$lib/arch/mod.ts";
 import type { GenerateInput, PatchOperation } from "$lib/config/mod.ts";
 import type { Boot } from "./boot.ts";
 import { addressAfter, type ClusterNetwork, maskOf } from "./network.ts";
-import type { Accelerator, Arch } from "./qemu.ts";
+import type { Accelerator } from "./qemu.ts";
 import type { UserDisk } from "./disks.ts";
 import type { ClusterState, NodeState } from "./state.ts";
 
@@ -19,7 +20,7 @@ export interface CreateOptions {
   readonly name: string;
   /** `<state root>/<name>` */
   readonly directory: string;
-  readonly arch: Arch;
+  readonly arch: ArchName;
   /** `auto` selects the fastest accelerator that works. */
   readonly accelerator: Accelerator | "auto";
   readonly masters: number;

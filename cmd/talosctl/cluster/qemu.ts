@@ -1,28 +1,19 @@
 import { join } from "node:path";
+import { type ArchName, ARCHS } from "$lib/arch/mod.ts";
 import { defaultArguments } from "$lib/cmdline/mod.ts";
 import type { NodeState } from "./state.ts";
 import { cardOptions, type ClusterNetwork, NODE_PORTS, userNetwork } from "./network.ts";
 import { bootFile, switchArguments } from "./switch.ts";
 import { type UserDisk, userDiskFile } from "./disks.ts";
-import { statIfPresent } from "../files.ts";
-import type { HostFiles } from "../host.ts";
+import { type Firmware, HARDWARE } from "./hardware.ts";
 
 /** Accelerator of QEMU. `tcg` is emulation. */
 export type Accelerator = "kvm" | "hvf" | "tcg";
 
-/** CPU architectures of the images. */
-export type Arch = "amd64" | "arm64";
-
 /**
- * CPU model for emulation: the instruction set of Nehalem with the model number of Bonnell. Bonnell has no
- * speculative execution, so the kernel knows that it is not affected by Meltdown. The SHA instructions make
- * containerd unpack images twice as fast; Go uses them only together with AVX. QEMU before 8.2 ignores them.
- * Without RDRAND or UEFI, /init waits until the kernel has collected random numbers.
- */
-export const EMULATED_CPU = "Nehalem,model=28,+avx,+xsave,+xsaveopt,+sha-ni,+rdrand";
-/**
- * `pti=auto` lets the kernel disable page table isolation on this CPU, which would make system calls ten
- * times slower. `tsc=nowatchdog` keeps the TSC as the clock: on a busy host, the kernel would consider it
+ * `pti=auto` on amd64 and `kpti=0` on arm64 disable page table isolation, which the emulated CPUs do
+ * not need, and which would make system calls ten times slower.
+ * `tsc=nowatchdog` keeps the TSC as the clock: on a busy host, the kernel would consider it
  * unstable and use the HPET, which is a slow emulated device. `highres=off` limits timers to 250 Hz: Go programs
  * sleep for 20 µs thousands of times per second, and each context switch is expensive. Kubernetes starts in
  * 150 instead of 210 seconds with it. Without `init_on_free=0`, the flavor `hardened` would first
@@ -31,6 +22,7 @@ export const EMULATED_CPU = "Nehalem,model=28,+avx,+xsave,+xsaveopt,+sha-ni,+rdr
 export const EMULATED_ARGUMENTS: readonly string[] = [
   "init_on_free=0",
   "pti=auto",
+  "kpti=0",
   "tsc=nowatchdog",
   "highres=off",
 ];
@@ -62,12 +54,12 @@ export type QemuBoot =
 /** Settings of a node's QEMU process. */
 export interface QemuSpec {
   readonly node: NodeState;
-  readonly arch: Arch;
+  readonly arch: ArchName;
   readonly accelerator: Accelerator;
   /** Directory of the node's files: disk, console log, sockets. */
   readonly directory: string;
   readonly boot: QemuBoot;
-  /** UEFI firmware, whose variables are copied to the node's directory. Default: a BIOS. */
+  /** UEFI firmware, whose variables are copied to the node's directory. Default: a BIOS, or none on arm64. */
   readonly firmware?: Firmware;
   /** Disk image that the system disk starts as a copy of. Default: it is blank. */
   readonly diskTemplate?: string;
@@ -96,20 +88,14 @@ export const NODE_FILES = {
   plan: "plan.json",
 } as const;
 
-/** Returns the QEMU program for `arch`. */
-export function qemuProgram(arch: Arch): string {
-  return arch === "amd64" ? "qemu-system-x86_64" : "qemu-system-aarch64";
-}
-
 /** Returns the kernel command line of a node. `config` is the URL of its configuration, if there is one. */
 export function nodeCmdline(
-  arch: Arch,
+  arch: ArchName,
   { config, more = [] }: { readonly config?: string; readonly more?: readonly string[] },
 ): string {
-  const console = arch === "amd64" ? "ttyS0" : "ttyAMA0";
   const own = defaultArguments({
     platform: "metal",
-    consoles: [console],
+    consoles: [ARCHS[arch].console],
     ...(config === undefined ? {} : { config }),
   });
   return [...own, ...more].join(" ");
@@ -140,11 +126,11 @@ export function qemuArguments(spec: QemuSpec): string[] {
         `,serial=user-${index + 1}`,
       )
     ),
-    ...(spec.boot.kind === "iso" ? cd(spec.boot.path) : []),
+    ...(spec.boot.kind === "iso" ? cd(spec.arch, spec.boot.path) : []),
     ...["-uuid", node.uuid],
     ...networkArguments(spec),
     ...["-device", "virtio-rng-pci"],
-    ...watchdog(spec.arch),
+    ...["-device", "i6300esb"],
     ...["-chardev", `file,id=console,path=${file("console")},append=on`],
     ...["-serial", "chardev:console"],
     ...["-qmp", `unix:${file("monitor")},server=on,wait=off`],
@@ -162,7 +148,7 @@ export function machineFile({ arch, boot }: Pick<QemuSpec, "arch" | "boot">): st
     `"${text.replaceAll("\\", "\\\\").replaceAll('"', '\\"')}"`;
   return [
     "[machine]",
-    `  type = ${quoted(arch === "amd64" ? "q35" : "virt")}`,
+    ...Object.entries(HARDWARE[arch].machine).map(([key, value]) => `  ${key} = ${quoted(value)}`),
     ...boot.kind !== "kernel" ? [] : [
       `  kernel = ${quoted(boot.kernel)}`,
       `  initrd = ${quoted(boot.initrd)}`,
@@ -200,8 +186,7 @@ function singleMachineNetwork({ node, network, boot }: QemuSpec, bootIndex: stri
 
 function cpuArguments({ accelerator, arch }: QemuSpec): string[] {
   if (accelerator !== "tcg") return ["-accel", accelerator, "-cpu", "host"];
-  const cpu = arch === "amd64" ? EMULATED_CPU : "cortex-a72";
-  return ["-accel", emulation(), "-cpu", cpu];
+  return ["-accel", emulation(), "-cpu", HARDWARE[arch].emulatedCpu];
 }
 
 function disk(id: string, file: string, more = ""): string[] {
@@ -210,13 +195,9 @@ function disk(id: string, file: string, more = ""): string[] {
   return ["-drive", drive, "-device", `virtio-blk-pci,drive=${id}${more}`];
 }
 
-function cd(path: string): string[] {
+function cd(arch: ArchName, path: string): string[] {
   const drive = `if=none,id=cd,format=raw,media=cdrom,readonly=on,file=${escapeCommas(path)}`;
-  return ["-drive", drive, "-device", "ide-cd,drive=cd,bootindex=2"];
-}
-
-function watchdog(arch: Arch): string[] {
-  return arch === "amd64" ? ["-device", "i6300esb"] : [];
+  return ["-drive", drive, ...HARDWARE[arch].cdDrive(0, "drive=cd,bootindex=2")];
 }
 
 /** Escapes commas for the options of QEMU. */
@@ -254,50 +235,4 @@ export function qemuFault(stderr: string): string {
   }
   if (/UNIX socket path .* is too long/i.test(stderr)) return LONG_PATH;
   return stderr.trim().split("\n").at(-1) || "it gave no reason";
-}
-
-/** UEFI firmware: the program, and the template of a new machine's variables. */
-export interface Firmware {
-  readonly code: string;
-  readonly variables: string;
-}
-
-/** Paths in the packages of Debian, Fedora, Arch and Homebrew (both kinds of Mac). */
-const FIRMWARE_PATHS: readonly Firmware[] = [
-  {
-    code: "/usr/share/OVMF/OVMF_CODE_4M.fd",
-    variables: "/usr/share/OVMF/OVMF_VARS_4M.fd",
-  },
-  {
-    code: "/usr/share/edk2/ovmf/OVMF_CODE.fd",
-    variables: "/usr/share/edk2/ovmf/OVMF_VARS.fd",
-  },
-  {
-    code: "/usr/share/edk2/x64/OVMF_CODE.4m.fd",
-    variables: "/usr/share/edk2/x64/OVMF_VARS.4m.fd",
-  },
-  ...["/opt/homebrew", "/usr/local"].map((prefix) => ({
-    code: `${prefix}/share/qemu/edk2-x86_64-code.fd`,
-    variables: `${prefix}/share/qemu/edk2-i386-vars.fd`,
-  })),
-];
-
-/**
- * Returns the firmware of this host.
- *
- * @throws {Error} if there is none; the message says how to install it
- */
-export async function findFirmware(
-  files: HostFiles,
-  places: readonly Firmware[] = FIRMWARE_PATHS,
-): Promise<Firmware> {
-  for (const place of places) {
-    const { code, variables } = place;
-    const found = [code, variables].map((path) => statIfPresent(files, path));
-    if ((await Promise.all(found)).every((info) => info !== undefined)) return place;
-  }
-  throw new Error(
-    "Cannot find UEFI for virtual machines: install OVMF (Debian: apt-get install ovmf, " +
-      "Fedora: dnf install edk2-ovmf, macOS: it comes with brew install qemu)",
-  );
 }

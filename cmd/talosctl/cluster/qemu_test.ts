@@ -1,7 +1,6 @@
 import assert from "node:assert/strict";
 import { DEFAULT_NETWORK, planNetwork } from "./network.ts";
 import {
-  EMULATED_CPU,
   emulation,
   machineFile,
   nodeCmdline,
@@ -9,6 +8,7 @@ import {
   qemuFault,
   type QemuSpec,
 } from "./qemu.ts";
+import { HARDWARE } from "./hardware.ts";
 
 const KERNEL = {
   kind: "kernel",
@@ -49,6 +49,15 @@ Deno.test("qemuArguments() forwards both APIs only on the node's own address", (
   ]);
 });
 
+Deno.test("qemuArguments() gives an arm64 machine a SCSI CD drive and a watchdog", () => {
+  const args = qemuArguments({ ...SPEC, arch: "arm64", boot: { kind: "iso", path: "/a.iso" } });
+  assert.deepEqual(values(args, "-device").filter((device) => /cd|esb/.test(device)), [
+    "virtio-scsi-pci,id=cds",
+    "scsi-cd,bus=cds.0,drive=cd,bootindex=2",
+    "i6300esb",
+  ]);
+});
+
 Deno.test("qemuArguments() gives a single machine the configured network", () => {
   const network = planNetwork({ ...DEFAULT_NETWORK, cidr: "172.20.0.0/16", mtu: 1400 });
   const args = qemuArguments({ ...SPEC, network });
@@ -86,7 +95,7 @@ for (
     {
       boot: { kind: "iso", path: "/a,b.iso" },
       drives: ["if=none,id=cd,format=raw,media=cdrom,readonly=on,file=/a,,b.iso"],
-      devices: ["ide-cd,drive=cd,bootindex=2", "virtio-net-pci,netdev=net"],
+      devices: ["ide-cd,bus=ide.0,drive=cd,bootindex=2", "virtio-net-pci,netdev=net"],
     },
     {
       boot: { kind: "disk", image: "/disk.qcow2" },
@@ -122,7 +131,7 @@ for (
 }
 
 Deno.test("qemuArguments() selects CPU and accelerator", () => {
-  assert.deepEqual(values(qemuArguments(SPEC), "-cpu"), [EMULATED_CPU]);
+  assert.deepEqual(values(qemuArguments(SPEC), "-cpu"), [HARDWARE.amd64.emulatedCpu]);
   assert.deepEqual(values(qemuArguments(SPEC), "-accel"), [emulation()]);
   assert.deepEqual([8e9, 24e9].map(emulation), [
     "tcg,thread=multi",

@@ -1,4 +1,5 @@
 import { join } from "node:path";
+import { ARCHS, findArch, HOST_ARCH } from "$lib/arch/mod.ts";
 import { flag, kebab, UsageError, type Values } from "$lib/cli/mod.ts";
 import { checkEndpoint, type GenerateInput, parsePatch } from "$lib/config/mod.ts";
 import { cacheDirectory } from "$lib/host_cache/mod.ts";
@@ -20,6 +21,9 @@ const ACCELERATORS = ["kvm", "hvf", "tcg"] as const;
 
 /** Default memory in MiB, with and without Kubernetes. */
 const MEMORY = { kubernetes: 4096, bare: 2048 } as const;
+
+/** The files of `deno task image`. */
+const BUILT = { kernel: "dist/vmlinuz-${ARCH}", initramfs: "dist/initramfs-${ARCH}.xz" } as const;
 
 const hidden = { hidden: true } as const;
 
@@ -77,8 +81,10 @@ function isSet(value: boolean | string | readonly string[]): boolean {
 }
 
 const FLAGS = {
-  // The default is not the host's architecture, because all images are for amd64.
-  arch: flag.string("cluster architecture", { fallback: "amd64", choices: ["amd64", "arm64"] }),
+  arch: flag.string("cluster architecture", {
+    fallback: HOST_ARCH.name,
+    choices: Object.keys(ARCHS),
+  }),
   accelerator: flag.string("accelerator of QEMU (auto, kvm, hvf, tcg)", {
     fallback: "auto",
     choices: ["auto", "kvm", "hvf", "tcg"],
@@ -100,7 +106,7 @@ const FLAGS = {
   encryptEphemeral: flag.boolean("enable ephemeral partition encryption"),
   encryptState: flag.boolean("enable state partition encryption"),
   endpoint: flag.string("use endpoint instead of provider defaults"),
-  initrdPath: flag.string("initramfs image to use", { fallback: "dist/initramfs-${ARCH}.xz" }),
+  initrdPath: flag.string("initramfs image to use", { fallback: BUILT.initramfs }),
   inputDir: flag.string("location of pre-generated config files", { short: "i" }),
   installImage: flag.string("the installer image to use", {
     shownFallback: "the installer of this release, or of the tag in $TAG",
@@ -144,9 +150,7 @@ const FLAGS = {
   userDisk: flag.list(
     "list of disks to create for each VM in format: <mount_point1>:<size1>:<mount_point2>:<size2>",
   ),
-  vmlinuzPath: flag.string("the compressed kernel image to use", {
-    fallback: "dist/vmlinuz-${ARCH}",
-  }),
+  vmlinuzPath: flag.string("the compressed kernel image to use", { fallback: BUILT.kernel }),
   wait: flag.boolean("wait for the cluster to be ready before returning", { fallback: true }),
   waitTimeout: flag.duration("timeout to wait for the cluster to be ready", {
     shownFallback: "as long as there is progress",
@@ -180,14 +184,17 @@ export const clusterCreateCommand = command({
     const network = clusterNetwork(flags);
     const { skipKubernetes, skipKubeconfig } = flags;
     const { name, directory } = selectedCluster(session);
-    const arch = flags.arch === "arm64" ? "arm64" : "amd64";
+    const arch = findArch(flags.arch).name;
     const file = (path: string): string => path.replaceAll("${ARCH}", arch);
+    // `deno task image` writes the image of another architecture to a folder of that name.
+    const built = (path: string, usual: string): string =>
+      file(path === usual && arch !== HOST_ARCH.name ? path.replace("/", `/${arch}/`) : path);
     const boot = chooseBoot({
       arch,
       withUefi: flags.withUefi,
       withBootloader: flags.withBootloader,
-      vmlinuzPath: file(flags.vmlinuzPath),
-      initrdPath: file(flags.initrdPath),
+      vmlinuzPath: built(flags.vmlinuzPath, BUILT.kernel),
+      initrdPath: built(flags.initrdPath, BUILT.initramfs),
       isoPath: file(flags.isoPath),
       diskImagePath: file(flags.diskImagePath),
       pxe: flags.pxe,
@@ -263,7 +270,7 @@ const MACHINE_FLAGS = [
 
 /** Returns the name of a given flag that containers cannot follow, or undefined. */
 function machineFlag(flags: Values<typeof FLAGS>): string | undefined {
-  if (flags.arch !== "amd64") return "arch";
+  if (flags.arch !== HOST_ARCH.name) return "arch";
   if (flags.accelerator !== "auto") return "accelerator";
   const name = MACHINE_FLAGS.find((name) => isSet(flags[name] ?? false));
   return name && kebab(name);
@@ -277,8 +284,9 @@ async function printProvisioner(session: Session, flags: Values<typeof FLAGS>, b
   const { chooseAccelerator, kernelOf } = await import("../cluster/accelerator.ts");
   const { chooseProvisioner } = await import("../cluster/containers/choice.ts");
   const { hostFault } = await import("../cluster/containers/host_tools.ts");
-  const kernel = await kernelOf(boot.source, "amd64");
-  const check = { arch: "amd64", kernel, cacheDirectory: cacheDirectory(host.env) } as const;
+  const arch = findArch(flags.arch).name;
+  const kernel = await kernelOf(boot.source, arch);
+  const check = { arch, kernel, cacheDirectory: cacheDirectory(host.env) };
   const { provisioner, note } = await chooseProvisioner({
     nodes: flags.masters + flags.workers,
     needsMachines: machineFlag(flags) !== undefined,

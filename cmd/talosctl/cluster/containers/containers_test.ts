@@ -11,7 +11,7 @@ const FILES: Readonly<Record<string, string>> = {
   "/proc/sys/net/bridge/bridge-nf-call-iptables": "1\n",
 };
 const HOST: HostFacts = {
-  system: "linux-x86_64",
+  system: "linux",
   release: "6.1.0-56-amd64",
   uid: 0,
   hasProgram: () => true,
@@ -23,7 +23,7 @@ Deno.test("hostFault() names what the host lacks, and how to get it", () => {
     read: (path: string) => path.endsWith(end) ? text : FILES[path],
   });
   const cases: [Partial<HostFacts>, RegExp][] = [
-    [{ system: "darwin-aarch64" }, /need Linux on amd64/],
+    [{ system: "darwin" }, /need Linux;/],
     [{ release: "5.4.0-1" }, /need Linux 5\.14 or later/],
     [{ uid: 1000 }, /need root; .* sudo/],
     [{ hasProgram: (name) => name !== "ip" }, /^ip is missing; .*apt-get install iproute2/],

@@ -15,7 +15,7 @@ const OLDEST_LINUX = [5, 14] as const;
 const RUN_MS = 300_000;
 
 export interface HostFacts {
-  /** Such as `linux-x86_64`. */
+  /** Such as `linux`. */
   readonly system: string;
   readonly release: string;
   readonly uid: number | null;
@@ -40,7 +40,7 @@ function thisHost(): HostFacts {
     }
   };
   return {
-    system: `${Deno.build.os}-${Deno.build.arch}`,
+    system: Deno.build.os,
     release: Deno.osRelease(),
     uid: Deno.uid(),
     hasProgram: (name) =>
@@ -54,7 +54,7 @@ export function hostFault(
   { kubernetes }: { readonly kubernetes: boolean },
   { system, release, uid, hasProgram, read }: HostFacts = thisHost(),
 ): string | undefined {
-  if (system !== "linux-x86_64") return "containers need Linux on amd64; use such a host";
+  if (system !== "linux") return "containers need Linux; use such a host";
   const [major = 0, minor = 0] = release.split(".").map((part) => parseInt(part));
   if ((major - OLDEST_LINUX[0] || minor - OLDEST_LINUX[1]) < 0) {
     return `containers need Linux ${OLDEST_LINUX.join(".")} or later; update the kernel`;

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { findFirmware } from "./qemu.ts";
+import { findFirmware } from "./hardware.ts";
 
-Deno.test("findFirmware() returns the first complete pair of files, or says how to install OVMF", async () => {
+Deno.test("findFirmware() returns the first complete pair of files, or names the package", async () => {
   const directory = await Deno.makeTempDir({ prefix: "firmware-test-" });
   try {
     const place = (name: string) => ({
@@ -11,8 +11,9 @@ Deno.test("findFirmware() returns the first complete pair of files, or says how 
     });
     const [half, whole] = [place("half"), place("whole")];
     for (const path of [half.code, whole.code, whole.variables]) await Deno.writeTextFile(path, "");
-    assert.equal(await findFirmware(Deno, [half, whole]), whole);
-    await assert.rejects(findFirmware(Deno, [half]), /install OVMF \(Debian: apt-get install ovmf/);
+    assert.equal(await findFirmware(Deno, "amd64", [half, whole]), whole);
+    await assert.rejects(findFirmware(Deno, "amd64", [half]), /apt-get install ovmf,/);
+    await assert.rejects(findFirmware(Deno, "arm64", [half]), /apt-get install qemu-efi-aarch64,/);
   } finally {
     await Deno.remove(directory, { recursive: true });
   }
