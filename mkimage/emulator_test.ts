@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { isFastQemu } from "./setup.ts";
+import { isFastQemu } from "./emulator.ts";
 
 Deno.test("isFastQemu() accepts QEMU 8.2 and later", () => {
   assert.equal(isFastQemu("QEMU emulator version 7.2.22 (Debian 1:7.2+dfsg-7+deb12u18+b3)"), false);

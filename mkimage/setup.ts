@@ -2,18 +2,17 @@
  * Installs missing programs: Debian packages, which requires root, and pinned versions of Go and QEMU if
  * those of the host are unsuitable. Without root it prints the command to run.
  *
- *     deno task setup [machine] [cluster] [image] [media] [compile] [tests]
+ *     deno task setup [machine] [cluster] [image] [media] [compile] [tests] [cross] [arm64-tests]
  *
- * By default it installs the programs for all purposes.
+ * By default it installs the programs for all purposes but the last two.
  *
  * @module
  */
 import { join } from "node:path";
-import { writeAtomically } from "$lib/host_cache/mod.ts";
+import { ARCHS, HOST_ARCH } from "$lib/arch/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { type Archive, downloadSnapshot, fetchLocked } from "./archives.ts";
+import { EMULATORS, installEmulator } from "./emulator.ts";
 import { hashFile } from "./files.ts";
-import type { Locked } from "./packages.ts";
 import { CACHE } from "./paths.ts";
 import {
   findGo,
@@ -33,8 +32,22 @@ interface Requirement {
   readonly package: string;
 }
 
+const LIBRARIES = `/usr/lib/${HOST_ARCH.triplet}`;
+const OTHER_ARCH = HOST_ARCH === ARCHS.amd64 ? ARCHS.arm64 : ARCHS.amd64;
+
+/** UEFI for the virtual machines of each architecture. */
+const UEFI = {
+  amd64: { probe: "/usr/share/OVMF/OVMF_CODE_4M.fd", package: "ovmf" },
+  arm64: { probe: "/usr/share/AAVMF/AAVMF_CODE.fd", package: "qemu-efi-aarch64" },
+} as const;
+
+/** QEMU does not start a network card without its ROM. */
+const CARD_ROM = { probe: "/usr/lib/ipxe/qemu/efi-virtio.rom", package: "ipxe-qemu" } as const;
+
 const MACHINE: readonly Requirement[] = [
-  { probe: "qemu-system-x86_64", package: "qemu-system-x86" },
+  { probe: `qemu-system-${HOST_ARCH.machine}`, package: EMULATORS[HOST_ARCH.name] },
+  // The package of QEMU for amd64 depends on it.
+  ...HOST_ARCH === ARCHS.arm64 ? [CARD_ROM] : [],
   // These are needed to save and resume machines.
   { probe: "qemu-img", package: "qemu-utils" },
   { probe: "zstd", package: "zstd" },
@@ -53,7 +66,7 @@ const COMPILE: readonly Requirement[] = [
   { probe: "gcc", package: "gcc" },
   { probe: "/usr/include/stdio.h", package: "libc6-dev" },
   { probe: "pkg-config", package: "pkg-config" },
-  { probe: "/usr/lib/x86_64-linux-gnu/libseccomp.a", package: "libseccomp-dev" },
+  { probe: `${LIBRARIES}/libseccomp.a`, package: "libseccomp-dev" },
 ];
 
 const IMAGE: readonly Requirement[] = [
@@ -70,7 +83,7 @@ const MEDIA: readonly Requirement[] = [
   { probe: "xorriso", package: "xorriso" },
   { probe: "osslsigncode", package: "osslsigncode" },
   // For grub-mkimage.
-  { probe: "/usr/lib/x86_64-linux-gnu/libdevmapper.so.1.02.1", package: "libdevmapper1.02.1" },
+  { probe: `${LIBRARIES}/libdevmapper.so.1.02.1`, package: "libdevmapper1.02.1" },
   // For the disk format qcow2.
   { probe: "qemu-img", package: "qemu-utils" },
 ];
@@ -86,7 +99,7 @@ const TESTS: readonly Requirement[] = [
   { probe: "dnsmasq", package: "dnsmasq-base" },
   { probe: "wg", package: "wireguard-tools" },
   { probe: "chronyd", package: "chrony" },
-  { probe: "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1", package: "libfaketime" },
+  { probe: `${LIBRARIES}/faketime/libfaketime.so.1`, package: "libfaketime" },
   { probe: "udevadm", package: "udev" },
   { probe: "python3", package: "python3" },
   { probe: "/usr/lib/python3/dist-packages/pip", package: "python3-pip" },
@@ -100,13 +113,30 @@ const TESTS: readonly Requirement[] = [
   { probe: "sgdisk", package: "gdisk" },
   { probe: "swtpm", package: "swtpm" },
   { probe: "sbverify", package: "sbsigntool" },
-  { probe: "/usr/share/OVMF/OVMF_CODE_4M.fd", package: "ovmf" },
-  { probe: "/usr/lib/ipxe/qemu/efi-virtio.rom", package: "ipxe-qemu" },
+  UEFI[HOST_ARCH.name],
+  CARD_ROM,
+];
+
+const CROSS: readonly Requirement[] = [
+  { probe: `${OTHER_ARCH.triplet}-gcc`, package: `gcc-${OTHER_ARCH.triplet.replace("_", "-")}` },
+  {
+    probe: `/usr/${OTHER_ARCH.triplet}/include/stdio.h`,
+    package: `libc6-dev-${OTHER_ARCH.name}-cross`,
+  },
+  { probe: `qemu-${OTHER_ARCH.machine}-static`, package: "qemu-user-static" },
+];
+
+const ARM64_TESTS: readonly Requirement[] = [
+  { probe: "qemu-system-aarch64", package: EMULATORS.arm64 },
+  UEFI.arm64,
+  CARD_ROM,
+  { probe: "/usr/lib/u-boot/qemu_arm64/u-boot.bin", package: "u-boot-qemu" },
 ];
 
 /**
- * Requirements by purpose: local machines, clusters with Kubernetes, building the image, creating disks and
- * CDs of it, compiling Kubernetes, and tests.
+ * Requirements by purpose: local machines, clusters with Kubernetes, building the image, creating
+ * disks and CDs of it, compiling Kubernetes, tests, building for the other architecture, and tests
+ * with arm64 machines.
  */
 const REQUIREMENTS = {
   machine: MACHINE,
@@ -115,12 +145,16 @@ const REQUIREMENTS = {
   media: MEDIA,
   compile: COMPILE,
   tests: TESTS,
+  cross: CROSS,
+  "arm64-tests": ARM64_TESTS,
 } as const;
 
 /** A purpose of the host. */
 export type Purpose = keyof typeof REQUIREMENTS;
 
 const PURPOSES = Object.keys(REQUIREMENTS) as Purpose[];
+/** Purposes that are set up only if they are named, because few users need their large packages. */
+const OPTIONAL: readonly Purpose[] = ["cross", "arm64-tests"];
 
 /** Programs that download and unpack Go if the host has another version. */
 const GO_DOWNLOAD: readonly Requirement[] = [
@@ -150,7 +184,8 @@ export async function setUp(
   await installPackages(needed, say);
   if (needsGo) await installGo(say);
   const emulates = purposes.some((purpose) => ["machine", "cluster", "tests"].includes(purpose));
-  if (emulates) await installEmulator(say);
+  if (emulates) await installEmulator(HOST_ARCH, say);
+  if (purposes.includes("arm64-tests")) await installEmulator(ARCHS.arm64, say);
 }
 
 /** Installs the missing packages. @throws {Error} with the command to run, if that needs root */
@@ -233,13 +268,14 @@ async function unpackGo(directory: string): Promise<void> {
   if (proxy === undefined) {
     throw new Error(`Cannot download Go ${GO.version}: GOPROXY has no URL; install that version`);
   }
-  const version = `v0.0.1-go${GO.version}.linux-amd64`;
+  const version = `v0.0.1-go${GO.version}.linux-${HOST_ARCH.name}`;
   const url = `${proxy}/golang.org/toolchain/@v/${version}.zip`;
   const archive = join(directory, "go.zip");
   await run("curl", ["-fsSL", "--retry", "3", "-o", archive, url]);
   const { sha256 } = await hashFile(archive);
-  if (sha256 !== GO.sha256) {
-    throw new Error(`Cannot use Go ${GO.version}: its SHA-256 is ${sha256}, not ${GO.sha256}`);
+  const expected = GO.sha256[HOST_ARCH.name];
+  if (sha256 !== expected) {
+    throw new Error(`Cannot use Go ${GO.version}: its SHA-256 is ${sha256}, not ${expected}`);
   }
   await run("python3", ["-m", "zipfile", "-e", archive, directory]);
   await Deno.remove(archive);
@@ -321,95 +357,6 @@ export function lockHolder(stderr: string): string | undefined {
   return name ? `process ${pid} (${name})` : `process ${pid}`;
 }
 
-/** The first QEMU that emulates the SHA instructions, which speed up unpacking images the most. */
-const FAST_QEMU = [8, 2] as const;
-
-const QEMU_VERSION = "1:10.0.2+ds-2+deb13u1~bpo12+1";
-/** Packages of bookworm-backports, and their files in the archive. */
-const QEMU_PACKAGES: Readonly<Record<string, Locked & { readonly file: string }>> = {
-  "qemu-system-x86": {
-    version: QEMU_VERSION,
-    sha256: "4a6b1856c8b0d7df4ff8e70249e12c473ccf8d516aadb4ae14d3d938faed0c65",
-    file: "q/qemu/qemu-system-x86_10.0.2+ds-2+deb13u1~bpo12+1_amd64.deb",
-  },
-  "qemu-system-data": {
-    version: QEMU_VERSION,
-    sha256: "2d831088187087013b3fcbd19bdfb955b182a2d5a08f6dafa0ad1c6d2007fb4e",
-    file: "q/qemu/qemu-system-data_10.0.2+ds-2+deb13u1~bpo12+1_all.deb",
-  },
-  seabios: {
-    version: "1.16.3-2~bpo12+1",
-    sha256: "48390d0a534c66d11789e39518aa219773a9d3677b29fe1af8799dfb563ec713",
-    file: "s/seabios/seabios_1.16.3-2~bpo12+1_all.deb",
-  },
-};
-
-/** Backports, which apt does not use by default. Replaced versions come from snapshot.debian.org. */
-const BACKPORTS: Archive = {
-  name: "debian",
-  async download(name, version, directory) {
-    const url = `http://deb.debian.org/debian/pool/main/${QEMU_PACKAGES[name]!.file}`;
-    const response = await fetch(url, { signal: AbortSignal.timeout(60_000) });
-    if (response.ok && response.body) {
-      await Deno.writeFile(join(directory, `${name}.deb`), response.body);
-      return `${name}.deb`;
-    }
-    await response.body?.cancel();
-    const file = await downloadSnapshot(name, version, directory);
-    if (file === undefined) throw new Error(`${url} responds with HTTP status ${response.status}`);
-    return file;
-  },
-};
-
-/** Returns whether the output of `qemu-system-x86_64 --version` is new enough to be used as it is. */
-export function isFastQemu(text: string): boolean {
-  const [, major = "0", minor = "0"] = /version (\d+)\.(\d+)/.exec(text) ?? [];
-  return Number(major) > FAST_QEMU[0] ||
-    (Number(major) === FAST_QEMU[0] && Number(minor) >= FAST_QEMU[1]);
-}
-
-/**
- * Unpacks the newer QEMU into the cache if the host's is old. `hostPath` returns a PATH with it. Continues with
- * the host's QEMU when this fails, because that only takes longer.
- */
-async function installEmulator(say: (line: string) => void): Promise<void> {
-  if (Deno.build.os !== "linux" || Deno.build.arch !== "x86_64") return;
-  const directory = join(CACHE, "qemu-10.0.2");
-  const isUnpacked = () => Deno.stat(directory).then(() => true, () => false);
-  if (await isUnpacked()) return;
-  if (isFastQemu(await run("qemu-system-x86_64", ["--version"]).catch(() => ""))) return;
-  try {
-    await unpackIntoCache({
-      directory,
-      lock: "qemu",
-      isPresent: isUnpacked,
-      async unpack(work) {
-        say("unpacking QEMU 10.0.2, which emulates faster than the QEMU of this host");
-        await unpackEmulator(work);
-      },
-    });
-  } catch (error) {
-    say(`using the QEMU of this host, which emulates slower: ${messageOf(error)}`);
-  }
-}
-
-async function unpackEmulator(directory: string): Promise<void> {
-  for (const [name, locked] of Object.entries(QEMU_PACKAGES)) {
-    await run("dpkg-deb", ["-x", await fetchLocked(BACKPORTS, name, locked, CACHE), directory]);
-  }
-  const program = join(directory, "bin", "qemu-system-x86_64");
-  await Deno.mkdir(join(directory, "bin"));
-  // The program looks for firmware in the directories of the package. Network cards use the host's.
-  const script = `#!/bin/sh
-root=$(dirname "$(dirname "$0")")/usr
-exec "$root/bin/qemu-system-x86_64" -L "$root/share/qemu" -L "$root/share/seabios" \\
-  -L /usr/share/qemu -L /usr/lib/ipxe/qemu "$@"
-`;
-  await writeAtomically(program, script, 0o755);
-  // Fails if the host lacks a library.
-  await run(program, ["--version"]);
-}
-
 // At the end of the file, because setUp() needs all constants above.
 if (import.meta.main) {
   const unknown = Deno.args.find((word) => !PURPOSES.includes(word as Purpose));
@@ -419,7 +366,9 @@ if (import.meta.main) {
         `Cannot set up for "${unknown}": it must be one of ${PURPOSES.join(", ")}`,
       );
     }
-    const purposes = Deno.args.length > 0 ? Deno.args as Purpose[] : PURPOSES;
+    const purposes = Deno.args.length > 0
+      ? Deno.args as Purpose[]
+      : PURPOSES.filter((purpose) => !OPTIONAL.includes(purpose));
     await setUp(purposes, print);
     print(`this host has what it needs for ${purposes.join(", ")}`);
   } catch (error) {

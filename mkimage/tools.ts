@@ -201,11 +201,14 @@ export async function unpackIntoCache(
 
 /**
  * The only Go that compiles our components, so that the image does not depend on the host. The
- * SHA-256 is that of the module golang.org/toolchain for x86-64 Linux.
+ * hashes are those of the module golang.org/toolchain for Linux.
  */
 export const GO = {
   version: "1.26.8",
-  sha256: "30c2b1bf7dcc88d3eb0a1364e47ddd9128edb3110a30e8a0ef61cd5856b31de7",
+  sha256: {
+    amd64: "30c2b1bf7dcc88d3eb0a1364e47ddd9128edb3110a30e8a0ef61cd5856b31de7",
+    arm64: "02b36b6787b3ac767668f630e2998df45a3b1f9ffee08d1bf3ef6487cd658d99",
+  },
 } as const;
 
 /** A Go toolchain. */
