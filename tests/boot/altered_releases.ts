@@ -31,8 +31,9 @@ export async function brokenInstaller(
   broken: Broken,
   tag: string,
   output: string,
+  image = DIST,
 ): Promise<BuiltImage> {
-  const release = await renamed(tag);
+  const release = await renamed(tag, image);
   return await pack(release, await brokenInitramfs(broken, release), output);
 }
 
@@ -44,14 +45,19 @@ export async function renamedInstaller(
   tag: string,
   output: string,
   secureBoot?: SecureBootKey,
+  image = DIST,
 ): Promise<BuiltImage> {
-  const release = await renamed(tag, secureBoot);
+  const release = await renamed(tag, image, secureBoot);
   return await pack(release, release.initramfs, output);
 }
 
-async function renamed(version: string, secureBoot?: SecureBootKey): Promise<Release> {
+async function renamed(
+  version: string,
+  image: string,
+  secureBoot?: SecureBootKey,
+): Promise<Release> {
   const lock = parseLock(await Deno.readTextFile(LOCK_FILE));
-  const release = await readRelease({ image: DIST, cache: CACHE, lock, secureBoot, say: () => {} });
+  const release = await readRelease({ image, cache: CACHE, lock, secureBoot, say: () => {} });
   return { ...release, manifest: { ...release.manifest, version } };
 }
 

@@ -1,15 +1,18 @@
 /** Declares boot tests: skipped with a reason if the host cannot run them, and selected by size. */
+import { HOST_ARCH } from "$lib/arch/mod.ts";
+import { qemuProgram } from "../../cmd/talosctl/cluster/hardware.ts";
 
 /** Returns why this host cannot boot the image, or undefined if it can. */
 function missing(): string | undefined {
+  const qemu = qemuProgram(HOST_ARCH.name);
   try {
-    new Deno.Command("qemu-system-x86_64", {
+    new Deno.Command(qemu, {
       args: ["--version"],
       stdout: "null",
       stderr: "null",
     }).outputSync();
   } catch {
-    return "qemu-system-x86_64 is not installed";
+    return `${qemu} is not installed`;
   }
   return imageSkipReason();
 }

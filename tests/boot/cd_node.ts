@@ -11,6 +11,7 @@ import {
   builtManifest,
   DIST,
   EVENT_MS,
+  imageArch,
   type Node,
   type NodeOptions,
   startNode,
@@ -39,7 +40,8 @@ export interface CdNode extends AsyncDisposable {
 
 /** Options of `startCdNode`. */
 export interface CdNodeOptions
-  extends Pick<NodeOptions, "args" | "adapters" | "memoryMib" | "ports" | "config" | "disks"> {
+  extends
+    Pick<NodeOptions, "args" | "adapters" | "image" | "memoryMib" | "ports" | "config" | "disks"> {
   /** Kernel arguments of the CD. */
   readonly cdArguments?: readonly string[];
   /** Size of the disk. Default: 3 GiB. */
@@ -58,17 +60,20 @@ export async function startCdNode(
   const { kernelArguments = [], cdArguments = [], sizeBytes = DISK_BYTES, ...more } = options;
   const { change, config: prepare, ...machine } = more;
   await using started = new AsyncDisposableStack();
-  const { version: tag } = await builtManifest();
-  const images = { [tag]: await installerOf(DIST, join(directory, "this")) };
+  const { image = DIST } = options;
+  const arch = await imageArch(image);
+  const { version: tag } = await builtManifest(image);
+  const images = { [tag]: await installerOf(image, join(directory, "this")) };
   const registry = started.use(serveInstallers(images));
-  const [disk, cd] = [join(directory, "disk.raw"), await makeCd(directory, cdArguments)];
+  const [disk, cd] = [join(directory, "disk.raw"), await makeCd(directory, cdArguments, image)];
   await blankDisk(disk, sizeBytes);
   let config = "";
   const node = started.use(
     await startNode({
       disks: [disk],
       cds: [cd],
-      firmware: await testFirmware(directory),
+      arch,
+      firmware: await testFirmware(directory, "uefi", arch),
       memoryMib: 2048,
       ...machine,
       config(text) {

@@ -1,6 +1,8 @@
 /** Creates disk images of the built image, and the firmware to boot them. */
 import { join } from "node:path";
+import { type Arch, HOST_ARCH } from "$lib/arch/mod.ts";
 import { type BlockFile, openBlockFile, readGpt } from "$lib/disk/mod.ts";
+import { findFirmware, type Firmware } from "../../cmd/talosctl/cluster/hardware.ts";
 import { EMULATED_ARGUMENTS } from "../../cmd/talosctl/cluster/qemu.ts";
 import type { SecureBootKey } from "../../mkimage/assets/authenticode.ts";
 import { buildDisk } from "../../mkimage/assets/disk.ts";
@@ -9,18 +11,14 @@ import { parseLock } from "../../mkimage/packages.ts";
 import { CACHE, LOCK_FILE } from "../../mkimage/paths.ts";
 import { isOnPath } from "../../mkimage/tools.ts";
 import { DIST } from "./node.ts";
-import type { Firmware } from "./vm.ts";
-
-/** Directory of Debian's OVMF package, the UEFI firmware for virtual machines. */
-const OVMF = "/usr/share/OVMF";
 
 /** Returns why this host cannot boot disks, or undefined if it can. */
-export async function diskSkipReason(): Promise<string | undefined> {
+export async function diskSkipReason(arch = HOST_ARCH): Promise<string | undefined> {
   for (const program of ["mkfs.vfat", "mcopy", "xorriso"]) {
     if (!await isOnPath(program)) return `${program} is not installed`;
   }
-  const found = await Deno.stat(`${OVMF}/OVMF_CODE_4M.fd`).catch(() => undefined);
-  return found ? undefined : "OVMF is not installed";
+  const found = await findFirmware(Deno, arch.name).catch(() => undefined);
+  return found ? undefined : `UEFI for ${arch.name} is not installed`;
 }
 
 /** Size of the disk image. `makeDisk` extends the file, as if the image were written to a larger disk. */
@@ -60,10 +58,11 @@ export async function makeDisk(
 export async function makeCd(
   directory: string,
   extraArguments: readonly string[] = [],
+  image = DIST,
 ): Promise<string> {
   const output = join(directory, "node.iso");
   await buildIso({
-    image: DIST,
+    image,
     output,
     extraArguments: [...extraArguments, ...EMULATED_ARGUMENTS],
     lock: parseLock(await Deno.readTextFile(LOCK_FILE)),
@@ -92,19 +91,21 @@ export async function openPartition(
 }
 
 /** Returns firmware with default variables. */
-export async function freshFirmware(directory: string): Promise<Firmware> {
+export async function freshFirmware(directory: string, arch: Arch = HOST_ARCH): Promise<Firmware> {
   const variables = join(directory, "variables.fd");
-  await Deno.copyFile(`${OVMF}/OVMF_VARS_4M.fd`, variables);
-  return { code: `${OVMF}/OVMF_CODE_4M.fd`, variables };
+  const { code, variables: template } = await findFirmware(Deno, arch.name);
+  await Deno.copyFile(template, variables);
+  return { code, variables };
 }
 
-/** Returns the firmware that TEST_FIRMWARE names, or else `usual`. */
+/** Returns the firmware that TEST_FIRMWARE names, or else `usual`. Only amd64 has a BIOS. */
 export async function testFirmware(
   directory: string,
   usual: "uefi" | "bios" = "uefi",
+  arch: Arch = HOST_ARCH,
 ): Promise<Firmware | "bios"> {
   const name = Deno.env.get("TEST_FIRMWARE") ?? usual;
-  if (name === "uefi") return await freshFirmware(directory);
+  if (name === "uefi" || arch.name !== "amd64") return await freshFirmware(directory, arch);
   if (name === "bios") return name;
   throw new Error(`Cannot use TEST_FIRMWARE=${name}: it must be uefi or bios`);
 }

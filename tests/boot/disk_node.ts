@@ -7,10 +7,20 @@ import type { SecureBootKey } from "../../mkimage/assets/authenticode.ts";
 import { blankDisk } from "./disks.ts";
 import { makeDisk, testFirmware } from "./disk_image.ts";
 import { mirrorInstallers, serveInstallers } from "./installers.ts";
-import { BOOT_MS, EVENT_MS, type Node, type NodeOptions, startNode, until } from "./node.ts";
+import {
+  BOOT_MS,
+  DIST,
+  EVENT_MS,
+  imageArch,
+  type Node,
+  type NodeOptions,
+  startNode,
+  until,
+} from "./node.ts";
 import { findSaved, restoreDisks, saveNode } from "./saved_node.ts";
 import { secureMachine, snakeoilKey } from "./secure_firmware.ts";
 import { Talosctl } from "./talosctl.ts";
+import type { VmFirmware } from "./vm.ts";
 
 /** Console output at the end of a boot. */
 export const BOOTED = /(?<!re)boot sequence: done/;
@@ -43,6 +53,8 @@ export interface DiskNodeOptions
   readonly secureBoot?: boolean;
   /** The firmware, unless TEST_FIRMWARE is set. Default: UEFI. */
   readonly usualFirmware?: "uefi" | "bios";
+  /** Another firmware, such as U-Boot. */
+  readonly firmware?: VmFirmware;
   /** Changes the disk before the first boot. */
   readonly beforeBoot?: (disk: string) => Promise<void>;
   /** Called while the machine is in maintenance mode. */
@@ -62,11 +74,14 @@ export async function startDiskNode(
   options: DiskNodeOptions,
 ): Promise<DiskNode> {
   const { sizeBytes, kernelArguments, secureBoot = false, moreDisks = [] } = options;
+  const arch = await imageArch(options.image ?? DIST);
   const { firmware, args = [] } = secureBoot
     ? await secureMachine(directory)
-    : { firmware: await testFirmware(directory, options.usualFirmware) };
+    : { firmware: options.firmware ?? await testFirmware(directory, options.usualFirmware, arch) };
   // The file with the firmware's variables must be saved like a disk.
-  const variables = firmware === "bios" ? [] : [firmware!.variables];
+  const variables = typeof firmware === "object" && "variables" in firmware
+    ? [firmware.variables]
+    : [];
   const savedKey = [
     ...["disk node", sizeBytes, kernelArguments],
     ...[moreDisks.length, variables.length, `${options.config}`],
@@ -88,6 +103,7 @@ export async function startDiskNode(
     await startNode({
       disks: [disk, ...moreDisks],
       cds: options.cds ?? [],
+      arch,
       firmware: firmware!,
       args,
       saved,

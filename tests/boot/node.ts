@@ -6,6 +6,7 @@
  */
 import { fileURLToPath } from "node:url";
 import { type Client, createClient } from "@connectrpc/connect";
+import { type Arch, findArch, HOST_ARCH } from "$lib/arch/mod.ts";
 import { defaultArguments, KernelCmdline } from "$lib/cmdline/mod.ts";
 import { createAdminIdentity, createSecrets, generateConfigs } from "$lib/config/mod.ts";
 import { type Manifest, parseManifest } from "$lib/image/mod.ts";
@@ -21,13 +22,18 @@ import { Vm, type VmOptions } from "./vm.ts";
 export const DIST = fileURLToPath(new URL("../../dist/", import.meta.url));
 /** Flags of `cluster create` to boot a kernel that QEMU loads. */
 export const KERNEL_FLAGS = [
-  ...["--vmlinuz-path", `${DIST}vmlinuz-amd64`],
-  ...["--initrd-path", `${DIST}initramfs-amd64.xz`],
+  ...["--vmlinuz-path", `${DIST}vmlinuz-${HOST_ARCH.name}`],
+  ...["--initrd-path", `${DIST}initramfs-${HOST_ARCH.name}.xz`],
 ] as const;
 
-/** Returns the manifest of the built image. */
-export async function builtManifest(): Promise<Manifest> {
-  return parseManifest(await Deno.readTextFile(`${DIST}manifest.json`));
+/** Returns the manifest of the image in a directory. */
+export async function builtManifest(image = DIST): Promise<Manifest> {
+  return parseManifest(await Deno.readTextFile(`${image}/manifest.json`));
+}
+
+/** Returns the architecture of the image in a directory. */
+export async function imageArch(image: string): Promise<Arch> {
+  return findArch(JSON.parse(await Deno.readTextFile(`${image}/manifest.json`)).arch);
 }
 
 /** Options of `startNode`. */
@@ -106,16 +112,17 @@ export async function startNode(options: NodeOptions = {}): Promise<Node> {
   );
   const identity = { ...made, configPort: server.addr.port };
   const directory = await Deno.makeTempDir({ prefix: "boot-test-" });
-  const image = options.image ?? DIST;
+  const { image = DIST, arch = HOST_ARCH } = options;
   if (saved) await Deno.writeTextFile(`${directory}/console.log`, saved.console);
   const vm = Vm.start({
-    kernel: `${image}/vmlinuz-amd64`,
-    initrd: `${image}/initramfs-amd64.xz`,
+    kernel: `${image}/vmlinuz-${arch.name}`,
+    initrd: `${image}/initramfs-${arch.name}.xz`,
     forwards: [50000, ...options.ports ?? []].map((port) => ({ address, port, guestPort: port })),
     ...options,
     args: [...options.args ?? [], ...saved ? incoming(saved.directory) : []],
     directory,
     cmdline: cmdline(
+      arch,
       `${options.network?.host ?? "10.0.2.2"}:${server.addr.port}`,
       options.arguments ?? [],
     ),
@@ -172,12 +179,12 @@ async function newIdentity({ config: change }: NodeOptions): Promise<Identity> {
 }
 
 /** Returns the kernel command line. Arguments in `extra` replace default ones with the same key. */
-function cmdline(configServer: string, extra: readonly string[]): string {
+function cmdline(arch: Arch, configServer: string, extra: readonly string[]): string {
   const keys = new Set(KernelCmdline.parse(extra.join(" ")).args.map(({ key }) => key));
   const defaults = defaultArguments({
     platform: "metal",
     config: `http://${configServer}/config.yaml`,
-    consoles: ["ttyS0"],
+    consoles: [arch.console],
   }).concat(EMULATED_ARGUMENTS);
   const kept = defaults.filter((argument) => !keys.has(argument.split("=")[0] ?? ""));
   return [...kept, ...extra].join(" ");

@@ -5,7 +5,14 @@
  * @module
  */
 import { join } from "node:path";
-import { EMULATED_CPU, emulation } from "../../cmd/talosctl/cluster/qemu.ts";
+import { type Arch, HOST_ARCH } from "$lib/arch/mod.ts";
+import {
+  type Firmware,
+  HARDWARE,
+  machineOption,
+  qemuProgram,
+} from "../../cmd/talosctl/cluster/hardware.ts";
+import { emulation } from "../../cmd/talosctl/cluster/qemu.ts";
 import { monitorCommand } from "../../cmd/talosctl/cluster/saved_machine.ts";
 
 /** A disk with a serial number, which tells the node which volume it is for. */
@@ -18,11 +25,13 @@ export interface VirtualDisk {
 export interface VmOptions {
   /** Directory for the console log and the monitor socket. The caller removes it. */
   readonly directory: string;
+  /** Default: that of this host. */
+  readonly arch?: Arch;
   readonly kernel: string;
   readonly initrd: string;
   readonly cmdline: string;
-  /** UEFI or a BIOS, which boots from the disks instead of the kernel above. */
-  readonly firmware?: Firmware | "bios";
+  /** Boots from the disks instead of the kernel above. */
+  readonly firmware?: VmFirmware;
   /** URL of a script for iPXE in the network card, which is booted instead of the kernel above. */
   readonly netboot?: string;
   /** CD images. With `firmware`, the first one is booted if no disk is bootable. */
@@ -43,11 +52,8 @@ export interface VmOptions {
   readonly wrapper?: readonly string[];
 }
 
-/** Firmware of a virtual machine, and the file for its variables. */
-export interface Firmware {
-  readonly code: string;
-  readonly variables: string;
-}
+/** UEFI with the file for its variables, a BIOS, or a program such as U-Boot. */
+export type VmFirmware = Firmware | "bios" | { readonly rom: string };
 
 /** CPUs of a machine. The test runner sets this to 1 if it runs several machines at the same time. */
 const CPUS = Number(Deno.env.get("TEST_MACHINE_CPUS") ?? 2);
@@ -71,6 +77,7 @@ export class Vm implements AsyncDisposable {
   /** Starts QEMU. It runs until the machine powers off or is disposed. */
   static start(options: VmOptions): Vm {
     const { directory, forwards = [], disks = [], cds = [], netboot } = options;
+    const arch = (options.arch ?? HOST_ARCH).name;
     const network = forwards
       .map(({ address, port, guestPort }) => `,hostfwd=tcp:${address}:${port}-:${guestPort}`)
       .concat(netboot === undefined ? [] : [`,bootfile=${netboot}`])
@@ -80,8 +87,8 @@ export class Vm implements AsyncDisposable {
     const firstCd = 1 + disks.length;
     const card = netboot === undefined ? "" : `,bootindex=${firstCd + cds.length}`;
     const args = [
-      ...["-nodefaults", "-no-user-config", "-display", "none", "-machine", "q35"],
-      ...["-accel", emulation(), "-cpu", EMULATED_CPU],
+      ...["-nodefaults", "-no-user-config", "-display", "none", "-machine", machineOption(arch)],
+      ...["-accel", emulation(), "-cpu", HARDWARE[arch].emulatedCpu],
       ...["-smp", String(options.cpus ?? CPUS), "-m", String(options.memoryMib ?? 1024)],
       ...startArguments(options),
       ...["-chardev", `file,id=console,path=${join(directory, "console.log")},append=on`],
@@ -104,11 +111,11 @@ export class Vm implements AsyncDisposable {
       }),
       ...cds.flatMap((path, i) => [
         ...["-drive", `file=${path},format=raw,if=none,id=cd${i},media=cdrom,readonly=on`],
-        ...["-device", `ide-cd,drive=cd${i},bus=ide.${i},bootindex=${firstCd + i}`],
+        ...HARDWARE[arch].cdDrive(i, `drive=cd${i},bootindex=${firstCd + i}`),
       ]),
       ...options.args ?? [],
     ];
-    const [program, ...rest] = [...options.wrapper ?? [], "qemu-system-x86_64", ...args];
+    const [program, ...rest] = [...options.wrapper ?? [], qemuProgram(arch), ...args];
     const process = new Deno.Command(program!, {
       args: rest,
       stdin: "null",
@@ -183,6 +190,7 @@ function startArguments({ firmware, netboot, kernel, initrd, cmdline }: VmOption
   if (!firmware) {
     return netboot ? [] : ["-kernel", kernel, "-initrd", initrd, "-append", cmdline];
   }
+  if ("rom" in firmware) return ["-bios", firmware.rom];
   const flash = "if=pflash,format=raw";
   return [
     ...["-drive", `${flash},unit=0,readonly=on,file=${firmware.code}`],
