@@ -6,7 +6,7 @@ import { developmentKeys } from "../keys.ts";
 import type { Lock } from "../packages.ts";
 import type { BuiltImage } from "../oci/build.ts";
 import { CACHE, DIST, KEY_DIR } from "../paths.ts";
-import { fillRegistry, RegistryClient, registryUrl } from "../registry/client.ts";
+import { fillRegistry, openRegistry, registryUrl } from "../registry/client.ts";
 import { serveBuilt } from "../registry/cluster_images.ts";
 import { imageTable, print, progress, sizeTable } from "../output.ts";
 import { buildStamp } from "../bundle.ts";
@@ -161,11 +161,9 @@ async function pushIfRequested(
     print(`Pushed ${built.name} to ${endpoint}`);
   }
   if (values.to) {
-    const ca = values.ca ? await Deno.readTextFile(values.ca) : undefined;
-    const endpoint = registryUrl(values.to);
-    using client = new RegistryClient(endpoint, ca);
+    using client = await openRegistry(values.to, values.ca);
     await fillRegistry(client, [built], progress());
-    print(`Pushed ${built.name} to ${endpoint}`);
+    print(`Pushed ${built.name} to ${client.endpoint}`);
   }
 }
 

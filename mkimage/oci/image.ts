@@ -138,8 +138,7 @@ export class OciLayout {
   /** Adds an image from another layout. Copies its files only if they cannot be linked. */
   async link(name: string, from: OciLayout, manifest: Descriptor): Promise<void> {
     await this.#makeBlobDirectory();
-    const { config, layers } = await from.manifest(manifest);
-    for (const { digest } of [manifest, config, ...layers]) {
+    for (const { digest } of await from.contents(manifest)) {
       await Deno.link(from.path(digest), this.path(digest)).catch(async (error) => {
         if (error instanceof Deno.errors.AlreadyExists) return;
         // The other directory is on another filesystem, for example a USB stick.
@@ -151,6 +150,19 @@ export class OciLayout {
 
   async manifest({ digest }: Descriptor): Promise<ImageManifest> {
     return JSON.parse(await Deno.readTextFile(this.path(digest)));
+  }
+
+  /** Returns the images of an index, or the layers and the configuration of an image. */
+  async parts({ digest }: Descriptor): Promise<Descriptor[]> {
+    const { manifests, layers, config } = JSON.parse(await Deno.readTextFile(this.path(digest)));
+    return manifests ?? [...layers, config];
+  }
+
+  /** Returns an image or an index, and all that it refers to. */
+  async contents(top: Descriptor): Promise<Descriptor[]> {
+    const parts = await this.parts(top);
+    if (top.mediaType !== MEDIA.index) return [top, ...parts];
+    return [top, ...(await Promise.all(parts.map((part) => this.contents(part)))).flat()];
   }
 
   async #makeBlobDirectory(): Promise<void> {

@@ -1,8 +1,13 @@
 import { type Descriptor, MEDIA, type OciLayout, splitImageName } from "../oci/image.ts";
 import type { BuiltImage } from "../oci/build.ts";
+import { authorize, type Credentials, findCredentials } from "./login.ts";
 
-/** Timeout of a request. The largest layers have about 100 MB. */
+/** Timeout of a request, without the time to send its body. */
 const DEADLINE_MS = 300_000;
+/** 1 Mbit/s. The layer of an installer has 250 MB. */
+const SLOWEST_BYTES_PER_MS = 125;
+
+const LOG_IN = 'run "docker login", or set REGISTRY_USERNAME and REGISTRY_PASSWORD';
 
 /** Loopback addresses. Go programs never use a proxy for them, but Deno does. */
 const LOOPBACK = "localhost,127.0.0.0/8,::1";
@@ -23,27 +28,48 @@ export function httpClient(caCerts: string[]): Deno.HttpClient {
  * @throws {TypeError} if it is not an HTTP or HTTPS URL, for example `10.0.0.2:5000`
  */
 export function registryUrl(text: string): string {
+  // Other users can read the arguments of a process.
+  if (text.includes("@")) {
+    throw new TypeError(`Cannot push to a URL with a user or a password: ${LOG_IN}`);
+  }
   if (/^https?:$/.test(URL.parse(text)?.protocol ?? "")) return text.replace(/\/+$/, "");
   throw new TypeError(`Cannot push to "${text}": write a URL such as http://10.0.0.2:5000`);
+}
+
+/** Returns a client with the user's login for the registry. `caFile` has a CA to trust. */
+export async function openRegistry(url: string, caFile?: string): Promise<RegistryClient> {
+  const endpoint = registryUrl(url);
+  const ca = caFile ? await Deno.readTextFile(caFile) : undefined;
+  return new RegistryClient(endpoint, ca, await findCredentials(new URL(endpoint).host));
+}
+
+interface RequestOptions {
+  readonly headers?: Record<string, string>;
+  readonly body?: Uint8Array<ArrayBuffer>;
 }
 
 /** Client for the HTTP API of a container registry. */
 export class RegistryClient implements Disposable {
   readonly #http: Deno.HttpClient;
+  readonly #credentials: Credentials | undefined;
+  /** The `Authorization` header by repository. */
+  readonly #logins = new Map<string, string>();
 
-  /** `endpoint` is `https://host:port`. `ca` is a PEM certificate to trust in addition to the public CAs. */
-  constructor(readonly endpoint: string, ca?: string) {
+  /** `endpoint` is `https://host:port`. `ca` is a PEM certificate to trust besides public CAs. */
+  constructor(readonly endpoint: string, ca?: string, credentials?: Credentials) {
     this.#http = httpClient(ca ? [ca] : []);
+    this.#credentials = credentials;
   }
 
   [Symbol.dispose](): void {
     this.#http.close();
   }
 
-  /** Returns whether a registry responds at the endpoint. */
+  /** Returns whether a registry without a login responds at the endpoint. */
   async answers(): Promise<boolean> {
     try {
-      const answer = await this.#request("GET", "/v2/", { deadlineMs: 5_000 });
+      const signal = AbortSignal.timeout(5_000);
+      const answer = await fetch(`${this.endpoint}/v2/`, { client: this.#http, signal });
       await answer.body?.cancel();
       return answer.ok;
     } catch {
@@ -53,8 +79,9 @@ export class RegistryClient implements Disposable {
 
   /** Returns the digest of a tag, or undefined if there is no such tag. */
   async digestOf(repository: string, tag: string): Promise<string | undefined> {
-    const answer = await this.#request("HEAD", `/v2/${repository}/manifests/${tag}`, {
-      headers: { accept: `${MEDIA.manifest}, ${MEDIA.dockerManifest}` },
+    const accept = [MEDIA.manifest, MEDIA.dockerManifest, MEDIA.index].join(", ");
+    const answer = await this.#request("HEAD", repository, `manifests/${tag}`, {
+      headers: { accept },
     });
     await answer.body?.cancel();
     if (answer.status === 404) return undefined;
@@ -62,15 +89,24 @@ export class RegistryClient implements Disposable {
     return answer.headers.get("docker-content-digest") ?? undefined;
   }
 
-  /** Pushes an image from a layout. Skips parts that the registry already has. */
+  /** Starts an upload and cancels it. @throws {Error} if this client may not push */
+  async checkAccess(repository: string): Promise<void> {
+    const answer = await this.#request("DELETE", repository, await this.#startUpload(repository));
+    // Registries that refuse this remove the empty upload later.
+    await answer.body?.cancel();
+  }
+
+  /** Pushes an image or an index from a layout. Skips layers that the registry already has. */
   async push(
     layout: OciLayout,
     manifest: Descriptor,
     { repository, tag }: { readonly repository: string; readonly tag: string },
   ): Promise<void> {
-    const { config, layers } = await layout.manifest(manifest);
-    for (const part of [...layers, config]) await this.#pushBlob(layout, part, repository);
-    const answer = await this.#request("PUT", `/v2/${repository}/manifests/${tag}`, {
+    for (const part of await layout.parts(manifest)) {
+      if (manifest.mediaType !== MEDIA.index) await this.#pushBlob(layout, part, repository);
+      else await this.push(layout, part, { repository, tag: part.digest });
+    }
+    const answer = await this.#request("PUT", repository, `manifests/${tag}`, {
       headers: { "content-type": manifest.mediaType },
       body: await Deno.readFile(layout.path(manifest.digest)),
     });
@@ -78,41 +114,60 @@ export class RegistryClient implements Disposable {
   }
 
   async #pushBlob(layout: OciLayout, { digest }: Descriptor, repository: string): Promise<void> {
-    const existing = await this.#request("HEAD", `/v2/${repository}/blobs/${digest}`);
+    const existing = await this.#request("HEAD", repository, `blobs/${digest}`);
     await existing.body?.cancel();
     if (existing.status === 200) return;
-    const start = await this.#request("POST", `/v2/${repository}/blobs/uploads/`);
-    await this.#expect(start, 202, `start an upload to ${repository}`);
-    const location = new URL(start.headers.get("location") ?? "", start.url);
-    // Only the registry itself gets the credentials in its URL.
-    const { origin, username, password } = new URL(this.endpoint);
-    if (location.origin === origin) Object.assign(location, { username, password });
+    const location = await this.#startUpload(repository);
     location.searchParams.set("digest", digest);
-    const end = await this.#request("PUT", location, {
+    const end = await this.#request("PUT", repository, location, {
       headers: { "content-type": "application/octet-stream" },
       body: await Deno.readFile(layout.path(digest)),
     });
     await this.#expect(end, 201, `push ${digest} to ${repository}`);
   }
 
-  #request(
+  async #startUpload(repository: string): Promise<URL> {
+    const start = await this.#request("POST", repository, "blobs/uploads/");
+    await this.#expect(start, 202, `start an upload to ${repository}`);
+    return new URL(start.headers.get("location") ?? "", start.url);
+  }
+
+  /** Logs in and repeats the request if the registry asks for it, as when a token has expired. */
+  async #request(
     method: string,
+    repository: string,
     target: string | URL,
-    { deadlineMs = DEADLINE_MS, ...rest }: {
-      readonly headers?: Record<string, string>;
-      readonly body?: Uint8Array<ArrayBuffer>;
-      readonly deadlineMs?: number;
-    } = {},
+    options: RequestOptions = {},
   ): Promise<Response> {
-    const signal = AbortSignal.timeout(deadlineMs);
-    const url = target instanceof URL ? target : this.endpoint + target;
-    return fetch(url, { method, ...rest, client: this.#http, signal });
+    const url = new URL(target, `${this.endpoint}/v2/${repository}/`);
+    // Uploads and redirects can lead to other hosts, which must not get the credentials.
+    const isRegistry = (url: string | URL) => new URL(url).origin === new URL(this.endpoint).origin;
+    const uploadMs = Math.ceil((options.body?.length ?? 0) / SLOWEST_BYTES_PER_MS);
+    const common = { client: this.#http, signal: AbortSignal.timeout(DEADLINE_MS + uploadMs) };
+    const send = () => {
+      const authorization = isRegistry(url) && this.#logins.get(repository);
+      const headers = { ...options.headers, ...authorization && { authorization } };
+      return fetch(url, { method, ...options, headers, ...common });
+    };
+    const answer = await send();
+    if (answer.status !== 401 || !isRegistry(answer.url)) return answer;
+    const scope = `repository:${repository}:pull,push`;
+    const login = await authorize(answer, scope, this.#credentials, common);
+    if (login === undefined) return answer;
+    await answer.body?.cancel();
+    this.#logins.set(repository, login);
+    return await send();
   }
 
   async #expect(answer: Response, status: number, what: string): Promise<void> {
-    const text = await answer.text();
+    const text = answer.bodyUsed ? "" : await answer.text();
     if (answer.status === status) return;
-    throw new Error(`Cannot ${what}: ${this.endpoint} answered ${answer.status} ${text.trim()}`);
+    const problem = `Cannot ${what}: ${this.endpoint}`;
+    if (answer.status !== 401 && answer.status !== 403) {
+      throw new Error(`${problem} answered ${answer.status} ${text.trim()}`);
+    }
+    const reason = this.#credentials ? "refuses the login or its rights" : "needs a login";
+    throw new Error(`${problem} ${reason} (status ${answer.status}); ${LOG_IN}`);
   }
 }
 

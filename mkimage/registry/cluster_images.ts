@@ -14,7 +14,7 @@ import type { Lock } from "../packages.ts";
 import { CACHE } from "../paths.ts";
 import { setUp } from "../setup.ts";
 import { requireTools, run } from "../tools.ts";
-import { fillRegistry, RegistryClient, registryUrl } from "./client.ts";
+import { fillRegistry, openRegistry, registryUrl } from "./client.ts";
 import { DIGESTS_FILE } from "./pins.ts";
 import { lookUpDigests, pullImages, type PullOptions } from "./pull.ts";
 import { type LocalRegistry, localRegistry, stopRegistry, storeImages } from "./server.ts";
@@ -228,8 +228,7 @@ export async function mirror(lock: Lock, args: string[]): Promise<void> {
     print(values.archive);
   }
   if (endpoint) {
-    const ca = values.ca ? await Deno.readTextFile(values.ca) : undefined;
-    using client = new RegistryClient(endpoint, ca);
+    using client = await openRegistry(endpoint, values.ca);
     await fillRegistry(client, built, progress());
     print(imageTable(built));
   }

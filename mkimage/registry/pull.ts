@@ -15,6 +15,7 @@ import {
   splitImageName,
 } from "../oci/image.ts";
 import { httpClient } from "./client.ts";
+import { authorize, DOCKER_HUB } from "./login.ts";
 import { checkDigests, type ImageDigests } from "./pins.ts";
 
 /**
@@ -233,7 +234,7 @@ class Registries {
 
   /** Returns the first mirror that responds, or the registry itself if it has no mirrors. */
   async #reach(host: string): Promise<PublicRegistry> {
-    const own = `https://${host === "docker.io" ? "registry-1.docker.io" : host}`;
+    const own = `https://${host === "docker.io" ? DOCKER_HUB.host : host}`;
     const faults: string[] = [];
     for (const url of this.options.mirrors[host] ?? [own]) {
       try {
@@ -276,7 +277,7 @@ function shortReason(error: unknown): string {
 class PublicRegistry {
   /** Base URL, to which the name of the repository is appended. */
   readonly base: string;
-  readonly #tokens = new Map<string, string>();
+  readonly #logins = new Map<string, string>();
 
   /** Like in `machine.registries.mirrors`, a URL with a path includes the API version. */
   constructor(
@@ -346,17 +347,17 @@ class PublicRegistry {
   ): Promise<Response> {
     const { client } = this.options;
     const ask = () => {
-      const token = this.#tokens.get(repository);
-      const headers = { accept, ...token ? { authorization: `Bearer ${token}` } : {} };
+      const authorization = this.#logins.get(repository);
+      const headers = { accept, ...authorization && { authorization } };
       return fetch(`${this.base}/${path}`, { headers, client, signal });
     };
     let answer = await ask();
     if (answer.status === 401) {
       await answer.body?.cancel();
-      this.#tokens.set(
-        repository,
-        await anonymousToken(answer, repository, { client, signal }),
-      );
+      const scope = `repository:${repository}:pull`;
+      const login = await authorize(answer, scope, undefined, { client, signal });
+      if (login === undefined) throw new PermanentError(`${repository} needs a login`);
+      this.#logins.set(repository, login);
       answer = await ask();
     }
     if (answer.ok) return answer;
@@ -364,25 +365,4 @@ class PublicRegistry {
     const text = `${this.base}/${path}: status ${answer.status}`;
     throw statusError(answer.status, text);
   }
-}
-
-/** Gets a token for anonymous access, which some registries require. */
-async function anonymousToken(
-  { headers }: Response,
-  repository: string,
-  options: RequestInit & { client: Deno.HttpClient },
-): Promise<string> {
-  const challenge = headers.get("www-authenticate") ?? "";
-  const field = (name: string) => new RegExp(`${name}="([^"]*)"`).exec(challenge)?.[1];
-  const realm = field("realm");
-  if (!/^bearer /i.test(challenge) || !realm) {
-    throw new PermanentError(`${repository} needs a login`);
-  }
-  const url = new URL(realm);
-  url.searchParams.set("service", field("service") ?? "");
-  url.searchParams.set("scope", field("scope") ?? `repository:${repository}:pull`);
-  const answer = await fetch(url, options);
-  const { token, access_token } = await answer.json().catch(() => ({}));
-  if (!token && !access_token) throw new PermanentError(`${repository} needs a login`);
-  return token ?? access_token;
 }

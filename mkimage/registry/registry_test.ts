@@ -89,6 +89,9 @@ for (const place of ["a relative URL", "its own host", "another host"] as const)
     const handler = (server: string, otherOrigin = "") => async (request: Request) => {
       const { origin, pathname } = new URL(request.url);
       await request.arrayBuffer();
+      if (server === "registry" && !request.headers.has("authorization")) {
+        return new Response(null, { status: 401, headers: { "www-authenticate": "Basic" } });
+      }
       if (request.method === "HEAD") return new Response(null, { status: 404 });
       if (request.method === "POST") {
         const base = { "a relative URL": "", "its own host": origin, "another host": otherOrigin };
@@ -101,7 +104,8 @@ for (const place of ["a relative URL", "its own host", "another host"] as const)
     const storageOrigin = `http://127.0.0.1:${storage.addr.port}`;
     await using registry = Deno.serve(options, handler("registry", storageOrigin));
     // URL normalization removes the port's leading zero, as it removes a default port such as 443.
-    using client = new RegistryClient(`http://user:secret@127.0.0.1:0${registry.addr.port}`);
+    const login = { username: "user", password: "secret" };
+    using client = new RegistryClient(`http://127.0.0.1:0${registry.addr.port}`, undefined, login);
     const { layout, manifest } = await builtImage(scratch.path, "a.io/one:v1", "content");
     await client.push(layout, manifest, { repository: "one", tag: "v1" });
     const want = place === "another host"

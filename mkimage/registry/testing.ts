@@ -1,3 +1,4 @@
+import { join } from "node:path";
 import { json, MEDIA, ociImage, splitImageName } from "../oci/image.ts";
 
 const TOKEN = "t0ken";
@@ -79,4 +80,43 @@ export function publicRegistry(
     [Symbol.asyncDispose]: () => server.shutdown(),
   };
   return registry;
+}
+
+/** The only user of a registry with `htpasswd`. */
+export const ALICE = { username: "alice", password: "pa:ss wörd" } as const;
+
+/** Writes a password file into `directory`. Returns the settings of a registry that uses it. */
+export async function htpasswd(directory: string): Promise<object> {
+  const path = join(directory, "htpasswd");
+  const line = "alice:$2y$04$.LW0XOMS3dVFeFow9f3jZerQpDtlXKdguzG1IB5EQTdYetA2ix9Ia";
+  await Deno.writeTextFile(path, line + "\n");
+  return { htpasswd: { realm: "test", path } };
+}
+
+/** Starts docker-registry on loopback, with its files in `directory` and these `auth` settings. */
+export async function privateRegistry(
+  directory: string,
+  auth: object,
+): Promise<{ readonly url: string } & AsyncDisposable> {
+  const listener = Deno.listen({ hostname: "127.0.0.1", port: 0 });
+  listener.close();
+  const http = { addr: `127.0.0.1:${listener.addr.port}` };
+  const storage = { filesystem: { rootdirectory: join(directory, "data") } };
+  const config = join(directory, "registry.json");
+  await Deno.writeFile(config, json({ version: 0.1, storage, http, auth }));
+  const streams = { stdout: "null", stderr: "null" } as const;
+  const child = new Deno.Command("docker-registry", { args: ["serve", config], ...streams })
+    .spawn();
+  let hasEnded = false;
+  child.status.then(() => hasEnded = true);
+  while (
+    !await Deno.connect({ port: listener.addr.port }).then(
+      (one) => (one.close(), true),
+      () => false,
+    )
+  ) {
+    if (hasEnded) throw new Error(`Cannot start docker-registry with ${config}`);
+    await new Promise((resolve) => setTimeout(resolve, 20));
+  }
+  return { url: `http://${http.addr}`, [Symbol.asyncDispose]: () => child[Symbol.asyncDispose]() };
 }
