@@ -1,23 +1,17 @@
 /** Downloads packages, checks them against the lock file, and unpacks them. */
 import { readdir } from "node:fs/promises";
 import { join } from "node:path";
+import { type Arch, HOST_ARCH } from "$lib/arch/mod.ts";
 import { exclusively, writeAtomically } from "$lib/host_cache/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { hashFile } from "./files.ts";
 import {
   BASE_PACKAGES,
-  BOOT_PACKAGES,
-  CONTAINER_PACKAGES,
   FIRMWARE_PACKAGES,
-  GRUB_PACKAGES,
-  isFirmware,
-  KERNEL_METAPACKAGES,
-  KERNEL_SOURCE,
   type Lock,
   type Locked,
   lockedPackage,
-  NODE_RUNTIME,
-  TARGETS,
+  NODE_RUNTIMES,
 } from "./packages.ts";
 import { ProgramError, run } from "./tools.ts";
 import { concat } from "./verity.ts";
@@ -118,17 +112,18 @@ export class DebianArchive implements Archive {
 
   constructor(
     readonly directory: string,
-    readonly osRelease = "/etc/os-release",
+    readonly arch: Arch = HOST_ARCH,
     readonly isFirmware = false,
+    readonly osRelease = "/etc/os-release",
   ) {
-    this.#state = join(directory, isFirmware ? "apt-firmware" : "apt");
+    this.#state = join(directory, `apt-${arch.name}${isFirmware ? "-firmware" : ""}`);
     this.#options = ["-o", "APT::Sandbox::User=root", "-o", "Acquire::Retries=3"];
     this.#ownLists = false;
   }
 
   /** Returns the archive of `FIRMWARE_PACKAGES`. */
-  static firmware(directory: string): DebianArchive {
-    return new DebianArchive(directory, undefined, true);
+  static firmware(directory: string, arch: Arch): DebianArchive {
+    return new DebianArchive(directory, arch, true);
   }
 
   async download(name: string, version: string, directory: string): Promise<string> {
@@ -136,7 +131,7 @@ export class DebianArchive implements Archive {
       await this.#apt(["download", `${name}=${version}`], directory);
     } catch (cause) {
       if (!isMissing(cause)) throw cause;
-      const file = await downloadSnapshot(name, version, directory);
+      const file = await downloadSnapshot(name, version, directory, { arch: this.arch });
       if (file === undefined) throw new VersionNotFoundError(name, version, { cause });
       return file;
     }
@@ -168,6 +163,7 @@ export class DebianArchive implements Archive {
 
   /** Runs apt-get, and once more with new package lists if it fails. */
   async #apt(args: readonly string[], cwd: string): Promise<void> {
+    if (this.arch !== HOST_ARCH && !this.#ownLists) await this.refresh();
     const get = () => run("apt-get", [...this.#options, ...args], { cwd });
     await get().catch(async (error) => {
       if (!(error instanceof ProgramError) || this.#ownLists) throw error;
@@ -183,6 +179,8 @@ export class DebianArchive implements Archive {
     await Deno.mkdir(join(lists, "partial"), { recursive: true });
     await Deno.mkdir(join(cache, "archives", "partial"), { recursive: true });
     this.#options.push("-o", `Dir::State::lists=${lists}`, "-o", `Dir::Cache=${cache}`);
+    // Debian's container images turn this file off, and each call of apt then takes a second.
+    this.#options.push("-o", "Dir::Cache::pkgcache=pkgcache.bin");
     this.#options.push(...await this.#foreignSources());
     this.#ownLists = true;
     // apt-get fails at once when another build is updating the same lists.
@@ -194,13 +192,18 @@ export class DebianArchive implements Archive {
   async #foreignSources(): Promise<string[]> {
     const release = await Deno.readTextFile(this.osRelease).catch(() => "");
     const isSame = /^VERSION_CODENAME=bookworm$/m.test(release);
-    if (isSame && !this.isFirmware) return [];
+    if (isSame && !this.isFirmware && this.arch === HOST_ARCH) return [];
     const list = join(this.#state, "debian.list");
     // Other hosts often lack Debian's keys. The hashes in packages.lock.json protect the packages.
     const lines = (this.isFirmware ? FIRMWARE_SOURCES : DEBIAN_SOURCES)
-      .map((source) => `deb [arch=amd64${isSame ? "" : " trusted=yes"}] ${source}\n`);
+      .map((source) => `deb [arch=${this.arch.name}${isSame ? "" : " trusted=yes"}] ${source}\n`);
     await writeAtomically(list, lines.join(""));
-    return ["-o", `Dir::Etc::sourcelist=${list}`, "-o", "Dir::Etc::sourceparts=/dev/null"];
+    return [
+      ...[`Dir::Etc::sourcelist=${list}`, "Dir::Etc::sourceparts=/dev/null"],
+      // The packages that are installed on this host must not count as the newest ones.
+      "Dir::State::status=/dev/null",
+      ...[`APT::Architecture=${this.arch.name}`, `APT::Architectures=${this.arch.name}`],
+    ].flatMap((option) => ["-o", option]);
   }
 
   /** Returns the newest version of a package with its hash and dependencies. */
@@ -274,8 +277,11 @@ export async function downloadSnapshot(
   name: string,
   version: string,
   directory: string,
-  snapshots = "https://snapshot.debian.org",
-  times: DownloadTimes = { silenceMs: 30_000, retryMs: 5_000 },
+  {
+    arch = HOST_ARCH,
+    snapshots = "https://snapshot.debian.org",
+    times = { silenceMs: 30_000, retryMs: 5_000 },
+  }: { readonly arch?: Arch; readonly snapshots?: string; readonly times?: DownloadTimes } = {},
 ): Promise<string | undefined> {
   const path = `mr/binary/${name}/${encodeURIComponent(version)}/binfiles`;
   const list = await download(`${snapshots}/${path}`, times);
@@ -283,7 +289,7 @@ export async function downloadSnapshot(
   const { result = [] } = JSON.parse(new TextDecoder().decode(list)) as {
     result?: readonly { readonly architecture: string; readonly hash: string }[];
   };
-  const found = result.find(({ architecture }) => ["amd64", "all"].includes(architecture));
+  const found = result.find(({ architecture }) => [arch.name, "all"].includes(architecture));
   if (!found) return undefined;
   const file = await download(`${snapshots}/file/${found.hash}`, times);
   if (file === undefined) return undefined;
@@ -351,67 +357,6 @@ export const NPM_ARCHIVE: Archive = {
   },
 };
 
-/** The archives that a lock file refers to. */
-export interface Archives {
-  readonly debian: Pick<DebianArchive, "refresh" | "newest">;
-  readonly firmware: Archives["debian"];
-  readonly npm: Archive;
-}
-
-/** Creates a lock file with the newest Debian packages. The other packages have fixed versions. */
-export async function resolveLock(
-  archives: Archives,
-  say: (line: string) => void,
-  ofExtensions: readonly string[] = [],
-): Promise<Lock> {
-  await archives.debian.refresh();
-  await archives.firmware.refresh();
-  const kernels = {
-    metal: await kernelPackage(archives, KERNEL_METAPACKAGES.metal),
-    cloud: await kernelPackage(archives, KERNEL_METAPACKAGES.cloud),
-  };
-  const debian: Record<string, Locked> = {};
-  const names = [
-    ...BASE_PACKAGES,
-    ...CONTAINER_PACKAGES,
-    ...BOOT_PACKAGES,
-    ...GRUB_PACKAGES,
-    ...FIRMWARE_PACKAGES,
-    ...ofExtensions,
-    ...[kernels.metal, kernels.cloud, KERNEL_SOURCE],
-  ];
-  for (const name of new Set(names)) {
-    const archive = isFirmware(name) ? archives.firmware : archives.debian;
-    const { version, sha256 } = await archive.newest(name);
-    debian[name] = { version, sha256 };
-    say(`debian ${name} ${version}`);
-  }
-  const npm: Record<string, Locked> = {};
-  for (const target of TARGETS) {
-    npm[target.package] = await pinned(archives.npm, target.package, target.version);
-    say(`npm ${target.package} ${target.version}`);
-  }
-  return { kernels, debian, npm };
-}
-
-async function kernelPackage(archives: Archives, metapackage: string): Promise<string> {
-  const { depends } = await archives.debian.newest(metapackage);
-  const kernel = depends.find((name) => /^linux-image-\d/.test(name));
-  if (!kernel) throw new Error(`Cannot resolve ${metapackage}: it depends on no kernel package`);
-  return kernel;
-}
-
-async function pinned(archive: Archive, name: string, version: string): Promise<Locked> {
-  const directory = await Deno.makeTempDir({ prefix: "mkimage-resolve-" });
-  try {
-    const file = await archive.download(name, version, directory);
-    const { sha256 } = await hashFile(join(directory, file));
-    return { version, sha256 };
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
-}
-
 /** An unpacked package. */
 export interface Input {
   readonly name: string;
@@ -419,6 +364,8 @@ export interface Input {
   readonly sha256: string;
   /** Type in a package URL. */
   readonly type: "deb" | "npm";
+  /** The architecture of the build that uses it. */
+  readonly arch: Arch;
   readonly directory: string;
 }
 
@@ -440,14 +387,16 @@ export async function fetchInputs(
   say: (line: string) => void,
 ): Promise<Inputs> {
   const packages = [...await fetchDebian(BASE_PACKAGES, lock, cache, directory, say), kernel];
-  const firmware = DebianArchive.firmware(cache);
+  const firmware = DebianArchive.firmware(cache, lock.arch);
   packages.push(...await fetchDebian(FIRMWARE_PACKAGES, lock, cache, directory, say, firmware));
-  const locked = lockedPackage(lock, "npm", NODE_RUNTIME);
-  say(`${NODE_RUNTIME} ${locked.version}`);
-  const target = await unpackNpm(NODE_RUNTIME, lock, cache, join(directory, "runtime"));
-  packages.push({ name: NODE_RUNTIME, ...locked, type: "npm", directory: target });
+  const { arch } = lock;
+  const runtime = NODE_RUNTIMES[arch.name];
+  const locked = lockedPackage(lock, "npm", runtime);
+  say(`${runtime} ${locked.version}`);
+  const target = await unpackNpm(runtime, lock, cache, join(directory, "runtime"));
+  packages.push({ name: runtime, ...locked, type: "npm", arch, directory: target });
   const get = finder(packages);
-  return { packages, get, kernel, runtime: get(NODE_RUNTIME) };
+  return { packages, get, kernel, runtime: get(runtime) };
 }
 
 /** Downloads Debian packages and unpacks each into a subdirectory of `directory`. */
@@ -457,7 +406,7 @@ export async function fetchDebian(
   cache: string,
   directory: string,
   say: (line: string) => void,
-  archive = new DebianArchive(cache),
+  archive = new DebianArchive(cache, lock.arch),
 ): Promise<Input[]> {
   const wanted = names.map((name) => [name, lockedPackage(lock, "debian", name)] as const);
   await archive.prefetch(wanted);
@@ -468,7 +417,7 @@ export async function fetchDebian(
     const target = join(directory, name);
     await Deno.mkdir(target, { recursive: true });
     await run("dpkg-deb", ["-x", file, target]);
-    packages.push({ name, ...locked, type: "deb", directory: target });
+    packages.push({ name, ...locked, type: "deb", arch: lock.arch, directory: target });
   }
   return packages;
 }

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { ARCHS } from "$lib/arch/mod.ts";
 import {
   type Archive,
   downloadSnapshot,
@@ -82,10 +83,16 @@ Deno.test("downloadSnapshot() downloads the amd64 file of a package version", as
     return Response.json({ result: pathname.includes("libc6") ? result : [] });
   });
   const url = `http://127.0.0.1:${server.addr.port}`;
-  const file = await downloadSnapshot("libc6", "2.36-9+deb12u0", scratch.path, url);
+  const file = await downloadSnapshot("libc6", "2.36-9+deb12u0", scratch.path, {
+    arch: ARCHS.amd64,
+    snapshots: url,
+  });
   assert.equal(await Deno.readTextFile(join(scratch.path, file!)), "content of /file/b");
   assert.deepEqual(paths, ["/mr/binary/libc6/2.36-9%2Bdeb12u0/binfiles", "/file/b"]);
-  assert.equal(await downloadSnapshot("none", "1", scratch.path, url), undefined);
+  assert.equal(
+    await downloadSnapshot("none", "1", scratch.path, { arch: ARCHS.amd64, snapshots: url }),
+    undefined,
+  );
 });
 
 Deno.test("downloadSnapshot() repeats requests while the server is busy", async () => {
@@ -98,7 +105,11 @@ Deno.test("downloadSnapshot() repeats requests while the server is busy", async 
   });
   const url = `http://127.0.0.1:${server.addr.port}`;
   const times = { silenceMs: 10_000, retryMs: 1 };
-  const file = await downloadSnapshot("x", "1", scratch.path, url, times);
+  const file = await downloadSnapshot("x", "1", scratch.path, {
+    arch: ARCHS.amd64,
+    snapshots: url,
+    times,
+  });
   assert.equal(await Deno.readTextFile(join(scratch.path, file!)), "content");
   assert.equal(requests, 4);
 });
@@ -109,7 +120,7 @@ Deno.test("downloadSnapshot() times out when the server sends nothing", async ()
   const url = `http://127.0.0.1:${silent.addr.port}`;
   const times = { silenceMs: 50, retryMs: 1 };
   await assert.rejects(
-    downloadSnapshot("x", "1", scratch.path, url, times),
+    downloadSnapshot("x", "1", scratch.path, { arch: ARCHS.amd64, snapshots: url, times }),
     /Cannot download http:.*binfiles: it sent nothing for 0\.05 s$/,
   );
 });

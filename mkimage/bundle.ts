@@ -2,13 +2,14 @@
 import { stop, transform } from "esbuild";
 import { basename, join } from "node:path";
 import { DatabaseSync } from "node:sqlite";
+import { type Arch, HOST_ARCH } from "$lib/arch/mod.ts";
 import { writeAtomically } from "$lib/host_cache/mod.ts";
 import { type Command, NODE_FILES, type Role, roleCommand, ROLES } from "$lib/role/mod.ts";
 import { type BuildStamp, VERSION } from "$lib/version/mod.ts";
 import type { Tree } from "./files.ts";
 import { packageList } from "./npm_packages.ts";
 import { ROOT } from "./paths.ts";
-import { run } from "./tools.ts";
+import { emulatorFor, run } from "./tools.ts";
 
 /**
  * Returns version, commit and time of a build. The time is that of the commit, so builds are
@@ -143,29 +144,43 @@ const DATABASES = ["v8_code_cache_v2", "dep_analysis_cache_v2", "node_analysis_c
 const LOG = { header: 32, index: 32 * 1024 } as const;
 
 /** Fills the code cache for roles, with the same commands that start them on a node. */
-export async function warmRoles(tree: Tree, roles: readonly Role[]): Promise<void> {
-  await warm(tree, NODE_FILES.cache, roles.map((role) => roleCommand(role, ["--warm"])));
+export async function warmRoles(
+  tree: Tree,
+  roles: readonly Role[],
+  arch: Arch = HOST_ARCH,
+): Promise<void> {
+  await warm(tree, arch, NODE_FILES.cache, roles.map((role) => roleCommand(role, ["--warm"])));
 }
 
-/** Fills the code cache for /init, with the environment that the kernel sets. */
-export async function warmInit(tree: Tree): Promise<void> {
+/** Fills the code cache for /init, with the command and the environment of the kernel. */
+export async function warmInit(tree: Tree, arch: Arch): Promise<void> {
   const env = { HOME: "/", TERM: "linux" };
-  await warm(tree, "/.cache/deno", [{ path: "/init", args: ["--warm"], env }]);
+  const command = { path: NODE_FILES.runtime, args: ["-A", "/init", "--warm"], env };
+  await warm(tree, arch, "/.cache/deno", [command]);
 }
 
 /** Runs the commands in a tree, and keeps the code that the runtime compiles for them in `cache`. */
-async function warm(tree: Tree, cache: string, commands: readonly Command[]): Promise<void> {
+async function warm(
+  tree: Tree,
+  arch: Arch,
+  cache: string,
+  commands: readonly Command[],
+): Promise<void> {
   const self = tree.host("/proc/self");
   const missing = await Deno.lstat(self).then(() => false, () => true);
   // The runtime reads its own path, and /proc is not mounted in the tree.
   if (missing) await tree.symlink("/proc/self/exe", NODE_FILES.runtime);
+  // Each architecture has its own format of the cache, so the runtime of the image must fill it.
+  const emulator = arch === HOST_ARCH ? [] : [`/${basename(emulatorFor(arch))}`];
+  for (const path of emulator) await tree.copy(emulatorFor(arch), path, 0o755);
   try {
     for (const command of commands) {
       // The runtime stores compiled code in the second run.
-      for (let turn = 0; turn < 2; turn++) await runInside(tree.root, command);
+      for (let turn = 0; turn < 2; turn++) await runInside(tree.root, emulator, command);
     }
   } finally {
     if (missing) await Deno.remove(self, { recursive: true });
+    for (const path of emulator) await Deno.remove(tree.host(path));
   }
   await rewriteCache(tree, cache);
 }
@@ -174,8 +189,12 @@ async function warm(tree: Tree, cache: string, commands: readonly Command[]): Pr
  * Runs a program with `root` as its root directory, because the code cache contains the paths of
  * the modules. Uses a user namespace if necessary.
  */
-async function runInside(root: string, { path, args, env }: Command): Promise<void> {
-  const inside = ["chroot", root, path, ...args];
+async function runInside(
+  root: string,
+  emulator: readonly string[],
+  { path, args, env }: Command,
+): Promise<void> {
+  const inside = ["chroot", root, ...emulator, path, ...args];
   const command = Deno.uid() === 0 ? inside : ["unshare", "--map-root-user", ...inside];
   const search = "/usr/sbin:/usr/bin:/sbin:/bin";
   await run(command[0]!, command.slice(1), { env: { PATH: search, ...env }, clearEnv: true });

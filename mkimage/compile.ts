@@ -14,8 +14,9 @@ import { buildStamp, bundle, bundleNode } from "./bundle.ts";
 import { compileTalosctl, findCompiler } from "./compiler.ts";
 import { portableFile, windowsArchive } from "./executables.ts";
 import { unpackNpm } from "./archives.ts";
-import { parseLock, type Target, TARGETS } from "./packages.ts";
-import { CACHE, DIST, LOCK_FILE, ROOT } from "./paths.ts";
+import { readLock } from "./lock.ts";
+import { type Target, TARGETS } from "./packages.ts";
+import { CACHE, DIST, ROOT } from "./paths.ts";
 import { sizeText } from "./output.ts";
 import { requireTools } from "./tools.ts";
 
@@ -35,7 +36,7 @@ if (values.only !== undefined && !["node", "talosctl"].includes(values.only)) {
   Deno.exit(1);
 }
 
-const lock = parseLock(await Deno.readTextFile(LOCK_FILE));
+const lock = await readLock();
 const stamp = await buildStamp(values.tag);
 await Deno.mkdir(values.output, { recursive: true });
 

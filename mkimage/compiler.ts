@@ -3,7 +3,7 @@ import { basename, join } from "node:path";
 import { NODE_FILES, V8_FLAGS } from "$lib/role/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { unpackNpm } from "./archives.ts";
-import { DENO_VERSION, type Lock, NODE_RUNTIME } from "./packages.ts";
+import { DENO_VERSION, type Lock, NODE_RUNTIMES } from "./packages.ts";
 import { run } from "./tools.ts";
 
 /** A Deno for Linux on amd64. It appends a program to `denort`, the runtime of its own version. */
@@ -36,7 +36,7 @@ export async function findCompiler(lock: Lock, cache: string, work: string): Pro
   const directory = join(cache, "deno");
   const fault = denort === undefined ? await downloadFault(directory) : undefined;
   if (fault !== undefined) throw new Error(fault);
-  const runtime = await unpackNpm(NODE_RUNTIME, lock, cache, join(work, "compiler"));
+  const runtime = await unpackNpm(NODE_RUNTIMES.amd64, lock, cache, join(work, "compiler"));
   return { deno: join(runtime, "deno"), version: DENO_VERSION, denort, directory };
 }
 

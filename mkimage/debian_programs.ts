@@ -1,5 +1,6 @@
 /** Programs of Debian packages in the image, and how to copy them. */
 import { basename, dirname, join } from "node:path";
+import type { Arch } from "$lib/arch/mod.ts";
 import type { Tree } from "./files.ts";
 
 /** A program of a Debian package, with the libraries it needs besides the C library. */
@@ -10,7 +11,7 @@ export interface DebianProgram {
   readonly libraries: readonly (readonly [string, string])[];
   /** Symbolic links to the program, in the same directory. */
   readonly names?: readonly string[];
-  /** A directory of the package with libraries that the program loads when it needs them. */
+  /** A directory next to the libraries, with those that the program loads when it needs them. */
   readonly plugins?: string;
 }
 
@@ -67,7 +68,7 @@ export const IPTABLES: DebianProgram = {
 const NODE_IPTABLES: DebianProgram = {
   ...IPTABLES,
   names: ["iptables", "ip6tables"].flatMap((name) => [name, `${name}-save`, `${name}-restore`]),
-  plugins: "/usr/lib/x86_64-linux-gnu/xtables",
+  plugins: "xtables",
 };
 
 /** Needed by `cp` and by libmount. */
@@ -175,8 +176,13 @@ export function packagesOf(programs: readonly DebianProgram[]): string[] {
   return [...new Set(names)];
 }
 
-/** Returns the directory of an unpacked package. */
-export type Find = (name: string) => { readonly directory: string };
+/** Returns the directory and the architecture of an unpacked package. */
+export type Find = (name: string) => { readonly directory: string; readonly arch: Arch };
+
+/** Returns the directory of the shared libraries. */
+export function libraryDirectory(arch: Arch): string {
+  return `/usr/lib/${arch.triplet}`;
+}
 
 /** Copies programs and their libraries into a tree. */
 export async function layOutPrograms(
@@ -189,8 +195,10 @@ export async function layOutPrograms(
     for (const other of names) await tree.symlink(join(dirname(path), other), basename(path));
     await layOutLibraries(tree, libraries, find);
     if (plugins === undefined) continue;
-    for await (const { name: file } of Deno.readDir(join(find(name).directory, plugins))) {
-      await tree.copy(join(find(name).directory, plugins, file), join(plugins, file));
+    const { directory, arch } = find(name);
+    const below = join(libraryDirectory(arch), plugins);
+    for await (const { name: file } of Deno.readDir(join(directory, below))) {
+      await tree.copy(join(directory, below, file), join(below, file));
     }
   }
 }
@@ -202,16 +210,16 @@ export async function layOutLibraries(
   find: Find,
 ): Promise<void> {
   for (const [name, library] of libraries) {
-    const path = `/usr/lib/x86_64-linux-gnu/${library}`;
+    const path = join(libraryDirectory(find(name).arch), library);
     await tree.copy(await fileOf(find(name).directory, path), path);
   }
 }
 
 /** Copies the dynamic loader to the path that is fixed in every program. */
 export async function layOutLoader(tree: Tree, find: Find): Promise<void> {
-  const path = "/usr/lib/x86_64-linux-gnu/ld-linux-x86-64.so.2";
-  const from = await fileOf(find("libc6").directory, path);
-  await tree.copy(from, "/usr/lib64/ld-linux-x86-64.so.2", 0o755);
+  const { directory, arch } = find("libc6");
+  const from = await fileOf(directory, join(libraryDirectory(arch), basename(arch.loader)));
+  await tree.copy(from, `/usr${arch.loader}`, 0o755);
 }
 
 /** Returns the path of a file in an unpacked package. This Debian release has some files outside /usr. */

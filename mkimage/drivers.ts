@@ -42,6 +42,12 @@ const EXCEPTIONS: Readonly<Record<string, readonly string[]>> = {
     ...["be2iscsi", "bnx2fc", "bnx2i", "cnic", "csiostor", "cxgbi", "fcoe", "iscsi_boot_sysfs"],
     ...["libcxgb", "nvme_rdma", "qedf", "qedi", "qla4xxx", "scsi_transport_srp"],
   ],
+  "parts of boards and phones for which there is no image": [
+    ...["ahci_ceva", "ahci_mvebu", "ahci_qoriq", "ahci_tegra", "dwmac_imx", "dwmac_ipq806x"],
+    ...["dwmac_mediatek", "dwmac_meson", "dwmac_meson8b", "dwmac_qcom_ethqos", "dwmac_rk"],
+    ...["dwmac_sun8i", "dwmac_sunxi", "freescale", "mediatek", "mscc_ocelot_switch_lib"],
+    ...["octeontx2", "pci_meson", "ufs_exynos", "ufs_qcom"],
+  ],
   "tapes, targets and tools": ["ch", "scsi_debug", "sg", "st", "tcm_qla2xxx"],
 };
 

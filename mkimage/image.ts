@@ -1,4 +1,5 @@
 import { basename, join } from "node:path";
+import type { ArchName } from "$lib/arch/mod.ts";
 import { writeAtomically } from "$lib/host_cache/mod.ts";
 import type { Manifest, Part, Verity } from "$lib/image/mod.ts";
 import { NODE_FILES, type Role, ROLES } from "$lib/role/mod.ts";
@@ -24,12 +25,14 @@ import { bundledPackages, layOutNpmLicences } from "./npm_packages.ts";
 import { layOutRootfs } from "./rootfs.ts";
 import { spdxDocument } from "./sbom.ts";
 import { makeSquashfs } from "./squashfs.ts";
+import { imageNames } from "./verify.ts";
 import { concat, padToBlock, verityTree } from "./verity.ts";
 import type { Compression } from "./zstd.ts";
 
 /** Options for building an image. */
 export interface ImageOptions {
   readonly flavor: Flavor;
+  /** Also selects the architecture. */
   readonly lock: Lock;
   /** Bundles of the node's programs, including `node.js`, which starts the others. */
   readonly bundles: readonly string[];
@@ -60,7 +63,7 @@ export interface PartSize {
 /** The manifest of an image with fields that only tools read. */
 export interface ImageManifest extends Manifest {
   readonly flavor: Flavor;
-  readonly arch: "amd64";
+  readonly arch: ArchName;
   /** Absent in older images. */
   readonly compression?: Compression;
   readonly sha: string;
@@ -85,9 +88,19 @@ export async function buildImage(options: ImageOptions): Promise<PartSize[]> {
 
 async function buildIn(work: string, options: ImageOptions): Promise<PartSize[]> {
   const { cache, flavor, lock, output, say, stamp, epochSeconds, compression = "strong" } = options;
+  const { arch } = lock;
+  const names = imageNames(arch);
+  if (arch.name !== "amd64" && flavor === "hardened") {
+    throw new TypeError(`Cannot build the flavor hardened for ${arch.name}: use metal or cloud`);
+  }
   await Deno.mkdir(output, { recursive: true });
   say("components");
-  const components = await buildComponents(NODE_COMPONENTS, cache, (line) => say("  " + line));
+  const components = await buildComponents(
+    NODE_COMPONENTS,
+    cache,
+    (line) => say("  " + line),
+    arch,
+  );
   say("packages");
   const base = await fetchInputs(
     lock,
@@ -100,11 +113,11 @@ async function buildIn(work: string, options: ImageOptions): Promise<PartSize[]>
   const inputs = await withExtensionPackages(base, options, join(work, "in"));
   const kernel = await packageModules(inputs.kernel.directory);
   const release = basename(kernel.directory);
-  const vmlinuz = join(output, "vmlinuz-amd64");
+  const vmlinuz = join(output, names.vmlinuz);
   const config = join(inputs.kernel.directory, "boot", `config-${release}`);
   refuseDrivers(extensions, await Deno.readTextFile(config));
   await Deno.copyFile(join(inputs.kernel.directory, "boot", `vmlinuz-${release}`), vmlinuz);
-  await Deno.copyFile(config, join(output, "kernel-config-amd64"));
+  await Deno.copyFile(config, join(output, `kernel-config-${arch.name}`));
 
   say("root filesystem");
   const modules = withCompressedFiles(kernel, await imageModules(kernel));
@@ -131,7 +144,7 @@ async function buildIn(work: string, options: ImageOptions): Promise<PartSize[]>
   });
   if (!compiled) {
     say("  code cache");
-    await warmRoles(root, options.roles ?? ROLES.filter((role) => role !== "init"));
+    await warmRoles(root, options.roles ?? ROLES.filter((role) => role !== "init"), arch);
   }
   const bundled = await bundledPackages(bundles);
   await layOutNpmLicences(root, bundled);
@@ -161,9 +174,9 @@ async function buildIn(work: string, options: ImageOptions): Promise<PartSize[]>
   });
   // Built-in drivers start before the root filesystem is mounted, and some need firmware for that.
   if (flavor === "hardened") await layOutFirmware(early, { kernel, modules }, firmwareOf(inputs));
-  if (!compiled) await warmInit(early);
+  if (!compiled) await warmInit(early, arch);
   await layOutMicrocode(early, extensions, inputs.get);
-  const parts = [await partOf("rootfs.sqsh", rootfs), await partOf("vmlinuz-amd64", vmlinuz)];
+  const parts = [await partOf("rootfs.sqsh", rootfs), await partOf(names.vmlinuz, vmlinuz)];
   const manifest = await manifestOf(early, {
     stamp,
     flavor,
@@ -180,19 +193,19 @@ async function buildIn(work: string, options: ImageOptions): Promise<PartSize[]>
   const fault = added.length > 0 ? sizeFault(initramfs.length + parts[1]!.sizeBytes) : undefined;
   if (fault !== undefined) {
     // The one of an earlier build does not belong to the new manifest.
-    await removeIfExists(join(output, "initramfs-amd64.xz"));
+    await removeIfExists(join(output, names.initramfs));
     throw new Error(fault);
   }
   // An incomplete file would count as up to date.
-  await writeAtomically(join(output, "initramfs-amd64.xz"), initramfs);
+  await writeAtomically(join(output, names.initramfs), initramfs);
   return [
     { name: "rootfs.sqsh", contentBytes: await treeBytes(root), sizeBytes: parts[0]!.sizeBytes },
     {
-      name: "initramfs-amd64.xz",
+      name: names.initramfs,
       contentBytes: await treeBytes(early) + parts[0]!.sizeBytes,
       sizeBytes: initramfs.length,
     },
-    { name: "vmlinuz-amd64", contentBytes: parts[1]!.sizeBytes, sizeBytes: parts[1]!.sizeBytes },
+    { name: names.vmlinuz, contentBytes: parts[1]!.sizeBytes, sizeBytes: parts[1]!.sizeBytes },
   ];
 }
 
@@ -225,7 +238,7 @@ async function manifestOf(
     version: stamp.tag,
     sha: stamp.sha,
     built: stamp.built,
-    arch: "amd64",
+    arch: inputs.runtime.arch.name,
     flavor,
     compression,
     layout: compiler ? "compiled" : "portable",

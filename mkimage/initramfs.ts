@@ -66,7 +66,7 @@ export async function layOutInitramfs(root: string, parts: InitramfsParts): Prom
  * separately and cached.
  */
 function isRuntime(path: string): boolean {
-  return path === NODE_FILES.runtime || /^\/usr\/lib\/x86_64-linux-gnu\/|\/ld-linux/.test(path);
+  return path === NODE_FILES.runtime || /^\/usr\/lib\/\w+-linux-gnu\/|\/ld-linux/.test(path);
 }
 
 /**

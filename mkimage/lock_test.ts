@@ -1,36 +1,33 @@
 import assert from "node:assert/strict";
-import {
-  BASE_PACKAGES,
-  FIRMWARE_PACKAGES,
-  formatLock,
-  KERNEL_SOURCE,
-  type Lock,
-  lockedPackage,
-  parseLock,
-  TARGETS,
-} from "./packages.ts";
+import { ARCHS } from "$lib/arch/mod.ts";
+import { debianPackages, readLock, resolveDebian } from "./lock.ts";
+import { formatLock, type Lock, lockedPackage, parseLock, TARGETS } from "./packages.ts";
 import { LOCK_FILE } from "./paths.ts";
-import { type Archive, resolveLock } from "./archives.ts";
-import { join } from "node:path";
 
 const HASH = "cd".repeat(32);
 const LOCK: Lock = {
+  arch: ARCHS.amd64,
   kernels: { metal: "linux-image-1", cloud: "linux-image-1-cloud" },
   debian: { b: { version: "2", sha256: HASH }, a: { version: "1", sha256: HASH } },
   npm: {},
 };
 
-Deno.test("formatLock() sorts entries, and parseLock() reads them", () => {
-  const text = formatLock(LOCK);
-  assert.deepEqual(parseLock(text), LOCK);
+Deno.test("formatLock() sorts entries, and parseLock() reads those of one architecture", () => {
+  const other = { ...LOCK, arch: ARCHS.arm64, debian: { c: { version: "3", sha256: HASH } } };
+  const text = formatLock([LOCK, other]);
+  assert.deepEqual(parseLock(text, ARCHS.amd64), LOCK);
+  assert.deepEqual(parseLock(text, ARCHS.arm64), other);
   assert.ok(text.indexOf('"a"') < text.indexOf('"b"'));
 });
 
 Deno.test("parseLock() throws an error that names the missing or invalid entry", () => {
   assert.throws(() => parseLock("{}"), /"kernels" is missing/);
-  assert.throws(() => parseLock(JSON.stringify({ ...LOCK, npm: undefined })), /npm is missing/);
-  const broken = { ...LOCK, npm: { deno: { version: "1", sha256: "short" } } };
-  assert.throws(() => parseLock(JSON.stringify(broken)), /npm deno has no version or hash/);
+  const parse = (npm: unknown) => parseLock(JSON.stringify({ amd64: LOCK, npm }), ARCHS.amd64);
+  assert.throws(() => parse(undefined), /npm is missing/);
+  assert.throws(
+    () => parse({ deno: { version: "1", sha256: "short" } }),
+    /npm deno has no version or hash/,
+  );
 });
 
 Deno.test("lockedPackage() throws an error with the remedy for a missing package", () => {
@@ -38,25 +35,19 @@ Deno.test("lockedPackage() throws an error with the remedy for a missing package
 });
 
 Deno.test("packages.lock.json contains all packages of a build", async () => {
-  const lock = parseLock(await Deno.readTextFile(LOCK_FILE));
-  const { metal, cloud } = lock.kernels;
-  for (const name of [...BASE_PACKAGES, ...FIRMWARE_PACKAGES, metal, cloud, KERNEL_SOURCE]) {
-    lockedPackage(lock, "debian", name);
+  const locks = await Promise.all(Object.values(ARCHS).map(readLock));
+  for (const lock of locks) {
+    for (const name of [...debianPackages(lock.arch), ...Object.values(lock.kernels)]) {
+      lockedPackage(lock, "debian", name);
+    }
+    for (const target of TARGETS) {
+      assert.equal(lockedPackage(lock, "npm", target.package).version, target.version);
+    }
   }
-  for (const target of TARGETS) {
-    assert.equal(lockedPackage(lock, "npm", target.package).version, target.version);
-  }
-  assert.equal(await Deno.readTextFile(LOCK_FILE), formatLock(lock), "formatted");
+  assert.equal(await Deno.readTextFile(LOCK_FILE), formatLock(locks), "formatted");
 });
 
-Deno.test("resolveLock() finds the kernel packages through their metapackages", async () => {
-  const npm: Archive = {
-    name: "npm",
-    async download(_, version, directory) {
-      await Deno.writeTextFile(join(directory, "f"), version);
-      return "f";
-    },
-  };
+Deno.test("resolveDebian() finds the kernel packages through their metapackages", async () => {
   const debian = {
     refresh: () => Promise.resolve(),
     newest: (name: string) =>
@@ -68,7 +59,7 @@ Deno.test("resolveLock() finds the kernel packages through their metapackages", 
           : ["linux-image-7-cloud-amd64"],
       }),
   };
-  const lock = await resolveLock({ debian, firmware: debian, npm }, () => {});
+  const lock = await resolveDebian(ARCHS.amd64, { debian, firmware: debian }, () => {});
   assert.deepEqual(lock.kernels, {
     metal: "linux-image-7-amd64",
     cloud: "linux-image-7-cloud-amd64",

@@ -5,20 +5,21 @@
  */
 import { join } from "node:path";
 import { parseArgs } from "node:util";
+import { findArch, HOST_ARCH } from "$lib/arch/mod.ts";
 import { controllerManager, disk, installer, iso, pxe } from "./assets/commands.ts";
 import { buildStamp, bundleNode, sourceEpoch } from "./bundle.ts";
 import { buildComponents } from "./components/build.ts";
 import { chooseComponents, COMPILED_KUBERNETES } from "./components/catalog.ts";
 import { buildCompiledImage } from "./compiled_image.ts";
 import { buildImage } from "./image.ts";
-import { providedNames, readExtensions } from "./extensions/definition.ts";
+import { readExtensions } from "./extensions/definition.ts";
 import { lockExtensions, newestIn } from "./extensions/packages.ts";
 import { withTemporaryFiles } from "./files.ts";
 import { hardenedKernel, recordBuiltin } from "./kernel/build.ts";
 import { developmentKeys, makeKeys } from "./keys.ts";
-import { DebianArchive, NPM_ARCHIVE, resolveLock } from "./archives.ts";
-import { type Flavor, FLAVORS, formatLock, type Lock, parseLock } from "./packages.ts";
-import { CACHE, DIST, KEY_DIR, LOCK_FILE, ROOT } from "./paths.ts";
+import { readLock, updateLock } from "./lock.ts";
+import { type Flavor, FLAVORS } from "./packages.ts";
+import { CACHE, DIST, imageDirectory, KEY_DIR, ROOT } from "./paths.ts";
 import {
   images as buildClusterImages,
   mirror,
@@ -28,15 +29,16 @@ import {
 import { componentTable, imageTable, print, progress, sizeTable } from "./output.ts";
 import { withKernelTable } from "./kspp.ts";
 import { withOutputLock } from "./stale.ts";
-import { requireBuildHost, requireNamespaces, requireTools } from "./tools.ts";
+import { requireBuildHost, requireCrossTools, requireNamespaces, requireTools } from "./tools.ts";
 import { verifyImage } from "./verify.ts";
 
 const USAGE = `Usage: deno run -A mkimage/main.ts <command>
 
   image  [--flavor metal|cloud|hardened] [--tag TAG] [--output DIR] [--bundle FILE]
-         [--key FILE] [--update-lock] [--fast] [--extension NAME|FILE]…
+         [--key FILE] [--update-lock] [--fast] [--extension NAME|FILE]… [--arch amd64|arm64]
          Build an image: root filesystem, initramfs, kernel and signed manifest. --fast compresses
-         less, for local clusters. docs/extensions.md lists the extensions
+         less, for local clusters. docs/extensions.md lists the extensions. An image for another
+         architecture than that of this host goes to dist/ARCH
   image  --compiled [the flags above]
          Build it with a program from "deno compile". It is kept only if it boots in QEMU
   disk   [DIR] [--format raw|qcow2|raw.xz] [--size GIB] [--output FILE] [--extra-kernel-arg ARG]…
@@ -49,13 +51,13 @@ const USAGE = `Usage: deno run -A mkimage/main.ts <command>
          Create the installer image, from which nodes are installed and upgraded
   controller-manager [--output DIR] [--tag TAG] [--push] [--to URL [--ca FILE]]
          Create the image of the Talos Controller Manager, and its manifests
-  components [NAME…]
+  components [NAME…] [--arch ARCH]
          Build programs from Go modules or C. Default: those that clusters of this release run
   kernel Compile the kernel of the flavor hardened. It continues an interrupted build
-  images [NAME…]
+  images [NAME…] [--arch ARCH]
          Create the container images of a cluster. A NAME selects all images that contain it, also
          agnhost and images of Kubernetes ${COMPILED_KUBERNETES.join(", ")}
-  registry [NAME…] | --stop
+  registry [NAME…] [--arch ARCH] | --stop
          Start a registry with these images for local nodes, or stop it
   mirror [NAME…] --to URL [--ca FILE] | --archive FILE
          Copy these images to another registry or into a file
@@ -75,13 +77,16 @@ imports: also raw.gz, tar.gz, vhd or ova.
 disk, iso and installer sign for Secure Boot with --secure-boot-key FILE and --secure-boot-cert FILE, an
 RSA key and its certificate in PEM format. --push pushes an image to the registry for local nodes.`;
 
+const ARCH = { arch: { type: "string", default: HOST_ARCH.name } } as const;
+
 async function image(args: string[]): Promise<void> {
   const { values } = parseArgs({
     args,
     options: {
       flavor: { type: "string", default: "metal" },
       tag: { type: "string" },
-      output: { type: "string", default: DIST },
+      ...ARCH,
+      output: { type: "string" },
       bundle: { type: "string" },
       compiled: { type: "boolean", default: false },
       key: { type: "string" },
@@ -93,9 +98,12 @@ async function image(args: string[]): Promise<void> {
   if (!FLAVORS.includes(values.flavor as Flavor)) {
     throw new TypeError(`Cannot build flavor "${values.flavor}": use one of ${FLAVORS.join(", ")}`);
   }
+  const arch = findArch(values.arch);
+  const { output = imageDirectory(arch) } = values;
   const extensions = await readExtensions(values.extension);
   await requireBuildHost();
   await requireNamespaces();
+  await requireCrossTools(arch);
   await requireTools([
     "apt-get",
     "dpkg-deb",
@@ -110,16 +118,15 @@ async function image(args: string[]): Promise<void> {
   ]);
   const stamp = await buildStamp(values.tag);
   const say = progress();
-  const parts = await withOutputLock(values.output, { say }, async () => {
+  const parts = await withOutputLock(output, { say }, async () => {
     say("programs");
-    const bundles = values.bundle
-      ? [values.bundle]
-      : await bundleNode(join(values.output, "node"), stamp);
+    const bundles = values.bundle ? [values.bundle] : await bundleNode(join(output, "node"), stamp);
     const update = values["update-lock"];
-    const lock = update ? await updateLock() : await readLock();
+    if (update) await updateLock(say);
+    const lock = await readLock(arch);
     return await (values.compiled ? buildCompiledImage : buildImage)({
       flavor: values.flavor as Flavor,
-      lock: await lockExtensions(lock, extensions, { newest: newestIn(CACHE), update }),
+      lock: await lockExtensions(lock, extensions, { newest: newestIn(CACHE, arch), update }),
       extensions,
       compression: values.fast ? "fast" : "strong",
       bundles,
@@ -127,19 +134,21 @@ async function image(args: string[]): Promise<void> {
       epochSeconds: await sourceEpoch(),
       privateKey: values.key ?? (await developmentKeys(KEY_DIR)).privateKey,
       cache: CACHE,
-      output: values.output,
+      output,
       say,
     });
   });
   print(sizeTable(parts));
 }
 
-async function components(names: string[]): Promise<void> {
-  const chosen = chooseComponents(names);
+async function components(args: string[]): Promise<void> {
+  const { values, positionals } = parseArgs({ args, allowPositionals: true, options: ARCH });
+  const [chosen, arch] = [chooseComponents(positionals), findArch(values.arch)];
   if (chosen.some((one) => one.language === "c" || one.cgo)) {
     await requireTools(["gcc", "pkg-config"]);
+    await requireCrossTools(arch);
   }
-  print(componentTable(await buildComponents(chosen, CACHE, progress())));
+  print(componentTable(await buildComponents(chosen, CACHE, progress(), arch)));
 }
 
 async function kernel(args: string[]): Promise<void> {
@@ -149,19 +158,6 @@ async function kernel(args: string[]): Promise<void> {
   const built = await hardenedKernel(await readLock(), CACHE, progress());
   await recordBuiltin(built);
   print(built.directory);
-}
-
-async function readLock(): Promise<Lock> {
-  return parseLock(await Deno.readTextFile(LOCK_FILE));
-}
-
-async function updateLock(): Promise<Lock> {
-  await requireTools(["apt-get", "npm"]);
-  const [debian, firmware] = [new DebianArchive(CACHE), DebianArchive.firmware(CACHE)];
-  const more = (await readExtensions(await providedNames())).flatMap(({ packages }) => packages);
-  const lock = await resolveLock({ debian, firmware, npm: NPM_ARCHIVE }, progress(), more);
-  await Deno.writeTextFile(LOCK_FILE, formatLock(lock));
-  return lock;
 }
 
 async function keygen([directory]: string[]): Promise<void> {
@@ -188,23 +184,24 @@ async function security(): Promise<void> {
   await Deno.writeTextFile(path, await withKernelTable(await Deno.readTextFile(path), DIST));
 }
 
-async function images(names: string[]): Promise<void> {
-  print(imageTable(await buildClusterImages(await readLock(), names)));
+async function images(args: string[]): Promise<void> {
+  const { values, positionals } = parseArgs({ args, allowPositionals: true, options: ARCH });
+  print(imageTable(await buildClusterImages(await readLock(findArch(values.arch)), positionals)));
 }
 
 const COMMANDS: Record<string, (args: string[]) => Promise<unknown>> = {
   image,
-  disk: async (args) => await disk(await readLock(), args),
-  iso: async (args) => await iso(await readLock(), args),
-  pxe: async (args) => await pxe(await readLock(), args),
-  installer: async (args) => await installer(await readLock(), args),
+  disk,
+  iso,
+  pxe,
+  installer,
   "controller-manager": async (args) => await controllerManager(await readLock(), args),
   components,
   kernel,
   images,
-  registry: async (args) => await registry(await readLock(), args),
+  registry,
   mirror: async (args) => await mirror(await readLock(), args),
-  lock: updateLock,
+  lock: () => updateLock(progress()),
   digests: updateDigests,
   keygen,
   verify,

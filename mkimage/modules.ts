@@ -8,7 +8,7 @@ export const EARLY_MODULES: readonly string[] = [
   // The watchdog comes first, so that the machine restarts if it hangs afterwards.
   "i6300esb",
   // The root filesystem. dm-verity keeps the fastest SHA-256 that is loaded when it starts.
-  "sha256_ssse3",
+  ...["sha256_ssse3", "sha2_ce"],
   "loop",
   "squashfs",
   "overlay",
@@ -41,6 +41,7 @@ export const EARLY_WATCHDOGS: readonly string[] = [
   "lpc_ich",
   "i2c_i801",
   "iTCO_wdt",
+  ...["sbsa_gwdt", "bcm2835_wdt"],
 ];
 
 /** Loaded on every node from the root filesystem, because the kernel never asks for them. */
@@ -74,6 +75,8 @@ export const REQUESTED_MODULES: Readonly<Record<string, readonly string[]>> = {
   ciphers: [
     ...["aesni_intel", "xts", "ecb", "essiv", "gcm", "cmac", "ccm", "ctr", "cbc", "seqiv"],
     ...["sha256_ssse3", "authenc", "echainiv", "ghash_generic"],
+    // On arm64. The Raspberry Pi 4 has no instructions for AES, and uses the last one.
+    ...["aes_ce_blk", "ghash_ce", "sha2_ce", "sha512_ce", "aes_neon_bs"],
   ],
   links: [
     ...["bridge", "veth", "8021q", "bonding", "dummy", "vxlan", "geneve", "wireguard", "ipvlan"],
@@ -154,6 +157,15 @@ const DRIVER_MODULES: Readonly<Record<string, readonly string[]>> = {
     ...["ipmi_si", "ipmi_devintf", "ipmi_ssif", "intel_rapl_msr", "tpm_tis", "tpm_crb"],
     ...["ghash_clmulni_intel", "crc32_pclmul", "crc32c_intel", "crct10dif_pclmul", "sha512_ssse3"],
     ...["qemu_fw_cfg", "pvpanic_pci", "vfio_pci", "efi_pstore"],
+  ],
+  "servers with arm64": [
+    ...["sbsa_gwdt", "gpio_keys", "cppc_cpufreq", "arm_smccc_trng", "crct10dif_ce"],
+    ...["i2c_designware_platform", "xhci_plat_hcd", "ehci_platform"],
+  ],
+  // Its network adapter is among those of drivers.ts.
+  "Raspberry Pi 4": [
+    ...["sdhci_iproc", "fixed", "gpio_regulator", "mdio_bcm_unimac", "reset_raspberrypi"],
+    ...["bcm2835_wdt", "iproc_rng200", "bcm2711_thermal", "raspberrypi_cpufreq", "cpufreq_dt"],
   ],
 };
 

@@ -1,4 +1,5 @@
 /** The packages of an image, and the lock file with their versions and hashes. */
+import { type Arch, type ArchName, HOST_ARCH } from "$lib/arch/mod.ts";
 import {
   CP,
   IPTABLES,
@@ -24,11 +25,10 @@ export type DebianFlavor = Exclude<Flavor, "hardened">;
 /** The package with the source of the flavor `hardened`. */
 export const KERNEL_SOURCE = "linux-source-6.12";
 
-/** Metapackages that depend on the current kernel package of each flavor. */
-export const KERNEL_METAPACKAGES: Readonly<Record<DebianFlavor, string>> = {
-  metal: "linux-image-6.12-amd64",
-  cloud: "linux-image-6.12-cloud-amd64",
-};
+/** Returns the metapackage that depends on the current kernel package of a flavor. */
+export function kernelMetapackage(flavor: DebianFlavor, arch: Arch): string {
+  return `linux-image-6.12-${flavor === "cloud" ? "cloud-" : ""}${arch.name}`;
+}
 
 /** Debian packages in every image. */
 export const BASE_PACKAGES: readonly string[] = [
@@ -60,14 +60,26 @@ export const CONTAINER_PACKAGES: readonly string[] = [
 /** Debian packages with boot loaders. */
 export const BOOT_PACKAGES: readonly string[] = ["systemd-boot-efi"];
 
-/** Debian packages from which GRUB is built. */
-export const GRUB_PACKAGES: readonly string[] = ["grub-common", "grub-pc-bin"];
+/** The Debian package with grub-mkimage, which runs on the build host. */
+export const GRUB_TOOLS = "grub-common";
 
 /** Version of Deno in images and portable files. */
 export const DENO_VERSION = "2.9.6";
 
-/** npm package with the Deno of a node. */
-export const NODE_RUNTIME = "@deno/linux-x64-glibc";
+/** Has the library that runc is linked with, when it is compiled on another architecture. */
+export const SECCOMP_PACKAGE = "libseccomp-dev";
+
+/** Debian packages that only one architecture needs. */
+export const ARCH_PACKAGES: Readonly<Record<ArchName, readonly string[]>> = {
+  amd64: [KERNEL_SOURCE, "grub-pc-bin"],
+  arm64: [],
+};
+
+/** npm packages with the Deno of a node. */
+export const NODE_RUNTIMES: Readonly<Record<ArchName, string>> = {
+  amd64: "@deno/linux-x64-glibc",
+  arm64: "@deno/linux-arm64-glibc",
+};
 
 /** A platform of talosctl with the npm package of its Deno. */
 export interface Target {
@@ -82,8 +94,8 @@ const FOREIGN_VERSION = "2.9.5";
 
 /** Platforms of talosctl. The first is that of the build. */
 export const TARGETS: readonly Target[] = [
-  { os: "linux", arch: "amd64", package: NODE_RUNTIME, version: DENO_VERSION },
-  { os: "linux", arch: "arm64", package: "@deno/linux-arm64-glibc", version: FOREIGN_VERSION },
+  { os: "linux", arch: "amd64", package: NODE_RUNTIMES.amd64, version: DENO_VERSION },
+  { os: "linux", arch: "arm64", package: NODE_RUNTIMES.arm64, version: DENO_VERSION },
   { os: "darwin", arch: "amd64", package: "@deno/darwin-x64", version: FOREIGN_VERSION },
   { os: "darwin", arch: "arm64", package: "@deno/darwin-arm64", version: FOREIGN_VERSION },
   { os: "windows", arch: "amd64", package: "@deno/win32-x64", version: FOREIGN_VERSION },
@@ -95,17 +107,23 @@ export interface Locked {
   readonly sha256: string;
 }
 
-/** The lock file: all packages that a build may use, by name. */
+/** All packages that a build for one architecture may use, by name. */
 export interface Lock {
+  readonly arch: Arch;
   /** The kernel package of each flavor. */
   readonly kernels: Readonly<Record<DebianFlavor, string>>;
   readonly debian: Readonly<Record<string, Locked>>;
   readonly npm: Readonly<Record<string, Locked>>;
 }
 
-/** Parses a lock file. @throws {SyntaxError} when an entry has no version or hash. */
-export function parseLock(text: string): Lock {
-  const lock = JSON.parse(text) as Partial<Lock>;
+/**
+ * Returns the part of a lock file that is for one architecture.
+ *
+ * @throws {SyntaxError} when an entry has no version or hash
+ */
+export function parseLock(text: string, arch: Arch = HOST_ARCH): Lock {
+  const { [arch.name]: own, npm } = JSON.parse(text);
+  const lock: Partial<Lock> = { arch, ...own, npm };
   if (!lock.kernels?.metal || !lock.kernels.cloud) {
     throw new SyntaxError('Cannot read packages.lock.json: "kernels" is missing');
   }
@@ -125,19 +143,18 @@ function missing(archive: string): never {
   throw new SyntaxError(`Cannot read packages.lock.json: ${archive} is missing`);
 }
 
-/** Formats a lock file with sorted entries. */
-export function formatLock(lock: Lock): string {
+/** Formats the lock file with sorted entries. All architectures have the same npm packages. */
+export function formatLock(locks: readonly Lock[]): string {
   const sorted = (entries: Readonly<Record<string, Locked>>) =>
     Object.fromEntries(
       Object.entries(entries).sort(([a], [b]) => a < b ? -1 : 1)
         .map(([name, { version, sha256 }]) => [name, { version, sha256 }]),
     );
-  const { metal, cloud } = lock.kernels;
-  const value = {
-    kernels: { metal, cloud },
-    debian: sorted(lock.debian),
-    npm: sorted(lock.npm),
-  };
+  const parts = locks.map(({ arch, kernels: { metal, cloud }, debian }) => [
+    arch.name,
+    { kernels: { metal, cloud }, debian: sorted(debian) },
+  ]);
+  const value = { ...Object.fromEntries(parts), npm: sorted(locks[0]?.npm ?? {}) };
   return JSON.stringify(value, null, 2) + "\n";
 }
 

@@ -1,4 +1,5 @@
 import { dirname, join } from "node:path";
+import { type Arch, HOST_ARCH } from "$lib/arch/mod.ts";
 import { cacheDirectory } from "$lib/host_cache/mod.ts";
 
 /** Root directory of this working copy. */
@@ -11,3 +12,8 @@ export const CACHE = cacheDirectory(Deno.env.toObject());
 export const LOCK_FILE = join(ROOT, "mkimage", "packages.lock.json");
 /** Directory of the signing key for development. The first build creates it. */
 export const KEY_DIR = join(CACHE, "keys");
+
+/** Returns the default directory of an image. Those for another architecture have their own. */
+export function imageDirectory(arch: Arch): string {
+  return arch === HOST_ARCH ? DIST : join(DIST, arch.name);
+}

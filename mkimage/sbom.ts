@@ -1,4 +1,5 @@
 import { join } from "node:path";
+import type { Arch } from "$lib/arch/mod.ts";
 import type { BuildStamp } from "$lib/version/mod.ts";
 import type { BuiltComponent } from "./components/build.ts";
 import type { GoModule } from "./components/recipe.ts";
@@ -9,7 +10,7 @@ import type { NpmPackage } from "./npm_packages.ts";
 
 /** Content of the bill of materials. */
 export interface SbomOptions {
-  readonly inputs: readonly Pick<Input, "name" | "version" | "sha256" | "type">[];
+  readonly inputs: readonly Pick<Input, "name" | "version" | "sha256" | "type" | "arch">[];
   readonly components: readonly Pick<BuiltComponent, "modules">[];
   readonly bundled: readonly Omit<NpmPackage, "directory">[];
   readonly stamp: BuildStamp;
@@ -29,17 +30,17 @@ export function spdxDocument(options: SbomOptions): string {
     purl: `pkg:generic/talos@${stamp.tag}`,
     licence: "MIT",
   });
-  const archives = inputs.map(({ name, version, sha256, type }) =>
+  const archives = inputs.map(({ name, version, sha256, type, arch }) =>
     spdxPackage({
       name,
       version,
       sha256,
-      purl: packageUrl(type, name, version),
+      purl: type === "npm" ? npmUrl(name, version) : debianUrl(name, version, arch),
       licence: type === "npm" ? "MIT" : "NOASSERTION",
     })
   );
   const libraries = bundled.map(({ name, version, licence }) => {
-    const purl = packageUrl("npm", name, version);
+    const purl = npmUrl(name, version);
     return spdxPackage({ name, version, licence, purl, id: `npm-${name}-${version}` });
   });
   const packages = [...archives, ...libraries, ...uniqueModules(components).map(goPackage)];
@@ -116,9 +117,12 @@ function goPackage({ path: module, version, sum }: GoModule) {
   });
 }
 
-function packageUrl(type: "deb" | "npm", name: string, version: string): string {
-  if (type === "npm") return `pkg:npm/${name.replace("@", "%40")}@${version}`;
-  return `pkg:deb/debian/${name}@${encodeURIComponent(version)}?arch=amd64&distro=bookworm`;
+function npmUrl(name: string, version: string): string {
+  return `pkg:npm/${name.replace("@", "%40")}@${version}`;
+}
+
+function debianUrl(name: string, version: string, arch: Arch): string {
+  return `pkg:deb/debian/${name}@${encodeURIComponent(version)}?arch=${arch.name}&distro=bookworm`;
 }
 
 function relationship(from: string, type: string, to: string) {

@@ -1,11 +1,12 @@
 import assert from "node:assert/strict";
+import { ARCHS } from "$lib/arch/mod.ts";
 import { spdxDocument } from "./sbom.ts";
 
 const OPTIONS = {
   inputs: [
     { name: "libc6", version: "2.36-9+deb12u1", sha256: "ab".repeat(32), type: "deb" as const },
     { name: "@deno/linux", version: "2.9.6", sha256: "cd".repeat(32), type: "npm" as const },
-  ],
+  ].map((input) => ({ ...input, arch: ARCHS.amd64 })),
   components: [
     { modules: [{ path: "example.org/a", version: "v1.0.0", sum: "h1:abc=" }] },
     {

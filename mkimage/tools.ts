@@ -1,5 +1,6 @@
 /** Runs programs on this host: those that builds need, and the Go toolchain. */
-import { delimiter, dirname, join } from "node:path";
+import { basename, delimiter, dirname, join } from "node:path";
+import { type Arch, HOST_ARCH } from "$lib/arch/mod.ts";
 import { exclusively } from "$lib/host_cache/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { makeWorkDirectory } from "./files.ts";
@@ -96,7 +97,7 @@ export async function requireTools(
 }
 
 /**
- * Checks that this host can build images. They have Debian packages and programs for amd64, some of which run
+ * Checks that this host can build images. They have Debian packages, some of whose programs run
  * during the build.
  *
  * @throws {Error} that says where to build them
@@ -106,12 +107,31 @@ export async function requireBuildHost(
   installed: (program: string) => Promise<boolean> = isOnPath,
 ): Promise<void> {
   const hasApt = await installed("apt-get");
-  if (os === "linux" && arch === "x86_64" && hasApt) return;
+  if (os === "linux" && hasApt) return;
   const facts = [os, arch, ...hasApt ? [] : ["no apt-get"]].join(", ");
   throw new Error(
-    `Cannot build images on this host (${facts}): use Debian or Ubuntu on an amd64 processor, ` +
+    `Cannot build images on this host (${facts}): use Debian or Ubuntu, ` +
       "for example in a virtual machine or a container",
   );
+}
+
+/** Returns the C compiler for an architecture. */
+export function compilerFor(arch: Arch): string {
+  return arch === HOST_ARCH ? "gcc" : `${arch.triplet}-gcc`;
+}
+
+/** Returns the path of the emulator that runs single programs of another architecture. */
+export function emulatorFor(arch: Arch): string {
+  return `/usr/bin/qemu-${arch.machine}-static`;
+}
+
+/** Checks that this host can build for an architecture. @throws {Error} with the remedy */
+export async function requireCrossTools(arch: Arch): Promise<void> {
+  if (arch === HOST_ARCH) return;
+  for (const program of [compilerFor(arch), basename(emulatorFor(arch))]) {
+    if (await isOnPath(program)) continue;
+    throw new Error(`Cannot build for ${arch.name} without ${program}; run: deno task setup cross`);
+  }
 }
 
 /**

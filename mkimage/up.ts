@@ -31,9 +31,9 @@ import {
   userPatch,
   userRegistries,
 } from "./local_cluster.ts";
-import { parseLock } from "./packages.ts";
+import { readLock } from "./lock.ts";
 import { clusterRecipes } from "./oci/recipes.ts";
-import { CACHE, DIST, LOCK_FILE, ROOT } from "./paths.ts";
+import { CACHE, DIST, ROOT } from "./paths.ts";
 import {
   type ClusterImages,
   compilingMinutes,
@@ -203,7 +203,7 @@ async function kubernetesFlags(
   changes: readonly PatchOperation[],
   hasDisks: boolean,
 ): Promise<string[]> {
-  const lock = parseLock(await Deno.readTextFile(LOCK_FILE));
+  const lock = await readLock();
   const options = { lock, cache: CACHE, say: detail };
   const compiles = images.toCompile.size > 0;
   const complete = async () => {

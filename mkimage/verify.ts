@@ -1,4 +1,5 @@
 import { join } from "node:path";
+import { type Arch, findArch, HOST_ARCH } from "$lib/arch/mod.ts";
 import {
   findPart,
   importSigningKey,
@@ -14,15 +15,22 @@ import type { ImageManifest } from "./image.ts";
 import { BLOCK_BYTES, verityTree } from "./verity.ts";
 import { unzstd } from "./zstd.ts";
 
-/** File names of an image. */
-export const IMAGE_NAMES = {
-  rootfs: "rootfs.sqsh",
-  vmlinuz: "vmlinuz-amd64",
-  initramfs: "initramfs-amd64.xz",
-  manifest: "manifest.json",
-  signature: "manifest.json.sig",
-  publicKey: "signing.pub",
-} as const;
+/** Returns the file names of an image. */
+export function imageNames({ name }: Arch): Readonly<Record<ImageFile, string>> {
+  return {
+    rootfs: "rootfs.sqsh",
+    vmlinuz: `vmlinuz-${name}`,
+    initramfs: `initramfs-${name}.xz`,
+    manifest: "manifest.json",
+    signature: "manifest.json.sig",
+    publicKey: "signing.pub",
+  };
+}
+
+type ImageFile = "rootfs" | "vmlinuz" | "initramfs" | "manifest" | "signature" | "publicKey";
+
+/** File names of an image for this host. Only kernel and initramfs differ for other machines. */
+export const IMAGE_NAMES = imageNames(HOST_ARCH);
 
 /**
  * Verifies an image without a network: its signature, the size and hash of each file, the dm-verity
@@ -52,15 +60,16 @@ export async function verifyImage(
   await verifyManifest(bytes, signature, publicKey);
   const manifest = parseManifest(new TextDecoder().decode(bytes)) as ImageManifest;
   say("signature of manifest.json");
-  for (const name of [IMAGE_NAMES.rootfs, IMAGE_NAMES.vmlinuz]) {
+  const { vmlinuz, initramfs } = imageNames(findArch(manifest.arch));
+  for (const name of [IMAGE_NAMES.rootfs, vmlinuz]) {
     checkPart(findPart(manifest, name), await hashFile(join(directory, name)));
     say(`size and hash of ${name}`);
   }
   checkVerity(manifest, await read(IMAGE_NAMES.rootfs));
   say(`verity tree of ${IMAGE_NAMES.rootfs}`);
-  const entries = await openInitramfs(await read(IMAGE_NAMES.initramfs));
+  const entries = await openInitramfs(await read(initramfs));
   checkInitramfs(manifest, entries, { bytes, signature, publicKey: await canonicalPem(publicKey) });
-  say(`${manifest.initramfs.length} files of ${IMAGE_NAMES.initramfs}`);
+  say(`${manifest.initramfs.length} files of ${initramfs}`);
   return manifest;
 }
 

@@ -5,10 +5,12 @@
 import { readFile } from "node:fs/promises";
 import { join } from "node:path/posix";
 import { parseArgs } from "node:util";
+import { HOST_ARCH } from "$lib/arch/mod.ts";
 import { writeBootArea } from "$lib/bootloader/boot_area.ts";
 import { GRUB_FILES, GRUB_SCRIPT, NO_COUNTERS } from "$lib/bootloader/grub_files.ts";
 import {
   applyPlan,
+  bootloaderPath,
   copyDurable,
   ESP_FILES,
   kernelSectors,
@@ -36,7 +38,7 @@ import {
   writeGpt,
 } from "$lib/disk/mod.ts";
 import { HEAD_BYTES } from "$lib/efi/mod.ts";
-import { INSTALLER, parseManifest } from "$lib/image/mod.ts";
+import { bootloaderName, INSTALLER, parseManifest } from "$lib/image/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 
 const COMMANDS = ["install", "upgrade", "repair"] as const;
@@ -62,7 +64,7 @@ export interface InstallRequest {
 }
 
 /** Where the installer image holds its release. */
-const RELEASE_DIRECTORY = `${INSTALLER.directory}/amd64`;
+const RELEASE_DIRECTORY = `${INSTALLER.directory}/${HOST_ARCH.name}`;
 
 /** Parses the command line. @throws {TypeError} */
 export function readArguments(args: readonly string[]): InstallRequest {
@@ -161,15 +163,20 @@ async function makeBootable(
   deps: InstallerDeps,
 ): Promise<void> {
   await deps.makeFat(esp, "EFI");
-  // Until it has its script, GRUB lets the BIOS try the next device.
-  await writeBootArea(disk, await readFile(join(source, INSTALLER.biosBootloader)));
+  if (HOST_ARCH.name === "amd64") {
+    // Until it has its script, GRUB lets the BIOS try the next device.
+    await writeBootArea(disk, await readFile(join(source, INSTALLER.biosBootloader)));
+  }
   await deps.withEsp(esp, async (root) => {
     await applyPlan(root, planInstall(release), join(source, INSTALLER.bootProgram));
     await writeDurable(join(root, ESP_FILES.settings), LOADER_SETTINGS);
     await writeDurable(join(root, GRUB_FILES.counters), NO_COUNTERS);
     // Written last: without these the firmware does not boot from this disk.
     await writeDurable(join(root, GRUB_FILES.script), GRUB_SCRIPT);
-    await copyDurable(join(source, INSTALLER.bootloader), join(root, ESP_FILES.bootloader));
+    await copyDurable(
+      join(source, bootloaderName(HOST_ARCH)),
+      join(root, bootloaderPath(HOST_ARCH)),
+    );
   });
 }
 

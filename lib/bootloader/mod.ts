@@ -16,6 +16,7 @@
  */
 import { copyFile, mkdir, open, readdir, readFile, rename, rm } from "node:fs/promises";
 import { dirname, join } from "node:path/posix";
+import type { Arch } from "$lib/arch/mod.ts";
 import { findSection } from "$lib/efi/headers.ts";
 import { hideLogins, messageOf } from "$lib/text/mod.ts";
 import { BIOS_SECTOR_BYTES } from "./boot_area.ts";
@@ -65,12 +66,15 @@ export function kernelSectors(head: Uint8Array<ArrayBuffer>, start = 0): KernelS
 
 /** Files on the EFI system partition. */
 export const ESP_FILES = {
-  /** The path where firmware looks for a boot loader on an unknown disk. */
-  bootloader: "/EFI/BOOT/BOOTX64.EFI",
   settings: "/loader/loader.conf",
   entries: "/loader/entries",
   slots: "/EFI/slots",
 } as const;
+
+/** Returns the path where firmware looks for a boot loader on an unknown disk. */
+export function bootloaderPath({ efiSuffix }: Arch): string {
+  return `/EFI/BOOT/BOOT${efiSuffix.toUpperCase()}.EFI`;
+}
 
 /** Boot immediately, and allow no changes of the kernel arguments at the console. */
 export const LOADER_SETTINGS = ["timeout 0", "editor no", "auto-entries no", "auto-firmware no", ""]

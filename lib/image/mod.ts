@@ -7,6 +7,7 @@
  *
  * @module
  */
+import type { Arch } from "$lib/arch/mod.ts";
 import type { ImageExtension } from "./extensions.ts";
 
 export * from "./extensions.ts";
@@ -148,12 +149,16 @@ export const INSTALLER = {
   initramfs: "initramfs.xz",
   /** Kernel, initramfs and command line in one EFI program. */
   bootProgram: "boot.efi",
-  bootloader: "systemd-bootx64.efi",
   /** GRUB, for the start of a disk. Releases without it cannot run on machines with a BIOS. */
   biosBootloader: "grub-i386-pc.img",
   /** Environment variable with the `InterfaceOrder` of the node. Unknown to older installers and nodes. */
   orderVariable: "INTERFACE_ORDER",
 } as const;
+
+/** Returns the name of systemd-boot, in an installer image and in Debian's package. */
+export function bootloaderName({ efiSuffix }: Arch): string {
+  return `systemd-boot${efiSuffix}.efi`;
+}
 
 /** The files directly in `INSTALLER.directory`. */
 const TOP_FILES: readonly string[] = [INSTALLER.program, INSTALLER.kernel, INSTALLER.initramfs];

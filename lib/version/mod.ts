@@ -3,6 +3,7 @@
  *
  * @module
  */
+import { HOST_ARCH } from "$lib/arch/mod.ts";
 
 /** The release of this source tree, used for image tags and by `talosctl version`. */
 export const VERSION = "v0.2.0";
@@ -44,7 +45,7 @@ export function buildInfo(): BuildInfo {
     built: stamp?.built ?? "1970-01-01T00:00:00Z",
     runtime: `deno${Deno.version.deno} (${layout})`,
     os: Deno.build.os,
-    arch: Deno.build.arch === "x86_64" ? "amd64" : "arm64",
+    arch: HOST_ARCH.name,
   };
 }
 

@@ -16,7 +16,7 @@ import type { SecureBootKey } from "./authenticode.ts";
 import { ALL_FORMATS, buildDiskImage } from "./disk_formats.ts";
 import { buildInstaller, installerLayout } from "./installer.ts";
 import { buildIso } from "./iso.ts";
-import { type AssetOptions, buildPxe } from "./release.ts";
+import { archOfImage, type AssetOptions, buildPxe } from "./release.ts";
 
 const ARGUMENTS = {
   output: { type: "string" },
@@ -37,7 +37,7 @@ const PUSH = {
 } as const;
 
 /** Creates a disk image. */
-export async function disk(lock: Lock, args: string[]): Promise<void> {
+export async function disk(args: string[]): Promise<void> {
   const { values, positionals: [image = DIST] } = parseArgs({
     args,
     allowPositionals: true,
@@ -67,10 +67,9 @@ export async function disk(lock: Lock, args: string[]): Promise<void> {
     ...format === "raw.xz" ? ["xz"] as const : [],
   ]);
   const options = await assetOptions(
-    lock,
     image,
     values,
-    `${cloud?.name ?? "disk"}-amd64.${format}`,
+    `${cloud?.name ?? "disk"}-${(await archOfImage(image)).name}.${format}`,
   );
   const sizeBytes = Math.floor(gib * 2 ** 30);
   print(sizeTable(await buildDiskImage({ ...options, format, sizeBytes })));
@@ -78,33 +77,33 @@ export async function disk(lock: Lock, args: string[]): Promise<void> {
 }
 
 /** Creates an ISO image. */
-export async function iso(lock: Lock, args: string[]): Promise<void> {
+export async function iso(args: string[]): Promise<void> {
   const { values, positionals: [image = DIST] } = parseArgs({
     args,
     allowPositionals: true,
     options: SIGNED,
   });
   await requireTools(["apt-get", "dpkg-deb", "mkfs.vfat", "mcopy", "xorriso"]);
-  const options = await assetOptions(lock, image, values, "talos-amd64.iso");
+  const options = await assetOptions(image, values, `talos-${(await archOfImage(image)).name}.iso`);
   print(sizeTable(await buildIso(options)));
   print(options.output);
 }
 
 /** Creates a directory for network boot. */
-export async function pxe(lock: Lock, args: string[]): Promise<void> {
+export async function pxe(args: string[]): Promise<void> {
   const { values, positionals: [image = DIST] } = parseArgs({
     args,
     allowPositionals: true,
     options: ARGUMENTS,
   });
   await requireTools(["apt-get", "dpkg-deb"]);
-  const options = await assetOptions(lock, image, values, "pxe");
+  const options = await assetOptions(image, values, "pxe");
   print(sizeTable(await buildPxe(options)));
   print(options.output);
 }
 
 /** Creates an installer image and optionally pushes it to a registry. */
-export async function installer(lock: Lock, args: string[]): Promise<void> {
+export async function installer(args: string[]): Promise<void> {
   const { values, positionals: [image = DIST] } = parseArgs({
     args,
     allowPositionals: true,
@@ -117,7 +116,7 @@ export async function installer(lock: Lock, args: string[]): Promise<void> {
   if (values.to) registryUrl(values.to);
   await requireTools(["apt-get", "dpkg-deb", "zstd"]);
   const built = await buildInstaller({
-    ...await assetOptions(lock, image, values, ""),
+    ...await assetOptions(image, values, ""),
     output: values.output ?? installerLayout(image),
     privateKey: values.key ?? (await developmentKeys(KEY_DIR)).privateKey,
   });
@@ -176,7 +175,6 @@ interface AssetValues {
 }
 
 async function assetOptions(
-  lock: Lock,
   image: string,
   values: AssetValues,
   name: string,
@@ -189,7 +187,6 @@ async function assetOptions(
   }
   return {
     image,
-    lock,
     cache: CACHE,
     say: progress(),
     output: values.output ?? join(image, name),

@@ -7,7 +7,7 @@ import { type BuildStamp, IMAGE_PREFIX } from "$lib/version/mod.ts";
 import { bundle } from "../bundle.ts";
 import { fetchDebian, finder, unpackNpm } from "../archives.ts";
 import { DENO_LICENCE, licenceOf } from "../sbom.ts";
-import { type Lock, NODE_RUNTIME } from "../packages.ts";
+import { type Lock, NODE_RUNTIMES } from "../packages.ts";
 import { type BuiltImage, ZSTD_LEVEL } from "../oci/build.ts";
 import { type ImageSettings, ociImage, OciLayout, tarLayer } from "../oci/image.ts";
 import { ROOT } from "../paths.ts";
@@ -62,7 +62,12 @@ export async function buildControllerManager(
     await bundle(join(ROOT, "cmd", "controller-manager", "main.ts"), program, stamp);
     say("packages");
     const get = finder(await fetchDebian(PACKAGES, lock, cache, join(work, "in"), () => {}));
-    const directory = await unpackNpm(NODE_RUNTIME, lock, cache, join(work, "runtime"));
+    const directory = await unpackNpm(
+      NODE_RUNTIMES[lock.arch.name],
+      lock,
+      cache,
+      join(work, "runtime"),
+    );
     const tree = new Tree(join(work, "root"));
     await tree.directory("/");
     await tree.directory(FILES.cache);
@@ -79,7 +84,7 @@ export async function buildControllerManager(
     await removeIfExists(output);
     const layout = new OciLayout(output);
     const name = controllerManagerName(stamp.tag);
-    const image = ociImage(layer, CONTAINER, await zstd(layer, ZSTD_LEVEL));
+    const image = ociImage(layer, { ...CONTAINER, arch: lock.arch }, await zstd(layer, ZSTD_LEVEL));
     await layout.put(name, image);
     const { layers } = await layout.manifest(image.manifest);
     const sizeBytes = layers.reduce((sum, { size }) => sum + size, 0);

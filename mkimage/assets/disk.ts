@@ -3,6 +3,7 @@ import { basename, dirname, join } from "node:path";
 import { writeBootArea } from "$lib/bootloader/boot_area.ts";
 import { GRUB_FILES, GRUB_SCRIPT, NO_COUNTERS } from "$lib/bootloader/grub_files.ts";
 import {
+  bootloaderPath,
   entryFile,
   entryText,
   ESP_FILES,
@@ -18,9 +19,11 @@ import {
   planGpt,
   writeGpt,
 } from "$lib/disk/mod.ts";
+import { bootloaderName } from "$lib/image/mod.ts";
 import { sha256, walkTree } from "../files.ts";
 import type { PartSize } from "../image.ts";
 import { run } from "../tools.ts";
+import { imageNames } from "../verify.ts";
 import {
   type AssetOptions,
   bootArguments,
@@ -33,7 +36,7 @@ import {
  * Returns the sizes of an asset and its parts. The size of a sparse file is what it uses on disk.
  */
 export async function diskSizes(
-  { bootloader, vmlinuz, initramfs }: Pick<Release, "bootloader" | "vmlinuz" | "initramfs">,
+  { arch, bootloader, vmlinuz, initramfs }: Release,
   { name, output, contentBytes }: {
     readonly name: string;
     readonly output: string;
@@ -47,9 +50,9 @@ export async function diskSizes(
   });
   const { blocks, size } = await Deno.stat(output);
   return [
-    part("systemd-bootx64.efi", bootloader),
-    part("vmlinuz-amd64", vmlinuz),
-    part("initramfs-amd64.xz", initramfs),
+    part(bootloaderName(arch), bootloader),
+    part(imageNames(arch).vmlinuz, vmlinuz),
+    part(imageNames(arch).initramfs, initramfs),
     { name, contentBytes, sizeBytes: Math.min(size, (blocks ?? Infinity) * 512) },
   ];
 }
@@ -119,14 +122,14 @@ export async function buildDisk(options: DiskOptions): Promise<PartSize[]> {
     say("partitions");
     const gpt = await partition(raw, release, sizeBytes, nodePartitions);
     const [first] = gpt.partitions;
-    await makeFat(raw, espFiles(release, bootArguments(options.extraArguments)), {
+    await makeFat(raw, espFiles(release, bootArguments(release.arch, options.extraArguments)), {
       offsetBytes: first!.firstSector * SECTOR_BYTES,
       sizeBytes: (first!.lastSector - first!.firstSector + 1) * SECTOR_BYTES,
       label: "EFI",
       bits: 32,
       epochSeconds: releaseEpoch(release),
     });
-    {
+    if (release.grub) {
       await using disk = await openBlockFile(raw, { writable: true });
       await writeBootArea(disk, release.grub.disk);
     }
@@ -157,12 +160,16 @@ function espFiles(release: Release, options: readonly string[]): FatFiles {
   const entry = { slot: "a", generation: 1, version, options, sectors } as const;
   const text = (content: string) => new TextEncoder().encode(content);
   return [
-    [ESP_FILES.bootloader, release.bootloader],
+    [bootloaderPath(release.arch), release.bootloader],
     ["/licences/systemd-boot-efi.txt", release.bootloaderLicence],
     [ESP_FILES.settings, text(LOADER_SETTINGS)],
-    ["/licences/grub.txt", release.grub.licence],
-    [GRUB_FILES.script, text(GRUB_SCRIPT)],
-    [GRUB_FILES.counters, text(NO_COUNTERS)],
+    ...release.grub
+      ? [
+        ["/licences/grub.txt", release.grub.licence],
+        [GRUB_FILES.script, text(GRUB_SCRIPT)],
+        [GRUB_FILES.counters, text(NO_COUNTERS)],
+      ] as const
+      : [],
     [entryFile(entry), text(entryText(entry))],
     [slotProgram(entry.slot), program],
   ];

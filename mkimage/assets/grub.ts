@@ -1,10 +1,12 @@
 /** GRUB for machines with a BIOS, built from Debian's modules. */
 import { join } from "node:path";
+import { ARCHS } from "$lib/arch/mod.ts";
 import { BIOS_SECTOR_BYTES, CORE_SECTOR } from "$lib/bootloader/boot_area.ts";
 import { GRUB_FILES } from "$lib/bootloader/grub_files.ts";
-import { fetchDebian, finder } from "../archives.ts";
+import { fetchDebian } from "../archives.ts";
 import { sha256 } from "../files.ts";
-import { GRUB_PACKAGES, type Lock, lockedPackage } from "../packages.ts";
+import { readLock } from "../lock.ts";
+import { GRUB_TOOLS, type Lock, lockedPackage } from "../packages.ts";
 import { run, unpackIntoCache } from "../tools.ts";
 import { concat } from "../verity.ts";
 
@@ -43,15 +45,19 @@ const OFFSETS = { coreSector: 0x5c, driveCheck: 0x66, nextSector: 0x1f4 } as con
 const NOP = 0x90;
 
 /** Returns GRUB. It is built once, because unpacking its packages takes a second. */
-export async function readGrub(lock: Lock, cache: string): Promise<GrubImages> {
-  const packages = GRUB_PACKAGES.map((name) => lockedPackage(lock, "debian", name));
+export async function readGrub(cache: string): Promise<GrubImages> {
+  const sources = [[GRUB_TOOLS, await readLock()], [
+    "grub-pc-bin",
+    await readLock(ARCHS.amd64),
+  ]] as const;
+  const packages = sources.map(([name, lock]) => lockedPackage(lock, "debian", name));
   const key = sha256(JSON.stringify([packages, CORES, EMBEDDED])).slice(0, 16);
   const directory = join(cache, `grub-${key}`);
   await unpackIntoCache({
     directory,
     lock: "grub",
     isPresent: () => Deno.stat(directory).then(() => true, () => false),
-    unpack: (work) => build(lock, cache, work),
+    unpack: (work) => build(sources, cache, work),
   });
   const file = (name: string) => Deno.readFile(join(directory, name));
   const [first, core] = [await file("boot.img"), await file("disk")];
@@ -67,11 +73,15 @@ export async function readGrub(lock: Lock, cache: string): Promise<GrubImages> {
   };
 }
 
-async function build(lock: Lock, cache: string, output: string): Promise<void> {
+async function build(
+  sources: readonly (readonly [name: string, lock: Lock])[],
+  cache: string,
+  output: string,
+): Promise<void> {
   const work = join(output, "packages");
-  const get = finder(await fetchDebian(GRUB_PACKAGES, lock, cache, work, () => {}));
-  const tools = get("grub-common").directory;
-  const modules = join(get("grub-pc-bin").directory, "usr/lib/grub/i386-pc");
+  for (const [name, lock] of sources) await fetchDebian([name], lock, cache, work, () => {});
+  const tools = join(work, GRUB_TOOLS);
+  const modules = join(work, "grub-pc-bin/usr/lib/grub/i386-pc");
   const embedded = join(work, "embedded.cfg");
   await Deno.writeTextFile(embedded, EMBEDDED);
   for (const [name, args] of Object.entries(CORES)) {

@@ -1,6 +1,6 @@
 /** The installer image, from which nodes are installed and upgraded. */
 import { join } from "node:path";
-import { INSTALLER, installerDirectory } from "$lib/image/mod.ts";
+import { bootloaderName, INSTALLER, installerDirectory } from "$lib/image/mod.ts";
 import { IMAGE_PREFIX, isSafe, OLDEST_SAFE } from "$lib/version/mod.ts";
 import { bundle } from "../bundle.ts";
 import { removeIfExists, sha256, Tree } from "../files.ts";
@@ -11,8 +11,6 @@ import type { BuiltImage } from "../oci/build.ts";
 import { ociImage, OciLayout, tarLayer } from "../oci/image.ts";
 import { IMAGE_NAMES, verifyImage } from "../verify.ts";
 import { type AssetOptions, bootArguments, readRelease, type Release } from "./release.ts";
-
-const ARCHITECTURE = "amd64";
 
 /** Options for building an installer. */
 export interface InstallerOptions extends AssetOptions {
@@ -53,14 +51,14 @@ export async function packInstaller(
     "output" | "privateKey" | "extraArguments" | "say"
   >,
 ): Promise<BuiltImage> {
-  const { manifest } = release;
+  const { arch, manifest, grub } = release;
   say("boot program");
   const files = {
     [INSTALLER.kernel]: release.vmlinuz,
     [INSTALLER.initramfs]: release.initramfs,
-    [INSTALLER.bootProgram]: release.program(bootArguments(extraArguments)),
-    [INSTALLER.bootloader]: release.bootloader,
-    [INSTALLER.biosBootloader]: release.grub.disk,
+    [INSTALLER.bootProgram]: release.program(bootArguments(arch, extraArguments)),
+    [bootloaderName(arch)]: release.bootloader,
+    ...grub && { [INSTALLER.biosBootloader]: grub.disk },
     [INSTALLER.program]: await bundleInstaller(manifest),
   };
   const signed = new TextEncoder().encode(installerManifest(manifest, files));
@@ -74,17 +72,17 @@ export async function packInstaller(
       [IMAGE_NAMES.signature]: await signWith(privateKey, signed),
     };
     for (const [name, content] of Object.entries(contents)) {
-      await tree.write(`${installerDirectory(name, ARCHITECTURE)}/${name}`, content);
+      await tree.write(`${installerDirectory(name, arch.name)}/${name}`, content);
     }
     await tree.write("/usr/share/doc/systemd-boot-efi/copyright", release.bootloaderLicence);
-    await tree.write("/usr/share/doc/grub-pc-bin/copyright", release.grub.licence);
+    if (grub) await tree.write("/usr/share/doc/grub-pc-bin/copyright", grub.licence);
     const layer = await tarLayer(tree);
     await removeIfExists(output);
     const layout = new OciLayout(output);
     const name = installerName(manifest.version);
     await layout.put(
       name,
-      ociImage(layer, { entrypoint: [`${INSTALLER.directory}/${INSTALLER.program}`] }),
+      ociImage(layer, { arch, entrypoint: [`${INSTALLER.directory}/${INSTALLER.program}`] }),
     );
     return { name, layout, manifest: (await layout.find(name))!, sizeBytes: layer.length };
   } finally {

@@ -1,8 +1,8 @@
-/** ISO images for CDs and USB sticks, which start with UEFI and with a BIOS. */
+/** ISO images for CDs and USB sticks, which start with UEFI and, on amd64, with a BIOS. */
 import { Buffer } from "node:buffer";
 import { basename, join } from "node:path";
 import { GRUB_FILES, scriptWords, SERIAL_OUTPUT } from "$lib/bootloader/grub_files.ts";
-import { ESP_FILES, kernelSectors } from "$lib/bootloader/mod.ts";
+import { bootloaderPath, kernelSectors } from "$lib/bootloader/mod.ts";
 import { Tree } from "../files.ts";
 import type { PartSize } from "../image.ts";
 import { run } from "../tools.ts";
@@ -26,7 +26,7 @@ export async function buildIso(options: AssetOptions): Promise<PartSize[]> {
   const { output, say } = options;
   const release = await readRelease(options);
   say("file system");
-  await writeIso(output, release, bootArguments(options.extraArguments));
+  await writeIso(output, release, bootArguments(release.arch, options.extraArguments));
   const { size: contentBytes } = await Deno.stat(output);
   return await diskSizes(release, { name: basename(output), output, contentBytes });
 }
@@ -34,7 +34,7 @@ export async function buildIso(options: AssetOptions): Promise<PartSize[]> {
 /** Writes the ISO image of a release that starts with these kernel arguments. */
 export async function writeIso(
   output: string,
-  release: Pick<Release, "manifest" | "program" | "grub">,
+  release: Pick<Release, "arch" | "manifest" | "program" | "grub">,
   kernelArguments: readonly string[],
 ): Promise<void> {
   const work = await Deno.makeTempDir({ prefix: "mkimage-iso-" });
@@ -47,21 +47,27 @@ export async function writeIso(
     // 2 MiB are enough for the metadata of the file system.
     const sizeBytes = Math.ceil(program.length / MIB) * MIB + 2 * MIB;
     await Deno.truncate(esp, sizeBytes);
-    await makeFat(esp, [[ESP_FILES.bootloader, program]], {
+    await makeFat(esp, [[bootloaderPath(release.arch), program]], {
       ...{ offsetBytes: 0, sizeBytes, label: LABEL, bits: sizeBytes < 16 * MIB ? 12 : 16 },
       epochSeconds,
     });
-    await tree.write(GRUB_FILES.script, await script(esp, program, kernelArguments));
-    await tree.write(FILES.grub, release.grub.cd);
-    await tree.write("/licences/grub.txt", release.grub.licence);
+    const { grub } = release;
     const stick = join(work, "stick.img");
-    await Deno.writeFile(stick, release.grub.stick);
+    if (grub) {
+      await tree.write(GRUB_FILES.script, await script(esp, program, kernelArguments));
+      await tree.write(FILES.grub, grub.cd);
+      await tree.write("/licences/grub.txt", grub.licence);
+      await Deno.writeFile(stick, grub.stick);
+    }
+    const forBios = [
+      ...["-b", FILES.grub.slice(1), "-no-emul-boot", "-boot-load-size", "4", "-boot-info-table"],
+      ...["--grub2-boot-info", "--grub2-mbr", stick],
+    ];
     await run("xorriso", [
       ...["-no_rc", "-as", "mkisofs", "-quiet", "-r", "-V", LABEL, "-o", output],
       // The default has the version of xorriso.
       ...["-preparer", LABEL, "--set_all_file_dates", `@${epochSeconds}`],
-      ...["-b", FILES.grub.slice(1), "-no-emul-boot", "-boot-load-size", "4", "-boot-info-table"],
-      ...["--grub2-boot-info", "--grub2-mbr", stick, "--protective-msdos-label"],
+      ...[...grub ? forBios : [], "--protective-msdos-label"],
       ...["--efi-boot", FILES.esp.slice(1), "-efi-boot-part", "--efi-boot-image", tree.root],
     ], { env: { SOURCE_DATE_EPOCH: String(epochSeconds) } });
   } finally {

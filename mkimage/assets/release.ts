@@ -1,12 +1,14 @@
 /** A built release as an EFI program (unified kernel image) and as files for iPXE. */
 import { join } from "node:path";
+import { type Arch, findArch } from "$lib/arch/mod.ts";
 import { defaultArguments } from "$lib/cmdline/mod.ts";
 import { OPTIONAL, peHeaders, SECTION } from "$lib/efi/mod.ts";
-import { PXE_SCRIPT } from "$lib/image/mod.ts";
+import { bootloaderName, PXE_SCRIPT } from "$lib/image/mod.ts";
 import type { ImageManifest, PartSize } from "../image.ts";
 import { fetchDebian, finder } from "../archives.ts";
-import { BOOT_PACKAGES, type Lock } from "../packages.ts";
-import { IMAGE_NAMES } from "../verify.ts";
+import { readLock } from "../lock.ts";
+import { BOOT_PACKAGES } from "../packages.ts";
+import { IMAGE_NAMES, imageNames } from "../verify.ts";
 import { type SecureBootKey, signProgram } from "./authenticode.ts";
 import { type GrubImages, readGrub } from "./grub.ts";
 
@@ -18,7 +20,6 @@ export interface AssetOptions {
   readonly output: string;
   /** Kernel arguments in addition to the defaults. */
   readonly extraArguments: readonly string[];
-  readonly lock: Lock;
   readonly cache: string;
   readonly say: (line: string) => void;
   /** Key that signs all programs started by firmware. Machines with Secure Boot need it. */
@@ -27,6 +28,7 @@ export interface AssetOptions {
 
 /** A built release with its boot loader. */
 export interface Release {
+  readonly arch: Arch;
   readonly manifest: ImageManifest;
   /** The manifest file. IDs in assets are derived from it. */
   readonly manifestText: string;
@@ -35,7 +37,8 @@ export interface Release {
   /** systemd-boot. */
   readonly bootloader: Uint8Array<ArrayBuffer>;
   readonly bootloaderLicence: Uint8Array<ArrayBuffer>;
-  readonly grub: GrubImages;
+  /** Absent for an architecture without a BIOS. */
+  readonly grub: GrubImages | undefined;
   /**
    * Returns an EFI program with the kernel, the arguments and an initramfs. Default: the release's initramfs.
    */
@@ -46,18 +49,18 @@ export interface Release {
 }
 
 /** Returns the default kernel arguments followed by `extra`. Its platform replaces `metal`. */
-export function bootArguments(extra: readonly string[] = []): string[] {
+export function bootArguments(arch: Arch, extra: readonly string[] = []): string[] {
   const isPlatform = (argument: string) => /^talos\.platform=\S+$/.test(argument);
   const platform = extra.findLast(isPlatform)?.split("=")[1] ?? "metal";
   const others = extra.filter((argument) => !isPlatform(argument));
-  return [...defaultArguments({ platform, consoles: ["tty0", "ttyS0"] }), ...others];
+  return [...defaultArguments({ platform, consoles: ["tty0", arch.console] }), ...others];
 }
 
 /** Reads a built image and downloads the boot loader. @throws {Error} when there is no image */
 export async function readRelease(
-  { image, lock, cache, say, secureBoot }: Pick<
+  { image, cache, say, secureBoot }: Pick<
     AssetOptions,
-    "image" | "lock" | "cache" | "say" | "secureBoot"
+    "image" | "cache" | "say" | "secureBoot"
   >,
 ): Promise<Release> {
   const manifestText = await readManifest(image);
@@ -65,14 +68,16 @@ export async function readRelease(
   if (manifest.compression === "fast") {
     say('warning: this image has fast compression; run "deno task image" before you publish it');
   }
+  const arch = findArch(manifest.arch);
+  const names = imageNames(arch);
   const part = (name: string) => Deno.readFile(join(image, name));
-  const [vmlinuz, initramfs] = [await part(IMAGE_NAMES.vmlinuz), await part(IMAGE_NAMES.initramfs)];
+  const [vmlinuz, initramfs] = [await part(names.vmlinuz), await part(names.initramfs)];
   say("boot loader");
   const work = await Deno.makeTempDir({ prefix: "mkimage-boot-" });
   try {
     const packages = await fetchDebian(
       BOOT_PACKAGES,
-      lock,
+      await readLock(arch),
       cache,
       work,
       (line) => say(`  ${line}`),
@@ -80,18 +85,19 @@ export async function readRelease(
     const { directory } = finder(packages)("systemd-boot-efi");
     const file = (path: string) => Deno.readFile(join(directory, path));
     const efi = "usr/lib/systemd/boot/efi";
-    const stub = await file(`${efi}/linuxx64.efi.stub`);
+    const stub = await file(`${efi}/linux${arch.efiSuffix}.efi.stub`);
     const text = (content: string) => new TextEncoder().encode(content);
     const signed = (program: Uint8Array<ArrayBuffer>) =>
       secureBoot ? signProgram(program, secureBoot) : program;
     return {
+      arch,
       manifest,
       manifestText,
       vmlinuz,
       initramfs,
-      bootloader: signed(await file(`${efi}/systemd-bootx64.efi`)),
+      bootloader: signed(await file(`${efi}/${bootloaderName(arch)}`)),
       bootloaderLicence: await file("usr/share/doc/systemd-boot-efi/copyright"),
-      grub: await readGrub(lock, cache),
+      grub: arch.name === "amd64" ? await readGrub(cache) : undefined,
       program: (kernelArguments, content = initramfs) =>
         signed(makeUki(stub, [
           { name: ".osrel", content: text(`ID=talos\nVERSION_ID=${manifest.version}\n`) },
@@ -108,6 +114,11 @@ export async function readRelease(
 /** Returns the build time of a release in seconds since 1970, used for all files of an asset. */
 export function releaseEpoch({ manifest }: Pick<Release, "manifest">): number {
   return Date.parse(manifest.built) / 1000;
+}
+
+/** Returns the architecture of a built image. @throws {Error} when there is no image */
+export async function archOfImage(image: string): Promise<Arch> {
+  return findArch(JSON.parse(await readManifest(image)).arch);
 }
 
 async function readManifest(image: string): Promise<string> {
@@ -203,8 +214,8 @@ function roundUp(value: number, step: number): number {
  * Returns a script for iPXE, with URLs relative to it. iPXE replaces variables, so
  * `talos.config=http://…?uuid=${uuid}` gives each machine its own configuration.
  */
-export function pxeScript(kernelArguments: readonly string[]): string {
-  const { vmlinuz, initramfs } = IMAGE_NAMES;
+export function pxeScript(arch: Arch, kernelArguments: readonly string[]): string {
+  const { vmlinuz, initramfs } = imageNames(arch);
   return [
     "#!ipxe",
     // The kernel needs `initrd=` with UEFI, and ignores it with BIOS.
@@ -218,12 +229,12 @@ export function pxeScript(kernelArguments: readonly string[]): string {
 /** Writes the files for network boot into the directory `output` and returns their sizes. */
 export async function buildPxe(options: AssetOptions): Promise<PartSize[]> {
   const { output, extraArguments } = options;
-  const { vmlinuz, initramfs } = await readRelease(options);
+  const { arch, vmlinuz, initramfs } = await readRelease(options);
   await Deno.mkdir(output, { recursive: true });
   const files: readonly (readonly [string, Uint8Array])[] = [
-    [IMAGE_NAMES.vmlinuz, vmlinuz],
-    [IMAGE_NAMES.initramfs, initramfs],
-    [PXE_SCRIPT, new TextEncoder().encode(pxeScript(bootArguments(extraArguments)))],
+    [imageNames(arch).vmlinuz, vmlinuz],
+    [imageNames(arch).initramfs, initramfs],
+    [PXE_SCRIPT, new TextEncoder().encode(pxeScript(arch, bootArguments(arch, extraArguments)))],
   ];
   for (const [name, content] of files) await Deno.writeFile(join(output, name), content);
   return files.map(([name, { length }]) => ({ name, contentBytes: length, sizeBytes: length }));

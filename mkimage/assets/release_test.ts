@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { ARCHS } from "$lib/arch/mod.ts";
 import { isOnPath, run } from "../tools.ts";
 import { bootArguments, makeUki, pxeScript } from "./release.ts";
 import { efiProgram } from "../testing.ts";
@@ -89,7 +90,10 @@ Deno.test({
 
 Deno.test("pxeScript() boots kernel and initramfs from its own directory", () => {
   const extra = "talos.config=http://10.0.2.2/config?uuid=${uuid}";
-  const [shebang, kernel, initrd, boot] = pxeScript(bootArguments([extra])).split("\n");
+  const [shebang, kernel, initrd, boot] = pxeScript(
+    ARCHS.amd64,
+    bootArguments(ARCHS.amd64, [extra]),
+  ).split("\n");
   assert.deepEqual([shebang, initrd, boot], ["#!ipxe", "initrd initramfs-amd64.xz", "boot"]);
   assert.match(kernel!, /^kernel vmlinuz-amd64 initrd=initramfs-amd64\.xz init_on_alloc=1 /);
   assert.ok(kernel!.endsWith(` ${extra}`));
@@ -97,7 +101,7 @@ Deno.test("pxeScript() boots kernel and initramfs from its own directory", () =>
 
 Deno.test("bootArguments() has one platform: that of the extra arguments, or metal", () => {
   const platforms = (...extra: string[]) =>
-    bootArguments(extra).filter((one) => one.startsWith("talos.platform="));
+    bootArguments(ARCHS.amd64, extra).filter((one) => one.startsWith("talos.platform="));
   assert.deepEqual(platforms("quiet"), ["talos.platform=metal"]);
   assert.deepEqual(platforms("talos.platform=metal", "talos.platform=aws"), ["talos.platform=aws"]);
 });

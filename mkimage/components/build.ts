@@ -1,4 +1,5 @@
 import { basename, dirname, join } from "node:path";
+import { type Arch, HOST_ARCH } from "$lib/arch/mod.ts";
 import { exclusively } from "$lib/host_cache/mod.ts";
 import { hashFile, makeWorkDirectory, sha256 } from "../files.ts";
 import { cRecipe, type GoModule, goRecipe, hostLicences, type Recipe } from "./recipe.ts";
@@ -37,6 +38,7 @@ export async function buildComponents(
   components: readonly Component[],
   cache: string,
   say: (line: string) => void,
+  arch: Arch = HOST_ARCH,
 ): Promise<BuiltComponent[]> {
   const built = new Map<Component, BuiltComponent>();
   // Programs in the same folder share most packages. Built one after the other, each package is compiled
@@ -45,7 +47,7 @@ export async function buildComponents(
   const worker = async () => {
     for (let group = folders.shift(); group; group = folders.shift()) {
       for (const component of group) {
-        built.set(component, await buildComponent(component, cache, say));
+        built.set(component, await buildComponent(component, cache, say, arch));
       }
     }
   };
@@ -55,10 +57,14 @@ export async function buildComponents(
 }
 
 /** Returns whether the cache has all of these components. */
-export async function areBuilt(components: readonly Component[], cache: string): Promise<boolean> {
+export async function areBuilt(
+  components: readonly Component[],
+  cache: string,
+  arch: Arch = HOST_ARCH,
+): Promise<boolean> {
   for (const component of components) {
     // The cache key contains the version of Go, so without Go there is no match.
-    const located = await locate(component, cache).catch(() => undefined);
+    const located = await locate(component, cache, arch).catch(() => undefined);
     if (!located) return false;
     const record = Deno.stat(join(located.directory, RECORD));
     if (!await record.then(() => true, () => false)) return false;
@@ -70,11 +76,12 @@ export async function areBuilt(components: readonly Component[], cache: string):
 async function locate(
   component: Component,
   cache: string,
+  arch: Arch,
 ): Promise<{ readonly recipe: Recipe; readonly directory: string }> {
   const folder = join(FOLDERS, component.folder);
   const recipe = component.language === "go"
-    ? await goRecipe(component, folder, cache)
-    : cRecipe(component, folder);
+    ? await goRecipe(component, folder, cache, arch)
+    : cRecipe(component, folder, arch);
   const key = sha256(JSON.stringify([recipe.inputs, await hashFolder(folder)])).slice(0, 16);
   const directory = join(cache, "components", `${component.name}-${recipe.version}-${key}`);
   return { recipe, directory };
@@ -84,8 +91,9 @@ async function buildComponent(
   component: Component,
   cache: string,
   say: (line: string) => void,
+  arch: Arch,
 ): Promise<BuiltComponent> {
-  const { recipe, directory } = await locate(component, cache);
+  const { recipe, directory } = await locate(component, cache, arch);
   const cached = await readRecord(component, directory);
   if (cached) return cached;
   const title = `${component.name} ${recipe.version}`;

@@ -1,7 +1,9 @@
 import { basename, dirname, join } from "node:path";
+import { type Arch, HOST_ARCH } from "$lib/arch/mod.ts";
 import { removeIfExists } from "../files.ts";
-import { findGo, GO, type GoTool, run, type RunOptions } from "../tools.ts";
+import { compilerFor, findGo, GO, type GoTool, run, type RunOptions } from "../tools.ts";
 import type { CComponent, GoComponent } from "./catalog.ts";
+import { crossBuild } from "./cross.ts";
 import { FIXED_LOOKUP, templateOverlay } from "./template_overlay.ts";
 
 /** How to build a component. */
@@ -103,6 +105,7 @@ export async function goRecipe(
   component: GoComponent,
   folder: string,
   cache: string,
+  arch: Arch,
 ): Promise<Recipe> {
   const go = await findGo(cache);
   if (!go) {
@@ -112,20 +115,23 @@ export async function goRecipe(
   const version = requiredVersion(goMod, component.module);
   const command = component.tests ? ["test", "-c"] : ["build"];
   const flavour = component.tests ? "test" : component.cgo ? "cgo" : "";
-  const args = buildArguments(component, version);
+  const cross = arch === HOST_ARCH ? undefined : await crossBuild(component, arch, cache);
+  const args = buildArguments(component, version, cross?.linkerFlags);
   return {
     version,
     inputs: [
       ...[...args, ...component.packages, flavour, go.version, component.merged ? MERGED : ""],
       ...component.withoutImports ?? [],
       ...component.withoutUnusedMethods ? [FIXED_LOOKUP] : [],
+      ...cross?.inputs ?? [],
     ],
     async make(directory) {
-      const options = { cwd: folder, env: goEnvironment(component) };
-      if (component.merged) await buildMerged(component, { directory, folder, args, go });
-      else if (component.withoutImports) {
-        await buildWithoutImports(component, { directory, folder, args, go });
-      } else {
+      const env = { ...goEnvironment(component), ...await cross?.prepare() };
+      const options = { cwd: folder, env };
+      const build = { directory, folder, args, go, env };
+      if (component.merged) await buildMerged(component, build);
+      else if (component.withoutImports) await buildWithoutImports(component, build);
+      else {
         const output = ["-o", directory + "/", ...component.packages];
         const work = join(directory, "overlay");
         const overlay = component.withoutUnusedMethods ? await templateOverlay(go, work) : [];
@@ -174,14 +180,15 @@ interface GoBuild {
   readonly folder: string;
   readonly args: readonly string[];
   readonly go: GoTool;
+  readonly env: Readonly<Record<string, string>>;
 }
 
 /** Builds a copy of a program's `main.go` without the lines that import `withoutImports`. */
 async function buildWithoutImports(
   component: GoComponent,
-  { directory, folder, args, go }: GoBuild,
+  { directory, folder, args, go, env }: GoBuild,
 ): Promise<void> {
-  const options = { cwd: folder, env: goEnvironment(component) };
+  const options = { cwd: folder, env };
   const [name = ""] = component.packages;
   const source = (await run(go.path, ["list", "-f", "{{.Dir}}", name], options)).trim();
   const omitted = component.withoutImports?.map((path) => `_ "${path}"`);
@@ -198,9 +205,8 @@ async function buildWithoutImports(
 /** Copies the main packages as libraries and links them into one program with several names. */
 async function buildMerged(
   component: GoComponent,
-  { directory, folder, args, go }: GoBuild,
+  { directory, folder, args, go, env }: GoBuild,
 ): Promise<void> {
-  const env = goEnvironment(component);
   const work = await Deno.makeTempDir({ prefix: "merged-" });
   try {
     for (const name of ["go.mod", "go.sum"]) {
@@ -267,8 +273,12 @@ const COMMON_ARGUMENTS = [
 ];
 
 /** Returns the arguments of `go build` that affect the result. */
-export function buildArguments(component: GoComponent, version: string): string[] {
-  const link = ["-s", "-w"];
+export function buildArguments(
+  component: GoComponent,
+  version: string,
+  linkerFlags: readonly string[] = [],
+): string[] {
+  const link = ["-s", "-w", ...linkerFlags];
   for (const [name, value] of Object.entries(component.variables?.(version) ?? {})) {
     link.push("-X", `${name}=${value}`);
   }
@@ -293,13 +303,18 @@ export function goEnvironment(component: GoComponent): Record<string, string> {
 const FLAGS = ["-std=gnu17", "-Os", "-Wall", "-Werror", "-static", "-s", "-Wl,--build-id=none"];
 
 /** Returns how to build a component from its C file in `folder`. */
-export function cRecipe({ name, version, dynamic }: CComponent, folder: string): Recipe {
+export function cRecipe(
+  { name, version, dynamic }: CComponent,
+  folder: string,
+  arch: Arch,
+): Recipe {
   const flags = FLAGS.filter((flag) => !dynamic || flag !== "-static");
+  const compiler = compilerFor(arch);
   return {
     version,
-    inputs: flags,
+    inputs: [compiler, ...flags],
     async make(directory) {
-      await run("gcc", [...flags, "-o", join(directory, name), `${name}.c`], { cwd: folder });
+      await run(compiler, [...flags, "-o", join(directory, name), `${name}.c`], { cwd: folder });
       return { programs: [name], modules: [] };
     },
   };

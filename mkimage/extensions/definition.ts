@@ -1,6 +1,7 @@
 /** Reads the files that define extensions. docs/extensions.md describes their format. */
 import { basename, join, normalize, resolve } from "node:path";
 import { parse } from "yaml";
+import { type ArchName, ARCHS } from "$lib/arch/mod.ts";
 import {
   type ExtensionService,
   type KubeletAdditions,
@@ -27,6 +28,8 @@ export interface Extension {
   readonly description: string;
   /** Default: that of the first package. */
   readonly version?: string;
+  /** Default: all. */
+  readonly architectures: readonly ArchName[];
   readonly packages: readonly string[];
   readonly files: readonly ExtensionFile[];
   readonly modules: readonly string[];
@@ -135,6 +138,7 @@ function readService(value: unknown, at: string): ExtensionService {
 const EXTENSION = mapping({
   description: optional(TEXT, ""),
   version: optional(TEXT),
+  architectures: optional(list(oneOf(Object.keys(ARCHS))), Object.keys(ARCHS)),
   packages: list(WORD),
   files: list(readFile),
   modules: list(WORD),

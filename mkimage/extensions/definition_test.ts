@@ -1,12 +1,12 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { parseLock } from "../packages.ts";
-import { LOCK_FILE, ROOT } from "../paths.ts";
+import { readLock } from "../lock.ts";
+import { ROOT } from "../paths.ts";
 import { Scratch } from "../testing.ts";
 import { parseExtension, providedNames, readExtensions } from "./definition.ts";
 
 Deno.test("the provided extensions are valid, locked and documented", async () => {
-  const { debian } = parseLock(await Deno.readTextFile(LOCK_FILE));
+  const { debian } = await readLock();
   const page = await Deno.readTextFile(join(ROOT, "docs/extensions.md"));
   const extensions = await readExtensions(await providedNames());
   assert.equal(extensions.length, 7);

@@ -1,10 +1,11 @@
 /** Copies the files of an extension, and the libraries that they need, into a root filesystem. */
 import { basename, dirname, join, resolve } from "node:path";
+import type { Arch } from "$lib/arch/mod.ts";
+import { libraryDirectory } from "../debian_programs.ts";
 import { sha256, type Tree, walkTree } from "../files.ts";
 import { section } from "../module_set.ts";
 import type { Extension, ExtensionFile } from "./definition.ts";
 
-const LIBRARIES = "/usr/lib/x86_64-linux-gnu";
 /** Limits the search, because links can form a cycle. */
 const MAX_LINKS = 16;
 
@@ -39,10 +40,14 @@ export async function findInPackages(
 export async function layOutFiles(
   tree: Tree,
   extension: Pick<Extension, "file" | "files">,
-  { own, image }: { readonly own: readonly string[]; readonly image: readonly string[] },
+  { own, image, arch }: {
+    readonly own: readonly string[];
+    readonly image: readonly string[];
+    readonly arch: Arch;
+  },
 ): Promise<void> {
   const users = new Map<string, string>();
-  const added = new Set(["ld-linux-x86-64.so.2"]);
+  const added = new Set([basename(arch.loader)]);
   const copy = async (source: string, path: string) => {
     const bytes = await Deno.readFile(source);
     await addFile(tree, path, bytes, (await Deno.stat(source)).mode! & 0o100 ? 0o755 : 0o644);
@@ -68,7 +73,7 @@ export async function layOutFiles(
   }
   // The loop also visits the libraries that it adds.
   for (const [library, user] of users) {
-    const path = `${LIBRARIES}/${library}`;
+    const path = join(libraryDirectory(arch), library);
     if (added.has(library) || await lstat(tree.host(path))) continue;
     const source = await findInPackages([...own, ...image], path) ??
       await findInPackages(own, `/usr/lib/${library}`);

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { ARCHS } from "$lib/arch/mod.ts";
 import { Tree, walkTree } from "../files.ts";
 import { Scratch } from "../testing.ts";
 import { isOnPath, run } from "../tools.ts";
@@ -10,7 +11,11 @@ async function setUp({ path }: Scratch) {
   const [root, unpacked] = [new Tree(join(path, "root")), new Tree(join(path, "package"))];
   for (const tree of [root, unpacked]) await tree.directory("/");
   const add = (...files: ExtensionFile[]) =>
-    layOutFiles(root, { file: join(path, "a.yaml"), files }, { own: [unpacked.root], image: [] });
+    layOutFiles(root, { file: join(path, "a.yaml"), files }, {
+      own: [unpacked.root],
+      image: [],
+      arch: ARCHS.amd64,
+    });
   return { root, unpacked, add };
 }
 

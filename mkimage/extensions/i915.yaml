@@ -1,4 +1,5 @@
 description: The driver and the firmware of Intel graphics
+architectures: [amd64]
 packages: [firmware-intel-graphics]
 # Newer cards load the firmware of their video encoder through the Management Engine.
 modules: [i915, mei_me, mei_gsc, mei_gsc_proxy, mei_pxp]

@@ -1,3 +1,4 @@
 description: Microcode for Intel processors
+architectures: [amd64]
 packages: [intel-microcode]
 microcode: intel

@@ -38,7 +38,7 @@ export async function layOutExtensions(
   for (const extension of extensions) {
     const own = extension.packages.map((name) => inputs.get(name).directory);
     try {
-      await layOutFiles(tree, extension, { own, image });
+      await layOutFiles(tree, extension, { own, image, arch: inputs.runtime.arch });
       await checkPrograms(tree, extension);
       if (extension.modules.length === 0) continue;
       modules = await addDrivers(tree, extension.modules, { kernel, modules }, own);

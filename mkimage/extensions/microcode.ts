@@ -1,6 +1,5 @@
 /** Processor microcode, which the kernel reads from the initramfs before it unpacks anything. */
 import { join } from "node:path";
-import type { Find } from "../debian_programs.ts";
 import { sha256, type Tree } from "../files.ts";
 import { concat } from "../verity.ts";
 import type { Extension } from "./definition.ts";
@@ -11,7 +10,7 @@ const DIRECTORY = "/kernel/x86/microcode";
 export async function layOutMicrocode(
   tree: Tree,
   extensions: readonly Extension[],
-  find: Find,
+  find: (name: string) => { readonly directory: string },
 ): Promise<void> {
   for (const { name, microcode, packages } of extensions) {
     if (microcode === undefined) continue;

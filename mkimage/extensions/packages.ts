@@ -1,11 +1,15 @@
 /** The Debian packages of extensions. */
+import type { Arch } from "$lib/arch/mod.ts";
 import { DebianArchive, fetchDebian, finder, type Inputs } from "../archives.ts";
 import { isFirmware, type Lock, type Locked } from "../packages.ts";
 import type { Extension } from "./definition.ts";
 
 /**
  * Adds the packages that `lock` lacks. Their versions are in `NAME.lock.json` next to the
- * definition. The first build writes that file, and `update` replaces it.
+ * definition, or in `NAME.arm64.lock.json`. The first build writes that file, and `update`
+ * replaces it.
+ *
+ * @throws {Error} if an extension is for another architecture
  */
 export async function lockExtensions(
   lock: Lock,
@@ -16,10 +20,18 @@ export async function lockExtensions(
   },
 ): Promise<Lock> {
   const debian = { ...lock.debian };
-  for (const { file, packages } of extensions) {
+  const { name: arch } = lock.arch;
+  for (const { name, file, packages, architectures } of extensions) {
+    if (!architectures.includes(arch)) {
+      throw new Error(
+        `Cannot add the extension ${name} to an image for ${arch}: it is only for ${
+          architectures.join(", ")
+        }`,
+      );
+    }
     const names = packages.filter((name) => !lock.debian[name]).sort();
     if (names.length === 0) continue;
-    const path = file.replace(/\.\w+$/, ".lock.json");
+    const path = file.replace(/\.\w+$/, arch === "amd64" ? ".lock.json" : `.${arch}.lock.json`);
     const saved = await Deno.readTextFile(path).catch(() => "{}");
     const known: Record<string, Locked> = update ? {} : JSON.parse(saved);
     const own: Record<string, Locked> = {};
@@ -40,8 +52,8 @@ export async function lockExtensions(
 }
 
 /** Returns a function that finds the newest version of a package, with new package lists. */
-export function newestIn(cache: string): (name: string) => Promise<Locked> {
-  const [debian, firmware] = [new DebianArchive(cache), DebianArchive.firmware(cache)];
+export function newestIn(cache: string, arch: Arch): (name: string) => Promise<Locked> {
+  const [debian, firmware] = [new DebianArchive(cache, arch), DebianArchive.firmware(cache, arch)];
   const refreshed = new Set<DebianArchive>();
   return async (name) => {
     const archive = isFirmware(name) ? firmware : debian;
@@ -71,7 +83,7 @@ export async function withExtensionPackages(
   const packages = [
     ...inputs.packages,
     ...await fetch(names.filter((name) => !isFirmware(name))),
-    ...await fetch(names.filter(isFirmware), DebianArchive.firmware(cache)),
+    ...await fetch(names.filter(isFirmware), DebianArchive.firmware(cache, lock.arch)),
   ];
   return { ...inputs, packages, get: finder(packages) };
 }

@@ -1,14 +1,13 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { parseLock } from "../packages.ts";
-import { LOCK_FILE } from "../paths.ts";
+import { readLock } from "../lock.ts";
 import { Scratch } from "../testing.ts";
 import { parseExtension } from "./definition.ts";
 import { lockExtensions } from "./packages.ts";
 
 Deno.test("lockExtensions() keeps the versions of new packages until an update", async () => {
   await using scratch = await Scratch.make();
-  const lock = parseLock(await Deno.readTextFile(LOCK_FILE));
+  const lock = await readLock();
   const own = parseExtension(join(scratch.path, "own.yaml"), "packages: [libc6, tool]");
   const locked = async (version: string, update: boolean) => {
     const newest = () => Promise.resolve({ version, sha256: version.repeat(64) });

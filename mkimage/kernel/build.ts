@@ -52,7 +52,7 @@ export async function hardenedKernel(lock: Lock, cache: string, say: Say): Promi
     await installBuildPackages(say);
     await unpackSource(tree, locked, () => {
       say(`${KERNEL_SOURCE} ${locked.version}: unpacking`);
-      return fetchLocked(new DebianArchive(cache), KERNEL_SOURCE, locked, cache);
+      return fetchLocked(new DebianArchive(cache, lock.arch), KERNEL_SOURCE, locked, cache);
     });
     await configure(tree, fragment);
     say(`kernel: compiling in ${tree}; the first time takes about an hour of CPU time`);
@@ -63,7 +63,7 @@ export async function hardenedKernel(lock: Lock, cache: string, say: Say): Promi
     const waiting = () => say("kernel: waiting for another build of it");
     await exclusively(join(cache, "locks", "kernel-build"), build, waiting);
   }
-  return { name: KERNEL_SOURCE, ...locked, type: "deb", directory };
+  return { name: KERNEL_SOURCE, ...locked, type: "deb", arch: lock.arch, directory };
 }
 
 /** Updates `BUILTIN_FILE` from a built kernel. */

@@ -48,7 +48,12 @@ export async function buildImages(
   // An empty list of components would select all of them.
   if (recipes.length === 0) return [];
   const names = recipes.flatMap(({ programs }) => programs.map(([component]) => component));
-  const components = await buildComponents(chooseComponents([...new Set(names)]), cache, say);
+  const components = await buildComponents(
+    chooseComponents([...new Set(names)]),
+    cache,
+    say,
+    lock.arch,
+  );
   const built: BuiltImage[] = [];
   for (const recipe of recipes) {
     const own = components.filter(({ component }) =>
@@ -100,7 +105,10 @@ async function pack(
       await tree.copy(await licenceOf(finder(inputs), name), `/usr/share/doc/${name}/copyright`);
     }
     const layer = await tarLayer(tree);
-    await layout.put(recipe.name, ociImage(layer, recipe, await zstd(layer, ZSTD_LEVEL)));
+    await layout.put(
+      recipe.name,
+      ociImage(layer, { ...recipe, arch: lock.arch }, await zstd(layer, ZSTD_LEVEL)),
+    );
   } finally {
     await Deno.remove(work, { recursive: true });
   }

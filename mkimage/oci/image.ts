@@ -1,6 +1,7 @@
 /** Container images, and directories in the OCI image layout that store them. */
 import { packTar, type TarEntry } from "modern-tar";
 import { join } from "node:path";
+import { type Arch, HOST_ARCH } from "$lib/arch/mod.ts";
 import { writeAtomically } from "$lib/host_cache/mod.ts";
 import { sha256, type Tree, walkTree } from "../files.ts";
 
@@ -32,6 +33,8 @@ export interface ImageManifest {
 
 /** Default settings of an image's containers. */
 export interface ImageSettings {
+  /** Default: that of this host. */
+  readonly arch?: Arch;
   readonly entrypoint: readonly string[];
   /** Numeric user and group IDs. */
   readonly user?: string;
@@ -47,7 +50,7 @@ export interface OciImage {
 
 const PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/** Returns an image for linux/amd64 with one layer, a tar file. `zstd` is its compressed form. */
+/** Returns an image for Linux with one layer, a tar file. `zstd` is its compressed form. */
 export function ociImage(
   layer: Uint8Array<ArrayBuffer>,
   settings: ImageSettings,
@@ -63,7 +66,7 @@ export function ociImage(
   const config = add(
     MEDIA.config,
     json({
-      architecture: "amd64",
+      architecture: (settings.arch ?? HOST_ARCH).name,
       os: "linux",
       config: {
         Entrypoint: settings.entrypoint,

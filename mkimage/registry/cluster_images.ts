@@ -4,16 +4,18 @@
  */
 import { join, resolve } from "node:path";
 import { parseArgs } from "node:util";
+import { ARCHS, findArch, HOST_ARCH } from "$lib/arch/mod.ts";
 import { KUBERNETES_VERSION } from "$lib/config/mod.ts";
 import { areBuilt } from "../components/build.ts";
 import { COMPILED_KUBERNETES, type Component, COMPONENTS } from "../components/catalog.ts";
+import { readLock } from "../lock.ts";
 import { buildImages, type BuiltImage, writeArchive } from "../oci/build.ts";
 import { chooseRecipes, IMAGE_RECIPES, type ImageRecipe } from "../oci/recipes.ts";
 import { imageTable, print, progress } from "../output.ts";
 import type { Lock } from "../packages.ts";
 import { CACHE } from "../paths.ts";
 import { setUp } from "../setup.ts";
-import { requireTools, run } from "../tools.ts";
+import { requireCrossTools, requireTools, run } from "../tools.ts";
 import { fillRegistry, openRegistry, registryUrl } from "./client.ts";
 import { DIGESTS_FILE } from "./pins.ts";
 import { lookUpDigests, pullImages, type PullOptions } from "./pull.ts";
@@ -42,7 +44,7 @@ export async function findClusterImages(
   const missing = new Set<string>();
   for (const { name, programs } of recipes) {
     const components = componentsOf(programs);
-    if (!components || !await areBuilt(components, options.cache)) missing.add(name);
+    if (!components || !await areBuilt(components, options.cache, options.arch)) missing.add(name);
   }
   if (missing.size === 0) return { pulled: [], rest: recipes, toCompile: new Map() };
   const { images, faults } = await pullImages(recipes.map(({ name }) => name), options);
@@ -99,7 +101,10 @@ export async function completeClusterImages(
     readonly say: (line: string) => void;
   },
 ): Promise<BuiltImage[]> {
-  if (found.rest.length > 0) await setUp(["compile"], options.say);
+  if (found.rest.length > 0) {
+    await setUp(["compile"], options.say);
+    await requireCrossTools(options.lock.arch);
+  }
   if (found.toCompile.size > 0) options.say(compilingNote(found, navigator.hardwareConcurrency));
   return [...found.pulled, ...await buildImages(found.rest, options)];
 }
@@ -114,7 +119,12 @@ export const PULLED_IMAGES = [
 
 /** Writes the digests that the public registries have for the default images. */
 export async function updateDigests(): Promise<void> {
-  const table = await lookUpDigests(PULLED_IMAGES, { mirrors: {}, cache: CACHE, say: progress() });
+  const table = await lookUpDigests(PULLED_IMAGES, {
+    arch: ARCHS.amd64,
+    mirrors: {},
+    cache: CACHE,
+    say: progress(),
+  });
   await Deno.writeTextFile(DIGESTS_FILE, JSON.stringify(table, null, 2) + "\n");
   print(DIGESTS_FILE);
 }
@@ -169,21 +179,25 @@ export const REGISTRY = join(CACHE, "registry");
  */
 export async function images(lock: Lock, parts: readonly string[] = []): Promise<BuiltImage[]> {
   const options = { lock, cache: CACHE, say: progress() };
-  const found = await findClusterImages({ ...options, mirrors: {} }, chooseRecipes(parts));
+  const found = await findClusterImages(
+    { ...options, arch: lock.arch, mirrors: {} },
+    chooseRecipes(parts),
+  );
   return await completeClusterImages(found, options);
 }
 
 /** Starts the local registry and updates its images. `--stop` stops it. */
-export async function registry(lock: Lock, args: string[]): Promise<void> {
+export async function registry(args: string[]): Promise<void> {
   const { values, positionals } = parseArgs({
     args,
     allowPositionals: true,
-    options: { stop: { type: "boolean" } },
+    options: { stop: { type: "boolean" }, arch: { type: "string", default: HOST_ARCH.name } },
   });
   if (values.stop) {
     print(await stopRegistry(REGISTRY) ? "the registry is stopping" : "no registry is running");
     return;
   }
+  const lock = await readLock(findArch(values.arch));
   const { registry: { endpoint }, images: built } = await serveImages(lock, positionals);
   print(imageTable(built));
   print(`${endpoint}, its CA in ${join(REGISTRY, "ca.crt")}`);

@@ -2,10 +2,9 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { IMAGES, KUBERNETES_VERSION } from "$lib/config/mod.ts";
 import { installer } from "../assets/commands.ts";
-import { parseLock } from "../packages.ts";
+import { readLock } from "../lock.ts";
 import { clusterRecipes, IMAGE_RECIPES } from "../oci/recipes.ts";
 import { tarLayer } from "../oci/image.ts";
-import { LOCK_FILE } from "../paths.ts";
 import { Scratch } from "../testing.ts";
 import { Tree } from "../files.ts";
 import {
@@ -19,7 +18,7 @@ import {
 import { DIGESTS_FILE } from "./pins.ts";
 import { publicRegistry } from "./testing.ts";
 
-const LOCK = parseLock(await Deno.readTextFile(LOCK_FILE));
+const LOCK = await readLock();
 /** The images of these tests are not the published ones. */
 const UNPINNED = { digests: {}, say: () => {} };
 const HOSTS = ["registry.k8s.io", "ghcr.io"];
@@ -73,7 +72,7 @@ Deno.test("mirror() and installer() refuse a registry without a scheme before th
   const to = ["--to", "10.0.0.2:5000"];
   // The image and the directory do not exist, so a missing URL check cannot start a long build.
   await assert.rejects(mirror(LOCK, ["no-such-image", ...to]), { message });
-  await assert.rejects(installer(LOCK, ["/no-such-directory", ...to]), { message });
+  await assert.rejects(installer(["/no-such-directory", ...to]), { message });
 });
 
 Deno.test("pullKubectl() extracts the program from its image", async () => {

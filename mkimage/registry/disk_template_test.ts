@@ -6,10 +6,10 @@ import { xfsLabel } from "$lib/disk/mod.ts";
 import { CONTAINERD_NAMESPACES, CONTAINERD_SOCKETS } from "$lib/paths/mod.ts";
 import { areBuilt, buildComponents } from "../components/build.ts";
 import { chooseComponents } from "../components/catalog.ts";
-import { parseLock } from "../packages.ts";
+import { readLock } from "../lock.ts";
 import type { BuiltImage } from "../oci/build.ts";
 import { ociImage, OciLayout, tarLayer } from "../oci/image.ts";
-import { CACHE, LOCK_FILE } from "../paths.ts";
+import { CACHE } from "../paths.ts";
 import { Scratch } from "../testing.ts";
 import { isOnPath, run } from "../tools.ts";
 import { Tree } from "../files.ts";
@@ -65,7 +65,7 @@ async function serveImages({ path }: Scratch, names: readonly string[]) {
       await Deno.symlink(join(CACHE, name), join(cache, name));
     }
   }
-  const lock = parseLock(await Deno.readTextFile(LOCK_FILE));
+  const lock = await readLock();
   const images = await Promise.all(
     names.map((name, index) => tinyImage(join(path, `${index}`), name)),
   );

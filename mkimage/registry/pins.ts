@@ -1,5 +1,6 @@
 /** The digests that public images must have, whichever mirror serves them. */
 import { join } from "node:path";
+import { type Arch, HOST_ARCH } from "$lib/arch/mod.ts";
 import { exclusively, writeAtomically } from "$lib/host_cache/mod.ts";
 import { ROOT } from "../paths.ts";
 
@@ -10,7 +11,7 @@ export type ImageDigests = Readonly<Record<string, readonly string[]>>;
 export const DIGESTS_FILE = join(ROOT, "lib", "config", "generate", "image_digests.json");
 
 /**
- * Checks the digests that a registry has for `name`, of which the last one is for amd64. An image
+ * Checks the digests that a registry has for `name`, of which the last one is for `arch`. An image
  * that is not in `table` is pinned at its first pull.
  *
  * @throws {Error} if the image has other content
@@ -18,11 +19,16 @@ export const DIGESTS_FILE = join(ROOT, "lib", "config", "generate", "image_diges
 export async function checkDigests(
   name: string,
   digests: readonly string[],
-  { cache, digests: table }: { readonly cache: string; readonly digests?: ImageDigests },
+  { cache, digests: table, arch = HOST_ARCH }: {
+    readonly cache: string;
+    readonly digests?: ImageDigests;
+    readonly arch?: Arch;
+  },
 ): Promise<void> {
   const expected =
     (table ?? JSON.parse(await Deno.readTextFile(DIGESTS_FILE)) as ImageDigests)[name];
-  if (!expected) return await pinAtFirstPull(name, digests.at(-1)!, cache);
+  const key = arch === HOST_ARCH ? name : `${name} for ${arch.name}`;
+  if (!expected) return await pinAtFirstPull(key, digests.at(-1)!, cache);
   if (digests.some((digest) => expected.includes(digest))) return;
   throw new Error(
     `Cannot use ${name}: its digest is ${digests[0]}, this release expects ${expected[0]}; ` +

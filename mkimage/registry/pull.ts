@@ -1,6 +1,7 @@
 /** Pulls public images on this host, through its proxy or from a mirror that the user selected. */
 import { createHash } from "node:crypto";
 import { dirname, join } from "node:path";
+import { type Arch, HOST_ARCH } from "$lib/arch/mod.ts";
 import { exclusively } from "$lib/host_cache/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { IMAGE_PREFIX } from "$lib/version/mod.ts";
@@ -46,6 +47,8 @@ export interface PullOptions {
   /** Mirror URLs in the order to try them, by the host of the registry. */
   readonly mirrors: Readonly<Record<string, readonly string[]>>;
   readonly cache: string;
+  /** Default: that of this host. */
+  readonly arch?: Arch;
   /** Default: those of the default images. */
   readonly digests?: ImageDigests;
   readonly say: (line: string) => void;
@@ -64,7 +67,7 @@ export interface PulledImages {
 }
 
 /**
- * Pulls images for linux/amd64. Uses the cache for images that were pulled before.
+ * Pulls images for Linux on one architecture. Uses the cache for images that were pulled before.
  *
  * @throws {Error} if the disk is full
  */
@@ -116,7 +119,7 @@ async function pullOnce(
   options: PullOptions,
 ): Promise<BuiltImage> {
   const { cache, say } = options;
-  const slug = name.replace(/[^A-Za-z0-9.]+/g, "-");
+  const slug = `${name}-${(options.arch ?? HOST_ARCH).name}`.replace(/[^A-Za-z0-9.]+/g, "-");
   const layout = new OciLayout(join(cache, "images", `public-${slug}`));
   const cached = await findImage(name, layout);
   if (cached) return cached;
@@ -157,14 +160,14 @@ export async function lookUpDigests(
   return table;
 }
 
-/** Returns the manifest for amd64, and the digests that lead to it. */
+/** Returns the manifest for the architecture, and the digests that lead to it. */
 async function resolve(name: string, registries: Registries) {
   const { host, repository, tag } = splitImageName(name);
   const registry = await registries.get(host);
   const tagged = await registry.manifest(repository, tag);
   const digests = [digestOf(tagged.bytes)];
   if (!INDEXES.includes(tagged.mediaType)) return { registry, repository, digests, ...tagged };
-  const digest = amd64Of(tagged.bytes, name);
+  const digest = manifestFor(registries.options.arch ?? HOST_ARCH, tagged.bytes, name);
   const own = await registry.manifest(repository, digest);
   if (digestOf(own.bytes) !== digest) throw new Error(`${name}: its manifest is damaged`);
   return { registry, repository, digests: [...digests, digest], ...own };
@@ -206,14 +209,14 @@ function digestOf(bytes: Uint8Array): string {
   return `sha256:${sha256(bytes)}`;
 }
 
-function amd64Of(index: Uint8Array, name: string): string {
+function manifestFor(arch: Arch, index: Uint8Array, name: string): string {
   const { manifests } = JSON.parse(new TextDecoder().decode(index)) as {
     manifests: (Descriptor & { platform?: { os: string; architecture: string } })[];
   };
   const found = manifests.find(({ platform }) =>
-    platform?.os === "linux" && platform.architecture === "amd64"
+    platform?.os === "linux" && platform.architecture === arch.name
   );
-  if (!found) throw new Error(`${name} has no image for linux on amd64`);
+  if (!found) throw new Error(`${name} has no image for linux on ${arch.name}`);
   return found.digest;
 }
 

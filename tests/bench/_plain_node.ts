@@ -11,10 +11,11 @@ import { buildComponents } from "../../mkimage/components/build.ts";
 import { chooseComponents } from "../../mkimage/components/catalog.ts";
 import { cpioArchive, type CpioEntry } from "../../mkimage/initramfs.ts";
 import { fetchDebian } from "../../mkimage/archives.ts";
-import { type DebianFlavor, parseLock } from "../../mkimage/packages.ts";
+import { readLock } from "../../mkimage/lock.ts";
+import type { DebianFlavor } from "../../mkimage/packages.ts";
 import { findModules, indexModules, orderedFiles } from "../../mkimage/module_set.ts";
 import { REQUESTED_MODULES } from "../../mkimage/modules.ts";
-import { CACHE, LOCK_FILE } from "../../mkimage/paths.ts";
+import { CACHE } from "../../mkimage/paths.ts";
 import { makeSquashfs } from "../../mkimage/squashfs.ts";
 import { concat } from "../../mkimage/verity.ts";
 import type { Cluster } from "../boot/kubernetes.ts";
@@ -152,7 +153,7 @@ interface Modules {
 
 /** Unpacks the kernel package that the image was built with. */
 async function unpackModules(directory: string): Promise<Modules> {
-  const lock = parseLock(await Deno.readTextFile(LOCK_FILE));
+  const lock = await readLock();
   const manifest = JSON.parse(await Deno.readTextFile(`${DIST}manifest.json`));
   const name = lock.kernels[manifest.flavor as DebianFlavor];
   const [kernel] = await fetchDebian([name], lock, CACHE, directory, say);

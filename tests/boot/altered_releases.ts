@@ -13,9 +13,8 @@ import { cpioArchive, type CpioEntry, readCpio } from "../../mkimage/initramfs.t
 import { partOf } from "../../mkimage/files.ts";
 import { appendVerity, type ImageManifest } from "../../mkimage/image.ts";
 import { developmentKeys, signWith } from "../../mkimage/keys.ts";
-import { parseLock } from "../../mkimage/packages.ts";
 import type { BuiltImage } from "../../mkimage/oci/build.ts";
-import { CACHE, KEY_DIR, LOCK_FILE, ROOT } from "../../mkimage/paths.ts";
+import { CACHE, KEY_DIR, ROOT } from "../../mkimage/paths.ts";
 import { makeSquashfs } from "../../mkimage/squashfs.ts";
 import { concat } from "../../mkimage/verity.ts";
 import type { Fault } from "./faults/early.ts";
@@ -56,8 +55,7 @@ async function renamed(
   image: string,
   secureBoot?: SecureBootKey,
 ): Promise<Release> {
-  const lock = parseLock(await Deno.readTextFile(LOCK_FILE));
-  const release = await readRelease({ image, cache: CACHE, lock, secureBoot, say: () => {} });
+  const release = await readRelease({ image, cache: CACHE, secureBoot, say: () => {} });
   return { ...release, manifest: { ...release.manifest, version } };
 }
 

@@ -16,8 +16,8 @@ import { compileNode, type Compiler } from "../../mkimage/compiler.ts";
 import { hashFile, Tree } from "../../mkimage/files.ts";
 import { buildImage } from "../../mkimage/image.ts";
 import { developmentKeys } from "../../mkimage/keys.ts";
-import { parseLock } from "../../mkimage/packages.ts";
-import { CACHE, DIST, KEY_DIR, LOCK_FILE, ROOT } from "../../mkimage/paths.ts";
+import { readLock } from "../../mkimage/lock.ts";
+import { CACHE, DIST, KEY_DIR, ROOT } from "../../mkimage/paths.ts";
 import { Scratch } from "../../mkimage/testing.ts";
 import { run } from "../../mkimage/tools.ts";
 import { verifyImage } from "../../mkimage/verify.ts";
@@ -48,7 +48,7 @@ bootTest("a compiled image has one program instead of Deno and the bundles", asy
   bundles = await bundleNode(join(image, "node"), stamp);
   await buildImage({
     ...{ flavor: "metal", bundles, stamp, compiler, epochSeconds: 0, cache: CACHE, output: image },
-    lock: parseLock(await Deno.readTextFile(LOCK_FILE)),
+    lock: await readLock(),
     privateKey: (await developmentKeys(KEY_DIR)).privateKey,
     say: () => {},
   });

@@ -5,9 +5,9 @@ import {
   buildControllerManager,
   controllerManagerYaml,
 } from "../../mkimage/assets/controller_manager.ts";
-import { parseLock } from "../../mkimage/packages.ts";
+import { readLock } from "../../mkimage/lock.ts";
 import type { BuiltImage } from "../../mkimage/oci/build.ts";
-import { CACHE, LOCK_FILE } from "../../mkimage/paths.ts";
+import { CACHE } from "../../mkimage/paths.ts";
 import { buildStamp } from "../../mkimage/bundle.ts";
 import type { Kubectl } from "./kubectl.ts";
 import { say, type ServedImages } from "./served_images.ts";
@@ -15,7 +15,7 @@ import type { Talosctl } from "./talosctl.ts";
 
 /** Builds the image of the controller manager in a subdirectory of `directory`. */
 export async function managerImage(directory: string): Promise<BuiltImage> {
-  const lock = parseLock(await Deno.readTextFile(LOCK_FILE));
+  const lock = await readLock();
   const output = join(directory, "image");
   return await buildControllerManager({
     lock,

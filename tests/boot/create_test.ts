@@ -8,9 +8,9 @@ import { EMULATED_ARGUMENTS } from "../../cmd/talosctl/cluster/qemu.ts";
 import { buildDisk } from "../../mkimage/assets/disk.ts";
 import { buildIso } from "../../mkimage/assets/iso.ts";
 import { buildPxe } from "../../mkimage/assets/release.ts";
-import { parseLock } from "../../mkimage/packages.ts";
+import { readLock } from "../../mkimage/lock.ts";
 import type { BuiltImage } from "../../mkimage/oci/build.ts";
-import { CACHE, LOCK_FILE } from "../../mkimage/paths.ts";
+import { CACHE } from "../../mkimage/paths.ts";
 import { bootTest } from "./boot_test_case.ts";
 import { diskSkipReason } from "./disk_image.ts";
 import {
@@ -53,7 +53,7 @@ async function buildOptions(name: string) {
     cache: CACHE,
     say: () => {},
     extraArguments: EMULATED_ARGUMENTS,
-    lock: parseLock(await Deno.readTextFile(LOCK_FILE)),
+    lock: await readLock(),
   };
 }
 

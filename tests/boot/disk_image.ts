@@ -7,8 +7,7 @@ import { EMULATED_ARGUMENTS } from "../../cmd/talosctl/cluster/qemu.ts";
 import type { SecureBootKey } from "../../mkimage/assets/authenticode.ts";
 import { buildDisk } from "../../mkimage/assets/disk.ts";
 import { buildIso } from "../../mkimage/assets/iso.ts";
-import { parseLock } from "../../mkimage/packages.ts";
-import { CACHE, LOCK_FILE } from "../../mkimage/paths.ts";
+import { CACHE } from "../../mkimage/paths.ts";
 import { isOnPath } from "../../mkimage/tools.ts";
 import { DIST } from "./node.ts";
 
@@ -43,7 +42,6 @@ export async function makeDisk(
     sizeBytes: IMAGE_BYTES,
     extraArguments: [...EMULATED_ARGUMENTS, ...kernelArguments],
     secureBoot,
-    lock: parseLock(await Deno.readTextFile(LOCK_FILE)),
     cache: CACHE,
     say: () => {},
   });
@@ -65,7 +63,6 @@ export async function makeCd(
     image,
     output,
     extraArguments: [...extraArguments, ...EMULATED_ARGUMENTS],
-    lock: parseLock(await Deno.readTextFile(LOCK_FILE)),
     cache: CACHE,
     say: () => {},
   });

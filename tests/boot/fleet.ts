@@ -5,9 +5,8 @@ import { CONTROLLER_MANAGER, NAMESPACE, type Pool, POOLS, type PoolStatus } from
 import { VERSION } from "$lib/version/mod.ts";
 import { EMULATED_ARGUMENTS } from "../../cmd/talosctl/cluster/qemu.ts";
 import { buildDisk } from "../../mkimage/assets/disk.ts";
-import { parseLock } from "../../mkimage/packages.ts";
 import type { BuiltImage } from "../../mkimage/oci/build.ts";
-import { CACHE, LOCK_FILE } from "../../mkimage/paths.ts";
+import { CACHE } from "../../mkimage/paths.ts";
 import { brokenInstaller } from "./altered_releases.ts";
 import { deployManager, managerImage } from "./controller_manager.ts";
 import {
@@ -56,7 +55,6 @@ export class Fleet implements AsyncDisposable {
       format: "qcow2",
       sizeBytes: 640 * 2 ** 20,
       say: () => {},
-      lock: parseLock(await Deno.readTextFile(LOCK_FILE)),
       cache: CACHE,
       extraArguments: EMULATED_ARGUMENTS,
     });

@@ -3,10 +3,9 @@ import { join } from "node:path";
 import type { Document } from "yaml";
 import { buildInstaller } from "../../mkimage/assets/installer.ts";
 import { developmentKeys } from "../../mkimage/keys.ts";
-import { type Lock, parseLock } from "../../mkimage/packages.ts";
 import { MEDIA } from "../../mkimage/oci/image.ts";
 import type { BuiltImage } from "../../mkimage/oci/build.ts";
-import { CACHE, KEY_DIR, LOCK_FILE } from "../../mkimage/paths.ts";
+import { CACHE, KEY_DIR } from "../../mkimage/paths.ts";
 import { alteredImage } from "./altered_image.ts";
 import { DIST } from "./node.ts";
 
@@ -31,7 +30,6 @@ export async function installerOf(image: string, output: string): Promise<BuiltI
     cache: CACHE,
     extraArguments: [],
     say: () => {},
-    lock: await lock(),
     privateKey: await privateKey(),
   });
 }
@@ -80,10 +78,6 @@ export function serveInstallers(
     port: server.addr.port,
     [Symbol.asyncDispose]: () => server.shutdown(),
   };
-}
-
-async function lock(): Promise<Lock> {
-  return parseLock(await Deno.readTextFile(LOCK_FILE));
 }
 
 async function privateKey(): Promise<string> {

@@ -7,8 +7,7 @@ import { join } from "node:path";
 import { PXE_SCRIPT } from "$lib/image/mod.ts";
 import { EMULATED_ARGUMENTS } from "../../cmd/talosctl/cluster/qemu.ts";
 import { buildPxe } from "../../mkimage/assets/release.ts";
-import { parseLock } from "../../mkimage/packages.ts";
-import { CACHE, LOCK_FILE } from "../../mkimage/paths.ts";
+import { CACHE } from "../../mkimage/paths.ts";
 import { bootTest } from "./boot_test_case.ts";
 import { diskSkipReason, freshFirmware } from "./disk_image.ts";
 import { DIST, EVENT_MS, startNode, textOf } from "./node.ts";
@@ -73,7 +72,6 @@ for (
         `talos.config=${server.url("config.yaml")}?uuid=\${uuid}`,
         ...EMULATED_ARGUMENTS,
       ],
-      lock: parseLock(await Deno.readTextFile(LOCK_FILE)),
     });
     await using node = await startNode({
       netboot: server.url(PXE_SCRIPT),

@@ -16,8 +16,7 @@ import { bytesOf, MACHINE, NETPLAN, type Offer, OFFERS } from "$lib/platform/tes
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { EMULATED_ARGUMENTS } from "../../cmd/talosctl/cluster/qemu.ts";
 import { buildDiskImage } from "../../mkimage/assets/disk_formats.ts";
-import { parseLock } from "../../mkimage/packages.ts";
-import { CACHE, LOCK_FILE } from "../../mkimage/paths.ts";
+import { CACHE } from "../../mkimage/paths.ts";
 import { Scratch } from "../../mkimage/testing.ts";
 import { run } from "../../mkimage/tools.ts";
 import { bootTest } from "./boot_test_case.ts";
@@ -54,7 +53,6 @@ async function importImage({ name, format }: Cloud, work: string): Promise<void>
     format,
     sizeBytes: 640 * 2 ** 20,
     extraArguments: [`talos.platform=${name}`, ...EMULATED_ARGUMENTS],
-    lock: parseLock(await Deno.readTextFile(LOCK_FILE)),
     cache: CACHE,
     say() {},
   });

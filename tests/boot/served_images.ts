@@ -3,10 +3,11 @@ import { join } from "node:path";
 import { messageOf } from "$lib/text/mod.ts";
 import { areBuilt, buildComponents } from "../../mkimage/components/build.ts";
 import { chooseComponents } from "../../mkimage/components/catalog.ts";
-import { type Lock, parseLock } from "../../mkimage/packages.ts";
+import { readLock } from "../../mkimage/lock.ts";
+import type { Lock } from "../../mkimage/packages.ts";
 import { buildImages, type BuiltImage } from "../../mkimage/oci/build.ts";
 import { chooseRecipes } from "../../mkimage/oci/recipes.ts";
-import { CACHE, LOCK_FILE } from "../../mkimage/paths.ts";
+import { CACHE } from "../../mkimage/paths.ts";
 import {
   completeClusterImages,
   findClusterImages,
@@ -57,7 +58,7 @@ export async function serveClusterImages(
   await Deno.mkdir(directory, { recursive: true, mode: 0o700 });
   await Deno.symlink(data, join(directory, "data"));
   const options = {
-    lock: parseLock(await Deno.readTextFile(LOCK_FILE)),
+    lock: await readLock(),
     cache: CACHE,
     mirrors: {},
     say,

@@ -7,8 +7,7 @@ import { buildInstaller, installerName } from "../../mkimage/assets/installer.ts
 import { buildIso } from "../../mkimage/assets/iso.ts";
 import { hashFile, partOf } from "../../mkimage/files.ts";
 import { developmentKeys, makeKeys } from "../../mkimage/keys.ts";
-import { parseLock } from "../../mkimage/packages.ts";
-import { CACHE, DIST, KEY_DIR, LOCK_FILE } from "../../mkimage/paths.ts";
+import { CACHE, DIST, KEY_DIR } from "../../mkimage/paths.ts";
 import { isOnPath, run } from "../../mkimage/tools.ts";
 import { Scratch } from "../../mkimage/testing.ts";
 import { diskSkipReason } from "../boot/disk_image.ts";
@@ -30,8 +29,7 @@ function assetTest(name: string, fn: (directory: string) => Promise<void>): void
 }
 
 async function commonOptions() {
-  const lock = parseLock(await Deno.readTextFile(LOCK_FILE));
-  return { image: DIST, lock, cache: CACHE, extraArguments: [] as string[], say: () => {} };
+  return { image: DIST, cache: CACHE, extraArguments: [] as string[], say: () => {} };
 }
 
 assetTest(

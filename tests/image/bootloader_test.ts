@@ -4,6 +4,7 @@
  */
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { ARCHS } from "$lib/arch/mod.ts";
 import { efiVariables } from "$ffi/efi_variable.ts";
 import { lacksProgram, testUnless } from "$ffi/testing.ts";
 import { writeBootArea } from "$lib/bootloader/boot_area.ts";
@@ -32,8 +33,7 @@ import { makeFat, partition } from "../../mkimage/assets/disk.ts";
 import { readGrub } from "../../mkimage/assets/grub.ts";
 import { writeIso } from "../../mkimage/assets/iso.ts";
 import type { ImageManifest } from "../../mkimage/image.ts";
-import { parseLock } from "../../mkimage/packages.ts";
-import { CACHE, LOCK_FILE } from "../../mkimage/paths.ts";
+import { CACHE } from "../../mkimage/paths.ts";
 import { Scratch } from "../../mkimage/testing.ts";
 import { run } from "../../mkimage/tools.ts";
 import { readEntry, startedEntry } from "../powercut/entries.ts";
@@ -43,7 +43,7 @@ const MIB = 2 ** 20;
 const ESP_ID = "5a9e2b1c-0f3d-4c68-9b7a-112233445566";
 const OPTIONS = ["quiet", "url=http://a/?b=$c&d;e", 'dyndbg="file drm.c +p"'];
 const missing = lacksProgram("qemu-system-x86_64", "mkfs.vfat", "mcopy", "xorriso");
-const grub = async () => await readGrub(parseLock(await Deno.readTextFile(LOCK_FILE)), CACHE);
+const grub = async () => await readGrub(CACHE);
 
 /** A machine with v1 in slot A. `esp` has the content of its EFI system partition. */
 abstract class Machine {
@@ -253,7 +253,7 @@ testUnless(
     const manifest = { built: "2026-01-01T00:00:00Z" } as ImageManifest;
     await writeIso(
       iso,
-      { manifest, grub: await grub(), program: () => tinyProgram("v1") },
+      { arch: ARCHS.amd64, manifest, grub: await grub(), program: () => tinyProgram("v1") },
       OPTIONS,
     );
     for (const [drive, device] of [[",media=cdrom", "ide-cd"], ["", "virtio-blk-pci"]]) {

@@ -10,7 +10,7 @@ import { join } from "node:path";
 import { type Archive, fetchLocked, NPM_ARCHIVE } from "../../mkimage/archives.ts";
 import type { Compiler } from "../../mkimage/compiler.ts";
 import { sha256 } from "../../mkimage/files.ts";
-import { NODE_RUNTIME } from "../../mkimage/packages.ts";
+import { NODE_RUNTIMES } from "../../mkimage/packages.ts";
 import { CACHE } from "../../mkimage/paths.ts";
 import { run } from "../../mkimage/tools.ts";
 
@@ -51,7 +51,12 @@ export async function oldCompiler(work: string): Promise<Compiler & { readonly d
   assert.equal(sha256(runtime), DENORT.sha256);
   const denort = join(work, "denort");
   await Deno.writeFile(denort, runtime, { mode: 0o755 });
-  await run("tar", ["-xzf", await fetchLocked(NPM_ARCHIVE, NODE_RUNTIME, DENO, CACHE), "-C", work]);
+  await run("tar", [
+    "-xzf",
+    await fetchLocked(NPM_ARCHIVE, NODE_RUNTIMES.amd64, DENO, CACHE),
+    "-C",
+    work,
+  ]);
   const deno = join(work, "package", "deno");
   return { deno, version: DENO.version, denort, directory: join(work, "cache") };
 }

@@ -1,6 +1,7 @@
 /** Checks the content of a disk after a power failure, without booting it. */
 import { join } from "node:path";
-import { ESP_FILES } from "$lib/bootloader/mod.ts";
+import { HOST_ARCH } from "$lib/arch/mod.ts";
+import { bootloaderPath, ESP_FILES } from "$lib/bootloader/mod.ts";
 import {
   type Gpt,
   type GptPartition,
@@ -123,7 +124,7 @@ async function readEsp(file: string): Promise<Content> {
   }
   const started = startedEntry(entries, (program) => paths.includes(program));
   if (!started) return { faults: ["there is no release to boot"] };
-  const needed = [started.file, started.program, ESP_FILES.bootloader, ESP_FILES.settings];
+  const needed = [started.file, started.program, bootloaderPath(HOST_ARCH), ESP_FILES.settings];
   const hash = sha256(await vfatFile(file, started.program));
   return { hash, faults: await checkVfat(file, needed) };
 }

@@ -1,5 +1,6 @@
 /** The node's two containerd instances and the registries that they use. */
 import { isDeepStrictEqual } from "node:util";
+import { HOST_ARCH } from "$lib/arch/mod.ts";
 import { makeFifo } from "$ffi/pipe.ts";
 import type { FdPoller } from "$ffi/poller.ts";
 import {
@@ -85,7 +86,7 @@ export function nodeContainers(poller: FdPoller, { lowestOomScore } = METAL): Co
     containerd: new Containerd(CONTAINERD_SOCKETS.cri, CONTAINERD_NAMESPACES.system),
     images: {
       hostsDirectory: REGISTRY_HOSTS_DIRECTORY,
-      architecture: Deno.build.arch === "aarch64" ? "arm64" : "amd64",
+      architecture: HOST_ARCH.name,
     },
     pipes: outputPipes(PIPES_DIRECTORY, poller),
   };

@@ -1,5 +1,6 @@
 /** Runs the services of extensions. The node neither waits for them nor depends on them. */
 import { basename, dirname } from "node:path/posix";
+import { HOST_ARCH } from "$lib/arch/mod.ts";
 import { launch, type LaunchContext, type LaunchSpec } from "$ffi/launcher.ts";
 import { type DeniableSyscall, deniedSyscalls } from "$ffi/seccomp.ts";
 import { aborted, systemClock, withTimeLimit } from "$lib/clock/mod.ts";
@@ -92,7 +93,7 @@ export function extensionSpec(definition: ExtensionService): LaunchSpec {
       deniedSyscalls: deniedSyscalls(systemCalls as readonly DeniableSyscall[]),
       landlock: {
         read: [...READABLE, ...definition.reads],
-        execute: [path, "/lib64/ld-linux-x86-64.so.2", ...definition.runs],
+        execute: [path, HOST_ARCH.loader, ...definition.runs],
         write: ["/dev/null", ...definition.writes, ...definition.devices],
       },
     },

@@ -2,6 +2,7 @@
  * The privileges of each daemon: user, capabilities, system calls, files, memory. The kernel enforces them. Each
  * daemon also gives up permissions of the runtime, with `revokePermissions()` in its main.ts.
  */
+import { HOST_ARCH } from "$lib/arch/mod.ts";
 import { UIDS } from "$lib/paths/mod.ts";
 import { ownLayout, type Role, roleCommand } from "$lib/role/mod.ts";
 import type { LandlockRules } from "$ffi/landlock.ts";
@@ -85,7 +86,7 @@ function reachableFiles(role: ServiceRole, runtime: string): LandlockRules {
   return {
     read: READABLE,
     // Only the runtime itself and its loader.
-    execute: [runtime, "/lib64/ld-linux-x86-64.so.2"],
+    execute: [runtime, HOST_ARCH.loader],
     write: [...socketDirectories(role), ...RIGHTS[role].writes ?? []],
   };
 }

@@ -1,6 +1,7 @@
 /** Verifies that the release in an installer image may be installed on this machine. */
 import { createHash } from "node:crypto";
 import { dirname, join } from "node:path/posix";
+import { findArch } from "$lib/arch/mod.ts";
 import { KernelCmdline, platform as platformName } from "$lib/cmdline/mod.ts";
 import { parseReference } from "$lib/containerd/mod.ts";
 import { openBlockFile } from "$lib/disk/mod.ts";
@@ -14,6 +15,7 @@ import {
   signersIn,
 } from "$lib/efi/mod.ts";
 import {
+  bootloaderName,
   findPart,
   INSTALLER,
   installerDirectory,
@@ -23,10 +25,6 @@ import {
   verifyManifest,
 } from "$lib/image/mod.ts";
 
-/** Required files. */
-const NEEDED = [INSTALLER.program, INSTALLER.bootProgram, INSTALLER.bootloader] as const;
-/** The files that the firmware starts, so with Secure Boot it must accept their signatures. */
-const STARTED = [INSTALLER.bootProgram, INSTALLER.bootloader] as const;
 /** Large files that an installation does not need. */
 const NETWORK_BOOT = [INSTALLER.kernel, INSTALLER.initramfs]
   .map((name) => join(INSTALLER.directory, name));
@@ -84,16 +82,19 @@ export async function verifyRelease(
       `its release ${manifest.version} needs UEFI, but this machine has a BIOS; use a newer one`,
     );
   }
-  for (const name of NEEDED) findPart(manifest, name);
+  // The firmware starts these, so with Secure Boot it must accept their signatures.
+  const started = [INSTALLER.bootProgram, bootloaderName(findArch(architecture))];
+  const needed = [INSTALLER.program, ...started];
+  for (const name of needed) findPart(manifest, name);
   for (const part of manifest.parts) {
     const home = join(root, installerDirectory(part.name, architecture));
-    const isNeeded = [...NEEDED, INSTALLER.biosBootloader].some((name) => name === part.name);
+    const isNeeded = [...needed, INSTALLER.biosBootloader].some((name) => name === part.name);
     await checkPart(home, part, isNeeded);
   }
   await refuseUnsigned(root, "/", new Set(releaseFiles(manifest, architecture)));
   if (firmware) {
     if (platform !== undefined) await checkPlatform(directory, platform);
-    for (const name of STARTED) await checkSigners(directory, name, firmware);
+    for (const name of started) await checkSigners(directory, name, firmware);
   }
   return manifest;
 }

@@ -1,0 +1,107 @@
+/** Reads packages.lock.json, and selects new versions for it. */
+import { join } from "node:path";
+import { type Arch, ARCHS, HOST_ARCH } from "$lib/arch/mod.ts";
+import { type Archive, DebianArchive, NPM_ARCHIVE } from "./archives.ts";
+import { providedNames, readExtensions } from "./extensions/definition.ts";
+import { hashFile } from "./files.ts";
+import {
+  ARCH_PACKAGES,
+  BASE_PACKAGES,
+  BOOT_PACKAGES,
+  CONTAINER_PACKAGES,
+  FIRMWARE_PACKAGES,
+  formatLock,
+  GRUB_TOOLS,
+  isFirmware,
+  kernelMetapackage,
+  type Lock,
+  type Locked,
+  parseLock,
+  SECCOMP_PACKAGE,
+  TARGETS,
+} from "./packages.ts";
+import { CACHE, LOCK_FILE } from "./paths.ts";
+import { requireTools } from "./tools.ts";
+
+/** Returns the locked packages of an architecture. */
+export async function readLock(arch: Arch = HOST_ARCH): Promise<Lock> {
+  return parseLock(await Deno.readTextFile(LOCK_FILE), arch);
+}
+
+/** Writes the lock file with the newest Debian packages. The other packages have fixed versions. */
+export async function updateLock(say: (line: string) => void): Promise<void> {
+  await requireTools(["apt-get", "npm"]);
+  const npm: Record<string, Locked> = {};
+  for (const target of TARGETS) {
+    npm[target.package] = await pinned(NPM_ARCHIVE, target.package, target.version);
+    say(`npm ${target.package} ${target.version}`);
+  }
+  const extensions = await readExtensions(await providedNames());
+  const locks: Lock[] = [];
+  for (const arch of Object.values(ARCHS)) {
+    const archives = {
+      debian: new DebianArchive(CACHE, arch),
+      firmware: DebianArchive.firmware(CACHE, arch),
+    };
+    const more = extensions.filter(({ architectures }) => architectures.includes(arch.name))
+      .flatMap(({ packages }) => packages);
+    locks.push({ ...await resolveDebian(arch, archives, say, more), npm });
+  }
+  await Deno.writeTextFile(LOCK_FILE, formatLock(locks));
+}
+
+/** The archives of one architecture. */
+export interface Archives {
+  readonly debian: Pick<DebianArchive, "refresh" | "newest">;
+  readonly firmware: Archives["debian"];
+}
+
+/** Returns the Debian packages of every build for an architecture, except its kernels. */
+export function debianPackages(arch: Arch): string[] {
+  return [
+    ...[...BASE_PACKAGES, ...CONTAINER_PACKAGES, ...BOOT_PACKAGES, ...FIRMWARE_PACKAGES],
+    ...[GRUB_TOOLS, SECCOMP_PACKAGE, ...ARCH_PACKAGES[arch.name]],
+  ];
+}
+
+/** Returns the newest Debian packages of an architecture. */
+export async function resolveDebian(
+  arch: Arch,
+  archives: Archives,
+  say: (line: string) => void,
+  ofExtensions: readonly string[] = [],
+): Promise<Omit<Lock, "npm">> {
+  await archives.debian.refresh();
+  await archives.firmware.refresh();
+  const kernels = {
+    metal: await kernelPackage(archives, kernelMetapackage("metal", arch)),
+    cloud: await kernelPackage(archives, kernelMetapackage("cloud", arch)),
+  };
+  const debian: Record<string, Locked> = {};
+  const names = [...debianPackages(arch), ...ofExtensions, kernels.metal, kernels.cloud];
+  for (const name of new Set(names)) {
+    const archive = isFirmware(name) ? archives.firmware : archives.debian;
+    const { version, sha256 } = await archive.newest(name);
+    debian[name] = { version, sha256 };
+    say(`debian ${name}:${arch.name} ${version}`);
+  }
+  return { arch, kernels, debian };
+}
+
+async function kernelPackage(archives: Archives, metapackage: string): Promise<string> {
+  const { depends } = await archives.debian.newest(metapackage);
+  const kernel = depends.find((name) => /^linux-image-\d/.test(name));
+  if (!kernel) throw new Error(`Cannot resolve ${metapackage}: it depends on no kernel package`);
+  return kernel;
+}
+
+async function pinned(archive: Archive, name: string, version: string): Promise<Locked> {
+  const directory = await Deno.makeTempDir({ prefix: "mkimage-resolve-" });
+  try {
+    const file = await archive.download(name, version, directory);
+    const { sha256 } = await hashFile(join(directory, file));
+    return { version, sha256 };
+  } finally {
+    await Deno.remove(directory, { recursive: true });
+  }
+}
