@@ -22,10 +22,10 @@ import { DENO_VERSION, type Flavor, type Lock } from "./packages.ts";
 import { indexModules, type KernelModules, orderedFiles, packageModules } from "./module_set.ts";
 import { EARLY_MODULES, EARLY_WATCHDOGS } from "./modules.ts";
 import { bundledPackages, layOutNpmLicences } from "./npm_packages.ts";
+import { imageNames } from "./paths.ts";
 import { layOutRootfs } from "./rootfs.ts";
 import { spdxDocument } from "./sbom.ts";
 import { makeSquashfs } from "./squashfs.ts";
-import { imageNames } from "./verify.ts";
 import { concat, padToBlock, verityTree } from "./verity.ts";
 import type { Compression } from "./zstd.ts";
 

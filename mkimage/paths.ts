@@ -17,3 +17,20 @@ export const KEY_DIR = join(CACHE, "keys");
 export function imageDirectory(arch: Arch): string {
   return arch === HOST_ARCH ? DIST : join(DIST, arch.name);
 }
+
+/** Returns the file names of an image. */
+export function imageNames({ name }: Arch): Readonly<Record<ImageFile, string>> {
+  return {
+    rootfs: "rootfs.sqsh",
+    vmlinuz: `vmlinuz-${name}`,
+    initramfs: `initramfs-${name}.xz`,
+    manifest: "manifest.json",
+    signature: "manifest.json.sig",
+    publicKey: "signing.pub",
+  };
+}
+
+type ImageFile = "rootfs" | "vmlinuz" | "initramfs" | "manifest" | "signature" | "publicKey";
+
+/** File names of an image for this host. Only kernel and initramfs differ for other machines. */
+export const IMAGE_NAMES = imageNames(HOST_ARCH);

@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import { type Arch, findArch, HOST_ARCH } from "$lib/arch/mod.ts";
+import { findArch } from "$lib/arch/mod.ts";
 import {
   findPart,
   importSigningKey,
@@ -12,25 +12,11 @@ import { encodePem } from "$lib/pki/mod.ts";
 import { type CpioEntry, layoutHash, readCpio } from "./initramfs.ts";
 import { hashFile, sha256 } from "./files.ts";
 import type { ImageManifest } from "./image.ts";
+import { IMAGE_NAMES, imageNames } from "./paths.ts";
 import { BLOCK_BYTES, verityTree } from "./verity.ts";
 import { unzstd } from "./zstd.ts";
 
-/** Returns the file names of an image. */
-export function imageNames({ name }: Arch): Readonly<Record<ImageFile, string>> {
-  return {
-    rootfs: "rootfs.sqsh",
-    vmlinuz: `vmlinuz-${name}`,
-    initramfs: `initramfs-${name}.xz`,
-    manifest: "manifest.json",
-    signature: "manifest.json.sig",
-    publicKey: "signing.pub",
-  };
-}
-
-type ImageFile = "rootfs" | "vmlinuz" | "initramfs" | "manifest" | "signature" | "publicKey";
-
-/** File names of an image for this host. Only kernel and initramfs differ for other machines. */
-export const IMAGE_NAMES = imageNames(HOST_ARCH);
+export { IMAGE_NAMES, imageNames };
 
 /**
  * Verifies an image without a network: its signature, the size and hash of each file, the dm-verity
