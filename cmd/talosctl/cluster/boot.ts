@@ -45,6 +45,8 @@ export interface BootFlags {
   readonly withBootloader: boolean | undefined;
   readonly skipInjectingConfig: boolean;
   readonly withApplyConfig: boolean;
+  /** Whether a partition is encrypted with a key from the UUID of the machine. */
+  readonly encrypts?: boolean;
 }
 
 /** Flag that selects each source. */
@@ -70,14 +72,17 @@ export function chooseBoot(flags: BootFlags): Boot {
   const source = sourceOf(flags);
   const flag = SOURCE_FLAG[source.kind];
   const isImage = source.kind !== "kernel";
-  const uefi = withUefi ?? isImage;
+  // On arm64, only UEFI tells the kernel the UUID.
+  const needsUuid = arch === "arm64" && flags.encrypts === true;
+  const uefi = withUefi ?? (isImage || needsUuid);
   if (arch === "arm64" && source.kind === "pxe") {
     throw new UsageError(
       "--pxe needs the iPXE of QEMU's network card, which is not for arm64: set --iso-path",
     );
   }
-  if (arch === "arm64" && isImage && !uefi) {
-    throw new UsageError(`arm64 has no BIOS to start ${flag}: leave out --with-uefi=false`);
+  if (arch === "arm64" && (isImage || needsUuid) && !uefi) {
+    const user = isImage ? flag : "encryption";
+    throw new UsageError(`${user} needs UEFI on arm64: leave out --with-uefi=false`);
   }
   const bootloader = withBootloader ?? isImage;
   if (bootloader && !isImage) {

@@ -18,6 +18,14 @@ for (
   const [name, flags, source, uefi, bootloader] of [
     ["a kernel with a BIOS", {}, "kernel", false, false],
     ["a kernel with UEFI, when asked", { withUefi: true }, "kernel", true, false],
+    [
+      "a kernel with UEFI to encrypt on arm64",
+      { arch: "arm64", encrypts: true },
+      "kernel",
+      true,
+      false,
+    ],
+    ["a CD on arm64", { arch: "arm64", isoPath: "x" }, "iso", true, true],
     ["a CD that installs", { isoPath: "x" }, "iso", true, true],
     ["a CD that runs from memory", { isoPath: "x", withBootloader: false }, "iso", true, false],
     ["a disk image", { diskImagePath: "x" }, "disk", true, true],
@@ -41,7 +49,11 @@ for (
     ],
     [
       { arch: "arm64", isoPath: "x", withUefi: false },
-      "arm64 has no BIOS to start --iso-path: leave out --with-uefi=false",
+      "--iso-path needs UEFI on arm64: leave out --with-uefi=false",
+    ],
+    [
+      { arch: "arm64", encrypts: true, withUefi: false },
+      "encryption needs UEFI on arm64: leave out --with-uefi=false",
     ],
     [
       { arch: "arm64", pxe: "x" },

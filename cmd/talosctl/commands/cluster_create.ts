@@ -200,6 +200,7 @@ export const clusterCreateCommand = command({
       pxe: flags.pxe,
       skipInjectingConfig: flags.skipInjectingConfig,
       withApplyConfig: flags.withApplyConfig,
+      encrypts: flags.encryptState || flags.encryptEphemeral,
     });
     if (flags.printProvisioner) return await printProvisioner(session, flags, boot);
     const userDisks = flags.userDisk.map(parseUserDisk);
