@@ -4,6 +4,7 @@ import { join } from "node:path";
 import { createInterface } from "node:readline";
 import { Readable } from "node:stream";
 import { parseArgs } from "node:util";
+import { HOST_ARCH } from "$lib/arch/mod.ts";
 import { formatIp, networkOf, parseCidr, parseIp } from "$lib/codec/mod.ts";
 import {
   KUBERNETES_VERSION,
@@ -169,11 +170,21 @@ export async function waitForTalosctl(child: Deno.ChildProcess): Promise<number>
 /**
  * Checks the flags of `up` before the image is built, which takes minutes. Returns undefined if they are valid.
  * Otherwise, and for `--help`, prints the error or the help and returns the exit code.
+ *
+ * @throws {Error} if they ask for another architecture than that of this host
  */
 export async function checkUpFlags(
   args: readonly string[],
   run: typeof talosctl = talosctl,
 ): Promise<number | undefined> {
+  const options = { arch: { type: "string", default: HOST_ARCH.name } } as const;
+  const { arch } = parseArgs({ args: [...args], strict: false, options }).values;
+  if (arch !== HOST_ARCH.name) {
+    throw new Error(
+      `Cannot create a cluster for ${arch}: "up" builds only for this host, ${HOST_ARCH.name}; ` +
+        'see "Another architecture" in docs/local-clusters.md',
+    );
+  }
   // With --help, the flags are parsed, but no cluster is created.
   const command = ["cluster", "create", ...args, "--help"];
   const wantsHelp = args.includes("--help") || args.includes("-h");

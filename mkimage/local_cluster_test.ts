@@ -35,6 +35,11 @@ for (
   });
 }
 
+Deno.test("checkUpFlags() rejects another architecture than that of this host", async () => {
+  const other = Deno.build.arch === "x86_64" ? "arm64" : "amd64";
+  await assert.rejects(checkUpFlags(["--arch", other]), /"up" builds only for this host/);
+});
+
 Deno.test("userPatch() reads --config-patch, and the file that it names after an @", async () => {
   const patch = [{ op: "remove", path: "/debug" }];
   const text = JSON.stringify(patch);

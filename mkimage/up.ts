@@ -48,8 +48,9 @@ import { asHostSees, type OtherRegistries, registryPatch } from "./registry/serv
 import { type Purpose, setUp } from "./setup.ts";
 import { buildOnce, builtExtensions, newestSource, oldestOf, SOURCES } from "./stale.ts";
 import { Steps } from "./steps.ts";
+import { IMAGE_NAMES } from "./verify.ts";
 
-const IMAGE = [join(DIST, "vmlinuz-amd64"), join(DIST, "initramfs-amd64.xz")];
+const IMAGE = [IMAGE_NAMES.vmlinuz, IMAGE_NAMES.initramfs].map((name) => join(DIST, name));
 const IMAGE_FLAGS = ["--vmlinuz-path", IMAGE[0] ?? "", "--initrd-path", IMAGE[1] ?? ""];
 const KUBECTL = join(DIST, "kubectl");
 /** The command that runs tasks for this user. With npx, `deno` is not in PATH. */
