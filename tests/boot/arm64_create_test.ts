@@ -1,0 +1,32 @@
+/** Tests `talosctl cluster create --arch arm64` with the sources besides the CD. */
+import assert from "node:assert/strict";
+import { join } from "node:path";
+import { Scratch } from "../../mkimage/testing.ts";
+import { arm64Image, Arm64Machine, arm64SkipReason } from "./arm64.ts";
+import { declareTest } from "./boot_test_case.ts";
+import { makeDisk } from "./disk_image.ts";
+import { BOOT_MS, EVENT_MS } from "./node.ts";
+
+const needs = { size: "long", unless: await arm64SkipReason() } as const;
+
+for (const uefi of [false, true]) {
+  declareTest(`cluster create starts machined on arm64 with --with-uefi=${uefi}`, async () => {
+    await using machine = await Arm64Machine.make();
+    // The default paths of kernel and initramfs are relative to the working directory.
+    const [dist, image] = [join(machine.user.home, "dist"), await arm64Image()];
+    const isNative = Deno.build.arch === "aarch64";
+    if (!isNative) await Deno.mkdir(dist);
+    await Deno.symlink(image, isNative ? dist : join(dist, "arm64"));
+    await machine.create([`--with-uefi=${uefi}`, "--wait=false"]);
+    const { input } = await machine.untilConsole(/initialize sequence/, BOOT_MS);
+    assert.equal(/efi: EFI v\d/.test(input), uefi);
+  }, needs);
+}
+
+declareTest("cluster create boots a disk image of arm64", async () => {
+  await using scratch = await Scratch.make();
+  await using machine = await Arm64Machine.make();
+  const disk = await makeDisk(scratch.path, 2 ** 30, undefined, await arm64Image());
+  await machine.create(["--disk-image-path", disk]);
+  await machine.untilPrints(["get", "upgradestatus"], / A +permanent/, EVENT_MS);
+}, needs);
