@@ -5,6 +5,7 @@
  * The node's containerd runs on this host and unpacks them into a filesystem like the one a node creates.
  */
 import { dirname, join } from "node:path";
+import { HOST_ARCH } from "$lib/arch/mod.ts";
 import {
   Containerd,
   criImages,
@@ -28,6 +29,7 @@ import {
   layOutLibraries,
   layOutLoader,
   layOutPrograms,
+  libraryDirectory,
   MKFS_XFS,
   packagesOf,
 } from "../debian_programs.ts";
@@ -138,8 +140,8 @@ async function format(disk: string, { lock, cache }: DiskTemplateOptions): Promi
     await layOutLoader(tree, find);
     await layOutLibraries(tree, C_LIBRARY, find);
     await layOutPrograms(tree, [MKFS_XFS], find);
-    await run(tree.host("/usr/lib64/ld-linux-x86-64.so.2"), [
-      ...["--library-path", tree.host("/usr/lib/x86_64-linux-gnu"), tree.host(MKFS_XFS.path)],
+    await run(tree.host(`/usr${lock.arch.loader}`), [
+      ...["--library-path", tree.host(libraryDirectory(lock.arch)), tree.host(MKFS_XFS.path)],
       ...["-q", "-K", "-L", "EPHEMERAL", "-d", `size=${filesystemBytes(DISK_BYTES)}`, disk],
     ]);
   } finally {
@@ -249,7 +251,7 @@ export async function pull(root: string, name: string): Promise<void> {
   const signal = AbortSignal.timeout(PULL_MS);
   if (MACHINED_IMAGES.includes(repository(name))) {
     using client = new Containerd(socket, CONTAINERD_NAMESPACES.system);
-    const source = { hostsDirectory: hostsDirectory(root), architecture: "amd64" } as const;
+    const source = { hostsDirectory: hostsDirectory(root), architecture: HOST_ARCH.name };
     await pullImage(client, name, source, signal);
   } else {
     await criImages(socket).pullImage({ image: { image: name } }, { signal, timeoutMs: PULL_MS });
