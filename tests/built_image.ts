@@ -10,9 +10,10 @@ import {
   SOURCES,
 } from "../mkimage/stale.ts";
 import { requireBuildHost, requireTools } from "../mkimage/tools.ts";
+import { IMAGE_NAMES } from "../mkimage/verify.ts";
 
 /** Files that image tests read. */
-const PARTS = ["vmlinuz-amd64", "initramfs-amd64.xz", "rootfs.sqsh", "manifest.json"]
+const PARTS = [IMAGE_NAMES.vmlinuz, IMAGE_NAMES.initramfs, "rootfs.sqsh", "manifest.json"]
   .map((name) => join(DIST, name));
 
 /**

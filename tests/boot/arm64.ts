@@ -5,9 +5,10 @@ import { messageOf } from "$lib/text/mod.ts";
 import { qemuProgram } from "../../cmd/talosctl/cluster/hardware.ts";
 import { lastLines } from "../../cmd/talosctl/cluster/wait.ts";
 import { sha256 } from "../../mkimage/files.ts";
-import { CACHE, DIST, ROOT } from "../../mkimage/paths.ts";
+import { CACHE, imageDirectory, ROOT } from "../../mkimage/paths.ts";
 import { buildOnce, newestSource, oldestOf, SOURCES } from "../../mkimage/stale.ts";
 import { isOnPath, run } from "../../mkimage/tools.ts";
+import { imageNames } from "../../mkimage/verify.ts";
 import { buildReason } from "../built_image.ts";
 import { diskSkipReason } from "./disk_image.ts";
 import { BOOT_MS, until } from "./node.ts";
@@ -30,9 +31,9 @@ export async function arm64SkipReason(): Promise<string | undefined> {
 /** Returns the directory of the image for arm64. Builds it if it is missing or outdated. */
 export async function arm64Image(): Promise<string> {
   if (GIVEN_IMAGE) return resolve(GIVEN_IMAGE);
-  const image = HOST_ARCH === ARCHS.arm64 ? DIST : join(DIST, "arm64");
-  const parts = ["vmlinuz-arm64", "initramfs-arm64.xz", "manifest.json"]
-    .map((name) => join(image, name));
+  const image = imageDirectory(ARCHS.arm64);
+  const { vmlinuz, initramfs, manifest } = imageNames(ARCHS.arm64);
+  const parts = [vmlinuz, initramfs, manifest].map((name) => join(image, name));
   await buildOnce({
     lock: join(CACHE, "locks", `image-${sha256(image).slice(0, 16)}`),
     reason: async () => buildReason(await oldestOf(parts), await newestSource(SOURCES)),
@@ -73,16 +74,24 @@ export class Arm64Machine implements AsyncDisposable {
   }
 
   /** Repeats a command of talosctl until its output matches. */
-  async untilPrints(args: readonly string[], pattern: RegExp, timeoutMs: number) {
+  async untilPrints(
+    args: readonly string[],
+    pattern: RegExp,
+    timeoutMs: number,
+  ): Promise<RegExpExecArray> {
     return await this.#untilMatches(() => this.user.print(args), pattern, timeoutMs);
   }
 
   /** Waits until the output of the console matches. */
-  async untilConsole(pattern: RegExp, timeoutMs: number) {
+  async untilConsole(pattern: RegExp, timeoutMs: number): Promise<RegExpExecArray> {
     return await this.#untilMatches(() => Deno.readTextFile(this.consolePath), pattern, timeoutMs);
   }
 
-  async #untilMatches(read: () => Promise<string>, pattern: RegExp, timeoutMs: number) {
+  async #untilMatches(
+    read: () => Promise<string>,
+    pattern: RegExp,
+    timeoutMs: number,
+  ): Promise<RegExpExecArray> {
     let match: RegExpExecArray | null = null;
     const attempt = async () => {
       const text = await read();
@@ -96,7 +105,7 @@ export class Arm64Machine implements AsyncDisposable {
       const tail = lastLines(await Deno.readTextFile(this.consolePath), 60);
       throw new Error([messageOf(error), ...tail, stdout, stderr].join("\n"));
     }
-    return match! as RegExpExecArray;
+    return match!;
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

@@ -2,6 +2,7 @@
 import { join } from "node:path";
 import { type Document, parseDocument } from "yaml";
 import { EMULATED_ARGUMENTS } from "../../cmd/talosctl/cluster/qemu.ts";
+import { archOfImage } from "../../mkimage/assets/release.ts";
 import type { BuiltImage } from "../../mkimage/oci/build.ts";
 import { blankDisk } from "./disks.ts";
 import { makeCd, testFirmware } from "./disk_image.ts";
@@ -11,7 +12,6 @@ import {
   builtManifest,
   DIST,
   EVENT_MS,
-  imageArch,
   type Node,
   type NodeOptions,
   startNode,
@@ -61,7 +61,7 @@ export async function startCdNode(
   const { change, config: prepare, ...machine } = more;
   await using started = new AsyncDisposableStack();
   const { image = DIST } = options;
-  const arch = await imageArch(image);
+  const arch = await archOfImage(image);
   const { version: tag } = await builtManifest(image);
   const images = { [tag]: await installerOf(image, join(directory, "this")) };
   const registry = started.use(serveInstallers(images));

@@ -4,19 +4,11 @@ import { parseDocument } from "yaml";
 import { EMULATED_ARGUMENTS } from "../../cmd/talosctl/cluster/qemu.ts";
 import type { BuiltImage } from "../../mkimage/oci/build.ts";
 import type { SecureBootKey } from "../../mkimage/assets/authenticode.ts";
+import { archOfImage } from "../../mkimage/assets/release.ts";
 import { blankDisk } from "./disks.ts";
 import { makeDisk, testFirmware } from "./disk_image.ts";
 import { mirrorInstallers, serveInstallers } from "./installers.ts";
-import {
-  BOOT_MS,
-  DIST,
-  EVENT_MS,
-  imageArch,
-  type Node,
-  type NodeOptions,
-  startNode,
-  until,
-} from "./node.ts";
+import { BOOT_MS, DIST, EVENT_MS, type Node, type NodeOptions, startNode, until } from "./node.ts";
 import { findSaved, restoreDisks, saveNode } from "./saved_node.ts";
 import { secureMachine, snakeoilKey } from "./secure_firmware.ts";
 import { Talosctl } from "./talosctl.ts";
@@ -74,7 +66,7 @@ export async function startDiskNode(
   options: DiskNodeOptions,
 ): Promise<DiskNode> {
   const { sizeBytes, kernelArguments, secureBoot = false, moreDisks = [] } = options;
-  const arch = await imageArch(options.image ?? DIST);
+  const arch = await archOfImage(options.image ?? DIST);
   const { firmware, args = [] } = secureBoot
     ? await secureMachine(directory)
     : { firmware: options.firmware ?? await testFirmware(directory, options.usualFirmware, arch) };

@@ -6,7 +6,7 @@
  */
 import { fileURLToPath } from "node:url";
 import { type Client, createClient } from "@connectrpc/connect";
-import { type Arch, findArch, HOST_ARCH } from "$lib/arch/mod.ts";
+import { type Arch, HOST_ARCH } from "$lib/arch/mod.ts";
 import { defaultArguments, KernelCmdline } from "$lib/cmdline/mod.ts";
 import { createAdminIdentity, createSecrets, generateConfigs } from "$lib/config/mod.ts";
 import { type Manifest, parseManifest } from "$lib/image/mod.ts";
@@ -29,11 +29,6 @@ export const KERNEL_FLAGS = [
 /** Returns the manifest of the image in a directory. */
 export async function builtManifest(image = DIST): Promise<Manifest> {
   return parseManifest(await Deno.readTextFile(`${image}/manifest.json`));
-}
-
-/** Returns the architecture of the image in a directory. */
-export async function imageArch(image: string): Promise<Arch> {
-  return findArch(JSON.parse(await Deno.readTextFile(`${image}/manifest.json`)).arch);
 }
 
 /** Options of `startNode`. */
