@@ -30,14 +30,13 @@ Deno.test("requireTools() accepts a host with all programs", async () => {
 for (
   const [facts, os, arch, hasApt] of [
     ["darwin, aarch64, no apt-get", "darwin", "aarch64", false],
-    ["linux, aarch64", "linux", "aarch64", true],
     ["linux, x86_64, no apt-get", "linux", "x86_64", false],
   ] as const
 ) {
   Deno.test(`requireBuildHost() rejects the host (${facts}) and names the supported ones`, async () => {
     await assert.rejects(requireBuildHost({ os, arch }, () => Promise.resolve(hasApt)), {
-      message: `Cannot build images on this host (${facts}): use Debian or Ubuntu on an amd64 ` +
-        "processor, for example in a virtual machine or a container",
+      message: `Cannot build images on this host (${facts}): use Debian or Ubuntu, ` +
+        "for example in a virtual machine or a container",
     });
   });
 }

@@ -1,7 +1,8 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { ARCHS, HOST_ARCH } from "$lib/arch/mod.ts";
 import { Scratch } from "../testing.ts";
-import { isOnPath } from "../tools.ts";
+import { compilerFor, isOnPath } from "../tools.ts";
 import { buildComponents } from "./build.ts";
 import { chooseComponents } from "./catalog.ts";
 
@@ -45,4 +46,22 @@ test("buildComponents() builds once when two builds share a cache", async () => 
     "pause v3.10.1: waiting for another build of it",
   ]);
   assert.equal(logged.length, 3);
+});
+
+const OTHER = HOST_ARCH === ARCHS.amd64 ? ARCHS.arm64 : ARCHS.amd64;
+
+Deno.test("buildComponents() caches a program for each architecture (needs a cross compiler)", {
+  ignore: !compiler || !await isOnPath(compilerFor(OTHER)),
+}, async () => {
+  await using scratch = await Scratch.make();
+  // The values of e_machine in an ELF header.
+  for (const [arch, machine] of [[ARCHS.amd64, 62], [ARCHS.arm64, 183]] as const) {
+    const [built] = await buildComponents(
+      chooseComponents(["pause"]),
+      scratch.path,
+      () => {},
+      arch,
+    );
+    assert.equal((await Deno.readFile(built!.programs[0]!.path))[18], machine);
+  }
 });

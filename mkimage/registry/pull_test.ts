@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { ARCHS, HOST_ARCH } from "$lib/arch/mod.ts";
 import { IMAGES } from "$lib/config/mod.ts";
 import { sha256 } from "../files.ts";
 import { json, MEDIA } from "../oci/image.ts";
@@ -7,7 +8,7 @@ import { Scratch } from "../testing.ts";
 import { lookUpDigests, pullImages } from "./pull.ts";
 import { publicRegistry } from "./testing.ts";
 
-Deno.test("pullImages() pulls the amd64 image once, and returns the reason for each failed pull", async () => {
+Deno.test("pullImages() pulls the image for this host once, and returns the reason for each failed pull", async () => {
   await using scratch = await Scratch.make();
   await using registry = publicRegistry({ "a.io/one/two:v1": "content" });
   const closed = Deno.listen({ hostname: "127.0.0.1", port: 0 });
@@ -93,7 +94,13 @@ Deno.test("pullImages() rejects a digest that names a file outside of the image"
 Deno.test("pullImages() replaces the temporary file of an interrupted pull", async () => {
   await using scratch = await Scratch.make();
   await using registry = publicRegistry({ "a.io/one:v1": "content" });
-  const blobs = join(scratch.path, "images", "public-a.io-one-v1", "blobs", "sha256");
+  const blobs = join(
+    scratch.path,
+    "images",
+    `public-a.io-one-v1-${HOST_ARCH.name}`,
+    "blobs",
+    "sha256",
+  );
   await Deno.mkdir(blobs, { recursive: true });
   await Deno.writeTextFile(join(blobs, `${sha256("content")}.tmp`), "a longer text");
   const options = { mirrors: { "a.io": [registry.url] }, cache: scratch.path, say: () => {} };
@@ -198,4 +205,14 @@ Deno.test("pullImages() throws when the disk is full", async () => {
   } finally {
     Deno.rename = rename;
   }
+});
+
+Deno.test("pullImages() does not return the cached image of another architecture", async () => {
+  await using scratch = await Scratch.make();
+  await using registry = publicRegistry({ "a.io/one:v1": "content" });
+  const options = { mirrors: { "a.io": [registry.url] }, cache: scratch.path, say: () => {} };
+  assert.equal((await pullImages(["a.io/one:v1"], options)).images.size, 1);
+  const arch = Object.values(ARCHS).find((arch) => arch !== HOST_ARCH)!;
+  const { faults } = await pullImages(["a.io/one:v1"], { ...options, arch });
+  assert.equal(faults.get("a.io/one:v1"), `a.io/one:v1 has no image for linux on ${arch.name}`);
 });

@@ -1,4 +1,5 @@
 import { join } from "node:path";
+import { HOST_ARCH } from "$lib/arch/mod.ts";
 import { json, MEDIA, ociImage, splitImageName } from "../oci/image.ts";
 
 const TOKEN = "t0ken";
@@ -39,8 +40,8 @@ export function publicRegistry(
     }
     const other = { ...manifest, digest: `sha256:${"0".repeat(64)}` };
     const manifests = [
-      { ...other, platform: { os: "linux", architecture: "arm64" } },
-      { ...manifest, platform: { os: "linux", architecture: "amd64" } },
+      { ...other, platform: { os: "linux", architecture: "s390x" } },
+      { ...manifest, platform: { os: "linux", architecture: HOST_ARCH.name } },
     ];
     const bytes = json({ schemaVersion: 2, mediaType: MEDIA.index, manifests });
     parts.set(`/v2/${repository}/manifests/${tag}`, { type: MEDIA.index, bytes });
