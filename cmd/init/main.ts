@@ -12,6 +12,7 @@ import { Grub, isStartedByGrub } from "$lib/bootloader/grub.ts";
 import type { Bootloader } from "$lib/bootloader/loader.ts";
 import { encodeFailure, planStart, type StartPlan } from "$lib/bootloader/mod.ts";
 import { SystemdBoot } from "$lib/bootloader/systemd_boot.ts";
+import { withTimeLimit } from "$lib/clock/mod.ts";
 import { KernelCmdline, panicSeconds } from "$lib/cmdline/mod.ts";
 import { ownLayout, roleCommand } from "$lib/role/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
@@ -83,15 +84,12 @@ function bootloaderOf(cmdline: KernelCmdline): Bootloader {
 
 /** A disk that hangs must not prevent the reboot. */
 const DISK_MS = 5_000;
-
-function limited<T>(work: Promise<T>): Promise<T | void> {
-  return Promise.race([work, new Promise<void>((resolve) => setTimeout(resolve, DISK_MS))]);
-}
+const DISK_HANGS = "the disk did not respond within";
 
 /** Shows why no release starts, for users at the console. */
 async function logLastFailure(cmdline: KernelCmdline): Promise<void> {
   try {
-    const failure = await limited(bootloaderOf(cmdline).readFailure());
+    const failure = await withTimeLimit(bootloaderOf(cmdline).readFailure(), DISK_MS, DISK_HANGS);
     if (failure) log(`last failure before this start: ${failure}`);
   } catch (error) {
     log(`cannot read the last failure: ${messageOf(error)}`);
@@ -110,7 +108,8 @@ async function stopBoot(error: unknown, cmdline: KernelCmdline): Promise<never> 
   log(`boot stopped: ${reason}`);
   try {
     const bootloader = bootloaderOf(cmdline);
-    await limited(bootloader.writeFailure(encodeFailure(reason, bootloader.start()?.slot)));
+    const failure = encodeFailure(reason, bootloader.start()?.slot);
+    await withTimeLimit(bootloader.writeFailure(failure), DISK_MS, DISK_HANGS);
   } catch {
     // Only the console has the reason.
   }

@@ -264,7 +264,7 @@ class NetworkPartController<Spec> implements Controller {
   }
 
   async run(rt: ControllerRuntime): Promise<void> {
-    void this.#follow(rt);
+    rt.wakeOn(this.network);
     for await (const pass of rt.passes()) {
       const status = this.network.value;
       if (!status) continue;
@@ -272,10 +272,6 @@ class NetworkPartController<Spec> implements Controller {
         await pass.put(this.part.kind, id, spec);
       }
     }
-  }
-
-  async #follow(rt: ControllerRuntime): Promise<void> {
-    for await (const _newer of this.network.watch(rt.signal)) rt.wake();
   }
 }
 

@@ -41,10 +41,7 @@ export function sourcesController(sources: readonly ProblemSource[]): Controller
     outputs: [shared(ProblemResource)],
     async run(rt) {
       const follow = async (change: Wake | Latest<unknown>) => {
-        if (change instanceof Latest) {
-          for await (const _ of change.watch(rt.signal)) rt.wake();
-          return;
-        }
+        if (change instanceof Latest) return rt.wakeOn(change);
         while (!rt.signal.aborted) {
           // In this order, so that no change is missed.
           const changed = change.next(rt.signal);

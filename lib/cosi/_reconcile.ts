@@ -48,6 +48,12 @@ export class Run implements ControllerRuntime {
     return this.#ended.promise;
   }
 
+  wakeOn(value: { watch(signal: AbortSignal): AsyncIterable<unknown> }): void {
+    void (async () => {
+      for await (const _ of value.watch(this.signal)) this.wake();
+    })();
+  }
+
   wake(): void {
     this.deps.trigger.request();
   }

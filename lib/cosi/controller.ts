@@ -67,6 +67,8 @@ export interface ControllerRuntime {
   passes(): AsyncGenerator<Pass, void>;
   /** Requests a pass. For changes outside of the state. */
   wake(): void;
+  /** Requests a pass after each change of a value outside of the state, until this run is over. */
+  wakeOn(value: { watch(signal: AbortSignal): AsyncIterable<unknown> }): void;
   /** Logs a line with the controller's name. */
   log(line: string): void;
 }

@@ -26,9 +26,7 @@ export function changeStatusController(
     inputs: [],
     outputs: [shared(PendingConfig), exclusive(ConfigChange), shared(ProblemResource)],
     async run(rt) {
-      void (async () => {
-        for await (const _ of pending.watch(rt.signal)) rt.wake();
-      })();
+      rt.wakeOn(pending);
       for await (const pass of rt.passes()) {
         const { onReboot, trial, changes = [], rolledBack } = pending.value ?? {};
         const rollback = trial?.isLasting ? undefined : trial?.rollback;

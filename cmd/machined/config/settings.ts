@@ -74,11 +74,7 @@ export function settingController<Spec>(
     inputs: [weak(MachineConfigResource, ACTIVE_CONFIG), ...setting.inputs ?? []],
     outputs: [shared(ProblemResource)],
     async run(rt) {
-      for (const value of setting.changes ?? []) {
-        void (async () => {
-          for await (const _ of value.watch(rt.signal)) rt.wake();
-        })();
-      }
+      for (const value of setting.changes ?? []) rt.wakeOn(value);
       for await (const pass of rt.passes()) {
         const active = await pass.find(MachineConfigResource, ACTIVE_CONFIG);
         if (!active) continue;

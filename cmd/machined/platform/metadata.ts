@@ -103,11 +103,7 @@ export class Metadata implements UserDataSource {
     const changes = [this.#changed, facts, running];
     let retryAtMs: number | undefined;
     const publish: Controller["run"] = async (rt) => {
-      for (const change of changes) {
-        void (async () => {
-          for await (const _ of change.watch(rt.signal)) rt.wake();
-        })();
-      }
+      for (const change of changes) rt.wakeOn(change);
       for await (const pass of rt.passes()) {
         const isDue = clock.monotonic() >= (retryAtMs ?? Infinity);
         if (isDue) retryAtMs = undefined;
