@@ -74,6 +74,8 @@ const USAGE = `Usage: deno run -A mkimage/main.ts <command>
 disk, iso, pxe and installer take --platform NAME for a cloud; disk then writes the format that it
 imports: also raw.gz, tar.gz, vhd or ova.
 
+disk takes --board rpi_4 for a Raspberry Pi 4, or --board u-boot for another board with U-Boot.
+
 disk, iso and installer sign for Secure Boot with --secure-boot-key FILE and --secure-boot-cert FILE, an
 RSA key and its certificate in PEM format. --push pushes an image to the registry for local nodes.`;
 

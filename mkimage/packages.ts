@@ -1,5 +1,6 @@
 /** The packages of an image, and the lock file with their versions and hashes. */
 import { type Arch, type ArchName, HOST_ARCH } from "$lib/arch/mod.ts";
+import { BOARDS } from "$lib/board/mod.ts";
 import {
   CP,
   IPTABLES,
@@ -47,7 +48,7 @@ export const FIRMWARE_PACKAGES: readonly string[] = [
 
 /** Returns whether a package is in Debian's component non-free-firmware. */
 export function isFirmware(name: string): boolean {
-  return /^firmware-|-microcode$/.test(name) && !/-free$/.test(name);
+  return /^firmware-|^raspi-firmware$|-microcode$/.test(name) && !/-free$/.test(name);
 }
 
 /** Debian packages in container images. */
@@ -69,10 +70,16 @@ export const DENO_VERSION = "2.9.6";
 /** Has the library that runc is linked with, when it is compiled on another architecture. */
 export const SECCOMP_PACKAGE = "libseccomp-dev";
 
+/** The Debian package with the modules of GRUB for boards. */
+export const BOARD_GRUB = "grub-efi-arm64-bin";
+
+const BOARD_PACKAGES = BOARDS.flatMap(({ firmware }) => Object.values(firmware))
+  .flatMap((source) => "package" in source ? [source.package] : []);
+
 /** Debian packages that only one architecture needs. */
 export const ARCH_PACKAGES: Readonly<Record<ArchName, readonly string[]>> = {
   amd64: [KERNEL_SOURCE, "grub-pc-bin"],
-  arm64: [],
+  arm64: [BOARD_GRUB, ...BOARD_PACKAGES],
 };
 
 /** npm packages with the Deno of a node. */

@@ -33,6 +33,7 @@ for (
     [["install"], /Cannot install: --disk must be a path below \/dev, not ""/],
     [["install", "--disk", "vda"], /--disk must be a path below \/dev, not "vda"/],
     [["upgrade", "--disk", "/dev/vda", "--running", "c"], /--running must be a or b, not "c"/],
+    [["install", "--disk", "/dev/vda", "--board", "rock64"], /"rock64": it must be rpi_4 or /],
     [["install", "--force"], /--force/],
   ] as const
 ) {

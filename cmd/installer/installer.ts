@@ -5,7 +5,8 @@
 import { readFile } from "node:fs/promises";
 import { join } from "node:path/posix";
 import { parseArgs } from "node:util";
-import { HOST_ARCH } from "$lib/arch/mod.ts";
+import { ARCHS, HOST_ARCH } from "$lib/arch/mod.ts";
+import { type Board, findBoard, firmwarePart } from "$lib/board/mod.ts";
 import { writeBootArea } from "$lib/bootloader/boot_area.ts";
 import { GRUB_FILES, GRUB_SCRIPT, NO_COUNTERS } from "$lib/bootloader/grub_files.ts";
 import {
@@ -59,6 +60,8 @@ export interface InstallRequest {
   readonly options: readonly string[];
   /** Where the machine fetches its configuration from. It goes to META, which pods cannot read. */
   readonly configUrl?: string;
+  /** The board, if the disk is for one. An upgrade changes neither its firmware nor GRUB. */
+  readonly board?: Board;
   /** The order of the network interfaces, which an installation must not change. */
   readonly order?: InterfaceOrder;
 }
@@ -74,6 +77,7 @@ export function readArguments(args: readonly string[]): InstallRequest {
     options: {
       disk: { type: "string" },
       platform: { type: "string" },
+      board: { type: "string" },
       config: { type: "string" },
       console: { type: "string", multiple: true, default: [] },
       "extra-kernel-arg": { type: "string", multiple: true, default: [] },
@@ -88,7 +92,7 @@ export function readArguments(args: readonly string[]): InstallRequest {
       `Cannot run "${positionals.join(" ")}": the commands are ${COMMANDS.join(", ")}`,
     );
   }
-  const { disk, running, wipe, source, platform, config, console } = values;
+  const { disk, running, wipe, source, platform, board, config, console } = values;
   if (!disk?.startsWith("/dev/")) {
     throw new TypeError(`Cannot ${command}: --disk must be a path below /dev, not "${disk ?? ""}"`);
   }
@@ -98,6 +102,7 @@ export function readArguments(args: readonly string[]): InstallRequest {
   const url = command === "install" ? configUrl(config) : undefined;
   const defaults = defaultArguments({
     consoles: console,
+    board,
     ...(platform === undefined ? {} : { platform }),
     ...(config === undefined || url !== undefined ? {} : { config }),
   });
@@ -107,6 +112,7 @@ export function readArguments(args: readonly string[]): InstallRequest {
     running: slot,
     wipe,
     source,
+    ...(board === undefined ? {} : { board: findBoard(board) }),
     ...(url === undefined ? {} : { configUrl: url }),
     options: [...defaults, ...values["extra-kernel-arg"]],
   };
@@ -154,29 +160,33 @@ export async function installRelease(request: InstallRequest, deps: InstallerDep
   deps.log(`${release.version} is installed on ${request.disk}`);
 }
 
-/** Formats the EFI partition, and lets UEFI and a BIOS start the disk with one release. */
+/** Formats the EFI partition, and lets the machine start the disk with one release. */
 async function makeBootable(
   disk: BlockFile,
   esp: string,
-  { source }: InstallRequest,
+  { source, board }: InstallRequest,
   release: NewRelease,
   deps: InstallerDeps,
 ): Promise<void> {
   await deps.makeFat(esp, "EFI");
-  if (HOST_ARCH.name === "amd64") {
+  if (board) await writeBootArea(disk);
+  else if (HOST_ARCH.name === "amd64") {
     // Until it has its script, GRUB lets the BIOS try the next device.
     await writeBootArea(disk, await readFile(join(source, INSTALLER.biosBootloader)));
   }
   await deps.withEsp(esp, async (root) => {
+    // Written first: without these a board cannot even start from another disk.
+    for (const name of Object.keys(board?.firmware ?? {})) {
+      await copyDurable(join(source, firmwarePart(board!.name, name)), join(root, name));
+    }
     await applyPlan(root, planInstall(release), join(source, INSTALLER.bootProgram));
     await writeDurable(join(root, ESP_FILES.settings), LOADER_SETTINGS);
     await writeDurable(join(root, GRUB_FILES.counters), NO_COUNTERS);
     // Written last: without these the firmware does not boot from this disk.
     await writeDurable(join(root, GRUB_FILES.script), GRUB_SCRIPT);
-    await copyDurable(
-      join(source, bootloaderName(HOST_ARCH)),
-      join(root, bootloaderPath(HOST_ARCH)),
-    );
+    const loader = board ? INSTALLER.boardBootloader : bootloaderName(HOST_ARCH);
+    const path = bootloaderPath(board ? ARCHS.arm64 : HOST_ARCH);
+    await copyDurable(join(source, loader), join(root, path));
   });
 }
 

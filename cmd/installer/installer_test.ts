@@ -1,6 +1,8 @@
 /** Runs the installer on a disk image and inspects the result with other tools. */
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { findBoard } from "$lib/board/mod.ts";
+import { readDiskFailure } from "$lib/bootloader/boot_area.ts";
 import {
   isInstallationInterrupted,
   META,
@@ -19,6 +21,7 @@ import {
 } from "./installer.ts";
 
 const MIB = 1 << 20;
+const PI_FILES = Object.keys(findBoard("rpi_4").firmware);
 const missing = lacksProgram("sgdisk", "mdir", "mcopy", "mkfs.fat");
 
 async function output(program: string, args: readonly string[]): Promise<string> {
@@ -57,6 +60,8 @@ class Fixture implements AsyncDisposable {
     await write("manifest.json", JSON.stringify(manifest));
     await write("boot.efi", `boot program of ${version}`);
     await write("systemd-bootx64.efi", "boot loader");
+    await write("grubaa64.efi", `GRUB of ${version}`);
+    for (const name of PI_FILES) await write(`rpi_4-${name}`, `${name} of ${version}`);
     await write("grub-i386-pc.img", "code".padEnd(512, ".") + "core");
   }
 
@@ -142,6 +147,24 @@ testUnless(missing, "installRelease() makes a blank disk bootable", async () => 
   assert.match(entry, /^title v1\.0\.0 \(slot A\)$/m);
   assert.match(entry, /^options .* talos\.platform=metal console=ttyS0 quiet$/m);
 });
+
+testUnless(
+  missing,
+  "installRelease() gives a board firmware and GRUB, and an upgrade keeps them",
+  async () => {
+    await using fixture = await Fixture.make(640 * MIB);
+    await fixture.run("install", "--board", "rpi_4");
+    await fixture.release("v2.0.0");
+    await fixture.run("upgrade", "--board", "rpi_4");
+    for (const name of PI_FILES) assert.equal(await fixture.file(`/${name}`), `${name} of v1.0.0`);
+    assert.equal(await fixture.file("/EFI/BOOT/BOOTAA64.EFI"), "GRUB of v1.0.0");
+    for (const entry of ["slot-a.conf", "slot-b+1.conf"]) {
+      assert.match(await fixture.file(`/loader/entries/${entry}`), / talos\.board=rpi_4$/m);
+    }
+    await using disk = await openBlockFile(fixture.disk);
+    assert.equal(await readDiskFailure(disk), "");
+  },
+);
 
 testUnless(
   missing,

@@ -22,13 +22,15 @@ const FAILURE = { at: 2046 * BIOS_SECTOR_BYTES, bytes: 1024, magic: "NODEFAIL" }
 /**
  * Writes GRUB to a disk with the partitions of a node, unless no BIOS could start it.
  *
- * @param image the content of sector 0, followed by the core
+ * @param image the content of sector 0, followed by the core. A board has none, and gets only the
+ * place for the last failure
  */
-export async function writeBootArea(disk: BlockFile, image: Uint8Array): Promise<void> {
+export async function writeBootArea(disk: BlockFile, image?: Uint8Array): Promise<void> {
   if (disk.sectorBytes !== BIOS_SECTOR_BYTES) return;
-  await disk.write(CORE_SECTOR * BIOS_SECTOR_BYTES, image.subarray(BIOS_SECTOR_BYTES));
+  if (image) await disk.write(CORE_SECTOR * BIOS_SECTOR_BYTES, image.subarray(BIOS_SECTOR_BYTES));
   await disk.write(FAILURE.at, failureSectors(new Uint8Array()));
   await disk.flush();
+  if (!image) return;
   await disk.write(0, image.subarray(0, CODE_BYTES));
   await disk.flush();
 }

@@ -1,6 +1,6 @@
 /**
- * GRUB, for machines with a BIOS. Its script reports a start in kernel arguments, and all values
- * are on the system disk.
+ * GRUB, for machines with a BIOS and for boards. Its script reports a start in kernel arguments,
+ * and all values are on the system disk.
  */
 import { constants, open, readdir, readFile } from "node:fs/promises";
 import { join } from "node:path/posix";
@@ -18,7 +18,7 @@ export function isStartedByGrub(cmdline: KernelCmdline): boolean {
   return cmdline.args[first + 1]?.key === "talos.boot.slot";
 }
 
-/** The boot loader of a machine with a BIOS. */
+/** The boot loader of a machine with a BIOS or with U-Boot. */
 export class Grub implements Bootloader {
   readonly name = "GRUB";
   #disk: BootDisk | undefined;

@@ -37,8 +37,10 @@ export function scriptWords(options: readonly string[]): string {
     .map((word) => `'${word.replaceAll("'", "'\\''")}'`).join(" ");
 }
 
-/** Also shows the messages of GRUB on the first serial port, if there is one. */
-export const SERIAL_OUTPUT = "if serial --unit=0; then terminal_output --append serial; fi";
+/** Also shows the messages of GRUB on the first serial port, if any. U-Boot does that itself. */
+export const SERIAL_OUTPUT = `if [ "$grub_platform" = pc ]; then
+  if serial --unit=0; then terminal_output --append serial; fi
+fi`;
 
 /**
  * Selects a slot as systemd-boot and `planStart()` do together, and tells the kernel what it did.

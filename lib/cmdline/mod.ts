@@ -142,6 +142,12 @@ export function platform(cmdline: KernelCmdline): string | undefined {
   return cmdline.last("talos.platform") || undefined;
 }
 
+/** Returns the board in `talos.board`. Later arguments cannot change it. */
+export function boardName(cmdline: KernelCmdline): string | undefined {
+  const name = cmdline.first("talos.board");
+  return name === "none" ? undefined : name || undefined;
+}
+
 /** Returns the host name in `talos.hostname`. */
 export function hostname(cmdline: KernelCmdline): string | undefined {
   return cmdline.last("talos.hostname") || undefined;
@@ -158,6 +164,8 @@ export function shutdownMode(cmdline: KernelCmdline): "halt" | "poweroff" {
 export interface ArgumentOptions {
   /** `talos.platform`. */
   readonly platform?: string;
+  /** `talos.board`. */
+  readonly board?: string | undefined;
   /** `talos.config`. */
   readonly config?: string;
   /** Consoles, the main one last, such as `["tty0", "ttyS0"]`. */
@@ -184,11 +192,12 @@ const FAIL_SAFE = ["panic=10", "oops=panic", "module.sig_enforce=1"] as const;
 
 /** Returns the kernel arguments of every installed release. */
 export function defaultArguments(options: ArgumentOptions = {}): string[] {
-  const { platform, config, consoles = [] } = options;
+  const { platform, board, config, consoles = [] } = options;
   return [
     ...INSTALLED,
     ...FAIL_SAFE,
     ...(platform === undefined ? [] : [`talos.platform=${platform}`]),
+    ...(board === undefined ? [] : [`talos.board=${board}`]),
     ...(config === undefined ? [] : [`talos.config=${config}`]),
     ...consoles.map((console) => `console=${console}`),
   ];

@@ -180,8 +180,8 @@ export interface FirmwareFacts {
   /** Whether the machine has UEFI, which stores the record. */
   readonly uefi: boolean;
   /**
-   * Whether it starts its devices with a BIOS. It then has a record only after a start from the
-   * system disk. With neither firmware there is no system disk.
+   * Whether it starts its devices with a BIOS or U-Boot. It then has a record only after a start
+   * from the system disk. With neither firmware there is no system disk.
    */
   readonly bios?: boolean;
 }

@@ -47,6 +47,8 @@ export interface Manifest {
   readonly packages: Readonly<Record<string, string>>;
   /** Absent without extensions. */
   readonly extensions?: readonly ImageExtension[];
+  /** Names of the boards that the release can run on. Only in installers for arm64. */
+  readonly boards?: readonly string[];
 }
 
 /** Thrown for an invalid manifest or signature. */
@@ -151,6 +153,8 @@ export const INSTALLER = {
   bootProgram: "boot.efi",
   /** GRUB, for the start of a disk. Releases without it cannot run on machines with a BIOS. */
   biosBootloader: "grub-i386-pc.img",
+  /** GRUB for boards, which replaces systemd-boot there. */
+  boardBootloader: "grubaa64.efi",
   /** Environment variable with the `InterfaceOrder` of the node. Unknown to older installers and nodes. */
   orderVariable: "INTERFACE_ORDER",
 } as const;

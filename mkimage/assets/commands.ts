@@ -1,6 +1,7 @@
 /** The commands of mkimage that create boot assets, installers and the controller manager. */
 import { join } from "node:path";
 import { parseArgs } from "node:util";
+import { findBoard } from "$lib/board/mod.ts";
 import { findCloud, PLATFORM_NAMES } from "$lib/platform/mod.ts";
 import { developmentKeys } from "../keys.ts";
 import type { Lock } from "../packages.ts";
@@ -45,10 +46,17 @@ export async function disk(args: string[]): Promise<void> {
       ...SIGNED,
       format: { type: "string" },
       size: { type: "string" },
+      board: { type: "string" },
     },
   });
   const cloud = findCloud(values.platform);
-  const format = ALL_FORMATS.find((known) => known === (values.format ?? cloud?.format ?? "raw"));
+  const board = values.board === undefined ? undefined : findBoard(values.board);
+  if (board && (cloud || values["secure-boot-key"] !== undefined)) {
+    const flag = cloud ? "--platform" : "--secure-boot-key";
+    throw new TypeError(`Cannot create disk for a board with ${flag}: leave out one of the two`);
+  }
+  const usual = board ? "raw.xz" : cloud?.format ?? "raw";
+  const format = ALL_FORMATS.find((known) => known === (values.format ?? usual));
   if (!format) {
     throw new TypeError(
       `Cannot create disk of format "${values.format}": it must be ${ALL_FORMATS.join(" or ")}`,
@@ -69,10 +77,13 @@ export async function disk(args: string[]): Promise<void> {
   const options = await assetOptions(
     image,
     values,
-    `${cloud?.name ?? "disk"}-${(await archOfImage(image)).name}.${format}`,
+    // Programs that write SD cards expect this extension.
+    board
+      ? `metal-${board.name}-arm64.${format.replace("raw", "img")}`
+      : `${cloud?.name ?? "disk"}-${(await archOfImage(image)).name}.${format}`,
   );
   const sizeBytes = Math.floor(gib * 2 ** 30);
-  print(sizeTable(await buildDiskImage({ ...options, format, sizeBytes })));
+  print(sizeTable(await buildDiskImage({ ...options, format, sizeBytes, board })));
   print(options.output);
 }
 

@@ -1,5 +1,6 @@
-/** Disk images that boot with UEFI and with a BIOS, and their FAT file system. */
+/** Disk images that boot with UEFI and a BIOS, or on a board, and their FAT file system. */
 import { basename, dirname, join } from "node:path";
+import { type Board, firmwarePart } from "$lib/board/mod.ts";
 import { writeBootArea } from "$lib/bootloader/boot_area.ts";
 import { GRUB_FILES, GRUB_SCRIPT, NO_COUNTERS } from "$lib/bootloader/grub_files.ts";
 import {
@@ -19,7 +20,7 @@ import {
   planGpt,
   writeGpt,
 } from "$lib/disk/mod.ts";
-import { bootloaderName } from "$lib/image/mod.ts";
+import { bootloaderName, INSTALLER } from "$lib/image/mod.ts";
 import { sha256, walkTree } from "../files.ts";
 import type { PartSize } from "../image.ts";
 import { run } from "../tools.ts";
@@ -36,8 +37,9 @@ import {
  * Returns the sizes of an asset and its parts. The size of a sparse file is what it uses on disk.
  */
 export async function diskSizes(
-  { arch, bootloader, vmlinuz, initramfs }: Release,
-  { name, output, contentBytes }: {
+  { arch, bootloader, boardFiles, vmlinuz, initramfs }: Release,
+  { name, output, contentBytes, board }: {
+    readonly board?: Board | undefined;
     readonly name: string;
     readonly output: string;
     readonly contentBytes: number;
@@ -50,7 +52,9 @@ export async function diskSizes(
   });
   const { blocks, size } = await Deno.stat(output);
   return [
-    part(bootloaderName(arch), bootloader),
+    board
+      ? part(INSTALLER.boardBootloader, boardFiles!.parts[INSTALLER.boardBootloader]!)
+      : part(bootloaderName(arch), bootloader),
     part(imageNames(arch).vmlinuz, vmlinuz),
     part(imageNames(arch).initramfs, initramfs),
     { name, contentBytes, sizeBytes: Math.min(size, (blocks ?? Infinity) * 512) },
@@ -106,6 +110,8 @@ export type DiskFormat = typeof DISK_FORMATS[number];
 /** Options for building a disk image. */
 export interface DiskOptions extends AssetOptions {
   readonly format: DiskFormat;
+  /** Makes the disk start on this board instead of UEFI. */
+  readonly board?: Board | undefined;
   readonly sizeBytes: number;
 }
 
@@ -114,31 +120,40 @@ export interface DiskOptions extends AssetOptions {
  * boot. Returns the sizes of its parts.
  */
 export async function buildDisk(options: DiskOptions): Promise<PartSize[]> {
-  const { format, output, say, sizeBytes } = options;
+  const { format, output, say, sizeBytes, board } = options;
   const release = await readRelease(options);
+  const files = [
+    ...board ? boardLoaders(release, board) : loaders(release),
+    ...slotFiles(release, bootArguments(release.arch, options.extraArguments, board)),
+  ];
   const work = await Deno.makeTempDir({ prefix: "mkimage-disk-" });
   try {
     const raw = format === "raw" ? output : join(work, "disk.raw");
     say("partitions");
     const gpt = await partition(raw, release, sizeBytes, nodePartitions);
     const [first] = gpt.partitions;
-    await makeFat(raw, espFiles(release, bootArguments(release.arch, options.extraArguments)), {
+    await makeFat(raw, files, {
       offsetBytes: first!.firstSector * SECTOR_BYTES,
       sizeBytes: (first!.lastSector - first!.firstSector + 1) * SECTOR_BYTES,
       label: "EFI",
       bits: 32,
       epochSeconds: releaseEpoch(release),
     });
-    if (release.grub) {
+    if (release.grub || board) {
       await using disk = await openBlockFile(raw, { writable: true });
-      await writeBootArea(disk, release.grub.disk);
+      await writeBootArea(disk, release.grub?.disk);
     }
     if (format !== "raw") say(format);
     if (format === "qcow2") {
       await run("qemu-img", ["convert", "-f", "raw", "-O", "qcow2", "-c", raw, output]);
     }
     if (format === "raw.xz") await compressDisk(raw, output);
-    return await diskSizes(release, { name: basename(output), output, contentBytes: sizeBytes });
+    return await diskSizes(release, {
+      name: basename(output),
+      output,
+      contentBytes: sizeBytes,
+      board,
+    });
   } finally {
     await Deno.remove(work, { recursive: true });
   }
@@ -153,26 +168,47 @@ export async function compressDisk(raw: string, output: string): Promise<void> {
   await Deno.copyFile(`${raw}.xz`, output);
 }
 
-/** Returns the files of the EFI system partition. */
-function espFiles(release: Release, options: readonly string[]): FatFiles {
+const text = (content: string) => new TextEncoder().encode(content);
+
+const GRUB_SETTINGS: FatFiles = [
+  [GRUB_FILES.script, text(GRUB_SCRIPT)],
+  [GRUB_FILES.counters, text(NO_COUNTERS)],
+];
+
+/** Returns the files with which UEFI and a BIOS start the disk. */
+function loaders({ arch, bootloader, bootloaderLicence, grub }: Release): FatFiles {
+  return [
+    [bootloaderPath(arch), bootloader],
+    ["/licences/systemd-boot-efi.txt", bootloaderLicence],
+    [ESP_FILES.settings, text(LOADER_SETTINGS)],
+    ...grub ? [["/licences/grub.txt", grub.licence] as const, ...GRUB_SETTINGS] : [],
+  ];
+}
+
+/** Returns the files with which a board starts the disk. @throws {Error} if it cannot run there */
+function boardLoaders({ arch, manifest, boardFiles }: Release, board: Board): FatFiles {
+  if (!boardFiles?.boards.includes(board)) {
+    throw new Error(
+      `Cannot create disk for the board ${board.name}: the image is for ${arch.name} and has the ` +
+        `flavor ${manifest.flavor}; run "deno task image --arch arm64", and name its directory`,
+    );
+  }
+  const { parts, licences } = boardFiles;
+  return [
+    ...Object.keys(board.firmware)
+      .map((name) => [`/${name}`, parts[firmwarePart(board.name, name)]!] as const),
+    [bootloaderPath(arch), parts[INSTALLER.boardBootloader]!],
+    ...Object.entries(licences).map(([name, file]) => [`/licences/${name}.txt`, file] as const),
+    ...GRUB_SETTINGS,
+  ];
+}
+
+/** Returns the files of the release in slot A. */
+function slotFiles(release: Release, options: readonly string[]): FatFiles {
   const program = release.program(options);
   const [{ version }, sectors] = [release.manifest, kernelSectors(program)];
   const entry = { slot: "a", generation: 1, version, options, sectors } as const;
-  const text = (content: string) => new TextEncoder().encode(content);
-  return [
-    [bootloaderPath(release.arch), release.bootloader],
-    ["/licences/systemd-boot-efi.txt", release.bootloaderLicence],
-    [ESP_FILES.settings, text(LOADER_SETTINGS)],
-    ...release.grub
-      ? [
-        ["/licences/grub.txt", release.grub.licence],
-        [GRUB_FILES.script, text(GRUB_SCRIPT)],
-        [GRUB_FILES.counters, text(NO_COUNTERS)],
-      ] as const
-      : [],
-    [entryFile(entry), text(entryText(entry))],
-    [slotProgram(entry.slot), program],
-  ];
+  return [[entryFile(entry), text(entryText(entry))], [slotProgram(entry.slot), program]];
 }
 
 /** Creates a file with a partition table. */

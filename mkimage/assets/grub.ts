@@ -1,12 +1,12 @@
-/** GRUB for machines with a BIOS, built from Debian's modules. */
+/** GRUB for machines with a BIOS and for boards, built from Debian's modules. */
 import { join } from "node:path";
-import { ARCHS } from "$lib/arch/mod.ts";
+import { type Arch, ARCHS } from "$lib/arch/mod.ts";
 import { BIOS_SECTOR_BYTES, CORE_SECTOR } from "$lib/bootloader/boot_area.ts";
 import { GRUB_FILES } from "$lib/bootloader/grub_files.ts";
 import { fetchDebian } from "../archives.ts";
 import { sha256 } from "../files.ts";
 import { readLock } from "../lock.ts";
-import { GRUB_TOOLS, type Lock, lockedPackage } from "../packages.ts";
+import { BOARD_GRUB, GRUB_TOOLS, lockedPackage } from "../packages.ts";
 import { run, unpackIntoCache } from "../tools.ts";
 import { concat } from "../verity.ts";
 
@@ -23,19 +23,40 @@ export interface GrubImages {
   readonly licence: Bytes;
 }
 
-const MODULES = [
-  ...["biosdisk", "normal", "configfile", "minicmd", "loopback", "linux", "echo", "test"],
-  ...["serial", "terminal"],
-];
+/** A kind of firmware that GRUB is built for. */
+interface Target {
+  readonly arch: Arch;
+  /** The Debian package with the modules, and their directory in it. */
+  readonly package: string;
+  readonly platform: string;
+  /** Arguments of grub-mkimage, by the name of its output. */
+  readonly cores: Readonly<Record<string, readonly string[]>>;
+  /** Files that are copied from that directory. */
+  readonly files: readonly string[];
+}
 
-/** Arguments of grub-mkimage. */
-const CORES = {
-  disk: [
-    ...["-O", "i386-pc", "-p", "(,gpt1)/loader", ...MODULES],
-    ...["part_gpt", "fat", "loadenv", "probe", "eval"],
-  ],
-  cd: ["-O", "i386-pc-eltorito", "-p", "/loader", ...MODULES, "iso9660"],
-} as const;
+const MODULES = ["normal", "configfile", "minicmd", "loopback", "linux", "echo", "test"];
+const BIOS_MODULES = ["biosdisk", ...MODULES, "serial", "terminal"];
+const DISK_MODULES = ["part_gpt", "fat", "loadenv", "probe", "eval"];
+
+const BIOS: Target = {
+  arch: ARCHS.amd64,
+  package: "grub-pc-bin",
+  platform: "i386-pc",
+  cores: {
+    disk: ["-O", "i386-pc", "-p", "(,gpt1)/loader", ...BIOS_MODULES, ...DISK_MODULES],
+    cd: ["-O", "i386-pc-eltorito", "-p", "/loader", ...BIOS_MODULES, "iso9660"],
+  },
+  files: ["boot.img", "boot_hybrid.img"],
+};
+
+const BOARD: Target = {
+  arch: ARCHS.arm64,
+  package: BOARD_GRUB,
+  platform: "arm64-efi",
+  cores: { program: ["-O", "arm64-efi", "-p", "/loader", ...MODULES, ...DISK_MODULES] },
+  files: [],
+};
 
 /** Without `exit`, GRUB would wait at its prompt, and the BIOS not try the next device. */
 const EMBEDDED = `configfile ${GRUB_FILES.script}\nexit\n`;
@@ -44,22 +65,9 @@ const EMBEDDED = `configfile ${GRUB_FILES.script}\nexit\n`;
 const OFFSETS = { coreSector: 0x5c, driveCheck: 0x66, nextSector: 0x1f4 } as const;
 const NOP = 0x90;
 
-/** Returns GRUB. It is built once, because unpacking its packages takes a second. */
+/** Returns GRUB for a BIOS. */
 export async function readGrub(cache: string): Promise<GrubImages> {
-  const sources = [[GRUB_TOOLS, await readLock()], [
-    "grub-pc-bin",
-    await readLock(ARCHS.amd64),
-  ]] as const;
-  const packages = sources.map(([name, lock]) => lockedPackage(lock, "debian", name));
-  const key = sha256(JSON.stringify([packages, CORES, EMBEDDED])).slice(0, 16);
-  const directory = join(cache, `grub-${key}`);
-  await unpackIntoCache({
-    directory,
-    lock: "grub",
-    isPresent: () => Deno.stat(directory).then(() => true, () => false),
-    unpack: (work) => build(sources, cache, work),
-  });
-  const file = (name: string) => Deno.readFile(join(directory, name));
+  const file = await builtFiles(BIOS, cache);
   const [first, core] = [await file("boot.img"), await file("disk")];
   new DataView(first.buffer).setBigUint64(OFFSETS.coreSector, BigInt(CORE_SECTOR), true);
   // Enables the workaround for a BIOS that passes a wrong drive number.
@@ -73,28 +81,51 @@ export async function readGrub(cache: string): Promise<GrubImages> {
   };
 }
 
-async function build(
-  sources: readonly (readonly [name: string, lock: Lock])[],
+/** Returns GRUB as an EFI program for arm64. It runs `GRUB_FILES.script` of its partition. */
+export async function readBoardGrub(cache: string): Promise<{ program: Bytes; licence: Bytes }> {
+  const file = await builtFiles(BOARD, cache);
+  return { program: await file("program"), licence: await file("copyright") };
+}
+
+/** Returns a reader of the files of a build. It is kept, because unpacking takes a second. */
+async function builtFiles(
+  target: Target,
   cache: string,
-  output: string,
-): Promise<void> {
-  const work = join(output, "packages");
-  for (const [name, lock] of sources) await fetchDebian([name], lock, cache, work, () => {});
+): Promise<(name: string) => Promise<Bytes>> {
+  const sources = [[GRUB_TOOLS, await readLock()], [
+    target.package,
+    await readLock(target.arch),
+  ]] as const;
+  const packages = sources.map(([name, lock]) => lockedPackage(lock, "debian", name));
+  const key = sha256(JSON.stringify([packages, target.cores, EMBEDDED])).slice(0, 16);
+  const directory = join(cache, `grub-${key}`);
+  await unpackIntoCache({
+    directory,
+    lock: "grub",
+    isPresent: () => Deno.stat(directory).then(() => true, () => false),
+    async unpack(output) {
+      const work = join(output, "packages");
+      for (const [name, lock] of sources) await fetchDebian([name], lock, cache, work, () => {});
+      await build(target, work, output);
+      await Deno.remove(work, { recursive: true });
+    },
+  });
+  return (name) => Deno.readFile(join(directory, name));
+}
+
+async function build(target: Target, work: string, output: string): Promise<void> {
   const tools = join(work, GRUB_TOOLS);
-  const modules = join(work, "grub-pc-bin/usr/lib/grub/i386-pc");
+  const modules = join(work, target.package, "usr/lib/grub", target.platform);
   const embedded = join(work, "embedded.cfg");
   await Deno.writeTextFile(embedded, EMBEDDED);
-  for (const [name, args] of Object.entries(CORES)) {
+  for (const [name, args] of Object.entries(target.cores)) {
     await run(join(tools, "usr/bin/grub-mkimage"), [
       ...["-d", modules, "-c", embedded, "-o", join(output, name), ...args],
     ]);
   }
-  for (const name of ["boot.img", "boot_hybrid.img"]) {
-    await Deno.copyFile(join(modules, name), join(output, name));
-  }
+  for (const name of target.files) await Deno.copyFile(join(modules, name), join(output, name));
   await Deno.copyFile(
     join(tools, "usr/share/doc/grub-common/copyright"),
     join(output, "copyright"),
   );
-  await Deno.remove(work, { recursive: true });
 }

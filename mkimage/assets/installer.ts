@@ -51,7 +51,7 @@ export async function packInstaller(
     "output" | "privateKey" | "extraArguments" | "say"
   >,
 ): Promise<BuiltImage> {
-  const { arch, manifest, grub } = release;
+  const { arch, manifest, grub, boardFiles } = release;
   say("boot program");
   const files = {
     [INSTALLER.kernel]: release.vmlinuz,
@@ -59,9 +59,11 @@ export async function packInstaller(
     [INSTALLER.bootProgram]: release.program(bootArguments(arch, extraArguments)),
     [bootloaderName(arch)]: release.bootloader,
     ...grub && { [INSTALLER.biosBootloader]: grub.disk },
+    ...boardFiles?.parts,
     [INSTALLER.program]: await bundleInstaller(manifest),
   };
-  const signed = new TextEncoder().encode(installerManifest(manifest, files));
+  const boards = boardFiles && { boards: boardFiles.boards.map(({ name }) => name) };
+  const signed = new TextEncoder().encode(installerManifest({ ...manifest, ...boards }, files));
   say("layer");
   const work = await Deno.makeTempDir({ prefix: "mkimage-installer-" });
   try {
@@ -76,6 +78,9 @@ export async function packInstaller(
     }
     await tree.write("/usr/share/doc/systemd-boot-efi/copyright", release.bootloaderLicence);
     if (grub) await tree.write("/usr/share/doc/grub-pc-bin/copyright", grub.licence);
+    for (const [name, licence] of Object.entries(boardFiles?.licences ?? {})) {
+      await tree.write(`/usr/share/doc/${name}/copyright`, licence);
+    }
     const layer = await tarLayer(tree);
     await removeIfExists(output);
     const layout = new OciLayout(output);

@@ -1,6 +1,7 @@
 /** A built release as an EFI program (unified kernel image) and as files for iPXE. */
 import { join } from "node:path";
 import { type Arch, findArch } from "$lib/arch/mod.ts";
+import type { Board } from "$lib/board/mod.ts";
 import { defaultArguments } from "$lib/cmdline/mod.ts";
 import { OPTIONAL, peHeaders, SECTION } from "$lib/efi/mod.ts";
 import { bootloaderName, PXE_SCRIPT } from "$lib/image/mod.ts";
@@ -10,6 +11,7 @@ import { readLock } from "../lock.ts";
 import { BOOT_PACKAGES } from "../packages.ts";
 import { IMAGE_NAMES, imageNames } from "../verify.ts";
 import { type SecureBootKey, signProgram } from "./authenticode.ts";
+import { type BoardFiles, readBoardFiles } from "./boards.ts";
 import { type GrubImages, readGrub } from "./grub.ts";
 
 /** Options for building an asset. */
@@ -39,6 +41,8 @@ export interface Release {
   readonly bootloaderLicence: Uint8Array<ArrayBuffer>;
   /** Absent for an architecture without a BIOS. */
   readonly grub: GrubImages | undefined;
+  /** Absent for an architecture without boards. */
+  readonly boardFiles?: BoardFiles | undefined;
   /**
    * Returns an EFI program with the kernel, the arguments and an initramfs. Default: the release's initramfs.
    */
@@ -49,11 +53,12 @@ export interface Release {
 }
 
 /** Returns the default kernel arguments followed by `extra`. Its platform replaces `metal`. */
-export function bootArguments(arch: Arch, extra: readonly string[] = []): string[] {
+export function bootArguments(arch: Arch, extra: readonly string[] = [], board?: Board): string[] {
   const isPlatform = (argument: string) => /^talos\.platform=\S+$/.test(argument);
   const platform = extra.findLast(isPlatform)?.split("=")[1] ?? "metal";
   const others = extra.filter((argument) => !isPlatform(argument));
-  return [...defaultArguments({ platform, consoles: ["tty0", arch.console] }), ...others];
+  const consoles = board?.consoles ?? ["tty0", arch.console];
+  return [...defaultArguments({ platform, board: board?.name, consoles }), ...others];
 }
 
 /** Reads a built image and downloads the boot loader. @throws {Error} when there is no image */
@@ -98,6 +103,7 @@ export async function readRelease(
       bootloader: signed(await file(`${efi}/${bootloaderName(arch)}`)),
       bootloaderLicence: await file("usr/share/doc/systemd-boot-efi/copyright"),
       grub: arch.name === "amd64" ? await readGrub(cache) : undefined,
+      boardFiles: arch.name === "arm64" ? await readBoardFiles(manifest.flavor, cache) : undefined,
       program: (kernelArguments, content = initramfs) =>
         signed(makeUki(stub, [
           { name: ".osrel", content: text(`ID=talos\nVERSION_ID=${manifest.version}\n`) },

@@ -1,18 +1,20 @@
 /**
  * One suite for both boot loaders. GRUB runs in QEMU. systemd-boot needs seconds for each start, so
- * its choice is simulated here, and the boot tests start the real one.
+ * its choice is simulated here, and the boot tests start the real one. GRUB for boards needs the
+ * tools for arm64, and runs only with `TEST_SIZE=long`.
  */
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { ARCHS } from "$lib/arch/mod.ts";
 import { efiVariables } from "$ffi/efi_variable.ts";
 import { lacksProgram, testUnless } from "$ffi/testing.ts";
+import { ARCHS } from "$lib/arch/mod.ts";
 import { writeBootArea } from "$lib/bootloader/boot_area.ts";
 import { Grub } from "$lib/bootloader/grub.ts";
 import { GRUB_FILES, GRUB_SCRIPT, NO_COUNTERS } from "$lib/bootloader/grub_files.ts";
 import type { BootDisk, Bootloader } from "$lib/bootloader/loader.ts";
 import {
   applyPlan,
+  bootloaderPath,
   type BootStep,
   ESP_FILES,
   kernelSectors,
@@ -28,21 +30,25 @@ import {
 } from "$lib/bootloader/mod.ts";
 import { SystemdBoot, VARIABLES } from "$lib/bootloader/systemd_boot.ts";
 import { KernelCmdline } from "$lib/cmdline/mod.ts";
-import { openBlockFile, PARTITION_TYPE, readGpt, writeGpt } from "$lib/disk/mod.ts";
+import { type BlockFile, openBlockFile, PARTITION_TYPE, readGpt, writeGpt } from "$lib/disk/mod.ts";
 import { makeFat, partition } from "../../mkimage/assets/disk.ts";
-import { readGrub } from "../../mkimage/assets/grub.ts";
+import { readBoardGrub, readGrub } from "../../mkimage/assets/grub.ts";
 import { writeIso } from "../../mkimage/assets/iso.ts";
+import { Tree } from "../../mkimage/files.ts";
 import type { ImageManifest } from "../../mkimage/image.ts";
 import { CACHE } from "../../mkimage/paths.ts";
 import { Scratch } from "../../mkimage/testing.ts";
 import { run } from "../../mkimage/tools.ts";
 import { readEntry, startedEntry } from "../powercut/entries.ts";
-import { startBios, tinyProgram } from "./_tiny_kernel.ts";
+import { startUBoot, tinyBoardProgram, U_BOOT } from "./_tiny_board.ts";
+import { startBios, tinyProgram, type TinyStart } from "./_tiny_kernel.ts";
 
 const MIB = 2 ** 20;
 const ESP_ID = "5a9e2b1c-0f3d-4c68-9b7a-112233445566";
 const OPTIONS = ["quiet", "url=http://a/?b=$c&d;e", 'dyndbg="file drm.c +p"'];
 const missing = lacksProgram("qemu-system-x86_64", "mkfs.vfat", "mcopy", "xorriso");
+const lacksUBoot = missing ?? lacksProgram("qemu-system-aarch64") ??
+  await Deno.stat(U_BOOT).then(() => undefined, () => "U-Boot is not installed");
 const grub = async () => await readGrub(CACHE);
 
 /** A machine with v1 in slot A. `esp` has the content of its EFI system partition. */
@@ -57,6 +63,10 @@ abstract class Machine {
 
   /** Runs the boot loader. */
   protected abstract load(): Promise<Bootloader>;
+
+  protected program(version: string): Uint8Array<ArrayBuffer> {
+    return tinyProgram(version);
+  }
 
   async install(): Promise<void> {
     await this.#write("v1", planInstall);
@@ -88,7 +98,7 @@ abstract class Machine {
   }
 
   async #write(version: string, plan: (release: NewRelease) => BootStep[]): Promise<void> {
-    const [path, program] = [join(this.directory, "boot.efi"), tinyProgram(version)];
+    const [path, program] = [join(this.directory, "boot.efi"), this.program(version)];
     await Deno.writeFile(path, program);
     const release = { version, options: OPTIONS, sectors: kernelSectors(program) };
     await applyPlan(this.esp, plan(release), path);
@@ -123,13 +133,16 @@ class UefiMachine extends Machine {
   }
 }
 
-class BiosMachine extends Machine {
+abstract class GrubMachine extends Machine {
+  protected abstract writeGrub(disk: BlockFile): Promise<void>;
+  protected abstract startDrive(drive: string): Promise<TinyStart | undefined>;
+
   override async install(): Promise<void> {
     await partition(this.disk.path, { manifestText: "" }, 6 * MIB, () => [
       { name: "EFI", type: PARTITION_TYPE.esp, id: ESP_ID, sizeBytes: 4 * MIB },
     ]);
     await using disk = await openBlockFile(this.disk.path, { writable: true });
-    await writeBootArea(disk, (await grub()).disk);
+    await this.writeGrub(disk);
     // As when a partition grows.
     await writeGpt(disk, (await readGpt(disk))!.gpt);
     await writeDurable(join(this.esp, GRUB_FILES.script), GRUB_SCRIPT);
@@ -144,7 +157,7 @@ class BiosMachine extends Machine {
     await makeFat(this.disk.path, [], { ...fat, bits: 12 });
     const tops = ["EFI", "loader"].map((name) => join(this.esp, name));
     await run("mcopy", ["-i", place, "-s", ...tops, "::/"], { env });
-    const started = await startBios(`file=${this.disk.path}${more}`);
+    const started = await this.startDrive(`file=${this.disk.path}${more}`);
     const { counters } = GRUB_FILES;
     await run("mcopy", ["-i", place, "-n", `::${counters}`, join(this.esp, counters)], { env });
     return started;
@@ -156,12 +169,35 @@ class BiosMachine extends Machine {
   }
 }
 
+class BiosMachine extends GrubMachine {
+  protected startDrive = startBios;
+
+  protected async writeGrub(disk: BlockFile): Promise<void> {
+    await writeBootArea(disk, (await grub()).disk);
+  }
+}
+
+class Board extends GrubMachine {
+  protected startDrive = startUBoot;
+
+  protected override program(version: string): Uint8Array<ArrayBuffer> {
+    return tinyBoardProgram(version);
+  }
+
+  protected async writeGrub(disk: BlockFile): Promise<void> {
+    await writeBootArea(disk);
+    const { program } = await readBoardGrub(CACHE);
+    await new Tree(this.esp).write(bootloaderPath(ARCHS.arm64), program);
+  }
+}
+
 function machineTest<M extends Machine>(
   Kind: new (directory: string) => M,
   name: string,
   test: (machine: M) => Promise<void>,
 ): void {
-  testUnless(missing, name, async () => {
+  const reason = Object.is(Kind, Board) ? lacksUBoot : missing;
+  testUnless(reason, name, async () => {
     await using scratch = await Scratch.make();
     const machine = new Kind(scratch.path);
     await machine.install();
@@ -169,9 +205,12 @@ function machineTest<M extends Machine>(
   });
 }
 
+const GRUBS: [string, new (directory: string) => GrubMachine][] = [["Grub", BiosMachine]];
+if (Deno.env.get("TEST_SIZE") === "long") GRUBS.push(["Grub on U-Boot", Board]);
+
 const KINDS: [string, new (directory: string) => Machine][] = [
   ["SystemdBoot", UefiMachine],
-  ["Grub", BiosMachine],
+  ...GRUBS,
 ];
 
 for (const [name, Kind] of KINDS) {
@@ -212,28 +251,30 @@ for (const [name, Kind] of KINDS) {
   });
 }
 
-machineTest(BiosMachine, "Grub saves a failure before the disk is open", async (machine) => {
-  const cmdline = KernelCmdline.parse((await machine.run())!.cmdline);
-  assert.deepEqual(cmdline.args.slice(-3), KernelCmdline.parse(OPTIONS.join(" ")).args);
-  const early = new Grub(cmdline, () => Promise.resolve(["/dev/zero", machine.disk.path]));
-  await early.writeFailure(new TextEncoder().encode("no root"));
-  const fromCd = new Grub(KernelCmdline.parse(""));
-  await fromCd.open(machine.disk);
-  assert.equal(await fromCd.readFailure(), "no root");
-  await Deno.writeFile(machine.disk.path, new Uint8Array(2 * MIB));
-  await fromCd.writeFailure(new TextEncoder().encode("an erased disk stays blank"));
-  assert.ok((await Deno.readFile(machine.disk.path)).every((byte) => byte === 0));
-});
+for (const [name, Kind] of GRUBS) {
+  machineTest(Kind, `${name} saves a failure before the disk is open`, async (machine) => {
+    const cmdline = KernelCmdline.parse((await machine.run())!.cmdline);
+    assert.deepEqual(cmdline.args.slice(-3), KernelCmdline.parse(OPTIONS.join(" ")).args);
+    const early = new Grub(cmdline, () => Promise.resolve(["/dev/zero", machine.disk.path]));
+    await early.writeFailure(new TextEncoder().encode("no root"));
+    const fromCd = new Grub(KernelCmdline.parse(""));
+    await fromCd.open(machine.disk);
+    assert.equal(await fromCd.readFailure(), "no root");
+    await Deno.writeFile(machine.disk.path, new Uint8Array(2 * MIB));
+    await fromCd.writeFailure(new TextEncoder().encode("an erased disk stays blank"));
+    assert.ok((await Deno.readFile(machine.disk.path)).every((byte) => byte === 0));
+  });
 
-machineTest(BiosMachine, "GRUB skips a trial that it cannot record or load", async (machine) => {
-  await machine.upgrade("a", "v2");
-  assert.equal((await machine.run(",readonly=on"))?.name, "v1");
-  await Deno.writeFile(join(machine.esp, GRUB_FILES.counters), new Uint8Array(1024));
-  assert.equal((await machine.start()).start()?.slot, "a");
-  await Deno.truncate(join(machine.esp, slotProgram("b")), 2048);
-  assert.equal((await machine.start()).start()?.slot, "a");
-  assert.deepEqual(await machine.entryFiles(), ["slot-a.conf", "slot-b+0-1.conf"]);
-});
+  machineTest(Kind, `${name} skips a trial that it cannot record or load`, async (machine) => {
+    await machine.upgrade("a", "v2");
+    assert.equal((await machine.run(",readonly=on"))?.name, "v1");
+    await Deno.writeFile(join(machine.esp, GRUB_FILES.counters), new Uint8Array(1024));
+    assert.equal((await machine.start()).start()?.slot, "a");
+    await Deno.truncate(join(machine.esp, slotProgram("b")), 2048);
+    assert.equal((await machine.start()).start()?.slot, "a");
+    assert.deepEqual(await machine.entryFiles(), ["slot-a.conf", "slot-b+0-1.conf"]);
+  });
+}
 
 machineTest(BiosMachine, "a BIOS tries the next device after a disk that cannot start", async (
   { disk },

@@ -15,7 +15,7 @@ import {
 } from "../etcd/quorum.ts";
 import { precondition, refusing } from "../config/refusals.ts";
 import { blockDevices } from "../disk/block_devices.ts";
-import { ownBootloader } from "../disk/bootloader.ts";
+import { fallbackFault, ownBootloader } from "../disk/bootloader.ts";
 import { systemDisk } from "../disk/system_disk.ts";
 import type { ConfigStore } from "../config/store.ts";
 import {
@@ -77,6 +77,8 @@ export interface LifecycleDeps {
     & Partial<Pick<Releases, "reportFailedUpgrade">>;
   /** Returns the path of the disk with this installation. Undefined if there is none, or without UEFI. */
   readonly systemDisk: () => Promise<string | undefined>;
+  /** Why the machine would not return from a release that fails. */
+  readonly fallbackFault?: string | undefined;
   readonly installer: {
     fetch(image: string, signal: AbortSignal): Promise<VerifiedInstaller>;
     forget(): Promise<void>;
@@ -161,6 +163,7 @@ export function lifecycleApi(
           return { messages: [{ ack: "Upgrade request received" }] };
         }
         const slots = slotsOf(deps, "upgrade", force ? "" : REPAIR_HINT);
+        if (deps.fallbackFault) throw precondition(`Cannot upgrade: ${deps.fallbackFault}`);
         if (deps.releases.onTrial) {
           throw precondition(
             "Cannot upgrade: the running release is on trial, and the upgrade would replace the last one that " +
@@ -424,6 +427,7 @@ export function lifecycleDeps(machine: Machine): LifecycleDeps {
     installer: nodeInstaller(machine),
     systemDisk: async () =>
       ownBootloader() ? systemDisk(await blockDevices(machine.log))?.path : undefined,
+    fallbackFault: fallbackFault(),
     installImage: () => config.running.value?.config.machine.install?.image ?? IMAGES.installer,
     healthyParts: (signal) => healthyParts(nodeHealth(machine), signal),
     acquireUpgradeLock: (options) => upgradeLockOf(machine, options),

@@ -200,6 +200,13 @@ Deno.test("upgrade() does not replace the last release that worked while the run
   assert.deepEqual(done, []);
 });
 
+Deno.test("upgrade() is refused if the machine could not fall back", async () => {
+  await using disk = await TestDisk.make();
+  const { done, client } = setUp(disk.booted("a"), { fallbackFault: "U-Boot" });
+  await assert.rejects(client.upgrade({ force: true }), refused(/^Cannot upgrade: U-Boot$/));
+  assert.deepEqual(done, []);
+});
+
 Deno.test("upgrade() and reset() are refused while an unconfirmed configuration could reboot the machine", async () => {
   await using disk = await TestDisk.make();
   const config = { rebootsUnlessConfirmed: true };

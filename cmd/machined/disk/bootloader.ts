@@ -1,11 +1,13 @@
 /** The boot loader of this machine, and the last failure that it keeps. */
 import { efiVariables, hasUefi } from "$ffi/efi_variable.ts";
+import { HOST_ARCH } from "$lib/arch/mod.ts";
+import { boardOfDeviceTree } from "$lib/board/mod.ts";
 import { Grub, isStartedByGrub } from "$lib/bootloader/grub.ts";
 import type { Bootloader } from "$lib/bootloader/loader.ts";
 import { encodeFailure } from "$lib/bootloader/mod.ts";
 import { SystemdBoot } from "$lib/bootloader/systemd_boot.ts";
 import { withTimeLimit } from "$lib/clock/mod.ts";
-import { KernelCmdline } from "$lib/cmdline/mod.ts";
+import { boardName, KernelCmdline } from "$lib/cmdline/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 
 /** Facts that show which firmware or loader started the kernel. */
@@ -14,6 +16,8 @@ export interface Starter {
   readonly cmdline: KernelCmdline;
   /** The kernel's `boot_params` (Documentation/arch/x86/zero-page.rst), if it has them. */
   readonly parameters: Uint8Array | undefined;
+  /** The name of the board, from the kernel arguments or the device tree. */
+  readonly board?: string | undefined;
 }
 
 /** Offset of `type_of_loader`, whose upper half is an ID. */
@@ -25,20 +29,41 @@ const HYPERVISORS: readonly number[] = [0xb, 0xf];
  * Returns the boot loader that this machine has, or would have after an installation. Undefined if
  * a hypervisor has loaded the kernel: it does so at each start, and never starts a disk.
  */
-export function chooseBootloader({ uefi, cmdline, parameters }: Starter): Bootloader | undefined {
+export function chooseBootloader(
+  { uefi, cmdline, parameters, board }: Starter,
+  variables = efiVariables(),
+): Bootloader | undefined {
   if (isStartedByGrub(cmdline)) return new Grub(cmdline);
-  if (uefi) return new SystemdBoot(efiVariables());
+  const systemdBoot = uefi ? new SystemdBoot(variables) : undefined;
+  // A board can also start a disk that was made for UEFI.
+  if (board !== undefined && !systemdBoot?.start()) return new Grub(cmdline);
+  if (systemdBoot) return systemdBoot;
   const type = parameters?.[LOADER_AT];
   return type === undefined || HYPERVISORS.includes(type >> 4) ? undefined : new Grub(cmdline);
 }
 
+const DEVICE_TREE = "/sys/firmware/devicetree/base";
+
+/** Returns the board according to the device tree, or undefined if U-Boot has not started it. */
+export async function detectBoard(tree = DEVICE_TREE): Promise<string | undefined> {
+  const read = (name: string) => Deno.readTextFile(`${tree}/${name}`).catch(() => undefined);
+  if (await read("chosen/u-boot,version") === undefined) return undefined;
+  return boardOfDeviceTree((await read("compatible"))?.split("\0") ?? []).name;
+}
+
 let own: Bootloader | undefined;
+let boards: { readonly named?: string | undefined; readonly detected?: string | undefined } = {};
 
 /** Sets the result of `ownBootloader()`. Not for containers, which would see that of their host. */
 export async function findOwnBootloader(): Promise<void> {
+  const cmdline = KernelCmdline.parse(await Deno.readTextFile("/proc/cmdline"));
+  if (HOST_ARCH.name === "arm64") {
+    boards = { named: boardName(cmdline), detected: await detectBoard() };
+  }
   own ??= chooseBootloader({
     uefi: await hasUefi(),
-    cmdline: KernelCmdline.parse(await Deno.readTextFile("/proc/cmdline")),
+    cmdline,
+    board: boards.named ?? boards.detected,
     parameters: await Deno.readFile("/sys/kernel/boot_params/data").catch(() => undefined),
   });
 }
@@ -46,6 +71,19 @@ export async function findOwnBootloader(): Promise<void> {
 /** Undefined if this machine cannot start from a disk. */
 export function ownBootloader(): Bootloader | undefined {
   return own;
+}
+
+/** Returns the name of the board, if this machine has or would get the boot loader of one. */
+export function ownBoard(): string | undefined {
+  return own?.name === "GRUB" ? boards.named ?? boards.detected : undefined;
+}
+
+/** Returns why this machine would not return from a new release that fails, or undefined. */
+export function fallbackFault(bootloader = own, board = boards.detected): string | undefined {
+  if (bootloader?.name !== "systemd-boot" || board === undefined) return undefined;
+  return "this disk was made for UEFI, and U-Boot would try a release that fails forever; start " +
+    "the machine from the ISO, where 'talosctl upgrade --force' converts the disk and keeps " +
+    `all data, or write the image of 'mkimage disk --board ${board}' to it`;
 }
 
 /** A disk that hangs must not prevent a start or a reboot. */

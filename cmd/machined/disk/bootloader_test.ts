@@ -3,7 +3,13 @@ import { Buffer } from "node:buffer";
 import { efiVariables } from "$ffi/efi_variable.ts";
 import { SystemdBoot, VARIABLES } from "$lib/bootloader/systemd_boot.ts";
 import { KernelCmdline } from "$lib/cmdline/mod.ts";
-import { chooseBootloader, readFailure, saveFailure } from "./bootloader.ts";
+import {
+  chooseBootloader,
+  detectBoard,
+  fallbackFault,
+  readFailure,
+  saveFailure,
+} from "./bootloader.ts";
 
 const FROM_GRUB = "BOOT_IMAGE=(slotb)1+2 talos.boot.slot=b";
 
@@ -25,6 +31,38 @@ for (
     assert.equal(chooseBootloader({ uefi, cmdline, parameters })?.name, name);
   });
 }
+
+Deno.test("chooseBootloader() returns GRUB for a board without systemd-boot", async () => {
+  const directory = await Deno.makeTempDir({ prefix: "variables-test-" });
+  try {
+    const variables = efiVariables(directory);
+    const starter = { cmdline: KernelCmdline.parse(""), parameters: undefined, board: "rpi_4" };
+    const choose = (uefi: boolean) => chooseBootloader({ ...starter, uefi }, variables);
+    assert.deepEqual([choose(true)?.name, choose(false)?.name], ["GRUB", "GRUB"]);
+    assert.equal(fallbackFault(choose(true), "rpi_4"), undefined);
+    variables.write(VARIABLES.selected, Buffer.from("slot-a.conf\0", "utf16le"));
+    assert.equal(choose(true)?.name, "systemd-boot");
+    assert.match(fallbackFault(choose(true), "rpi_4") ?? "", /fails forever; .* --board rpi_4/);
+    assert.equal(fallbackFault(choose(true)), undefined);
+  } finally {
+    await Deno.remove(directory, { recursive: true });
+  }
+});
+
+Deno.test("detectBoard() finds a board only if U-Boot has started it", async () => {
+  const tree = await Deno.makeTempDir({ prefix: "device-tree-test-" });
+  try {
+    await Deno.writeTextFile(`${tree}/compatible`, "raspberrypi,4-model-b\0brcm,bcm2711\0");
+    assert.equal(await detectBoard(tree), undefined);
+    await Deno.mkdir(`${tree}/chosen`);
+    await Deno.writeTextFile(`${tree}/chosen/u-boot,version`, "2023.01\0");
+    assert.equal(await detectBoard(tree), "rpi_4");
+    await Deno.writeTextFile(`${tree}/compatible`, "linux,dummy-virt\0");
+    assert.equal(await detectBoard(tree), "u-boot");
+  } finally {
+    await Deno.remove(tree, { recursive: true });
+  }
+});
 
 Deno.test("saveFailure() names the slot of a failed start, and only logs errors", async () => {
   const directory = await Deno.makeTempDir({ prefix: "failure-test-" });

@@ -17,7 +17,7 @@ import type { Clock } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { KernelModules } from "../init/modules.ts";
 import type { Task } from "../init/sequencer.ts";
-import { ownBootloader } from "./bootloader.ts";
+import { ownBoard, ownBootloader } from "./bootloader.ts";
 
 /** The disk and its partitions. */
 export interface SystemDisk {
@@ -60,7 +60,9 @@ export async function targetDiskFault(path: string, wipe: boolean): Promise<stri
   if (isBusy(path)) return "it, or a partition of it, is in use";
   await using disk = await openWholeDisk(path);
   if (ownBootloader()?.name === "GRUB" && disk.sectorBytes !== BIOS_SECTOR_BYTES) {
-    return `a BIOS cannot start a disk with sectors of ${disk.sectorBytes} bytes; use UEFI`;
+    const sectors = `a disk with sectors of ${disk.sectorBytes} bytes`;
+    if (ownBoard() !== undefined) return `a board cannot start ${sectors}; use another one`;
+    return `a BIOS cannot start ${sectors}; use UEFI`;
   }
   return await targetFault(disk, wipe);
 }

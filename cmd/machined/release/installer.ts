@@ -29,7 +29,7 @@ import { INSTALLER, type Manifest } from "$lib/image/mod.ts";
 import { installerCommand, ownLayout, ROLE_ENV } from "$lib/role/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { buildInfo, OLDEST_SAFE } from "$lib/version/mod.ts";
-import { ownBootloader } from "../disk/bootloader.ts";
+import { ownBoard, ownBootloader } from "../disk/bootloader.ts";
 import { ownInterfaceOrder, targetDiskFault } from "../disk/system_disk.ts";
 import { firmwareTrust, hasSecureBoot, type Slots } from "./slots.ts";
 import type { Containers } from "../containers/containers.ts";
@@ -249,7 +249,8 @@ export class Installer {
           architecture,
           firmware: firmware(),
           platform: this.deps.platform?.(),
-          bios: ownBootloader()?.name === "GRUB",
+          bios: ownBootloader()?.name === "GRUB" && ownBoard() === undefined,
+          board: ownBoard(),
           oldestSafe: await oldestSafe(),
         });
         const fault = versionFault(image.name, manifest.version, this.deps.version);
@@ -362,17 +363,22 @@ export function configSource(
 }
 
 /** Returns flags for the kernel arguments that the new release inherits. */
-function inheritedFlags(cmdline: KernelCmdline, config: string | undefined): string[] {
+function inheritedFlags(
+  cmdline: KernelCmdline,
+  config: string | undefined,
+  board: string | undefined,
+): string[] {
   return [
     ...["--platform", platform(cmdline) ?? "metal"],
+    ...(board === undefined ? [] : ["--board", board]),
     ...(config === undefined ? [] : ["--config", config]),
     ...cmdline.all("console").flatMap((console) => ["--console", console]),
   ];
 }
 
-/** Leaves out `talos.config`, because pods can read the kernel arguments. */
+/** Leaves out `talos.config`, because pods can read the kernel arguments, and the board. */
 function extraFlags(extra: readonly string[]): string[] {
-  return parseExtra(extra).args.filter(({ key }) => key !== "talos.config")
+  return parseExtra(extra).args.filter(({ key }) => key !== "talos.config" && key !== "talos.board")
     .map((argument) => `--extra-kernel-arg=${new KernelCmdline([argument])}`);
 }
 
@@ -380,10 +386,11 @@ function extraFlags(extra: readonly string[]): string[] {
 export function installArguments(
   cmdline: KernelCmdline,
   { disk = "", wipe, extraKernelArgs = [] }: InstallConfig,
+  board = ownBoard(),
 ): string[] {
   return [
     ...["install", "--disk", disk, ...(wipe ? ["--wipe"] : [])],
-    ...inheritedFlags(cmdline, configSource(cmdline, extraKernelArgs)),
+    ...inheritedFlags(cmdline, configSource(cmdline, extraKernelArgs), board),
     ...extraFlags(extraKernelArgs),
   ];
 }
@@ -401,6 +408,7 @@ export function upgradeArguments(
     readonly entry?: SlotEntry | undefined;
     readonly install: Partial<InstallConfig> | undefined;
   },
+  board = ownBoard(),
 ): string[] {
   const defaults = new Set(defaultArguments({
     platform: platform(cmdline) ?? "metal",
@@ -413,7 +421,7 @@ export function upgradeArguments(
   const source = configSource(cmdline, extra);
   return [
     ...(running ? ["upgrade", "--disk", disk, "--running", running] : ["repair", "--disk", disk]),
-    ...inheritedFlags(cmdline, configUrl(source) === undefined ? source : undefined),
+    ...inheritedFlags(cmdline, configUrl(source) === undefined ? source : undefined, board),
     ...extraFlags(extra),
   ];
 }

@@ -82,3 +82,18 @@ Deno.test("upgradeArguments() keeps the platform that the kernel has used", () =
   const args = upgradeArguments(KernelCmdline.parse(options.join(" ")), upgrade);
   assert.deepEqual(args.slice(5), ["--platform", "nocloud"]);
 });
+
+Deno.test("the arguments of the installer name the board once, whatever the extra ones say", () => {
+  const install = { disk: "/dev/vda", wipe: false, extraKernelArgs: ["talos.board=none"] };
+  const options = defaultArguments({ platform: "metal", board: "rpi_4" });
+  const entry = { slot: "a", generation: 1, version: "v1", options } as const;
+  const upgrade = { disk: "/dev/vda", running: "a", entry } as const;
+  for (
+    const args of [
+      installArguments(CMDLINE, install, "rpi_4"),
+      upgradeArguments(CMDLINE, { ...upgrade, install }, "rpi_4"),
+      upgradeArguments(CMDLINE, { ...upgrade, install: undefined }, "rpi_4"),
+      upgradeArguments(CMDLINE, { disk: "/dev/vda", install }, "rpi_4"),
+    ]
+  ) assert.deepEqual(args.join(" ").match(/\S*board\S* ?\S*/g), ["--board rpi_4"]);
+});

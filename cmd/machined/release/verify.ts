@@ -2,6 +2,7 @@
 import { createHash } from "node:crypto";
 import { dirname, join } from "node:path/posix";
 import { findArch } from "$lib/arch/mod.ts";
+import { firmwarePart } from "$lib/board/mod.ts";
 import { KernelCmdline, platform as platformName } from "$lib/cmdline/mod.ts";
 import { parseReference } from "$lib/containerd/mod.ts";
 import { openBlockFile } from "$lib/disk/mod.ts";
@@ -46,6 +47,8 @@ export interface Expectation {
   readonly platform?: string | undefined;
   /** Whether a BIOS starts this machine. */
   readonly bios?: boolean;
+  /** The name of the board, if this machine is one. */
+  readonly board?: string | undefined;
   /** Older releases have known security holes. */
   readonly oldestSafe?: string;
 }
@@ -58,7 +61,7 @@ export interface Expectation {
  */
 export async function verifyRelease(
   root: string,
-  { key, architecture, firmware, platform, bios, oldestSafe }: Expectation,
+  { key, architecture, firmware, platform, bios, board, oldestSafe }: Expectation,
 ): Promise<Manifest> {
   const install = join(root, INSTALLER.directory);
   const directory = join(install, architecture);
@@ -85,6 +88,7 @@ export async function verifyRelease(
   // The firmware starts these, so with Secure Boot it must accept their signatures.
   const started = [INSTALLER.bootProgram, bootloaderName(findArch(architecture))];
   const needed = [INSTALLER.program, ...started];
+  if (board !== undefined) needed.push(...boardParts(manifest, board, firmware !== undefined));
   for (const name of needed) findPart(manifest, name);
   for (const part of manifest.parts) {
     const home = join(root, installerDirectory(part.name, architecture));
@@ -97,6 +101,27 @@ export async function verifyRelease(
     for (const name of started) await checkSigners(directory, name, firmware);
   }
   return manifest;
+}
+
+/** Returns the names of the files for a board. @throws {Error} if the release cannot run on it */
+function boardParts(
+  { version, boards = [], parts }: Manifest,
+  board: string,
+  hasSecureBoot: boolean,
+): string[] {
+  if (hasSecureBoot) throw new Error("boards cannot start with Secure Boot; turn it off in U-Boot");
+  if (!boards.includes(board)) {
+    const others = boards.length > 0 ? `, only on ${boards.join(", ")}` : "";
+    throw new Error(
+      `its release ${version} cannot run on the board ${board}${others}; use a release of the ` +
+        "flavor metal, or check the kernel argument talos.board",
+    );
+  }
+  const names = parts.map(({ name }) => name);
+  return [
+    INSTALLER.boardBootloader,
+    ...names.filter((name) => name.startsWith(firmwarePart(board, ""))),
+  ];
 }
 
 /**

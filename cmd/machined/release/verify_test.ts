@@ -30,7 +30,12 @@ class Image implements AsyncDisposable {
 
   /** Writes a signed manifest of the files, with these changes. */
   async sign(
-    change: { arch?: string; version?: string; parts?: (names: string[]) => string[] } = {},
+    change: {
+      boards?: string[];
+      arch?: string;
+      version?: string;
+      parts?: (names: string[]) => string[];
+    } = {},
     directory = "amd64",
   ): Promise<void> {
     const names = ["amd64/boot.efi", "amd64/systemd-bootx64.efi", "installer.js", "vmlinuz"];
@@ -50,6 +55,7 @@ class Image implements AsyncDisposable {
         layout: "portable",
       },
       kernel: "6.1",
+      boards: change.boards,
       verity,
       parts: [...parts, inside],
     }));
@@ -82,6 +88,22 @@ Deno.test("verifyRelease() refuses a release without GRUB on a machine with a BI
   await verify();
   await Deno.remove(image.path("amd64/grub-i386-pc.img"));
   await assert.rejects(verify, /grub-i386-pc\.img is missing/);
+});
+
+Deno.test("verifyRelease() refuses a release without the board or its files", async () => {
+  await using image = await Image.make();
+  const verify = (board: string) =>
+    verifyRelease(image.root, { key: image.key, architecture: "amd64", board });
+  await assert.rejects(verify("rpi_4"), /its release v2 cannot run on the board rpi_4; /);
+  const files = ["amd64/grubaa64.efi", "amd64/rpi_4-start4.elf"];
+  for (const name of files) await image.write(name, name);
+  await image.sign({ boards: ["rpi_4"], parts: (names) => [...names, ...files] });
+  await verify("rpi_4");
+  await assert.rejects(verify("rock64"), /on the board rock64, only on rpi_4; /);
+  for (const name of files.toReversed()) {
+    await Deno.remove(image.path(name));
+    await assert.rejects(verify("rpi_4"), RegExp(`${name.slice("amd64/".length)} is missing`));
+  }
 });
 
 Deno.test("verifyRelease() accepts a release with signed files", async () => {

@@ -3,11 +3,14 @@ import type { MachineConfig } from "$lib/config/mod.ts";
 import type { BlockDevice } from "$lib/disk/mod.ts";
 import { COPY_VAR } from "$lib/text/mod.ts";
 import { blockDevices } from "../disk/block_devices.ts";
+import { ownBoard } from "../disk/bootloader.ts";
 import { emptyDirectories } from "../disk/directories.ts";
 import { nodeDisks } from "../disk/disks.ts";
 import { wipeDevices } from "../disk/partitions.ts";
 import { forgetStateKeys } from "../disk/state.ts";
+import { systemDisk } from "../disk/system_disk.ts";
 import { verifyPhase } from "../disk/unmount.ts";
+import { partitionRemover } from "../disk/volume_disks.ts";
 import type { Sequence, Task } from "../init/sequencer.ts";
 import type { Machine } from "../machine.ts";
 import { deleteNode } from "./delete_node.ts";
@@ -66,11 +69,21 @@ export function resetSequence(
   };
 }
 
-/** Overwrites the whole system disk with zeros, which can take hours. */
+/** No time limit in practice, as for a whole disk. */
+const WHOLE_PARTITION_MS = 7 * 24 * 3_600_000;
+
+/** Overwrites the whole system disk with zeros, which can take hours. A board keeps EFI. */
 function resetSystemDisk({ log }: Pick<Machine, "log">): Task {
   return {
     name: "resetSystemDisk",
-    run: async (signal) => await wipeDevices(nodeDevices(await blockDevices(log)), { log, signal }),
+    async run(signal) {
+      const devices = await blockDevices(log);
+      if (ownBoard() === undefined) return await wipeDevices(nodeDevices(devices), { log, signal });
+      log("keeping the EFI partition, without which this board cannot start");
+      const partitions = boardDevices(devices);
+      await wipeDevices(partitions, { log, signal, partitionMs: WHOLE_PARTITION_MS });
+      for (const partition of partitions) await (await partitionRemover(partition))?.();
+    },
   };
 }
 
@@ -125,4 +138,14 @@ export function nodeDevices(devices: readonly BlockDevice[]): BlockDevice[] {
   const others = devicesOf(["STATE", "EPHEMERAL"], devices)
     .filter((volume) => !disk.some(({ name }) => name === volume.disk));
   return [...disk, ...others];
+}
+
+/** Like `nodeDevices()`, with all partitions except EFI instead of the system disk. */
+export function boardDevices(devices: readonly BlockDevice[]): BlockDevice[] {
+  const system = systemDisk(devices)?.partitions.EFI;
+  return nodeDevices(devices).flatMap((device) =>
+    device.name === system?.disk
+      ? devices.filter((one) => one.disk === device.name && one !== system)
+      : [device]
+  );
 }

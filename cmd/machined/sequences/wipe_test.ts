@@ -3,7 +3,7 @@ import { assignVolumes, type BlockDevice } from "$lib/disk/mod.ts";
 import type { Encryption } from "../disk/encryption.ts";
 import { systemDisk } from "../disk/system_disk.ts";
 import { testConfig } from "../controllers_testing.ts";
-import { devicesOf, nodeDevices, resetFault } from "./reset.ts";
+import { boardDevices, devicesOf, nodeDevices, resetFault } from "./reset.ts";
 
 function device(name: string, more: Partial<BlockDevice> = {}): BlockDevice {
   return { name, readOnly: false, sizeBytes: 1 << 30, blank: false, ...more };
@@ -55,6 +55,12 @@ Deno.test("nodeDevices() returns the system disk or the virtual disks of the nod
   assert.deepEqual(names(nodeDevices(all([...FOREIGN, ...INSTALLED, ...VIRTUAL]))), ["vda"]);
   assert.deepEqual(names(nodeDevices(all([...FOREIGN, ...VIRTUAL]))), ["vdf", "vdg"]);
   assert.deepEqual(names(nodeDevices(all(FOREIGN))), []);
+});
+
+Deno.test("boardDevices() returns all partitions of the system disk except EFI", () => {
+  const devices = all([...FOREIGN, ...INSTALLED, part("vda", 5, "u-data")]);
+  assert.deepEqual(names(boardDevices(devices)), ["vda2", "vda3", "vda4", "vda5"]);
+  assert.deepEqual(names(boardDevices(all(FOREIGN))), []);
 });
 
 Deno.test("resetFault() refuses to erase EFI unless all partitions are erased", () => {
