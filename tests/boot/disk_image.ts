@@ -1,6 +1,7 @@
 /** Creates disk images of the built image, and the firmware to boot them. */
 import { join } from "node:path";
 import { type Arch, HOST_ARCH } from "$lib/arch/mod.ts";
+import type { Board } from "$lib/board/mod.ts";
 import { type BlockFile, openBlockFile, readGpt } from "$lib/disk/mod.ts";
 import { findFirmware, type Firmware } from "../../cmd/talosctl/cluster/hardware.ts";
 import { EMULATED_ARGUMENTS } from "../../cmd/talosctl/cluster/qemu.ts";
@@ -33,6 +34,7 @@ export async function makeDisk(
   secureBoot?: SecureBootKey,
   image = DIST,
   kernelArguments: readonly string[] = [],
+  board?: Board,
 ): Promise<string> {
   const output = join(directory, "disk.raw");
   await buildDisk({
@@ -42,6 +44,7 @@ export async function makeDisk(
     sizeBytes: IMAGE_BYTES,
     extraArguments: [...EMULATED_ARGUMENTS, ...kernelArguments],
     secureBoot,
+    board,
     cache: CACHE,
     say: () => {},
   });

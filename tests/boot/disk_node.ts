@@ -1,6 +1,7 @@
 /** A node that boots from a disk with the image. The test serves its installers. */
 import { join } from "node:path";
 import { parseDocument } from "yaml";
+import type { Board } from "$lib/board/mod.ts";
 import { EMULATED_ARGUMENTS } from "../../cmd/talosctl/cluster/qemu.ts";
 import type { BuiltImage } from "../../mkimage/oci/build.ts";
 import type { SecureBootKey } from "../../mkimage/assets/authenticode.ts";
@@ -34,7 +35,7 @@ export interface DiskNode extends AsyncDisposable {
 
 /** Options of `startDiskNode`. */
 export interface DiskNodeOptions
-  extends Pick<NodeOptions, "config" | "image" | "memoryMib" | "ports"> {
+  extends Pick<NodeOptions, "args" | "config" | "image" | "memoryMib" | "ports"> {
   readonly sizeBytes: number;
   /** Additional entries of `machine.install.extraKernelArgs`. */
   readonly kernelArguments: readonly string[];
@@ -47,6 +48,8 @@ export interface DiskNodeOptions
   readonly usualFirmware?: "uefi" | "bios";
   /** Another firmware, such as U-Boot. */
   readonly firmware?: VmFirmware;
+  /** The board that the disk is made for. */
+  readonly board?: Board;
   /** Changes the disk before the first boot. */
   readonly beforeBoot?: (disk: string) => Promise<void>;
   /** Called while the machine is in maintenance mode. */
@@ -67,7 +70,7 @@ export async function startDiskNode(
 ): Promise<DiskNode> {
   const { sizeBytes, kernelArguments, secureBoot = false, moreDisks = [] } = options;
   const arch = await archOfImage(options.image ?? DIST);
-  const { firmware, args = [] } = secureBoot
+  const { firmware, args = options.args ?? [] } = secureBoot
     ? await secureMachine(directory)
     : { firmware: options.firmware ?? await testFirmware(directory, options.usualFirmware, arch) };
   // The file with the firmware's variables must be saved like a disk.
@@ -87,7 +90,9 @@ export async function startDiskNode(
   const disks = [disk, ...moreDisks, ...variables];
   if (saved) await restoreDisks(saved, disks);
   else {
-    await makeDisk(directory, sizeBytes, key, options.image);
+    // QEMU does not have the serial port of a board.
+    const console = options.board ? [`console=${arch.console}`] : [];
+    await makeDisk(directory, sizeBytes, key, options.image, console, options.board);
     for (const path of moreDisks) await blankDisk(path, MORE_DISK_BYTES);
     await options.beforeBoot?.(disk);
   }

@@ -1,0 +1,46 @@
+/** Tests U-Boot with the disk image and the ISO for arm64, which are made for UEFI. */
+import assert from "node:assert/strict";
+import { join } from "node:path";
+import { Scratch } from "../../mkimage/testing.ts";
+import { U_BOOT } from "../image/_tiny_board.ts";
+import { renamedInstaller } from "./altered_releases.ts";
+import { arm64Image, arm64SkipReason } from "./arm64.ts";
+import { declareTest } from "./boot_test_case.ts";
+import { makeCd } from "./disk_image.ts";
+import { BOOTED, startDiskNode } from "./disk_node.ts";
+import { REPOSITORY } from "./installers.ts";
+import { BOOT_MS, EVENT_MS } from "./node.ts";
+
+const TAG = "v0.2.2";
+
+declareTest("U-Boot with a disk for UEFI refuses upgrades until the ISO converts it", async () => {
+  await using scratch = await Scratch.make();
+  const image = await arm64Image();
+  const iso = await makeCd(scratch.path, [], image);
+  await using machine = await startDiskNode(scratch.path, {
+    image,
+    firmware: { rom: U_BOOT },
+    args: ["-device", "qemu-xhci", "-blockdev", `file,node-name=iso,read-only=on,filename=${iso}`],
+    sizeBytes: 2 * 2 ** 30,
+    kernelArguments: [],
+  });
+  const { node, user, images } = machine;
+  images[TAG] = await renamedInstaller(TAG, join(scratch.path, "next"), undefined, image);
+  const upgrade = ["upgrade", "--force", "--image", `${REPOSITORY}:${TAG}`];
+  await node.ready(EVENT_MS);
+  assert.match((await user.run(upgrade)).stderr, /Cannot upgrade: this disk was made for UEFI/);
+
+  // U-Boot tries USB first.
+  await node.vm.monitor("device_add", { driver: "usb-storage", id: "stick", drive: "iso" });
+  let from = await machine.consoleOffset();
+  await user.print(["reboot"]);
+  await node.vm.until(BOOTED, BOOT_MS, from);
+  await node.ready(EVENT_MS);
+  await node.vm.monitor("device_del", { id: "stick" });
+  from = await machine.consoleOffset();
+  await user.print(upgrade);
+  await node.vm.until(BOOTED, BOOT_MS, from);
+  await node.ready(EVENT_MS);
+  assert.match(await user.print(["read", "/proc/cmdline"]), /boot\.slot=a .* talos\.board=u-boot /);
+  assert.match(await user.print(["get", "upgradestatus"]), RegExp(`${TAG} +A +permanent`));
+}, { size: "long", unless: await arm64SkipReason() });
