@@ -15,7 +15,7 @@ import {
 import { didYouMean, parse, type Parsed } from "./parse.ts";
 
 /** A command with its path from the program, as needed for help. */
-interface Resolved<S> {
+export interface Resolved<S> {
   /** Names from the program to the command, such as `["talosctl", "config", "add"]`. */
   readonly path: readonly string[];
   readonly aliases: readonly string[];
@@ -31,9 +31,7 @@ async function helpText<S>(at: Resolved<S>): Promise<string> {
 
 async function usageText<S>(at: Resolved<S>): Promise<string> {
   const name = at.path.join(" ");
-  const parts = [
-    `Usage:\n  ${at.command.run ? runLine(name, at.command.args.usage) : groupLine(name)}`,
-  ];
+  const parts = [`Usage:\n  ${usageLine(at)}`];
   if (at.aliases.length > 0) {
     parts.push(`Aliases:\n  ${[at.path.at(-1), ...at.aliases].join(", ")}`);
   }
@@ -48,12 +46,9 @@ async function usageText<S>(at: Resolved<S>): Promise<string> {
   return parts.join("\n\n") + "\n";
 }
 
-function runLine(name: string, args: string): string {
-  return `${name}${args === "" ? "" : ` ${args}`} [flags]`;
-}
-
-function groupLine(name: string): string {
-  return `${name} [command]`;
+/** Returns the synopsis of a command, such as `talosctl logs <service> [flags]`. */
+export function usageLine<S>({ path, command: { run, args: { usage } } }: Resolved<S>): string {
+  return [...path, ...run ? [usage, "[flags]"] : ["[command]"]].filter(Boolean).join(" ");
 }
 
 async function commandLines<S>(children: readonly Entry<S>[]): Promise<string> {
@@ -65,13 +60,17 @@ async function commandLines<S>(children: readonly Entry<S>[]): Promise<string> {
   return lines.join("\n");
 }
 
-/** Formats the flags as a table, including `--help` for the command's own flags. */
-function flagLines(flags: Flags, helpFor?: string): string {
+/** Returns names and summaries of the flags, including `--help` for the command's own flags. */
+export function flagRows(flags: Flags, helpFor?: string): [string, string][] {
   const rows = Object.entries(flags)
     .filter(([, flag]) => !flag.hidden)
     .map(([name, flag]): [string, string] => [flagName(name, flag), flagSummary(flag)]);
   if (helpFor !== undefined) rows.push(["  -h, --help", `help for ${helpFor}`]);
-  rows.sort(([a], [b]) => a.slice(6) < b.slice(6) ? -1 : 1);
+  return rows.sort(([a], [b]) => a.slice(6) < b.slice(6) ? -1 : 1);
+}
+
+function flagLines(flags: Flags, helpFor?: string): string {
+  const rows = flagRows(flags, helpFor);
   const widest = Math.max(0, ...rows.map(([left]) => left.length));
   return rows.map(([left, right]) => `${left.padEnd(widest)}   ${right}`).join("\n");
 }
@@ -269,18 +268,16 @@ async function runIn<S>(program: Program<S>, command: Command<S>, parsed: Parsed
 
 /** Returns the help of a program and its visible commands as a Markdown page. */
 export async function commandReference<S>(program: Program<S>): Promise<string> {
-  const root = {
-    path: [program.name],
-    aliases: [],
-    summary: program.description,
-    command: rootOf(program),
-    inherited: {},
-  };
   const parts = [`# ${program.name}\n`];
-  for await (const at of commandsUnder(root)) {
+  for (const at of await allCommands(program)) {
     parts.push(`## ${at.path.join(" ")}\n\n\`\`\`text\n${await helpText(at)}\`\`\`\n`);
   }
   return parts.join("\n");
+}
+
+/** Returns the program and all its visible commands. */
+export async function allCommands<S>(program: Program<S>): Promise<Resolved<S>[]> {
+  return await Array.fromAsync(commandsUnder(await locate(program, [])));
 }
 
 /** Yields a command and all visible commands below it. */

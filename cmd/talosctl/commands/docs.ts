@@ -1,5 +1,6 @@
 import { join } from "node:path";
-import { commandReference, exactly, flag } from "$lib/cli/mod.ts";
+import { commandReference, exactly, flag, manPages } from "$lib/cli/mod.ts";
+import { buildInfo } from "$lib/version/mod.ts";
 import { writeWhole } from "../files.ts";
 import { command, type Session } from "../session.ts";
 
@@ -13,19 +14,23 @@ export const docsCommand = command({
   flags: {
     config: flag.boolean("generate documentation for the default config schema"),
     cli: flag.boolean("generate documentation for the CLI"),
+    man: flag.boolean("generate manual pages for the CLI"),
   },
-  async run({ config, cli }, { host, out }: Session, [output = ""]) {
+  async run({ config, cli, man }, { host, out }: Session, [output = ""]) {
     const write = async (name: string, text: string): Promise<void> => {
       const path = join(output, name);
       await writeWhole(host.files, path, text, PUBLIC);
       out.line(`created ${path}`);
     };
-    // Without flags, both are generated.
-    if (cli || !config) {
-      const { talosctl } = await import("../program.ts");
-      await write("cli.md", await commandReference(talosctl(out.output, host)));
+    const program = async () => (await import("../program.ts")).talosctl(out.output, host);
+    const isDefault = !config && !cli && !man;
+    if (cli || isDefault) await write("cli.md", await commandReference(await program()));
+    if (man) {
+      const { tag: version, built } = buildInfo();
+      const pages = await manPages(await program(), { version, date: built.slice(0, 10) });
+      for (const [name, text] of pages) await write(name, text);
     }
-    if (config || !cli) {
+    if (config || isDefault) {
       const { configurationMarkdown } = await import("$lib/config/mod.ts");
       await write("configuration.md", configurationMarkdown());
     }
