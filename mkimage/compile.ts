@@ -8,17 +8,16 @@
  */
 import { join } from "node:path";
 import { parseArgs } from "node:util";
+import { HOST_ARCH } from "$lib/arch/mod.ts";
 import { writeAtomically } from "$lib/host_cache/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { buildStamp, bundle, bundleNode } from "./bundle.ts";
 import { compileTalosctl, findCompiler } from "./compiler.ts";
-import { portableFile, windowsArchive } from "./executables.ts";
-import { unpackNpm } from "./archives.ts";
+import { writePortable } from "./executables.ts";
 import { readLock } from "./lock.ts";
-import { type Target, TARGETS } from "./packages.ts";
+import { TARGETS } from "./packages.ts";
 import { CACHE, DIST, ROOT } from "./paths.ts";
 import { sizeText } from "./output.ts";
-import { requireTools } from "./tools.ts";
 
 const { values } = parseArgs({
   args: Deno.args,
@@ -58,9 +57,11 @@ async function makeTalosctl(): Promise<void> {
   const native = join(values.output, "talosctl");
   const isCompiled = await makeCompiled(script, native);
   for (const target of TARGETS) {
-    const own = target.os === "linux" && target.arch === "amd64";
+    const own = target.os === "linux" && target.arch === HOST_ARCH.name;
     if (own ? isCompiled : !values.all) continue;
-    await makePortable(target, script, own ? native : `${native}-${target.os}-${target.arch}`);
+    const output = own ? native : `${native}-${target.os}-${target.arch}`;
+    const options = { script, tag: stamp.tag, lock, cache: CACHE };
+    await report(await writePortable(target, output, options));
   }
 }
 
@@ -76,24 +77,6 @@ async function makeCompiled(script: string, output: string): Promise<boolean> {
   await writeAtomically(output, await Deno.readFile(compiled), 0o755);
   await report(output);
   return true;
-}
-
-async function makePortable(target: Target, script: string, output: string): Promise<void> {
-  await requireTools(["npm", "tar", "gzip"]);
-  const runtime = await unpackNpm(target.package, lock, CACHE, join(work, target.package));
-  if (target.os === "windows") {
-    const archive = `${output}.zip`;
-    await writeAtomically(archive, await windowsArchive(join(runtime, "deno.exe"), script));
-    return await report(archive);
-  }
-  const file = await portableFile({
-    name: "talosctl",
-    tag: stamp.tag,
-    bundle: script,
-    runtime: join(runtime, "deno"),
-  });
-  await writeAtomically(output, file, 0o755);
-  await report(output);
 }
 
 async function report(path: string): Promise<void> {

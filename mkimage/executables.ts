@@ -1,8 +1,11 @@
 /** Packages a bundle with Deno: as a portable file, or as a zip archive for Windows. */
 import { join } from "node:path";
 import { crc32, deflateRawSync } from "node:zlib";
+import { writeAtomically } from "$lib/host_cache/mod.ts";
+import { unpackNpm } from "./archives.ts";
 import { sha256 } from "./files.ts";
-import { run } from "./tools.ts";
+import type { Lock, Target } from "./packages.ts";
+import { requireTools, run } from "./tools.ts";
 import { concat } from "./verity.ts";
 
 /** Options for a portable program. */
@@ -48,7 +51,8 @@ async function pack({ name, runtime, bundle }: PortableProgram): Promise<Uint8Ar
       ...["--create", "--format=ustar", "--sort=name", "--mtime=@0", "--owner=0", "--group=0"],
       ...["--numeric-owner", "--file", tar, "--directory", work, "deno", `${name}.js`],
     ]);
-    await run("gzip", ["-9", "-n", tar]);
+    // Level 9 takes twice as long, and saves less than 1%.
+    await run("gzip", ["-6", "-n", tar]);
     return await Deno.readFile(`${tar}.gz`);
   } finally {
     await Deno.remove(work, { recursive: true });
@@ -101,7 +105,7 @@ export function zipArchive(files: readonly ZipFile[]): Uint8Array<ArrayBuffer> {
   const central: Uint8Array[] = [];
   let offset = 0;
   for (const { name, content } of files) {
-    const packed = deflateRawSync(content, { level: 9 });
+    const packed = deflateRawSync(content, { level: 6 });
     const fields = [20, 0, DEFLATE, 0, EPOCH_DATE];
     const label = new TextEncoder().encode(name);
     const sizes = [crc32(content), packed.length, content.length];
@@ -148,7 +152,7 @@ const WINDOWS_SCRIPT = [
 ].join("\r\n");
 
 /** Creates the zip archive of talosctl for Windows: Deno, the bundle and a script. */
-export async function windowsArchive(
+async function windowsArchive(
   runtime: string,
   bundle: string,
 ): Promise<Uint8Array<ArrayBuffer>> {
@@ -157,4 +161,32 @@ export async function windowsArchive(
     { name: "talosctl.js", content: await Deno.readFile(bundle) },
     { name: "deno.exe", content: await Deno.readFile(runtime) },
   ]);
+}
+
+/** Packages the bundle of talosctl for a platform. Returns the path, with .zip for Windows. */
+export async function writePortable(
+  target: Target,
+  output: string,
+  { script, tag, lock, cache }: {
+    readonly script: string;
+    readonly tag: string;
+    readonly lock: Lock;
+    readonly cache: string;
+  },
+): Promise<string> {
+  await requireTools(["npm", "tar", "gzip"]);
+  const work = await Deno.makeTempDir({ prefix: "mkimage-runtime-" });
+  try {
+    const directory = await unpackNpm(target.package, lock, cache, work);
+    if (target.os === "windows") {
+      const archive = await windowsArchive(join(directory, "deno.exe"), script);
+      await writeAtomically(`${output}.zip`, archive);
+      return `${output}.zip`;
+    }
+    const program = { name: "talosctl", tag, bundle: script, runtime: join(directory, "deno") };
+    await writeAtomically(output, await portableFile(program), 0o755);
+    return output;
+  } finally {
+    await Deno.remove(work, { recursive: true });
+  }
 }

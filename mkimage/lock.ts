@@ -9,6 +9,7 @@ import {
   BASE_PACKAGES,
   BOOT_PACKAGES,
   CONTAINER_PACKAGES,
+  DENO_VERSION,
   FIRMWARE_PACKAGES,
   formatLock,
   GRUB_TOOLS,
@@ -33,8 +34,8 @@ export async function updateLock(say: (line: string) => void): Promise<void> {
   await requireTools(["apt-get", "npm"]);
   const npm: Record<string, Locked> = {};
   for (const target of TARGETS) {
-    npm[target.package] = await pinned(NPM_ARCHIVE, target.package, target.version);
-    say(`npm ${target.package} ${target.version}`);
+    npm[target.package] = await pinned(NPM_ARCHIVE, target.package, DENO_VERSION);
+    say(`npm ${target.package} ${DENO_VERSION}`);
   }
   const extensions = await readExtensions(await providedNames());
   const locks: Lock[] = [];

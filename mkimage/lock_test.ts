@@ -1,7 +1,14 @@
 import assert from "node:assert/strict";
 import { ARCHS } from "$lib/arch/mod.ts";
 import { debianPackages, readLock, resolveDebian } from "./lock.ts";
-import { formatLock, type Lock, lockedPackage, parseLock, TARGETS } from "./packages.ts";
+import {
+  DENO_VERSION,
+  formatLock,
+  type Lock,
+  lockedPackage,
+  parseLock,
+  TARGETS,
+} from "./packages.ts";
 import { LOCK_FILE } from "./paths.ts";
 
 const HASH = "cd".repeat(32);
@@ -41,7 +48,7 @@ Deno.test("packages.lock.json contains all packages of a build", async () => {
       lockedPackage(lock, "debian", name);
     }
     for (const target of TARGETS) {
-      assert.equal(lockedPackage(lock, "npm", target.package).version, target.version);
+      assert.equal(lockedPackage(lock, "npm", target.package).version, DENO_VERSION);
     }
   }
   assert.equal(await Deno.readTextFile(LOCK_FILE), formatLock(locks), "formatted");

@@ -93,19 +93,16 @@ export interface Target {
   readonly os: "linux" | "darwin" | "windows";
   readonly arch: "amd64" | "arm64";
   readonly package: string;
-  readonly version: string;
 }
 
-/** The newest Deno that npm has for other platforms. */
-const FOREIGN_VERSION = "2.9.5";
-
-/** Platforms of talosctl. The first is that of the build. */
+/** Platforms of talosctl. */
 export const TARGETS: readonly Target[] = [
-  { os: "linux", arch: "amd64", package: NODE_RUNTIMES.amd64, version: DENO_VERSION },
-  { os: "linux", arch: "arm64", package: NODE_RUNTIMES.arm64, version: DENO_VERSION },
-  { os: "darwin", arch: "amd64", package: "@deno/darwin-x64", version: FOREIGN_VERSION },
-  { os: "darwin", arch: "arm64", package: "@deno/darwin-arm64", version: FOREIGN_VERSION },
-  { os: "windows", arch: "amd64", package: "@deno/win32-x64", version: FOREIGN_VERSION },
+  { os: "linux", arch: "amd64", package: NODE_RUNTIMES.amd64 },
+  { os: "linux", arch: "arm64", package: NODE_RUNTIMES.arm64 },
+  { os: "darwin", arch: "amd64", package: "@deno/darwin-x64" },
+  { os: "darwin", arch: "arm64", package: "@deno/darwin-arm64" },
+  { os: "windows", arch: "amd64", package: "@deno/win32-x64" },
+  { os: "windows", arch: "arm64", package: "@deno/win32-arm64" },
 ];
 
 /** Version and SHA-256 of a package. */
