@@ -66,6 +66,7 @@ export {
   type KubernetesImages,
   kubernetesImages,
   PAUSE_VERSION,
+  releasedKubelet,
   SUPPORTED_KUBERNETES,
 } from "./generate/images.ts";
 export { kubePrismPort, kubePrismUrl } from "./kubeprism.ts";

@@ -23,6 +23,8 @@ const USER = 65532;
 /** Settings of the deployment. */
 export interface DeploymentOptions {
   readonly image: string;
+  /** The installer of pools that name none, without a tag. */
+  readonly repository?: string | undefined;
 }
 
 /**
@@ -39,7 +41,7 @@ export function managerManifests(options: DeploymentOptions): KubeObject[] {
         labels: { "pod-security.kubernetes.io/enforce": "restricted" },
       },
     },
-    poolDefinition(),
+    poolDefinition(options.repository),
     {
       apiVersion: "v1",
       kind: "ServiceAccount",

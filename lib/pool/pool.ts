@@ -1,7 +1,7 @@
 /** The TypeScript types of pools and their CustomResourceDefinition. Add new fields to both. */
 import type { KubeObject, LabelSelector, ObjectMeta, ResourceType } from "$lib/kube/mod.ts";
 import type { ReleaseSnapshot } from "$lib/upgrade/mod.ts";
-import { IMAGE_PREFIX } from "$lib/version/mod.ts";
+import { imagePrefix } from "$lib/version/mod.ts";
 
 /** The resource type of pools. They have no namespace, like nodes. */
 export const POOLS: ResourceType = {
@@ -65,7 +65,7 @@ export interface PoolSpec {
 }
 
 const DEFAULTS: PoolSpec = {
-  repository: `${IMAGE_PREFIX}/installer`,
+  repository: `${imagePrefix()}/installer`,
   concurrency: 1,
   paused: false,
   preserve: true,
@@ -174,8 +174,8 @@ const VERSION = "^v?[0-9]+\\.[0-9]+\\.[0-9]+(-[0-9A-Za-z.-]+)?$";
 const REPOSITORY = "^[a-z0-9.-]+(:[0-9]+)?(/[a-z0-9]+([._-]+[a-z0-9]+)*)+$";
 const MAX_NODES = 5_000;
 
-/** Returns the CustomResourceDefinition of pools. */
-export function poolDefinition(): KubeObject {
+/** Returns the CustomResourceDefinition of pools. `repository` is the default of that field. */
+export function poolDefinition(repository: string = DEFAULT.repository): KubeObject {
   const [group = "", version = ""] = POOLS.apiVersion.split("/");
   return {
     apiVersion: "apiextensions.k8s.io/v1",
@@ -198,7 +198,7 @@ export function poolDefinition(): KubeObject {
               apiVersion: text(""),
               kind: text(""),
               metadata: { type: "object" },
-              spec: SPEC,
+              spec: specSchema(repository),
               status: STATUS,
             }, ["spec"]),
           },
@@ -228,7 +228,7 @@ function column(name: string, jsonPath: string, type = "string") {
 
 const DEFAULT = poolSpec();
 
-const SPEC: Schema = {
+const specSchema = (repository: string): Schema => ({
   ...object({
     version: text("The release to run. May be older than the current one.", {
       pattern: VERSION,
@@ -246,7 +246,7 @@ const SPEC: Schema = {
     repository: text("Installer image without a tag.", {
       pattern: REPOSITORY,
       maxLength: 255,
-      default: DEFAULT.repository,
+      default: repository,
     }),
     nodeSelector: {
       description: "Nodes of the pool. Default: those whose label " +
@@ -311,7 +311,7 @@ const SPEC: Schema = {
     rule: "has(self.version) != has(self.channel)",
     message: "set either version or channel",
   }],
-};
+});
 
 const STATUS: Schema = object({
   observedGeneration: { type: "integer" },

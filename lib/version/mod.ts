@@ -14,7 +14,7 @@ export const VERSION = "v0.2.0";
  */
 export const OLDEST_SAFE = "v0.2.0";
 
-/** Prefix of the project's images, as in `<IMAGE_PREFIX>/installer:<tag>`. */
+/** Prefix of the project's images, as in `<IMAGE_PREFIX>/installer:<tag>`. See `imagePrefix()`. */
 export const IMAGE_PREFIX = "ghcr.io/talos-deno";
 
 /** Build information that the build stores in a bundle as `globalThis.BUILD`. */
@@ -25,6 +25,8 @@ export interface BuildStamp {
   readonly sha: string;
   /** Commit time of the source, RFC 3339. */
   readonly built: string;
+  /** Where the release was pushed. Default: `IMAGE_PREFIX`. */
+  readonly imagePrefix?: string;
 }
 
 /** The build information that `version` returns. */
@@ -47,6 +49,11 @@ export function buildInfo(): BuildInfo {
     os: Deno.build.os,
     arch: HOST_ARCH.name,
   };
+}
+
+/** Returns the prefix of the images that were released together with the running program. */
+export function imagePrefix(): string {
+  return (globalThis as { BUILD?: BuildStamp }).BUILD?.imagePrefix ?? IMAGE_PREFIX;
 }
 
 /** A parsed release. `pre` are the identifiers after the dash. */

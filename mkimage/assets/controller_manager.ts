@@ -99,7 +99,7 @@ function controllerManagerName(version: string): string {
   return `${IMAGE_PREFIX}/controller-manager:${version}`;
 }
 
-/** Returns the manifests that run `image`, as YAML. */
-export function controllerManagerYaml(image: string): string {
-  return managerManifests({ image }).map((object) => stringify(object)).join("---\n");
+/** Returns the manifests that run `image`, as YAML. `repository` is the default of pools. */
+export function controllerManagerYaml(image: string, repository?: string): string {
+  return managerManifests({ image, repository }).map((object) => stringify(object)).join("---\n");
 }

@@ -3,7 +3,7 @@ import { ARCHS, findArch, HOST_ARCH } from "$lib/arch/mod.ts";
 import { flag, kebab, UsageError, type Values } from "$lib/cli/mod.ts";
 import { checkEndpoint, type GenerateInput, parsePatch } from "$lib/config/mod.ts";
 import { cacheDirectory } from "$lib/host_cache/mod.ts";
-import { IMAGE_PREFIX } from "$lib/version/mod.ts";
+import { imagePrefix } from "$lib/version/mod.ts";
 import { type Boot, chooseBoot, hasStateDisk } from "../cluster/boot.ts";
 import { MAX_NODES, type Milestone } from "../cluster/plan.ts";
 import { type ClusterNetwork, DEFAULT_NETWORK, planNetwork } from "../cluster/network.ts";
@@ -348,7 +348,7 @@ export function installImage(
   { installImage }: Pick<Values<typeof FLAGS>, "installImage">,
   { env: { TAG } }: Pick<Host, "env">,
 ): string {
-  return installImage || (TAG ? `${IMAGE_PREFIX}/installer:${TAG}` : "");
+  return installImage || (TAG ? `${imagePrefix()}/installer:${TAG}` : "");
 }
 
 /** Encrypts with a key derived from the machine's node ID. */

@@ -1,7 +1,7 @@
 import { flag } from "$lib/cli/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { ReleaseSnapshot } from "$lib/upgrade/mod.ts";
-import { IMAGE_PREFIX } from "$lib/version/mod.ts";
+import { imagePrefix } from "$lib/version/mod.ts";
 import {
   MachineService,
   RebootRequest_Mode,
@@ -22,7 +22,7 @@ export const upgradeCommand = tableCommand({
 
 The node returns to its previous release if the new one does not become healthy.
 
-  talosctl upgrade --nodes 10.0.0.5 --image ${IMAGE_PREFIX}/installer:v0.2.0`,
+  talosctl upgrade --nodes 10.0.0.5 --image ${imagePrefix()}/installer:v0.2.0`,
   flags: {
     image: flag.string("the container image to use for performing the install", { short: "i" }),
     preserve: flag.boolean("keep the data on the EPHEMERAL partition, such as that of etcd", {

@@ -1,4 +1,4 @@
-import { buildInfo, IMAGE_PREFIX } from "$lib/version/mod.ts";
+import { buildInfo, IMAGE_PREFIX, imagePrefix } from "$lib/version/mod.ts";
 import { KUBERNETES_RELEASES, minorVersion } from "../kubernetes/releases.ts";
 
 /** Version of Kubernetes in new configurations. */
@@ -35,6 +35,14 @@ export interface KubernetesImages {
   readonly proxy: string;
 }
 
+/**
+ * Returns the kubelet for new configurations, which is pushed with each release. Configurations
+ * that name none keep that of `kubernetesImages()`, so that an upgrade does not change it.
+ */
+export function releasedKubelet(version: string, prefix: string = imagePrefix()): string {
+  return kubernetesImages(version).kubelet.replace(IMAGE_PREFIX, prefix);
+}
+
 /** Returns the images of one Kubernetes version. */
 export function kubernetesImages(version: string): KubernetesImages {
   const tag = `v${version.replace(/^v/, "")}`;
@@ -51,7 +59,7 @@ export function kubernetesImages(version: string): KubernetesImages {
 export const IMAGES = {
   ...kubernetesImages(KUBERNETES_VERSION),
   /** The installer of the running release. The tag of a build can differ from the version in the sources. */
-  installer: `${IMAGE_PREFIX}/installer:${buildInfo().tag}`,
+  installer: `${imagePrefix()}/installer:${buildInfo().tag}`,
   etcd: `registry.k8s.io/etcd:${ETCD_VERSION}-0`,
   coreDns: `registry.k8s.io/coredns/coredns:v${COREDNS_VERSION}`,
   flannel: `ghcr.io/flannel-io/flannel:v${FLANNEL_VERSION}`,
@@ -64,12 +72,10 @@ export const IMAGES = {
  * images`.
  */
 export function imageList(kubernetesVersion: string = KUBERNETES_VERSION): string[] {
-  const { kubelet, apiServer, controllerManager, scheduler, proxy } = kubernetesImages(
-    kubernetesVersion,
-  );
+  const { apiServer, controllerManager, scheduler, proxy } = kubernetesImages(kubernetesVersion);
   return [
     ...[IMAGES.flannel, IMAGES.flannelCni, IMAGES.coreDns, IMAGES.etcd],
-    ...[apiServer, controllerManager, scheduler, proxy, kubelet],
+    ...[apiServer, controllerManager, scheduler, proxy, releasedKubelet(kubernetesVersion)],
     ...[IMAGES.installer, IMAGES.pause],
   ];
 }
