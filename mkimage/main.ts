@@ -48,7 +48,8 @@ const USAGE = `Usage: deno run -A mkimage/main.ts <command>
   pxe    [DIR] [--output DIR] [--extra-kernel-arg ARG]…
          Create a directory for network boot with iPXE
   installer [DIR] [--key FILE] [--output DIR] [--extra-kernel-arg ARG]… [--push] [--to URL [--ca FILE]]
-         Create the installer image, from which nodes are installed and upgraded
+         Create the installer image, from which nodes are installed and upgraded. With
+         --previous-key FILE, for nodes that still trust that key
   controller-manager [--output DIR] [--tag TAG] [--push] [--to URL [--ca FILE]]
          Create the image of the Talos Controller Manager, and its manifests
   components [NAME…] [--arch ARCH]
@@ -59,7 +60,7 @@ const USAGE = `Usage: deno run -A mkimage/main.ts <command>
          agnhost and images of Kubernetes ${COMPILED_KUBERNETES.join(", ")}
   registry [NAME…] [--arch ARCH] | --stop
          Start a registry with these images for local nodes, or stop it
-  mirror [NAME…] --to URL [--ca FILE] | --archive FILE
+  mirror [NAME…] [--arch NAME,…] --to URL [--ca FILE] | --archive FILE
          Copy these images to another registry or into a file
   lock   Select the newest packages and write packages.lock.json
   digests
@@ -202,7 +203,7 @@ const COMMANDS: Record<string, (args: string[]) => Promise<unknown>> = {
   kernel,
   images,
   registry,
-  mirror: async (args) => await mirror(await readLock(), args),
+  mirror,
   lock: () => updateLock(progress()),
   digests: updateDigests,
   keygen,

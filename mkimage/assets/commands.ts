@@ -121,6 +121,7 @@ export async function installer(args: string[]): Promise<void> {
     options: {
       ...SIGNED,
       key: { type: "string" },
+      "previous-key": { type: "string" },
       ...PUSH,
     },
   });
@@ -130,6 +131,7 @@ export async function installer(args: string[]): Promise<void> {
     ...await assetOptions(image, values, ""),
     output: values.output ?? installerLayout(image),
     privateKey: values.key ?? (await developmentKeys(KEY_DIR)).privateKey,
+    previousKey: values["previous-key"],
   });
   print(imageTable([built]));
   await pushIfRequested(built, values);

@@ -16,11 +16,19 @@ import { type AssetOptions, bootArguments, readRelease, type Release } from "./r
 export interface InstallerOptions extends AssetOptions {
   /** Path of the key that signed the release, as PEM. */
   readonly privateKey: string;
+  /**
+   * Path of a key that signs the installer instead. Nodes that trust it accept the installer, and
+   * then trust only the key in the new image.
+   */
+  readonly previousKey?: string | undefined;
 }
 
+/** The repository of installers for the previous key. Their tag must be the plain version. */
+export const PREVIOUS_KEY_INSTALLER = "installer-previous-key";
+
 /** Returns the image reference of a version's installer. */
-export function installerName(version: string): string {
-  return `${IMAGE_PREFIX}/installer:${version}`;
+export function installerName(version: string, repository = "installer"): string {
+  return `${IMAGE_PREFIX}/${repository}:${version}`;
 }
 
 /**
@@ -46,9 +54,9 @@ export async function buildInstaller(options: InstallerOptions): Promise<BuiltIm
 /** Packs and signs the installer of a release. */
 export async function packInstaller(
   release: Release,
-  { output, privateKey, extraArguments, say }: Pick<
+  { output, privateKey, previousKey, extraArguments, say }: Pick<
     InstallerOptions,
-    "output" | "privateKey" | "extraArguments" | "say"
+    "output" | "privateKey" | "previousKey" | "extraArguments" | "say"
   >,
 ): Promise<BuiltImage> {
   const { arch, manifest, grub, boardFiles } = release;
@@ -71,7 +79,7 @@ export async function packInstaller(
     const contents = {
       ...files,
       [IMAGE_NAMES.manifest]: signed,
-      [IMAGE_NAMES.signature]: await signWith(privateKey, signed),
+      [IMAGE_NAMES.signature]: await signWith(previousKey ?? privateKey, signed),
     };
     for (const [name, content] of Object.entries(contents)) {
       await tree.write(`${installerDirectory(name, arch.name)}/${name}`, content);
@@ -84,7 +92,7 @@ export async function packInstaller(
     const layer = await tarLayer(tree);
     await removeIfExists(output);
     const layout = new OciLayout(output);
-    const name = installerName(manifest.version);
+    const name = installerName(manifest.version, previousKey && PREVIOUS_KEY_INSTALLER);
     await layout.put(
       name,
       ociImage(layer, { arch, entrypoint: [`${INSTALLER.directory}/${INSTALLER.program}`] }),

@@ -1,7 +1,13 @@
 /** Images for several architectures under one name. */
+import { type Arch, findArch } from "$lib/arch/mod.ts";
 import { sha256 } from "../files.ts";
 import type { BuiltImage } from "./build.ts";
 import { type Descriptor, json, MEDIA, OciLayout } from "./image.ts";
+
+/** Returns the architectures of a flag that can be repeated, or have commas. */
+export function parseArchs(lists: readonly string[]): Arch[] {
+  return [...new Set(lists.flatMap((list) => list.split(",")))].sort().map(findArch);
+}
 
 /**
  * Creates an index in the layout `directory`, from which each machine pulls the image of its

@@ -79,14 +79,21 @@ export class RegistryClient implements Disposable {
 
   /** Returns the digest of a tag, or undefined if there is no such tag. */
   async digestOf(repository: string, tag: string): Promise<string | undefined> {
-    const accept = [MEDIA.manifest, MEDIA.dockerManifest, MEDIA.index].join(", ");
-    const answer = await this.#request("HEAD", repository, `manifests/${tag}`, {
-      headers: { accept },
-    });
+    return (await this.#lookUp(repository, tag))?.get("docker-content-digest") ?? undefined;
+  }
+
+  /** Returns whether a tag is that of an index, which has images for several architectures. */
+  async hasIndex(repository: string, tag: string): Promise<boolean> {
+    return (await this.#lookUp(repository, tag))?.get("content-type") === MEDIA.index;
+  }
+
+  async #lookUp(repository: string, tag: string): Promise<Headers | undefined> {
+    const headers = { accept: [MEDIA.manifest, MEDIA.dockerManifest, MEDIA.index].join(", ") };
+    const answer = await this.#request("HEAD", repository, `manifests/${tag}`, { headers });
     await answer.body?.cancel();
     if (answer.status === 404) return undefined;
     await this.#expect(answer, 200, `look up ${repository}:${tag}`);
-    return answer.headers.get("docker-content-digest") ?? undefined;
+    return answer.headers;
   }
 
   /** Starts an upload and cancels it. @throws {Error} if this client may not push */
@@ -194,8 +201,15 @@ export async function fillRegistry(
   say: (line: string) => void,
 ): Promise<void> {
   for (const { name, layout, manifest } of await missingImages(client, images)) {
+    const { repository, tag } = splitImageName(name);
+    if (manifest.mediaType !== MEDIA.index && await client.hasIndex(repository, tag)) {
+      throw new Error(
+        `Cannot push ${name} for one architecture: machines of others may need the image that ` +
+          "the registry has; use --arch amd64,arm64 with mirror and release, or another tag",
+      );
+    }
     say(`${name}: pushing`);
-    await client.push(layout, manifest, splitImageName(name));
+    await client.push(layout, manifest, { repository, tag });
   }
 }
 

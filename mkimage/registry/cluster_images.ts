@@ -4,12 +4,13 @@
  */
 import { join, resolve } from "node:path";
 import { parseArgs } from "node:util";
-import { ARCHS, findArch, HOST_ARCH } from "$lib/arch/mod.ts";
+import { type Arch, ARCHS, findArch, HOST_ARCH } from "$lib/arch/mod.ts";
 import { KUBERNETES_VERSION } from "$lib/config/mod.ts";
 import { areBuilt } from "../components/build.ts";
 import { COMPILED_KUBERNETES, type Component, COMPONENTS } from "../components/catalog.ts";
 import { readLock } from "../lock.ts";
 import { buildImages, type BuiltImage, writeArchive } from "../oci/build.ts";
+import { combineImages, parseArchs } from "../oci/platforms.ts";
 import { chooseRecipes, IMAGE_RECIPES, type ImageRecipe } from "../oci/recipes.ts";
 import { imageTable, print, progress } from "../output.ts";
 import type { Lock } from "../packages.ts";
@@ -186,6 +187,22 @@ export async function images(lock: Lock, parts: readonly string[] = []): Promise
   return await completeClusterImages(found, options);
 }
 
+/** Like `images`. For several architectures, it creates indexes in the layout `directory`. */
+export async function imagesFor(
+  archs: readonly Arch[],
+  parts: readonly string[],
+  directory: string,
+): Promise<BuiltImage[]> {
+  const all: BuiltImage[] = [];
+  for (const arch of archs) all.push(...await images(await readLock(arch), parts));
+  if (archs.length === 1) return all;
+  const combined: BuiltImage[] = [];
+  for (const [name, each] of Map.groupBy(all, ({ name }) => name)) {
+    combined.push(await combineImages(name, each, directory));
+  }
+  return combined;
+}
+
 /** Starts the local registry and updates its images. `--stop` stops it. */
 export async function registry(args: string[]): Promise<void> {
   const { values, positionals } = parseArgs({
@@ -225,18 +242,25 @@ export async function serveBuilt(
   return registry;
 }
 
-/** Copies images to another registry or to an archive. */
-export async function mirror(lock: Lock, args: string[]): Promise<void> {
+/** Copies images to another registry or to an archive, for one or several architectures. */
+export async function mirror(args: string[]): Promise<void> {
   const { values, positionals } = parseArgs({
     args,
     allowPositionals: true,
-    options: { to: { type: "string" }, ca: { type: "string" }, archive: { type: "string" } },
+    options: {
+      to: { type: "string" },
+      ca: { type: "string" },
+      archive: { type: "string" },
+      arch: { type: "string", multiple: true, default: [HOST_ARCH.name] },
+    },
   });
   if (!values.to === !values.archive) {
     throw new TypeError("Cannot mirror images: give either --to URL or --archive FILE");
   }
   const endpoint = values.to && registryUrl(values.to);
-  const built = await images(lock, positionals);
+  const work = await Deno.makeTempDir({ prefix: "mirror-" });
+  await using _ = { [Symbol.asyncDispose]: () => Deno.remove(work, { recursive: true }) };
+  const built = await imagesFor(parseArchs(values.arch), positionals, work);
   if (values.archive) {
     await writeArchive(built, resolve(values.archive));
     print(values.archive);

@@ -48,6 +48,8 @@ async function checkLogin(url: string, directory: string): Promise<void> {
   for (const { manifest: { digest } } of images) {
     assert.equal(await client.digestOf("some/one", digest), digest);
   }
+  const single = { ...images[0]!, name: index.name };
+  await assert.rejects(fillRegistry(client, [single], () => {}), /for one architecture/);
 }
 
 Deno.test("RegistryClient pushes an index to a registry with htpasswd", { ignore }, async () => {
