@@ -24,6 +24,7 @@ const PAGES = [
     "local-clusters",
     "network",
     "recover",
+    "release",
     "storage",
   ]
     .map((name) => `docs/${name}.md`),

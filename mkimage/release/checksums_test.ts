@@ -1,0 +1,56 @@
+import assert from "node:assert/strict";
+import { join } from "node:path";
+import { makeKeys, publicKeyOf } from "../keys.ts";
+import { ROOT } from "../paths.ts";
+import { Scratch } from "../testing.ts";
+import { run } from "../tools.ts";
+import { verifyChecksums, writeChecksums } from "./checksums.ts";
+
+/** Writes a release whose file `two` was not downloaded. */
+async function smallRelease({ path }: Scratch) {
+  const [key, previous] = [await makeKeys(join(path, "new")), await makeKeys(join(path, "old"))];
+  const directory = join(path, "release");
+  const write = (name: string, text: string) => Deno.writeTextFile(join(directory, name), text);
+  await Deno.mkdir(directory);
+  for (const name of ["one", "two"]) await write(name, name);
+  await Deno.copyFile(key.publicKey, join(directory, "signing.pub"));
+  await writeChecksums(directory, key.privateKey, previous.privateKey);
+  await Deno.remove(join(directory, "two"));
+  const verify = async ({ privateKey } = key) =>
+    await verifyChecksums(directory, await publicKeyOf(privateKey));
+  return { directory, previous, write, verify };
+}
+
+Deno.test("verifyChecksums() accepts either key, and names the files it cannot check", async () => {
+  await using scratch = await Scratch.make();
+  const { previous, write, verify } = await smallRelease(scratch);
+  await write("three", "");
+  const expected = { verified: ["one", "signing.pub"], absent: ["two"], unknown: ["three"] };
+  assert.deepEqual(await verify(), expected);
+  assert.deepEqual(await verify(previous), expected);
+  await assert.rejects(verify(await makeKeys(scratch.path)), /signed with another key/);
+});
+
+Deno.test("verifyChecksums() refuses a directory without files or without a list", async () => {
+  await using scratch = await Scratch.make();
+  const { directory, verify } = await smallRelease(scratch);
+  for (const name of ["one", "signing.pub"]) await Deno.remove(join(directory, name));
+  await assert.rejects(verify(), /has none of the files/);
+  await Deno.remove(join(directory, "sha256sum.txt"));
+  await assert.rejects(verify(), /download sha256sum\.txt and/);
+});
+
+Deno.test("verifyChecksums() and the commands in docs/install.md notice changes", async () => {
+  await using scratch = await Scratch.make();
+  const { directory: cwd, write, verify } = await smallRelease(scratch);
+  const page = await Deno.readTextFile(join(ROOT, "docs", "install.md"));
+  const [commands = ""] = /^openssl pkeyutl.*\nsha256sum.*$/m.exec(page) ?? [];
+  const verifyByHand = () => run("sh", ["-ec", commands], { cwd });
+  assert.match(await verifyByHand(), /Verified Successfully\none: OK/);
+  await write("one", "changed");
+  await assert.rejects(verify(), /Cannot trust one: its SHA-256/);
+  await assert.rejects(verifyByHand(), /did NOT match/);
+  await write("sha256sum.txt", await run("sha256sum", ["one"], { cwd }));
+  await assert.rejects(verify(), /Cannot trust sha256sum\.txt/);
+  await assert.rejects(verifyByHand());
+});

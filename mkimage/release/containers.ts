@@ -1,0 +1,95 @@
+/** The container images of a release. Each has one name for all architectures. */
+import { join } from "node:path";
+import type { Arch } from "$lib/arch/mod.ts";
+import { releasedKubelet } from "$lib/config/mod.ts";
+import { buildControllerManager, controllerManagerYaml } from "../assets/controller_manager.ts";
+import { packInstaller, PREVIOUS_KEY_INSTALLER } from "../assets/installer.ts";
+import { readRelease } from "../assets/release.ts";
+import { COMPILED_KUBERNETES } from "../components/catalog.ts";
+import { readLock } from "../lock.ts";
+import { type BuiltImage, writeArchive } from "../oci/build.ts";
+import { splitImageName } from "../oci/image.ts";
+import { combineImages } from "../oci/platforms.ts";
+import { CACHE } from "../paths.ts";
+import { fillRegistry, type RegistryClient } from "../registry/client.ts";
+import { imagesFor } from "../registry/cluster_images.ts";
+import type { ReleaseBuild } from "./build.ts";
+import { builtImage } from "./nodes.ts";
+
+const quiet = () => {};
+
+/** Builds the installers and the controller manager, and writes each to an archive. */
+export async function releaseContainers(build: ReleaseBuild): Promise<BuiltImage[]> {
+  const { assets, stamp, previousKey } = build;
+  const built: BuiltImage[] = [];
+  const installer = (previousKey?: string) => async (arch: Arch, output: string) => {
+    const release = await readRelease({ image: builtImage(build, arch), cache: CACHE, say: quiet });
+    const keys = { privateKey: build.key, previousKey };
+    return await packInstaller(release, { ...keys, output, extraArguments: [], say: quiet });
+  };
+  if (assets.has("installer")) {
+    built.push(await archived(build, "installer", installer()));
+    if (previousKey) {
+      built.push(await archived(build, PREVIOUS_KEY_INSTALLER, installer(previousKey)));
+    }
+  }
+  if (assets.has("controller-manager")) {
+    const manager = await archived(build, "controller-manager", async (arch, output) => {
+      const lock = await readLock(arch);
+      return await buildControllerManager({ lock, cache: CACHE, stamp, output, say: quiet });
+    });
+    const manifests = controllerManagerYaml(
+      `${manager.name}@${manager.manifest.digest}`,
+      `${stamp.imagePrefix}/installer`,
+    );
+    await Deno.writeTextFile(join(build.output, "controller-manager.yaml"), manifests);
+    built.push(manager);
+  }
+  return built;
+}
+
+async function archived(
+  { archs, stamp, output, work, say }: ReleaseBuild,
+  repository: string,
+  make: (arch: Arch, layout: string) => Promise<BuiltImage>,
+): Promise<BuiltImage> {
+  const file = `${repository}.oci.tar`;
+  say(file);
+  const each: BuiltImage[] = [];
+  for (const arch of archs) each.push(await make(arch, join(work, `${repository}-${arch.name}`)));
+  const name = `${stamp.imagePrefix}/${repository}:${stamp.tag}`;
+  const image = await combineImages(name, each, join(work, repository));
+  await writeArchive([image], join(output, file));
+  return image;
+}
+
+/** Pulls or compiles the kubelet of each supported version of Kubernetes. */
+export async function releaseKubelets({ archs, stamp, work }: ReleaseBuild): Promise<BuiltImage[]> {
+  const built: BuiltImage[] = [];
+  for (const version of COMPILED_KUBERNETES) {
+    const [image] = await imagesFor(archs, [`/kubelet:v${version}`], join(work, "kubelet"));
+    built.push({ ...image!, name: releasedKubelet(version, stamp.imagePrefix) });
+  }
+  return built;
+}
+
+/** Pushes images. @throws {Error} before the first one, if a tag would change its meaning */
+export async function pushOnce(
+  client: RegistryClient,
+  built: readonly BuiltImage[],
+  say: (line: string) => void,
+): Promise<void> {
+  const digestOf = (name: string) => {
+    const { repository, tag } = splitImageName(name);
+    return client.digestOf(repository, tag);
+  };
+  for (const { name, manifest: { digest } } of built) {
+    if ((await digestOf(name) ?? digest) === digest) continue;
+    throw new Error(`Cannot push ${name}: the registry has another image there; use a new --tag`);
+  }
+  await fillRegistry(client, built, say);
+  for (const { name, manifest: { digest } } of built) {
+    if (await digestOf(name) === digest) continue;
+    throw new Error(`Cannot push ${name}: the registry does not serve it as ${digest}`);
+  }
+}

@@ -1,0 +1,162 @@
+/**
+ * Builds, signs, verifies and pushes a release: `deno task release`. See docs/release.md.
+ *
+ * @module
+ */
+import { basename, dirname, join, resolve } from "node:path";
+import { parseArgs } from "node:util";
+import { ARCHS, HOST_ARCH } from "$lib/arch/mod.ts";
+import { splitList } from "$lib/cli/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
+import { IMAGE_PREFIX, VERSION } from "$lib/version/mod.ts";
+import { PREVIOUS_KEY_INSTALLER } from "../assets/installer.ts";
+import { buildStamp } from "../bundle.ts";
+import { makeWorkDirectory, removeIfExists, withTemporaryFiles } from "../files.ts";
+import { publicKeyOf } from "../keys.ts";
+import type { BuiltImage } from "../oci/build.ts";
+import { splitImageName } from "../oci/image.ts";
+import { parseArchs } from "../oci/platforms.ts";
+import { print, progress } from "../output.ts";
+import { DIST, KEY_DIR, ROOT } from "../paths.ts";
+import { fillRegistry, openRegistry } from "../registry/client.ts";
+import { setUp } from "../setup.ts";
+import type { ReleaseBuild } from "./build.ts";
+import { cleanCommit, releaseKey, requireEmpty, usableKey } from "./checks.ts";
+import { writeChecksums } from "./checksums.ts";
+import { pushOnce, releaseContainers, releaseKubelets } from "./containers.ts";
+import { releaseNodes } from "./nodes.ts";
+import { checkTag, chooseAssets, IMAGE_ASSETS, parseDestination } from "./plan.ts";
+import { releaseTalosctl } from "./talosctl.ts";
+import { verifyFiles, verifyInstaller } from "./verify.ts";
+
+const USAGE = `Usage: deno task release --key FILE [flags]
+       deno task release verify DIR --key FILE
+
+  --key FILE           The private key that signs the release. For verify, the trusted public key
+  --previous-key FILE  The private key that running nodes trust, if --key replaces it
+  --tag TAG            The version. Default: ${VERSION}
+  --to REGISTRY        Push the images there, and make them the defaults: ghcr.io/example, or a URL
+  --ca FILE            The CA of that registry
+  --no-push            Only use the names of that registry
+  --output DIR         Default: dist/release
+  --arch NAME,…        Default: ${Object.keys(ARCHS).join(",")}
+  --only ASSET,…       Default: ${[...chooseAssets([])].join(" ")}
+  --fast               Compress less, for a try
+
+The login is that of "docker login", or in REGISTRY_USERNAME and REGISTRY_PASSWORD.`;
+
+const OPTIONS = {
+  key: { type: "string" },
+  "previous-key": { type: "string" },
+  tag: { type: "string", default: VERSION },
+  to: { type: "string" },
+  ca: { type: "string" },
+  "no-push": { type: "boolean", default: false },
+  output: { type: "string", default: join(DIST, "release") },
+  arch: { type: "string", multiple: true, default: Object.keys(ARCHS) },
+  only: { type: "string", multiple: true, default: [] as string[] },
+  fast: { type: "boolean", default: false },
+} as const;
+
+async function release(args: string[]): Promise<void> {
+  const { values } = parseArgs({ args, options: OPTIONS });
+  const { tag, "previous-key": previousKey } = values;
+  const key = await releaseKey(values.key, KEY_DIR);
+  if (previousKey !== undefined && await usableKey(previousKey) === await publicKeyOf(key)) {
+    throw new TypeError("Cannot replace the key: --key and --previous-key are the same");
+  }
+  checkTag(tag);
+  const archs = parseArchs(values.arch);
+  const assets = chooseAssets(values.only.flatMap(splitList));
+  const to = values.to === undefined ? undefined : parseDestination(values.to);
+  const commit = await cleanCommit(ROOT);
+  const output = resolve(values.output);
+  await requireEmpty(output);
+  using client = to && !values["no-push"] ? await openRegistry(to.endpoint, values.ca) : undefined;
+  const stamp = { ...await buildStamp(tag), imagePrefix: to?.prefix ?? IMAGE_PREFIX };
+  await client?.checkAccess(splitImageName(`${stamp.imagePrefix}/installer:${tag}`).repository);
+
+  // Modes of files end up in archives and images.
+  Deno.umask(0o022);
+  const say = progress();
+  const build: ReleaseBuild = {
+    ...{ archs, assets, stamp, key, previousKey, say },
+    compression: values.fast ? "fast" : "strong",
+    work: await Deno.makeTempDir({ prefix: "release-" }),
+    // A directory with the final name is always complete.
+    output: await makeWorkDirectory(dirname(output), `${basename(output)}-draft`),
+  };
+  try {
+    const built = await writeFiles(build, commit);
+    await Deno.chmod(build.output, 0o755);
+    await Deno.rename(build.output, output);
+    print(`The files of ${tag} are in ${output}`);
+    if (!client) return;
+    const kubelets = assets.has("kubelet") ? await releaseKubelets(build) : [];
+    await pushOnce(client, built, say);
+    // Several releases have the same kubelets.
+    await fillRegistry(client, kubelets, say);
+    for (const { name } of [...built, ...kubelets]) print(`Pushed ${name}`);
+    if (!client.endpoint.startsWith("http:")) return;
+    const mirror = `${new URL(client.endpoint).host}=${client.endpoint}`;
+    print(`The registry has no TLS, so add to "talosctl gen config": --registry-mirror ${mirror}`);
+  } finally {
+    await removeIfExists(build.output);
+  }
+}
+
+/** Writes and verifies all files. Returns the container images among them. */
+async function writeFiles(build: ReleaseBuild, commit: string): Promise<BuiltImage[]> {
+  const { archs, assets, stamp, compression, key, previousKey, output, say } = build;
+  if (IMAGE_ASSETS.some((name) => assets.has(name))) {
+    const isCross = archs.some((arch) => arch !== HOST_ARCH);
+    await setUp(["image", "media", ...isCross ? ["cross"] as const : []], say);
+    await releaseNodes(build);
+  }
+  const built = await releaseContainers(build);
+  if (assets.has("talosctl") || assets.has("manuals")) await releaseTalosctl(build);
+  if (await cleanCommit(ROOT) !== commit) {
+    throw new Error("Cannot release: the commit has changed during the build; start again");
+  }
+
+  say("checksums");
+  const publicKey = await publicKeyOf(key);
+  await Deno.writeTextFile(join(output, "signing.pub"), publicKey);
+  const images = built.map(({ name, manifest }) => `${name}@${manifest.digest}`);
+  const facts = { version: stamp.tag, commit, built: stamp.built, compression, images };
+  await Deno.writeTextFile(join(output, "release.json"), JSON.stringify(facts, null, 2) + "\n");
+  await writeChecksums(output, key, previousKey);
+
+  say("verifying");
+  for (const image of built) {
+    const repository = basename(splitImageName(image.name).repository);
+    if (repository === "installer") await verifyInstaller(image, publicKey);
+    if (repository === PREVIOUS_KEY_INSTALLER) {
+      await verifyInstaller(image, await publicKeyOf(previousKey!));
+    }
+  }
+  await verifyFiles(output, publicKey, print);
+  return built;
+}
+
+async function verify(args: string[]): Promise<void> {
+  const options = { key: OPTIONS.key };
+  const { values, positionals } = parseArgs({ args, options, allowPositionals: true });
+  const [directory = OPTIONS.output.default] = positionals;
+  if (!values.key) {
+    throw new TypeError("Cannot verify without --key FILE: name a public key that you trust");
+  }
+  await verifyFiles(directory, await Deno.readTextFile(values.key), print);
+}
+
+if (import.meta.main) {
+  const { args } = Deno;
+  try {
+    if (args.includes("--help")) print(USAGE);
+    else if (args[0] === "verify") await verify(args.slice(1));
+    else await withTemporaryFiles(() => release(args));
+  } catch (error) {
+    Deno.stderr.writeSync(new TextEncoder().encode(messageOf(error) + "\n"));
+    Deno.exit(1);
+  }
+}

@@ -1,0 +1,71 @@
+/** The images of nodes in a release, and the files that start a machine. */
+import { join } from "node:path";
+import type { Arch } from "$lib/arch/mod.ts";
+import { bootArguments, pxeScript } from "../assets/release.ts";
+import { bundleNode, sourceEpoch } from "../bundle.ts";
+import { buildImage } from "../image.ts";
+import { publicKeyOf } from "../keys.ts";
+import { readLock } from "../lock.ts";
+import { CACHE, ROOT } from "../paths.ts";
+import { run } from "../tools.ts";
+import { imageNames, verifyImage } from "../verify.ts";
+import type { ReleaseBuild } from "./build.ts";
+import { diskAssets } from "./plan.ts";
+
+/** Returns the directory of the built image for an architecture. */
+export function builtImage({ work }: ReleaseBuild, arch: Arch): string {
+  return join(work, arch.name);
+}
+
+/** Builds and verifies the images, and writes their bills of materials and boot assets. */
+export async function releaseNodes(build: ReleaseBuild): Promise<void> {
+  const { stamp, compression, key: privateKey, output, say } = build;
+  say("programs of the node");
+  const bundles = await bundleNode(join(build.work, "node"), stamp);
+  for (const arch of build.archs) {
+    say(`image for ${arch.name}`);
+    const image = builtImage(build, arch);
+    await buildImage({
+      ...{ bundles, stamp, compression, privateKey, cache: CACHE, output: image },
+      flavor: "metal",
+      lock: await readLock(arch),
+      epochSeconds: await sourceEpoch(),
+      say: (line) => say(`  ${line}`),
+    });
+    await verifyImage(image, await publicKeyOf(privateKey), () => {});
+    const sbom = join(output, `talos-${arch.name}.spdx.json`);
+    await Deno.copyFile(join(image, "sbom.spdx.json"), sbom);
+    await writeBootAssets(build, arch);
+  }
+}
+
+async function writeBootAssets(build: ReleaseBuild, arch: Arch): Promise<void> {
+  const { assets, output, say } = build;
+  const image = builtImage(build, arch);
+  if (assets.has("pxe")) {
+    const { vmlinuz, initramfs } = imageNames(arch);
+    for (const name of [vmlinuz, initramfs]) {
+      await Deno.copyFile(join(image, name), join(output, name));
+    }
+    const script = pxeScript(arch, bootArguments(arch));
+    await Deno.writeTextFile(join(output, `boot-${arch.name}.ipxe`), script);
+  }
+  if (assets.has("iso")) {
+    const file = `talos-${arch.name}.iso`;
+    say(file);
+    await mkimage("iso", image, "--output", join(output, file));
+  }
+  for (const { asset, file, flags, needsZstd } of diskAssets(arch)) {
+    if (!assets.has(asset)) continue;
+    say(file);
+    const disk = needsZstd ? join(build.work, "disk") : join(output, file);
+    await mkimage("disk", image, ...flags, "--output", disk);
+    // A disk has only zeros and compressed data, so higher levels and xz would only take longer.
+    if (needsZstd) await run("zstd", ["-1", "--quiet", "--rm", disk, "-o", join(output, file)]);
+  }
+}
+
+/** Runs a command, so that the files of a release have the same defaults as those of users. */
+async function mkimage(...args: string[]): Promise<void> {
+  await run(Deno.execPath(), ["run", "-A", join(ROOT, "mkimage", "main.ts"), ...args]);
+}

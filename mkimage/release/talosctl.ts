@@ -1,0 +1,71 @@
+/** talosctl in a release: the programs, their manual pages and the completions for shells. */
+import { join } from "node:path";
+import { HOST_ARCH } from "$lib/arch/mod.ts";
+import { bundle } from "../bundle.ts";
+import { CLIENT_FLAGS, writePortable } from "../executables.ts";
+import { Tree, walkTree } from "../files.ts";
+import { readLock } from "../lock.ts";
+import { TARGETS } from "../packages.ts";
+import { CACHE, ROOT } from "../paths.ts";
+import { run } from "../tools.ts";
+import type { ReleaseBuild } from "./build.ts";
+
+/** Where each shell looks for completions, below /usr/local. */
+const COMPLETIONS = {
+  bash: "/share/bash-completion/completions/talosctl",
+  fish: "/share/fish/vendor_completions.d/talosctl.fish",
+  zsh: "/share/zsh/site-functions/_talosctl",
+} as const;
+
+/**
+ * Writes the files of talosctl. They are portable, never compiled: the lock file has no hash of
+ * `denort`, and the release must not depend on whether it can be downloaded.
+ */
+export async function releaseTalosctl(build: ReleaseBuild): Promise<void> {
+  const { archs, assets, stamp, output, work, say } = build;
+  const script = join(work, "talosctl.js");
+  await bundle(join(ROOT, "cmd", "talosctl", "main.ts"), script, stamp);
+  if (assets.has("manuals")) await writeManuals(build, script);
+  if (!assets.has("talosctl")) return;
+  const options = { script, tag: stamp.tag, lock: await readLock(), cache: CACHE };
+  for (const target of TARGETS.filter(({ arch }) => archs.some(({ name }) => name === arch))) {
+    const name = `talosctl-${target.os}-${target.arch}`;
+    say(name);
+    const path = await writePortable(target, join(output, name), options);
+    if (target.os === "linux" && target.arch === HOST_ARCH.name) await tryOut(build, path);
+  }
+}
+
+/** @throws {Error} unless the program runs, and has the installer of this release as default */
+async function tryOut({ stamp, work }: ReleaseBuild, program: string): Promise<void> {
+  const images = await run(program, ["images"], { env: { XDG_CACHE_HOME: join(work, "cache") } });
+  const installer = `${stamp.imagePrefix}/installer:${stamp.tag}`;
+  if (images.split("\n").includes(installer)) return;
+  throw new Error(`Cannot release ${program}: its default installer is not ${installer}`);
+}
+
+async function writeManuals({ output, work, say }: ReleaseBuild, script: string): Promise<void> {
+  say("manual pages and completions");
+  // The help shows defaults from the environment, which must not be those of this user.
+  const env = { HOME: "~", DENO_DIR: join(work, "deno") };
+  const talosctl = (...args: string[]) =>
+    run(Deno.execPath(), [...CLIENT_FLAGS, script, ...args], { env, clearEnv: true, cwd: work });
+  const pages = new Tree(join(work, "man"));
+  await pages.directory("/share/man/man1");
+  await talosctl("docs", "--man", pages.host("/share/man/man1"));
+  await packFiles(pages, join(output, "talosctl-man.tar.gz"));
+  const completions = new Tree(join(work, "completions"));
+  for (const [shell, path] of Object.entries(COMPLETIONS)) {
+    await completions.write(path, await talosctl("completion", shell));
+  }
+  await packFiles(completions, join(output, "talosctl-completions.tar.gz"));
+}
+
+/** The archive has no directories, so that unpacking it keeps the modes of existing ones. */
+async function packFiles({ root }: Tree, archive: string): Promise<void> {
+  const files = (await walkTree(root)).filter(({ info }) => info.isFile);
+  await run("tar", [
+    ...["--format=ustar", "--mtime=@0", "--owner=0", "--group=0", "--numeric-owner", "--mode=644"],
+    ...["-I", "gzip -n", "-cf", archive, "-C", root, ...files.map(({ path }) => path.slice(1))],
+  ]);
+}

@@ -1,0 +1,48 @@
+/** Verifies the files of a release, after the build or a download. */
+import { join } from "node:path";
+import { installerDirectory, verifyManifest } from "$lib/image/mod.ts";
+import { hashFile } from "../files.ts";
+import type { BuiltImage } from "../oci/build.ts";
+import { run } from "../tools.ts";
+import { IMAGE_NAMES } from "../verify.ts";
+import { verifyChecksums } from "./checksums.ts";
+
+/** Checks the files in `directory` with a trusted key (PEM), and says what it has not checked. */
+export async function verifyFiles(
+  directory: string,
+  publicKey: string,
+  say: (line: string) => void,
+): Promise<void> {
+  const { verified, absent, unknown } = await verifyChecksums(directory, publicKey);
+  for (const name of verified) say(`ok  ${name}`);
+  for (const name of unknown) say(`not part of the release  ${name}`);
+  say(`${verified.length} of ${verified.length + absent.length} files are here, and are genuine`);
+}
+
+/** Checks that nodes which trust `publicKey` accept signature and files of an installer. */
+export async function verifyInstaller(
+  { name, layout, manifest: index }: BuiltImage,
+  publicKey: string,
+): Promise<void> {
+  for (const image of await layout.parts(index)) {
+    const { config, layers } = await layout.manifest(image);
+    const { architecture } = JSON.parse(await Deno.readTextFile(layout.path(config.digest)));
+    const root = await Deno.makeTempDir({ prefix: "mkimage-verify-" });
+    try {
+      for (const { digest } of layers) await run("tar", ["-xf", layout.path(digest), "-C", root]);
+      const path = (file: string) => join(root, installerDirectory(file, architecture), file);
+      const { version, parts } = await verifyManifest(
+        await Deno.readFile(path(IMAGE_NAMES.manifest)),
+        await Deno.readFile(path(IMAGE_NAMES.signature)),
+        publicKey,
+      );
+      if (!name.endsWith(`:${version}`)) throw new Error(`Cannot trust ${name}: it has ${version}`);
+      for (const part of parts) {
+        if ((await hashFile(path(part.name))).sha256 === part.sha256) continue;
+        throw new Error(`Cannot trust ${name}: its ${part.name} is not the signed one`);
+      }
+    } finally {
+      await Deno.remove(root, { recursive: true });
+    }
+  }
+}
