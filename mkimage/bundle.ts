@@ -6,7 +6,7 @@ import { type Arch, HOST_ARCH } from "$lib/arch/mod.ts";
 import { writeAtomically } from "$lib/host_cache/mod.ts";
 import { type Command, NODE_FILES, type Role, roleCommand, ROLES } from "$lib/role/mod.ts";
 import { type BuildStamp, VERSION } from "$lib/version/mod.ts";
-import type { Tree } from "./files.ts";
+import { sha256, type Tree } from "./files.ts";
 import { packageList } from "./npm_packages.ts";
 import { ROOT } from "./paths.ts";
 import { emulatorFor, run } from "./tools.ts";
@@ -103,7 +103,7 @@ export async function bundleNode(
 }
 
 /** Returns the bundle of a module, and the names and contents of separate files. */
-async function bundled(
+export async function bundled(
   entry: string,
   options: readonly string[] = [],
 ): Promise<{ main: string; chunks: [string, string][] }> {
@@ -116,17 +116,42 @@ async function bundled(
     ], { cwd: ROOT, env: { NO_COLOR: "1" } });
     const own = basename(entry).replace(/\.ts$/, ".js");
     const names = (await Array.fromAsync(Deno.readDir(directory))).map(({ name }) => name).sort();
-    const read = async (name: string) => {
+    const files = new Map<string, string>();
+    for (const name of names) {
       const text = await Deno.readTextFile(join(directory, name));
-      return await minify(text) + packageList(text);
-    };
-    const chunks = names.filter((name) => name !== own)
-      .map(async (name): Promise<[string, string]> => [name, await read(name)]);
-    return { main: await read(own), chunks: await Promise.all(chunks) };
+      files.set(name, await minify(text.replace(WRAPPER, "$1module")) + packageList(text));
+    }
+    return renameChunks(files, own);
   } finally {
     await stop();
     await Deno.remove(directory, { recursive: true });
   }
+}
+
+/**
+ * The bundler wraps some modules in a function that has their path as its name. The paths of npm
+ * packages depend on the places of the sources and of Deno's cache.
+ */
+const WRAPPER = /(\b__(?:commonJS|esm)\(\{\s*(?:async )?)"[^"\n]*"/g;
+
+/** The hashes in the bundler's names depend on those paths, too. Ours only depend on the code. */
+function renameChunks(
+  files: ReadonlyMap<string, string>,
+  main: string,
+): { main: string; chunks: [string, string][] } {
+  const chunks = [...files.keys()].filter((name) => name !== main);
+  const replace = (file: string, by: (chunk: string) => string) =>
+    chunks.reduce((text, chunk) => text.replaceAll(chunk, by(chunk)), files.get(file)!);
+  // All programs of a node share a directory, so the hash also covers the main file.
+  const hash = (chunk: string) => sha256([main, chunk].map((one) => replace(one, () => "")).join());
+  const names = new Map(
+    chunks.map((chunk) => [chunk, chunk.replace(/\w+\.js$/, `${hash(chunk).slice(0, 8)}.js`)]),
+  );
+  const renamed = (file: string) => replace(file, (chunk) => names.get(chunk)!);
+  return {
+    main: renamed(main),
+    chunks: chunks.map((chunk): [string, string] => [names.get(chunk)!, renamed(chunk)]).sort(),
+  };
 }
 
 /**

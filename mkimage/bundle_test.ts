@@ -1,6 +1,8 @@
 import assert from "node:assert/strict";
-import { bundle, WORKERS } from "./bundle.ts";
+import { bundle, bundled, WORKERS } from "./bundle.ts";
+import { Tree } from "./files.ts";
 import { Scratch } from "./testing.ts";
+import { run } from "./tools.ts";
 
 const SOURCE = `
 const calls: string[] = [];
@@ -40,4 +42,26 @@ Deno.test("WORKERS has the module of every worker thread of the node program", a
   ]);
   assert.ok(modules.length > 0);
   assert.deepEqual(WORKERS, Object.fromEntries(modules));
+});
+
+Deno.test("bundled() gives the same files for sources in another directory", async () => {
+  await using scratch = await Scratch.make();
+  const sources = {
+    "main.ts": 'import "./shared.cjs"; await import("./late.ts");',
+    "late.ts": 'import shared from "./shared.cjs"; console.log(shared.text);',
+    "shared.cjs": 'module.exports = { text: "loaded" }; globalThis.used = true;',
+  };
+  const results = [];
+  for (const place of ["first", "in/second"]) {
+    const tree = new Tree(`${scratch.path}/${place}`);
+    for (const [name, text] of Object.entries(sources)) await tree.write(`/${name}`, text);
+    results.push(await bundled(tree.host("/main.ts"), ["--code-splitting"]));
+  }
+  assert.deepEqual(results[0], results[1]);
+  const { main, chunks } = results[0]!;
+  assert.equal(chunks.length, 2);
+  const output = new Tree(`${scratch.path}/output`);
+  for (const [name, text] of [["main.js", main], ...chunks]) await output.write(`/${name}`, text!);
+  const args = ["run", "-A", "--no-config", output.host("/main.js")];
+  assert.equal(await run(Deno.execPath(), args), "loaded\n");
 });
