@@ -83,7 +83,7 @@ export async function installEmulator(arch: Arch, say: (line: string) => void): 
       lock: "qemu",
       isPresent: isUnpacked,
       async unpack(work) {
-        say(`unpacking QEMU 10.0.2, which emulates ${arch.name} faster than the QEMU of this host`);
+        say(`unpacking QEMU 10.0.2 for ${arch.name}, because the QEMU of this host is old`);
         await unpackEmulator(arch, work);
       },
     });

@@ -13,7 +13,7 @@ export interface Firmware {
 interface Hardware {
   /** QEMU's options of the machine. */
   readonly machine: Readonly<Record<string, string>>;
-  /** The CPU model that is emulated fastest. */
+  /** A CPU model that is fast in emulation. */
   readonly emulatedCpu: string;
   /** The kernel argument that shows the first lines before the console's driver has started. */
   readonly earlyConsole: string;
