@@ -1,6 +1,5 @@
-/** A newer QEMU for hosts whose own one emulates slowly. */
+/** A newer QEMU for amd64, if that of the host emulates slowly. For arm64 it is not faster. */
 import { join } from "node:path";
-import type { Arch, ArchName } from "$lib/arch/mod.ts";
 import { writeAtomically } from "$lib/host_cache/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { type Archive, downloadSnapshot, fetchLocked } from "./archives.ts";
@@ -11,24 +10,13 @@ import { run, unpackIntoCache } from "./tools.ts";
 /** The first QEMU that emulates the SHA instructions, which speed up unpacking images the most. */
 const FAST_QEMU = [8, 2] as const;
 
-/** The Debian packages of QEMU for the machines of each architecture. */
-export const EMULATORS: Readonly<Record<ArchName, string>> = {
-  amd64: "qemu-system-x86",
-  arm64: "qemu-system-arm",
-};
-
 const QEMU_VERSION = "1:10.0.2+ds-2+deb13u1~bpo12+1";
-/** Packages of bookworm-backports for amd64 hosts, and their files in the archive. */
+/** Packages of bookworm-backports, and their files in the archive. */
 const QEMU_PACKAGES: Readonly<Record<string, Locked & { readonly file: string }>> = {
   "qemu-system-x86": {
     version: QEMU_VERSION,
     sha256: "4a6b1856c8b0d7df4ff8e70249e12c473ccf8d516aadb4ae14d3d938faed0c65",
     file: "q/qemu/qemu-system-x86_10.0.2+ds-2+deb13u1~bpo12+1_amd64.deb",
-  },
-  "qemu-system-arm": {
-    version: QEMU_VERSION,
-    sha256: "edebbab09db3882c48ef9c00049c7c6a2d76d195cb88d830baadd1fb705bbc66",
-    file: "q/qemu/qemu-system-arm_10.0.2+ds-2+deb13u1~bpo12+1_amd64.deb",
   },
   "qemu-system-data": {
     version: QEMU_VERSION,
@@ -59,7 +47,7 @@ const BACKPORTS: Archive = {
   },
 };
 
-/** Returns whether the QEMU that printed this for `--version` is new enough. */
+/** Returns whether the output of `qemu-system-x86_64 --version` is new enough to be used as it is. */
 export function isFastQemu(text: string): boolean {
   const [, major = "0", minor = "0"] = /version (\d+)\.(\d+)/.exec(text) ?? [];
   return Number(major) > FAST_QEMU[0] ||
@@ -67,24 +55,23 @@ export function isFastQemu(text: string): boolean {
 }
 
 /**
- * Unpacks the newer QEMU for machines of `arch` into the cache if the host's is old. `hostPath`
- * returns a PATH with it. Continues with the host's QEMU when this fails, which only takes longer.
+ * Unpacks the newer QEMU into the cache if the host's is old. `hostPath` returns a PATH with it. Continues with
+ * the host's QEMU when this fails, because that only takes longer.
  */
-export async function installEmulator(arch: Arch, say: (line: string) => void): Promise<void> {
+export async function installEmulator(say: (line: string) => void): Promise<void> {
   if (Deno.build.os !== "linux" || Deno.build.arch !== "x86_64") return;
-  const directory = join(CACHE, `qemu-10.0.2${arch.name === "amd64" ? "" : `-${arch.name}`}`);
+  const directory = join(CACHE, "qemu-10.0.2");
   const isUnpacked = () => Deno.stat(directory).then(() => true, () => false);
   if (await isUnpacked()) return;
-  const version = await run(`qemu-system-${arch.machine}`, ["--version"]).catch(() => "");
-  if (isFastQemu(version)) return;
+  if (isFastQemu(await run("qemu-system-x86_64", ["--version"]).catch(() => ""))) return;
   try {
     await unpackIntoCache({
       directory,
       lock: "qemu",
       isPresent: isUnpacked,
       async unpack(work) {
-        say(`unpacking QEMU 10.0.2 for ${arch.name}, because the QEMU of this host is old`);
-        await unpackEmulator(arch, work);
+        say("unpacking QEMU 10.0.2, which emulates faster than the QEMU of this host");
+        await unpackEmulator(work);
       },
     });
   } catch (error) {
@@ -92,17 +79,16 @@ export async function installEmulator(arch: Arch, say: (line: string) => void): 
   }
 }
 
-async function unpackEmulator(arch: Arch, directory: string): Promise<void> {
-  for (const name of [EMULATORS[arch.name], "qemu-system-data", "seabios"]) {
-    const locked = QEMU_PACKAGES[name]!;
+async function unpackEmulator(directory: string): Promise<void> {
+  for (const [name, locked] of Object.entries(QEMU_PACKAGES)) {
     await run("dpkg-deb", ["-x", await fetchLocked(BACKPORTS, name, locked, CACHE), directory]);
   }
-  const program = join(directory, "bin", `qemu-system-${arch.machine}`);
+  const program = join(directory, "bin", "qemu-system-x86_64");
   await Deno.mkdir(join(directory, "bin"));
   // The program looks for firmware in the directories of the package. Network cards use the host's.
   const script = `#!/bin/sh
 root=$(dirname "$(dirname "$0")")/usr
-exec "$root/bin/qemu-system-${arch.machine}" -L "$root/share/qemu" -L "$root/share/seabios" \\
+exec "$root/bin/qemu-system-x86_64" -L "$root/share/qemu" -L "$root/share/seabios" \\
   -L /usr/share/qemu -L /usr/lib/ipxe/qemu "$@"
 `;
   await writeAtomically(program, script, 0o755);

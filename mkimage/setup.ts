@@ -11,7 +11,7 @@
 import { join } from "node:path";
 import { ARCHS, HOST_ARCH } from "$lib/arch/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { EMULATORS, installEmulator } from "./emulator.ts";
+import { installEmulator } from "./emulator.ts";
 import { hashFile } from "./files.ts";
 import { CACHE } from "./paths.ts";
 import {
@@ -35,7 +35,11 @@ interface Requirement {
 const LIBRARIES = `/usr/lib/${HOST_ARCH.triplet}`;
 const OTHER_ARCH = HOST_ARCH === ARCHS.amd64 ? ARCHS.arm64 : ARCHS.amd64;
 
-/** UEFI for the virtual machines of each architecture. */
+/** QEMU and UEFI for the virtual machines of each architecture. */
+const QEMU = {
+  amd64: { probe: "qemu-system-x86_64", package: "qemu-system-x86" },
+  arm64: { probe: "qemu-system-aarch64", package: "qemu-system-arm" },
+} as const;
 const UEFI = {
   amd64: { probe: "/usr/share/OVMF/OVMF_CODE_4M.fd", package: "ovmf" },
   arm64: { probe: "/usr/share/AAVMF/AAVMF_CODE.fd", package: "qemu-efi-aarch64" },
@@ -45,7 +49,7 @@ const UEFI = {
 const CARD_ROM = { probe: "/usr/lib/ipxe/qemu/efi-virtio.rom", package: "ipxe-qemu" } as const;
 
 const MACHINE: readonly Requirement[] = [
-  { probe: `qemu-system-${HOST_ARCH.machine}`, package: EMULATORS[HOST_ARCH.name] },
+  QEMU[HOST_ARCH.name],
   // The package of QEMU for amd64 depends on it.
   ...HOST_ARCH === ARCHS.arm64 ? [CARD_ROM] : [],
   // These are needed to save and resume machines.
@@ -127,7 +131,7 @@ const CROSS: readonly Requirement[] = [
 ];
 
 const ARM64_TESTS: readonly Requirement[] = [
-  { probe: "qemu-system-aarch64", package: EMULATORS.arm64 },
+  QEMU.arm64,
   UEFI.arm64,
   CARD_ROM,
   { probe: "/usr/lib/u-boot/qemu_arm64/u-boot.bin", package: "u-boot-qemu" },
@@ -184,8 +188,7 @@ export async function setUp(
   await installPackages(needed, say);
   if (needsGo) await installGo(say);
   const emulates = purposes.some((purpose) => ["machine", "cluster", "tests"].includes(purpose));
-  if (emulates) await installEmulator(HOST_ARCH, say);
-  if (purposes.includes("arm64-tests")) await installEmulator(ARCHS.arm64, say);
+  if (emulates) await installEmulator(say);
 }
 
 /** Installs the missing packages. @throws {Error} with the command to run, if that needs root */
