@@ -42,7 +42,7 @@ let machine: Arm64Machine;
 
 Deno.test.afterAll(() => all.disposeAsync());
 
-/** Serves the installers and the container images. Returns the patch that names their registries. */
+/** Serves the installers and the container images. Returns the patch for their registries. */
 async function serveRegistries(): Promise<object[]> {
   // Not the registry of local clusters, which has the images for this host under the same names.
   const data = join(directory, "registry");

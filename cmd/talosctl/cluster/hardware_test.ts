@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { findFirmware } from "./hardware.ts";
 
-Deno.test("findFirmware() returns the first complete pair of files, or names the package", async () => {
+Deno.test("findFirmware() returns the first complete pair, or names the package", async () => {
   const directory = await Deno.makeTempDir({ prefix: "firmware-test-" });
   try {
     const place = (name: string) => ({

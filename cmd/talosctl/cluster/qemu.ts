@@ -11,13 +11,13 @@ import { type Firmware, HARDWARE } from "./hardware.ts";
 export type Accelerator = "kvm" | "hvf" | "tcg";
 
 /**
- * `pti=auto` on amd64 and `kpti=0` on arm64 disable page table isolation, which the emulated CPUs do
- * not need, and which would make system calls ten times slower.
- * `tsc=nowatchdog` keeps the TSC as the clock: on a busy host, the kernel would consider it
- * unstable and use the HPET, which is a slow emulated device. `highres=off` limits timers to 250 Hz: Go programs
- * sleep for 20 µs thousands of times per second, and each context switch is expensive. Kubernetes starts in
- * 150 instead of 210 seconds with it. Without `init_on_free=0`, the flavor `hardened` would first
- * clear all memory, which takes seconds.
+ * `pti=auto` on amd64 and `kpti=0` on arm64 disable page table isolation, which the emulated CPUs
+ * do not need, and which makes system calls many times slower. `tsc=nowatchdog` keeps the TSC as
+ * the clock: on a busy host, the kernel would consider it unstable and use the HPET, which is a
+ * slow emulated device. `highres=off` limits timers to 250 Hz: Go programs sleep for 20 µs
+ * thousands of times per second, and each context switch is expensive. Kubernetes starts in 150
+ * instead of 210 seconds with it. Without `init_on_free=0`, the flavor `hardened` would first clear
+ * all memory, which takes seconds.
  */
 export const EMULATED_ARGUMENTS: readonly string[] = [
   "init_on_free=0",
@@ -59,7 +59,7 @@ export interface QemuSpec {
   /** Directory of the node's files: disk, console log, sockets. */
   readonly directory: string;
   readonly boot: QemuBoot;
-  /** UEFI firmware, whose variables are copied to the node's directory. Default: a BIOS, or none on arm64. */
+  /** UEFI, whose variables are copied to the node's directory. Default: a BIOS, if on amd64. */
   readonly firmware?: Firmware;
   /** Disk image that the system disk starts as a copy of. Default: it is blank. */
   readonly diskTemplate?: string;
