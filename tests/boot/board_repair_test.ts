@@ -20,7 +20,7 @@ declareTest("U-Boot with a disk for UEFI refuses upgrades until the ISO converts
   await using machine = await startDiskNode(scratch.path, {
     image,
     firmware: { rom: U_BOOT },
-    args: ["-device", "qemu-xhci", "-blockdev", `file,node-name=iso,read-only=on,filename=${iso}`],
+    args: ["-device", "usb-ehci", "-blockdev", `file,node-name=iso,read-only=on,filename=${iso}`],
     sizeBytes: 2 * 2 ** 30,
     kernelArguments: [],
   });
@@ -30,10 +30,11 @@ declareTest("U-Boot with a disk for UEFI refuses upgrades until the ISO converts
   await node.ready(EVENT_MS);
   assert.match((await user.run(upgrade)).stderr, /Cannot upgrade: this disk was made for UEFI/);
 
-  // U-Boot tries USB first.
+  // U-Boot tries USB first. This build has no driver for xHCI.
   await node.vm.monitor("device_add", { driver: "usb-storage", id: "stick", drive: "iso" });
   let from = await machine.consoleOffset();
   await user.print(["reboot"]);
+  await node.vm.until(/Scanning usb 0:/, EVENT_MS, from);
   await node.vm.until(BOOTED, BOOT_MS, from);
   await node.ready(EVENT_MS);
   await node.vm.monitor("device_del", { id: "stick" });
