@@ -75,7 +75,7 @@ if (Deno.env.get("TEST_SIZE") === "long") {
       const talosctl = join(files, `talosctl-linux-${HOST_ARCH.name}`);
       await run(talosctl, ["gen", "config", "demo", "https://10.0.0.5:6443"], options);
       const config = await Deno.readTextFile(join(work, "controlplane.yaml"));
-      assert.ok(config.includes(`image: ${prefix}/installer:${TAG}\n`));
+      assert.ok(config.includes(`image: ${prefix}/installer:${TAG} `));
       assert.ok(config.includes(`image: ${prefix}/kubelet:v`));
       assert.ok((await read("controller-manager.yaml")).includes(`default: ${prefix}/installer\n`));
     });
