@@ -4,9 +4,8 @@ import { writeAtomically } from "$lib/host_cache/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { findCompiler } from "./compiler.ts";
 import { buildImage, type ImageOptions, type PartSize } from "./image.ts";
-import { ROOT } from "./paths.ts";
+import { IMAGE_NAMES, ROOT } from "./paths.ts";
 import { hostPath, run } from "./tools.ts";
-import { IMAGE_NAMES } from "./verify.ts";
 
 /** The root filesystem stays in the memory of a node. */
 export const ROOTFS_LIMIT_BYTES = 80e6;

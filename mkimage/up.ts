@@ -33,7 +33,7 @@ import {
 } from "./local_cluster.ts";
 import { readLock } from "./lock.ts";
 import { clusterRecipes } from "./oci/recipes.ts";
-import { CACHE, DIST, ROOT } from "./paths.ts";
+import { CACHE, DIST, IMAGE_NAMES, ROOT } from "./paths.ts";
 import {
   type ClusterImages,
   compilingMinutes,
@@ -48,7 +48,6 @@ import { asHostSees, type OtherRegistries, registryPatch } from "./registry/serv
 import { type Purpose, setUp } from "./setup.ts";
 import { buildOnce, builtExtensions, newestSource, oldestOf, SOURCES } from "./stale.ts";
 import { Steps } from "./steps.ts";
-import { IMAGE_NAMES } from "./verify.ts";
 
 const IMAGE = [IMAGE_NAMES.vmlinuz, IMAGE_NAMES.initramfs].map((name) => join(DIST, name));
 const IMAGE_FLAGS = ["--vmlinuz-path", IMAGE[0] ?? "", "--initrd-path", IMAGE[1] ?? ""];

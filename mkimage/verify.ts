@@ -16,8 +16,6 @@ import { IMAGE_NAMES, imageNames } from "./paths.ts";
 import { BLOCK_BYTES, verityTree } from "./verity.ts";
 import { unzstd } from "./zstd.ts";
 
-export { IMAGE_NAMES, imageNames };
-
 /**
  * Verifies an image without a network: its signature, the size and hash of each file, the dm-verity
  * hash tree, and the files in the initramfs. Calls `say` with each check that passes.

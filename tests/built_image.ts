@@ -1,7 +1,7 @@
 /** Updates the image in dist/ before the suites that test it. */
 import { join } from "node:path";
 import { messageOf } from "$lib/text/mod.ts";
-import { DIST, ROOT } from "../mkimage/paths.ts";
+import { DIST, IMAGE_NAMES, ROOT } from "../mkimage/paths.ts";
 import {
   builtExtensions,
   hasFastCompression,
@@ -10,7 +10,6 @@ import {
   SOURCES,
 } from "../mkimage/stale.ts";
 import { requireBuildHost, requireTools } from "../mkimage/tools.ts";
-import { IMAGE_NAMES } from "../mkimage/verify.ts";
 
 /** Files that image tests read. */
 const PARTS = [IMAGE_NAMES.vmlinuz, IMAGE_NAMES.initramfs, "rootfs.sqsh", "manifest.json"]

@@ -24,7 +24,7 @@ import { bootloaderName, INSTALLER } from "$lib/image/mod.ts";
 import { sha256, walkTree } from "../files.ts";
 import type { PartSize } from "../image.ts";
 import { run } from "../tools.ts";
-import { imageNames } from "../verify.ts";
+import { imageNames } from "../paths.ts";
 import {
   type AssetOptions,
   bootArguments,

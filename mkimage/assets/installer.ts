@@ -6,10 +6,10 @@ import { bundle } from "../bundle.ts";
 import { removeIfExists, sha256, Tree } from "../files.ts";
 import type { ImageManifest } from "../image.ts";
 import { publicKeyOf, signWith } from "../keys.ts";
-import { ROOT } from "../paths.ts";
+import { IMAGE_NAMES, ROOT } from "../paths.ts";
 import type { BuiltImage } from "../oci/build.ts";
 import { ociImage, OciLayout, tarLayer } from "../oci/image.ts";
-import { IMAGE_NAMES, verifyImage } from "../verify.ts";
+import { verifyImage } from "../verify.ts";
 import { type AssetOptions, bootArguments, readRelease, type Release } from "./release.ts";
 
 /** Options for building an installer. */

@@ -9,7 +9,7 @@ import type { ImageManifest, PartSize } from "../image.ts";
 import { fetchDebian, finder } from "../archives.ts";
 import { readLock } from "../lock.ts";
 import { BOOT_PACKAGES } from "../packages.ts";
-import { IMAGE_NAMES, imageNames } from "../verify.ts";
+import { IMAGE_NAMES, imageNames } from "../paths.ts";
 import { type SecureBootKey, signProgram } from "./authenticode.ts";
 import { type BoardFiles, readBoardFiles } from "./boards.ts";
 import { type GrubImages, readGrub } from "./grub.ts";

@@ -6,9 +6,9 @@ import { bundleNode, sourceEpoch } from "../bundle.ts";
 import { buildImage } from "../image.ts";
 import { publicKeyOf } from "../keys.ts";
 import { readLock } from "../lock.ts";
-import { CACHE, ROOT } from "../paths.ts";
+import { CACHE, imageNames, ROOT } from "../paths.ts";
 import { run } from "../tools.ts";
-import { imageNames, verifyImage } from "../verify.ts";
+import { verifyImage } from "../verify.ts";
 import type { ReleaseBuild } from "./build.ts";
 import { diskAssets } from "./plan.ts";
 

@@ -4,7 +4,7 @@ import { installerDirectory, verifyManifest } from "$lib/image/mod.ts";
 import { hashFile } from "../files.ts";
 import type { BuiltImage } from "../oci/build.ts";
 import { run } from "../tools.ts";
-import { IMAGE_NAMES } from "../verify.ts";
+import { IMAGE_NAMES } from "../paths.ts";
 import { verifyChecksums } from "./checksums.ts";
 
 /** Checks the files in `directory` with a trusted key (PEM), and says what it has not checked. */
