@@ -98,7 +98,10 @@ async function release(args: string[]): Promise<void> {
     await fillRegistry(client, kubelets, say);
     for (const { name } of [...built, ...kubelets]) print(`Pushed ${name}`);
     if (!client.endpoint.startsWith("http:")) return;
-    const mirror = `${new URL(client.endpoint).host}=${client.endpoint}`;
+    const { host, hostname, port } = new URL(client.endpoint);
+    const isLoopback = /^(localhost|127\.[\d.]+|\[::1\])$/.test(hostname);
+    const url = isLoopback ? `http://ADDRESS_OF_THIS_HOST:${port || 80}` : client.endpoint;
+    const mirror = `${host}=${url}`;
     print(`The registry has no TLS, so add to "talosctl gen config": --registry-mirror ${mirror}`);
   } finally {
     await removeIfExists(build.output);

@@ -234,7 +234,8 @@ async function verifySignature(
     if (!(cause instanceof ManifestError)) throw cause;
     throw new Error(
       `its release is not trusted: ${cause.message}; this machine accepts releases ` +
-        `signed with the key of ${await fingerprint(key)}`,
+        `signed with the key of ${await fingerprint(key)}; use such an installer, or replace the ` +
+        "key with one that was made with --previous-key",
       { cause },
     );
   }

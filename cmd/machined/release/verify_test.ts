@@ -143,7 +143,7 @@ const REFUSALS: readonly {
       await image.write("amd64/manifest.json", text.replace("v2", "v3"));
     },
     message:
-      /^its release is not trusted: .*; this machine accepts releases .* SHA-256 [0-9a-f]{64}$/,
+      /^its release is not trusted: .*; this machine accepts releases .* SHA-256 [0-9a-f]{64}; use /,
   },
   {
     name: "a boot program with one changed byte",
@@ -239,7 +239,7 @@ Deno.test("verifyRelease() refuses a release signed with another key, and names 
     image.verify(other.key),
     new RegExp(
       "signature does not match this image's signing key; this machine accepts releases " +
-        `signed with the key of SHA-256 ${hash}$`,
+        `signed with the key of SHA-256 ${hash}; use such an installer, .* --previous-key$`,
     ),
   );
 });
