@@ -2,11 +2,11 @@
 import { Buffer } from "node:buffer";
 import { basename, join } from "node:path";
 import { GRUB_FILES, scriptWords, SERIAL_OUTPUT } from "$lib/bootloader/grub_files.ts";
-import { bootloaderPath, kernelSectors } from "$lib/bootloader/mod.ts";
+import { bootloaderPath, ESP_FILES, kernelSectors, LOADER_SETTINGS } from "$lib/bootloader/mod.ts";
 import { Tree } from "../files.ts";
 import type { PartSize } from "../image.ts";
 import { run } from "../tools.ts";
-import { diskSizes, makeFat } from "./disk.ts";
+import { diskSizes, type FatFiles, makeFat } from "./disk.ts";
 import {
   type AssetOptions,
   bootArguments,
@@ -34,7 +34,7 @@ export async function buildIso(options: AssetOptions): Promise<PartSize[]> {
 /** Writes the ISO image of a release that starts with these kernel arguments. */
 export async function writeIso(
   output: string,
-  release: Pick<Release, "arch" | "manifest" | "program" | "grub">,
+  release: Pick<Release, "manifest" | "program" | "grub"> & Loader,
   kernelArguments: readonly string[],
 ): Promise<void> {
   const work = await Deno.makeTempDir({ prefix: "mkimage-iso-" });
@@ -47,7 +47,7 @@ export async function writeIso(
     // 2 MiB are enough for the metadata of the file system.
     const sizeBytes = Math.ceil(program.length / MIB) * MIB + 2 * MIB;
     await Deno.truncate(esp, sizeBytes);
-    await makeFat(esp, [[bootloaderPath(release.arch), program]], {
+    await makeFat(esp, espFiles(release, program), {
       ...{ offsetBytes: 0, sizeBytes, label: LABEL, bits: sizeBytes < 16 * MIB ? 12 : 16 },
       epochSeconds,
     });
@@ -73,6 +73,19 @@ export async function writeIso(
   } finally {
     await Deno.remove(work, { recursive: true });
   }
+}
+
+type Loader = Pick<Release, "arch" | "bootloader" | "bootloaderLicence">;
+
+/** U-Boot has no room for a first program of this size, so on arm64 systemd-boot loads it. */
+function espFiles({ arch, bootloader, bootloaderLicence }: Loader, program: Uint8Array): FatFiles {
+  if (arch.name !== "arm64") return [[bootloaderPath(arch), program]];
+  return [
+    [bootloaderPath(arch), bootloader],
+    ["/licences/systemd-boot-efi.txt", bootloaderLicence],
+    [ESP_FILES.settings, new TextEncoder().encode(LOADER_SETTINGS)],
+    ["/EFI/Linux/talos.efi", program],
+  ];
 }
 
 /** Returns the script of GRUB. The only file of a new file system is in one piece. */

@@ -294,7 +294,14 @@ testUnless(
     const manifest = { built: "2026-01-01T00:00:00Z" } as ImageManifest;
     await writeIso(
       iso,
-      { arch: ARCHS.amd64, manifest, grub: await grub(), program: () => tinyProgram("v1") },
+      {
+        arch: ARCHS.amd64,
+        bootloader: new Uint8Array(),
+        bootloaderLicence: new Uint8Array(),
+        manifest,
+        grub: await grub(),
+        program: () => tinyProgram("v1"),
+      },
       OPTIONS,
     );
     for (const [drive, device] of [[",media=cdrom", "ide-cd"], ["", "virtio-blk-pci"]]) {
