@@ -71,7 +71,7 @@ Deno.test("mirror() and installer() refuse a registry without a scheme before th
   const message = /^Cannot push to "10.0.0.2:5000": write a URL such as/;
   const to = ["--to", "10.0.0.2:5000"];
   // The image and the directory do not exist, so a missing URL check cannot start a long build.
-  await assert.rejects(mirror(LOCK, ["no-such-image", ...to]), { message });
+  await assert.rejects(mirror(["no-such-image", ...to]), { message });
   await assert.rejects(installer(["/no-such-directory", ...to]), { message });
 });
 
