@@ -19,6 +19,8 @@ export interface Arch {
   readonly name: ArchName;
   /** The name in `uname -m`, Deno and QEMU. */
   readonly machine: "x86_64" | "aarch64";
+  /** The field `e_machine` in the header of its programs (elf(5)). */
+  readonly elfMachine: number;
   /** Debian's name for directories of libraries, and the prefix of cross compilers. */
   readonly triplet: string;
   /** Path of the dynamic linker, as programs have it in their header. */
@@ -34,6 +36,7 @@ export const ARCHS: Readonly<Record<ArchName, Arch>> = {
   amd64: {
     name: "amd64",
     machine: "x86_64",
+    elfMachine: 62,
     triplet: "x86_64-linux-gnu",
     loader: "/lib64/ld-linux-x86-64.so.2",
     efiSuffix: "x64",
@@ -42,6 +45,7 @@ export const ARCHS: Readonly<Record<ArchName, Arch>> = {
   arm64: {
     name: "arm64",
     machine: "aarch64",
+    elfMachine: 183,
     triplet: "aarch64-linux-gnu",
     loader: "/lib/ld-linux-aarch64.so.1",
     efiSuffix: "aa64",

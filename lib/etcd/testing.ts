@@ -4,6 +4,7 @@
  *
  * @module
  */
+import { HOST_ARCH } from "$lib/arch/mod.ts";
 import { cacheDirectory } from "$lib/host_cache/mod.ts";
 import { createCa, issueServerLeaf, type PemPair, sans } from "$lib/pki/mod.ts";
 import { checkHealth, EtcdClient, EtcdError } from "./client.ts";
@@ -13,7 +14,7 @@ import { addMember, promoteMember } from "./members.ts";
 export function componentProgram(name: string): string | undefined {
   const built = builtComponents().map((directory) => `${directory}/${BUILT_AS[name] ?? name}`);
   const onPath = (Deno.env.get("PATH") ?? "").split(":").map((directory) => `${directory}/${name}`);
-  return [...built, ...onPath].find(isFile);
+  return built.find(isForHost) ?? onPath.find(isFile);
 }
 
 /** Declares a test that needs external programs. */
@@ -44,6 +45,15 @@ function builtComponents(): string[] {
   } catch {
     return [];
   }
+}
+
+/** The cache also has programs for other architectures. Byte 18 of an ELF file names the architecture. */
+function isForHost(path: string): boolean {
+  if (!isFile(path)) return false;
+  using file = Deno.openSync(path);
+  const header = new Uint8Array(20);
+  file.readSync(header);
+  return header[18] === HOST_ARCH.elfMachine;
 }
 
 function isFile(path: string): boolean {

@@ -54,14 +54,13 @@ Deno.test("buildComponents() caches a program for each architecture (needs a cro
   ignore: !compiler || !await isOnPath(compilerFor(OTHER)),
 }, async () => {
   await using scratch = await Scratch.make();
-  // The values of e_machine in an ELF header.
-  for (const [arch, machine] of [[ARCHS.amd64, 62], [ARCHS.arm64, 183]] as const) {
+  for (const arch of Object.values(ARCHS)) {
     const [built] = await buildComponents(
       chooseComponents(["pause"]),
       scratch.path,
       () => {},
       arch,
     );
-    assert.equal((await Deno.readFile(built!.programs[0]!.path))[18], machine);
+    assert.equal((await Deno.readFile(built!.programs[0]!.path))[18], arch.elfMachine);
   }
 });
