@@ -21,6 +21,7 @@ const EXCEPTIONS: Readonly<Record<string, string>> = {
     `amd at803x bcm87xx cicada cortina davicom dp83640 dp83822 dp83848 dp83867 dp83tc811 dp83td510
     et1011c icplus lxt microchip microchip_t1 mscc national qsemi rockchip sfp ste10Xp teranetics
     uPD60620 vitesse`,
+  "for servers with arm64; Debian also builds them for amd64": "gpio_keys xhci_plat_hcd",
   "a large interface for unprivileged programs": "kvm_amd kvm_intel",
   "built in, they would take /dev/watchdog from the chipset": "ipmi_watchdog softdog",
 };
