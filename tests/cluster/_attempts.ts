@@ -15,9 +15,12 @@ const errno = new Int32Array(Deno.UnsafePointerView.getArrayBuffer(libc.__errno_
 const text = (value: string) => new TextEncoder().encode(`${value}\0`);
 const outcomes: Record<string, string> = {};
 
-function call(name: string, result: number | bigint): void {
-  const code = errno[0];
-  outcomes[name] = result >= 0 ? "done" : code === 1 ? "denied" : `errno ${code}`;
+/** The runtime may change errno before it is read, so a call is repeated until two errors agree. */
+function call(name: string, attempt: () => number | bigint): void {
+  const tryOnce = () => attempt() >= 0 ? 0 : errno[0];
+  let code = tryOnce();
+  for (let previous; code !== 0 && code !== previous;) [previous, code] = [code, tryOnce()];
+  outcomes[name] = code === 0 ? "done" : code === 1 ? "denied" : `errno ${code}`;
 }
 
 function file(name: string, attempt: () => void): void {
@@ -44,25 +47,25 @@ for (const name of [...SYSCTLS, "net/ipv4/ip_forward"]) {
 const timex = new Uint32Array(52);
 libc.adjtimex(timex);
 timex[0] = 0x4000;
-call("clock", libc.adjtimex(timex));
+call("clock", () => libc.adjtimex(timex));
 
 for (let at = 0; at < Deno.args.length; at += 3) {
   const [kind, major, minor] = Deno.args.slice(at, at + 3);
   const [low, high] = [BigInt(minor!) & 0xffn, BigInt(minor!) >> 8n];
   const mode = (kind === "b" ? 0o60000 : 0o20000) | 0o600;
   const device = BigInt(major!) << 8n | low | high << 20n;
-  call(`device ${kind} ${major}:${minor}`, libc.mknod(text(`/dev/made-${at}`), mode, device));
+  call(`device ${kind} ${major}:${minor}`, () => libc.mknod(text(`/dev/made-${at}`), mode, device));
 }
 for (const type of ["devtmpfs", "efivarfs", "tmpfs"]) {
-  call(`mount ${type}`, mount(type, `/tmp/${type}`));
+  call(`mount ${type}`, () => mount(type, `/tmp/${type}`));
 }
 /** MS_REMOUNT without MS_RDONLY. With MS_BIND it changes only the mount, as runc does for pods. */
-call("writable root", mount("", "/", 0x20n));
-call("writable mount", mount("", "/", 0x1020n));
+call("writable root", () => mount("", "/", 0x20n));
+call("writable mount", () => mount("", "/", 0x1020n));
 file("file in root", () => Deno.writeTextFileSync("/usr/added", ""));
 /** init_module(2) without a module. */
-const loaded = libc.syscall(175n, null, 0n, text(""));
-call("kernel module", loaded);
+const INIT_MODULE = Deno.build.arch === "aarch64" ? 105n : 175n;
+call("kernel module", () => libc.syscall(INIT_MODULE, null, 0n, text("")));
 
 for (const { name } of Deno.readDirSync("/sys/class/block")) {
   const path = `/sys/class/block/${name}/uevent`;
