@@ -30,7 +30,8 @@ import { generate, type Generated, readGenerated, writeContext } from "./generat
 import { findFirmware, qemuProgram } from "./hardware.ts";
 import type { HostPorts } from "./host_process.ts";
 import { launchHostProcess, launchUplink, requireQemu } from "./launch.ts";
-import { API_SERVER_PORT, canListen, freeLoopback } from "./network.ts";
+import { LoopbackAddresses } from "./loopback.ts";
+import { API_SERVER_PORT } from "./network.ts";
 import { configFile, Machines, type MachinesSpec, targetOf } from "./machines.ts";
 import {
   addressArgument,
@@ -45,14 +46,7 @@ import {
   planNodes,
 } from "./plan.ts";
 import { EmptyConsole, inStages, Progress, WaitError } from "./wait.ts";
-import {
-  type ClusterState,
-  findState,
-  lockCluster,
-  type NodeState,
-  reserveAddresses,
-  StateRecord,
-} from "./state.ts";
+import { type ClusterState, findState, lockCluster, type NodeState, StateRecord } from "./state.ts";
 import { SavedStart } from "./saved_start.ts";
 import { SOCKETS, SWITCH } from "./switch.ts";
 
@@ -124,11 +118,9 @@ async function createWith(
   const continued = await start?.restore();
   if (continued) return continued;
   const kernelArguments = emulated ? EMULATED_ARGUMENTS : [];
-  const record = await reserveAddresses(host, options.directory, async (reserved) => {
-    const freeAddress = (used: ReadonlySet<string>) =>
-      freeLoopback(canListen, used.union(reserved));
-    return await beginRecord(host, options, planNodes(options, network, freeAddress));
-  });
+  using addresses = await LoopbackAddresses.for(host.files, options.directory);
+  const planned = planNodes(options, network, () => addresses.reserve());
+  const record = await beginRecord(host, options, planned);
   const { nodes } = record.state;
   try {
     const services = await launchHostServices(host, record, options, nodes);

@@ -2,56 +2,65 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { denoHost } from "../host.ts";
 import { testCreateOptions } from "../testing/cluster.ts";
-import { canListen, DEFAULT_NETWORK, freeLoopback, planNetwork } from "./network.ts";
+import { LoopbackAddresses } from "./loopback.ts";
+import { canListen, DEFAULT_NETWORK, planNetwork } from "./network.ts";
 import { planNodes } from "./plan.ts";
-import { reserveAddresses, StateRecord } from "./state.ts";
+import { StateRecord } from "./state.ts";
 
-Deno.test("freeLoopback() returns the first address with all ports free", () => {
-  assert.equal(freeLoopback(() => true), "127.0.0.1");
-  const taken = new Set(["127.0.0.1:6443", "127.0.0.2:50000"]);
-  assert.equal(freeLoopback((address, port) => !taken.has(`${address}:${port}`)), "127.0.0.3");
-  assert.equal(freeLoopback(() => true, new Set(["127.0.0.1"])), "127.0.0.2");
+const ignore = Deno.build.os !== "linux";
+/** Other tests use the first addresses. */
+const from = (first: number) => (address: string) => Number(address.split(".")[3]) >= first;
+const withoutNeighbors = () => LoopbackAddresses.for(Deno, `/${crypto.randomUUID()}/test`);
+
+Deno.test("reserve() returns the first address with all ports free", { ignore }, async () => {
+  using addresses = await withoutNeighbors();
+  const taken = new Set(["127.0.0.200:6443", "127.0.0.201:50000"]);
+  assert.equal(
+    addresses.reserve((address, port) => from(200)(address) && !taken.has(`${address}:${port}`)),
+    "127.0.0.202",
+  );
 });
 
-Deno.test({
-  name: "reserveAddresses() gives clusters that are created at the same time different addresses",
-  ignore: Deno.build.os !== "linux",
-  async fn() {
-    const home = await Deno.makeTempDir({ prefix: "loopback-test-" });
-    const host = denoHost({ HOME: home }, { out: () => {}, err: () => {} });
-    const network = planNetwork(DEFAULT_NETWORK);
-    const create = async (name: string) => {
-      const options = testCreateOptions(home, "vmlinuz", { name, masters: 2 });
-      const directory = join(home, name);
-      return await reserveAddresses(host, directory, async (reserved) => {
-        const free = (used: ReadonlySet<string>) => freeLoopback(() => true, used.union(reserved));
-        const nodes = planNodes(options, network, free);
-        const { cidr, gateway, mtu } = network;
-        const state = { name, nodes, processes: [], network: { name, cidr, gateway, mtu } };
-        await StateRecord.begin(host, directory, { provisioner: "qemu", ...state });
-        return nodes.map(({ address }) => address);
-      });
-    };
-    try {
-      // None of these clusters has a running machine.
-      const addresses = (await Promise.all(["a", "b", "c"].map(create))).flat();
-      assert.equal(new Set(addresses).size, 6);
-      assert.equal((await create("a")).length, 2);
-    } finally {
-      await Deno.remove(home, { recursive: true });
-    }
-  },
+Deno.test("reserve() keeps an address from clusters in other directories until it is disposed", {
+  ignore,
+}, async () => {
+  using second = await withoutNeighbors();
+  {
+    using first = await withoutNeighbors();
+    assert.equal(first.reserve(from(210)), "127.0.0.210");
+    assert.equal(first.reserve(from(210)), "127.0.0.211");
+    assert.equal(second.reserve(from(210)), "127.0.0.212");
+  }
+  assert.equal(second.reserve(from(210)), "127.0.0.210");
 });
 
-Deno.test("freeLoopback() says in one line which port is in use and what to do", () => {
-  assert.throws(() => freeLoopback(() => false), (error: unknown) => {
-    assert.ok(error instanceof Error);
-    assert.match(
-      error.message,
-      /^Cannot create cluster: port 127\.0\.0\.1:50000 is taken.*`ss -ltnp`/,
-    );
-    assert.ok(!error.message.includes("\n"));
-    return true;
+Deno.test("reserve() leaves out the addresses of stopped clusters", { ignore }, async () => {
+  const home = await Deno.makeTempDir({ prefix: "loopback-test-" });
+  const host = denoHost({ HOME: home }, { out: () => {}, err: () => {} });
+  const network = planNetwork(DEFAULT_NETWORK);
+  const create = async (name: string) => {
+    const directory = join(home, name);
+    using addresses = await LoopbackAddresses.for(host.files, directory);
+    const options = testCreateOptions(home, "vmlinuz", { name });
+    const nodes = planNodes(options, network, () => addresses.reserve(from(220)));
+    const { cidr, gateway, mtu } = network;
+    const state = { name, nodes, processes: [], network: { name, cidr, gateway, mtu } };
+    await StateRecord.begin(host, directory, { provisioner: "qemu", ...state });
+    return nodes[0]!.address;
+  };
+  try {
+    assert.equal(await create("a"), "127.0.0.220");
+    assert.notEqual(await create("b"), "127.0.0.220");
+    assert.equal(await create("a"), "127.0.0.220");
+  } finally {
+    await Deno.remove(home, { recursive: true });
+  }
+});
+
+Deno.test("reserve() says in one line which port is in use and what to do", async () => {
+  using addresses = await withoutNeighbors();
+  assert.throws(() => addresses.reserve(() => false), {
+    message: /^Cannot create cluster: port 127\.0\.0\.1:50000 is taken.*`ss -ltnp`.*$/,
   });
 });
 

@@ -152,34 +152,6 @@ export const API_SERVER_PORT = 6443;
 /** Ports that must be free on a node's address: the Talos API and the Kubernetes API. */
 export const NODE_PORTS = [APID_PORT, API_SERVER_PORT] as const;
 
-/** Number of loopback addresses to try. Each machine of all local clusters needs one, also if it is stopped. */
-const LOOPBACK_ADDRESSES = 254;
-
-/** Returns whether no process listens on `address:port`. */
-export type PortProbe = (address: string, port: number) => boolean;
-
-/**
- * Returns the first of 127.0.0.1, 127.0.0.2 … that is not in `used` and has all ports of a node free.
- *
- * @throws {Error} if there is none
- */
-export function freeLoopback(isFree: PortProbe, used: ReadonlySet<string> = new Set()): string {
-  let taken: string | undefined;
-  for (let last = 1; last <= LOOPBACK_ADDRESSES; last++) {
-    const address = `127.0.0.${last}`;
-    if (used.has(address)) continue;
-    const port = NODE_PORTS.find((port) => !isFree(address, port));
-    if (port === undefined) return address;
-    taken ??= `${address}:${port}`;
-  }
-  throw new Error(
-    `Cannot create cluster: port ${
-      taken ?? ""
-    } is taken, and so is every other loopback address; ` +
-      "find the program with `ss -ltnp` and stop it, or destroy another local cluster",
-  );
-}
-
 /**
  * Tries to listen on the port: if this process can bind it, QEMU can, too.
  *

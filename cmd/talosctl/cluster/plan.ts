@@ -71,9 +71,8 @@ type Sizes = Pick<
 export function planNodes(
   options: Sizes,
   { firstMachine }: Pick<ClusterNetwork, "firstMachine">,
-  freeAddress: (used: ReadonlySet<string>) => string,
+  freeAddress: (index: number) => string,
 ): NodeState[] {
-  const used = new Set<string>();
   const { name, masters, workers, initNode } = options;
   const named = [
     ...numbersUpTo(masters).map((n) => ({
@@ -82,19 +81,15 @@ export function planNodes(
     })),
     ...numbersUpTo(workers).map((n) => ({ name: `${name}-worker-${n}`, type: "join" as const })),
   ];
-  return named.map((node, index) => {
-    const address = freeAddress(used);
-    used.add(address);
-    return {
-      ...node,
-      address,
-      ip: addressAfter(firstMachine, index),
-      uuid: crypto.randomUUID(),
-      cpus: options.cpus,
-      memoryBytes: options.memoryMib * 2 ** 20,
-      diskBytes: options.diskMib * 2 ** 20,
-    };
-  });
+  return named.map((node, index) => ({
+    ...node,
+    address: freeAddress(index),
+    ip: addressAfter(firstMachine, index),
+    uuid: crypto.randomUUID(),
+    cpus: options.cpus,
+    memoryBytes: options.memoryMib * 2 ** 20,
+    diskBytes: options.diskMib * 2 ** 20,
+  }));
 }
 
 function numbersUpTo(upTo: number): number[] {

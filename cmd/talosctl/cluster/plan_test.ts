@@ -15,7 +15,7 @@ import type { NodeState } from "./state.ts";
 
 const SIZES = { name: "c", cpus: 2, memoryMib: 2048, diskMib: 4096, initNode: false };
 const NETWORK = planNetwork(DEFAULT_NETWORK);
-const loopback = (used: ReadonlySet<string>) => `127.0.0.${used.size + 1}`;
+const loopback = (index: number) => `127.0.0.${index + 1}`;
 
 Deno.test("planNodes() returns control planes first and gives each machine its own addresses", () => {
   const nodes = planNodes({ ...SIZES, masters: 3, workers: 1 }, NETWORK, loopback);
@@ -63,7 +63,7 @@ Deno.test("additionalSans() has the addresses of all control planes, or only a w
   const nodes = planNodes(
     { ...SIZES, masters: 2, workers: 1 },
     NETWORK,
-    (used) => `127.0.0.${used.size + 5}`,
+    (index) => `127.0.0.${index + 5}`,
   );
   assert.deepEqual(additionalSans(nodes[1]!, nodes), ["127.0.0.1", "127.0.0.5", "127.0.0.6"]);
   assert.deepEqual(additionalSans(nodes[2]!, nodes), ["127.0.0.7"]);

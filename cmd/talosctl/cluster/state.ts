@@ -195,30 +195,6 @@ export function cacheKey(directory: string): string {
   return createHash("sha256").update(resolve(directory)).digest("hex").slice(0, 16);
 }
 
-/**
- * Calls `plan` with the loopback addresses of the other clusters next to the one in `directory`, which may be
- * stopped. Meanwhile, no other process plans a cluster, so `plan` must record the new one.
- */
-export async function reserveAddresses<T>(
-  { env, files }: Pick<Host, "env" | "files">,
-  directory: string,
-  plan: (reserved: ReadonlySet<string>) => Promise<T>,
-): Promise<T> {
-  return await exclusively(join(cacheDirectory(env), "locks", "addresses"), async () => {
-    const reserved = new Set<string>();
-    const root = dirname(resolve(directory));
-    // Only Linux has more than one loopback address by default.
-    const hasOthers = Deno.build.os === "linux" && await statIfPresent(files, root);
-    for (const { name } of hasOthers ? await Array.fromAsync(files.readDir(root)) : []) {
-      if (name === basename(directory)) continue;
-      // The state of a cluster may be damaged, or removed by another process.
-      const state = await findState(files, join(root, name)).catch(() => undefined);
-      for (const { address } of state?.nodes ?? []) reserved.add(address);
-    }
-    return await plan(reserved);
-  });
-}
-
 /** Returns the directory with the state of all clusters. */
 export function stateRoot({ home }: Session["host"]): string {
   return join(home, ".talos", "clusters");

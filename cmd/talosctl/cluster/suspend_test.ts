@@ -44,7 +44,7 @@ class CountingCluster implements AsyncDisposable {
     };
     this.directory = join(home, "clusters", "c");
     const sizes = { cpus: 1, memoryMib: 16, diskMib: 1, masters: 1, workers, initNode: false };
-    this.nodes = planNodes({ name: "c", ...sizes }, NETWORK, (used) => `127.0.0.${78 + used.size}`);
+    this.nodes = planNodes({ name: "c", ...sizes }, NETWORK, (index) => `127.0.0.${78 + index}`);
   }
 
   get node(): NodeState {

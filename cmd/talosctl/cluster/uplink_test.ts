@@ -16,7 +16,7 @@ const NODES = planNodes(
     workers: 1,
   },
   NETWORK,
-  (used) => `127.0.0.${used.size + 1}`,
+  (index) => `127.0.0.${index + 1}`,
 );
 const QEMU = "qemu-system-x86_64";
 

@@ -4,10 +4,10 @@ import type { Host } from "../../host.ts";
 import { configure, type CreatedCluster, refuseExisting, workersReachTrustd } from "../create.ts";
 import { destroyCluster } from "../destroy.ts";
 import { writeContext } from "../generate.ts";
+import { LoopbackAddresses } from "../loopback.ts";
 import { configFile } from "../machines.ts";
-import { canListen, freeLoopback } from "../network.ts";
 import { type CreateOptions, endpoints, haveSwitch, needsKubernetes, planNodes } from "../plan.ts";
-import { type NodeState, reserveAddresses, StateRecord } from "../state.ts";
+import { type NodeState, StateRecord } from "../state.ts";
 import { VOLUMES } from "./node_spec.ts";
 import { Containers } from "./processes.ts";
 import { NODE_IDS, unpackImage } from "./root_filesystem.ts";
@@ -40,7 +40,8 @@ async function prepare(host: Host, options: CreateOptions, source: string) {
   const { directory, network } = options;
   await host.files.mkdir(directory, { recursive: true, mode: 0o700 });
   await unpackImage(source, directory);
-  const record = await reserveAddresses(host, directory, (used) => begin(host, options, used));
+  using addresses = await LoopbackAddresses.for(host.files, directory);
+  const record = await begin(host, options, addresses);
   const { nodes, containers } = record.state;
   const where = endpoints(nodes, network, containers?.balancerPort);
   const { credentials } = await configure(host, options, nodes, where.inside, []);
@@ -59,12 +60,12 @@ async function prepare(host: Host, options: CreateOptions, source: string) {
 async function begin(
   host: Host,
   options: CreateOptions,
-  reserved: ReadonlySet<string>,
+  addresses: LoopbackAddresses,
 ): Promise<StateRecord> {
   const { directory, kubeconfig, name, network, until } = options;
   // Containers share the processors, the memory and the disk of the host.
   const sizes = { ...options, cpus: 0, memoryMib: 0, diskMib: 0 };
-  const nodes = planNodes(sizes, network, (used) => freeLoopback(canListen, used.union(reserved)));
+  const nodes = planNodes(sizes, network, () => addresses.reserve());
   for (const node of nodes) {
     await host.files.mkdir(join(directory, node.name), { recursive: true, mode: 0o700 });
   }
