@@ -82,7 +82,7 @@ export async function runQueue<T>(
 /** Processes that run in this order, each with its files. */
 type Chain = readonly (readonly string[])[];
 
-/** Distributes files over processes. */
+/** Distributes files over processes, in the given order. */
 export function planProcesses(
   files: readonly string[],
   { isolated = false, jobs = 1, alone = [], chains = [] }: Pick<
@@ -90,12 +90,11 @@ export function planProcesses(
     "isolated" | "jobs" | "alone" | "chains"
   >,
 ): { readonly alone: Chain[]; readonly queue: Chain[] } {
-  const sorted = files.toSorted();
   if (!isolated) {
     // Use twice as many processes as run concurrently, because some take longer than others.
     const count = jobs === 1 ? 1 : 2 * jobs;
     const shares = Array.from({ length: count }, (_, share) => [
-      sorted.filter((_, index) => index % count === share),
+      files.filter((_, index) => index % count === share),
     ]);
     return { alone: [], queue: shares.filter(([share]) => share!.length > 0) };
   }
@@ -106,7 +105,7 @@ export function planProcesses(
     alone: processes(alone).map((process) => [process]),
     queue: [
       ...chains.map(processes).filter((chain) => chain.length > 0),
-      ...sorted.filter((file) => !placed.has(file)).map((file) => [[file]]),
+      ...files.filter((file) => !placed.has(file)).map((file) => [[file]]),
     ],
   };
 }

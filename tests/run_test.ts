@@ -59,9 +59,9 @@ Deno.test("runQueue() runs one item at a time until the other process has ended"
 
 Deno.test("planProcesses() starts one process per isolated file and keeps chains together", () => {
   const suite = { isolated: true, alone: ["big"], chains: [["c", "a"], ["x"]] };
-  assert.deepEqual(planProcesses(["b", "a", "big", "c"], suite), {
+  assert.deepEqual(planProcesses(["d", "b", "a", "big", "c"], suite), {
     alone: [[["big"]]],
-    queue: [[["c"], ["a"]], [["b"]]],
+    queue: [[["c"], ["a"]], [["d"]], [["b"]]],
   });
 });
 

@@ -38,9 +38,12 @@ const OWN_TESTS = [
     .map((name) => `tests/${name}_test.ts`),
 ];
 
-/** Boot tests that run for every change. Run `deno task test --all` before a release. */
+/**
+ * Boot tests that run for every change. The longest come first, so that concurrent machines end at
+ * about the same time. Run `deno task test --all` before a release.
+ */
 const CI_BOOT_TESTS: readonly string[] = [
-  ...["kubernetes", "node", "disk", "invalid_values", "install", "fallback"],
+  ...["kubernetes", "install", "disk", "fallback", "node", "invalid_values"],
 ].map((name) => `tests/boot/${name}_test.ts`);
 
 /**
@@ -99,8 +102,9 @@ export const SUITES: readonly Suite[] = [
     jobs: 2,
     required: false,
   },
-  { name: "spec", paths: ["tests/spec"], jobs: 2, required: false, isolated: true },
-  { name: "conformance", paths: ["tests/conformance"], jobs: 2, required: false, isolated: true },
+  // The slow files of these two suites mostly wait.
+  { name: "spec", paths: ["tests/spec"], jobs: 3, required: false, isolated: true },
+  { name: "conformance", paths: ["tests/conformance"], jobs: 3, required: false, isolated: true },
   { name: "image", paths: ["tests/image"], jobs: 2, required: true, image: true },
   {
     name: "cluster",
@@ -149,5 +153,5 @@ async function testFiles(path: string): Promise<string[]> {
   const found = entries.map(({ name, isDirectory }) =>
     isDirectory || name.endsWith("_test.ts") ? testFiles(`${path}/${name}`) : []
   );
-  return (await Promise.all(found)).flat();
+  return (await Promise.all(found)).flat().toSorted();
 }
