@@ -93,7 +93,20 @@ export async function loadEarlyModules(cmdline: KernelCmdline, uefi: boolean): P
   const others = order.findIndex((file) => !/watchdog|i6300esb/.test(file));
   for (const file of order.slice(0, others)) await load(file);
   if (!armWatchdog()) await findWatchdog(load);
+  tolerateStalls();
   for (const file of order.slice(others)) if (uefi || file !== NEEDS_UEFI) await load(file);
+}
+
+/**
+ * Undoes the kernel argument that turns an RCU stall into a panic. From here on, a stall may be
+ * harmless: slow drivers, slow consoles and busy hypervisors cause them.
+ */
+function tolerateStalls(): void {
+  try {
+    Deno.writeTextFileSync("/proc/sys/kernel/panic_on_rcu_stall", "0");
+  } catch (error) {
+    log(`cannot turn off kernel.panic_on_rcu_stall: ${messageOf(error)}`);
+  }
 }
 
 /** Loads the watchdog drivers that have a device on this machine, until one of them works. */

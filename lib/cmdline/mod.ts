@@ -188,7 +188,13 @@ const INSTALLED = [
 ] as const;
 
 /** Reboot after a panic instead of hanging, and load only signed modules. */
-const FAIL_SAFE = ["panic=10", "oops=panic", "module.sig_enforce=1"] as const;
+const FAIL_SAFE = [
+  "panic=10",
+  "oops=panic",
+  // For a CPU that hangs before the watchdog runs. cmd/init then turns this off.
+  "sysctl.kernel.panic_on_rcu_stall=1",
+  "module.sig_enforce=1",
+] as const;
 
 /** Returns the kernel arguments of every installed release. */
 export function defaultArguments(options: ArgumentOptions = {}): string[] {

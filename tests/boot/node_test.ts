@@ -222,6 +222,8 @@ if (lacksModules()) {
 bootTest("the default kernel arguments take effect, also for modules", async () => {
   assert.equal(await read("/sys/module/nvme_core/parameters/io_timeout"), "4294967295\n");
   assert.equal(await read("/sys/devices/system/memory/auto_online_blocks"), "online\n");
+  assert.match(await read("/proc/cmdline"), /panic_on_rcu_stall=1/);
+  assert.equal(await read("/proc/sys/kernel/panic_on_rcu_stall"), "0\n");
 });
 
 const python = { unless: pythonMissing() };
