@@ -34,6 +34,20 @@ Deno.test("reserve() keeps an address from clusters in other directories until i
   assert.equal(second.reserve(from(210)), "127.0.0.210");
 });
 
+Deno.test("reserve() gives clusters that are created at the same time different addresses", {
+  ignore,
+}, async () => {
+  using creating = new DisposableStack();
+  const network = planNetwork(DEFAULT_NETWORK);
+  const plan = async (name: string) => {
+    const addresses = creating.use(await withoutNeighbors());
+    const options = testCreateOptions("/", "vmlinuz", { name, masters: 2 });
+    return planNodes(options, network, () => addresses.reserve(from(230)));
+  };
+  const nodes = (await Promise.all(["a", "b", "c"].map(plan))).flat();
+  assert.equal(new Set(nodes.map(({ address }) => address)).size, 6);
+});
+
 Deno.test("reserve() leaves out the addresses of stopped clusters", { ignore }, async () => {
   const home = await Deno.makeTempDir({ prefix: "loopback-test-" });
   const host = denoHost({ HOME: home }, { out: () => {}, err: () => {} });
@@ -50,7 +64,7 @@ Deno.test("reserve() leaves out the addresses of stopped clusters", { ignore }, 
   };
   try {
     assert.equal(await create("a"), "127.0.0.220");
-    assert.notEqual(await create("b"), "127.0.0.220");
+    assert.equal(await create("b"), "127.0.0.221");
     assert.equal(await create("a"), "127.0.0.220");
   } finally {
     await Deno.remove(home, { recursive: true });
