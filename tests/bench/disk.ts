@@ -18,7 +18,7 @@ import { REPOSITORY } from "../boot/installers.ts";
 import { BOOT_MS, type Node, textOf, until } from "../boot/node.ts";
 import { print } from "./_process.ts";
 
-const NEXT_TAG = "v0.2.2";
+const NEXT_TAG = "v0.3.2";
 const CALL = { timeoutMs: 10_000 };
 
 interface Cost {

@@ -11,7 +11,7 @@ import { BOOTED, startDiskNode } from "./disk_node.ts";
 import { REPOSITORY } from "./installers.ts";
 import { BOOT_MS, EVENT_MS } from "./node.ts";
 
-const TAG = "v0.2.2";
+const TAG = "v0.3.2";
 
 declareTest("U-Boot with a disk for UEFI refuses upgrades until the ISO converts it", async () => {
   await using scratch = await Scratch.make();

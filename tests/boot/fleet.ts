@@ -28,7 +28,7 @@ export const SOON_MS = 10 * 60_000;
 /** Time to upgrade one emulated node, including its reboot. */
 export const NODE_UPGRADE_MS = 45 * 60_000;
 /** Tag of a release whose kernel panics. */
-const BROKEN = "v0.2.2";
+const BROKEN = "v0.3.2";
 
 /** The cluster, and a pool with all its nodes. */
 export class Fleet implements AsyncDisposable {

@@ -23,7 +23,7 @@ import { BOOT_MS, until } from "./node.ts";
 import { serveClusterImages, type ServedImages } from "./served_images.ts";
 import { respondingPods, untilWorkloadReady, WORKLOAD } from "./workload.ts";
 
-const NEXT_TAG = "v0.2.2";
+const NEXT_TAG = "v0.3.2";
 const NEXT = `${REPOSITORY}:${NEXT_TAG}`;
 /** Host name of the machine, which is also the name of the node. */
 const NAME = "kept";

@@ -16,7 +16,7 @@ import { say } from "./served_images.ts";
 import { eventually, MASTERS, type SeveralMachines } from "./several_machines.ts";
 
 /** Tag of a release that boots: the built image under another tag. */
-const LAST_TAG = "v0.2.3";
+const LAST_TAG = "v0.3.3";
 const PAUSE_MS = 10_000;
 /**
  * Time for a leader election in etcd, for the load balancer to switch to another API server, and for a call

@@ -24,7 +24,7 @@ import { serveClusterImages, type ServedImages } from "./served_images.ts";
 import { addTag, removeTag, type TaggedNetwork, taggedNetwork } from "./tagged_network.ts";
 
 const VLAN = 7;
-const NEXT_TAG = "v0.2.2";
+const NEXT_TAG = "v0.3.2";
 const unless = await diskSkipReason();
 
 let directory: string;
