@@ -85,7 +85,7 @@ export const ACCEPTED: readonly string[] = [
   ...["ZERO_CALL_USED_REGS"],
 ];
 
-/** The same for the flavor `hardened`. docs/security.md has the reasons. */
+/** The same for the flavor `hardened`. docs/hardened.md has the reasons. */
 export const ACCEPTED_IF_HARDENED: readonly string[] = [
   "EFI_DISABLE_PCI_DMA",
   "INET_DIAG",
@@ -136,7 +136,7 @@ export function securityTable(
   ].join("\n");
 }
 
-/** The line after each table in docs/security.md. */
+/** The line after each table in docs/hardened.md. */
 const END_MARK = "<!-- end -->";
 
 /**
@@ -151,7 +151,7 @@ export async function withKernelTable(document: string, dist: string): Promise<s
   const start = document.indexOf(mark);
   const end = document.indexOf(END_MARK, start);
   if (start < 0 || end < 0) {
-    throw new Error(`Cannot update docs/security.md: it has no kernel table of ${flavor}`);
+    throw new Error(`Cannot update docs/hardened.md: it has no kernel table of ${flavor}`);
   }
   const shown = flavor === "hardened" ? ["not met", "at run time"] as const : undefined;
   const table = securityTable(kernel, compareConfig(config), shown);

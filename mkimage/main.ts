@@ -70,7 +70,7 @@ const USAGE = `Usage: deno run -A mkimage/main.ts <command>
   verify [DIR] [--key FILE]
          Verify signature, hashes and content of a built image
   security
-         Update the table of kernel options in docs/security.md for the flavor of the built image
+         Update the table of kernel options in docs/hardened.md for the flavor of the built image
 
 disk, iso, pxe and installer take --platform NAME for a cloud; disk then writes the format that it
 imports: also raw.gz, tar.gz, vhd or ova.
@@ -183,7 +183,7 @@ async function verify(args: string[]): Promise<void> {
 }
 
 async function security(): Promise<void> {
-  const path = join(ROOT, "docs", "security.md");
+  const path = join(ROOT, "docs", "hardened.md");
   await Deno.writeTextFile(path, await withKernelTable(await Deno.readTextFile(path), DIST));
 }
 

@@ -141,7 +141,7 @@ export function supportMarkdown(): string {
     ...having("accepted").map((one) => `- ${name(one)}`),
     "\n## Working\n",
     "The [reference](configuration.md) describes the fields and their limits, and",
-    "[Configure](configure.md#files-of-talos-1x) the documents. Some values are refused, such",
+    "[Coming from Talos 1.x](from-talos.md#files-of-talos-1x) the documents. Some values are refused, such",
     "as `up: false` and `vlanMode: 802.1ad`.\n",
     ...workingList(having("works")),
     "",

@@ -21,7 +21,7 @@ test("compareConfig() returns exactly the kernel options in ACCEPTED as unmet", 
   assert.deepEqual(unmet.map(({ option }) => option).sort(), [...accepted].sort());
 });
 
-test("docs/security.md contains the current table of kernel options (run mkimage security)", async () => {
-  const document = await Deno.readTextFile(join(ROOT, "docs", "security.md"));
+test("docs/hardened.md contains the current table of kernel options (run mkimage security)", async () => {
+  const document = await Deno.readTextFile(join(ROOT, "docs", "hardened.md"));
   assert.equal(document, await withKernelTable(document, DIST));
 });

@@ -107,7 +107,7 @@ for (const [settings, before] of Object.entries(BEFORE)) {
     const generated = await Deno.readTextFile(home.at("controlplane.yaml"));
     const config = applyPatch(generated, parsePatch(before));
     const examples = blocks(
-      await readPage("docs/configure.md") + await readPage("docs/network.md"),
+      await readPage("docs/network.md") + await readPage("docs/storage.md"),
       "yaml",
     );
     assert.ok(examples.length > 0);
