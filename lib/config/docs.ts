@@ -78,8 +78,8 @@ One YAML document configures a machine, operating system and Kubernetes alike. \
 writes the documents of a new cluster, \`talosctl validate\` checks one. Editors complete and check it with
 [v1alpha1.schema.json](v1alpha1.schema.json).
 
-Fields marked † are written even when they are empty. Keys that are not listed here are kept in the file and have no
-effect: they are warned about, and refused by \`validate --strict\`. Durations are written as in Go: \`10s\`, \`1h30m\`.
+Fields marked † are written even when they are empty. Keys that are not listed here are refused, except for
+[notes and harmless settings](configure.md#unknown-keys-and-documents). Durations are written as in Go: \`10s\`, \`1h30m\`.
 A machine accepts a file that breaks only rules marked *warning*.
 
 *Change* says when a new value takes effect on a running node. It also holds for the items of a list
