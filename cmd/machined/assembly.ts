@@ -35,8 +35,8 @@ import {
   TaskEventSchema,
 } from "$proto/machine/machine_pb.ts";
 import { configUrls, hideUrls, urlHider } from "./api/config_url.ts";
-import { programEnvironment } from "./config/environment.ts";
-import { Settings } from "./config/settings.ts";
+import { programEnvironment } from "./settings/environment.ts";
+import { Settings } from "./settings/setting.ts";
 import { ConfigStore, STATE_DIRECTORY } from "./config/store.ts";
 import { readInWorker } from "./config/worker.ts";
 import { nodeContainers } from "./containers/containers.ts";
@@ -79,7 +79,7 @@ import { ApiAccessController } from "./kubernetes/api_access.ts";
 import { ApiReadiness } from "./kubernetes/api_readiness.ts";
 import { hostKubernetes } from "./kubernetes/control_plane.ts";
 import { joiningCheck } from "./kubernetes/joining.ts";
-import { kubeletSysctlController } from "./kubernetes/kubelet_sysctls.ts";
+import { kubeletSysctlController } from "./kubernetes/kubelet/sysctls.ts";
 import { ownKube } from "./kubernetes/node.ts";
 import { nodeMetadataController } from "./kubernetes/node_metadata.ts";
 import { podCheck } from "./kubernetes/pod_faults.ts";
@@ -98,8 +98,8 @@ import {
 } from "./problems.ts";
 import { DaemonInputs } from "./process/daemons.ts";
 import { programLauncher } from "./process/program.ts";
-import { missingFrom } from "./release/health.ts";
-import { nodeHealth } from "./release/judge.ts";
+import { missingFrom } from "./trial/health.ts";
+import { nodeHealth } from "./trial/judge.ts";
 import { Releases, trialMs } from "./release/releases.ts";
 import { drainStep } from "./sequences/drain.ts";
 import { controlPlaneServices, nodeServices } from "./services.ts";

@@ -2,7 +2,7 @@
 import type { Catalog, NetworkStatus, ProblemChecks } from "$lib/resources/mod.ts";
 import type { ControllerEngine, State } from "$lib/cosi/mod.ts";
 import type { EventRing, Latest, LogStore, ServiceManager } from "$lib/service/mod.ts";
-import type { Settings } from "./config/settings.ts";
+import type { Settings } from "./settings/setting.ts";
 import type { ConfigStore } from "./config/store.ts";
 import type { Containers } from "./containers/containers.ts";
 import type { BootLogs } from "./disk/boot_logs.ts";

@@ -24,7 +24,7 @@ import { MachineService } from "$proto/machine/machine_pb.ts";
 import { temporaryDirectory } from "./api/testing.ts";
 import type { ServiceRole } from "./process/rights.ts";
 import { type RunningConfig } from "./config/store.ts";
-import { timeSetting } from "./config/time.ts";
+import { timeSetting } from "./settings/time.ts";
 import {
   apidService,
   caProblem,

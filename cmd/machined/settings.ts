@@ -1,15 +1,15 @@
 /** The settings of a node. The controllers in controllers.ts apply those of Kubernetes. */
-import { environmentSetting } from "./config/environment.ts";
-import { filesSetting } from "./config/files.ts";
-import { firewallSetting } from "./config/firewall.ts";
-import { modulesSetting } from "./config/kernel_modules.ts";
-import { networkSetting } from "./config/network.ts";
-import { restartsSetting } from "./config/restarts.ts";
-import type { Setting } from "./config/settings.ts";
-import { StableName } from "./config/stable_name.ts";
+import { environmentSetting } from "./settings/environment.ts";
+import { filesSetting } from "./settings/files.ts";
+import { firewallSetting } from "./settings/firewall.ts";
+import { modulesSetting } from "./settings/kernel_modules.ts";
+import { networkSetting } from "./settings/network.ts";
+import { restartsSetting } from "./settings/restarts.ts";
+import type { Setting } from "./settings/setting.ts";
+import { StableName } from "./settings/stable_name.ts";
 import { STATE_DIRECTORY } from "./config/store.ts";
-import { sysctlsSetting } from "./config/sysctls.ts";
-import { timeSetting } from "./config/time.ts";
+import { sysctlsSetting } from "./settings/sysctls.ts";
+import { timeSetting } from "./settings/time.ts";
 import { registriesSetting } from "./containers/registries.ts";
 import { nodeDisks } from "./disk/disks.ts";
 import { volumesSetting } from "./disk/volumes_setting.ts";

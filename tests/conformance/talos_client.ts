@@ -33,7 +33,7 @@ import { ownBootId } from "../../cmd/machined/api/platform.ts";
 import { machineStatus } from "../../cmd/machined/api/sources.ts";
 import { stateService } from "../../cmd/machined/api/state.ts";
 import { hostStorage } from "../../cmd/machined/api/storage.ts";
-import { ConfigChanges } from "../../cmd/machined/config/changes.ts";
+import { ConfigChanges } from "../../cmd/machined/trial/changes.ts";
 import { ConfigStore, SavedConfig } from "../../cmd/machined/config/store.ts";
 import { PowerRequests } from "../../cmd/machined/init/power.ts";
 import { Sequencer } from "../../cmd/machined/init/sequencer.ts";

@@ -25,10 +25,11 @@ const LIB_ORDER = ["cosi", "resources", "config", "service"];
 const MACHINED_ORDER: readonly (readonly string[])[] = [
   ["process", "init"],
   ["config"],
+  ["settings"],
   ["containers", "identity", "disk", "platform"],
   ["etcd"],
   ["kubernetes"],
-  ["release", "metrics", "logging"],
+  ["release", "trial", "metrics", "logging"],
   ["machine.ts"],
   ["sequences"],
   ["api"],

@@ -9,7 +9,7 @@ import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { ResourceService } from "$proto/resource/resource_pb.ts";
 import { configurationApi, configurationService } from "../../cmd/machined/api/config.ts";
-import { ConfigChanges } from "../../cmd/machined/config/changes.ts";
+import { ConfigChanges } from "../../cmd/machined/trial/changes.ts";
 import { ConfigStore } from "../../cmd/machined/config/store.ts";
 import { testConfig } from "../../cmd/machined/controllers_testing.ts";
 import { TestNode, testPki, testTalosconfig } from "../../cmd/talosctl/testing/cluster.ts";

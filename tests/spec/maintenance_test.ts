@@ -20,7 +20,7 @@ import {
 import { NetworkService } from "$proto/network/network_pb.ts";
 import { StorageService } from "$proto/storage/storage_pb.ts";
 import { startMaintenance } from "../../cmd/apid/server.ts";
-import { ConfigChanges } from "../../cmd/machined/config/changes.ts";
+import { ConfigChanges } from "../../cmd/machined/trial/changes.ts";
 import { maintenanceApi } from "../../cmd/machined/api/config.ts";
 import { ConfigStore, SavedConfig } from "../../cmd/machined/config/store.ts";
 import { testConfig } from "../../cmd/machined/controllers_testing.ts";

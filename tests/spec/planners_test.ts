@@ -6,15 +6,15 @@ import { formatPath, type MachineConfig } from "$lib/config/mod.ts";
 import { registryHosts } from "$lib/containerd/mod.ts";
 import { createCa, sans } from "$lib/pki/mod.ts";
 import type { ControlPlaneConfigs } from "$lib/resources/mod.ts";
-import { programEnvironment } from "../../cmd/machined/config/environment.ts";
+import { programEnvironment } from "../../cmd/machined/settings/environment.ts";
 import { readConfig } from "../../cmd/machined/config/store.ts";
 import { etcdArguments } from "../../cmd/machined/etcd/member.ts";
 import { identityInputs } from "../../cmd/machined/identity/names.ts";
 import { trustdEndpoints } from "../../cmd/machined/identity/trust.ts";
-import { bytesOf } from "../../cmd/machined/config/user_files.ts";
+import { bytesOf } from "../../cmd/machined/settings/user_files.ts";
 import { controlPlaneConfigs } from "../../cmd/machined/kubernetes/config.ts";
 import { podOf } from "../../cmd/machined/kubernetes/control_plane.ts";
-import { kubeletPlan } from "../../cmd/machined/kubernetes/kubelet_plan.ts";
+import { kubeletPlan } from "../../cmd/machined/kubernetes/kubelet/plan.ts";
 import { kubeProxy } from "../../cmd/machined/kubernetes/manifests/kube_proxy.ts";
 import { apiServerNames } from "../../cmd/machined/kubernetes/pki.ts";
 import {

@@ -8,8 +8,8 @@ import {
   ApplyConfigurationRequest_Mode as Mode,
   type ApplyConfigurationResponseSchema,
 } from "$proto/machine/machine_pb.ts";
-import type { Applied, ConfigChanges } from "../config/changes.ts";
-import type { ApplyMode } from "../config/modes.ts";
+import type { Applied, ConfigChanges } from "../trial/changes.ts";
+import type { ApplyMode } from "../config/state.ts";
 import { invalid } from "../config/refusals.ts";
 import { isCurrentClient } from "./handlers.ts";
 

@@ -4,7 +4,7 @@ import { Code } from "@connectrpc/connect";
 import { until } from "$lib/grpc/testing.ts";
 import { FakeClock } from "$lib/service/testing.ts";
 import { ApplyConfigurationRequest_Mode as Mode } from "$proto/machine/machine_pb.ts";
-import { ConfigChanges } from "../config/changes.ts";
+import { ConfigChanges } from "../trial/changes.ts";
 import { ConfigStore, SavedConfig } from "../config/store.ts";
 import { testConfig, withRebootChange } from "../controllers_testing.ts";
 import { configurationApi, maintenanceApi } from "./config.ts";

@@ -26,7 +26,7 @@ import {
   type NetworkConfig,
   type NetworkDeviceConfig,
 } from "$proto/machine/machine_pb.ts";
-import type { ConfigChanges } from "../config/changes.ts";
+import type { ConfigChanges } from "../trial/changes.ts";
 import { alreadyConfigured } from "../config/refusals.ts";
 import type { ConfigStore, RunningConfig } from "../config/store.ts";
 import { applyFirstRequest, applyRequest, modeOf, trialMs } from "./apply.ts";

@@ -2,7 +2,7 @@
 import { ipArguments } from "$lib/cmdline/mod.ts";
 import { closedApiFault, interfaceFault, type MachineConfig } from "$lib/config/mod.ts";
 import { systemClock } from "$lib/service/mod.ts";
-import { ConfigChanges } from "../config/changes.ts";
+import { ConfigChanges } from "../trial/changes.ts";
 import { otherSource } from "../config/load.ts";
 import { advanceInWorker } from "../config/worker.ts";
 import { blockFacts } from "../disk/block_devices.ts";
@@ -16,7 +16,7 @@ import { disksWithLinks } from "../disk/volume_disks.ts";
 import { hostNames } from "../identity/names.ts";
 import type { Machine } from "../machine.ts";
 import { configurationFault, hostInstallFaults } from "../release/installer.ts";
-import { configJudge } from "../release/judge.ts";
+import { configJudge } from "../trial/judge.ts";
 import { trialMs } from "../release/releases.ts";
 import { endpointPortFault, memberFault, workerFault } from "./config_faults.ts";
 import { platformFault } from "./platform.ts";

@@ -7,7 +7,7 @@ import { FakeClock } from "$lib/service/testing.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import { ConfigStore, SavedConfig } from "../config/store.ts";
 import { NOOP_SAVED_CONFIG, testConfig, withRebootChange } from "../controllers_testing.ts";
-import { ConfigChanges, type ConfigChangesDeps } from "../config/changes.ts";
+import { ConfigChanges, type ConfigChangesDeps } from "../trial/changes.ts";
 import { configurationApi, configurationService, maintenanceApi } from "./config.ts";
 import { assertRpcError, clientOf, serve } from "./testing.ts";
 

@@ -28,11 +28,11 @@ import {
 } from "../init/power.ts";
 import { LockedError, type RunOptions, type Sequence } from "../init/sequencer.ts";
 import { DrainError } from "../kubernetes/drain.ts";
-import type { HealthyParts } from "../config/modes.ts";
+import type { HealthyParts } from "../config/state.ts";
 import type { Machine } from "../machine.ts";
 import { nodeInstaller, pinnedReference, type VerifiedInstaller } from "../release/installer.ts";
-import { healthyParts } from "../release/health.ts";
-import { nodeHealth } from "../release/judge.ts";
+import { healthyParts } from "../trial/health.ts";
+import { nodeHealth } from "../trial/judge.ts";
 import type { Releases } from "../release/releases.ts";
 import type { Slots, StagedUpgrade } from "../release/slots.ts";
 import { RESET_LABELS, resetFault, type ResetOrder, resetSequence } from "../sequences/reset.ts";

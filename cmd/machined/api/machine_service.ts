@@ -3,7 +3,7 @@ import { Code, ConnectError, type ServiceImpl } from "@connectrpc/connect";
 import type { LogStore, ServiceManager } from "$lib/service/mod.ts";
 import type { BuildInfo } from "$lib/version/mod.ts";
 import type { MachineService } from "$proto/machine/machine_pb.ts";
-import type { ConfigChanges } from "../config/changes.ts";
+import type { ConfigChanges } from "../trial/changes.ts";
 import type { ConfigStore } from "../config/store.ts";
 import type { ContainersDeps } from "../containers/inventory.ts";
 import { CONTROLLER_LOG } from "../init/console.ts";

@@ -5,7 +5,7 @@ import { unixTransport } from "$lib/grpc/mod.ts";
 import { EventRing, inProcess, LogStore, ServiceManager, systemClock } from "$lib/service/mod.ts";
 import { MachineService, TaskEventSchema } from "$proto/machine/machine_pb.ts";
 import { fromBinary } from "@bufbuild/protobuf";
-import { ConfigChanges } from "../config/changes.ts";
+import { ConfigChanges } from "../trial/changes.ts";
 import { ConfigStore, SavedConfig } from "../config/store.ts";
 import { machineService } from "./machine_service.ts";
 import { BlockingCalls } from "./open_file.ts";

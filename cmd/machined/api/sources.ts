@@ -28,7 +28,7 @@ import {
 import { STATE_DIRECTORY } from "../config/store.ts";
 import { prettySize } from "../disk/disk_specs.ts";
 import { hostNames, ownNodeName } from "../identity/names.ts";
-import { isReady } from "../kubernetes/kubelet_pods.ts";
+import { isReady } from "../kubernetes/kubelet/pods.ts";
 import { ownKube } from "../kubernetes/node.ts";
 import type { Machine } from "../machine.ts";
 import type { Source } from "./computed.ts";

@@ -10,7 +10,7 @@ import {
   putProblems,
 } from "$lib/resources/mod.ts";
 import type { Latest } from "$lib/service/mod.ts";
-import type { PendingConfigs } from "./modes.ts";
+import type { PendingConfigs } from "./state.ts";
 
 /** How long a rollback is a problem if no change follows. The node itself works again. */
 const REPORTED_MS = 60 * 60_000;

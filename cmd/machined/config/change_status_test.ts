@@ -3,7 +3,7 @@ import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { ConfigChange, currentProblems, PendingConfig } from "$lib/resources/mod.ts";
 import { Latest } from "$lib/service/mod.ts";
 import { changeStatusController } from "./change_status.ts";
-import type { PendingConfigs } from "./modes.ts";
+import type { PendingConfigs } from "./state.ts";
 
 Deno.test("changeStatusController() publishes a trial, and its rollback for an hour", async () => {
   const pending = new Latest<PendingConfigs>({ changes: [] });

@@ -16,7 +16,7 @@ import {
   runningChange,
   type Terms,
   textOfNextBoot,
-} from "./modes.ts";
+} from "./state.ts";
 
 /** The content of `changes.json`. */
 export interface ChangeRecord {

@@ -5,9 +5,9 @@ import { KernelCmdline } from "$lib/cmdline/mod.ts";
 import { until } from "$lib/grpc/testing.ts";
 import { FakeClock } from "$lib/service/testing.ts";
 import { testConfig, withRebootChange } from "../controllers_testing.ts";
-import { ConfigChanges } from "./changes.ts";
+import { ConfigChanges } from "../trial/changes.ts";
 import { type ConfigTaskDeps, loadConfig } from "./load.ts";
-import type { ApplyMode } from "./modes.ts";
+import type { ApplyMode } from "./state.ts";
 import { ConfigStore, SavedConfig } from "./store.ts";
 
 const { text: OLD } = await testConfig();

@@ -3,7 +3,7 @@ import { type KernelCmdline, talosConfigUrl } from "$lib/cmdline/mod.ts";
 import { type Clock, systemClock } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { abandoned, stateAtBoot, type StateVolume } from "./history.ts";
-import { added, type ConfigState, restated, textOfNextBoot, type Trial } from "./modes.ts";
+import { added, type ConfigState, restated, textOfNextBoot, type Trial } from "./state.ts";
 import {
   ConfigFault,
   type ConfigStore,

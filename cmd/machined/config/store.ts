@@ -26,7 +26,7 @@ import { Latest } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { ignoreAbsent, readSome } from "../init/files.ts";
 import { ConfigHistory } from "./history.ts";
-import { needsConfirmation, type PendingConfigs } from "./modes.ts";
+import { needsConfirmation, type PendingConfigs } from "./state.ts";
 
 /** The file name in error messages. */
 const CONFIG_NAME = "config.yaml";

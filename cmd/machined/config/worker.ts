@@ -1,6 +1,6 @@
 /** Parses and merges large configurations on a worker thread, so that they do not block the event loop. */
 import { Worker } from "node:worker_threads";
-import type { ConfigEvent, ConfigState, Refusal } from "./modes.ts";
+import type { ConfigEvent, ConfigState, Refusal } from "./state.ts";
 import type { Reading, ReadRequest } from "./store.ts";
 
 /** The worker name, by which the program selects this task. */

@@ -1,6 +1,6 @@
 /** The worker of `readInWorker` and `advanceInWorker`: posts one result and exits. */
 import { parentPort, workerData } from "node:worker_threads";
-import { advance } from "./modes.ts";
+import { advance } from "./state.ts";
 import { readConfig } from "./store.ts";
 import type { WorkerRequest } from "./worker.ts";
 

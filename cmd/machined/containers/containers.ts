@@ -28,9 +28,9 @@ import {
   type Service,
   type ServiceHealthCheck,
 } from "$lib/service/mod.ts";
-import { programEnvironment } from "../config/environment.ts";
+import { programEnvironment } from "../settings/environment.ts";
 import type { ConfigStore } from "../config/store.ts";
-import { CERTIFICATES, filesUnder } from "../config/user_files.ts";
+import { CERTIFICATES, filesUnder } from "../settings/user_files.ts";
 import { ignoreAbsent } from "../init/files.ts";
 import { METAL } from "../init/platform.ts";
 import { HEALTH_TIMES } from "../process/daemons.ts";

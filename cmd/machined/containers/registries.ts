@@ -2,7 +2,7 @@
 import { dirname } from "node:path/posix";
 import { type Registries, registryHosts } from "$lib/containerd/mod.ts";
 import { REGISTRY_HOSTS_DIRECTORY } from "$lib/paths/mod.ts";
-import type { Setting } from "../config/settings.ts";
+import type { Setting } from "../settings/setting.ts";
 
 /** Writes the files that both containerd instances read at each pull. */
 export function registriesSetting(log: (line: string) => void): Setting<Registries> {

@@ -11,7 +11,7 @@ import {
 import type { Problem } from "$lib/problems/mod.ts";
 import type { Clock } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import type { Setting } from "../config/settings.ts";
+import type { Setting } from "../settings/setting.ts";
 import { type ConfigStore, STATE_DIRECTORY } from "../config/store.ts";
 import type { Host } from "../init/host.ts";
 import type { Task } from "../init/sequencer.ts";

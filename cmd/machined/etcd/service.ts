@@ -18,7 +18,7 @@ import {
 } from "$lib/resources/mod.ts";
 import { type Clock, type LogStore, type Service, systemClock } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { clusterEnvironment, type Environment } from "../config/environment.ts";
+import { clusterEnvironment, type Environment } from "../settings/environment.ts";
 import type { ConfigStore } from "../config/store.ts";
 import type { Containers } from "../containers/containers.ts";
 import { type HostNames, UNNAMED, WAITING_FOR_NAME } from "../identity/names.ts";

@@ -3,7 +3,7 @@ import type { NetworkStatus } from "$lib/resources/mod.ts";
 import { type Clock, Latest } from "$lib/service/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
 import { sharedAddressesOf } from "../config/cluster_network.ts";
-import type { Setting } from "../config/settings.ts";
+import type { Setting } from "../settings/setting.ts";
 
 /** Dependencies of `SharedAddresses`. */
 export interface SharedAddressesDeps {

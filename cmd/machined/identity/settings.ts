@@ -14,7 +14,7 @@ import {
   TimeStatus,
 } from "$lib/resources/mod.ts";
 import type { Latest } from "$lib/service/mod.ts";
-import type { Setting } from "../config/settings.ts";
+import type { Setting } from "../settings/setting.ts";
 import type { ApiIdentity } from "./certificate.ts";
 import { type HostNames, hostNames, identityInputs } from "./names.ts";
 import { type ControlPlaneNames, TrustdCertificate, trustSettings } from "./trust.ts";

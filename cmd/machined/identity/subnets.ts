@@ -5,7 +5,7 @@ import { weak } from "$lib/cosi/mod.ts";
 import type { Problem } from "$lib/problems/mod.ts";
 import { NodeAddress } from "$lib/resources/mod.ts";
 import { clusterNetwork } from "../config/cluster_network.ts";
-import type { Setting } from "../config/settings.ts";
+import type { Setting } from "../settings/setting.ts";
 import { hostNames } from "./names.ts";
 
 const isIpv6 = (text: string) => text.includes(":");

@@ -18,7 +18,7 @@ import { kubeletTarget, localApiUrl } from "../etcd/access.ts";
 import { ETCD_PKI_DIR } from "../etcd/data.ts";
 import { acceptedCas } from "../identity/names.ts";
 import { localApiPort } from "./config.ts";
-import { isPodOf, isReady } from "./kubelet_pods.ts";
+import { isPodOf, isReady } from "./kubelet/pods.ts";
 import type { CheckReady } from "./manifest_apply.ts";
 import { COMPONENT_UIDS, secretPath } from "./pods.ts";
 

@@ -34,20 +34,20 @@ import {
 import type { SecureTarget } from "$lib/secure_http/mod.ts";
 import { systemClock } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { type Environment, outsideClient } from "../config/environment.ts";
+import { type Environment, outsideClient } from "../settings/environment.ts";
 import { apiServersOf, kubeletTarget, kubeTarget, localApiUrl } from "../etcd/access.ts";
 import { BootstrapStatusController, type EtcdKeys } from "../etcd/bootstrap_status.ts";
 import { CaStatusController, type CaStatusDeps } from "./ca_status.ts";
 import { EndpointController, type EndpointDeps } from "./endpoint.ts";
 import { KubeletApprovalController, type KubeletApprovalDeps } from "./kubelet_approval.ts";
-import { previousInUse } from "./kubelet_image.ts";
+import { previousInUse } from "./kubelet/image.ts";
 import {
   AdvertisedAddress,
   advertisedAddress,
   kubeletPods,
   type KubeletPodsDeps,
   KubeletStaticPodController,
-} from "./kubelet_pods.ts";
+} from "./kubelet/pods.ts";
 import {
   applyToCluster,
   type CheckReady,

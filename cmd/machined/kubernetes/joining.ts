@@ -15,7 +15,7 @@ import {
 import { messageOf } from "$lib/text/mod.ts";
 import { MachineConfigResource } from "../config/store.ts";
 import { rejoinRemedy } from "./approval_rules.ts";
-import { type BootstrapCredentials, bootstrapCredentials } from "./kubelet_plan.ts";
+import { type BootstrapCredentials, bootstrapCredentials } from "./kubelet/plan.ts";
 
 export interface JoiningDeps {
   /** Returns the credentials of the kubelet, or undefined before it has joined. */

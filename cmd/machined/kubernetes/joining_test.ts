@@ -3,7 +3,7 @@ import { createCa, hoursMs, issueServerLeaf, type PemPair, sans, tlsKey } from "
 import { testConfig } from "../controllers_testing.ts";
 import { SecureHttp } from "$lib/secure_http/mod.ts";
 import { joiningProblems } from "./joining.ts";
-import { withFlag } from "./kubelet.ts";
+import { withFlag } from "./kubelet/service.ts";
 
 const TOKEN = "abcdef.0123456789abcdef";
 

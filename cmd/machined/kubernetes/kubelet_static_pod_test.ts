@@ -17,7 +17,7 @@ import {
   dropStaticPods,
   type KubeletPod,
   KubeletStaticPodController,
-} from "./kubelet_pods.ts";
+} from "./kubelet/pods.ts";
 
 function podOf(name: string, { source = "file", ready = "True" } = {}): KubeletPod {
   return {

@@ -9,7 +9,7 @@ import {
 } from "$lib/config/mod.ts";
 import { type Controller, exclusive, weak } from "$lib/cosi/mod.ts";
 import { ACTIVE_CONFIG, KubePrismEndpoint, Service } from "$lib/resources/mod.ts";
-import type { Setting } from "../config/settings.ts";
+import type { Setting } from "../settings/setting.ts";
 import { MachineConfigResource } from "../config/store.ts";
 import { acceptedCas, hostNames } from "../identity/names.ts";
 import type { ControlPlaneNames } from "../identity/trust.ts";

@@ -6,8 +6,8 @@ import type { ControlPlaneConfigs } from "$lib/resources/mod.ts";
 import { testConfig, testSecrets } from "../controllers_testing.ts";
 import { controlPlaneConfigs } from "./config.ts";
 import { podOf } from "./control_plane.ts";
-import { changesAssignments } from "./kubelet.ts";
-import { kubeletPlan } from "./kubelet_plan.ts";
+import { changesAssignments } from "./kubelet/service.ts";
+import { kubeletPlan } from "./kubelet/plan.ts";
 import { systemManifests } from "./manifests/cluster.ts";
 import { admissionConfig } from "./policies.ts";
 

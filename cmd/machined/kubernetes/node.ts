@@ -4,7 +4,7 @@ import { type KubeCall, KubeClient, type KubeObject, TYPES } from "$lib/kube/mod
 import type { ConfigStore } from "../config/store.ts";
 import { type EtcdParts, kubeletTarget } from "../etcd/access.ts";
 import { ownNodeName } from "../identity/names.ts";
-import { isReady } from "./kubelet_pods.ts";
+import { isReady } from "./kubelet/pods.ts";
 
 /** The Kubernetes node of this machine, and a client that may change it. */
 export interface OwnKube extends Disposable {

@@ -10,7 +10,7 @@ import { ociSpec } from "$lib/containerd/mod.ts";
 import { nodeName } from "../config/cluster_network.ts";
 import { testConfig } from "../controllers_testing.ts";
 import { METAL } from "../init/platform.ts";
-import { kubeletPlan, nodeIp } from "./kubelet_plan.ts";
+import { kubeletPlan, nodeIp } from "./kubelet/plan.ts";
 
 const secrets = await createSecrets({ now: new Date() });
 const generated = generateConfigs({

@@ -16,7 +16,7 @@ import { type Clock, lastOutput, systemClock } from "$lib/service/mod.ts";
 import { type Container, ContainerState } from "$proto/runtime/runtime_pb.ts";
 import { readLogFile } from "../containers/inventory.ts";
 import { imageOf } from "./control_plane.ts";
-import { flagRemedy } from "./kubelet_plan.ts";
+import { flagRemedy } from "./kubelet/plan.ts";
 
 /** Dependencies of `PodFaults`. */
 export interface PodFaultsDeps {

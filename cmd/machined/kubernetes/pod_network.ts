@@ -2,7 +2,7 @@
 import type { Cri } from "$lib/containerd/mod.ts";
 import { weak } from "$lib/cosi/mod.ts";
 import { NodeAddress } from "$lib/resources/mod.ts";
-import type { Setting } from "../config/settings.ts";
+import type { Setting } from "../settings/setting.ts";
 import { hasMoved, primaryAddress } from "../etcd/member.ts";
 import { hostNames } from "../identity/names.ts";
 

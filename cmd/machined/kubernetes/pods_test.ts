@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import type { ControlPlaneConfigs } from "$lib/resources/mod.ts";
 import { testConfig } from "../controllers_testing.ts";
 import { controlPlaneConfigs } from "./config.ts";
-import { kubeletCas } from "./kubelet_pods.ts";
+import { kubeletCas } from "./kubelet/pods.ts";
 import { apiServerFlags, apiServerPod, controllerManagerPod, schedulerPod } from "./pods.ts";
 
 interface Pod {

@@ -18,7 +18,7 @@ import {
 } from "$lib/resources/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { Containers } from "../containers/containers.ts";
-import { isPodOf, isReady } from "./kubelet_pods.ts";
+import { isPodOf, isReady } from "./kubelet/pods.ts";
 
 const POLL_MS = 2_000;
 /** Time limit for one image. */

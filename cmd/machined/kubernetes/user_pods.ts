@@ -1,8 +1,8 @@
 /** The user's static pods: `machine.pods`, and `machine.files` in the kubelet's directory. */
 import { basename } from "node:path/posix";
 import { isStaticPodFile, STATIC_PODS_DIR } from "$lib/paths/mod.ts";
-import type { Setting } from "../config/settings.ts";
-import { asOneEntry } from "../config/user_files.ts";
+import type { Setting } from "../settings/setting.ts";
+import { asOneEntry } from "../settings/user_files.ts";
 import { replaceFiles } from "../init/files.ts";
 
 /** Manifests by file name. */

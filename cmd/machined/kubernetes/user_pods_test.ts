@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { type MachineConfig, parseConfig } from "$lib/config/mod.ts";
 import type { Pass } from "$lib/cosi/mod.ts";
-import { filesSetting } from "../config/files.ts";
+import { filesSetting } from "../settings/files.ts";
 import { userPodsSetting } from "./user_pods.ts";
 
 const { signal } = new AbortController();

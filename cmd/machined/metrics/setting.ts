@@ -22,9 +22,9 @@ import {
   SkipService,
   systemClock,
 } from "$lib/service/mod.ts";
-import type { Setting } from "../config/settings.ts";
+import type { Setting } from "../settings/setting.ts";
 import { MachineConfigResource } from "../config/store.ts";
-import { KUBELET_CERTIFICATE } from "../kubernetes/kubelet_plan.ts";
+import { KUBELET_CERTIFICATE } from "../kubernetes/kubelet/plan.ts";
 import {
   componentHealth,
   HEALTH_TIMES,

@@ -1,7 +1,7 @@
 /** Connects the metadata of a cloud to the parts of a machine. */
 import { findCloud, type PlatformFacts } from "$lib/platform/mod.ts";
 import { type Latest, systemClock } from "$lib/service/mod.ts";
-import type { Setting } from "../config/settings.ts";
+import type { Setting } from "../settings/setting.ts";
 import { hostVolumes } from "../config/sources.ts";
 import type { ConfigStore } from "../config/store.ts";
 import type { Host } from "../init/host.ts";

@@ -2,8 +2,8 @@
 import type { MachineConfig } from "$lib/config/mod.ts";
 import type { Cloud, MetadataServer, PlatformFacts, PlatformIo } from "$lib/platform/mod.ts";
 import type { Latest, ProcessLauncher } from "$lib/service/mod.ts";
-import { loadRules } from "../config/firewall.ts";
-import type { Setting } from "../config/settings.ts";
+import { loadRules } from "../settings/firewall.ts";
+import type { Setting } from "../settings/setting.ts";
 import type { SavedConfig } from "../config/store.ts";
 import type { ProgramSpec } from "../process/program.ts";
 

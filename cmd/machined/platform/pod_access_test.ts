@@ -4,7 +4,7 @@ import { CLOUDS, findCloud, type PlatformFacts } from "$lib/platform/mod.ts";
 import { bytesOf, offerIo } from "$lib/platform/testing.ts";
 import { currentProblems } from "$lib/resources/mod.ts";
 import { Latest } from "$lib/service/mod.ts";
-import { settingsWorld } from "../config/testing.ts";
+import { settingsWorld } from "../settings/testing.ts";
 import { metadataFilterSetting, userDataSetting } from "./pod_access.ts";
 
 /** Echoes TCP and UDP on the ports of the arguments, and prints a line. */

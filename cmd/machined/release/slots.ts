@@ -24,7 +24,7 @@ import {
   type SignatureDatabase,
 } from "$lib/efi/mod.ts";
 import { isOlder, isSafe, OLDEST_SAFE } from "$lib/version/mod.ts";
-import type { HealthyParts } from "../config/modes.ts";
+import type { HealthyParts } from "../config/state.ts";
 import type { MetaStore } from "../disk/meta.ts";
 
 /** Dependencies of `Slots`. */

@@ -24,11 +24,11 @@ import { kernelSysctls, writeNetworkSysctls, writeRequiredSysctls } from "../ini
 import { loadKernelModules } from "../init/modules.ts";
 import { mountAddonFilesystems } from "../init/rootfs.ts";
 import { handleFailure, type Sequence, type Task } from "../init/sequencer.ts";
-import { dropAssignments, dropStaticPods } from "../kubernetes/kubelet_pods.ts";
+import { dropAssignments, dropStaticPods } from "../kubernetes/kubelet/pods.ts";
 import type { Machine } from "../machine.ts";
 import { metadataPhases } from "../platform/metadata.ts";
 import { METRICSD } from "../process/daemons.ts";
-import { CLUSTER_SERVICES } from "../release/health.ts";
+import { CLUSTER_SERVICES } from "../trial/health.ts";
 import { updateBootloader } from "../release/releases.ts";
 import { uncordonNode } from "./leave_cluster.ts";
 

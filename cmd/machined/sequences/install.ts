@@ -13,7 +13,7 @@ import { recordSystemDisk, refuseInstalled } from "../disk/system_disk.ts";
 import { devicePath } from "../disk/udevd.ts";
 import type { PowerRequests } from "../init/power.ts";
 import { handleFailure, type Phase, type Sequence, type Task } from "../init/sequencer.ts";
-import { writeUserCertificates } from "../config/user_files.ts";
+import { writeUserCertificates } from "../settings/user_files.ts";
 import type { Machine } from "../machine.ts";
 import { metadataPhases } from "../platform/metadata.ts";
 import {

@@ -18,7 +18,7 @@ import {
   upgradeArguments,
   type VerifiedInstaller,
 } from "../release/installer.ts";
-import type { HealthyParts } from "../config/modes.ts";
+import type { HealthyParts } from "../config/state.ts";
 import type { Releases } from "../release/releases.ts";
 import type { Slots, StagedUpgrade, UpgradeRecord } from "../release/slots.ts";
 import { cordonAndDrainNode } from "./drain.ts";

@@ -1,0 +1,65 @@
+import assert from "node:assert/strict";
+import { aborted, systemClock } from "$lib/clock/mod.ts";
+import { shortenSleeps } from "$lib/clock/testing.ts";
+import { ProblemError } from "$lib/problems/mod.ts";
+import { KubeletImages } from "./image.ts";
+
+shortenSleeps(1_000);
+
+Deno.test("KubeletImages lets the kubelet run with its last image until the new one is pulled", async () => {
+  const directory = await Deno.makeTempDir();
+  try {
+    const present = new Set<string>();
+    const lines: string[] = [];
+    let isUp = false;
+    const images = new KubeletImages({
+      has: (reference) => Promise.resolve(present.has(reference)),
+      async pull(reference) {
+        if (!isUp) throw new Error("the registry does not respond");
+        present.add(reference);
+      },
+      record: `${directory}/image`,
+      log: (line) => void lines.push(line),
+    });
+    assert.equal((await images.choose("kubelet:1")).reference, "kubelet:1");
+    present.add("kubelet:1");
+    await images.saveLast("kubelet:1");
+    const { reference, outdated } = await images.choose("kubelet:2");
+    assert.equal(reference, "kubelet:1");
+    isUp = true;
+    await aborted(outdated);
+    assert.equal((await images.choose("kubelet:2")).reference, "kubelet:2");
+    assert.deepEqual(lines, [
+      "the registry does not respond",
+      "kubelet:2 is not on this node yet: the kubelet runs kubelet:1 until it is pulled",
+    ]);
+    const third = await images.choose("kubelet:3");
+    assert.equal(third.reference, "kubelet:3", "an image that can be pulled is used at once");
+  } finally {
+    await Deno.remove(directory, { recursive: true });
+  }
+});
+
+Deno.test("KubeletImages starts the last image at once when the first attempt to pull fails", async () => {
+  const directory = await Deno.makeTempDir();
+  const { sleep } = systemClock;
+  systemClock.sleep = (ms, signal) => signal ? aborted(signal) : sleep(ms);
+  try {
+    const images = new KubeletImages({
+      has: (reference) => Promise.resolve(reference === "kubelet:1"),
+      pull: (subject) =>
+        Promise.reject(new ProblemError({ code: "image.denied", subject, detail: "403" })),
+      record: `${directory}/image`,
+      log: () => {},
+    });
+    await images.saveLast("kubelet:1");
+    assert.equal((await images.choose("kubelet:2")).reference, "kubelet:1");
+    assert.deepEqual([images.problem?.code, images.problem?.detail], [
+      "image.previousInUse",
+      "403",
+    ]);
+  } finally {
+    systemClock.sleep = sleep;
+    await Deno.remove(directory, { recursive: true });
+  }
+});

@@ -1,0 +1,51 @@
+/** Runs settings in tests. */
+import type { MachineConfig, MachineSection } from "$lib/config/mod.ts";
+import { ControllerEngine, MemoryState } from "$lib/cosi/mod.ts";
+import { Latest } from "$lib/service/mod.ts";
+import { type Setting, Settings } from "./setting.ts";
+import { publishConfig, type RunningConfig } from "../config/store.ts";
+
+const BASE: MachineConfig = {
+  version: "v1alpha1",
+  debug: false,
+  persist: true,
+  machine: { type: "controlplane", token: "", certSANs: [] },
+  cluster: { controlPlane: { endpoint: "https://10.0.0.1:6443" }, aescbcEncryptionSecret: "" },
+};
+
+interface SettingsWorld extends AsyncDisposable {
+  readonly state: MemoryState;
+  readonly settings: Settings;
+  /** Replaces the configuration by one with these values under `machine`. */
+  set(machine: Partial<MachineSection>): void;
+  /** Like `set`, and waits until the settings have applied it. */
+  apply(machine: Partial<MachineSection>): Promise<void>;
+}
+
+/** Returns a node that has only these settings, and no configuration yet. */
+export function settingsWorld(...list: Setting[]): SettingsWorld {
+  const state = new MemoryState();
+  const engine = new ControllerEngine({ state });
+  const running = new Latest<RunningConfig>();
+  const settings = new Settings({ running }, engine);
+  const over = new AbortController();
+  settings.add(...list);
+  const ended = Promise.all([engine.run(over.signal), publishConfig(running, state, over.signal)]);
+  const set = (machine: Partial<MachineSection>) => {
+    const config = { ...BASE, machine: { ...BASE.machine, ...machine } };
+    running.set({ text: JSON.stringify(config), config });
+  };
+  return {
+    state,
+    settings,
+    set,
+    async apply(machine) {
+      set(machine);
+      await settings.untilApplied(AbortSignal.timeout(30_000));
+    },
+    async [Symbol.asyncDispose]() {
+      over.abort();
+      await ended;
+    },
+  };
+}

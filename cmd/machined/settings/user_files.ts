@@ -1,0 +1,275 @@
+/** Writes the entries of `machine.files`. */
+import { basename, dirname, join, normalize } from "node:path/posix";
+import { isDeepStrictEqual } from "node:util";
+import { parse as parseToml } from "smol-toml";
+import { MS } from "$ffi/mount.ts";
+import type { MachineConfig } from "$lib/config/mod.ts";
+import { CONTAINERD_SETTINGS } from "$lib/paths/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
+import type { Binder } from "../init/rootfs.ts";
+import type { Task } from "../init/sequencer.ts";
+import { TRUSTED_CERTIFICATES } from "./environment.ts";
+import { type FileContent, PinnedDirectory, readContent } from "./pinned_directory.ts";
+import type { ConfigStore } from "../config/store.ts";
+
+export type UserFile = NonNullable<MachineConfig["machine"]["files"]>[number];
+
+const LINE_FEED = 0x0a;
+
+/** Flags for bind mounts of files. */
+const BIND_FLAGS = MS.RDONLY | MS.NOSUID | MS.NODEV;
+
+/** Directory for files while /var is not mounted. */
+const MEMORY_STORE = "/system/files";
+
+/**
+ * Writes those of `machine.files` that programs need for TLS. An installation has no /var yet, and
+ * pulls the installer from a registry that may have a certificate by a private CA.
+ */
+export function writeUserCertificates(
+  { config, mounter, log }: {
+    readonly config: Pick<ConfigStore, "running">;
+    readonly mounter: Binder;
+    readonly log: (line: string) => void;
+  },
+): Task {
+  return {
+    name: "writeUserCertificates",
+    async run() {
+      const files = filesUnder(config.running.value?.config, CERTIFICATES);
+      for (const entries of Map.groupBy(files, ({ path }) => nameInImage(path)).values()) {
+        await writeUserFile(asOneEntry(entries), { mounter, log, store: MEMORY_STORE })
+          .catch((error) => log(messageOf(error)));
+      }
+    },
+  };
+}
+
+/** The directory with the certificates that programs trust. They read it when they start. */
+export const CERTIFICATES = "/etc/ssl/";
+
+/** Returns the entries for files in these directories. */
+export function filesUnder(
+  config: MachineConfig | undefined,
+  ...directories: string[]
+): UserFile[] {
+  return (config?.machine.files ?? [])
+    .filter(({ path }) => directories.some((one) => nameInImage(path).startsWith(one)));
+}
+
+/** Combines the entries for one file outside of /var, which can be mounted only once. */
+export function asOneEntry(entries: readonly UserFile[]): UserFile {
+  return entries.reduce((first, next) => {
+    const permissions = next.permissions || first.permissions;
+    if (next.op !== "append") return { ...next, permissions };
+    const separator = /(^|\n)$/.test(first.content) ? "" : "\n";
+    return { ...first, permissions, content: first.content + separator + next.content };
+  });
+}
+
+/** Names of the file with the trusted certificates in the guides of 0.9 and on other systems. */
+const CA_BUNDLE_ALIASES = [
+  ...["/etc/ssl/certs/ca-certificates", "/etc/ssl/certs/ca-bundle.crt", "/etc/ssl/ca-bundle.pem"],
+  ...["/etc/ssl/cert.pem", "/etc/pki/tls/cert.pem", "/etc/pki/tls/cacert.pem"],
+  ...["/etc/pki/tls/certs/ca-bundle.crt", "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem"],
+];
+
+/** Returns the one spelling of a path in `machine.files`. */
+export function nameInImage(path: string): string {
+  return CA_BUNDLE_ALIASES.includes(path) ? TRUSTED_CERTIFICATES : normalize(path);
+}
+
+/** Permissions of a new file if the configuration sets none. */
+const DEFAULT_PERMISSIONS = 0o600;
+
+/**
+ * Writes one file. A file outside /var is stored below `store` (default: /var) and bind-mounted read-only over
+ * the file of the image. `root` is the root directory.
+ *
+ * @throws {Error} with the path and the reason; the old file stays then
+ */
+export async function writeUserFile(
+  given: UserFile,
+  { mounter, log, root = "", store: directory = "/var", later = [] }: {
+    readonly mounter: Binder;
+    readonly log: (line: string) => void;
+    readonly root?: string;
+    /** Where files outside of /var are stored. */
+    readonly store?: string;
+    /** Texts that are appended to the same file after this one. */
+    readonly later?: readonly string[];
+  },
+): Promise<void> {
+  const file = { ...given, path: nameInImage(given.path) };
+  const path = join(root, file.path);
+  const onVar = isOnVar(file.path);
+  const store = onVar ? path : join(root, directory, file.path);
+  // /opt is kept on /var, too.
+  const link = (path.startsWith(`${root}/opt/`) ? await findLink(root, path) : undefined) ??
+    await findLink(root, store);
+  // A link at the path of the stored file is replaced, but "append" and "overwrite" on /var would read
+  // through it.
+  if (link !== undefined && (link !== store || onVar && file.op !== "create")) {
+    const name = JSON.stringify(link.slice(root.length));
+    throw new Error(
+      `Cannot ${file.op} "${file.path}": ${name} is a link, and a pod may have created it`,
+    );
+  }
+  const before = onVar && link !== undefined ? undefined : await readExisting(root, file.path);
+  const bytes = bytesOf(file, before?.bytes, later);
+  if (!before && file.op === "append") {
+    if (!onVar) await createTarget(path, file.path);
+    log(`${file.path}: created, because there was no file to append to`);
+  }
+  const permissions = file.permissions || before?.permissions || DEFAULT_PERMISSIONS;
+  await using parent = await PinnedDirectory.open(root, dirname(store.slice(root.length)), 0o755);
+  const stored = await parent.read(basename(store)).catch(() => undefined);
+  // Do not rewrite an unchanged file, because /var may be full.
+  if (!isDeepStrictEqual(stored, { bytes, permissions, uid: Deno.uid() })) {
+    await parent.write(basename(store), { bytes, permissions });
+  }
+  if (!onVar) mounter.bindMount(store, path, { flags: BIND_FLAGS });
+}
+
+/** Creates an empty file for a bind mount. That fails in directories of the image, which is read-only. */
+async function createTarget(path: string, name: string): Promise<void> {
+  try {
+    await Deno.writeFile(path, new Uint8Array(), { createNew: true });
+  } catch (cause) {
+    throw new Error(`Cannot append "${name}": there is no such file`, { cause });
+  }
+}
+
+/**
+ * Returns the first symbolic link in `path`, below `root`, for an error message. Pods with a host
+ * path can create links at any time, so only `PinnedDirectory` protects against them.
+ */
+async function findLink(root: string, path: string): Promise<string | undefined> {
+  const parts = path.slice(root.length + 1).split("/");
+  for (const i of parts.keys()) {
+    const prefix = join(root || "/", ...parts.slice(0, i + 1));
+    const info = await Deno.lstat(prefix).catch(() => undefined);
+    if (info?.isSymlink) return prefix;
+  }
+  return undefined;
+}
+
+/** Returns whether a path is on /var, where files outlast a reboot. */
+export function isOnVar(path: string): boolean {
+  return path.split("/").find((part) => part !== "") === "var";
+}
+
+/** Reads the file. Undefined if it does not exist. */
+async function readExisting(root: string, path: string): Promise<FileContent | undefined> {
+  try {
+    // Pods cannot change the links of the image.
+    if (!isOnVar(path) && !path.startsWith("/opt/")) return await readContent(join(root, path));
+    await using directory = await PinnedDirectory.find(root, dirname(path));
+    return await directory?.read(basename(path));
+  } catch (cause) {
+    throw new Error(`Cannot write "${path}": ${messageOf(cause)}`, { cause });
+  }
+}
+
+/**
+ * Returns the new content of the file. `before` is its current content, if it exists, and `later` are the texts that
+ * are appended after this one.
+ */
+export function bytesOf(
+  { op, path, content: given }: Pick<UserFile, "op" | "path" | "content">,
+  before: Uint8Array | undefined,
+  later: readonly string[] = [],
+): Uint8Array {
+  const content = path === TRUSTED_CERTIFICATES ? certificateLines(given) : given;
+  const isAppended = op === "append" && before !== undefined;
+  const encoder = new TextEncoder();
+  const own = encoder.encode(isAppended ? content : runtimeConfig(path, content));
+  if (op === "overwrite" && !before) {
+    throw new Error(`Cannot ${op} "${path}": there is no such file`);
+  }
+  if (!isAppended) return own;
+  // An earlier boot may have appended the text already, and some of the later ones after it.
+  let end = own;
+  for (const text of later) {
+    if (endsWith(before, end)) return before;
+    end = appendLines(end, encoder.encode(text));
+  }
+  return endsWith(before, end) ? before : appendLines(before, own);
+}
+
+/** Returns `before` with `text` after it, which starts on a new line. */
+function appendLines(before: Uint8Array, text: Uint8Array): Uint8Array<ArrayBuffer> {
+  const separator = before.length === 0 || before.at(-1) === LINE_FEED ? [] : [LINE_FEED];
+  return new Uint8Array([...before, ...separator, ...text]);
+}
+
+/**
+ * Puts each line of a certificate at the start of a line. Otherwise Go programs ignore it, for example if it was
+ * indented by a template, or folded to one line by `content: >` in YAML.
+ */
+function certificateLines(text: string): string {
+  return text.replace(/^[ \t]+/gm, "").replace(
+    /(-----BEGIN CERTIFICATE-----)([^-]+)(-----END CERTIFICATE-----)[^\S\n]*\n?/g,
+    (_, begin: string, body: string, end: string) =>
+      [begin, ...body.trim().split(/\s+/), end, ""].join("\n"),
+  );
+}
+
+/** The tables of containerd 1 with settings for runtimes and pod networks. */
+const V1_RUNTIME_TABLES =
+  /^(\s*\[+\s*plugins\s*\.\s*)(?:(["'])io\.containerd\.grpc\.v1\.cri\2|cri)(?=\s*\.\s*(?:containerd|cni)\b)/gm;
+
+/** The table of containerd 1 with all other settings of the CRI plugin. */
+const V1_CRI_TABLE =
+  /^(\s*\[\s*plugins\s*\.\s*)(?:(["'])io\.containerd\.grpc\.v1\.cri\2|cri)(?=\s*\])/m;
+
+/** Shims for runc that containerd 1 has, but not containerd 2. */
+const V1_SHIMS =
+  /^(\s*runtime_type\s*=\s*["'])io\.containerd\.(?:runc\.v1|runtime\.v1\.linux)(?=["'])/gm;
+
+/**
+ * Renames the tables and shims of containerd 1, which Talos 0.9 uses. containerd migrates files with an older
+ * version itself, but then loses runtimes if the main file defines one, as ours does.
+ */
+function runtimeConfig(path: string, given: string): string {
+  if (!CONTAINERD_SETTINGS.test(path)) return given;
+  const content = given.replace(V1_SHIMS, "$1io.containerd.runc.v2");
+  const current = content.replace(V1_RUNTIME_TABLES, '$1"io.containerd.cri.v1.runtime"');
+  if (current === content) {
+    // containerd assumes the current version if a file has none, so add version 2. Not to a file with
+    // registries: they would then replace those of the main file.
+    const lacksVersion = V1_CRI_TABLE.test(content) && !/^\s*version\s*=/m.test(content);
+    return lacksVersion && !/\.\s*registry\b/.test(content) ? `version = 2\n${content}` : content;
+  }
+  const renamed = moveImageSettings(current)
+    .replace(V1_CRI_TABLE, '$1"io.containerd.cri.v1.runtime"')
+    .replace(/^(\s*version\s*=\s*)[12]\b/m, (_, key: string) => `${key}3`);
+  try {
+    parseToml(renamed);
+    return renamed;
+  } catch {
+    // The file has a setting in several places. containerd then reads only the current one.
+    return content;
+  }
+}
+
+/** Settings of containerd 1 that containerd 2 has in its plugin for images. */
+const V1_IMAGE_SETTING =
+  /^[ \t]*(sandbox_image|max_concurrent_downloads|image_pull_\w+|stats_collect_period|discard_unpacked_layers|disable_snapshot_annotations)[ \t]*=(.*)\n?/gm;
+
+/** Moves settings for images, such as the pause image, to the table where containerd 2 expects them. */
+function moveImageSettings(content: string): string {
+  const table = 'plugins."io.containerd.cri.v1.images"';
+  const settings = [...content.matchAll(V1_IMAGE_SETTING)].map(([, key, value]) =>
+    `${key === "sandbox_image" ? "pinned_images.sandbox" : key} =${value}\n`
+  );
+  // A second table with the same name would be invalid.
+  if (settings.length === 0 || content.includes(table)) return content;
+  const others = content.replace(V1_IMAGE_SETTING, "").replace(/\n*$/, "\n");
+  return `${others}[${table}]\n${settings.join("")}`;
+}
+
+function endsWith(bytes: Uint8Array, end: Uint8Array): boolean {
+  const from = bytes.length - end.length;
+  return from >= 0 && end.every((byte, i) => bytes[from + i] === byte);
+}

@@ -1,0 +1,118 @@
+/**
+ * Finds out whether a new firewall locks out hosts that this node needs. Probes cannot show that:
+ * the node still reaches those hosts, and their open connections survive until the next restart.
+ * So the rules are compared with the addresses from which these hosts connect.
+ */
+import { isIP } from "node:net";
+import { formatIp, isInNetwork, parseCidr, parseIp } from "$lib/codec/mod.ts";
+import {
+  admits,
+  firewallOf,
+  isControlPlane,
+  type MachineConfig,
+  type Port,
+} from "$lib/config/mod.ts";
+import { APID_PORT, TRUSTD_PORT } from "$lib/paths/mod.ts";
+import { parseSockets, type SocketRow } from "$lib/procfs/mod.ts";
+import { clusterNetwork } from "../config/cluster_network.ts";
+import type { NeededConnection } from "../config/state.ts";
+import { ETCD_PEER_PORT } from "../etcd/data.ts";
+import type { Finding } from "./health.ts";
+
+/** The other end of a connection to a port of this machine. */
+type Peer = Pick<SocketRow, "localport" | "remoteip">;
+
+/** What a node knows about other hosts before a change. */
+export interface KnownHosts {
+  /** The address of the client, which may have called another node. */
+  readonly client: string | undefined;
+  readonly peers: readonly Peer[];
+  readonly controlPlanes: readonly string[];
+  /** Only control planes know them. */
+  readonly workers: readonly string[];
+  readonly own: readonly string[];
+}
+
+const KUBELET_PORT = 10250;
+const FLANNEL_PORT = 4789;
+const API_SERVER_PORT = 6443;
+/** Number of hosts that are checked for one port. The baseline is saved on STATE. */
+const MAX_HOSTS = 50;
+const TCP_ESTABLISHED = 1;
+
+/** Returns the TCP connections of this machine. */
+export async function connectedPeers(): Promise<Peer[]> {
+  const tables = await Promise.all(
+    // IPv6 may be disabled.
+    ["tcp", "tcp6"].map((name) => Deno.readTextFile(`/proc/net/${name}`).catch(() => "")),
+  );
+  return [...parseSockets(tables.join("")).filter(({ state }) => state === TCP_ESTABLISHED)];
+}
+
+/** Sockets for both families show an IPv4 address as `::ffff:a.b.c.d`. */
+function plainIp(address: string): string {
+  const bytes = parseIp(address.replace(/%.*/, ""));
+  return formatIp(bytes.toHex().startsWith(`${"0".repeat(20)}ffff`) ? bytes.subarray(12) : bytes);
+}
+
+/** Returns the connections that the node needs, and that the firewall of `config` admits. */
+export function neededConnections(config: MachineConfig, known: KnownHosts): NeededConnection[] {
+  const pods = clusterNetwork(config).podSubnets.map(parseCidr);
+  const others = (addresses: readonly string[]) =>
+    [...new Set(addresses.filter((one) => isIP(one) !== 0).map(plainIp))].filter((one) =>
+      !known.own.includes(one) && !/^(127\.|::1$)/.test(one) &&
+      !pods.some((network) => isInNetwork(one, network))
+    );
+  const peersOf = (port: number) =>
+    others(known.peers.filter(({ localport }) => localport === port).map((one) => one.remoteip));
+  const [controlPlanes, workers] = [others(known.controlPlanes), others(known.workers)];
+  const nodes = [...controlPlanes, ...workers];
+  const one = (who: string, sources: string[], service: string, to: Port) => [
+    { who, sources: sources.slice(0, MAX_HOSTS), service, ...to },
+  ];
+  const each = (who: string, sources: string[], service: string, to: Port) =>
+    sources.slice(0, MAX_HOSTS).flatMap((source) => one(who, [source], service, to));
+  const tcp = (port: number): Port => ({ protocol: "tcp", port });
+  const { controlPlane, network } = config.cluster;
+  const apiServer = controlPlane.localAPIServerPort || API_SERVER_PORT;
+  const users = peersOf(apiServer).filter((peer) => nodes.includes(peer));
+  const hasFlannel = !["custom", "none"].includes(network?.cni?.name ?? "");
+  const senders = known.client === undefined
+    ? []
+    : sendersOf(others([known.client]), peersOf(APID_PORT), controlPlanes);
+  const firewall = firewallOf(config.machine);
+  return [
+    ...one("the host that sent the change", senders, "the API", tcp(APID_PORT)),
+    ...each("an etcd member", peersOf(ETCD_PEER_PORT), "etcd", tcp(ETCD_PEER_PORT)),
+    ...each("a node", users, "the API server", tcp(apiServer)),
+    ...each("a worker", isControlPlane(config) ? workers : [], "trustd", tcp(TRUSTD_PORT)),
+    ...one("the control planes", controlPlanes, "the kubelet", tcp(KUBELET_PORT)),
+    ...(isControlPlane(config) ? each : one)("other nodes", hasFlannel ? nodes : [], "flannel", {
+      protocol: "udp",
+      port: FLANNEL_PORT,
+    }),
+  ].filter((needed) => needed.sources.some((source) => admits(firewall, source, needed)));
+}
+
+/** Returns the client if it is connected, and otherwise the hosts that can have forwarded its call. */
+function sendersOf(client: string[], peers: string[], controlPlanes: string[]): string[] {
+  if (client.some((one) => peers.includes(one))) return client;
+  const forwarders = peers.filter((one) => controlPlanes.includes(one));
+  return forwarders.length > 0 ? forwarders : peers;
+}
+
+/** Returns a finding for each port that the firewall of `config` closes for hosts that need it. */
+export function lockedOut(config: MachineConfig, needed: readonly NeededConnection[]): Finding[] {
+  const firewall = firewallOf(config.machine);
+  const refused = needed.filter((one) => !one.sources.some((from) => admits(firewall, from, one)));
+  const byPort = Map.groupBy(
+    refused,
+    ({ protocol, port }) => `${protocol.toUpperCase()} port ${port}`,
+  );
+  return [...byPort].map(([port, all]) => {
+    const { who, service } = all[0]!;
+    const sources = [...new Set(all.flatMap((one) => one.sources))].slice(0, 5).join(", ");
+    const text = `the firewall locks ${who} (${sources}) out of ${service} on ${port}`;
+    return { layer: "setting", id: `config.firewall/${port}`, text };
+  });
+}

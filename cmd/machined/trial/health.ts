@@ -1,0 +1,251 @@
+/**
+ * The rule for new releases and new configurations: what worked before works again, and the node
+ * has no new problem that fails a trial.
+ */
+import { isExtensionService } from "$lib/image/mod.ts";
+import type { CurrentProblem } from "$lib/resources/mod.ts";
+import type { ServiceManager, ServiceStatus } from "$lib/service/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
+import type { HealthyParts } from "../config/state.ts";
+import { isNodeReady, type OwnKube } from "../kubernetes/node.ts";
+import { type ProgramFault, PROGRAMS } from "../kubernetes/programs.ts";
+import type { HostGroups } from "./hosts.ts";
+
+/** What the checks read. A part that is absent is not checked. */
+export interface HealthDeps {
+  readonly services: Pick<ServiceManager, "list">;
+  readonly ownKube: (atEndpoint: boolean) => Promise<OwnKube>;
+  /** Returns whether a default gateway responds. */
+  readonly reachesGateway: () => Promise<boolean>;
+  /** Returns a reason for each group of hosts that does not answer. */
+  readonly silentHosts?: (groups: HostGroups) => Promise<string[]>;
+  readonly programFault?: (name: string, signal: AbortSignal) => Promise<ProgramFault | undefined>;
+  readonly workloadFault?: HealthDeps["programFault"];
+  /** Rejects unless etcd has a majority now. The health of its service can be 20 seconds old. */
+  readonly checkEtcd?: (signal: AbortSignal) => Promise<void>;
+  /** Returns why the API has no current certificate. */
+  readonly certificateFault?: () => string | undefined;
+  /** Returns all problems, also those in their grace period. */
+  readonly problems?: () => Promise<readonly CurrentProblem[]>;
+}
+
+/** Services that depend on a registry and on other machines. The boot does not wait for them. */
+export const CLUSTER_SERVICES: ReadonlySet<string> = new Set(["etcd", "kubelet"]);
+
+/**
+ * Services that a new release needs only if they were healthy before the upgrade. trustd does not
+ * start with an invalid token or CA.
+ */
+const OPTIONAL_SERVICES: ReadonlySet<string> = new Set([...CLUSTER_SERVICES, "trustd"]);
+
+/** The kinds of findings. Those of one kind can be mere results of those that come before it. */
+export const LAYERS = [
+  ...["setting", "network", "service", "apiServer"],
+  ...["pod", "problem", "image", "node", "workload"],
+] as const;
+
+/** Something that does not work as before. */
+export interface Finding {
+  readonly layer: typeof LAYERS[number];
+  /** Stays the same while the text changes. */
+  readonly id: string;
+  readonly text: string;
+  /** Identifies the last time that a program has exited with an error. */
+  readonly exit?: string | undefined;
+  /** A problem that may still end by itself. */
+  readonly isUnconfirmed?: boolean;
+}
+
+/** Returns what does not work as it did in `before`. Empty: the trial can pass. */
+export async function findingsOf(
+  deps: HealthDeps,
+  before: HealthyParts,
+  signal: AbortSignal,
+): Promise<Finding[]> {
+  const problems = await deps.problems?.() ?? [];
+  const found = await Promise.all([
+    networkFindings(deps, before),
+    serviceFindings(deps, before, signal),
+    programFindings(deps, { ...before, found: problems }, signal),
+    workloadFindings(deps, before, signal),
+    nodeFindings(deps, before, signal),
+    problemFindings(problems, before),
+  ]);
+  return found.flatMap((some) => some)
+    .toSorted((a, b) => LAYERS.indexOf(a.layer) - LAYERS.indexOf(b.layer));
+}
+
+/** Returns why a new release is not healthy yet. */
+export async function missingFrom(
+  deps: HealthDeps,
+  before: HealthyParts | undefined,
+  signal: AbortSignal,
+): Promise<string[]> {
+  const findings = await findingsOf(deps, before ?? { services: [] }, signal);
+  return findings.filter(({ isUnconfirmed }) => !isUnconfirmed).map(({ text }) => text);
+}
+
+/** Returns what works now. */
+export async function healthyParts(deps: HealthDeps, signal: AbortSignal): Promise<HealthyParts> {
+  const up = deps.services.list().filter(({ id, up }) => up && OPTIONAL_SERVICES.has(id));
+  const services = up.map(({ id }) => id);
+  const extensions = deps.services.list()
+    .filter(({ id, up, state }) => isExtensionService(id) && up && state === "Running")
+    .map(({ id }) => id);
+  const hasKubelet = services.includes("kubelet");
+  const names = hasKubelet && deps.programFault ? PROGRAMS : [];
+  const [gateway, atEndpoint, atBalancer, faults, problems] = await Promise.all([
+    deps.reachesGateway(),
+    hasKubelet ? readyNode(deps, true, signal) : undefined,
+    hasKubelet ? readyNode(deps, false, signal) : undefined,
+    Promise.all(names.map((name) => deps.programFault?.(name, signal))),
+    deps.problems?.(),
+  ]);
+  const node = atEndpoint ?? atBalancer;
+  const programs = names.filter((_, i) => faults[i] === undefined);
+  const failing = problems?.filter(({ type }) => type.failsTrial);
+  return {
+    services,
+    ...extensions.length > 0 ? { extensions } : {},
+    ...gateway ? { gateway } : {},
+    ...node === undefined ? {} : { node },
+    ...node === atEndpoint ? {} : { isEndpointDown: true },
+    ...programs.length > 0 ? { programs } : {},
+    ...failing ? { problems: failing.map(({ id }) => id) } : {},
+  };
+}
+
+async function readyNode({ ownKube }: HealthDeps, atEndpoint: boolean, signal: AbortSignal) {
+  try {
+    using own = await ownKube(atEndpoint);
+    return await isNodeReady(own.kube, own.node, { signal }) ? own.node : undefined;
+  } catch {
+    return undefined;
+  }
+}
+
+async function networkFindings(deps: HealthDeps, before: HealthyParts): Promise<Finding[]> {
+  const [hasGateway, silent = []] = await Promise.all([
+    !before.gateway || deps.reachesGateway(),
+    deps.silentHosts?.(before.hosts ?? {}),
+  ]);
+  return [...hasGateway ? [] : ["no default gateway responds"], ...silent]
+    .map((text) => ({ layer: "network", id: text, text }));
+}
+
+async function serviceFindings(
+  { services, checkEtcd, certificateFault }: HealthDeps,
+  before: HealthyParts,
+  signal: AbortSignal,
+): Promise<Finding[]> {
+  const finding = (id: string, text: string): Finding => ({ layer: "service", id, text });
+  const present = services.list();
+  const isRequired = (id: string) => {
+    if (isExtensionService(id)) return before.extensions?.includes(id);
+    return OPTIONAL_SERVICES.has(id) ? before.services.includes(id) : !before.down?.includes(id);
+  };
+  const found = [
+    ...present.filter(({ id, up }) => !up && isRequired(id)).map(serviceFinding),
+    ...before.services.filter((id) => !present.some((service) => service.id === id))
+      .map((id) => finding(id, `service ${id} does not exist`)),
+  ];
+  const fault = before.certificate ? certificateFault?.() : undefined;
+  if (fault !== undefined) {
+    found.push(finding("certificate", `the API has no certificate: ${fault}`));
+  }
+  if (!before.services.includes("etcd") || found.some(({ id }) => id === "etcd")) return found;
+  await checkEtcd?.(signal).catch((error) => {
+    found.push(finding("etcd", `etcd does not answer: ${messageOf(error)}`));
+  });
+  return found;
+}
+
+function serviceFinding({ id, state, health, events }: ServiceStatus): Finding {
+  // A service that does not start has no health. Its last event says why.
+  const reason = health.lastMessage || (events.at(-1)?.message ?? "");
+  const exit = events.findLast((event, i) =>
+    event.state === "Waiting" && events[i - 1]?.state === "Running"
+  );
+  const text = `service ${id} is ${state}${reason === "" ? "" : ` (${reason})`}`;
+  return { layer: "service", id, text, exit: exit && `${exit.atMs}` };
+}
+
+async function programFindings(
+  { programFault }: HealthDeps,
+  { programs = [], found }: HealthyParts & { readonly found: readonly CurrentProblem[] },
+  signal: AbortSignal,
+): Promise<Finding[]> {
+  const faults = await Promise.all(programs.map((name) => programFault?.(name, signal)));
+  return programs.flatMap((id, i): Finding[] => {
+    const fault = faults[i];
+    if (!fault) return [];
+    const { text, exit, isPulling } = fault;
+    if (!isPulling) {
+      return [{ layer: id === "kube-apiserver" ? "apiServer" : "pod", id, text, exit }];
+    }
+    const failed = found.find((one) => one.code === "image.previousInUse" && one.subject === id);
+    return [{ layer: "image", id: failed ? PULL_FAILED : id, text: failed?.detail ?? text }];
+  });
+}
+
+async function workloadFindings(
+  { workloadFault }: HealthDeps,
+  { workloads = [] }: HealthyParts,
+  signal: AbortSignal,
+): Promise<Finding[]> {
+  const faults = await Promise.all(workloads.map((name) => workloadFault?.(name, signal)));
+  return workloads.flatMap((name, i): Finding[] => {
+    const fault = faults[i];
+    if (!fault) return [];
+    const { text, exit, isPulling } = fault;
+    return [{ layer: "workload", id: isPulling ? PULL_FAILED : name, text, exit }];
+  });
+}
+
+async function nodeFindings(
+  { ownKube }: HealthDeps,
+  { node, isEndpointDown }: HealthyParts,
+  signal: AbortSignal,
+): Promise<Finding[]> {
+  if (node === undefined) return [];
+  try {
+    // KubePrism would hide a change that breaks the endpoint, which users and new nodes need.
+    using own = await ownKube(!isEndpointDown);
+    if (await isNodeReady(own.kube, node, { signal })) return [];
+    return [{ layer: "node", id: "ready", text: `node "${node}" is not Ready` }];
+  } catch (error) {
+    const text = `node "${node}" cannot be read: ${messageOf(error)}`;
+    return [{ layer: "node", id: UNREADABLE, text }];
+  }
+}
+
+/** The ID of the finding that Kubernetes does not answer at its endpoint. */
+export const UNREADABLE = "endpoint";
+/** The ID of the finding that the new image of a program cannot be pulled. */
+export const PULL_FAILED = "pull";
+
+/**
+ * Returns the new problems that fail a trial. The repair of one fault can uncover the next, so
+ * those of the network count only if it had none, and those of Kubernetes only if the node was
+ * Ready.
+ */
+function problemFindings(problems: readonly CurrentProblem[], before: HealthyParts): Finding[] {
+  const known = before.problems;
+  if (!known) return [];
+  const isOfNetwork = (id: string) => /^(network|dhcp)\./.test(id);
+  const isOfSetting = (id: string) => id.startsWith("config.");
+  const counts = (id: string) =>
+    isOfSetting(id) || (isOfNetwork(id) ? !known.some(isOfNetwork) : before.node !== undefined);
+  return problems.filter(({ id, type }) => type.failsTrial && !known.includes(id) && counts(id))
+    .map((problem) => ({
+      layer: isOfSetting(problem.id) ? "setting" : "problem",
+      id: problem.id,
+      text: problemText(problem),
+      isUnconfirmed: !problem.isConfirmed,
+    }));
+}
+
+/** Describes a problem in the cause of a rollback. */
+export function problemText({ id, type, detail }: CurrentProblem): string {
+  return `${detail || type.summary} (${id})`;
+}

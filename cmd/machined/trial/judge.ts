@@ -1,0 +1,252 @@
+/** Connects the rule for trials with the parts of a running node. */
+import { systemClock, unlessAborted } from "$lib/clock/mod.ts";
+import { isControlPlane, type MachineConfig, type PlannedChange } from "$lib/config/mod.ts";
+import { type ControllerEngine, find, type StateReader } from "$lib/cosi/mod.ts";
+import { checkHealth } from "$lib/etcd/mod.ts";
+import { kubeReader, membersOf } from "$lib/health/mod.ts";
+import {
+  currentProblems,
+  Endpoint,
+  KUBERNETES_ENDPOINT,
+  type NetworkStatus,
+  type ProblemChecks,
+} from "$lib/resources/mod.ts";
+import type { Latest, ServiceManager } from "$lib/service/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
+import type { Judge } from "./watch.ts";
+import type { HealthyParts } from "../config/state.ts";
+import type { Settings } from "../settings/setting.ts";
+import type { ConfigStore } from "../config/store.ts";
+import { type EtcdParts, localApiUrl } from "../etcd/access.ts";
+import { hostNames, ownNodeName } from "../identity/names.ts";
+import { LAST_IMAGE } from "../kubernetes/kubelet/service.ts";
+import { ownKube } from "../kubernetes/node.ts";
+import { type ProgramDeps, programFault } from "../kubernetes/programs.ts";
+import {
+  changedWorkloads,
+  isRolledOut,
+  readWorkload,
+  workloadFault,
+} from "../kubernetes/workloads.ts";
+import { connectedPeers, lockedOut, neededConnections } from "./connections.ts";
+import { reachesGateway } from "./gateway.ts";
+import { type Finding, findingsOf, type HealthDeps, healthyParts, problemText } from "./health.ts";
+import { answeringHosts, silentHosts } from "./hosts.ts";
+import { untilVerdict } from "./verdict.ts";
+
+/** The parts of a machine that the checks read. */
+export interface CheckedMachine {
+  readonly config: Pick<ConfigStore, "running">;
+  readonly services: Pick<ServiceManager, "list" | "waitUp">;
+  readonly runtime: {
+    readonly state: StateReader;
+    readonly controllers: Pick<ControllerEngine, "idle">;
+    readonly network: Latest<NetworkStatus>;
+  };
+  readonly identity: { readonly fault: string | undefined };
+  readonly containers: { readonly cri: ProgramDeps["cri"] };
+  readonly etcd: Pick<EtcdParts, "access">;
+}
+
+/** Returns the checks of a real node, for releases and for configurations. */
+export function nodeHealth(machine: CheckedMachine): HealthDeps {
+  const { config, services, runtime: { state, network }, etcd: { access } } = machine;
+  const programs: ProgramDeps = {
+    state,
+    cri: machine.containers.cri,
+    async checkApiServer(localPort, signal) {
+      using kube = await access.kube(localApiUrl({ localPort }));
+      await kube.ready({ signal });
+    },
+    kubeletImage: () => Deno.readTextFile(LAST_IMAGE),
+  };
+  return {
+    services,
+    ownKube: (atEndpoint) => ownKube(machine, atEndpoint),
+    reachesGateway,
+    silentHosts: (groups) => silentHosts(groups, network.value),
+    async programFault(name, signal) {
+      const running = config.running.value?.config;
+      return running && await programFault(programs, { name, config: running }, signal);
+    },
+    workloadFault: (name, signal) =>
+      readWorkload({ state, kube: () => access.kube() }, name, signal).then(
+        (workload) => workload && workloadFault(workload, Date.now()),
+        (error) => ({ text: `${name} cannot be checked: ${messageOf(error)}` }),
+      ),
+    async checkEtcd(signal) {
+      using etcd = await access.local();
+      await checkHealth(etcd, { signal });
+    },
+    certificateFault: () => machine.identity.fault,
+    problems: () => currentProblems(state, { unconfirmed: true }),
+  };
+}
+
+/** Time limit for what is measured before a change. A client waits meanwhile. */
+const BASELINE_MS = 5_000;
+/** Time limit for the calls of one check, and for the check as a whole. */
+const CHECK_MS = { calls: 10_000, all: 20_000 } as const;
+/** How long to wait for the controllers to pass a change on. Some also wait for other machines. */
+const CONTROLLERS_MS = 10_000;
+const PROBLEMS_MS = 3_000;
+const POLL_MS = 100;
+/** For so long after a rollback, the next change has to leave working what worked before it. */
+const RECOVERY_MS = 180_000;
+
+/** Returns the judge of configurations. `totalMs` limits each trial. */
+export function configJudge(
+  machine: CheckedMachine & {
+    readonly settings: Pick<Settings, "pending">;
+    readonly checks: Pick<ProblemChecks, "repeat">;
+    readonly etcd: { readonly controlPlaneNames: { read(): Promise<readonly string[]> } };
+  },
+  totalMs: number,
+): Judge {
+  const { config, services, settings, runtime, identity } = machine;
+  const health = nodeHealth(machine);
+  const endpoint = () => config.running.value?.config.cluster.controlPlane.endpoint ?? "";
+  const reportedPlanes = async () =>
+    (await find(runtime.state, Endpoint, KUBERNETES_ENDPOINT))?.addresses ?? [];
+  const hostsOf = async (client: string | undefined) => {
+    const controlPlanes = [
+      ...await reportedPlanes(),
+      ...await machine.etcd.controlPlaneNames.read(),
+    ];
+    return await answeringHosts({ network: runtime.network.value, client, controlPlanes });
+  };
+  const connectionsOf = async (running: MachineConfig, client: string | undefined) =>
+    neededConnections(running, {
+      client,
+      peers: await connectedPeers(),
+      controlPlanes: await reportedPlanes(),
+      workers: isControlPlane(running) && services.list().some(({ id, up }) => id === "etcd" && up)
+        ? await workersOf(machine.etcd).catch(() => [])
+        : [],
+      own: hostNames(running).addresses,
+    });
+  const rolledOut = async (names: readonly string[]) => {
+    const deps = { state: runtime.state, kube: () => machine.etcd.access.kube() };
+    const read = (name: string) => readWorkload(deps, name, AbortSignal.timeout(BASELINE_MS));
+    const found = await Promise.all(names.map((name) => read(name).catch(() => undefined)));
+    return names.filter((_, i) => found[i] && isRolledOut(found[i]));
+  };
+  const refreshProblems = () =>
+    unlessAborted(machine.checks.repeat(), AbortSignal.timeout(PROBLEMS_MS)).catch(() => {});
+  const check = async (baseline: HealthyParts): Promise<readonly Finding[]> => {
+    const waiting = settings.pending().map((id): Finding => (
+      { layer: "setting", id, text: `${id} is not applied yet` }
+    ));
+    const running = config.running.value?.config;
+    const refused = running ? lockedOut(running, baseline.connections ?? []) : [];
+    if (refused.length > 0) return refused;
+    // The change may rename the node. The old Node stays Ready for a while.
+    const renamed = baseline.node !== undefined && running ? { node: ownNodeName(running) } : {};
+    const moved = baseline.endpoint === endpoint() ? {} : { isEndpointDown: false };
+    const calls = AbortSignal.timeout(CHECK_MS.calls);
+    const work = findingsOf(health, { ...baseline, ...renamed, ...moved }, calls);
+    const found = await unlessAborted(work, AbortSignal.timeout(CHECK_MS.all))
+      .catch((error): Finding[] => [{ layer: "service", id: "checks", text: `${error}` }]);
+    // Everything else works, so these problems may be over already.
+    if (found[0]?.layer === "problem") await refreshProblems();
+    // A setting can wait for the network or a service, whose findings say more.
+    return found.length > 0 ? found : waiting;
+  };
+  // Programs need time to start again after a rollback. Meanwhile, the node would count as broken,
+  // and keep a second attempt that is just as wrong.
+  let recovering: { readonly baseline: HealthyParts; readonly untilMs: number } | undefined;
+  return {
+    async baseline(plan, { client, earlier }) {
+      const running = config.running.value?.config;
+      const [parts, hosts, connections, workloads] = await Promise.all([
+        healthyParts(health, AbortSignal.timeout(BASELINE_MS)),
+        plan.some(affectsNetwork) ? hostsOf(client) : {},
+        running && plan.some(affectsFirewall) ? connectionsOf(running, client) : [],
+        rolledOut(changedWorkloads(plan)),
+      ]);
+      const down = services.list().filter(({ up }) => !up).map(({ id }) => id);
+      const certificate = identity.fault === undefined;
+      const now = {
+        ...parts,
+        hosts,
+        connections,
+        workloads,
+        down,
+        certificate,
+        endpoint: endpoint(),
+      };
+      const isRecovering = systemClock.monotonic() < (recovering?.untilMs ?? 0);
+      return joined(now, earlier ?? (isRecovering ? recovering?.baseline : undefined));
+    },
+    async verdict({ baseline, afterBoot }, onWait, signal) {
+      // A static pod gets its new version at the end of a chain of controllers.
+      const limitMs = baseline.programs?.some((name) => name !== "kubelet") ? CONTROLLERS_MS : 0;
+      for (let ms = 0; ms < limitMs && !signal.aborted; ms += POLL_MS) {
+        await systemClock.sleep(POLL_MS, signal);
+        if (runtime.controllers.idle) break;
+      }
+      const { cause } = await untilVerdict(
+        { check: () => check(baseline), onWait, clock: systemClock },
+        {
+          totalMs,
+          afterBoot,
+          changesNetwork: Object.keys(baseline.hosts ?? {}).length > 0,
+          changesEndpoint: baseline.endpoint !== endpoint(),
+        },
+        signal,
+      );
+      recovering = undefined;
+      if (cause === undefined) return undefined;
+      recovering = { baseline, untilMs: systemClock.monotonic() + RECOVERY_MS };
+      // Problems know more, such as the flag that a program has refused.
+      await refreshProblems();
+      const more = (await currentProblems(runtime.state, { unconfirmed: true }))
+        .filter(({ id, type }) => type.failsTrial && !baseline.problems?.includes(id))
+        .map(problemText).filter((text) => !cause.includes(text));
+      return [cause, ...more.slice(0, 2)].join("; ");
+    },
+    // Limited, so that a configuration that keeps apid from starting is rolled back, too.
+    untilApiIsUp: () => services.waitUp(["apid"], { timeoutMs: totalMs }).catch(() => {}),
+  };
+}
+
+/** Other hosts are only asked after such changes. Otherwise a client that leaves would undo any. */
+function affectsNetwork({ path: [section, key, name] }: PlannedChange): boolean {
+  return section === "machine" &&
+    (key === "network" || key === "sysctls" && /^net[./]/.test(`${name}`));
+}
+
+function affectsFirewall({ path }: PlannedChange): boolean {
+  return path[1] === "network" && path[2] === "firewall";
+}
+
+async function workersOf({ access }: Pick<EtcdParts, "access">): Promise<readonly string[]> {
+  using kube = await access.kube();
+  return membersOf(await kubeReader(kube, AbortSignal.timeout(BASELINE_MS)).nodes()).workers;
+}
+
+/** Returns what worked at one of two times. A change during a trial has to repair both. */
+export function joined(now: HealthyParts, earlier: HealthyParts | undefined): HealthyParts {
+  if (!earlier) return now;
+  const either = (key: "services" | "programs" | "workloads") => [
+    ...new Set([...now[key] ?? [], ...earlier[key] ?? []]),
+  ];
+  const connections = new Map(
+    [...now.connections ?? [], ...earlier.connections ?? []].map((
+      one,
+    ) => [JSON.stringify(one), one]),
+  );
+  return {
+    ...now,
+    ...earlier,
+    ...connections.size > 0 ? { connections: [...connections.values()] } : {},
+    ...earlier.node !== undefined && now.isEndpointDown && !earlier.isEndpointDown
+      ? { isEndpointDown: false }
+      : {},
+    services: either("services"),
+    programs: either("programs"),
+    workloads: either("workloads"),
+    down: now.down?.filter((id) => earlier.down?.includes(id)) ?? [],
+    hosts: { ...now.hosts, ...earlier.hosts },
+  };
+}

@@ -1,0 +1,85 @@
+/** Waits for the end of the current trial: a verdict of the judge, or the time for a confirmation. */
+import { type Clock, sleepRunning } from "$lib/clock/mod.ts";
+import type { PlannedChange } from "$lib/config/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
+import type { PowerDeps } from "../init/power.ts";
+import {
+  type HealthyParts,
+  needsConfirmation,
+  type PendingConfigs,
+  runningChange,
+  type Trial,
+} from "../config/state.ts";
+
+/** Finds out whether the node works as well as before a change. */
+export interface Judge {
+  /**
+   * Returns what works now and is at risk from `plan`, and all of `earlier`.
+   *
+   * @param client the address of the host that has sent the change
+   */
+  baseline(
+    plan: readonly PlannedChange[],
+    more: { readonly client?: string | undefined; readonly earlier?: HealthyParts | undefined },
+  ): Promise<HealthyParts>;
+  /** Resolves with why the trial has failed, or with undefined if it has passed. */
+  verdict(
+    trial: Trial,
+    onWait: (reason: string) => void,
+    signal: AbortSignal,
+  ): Promise<string | undefined>;
+  /** Resolves when a client can confirm a configuration after a boot. */
+  untilApiIsUp(): Promise<void>;
+}
+
+export interface TrialWatchDeps extends PowerDeps {
+  /** Default: changes are kept without a check. */
+  readonly judge?: Judge;
+  readonly clock: Clock;
+}
+
+/** Receives the progress of a trial. */
+export interface TrialListener {
+  onWait(reason: string): void;
+  /** Without a cause, the trial has passed. `outdated` is aborted when another one replaces it. */
+  onEnd(cause: string | undefined, outdated: AbortSignal): void;
+}
+
+/** How often to check whether an upgrade or a reset, which delays a rollback, has ended. */
+const WORK_CHECK_MS = 5_000;
+
+/** Follows one trial at a time. */
+export class TrialWatch {
+  #key: string | undefined;
+  #over = new AbortController();
+
+  constructor(readonly deps: TrialWatchDeps, readonly listener: TrialListener) {}
+
+  /** Starts to judge a new trial, and stops judging one that is over. */
+  follow({ trial, changes, isStopping, isRebooting }: PendingConfigs): void {
+    const open = isStopping || isRebooting ? undefined : trial;
+    const key = open && `${runningChange(changes)?.number} ${open.confirmMs}`;
+    if (key === this.#key) return;
+    this.#key = key;
+    this.#over.abort();
+    if (!open) return;
+    const { signal } = this.#over = new AbortController();
+    void this.#verdict(open, signal).catch((error) => `the checks failed: ${messageOf(error)}`)
+      .then((cause) => this.listener.onEnd(cause, signal));
+  }
+
+  async #verdict(trial: Trial, signal: AbortSignal): Promise<string | undefined> {
+    const { judge, clock, power } = this.deps;
+    const onWait = (reason: string) => signal.aborted || this.listener.onWait(reason);
+    let cause: string | undefined = "it was not confirmed in time";
+    if (needsConfirmation(trial)) {
+      if (trial.afterBoot) await judge?.untilApiIsUp();
+      await sleepRunning(clock, trial.confirmMs, signal);
+    } else cause = await judge?.verdict(trial, onWait, signal);
+    // Such work stops services on purpose, and usually ends this boot.
+    while (cause !== undefined && power.work !== undefined && !signal.aborted) {
+      await clock.sleep(WORK_CHECK_MS, signal);
+    }
+    return cause;
+  }
+}
