@@ -5,7 +5,7 @@
  */
 import { isDeepStrictEqual } from "node:util";
 import { isMap, isNode, isScalar, isSeq } from "yaml";
-import { LATER_FIELDS } from "./later.ts";
+import { UNSUPPORTED_FIELDS } from "./unsupported.ts";
 import { keyText } from "./yaml.ts";
 
 /** Returns whether a value may be ignored. */
@@ -124,7 +124,7 @@ export function mayIgnoreKey(unknown: UnknownKey): boolean {
   if (isSeq(value) && value.items.length === 0) return true;
   const condition = ownValue(HARMLESS_FIELDS[object], key);
   if (condition) return condition === always || condition(plainValue(value));
-  if (!OPEN_OBJECTS.has(object) || ownValue(LATER_FIELDS[object], key)) return false;
+  if (!OPEN_OBJECTS.has(object) || ownValue(UNSUPPORTED_FIELDS[object], key)) return false;
   // Keys that only hold anchors have one themselves, or one of the usual prefixes.
   if (isNode(value) && value.anchor !== undefined || /^(x-|[._])/.test(key)) return true;
   return !SENSITIVE.test(key) && !unknown.resemblesField();

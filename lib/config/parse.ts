@@ -15,7 +15,7 @@ import { editDistance } from "$lib/text/mod.ts";
 import { mergeDocuments, type Origin } from "./documents/merge.ts";
 import { type Finding, formatPath, type Path, shorten } from "./finding.ts";
 import { isSatisfied, mayIgnoreKey } from "./ignored.ts";
-import { LATER_FIELDS } from "./later.ts";
+import { UNSUPPORTED_FIELDS } from "./unsupported.ts";
 import {
   anyValue,
   type Field,
@@ -271,7 +271,7 @@ class Reader {
   #unknownKey(schema: ObjectNode, siblings: Map<string, Entry>, path: Path, key: string): void {
     const { key: yaml, value } = siblings.get(key) as Entry;
     if (isSatisfied(schema.name, key, value)) return;
-    const later = LATER_FIELDS[schema.name] ?? {};
+    const later = UNSUPPORTED_FIELDS[schema.name] ?? {};
     const remedy = Object.hasOwn(later, key) ? later[key] : undefined;
     // Searching for similar names is slow, so further keys count as similar without a search.
     const searches = this.warnings.length + this.unsupported.length < 100;
@@ -392,7 +392,7 @@ function encryptionPath({ name }: ObjectNode, path: Path, key: string): Path | u
 /** The names of all fields, also of later versions of Talos, wherever they belong. */
 const FIELD_NAMES: ReadonlySet<string> = new Set([
   ...[...schemaPaths()].map(({ key }) => key),
-  ...Object.values(LATER_FIELDS).flatMap((fields) => Object.keys(fields)),
+  ...Object.values(UNSUPPORTED_FIELDS).flatMap((fields) => Object.keys(fields)),
 ]);
 
 /** Returns the path of the field with this name, if there is only one. */

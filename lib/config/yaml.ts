@@ -178,7 +178,7 @@ export function isMergeKey(key: unknown): boolean {
 }
 
 /** Returns the `kind` of a document that only later versions of Talos have. */
-export function laterKind({ contents }: Document): string | undefined {
+export function talos1Kind({ contents }: Document): string | undefined {
   if (!isMap(contents) || !contents.has("apiVersion") || contents.has("machine")) return undefined;
   const kind = contents.get("kind");
   return typeof kind === "string" ? kind : undefined;
@@ -199,7 +199,7 @@ export function findConfig(documents: readonly Document[]): {
     }
     if (keys.includes("current-context")) instead = ", this is a kubeconfig";
     else if (keys.includes("contexts")) instead = ", this is a talosconfig";
-    if (laterKind(document) !== undefined) continue;
+    if (talos1Kind(document) !== undefined) continue;
     for (const key of ["kind", "version", "spec"]) {
       if (!keys.includes(key)) return { missing: `missing ${key}${instead}` };
     }

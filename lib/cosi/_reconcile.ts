@@ -8,7 +8,14 @@ import {
   type Pass,
 } from "./controller.ts";
 import type { PassTrigger } from "./pace.ts";
-import { isFault, type Kind, kindKey, type Resource, type State, StateError } from "./resource.ts";
+import {
+  isStateError,
+  type Kind,
+  kindKey,
+  type Resource,
+  type State,
+  StateError,
+} from "./resource.ts";
 
 /** Dependencies of a run besides its controller. */
 export interface RunDeps {
@@ -249,8 +256,8 @@ class StatePass implements Pass {
       this.#check();
       await this.state.destroy(kind, id, owner);
     } catch (error) {
-      if (isFault(error, "notFound")) return;
-      if (!isFault(error, "conflict")) throw error;
+      if (isStateError(error, "notFound")) return;
+      if (!isStateError(error, "conflict")) throw error;
       this.#check();
       await this.state.teardown(kind, id, owner);
     }

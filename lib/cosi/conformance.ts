@@ -11,7 +11,7 @@
  */
 import assert from "node:assert/strict";
 import {
-  isFault,
+  isStateError,
   isTombstone,
   type Kind,
   type Resource,
@@ -214,7 +214,7 @@ export const writeConformance: readonly ConformanceCase[] = [
         const results = await Promise.allSettled(tries);
         assert.equal(results.filter(({ status }) => status === "fulfilled").length, 1);
         for (const result of results) {
-          if (result.status === "rejected") assert.ok(isFault(result.reason, "conflict"));
+          if (result.status === "rejected") assert.ok(isStateError(result.reason, "conflict"));
         }
       }
       const seen = await watch.take(20);
@@ -229,7 +229,7 @@ export const writeConformance: readonly ConformanceCase[] = [
       const results = await Promise.allSettled(tries);
       assert.equal(results.filter(({ status }) => status === "fulfilled").length, 1);
       for (const result of results) {
-        if (result.status === "rejected") assert.ok(isFault(result.reason, "notFound"));
+        if (result.status === "rejected") assert.ok(isStateError(result.reason, "notFound"));
       }
     },
   },
@@ -265,7 +265,7 @@ async function must<T>(value: Promise<T | undefined>): Promise<T> {
 }
 
 async function refuses(kind: StateFault, action: Promise<unknown>): Promise<void> {
-  await assert.rejects(action, (error) => isFault(error, kind), kind);
+  await assert.rejects(action, (error) => isStateError(error, kind), kind);
 }
 
 interface Followed extends AsyncDisposable {

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { type Controller, exclusive, type Pass, shared, strong, weak } from "./controller.ts";
 import { ControllerEngine } from "./engine.ts";
-import { isFault, type Kind, type StateFault } from "./resource.ts";
+import { isStateError, type Kind, type StateFault } from "./resource.ts";
 import { MemoryState } from "./memory_state.ts";
 import { ControllerHarness } from "./testing.ts";
 
@@ -164,7 +164,7 @@ Deno.test("Controller that hangs cannot write after its pass was abandoned", asy
     await pass.put(Out, "late", { n: 1 }).then(late.resolve, late.resolve);
   });
   await using world = new ControllerHarness(subject, { passLimitMs: 100 });
-  assert.ok(isFault(await late.promise, "refused"));
+  assert.ok(isStateError(await late.promise, "refused"));
   assert.equal(await world.find(Out, "late"), undefined);
 });
 
@@ -192,7 +192,7 @@ Deno.test("Controller cannot access kinds that it did not declare", async () => 
     ];
     for (const action of actions) {
       await action().catch((error) => {
-        if (isFault(error, "refused")) refused.push("refused");
+        if (isStateError(error, "refused")) refused.push("refused");
       });
     }
     await pass.find(In, "a");
@@ -298,7 +298,7 @@ Deno.test("ControllerEngine rejects conflicting owners, duplicate names and two 
     ]
   ) {
     assert.throws(() => engine.register(controller(double, change)), (error) => {
-      return isFault(error, "conflict");
+      return isStateError(error, "conflict");
     });
   }
   engine.register(controller(double, { name: "test.A", outputs: [shared(Other)] }));

@@ -3,7 +3,7 @@ import { messageOf } from "$lib/text/mod.ts";
 import { Run } from "./_reconcile.ts";
 import { type Controller, Dependencies, type DependencyEdge } from "./controller.ts";
 import { Backoff, type BackoffOptions, type PaceLimits, PassTrigger } from "./pace.ts";
-import { isFault, type ResourceEvent, type State, StateError } from "./resource.ts";
+import { isStateError, type ResourceEvent, type State, StateError } from "./resource.ts";
 
 /** Options for a controller engine. Only `state` is required. */
 export interface EngineOptions {
@@ -231,7 +231,7 @@ class Runner {
         for await (const event of watch()) if (isRelevant(event)) this.#trigger.request();
       } catch (error) {
         this.#trigger.request();
-        if (isFault(error, "overrun")) continue;
+        if (isStateError(error, "overrun")) continue;
         this.#log(`watch failed: ${messageOf(error)}`);
         await this.deps.clock.sleep(failures.next(), signal);
       }

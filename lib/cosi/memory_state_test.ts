@@ -3,7 +3,7 @@ import v8 from "node:v8";
 import vm from "node:vm";
 import { type ConformanceFixture, readConformance, writeConformance } from "./conformance.ts";
 import { MemoryState, WATCH_HISTORY } from "./memory_state.ts";
-import { isFault, type Kind, until } from "./resource.ts";
+import { isStateError, type Kind, until } from "./resource.ts";
 
 const NOTE: Kind<{ text: string }> = { namespace: "test", type: "Notes.test.example.org" };
 
@@ -37,7 +37,7 @@ Deno.test("MemoryState rejects specs that are not plain data", async () => {
   const cyclic: Record<string, unknown> = {};
   cyclic.self = cyclic;
   for (const spec of [new Map(), () => 1, { at: new Date() }, cyclic]) {
-    await assert.rejects(state.create(kind, "x", spec), (error) => isFault(error, "invalid"));
+    await assert.rejects(state.create(kind, "x", spec), (error) => isStateError(error, "invalid"));
   }
 });
 
@@ -65,7 +65,7 @@ Deno.test("MemoryState limits the memory for a watcher that does not read 100,00
   assert.equal(fast, 100_001, "the watcher that reads misses nothing");
   assert.ok(grown < 8 * 1024 * 1024, `heap grew by ${grown} bytes`);
   await assert.rejects(slow.next(), (error) => {
-    return isFault(error, "overrun") &&
+    return isStateError(error, "overrun") &&
       (error as Error).message ===
         `Cannot continue watching: 100000 changes were not read, ${WATCH_HISTORY} are kept`;
   });

@@ -33,7 +33,7 @@ export {
   frozenCopy,
   get,
   inNamespace,
-  isFault,
+  isStateError,
   isTombstone,
   type Kind,
   kindKey,

@@ -182,7 +182,7 @@ export class StateError extends Error {
 }
 
 /** Whether `error` is a StateError of this kind. */
-export function isFault(error: unknown, kind: StateFault): boolean {
+export function isStateError(error: unknown, kind: StateFault): boolean {
   return error instanceof StateError && error.kind === kind;
 }
 
@@ -296,7 +296,7 @@ export async function put<Spec>(
   try {
     await state.update(kind, id, spec);
   } catch (error) {
-    if (!isFault(error, "notFound")) throw error;
+    if (!isStateError(error, "notFound")) throw error;
     await state.create(kind, id, spec);
   }
 }
@@ -321,7 +321,7 @@ export async function until<Spec>(
         if (holds(spec)) return spec;
       }
     } catch (error) {
-      if (!isFault(error, "overrun")) throw error;
+      if (!isStateError(error, "overrun")) throw error;
     }
   }
   throw signal.reason;

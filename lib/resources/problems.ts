@@ -3,7 +3,7 @@ import { type Clock, systemClock } from "$lib/clock/mod.ts";
 import {
   type Controller,
   type Input,
-  isFault,
+  isStateError,
   type Pass,
   shared,
   type StateReader,
@@ -75,7 +75,7 @@ export async function putProblems(
       await pass.put(ProblemResource, id, { ...problem, subject, detail, startedMs });
     } catch (error) {
       // Another controller reports the same problem.
-      if (!isFault(error, "owner") && !isFault(error, "conflict")) throw error;
+      if (!isStateError(error, "owner") && !isStateError(error, "conflict")) throw error;
     }
   }
 }

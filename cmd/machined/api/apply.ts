@@ -11,7 +11,7 @@ import {
 import type { Applied, ConfigChanges } from "../trial/changes.ts";
 import type { ApplyMode } from "../config/state.ts";
 import { invalid } from "../config/refusals.ts";
-import { isCurrentClient } from "./handlers.ts";
+import { isTalos1Client } from "./handlers.ts";
 
 type Response = MessageInitShape<typeof ApplyConfigurationResponseSchema>;
 
@@ -53,7 +53,7 @@ export async function applyRequest(
     return responseOf(await changes.try(data, ms, { dryRun }), dryRun, end);
   }
   // Clients of 1.x have no other way to confirm a trial.
-  const endsTrial = request.mode !== Mode.REBOOT || isCurrentClient(context);
+  const endsTrial = request.mode !== Mode.REBOOT || isTalos1Client(context);
   const options = { dryRun, endsTrial, skipTrial, client: callOrigin(context).address };
   const applied = await changes.apply(data, mode, options);
   const isJudged = applied.change?.state === "trial" || applied.change?.state === "staged";

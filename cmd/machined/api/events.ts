@@ -14,7 +14,7 @@ import {
   MachineStatusEventSchema,
   SequenceEventSchema,
 } from "$proto/machine/machine_pb.ts";
-import { isCurrentClient, type MachineApi } from "./handlers.ts";
+import { isTalos1Client, type MachineApi } from "./handlers.ts";
 import type { ApiResources } from "./resources.ts";
 import { encodeMachineStatus } from "./state_specs.ts";
 
@@ -34,10 +34,10 @@ export function eventsApi({ events, resources }: EventsDeps): MachineApi<"events
     async *events(request, context) {
       const { signal } = context;
       try {
-        const hasStatus = resources && isCurrentClient(context);
+        const hasStatus = resources && isTalos1Client(context);
         const past = hasStatus ? events.past(request) : [];
         let stream: AsyncIterable<RingEvent> = events.watch(hasStatus ? {} : request, signal);
-        if (isCurrentClient(context)) {
+        if (isTalos1Client(context)) {
           // These clients send their request after this event, which they drop.
           yield {};
           if (resources) {
@@ -127,7 +127,7 @@ export function withActors(handlers: Stopping, events: EventRing): Stopping {
   ) =>
   async (request: Request, context: HandlerContext) => {
     const before = events.actorId;
-    const actorId = isCurrentClient(context) ? crypto.randomUUID() : undefined;
+    const actorId = isTalos1Client(context) ? crypto.randomUUID() : undefined;
     // Set before the call, because a sequence can publish events before the handler returns.
     events.actorId = actorId ?? before;
     try {

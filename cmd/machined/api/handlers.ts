@@ -32,6 +32,6 @@ export function wrapHandlers(
 }
 
 /** Returns whether the client is one of Talos 1.2 or later, which send this header with each call. */
-export function isCurrentClient({ requestHeader }: Pick<HandlerContext, "requestHeader">): boolean {
+export function isTalos1Client({ requestHeader }: Pick<HandlerContext, "requestHeader">): boolean {
   return requestHeader.has("runtime");
 }

@@ -47,7 +47,7 @@ import {
   type UpgradeOrder,
   upgradeSequence,
 } from "../sequences/upgrade.ts";
-import { isCurrentClient, type MachineApi } from "./handlers.ts";
+import { isTalos1Client, type MachineApi } from "./handlers.ts";
 
 /** Requests a reboot or a shutdown. The response is sent before the node stops. */
 export function powerApi(
@@ -151,7 +151,7 @@ export function lifecycleApi(
     async upgrade({ image, preserve: isRequested, stage, force }, context) {
       const { signal, timeoutMs } = context;
       // Talos 1.x always keeps /var, so its clients leave `preserve` false.
-      const preserve = isRequested || isCurrentClient(context);
+      const preserve = isRequested || isTalos1Client(context);
       refuseWhileBusy("upgrade", deps.sequencer.running);
       return await exclusively("upgrade", async () => {
         refuseDuringConfigTrial(deps, "upgrade");

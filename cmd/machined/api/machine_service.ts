@@ -14,7 +14,7 @@ import { configurationApi, generateApi } from "./config.ts";
 import { containersApi } from "./containers.ts";
 import { eventsApi, type EventsDeps } from "./events.ts";
 import { copyApi, diskUsageApi, listApi, readApi } from "./files.ts";
-import { isCurrentClient, type MachineApi } from "./handlers.ts";
+import { isTalos1Client, type MachineApi } from "./handlers.ts";
 import { powerApi } from "./lifecycle.ts";
 import { dmesgApi, logsApi, type LogsDeps } from "./logs.ts";
 import { netstatApi } from "./netstat.ts";
@@ -104,7 +104,7 @@ function versionApi(
   const currentTag = `${API_RELEASE}+${build.tag.replace(/[^0-9A-Za-z.-]/g, "-")}`;
   return {
     version(_request, context) {
-      const tag = isCurrentClient(context) ? currentTag : build.tag;
+      const tag = isTalos1Client(context) ? currentTag : build.tag;
       const version = { tag, sha, built, goVersion: runtime, os, arch };
       return { messages: [{ version, platform, features: { rbac: true } }] };
     },
@@ -115,7 +115,7 @@ function versionApi(
 export function maintenanceVersion({ version }: MachineApi<"version">): MachineApi<"version"> {
   return {
     version(request, context) {
-      if (isCurrentClient(context)) return version(request, context);
+      if (isTalos1Client(context)) return version(request, context);
       const message = "Cannot call machine.MachineService/Version: this node is in maintenance " +
         "mode, apply a configuration first";
       throw new ConnectError(message, Code.Unimplemented);

@@ -4,7 +4,7 @@ import { Code, ConnectError, type HandlerContext, type ServiceImpl } from "@conn
 import { callOrigin, roleFault } from "$lib/access/mod.ts";
 import {
   type DependencyEdge,
-  isFault,
+  isStateError,
   isTombstone,
   type Kind,
   type Resource,
@@ -93,7 +93,7 @@ export function resourceService(
 
 /** Converts the error of a watch for the client. */
 export function watchError(error: unknown): unknown {
-  if (!isFault(error, "overrun")) return error;
+  if (!isStateError(error, "overrun")) return error;
   return new ConnectError((error as Error).message, Code.DataLoss);
 }
 

@@ -19,7 +19,7 @@ import {
   type WatchOptions,
 } from "$proto/cosi/state_pb.ts";
 import { type ApiResources, missing, readableTarget, watchError } from "./resources.ts";
-import { componentSpec, currentSpec, type WireSpec } from "./state_specs.ts";
+import { componentSpec, talos1Spec, type WireSpec } from "./state_specs.ts";
 
 /** The stored resources that answer a request, and how the client sees them. */
 interface View {
@@ -63,7 +63,7 @@ function viewOf(catalog: Catalog, { namespace, type }: Kind, context: HandlerCon
     ids: (id) => isAddress && id === CURRENT_ADDRESSES ? [id, ROUTED_ADDRESSES] : [id],
     spec: (spec) => ({
       yamlSpec: specYaml(definition, spec),
-      ...currentSpec(definition, spec, catalog),
+      ...talos1Spec(definition, spec, catalog),
     }),
   };
 }

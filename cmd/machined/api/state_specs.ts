@@ -140,7 +140,7 @@ const ENCODERS: ReadonlyMap<string, Encoder> = new Map<string, Encoder>([
 ]);
 
 /** Returns the protobuf of a spec, if its type has one, and its YAML where 1.x has another. */
-export function currentSpec({ type }: Kind, spec: unknown, catalog: Catalog): WireSpec {
+export function talos1Spec({ type }: Kind, spec: unknown, catalog: Catalog): WireSpec {
   return ENCODERS.get(type)?.(spec, catalog) ?? {};
 }
 

@@ -5,7 +5,7 @@ import { messageOf } from "$lib/text/mod.ts";
 import { abandoned, stateAtBoot, type StateVolume } from "./history.ts";
 import { added, type ConfigState, restated, textOfNextBoot, type Trial } from "./state.ts";
 import {
-  ConfigFault,
+  ConfigError,
   type ConfigStore,
   invalidValue,
   type RunningConfig,
@@ -184,7 +184,7 @@ async function readSaved(
     const bytes = await savedConfig.read();
     return bytes && await config.readInBackground(bytes, log, REPAIR);
   } catch (cause) {
-    const reason = cause instanceof ConfigFault
+    const reason = cause instanceof ConfigError
       ? cause.findings.map(({ message }) => message).join("; ")
       : messageOf(cause);
     throw new SavedConfigError(

@@ -57,8 +57,8 @@ export function invalidValue(
 }
 
 /** A text is not a valid configuration for this machine. */
-export class ConfigFault extends Error {
-  override readonly name = "ConfigFault";
+export class ConfigError extends Error {
+  override readonly name = "ConfigError";
 
   constructor(readonly findings: readonly Finding[]) {
     super(`Cannot use the configuration: ${findings.map(({ message }) => message).join("; ")}`);
@@ -103,7 +103,7 @@ export class ConfigStore {
   /**
    * Parses and validates `source` without applying it. Logs warnings.
    *
-   * @throws {ConfigFault} with all errors
+   * @throws {ConfigError} with all errors
    */
   read(
     source: string | Uint8Array,
@@ -116,7 +116,7 @@ export class ConfigStore {
   /**
    * Like `read`, but parses a large text on another thread, so that it does not block the event loop.
    *
-   * @throws {ConfigFault} with all errors
+   * @throws {ConfigError} with all errors
    */
   async readInBackground(
     source: Uint8Array,
@@ -135,7 +135,7 @@ export class ConfigStore {
   /**
    * Parses `source` and makes it the running configuration.
    *
-   * @throws {ConfigFault} with all errors; the old configuration stays then
+   * @throws {ConfigError} with all errors; the old configuration stays then
    */
   accept(
     source: string | Uint8Array,
@@ -160,7 +160,7 @@ export class ConfigStore {
     this.refusedDisks.set([...this.refusedDisks.value ?? [], problem]);
   }
 
-  /** Logs the warnings and ignored values. @throws {ConfigFault} with all errors */
+  /** Logs the warnings and ignored values. @throws {ConfigError} with all errors */
   #resultOf(
     { text, config, errors, warnings, invalid, positions }: Reading,
     log: (line: string) => void,
@@ -170,7 +170,7 @@ export class ConfigStore {
       log(`configuration: ${formatFinding(one, CONFIG_NAME)}; this value is ignored`);
     }
     if (!config) {
-      throw new ConfigFault(
+      throw new ConfigError(
         errors.map((error) => ({ ...error, message: formatFinding(error, CONFIG_NAME) })),
       );
     }

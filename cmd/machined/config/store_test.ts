@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { validateConfig } from "$lib/config/mod.ts";
 import { suiteFiles } from "$lib/config/testdata/suite.ts";
 import { testConfig } from "../controllers_testing.ts";
-import { ConfigFault, ConfigStore, invalidValue } from "./store.ts";
+import { ConfigError, ConfigStore, invalidValue } from "./store.ts";
 
 for (const kind of ["init", "controlplane", "join"] as const) {
   Deno.test(`ConfigStore accepts a generated ${kind} configuration and keeps its text`, async () => {
@@ -23,7 +23,7 @@ Deno.test("ConfigStore accepts exactly the sample files that are valid for talos
       new ConfigStore().accept(text, () => {});
       return !isValid;
     } catch (error) {
-      assert.ok(error instanceof ConfigFault);
+      assert.ok(error instanceof ConfigError);
       return isValid;
     }
   });
@@ -38,7 +38,7 @@ Deno.test("ConfigStore reports all errors with their positions, and keeps the ol
     .replace("dnsDomain: cluster.local", "dnsDomain: -x-")
     .replace("    - 10.244.0.0/16", "    - {}");
   assert.throws(() => store.accept(bad, () => {}), (error) => {
-    assert.ok(error instanceof ConfigFault);
+    assert.ok(error instanceof ConfigError);
     const all = error.findings.map(({ message }) => message).join("\n");
     assert.match(
       all,

@@ -4,7 +4,7 @@ import { systemClock } from "$lib/clock/mod.ts";
 import { NOOP_SAVED_CONFIG, testConfig } from "../controllers_testing.ts";
 import { ConfigChanges } from "../trial/changes.ts";
 import { advanceInWorker, readInWorker } from "./worker.ts";
-import { ConfigFault, ConfigStore } from "./store.ts";
+import { ConfigError, ConfigStore } from "./store.ts";
 
 const PROGRAM = new URL("../../node/main.ts", import.meta.url).href;
 
@@ -48,7 +48,7 @@ Deno.test("ConfigStore uses a worker only for large configurations, and refuses 
   assert.equal((await store.readInBackground(big, () => {})).text.length, big.length);
   const huge = new Uint8Array(MAX_CONFIG_BYTES + 1);
   await assert.rejects(store.readInBackground(huge, () => {}), (error: Error) => {
-    assert.ok(error instanceof ConfigFault);
+    assert.ok(error instanceof ConfigError);
     assert.match(error.message, /4194305 bytes are more than the limit/);
     return true;
   });

@@ -44,7 +44,7 @@ import {
   precondition,
   refusing,
 } from "../config/refusals.ts";
-import { ConfigFault, type ConfigStore, type RunningConfig } from "../config/store.ts";
+import { ConfigError, type ConfigStore, type RunningConfig } from "../config/store.ts";
 import { TrialWatch, type TrialWatchDeps } from "./watch.ts";
 import type { AdvanceRequest } from "../config/worker.ts";
 
@@ -111,7 +111,7 @@ export class ConfigChanges {
 
   constructor(readonly deps: ConfigChangesDeps) {
     this.#watch = new TrialWatch(deps, {
-      onWait: (reason) => this.#reportWait(printable(reason)),
+      onWait: (reason) => this.#reportWait(boundedCause(reason)),
       onEnd: (cause, outdated) =>
         void this.#enqueue(async () => outdated.aborted || await this.#end(cause))
           .catch((error) => deps.log(`Cannot end the trial: ${messageOf(error)}`)),
@@ -252,7 +252,7 @@ export class ConfigChanges {
       warnings.push(line);
       if (!options.dryRun) log(line);
     }).catch((error) => {
-      throw error instanceof ConfigFault ? invalid(multierror(error.findings).trimEnd()) : error;
+      throw error instanceof ConfigError ? invalid(multierror(error.findings).trimEnd()) : error;
     });
     const isLive = running && !needsReboot(running.config, next.config);
     const mode: ApplyMode = wanted !== "auto" ? wanted : isLive ? "immediate" : "reboot";
@@ -407,7 +407,7 @@ export class ConfigChanges {
     const { power, log } = this.deps;
     const now = this.#state;
     if (!now.trial) return;
-    const cause = reason === undefined ? undefined : printable(reason);
+    const cause = reason === undefined ? undefined : boundedCause(reason);
     const event: ConfigEvent = cause === undefined ? { kind: "pass" } : { kind: "fail", cause };
     const next = await this.#advanced(now, event).catch(() => advance(now, event) as ConfigState);
     // If this fails, the record of the trial remains, and the next boot rolls back.
@@ -430,6 +430,6 @@ export class ConfigChanges {
   }
 }
 
-function printable(reason: string): string {
+function boundedCause(reason: string): string {
   return hideLogins(reason).slice(0, MAX_CAUSE_LENGTH);
 }

@@ -17,7 +17,7 @@ import { parseSockets, type SocketRow } from "$lib/procfs/mod.ts";
 import { clusterNetwork } from "../config/cluster_network.ts";
 import type { NeededConnection } from "../config/state.ts";
 import { ETCD_PEER_PORT } from "../etcd/data.ts";
-import type { Finding } from "./health.ts";
+import type { Regression } from "./health.ts";
 
 /** The other end of a connection to a port of this machine. */
 type Peer = Pick<SocketRow, "localport" | "remoteip">;
@@ -102,7 +102,10 @@ function sendersOf(client: string[], peers: string[], controlPlanes: string[]): 
 }
 
 /** Returns a finding for each port that the firewall of `config` closes for hosts that need it. */
-export function lockedOut(config: MachineConfig, needed: readonly NeededConnection[]): Finding[] {
+export function lockedOut(
+  config: MachineConfig,
+  needed: readonly NeededConnection[],
+): Regression[] {
   const firewall = firewallOf(config.machine);
   const refused = needed.filter((one) => !one.sources.some((from) => admits(firewall, from, one)));
   const byPort = Map.groupBy(

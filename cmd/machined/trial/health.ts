@@ -45,7 +45,7 @@ export const LAYERS = [
 ] as const;
 
 /** Something that does not work as before. */
-export interface Finding {
+export interface Regression {
   readonly layer: typeof LAYERS[number];
   /** Stays the same while the text changes. */
   readonly id: string;
@@ -57,11 +57,11 @@ export interface Finding {
 }
 
 /** Returns what does not work as it did in `before`. Empty: the trial can pass. */
-export async function findingsOf(
+export async function findRegressions(
   deps: HealthDeps,
   before: HealthyParts,
   signal: AbortSignal,
-): Promise<Finding[]> {
+): Promise<Regression[]> {
   const problems = await deps.problems?.() ?? [];
   const found = await Promise.all([
     networkFindings(deps, before),
@@ -81,7 +81,7 @@ export async function missingFrom(
   before: HealthyParts | undefined,
   signal: AbortSignal,
 ): Promise<string[]> {
-  const findings = await findingsOf(deps, before ?? { services: [] }, signal);
+  const findings = await findRegressions(deps, before ?? { services: [] }, signal);
   return findings.filter(({ isUnconfirmed }) => !isUnconfirmed).map(({ text }) => text);
 }
 
@@ -124,7 +124,7 @@ async function readyNode({ ownKube }: HealthDeps, atEndpoint: boolean, signal: A
   }
 }
 
-async function networkFindings(deps: HealthDeps, before: HealthyParts): Promise<Finding[]> {
+async function networkFindings(deps: HealthDeps, before: HealthyParts): Promise<Regression[]> {
   const [hasGateway, silent = []] = await Promise.all([
     !before.gateway || deps.reachesGateway(),
     deps.silentHosts?.(before.hosts ?? {}),
@@ -137,8 +137,8 @@ async function serviceFindings(
   { services, checkEtcd, certificateFault }: HealthDeps,
   before: HealthyParts,
   signal: AbortSignal,
-): Promise<Finding[]> {
-  const finding = (id: string, text: string): Finding => ({ layer: "service", id, text });
+): Promise<Regression[]> {
+  const finding = (id: string, text: string): Regression => ({ layer: "service", id, text });
   const present = services.list();
   const isRequired = (id: string) => {
     if (isExtensionService(id)) return before.extensions?.includes(id);
@@ -160,7 +160,7 @@ async function serviceFindings(
   return found;
 }
 
-function serviceFinding({ id, state, health, events }: ServiceStatus): Finding {
+function serviceFinding({ id, state, health, events }: ServiceStatus): Regression {
   // A service that does not start has no health. Its last event says why.
   const reason = health.lastMessage || (events.at(-1)?.message ?? "");
   const exit = events.findLast((event, i) =>
@@ -174,9 +174,9 @@ async function programFindings(
   { programFault }: HealthDeps,
   { programs = [], found }: HealthyParts & { readonly found: readonly CurrentProblem[] },
   signal: AbortSignal,
-): Promise<Finding[]> {
+): Promise<Regression[]> {
   const faults = await Promise.all(programs.map((name) => programFault?.(name, signal)));
-  return programs.flatMap((id, i): Finding[] => {
+  return programs.flatMap((id, i): Regression[] => {
     const fault = faults[i];
     if (!fault) return [];
     const { text, exit, isPulling } = fault;
@@ -192,9 +192,9 @@ async function workloadFindings(
   { workloadFault }: HealthDeps,
   { workloads = [] }: HealthyParts,
   signal: AbortSignal,
-): Promise<Finding[]> {
+): Promise<Regression[]> {
   const faults = await Promise.all(workloads.map((name) => workloadFault?.(name, signal)));
-  return workloads.flatMap((name, i): Finding[] => {
+  return workloads.flatMap((name, i): Regression[] => {
     const fault = faults[i];
     if (!fault) return [];
     const { text, exit, isPulling } = fault;
@@ -206,7 +206,7 @@ async function nodeFindings(
   { ownKube }: HealthDeps,
   { node, isEndpointDown }: HealthyParts,
   signal: AbortSignal,
-): Promise<Finding[]> {
+): Promise<Regression[]> {
   if (node === undefined) return [];
   try {
     // KubePrism would hide a change that breaks the endpoint, which users and new nodes need.
@@ -229,7 +229,7 @@ export const PULL_FAILED = "pull";
  * those of the network count only if it had none, and those of Kubernetes only if the node was
  * Ready.
  */
-function problemFindings(problems: readonly CurrentProblem[], before: HealthyParts): Finding[] {
+function problemFindings(problems: readonly CurrentProblem[], before: HealthyParts): Regression[] {
   const known = before.problems;
   if (!known) return [];
   const isOfNetwork = (id: string) => /^(network|dhcp)\./.test(id);
@@ -240,12 +240,12 @@ function problemFindings(problems: readonly CurrentProblem[], before: HealthyPar
     .map((problem) => ({
       layer: isOfSetting(problem.id) ? "setting" : "problem",
       id: problem.id,
-      text: problemText(problem),
+      text: rollbackCause(problem),
       isUnconfirmed: !problem.isConfirmed,
     }));
 }
 
 /** Describes a problem in the cause of a rollback. */
-export function problemText({ id, type, detail }: CurrentProblem): string {
+export function rollbackCause({ id, type, detail }: CurrentProblem): string {
   return `${detail || type.summary} (${id})`;
 }

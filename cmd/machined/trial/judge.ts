@@ -30,7 +30,13 @@ import {
 } from "../kubernetes/workloads.ts";
 import { connectedPeers, lockedOut, neededConnections } from "./connections.ts";
 import { reachesGateway } from "./gateway.ts";
-import { type Finding, findingsOf, type HealthDeps, healthyParts, problemText } from "./health.ts";
+import {
+  findRegressions,
+  type HealthDeps,
+  healthyParts,
+  type Regression,
+  rollbackCause,
+} from "./health.ts";
 import { answeringHosts, silentHosts } from "./hosts.ts";
 import { untilVerdict } from "./verdict.ts";
 
@@ -133,8 +139,8 @@ export function configJudge(
   };
   const refreshProblems = () =>
     unlessAborted(machine.checks.repeat(), AbortSignal.timeout(PROBLEMS_MS)).catch(() => {});
-  const check = async (baseline: HealthyParts): Promise<readonly Finding[]> => {
-    const waiting = settings.pending().map((id): Finding => (
+  const check = async (baseline: HealthyParts): Promise<readonly Regression[]> => {
+    const waiting = settings.pending().map((id): Regression => (
       { layer: "setting", id, text: `${id} is not applied yet` }
     ));
     const running = config.running.value?.config;
@@ -144,9 +150,9 @@ export function configJudge(
     const renamed = baseline.node !== undefined && running ? { node: ownNodeName(running) } : {};
     const moved = baseline.endpoint === endpoint() ? {} : { isEndpointDown: false };
     const calls = AbortSignal.timeout(CHECK_MS.calls);
-    const work = findingsOf(health, { ...baseline, ...renamed, ...moved }, calls);
+    const work = findRegressions(health, { ...baseline, ...renamed, ...moved }, calls);
     const found = await unlessAborted(work, AbortSignal.timeout(CHECK_MS.all))
-      .catch((error): Finding[] => [{ layer: "service", id: "checks", text: `${error}` }]);
+      .catch((error): Regression[] => [{ layer: "service", id: "checks", text: `${error}` }]);
     // Everything else works, so these problems may be over already.
     if (found[0]?.layer === "problem") await refreshProblems();
     // A setting can wait for the network or a service, whose findings say more.
@@ -202,7 +208,7 @@ export function configJudge(
       await refreshProblems();
       const more = (await currentProblems(runtime.state, { unconfirmed: true }))
         .filter(({ id, type }) => type.failsTrial && !baseline.problems?.includes(id))
-        .map(problemText).filter((text) => !cause.includes(text));
+        .map(rollbackCause).filter((text) => !cause.includes(text));
       return [cause, ...more.slice(0, 2)].join("; ");
     },
     // Limited, so that a configuration that keeps apid from starting is rolled back, too.

@@ -1,7 +1,7 @@
 /** Decides when the trial of a configuration has passed, and when it is clear that it will not. */
 import type { Clock } from "$lib/clock/mod.ts";
 import { formatDuration } from "$lib/text/mod.ts";
-import { type Finding, PULL_FAILED, UNREADABLE } from "./health.ts";
+import { PULL_FAILED, type Regression, UNREADABLE } from "./health.ts";
 
 /** The limits of one trial. */
 export interface TrialLimits {
@@ -48,7 +48,7 @@ const AFTER_BOOT = { factor: 3, ms: 60_000, exits: 5 } as const;
 /**
  * Returns how long a finding may last. Only the total time limits those that can be slow starts.
  */
-function patienceMs({ layer, id }: Finding, limits: TrialLimits): number {
+function patienceMs({ layer, id }: Regression, limits: TrialLimits): number {
   if (layer === "setting") return id.startsWith("config.") ? SETTING_MS : Infinity;
   if (layer === "network") return NETWORK_MS;
   if (layer === "problem") return PROBLEM_MS;
@@ -61,7 +61,7 @@ function patienceMs({ layer, id }: Finding, limits: TrialLimits): number {
  */
 export function assess(
   progress: Progress,
-  { findings, atMs }: { readonly findings: readonly Finding[]; readonly atMs: number },
+  { findings, atMs }: { readonly findings: readonly Regression[]; readonly atMs: number },
   limits: TrialLimits,
 ): Progress | Verdict {
   if (findings.length === 0) {
@@ -92,7 +92,7 @@ export function assess(
   return { hasWaited, sinceMs, exits };
 }
 
-function textOf(findings: readonly Finding[]): string {
+function textOf(findings: readonly Regression[]): string {
   return findings.map(({ text }) => text).join("; ");
 }
 
@@ -104,7 +104,7 @@ const MAX_STEP_MS = 30_000;
 /** Checks the node until there is a verdict. @throws the reason of `signal` */
 export async function untilVerdict(
   { check, onWait, clock }: {
-    readonly check: () => Promise<readonly Finding[]>;
+    readonly check: () => Promise<readonly Regression[]>;
     /** Called whenever the trial waits for something else. */
     readonly onWait: (reason: string) => void;
     readonly clock: Clock;

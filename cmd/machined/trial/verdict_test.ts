@@ -1,10 +1,14 @@
 import assert from "node:assert/strict";
-import { type Finding, PULL_FAILED, UNREADABLE } from "./health.ts";
+import { PULL_FAILED, type Regression, UNREADABLE } from "./health.ts";
 import { assess, type Progress, type TrialLimits } from "./verdict.ts";
 
 const LIVE = { totalMs: 600_000, afterBoot: false, changesNetwork: false, changesEndpoint: false };
 
-function finding(layer: Finding["layer"], id: string, more: Partial<Finding> = {}): Finding {
+function finding(
+  layer: Regression["layer"],
+  id: string,
+  more: Partial<Regression> = {},
+): Regression {
   return { layer, id, text: id, ...more };
 }
 
@@ -13,12 +17,12 @@ const KUBELET = finding("service", "kubelet");
 const API_SERVER = finding("apiServer", "kube-apiserver");
 const ENDPOINT = finding("node", UNREADABLE);
 /** A program that exits every ten seconds, and seems to work in between. */
-const crashing = (one: Finding, s: number) =>
+const crashing = (one: Regression, s: number) =>
   s % 10 === 5 ? [] : [{ ...one, exit: `${s / 10 | 0}` }];
 
 const CASES: readonly (readonly [
   title: string,
-  findingsAt: (second: number) => readonly Finding[],
+  findingsAt: (second: number) => readonly Regression[],
   verdict: readonly [second: number, cause?: string],
   limits?: Partial<TrialLimits>,
 ])[] = [

@@ -2,7 +2,7 @@
 import { type Document, isMap, type LineCounter } from "yaml";
 import { type Finding, formatPath, type Path, shorten } from "../finding.ts";
 import { mayIgnoreDocument } from "../ignored.ts";
-import { LATER_DOCUMENTS } from "../later.ts";
+import { UNSUPPORTED_DOCUMENTS } from "../unsupported.ts";
 import type { ObjectNode } from "../schema/builder.ts";
 import type { RawConfig } from "../schema/document.ts";
 import { isNull, locate } from "../yaml.ts";
@@ -144,7 +144,9 @@ function otherDocument(
     return ["unsupported", ["documents", index], message];
   }
   const name = `document ${JSON.stringify(shorten(kind))}`;
-  const remedy = Object.hasOwn(LATER_DOCUMENTS, kind) ? `; use ${LATER_DOCUMENTS[kind]}` : "";
+  const remedy = Object.hasOwn(UNSUPPORTED_DOCUMENTS, kind)
+    ? `; use ${UNSUPPORTED_DOCUMENTS[kind]}`
+    : "";
   if (mayIgnoreDocument(kind)) return ["warnings", [], `${name} is ignored${remedy}`];
   const message = `${name} is not supported${remedy || "; remove it to run without it"}`;
   return ["unsupported", ["documents", index], message];

@@ -8,7 +8,7 @@ import {
   SpliceError,
   Splicer,
 } from "../edit/splice.ts";
-import { laterKind, parseYaml } from "../yaml.ts";
+import { parseYaml, talos1Kind } from "../yaml.ts";
 
 /** Returns whether the value of a patch is such a document, and not a part of the main one. */
 export function isDocument(value: unknown): value is Mapping {
@@ -23,7 +23,7 @@ export function documentId({ kind, name }: Mapping): string {
 
 /** Returns the further documents of a text by their IDs. @throws {SyntaxError} */
 export function documentsIn(text: string): Map<string, { document: Document; value: Mapping }> {
-  const documents = parseYaml(text).documents.filter((one) => laterKind(one) !== undefined);
+  const documents = parseYaml(text).documents.filter((one) => talos1Kind(one) !== undefined);
   return new Map(documents.map((document) => {
     try {
       const value: Mapping = document.toJS({ maxAliasCount: 100 });

@@ -13,7 +13,7 @@ const SKIP_FALLBACK = "not supported, the registry is used if no mirror answers"
  * Fields of later versions of Talos, by the name of the object in the schema that they belong to,
  * and what to use instead.
  */
-export const LATER_FIELDS: Readonly<Record<string, Readonly<Record<string, string>>>> = {
+export const UNSUPPORTED_FIELDS: Readonly<Record<string, Readonly<Record<string, string>>>> = {
   MachineSection: {
     baseRuntimeSpecOverrides: "not supported",
     controlPlane: "not supported, all control planes run every component",
@@ -105,7 +105,7 @@ export const LATER_FIELDS: Readonly<Record<string, Readonly<Record<string, strin
 };
 
 /** Documents of Talos 1.x that are not supported, and what to use instead. */
-export const LATER_DOCUMENTS: Readonly<Record<string, string>> = {
+export const UNSUPPORTED_DOCUMENTS: Readonly<Record<string, string>> = {
   CRICustomizationConfig: "/etc/cri/conf.d/20-customization.part in machine.files",
   EnvironmentConfig: "machine.env",
   EtcFileConfig: "machine.files",
