@@ -14,7 +14,7 @@ import {
   lacksPath,
   lacksProgram,
   testUnless,
-} from "./testing_skip.ts";
+} from "./testing/skip.ts";
 
 export { exists, hasProgram, lacksPath, lacksProgram, testUnless };
 

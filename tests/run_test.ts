@@ -6,7 +6,7 @@ Deno.test("readArgs() selects every suite in size quick, and in size ci with CI=
   const { size, suites } = readArgs([]);
   assert.equal(size, "quick");
   assert.deepEqual(suites.map(({ name }) => name), [
-    ...["unit", "spec", "conformance", "image", "cluster", "boot"],
+    ...["unit", "spec", "api", "image", "cluster", "boot"],
   ]);
   assert.equal(readArgs([], true).size, "ci");
   assert.equal(readArgs(["--all"]).size, "all");

@@ -70,16 +70,16 @@ export const SLOW: readonly string[] = [
   // Random and hostile input
   "cmd/trustd/reserved_names_test.ts",
   "lib/config/fuzz_test.ts",
-  "tests/conformance/attacks_test.ts",
-  "tests/conformance/fuzz_test.ts",
+  "tests/api/attacks_test.ts",
+  "tests/api/fuzz_test.ts",
   // Clock jumps, certificate renewal, and API calls that the boot test also makes
-  "tests/conformance/clock_jumps_test.ts",
-  "tests/conformance/python_test.ts",
-  "tests/conformance/renewal_test.ts",
+  "tests/api/clock_jumps_test.ts",
+  "tests/api/python_test.ts",
+  "tests/api/renewal_test.ts",
   // Other people's clients
-  "tests/conformance/h2spec_test.ts",
-  "tests/conformance/talos_client_read_test.ts",
-  "tests/conformance/talos_client_test.ts",
+  "tests/api/h2spec_test.ts",
+  "tests/api/talos_client_read_test.ts",
+  "tests/api/talos_client_test.ts",
   // Power failures
   "tests/powercut/formatting_test.ts",
   "tests/powercut/run_test.ts",
@@ -104,7 +104,7 @@ export const SUITES: readonly Suite[] = [
   },
   // The slow files of these two suites mostly wait.
   { name: "spec", paths: ["tests/spec"], jobs: 3, required: false, isolated: true },
-  { name: "conformance", paths: ["tests/conformance"], jobs: 3, required: false, isolated: true },
+  { name: "api", paths: ["tests/api"], jobs: 3, required: false, isolated: true },
   { name: "image", paths: ["tests/image"], jobs: 2, required: true, image: true },
   {
     name: "cluster",

@@ -6,7 +6,7 @@ import { frameOf, serveUnix } from "$lib/grpc/mod.ts";
 import { RawClient, temporaryFolder, TestPki, until } from "$lib/grpc/testing.ts";
 import { selfSignedServer } from "$lib/pki/mod.ts";
 import { MachineService, VersionResponseSchema } from "$proto/machine/machine_pb.ts";
-import { portOf, spawnApid, spawnMachineService } from "./testing_programs.ts";
+import { portOf, spawnApid, spawnMachineService } from "./testing/programs.ts";
 
 const ROOT = fileURLToPath(new URL("../../", import.meta.url));
 const EMPTY = frameOf(new Uint8Array(0));

@@ -16,7 +16,7 @@ import {
 import { EventRing, inProcess, LogStore, ServiceManager, systemClock } from "$lib/service/mod.ts";
 import { ConfigStore } from "./config/store.ts";
 import { type NodeRuntime, nodeRuntime } from "./controllers.ts";
-import { fakeKubernetesDeps, testConfig } from "./controllers_testing.ts";
+import { fakeKubernetesDeps, testConfig } from "./testing.ts";
 import { CONTROLLER_LOG } from "./init/console.ts";
 
 interface Node extends AsyncDisposable {

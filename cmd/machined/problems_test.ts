@@ -5,7 +5,7 @@ import { currentProblems, InvalidSetting, ProblemResource } from "$lib/resources
 import { inProcess, ServiceManager, systemClock, Wake } from "$lib/service/mod.ts";
 import { FakeClock } from "$lib/service/testing.ts";
 import { ConfigStore } from "./config/store.ts";
-import { testConfig } from "./controllers_testing.ts";
+import { testConfig } from "./testing.ts";
 import {
   configSource,
   controllerSource,

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { ACTIVE_CONFIG, NODE_TIME, Service, TimeStatus } from "$lib/resources/mod.ts";
 import { MachineConfigResource } from "./config/store.ts";
-import { testConfig } from "./controllers_testing.ts";
+import { testConfig } from "./testing.ts";
 import { timeStatus, TimeStatusController } from "./controllers.ts";
 
 const isClockRight = () => true;

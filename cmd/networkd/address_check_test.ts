@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { lacksProgram, rootTest } from "$ffi/testing.ts";
 import { type Address, type ArpPacket, decodeArp, encodeArp } from "$lib/codec/mod.ts";
 import { problemText } from "$lib/problems/mod.ts";
-import { Cable, until } from "./_namespaces.ts";
+import { Cable, until } from "./testing/namespaces.ts";
 import { StaticAddressChecks } from "./address_check.ts";
 import { describe } from "./kernel.ts";
 import { eth, ETH0, ETH1, LO, planned, someSettings, testNetworkd } from "./testing.ts";

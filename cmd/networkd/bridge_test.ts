@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { lacksProgram, rootTest } from "$ffi/testing.ts";
-import { Cable, lacksLinks, NODE_MAC, until } from "./_namespaces.ts";
+import { Cable, lacksLinks, NODE_MAC, until } from "./testing/namespaces.ts";
 
 const missing = Deno.uid() === 0 &&
   (lacksProgram("ip", "dnsmasq", "setpriv", "unshare") || lacksLinks("bridge"));

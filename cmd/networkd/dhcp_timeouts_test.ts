@@ -1,7 +1,7 @@
 /** DHCP clients without a server, and with an address that is in use. They wait for their timeouts. */
 import assert from "node:assert/strict";
 import { lacksProgram, rootTest } from "$ffi/testing.ts";
-import { Cable, NODE_MAC, until } from "./_namespaces.ts";
+import { Cable, NODE_MAC, until } from "./testing/namespaces.ts";
 
 const missing = lacksProgram("ip", "dnsmasq", "setpriv", "nsenter", "unshare", "hostname");
 

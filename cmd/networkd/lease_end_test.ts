@@ -1,7 +1,7 @@
 /** Tests in real time with leases of two minutes, the minimum of dnsmasq. */
 import assert from "node:assert/strict";
 import { lacksProgram, rootTest } from "$ffi/testing.ts";
-import { Cable, NODE_MAC, until } from "./_namespaces.ts";
+import { Cable, NODE_MAC, until } from "./testing/namespaces.ts";
 
 const missing = lacksProgram("ip", "dnsmasq", "setpriv", "nsenter", "unshare", "hostname");
 const LEASE_MS = 120_000;

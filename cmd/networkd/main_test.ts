@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { lacksProgram, rootTest } from "$ffi/testing.ts";
 import { RouteProtocol } from "$proto/network/network_pb.ts";
-import { Cable, NODE_MAC, until } from "./_namespaces.ts";
+import { Cable, NODE_MAC, until } from "./testing/namespaces.ts";
 
 const missing = lacksProgram("ip", "dnsmasq", "setpriv", "nsenter", "unshare", "hostname");
 

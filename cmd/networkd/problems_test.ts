@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { lacksProgram, rootTest } from "$ffi/testing.ts";
-import { Cable, until } from "./_namespaces.ts";
+import { Cable, until } from "./testing/namespaces.ts";
 import { dhcpProblems, linkProblems, routeProblems } from "./problems.ts";
 import { eth, ETH0, ETH1, LEASE, LO, nic, planned, someSettings } from "./testing.ts";
 

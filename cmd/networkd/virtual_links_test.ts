@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { lacksProgram, rootTest } from "$ffi/testing.ts";
-import { Cable, lacksLinks, until } from "./_namespaces.ts";
+import { Cable, lacksLinks, until } from "./testing/namespaces.ts";
 import { membersOf } from "./interface_config.ts";
 import type { Change } from "./reconcile.ts";
 import { eth, LO, nic, planned, someSettings, testNetworkd } from "./testing.ts";

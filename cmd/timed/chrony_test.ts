@@ -60,7 +60,7 @@ class ChronyServers implements AsyncDisposable {
 const PRELUDE = `
   import { addressesOf, queryAddress, querySntp } from "${root}cmd/timed/sntp.ts";
   import { Timed } from "${root}cmd/timed/timed.ts";
-  import { Responder } from "${root}cmd/timed/_responder.ts";
+  import { Responder } from "${root}cmd/timed/testing.ts";
   import { clockTime } from "$ffi/clock.ts";
   const options = { deadlineMs: 2_000, nowNs: () => clockTime("REALTIME") };
   const longDeadline = { ...options, deadlineMs: 60_000 };

@@ -8,7 +8,7 @@ import { healthLineSocket, readHealthLine, type TimedSettings } from "$lib/daemo
 import { timestampMs } from "@bufbuild/protobuf/wkt";
 import { Health, ReadyCheck_ReadyStatus } from "$proto/health/health_pb.ts";
 import { TimeService } from "$proto/time/time_pb.ts";
-import { Responder } from "./_responder.ts";
+import { Responder } from "./testing.ts";
 
 const root = fileURLToPath(new URL("../../", import.meta.url));
 

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { type Measurement, querySntp, RefusedError, Sources } from "./sntp.ts";
-import { Responder } from "./_responder.ts";
+import { Responder } from "./testing.ts";
 
 const nowNs = (): bigint =>
   BigInt(Math.round((performance.timeOrigin + performance.now()) * 1e3)) * 1_000n;

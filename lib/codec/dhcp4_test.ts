@@ -10,7 +10,7 @@ import {
   encodeUdpPacket,
   internetChecksum,
 } from "./mod.ts";
-import { countRejected, hexBytes, mutants, seededRandom } from "./_testing.ts";
+import { countRejected, hexBytes, mutants, seededRandom } from "./testing.ts";
 import { DNSMASQ } from "./testdata/dnsmasq_answers.ts";
 
 const MESSAGE: Dhcp4Message = {

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { arpAnnouncement, arpProbe, decodeArp, encodeArp, isArpConflict } from "./mod.ts";
-import { countRejected, hexBytes, mutants } from "./_testing.ts";
+import { countRejected, hexBytes, mutants } from "./testing.ts";
 
 /** Packets of Linux 6.18 as captured by tcpdump, without the Ethernet header. */
 const REQUEST = hexBytes("0001080006040001525400000001" + "0a050001" + "000000000000" + "0a050002");

@@ -13,7 +13,7 @@ import {
   parseIpv6,
   parseMac,
 } from "./mod.ts";
-import { seededRandom } from "./_testing.ts";
+import { seededRandom } from "./testing.ts";
 
 const TEXTS = [
   ["::", "::"],

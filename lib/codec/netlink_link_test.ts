@@ -14,7 +14,7 @@ import {
   type NewLink,
 } from "./mod.ts";
 import { decodeAttributes } from "./netlink.ts";
-import { countRejected, hexBytes, mutants } from "./_testing.ts";
+import { countRejected, hexBytes, mutants } from "./testing.ts";
 import { VIRTUAL_LINKS, VIRTUAL_REQUESTS, WIREGUARD_REQUESTS } from "./testdata/virtual_links.ts";
 
 const key = (first: number) =>

@@ -17,7 +17,7 @@ import {
   NLMSG,
   RTM,
 } from "./mod.ts";
-import { countRejected, hexBytes, mutants } from "./_testing.ts";
+import { countRejected, hexBytes, mutants } from "./testing.ts";
 import { DUMPS } from "./testdata/netlink_dumps.ts";
 import { IPROUTE2 } from "./testdata/netlink_iproute2.ts";
 import { REQUESTS } from "./testdata/iproute2_requests.ts";

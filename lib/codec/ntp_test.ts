@@ -9,7 +9,7 @@ import {
   roundTripNs,
   unixNsToNtp,
 } from "./mod.ts";
-import { countRejected, mutants, seededRandom } from "./_testing.ts";
+import { countRejected, mutants, seededRandom } from "./testing.ts";
 
 const NONCE = 0x0123456789abcdefn;
 

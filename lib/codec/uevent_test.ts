@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { countRejected, mutants } from "./_testing.ts";
+import { countRejected, mutants } from "./testing.ts";
 import { decodeUevent } from "./mod.ts";
 
 /** The event that Linux 6.18 sent when a loop device got a file. */

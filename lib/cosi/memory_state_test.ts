@@ -1,7 +1,11 @@
 import assert from "node:assert/strict";
 import v8 from "node:v8";
 import vm from "node:vm";
-import { type ConformanceFixture, readConformance, writeConformance } from "./conformance.ts";
+import {
+  type ConformanceFixture,
+  readConformance,
+  writeConformance,
+} from "./testing/conformance.ts";
 import { MemoryState, WATCH_HISTORY } from "./memory_state.ts";
 import { isStateError, type Kind, until } from "./resource.ts";
 

@@ -1,5 +1,5 @@
 import { ROLES } from "$lib/role/mod.ts";
-import { type Node, textOf } from "../boot/node.ts";
+import { type Node, textOf } from "../support/node.ts";
 import { type Memory, memoryOf } from "./_process.ts";
 
 /** Returns the memory of each process by role. PID 1 is machined. */

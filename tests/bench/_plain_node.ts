@@ -18,10 +18,10 @@ import { REQUESTED_MODULES } from "../../mkimage/modules.ts";
 import { CACHE } from "../../mkimage/paths.ts";
 import { makeSquashfs } from "../../mkimage/squashfs.ts";
 import { concat } from "../../mkimage/verity.ts";
-import type { Cluster } from "../boot/kubernetes.ts";
-import { DIST, type Node, textOf } from "../boot/node.ts";
-import { say } from "../boot/served_images.ts";
-import { Vm } from "../boot/vm.ts";
+import type { Cluster } from "../support/kubernetes.ts";
+import { DIST, type Node, textOf } from "../support/node.ts";
+import { say } from "../support/served_images.ts";
+import { Vm } from "../support/vm.ts";
 import { fetchBusybox } from "./_busybox.ts";
 import { commandLine } from "./_timeline.ts";
 

@@ -9,8 +9,8 @@
  *
  * @module
  */
-import { DIST, startNode } from "../boot/node.ts";
-import { Vm } from "../boot/vm.ts";
+import { DIST, startNode } from "../support/node.ts";
+import { Vm } from "../support/vm.ts";
 import { BUSYBOX_UP, busyboxInitramfs } from "./_busybox.ts";
 import { cpuMs, print } from "./_process.ts";
 import { commandLine, stageDurations } from "./_timeline.ts";

@@ -22,9 +22,9 @@ import {
   NODE_NAME,
   startCluster,
   untilHealthy,
-} from "../boot/kubernetes.ts";
-import { BOOT_MS } from "../boot/node.ts";
-import type { Vm } from "../boot/vm.ts";
+} from "../support/kubernetes.ts";
+import { BOOT_MS } from "../support/node.ts";
+import type { Vm } from "../support/vm.ts";
 import { memoryByRole } from "./_memory.ts";
 import { PLAIN_ETCD_SERVES, record, startPlainNode } from "./_plain_node.ts";
 import { print } from "./_process.ts";

@@ -10,7 +10,7 @@
  * @module
  */
 import { join } from "node:path";
-import { Background, Cable, until } from "../../cmd/networkd/_namespaces.ts";
+import { Background, Cable, until } from "../../cmd/networkd/testing/namespaces.ts";
 import { fetchBusybox } from "./_busybox.ts";
 import { print } from "./_process.ts";
 

@@ -11,11 +11,11 @@
  */
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { renamedInstaller } from "../boot/altered_releases.ts";
-import { startCdNode } from "../boot/cd_node.ts";
-import { BOOTED } from "../boot/disk_node.ts";
-import { REPOSITORY } from "../boot/installers.ts";
-import { BOOT_MS, type Node, textOf, until } from "../boot/node.ts";
+import { renamedInstaller } from "../support/altered_releases.ts";
+import { startCdNode } from "../support/cd_node.ts";
+import { BOOTED } from "../support/disk_node.ts";
+import { REPOSITORY } from "../support/installers.ts";
+import { BOOT_MS, type Node, textOf, until } from "../support/node.ts";
 import { print } from "./_process.ts";
 
 const NEXT_TAG = "v0.3.2";

@@ -8,7 +8,7 @@
  * @module
  */
 import type { ImageManifest } from "../../mkimage/image.ts";
-import { DIST } from "../boot/node.ts";
+import { DIST } from "../support/node.ts";
 import { print } from "./_process.ts";
 
 const manifest: ImageManifest = JSON.parse(await Deno.readTextFile(`${DIST}manifest.json`));

@@ -9,7 +9,7 @@
  * @module
  */
 import { ROLES, V8_FLAGS } from "$lib/role/mod.ts";
-import { type Node, startNode, until } from "../boot/node.ts";
+import { type Node, startNode, until } from "../support/node.ts";
 import { memoryByRole } from "./_memory.ts";
 import { type Memory, memoryOf, print } from "./_process.ts";
 

@@ -3,11 +3,11 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { lacksProgram } from "$ffi/testing.ts";
 import { applyPatch } from "$lib/config/mod.ts";
-import { bootTest } from "./boot_test_case.ts";
-import { BOOTED } from "./disk_node.ts";
-import { blankDisk, makeStateDisk } from "./disks.ts";
-import { BOOT_MS, EVENT_MS, startNode, until } from "./node.ts";
-import { Talosctl } from "./talosctl.ts";
+import { bootTest } from "../support/boot_test_case.ts";
+import { BOOTED } from "../support/disk_node.ts";
+import { blankDisk, makeStateDisk } from "../support/disks.ts";
+import { BOOT_MS, EVENT_MS, startNode, until } from "../support/node.ts";
+import { Talosctl } from "../support/talosctl.ts";
 
 const ADDRESS = "52:54:00:00:00:21";
 const CARD = ["-device", `virtio-net-pci,netdev=net0,mac=${ADDRESS},addr=0x11`];

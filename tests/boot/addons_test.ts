@@ -14,8 +14,8 @@ import {
   outputPart,
   resultPath,
 } from "../addons/requirements.ts";
-import { type Cluster, clusterTest, startCluster } from "./kubernetes.ts";
-import { BOOT_MS, EVENT_MS, textOf, until } from "./node.ts";
+import { type Cluster, clusterTest, startCluster } from "../support/kubernetes.ts";
+import { BOOT_MS, EVENT_MS, textOf, until } from "../support/node.ts";
 
 const unless = lacksProgram(...HOST_TOOLS);
 

@@ -9,12 +9,12 @@ import { lacksProgram } from "$ffi/testing.ts";
 import { sha256 } from "../../mkimage/files.ts";
 import type { BuiltImage } from "../../mkimage/oci/build.ts";
 import { json, MEDIA } from "../../mkimage/oci/image.ts";
-import { renamedInstaller } from "./altered_releases.ts";
-import { bootTest } from "./boot_test_case.ts";
-import { diskSkipReason } from "./disk_image.ts";
-import { type DiskNode, sharedDiskNode } from "./disk_node.ts";
-import { NEXT_TAG, REPOSITORY } from "./installers.ts";
-import { UPGRADE_MS } from "./node.ts";
+import { renamedInstaller } from "../support/altered_releases.ts";
+import { bootTest } from "../support/boot_test_case.ts";
+import { diskSkipReason } from "../support/disk_image.ts";
+import { type DiskNode, sharedDiskNode } from "../support/disk_node.ts";
+import { NEXT_TAG, REPOSITORY } from "../support/installers.ts";
+import { UPGRADE_MS } from "../support/node.ts";
 
 const long = { unless: await diskSkipReason() ?? lacksProgram("gcc"), size: "long" } as const;
 /** The output of the added program. */

@@ -2,10 +2,10 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { Scratch } from "../../mkimage/testing.ts";
-import { arm64Image, Arm64Machine, arm64SkipReason } from "./arm64.ts";
-import { declareTest } from "./boot_test_case.ts";
-import { makeDisk } from "./disk_image.ts";
-import { BOOT_MS, EVENT_MS } from "./node.ts";
+import { arm64Image, Arm64Machine, arm64SkipReason } from "../support/arm64.ts";
+import { declareTest } from "../support/boot_test_case.ts";
+import { makeDisk } from "../support/disk_image.ts";
+import { BOOT_MS, EVENT_MS } from "../support/node.ts";
 
 const needs = { size: "long", unless: await arm64SkipReason() } as const;
 

@@ -11,13 +11,13 @@ import type { BuiltImage } from "../../mkimage/oci/build.ts";
 import { serveImages } from "../../mkimage/registry/cluster_images.ts";
 import { registryPatch, stopRegistry } from "../../mkimage/registry/server.ts";
 import { Scratch } from "../../mkimage/testing.ts";
-import { brokenInstaller } from "./altered_releases.ts";
-import { arm64Image, Arm64Machine, arm64SkipReason } from "./arm64.ts";
-import { declareTest } from "./boot_test_case.ts";
-import { makeCd } from "./disk_image.ts";
-import { installerOf, REGISTRY, REPOSITORY, serveInstallers } from "./installers.ts";
-import { BOOT_MS, builtManifest, EVENT_MS } from "./node.ts";
-import { imagesSkipReason, say } from "./served_images.ts";
+import { brokenInstaller } from "../support/altered_releases.ts";
+import { arm64Image, Arm64Machine, arm64SkipReason } from "../support/arm64.ts";
+import { declareTest } from "../support/boot_test_case.ts";
+import { makeCd } from "../support/disk_image.ts";
+import { installerOf, REGISTRY, REPOSITORY, serveInstallers } from "../support/installers.ts";
+import { BOOT_MS, builtManifest, EVENT_MS } from "../support/node.ts";
+import { imagesSkipReason, say } from "../support/served_images.ts";
 
 const needs = {
   size: "long",

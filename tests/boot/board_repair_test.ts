@@ -3,13 +3,13 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { Scratch } from "../../mkimage/testing.ts";
 import { U_BOOT } from "../image/_tiny_board.ts";
-import { renamedInstaller } from "./altered_releases.ts";
-import { arm64Image, arm64SkipReason } from "./arm64.ts";
-import { declareTest } from "./boot_test_case.ts";
-import { makeCd } from "./disk_image.ts";
-import { BOOTED, startDiskNode } from "./disk_node.ts";
-import { REPOSITORY } from "./installers.ts";
-import { BOOT_MS, EVENT_MS } from "./node.ts";
+import { renamedInstaller } from "../support/altered_releases.ts";
+import { arm64Image, arm64SkipReason } from "../support/arm64.ts";
+import { declareTest } from "../support/boot_test_case.ts";
+import { makeCd } from "../support/disk_image.ts";
+import { BOOTED, startDiskNode } from "../support/disk_node.ts";
+import { REPOSITORY } from "../support/installers.ts";
+import { BOOT_MS, EVENT_MS } from "../support/node.ts";
 
 const TAG = "v0.3.2";
 

@@ -8,12 +8,12 @@ import { findBoard } from "$lib/board/mod.ts";
 import { Scratch } from "../../mkimage/testing.ts";
 import { run } from "../../mkimage/tools.ts";
 import { U_BOOT } from "../image/_tiny_board.ts";
-import { brokenInstaller, renamedInstaller } from "./altered_releases.ts";
-import { arm64Image, arm64SkipReason } from "./arm64.ts";
-import { declareTest } from "./boot_test_case.ts";
-import { BOOTED, type DiskNode, startDiskNode } from "./disk_node.ts";
-import { REPOSITORY } from "./installers.ts";
-import { BOOT_MS, EVENT_MS } from "./node.ts";
+import { brokenInstaller, renamedInstaller } from "../support/altered_releases.ts";
+import { arm64Image, arm64SkipReason } from "../support/arm64.ts";
+import { declareTest } from "../support/boot_test_case.ts";
+import { BOOTED, type DiskNode, startDiskNode } from "../support/disk_node.ts";
+import { REPOSITORY } from "../support/installers.ts";
+import { BOOT_MS, EVENT_MS } from "../support/node.ts";
 
 const needs = { size: "long", unless: await arm64SkipReason() } as const;
 const board = findBoard("rpi_4");

@@ -7,11 +7,11 @@ import { lacksPath, lacksProgram } from "$ffi/testing.ts";
 import { findCloud } from "$lib/platform/mod.ts";
 import { MACHINE, offerIo, OFFERS } from "$lib/platform/testing.ts";
 import { run } from "../../mkimage/tools.ts";
-import { declareTest } from "./boot_test_case.ts";
-import { CloudNetwork } from "./cloud_network.ts";
-import { cloudInit } from "./cloud_tools.ts";
+import { declareTest } from "../support/boot_test_case.ts";
+import { CloudNetwork } from "../support/cloud_network.ts";
+import { cloudInit } from "../support/cloud_tools.ts";
 
-const SCRIPT = fileURLToPath(new URL("cloud_init_client.py", import.meta.url));
+const SCRIPT = fileURLToPath(new URL("../support/cloud_init_client.py", import.meta.url));
 const CONFIG = "version: v1alpha1\n";
 const unless = lacksPath("/dev/net/tun") ?? lacksProgram("ip", "nft", "python3") ??
   (Deno.uid() === 0 ? undefined : "needs root");

@@ -23,8 +23,8 @@ import { run } from "../../mkimage/tools.ts";
 import { verifyImage } from "../../mkimage/verify.ts";
 import { ContainerCluster, containerTest, eventually } from "../cluster/containers.ts";
 import { oldCompiler } from "../image/old_compiler.ts";
-import { bootTest } from "./boot_test_case.ts";
-import { BOOT_MS, EVENT_MS, startNode } from "./node.ts";
+import { bootTest } from "../support/boot_test_case.ts";
+import { BOOT_MS, EVENT_MS, startNode } from "../support/node.ts";
 
 const LONG = { size: "long" } as const;
 const CONTAINER = { ...LONG, kubernetes: false };

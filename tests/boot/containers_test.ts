@@ -10,11 +10,19 @@ import { lacksProgram } from "$ffi/testing.ts";
 import { credentials, Talosconfig } from "$lib/talosconfig/mod.ts";
 import { ContainerDriver } from "$proto/common/common_pb.ts";
 import { programImage, serveImage } from "../../cmd/machined/containers/testing.ts";
-import { blankDisk, configVolume } from "./disks.ts";
-import { bootTest } from "./boot_test_case.ts";
-import { BOOT_MS, EVENT_MS, freeAddress, type Node, startNode, textOf, until } from "./node.ts";
-import type { Identity } from "./saved_node.ts";
-import { Talosctl } from "./talosctl.ts";
+import { blankDisk, configVolume } from "../support/disks.ts";
+import { bootTest } from "../support/boot_test_case.ts";
+import {
+  BOOT_MS,
+  EVENT_MS,
+  freeAddress,
+  type Node,
+  startNode,
+  textOf,
+  until,
+} from "../support/node.ts";
+import type { Identity } from "../support/saved_node.ts";
+import { Talosctl } from "../support/talosctl.ts";
 
 const DISK_BYTES = 4 * 2 ** 30;
 const SYSTEM = { namespace: "system", driver: ContainerDriver.CONTAINERD };

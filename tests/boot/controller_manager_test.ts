@@ -7,9 +7,9 @@
 import assert from "node:assert/strict";
 import { CONTROLLER_MANAGER, NAMESPACE, type Pool, POOLS } from "$lib/pool/mod.ts";
 import { VERSION } from "$lib/version/mod.ts";
-import { deployManager, managerImage } from "./controller_manager.ts";
-import { bringUpCluster, clusterTest, NODE_NAME } from "./kubernetes.ts";
-import { say } from "./served_images.ts";
+import { deployManager, managerImage } from "../support/controller_manager.ts";
+import { bringUpCluster, clusterTest, NODE_NAME } from "../support/kubernetes.ts";
+import { say } from "../support/served_images.ts";
 
 /** Time for a pod to start and for a pool to reach its state. */
 const SOON_MS = 10 * 60_000;

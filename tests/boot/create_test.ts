@@ -11,17 +11,17 @@ import { buildPxe } from "../../mkimage/assets/release.ts";
 import { readLock } from "../../mkimage/lock.ts";
 import type { BuiltImage } from "../../mkimage/oci/build.ts";
 import { CACHE } from "../../mkimage/paths.ts";
-import { bootTest } from "./boot_test_case.ts";
-import { diskSkipReason } from "./disk_image.ts";
+import { bootTest } from "../support/boot_test_case.ts";
+import { diskSkipReason } from "../support/disk_image.ts";
 import {
   installerOf,
   REGISTRY,
   REPOSITORY,
   type ServedInstallers,
   serveInstallers,
-} from "./installers.ts";
-import { builtManifest, DIST, EVENT_MS, KERNEL_FLAGS, until } from "./node.ts";
-import { Talosctl } from "./talosctl.ts";
+} from "../support/installers.ts";
+import { builtManifest, DIST, EVENT_MS, KERNEL_FLAGS, until } from "../support/node.ts";
+import { Talosctl } from "../support/talosctl.ts";
 
 const unless = await diskSkipReason();
 const SUSPENDED_MS = 20_000;

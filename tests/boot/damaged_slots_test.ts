@@ -5,12 +5,12 @@
  */
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
-import { bootTest } from "./boot_test_case.ts";
-import { diskSkipReason, openPartition } from "./disk_image.ts";
-import { BOOTED, type DiskNode, startDiskNode } from "./disk_node.ts";
-import { BOOT_MS, UPGRADE_MS } from "./node.ts";
-import { upgraded } from "./upgraded.ts";
-import { assertVarDataKept, stopWritingVarData, withVarData } from "./var_data.ts";
+import { bootTest } from "../support/boot_test_case.ts";
+import { diskSkipReason, openPartition } from "../support/disk_image.ts";
+import { BOOTED, type DiskNode, startDiskNode } from "../support/disk_node.ts";
+import { BOOT_MS, UPGRADE_MS } from "../support/node.ts";
+import { upgraded } from "../support/upgraded.ts";
+import { assertVarDataKept, stopWritingVarData, withVarData } from "../support/var_data.ts";
 
 const long = { unless: await diskSkipReason(), size: "long" } as const;
 const REFUSED = /boot stopped: Cannot open the root filesystem of the image/g;

@@ -8,11 +8,11 @@ import { join } from "node:path";
 import { lacksProgram } from "$ffi/testing.ts";
 import { formatWithMarker, markWiping, openBlockFile, readGpt } from "$lib/disk/mod.ts";
 import { EMULATED_ARGUMENTS } from "../../cmd/talosctl/cluster/qemu.ts";
-import { bootTest } from "./boot_test_case.ts";
-import { diskSkipReason, openPartition, testFirmware } from "./disk_image.ts";
-import { BOOTED, sharedDiskNode } from "./disk_node.ts";
-import { BOOT_MS, type Node, startNode } from "./node.ts";
-import { makeStateDisk } from "./disks.ts";
+import { bootTest } from "../support/boot_test_case.ts";
+import { diskSkipReason, openPartition, testFirmware } from "../support/disk_image.ts";
+import { BOOTED, sharedDiskNode } from "../support/disk_node.ts";
+import { BOOT_MS, type Node, startNode } from "../support/node.ts";
+import { makeStateDisk } from "../support/disks.ts";
 
 const DISK_BYTES = 3 * 2 ** 30;
 const unless = await diskSkipReason() ?? lacksProgram("mkfs.xfs");

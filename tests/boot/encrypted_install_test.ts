@@ -5,13 +5,13 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { type Document, parseDocument } from "yaml";
-import { renamedInstaller } from "./altered_releases.ts";
-import { bootTest } from "./boot_test_case.ts";
-import { type CdNode, startCdNode } from "./cd_node.ts";
-import { diskSkipReason } from "./disk_image.ts";
-import { BOOTED } from "./disk_node.ts";
-import { REPOSITORY } from "./installers.ts";
-import { BOOT_MS, UPGRADE_MS } from "./node.ts";
+import { renamedInstaller } from "../support/altered_releases.ts";
+import { bootTest } from "../support/boot_test_case.ts";
+import { type CdNode, startCdNode } from "../support/cd_node.ts";
+import { diskSkipReason } from "../support/disk_image.ts";
+import { BOOTED } from "../support/disk_node.ts";
+import { REPOSITORY } from "../support/installers.ts";
+import { BOOT_MS, UPGRADE_MS } from "../support/node.ts";
 
 const NEXT_TAG = "v0.3.2";
 const PASSPHRASE = "a passphrase of EPHEMERAL";

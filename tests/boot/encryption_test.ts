@@ -6,12 +6,12 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { parseDocument } from "yaml";
 import { isOnPath } from "../../mkimage/tools.ts";
-import { bootTest } from "./boot_test_case.ts";
-import { diskSkipReason, makeDisk, openPartition, testFirmware } from "./disk_image.ts";
-import { BOOTED } from "./disk_node.ts";
-import { BOOT_MS, type Node, startNode } from "./node.ts";
-import { Talosctl } from "./talosctl.ts";
-import { assertVarDataKept, VAR_DATA, withVarData } from "./var_data.ts";
+import { bootTest } from "../support/boot_test_case.ts";
+import { diskSkipReason, makeDisk, openPartition, testFirmware } from "../support/disk_image.ts";
+import { BOOTED } from "../support/disk_node.ts";
+import { BOOT_MS, type Node, startNode } from "../support/node.ts";
+import { Talosctl } from "../support/talosctl.ts";
+import { assertVarDataKept, VAR_DATA, withVarData } from "../support/var_data.ts";
 
 const MIB = 2 ** 20;
 const PASSPHRASE = "a passphrase of the test";

@@ -5,13 +5,18 @@ import { join } from "node:path";
 import { Scratch } from "../../mkimage/testing.ts";
 import { IMAGE_NAMES } from "../../mkimage/paths.ts";
 import { verifyImage } from "../../mkimage/verify.ts";
-import { bootTest } from "./boot_test_case.ts";
-import { diskSkipReason } from "./disk_image.ts";
-import { BOOTED, startDiskNode } from "./disk_node.ts";
-import { extendedImage, EXTENSIONS, listedExtensions, RANDOM_FILE } from "./extended_image.ts";
-import { NEXT_TAG } from "./installers.ts";
-import { EVENT_MS, startNode, until } from "./node.ts";
-import { upgraded } from "./upgraded.ts";
+import { bootTest } from "../support/boot_test_case.ts";
+import { diskSkipReason } from "../support/disk_image.ts";
+import { BOOTED, startDiskNode } from "../support/disk_node.ts";
+import {
+  extendedImage,
+  EXTENSIONS,
+  listedExtensions,
+  RANDOM_FILE,
+} from "../support/extended_image.ts";
+import { NEXT_TAG } from "../support/installers.ts";
+import { EVENT_MS, startNode, until } from "../support/node.ts";
+import { upgraded } from "../support/upgraded.ts";
 
 const needs = { size: "long", unless: await diskSkipReason() } as const;
 

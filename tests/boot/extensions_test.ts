@@ -10,11 +10,11 @@ import { Scratch } from "../../mkimage/testing.ts";
 import { run } from "../../mkimage/tools.ts";
 import { HOST_TOOLS, TOOLS, toolsImage } from "../addons/images.ts";
 import { assertStepsPassed, hostPod, resultPath } from "../addons/requirements.ts";
-import { BOOTED } from "./disk_node.ts";
-import { extendedImage, EXTENSIONS, listedExtensions } from "./extended_image.ts";
-import { type IscsiTarget, iscsiTargets } from "./iscsi_target.ts";
-import { type Cluster, clusterTest, startCluster } from "./kubernetes.ts";
-import { EVENT_MS } from "./node.ts";
+import { BOOTED } from "../support/disk_node.ts";
+import { extendedImage, EXTENSIONS, listedExtensions } from "../support/extended_image.ts";
+import { type IscsiTarget, iscsiTargets } from "../support/iscsi_target.ts";
+import { type Cluster, clusterTest, startCluster } from "../support/kubernetes.ts";
+import { EVENT_MS } from "../support/node.ts";
 
 const unless = lacksProgram("cpio", ...HOST_TOOLS);
 const BOOT_ID = "/proc/sys/kernel/random/boot_id";

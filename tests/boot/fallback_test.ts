@@ -4,12 +4,12 @@
  */
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { bootTest } from "./boot_test_case.ts";
-import { type Broken, brokenInstaller } from "./altered_releases.ts";
-import { diskSkipReason } from "./disk_image.ts";
-import { BOOTED, type DiskNode, sharedDiskNode } from "./disk_node.ts";
-import { REPOSITORY } from "./installers.ts";
-import { BOOT_MS, EVENT_MS, until } from "./node.ts";
+import { bootTest } from "../support/boot_test_case.ts";
+import { type Broken, brokenInstaller } from "../support/altered_releases.ts";
+import { diskSkipReason } from "../support/disk_image.ts";
+import { BOOTED, type DiskNode, sharedDiskNode } from "../support/disk_node.ts";
+import { REPOSITORY } from "../support/installers.ts";
+import { BOOT_MS, EVENT_MS, until } from "../support/node.ts";
 
 const NO_REASON = "it did not come up: it failed to start without reporting a reason";
 const unless = await diskSkipReason();

@@ -3,9 +3,9 @@
  * node runs the fault image, which causes these faults on command.
  */
 import assert from "node:assert/strict";
-import { type FaultNode, faultTest, startFaultNode } from "./fault_node.ts";
-import type { FaultSerialPort } from "./fault_line.ts";
-import { BOOT_MS, CLUSTER_SERVICES, EVENT_MS, type Node, until } from "./node.ts";
+import { type FaultNode, faultTest, startFaultNode } from "../support/fault_node.ts";
+import type { FaultSerialPort } from "../support/fault_line.ts";
+import { BOOT_MS, CLUSTER_SERVICES, EVENT_MS, type Node, until } from "../support/node.ts";
 
 let directory: string;
 let machine: FaultNode;

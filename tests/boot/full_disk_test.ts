@@ -4,9 +4,9 @@
  * one.
  */
 import assert from "node:assert/strict";
-import { BOOTED } from "./disk_node.ts";
-import { type FaultNode, faultTest, FIRST_NAME, startFaultNode } from "./fault_node.ts";
-import { BOOT_MS, EVENT_MS, until } from "./node.ts";
+import { BOOTED } from "../support/disk_node.ts";
+import { type FaultNode, faultTest, FIRST_NAME, startFaultNode } from "../support/fault_node.ts";
+import { BOOT_MS, EVENT_MS, until } from "../support/node.ts";
 
 const STATE = "/system/state";
 const CONFIG = `${STATE}/config.yaml`;

@@ -1,10 +1,10 @@
 /** Tests drivers and their kernel arguments on a machine with unusual devices. */
 import assert from "node:assert/strict";
 import { applyPatch } from "$lib/config/mod.ts";
-import { bootTest, lacksModules } from "./boot_test_case.ts";
-import { BOOTED } from "./disk_node.ts";
-import { BOOT_MS, EVENT_MS, type Node, startNode, textOf, until } from "./node.ts";
-import { Talosctl } from "./talosctl.ts";
+import { bootTest, lacksModules } from "../support/boot_test_case.ts";
+import { BOOTED } from "../support/disk_node.ts";
+import { BOOT_MS, EVENT_MS, type Node, startNode, textOf, until } from "../support/node.ts";
+import { Talosctl } from "../support/talosctl.ts";
 
 const ARGUMENTS = [
   // For a driver of the initramfs, one of the root filesystem, and one that the kernel requests.

@@ -4,13 +4,13 @@
  */
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { bootTest } from "./boot_test_case.ts";
-import { type CdNode, startCdNode } from "./cd_node.ts";
-import { diskSkipReason } from "./disk_image.ts";
-import { BOOTED } from "./disk_node.ts";
-import { installerOf, NEXT_TAG, nextImage, REPOSITORY } from "./installers.ts";
-import { BOOT_MS, EVENT_MS, until, UPGRADE_MS } from "./node.ts";
-import { assertVarDataKept, stopWritingVarData, withVarData } from "./var_data.ts";
+import { bootTest } from "../support/boot_test_case.ts";
+import { type CdNode, startCdNode } from "../support/cd_node.ts";
+import { diskSkipReason } from "../support/disk_image.ts";
+import { BOOTED } from "../support/disk_node.ts";
+import { installerOf, NEXT_TAG, nextImage, REPOSITORY } from "../support/installers.ts";
+import { BOOT_MS, EVENT_MS, until, UPGRADE_MS } from "../support/node.ts";
+import { assertVarDataKept, stopWritingVarData, withVarData } from "../support/var_data.ts";
 
 const CALL = { timeoutMs: EVENT_MS };
 const unless = await diskSkipReason();

@@ -1,10 +1,10 @@
 /** Tests a node that already has a configuration with invalid values, such as one saved by an older release. */
 import assert from "node:assert/strict";
 import { applyPatch } from "$lib/config/mod.ts";
-import { bootTest } from "./boot_test_case.ts";
-import { BOOTED } from "./disk_node.ts";
-import { BOOT_MS, EVENT_MS, startNode, until } from "./node.ts";
-import { Talosctl } from "./talosctl.ts";
+import { bootTest } from "../support/boot_test_case.ts";
+import { BOOTED } from "../support/disk_node.ts";
+import { BOOT_MS, EVENT_MS, startNode, until } from "../support/node.ts";
+import { Talosctl } from "../support/talosctl.ts";
 
 /** Invalid settings of different kinds, by their path in a JSON patch. */
 const SETTINGS: Readonly<Record<string, unknown>> = {

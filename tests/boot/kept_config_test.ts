@@ -5,8 +5,8 @@
  */
 import assert from "node:assert/strict";
 import { applyPatch } from "$lib/config/mod.ts";
-import { type FaultNode, faultTest, FIRST_NAME, startFaultNode } from "./fault_node.ts";
-import { BOOT_MS, until, UPGRADE_MS } from "./node.ts";
+import { type FaultNode, faultTest, FIRST_NAME, startFaultNode } from "../support/fault_node.ts";
+import { BOOT_MS, until, UPGRADE_MS } from "../support/node.ts";
 
 const STORED_CONFIG = "/system/state/config.yaml";
 

@@ -5,17 +5,17 @@
  */
 import assert from "node:assert/strict";
 import { openBlockFile, readGpt } from "$lib/disk/mod.ts";
-import { bootTest } from "./boot_test_case.ts";
-import { diskSkipReason, makeCd, openPartition } from "./disk_image.ts";
-import { BOOTED, type DiskNode, startDiskNode } from "./disk_node.ts";
-import { BOOT_MS } from "./node.ts";
-import { upgraded } from "./upgraded.ts";
+import { bootTest } from "../support/boot_test_case.ts";
+import { diskSkipReason, makeCd, openPartition } from "../support/disk_image.ts";
+import { BOOTED, type DiskNode, startDiskNode } from "../support/disk_node.ts";
+import { BOOT_MS } from "../support/node.ts";
+import { upgraded } from "../support/upgraded.ts";
 import {
   assertVarDataErased,
   assertVarDataKept,
   stopWritingVarData,
   withVarData,
-} from "./var_data.ts";
+} from "../support/var_data.ts";
 
 const long = { unless: await diskSkipReason(), size: "long" } as const;
 

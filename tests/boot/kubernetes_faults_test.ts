@@ -13,8 +13,8 @@ import {
   type PatchOperation,
 } from "$lib/config/mod.ts";
 import type { PemPair } from "$lib/pki/mod.ts";
-import { faultMachine } from "./fault_image.ts";
-import { FaultSerialPort } from "./fault_line.ts";
+import { faultMachine } from "../support/fault_image.ts";
+import { FaultSerialPort } from "../support/fault_line.ts";
 import {
   bringUpCluster,
   type Cluster,
@@ -22,10 +22,10 @@ import {
   NODE_NAME,
   resetWithBlankDisk,
   untilHealthy,
-} from "./kubernetes.ts";
-import { BOOT_MS, EVENT_MS } from "./node.ts";
-import type { Run } from "./talosctl.ts";
-import { containersOf, respondingPods, untilWorkloadReady, WORKLOAD } from "./workload.ts";
+} from "../support/kubernetes.ts";
+import { BOOT_MS, EVENT_MS } from "../support/node.ts";
+import type { Run } from "../support/talosctl.ts";
+import { containersOf, respondingPods, untilWorkloadReady, WORKLOAD } from "../support/workload.ts";
 
 const WEB = "web.default.svc.cluster.local";
 /** An object that must survive all tests. */

@@ -12,7 +12,7 @@ import { MachineService } from "$proto/machine/machine_pb.ts";
 import { createClient } from "@connectrpc/connect";
 import { splitImageName } from "../../mkimage/oci/image.ts";
 import { RegistryClient } from "../../mkimage/registry/client.ts";
-import type { Needs } from "./boot_test_case.ts";
+import type { Needs } from "../support/boot_test_case.ts";
 import {
   bootstrap,
   type Cluster,
@@ -20,10 +20,10 @@ import {
   NODE_NAME,
   startCluster,
   untilHealthy,
-} from "./kubernetes.ts";
-import { forwardPort, openPorts, plaintextResponse, tlsVersion } from "./listeners.ts";
-import { BOOT_MS, builtManifest, textOf } from "./node.ts";
-import { NfsServer } from "./nfs_server.ts";
+} from "../support/kubernetes.ts";
+import { forwardPort, openPorts, plaintextResponse, tlsVersion } from "../support/listeners.ts";
+import { BOOT_MS, builtManifest, textOf } from "../support/node.ts";
+import { NfsServer } from "../support/nfs_server.ts";
 import {
   containersOf,
   respondingPods,
@@ -31,7 +31,7 @@ import {
   untilWorkloadReady,
   volumeObjects,
   WORKLOAD,
-} from "./workload.ts";
+} from "../support/workload.ts";
 
 const STATIC_PODS = ["kube-apiserver", "kube-controller-manager", "kube-scheduler"];
 const MANIFESTS = [

@@ -4,11 +4,11 @@
  */
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { renamedInstaller } from "./altered_releases.ts";
-import { diskSkipReason } from "./disk_image.ts";
-import { BOOTED, type DiskNode, startDiskNode } from "./disk_node.ts";
-import { REPOSITORY } from "./installers.ts";
-import { Kubectl } from "./kubectl.ts";
+import { renamedInstaller } from "../support/altered_releases.ts";
+import { diskSkipReason } from "../support/disk_image.ts";
+import { BOOTED, type DiskNode, startDiskNode } from "../support/disk_node.ts";
+import { REPOSITORY } from "../support/installers.ts";
+import { Kubectl } from "../support/kubectl.ts";
 import {
   AGNHOST,
   bootstrap,
@@ -18,10 +18,10 @@ import {
   type ClusterUsers,
   LONG_TRIAL,
   untilHealthy,
-} from "./kubernetes.ts";
-import { BOOT_MS, until } from "./node.ts";
-import { serveClusterImages, type ServedImages } from "./served_images.ts";
-import { respondingPods, untilWorkloadReady, WORKLOAD } from "./workload.ts";
+} from "../support/kubernetes.ts";
+import { BOOT_MS, until } from "../support/node.ts";
+import { serveClusterImages, type ServedImages } from "../support/served_images.ts";
+import { respondingPods, untilWorkloadReady, WORKLOAD } from "../support/workload.ts";
 
 const NEXT_TAG = "v0.3.2";
 const NEXT = `${REPOSITORY}:${NEXT_TAG}`;

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { openPorts } from "./listeners.ts";
+import { openPorts } from "../support/listeners.ts";
 
 const HEAD = "  sl  local_address rem_address   st tx_queue rx_queue";
 

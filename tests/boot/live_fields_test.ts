@@ -2,10 +2,10 @@
 import { createSecrets, parseConfig } from "$lib/config/mod.ts";
 import { changeAndUndo } from "../cluster/live_changes.ts";
 import { liveFields, type Probe } from "../cluster/live_fields.ts";
-import { bootTest } from "./boot_test_case.ts";
-import { BOOTED } from "./disk_node.ts";
-import { BOOT_MS, EVENT_MS, startNode } from "./node.ts";
-import { Talosctl } from "./talosctl.ts";
+import { bootTest } from "../support/boot_test_case.ts";
+import { BOOTED } from "../support/disk_node.ts";
+import { BOOT_MS, EVENT_MS, startNode } from "../support/node.ts";
+import { Talosctl } from "../support/talosctl.ts";
 
 bootTest(
   "a machine applies and undoes its time settings and sysctls without a reboot",

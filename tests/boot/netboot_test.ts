@@ -8,9 +8,9 @@ import { PXE_SCRIPT } from "$lib/image/mod.ts";
 import { EMULATED_ARGUMENTS } from "../../cmd/talosctl/cluster/qemu.ts";
 import { buildPxe } from "../../mkimage/assets/release.ts";
 import { CACHE } from "../../mkimage/paths.ts";
-import { bootTest } from "./boot_test_case.ts";
-import { diskSkipReason, freshFirmware } from "./disk_image.ts";
-import { DIST, EVENT_MS, startNode, textOf } from "./node.ts";
+import { bootTest } from "../support/boot_test_case.ts";
+import { diskSkipReason, freshFirmware } from "../support/disk_image.ts";
+import { DIST, EVENT_MS, startNode, textOf } from "../support/node.ts";
 
 let directory: string;
 

@@ -3,10 +3,10 @@ import assert from "node:assert/strict";
 import tls from "node:tls";
 import { applyPatch } from "$lib/config/mod.ts";
 import { BLOCK, type Document, documents, open } from "../cluster/documents.ts";
-import { bootTest } from "./boot_test_case.ts";
-import { BOOTED } from "./disk_node.ts";
-import { BOOT_MS, type Node, startNode, until } from "./node.ts";
-import { Talosctl } from "./talosctl.ts";
+import { bootTest } from "../support/boot_test_case.ts";
+import { BOOTED } from "../support/disk_node.ts";
+import { BOOT_MS, type Node, startNode, until } from "../support/node.ts";
+import { Talosctl } from "../support/talosctl.ts";
 
 const [GATEWAY, SERVER, VIP] = ["192.168.40.1", "192.168.40.53", "192.168.40.10"];
 const NETWORK = { net: "192.168.40.0/24", host: GATEWAY, dns: SERVER, dhcpstart: "192.168.40.11" };

@@ -16,9 +16,9 @@ import {
   type PemPair,
   tlsKey,
 } from "$lib/pki/mod.ts";
-import { badCredentials, credentialOptions } from "../conformance/credentials.ts";
-import { allPass, pythonClient, pythonMissing } from "../conformance/python.ts";
-import { bootTest, lacksModules } from "./boot_test_case.ts";
+import { badCredentials, credentialOptions } from "../api/credentials.ts";
+import { allPass, pythonClient, pythonMissing } from "../api/python.ts";
+import { bootTest, lacksModules } from "../support/boot_test_case.ts";
 import {
   BOOT_MS,
   builtManifest,
@@ -28,7 +28,7 @@ import {
   startNode,
   textOf,
   until,
-} from "./node.ts";
+} from "../support/node.ts";
 
 /** Lifetime of this node's certificates. They are renewed after half of it. */
 const CERTIFICATE_SECONDS = 60;

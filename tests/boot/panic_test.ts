@@ -1,14 +1,14 @@
 /** Tests that the next boot shows a kernel panic, which the kernel records in EFI variables. */
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { BOOTED } from "./disk_node.ts";
-import { freshFirmware } from "./disk_image.ts";
-import { makeStateDisk } from "./disks.ts";
-import { faultMachine } from "./fault_image.ts";
-import { FaultSerialPort } from "./fault_line.ts";
-import { faultTest } from "./fault_node.ts";
-import { BOOT_MS, startNode } from "./node.ts";
-import { Talosctl } from "./talosctl.ts";
+import { BOOTED } from "../support/disk_node.ts";
+import { freshFirmware } from "../support/disk_image.ts";
+import { makeStateDisk } from "../support/disks.ts";
+import { faultMachine } from "../support/fault_image.ts";
+import { FaultSerialPort } from "../support/fault_line.ts";
+import { faultTest } from "../support/fault_node.ts";
+import { BOOT_MS, startNode } from "../support/node.ts";
+import { Talosctl } from "../support/talosctl.ts";
 
 const PANIC = /kern: +emerg: \[\S+\]: Kernel panic - not syncing: sysrq triggered crash/;
 

@@ -6,9 +6,9 @@
  */
 import assert from "node:assert/strict";
 import { VERSION } from "$lib/version/mod.ts";
-import { diskSkipReason } from "./disk_image.ts";
-import { Fleet } from "./fleet.ts";
-import { clusterTest } from "./kubernetes.ts";
+import { diskSkipReason } from "../support/disk_image.ts";
+import { Fleet } from "../support/fleet.ts";
+import { clusterTest } from "../support/kubernetes.ts";
 
 const unless = await diskSkipReason();
 

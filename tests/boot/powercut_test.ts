@@ -5,8 +5,8 @@
 import assert from "node:assert/strict";
 import { isOnPath } from "../../mkimage/tools.ts";
 import { recordAndCut } from "../powercut/record_and_cut.ts";
-import { bootTest } from "./boot_test_case.ts";
-import { diskSkipReason } from "./disk_image.ts";
+import { bootTest } from "../support/boot_test_case.ts";
+import { diskSkipReason } from "../support/disk_image.ts";
 
 const BOOTS = 5;
 

@@ -6,9 +6,9 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { VERSION } from "$lib/version/mod.ts";
 import { CACHE, ROOT } from "../../mkimage/paths.ts";
-import { diskSkipReason } from "./disk_image.ts";
-import { BOOTED, type DiskNode, startDiskNode } from "./disk_node.ts";
-import { Kubectl } from "./kubectl.ts";
+import { diskSkipReason } from "../support/disk_image.ts";
+import { BOOTED, type DiskNode, startDiskNode } from "../support/disk_node.ts";
+import { Kubectl } from "../support/kubectl.ts";
 import {
   bootstrap,
   CLUSTER_MS,
@@ -17,10 +17,10 @@ import {
   type ClusterUsers,
   LONG_TRIAL,
   untilHealthy,
-} from "./kubernetes.ts";
-import { BOOT_MS, until } from "./node.ts";
-import { serveClusterImages, type ServedImages } from "./served_images.ts";
-import { upgraded } from "./upgraded.ts";
+} from "../support/kubernetes.ts";
+import { BOOT_MS, until } from "../support/node.ts";
+import { serveClusterImages, type ServedImages } from "../support/served_images.ts";
+import { upgraded } from "../support/upgraded.ts";
 
 const PREVIOUS = { tag: "v0.1.0", commit: "93f6d188" };
 const CHECKOUT = join(CACHE, "releases", PREVIOUS.tag);
@@ -58,7 +58,7 @@ async function buildPrevious(): Promise<void> {
   if (!await Deno.stat(join(CHECKOUT, "dist/manifest.json")).catch(() => undefined)) {
     await run(Deno.execPath(), ["task", "image"]);
   }
-  const push = `import { serveClusterImages } from "./tests/boot/served_images.ts";
+  const push = `import { serveClusterImages } from "./tests/support/served_images.ts";
     await using _ = await serveClusterImages(Deno.args[0]);`;
   await run(Deno.execPath(), ["eval", push, join(directory, "previous-registry")]);
 }

@@ -8,20 +8,20 @@ import type { Document } from "yaml";
 import { IMAGES } from "$lib/config/mod.ts";
 import { splitImageName } from "../../mkimage/oci/image.ts";
 import { asHostSees } from "../../mkimage/registry/server.ts";
-import { type CdNode, startCdNode } from "./cd_node.ts";
+import { type CdNode, startCdNode } from "../support/cd_node.ts";
 import {
   AUTHORIZATION,
   COMPANY_SERVER,
   type CompanyNetwork,
   companyNetwork,
   LOGIN,
-} from "./company_network.ts";
-import { diskSkipReason } from "./disk_image.ts";
-import { BOOTED } from "./disk_node.ts";
-import { REGISTRY, REPOSITORY } from "./installers.ts";
-import { CLUSTER_MS, clusterTest } from "./kubernetes.ts";
-import { BOOT_MS, until, UPGRADE_MS } from "./node.ts";
-import { serveClusterImages, type ServedImages } from "./served_images.ts";
+} from "../support/company_network.ts";
+import { diskSkipReason } from "../support/disk_image.ts";
+import { BOOTED } from "../support/disk_node.ts";
+import { REGISTRY, REPOSITORY } from "../support/installers.ts";
+import { CLUSTER_MS, clusterTest } from "../support/kubernetes.ts";
+import { BOOT_MS, until, UPGRADE_MS } from "../support/node.ts";
+import { serveClusterImages, type ServedImages } from "../support/served_images.ts";
 
 const MANIFEST = "/manifest.yaml";
 const unless = await diskSkipReason();

@@ -6,14 +6,14 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { VERSION } from "$lib/version/mod.ts";
-import { renamedInstaller } from "./altered_releases.ts";
-import { diskSkipReason } from "./disk_image.ts";
-import { Fleet, NODE_UPGRADE_MS, SOON_MS } from "./fleet.ts";
-import { NEXT_TAG, REPOSITORY } from "./installers.ts";
-import { clusterTest } from "./kubernetes.ts";
-import { until } from "./node.ts";
-import { say } from "./served_images.ts";
-import { eventually, MASTERS, type SeveralMachines } from "./several_machines.ts";
+import { renamedInstaller } from "../support/altered_releases.ts";
+import { diskSkipReason } from "../support/disk_image.ts";
+import { Fleet, NODE_UPGRADE_MS, SOON_MS } from "../support/fleet.ts";
+import { NEXT_TAG, REPOSITORY } from "../support/installers.ts";
+import { clusterTest } from "../support/kubernetes.ts";
+import { until } from "../support/node.ts";
+import { say } from "../support/served_images.ts";
+import { eventually, MASTERS, type SeveralMachines } from "../support/several_machines.ts";
 
 /** Tag of a release that boots: the built image under another tag. */
 const LAST_TAG = "v0.3.3";

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { run } from "../../mkimage/tools.ts";
-import { bootTest } from "./boot_test_case.ts";
-import { slowClockEnvironment, slowdown } from "./slow_clock.ts";
+import { bootTest } from "../support/boot_test_case.ts";
+import { slowClockEnvironment, slowdown } from "../support/slow_clock.ts";
 
 Deno.test("slowdown() leaves the clocks alone if the host has two CPUs for each control plane", () => {
   assert.deepEqual([slowdown(1, 2), slowdown(3, 6), slowdown(3, 64)], [1, 1, 1]);

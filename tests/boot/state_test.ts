@@ -9,12 +9,12 @@ import { tlsTransport } from "$lib/grpc/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { NetworkService } from "$proto/network/network_pb.ts";
 import { StorageService } from "$proto/storage/storage_pb.ts";
-import { credentialOptions } from "../conformance/credentials.ts";
-import { pythonClient, pythonMissing } from "../conformance/python.ts";
-import { blankDisk } from "./disks.ts";
-import { bootTest } from "./boot_test_case.ts";
-import { BOOT_MS, type Node, startNode, until } from "./node.ts";
-import { Talosctl } from "./talosctl.ts";
+import { credentialOptions } from "../api/credentials.ts";
+import { pythonClient, pythonMissing } from "../api/python.ts";
+import { blankDisk } from "../support/disks.ts";
+import { bootTest } from "../support/boot_test_case.ts";
+import { BOOT_MS, type Node, startNode, until } from "../support/node.ts";
+import { Talosctl } from "../support/talosctl.ts";
 
 const RESOURCE_TYPES = [
   "bootstrapstatuses.v1alpha1.talos.dev",

@@ -4,15 +4,15 @@
  * bit.
  */
 import assert from "node:assert/strict";
-import { bootTest } from "./boot_test_case.ts";
-import { BOOT_MS, builtManifest, DIST, EVENT_MS, startNode } from "./node.ts";
+import { bootTest } from "../support/boot_test_case.ts";
+import { BOOT_MS, builtManifest, DIST, EVENT_MS, startNode } from "../support/node.ts";
 import {
   flipEveryBlock,
   middleBlocks,
   treeOffset,
   withFile,
   withFlippedRootfs,
-} from "./tampering.ts";
+} from "../support/tampering.ts";
 
 /** Boots the initramfs that `make` creates. Waits for `pattern` on the console, then for the reboot (`panic=2`). */
 async function assertBootStops(

@@ -7,17 +7,17 @@ import { join } from "node:path";
 import { parseDocument } from "yaml";
 import { openBlockFile, readGpt } from "$lib/disk/mod.ts";
 import { EMULATED_ARGUMENTS } from "../../cmd/talosctl/cluster/qemu.ts";
-import { blankDisk } from "./disks.ts";
-import { bootTest } from "./boot_test_case.ts";
-import { diskSkipReason, makeCd, openPartition, testFirmware } from "./disk_image.ts";
-import { BOOTED } from "./disk_node.ts";
+import { blankDisk } from "../support/disks.ts";
+import { bootTest } from "../support/boot_test_case.ts";
+import { diskSkipReason, makeCd, openPartition, testFirmware } from "../support/disk_image.ts";
+import { BOOTED } from "../support/disk_node.ts";
 import {
   installerOf,
   mirrorInstallers,
   REPOSITORY,
   type ServedInstallers,
   serveInstallers,
-} from "./installers.ts";
+} from "../support/installers.ts";
 import {
   BOOT_MS,
   builtManifest,
@@ -28,8 +28,8 @@ import {
   startNode,
   until,
   UPGRADE_MS,
-} from "./node.ts";
-import { Talosctl } from "./talosctl.ts";
+} from "../support/node.ts";
+import { Talosctl } from "../support/talosctl.ts";
 
 const DISK_BYTES = 3 * 2 ** 30;
 const long = { unless: await diskSkipReason(), size: "long" } as const;

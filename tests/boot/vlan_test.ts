@@ -4,12 +4,12 @@
  */
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { renamedInstaller } from "./altered_releases.ts";
-import { type CdNode, startCdNode } from "./cd_node.ts";
-import { diskSkipReason } from "./disk_image.ts";
-import { BOOTED } from "./disk_node.ts";
-import { REPOSITORY } from "./installers.ts";
-import { Kubectl } from "./kubectl.ts";
+import { renamedInstaller } from "../support/altered_releases.ts";
+import { type CdNode, startCdNode } from "../support/cd_node.ts";
+import { diskSkipReason } from "../support/disk_image.ts";
+import { BOOTED } from "../support/disk_node.ts";
+import { REPOSITORY } from "../support/installers.ts";
+import { Kubectl } from "../support/kubectl.ts";
 import {
   bootstrap,
   CLUSTER_MS,
@@ -18,10 +18,10 @@ import {
   type ClusterUsers,
   LONG_TRIAL,
   untilHealthy,
-} from "./kubernetes.ts";
-import { BOOT_MS, until, UPGRADE_MS } from "./node.ts";
-import { serveClusterImages, type ServedImages } from "./served_images.ts";
-import { addTag, removeTag, type TaggedNetwork, taggedNetwork } from "./tagged_network.ts";
+} from "../support/kubernetes.ts";
+import { BOOT_MS, until, UPGRADE_MS } from "../support/node.ts";
+import { serveClusterImages, type ServedImages } from "../support/served_images.ts";
+import { addTag, removeTag, type TaggedNetwork, taggedNetwork } from "../support/tagged_network.ts";
 
 const VLAN = 7;
 const NEXT_TAG = "v0.3.2";

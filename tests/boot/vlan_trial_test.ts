@@ -1,9 +1,9 @@
 /** Tests changes of VLANs on a machine, because the kernel of a container may have none. */
 import assert from "node:assert/strict";
-import { bootTest } from "./boot_test_case.ts";
-import { BOOTED } from "./disk_node.ts";
-import { BOOT_MS, startNode } from "./node.ts";
-import { Talosctl } from "./talosctl.ts";
+import { bootTest } from "../support/boot_test_case.ts";
+import { BOOTED } from "../support/disk_node.ts";
+import { BOOT_MS, startNode } from "../support/node.ts";
+import { Talosctl } from "../support/talosctl.ts";
 
 bootTest("a machine undoes the move to a wrong VLAN, and keeps a further VLAN", async () => {
   await using node = await startNode({});

@@ -4,18 +4,18 @@
  */
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { lacksProgram } from "$ffi/testing_skip.ts";
+import { lacksProgram } from "$ffi/testing/skip.ts";
 import { applyPatch, parsePatch } from "$lib/config/mod.ts";
 import { keepBank, runSwtpm, startTpm } from "$lib/tpm/testing.ts";
 import { run } from "../../mkimage/tools.ts";
-import { renamedInstaller } from "./altered_releases.ts";
-import { bootTest } from "./boot_test_case.ts";
-import { type CdNode, startCdNode } from "./cd_node.ts";
-import { diskSkipReason, freshFirmware } from "./disk_image.ts";
-import { BOOTED } from "./disk_node.ts";
-import { blankDisk } from "./disks.ts";
-import { REPOSITORY } from "./installers.ts";
-import { BOOT_MS, EVENT_MS, startNode, until } from "./node.ts";
+import { renamedInstaller } from "../support/altered_releases.ts";
+import { bootTest } from "../support/boot_test_case.ts";
+import { type CdNode, startCdNode } from "../support/cd_node.ts";
+import { diskSkipReason, freshFirmware } from "../support/disk_image.ts";
+import { BOOTED } from "../support/disk_node.ts";
+import { blankDisk } from "../support/disks.ts";
+import { REPOSITORY } from "../support/installers.ts";
+import { BOOT_MS, EVENT_MS, startNode, until } from "../support/node.ts";
 
 const NEXT_TAG = "v0.3.2";
 const GIB = 2 ** 30;

@@ -5,7 +5,7 @@ import { hoursMs, issueServerLeaf, type PemPair, sans, tlsKey } from "$lib/pki/m
 import type { ProblemCode } from "$lib/problems/mod.ts";
 import { run } from "../../cmd/talosctl/cluster/containers/host_tools.ts";
 import type { Diagnosis } from "../../cmd/talosctl/output/diagnosis.ts";
-import { say } from "../boot/served_images.ts";
+import { say } from "../support/served_images.ts";
 import { type ContainerCluster, eventually } from "./containers.ts";
 
 /** The address of this host in the network of a cluster. */

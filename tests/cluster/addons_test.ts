@@ -12,8 +12,8 @@ import {
   requirementsPod,
   resultPath,
 } from "../addons/requirements.ts";
-import { diskSkipReason } from "../boot/disk_image.ts";
-import { BOOT_MS } from "../boot/node.ts";
+import { diskSkipReason } from "../support/disk_image.ts";
+import { BOOT_MS } from "../support/node.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 import { MACHINE, startMachineWorker } from "./machine_worker.ts";
 

@@ -1,10 +1,10 @@
 /** A pod calls the machine API, and a node sends its logs. Both tests use one cluster. */
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { lacksProgram } from "$ffi/testing_skip.ts";
+import { lacksProgram } from "$ffi/testing/skip.ts";
 import { IMAGES } from "$lib/config/mod.ts";
 import { LogServer } from "../../cmd/machined/logging/testing.ts";
-import { installClient, PROGRAM } from "../conformance/talos_client.ts";
+import { installClient, PROGRAM } from "../api/talos_client.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 
 const [CONTROL_PLANE, WORKER, HOST] = ["10.0.2.15", "10.0.2.16", "10.0.2.2"];

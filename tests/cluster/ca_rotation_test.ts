@@ -7,8 +7,8 @@ import { join } from "node:path";
 import { decodeSecrets, parseConfig, type SecretsBundle, secretsOf } from "$lib/config/mod.ts";
 import { EtcdClient, writeKey } from "$lib/etcd/mod.ts";
 import { createCsr, createKey, keyFingerprints, tokenSigner } from "$lib/pki/mod.ts";
-import { assertDatabase, databaseObjects } from "../boot/database.ts";
-import { say } from "../boot/served_images.ts";
+import { assertDatabase, databaseObjects } from "../support/database.ts";
+import { say } from "../support/served_images.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 import { ACCEPTED, clientOf, type Held, tryCredentials, urlOf } from "./credentials.ts";
 

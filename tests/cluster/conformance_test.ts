@@ -4,7 +4,7 @@
  */
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { say } from "../boot/served_images.ts";
+import { say } from "../support/served_images.ts";
 import { ContainerCluster, containerTest, STEP_MS } from "./containers.ts";
 import { buildComponents } from "../../mkimage/components/build.ts";
 import { chooseComponents } from "../../mkimage/components/catalog.ts";

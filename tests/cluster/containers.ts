@@ -15,12 +15,12 @@ import { findState, type NodeState } from "../../cmd/talosctl/cluster/state.ts";
 import type { BuiltImage } from "../../mkimage/oci/build.ts";
 import { DIST } from "../../mkimage/paths.ts";
 import { registryPatch } from "../../mkimage/registry/server.ts";
-import { declareTest, imageSkipReason, type Needs } from "../boot/boot_test_case.ts";
-import { ClusterClients } from "../boot/cluster_clients.ts";
-import { Kubectl } from "../boot/kubectl.ts";
-import { until } from "../boot/node.ts";
-import { imagesSkipReason, say, serveClusterImages } from "../boot/served_images.ts";
-import { type Run, Talosctl } from "../boot/talosctl.ts";
+import { declareTest, imageSkipReason, type Needs } from "../support/boot_test_case.ts";
+import { ClusterClients } from "../support/cluster_clients.ts";
+import { Kubectl } from "../support/kubectl.ts";
+import { until } from "../support/node.ts";
+import { imagesSkipReason, say, serveClusterImages } from "../support/served_images.ts";
+import { type Run, Talosctl } from "../support/talosctl.ts";
 
 /** The virtual IP address of the control planes, with the option `vip`. */
 export const VIP = "10.0.2.50";

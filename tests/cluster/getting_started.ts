@@ -7,10 +7,10 @@ import { join } from "node:path";
 import { parsePatch } from "$lib/config/mod.ts";
 import { NO_ELECTION_ARGUMENTS } from "../../cmd/talosctl/cluster/generate.ts";
 import { registryPatch } from "../../mkimage/registry/server.ts";
-import { until } from "../boot/node.ts";
-import { say, serveClusterImages } from "../boot/served_images.ts";
-import type { Run } from "../boot/talosctl.ts";
-import { PROGRAM } from "../conformance/talos_client.ts";
+import { until } from "../support/node.ts";
+import { say, serveClusterImages } from "../support/served_images.ts";
+import type { Run } from "../support/talosctl.ts";
+import { PROGRAM } from "../api/talos_client.ts";
 import { ContainerCluster } from "./containers.ts";
 
 export const CONTROL_PLANE = "10.0.2.15";

@@ -3,8 +3,8 @@
  * the cluster of the previous one. getting_started_machine_test.ts adds installation and upgrade.
  */
 import assert from "node:assert/strict";
-import { say } from "../boot/served_images.ts";
-import { installClient, PROGRAM } from "../conformance/talos_client.ts";
+import { say } from "../support/served_images.ts";
+import { installClient, PROGRAM } from "../api/talos_client.ts";
 import { containerTest } from "./containers.ts";
 import { CONTROL_PLANE, GettingStarted, KUBERNETES } from "./getting_started.ts";
 

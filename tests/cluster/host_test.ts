@@ -9,7 +9,7 @@ import { NODE_IDS } from "../../cmd/talosctl/cluster/containers/root_filesystem.
 import { canListen } from "../../cmd/talosctl/cluster/network.ts";
 import { isRunning, startedAt } from "../../cmd/talosctl/cluster/process.ts";
 import { DIST } from "../../mkimage/paths.ts";
-import { Talosctl } from "../boot/talosctl.ts";
+import { Talosctl } from "../support/talosctl.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 
 const [MASTER, WORKER] = ["10.0.2.15", "10.0.2.16"];

@@ -1,7 +1,7 @@
 /** A worker without the endpoint. Each test continues with the cluster of the previous one. */
 import assert from "node:assert/strict";
 import { IMAGES } from "$lib/config/mod.ts";
-import { say } from "../boot/served_images.ts";
+import { say } from "../support/served_images.ts";
 import { at, set, why } from "./_why.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 

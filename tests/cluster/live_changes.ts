@@ -2,8 +2,8 @@
 import assert from "node:assert/strict";
 import { encodeConfig, type MachineConfig, planChange } from "$lib/config/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { until } from "../boot/node.ts";
-import { say } from "../boot/served_images.ts";
+import { until } from "../support/node.ts";
+import { say } from "../support/served_images.ts";
 import type { Probe, Row } from "./live_fields.ts";
 
 /** Returns `base` with values at paths such as `machine.time.servers`. */

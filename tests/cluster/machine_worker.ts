@@ -16,12 +16,12 @@ import { parse } from "yaml";
 import { run } from "../../cmd/talosctl/cluster/containers/host_tools.ts";
 import { BRIDGE } from "../../cmd/talosctl/cluster/containers/network_process.ts";
 import { EMULATED_ARGUMENTS } from "../../cmd/talosctl/cluster/qemu.ts";
-import { freshFirmware, makeDisk } from "../boot/disk_image.ts";
-import { BOOTED } from "../boot/disk_node.ts";
-import { blankDisk } from "../boot/disks.ts";
-import { LONG_TRIAL } from "../boot/kubernetes.ts";
-import { BOOT_MS, DIST } from "../boot/node.ts";
-import { Vm, type VmOptions } from "../boot/vm.ts";
+import { freshFirmware, makeDisk } from "../support/disk_image.ts";
+import { BOOTED } from "../support/disk_node.ts";
+import { blankDisk } from "../support/disks.ts";
+import { LONG_TRIAL } from "../support/kubernetes.ts";
+import { BOOT_MS, DIST } from "../support/node.ts";
+import { Vm, type VmOptions } from "../support/vm.ts";
 import { type ContainerCluster, eventually } from "./containers.ts";
 
 /** The machine's name, also in Kubernetes, and its address. */

@@ -6,14 +6,14 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import type { BuiltImage } from "../../mkimage/oci/build.ts";
-import { renamedInstaller } from "../boot/altered_releases.ts";
-import { assertDatabase, DATA_DISK, databaseObjects } from "../boot/database.ts";
-import { diskSkipReason } from "../boot/disk_image.ts";
-import { BOOTED } from "../boot/disk_node.ts";
-import { NEXT_TAG, REGISTRY, REPOSITORY, serveInstallers } from "../boot/installers.ts";
-import { BOOT_MS, until, UPGRADE_MS } from "../boot/node.ts";
-import { say } from "../boot/served_images.ts";
-import type { Vm } from "../boot/vm.ts";
+import { renamedInstaller } from "../support/altered_releases.ts";
+import { assertDatabase, DATA_DISK, databaseObjects } from "../support/database.ts";
+import { diskSkipReason } from "../support/disk_image.ts";
+import { BOOTED } from "../support/disk_node.ts";
+import { NEXT_TAG, REGISTRY, REPOSITORY, serveInstallers } from "../support/installers.ts";
+import { BOOT_MS, until, UPGRADE_MS } from "../support/node.ts";
+import { say } from "../support/served_images.ts";
+import type { Vm } from "../support/vm.ts";
 import { ContainerCluster, containerTest } from "./containers.ts";
 import { MACHINE, startMachineWorker } from "./machine_worker.ts";
 

@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { encodeConfig, parseConfig } from "$lib/config/mod.ts";
 import { EtcdClient, listMembers } from "$lib/etcd/mod.ts";
-import { say } from "../boot/served_images.ts";
+import { say } from "../support/served_images.ts";
 import { startWriters } from "../faults/run.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 import { clientOf, urlOf } from "./credentials.ts";

@@ -4,7 +4,7 @@
  */
 import assert from "node:assert/strict";
 import { IMAGES } from "$lib/config/mod.ts";
-import { assertDatabase, databaseObjects } from "../boot/database.ts";
+import { assertDatabase, databaseObjects } from "../support/database.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 
 const WORKER = "test-worker-1";

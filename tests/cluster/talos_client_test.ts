@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { IMAGES } from "$lib/config/mod.ts";
-import { installClient, PROGRAM } from "../conformance/talos_client.ts";
+import { installClient, PROGRAM } from "../api/talos_client.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 
 const UNSUPPORTED = "---\napiVersion: v1alpha1\nkind: SideroLinkConfig\n";

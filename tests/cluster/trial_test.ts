@@ -5,7 +5,7 @@
 import assert from "node:assert/strict";
 import { setTimeout as sleep } from "node:timers/promises";
 import { applyPatch, type PatchOperation } from "$lib/config/mod.ts";
-import { say } from "../boot/served_images.ts";
+import { say } from "../support/served_images.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 
 const NODES = ["10.0.2.15", "10.0.2.16", "10.0.2.17"] as const;

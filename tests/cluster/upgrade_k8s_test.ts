@@ -10,8 +10,8 @@ import { Readable } from "node:stream";
 import { IMAGES, KUBERNETES_VERSION, parsePatch } from "$lib/config/mod.ts";
 import { CONTROL_PLANE, KUBELET, PROXY } from "../../cmd/talosctl/commands/images.ts";
 import { COMPILED_KUBERNETES } from "../../mkimage/components/catalog.ts";
-import { say } from "../boot/served_images.ts";
-import { WORKLOAD } from "../boot/workload.ts";
+import { say } from "../support/served_images.ts";
+import { WORKLOAD } from "../support/workload.ts";
 import { set } from "./_why.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 

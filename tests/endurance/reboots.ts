@@ -1,8 +1,8 @@
 /** Reboots a node many times. */
 import assert from "node:assert/strict";
 import { messageOf } from "$lib/text/mod.ts";
-import { BOOTED, startDiskNode } from "../boot/disk_node.ts";
-import { BOOT_MS, CLUSTER_SERVICES, type Node, textOf, until } from "../boot/node.ts";
+import { BOOTED, startDiskNode } from "../support/disk_node.ts";
+import { BOOT_MS, CLUSTER_SERVICES, type Node, textOf, until } from "../support/node.ts";
 import { ConsoleTail, errorsIn } from "./console.ts";
 
 const DISK_BYTES = 3 * 2 ** 30;

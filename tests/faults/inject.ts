@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { systemClock } from "$lib/clock/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { say } from "../boot/served_images.ts";
+import { say } from "../support/served_images.ts";
 import { type ContainerCluster, eventually } from "../cluster/containers.ts";
 import { describe, type Fault } from "./plan.ts";
 

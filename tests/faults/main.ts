@@ -7,7 +7,7 @@
  */
 import { parseArgs } from "node:util";
 import { messageOf } from "$lib/text/mod.ts";
-import { say } from "../boot/served_images.ts";
+import { say } from "../support/served_images.ts";
 import { buildImageIfStale } from "../built_image.ts";
 import { createCluster, runFaults, startWriters } from "./run.ts";
 

@@ -1,5 +1,5 @@
 /** Chooses the faults of each round from a seed. */
-import { Random } from "../conformance/fuzz_random.ts";
+import { Random } from "../api/fuzz_random.ts";
 
 /** What happens to a node. */
 export type Action =

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { systemClock } from "$lib/clock/mod.ts";
 import { TYPES } from "$lib/kube/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { say } from "../boot/served_images.ts";
+import { say } from "../support/served_images.ts";
 import type { ContainerCluster } from "../cluster/containers.ts";
 import type { Writers } from "./writers.ts";
 

@@ -3,7 +3,7 @@ import { join } from "node:path";
 import { accessOf } from "$lib/kubeconfig/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { run } from "../../mkimage/tools.ts";
-import { say } from "../boot/served_images.ts";
+import { say } from "../support/served_images.ts";
 import { ContainerCluster } from "../cluster/containers.ts";
 import { inject } from "./inject.ts";
 import { planRound } from "./plan.ts";

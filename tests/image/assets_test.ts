@@ -10,7 +10,7 @@ import { developmentKeys, makeKeys } from "../../mkimage/keys.ts";
 import { CACHE, DIST, KEY_DIR } from "../../mkimage/paths.ts";
 import { isOnPath, run } from "../../mkimage/tools.ts";
 import { Scratch } from "../../mkimage/testing.ts";
-import { diskSkipReason } from "../boot/disk_image.ts";
+import { diskSkipReason } from "../support/disk_image.ts";
 import { noImage } from "./built.ts";
 
 const missing = await noImage() ?? await diskSkipReason() ??

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { hashFile } from "../../mkimage/files.ts";
 import { isOnPath, run } from "../../mkimage/tools.ts";
 import { Scratch } from "../../mkimage/testing.ts";
-import { diskSkipReason, makeDisk } from "../boot/disk_image.ts";
+import { diskSkipReason, makeDisk } from "../support/disk_image.ts";
 import { noImage } from "./built.ts";
 
 const missing = await noImage() ?? await diskSkipReason() ??

@@ -57,7 +57,7 @@ export function importFault(file: string, source: string): string | undefined {
 }
 
 function isForTests(file: string): boolean {
-  return /(_test|testing)\.ts$/.test(file);
+  return /_test\.ts$|\/testing(\/|\.ts$)/.test(file);
 }
 
 function machinedFault(from: string, to: string, source: string): string | undefined {

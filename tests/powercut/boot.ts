@@ -1,7 +1,7 @@
 /** Checks that a disk boots after a power failure. */
 import { join } from "node:path";
-import { freshFirmware } from "../boot/disk_image.ts";
-import { BOOT_MS, startNode } from "../boot/node.ts";
+import { freshFirmware } from "../support/disk_image.ts";
+import { BOOT_MS, startNode } from "../support/node.ts";
 import { copyDisk } from "./volumes.ts";
 
 /** Console output of a machine that is running or in maintenance mode. */

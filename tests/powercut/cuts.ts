@@ -2,7 +2,7 @@
  * Computes the possible states of a disk after a power failure: all writes before the last flush, and any
  * part of the later ones.
  */
-import { Random } from "../conformance/fuzz_random.ts";
+import { Random } from "../api/fuzz_random.ts";
 import type { LogEntry } from "./log.ts";
 
 /** The writes between two flushes. */

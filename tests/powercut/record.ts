@@ -1,12 +1,12 @@
 /** Records a node's disk writes in QEMU, from the first boot to the end of an upgrade. */
 import { join } from "node:path";
 import { parseDocument } from "yaml";
-import { renamedInstaller } from "../boot/altered_releases.ts";
-import { freshFirmware, makeDisk } from "../boot/disk_image.ts";
-import { BOOTED } from "../boot/disk_node.ts";
-import { mirrorInstallers, NEXT_TAG, REPOSITORY, serveInstallers } from "../boot/installers.ts";
-import { BOOT_MS, startNode } from "../boot/node.ts";
-import { Talosctl } from "../boot/talosctl.ts";
+import { renamedInstaller } from "../support/altered_releases.ts";
+import { freshFirmware, makeDisk } from "../support/disk_image.ts";
+import { BOOTED } from "../support/disk_node.ts";
+import { mirrorInstallers, NEXT_TAG, REPOSITORY, serveInstallers } from "../support/installers.ts";
+import { BOOT_MS, startNode } from "../support/node.ts";
+import { Talosctl } from "../support/talosctl.ts";
 import { copyDisk } from "./volumes.ts";
 import type { Recording } from "./run.ts";
 

@@ -6,7 +6,7 @@
 import assert from "node:assert/strict";
 import { hoursMs, issueClientLeaf } from "$lib/pki/mod.ts";
 import { testPki, testTalosconfig } from "../../cmd/talosctl/testing/cluster.ts";
-import { startNode } from "../conformance/node.ts";
+import { startNode } from "../api/node.ts";
 import { Home } from "./spec.ts";
 
 Deno.test("talosctl works with apid: unary calls, streams, several nodes, a dead node and rejected calls", async (test) => {

@@ -11,7 +11,7 @@ import { ResourceService } from "$proto/resource/resource_pb.ts";
 import { configurationApi, configurationService } from "../../cmd/machined/api/config.ts";
 import { ConfigChanges } from "../../cmd/machined/trial/changes.ts";
 import { ConfigStore } from "../../cmd/machined/config/store.ts";
-import { testConfig } from "../../cmd/machined/controllers_testing.ts";
+import { testConfig } from "../../cmd/machined/testing.ts";
 import { TestNode, testPki, testTalosconfig } from "../../cmd/talosctl/testing/cluster.ts";
 import { Home } from "./spec.ts";
 

@@ -4,7 +4,7 @@
  * @module
  */
 import assert from "node:assert/strict";
-import { testUnless } from "$ffi/testing_skip.ts";
+import { testUnless } from "$ffi/testing/skip.ts";
 import {
   targetNodes,
   TestNode,

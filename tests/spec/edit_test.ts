@@ -7,7 +7,7 @@
 import assert from "node:assert/strict";
 import { dirname } from "node:path";
 import { Code, ConnectError } from "@connectrpc/connect";
-import { testUnless } from "$ffi/testing_skip.ts";
+import { testUnless } from "$ffi/testing/skip.ts";
 import { execute } from "$lib/cli/mod.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";

@@ -23,7 +23,7 @@ import { startMaintenance } from "../../cmd/apid/server.ts";
 import { ConfigChanges } from "../../cmd/machined/trial/changes.ts";
 import { maintenanceApi } from "../../cmd/machined/api/config.ts";
 import { ConfigStore, SavedConfig } from "../../cmd/machined/config/store.ts";
-import { testConfig } from "../../cmd/machined/controllers_testing.ts";
+import { testConfig } from "../../cmd/machined/testing.ts";
 import type { Screen } from "../../cmd/talosctl/host.ts";
 import { Home } from "./spec.ts";
 

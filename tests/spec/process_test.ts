@@ -7,7 +7,7 @@ import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { unpackTar } from "modern-tar";
 import type { HandlerContext } from "@connectrpc/connect";
-import { testUnless } from "$ffi/testing_skip.ts";
+import { testUnless } from "$ffi/testing/skip.ts";
 import type { DmesgRequest } from "$proto/machine/machine_pb.ts";
 import {
   DEAD_NODE,

@@ -6,7 +6,7 @@ import { FakeClock } from "$lib/service/testing.ts";
 import { ApplyConfigurationRequest_Mode as Mode } from "$proto/machine/machine_pb.ts";
 import { ConfigChanges } from "../trial/changes.ts";
 import { ConfigStore, SavedConfig } from "../config/store.ts";
-import { testConfig, withRebootChange } from "../controllers_testing.ts";
+import { testConfig, withRebootChange } from "../testing.ts";
 import { configurationApi, maintenanceApi } from "./config.ts";
 import { assertRpcError, clientOf, temporaryDirectory } from "./testing.ts";
 

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import type { MachineConfig } from "$lib/config/mod.ts";
 import { createCa, hoursMs, type PemPair, renewCa } from "$lib/pki/mod.ts";
-import { testConfig } from "../controllers_testing.ts";
+import { testConfig } from "../testing.ts";
 import { checkOrigin } from "../etcd/data.ts";
 import type { Machine } from "../machine.ts";
 import { endpointPortFault, memberFault, workerFault } from "./config_faults.ts";

@@ -6,7 +6,7 @@ import { type Clock, systemClock } from "$lib/service/mod.ts";
 import { FakeClock } from "$lib/service/testing.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import { ConfigStore, SavedConfig } from "../config/store.ts";
-import { NOOP_SAVED_CONFIG, testConfig, withRebootChange } from "../controllers_testing.ts";
+import { NOOP_SAVED_CONFIG, testConfig, withRebootChange } from "../testing.ts";
 import { ConfigChanges, type ConfigChangesDeps } from "../trial/changes.ts";
 import { configurationApi, configurationService, maintenanceApi } from "./config.ts";
 import { assertRpcError, clientOf, serve } from "./testing.ts";

@@ -4,7 +4,7 @@ import { Code } from "@connectrpc/connect";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { listMembers } from "$lib/etcd/mod.ts";
 import { TestEtcd, testsWith } from "$lib/etcd/testing.ts";
-import { putControlPlane } from "../controllers_testing.ts";
+import { putControlPlane } from "../testing.ts";
 import { ETCD_SECRETS, EtcdSecrets, ROOT_ETCD, RootSecrets } from "$lib/resources/mod.ts";
 import { EtcdAccess } from "../etcd/access.ts";
 import { DataDirectory, SnapshotFile } from "../etcd/data.ts";

@@ -7,7 +7,7 @@ import { organizationsOf } from "$lib/grpc/mod.ts";
 import { credentials, Talosconfig } from "$lib/talosconfig/mod.ts";
 import { MachineConfig_MachineType as MachineType } from "$proto/machine/machine_pb.ts";
 import { ConfigStore } from "../config/store.ts";
-import { testConfig } from "../controllers_testing.ts";
+import { testConfig } from "../testing.ts";
 import { generateApi, maintenanceApi } from "./config.ts";
 import { clientOf } from "./testing.ts";
 

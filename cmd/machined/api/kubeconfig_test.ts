@@ -5,7 +5,7 @@ import { MemoryState } from "$lib/cosi/mod.ts";
 import { inspectCertificate, verifyCertificate } from "$lib/pki/mod.ts";
 import { ROOT_K8S, RootSecrets } from "$lib/resources/mod.ts";
 import { ConfigStore } from "../config/store.ts";
-import { testConfig, testSecrets, withCluster } from "../controllers_testing.ts";
+import { testConfig, testSecrets, withCluster } from "../testing.ts";
 import { adminOf } from "../etcd/access.ts";
 import { kubeconfigApi } from "./cluster.ts";
 import { clientOf, collect } from "./testing.ts";

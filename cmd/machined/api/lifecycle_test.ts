@@ -7,7 +7,7 @@ import { PowerRequests } from "../init/power.ts";
 import { Sequencer } from "../init/sequencer.ts";
 import type { ResetOrder } from "../sequences/reset.ts";
 import type { LeaveOrder, UpgradeOrder } from "../sequences/upgrade.ts";
-import { testConfig } from "../controllers_testing.ts";
+import { testConfig } from "../testing.ts";
 import type { Machine } from "../machine.ts";
 import { lifecycleApi, type LifecycleDeps, lifecycleDeps, powerApi } from "./lifecycle.ts";
 import { clientOf } from "./testing.ts";

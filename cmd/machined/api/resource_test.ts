@@ -11,7 +11,11 @@ import {
   type StateReader,
   type WatchOptions,
 } from "$lib/cosi/mod.ts";
-import { type ConformanceFixture, type NoteSpec, readConformance } from "$lib/cosi/conformance.ts";
+import {
+  type ConformanceFixture,
+  type NoteSpec,
+  readConformance,
+} from "$lib/cosi/testing/conformance.ts";
 import { Catalog, define, MachineConfig, NODE_DEFINITIONS, Service } from "$lib/resources/mod.ts";
 import { serveUnix, unixTransport } from "$lib/grpc/mod.ts";
 import {

@@ -3,7 +3,7 @@ import { join } from "node:path";
 import { KernelCmdline } from "$lib/cmdline/mod.ts";
 import { systemClock } from "$lib/service/mod.ts";
 import { ConfigStore, invalidValue, SavedConfig } from "./store.ts";
-import { testConfig } from "../controllers_testing.ts";
+import { testConfig } from "../testing.ts";
 import { ApiIdentity } from "../identity/certificate.ts";
 import { identityInputs } from "../identity/names.ts";
 import type { Releases } from "../release/releases.ts";

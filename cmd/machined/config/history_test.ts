@@ -4,7 +4,7 @@ import { join } from "node:path";
 import { KernelCmdline } from "$lib/cmdline/mod.ts";
 import { until } from "$lib/grpc/testing.ts";
 import { FakeClock } from "$lib/service/testing.ts";
-import { testConfig, withRebootChange } from "../controllers_testing.ts";
+import { testConfig, withRebootChange } from "../testing.ts";
 import { ConfigChanges } from "../trial/changes.ts";
 import { type ConfigTaskDeps, loadConfig } from "./load.ts";
 import type { ApplyMode } from "./state.ts";

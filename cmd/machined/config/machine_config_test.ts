@@ -3,7 +3,7 @@ import { MemoryState, until } from "$lib/cosi/mod.ts";
 import { ACTIVE_CONFIG, specYaml } from "$lib/resources/mod.ts";
 import { Latest } from "$lib/service/mod.ts";
 import { MachineConfigResource, publishConfig, type RunningConfig } from "./store.ts";
-import { testConfig } from "../controllers_testing.ts";
+import { testConfig } from "../testing.ts";
 
 Deno.test("publishConfig() publishes each running configuration with its original text", async () => {
   const state = new MemoryState();

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { validateConfig } from "$lib/config/mod.ts";
 import { suiteFiles } from "$lib/config/testdata/suite.ts";
-import { testConfig } from "../controllers_testing.ts";
+import { testConfig } from "../testing.ts";
 import { ConfigError, ConfigStore, invalidValue } from "./store.ts";
 
 for (const kind of ["init", "controlplane", "join"] as const) {

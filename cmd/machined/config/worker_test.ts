@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { MAX_CONFIG_BYTES } from "$lib/config/mod.ts";
 import { systemClock } from "$lib/clock/mod.ts";
-import { NOOP_SAVED_CONFIG, testConfig } from "../controllers_testing.ts";
+import { NOOP_SAVED_CONFIG, testConfig } from "../testing.ts";
 import { ConfigChanges } from "../trial/changes.ts";
 import { advanceInWorker, readInWorker } from "./worker.ts";
 import { ConfigError, ConfigStore } from "./store.ts";

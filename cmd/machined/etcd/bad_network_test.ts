@@ -11,9 +11,9 @@ import {
   TestEtcd,
 } from "$lib/etcd/testing.ts";
 import { createCa, issueServerLeaf, sans } from "$lib/pki/mod.ts";
-import { BadNetwork, packetDelay, PERFECT, type Place } from "./_bad_network.ts";
-import { linearizableFault, type Operation } from "./_linearizable.ts";
-import { nowMs, type Report } from "./_register_user.ts";
+import { BadNetwork, packetDelay, PERFECT, type Place } from "./testing/bad_network.ts";
+import { linearizableFault, type Operation } from "./testing/linearizable.ts";
+import { nowMs, type Report } from "./testing/register_user.ts";
 
 const ROUNDS = Deno.env.get("TEST_SIZE") === "long" ? 20 : 1;
 const NAMES = ["a", "b", "c"] as const;
@@ -22,7 +22,7 @@ const WRITES_PER_SECOND = 200;
 const ELECTION_MS = 2_000;
 const TTL_SECONDS = 3;
 const CUT_MS = 5_000;
-const user = fileURLToPath(new URL("./_register_user.ts", import.meta.url));
+const user = fileURLToPath(new URL("./testing/register_user.ts", import.meta.url));
 
 /** An etcd client process on one machine. */
 class User implements AsyncDisposable {

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { BootstrapStatus, CONTROL_PLANE, Service } from "$lib/resources/mod.ts";
-import { putControlPlane } from "../controllers_testing.ts";
+import { putControlPlane } from "../testing.ts";
 import { BootstrapStatusController } from "./bootstrap_status.ts";
 
 Deno.test("BootstrapStatusController reads the key 'initialized' when etcd is healthy, and notices its removal", async () => {

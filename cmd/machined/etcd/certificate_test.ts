@@ -7,7 +7,7 @@ import { problemText } from "$lib/problems/mod.ts";
 import { ProblemResource } from "$lib/resources/mod.ts";
 import { FakeClock } from "$lib/service/testing.ts";
 import { temporaryDirectory } from "../api/testing.ts";
-import { putControlPlane, testSecrets } from "../controllers_testing.ts";
+import { putControlPlane, testSecrets } from "../testing.ts";
 import { UNNAMED, WAITING_FOR_NAME } from "../identity/names.ts";
 import { ensureLeaf, peerRequirements } from "../kubernetes/pki.ts";
 import { renewCertificate, reportMissingSecrets, restartProblem } from "./service.ts";

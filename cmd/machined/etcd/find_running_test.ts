@@ -9,7 +9,7 @@ import { createCa, issueServerLeaf, sans, tlsKey } from "$lib/pki/mod.ts";
 import { ETCD_SECRETS, EtcdSecrets, ROOT_ETCD, ROOT_K8S, RootSecrets } from "$lib/resources/mod.ts";
 import { UnreachableError } from "$lib/secure_http/mod.ts";
 import { LogStore } from "$lib/service/mod.ts";
-import { putControlPlane, testSecrets } from "../controllers_testing.ts";
+import { putControlPlane, testSecrets } from "../testing.ts";
 import { countPreceding, EtcdAccess, findOthers } from "./access.ts";
 import { ETCD_CLIENT_PORT } from "./data.ts";
 import { etcdService, type EtcdServiceDeps } from "./service.ts";

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { linearizableFault, type Operation } from "./_linearizable.ts";
+import { linearizableFault, type Operation } from "./testing/linearizable.ts";
 
 const write = (value: string, fromMs: number, toMs: number): Operation => (
   { kind: "write", value, fromMs, toMs }

@@ -10,7 +10,7 @@ import {
   serveImage,
   TestContainerd,
 } from "../containers/testing.ts";
-import { putControlPlane, testSecrets } from "../controllers_testing.ts";
+import { putControlPlane, testSecrets } from "../testing.ts";
 import { DataDirectory, MemberRecord } from "./data.ts";
 import { etcdService, type EtcdServiceDeps } from "./service.ts";
 

@@ -173,7 +173,7 @@ class Holder implements AsyncDisposable {
     const { directory } = three.cluster;
     this.#child = new Deno.Command(Deno.execPath(), {
       args: [
-        ...["run", "-A", fileURLToPath(new URL("./_lock_holder.ts", import.meta.url))],
+        ...["run", "-A", fileURLToPath(new URL("./testing/lock_holder.ts", import.meta.url))],
         three.member(name).clientUrl,
         ...["ca.crt", "peer.crt", "peer.key"].map((file) => `${directory}/${file}`),
         String(ttlSeconds),

@@ -10,7 +10,7 @@ import {
   verifyCertificate,
 } from "$lib/pki/mod.ts";
 import type { Clock } from "$lib/service/mod.ts";
-import { testConfig } from "../controllers_testing.ts";
+import { testConfig } from "../testing.ts";
 import { identityInputs } from "./names.ts";
 import {
   ApiIdentity,

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { testConfig } from "../controllers_testing.ts";
+import { testConfig } from "../testing.ts";
 import { hostNames, ownAddresses, reachable } from "./names.ts";
 
 Deno.test("reachable() omits loopback and link-local addresses", () => {

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { hoursMs, inspectCertificate } from "$lib/pki/mod.ts";
-import { testConfig } from "../controllers_testing.ts";
+import { testConfig } from "../testing.ts";
 import {
   controlPlaneHosts,
   ControlPlaneNames,

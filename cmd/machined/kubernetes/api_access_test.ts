@@ -6,7 +6,7 @@ import type { KubeObject } from "$lib/kube/mod.ts";
 import { ACTIVE_CONFIG } from "$lib/resources/mod.ts";
 import { credentials, Talosconfig } from "$lib/talosconfig/mod.ts";
 import { MachineConfigResource } from "../config/store.ts";
-import { putControlPlane, testConfig } from "../controllers_testing.ts";
+import { putControlPlane, testConfig } from "../testing.ts";
 import { ownNames } from "../identity/names.ts";
 import { ApiAccessController } from "./api_access.ts";
 import { type Account, ACCOUNTS, LIFETIME_MS } from "./api_accounts.ts";

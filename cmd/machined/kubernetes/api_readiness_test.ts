@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { testsWith } from "$lib/etcd/testing.ts";
-import { putControlPlane } from "../controllers_testing.ts";
+import { putControlPlane } from "../testing.ts";
 import { ApiReadiness, checkReadyAt } from "./api_readiness.ts";
 import { RealControlPlane } from "./testing.ts";
 

@@ -7,7 +7,7 @@ import {
   servingFault,
   type SigningRequest,
 } from "./approval_rules.ts";
-import { CONTROL_PLANE_LABELS, HOUR_MS, node, NODES, NOW, requestOf } from "./approval_testing.ts";
+import { CONTROL_PLANE_LABELS, HOUR_MS, node, NODES, NOW, requestOf } from "./testing/approval.ts";
 
 const NO_PODS = { formerControlPlanes: [], findPod: () => Promise.resolve(undefined) };
 

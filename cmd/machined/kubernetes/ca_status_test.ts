@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import type { MachineConfig } from "$lib/config/mod.ts";
 import { createCa, inspectCertificate, issueLeaf, NO_SANS, type PemPair } from "$lib/pki/mod.ts";
 import { ETCD_RESTART } from "$lib/resources/mod.ts";
-import { testConfig } from "../controllers_testing.ts";
+import { testConfig } from "../testing.ts";
 import { KUBELET_KUBECONFIG } from "../etcd/access.ts";
 import { ETCD_PKI_DIR } from "../etcd/data.ts";
 import { acceptedCas } from "../identity/names.ts";

@@ -27,7 +27,7 @@ import {
   TimeStatus,
 } from "$lib/resources/mod.ts";
 import { FakeClock } from "$lib/service/testing.ts";
-import { testConfig, testSecrets } from "../controllers_testing.ts";
+import { testConfig, testSecrets } from "../testing.ts";
 import { adminOf } from "../etcd/access.ts";
 import {
   ensureLeaf,

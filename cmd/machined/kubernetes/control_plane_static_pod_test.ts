@@ -10,7 +10,7 @@ import {
 } from "$lib/resources/mod.ts";
 import { FakeClock } from "$lib/service/testing.ts";
 import { controlPlaneConfigs } from "./config.ts";
-import { putControlPlane, testConfig, withCluster } from "../controllers_testing.ts";
+import { putControlPlane, testConfig, withCluster } from "../testing.ts";
 import { ControlPlaneStaticPodController } from "./control_plane.ts";
 
 async function ids(world: ControllerHarness): Promise<string[]> {

@@ -24,7 +24,7 @@ import {
 import { createCsr, createKey, issueClientLeaf, NO_SANS, verifyCertificate } from "$lib/pki/mod.ts";
 import { SecureHttp } from "$lib/secure_http/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { putControlPlane, testSecrets } from "../controllers_testing.ts";
+import { putControlPlane, testSecrets } from "../testing.ts";
 import { EtcdAccess } from "../etcd/access.ts";
 import { SERVING_SIGNER, type SigningRequest } from "./approval_rules.ts";
 import { decideKubeletVerification } from "./control_plane.ts";

@@ -9,7 +9,7 @@ import {
 } from "$lib/resources/mod.ts";
 import type { SecureTarget } from "$lib/secure_http/mod.ts";
 import { FakeClock } from "$lib/service/testing.ts";
-import { putControlPlane } from "../controllers_testing.ts";
+import { putControlPlane } from "../testing.ts";
 import { KUBELET_KUBECONFIG, kubeletTarget } from "../etcd/access.ts";
 import { EndpointController, serversToKeep } from "./endpoint.ts";
 

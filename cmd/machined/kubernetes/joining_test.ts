@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { createCa, hoursMs, issueServerLeaf, type PemPair, sans, tlsKey } from "$lib/pki/mod.ts";
-import { testConfig } from "../controllers_testing.ts";
+import { testConfig } from "../testing.ts";
 import { SecureHttp } from "$lib/secure_http/mod.ts";
 import { joiningProblems } from "./joining.ts";
 import { withFlag } from "./kubelet/service.ts";

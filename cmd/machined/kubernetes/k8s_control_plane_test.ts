@@ -11,7 +11,7 @@ import {
   type SystemManifestsConfig,
 } from "$lib/resources/mod.ts";
 import { MachineConfigResource } from "../config/store.ts";
-import { testConfig, withCluster } from "../controllers_testing.ts";
+import { testConfig, withCluster } from "../testing.ts";
 import { nthAddress } from "../config/cluster_network.ts";
 import {
   controlPlaneConfigs,

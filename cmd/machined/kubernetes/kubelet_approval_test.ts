@@ -3,9 +3,9 @@ import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { systemClock } from "$lib/clock/mod.ts";
 import type { KubeEvent } from "$lib/kube/mod.ts";
 import { Endpoint, KUBERNETES_ENDPOINT } from "$lib/resources/mod.ts";
-import { putControlPlane } from "../controllers_testing.ts";
+import { putControlPlane } from "../testing.ts";
 import type { KnownNode, SigningRequest } from "./approval_rules.ts";
-import { HOUR_MS, NODES, NOW, requestOf } from "./approval_testing.ts";
+import { HOUR_MS, NODES, NOW, requestOf } from "./testing/approval.ts";
 import { KubeletApprovalController, type KubeletApprovalDeps } from "./kubelet_approval.ts";
 
 /** An API server with nodes and certificate requests. */

@@ -9,7 +9,7 @@ import {
 } from "$lib/resources/mod.ts";
 import { FakeClock } from "$lib/service/testing.ts";
 import { temporaryDirectory } from "../api/testing.ts";
-import { putControlPlane } from "../controllers_testing.ts";
+import { putControlPlane } from "../testing.ts";
 import {
   AdvertisedAddress,
   advertisedAddress,

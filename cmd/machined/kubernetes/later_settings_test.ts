@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { parse } from "yaml";
 import { applyPatch, currentConfig, parseConfig, parsePatch } from "$lib/config/mod.ts";
 import type { ControlPlaneConfigs } from "$lib/resources/mod.ts";
-import { testConfig, testSecrets } from "../controllers_testing.ts";
+import { testConfig, testSecrets } from "../testing.ts";
 import { controlPlaneConfigs } from "./config.ts";
 import { podOf } from "./control_plane.ts";
 import { changesAssignments } from "./kubelet/service.ts";

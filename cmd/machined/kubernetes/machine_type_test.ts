@@ -1,7 +1,7 @@
 import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { ACTIVE_CONFIG, MACHINE_TYPE, MachineType } from "$lib/resources/mod.ts";
 import { MachineConfigResource } from "../config/store.ts";
-import { testConfig } from "../controllers_testing.ts";
+import { testConfig } from "../testing.ts";
 import { MachineTypeController } from "./config.ts";
 
 Deno.test("MachineTypeController reports unknown, then the type in the configuration", async () => {

@@ -13,7 +13,7 @@ import {
 } from "$lib/resources/mod.ts";
 import { HttpError } from "$lib/secure_http/mod.ts";
 import { FakeClock } from "$lib/service/testing.ts";
-import { putControlPlane, testSecrets } from "../controllers_testing.ts";
+import { putControlPlane, testSecrets } from "../testing.ts";
 import { applyObjects, ManifestApplyController, UserManifest } from "./manifest_apply.ts";
 
 function object(kind: string, name: string): KubeObject {

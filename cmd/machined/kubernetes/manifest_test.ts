@@ -9,7 +9,7 @@ import {
   type SystemManifestsConfig,
 } from "$lib/resources/mod.ts";
 import { controlPlaneConfigs } from "./config.ts";
-import { putControlPlane, testConfig, testSecrets, withCluster } from "../controllers_testing.ts";
+import { putControlPlane, testConfig, testSecrets, withCluster } from "../testing.ts";
 import {
   ExtraManifestController,
   fetchText,

@@ -7,7 +7,7 @@ import { issueClientLeaf, NO_SANS } from "$lib/pki/mod.ts";
 import { ACTIVE_CONFIG, Service } from "$lib/resources/mod.ts";
 import { systemClock } from "$lib/service/mod.ts";
 import { MachineConfigResource } from "../config/store.ts";
-import { testConfig } from "../controllers_testing.ts";
+import { testConfig } from "../testing.ts";
 import { nodeMetadataController, updateNode, wantedMetadata } from "./node_metadata.ts";
 import { grantTaints } from "./taint_requests.ts";
 import { RealControlPlane } from "./testing.ts";

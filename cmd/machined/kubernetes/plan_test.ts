@@ -8,7 +8,7 @@ import {
 } from "$lib/config/mod.ts";
 import { ociSpec } from "$lib/containerd/mod.ts";
 import { nodeName } from "../config/cluster_network.ts";
-import { testConfig } from "../controllers_testing.ts";
+import { testConfig } from "../testing.ts";
 import { METAL } from "../init/platform.ts";
 import { kubeletPlan, nodeIp } from "./kubelet/plan.ts";
 

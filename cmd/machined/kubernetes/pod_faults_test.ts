@@ -9,7 +9,7 @@ import {
 import { FakeClock } from "$lib/service/testing.ts";
 import { ContainerState } from "$proto/runtime/runtime_pb.ts";
 import { temporaryDirectory } from "../api/testing.ts";
-import { testConfig, withCluster } from "../controllers_testing.ts";
+import { testConfig, withCluster } from "../testing.ts";
 import { controlPlaneConfigs } from "./config.ts";
 import { PodFaults, type PodFaultsDeps } from "./pod_faults.ts";
 

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import type { ControlPlaneConfigs } from "$lib/resources/mod.ts";
-import { testConfig } from "../controllers_testing.ts";
+import { testConfig } from "../testing.ts";
 import { controlPlaneConfigs } from "./config.ts";
 import { kubeletCas } from "./kubelet/pods.ts";
 import { apiServerFlags, apiServerPod, controllerManagerPod, schedulerPod } from "./pods.ts";

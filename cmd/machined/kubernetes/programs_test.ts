@@ -6,7 +6,7 @@ import {
   StaticPod,
 } from "$lib/resources/mod.ts";
 import { ContainerState, PodSandboxState } from "$proto/runtime/runtime_pb.ts";
-import { testConfig } from "../controllers_testing.ts";
+import { testConfig } from "../testing.ts";
 import { controlPlaneConfigs } from "./config.ts";
 import { podOf } from "./control_plane.ts";
 import { type ProgramDeps, programFault } from "./programs.ts";

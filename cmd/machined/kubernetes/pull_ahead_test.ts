@@ -6,7 +6,7 @@ import { KubernetesControlPlaneConfig, Service, StaticPodStatus } from "$lib/res
 import { settle } from "$lib/service/testing.ts";
 import type { Containers } from "../containers/containers.ts";
 import { controlPlaneConfigs } from "./config.ts";
-import { testConfig } from "../controllers_testing.ts";
+import { testConfig } from "../testing.ts";
 import { hostPodImages, pullAhead } from "./pull_ahead.ts";
 
 Deno.test("pullAhead() pulls images in the order of the pods, most of them after the API server is ready, and continues after an error", async () => {

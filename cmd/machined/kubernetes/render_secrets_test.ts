@@ -13,7 +13,7 @@ import {
   STATIC_POD_SECRETS,
 } from "$lib/resources/mod.ts";
 import { temporaryDirectory } from "../api/testing.ts";
-import { putControlPlane, testSecrets } from "../controllers_testing.ts";
+import { putControlPlane, testSecrets } from "../testing.ts";
 import { podOf } from "./control_plane.ts";
 import { type Component, COMPONENT_UIDS } from "./pods.ts";
 import { RenderSecretsStaticPodController, secretFiles } from "./secret_files.ts";

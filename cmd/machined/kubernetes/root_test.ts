@@ -12,7 +12,7 @@ import {
   RootSecrets,
 } from "$lib/resources/mod.ts";
 import { MachineConfigResource } from "../config/store.ts";
-import { testConfig, withCluster } from "../controllers_testing.ts";
+import { testConfig, withCluster } from "../testing.ts";
 import { RootController, rootEtcd, rootKubernetes } from "./root_secrets.ts";
 
 Deno.test("RootController creates the secrets on a control plane, and removes them on a worker", async () => {

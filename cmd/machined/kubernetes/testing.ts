@@ -9,7 +9,7 @@ import { componentProgram, freePort, type RunningMember, TestEtcd } from "$lib/e
 import { KubeClient } from "$lib/kube/mod.ts";
 import type { ControlPlaneConfigs } from "$lib/resources/mod.ts";
 import type { SecureTarget } from "$lib/secure_http/mod.ts";
-import { testConfig, testSecrets } from "../controllers_testing.ts";
+import { testConfig, testSecrets } from "../testing.ts";
 import { kubeTarget, localApiUrl } from "../etcd/access.ts";
 import { replaceFiles } from "../init/files.ts";
 import { controlPlaneConfigs } from "./config.ts";

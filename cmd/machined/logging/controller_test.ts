@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { FdPoller } from "$ffi/poller.ts";
-import { lacksProgram, testUnless } from "$ffi/testing_skip.ts";
+import { lacksProgram, testUnless } from "$ffi/testing/skip.ts";
 import { parseConfig } from "$lib/config/mod.ts";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { until } from "$lib/grpc/testing.ts";
@@ -8,7 +8,7 @@ import { ACTIVE_CONFIG, ProblemResource } from "$lib/resources/mod.ts";
 import { LogStore } from "$lib/service/mod.ts";
 import { urlHider } from "../api/config_url.ts";
 import { MachineConfigResource } from "../config/store.ts";
-import { testConfig } from "../controllers_testing.ts";
+import { testConfig } from "../testing.ts";
 import { kernelLogSource, type KmsgSource } from "../init/kmsg.ts";
 import { loggingController } from "./controller.ts";
 import { QUEUE_LENGTH } from "./sender.ts";

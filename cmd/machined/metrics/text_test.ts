@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
 import { parse } from "yaml";
-import { hasProgram } from "$ffi/testing_skip.ts";
+import { hasProgram } from "$ffi/testing/skip.ts";
 import { createCa, hoursMs, issueClientLeaf } from "$lib/pki/mod.ts";
 import { temporaryDirectory } from "../api/testing.ts";
 import { metricsText, type NodeFacts } from "./text.ts";

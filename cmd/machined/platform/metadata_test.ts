@@ -8,7 +8,7 @@ import { PLATFORM_METADATA, PlatformMetadata, ProblemResource } from "$lib/resou
 import { type Clock, Latest, systemClock } from "$lib/service/mod.ts";
 import { loadConfig, saveConfig } from "../config/load.ts";
 import { ConfigStore, SavedConfig } from "../config/store.ts";
-import { testConfig } from "../controllers_testing.ts";
+import { testConfig } from "../testing.ts";
 import { Metadata } from "./metadata.ts";
 
 const { text } = await testConfig();

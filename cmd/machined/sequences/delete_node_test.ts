@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { testConfig } from "../controllers_testing.ts";
+import { testConfig } from "../testing.ts";
 import type { Machine } from "../machine.ts";
 import { deleteNode, deleteNodeInMemory } from "./delete_node.ts";
 

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { assignVolumes, type BlockDevice } from "$lib/disk/mod.ts";
 import type { Encryption } from "../disk/encryption.ts";
 import { systemDisk } from "../disk/system_disk.ts";
-import { testConfig } from "../controllers_testing.ts";
+import { testConfig } from "../testing.ts";
 import { boardDevices, devicesOf, nodeDevices, resetFault } from "./reset.ts";
 
 function device(name: string, more: Partial<BlockDevice> = {}): BlockDevice {

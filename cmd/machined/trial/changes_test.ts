@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { createSecrets, encodeConfig, type MachineConfig } from "$lib/config/mod.ts";
 import { hoursMs, issueServerLeaf, publicKeyPem, sans } from "$lib/pki/mod.ts";
 import { FakeClock } from "$lib/service/testing.ts";
-import { NOOP_SAVED_CONFIG, testConfig, withRebootChange } from "../controllers_testing.ts";
+import { NOOP_SAVED_CONFIG, testConfig, withRebootChange } from "../testing.ts";
 import { ConfigChanges, type ConfigChangesDeps } from "./changes.ts";
 import { ConfigStore, SavedConfig } from "../config/store.ts";
 

@@ -15,7 +15,7 @@ import {
   verifyCertificate,
 } from "$lib/pki/mod.ts";
 import { SecureHttp } from "$lib/secure_http/mod.ts";
-import { testConfig } from "../../controllers_testing.ts";
+import { testConfig } from "../../testing.ts";
 import {
   ensureServingCertificate,
   issueKubeletCertificate,

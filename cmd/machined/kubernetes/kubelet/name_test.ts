@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { testConfig } from "../../controllers_testing.ts";
+import { testConfig } from "../../testing.ts";
 import { changesAssignments, waitForHostName } from "./service.ts";
 import { kubeletPlan } from "./plan.ts";
 

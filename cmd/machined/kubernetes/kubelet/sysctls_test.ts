@@ -4,7 +4,7 @@ import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { until } from "$lib/grpc/testing.ts";
 import { ACTIVE_CONFIG } from "$lib/resources/mod.ts";
 import { MachineConfigResource } from "../../config/store.ts";
-import { testConfig } from "../../controllers_testing.ts";
+import { testConfig } from "../../testing.ts";
 import { kubeletSysctlController } from "./sysctls.ts";
 
 shortenSleeps(500);

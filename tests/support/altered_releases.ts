@@ -113,7 +113,7 @@ async function earlyStage(fault: Fault, manifest: ImageManifest): Promise<Record
   const { version: tag, sha, built } = manifest;
   const output = await Deno.makeTempFile({ prefix: "early-stage-", suffix: ".js" });
   try {
-    await bundle(join(ROOT, "tests/boot/faults/early.ts"), output, { tag, sha, built });
+    await bundle(join(ROOT, "tests/support/faults/early.ts"), output, { tag, sha, built });
     return {
       [NODE_FILES.bundle.replace("node.js", "init.js")]: await Deno.readFile(output),
       "/fault": new TextEncoder().encode(fault),

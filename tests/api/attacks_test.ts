@@ -8,7 +8,7 @@ import { RawClient, temporaryFolder, TestPki, until } from "$lib/grpc/testing.ts
 import { hoursMs } from "$lib/pki/mod.ts";
 import { NODE_FILES, roleCommand } from "$lib/role/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
-import { Program } from "../../cmd/apid/testing_programs.ts";
+import { Program } from "../../cmd/apid/testing/programs.ts";
 import { memoryLimitBytes } from "../../cmd/machined/process/rights.ts";
 import { buildStamp, bundleNode } from "../../mkimage/bundle.ts";
 import type { AttackName, AttackOrder } from "./attacks.ts";
@@ -141,7 +141,7 @@ function followLog(port: number) {
 
 /** Runs an attack. Returns the peak memory of the daemon, and how new honest clients fared. */
 async function underAttack(target: Target, pid: number, order: AttackOrder) {
-  const script = "tests/conformance/attacks.ts";
+  const script = "tests/api/attacks.ts";
   await using attacker = new Program(["run", "-A", "--quiet", script, JSON.stringify(order)]);
   await until("attacking", () => attacker.log !== "");
   const result = { peakMib: 0, calls: 0, served: 0 };

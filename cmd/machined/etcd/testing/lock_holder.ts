@@ -6,7 +6,7 @@
  */
 import { aborted } from "$lib/clock/mod.ts";
 import { EtcdClient } from "$lib/etcd/mod.ts";
-import { acquireUpgradeLock } from "./quorum.ts";
+import { acquireUpgradeLock } from "../quorum.ts";
 
 const [url = "", ca = "", crt = "", key = "", ttl = ""] = Deno.args;
 const read = (path: string) => Deno.readTextFileSync(path);

@@ -8,7 +8,7 @@ import { V8_FLAGS } from "$lib/role/mod.ts";
 import type { Identity } from "$lib/grpc/mod.ts";
 import { until } from "$lib/grpc/testing.ts";
 
-const ROOT = fileURLToPath(new URL("../../", import.meta.url));
+const ROOT = fileURLToPath(new URL("../../../", import.meta.url));
 
 /** Additional environment variables. */
 type Environment = Record<string, string>;

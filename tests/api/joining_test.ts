@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
 import { fromBinary } from "@bufbuild/protobuf";
 import { Code } from "@connectrpc/connect";
-import { testUnless } from "$ffi/testing_skip.ts";
+import { testUnless } from "$ffi/testing/skip.ts";
 import { createSecrets, generateConfig, type MachineConfig } from "$lib/config/mod.ts";
 import { issueClientLeaf, tlsKey } from "$lib/pki/mod.ts";
 import { acceptedByGo, acceptedByOpenssl, installed } from "$lib/pki/testing.ts";

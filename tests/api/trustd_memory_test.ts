@@ -5,7 +5,7 @@ import type { TrustdSettings } from "$lib/daemon/mod.ts";
 import { temporaryFolder, TestPki, until } from "$lib/grpc/testing.ts";
 import { hoursMs } from "$lib/pki/mod.ts";
 import { V8_FLAGS } from "$lib/role/mod.ts";
-import { Program } from "../../cmd/apid/testing_programs.ts";
+import { Program } from "../../cmd/apid/testing/programs.ts";
 import { memoryOf } from "../bench/_process.ts";
 
 /** Allowed growth. trustd uses less than 40 MiB when idle, and its cgroup allows 128 MiB. */

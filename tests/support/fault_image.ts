@@ -18,11 +18,11 @@ async function faultProgram(): Promise<string> {
   const work = await Deno.makeTempDir({ prefix: "fault-image-" });
   try {
     const [forker, node] = [join(work, "forker"), join(work, "node.js")];
-    await run("gcc", ["-static", "-O2", "-s", "-o", forker, "tests/boot/faults/forker.c"], {
+    await run("gcc", ["-static", "-O2", "-s", "-o", forker, "tests/support/faults/forker.c"], {
       cwd: ROOT,
     });
     await run(Deno.execPath(), [
-      ...["bundle", "--quiet", "-o", node, "tests/boot/faults/node.ts"],
+      ...["bundle", "--quiet", "-o", node, "tests/support/faults/node.ts"],
     ], { cwd: ROOT });
     const base64 = Buffer.from(await Deno.readFile(forker)).toString("base64");
     return `globalThis.FORKER=${JSON.stringify(base64)};\n${await Deno.readTextFile(node)}`;

@@ -1,8 +1,8 @@
 /** A node does only what the `talosctl` of Talos 1.12 asks for. All addresses are on loopback. */
 import assert from "node:assert/strict";
-import { testUnless } from "$ffi/testing_skip.ts";
+import { testUnless } from "$ffi/testing/skip.ts";
 import { until } from "$lib/grpc/testing.ts";
-import { testConfig, withRebootChange } from "../../cmd/machined/controllers_testing.ts";
+import { testConfig, withRebootChange } from "../../cmd/machined/testing.ts";
 import { lacksNodes, startNodes } from "./talos_client.ts";
 
 const missing = await lacksNodes();

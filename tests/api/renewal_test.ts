@@ -6,7 +6,7 @@ import { frameOf, FrameSplitter, type Identity } from "$lib/grpc/mod.ts";
 import { RawClient, temporaryFolder, TestPki, until } from "$lib/grpc/testing.ts";
 import { systemClock } from "$lib/service/mod.ts";
 import { EventSchema } from "$proto/machine/machine_pb.ts";
-import { portOf, spawnApid, spawnMachineService } from "../../cmd/apid/testing_programs.ts";
+import { portOf, spawnApid, spawnMachineService } from "../../cmd/apid/testing/programs.ts";
 import { ApiIdentity } from "../../cmd/machined/identity/certificate.ts";
 
 const LONG = Deno.env.get("TEST_SIZE") === "long";

@@ -12,7 +12,7 @@ import {
   Program,
   spawnApid,
   spawnMachineService,
-} from "../../cmd/apid/testing_programs.ts";
+} from "../../cmd/apid/testing/programs.ts";
 
 const ROOT = fileURLToPath(new URL("../../", import.meta.url));
 const FAKETIME = "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1";

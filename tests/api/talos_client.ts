@@ -3,7 +3,7 @@ import { join } from "node:path";
 import { Fd } from "$ffi/fd.ts";
 import { FdPoller } from "$ffi/poller.ts";
 import { enterNamespace, output, unshareThread } from "$ffi/testing.ts";
-import { exists, hasProgram, lacksProgram } from "$ffi/testing_skip.ts";
+import { exists, hasProgram, lacksProgram } from "$ffi/testing/skip.ts";
 import { systemClock } from "$lib/clock/mod.ts";
 import { MemoryState, put } from "$lib/cosi/mod.ts";
 import { type Routes, serveUnix } from "$lib/grpc/mod.ts";

@@ -10,9 +10,9 @@ import { problemId } from "$lib/problems/mod.ts";
 import { type NetworkStatus, readNetworkStatus } from "$lib/resources/mod.ts";
 import { Health, ReadyCheck_ReadyStatus } from "$proto/health/health_pb.ts";
 import { NetworkService } from "$proto/network/network_pb.ts";
-import { sentSettings, type SomeSettings } from "./testing.ts";
+import { sentSettings, type SomeSettings } from "../testing.ts";
 
-const root = fileURLToPath(new URL("../../", import.meta.url));
+const root = fileURLToPath(new URL("../../../", import.meta.url));
 
 /** MAC address of the node's `eth0`. */
 export const NODE_MAC = "52:54:00:12:34:56";

@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { createSocket } from "node:dgram";
 import { join } from "node:path";
-import { testUnless } from "$ffi/testing_skip.ts";
+import { testUnless } from "$ffi/testing/skip.ts";
 import { put, until as untilSpec } from "$lib/cosi/mod.ts";
 import { until } from "$lib/grpc/testing.ts";
 import {
@@ -16,7 +16,7 @@ import {
   Service,
   StaticPodStatus,
 } from "$lib/resources/mod.ts";
-import { testConfig } from "../../cmd/machined/controllers_testing.ts";
+import { testConfig } from "../../cmd/machined/testing.ts";
 import { lacksNodes, startNodes } from "./talos_client.ts";
 
 const missing = await lacksNodes();

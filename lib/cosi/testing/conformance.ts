@@ -19,7 +19,7 @@ import {
   type State,
   type StateFault,
   type StateReader,
-} from "./resource.ts";
+} from "../resource.ts";
 
 /** The states under test. `reader` shows the resources of `writer`. */
 export interface ConformanceFixture {

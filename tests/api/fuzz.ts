@@ -2,7 +2,7 @@
  * Fuzzer for gRPC servers: sends invalid calls and reports how each one ended. Each case depends only on the
  * seed and its number, so a failed case can be repeated alone.
  *
- * From the command line, with credentials in PEM files: `deno run -A tests/conformance/fuzz.ts --host
+ * From the command line, with credentials in PEM files: `deno run -A tests/api/fuzz.ts --host
  * 127.0.0.1 --ca ca.crt --crt me.crt --key me.key`
  *
  * @module

@@ -32,7 +32,7 @@ export function allPass(results: readonly CaseResult[], atLeast: number): void {
 }
 
 const ROOT = fileURLToPath(new URL("../../", import.meta.url));
-const HERE = join(ROOT, "tests/conformance");
+const HERE = join(ROOT, "tests/api");
 const CACHE = join(cacheDirectory(Deno.env.toObject()), "conformance");
 const PROTOS = [
   "common/common",

@@ -9,7 +9,7 @@ import {
   type Program,
   spawnApid,
   spawnMachineService,
-} from "../../cmd/apid/testing_programs.ts";
+} from "../../cmd/apid/testing/programs.ts";
 import { fuzz, HARMLESS_PATHS } from "./fuzz.ts";
 
 /** Methods whose calls end. The stream of events stays open until the client cancels. */

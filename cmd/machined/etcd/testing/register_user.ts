@@ -9,8 +9,8 @@
 import { clockTime } from "$ffi/clock.ts";
 import { systemClock } from "$lib/clock/mod.ts";
 import { EtcdClient, memberStatus, readKey, withMutex, writeKey } from "$lib/etcd/mod.ts";
-import type { Operation } from "./_linearizable.ts";
-import { UPGRADE_MUTEX } from "./quorum.ts";
+import type { Operation } from "./linearizable.ts";
+import { UPGRADE_MUTEX } from "../quorum.ts";
 
 /** A result that the process prints. */
 export type Report =
