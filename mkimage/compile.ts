@@ -7,8 +7,8 @@
  * @module
  */
 import { join } from "node:path";
-import { parseArgs } from "node:util";
 import { HOST_ARCH } from "$lib/arch/mod.ts";
+import { parseOptions } from "$lib/cli/mod.ts";
 import { writeAtomically } from "$lib/host_cache/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { buildStamp, bundle, bundleNode } from "./bundle.ts";
@@ -19,7 +19,7 @@ import { TARGETS } from "./packages.ts";
 import { CACHE, DIST, ROOT } from "./paths.ts";
 import { sizeText } from "./output.ts";
 
-const { values } = parseArgs({
+const { values } = parseOptions({
   args: Deno.args,
   options: {
     only: { type: "string" },

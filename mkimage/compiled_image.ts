@@ -1,5 +1,6 @@
 /** Builds an image with a compiled program, and keeps it only if it is small enough and boots. */
 import { join } from "node:path";
+import { withDefaults } from "$lib/cli/mod.ts";
 import { writeAtomically } from "$lib/host_cache/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { findCompiler } from "./compiler.ts";
@@ -61,9 +62,10 @@ async function boot(image: string, flags: readonly string[]): Promise<void> {
     ], { env });
   try {
     await cluster(
-      ...["create", "--provisioner", "qemu", "--skip-kubernetes", "--wait-timeout", "5m"],
+      ...["create", "--skip-kubernetes"],
+      ...withDefaults({ provisioner: "qemu", "wait-timeout": "5m" }, flags),
       ...["--vmlinuz-path", join(image, IMAGE_NAMES.vmlinuz)],
-      ...["--initrd-path", join(image, IMAGE_NAMES.initramfs), ...flags],
+      ...["--initrd-path", join(image, IMAGE_NAMES.initramfs)],
     );
   } catch (cause) {
     throw new Error(`its API did not answer: ${messageOf(cause)}`, { cause });

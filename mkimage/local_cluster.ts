@@ -46,16 +46,17 @@ export function kubernetesVersion(args: readonly string[]): string {
 }
 
 /**
- * Returns the operations in `--config-patch` of `talosctl cluster create`. Its value is a patch or `@file`.
+ * Returns the operations in each `--config-patch` of `talosctl cluster create`. Its value is a patch or `@file`.
  *
  * @throws {Error} if it is invalid
  */
 export async function userPatch(args: readonly string[]): Promise<PatchOperation[]> {
-  const options = { "config-patch": { type: "string" } } as const;
+  const options = { "config-patch": { type: "string", multiple: true } } as const;
   const { values } = parseArgs({ args: [...args], strict: false, options });
-  const given = values["config-patch"];
-  if (typeof given !== "string" || given === "") return [];
-  return parsePatch(given.startsWith("@") ? await Deno.readTextFile(given.slice(1)) : given);
+  const texts = (values["config-patch"] ?? []).map(String).filter(Boolean).map((given) =>
+    given.startsWith("@") ? Deno.readTextFile(given.slice(1)) : given
+  );
+  return (await Promise.all(texts)).flatMap(parsePatch);
 }
 
 /**

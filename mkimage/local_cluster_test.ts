@@ -48,6 +48,8 @@ Deno.test("userPatch() reads --config-patch, and the file that it names after an
   assert.deepEqual(await userPatch(["--masters", "3", "--config-patch", text]), patch);
   assert.deepEqual(await userPatch([`--config-patch=@${file}`]), patch);
   assert.deepEqual(await userPatch(["--masters", "3"]), []);
+  const twice = ["--config-patch", text, `--config-patch=@${file}`];
+  assert.deepEqual(await userPatch(twice), [...patch, ...patch]);
   await Deno.remove(file);
 });
 

@@ -4,8 +4,8 @@
  * @module
  */
 import { join } from "node:path";
-import { parseArgs } from "node:util";
 import { findArch, HOST_ARCH } from "$lib/arch/mod.ts";
+import { parseOptions } from "$lib/cli/mod.ts";
 import { controllerManager, disk, installer, iso, pxe } from "./assets/commands.ts";
 import { buildStamp, bundleNode, sourceEpoch } from "./bundle.ts";
 import { buildComponents } from "./components/build.ts";
@@ -83,7 +83,7 @@ RSA key and its certificate in PEM format. --push pushes an image to the registr
 const ARCH = { arch: { type: "string", default: HOST_ARCH.name } } as const;
 
 async function image(args: string[]): Promise<void> {
-  const { values } = parseArgs({
+  const { values } = parseOptions({
     args,
     options: {
       flavor: { type: "string", default: "metal" },
@@ -145,7 +145,7 @@ async function image(args: string[]): Promise<void> {
 }
 
 async function components(args: string[]): Promise<void> {
-  const { values, positionals } = parseArgs({ args, allowPositionals: true, options: ARCH });
+  const { values, positionals } = parseOptions({ args, allowPositionals: true, options: ARCH });
   const [chosen, arch] = [chooseComponents(positionals), findArch(values.arch)];
   if (chosen.some((one) => one.language === "c" || one.cgo)) {
     await requireTools(["gcc", "pkg-config"]);
@@ -155,7 +155,7 @@ async function components(args: string[]): Promise<void> {
 }
 
 async function kernel(args: string[]): Promise<void> {
-  parseArgs({ args });
+  parseOptions({ args });
   await requireBuildHost();
   await requireTools(["dpkg-deb", "tar", "gcc"]);
   const built = await hardenedKernel(await readLock(), CACHE, progress());
@@ -170,7 +170,7 @@ async function keygen([directory]: string[]): Promise<void> {
 }
 
 async function verify(args: string[]): Promise<void> {
-  const { values, positionals } = parseArgs({
+  const { values, positionals } = parseOptions({
     args,
     allowPositionals: true,
     options: { key: { type: "string" } },
@@ -188,7 +188,7 @@ async function security(): Promise<void> {
 }
 
 async function images(args: string[]): Promise<void> {
-  const { values, positionals } = parseArgs({ args, allowPositionals: true, options: ARCH });
+  const { values, positionals } = parseOptions({ args, allowPositionals: true, options: ARCH });
   print(imageTable(await buildClusterImages(await readLock(findArch(values.arch)), positionals)));
 }
 

@@ -10,7 +10,7 @@
  * @module
  */
 import { join } from "node:path";
-import type { PatchOperation } from "$lib/config/mod.ts";
+import { withDefaults } from "$lib/cli/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { areBuilt, buildComponents } from "./components/build.ts";
 import { COMPONENTS, kubernetesComponent, NODE_COMPONENTS } from "./components/catalog.ts";
@@ -50,7 +50,7 @@ import { buildOnce, builtExtensions, newestSource, oldestOf, SOURCES } from "./s
 import { Steps } from "./steps.ts";
 
 const IMAGE = [IMAGE_NAMES.vmlinuz, IMAGE_NAMES.initramfs].map((name) => join(DIST, name));
-const IMAGE_FLAGS = ["--vmlinuz-path", IMAGE[0] ?? "", "--initrd-path", IMAGE[1] ?? ""];
+const IMAGE_FLAGS = { "vmlinuz-path": IMAGE[0] ?? "", "initrd-path": IMAGE[1] ?? "" };
 const KUBECTL = join(DIST, "kubectl");
 /** The command that runs tasks for this user. With npx, `deno` is not in PATH. */
 const RUNTIME = Deno.env.get("npm_command") === "exec"
@@ -97,7 +97,8 @@ async function up(): Promise<void> {
   const flagsCode = await checkUpFlags(args);
   if (flagsCode !== undefined) Deno.exit(flagsCode);
   const others = userRegistries(args);
-  const changes = await userPatch(args);
+  // Reports an invalid patch before the build.
+  await userPatch(args);
   await Deno.mkdir(DIST, { recursive: true });
   await Deno.writeTextFile(LOG, "");
   say("Details are in dist/up.log; --verbose shows them. Durations are for two idle cores.");
@@ -120,14 +121,14 @@ async function up(): Promise<void> {
     const work = () => buildOnce({ lock, reason: buildReason, build, say: detail });
     await steps.run("Building the image", expected, work);
   }
-  const provisioner = await findProvisioner([...IMAGE_FLAGS, ...args]);
+  const provisioner = await findProvisioner(withDefaults(IMAGE_FLAGS, args));
   const hasDisks = provisioner === "qemu";
   const found = finding && await steps.run("Getting Kubernetes", "up to 2 minutes", () => finding);
-  const flags = found ? await kubernetesFlags(found, others, changes, hasDisks) : [];
+  const flags = found ? await kubernetesFlags(found, others, hasDisks) : [];
   const isNew = await steps.run(
     `Starting the ${machineOnly ? "node" : "cluster"}`,
     hasDisks ? `without KVM, about ${machineOnly ? "1 minute" : "5 minutes"}` : "1 to 2 minutes",
-    () => create([...flags, "--provisioner", provisioner]),
+    () => create(withDefaults({ ...IMAGE_FLAGS, provisioner }, [...flags, ...args])),
   );
   const { kubernetes } = await contextFlags(args);
   const hasKubectl = kubernetes.length > 0 &&
@@ -200,7 +201,6 @@ async function isKubectlBuilt(): Promise<boolean> {
 async function kubernetesFlags(
   { images, kubectl }: Found,
   others: OtherRegistries,
-  changes: readonly PatchOperation[],
   hasDisks: boolean,
 ): Promise<string[]> {
   const lock = await readLock();
@@ -230,8 +230,7 @@ async function kubernetesFlags(
     };
   });
   return [
-    // This flag overrides the user's --config-patch, so it must include the user's changes.
-    ...["--config-patch", JSON.stringify([...JSON.parse(patch), ...changes])],
+    ...["--config-patch", patch],
     ...disk === undefined ? [] : ["--disk-template", disk],
   ];
 }
@@ -240,8 +239,7 @@ async function kubernetesFlags(
 async function create(flags: readonly string[]): Promise<boolean> {
   const run: typeof talosctl = (words, output) => talosctl(words, { onLine: detail, ...output });
   if (await startExistingCluster(identifyingFlags, down, run)) return false;
-  // If a flag is given twice, the last one applies.
-  await succeeds(run(["cluster", "create", ...IMAGE_FLAGS, ...args, ...flags]));
+  await succeeds(run(["cluster", "create", ...flags]));
   return true;
 }
 

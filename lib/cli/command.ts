@@ -1,7 +1,7 @@
 import { parseDuration } from "$lib/text/mod.ts";
 
 /** The type of a flag's value, for help and completion. */
-export type FlagKind = "bool" | "string" | "strings" | "int" | "float" | "duration";
+export type FlagKind = "bool" | "string" | "strings" | "stringArray" | "int" | "float" | "duration";
 
 /** A flag of a command: its names, default and parser. */
 export interface Flag<T> {
@@ -86,6 +86,12 @@ export const flag = {
       ...(previous ?? []),
       ...splitList(raw),
     ]),
+  /** A list of texts that may contain commas. The flag is repeated for each. */
+  repeated: (
+    summary: string,
+    options: FlagOptions<readonly string[]> = {},
+  ): Flag<readonly string[]> =>
+    make("stringArray", summary, [], options, (raw, previous) => [...(previous ?? []), raw]),
   int: (summary: string, options: FlagOptions<number> = {}): Flag<number> =>
     make("int", summary, 0, options, parseInteger),
   float: (summary: string, options: FlagOptions<number> = {}): Flag<number> =>

@@ -81,7 +81,7 @@ async function valuesOf<S>(
   } catch {
     return NOTHING;
   }
-  return { candidates: [], files: flag.kind === "string" };
+  return { candidates: [], files: flag.kind === "string" || flag.kind === "stringArray" };
 }
 
 function withPrefix(prefix: string, candidates: readonly Candidate[]): Candidate[] {

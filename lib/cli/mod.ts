@@ -51,6 +51,7 @@ export {
 } from "./command.ts";
 export { complete, completionLines, completionScript, type Shell, SHELLS } from "./completion.ts";
 export { manPages } from "./man.ts";
+export { parseOptions, withDefaults } from "./options.ts";
 export { commandReference, execute, type Output, type Program } from "./program.ts";
 export { didYouMean, oneOf, parse, type Parsed } from "./parse.ts";
 export { LiveTable, tabulate } from "./table.ts";

@@ -1,6 +1,7 @@
 import { Command as Commander, CommanderError, InvalidArgumentError, Option } from "commander";
 import { editDistance, messageOf } from "$lib/text/mod.ts";
 import { type Arguments, type Flag, type Flags, kebab, UsageError } from "./command.ts";
+import { repeatedFlag } from "./options.ts";
 
 /** A parsed command line. */
 export interface Parsed {
@@ -34,7 +35,7 @@ export function parse(tokens: readonly string[], flags: Flags, args: Arguments):
   const help = options.help === true;
   if (!help) {
     checkRequired(flags, given);
-    checkCount(commander.args.length, args, rest);
+    checkCount(commander.args.length, args, tokens);
   }
   return { flags: values, args: commander.args, given, help };
 }
@@ -66,7 +67,10 @@ function optionFor(name: string, flag: Flag<unknown>): Option {
     flag.summary,
   );
   if (flag.kind !== "bool") {
-    option.argParser((raw: string, previous: unknown) => parseValue(flag, raw, previous));
+    option.argParser((raw: string, previous: unknown) => {
+      if (previous !== undefined && !Array.isArray(previous)) throw repeatedFlag(kebab(name));
+      return parseValue(flag, raw, previous);
+    });
   }
   return option;
 }
@@ -87,7 +91,7 @@ function parseValue(flag: Flag<unknown>, raw: string, previous: unknown): unknow
 }
 
 /**
- * Rewrites tokens that commander does not support. Moves `--wait=false` to `assigned`, because its booleans have no
+ * Rewrites tokens that commander does not support. Moves booleans to `assigned`, because its own have no
  * values. Replaces `-n=x` by `--nodes=x`, because it would read `=x` as the value.
  */
 function rewriteForCommander(
@@ -114,23 +118,27 @@ function rewriteForCommander(
     }
     const split = token.indexOf("=");
     const found = byName.get(split < 0 ? token : token.slice(0, split));
-    if (found && split >= 0 && found.flag.kind === "bool") {
-      try {
-        assigned.set(found.name, found.flag.parse(token.slice(split + 1), undefined) === true);
-      } catch (error) {
-        throw new UsageError(
-          `invalid argument for flag --${kebab(found.name)}: ${messageOf(error)}`,
-        );
+    if (found?.flag.kind === "bool") {
+      const value = split < 0 || booleanValue(found.name, found.flag, token.slice(split + 1));
+      if (assigned.get(found.name) === !value) {
+        throw new UsageError(`flag --${kebab(found.name)} is both true and false`);
       }
+      assigned.set(found.name, value);
       continue;
     }
-    // The last value counts, as in 0.9.
-    if (found?.flag.kind === "bool") assigned.delete(found.name);
     rest.push(found && split >= 0 ? `--${kebab(found.name)}${token.slice(split)}` : token);
-    const takesNext = split < 0 && found !== undefined && found.flag.kind !== "bool";
+    const takesNext = split < 0 && found !== undefined;
     if (takesNext) rest.push(...left.splice(0, 1));
   }
   return { rest, assigned };
+}
+
+function booleanValue(name: string, flag: Flag<unknown>, raw: string): boolean {
+  try {
+    return flag.parse(raw, undefined) === true;
+  } catch (error) {
+    throw new UsageError(`invalid argument for flag --${kebab(name)}: ${messageOf(error)}`);
+  }
 }
 
 function checkRequired(flags: Flags, given: ReadonlySet<string>): void {

@@ -42,14 +42,12 @@ Deno.test("parse() accepts booleans with a value", () => {
   assert.equal(read("--wait=false").flags.wait, false);
   assert.equal(read("--wait=0").flags.wait, false);
   assert.equal(read("--follow=true").flags.follow, true);
-  assert.equal(read("--wait=false", "--wait=true").flags.wait, true);
   assert.throws(() => read("--wait=perhaps"), /invalid argument for flag --wait/);
 });
 
-Deno.test("parse() uses the last value of a repeated boolean", () => {
-  assert.equal(read("--wait=false", "--wait").flags.wait, true);
-  assert.equal(read("--wait", "--wait=false").flags.wait, false);
-  assert.equal(read("-f=false", "-f").flags.follow, true);
+Deno.test("parse() accepts a boolean that is repeated with the same value", () => {
+  assert.equal(read("--wait=false", "--wait=0").flags.wait, false);
+  assert.equal(read("-f", "--follow=true", "-f").flags.follow, true);
 });
 
 Deno.test("parse() returns undefined for a missing boolean without default", () => {
@@ -73,7 +71,7 @@ Deno.test("parse() accepts = after combined short flags", () => {
   const short = { ...FLAGS, wait: flag.boolean("wait", { short: "w", fallback: true }) };
   const { flags: { follow, wait } } = parse(["-fw=false"], short, ANY);
   assert.deepEqual([follow, wait], [true, false]);
-  assert.equal(parse(["-w=false", "-fw"], short, ANY).flags["wait"], true);
+  assert.throws(() => parse(["-w=false", "-fw"], short, ANY), /--wait is both true and false/);
 });
 
 Deno.test("parse() accepts = between a short flag and its value", () => {
@@ -101,6 +99,13 @@ for (
   const [tokens, want] of [
     [["--folow"], /^unknown flag: --folow, did you mean "--follow"\?$/],
     [["--xyz=1"], /^unknown flag: --xyz$/],
+    [["--tail", "1", "--tail=2"], /^flag --tail takes one value, but is given more than once$/],
+    [["-m", "metal", "--mode", "cloud"], /^flag --mode takes one value/],
+    [["-fmmetal", "-m=metal"], /^flag --mode takes one value/],
+    [["--wait=false", "--wait"], /^flag --wait is both true and false$/],
+    [["--wait", "--wait=false"], /^flag --wait is both true and false$/],
+    [["-f=false", "--follow=true"], /^flag --follow is both true and false$/],
+    [["--no-reboot", "--no-reboot=0"], /^flag --no-reboot is both true and false$/],
     [["-x"], /^unknown shorthand flag: 'x' in -x$/],
     [["--tail"], /^flag needs an argument: --tail$/],
     [["--tail", "many"], /^invalid argument for flag --tail: "many" is not an integer$/],

@@ -1,7 +1,7 @@
 /** The commands of mkimage that create boot assets, installers and the controller manager. */
 import { join } from "node:path";
-import { parseArgs } from "node:util";
 import { findBoard } from "$lib/board/mod.ts";
+import { parseOptions } from "$lib/cli/mod.ts";
 import { findCloud, PLATFORM_NAMES } from "$lib/platform/mod.ts";
 import { developmentKeys } from "../keys.ts";
 import type { Lock } from "../packages.ts";
@@ -39,7 +39,7 @@ const PUSH = {
 
 /** Creates a disk image. */
 export async function disk(args: string[]): Promise<void> {
-  const { values, positionals: [image = DIST] } = parseArgs({
+  const { values, positionals: [image = DIST] } = parseOptions({
     args,
     allowPositionals: true,
     options: {
@@ -89,7 +89,7 @@ export async function disk(args: string[]): Promise<void> {
 
 /** Creates an ISO image. */
 export async function iso(args: string[]): Promise<void> {
-  const { values, positionals: [image = DIST] } = parseArgs({
+  const { values, positionals: [image = DIST] } = parseOptions({
     args,
     allowPositionals: true,
     options: SIGNED,
@@ -102,7 +102,7 @@ export async function iso(args: string[]): Promise<void> {
 
 /** Creates a directory for network boot. */
 export async function pxe(args: string[]): Promise<void> {
-  const { values, positionals: [image = DIST] } = parseArgs({
+  const { values, positionals: [image = DIST] } = parseOptions({
     args,
     allowPositionals: true,
     options: ARGUMENTS,
@@ -115,7 +115,7 @@ export async function pxe(args: string[]): Promise<void> {
 
 /** Creates an installer image and optionally pushes it to a registry. */
 export async function installer(args: string[]): Promise<void> {
-  const { values, positionals: [image = DIST] } = parseArgs({
+  const { values, positionals: [image = DIST] } = parseOptions({
     args,
     allowPositionals: true,
     options: {
@@ -139,7 +139,7 @@ export async function installer(args: string[]): Promise<void> {
 
 /** Creates the image of the Talos Controller Manager and the manifests to run it. */
 export async function controllerManager(lock: Lock, args: string[]): Promise<void> {
-  const { values } = parseArgs({
+  const { values } = parseOptions({
     args,
     options: { output: { type: "string", default: DIST }, tag: { type: "string" }, ...PUSH },
   });

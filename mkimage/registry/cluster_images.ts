@@ -3,8 +3,8 @@
  * serve them. Images are pulled from public registries, or compiled if these do not respond.
  */
 import { join, resolve } from "node:path";
-import { parseArgs } from "node:util";
 import { type Arch, ARCHS, findArch, HOST_ARCH } from "$lib/arch/mod.ts";
+import { parseOptions } from "$lib/cli/mod.ts";
 import { KUBERNETES_VERSION } from "$lib/config/mod.ts";
 import { areBuilt } from "../components/build.ts";
 import { COMPILED_KUBERNETES, type Component, COMPONENTS } from "../components/catalog.ts";
@@ -205,7 +205,7 @@ export async function imagesFor(
 
 /** Starts the local registry and updates its images. `--stop` stops it. */
 export async function registry(args: string[]): Promise<void> {
-  const { values, positionals } = parseArgs({
+  const { values, positionals } = parseOptions({
     args,
     allowPositionals: true,
     options: { stop: { type: "boolean" }, arch: { type: "string", default: HOST_ARCH.name } },
@@ -244,7 +244,7 @@ export async function serveBuilt(
 
 /** Copies images to another registry or to an archive, for one or several architectures. */
 export async function mirror(args: string[]): Promise<void> {
-  const { values, positionals } = parseArgs({
+  const { values, positionals } = parseOptions({
     args,
     allowPositionals: true,
     options: {

@@ -4,8 +4,8 @@
  * @module
  */
 import { basename, dirname, join, resolve } from "node:path";
-import { parseArgs } from "node:util";
 import { ARCHS, HOST_ARCH } from "$lib/arch/mod.ts";
+import { parseOptions } from "$lib/cli/mod.ts";
 import { splitList } from "$lib/cli/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { IMAGE_PREFIX, VERSION } from "$lib/version/mod.ts";
@@ -59,7 +59,7 @@ const OPTIONS = {
 } as const;
 
 async function release(args: string[]): Promise<void> {
-  const { values } = parseArgs({ args, options: OPTIONS });
+  const { values } = parseOptions({ args, options: OPTIONS });
   const { tag, "previous-key": previousKey } = values;
   const key = await releaseKey(values.key, KEY_DIR);
   if (previousKey !== undefined && await usableKey(previousKey) === await publicKeyOf(key)) {
@@ -144,7 +144,7 @@ async function writeFiles(build: ReleaseBuild, commit: string): Promise<BuiltIma
 
 async function verify(args: string[]): Promise<void> {
   const options = { key: OPTIONS.key };
-  const { values, positionals } = parseArgs({ args, options, allowPositionals: true });
+  const { values, positionals } = parseOptions({ args, options, allowPositionals: true });
   const [directory = OPTIONS.output.default] = positionals;
   if (!values.key) {
     throw new TypeError("Cannot verify without --key FILE: name a public key that you trust");

@@ -5,6 +5,7 @@
  */
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { withDefaults } from "$lib/cli/mod.ts";
 import { parsePatch, type PatchOperation } from "$lib/config/mod.ts";
 import { hostFault, run } from "../../cmd/talosctl/cluster/containers/host_tools.ts";
 import { BRIDGE } from "../../cmd/talosctl/cluster/containers/network_process.ts";
@@ -112,11 +113,14 @@ export class ContainerCluster extends ClusterClients implements AsyncDisposable 
     all.use(user.runAtEnd(["cluster", "destroy", "--name", name]));
     const created = await user.run([
       ...["cluster", "create", "--provisioner", "container", "--name", name],
-      ...["--initrd-path", join(DIST, "initramfs-amd64.xz"), "--wait-timeout", `${STEP_MS}ms`],
       ...["--masters", `${masters}`, "--workers", `${workers}`],
       ...options.vip ? ["--use-vip"] : [],
       ...kubernetes ? [] : ["--skip-kubernetes"],
-      ...["--config-patch", JSON.stringify(patch), ...options.flags ?? []],
+      ...["--config-patch", JSON.stringify(patch)],
+      ...withDefaults({
+        "initrd-path": join(DIST, "initramfs-amd64.xz"),
+        "wait-timeout": `${STEP_MS}ms`,
+      }, options.flags ?? []),
     ], { KUBECONFIG: kubeconfig });
     assert.equal(created.code, 0, created.stderr);
     const seconds = Math.round((performance.now() - began) / 1_000);

@@ -406,6 +406,19 @@ testUnless(
   },
 );
 
+Deno.test("talosctl patch applies repeated patches in their order, as one change", async () => {
+  await using it = await setUp(["10.0.0.2"]);
+  const patches = ["{machine: {token: first, type: join}}", "{machine: {token: second}}"];
+  const files = ["1.yaml", "2.yaml"];
+  for (const [i, file] of files.entries()) await Deno.writeTextFile(it.home.at(file), patches[i]!);
+  for (const [name, values] of [["-p", patches], ["--patch-file", files]] as const) {
+    const run = await it.run(["patch", "mc", ...values.flatMap((value) => [name, value])]);
+    assert.equal(run.code, 0, run.stderr);
+  }
+  const wanted = `${CONFIG.replace("abc", "second")}    type: join\n`;
+  assert.deepEqual(it.applied.map(({ text }) => text), [wanted, wanted]);
+});
+
 Deno.test("talosctl patch --dry-run shows the diff and the reason for a rejection", async () => {
   await using it = await setUp(["10.0.0.2"]);
   const fine = await it.run(["patch", "mc", "--immediate", "--dry-run", "-p", PATCH]);

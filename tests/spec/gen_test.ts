@@ -151,6 +151,34 @@ Deno.test("talosctl gen config applies the patches for control planes and for wo
   }
 });
 
+Deno.test("talosctl gen config applies repeated patches in their order", async () => {
+  await using home = await Home.make();
+  const firewall = "apiVersion: v1alpha1\nkind: NetworkDefaultActionConfig\ningress: accept\n";
+  await Deno.writeTextFile("firewall.yaml", firewall);
+  const patches = (name: string, ...servers: string[]) =>
+    servers.flatMap((server) => [name, `{machine: {time: {servers: [${server}, ${server}2]}}}`]);
+  const { code, stderr } = await home.run([
+    ...[...GEN_CONFIG, "--config-patch", "@firewall.yaml", ...patches("--config-patch", "a", "b")],
+    ...patches("--config-patch-control-plane", "c", "d"),
+    ...patches("--config-patch-worker", "e", "f"),
+  ]);
+  assert.equal(code, 0, stderr);
+  for (const [name, own] of [["controlplane", "c c2 d d2"], ["join", "e e2 f f2"]]) {
+    const [main = "", document] = (await Deno.readTextFile(`out/${name}.yaml`)).split("\n---\n");
+    assert.equal(parse(main).machine.time.servers.join(" "), `a a2 b b2 ${own}`);
+    assert.equal(document, firewall);
+  }
+});
+
+Deno.test("talosctl gen config names the patch that it cannot read", async () => {
+  await using home = await Home.make();
+  await Deno.writeTextFile("bad.yaml", "text");
+  for (const [bad, name] of [["@bad.yaml", '"bad.yaml"'], ["text", "patch 2 of 2"]] as const) {
+    const run = await home.run([...GEN_CONFIG, "--config-patch", "[]", "--config-patch", bad]);
+    assert.equal(run.stderr, `Cannot read patch: not a list of operations (in ${name})\n`);
+  }
+});
+
 Deno.test("talosctl gen config prints each warning about the generated files once", async () => {
   await using home = await Home.make();
   const patch = {

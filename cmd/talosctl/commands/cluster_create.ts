@@ -1,7 +1,7 @@
 import { join } from "node:path";
 import { ARCHS, findArch, HOST_ARCH } from "$lib/arch/mod.ts";
 import { flag, kebab, UsageError, type Values } from "$lib/cli/mod.ts";
-import { checkEndpoint, type GenerateInput, parsePatch } from "$lib/config/mod.ts";
+import { checkEndpoint, type GenerateInput } from "$lib/config/mod.ts";
 import { cacheDirectory } from "$lib/host_cache/mod.ts";
 import { imagePrefix } from "$lib/version/mod.ts";
 import { type Boot, chooseBoot, hasStateDisk } from "../cluster/boot.ts";
@@ -12,8 +12,8 @@ import { findState } from "../cluster/state.ts";
 import { registryMirrors } from "./gen_config.ts";
 import { supportedVersion } from "./images.ts";
 import { defaultKubeconfigPath } from "./kubeconfig.ts";
-import { textOrFile } from "../files.ts";
 import type { Host } from "../host.ts";
+import { readPatches } from "../patches.ts";
 import { command, type Session } from "../session.ts";
 import { selectedCluster, show } from "./cluster.ts";
 
@@ -90,8 +90,8 @@ const FLAGS = {
     choices: ["auto", "kvm", "hvf", "tcg"],
   }),
   cidr: flag.string("CIDR of the cluster network", { fallback: DEFAULT_NETWORK.cidr }),
-  configPatch: flag.string(
-    "patch generated machineconfigs (JSON or YAML); @FILE reads it from a file",
+  configPatch: flag.repeated(
+    "patch generated machineconfigs (JSON or YAML, or @FILE); can be repeated",
   ),
   cpus: flag.float("the share of CPUs as fraction (each container/VM)", { fallback: 2 }),
   crashdump: flag.boolean("print debug crashdump to stderr when cluster startup fails"),
@@ -228,9 +228,7 @@ export const clusterCreateCommand = command({
         ...userDisksConfig(userDisks, hasStateDisk(boot) ? 2 : 1),
       },
       inputDirectory: flags.inputDir === "" ? undefined : flags.inputDir,
-      patch: flags.configPatch === ""
-        ? []
-        : parsePatch(await textOrFile(host.files, flags.configPatch)),
+      patch: await readPatches(host.files, flags.configPatch),
       talosconfig: await session.talosconfigPath(),
       kubeconfig: skipKubeconfig ? undefined : defaultKubeconfigPath(host),
       crashdump: flags.crashdump,

@@ -1,7 +1,7 @@
 import { join } from "node:path";
 import { type Candidate, flag, UsageError } from "$lib/cli/mod.ts";
 import { TrialError } from "../config_verdict.ts";
-import { readText, SECRET, textOrFile, writeWhole } from "../files.ts";
+import { readText, SECRET, writeWhole } from "../files.ts";
 import {
   type ApplyMode,
   type ChangeableConfig,
@@ -153,21 +153,21 @@ Lines that the patch does not change stay as they are, comments included.
   args: { usage: "<type> [<id>]", min: 1, max: 2 },
   flags: {
     namespace: flag.string("resource namespace (default is to use default namespace per resource)"),
-    patch: flag.string("the patch to be applied to the resource; @FILE reads it from a file", {
+    patch: flag.repeated("the patch to be applied to the resource, or @FILE; can be repeated", {
       short: "p",
     }),
-    patchFile: flag.string("a file containing a patch to be applied to the resource"),
+    patchFile: flag.repeated("a file containing a patch to be applied to the resource"),
     ...MODE_FLAGS,
   },
   async run({ namespace, patch, patchFile, ...flags }, session: Session, [type = "", id = ""]) {
-    if ((patch === "") === (patchFile === "")) {
+    if (patch.some(Boolean) === patchFile.some(Boolean)) {
       throw new UsageError("exactly one of the flags --patch and --patch-file has to be set");
     }
     const mode = chosenMode(flags);
-    const { applyPatch, parseConfig, parsePatch } = await import("$lib/config/mod.ts");
-    const steps = parsePatch(
-      await textOrFile(session.host.files, patchFile === "" ? patch : `@${patchFile}`),
-    );
+    const { applyPatch, parseConfig } = await import("$lib/config/mod.ts");
+    const { readPatches } = await import("../patches.ts");
+    const named = patchFile.filter(Boolean).map((path) => `@${path}`);
+    const steps = await readPatches(session.host.files, [...patch, ...named]);
     const client = await session.changingClient();
     for (const [index, found] of (await nodeConfigs(client, { namespace, type, id })).entries()) {
       try {

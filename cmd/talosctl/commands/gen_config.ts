@@ -12,22 +12,14 @@ import {
   IMAGES,
   multierror,
   parseConfig,
-  parsePatch,
   parseRegistryMirror,
   type PatchOperation,
   secretsOf,
   validateConfig,
 } from "$lib/config/mod.ts";
 import { addContext, contextOf, Talosconfig } from "$lib/talosconfig/mod.ts";
-import type { HostFiles } from "../host.ts";
-import {
-  readText,
-  refuseToOverwrite,
-  SECRET,
-  statIfPresent,
-  textOrFile,
-  writeWhole,
-} from "../files.ts";
+import { readText, refuseToOverwrite, SECRET, statIfPresent, writeWhole } from "../files.ts";
+import { readPatches } from "../patches.ts";
 import { command, type Session } from "../session.ts";
 import { supportedVersion } from "./images.ts";
 
@@ -45,13 +37,13 @@ setup, usually involving a load balancer, use the IP and port of the load balanc
   args: exactly("<cluster-name> <cluster-endpoint>"),
   flags: {
     additionalSans: flag.list("additional Subject-Alt-Names for the APIServer certificate"),
-    configPatch: flag.string(
-      "patch generated machineconfigs (JSON or YAML); @FILE reads it from a file",
+    configPatch: flag.repeated(
+      "patch generated machineconfigs (JSON or YAML, or @FILE); can be repeated",
     ),
-    configPatchControlPlane: flag.string("like --config-patch, for control planes only"),
+    configPatchControlPlane: flag.repeated("like --config-patch, for control planes only"),
     // The former name in Talos, where workers have the type join.
-    configPatchJoin: flag.string("same as --config-patch-worker", { hidden: true }),
-    configPatchWorker: flag.string("like --config-patch, for workers only"),
+    configPatchJoin: flag.repeated("same as --config-patch-worker", { hidden: true }),
+    configPatchWorker: flag.repeated("like --config-patch, for workers only"),
     dnsDomain: flag.string("the dns domain to use for cluster", { fallback: "cluster.local" }),
     force: flag.boolean("overwrite existing files", { short: "f" }),
     installDisk: flag.string("the disk to install to", { fallback: "/dev/sda" }),
@@ -115,7 +107,7 @@ setup, usually involving a load balancer, use the IP and port of the load balanc
     const { configPatch, configPatchControlPlane, configPatchJoin, configPatchWorker } = flags;
     const [all, controlPlane, joinPatch, worker] = await Promise.all(
       [configPatch, configPatchControlPlane, configPatchJoin, configPatchWorker]
-        .map((patch) => readPatch(host.files, patch)),
+        .map((patches) => readPatches(host.files, patches)),
     );
     const controlPlanePatch = [...all!, ...controlPlane!];
     const admin = await createAdminIdentity({ ca: secrets.ca, now });
@@ -151,10 +143,6 @@ export function registryMirrors(
     [host, all],
   ) => [host, { endpoints: all.map(({ url }) => url) }]);
   return { registryMirrors: Object.fromEntries(mirrors) };
-}
-
-async function readPatch(files: HostFiles, patch: string): Promise<readonly PatchOperation[]> {
-  return patch === "" ? [] : parsePatch(await textOrFile(files, patch));
 }
 
 /**

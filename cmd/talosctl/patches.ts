@@ -1,0 +1,33 @@
+/** Reads the values of `--patch` and `--config-patch`. */
+import { parsePatch, type PatchOperation } from "$lib/config/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
+import { textOrFile } from "./files.ts";
+import type { HostFiles } from "./host.ts";
+
+/**
+ * Returns the operations of all patches in their order. A patch is a text or `@FILE`. An empty
+ * text is none, as in Talos 0.9.
+ *
+ * @throws {SyntaxError} that says which of several patches is invalid
+ */
+export async function readPatches(
+  files: HostFiles,
+  patches: readonly string[],
+): Promise<PatchOperation[]> {
+  const operations: PatchOperation[] = [];
+  for (const [index, patch] of patches.entries()) {
+    if (patch === "") continue;
+    const text = await textOrFile(files, patch);
+    try {
+      operations.push(...parsePatch(text));
+    } catch (cause) {
+      if (patches.length === 1) throw cause;
+      // The text of a patch can contain secrets.
+      const name = patch.startsWith("@")
+        ? `"${patch.slice(1)}"`
+        : `patch ${index + 1} of ${patches.length}`;
+      throw new SyntaxError(`${messageOf(cause)} (in ${name})`, { cause });
+    }
+  }
+  return operations;
+}
