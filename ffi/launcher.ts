@@ -46,7 +46,6 @@ export interface LaunchSpec {
   ownSession?: boolean;
 }
 
-/** Dependencies of launch(). */
 export interface LaunchContext {
   /** A module that calls serveLauncher(): launcher_main.ts or the bundle. */
   workerUrl: string | URL;

@@ -293,7 +293,6 @@ function print(line: string): void {
   Deno.stderr.writeSync(new TextEncoder().encode(`setup: ${line}\n`));
 }
 
-/** Options of `aptGet`. */
 export interface AptOptions {
   readonly say: (line: string) => void;
   /** Additional arguments, such as `-o` with its value. */

@@ -51,7 +51,6 @@ export async function builtExtensions(directory: string): Promise<string[]> {
   return (JSON.parse(text).extensions ?? []).map(({ name }: { name: string }) => name);
 }
 
-/** Options of `buildOnce`. */
 export interface BuildOnce {
   /** Path of the lock file. All processes that build the same files must use the same one. */
   readonly lock: string;

@@ -65,7 +65,6 @@ export class Router {
   }
 }
 
-/** Options of `startRouter`. */
 export interface RouterOptions {
   readonly socket: string;
   readonly backends: BackendSockets;

@@ -83,7 +83,6 @@ const ANSWER_MS = 15_000;
 const MAX_PAGES = 50;
 const PAGE_TAGS = 1_000;
 
-/** Options for listTags(). */
 export interface TagOptions {
   /** `https://host[:port]`. Default: the host in `repository`. */
   readonly registry?: string | undefined;

@@ -53,7 +53,6 @@ import { kubernetesControllers, type KubernetesDeps } from "./kubernetes/control
 import { EtcdController, KubernetesController } from "./kubernetes/pki.ts";
 import { RootController } from "./kubernetes/root_secrets.ts";
 
-/** Dependencies of nodeRuntime(). */
 export interface NodeRuntimeDeps {
   readonly events: EventRing;
   readonly services: Pick<ServiceManager, "list">;

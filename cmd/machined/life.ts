@@ -112,7 +112,6 @@ function useFirmware({ host, releases, log }: Machine): Pick<LifeDeps, "started"
   };
 }
 
-/** Dependencies of runUntilRequest(). */
 export interface LifeDeps {
   readonly run: (sequence: Sequence, options?: RunOptions) => Promise<void>;
   /** Creates the start sequences, one after the other. Undefined when there is nothing to do. */

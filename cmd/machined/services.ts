@@ -230,7 +230,6 @@ export function controlPlaneServices(machine: Machine): Service[] {
   ];
 }
 
-/** Dependencies of machinedService(). */
 export interface MachinedDeps {
   readonly handlers: Partial<ServiceImpl<typeof MachineService>>;
   /** Further services on the same socket. */

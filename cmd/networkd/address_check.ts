@@ -13,7 +13,6 @@ import { messageOf } from "$lib/text/mod.ts";
 import type { PacketChannel } from "./dhcp_client.ts";
 import type { InterfacePlan } from "./interface_plan.ts";
 
-/** Dependencies of AddressCheck. */
 export interface AddressCheckDeps {
   /** ARP packets of the link. */
   readonly channel: PacketChannel;
@@ -85,7 +84,6 @@ export function conflictProblem(link: string, address: string, mac?: string): Pr
   return { code: "network.addressConflict", subject: address, detail };
 }
 
-/** Dependencies of StaticAddressChecks. */
 export interface StaticAddressChecksDeps {
   readonly arpPackets: (link: Link) => PacketChannel;
   readonly log: (line: string) => void;

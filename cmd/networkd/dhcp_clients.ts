@@ -7,7 +7,6 @@ import type { Lease, Leases } from "./dhcp_state.ts";
 import { dhcpFamilies, type InterfacePlan, type IpFamily } from "./interface_plan.ts";
 import { addressKey, earlierAddress, hasLinkLocal, type KernelNetwork } from "./reconcile.ts";
 
-/** Dependencies of DhcpClients. */
 export interface DhcpClientsDeps extends Dhcp4Deps, Dhcp6Deps {
   readonly nowMs: () => number;
   readonly log: (line: string) => void;

@@ -316,7 +316,6 @@ function resolvConfText(nameservers: readonly string[], domains: readonly string
   return `${lines.join("\n")}\n`;
 }
 
-/** Dependencies of NameserverChecks. */
 export interface NameserverChecksDeps {
   /** Sends a query to a name server. @throws {Error} if it does not respond */
   readonly queryNameserver: (address: string) => Promise<void>;

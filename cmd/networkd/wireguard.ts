@@ -171,7 +171,6 @@ function clamped(key: string): string {
   return btoa(String.fromCharCode(...bytes));
 }
 
-/** Dependencies of EndpointNames. */
 export interface EndpointNamesDeps {
   /** Returns all addresses of a host name. */
   readonly lookup: (host: string) => Promise<readonly string[]>;

@@ -179,7 +179,6 @@ function reasonOf(error: unknown): string {
   return messageOf(error);
 }
 
-/** Dependencies of Sources. */
 export interface SourcesDeps {
   /** Resolves a server name. @throws {Error} if the name is unknown */
   readonly resolve: (server: string, signal: AbortSignal) => Promise<readonly string[]>;

@@ -156,7 +156,6 @@ function shown(text: string): string {
   return text.slice(0, 100).replace(/[^\x20-\x7e]/g, "?");
 }
 
-/** Options for PkiFiles. */
 export interface FilesOptions {
   /** Read-only files by path. */
   readonly given: () => Readonly<Record<string, string>>;

@@ -41,7 +41,6 @@ import {
 } from "./status.ts";
 import { unknownFieldsFault } from "./unknown_fields.ts";
 
-/** Options of dispatch(). */
 export interface DispatchOptions {
   readonly methods: ServedMethods;
   readonly registry: CallRegistry;

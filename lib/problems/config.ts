@@ -5,49 +5,34 @@ export const CONFIG_PROBLEMS = {
   "config.missing": {
     summary: "The node waits for its configuration",
     remedy: 'send it with "talosctl apply-config --insecure"',
-    explains: [],
-    graceMs: 0,
-    failsTrial: false,
     isMinor: true,
   },
   "config.invalidValue": {
     summary: "The node ignores a value of its configuration",
     remedy: 'correct or remove it with "talosctl edit machineconfig"',
-    explains: [],
-    graceMs: 0,
-    failsTrial: false,
     isMinor: true,
   },
   "config.sysctlRefused": {
     summary: "The kernel refuses a sysctl",
     remedy: "correct or remove it in machine.sysctls",
-    explains: [],
-    graceMs: 0,
     failsTrial: true,
     isMinor: true,
   },
   "config.moduleRefused": {
     summary: "A kernel module is not loaded as configured",
     remedy: "correct or remove it in machine.kernel.modules",
-    explains: [],
-    graceMs: 0,
     // Files for Talos 1.x name the modules of its extensions, and must not be rolled back for that.
-    failsTrial: false,
     isMinor: true,
   },
   "config.fileRefused": {
     summary: "A file of the configuration cannot be written",
     remedy: "correct or remove it in machine.files",
-    explains: [],
-    graceMs: 0,
     failsTrial: true,
     isMinor: true,
   },
   "config.diskRefused": {
     summary: "A disk of the configuration cannot be used",
     remedy: 'compare the configuration with "talosctl disks", correct it and reboot',
-    explains: [],
-    graceMs: 0,
     failsTrial: true,
   },
   // DHCP may still be answering.
@@ -61,16 +46,11 @@ export const CONFIG_PROBLEMS = {
   "config.settingFailed": {
     summary: "A setting cannot be applied",
     remedy: "correct the setting; the node keeps trying",
-    explains: [],
-    graceMs: 0,
     failsTrial: true,
   },
   "config.rolledBack": {
     summary: "The last change of the configuration was rolled back",
     remedy: "correct the change and apply it again",
-    explains: [],
-    graceMs: 0,
-    failsTrial: false,
     isMinor: true,
   },
 } as const satisfies ProblemTable;

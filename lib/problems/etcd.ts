@@ -6,76 +6,54 @@ export const ETCD_PROBLEMS = {
     summary: "The cluster has removed this etcd member",
     remedy: 'to join again, copy its data with "talosctl copy /var - > var.tar.gz" and then erase' +
       ' /var with "talosctl reset --reboot --system-labels-to-wipe EPHEMERAL"',
-    explains: [],
-    graceMs: 0,
-    failsTrial: false,
   },
   "etcd.notBootstrapped": {
     summary: "No etcd cluster was found",
     remedy: 'if the cluster is new, run "talosctl bootstrap" on one control plane',
-    explains: [],
     graceMs: 10_000,
-    failsTrial: false,
   },
   "etcd.dataLost": {
     summary: "The etcd member has no data, and finds no cluster",
     remedy: "this machine has lost the data of its cluster: start the other control planes, or if" +
       ' none has the data, restore a snapshot with "talosctl bootstrap --recover-from"',
-    explains: [],
     graceMs: 10_000,
-    failsTrial: false,
   },
   "etcd.otherCluster": {
     summary: "The other control planes have other CAs",
     remedy: "the control planes of a cluster need the same cluster.ca, cluster.etcd.ca and " +
       "cluster.controlPlane.endpoint",
-    explains: [],
     graceMs: 10_000,
-    failsTrial: false,
   },
   "etcd.peersUnreachable": {
     summary: "The other etcd members do not answer",
     remedy: "open the ports 2379 and 2380 between the control planes",
-    explains: [],
     graceMs: 30_000,
-    failsTrial: false,
   },
   "etcd.joinRefused": {
     summary: "The etcd member cannot join",
     remedy: 'compare "talosctl etcd members" with the control planes',
-    explains: [],
     graceMs: 60_000,
-    failsTrial: false,
   },
   "etcd.noQuorum": {
     summary: "etcd has lost its quorum",
     remedy: "more than half of the etcd members have to respond: start the other control planes, " +
       'or recover from a snapshot with "talosctl bootstrap --recover-from"',
-    explains: [],
     graceMs: 15_000,
-    failsTrial: false,
   },
   "etcd.slow": {
     summary: "etcd answers too slowly",
     remedy: 'the disks or the network of the control planes may be too slow: see "talosctl logs ' +
       'etcd"',
-    explains: [],
     graceMs: 30_000,
-    failsTrial: false,
   },
   "etcd.databaseFull": {
     summary: "The database of etcd is full",
     remedy: "wait for the repair, or remove its obstacle",
     explains: ["apiserver.notReady", "pod.restarting"],
-    graceMs: 0,
-    failsTrial: false,
   },
   "etcd.restartNeeded": {
     summary: "etcd runs with an earlier CA",
     remedy: 'run "talosctl service etcd restart" on one control plane after the other',
-    explains: [],
-    graceMs: 0,
-    failsTrial: false,
     isMinor: true,
   },
 } as const satisfies ProblemTable;

@@ -5,18 +5,13 @@ export const HARDWARE_PROBLEMS = {
   "hardware.noDriver": {
     summary: "A disk controller or network card has no driver",
     remedy: "use another device or turn it off in the firmware, and report its ID",
-    explains: [],
-    graceMs: 0,
-    failsTrial: false,
     isMinor: true,
   },
   "hardware.driverFailed": {
     summary: "A driver has not started its disk controller or network card",
     remedy: '"talosctl dmesg" shows the messages of the driver',
-    explains: [],
     // A device that was just attached has no driver for a moment.
     graceMs: 60_000,
-    failsTrial: false,
     isMinor: true,
   },
 } as const satisfies ProblemTable;

@@ -22,7 +22,6 @@ export const IDENTITY_PROBLEMS = {
       "reachable there",
     explains: ["service.down/apid"],
     graceMs: 60_000,
-    failsTrial: false,
   },
   "certificate.notIssued": {
     summary: "The certificate of the API cannot be issued",
@@ -34,9 +33,6 @@ export const IDENTITY_PROBLEMS = {
   "certificate.caExpiring": {
     summary: "A CA expires soon",
     remedy: 'replace it with "talosctl rotate-ca" before that',
-    explains: [],
-    graceMs: 0,
-    failsTrial: false,
     isMinor: true,
   },
 } as const satisfies ProblemTable;

@@ -25,16 +25,10 @@ export const NETWORK_PROBLEMS = {
   "node.unreachable": {
     summary: "The node does not answer",
     remedy: "check its power and its network; its console shows the problems that it knows",
-    explains: [],
-    graceMs: 0,
-    failsTrial: false,
   },
   "node.oldRelease": {
     summary: "The release of the node does not report problems",
     remedy: 'see "talosctl services", or upgrade it',
-    explains: [],
-    graceMs: 0,
-    failsTrial: false,
     isMinor: true,
   },
   "network.noAdapter": {
@@ -49,7 +43,6 @@ export const NETWORK_PROBLEMS = {
     remedy: "correct its name or selector in machine.network.interfaces",
     explains: [...NO_ADDRESS],
     graceMs: 10_000,
-    failsTrial: false,
     isMinor: true,
   },
   "network.noCarrier": {
@@ -57,14 +50,12 @@ export const NETWORK_PROBLEMS = {
     remedy: "check the cable and the port of the switch",
     explains: [...NO_ADDRESS],
     graceMs: 10_000,
-    failsTrial: false,
     isMinor: true,
   },
   "network.addressConflict": {
     summary: "Another host uses an address of this node",
     remedy: "change it there, or in machine.network.interfaces",
     explains: ["network.gatewaySilent", ...OFFLINE],
-    graceMs: 0,
     failsTrial: true,
   },
   "network.changeRefused": {
@@ -101,7 +92,6 @@ export const NETWORK_PROBLEMS = {
     remedy: "set machine.network.hostname or an address in machine.network.interfaces, or start a" +
       " DHCP server",
     explains: ["service.down/kubelet", "service.down/etcd"],
-    graceMs: 0,
     failsTrial: true,
   },
   "dns.noAnswer": {
@@ -109,24 +99,17 @@ export const NETWORK_PROBLEMS = {
     remedy: "check machine.network.nameservers, and the gateway in machine.network.interfaces or " +
       "from DHCP",
     explains: [...UNRESOLVED],
-    graceMs: 0,
-    failsTrial: false,
     isMinor: true,
   },
   "dns.serverSilent": {
     summary: "One of the name servers does not answer",
     remedy: "start it, or remove it from machine.network.nameservers",
-    explains: [],
-    graceMs: 0,
-    failsTrial: false,
     isMinor: true,
   },
   "network.ignoredValue": {
     summary: "The node ignores or doubts a network setting",
     remedy: "correct it in machine.network, or on the DHCP server",
-    explains: [],
     graceMs: 10_000,
-    failsTrial: false,
     isMinor: true,
   },
 } as const satisfies ProblemTable;

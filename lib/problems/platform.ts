@@ -6,8 +6,6 @@ export const PLATFORM_PROBLEMS = {
     summary: "The metadata of the platform is missing or damaged",
     remedy: "check the metadata service or volume, and that the image is for this platform",
     explains: ["config.missing"],
-    graceMs: 0,
-    failsTrial: false,
     isMinor: true,
   },
   "platform.noUserData": {
@@ -15,16 +13,11 @@ export const PLATFORM_PROBLEMS = {
     remedy:
       'correct the user data, or send a configuration with "talosctl apply-config --insecure"',
     explains: ["config.missing"],
-    graceMs: 0,
-    failsTrial: false,
     isMinor: true,
   },
   "platform.notReported": {
     summary: "The platform has not been told that the machine is ready",
     remedy: "check the routes of the machine; the node keeps trying",
-    explains: [],
-    graceMs: 0,
-    failsTrial: false,
     isMinor: true,
   },
 } as const satisfies ProblemTable;

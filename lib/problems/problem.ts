@@ -9,7 +9,7 @@ import { NETWORK_PROBLEMS } from "./network.ts";
 import { PLATFORM_PROBLEMS } from "./platform.ts";
 import { SERVICE_PROBLEMS } from "./services.ts";
 import { TIME_PROBLEMS } from "./time.ts";
-import type { ProblemType } from "./type.ts";
+import { PROBLEM_DEFAULTS, type ProblemType } from "./type.ts";
 
 const TABLES = {
   ...NETWORK_PROBLEMS,
@@ -29,7 +29,11 @@ const TABLES = {
 export type ProblemCode = keyof typeof TABLES;
 
 /** All kinds of problems. Of two root causes, the one that comes first here is shown first. */
-export const PROBLEM_TYPES: Readonly<Record<ProblemCode, ProblemType>> = TABLES;
+export const PROBLEM_TYPES = Object.fromEntries(
+  Object.entries(TABLES).map((
+    [code, type],
+  ): [string, ProblemType] => [code, { ...PROBLEM_DEFAULTS, ...type }]),
+) as Readonly<Record<ProblemCode, ProblemType>>;
 
 /** Something that is wrong on a node. It stays the same problem while code and subject do. */
 export interface Problem {

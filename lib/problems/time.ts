@@ -7,7 +7,6 @@ export const TIME_PROBLEMS = {
     remedy: "check machine.time.servers and machine.network.nameservers",
     explains: ["time.wrongClock"],
     graceMs: 60_000,
-    failsTrial: false,
     isMinor: true,
   },
   "time.noAnswer": {
@@ -15,7 +14,6 @@ export const TIME_PROBLEMS = {
     remedy: "check machine.time.servers",
     explains: ["time.wrongClock"],
     graceMs: 60_000,
-    failsTrial: false,
     isMinor: true,
   },
   "time.noMajority": {
@@ -23,23 +21,18 @@ export const TIME_PROBLEMS = {
     remedy: "check machine.time.servers",
     explains: ["time.wrongClock"],
     graceMs: 60_000,
-    failsTrial: false,
     isMinor: true,
   },
   "time.refused": {
     summary: "The time server wants to set the clock back",
     remedy: "if that time was wrong, boot once with the kernel argument talos.time.reset",
     explains: ["time.wrongClock"],
-    graceMs: 0,
-    failsTrial: false,
     isMinor: true,
   },
   "time.notSet": {
     summary: "The clock is wrong, and cannot be set",
     remedy: 'see "talosctl logs timed"',
     explains: ["time.wrongClock"],
-    graceMs: 0,
-    failsTrial: false,
   },
   "time.wrongClock": {
     summary: "The clock is outside the validity of a certificate",

@@ -20,4 +20,9 @@ export interface ProblemType {
 }
 
 /** Problem types by their code. Codes never change: tests, alerts and scripts compare them. */
-export type ProblemTable = Readonly<Record<string, ProblemType>>;
+export type ProblemTable = Readonly<
+  Record<string, Pick<ProblemType, "summary" | "remedy"> & Partial<ProblemType>>
+>;
+
+/** The values of the fields that an entry of a table leaves out. */
+export const PROBLEM_DEFAULTS = { explains: [], graceMs: 0, failsTrial: false } as const;

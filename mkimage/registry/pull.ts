@@ -42,7 +42,6 @@ const KUBELET = {
   substitute: "ghcr.io/siderolabs/kubelet:",
 } as const;
 
-/** Options of `pullImages`. */
 export interface PullOptions {
   /** Mirror URLs in the order to try them, by the host of the registry. */
   readonly mirrors: Readonly<Record<string, readonly string[]>>;

@@ -19,7 +19,6 @@ import { type Ending, FuzzClient, type FuzzTarget } from "./fuzz_client.ts";
 import { badConnection } from "./fuzz_connections.ts";
 import { Random } from "./fuzz_random.ts";
 
-/** Options of `fuzz`. */
 export interface FuzzOptions {
   readonly target: FuzzTarget;
   readonly count: number;

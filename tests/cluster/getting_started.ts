@@ -17,7 +17,6 @@ export const CONTROL_PLANE = "10.0.2.15";
 /** The client knows no later minor version. */
 export const KUBERNETES = "1.35.4";
 
-/** Options of `GettingStarted.prepare`. */
 export interface Site {
   /** The address of the worker. */
   readonly worker: string;

@@ -8,7 +8,6 @@ import { ConsoleTail, errorsIn } from "./console.ts";
 const DISK_BYTES = 3 * 2 ** 30;
 const CALL = { timeoutMs: 60_000 };
 
-/** Options of `rebootRepeatedly`. */
 export interface RebootOptions {
   readonly reboots: number;
   readonly say: (line: string) => void;

@@ -4,7 +4,6 @@ import { bootCopy } from "./boot.ts";
 import { recordingIn, recordInstallAndUpgrade } from "./record.ts";
 import { cutPower } from "./run.ts";
 
-/** Options of `recordAndCut`. */
 export interface RunOptions {
   /** Number of power failures between two flushes, and again while a volume is being formatted. */
   readonly times: number;

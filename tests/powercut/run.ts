@@ -21,7 +21,6 @@ export interface Place {
   readonly of: number;
 }
 
-/** Options of `cutPower`. */
 export interface CutOptions {
   /** Number of random states from the whole recording, and again while a volume is being formatted. */
   readonly times: number;

@@ -14,7 +14,6 @@ import { MachineService } from "$proto/machine/machine_pb.ts";
 import { ResourceService } from "$proto/resource/resource_pb.ts";
 import { TestNode, type TestPki } from "../../cmd/talosctl/testing/cluster.ts";
 
-/** Options of `FleetNode`. */
 export interface FleetNodeOptions {
   readonly name: string;
   readonly host: string;

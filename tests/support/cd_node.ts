@@ -38,7 +38,6 @@ export interface CdNode extends AsyncDisposable {
   configure(): Promise<void>;
 }
 
-/** Options of `startCdNode`. */
 export interface CdNodeOptions
   extends
     Pick<NodeOptions, "args" | "adapters" | "image" | "memoryMib" | "ports" | "config" | "disks"> {

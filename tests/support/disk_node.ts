@@ -33,7 +33,6 @@ export interface DiskNode extends AsyncDisposable {
   consoleOffset(): Promise<number>;
 }
 
-/** Options of `startDiskNode`. */
 export interface DiskNodeOptions
   extends Pick<NodeOptions, "args" | "config" | "image" | "memoryMib" | "ports"> {
   readonly sizeBytes: number;

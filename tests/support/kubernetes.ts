@@ -41,7 +41,6 @@ export function clusterTest(name: string, fn: () => Promise<void>, needs: Needs 
   bootTest(name, fn, { size: "long", ...needs, unless: unless ?? needs.unless });
 }
 
-/** Options of `startCluster`. */
 export interface ClusterOptions {
   /** Substrings of additional image names to serve. Default: only the images that every cluster needs. */
   readonly images?: readonly string[];

@@ -31,7 +31,6 @@ export async function builtManifest(image = DIST): Promise<Manifest> {
   return parseManifest(await Deno.readTextFile(`${image}/manifest.json`));
 }
 
-/** Options of `startNode`. */
 export interface NodeOptions extends Partial<Omit<VmOptions, "directory" | "cmdline">> {
   /** Kernel arguments. They replace default ones with the same key. */
   readonly arguments?: readonly string[];

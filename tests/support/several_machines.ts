@@ -30,7 +30,6 @@ export async function eventually(attempt: () => Promise<void>, timeoutMs: number
   say(`condition met after ${Math.round((performance.now() - began) / 1_000)} s`);
 }
 
-/** Options of `SeveralMachines.create`. */
 export interface SeveralMachinesOptions {
   readonly name: string;
   /** Number of control planes. Default: 3. */

@@ -21,7 +21,6 @@ export interface VirtualDisk {
   readonly serial?: string;
 }
 
-/** Options of `Vm.start`. */
 export interface VmOptions {
   /** Directory for the console log and the monitor socket. The caller removes it. */
   readonly directory: string;

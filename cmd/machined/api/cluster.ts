@@ -52,7 +52,6 @@ import type { Machine } from "../machine.ts";
 import { bootstrapApi, etcdApi } from "./etcd.ts";
 import type { MachineApi } from "./handlers.ts";
 
-/** Dependencies of `clusterService`. */
 export interface ClusterDeps {
   /** Creates a Kubernetes client. Default endpoint: that of the control plane. */
   readonly kube: (endpoint?: string) => Promise<KubeClient>;
@@ -206,7 +205,6 @@ export function clusterDeps(
   };
 }
 
-/** Dependencies of `kubeconfigApi`. */
 export interface KubeconfigDeps {
   readonly state: StateReader;
   readonly config: Pick<ConfigStore, "running">;

@@ -26,7 +26,6 @@ import type { Sequencer } from "../init/sequencer.ts";
 import { type BootstrapDeps, bootstrapSequence } from "../sequences/bootstrap.ts";
 import type { MachineApi } from "./handlers.ts";
 
-/** Dependencies of `etcdApi`. */
 export interface EtcdApiDeps extends Omit<LeaveDeps, "access" | "data"> {
   readonly access: EtcdAccess;
   readonly data: DataDirectory;
@@ -226,7 +225,6 @@ async function apiError({ data }: EtcdApiDeps, cause: unknown): Promise<ConnectE
   );
 }
 
-/** Dependencies of `bootstrapApi`. */
 export interface BootstrapApiDeps extends Omit<BootstrapDeps, "restore" | "force"> {
   readonly isControlPlane: () => boolean;
   /** Whether the boot sequence has registered the etcd service. */

@@ -18,7 +18,6 @@ import { isTalos1Client, type MachineApi } from "./handlers.ts";
 import type { ApiResources } from "./resources.ts";
 import { encodeMachineStatus } from "./state_specs.ts";
 
-/** Dependencies of `eventsApi`. */
 export interface EventsDeps {
   readonly events: EventRing;
   /** Has the status of the machine. Without it, clients get no such events. */

@@ -68,7 +68,6 @@ export function powerApi(
   };
 }
 
-/** Dependencies of `lifecycleApi`. */
 export interface LifecycleDeps {
   readonly power: Omit<PowerRequests, "next">;
   readonly config: Pick<ConfigStore, "rebootsUnlessConfirmed">;

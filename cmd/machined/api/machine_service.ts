@@ -30,7 +30,6 @@ import {
   statisticsApi,
 } from "./statistics.ts";
 
-/** Dependencies of `machineService`. */
 export interface MachineServiceDeps
   extends PowerDeps, ContainersDeps, EventsDeps, Pick<LogsDeps, "bootLogs"> {
   readonly build: BuildInfo;

@@ -22,7 +22,6 @@ export interface WalkEntry {
   readonly leaving?: true;
 }
 
-/** Options of `walk`. */
 export interface WalkOptions {
   readonly calls: BlockingCalls;
   readonly signal: AbortSignal;

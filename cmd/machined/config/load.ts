@@ -37,7 +37,6 @@ export interface UserDataSource {
   refuse(reason: string): void;
 }
 
-/** Dependencies of loadConfig(). */
 export interface ConfigTaskDeps extends Configs {
   /** Undefined outside of clouds. */
   readonly userData?: UserDataSource | undefined;

@@ -19,7 +19,6 @@ const ATTEMPT_LIMIT_MS = 10_000;
 const FIRST_WAIT_MS = 250;
 const LONGEST_WAIT_MS = 5_000;
 
-/** Dependencies of `fetchConfig`. */
 export interface FetchDeps {
   readonly fetch: typeof fetch;
   readonly clock: Clock;
@@ -153,7 +152,6 @@ export interface Volumes {
   open(device: string, type: string, file: string): Promise<ReadableStream<Uint8Array>>;
 }
 
-/** Dependencies of `readConfigVolume`. */
 export interface ConfigVolumeDeps {
   readonly modules: Pick<KernelModules, "load" | "loadDrivers">;
   readonly volumes: Volumes;

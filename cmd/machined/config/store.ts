@@ -65,7 +65,6 @@ export class ConfigError extends Error {
   }
 }
 
-/** Options of `ConfigStore`. */
 export interface ConfigStoreOptions {
   /** Default: `metal`. */
   readonly mode?: Mode;

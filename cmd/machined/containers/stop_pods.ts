@@ -28,7 +28,6 @@ export interface StopOrder {
   readonly sidecars: readonly string[];
 }
 
-/** Options of `stopPods`. */
 export interface StopPodsOptions {
   /** Maximum grace period. Default: none. */
   readonly limitMs?: number;

@@ -218,7 +218,6 @@ async function fill(path: string): Promise<void> {
   for (let bytes = 0; bytes < RESERVE_BYTES;) bytes += await file.write(CHUNK);
 }
 
-/** Dependencies of `verifyDisk`. */
 export interface VerifyDiskDeps {
   readonly isBusy: (path: string) => boolean;
   /** Devices that must not be in use. */

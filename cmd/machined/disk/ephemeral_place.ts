@@ -24,7 +24,6 @@ const MARKER_SIZE = "8MiB";
 /** Hard disks and RAID controllers can take half a minute to start. */
 const APPEAR = { times: 30, ms: 2_000 } as const;
 
-/** Dependencies of `placeEphemeral`. */
 export interface EphemeralPlaceDeps {
   readonly log: (line: string) => void;
   readonly blockDevices: () => Promise<readonly BlockDevice[]>;

@@ -56,7 +56,6 @@ export interface DiskGrower {
   growXfs(target: string, deviceBytes: number): boolean;
 }
 
-/** Dependencies of `preparePartitions`. */
 export interface PartitionDeps extends Pick<VolumeDeps, "log" | "blockDevices"> {
   readonly openDisk: (name: string) => Promise<BlockFile & AsyncDisposable>;
   readonly wipe: typeof wipeDevices;
@@ -170,7 +169,6 @@ const PARTITION_MS = 60_000;
 /** Always overwritten at the start of a partition. Covers STATE, and the keys of encrypted volumes. */
 const START_BYTES = 128 << 20;
 
-/** Options of `wipeDevices`. */
 export interface WipeOptions {
   readonly log: (line: string) => void;
   readonly signal: AbortSignal;

@@ -127,7 +127,6 @@ const APPEAR_MS = 60_000;
 /** Interval between checks for the system disk. */
 const POLL_MS = 500;
 
-/** Dependencies of `awaitSystemDisk`. */
 interface SystemDiskWait {
   readonly modules: Pick<KernelModules, "loadDrivers">;
   /** Returns whether the kernel has found the system disk that firmware names. */

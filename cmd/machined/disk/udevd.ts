@@ -99,7 +99,6 @@ function eventIn(bytes: Uint8Array): Uevent | undefined {
   }
 }
 
-/** Dependencies of `DeviceLinks`. */
 export interface DeviceLinksDeps {
   readonly dev: string;
   readonly facts: () => Promise<readonly DeviceFacts[]>;

@@ -99,7 +99,6 @@ export function placeDisks(
   });
 }
 
-/** Dependencies of `UserDiskPlaces`. */
 export interface PlacesDeps {
   /** Where STATE is mounted. */
   readonly directory: string;

@@ -38,7 +38,6 @@ import {
   withSize,
 } from "./volume_disks.ts";
 
-/** Dependencies of `Volumes`. */
 export interface VolumesDeps {
   readonly log: (line: string) => void;
   readonly mounter: Mounter & Unmounter;

@@ -27,7 +27,6 @@ export const UPGRADE_MUTEX = "talos:v1:etcdUpgradeMutex";
 /** Time limit for the health check of a member, which needs a majority to respond. */
 const HEALTH_MS = 15_000;
 
-/** Options of `checkQuorum`. */
 export interface QuorumDeps {
   /** Creates a client for these members. */
   readonly at: (endpoints: readonly string[]) => Promise<EtcdClient>;
@@ -93,7 +92,6 @@ export interface UpgradeLock {
   release(): void;
 }
 
-/** Options of `acquireUpgradeLock`. */
 export interface UpgradeLockOptions {
   readonly signal: AbortSignal;
   readonly waitMs: number;
@@ -159,7 +157,6 @@ export function reportQuorumLoss(
   });
 }
 
-/** Dependencies of `leaveEtcd`. */
 export interface LeaveDeps {
   readonly access: Pick<EtcdAccess, "local" | "at">;
   readonly data: Pick<DataDirectory, "recordLeaving" | "endLeaving" | "wipe">;

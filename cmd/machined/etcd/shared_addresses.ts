@@ -5,7 +5,6 @@ import { logChanges, messageOf } from "$lib/text/mod.ts";
 import { sharedAddressesOf } from "../config/cluster_network.ts";
 import type { Setting } from "../settings/setting.ts";
 
-/** Dependencies of `SharedAddresses`. */
 export interface SharedAddressesDeps {
   /**
    * Runs `work` while this machine holds the lock `name`. The signal for `work` is aborted when the lock is

@@ -89,7 +89,6 @@ export class SavedCertificate {
   }
 }
 
-/** Dependencies of `ApiIdentity`. */
 export interface ApiIdentityDeps {
   /** Returns the present content of the certificate. Undefined without a configuration. */
   readonly inputs: () => IdentityInputs | undefined;

@@ -22,7 +22,6 @@ import { isPodOf, isReady } from "./kubelet/pods.ts";
 import type { CheckReady } from "./manifest_apply.ts";
 import { COMPONENT_UIDS, secretPath } from "./pods.ts";
 
-/** Dependencies of the controller. */
 export interface CaStatusDeps {
   /** The certificate and the accepted CAs of apid. */
   readonly apiSettings: () => ApidSettings | undefined;

@@ -10,7 +10,6 @@ export class DrainError extends Error {
   override name = "DrainError";
 }
 
-/** Options of `drain`. */
 export interface DrainOptions {
   /** False: only checks the disruption budgets. Without a kubelet an evicted pod never stops. */
   readonly evicts: boolean;

@@ -43,7 +43,6 @@ import {
 
 type Api = Pick<KubeClient, "delete" | "find" | "list" | "patch" | "table" | "watch">;
 
-/** Dependencies of the controller. */
 export interface KubeletApprovalDeps {
   readonly open: (target: SecureTarget) => Api & Disposable;
   /** The names and addresses of control planes that are saved on this machine. */

@@ -67,7 +67,6 @@ export interface ManifestTarget {
 /** Throws if the API server is not ready. */
 export type CheckReady = (target: SecureTarget, signal: AbortSignal) => Promise<void>;
 
-/** Dependencies of `ManifestApplyController`. */
 export interface ManifestApplyDeps {
   readonly checkReady: CheckReady;
   /** Applies objects in this order, under the mutex. Returns a line for each one that was not fully applied. */
@@ -283,7 +282,6 @@ export class ManifestController implements Controller {
 /** The manifests of the user. */
 export const UserManifest = inNamespace(Manifest, EXTRAS);
 
-/** Options of `fetchText`. */
 export interface FetchOptions {
   readonly headers: Readonly<Record<string, string>>;
   readonly signal: AbortSignal;

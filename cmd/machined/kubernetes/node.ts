@@ -12,7 +12,6 @@ export interface OwnKube extends Disposable {
   readonly node: string;
 }
 
-/** Dependencies of `ownKube`. */
 export interface KubeMachine {
   readonly config: Pick<ConfigStore, "running">;
   readonly etcd: Pick<EtcdParts, "access">;

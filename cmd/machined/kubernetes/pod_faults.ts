@@ -18,7 +18,6 @@ import { readLogFile } from "../containers/inventory.ts";
 import { imageOf } from "./control_plane.ts";
 import { flagRemedy } from "./kubelet/plan.ts";
 
-/** Dependencies of `PodFaults`. */
 export interface PodFaultsDeps {
   readonly state: StateReader;
   readonly cri: Pick<Cri, "listContainers" | "containerStatus">;

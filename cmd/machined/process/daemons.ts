@@ -293,7 +293,6 @@ export function trustdService(
 /** The service that exists once `machine.metrics` is set. */
 export const METRICSD = "metricsd";
 
-/** Dependencies of `runRole`. */
 export interface RoleRunner {
   readonly launcher: ProcessLauncher<ServiceRole>;
   readonly logs: LogStore;

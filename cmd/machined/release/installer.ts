@@ -104,7 +104,6 @@ export async function refuseUnsignedArguments(
   if (fault !== undefined) throw new Error(fault);
 }
 
-/** Dependencies of `Installer`. */
 export interface InstallerDeps {
   /** The system containerd, which does not use /var. */
   readonly containerd: Containerd;

@@ -22,7 +22,6 @@ import type { KernelModules } from "../init/modules.ts";
 import type { PowerDeps } from "../init/power.ts";
 import { handleFailure, type Task } from "../init/sequencer.ts";
 
-/** Dependencies of `Releases`. */
 export interface ReleasesDeps {
   readonly state: Pick<State, "create" | "update">;
   readonly events: EventRing;
@@ -303,7 +302,6 @@ const ESP_DIRECTORY = "/system/run/esp";
 /** Kernel modules for that partition. */
 const MODULES = ["vfat", "nls_cp437", "nls_iso8859_1", "nls_ascii"];
 
-/** Dependencies of `findReleases`. */
 interface FindDeps {
   readonly modules: Pick<KernelModules, "load">;
   readonly releases: Pick<Releases, "open" | "readLastFailure">;

@@ -27,7 +27,6 @@ import { isOlder, isSafe, OLDEST_SAFE } from "$lib/version/mod.ts";
 import type { HealthyParts } from "../config/state.ts";
 import type { MetaStore } from "../disk/meta.ts";
 
-/** Dependencies of `Slots`. */
 export interface SlotsDeps {
   /** Path of the disk. */
   readonly disk: string;

@@ -132,7 +132,6 @@ export function initializeSequence(machine: Machine): Sequence {
 /** How long the API is available before the machine reboots because it cannot use its STATE volume. */
 const EXPLAIN_MS = 2 * 60_000;
 
-/** Dependencies of `explainStateFault`. */
 export interface StateFaultDeps {
   readonly config: { readonly saved: Pick<SavedConfig, "fail"> };
   readonly identity: Pick<ApiIdentity, "openMaintenance">;

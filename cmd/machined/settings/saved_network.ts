@@ -8,7 +8,6 @@ import { logChanges, messageOf } from "$lib/text/mod.ts";
 /** The file on STATE for each value of the network status. */
 const FILES = { hostEntry: "host-entry", linkNames: "link-names" } as const;
 
-/** Dependencies of SavedNetworkValue. */
 export interface SavedNetworkValueDeps {
   readonly field: keyof typeof FILES;
   /** Where STATE is mounted. */

@@ -6,7 +6,6 @@ import { pollPause } from "$lib/clock/mod.ts";
 import { type Clock, Latest } from "$lib/service/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
 
-/** Dependencies of SavedTime. */
 export interface SavedTimeDeps {
   /** Where STATE is mounted. */
   readonly directory: string;

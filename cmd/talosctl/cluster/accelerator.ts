@@ -18,7 +18,6 @@ export interface AcceleratorChoice {
   readonly reason: string;
 }
 
-/** Options of `chooseAccelerator`. */
 export interface AcceleratorCheck {
   readonly arch: ArchName;
   /** A kernel to boot as a test. If undefined, it is enough that the accelerator's device can be opened. */

@@ -12,7 +12,6 @@ export interface BalancedTarget {
 /** `ready`: accepts calls. `unready`: responds, but is not ready. `silent`: does not respond. */
 export type TargetHealth = "ready" | "unready" | "silent";
 
-/** Options of `balance`. */
 export interface BalancerOptions {
   readonly targets: readonly BalancedTarget[];
   readonly hostname: string;

@@ -24,7 +24,6 @@ export class MergeError extends Error {
   override name = "MergeError";
 }
 
-/** Options of `bringUp`. */
 export interface BringUp extends
   Pick<
     CreateOptions,

@@ -15,7 +15,6 @@ const START_POLL_MS = 200;
 /** Time to restart the node, for example with another accelerator. Includes copying its disk again. */
 const RESTART_MS = 300_000;
 
-/** Options of `serveConfig`. */
 export interface ServeOptions {
   /** Files by path. They include machine configurations, so the paths are secret. */
   readonly files: Readonly<Record<string, string>>;

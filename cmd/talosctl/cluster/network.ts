@@ -2,7 +2,6 @@
 import { formatIp, isInNetwork, networkOf, parseCidr, parseIp } from "$lib/codec/mod.ts";
 import { APID_PORT } from "$lib/paths/mod.ts";
 
-/** Options of `planNetwork`. */
 export interface NetworkOptions {
   /** An IPv4 network in CIDR notation. */
   readonly cidr: string;

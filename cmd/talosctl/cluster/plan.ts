@@ -15,7 +15,6 @@ export function needsKubernetes(until: Milestone): boolean {
   return until === "bootstrapped" || until === "healthy";
 }
 
-/** Options of `createCluster`. */
 export interface CreateOptions {
   readonly name: string;
   /** `<state root>/<name>` */

@@ -105,7 +105,6 @@ export async function suspendCluster(
   return nodes;
 }
 
-/** Options of `startMachines`. */
 export interface StartOptions extends Pick<CreateOptions, "say"> {
   /** The machines to start. Default: all. */
   readonly nodes?: readonly NodeState[];
@@ -203,7 +202,6 @@ async function startNetwork(record: StateRecord, missing: readonly NodeState[]):
   if (needsSwitch) await record.started(await relaunch(host.files, join(directory, SWITCH)));
 }
 
-/** Options of `untilReady`. */
 export interface ReadyOptions
   extends Pick<CreateOptions, "kubeconfig" | "limitMs" | "signal" | "say"> {
   readonly credentials: Credentials;

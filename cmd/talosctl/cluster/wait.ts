@@ -17,7 +17,6 @@ const CHECK_MS = 5_000;
  */
 const STALL_MS = 600_000;
 
-/** Options of `Progress`. */
 export interface ProgressOptions {
   /** Aborted when the user interrupts the command. */
   readonly signal: AbortSignal;

@@ -6,7 +6,6 @@ import { RpcError, type StatusName } from "../client/errors.ts";
 import { readText } from "../files.ts";
 import { command, type Session } from "../session.ts";
 
-/** `talosctl apply-config` */
 export const applyConfigCommand = command({
   description: `Apply a new configuration to a node
 

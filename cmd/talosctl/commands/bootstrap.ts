@@ -3,7 +3,6 @@ import { MachineService } from "$proto/machine/machine_pb.ts";
 import { fileChunks } from "../files.ts";
 import { command, type Session } from "../session.ts";
 
-/** `talosctl bootstrap` */
 export const bootstrapCommand = command({
   description:
     `Bootstrap the cluster: the node starts a new etcd cluster, which the other control plane nodes

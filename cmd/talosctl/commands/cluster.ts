@@ -38,7 +38,6 @@ const destroyCommand = command({
   },
 });
 
-/** `talosctl cluster` */
 export const clusterCommand = group<Session>({
   flags: {
     name: flag.string("the name of the cluster", { fallback: DEFAULT_NAME }),

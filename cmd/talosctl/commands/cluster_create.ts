@@ -170,7 +170,6 @@ const FLAGS = {
   ...FORMER_FLAGS,
 } as const;
 
-/** `talosctl cluster create` */
 export const clusterCreateCommand = command({
   flags: FLAGS,
   async run(flags, session: Session) {

@@ -9,7 +9,6 @@ import {
 import { unlessAborted } from "$lib/clock/mod.ts";
 import { command, type Session } from "../session.ts";
 
-/** `talosctl completion` */
 export const completionCommand = command({
   description: `Output shell completion code for the specified shell (${SHELLS.join(", ")}).
 The code must be evaluated to provide interactive completion of talosctl commands:

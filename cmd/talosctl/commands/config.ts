@@ -159,7 +159,6 @@ export async function mergeContexts(
   return current;
 }
 
-/** `talosctl config` */
 export const configCommand = group<Session>({
   children: [
     { names: ["add"], load: () => Promise.resolve(addCommand) },

@@ -20,7 +20,6 @@ export function containerScope(
     : { namespace: "system", driver: ContainerDriver.CONTAINERD };
 }
 
-/** `talosctl containers` */
 export const containersCommand = tableCommand({
   flags: SCOPE_FLAGS,
   async run({ kubernetes }, session: Session) {
@@ -59,7 +58,6 @@ export async function containerIds(session: Session): Promise<Candidate[]> {
   return [...new Set(ids)].sort().map((value) => ({ value }));
 }
 
-/** `talosctl stats` */
 export const statsCommand = tableCommand({
   flags: SCOPE_FLAGS,
   async run({ kubernetes }, session: Session) {
@@ -78,7 +76,6 @@ function statRow(stat: Stat): string[] {
   return [stat.namespace, sandboxed(stat), megabytes, String(stat.cpuUsage)];
 }
 
-/** `talosctl restart` */
 export const restartCommand = command({
   args: exactly("<id>"),
   flags: SCOPE_FLAGS,

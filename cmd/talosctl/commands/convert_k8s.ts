@@ -11,7 +11,6 @@ const STATUS = {
   id: "control-plane",
 };
 
-/** `talosctl convert-k8s` */
 export const convertK8sCommand = command({
   description: `Show whether control plane nodes run the control plane from static pods.
 Use talosctl 0.9 to convert a self-hosted control plane, as created by older releases.`,

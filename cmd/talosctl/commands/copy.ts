@@ -9,7 +9,6 @@ import type { HostFiles } from "../host.ts";
 import { command, type Session } from "../session.ts";
 import { nodePaths } from "./_completion.ts";
 
-/** `talosctl copy` */
 export const copyCommand = command({
   description: `Creates an .tar.gz archive at the node starting at <src-path> and
 streams it back to the client.

@@ -7,7 +7,6 @@ import type { Client } from "../client/client.ts";
 import { NodesError, reasonOf } from "../client/errors.ts";
 import { serviceRow } from "./service.ts";
 
-/** `talosctl crashdump` */
 export const crashdumpCommand = command({
   description:
     `Dump debug information about the cluster: release, services, kernel log and all logs of

@@ -11,7 +11,6 @@ const MIN_INTERVAL_MS = 200;
 /** Minimum timeout of one update. */
 const ANSWER_MS = 10_000;
 
-/** `talosctl dashboard` */
 export const dashboardCommand = command({
   description: `Provide quick UI to navigate through node real-time metrics.
 

@@ -3,7 +3,6 @@ import { StorageService } from "$proto/storage/storage_pb.ts";
 import { humanBytes, nodeRows } from "../output/format.ts";
 import { type Session, tableCommand } from "../session.ts";
 
-/** `talosctl disks` */
 export const disksCommand = tableCommand({
   flags: {
     insecure: flag.boolean("ask the insecure (encrypted with no auth) maintenance service", {

@@ -4,7 +4,6 @@ import { MachineService } from "$proto/machine/machine_pb.ts";
 import { command, type Session } from "../session.ts";
 import { BOOT_FLAG, checkBoot } from "./logs.ts";
 
-/** `talosctl dmesg` */
 export const dmesgCommand = command({
   flags: {
     boot: BOOT_FLAG,

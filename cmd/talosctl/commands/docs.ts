@@ -7,7 +7,6 @@ import { command, type Session } from "../session.ts";
 /** File mode of the documentation. */
 const PUBLIC = 0o644;
 
-/** `talosctl docs` */
 export const docsCommand = command({
   summary: "Generate documentation for the CLI or config",
   args: exactly("<output>"),

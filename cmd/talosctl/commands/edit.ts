@@ -15,7 +15,6 @@ import {
 import { command, type Session } from "../session.ts";
 import { resourceIds } from "./_completion.ts";
 
-/** `talosctl edit` */
 export const editCommand = command({
   description:
     `Edit a machine configuration in the editor set by TALOS_EDITOR or EDITOR, or in 'vi'.
@@ -142,7 +141,6 @@ async function changeableNames(
   return args.length === 1 ? await resourceIds(session, args[0] ?? "") : [];
 }
 
-/** `talosctl patch` */
 export const patchCommand = command({
   description:
     `Update field(s) of a resource using a JSON patch (RFC 6902), written as JSON or YAML.

@@ -92,7 +92,6 @@ const defragCommand = command({
   },
 });
 
-/** `talosctl etcd` */
 export const etcdCommand = group<Session>({
   children: [
     { names: ["alarm"], load: () => Promise.resolve(alarmGroup) },

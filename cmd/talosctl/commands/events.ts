@@ -18,7 +18,6 @@ import { type Session, tableCommand } from "../session.ts";
 /** Widths of the columns ID, EVENT and SOURCE. */
 const COLUMN_WIDTHS = [20, 39, 16];
 
-/** `talosctl events` */
 export const eventsCommand = tableCommand({
   flags: {
     tail: flag.int(

@@ -106,7 +106,6 @@ const keypairCommand = command({
   },
 });
 
-/** `talosctl gen` */
 export const genCommand = group<Session>({
   children: [
     { names: ["ca"], load: () => Promise.resolve(caCommand) },

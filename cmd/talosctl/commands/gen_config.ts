@@ -25,7 +25,6 @@ import { supportedVersion } from "./images.ts";
 
 const FILES = ["init.yaml", "controlplane.yaml", "join.yaml", "talosconfig"] as const;
 
-/** `talosctl gen config` */
 export const genConfigCommand = command({
   summary: "Generates a set of configuration files for Talos cluster",
   description: `Generates a set of configuration files for Talos cluster
@@ -162,7 +161,6 @@ function patchAndValidate(
   throw new Error(`Cannot generate a configuration: ${multierror(errors)}`);
 }
 
-/** `talosctl gen secrets` */
 export const genSecretsCommand = command({
   summary: "Generates the secrets of a cluster, for gen config --with-secrets",
   flags: {

@@ -6,7 +6,6 @@ import { resourceIds, typeNames } from "./_completion.ts";
 /** Output formats. */
 const OUTPUTS = ["table", "yaml", "json"] as const;
 
-/** `talosctl get` */
 export const getCommand = command({
   description: `Similar to 'kubectl get', 'talosctl get' returns a set of resources from the OS.
 To get a list of all available resource definitions, issue 'talosctl get rd'`,

@@ -29,7 +29,6 @@ import { fetchKubeconfig } from "./kubeconfig.ts";
 /** Gives the node time to report that the checks timed out. */
 const MARGIN_MS = 30_000;
 
-/** `talosctl health` */
 export const healthCommand = command({
   flags: {
     ...MEMBER_FLAGS,

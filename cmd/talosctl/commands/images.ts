@@ -15,7 +15,6 @@ import {
 } from "$lib/config/mod.ts";
 import { type Session, tableCommand } from "../session.ts";
 
-/** `talosctl images` */
 export const imagesCommand = tableCommand({
   flags: {
     kubernetesVersion: flag.string("the Kubernetes version to list the images of", {

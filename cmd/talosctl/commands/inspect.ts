@@ -31,7 +31,6 @@ to render the graph:
   },
 });
 
-/** `talosctl inspect` */
 export const inspectCommand = group<Session>({
   children: [{ names: ["dependencies"], load: () => Promise.resolve(dependenciesCommand) }],
 });

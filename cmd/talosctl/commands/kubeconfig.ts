@@ -17,7 +17,6 @@ import type { Client } from "../client/client.ts";
 import { NodesError } from "../client/errors.ts";
 import type { Host, HostFiles } from "../host.ts";
 
-/** `talosctl kubeconfig` */
 export const kubeconfigCommand = command({
   description: `Download the admin kubeconfig from the node.
 If merge flag is defined, config will be merged with ~/.kube/config or [local-path] if specified.

@@ -16,7 +16,6 @@ import { command, type Session, tableCommand } from "../session.ts";
 /** Timeout of the call and of the wait for the upgrade. The node pulls the image before it responds. */
 const UPGRADE_MS = 30 * 60_000;
 
-/** `talosctl upgrade` */
 export const upgradeCommand = tableCommand({
   description: `Upgrade Talos on the target node
 
@@ -117,7 +116,6 @@ async function beforeUpgrade(client: Client, force: boolean) {
   }));
 }
 
-/** `talosctl reset` */
 export const resetCommand = command({
   description: `Reset a node
 
@@ -155,7 +153,6 @@ async function confirmNodes(session: Session, client: Client, what: string): Pro
   throw new Error("Nothing was erased: select other nodes with --nodes");
 }
 
-/** `talosctl recover` */
 export const recoverCommand = command({
   description: `Recover a control plane
 
@@ -182,7 +179,6 @@ const FORCE_STOP = flag.boolean(
   "ignore disruption budgets; if the node is stopping already, wait only a minute for each pod",
 );
 
-/** `talosctl reboot` */
 export const rebootCommand = command({
   flags: { force: FORCE_STOP },
   async run({ force }, session: Session) {
@@ -191,7 +187,6 @@ export const rebootCommand = command({
   },
 });
 
-/** `talosctl shutdown` */
 export const shutdownCommand = command({
   flags: { force: FORCE_STOP },
   async run({ force }, session: Session) {
@@ -199,7 +194,6 @@ export const shutdownCommand = command({
   },
 });
 
-/** `talosctl rollback` */
 export const rollbackCommand = command({
   async run(_flags, session: Session) {
     await (await session.changingClient()).unaryEach(MachineService.method.rollback, {});

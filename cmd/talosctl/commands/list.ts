@@ -9,7 +9,6 @@ import { humanBytes, humanTime } from "../output/format.ts";
 import { type Session, tableCommand } from "../session.ts";
 import { nodePaths } from "./_completion.ts";
 
-/** `talosctl list` */
 export const listCommand = tableCommand({
   args: { usage: "[path]", min: 0, max: 1 },
   flags: {

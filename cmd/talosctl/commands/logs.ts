@@ -17,7 +17,6 @@ export function checkBoot(boot: number, others: Readonly<Record<string, boolean>
   throw new UsageError(`Cannot use --${other} with --boot: it only works for the running boot`);
 }
 
-/** `talosctl logs` */
 export const logsCommand = command({
   description: `Retrieve logs for a service
 

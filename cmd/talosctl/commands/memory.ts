@@ -3,7 +3,6 @@ import { MachineService, type MemInfo } from "$proto/machine/machine_pb.ts";
 import { nodeRows } from "../output/format.ts";
 import { type Session, tableCommand } from "../session.ts";
 
-/** `talosctl memory` */
 export const memoryCommand = tableCommand({
   flags: {
     verbose: flag.boolean("display extended memory statistics", { short: "v" }),

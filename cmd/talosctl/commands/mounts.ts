@@ -2,7 +2,6 @@ import { MachineService, type MountStat } from "$proto/machine/machine_pb.ts";
 import { nodeRows } from "../output/format.ts";
 import { type Session, tableCommand } from "../session.ts";
 
-/** `talosctl mounts` */
 export const mountsCommand = tableCommand({
   async run(_flags, session: Session) {
     const client = await session.client();

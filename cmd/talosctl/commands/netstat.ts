@@ -20,7 +20,6 @@ const HEADER = [
   "NETNS",
 ];
 
-/** `talosctl netstat` */
 export const netstatCommand = tableCommand({
   flags: {
     all: flag.boolean("show listening and connected sockets (default: connected)", { short: "a" }),

@@ -2,7 +2,6 @@ import { type Interface, NetworkService, type Route } from "$proto/network/netwo
 import { nodeRows } from "../output/format.ts";
 import { type Session, tableCommand } from "../session.ts";
 
-/** `talosctl interfaces` */
 export const interfacesCommand = tableCommand({
   async run(_flags, session: Session) {
     const client = await session.client();
@@ -20,7 +19,6 @@ function interfaceRows(
   return addresses.map((address) => [String(index), name, hardwareaddr, String(mtu), address]);
 }
 
-/** `talosctl routes` */
 export const routesCommand = tableCommand({
   async run(_flags, session: Session) {
     const client = await session.client();

@@ -42,7 +42,6 @@ const pullCommand = command({
   },
 });
 
-/** `talosctl image` */
 export const imageCommand = group<Session>({
   children: [
     { names: ["list", "ls"], load: () => Promise.resolve(listCommand) },

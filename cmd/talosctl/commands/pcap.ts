@@ -3,7 +3,6 @@ import { MachineService } from "$proto/machine/machine_pb.ts";
 import { SECRET, writeAll } from "../files.ts";
 import { command, type Session } from "../session.ts";
 
-/** `talosctl pcap` */
 export const pcapCommand = command({
   description: `Capture the packets of an interface until you press Ctrl-C, or for --duration.
 

@@ -6,7 +6,6 @@ import { type Session, tableCommand } from "../session.ts";
 
 const REFRESH_MS = 1_000;
 
-/** `talosctl processes` */
 export const processesCommand = tableCommand({
   flags: {
     sort: flag.string("Column to sort output by. [rss|cpu]", {

@@ -3,7 +3,6 @@ import { MachineService } from "$proto/machine/machine_pb.ts";
 import { nodePaths } from "./_completion.ts";
 import { command, type Session } from "../session.ts";
 
-/** `talosctl read` */
 export const readCommand = command({
   args: exactly("<path>"),
   async run(_flags, session: Session, [path = ""]) {

@@ -40,7 +40,6 @@ import { command, type Session } from "../session.ts";
 import { resolveTarget } from "../target.ts";
 import { localKubernetes } from "../cluster/state.ts";
 
-/** `talosctl rotate-ca` */
 export const rotateCaCommand = command({
   description:
     `All nodes accept the new CAs, then get certificates of them, then stop accepting the previous ones.

@@ -7,7 +7,6 @@ import { serviceIds } from "./_completion.ts";
 
 const ACTIONS = ["start", "stop", "restart", "status"] as const;
 
-/** `talosctl service` */
 export const serviceCommand = tableCommand({
   description:
     `Service control command. If run without arguments, lists all the services and their state.

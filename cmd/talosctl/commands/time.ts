@@ -3,7 +3,6 @@ import { TimeService } from "$proto/time/time_pb.ts";
 import { goTime, nodeRows } from "../output/format.ts";
 import { type Session, tableCommand } from "../session.ts";
 
-/** `talosctl time` */
 export const timeCommand = tableCommand({
   flags: {
     check: flag.string("checks server time against specified ntp server", { short: "c" }),

@@ -33,7 +33,6 @@ import {
 } from "./upgrade_k8s_checks.ts";
 import { waitUntil } from "../upgrade_wait.ts";
 
-/** `talosctl upgrade-k8s` */
 export const upgradeK8sCommand = command({
   description:
     `Command runs upgrade of Kubernetes components between specified versions, node by node.

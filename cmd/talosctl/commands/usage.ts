@@ -4,7 +4,6 @@ import { humanBytes } from "../output/format.ts";
 import { type Session, tableCommand } from "../session.ts";
 import { nodePaths } from "./_completion.ts";
 
-/** `talosctl usage` */
 export const usageCommand = tableCommand({
   args: { usage: "[path1] [path2] ... [pathN]", min: 0, max: Infinity },
   flags: {

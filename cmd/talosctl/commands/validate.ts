@@ -11,7 +11,6 @@ import { command, type Session } from "../session.ts";
 
 const MODES = ["metal", "cloud", "container"] as const;
 
-/** `talosctl validate` */
 export const validateCommand = command({
   flags: {
     config: flag.string("the path of the config file", { short: "c" }),

@@ -2,7 +2,6 @@ import { flag } from "$lib/cli/mod.ts";
 import { type BuildInfo, buildInfo } from "$lib/version/mod.ts";
 import { type Session, tableCommand } from "../session.ts";
 
-/** `talosctl version` */
 export const versionCommand = tableCommand({
   flags: {
     client: flag.boolean("Print client version only"),

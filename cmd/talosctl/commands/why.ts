@@ -10,7 +10,6 @@ import { command, type Session } from "../session.ts";
 const HAS_PROBLEM = 2;
 const ANSWER_MS = 20_000;
 
-/** `talosctl why` */
 export const whyCommand = command({
   description: `Explain the problems of nodes or of the cluster
 

@@ -31,7 +31,6 @@ const diskCommand = command({
   },
 });
 
-/** `talosctl wipe` */
 export const wipeCommand = group<Session>({
   children: [{ names: ["disk"], load: () => Promise.resolve(diskCommand) }],
 });

@@ -219,7 +219,6 @@ async function hasPairFrom(ca: string, path: string): Promise<boolean> {
   }
 }
 
-/** Dependencies of renewKubeletCertificate(). */
 export interface RenewalDeps {
   /** Returns the API server's URL with the kubelet's credentials. Undefined while the kubelet has no certificate. */
   readonly target: () => Promise<SecureTarget | undefined>;

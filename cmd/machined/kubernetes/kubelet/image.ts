@@ -4,7 +4,6 @@ import { systemClock } from "$lib/clock/mod.ts";
 import { type Problem, problemIn, problemRemedy } from "$lib/problems/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
 
-/** Dependencies of `KubeletImages`. */
 export interface KubeletImagesDeps {
   /** Returns whether the node has an image. */
   readonly has: (reference: string) => Promise<boolean>;

@@ -143,7 +143,6 @@ export function advertisedAddress(proc = "/proc"): () => Promise<string | undefi
   };
 }
 
-/** Dependencies of `KubeletStaticPodController`. */
 export interface KubeletPodsDeps {
   /** Default: the API server never restarts because of its address. */
   readonly address?: Pick<AdvertisedAddress, "isReplaced">;

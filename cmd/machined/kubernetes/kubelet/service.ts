@@ -41,7 +41,6 @@ import {
 } from "./plan.ts";
 import { dropAssignments } from "./pods.ts";
 
-/** Dependencies of `kubeletService`. */
 export interface KubeletDeps {
   readonly containers: ContainerHost;
   readonly config: Pick<ConfigStore, "running">;
