@@ -221,3 +221,13 @@ export const KubernetesControlPlaneConfig = define<KubernetesControlPlaneConfigS
 function systemManifestsView({ server, ...rest }: SystemManifestsConfig): unknown {
   return { string: server, ...rest };
 }
+
+/** All kinds of this file. */
+export const CONFIG_DEFINITIONS: readonly Definition[] = [
+  MachineConfig,
+  PendingConfig,
+  ConfigChange,
+  InvalidSetting,
+  MachineType,
+  KubernetesControlPlaneConfig,
+];

@@ -246,3 +246,18 @@ function pairView({ crt, key }: PemPair): unknown {
 function keyView({ key }: PrivateKey): unknown {
   return { key: base64(key) };
 }
+
+/** All kinds of this file. */
+export const KUBERNETES_DEFINITIONS: readonly Definition[] = [
+  Manifest,
+  ManifestStatus,
+  StaticPod,
+  StaticPodStatus,
+  SecretStatus,
+  Endpoint,
+  KubePrismEndpoint,
+  RootSecrets,
+  KubernetesSecrets,
+  CaStatus,
+  EtcdSecrets,
+];

@@ -1,4 +1,4 @@
-import { define } from "./definition.ts";
+import { define, type Definition } from "./definition.ts";
 
 /** The network status from networkd: specs by resource ID. */
 export interface NetworkStatus {
@@ -195,3 +195,13 @@ export const RouteStatus = define<RouteStatusSpec>({
     { name: "Metric", jsonPath: "{.priority}" },
   ],
 });
+
+/** All kinds of this file. */
+export const NETWORK_DEFINITIONS: readonly Definition[] = [
+  AddressStatus,
+  LinkStatus,
+  ResolverStatus,
+  HostnameStatus,
+  NodeAddress,
+  RouteStatus,
+];

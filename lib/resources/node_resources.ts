@@ -1,13 +1,6 @@
 import type { State } from "$lib/cosi/mod.ts";
 import { COMPUTED_DEFINITIONS } from "./computed.ts";
-import {
-  ConfigChange,
-  InvalidSetting,
-  KubernetesControlPlaneConfig,
-  MachineConfig,
-  MachineType,
-  PendingConfig,
-} from "./config.ts";
+import { CONFIG_DEFINITIONS } from "./config.ts";
 import {
   aliasesOf,
   define,
@@ -16,35 +9,10 @@ import {
   displayType,
   type PrintColumn,
 } from "./definition.ts";
-import {
-  CaStatus,
-  Endpoint,
-  EtcdSecrets,
-  KubePrismEndpoint,
-  KubernetesSecrets,
-  Manifest,
-  ManifestStatus,
-  RootSecrets,
-  SecretStatus,
-  StaticPod,
-  StaticPodStatus,
-} from "./kubernetes.ts";
-import {
-  AddressStatus,
-  HostnameStatus,
-  LinkStatus,
-  NodeAddress,
-  ResolverStatus,
-  RouteStatus,
-} from "./network.ts";
+import { KUBERNETES_DEFINITIONS } from "./kubernetes.ts";
+import { NETWORK_DEFINITIONS } from "./network.ts";
 import { ProblemResource } from "./problems.ts";
-import {
-  BootstrapStatus,
-  PlatformMetadata,
-  Service,
-  TimeStatus,
-  UpgradeStatus,
-} from "./v1alpha1.ts";
+import { RUNTIME_DEFINITIONS } from "./v1alpha1.ts";
 
 /** A namespace for resource IDs. */
 export interface NamespaceSpec {
@@ -103,35 +71,11 @@ export function definitionSpec(definition: Definition): ResourceDefinitionSpec {
 export const NODE_DEFINITIONS: readonly Definition[] = [
   Namespace,
   ResourceDefinition,
-  BootstrapStatus,
-  Service,
-  TimeStatus,
-  UpgradeStatus,
-  PlatformMetadata,
+  ...RUNTIME_DEFINITIONS,
   ProblemResource,
-  MachineConfig,
-  MachineType,
-  PendingConfig,
-  ConfigChange,
-  InvalidSetting,
-  KubernetesControlPlaneConfig,
-  Manifest,
-  ManifestStatus,
-  StaticPod,
-  StaticPodStatus,
-  Endpoint,
-  KubePrismEndpoint,
-  SecretStatus,
-  EtcdSecrets,
-  KubernetesSecrets,
-  RootSecrets,
-  CaStatus,
-  LinkStatus,
-  AddressStatus,
-  RouteStatus,
-  ResolverStatus,
-  HostnameStatus,
-  NodeAddress,
+  ...CONFIG_DEFINITIONS,
+  ...KUBERNETES_DEFINITIONS,
+  ...NETWORK_DEFINITIONS,
   ...COMPUTED_DEFINITIONS,
 ];
 

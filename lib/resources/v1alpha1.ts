@@ -1,4 +1,4 @@
-import { define } from "./definition.ts";
+import { define, type Definition } from "./definition.ts";
 
 /** A running service. */
 export interface ServiceSpec {
@@ -104,3 +104,12 @@ export const PlatformMetadata = define<PlatformMetadataSpec>({
     { name: "External", jsonPath: "{.externalNames}" },
   ],
 });
+
+/** All kinds of this file. */
+export const RUNTIME_DEFINITIONS: readonly Definition[] = [
+  Service,
+  BootstrapStatus,
+  TimeStatus,
+  UpgradeStatus,
+  PlatformMetadata,
+];
