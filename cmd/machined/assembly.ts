@@ -1,7 +1,7 @@
 /** Creates the parts of a running node and connects them. */
 import { clockState } from "$ffi/clock.ts";
 import { sysctlPath } from "$ffi/kernel.ts";
-import { systemPolls } from "$lib/clock/mod.ts";
+import { systemClock, systemPolls } from "$lib/clock/mod.ts";
 import { type KernelCmdline, panicSeconds } from "$lib/cmdline/mod.ts";
 import { kubePrismUrl } from "$lib/config/mod.ts";
 import { find } from "$lib/cosi/mod.ts";
@@ -15,14 +15,7 @@ import {
   ProblemChecks,
   readNetworkStatus,
 } from "$lib/resources/mod.ts";
-import {
-  EventRing,
-  Latest,
-  type Service,
-  ServiceManager,
-  systemClock,
-  Wake,
-} from "$lib/service/mod.ts";
+import { EventRing, Latest, type Service, ServiceManager, Wake } from "$lib/service/mod.ts";
 import { hideLogins, messageOf } from "$lib/text/mod.ts";
 import { buildInfo } from "$lib/version/mod.ts";
 import { Code } from "$proto/common/common_pb.ts";

@@ -1,5 +1,6 @@
 /** The resources of a node and the controllers that update them. */
 import { fromBinary } from "@bufbuild/protobuf";
+import type { Clock } from "$lib/clock/mod.ts";
 import type { MachineConfig as Config } from "$lib/config/mod.ts";
 import {
   type Controller,
@@ -29,7 +30,6 @@ import {
   type TimeStatusSpec,
 } from "$lib/resources/mod.ts";
 import {
-  type Clock,
   EVENT_TYPE_PREFIX,
   type EventRing,
   Latest,

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { aborted } from "$lib/clock/mod.ts";
+import { aborted, systemClock } from "$lib/clock/mod.ts";
 import { type DependencyEdge, until } from "$lib/cosi/mod.ts";
 import {
   ETCD_SECRETS,
@@ -13,7 +13,7 @@ import {
   Service,
   TimeStatus,
 } from "$lib/resources/mod.ts";
-import { EventRing, inProcess, LogStore, ServiceManager, systemClock } from "$lib/service/mod.ts";
+import { EventRing, inProcess, LogStore, ServiceManager } from "$lib/service/mod.ts";
 import { ConfigStore } from "./config/store.ts";
 import { type NodeRuntime, nodeRuntime } from "./controllers.ts";
 import { fakeKubernetesDeps, testConfig } from "./testing.ts";

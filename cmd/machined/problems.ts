@@ -1,4 +1,5 @@
 /** Publishes the problems of the parts that are not controllers, and logs all problems. */
+import { type Clock, systemClock } from "$lib/clock/mod.ts";
 import { formatPath } from "$lib/config/mod.ts";
 import {
   type Controller,
@@ -16,13 +17,7 @@ import {
   ProblemResource,
   putProblems,
 } from "$lib/resources/mod.ts";
-import {
-  type Clock,
-  Latest,
-  type ServiceManager,
-  systemClock,
-  type Wake,
-} from "$lib/service/mod.ts";
+import { Latest, type ServiceManager, type Wake } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { ConfigStore } from "./config/store.ts";
 

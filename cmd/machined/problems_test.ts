@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
+import { systemClock } from "$lib/clock/mod.ts";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { ProblemError } from "$lib/problems/mod.ts";
 import { currentProblems, InvalidSetting, ProblemResource } from "$lib/resources/mod.ts";
-import { inProcess, ServiceManager, systemClock, Wake } from "$lib/service/mod.ts";
+import { inProcess, ServiceManager, Wake } from "$lib/service/mod.ts";
 import { FakeClock } from "$lib/service/testing.ts";
 import { ConfigStore } from "./config/store.ts";
 import { testConfig } from "./testing.ts";

@@ -3,7 +3,7 @@ import { clockState } from "$ffi/clock.ts";
 import type { ServiceImpl } from "@connectrpc/connect";
 import { chmod, chown, mkdir } from "node:fs/promises";
 import { dirname } from "node:path/posix";
-import { aborted, systemPolls } from "$lib/clock/mod.ts";
+import { aborted, systemClock, systemPolls } from "$lib/clock/mod.ts";
 import { MAX_CONFIG_BYTES } from "$lib/config/mod.ts";
 import { SOCKETS, UIDS } from "$lib/paths/mod.ts";
 import {
@@ -13,7 +13,7 @@ import {
   serveUnix,
   type UnixOptions,
 } from "$lib/grpc/mod.ts";
-import { type Service, systemClock } from "$lib/service/mod.ts";
+import type { Service } from "$lib/service/mod.ts";
 import { buildInfo } from "$lib/version/mod.ts";
 import { ClusterService } from "$proto/cluster/cluster_pb.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";

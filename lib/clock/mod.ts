@@ -5,6 +5,7 @@
  */
 import { Polls } from "./polls.ts";
 
+export { Backoff, type BackoffOptions } from "./backoff.ts";
 export { REST_TIMES } from "./polls.ts";
 
 /** A clock. Tests use their own implementation. */

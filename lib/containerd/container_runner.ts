@@ -1,13 +1,11 @@
 import { Code, ConnectError } from "@connectrpc/connect";
-import { aborted } from "$lib/clock/mod.ts";
+import { aborted, type Clock, systemClock } from "$lib/clock/mod.ts";
 import {
-  type Clock,
   describeEnd,
   lastOutput,
   lastReason,
   type RunReport,
   type Service,
-  systemClock,
   textLines,
 } from "$lib/service/mod.ts";
 import { logChanges } from "$lib/text/mod.ts";

@@ -1,8 +1,8 @@
-import { aborted, type Clock, systemClock } from "$lib/clock/mod.ts";
+import { aborted, Backoff, type BackoffOptions, type Clock, systemClock } from "$lib/clock/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { Run } from "./_reconcile.ts";
 import { type Controller, Dependencies, type DependencyEdge } from "./controller.ts";
-import { Backoff, type BackoffOptions, type PaceLimits, PassTrigger } from "./pace.ts";
+import { type PaceLimits, PassTrigger } from "./pace.ts";
 import { isStateError, type ResourceEvent, type State, StateError } from "./resource.ts";
 
 /** Options for a controller engine. Only `state` is required. */

@@ -13,7 +13,7 @@
  *
  * @module
  */
-export { Backoff, type BackoffOptions, type PaceLimits } from "./pace.ts";
+export type { PaceLimits } from "./pace.ts";
 export { type Clock, systemClock } from "$lib/clock/mod.ts";
 export {
   type Controller,

@@ -1,6 +1,5 @@
 /** A local copy of Kubernetes objects that follows their changes. */
-import { type Clock, systemClock } from "$lib/clock/mod.ts";
-import { Backoff } from "$lib/cosi/mod.ts";
+import { Backoff, type Clock, systemClock } from "$lib/clock/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { type KubeClient, pages } from "./client.ts";
 import type { KubeObject, ResourceType } from "./objects.ts";

@@ -17,7 +17,6 @@
  *
  * @module
  */
-export { type Clock, systemClock } from "$lib/clock/mod.ts";
 export {
   EVENT_TYPE_PREFIX,
   type EventPosition,

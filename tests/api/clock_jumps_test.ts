@@ -3,6 +3,7 @@ import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
 import { fromBinary } from "@bufbuild/protobuf";
 import { Code } from "@connectrpc/connect";
+import { systemClock } from "$lib/clock/mod.ts";
 import { hoursMs } from "$lib/pki/mod.ts";
 import { frameOf, FrameSplitter } from "$lib/grpc/mod.ts";
 import { RawClient, temporaryFolder, TestPki, until } from "$lib/grpc/testing.ts";
@@ -130,7 +131,6 @@ clockTest(
 const KEEPER = `
 import { ApiIdentity } from "${ROOT}cmd/machined/identity/certificate.ts";
 import { inspectCertificate } from "$lib/pki/mod.ts";
-import { systemClock } from "$lib/service/mod.ts";
 const [crt, key] = Deno.args;
 const log = (line) => console.error(line);
 const ca = { crt: Deno.readTextFileSync(crt), key: Deno.readTextFileSync(key) };

@@ -2,9 +2,9 @@
 import assert from "node:assert/strict";
 import * as tls from "node:tls";
 import { fromBinary } from "@bufbuild/protobuf";
+import { systemClock } from "$lib/clock/mod.ts";
 import { frameOf, FrameSplitter, type Identity } from "$lib/grpc/mod.ts";
 import { RawClient, temporaryFolder, TestPki, until } from "$lib/grpc/testing.ts";
-import { systemClock } from "$lib/service/mod.ts";
 import { EventSchema } from "$proto/machine/machine_pb.ts";
 import { portOf, spawnApid, spawnMachineService } from "../../cmd/apid/testing/programs.ts";
 import { ApiIdentity } from "../../cmd/machined/identity/certificate.ts";

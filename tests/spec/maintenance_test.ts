@@ -6,10 +6,10 @@
 import assert from "node:assert/strict";
 import { create, toBinary } from "@bufbuild/protobuf";
 import { Code } from "@connectrpc/connect";
+import { systemClock } from "$lib/clock/mod.ts";
 import { inspectCertificate, selfSignedServer } from "$lib/pki/mod.ts";
 import { frameOf, serveUnix } from "$lib/grpc/mod.ts";
 import { RawClient } from "$lib/grpc/testing.ts";
-import { systemClock } from "$lib/service/mod.ts";
 import { Talosconfig } from "$lib/talosconfig/mod.ts";
 import {
   ApplyConfigurationRequestSchema,

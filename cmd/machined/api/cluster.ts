@@ -18,6 +18,7 @@ import {
   originHeaders,
   roleFault,
 } from "$lib/access/mod.ts";
+import { type Clock, systemClock } from "$lib/clock/mod.ts";
 import { isControlPlane } from "$lib/config/mod.ts";
 import { runToCompletion } from "$lib/containerd/mod.ts";
 import { find, type StateReader } from "$lib/cosi/mod.ts";
@@ -38,7 +39,6 @@ import { type KubeClient, kubeUrl } from "$lib/kube/mod.ts";
 import { SOCKETS } from "$lib/paths/mod.ts";
 import { hoursMs, issueLeaf, NO_SANS } from "$lib/pki/mod.ts";
 import { ROOT_K8S, type RootKubernetesSpec, RootSecrets } from "$lib/resources/mod.ts";
-import { type Clock, systemClock } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { ClusterInfo, ClusterService, HealthCheckRequest } from "$proto/cluster/cluster_pb.ts";
 import { type Event, MachineService } from "$proto/machine/machine_pb.ts";

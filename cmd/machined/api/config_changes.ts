@@ -1,7 +1,7 @@
 /** Connects the changes of the configuration with the parts of a running node. */
+import { systemClock } from "$lib/clock/mod.ts";
 import { ipArguments } from "$lib/cmdline/mod.ts";
 import { closedApiFault, interfaceFault, type MachineConfig } from "$lib/config/mod.ts";
-import { systemClock } from "$lib/service/mod.ts";
 import { ConfigChanges } from "../trial/changes.ts";
 import { otherSource } from "../config/load.ts";
 import { advanceInWorker } from "../config/worker.ts";

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { durationFromMs } from "@bufbuild/protobuf/wkt";
 import { Code, createClient, createRouterTransport } from "@connectrpc/connect";
+import { type Clock, systemClock } from "$lib/clock/mod.ts";
 import { applyPatch, createSecrets, secretsOf } from "$lib/config/mod.ts";
-import { type Clock, systemClock } from "$lib/service/mod.ts";
 import { FakeClock } from "$lib/service/testing.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import { ConfigStore, SavedConfig } from "../config/store.ts";

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { Code, ConnectError, createClient } from "@connectrpc/connect";
-import { aborted } from "$lib/clock/mod.ts";
+import { aborted, systemClock } from "$lib/clock/mod.ts";
 import { unixTransport } from "$lib/grpc/mod.ts";
-import { EventRing, inProcess, LogStore, ServiceManager, systemClock } from "$lib/service/mod.ts";
+import { EventRing, inProcess, LogStore, ServiceManager } from "$lib/service/mod.ts";
 import { MachineService, TaskEventSchema } from "$proto/machine/machine_pb.ts";
 import { fromBinary } from "@bufbuild/protobuf";
 import { ConfigChanges } from "../trial/changes.ts";

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { systemClock } from "$lib/clock/mod.ts";
 import { KernelCmdline } from "$lib/cmdline/mod.ts";
-import { systemClock } from "$lib/service/mod.ts";
 import { ConfigStore, invalidValue, SavedConfig } from "./store.ts";
 import { testConfig } from "../testing.ts";
 import { ApiIdentity } from "../identity/certificate.ts";

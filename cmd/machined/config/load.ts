@@ -1,6 +1,6 @@
 /** Loads the configuration at boot: from STATE, the kernel arguments, user data or the API. */
+import { type Clock, systemClock } from "$lib/clock/mod.ts";
 import { type KernelCmdline, talosConfigUrl } from "$lib/cmdline/mod.ts";
-import { type Clock, systemClock } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { abandoned, stateAtBoot, type StateVolume } from "./history.ts";
 import { added, type ConfigState, restated, textOfNextBoot, type Trial } from "./state.ts";

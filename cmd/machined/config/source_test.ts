@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { systemClock } from "$lib/service/mod.ts";
+import { systemClock } from "$lib/clock/mod.ts";
 import { MAX_CONFIG_BYTES } from "$lib/config/mod.ts";
 import { fetchConfig, type FetchDeps, withUuid } from "./sources.ts";
 

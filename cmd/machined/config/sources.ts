@@ -3,10 +3,10 @@
  */
 import { basename, dirname } from "node:path/posix";
 import { MS } from "$ffi/mount.ts";
+import type { Clock } from "$lib/clock/mod.ts";
 import { MAX_CONFIG_BYTES } from "$lib/config/mod.ts";
 import { VOLUME_HEAD_BYTES, type VolumeLabel, volumeLabel } from "$lib/disk/mod.ts";
 import { reasonOf } from "$lib/secure_http/mod.ts";
-import type { Clock } from "$lib/service/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
 import { readSome } from "../init/files.ts";
 import type { KernelModules } from "../init/modules.ts";

@@ -5,8 +5,8 @@
 import * as http from "node:http";
 import * as https from "node:https";
 import * as net from "node:net";
+import { systemClock } from "$lib/clock/mod.ts";
 import type { Cri } from "$lib/containerd/mod.ts";
-import { systemClock } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import {
   type Container,

@@ -1,9 +1,10 @@
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { Code } from "@connectrpc/connect";
+import { systemClock } from "$lib/clock/mod.ts";
 import { ControllerEngine, MemoryState } from "$lib/cosi/mod.ts";
 import { until } from "$lib/grpc/testing.ts";
-import { LogStore, systemClock } from "$lib/service/mod.ts";
+import { LogStore } from "$lib/service/mod.ts";
 import { hideUrls } from "../api/config_url.ts";
 import { logsApi } from "../api/logs.ts";
 import { assertRpcError, clientOf, collect, temporaryDirectory } from "../api/testing.ts";

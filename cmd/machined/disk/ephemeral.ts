@@ -1,9 +1,9 @@
 /** The EPHEMERAL volume: `/var` and the space reserved on it. */
 import { dirname } from "node:path/posix";
 import { type FilesystemSpace, filesystemSpace, MS } from "$ffi/mount.ts";
+import type { Clock } from "$lib/clock/mod.ts";
 import { type BlockDevice, chooseVolume, filesystemBytes, type Volume } from "$lib/disk/mod.ts";
 import { parseMounts } from "$lib/procfs/mod.ts";
-import { type Clock } from "$lib/service/mod.ts";
 import { COPY_VAR, copyDevice, messageOf } from "$lib/text/mod.ts";
 import { ignoreAbsent } from "../init/files.ts";
 import type { Mounter } from "../init/rootfs.ts";

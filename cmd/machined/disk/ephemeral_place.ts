@@ -1,8 +1,8 @@
 /** The disk and the size of EPHEMERAL. They can be chosen only while it has no filesystem. */
 import { matchesDisk } from "$lib/cel/mod.ts";
+import type { Clock } from "$lib/clock/mod.ts";
 import type { Provisioning } from "$lib/config/mod.ts";
 import { type BlockDevice, clearEnds, markMoved, openBlockFile } from "$lib/disk/mod.ts";
-import type { Clock } from "$lib/service/mod.ts";
 import { copyDevice, messageOf } from "$lib/text/mod.ts";
 import type { Task } from "../init/sequencer.ts";
 import { prettySize, type SelectableDisk } from "./disk_specs.ts";

@@ -3,6 +3,7 @@ import { basename } from "node:path/posix";
 import { isBusy } from "$ffi/block_device.ts";
 import { BIOS_SECTOR_BYTES } from "$lib/bootloader/boot_area.ts";
 import type { Bootloader } from "$lib/bootloader/loader.ts";
+import type { Clock } from "$lib/clock/mod.ts";
 import {
   type BlockDevice,
   type FirmwareFacts,
@@ -13,7 +14,6 @@ import {
   type SystemDiskRecord,
   targetFault,
 } from "$lib/disk/mod.ts";
-import type { Clock } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { KernelModules } from "../init/modules.ts";
 import type { Task } from "../init/sequencer.ts";

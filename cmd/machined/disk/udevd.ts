@@ -2,9 +2,10 @@
 import { dirname, join, relative } from "node:path/posix";
 import { NetlinkSocket } from "$ffi/netlink.ts";
 import type { FdPoller } from "$ffi/poller.ts";
+import { systemClock } from "$lib/clock/mod.ts";
 import { decodeUevent, type Uevent } from "$lib/codec/mod.ts";
 import { type DeviceFacts, deviceLinks } from "$lib/disk/mod.ts";
-import { inProcess, type Service, systemClock } from "$lib/service/mod.ts";
+import { inProcess, type Service } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { entriesIn } from "../init/files.ts";
 import type { KernelModules } from "../init/modules.ts";

@@ -4,9 +4,9 @@
  */
 import { join } from "node:path/posix";
 import { writeFileDurable } from "$ffi/sync.ts";
+import type { Clock } from "$lib/clock/mod.ts";
 import type { MachineConfig } from "$lib/config/mod.ts";
 import { type BlockFile, isUserGpt, openWholeDisk, probe, readGpt } from "$lib/disk/mod.ts";
-import type { Clock } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { readIfPresent } from "../init/files.ts";
 import { deviceNames, diskFacts, openAndRead, readByDisk } from "./block_devices.ts";

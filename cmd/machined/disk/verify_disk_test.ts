@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import type { Clock } from "$lib/service/mod.ts";
+import type { Clock } from "$lib/clock/mod.ts";
 import { verifyDisk, type VerifyDiskDeps } from "./ephemeral.ts";
 
 const SIGNAL = new AbortController().signal;

@@ -1,7 +1,7 @@
 /** Connects `machine.volumes` with the boot, the changes and the shutdown of a node. */
 import { isDeepStrictEqual } from "node:util";
 import { filesystemSpace } from "$ffi/mount.ts";
-import { withTimeLimit } from "$lib/clock/mod.ts";
+import { type Clock, withTimeLimit } from "$lib/clock/mod.ts";
 import {
   configuredVolumes,
   isUnder,
@@ -9,7 +9,6 @@ import {
   type Provisioning,
 } from "$lib/config/mod.ts";
 import type { Problem } from "$lib/problems/mod.ts";
-import type { Clock } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { Setting } from "../settings/setting.ts";
 import { type ConfigStore, STATE_DIRECTORY } from "../config/store.ts";

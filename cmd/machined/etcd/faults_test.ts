@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
+import { systemClock } from "$lib/clock/mod.ts";
 import { TestEtcd, testsWith } from "$lib/etcd/testing.ts";
 import { checkHealth, memberStatus } from "$lib/etcd/mod.ts";
 import { problemIn } from "$lib/problems/mod.ts";
-import { LogStore, systemClock } from "$lib/service/mod.ts";
+import { LogStore } from "$lib/service/mod.ts";
 import type { ContainerHost, NodeContainer } from "../containers/containers.ts";
 import { NO_LEADER, readFault, runMember } from "./faults.ts";
 import { checkMember } from "./service.ts";

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { systemClock } from "$lib/clock/mod.ts";
 import {
   checkHealth,
   EtcdClient,
@@ -12,7 +13,6 @@ import { componentProgram, testsWith } from "$lib/etcd/testing.ts";
 import { KubeError } from "$lib/kube/mod.ts";
 import { createCa, issueServerLeaf, sans } from "$lib/pki/mod.ts";
 import { UnreachableError } from "$lib/secure_http/mod.ts";
-import { systemClock } from "$lib/service/mod.ts";
 import { temporaryDirectory } from "../api/testing.ts";
 import {
   clientUrl,

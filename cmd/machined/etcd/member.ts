@@ -3,6 +3,7 @@
  * existing cluster. Builds the arguments of etcd.
  */
 import { isIP } from "node:net";
+import type { Clock } from "$lib/clock/mod.ts";
 import { ETCD_FLAGS } from "$lib/config/mod.ts";
 import {
   addMember,
@@ -18,7 +19,6 @@ import {
 } from "$lib/etcd/mod.ts";
 import { type Problem, type ProblemCode, ProblemError, problemText } from "$lib/problems/mod.ts";
 import { UnreachableError } from "$lib/secure_http/mod.ts";
-import type { Clock } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { UNNAMED } from "../identity/names.ts";
 import { etcdAddresses, type EtcdSubnets } from "../identity/subnets.ts";

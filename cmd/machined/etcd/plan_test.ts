@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
+import type { Clock } from "$lib/clock/mod.ts";
 import { type EtcdClient, EtcdError } from "$lib/etcd/mod.ts";
 import { KubeError } from "$lib/kube/mod.ts";
 import { UnreachableError } from "$lib/secure_http/mod.ts";
-import type { Clock } from "$lib/service/mod.ts";
 import { FakeClock, settle } from "$lib/service/testing.ts";
 import { temporaryDirectory } from "../api/testing.ts";
 import { DataDirectory } from "./data.ts";

@@ -2,7 +2,7 @@
  * Checks that etcd keeps its quorum without this member, holds the upgrade lock, and leaves the
  * cluster.
  */
-import { aborted } from "$lib/clock/mod.ts";
+import { aborted, systemClock } from "$lib/clock/mod.ts";
 import {
   checkHealth,
   type EtcdClient,
@@ -15,7 +15,7 @@ import {
   removeMember,
   withMutex,
 } from "$lib/etcd/mod.ts";
-import { type EventRing, systemClock } from "$lib/service/mod.ts";
+import type { EventRing } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { ServiceStateEvent_Action, ServiceStateEventSchema } from "$proto/machine/machine_pb.ts";
 import type { HostNames } from "../identity/names.ts";

@@ -1,5 +1,6 @@
 import { isDeepStrictEqual } from "node:util";
 import { filesystemSpace } from "$ffi/mount.ts";
+import { type Clock, systemClock } from "$lib/clock/mod.ts";
 import { IMAGES } from "$lib/config/mod.ts";
 import { type ContainerImage, type ContainerSpec, ensureImage } from "$lib/containerd/mod.ts";
 import { find, get, type StateReader, until } from "$lib/cosi/mod.ts";
@@ -16,7 +17,7 @@ import {
   type RootEtcdSpec,
   RootSecrets,
 } from "$lib/resources/mod.ts";
-import { type Clock, type LogStore, type Service, systemClock } from "$lib/service/mod.ts";
+import type { LogStore, Service } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { clusterEnvironment, type Environment } from "../settings/environment.ts";
 import type { ConfigStore } from "../config/store.ts";

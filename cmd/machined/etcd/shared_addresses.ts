@@ -1,6 +1,7 @@
+import type { Clock } from "$lib/clock/mod.ts";
 import { canonicalIp } from "$lib/codec/mod.ts";
 import type { NetworkStatus } from "$lib/resources/mod.ts";
-import { type Clock, Latest } from "$lib/service/mod.ts";
+import { Latest } from "$lib/service/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
 import { sharedAddressesOf } from "../config/cluster_network.ts";
 import type { Setting } from "../settings/setting.ts";

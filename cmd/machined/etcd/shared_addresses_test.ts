@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
+import { systemClock } from "$lib/clock/mod.ts";
 import type { MachineConfig } from "$lib/config/mod.ts";
 import { withMutex } from "$lib/etcd/mod.ts";
 import { TestEtcd, testsWith } from "$lib/etcd/testing.ts";
-import { systemClock } from "$lib/service/mod.ts";
 import { FakeClock, settle } from "$lib/service/testing.ts";
 import { sharedAddressesOf } from "../config/cluster_network.ts";
 import { electionOf, isReachable, SharedAddresses } from "./shared_addresses.ts";

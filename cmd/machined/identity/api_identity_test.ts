@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import type { Clock } from "$lib/clock/mod.ts";
 import {
   createCa,
   hoursMs,
@@ -9,7 +10,6 @@ import {
   signerOf,
   verifyCertificate,
 } from "$lib/pki/mod.ts";
-import type { Clock } from "$lib/service/mod.ts";
 import { testConfig } from "../testing.ts";
 import { identityInputs } from "./names.ts";
 import {

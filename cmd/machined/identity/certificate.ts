@@ -2,7 +2,7 @@
 import { join } from "node:path/posix";
 import { Code, ConnectError, createClient } from "@connectrpc/connect";
 import { writeFileDurable } from "$ffi/sync.ts";
-import { pollPause } from "$lib/clock/mod.ts";
+import { type Clock, pollPause } from "$lib/clock/mod.ts";
 import {
   createCsr,
   createKey,
@@ -24,7 +24,7 @@ import {
 import type { ApidSettings } from "$lib/daemon/mod.ts";
 import { tlsTransport } from "$lib/grpc/mod.ts";
 import { type Problem, ProblemError, problemIn } from "$lib/problems/mod.ts";
-import { type Clock, Latest } from "$lib/service/mod.ts";
+import { Latest } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { SecurityService } from "$proto/security/security_pb.ts";
 

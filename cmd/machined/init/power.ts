@@ -2,7 +2,7 @@
 import { Code, ConnectError } from "@connectrpc/connect";
 import { anyPowerButtonPressed, findPowerButtons } from "$ffi/evdev.ts";
 import type { FdPoller } from "$ffi/poller.ts";
-import type { Clock } from "$lib/service/mod.ts";
+import type { Clock } from "$lib/clock/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 
 /** The actions that can be requested. */

@@ -1,5 +1,5 @@
 /** Stops all processes, syncs the disks, and reboots or powers off the machine. */
-import type { Clock } from "$lib/service/mod.ts";
+import type { Clock } from "$lib/clock/mod.ts";
 import type { PowerAction } from "./power.ts";
 
 /** Dependencies of `endMachine`. Implemented by functions of `$ffi`. */

@@ -1,5 +1,6 @@
 /** The controllers that write the static pods of the control plane. */
 import { writeFileDurable } from "$ffi/sync.ts";
+import { systemClock } from "$lib/clock/mod.ts";
 import { pullProblem } from "$lib/containerd/mod.ts";
 import {
   type Controller,
@@ -32,7 +33,6 @@ import {
   StaticPod,
 } from "$lib/resources/mod.ts";
 import type { SecureTarget } from "$lib/secure_http/mod.ts";
-import { systemClock } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { type Environment, outsideClient } from "../settings/environment.ts";
 import { apiServersOf, kubeletTarget, kubeTarget, localApiUrl } from "../etcd/access.ts";

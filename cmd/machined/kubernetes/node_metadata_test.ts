@@ -1,11 +1,11 @@
 import assert from "node:assert/strict";
+import { systemClock } from "$lib/clock/mod.ts";
 import type { MachineConfig, MachineSection } from "$lib/config/mod.ts";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { testsWith } from "$lib/etcd/testing.ts";
 import { KubeClient, type KubeObject, TYPES } from "$lib/kube/mod.ts";
 import { issueClientLeaf, NO_SANS } from "$lib/pki/mod.ts";
 import { ACTIVE_CONFIG, Service } from "$lib/resources/mod.ts";
-import { systemClock } from "$lib/service/mod.ts";
 import { MachineConfigResource } from "../config/store.ts";
 import { testConfig } from "../testing.ts";
 import { nodeMetadataController, updateNode, wantedMetadata } from "./node_metadata.ts";

@@ -1,5 +1,6 @@
 /** Issues the certificates of etcd and of the control plane. */
 import { stringify } from "yaml";
+import type { Clock } from "$lib/clock/mod.ts";
 import { canonicalIp } from "$lib/codec/mod.ts";
 import {
   type Controller,
@@ -45,7 +46,6 @@ import {
   Service,
   TimeStatus,
 } from "$lib/resources/mod.ts";
-import type { Clock } from "$lib/service/mod.ts";
 import { base64 } from "$lib/text/mod.ts";
 import { administrator } from "../etcd/access.ts";
 import { type HostNames, UNNAMED } from "../identity/names.ts";

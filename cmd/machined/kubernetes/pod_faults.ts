@@ -2,6 +2,7 @@
  * Finds out why a static pod of the control plane does not run. Without an API server, neither Kubernetes nor the
  * kubelet can report that.
  */
+import { type Clock, systemClock } from "$lib/clock/mod.ts";
 import { type Cri, type CriImages, pullProblem } from "$lib/containerd/mod.ts";
 import { find, type StateReader, weak } from "$lib/cosi/mod.ts";
 import { explaining, type Problem } from "$lib/problems/mod.ts";
@@ -12,7 +13,7 @@ import {
   StaticPod,
   StaticPodStatus,
 } from "$lib/resources/mod.ts";
-import { type Clock, lastOutput, systemClock } from "$lib/service/mod.ts";
+import { lastOutput } from "$lib/service/mod.ts";
 import { type Container, ContainerState } from "$proto/runtime/runtime_pb.ts";
 import { readLogFile } from "../containers/inventory.ts";
 import { imageOf } from "./control_plane.ts";

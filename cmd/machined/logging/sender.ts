@@ -1,9 +1,8 @@
 /** Sends messages to one server. Writers never wait for it, and its queue has a limit. */
 import { lookup } from "node:dns/promises";
 import { UdpSocket } from "$ffi/udp.ts";
-import { systemClock, withTimeLimit } from "$lib/clock/mod.ts";
+import { Backoff, systemClock, withTimeLimit } from "$lib/clock/mod.ts";
 import type { LogEndpoint } from "$lib/config/mod.ts";
-import { Backoff } from "$lib/cosi/mod.ts";
 import { Wake } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { type Message, serviceMessage } from "./messages.ts";

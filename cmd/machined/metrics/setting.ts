@@ -1,4 +1,5 @@
 /** `machine.metrics`: the service metricsd, and the controller that gives it the metrics. */
+import { systemClock } from "$lib/clock/mod.ts";
 import type { MachineConfig } from "$lib/config/mod.ts";
 import { type Controller, type Pass, weak } from "$lib/cosi/mod.ts";
 import type { MetricsdSettings } from "$lib/daemon/mod.ts";
@@ -15,13 +16,7 @@ import {
   Service as ServiceResource,
   UpgradeStatus,
 } from "$lib/resources/mod.ts";
-import {
-  Latest,
-  type Service,
-  type ServiceManager,
-  SkipService,
-  systemClock,
-} from "$lib/service/mod.ts";
+import { Latest, type Service, type ServiceManager, SkipService } from "$lib/service/mod.ts";
 import type { Setting } from "../settings/setting.ts";
 import { MachineConfigResource } from "../config/store.ts";
 import { KUBELET_CERTIFICATE } from "../kubernetes/kubelet/plan.ts";

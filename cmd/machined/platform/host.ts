@@ -1,6 +1,7 @@
 /** Connects the metadata of a cloud to the parts of a machine. */
+import { systemClock } from "$lib/clock/mod.ts";
 import { findCloud, type PlatformFacts } from "$lib/platform/mod.ts";
-import { type Latest, systemClock } from "$lib/service/mod.ts";
+import type { Latest } from "$lib/service/mod.ts";
 import type { Setting } from "../settings/setting.ts";
 import { hostVolumes } from "../config/sources.ts";
 import type { ConfigStore } from "../config/store.ts";

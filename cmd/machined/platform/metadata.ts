@@ -1,4 +1,5 @@
 /** The metadata of a cloud: read once in each boot, and saved for boots at which it is missing. */
+import type { Clock } from "$lib/clock/mod.ts";
 import { type Controller, exclusive, shared } from "$lib/cosi/mod.ts";
 import { requestedSans, sans } from "$lib/pki/mod.ts";
 import { type Cloud, configIn, type PlatformFacts, type PlatformIo } from "$lib/platform/mod.ts";
@@ -9,7 +10,7 @@ import {
   ProblemResource,
   putProblems,
 } from "$lib/resources/mod.ts";
-import { type Clock, Latest } from "$lib/service/mod.ts";
+import { Latest } from "$lib/service/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
 import type { UserDataSource } from "../config/load.ts";
 import type { SavedConfig } from "../config/store.ts";

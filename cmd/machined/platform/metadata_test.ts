@@ -1,11 +1,12 @@
 import assert from "node:assert/strict";
 import { gzipSync } from "node:zlib";
+import { type Clock, systemClock } from "$lib/clock/mod.ts";
 import { KernelCmdline } from "$lib/cmdline/mod.ts";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { findCloud, type PlatformFacts } from "$lib/platform/mod.ts";
 import { bytesOf, MACHINE, type Offer, offerIo, OFFERS } from "$lib/platform/testing.ts";
 import { PLATFORM_METADATA, PlatformMetadata, ProblemResource } from "$lib/resources/mod.ts";
-import { type Clock, Latest, systemClock } from "$lib/service/mod.ts";
+import { Latest } from "$lib/service/mod.ts";
 import { loadConfig, saveConfig } from "../config/load.ts";
 import { ConfigStore, SavedConfig } from "../config/store.ts";
 import { testConfig } from "../testing.ts";

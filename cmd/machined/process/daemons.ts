@@ -17,7 +17,7 @@ import { APID_PORT, SOCKETS, TRUSTD_PORT } from "$lib/paths/mod.ts";
 import { hoursMs, inspectCertificate, type Validity } from "$lib/pki/mod.ts";
 import { findCloud, type PlatformFacts } from "$lib/platform/mod.ts";
 import { type Problem, ProblemError } from "$lib/problems/mod.ts";
-import { aborted } from "$lib/clock/mod.ts";
+import { aborted, systemClock } from "$lib/clock/mod.ts";
 import {
   Latest,
   type LogStore,
@@ -26,7 +26,6 @@ import {
   type Service,
   type ServiceHealthCheck,
   SkipService,
-  systemClock,
 } from "$lib/service/mod.ts";
 import { featureFault, METAL, type Platform } from "../init/platform.ts";
 import type { ServiceRole } from "./rights.ts";

@@ -4,11 +4,11 @@
  * the old release again.
  */
 import { entryOf, otherSlot } from "$lib/bootloader/mod.ts";
-import { sleepRunning, withTimeLimit } from "$lib/clock/mod.ts";
+import { Backoff, type Clock, sleepRunning, withTimeLimit } from "$lib/clock/mod.ts";
 import type { KernelCmdline } from "$lib/cmdline/mod.ts";
-import { Backoff, put, type State } from "$lib/cosi/mod.ts";
+import { put, type State } from "$lib/cosi/mod.ts";
 import { NODE_UPGRADE, UpgradeStatus, type UpgradeStatusSpec } from "$lib/resources/mod.ts";
-import type { Clock, EventRing } from "$lib/service/mod.ts";
+import type { EventRing } from "$lib/service/mod.ts";
 import { hideLogins, logChanges, messageOf } from "$lib/text/mod.ts";
 import { MS, whileMounted } from "$ffi/mount.ts";
 import { Code } from "$proto/common/common_pb.ts";

@@ -1,9 +1,10 @@
 import assert from "node:assert/strict";
 import { fromBinary } from "@bufbuild/protobuf";
+import { systemClock } from "$lib/clock/mod.ts";
 import { KernelCmdline } from "$lib/cmdline/mod.ts";
 import { get, MemoryState } from "$lib/cosi/mod.ts";
 import { NODE_UPGRADE, UpgradeStatus } from "$lib/resources/mod.ts";
-import { EventRing, systemClock } from "$lib/service/mod.ts";
+import { EventRing } from "$lib/service/mod.ts";
 import { OLDEST_SAFE } from "$lib/version/mod.ts";
 import { SequenceEventSchema } from "$proto/machine/machine_pb.ts";
 import { Releases, type ReleasesDeps, trialMs } from "./releases.ts";

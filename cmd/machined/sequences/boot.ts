@@ -1,8 +1,9 @@
 /** The boot sequence: from a configuration to a running node. */
+import { type Clock, systemClock } from "$lib/clock/mod.ts";
 import { isControlPlane } from "$lib/config/mod.ts";
 import { isExtensionService } from "$lib/image/mod.ts";
 import { STATIC_PODS_DIR } from "$lib/paths/mod.ts";
-import { type Clock, type Service, systemClock } from "$lib/service/mod.ts";
+import type { Service } from "$lib/service/mod.ts";
 import { copyDevice, messageOf } from "$lib/text/mod.ts";
 import { saveConfig } from "../config/load.ts";
 import { writeRuntimeSettings } from "../containers/runtime_settings.ts";

@@ -1,6 +1,6 @@
 /** The task that tells Kubernetes that this node stops, and waits until its pods allow that. */
+import { systemClock } from "$lib/clock/mod.ts";
 import { TYPES } from "$lib/kube/mod.ts";
-import { systemClock } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { isStatic, readySandboxes } from "../containers/stop_pods.ts";
 import type { DrainStep } from "../init/power.ts";

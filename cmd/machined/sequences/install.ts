@@ -1,6 +1,6 @@
 /** The sequence that installs the first release on a disk. */
+import { type Clock, systemClock } from "$lib/clock/mod.ts";
 import { hasDiskSelector, IMAGES, isUnder } from "$lib/config/mod.ts";
-import { type Clock, systemClock } from "$lib/service/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
 import { saveConfig } from "../config/load.ts";
 import { invalidValue } from "../config/store.ts";

@@ -1,9 +1,9 @@
 /** The reboot and shutdown sequences. */
 import { REBOOT } from "$ffi/kernel.ts";
-import { aborted, withTimeLimit } from "$lib/clock/mod.ts";
+import { aborted, systemClock, withTimeLimit } from "$lib/clock/mod.ts";
 import { type KernelCmdline, shutdownMode } from "$lib/cmdline/mod.ts";
 import { isExtensionService } from "$lib/image/mod.ts";
-import { type EventRing, systemClock } from "$lib/service/mod.ts";
+import type { EventRing } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { RestartEventSchema } from "$proto/machine/machine_pb.ts";
 import { stopPods, type StopPodsOptions } from "../containers/stop_pods.ts";

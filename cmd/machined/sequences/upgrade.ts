@@ -1,8 +1,8 @@
 /** The sequences that install another release to the free slot. */
 import { otherSlot } from "$lib/bootloader/mod.ts";
+import { systemClock } from "$lib/clock/mod.ts";
 import type { KernelCmdline } from "$lib/cmdline/mod.ts";
 import { configUrl } from "$lib/cmdline/mod.ts";
-import { systemClock } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { ConfigStore } from "../config/store.ts";
 import { nodeDisks } from "../disk/disks.ts";

@@ -1,8 +1,9 @@
 /** The setting `machine.network`, which networkd carries out. */
 import { isDeepStrictEqual } from "node:util";
+import { systemClock } from "$lib/clock/mod.ts";
 import type { NetworkSection } from "$lib/daemon/mod.ts";
 import type { NetworkStatus } from "$lib/resources/mod.ts";
-import { type Latest, systemClock } from "$lib/service/mod.ts";
+import type { Latest } from "$lib/service/mod.ts";
 import type { NetworkInput } from "../process/daemons.ts";
 import type { Setting } from "./setting.ts";
 import type { StableName } from "./stable_name.ts";

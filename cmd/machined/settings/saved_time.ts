@@ -2,8 +2,8 @@
 import { rm } from "node:fs/promises";
 import { join } from "node:path/posix";
 import { writeFileDurable } from "$ffi/sync.ts";
-import { pollPause } from "$lib/clock/mod.ts";
-import { type Clock, Latest } from "$lib/service/mod.ts";
+import { type Clock, pollPause } from "$lib/clock/mod.ts";
+import { Latest } from "$lib/service/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
 
 export interface SavedTimeDeps {

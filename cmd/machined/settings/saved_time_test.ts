@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { systemClock } from "$lib/service/mod.ts";
+import { systemClock } from "$lib/clock/mod.ts";
 import { SavedTime } from "./saved_time.ts";
 
 const MINUTE_MS = 60_000;

@@ -1,9 +1,9 @@
 /** The setting `machine.sysctls`. */
 import { sysctlPath } from "$ffi/kernel.ts";
+import { systemClock } from "$lib/clock/mod.ts";
 import { weak } from "$lib/cosi/mod.ts";
 import type { Problem } from "$lib/problems/mod.ts";
 import { LinkStatus } from "$lib/resources/mod.ts";
-import { systemClock } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { Sysctls } from "../init/kernel.ts";
 import type { KernelModules } from "../init/modules.ts";

@@ -1,9 +1,8 @@
 /** The certificates of the kubelet: one to log in to the API server, and one for its own API. */
 import { dirname, join } from "node:path/posix";
 import { writeFileDurable } from "$ffi/sync.ts";
-import { type Clock, pollPause } from "$lib/clock/mod.ts";
+import { Backoff, type Clock, pollPause } from "$lib/clock/mod.ts";
 import { isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
-import { Backoff } from "$lib/cosi/mod.ts";
 import { type KubeClient, KubeError, TYPES } from "$lib/kube/mod.ts";
 import {
   type CertificateInfo,

@@ -1,6 +1,7 @@
 /** Passes static pods to the kubelet and reports their state. */
 import { dirname, join } from "node:path/posix";
 import { stringify } from "yaml";
+import type { Clock } from "$lib/clock/mod.ts";
 import {
   type Controller,
   type ControllerRuntime,
@@ -24,7 +25,6 @@ import {
   StaticPodStatus,
 } from "$lib/resources/mod.ts";
 import { SecureHttp } from "$lib/secure_http/mod.ts";
-import type { Clock } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { replaceFiles } from "../../init/files.ts";
 import { secretPath } from "../pods.ts";

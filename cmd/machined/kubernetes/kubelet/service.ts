@@ -1,6 +1,7 @@
 /** The kubelet service. */
 import { dirname } from "node:path/posix";
 import { isDeepStrictEqual } from "node:util";
+import { systemClock } from "$lib/clock/mod.ts";
 import { IMAGES, isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
 import {
   type ContainerSpec,
@@ -12,7 +13,7 @@ import type { KubeletAdditions } from "$lib/image/mod.ts";
 import { KubeClient } from "$lib/kube/mod.ts";
 import { ProblemError } from "$lib/problems/mod.ts";
 import type { SecureTarget } from "$lib/secure_http/mod.ts";
-import { type LogStore, type RunReport, type Service, systemClock } from "$lib/service/mod.ts";
+import type { LogStore, RunReport, Service } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { ConfigStore, RunningConfig } from "../../config/store.ts";
 import { nodeName } from "../../config/cluster_network.ts";
