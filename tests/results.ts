@@ -49,6 +49,22 @@ export function readSummary(output: string): Outcome | undefined {
   return { passed: Number(match[1]), failed: Number(match[2]), skipped: Number(match[3] ?? 0) };
 }
 
+/** Returns the output of `deno test` without the lines that only announce a file or a passed test. */
+export function withoutPassed(lines: readonly string[]): string {
+  const plainLines = lines.map(plain);
+  const errors = plainLines.indexOf(" ERRORS ");
+  const isNoise = (line: string, index: number) =>
+    (errors < 0 || index < errors) &&
+    / \.\.\. ok \(\w+\)$|^running \d+ tests? from /.test(line.replace("µ", "u"));
+  return plainLines.filter((line, index) => !isNoise(line, index)).join("\n").trim();
+}
+
+/** Returns why the test in this line was skipped, or undefined for other lines. */
+export function readSkipReason(line: string): string | undefined {
+  const title = /^(\S.*) \.\.\. ignored \(/.exec(plain(line))?.[1];
+  return title && (/ \((?:skipped: )?(.+)\)$/.exec(title)?.[1] ?? title);
+}
+
 /** Maximum number of lines for the error of a test. */
 const ERROR_LINES = 40;
 

@@ -1,14 +1,17 @@
 /**
- * Runs the test suites. Prints the result and the duration of each file. At the end it repeats the errors of
- * all failed tests, and prints the result of each suite, the ten slowest files, and the totals in the last line.
+ * Runs the test suites. Prints a line for each file, and failures in full. At the end it prints the result of
+ * each suite, the ten slowest files, the start of each error again, and the totals in the last line.
  *
- *     deno run -A tests/run.ts [--all | --ci | --long] [suite …]
+ *     deno run -A tests/run.ts [--all | --ci | --long] [--record] [--shard=I/N] [--verbose] [suite … | file …]
  *
  * By default it runs the tests for a commit, which take at most ten minutes on two cores: no clusters, and no
  * slow files that a change rarely breaks. One file boots a node, on one core, while the others
  * run. With CI=true it runs all suites, and as many boot tests as fit into the time of CI. `--all` runs
- * everything that a release requires. It is the default for selected suites. `--long` runs the tests that take
- * many minutes. `--ci` selects the files of CI, also of selected suites.
+ * everything that a release requires. It is the default for selected suites and files. `--long` runs the tests
+ * that take many minutes. `--ci` selects the files of CI, also of selected suites.
+ *
+ * `--record` saves the result of each file that CI does not run in this size. It runs only these files, unless
+ * `--all` or files are given. `--shard` runs one of N parts of the files. `--verbose` prints each test.
  *
  * The image is built first if it is missing or older than its sources. Tests that this host cannot run are
  * skipped with the reason in their title. With CI=true a skipped image or boot test counts as a failure, and
@@ -19,34 +22,60 @@
 import { hostPath } from "../mkimage/tools.ts";
 import { buildComponents } from "./built_components.ts";
 import { buildImageIfStale, type BuiltImage } from "./built_image.ts";
+import { RECORD, type RecordedRun, STATUS, testedCommit, withRun } from "./record.ts";
 import {
   describeFile,
   type FileResult,
   FileResults,
   type Outcome,
   readErrors,
+  readSkipReason,
   readSummary,
   slowest,
   total,
+  withoutPassed,
   withRepetition,
 } from "./results.ts";
-import { filesOf, type Size, type Suite, SUITES } from "./suites.ts";
+import { readArgs, selectFiles, type Selection } from "./selection.ts";
+import { runsInCi, startsNodes } from "./sizes.ts";
+import { writeStatus } from "./status.ts";
+import { filesOf, type Size, type Suite } from "./suites.ts";
 
 interface SuiteResult extends Outcome {
   readonly files: readonly FileResult[];
   /** The errors of failed tests, as `deno test` prints them. */
   readonly errors: string;
+  /** The reason for each skipped test. */
+  readonly skipReasons: readonly string[];
+}
+
+/** What applies to all files of a run. */
+interface Settings {
+  readonly size: Size;
+  readonly verbose: boolean;
+  /** The commit to record results with. Without it, nothing is recorded. */
+  readonly commit?: string | undefined;
 }
 
 /** Runs a suite. `other` is a process that runs at the same time and needs a core until it ends. */
-async function runSuite(suite: Suite, size: Size, other?: Promise<unknown>): Promise<SuiteResult> {
-  const { alone, queue } = planProcesses(await filesOf(suite, size), suite);
+async function runSuite(
+  suite: Suite,
+  paths: readonly string[],
+  settings: Settings,
+  other?: Promise<unknown>,
+): Promise<SuiteResult> {
+  const { size, verbose, commit } = settings;
+  // A recorded result is that of a whole process, so that it includes a crash.
+  const { alone, queue } = planProcesses(paths, commit ? { ...suite, isolated: true } : suite);
   const results: SuiteResult[] = [];
   const runChain = async (chain: Chain, concurrent: boolean) => {
     for (const files of chain) {
-      // The output of concurrent files is printed at their end.
-      if (concurrent && files.length === 1) say(`${files[0]}: started`);
-      results.push(await runFiles(suite, files, { size, concurrent }));
+      // These files take minutes. If the run is killed, its log shows which ones had not ended.
+      if (startsNodes(suite) || verbose && files.length === 1) say(`${files[0]}: started`);
+      const began = performance.now();
+      const result = await runFiles(suite, files, { ...settings, concurrent });
+      results.push(result);
+      if (commit) await record(suite, files[0]!, result, { size, commit, began });
     }
   };
   for (const chain of alone) await runChain(chain, false);
@@ -56,11 +85,34 @@ async function runSuite(suite: Suite, size: Size, other?: Promise<unknown>): Pro
   return joinResults(results);
 }
 
+/** Saves the result of a file at once, so that an interrupted run keeps it. */
+async function record(
+  suite: Suite,
+  file: string,
+  { passed, failed, skipped }: Outcome,
+  run: { readonly size: Size; readonly commit: string; readonly began: number },
+): Promise<void> {
+  const size = run.size === "long" ? "long" : "all";
+  if (await runsInCi(suite, file, size)) return;
+  if (passed + failed === 0) return say(`${file}: not recorded, because no test ran`);
+  const seconds = Math.round((performance.now() - run.began) / 1_000);
+  const date = new Date().toISOString().replace(/\.\d+/, "");
+  const result = failed > 0 ? "failed" : "passed";
+  save({ file, size, result, commit: run.commit, date, seconds, passed, failed, skipped });
+  await writeStatus();
+}
+
+/** Synchronous, because concurrent files may end at the same time. */
+function save(run: RecordedRun): void {
+  Deno.writeTextFileSync(RECORD, withRun(Deno.readTextFileSync(RECORD), run));
+}
+
 function joinResults(results: readonly SuiteResult[]): SuiteResult {
   return {
     ...total(results),
     files: results.flatMap(({ files }) => files),
     errors: results.map(({ errors }) => errors).filter(Boolean).join("\n"),
+    skipReasons: results.flatMap(({ skipReasons }) => skipReasons),
   };
 }
 
@@ -110,9 +162,7 @@ export function planProcesses(
   };
 }
 
-/** Options for running files. */
-interface Run {
-  readonly size: Size;
+interface Run extends Settings {
   /** Whether other test processes run at the same time. */
   readonly concurrent: boolean;
 }
@@ -143,8 +193,8 @@ const REPEAT_MS = 70 * 60_000;
 async function repeatFailed(
   suite: Suite,
   result: SuiteResult,
-  { size, endMs, repeated }: {
-    readonly size: Size;
+  { settings, endMs, repeated }: {
+    readonly settings: Settings;
     /** When to stop, as a value of `performance.now()`. */
     readonly endMs: number;
     readonly repeated: string[];
@@ -156,7 +206,7 @@ async function repeatFailed(
     say(`${file.path}: ${file.failed} failed, repeating the file`);
     // A saved machine resumes only with the number of CPUs that it had.
     const concurrent = suite.chains?.flat().includes(file.path) ?? false;
-    const again = await runFiles(suite, [file.path], { size, concurrent });
+    const again = await runFiles(suite, [file.path], { ...settings, concurrent });
     outcome = withRepetition(outcome, file, again);
     if (again.failed === 0) repeated.push(file.path);
   }
@@ -165,14 +215,14 @@ async function repeatFailed(
 
 /** Returns the result of tests that could not run. */
 function failure(reason: string): SuiteResult {
-  return { passed: 0, failed: 1, skipped: 0, files: [], errors: reason };
+  return { passed: 0, failed: 1, skipped: 0, files: [], errors: reason, skipReasons: [] };
 }
 
 /** Runs files once. Returns undefined if the process crashed before it printed its totals. */
 async function runProcess(
   suite: Suite,
   paths: readonly string[],
-  { size, concurrent }: Run,
+  { size, verbose, concurrent }: Run,
 ): Promise<SuiteResult | undefined> {
   const results = new FileResults(performance.now());
   const child = new Deno.Command(Deno.execPath(), {
@@ -208,7 +258,7 @@ async function runProcess(
     rest = lines.pop() ?? "";
     for (const line of lines) {
       ended(results.read(line, performance.now()));
-      print(line);
+      if (verbose) print(line);
       output.push(line);
     }
   }
@@ -216,61 +266,47 @@ async function runProcess(
   ended(results.end(performance.now()));
   flush();
   const outcome = readSummary([...output.slice(-100), rest].join("\n"));
+  const failed = !success || !outcome || outcome.failed > 0;
+  if (failed && !verbose) say(withoutPassed([...output, rest]));
   if (!outcome) return undefined;
-  const errors = readErrors(output);
-  if (!success && outcome.failed === 0) return { ...outcome, failed: 1, files, errors };
+  const skipReasons = output.flatMap((line) => readSkipReason(line) ?? []);
+  const result = { ...outcome, files, errors: readErrors(output), skipReasons };
+  if (!success && outcome.failed === 0) return { ...result, failed: 1 };
   if (suite.required && outcome.skipped > 0 && Deno.env.get("CI") === "true") {
     say(`${suite.name}: ${outcome.skipped} skipped, which is a failure with CI=true`);
-    return { ...outcome, failed: outcome.failed + outcome.skipped, skipped: 0, files, errors };
+    return { ...result, failed: outcome.failed + outcome.skipped, skipped: 0 };
   }
-  return { ...outcome, files, errors };
+  return result;
 }
 
 function say(line: string): void {
   Deno.stdout.writeSync(new TextEncoder().encode(`${line}\n`));
 }
 
-/**
- * Parses the arguments.
- *
- * @throws {TypeError} for an unknown suite or option
- */
-export function readArgs(
-  args: readonly string[],
-  ci = false,
-): { readonly size: Size; readonly suites: readonly Suite[] } {
-  const names = args.filter((arg) => !arg.startsWith("--"));
-  const options = args.filter((arg) => arg.startsWith("--") && arg !== "--");
-  const unknownOption = options.find((option) => !["--all", "--ci", "--long"].includes(option));
-  if (unknownOption !== undefined) {
-    throw new TypeError(`Cannot use option "${unknownOption}": use --all, --ci or --long`);
-  }
-  const unknown = names.find((name) => !SUITES.some((suite) => suite.name === name));
-  if (unknown !== undefined) {
-    const known = SUITES.map(({ name }) => name).join(", ");
-    throw new TypeError(`Cannot run suite "${unknown}": the suites are ${known}`);
-  }
-  const asCi = options.includes("--ci");
-  const all = (names.length > 0 && !asCi) || options.includes("--all");
-  return {
-    size: options.includes("--long") ? "long" : all ? "all" : ci || asCi ? "ci" : "quick",
-    suites: names.length ? SUITES.filter(({ name }) => names.includes(name)) : SUITES,
-  };
-}
-
 /** Builds the image and, unless the run is a quick one, the programs that unit tests start. */
-async function build(size: Size): Promise<BuiltImage> {
-  const image = await buildImageIfStale(say, { fast: size === "quick" });
+async function build({ size, suites, files }: Selection): Promise<BuiltImage> {
+  // Only the tests of the image itself depend on its compression.
+  const fast = size === "quick" || (files.length > 0 && suites.every(startsNodes));
+  const image = await buildImageIfStale(say, { fast });
   if (image === "absent" || size === "quick") return image;
   return await buildComponents(say) ? image : "broken";
 }
 
+/** Variables with which a file tests something else than its row in docs/status.md says. */
+const VARIANTS = ["TEST_FLAVOR", "TEST_FIRMWARE", "TEST_PLATFORMS", "TEST_ARM64_IMAGE"];
+
 async function main(args: readonly string[]): Promise<number> {
-  const { size, suites } = readArgs(args, Deno.env.get("CI") === "true");
+  const selection = readArgs(args, Deno.env.get("CI") === "true");
+  const { size, verbose } = selection;
+  const variant = selection.record && VARIANTS.find((name) => Deno.env.get(name));
+  if (variant) throw new TypeError(`Cannot record a run with ${variant}: unset it`);
+  const settings = { size, verbose, commit: selection.record ? await testedCommit() : undefined };
+  const selected = await selectFiles(selection);
+  const suites = selection.suites.filter((suite) => selected.get(suite)!.length > 0);
   const table: string[] = [];
   const start = performance.now();
   const minutes = (since: number) => ((performance.now() - since) / 60_000).toFixed(1);
-  const building = suites.some((suite) => suite.image) ? build(size) : undefined;
+  const building = suites.some((suite) => suite.image) ? build(selection) : undefined;
   building?.then((image) =>
     table.push(`${"build".padEnd(12)} ${minutes(start)} min  image ${image}`)
   );
@@ -281,7 +317,7 @@ async function main(args: readonly string[]): Promise<number> {
     const began = performance.now();
     const result = broken
       ? failure(`${suite.name}: not run, because the image could not be built`)
-      : await runSuite(suite, size, other);
+      : await runSuite(suite, selected.get(suite)!, settings, other);
     const note = broken ? ": not run, because the image could not be built" : "";
     const line = `${suite.name.padEnd(12)} ${minutes(began)} min  ${result.passed} passed, ` +
       `${result.failed} failed, ${result.skipped} skipped${note}`;
@@ -302,23 +338,33 @@ async function main(args: readonly string[]): Promise<number> {
   if (size === "ci") {
     const endMs = start + REPEAT_MS;
     for (const [index, suite] of suites.entries()) {
-      results[index] = await repeatFailed(suite, results[index]!, { size, endMs, repeated });
+      results[index] = await repeatFailed(suite, results[index]!, { settings, endMs, repeated });
     }
   }
   if (building) {
     // Remove the machines that boot tests have saved for each other.
     await Deno.remove("dist/saved", { recursive: true }).catch(() => {});
   }
-  const { files, errors, passed, failed, skipped } = joinResults(results);
+  const { files, errors, skipReasons, passed, failed, skipped } = joinResults(results);
   say("");
   for (const line of table) say(line);
-  say(`\nslowest files of ${minutes(start)} min:`);
-  for (const file of slowest(files, 10)) say(describeFile(file));
+  if (files.length > 10) {
+    say(`\nslowest files of ${minutes(start)} min:`);
+    for (const file of slowest(files, 10)) say(describeFile(file));
+  }
+  if (skipReasons.length > 0) say("\nreasons for skipped tests:");
+  for (const [reason, { length }] of Map.groupBy(skipReasons, (reason) => reason)) {
+    say(`${String(length).padStart(8)}    ${reason}`);
+  }
   if (size === "quick") {
     const count = async (size: Size) =>
-      (await Promise.all(suites.map((suite) => filesOf(suite, size)))).flat().length;
+      (await Promise.all(selection.suites.map((suite) => filesOf(suite, size)))).flat().length;
     const leftOut = await count("all") - await count("quick");
     say(`\n${leftOut} slow files were left out; "deno task test --all" runs them, too`);
+  }
+  if (selection.record) say(`\nCommit ${RECORD} and ${STATUS}. They omit the runs that CI makes.`);
+  if (passed + failed + skipped === 0) {
+    say(`\nNo test has the size "${size}"; long ones need --long`);
   }
   if (errors) say(`\nerrors of all failed tests:\n\n${errors}`);
   if (repeated.length > 0) say(`\npassed only when repeated: ${repeated.join(", ")}`);

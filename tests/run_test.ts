@@ -1,40 +1,11 @@
 import assert from "node:assert/strict";
-import { planProcesses, readArgs, runQueue } from "./run.ts";
-import { filesOf, SLOW } from "./suites.ts";
-
-Deno.test("readArgs() selects every suite in size quick, and in size ci with CI=true", () => {
-  const { size, suites } = readArgs([]);
-  assert.equal(size, "quick");
-  assert.deepEqual(suites.map(({ name }) => name), [
-    ...["unit", "spec", "api", "image", "cluster", "boot"],
-  ]);
-  assert.equal(readArgs([], true).size, "ci");
-  assert.equal(readArgs(["--all"]).size, "all");
-});
-
-Deno.test("readArgs() runs all tests of a selected suite, and its long ones with --long", () => {
-  const { size, suites } = readArgs(["boot", "unit"]);
-  assert.equal(size, "all");
-  assert.deepEqual(suites.map(({ name }) => name), ["unit", "boot"]);
-  assert.equal(readArgs(["boot", "--long"], true).size, "long");
-  assert.equal(readArgs(["boot", "--ci"]).size, "ci");
-});
-
-Deno.test("readArgs() rejects an unknown suite and an unknown option", () => {
-  assert.throws(() => readArgs(["bot"]), /Cannot run suite "bot": the suites are unit, spec/);
-  assert.throws(() => readArgs(["--fast"]), /Cannot use option "--fast": use --all/);
-});
-
-Deno.test("readArgs() returns suites whose paths exist", async () => {
-  for (const { paths, quick = [], ci = [], alone = [], chains = [] } of readArgs([]).suites) {
-    for (const path of [...paths, ...quick, ...ci, ...alone, ...chains.flat()]) {
-      await Deno.stat(new URL(`../${path}`, import.meta.url));
-    }
-  }
-});
+import { join, resolve } from "node:path";
+import { parseRecord, RECORD, STATUS } from "./record.ts";
+import { planProcesses, runQueue } from "./run.ts";
+import { filesOf, SLOW, SUITES } from "./suites.ts";
 
 Deno.test("filesOf() leaves out slow files in size quick only", async () => {
-  const unit = { name: "unit", required: false, paths: ["a_test.ts", ...SLOW] };
+  const unit = { name: "unit", subject: "", required: false, paths: ["a_test.ts", ...SLOW] };
   assert.deepEqual(await filesOf(unit, "quick"), ["a_test.ts"]);
   assert.deepEqual(await filesOf(unit, "ci"), unit.paths);
   assert.deepEqual(await filesOf(unit, "all"), unit.paths);
@@ -71,4 +42,82 @@ Deno.test("planProcesses() distributes other files over twice as many processes 
     "d",
   ]]]);
   assert.deepEqual(planProcesses(files, {}).queue, [[files]]);
+});
+
+/** Runs the runner in a repository whose only tests are these files of the suite `unit`. */
+async function runWith(files: Record<string, string>, ...args: string[]) {
+  const cwd = await Deno.makeTempDir();
+  const run = (program: string, ...args: string[]) =>
+    new Deno.Command(program, { args, cwd, env: { CI: "" } }).output();
+  try {
+    for (const path of [...SUITES.flatMap(({ paths }) => paths), "docs"]) {
+      if (!path.endsWith(".ts")) await Deno.mkdir(join(cwd, path), { recursive: true });
+    }
+    const own = SUITES.flatMap(({ paths, ci = [] }) => [...paths, ...ci]);
+    for (const path of [...own.filter((path) => path.endsWith(".ts")), RECORD]) {
+      await Deno.writeTextFile(join(cwd, path), "");
+    }
+    await Deno.copyFile(STATUS, join(cwd, STATUS));
+    for (const [path, text] of Object.entries(files)) {
+      await Deno.writeTextFile(join(cwd, path), text);
+    }
+    await run("git", "init");
+    await run("git", "add", ".");
+    await run("git", "-c", "user.name=a", "-c", "user.email=a@example.com", "commit", "-m", "a");
+    const runner = ["run", "-A", "--config", resolve("deno.json"), resolve("tests/run.ts")];
+    const { code, stdout } = await run(Deno.execPath(), ...runner, ...args, ...Object.keys(files));
+    const text = new TextDecoder().decode(stdout).trimEnd();
+    return {
+      code,
+      text,
+      last: text.split("\n").at(-1),
+      runs: parseRecord(await Deno.readTextFile(join(cwd, RECORD))),
+      status: await Deno.readTextFile(join(cwd, STATUS)),
+    };
+  } finally {
+    await Deno.remove(cwd, { recursive: true });
+  }
+}
+
+const PASSES = 'Deno.test("works", () => {});\n';
+const SKIPS = 'Deno.test.ignore("a() mounts (skipped: needs root)", () => {});\n';
+const FAILS = `Deno.test("breaks", () => {
+  throw new Error(Array.from({ length: 99 }, (_, line) => "line " + line).join("\\n"));
+});`;
+const CRASHES = 'Deno.test("crashes", () => Deno.kill(Deno.pid, "SIGKILL"));';
+
+Deno.test("the runner prints a line for each file, the reasons for skips, and no passed test", async () => {
+  const { code, text, last, runs } = await runWith({ "lib/a_test.ts": PASSES + SKIPS });
+  assert.match(text, /^ +[\d.]+ s {2}lib\/a_test.ts: 1 passed, 1 skipped\n/);
+  assert.match(text, /1 +needs root/);
+  assert.doesNotMatch(text, /works/);
+  assert.deepEqual([code, last, runs], [0, "1 passed, 0 failed, 1 skipped", []]);
+});
+
+Deno.test("the runner prints failures in full, and counts files that crash or do not load", async () => {
+  const { code, text, last } = await runWith({
+    "lib/a_test.ts": PASSES + FAILS,
+    "lib/b_test.ts": PASSES + CRASHES,
+    "lib/c_test.ts": 'throw new Error("cannot load");',
+  });
+  assert.match(text, /line 0\n[^]*line 98\n/);
+  assert.match(text, /^crashes \.\.\./m);
+  assert.match(text, /cannot load/);
+  assert.doesNotMatch(text, /works/);
+  assert.deepEqual([code, last], [1, "1 passed, 3 failed, 0 skipped"]);
+});
+
+Deno.test("the runner records passes, failures and crashes, but no file that ran no test", async () => {
+  const files = { "lib/a_test.ts": PASSES, "lib/b_test.ts": PASSES + FAILS };
+  const more = { "lib/c_test.ts": CRASHES, "lib/d_test.ts": SKIPS };
+  const { runs, status } = await runWith({ ...files, ...more }, "--long", "--record");
+  assert.deepEqual(runs.map(({ file, size, result }) => `${file} ${size} ${result}`), [
+    ...["lib/a_test.ts long passed", "lib/b_test.ts long failed", "lib/c_test.ts long failed"],
+  ]);
+  assert.match(status, /lib\/a_test.ts\) \| CI \| passed, [\d-]{10}, `[\da-f]{8}`, \d+ s \|/);
+  assert.match(status, /lib\/c_test.ts\) \| CI \| \*\*failed/);
+});
+
+Deno.test("the runner does not record a file in the size that CI runs", async () => {
+  assert.deepEqual((await runWith({ "lib/a_test.ts": PASSES }, "--record")).runs, []);
 });

@@ -6,6 +6,8 @@ export type Size = "quick" | "ci" | "all" | "long";
 /** Test files with the same requirements. */
 export interface Suite {
   readonly name: string;
+  /** What it tests, for docs/status.md. */
+  readonly subject: string;
   readonly paths: readonly string[];
   /** Files to run in size `quick`. Default: all except those in `SLOW`. */
   readonly quick?: readonly string[];
@@ -34,7 +36,7 @@ const OWN_TESTS = [
   "tests/endurance",
   "tests/faults",
   "tests/powercut",
-  ...["run", "results", "built_image", "generated"]
+  ...["run", "selection", "sizes", "results", "record", "status", "built_image", "generated"]
     .map((name) => `tests/${name}_test.ts`),
 ];
 
@@ -98,16 +100,39 @@ const NOT_IN_CI: readonly string[] = ["tests/cluster/identity_test.ts"];
 export const SUITES: readonly Suite[] = [
   {
     name: "unit",
+    subject: "Each module, with real files, sockets and processes",
     paths: ["cmd", "lib", "ffi", "proto", "mkimage", "tests/lint", ...OWN_TESTS],
     jobs: 2,
     required: false,
   },
   // The slow files of these two suites mostly wait.
-  { name: "spec", paths: ["tests/spec"], jobs: 3, required: false, isolated: true },
-  { name: "api", paths: ["tests/api"], jobs: 3, required: false, isolated: true },
-  { name: "image", paths: ["tests/image"], jobs: 2, required: true, image: true },
+  {
+    name: "spec",
+    subject: "The output of talosctl, and the commands in the documentation",
+    paths: ["tests/spec"],
+    jobs: 3,
+    required: false,
+    isolated: true,
+  },
+  {
+    name: "api",
+    subject: "The API, with other people's clients and a fuzzer",
+    paths: ["tests/api"],
+    jobs: 3,
+    required: false,
+    isolated: true,
+  },
+  {
+    name: "image",
+    subject: "The built image and its boot media",
+    paths: ["tests/image"],
+    jobs: 2,
+    required: true,
+    image: true,
+  },
   {
     name: "cluster",
+    subject: "Clusters of containers",
     paths: ["tests/cluster"],
     quick: [],
     // A cluster mostly waits. The first file with Kubernetes builds the images for the others.
@@ -119,6 +144,7 @@ export const SUITES: readonly Suite[] = [
   },
   {
     name: "boot",
+    subject: "The image in QEMU",
     paths: ["tests/boot"],
     quick: ["tests/boot/node_test.ts"],
     ci: CI_BOOT_TESTS,

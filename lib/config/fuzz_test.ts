@@ -1,3 +1,4 @@
+/** Tests the parser of configurations with random changes of real files. */
 import assert from "node:assert/strict";
 import process from "node:process";
 import { fileURLToPath } from "node:url";

@@ -1,3 +1,4 @@
+/** Tests how other tests find the open ports of a node. */
 import assert from "node:assert/strict";
 import { openPorts } from "../support/listeners.ts";
 

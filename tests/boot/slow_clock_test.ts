@@ -1,3 +1,4 @@
+/** Tests the slow clocks that other tests give their machines. */
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { run } from "../../mkimage/tools.ts";

@@ -1,3 +1,4 @@
+/** Tests that two builds of the image have the same bytes. */
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { hashFile } from "../../mkimage/files.ts";

@@ -1,0 +1,70 @@
+/**
+ * Writes the table of docs/status.md from the record and from the files that CI runs.
+ *
+ *     deno run -A tests/status.ts
+ *
+ * @module
+ */
+import { parseRecord, RECORD, type RecordedRun, STATUS } from "./record.ts";
+import { type CaseSize, sizesOf, startsNodes } from "./sizes.ts";
+import { filesOf, type Suite, SUITES } from "./suites.ts";
+
+const TABLE = /(?<=<!-- deno-fmt-ignore -->\n)(\|.*\n)+/;
+
+/** Returns the subject of a test file: the first clause of its first comment. */
+export function subject(source: string): string {
+  const comment = /^\/\*\*([^]*?)\*\//.exec(source)?.[1] ?? "";
+  const [clause = ""] = comment.replaceAll(/\s*\n \*/g, "").trim().split(/[.:](?: |$)/);
+  const short = clause.length > 100
+    ? clause.replace(/, (and|each|or|until|which|sampled) .*/, "")
+    : clause;
+  const text = short.replace(/^(Tests|Checks) (that )?/, "").replaceAll("|", "\\|");
+  return text.replace(/^(?!apid|etcd|machined)[a-z](?=\w* )/, (letter) => letter.toUpperCase());
+}
+
+export function describeRun(run: RecordedRun | undefined): string {
+  if (!run) return "not run";
+  const duration = run.seconds < 90 ? `${run.seconds} s` : `${Math.round(run.seconds / 60)} min`;
+  return [
+    run.result === "failed" ? "**failed**" : "passed",
+    ...run.skipped > 0 ? [`${run.skipped} skipped`] : [],
+    ...[run.date.slice(0, 10), `\`${run.commit}\``, duration],
+  ].join(", ");
+}
+
+/** Files that start nodes, and others with tests outside of CI, get their own row. */
+async function rowsOf(suite: Suite, runs: readonly RecordedRun[]): Promise<string[][]> {
+  const inCi = await filesOf(suite, "ci");
+  const rows = startsNodes(suite) ? [] : [[suite.subject, `suite \`${suite.name}\``, "CI", ""]];
+  for (const file of await filesOf(suite, "all")) {
+    const sizes = await sizesOf(suite, file);
+    const cell = (size: CaseSize) => {
+      const run = runs.find((run) => run.file === file && run.size === size);
+      if (size === "all" && inCi.includes(file)) return sizes.has(size) ? "CI" : "";
+      return run || sizes.has(size) ? describeRun(run) : "";
+    };
+    const [all, long] = [cell("all"), cell("long")];
+    if (!startsNodes(suite) && all === "CI" && long === "") continue;
+    const link = `[${file.replace(/^tests\/|_test\.ts$/g, "")}](../${file})`;
+    rows.push([subject(await Deno.readTextFile(file)), link, all, long]);
+  }
+  return rows;
+}
+
+/** Returns the page with a new table. The text around the table is written by hand. */
+export async function statusDocs(record?: string): Promise<Record<string, string>> {
+  const runs = parseRecord(record ?? await Deno.readTextFile(RECORD));
+  const header = ["Feature", "Test", "Usual cases", "Long cases"];
+  const rows = (await Promise.all(SUITES.map((suite) => rowsOf(suite, runs)))).flat();
+  const table = [header, header.map(() => "---"), ...rows]
+    .map((cells) => `| ${cells.join(" | ")} |\n`).join("");
+  const page = await Deno.readTextFile(STATUS);
+  if (!TABLE.test(page)) throw new Error(`Cannot update ${STATUS}: it has no table`);
+  return { [STATUS]: page.replace(TABLE, () => table) };
+}
+
+export async function writeStatus(): Promise<void> {
+  await Deno.writeTextFile(STATUS, (await statusDocs())[STATUS]!);
+}
+
+if (import.meta.main) await writeStatus();

@@ -1,0 +1,24 @@
+import assert from "node:assert/strict";
+import { STATUS } from "./record.ts";
+import { statusDocs, subject } from "./status.ts";
+
+Deno.test("subject() returns the first clause of a file's comment", () => {
+  assert.equal(subject("/** Tests that a node boots. It is slow. */"), "A node boots");
+  assert.equal(
+    subject("/**\n * Tests Talos 1.x on a\n * disk: it boots.\n */"),
+    "Talos 1.x on a disk",
+  );
+  assert.equal(subject("import a;\n/** Not the subject. */"), "");
+});
+
+Deno.test("statusDocs() shows CI, the recorded run or that there is none", async () => {
+  const run = {
+    ...{ file: "tests/boot/fallback_test.ts", size: "long", result: "passed", commit: "01234567+" },
+    ...{ date: "2026-01-02T03:04:05Z", seconds: 600, passed: 5, failed: 0, skipped: 1 },
+  };
+  const page = (await statusDocs(JSON.stringify(run)))[STATUS]!;
+  const cells = (name: string) => page.split(`(../tests/boot/${name}_test.ts) `)[1]?.split("\n")[0];
+  assert.equal(cells("fallback"), "| CI | passed, 1 skipped, 2026-01-02, `01234567+`, 10 min |");
+  assert.equal(cells("tamper"), "| not run | not run |");
+  assert.equal(cells("secure_boot"), "|  | not run |");
+});
