@@ -1,0 +1,57 @@
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 1 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    name: Outside of CI ${{ matrix.part }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 350
+    strategy:
+      fail-fast: false
+      matrix:
+        part:
+          - --shard=1/2
+          - --shard=2/2
+          - --long --shard=1/12
+          - --long --shard=2/12
+          - --long --shard=3/12
+          - --long --shard=4/12
+          - --long --shard=5/12
+          - --long --shard=6/12
+          - --long --shard=7/12
+          - --long --shard=8/12
+          - --long --shard=9/12
+          - --long --shard=10/12
+          - --long --shard=11/12
+          - --long --shard=12/12
+    steps:
+      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
+        with:
+          persist-credentials: false
+          # One test builds the previous release from its commit.
+          fetch-depth: 0
+      - name: Free disk space
+        run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
+      - name: Install micromamba, with which the tests get the client of Talos 1.12
+        run: |
+          "$CONDA/bin/conda" create --yes --prefix "$RUNNER_TEMP/mamba" \
+            --override-channels --channel conda-forge micromamba
+          sudo ln -s "$RUNNER_TEMP/mamba/bin/micromamba" /usr/local/bin/
+      - name: Run the tests
+        # The tests start containers in user namespaces, and need root for loop devices.
+        run: |
+          sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
+          deno() { sudo env "PATH=$PATH" CI=true npx -y deno@2.9.6 "$@"; }
+          deno task setup
+          deno task setup cross arm64-tests
+          deno task test --record ${{ matrix.part }}
+      - name: Show the results
+        if: ${{ !cancelled() }}
+        run: git diff --unified=0 docs/status.md | sed -n 's/^+|/- /p' >> "$GITHUB_STEP_SUMMARY"
