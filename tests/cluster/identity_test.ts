@@ -61,7 +61,7 @@ containerTest(
     await eventually(async () => {
       const { metadata, spec } = await nodeOf(node);
       assert.ok("node-role.kubernetes.io/control-plane" in metadata.labels);
-      assert.match(JSON.stringify(spec.taints), /node-role.kubernetes.io\/master/);
+      assert.match(JSON.stringify(spec.taints), /node-role.kubernetes.io\/control-plane/);
     });
   },
 );

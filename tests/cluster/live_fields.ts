@@ -407,7 +407,7 @@ function kubernetesRows(row: MakeRow, base: MachineConfig): Row[] {
     row(
       { "cluster.allowSchedulingOnMasters": false },
       kubectl("nodes"),
-      "key: node-role.kubernetes.io/master",
+      "key: node-role.kubernetes.io/control-plane",
     ),
   ];
 }

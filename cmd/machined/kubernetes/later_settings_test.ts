@@ -45,7 +45,7 @@ Deno.test("kubeletPlan() registers with each taint once, including that of its r
   const machine = `machine: {nodeTaints: {a: "b:NoSchedule", c: NoExecute},
     kubelet: {extraConfig: {registerWithTaints: [{key: c, effect: NoExecute}]}}}`;
   const own = [{ key: "a", value: "b", effect: "NoSchedule" }, { key: "c", effect: "NoExecute" }];
-  const role = { key: "node-role.kubernetes.io/master", effect: "NoSchedule" };
+  const role = { key: "node-role.kubernetes.io/control-plane", effect: "NoSchedule" };
   assert.deepEqual(kubeletFile(machine).registerWithTaints, [role, ...own]);
   const schedulable = `${machine}\ncluster: {allowSchedulingOnControlPlanes: true}`;
   assert.deepEqual(kubeletFile(schedulable).registerWithTaints, own);

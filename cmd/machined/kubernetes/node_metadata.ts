@@ -29,7 +29,7 @@ import {
 import { grantTaints, requestTaints } from "./taint_requests.ts";
 
 /** The taint that prevents workloads on control plane nodes. */
-const ROLE_TAINT = "node-role.kubernetes.io/master";
+const ROLE_TAINT = "node-role.kubernetes.io/control-plane";
 
 /** Returns what the configuration requires on the Node of a machine with these addresses. */
 export function wantedMetadata(config: MachineConfig, addresses: readonly string[]): NodeMetadata {

@@ -63,10 +63,21 @@ testsWith("etcd", "kube-apiserver")("the Node follows the configuration", async 
     await register(admin, "a", { foreign: "1", [role]: "true" });
     assert.deepEqual(await update(admin, "a", configOf(VALUES)), []);
     const lasting = ["foreign=1", `${role}=true`, `${MASTER}=`];
-    const set = [`${MASTER}=:NoSchedule`, "note=a b", "rack=4", "slow=disk:PreferNoSchedule"];
-    assert.deepEqual(await valuesOf(admin, "a"), [...lasting, ...set]);
+    const set = ["note=a b", "rack=4", "slow=disk:PreferNoSchedule"];
+    const all = [...lasting, `${role}=:NoSchedule`, ...set].toSorted();
+    assert.deepEqual(await valuesOf(admin, "a"), all);
     await update(admin, "a", configOf({}, true));
     assert.deepEqual(await valuesOf(admin, "a"), lasting);
+  });
+
+  await test.step("a control plane of v0.2.0 replaces its taint, and keeps both labels", async () => {
+    const role = "node-role.kubernetes.io/control-plane";
+    await register(admin, "old");
+    const before = { ...wantedMetadata(BASE, []), taints: { [MASTER]: ":NoSchedule" } };
+    await updateNode({ kube: admin, node: "old" }, before, SIGNAL);
+    await update(admin, "old", BASE);
+    const values = [`${role}=`, `${role}=:NoSchedule`, `${MASTER}=`];
+    assert.deepEqual(await valuesOf(admin, "old"), values);
   });
 
   await test.step("a worker sets what it may, and gets its taints from a control plane", async () => {
