@@ -72,6 +72,8 @@ export type Mode = "metal" | "cloud" | "container";
 /** Input of rules besides the configuration. */
 export interface RuleContext {
   readonly mode: Mode;
+  /** Whether a tool of Talos 1.x has generated the file. */
+  readonly isTalos1?: boolean;
 }
 
 /** A violation of a rule. */

@@ -54,6 +54,7 @@ export {
   generateConfig,
   generateConfigs,
   type GenerateInput,
+  POD_SECURITY,
 } from "./generate/configs.ts";
 export { checkEndpoint, parseRegistryMirror, splitUrl } from "./endpoint.ts";
 export {

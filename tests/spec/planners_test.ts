@@ -195,7 +195,10 @@ Deno.test("Kubernetes and etcd get only flags that their versions have", async (
   assert.equal(extraArgs.apiServer["cloud-provider"], undefined);
   // `validate` knows the flags of each version.
   const { kubelet, ...components } = extraArgs;
-  const sections = Object.entries(components).map(([name, flags]) => [name, { extraArgs: flags }]);
+  const sections = Object.entries(components).map(([name, flags]) => [
+    name,
+    { extraArgs: flags, ...name === "apiServer" ? { admissionControl: [] } : {} },
+  ]);
   const own = {
     ...file,
     machine: { ...file["machine"] as Json, kubelet: { extraArgs: kubelet } },

@@ -81,6 +81,23 @@ Deno.test("admissionConfig() merges PodSecurity with the default, unless the lis
   assert.deepEqual(parse(admissionConfig([])).plugins, []);
 });
 
+const pluginsOf = (patch: string) =>
+  parse(admissionConfig(planesOf(patch)["kube-apiserver"].admissionControl)).plugins;
+
+Deno.test("a generated file enforces Pod Security until a patch removes admissionControl", () => {
+  const [{ configuration }] = pluginsOf("machine: {}");
+  assert.equal(configuration.defaults.enforce, "baseline");
+  assert.deepEqual(configuration.exemptions.namespaces, ["kube-system"]);
+  assert.deepEqual(pluginsOf("cluster: {apiServer: {admissionControl: {$patch: delete}}}"), []);
+  assert.deepEqual(pluginsOf("[{op: remove, path: /cluster/apiServer/admissionControl}]"), []);
+});
+
+Deno.test("admissionConfig() adds no levels to a complete PodSecurityConfiguration", () => {
+  const configuration = { kind: "PodSecurityConfiguration", defaults: { warn: "baseline" } };
+  const [own] = parse(admissionConfig([{ name: "PodSecurity", configuration }])).plugins;
+  assert.deepEqual(own.configuration.defaults, { warn: "baseline" });
+});
+
 Deno.test("systemManifests() has nothing of a disabled CoreDNS", async () => {
   const config = planesOf("cluster: {coreDNS: {disabled: true}}")["system-manifests"];
   assert.doesNotMatch(

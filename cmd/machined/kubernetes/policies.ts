@@ -1,5 +1,6 @@
 /** The files with the audit policy, the admission plugins and the settings of the scheduler. */
 import { stringify } from "yaml";
+import { POD_SECURITY } from "$lib/config/mod.ts";
 import type { ApiServerConfig, KubernetesObject } from "$lib/resources/mod.ts";
 import { secretPath } from "./pods.ts";
 
@@ -29,35 +30,25 @@ export function auditPolicy(own: KubernetesObject = {}): string {
   return kubernetesYaml({ ...policy, apiVersion: "audit.k8s.io/v1", kind: "Policy" });
 }
 
-/** Enforces `baseline`. Violations of `restricted` only cause warnings and audit entries. */
-const LEVELS = {
-  "enforce": "baseline",
-  "enforce-version": "latest",
-  "audit": "restricted",
-  "audit-version": "latest",
-  "warn": "restricted",
-  "warn-version": "latest",
-};
-
 /**
- * A patch names only what it adds, and our generated files have no entry to merge it into. So the
- * defaults are merged here. kube-system stays exempt, because its pods need the host network.
+ * An entry without `kind`, with which the API server of Talos would not start, names only what it
+ * adds to the default. kube-system stays exempt, because its pods need the host network.
  */
 function podSecurity(own: KubernetesObject): KubernetesObject {
-  const merged = overlay({ defaults: LEVELS, exemptions: {} }, own);
+  const merged = overlay(own.kind ? {} : { defaults: POD_SECURITY.defaults }, own);
   const exemptions = isMapping(merged.exemptions) ? merged.exemptions : {};
   const namespaces = [...new Set(["kube-system", exemptions.namespaces ?? []].flat())];
   return {
     ...merged,
-    apiVersion: "pod-security.admission.config.k8s.io/v1",
-    kind: "PodSecurityConfiguration",
+    apiVersion: POD_SECURITY.apiVersion,
+    kind: POD_SECURITY.kind,
     exemptions: { ...exemptions, namespaces },
   };
 }
 
 /** Returns the file for the admission plugins. Without an entry, PodSecurity enforces nothing. */
 export function admissionConfig(
-  plugins: ApiServerConfig["admissionControl"] = [{ name: "PodSecurity" }],
+  plugins: ApiServerConfig["admissionControl"] = [],
 ): string {
   return kubernetesYaml({
     apiVersion: "apiserver.config.k8s.io/v1",

@@ -256,6 +256,7 @@ Deno.test("currentConfig() translates the images and names of Talos 1.x", () => 
   const { errors, warnings } = validateConfig(parsed, { mode: "metal" });
   assert.deepEqual([errors, warnings.map(({ path }) => path.join("."))], [[], [
     "machine.install.image",
+    "cluster.apiServer.admissionControl",
   ]]);
   const { machine, cluster } = currentConfig(parsed.config!).config;
   assert.match(machine.install?.image ?? "", /talos-deno\/installer:/);

@@ -36,6 +36,22 @@ export interface GenerateInput {
   readonly talosVersion?: string;
 }
 
+/** Enforces `baseline`. Violations of `restricted` only cause warnings and audit entries. */
+export const POD_SECURITY = {
+  apiVersion: "pod-security.admission.config.k8s.io/v1",
+  kind: "PodSecurityConfiguration",
+  defaults: {
+    "enforce": "baseline",
+    "enforce-version": "latest",
+    "audit": "restricted",
+    "audit-version": "latest",
+    "warn": "restricted",
+    "warn-version": "latest",
+  },
+  // With the empty lists, JSON patches for Talos 1.x can add to them.
+  exemptions: { namespaces: ["kube-system"], runtimeClasses: [], usernames: [] },
+};
+
 /** The three kinds of configuration files. */
 export type ConfigKind = "init" | "controlplane" | "join";
 
@@ -114,6 +130,7 @@ function controlPlaneCluster(input: GenerateInput): ClusterSection {
     apiServer: {
       image: images.apiServer,
       certSANs: [...new Set([host, ...(input.additionalSans ?? [])])],
+      admissionControl: [{ name: "PodSecurity", configuration: POD_SECURITY }],
     },
     controllerManager: { image: images.controllerManager },
     proxy: { image: images.proxy },

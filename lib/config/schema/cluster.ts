@@ -129,8 +129,9 @@ const apiServer = object("APIServerConfig", "The Kubernetes API server.", {
   ...POD_FIELDS,
   admissionControl: optional(list(admissionPlugin), {
     doc: "The configuration of admission plugins.\n" +
-      "That of `PodSecurity` is merged with the default. A list without it turns it off.",
-    default: "`PodSecurity` enforces `baseline`, except in `kube-system`",
+      "Without an entry `PodSecurity`, all pods are admitted. If its configuration has no `kind`, " +
+      "it is merged with that of generated files.",
+    default: "none; generated files enforce `baseline`, except in `kube-system`",
     effect: now(...CONTROL_PLANE),
   }),
   auditPolicy: freeForm({

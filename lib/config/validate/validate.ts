@@ -25,6 +25,7 @@ import {
   subnets,
   volumePaths,
 } from "./cluster_rules.ts";
+import { defaults } from "./default_rules.ts";
 import { firewallApi, firewallValues } from "./firewall_rules.ts";
 import { bridgePorts, bridges, linkAliases } from "./link_rules.ts";
 import {
@@ -96,7 +97,8 @@ export function validateConfig(parsed: ParsedConfig, options: ValidateOptions): 
   const place = (found: Violation): Finding =>
     ++located > MAX_LOCATED ? found : { ...found, ...placeOf(parsed, found.path) };
   const { machine, cluster } = raw;
-  const found = checkRules({ ...raw, machine, cluster }, options);
+  const isTalos1 = document.hasIn(["cluster", "id"]);
+  const found = checkRules({ ...raw, machine, cluster }, { ...options, isTalos1 });
   // An unreadable value has its zero value, so a rule's finding about it would be misleading.
   const unread = parsed.errors.filter(({ path }) => path.length > 0);
   const isReadable = ({ path }: Violation): boolean =>
@@ -191,6 +193,7 @@ export const RULES: readonly Rule[] = [
   apiAccess,
   unsupported,
   withoutEffect,
+  defaults,
 ];
 
 /** Returns line and column of a setting, in the document that it comes from. */
