@@ -92,7 +92,7 @@ function gatewayOf(cidr: string): string {
   return formatIp(bytes);
 }
 
-const TALOSCTL = ["run", "-A", "--no-prompt", join(ROOT, "cmd", "talosctl", "main.ts")];
+const TALOSCTL = ["run", "-A", "--quiet", "--no-prompt", join(ROOT, "cmd", "talosctl", "main.ts")];
 
 /**
  * Returns the provisioner in these flags of `talosctl cluster create`, or else the one that talosctl
@@ -231,7 +231,7 @@ export async function startExistingCluster(
   run: typeof talosctl = talosctl,
 ): Promise<boolean> {
   if (await run(["cluster", "show", ...flags], { quiet: true }) !== 0) return false;
-  if (await run(["cluster", "start", ...flags]) === 0) return true;
+  if (await run(["cluster", "start", "--verbose", ...flags]) === 0) return true;
   throw new Error(
     "Cannot start the existing cluster. To create a new one instead, remove it first:\n\n" +
       `  ${remove}\n`,

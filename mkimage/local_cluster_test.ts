@@ -100,7 +100,7 @@ for (
     const result = startExistingCluster(["--name=a"], "down --name=a", run);
     if (want instanceof RegExp) await assert.rejects(result, want);
     else assert.equal(await result, want);
-    const started = exists ? ["cluster start --name=a"] : [];
+    const started = exists ? ["cluster start --verbose --name=a"] : [];
     assert.deepEqual(commands, ["cluster show --name=a", ...started]);
   });
 }

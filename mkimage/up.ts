@@ -10,7 +10,7 @@
  * @module
  */
 import { join } from "node:path";
-import { withDefaults } from "$lib/cli/mod.ts";
+import { Steps, withDefaults } from "$lib/cli/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { areBuilt, buildComponents } from "./components/build.ts";
 import { COMPONENTS, kubernetesComponent, NODE_COMPONENTS } from "./components/catalog.ts";
@@ -47,7 +47,6 @@ import { diskTemplate } from "./registry/disk_template.ts";
 import { asHostSees, type OtherRegistries, registryPatch } from "./registry/server.ts";
 import { type Purpose, setUp } from "./setup.ts";
 import { buildOnce, builtExtensions, newestSource, oldestOf, SOURCES } from "./stale.ts";
-import { Steps } from "./steps.ts";
 
 const IMAGE = [IMAGE_NAMES.vmlinuz, IMAGE_NAMES.initramfs].map((name) => join(DIST, name));
 const IMAGE_FLAGS = { "vmlinuz-path": IMAGE[0] ?? "", "initrd-path": IMAGE[1] ?? "" };

@@ -1,6 +1,6 @@
 /** Access to the host: files, the terminal, the editor and the environment. */
 import type { PathEnvironment } from "$lib/talosconfig/mod.ts";
-import type { Output } from "$lib/cli/mod.ts";
+import type { Output, StepsOutput } from "$lib/cli/mod.ts";
 import { aborted } from "$lib/clock/mod.ts";
 import { printableLines } from "$lib/text/mod.ts";
 
@@ -51,6 +51,8 @@ export interface Host {
   edit(editor: string, path: string): Promise<number>;
   /** @throws {Error} if stdout is not a terminal */
   screen(): Screen;
+  /** Returns stderr, with escape codes allowed. */
+  stepsOutput(): Pick<StepsOutput, "write" | "columns">;
 }
 
 /** Returns the host that this process runs on. `output` receives escape codes for the screen. */
@@ -69,6 +71,10 @@ export function denoHost(env: Readonly<Record<string, string>>, output: Output):
     stdinLine,
     edit: openEditor,
     screen: () => openScreen(output.out),
+    stepsOutput: () => ({
+      write: output.err,
+      columns: Deno.stderr.isTerminal() ? Deno.consoleSize().columns : undefined,
+    }),
   };
 }
 

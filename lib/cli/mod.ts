@@ -54,5 +54,6 @@ export { manPages } from "./man.ts";
 export { parseOptions, withDefaults } from "./options.ts";
 export { commandReference, execute, type Output, type Program } from "./program.ts";
 export { didYouMean, oneOf, parse, type Parsed } from "./parse.ts";
+export { Steps, type StepsOutput } from "./steps.ts";
 export { LiveTable, tabulate } from "./table.ts";
 export { formatDuration } from "$lib/text/mod.ts";

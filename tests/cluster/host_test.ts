@@ -184,7 +184,10 @@ containerTest("cluster stop shuts the nodes down, and cluster start boots them",
   await cluster.user.print(["cluster", "stop", "--name", "test"]);
   await assertEnded(before);
   assert.match(await cluster.console(MASTER), /shutdown sequence: done/);
-  await cluster.user.print(["cluster", "start", "--name", "test"]);
+  const { code, stderr } = await cluster.user.run(["cluster", "start", "--name", "test"]);
+  assert.equal(code, 0, stderr);
+  assert.match(stderr, /^Starting the cluster [^]*done after \S+\ncluster "test" is running\n$/);
+  assert.doesNotMatch(stderr, /waiting for the API:/);
   await eventually(() => cluster.user.print(["-n", WORKER, "version"]));
 }, BARE);
 

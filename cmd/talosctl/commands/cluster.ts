@@ -1,4 +1,5 @@
-import { type Candidate, flag, group } from "$lib/cli/mod.ts";
+import { type Candidate, flag, group, Steps } from "$lib/cli/mod.ts";
+import { printableLines } from "$lib/text/mod.ts";
 import { command, type Session, tableCommand } from "../session.ts";
 import {
   clusterDirectory,
@@ -80,18 +81,20 @@ const stopCommand = command({
 const startCommand = command({
   summary: "Continues a suspended local cluster; boots machines that were not suspended",
   flags: {
+    verbose: flag.boolean("also print what the command waits for, and why"),
     wait: flag.boolean("wait for the cluster to be ready before returning", { fallback: true }),
   },
-  async run({ wait }, session: Session) {
+  async run({ verbose, wait }, session: Session) {
     const { out, host, signal } = session;
-    const { name, directory } = await existing(session, "start");
+    const { name, directory, state } = await existing(session, "start");
     const { startCluster } = await import("../cluster/suspend.ts");
-    await startCluster(host, directory, {
-      wait,
-      signal,
-      limitMs: undefined,
-      say: (line) => out.note(line),
-    });
+    const steps = new Steps({ ...host.stepsOutput(), verbose });
+    const say = (line: string) => steps.detail(printableLines(line));
+    const [title, expected] = state.suspended
+      ? ["Resuming the cluster", "under a minute"]
+      : ["Starting the cluster", state.containers ? "about a minute" : "up to some minutes"];
+    const start = () => startCluster(host, directory, { wait, signal, limitMs: undefined, say });
+    await steps.run(title, expected, start);
     out.note(`cluster "${name}" is running`);
   },
 });

@@ -41,3 +41,32 @@ Deno.test("progressText() leaves out times and the errors of attempts that are r
   assert.equal(progressText(REFUSED), "waiting for the API");
   assert.equal(progressText("  12.5 s    runc v1.4.3: building"), "runc v1.4.3: building");
 });
+
+const PROGRESS = "1200 of 3100 packages, 35 %, 5m30s left";
+
+/** Runs a step that reports `PROGRESS`, until the screen shows it. Returns the screen. */
+async function shown(columns: number | undefined): Promise<string> {
+  let screen = "";
+  const { promise, resolve } = Promise.withResolvers<void>();
+  const write = (text: string) => {
+    screen += text;
+    if (text.includes("1200")) resolve();
+  };
+  const steps = new Steps({ write, columns, verbose: false, reportMs: 10 });
+  await steps.run("Compiling Kubernetes 1.37.3", "once, about 9 minutes", () => {
+    steps.detail(PROGRESS);
+    return promise;
+  });
+  return screen;
+}
+
+Deno.test("Steps writes the progress with its time on lines of their own without a terminal", async () => {
+  assert.match(
+    await shown(undefined),
+    new RegExp(`^Compiling .*\\)\n  \\d+s  ${PROGRESS}\nCompiling [^(]*: done after \\d+s\n$`),
+  );
+});
+
+Deno.test("Steps shows all of the progress in a terminal of 80 columns", async () => {
+  assert.ok((await shown(80)).includes(PROGRESS));
+});

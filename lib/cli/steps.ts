@@ -5,21 +5,24 @@ import { formatDuration } from "$lib/text/mod.ts";
 export interface StepsOutput {
   readonly write: (text: string) => void;
   /** Gets every line, including the details. */
-  readonly log: (line: string) => void;
+  readonly log?: (line: string) => void;
   /** The width of the terminal. Undefined if the output is a file or a pipe. */
   readonly columns?: number | undefined;
   /** Also shows the details. */
   readonly verbose: boolean;
+  /** Interval of the progress lines in a file or a pipe. Default: 15 seconds. */
+  readonly reportMs?: number;
 }
 
 /** Lines of a failed step that are shown. */
 const LAST_LINES = 20;
-/** Without a terminal, a step prints a dot after this many seconds. */
-const DOT_SECONDS = 15;
+const REPORT_MS = 15_000;
+const REDRAW_MS = 1_000;
 const CLEAR_LINE = "\r\x1b[K";
 
 /** Lines of talosctl and mkimage that a user must see even if the step succeeds. */
-const NOTE = /^(warning|accelerator: tcg|renamed|Cannot |interrupted|waiting for another|--\w)/i;
+const NOTE =
+  /^(warning|accelerator: tcg|renamed|Cannot |interrupted|waiting for another|--\w|\S+ boots,)/i;
 
 /**
  * Returns a detail as progress. What follows "waiting for X:" is the last failed attempt, which is
@@ -33,9 +36,16 @@ export function progressText(detail: string): string {
 }
 
 interface Step {
+  readonly title: string;
   readonly heading: string;
   readonly details: string[];
-  seconds: number;
+  readonly start: number;
+  /** Whether the cursor is at the usual duration. */
+  isOpen: boolean;
+}
+
+function spent({ start }: Step): string {
+  return formatDuration(Math.round((performance.now() - start) / 1000) * 1000);
 }
 
 /** Runs steps one after the other. */
@@ -46,18 +56,17 @@ export class Steps {
 
   /** Runs a step. `expected` is its usual duration. If it fails, its last details are shown. */
   async run<T>(title: string, expected: string, work: () => Promise<T>): Promise<T> {
-    const { write, log, columns, verbose } = this.output;
-    const step: Step = { heading: `${title} (${expected})`, details: [], seconds: 0 };
-    const start = performance.now();
-    log(step.heading);
-    write(step.heading + (verbose ? "\n" : ""));
+    const { write, log, columns, verbose, reportMs = REPORT_MS } = this.output;
+    const heading = `${title} (${expected})`;
+    const step: Step = { title, heading, details: [], start: performance.now(), isOpen: !verbose };
+    log?.(heading);
+    write(heading + (verbose ? "\n" : ""));
     this.#step = step;
-    const timer = setInterval(() => this.#tick(step), 1000);
+    const timer = setInterval(() => this.#tick(step), columns ? REDRAW_MS : reportMs);
     const end = (result: string) => {
-      const spent = formatDuration(Math.round((performance.now() - start) / 1000) * 1000);
-      const heading = verbose ? title : columns ? CLEAR_LINE + step.heading : "";
-      write(`${heading} ${result} after ${spent}\n`);
-      log(`${title}: ${result} after ${spent}`);
+      const start = !step.isOpen ? `${title}:` : columns ? CLEAR_LINE + heading : "";
+      write(`${start} ${result} after ${spent(step)}\n`);
+      log?.(`${title}: ${result} after ${spent(step)}`);
     };
     try {
       const value = await work();
@@ -77,26 +86,32 @@ export class Steps {
   readonly detail = (line: string): void => {
     const { write, log, verbose } = this.output;
     if (NOTE.test(line)) return this.note(line);
-    log(line);
+    log?.(line);
     if (verbose) write(`  ${line}\n`);
     this.#step?.details.push(line);
   };
 
   /** Shows a line to the user. */
   note(line: string): void {
-    const { write, log, columns, verbose } = this.output;
-    log(line);
-    if (!this.#step || verbose) return write(`${line}\n`);
-    write(`${columns ? CLEAR_LINE : "\n"}${line}\n${this.#step.heading}`);
+    const { write, log, columns } = this.output;
+    log?.(line);
+    const step = this.#step;
+    if (!step?.isOpen) return write(`${line}\n`);
+    write(columns ? `${CLEAR_LINE}${line}\n${step.heading}` : `\n${line}\n`);
+    if (!columns) step.isOpen = false;
   }
 
   #tick(step: Step): void {
     const { write, columns, verbose } = this.output;
-    step.seconds++;
     if (verbose) return;
-    if (!columns) return write(step.seconds % DOT_SECONDS === 0 ? "." : "");
-    const text = progressText(step.details.at(-1) ?? "");
-    const line = `${step.heading} ${formatDuration(step.seconds * 1000)}  ${text}`;
-    write(CLEAR_LINE + line.slice(0, columns - 1));
+    const text = `${spent(step)}  ${progressText(step.details.at(-1) ?? "")}`.trimEnd();
+    if (columns) {
+      // In a narrow terminal, the progress matters more than the end of the heading.
+      const fits = step.heading.length + text.length + 1 < columns;
+      const heading = fits ? step.heading : step.title;
+      return write(CLEAR_LINE + `${heading} ${text}`.slice(0, columns - 1));
+    }
+    write(`${step.isOpen ? "\n" : ""}  ${text}\n`);
+    step.isOpen = false;
   }
 }
