@@ -96,12 +96,16 @@ const TALOSCTL = ["run", "-A", "--quiet", "--no-prompt", join(ROOT, "cmd", "talo
 
 /**
  * Returns the provisioner in these flags of `talosctl cluster create`, or else the one that talosctl
- * recommends. It prints its reason.
+ * recommends. It prints its reason. `needsMachine` is a reason for QEMU that talosctl cannot see.
  */
-export async function findProvisioner(args: readonly string[]): Promise<string> {
+export async function findProvisioner(
+  args: readonly string[],
+  needsMachine: boolean,
+): Promise<string> {
   const options = { provisioner: { type: "string" } } as const;
   const { values } = parseArgs({ args: [...args], strict: false, options });
   if (typeof values.provisioner === "string") return values.provisioner;
+  if (needsMachine) return "qemu";
   const { stdout } = await new Deno.Command(Deno.execPath(), {
     args: [...TALOSCTL, "cluster", "create", ...args, "--print-provisioner"],
     env: { PATH: await hostPath() },

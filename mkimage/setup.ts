@@ -65,6 +65,12 @@ const CLUSTER: readonly Requirement[] = [
   { probe: "docker-registry", package: "docker-registry" },
 ];
 
+/** What nodes as containers need, and a minimal system may lack. */
+export const CONTAINERS: readonly Requirement[] = [
+  { probe: "ip", package: "iproute2" },
+  { probe: "unsquashfs", package: "squashfs-tools" },
+];
+
 const COMPILE: readonly Requirement[] = [
   { probe: "zstd", package: "zstd" },
   { probe: "gcc", package: "gcc" },

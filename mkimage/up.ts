@@ -45,7 +45,7 @@ import {
 } from "./registry/cluster_images.ts";
 import { diskTemplate } from "./registry/disk_template.ts";
 import { asHostSees, type OtherRegistries, registryPatch } from "./registry/server.ts";
-import { type Purpose, setUp } from "./setup.ts";
+import { CONTAINERS, installPackages, type Purpose, setUp } from "./setup.ts";
 import { buildOnce, builtExtensions, newestSource, oldestOf, SOURCES } from "./stale.ts";
 
 const IMAGE = [IMAGE_NAMES.vmlinuz, IMAGE_NAMES.initramfs].map((name) => join(DIST, name));
@@ -55,6 +55,8 @@ const KUBECTL = join(DIST, "kubectl");
 const RUNTIME = Deno.env.get("npm_command") === "exec"
   ? `npx -y deno@${Deno.version.deno}`
   : "deno";
+/** After `sudo`, the cluster and its credentials belong to root. */
+const SUDO = Deno.uid() === 0 && Deno.env.has("SUDO_USER") ? "sudo " : "";
 const LOG = join(DIST, "up.log");
 const { given: extensions, rest } = splitExtensions(Deno.args);
 /** The flags for `talosctl cluster create`. */
@@ -67,7 +69,7 @@ const machineOnly = args.includes("--skip-kubernetes");
 /** Flags that identify the cluster, for commands that do not support the others. */
 const identifyingFlags = clusterFlags(args);
 /** The command that removes the cluster. */
-const down = [RUNTIME, "task", "down", ...identifyingFlags].join(" ");
+const down = [SUDO + RUNTIME, "task", "down", ...identifyingFlags].join(" ");
 const steps = new Steps({
   write: (text) => void Deno.stderr.writeSync(new TextEncoder().encode(text)),
   log(line) {
@@ -108,6 +110,8 @@ async function up(): Promise<void> {
   ];
   await steps.run("Installing missing packages", "up to 2 minutes", async () => {
     await setUp(purposes, detail);
+    // Only root can run containers. Without these programs, QEMU runs the nodes.
+    if (Deno.uid() === 0) await installPackages(CONTAINERS, detail).catch(() => {});
     await writeLauncher(join(DIST, "talosctl"), TALOSCTL_SOURCES, (line) => steps.note(line));
   });
   // Run the download in parallel with the build. They do not slow each other down.
@@ -120,13 +124,14 @@ async function up(): Promise<void> {
     const work = () => buildOnce({ lock, reason: buildReason, build, say: detail });
     await steps.run("Building the image", expected, work);
   }
-  const provisioner = await findProvisioner(withDefaults(IMAGE_FLAGS, args));
+  const needsMachine = extensions.length > 0 || args.some((word) => /^--vmlinuz-path/.test(word));
+  const provisioner = await findProvisioner(withDefaults(IMAGE_FLAGS, args), needsMachine);
   const hasDisks = provisioner === "qemu";
   const found = finding && await steps.run("Getting Kubernetes", "up to 2 minutes", () => finding);
   const flags = found ? await kubernetesFlags(found, others, hasDisks) : [];
   const isNew = await steps.run(
     `Starting the ${machineOnly ? "node" : "cluster"}`,
-    hasDisks ? `without KVM, about ${machineOnly ? "1 minute" : "5 minutes"}` : "1 to 2 minutes",
+    hasDisks ? `without KVM, about ${machineOnly ? "1 minute" : "5 minutes"}` : "about a minute",
     () => create(withDefaults({ ...IMAGE_FLAGS, provisioner }, [...flags, ...args])),
   );
   const { kubernetes } = await contextFlags(args);
@@ -136,10 +141,10 @@ async function up(): Promise<void> {
   const named = identifyingFlags.map((word) => ` ${word}`).join("");
   say(`
 The ${kubernetes.length > 0 ? "cluster" : "node"} is up. Try:
-${hasKubectl ? "\n  dist/kubectl get pods -A" : ""}
-  dist/talosctl dashboard
-  dist/talosctl logs machined
-  dist/talosctl cluster show${named}
+${hasKubectl ? `\n  ${SUDO}dist/kubectl get pods -A` : ""}
+  ${SUDO}dist/talosctl dashboard
+  ${SUDO}dist/talosctl logs machined
+  ${SUDO}dist/talosctl cluster show${named}
 
 and when you are done:
 
@@ -164,7 +169,7 @@ async function buildReason(): Promise<string | undefined> {
 
 async function build(why: string): Promise<void> {
   detail(why);
-  const command = ["run", "-A", join(ROOT, "mkimage", "main.ts"), "image", "--fast"];
+  const command = ["run", "-A", "--quiet", join(ROOT, "mkimage", "main.ts"), "image", "--fast"];
   command.push(...extensions.map((name) => `--extension=${name}`));
   await succeeds(runProgram(Deno.execPath(), command, { onLine: detail }));
 }

@@ -38,7 +38,8 @@ export class Session {
     readonly globals: Parsed["flags"],
     output: Output,
     readonly host: Host,
-    given: Parsed["given"] = new Set(),
+    /** Names of the flags on the command line. */
+    readonly given: Parsed["given"] = new Set(),
   ) {
     this.out = new Printer(output);
     const nodes = globals.nodes as readonly string[] ?? [];

@@ -1,7 +1,7 @@
-import { join } from "node:path";
+import { join, resolve } from "node:path";
 import { ARCHS, findArch, HOST_ARCH } from "$lib/arch/mod.ts";
 import { flag, kebab, UsageError, type Values } from "$lib/cli/mod.ts";
-import { checkEndpoint, type GenerateInput } from "$lib/config/mod.ts";
+import { checkEndpoint, type GenerateInput, type PatchOperation } from "$lib/config/mod.ts";
 import { cacheDirectory } from "$lib/host_cache/mod.ts";
 import { imagePrefix } from "$lib/version/mod.ts";
 import { type Boot, chooseBoot, hasStateDisk } from "../cluster/boot.ts";
@@ -180,6 +180,9 @@ export const clusterCreateCommand = command({
     if (refused) {
       throw new UsageError(`flag --${refused} needs a virtual machine: use --provisioner qemu`);
     }
+    for (const name of inContainers ? sizeFlags(session) : []) {
+      session.out.note(`--${name} has no effect on containers, which share the host's resources`);
+    }
     const network = clusterNetwork(flags);
     const { skipKubernetes, skipKubeconfig } = flags;
     const { name, directory } = selectedCluster(session);
@@ -201,9 +204,10 @@ export const clusterCreateCommand = command({
       withApplyConfig: flags.withApplyConfig,
       encrypts: flags.encryptState || flags.encryptEphemeral,
     });
-    if (flags.printProvisioner) return await printProvisioner(session, flags, boot);
-    const userDisks = flags.userDisk.map(parseUserDisk);
     const { out, host, signal } = session;
+    const patch = await readPatches(host.files, flags.configPatch);
+    if (flags.printProvisioner) return await printProvisioner(session, flags, boot, patch);
+    const userDisks = flags.userDisk.map(parseUserDisk);
     const { createCluster } = await import("../cluster/create.ts");
     const containers = inContainers ? await import("../cluster/containers/create.ts") : undefined;
     const created = await createCluster(host, {
@@ -227,7 +231,7 @@ export const clusterCreateCommand = command({
         ...userDisksConfig(userDisks, hasStateDisk(boot) ? 2 : 1),
       },
       inputDirectory: flags.inputDir === "" ? undefined : flags.inputDir,
-      patch: await readPatches(host.files, flags.configPatch),
+      patch,
       talosconfig: await session.talosconfigPath(),
       kubeconfig: skipKubeconfig ? undefined : defaultKubeconfigPath(host),
       crashdump: flags.crashdump,
@@ -274,22 +278,33 @@ function machineFlag(flags: Values<typeof FLAGS>): string | undefined {
   return name && kebab(name);
 }
 
+/** Returns the given flags for the size of a machine. */
+function sizeFlags({ given }: Session): string[] {
+  return ["cpus", "disk", "memory"].filter((name) => given.has(name));
+}
+
 /** Prints the provisioner of the selected cluster, or the one to create it with. */
-async function printProvisioner(session: Session, flags: Values<typeof FLAGS>, boot: Boot) {
+async function printProvisioner(
+  session: Session,
+  flags: Values<typeof FLAGS>,
+  boot: Boot,
+  patch: readonly PatchOperation[],
+) {
   const { host, out } = session;
-  const existing = await findState(host.files, selectedCluster(session).directory);
+  const directory = resolve(selectedCluster(session).directory);
+  const existing = await findState(host.files, directory);
   if (existing) return out.line(existing.provisioner);
   const { chooseAccelerator, kernelOf } = await import("../cluster/accelerator.ts");
-  const { chooseProvisioner } = await import("../cluster/containers/choice.ts");
+  const { chooseProvisioner, patchNeedsMachine } = await import("../cluster/containers/choice.ts");
   const { hostFault } = await import("../cluster/containers/host_tools.ts");
   const arch = findArch(flags.arch).name;
   const kernel = await kernelOf(boot.source, arch);
   const check = { arch, kernel, cacheDirectory: cacheDirectory(host.env) };
   const { provisioner, note } = await chooseProvisioner({
-    nodes: flags.masters + flags.workers,
-    needsMachines: machineFlag(flags) !== undefined,
+    needsMachines: machineFlag(flags) !== undefined || sizeFlags(session).length > 0 ||
+      flags.installImage !== "" || patchNeedsMachine(patch),
     isEmulated: async () => (await chooseAccelerator(check)).accelerator === "tcg",
-    hostFault: hostFault({ kubernetes: !flags.skipKubernetes }),
+    hostFault: hostFault({ kubernetes: !flags.skipKubernetes, directory }),
   });
   if (note !== undefined) out.note(note);
   out.line(provisioner);

@@ -1,4 +1,5 @@
 /** Chooses between QEMU and containers for a user of `up` who has named no provisioner. */
+import type { PatchOperation } from "$lib/config/mod.ts";
 
 export interface ProvisionerChoice {
   readonly provisioner: "qemu" | "container";
@@ -7,7 +8,6 @@ export interface ProvisionerChoice {
 }
 
 export interface ChoiceFacts {
-  readonly nodes: number;
   /** Whether a flag asks for something that only a virtual machine has. */
   readonly needsMachines: boolean;
   /** Called only if the answer matters, because it boots a kernel. */
@@ -16,20 +16,33 @@ export interface ChoiceFacts {
   readonly hostFault: string | undefined;
 }
 
-/** One node is a machine, which runs the whole system. Several emulated ones are too slow. */
+/** Prefers machines, which run the whole system. Emulated ones take many times as long to start. */
 export async function chooseProvisioner(facts: ChoiceFacts): Promise<ProvisionerChoice> {
-  const { nodes, needsMachines, isEmulated, hostFault } = facts;
-  if (nodes === 1 || needsMachines || !await isEmulated()) return { provisioner: "qemu" };
+  const { needsMachines, isEmulated, hostFault } = facts;
+  if (needsMachines || !await isEmulated()) return { provisioner: "qemu" };
   if (hostFault === undefined) {
     return {
       provisioner: "container",
-      note: "the nodes are containers, because this host has no hardware acceleration; " +
-        "--provisioner qemu emulates machines instead, which takes much longer",
+      note: "No hardware acceleration: using containers; --provisioner qemu emulates machines.",
     };
   }
   return {
     provisioner: "qemu",
-    note: "the machines are emulated, which is slow; --provisioner container is much faster, " +
-      `but ${hostFault}`,
+    note: `No hardware acceleration: emulating machines, which is slow, because ${hostFault}.`,
   };
+}
+
+/** The fields and documents of a configuration that are about disks or the kernel. */
+const MACHINE_FIELDS = ["disks", "install", "kernel", "systemDiskEncryption", "udev", "volumes"];
+const MACHINE_KINDS = /Volume|Kernel|Watchdog/;
+
+/** Returns whether a patch sets something that a container refuses or does not have. */
+export function patchNeedsMachine(patch: readonly PatchOperation[]): boolean {
+  return patch.some(({ op, path, value }) => {
+    if (op === "remove" || op === "test") return false;
+    const { kind, machine } = Object(
+      path.split("/").filter(Boolean).reduceRight((inner, key) => ({ [key]: inner }), value ?? {}),
+    );
+    return MACHINE_KINDS.test(kind ?? "") || MACHINE_FIELDS.some((field) => machine?.[field]);
+  });
 }

@@ -1,12 +1,15 @@
 import assert from "node:assert/strict";
+import { parsePatch } from "$lib/config/mod.ts";
 import { DEFAULT_NETWORK, planNetwork } from "../network.ts";
 import { findGroup, parentGroup } from "./cgroup.ts";
-import { chooseProvisioner } from "./choice.ts";
+import { chooseProvisioner, patchNeedsMachine } from "./choice.ts";
 import { type HostFacts, hostFault } from "./host_tools.ts";
 import { namedServers, outwardRoute } from "./network_process.ts";
 
 const FILES: Readonly<Record<string, string>> = {
   "/proc/self/mounts": "cgroup2 /sys/fs/cgroup cgroup2 rw,nosuid 0 0\n",
+  "/proc/self/status": "Name:\tdeno\nCapEff:\t000001ffffffffff\n",
+  "/proc/self/uid_map": "         0          0 4294967295\n",
   "/proc/sys/user/max_user_namespaces": "100\n",
   "/proc/sys/net/bridge/bridge-nf-call-iptables": "1\n",
 };
@@ -29,6 +32,8 @@ Deno.test("hostFault() names what the host lacks, and how to get it", () => {
     [{ hasProgram: (name) => name !== "ip" }, /^ip is missing; .*apt-get install iproute2/],
     [file("mounts", "cgroup2 /sys/fs/cgroup cgroup2 ro 0 0\n"), /cgroup v2 is not mounted/],
     [file("max_user_namespaces", "0\n"), /user namespaces are off/],
+    [file("status", "CapEff:\t00000000a80425fb\n"), /in an unprivileged container/],
+    [file("uid_map", "0 100000 65536\n"), /in an unprivileged container/],
     [file("iptables"), /modprobe br_netfilter/],
   ];
   for (const [facts, reason] of cases) {
@@ -38,22 +43,44 @@ Deno.test("hostFault() names what the host lacks, and how to get it", () => {
   assert.equal(hostFault({ kubernetes: false }, { ...HOST, ...file("iptables") }), undefined);
 });
 
-Deno.test("chooseProvisioner() takes containers only for several emulated nodes", async () => {
+Deno.test("hostFault() refuses a directory on an overlay filesystem for Kubernetes", () => {
+  const mounts = `overlay / overlay rw 0 0\n${
+    FILES["/proc/self/mounts"]
+  }/dev/a /data ext4 rw 0 0\n`;
+  const host = { ...HOST, read: (path: string) => path.endsWith("mounts") ? mounts : FILES[path] };
+  assert.match(hostFault({ kubernetes: true, directory: "/database" }, host) ?? "", /--state/);
+  assert.equal(hostFault({ kubernetes: true, directory: "/data/a" }, host), undefined);
+  assert.equal(hostFault({ kubernetes: false, directory: "/database" }, host), undefined);
+});
+
+Deno.test("patchNeedsMachine() finds settings of disks and of the kernel in each form of a patch", () => {
+  for (
+    const [patch, expected] of [
+      ['[{"op": "add", "path": "/machine/disks/0", "value": {"device": "/dev/vdb"}}]', true],
+      ['[{"op": "add", "path": "/machine", "value": {"kernel": {"modules": []}}}]', true],
+      ["machine: {install: {extraKernelArgs: [quiet]}}", true],
+      ["apiVersion: v1alpha1\nkind: UserVolumeConfig\nname: data", true],
+      ['[{"op": "remove", "path": "/machine/install"}]', false],
+      ["machine: {nodeLabels: {disks: fast}}", false],
+    ] as const
+  ) assert.equal(patchNeedsMachine(parsePatch(patch)), expected, patch);
+});
+
+Deno.test("chooseProvisioner() takes containers instead of emulated machines, if it can", async () => {
   const facts = {
-    nodes: 2,
     needsMachines: false,
     isEmulated: () => Promise.resolve(true),
     hostFault: undefined,
   };
   const chosen = await chooseProvisioner(facts);
   assert.equal(chosen.provisioner, "container");
-  assert.match(chosen.note ?? "", /the nodes are containers/);
-  for (const other of [{ nodes: 1 }, { needsMachines: true }, { isEmulated: async () => false }]) {
+  assert.match(chosen.note ?? "", /using containers; --provisioner qemu/);
+  for (const other of [{ needsMachines: true }, { isEmulated: async () => false }]) {
     assert.deepEqual(await chooseProvisioner({ ...facts, ...other }), { provisioner: "qemu" });
   }
   const slow = await chooseProvisioner({ ...facts, hostFault: "containers need root" });
   assert.equal(slow.provisioner, "qemu");
-  assert.match(slow.note ?? "", /--provisioner container is much faster, but containers need root/);
+  assert.match(slow.note ?? "", /emulating machines, .* because containers need root/);
 });
 
 Deno.test("parentGroup() returns the nearest group that passes on controllers, or the own", () => {

@@ -19,7 +19,7 @@ export async function createContainers(host: Host, given: CreateOptions): Promis
   const { boot, directory, name, until } = options;
   if (boot.source.kind !== "kernel") throw new TypeError("Cannot start containers from a medium");
   await refuseExisting(host, options);
-  requireHost(`create cluster "${name}"`, needsKubernetes(until));
+  requireHost(`create cluster "${name}"`, needsKubernetes(until), directory);
   // An interrupted command may have left files, but no state.
   const remove = () => destroyCluster(host.files, directory, () => {});
   await remove();

@@ -1,4 +1,5 @@
 /** What a host needs to run nodes as containers, and how its programs are run. */
+import { parseMounts } from "$lib/procfs/mod.ts";
 import { runWithLimit } from "../process.ts";
 
 /** The programs, each with its Debian package. */
@@ -12,6 +13,7 @@ const PROGRAMS = {
 
 /** The first release with `cgroup.kill`. Overlays in user namespaces need 5.11. */
 const OLDEST_LINUX = [5, 14] as const;
+const CAP_SYS_ADMIN = 1n << 21n;
 const RUN_MS = 300_000;
 
 export interface HostFacts {
@@ -49,9 +51,12 @@ function thisHost(): HostFacts {
   };
 }
 
-/** Returns what the host lacks to run containers and how to get it, or undefined. */
+/**
+ * Returns what the host lacks to run containers and how to get it, or undefined. `directory` is the
+ * absolute path for the files of the cluster.
+ */
 export function hostFault(
-  { kubernetes }: { readonly kubernetes: boolean },
+  { kubernetes, directory }: { readonly kubernetes: boolean; readonly directory?: string },
   { system, release, uid, hasProgram, read }: HostFacts = thisHost(),
 ): string | undefined {
   if (system !== "linux") return "containers need Linux; use such a host";
@@ -60,10 +65,16 @@ export function hostFault(
     return `containers need Linux ${OLDEST_LINUX.join(".")} or later; update the kernel`;
   }
   if (uid !== 0) return "containers need root; run the command with sudo";
+  const capabilities = /^CapEff:\s*(\w+)/m.exec(read("/proc/self/status") ?? "")?.[1] ?? "0";
+  const hasAllUsers = /^\s*0\s+0\s+4294967295\s*$/.test(read("/proc/self/uid_map") ?? "");
+  if (!hasAllUsers || !(BigInt(`0x${capabilities}`) & CAP_SYS_ADMIN)) {
+    return "containers cannot run in an unprivileged container; run the command on its host";
+  }
   for (const [name, source] of Object.entries(PROGRAMS)) {
     if (!hasProgram(name)) return `${name} is missing; install it (apt-get install ${source})`;
   }
-  if (!/ cgroup2 rw/.test(read("/proc/self/mounts") ?? "")) {
+  const mounts = read("/proc/self/mounts") ?? "";
+  if (!/ cgroup2 rw/.test(mounts)) {
     return "cgroup v2 is not mounted writable; boot with systemd.unified_cgroup_hierarchy=1";
   }
   if (!Number(read("/proc/sys/user/max_user_namespaces"))) {
@@ -71,6 +82,11 @@ export function hostFault(
   }
   if (kubernetes && read("/proc/sys/net/bridge/bridge-nf-call-iptables") === undefined) {
     return 'the pod network needs a kernel module; run "modprobe br_netfilter"';
+  }
+  const holder = parseMounts(mounts)
+    .findLast(({ target }) => `${directory}/`.startsWith(target.replace(/\/?$/, "/")));
+  if (kubernetes && holder?.type === "overlay") {
+    return `pods cannot run on the overlay filesystem of ${directory}; choose another with --state`;
   }
   return undefined;
 }

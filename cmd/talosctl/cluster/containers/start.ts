@@ -1,5 +1,5 @@
 /** Starts and stops a local cluster whose nodes are containers. */
-import { join } from "node:path";
+import { join, resolve } from "node:path";
 import { systemClock } from "$lib/clock/mod.ts";
 import { type Credentials, credentials, openTalosconfig } from "$lib/talosconfig/mod.ts";
 import { readyProbe } from "../balancer.ts";
@@ -20,8 +20,8 @@ const SHUTDOWN_MS = 120_000;
 const POLL_MS = 500;
 
 /** @throws {Error} if the host cannot run containers */
-export function requireHost(what: string, kubernetes: boolean): void {
-  const fault = hostFault({ kubernetes });
+export function requireHost(what: string, kubernetes: boolean, directory: string): void {
+  const fault = hostFault({ kubernetes, directory: resolve(directory) });
   if (fault !== undefined) throw new Error(`Cannot ${what}: ${fault}`);
 }
 
@@ -103,7 +103,7 @@ export async function startContainers(
   options: Pick<CreateOptions, "limitMs" | "say" | "signal"> & { readonly wait: boolean },
 ): Promise<void> {
   const { directory, host, state: { hasKubernetes = false, name, talosconfig: place } } = record;
-  requireHost(`start cluster "${name}"`, hasKubernetes);
+  requireHost(`start cluster "${name}"`, hasKubernetes, directory);
   if (!place) {
     throw new Error(
       `Cannot start cluster "${name}": it is incomplete; run "${record.command("destroy")}"`,
