@@ -61,7 +61,7 @@ export function derivedDrivers({ files }: Pick<KernelModules, "files">): string[
   return [...derived.map(([name]) => name), ...SINGLE_DRIVERS];
 }
 
-/** Returns the modules of the root filesystem. Those that v0.1.0 lacked are marked as late. */
+/** Returns the modules of the root filesystem. Derived drivers are late: see `isLate()`. */
 export async function imageModules(kernel: KernelModules): Promise<ModuleIndex> {
   const first = await indexModules(kernel, allowedModules(), ALWAYS_MODULES);
   const { modules } = await indexModules(kernel, derivedDrivers(kernel), []);

@@ -144,7 +144,7 @@ const DRIVER_MODULES: Readonly<Record<string, readonly string[]>> = {
   // For example radios for home automation.
   "USB serial adapters": ["cdc_acm", "ch341", "cp210x", "ftdi_sio", "pl2303"],
   "network adapters": [
-    // Those of v0.1.0. One more here could rename interfaces: add it in drivers.ts.
+    // These are loaded first. One more here could rename interfaces: add it in drivers.ts.
     ...["e1000", "e1000e", "igb", "igbvf", "igc", "amd_xgbe"],
     ...["ixgbe", "ixgbevf", "i40e", "iavf", "ice"],
     ...["tg3", "bnxt_en", "mlx4_core", "mlx4_en", "mlx5_core", "r8169", "8139cp"],

@@ -29,7 +29,6 @@ import {
   type BlockFile,
   finishInstallation,
   type Gpt,
-  type InterfaceOrder,
   markInstallation,
   nodeGpt,
   openBlockFile,
@@ -62,8 +61,6 @@ export interface InstallRequest {
   readonly configUrl?: string;
   /** The board, if the disk is for one. An upgrade changes neither its firmware nor GRUB. */
   readonly board?: Board;
-  /** The order of the network interfaces, which an installation must not change. */
-  readonly order?: InterfaceOrder;
 }
 
 /** Where the installer image holds its release. */
@@ -216,7 +213,7 @@ async function partition(
   // Checked before anything is written: a disk that is too small keeps its data.
   const fault = await targetFault(disk, request.wipe);
   if (fault !== undefined) throw new Error(`Cannot install to ${name}: ${fault}`);
-  const gpt = nodeGpt(disk, request.order);
+  const gpt = nodeGpt(disk);
   if (request.wipe) {
     deps.log(`wiping ${name}`);
     await deps.zero(name, disk.sizeBytes);

@@ -8,7 +8,6 @@ import { basename } from "node:path/posix";
 import { isBusy, rereadPartitions, zeroDevice } from "$ffi/block_device.ts";
 import { MS, whileMounted } from "$ffi/mount.ts";
 import { openWholeDisk, waitForPartitions } from "$lib/disk/mod.ts";
-import { INSTALLER } from "$lib/image/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { type InstallerDeps, installRelease, readArguments } from "./installer.ts";
 
@@ -61,8 +60,7 @@ const encoder = new TextEncoder();
 const log = (line: string) => void Deno.stdout.writeSync(encoder.encode(`${line}\n`));
 
 try {
-  const order = Deno.env.get(INSTALLER.orderVariable) === "talos" ? "talos" : "sysfs";
-  await installRelease({ ...readArguments(Deno.args), order }, hostDeps(log));
+  await installRelease(readArguments(Deno.args), hostDeps(log));
 } catch (error) {
   log(messageOf(error));
   Deno.exit(1);

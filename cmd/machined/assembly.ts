@@ -36,7 +36,6 @@ import { nodeContainers } from "./containers/containers.ts";
 import { BootLogs, bootLogsController } from "./disk/boot_logs.ts";
 import { spaceCheck } from "./disk/space.ts";
 import { findOwnBootloader } from "./disk/bootloader.ts";
-import { ownInterfaceOrder } from "./disk/system_disk.ts";
 import { nodeDisks } from "./disk/disks.ts";
 import { Volumes } from "./disk/volumes.ts";
 import { volumesDeps } from "./disk/volumes_setting.ts";
@@ -159,7 +158,6 @@ export async function assemble(
     directory: `/lib/modules/${Deno.osRelease()}`,
     loader: kernelLoader(cmdline, log),
     cmdline,
-    interfaceOrder: () => ownInterfaceOrder(log),
     log,
   });
   const controlPlaneNames = new ControlPlaneNames({

@@ -55,7 +55,7 @@ export function encryptedVolumes(machine: MachineSection): EncryptedVolume[] {
     .flatMap(({ encryption, ...volume }) => encryption ? [{ ...volume, encryption }] : []);
 }
 
-/** Returns where a key comes from. Earlier releases ignored `tpm` next to one of the others. */
+/** Returns where a key comes from. `nodeID` and `static` have priority over `tpm`. */
 export function keyKind(
   { nodeID, static: fixed, tpm }: EncryptionKey,
 ): "nodeID" | "static" | "tpm" {

@@ -35,8 +35,6 @@ export {
   finishInstallation,
   type FirmwareFacts,
   ignoreInterruptedInstallations,
-  type InterfaceOrder,
-  interfaceOrder,
   isInstallationInterrupted,
   isNodeGpt,
   isUserGpt,

@@ -38,31 +38,9 @@ export const NODE_PARTITIONS = [
 /** Names of a node's partitions. `reset` accepts them as labels. */
 export type NodePartition = typeof NODE_PARTITIONS[number]["name"];
 
-/** How a node numbers its network interfaces: as Talos 0.9, or in the order of the devices in /sys. */
-export type InterfaceOrder = "talos" | "sysfs";
-
-/** Position of the version in a GUID. Version 8 has no fixed meaning (RFC 9562, 5.8). */
-const VERSION_AT = 14;
-
-/**
- * Returns the partitions of a node's disk. `id` returns the GUID of a partition. The version of the GUID of
- * the EFI partition records the order of the interfaces. The boot loader reports this GUID, so it is known
- * before any driver is loaded.
- */
-export function nodePartitions(
-  id: (name: NodePartition) => string,
-  order: InterfaceOrder = "talos",
-): PartitionPlan[] {
-  return NODE_PARTITIONS.map((partition) => {
-    const guid = id(partition.name);
-    if (partition.name !== "EFI" || order !== "talos") return { ...partition, id: guid };
-    return { ...partition, id: `${guid.slice(0, VERSION_AT)}8${guid.slice(VERSION_AT + 1)}` };
-  });
-}
-
-/** Returns the order of the interfaces of a node. The first releases created random GUIDs (version 4). */
-export function interfaceOrder(efiPartition: string | undefined): InterfaceOrder {
-  return efiPartition === undefined || efiPartition[VERSION_AT] === "8" ? "talos" : "sysfs";
+/** Returns the partitions of a node's disk. `id` returns the GUID of a partition. */
+export function nodePartitions(id: (name: NodePartition) => string): PartitionPlan[] {
+  return NODE_PARTITIONS.map((partition) => ({ ...partition, id: id(partition.name) }));
 }
 
 /**
@@ -238,8 +216,8 @@ function systemDiskName(
   const named = started.length > 0 ? started : withEfi(recorded?.efiPartition);
   const original = named.find(({ hardware }) => hardware === recorded?.hardware) ?? named[0];
   if (original) return original.name;
-  // Started from another medium without a record: a BIOS keeps none, and the first releases kept
-  // none. Ignoring the disk would let any client configure the machine, and install over its data.
+  // Started from another medium without a record: a BIOS keeps none, and UEFI can lose it.
+  // Ignoring the disk would let any client configure the machine, and install over its data.
   const hasStateDisk = devices.some(({ serial }) => serial === "STATE");
   const canGuess = (uefi || (bios && !hasStateDisk)) && recorded === undefined;
   return canGuess && complete.length === 1 ? complete[0]!.name : undefined;
@@ -403,12 +381,11 @@ function extent(
  */
 export function nodeGpt(
   { sizeBytes, sectorBytes }: Pick<BlockFile, "sizeBytes" | "sectorBytes">,
-  order?: InterfaceOrder,
 ): Gpt {
   const sectors = Math.floor(sizeBytes / sectorBytes);
   return planGpt(
     { diskId: crypto.randomUUID(), sectorBytes, sectors },
-    nodePartitions(() => crypto.randomUUID(), order),
+    nodePartitions(() => crypto.randomUUID()),
   );
 }
 

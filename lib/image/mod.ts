@@ -151,12 +151,10 @@ export const INSTALLER = {
   initramfs: "initramfs.xz",
   /** Kernel, initramfs and command line in one EFI program. */
   bootProgram: "boot.efi",
-  /** GRUB, for the start of a disk. Releases without it cannot run on machines with a BIOS. */
+  /** GRUB, for the start of a disk on machines with a BIOS. */
   biosBootloader: "grub-i386-pc.img",
   /** GRUB for boards, which replaces systemd-boot there. */
   boardBootloader: "grubaa64.efi",
-  /** Environment variable with the `InterfaceOrder` of the node. Unknown to older installers and nodes. */
-  orderVariable: "INTERFACE_ORDER",
 } as const;
 
 /** Returns the name of systemd-boot, in an installer image and in Debian's package. */

@@ -82,7 +82,7 @@ export function driverOrder({ modules }: ModuleIndex, names: Iterable<string>): 
   });
 }
 
-/** Network cards that drivers of v0.1.0 support only since Linux 6.12, by vendor. */
+/** Network cards whose driver counts as late, by vendor. A change would rename interfaces. */
 const LATE_CARDS = Object.entries({
   "10EC": "8126",
   "14E4": "176[0-3]|181[9B]",
@@ -90,7 +90,7 @@ const LATE_CARDS = Object.entries({
   "8086": "12D[1-58ACDE]|579[C-F]|57A[01]|57B[3-9A]",
 }).map(([vendor, devices]) => new RegExp(`^pci:v0000${vendor}d0000(${devices})`));
 
-/** Returns whether a driver must wait for the others, because v0.1.0 could not use this device. */
+/** Returns whether a driver is loaded after the others. The names of cards depend on that order. */
 export function isLate({ modules }: ModuleIndex, name: string, modalias: string): boolean {
   return modules[name]?.late === true || LATE_CARDS.some((cards) => cards.test(modalias));
 }

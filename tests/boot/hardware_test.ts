@@ -53,7 +53,7 @@ bootTest("kernel arguments reach the modules of all three loaders", async () => 
   assert.match(await read("/proc/net/dev"), /dummy1:/);
 }, long);
 
-bootTest("a card whose driver v0.1.0 lacked gets the last name, and its firmware", async () => {
+bootTest("a card with a late driver gets the last name, and its firmware", async () => {
   for (const [i, driver] of ["virtio_net", "e1000e", "e100"].entries()) {
     assert.match(await read(`/sys/class/net/eth${i}/device/uevent`), RegExp(`^DRIVER=${driver}\n`));
   }

@@ -7,8 +7,6 @@ import type { Clock } from "$lib/clock/mod.ts";
 import {
   type BlockDevice,
   type FirmwareFacts,
-  type InterfaceOrder,
-  interfaceOrder,
   type NodePartition,
   openWholeDisk,
   type SystemDiskRecord,
@@ -101,18 +99,6 @@ export function firmwareFacts(
     log(`Cannot read the system disk from firmware: ${messageOf(error)}`);
     return firmware;
   }
-}
-
-/**
- * Returns the order of the network interfaces, which never changes on an installed node: its configuration
- * names them. Does not read disks, since their drivers may not be loaded yet.
- */
-export async function ownInterfaceOrder(
-  log: (line: string) => void,
-  bootloader?: Bootloader,
-): Promise<InterfaceOrder> {
-  const { startedFrom, recorded } = bootFacts(log, bootloader);
-  return interfaceOrder(startedFrom ?? recorded?.efiPartition);
 }
 
 /** Returns `firmwareFacts()`, with `startedFrom` only if the machine was started from a slot. */

@@ -2,18 +2,18 @@ import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { efiVariables } from "$ffi/efi_variable.ts";
 import { SystemdBoot } from "$lib/bootloader/systemd_boot.ts";
-import { assignVolumes, type BlockDevice, nodeGpt, nodePartitions } from "$lib/disk/mod.ts";
+import { assignVolumes, type BlockDevice } from "$lib/disk/mod.ts";
 import { withoutUserDisks } from "./disks.ts";
 import {
   awaitSystemDisk,
   firmwareFacts,
   isNamedByFirmware,
-  ownInterfaceOrder,
   refuseInstalled,
   writeRecord,
 } from "./system_disk.ts";
 
 const ID = "5a9e2b1c-0f3d-4c68-9b7a-112233445566";
+const NEW = "5a9e2b1c-0f3d-8c68-9b7a-112233445566";
 const DISK: readonly BlockDevice[] = ["", "EFI", "META", "STATE", "EPHEMERAL"].map((name, i) => ({
   name: `vda${i || ""}`,
   readOnly: false,
@@ -82,10 +82,6 @@ for (
     }));
 }
 
-const DISK_BYTES = { sizeBytes: 2 ** 30, sectorBytes: 512 };
-const NEW = nodePartitions(() => ID)[0]!.id;
-const REINSTALLED = nodeGpt(DISK_BYTES, "sysfs").partitions[0]!.id;
-
 function writeVariable(directory: string, name: string, bytes: Uint8Array): Promise<void> {
   return Deno.writeFile(`${directory}/${name}`, Uint8Array.of(7, 0, 0, 0, ...bytes));
 }
@@ -106,27 +102,6 @@ async function writeStart(directory: string, from?: string, slot = false): Promi
   }
   const entry = Buffer.from("slot-a.conf", "utf16le");
   if (slot) await writeVariable(directory, `LoaderEntrySelected-${vendor}`, entry);
-}
-
-for (
-  const [what, order, { startedFrom, slot, recorded }] of [
-    ["a node of the first releases", "sysfs", { startedFrom: ID, slot: true }],
-    ["a reinstalled node of the first releases", "sysfs", { startedFrom: REINSTALLED, slot: true }],
-    ["a node of the first releases that boots from the network", "sysfs", { recorded: ID }],
-    ["a node of the first releases that boots from a CD", "sysfs", {
-      startedFrom: NEW,
-      recorded: ID,
-    }],
-    ["a new node", "talos", { startedFrom: NEW, slot: true, recorded: ID }],
-    ["a machine without an installation", "talos", { startedFrom: ID }],
-  ] as readonly [string, string, { startedFrom?: string; slot?: boolean; recorded?: string }][]
-) {
-  Deno.test(`ownInterfaceOrder() returns ${order} for ${what}`, () =>
-    withVariables(async (directory) => {
-      await writeStart(directory, startedFrom, slot);
-      if (recorded) await writeRecorded(directory, recorded);
-      assert.equal(await ownInterfaceOrder(log, loader(directory)), order);
-    }));
 }
 
 Deno.test("withoutUserDisks() keeps the system disk when it has the name of a user's disk", () => {

@@ -1,10 +1,9 @@
 /** The data directory of etcd, and the files that record to which cluster it belongs. */
-import { createHash } from "node:crypto";
 import { isIP } from "node:net";
 import { join } from "node:path/posix";
 import { writeFileDurable } from "$ffi/sync.ts";
 import type { ContainerSpec } from "$lib/containerd/mod.ts";
-import { decodePem, keyFingerprints, splitCertificates } from "$lib/pki/mod.ts";
+import { keyFingerprints } from "$lib/pki/mod.ts";
 import { COPY_VAR } from "$lib/text/mod.ts";
 import { entriesIn, ignoreAbsent, linesOf } from "../init/files.ts";
 
@@ -244,27 +243,14 @@ async function originOf(data: MemberData): Promise<string[]> {
   return await data.holdsMember() ? await linesOf(`${data.path}.origin`) : [];
 }
 
-/** Prefix of the lines of a record that identify a CA by its public key. */
-const KEY_LINE = "key:";
-
-/**
- * Returns the lines that record the CAs in a bundle: their public keys, and the hashes of their
- * certificates. Release v0.1.0 knows only the hashes, and reads the record after a rollback.
- */
+/** Returns the lines that record the CAs in a bundle, by their public keys. */
 function caFingerprints(ca: string): string[] {
-  return [
-    ...keyFingerprints(ca).map((key) => `${KEY_LINE}${key}`),
-    ...decodePem(ca).map(({ der }) => createHash("sha256").update(der).digest("hex")),
-  ];
+  return keyFingerprints(ca).map((key) => `key:${key}`);
 }
 
 /** Returns whether a record names one of the CAs in a bundle. */
 function namesCa(record: readonly string[], ca: string): boolean {
-  if (caFingerprints(ca).some((line) => record.includes(line))) return true;
-  // `rotate-ca` of v0.1.0 renewed the certificate and kept only the last two. A record of that
-  // release can name an earlier one, and nothing else shows which key it had.
-  const isRenewed = splitCertificates(ca).length > keyFingerprints(ca).length;
-  return isRenewed && record.length > 0 && !record.some((line) => line.startsWith(KEY_LINE));
+  return caFingerprints(ca).some((line) => record.includes(line));
 }
 
 /** Port for clients. */

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
-import { createCa, decodePem, renewCa } from "$lib/pki/mod.ts";
+import { createCa, decodePem, keyFingerprints, renewCa } from "$lib/pki/mod.ts";
 import { temporaryDirectory } from "../api/testing.ts";
 import { checkOrigin, DataDirectory } from "./data.ts";
 
@@ -48,21 +48,13 @@ Deno.test("checkOrigin() accepts any certificate for the key of the CA", () =>
     await check(await renewCa(CAS[1]!, now));
   }));
 
-Deno.test("checkOrigin() converts a record of v0.1.0, which can still read it", async () => {
+Deno.test("checkOrigin() reads a record of v0.2.0, which also has hashes of certificates", async () => {
   await using dir = await temporaryDirectory();
   const data = { path: `${dir.path}/etcd`, holdsMember: () => Promise.resolve(true) };
-  const file = `${data.path}.origin`;
-  const hashOf = (crt: string) => createHash("sha256").update(decodePem(crt)[0]!.der).digest("hex");
-  const renewed = await renewCa(CAS[1]!, now);
-  const renewedTwice = await renewCa(CAS[1]!, now) + renewed;
-  for (const bundle of [ca(1), renewedTwice]) {
-    await Deno.writeTextFile(file, `${hashOf(ca(1))}\n`);
-    await assert.rejects(checkOrigin(data, ca(2)), /another cluster/);
-    await checkOrigin(data, bundle);
-    assert.ok((await Deno.readTextFile(file)).split("\n").includes(hashOf(bundle)));
-    await checkOrigin(data, await renewCa(CAS[1]!, now));
-    await assert.rejects(checkOrigin(data, await renewCa(CAS[2]!, now) + ca(2)), /another cluster/);
-  }
+  const hash = createHash("sha256").update(decodePem(ca(1))[0]!.der).digest("hex");
+  await Deno.writeTextFile(`${data.path}.origin`, `key:${keyFingerprints(ca(1))[0]}\n${hash}\n`);
+  await assert.rejects(checkOrigin(data, ca(2)), /another cluster/);
+  await checkOrigin(data, ca(1));
 });
 
 Deno.test("checkOrigin() accepts a directory in which no member has started", async () => {

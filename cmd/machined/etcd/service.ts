@@ -233,7 +233,7 @@ export function isOutdated(started: MemberStart, host: HostNames, env: Environme
 
 /**
  * Returns whether this machine has been part of a cluster. Only a running Kubernetes reports the
- * names of control planes. They also cover workers, and single members of release v0.1.0.
+ * names of control planes. They also cover workers.
  */
 export async function wasMember(
   { memberRecord, controlPlaneNames }: EtcdServiceDeps["machine"]["etcd"],

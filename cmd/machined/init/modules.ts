@@ -16,7 +16,6 @@ import {
   moduleName,
   nameOfFile,
 } from "$lib/kmod/mod.ts";
-import type { InterfaceOrder } from "$lib/disk/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { Task } from "./sequencer.ts";
 
@@ -54,9 +53,6 @@ export class KernelModules {
   readonly #log: (line: string) => void;
   readonly #buses: string;
   readonly #cmdline: KernelCmdline;
-  readonly #readOrder: () => Promise<InterfaceOrder>;
-  /** The order of the interfaces. It is read from firmware once, because it does not change. */
-  #interfaceOrder: Promise<InterfaceOrder> | undefined;
   /** Drivers that were loaded or refused. */
   readonly #drivers = new Set<string>();
   #index: ModuleIndex | undefined;
@@ -70,15 +66,12 @@ export class KernelModules {
     readonly cmdline?: KernelCmdline;
     /** Default: `/sys/bus` */
     readonly buses?: string;
-    /** Default: `talos` */
-    readonly interfaceOrder?: () => Promise<InterfaceOrder>;
   }) {
     this.#directory = deps.directory;
     this.#loader = deps.loader;
     this.#log = deps.log;
     this.#cmdline = deps.cmdline ?? new KernelCmdline([]);
     this.#buses = deps.buses ?? "/sys/bus";
-    this.#readOrder = deps.interfaceOrder ?? (() => Promise.resolve("talos"));
   }
 
   /** Loads the drivers for all devices. Repeats, because a new driver can make more devices appear. */
@@ -123,8 +116,7 @@ export class KernelModules {
     const names = new Set((first.length > 0 ? first : found).map(({ name }) => name));
     for (const name of names) this.#drivers.add(name);
     if (names.size === 0) return names;
-    const isSorted = await (this.#interfaceOrder ??= this.#readOrder()) === "talos";
-    await this.#load(isSorted ? driverOrder(index, names) : names, signal);
+    await this.#load(driverOrder(index, names), signal);
     return names;
   }
 

@@ -89,35 +89,29 @@ Deno.test("KernelModules.loadDriver() loads the drivers of a device once, unless
   assert.deepEqual(loaded, ["usbserial.ko", "cp210x.ko"]);
 });
 
-for (const order of ["talos", "sysfs"] as const) {
-  Deno.test(`KernelModules.loadDrivers() loads network drivers in the order "${order}"`, async () => {
-    await using folder = await temporaryDirectory();
-    const modules: Record<string, unknown> = {};
-    for (const [i, vendor] of ["intel", "broadcom", "realtek", "amd"].entries()) {
-      const file = `kernel/drivers/net/ethernet/${vendor}/${vendor}.ko`;
-      modules[vendor] = { file, depends: [], aliases: [`pci:${vendor}*`] };
-      const device = `${folder.path}/buses/pci/devices/${i}`;
-      await Deno.mkdir(device, { recursive: true });
-      await Deno.writeTextFile(`${device}/uevent`, `MODALIAS=pci:${vendor}\n`);
-    }
-    await Deno.writeTextFile(`${folder.path}/index.json`, JSON.stringify({ modules, always: [] }));
-    const loaded: string[] = [];
-    const kernel = new KernelModules({
-      directory: folder.path,
-      buses: `${folder.path}/buses`,
-      interfaceOrder: () => Promise.resolve(order),
-      loader: { loadModule: (path) => loaded.push(/(\w+)\.ko$/.exec(path)![1]!) > 0 },
-      log: (line) => assert.fail(line),
-    });
-    await kernel.loadDrivers(new AbortController().signal);
-    const vendors = ["intel", "broadcom", "realtek", "amd"];
-    const listed = (await Array.fromAsync(Deno.readDir(`${folder.path}/buses/pci/devices`)))
-      .map(({ name }) => vendors[Number(name)]);
-    assert.deepEqual(loaded, order === "talos" ? vendors.toSorted() : listed);
+Deno.test("KernelModules.loadDrivers() loads network drivers in the order of Talos 0.9", async () => {
+  await using folder = await temporaryDirectory();
+  const modules: Record<string, unknown> = {};
+  for (const [i, vendor] of ["intel", "broadcom", "realtek", "amd"].entries()) {
+    const file = `kernel/drivers/net/ethernet/${vendor}/${vendor}.ko`;
+    modules[vendor] = { file, depends: [], aliases: [`pci:${vendor}*`] };
+    const device = `${folder.path}/buses/pci/devices/${i}`;
+    await Deno.mkdir(device, { recursive: true });
+    await Deno.writeTextFile(`${device}/uevent`, `MODALIAS=pci:${vendor}\n`);
+  }
+  await Deno.writeTextFile(`${folder.path}/index.json`, JSON.stringify({ modules, always: [] }));
+  const loaded: string[] = [];
+  const kernel = new KernelModules({
+    directory: folder.path,
+    buses: `${folder.path}/buses`,
+    loader: { loadModule: (path) => loaded.push(/(\w+)\.ko$/.exec(path)![1]!) > 0 },
+    log: (line) => assert.fail(line),
   });
-}
+  await kernel.loadDrivers(new AbortController().signal);
+  assert.deepEqual(loaded, ["amd", "broadcom", "intel", "realtek"]);
+});
 
-Deno.test("KernelModules.loadDrivers() loads the drivers of new cards after those of v0.1.0", async () => {
+Deno.test("KernelModules.loadDrivers() loads late drivers last, so that cards keep their names", async () => {
   await using folder = await temporaryDirectory();
   const addDevice = (modalias: string) => {
     const device = `${folder.path}/buses/all/devices/${modalias}`;

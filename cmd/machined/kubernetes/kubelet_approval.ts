@@ -67,7 +67,7 @@ const MAX_LENGTH = 64 * 1024;
 const TOO_LARGE = `it is larger than ${MAX_LENGTH} bytes`;
 /** Consecutive failures before one is logged. The API server often does not respond while the cluster starts. */
 const LOGGED_FAILURE = 12;
-/** Binding of earlier releases. It makes kube-controller-manager approve every request with the bootstrap token. */
+/** Binding of Talos. It makes kube-controller-manager approve every request with the bootstrap token. */
 const FORMER_BINDING = "system-bootstrap-approve-node-client-csr";
 
 /** Approves kubelets' requests on control planes, and saves the names of the control planes. */

@@ -21,8 +21,6 @@ import { NODE_KUBECONFIG, podKubeconfig } from "./manifests/kube_proxy.ts";
 export interface KubePrismDeps {
   /** The API servers as `host:port`, which Kubernetes has reported in this or an earlier boot. */
   readonly apiServers: Pick<ControlPlaneNames, "read" | "changed">;
-  /** Used until there are such servers: earlier releases have saved only these. */
-  readonly controlPlaneNames: Pick<ControlPlaneNames, "read">;
   /** Restarts the containers with these names. */
   readonly restart: (names: readonly string[], signal: AbortSignal) => Promise<void>;
 }
@@ -65,11 +63,8 @@ export function kubePrism(
   let requestCheck = () => {};
   balancer.onDoubt = () => requestCheck();
   const plan = async (config: MachineConfig) => {
-    const saved = await deps.apiServers.read().catch(() => []);
-    const names = saved.length > 0 ? [] : await deps.controlPlaneNames.read().catch(() => []);
-    const guessed = names.filter((name) => isIP(name) !== 0)
-      .map((address) => hostAndPort(address, localApiPort(config)));
-    const hosts = { known: [...saved, ...guessed], own: hostNames(config).addresses };
+    const known = await deps.apiServers.read().catch(() => []);
+    const hosts = { known, own: hostNames(config).addresses };
     const url = kubePrismUrl(config);
     return { port: kubePrismPort(config), url, ...kubePrismServers(config, hosts) };
   };

@@ -198,7 +198,7 @@ async function applyOwnFields(
 }
 
 /**
- * Returns the DNS service of an IPv6 cluster under the name that earlier releases gave it, if `error` says that its
+ * Returns the DNS service of an IPv6 cluster under the name that Talos 0.9 gave it, if `error` says that its
  * address is already allocated. Undefined for other objects and errors.
  */
 function formerDnsService(object: KubeObject, error: unknown): KubeObject | undefined {

@@ -143,7 +143,7 @@ Deno.test("applyObjects() keeps an object as it is if its other fields do not fi
   ]);
 });
 
-Deno.test("applyObjects() keeps the name kube-dns-v6 of the DNS service in IPv6 clusters of an earlier release", async () => {
+Deno.test("applyObjects() keeps the name kube-dns-v6 of the DNS service in IPv6 clusters of Talos 0.9", async () => {
   const services = new Map([["fd00::a", "kube-dns-v6"], ["10.96.0.10", "other"]]);
   const api = {
     apply(it: KubeObject) {

@@ -188,7 +188,7 @@ function kubeconfig(
 
 /**
  * Encrypts new secrets in etcd with the first provider. Unencrypted ones remain readable. Unlike in
- * Talos, aescbc is first: earlier releases accept both keys, and cannot read secretbox.
+ * Talos, aescbc is first: a secretbox key can then be added to one control plane after the other.
  */
 export function encryptionConfig(
   { aesCBCEncryptionSecret: aescbc, secretboxEncryptionSecret: secretbox }: Pick<

@@ -23,14 +23,13 @@ import {
   type SnapshotMount,
   type UnpackedImage,
 } from "$lib/containerd/mod.ts";
-import type { InterfaceOrder } from "$lib/disk/mod.ts";
 import type { SignatureDatabase } from "$lib/efi/mod.ts";
-import { INSTALLER, type Manifest } from "$lib/image/mod.ts";
+import type { Manifest } from "$lib/image/mod.ts";
 import { installerCommand, ownLayout, ROLE_ENV } from "$lib/role/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { buildInfo, OLDEST_SAFE } from "$lib/version/mod.ts";
 import { ownBoard, ownBootloader } from "../disk/bootloader.ts";
-import { ownInterfaceOrder, targetDiskFault } from "../disk/system_disk.ts";
+import { targetDiskFault } from "../disk/system_disk.ts";
 import { firmwareTrust, hasSecureBoot, type Slots } from "./slots.ts";
 import type { Containers } from "../containers/containers.ts";
 import { ignoreAbsent } from "../init/files.ts";
@@ -119,7 +118,6 @@ export interface InstallerDeps {
   /** Returns the oldest release that may be installed. */
   readonly oldestSafe: () => Promise<string>;
   /** Returns the order of the network interfaces, which an installation keeps. */
-  readonly interfaceOrder: () => Promise<InterfaceOrder>;
   /** Directory for the files of an image. Default: `/system/run/installer`. */
   readonly directory?: string;
   readonly log: (line: string) => void;
@@ -208,7 +206,7 @@ export class Installer {
       last = line;
       this.deps.log(`installer: ${line}`);
     };
-    const spec = installerContainer(args, await this.deps.interfaceOrder());
+    const spec = installerContainer(args);
     const container = {
       containerd,
       images,
@@ -283,7 +281,6 @@ export function nodeInstaller(
     firmware: firmwareTrust,
     platform: () => host.platform.name,
     oldestSafe: async () => await releases.slots?.oldestSafe() ?? OLDEST_SAFE,
-    interfaceOrder: () => ownInterfaceOrder(log),
   });
 }
 
@@ -311,13 +308,10 @@ const CODE_DIRECTORIES: readonly (readonly [inside: string, outside: string])[] 
  * Returns the container of an installer. The runtime, its libraries and the environment come from
  * the node.
  */
-export function installerContainer(
-  args: readonly string[],
-  order: InterfaceOrder,
-): ContainerSpec {
+export function installerContainer(args: readonly string[]): ContainerSpec {
   return {
     args: installerCommand(args, ownLayout()),
-    env: { ...ROLE_ENV, DENO_DIR: "/nonexistent", [INSTALLER.orderVariable]: order },
+    env: { ...ROLE_ENV, DENO_DIR: "/nonexistent" },
     mounts: [
       ...CODE_DIRECTORIES.map(([destination, source]) => ({
         destination,

@@ -71,7 +71,6 @@ async function withInstaller(
       version: "v1.0.0",
       firmware: () => undefined,
       oldestSafe: () => Promise.resolve("v0.1.0"),
-      interfaceOrder: () => Promise.resolve("talos"),
       directory: `${rig.directory}/installer`,
       log: () => {},
     });
@@ -193,7 +192,7 @@ Deno.test("mountOf() uses a read-only bind mount for one layer, and an overlay f
 });
 
 Deno.test("installerContainer() has only CAP_SYS_ADMIN and block devices, and uses the binaries of the node", () => {
-  const container = installerContainer(["install", "--disk", "/dev/vda"], "talos");
+  const container = installerContainer(["install", "--disk", "/dev/vda"]);
   assert.deepEqual(container.capabilities, ["CAP_SYS_ADMIN"]);
   assert.equal(container.privileged, undefined);
   const covered = container.mounts?.map(({ destination }) => destination) ?? [];
@@ -206,7 +205,6 @@ Deno.test("installerContainer() has only CAP_SYS_ADMIN and block devices, and us
   };
   assert.equal(spec.process.args.includes("/usr/install/installer.js"), true);
   assert.equal(spec.process.noNewPrivileges, true);
-  assert.ok(spec.process.env.includes("INTERFACE_ORDER=talos"));
   assert.deepEqual(spec.linux.resources.devices, [
     { allow: false, access: "rwm" },
     { allow: true, type: "b", access: "rw" },

@@ -80,14 +80,10 @@ export async function verifyRelease(
       `its release ${manifest.version} has known security holes: install ${oldestSafe} or newer`,
     );
   }
-  if (bios && !manifest.parts.some(({ name }) => name === INSTALLER.biosBootloader)) {
-    throw new Error(
-      `its release ${manifest.version} needs UEFI, but this machine has a BIOS; use a newer one`,
-    );
-  }
   // The firmware starts these, so with Secure Boot it must accept their signatures.
   const started = [INSTALLER.bootProgram, bootloaderName(findArch(architecture))];
   const needed = [INSTALLER.program, ...started];
+  if (bios) needed.push(INSTALLER.biosBootloader);
   if (board !== undefined) needed.push(...boardParts(manifest, board, firmware !== undefined));
   for (const name of needed) findPart(manifest, name);
   for (const part of manifest.parts) {

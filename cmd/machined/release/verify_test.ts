@@ -82,7 +82,7 @@ Deno.test("verifyRelease() refuses a release without GRUB on a machine with a BI
   await using image = await Image.make();
   const verify = () =>
     verifyRelease(image.root, { key: image.key, architecture: "amd64", bios: true });
-  await assert.rejects(verify, /its release v2 needs UEFI, but this machine has a BIOS/);
+  await assert.rejects(verify, /grub-i386-pc\.img/);
   await image.write("amd64/grub-i386-pc.img", "GRUB");
   await image.sign({ parts: (names) => [...names, "amd64/grub-i386-pc.img"] });
   await verify();

@@ -169,10 +169,7 @@ class UserFiles {
   async #original(path: string, entries: readonly UserFile[]): Promise<FileRecord["original"]> {
     await using directory = await PinnedDirectory.find(this.#root, dirname(path));
     const found = await directory?.read(basename(path));
-    const [first] = entries;
-    if (!found || !first) return undefined;
-    // Earlier releases wrote files without a record.
-    if (first.op === "create" && isDeepStrictEqual(found.bytes, bytesOf(first, undefined))) return;
+    if (!found) return undefined;
     const base64 = onlyAppends(entries) ? "" : found.bytes.toBase64();
     return { base64, permissions: found.permissions };
   }

@@ -56,12 +56,12 @@ for (const reboots of [false, true]) {
   });
 }
 
-Deno.test("filesSetting() removes a file that an earlier release has created", async () => {
+Deno.test("filesSetting() keeps a file that had the same content before", async () => {
   await using root = await rootWith({ "/var/a": "text" });
   const apply = root.boot();
   await apply(entry("create", "/var/a", "text"));
   await apply();
-  assert.equal(await root.read("/var/a"), undefined);
+  assert.equal(await root.read("/var/a"), "text");
 });
 
 Deno.test("filesSetting() keeps a file that another program has changed", async () => {

@@ -30,7 +30,7 @@ export function networkSetting(
         await systemClock.sleep(RESPONSE_MS, signal);
       }
       const revision = (input.value?.revision ?? 0) + 1;
-      const stableName = await stable.get(isStable);
+      const stableName = await stable.get();
       input.set({ network, revision, ...isStable ? { stableName } : {} });
       // The boot waits for the services that need the network.
       if (revision === 1) return;

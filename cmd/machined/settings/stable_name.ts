@@ -27,24 +27,17 @@ export class StableName {
     },
   ) {}
 
-  /**
-   * Returns the name, and saves it even if it is not used yet.
-   *
-   * @param isUsed whether the configuration asks for it
-   */
-  async get(isUsed: boolean): Promise<string> {
+  /** Returns the name, and saves it even if it is not used yet. */
+  async get(): Promise<string> {
     const { directory, available } = this.deps;
-    const read = (name: string) =>
-      available() ? Deno.readTextFile(join(directory, name)).catch(() => "") : "";
+    const path = join(directory, "stable-name");
     if (this.#name === undefined) {
-      const saved = (await read("stable-name")).trim();
+      const saved = available() ? (await Deno.readTextFile(path).catch(() => "")).trim() : "";
       this.#isSaved = NAME.test(saved);
-      // Release v0.1.0 ignored the setting. Kubernetes knows the node by the name that it had.
-      const former = isUsed ? (await read("host-entry")).trim().split(" ").at(-1) ?? "" : "";
-      this.#name = [saved, former].find((name) => NAME.test(name)) ?? this.#derived();
+      this.#name = this.#isSaved ? saved : this.#derived();
     }
     if (!this.#isSaved && available()) {
-      this.#isSaved = await writeFileDurable(join(directory, "stable-name"), `${this.#name}\n`)
+      this.#isSaved = await writeFileDurable(path, `${this.#name}\n`)
         .then(() => true, () => false);
     }
     return this.#name;

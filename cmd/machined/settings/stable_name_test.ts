@@ -4,7 +4,7 @@ import { Latest } from "$lib/service/mod.ts";
 import { StableName } from "./stable_name.ts";
 
 /** Returns the name of a machine that starts with one card, and with or without STATE. */
-function boot(hardwareAddr: string, directory?: string, isUsed = true): Promise<string> {
+function boot(hardwareAddr: string, directory?: string): Promise<string> {
   const links = {
     eth0: { kind: "", hardwareAddr },
     cni0: { kind: "bridge", hardwareAddr: `${Math.random()}` },
@@ -14,7 +14,7 @@ function boot(hardwareAddr: string, directory?: string, isUsed = true): Promise<
     available: () => directory !== undefined,
     uuid: undefined,
     network: new Latest({ links } as unknown as NetworkStatus),
-  }).get(isUsed);
+  }).get();
 }
 
 const [CARD, OTHER] = ["52:54:00:00:00:01", "52:54:00:00:00:02"];
@@ -25,18 +25,12 @@ Deno.test("StableName follows the hardware without STATE", async () => {
   assert.notEqual(await boot(CARD), await boot(OTHER));
 });
 
-for (const isUsed of [true, false]) {
-  const title = isUsed
-    ? "keeps the name from a release that ignored the setting"
-    : "keeps a new name";
-  Deno.test(`StableName ${title}, also with another card`, async () => {
-    const directory = await Deno.makeTempDir();
-    try {
-      await Deno.writeTextFile(`${directory}/host-entry`, "10.0.0.5 talos-10-0-0-5\n");
-      await boot(CARD, directory, isUsed);
-      assert.equal(await boot(OTHER, directory), isUsed ? "talos-10-0-0-5" : await boot(CARD));
-    } finally {
-      await Deno.remove(directory, { recursive: true });
-    }
-  });
-}
+Deno.test("StableName keeps its name with another card", async () => {
+  const directory = await Deno.makeTempDir();
+  try {
+    await boot(CARD, directory);
+    assert.equal(await boot(OTHER, directory), await boot(CARD));
+  } finally {
+    await Deno.remove(directory, { recursive: true });
+  }
+});

@@ -21,7 +21,7 @@ import { MachineService } from "$proto/machine/machine_pb.ts";
 import { ResourceService } from "$proto/resource/resource_pb.ts";
 import { configOf, rotateCa, secretsIn } from "../ca_rotation.ts";
 import type { Client } from "../client/client.ts";
-import { isNotFound, NodesError } from "../client/errors.ts";
+import { NodesError } from "../client/errors.ts";
 import { readText, SECRET, statIfPresent, writeWhole } from "../files.ts";
 import { KubeAccess } from "./health.ts";
 import { awaitVerdict, readChanges } from "../config_verdict.ts";
@@ -103,10 +103,7 @@ A rotation that was interrupted continues when the command is started again with
     const nodes = [...controlPlane, ...workers];
     const deps = depsOf(login, nodes, { endpoint, timeoutMs });
     const now = new Date();
-    if (flags.kubernetes) {
-      await requireRelease(deps, nodes);
-      await requireQuorum(login, controlPlane);
-    }
+    if (flags.kubernetes) await requireQuorum(login, controlPlane);
     const next = await secretsFile(file, present, names, {
       now,
       ...flags.kubernetes ? { oldestPod: await deps.withKube((kube) => oldestPod(kube, now)) } : {},
@@ -286,19 +283,6 @@ async function restart(login: Login, node: string, id: string): Promise<void> {
   await login.call((client) =>
     client.only(node).unary(MachineService.method.serviceRestart, { id })
   );
-}
-
-/** @throws {Error} if a node has a release that cannot report on all keys of Kubernetes */
-async function requireRelease({ status }: TokenDeps, nodes: readonly string[]): Promise<void> {
-  for (const node of nodes) {
-    await status(node, "serviceAccount").catch((cause) => {
-      if (!isNotFound(cause)) throw withRemedy(node, cause);
-      throw new Error(
-        `Cannot replace the CAs of Kubernetes: the release of ${node} is too old; upgrade it first`,
-        { cause },
-      );
-    });
-  }
 }
 
 /**
