@@ -12,7 +12,7 @@ export const VERSION = "v0.3.0";
  * The oldest release without known vulnerabilities. Raise it when a release fixes one that a downgrade must not
  * reintroduce. Once this build is permanent on a node, the node refuses releases older than this one.
  */
-export const OLDEST_SAFE = "v0.2.0";
+export const OLDEST_SAFE = "v0.3.0";
 
 /** Prefix of the project's images, as in `<IMAGE_PREFIX>/installer:<tag>`. See `imagePrefix()`. */
 export const IMAGE_PREFIX = "ghcr.io/talos-deno";

@@ -19,7 +19,7 @@ Deno.test("parseRelease() returns undefined for other tags", () => {
   }
 });
 
-Deno.test("OLDEST_SAFE admits this release, but not v0.1.0 or a tag without a version", () => {
-  const safe = [VERSION, "v0.1.0", "dev"].filter((tag) => isSafe(tag, OLDEST_SAFE));
+Deno.test("OLDEST_SAFE admits this release, but not v0.2.0 or a tag without a version", () => {
+  const safe = [VERSION, "v0.2.0", "dev"].filter((tag) => isSafe(tag, OLDEST_SAFE));
   assert.deepEqual(safe, [VERSION]);
 });
