@@ -30,7 +30,7 @@ import {
 import { configUrls, hideUrls, urlHider } from "./api/config_url.ts";
 import { programEnvironment } from "./settings/environment.ts";
 import { Settings } from "./settings/setting.ts";
-import { ConfigStore, STATE_DIRECTORY } from "./config/store.ts";
+import { ConfigStore } from "./config/store.ts";
 import { readInWorker } from "./config/worker.ts";
 import { nodeContainers } from "./containers/containers.ts";
 import { BootLogs, bootLogsController } from "./disk/boot_logs.ts";
@@ -160,11 +160,8 @@ export async function assemble(
     cmdline,
     log,
   });
-  const controlPlaneNames = new ControlPlaneNames({
-    directory: STATE_DIRECTORY,
-    available: () => config.saved.available,
-  });
-  const apiServers = new ControlPlaneNames({ ...controlPlaneNames.options, file: "api-servers" });
+  const controlPlaneNames = new ControlPlaneNames(config.saved);
+  const apiServers = new ControlPlaneNames(config.saved, "api-servers");
   const balancerUrl = () => kubePrismUrl(config.running.value?.config);
   const containers = nodeContainers(poller, platform);
   const progress = new Wake();
@@ -205,7 +202,7 @@ export async function assemble(
     state: runtime.state,
     addresses: () => currentNames().addresses,
     balancerUrl,
-    hasState: () => config.saved.available,
+    volume: config.saved,
   });
   const readiness = new ApiReadiness(runtime.state, etcd.access);
   const sharedAddresses = new SharedAddresses({
@@ -240,8 +237,7 @@ export async function assemble(
   );
   const kmsg = platform.has.kernel ? kernelLogSource(poller) : undefined;
   const bootLogs = new BootLogs({
-    directory: STATE_DIRECTORY,
-    available: () => config.saved.available,
+    volume: config.saved,
     logs,
     kmsg,
     // A later boot may not know these URLs, and could not hide them from readers.
@@ -381,10 +377,7 @@ function apiIdentity(
     inputs: () => identityInputs(running(), { ...hostNames(running()), external: external() }),
     clock: systemClock,
     lifetimeMs,
-    saved: new SavedCertificate({
-      directory: STATE_DIRECTORY,
-      available: () => config.saved.available,
-    }),
+    saved: new SavedCertificate(config.saved),
     async askTrustd(request, signal) {
       const current = running();
       const endpoints = trustdEndpoints(current, await controlPlanes());

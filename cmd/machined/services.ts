@@ -43,7 +43,6 @@ import { stateService } from "./api/state.ts";
 import { hostStorage, NO_STORAGE, storageService } from "./api/storage.ts";
 import { SavedNetworkValue } from "./settings/saved_network.ts";
 import { SavedTime } from "./settings/saved_time.ts";
-import { STATE_DIRECTORY } from "./config/store.ts";
 import { containerdService, criService } from "./containers/containers.ts";
 import { nodeInventory, usageOf } from "./containers/inventory.ts";
 import { blockFacts } from "./disk/block_devices.ts";
@@ -106,8 +105,7 @@ export function nodeServices(machine: Machine): Service[] {
   const savedNetworkValue = (field: "hostEntry" | "linkNames") =>
     new SavedNetworkValue({
       field,
-      directory: STATE_DIRECTORY,
-      available: () => config.saved.available,
+      volume: config.saved,
       network: runtime.network,
       log,
     });
@@ -168,8 +166,7 @@ export function nodeServices(machine: Machine): Service[] {
       hostname: fullHostname,
       savedKey: new SavedKubeletKey({
         certificate: KUBELET_CERTIFICATE,
-        directory: STATE_DIRECTORY,
-        available: () => config.saved.available,
+        volume: config.saved,
         log: machine.logs.writer("kubelet"),
       }),
       warning: () => serviceWarning("kubelet", runtime.state),
@@ -191,8 +188,7 @@ function endingRest(routes: Routes): Routes {
 /** Creates the store for the last time at which the clock was right. timed never sets the clock back before it. */
 function savedTime({ host, config, log }: Machine): SavedTime {
   return new SavedTime({
-    directory: STATE_DIRECTORY,
-    available: () => config.saved.available,
+    volume: config.saved,
     isClockRight: () => clockState().synchronized,
     built: buildInfo().built,
     reset: host.cmdline.has("talos.time.reset"),

@@ -7,7 +7,6 @@ import { networkSetting } from "./settings/network.ts";
 import { restartsSetting } from "./settings/restarts.ts";
 import type { Setting } from "./settings/setting.ts";
 import { StableName } from "./settings/stable_name.ts";
-import { STATE_DIRECTORY } from "./config/store.ts";
 import { sysctlsSetting } from "./settings/sysctls.ts";
 import { timeSetting } from "./settings/time.ts";
 import { registriesSetting } from "./containers/registries.ts";
@@ -31,8 +30,7 @@ export function nodeSettings(machine: Machine, lifetimeMs: number): Setting[] {
   const prism = kubePrism({ ...etcd, restart });
   runtime.controllers.register(prism.controller);
   const stableName = new StableName({
-    directory: STATE_DIRECTORY,
-    available: () => machine.config.saved.available,
+    volume: machine.config.saved,
     uuid: machineUuid(),
     network: runtime.network,
   });

@@ -1,14 +1,14 @@
 /** The audit log: calls that change the node or read secrets. */
 import type { DescMethod } from "@bufbuild/protobuf";
 import { Code, ConnectError, type HandlerContext } from "@connectrpc/connect";
-import { join } from "node:path/posix";
 import { type CallOrigin, callOrigin, hasRole, METHODS } from "$lib/access/mod.ts";
 import { withTimeLimit } from "$lib/clock/mod.ts";
 import type { Routes } from "$lib/grpc/mod.ts";
 import type { Catalog } from "$lib/resources/mod.ts";
 import type { LogStore } from "$lib/service/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
-import { type SavedConfig, STATE_DIRECTORY } from "../config/store.ts";
+import type { StateVolume } from "../config/state_volume.ts";
+import type { SavedConfig } from "../config/store.ts";
 import { readIfPresent } from "../init/files.ts";
 import { type Handler, wrapHandlers } from "./handlers.ts";
 
@@ -25,10 +25,8 @@ const LOAD_MS = 5_000;
 /** Dependencies of the audit log. */
 export interface AuditDeps {
   readonly logs: Pick<LogStore, "append">;
-  /** The directory of the files, on a volume that keeps its data over reboots. */
-  readonly directory: string;
-  /** Whether the volume is mounted. Until then, records are only in memory. */
-  readonly available: () => boolean;
+  /** Until it is mounted, records are only in memory. */
+  readonly volume: StateVolume;
   readonly log: (line: string) => void;
   readonly fileBytes?: number;
   /** Time limit for `load` in milliseconds. Default: 5,000. */
@@ -78,9 +76,9 @@ export class AuditLog {
   #flush(): Promise<void> {
     this.#last = this.#last.then(async () => {
       try {
-        if (this.#bytes === undefined && this.deps.available()) await this.#readFiles();
+        if (this.#bytes === undefined && this.deps.volume.available) await this.#readFiles();
         this.#addEarly();
-        while (this.#unsaved.length > 0 && this.deps.available()) {
+        while (this.#unsaved.length > 0 && this.deps.volume.available) {
           await this.#save(`${this.#unsaved.shift()}\n`);
         }
         this.#logFault("");
@@ -97,7 +95,7 @@ export class AuditLog {
   }
 
   get #path(): string {
-    return join(this.deps.directory, "audit.log");
+    return this.deps.volume.file("audit.log").path;
   }
 
   async #readFiles(): Promise<void> {
@@ -131,11 +129,9 @@ export class AuditLog {
  */
 export function stateAuditLog(
   saved: SavedConfig,
-  { directory = STATE_DIRECTORY, ...deps }: Pick<AuditDeps, "logs" | "log"> & {
-    readonly directory?: string;
-  },
+  deps: Pick<AuditDeps, "logs" | "log">,
 ): AuditLog {
-  const audit = new AuditLog({ ...deps, directory, available: () => saved.available });
+  const audit = new AuditLog({ ...deps, volume: saved });
   saved.afterSave = () => audit.load();
   return audit;
 }

@@ -6,6 +6,7 @@ import { LogStore } from "$lib/service/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { ResourceService } from "$proto/resource/resource_pb.ts";
 import { SavedConfig } from "../config/store.ts";
+import { testVolume } from "../config/testing.ts";
 import { auditedRoutes, AuditLog, stateAuditLog } from "./audit.ts";
 import { collect, temporaryDirectory } from "./testing.ts";
 
@@ -15,7 +16,7 @@ function auditLog(directory: string, more: Partial<AuditLog["deps"]> = {}) {
   const logs = new LogStore();
   const faults: string[] = [];
   const log = (line: string) => void faults.push(line);
-  const audit = new AuditLog({ logs, directory, available: () => true, log, ...more });
+  const audit = new AuditLog({ logs, volume: testVolume(directory), log, ...more });
   return { audit, faults, text: () => new TextDecoder().decode(logs.tail("audit")) };
 }
 
@@ -85,7 +86,7 @@ Deno.test("AuditLog saves the records from before the volume was mounted", async
   await using dir = await temporaryDirectory();
   await Deno.writeTextFile(`${dir.path}/audit.log`, "earlier\n");
   let available = false;
-  const { audit, text } = auditLog(dir.path, { available: () => available });
+  const { audit, text } = auditLog(dir.path, { volume: testVolume(dir.path, () => available) });
   audit.record("one");
   audit.record("two");
   await audit.load();
@@ -98,7 +99,7 @@ Deno.test("AuditLog saves the records from before the volume was mounted", async
 Deno.test("stateAuditLog() writes earlier records to STATE when the configuration is saved", async () => {
   await using dir = await temporaryDirectory();
   const saved = new SavedConfig(dir.path);
-  const audit = stateAuditLog(saved, { logs: new LogStore(), log: () => {}, directory: dir.path });
+  const audit = stateAuditLog(saved, { logs: new LogStore(), log: () => {} });
   audit.record("apply");
   await audit.load();
   await saved.open("/dev/vda3");
@@ -166,7 +167,9 @@ Deno.test("AuditLog limits the number of records that wait for a disk that does 
   await new Deno.Command("mkfifo", { args: [path] }).output();
   let checks = 0;
   // Only the earlier records are read. Writing to the pipe would hang again.
-  const { audit, text } = auditLog(dir.path, { available: () => checks++ === 0 });
+  const { audit, text } = auditLog(dir.path, {
+    volume: testVolume(dir.path, () => checks++ === 0),
+  });
   for (let at = 1; at <= 1_002; at++) audit.record(`record ${at}`);
   assert.equal(text(), "record 1001\nrecord 1002\n");
   const answered = Deno.open(path, { write: true }).then((file) => file.close());

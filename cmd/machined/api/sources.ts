@@ -25,7 +25,7 @@ import {
   VolumeStatus,
   type VolumeStatusSpec,
 } from "$lib/resources/mod.ts";
-import { STATE_DIRECTORY } from "../config/store.ts";
+import { STATE_DIRECTORY } from "../config/state_volume.ts";
 import { prettySize } from "../disk/disk_specs.ts";
 import { hostNames, ownNodeName } from "../identity/names.ts";
 import { isReady } from "../kubernetes/kubelet/pods.ts";

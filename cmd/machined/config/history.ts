@@ -17,6 +17,7 @@ import {
   type Terms,
   textOfNextBoot,
 } from "./state.ts";
+import type { StateFileName } from "./state_volume.ts";
 
 /** The content of `changes.json`. */
 export interface ChangeRecord {
@@ -121,12 +122,12 @@ function digestOf(text: string): string {
 }
 
 /** What `ConfigHistory` needs of `SavedConfig`. */
-export interface StateVolume {
+export interface HistoryVolume {
   readonly available: boolean;
   save(text: string): Promise<void>;
-  readFile(name: string, maxBytes: number): Promise<string | undefined>;
-  saveFile(name: string, text: string): Promise<void>;
-  removeFile(name: string): Promise<void>;
+  readFile(name: StateFileName, maxBytes: number): Promise<string | undefined>;
+  saveFile(name: StateFileName, text: string): Promise<void>;
+  removeFile(name: StateFileName): Promise<void>;
 }
 
 /** The record of the changes, and their texts in `config-<number>.yaml`. */
@@ -139,7 +140,7 @@ export class ConfigHistory {
   readonly #unsaved = new Map<number, string>();
 
   /** Reads the record, if any. @throws {Error} if it is damaged */
-  async read(volume: StateVolume): Promise<ChangeRecord | undefined> {
+  async read(volume: HistoryVolume): Promise<ChangeRecord | undefined> {
     const text = await volume.readFile(RECORD, MAX_RECORD_BYTES);
     if (text === undefined) return undefined;
     const record: Partial<ChangeRecord> | null = JSON.parse(text);
@@ -150,12 +151,12 @@ export class ConfigHistory {
   }
 
   /** Removes the record, which belongs to a configuration that is gone. */
-  async forget(volume: StateVolume): Promise<void> {
+  async forget(volume: HistoryVolume): Promise<void> {
     if (volume.available) await volume.removeFile(RECORD);
   }
 
   /** Returns the text of a change, or undefined if it is gone. */
-  async text(volume: StateVolume, number: number): Promise<string | undefined> {
+  async text(volume: HistoryVolume, number: number): Promise<string | undefined> {
     return this.#unsaved.get(number) ?? await volume.readFile(fileOf(number), MAX_CONFIG_BYTES);
   }
 
@@ -165,7 +166,7 @@ export class ConfigHistory {
    * @throws {Error} if that fails. The volume then still describes `now`
    */
   async save(
-    volume: StateVolume,
+    volume: HistoryVolume,
     { now, next }: Readonly<Record<"now" | "next", ConfigState>>,
     log: (line: string) => void,
   ): Promise<void> {
@@ -176,7 +177,7 @@ export class ConfigHistory {
 
   /** Saves the state with which a boot begins, unless `record` describes it already. */
   async saveStart(
-    volume: StateVolume,
+    volume: HistoryVolume,
     record: ChangeRecord,
     state: ConfigState,
     log: (line: string) => void,
@@ -189,7 +190,7 @@ export class ConfigHistory {
 
   /** A trial is recorded before its configuration is saved, and until the one that stays is. */
   async #saveState(
-    volume: StateVolume,
+    volume: HistoryVolume,
     next: ConfigState,
     { now = next, log }: { readonly now?: ConfigState; readonly log: (line: string) => void },
   ): Promise<void> {
@@ -214,7 +215,7 @@ export class ConfigHistory {
     });
   }
 
-  async #saveTexts(volume: StateVolume, now: ConfigState, next: ConfigState): Promise<void> {
+  async #saveTexts(volume: HistoryVolume, now: ConfigState, next: ConfigState): Promise<void> {
     const texts = this.#unsaved;
     const [before, after] = [now, next].map(({ changes }) => runningChange(changes));
     // A boot writes nothing for the configuration that it has found.
@@ -231,7 +232,7 @@ export class ConfigHistory {
     }
   }
 
-  async #removeTexts(volume: StateVolume, ...states: Pick<ConfigState, "changes">[]) {
+  async #removeTexts(volume: HistoryVolume, ...states: Pick<ConfigState, "changes">[]) {
     const [before = [], after = []] = states.map(({ changes }) => changes.map((one) => one.number));
     for (const number of before.filter((one) => !after.includes(one))) {
       this.#unsaved.delete(number);
@@ -240,6 +241,6 @@ export class ConfigHistory {
   }
 }
 
-function fileOf(number: number): string {
+function fileOf(number: number): StateFileName {
   return `config-${number}.yaml`;
 }

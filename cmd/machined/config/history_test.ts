@@ -8,6 +8,7 @@ import { testConfig, withRebootChange } from "../testing.ts";
 import { ConfigChanges } from "../trial/changes.ts";
 import { type ConfigTaskDeps, loadConfig } from "./load.ts";
 import type { ApplyMode } from "./state.ts";
+import type { StateFileName } from "./state_volume.ts";
 import { ConfigStore, SavedConfig } from "./store.ts";
 
 const { text: OLD } = await testConfig();
@@ -30,12 +31,12 @@ class FailingVolume extends SavedConfig {
     await super.save(text);
   }
 
-  override async saveFile(name: string, text: string): Promise<void> {
+  override async saveFile(name: StateFileName, text: string): Promise<void> {
     this.#count();
     await super.saveFile(name, text);
   }
 
-  override async removeFile(name: string): Promise<void> {
+  override async removeFile(name: StateFileName): Promise<void> {
     this.#count();
     await super.removeFile(name);
   }

@@ -2,7 +2,7 @@
 import { type Clock, systemClock } from "$lib/clock/mod.ts";
 import { type KernelCmdline, talosConfigUrl } from "$lib/cmdline/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { abandoned, stateAtBoot, type StateVolume } from "./history.ts";
+import { abandoned, type HistoryVolume, stateAtBoot } from "./history.ts";
 import { added, type ConfigState, restated, textOfNextBoot, type Trial } from "./state.ts";
 import {
   ConfigError,
@@ -42,7 +42,7 @@ export interface ConfigTaskDeps extends Configs {
   readonly userData?: UserDataSource | undefined;
   /** Default: that of the system. */
   readonly clock?: Pick<Clock, "sleep">;
-  readonly savedConfig: Configs["savedConfig"] & StateVolume;
+  readonly savedConfig: Configs["savedConfig"] & HistoryVolume;
   readonly cmdline: KernelCmdline;
   /** Has the URL that the installer stored in META, if the machine was started from its disk. */
   readonly releases: {

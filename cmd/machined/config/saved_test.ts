@@ -57,24 +57,24 @@ Deno.test("SavedConfig returns the saved text, which only root can read", () =>
 
 Deno.test("SavedConfig saves other files beside the configuration, which only root can read", () =>
   withVolume(async (saved, directory) => {
-    await assert.rejects(saved.saveFile("other", "x"), /no volume is mounted/);
+    await assert.rejects(saved.saveFile("time", "x"), /no volume is mounted/);
     await saved.open("/dev/vdb");
-    assert.equal(await saved.readFile("other", 10), undefined);
-    await saved.saveFile("other", "ü");
-    assert.equal(await saved.readFile("other", 10), "ü");
-    assert.equal((await Deno.stat(join(directory, "other"))).mode! & 0o777, 0o600);
-    await saved.removeFile("other");
-    await saved.removeFile("other");
+    assert.equal(await saved.readFile("time", 10), undefined);
+    await saved.saveFile("time", "ü");
+    assert.equal(await saved.readFile("time", 10), "ü");
+    assert.equal((await Deno.stat(join(directory, "time"))).mode! & 0o777, 0o600);
+    await saved.removeFile("time");
+    await saved.removeFile("time");
     assert.deepEqual(names(directory), []);
   }));
 
 Deno.test("SavedConfig removes only temporary files of an interrupted save", () =>
   withVolume(async (saved, directory) => {
-    for (const name of [".tmp-1", "config.yaml", "other"]) {
+    for (const name of [".tmp-1", "config.yaml", "time"]) {
       await Deno.writeTextFile(join(directory, name), name);
     }
     await saved.open("/dev/vdb");
-    assert.deepEqual(names(directory).toSorted(), ["config.yaml", "other"]);
+    assert.deepEqual(names(directory).toSorted(), ["config.yaml", "time"]);
   }));
 
 Deno.test("SavedConfig keeps the old configuration if it cannot save a new one", () =>

@@ -1,6 +1,5 @@
 /** The running machine configuration and the copy saved on STATE. */
-import { join } from "node:path/posix";
-import { TEMPORARY, writeFileDurable } from "$ffi/sync.ts";
+import { writeFileDurable } from "$ffi/sync.ts";
 import {
   currentConfig,
   type Finding,
@@ -24,9 +23,10 @@ import type { Problem } from "$lib/problems/mod.ts";
 import { ACTIVE_CONFIG, machineConfig } from "$lib/resources/mod.ts";
 import { Latest } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { ignoreAbsent, readSome } from "../init/files.ts";
+import { readSome } from "../init/files.ts";
 import { ConfigHistory } from "./history.ts";
 import { needsConfirmation, type PendingConfigs } from "./state.ts";
+import { type StateFileName, StateVolume } from "./state_volume.ts";
 
 /** The file name in error messages. */
 const CONFIG_NAME = "config.yaml";
@@ -221,37 +221,11 @@ export function readConfig({ source, mode, repair, ...options }: ReadRequest): R
   };
 }
 
-/** Where the STATE volume is mounted. */
-export const STATE_DIRECTORY = "/system/state";
-
 /** The configuration on the STATE volume. Nothing is saved while the volume is not mounted. */
-export class SavedConfig {
+export class SavedConfig extends StateVolume {
   /** Called after each save, for other data of the volume. Default: does nothing. */
   afterSave: () => Promise<void> = () => Promise.resolve();
-  readonly #directory: string;
-  #device: string | undefined;
-  #fault: string | undefined;
   #written = false;
-  #isClosed = false;
-
-  constructor(directory: string = STATE_DIRECTORY) {
-    this.#directory = directory;
-  }
-
-  /** Whether the volume is mounted. */
-  get available(): boolean {
-    return this.#device !== undefined;
-  }
-
-  /** Why the volume of this machine cannot be used. Undefined if it can, or if there is none. */
-  get fault(): string | undefined {
-    return this.#fault;
-  }
-
-  /** Whether the volume was unmounted, usually for an upgrade. The next boot uses it again. */
-  get isClosed(): boolean {
-    return this.#isClosed;
-  }
 
   /** Whether a configuration was saved since the volume was mounted. */
   get written(): boolean {
@@ -260,39 +234,16 @@ export class SavedConfig {
 
   /** Path and device of the file, for messages. */
   get place(): string {
-    return `"${this.#path}" on ${this.#device}`;
+    return `"${this.#path}" on ${this.device}`;
   }
 
   get #path(): string {
-    return join(this.#directory, "config.yaml");
+    return this.file("config.yaml").path;
   }
 
-  /**
-   * Uses the volume that was mounted from `device`. Makes it accessible only to root, and removes temporary
-   * files of an interrupted save.
-   */
-  async open(device: string): Promise<void> {
-    await Deno.chmod(this.#directory, 0o700);
-    for await (const { name } of Deno.readDir(this.#directory)) {
-      if (name.startsWith(TEMPORARY)) await Deno.remove(join(this.#directory, name));
-    }
+  override async open(device: string): Promise<void> {
     this.#written = false;
-    this.#isClosed = false;
-    this.#device = device;
-    this.#fault = undefined;
-  }
-
-  /** Stops using the volume because of an error. */
-  fail(fault: string): void {
-    this.#isClosed = false;
-    this.#device = undefined;
-    this.#fault = fault;
-  }
-
-  /** Stops using the volume, before it is unmounted. */
-  close(): void {
-    this.#isClosed ||= this.available;
-    this.#device = undefined;
+    await super.open(device);
   }
 
   /** Reads the saved configuration, if any, up to one byte above the limit. */
@@ -307,23 +258,21 @@ export class SavedConfig {
   }
 
   /** Reads another file of the volume, if it exists. */
-  async readFile(name: string, maxBytes: number): Promise<string | undefined> {
-    if (!this.available) return undefined;
-    const bytes = await readSome(join(this.#directory, name), maxBytes).catch(ignoreAbsent);
-    return bytes ? new TextDecoder().decode(bytes) : undefined;
+  readFile(name: StateFileName, maxBytes: number): Promise<string | undefined> {
+    return this.file(name).read(maxBytes);
   }
 
   /** Saves another file like the configuration. @throws {Error} if that fails */
-  async saveFile(name: string, text: string): Promise<void> {
+  async saveFile(name: StateFileName, text: string): Promise<void> {
     if (!this.available) throw new Error("Cannot save the configuration: no volume is mounted");
-    await writeFileDurable(join(this.#directory, name), text).catch((cause) => {
+    await this.file(name).write(text).catch((cause) => {
       throw this.#saveError(cause);
     });
   }
 
   /** Removes another file, if it exists. This is durable after the next save. */
-  async removeFile(name: string): Promise<void> {
-    await Deno.remove(join(this.#directory, name)).catch(ignoreAbsent);
+  removeFile(name: StateFileName): Promise<void> {
+    return this.file(name).remove();
   }
 
   /** Saves `text` durably and atomically. @throws {Error} if that fails; the old text stays then */

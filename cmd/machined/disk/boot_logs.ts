@@ -10,6 +10,7 @@ import type { Controller } from "$lib/cosi/mod.ts";
 import { bootLogId, KERNEL_LOG } from "$lib/paths/mod.ts";
 import { LogBuffer, type LogStore } from "$lib/service/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
+import type { StateVolume } from "../config/state_volume.ts";
 import { entriesIn, ignoreAbsent, readIfPresent } from "../init/files.ts";
 import { bootTimeMs, type KmsgReader, type KmsgSource, readMessage } from "../init/kmsg.ts";
 
@@ -30,16 +31,13 @@ const SAVED_NAME = /^(?!audit$)[\w-]+$/;
 const NEWLINE = 10;
 
 export interface BootLogsDeps {
-  /** Where STATE is mounted. */
-  readonly directory: string;
-  /** Whether STATE is mounted. */
-  readonly available: () => boolean;
+  readonly volume: StateVolume;
   readonly logs: Pick<LogStore, "buffers" | "appended">;
   /** Undefined in a container. */
   readonly kmsg?: KmsgSource | undefined;
   /** Removes from whole lines what must not be saved. Default: nothing. */
   readonly hide?: (bytes: Uint8Array) => Promise<Uint8Array>;
-  /** Default: the free space of `directory`. */
+  /** Default: the free space of the volume. */
   readonly freeBytes?: () => Promise<number>;
   readonly log: (line: string) => void;
 }
@@ -70,7 +68,7 @@ export class BootLogs {
   #isClosed = false;
 
   constructor(readonly deps: BootLogsDeps) {
-    this.#root = join(deps.directory, "logs");
+    this.#root = deps.volume.file("logs").path;
   }
 
   /** Saves all new lines. Logs errors; the next call tries again. */
@@ -150,7 +148,7 @@ export class BootLogs {
   }
 
   get #isOpen(): boolean {
-    return !this.#isClosed && this.deps.available();
+    return !this.#isClosed && this.deps.volume.available;
   }
 
   async #save(): Promise<void> {
@@ -171,12 +169,12 @@ export class BootLogs {
 
   /** A volume without a configuration may still be encrypted, which would leave logs readable. */
   #hasConfig(): Promise<boolean> {
-    return Deno.stat(join(this.deps.directory, "config.yaml")).then(() => true, () => false);
+    return Deno.stat(this.deps.volume.file("config.yaml").path).then(() => true, () => false);
   }
 
   async #freeBytes(): Promise<number> {
     if (this.deps.freeBytes) return await this.deps.freeBytes();
-    const { bavail, bsize } = await statfs(this.deps.directory);
+    const { bavail, bsize } = await statfs(this.deps.volume.directory);
     return bavail * bsize;
   }
 

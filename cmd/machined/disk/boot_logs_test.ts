@@ -8,6 +8,7 @@ import { LogStore } from "$lib/service/mod.ts";
 import { hideUrls } from "../api/config_url.ts";
 import { logsApi } from "../api/logs.ts";
 import { assertRpcError, clientOf, collect, temporaryDirectory } from "../api/testing.ts";
+import { testVolume } from "../config/testing.ts";
 import { BOOT_LOG_LIMITS, BootLogs, bootLogsController, type BootLogsDeps } from "./boot_logs.ts";
 import { moveCrashRecords } from "./crash_records.ts";
 
@@ -25,7 +26,7 @@ function boot(directory: string, deps: Partial<BootLogsDeps> = {}, messages: str
   const reader = { read: () => records.shift(), ready: () => new Promise<void>(() => {}) };
   const log = logs.writer("machined");
   const kmsg = { open: () => ({ ...reader, close() {} }) };
-  const bootLogs = new BootLogs({ directory, available: () => true, logs, kmsg, log, ...deps });
+  const bootLogs = new BootLogs({ volume: testVolume(directory), logs, kmsg, log, ...deps });
   const inventory = { system: async () => [], "k8s.io": async () => [] };
   const client = clientOf(logsApi({ logs, bootLogs, inventory, isService: () => false }));
   const read = async (id: string, tailLines = -1) =>
@@ -160,7 +161,7 @@ for (const hasState of [true, false]) {
     await Deno.writeTextFile(`${pstore.path}/dmesg-erst-1`, "Panic#1 Part1\n<0>[ 1.000000] old\n");
     await Deno.utime(`${pstore.path}/dmesg-erst-1`, 1, 1);
     await boot(state.path, {}, ["saved"]).bootLogs.save();
-    const next = boot(state.path, { available: () => hasState });
+    const next = boot(state.path, { volume: testVolume(state.path, () => hasState) });
     await moveCrashRecords(pstore.path, next);
     const text = await (hasState ? boot(state.path).read("kernel@-2") : next.read("kernel@-1"));
     assert.deepEqual(text.trimEnd().split("\n").map((line) => line.replace(/ +|\[\S+\]: /g, "")), [

@@ -1,5 +1,6 @@
 /** STATE and EPHEMERAL of a node without disks: directories that the host has mounted. */
-import { type SavedConfig, STATE_DIRECTORY } from "../config/store.ts";
+import { STATE_DIRECTORY } from "../config/state_volume.ts";
+import type { SavedConfig } from "../config/store.ts";
 import type { Task } from "../init/sequencer.ts";
 
 const DIRECTORIES: Readonly<Record<string, string>> = { EPHEMERAL: "/var", STATE: STATE_DIRECTORY };

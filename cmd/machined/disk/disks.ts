@@ -1,12 +1,7 @@
 /** Creates the dependencies of all tasks for disks. */
 import { growXfs } from "$ffi/mount.ts";
 import type { BlockDevice } from "$lib/disk/mod.ts";
-import {
-  type ConfigStore,
-  invalidValue,
-  type SavedConfig,
-  STATE_DIRECTORY,
-} from "../config/store.ts";
+import { type ConfigStore, invalidValue, type SavedConfig } from "../config/store.ts";
 import type { Host } from "../init/host.ts";
 import type { KernelModules } from "../init/modules.ts";
 import { blockDevices } from "./block_devices.ts";
@@ -76,8 +71,7 @@ export function nodeDisks(
     format,
     async blockDevices() {
       const users = await userDiskNames(config.running.value?.config.machine.disks ?? [], {
-        directory: STATE_DIRECTORY,
-        available: () => config.saved.available,
+        volume: config.saved,
       });
       return withoutUserDisks(await blockDevices(log), users);
     },

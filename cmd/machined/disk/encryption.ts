@@ -15,7 +15,7 @@ import {
 import { messageOf } from "$lib/text/mod.ts";
 import { DmDevice } from "$ffi/device_mapper.ts";
 import { isSyscallError } from "$ffi/libc.ts";
-import type { SavedConfig } from "../config/store.ts";
+import type { StateVolume } from "../config/state_volume.ts";
 import { existingKeys, hostKeys, keysOf, type KeySources } from "./keys.ts";
 import { FORMAT_INTERRUPTED, type VolumeDeps } from "./partitions.ts";
 
@@ -37,7 +37,7 @@ const SECTOR_BYTES = 512;
 /** Returns the dependencies for the volumes of this machine. */
 export function hostEncryption(
   { format, log, savedConfig }: Pick<VolumeDeps, "format" | "log"> & {
-    readonly savedConfig: Pick<SavedConfig, "available">;
+    readonly savedConfig: StateVolume;
   },
 ): EncryptionDeps {
   return {

@@ -5,6 +5,7 @@ import { readHeader } from "$lib/luks/mod.ts";
 import { extendPcr, startTpm } from "$lib/tpm/testing.ts";
 import { lacksProgram, testUnless } from "$ffi/testing.ts";
 import { temporaryDirectory } from "../api/testing.ts";
+import { testVolume } from "../config/testing.ts";
 import { changeKeys, type Encryption, type EncryptionDeps, openEncrypted } from "./encryption.ts";
 import { hostKeys, keysOf, type KeySources, tpmFault } from "./keys.ts";
 
@@ -26,7 +27,7 @@ interface OpenOptions {
 }
 
 function withId(id: string): KeySources {
-  return { ...hostKeys({ available: false }), machineId: () => Promise.resolve(id) };
+  return { ...hostKeys(testVolume("", () => false)), machineId: () => Promise.resolve(id) };
 }
 
 /** Fake system calls for this disk. */

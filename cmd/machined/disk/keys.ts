@@ -1,7 +1,6 @@
 /** The passphrases of encrypted volumes: from the configuration, the machine's UUID or its TPM. */
 import { isDeepStrictEqual } from "node:util";
 import { readEfiVariable } from "$ffi/efi_variable.ts";
-import { writeFileDurable } from "$ffi/sync.ts";
 import {
   encryptedVolumes,
   type Encryption,
@@ -14,8 +13,7 @@ import { SECURE_BOOT } from "$lib/efi/mod.ts";
 import type { Header, Key } from "$lib/luks/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { seal, type Sealed, type Tpm, tpmOn, unseal } from "$lib/tpm/mod.ts";
-import { type SavedConfig, STATE_DIRECTORY } from "../config/store.ts";
-import { readIfPresent } from "../init/files.ts";
+import type { StateVolume } from "../config/state_volume.ts";
 
 /** Where keys come from. */
 export interface KeySources {
@@ -32,7 +30,6 @@ const MACHINE_ID = "/sys/class/dmi/id/product_uuid";
 const MIN_DIGITS = 6;
 /** The kernel's resource manager, which only a TPM 2.0 has. */
 const TPM_DEVICE = "/dev/tpmrm0";
-const STATE_SECRET = `${STATE_DIRECTORY}/volume-secret`;
 /** This register contains whether Secure Boot is on, and its keys, but nothing of a release. */
 const DEFAULT_PCRS = [7];
 const TOKEN_TYPE = "node-tpm2";
@@ -44,7 +41,7 @@ interface TpmToken extends Sealed {
 }
 
 /** Returns the sources of this machine. */
-export function hostKeys(savedConfig: Pick<SavedConfig, "available">): KeySources {
+export function hostKeys(volume: StateVolume): KeySources {
   return {
     machineId: () =>
       Deno.readTextFile(MACHINE_ID).then(
@@ -58,11 +55,12 @@ export function hostKeys(savedConfig: Pick<SavedConfig, "available">): KeySource
     },
     hasSecureBoot: () => readEfiVariable(SECURE_BOOT)?.[0] === 1,
     async stateSecret() {
-      if (!savedConfig.available) throw new Error("lockToState needs a STATE volume; remove it");
-      const known = await readIfPresent(STATE_SECRET);
+      const file = volume.file("volume-secret");
+      if (!file.available) throw new Error("lockToState needs a STATE volume; remove it");
+      const known = await file.read();
       if (known) return known;
       const secret = randomSecret().toHex();
-      await writeFileDurable(STATE_SECRET, secret);
+      await file.write(secret);
       return secret;
     },
   };

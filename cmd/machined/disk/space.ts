@@ -4,7 +4,8 @@ import { weak } from "$lib/cosi/mod.ts";
 import type { Problem } from "$lib/problems/mod.ts";
 import { type ProblemCheck, Service } from "$lib/resources/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { type SavedConfig, STATE_DIRECTORY } from "../config/store.ts";
+import { STATE_DIRECTORY } from "../config/state_volume.ts";
+import type { SavedConfig } from "../config/store.ts";
 
 /** A volume is almost full below this share of free space. The kubelet evicts pods well before. */
 const FREE_SHARE = 0.05;

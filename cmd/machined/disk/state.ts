@@ -4,12 +4,8 @@ import { MS } from "$ffi/mount.ts";
 import type { MachineConfig } from "$lib/config/mod.ts";
 import { type BlockDevice, chooseVolume } from "$lib/disk/mod.ts";
 import { COPY_VAR, copyDevice, messageOf } from "$lib/text/mod.ts";
-import {
-  type ConfigStore,
-  invalidValue,
-  type SavedConfig,
-  STATE_DIRECTORY,
-} from "../config/store.ts";
+import { STATE_DIRECTORY } from "../config/state_volume.ts";
+import { type ConfigStore, invalidValue, type SavedConfig } from "../config/store.ts";
 import type { KernelModules } from "../init/modules.ts";
 import type { Mounter } from "../init/rootfs.ts";
 import { handleFailure, type Task } from "../init/sequencer.ts";

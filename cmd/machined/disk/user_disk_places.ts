@@ -2,13 +2,11 @@
  * Finds the disks in `machine.disks` again after the kernel has named them differently. With the names alone, etcd or a
  * pod would get the data of another disk, or an empty one.
  */
-import { join } from "node:path/posix";
-import { writeFileDurable } from "$ffi/sync.ts";
 import type { Clock } from "$lib/clock/mod.ts";
 import type { MachineConfig } from "$lib/config/mod.ts";
 import { type BlockFile, isUserGpt, openWholeDisk, probe, readGpt } from "$lib/disk/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { readIfPresent } from "../init/files.ts";
+import type { StateFile, StateVolume } from "../config/state_volume.ts";
 import { deviceNames, diskFacts, openAndRead, readByDisk } from "./block_devices.ts";
 
 /** An entry of `machine.disks`. */
@@ -100,9 +98,7 @@ export function placeDisks(
 }
 
 export interface PlacesDeps {
-  /** Where STATE is mounted. */
-  readonly directory: string;
-  readonly available: () => boolean;
+  readonly volume: StateVolume;
   /** Default: those of this machine. */
   readonly readTables?: () => Promise<DiskTables>;
   /** How long to wait for a known disk. */
@@ -161,8 +157,8 @@ export class UserDiskPlaces {
    * @param used the entry of each mounted disk, such as `machine.disks[0]`, by the path of the disk
    */
   async remember(disks: readonly UserDisk[], used: ReadonlyMap<string, string>): Promise<void> {
-    const { available, log } = this.deps;
-    if (!available()) return;
+    const { volume, log } = this.deps;
+    if (!volume.available) return;
     try {
       const known = await this.#read();
       const tables: DiskTables = used.size === 0 ? new Map() : await this.#readTables();
@@ -179,20 +175,19 @@ export class UserDiskPlaces {
         !Object.values(next).flat().some((other) => other.split(" ", 1)[0] === one.split(" ", 1)[0])
       );
       const text = JSON.stringify(removed.length === 0 ? next : { ...next, [REMOVED]: removed });
-      if (text !== JSON.stringify(known)) await writeFileDurable(this.#path, text);
+      if (text !== JSON.stringify(known)) await this.#file.write(text);
     } catch (error) {
       log(`Cannot remember the disks of machine.disks: ${messageOf(error)}`);
     }
   }
 
-  get #path(): string {
-    return join(this.deps.directory, "user-disks.json");
+  get #file(): StateFile {
+    return this.deps.volume.file("user-disks.json");
   }
 
   async #read(): Promise<KnownDisks> {
-    if (!this.deps.available()) return {};
     try {
-      const value: unknown = JSON.parse(await readIfPresent(this.#path) ?? "{}");
+      const value: unknown = JSON.parse(await this.#file.read() ?? "{}");
       const entries = Object.entries(value ?? {}).filter(([, ids]) => Array.isArray(ids));
       return Object.fromEntries(entries);
     } catch (error) {

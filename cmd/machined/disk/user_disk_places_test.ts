@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { FakeClock } from "$lib/service/testing.ts";
 import { memoryDisk } from "$lib/disk/testing.ts";
 import { markWiping, userGpt, writeGpt } from "$lib/disk/mod.ts";
+import { testVolume } from "../config/testing.ts";
 import {
   type DiskTables,
   placeDisks,
@@ -53,8 +54,7 @@ async function machine() {
     ) {
       let current = ids;
       const places = new UserDiskPlaces({
-        directory,
-        available: () => true,
+        volume: testVolume(directory),
         readTables: () => Promise.resolve(tablesOf(current)),
         appearMs: 0,
         clock,
@@ -193,8 +193,7 @@ Deno.test("UserDiskPlaces waits for a known disk that appears late", async () =>
   await node.boot([ETCD], FIRST);
   let ids: Record<string, string> = {};
   const places = new UserDiskPlaces({
-    directory: node.directory,
-    available: () => true,
+    volume: testVolume(node.directory),
     readTables: () => Promise.resolve(tablesOf(ids)),
     appearMs: 10_000,
     clock: { sleep: () => Promise.resolve(void (ids = SWAPPED)) },
@@ -209,8 +208,7 @@ Deno.test("userDiskNames() returns the current name of a renamed disk, and none 
   const disks = [entry("/dev/null", "/var/data")];
   const names = async (ids: Record<string, string>) => [
     ...await userDiskNames(disks, {
-      directory: node.directory,
-      available: () => true,
+      volume: testVolume(node.directory),
       readTables: () => Promise.resolve(tablesOf(ids)),
     }),
   ];

@@ -23,12 +23,8 @@ import {
 import { copyDevice, messageOf } from "$lib/text/mod.ts";
 import { isBusy, rereadPartitions, zeroDevice } from "$ffi/block_device.ts";
 import { MS } from "$ffi/mount.ts";
-import {
-  type ConfigStore,
-  type RunningConfig,
-  type SavedConfig,
-  STATE_DIRECTORY,
-} from "../config/store.ts";
+import type { StateVolume } from "../config/state_volume.ts";
+import { type ConfigStore, type RunningConfig } from "../config/store.ts";
 import type { Task } from "../init/sequencer.ts";
 import { blockDevice, openAndRead } from "./block_devices.ts";
 import type { Mounter } from "../init/rootfs.ts";
@@ -91,12 +87,11 @@ const DIRECTORY_MODE = 0o755;
 export function mountUserDisks(
   { config, savedConfig, ...deps }: Pick<UserDiskDeps, "mounter" | "format" | "log"> & {
     readonly config: Pick<ConfigStore, "running" | "refuseDisk">;
-    readonly savedConfig: Pick<SavedConfig, "available">;
+    readonly savedConfig: StateVolume;
   },
 ): Task {
   const places = new UserDiskPlaces({
-    directory: STATE_DIRECTORY,
-    available: () => savedConfig.available,
+    volume: savedConfig,
     appearMs: APPEAR_MS,
     clock: systemClock,
     log: deps.log,
@@ -220,7 +215,7 @@ export async function mountDisks(
 /** Returns the current names in /dev of the configured disks that exist. The kernel may have renamed them. */
 export async function userDiskNames(
   disks: readonly UserDisk[],
-  deps: Pick<PlacesDeps, "directory" | "available" | "readTables">,
+  deps: Pick<PlacesDeps, "volume" | "readTables">,
 ): Promise<Set<string>> {
   // Only mountUserDisks() waits for disks and logs their new names.
   const places = new UserDiskPlaces({ ...deps, appearMs: 0, clock: systemClock, log: () => {} });

@@ -2,13 +2,13 @@
 import { isDeepStrictEqual } from "node:util";
 import { isBusy } from "$ffi/block_device.ts";
 import { MS } from "$ffi/mount.ts";
-import { writeFileDurable } from "$ffi/sync.ts";
 import { formatPath, type VolumeConfig } from "$lib/config/mod.ts";
 import { type BlockDevice, clearEnds } from "$lib/disk/mod.ts";
 import { type Problem, problemIn } from "$lib/problems/mod.ts";
 import type { VolumeStatusSpec } from "$lib/resources/mod.ts";
 import { copyDevice, messageOf } from "$lib/text/mod.ts";
-import { ignoreAbsent, readIfPresent } from "../init/files.ts";
+import type { StateFile } from "../config/state_volume.ts";
+import { ignoreAbsent } from "../init/files.ts";
 import type { Mounter } from "../init/rootfs.ts";
 import { blockDevice } from "./block_devices.ts";
 import { prettySize } from "./disk_specs.ts";
@@ -44,8 +44,8 @@ export interface VolumesDeps {
   readonly disks: () => Promise<readonly VolumeDisk[]>;
   readonly run: (...args: [...Parameters<Run>, signal: AbortSignal]) => Promise<unknown>;
   readonly encryption: Omit<EncryptionDeps, "format">;
-  /** Returns the file with the GUID of each volume's partition. Undefined without STATE. */
-  readonly recordPath: () => string | undefined;
+  /** Remembers the partition of each volume. */
+  readonly record: StateFile;
 }
 
 /** A volume to provide. With a `fault`, its configuration is incomplete and must not be used. */
@@ -128,7 +128,7 @@ export class Volumes {
   async #apply(wanted: readonly WantedVolume[], signal: AbortSignal): Promise<Problem[]> {
     const deps = this.deps();
     const problems = await this.#closeOthers(wanted);
-    const known = await readRecord(deps.recordPath());
+    const known = await readRecord(deps.record);
     const pass: Pass = { deps, signal, known, run: (path, args) => deps.run(path, args, signal) };
     if ([...known.keys()].some((id) => !wanted.some((one) => one.id === id))) {
       for (const id of known.keys()) if (!wanted.some((one) => one.id === id)) known.delete(id);
@@ -324,14 +324,13 @@ function statusOf(device: BlockDevice | undefined, problem: Problem | undefined)
   };
 }
 
-async function readRecord(path: string | undefined): Promise<Map<string, string>> {
-  return new Map(Object.entries(JSON.parse(path && await readIfPresent(path) || "{}")));
+async function readRecord(file: StateFile): Promise<Map<string, string>> {
+  return new Map(Object.entries(JSON.parse(await file.read() || "{}")));
 }
 
 async function writeRecord({ deps, known }: Pass): Promise<void> {
-  const path = deps.recordPath();
-  if (path === undefined) return;
+  if (!deps.record.available) return;
   // A full STATE must not keep the volumes from working.
-  await writeFileDurable(path, JSON.stringify(Object.fromEntries(known)))
+  await deps.record.write(JSON.stringify(Object.fromEntries(known)))
     .catch((error) => deps.log(`Cannot remember the partitions of volumes: ${messageOf(error)}`));
 }

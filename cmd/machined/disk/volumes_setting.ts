@@ -11,7 +11,7 @@ import {
 import type { Problem } from "$lib/problems/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { Setting } from "../settings/setting.ts";
-import { type ConfigStore, STATE_DIRECTORY } from "../config/store.ts";
+import type { ConfigStore } from "../config/store.ts";
 import type { Host } from "../init/host.ts";
 import type { Task } from "../init/sequencer.ts";
 import { runProgram } from "../process/program.ts";
@@ -37,7 +37,7 @@ export function volumesDeps(
     run: (path, args, signal) =>
       runProgram(programs, { path, args }, AbortSignal.any([signal, AbortSignal.timeout(MKFS_MS)])),
     encryption: hostEncryption(disks),
-    recordPath: () => disks.savedConfig.available ? `${STATE_DIRECTORY}/volumes.json` : undefined,
+    record: disks.savedConfig.file("volumes.json"),
   };
 }
 

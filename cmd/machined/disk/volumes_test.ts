@@ -3,6 +3,7 @@ import assert from "node:assert/strict";
 import { filesystemSpace, mount, unmount } from "$ffi/mount.ts";
 import { lacksDeviceMapper, lacksPath, lacksProgram, output, rootTest } from "$ffi/testing.ts";
 import { parseMounts } from "$lib/procfs/mod.ts";
+import { testVolume } from "../config/testing.ts";
 import { hostEncryption } from "./encryption.ts";
 import { type LoopDisk, loopDisk, partitionsOf } from "./testing.ts";
 import { readVolumeDisks } from "./volume_disks.ts";
@@ -23,7 +24,11 @@ class Bench implements AsyncDisposable {
 
   #start(): Volumes {
     const log = () => {};
-    const host = hostEncryption({ log, format: async () => {}, savedConfig: { available: false } });
+    const host = hostEncryption({
+      log,
+      format: async () => {},
+      savedConfig: testVolume("", () => false),
+    });
     return new Volumes(() => ({
       log,
       mounter: { mount, unmount },
@@ -36,7 +41,7 @@ class Bench implements AsyncDisposable {
         if (path.endsWith(`/${this.interrupted}`)) throw new Error("no power");
       },
       encryption: { ...host, iterations: 1_000 },
-      recordPath: () => `${this.directory}/record`,
+      record: testVolume(this.directory).file("volumes.json"),
     }));
   }
 

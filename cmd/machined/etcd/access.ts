@@ -29,7 +29,7 @@ import {
 } from "$lib/resources/mod.ts";
 import type { SecureTarget } from "$lib/secure_http/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { STATE_DIRECTORY } from "../config/store.ts";
+import type { StateVolume } from "../config/state_volume.ts";
 import {
   clientUrl,
   DataDirectory,
@@ -257,14 +257,13 @@ export function etcdParts(
     readonly state: StateReader;
     readonly addresses: () => readonly string[];
     readonly balancerUrl: () => string | undefined;
-    /** Whether STATE is mounted. */
-    readonly hasState: () => boolean;
+    readonly volume: StateVolume;
   },
 ): EtcdParts {
   return {
     access: new EtcdAccess(deps),
     data: new DataDirectory(ETCD_DATA_DIR, ETCD_UID),
-    memberRecord: new MemberRecord(STATE_DIRECTORY, deps.hasState),
+    memberRecord: new MemberRecord(deps.volume),
     snapshotFile: new SnapshotFile(ETCD_SNAPSHOT, ETCD_UID),
     bootstrap: { requested: false },
   };

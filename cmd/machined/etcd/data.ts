@@ -5,6 +5,7 @@ import { writeFileDurable } from "$ffi/sync.ts";
 import type { ContainerSpec } from "$lib/containerd/mod.ts";
 import { keyFingerprints } from "$lib/pki/mod.ts";
 import { COPY_VAR } from "$lib/text/mod.ts";
+import type { StateFile, StateVolume } from "../config/state_volume.ts";
 import { entriesIn, ignoreAbsent, linesOf } from "../init/files.ts";
 
 /** The data directory of a member. */
@@ -183,28 +184,25 @@ export const ETCD_SNAPSHOT = "/var/lib/etcd.snapshot";
 export class MemberRecord {
   /** Content of the file, once it is known. */
   #written: string | undefined;
+  readonly #file: StateFile;
 
-  /** `available` returns whether STATE is mounted. */
-  constructor(readonly directory: string, readonly available: () => boolean) {}
+  constructor(volume: StateVolume) {
+    this.#file = volume.file("etcd.company");
+  }
 
   /** Returns whether this machine was a member of a cluster with one of these CAs. */
   async wasMember(ca: string): Promise<boolean> {
-    if (!this.available()) return false;
-    return namesCa(await linesOf(this.#path), ca);
+    if (!this.#file.available) return false;
+    return namesCa(await linesOf(this.#file.path), ca);
   }
 
   /** Records the membership. Writes the file only if the CAs have changed. */
   async record(ca: string): Promise<void> {
     const text = caFingerprints(ca).map((line) => `${line}\n`).join("");
-    if (text === this.#written || !this.available()) return;
-    const before = (await linesOf(this.#path)).map((line) => `${line}\n`).join("");
-    if (text !== before) await writeFileDurable(this.#path, text);
+    if (text === this.#written || !this.#file.available) return;
+    const before = (await linesOf(this.#file.path)).map((line) => `${line}\n`).join("");
+    if (text !== before) await this.#file.write(text);
     this.#written = text;
-  }
-
-  /** Nodes need the record after an upgrade, too, so the name of the file must not change. */
-  get #path(): string {
-    return join(this.directory, "etcd.company");
   }
 }
 

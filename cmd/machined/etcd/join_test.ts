@@ -14,6 +14,7 @@ import { KubeError } from "$lib/kube/mod.ts";
 import { createCa, issueServerLeaf, sans } from "$lib/pki/mod.ts";
 import { UnreachableError } from "$lib/secure_http/mod.ts";
 import { temporaryDirectory } from "../api/testing.ts";
+import { testVolume } from "../config/testing.ts";
 import {
   clientUrl,
   DataDirectory,
@@ -100,7 +101,7 @@ class Machines implements AsyncDisposable {
   }
 
   memberRecord(name: string): MemberRecord {
-    return new MemberRecord(`${this.directory}/${name}-state`, () => true);
+    return new MemberRecord(testVolume(`${this.directory}/${name}-state`));
   }
 
   async stop(name: string): Promise<void> {

@@ -4,6 +4,7 @@ import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { createCa, renewCa } from "$lib/pki/mod.ts";
 import { LogStore } from "$lib/service/mod.ts";
 import { temporaryDirectory } from "../api/testing.ts";
+import { testVolume } from "../config/testing.ts";
 import {
   containerdSkipReason,
   imageOf,
@@ -22,7 +23,7 @@ const ca = (index: number) => CAS[index]!.crt;
 
 Deno.test("MemberRecord remembers the membership in a cluster with the same CA", async () => {
   await using dir = await temporaryDirectory();
-  const memberRecord = () => new MemberRecord(dir.path, () => true);
+  const memberRecord = () => new MemberRecord(testVolume(dir.path));
   assert.equal(await memberRecord().wasMember(ca(1)), false);
   const first = memberRecord();
   await first.record(ca(1));
@@ -39,7 +40,7 @@ Deno.test("MemberRecord remembers the membership in a cluster with the same CA",
 Deno.test("MemberRecord writes nothing until STATE is mounted", async () => {
   await using dir = await temporaryDirectory();
   let isMounted = false;
-  const memberRecord = new MemberRecord(dir.path, () => isMounted);
+  const memberRecord = new MemberRecord(testVolume(dir.path, () => isMounted));
   await memberRecord.record(ca(1));
   assert.deepEqual(await Array.fromAsync(Deno.readDir(dir.path)), []);
   isMounted = true;
@@ -61,7 +62,7 @@ Deno.test({
     const { etcdCA } = (await testSecrets()).rootEtcd;
     const cluster = { etcd: { ca: etcdCA, image: "registry.test/etcd:v1" } };
     const response = { header: { member_id: "1", revision: "1" }, members: [{ ID: "1" }] };
-    const memberRecord = new MemberRecord(path, () => true);
+    const memberRecord = new MemberRecord(testVolume(path));
     const machine = {
       config: { running: { value: { config: { machine: {}, cluster } } } },
       runtime: world,

@@ -10,6 +10,7 @@ import {
   signerOf,
   verifyCertificate,
 } from "$lib/pki/mod.ts";
+import { testVolume } from "../config/testing.ts";
 import { testConfig } from "../testing.ts";
 import { identityInputs } from "./names.ts";
 import {
@@ -275,7 +276,7 @@ Deno.test("SavedCertificate is readable only for its owner, and needs STATE", as
   const directory = await Deno.makeTempDir();
   try {
     let available = false;
-    const saved = new SavedCertificate({ directory, available: () => available });
+    const saved = new SavedCertificate(testVolume(directory, () => available));
     const identity = { ca: "a", crt: "b", key: "c" };
     await saved.save(identity);
     await assert.rejects(saved.read());

@@ -1,7 +1,5 @@
 /** The API's certificate: issued by this node, or by trustd for workers. */
-import { join } from "node:path/posix";
 import { Code, ConnectError, createClient } from "@connectrpc/connect";
-import { writeFileDurable } from "$ffi/sync.ts";
 import { type Clock, pollPause } from "$lib/clock/mod.ts";
 import {
   createCsr,
@@ -27,6 +25,7 @@ import { type Problem, ProblemError, problemIn } from "$lib/problems/mod.ts";
 import { Latest } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { SecurityService } from "$proto/security/security_pb.ts";
+import type { StateFile, StateVolume } from "../config/state_volume.ts";
 
 /** The issuer of the certificate: this node, if it has the CA key, or else trustd on a control plane. */
 export type Signer =
@@ -66,26 +65,19 @@ const FORMER_CA_MS = 30_000;
 
 /** The certificate of a worker's API with its key, saved on STATE. */
 export class SavedCertificate {
-  constructor(
-    readonly options: {
-      readonly directory: string;
-      /** Whether STATE is mounted. */
-      readonly available: () => boolean;
-    },
-  ) {}
+  readonly #file: StateFile;
+
+  constructor(volume: StateVolume) {
+    this.#file = volume.file("api-certificate.json");
+  }
 
   /** @throws {Error} if there is none */
   async read(): Promise<SignedIdentity> {
-    return JSON.parse(await Deno.readTextFile(this.#path));
+    return JSON.parse(await Deno.readTextFile(this.#file.path));
   }
 
   async save({ ca, crt, key }: SignedIdentity): Promise<void> {
-    if (!this.options.available()) return;
-    await writeFileDurable(this.#path, JSON.stringify({ ca, crt, key }), 0o600);
-  }
-
-  get #path(): string {
-    return join(this.options.directory, "api-certificate.json");
+    if (this.#file.available) await this.#file.write(JSON.stringify({ ca, crt, key }));
   }
 }
 

@@ -1,6 +1,4 @@
 /** The settings of trustd: its certificate, the machine CA, the token and the reserved names. */
-import { join } from "node:path/posix";
-import { writeFileDurable } from "$ffi/sync.ts";
 import type { MachineConfig } from "$lib/config/mod.ts";
 import type { ReservedNames, TrustdSettings } from "$lib/daemon/mod.ts";
 import { TRUSTD_PORT } from "$lib/paths/mod.ts";
@@ -17,6 +15,7 @@ import {
 } from "$lib/pki/mod.ts";
 import { Latest } from "$lib/service/mod.ts";
 import { apiServerIps, clusterNetwork } from "../config/cluster_network.ts";
+import type { StateFile, StateFileName, StateVolume } from "../config/state_volume.ts";
 import { linesOf } from "../init/files.ts";
 import type { TrustdAddress } from "./certificate.ts";
 import { acceptedCas, API_SERVICE_HOST, type HostNames, ownNames } from "./names.ts";
@@ -169,22 +168,17 @@ export class ControlPlaneNames {
   #names: readonly string[] | undefined;
   /** Whether the file contains the current `#names`. */
   #isSaved = false;
+  readonly #file: StateFile;
 
-  constructor(
-    readonly options: {
-      readonly directory: string;
-      /** Default: `control-planes`. */
-      readonly file?: string;
-      /** Whether STATE is mounted. */
-      readonly available: () => boolean;
-    },
-  ) {}
+  constructor(volume: StateVolume, name: StateFileName = "control-planes") {
+    this.#file = volume.file(name);
+  }
 
   /** Returns the names that were saved last. */
   async read(): Promise<readonly string[]> {
     if (this.#names) return this.#names;
-    if (!this.options.available()) return [];
-    this.#names = await linesOf(this.#path);
+    if (!this.#file.available) return [];
+    this.#names = await linesOf(this.#file.path);
     this.#isSaved = true;
     return this.#names;
   }
@@ -202,12 +196,8 @@ export class ControlPlaneNames {
     this.#names = next;
     if (!isKnown) this.changed.set(true);
     this.#isSaved = false;
-    if (!this.options.available()) return;
-    await writeFileDurable(this.#path, next.map((name) => `${name}\n`).join(""));
+    if (!this.#file.available) return;
+    await this.#file.write(next.map((name) => `${name}\n`).join(""));
     this.#isSaved = true;
-  }
-
-  get #path(): string {
-    return join(this.options.directory, this.options.file ?? "control-planes");
   }
 }

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { hoursMs, inspectCertificate } from "$lib/pki/mod.ts";
+import { testVolume } from "../config/testing.ts";
 import { testConfig } from "../testing.ts";
 import {
   controlPlaneHosts,
@@ -67,9 +68,9 @@ Deno.test("TrustdCertificate.for() renews at half of the lifetime, for new names
 Deno.test("ControlPlaneNames keeps the saved names after a restart, and ignores an empty list", async () => {
   const directory = await Deno.makeTempDir();
   try {
-    const options = { directory, available: () => true };
-    await new ControlPlaneNames(options).save(["master-2", "10.5.0.3"]);
-    const restarted = new ControlPlaneNames(options);
+    const volume = testVolume(directory);
+    await new ControlPlaneNames(volume).save(["master-2", "10.5.0.3"]);
+    const restarted = new ControlPlaneNames(volume);
     await restarted.save([]);
     assert.deepEqual(await restarted.read(), ["10.5.0.3", "master-2"]);
   } finally {
@@ -80,12 +81,12 @@ Deno.test("ControlPlaneNames keeps the saved names after a restart, and ignores 
 Deno.test("ControlPlaneNames saves the same names again after a failure", async () => {
   const parent = await Deno.makeTempDir();
   try {
-    const options = { directory: `${parent}/state`, available: () => true };
-    const names = new ControlPlaneNames(options);
+    const volume = testVolume(`${parent}/state`);
+    const names = new ControlPlaneNames(volume);
     await assert.rejects(names.save(["master-2"]), Deno.errors.NotFound);
-    await Deno.mkdir(options.directory);
+    await Deno.mkdir(volume.directory);
     await names.save(["master-2"]);
-    assert.deepEqual(await new ControlPlaneNames(options).read(), ["master-2"]);
+    assert.deepEqual(await new ControlPlaneNames(volume).read(), ["master-2"]);
   } finally {
     await Deno.remove(parent, { recursive: true });
   }

@@ -1,19 +1,15 @@
 /** Values that networkd reports, saved on STATE for the next start. */
-import { join } from "node:path/posix";
-import { writeFileDurable } from "$ffi/sync.ts";
 import type { NetworkStatus } from "$lib/resources/mod.ts";
 import type { Latest } from "$lib/service/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
+import type { StateFile, StateVolume } from "../config/state_volume.ts";
 
 /** The file on STATE for each value of the network status. */
 const FILES = { hostEntry: "host-entry", linkNames: "link-names" } as const;
 
 export interface SavedNetworkValueDeps {
   readonly field: keyof typeof FILES;
-  /** Where STATE is mounted. */
-  readonly directory: string;
-  /** Whether STATE is mounted. */
-  readonly available: () => boolean;
+  readonly volume: StateVolume;
   /** The last report of networkd. */
   readonly network: Latest<NetworkStatus>;
   readonly log: (line: string) => void;
@@ -32,8 +28,8 @@ export class SavedNetworkValue {
 
   /** The entry from before this start, or empty if there is none. */
   get previous(): string {
-    if (this.#previous === undefined && this.deps.available()) {
-      this.#previous = this.#saved = readEntry(this.#path);
+    if (this.#previous === undefined && this.#file.available) {
+      this.#previous = this.#saved = readEntry(this.#file.path);
     }
     return this.#previous ?? "";
   }
@@ -46,22 +42,22 @@ export class SavedNetworkValue {
       try {
         await this.#save(status[field] ?? "");
       } catch (error) {
-        logFault(`Cannot save ${this.#path}: ${messageOf(error)}`);
+        logFault(`Cannot save ${this.#file.path}: ${messageOf(error)}`);
       }
     }
   }
 
   async #save(entry: string): Promise<void> {
-    if (entry === "" || !this.deps.available()) return;
+    if (entry === "" || !this.#file.available) return;
     // Reads the file before the first change.
     void this.previous;
     if (entry === this.#saved) return;
-    await writeFileDurable(this.#path, `${entry}\n`);
+    await this.#file.write(`${entry}\n`);
     this.#saved = entry;
   }
 
-  get #path(): string {
-    return join(this.deps.directory, FILES[this.deps.field]);
+  get #file(): StateFile {
+    return this.deps.volume.file(FILES[this.deps.field]);
   }
 }
 

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import type { NetworkStatus } from "$lib/resources/mod.ts";
 import { Latest } from "$lib/service/mod.ts";
 import { eventually } from "$lib/service/testing.ts";
+import { testVolume } from "../config/testing.ts";
 import { SavedNetworkValue } from "./saved_network.ts";
 
 Deno.test("SavedNetworkValue saves each new entry, and returns the last one as `previous` after a restart", async () => {
@@ -13,8 +14,7 @@ Deno.test("SavedNetworkValue saves each new entry, and returns the last one as `
   let isMounted = false;
   const deps = {
     field: "hostEntry",
-    directory,
-    available: () => isMounted,
+    volume: testVolume(directory, () => isMounted),
     network,
     log: assert.fail,
   } as const;

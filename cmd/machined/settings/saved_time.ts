@@ -1,16 +1,11 @@
 /** The last time at which the clock was right. It is saved on STATE, and the clock never goes back before it. */
-import { rm } from "node:fs/promises";
-import { join } from "node:path/posix";
-import { writeFileDurable } from "$ffi/sync.ts";
 import { type Clock, pollPause } from "$lib/clock/mod.ts";
 import { Latest } from "$lib/service/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
+import type { StateFile, StateVolume } from "../config/state_volume.ts";
 
 export interface SavedTimeDeps {
-  /** Where STATE is mounted. */
-  readonly directory: string;
-  /** Whether STATE is mounted. */
-  readonly available: () => boolean;
+  readonly volume: StateVolume;
   /** Whether the clock was set by time servers. */
   readonly isClockRight: () => boolean;
   /** Build time of the release, RFC 3339. */
@@ -62,13 +57,13 @@ export class SavedTime {
    * earliest possible time. Returns whether the clock is right.
    */
   async update(): Promise<boolean> {
-    const { available, isClockRight, clock, directory, reset } = this.#deps;
-    if (!available()) return false;
-    const path = join(directory, "time");
+    const { volume, isClockRight, clock, reset } = this.#deps;
+    if (!volume.available) return false;
+    const file = volume.file("time");
     if (this.#savedMs === undefined) {
       // The machine may reboot before the next save, and must not read the wrong time again.
-      if (reset) await rm(path, { force: true });
-      this.#use(await readTime(path));
+      if (reset) await file.remove();
+      this.#use(await readTime(file));
     }
     const nowMs = clock.now();
     if (!isClockRight() || nowMs < this.notBeforeMs.value!) {
@@ -81,7 +76,7 @@ export class SavedTime {
     if (previousOffsetMs === undefined) return true;
     const savedMs = Math.floor(Math.min(previousOffsetMs, this.#offsetMs) + monotonicMs);
     if (savedMs <= this.notBeforeMs.value!) return true;
-    await writeFileDurable(path, `${new Date(savedMs).toISOString()}\n`);
+    await file.write(`${new Date(savedMs).toISOString()}\n`);
     this.#use(savedMs);
     return true;
   }
@@ -93,7 +88,7 @@ export class SavedTime {
 }
 
 /** A missing or damaged file sets no limit. */
-async function readTime(path: string): Promise<number> {
-  const text = await Deno.readTextFile(path).catch(() => "");
+async function readTime(file: StateFile): Promise<number> {
+  const text = await file.read().catch(() => "") ?? "";
   return Date.parse(text.trim()) || 0;
 }

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { systemClock } from "$lib/clock/mod.ts";
+import { testVolume } from "../config/testing.ts";
 import { SavedTime } from "./saved_time.ts";
 
 const MINUTE_MS = 60_000;
@@ -14,8 +15,7 @@ class Machine implements AsyncDisposable {
 
   boot(reset = false): SavedTime {
     return new SavedTime({
-      directory: this.directory,
-      available: () => true,
+      volume: testVolume(this.directory),
       isClockRight: () => this.isClockRight,
       built: "2026-04-01T00:00:00Z",
       reset,

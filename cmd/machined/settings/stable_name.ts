@@ -1,10 +1,9 @@
 /** The host name for `machine.features.stableHostname`, which does not follow the address. */
 import { createHash } from "node:crypto";
-import { join } from "node:path/posix";
-import { writeFileDurable } from "$ffi/sync.ts";
 import { isPhysical } from "$lib/config/mod.ts";
 import type { NetworkStatus } from "$lib/resources/mod.ts";
 import type { Latest } from "$lib/service/mod.ts";
+import type { StateVolume } from "../config/state_volume.ts";
 
 const NAME = /^talos-[a-z\d-]+$/;
 
@@ -18,9 +17,7 @@ export class StableName {
 
   constructor(
     readonly deps: {
-      /** Where STATE is mounted, and whether it is. */
-      readonly directory: string;
-      readonly available: () => boolean;
+      readonly volume: StateVolume;
       /** Not enough by itself: some boards have none, or all the same. */
       readonly uuid: string | undefined;
       readonly network: Latest<NetworkStatus>;
@@ -29,16 +26,14 @@ export class StableName {
 
   /** Returns the name, and saves it even if it is not used yet. */
   async get(): Promise<string> {
-    const { directory, available } = this.deps;
-    const path = join(directory, "stable-name");
+    const file = this.deps.volume.file("stable-name");
     if (this.#name === undefined) {
-      const saved = available() ? (await Deno.readTextFile(path).catch(() => "")).trim() : "";
+      const saved = (await file.read().catch(() => "") ?? "").trim();
       this.#isSaved = NAME.test(saved);
       this.#name = this.#isSaved ? saved : this.#derived();
     }
-    if (!this.#isSaved && available()) {
-      this.#isSaved = await writeFileDurable(path, `${this.#name}\n`)
-        .then(() => true, () => false);
+    if (!this.#isSaved && file.available) {
+      this.#isSaved = await file.write(`${this.#name}\n`).then(() => true, () => false);
     }
     return this.#name;
   }

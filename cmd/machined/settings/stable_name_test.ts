@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import type { NetworkStatus } from "$lib/resources/mod.ts";
 import { Latest } from "$lib/service/mod.ts";
+import { testVolume } from "../config/testing.ts";
 import { StableName } from "./stable_name.ts";
 
 /** Returns the name of a machine that starts with one card, and with or without STATE. */
@@ -10,8 +11,7 @@ function boot(hardwareAddr: string, directory?: string): Promise<string> {
     cni0: { kind: "bridge", hardwareAddr: `${Math.random()}` },
   };
   return new StableName({
-    directory: directory ?? "",
-    available: () => directory !== undefined,
+    volume: testVolume(directory ?? "", () => directory !== undefined),
     uuid: undefined,
     network: new Latest({ links } as unknown as NetworkStatus),
   }).get();

@@ -22,7 +22,7 @@ import {
   lastingPartOf,
   refusalOf,
 } from "./admission.ts";
-import type { StateVolume } from "../config/history.ts";
+import type { HistoryVolume } from "../config/history.ts";
 import {
   added,
   advance,
@@ -62,7 +62,7 @@ const TRY_WAIT_MS = 30_000;
 
 export interface ConfigChangesDeps extends TrialWatchDeps, AdmissionDeps {
   readonly config: Pick<ConfigStore, "history" | "pending" | "readInBackground" | "running">;
-  readonly savedConfig: StateVolume & AdmissionDeps["savedConfig"];
+  readonly savedConfig: HistoryVolume & AdmissionDeps["savedConfig"];
   /** Encrypts the STATE volume as configured, before the first configuration is saved there. */
   readonly prepareState: (config: MachineConfig) => Promise<void>;
   /** Merges large texts on another thread. Default: on this thread. */

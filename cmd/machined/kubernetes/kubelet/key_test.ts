@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { createCa } from "$lib/pki/mod.ts";
+import { testVolume } from "../../config/testing.ts";
 import { testConfig } from "../../testing.ts";
 import { issueKubeletCertificate } from "./certificate.ts";
 import { SavedKubeletKey } from "./key.ts";
@@ -11,7 +12,7 @@ async function joinedNode() {
   const { config } = await testConfig("controlplane");
   const now = new Date();
   await issueKubeletCertificate(certificate, { config, nodename: "worker-1", now });
-  const key = new SavedKubeletKey({ certificate, directory, available: () => true, log() {} });
+  const key = new SavedKubeletKey({ certificate, volume: testVolume(directory), log() {} });
   await key.save();
   return {
     directory,
