@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import { ROOT } from "./paths.ts";
 import { aptGet, lockHolder } from "./setup.ts";
-import { Scratch } from "./testing.ts";
 import { isOnPath } from "./tools.ts";
 
 const missing = (await Promise.all(
@@ -14,7 +14,7 @@ Deno.test({
     (missing.length === 0 ? "" : ` (needs ${missing.join(" and ")})`),
   ignore: missing.length > 0,
   async fn() {
-    await using scratch = await Scratch.make();
+    await using scratch = await tempDir();
     const lock = join(scratch.path, "lists", "lock");
     await Deno.mkdir(join(scratch.path, "lists", "partial"), { recursive: true });
     // apt uses POSIX locks, which Deno does not have.
@@ -92,7 +92,7 @@ Deno.test({
     (Deno.uid() === 0 ? "" : " (needs root)"),
   ignore: Deno.uid() !== 0,
   async fn() {
-    await using scratch = await Scratch.make();
+    await using scratch = await tempDir();
     const bin = join(scratch.path, "bin");
     await Deno.mkdir(bin);
     await Deno.writeTextFile(join(bin, "apt-get"), APT, { mode: 0o755 });

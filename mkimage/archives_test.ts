@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { ARCHS } from "$lib/arch/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import {
   type Archive,
   downloadSnapshot,
@@ -9,7 +10,6 @@ import {
   VersionNotFoundError,
 } from "./archives.ts";
 import { sha256 } from "./files.ts";
-import { Scratch } from "./testing.ts";
 
 class FakeArchive implements Archive {
   readonly name = "debian";
@@ -26,7 +26,7 @@ class FakeArchive implements Archive {
 const LOCKED = { version: "1:2~3", sha256: sha256("good") };
 
 Deno.test("fetchLocked() downloads once and then uses the cached file", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const archive = new FakeArchive("good");
   const path = await fetchLocked(archive, "libc6", LOCKED, scratch.path);
   assert.equal(await fetchLocked(archive, "libc6", LOCKED, scratch.path), path);
@@ -35,7 +35,7 @@ Deno.test("fetchLocked() downloads once and then uses the cached file", async ()
 });
 
 Deno.test("fetchLocked() downloads again when the cached file is damaged", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const archive = new FakeArchive("good");
   const path = await fetchLocked(archive, "libc6", LOCKED, scratch.path);
   await Deno.writeTextFile(path, "bad");
@@ -44,7 +44,7 @@ Deno.test("fetchLocked() downloads again when the cached file is damaged", async
 });
 
 Deno.test("fetchLocked() rejects a wrong hash and does not cache the file", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const fetching = fetchLocked(new FakeArchive("evil"), "libc6", LOCKED, scratch.path);
   await assert.rejects(fetching, /Cannot use libc6 1:2~3: its SHA-256 is/);
   const left = await Array.fromAsync(Deno.readDir(join(scratch.path, "debian")));
@@ -52,7 +52,7 @@ Deno.test("fetchLocked() rejects a wrong hash and does not cache the file", asyn
 });
 
 Deno.test("fetchLocked() rejects with the missing version and a remedy", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const fetching = fetchLocked(new FakeArchive(undefined), "libc6", LOCKED, scratch.path);
   await assert.rejects(
     fetching,
@@ -73,7 +73,7 @@ Deno.test("parseStanza() returns version, hash and dependencies", () => {
 });
 
 Deno.test("downloadSnapshot() downloads the amd64 file of a package version", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const paths: string[] = [];
   await using server = Deno.serve({ port: 0, hostname: "127.0.0.1", onListen: () => {} }, (r) => {
     const { pathname } = new URL(r.url);
@@ -96,7 +96,7 @@ Deno.test("downloadSnapshot() downloads the amd64 file of a package version", as
 });
 
 Deno.test("downloadSnapshot() repeats requests while the server is busy", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   let requests = 0;
   await using server = Deno.serve({ port: 0, hostname: "127.0.0.1", onListen: () => {} }, (r) => {
     if (++requests % 2 === 1) return new Response("busy", { status: 503 });
@@ -115,7 +115,7 @@ Deno.test("downloadSnapshot() repeats requests while the server is busy", async 
 });
 
 Deno.test("downloadSnapshot() times out when the server sends nothing", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   using silent = Deno.listen({ hostname: "127.0.0.1", port: 0 });
   const url = `http://127.0.0.1:${silent.addr.port}`;
   const times = { silenceMs: 50, retryMs: 1 };

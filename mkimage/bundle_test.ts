@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
+import { tempDir } from "$lib/files/mod.ts";
 import { bundle, bundled, WORKERS } from "./bundle.ts";
 import { Tree } from "./files.ts";
-import { Scratch } from "./testing.ts";
 import { run } from "./tools.ts";
 
 const SOURCE = `
@@ -20,7 +20,7 @@ console.log(calls.join(", "));
 `;
 
 Deno.test("bundle() still disposes a `using` variable that is referenced only once", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const [entry, output] = [`${scratch.path}/entry.ts`, `${scratch.path}/entry.js`];
   await Deno.writeTextFile(entry, SOURCE);
   await bundle(entry, output, { tag: "v1", sha: "abc", built: "now" });
@@ -45,7 +45,7 @@ Deno.test("WORKERS has the module of every worker thread of the node program", a
 });
 
 Deno.test("bundled() gives the same files for sources in another directory", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const sources = {
     "main.ts": 'import "./shared.cjs"; await import("./late.ts");',
     "late.ts": 'import shared from "./shared.cjs"; console.log(shared.text);',

@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { DatabaseSync } from "node:sqlite";
+import { tempDir } from "$lib/files/mod.ts";
 import { rewriteDatabase } from "./bundle.ts";
 import { sha256 } from "./files.ts";
-import { Scratch } from "./testing.ts";
 
 const ROWS: [string, number, bigint, Uint8Array][] = [
   ["file:///b", 1, -9007199254740993n, new Uint8Array([1, 2])],
@@ -17,7 +17,7 @@ function fill(path: string, rows: typeof ROWS): void {
 }
 
 Deno.test("rewriteDatabase() gives equal bytes for rows in a different order", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const [one, two] = [join(scratch.path, "1"), join(scratch.path, "2")];
   fill(one, ROWS);
   fill(two, ROWS.toReversed());

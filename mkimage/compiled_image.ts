@@ -1,6 +1,7 @@
 /** Builds an image with a compiled program, and keeps it only if it is small enough and boots. */
 import { join } from "node:path";
 import { withDefaults } from "$lib/cli/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { writeAtomically } from "$lib/host_cache/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { findCompiler } from "./compiler.ts";
@@ -13,18 +14,16 @@ export const ROOTFS_LIMIT_BYTES = 80e6;
 
 /** @throws {Error} with the reason if there is no such image. `output` is then unchanged. */
 export async function buildCompiledImage(options: ImageOptions): Promise<PartSize[]> {
-  const work = await Deno.makeTempDir({ prefix: "mkimage-compiled-" });
+  await using work = await tempDir("mkimage-compiled-");
   try {
-    const compiler = await findCompiler(options.lock, options.cache, work);
-    const candidate = join(work, "image");
+    const compiler = await findCompiler(options.lock, options.cache, work.path);
+    const candidate = join(work.path, "image");
     const parts = await buildImage({ ...options, compiler, output: candidate });
     options.say("booting the image");
     await keepIfGood(candidate, options.output);
     return parts;
   } catch (cause) {
     throw new Error(`Cannot build a compiled image: ${messageOf(cause)}`, { cause });
-  } finally {
-    await Deno.remove(work, { recursive: true });
   }
 }
 

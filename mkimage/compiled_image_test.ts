@@ -1,11 +1,11 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import { keepIfGood, ROOTFS_LIMIT_BYTES } from "./compiled_image.ts";
-import { Scratch } from "./testing.ts";
 
 Deno.test("keepIfGood() refuses an image that is too large", async () => {
-  await using candidate = await Scratch.make();
-  await using output = await Scratch.make();
+  await using candidate = await tempDir();
+  await using output = await tempDir();
   using file = await Deno.create(join(candidate.path, "rootfs.sqsh"));
   await file.truncate(ROOTFS_LIMIT_BYTES);
   await assert.rejects(keepIfGood(candidate.path, output.path), /the limit is 80000000/);

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { dirname, join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import { downloadFault } from "./compiler.ts";
 import { DENO_VERSION } from "./packages.ts";
-import { Scratch } from "./testing.ts";
 
 const FILE = `/release/v${DENO_VERSION}/denort-x86_64-unknown-linux-gnu.zip`;
 
@@ -11,7 +11,7 @@ function serve(handler: Deno.ServeHandler): Deno.HttpServer<Deno.NetAddr> {
 }
 
 Deno.test("downloadFault() accepts only a server that has the file", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   await using server = serve(({ url }) =>
     new Response("", { status: new URL(url).pathname === FILE ? 200 : 403 })
   );
@@ -22,7 +22,7 @@ Deno.test("downloadFault() accepts only a server that has the file", async () =>
 });
 
 Deno.test("downloadFault() gives up on a silent server, and needs none after a download", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   using listener = Deno.listen({ hostname: "127.0.0.1", port: 0 });
   const url = `http://127.0.0.1:${listener.addr.port}`;
   assert.match(await downloadFault(scratch.path, url) ?? "", /does not answer; set DENORT_BIN/);

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import { cpioArchive, type CpioEntry, readCpio } from "./initramfs.ts";
 import { run } from "./tools.ts";
-import { Scratch } from "./testing.ts";
 import { concat } from "./verity.ts";
 
 const text = (value: string) => new TextEncoder().encode(value);
@@ -19,7 +19,7 @@ Deno.test("readCpio() returns the entries that cpioArchive() has written", () =>
 });
 
 Deno.test("cpioArchive() creates an archive that cpio lists, with fixed owner and time", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const archive = join(scratch.path, "a.cpio");
   await Deno.writeFile(archive, concat([...cpioArchive(ENTRIES, 86_400 * 365)]));
   const listing = await run("cpio", ["--quiet", "-tvn", "-F", archive]);

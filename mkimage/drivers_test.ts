@@ -1,10 +1,11 @@
 import assert from "node:assert/strict";
 import { dirname, join } from "node:path";
+import { type TempDir, tempDir } from "$lib/files/mod.ts";
 import type { ModuleEntry } from "$lib/kmod/mod.ts";
 import { imageModules, layOutFirmware, withCompressedFiles } from "./drivers.ts";
 import { Tree, walkTree } from "./files.ts";
 import { findModules, type KernelModules, requestIndex } from "./module_set.ts";
-import { moduleWith, Scratch } from "./testing.ts";
+import { moduleWith } from "./testing.ts";
 
 const MODULES: Record<string, string[]> = {
   "net/ethernet/intel/igb/igb.ko": ["depends="],
@@ -18,7 +19,7 @@ const MODULES: Record<string, string[]> = {
   "vfio/vfio_iommu_type1.ko": [],
 };
 
-async function kernelIn({ path }: Scratch): Promise<KernelModules> {
+async function kernelIn({ path }: TempDir): Promise<KernelModules> {
   for (const [file, info] of Object.entries(MODULES)) {
     await Deno.mkdir(dirname(join(path, "kernel/drivers", file)), { recursive: true });
     await Deno.writeFile(join(path, "kernel/drivers", file), moduleWith(info));
@@ -28,7 +29,7 @@ async function kernelIn({ path }: Scratch): Promise<KernelModules> {
 }
 
 Deno.test("imageModules() adds unlisted drivers as late ones, without the exceptions", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const { modules } = await imageModules(await kernelIn(scratch));
   assert.deepEqual(
     Object.entries(modules).map(([name, { late }]) => late ? `late ${name}` : name),
@@ -38,14 +39,14 @@ Deno.test("imageModules() adds unlisted drivers as late ones, without the except
 });
 
 Deno.test("requestIndex() has the drivers of PHYs, for which a network driver waits", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const kernel = await kernelIn(scratch);
   const requests = await requestIndex(kernel, await imageModules(kernel));
   assert.match(requests, /^mdio:0001\?{4}\t.*example-phy\.ko$/m);
 });
 
 Deno.test("layOutFirmware() copies the files that modules need, and throws for a missing one", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const kernel = await kernelIn(scratch);
   const parts = { kernel, modules: await imageModules(kernel) };
   const [from, to] = [new Tree(join(scratch.path, "package")), new Tree(join(scratch.path, "to"))];
@@ -62,7 +63,7 @@ Deno.test("layOutFirmware() copies the files that modules need, and throws for a
 });
 
 Deno.test("layOutFirmware() copies that of built-in drivers if there are no modules", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const [from, to] = [new Tree(join(scratch.path, "package")), new Tree(join(scratch.path, "to"))];
   await from.write("/modules.builtin", "kernel/drivers/net/card.ko\n");
   await from.write("/modules.builtin.modinfo", "card.license=GPL\0card.firmware=a/card.bin\0");
@@ -75,7 +76,7 @@ Deno.test("layOutFirmware() copies that of built-in drivers if there are no modu
 });
 
 Deno.test("withCompressedFiles() selects xz for large modules, unless each boot loads them", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const modules: Record<string, ModuleEntry> = {};
   for (const [name, size] of Object.entries({ small: 9, large: 200_000, xfs: 200_000 })) {
     modules[name] = { file: `${name}.ko`, depends: [], aliases: [] };

@@ -1,6 +1,7 @@
 /** Packages a bundle with Deno: as a portable file, or as a zip archive for Windows. */
 import { join } from "node:path";
 import { crc32, deflateRawSync } from "node:zlib";
+import { tempDir } from "$lib/files/mod.ts";
 import { writeAtomically } from "$lib/host_cache/mod.ts";
 import { unpackNpm } from "./archives.ts";
 import { sha256 } from "./files.ts";
@@ -39,24 +40,20 @@ export async function portableFile(program: PortableProgram): Promise<Uint8Array
 }
 
 async function pack({ name, runtime, bundle }: PortableProgram): Promise<Uint8Array<ArrayBuffer>> {
-  const work = await Deno.makeTempDir({ prefix: "mkimage-portable-" });
-  try {
-    const tar = join(work, "payload.tar");
-    await Deno.copyFile(runtime, join(work, "deno"));
-    await Deno.copyFile(bundle, join(work, `${name}.js`));
-    await Deno.chmod(join(work, "deno"), 0o700);
-    await Deno.chmod(join(work, `${name}.js`), 0o600);
-    // Fixed owners, times and order make the archive reproducible.
-    await run("tar", [
-      ...["--create", "--format=ustar", "--sort=name", "--mtime=@0", "--owner=0", "--group=0"],
-      ...["--numeric-owner", "--file", tar, "--directory", work, "deno", `${name}.js`],
-    ]);
-    // Level 9 takes twice as long, and saves less than 1%.
-    await run("gzip", ["-6", "-n", tar]);
-    return await Deno.readFile(`${tar}.gz`);
-  } finally {
-    await Deno.remove(work, { recursive: true });
-  }
+  await using work = await tempDir("mkimage-portable-");
+  const tar = join(work.path, "payload.tar");
+  await Deno.copyFile(runtime, join(work.path, "deno"));
+  await Deno.copyFile(bundle, join(work.path, `${name}.js`));
+  await Deno.chmod(join(work.path, "deno"), 0o700);
+  await Deno.chmod(join(work.path, `${name}.js`), 0o600);
+  // Fixed owners, times and order make the archive reproducible.
+  await run("tar", [
+    ...["--create", "--format=ustar", "--sort=name", "--mtime=@0", "--owner=0", "--group=0"],
+    ...["--numeric-owner", "--file", tar, "--directory", work.path, "deno", `${name}.js`],
+  ]);
+  // Level 9 takes twice as long, and saves less than 1%.
+  await run("gzip", ["-6", "-n", tar]);
+  return await Deno.readFile(`${tar}.gz`);
 }
 
 function header({ name, tag }: PortableProgram, id: string): string {
@@ -175,18 +172,14 @@ export async function writePortable(
   },
 ): Promise<string> {
   await requireTools(["npm", "tar", "gzip"]);
-  const work = await Deno.makeTempDir({ prefix: "mkimage-runtime-" });
-  try {
-    const directory = await unpackNpm(target.package, lock, cache, work);
-    if (target.os === "windows") {
-      const archive = await windowsArchive(join(directory, "deno.exe"), script);
-      await writeAtomically(`${output}.zip`, archive);
-      return `${output}.zip`;
-    }
-    const program = { name: "talosctl", tag, bundle: script, runtime: join(directory, "deno") };
-    await writeAtomically(output, await portableFile(program), 0o755);
-    return output;
-  } finally {
-    await Deno.remove(work, { recursive: true });
+  await using work = await tempDir("mkimage-runtime-");
+  const directory = await unpackNpm(target.package, lock, cache, work.path);
+  if (target.os === "windows") {
+    const archive = await windowsArchive(join(directory, "deno.exe"), script);
+    await writeAtomically(`${output}.zip`, archive);
+    return `${output}.zip`;
   }
+  const program = { name: "talosctl", tag, bundle: script, runtime: join(directory, "deno") };
+  await writeAtomically(output, await portableFile(program), 0o755);
+  return output;
 }

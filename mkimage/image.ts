@@ -1,5 +1,6 @@
 import { basename, join } from "node:path";
 import type { ArchName } from "$lib/arch/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { writeAtomically } from "$lib/host_cache/mod.ts";
 import type { Manifest, Part, Verity } from "$lib/image/mod.ts";
 import { NODE_FILES, type Role, ROLES } from "$lib/role/mod.ts";
@@ -78,12 +79,8 @@ export interface ImageManifest extends Manifest {
 
 /** Builds an image into the directory `output`. Returns the sizes of its files. */
 export async function buildImage(options: ImageOptions): Promise<PartSize[]> {
-  const work = await Deno.makeTempDir({ prefix: "mkimage-" });
-  try {
-    return await buildIn(work, options);
-  } finally {
-    await Deno.remove(work, { recursive: true });
-  }
+  await using work = await tempDir("mkimage-");
+  return await buildIn(work.path, options);
 }
 
 async function buildIn(work: string, options: ImageOptions): Promise<PartSize[]> {

@@ -1,13 +1,13 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import { verifyManifest } from "$lib/image/mod.ts";
 import { developmentKeys, makeKeys, publicKeyOf, signWith } from "./keys.ts";
-import { Scratch } from "./testing.ts";
 
 const mode = async (path: string) => ((await Deno.stat(path)).mode ?? 0) & 0o777;
 
 Deno.test("makeKeys() creates a private key with mode 0600", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const files = await makeKeys(join(scratch.path, "keys"));
   assert.equal(await mode(files.privateKey), 0o600);
   assert.equal(await mode(join(scratch.path, "keys")), 0o700);
@@ -16,7 +16,7 @@ Deno.test("makeKeys() creates a private key with mode 0600", async () => {
 });
 
 Deno.test("makeKeys() never overwrites a key", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const { privateKey } = await makeKeys(scratch.path);
   const before = await Deno.readTextFile(privateKey);
   await assert.rejects(makeKeys(scratch.path), /already exists/);
@@ -24,7 +24,7 @@ Deno.test("makeKeys() never overwrites a key", async () => {
 });
 
 Deno.test("developmentKeys() creates one key when several builds start together", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const all = await Promise.all([1, 2, 3, 4].map(() => developmentKeys(scratch.path)));
   const keys = await Promise.all(all.map(({ privateKey }) => publicKeyOf(privateKey)));
   assert.equal(new Set(keys).size, 1);
@@ -33,7 +33,7 @@ Deno.test("developmentKeys() creates one key when several builds start together"
 });
 
 Deno.test("signWith() creates a signature that the node accepts", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const { privateKey } = await makeKeys(scratch.path);
   const manifest = {
     schema: 1,
@@ -54,7 +54,7 @@ Deno.test("signWith() creates a signature that the node accepts", async () => {
 });
 
 Deno.test("signWith() rejects a key that other users can read", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const { privateKey } = await makeKeys(scratch.path);
   await Deno.chmod(privateKey, 0o640);
   await assert.rejects(signWith(privateKey, new Uint8Array(1)), /other users can read it/);

@@ -1,6 +1,7 @@
 /** Reads packages.lock.json, and selects new versions for it. */
 import { join } from "node:path";
 import { type Arch, ARCHS, HOST_ARCH } from "$lib/arch/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { type Archive, DebianArchive, NPM_ARCHIVE } from "./archives.ts";
 import { providedNames, readExtensions } from "./extensions/definition.ts";
 import { hashFile } from "./files.ts";
@@ -97,12 +98,8 @@ async function kernelPackage(archives: Archives, metapackage: string): Promise<s
 }
 
 async function pinned(archive: Archive, name: string, version: string): Promise<Locked> {
-  const directory = await Deno.makeTempDir({ prefix: "mkimage-resolve-" });
-  try {
-    const file = await archive.download(name, version, directory);
-    const { sha256 } = await hashFile(join(directory, file));
-    return { version, sha256 };
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
+  await using directory = await tempDir("mkimage-resolve-");
+  const file = await archive.download(name, version, directory.path);
+  const { sha256 } = await hashFile(join(directory.path, file));
+  return { version, sha256 };
 }

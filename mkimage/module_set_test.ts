@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { type TempDir, tempDir } from "$lib/files/mod.ts";
 import {
   findModules,
   indexModules,
@@ -10,7 +11,7 @@ import {
 } from "./module_set.ts";
 import { allowedModules, EARLY_MODULES } from "./modules.ts";
 import { isOnPath, run } from "./tools.ts";
-import { moduleWith, Scratch } from "./testing.ts";
+import { moduleWith } from "./testing.ts";
 
 Deno.test("parseModuleInfo() returns dependencies and aliases", () => {
   const module = moduleWith(["license=GPL", "depends=a,b-c", "alias=pci:v1*", "alias=fs-x"]);
@@ -42,7 +43,7 @@ Deno.test({
   name: "parseModuleInfo() reads a compiled module (needs gcc)",
   ignore: !await isOnPath("gcc"),
   async fn() {
-    await using scratch = await Scratch.make();
+    await using scratch = await tempDir();
     const source = join(scratch.path, "m.c");
     await Deno.writeTextFile(
       source,
@@ -62,7 +63,7 @@ Deno.test("parseModuleInfo() throws without an ELF header and without the sectio
   assert.throws(() => parseModuleInfo(other), /has no .modinfo section/);
 });
 
-async function kernel(scratch: Scratch): Promise<KernelModules> {
+async function kernel(scratch: TempDir): Promise<KernelModules> {
   const modules: Record<string, string[]> = {
     "drivers/virtio/virtio.ko": ["depends="],
     "drivers/virtio/virtio_pci.ko": ["depends=virtio,virtio-ring", "alias=pci:v1AF4*"],
@@ -83,7 +84,7 @@ async function kernel(scratch: Scratch): Promise<KernelModules> {
 }
 
 Deno.test("indexModules() includes dependencies and leaves out built-in modules", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const index = await indexModules(await kernel(scratch), ["virtio-pci", "xfs", "absent"], [
     "xfs",
     "absent",
@@ -104,7 +105,7 @@ Deno.test("indexModules() includes dependencies and leaves out built-in modules"
 });
 
 Deno.test("indexModules() keeps the aliases of the auxiliary bus, on which mlx4_en finds its cards", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const { modules } = await indexModules(await kernel(scratch), ["mlx4_en"], []);
   assert.deepEqual(modules.mlx4_en?.aliases, ["auxiliary:mlx4_core.eth"]);
 });
@@ -113,7 +114,7 @@ Deno.test({
   name: "indexModules() unpacks the compressed modules that it needs, and no others (needs xz)",
   ignore: !await isOnPath("xz"),
   async fn() {
-    await using scratch = await Scratch.make();
+    await using scratch = await tempDir();
     const { directory, files } = await kernel(scratch);
     const path = (name: string) => join(directory, files.get(name)!);
     const before = await Deno.readFile(path("libcrc32c"));
@@ -126,14 +127,14 @@ Deno.test({
 });
 
 Deno.test("findModules() throws if it knows the format of no module", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   await Deno.mkdir(join(scratch.path, "kernel"));
   await Deno.writeTextFile(join(scratch.path, "kernel", "xfs.ko.zst"), "");
   await assert.rejects(findModules(scratch.path), /no file ends with \.ko or \.ko\.xz/);
 });
 
 Deno.test("requestIndex() lists the files to load for each module name and each alias that is not a device alias", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const modules = await kernel(scratch);
   const text = await requestIndex(modules, await indexModules(modules, ["virtio-pci", "xfs"], []));
   const rows = text.trimEnd().split("\n").map((line) => line.split("\t"));
@@ -150,7 +151,7 @@ Deno.test("requestIndex() lists the files to load for each module name and each 
 });
 
 Deno.test("orderedFiles() returns dependencies first", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const index = await indexModules(await kernel(scratch), ["virtio_pci"], []);
   assert.deepEqual(orderedFiles(index, ["virtio_pci", "absent"]), [
     "kernel/drivers/virtio/virtio.ko",

@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import { bundle } from "./bundle.ts";
 import { Tree } from "./files.ts";
 import { bundledPackages, layOutNpmLicences } from "./npm_packages.ts";
 import { ROOT } from "./paths.ts";
-import { Scratch } from "./testing.ts";
 
 const ignore = await Deno.stat("/usr/share/common-licenses").then(() => false, () => true);
 
@@ -12,7 +12,7 @@ Deno.test(
   "bundledPackages() finds indirect dependencies, too, each with a licence",
   { ignore },
   async () => {
-    await using scratch = await Scratch.make();
+    await using scratch = await tempDir();
     const output = join(scratch.path, "trustd.js");
     await bundle(join(ROOT, "cmd/trustd/main.ts"), output, { tag: "v1", sha: "abc", built: "now" });
     const packages = await bundledPackages([output]);

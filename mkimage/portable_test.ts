@@ -1,14 +1,14 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { type TempDir, tempDir } from "$lib/files/mod.ts";
 import { CLIENT_FLAGS, portableFile, zipArchive } from "./executables.ts";
 import { run } from "./tools.ts";
-import { Scratch } from "./testing.ts";
 
 /**
  * Creates a portable file with a runtime that prints its arguments and the first line of the
  * bundle.
  */
-async function portable(scratch: Scratch): Promise<string> {
+async function portable(scratch: TempDir): Promise<string> {
   const runtime = join(scratch.path, "runtime");
   const bundle = join(scratch.path, "bundle.js");
   await Deno.writeTextFile(
@@ -42,7 +42,7 @@ async function names(directory: string): Promise<string[]> {
 }
 
 Deno.test("portableFile() runs the bundle with arguments and unpacks once", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const path = await portable(scratch);
   const cache = join(scratch.path, "cache");
   const first = await start(path, { XDG_CACHE_HOME: cache });
@@ -57,7 +57,7 @@ Deno.test("portableFile() runs the bundle with arguments and unpacks once", asyn
 });
 
 Deno.test("portableFile() can be started 20 times at once", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const path = await portable(scratch);
   const env = { HOME: scratch.path };
   const all = await Promise.all(Array.from({ length: 20 }, () => start(path, env)));
@@ -66,7 +66,7 @@ Deno.test("portableFile() can be started 20 times at once", async () => {
 });
 
 Deno.test("portableFile() fails when it is truncated, and a complete one works afterwards", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const path = await portable(scratch);
   const whole = await Deno.readFile(path);
   await Deno.truncate(path, whole.length - 100);
@@ -78,15 +78,15 @@ Deno.test("portableFile() fails when it is truncated, and a complete one works a
 });
 
 Deno.test("portableFile() fails and names the variables when XDG_CACHE_HOME and HOME are unset", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const { code, err } = await start(await portable(scratch), {});
   assert.equal(code, 1);
   assert.equal(err, "Cannot start tool: neither XDG_CACHE_HOME nor HOME is set\n");
 });
 
 Deno.test("portableFile() gives equal bytes for equal inputs", async () => {
-  await using one = await Scratch.make();
-  await using two = await Scratch.make();
+  await using one = await tempDir();
+  await using two = await tempDir();
   assert.deepEqual(
     await Deno.readFile(await portable(one)),
     await Deno.readFile(await portable(two)),
@@ -94,7 +94,7 @@ Deno.test("portableFile() gives equal bytes for equal inputs", async () => {
 });
 
 Deno.test("zipArchive() creates an archive that Python's zipfile unpacks", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const content = Uint8Array.from({ length: 200_000 }, (_, i) => i * i);
   const files = [{ name: "a.txt", content: new TextEncoder().encode("a") }, { name: "b", content }];
   const path = join(scratch.path, "x.zip");

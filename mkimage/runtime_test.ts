@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import { withoutLanguages, withoutTools } from "./runtime.ts";
-import { Scratch } from "./testing.ts";
 import { isOnPath, run } from "./tools.ts";
 import { concat } from "./verity.ts";
 import { zstd } from "./zstd.ts";
@@ -39,7 +39,7 @@ Deno.test({
   name: "withoutLanguages() erases megabytes, and Deno still handles English and Unicode",
   ignore: Deno.build.os !== "linux",
   async fn() {
-    await using scratch = await Scratch.make();
+    await using scratch = await tempDir();
     const deno = await Deno.readFile(Deno.execPath());
     const changed = withoutLanguages(deno);
     let erased = 0;

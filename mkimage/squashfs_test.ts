@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import { hashFile, Tree, walkTree } from "./files.ts";
 import { isOnPath, run } from "./tools.ts";
 import { makeSquashfs } from "./squashfs.ts";
-import { Scratch } from "./testing.ts";
 
 const ignore = !await isOnPath("mksquashfs");
 
@@ -20,7 +20,7 @@ Deno.test({
   name: "makeSquashfs() gives equal bytes for equal files, regardless of order, umask and cache",
   ignore,
   async fn() {
-    await using scratch = await Scratch.make();
+    await using scratch = await tempDir();
     const first = await sample(join(scratch.path, "a"), ["x", "y", "z"]);
     const before = Deno.umask(0o077);
     const second = await sample(join(scratch.path, "b"), ["z", "x", "y"]).finally(() =>
@@ -43,7 +43,7 @@ Deno.test({
     "makeSquashfs() creates a smaller image with the same files when it is given a compression cache",
   ignore,
   async fn() {
-    await using scratch = await Scratch.make();
+    await using scratch = await tempDir();
     const tree = new Tree(join(scratch.path, "tree"));
     const large = new Uint8Array(1_500_000).map((_, i) => (i * i) >> (i >> 16 & 15));
     const sparse = new Uint8Array(900_000);
@@ -72,7 +72,7 @@ Deno.test({
 });
 
 Deno.test("walkTree() returns sorted entries, directories before their content", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const tree = await sample(join(scratch.path, "t"), ["b", "a"]);
   assert.deepEqual((await walkTree(tree.root)).map(({ path }) => path), [
     "/bin",

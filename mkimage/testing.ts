@@ -1,16 +1,3 @@
-/** A temporary directory that is removed at the end of a test. */
-export class Scratch implements AsyncDisposable {
-  private constructor(readonly path: string) {}
-
-  static async make(): Promise<Scratch> {
-    return new Scratch(await Deno.makeTempDir({ prefix: "mkimage-test-" }));
-  }
-
-  async [Symbol.asyncDispose](): Promise<void> {
-    await Deno.remove(this.path, { recursive: true });
-  }
-}
-
 /** Returns a minimal ELF file with `entries` in its `.modinfo` section. */
 export function moduleWith(entries: readonly string[]): Uint8Array<ArrayBuffer> {
   const info = new TextEncoder().encode(entries.map((entry) => entry + "\0").join(""));

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { delimiter, dirname } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import {
   findGo,
   GO,
@@ -52,54 +53,47 @@ Deno.test("requireNamespaces() names Ubuntu's sysctl when unshare fails for a no
 });
 
 Deno.test("hostPath() puts the current Deno and the unpacked Go and QEMU before the host's programs", async () => {
-  const cache = await Deno.makeTempDir();
-  try {
-    await Deno.mkdir(`${cache}/go-1.2.3/go/bin`, { recursive: true });
-    await Deno.mkdir(`${cache}/go-${GO.version}/go/bin`, { recursive: true });
-    await Deno.mkdir(`${cache}/qemu-4.5.6/bin`, { recursive: true });
-    await Deno.mkdir(`${cache}/debian`);
-    const host = (Deno.env.get("PATH") ?? "").split(delimiter);
-    const runtime = dirname(Deno.execPath());
-    const path = (await hostPath(cache)).split(delimiter);
-    assert.equal(path[0], runtime);
-    assert.deepEqual(path.slice(1, 3).sort(), [
-      `${cache}/go-${GO.version}/go/bin`,
-      `${cache}/qemu-4.5.6/bin`,
-    ]);
-    assert.deepEqual(path.slice(3), host);
-    assert.deepEqual((await hostPath(`${cache}/none`)).split(delimiter), [runtime, ...host]);
-  } finally {
-    await Deno.remove(cache, { recursive: true });
-  }
+  await using cache = await tempDir();
+  await Deno.mkdir(`${cache.path}/go-1.2.3/go/bin`, { recursive: true });
+  await Deno.mkdir(`${cache.path}/go-${GO.version}/go/bin`, { recursive: true });
+  await Deno.mkdir(`${cache.path}/qemu-4.5.6/bin`, { recursive: true });
+  await Deno.mkdir(`${cache.path}/debian`);
+  const host = (Deno.env.get("PATH") ?? "").split(delimiter);
+  const runtime = dirname(Deno.execPath());
+  const path = (await hostPath(cache.path)).split(delimiter);
+  assert.equal(path[0], runtime);
+  assert.deepEqual(path.slice(1, 3).sort(), [
+    `${cache.path}/go-${GO.version}/go/bin`,
+    `${cache.path}/qemu-4.5.6/bin`,
+  ]);
+  assert.deepEqual(path.slice(3), host);
+  assert.deepEqual((await hostPath(`${cache.path}/none`)).split(delimiter), [runtime, ...host]);
 });
 
 Deno.test("unpackIntoCache() unpacks a program once, and keeps nothing of a failed attempt", async () => {
-  const cache = await Deno.makeTempDir();
-  try {
-    const directory = `${cache}/go-1.2.3`;
-    const isPresent = () => Deno.stat(directory).then(() => true, () => false);
-    const program = { directory, lock: "go", isPresent };
-    const fail = async (work: string) => {
-      await Deno.writeTextFile(`${work}/half`, "");
-      throw new Error("no space");
-    };
-    await assert.rejects(unpackIntoCache({ ...program, unpack: fail }), /no space/);
-    const names = async () => (await Array.fromAsync(Deno.readDir(cache))).map(({ name }) => name);
-    assert.deepEqual(await names(), ["locks"]);
-    // Leftover of a process that was killed while unpacking.
-    await Deno.mkdir(`${cache}/.go-half/go`, { recursive: true });
-    let count = 0;
-    const unpack = async (work: string) => {
-      count++;
-      await Deno.writeTextFile(`${work}/whole`, "");
-    };
-    await Promise.all([1, 2].map(() => unpackIntoCache({ ...program, unpack })));
-    assert.equal(count, 1);
-    assert.deepEqual((await names()).sort(), ["go-1.2.3", "locks"]);
-    assert.ok(await Deno.stat(`${directory}/whole`));
-  } finally {
-    await Deno.remove(cache, { recursive: true });
-  }
+  await using cache = await tempDir();
+  const directory = `${cache.path}/go-1.2.3`;
+  const isPresent = () => Deno.stat(directory).then(() => true, () => false);
+  const program = { directory, lock: "go", isPresent };
+  const fail = async (work: string) => {
+    await Deno.writeTextFile(`${work}/half`, "");
+    throw new Error("no space");
+  };
+  await assert.rejects(unpackIntoCache({ ...program, unpack: fail }), /no space/);
+  const names = async () =>
+    (await Array.fromAsync(Deno.readDir(cache.path))).map(({ name }) => name);
+  assert.deepEqual(await names(), ["locks"]);
+  // Leftover of a process that was killed while unpacking.
+  await Deno.mkdir(`${cache.path}/.go-half/go`, { recursive: true });
+  let count = 0;
+  const unpack = async (work: string) => {
+    count++;
+    await Deno.writeTextFile(`${work}/whole`, "");
+  };
+  await Promise.all([1, 2].map(() => unpackIntoCache({ ...program, unpack })));
+  assert.equal(count, 1);
+  assert.deepEqual((await names()).sort(), ["go-1.2.3", "locks"]);
+  assert.ok(await Deno.stat(`${directory}/whole`));
 });
 
 Deno.test("findGo() accepts only the pinned version", async () => {

@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import { cpioArchive, type CpioEntry, layoutHash } from "./initramfs.ts";
 import { sha256 } from "./files.ts";
 import type { ImageManifest } from "./image.ts";
 import { makeKeys, publicKeyOf, signWith } from "./keys.ts";
-import { Scratch } from "./testing.ts";
 import { concat, verityTree } from "./verity.ts";
 import { verifyImage } from "./verify.ts";
 import { unzstd, zstdCached } from "./zstd.ts";
@@ -81,7 +81,7 @@ async function flip(path: string, at: number): Promise<void> {
 const quiet = () => {};
 
 Deno.test("verifyImage() reports the checks of a valid image", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const key = await makeImage(scratch.path);
   const lines: string[] = [];
   await verifyImage(scratch.path, await publicKeyOf(key), (line) => lines.push(line));
@@ -95,7 +95,7 @@ Deno.test("verifyImage() reports the checks of a valid image", async () => {
 });
 
 Deno.test("verifyImage() accepts the key with other line endings or a comment", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const key = await publicKeyOf(await makeImage(scratch.path));
   for (const pem of [key.replaceAll("\n", "\r\n"), key.trimEnd(), `Release key\n${key}`]) {
     await verifyImage(scratch.path, pem, quiet);
@@ -113,7 +113,7 @@ const FLIPS: [string, string, number, RegExp][] = [
 ];
 for (const [what, name, at, message] of FLIPS) {
   Deno.test(`verifyImage() refuses a flipped bit in ${what}`, async () => {
-    await using scratch = await Scratch.make();
+    await using scratch = await tempDir();
     await makeImage(scratch.path);
     await flip(join(scratch.path, name), at);
     await assert.rejects(verifyImage(scratch.path, undefined, quiet), message);
@@ -121,7 +121,7 @@ for (const [what, name, at, message] of FLIPS) {
 }
 
 Deno.test("verifyImage() detects a flipped bit in the compressed parts of the initramfs", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   await makeImage(scratch.path);
   const path = join(scratch.path, "initramfs-amd64.xz");
   const whole = await Deno.readFile(path);
@@ -152,19 +152,19 @@ Deno.test("verifyImage() detects a flipped bit in the compressed parts of the in
 });
 
 Deno.test("verifyImage() rejects a truncated image, another key, an unsigned file and an unsigned symlink", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   await makeImage(scratch.path);
   const other = await makeKeys(join(scratch.path, "other"));
   const otherKey = await publicKeyOf(other.privateKey);
   await assert.rejects(verifyImage(scratch.path, otherKey, quiet), /its signature does not match/);
   await Deno.truncate(join(scratch.path, "rootfs.sqsh"), 8192);
   await assert.rejects(verifyImage(scratch.path, undefined, quiet), /8192 bytes instead of/);
-  await using second = await Scratch.make();
+  await using second = await tempDir();
   await makeImage(second.path, [
     { type: "file", path: "/extra", mode: 0o755, content: text("evil") },
   ]);
   await assert.rejects(verifyImage(second.path, undefined, quiet), /\/extra is not signed/);
-  await using third = await Scratch.make();
+  await using third = await tempDir();
   await makeImage(third.path, [{ type: "symlink", path: "/usr", target: "/evil" }]);
   await assert.rejects(verifyImage(third.path, undefined, quiet), /a link, a mode or a directory/);
 });

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import { sha256 } from "./files.ts";
 import { isOnPath, run } from "./tools.ts";
-import { Scratch } from "./testing.ts";
 import { BLOCK_BYTES, concat, padToBlock, verityTree } from "./verity.ts";
 
 const SALT = "0123456789abcdef".repeat(4);
@@ -20,7 +20,7 @@ for (const blocks of [1, 2, 128, 129, 16_385]) {
     name: `verityTree() of ${blocks} blocks equals that of veritysetup (needs veritysetup)`,
     ignore: !await isOnPath("veritysetup"),
     async fn() {
-      await using scratch = await Scratch.make();
+      await using scratch = await tempDir();
       const file = join(scratch.path, "image");
       const data = sample(blocks);
       await Deno.writeFile(file, data);

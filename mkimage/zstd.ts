@@ -1,4 +1,5 @@
 import { join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import { sha256 } from "./files.ts";
 import { run } from "./tools.ts";
 
@@ -83,13 +84,9 @@ async function convert(
   bytes: Uint8Array,
   options: readonly string[],
 ): Promise<Uint8Array<ArrayBuffer>> {
-  const directory = await Deno.makeTempDir({ prefix: "mkimage-zstd-" });
-  const [input, output] = [join(directory, "in"), join(directory, "out")];
-  try {
-    await Deno.writeFile(input, bytes);
-    await run("zstd", [...options, "-q", "-o", output, input]);
-    return await Deno.readFile(output);
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
+  await using directory = await tempDir("mkimage-zstd-");
+  const [input, output] = [join(directory.path, "in"), join(directory.path, "out")];
+  await Deno.writeFile(input, bytes);
+  await run("zstd", [...options, "-q", "-o", output, input]);
+  return await Deno.readFile(output);
 }

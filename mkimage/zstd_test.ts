@@ -1,12 +1,12 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import { sha256 } from "./files.ts";
 import { run } from "./tools.ts";
-import { Scratch } from "./testing.ts";
 import { unzstd, zstdCached } from "./zstd.ts";
 
 Deno.test("zstdCached() gives the bytes that zstd gives on one core", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   // Large enough for several threads, with content that varies in how well it compresses.
   const bytes = new Uint8Array(24 << 20);
   for (let i = 0; i < bytes.length; i++) bytes[i] = (i * i) >> (i >> 16 & 15);
@@ -19,7 +19,7 @@ Deno.test("zstdCached() gives the bytes that zstd gives on one core", async () =
 });
 
 Deno.test("zstdCached() compresses each input once and removes results older than a month", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const inputs = Array.from({ length: 100 }, (_, i) => new TextEncoder().encode(`input ${i % 70}`));
   const first = await zstdCached(inputs, 1, scratch.path);
   assert.deepEqual(await Promise.all(first.map(unzstd)), inputs);
@@ -41,7 +41,7 @@ Deno.test("zstdCached() compresses each input once and removes results older tha
 });
 
 Deno.test("zstdCached() works while another build removes its temporary files", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const work = Array.from({ length: 500 }, (_, i) => join(scratch.path, "zstd", `.work-${i}`));
   for (const path of work) await Deno.mkdir(path, { recursive: true });
   const removal = (async () => {

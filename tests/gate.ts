@@ -10,6 +10,7 @@
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { generatedDocs } from "$lib/config/docs.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { problemDocs } from "$lib/problems/docs.ts";
 import { hostPath } from "../mkimage/tools.ts";
 import { differences, readTree } from "./generated.ts";
@@ -58,14 +59,10 @@ async function checkExamples(): Promise<void> {
 
 /** Generates into another directory, because other processes may be reading the files. */
 async function checkProto(): Promise<void> {
-  const work = await Deno.makeTempDir({ prefix: "gate-" });
-  try {
-    await deno("run", "-A", "--quiet", BUF, "generate", "--output", work);
-    const fresh = await readTree(join(work, "proto/gen"));
-    assertUpToDate(differences(await readTree(join(ROOT, "proto/gen")), fresh), "deno task gen");
-  } finally {
-    await Deno.remove(work, { recursive: true });
-  }
+  await using work = await tempDir("gate-");
+  await deno("run", "-A", "--quiet", BUF, "generate", "--output", work.path);
+  const fresh = await readTree(join(work.path, "proto/gen"));
+  assertUpToDate(differences(await readTree(join(ROOT, "proto/gen")), fresh), "deno task gen");
 }
 
 async function checkDocs(files: Record<string, string>, generator: string): Promise<void> {

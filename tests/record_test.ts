@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { tempDir } from "$lib/files/mod.ts";
 import { parseRecord, type RecordedRun, testedCommit, withRun } from "./record.ts";
 
 const RUN: RecordedRun = {
@@ -19,26 +20,22 @@ Deno.test("parseRecord() returns the newer run when a merge has kept two", () =>
 });
 
 Deno.test("testedCommit() returns the last pushed commit, and marks further changes", async () => {
-  const cwd = await Deno.makeTempDir();
+  await using cwd = await tempDir();
   const git = (...args: string[]) =>
     new Deno.Command("git", {
       args: ["-c", "user.name=a", "-c", "user.email=a@example.com", ...args],
-      cwd,
+      cwd: cwd.path,
     }).output();
-  try {
-    await git("init");
-    await assert.rejects(testedCommit(cwd), /Cannot record: there is no commit/);
-    await git("commit", "--allow-empty", "-m", "pushed");
-    const pushed = await testedCommit(cwd);
-    assert.match(pushed, /^[\da-f]{8}$/);
-    await git("branch", "pushed");
-    await git("branch", "--set-upstream-to", "pushed");
-    await Deno.writeTextFile(`${cwd}/new.ts`, "");
-    assert.equal(await testedCommit(cwd), `${pushed}+`);
-    await git("add", ".");
-    await git("commit", "-m", "local");
-    assert.equal(await testedCommit(cwd), `${pushed}+`);
-  } finally {
-    await Deno.remove(cwd, { recursive: true });
-  }
+  await git("init");
+  await assert.rejects(testedCommit(cwd.path), /Cannot record: there is no commit/);
+  await git("commit", "--allow-empty", "-m", "pushed");
+  const pushed = await testedCommit(cwd.path);
+  assert.match(pushed, /^[\da-f]{8}$/);
+  await git("branch", "pushed");
+  await git("branch", "--set-upstream-to", "pushed");
+  await Deno.writeTextFile(`${cwd.path}/new.ts`, "");
+  assert.equal(await testedCommit(cwd.path), `${pushed}+`);
+  await git("add", ".");
+  await git("commit", "-m", "local");
+  assert.equal(await testedCommit(cwd.path), `${pushed}+`);
 });

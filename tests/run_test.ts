@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { join, resolve } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import { parseRecord, RECORD, STATUS } from "./record.ts";
 import { planProcesses, runQueue } from "./run.ts";
 import { filesOf, SLOW, SUITES } from "./suites.ts";
@@ -46,37 +47,33 @@ Deno.test("planProcesses() distributes other files over twice as many processes 
 
 /** Runs the runner in a repository whose only tests are these files of the suite `unit`. */
 async function runWith(files: Record<string, string>, ...args: string[]) {
-  const cwd = await Deno.makeTempDir();
+  await using cwd = await tempDir();
   const run = (program: string, ...args: string[]) =>
-    new Deno.Command(program, { args, cwd, env: { CI: "" } }).output();
-  try {
-    for (const path of [...SUITES.flatMap(({ paths }) => paths), "docs"]) {
-      if (!path.endsWith(".ts")) await Deno.mkdir(join(cwd, path), { recursive: true });
-    }
-    const own = SUITES.flatMap(({ paths, ci = [] }) => [...paths, ...ci]);
-    for (const path of [...own.filter((path) => path.endsWith(".ts")), RECORD]) {
-      await Deno.writeTextFile(join(cwd, path), "");
-    }
-    await Deno.copyFile(STATUS, join(cwd, STATUS));
-    for (const [path, text] of Object.entries(files)) {
-      await Deno.writeTextFile(join(cwd, path), text);
-    }
-    await run("git", "init");
-    await run("git", "add", ".");
-    await run("git", "-c", "user.name=a", "-c", "user.email=a@example.com", "commit", "-m", "a");
-    const runner = ["run", "-A", "--config", resolve("deno.json"), resolve("tests/run.ts")];
-    const { code, stdout } = await run(Deno.execPath(), ...runner, ...args, ...Object.keys(files));
-    const text = new TextDecoder().decode(stdout).trimEnd();
-    return {
-      code,
-      text,
-      last: text.split("\n").at(-1),
-      runs: parseRecord(await Deno.readTextFile(join(cwd, RECORD))),
-      status: await Deno.readTextFile(join(cwd, STATUS)),
-    };
-  } finally {
-    await Deno.remove(cwd, { recursive: true });
+    new Deno.Command(program, { args, cwd: cwd.path, env: { CI: "" } }).output();
+  for (const path of [...SUITES.flatMap(({ paths }) => paths), "docs"]) {
+    if (!path.endsWith(".ts")) await Deno.mkdir(join(cwd.path, path), { recursive: true });
   }
+  const own = SUITES.flatMap(({ paths, ci = [] }) => [...paths, ...ci]);
+  for (const path of [...own.filter((path) => path.endsWith(".ts")), RECORD]) {
+    await Deno.writeTextFile(join(cwd.path, path), "");
+  }
+  await Deno.copyFile(STATUS, join(cwd.path, STATUS));
+  for (const [path, text] of Object.entries(files)) {
+    await Deno.writeTextFile(join(cwd.path, path), text);
+  }
+  await run("git", "init");
+  await run("git", "add", ".");
+  await run("git", "-c", "user.name=a", "-c", "user.email=a@example.com", "commit", "-m", "a");
+  const runner = ["run", "-A", "--config", resolve("deno.json"), resolve("tests/run.ts")];
+  const { code, stdout } = await run(Deno.execPath(), ...runner, ...args, ...Object.keys(files));
+  const text = new TextDecoder().decode(stdout).trimEnd();
+  return {
+    code,
+    text,
+    last: text.split("\n").at(-1),
+    runs: parseRecord(await Deno.readTextFile(join(cwd.path, RECORD))),
+    status: await Deno.readTextFile(join(cwd.path, STATUS)),
+  };
 }
 
 const PASSES = 'Deno.test("works", () => {});\n';

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
 import { lacksProgram, output, testUnless } from "$ffi/testing.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { allInterfaces } from "$lib/grpc/mod.ts";
 
 /** Replaces socket() with a version that rejects AF_INET6, like a kernel without IPv6. */
@@ -26,17 +27,19 @@ testUnless(
   "allInterfaces() returns the IPv4 wildcard address on a kernel without IPv6",
   async () => {
     assert.equal(allInterfaces(), "::");
-    const folder = await Deno.makeTempDir();
-    try {
-      await Deno.writeTextFile(`${folder}/socket.c`, WITHOUT_IPV6);
-      await Deno.writeTextFile(`${folder}/child.ts`, CHILD);
-      await output("cc", ["-shared", "-fPIC", "-o", `${folder}/socket.so`, `${folder}/socket.c`]);
-      const config = fileURLToPath(new URL("../../deno.json", import.meta.url));
-      const deno = [Deno.execPath(), "run", "-A", "--quiet", "--no-check", "--config", config];
-      const args = [`LD_PRELOAD=${folder}/socket.so`, ...deno, `${folder}/child.ts`];
-      assert.equal((await output("env", args)).trim(), "0.0.0.0");
-    } finally {
-      await Deno.remove(folder, { recursive: true });
-    }
+    await using folder = await tempDir();
+    await Deno.writeTextFile(`${folder.path}/socket.c`, WITHOUT_IPV6);
+    await Deno.writeTextFile(`${folder.path}/child.ts`, CHILD);
+    await output("cc", [
+      "-shared",
+      "-fPIC",
+      "-o",
+      `${folder.path}/socket.so`,
+      `${folder.path}/socket.c`,
+    ]);
+    const config = fileURLToPath(new URL("../../deno.json", import.meta.url));
+    const deno = [Deno.execPath(), "run", "-A", "--quiet", "--no-check", "--config", config];
+    const args = [`LD_PRELOAD=${folder.path}/socket.so`, ...deno, `${folder.path}/child.ts`];
+    assert.equal((await output("env", args)).trim(), "0.0.0.0");
   },
 );

@@ -3,8 +3,9 @@ import { fromBinary } from "@bufbuild/protobuf";
 import { Code } from "@connectrpc/connect";
 import { hasRole, METHOD_ROLES, rolesOfOrganizations } from "$lib/access/mod.ts";
 import { aborted } from "$lib/clock/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { frameOf, type Identity } from "$lib/grpc/mod.ts";
-import { answerOf, RawClient, temporaryFolder, TestPki, until } from "$lib/grpc/testing.ts";
+import { answerOf, RawClient, TestPki, until } from "$lib/grpc/testing.ts";
 import { VersionResponseSchema } from "$proto/machine/machine_pb.ts";
 import { type MachineOf, TestCluster } from "./testing.ts";
 
@@ -35,7 +36,7 @@ async function withCluster(
   test: (cluster: TestCluster, as: (identity: Identity) => Promise<RawClient>) => Promise<void>,
   machine = machineOf(),
 ): Promise<void> {
-  await using folder = await temporaryFolder();
+  await using folder = await tempDir();
   await using cluster = await TestCluster.start(folder.path, machine);
   await test(
     cluster,

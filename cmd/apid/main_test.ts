@@ -2,8 +2,9 @@ import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
 import { fromBinary } from "@bufbuild/protobuf";
 import { Code } from "@connectrpc/connect";
+import { tempDir } from "$lib/files/mod.ts";
 import { frameOf, serveUnix } from "$lib/grpc/mod.ts";
-import { RawClient, temporaryFolder, TestPki, until } from "$lib/grpc/testing.ts";
+import { RawClient, TestPki, until } from "$lib/grpc/testing.ts";
 import { selfSignedServer } from "$lib/pki/mod.ts";
 import { MachineService, VersionResponseSchema } from "$proto/machine/machine_pb.ts";
 import { portOf, spawnApid, spawnMachineService } from "./testing/programs.ts";
@@ -20,7 +21,7 @@ async function tag(raw: RawClient): Promise<string | undefined> {
 }
 
 Deno.test("apid runs as a process, renews its certificate and handles a killed backend", async (t) => {
-  await using folder = await temporaryFolder();
+  await using folder = await tempDir();
   const pki = await TestPki.create();
   await using apid = await spawnApid(folder.path, await pki.server());
   const to = { host: "127.0.0.1", port: portOf(apid), identity: await pki.client() };
@@ -82,7 +83,7 @@ Deno.test("apid runs as a process, renews its certificate and handles a killed b
 });
 
 Deno.test("apid in maintenance mode uses the maintenance socket for clients without a certificate", async () => {
-  await using folder = await temporaryFolder();
+  await using folder = await tempDir();
   const called: string[] = [];
   const servers = await Promise.all(
     ["machined", "maintenance"].map((name) =>
@@ -107,7 +108,7 @@ Deno.test("apid in maintenance mode uses the maintenance socket for clients with
 });
 
 Deno.test("main() drops the permissions to run programs, load libraries, and read the system and the environment", async () => {
-  await using folder = await temporaryFolder();
+  await using folder = await tempDir();
   const script = `
     import { main } from "${ROOT}cmd/apid/main.ts";
     await main(["--socket", "${folder.path}/a.sock", "--router-socket", "${folder.path}/r.sock"]);

@@ -4,9 +4,10 @@ import * as net from "node:net";
 import * as tls from "node:tls";
 import { Code } from "@connectrpc/connect";
 import { METHOD_ROLES } from "$lib/access/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { selfSignedServer } from "$lib/pki/mod.ts";
 import { frameOf, type GrpcServer, type Identity, serveUnix } from "$lib/grpc/mod.ts";
-import { RawClient, temporaryFolder, TestPki } from "$lib/grpc/testing.ts";
+import { RawClient, TestPki } from "$lib/grpc/testing.ts";
 import { InspectService } from "$proto/inspect/inspect_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { NetworkService } from "$proto/network/network_pb.ts";
@@ -63,7 +64,7 @@ async function maintenanceApi(
 }
 
 Deno.test("startMaintenance() passes on only the methods of maintenance mode", async () => {
-  await using folder = await temporaryFolder();
+  await using folder = await tempDir();
   await using api = await maintenanceApi(folder.path);
   await using raw = await RawClient.connect({ host: "127.0.0.1", port: api.port, identity: {} });
   const open: string[] = [];
@@ -93,7 +94,7 @@ Deno.test("startMaintenance() passes on only the methods of maintenance mode", a
 
 for (const addresses of [1, 20]) {
   Deno.test(`startMaintenance() serves a client while 20 calls from ${addresses} address(es) never finish`, async () => {
-    await using folder = await temporaryFolder();
+    await using folder = await tempDir();
     await using api = await maintenanceApi(folder.path);
     const apply = "/machine.MachineService/ApplyConfiguration";
     const sockets = Array.from({ length: 20 }, (_, index) => {
@@ -122,7 +123,7 @@ for (const addresses of [1, 20]) {
 }
 
 Deno.test("ApiListener switches from maintenance mode to the node's API after the response was sent", async () => {
-  await using folder = await temporaryFolder();
+  await using folder = await tempDir();
   const backendSocket = `${folder.path}/backend.sock`;
   const applied = Promise.withResolvers<void>();
   const received = Promise.withResolvers<void>();
@@ -184,7 +185,7 @@ async function accepts({ host, port }: { host: string; port: number }): Promise<
 }
 
 Deno.test("startMaintenance() refuses a call whose header node names another machine", async () => {
-  await using folder = await temporaryFolder();
+  await using folder = await tempDir();
   await using api = await maintenanceApi(folder.path);
   await using raw = await RawClient.connect({ host: "127.0.0.1", port: api.port, identity: {} });
   const codeOf = async (node: string) => {

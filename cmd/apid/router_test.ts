@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
 import * as http2 from "node:http2";
 import { Code } from "@connectrpc/connect";
+import { tempDir } from "$lib/files/mod.ts";
 import { frameOf, type GrpcServer, serveUnix } from "$lib/grpc/mod.ts";
-import { answerOf, http2Backend, RawClient, temporaryFolder, until } from "$lib/grpc/testing.ts";
+import { answerOf, http2Backend, RawClient, until } from "$lib/grpc/testing.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { TimeService } from "$proto/time/time_pb.ts";
 import { backendOf } from "$lib/access/mod.ts";
@@ -21,7 +22,7 @@ async function withRouter(
   test: (fixture: Fixture) => Promise<void>,
   options: { messageBytes?: number } = {},
 ): Promise<void> {
-  await using temporary = await temporaryFolder();
+  await using temporary = await tempDir();
   const folder = temporary.path;
   const backends = {
     machined: `${folder}/machined.sock`,

@@ -5,8 +5,9 @@
  */
 import { create } from "@bufbuild/protobuf";
 import { type ServiceImpl } from "@connectrpc/connect";
+import { tempDir } from "$lib/files/mod.ts";
 import { type GrpcServer, type Identity, type Routes, serveUnix } from "$lib/grpc/mod.ts";
-import { RawClient, temporaryFolder, TestPki } from "$lib/grpc/testing.ts";
+import { RawClient, TestPki } from "$lib/grpc/testing.ts";
 import { MachineService, VersionSchema } from "$proto/machine/machine_pb.ts";
 import type { BackendSockets } from "./router.ts";
 import { type Apid, type ApidOptions, startApid } from "./server.ts";
@@ -105,7 +106,7 @@ export async function withCluster(
   machineOf: MachineOf = plain,
   options: Partial<ApidOptions> = {},
 ): Promise<void> {
-  await using folder = await temporaryFolder();
+  await using folder = await tempDir();
   await using cluster = await TestCluster.start(folder.path, machineOf, options);
   await using raw = await connect(cluster, cluster.client);
   await test(cluster, raw);

@@ -9,6 +9,7 @@ import {
   HealthState,
   serveHealthLine,
 } from "$lib/daemon/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { type Routes, unixTransport } from "$lib/grpc/mod.ts";
 import { createCa } from "$lib/pki/mod.ts";
 import {
@@ -21,7 +22,6 @@ import {
 } from "$lib/service/mod.ts";
 import { eventually } from "$lib/service/testing.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
-import { temporaryDirectory } from "./api/testing.ts";
 import type { ServiceRole } from "./process/rights.ts";
 import { type RunningConfig } from "./config/store.ts";
 import { timeSetting } from "./settings/time.ts";
@@ -308,7 +308,7 @@ Deno.test(
   "componentHealth() is healthy only if the daemon is ready and serving",
   linux,
   async () => {
-    await using dir = await temporaryDirectory();
+    await using dir = await tempDir();
     const socket = `${dir.path}/component.sock`;
     const state = new HealthState();
     state.serving = false;
@@ -330,7 +330,7 @@ Deno.test(
   "dialHealth() is healthy while a TCP or unix socket accepts connections",
   linux,
   async () => {
-    await using dir = await temporaryDirectory();
+    await using dir = await tempDir();
     const path = `${dir.path}/some.sock`;
     const server = net.createServer((socket) => socket.destroy());
     await assert.rejects(dialHealth({ path })(AbortSignal.timeout(60_000)), /ENOENT/);
@@ -352,7 +352,7 @@ Deno.test(
   "machinedService() serves on a socket that only its client can use, also after a restart",
   asRoot,
   async () => {
-    await using dir = await temporaryDirectory();
+    await using dir = await tempDir();
     const socket = `${dir.path}/run/machine.sock`;
     const caller = 51;
     const log: string[] = [];

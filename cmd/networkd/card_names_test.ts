@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { basename, dirname } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import { identifyCard } from "./card_names.ts";
 
 const MAC = "enx525400123456";
@@ -40,20 +41,16 @@ const CASES: [path: string, files: Files, names: string][] = [
 ];
 
 async function identify(path: string, files: Files) {
-  const sys = await Deno.makeTempDir();
-  try {
-    const card = `devices/${path}/net/eth0`;
-    await Deno.mkdir(`${sys}/${card}`, { recursive: true });
-    for (const [name, value] of Object.entries({ "class/net/eth0": `->../../${card}`, ...files })) {
-      const file = `${sys}/${name}`;
-      await Deno.mkdir(dirname(file), { recursive: true });
-      if (value.startsWith("->")) await Deno.symlink(value.slice(2), file);
-      else await Deno.writeFile(file, Uint8Array.from(value, (char) => char.charCodeAt(0)));
-    }
-    return identifyCard({ name: basename(card), mac: "52:54:00:12:34:56" }, sys);
-  } finally {
-    await Deno.remove(sys, { recursive: true });
+  await using sys = await tempDir();
+  const card = `devices/${path}/net/eth0`;
+  await Deno.mkdir(`${sys.path}/${card}`, { recursive: true });
+  for (const [name, value] of Object.entries({ "class/net/eth0": `->../../${card}`, ...files })) {
+    const file = `${sys.path}/${name}`;
+    await Deno.mkdir(dirname(file), { recursive: true });
+    if (value.startsWith("->")) await Deno.symlink(value.slice(2), file);
+    else await Deno.writeFile(file, Uint8Array.from(value, (char) => char.charCodeAt(0)));
   }
+  return identifyCard({ name: basename(card), mac: "52:54:00:12:34:56" }, sys.path);
 }
 
 const linux = { ignore: Deno.build.os !== "linux" };

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { createClient } from "@connectrpc/connect";
+import { tempDir } from "$lib/files/mod.ts";
 import {
   createCsr,
   createKey,
@@ -10,7 +11,7 @@ import {
 } from "$lib/pki/mod.ts";
 import { acceptedByGo, acceptedByOpenssl, installed, type ServerCheck } from "$lib/pki/testing.ts";
 import { tlsTransport } from "$lib/grpc/mod.ts";
-import { temporaryFolder, TestPki } from "$lib/grpc/testing.ts";
+import { TestPki } from "$lib/grpc/testing.ts";
 import { SecurityService } from "$proto/security/security_pb.ts";
 import { Trustd } from "./main.ts";
 
@@ -76,7 +77,7 @@ Deno.test({
   name: "Trustd signs no certificate that Go or OpenSSL accept for a reserved name",
   ignore: !installed("go") || !installed("openssl"),
   async fn() {
-    await using folder = await temporaryFolder();
+    await using folder = await tempDir();
     const pki = await TestPki.create();
     // Each call is a minute later than the previous one, so that it is not rate-limited.
     let calls = 0;

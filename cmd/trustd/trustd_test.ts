@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { Code, ConnectError, createClient } from "@connectrpc/connect";
 import type { TrustdSettings } from "$lib/daemon/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import {
   createCsr,
   createKey,
@@ -13,7 +14,7 @@ import {
   verifyCertificate,
 } from "$lib/pki/mod.ts";
 import { isForClients, tlsTransport } from "$lib/grpc/mod.ts";
-import { temporaryFolder, TestPki } from "$lib/grpc/testing.ts";
+import { TestPki } from "$lib/grpc/testing.ts";
 import { SecurityService } from "$proto/security/security_pb.ts";
 import { AccessControl } from "./access.ts";
 import { Trustd } from "./main.ts";
@@ -27,7 +28,7 @@ async function certificateOf(pki: TestPki): Promise<PemPair> {
 }
 
 async function startTrustd(more: Partial<TrustdSettings> = {}) {
-  const folder = await temporaryFolder();
+  const folder = await tempDir();
   const pki = await TestPki.create();
   const time = { offsetMs: 0 };
   const clock = {

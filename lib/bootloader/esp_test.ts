@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import {
   applyPlan,
   planConfirm,
@@ -10,46 +11,38 @@ import {
 } from "./mod.ts";
 
 Deno.test("applyPlan() installs, upgrades, confirms and rolls back a release", async () => {
-  const root = await Deno.makeTempDir({ prefix: "esp-test-" });
-  try {
-    const esp = join(root, "esp");
-    const program = join(root, "boot.efi");
-    await Deno.writeTextFile(program, "one");
-    await applyPlan(esp, planInstall({ version: "v1", options: ["a=1"] }), program);
-    await Deno.writeTextFile(program, "two");
-    const upgrade = planUpgrade(await readEntries(esp), "a", { version: "v2", options: [] });
-    await applyPlan(esp, upgrade, program);
-    assert.deepEqual(await names(join(esp, "loader/entries")), ["slot-a.conf", "slot-b+1.conf"]);
-    assert.deepEqual(await names(join(esp, "EFI/slots")), ["a.efi", "b.efi"]);
-    assert.equal(await Deno.readTextFile(join(esp, "EFI/slots/b.efi")), "two");
-    await applyPlan(esp, planConfirm(await readEntries(esp), "b"));
-    await applyPlan(esp, planRollback(await readEntries(esp), "b"));
-    assert.deepEqual(
-      (await readEntries(esp)).map(({ slot, generation, options }) => [slot, generation, options]),
-      [["a", 3, ["a=1"]], ["b", 2, []]],
-    );
-    assert.equal(await Deno.readTextFile(join(esp, "EFI/slots/a.efi")), "one");
-  } finally {
-    await Deno.remove(root, { recursive: true });
-  }
+  await using root = await tempDir("esp-test-");
+  const esp = join(root.path, "esp");
+  const program = join(root.path, "boot.efi");
+  await Deno.writeTextFile(program, "one");
+  await applyPlan(esp, planInstall({ version: "v1", options: ["a=1"] }), program);
+  await Deno.writeTextFile(program, "two");
+  const upgrade = planUpgrade(await readEntries(esp), "a", { version: "v2", options: [] });
+  await applyPlan(esp, upgrade, program);
+  assert.deepEqual(await names(join(esp, "loader/entries")), ["slot-a.conf", "slot-b+1.conf"]);
+  assert.deepEqual(await names(join(esp, "EFI/slots")), ["a.efi", "b.efi"]);
+  assert.equal(await Deno.readTextFile(join(esp, "EFI/slots/b.efi")), "two");
+  await applyPlan(esp, planConfirm(await readEntries(esp), "b"));
+  await applyPlan(esp, planRollback(await readEntries(esp), "b"));
+  assert.deepEqual(
+    (await readEntries(esp)).map(({ slot, generation, options }) => [slot, generation, options]),
+    [["a", 3, ["a=1"]], ["b", 2, []]],
+  );
+  assert.equal(await Deno.readTextFile(join(esp, "EFI/slots/a.efi")), "one");
 });
 
 Deno.test("applyPlan() leaves the slot unchanged when its program cannot be copied", async () => {
-  const esp = await Deno.makeTempDir({ prefix: "esp-test-" });
-  try {
-    const program = join(esp, "boot.efi");
-    await Deno.writeTextFile(program, "one");
-    await applyPlan(esp, planInstall({ version: "v1", options: [] }), program);
-    const upgrade = planUpgrade(await readEntries(esp), "b", { version: "v2", options: [] });
-    await assert.rejects(
-      applyPlan(esp, upgrade, join(esp, "missing.efi")),
-      /Cannot write the release to the EFI system partition/,
-    );
-    assert.deepEqual(await names(join(esp, "loader/entries")), ["slot-a.conf"]);
-    assert.deepEqual(await names(join(esp, "EFI/slots")), ["a.efi"]);
-  } finally {
-    await Deno.remove(esp, { recursive: true });
-  }
+  await using esp = await tempDir("esp-test-");
+  const program = join(esp.path, "boot.efi");
+  await Deno.writeTextFile(program, "one");
+  await applyPlan(esp.path, planInstall({ version: "v1", options: [] }), program);
+  const upgrade = planUpgrade(await readEntries(esp.path), "b", { version: "v2", options: [] });
+  await assert.rejects(
+    applyPlan(esp.path, upgrade, join(esp.path, "missing.efi")),
+    /Cannot write the release to the EFI system partition/,
+  );
+  assert.deepEqual(await names(join(esp.path, "loader/entries")), ["slot-a.conf"]);
+  assert.deepEqual(await names(join(esp.path, "EFI/slots")), ["a.efi"]);
 });
 
 async function names(directory: string): Promise<string[]> {

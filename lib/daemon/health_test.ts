@@ -1,16 +1,13 @@
 import assert from "node:assert/strict";
 import { createServer } from "node:net";
+import { tempDir } from "$lib/files/mod.ts";
 import { healthLineSocket, HealthState, readHealthLine, serveHealthLine } from "./mod.ts";
 
 const timeoutSignal = () => AbortSignal.timeout(60_000);
 
 async function withDirectory(run: (path: string) => Promise<void>): Promise<void> {
-  const directory = await Deno.makeTempDir();
-  try {
-    await run(`${directory}/health.sock`);
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
+  await using directory = await tempDir();
+  await run(`${directory.path}/health.sock`);
 }
 
 Deno.test("readHealthLine() returns the current state", async () => {

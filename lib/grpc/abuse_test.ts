@@ -1,9 +1,10 @@
 import assert from "node:assert/strict";
 import * as net from "node:net";
+import { tempDir } from "$lib/files/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { concatBytes, frameOf } from "./frames.ts";
 import { serveUnix } from "./service.ts";
-import { RawClient, temporaryFolder, until } from "./testing.ts";
+import { RawClient, until } from "./testing.ts";
 
 const PREFACE = new TextEncoder().encode("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
 const DATA = 0;
@@ -102,7 +103,7 @@ function many(one: Uint8Array): () => Uint8Array {
 
 for (const [what, mustEnd, next] of CASES) {
   Deno.test(`serveUnix() serves other clients while one sends ${what}`, async () => {
-    await using folder = await temporaryFolder();
+    await using folder = await tempDir();
     const path = `${folder.path}/machine.sock`;
     const slow = what.startsWith("one byte");
     const server = await serveUnix(

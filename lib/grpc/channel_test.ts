@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
 import * as http2 from "node:http2";
 import * as net from "node:net";
+import { tempDir } from "$lib/files/mod.ts";
 import { Channel, dialUnix } from "./channel.ts";
-import { http2Backend, temporaryFolder, until } from "./testing.ts";
+import { http2Backend, until } from "./testing.ts";
 
 const REQUEST = { ":method": "POST", ":scheme": "http", ":path": "/" };
 
@@ -17,7 +18,7 @@ async function call(upstream: Channel): Promise<void> {
 }
 
 Deno.test("Channel uses one session for all calls and connects once", async () => {
-  await using folder = await temporaryFolder();
+  await using folder = await tempDir();
   const path = `${folder.path}/b.sock`;
   const server = await backend(path);
   const upstream = new Channel("b", dialUnix(path));
@@ -30,7 +31,7 @@ Deno.test("Channel uses one session for all calls and connects once", async () =
 });
 
 Deno.test("Channel reconnects after a failure", async () => {
-  await using folder = await temporaryFolder();
+  await using folder = await tempDir();
   const path = `${folder.path}/b.sock`;
   const upstream = new Channel("b", dialUnix(path));
   await assert.rejects(upstream.connect(), /ENOENT/);
@@ -47,7 +48,7 @@ Deno.test("Channel reconnects after a failure", async () => {
 });
 
 Deno.test("Channel closes an idle session and opens a new one for the next call", async () => {
-  await using folder = await temporaryFolder();
+  await using folder = await tempDir();
   const path = `${folder.path}/b.sock`;
   const server = await backend(path);
   const upstream = new Channel("b", dialUnix(path), { idleMs: 50 });
@@ -60,7 +61,7 @@ Deno.test("Channel closes an idle session and opens a new one for the next call"
 });
 
 Deno.test("Channel keeps a session with an open call for longer than idleMs", async () => {
-  await using folder = await temporaryFolder();
+  await using folder = await tempDir();
   const path = `${folder.path}/b.sock`;
   const server = await http2Backend(path, () => {});
   const upstream = new Channel("b", dialUnix(path), { idleMs: 20 });
@@ -81,7 +82,7 @@ Deno.test("Channel detects an unresponsive peer with a ping and ends its calls",
     socket.on("error", () => {});
     socket.resume();
   });
-  await using folder = await temporaryFolder();
+  await using folder = await tempDir();
   const path = `${folder.path}/b.sock`;
   await new Promise<void>((resolve) => server.listen(path, resolve));
   const upstream = new Channel("b", dialUnix(path), { pingAfterMs: 50, pongMs: 100 });
@@ -104,7 +105,7 @@ Deno.test("Channel keeps a connection that receives other data before the answer
     const sending = setInterval(() => socket.write(settings), 10);
     socket.on("close", () => clearInterval(sending));
   });
-  await using folder = await temporaryFolder();
+  await using folder = await tempDir();
   const path = `${folder.path}/b.sock`;
   await new Promise<void>((resolve) => server.listen(path, resolve));
   const upstream = new Channel("b", dialUnix(path), { pingAfterMs: 50, pongMs: 500 });
@@ -118,7 +119,7 @@ Deno.test("Channel keeps a connection that receives other data before the answer
 });
 
 Deno.test("Channel.retire() lets open calls finish on the old session", async () => {
-  await using folder = await temporaryFolder();
+  await using folder = await tempDir();
   const path = `${folder.path}/b.sock`;
   const server = http2.createServer();
   const held: http2.ServerHttp2Stream[] = [];

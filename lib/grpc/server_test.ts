@@ -3,6 +3,7 @@ import { stat } from "node:fs/promises";
 import { gzipSync } from "node:zlib";
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { Code, ConnectError, createClient, type ServiceImpl } from "@connectrpc/connect";
+import { tempDir } from "$lib/files/mod.ts";
 import {
   LogsRequestSchema,
   MachineService,
@@ -11,7 +12,7 @@ import {
 import { frameOf } from "./frames.ts";
 import type { GrpcServer } from "./server.ts";
 import { serveUnix, type UnixOptions } from "./service.ts";
-import { answerOf, RawClient, temporaryFolder, until } from "./testing.ts";
+import { answerOf, RawClient, until } from "./testing.ts";
 import { type SessionTransport, unixTransport } from "./call.ts";
 
 const VERSION = "/machine.MachineService/Version";
@@ -30,7 +31,7 @@ async function serving(
   test: (fixture: Fixture) => Promise<void>,
   options: UnixOptions = {},
 ): Promise<void> {
-  await using folder = await temporaryFolder();
+  await using folder = await tempDir();
   const path = `${folder.path}/machine.sock`;
   const server = await serveUnix(path, (router) => router.service(MachineService, impl), options);
   const client = unixTransport(path);
@@ -56,7 +57,7 @@ for (
     sanitizeOps: true,
     sanitizeResources: true,
     async fn() {
-      await using folder = await temporaryFolder();
+      await using folder = await tempDir();
       const path = `${folder.path}/${name}`;
       await assert.rejects(
         serveUnix(path, (router) => router.service(MachineService, {}), options),

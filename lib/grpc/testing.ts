@@ -3,9 +3,6 @@
  *
  * @module
  */
-import { mkdtemp, rm } from "node:fs/promises";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
 import * as http2 from "node:http2";
 import {
   createCa,
@@ -21,12 +18,6 @@ import {
 import { type Dial, dialTls, dialUnix, type Identity } from "./channel.ts";
 import { FrameSplitter } from "./frames.ts";
 import { readStatus, type Status } from "./status.ts";
-
-/** A temporary folder that is removed at the end of its scope. */
-export async function temporaryFolder(): Promise<{ path: string } & AsyncDisposable> {
-  const path = await mkdtemp(join(tmpdir(), "rpc-"));
-  return { path, [Symbol.asyncDispose]: () => rm(path, { recursive: true, force: true }) };
-}
 
 /** A CA, and certificates signed by it. */
 export class TestPki {

@@ -9,12 +9,13 @@ import {
   createClient,
 } from "@connectrpc/connect";
 import { create } from "@bufbuild/protobuf";
+import { tempDir } from "$lib/files/mod.ts";
 import { MachineService, VersionResponseSchema } from "$proto/machine/machine_pb.ts";
 import { serveStreams } from "./server.ts";
 import { CallRegistry, DEADLINES } from "./request.ts";
 import { dispatch, ServedMethods } from "./service.ts";
 import { MESSAGE_LIMIT_BYTES } from "./frames.ts";
-import { temporaryFolder, TestPki } from "./testing.ts";
+import { TestPki } from "./testing.ts";
 import { type TlsOptions, tlsTransport, unixTransport } from "./call.ts";
 import { dialTls } from "./channel.ts";
 
@@ -154,7 +155,7 @@ Deno.test("dialTls() leaves no uncaught error when a server refuses the client",
 
 Deno.test("unixTransport() ends a call without a response at its default deadline", async () => {
   const silent = net.createServer((socket) => void socket.on("error", () => {}).resume());
-  await using folder = await temporaryFolder();
+  await using folder = await tempDir();
   const path = `${folder.path}/silent.sock`;
   await new Promise<void>((resolve) => silent.listen(path, resolve));
   const transport = unixTransport(path, { timeoutMs: 100 });

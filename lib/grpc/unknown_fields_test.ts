@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { create, toBinary } from "@bufbuild/protobuf";
 import { Code } from "@connectrpc/connect";
 import { isPrivileged } from "$lib/access/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import {
   ListRequestSchema,
@@ -10,7 +11,7 @@ import {
 } from "$proto/machine/machine_pb.ts";
 import { frameOf } from "./frames.ts";
 import { serveUnix } from "./service.ts";
-import { RawClient, temporaryFolder } from "./testing.ts";
+import { RawClient } from "./testing.ts";
 import { unknownFieldsFault } from "./unknown_fields.ts";
 
 /** Field 99 with the value 1. */
@@ -41,7 +42,7 @@ Deno.test("unknownFieldsFault() accepts known fields, nested messages and enum v
 });
 
 Deno.test("serveUnix() refuses unknown fields for all privileged methods, and for no others", async () => {
-  await using folder = await temporaryFolder();
+  await using folder = await tempDir();
   const socket = `${folder.path}/api.sock`;
   const services = [MachineService, ConfigurationService];
   const server = await serveUnix(socket, (router) => {

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import { cacheDirectory, exclusively } from "./mod.ts";
 
 for (
@@ -16,37 +17,29 @@ for (
 }
 
 Deno.test("exclusively() runs one caller at a time, and reports those that wait", async () => {
-  const directory = await Deno.makeTempDir({ prefix: "host-cache-test-" });
-  try {
-    let working = 0;
-    let most = 0;
-    let waited = 0;
-    const work = async () => {
-      most = Math.max(most, ++working);
-      // The first caller works until both others wait.
-      do {
-        await new Promise((resolve) => setTimeout(resolve, 20));
-      } while (waited < 2);
-      working--;
-    };
-    const path = join(directory, "locks", "one");
-    await Promise.all([1, 2, 3].map(() => exclusively(path, work, () => waited++)));
-    assert.equal(most, 1);
-    assert.equal(waited, 2);
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
+  await using directory = await tempDir("host-cache-test-");
+  let working = 0;
+  let most = 0;
+  let waited = 0;
+  const work = async () => {
+    most = Math.max(most, ++working);
+    // The first caller works until both others wait.
+    do {
+      await new Promise((resolve) => setTimeout(resolve, 20));
+    } while (waited < 2);
+    working--;
+  };
+  const path = join(directory.path, "locks", "one");
+  await Promise.all([1, 2, 3].map(() => exclusively(path, work, () => waited++)));
+  assert.equal(most, 1);
+  assert.equal(waited, 2);
 });
 
 Deno.test("exclusively() releases the lock when the work fails", async () => {
-  const directory = await Deno.makeTempDir({ prefix: "host-cache-test-" });
-  try {
-    const path = join(directory, "one");
-    await assert.rejects(exclusively(path, () => Promise.reject(new Error("broken"))), /broken/);
-    await exclusively(path, () => Promise.resolve(), () => assert.fail("the lock is still held"));
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
+  await using directory = await tempDir("host-cache-test-");
+  const path = join(directory.path, "one");
+  await assert.rejects(exclusively(path, () => Promise.reject(new Error("broken"))), /broken/);
+  await exclusively(path, () => Promise.resolve(), () => assert.fail("the lock is still held"));
 });
 
 Deno.test("exclusively() throws with the path and a remedy when the filesystem has no locks", async () => {

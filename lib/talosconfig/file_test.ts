@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { tempDir } from "$lib/files/mod.ts";
 import { type PathEnvironment, talosconfigPath } from "./file.ts";
 import {
   addContext,
@@ -12,12 +13,8 @@ import {
 } from "./mod.ts";
 
 async function inFolder(test: (dir: string) => Promise<void>): Promise<void> {
-  const dir = await Deno.makeTempDir();
-  try {
-    await test(dir);
-  } finally {
-    await Deno.remove(dir, { recursive: true });
-  }
+  await using dir = await tempDir();
+  await test(dir.path);
 }
 
 async function list(dir: string): Promise<string[]> {

@@ -3,8 +3,9 @@ import assert from "node:assert/strict";
 import { generateKeyPairSync } from "node:crypto";
 import { join } from "node:path";
 import { HEAD_BYTES, signaturesIn, signersIn } from "$lib/efi/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { isOnPath, run } from "../tools.ts";
-import { efiProgram, Scratch } from "../testing.ts";
+import { efiProgram } from "../testing.ts";
 import { type SecureBootKey, signProgram } from "./authenticode.ts";
 
 const absent = await Promise.all(
@@ -28,7 +29,7 @@ Deno.test({
   name: `signProgram() creates signatures that sbverify accepts${SKIPPED}`,
   ignore: missing !== undefined,
   async fn() {
-    await using scratch = await Scratch.make();
+    await using scratch = await tempDir();
     const [ours, other] = [await makeKey(scratch.path, "a"), await makeKey(scratch.path, "b")];
     const path = join(scratch.path, "program.efi");
     const verify = async (program: Uint8Array, crt: string) => {
@@ -57,7 +58,7 @@ Deno.test({
   name: `signersIn() reads the signers of signProgram() and of sbsign${SKIPPED}`,
   ignore: missing !== undefined,
   async fn() {
-    await using scratch = await Scratch.make();
+    await using scratch = await tempDir();
     const key = await makeKey(scratch.path, "a");
     const program = efiProgram({ free: 4, symbols: 3 });
     const paths = ["program.efi", "signed.efi"].map((name) => join(scratch.path, name));
@@ -105,7 +106,7 @@ Deno.test({
 });
 
 async function refusesKeys(): Promise<void> {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const program = efiProgram({ free: 4, symbols: 0 });
   const key = await makeKey(scratch.path, "a");
   const pem = { type: "pkcs8", format: "pem" } as const;

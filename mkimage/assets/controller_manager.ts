@@ -1,6 +1,7 @@
 /** The container image of the Talos Controller Manager, and the manifests to run it. */
 import { join } from "node:path";
 import { stringify } from "yaml";
+import { tempDir } from "$lib/files/mod.ts";
 import { CREDENTIALS, managerManifests } from "$lib/pool/mod.ts";
 import { RUNTIME_FLAGS, V8_FLAGS } from "$lib/role/mod.ts";
 import { type BuildStamp, IMAGE_PREFIX } from "$lib/version/mod.ts";
@@ -55,43 +56,39 @@ export interface ControllerManagerOptions {
 export async function buildControllerManager(
   { lock, cache, stamp, output, say }: ControllerManagerOptions,
 ): Promise<BuiltImage> {
-  const work = await Deno.makeTempDir({ prefix: "mkimage-controller-manager-" });
-  try {
-    say("program");
-    const program = join(work, "main.js");
-    await bundle(join(ROOT, "cmd", "controller-manager", "main.ts"), program, stamp);
-    say("packages");
-    const get = finder(await fetchDebian(PACKAGES, lock, cache, join(work, "in"), () => {}));
-    const directory = await unpackNpm(
-      NODE_RUNTIMES[lock.arch.name],
-      lock,
-      cache,
-      join(work, "runtime"),
-    );
-    const tree = new Tree(join(work, "root"));
-    await tree.directory("/");
-    await tree.directory(FILES.cache);
-    await tree.linkToUsr("bin", "sbin", "lib", "lib64");
-    await layOutRuntime(tree, { get, runtime: { directory } }, FILES.runtime);
-    await tree.copy(program, FILES.program);
-    for (const name of PACKAGES) {
-      await tree.copy(await licenceOf(get, name), `/usr/share/doc/${name}/copyright`);
-    }
-    await tree.write("/usr/share/doc/deno/copyright", DENO_LICENCE);
-    await layOutNpmLicences(tree, await bundledPackages([program]));
-    say("layer");
-    const layer = await tarLayer(tree);
-    await removeIfExists(output);
-    const layout = new OciLayout(output);
-    const name = controllerManagerName(stamp.tag);
-    const image = ociImage(layer, { ...CONTAINER, arch: lock.arch }, await zstd(layer, ZSTD_LEVEL));
-    await layout.put(name, image);
-    const { layers } = await layout.manifest(image.manifest);
-    const sizeBytes = layers.reduce((sum, { size }) => sum + size, 0);
-    return { name, layout, manifest: image.manifest, sizeBytes };
-  } finally {
-    await Deno.remove(work, { recursive: true });
+  await using work = await tempDir("mkimage-controller-manager-");
+  say("program");
+  const program = join(work.path, "main.js");
+  await bundle(join(ROOT, "cmd", "controller-manager", "main.ts"), program, stamp);
+  say("packages");
+  const get = finder(await fetchDebian(PACKAGES, lock, cache, join(work.path, "in"), () => {}));
+  const directory = await unpackNpm(
+    NODE_RUNTIMES[lock.arch.name],
+    lock,
+    cache,
+    join(work.path, "runtime"),
+  );
+  const tree = new Tree(join(work.path, "root"));
+  await tree.directory("/");
+  await tree.directory(FILES.cache);
+  await tree.linkToUsr("bin", "sbin", "lib", "lib64");
+  await layOutRuntime(tree, { get, runtime: { directory } }, FILES.runtime);
+  await tree.copy(program, FILES.program);
+  for (const name of PACKAGES) {
+    await tree.copy(await licenceOf(get, name), `/usr/share/doc/${name}/copyright`);
   }
+  await tree.write("/usr/share/doc/deno/copyright", DENO_LICENCE);
+  await layOutNpmLicences(tree, await bundledPackages([program]));
+  say("layer");
+  const layer = await tarLayer(tree);
+  await removeIfExists(output);
+  const layout = new OciLayout(output);
+  const name = controllerManagerName(stamp.tag);
+  const image = ociImage(layer, { ...CONTAINER, arch: lock.arch }, await zstd(layer, ZSTD_LEVEL));
+  await layout.put(name, image);
+  const { layers } = await layout.manifest(image.manifest);
+  const sizeBytes = layers.reduce((sum, { size }) => sum + size, 0);
+  return { name, layout, manifest: image.manifest, sizeBytes };
 }
 
 /** Returns the image reference of a version. */

@@ -20,6 +20,7 @@ import {
   planGpt,
   writeGpt,
 } from "$lib/disk/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { bootloaderName, INSTALLER } from "$lib/image/mod.ts";
 import { sha256, walkTree } from "../files.ts";
 import type { PartSize } from "../image.ts";
@@ -87,19 +88,15 @@ export async function makeFat(path: string, files: FatFiles, options: FatOptions
     ...["--offset", String(offsetBytes / SECTOR_BYTES), path, String(sizeBytes / 1024)],
   ], { env });
   const place = `${path}@@${offsetBytes}`;
-  const work = await Deno.makeTempDir({ prefix: "mkimage-fat-" });
-  try {
-    for (const [name, content] of files) {
-      await Deno.mkdir(dirname(join(work, name)), { recursive: true });
-      await Deno.writeFile(join(work, name), content);
-    }
-    // Copies the files in a fixed order, so that equal files give equal bytes.
-    for (const { path, info } of await walkTree(work)) {
-      if (info.isDirectory) await run("mmd", ["-i", place, `::${path}`], { env });
-      else await run("mcopy", ["-i", place, "-Q", join(work, path), `::${path}`], { env });
-    }
-  } finally {
-    await Deno.remove(work, { recursive: true });
+  await using work = await tempDir("mkimage-fat-");
+  for (const [name, content] of files) {
+    await Deno.mkdir(dirname(join(work.path, name)), { recursive: true });
+    await Deno.writeFile(join(work.path, name), content);
+  }
+  // Copies the files in a fixed order, so that equal files give equal bytes.
+  for (const { path, info } of await walkTree(work.path)) {
+    if (info.isDirectory) await run("mmd", ["-i", place, `::${path}`], { env });
+    else await run("mcopy", ["-i", place, "-Q", join(work.path, path), `::${path}`], { env });
   }
 }
 
@@ -126,37 +123,33 @@ export async function buildDisk(options: DiskOptions): Promise<PartSize[]> {
     ...board ? boardLoaders(release, board) : loaders(release),
     ...slotFiles(release, bootArguments(release.arch, options.extraArguments, board)),
   ];
-  const work = await Deno.makeTempDir({ prefix: "mkimage-disk-" });
-  try {
-    const raw = format === "raw" ? output : join(work, "disk.raw");
-    say("partitions");
-    const gpt = await partition(raw, release, sizeBytes, nodePartitions);
-    const [first] = gpt.partitions;
-    await makeFat(raw, files, {
-      offsetBytes: first!.firstSector * SECTOR_BYTES,
-      sizeBytes: (first!.lastSector - first!.firstSector + 1) * SECTOR_BYTES,
-      label: "EFI",
-      bits: 32,
-      epochSeconds: releaseEpoch(release),
-    });
-    if (release.grub || board) {
-      await using disk = await openBlockFile(raw, { writable: true });
-      await writeBootArea(disk, release.grub?.disk);
-    }
-    if (format !== "raw") say(format);
-    if (format === "qcow2") {
-      await run("qemu-img", ["convert", "-f", "raw", "-O", "qcow2", "-c", raw, output]);
-    }
-    if (format === "raw.xz") await compressDisk(raw, output);
-    return await diskSizes(release, {
-      name: basename(output),
-      output,
-      contentBytes: sizeBytes,
-      board,
-    });
-  } finally {
-    await Deno.remove(work, { recursive: true });
+  await using work = await tempDir("mkimage-disk-");
+  const raw = format === "raw" ? output : join(work.path, "disk.raw");
+  say("partitions");
+  const gpt = await partition(raw, release, sizeBytes, nodePartitions);
+  const [first] = gpt.partitions;
+  await makeFat(raw, files, {
+    offsetBytes: first!.firstSector * SECTOR_BYTES,
+    sizeBytes: (first!.lastSector - first!.firstSector + 1) * SECTOR_BYTES,
+    label: "EFI",
+    bits: 32,
+    epochSeconds: releaseEpoch(release),
+  });
+  if (release.grub || board) {
+    await using disk = await openBlockFile(raw, { writable: true });
+    await writeBootArea(disk, release.grub?.disk);
   }
+  if (format !== "raw") say(format);
+  if (format === "qcow2") {
+    await run("qemu-img", ["convert", "-f", "raw", "-O", "qcow2", "-c", raw, output]);
+  }
+  if (format === "raw.xz") await compressDisk(raw, output);
+  return await diskSizes(release, {
+    name: basename(output),
+    output,
+    contentBytes: sizeBytes,
+    board,
+  });
 }
 
 /** Compresses `raw` with xz to `output`. Leaves a temporary file next to `raw`. */

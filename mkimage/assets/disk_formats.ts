@@ -1,5 +1,6 @@
 /** Disk images in the formats that clouds import. Equal disks give equal files. */
 import { basename, dirname, join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import type { ImageFormat } from "$lib/platform/mod.ts";
 import { hashFile, sha256 } from "../files.ts";
 import type { PartSize } from "../image.ts";
@@ -56,17 +57,13 @@ export async function buildDiskImage(
   if (!isConverted(format)) return await buildDisk({ ...options, format });
   const { stepBytes } = CONVERSIONS[format];
   const sizeBytes = Math.ceil(options.sizeBytes / stepBytes) * stepBytes;
-  const work = await Deno.makeTempDir({ prefix: "mkimage-cloud-" });
-  try {
-    const raw = join(work, "disk.raw");
-    const parts = await buildDisk({ ...options, format: "raw", output: raw, sizeBytes });
-    options.say(format);
-    await convertDisk(raw, format, options.output);
-    const [name, { size }] = [basename(options.output), await Deno.stat(options.output)];
-    return [...parts.slice(0, -1), { name, contentBytes: sizeBytes, sizeBytes: size }];
-  } finally {
-    await Deno.remove(work, { recursive: true });
-  }
+  await using work = await tempDir("mkimage-cloud-");
+  const raw = join(work.path, "disk.raw");
+  const parts = await buildDisk({ ...options, format: "raw", output: raw, sizeBytes });
+  options.say(format);
+  await convertDisk(raw, format, options.output);
+  const [name, { size }] = [basename(options.output), await Deno.stat(options.output)];
+  return [...parts.slice(0, -1), { name, contentBytes: sizeBytes, sizeBytes: size }];
 }
 
 /** Converts a file named disk.raw. Leaves temporary files next to it. */

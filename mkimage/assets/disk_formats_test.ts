@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import { hashFile } from "../files.ts";
-import { Scratch } from "../testing.ts";
 import { isOnPath, run } from "../tools.ts";
 import { convertDisk } from "./disk_formats.ts";
 
@@ -27,20 +27,20 @@ async function converted(work: string, format: Parameters<typeof convertDisk>[1]
 }
 
 Deno.test("convertDisk() writes a reproducible tar.gz with only disk.raw", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const { raw, image, out } = await converted(scratch.path, "tar.gz");
   assert.equal(await run("tar", ["-xvzf", image, "-C", out]), "disk.raw\n");
   await run("cmp", [raw, join(out, "disk.raw")]);
 });
 
 Deno.test("convertDisk() writes a reproducible raw.gz", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const { raw, image } = await converted(scratch.path, "raw.gz");
   await run("sh", ["-c", 'gunzip < "$0" | cmp - "$1"', image, raw]);
 });
 
 Deno.test("convertDisk() writes a reproducible VHD of the exact size", { ignore }, async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const { raw, image } = await converted(scratch.path, "vhd");
   assert.equal((await Deno.stat(image)).size, DISK_BYTES + 512);
   // qemu-img refuses a footer with a wrong checksum.
@@ -53,7 +53,7 @@ Deno.test(
   "convertDisk() writes a reproducible OVA with correct checksums",
   { ignore },
   async () => {
-    await using scratch = await Scratch.make();
+    await using scratch = await tempDir();
     const { raw, image, out } = await converted(scratch.path, "ova");
     assert.equal(await run("tar", ["-xvf", image, "-C", out]), "disk.ovf\ndisk.mf\ndisk.vmdk\n");
     await run("sha256sum", ["--check", "--strict", "disk.mf"], { cwd: out });

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { Scratch } from "../testing.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { isOnPath, run } from "../tools.ts";
 import { compressDisk, makeFat } from "./disk.ts";
 
@@ -8,16 +8,12 @@ Deno.test({
   name: "compressDisk() writes to another file system",
   ignore: Deno.build.os !== "linux" || !await isOnPath("xz"),
   async fn() {
-    await using scratch = await Scratch.make();
-    const other = await Deno.makeTempDir({ dir: "/dev/shm", prefix: "mkimage-test-" });
-    try {
-      const [raw, output] = [join(other, "disk.raw"), join(scratch.path, "disk.raw.xz")];
-      await Deno.writeTextFile(raw, "content");
-      await compressDisk(raw, output);
-      assert.equal(await run("xz", ["-dc", output]), "content");
-    } finally {
-      await Deno.remove(other, { recursive: true });
-    }
+    await using scratch = await tempDir();
+    await using other = await tempDir("mkimage-test-", "/dev/shm");
+    const [raw, output] = [join(other.path, "disk.raw"), join(scratch.path, "disk.raw.xz")];
+    await Deno.writeTextFile(raw, "content");
+    await compressDisk(raw, output);
+    assert.equal(await run("xz", ["-dc", output]), "content");
   },
 });
 
@@ -25,7 +21,7 @@ Deno.test({
   name: "makeFat() creates an EFI partition on a disk of 10 GiB",
   ignore: !await isOnPath("mcopy"),
   async fn() {
-    await using scratch = await Scratch.make();
+    await using scratch = await tempDir();
     const path = join(scratch.path, "disk.raw");
     await Deno.writeTextFile(path, "");
     await Deno.truncate(path, 10 * 2 ** 30);

@@ -1,5 +1,6 @@
 /** The installer image, from which nodes are installed and upgraded. */
 import { join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import { bootloaderName, INSTALLER, installerDirectory } from "$lib/image/mod.ts";
 import { IMAGE_PREFIX, isSafe, OLDEST_SAFE } from "$lib/version/mod.ts";
 import { bundle } from "../bundle.ts";
@@ -73,34 +74,30 @@ export async function packInstaller(
   const boards = boardFiles && { boards: boardFiles.boards.map(({ name }) => name) };
   const signed = new TextEncoder().encode(installerManifest({ ...manifest, ...boards }, files));
   say("layer");
-  const work = await Deno.makeTempDir({ prefix: "mkimage-installer-" });
-  try {
-    const tree = new Tree(work);
-    const contents = {
-      ...files,
-      [IMAGE_NAMES.manifest]: signed,
-      [IMAGE_NAMES.signature]: await signWith(previousKey ?? privateKey, signed),
-    };
-    for (const [name, content] of Object.entries(contents)) {
-      await tree.write(`${installerDirectory(name, arch.name)}/${name}`, content);
-    }
-    await tree.write("/usr/share/doc/systemd-boot-efi/copyright", release.bootloaderLicence);
-    if (grub) await tree.write("/usr/share/doc/grub-pc-bin/copyright", grub.licence);
-    for (const [name, licence] of Object.entries(boardFiles?.licences ?? {})) {
-      await tree.write(`/usr/share/doc/${name}/copyright`, licence);
-    }
-    const layer = await tarLayer(tree);
-    await removeIfExists(output);
-    const layout = new OciLayout(output);
-    const name = installerName(manifest.version, previousKey && PREVIOUS_KEY_INSTALLER);
-    await layout.put(
-      name,
-      ociImage(layer, { arch, entrypoint: [`${INSTALLER.directory}/${INSTALLER.program}`] }),
-    );
-    return { name, layout, manifest: (await layout.find(name))!, sizeBytes: layer.length };
-  } finally {
-    await Deno.remove(work, { recursive: true });
+  await using work = await tempDir("mkimage-installer-");
+  const tree = new Tree(work.path);
+  const contents = {
+    ...files,
+    [IMAGE_NAMES.manifest]: signed,
+    [IMAGE_NAMES.signature]: await signWith(previousKey ?? privateKey, signed),
+  };
+  for (const [name, content] of Object.entries(contents)) {
+    await tree.write(`${installerDirectory(name, arch.name)}/${name}`, content);
   }
+  await tree.write("/usr/share/doc/systemd-boot-efi/copyright", release.bootloaderLicence);
+  if (grub) await tree.write("/usr/share/doc/grub-pc-bin/copyright", grub.licence);
+  for (const [name, licence] of Object.entries(boardFiles?.licences ?? {})) {
+    await tree.write(`/usr/share/doc/${name}/copyright`, licence);
+  }
+  const layer = await tarLayer(tree);
+  await removeIfExists(output);
+  const layout = new OciLayout(output);
+  const name = installerName(manifest.version, previousKey && PREVIOUS_KEY_INSTALLER);
+  await layout.put(
+    name,
+    ociImage(layer, { arch, entrypoint: [`${INSTALLER.directory}/${INSTALLER.program}`] }),
+  );
+  return { name, layout, manifest: (await layout.find(name))!, sizeBytes: layer.length };
 }
 
 /** Returns the bundle of the program that installs the release. */

@@ -3,6 +3,7 @@ import { Buffer } from "node:buffer";
 import { basename, join } from "node:path";
 import { GRUB_FILES, scriptWords, SERIAL_OUTPUT } from "$lib/bootloader/grub_files.ts";
 import { bootloaderPath, ESP_FILES, kernelSectors, LOADER_SETTINGS } from "$lib/bootloader/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { Tree } from "../files.ts";
 import type { PartSize } from "../image.ts";
 import { run } from "../tools.ts";
@@ -37,42 +38,38 @@ export async function writeIso(
   release: Pick<Release, "manifest" | "program" | "grub"> & Loader,
   kernelArguments: readonly string[],
 ): Promise<void> {
-  const work = await Deno.makeTempDir({ prefix: "mkimage-iso-" });
-  try {
-    const tree = new Tree(join(work, "tree"));
-    const epochSeconds = releaseEpoch(release);
-    const program = release.program(kernelArguments);
-    const esp = join(tree.root, FILES.esp);
-    await tree.write(FILES.esp, new Uint8Array());
-    // 2 MiB are enough for the metadata of the file system.
-    const sizeBytes = Math.ceil(program.length / MIB) * MIB + 2 * MIB;
-    await Deno.truncate(esp, sizeBytes);
-    await makeFat(esp, espFiles(release, program), {
-      ...{ offsetBytes: 0, sizeBytes, label: LABEL, bits: sizeBytes < 16 * MIB ? 12 : 16 },
-      epochSeconds,
-    });
-    const { grub } = release;
-    const stick = join(work, "stick.img");
-    if (grub) {
-      await tree.write(GRUB_FILES.script, await script(esp, program, kernelArguments));
-      await tree.write(FILES.grub, grub.cd);
-      await tree.write("/licences/grub.txt", grub.licence);
-      await Deno.writeFile(stick, grub.stick);
-    }
-    const forBios = [
-      ...["-b", FILES.grub.slice(1), "-no-emul-boot", "-boot-load-size", "4", "-boot-info-table"],
-      ...["--grub2-boot-info", "--grub2-mbr", stick],
-    ];
-    await run("xorriso", [
-      ...["-no_rc", "-as", "mkisofs", "-quiet", "-r", "-V", LABEL, "-o", output],
-      // The default has the version of xorriso.
-      ...["-preparer", LABEL, "--set_all_file_dates", `@${epochSeconds}`],
-      ...[...grub ? forBios : [], "--protective-msdos-label"],
-      ...["--efi-boot", FILES.esp.slice(1), "-efi-boot-part", "--efi-boot-image", tree.root],
-    ], { env: { SOURCE_DATE_EPOCH: String(epochSeconds) } });
-  } finally {
-    await Deno.remove(work, { recursive: true });
+  await using work = await tempDir("mkimage-iso-");
+  const tree = new Tree(join(work.path, "tree"));
+  const epochSeconds = releaseEpoch(release);
+  const program = release.program(kernelArguments);
+  const esp = join(tree.root, FILES.esp);
+  await tree.write(FILES.esp, new Uint8Array());
+  // 2 MiB are enough for the metadata of the file system.
+  const sizeBytes = Math.ceil(program.length / MIB) * MIB + 2 * MIB;
+  await Deno.truncate(esp, sizeBytes);
+  await makeFat(esp, espFiles(release, program), {
+    ...{ offsetBytes: 0, sizeBytes, label: LABEL, bits: sizeBytes < 16 * MIB ? 12 : 16 },
+    epochSeconds,
+  });
+  const { grub } = release;
+  const stick = join(work.path, "stick.img");
+  if (grub) {
+    await tree.write(GRUB_FILES.script, await script(esp, program, kernelArguments));
+    await tree.write(FILES.grub, grub.cd);
+    await tree.write("/licences/grub.txt", grub.licence);
+    await Deno.writeFile(stick, grub.stick);
   }
+  const forBios = [
+    ...["-b", FILES.grub.slice(1), "-no-emul-boot", "-boot-load-size", "4", "-boot-info-table"],
+    ...["--grub2-boot-info", "--grub2-mbr", stick],
+  ];
+  await run("xorriso", [
+    ...["-no_rc", "-as", "mkisofs", "-quiet", "-r", "-V", LABEL, "-o", output],
+    // The default has the version of xorriso.
+    ...["-preparer", LABEL, "--set_all_file_dates", `@${epochSeconds}`],
+    ...[...grub ? forBios : [], "--protective-msdos-label"],
+    ...["--efi-boot", FILES.esp.slice(1), "-efi-boot-part", "--efi-boot-image", tree.root],
+  ], { env: { SOURCE_DATE_EPOCH: String(epochSeconds) } });
 }
 
 type Loader = Pick<Release, "arch" | "bootloader" | "bootloaderLicence">;

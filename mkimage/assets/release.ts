@@ -4,6 +4,7 @@ import { type Arch, findArch } from "$lib/arch/mod.ts";
 import type { Board } from "$lib/board/mod.ts";
 import { defaultArguments } from "$lib/cmdline/mod.ts";
 import { OPTIONAL, peHeaders, SECTION } from "$lib/efi/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { bootloaderName, PXE_SCRIPT } from "$lib/image/mod.ts";
 import type { ImageManifest, PartSize } from "../image.ts";
 import { fetchDebian, finder } from "../archives.ts";
@@ -78,43 +79,39 @@ export async function readRelease(
   const part = (name: string) => Deno.readFile(join(image, name));
   const [vmlinuz, initramfs] = [await part(names.vmlinuz), await part(names.initramfs)];
   say("boot loader");
-  const work = await Deno.makeTempDir({ prefix: "mkimage-boot-" });
-  try {
-    const packages = await fetchDebian(
-      BOOT_PACKAGES,
-      await readLock(arch),
-      cache,
-      work,
-      (line) => say(`  ${line}`),
-    );
-    const { directory } = finder(packages)("systemd-boot-efi");
-    const file = (path: string) => Deno.readFile(join(directory, path));
-    const efi = "usr/lib/systemd/boot/efi";
-    const stub = await file(`${efi}/linux${arch.efiSuffix}.efi.stub`);
-    const text = (content: string) => new TextEncoder().encode(content);
-    const signed = (program: Uint8Array<ArrayBuffer>) =>
-      secureBoot ? signProgram(program, secureBoot) : program;
-    return {
-      arch,
-      manifest,
-      manifestText,
-      vmlinuz,
-      initramfs,
-      bootloader: signed(await file(`${efi}/${bootloaderName(arch)}`)),
-      bootloaderLicence: await file("usr/share/doc/systemd-boot-efi/copyright"),
-      grub: arch.name === "amd64" ? await readGrub(cache) : undefined,
-      boardFiles: arch.name === "arm64" ? await readBoardFiles(manifest.flavor, cache) : undefined,
-      program: (kernelArguments, content = initramfs) =>
-        signed(makeUki(stub, [
-          { name: ".osrel", content: text(`ID=talos\nVERSION_ID=${manifest.version}\n`) },
-          { name: ".cmdline", content: text(kernelArguments.join(" ")) },
-          { name: ".linux", content: vmlinuz },
-          { name: ".initrd", content },
-        ])),
-    };
-  } finally {
-    await Deno.remove(work, { recursive: true });
-  }
+  await using work = await tempDir("mkimage-boot-");
+  const packages = await fetchDebian(
+    BOOT_PACKAGES,
+    await readLock(arch),
+    cache,
+    work.path,
+    (line) => say(`  ${line}`),
+  );
+  const { directory } = finder(packages)("systemd-boot-efi");
+  const file = (path: string) => Deno.readFile(join(directory, path));
+  const efi = "usr/lib/systemd/boot/efi";
+  const stub = await file(`${efi}/linux${arch.efiSuffix}.efi.stub`);
+  const text = (content: string) => new TextEncoder().encode(content);
+  const signed = (program: Uint8Array<ArrayBuffer>) =>
+    secureBoot ? signProgram(program, secureBoot) : program;
+  return {
+    arch,
+    manifest,
+    manifestText,
+    vmlinuz,
+    initramfs,
+    bootloader: signed(await file(`${efi}/${bootloaderName(arch)}`)),
+    bootloaderLicence: await file("usr/share/doc/systemd-boot-efi/copyright"),
+    grub: arch.name === "amd64" ? await readGrub(cache) : undefined,
+    boardFiles: arch.name === "arm64" ? await readBoardFiles(manifest.flavor, cache) : undefined,
+    program: (kernelArguments, content = initramfs) =>
+      signed(makeUki(stub, [
+        { name: ".osrel", content: text(`ID=talos\nVERSION_ID=${manifest.version}\n`) },
+        { name: ".cmdline", content: text(kernelArguments.join(" ")) },
+        { name: ".linux", content: vmlinuz },
+        { name: ".initrd", content },
+      ])),
+  };
 }
 
 /** Returns the build time of a release in seconds since 1970, used for all files of an asset. */

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { ARCHS } from "$lib/arch/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { isOnPath, run } from "../tools.ts";
 import { bootArguments, makeUki, pxeScript } from "./release.ts";
 import { efiProgram } from "../testing.ts";
@@ -70,20 +71,19 @@ Deno.test({
   name: "makeUki() creates sections that objcopy extracts (needs objcopy)",
   ignore: !await isOnPath("objcopy"),
   async fn() {
-    const directory = await Deno.makeTempDir({ prefix: "uki-" });
-    try {
-      const [program, content] = [join(directory, "program.efi"), join(directory, "content")];
-      await Deno.writeFile(program, makeUki(efiProgram({ free: 3, symbols: 100 }), SECTIONS));
-      for (const section of SECTIONS) {
-        await run("objcopy", [
-          ...["-O", "binary", "--only-section", section.name, "-I", "pei-x86-64"],
-          ...["--set-section-flags", `${section.name}=alloc,load,contents`, program, content],
-        ]);
-        const taken = await Deno.readFile(content);
-        assert.deepEqual(taken.subarray(0, section.content.length), section.content);
-      }
-    } finally {
-      await Deno.remove(directory, { recursive: true });
+    await using directory = await tempDir("uki-");
+    const [program, content] = [
+      join(directory.path, "program.efi"),
+      join(directory.path, "content"),
+    ];
+    await Deno.writeFile(program, makeUki(efiProgram({ free: 3, symbols: 100 }), SECTIONS));
+    for (const section of SECTIONS) {
+      await run("objcopy", [
+        ...["-O", "binary", "--only-section", section.name, "-I", "pei-x86-64"],
+        ...["--set-section-flags", `${section.name}=alloc,load,contents`, program, content],
+      ]);
+      const taken = await Deno.readFile(content);
+      assert.deepEqual(taken.subarray(0, section.content.length), section.content);
     }
   },
 });

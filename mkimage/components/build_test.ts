@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { ARCHS, HOST_ARCH } from "$lib/arch/mod.ts";
-import { Scratch } from "../testing.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { compilerFor, isOnPath } from "../tools.ts";
 import { buildComponents } from "./build.ts";
 import { chooseComponents } from "./catalog.ts";
@@ -11,7 +11,7 @@ const test = (name: string, fn: () => Promise<void>) =>
   Deno.test({ name: compiler ? name : `${name} (needs gcc)`, ignore: !compiler, fn });
 
 test("buildComponents() builds once and then uses the cache, with version and licences", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const logged: string[] = [];
   const build = () =>
     buildComponents(chooseComponents(["pause"]), scratch.path, (line) => logged.push(line));
@@ -35,7 +35,7 @@ Deno.test("chooseComponents() omits the older Kubernetes by default, and lists t
 });
 
 test("buildComponents() builds once when two builds share a cache", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const logged: string[] = [];
   const build = () =>
     buildComponents(chooseComponents(["pause"]), scratch.path, (line) => logged.push(line));
@@ -53,7 +53,7 @@ const OTHER = HOST_ARCH === ARCHS.amd64 ? ARCHS.arm64 : ARCHS.amd64;
 Deno.test("buildComponents() caches a program for each architecture (needs a cross compiler)", {
   ignore: !compiler || !await isOnPath(compilerFor(OTHER)),
 }, async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   for (const arch of Object.values(ARCHS)) {
     const [built] = await buildComponents(
       chooseComponents(["pause"]),

@@ -1,5 +1,6 @@
 import { basename, dirname, join } from "node:path";
 import { type Arch, HOST_ARCH } from "$lib/arch/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { removeIfExists } from "../files.ts";
 import { compilerFor, findGo, GO, type GoTool, run, type RunOptions } from "../tools.ts";
 import type { CComponent, GoComponent } from "./catalog.ts";
@@ -207,36 +208,32 @@ async function buildMerged(
   component: GoComponent,
   { directory, folder, args, go, env }: GoBuild,
 ): Promise<void> {
-  const work = await Deno.makeTempDir({ prefix: "merged-" });
-  try {
-    for (const name of ["go.mod", "go.sum"]) {
-      await Deno.copyFile(join(folder, name), join(work, name));
-    }
-    const list = ["list", "-f", "{{.Dir}}", ...component.packages];
-    const directories = await run(go.path, list, { cwd: folder, env });
-    const programs = directories.trim().split("\n").map((source) => {
-      const name = basename(source);
-      return { source, name, library: name.replaceAll("-", "") };
-    });
-    for (const { source, library } of programs) {
-      await copyLibrary(source, join(work, library), library);
-    }
-    const module = (await run(go.path, ["list", "-m"], { cwd: work, env })).trim();
-    const main = MERGED
-      .replace("PACKAGES", programs.map(({ library }) => `\t"${module}/${library}"\n`).join(""))
-      .replace(
-        "CASES",
-        programs.map(({ name, library }) => `\tcase "${name}":\n\t\t${library}.Main()\n`).join(""),
-      );
-    await Deno.writeTextFile(join(work, "main.go"), main);
-    const program = join(work, "merged");
-    await run(go.path, ["build", ...args, "-o", program, "."], { cwd: work, env });
-    const [first = "", ...others] = programs.map(({ name }) => join(directory, name));
-    await Deno.copyFile(program, first);
-    for (const path of others) await Deno.link(first, path);
-  } finally {
-    await Deno.remove(work, { recursive: true });
+  await using work = await tempDir("merged-");
+  for (const name of ["go.mod", "go.sum"]) {
+    await Deno.copyFile(join(folder, name), join(work.path, name));
   }
+  const list = ["list", "-f", "{{.Dir}}", ...component.packages];
+  const directories = await run(go.path, list, { cwd: folder, env });
+  const programs = directories.trim().split("\n").map((source) => {
+    const name = basename(source);
+    return { source, name, library: name.replaceAll("-", "") };
+  });
+  for (const { source, library } of programs) {
+    await copyLibrary(source, join(work.path, library), library);
+  }
+  const module = (await run(go.path, ["list", "-m"], { cwd: work.path, env })).trim();
+  const main = MERGED
+    .replace("PACKAGES", programs.map(({ library }) => `\t"${module}/${library}"\n`).join(""))
+    .replace(
+      "CASES",
+      programs.map(({ name, library }) => `\tcase "${name}":\n\t\t${library}.Main()\n`).join(""),
+    );
+  await Deno.writeTextFile(join(work.path, "main.go"), main);
+  const program = join(work.path, "merged");
+  await run(go.path, ["build", ...args, "-o", program, "."], { cwd: work.path, env });
+  const [first = "", ...others] = programs.map(({ name }) => join(directory, name));
+  await Deno.copyFile(program, first);
+  for (const path of others) await Deno.link(first, path);
 }
 
 /** Copies a main package with another name, so that it can be imported. */

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import { readLock } from "../lock.ts";
 import { ROOT } from "../paths.ts";
-import { Scratch } from "../testing.ts";
 import { parseExtension, providedNames, readExtensions } from "./definition.ts";
 
 Deno.test("the provided extensions are valid, locked and documented", async () => {
@@ -42,7 +42,7 @@ Deno.test("parseExtension() throws an error that names the invalid field", () =>
 
 Deno.test("readExtensions() refuses an unknown name, and a duplicate service", async () => {
   await assert.rejects(readExtensions(["zfs"]), /"zfs": use amd-ucode, .* or the path of a YAML/);
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const own = join(scratch.path, "own.yaml");
   await Deno.writeTextFile(own, "services: [{name: iscsid, command: [/usr/bin/a]}]");
   assert.equal((await readExtensions([own, own])).length, 1);

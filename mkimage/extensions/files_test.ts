@@ -1,13 +1,13 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { ARCHS } from "$lib/arch/mod.ts";
+import { type TempDir, tempDir } from "$lib/files/mod.ts";
 import { Tree, walkTree } from "../files.ts";
-import { Scratch } from "../testing.ts";
 import { isOnPath, run } from "../tools.ts";
 import type { ExtensionFile } from "./definition.ts";
 import { layOutFiles } from "./files.ts";
 
-async function setUp({ path }: Scratch) {
+async function setUp({ path }: TempDir) {
   const [root, unpacked] = [new Tree(join(path, "root")), new Tree(join(path, "package"))];
   for (const tree of [root, unpacked]) await tree.directory("/");
   const add = (...files: ExtensionFile[]) =>
@@ -22,7 +22,7 @@ async function setUp({ path }: Scratch) {
 Deno.test("layOutFiles() adds the libraries of a program, and names a missing one", {
   ignore: !await isOnPath("gcc"),
 }, async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const { root, unpacked, add } = await setUp(scratch);
   const cwd = unpacked.host("/lib/x86_64-linux-gnu");
   await unpacked.directory("/lib/x86_64-linux-gnu");
@@ -50,7 +50,7 @@ Deno.test("layOutFiles() adds the libraries of a program, and names a missing on
 });
 
 Deno.test("layOutFiles() accepts a file of the image only with the same content", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const { root, add } = await setUp(scratch);
   await root.write("/etc/passwd", "root");
   await add({ path: "/etc/passwd", content: "root" });
@@ -60,7 +60,7 @@ Deno.test("layOutFiles() accepts a file of the image only with the same content"
 });
 
 Deno.test("layOutFiles() follows no link to the files of this host", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const { unpacked, add } = await setUp(scratch);
   await unpacked.symlink("/etc/leak", "/etc/passwd");
   await assert.rejects(add({ path: "/etc/leak" }), /none of its packages has \/etc\/leak/);

@@ -1,14 +1,14 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import { Tree } from "../files.ts";
 import { packInitramfs, readCpio } from "../initramfs.ts";
-import { Scratch } from "../testing.ts";
 import { concat } from "../verity.ts";
 import { readExtensions } from "./definition.ts";
 import { layOutMicrocode } from "./microcode.ts";
 
 Deno.test("layOutMicrocode() puts each update once into the first archive, aligned", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const [early, unpacked] = ["early", "package"].map((name) => new Tree(join(scratch.path, name)));
   const [a, b] = [1, 2].map((revision) => new Uint8Array(2048).fill(revision, 0, 32));
   await unpacked!.write("/lib/firmware/intel-ucode/06-8f-04", a!);

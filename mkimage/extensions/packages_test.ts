@@ -1,13 +1,13 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { type Arch, ARCHS } from "$lib/arch/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { readLock } from "../lock.ts";
-import { Scratch } from "../testing.ts";
 import { parseExtension } from "./definition.ts";
 import { lockExtensions } from "./packages.ts";
 
 Deno.test("lockExtensions() keeps the versions of new packages until an update", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const lock = await readLock();
   const own = parseExtension(join(scratch.path, "own.yaml"), "packages: [libc6, tool]");
   const locked = async (version: string, update: boolean) => {
@@ -21,7 +21,7 @@ Deno.test("lockExtensions() keeps the versions of new packages until an update",
 });
 
 Deno.test("lockExtensions() has versions for each architecture, and rejects a wrong one", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const locked = async (arch: Arch, text: string) => {
     const own = parseExtension(join(scratch.path, "own.yaml"), text);
     const newest = () => Promise.resolve({ version: arch.name, sha256: "0".repeat(64) });

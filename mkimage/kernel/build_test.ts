@@ -1,16 +1,16 @@
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { join } from "node:path";
+import { type TempDir, tempDir } from "$lib/files/mod.ts";
 import { Tree } from "../files.ts";
 import { KERNEL_SOURCE } from "../packages.ts";
-import { Scratch } from "../testing.ts";
 import { isOnPath, run } from "../tools.ts";
 import { unpackSource } from "./build.ts";
 
 const SCRIPT = `${KERNEL_SOURCE}/scripts/gen-randstruct-seed.sh`;
 
 /** Creates a package with the layout of Debian's kernel source. Returns its path. */
-async function sourcePackage({ path }: Scratch): Promise<string> {
+async function sourcePackage({ path }: TempDir): Promise<string> {
   const tree = new Tree(join(path, "package"));
   const fields = ["Package: source", "Version: 1", "Architecture: all", "Description: source"];
   await tree.write("/DEBIAN/control", `${fields.join("\n")}\nMaintainer: nobody\n`);
@@ -26,7 +26,7 @@ Deno.test({
   name: "unpackSource() pins the seed, keeps a tree of the same package, and replaces any other",
   ignore: !await isOnPath("dpkg-deb") || !await isOnPath("xz"),
   async fn() {
-    await using scratch = await Scratch.make();
+    await using scratch = await tempDir();
     const file = await sourcePackage(scratch);
     const tree = join(scratch.path, "tree");
     const object = join(tree, "out/main.o");

@@ -1,4 +1,5 @@
 import { dirname, join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import { buildComponents, type BuiltComponent } from "../components/build.ts";
 import { chooseComponents } from "../components/catalog.ts";
 import {
@@ -96,22 +97,18 @@ async function pack(
     readonly cache: string;
   },
 ): Promise<void> {
-  const work = await Deno.makeTempDir({ prefix: "mkimage-oci-" });
-  try {
-    const inputs = await fetchDebian(packages, lock, cache, join(work, "in"), () => {});
-    const tree = new Tree(join(work, "root"));
-    await layOut(tree, recipe, components, finder(inputs));
-    for (const name of packages) {
-      await tree.copy(await licenceOf(finder(inputs), name), `/usr/share/doc/${name}/copyright`);
-    }
-    const layer = await tarLayer(tree);
-    await layout.put(
-      recipe.name,
-      ociImage(layer, { ...recipe, arch: lock.arch }, await zstd(layer, ZSTD_LEVEL)),
-    );
-  } finally {
-    await Deno.remove(work, { recursive: true });
+  await using work = await tempDir("mkimage-oci-");
+  const inputs = await fetchDebian(packages, lock, cache, join(work.path, "in"), () => {});
+  const tree = new Tree(join(work.path, "root"));
+  await layOut(tree, recipe, components, finder(inputs));
+  for (const name of packages) {
+    await tree.copy(await licenceOf(finder(inputs), name), `/usr/share/doc/${name}/copyright`);
   }
+  const layer = await tarLayer(tree);
+  await layout.put(
+    recipe.name,
+    ociImage(layer, { ...recipe, arch: lock.arch }, await zstd(layer, ZSTD_LEVEL)),
+  );
 }
 
 async function layOut(

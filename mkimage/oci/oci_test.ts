@@ -1,11 +1,11 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { imageList, IMAGES } from "$lib/config/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { COMPONENTS } from "../components/catalog.ts";
 import { NFT } from "../debian_programs.ts";
 import { sha256, Tree } from "../files.ts";
 import { run } from "../tools.ts";
-import { Scratch } from "../testing.ts";
 import { unzstd, zstd } from "../zstd.ts";
 import { writeArchive } from "./build.ts";
 import { ociImage, OciLayout, splitImageName, tarLayer } from "./image.ts";
@@ -22,7 +22,7 @@ async function smallTree(root: string): Promise<Tree> {
 }
 
 Deno.test("tarLayer() creates a tar file that unpacks to the same tree, with equal bytes for equal trees", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const layer = await tarLayer(await smallTree(join(scratch.path, "a")));
   assert.deepEqual(layer, await tarLayer(await smallTree(join(scratch.path, "b"))));
   const file = join(scratch.path, "layer.tar");
@@ -62,7 +62,7 @@ Deno.test("ociImage() has the digests of the compressed and of the uncompressed 
 });
 
 Deno.test("OciLayout finds and replaces images, and writeArchive() combines images of several layouts", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const image = (text: string) =>
     ociImage(new TextEncoder().encode(text), { entrypoint: ["/one"] });
   const layout = new OciLayout(join(scratch.path, "layout"));
@@ -95,7 +95,7 @@ Deno.test({
   name: "writeArchive() copies images to another filesystem",
   ignore: !await Deno.stat(OTHER_FILESYSTEM).then(() => true, () => false),
   async fn() {
-    await using scratch = await Scratch.make();
+    await using scratch = await tempDir();
     const layout = new OciLayout(join(scratch.path, "layout"));
     const image = ociImage(new TextEncoder().encode("one"), { entrypoint: ["/one"] });
     await layout.put("a.io/one:v1", image);

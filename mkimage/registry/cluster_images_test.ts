@@ -1,11 +1,11 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { IMAGES, KUBERNETES_VERSION } from "$lib/config/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { installer } from "../assets/commands.ts";
 import { readLock } from "../lock.ts";
 import { clusterRecipes, IMAGE_RECIPES } from "../oci/recipes.ts";
 import { tarLayer } from "../oci/image.ts";
-import { Scratch } from "../testing.ts";
 import { Tree } from "../files.ts";
 import {
   compilingNote,
@@ -24,7 +24,7 @@ const UNPINNED = { digests: {}, say: () => {} };
 const HOSTS = ["registry.k8s.io", "ghcr.io"];
 
 Deno.test("findClusterImages() compiles nothing if a registry has the official images", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const images = Object.fromEntries(IMAGE_RECIPES.map(({ name }) => [name, `content of ${name}`]));
   await using registry = publicRegistry(images);
   const mirrors = Object.fromEntries(HOSTS.map((host) => [host, [registry.url]]));
@@ -37,7 +37,7 @@ Deno.test("findClusterImages() compiles nothing if a registry has the official i
 });
 
 Deno.test("findClusterImages() returns the images that the registry lacks, with the reason", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const images = Object.fromEntries(IMAGE_RECIPES.map(({ name }) => [name, name]));
   delete images[IMAGES.etcd];
   await using registry = publicRegistry(images);
@@ -48,7 +48,7 @@ Deno.test("findClusterImages() returns the images that the registry lacks, with 
 });
 
 Deno.test("findClusterImages() refuses a version that it cannot pull or compile", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   await using registry = publicRegistry({});
   const mirrors = Object.fromEntries(HOSTS.map((host) => [host, [registry.url]]));
   const options = { mirrors, cache: scratch.path, ...UNPINNED };
@@ -76,7 +76,7 @@ Deno.test("mirror() and installer() refuse a registry without a scheme before th
 });
 
 Deno.test("pullKubectl() extracts the program from its image", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const tree = new Tree(join(scratch.path, "root"));
   await tree.write("/bin/kubectl", "program", 0o755);
   const name = `registry.k8s.io/kubectl:v${KUBERNETES_VERSION}`;

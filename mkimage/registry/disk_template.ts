@@ -15,6 +15,7 @@ import {
 } from "$lib/containerd/mod.ts";
 import { IMAGES } from "$lib/config/mod.ts";
 import { filesystemBytes } from "$lib/disk/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { exclusively } from "$lib/host_cache/mod.ts";
 import {
   CONTAINERD_NAMESPACES,
@@ -132,21 +133,17 @@ async function create(
 
 /** Creates the filesystem with the node's mkfs.xfs. The host's may be too new for the node's kernel. */
 async function format(disk: string, { lock, cache }: DiskTemplateOptions): Promise<void> {
-  const work = await Deno.makeTempDir({ prefix: "mkfs-" });
-  try {
-    const packages = ["libc6", ...packagesOf([MKFS_XFS])];
-    const find = finder(await fetchDebian(packages, lock, cache, join(work, "in"), () => {}));
-    const tree = new Tree(join(work, "root"));
-    await layOutLoader(tree, find);
-    await layOutLibraries(tree, C_LIBRARY, find);
-    await layOutPrograms(tree, [MKFS_XFS], find);
-    await run(tree.host(`/usr${lock.arch.loader}`), [
-      ...["--library-path", tree.host(libraryDirectory(lock.arch)), tree.host(MKFS_XFS.path)],
-      ...["-q", "-K", "-L", "EPHEMERAL", "-d", `size=${filesystemBytes(DISK_BYTES)}`, disk],
-    ]);
-  } finally {
-    await Deno.remove(work, { recursive: true });
-  }
+  await using work = await tempDir("mkfs-");
+  const packages = ["libc6", ...packagesOf([MKFS_XFS])];
+  const find = finder(await fetchDebian(packages, lock, cache, join(work.path, "in"), () => {}));
+  const tree = new Tree(join(work.path, "root"));
+  await layOutLoader(tree, find);
+  await layOutLibraries(tree, C_LIBRARY, find);
+  await layOutPrograms(tree, [MKFS_XFS], find);
+  await run(tree.host(`/usr${lock.arch.loader}`), [
+    ...["--library-path", tree.host(libraryDirectory(lock.arch)), tree.host(MKFS_XFS.path)],
+    ...["-q", "-K", "-L", "EPHEMERAL", "-d", `size=${filesystemBytes(DISK_BYTES)}`, disk],
+  ]);
 }
 
 /** Writes the configuration of containerd and its registry. */
@@ -205,35 +202,31 @@ export async function withContainerd(
   work: (root: string) => Promise<void>,
 ): Promise<void> {
   // Not in the cache, whose path may be too long for a socket.
-  const root = await Deno.makeTempDir({ prefix: "disk-" });
+  await using root = await tempDir("disk-");
+  await writeSettings(root.path, registry, images);
+  const shell = ["sh", "-c", SCRIPT, "sh", containerd, disk, root.path];
+  const process = new Deno.Command("unshare", {
+    args: ["--mount", "--propagation", "private", ...shell],
+    stdin: "piped",
+    stdout: "null",
+    stderr: "piped",
+  }).spawn();
+  const errors = new Response(process.stderr).text();
+  const over = new AbortController();
+  const status = process.status.finally(() => over.abort());
+  let fault: unknown;
   try {
-    await writeSettings(root, registry, images);
-    const shell = ["sh", "-c", SCRIPT, "sh", containerd, disk, root];
-    const process = new Deno.Command("unshare", {
-      args: ["--mount", "--propagation", "private", ...shell],
-      stdin: "piped",
-      stdout: "null",
-      stderr: "piped",
-    }).spawn();
-    const errors = new Response(process.stderr).text();
-    const over = new AbortController();
-    const status = process.status.finally(() => over.abort());
-    let fault: unknown;
-    try {
-      await untilServing(root, over.signal);
-      await work(root);
-    } catch (error) {
-      fault = error;
-    }
-    await process.stdin.close();
-    const { success } = await status;
-    if (success && fault === undefined) return;
-    // If the disk cannot be mounted, the other error is only that containerd does not respond.
-    const reason = (await errors).trim().split("\n").at(-1);
-    throw new Error(reason || messageOf(fault ?? "containerd failed"), { cause: fault });
-  } finally {
-    await Deno.remove(root, { recursive: true });
+    await untilServing(root.path, over.signal);
+    await work(root.path);
+  } catch (error) {
+    fault = error;
   }
+  await process.stdin.close();
+  const { success } = await status;
+  if (success && fault === undefined) return;
+  // If the disk cannot be mounted, the other error is only that containerd does not respond.
+  const reason = (await errors).trim().split("\n").at(-1);
+  throw new Error(reason || messageOf(fault ?? "containerd failed"), { cause: fault });
 }
 
 async function untilServing(root: string, over: AbortSignal): Promise<void> {

@@ -3,6 +3,7 @@ import { join } from "node:path";
 import { IMAGES } from "$lib/config/mod.ts";
 import { Containerd, createImageView, ensureImage } from "$lib/containerd/mod.ts";
 import { xfsLabel } from "$lib/disk/mod.ts";
+import { type TempDir, tempDir } from "$lib/files/mod.ts";
 import { CONTAINERD_NAMESPACES, CONTAINERD_SOCKETS } from "$lib/paths/mod.ts";
 import { areBuilt, buildComponents } from "../components/build.ts";
 import { chooseComponents } from "../components/catalog.ts";
@@ -10,7 +11,6 @@ import { readLock } from "../lock.ts";
 import type { BuiltImage } from "../oci/build.ts";
 import { ociImage, OciLayout, tarLayer } from "../oci/image.ts";
 import { CACHE } from "../paths.ts";
-import { Scratch } from "../testing.ts";
 import { isOnPath, run } from "../tools.ts";
 import { Tree } from "../files.ts";
 import { serveBuilt } from "./cluster_images.ts";
@@ -35,12 +35,12 @@ async function missing(): Promise<string | undefined> {
 const needs = await missing();
 
 /** Defines a test that needs a real containerd. */
-function containerdTest(name: string, fn: (scratch: Scratch) => Promise<void>): void {
+function containerdTest(name: string, fn: (scratch: TempDir) => Promise<void>): void {
   Deno.test({
     name: needs === undefined ? name : `${name} (needs ${needs})`,
     ignore: needs !== undefined,
     async fn() {
-      await using scratch = await Scratch.make();
+      await using scratch = await tempDir();
       await fn(scratch);
     },
   });
@@ -57,7 +57,7 @@ async function tinyImage(directory: string, name: string): Promise<BuiltImage> {
 }
 
 /** Serves small images with these names until `stop` is called. */
-async function serveImages({ path }: Scratch, names: readonly string[]) {
+async function serveImages({ path }: TempDir, names: readonly string[]) {
   const cache = join(path, "cache");
   await Deno.mkdir(cache);
   for await (const { name } of Deno.readDir(CACHE)) {

@@ -1,13 +1,13 @@
 import assert from "node:assert/strict";
 import { createPrivateKey, sign, X509Certificate } from "node:crypto";
 import { join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import { createCa } from "$lib/pki/mod.ts";
 import { base64 } from "$lib/text/mod.ts";
 import type { BuiltImage } from "../oci/build.ts";
 import { json, MEDIA, OciLayout } from "../oci/image.ts";
 import { combineImages } from "../oci/platforms.ts";
 import { sha256 } from "../files.ts";
-import { Scratch } from "../testing.ts";
 import { isOnPath } from "../tools.ts";
 import { fillRegistry, RegistryClient, registryUrl } from "./client.ts";
 import { authorize, findCredentials } from "./login.ts";
@@ -53,13 +53,13 @@ async function checkLogin(url: string, directory: string): Promise<void> {
 }
 
 Deno.test("RegistryClient pushes an index to a registry with htpasswd", { ignore }, async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   await using registry = await privateRegistry(scratch.path, await htpasswd(scratch.path));
   await checkLogin(registry.url, scratch.path);
 });
 
 Deno.test("RegistryClient pushes an index to a registry with tokens", { ignore }, async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const now = new Date();
   const subject = { commonName: "tokens" };
   const ca = await createCa({ kind: "ecdsa-p256", subject, now, lifetimeMs: 3_600_000 });
@@ -95,7 +95,7 @@ Deno.test("authorize() sends no password without TLS for a registry with TLS", a
 });
 
 Deno.test("findCredentials() reads the environment, a helper or Docker's config.json", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const env = { DOCKER_CONFIG: scratch.path, PATH: scratch.path };
   const write = (text: string) => Deno.writeTextFile(join(scratch.path, "config.json"), text);
   assert.equal(await findCredentials("a.io", env), undefined);

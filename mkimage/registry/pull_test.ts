@@ -2,14 +2,14 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { ARCHS, HOST_ARCH } from "$lib/arch/mod.ts";
 import { IMAGES } from "$lib/config/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { sha256 } from "../files.ts";
 import { json, MEDIA } from "../oci/image.ts";
-import { Scratch } from "../testing.ts";
 import { lookUpDigests, pullImages } from "./pull.ts";
 import { publicRegistry } from "./testing.ts";
 
 Deno.test("pullImages() pulls the image for this host once, and returns the reason for each failed pull", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   await using registry = publicRegistry({ "a.io/one/two:v1": "content" });
   const closed = Deno.listen({ hostname: "127.0.0.1", port: 0 });
   closed.close();
@@ -34,7 +34,7 @@ Deno.test("pullImages() pulls the image for this host once, and returns the reas
 });
 
 Deno.test("pullImages() uses the next mirror if the first one refuses the connection", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   await using registry = publicRegistry({ "a.io/one:v1": "content" });
   const closed = Deno.listen({ hostname: "127.0.0.1", port: 0 });
   closed.close();
@@ -44,7 +44,7 @@ Deno.test("pullImages() uses the next mirror if the first one refuses the connec
 });
 
 Deno.test("pullImages() rejects a tag that has changed since the first pull, also on another mirror", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   await using registry = publicRegistry({ "a.io/one:v1": "first" });
   const options = { mirrors: { "a.io": [registry.url] }, cache: scratch.path, say: () => {} };
   assert.equal((await pullImages(["a.io/one:v1"], options)).images.size, 1);
@@ -56,7 +56,7 @@ Deno.test("pullImages() rejects a tag that has changed since the first pull, als
 });
 
 Deno.test("pullImages() rejects a default image with other content while the cache is empty", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   await using registry = publicRegistry({ [IMAGES.pause]: "other content" });
   const mirrors = { "registry.k8s.io": [registry.url] };
   const options = { mirrors, cache: scratch.path, say: () => {} };
@@ -67,7 +67,7 @@ Deno.test("pullImages() rejects a default image with other content while the cac
 });
 
 Deno.test("pullImages() rejects damaged content", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   await using registry = publicRegistry({ "a.io/one:v1": "content" });
   const path = `/v2/one/blobs/sha256:${sha256("content")}`;
   registry.parts.set(path, { type: MEDIA.layer, bytes: new TextEncoder().encode("c0ntent") });
@@ -79,7 +79,7 @@ Deno.test("pullImages() rejects damaged content", async () => {
 });
 
 Deno.test("pullImages() rejects a digest that names a file outside of the image", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   await using registry = publicRegistry({});
   await Deno.writeTextFile(join(scratch.path, "secret"), "secret");
   const part = { mediaType: MEDIA.layer, digest: "sha256:../../../../secret", size: 6 };
@@ -92,7 +92,7 @@ Deno.test("pullImages() rejects a digest that names a file outside of the image"
 });
 
 Deno.test("pullImages() replaces the temporary file of an interrupted pull", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   await using registry = publicRegistry({ "a.io/one:v1": "content" });
   const blobs = join(
     scratch.path,
@@ -111,7 +111,7 @@ Deno.test("pullImages() replaces the temporary file of an interrupted pull", asy
 });
 
 Deno.test("pullImages() falls back to the siderolabs kubelet image when this project's image is missing", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const tag = IMAGES.kubelet.split(":")[1];
   await using registry = publicRegistry({ [`ghcr.io/siderolabs/kubelet:${tag}`]: "kubelet" });
   const mirrors = { "ghcr.io": [registry.url] };
@@ -121,7 +121,7 @@ Deno.test("pullImages() falls back to the siderolabs kubelet image when this pro
 });
 
 Deno.test("pullImages() reports a timeout when a registry does not respond", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   using silent = Deno.listen({ hostname: "127.0.0.1", port: 0 });
   const mirrors = { "a.io": [`http://127.0.0.1:${silent.addr.port}`] };
   const options = { mirrors, cache: scratch.path, say: () => {}, answerMs: 100 };
@@ -130,7 +130,7 @@ Deno.test("pullImages() reports a timeout when a registry does not respond", asy
 });
 
 Deno.test("pullImages() waits for a registry whose first response takes six seconds", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   let requests = 0;
   await using server = Deno.serve(
     { hostname: "127.0.0.1", port: 0, onListen: () => {} },
@@ -146,7 +146,7 @@ Deno.test("pullImages() waits for a registry whose first response takes six seco
 });
 
 Deno.test("pullImages() waits and retries when a registry responds with status 429", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   await using registry = publicRegistry({ "a.io/one:v1": "content" });
   registry.busy.push("/v2/one/manifests/v1");
   const mirrors = { "a.io": [registry.url] };
@@ -157,7 +157,7 @@ Deno.test("pullImages() waits and retries when a registry responds with status 4
 });
 
 Deno.test("pullImages() reports the URL and content type when it gets HTML instead of a manifest", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const page = () =>
     new Response("<html>Log in</html>", { headers: { "content-type": "text/html" } });
   const options = { hostname: "127.0.0.1", port: 0, onListen: () => {} };
@@ -175,7 +175,7 @@ Deno.test("pullImages() reports the URL and content type when it gets HTML inste
 });
 
 Deno.test("pullImages() reports the progress of a slow registry", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   await using registry = publicRegistry({ "a.io/one:v1": "content" });
   const reported = Promise.withResolvers<void>();
   registry.beforeBlobs = reported.promise;
@@ -190,7 +190,7 @@ Deno.test("pullImages() reports the progress of a slow registry", async () => {
 });
 
 Deno.test("pullImages() throws when the disk is full", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   await using registry = publicRegistry({ "a.io/one:v1": "content" });
   const options = {
     mirrors: { "a.io": [registry.url] },
@@ -208,7 +208,7 @@ Deno.test("pullImages() throws when the disk is full", async () => {
 });
 
 Deno.test("pullImages() does not return the cached image of another architecture", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   await using registry = publicRegistry({ "a.io/one:v1": "content" });
   const options = { mirrors: { "a.io": [registry.url] }, cache: scratch.path, say: () => {} };
   assert.equal((await pullImages(["a.io/one:v1"], options)).images.size, 1);

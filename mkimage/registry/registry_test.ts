@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import { ociImage, OciLayout } from "../oci/image.ts";
-import { Scratch } from "../testing.ts";
 import { isOnPath } from "../tools.ts";
 import {
   applyPatch,
@@ -37,7 +37,7 @@ Deno.test({
     (installed ? "" : " (needs docker-registry)"),
   ignore: !installed,
   async fn() {
-    await using scratch = await Scratch.make();
+    await using scratch = await tempDir();
     const directory = join(scratch.path, "registry");
     const registry = await localRegistry(directory);
     const { endpoint, ca } = registry;
@@ -83,7 +83,7 @@ Deno.test({
 
 for (const place of ["a relative URL", "its own host", "another host"] as const) {
   Deno.test(`RegistryClient uploads to ${place}, and sends credentials only to the registry`, async () => {
-    await using scratch = await Scratch.make();
+    await using scratch = await tempDir();
     const uploads: [server: string, authorization: string | null][] = [];
     const options = { hostname: "127.0.0.1", port: 0, onListen: () => {} };
     const handler = (server: string, otherOrigin = "") => async (request: Request) => {
@@ -140,7 +140,7 @@ Deno.test({
     (installed ? "" : " (needs docker-registry)"),
   ignore: !installed,
   async fn() {
-    await using scratch = await Scratch.make();
+    await using scratch = await tempDir();
     const before = await localRegistry(scratch.path);
     try {
       for await (const { name, isFile } of Deno.readDir(scratch.path)) {
@@ -160,7 +160,7 @@ Deno.test({
     (installed ? "" : " (needs docker-registry)"),
   ignore: !installed,
   async fn() {
-    await using scratch = await Scratch.make();
+    await using scratch = await tempDir();
     const directory = join(scratch.path, "registry");
     const before = await localRegistry(directory);
     try {
@@ -173,7 +173,7 @@ Deno.test({
 });
 
 Deno.test("localRegistry() throws an error with the port when another program uses it", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   using other = Deno.listen({ hostname: "127.0.0.1", port: 0 });
   await Deno.writeTextFile(join(scratch.path, "port"), `${other.addr.port}\n`);
   const message = `port ${other.addr.port} of 127.0.0.1 is in use; stop the program there.`;

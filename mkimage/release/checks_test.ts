@@ -1,13 +1,13 @@
 import assert from "node:assert/strict";
 import { generateKeyPairSync } from "node:crypto";
 import { join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import { makeKeys } from "../keys.ts";
-import { Scratch } from "../testing.ts";
 import { run } from "../tools.ts";
 import { cleanCommit, releaseKey, requireEmpty } from "./checks.ts";
 
 Deno.test("releaseKey() accepts only a private key that is not the development key", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const [development, copy] = [join(scratch.path, "development"), join(scratch.path, "copy")];
   const { privateKey, publicKey } = await makeKeys(join(scratch.path, "release"));
   assert.equal(await releaseKey(privateKey, development), privateKey);
@@ -24,7 +24,7 @@ Deno.test("releaseKey() accepts only a private key that is not the development k
 });
 
 Deno.test("cleanCommit() refuses changed and new files, but not ignored ones", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const root = scratch.path;
   const user = ["-c", "user.name=a", "-c", "user.email=a@example.com"];
   const git = (...args: string[]) => run("git", ["-C", root, ...user, ...args]);
@@ -43,7 +43,7 @@ Deno.test("cleanCommit() refuses changed and new files, but not ignored ones", a
 });
 
 Deno.test("requireEmpty() refuses a directory with files", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   for (const path of [scratch.path, join(scratch.path, "new")]) await requireEmpty(path);
   await Deno.writeTextFile(join(scratch.path, "file"), "");
   await assert.rejects(requireEmpty(scratch.path), /it is not empty/);

@@ -1,13 +1,13 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { type TempDir, tempDir } from "$lib/files/mod.ts";
 import { makeKeys, publicKeyOf } from "../keys.ts";
 import { ROOT } from "../paths.ts";
-import { Scratch } from "../testing.ts";
 import { run } from "../tools.ts";
 import { verifyChecksums, writeChecksums } from "./checksums.ts";
 
 /** Writes a release whose file `two` was not downloaded. */
-async function smallRelease({ path }: Scratch) {
+async function smallRelease({ path }: TempDir) {
   const [key, previous] = [await makeKeys(join(path, "new")), await makeKeys(join(path, "old"))];
   const directory = join(path, "release");
   const write = (name: string, text: string) => Deno.writeTextFile(join(directory, name), text);
@@ -22,7 +22,7 @@ async function smallRelease({ path }: Scratch) {
 }
 
 Deno.test("verifyChecksums() accepts either key, and names the files it cannot check", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const { previous, write, verify } = await smallRelease(scratch);
   await write("three", "");
   const expected = { verified: ["one", "signing.pub"], absent: ["two"], unknown: ["three"] };
@@ -32,7 +32,7 @@ Deno.test("verifyChecksums() accepts either key, and names the files it cannot c
 });
 
 Deno.test("verifyChecksums() refuses a directory without files or without a list", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const { directory, verify } = await smallRelease(scratch);
   for (const name of ["one", "signing.pub"]) await Deno.remove(join(directory, name));
   await assert.rejects(verify(), /has none of the files/);
@@ -41,7 +41,7 @@ Deno.test("verifyChecksums() refuses a directory without files or without a list
 });
 
 Deno.test("verifyChecksums() and the commands in docs/install.md notice changes", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const { directory: cwd, write, verify } = await smallRelease(scratch);
   const page = await Deno.readTextFile(join(ROOT, "docs", "install.md"));
   const [commands = ""] = /^openssl pkeyutl.*\nsha256sum.*$/m.exec(page) ?? [];

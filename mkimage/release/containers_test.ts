@@ -1,16 +1,16 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import { ociImage, OciLayout } from "../oci/image.ts";
 import { RegistryClient } from "../registry/client.ts";
 import { ALICE, htpasswd, privateRegistry } from "../registry/testing.ts";
-import { Scratch } from "../testing.ts";
 import { isOnPath } from "../tools.ts";
 import { pushOnce } from "./containers.ts";
 
 const ignore = !await isOnPath("docker-registry");
 
 Deno.test("pushOnce() pushes nothing if a tag has another image", { ignore }, async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   await using registry = await privateRegistry(scratch.path, await htpasswd(scratch.path));
   using client = new RegistryClient(registry.url, undefined, ALICE);
   const layout = new OciLayout(join(scratch.path, "layout"));

@@ -1,5 +1,6 @@
 /** Verifies the files of a release, after the build or a download. */
 import { join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import { installerDirectory, verifyManifest } from "$lib/image/mod.ts";
 import { hashFile } from "../files.ts";
 import type { BuiltImage } from "../oci/build.ts";
@@ -27,22 +28,20 @@ export async function verifyInstaller(
   for (const image of await layout.parts(index)) {
     const { config, layers } = await layout.manifest(image);
     const { architecture } = JSON.parse(await Deno.readTextFile(layout.path(config.digest)));
-    const root = await Deno.makeTempDir({ prefix: "mkimage-verify-" });
-    try {
-      for (const { digest } of layers) await run("tar", ["-xf", layout.path(digest), "-C", root]);
-      const path = (file: string) => join(root, installerDirectory(file, architecture), file);
-      const { version, parts } = await verifyManifest(
-        await Deno.readFile(path(IMAGE_NAMES.manifest)),
-        await Deno.readFile(path(IMAGE_NAMES.signature)),
-        publicKey,
-      );
-      if (!name.endsWith(`:${version}`)) throw new Error(`Cannot trust ${name}: it has ${version}`);
-      for (const part of parts) {
-        if ((await hashFile(path(part.name))).sha256 === part.sha256) continue;
-        throw new Error(`Cannot trust ${name}: its ${part.name} is not the signed one`);
-      }
-    } finally {
-      await Deno.remove(root, { recursive: true });
+    await using root = await tempDir("mkimage-verify-");
+    for (const { digest } of layers) {
+      await run("tar", ["-xf", layout.path(digest), "-C", root.path]);
+    }
+    const path = (file: string) => join(root.path, installerDirectory(file, architecture), file);
+    const { version, parts } = await verifyManifest(
+      await Deno.readFile(path(IMAGE_NAMES.manifest)),
+      await Deno.readFile(path(IMAGE_NAMES.signature)),
+      publicKey,
+    );
+    if (!name.endsWith(`:${version}`)) throw new Error(`Cannot trust ${name}: it has ${version}`);
+    for (const part of parts) {
+      if ((await hashFile(path(part.name))).sha256 === part.sha256) continue;
+      throw new Error(`Cannot trust ${name}: its ${part.name} is not the signed one`);
     }
   }
 }

@@ -9,12 +9,12 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { KUBERNETES_VERSION } from "$lib/config/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import type { GoComponent } from "../../mkimage/components/catalog.ts";
 import { kubernetesFolder } from "../../mkimage/components/kubernetes_module.ts";
 import { buildArguments, goEnvironment } from "../../mkimage/components/recipe.ts";
 import { sha256 } from "../../mkimage/files.ts";
 import { CACHE, ROOT } from "../../mkimage/paths.ts";
-import { Scratch } from "../../mkimage/testing.ts";
 import { findGo, run } from "../../mkimage/tools.ts";
 
 export const LOCAL_PATH = "github.com/rancher/local-path-provisioner";
@@ -71,7 +71,7 @@ export async function moduleSources(module: string): Promise<string> {
 export async function compiledAddons(): Promise<string> {
   const directory = join(CACHE, "addons", sha256(JSON.stringify([MODULES, FOLDER])).slice(0, 16));
   if (await Deno.stat(directory).catch(() => undefined)) return directory;
-  await using work = await Scratch.make();
+  await using work = await tempDir();
   await run("cp", ["-rT", join(ROOT, "mkimage/components", FOLDER), work.path]);
   for (const [module, [version]] of Object.entries(MODULES)) {
     const copy = join(work.path, "modules", sha256(module));

@@ -3,8 +3,9 @@ import assert from "node:assert/strict";
 import { setTimeout as sleep } from "node:timers/promises";
 import { createClient } from "@connectrpc/connect";
 import type { TrustdSettings } from "$lib/daemon/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { frameOf, type Identity, serveUnix, tlsTransport } from "$lib/grpc/mod.ts";
-import { RawClient, temporaryFolder, TestPki, until } from "$lib/grpc/testing.ts";
+import { RawClient, TestPki, until } from "$lib/grpc/testing.ts";
 import { hoursMs } from "$lib/pki/mod.ts";
 import { NODE_FILES, roleCommand } from "$lib/role/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
@@ -90,7 +91,7 @@ const TARGETS: Readonly<Record<string, Target>> = {
 /** Starts a daemon with the command and the memory limit of a node, and a machined for it. */
 async function start({ role, settings }: Target) {
   await using stack = new AsyncDisposableStack();
-  const { path } = stack.use(await temporaryFolder());
+  const { path } = stack.use(await tempDir());
   const machined = await serveUnix(`${path}/machined`, (router) =>
     router.service(MachineService, {
       version: () => ({}),

@@ -4,9 +4,10 @@ import { fileURLToPath } from "node:url";
 import { fromBinary } from "@bufbuild/protobuf";
 import { Code } from "@connectrpc/connect";
 import { systemClock } from "$lib/clock/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { hoursMs } from "$lib/pki/mod.ts";
 import { frameOf, FrameSplitter } from "$lib/grpc/mod.ts";
-import { RawClient, temporaryFolder, TestPki, until } from "$lib/grpc/testing.ts";
+import { RawClient, TestPki, until } from "$lib/grpc/testing.ts";
 import { EventSchema } from "$proto/machine/machine_pb.ts";
 import {
   portOf,
@@ -55,7 +56,7 @@ function clockTest(name: string, fn: (clock: Clock, folder: string) => Promise<v
     name: `${name}${missing}`,
     ignore: missing !== "",
     fn: async () => {
-      await using folder = await temporaryFolder();
+      await using folder = await tempDir();
       await fn(new Clock(`${folder.path}/clock`), folder.path);
     },
   });

@@ -3,7 +3,8 @@
  * calls.
  */
 import assert from "node:assert/strict";
-import { temporaryFolder, TestPki } from "$lib/grpc/testing.ts";
+import { tempDir } from "$lib/files/mod.ts";
+import { TestPki } from "$lib/grpc/testing.ts";
 import {
   portOf,
   type Program,
@@ -56,7 +57,7 @@ async function settled(program: Program): Promise<Usage> {
 // The test takes 15 minutes.
 if (Deno.env.get("TEST_SIZE") === "long") {
   Deno.test("100,000 invalid and 100,000 valid calls leak neither file descriptors nor memory", async () => {
-    await using folder = await temporaryFolder();
+    await using folder = await tempDir();
     const pki = await TestPki.create();
     await using _machine = await spawnMachineService(folder.path);
     await using apid = await spawnApid(folder.path, await pki.server());

@@ -6,11 +6,12 @@ import { Code } from "@connectrpc/connect";
 import { testUnless } from "$ffi/testing/skip.ts";
 import { systemClock } from "$lib/clock/mod.ts";
 import { createSecrets, generateConfig, type MachineConfig } from "$lib/config/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { issueClientLeaf, tlsKey } from "$lib/pki/mod.ts";
 import { acceptedByGo, acceptedByOpenssl, installed } from "$lib/pki/testing.ts";
 import { roleCommand } from "$lib/role/mod.ts";
 import { frameOf, type Identity, serveUnix } from "$lib/grpc/mod.ts";
-import { RawClient, temporaryFolder } from "$lib/grpc/testing.ts";
+import { RawClient } from "$lib/grpc/testing.ts";
 import { textLines } from "$lib/service/mod.ts";
 import { MachineService, VersionResponseSchema } from "$proto/machine/machine_pb.ts";
 import { startApid } from "../../cmd/apid/server.ts";
@@ -163,7 +164,7 @@ async function versions(
 }
 
 Deno.test("a worker joins, serves its API through the control plane and cannot call other nodes", async () => {
-  await using folder = await temporaryFolder();
+  await using folder = await tempDir();
   const { secrets, controlPlane, worker } = await clusterConfigs();
   await using trustd = await startTrustd(controlPlane, `${folder.path}/pki`);
   const first = identityOf(controlPlane, CONTROL_PLANE, 0);
@@ -216,7 +217,7 @@ function asTalos09(worker: MachineConfig): MachineConfig {
 }
 
 Deno.test("a worker with a Talos 0.9 configuration gets the machine CA from a control plane", async () => {
-  await using folder = await temporaryFolder();
+  await using folder = await tempDir();
   const { secrets, controlPlane, worker } = await clusterConfigs();
   await using trustd = await startTrustd(controlPlane, `${folder.path}/pki`);
   const node = identityOf(asTalos09(worker), WORKER, trustd.port);
@@ -240,7 +241,7 @@ testUnless(
   missing,
   "the Kubernetes CA verifies the certificate of trustd, but not the certificate of a worker",
   async () => {
-    await using folder = await temporaryFolder();
+    await using folder = await tempDir();
     const { secrets, controlPlane, worker } = await clusterConfigs();
     await using trustd = await startTrustd(controlPlane, `${folder.path}/pki`);
     const service = ["kubernetes.default.svc", "10.96.0.1"];
@@ -266,7 +267,7 @@ testUnless(
 );
 
 Deno.test("a worker with a wrong token or a wrong CA cannot join, and logs which of them is wrong", async () => {
-  await using folder = await temporaryFolder();
+  await using folder = await tempDir();
   const { controlPlane, worker } = await clusterConfigs();
   const foreignWorker = (await clusterConfigs()).worker;
   await using trustd = await startTrustd(controlPlane, `${folder.path}/pki`);

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { tempDir } from "$lib/files/mod.ts";
 import { adminOf, badCredentials, credentialOptions } from "./credentials.ts";
 import { startNode, type TestNode } from "./node.ts";
 import { allPass, type PythonClient, pythonClient, pythonMissing } from "./python.ts";
@@ -18,15 +19,11 @@ async function withNode(
     endpoint: string[];
   }) => Promise<void>,
 ): Promise<void> {
-  const dir = await Deno.makeTempDir();
-  try {
-    await using node = await startNode();
-    const client = await pythonClient();
-    const admin = await credentialOptions(dir, node.ca.crt, await adminOf(node.ca));
-    await test({ client, node, dir, admin, endpoint: ["--endpoint", node.endpoint] });
-  } finally {
-    await Deno.remove(dir, { recursive: true });
-  }
+  await using dir = await tempDir();
+  await using node = await startNode();
+  const client = await pythonClient();
+  const admin = await credentialOptions(dir.path, node.ca.crt, await adminOf(node.ca));
+  await test({ client, node, dir: dir.path, admin, endpoint: ["--endpoint", node.endpoint] });
 }
 
 Deno.test({

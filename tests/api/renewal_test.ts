@@ -3,8 +3,9 @@ import assert from "node:assert/strict";
 import * as tls from "node:tls";
 import { fromBinary } from "@bufbuild/protobuf";
 import { systemClock } from "$lib/clock/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { frameOf, FrameSplitter, type Identity } from "$lib/grpc/mod.ts";
-import { RawClient, temporaryFolder, TestPki, until } from "$lib/grpc/testing.ts";
+import { RawClient, TestPki, until } from "$lib/grpc/testing.ts";
 import { EventSchema } from "$proto/machine/machine_pb.ts";
 import { portOf, spawnApid, spawnMachineService } from "../../cmd/apid/testing/programs.ts";
 import { ApiIdentity } from "../../cmd/machined/identity/certificate.ts";
@@ -36,7 +37,7 @@ function serverCertificate(
 }
 
 Deno.test(`a stream and calls continue for ${SOAK_MS / 1_000} s while a certificate with a lifetime of ${LIFETIME_MS / 1_000} s is renewed`, async () => {
-  await using folder = await temporaryFolder();
+  await using folder = await tempDir();
   const pki = await TestPki.create();
   await using _machine = await spawnMachineService(folder.path);
   const keeper = new ApiIdentity({

@@ -6,8 +6,8 @@ import { enterNamespace, output, unshareThread } from "$ffi/testing.ts";
 import { exists, hasProgram, lacksProgram } from "$ffi/testing/skip.ts";
 import { systemClock } from "$lib/clock/mod.ts";
 import { MemoryState, put } from "$lib/cosi/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { type Routes, serveUnix } from "$lib/grpc/mod.ts";
-import { temporaryFolder } from "$lib/grpc/testing.ts";
 import {
   ACTIVE_CONFIG,
   Disk,
@@ -103,7 +103,7 @@ async function machine(stack: AsyncDisposableStack, text?: string) {
   const log = () => {};
   const slots = stack.use(await TestDisk.make()).booted("a");
   const config = new ConfigStore();
-  const savedConfig = new SavedConfig(stack.use(await temporaryFolder()).path);
+  const savedConfig = new SavedConfig(stack.use(await tempDir()).path);
   await savedConfig.open("/dev/test");
   if (text !== undefined) await savedConfig.save(config.accept(text, log).text);
   const events = new EventRing();
@@ -113,7 +113,7 @@ async function machine(stack: AsyncDisposableStack, text?: string) {
     events.publish(TaskEventSchema, { task: "stopAllServices", action: TaskEvent_Action.STOP });
   }, 50);
   stack.defer(() => clearInterval(timer));
-  const resources = await resourcesOf(stack.use(await temporaryFolder()).path, () => done.at(-1));
+  const resources = await resourcesOf(stack.use(await tempDir()).path, () => done.at(-1));
   if (text !== undefined) {
     await put(resources.state, MachineConfig, ACTIVE_CONFIG, { text, config: {} });
   }
@@ -207,7 +207,7 @@ async function machine(stack: AsyncDisposableStack, text?: string) {
 export async function startNodes(text: string) {
   await using stack = new AsyncDisposableStack();
   await isolate(stack);
-  const { path } = stack.use(await temporaryFolder());
+  const { path } = stack.use(await tempDir());
   const [endpoint, other] = [await machine(stack, text), await machine(stack, text)];
   const nodeAt = (host: string) => host === "127.0.0.1" ? endpoint : other;
   const { pki, port } = stack.use(

@@ -12,7 +12,7 @@ import {
   validateConfig,
 } from "$lib/config/mod.ts";
 import { talosSettings } from "$lib/config/support.ts";
-import { temporaryFolder } from "$lib/grpc/testing.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { secretKeyFault } from "../../cmd/machined/api/config_faults.ts";
 import { secretsFault } from "../../cmd/machined/config/refusals.ts";
 import { rootKubernetes } from "../../cmd/machined/kubernetes/root_secrets.ts";
@@ -20,7 +20,7 @@ import { encryptionConfig } from "../../cmd/machined/kubernetes/secret_files.ts"
 import { installClient, PROGRAM } from "./talos_client.ts";
 
 rootTest("talosctl 1.12: a node accepts the files of gen config, and keeps their key", async () => {
-  await using folder = await temporaryFolder();
+  await using folder = await tempDir();
   const args = ["gen", "config", "test", "https://10.0.0.1:6443", "--output", folder.path];
   await output("unshare", ["--net", PROGRAM, ...args]);
   const read = async (name: string) => {
@@ -49,7 +49,7 @@ rootTest("talosctl 1.12: a node accepts the files of gen config, and keeps their
 }, await installClient());
 
 rootTest("talosctl 1.12: the page of settings knows all fields of its reference", async () => {
-  await using folder = await temporaryFolder();
+  await using folder = await tempDir();
   await output("unshare", ["--net", PROGRAM, "docs", "--config", folder.path]);
   const paths: string[] = [];
   for (

@@ -2,7 +2,8 @@
 import assert from "node:assert/strict";
 import * as tls from "node:tls";
 import type { TrustdSettings } from "$lib/daemon/mod.ts";
-import { temporaryFolder, TestPki, until } from "$lib/grpc/testing.ts";
+import { tempDir } from "$lib/files/mod.ts";
+import { TestPki, until } from "$lib/grpc/testing.ts";
 import { hoursMs } from "$lib/pki/mod.ts";
 import { V8_FLAGS } from "$lib/role/mod.ts";
 import { Program } from "../../cmd/apid/testing/programs.ts";
@@ -27,7 +28,7 @@ function chunkOf(id: number): Uint8Array {
 }
 
 Deno.test("trustd stays below its memory limit while clients without a token send data", async () => {
-  await using folder = await temporaryFolder();
+  await using folder = await tempDir();
   const pki = await TestPki.create();
   const { cert: crt, key } = await pki.server();
   const settings: TrustdSettings = {

@@ -12,9 +12,10 @@
  */
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
+import { tempDir } from "$lib/files/mod.ts";
 import { V8_FLAGS } from "$lib/role/mod.ts";
 import { type Identity, serveUnix } from "$lib/grpc/mod.ts";
-import { temporaryFolder, TestPki, until } from "$lib/grpc/testing.ts";
+import { TestPki, until } from "$lib/grpc/testing.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { cpuMs, type Memory, memoryOf, print } from "./_process.ts";
 
@@ -39,7 +40,7 @@ async function machine(path: string): Promise<void> {
 }
 
 async function bench(calls: number): Promise<void> {
-  await using folder = await temporaryFolder();
+  await using folder = await tempDir();
   const at = (name: string): string => join(folder.path, name);
   const program = at("grpcgo");
   await run("go", ["build", "-o", program, "."], join(ROOT, "tests/bench/grpcgo"));

@@ -9,6 +9,7 @@
  *
  * @module
  */
+import { tempDir } from "$lib/files/mod.ts";
 import { DIST, startNode } from "../support/node.ts";
 import { Vm } from "../support/vm.ts";
 import { BUSYBOX_UP, busyboxInitramfs } from "./_busybox.ts";
@@ -23,16 +24,17 @@ interface Timing {
 }
 
 async function busybox(cmdline: string): Promise<Timing> {
-  const directory = await Deno.makeTempDir({ prefix: "bench-boot-" });
-  try {
-    const initrd = await busyboxInitramfs(directory);
-    const start = performance.now();
-    await using vm = Vm.start({ directory, kernel: `${DIST}vmlinuz-amd64`, initrd, cmdline });
-    await vm.until(BUSYBOX_UP, LIMIT_MS);
-    return await timingSince(start, vm);
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
+  await using directory = await tempDir("bench-boot-");
+  const initrd = await busyboxInitramfs(directory.path);
+  const start = performance.now();
+  await using vm = Vm.start({
+    directory: directory.path,
+    kernel: `${DIST}vmlinuz-amd64`,
+    initrd,
+    cmdline,
+  });
+  await vm.until(BUSYBOX_UP, LIMIT_MS);
+  return await timingSince(start, vm);
 }
 
 async function timingSince(start: number, vm: Vm): Promise<Timing> {

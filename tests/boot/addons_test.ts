@@ -4,7 +4,7 @@
  */
 import assert from "node:assert/strict";
 import { lacksProgram } from "$ffi/testing.ts";
-import { Scratch } from "../../mkimage/testing.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { HOST_TOOLS, toolsImage } from "../addons/images.ts";
 import {
   ADDONS,
@@ -38,7 +38,7 @@ async function outputOf(pod: string, timeoutMs: number): Promise<string> {
 }
 
 clusterTest("a static pod of machine.files runs before the bootstrap", async () => {
-  const { path } = all.use(await Scratch.make());
+  const { path } = all.use(await tempDir());
   const steps = ["add", "delete"].map((verb) => `ip address ${verb} 10.0.2.50/32 dev eth0`);
   const file = {
     op: "create",

@@ -1,7 +1,7 @@
 /** Tests `talosctl cluster create --arch arm64` with the sources besides the CD. */
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { Scratch } from "../../mkimage/testing.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { arm64Image, Arm64Machine, arm64SkipReason } from "../support/arm64.ts";
 import { declareTest } from "../support/boot_test_case.ts";
 import { makeDisk } from "../support/disk_image.ts";
@@ -24,7 +24,7 @@ for (const uefi of [false, true]) {
 }
 
 declareTest("cluster create boots a disk image of arm64", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   await using machine = await Arm64Machine.make();
   const disk = await makeDisk(scratch.path, 2 ** 30, undefined, await arm64Image());
   await machine.create(["--disk-image-path", disk]);

@@ -6,11 +6,11 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { ARCHS } from "$lib/arch/mod.ts";
 import { IMAGES } from "$lib/config/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { readLock } from "../../mkimage/lock.ts";
 import type { BuiltImage } from "../../mkimage/oci/build.ts";
 import { serveImages } from "../../mkimage/registry/cluster_images.ts";
 import { registryPatch, stopRegistry } from "../../mkimage/registry/server.ts";
-import { Scratch } from "../../mkimage/testing.ts";
 import { brokenInstaller } from "../support/altered_releases.ts";
 import { arm64Image, Arm64Machine, arm64SkipReason } from "../support/arm64.ts";
 import { declareTest } from "../support/boot_test_case.ts";
@@ -66,7 +66,7 @@ async function untilHealthy(service: string): Promise<void> {
 }
 
 declareTest("an arm64 machine installs itself from the CD, and its API answers", async () => {
-  directory = all.use(await Scratch.make()).path;
+  directory = all.use(await tempDir()).path;
   image = await arm64Image();
   tag = (await builtManifest(image)).version;
   const patch = [...await serveRegistries(), { op: "add", path: "/machine/pods", value: [POD] }];

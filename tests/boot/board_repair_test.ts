@@ -1,7 +1,7 @@
 /** Tests U-Boot with the disk image and the ISO for arm64, which are made for UEFI. */
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { Scratch } from "../../mkimage/testing.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { U_BOOT } from "../image/_tiny_board.ts";
 import { renamedInstaller } from "../support/altered_releases.ts";
 import { arm64Image, arm64SkipReason } from "../support/arm64.ts";
@@ -14,7 +14,7 @@ import { BOOT_MS, EVENT_MS } from "../support/node.ts";
 const TAG = "v0.3.2";
 
 declareTest("U-Boot with a disk for UEFI refuses upgrades until the ISO converts it", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const image = await arm64Image();
   const iso = await makeCd(scratch.path, [], image);
   await using machine = await startDiskNode(scratch.path, {

@@ -5,7 +5,7 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { findBoard } from "$lib/board/mod.ts";
-import { Scratch } from "../../mkimage/testing.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { run } from "../../mkimage/tools.ts";
 import { U_BOOT } from "../image/_tiny_board.ts";
 import { brokenInstaller, renamedInstaller } from "../support/altered_releases.ts";
@@ -45,7 +45,7 @@ async function upgrade(tag: string, pattern: RegExp): Promise<Record<string, str
 }
 
 declareTest("a board without a clock starts its image with U-Boot, and is configured", async () => {
-  directory = all.use(await Scratch.make()).path;
+  directory = all.use(await tempDir()).path;
   image = await arm64Image();
   machine = all.use(
     await startDiskNode(directory, {

@@ -6,6 +6,7 @@ import assert from "node:assert/strict";
 import { basename, join } from "node:path";
 import { createClient } from "@connectrpc/connect";
 import { originHeaders } from "$lib/access/mod.ts";
+import { type TempDir, tempDir } from "$lib/files/mod.ts";
 import { unixTransport } from "$lib/grpc/mod.ts";
 import { SOCKETS } from "$lib/paths/mod.ts";
 import { installerCommand, NODE_FILES } from "$lib/role/mod.ts";
@@ -18,7 +19,6 @@ import { buildImage } from "../../mkimage/image.ts";
 import { developmentKeys } from "../../mkimage/keys.ts";
 import { readLock } from "../../mkimage/lock.ts";
 import { CACHE, DIST, KEY_DIR, ROOT } from "../../mkimage/paths.ts";
-import { Scratch } from "../../mkimage/testing.ts";
 import { run } from "../../mkimage/tools.ts";
 import { verifyImage } from "../../mkimage/verify.ts";
 import { ContainerCluster, containerTest, eventually } from "../cluster/containers.ts";
@@ -29,7 +29,7 @@ import { BOOT_MS, EVENT_MS, startNode } from "../support/node.ts";
 const LONG = { size: "long" } as const;
 const CONTAINER = { ...LONG, kubernetes: false };
 
-let scratch: Scratch;
+let scratch: TempDir;
 let compiler: Compiler;
 let image: string;
 let bundles: string[];
@@ -41,7 +41,7 @@ Deno.test.afterAll(async () => await scratch?.[Symbol.asyncDispose]());
 const newDirectory = () => Deno.makeTempDir({ dir: scratch.path });
 
 bootTest("a compiled image has one program instead of Deno and the bundles", async () => {
-  scratch = await Scratch.make();
+  scratch = await tempDir();
   compiler = await oldCompiler(await newDirectory());
   image = await newDirectory();
   const stamp = await buildStamp();
@@ -122,7 +122,7 @@ bootTest("in QEMU, compiled init starts machined, which loads its configuration"
 }, LONG);
 
 bootTest("in QEMU, keepIfGood() copies an image whose API answers", async () => {
-  await using output = await Scratch.make();
+  await using output = await tempDir();
   await keepIfGood(DIST, output.path);
   await verifyImage(output.path, undefined, () => {});
 }, LONG);

@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { join } from "node:path";
-import { Scratch } from "../../mkimage/testing.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { IMAGE_NAMES } from "../../mkimage/paths.ts";
 import { verifyImage } from "../../mkimage/verify.ts";
 import { bootTest } from "../support/boot_test_case.ts";
@@ -23,7 +23,7 @@ const needs = { size: "long", unless: await diskSkipReason() } as const;
 bootTest(
   "one changed byte in a file of an extension fails verify, and stops the boot",
   async () => {
-    await using scratch = await Scratch.make();
+    await using scratch = await tempDir();
     const image = await extendedImage();
     for (const name of Object.values(IMAGE_NAMES)) {
       await Deno.copyFile(join(image, name), join(scratch.path, name));
@@ -46,7 +46,7 @@ bootTest(
 );
 
 bootTest("an upgrade removes the extensions, and a rollback restores them", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   await using machine = await startDiskNode(scratch.path, {
     image: await extendedImage(),
     sizeBytes: 3 * 2 ** 30,

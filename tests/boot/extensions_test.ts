@@ -6,7 +6,7 @@ import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { join } from "node:path";
 import { lacksProgram } from "$ffi/testing.ts";
-import { Scratch } from "../../mkimage/testing.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { run } from "../../mkimage/tools.ts";
 import { HOST_TOOLS, TOOLS, toolsImage } from "../addons/images.ts";
 import { assertStepsPassed, hostPod, resultPath } from "../addons/requirements.ts";
@@ -106,7 +106,7 @@ async function askAgent(execute: string, args?: object): Promise<string> {
 }
 
 clusterTest("a node boots with extensions, although one of their services fails", async () => {
-  const { path } = all.use(await Scratch.make());
+  const { path } = all.use(await tempDir());
   const startTarget = await iscsiTargets(path);
   volume = all.use(await startTarget("volume"));
   longhorn = all.use(await startTarget("longhorn"));

@@ -9,6 +9,7 @@ import { gzipSync } from "node:zlib";
 import { createClient } from "@connectrpc/connect";
 import { lacksPath, lacksProgram } from "$ffi/testing.ts";
 import { createAdminIdentity, createSecrets, generateConfigs } from "$lib/config/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { tlsTransport } from "$lib/grpc/mod.ts";
 import { tlsKey } from "$lib/pki/mod.ts";
 import { type Cloud, CLOUDS, type ImageFormat } from "$lib/platform/mod.ts";
@@ -17,7 +18,6 @@ import { MachineService } from "$proto/machine/machine_pb.ts";
 import { EMULATED_ARGUMENTS } from "../../cmd/talosctl/cluster/qemu.ts";
 import { buildDiskImage } from "../../mkimage/assets/disk_formats.ts";
 import { CACHE } from "../../mkimage/paths.ts";
-import { Scratch } from "../../mkimage/testing.ts";
 import { run } from "../../mkimage/tools.ts";
 import { bootTest } from "../support/boot_test_case.ts";
 import { CloudNetwork, TAP } from "../support/cloud_network.ts";
@@ -208,7 +208,7 @@ for (const cloud of CLOUDS.filter(({ name }) => selected?.includes(name) ?? true
   const [what, test] = CASES[cloud.name]!;
   bootTest(`the image for ${cloud.name} is configured by ${what}`, async () => {
     await using stack = new AsyncDisposableStack();
-    const { path } = stack.use(await Scratch.make());
+    const { path } = stack.use(await tempDir());
     const tool = await TOOLS[cloud.name]?.() ?? "";
     await importImage(cloud, path);
     await test(new Machine(cloud, stack.use(await CloudNetwork.enter()), path, stack), tool);

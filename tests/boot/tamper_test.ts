@@ -4,6 +4,7 @@
  * bit.
  */
 import assert from "node:assert/strict";
+import { tempDir } from "$lib/files/mod.ts";
 import { bootTest } from "../support/boot_test_case.ts";
 import { BOOT_MS, builtManifest, DIST, EVENT_MS, startNode } from "../support/node.ts";
 import {
@@ -20,16 +21,12 @@ async function assertBootStops(
   pattern: RegExp,
   after = /reboot: Restarting system|Rebooting in 2 seconds/,
 ): Promise<void> {
-  const directory = await Deno.makeTempDir({ prefix: "tamper-test-" });
-  try {
-    const initrd = await make(directory);
-    await using node = await startNode({ initrd, arguments: ["panic=2"], args: ["-no-reboot"] });
-    await node.vm.until(pattern, BOOT_MS);
-    await node.vm.until(after, EVENT_MS);
-    assert.doesNotMatch(await node.vm.console(), /initialize sequence/);
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
+  await using directory = await tempDir("tamper-test-");
+  const initrd = await make(directory.path);
+  await using node = await startNode({ initrd, arguments: ["panic=2"], args: ["-no-reboot"] });
+  await node.vm.until(pattern, BOOT_MS);
+  await node.vm.until(after, EVENT_MS);
+  assert.doesNotMatch(await node.vm.console(), /initialize sequence/);
 }
 
 function flipped(bytes: Uint8Array<ArrayBuffer>, at: number): Uint8Array<ArrayBuffer> {
@@ -94,28 +91,24 @@ bootTest("modified programs cause a dm-verity panic before machined runs", async
 });
 
 bootTest("dm-verity returns no data from a disk image that is modified at run time", async () => {
-  const directory = await Deno.makeTempDir({ prefix: "tamper-test-" });
-  const disk = `${directory}/rootfs.img`;
+  await using directory = await tempDir("tamper-test-");
+  const disk = `${directory.path}/rootfs.img`;
   await Deno.copyFile(`${DIST}rootfs.sqsh`, disk);
-  try {
-    await using node = await startNode({
-      disks: [disk],
-      arguments: ["talos.root=/dev/vda", "panic=60"],
-    });
-    await node.ready();
-    await flipEveryBlock(disk, await builtManifest());
-    let bytes = 0;
-    await assert.rejects(async () => {
-      const path = "/usr/share/doc/libc6/copyright";
-      for await (const chunk of node.machine.read({ path }, { timeoutMs: EVENT_MS })) {
-        bytes += chunk.bytes.length;
-      }
-    });
-    assert.equal(bytes, 0);
-    await node.vm.until(/dm-verity device corrupted|data block \d+ is corrupted/, EVENT_MS);
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
+  await using node = await startNode({
+    disks: [disk],
+    arguments: ["talos.root=/dev/vda", "panic=60"],
+  });
+  await node.ready();
+  await flipEveryBlock(disk, await builtManifest());
+  let bytes = 0;
+  await assert.rejects(async () => {
+    const path = "/usr/share/doc/libc6/copyright";
+    for await (const chunk of node.machine.read({ path }, { timeoutMs: EVENT_MS })) {
+      bytes += chunk.bytes.length;
+    }
+  });
+  assert.equal(bytes, 0);
+  await node.vm.until(/dm-verity device corrupted|data block \d+ is corrupted/, EVENT_MS);
 });
 
 bootTest("a command line without the KSPP arguments stops the boot and lists them", async () => {

@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { lacksProgram } from "$ffi/testing.ts";
-import { Scratch } from "../../mkimage/testing.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { addonImages, HOST_TOOLS, NODE_EXPORTER, TOOLS, toolsImage } from "../addons/images.ts";
 import { LOCAL_PATH, METRICS_SERVER, moduleSources } from "../addons/programs.ts";
 import {
@@ -115,7 +115,7 @@ const EXPORTER = {
 };
 
 containerTest("a cluster accepts the manifests of the add-ons", async () => {
-  const { path } = all.use(await Scratch.make());
+  const { path } = all.use(await tempDir());
   const file = {
     op: "create",
     path: "/etc/kubernetes/manifests/from-file.yaml",
@@ -197,7 +197,7 @@ containerTest("a volume of local-path-provisioner survives a reboot by /sbin/reb
 
 // Containers report no use of memory on a host whose cgroup v2 lacks that controller.
 containerTest("metrics-server verifies a machine's kubelet, and kubectl top lists it", async () => {
-  const { path } = all.use(await Scratch.make());
+  const { path } = all.use(await tempDir());
   all.use(await startMachineWorker(cluster, path));
   await untilWorks(["kube-system", "deployment/metrics-server"], async () => {
     const table = await cluster.kubectl.print(["top", "nodes"]);

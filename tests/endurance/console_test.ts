@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import { ConsoleTail, errorsIn } from "./console.ts";
 
 Deno.test("errorsIn() returns the lines with errors", () => {
@@ -20,17 +21,13 @@ Deno.test("errorsIn() returns the lines with errors", () => {
 });
 
 Deno.test("ConsoleTail returns the output since the last call of next()", async () => {
-  const directory = await Deno.makeTempDir({ prefix: "console-tail-" });
-  try {
-    const log = join(directory, "console.log");
-    const tail = new ConsoleTail({ directory });
-    await Deno.writeTextFile(log, "first boot\n");
-    assert.equal(await tail.read(), "first boot\n");
-    await tail.next();
-    assert.equal(await tail.read(), "");
-    await Deno.writeTextFile(log, "second boot\n", { append: true });
-    assert.equal(await tail.read(), "second boot\n");
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
+  await using directory = await tempDir("console-tail-");
+  const log = join(directory.path, "console.log");
+  const tail = new ConsoleTail({ directory: directory.path });
+  await Deno.writeTextFile(log, "first boot\n");
+  assert.equal(await tail.read(), "first boot\n");
+  await tail.next();
+  assert.equal(await tail.read(), "");
+  await Deno.writeTextFile(log, "second boot\n", { append: true });
+  assert.equal(await tail.read(), "second boot\n");
 });

@@ -1,5 +1,6 @@
 /** Reboots a node many times. */
 import assert from "node:assert/strict";
+import { tempDir } from "$lib/files/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { BOOTED, startDiskNode } from "../support/disk_node.ts";
 import { BOOT_MS, CLUSTER_SERVICES, type Node, textOf, until } from "../support/node.ts";
@@ -29,46 +30,42 @@ export interface RebootResult {
 export async function rebootRepeatedly(
   { reboots, say }: RebootOptions,
 ): Promise<RebootResult> {
-  const directory = await Deno.makeTempDir({ prefix: "endurance-" });
+  await using directory = await tempDir("endurance-");
   const seconds: number[] = [];
   const faults: string[] = [];
-  try {
-    await using machine = await startDiskNode(directory, {
-      sizeBytes: DISK_BYTES,
-      kernelArguments: [],
-    });
-    const { node, user } = machine;
-    const tail = new ConsoleTail(node.vm);
-    const first = await readState(node);
-    for (let number = 1; number <= reboots; number++) {
-      const fault = (what: string) => {
-        faults.push(`reboot ${number}: ${what}`);
-        say(faults.at(-1)!);
-      };
-      await tail.next();
-      const began = performance.now();
-      await user.print(["reboot"]);
-      await until(
-        async () => assert.match(await tail.read(), BOOTED),
-        BOOT_MS,
-        node.vm,
-      );
-      seconds.push((performance.now() - began) / 1_000);
-      await until(() => healthy(node), BOOT_MS, node.vm);
-      try {
-        const now = await readState(node);
-        assert.notEqual(now.bootId, first.bootId);
-        assert.deepEqual({ ...now, bootId: first.bootId }, first);
-      } catch (error) {
-        fault(messageOf(error));
-      }
-      for (const line of errorsIn(await tail.read())) fault(line);
-      say(`${number} of ${reboots}: ${seconds.at(-1)!.toFixed(1)} s`);
+  await using machine = await startDiskNode(directory.path, {
+    sizeBytes: DISK_BYTES,
+    kernelArguments: [],
+  });
+  const { node, user } = machine;
+  const tail = new ConsoleTail(node.vm);
+  const first = await readState(node);
+  for (let number = 1; number <= reboots; number++) {
+    const fault = (what: string) => {
+      faults.push(`reboot ${number}: ${what}`);
+      say(faults.at(-1)!);
+    };
+    await tail.next();
+    const began = performance.now();
+    await user.print(["reboot"]);
+    await until(
+      async () => assert.match(await tail.read(), BOOTED),
+      BOOT_MS,
+      node.vm,
+    );
+    seconds.push((performance.now() - began) / 1_000);
+    await until(() => healthy(node), BOOT_MS, node.vm);
+    try {
+      const now = await readState(node);
+      assert.notEqual(now.bootId, first.bootId);
+      assert.deepEqual({ ...now, bootId: first.bootId }, first);
+    } catch (error) {
+      fault(messageOf(error));
     }
-    return { seconds, faults };
-  } finally {
-    await Deno.remove(directory, { recursive: true });
+    for (const line of errorsIn(await tail.read())) fault(line);
+    say(`${number} of ${reboots}: ${seconds.at(-1)!.toFixed(1)} s`);
   }
+  return { seconds, faults };
 }
 
 /** Returns the identity and the configuration of the node, and its boot ID. */

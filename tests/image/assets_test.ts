@@ -1,6 +1,7 @@
 /** Checks the boot assets of the built image with third-party tools and keys. */
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import { findPart, verifyManifest } from "$lib/image/mod.ts";
 import { openBlockFile, PARTITION_TYPE, readGpt } from "$lib/disk/mod.ts";
 import { buildInstaller, installerName } from "../../mkimage/assets/installer.ts";
@@ -9,7 +10,6 @@ import { hashFile, partOf } from "../../mkimage/files.ts";
 import { developmentKeys, makeKeys } from "../../mkimage/keys.ts";
 import { CACHE, DIST, KEY_DIR } from "../../mkimage/paths.ts";
 import { isOnPath, run } from "../../mkimage/tools.ts";
-import { Scratch } from "../../mkimage/testing.ts";
 import { diskSkipReason } from "../support/disk_image.ts";
 import { noImage } from "./built.ts";
 
@@ -22,7 +22,7 @@ function assetTest(name: string, fn: (directory: string) => Promise<void>): void
     name: `${name}${missing === undefined ? "" : ` (skipped: ${missing})`}`,
     ignore: missing !== undefined,
     async fn() {
-      await using scratch = await Scratch.make();
+      await using scratch = await tempDir();
       await fn(scratch.path);
     },
   });

@@ -31,13 +31,13 @@ import {
 import { SystemdBoot, VARIABLES } from "$lib/bootloader/systemd_boot.ts";
 import { KernelCmdline } from "$lib/cmdline/mod.ts";
 import { type BlockFile, openBlockFile, PARTITION_TYPE, readGpt, writeGpt } from "$lib/disk/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { makeFat, partition } from "../../mkimage/assets/disk.ts";
 import { readBoardGrub, readGrub } from "../../mkimage/assets/grub.ts";
 import { writeIso } from "../../mkimage/assets/iso.ts";
 import { Tree } from "../../mkimage/files.ts";
 import type { ImageManifest } from "../../mkimage/image.ts";
 import { CACHE } from "../../mkimage/paths.ts";
-import { Scratch } from "../../mkimage/testing.ts";
 import { run } from "../../mkimage/tools.ts";
 import { readEntry, startedEntry } from "../powercut/entries.ts";
 import { startUBoot, tinyBoardProgram, U_BOOT } from "./_tiny_board.ts";
@@ -198,7 +198,7 @@ function machineTest<M extends Machine>(
 ): void {
   const reason = Object.is(Kind, Board) ? lacksUBoot : missing;
   testUnless(reason, name, async () => {
-    await using scratch = await Scratch.make();
+    await using scratch = await tempDir();
     const machine = new Kind(scratch.path);
     await machine.install();
     await test(machine);
@@ -289,7 +289,7 @@ testUnless(
   missing,
   "writeIso() creates an image that a BIOS starts as CD and as disk",
   async () => {
-    await using scratch = await Scratch.make();
+    await using scratch = await tempDir();
     const iso = join(scratch.path, "node.iso");
     const manifest = { built: "2026-01-01T00:00:00Z" } as ImageManifest;
     await writeIso(

@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import { compileTalosctl } from "../../mkimage/compiler.ts";
 import { CACHE, ROOT } from "../../mkimage/paths.ts";
 import { ProgramError, run } from "../../mkimage/tools.ts";
-import { Scratch } from "../../mkimage/testing.ts";
 import { oldCompiler } from "./old_compiler.ts";
 
 /** Directories of a build, and of a user who has only the compiled file. */
@@ -37,7 +37,7 @@ async function checkTalosctl(built: Built, program: string, runtime: RegExp): Pr
 }
 
 Deno.test("talosctl is compiled or portable, from the same bundle", async (t) => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const dist = join(scratch.path, "dist");
   const compiler = await oldCompiler(await Deno.makeTempDir({ dir: scratch.path }));
   const { success, stderr } = await new Deno.Command(Deno.execPath(), {

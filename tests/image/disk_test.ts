@@ -1,8 +1,8 @@
 /** Checks the disk of the built image with third-party tools. */
 import assert from "node:assert/strict";
+import { tempDir } from "$lib/files/mod.ts";
 import { hashFile } from "../../mkimage/files.ts";
 import { isOnPath, run } from "../../mkimage/tools.ts";
-import { Scratch } from "../../mkimage/testing.ts";
 import { diskSkipReason, makeDisk } from "../support/disk_image.ts";
 import { noImage } from "./built.ts";
 
@@ -15,7 +15,7 @@ Deno.test({
   }`,
   ignore: missing !== undefined,
   async fn() {
-    await using scratch = await Scratch.make();
+    await using scratch = await tempDir();
     const hashes: string[] = [];
     let path = "";
     for (let i = 0; i < 2; i++) {

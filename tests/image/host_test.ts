@@ -2,21 +2,21 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { lacksProgram, rootTest } from "$ffi/testing.ts";
+import { type TempDir, tempDir } from "$lib/files/mod.ts";
 import { walkTree } from "../../mkimage/files.ts";
-import { Scratch } from "../../mkimage/testing.ts";
 import { run } from "../../mkimage/tools.ts";
 import { noImage, unpackRootfs } from "./built.ts";
 
 const missing = await noImage() ?? lacksProgram("modprobe", "ip", "unshare");
 
-let scratch: Scratch | undefined;
+let scratch: TempDir | undefined;
 let unpacked: Promise<string> | undefined;
 
 Deno.test.afterAll(() => scratch?.[Symbol.asyncDispose]());
 
 function test(name: string, fn: (root: string) => Promise<void>): void {
   rootTest(name, async () => {
-    scratch ??= await Scratch.make();
+    scratch ??= await tempDir();
     await fn(await (unpacked ??= unpackRootfs(scratch.path)));
   }, missing);
 }

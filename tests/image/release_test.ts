@@ -3,6 +3,7 @@ import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { join } from "node:path";
 import { ARCHS, HOST_ARCH } from "$lib/arch/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { verifyRelease } from "../../cmd/machined/release/verify.ts";
 import { hashFile } from "../../mkimage/files.ts";
 import { makeKeys, publicKeyOf } from "../../mkimage/keys.ts";
@@ -11,7 +12,6 @@ import { CACHE, ROOT } from "../../mkimage/paths.ts";
 import { RegistryClient } from "../../mkimage/registry/client.ts";
 import { ALICE, htpasswd, privateRegistry } from "../../mkimage/registry/testing.ts";
 import { chooseAssets, diskAssets } from "../../mkimage/release/plan.ts";
-import { Scratch } from "../../mkimage/testing.ts";
 import { run } from "../../mkimage/tools.ts";
 
 const TAG = "v9.0.0-test";
@@ -51,7 +51,7 @@ async function unpackImages(archive: string, name: string, work: string) {
 
 if (Deno.env.get("TEST_SIZE") === "long") {
   Deno.test("deno task release", async (t) => {
-    await using scratch = await Scratch.make();
+    await using scratch = await tempDir();
     const work = await Deno.realPath(scratch.path);
     await using registry = await privateRegistry(work, await htpasswd(work));
     const prefix = `${new URL(registry.url).host}/example`;

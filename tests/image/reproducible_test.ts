@@ -1,15 +1,15 @@
 /** Tests that two builds of the image have the same bytes. */
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import { hashFile } from "../../mkimage/files.ts";
 import { CACHE, ROOT } from "../../mkimage/paths.ts";
 import { run } from "../../mkimage/tools.ts";
-import { Scratch } from "../../mkimage/testing.ts";
 
 // The test compresses the image twice, which takes minutes.
 if (Deno.env.get("TEST_SIZE") === "long") {
   Deno.test("mkimage image creates identical files from the same commit in two directories", async () => {
-    await using scratch = await Scratch.make();
+    await using scratch = await tempDir();
     const commit = (await run("git", ["-C", ROOT, "rev-parse", "HEAD"])).trim();
     const builds: Record<string, string>[] = [];
     for (const name of ["first", "second-place"]) {

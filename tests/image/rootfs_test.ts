@@ -1,12 +1,12 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import { parseManifest } from "$lib/image/mod.ts";
 import { loadOrder } from "$lib/kmod/mod.ts";
 import { ROOTFS_LIMIT_BYTES } from "../../mkimage/compiled_image.ts";
 import { DIST } from "../../mkimage/paths.ts";
 import { hasFastCompression } from "../../mkimage/stale.ts";
 import { ProgramError, run } from "../../mkimage/tools.ts";
-import { Scratch } from "../../mkimage/testing.ts";
 import { walkTree } from "../../mkimage/files.ts";
 import { noImage, unpackRootfs } from "./built.ts";
 import { bundledPackages } from "../../mkimage/npm_packages.ts";
@@ -78,7 +78,7 @@ async function isCode(path: string, mode: number): Promise<boolean> {
 }
 
 test("rootfs.sqsh contains only the listed executables: no shell, no tools, no package manager", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const root = await unpackRootfs(scratch.path);
   const found: string[] = [];
   for (const { path, info } of await walkTree(root)) {
@@ -90,7 +90,7 @@ test("rootfs.sqsh contains only the listed executables: no shell, no tools, no p
 });
 
 test("rootfs.sqsh has empty mount points, the files hosts, resolv.conf and os-release, and no /etc/shadow", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const root = await unpackRootfs(scratch.path);
   const points = [
     ...["dev", "proc", "sys", "run", "tmp", "var", "system", "boot", "etc/kubernetes"],
@@ -106,7 +106,7 @@ test("rootfs.sqsh has empty mount points, the files hosts, resolv.conf and os-re
 });
 
 test("rootfs.sqsh contains a license for each package, and the SBOM lists all of them", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const root = await unpackRootfs(scratch.path);
   const manifest = parseManifest(await Deno.readTextFile(join(DIST, "manifest.json")));
   const sbom = await Deno.readTextFile(join(root, "usr/share/spdx/image.spdx.json"));
@@ -125,7 +125,7 @@ test("rootfs.sqsh contains a license for each package, and the SBOM lists all of
 });
 
 test("rootfs.sqsh contains a license for each Go module in the SBOM", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const root = await unpackRootfs(scratch.path);
   const sbom = JSON.parse(await Deno.readTextFile(join(DIST, "sbom.spdx.json")));
   const modules = sbom.packages.filter(({ externalRefs }: { externalRefs: Locator[] }) =>
@@ -139,7 +139,7 @@ test("rootfs.sqsh contains a license for each Go module in the SBOM", async () =
 });
 
 test("rootfs.sqsh has each npm package of its programs in the SBOM, with a license", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const root = await unpackRootfs(scratch.path);
   const sbom = await Deno.readTextFile(join(DIST, "sbom.spdx.json"));
   const programs = join(root, "usr/lib/node");
@@ -159,7 +159,7 @@ interface Locator {
 }
 
 test("rootfs.sqsh has an index of its modules in which all files and dependencies exist", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const root = await unpackRootfs(scratch.path);
   const manifest = parseManifest(await Deno.readTextFile(join(DIST, "manifest.json")));
   const directory = join(root, "usr/lib/modules", manifest.kernel);
@@ -186,7 +186,7 @@ test("rootfs.sqsh is smaller than 80 MB", async () => {
 }, reason ?? fast);
 
 test("mkimage verify accepts the built image and rejects it after one byte has changed", async () => {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const verify = () =>
     run(Deno.execPath(), ["run", "-A", "mkimage/main.ts", "verify", scratch.path]);
   await run("cp", ["-a", `${DIST}/.`, scratch.path]);

@@ -2,9 +2,9 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { formatWithMarker, openBlockFile, wipeWithMarker } from "$lib/disk/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { mkfsArguments } from "../../cmd/machined/disk/partitions.ts";
 import { run } from "../../mkimage/tools.ts";
-import { Scratch } from "../../mkimage/testing.ts";
 import { zeroDevice } from "$ffi/block_device.ts";
 import { loggingSkipReason, whileLogged } from "./_logged_device.ts";
 import { cutsAtFlushes, cutsBetween, epochsOf } from "./cuts.ts";
@@ -40,7 +40,7 @@ async function faultsOf(
   prepare: (path: string) => Promise<void>,
   work: (path: string) => Promise<void>,
 ): Promise<{ readonly cuts: number; readonly faults: string[]; readonly formatting: number[] }> {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const file = (name: string) => join(scratch.path, name);
   const [before, disk, copy, logFile] = [file("before"), file("disk"), file("copy"), file("log")];
   await Deno.writeFile(before, new Uint8Array());

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { openBlockFile } from "$lib/disk/mod.ts";
 import { memoryDisk } from "$lib/disk/testing.ts";
-import { Scratch } from "../../mkimage/testing.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { isOnPath } from "../../mkimage/tools.ts";
 import { readLog } from "./log.ts";
 import { logged } from "./_qemu_io.ts";
@@ -13,7 +13,7 @@ Deno.test({
   name: `readLog() reads a log written by QEMU${missing}`,
   ignore: missing !== "",
   async fn() {
-    await using scratch = await Scratch.make();
+    await using scratch = await tempDir();
     const log = join(scratch.path, "log");
     const commands = ["write -P 1 0 4k", "flush", "write -P 2 12k 1k", "write -z 16k 8k"]
       .concat(["discard 64k 8k", "flush", "write -P 3 512 512"]);

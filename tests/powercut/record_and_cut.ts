@@ -1,4 +1,5 @@
 /** A complete run: records a node, simulates power failures, and boots some of the resulting disks. */
+import { tempDir } from "$lib/files/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { bootCopy } from "./boot.ts";
 import { recordingIn, recordInstallAndUpgrade } from "./record.ts";
@@ -18,33 +19,29 @@ export interface RunOptions {
 /** Simulates power failures of a recorded node. Prints each problem and returns their number. */
 export async function recordAndCut(options: RunOptions): Promise<number> {
   const { times, seed, boots, say } = options;
-  const work = await Deno.makeTempDir({ prefix: "powercut-" });
-  const directory = options.recording ?? `${work}/recording`;
-  try {
-    await Deno.mkdir(directory, { recursive: true });
-    let recording = recordingIn(directory);
-    if (!await Deno.stat(recording.log).catch(() => undefined)) {
-      say("recording the first boot of a disk, and an upgrade");
-      recording = await recordInstallAndUpgrade(directory);
-    }
-    const { writes, flushes, between, faults } = await cutPower(recording, {
-      times,
-      seed,
-      work,
-      say,
-      visit: async (disk, { index, of }) =>
-        Math.ceil(index * boots / of) < Math.ceil((index + 1) * boots / of)
-          ? await bootFaults(disk)
-          : [],
-    });
-    say(
-      `${writes} writes, ${flushes} flushes; ${between} cuts between them, ` +
-        `${Math.min(boots, between)} booted; ${faults} faults`,
-    );
-    return faults;
-  } finally {
-    await Deno.remove(work, { recursive: true });
+  await using work = await tempDir("powercut-");
+  const directory = options.recording ?? `${work.path}/recording`;
+  await Deno.mkdir(directory, { recursive: true });
+  let recording = recordingIn(directory);
+  if (!await Deno.stat(recording.log).catch(() => undefined)) {
+    say("recording the first boot of a disk, and an upgrade");
+    recording = await recordInstallAndUpgrade(directory);
   }
+  const { writes, flushes, between, faults } = await cutPower(recording, {
+    times,
+    seed,
+    work: work.path,
+    say,
+    visit: async (disk, { index, of }) =>
+      Math.ceil(index * boots / of) < Math.ceil((index + 1) * boots / of)
+        ? await bootFaults(disk)
+        : [],
+  });
+  say(
+    `${writes} writes, ${flushes} flushes; ${between} cuts between them, ` +
+      `${Math.min(boots, between)} booted; ${faults} faults`,
+  );
+  return faults;
 }
 
 async function bootFaults(disk: string): Promise<string[]> {

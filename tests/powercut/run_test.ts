@@ -7,9 +7,9 @@ import { Buffer } from "node:buffer";
 import { join } from "node:path";
 import { entryFile, entryText, slotProgram } from "$lib/bootloader/mod.ts";
 import { nodePartitions } from "$lib/disk/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { type FatFiles, makeFat, partition } from "../../mkimage/assets/disk.ts";
 import { isOnPath, run } from "../../mkimage/tools.ts";
-import { Scratch } from "../../mkimage/testing.ts";
 import { copyDisk } from "./volumes.ts";
 import { cutPower } from "./run.ts";
 import { logged } from "./_qemu_io.ts";
@@ -84,7 +84,7 @@ async function record(directory: string, disk: string, commands: readonly string
 }
 
 async function faults(flushed: boolean): Promise<string[]> {
-  await using scratch = await Scratch.make();
+  await using scratch = await tempDir();
   const [old, next] = await makeDisks(scratch.path);
   const [programs, entries] = await commandsFrom(old, next);
   assert.ok(programs.length > 0 && entries.length > 0);

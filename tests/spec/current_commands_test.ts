@@ -4,8 +4,8 @@ import { createSocket } from "node:dgram";
 import { FdPoller } from "$ffi/poller.ts";
 import { rootTest } from "$ffi/testing.ts";
 import { execute } from "$lib/cli/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import type { Routes } from "$lib/grpc/mod.ts";
-import { temporaryFolder } from "$lib/grpc/testing.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { StorageService } from "$proto/storage/storage_pb.ts";
 import { captureApi } from "../../cmd/machined/api/capture.ts";
@@ -21,7 +21,7 @@ const pki = await testPki();
 
 /** Returns the exit code and the output of a command for a node with these services. */
 async function run(routes: Routes, ...args: string[]): Promise<string> {
-  await using home = await temporaryFolder();
+  await using home = await tempDir();
   await using node = await TestNode.start(pki, routes);
   const path = `${home.path}/talosconfig`;
   await Deno.writeTextFile(path, testTalosconfig(pki, { endpoints: [node.endpoint] }));
@@ -43,7 +43,7 @@ rootTest("talosctl netstat -lp shows a listening socket with its process", async
 });
 
 rootTest("talosctl pcap writes the selected packets to a private file", async () => {
-  await using folder = await temporaryFolder();
+  await using folder = await tempDir();
   await using poller = new FdPoller();
   const handlers = captureApi({ poller, links: () => ({ lo: { index: 1, type: "loopback" } }) });
   const pcap = (...args: string[]) =>

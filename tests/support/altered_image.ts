@@ -3,6 +3,7 @@
  * Nothing is downloaded or compiled. Unchanged blocks come from the build cache.
  */
 import { basename, dirname, join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import { NODE_FILES, ROLES } from "$lib/role/mod.ts";
 import { warmRoles } from "../../mkimage/bundle.ts";
 import { cpioArchive, type CpioEntry } from "../../mkimage/initramfs.ts";
@@ -40,42 +41,38 @@ export async function alteredImage(
   if (await Deno.readTextFile(record).catch(() => "") === inputs) return output;
   await Deno.remove(output, { recursive: true }).catch(() => {});
   await Deno.mkdir(output, { recursive: true });
-  const work = await Deno.makeTempDir({ prefix: "altered-image-" });
-  try {
-    const root = join(work, "root");
-    const rootfs = join(output, IMAGE_NAMES.rootfs);
-    await run("unsquashfs", ["-q", "-n", "-d", root, join(DIST, IMAGE_NAMES.rootfs)]);
-    const tree = new Tree(root);
-    if (program === undefined) await rename(tree, version);
-    else await replacePrograms(tree, program);
-    await makeSquashfs(root, rootfs, 0, CACHE);
-    const vmlinuz = join(output, IMAGE_NAMES.vmlinuz);
-    await Deno.copyFile(join(DIST, IMAGE_NAMES.vmlinuz), vmlinuz);
-    const manifest = new TextEncoder().encode(JSON.stringify({
-      ...original,
-      version,
-      verity: await appendVerity(rootfs),
-      parts: [
-        await partOf(IMAGE_NAMES.rootfs, rootfs),
-        await partOf(IMAGE_NAMES.vmlinuz, vmlinuz),
-      ],
-    }));
-    const signature = await signWith((await developmentKeys(KEY_DIR)).privateKey, manifest);
-    await Deno.writeFile(join(output, IMAGE_NAMES.manifest), manifest);
-    await Deno.writeFile(join(output, IMAGE_NAMES.signature), signature);
-    await Deno.copyFile(join(DIST, IMAGE_NAMES.publicKey), join(output, IMAGE_NAMES.publicKey));
-    await Deno.writeFile(
-      join(output, IMAGE_NAMES.initramfs),
-      await initramfs(rootfs, {
-        "/image/manifest.json": manifest,
-        "/image/manifest.json.sig": signature,
-      }),
-    );
-    await Deno.writeTextFile(record, inputs);
-    return output;
-  } finally {
-    await Deno.remove(work, { recursive: true });
-  }
+  await using work = await tempDir("altered-image-");
+  const root = join(work.path, "root");
+  const rootfs = join(output, IMAGE_NAMES.rootfs);
+  await run("unsquashfs", ["-q", "-n", "-d", root, join(DIST, IMAGE_NAMES.rootfs)]);
+  const tree = new Tree(root);
+  if (program === undefined) await rename(tree, version);
+  else await replacePrograms(tree, program);
+  await makeSquashfs(root, rootfs, 0, CACHE);
+  const vmlinuz = join(output, IMAGE_NAMES.vmlinuz);
+  await Deno.copyFile(join(DIST, IMAGE_NAMES.vmlinuz), vmlinuz);
+  const manifest = new TextEncoder().encode(JSON.stringify({
+    ...original,
+    version,
+    verity: await appendVerity(rootfs),
+    parts: [
+      await partOf(IMAGE_NAMES.rootfs, rootfs),
+      await partOf(IMAGE_NAMES.vmlinuz, vmlinuz),
+    ],
+  }));
+  const signature = await signWith((await developmentKeys(KEY_DIR)).privateKey, manifest);
+  await Deno.writeFile(join(output, IMAGE_NAMES.manifest), manifest);
+  await Deno.writeFile(join(output, IMAGE_NAMES.signature), signature);
+  await Deno.copyFile(join(DIST, IMAGE_NAMES.publicKey), join(output, IMAGE_NAMES.publicKey));
+  await Deno.writeFile(
+    join(output, IMAGE_NAMES.initramfs),
+    await initramfs(rootfs, {
+      "/image/manifest.json": manifest,
+      "/image/manifest.json.sig": signature,
+    }),
+  );
+  await Deno.writeTextFile(record, inputs);
+  return output;
 }
 
 /** Changes the release tag in the programs and in the root filesystem. */

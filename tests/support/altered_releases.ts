@@ -3,6 +3,7 @@
  * image under another tag; the broken ones have a modified initramfs.
  */
 import { join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import { NODE_FILES } from "$lib/role/mod.ts";
 import { EMULATED_ARGUMENTS } from "../../cmd/talosctl/cluster/qemu.ts";
 import type { SecureBootKey } from "../../mkimage/assets/authenticode.ts";
@@ -125,22 +126,18 @@ async function earlyStage(fault: Fault, manifest: ImageManifest): Promise<Record
 
 /** Returns an empty root filesystem and its signed manifest. */
 async function emptyImage(manifest: ImageManifest): Promise<Record<string, Bytes>> {
-  const work = await Deno.makeTempDir({ prefix: "empty-image-" });
-  try {
-    const [tree, rootfs] = [join(work, "tree"), join(work, "rootfs.sqsh")];
-    await Deno.mkdir(tree);
-    await makeSquashfs(tree, rootfs, 0);
-    const verity = await appendVerity(rootfs);
-    const parts = [await partOf("rootfs.sqsh", rootfs)];
-    const signed = new TextEncoder().encode(JSON.stringify({ ...manifest, verity, parts }));
-    return {
-      "/rootfs.sqsh": await Deno.readFile(rootfs),
-      "/image/manifest.json": signed,
-      "/image/manifest.json.sig": await signWith(await privateKey(), signed),
-    };
-  } finally {
-    await Deno.remove(work, { recursive: true });
-  }
+  await using work = await tempDir("empty-image-");
+  const [tree, rootfs] = [join(work.path, "tree"), join(work.path, "rootfs.sqsh")];
+  await Deno.mkdir(tree);
+  await makeSquashfs(tree, rootfs, 0);
+  const verity = await appendVerity(rootfs);
+  const parts = [await partOf("rootfs.sqsh", rootfs)];
+  const signed = new TextEncoder().encode(JSON.stringify({ ...manifest, verity, parts }));
+  return {
+    "/rootfs.sqsh": await Deno.readFile(rootfs),
+    "/image/manifest.json": signed,
+    "/image/manifest.json.sig": await signWith(await privateKey(), signed),
+  };
 }
 
 async function privateKey(): Promise<string> {

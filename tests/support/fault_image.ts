@@ -1,6 +1,7 @@
 /** The fault image: the built image with the programs of faults/node.ts. */
 import { Buffer } from "node:buffer";
 import { join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import { ROOT } from "../../mkimage/paths.ts";
 import { run } from "../../mkimage/tools.ts";
 import { alteredImage } from "./altered_image.ts";
@@ -15,18 +16,14 @@ export async function faultMachine(path: string): Promise<{ image: string; args:
 
 /** Returns the bundle of faults/node.ts, with the compiled faults/forker.c embedded as base64. */
 async function faultProgram(): Promise<string> {
-  const work = await Deno.makeTempDir({ prefix: "fault-image-" });
-  try {
-    const [forker, node] = [join(work, "forker"), join(work, "node.js")];
-    await run("gcc", ["-static", "-O2", "-s", "-o", forker, "tests/support/faults/forker.c"], {
-      cwd: ROOT,
-    });
-    await run(Deno.execPath(), [
-      ...["bundle", "--quiet", "-o", node, "tests/support/faults/node.ts"],
-    ], { cwd: ROOT });
-    const base64 = Buffer.from(await Deno.readFile(forker)).toString("base64");
-    return `globalThis.FORKER=${JSON.stringify(base64)};\n${await Deno.readTextFile(node)}`;
-  } finally {
-    await Deno.remove(work, { recursive: true });
-  }
+  await using work = await tempDir("fault-image-");
+  const [forker, node] = [join(work.path, "forker"), join(work.path, "node.js")];
+  await run("gcc", ["-static", "-O2", "-s", "-o", forker, "tests/support/faults/forker.c"], {
+    cwd: ROOT,
+  });
+  await run(Deno.execPath(), [
+    ...["bundle", "--quiet", "-o", node, "tests/support/faults/node.ts"],
+  ], { cwd: ROOT });
+  const base64 = Buffer.from(await Deno.readFile(forker)).toString("base64");
+  return `globalThis.FORKER=${JSON.stringify(base64)};\n${await Deno.readTextFile(node)}`;
 }

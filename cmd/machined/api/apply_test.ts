@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { durationFromMs } from "@bufbuild/protobuf/wkt";
 import { Code } from "@connectrpc/connect";
+import { tempDir } from "$lib/files/mod.ts";
 import { until } from "$lib/grpc/testing.ts";
 import { FakeClock } from "$lib/service/testing.ts";
 import { ApplyConfigurationRequest_Mode as Mode } from "$proto/machine/machine_pb.ts";
@@ -8,7 +9,7 @@ import { ConfigChanges } from "../trial/changes.ts";
 import { ConfigStore, SavedConfig } from "../config/store.ts";
 import { testConfig, withRebootChange } from "../testing.ts";
 import { configurationApi, maintenanceApi } from "./config.ts";
-import { assertRpcError, clientOf, temporaryDirectory } from "./testing.ts";
+import { assertRpcError, clientOf } from "./testing.ts";
 
 const { text: FIRST } = await testConfig();
 const LIVE = FIRST.replace(/clusterName: test.*/, "clusterName: other");
@@ -17,7 +18,7 @@ const UNCHANGED = { running: FIRST, saved: FIRST, reboots: 0 };
 
 /** Returns a node with a STATE directory that runs `FIRST`, or is in maintenance mode. */
 async function node({ isConfigured = true } = {}) {
-  const directory = await temporaryDirectory();
+  const directory = await tempDir();
   const config = new ConfigStore();
   const savedConfig = new SavedConfig(directory.path);
   await savedConfig.open("/dev/test");

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { Code, ConnectError, createClient } from "@connectrpc/connect";
+import { tempDir } from "$lib/files/mod.ts";
 import { serveUnix, unixTransport } from "$lib/grpc/mod.ts";
 import { Catalog, NODE_DEFINITIONS } from "$lib/resources/mod.ts";
 import { LogStore } from "$lib/service/mod.ts";
@@ -8,7 +9,7 @@ import { ResourceService } from "$proto/resource/resource_pb.ts";
 import { SavedConfig } from "../config/store.ts";
 import { testVolume } from "../config/testing.ts";
 import { auditedRoutes, AuditLog, stateAuditLog } from "./audit.ts";
-import { collect, temporaryDirectory } from "./testing.ts";
+import { collect } from "./testing.ts";
 
 const CLIENT = { "talos-role": "os:admin", "talos-client": "10.0.0.9 AB:CD" };
 
@@ -21,7 +22,7 @@ function auditLog(directory: string, more: Partial<AuditLog["deps"]> = {}) {
 }
 
 Deno.test("auditedRoutes() records only changes and reads of secrets, with the client and the result", async () => {
-  await using dir = await temporaryDirectory();
+  await using dir = await tempDir();
   const { audit, text } = auditLog(dir.path);
   const socket = `${dir.path}/machine.sock`;
   const routes = auditedRoutes(
@@ -68,7 +69,7 @@ Deno.test("auditedRoutes() records only changes and reads of secrets, with the c
 });
 
 Deno.test("AuditLog keeps its records over restarts, also after a power failure during a write", async () => {
-  await using dir = await temporaryDirectory();
+  await using dir = await tempDir();
   const first = auditLog(dir.path);
   first.audit.record("one");
   await first.audit.load();
@@ -83,7 +84,7 @@ Deno.test("AuditLog keeps its records over restarts, also after a power failure 
 });
 
 Deno.test("AuditLog saves the records from before the volume was mounted", async () => {
-  await using dir = await temporaryDirectory();
+  await using dir = await tempDir();
   await Deno.writeTextFile(`${dir.path}/audit.log`, "earlier\n");
   let available = false;
   const { audit, text } = auditLog(dir.path, { volume: testVolume(dir.path, () => available) });
@@ -97,7 +98,7 @@ Deno.test("AuditLog saves the records from before the volume was mounted", async
 });
 
 Deno.test("stateAuditLog() writes earlier records to STATE when the configuration is saved", async () => {
-  await using dir = await temporaryDirectory();
+  await using dir = await tempDir();
   const saved = new SavedConfig(dir.path);
   const audit = stateAuditLog(saved, { logs: new LogStore(), log: () => {} });
   audit.record("apply");
@@ -108,7 +109,7 @@ Deno.test("stateAuditLog() writes earlier records to STATE when the configuratio
 });
 
 Deno.test("AuditLog limits the size of its files and keeps the newest records", async () => {
-  await using dir = await temporaryDirectory();
+  await using dir = await tempDir();
   const { audit } = auditLog(dir.path, { fileBytes: 100 });
   for (let at = 100; at < 200; at++) audit.record(`record ${at}`);
   await audit.load();
@@ -134,7 +135,7 @@ Deno.test("AuditLog reports once that it cannot write, and keeps the records in 
 });
 
 Deno.test("AuditLog shows its records while a write to the disk hangs", async () => {
-  await using dir = await temporaryDirectory();
+  await using dir = await tempDir();
   const path = `${dir.path}/audit.log`;
   const { audit, faults, text } = auditLog(dir.path, { loadMs: 50 });
   await audit.load();
@@ -150,7 +151,7 @@ Deno.test("AuditLog shows its records while a write to the disk hangs", async ()
 });
 
 Deno.test("AuditLog keeps its records in memory if the log file of earlier boots cannot be read", async () => {
-  await using dir = await temporaryDirectory();
+  await using dir = await tempDir();
   await Deno.mkdir(`${dir.path}/audit.log`);
   const { audit, faults, text } = auditLog(dir.path);
   audit.record("one");
@@ -161,7 +162,7 @@ Deno.test("AuditLog keeps its records in memory if the log file of earlier boots
 });
 
 Deno.test("AuditLog limits the number of records that wait for a disk that does not answer", async () => {
-  await using dir = await temporaryDirectory();
+  await using dir = await tempDir();
   const path = `${dir.path}/audit.log`;
   // Reading a named pipe without a writer hangs.
   await new Deno.Command("mkfifo", { args: [path] }).output();

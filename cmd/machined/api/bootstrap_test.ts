@@ -1,11 +1,12 @@
 import assert from "node:assert/strict";
 import { Code } from "@connectrpc/connect";
 import { aborted } from "$lib/clock/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { inProcess, ServiceManager } from "$lib/service/mod.ts";
 import { DataDirectory } from "../etcd/data.ts";
 import { Sequencer } from "../init/sequencer.ts";
 import { bootstrapApi, type BootstrapApiDeps } from "./etcd.ts";
-import { assertRpcError, clientOf, temporaryDirectory } from "./testing.ts";
+import { assertRpcError, clientOf } from "./testing.ts";
 
 const NO_PEERS: BootstrapApiDeps["access"] = {
   others: () => Promise.reject(new Error("nobody")),
@@ -18,7 +19,7 @@ const RUNNING: BootstrapApiDeps["access"] = {
 };
 
 async function setUp(changes: Partial<BootstrapApiDeps> = {}) {
-  const directory = await temporaryDirectory();
+  const directory = await tempDir();
   const data = new DataDirectory(`${directory.path}/etcd`);
   await data.make();
   await Deno.writeTextFile(`${data.path}/leftover`, "");

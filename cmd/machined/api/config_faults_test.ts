@@ -1,11 +1,11 @@
 import assert from "node:assert/strict";
 import type { MachineConfig } from "$lib/config/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { createCa, hoursMs, type PemPair, renewCa } from "$lib/pki/mod.ts";
 import { testConfig } from "../testing.ts";
 import { checkOrigin } from "../etcd/data.ts";
 import type { Machine } from "../machine.ts";
 import { endpointPortFault, memberFault, workerFault } from "./config_faults.ts";
-import { temporaryDirectory } from "./testing.ts";
 
 Deno.test("memberFault() refuses configurations with which the data of etcd would be lost", async () => {
   const { config } = await testConfig();
@@ -33,7 +33,7 @@ Deno.test("memberFault() refuses configurations with which the data of etcd woul
 });
 
 Deno.test("memberFault() accepts another CA for etcd only in steps with which the member starts", async () => {
-  await using dir = await temporaryDirectory();
+  await using dir = await tempDir();
   const { config } = await testConfig();
   const data = { path: `${dir.path}/etcd`, holdsMember: () => Promise.resolve(true) };
   const withCa = (ca: PemPair) => ({ ...config, cluster: { ...config.cluster, etcd: { ca } } });

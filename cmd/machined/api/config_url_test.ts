@@ -4,10 +4,10 @@ import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { Code, ConnectError, createClient } from "@connectrpc/connect";
 import { type AccessRole, CLIENT_ROLES, originHeaders } from "$lib/access/mod.ts";
 import { KernelCmdline } from "$lib/cmdline/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { serveUnix, unixTransport } from "$lib/grpc/mod.ts";
 import { MachineService, SequenceEventSchema } from "$proto/machine/machine_pb.ts";
 import { configUrls, hidingRoutes } from "./config_url.ts";
-import { temporaryDirectory } from "./testing.ts";
 
 const URLS = ["http://u:secret@Boot:80/secret?uuid=", "https://meta/secret", "http://extra/secret"];
 const TEXT = [
@@ -20,7 +20,7 @@ const TEXT = [
 
 /** Returns TEXT as a client with `role` gets it by each kind of response. */
 async function outputsFor(role: AccessRole): Promise<string[]> {
-  await using directory = await temporaryDirectory();
+  await using directory = await tempDir();
   const urls = configUrls({
     cmdline: KernelCmdline.parse(`talos.config=${URLS[0]}`),
     releases: { slots: { configUrl: () => Promise.resolve(URLS[1]) } },

@@ -1,9 +1,10 @@
 import assert from "node:assert/strict";
 import { Code, ConnectError } from "@connectrpc/connect";
 import { unpackTar } from "modern-tar";
+import { tempDir } from "$lib/files/mod.ts";
 import { copyApi, MAX_COPIES } from "./files.ts";
 import { BlockingCalls } from "./open_file.ts";
-import { clientOf, collect, serve, temporaryDirectory } from "./testing.ts";
+import { clientOf, collect, serve } from "./testing.ts";
 
 const linux = { ignore: Deno.build.os !== "linux" };
 const client = clientOf(copyApi({ calls: new BlockingCalls() }));
@@ -35,8 +36,8 @@ Deno.test(
   "copyApi() packs directories, files and links with their modes, readable by tar",
   linux,
   async () => {
-    await using dir = await temporaryDirectory();
-    await using out = await temporaryDirectory();
+    await using dir = await tempDir();
+    await using out = await tempDir();
     const long = `${"d".repeat(120)}/${"f".repeat(200)}`;
     await Deno.mkdir(`${dir.path}/sub/${"d".repeat(120)}`, { recursive: true });
     const large = new Uint8Array(3_000_000).map((_, i) => (i * i) % 251);
@@ -76,7 +77,7 @@ Deno.test(
   "copyApi() omits FIFOs and devices, and reports unreadable files",
   linux,
   async () => {
-    await using dir = await temporaryDirectory();
+    await using dir = await tempDir();
     await new Deno.Command("mkfifo", { args: [`${dir.path}/fifo`] }).output();
     await Deno.writeTextFile(`${dir.path}/file`, "x");
     const { entries, errors } = await copy(dir.path);
@@ -122,7 +123,7 @@ Deno.test(
   "copyApi() creates a valid archive and reports the error when a file shrinks",
   linux,
   async () => {
-    await using dir = await temporaryDirectory();
+    await using dir = await tempDir();
     const size = 20_000_000;
     await Deno.writeFile(`${dir.path}/a-shrinks`, new Uint8Array(size).fill(1));
     await Deno.writeFile(`${dir.path}/b-last`, new Uint8Array(1_000).fill(2));
@@ -135,7 +136,7 @@ Deno.test(
 );
 
 Deno.test("copyApi() packs a file that grows with its original size", linux, async () => {
-  await using dir = await temporaryDirectory();
+  await using dir = await tempDir();
   const size = 20_000_000;
   await Deno.writeFile(`${dir.path}/a-grows`, new Uint8Array(size).fill(1));
   await Deno.writeFile(`${dir.path}/b-last`, new Uint8Array(1_000).fill(2));
@@ -150,7 +151,7 @@ Deno.test(
   "copyApi() limits the number of concurrent archives, and accepts a new one after the clients disconnect",
   linux,
   async () => {
-    await using dir = await temporaryDirectory();
+    await using dir = await tempDir();
     const noise = crypto.getRandomValues(new Uint8Array(65_536));
     for (let i = 0; i < 400; i++) await Deno.writeFile(`${dir.path}/noise${i}`, noise);
     await using node = await serve(copyApi({ calls: new BlockingCalls() }));

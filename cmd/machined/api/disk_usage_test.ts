@@ -1,9 +1,10 @@
 import assert from "node:assert/strict";
 import type { MessageInitShape } from "@bufbuild/protobuf";
+import { tempDir } from "$lib/files/mod.ts";
 import type { DiskUsageRequestSchema } from "$proto/machine/machine_pb.ts";
 import { diskUsageApi } from "./files.ts";
 import { BlockingCalls } from "./open_file.ts";
-import { clientOf, temporaryDirectory } from "./testing.ts";
+import { clientOf } from "./testing.ts";
 
 const linux = { ignore: Deno.build.os !== "linux" };
 const client = clientOf(diskUsageApi({ calls: new BlockingCalls() }));
@@ -26,7 +27,7 @@ Deno.test(
   "diskUsageApi() adds up the sizes in a directory, including the directory itself",
   linux,
   async () => {
-    await using dir = await temporaryDirectory();
+    await using dir = await tempDir();
     await tree(dir.path);
     const b = sizeOf(`${dir.path}/a/b`) + 300_000;
     const a = sizeOf(`${dir.path}/a`) + 20_000 + b;
@@ -50,7 +51,7 @@ Deno.test(
   "diskUsageApi() reports the same size for a path with any depth and `all`",
   linux,
   async () => {
-    await using dir = await temporaryDirectory();
+    await using dir = await tempDir();
     await tree(dir.path);
     const whole = (await usage({ paths: [dir.path] })).get(".");
     for (const recursionDepth of [0, 1, 2, 3]) {
@@ -68,7 +69,7 @@ Deno.test(
 );
 
 Deno.test("diskUsageApi() omits entries below or above the threshold", linux, async () => {
-  await using dir = await temporaryDirectory();
+  await using dir = await tempDir();
   await tree(dir.path);
   const over = await usage({ paths: [dir.path], all: true, threshold: 100_000n });
   assert.deepEqual([...over.keys()], ["a/b/three", "a/b", "a", "."]);
@@ -80,7 +81,7 @@ Deno.test(
   "diskUsageApi() reports every valid path, also without a leading slash, if another path is missing",
   linux,
   async () => {
-    await using dir = await temporaryDirectory();
+    await using dir = await tempDir();
     await tree(dir.path);
     const entries = await usage({
       paths: ["/nosuch", `${dir.path}/one`, `${dir.path.slice(1)}/a`],

@@ -3,14 +3,15 @@ import { Code, ConnectError } from "@connectrpc/connect";
 import { Fd, O } from "$ffi/fd.ts";
 import { mount, UMOUNT, unmount } from "$ffi/mount.ts";
 import { withTimeLimit } from "$lib/clock/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { diskUsageApi, listApi, readApi } from "./files.ts";
 import { BlockingCalls } from "./open_file.ts";
 import { hostProc, hostStatfs, mountsApi } from "./statistics.ts";
-import { clientOf, collect, temporaryDirectory } from "./testing.ts";
+import { clientOf, collect } from "./testing.ts";
 
 /** A FUSE filesystem whose server never responds, so each operation hangs until it is closed. */
 async function hangingFilesystem() {
-  const dir = await temporaryDirectory();
+  const dir = await tempDir();
   const server = Fd.open("/dev/fuse", O.RDWR);
   mount({
     source: "hang",

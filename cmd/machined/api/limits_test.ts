@@ -2,15 +2,15 @@ import assert from "node:assert/strict";
 import { createClient, type ServiceImpl } from "@connectrpc/connect";
 import { originHeaders } from "$lib/access/mod.ts";
 import { aborted } from "$lib/clock/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { serveUnix, unixTransport } from "$lib/grpc/mod.ts";
 import { until } from "$lib/grpc/testing.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { limitedRoutes } from "./limits.ts";
-import { temporaryDirectory } from "./testing.ts";
 
 /** Serves limited handlers on a unix socket. */
 async function serveLimited(handlers: Partial<ServiceImpl<typeof MachineService>>) {
-  const dir = await temporaryDirectory();
+  const dir = await tempDir();
   const path = `${dir.path}/machine.sock`;
   const routes = limitedRoutes((router) => router.service(MachineService, handlers));
   const server = await serveUnix(path, routes);

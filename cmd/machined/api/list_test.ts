@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { Code, ConnectError } from "@connectrpc/connect";
 import type { MessageInitShape } from "@bufbuild/protobuf";
+import { tempDir } from "$lib/files/mod.ts";
 import {
   type FileInfo,
   ListRequest_Type,
@@ -8,7 +9,7 @@ import {
 } from "$proto/machine/machine_pb.ts";
 import { BlockingCalls } from "./open_file.ts";
 import { listApi } from "./files.ts";
-import { clientOf, temporaryDirectory } from "./testing.ts";
+import { clientOf } from "./testing.ts";
 import { walk } from "./walk.ts";
 
 const linux = { ignore: Deno.build.os !== "linux" };
@@ -33,7 +34,7 @@ Deno.test(
   "listApi() lists the directory itself and its entries, sorted by name",
   linux,
   async () => {
-    await using dir = await temporaryDirectory();
+    await using dir = await tempDir();
     await tree(dir.path);
     const entries = await list({ root: dir.path });
     assert.deepEqual(names(entries), [".", "a", "file", "link"]);
@@ -62,7 +63,7 @@ for (
     `listApi() goes down ${recursionDepth || "all"} levels when recursing`,
     linux,
     async () => {
-      await using dir = await temporaryDirectory();
+      await using dir = await tempDir();
       await tree(dir.path);
       assert.deepEqual(names(await list({ root: dir.path, recurse: true, recursionDepth })), want);
     },
@@ -84,7 +85,7 @@ for (
     `listApi() with types ${types.map((t) => ListRequest_Type[t])} lists only those`,
     linux,
     async () => {
-      await using dir = await temporaryDirectory();
+      await using dir = await tempDir();
       await tree(dir.path);
       assert.deepEqual(names(await list({ root: dir.path, recurse: true, types })), want);
     },
@@ -95,7 +96,7 @@ Deno.test(
   "listApi() accepts a file, and follows a link to a directory",
   linux,
   async () => {
-    await using dir = await temporaryDirectory();
+    await using dir = await tempDir();
     await tree(dir.path);
     await Deno.symlink("a", `${dir.path}/to-a`);
     assert.deepEqual(names(await list({ root: `${dir.path}/file` })), ["file"]);
@@ -110,7 +111,7 @@ Deno.test("listApi() lists / without recursion when the request has no root", li
 });
 
 Deno.test("listApi() resolves a relative root against /", linux, async () => {
-  await using dir = await temporaryDirectory();
+  await using dir = await tempDir();
   await tree(dir.path);
   const [root, ...entries] = await list({ root: `${dir.path.slice(1)}/a` });
   assert.equal(root?.name, `${dir.path}/a`);
@@ -135,7 +136,7 @@ Deno.test("listApi() lists /proc while processes start and exit", linux, async (
 });
 
 Deno.test("walk() reads a large directory in parts and visits each entry once", linux, async () => {
-  await using dir = await temporaryDirectory();
+  await using dir = await tempDir();
   const files = Array.from({ length: 950 }, (_, i) => `file-${i}`);
   for (const name of files) await Deno.writeTextFile(`${dir.path}/${name}`, "");
   await Deno.mkdir(`${dir.path}/sub/sub`, { recursive: true });

@@ -2,10 +2,11 @@ import assert from "node:assert/strict";
 import net from "node:net";
 import { Code, ConnectError } from "@connectrpc/connect";
 import { lacksPath, testUnless } from "$ffi/testing.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { until } from "$lib/grpc/testing.ts";
 import { BlockingCalls } from "./open_file.ts";
 import { readApi } from "./files.ts";
-import { assertRpcError, clientOf, collect, temporaryDirectory } from "./testing.ts";
+import { assertRpcError, clientOf, collect } from "./testing.ts";
 
 const linux = { ignore: Deno.build.os !== "linux" };
 const calls = new BlockingCalls();
@@ -24,7 +25,7 @@ Deno.test(
   "readApi() streams a large file and an empty file unchanged",
   linux,
   async () => {
-    await using dir = await temporaryDirectory();
+    await using dir = await tempDir();
     const content = crypto.getRandomValues(new Uint8Array(60_000));
     const large = new Uint8Array(600_000).map((_, i) => content[i % 60_000]!);
     await Deno.writeFile(`${dir.path}/large`, large);
@@ -48,7 +49,7 @@ Deno.test(
   "readApi() follows links, also with .. in the path, and checks their target",
   linux,
   async () => {
-    await using dir = await temporaryDirectory();
+    await using dir = await tempDir();
     await Deno.writeTextFile(`${dir.path}/file`, "content");
     await Deno.symlink("file", `${dir.path}/link`);
     await Deno.symlink("/dev/zero", `${dir.path}/zero`);
@@ -67,7 +68,7 @@ Deno.test(
   "readApi() refuses FIFOs, sockets, devices and directories without hanging",
   linux,
   async () => {
-    await using dir = await temporaryDirectory();
+    await using dir = await tempDir();
     await run("mkfifo", `${dir.path}/fifo`);
     await refuses(`${dir.path}/fifo`, Code.InvalidArgument, /is a named pipe, not a regular file/);
     const server = net.createServer().listen(`${dir.path}/socket`);
@@ -102,7 +103,7 @@ for (
 Deno.test("readApi() refuses tracefs at any mount point", {
   ignore: Deno.build.os !== "linux" || Deno.uid() !== 0,
 }, async () => {
-  await using dir = await temporaryDirectory();
+  await using dir = await tempDir();
   await run("mount", "-t", "tracefs", "tracefs", dir.path);
   try {
     for (const name of ["trace_pipe", "trace"]) {
@@ -120,7 +121,7 @@ Deno.test("readApi() refuses tracefs at any mount point", {
 Deno.test("readApi() refuses files of procfs at other mount points, including bind mounts", {
   ignore: Deno.build.os !== "linux" || Deno.uid() !== 0,
 }, async () => {
-  await using dir = await temporaryDirectory();
+  await using dir = await tempDir();
   await Deno.mkdir(`${dir.path}/proc`);
   await Deno.writeTextFile(`${dir.path}/innocent`, "");
   await run("mount", "-t", "proc", "proc", `${dir.path}/proc`);
@@ -161,7 +162,7 @@ Deno.test(
   "readApi() closes the file, also when the client disconnects",
   linux,
   async () => {
-    await using dir = await temporaryDirectory();
+    await using dir = await tempDir();
     await Deno.writeFile(`${dir.path}/large`, new Uint8Array(2_000_000));
     const open = () => Array.from(Deno.readDirSync("/proc/self/fd")).length;
     await read(`${dir.path}/large`);

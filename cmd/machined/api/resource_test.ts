@@ -16,6 +16,7 @@ import {
   type NoteSpec,
   readConformance,
 } from "$lib/cosi/testing/conformance.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { Catalog, define, MachineConfig, NODE_DEFINITIONS, Service } from "$lib/resources/mod.ts";
 import { serveUnix, unixTransport } from "$lib/grpc/mod.ts";
 import {
@@ -24,7 +25,7 @@ import {
   ResourceService,
 } from "$proto/resource/resource_pb.ts";
 import { resourceService } from "./resources.ts";
-import { temporaryDirectory, usedHeapBytes } from "./testing.ts";
+import { usedHeapBytes } from "./testing.ts";
 
 const NOTE = define<NoteSpec>({
   type: "Notes.test.example.org",
@@ -42,7 +43,7 @@ async function setUp(): Promise<TestNode> {
   const state = new MemoryState();
   const catalog = new Catalog([...NODE_DEFINITIONS, NOTE]);
   await catalog.publish(state);
-  const dir = await temporaryDirectory();
+  const dir = await tempDir();
   const socket = `${dir.path}/resource.sock`;
   const handlers = resourceService({ state, catalog });
   const server = await serveUnix(socket, (router) => router.service(ResourceService, handlers));

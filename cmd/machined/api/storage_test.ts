@@ -4,13 +4,14 @@ import { Code, createClient, createRouterTransport } from "@connectrpc/connect";
 import { attachLoop } from "$ffi/block_device.ts";
 import { Fd, O } from "$ffi/fd.ts";
 import { lacksPath, lacksProgram, output, rootTest } from "$ffi/testing.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { StorageService } from "$proto/storage/storage_pb.ts";
 import { loopDisk, partitionsOf } from "../disk/testing.ts";
 import { hostStorage, storageService } from "./storage.ts";
-import { assertRpcError, temporaryDirectory } from "./testing.ts";
+import { assertRpcError } from "./testing.ts";
 
 Deno.test("storageService() lists only disks, with size, model and serial number", async () => {
-  await using folder = await temporaryDirectory();
+  await using folder = await tempDir();
   for (
     const [name, size, model] of [
       ["vda", "12582912", undefined],
@@ -46,7 +47,7 @@ Deno.test("storageService() lists only disks, with size, model and serial number
 });
 
 rootTest("storageService() wipes a disk only if nothing uses it", async () => {
-  await using folder = await temporaryDirectory();
+  await using folder = await tempDir();
   const [file, sizeBytes] = [`${folder.path}/disk`, 40 << 20];
   await writeFile(file, new Uint8Array(sizeBytes).fill(7));
   using loop = attachLoop(file, { autoclear: true });
@@ -84,7 +85,7 @@ rootTest("storageService() wipes a disk only if nothing uses it", async () => {
 }, lacksPath("/dev/loop-control"));
 
 rootTest("storageService() drops only the partition of a volume, beside one in use", async () => {
-  await using folder = await temporaryDirectory();
+  await using folder = await tempDir();
   await using loop = await loopDisk(folder.path, "disk", 40);
   const { id: disk, dev_path: path } = loop.spec;
   await output("sgdisk", ["-n1:0:+8M", "-c1:EPHEMERAL", "-n2:0:+8M", "-c2:u-data", loop.file]);

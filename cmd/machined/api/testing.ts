@@ -14,6 +14,7 @@ import {
   createRouterTransport,
   type ServiceImpl,
 } from "@connectrpc/connect";
+import { tempDir } from "$lib/files/mod.ts";
 import { serveUnix, unixTransport } from "$lib/grpc/mod.ts";
 import type { DataSchema } from "$proto/common/common_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
@@ -35,7 +36,7 @@ export function clientOf(
 export async function serve(
   handlers: Partial<ServiceImpl<typeof MachineService>>,
 ): Promise<{ client: Client<typeof MachineService>; socket: string } & AsyncDisposable> {
-  const dir = await temporaryDirectory();
+  const dir = await tempDir();
   const socket = `${dir.path}/machine.sock`;
   const server = await serveUnix(socket, (router) => router.service(MachineService, handlers));
   const client = createClient(MachineService, unixTransport(socket));
@@ -61,17 +62,6 @@ export async function collect(
   }
   const bytes = new Uint8Array(await new Blob(parts).arrayBuffer());
   return { bytes, text: new TextDecoder().decode(bytes), errors };
-}
-
-/** Creates a temporary directory that is removed after the test. */
-export async function temporaryDirectory(): Promise<{ path: string } & AsyncDisposable> {
-  const path = await Deno.realPath(await Deno.makeTempDir());
-  return {
-    path,
-    async [Symbol.asyncDispose]() {
-      await Deno.remove(path, { recursive: true });
-    },
-  };
 }
 
 /** Asserts that a call fails with this code and message. */

@@ -4,17 +4,14 @@ import { MAX_CONFIG_BYTES } from "$lib/config/mod.ts";
 import { attachLoop } from "$ffi/block_device.ts";
 import { mount, unmount } from "$ffi/mount.ts";
 import { lacksPath, lacksProgram, output, rootTest } from "$ffi/testing.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { SavedConfig } from "./store.ts";
 
 async function withVolume(
   run: (saved: SavedConfig, directory: string) => Promise<void>,
 ): Promise<void> {
-  const directory = await Deno.makeTempDir({ prefix: "state-" });
-  try {
-    await run(new SavedConfig(directory), directory);
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
+  await using directory = await tempDir("state-");
+  await run(new SavedConfig(directory.path), directory.path);
 }
 
 const names = (directory: string) => [...Deno.readDirSync(directory)].map(({ name }) => name);

@@ -3,18 +3,19 @@ import { existsSync } from "node:fs";
 import { Code } from "@connectrpc/connect";
 import { systemClock } from "$lib/clock/mod.ts";
 import { ControllerEngine, MemoryState } from "$lib/cosi/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { until } from "$lib/grpc/testing.ts";
 import { LogStore } from "$lib/service/mod.ts";
 import { hideUrls } from "../api/config_url.ts";
 import { logsApi } from "../api/logs.ts";
-import { assertRpcError, clientOf, collect, temporaryDirectory } from "../api/testing.ts";
+import { assertRpcError, clientOf, collect } from "../api/testing.ts";
 import { testVolume } from "../config/testing.ts";
 import { BOOT_LOG_LIMITS, BootLogs, bootLogsController, type BootLogsDeps } from "./boot_logs.ts";
 import { moveCrashRecords } from "./crash_records.ts";
 
 /** Returns a STATE volume with a configuration. */
 async function stateDirectory() {
-  const state = await temporaryDirectory();
+  const state = await tempDir();
   await Deno.writeTextFile(`${state.path}/config.yaml`, "");
   return state;
 }
@@ -76,7 +77,7 @@ Deno.test("BootLogs keeps the end of a long log in limited space", async () => {
 });
 
 Deno.test("BootLogs writes nothing without a saved configuration, or after close()", async () => {
-  await using state = await temporaryDirectory();
+  await using state = await tempDir();
   const { log, bootLogs } = boot(state.path);
   log("early");
   await bootLogs.save();
@@ -154,7 +155,7 @@ const RECORDS = {
 for (const hasState of [true, false]) {
   Deno.test(`moveCrashRecords() adds a panic to the last boot, STATE: ${hasState}`, async () => {
     await using state = await stateDirectory();
-    await using pstore = await temporaryDirectory();
+    await using pstore = await tempDir();
     for (const [name, text] of Object.entries(RECORDS)) {
       await Deno.writeTextFile(`${pstore.path}/${name}`, text);
     }

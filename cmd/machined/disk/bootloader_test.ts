@@ -3,6 +3,7 @@ import { Buffer } from "node:buffer";
 import { efiVariables } from "$ffi/efi_variable.ts";
 import { SystemdBoot, VARIABLES } from "$lib/bootloader/systemd_boot.ts";
 import { KernelCmdline } from "$lib/cmdline/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import {
   chooseBootloader,
   detectBoard,
@@ -33,35 +34,27 @@ for (
 }
 
 Deno.test("chooseBootloader() returns GRUB for a board without systemd-boot", async () => {
-  const directory = await Deno.makeTempDir({ prefix: "variables-test-" });
-  try {
-    const variables = efiVariables(directory);
-    const starter = { cmdline: KernelCmdline.parse(""), parameters: undefined, board: "rpi_4" };
-    const choose = (uefi: boolean) => chooseBootloader({ ...starter, uefi }, variables);
-    assert.deepEqual([choose(true)?.name, choose(false)?.name], ["GRUB", "GRUB"]);
-    assert.equal(fallbackFault(choose(true), "rpi_4"), undefined);
-    variables.write(VARIABLES.selected, Buffer.from("slot-a.conf\0", "utf16le"));
-    assert.equal(choose(true)?.name, "systemd-boot");
-    assert.match(fallbackFault(choose(true), "rpi_4") ?? "", /fails forever; .* --board rpi_4/);
-    assert.equal(fallbackFault(choose(true)), undefined);
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
+  await using directory = await tempDir("variables-test-");
+  const variables = efiVariables(directory.path);
+  const starter = { cmdline: KernelCmdline.parse(""), parameters: undefined, board: "rpi_4" };
+  const choose = (uefi: boolean) => chooseBootloader({ ...starter, uefi }, variables);
+  assert.deepEqual([choose(true)?.name, choose(false)?.name], ["GRUB", "GRUB"]);
+  assert.equal(fallbackFault(choose(true), "rpi_4"), undefined);
+  variables.write(VARIABLES.selected, Buffer.from("slot-a.conf\0", "utf16le"));
+  assert.equal(choose(true)?.name, "systemd-boot");
+  assert.match(fallbackFault(choose(true), "rpi_4") ?? "", /fails forever; .* --board rpi_4/);
+  assert.equal(fallbackFault(choose(true)), undefined);
 });
 
 Deno.test("detectBoard() finds a board only if U-Boot has started it", async () => {
-  const tree = await Deno.makeTempDir({ prefix: "device-tree-test-" });
-  try {
-    await Deno.writeTextFile(`${tree}/compatible`, "raspberrypi,4-model-b\0brcm,bcm2711\0");
-    assert.equal(await detectBoard(tree), undefined);
-    await Deno.mkdir(`${tree}/chosen`);
-    await Deno.writeTextFile(`${tree}/chosen/u-boot,version`, "2023.01\0");
-    assert.equal(await detectBoard(tree), "rpi_4");
-    await Deno.writeTextFile(`${tree}/compatible`, "linux,dummy-virt\0");
-    assert.equal(await detectBoard(tree), "u-boot");
-  } finally {
-    await Deno.remove(tree, { recursive: true });
-  }
+  await using tree = await tempDir("device-tree-test-");
+  await Deno.writeTextFile(`${tree.path}/compatible`, "raspberrypi,4-model-b\0brcm,bcm2711\0");
+  assert.equal(await detectBoard(tree.path), undefined);
+  await Deno.mkdir(`${tree.path}/chosen`);
+  await Deno.writeTextFile(`${tree.path}/chosen/u-boot,version`, "2023.01\0");
+  assert.equal(await detectBoard(tree.path), "rpi_4");
+  await Deno.writeTextFile(`${tree.path}/compatible`, "linux,dummy-virt\0");
+  assert.equal(await detectBoard(tree.path), "u-boot");
 });
 
 Deno.test("saveFailure() names the slot of a failed start, and only logs errors", async () => {

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import type { DeviceFacts } from "$lib/disk/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { DeviceLinks, devicePath, updateLinks, wantedLinks } from "./udevd.ts";
 
 const disk = (name: string, id: string, uuid?: string): DeviceFacts => ({
@@ -10,12 +11,8 @@ const disk = (name: string, id: string, uuid?: string): DeviceFacts => ({
 });
 
 async function withDev(run: (dev: string) => Promise<void>): Promise<void> {
-  const dev = await Deno.makeTempDir();
-  try {
-    await run(dev);
-  } finally {
-    await Deno.remove(dev, { recursive: true });
-  }
+  await using dev = await tempDir();
+  await run(dev.path);
 }
 
 Deno.test("updateLinks() creates, changes and removes links, and keeps those of other programs", async () => {

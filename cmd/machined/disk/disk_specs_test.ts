@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { dirname } from "node:path/posix";
-import { temporaryDirectory } from "../api/testing.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { selectableDisks, selectInstallDisk } from "./disk_specs.ts";
 
 /** Files in /sys/block, with sizes in GB. */
@@ -16,7 +16,7 @@ const DISKS = {
 };
 
 Deno.test("selectInstallDisk() takes the first local disk with all properties", async () => {
-  await using folder = await temporaryDirectory();
+  await using folder = await tempDir();
   for (const [name, { size, ...files }] of Object.entries(DISKS)) {
     for (const [file, value] of Object.entries({ ...files, size: size * 1e9 / 512 })) {
       const path = `${folder.path}/${name}/${file}`;

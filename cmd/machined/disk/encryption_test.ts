@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import { type BlockDevice, probe } from "$lib/disk/mod.ts";
 import { type MemoryDisk, memoryDisk } from "$lib/disk/testing.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { readHeader } from "$lib/luks/mod.ts";
 import { extendPcr, startTpm } from "$lib/tpm/testing.ts";
 import { lacksProgram, testUnless } from "$ffi/testing.ts";
-import { temporaryDirectory } from "../api/testing.ts";
 import { testVolume } from "../config/testing.ts";
 import { changeKeys, type Encryption, type EncryptionDeps, openEncrypted } from "./encryption.ts";
 import { hostKeys, keysOf, type KeySources, tpmFault } from "./keys.ts";
@@ -199,7 +199,7 @@ const TPM = { ...SECRET, keys: [{ slot: 1, tpm: {} }] };
 const noSwtpm = lacksProgram("swtpm");
 
 testUnless(noSwtpm, "openEncrypted() opens a volume only with the TPM of its key", async () => {
-  await using folder = await temporaryDirectory();
+  await using folder = await tempDir();
   const using = (name: string) => ({
     sources: { openTpm: () => startTpm(`${folder.path}/${name}`) },
   });
@@ -212,7 +212,7 @@ testUnless(noSwtpm, "openEncrypted() opens a volume only with the TPM of its key
 });
 
 testUnless(noSwtpm, "openEncrypted() replaces a key of the TPM if another key opens", async () => {
-  await using folder = await temporaryDirectory();
+  await using folder = await tempDir();
   const before = { sources: { openTpm: () => startTpm(folder.path) } };
   const openTpm = async () => {
     const tpm = await startTpm(folder.path);
@@ -233,7 +233,7 @@ testUnless(noSwtpm, "openEncrypted() replaces a key of the TPM if another key op
 });
 
 testUnless(noSwtpm, "tpmFault() refuses a new key that the machine cannot seal", async () => {
-  await using folder = await temporaryDirectory();
+  await using folder = await tempDir();
   const machine = (tpm: object) => ({
     ...{ type: "join", token: "", certSANs: [] },
     systemDiskEncryption: { state: { ...SECRET, keys: [{ slot: 0, tpm }] } },

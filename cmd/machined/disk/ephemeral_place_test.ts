@@ -12,7 +12,7 @@ import {
   writeGpt,
 } from "$lib/disk/mod.ts";
 import { smallGpt } from "$lib/disk/testing.ts";
-import { temporaryDirectory } from "../api/testing.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { blockDevice, followMarker } from "./block_devices.ts";
 import { ephemeralDifference, ephemeralFault, placeEphemeral } from "./ephemeral_place.ts";
 import { systemDisk } from "./system_disk.ts";
@@ -67,7 +67,7 @@ async function boot(disks: readonly LoopDisk[], wanted: Provisioning, fault?: st
 rootTest(
   "placeEphemeral() shrinks only a blank partition, and extends it up to maxSize",
   async () => {
-    await using folder = await temporaryDirectory();
+    await using folder = await tempDir();
     await using disk = await installed(folder.path);
     await assert.rejects(boot([disk], {}, "a wrong value"), /as configured: a wrong value/);
     const whole = await boot([disk], {});
@@ -92,7 +92,7 @@ rootTest(
 rootTest(
   "placeEphemeral() moves a blank volume to the selected disk, and needs that disk",
   async () => {
-    await using folder = await temporaryDirectory();
+    await using folder = await tempDir();
     await using system = await installed(folder.path);
     await using second = await loopDisk(folder.path, "second", 150);
     const both = [system, second];

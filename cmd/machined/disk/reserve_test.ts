@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import { releaseReservedSpace, reserveSpace } from "./ephemeral.ts";
 
 const XFS = 0x58465342;
@@ -10,20 +11,16 @@ const signal = new AbortController().signal;
 async function reserveAndRelease(
   filesystem: { readonly type: number; readonly availableBytes: number },
 ): Promise<{ bytes: number | undefined; lines: string[]; released: boolean }> {
-  const directory = await Deno.makeTempDir({ prefix: "reserve-test-" });
-  const path = join(directory, "system", "reserve");
+  await using directory = await tempDir("reserve-test-");
+  const path = join(directory.path, "system", "reserve");
   const lines: string[] = [];
-  try {
-    await reserveSpace({ log: (line) => lines.push(line), path, space: () => filesystem }).run(
-      signal,
-    );
-    const bytes = await Deno.stat(path).then(({ size }) => size, () => undefined);
-    await releaseReservedSpace({ path }).run(signal);
-    const released = await Deno.stat(path).then(() => false, () => true);
-    return { bytes, lines, released };
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
+  await reserveSpace({ log: (line) => lines.push(line), path, space: () => filesystem }).run(
+    signal,
+  );
+  const bytes = await Deno.stat(path).then(({ size }) => size, () => undefined);
+  await releaseReservedSpace({ path }).run(signal);
+  const released = await Deno.stat(path).then(() => false, () => true);
+  return { bytes, lines, released };
 }
 
 Deno.test("reserveSpace() reserves 16 MiB, and releaseReservedSpace() releases them", async () => {

@@ -1,13 +1,13 @@
 import assert from "node:assert/strict";
 import { dirname } from "node:path/posix";
-import { temporaryDirectory } from "../api/testing.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { serialFacts } from "./serial_ports.ts";
 import { wantedLinks } from "./udevd.ts";
 
 const USB = "devices/pci0000:00/0000:00:14.0/usb1";
 
 Deno.test("serialFacts() names the serial ports of USB devices like udev", async () => {
-  await using sys = await temporaryDirectory();
+  await using sys = await tempDir();
   const write = async (path: string, text: string) => {
     await Deno.mkdir(dirname(`${sys.path}/${path}`), { recursive: true });
     await Deno.writeTextFile(`${sys.path}/${path}`, `${text}\n`);

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import type { MachineConfig } from "$lib/config/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { SavedConfig } from "../config/store.ts";
 import type { Disks } from "./disks.ts";
 import type { Encryption, EncryptionDeps } from "./encryption.ts";
@@ -67,14 +68,10 @@ Deno.test("planState() names the configuration field when it cannot apply it to 
 
 /** Calls `run` with an empty STATE volume that is mounted. */
 async function withEmptyState(run: (savedConfig: SavedConfig) => Promise<void>): Promise<void> {
-  const directory = await Deno.makeTempDir({ prefix: "state-" });
-  try {
-    const savedConfig = new SavedConfig(directory);
-    await savedConfig.open("/dev/vda3");
-    await run(savedConfig);
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
+  await using directory = await tempDir("state-");
+  const savedConfig = new SavedConfig(directory.path);
+  await savedConfig.open("/dev/vda3");
+  await run(savedConfig);
 }
 
 /** Encrypts the volume on a machine without a UUID, whose disk has an I/O error. */

@@ -3,6 +3,7 @@ import { Buffer } from "node:buffer";
 import { efiVariables } from "$ffi/efi_variable.ts";
 import { SystemdBoot } from "$lib/bootloader/systemd_boot.ts";
 import { assignVolumes, type BlockDevice } from "$lib/disk/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { withoutUserDisks } from "./disks.ts";
 import {
   awaitSystemDisk,
@@ -27,12 +28,8 @@ const log = (line: string) => assert.fail(line);
 const loader = (directory: string) => new SystemdBoot(efiVariables(directory));
 
 async function withVariables(work: (directory: string) => Promise<void>): Promise<void> {
-  const directory = await Deno.makeTempDir({ prefix: "system-disk-" });
-  try {
-    await work(directory);
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
+  await using directory = await tempDir("system-disk-");
+  await work(directory.path);
 }
 
 Deno.test("writeRecord() keeps the recorded system disk if it is missing later", () =>

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { basename, dirname } from "node:path/posix";
 import { exists, lacksProgram, output, rootTest } from "$ffi/testing.ts";
 import { deviceLinks } from "$lib/disk/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { blockFacts } from "./block_devices.ts";
 import { writeUdevDatabase } from "./udev_database.ts";
 
@@ -9,22 +10,18 @@ const missing = lacksProgram("udevadm", "losetup", "sgdisk", "addpart", "unshare
 
 /** Returns the links of a device according to udev's rules, without changing /dev or /run of the host. */
 async function udevLinks(name: string): Promise<string[]> {
-  const dir = await Deno.makeTempDir();
+  await using dir = await tempDir();
   // For a partition, udev imports the properties of its disk first.
   const path = await Deno.realPath(`/sys/class/block/${name}`);
   const disk = exists(`${path}/partition`) ? basename(dirname(path)) : name;
   const test = (of: string) => `udevadm test /sys/class/block/${of} 2>/dev/null`;
-  const script = `cd /dev && cp -a null ${disk} ${disk === name ? "" : name} ${dir} &&
-    mount --bind ${dir} /dev && mount -t tmpfs run /run && mkdir /run/udev &&
+  const script = `cd /dev && cp -a null ${disk} ${disk === name ? "" : name} ${dir.path} &&
+    mount --bind ${dir.path} /dev && mount -t tmpfs run /run && mkdir /run/udev &&
     { ${disk === name ? "" : `${test(disk)} >&2;`} ${test(name)}; }`;
-  try {
-    const stdout = await output("unshare", ["--mount", "sh", "-c", script]);
-    const links = /^DEVLINKS=(.*)$/m.exec(stdout)?.[1] ?? "";
-    return links.split(" ").filter((link) => link.startsWith("/dev/disk/"))
-      .map((link) => link.replace("/dev/", "")).sort();
-  } finally {
-    await Deno.remove(dir, { recursive: true });
-  }
+  const stdout = await output("unshare", ["--mount", "sh", "-c", script]);
+  const links = /^DEVLINKS=(.*)$/m.exec(stdout)?.[1] ?? "";
+  return links.split(" ").filter((link) => link.startsWith("/dev/disk/"))
+    .map((link) => link.replace("/dev/", "")).sort();
 }
 
 async function ownLinks(name: string): Promise<string[]> {
@@ -35,19 +32,15 @@ async function ownLinks(name: string): Promise<string[]> {
 
 /** Returns the content of a device according to udevadm with our database, and to blkid. */
 async function contentOf(name: string): Promise<{ own: string[]; probed: string[] }> {
-  const run = await Deno.makeTempDir();
-  try {
-    await writeUdevDatabase(await blockFacts(() => {}), `${run}/udev/data`);
-    const script = `mount --bind ${run} /run && udevadm info --query=property /dev/${name}`;
-    const lines = (text: string) =>
-      text.match(/^ID_(FS_(TYPE|USAGE|UUID|LABEL_ENC)|PART_TABLE_TYPE)=.*/gm)?.sort() ?? [];
-    return {
-      own: lines(await output("unshare", ["--mount", "sh", "-c", script])),
-      probed: lines(await output("blkid", ["--probe", "--output=udev", `/dev/${name}`])),
-    };
-  } finally {
-    await Deno.remove(run, { recursive: true });
-  }
+  await using run = await tempDir();
+  await writeUdevDatabase(await blockFacts(() => {}), `${run.path}/udev/data`);
+  const script = `mount --bind ${run.path} /run && udevadm info --query=property /dev/${name}`;
+  const lines = (text: string) =>
+    text.match(/^ID_(FS_(TYPE|USAGE|UUID|LABEL_ENC)|PART_TABLE_TYPE)=.*/gm)?.sort() ?? [];
+  return {
+    own: lines(await output("unshare", ["--mount", "sh", "-c", script])),
+    probed: lines(await output("blkid", ["--probe", "--output=udev", `/dev/${name}`])),
+  };
 }
 
 /** Creates a loop device with a sparse file of 512 MiB that `make` has filled. */

@@ -4,25 +4,22 @@ import { openBlockFile, probe } from "$lib/disk/mod.ts";
 import { Fd, O } from "$ffi/fd.ts";
 import { attachLoop } from "$ffi/block_device.ts";
 import { lacksPath, rootTest } from "$ffi/testing.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { wipeDevices } from "./partitions.ts";
 
 const SIZE = 8 << 20;
 
 /** Calls `work` with two devices full of data. */
 async function withDevices(work: (paths: readonly string[]) => Promise<void>): Promise<void> {
-  const directory = await Deno.makeTempDir({ prefix: "wipe-" });
-  try {
-    using stack = new DisposableStack();
-    const paths: string[] = [];
-    for (const name of ["one", "two"]) {
-      const file = `${directory}/${name}`;
-      await Deno.writeFile(file, new Uint8Array(SIZE).fill(7));
-      paths.push(stack.use(attachLoop(file, { autoclear: true })).path);
-    }
-    await work(paths);
-  } finally {
-    await Deno.remove(directory, { recursive: true });
+  await using directory = await tempDir("wipe-");
+  using stack = new DisposableStack();
+  const paths: string[] = [];
+  for (const name of ["one", "two"]) {
+    const file = `${directory.path}/${name}`;
+    await Deno.writeFile(file, new Uint8Array(SIZE).fill(7));
+    paths.push(stack.use(attachLoop(file, { autoclear: true })).path);
   }
+  await work(paths);
 }
 
 const devices = (paths: readonly string[]) =>

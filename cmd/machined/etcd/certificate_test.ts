@@ -1,12 +1,12 @@
 import assert from "node:assert/strict";
 import { MemoryState } from "$lib/cosi/mod.ts";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { createCa, hoursMs, renewCa } from "$lib/pki/mod.ts";
 import { ETCD_SECRETS, EtcdSecrets, ROOT_ETCD, RootSecrets } from "$lib/resources/mod.ts";
 import { problemText } from "$lib/problems/mod.ts";
 import { ProblemResource } from "$lib/resources/mod.ts";
 import { FakeClock } from "$lib/service/testing.ts";
-import { temporaryDirectory } from "../api/testing.ts";
 import { putControlPlane, testSecrets } from "../testing.ts";
 import { UNNAMED, WAITING_FOR_NAME } from "../identity/names.ts";
 import { ensureLeaf, peerRequirements } from "../kubernetes/pki.ts";
@@ -21,7 +21,7 @@ Deno.test({
   name: "renewCertificate() writes each certificate that the running etcd accepts",
   ignore: Deno.uid() !== 0,
   async fn() {
-    await using dir = await temporaryDirectory();
+    await using dir = await tempDir();
     await using world = new ControllerHarness([]);
     await putControlPlane(world);
     const now = new Date();

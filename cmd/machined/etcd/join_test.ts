@@ -10,10 +10,10 @@ import {
   writeKey,
 } from "$lib/etcd/mod.ts";
 import { componentProgram, testsWith } from "$lib/etcd/testing.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { KubeError } from "$lib/kube/mod.ts";
 import { createCa, issueServerLeaf, sans } from "$lib/pki/mod.ts";
 import { UnreachableError } from "$lib/secure_http/mod.ts";
-import { temporaryDirectory } from "../api/testing.ts";
 import { testVolume } from "../config/testing.ts";
 import {
   clientUrl,
@@ -165,7 +165,7 @@ async function members(machines: Machines, name: string) {
 testWithEtcd(
   "machines start a cluster, join it, restart, and join again after their data was erased",
   async () => {
-    await using dir = await temporaryDirectory();
+    await using dir = await tempDir();
     await using machines = await Machines.make(dir.path, ["a", "b", "c"]);
     await machines.start("a", "requested");
     await machines.start("b", "never");
@@ -187,7 +187,7 @@ testWithEtcd(
 testWithEtcd(
   "a bootstrapped control plane that has lost its data waits for the others, which are off",
   async () => {
-    await using dir = await temporaryDirectory();
+    await using dir = await tempDir();
     const names = ["p", "q", "r"];
     await using machines = await Machines.make(dir.path, names);
     for (const name of names) await machines.start(name, name === "p" ? "requested" : "never");
@@ -204,7 +204,7 @@ testWithEtcd(
 testWithEtcd(
   "a control plane whose EPHEMERAL was erased replaces its old member",
   async () => {
-    await using dir = await temporaryDirectory();
+    await using dir = await tempDir();
     await using machines = await Machines.make(dir.path, ["d", "e", "f"]);
     await machines.start("d", "requested");
     await machines.start("e", "never");
@@ -238,7 +238,7 @@ testWithEtcd(
 testWithEtcd(
   "a machine replaces a member with the same name only if that one does not respond",
   async () => {
-    await using dir = await temporaryDirectory();
+    await using dir = await tempDir();
     await using machines = await Machines.make(dir.path, ["p", "q", "r", "s"]);
     await machines.start("p", "requested");
     await machines.start("q", "never");
@@ -264,7 +264,7 @@ testWithEtcd(
 testWithEtcd(
   "a control plane joins again if a power failure interrupted its removal",
   async () => {
-    await using dir = await temporaryDirectory();
+    await using dir = await tempDir();
     await using machines = await Machines.make(dir.path, ["w", "x"]);
     await machines.start("w", "requested");
     await machines.start("x", "never");
@@ -283,7 +283,7 @@ testWithEtcd(
 testWithEtcdutl(
   "three control planes without data recover from a snapshot: one restores it, the others join",
   async () => {
-    await using dir = await temporaryDirectory();
+    await using dir = await tempDir();
     await using machines = await Machines.make(dir.path, ["k", "l", "m"]);
     await machines.start("k", "requested");
     await machines.start("l", "never");
@@ -315,7 +315,7 @@ testWithEtcdutl(
 testWithEtcdutl(
   "a cluster that was restored from a snapshot ignores members that still have the old data",
   async () => {
-    await using dir = await temporaryDirectory();
+    await using dir = await tempDir();
     await using machines = await Machines.make(dir.path, ["t", "u", "v"]);
     await machines.start("t", "requested");
     await machines.start("u", "never");
@@ -356,7 +356,7 @@ for (const [what, fault] of API_FAULTS) {
   testWithEtcd(
     `an init machine whose EPHEMERAL was erased starts no new cluster while the API servers ${what}`,
     async () => {
-      await using dir = await temporaryDirectory();
+      await using dir = await tempDir();
       await using machines = await Machines.make(dir.path, ["g", "h"]);
       await machines.start("g", "ifAlone");
       await machines.start("h", "never");

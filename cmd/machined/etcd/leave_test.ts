@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { type EtcdClient, EtcdError } from "$lib/etcd/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { LogStore } from "$lib/service/mod.ts";
-import { temporaryDirectory } from "../api/testing.ts";
 import { DataDirectory } from "./data.ts";
 import { etcdService, type EtcdServiceDeps } from "./service.ts";
 import { LastMemberError, type LeaveDeps, leaveEtcd } from "./quorum.ts";
@@ -113,7 +113,7 @@ Deno.test("leaveEtcd() keeps its data if the others refuse its removal", async (
 });
 
 Deno.test("leaveEtcd() keeps the record of the pending removal if the response is lost", async () => {
-  await using dir = await temporaryDirectory();
+  await using dir = await tempDir();
   const data = new DataDirectory(dir.path);
   await Deno.mkdir(`${dir.path}/member`);
   const lost = new Error("the connection was lost");
@@ -123,7 +123,7 @@ Deno.test("leaveEtcd() keeps the record of the pending removal if the response i
 });
 
 Deno.test("etcdService() clears the record of a failed removal as soon as the member is healthy", async () => {
-  await using dir = await temporaryDirectory();
+  await using dir = await tempDir();
   const data = new DataDirectory(dir.path);
   await Deno.mkdir(`${dir.path}/member`);
   await data.recordLeaving(OWN.ID);

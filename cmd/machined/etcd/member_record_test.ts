@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { Containerd } from "$lib/containerd/mod.ts";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { createCa, renewCa } from "$lib/pki/mod.ts";
 import { LogStore } from "$lib/service/mod.ts";
-import { temporaryDirectory } from "../api/testing.ts";
 import { testVolume } from "../config/testing.ts";
 import {
   containerdSkipReason,
@@ -22,7 +22,7 @@ const CAS = await Promise.all(
 const ca = (index: number) => CAS[index]!.crt;
 
 Deno.test("MemberRecord remembers the membership in a cluster with the same CA", async () => {
-  await using dir = await temporaryDirectory();
+  await using dir = await tempDir();
   const memberRecord = () => new MemberRecord(testVolume(dir.path));
   assert.equal(await memberRecord().wasMember(ca(1)), false);
   const first = memberRecord();
@@ -38,7 +38,7 @@ Deno.test("MemberRecord remembers the membership in a cluster with the same CA",
 });
 
 Deno.test("MemberRecord writes nothing until STATE is mounted", async () => {
-  await using dir = await temporaryDirectory();
+  await using dir = await tempDir();
   let isMounted = false;
   const memberRecord = new MemberRecord(testVolume(dir.path, () => isMounted));
   await memberRecord.record(ca(1));
@@ -53,7 +53,7 @@ Deno.test({
   ignore: containerdSkipReason() !== undefined,
   async fn() {
     await using stack = new AsyncDisposableStack();
-    const { path } = stack.use(await temporaryDirectory());
+    const { path } = stack.use(await tempDir());
     const rig = stack.use(await TestContainerd.start());
     const registry = stack.adopt(serveImage(await imageOf({})), (one) => one.close());
     await rig.mirror("registry.test", registry.port);

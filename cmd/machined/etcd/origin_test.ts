@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
+import { tempDir } from "$lib/files/mod.ts";
 import { createCa, decodePem, keyFingerprints, renewCa } from "$lib/pki/mod.ts";
-import { temporaryDirectory } from "../api/testing.ts";
 import { checkOrigin, DataDirectory } from "./data.ts";
 
 const now = new Date();
@@ -49,7 +49,7 @@ Deno.test("checkOrigin() accepts any certificate for the key of the CA", () =>
   }));
 
 Deno.test("checkOrigin() reads a record of v0.2.0, which also has hashes of certificates", async () => {
-  await using dir = await temporaryDirectory();
+  await using dir = await tempDir();
   const data = { path: `${dir.path}/etcd`, holdsMember: () => Promise.resolve(true) };
   const hash = createHash("sha256").update(decodePem(ca(1))[0]!.der).digest("hex");
   await Deno.writeTextFile(`${data.path}.origin`, `key:${keyFingerprints(ca(1))[0]}\n${hash}\n`);
@@ -66,7 +66,7 @@ Deno.test("checkOrigin() accepts a directory in which no member has started", as
 });
 
 Deno.test("DataDirectory.wipe() leaves no member with a part of its data after a power failure", async () => {
-  await using dir = await temporaryDirectory();
+  await using dir = await tempDir();
   const data = new DataDirectory(dir.path);
   await Deno.mkdir(`${dir.path}/member/wal`, { recursive: true });
   await Deno.writeTextFile(`${dir.path}/member/wal/0.wal`, "");

@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import type { Clock } from "$lib/clock/mod.ts";
 import { type EtcdClient, EtcdError } from "$lib/etcd/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { KubeError } from "$lib/kube/mod.ts";
 import { UnreachableError } from "$lib/secure_http/mod.ts";
 import { FakeClock, settle } from "$lib/service/testing.ts";
-import { temporaryDirectory } from "../api/testing.ts";
 import { DataDirectory } from "./data.ts";
 import { joinCluster, type NewClusterPolicy, type PrepareInput, prepareMember } from "./member.ts";
 
@@ -110,7 +110,7 @@ for (
   ]
 ) {
   Deno.test(`prepareMember() ${name}`, async () => {
-    await using dir = await temporaryDirectory();
+    await using dir = await tempDir();
     const data = new DataDirectory(dir.path);
     await Deno.mkdir(`${dir.path}/member/wal`, { recursive: true });
     await Deno.writeTextFile(`${dir.path}/member/wal/0.wal`, "data");

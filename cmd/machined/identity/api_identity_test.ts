@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import type { Clock } from "$lib/clock/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import {
   createCa,
   hoursMs,
@@ -273,21 +274,17 @@ Deno.test("ApiIdentity on a worker uses the certificate from before a reboot unt
 });
 
 Deno.test("SavedCertificate is readable only for its owner, and needs STATE", async () => {
-  const directory = await Deno.makeTempDir();
-  try {
-    let available = false;
-    const saved = new SavedCertificate(testVolume(directory, () => available));
-    const identity = { ca: "a", crt: "b", key: "c" };
-    await saved.save(identity);
-    await assert.rejects(saved.read());
-    available = true;
-    await saved.save(identity);
-    assert.deepEqual(await saved.read(), identity);
-    const [file] = await Array.fromAsync(Deno.readDir(directory));
-    assert.equal((await Deno.stat(`${directory}/${file!.name}`)).mode! & 0o777, 0o600);
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
+  await using directory = await tempDir();
+  let available = false;
+  const saved = new SavedCertificate(testVolume(directory.path, () => available));
+  const identity = { ca: "a", crt: "b", key: "c" };
+  await saved.save(identity);
+  await assert.rejects(saved.read());
+  available = true;
+  await saved.save(identity);
+  assert.deepEqual(await saved.read(), identity);
+  const [file] = await Array.fromAsync(Deno.readDir(directory.path));
+  assert.equal((await Deno.stat(`${directory.path}/${file!.name}`)).mode! & 0o777, 0o600);
 });
 
 Deno.test("ApiIdentity on a worker soon replaces a certificate that a previous CA has signed", async () => {

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { tempDir } from "$lib/files/mod.ts";
 import { hoursMs, inspectCertificate } from "$lib/pki/mod.ts";
 import { testVolume } from "../config/testing.ts";
 import { testConfig } from "../testing.ts";
@@ -66,30 +67,22 @@ Deno.test("TrustdCertificate.for() renews at half of the lifetime, for new names
 });
 
 Deno.test("ControlPlaneNames keeps the saved names after a restart, and ignores an empty list", async () => {
-  const directory = await Deno.makeTempDir();
-  try {
-    const volume = testVolume(directory);
-    await new ControlPlaneNames(volume).save(["master-2", "10.5.0.3"]);
-    const restarted = new ControlPlaneNames(volume);
-    await restarted.save([]);
-    assert.deepEqual(await restarted.read(), ["10.5.0.3", "master-2"]);
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
+  await using directory = await tempDir();
+  const volume = testVolume(directory.path);
+  await new ControlPlaneNames(volume).save(["master-2", "10.5.0.3"]);
+  const restarted = new ControlPlaneNames(volume);
+  await restarted.save([]);
+  assert.deepEqual(await restarted.read(), ["10.5.0.3", "master-2"]);
 });
 
 Deno.test("ControlPlaneNames saves the same names again after a failure", async () => {
-  const parent = await Deno.makeTempDir();
-  try {
-    const volume = testVolume(`${parent}/state`);
-    const names = new ControlPlaneNames(volume);
-    await assert.rejects(names.save(["master-2"]), Deno.errors.NotFound);
-    await Deno.mkdir(volume.directory);
-    await names.save(["master-2"]);
-    assert.deepEqual(await new ControlPlaneNames(volume).read(), ["master-2"]);
-  } finally {
-    await Deno.remove(parent, { recursive: true });
-  }
+  await using parent = await tempDir();
+  const volume = testVolume(`${parent.path}/state`);
+  const names = new ControlPlaneNames(volume);
+  await assert.rejects(names.save(["master-2"]), Deno.errors.NotFound);
+  await Deno.mkdir(volume.directory);
+  await names.save(["master-2"]);
+  assert.deepEqual(await new ControlPlaneNames(volume).read(), ["master-2"]);
 });
 
 Deno.test("trustdEndpoints() returns the reported control planes, the cluster endpoint, then the saved ones", async () => {

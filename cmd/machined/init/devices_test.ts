@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { KernelCmdline } from "$lib/cmdline/mod.ts";
-import { temporaryDirectory } from "../api/testing.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { driverProblems } from "./devices.ts";
 import { KernelModules } from "./modules.ts";
 
@@ -19,7 +19,7 @@ const DEVICES: Record<string, readonly [string, string, Record<string, string>?]
 };
 
 Deno.test("driverProblems() names the disk controllers and cards that should have a driver", async () => {
-  await using folder = await temporaryDirectory();
+  await using folder = await tempDir();
   const directory = `${folder.path}/buses/pci/devices`;
   for (const [address, [kind, id, more]] of Object.entries(DEVICES)) {
     await Deno.mkdir(`${directory}/${address}/physfn`, { recursive: true });
@@ -50,7 +50,7 @@ Deno.test("driverProblems() names the disk controllers and cards that should hav
 });
 
 Deno.test("driverProblems() does not claim that a built-in driver is missing", async () => {
-  await using folder = await temporaryDirectory();
+  await using folder = await tempDir();
   const directory = `${folder.path}/buses/pci/devices`;
   await Deno.mkdir(`${directory}/card`, { recursive: true });
   await Deno.writeTextFile(`${directory}/card/uevent`, "PCI_CLASS=20000\nPCI_ID=8086:10FB\n");

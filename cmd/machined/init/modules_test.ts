@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import { KernelCmdline } from "$lib/cmdline/mod.ts";
-import { temporaryDirectory } from "../api/testing.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { KernelModules } from "./modules.ts";
 
 Deno.test("KernelModules.load() loads dependencies first, skips built-in modules and continues after an error", async () => {
-  await using folder = await temporaryDirectory();
+  await using folder = await tempDir();
   const entry = (name: string, ...depends: string[]) => ({
     [name]: { file: `${name}.ko`, depends, aliases: [] },
   });
@@ -35,7 +35,7 @@ function showDisk(uevent: string): void {
 }
 
 Deno.test("KernelModules.loadDrivers() loads the drivers of devices that another driver has found", async () => {
-  await using folder = await temporaryDirectory();
+  await using folder = await tempDir();
   const addDevice = async (bus: string, modalias: string) => {
     const device = `${folder.path}/buses/${bus}/devices/0`;
     await Deno.mkdir(device, { recursive: true });
@@ -68,7 +68,7 @@ Deno.test("KernelModules.loadDrivers() loads the drivers of devices that another
 });
 
 Deno.test("KernelModules.loadDriver() loads the drivers of a device once, unless they are blacklisted", async () => {
-  await using folder = await temporaryDirectory();
+  await using folder = await tempDir();
   const modules = {
     usbserial: { file: "usbserial.ko", depends: [], aliases: [] },
     cp210x: { file: "cp210x.ko", depends: ["usbserial"], aliases: ["usb:v10C4pEA60d*"] },
@@ -90,7 +90,7 @@ Deno.test("KernelModules.loadDriver() loads the drivers of a device once, unless
 });
 
 Deno.test("KernelModules.loadDrivers() loads network drivers in the order of Talos 0.9", async () => {
-  await using folder = await temporaryDirectory();
+  await using folder = await tempDir();
   const modules: Record<string, unknown> = {};
   for (const [i, vendor] of ["intel", "broadcom", "realtek", "amd"].entries()) {
     const file = `kernel/drivers/net/ethernet/${vendor}/${vendor}.ko`;
@@ -112,7 +112,7 @@ Deno.test("KernelModules.loadDrivers() loads network drivers in the order of Tal
 });
 
 Deno.test("KernelModules.loadDrivers() loads late drivers last, so that cards keep their names", async () => {
-  await using folder = await temporaryDirectory();
+  await using folder = await tempDir();
   const addDevice = (modalias: string) => {
     const device = `${folder.path}/buses/all/devices/${modalias}`;
     Deno.mkdirSync(device, { recursive: true });

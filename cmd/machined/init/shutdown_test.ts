@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { temporaryDirectory } from "../api/testing.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { type EndingDeps, endMachine, otherProcesses } from "./shutdown.ts";
 
 function setup(overrides: Partial<EndingDeps> = {}): { deps: EndingDeps; calls: string[] } {
@@ -52,7 +52,7 @@ Deno.test("endMachine() kills processes that ignore SIGTERM and does not wait fo
 });
 
 Deno.test("otherProcesses() counts processes without reading their command lines", async () => {
-  await using dir = await temporaryDirectory();
+  await using dir = await tempDir();
   for (const name of ["1", "2", "7", "8", "sys"]) await Deno.mkdir(`${dir.path}/${name}`);
   for (const pid of ["1", "7", "8"]) await Deno.symlink("/bin/pod", `${dir.path}/${pid}/exe`);
   assert.equal(otherProcesses(dir.path), 2);

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import {
   BootstrapStatus,
   CONTROL_PLANE,
@@ -8,7 +9,6 @@ import {
   StaticPodStatus,
 } from "$lib/resources/mod.ts";
 import { FakeClock } from "$lib/service/testing.ts";
-import { temporaryDirectory } from "../api/testing.ts";
 import { putControlPlane } from "../testing.ts";
 import {
   AdvertisedAddress,
@@ -36,7 +36,7 @@ async function files(path: string): Promise<string[]> {
 }
 
 Deno.test("KubeletStaticPodController writes and removes manifests, and reports the status of the pods", async () => {
-  await using dir = await temporaryDirectory();
+  await using dir = await tempDir();
   await Deno.writeTextFile(`${dir.path}/talos-stale.yaml`, "");
   await Deno.writeTextFile(`${dir.path}/mine.yaml`, "");
   let pods: KubeletPod[] = [];
@@ -72,7 +72,7 @@ Deno.test("KubeletStaticPodController writes and removes manifests, and reports 
 });
 
 Deno.test("KubeletStaticPodController keeps the last statuses while the kubelet fails, and logs the error once", async () => {
-  await using dir = await temporaryDirectory();
+  await using dir = await tempDir();
   const clock = new FakeClock();
   let refuse = false;
   const controller = new KubeletStaticPodController({
@@ -95,7 +95,7 @@ Deno.test("KubeletStaticPodController keeps the last statuses while the kubelet 
 });
 
 Deno.test("KubeletStaticPodController does nothing for a self-hosted control plane", async () => {
-  await using dir = await temporaryDirectory();
+  await using dir = await tempDir();
   const listPods = () => Promise.resolve([]);
   await using world = new ControllerHarness(
     new KubeletStaticPodController({ manifests: dir.path, listPods }),
@@ -107,7 +107,7 @@ Deno.test("KubeletStaticPodController does nothing for a self-hosted control pla
 });
 
 Deno.test("KubeletStaticPodController creates the directories that the pods write to", async () => {
-  await using dir = await temporaryDirectory();
+  await using dir = await tempDir();
   const listPods = () => Promise.resolve([]);
   await using world = new ControllerHarness(
     new KubeletStaticPodController({ manifests: `${dir.path}/manifests`, listPods }),
@@ -129,7 +129,7 @@ Deno.test("KubeletStaticPodController creates the directories that the pods writ
 });
 
 Deno.test("KubeletStaticPodController lets the API server write an existing audit log, but no other directory", async () => {
-  await using dir = await temporaryDirectory();
+  await using dir = await tempDir();
   const root = await Deno.realPath(dir.path);
   for (const name of ["log", "other"]) await Deno.mkdir(`${root}/${name}`, { mode: 0o700 });
   await Deno.writeTextFile(`${root}/log/audit.log`, "", { mode: 0o600 });
@@ -160,7 +160,7 @@ Deno.test("KubeletStaticPodController lets the API server write an existing audi
 });
 
 Deno.test("KubeletStaticPodController logs once that it cannot create a directory", async () => {
-  await using dir = await temporaryDirectory();
+  await using dir = await tempDir();
   await Deno.writeTextFile(`${dir.path}/file`, "");
   const clock = new FakeClock();
   const listPods = () => Promise.resolve([podOf("kube-apiserver", { ready: "False" })]);
@@ -186,7 +186,7 @@ Deno.test("KubeletStaticPodController logs once that it cannot create a director
 });
 
 Deno.test("KubeletStaticPodController restarts the API server when its address was replaced", async () => {
-  await using dir = await temporaryDirectory();
+  await using dir = await tempDir();
   const clock = new FakeClock();
   const pod = podOf("kube-apiserver-node-a");
   let isReplaced = false;
@@ -260,7 +260,7 @@ Deno.test("AdvertisedAddress.isReplaced() follows a configured address and its r
 });
 
 Deno.test("advertisedAddress() reads the command line of this node's API server", async () => {
-  await using dir = await temporaryDirectory();
+  await using dir = await tempDir();
   const read = advertisedAddress(dir.path);
   assert.equal(await read(), undefined);
   const start = async (pid: string, address: string, key: string, program = "kube-apiserver") => {
@@ -281,7 +281,7 @@ Deno.test("advertisedAddress() reads the command line of this node's API server"
 });
 
 Deno.test("dropStaticPods() removes manifests of an earlier boot, if there are any", async () => {
-  await using dir = await temporaryDirectory();
+  await using dir = await tempDir();
   await Deno.writeTextFile(`${dir.path}/talos-kube-scheduler.yaml`, "");
   await Deno.writeTextFile(`${dir.path}/mine.yaml`, "");
   await dropStaticPods(dir.path);
@@ -290,7 +290,7 @@ Deno.test("dropStaticPods() removes manifests of an earlier boot, if there are a
 });
 
 Deno.test("dropAssignments() removes the state files of the kubelet's CPU and memory managers", async () => {
-  await using dir = await temporaryDirectory();
+  await using dir = await tempDir();
   const names = ["cpu_manager_state", "device-plugins", "memory_manager_state"];
   for (const name of names) await Deno.writeTextFile(`${dir.path}/${name}`, "");
   await dropAssignments(dir.path);

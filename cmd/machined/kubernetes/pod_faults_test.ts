@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { MemoryState } from "$lib/cosi/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { problemText } from "$lib/problems/mod.ts";
 import {
   type ControlPlaneConfigs,
@@ -8,7 +9,6 @@ import {
 } from "$lib/resources/mod.ts";
 import { FakeClock } from "$lib/service/testing.ts";
 import { ContainerState } from "$proto/runtime/runtime_pb.ts";
-import { temporaryDirectory } from "../api/testing.ts";
 import { testConfig, withCluster } from "../testing.ts";
 import { controlPlaneConfigs } from "./config.ts";
 import { PodFaults, type PodFaultsDeps } from "./pod_faults.ts";
@@ -61,7 +61,7 @@ async function node() {
 }
 
 Deno.test("PodFaults reports the error in the log of an API server that keeps exiting", async () => {
-  await using dir = await temporaryDirectory();
+  await using dir = await tempDir();
   const { pods, add, clock, status } = await node();
   status.logPath = `${dir.path}/0.log`;
   const time = "2026-01-02T03:04:05.678901234Z";

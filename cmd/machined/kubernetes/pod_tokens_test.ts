@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
-import { temporaryDirectory } from "../api/testing.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { podTokens } from "./pod_tokens.ts";
 
 Deno.test("podTokens() names the key of each token, and skips other files", async () => {
-  await using dir = await temporaryDirectory();
+  await using dir = await tempDir();
   const hash = Buffer.alloc(32, 0xfb);
   const header = JSON.stringify({ alg: "ES256", kid: hash.toString("base64url") });
   const tokens = {

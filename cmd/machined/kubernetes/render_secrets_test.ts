@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { parse } from "yaml";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import {
   ETCD_SECRETS,
   EtcdSecrets,
@@ -12,14 +13,13 @@ import {
   SecretStatus,
   STATIC_POD_SECRETS,
 } from "$lib/resources/mod.ts";
-import { temporaryDirectory } from "../api/testing.ts";
 import { putControlPlane, testSecrets } from "../testing.ts";
 import { podOf } from "./control_plane.ts";
 import { type Component, COMPONENT_UIDS } from "./pods.ts";
 import { RenderSecretsStaticPodController, secretFiles } from "./secret_files.ts";
 
 Deno.test("RenderSecretsStaticPodController writes the secret files and increments the version after a change", async () => {
-  await using dir = await temporaryDirectory();
+  await using dir = await tempDir();
   const controller = new RenderSecretsStaticPodController({ secrets: { directory: dir.path } });
   await using world = new ControllerHarness(controller);
   await putControlPlane(world);
@@ -75,7 +75,7 @@ Deno.test("RenderSecretsStaticPodController writes the secret files and incremen
 });
 
 Deno.test("RenderSecretsStaticPodController restarts no pod when the addresses of the machine change", async () => {
-  await using dir = await temporaryDirectory();
+  await using dir = await tempDir();
   const controller = new RenderSecretsStaticPodController({ secrets: { directory: dir.path } });
   await using world = new ControllerHarness(controller);
   await putControlPlane(world);
@@ -93,7 +93,7 @@ Deno.test({
   name: "each component has its own user, and only that user can read its secrets",
   ignore: Deno.uid() !== 0,
   async fn() {
-    await using dir = await temporaryDirectory();
+    await using dir = await tempDir();
     const controller = new RenderSecretsStaticPodController({
       secrets: { directory: dir.path, uids: COMPONENT_UIDS },
     });

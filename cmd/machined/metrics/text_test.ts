@@ -3,8 +3,8 @@ import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
 import { parse } from "yaml";
 import { hasProgram } from "$ffi/testing/skip.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { createCa, hoursMs, issueClientLeaf } from "$lib/pki/mod.ts";
-import { temporaryDirectory } from "../api/testing.ts";
 import { metricsText, type NodeFacts } from "./text.ts";
 
 const RULES = fileURLToPath(new URL("../../../docs/alerts.yaml", import.meta.url));
@@ -74,7 +74,7 @@ Deno.test(`each example alert fires for a broken node, not for a healthy one${SK
     )),
   };
   const tests = [{ interval: "1m", input_series: series, promql_expr_test: [firing] }];
-  await using directory = await temporaryDirectory();
+  await using directory = await tempDir();
   const file = `${directory.path}/test.yaml`;
   await Deno.writeTextFile(file, JSON.stringify({ rule_files: [RULES], tests }));
   await promtool(["check", "rules", RULES]);

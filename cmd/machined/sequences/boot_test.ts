@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { aborted } from "$lib/clock/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { ServiceManager } from "$lib/service/mod.ts";
 import { FakeClock } from "$lib/service/testing.ts";
 import type { Machine } from "../machine.ts";
@@ -106,14 +107,12 @@ Deno.test("bootSequence() creates the directories of /var again after it has mou
 });
 
 Deno.test("setupUserDisks() logs that it cannot create a directory, and the boot continues", async () => {
-  const root = await Deno.makeTempDir({ prefix: "user-disks-" });
-  try {
-    // mkdir fails below a file, as it does in the read-only mount point of a missing disk.
-    await Deno.writeTextFile(`${root}/var`, "");
-    const lines: string[] = [];
-    await setupUserDisks((line) => void lines.push(line), root).run(new AbortController().signal);
-    assert.match(lines.join(), /^Cannot create the directories of \/var on machine\.disks: /);
-  } finally {
-    await Deno.remove(root, { recursive: true });
-  }
+  await using root = await tempDir("user-disks-");
+  // mkdir fails below a file, as it does in the read-only mount point of a missing disk.
+  await Deno.writeTextFile(`${root.path}/var`, "");
+  const lines: string[] = [];
+  await setupUserDisks((line) => void lines.push(line), root.path).run(
+    new AbortController().signal,
+  );
+  assert.match(lines.join(), /^Cannot create the directories of \/var on machine\.disks: /);
 });

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { dirname, join } from "node:path";
 import { bindMount, unmountAsync } from "$ffi/mount.ts";
 import { rootTest } from "$ffi/testing.ts";
-import { temporaryDirectory } from "../api/testing.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { filesSetting } from "./files.ts";
 import { PinnedDirectory } from "./pinned_directory.ts";
 import type { UserFile } from "./user_files.ts";
@@ -15,7 +15,7 @@ function entry(op: string, path: string, content: string): UserFile {
 
 /** A root directory with these files. `boot()` returns a function that applies entries. */
 async function rootWith(files: Record<string, string>) {
-  const directory = await temporaryDirectory();
+  const directory = await tempDir();
   const root = directory.path;
   for (const [path, text] of Object.entries(files)) {
     await Deno.mkdir(dirname(join(root, path)), { recursive: true });

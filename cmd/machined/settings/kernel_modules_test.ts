@@ -1,11 +1,11 @@
 import assert from "node:assert/strict";
 import { basename } from "node:path/posix";
-import { temporaryDirectory } from "../api/testing.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { KernelModules } from "../init/modules.ts";
 import { modulesSetting } from "./kernel_modules.ts";
 
 Deno.test("modulesSetting() loads modules with parameters, and reports failures", async () => {
-  await using folder = await temporaryDirectory();
+  await using folder = await tempDir();
   const directory = folder.path;
   const entry = (name: string, ...depends: string[]) => ({ file: name, depends, aliases: [] });
   const index = {

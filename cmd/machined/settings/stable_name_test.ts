@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { tempDir } from "$lib/files/mod.ts";
 import type { NetworkStatus } from "$lib/resources/mod.ts";
 import { Latest } from "$lib/service/mod.ts";
 import { testVolume } from "../config/testing.ts";
@@ -26,11 +27,7 @@ Deno.test("StableName follows the hardware without STATE", async () => {
 });
 
 Deno.test("StableName keeps its name with another card", async () => {
-  const directory = await Deno.makeTempDir();
-  try {
-    await boot(CARD, directory);
-    assert.equal(await boot(OTHER, directory), await boot(CARD));
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
+  await using directory = await tempDir();
+  await boot(CARD, directory.path);
+  assert.equal(await boot(OTHER, directory.path), await boot(CARD));
 });

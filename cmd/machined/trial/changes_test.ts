@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { createSecrets, encodeConfig, type MachineConfig } from "$lib/config/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { hoursMs, issueServerLeaf, publicKeyPem, sans } from "$lib/pki/mod.ts";
 import { FakeClock } from "$lib/service/testing.ts";
 import { NOOP_SAVED_CONFIG, testConfig, withRebootChange } from "../testing.ts";
@@ -59,31 +60,26 @@ Deno.test("ConfigChanges refuses changes whose reboot would return to the releas
 
 Deno.test("ConfigChanges refuses changes that an upgrade would lose, because STATE is unmounted", async () => {
   const { text } = await testConfig();
-  const directory = await Deno.makeTempDir({ prefix: "state-" });
-  try {
-    const savedConfig = new SavedConfig(directory);
-    await savedConfig.open("/dev/vda3");
-    const { config, changes } = nodeWith(text, { savedConfig });
-    const named = (name: string) =>
-      bytes(text.replace("clusterName: test", `clusterName: ${name}`));
-    await changes.apply(named("a"), "immediate");
-    await changes.try(named("b"), 60_000);
-    const before = config.pending.value;
-    savedConfig.close();
-    const refusal = /STATE is unmounted.*; try again when it is up/;
-    await assert.rejects(changes.confirm(), refusal);
-    assert.deepEqual(config.pending.value, before);
-    config.pending.set({ changes: [] });
-    for (const mode of ["immediate", "onReboot", "reboot"] as const) {
-      await assert.rejects(changes.apply(named("c"), mode), refusal);
-    }
-    assert.equal(config.running.value?.config.cluster.clusterName, "b");
-    // A machine whose volume cannot be used still accepts changes in memory.
-    savedConfig.fail("no key opens it");
-    await changes.apply(named("c"), "immediate");
-  } finally {
-    await Deno.remove(directory, { recursive: true });
+  await using directory = await tempDir("state-");
+  const savedConfig = new SavedConfig(directory.path);
+  await savedConfig.open("/dev/vda3");
+  const { config, changes } = nodeWith(text, { savedConfig });
+  const named = (name: string) => bytes(text.replace("clusterName: test", `clusterName: ${name}`));
+  await changes.apply(named("a"), "immediate");
+  await changes.try(named("b"), 60_000);
+  const before = config.pending.value;
+  savedConfig.close();
+  const refusal = /STATE is unmounted.*; try again when it is up/;
+  await assert.rejects(changes.confirm(), refusal);
+  assert.deepEqual(config.pending.value, before);
+  config.pending.set({ changes: [] });
+  for (const mode of ["immediate", "onReboot", "reboot"] as const) {
+    await assert.rejects(changes.apply(named("c"), mode), refusal);
   }
+  assert.equal(config.running.value?.config.cluster.clusterName, "b");
+  // A machine whose volume cannot be used still accepts changes in memory.
+  savedConfig.fail("no key opens it");
+  await changes.apply(named("c"), "immediate");
 });
 
 Deno.test("ConfigChanges.check() warns about an immediate change that the next reboot loses", async () => {

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import { type AcceleratorCheck, chooseAccelerator, rejectAccelerator } from "./accelerator.ts";
 
 const linux = Deno.build.os === "linux";
@@ -10,27 +11,23 @@ async function checkWith(
   script: string,
   test: (check: AcceleratorCheck, starts: () => Promise<number>) => Promise<void>,
 ): Promise<void> {
-  const directory = await Deno.makeTempDir({ prefix: "accelerator-test-" });
-  try {
-    const [program, kernel] = ["qemu", "vmlinuz"].map((name) => join(directory, name));
-    const log = join(directory, "starts");
-    const text = `#!/bin/sh\n[ "$1" = --version ] || echo start >>${log}\n${script}\n`;
-    await Deno.writeTextFile(program!, text, { mode: 0o755 });
-    await Deno.writeTextFile(kernel!, "");
-    await test(
-      {
-        arch: HOST,
-        kernel,
-        program: program!,
-        firstLineMs: 2_000,
-        cacheDirectory: join(directory, "cache"),
-        device: "/dev/null",
-      },
-      async () => (await Deno.readTextFile(log).catch(() => "")).split("\n").length - 1,
-    );
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
+  await using directory = await tempDir("accelerator-test-");
+  const [program, kernel] = ["qemu", "vmlinuz"].map((name) => join(directory.path, name));
+  const log = join(directory.path, "starts");
+  const text = `#!/bin/sh\n[ "$1" = --version ] || echo start >>${log}\n${script}\n`;
+  await Deno.writeTextFile(program!, text, { mode: 0o755 });
+  await Deno.writeTextFile(kernel!, "");
+  await test(
+    {
+      arch: HOST,
+      kernel,
+      program: program!,
+      firstLineMs: 2_000,
+      cacheDirectory: join(directory.path, "cache"),
+      device: "/dev/null",
+    },
+    async () => (await Deno.readTextFile(log).catch(() => "")).split("\n").length - 1,
+  );
 }
 
 const testWithQemu = (name: string, script: string, test: Parameters<typeof checkWith>[1]) =>

@@ -6,6 +6,7 @@ import {
   generateConfig,
   type GenerateInput,
 } from "$lib/config/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import {
   type Boot,
   checkDisk,
@@ -19,12 +20,8 @@ const NODES = [{ name: "c-master-1" }, { name: "c-worker-1" }];
 const configFile = (name: string) => `/state/${name}/config.yaml`;
 
 async function inDirectory(work: (directory: string) => Promise<void>): Promise<void> {
-  const directory = await Deno.makeTempDir({ prefix: "boot-files-test-" });
-  try {
-    await work(directory);
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
+  await using directory = await tempDir("boot-files-test-");
+  await work(directory.path);
 }
 
 Deno.test("checkSource() says how to build a missing file and which flag names it", async () => {

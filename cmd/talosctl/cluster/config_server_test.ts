@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { temporaryFolder } from "$lib/grpc/testing.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { serveConfig } from "./host_process.ts";
 
 Deno.test("serveConfig() serves one path on loopback and exits with its node", async () => {
@@ -56,7 +56,7 @@ Deno.test("serveConfig() keeps waiting for its node when the clock of the host j
 });
 
 Deno.test("serveConfig() sends a configuration once per boot, and only while the machine asks", async () => {
-  await using folder = await temporaryFolder();
+  await using folder = await tempDir();
   await Deno.writeTextFile(`${folder.path}/config.yaml`, "version: v1alpha1\n");
   const abort = new AbortController();
   const port = Promise.withResolvers<number>();

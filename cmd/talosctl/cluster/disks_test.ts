@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { lacksProgram, testUnless } from "$ffi/testing.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { copyDisk, diskImage, readDiskImage } from "./disks.ts";
 
 const MIB = 2 ** 20;
@@ -20,26 +21,22 @@ testUnless(
   lacksProgram("qemu-img"),
   "copyDisk() copies a raw or qcow2 image to a larger sparse file with mode 0600",
   async () => {
-    const directory = await Deno.makeTempDir({ prefix: "disks-test-" });
-    try {
-      const [raw, qcow2] = [join(directory, "a.raw"), join(directory, "a.qcow2")];
-      const content = crypto.getRandomValues(new Uint8Array(4096));
-      await Deno.writeFile(raw, content);
-      await Deno.truncate(raw, 8 * MIB);
-      const args = ["convert", "-f", "raw", "-O", "qcow2", raw, qcow2];
-      assert.equal((await new Deno.Command("qemu-img", { args }).output()).code, 0);
-      assert.deepEqual(await readDiskImage(Deno, qcow2), { format: "qcow2", sizeBytes: 8 * MIB });
-      for (const image of [raw, qcow2]) {
-        const path = `${image}.disk`;
-        await copyDisk(Deno, image, { path, bytes: 16 * MIB });
-        const { size, blocks, mode } = await Deno.stat(path);
-        assert.equal(size, 16 * MIB);
-        assert.ok((blocks ?? Infinity) * 512 < MIB, `${blocks} blocks`);
-        assert.equal((mode ?? 0) & 0o777, 0o600);
-        assert.deepEqual((await Deno.readFile(path)).subarray(0, 4096), content);
-      }
-    } finally {
-      await Deno.remove(directory, { recursive: true });
+    await using directory = await tempDir("disks-test-");
+    const [raw, qcow2] = [join(directory.path, "a.raw"), join(directory.path, "a.qcow2")];
+    const content = crypto.getRandomValues(new Uint8Array(4096));
+    await Deno.writeFile(raw, content);
+    await Deno.truncate(raw, 8 * MIB);
+    const args = ["convert", "-f", "raw", "-O", "qcow2", raw, qcow2];
+    assert.equal((await new Deno.Command("qemu-img", { args }).output()).code, 0);
+    assert.deepEqual(await readDiskImage(Deno, qcow2), { format: "qcow2", sizeBytes: 8 * MIB });
+    for (const image of [raw, qcow2]) {
+      const path = `${image}.disk`;
+      await copyDisk(Deno, image, { path, bytes: 16 * MIB });
+      const { size, blocks, mode } = await Deno.stat(path);
+      assert.equal(size, 16 * MIB);
+      assert.ok((blocks ?? Infinity) * 512 < MIB, `${blocks} blocks`);
+      assert.equal((mode ?? 0) & 0o777, 0o600);
+      assert.deepEqual((await Deno.readFile(path)).subarray(0, 4096), content);
     }
   },
 );

@@ -1,20 +1,17 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import { findFirmware } from "./hardware.ts";
 
 Deno.test("findFirmware() returns the first complete pair, or names the package", async () => {
-  const directory = await Deno.makeTempDir({ prefix: "firmware-test-" });
-  try {
-    const place = (name: string) => ({
-      code: join(directory, `${name}_code.fd`),
-      variables: join(directory, `${name}_vars.fd`),
-    });
-    const [half, whole] = [place("half"), place("whole")];
-    for (const path of [half.code, whole.code, whole.variables]) await Deno.writeTextFile(path, "");
-    assert.equal(await findFirmware(Deno, "amd64", [half, whole]), whole);
-    await assert.rejects(findFirmware(Deno, "amd64", [half]), /apt-get install ovmf,/);
-    await assert.rejects(findFirmware(Deno, "arm64", [half]), /apt-get install qemu-efi-aarch64,/);
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
+  await using directory = await tempDir("firmware-test-");
+  const place = (name: string) => ({
+    code: join(directory.path, `${name}_code.fd`),
+    variables: join(directory.path, `${name}_vars.fd`),
+  });
+  const [half, whole] = [place("half"), place("whole")];
+  for (const path of [half.code, whole.code, whole.variables]) await Deno.writeTextFile(path, "");
+  assert.equal(await findFirmware(Deno, "amd64", [half, whole]), whole);
+  await assert.rejects(findFirmware(Deno, "amd64", [half]), /apt-get install ovmf,/);
+  await assert.rejects(findFirmware(Deno, "arm64", [half]), /apt-get install qemu-efi-aarch64,/);
 });

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
 import { denoHost } from "../host.ts";
 import { testCreateOptions } from "../testing/cluster.ts";
 import { LoopbackAddresses } from "./loopback.ts";
@@ -49,26 +50,22 @@ Deno.test("reserve() gives clusters that are created at the same time different 
 });
 
 Deno.test("reserve() leaves out the addresses of stopped clusters", { ignore }, async () => {
-  const home = await Deno.makeTempDir({ prefix: "loopback-test-" });
-  const host = denoHost({ HOME: home }, { out: () => {}, err: () => {} });
+  await using home = await tempDir("loopback-test-");
+  const host = denoHost({ HOME: home.path }, { out: () => {}, err: () => {} });
   const network = planNetwork(DEFAULT_NETWORK);
   const create = async (name: string) => {
-    const directory = join(home, name);
+    const directory = join(home.path, name);
     using addresses = await LoopbackAddresses.for(host.files, directory);
-    const options = testCreateOptions(home, "vmlinuz", { name });
+    const options = testCreateOptions(home.path, "vmlinuz", { name });
     const nodes = planNodes(options, network, () => addresses.reserve(from(220)));
     const { cidr, gateway, mtu } = network;
     const state = { name, nodes, processes: [], network: { name, cidr, gateway, mtu } };
     await StateRecord.begin(host, directory, { provisioner: "qemu", ...state });
     return nodes[0]!.address;
   };
-  try {
-    assert.equal(await create("a"), "127.0.0.220");
-    assert.equal(await create("b"), "127.0.0.221");
-    assert.equal(await create("a"), "127.0.0.220");
-  } finally {
-    await Deno.remove(home, { recursive: true });
-  }
+  assert.equal(await create("a"), "127.0.0.220");
+  assert.equal(await create("b"), "127.0.0.221");
+  assert.equal(await create("a"), "127.0.0.220");
 });
 
 Deno.test("reserve() says in one line which port is in use and what to do", async () => {

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { lacksProgram } from "$ffi/testing.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import {
   copyDisks,
   incoming,
@@ -43,44 +44,40 @@ Deno.test({
   name: "saveMachine() saves memory and disks, from which copies of the machine continue",
   ignore,
   async fn() {
-    const directory = await Deno.makeTempDir({ prefix: "saved machine's " });
-    try {
-      const [saved, disk] = [join(directory, "saved"), join(directory, "disk.raw")];
-      const sector = new Uint8Array(1 << 20);
-      sector.set(COUNTER);
-      sector.set([0x55, 0xaa], 510);
-      await Deno.writeFile(disk, sector);
-      let count = 0;
-      {
-        await using first = startQemu(directory, disk);
-        while (!(await first.count().catch(() => 0) > 0)) {
-          await new Promise((resolve) => setTimeout(resolve, 20));
-        }
-        await saveMachine({ monitor: first.monitor, disks: [disk], directory: saved });
-        count = await first.count();
-        await monitorCommand(first.monitor, "cont");
-        while (await first.count() === count);
+    await using directory = await tempDir("saved machine's ");
+    const [saved, disk] = [join(directory.path, "saved"), join(directory.path, "disk.raw")];
+    const sector = new Uint8Array(1 << 20);
+    sector.set(COUNTER);
+    sector.set([0x55, 0xaa], 510);
+    await Deno.writeFile(disk, sector);
+    let count = 0;
+    {
+      await using first = startQemu(directory.path, disk);
+      while (!(await first.count().catch(() => 0) > 0)) {
+        await new Promise((resolve) => setTimeout(resolve, 20));
       }
-      for (const name of ["a", "b"]) {
-        const copy = join(directory, `${name}.raw`);
-        await copyDisks(saved, [copy]);
-        assert.deepEqual(await Deno.readFile(copy), sector);
-        // The program is no longer on the disk, so only the saved memory can continue to count.
-        await Deno.writeFile(copy, new Uint8Array(1 << 20));
-        await Deno.remove(join(directory, "monitor.sock"));
-        await using machine = startQemu(directory, copy, incoming(saved));
-        await resumeMachine(machine.monitor);
-        const state = await monitorCommand(machine.monitor, "query-status") as { status: string };
-        assert.equal(state.status, "running");
-        const restored = await machine.count();
-        assert.ok(restored >= count);
-        for (let tries = 0; await machine.count() === restored; tries++) {
-          assert.ok(tries < 1_000, "the restored machine does not count");
-          await new Promise((resolve) => setTimeout(resolve, 20));
-        }
+      await saveMachine({ monitor: first.monitor, disks: [disk], directory: saved });
+      count = await first.count();
+      await monitorCommand(first.monitor, "cont");
+      while (await first.count() === count);
+    }
+    for (const name of ["a", "b"]) {
+      const copy = join(directory.path, `${name}.raw`);
+      await copyDisks(saved, [copy]);
+      assert.deepEqual(await Deno.readFile(copy), sector);
+      // The program is no longer on the disk, so only the saved memory can continue to count.
+      await Deno.writeFile(copy, new Uint8Array(1 << 20));
+      await Deno.remove(join(directory.path, "monitor.sock"));
+      await using machine = startQemu(directory.path, copy, incoming(saved));
+      await resumeMachine(machine.monitor);
+      const state = await monitorCommand(machine.monitor, "query-status") as { status: string };
+      assert.equal(state.status, "running");
+      const restored = await machine.count();
+      assert.ok(restored >= count);
+      for (let tries = 0; await machine.count() === restored; tries++) {
+        assert.ok(tries < 1_000, "the restored machine does not count");
+        await new Promise((resolve) => setTimeout(resolve, 20));
       }
-    } finally {
-      await Deno.remove(directory, { recursive: true });
     }
   },
 });

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { tempDir } from "$lib/files/mod.ts";
 import { KubeError } from "$lib/kube/mod.ts";
 import {
   createCa,
@@ -26,12 +27,8 @@ import {
 } from "./certificate.ts";
 
 async function inDirectory(test: (path: string) => Promise<void>): Promise<void> {
-  const directory = await Deno.makeTempDir();
-  try {
-    await test(`${directory}/pki/kubelet-client-current.pem`);
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
+  await using directory = await tempDir();
+  await test(`${directory.path}/pki/kubelet-client-current.pem`);
 }
 
 Deno.test("issueKubeletCertificate() issues a node's certificate on a control plane, and keeps it while it is valid", () =>
@@ -85,107 +82,95 @@ Deno.test("issueKubeletCertificate() uses a worker's certificate only while it i
   }));
 
 Deno.test("ensureServingCertificate() creates a certificate that clients accept, and replaces unusable ones", async () => {
-  const directory = await Deno.makeTempDir();
+  await using directory = await tempDir();
   const { config } = await testConfig("join");
-  try {
-    const now = new Date();
-    const keep = async (nodename: string, at = now) => {
-      await ensureServingCertificate(directory, { config, nodename, addresses: [], now: at });
-      return await Deno.readTextFile(`${directory}/kubelet-server.crt`);
-    };
-    const first = await keep("localhost");
-    const key = await Deno.readTextFile(`${directory}/kubelet-server.key`);
-    await using server = Deno.serve(
-      { hostname: "127.0.0.1", port: 0, cert: first, key, onListen: () => {} },
-      () => Response.json({ items: [] }),
-    );
-    using kubelet = new SecureHttp({ url: `https://localhost:${server.addr.port}`, ca: first });
-    assert.deepEqual(await kubelet.json("GET", "/pods"), { items: [] });
+  const now = new Date();
+  const keep = async (nodename: string, at = now) => {
+    await ensureServingCertificate(directory.path, { config, nodename, addresses: [], now: at });
+    return await Deno.readTextFile(`${directory.path}/kubelet-server.crt`);
+  };
+  const first = await keep("localhost");
+  const key = await Deno.readTextFile(`${directory.path}/kubelet-server.key`);
+  await using server = Deno.serve(
+    { hostname: "127.0.0.1", port: 0, cert: first, key, onListen: () => {} },
+    () => Response.json({ items: [] }),
+  );
+  using kubelet = new SecureHttp({ url: `https://localhost:${server.addr.port}`, ca: first });
+  assert.deepEqual(await kubelet.json("GET", "/pods"), { items: [] });
 
-    assert.equal(await keep("localhost"), first);
-    const renamed = await keep("worker-1");
-    assert.deepEqual(inspectCertificate(renamed).sans.dns, ["worker-1"]);
-    await Deno.remove(`${directory}/kubelet-server.key`);
-    const repaired = await keep("worker-1");
-    assert.ok(keyMatches(repaired, await Deno.readTextFile(`${directory}/kubelet-server.key`)));
-    assert.notEqual(await keep("worker-1", new Date(now.getTime() + hoursMs(24 * 3651))), repaired);
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
+  assert.equal(await keep("localhost"), first);
+  const renamed = await keep("worker-1");
+  assert.deepEqual(inspectCertificate(renamed).sans.dns, ["worker-1"]);
+  await Deno.remove(`${directory.path}/kubelet-server.key`);
+  const repaired = await keep("worker-1");
+  assert.ok(keyMatches(repaired, await Deno.readTextFile(`${directory.path}/kubelet-server.key`)));
+  assert.notEqual(await keep("worker-1", new Date(now.getTime() + hoursMs(24 * 3651))), repaired);
 });
 
 Deno.test("ensureServingCertificate() signs with the CA on a control plane, and removes certificates of a previous CA", async () => {
-  const directory = await Deno.makeTempDir();
+  await using directory = await tempDir();
   const { config } = await testConfig("controlplane");
-  const requested = `${directory}/kubelet-server-current.pem`;
+  const requested = `${directory.path}/kubelet-server-current.pem`;
   const now = new Date();
-  try {
-    const keep = async (addresses: string[], ca = config.cluster.ca!) => {
-      const cluster = { ...config.cluster, ca };
-      const requirements = { config: { ...config, cluster }, nodename: "master-1", addresses, now };
-      await ensureServingCertificate(directory, requirements);
-      return await Deno.readTextFile(`${directory}/kubelet-server.crt`);
-    };
-    const first = await keep(["10.5.0.2"]);
-    const ca = config.cluster.ca!.crt;
-    await verifyCertificate({ crt: first, ca, now, usage: "serverAuth", host: "10.5.0.2" });
-    // With another subject, the kubelet would request a certificate at once.
-    assert.deepEqual(inspectCertificate(first).subject, {
-      commonName: "system:node:master-1",
-      organization: ["system:nodes"],
-    });
-    assert.equal(await keep(["10.5.0.2"]), first);
-    const onlyIpv6 = await keep(["fd00::2"]);
-    assert.notEqual(onlyIpv6, first);
-    assert.equal(await keep(["fd00:0::2"]), onlyIpv6);
-    const moved = await keep(["10.5.0.3"]);
-    await verifyCertificate({ crt: moved, ca, now, usage: "serverAuth", host: "10.5.0.3" });
+  const keep = async (addresses: string[], ca = config.cluster.ca!) => {
+    const cluster = { ...config.cluster, ca };
+    const requirements = { config: { ...config, cluster }, nodename: "master-1", addresses, now };
+    await ensureServingCertificate(directory.path, requirements);
+    return await Deno.readTextFile(`${directory.path}/kubelet-server.crt`);
+  };
+  const first = await keep(["10.5.0.2"]);
+  const ca = config.cluster.ca!.crt;
+  await verifyCertificate({ crt: first, ca, now, usage: "serverAuth", host: "10.5.0.2" });
+  // With another subject, the kubelet would request a certificate at once.
+  assert.deepEqual(inspectCertificate(first).subject, {
+    commonName: "system:node:master-1",
+    organization: ["system:nodes"],
+  });
+  assert.equal(await keep(["10.5.0.2"]), first);
+  const onlyIpv6 = await keep(["fd00::2"]);
+  assert.notEqual(onlyIpv6, first);
+  assert.equal(await keep(["fd00:0::2"]), onlyIpv6);
+  const moved = await keep(["10.5.0.3"]);
+  await verifyCertificate({ crt: moved, ca, now, usage: "serverAuth", host: "10.5.0.3" });
 
-    await Deno.writeTextFile(
-      requested,
-      moved + await Deno.readTextFile(`${directory}/kubelet-server.key`),
-    );
-    await keep(["10.5.0.3"]);
-    assert.ok((await Deno.stat(requested)).isFile);
-    // A clock before the validity period of the CA must not cause repeated replacements.
-    const replaced = (at: Date) =>
-      ensureServingCertificate(directory, {
-        config,
-        nodename: "master-1",
-        addresses: ["10.5.0.4"],
-        now: at,
-      });
-    const early = new Date(inspectCertificate(ca).notBefore.getTime() - hoursMs(24 * 30));
-    assert.deepEqual([await replaced(early), await replaced(early)], [true, false]);
-    assert.deepEqual([await replaced(now), await replaced(now)], [true, false]);
-    const other = await createCa({ kind: "ecdsa-p256", subject: {}, now });
-    await verifyCertificate({
-      crt: await keep(["10.5.0.3"], other),
-      ca: other.crt,
-      now,
-      usage: "serverAuth",
+  await Deno.writeTextFile(
+    requested,
+    moved + await Deno.readTextFile(`${directory.path}/kubelet-server.key`),
+  );
+  await keep(["10.5.0.3"]);
+  assert.ok((await Deno.stat(requested)).isFile);
+  // A clock before the validity period of the CA must not cause repeated replacements.
+  const replaced = (at: Date) =>
+    ensureServingCertificate(directory.path, {
+      config,
+      nodename: "master-1",
+      addresses: ["10.5.0.4"],
+      now: at,
     });
-    await assert.rejects(Deno.stat(requested), Deno.errors.NotFound);
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
+  const early = new Date(inspectCertificate(ca).notBefore.getTime() - hoursMs(24 * 30));
+  assert.deepEqual([await replaced(early), await replaced(early)], [true, false]);
+  assert.deepEqual([await replaced(now), await replaced(now)], [true, false]);
+  const other = await createCa({ kind: "ecdsa-p256", subject: {}, now });
+  await verifyCertificate({
+    crt: await keep(["10.5.0.3"], other),
+    ca: other.crt,
+    now,
+    usage: "serverAuth",
+  });
+  await assert.rejects(Deno.stat(requested), Deno.errors.NotFound);
 });
 
 Deno.test("ensureServingCertificate() does not restart a kubelet because of addresses from router advertisements", async () => {
-  const directory = await Deno.makeTempDir();
+  await using directory = await tempDir();
   const { config } = await testConfig("controlplane");
   const now = new Date();
   const ensure = (...addresses: string[]) =>
-    ensureServingCertificate(directory, { config, nodename: "master-1", addresses, now });
-  try {
-    assert.equal(await ensure("10.5.0.2"), true);
-    assert.equal(await ensure("10.5.0.2", "2001:db8::1"), false);
-    assert.equal(await ensure("10.5.0.3", "2001:db8::2"), true);
-    // Without an IPv4 address, the API server has to use the IPv6 address.
-    assert.equal(await ensure("2001:db8::3"), true);
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
+    ensureServingCertificate(directory.path, { config, nodename: "master-1", addresses, now });
+  assert.equal(await ensure("10.5.0.2"), true);
+  assert.equal(await ensure("10.5.0.2", "2001:db8::1"), false);
+  assert.equal(await ensure("10.5.0.3", "2001:db8::2"), true);
+  // Without an IPv4 address, the API server has to use the IPv6 address.
+  assert.equal(await ensure("2001:db8::3"), true);
 });
 
 /** A cluster that signs requests with `ca`, and the calls that it got. */
@@ -227,31 +212,27 @@ function signing(ca: PemPair, path: string) {
 }
 
 Deno.test("ensureServingCertificate() restarts the kubelet of a worker only if a previous CA has signed its certificate", async () => {
-  const directory = await Deno.makeTempDir();
-  try {
-    const { config } = await testConfig("join");
-    const now = new Date();
-    const keep = (address: string, crt = config.cluster.ca!.crt) =>
-      ensureServingCertificate(directory, {
-        config: { ...config, cluster: { ...config.cluster, ca: { crt, key: "" } } },
-        nodename: "worker-1",
-        addresses: [address],
-        now,
-      });
-    assert.equal(await keep("10.5.0.9"), false);
-    assert.equal(await keep("10.5.0.10"), false);
-    const signer = await createCa({ kind: "ecdsa-p256", subject: {}, now });
-    const names = sans(["worker-1"]);
-    const leaf = await issueServerLeaf({ ca: signer, sans: names, now, lifetimeMs: hoursMs(1) });
-    await Deno.writeTextFile(
-      `${directory}/kubelet-server-current.pem`,
-      leaf.crt + tlsKey(leaf.key),
-    );
-    assert.equal(await keep("10.5.0.10", signer.crt), false);
-    assert.deepEqual([await keep("10.5.0.10"), await keep("10.5.0.10")], [true, false]);
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
+  await using directory = await tempDir();
+  const { config } = await testConfig("join");
+  const now = new Date();
+  const keep = (address: string, crt = config.cluster.ca!.crt) =>
+    ensureServingCertificate(directory.path, {
+      config: { ...config, cluster: { ...config.cluster, ca: { crt, key: "" } } },
+      nodename: "worker-1",
+      addresses: [address],
+      now,
+    });
+  assert.equal(await keep("10.5.0.9"), false);
+  assert.equal(await keep("10.5.0.10"), false);
+  const signer = await createCa({ kind: "ecdsa-p256", subject: {}, now });
+  const names = sans(["worker-1"]);
+  const leaf = await issueServerLeaf({ ca: signer, sans: names, now, lifetimeMs: hoursMs(1) });
+  await Deno.writeTextFile(
+    `${directory.path}/kubelet-server-current.pem`,
+    leaf.crt + tlsKey(leaf.key),
+  );
+  assert.equal(await keep("10.5.0.10", signer.crt), false);
+  assert.deepEqual([await keep("10.5.0.10"), await keep("10.5.0.10")], [true, false]);
 });
 
 Deno.test("renewKubeletCertificate() replaces a certificate of the previous CA, and no other", () =>

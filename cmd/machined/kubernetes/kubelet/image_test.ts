@@ -1,43 +1,40 @@
 import assert from "node:assert/strict";
 import { aborted, systemClock } from "$lib/clock/mod.ts";
 import { shortenSleeps } from "$lib/clock/testing.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { ProblemError } from "$lib/problems/mod.ts";
 import { KubeletImages } from "./image.ts";
 
 shortenSleeps(1_000);
 
 Deno.test("KubeletImages lets the kubelet run with its last image until the new one is pulled", async () => {
-  const directory = await Deno.makeTempDir();
-  try {
-    const present = new Set<string>();
-    const lines: string[] = [];
-    let isUp = false;
-    const images = new KubeletImages({
-      has: (reference) => Promise.resolve(present.has(reference)),
-      async pull(reference) {
-        if (!isUp) throw new Error("the registry does not respond");
-        present.add(reference);
-      },
-      record: `${directory}/image`,
-      log: (line) => void lines.push(line),
-    });
-    assert.equal((await images.choose("kubelet:1")).reference, "kubelet:1");
-    present.add("kubelet:1");
-    await images.saveLast("kubelet:1");
-    const { reference, outdated } = await images.choose("kubelet:2");
-    assert.equal(reference, "kubelet:1");
-    isUp = true;
-    await aborted(outdated);
-    assert.equal((await images.choose("kubelet:2")).reference, "kubelet:2");
-    assert.deepEqual(lines, [
-      "the registry does not respond",
-      "kubelet:2 is not on this node yet: the kubelet runs kubelet:1 until it is pulled",
-    ]);
-    const third = await images.choose("kubelet:3");
-    assert.equal(third.reference, "kubelet:3", "an image that can be pulled is used at once");
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
+  await using directory = await tempDir();
+  const present = new Set<string>();
+  const lines: string[] = [];
+  let isUp = false;
+  const images = new KubeletImages({
+    has: (reference) => Promise.resolve(present.has(reference)),
+    async pull(reference) {
+      if (!isUp) throw new Error("the registry does not respond");
+      present.add(reference);
+    },
+    record: `${directory.path}/image`,
+    log: (line) => void lines.push(line),
+  });
+  assert.equal((await images.choose("kubelet:1")).reference, "kubelet:1");
+  present.add("kubelet:1");
+  await images.saveLast("kubelet:1");
+  const { reference, outdated } = await images.choose("kubelet:2");
+  assert.equal(reference, "kubelet:1");
+  isUp = true;
+  await aborted(outdated);
+  assert.equal((await images.choose("kubelet:2")).reference, "kubelet:2");
+  assert.deepEqual(lines, [
+    "the registry does not respond",
+    "kubelet:2 is not on this node yet: the kubelet runs kubelet:1 until it is pulled",
+  ]);
+  const third = await images.choose("kubelet:3");
+  assert.equal(third.reference, "kubelet:3", "an image that can be pulled is used at once");
 });
 
 Deno.test("KubeletImages starts the last image at once when the first attempt to pull fails", async () => {
