@@ -1,5 +1,6 @@
 /** Makes executables of bundles with `deno compile`. */
 import { basename, join } from "node:path";
+import { exists } from "$lib/files/mod.ts";
 import { NODE_FILES, V8_FLAGS } from "$lib/role/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { unpackNpm } from "./archives.ts";
@@ -49,7 +50,7 @@ export async function downloadFault(
   server = DOWNLOADS,
 ): Promise<string | undefined> {
   const file = `release/v${DENO_VERSION}/denort-x86_64-unknown-linux-gnu.zip`;
-  if (await Deno.stat(join(directory, "dl", file)).then(() => true, () => false)) return undefined;
+  if (await exists(join(directory, "dl", file))) return undefined;
   const signal = AbortSignal.timeout(ANSWER_MS);
   const response = await fetch(`${server}/${file}`, { signal }).catch(() => undefined);
   await response?.body?.cancel();

@@ -1,6 +1,7 @@
 /** Programs of Debian packages in the image, and how to copy them. */
 import { basename, dirname, join } from "node:path";
 import type { Arch } from "$lib/arch/mod.ts";
+import { exists } from "$lib/files/mod.ts";
 import type { Tree } from "./files.ts";
 
 /** A program of a Debian package, with the libraries it needs besides the C library. */
@@ -225,6 +226,6 @@ export async function layOutLoader(tree: Tree, find: Find): Promise<void> {
 /** Returns the path of a file in an unpacked package. This Debian release has some files outside /usr. */
 async function fileOf(directory: string, path: string): Promise<string> {
   const inUsr = join(directory, path);
-  const found = await Deno.stat(inUsr).then(() => true, () => false);
+  const found = await exists(inUsr);
   return found ? inUsr : join(directory, path.replace(/^\/usr/, ""));
 }

@@ -1,5 +1,6 @@
 /** A newer QEMU for amd64, if that of the host emulates slowly. For arm64 it is not faster. */
 import { join } from "node:path";
+import { exists } from "$lib/files/mod.ts";
 import { writeAtomically } from "$lib/host_cache/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { type Archive, downloadSnapshot, fetchLocked } from "./archives.ts";
@@ -61,7 +62,7 @@ export function isFastQemu(text: string): boolean {
 export async function installEmulator(say: (line: string) => void): Promise<void> {
   if (Deno.build.os !== "linux" || Deno.build.arch !== "x86_64") return;
   const directory = join(CACHE, "qemu-10.0.2");
-  const isUnpacked = () => Deno.stat(directory).then(() => true, () => false);
+  const isUnpacked = () => exists(directory);
   if (await isUnpacked()) return;
   if (isFastQemu(await run("qemu-system-x86_64", ["--version"]).catch(() => ""))) return;
   try {

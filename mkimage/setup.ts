@@ -10,6 +10,7 @@
  */
 import { join } from "node:path";
 import { ARCHS, HOST_ARCH } from "$lib/arch/mod.ts";
+import { exists } from "$lib/files/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { installEmulator } from "./emulator.ts";
 import { hashFile } from "./files.ts";
@@ -247,7 +248,7 @@ async function missingPackages(needed: readonly Requirement[]): Promise<string[]
 
 async function isPresent(probe: string): Promise<boolean> {
   if (!probe.startsWith("/")) return await isOnPath(probe);
-  return await Deno.stat(probe).then(() => true, () => false);
+  return await exists(probe);
 }
 
 /** Returns whether dpkg has the package. This also works on releases that install its files elsewhere. */

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { delimiter, dirname } from "node:path";
-import { tempDir } from "$lib/files/mod.ts";
+import { exists, tempDir } from "$lib/files/mod.ts";
 import {
   findGo,
   GO,
@@ -73,7 +73,7 @@ Deno.test("hostPath() puts the current Deno and the unpacked Go and QEMU before 
 Deno.test("unpackIntoCache() unpacks a program once, and keeps nothing of a failed attempt", async () => {
   await using cache = await tempDir();
   const directory = `${cache.path}/go-1.2.3`;
-  const isPresent = () => Deno.stat(directory).then(() => true, () => false);
+  const isPresent = () => exists(directory);
   const program = { directory, lock: "go", isPresent };
   const fail = async (work: string) => {
     await Deno.writeTextFile(`${work}/half`, "");

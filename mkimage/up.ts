@@ -11,6 +11,7 @@
  */
 import { join } from "node:path";
 import { Steps, withDefaults } from "$lib/cli/mod.ts";
+import { exists } from "$lib/files/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { areBuilt, buildComponents } from "./components/build.ts";
 import { COMPONENTS, kubernetesComponent, NODE_COMPONENTS } from "./components/catalog.ts";
@@ -136,7 +137,7 @@ async function up(): Promise<void> {
   );
   const { kubernetes } = await contextFlags(args);
   const hasKubectl = kubernetes.length > 0 &&
-    await Deno.stat(KUBECTL).then(() => true, () => false);
+    await exists(KUBECTL);
   if (hasKubectl) await succeeds(runProgram(KUBECTL, [...kubernetes, "get", "nodes"]));
   const named = identifyingFlags.map((word) => ` ${word}`).join("");
   say(`

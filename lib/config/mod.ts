@@ -130,3 +130,4 @@ export {
   type VolumeConfig,
 } from "./volumes.ts";
 export { type LogEndpoint, logEndpoint } from "./validate/logging_rules.ts";
+export { isMapping } from "./edit/splice.ts";

@@ -7,6 +7,7 @@
  * Until a disk is bootable, a marker in META says so. Its partitions are not used, and the next installation
  * may overwrite it.
  */
+import { exists } from "$lib/files/mod.ts";
 import { copyDevice } from "$lib/text/mod.ts";
 import type { BlockFile } from "./block_file.ts";
 import { type Gpt, type GptPartition, PARTITION_TYPE, type PartitionPlan, planGpt } from "./gpt.ts";
@@ -66,7 +67,7 @@ export async function waitForPartitions(
   const deadline = performance.now() + DEVICE_MS;
   for (const { number } of partitions) {
     const path = partitionDevice(disk, number);
-    while (!await Deno.stat(path).then(() => true, () => false)) {
+    while (!await exists(path)) {
       if (performance.now() > deadline) {
         throw new Error(`Cannot use ${path}: the kernel does not list this partition`);
       }

@@ -1,4 +1,5 @@
 /** A real TPM 2.0 in software (swtpm), for tests. */
+import { exists } from "$lib/files/mod.ts";
 import { type Tpm, tpmOn } from "./mod.ts";
 
 /** Encodes a command from its hexadecimal parts, with an empty password if it has a handle. */
@@ -41,7 +42,7 @@ export async function runSwtpm(
   }).spawn();
   let hasEnded = false;
   const ended = child.status.then(() => void (hasEnded = true));
-  while (!await Deno.stat(socket).then(() => true, () => false)) {
+  while (!await exists(socket)) {
     if (hasEnded) throw new Error(`Cannot start swtpm in ${directory}`);
     await new Promise((resolve) => setTimeout(resolve, 10));
   }

@@ -2,6 +2,7 @@
 import { join } from "node:path";
 import { ARCHS } from "$lib/arch/mod.ts";
 import { type Board, BOARDS, firmwarePart, type FirmwareSource } from "$lib/board/mod.ts";
+import { exists } from "$lib/files/mod.ts";
 import { INSTALLER } from "$lib/image/mod.ts";
 import { DebianArchive, fetchDebian } from "../archives.ts";
 import { sha256 } from "../files.ts";
@@ -70,7 +71,7 @@ async function extract(name: string, lock: Lock, cache: string): Promise<string>
   await unpackIntoCache({
     directory,
     lock: "board",
-    isPresent: () => Deno.stat(directory).then(() => true, () => false),
+    isPresent: () => exists(directory),
     async unpack(work) {
       const archive = new DebianArchive(cache, lock.arch, isFirmware(name));
       await fetchDebian([name], lock, cache, work, () => {}, archive);

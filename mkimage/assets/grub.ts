@@ -3,6 +3,7 @@ import { join } from "node:path";
 import { type Arch, ARCHS } from "$lib/arch/mod.ts";
 import { BIOS_SECTOR_BYTES, CORE_SECTOR } from "$lib/bootloader/boot_area.ts";
 import { GRUB_FILES } from "$lib/bootloader/grub_files.ts";
+import { exists } from "$lib/files/mod.ts";
 import { fetchDebian } from "../archives.ts";
 import { sha256 } from "../files.ts";
 import { readLock } from "../lock.ts";
@@ -102,7 +103,7 @@ async function builtFiles(
   await unpackIntoCache({
     directory,
     lock: "grub",
-    isPresent: () => Deno.stat(directory).then(() => true, () => false),
+    isPresent: () => exists(directory),
     async unpack(output) {
       const work = join(output, "packages");
       for (const [name, lock] of sources) await fetchDebian([name], lock, cache, work, () => {});

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { imageList, IMAGES } from "$lib/config/mod.ts";
-import { tempDir } from "$lib/files/mod.ts";
+import { exists, tempDir } from "$lib/files/mod.ts";
 import { COMPONENTS } from "../components/catalog.ts";
 import { NFT } from "../debian_programs.ts";
 import { sha256, Tree } from "../files.ts";
@@ -93,7 +93,7 @@ const OTHER_FILESYSTEM = "/dev/shm";
 
 Deno.test({
   name: "writeArchive() copies images to another filesystem",
-  ignore: !await Deno.stat(OTHER_FILESYSTEM).then(() => true, () => false),
+  ignore: !await exists(OTHER_FILESYSTEM),
   async fn() {
     await using scratch = await tempDir();
     const layout = new OciLayout(join(scratch.path, "layout"));

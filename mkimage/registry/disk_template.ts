@@ -15,7 +15,7 @@ import {
 } from "$lib/containerd/mod.ts";
 import { IMAGES } from "$lib/config/mod.ts";
 import { filesystemBytes } from "$lib/disk/mod.ts";
-import { tempDir } from "$lib/files/mod.ts";
+import { exists, tempDir } from "$lib/files/mod.ts";
 import { exclusively } from "$lib/host_cache/mod.ts";
 import {
   CONTAINERD_NAMESPACES,
@@ -102,7 +102,7 @@ async function findOrCreate(options: DiskTemplateOptions): Promise<string> {
   ];
   const directory = join(cache, "disks");
   const path = join(directory, `${sha256(JSON.stringify(inputs)).slice(0, 16)}.raw`);
-  if (!await Deno.stat(path).then(() => true, () => false)) {
+  if (!await exists(path)) {
     say("unpacking the images, once for all machines");
     await Deno.mkdir(directory, { recursive: true });
     await create(path, containerd!.path, options);

@@ -3,7 +3,7 @@ import { join } from "node:path";
 import { IMAGES } from "$lib/config/mod.ts";
 import { Containerd, createImageView, ensureImage } from "$lib/containerd/mod.ts";
 import { xfsLabel } from "$lib/disk/mod.ts";
-import { type TempDir, tempDir } from "$lib/files/mod.ts";
+import { exists, type TempDir, tempDir } from "$lib/files/mod.ts";
 import { CONTAINERD_NAMESPACES, CONTAINERD_SOCKETS } from "$lib/paths/mod.ts";
 import { areBuilt, buildComponents } from "../components/build.ts";
 import { chooseComponents } from "../components/catalog.ts";
@@ -28,7 +28,7 @@ async function missing(): Promise<string | undefined> {
   }
   const known = (await Deno.readTextFile("/proc/filesystems")).split(/\s/);
   if (!known.includes("xfs") || !known.includes("overlay")) return "a kernel with XFS and overlay";
-  if (!await Deno.stat("/dev/loop-control").then(() => true, () => false)) return "loop devices";
+  if (!await exists("/dev/loop-control")) return "loop devices";
   return await areBuilt(PROGRAMS, CACHE) ? undefined : "a compiled containerd";
 }
 

@@ -2,6 +2,7 @@
 import { createHash } from "node:crypto";
 import { dirname, join } from "node:path";
 import { type Arch, HOST_ARCH } from "$lib/arch/mod.ts";
+import { exists } from "$lib/files/mod.ts";
 import { exclusively } from "$lib/host_cache/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { IMAGE_PREFIX } from "$lib/version/mod.ts";
@@ -315,7 +316,7 @@ class PublicRegistry {
 
   /** Downloads a part of an image to `path`, unless the file exists. */
   async download(repository: string, digest: string, path: string): Promise<void> {
-    if (await Deno.stat(path).then(() => true, () => false)) return;
+    if (await exists(path)) return;
     await Deno.mkdir(dirname(path), { recursive: true });
     await withRetries(this.base, async (signal, onData) => {
       const answer = await this.#get(repository, `${repository}/blobs/${digest}`, signal);

@@ -2,6 +2,7 @@
 import { join } from "node:path";
 import { exclusively } from "$lib/host_cache/mod.ts";
 import { createCa, hoursMs, inspectCertificate, issueServerLeaf, sans } from "$lib/pki/mod.ts";
+import { freePort } from "$lib/ports/mod.ts";
 import { base64 } from "$lib/text/mod.ts";
 import type { BuiltImage } from "../oci/build.ts";
 import { fillRegistry, hostsOf, missingImages, RegistryClient } from "./client.ts";
@@ -136,11 +137,6 @@ async function portOf(directory: string): Promise<number> {
   const port = freePort();
   await Deno.writeTextFile(file, `${port}\n`);
   return port;
-}
-
-function freePort(): number {
-  using listener = Deno.listen({ hostname: "127.0.0.1", port: 0 });
-  return listener.addr.port;
 }
 
 function isFree(port: number): boolean {

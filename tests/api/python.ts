@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
+import { exists } from "$lib/files/mod.ts";
 import { cacheDirectory, exclusively } from "$lib/host_cache/mod.ts";
 
 /** Result of the Python client for one case. */
@@ -126,8 +127,4 @@ async function output(
   }).output();
   const text = (bytes: Uint8Array): string => new TextDecoder().decode(bytes);
   return { code, stdout: text(stdout), stderr: text(stderr) };
-}
-
-async function exists(path: string): Promise<boolean> {
-  return await Deno.stat(path).then(() => true, () => false);
 }

@@ -12,6 +12,7 @@
  */
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
+import { exists } from "$ffi/testing/skip.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { V8_FLAGS } from "$lib/role/mod.ts";
 import { type Identity, serveUnix } from "$lib/grpc/mod.ts";
@@ -159,13 +160,4 @@ async function run(program: string, args: string[], cwd: string): Promise<string
 
 async function memory(pid: number): Promise<Memory> {
   return memoryOf(await Deno.readTextFile(`/proc/${pid}/smaps_rollup`));
-}
-
-function exists(path: string): boolean {
-  try {
-    Deno.statSync(path);
-    return true;
-  } catch {
-    return false;
-  }
 }

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { exists } from "$ffi/testing/skip.ts";
 import { formatKmsg, kernelLogSource, type KmsgReader, parseKmsg } from "../init/kmsg.ts";
 import { dmesgApi } from "./logs.ts";
 import { FdPoller } from "$ffi/poller.ts";
@@ -148,13 +149,4 @@ Deno.test(
 
 function readUptime(path: string): Promise<string> {
   return Deno.readTextFile(`/proc/${path}`);
-}
-
-function exists(path: string): boolean {
-  try {
-    Deno.statSync(path);
-    return true;
-  } catch {
-    return false;
-  }
 }

@@ -6,6 +6,7 @@ import { MS } from "$ffi/mount.ts";
 import type { Clock } from "$lib/clock/mod.ts";
 import { MAX_CONFIG_BYTES } from "$lib/config/mod.ts";
 import { VOLUME_HEAD_BYTES, type VolumeLabel, volumeLabel } from "$lib/disk/mod.ts";
+import { exists } from "$lib/files/mod.ts";
 import { reasonOf } from "$lib/secure_http/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
 import { readSome } from "../init/files.ts";
@@ -266,7 +267,7 @@ export function hostVolumes(
 
 async function volumeDevice(name: string): Promise<VolumeDevice> {
   const directory = await Deno.realPath(`/sys/class/block/${name}`);
-  const isPartition = await Deno.stat(`${directory}/partition`).then(() => true, () => false);
+  const isPartition = await exists(`${directory}/partition`);
   const readOnly = /^sr/.test(name) || (await Deno.readTextFile(`${directory}/ro`)).trim() === "1";
   return {
     path: `/dev/${name}`,

@@ -7,6 +7,7 @@ import { statfs } from "node:fs/promises";
 import { join } from "node:path/posix";
 import { systemClock, unlessAborted, withTimeLimit } from "$lib/clock/mod.ts";
 import type { Controller } from "$lib/cosi/mod.ts";
+import { exists } from "$lib/files/mod.ts";
 import { bootLogId, KERNEL_LOG } from "$lib/paths/mod.ts";
 import { LogBuffer, type LogStore } from "$lib/service/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
@@ -169,7 +170,7 @@ export class BootLogs {
 
   /** A volume without a configuration may still be encrypted, which would leave logs readable. */
   #hasConfig(): Promise<boolean> {
-    return Deno.stat(this.deps.volume.file("config.yaml").path).then(() => true, () => false);
+    return exists(this.deps.volume.file("config.yaml").path);
   }
 
   async #freeBytes(): Promise<number> {

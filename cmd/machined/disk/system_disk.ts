@@ -12,6 +12,7 @@ import {
   type SystemDiskRecord,
   targetFault,
 } from "$lib/disk/mod.ts";
+import { exists } from "$lib/files/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { KernelModules } from "../init/modules.ts";
 import type { Task } from "../init/sequencer.ts";
@@ -71,7 +72,7 @@ export async function diskFault(path: string): Promise<string | undefined> {
   if (!info) return 'there is no such disk; "talosctl disks" shows those of this machine';
   if (!info.isBlockDevice) return "it is not a disk";
   const name = basename(await Deno.realPath(path));
-  if (await Deno.stat(`${CLASS}/${name}/partition`).then(() => true, () => false)) {
+  if (await exists(`${CLASS}/${name}/partition`)) {
     return "it is a partition, not a disk";
   }
   const readOnly = Number(await Deno.readTextFile(`${CLASS}/${name}/ro`)) === 1;

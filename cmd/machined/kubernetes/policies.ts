@@ -1,16 +1,12 @@
 /** The files with the audit policy, the admission plugins and the settings of the scheduler. */
 import { stringify } from "yaml";
-import { POD_SECURITY } from "$lib/config/mod.ts";
+import { isMapping, POD_SECURITY } from "$lib/config/mod.ts";
 import type { ApiServerConfig, KubernetesObject } from "$lib/resources/mod.ts";
 import { secretPath } from "./pods.ts";
 
 /** Formats a file for Kubernetes, which reads words such as `on` as booleans unless quoted. */
 export function kubernetesYaml(value: unknown): string {
   return stringify(value, { compat: "yaml-1.1", aliasDuplicateObjects: false });
-}
-
-function isMapping(value: unknown): value is KubernetesObject {
-  return typeof value === "object" && value !== null && !Array.isArray(value);
 }
 
 /** Returns `defaults` with the values of `own`. Mappings are merged, and lists are replaced. */

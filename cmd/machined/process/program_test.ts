@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { basename } from "node:path";
 import { openBlockFile, probe } from "$lib/disk/mod.ts";
+import { exists } from "$lib/files/mod.ts";
 import type { ProcessStatus } from "$lib/service/mod.ts";
 import { attachLoop } from "$ffi/block_device.ts";
 import { FdPoller } from "$ffi/poller.ts";
@@ -9,7 +10,7 @@ import { programLauncher, type ProgramSpec, runProgram } from "./program.ts";
 
 const NEVER = new AbortController().signal;
 const asRoot = { ignore: Deno.build.os !== "linux" || Deno.uid() !== 0 };
-const mkfs = await Deno.stat("/sbin/mkfs.xfs").then(() => true, () => false);
+const mkfs = await exists("/sbin/mkfs.xfs");
 
 function testHost() {
   const poller = new FdPoller();

@@ -1,4 +1,5 @@
 /** The setting `machine.kernel.modules`. */
+import { exists } from "$lib/files/mod.ts";
 import { moduleName } from "$lib/kmod/mod.ts";
 import type { Problem } from "$lib/problems/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
@@ -26,7 +27,7 @@ export function modulesSetting(
 
   async function load(name: string, parameters: readonly string[], signal: AbortSignal) {
     if (!modules) {
-      const isLoaded = await Deno.stat(`${directory}/${name}`).then(() => true, () => false);
+      const isLoaded = await exists(`${directory}/${name}`);
       if (isLoaded && parameters.length === 0) return;
       throw new Error("a container shares the kernel of its host; load the module there");
     }

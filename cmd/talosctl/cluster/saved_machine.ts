@@ -13,6 +13,7 @@
  */
 import { createConnection, type Socket } from "node:net";
 import { join } from "node:path";
+import { exists } from "$lib/files/mod.ts";
 import { removeIfPresent } from "../files.ts";
 import { convertDisk } from "./disks.ts";
 
@@ -172,10 +173,6 @@ export async function waitUntilLoaded(
     const { status } = await monitorCommand(monitor, "query-status") as { readonly status: string };
     return status !== "inmigrate";
   }, "Cannot restore the machine");
-}
-
-async function exists(path: string): Promise<boolean> {
-  return await Deno.stat(path).then(() => true, () => false);
 }
 
 function diskOf(directory: string, index: number): string {

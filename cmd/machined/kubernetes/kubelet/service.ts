@@ -9,6 +9,7 @@ import {
   parseReference,
   removeOldImages,
 } from "$lib/containerd/mod.ts";
+import { exists } from "$lib/files/mod.ts";
 import type { KubeletAdditions } from "$lib/image/mod.ts";
 import { KubeClient } from "$lib/kube/mod.ts";
 import { ProblemError } from "$lib/problems/mod.ts";
@@ -203,10 +204,6 @@ function planOf(
 function configOf(running: RunningConfig | undefined): MachineConfig {
   if (!running) throw new Error("Cannot start the kubelet: the machine has no configuration");
   return running.config;
-}
-
-async function exists(path: string): Promise<boolean> {
-  return await Deno.stat(path).then(() => true, () => false);
 }
 
 /** Waits until the machine has a name, as a node cannot be renamed. DHCP may take a minute. */

@@ -1,5 +1,6 @@
 /** Creates a local cluster whose nodes are containers. */
 import { dirname, join, resolve } from "node:path";
+import { freePort } from "$lib/ports/mod.ts";
 import type { Host } from "../../host.ts";
 import { configure, type CreatedCluster, refuseExisting, workersReachTrustd } from "../create.ts";
 import { destroyCluster } from "../destroy.ts";
@@ -83,11 +84,6 @@ async function begin(
       ...hasKubernetes && haveSwitch(nodes) ? { balancerPort: freePort() } : {},
     },
   });
-}
-
-function freePort(): number {
-  using listener = Deno.listen({ hostname: "127.0.0.1", port: 0 });
-  return listener.addr.port;
 }
 
 /** Creates /var and STATE of a node. STATE has the configuration, as after an installation. */
