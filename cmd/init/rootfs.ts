@@ -2,6 +2,7 @@
 import { attachLoop } from "$ffi/block_device.ts";
 import { mount, type MountRequest, moveMount, moveRoot, MS } from "$ffi/mount.ts";
 import { openVerity, verityTarget } from "$ffi/device_mapper.ts";
+import { pollUntil } from "$lib/clock/mod.ts";
 import type { KernelCmdline } from "$lib/cmdline/mod.ts";
 import { type Manifest, ManifestError, verifyManifest } from "$lib/image/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
@@ -89,11 +90,9 @@ async function attachImage(
 }
 
 async function waitForDisk(path: string): Promise<{ path: string } & Disposable> {
-  const deadline = performance.now() + DISK_WAIT_MS;
-  while (performance.now() < deadline) {
-    const found = await Deno.stat(path).catch(() => undefined);
-    if (found?.isBlockDevice) return { path, [Symbol.dispose]: () => {} };
-    await new Promise((resolve) => setTimeout(resolve, 50));
+  const isPresent = () => Deno.stat(path).then(({ isBlockDevice }) => !!isBlockDevice, () => false);
+  if (await pollUntil(isPresent, { pauseMs: 50, limitMs: DISK_WAIT_MS })) {
+    return { path, [Symbol.dispose]: () => {} };
   }
   throw new Error(`Cannot find ${path}: the disk did not appear within ${DISK_WAIT_MS / 1000} s`);
 }

@@ -1,5 +1,5 @@
 /** Connects to the nodes while `rotate-ca` replaces the CA that the connection depends on. */
-import { systemClock } from "$lib/clock/mod.ts";
+import { retry } from "$lib/clock/mod.ts";
 import { createAdminIdentity, type SecretsBundle } from "$lib/config/mod.ts";
 import { type Client, makeClient } from "./client/client.ts";
 import { DialError } from "./client/endpoints.ts";
@@ -54,17 +54,12 @@ export class Login implements Disposable {
 
   /** Calls like `call`, and again for a while if a node does not respond, as it may be busy. */
   async callWithRetry<T>(work: (client: Client) => Promise<T>): Promise<T> {
-    const { signal } = this.session;
-    const deadline = performance.now() + BUSY_MS;
-    for (;;) {
-      try {
-        return await this.call(work);
-      } catch (error) {
-        if (!isWithoutResponse(error) || performance.now() >= deadline) throw error;
-      }
-      await systemClock.sleep(RETRY_MS, signal);
-      signal.throwIfAborted();
-    }
+    return await retry(() => this.call(work), {
+      isRetriable: isWithoutResponse,
+      pauseMs: RETRY_MS,
+      limitMs: BUSY_MS,
+      signal: this.session.signal,
+    });
   }
 
   [Symbol.dispose](): void {

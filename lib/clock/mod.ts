@@ -107,3 +107,75 @@ export function withTimeLimit<T>(
   });
   return Promise.race([work, promise]).finally(() => over.abort());
 }
+
+/** When to repeat an attempt, and when to give up. */
+export interface Attempts {
+  /** Pause between two attempts. A function gets the number of failed attempts, from 1. */
+  readonly pauseMs: number | ((failures: number) => number);
+  /** No attempt follows one that ends later than this after the start. Default: no limit. */
+  readonly limitMs?: number;
+  /** Number of attempts. Unlike `limitMs`, it does not run out while the machine is paused. */
+  readonly times?: number;
+  readonly signal?: AbortSignal | undefined;
+  readonly clock?: Pick<Clock, "sleep"> & Partial<Pick<Clock, "monotonic">>;
+}
+
+/** Returns a function that pauses after a failed attempt, or returns undefined after the last. */
+function pauses(attempts: Attempts): () => Promise<void> | undefined {
+  const { pauseMs, limitMs = Infinity, times = Infinity, signal, clock = systemClock } = attempts;
+  const now = () => clock.monotonic?.() ?? performance.now();
+  const deadline = now() + limitMs;
+  let failures = 0;
+  return () => {
+    if (++failures >= times || now() >= deadline) return undefined;
+    return clock.sleep(typeof pauseMs === "number" ? pauseMs : pauseMs(failures), signal);
+  };
+}
+
+/**
+ * Calls `work` until it succeeds.
+ *
+ * @throws the last error of `work`, or the reason of the abort
+ */
+export async function retry<T>(
+  work: () => T | Promise<T>,
+  options: Attempts & {
+    /** Default: every error is. */
+    readonly isRetriable?: (error: unknown) => boolean;
+    readonly onRetry?: (error: unknown) => void;
+  },
+): Promise<T> {
+  const { isRetriable = () => true, onRetry, signal } = options;
+  const nextPause = pauses(options);
+  for (;;) {
+    try {
+      return await work();
+    } catch (error) {
+      signal?.throwIfAborted();
+      const pause = isRetriable(error) ? nextPause() : undefined;
+      if (!pause) throw error;
+      onRetry?.(error);
+      await pause;
+      signal?.throwIfAborted();
+    }
+  }
+}
+
+/**
+ * Calls `test` until it returns true. Returns false if it never did within the limits.
+ *
+ * @throws an error of `test`, or the reason of the abort
+ */
+export async function pollUntil(
+  test: () => boolean | Promise<boolean>,
+  options: Attempts,
+): Promise<boolean> {
+  const nextPause = pauses(options);
+  while (!await test()) {
+    const pause = nextPause();
+    if (!pause) return false;
+    await pause;
+    options.signal?.throwIfAborted();
+  }
+  return true;
+}

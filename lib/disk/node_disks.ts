@@ -7,6 +7,7 @@
  * Until a disk is bootable, a marker in META says so. Its partitions are not used, and the next installation
  * may overwrite it.
  */
+import { pollUntil } from "$lib/clock/mod.ts";
 import { exists } from "$lib/files/mod.ts";
 import { copyDevice } from "$lib/text/mod.ts";
 import type { BlockFile } from "./block_file.ts";
@@ -67,11 +68,9 @@ export async function waitForPartitions(
   const deadline = performance.now() + DEVICE_MS;
   for (const { number } of partitions) {
     const path = partitionDevice(disk, number);
-    while (!await exists(path)) {
-      if (performance.now() > deadline) {
-        throw new Error(`Cannot use ${path}: the kernel does not list this partition`);
-      }
-      await new Promise((resolve) => setTimeout(resolve, POLL_MS));
+    const limitMs = deadline - performance.now();
+    if (!await pollUntil(() => exists(path), { pauseMs: POLL_MS, limitMs })) {
+      throw new Error(`Cannot use ${path}: the kernel does not list this partition`);
     }
   }
 }

@@ -6,6 +6,7 @@
  */
 import { dirname, join } from "node:path";
 import { HOST_ARCH } from "$lib/arch/mod.ts";
+import { retry } from "$lib/clock/mod.ts";
 import {
   Containerd,
   criImages,
@@ -232,10 +233,11 @@ export async function withContainerd(
 async function untilServing(root: string, over: AbortSignal): Promise<void> {
   using client = new Containerd(join(root, CONTAINERD_SOCKETS.cri), CONTAINERD_NAMESPACES.system);
   const signal = AbortSignal.any([over, AbortSignal.timeout(START_MS)]);
-  while (!await client.version.version({}, { signal }).then(() => true, () => false)) {
-    if (signal.aborted) throw new Error("containerd does not start");
-    await new Promise((resolve) => setTimeout(resolve, POLL_MS));
-  }
+  await retry(() => client.version.version({}, { signal }), { pauseMs: POLL_MS, signal }).catch(
+    () => {
+      throw new Error("containerd does not start");
+    },
+  );
 }
 
 /** Pulls an image in the same way as a node does. */

@@ -1,5 +1,6 @@
 /** The registry on this host: its process, its certificate, and the settings with which nodes use it. */
 import { join } from "node:path";
+import { pollUntil } from "$lib/clock/mod.ts";
 import { exclusively } from "$lib/host_cache/mod.ts";
 import { createCa, hoursMs, inspectCertificate, issueServerLeaf, sans } from "$lib/pki/mod.ts";
 import { freePort } from "$lib/ports/mod.ts";
@@ -47,14 +48,10 @@ async function startOnce(directory: string): Promise<LocalRegistry> {
   }
   await Deno.writeTextFile(config, settings);
   const pid = await startDetached([PROGRAM, "serve", config], join(directory, "registry.log"));
-  const deadline = performance.now() + START_MS;
-  while (!await answers(registry)) {
-    if (performance.now() > deadline || !await isAlive(pid)) {
-      throw failure(await Deno.readTextFile(join(directory, "registry.log")).catch(() => ""));
-    }
-    await new Promise((resolve) => setTimeout(resolve, POLL_MS));
-  }
-  return registry;
+  const isSettled = async () => await answers(registry) || !await isAlive(pid);
+  await pollUntil(isSettled, { pauseMs: POLL_MS, limitMs: START_MS });
+  if (await answers(registry)) return registry;
+  throw failure(await Deno.readTextFile(join(directory, "registry.log")).catch(() => ""));
 }
 
 /**
@@ -108,11 +105,9 @@ export async function storeImages(
     let log: string | undefined;
     new Response(writing.stderr).text().then((text) => log = text);
     using writer = new RegistryClient(`https://127.0.0.1:${port}${secretPath}`, ca);
-    const deadline = performance.now() + START_MS;
-    while (!await writer.answers()) {
-      if (log !== undefined || performance.now() > deadline) throw failure(log ?? "");
-      await new Promise((resolve) => setTimeout(resolve, POLL_MS));
-    }
+    const isSettled = async () => log !== undefined || await writer.answers();
+    const isInTime = await pollUntil(isSettled, { pauseMs: POLL_MS, limitMs: START_MS });
+    if (!isInTime || log !== undefined) throw failure(log ?? "");
     await fillRegistry(writer, missing, say);
   } finally {
     await Deno.remove(config);
@@ -156,7 +151,7 @@ async function answers({ endpoint, ca }: LocalRegistry): Promise<boolean> {
 
 async function endProcess(pid: number): Promise<void> {
   Deno.kill(pid, "SIGTERM");
-  while (await isAlive(pid)) await new Promise((resolve) => setTimeout(resolve, POLL_MS));
+  await pollUntil(async () => !await isAlive(pid), { pauseMs: POLL_MS });
 }
 
 /**

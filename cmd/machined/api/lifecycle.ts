@@ -2,7 +2,7 @@
 import { Code, ConnectError } from "@connectrpc/connect";
 import { isDeepStrictEqual } from "node:util";
 import { otherSlot, SlotError } from "$lib/bootloader/mod.ts";
-import { systemClock, withTimeLimit } from "$lib/clock/mod.ts";
+import { retry, withTimeLimit } from "$lib/clock/mod.ts";
 import { IMAGES, isControlPlane } from "$lib/config/mod.ts";
 import { COPY_VAR, copyDevice, messageOf } from "$lib/text/mod.ts";
 import { isOlder } from "$lib/version/mod.ts";
@@ -351,18 +351,15 @@ async function acquireLockAgain(
 ): Promise<UpgradeLock | undefined> {
   const endMs = performance.now() + LOCK_AGAIN_MS;
   log("the upgrade lock was lost: waiting for it again");
-  while (true) {
-    const waitMs = endMs - performance.now();
-    try {
-      return await acquireUpgradeLock({ preserve, signal, waitMs });
-    } catch (error) {
-      signal.throwIfAborted();
-      if (endMs - performance.now() < LOCK_RETRY_MS) throw error;
-      log(`still waiting for the upgrade lock: ${messageOf(error)}`);
-    }
-    await systemClock.sleep(LOCK_RETRY_MS, signal);
-    signal.throwIfAborted();
-  }
+  return await retry(
+    () => acquireUpgradeLock({ preserve, signal, waitMs: endMs - performance.now() }),
+    {
+      onRetry: (error) => log(`still waiting for the upgrade lock: ${messageOf(error)}`),
+      pauseMs: LOCK_RETRY_MS,
+      limitMs: LOCK_AGAIN_MS - LOCK_RETRY_MS,
+      signal,
+    },
+  );
 }
 
 /** Whether a sequence has ended before it stopped a service. */

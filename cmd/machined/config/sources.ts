@@ -3,7 +3,7 @@
  */
 import { basename, dirname } from "node:path/posix";
 import { MS } from "$ffi/mount.ts";
-import type { Clock } from "$lib/clock/mod.ts";
+import { type Clock, retry } from "$lib/clock/mod.ts";
 import { MAX_CONFIG_BYTES } from "$lib/config/mod.ts";
 import { VOLUME_HEAD_BYTES, type VolumeLabel, volumeLabel } from "$lib/disk/mod.ts";
 import { exists } from "$lib/files/mod.ts";
@@ -42,24 +42,22 @@ export async function fetchConfig(
   signal: AbortSignal,
 ): Promise<Uint8Array<ArrayBuffer>> {
   const target = withUuid(url, deps.uuid);
-  const deadline = deps.clock.monotonic() + FETCH_LIMIT_MS;
   const logFault = logChanges(deps.log);
-  let waitMs = FIRST_WAIT_MS;
-  for (;;) {
+  signal.throwIfAborted();
+  return await retry(() => fetchOnce(target, deps.fetch, signal), {
+    isRetriable: (error) => !(error instanceof RefusedError),
+    onRetry: (error) => logFault(`configuration not fetched yet, trying again: ${reasonOf(error)}`),
+    pauseMs: (failures) => Math.min(FIRST_WAIT_MS * 2 ** (failures - 1), LONGEST_WAIT_MS),
+    // The last pause ends within the limit.
+    limitMs: FETCH_LIMIT_MS - LONGEST_WAIT_MS,
+    signal,
+    clock: deps.clock,
+  }).catch((cause) => {
     signal.throwIfAborted();
-    try {
-      return await fetchOnce(target, deps.fetch, signal);
-    } catch (cause) {
-      signal.throwIfAborted();
-      const reason = reasonOf(cause);
-      if (cause instanceof RefusedError || deps.clock.monotonic() + waitMs > deadline) {
-        throw new Error(`Cannot fetch the configuration from "${target}": ${reason}`, { cause });
-      }
-      logFault(`configuration not fetched yet, trying again: ${reason}`);
-      await deps.clock.sleep(waitMs, signal);
-      waitMs = Math.min(waitMs * 2, LONGEST_WAIT_MS);
-    }
-  }
+    throw new Error(`Cannot fetch the configuration from "${target}": ${reasonOf(cause)}`, {
+      cause,
+    });
+  });
 }
 
 /** Sets an empty `uuid` parameter of `url` to the UUID of the machine. */

@@ -2,7 +2,7 @@
 import { dirname, join, relative } from "node:path/posix";
 import { NetlinkSocket } from "$ffi/netlink.ts";
 import type { FdPoller } from "$ffi/poller.ts";
-import { systemClock } from "$lib/clock/mod.ts";
+import { pollUntil, systemClock } from "$lib/clock/mod.ts";
 import { decodeUevent, type Uevent } from "$lib/codec/mod.ts";
 import { type DeviceFacts, deviceLinks } from "$lib/disk/mod.ts";
 import { inProcess, type Service } from "$lib/service/mod.ts";
@@ -79,10 +79,7 @@ export function udevdService({ open, links, modules, log }: {
       periodMs: 60_000,
       timeoutMs: 55_000,
       async check(signal) {
-        while (!links.isSettled) {
-          signal.throwIfAborted();
-          await systemClock.sleep(50);
-        }
+        await pollUntil(() => links.isSettled, { pauseMs: 50, signal });
       },
     },
   };

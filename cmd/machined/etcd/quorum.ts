@@ -2,7 +2,7 @@
  * Checks that etcd keeps its quorum without this member, holds the upgrade lock, and leaves the
  * cluster.
  */
-import { aborted, systemClock } from "$lib/clock/mod.ts";
+import { aborted, retry } from "$lib/clock/mod.ts";
 import {
   checkHealth,
   type EtcdClient,
@@ -242,17 +242,14 @@ export async function removeWhenSettled(
   id: string,
   signal: AbortSignal,
 ): Promise<void> {
-  const endMs = performance.now() + SETTLE_MS;
-  while (true) {
-    try {
-      return await removeMember(etcd, id, { signal });
-    } catch (error) {
-      const code = error instanceof EtcdError ? error.code : undefined;
-      if (code === NOT_FOUND) return;
-      const unsettled = code === UNAVAILABLE;
-      if (!unsettled || performance.now() > endMs) throw error;
-    }
-    await systemClock.sleep(RETRY_MS, signal);
-    signal.throwIfAborted();
-  }
+  const hasCode = (error: unknown, code: number) =>
+    error instanceof EtcdError && error.code === code;
+  await retry(() => removeMember(etcd, id, { signal }), {
+    isRetriable: (error) => hasCode(error, UNAVAILABLE),
+    pauseMs: RETRY_MS,
+    limitMs: SETTLE_MS,
+    signal,
+  }).catch((error) => {
+    if (!hasCode(error, NOT_FOUND)) throw error;
+  });
 }

@@ -4,7 +4,7 @@
  * bootstrap or the pod network, but none while the API server starts.
  */
 import { Code, ConnectError } from "@connectrpc/connect";
-import { systemClock } from "$lib/clock/mod.ts";
+import { pollUntil } from "$lib/clock/mod.ts";
 import { find, type StateReader, until } from "$lib/cosi/mod.ts";
 import { type CriImages, parseReference } from "$lib/containerd/mod.ts";
 import {
@@ -87,13 +87,13 @@ export async function pullAhead(
  * of the API server can take longer than a minute, and it then exits.
  */
 async function waitForApiServer(state: StateReader, signal: AbortSignal): Promise<void> {
-  for (;;) {
-    signal.throwIfAborted();
+  signal.throwIfAborted();
+  await pollUntil(async () => {
     const pods = await state.list(StaticPodStatus);
-    const apiServers = pods.filter(({ metadata }) => isPodOf("kube-apiserver", metadata.id));
-    if (apiServers.some(({ spec }) => isReady(spec))) return;
-    await systemClock.sleep(POLL_MS, signal);
-  }
+    return pods.some(({ metadata, spec }) =>
+      isPodOf("kube-apiserver", metadata.id) && isReady(spec)
+    );
+  }, { pauseMs: POLL_MS, signal });
 }
 
 /** Returns the images in the order in which their pods start. */

@@ -1,5 +1,5 @@
 /** The metadata of a cloud: read once in each boot, and saved for boots at which it is missing. */
-import type { Clock } from "$lib/clock/mod.ts";
+import { type Clock, retry } from "$lib/clock/mod.ts";
 import { type Controller, exclusive, shared } from "$lib/cosi/mod.ts";
 import { requestedSans, sans } from "$lib/pki/mod.ts";
 import { type Cloud, configIn, type PlatformFacts, type PlatformIo } from "$lib/platform/mod.ts";
@@ -167,18 +167,15 @@ export class Metadata implements UserDataSource {
   /** Repeats `read` for up to `limitMs`, unless the metadata is damaged. */
   async #retry<T>(read: (io: PlatformIo) => Promise<T>, attempt: Attempt, limitMs: number) {
     const { clock, io, log } = this.deps;
-    const deadline = clock.monotonic() + limitMs;
     const logFault = logChanges(log);
-    for (;;) {
-      try {
-        return await read(io(attempt));
-      } catch (error) {
-        attempt.signal.throwIfAborted();
-        if (error instanceof SyntaxError || clock.monotonic() + PAUSE_MS > deadline) throw error;
-        logFault(`no metadata yet, trying again: ${messageOf(error)}`);
-        await clock.sleep(PAUSE_MS, attempt.signal);
-      }
-    }
+    return await retry(() => read(io(attempt)), {
+      isRetriable: (error) => !(error instanceof SyntaxError),
+      onRetry: (error) => logFault(`no metadata yet, trying again: ${messageOf(error)}`),
+      pauseMs: PAUSE_MS,
+      limitMs: limitMs - PAUSE_MS,
+      signal: attempt.signal,
+      clock,
+    });
   }
 
   #setFault(code: Problem["code"], detail: string | undefined): void {

@@ -1,5 +1,5 @@
 /** The sequence that installs the first release on a disk. */
-import { type Clock, systemClock } from "$lib/clock/mod.ts";
+import { type Clock, retry, systemClock } from "$lib/clock/mod.ts";
 import { hasDiskSelector, IMAGES, isUnder } from "$lib/config/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
 import { saveConfig } from "../config/load.ts";
@@ -148,19 +148,16 @@ export async function retryUntilOnline<T>(
   { clock, log }: { readonly clock: Clock; readonly log: (line: string) => void },
   signal: AbortSignal,
 ): Promise<T> {
-  const deadline = clock.monotonic() + OFFLINE_MS;
   const logFault = logChanges(log);
-  for (;;) {
-    try {
-      return await attempt();
-    } catch (error) {
-      signal.throwIfAborted();
-      const reason = messageOf(error);
-      if (!OFFLINE.test(reason) || clock.monotonic() > deadline) throw error;
-      logFault(`network is not up yet, trying again for ${OFFLINE_MS / 60_000} minutes: ${reason}`);
-      await clock.sleep(OFFLINE_RETRY_MS, signal);
-    }
-  }
+  const prefix = `network is not up yet, trying again for ${OFFLINE_MS / 60_000} minutes`;
+  return await retry(attempt, {
+    isRetriable: (error) => OFFLINE.test(messageOf(error)),
+    onRetry: (error) => logFault(`${prefix}: ${messageOf(error)}`),
+    pauseMs: OFFLINE_RETRY_MS,
+    limitMs: OFFLINE_MS,
+    signal,
+    clock,
+  });
 }
 
 /**

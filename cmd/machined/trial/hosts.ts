@@ -1,7 +1,7 @@
 /** Finds out whether other hosts can still exchange packets with this machine. */
 import net from "node:net";
 import { Echo } from "$ffi/icmp.ts";
-import { systemClock } from "$lib/clock/mod.ts";
+import { pollUntil } from "$lib/clock/mod.ts";
 import { canonicalIp } from "$lib/codec/mod.ts";
 import { APID_PORT } from "$lib/paths/mod.ts";
 import { type NetworkStatus, RESOLVERS } from "$lib/resources/mod.ts";
@@ -101,9 +101,8 @@ export async function answers(address: string, port: number): Promise<boolean> {
   } catch {
     // There is no route.
   }
-  for (let waitedMs = 0; waitedMs < ANSWER_MS; waitedMs += POLL_MS) {
-    await systemClock.sleep(POLL_MS);
-    if (isAnswered || echo?.isAnswered()) return true;
-  }
-  return false;
+  return await pollUntil(() => isAnswered || echo?.isAnswered() === true, {
+    pauseMs: POLL_MS,
+    times: 1 + ANSWER_MS / POLL_MS,
+  });
 }

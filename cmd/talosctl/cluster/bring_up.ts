@@ -1,4 +1,4 @@
-import { systemClock } from "$lib/clock/mod.ts";
+import { retry, systemClock } from "$lib/clock/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
 import { withServer } from "$lib/kubeconfig/mod.ts";
@@ -149,19 +149,15 @@ function clientFor(client: Client, nodes: BringUp["nodes"], ip: string): Client 
 const TEMPORARY = new Set(["Unavailable", "FailedPrecondition", "Aborted", "DeadlineExceeded"]);
 
 async function bootstrap(client: Client, progress: Progress): Promise<void> {
-  for (;;) {
-    try {
-      await client.unary(MachineService.method.bootstrap, {});
-      return;
-    } catch (error) {
-      client.signal.throwIfAborted();
-      // Only talosctl has access to this new cluster, so the response to an earlier bootstrap call was lost.
-      if (error instanceof RpcError && error.status === "AlreadyExists") return;
-      if (!(error instanceof RpcError) || !TEMPORARY.has(error.status)) throw error;
-      progress.note(`bootstrapping: ${error.message}`);
-    }
-    await systemClock.sleep(WATCH_MS, client.signal);
-  }
+  await retry(() => client.unary(MachineService.method.bootstrap, {}), {
+    isRetriable: (error) => error instanceof RpcError && TEMPORARY.has(error.status),
+    onRetry: (error) => progress.note(`bootstrapping: ${messageOf(error)}`),
+    pauseMs: WATCH_MS,
+    signal: client.signal,
+  }).catch((error) => {
+    // Only talosctl has access to this new cluster, so the response to an earlier call was lost.
+    if (!(error instanceof RpcError && error.status === "AlreadyExists")) throw error;
+  });
 }
 
 /** Watches the machines' processes. `died` is aborted when one of them exits. */

@@ -1,3 +1,5 @@
+import { pollUntil } from "$lib/clock/mod.ts";
+
 /** Identifies a process. The start time distinguishes it from a later process with the same ID. */
 export interface ProcessRef {
   readonly role: "qemu" | "switch" | "config-server" | "network" | "container";
@@ -71,12 +73,9 @@ export function outOfMemoryKills(): number {
 /** Ends the process with SIGTERM, and after `graceMs` with SIGKILL. Does nothing if it has exited. */
 export async function endProcess(process: ProcessRef, graceMs = GRACE_MS): Promise<void> {
   for (const signal of ["SIGTERM", "SIGKILL"] as const) {
-    const deadline = performance.now() + graceMs;
     if (!await signalProcess(process, signal)) return;
-    while (performance.now() < deadline) {
-      if (!await isRunning(process)) return;
-      await new Promise((resolve) => setTimeout(resolve, POLL_MS));
-    }
+    const hasEnded = async () => !await isRunning(process);
+    if (await pollUntil(hasEnded, { pauseMs: POLL_MS, limitMs: graceMs })) return;
   }
   throw new Error(`Cannot end ${process.role}: process ${process.pid} survives SIGKILL`);
 }

@@ -13,6 +13,7 @@
  */
 import { createConnection, type Socket } from "node:net";
 import { join } from "node:path";
+import { pollUntil } from "$lib/clock/mod.ts";
 import { exists } from "$lib/files/mod.ts";
 import { removeIfPresent } from "../files.ts";
 import { convertDisk } from "./disks.ts";
@@ -131,12 +132,8 @@ async function saveMemory(monitor: string, directory: string): Promise<void> {
     return status === "completed";
   }, "Cannot save the machine");
   // QEMU does not report whether the compressed file was written completely.
-  const deadline = performance.now() + ANSWER_MS;
-  while (!await exists(state)) {
-    if (performance.now() > deadline) {
-      throw new Error("Cannot save the machine: zstd failed; install it, or free disk space");
-    }
-    await new Promise((resolve) => setTimeout(resolve, POLL_MS));
+  if (!await pollUntil(() => exists(state), { pauseMs: POLL_MS, limitMs: ANSWER_MS })) {
+    throw new Error("Cannot save the machine: zstd failed; install it, or free disk space");
   }
 }
 
@@ -180,13 +177,8 @@ function diskOf(directory: string, index: number): string {
 }
 
 async function poll(done: () => Promise<boolean>, failure: string): Promise<void> {
-  const deadline = performance.now() + TRANSFER_MS;
-  while (!await done()) {
-    if (performance.now() > deadline) {
-      throw new Error(`${failure}: it takes longer than ${TRANSFER_MS / 1000} s`);
-    }
-    await new Promise((resolve) => setTimeout(resolve, POLL_MS));
-  }
+  if (await pollUntil(done, { pauseMs: POLL_MS, limitMs: TRANSFER_MS })) return;
+  throw new Error(`${failure}: it takes longer than ${TRANSFER_MS / 1000} s`);
 }
 
 /** Quotes a word for the shell. */

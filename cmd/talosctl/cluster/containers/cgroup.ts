@@ -1,6 +1,6 @@
 /** The control group with all processes of a cluster. Removing it ends them, also after a crash. */
 import { basename, dirname, join } from "node:path";
-import { systemClock } from "$lib/clock/mod.ts";
+import { pollUntil } from "$lib/clock/mod.ts";
 import { parseMounts } from "$lib/procfs/mod.ts";
 import { cacheKey } from "../state.ts";
 
@@ -61,12 +61,10 @@ export async function removeGroup(directory: string): Promise<void> {
   const group = await findGroup(directory);
   if (group === undefined) return;
   await killGroup(group);
-  const deadline = systemClock.monotonic() + END_MS;
-  while ((await Deno.readTextFile(join(group, "cgroup.events"))).includes("populated 1")) {
-    if (systemClock.monotonic() > deadline) {
-      throw new Error(`Cannot end the processes in "${group}": they survive SIGKILL; try again`);
-    }
-    await systemClock.sleep(POLL_MS);
+  const isEmpty = async () =>
+    !(await Deno.readTextFile(join(group, "cgroup.events"))).includes("populated 1");
+  if (!await pollUntil(isEmpty, { pauseMs: POLL_MS, limitMs: END_MS })) {
+    throw new Error(`Cannot end the processes in "${group}": they survive SIGKILL; try again`);
   }
   await removeTree(group);
 }
