@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import net from "node:net";
 import { dirname } from "node:path/posix";
 import { Code, createClient } from "@connectrpc/connect";
+import { eventually } from "$lib/clock/testing.ts";
 import { KernelCmdline } from "$lib/cmdline/mod.ts";
 import {
   type ApidSettings,
@@ -20,7 +21,6 @@ import {
   type ProcessLauncher,
   ServiceManager,
 } from "$lib/service/mod.ts";
-import { eventually } from "$lib/service/testing.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { ServiceRole } from "./process/rights.ts";
 import { type RunningConfig } from "./config/store.ts";

@@ -4,6 +4,7 @@ import { fileURLToPath } from "node:url";
 import { Code, ConnectError, createClient, type Transport } from "@connectrpc/connect";
 import { createGrpcTransport, Http2SessionManager } from "@connectrpc/connect-node";
 import { hasProgram } from "$ffi/testing.ts";
+import { eventually } from "$lib/clock/testing.ts";
 import { healthLineSocket, readHealthLine, type TimedSettings } from "$lib/daemon/mod.ts";
 import { timestampMs } from "@bufbuild/protobuf/wkt";
 import { Health, ReadyCheck_ReadyStatus } from "$proto/health/health_pb.ts";
@@ -40,7 +41,7 @@ async function withTimed(
   const { transport, end } = connect(socket);
   try {
     await stdin.write(new TextEncoder().encode(`${JSON.stringify(settings)}\n`));
-    await until(() => Deno.statSync(socket).isSocket === true);
+    await eventually(() => Deno.statSync(socket).isSocket === true, WAIT);
     await run(transport, socket);
   } finally {
     end();
@@ -54,19 +55,7 @@ async function withTimed(
   return await stderr;
 }
 
-async function until(done: () => boolean | Promise<boolean>): Promise<void> {
-  const end = performance.now() + 120_000;
-  for (;;) {
-    try {
-      if (await done()) return;
-    } catch (error) {
-      if (performance.now() > end) throw error;
-    }
-    assert.ok(performance.now() < end, "the condition was not met within two minutes");
-    await new Promise((resume) => setTimeout(resume, 50));
-  }
-}
-
+const WAIT = { limitMs: 120_000, pauseMs: 50 };
 const BASE_URL = "http://timed";
 const SETTINGS: TimedSettings = {
   servers: ["127.0.0.1"],
@@ -102,7 +91,7 @@ Deno.test({
   async fn() {
     await using responder = await Responder.start({ aheadMs: 3_600_000 });
     const stderr = await withTimed(responder.port, SETTINGS, async (transport) => {
-      await until(() => isReady(transport));
+      await eventually(() => isReady(transport), WAIT);
       const client = createClient(TimeService, transport);
       for (
         const answer of [await client.time({}), await client.timeCheck({ server: "127.0.0.1" })]
@@ -137,7 +126,7 @@ Deno.test({
       responder.port,
       { ...SETTINGS, disabled: true },
       async (transport) => {
-        await until(() => isReady(transport));
+        await eventually(() => isReady(transport), WAIT);
         assert.equal(responder.requests, 0);
       },
     );
@@ -153,15 +142,18 @@ Deno.test({
     const { port } = gone;
     await gone[Symbol.asyncDispose]();
     const stderr = await withTimed(port, SETTINGS, async (transport) => {
-      await until(() => isReady(transport));
+      await eventually(() => isReady(transport), WAIT);
       const client = createClient(TimeService, transport);
       await assert.rejects(
         client.time({}),
         (error) => error instanceof ConnectError && error.code === Code.Unavailable,
       );
       await using responder = await Responder.start({ port });
-      await until(() => responder.requests > 0);
-      await until(async () => (await client.time({})).messages[0]?.server === "127.0.0.1");
+      await eventually(() => responder.requests > 0, WAIT);
+      await eventually(
+        async () => (await client.time({})).messages[0]?.server === "127.0.0.1",
+        WAIT,
+      );
     });
     assert.match(
       stderr,
@@ -186,7 +178,7 @@ for (
     async fn() {
       await using server = await Responder.start(responder);
       await withTimed(server.port, { ...SETTINGS, ...settings }, async (transport, socket) => {
-        await until(() => isReady(transport));
+        await eventually(() => isReady(transport), WAIT);
         const health = await readHealthLine(healthLineSocket(socket), AbortSignal.timeout(60_000));
         assert.deepEqual(health.problems.map((problem) => problem.code), [code]);
       });

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { eventually } from "$lib/clock/testing.ts";
 import { Latest } from "./latest.ts";
 import { LogStore } from "./logs.ts";
 import { ServiceManager } from "./manager.ts";
@@ -9,7 +10,6 @@ import {
   type ProcessLauncher,
   processRunner,
 } from "./process_runner.ts";
-import { eventually } from "./testing.ts";
 
 /** Starts real processes with Deno.Command. The spec is the argument list. */
 const launcher: ProcessLauncher<readonly string[]> = {

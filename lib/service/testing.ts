@@ -75,12 +75,3 @@ export class FakeClock implements Clock {
 export async function settle(): Promise<void> {
   for (let turn = 0; turn < 3; turn++) await new Promise((resolve) => setTimeout(resolve, 0));
 }
-
-/** Waits until `test` returns true. Fails after a minute at the earliest. */
-export async function eventually(test: () => boolean): Promise<void> {
-  for (let tries = 0; tries < 6_000; tries++) {
-    if (test()) return;
-    await new Promise((resolve) => setTimeout(resolve, 10));
-  }
-  assert.fail(`timed out waiting for ${test}`);
-}

@@ -6,6 +6,7 @@
  */
 import assert from "node:assert/strict";
 import { parse } from "yaml";
+import { eventually } from "$lib/clock/testing.ts";
 import { encodeKubeconfig } from "../../cmd/machined/kubernetes/pki.ts";
 import { snapshot } from "$lib/etcd/mod.ts";
 import { testsWith } from "$lib/etcd/testing.ts";
@@ -36,11 +37,8 @@ cluster:
 `;
 
 async function until(what: string, condition: () => Promise<boolean>): Promise<void> {
-  const deadline = Date.now() + 300_000;
-  while (!await condition().catch(() => false)) {
-    if (Date.now() > deadline) assert.fail(`timed out waiting for ${what}`);
-    await new Promise((resolve) => setTimeout(resolve, 300));
-  }
+  const check = async () => assert.ok(await condition(), `timed out waiting for ${what}`);
+  await eventually(check, { limitMs: 300_000, pauseMs: 300 });
 }
 
 function podOf(app: string, tier: string, image: string): object {

@@ -1,6 +1,7 @@
 /** Runs a controller manager for tests and creates its pools. */
 import assert from "node:assert/strict";
 import { systemClock } from "$lib/clock/mod.ts";
+import { eventually } from "$lib/clock/testing.ts";
 import type { KubeClient } from "$lib/kube/mod.ts";
 import { type Condition, managerManifests, POOLS, type PoolStatus } from "$lib/pool/mod.ts";
 import type { Identity } from "$lib/grpc/mod.ts";
@@ -13,13 +14,8 @@ export async function until<T>(
   attempt: () => Promise<T | undefined | false>,
   timeoutMs = 300_000,
 ): Promise<T> {
-  const deadline = Date.now() + timeoutMs;
-  for (;;) {
-    const found = await attempt().catch(() => undefined);
-    if (found) return found;
-    if (Date.now() > deadline) assert.fail(`timed out waiting for ${what}`);
-    await new Promise((resolve) => setTimeout(resolve, 100));
-  }
+  const found = async () => await attempt() || assert.fail(`timed out waiting for ${what}`);
+  return await eventually(found, { limitMs: timeoutMs, pauseMs: 100 });
 }
 
 /**

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { X509Certificate } from "node:crypto";
+import { eventually } from "$lib/clock/testing.ts";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { testsWith } from "$lib/etcd/testing.ts";
 import type { KubeObject } from "$lib/kube/mod.ts";
@@ -19,17 +20,6 @@ async function withAccess(enabled: boolean, allowedRoles: string[], kind?: "join
   const access = { enabled, allowedRoles, allowedKubernetesNamespaces: ["kube-system"] };
   const features = { kubernetesTalosAPIAccess: access };
   return { text, config: { ...config, machine: { ...config.machine, features } } };
-}
-
-async function eventually(attempt: () => Promise<unknown>): Promise<void> {
-  for (const endMs = Date.now() + 60_000;;) {
-    try {
-      return void await attempt();
-    } catch (error) {
-      if (Date.now() > endMs) throw error;
-      await new Promise((resolve) => setTimeout(resolve, 100));
-    }
-  }
 }
 
 Deno.test("ownNames() has talos.default only on control planes that serve pods", async () => {

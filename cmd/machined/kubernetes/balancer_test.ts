@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
+import { eventually } from "$lib/clock/testing.ts";
 import { createCa, hoursMs, issueServerLeaf, type PemPair, sans, tlsKey } from "$lib/pki/mod.ts";
-import { eventually } from "$lib/service/testing.ts";
 import { Balancer } from "./balancer.ts";
 
 const now = new Date();

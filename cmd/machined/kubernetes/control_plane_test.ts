@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { systemClock } from "$lib/clock/mod.ts";
+import { eventually } from "$lib/clock/testing.ts";
 import { TestEtcd, testsWith } from "$lib/etcd/testing.ts";
 import { MemoryState } from "$lib/cosi/mod.ts";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
@@ -69,16 +70,8 @@ spec:
 
 /** Calls `look` until it returns a value. */
 async function until<T>(look: () => Promise<T | undefined>, what: string): Promise<T> {
-  const endMs = Date.now() + 300_000;
-  while (Date.now() < endMs) {
-    const found = await look().catch((error) => {
-      if (error instanceof Error && Date.now() > endMs - 1_000) throw error;
-      return undefined;
-    });
-    if (found !== undefined) return found;
-    await new Promise((resolve) => setTimeout(resolve, 300));
-  }
-  assert.fail(`timed out waiting for ${what}`);
+  const found = async () => await look() ?? assert.fail(`timed out waiting for ${what}`);
+  return await eventually(found, { limitMs: 300_000, pauseMs: 300 });
 }
 
 testsWith("etcd")(

@@ -1,6 +1,7 @@
 /** Who gets the name of a node, and what a node does about its Node, with a real API server. */
 import assert from "node:assert/strict";
 import { systemClock } from "$lib/clock/mod.ts";
+import { eventually } from "$lib/clock/testing.ts";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { testsWith } from "$lib/etcd/testing.ts";
 import { KubeClient, type KubeObject, TYPES } from "$lib/kube/mod.ts";
@@ -15,17 +16,8 @@ import { RealControlPlane } from "./testing.ts";
 const NAME = "worker-1";
 const POD = { namespace: "kube-system", name: "agent" };
 
-/** Repeats `attempt` until it succeeds: the API server learns of new roles and tokens later. */
-async function eventually<T>(attempt: () => Promise<T>): Promise<T> {
-  for (let left = 600;; left--) {
-    try {
-      return await attempt();
-    } catch (error) {
-      if (left === 0) throw error;
-    }
-    await systemClock.sleep(200);
-  }
-}
+/** The API server learns of new roles and tokens later. */
+const WAIT = { limitMs: 120_000, pauseMs: 200 };
 
 /** Creates the roles and the token of kubelets, and a node with a pod that is down for years. */
 async function addLostNode(plane: RealControlPlane, kube: KubeClient): Promise<void> {
@@ -64,11 +56,11 @@ testsWith("etcd", "kube-apiserver")(
     const { spec } = await requestOf(NAME);
     const kind = { apiVersion: "certificates.k8s.io/v1", kind: "CertificateSigningRequest" };
     const request = { ...kind, metadata: { name: "csr" }, spec };
-    await eventually(() => stranger.create(TYPES.signingRequests, {}, request));
+    await eventually(() => stranger.create(TYPES.signingRequests, {}, request), WAIT);
 
     const lines: string[] = [];
     const logged = (count: number) =>
-      eventually(async () => (assert.ok(lines[count]), lines[count]));
+      eventually(async () => (assert.ok(lines[count]), lines[count]), WAIT);
     const sleep = (ms: number, signal?: AbortSignal) => systemClock.sleep(ms / 20, signal);
     await using world = new ControllerHarness(
       new KubeletApprovalController({
@@ -88,7 +80,7 @@ testsWith("etcd", "kube-apiserver")(
     await assert.rejects(stranger.delete(TYPES.nodes, { name: NAME }), /forbidden/);
     // Without a kubelet that confirms its end, the pod stays.
     await kube.delete(TYPES.pods, POD);
-    await eventually(() => kubelet.delete(TYPES.nodes, { name: NAME }));
+    await eventually(() => kubelet.delete(TYPES.nodes, { name: NAME }), WAIT);
     await assert.rejects(kubelet.delete(TYPES.nodes, { name: "other" }), /not allowed to modify/);
     assert.match(await logged(1), /not approved: the pod kube-system\/agent is still bound/);
 

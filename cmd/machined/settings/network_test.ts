@@ -1,7 +1,8 @@
 import assert from "node:assert/strict";
+import { eventually } from "$lib/clock/testing.ts";
 import type { NetworkStatus } from "$lib/resources/mod.ts";
 import { Latest } from "$lib/service/mod.ts";
-import { eventually, settle } from "$lib/service/testing.ts";
+import { settle } from "$lib/service/testing.ts";
 import type { NetworkInput } from "../process/daemons.ts";
 import { networkSetting } from "./network.ts";
 import { settingsWorld } from "./testing.ts";

@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { aborted } from "$lib/clock/mod.ts";
+import { eventually } from "$lib/clock/testing.ts";
 import { put } from "$lib/cosi/mod.ts";
 import { DEFAULT_ADDRESS, NodeAddress } from "$lib/resources/mod.ts";
 import { type Service, ServiceManager } from "$lib/service/mod.ts";
-import { eventually } from "$lib/service/testing.ts";
 import { restartsSetting } from "./restarts.ts";
 import { settingsWorld } from "./testing.ts";
 

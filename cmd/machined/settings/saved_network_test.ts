@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { eventually } from "$lib/clock/testing.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import type { NetworkStatus } from "$lib/resources/mod.ts";
 import { Latest } from "$lib/service/mod.ts";

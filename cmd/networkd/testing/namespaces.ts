@@ -4,6 +4,7 @@ import { fileURLToPath } from "node:url";
 import { type Client, createClient, type Transport } from "@connectrpc/connect";
 import { createGrpcTransport, Http2SessionManager } from "@connectrpc/connect-node";
 import { output } from "$ffi/testing.ts";
+import { eventually } from "$lib/clock/testing.ts";
 import { followFeed, readHealthLine } from "$lib/daemon/mod.ts";
 import { UIDS } from "$lib/paths/mod.ts";
 import { problemId } from "$lib/problems/mod.ts";
@@ -22,17 +23,7 @@ const TIMEOUT_MS = 120_000;
 
 /** Retries until `done` returns a truthy value, and returns it. */
 export async function until<T>(done: () => Promise<T>, timeoutMs = TIMEOUT_MS): Promise<T> {
-  const end = performance.now() + timeoutMs;
-  for (;;) {
-    try {
-      const value = await done();
-      if (value) return value;
-      assert.ok(performance.now() < end, "timed out");
-    } catch (error) {
-      if (performance.now() > end) throw error;
-    }
-    await new Promise((resume) => setTimeout(resume, 100));
-  }
+  return await eventually(async () => await done() || false, { limitMs: timeoutMs, pauseMs: 100 });
 }
 
 /** Returns which link type the kernel lacks, or undefined. Needs root and `ip`. */
