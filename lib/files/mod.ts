@@ -6,9 +6,10 @@
 import { rm } from "node:fs/promises";
 
 /** A directory that is removed with its content when it is disposed. */
-export interface TempDir extends AsyncDisposable {
+export interface TempDir {
   /** Absolute, and without symbolic links. */
   readonly path: string;
+  [Symbol.asyncDispose](): Promise<void>;
 }
 
 /** Creates a directory with mode 0700 in `parent`, by default in that of the system. */

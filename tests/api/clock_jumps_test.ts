@@ -3,7 +3,6 @@ import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
 import { fromBinary } from "@bufbuild/protobuf";
 import { Code } from "@connectrpc/connect";
-import { systemClock } from "$lib/clock/mod.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { hoursMs } from "$lib/pki/mod.ts";
 import { frameOf, FrameSplitter } from "$lib/grpc/mod.ts";
@@ -131,6 +130,7 @@ clockTest(
 /** Script that renews an API certificate like machined. It logs errors, and whether each new certificate is valid. */
 const KEEPER = `
 import { ApiIdentity } from "${ROOT}cmd/machined/identity/certificate.ts";
+import { systemClock } from "$lib/clock/mod.ts";
 import { inspectCertificate } from "$lib/pki/mod.ts";
 const [crt, key] = Deno.args;
 const log = (line) => console.error(line);
