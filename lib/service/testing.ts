@@ -3,7 +3,6 @@
  *
  * @module
  */
-import assert from "node:assert/strict";
 import type { Clock } from "$lib/clock/mod.ts";
 
 /** A clock that only moves when a test calls `advance`. */
