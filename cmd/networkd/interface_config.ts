@@ -2,13 +2,16 @@
 import { isDeepStrictEqual } from "node:util";
 import { type IpArgument, ipArguments, type KernelCmdline } from "$lib/cmdline/mod.ts";
 import {
+  ARPHRD,
   BOND_OPTIONS,
   BOND_VALUES,
   type BondOption,
   type BondOptions,
   type BridgeOptions,
   type IpPrefix,
+  type Link,
 } from "$lib/codec/mod.ts";
+import { isPhysical } from "$lib/config/device_selector.ts";
 
 /** Configuration of one interface. */
 export interface InterfaceConfig {
@@ -17,9 +20,13 @@ export interface InterfaceConfig {
   readonly addresses: readonly IpPrefix[];
   /** Absent if not configured, which is not the same as `false`. */
   readonly dhcp?: boolean;
+  /** False if only `dhcp`, here or in a lower layer, turns DHCP on. */
+  readonly dhcpByDefault?: boolean;
   readonly ignore: boolean;
   readonly mtu?: number;
   readonly routes: readonly RouteConfig[];
+  /** Set if the entry has a list of routes, even an empty one. */
+  readonly namesRoutes?: true;
   readonly dhcpMetric?: number;
   /** Which DHCP versions to use if DHCP is on. */
   readonly dhcp4?: boolean;
@@ -180,18 +187,29 @@ function joined<T>(former: readonly T[], items: readonly T[]): T[] {
   ];
 }
 
-/** Name of the entry for the first network adapter, whatever it is called. */
+/** Returns whether a link is Ethernet hardware. */
+export function isAdapter(link: Link): boolean {
+  return link.type === ARPHRD.ETHER && isPhysical(link);
+}
+
+/** Stands for the first network adapter while the machine has none. */
 export const FIRST_ADAPTER = "";
 
 /**
  * Returns the interfaces of the kernel arguments `bond=` and `vlan=` (in the format of dracut) and
  * `ip=`. They give a machine without a configuration a network.
+ *
+ * @param adapter the name of the first network adapter, for `ip=` without a device
  */
-export function bootInterfaces(cmdline: KernelCmdline, faults: string[]): InterfaceConfig[] {
+export function bootInterfaces(
+  cmdline: KernelCmdline,
+  adapter: string,
+  faults: string[],
+): InterfaceConfig[] {
   const bonds = cmdline.all("bond").map((text) => bondArgument(text, faults));
   const vlans = cmdline.all("vlan").flatMap((text) => vlanArgument(text, faults));
   const parents = vlans.flatMap(({ virtual }) => virtual?.kind === "vlan" ? [virtual.parent] : []);
-  const first = (vlans[0] ?? bonds[0])?.interface ?? FIRST_ADAPTER;
+  const first = (vlans[0] ?? bonds[0])?.interface ?? adapter;
   const { valid, faults: invalid } = ipArguments(cmdline);
   faults.push(...invalid);
   const entries = [
@@ -206,72 +224,6 @@ export function bootInterfaces(cmdline: KernelCmdline, faults: string[]): Interf
       ? { ...entry, dhcp: entry.dhcp ?? true }
       : entry
   );
-}
-
-/**
- * Adds the interfaces of the kernel arguments to those of the configuration, which has priority. A
- * bond or VLAN of the kernel arguments is left out if it needs an interface that the configuration
- * uses otherwise, and any interface if the configuration assigns its address to another one.
- */
-export function addBootInterfaces(
-  configured: readonly InterfaceConfig[],
-  boot: readonly InterfaceConfig[],
-): InterfaceConfig[] {
-  const usable = new Map(
-    boot.filter(({ virtual }) => !virtual || isFree(virtual, configured))
-      .map((entry) => [entry.interface, entry]),
-  );
-  const completed = configured.map((entry) => {
-    const { virtual, mtu, carriesVlans = false } = usable.get(entry.interface) ?? {};
-    return entry.virtual || !virtual ? entry : {
-      ...(mtu === undefined ? {} : { mtu }),
-      ...entry,
-      virtual,
-      carriesVlans: entry.carriesVlans || carriesVlans,
-    };
-  });
-  const names = new Set(configured.map((entry) => entry.interface));
-  const taken = new Set(configured.flatMap(({ addresses }) => addresses.map((one) => one.address)));
-  const further = [...usable.values()].filter((entry) =>
-    !names.has(entry.interface) && !entry.addresses.some(({ address }) => taken.has(address))
-  );
-  return [...further, ...completed];
-}
-
-/**
- * Adds the interfaces of a cloud's metadata like those of the kernel arguments. An entry of the
- * configuration without addresses or `dhcp`, such as one with only a virtual IP, keeps the cloud's.
- */
-export function addPlatformInterfaces(
-  configured: readonly InterfaceConfig[],
-  provided: readonly InterfaceConfig[],
-): InterfaceConfig[] {
-  const completed = configured.map((entry) => {
-    const below = provided.find((one) => one.interface === entry.interface);
-    const hasOwn = entry.addresses.length > 0 || entry.dhcp !== undefined || entry.ignore;
-    return below && !hasOwn ? merge(below, entry, []) : entry;
-  });
-  return addBootInterfaces(completed, provided);
-}
-
-function isFree(virtual: VirtualConfig, configured: readonly InterfaceConfig[]): boolean {
-  const ignored = configured.filter(({ ignore }) => ignore).map((entry) => entry.interface);
-  // `ignore` on a bond member means that it has no addresses of its own. If all members are ignored, the
-  // configuration does not use them otherwise.
-  const isBondOnly = virtual.kind === "bond" &&
-    virtual.members.every((member) => ignored.includes(member));
-  return configured.every(({ interface: name, ignore, virtual: other }) => {
-    if (isBondOnly && ignore) return true;
-    switch (virtual.kind) {
-      case "bond":
-        return ![name, ...membersOf(other)]
-          .some((used) => virtual.members.includes(used));
-      case "vlan":
-        return other?.kind !== "vlan" || other.parent !== virtual.parent || other.id !== virtual.id;
-      default:
-        return true;
-    }
-  });
 }
 
 /** Returns the addressing of an `ip=` argument. Without an address, DHCP stays the default. */

@@ -1,9 +1,8 @@
 import { ignoredInterfaces } from "$lib/cmdline/mod.ts";
 import { ARPHRD, IFF, type IpPrefix, type Link } from "$lib/codec/mod.ts";
-import { isPhysical } from "$lib/config/device_selector.ts";
 import {
-  FIRST_ADAPTER,
   type InterfaceConfig,
+  isAdapter,
   membersOf,
   type RouteConfig,
 } from "./interface_config.ts";
@@ -70,15 +69,13 @@ export function interfacePlans(settings: Settings, links: readonly Link[]): Inte
   const managed = links.filter(({ name }) => !ignored.has(name));
   const others = managed.filter(({ type }) => type !== ARPHRD.LOOPBACK);
   const members = bondMembers(settings);
-  const usable = others.filter((link) => isUsable(link) && !members.has(link.name));
   const connected = others.flatMap((link): InterfacePlan[] => {
     const bond = members.get(link.name);
     if (bond !== undefined) return [memberPlan(link, bond, configs)];
-    const config = configs.get(link.name) ??
-      (link === usable[0] ? configs.get(FIRST_ADAPTER) : undefined);
+    const config = configs.get(link.name);
     if (config && isBridged(link)) return [{ link, ...NOTHING, addresses: config.addresses }];
     if (config) return [configuredPlan(link, config, settings)];
-    return usable.includes(link) ? [defaultPlan(link)] : [];
+    return isUsable(link) ? [defaultPlan(link)] : [];
   });
   const loopback = managed.find(({ type }) => type === ARPHRD.LOOPBACK);
   const loopbackConfig = loopback && configs.get(loopback.name);
@@ -95,11 +92,6 @@ export function interfacePlans(settings: Settings, links: readonly Link[]): Inte
  */
 function isUsable(link: Link): boolean {
   return link.master === undefined && isAdapter(link);
-}
-
-/** Returns whether a link is Ethernet hardware. */
-export function isAdapter(link: Link): boolean {
-  return link.type === ARPHRD.ETHER && isPhysical(link);
 }
 
 /** A bond sets the MTU of its members, but a bridge does not. */
@@ -210,7 +202,8 @@ function memberMtu(
 function dhcpPlan(config: InterfaceConfig): DhcpPlan | undefined {
   const { addresses, dhcp, dhcp4, dhcp6, dhcpMetric, virtual } = config;
   // As in 0.9, DHCP is the default, except for virtual links and those that carry VLANs.
-  const implied = addresses.length === 0 && !config.carriesVlans &&
+  const implied = config.dhcpByDefault !== false && addresses.length === 0 &&
+    !config.carriesVlans &&
     (virtual === undefined || virtual.kind === "bond");
   if (!(dhcp ?? implied)) return undefined;
   const families: IpFamily[] = [];

@@ -5,7 +5,7 @@
  */
 import type { Link } from "$lib/codec/mod.ts";
 import { ignoredInterfaces } from "$lib/cmdline/mod.ts";
-import { isAdapter } from "./interface_plan.ts";
+import { isAdapter } from "./interface_config.ts";
 import type { Change } from "./reconcile.ts";
 import type { Settings } from "./settings.ts";
 

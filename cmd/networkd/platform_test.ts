@@ -33,8 +33,8 @@ Deno.test("settingsOf() uses the addresses of a cloud unless the configuration h
     1300,
     false,
   ]);
-  assert.deepEqual(summary(eth({ cidr: "10.9.0.7/24" })), ["10.9.0.7", 0, undefined, false]);
-  assert.deepEqual(summary(eth({ dhcp: true })), ["", 0, undefined, true]);
+  assert.deepEqual(summary(eth({ cidr: "10.9.0.7/24" })), ["10.9.0.7", 0, 1450, false]);
+  assert.deepEqual(summary(eth({ dhcp: true })), ["", 0, 1450, true]);
 });
 
 Deno.test("settingsOf() leaves other cards to DHCP, and reports the missing card of a cloud", () => {

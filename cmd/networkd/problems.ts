@@ -2,8 +2,8 @@
 import { ARPHRD, IFF, type Link, RT_SCOPE, RT_TABLE, RTN } from "$lib/codec/mod.ts";
 import type { Problem } from "$lib/problems/mod.ts";
 import type { Leases } from "./dhcp_state.ts";
-import { FIRST_ADAPTER, membersOf } from "./interface_config.ts";
-import { ignoredLinks, type InterfacePlan, isAdapter } from "./interface_plan.ts";
+import { FIRST_ADAPTER, isAdapter, membersOf } from "./interface_config.ts";
+import { ignoredLinks, type InterfacePlan } from "./interface_plan.ts";
 import type { KernelNetwork } from "./reconcile.ts";
 import type { Settings } from "./settings.ts";
 

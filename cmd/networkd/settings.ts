@@ -17,15 +17,17 @@ import {
 } from "$lib/daemon/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import {
-  addBootInterfaces,
-  addPlatformInterfaces,
   type BondConfig,
   bootInterfaces,
+  FIRST_ADAPTER,
   type InterfaceConfig,
+  isAdapter,
+  membersOf,
   mergeInterfaces,
   type VirtualConfig,
   type WireguardConfig,
 } from "./interface_config.ts";
+import { layered } from "./layers.ts";
 
 /** The names, interfaces and shared addresses that networkd configures. */
 export interface Settings {
@@ -87,11 +89,14 @@ export function settingsOf(sent: NetworkdSettings, links: readonly Link[] = []):
   const { platform = {} } = sent;
   const provided = selectDevices(platform.interfaces ?? [], facts);
   faults.push(...provided.unmatched.map((one) => `the card ${one} of the metadata is missing`));
-  const boot = bootInterfaces(cmdline, faults).map((entry) => withKernelNames(entry, facts));
   const ignored = ignoredInterfaces(cmdline).flatMap((given) => {
     const name = kernelName(given, facts);
     return name === given ? [] : [interfaceOf({ interface: name, mtu: 0, ignore: true }, faults)];
   });
+  const own = mergeInterfaces([...entries, ...ignored], faults);
+  const boot = bootInterfaces(cmdline, firstAdapter(links, own, cmdline), faults)
+    .map((entry) => withKernelNames(entry, facts));
+  const ofPlatform = mergeInterfaces(entriesOf(provided.devices, faults), faults);
   return {
     cmdline,
     configured,
@@ -104,13 +109,7 @@ export function settingsOf(sent: NetworkdSettings, links: readonly Link[] = []):
       ...optional("disableSearchDomain", network?.disableSearchDomain),
       nameservers,
       extraHostEntries,
-      interfaces: addBootInterfaces(
-        addPlatformInterfaces(
-          mergeInterfaces([...entries, ...ignored], faults),
-          mergeInterfaces(entriesOf(provided.devices, faults), faults),
-        ),
-        boot,
-      ),
+      interfaces: layered(layered(own, ofPlatform), boot),
     },
     shared: sharedAddresses.flatMap((address) =>
       parsed("virtual IP", () => canonicalIp(address), faults)
@@ -124,6 +123,19 @@ export function settingsOf(sent: NetworkdSettings, links: readonly Link[] = []):
     select: (links) => settingsOf(sent, links),
     faults,
   };
+}
+
+/** A card that joins a bond or a bridge stays the first, so that `ip=` does not move to another. */
+function firstAdapter(
+  links: readonly Link[],
+  entries: readonly InterfaceConfig[],
+  cmdline: KernelCmdline,
+): string {
+  const members = entries.flatMap(({ virtual }) => membersOf(virtual));
+  const ignored = entries.filter(({ ignore }) => ignore).map((entry) => entry.interface)
+    .filter((name) => !members.includes(name)).concat(ignoredInterfaces(cmdline));
+  return links.find((link) => isAdapter(link) && !ignored.includes(link.name))?.name ??
+    FIRST_ADAPTER;
 }
 
 /** Returns an entry for each device, and for each of its VLANs. */
@@ -170,6 +182,7 @@ function interfaceOf(device: Device, faults: string[]): InterfaceConfig {
   return {
     ...commonSettings(name, device, faults),
     ...optional("dhcp", device.dhcp),
+    ...optional("dhcpByDefault", device.dhcpByDefault),
     ...optional("mac", device.hardwareAddr?.toLowerCase() || undefined),
     ignore: device.ignore ?? false,
     ...optional("virtual", virtualOf(device, faults)),
@@ -197,7 +210,7 @@ function vlanOf(
 /** Returns the settings that interfaces and VLANs have in common. */
 function commonSettings(
   name: string,
-  { cidr, addresses = [], routes = [], mtu, dhcpOptions, vip }: Partial<Vlan>,
+  { cidr, addresses = [], routes, mtu, dhcpOptions, vip }: Partial<Vlan>,
   faults: string[],
 ): Omit<InterfaceConfig, "dhcp" | "ignore" | "virtual" | "carriesVlans"> {
   const sharedAddress = vip?.ip;
@@ -207,7 +220,8 @@ function commonSettings(
       ...cidr ? parsed(name, () => parseCidr(cidr), faults) : [],
       ...addresses.flatMap((text) => parsed(name, () => parseHostCidr(text), faults)),
     ],
-    routes: routes.map(({ network, gateway, metric, source, mtu }) => ({
+    ...routes && { namesRoutes: true },
+    routes: (routes ?? []).map(({ network, gateway, metric, source, mtu }) => ({
       network,
       gateway,
       ...optional("metric", metric || undefined),

@@ -96,6 +96,7 @@ export interface SomeSettings {
   readonly sharedAddresses?: readonly string[];
   readonly platform?: NetworkdSettings["platform"];
   readonly stableName?: string;
+  readonly serviceSubnet?: string;
   readonly previousHostEntry?: string;
   readonly previousLinkNames?: string;
 }
@@ -130,7 +131,7 @@ export function planned(
   links: readonly Link[] = [LO, ETH0, ETH1],
   leases: Leases = new Map(),
 ): Planned {
-  const settings = someSettings(some);
+  const settings = someSettings(some).select(links);
   const { interfaces, faults } = interfacePlans(settings, links);
   return {
     interfaces,

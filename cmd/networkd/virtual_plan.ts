@@ -7,9 +7,9 @@ import {
   type NewLink,
   rejectedBondOptions,
 } from "$lib/codec/mod.ts";
-import { bondMembers, ignoredLinks, isAdapter } from "./interface_plan.ts";
+import { bondMembers, ignoredLinks } from "./interface_plan.ts";
 import type { Change } from "./reconcile.ts";
-import type { InterfaceConfig } from "./interface_config.ts";
+import { type InterfaceConfig, isAdapter } from "./interface_config.ts";
 import type { Settings } from "./settings.ts";
 
 /** Alias of all links that networkd creates, so that later runs can remove them. */

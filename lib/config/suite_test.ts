@@ -87,6 +87,7 @@ const ADDED = [
   ]
     .map((end) => `machine.network.interfaces[].bridge${end}`),
   ...["addresses", "hardwareAddr", "routes[].source", "routes[].mtu", "dhcpOptions.ignoreHostname"]
+    .concat("dhcpByDefault")
     .map((field) => `machine.network.interfaces[].${field}`),
   "machine.pods",
   ...["", ".enabled", ".allowedRoles", ".allowedKubernetesNamespaces"]

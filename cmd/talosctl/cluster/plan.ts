@@ -221,7 +221,6 @@ export function machineNetwork(
   const { name: hostname } = node;
   const names = nameservers.length === 0 ? { hostname } : { hostname, nameservers };
   if (vip === undefined || node.type === "join") return names;
-  // An interface in the configuration ignores the kernel argument, so it needs its own addressing.
   const addressing = haveSwitch(nodes) || withoutDhcp
     ? { cidr: `${node.ip}/${prefix}`, routes: [{ network: "0.0.0.0/0", gateway }] }
     : { dhcp: true };

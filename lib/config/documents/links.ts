@@ -73,10 +73,9 @@ const ETHERNET = { ...LINK, hardwareAddr: single(text) };
 /** The metric of a route in Talos 1.x. The model has a lower default. */
 const ROUTE_METRIC = 1024;
 
-/** Sets what all interfaces have. DHCP stays off unless a further document turns it on. */
+/** Sets what all interfaces have. */
 function configure(draft: Draft, path: Path, link: Value<ObjectNode<typeof ETHERNET>>): void {
   if (link.up === false) throw new DocumentError(["up"], "false is not supported");
-  draft.set([...path, "dhcp"], false);
   draft.set([...path, "mtu"], link.mtu, "mtu");
   draft.set([...path, "hardwareAddr"], link.hardwareAddr, "hardwareAddr");
   for (const [i, { address }] of (link.addresses ?? []).entries()) {
@@ -102,8 +101,15 @@ function unusedName({ links, config }: Draft, name: string): string {
   throw new DocumentError(["name"], "another document has this name");
 }
 
+/** As in Talos 1.x, a card or bond that a document describes uses DHCP only if something asks for it. */
+function endDefaultDhcp(draft: Draft, path: Path): void {
+  if (!path.includes("vlans")) draft.replace([...path, "dhcpByDefault"], false);
+}
+
 const link = documentKind("LinkConfig", LINK, (draft, document) => {
-  configure(draft, linkAt(draft, document.name ?? "", "name"), document);
+  const path = linkAt(draft, document.name ?? "", "name");
+  endDefaultDhcp(draft, path);
+  configure(draft, path, document);
 });
 
 const dummy = documentKind("DummyLinkConfig", ETHERNET, (draft, document) => {
@@ -153,6 +159,7 @@ const bond = documentKind("BondConfig", {
 }, (draft, document) => {
   const path = newLink(draft, document.name);
   draft.set([...path, "bond"], {});
+  endDefaultDhcp(draft, path);
   draft.set([...path, "bond", "interfaces"], required(document.links, "links"), "links");
   for (const [key, name] of BOND_OPTIONS) {
     draft.set([...path, "bond", name], Reflect.get(document, key), key);
@@ -199,7 +206,17 @@ function dhcpKind(kind: string, family: "ipv4" | "ipv6"): DocumentKind {
   return documentKind(kind, DHCP, (draft, { name = "", routeMetric, ignoreHostname }) => {
     const path = linkAt(draft, name, "name");
     // DHCPv4 is the default of the model, and its documents are merged first.
-    if (!draft.get([...path, "dhcp"])) draft.replace([...path, "dhcpOptions", "ipv4"], false);
+    if (family === "ipv6" && !draft.get([...path, "dhcp"])) {
+      draft.replace([...path, "dhcpOptions", "ipv4"], false);
+      endDefaultDhcp(draft, path);
+    }
+    // The model refuses `cidr` together with `dhcp`, but not `addresses`.
+    const cidr = draft.get([...path, "cidr"]);
+    if (cidr) {
+      const others = draft.get([...path, "addresses"]) as string[] | undefined;
+      draft.replace([...path, "addresses"], [cidr, ...others ?? []]);
+      draft.replace([...path, "cidr"], "");
+    }
     draft.replace([...path, "dhcp"], true);
     draft.replace([...path, "dhcpOptions", family], true);
     if (ignoreHostname) draft.replace([...path, "dhcpOptions", "ignoreHostname"], true);

@@ -55,7 +55,7 @@ for (
           linkAliases: [{ name: "up", match: MATCH }],
           interfaces: [{
             interface: "up",
-            dhcp: false,
+            dhcpByDefault: false,
             mtu: 9000,
             addresses: ["10.0.0.2/24"],
             routes: [{ network: "0.0.0.0/0", gateway: "10.0.0.9", metric: 1024 }],
@@ -83,6 +83,7 @@ for (
           interfaces: [
             {
               interface: "bond0",
+              dhcpByDefault: false,
               dhcp: true,
               dhcpOptions: { ipv4: true, ipv6: true, routeMetric: 5 },
               bond: {
@@ -91,7 +92,12 @@ for (
                 miimon: 50,
               },
             },
-            { interface: "eth3", dhcp: true, dhcpOptions: { ipv4: false, ipv6: true } },
+            {
+              interface: "eth3",
+              dhcp: true,
+              dhcpByDefault: false,
+              dhcpOptions: { ipv4: false, ipv6: true },
+            },
           ],
         },
       },
@@ -155,8 +161,8 @@ for (
       {
         network: {
           interfaces: [
-            { interface: "any", dummy: true, dhcp: false },
-            { interface: "wg0", wireguard: { privateKey: KEY }, dhcp: false },
+            { interface: "any", dummy: true },
+            { interface: "wg0", wireguard: { privateKey: KEY } },
           ],
         },
       },
@@ -262,4 +268,11 @@ Deno.test("currentConfig() translates the images and names of Talos 1.x", () => 
   assert.match(machine.install?.image ?? "", /talos-deno\/installer:/);
   assert.match(machine.kubelet?.image ?? "", /talos-deno\/kubelet:v1\.36\./);
   assert.equal(cluster.allowSchedulingOnMasters, true);
+});
+
+Deno.test("validateConfig() accepts DHCPv6Config for an interface with cidr", () => {
+  const network = { interfaces: [{ interface: "eth0", cidr: "10.0.0.2/24" }] };
+  const parsed = parseConfig(file([["DHCPv6Config", { name: "eth0" }]], { network }));
+  assert.deepEqual(validateConfig(parsed, MODE).errors, []);
+  assert.deepEqual(parsed.config?.machine.network?.interfaces?.[0]?.addresses, ["10.0.0.2/24"]);
 });

@@ -258,6 +258,11 @@ export const device = object("Device", "A network interface.", {
     default: "true for physical interfaces and bonds that have neither `cidr` nor VLANs",
     examples: [{ value: true }],
   }),
+  dhcpByDefault: optional(scalar(bool), {
+    doc:
+      "With `false`, only `dhcp`, the kernel arguments or the platform turn DHCP on.\nDocuments such as `LinkConfig` set this.",
+    default: "true",
+  }),
   ignore: optional(scalar(bool), {
     doc: "Does not configure the interface.",
     default: "false",

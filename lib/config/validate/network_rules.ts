@@ -141,7 +141,9 @@ export const vipAddresses: Rule = {
         labelOf(one) === name && (one.dhcp || one.cidr || one.addresses?.length)
       );
       if (hasAddress) continue;
-      const what = `${name} has no other address than the virtual IP; set dhcp: true, or addresses`;
+      const what =
+        `${name} has no other address than the virtual IP; set dhcp: true, or addresses, ` +
+        "unless ip= or the platform gives it one";
       yield violation([...INTERFACES, i, "dhcp"], what);
     }
   },

@@ -103,7 +103,8 @@ function keepReachable(
     const path = ["machine", "network", "interfaces", i];
     const { interface: name, bond, dhcp, vlans, wireguard, dummy } = device;
     const isVirtual = wireguard || dummy || WITHOUT_DHCP.test(name);
-    const usesDefault = dhcp === undefined && !vlans?.length;
+    const usesDefault = dhcp === undefined && !vlans?.length && !device.bridge &&
+      device.dhcpByDefault !== false;
     return {
       ...(isVirtual || usesDefault ? device : withDhcp(device, path)),
       ...(vlans && { vlans: vlans.map((vlan, j) => withDhcp(vlan, [...path, "vlans", j])) }),
