@@ -1,27 +1,61 @@
-/** Checks that the default gateways answer ARP or neighbor discovery. */
-import { IFF, type Neighbor, type NeighborState, RT_TABLE } from "$lib/codec/mod.ts";
+/** Checks that the gateways answer ARP or neighbor discovery. */
+import {
+  IFF,
+  isInNetwork,
+  type Neighbor,
+  type NeighborState,
+  type Route,
+  RT_TABLE,
+  RTN,
+  RTPROT,
+} from "$lib/codec/mod.ts";
 import type { Problem } from "$lib/problems/mod.ts";
 import type { KernelNetwork } from "./reconcile.ts";
 
-/** A default gateway, with the name and the addresses of its link. */
+/** A gateway, with the name and the addresses of its link. */
 export interface Gateway extends Neighbor {
   readonly link: string;
   readonly own: readonly string[];
+  /** Whether it does the work of a default gateway, and not only that for some networks. */
+  readonly isMain: boolean;
 }
 
-/** Returns the gateway that the kernel prefers for each address family. */
-export function defaultGateways({ links, routes, addresses }: KernelNetwork): Gateway[] {
-  const families = new Set<number>();
-  return routes.filter(({ prefix, table }) => prefix === 0 && table === RT_TABLE.MAIN)
-    .toSorted((a, b) => (a.metric ?? 0) - (b.metric ?? 0))
-    .flatMap(({ family, gateway, index }) => {
-      const link = links.find((one) => one.index === index);
-      if (!link || (link.flags & IFF.LOWER_UP) === 0 || families.has(family)) return [];
-      families.add(family);
-      const own = addresses.filter((one) => one.index === index && one.family === family)
-        .map(({ address, prefix }) => `${address}/${prefix}`);
-      return gateway ? [{ index: link.index, address: gateway, link: link.name, own }] : [];
-    });
+/** RTNH_F_DEAD: the kernel skips the route, because its link has no carrier. */
+const DEAD = 1;
+
+/** Returns the routes that can carry packets, in the order in which the kernel prefers them. */
+export function usableRoutes({ routes }: Pick<KernelNetwork, "routes">): Route[] {
+  return routes.filter(({ table, type, flags }) =>
+    table === RT_TABLE.MAIN && type === RTN.UNICAST && (flags & DEAD) === 0
+  ).toSorted((a, b) => b.prefix - a.prefix || a.metric - b.metric);
+}
+
+/** Public addresses in each half of IPv4, and in IPv6. They only select routes, and get no packets. */
+const FAR_AWAY = ["64.0.0.1", "200.0.0.1", "2400::1"];
+
+/** Returns the gateways to the rest of the world, and those of static routes and of DHCP. */
+export function usedGateways(now: KernelNetwork): Gateway[] {
+  const links = new Map(
+    now.links.filter(({ flags }) => flags & IFF.LOWER_UP).map(({ index, name }) => [index, name]),
+  );
+  const routes = usableRoutes(now).filter(({ index = 0 }) => links.has(index));
+  const main = FAR_AWAY.flatMap((far) =>
+    routes.find(({ destination, prefix }) => isInNetwork(far, { address: destination, prefix })) ??
+      []
+  );
+  const others = routes.filter(({ protocol, prefix }) =>
+    prefix > 0 && (protocol === RTPROT.STATIC || protocol === RTPROT.DHCP)
+  );
+  const found = new Map<string, Gateway>();
+  for (const route of [...main, ...others]) {
+    const { gateway: address, family, index = 0 } = route;
+    if (!address || found.has(`${index} ${address}`)) continue;
+    const own = now.addresses.filter((one) => one.index === index && one.family === family)
+      .map(({ address, prefix }) => `${address}/${prefix}`);
+    const [link = "", isMain] = [links.get(index), main.includes(route)] as const;
+    found.set(`${index} ${address}`, { index, address, link, own, isMain });
+  }
+  return [...found.values()];
 }
 
 /** The kernel gives up after three requests, and waits five seconds first if it knew the host. */
@@ -80,9 +114,13 @@ export class GatewayChecks {
   }
 }
 
-function problemOf({ address, link, own }: Gateway): Problem {
+function problemOf({ address, link, own, isMain }: Gateway): Problem {
   const protocol = address.includes(":") ? "neighbor discovery" : "ARP";
   const detail = `the gateway ${address} does not answer ${protocol} on ${link}, which has ` +
     (own.join(", ") || "no address");
-  return { code: "network.gatewaySilent", subject: address, detail };
+  return {
+    code: isMain ? "network.gatewaySilent" : "network.routeSilent",
+    subject: address,
+    detail,
+  };
 }

@@ -1,16 +1,11 @@
 import assert from "node:assert/strict";
-import { type Link } from "$lib/codec/mod.ts";
+import { type Link, RTNH_F_ONLINK } from "$lib/codec/mod.ts";
 import { eth, ETH0, ETH1, LO, nic, planned } from "./testing.ts";
 
-Deno.test("networkPlan() reports a gateway outside of the subnets of its interface, unless the address is a /32", () => {
+Deno.test("networkPlan() uses a gateway outside of the subnets of its interface without a fault", () => {
   const routes = [{ network: "0.0.0.0/0", gateway: "10.9.0.1" }];
-  const faultsOf = (cidr: string) => planned(eth({ cidr, routes })).plan.faults.join();
-  assert.match(
-    faultsOf("10.0.0.2/24"),
-    /^eth0: the gateway 10\.9\.0\.1 is in no network .*\(10\.0\.0\.2\/24\); .* machine\.network\.interfaces$/,
-  );
-  assert.equal(faultsOf("10.0.0.2/32"), "");
-  assert.equal(faultsOf("10.9.0.2/24"), "");
+  const { plan } = planned(eth({ cidr: "10.0.0.2/24", routes }));
+  assert.deepEqual([plan.routes.map(({ flags }) => flags), plan.faults], [[RTNH_F_ONLINK], []]);
 });
 
 const METHODS: { name: string; settings: object; links?: Link[]; want: Record<string, string> }[] =

@@ -87,9 +87,8 @@ function over(entry: InterfaceConfig, below: InterfaceConfig): InterfaceConfig {
 /** Returns whether a family uses DHCP, and the addresses and routes that it keeps from below. */
 function inherited(entry: InterfaceConfig, below: InterfaceConfig, family: 4 | 6) {
   const isOfFamily = (text: string) => text.includes(":") === (family === 6);
-  const [own, addresses] = [entry, below].map((one) =>
-    one.addresses.filter(({ address }) => isOfFamily(address))
-  ) as [InterfaceConfig["addresses"], InterfaceConfig["addresses"]];
+  const own = entry.addresses.filter(({ address }) => isOfFamily(address));
+  const addresses = below.addresses.filter(({ address }) => isOfFamily(address));
   const routes = below.routes.filter(({ network, gateway }) => isOfFamily(network || gateway));
   const option = family === 4 ? "dhcp4" : "dhcp6";
   const usesDhcp = (one: InterfaceConfig) =>

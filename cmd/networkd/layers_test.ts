@@ -22,7 +22,7 @@ function summary(name: string, some: SomeSettings, items: readonly object[]): st
     { version: "v1alpha1", machine: { network: { interfaces } }, cluster: {} },
     ...items.filter((item) => "kind" in item).map((item) => ({ apiVersion: "v1alpha1", ...item })),
   ].map((document) => stringify(document)).join("---\n");
-  const { config, errors, unsupported } = parseConfig(text);
+  const { config, errors, unsupported = [] } = parseConfig(text);
   assert.deepEqual([...errors, ...unsupported], []);
   const settings = settingsOf({ ...sentSettings(some), network: config!.machine.network! }, LINKS);
   const plan = interfacePlans(settings, LINKS).interfaces.find(({ link }) => link.name === name);

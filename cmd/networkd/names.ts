@@ -2,7 +2,7 @@ import { hostname as hostnameArgument, ipArguments } from "$lib/cmdline/mod.ts";
 import { type Address, ARPHRD, IFF, parseIp, RT_SCOPE } from "$lib/codec/mod.ts";
 import type { Problem } from "$lib/problems/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import type { InterfacePlan } from "./interface_plan.ts";
+import { dhcpFamilies, type InterfacePlan } from "./interface_plan.ts";
 import type { Leases } from "./dhcp_state.ts";
 import type { Settings } from "./settings.ts";
 
@@ -69,7 +69,8 @@ export function decideNames(
   const { formerEntry } = progress;
   const boot = ipArguments(settings.cmdline).valid;
   const inUse = interfaces.flatMap(({ dhcp, link }) => dhcp ? leases.get(link.index) ?? [] : []);
-  const { address, awaitsLease } = mainAddress(interfaces, leases, settings.shared, progress);
+  const { address, awaitsLease } = mainAddress(interfaces, leases, settings, progress);
+  const addresses = interfaces.flatMap((plan) => addressesOf(plan, leases));
   const configured = [
     settings.network.hostname,
     hostnameArgument(settings.cmdline),
@@ -81,7 +82,8 @@ export function decideNames(
     : undefined;
   const given = configured ?? leasedName?.hostname ?? former.hostname;
   const namedBy = configured === undefined ? leasedName?.index ?? former.namedBy : undefined;
-  const fqdn = given ?? settings.network.stableName ?? nameFrom(address);
+  const fqdn = given ?? settings.network.stableName ?? keptName(settings, address, addresses) ??
+    nameFrom(address);
   const dot = fqdn.indexOf(".");
   const hostname = dot < 0 ? fqdn : fqdn.slice(0, dot);
   const leased = inUse.map(({ domains }) => domains.filter((name) => isName(name, faults)))
@@ -91,7 +93,7 @@ export function decideNames(
   const { searchDomains: listed = [], disableSearchDomain } = settings.network;
   const searchDomains = [...new Set([...listed, ...disableSearchDomain ? [] : ownDomains])]
     .slice(0, Math.max(listed.length, MAX_DOMAINS));
-  const lacksIpv4 = [address, ...interfaces.flatMap((plan) => addressesOf(plan, leases))]
+  const lacksIpv4 = [address, ...addresses]
     .every((one) => one.includes(":") || LOCAL_ADDRESS.test(one));
   const nameservers = [
     settings.network.nameservers,
@@ -126,6 +128,16 @@ export function decideNames(
 
 function nameFrom(address: string): string {
   return `talos-${address.replaceAll(/[.:]+/g, "-")}`;
+}
+
+/** Returns the name that the node has from its address in the family that is not the main one. */
+function keptName({ previousHostEntry }: Settings, main: string, addresses: readonly string[]) {
+  return addresses.filter((one) => isIpv6(one) !== isIpv6(main)).map(nameFrom)
+    .find((name) => previousHostEntry.endsWith(` ${name}`));
+}
+
+function isIpv6(text: string): boolean {
+  return text.includes(":");
 }
 
 /** Returns whether this /etc/hosts line has a name that the node uses if DHCP provides none. */
@@ -197,21 +209,28 @@ function addressesOf({ addresses, link }: InterfacePlan, leases: Leases): string
 
 /**
  * Returns the main address of the node, and whether DHCP may still provide a better one. The main address is the
- * first one that is neither loopback nor link-local, in the order of the interfaces. Internal interfaces come last.
+ * first one that is neither loopback nor link-local, in the order of the interfaces. The family of the service
+ * network comes first, because the kubelet uses this address. Internal interfaces come last.
  */
 function mainAddress(
   interfaces: readonly InterfacePlan[],
   leases: Leases,
-  shared: readonly string[],
+  { shared, serviceSubnet = "" }: Settings,
   { awaitsCarrier = false, formerEntry, present }: Progress,
 ): { readonly address: string; readonly awaitsLease: boolean } {
-  const uniqueAddressOf = (plan: InterfacePlan) =>
-    addressesOf(plan, leases).find((address) => !LOCAL_ADDRESS.test(address));
+  const fits = (address: string) => isIpv6(address) === isIpv6(serviceSubnet);
+  const uniqueOf = (plan: InterfacePlan) =>
+    addressesOf(plan, leases).filter((address) => !LOCAL_ADDRESS.test(address));
+  const uniqueAddressOf = (plan: InterfacePlan) => uniqueOf(plan).find(fits) ?? uniqueOf(plan)[0];
   const ordered = interfaces.toSorted((a, b) => Number(isInternal(a)) - Number(isInternal(b)));
-  const position = ordered.findIndex((plan) => uniqueAddressOf(plan) !== undefined);
-  const source = ordered[position];
-  const earlierWaits = ordered.slice(0, Math.max(position, 0))
-    .some((plan) => mayGetLease(plan, awaitsCarrier || formerEntry !== undefined));
+  const source = ordered.find((plan) => !isInternal(plan) && uniqueOf(plan).some(fits)) ??
+    ordered.find((plan) => uniqueOf(plan).length > 0);
+  const mayGetBetter = (plan: InterfacePlan) =>
+    mayGetLease(plan, awaitsCarrier || formerEntry !== undefined) && (uniqueOf(plan).length === 0 ||
+      !uniqueOf(plan).some(fits) && dhcpFamilies(plan).includes(isIpv6(serviceSubnet) ? 6 : 4));
+  const earlierWaits = ordered.slice(0, source ? ordered.indexOf(source) + 1 : 0).some(
+    mayGetBetter,
+  );
   const lacksLease = !source || (earlierWaits && isInternal(source));
   const announced = lacksLease ? announcedAddress(present ?? [], interfaces, shared) : undefined;
   return {

@@ -322,3 +322,36 @@ Deno.test("decideNames() searches configured domains, then its own unless disabl
   assert.equal(searched({ searchDomains: ["b.test"], disableSearchDomain: true }), "b.test");
   assert.equal(searched({ disableSearchDomain: true }), undefined);
 });
+
+Deno.test("decideNames() takes the main address from the family of the service network", () => {
+  const [v4, v6] = ["10.5.0.7/24", "fd05::7/64"];
+  const apart = [{ interface: "eth0", cidr: v6 }, { interface: "eth1", cidr: v4 }];
+  for (
+    const some of [eth({ addresses: [v4, v6] }), eth({ addresses: [v6, v4] }), {
+      network: { interfaces: apart },
+    }]
+  ) {
+    const address = (serviceSubnet: string) => planned({ ...some, serviceSubnet }).names.address;
+    assert.deepEqual(["10.96.0.0/12", "fd00:96::/108"].map(address), ["10.5.0.7", "fd05::7"]);
+  }
+});
+
+Deno.test("decideNames() keeps the name that a node has from an address of the other family", () => {
+  const some = eth({ addresses: ["fd05::7/64", "10.5.0.7/24"] });
+  for (const address of ["fd05::7", "10.5.0.7"]) {
+    const { names } = planned({ ...some, previousHostEntry: `${address} talos-fd05-7` });
+    assert.deepEqual([names.hostname, names.address], ["talos-fd05-7", "10.5.0.7"]);
+  }
+});
+
+Deno.test("decideNames() waits for DHCPv4 if an IPv6 address is there first", () => {
+  const v6 = { ...LEASE, address: "fd05::50", prefix: 128 };
+  const names = (entry: object, ...held: (typeof LEASE)[]) =>
+    planned(eth({ dhcp: true, ...entry }), [LO, ETH0], new Map([[ETH0.index, held]])).names;
+  const both = { dhcpOptions: { ipv6: true } };
+  assert.equal(names(both, v6).isProvisional, true);
+  assert.equal(names({ addresses: ["fd05::7/64"] }).isProvisional, true);
+  const { hostname, isProvisional } = names(both, LEASE, v6);
+  assert.deepEqual([hostname, isProvisional], ["talos-10-5-0-50", false]);
+  assert.equal(names({ dhcpOptions: { ipv4: false, ipv6: true } }, v6).isProvisional, false);
+});

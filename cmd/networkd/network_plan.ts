@@ -239,32 +239,12 @@ function staticRoutes(
     try {
       const route = staticRoute(link.index, config, own);
       if (awaitsLease && route.family === AF.INET && route.gateway) return [];
-      faults.push(...gatewayFault(link.name, route, own));
       return [route];
     } catch (error) {
       faults.push(`${link.name}: ${messageOf(error)}`);
       return [];
     }
   });
-}
-
-/**
- * Returns a warning for a gateway outside the networks of its interface, which is usually a mistake. Interfaces with
- * only single addresses get none, because some providers use such gateways with them.
- */
-function gatewayFault(
-  name: string,
-  { flags, family, gateway }: Route,
-  own: readonly IpPrefix[],
-): string[] {
-  const networks = own.filter(({ address }) => familyOf(address) === family)
-    .filter(({ address, prefix }) => prefix < 8 * parseIp(address).length - 1);
-  if (flags !== RTNH_F_ONLINK || networks.length === 0) return [];
-  const known = networks.map(({ address, prefix }) => `${address}/${prefix}`).join(", ");
-  return [
-    `${name}: the gateway ${gateway} is in no network of this interface (${known}); if it does not respond, ` +
-    "correct routes or addresses in machine.network.interfaces",
-  ];
 }
 
 function staticRoute(index: number, route: RouteConfig, own: readonly IpPrefix[]): Route {

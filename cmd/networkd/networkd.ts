@@ -4,7 +4,7 @@ import type { Problem } from "$lib/problems/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { conflictProblem, StaticAddressChecks } from "./address_check.ts";
 import { DhcpClients } from "./dhcp_clients.ts";
-import { defaultGateways, GatewayChecks } from "./gateway_check.ts";
+import { GatewayChecks, usedGateways } from "./gateway_check.ts";
 import {
   type InterfacePlan,
   type InterfacePlans,
@@ -23,7 +23,9 @@ import {
 import { EndpointNames, tunnelChanges } from "./wireguard.ts";
 import { OriginalMtus } from "./mtus.ts";
 import { networkPlan } from "./network_plan.ts";
+import { ignoredProblems, type Origins } from "./origins.ts";
 import {
+  currentOrigins,
   dhcpProblems,
   linkProblems,
   NetworkProblems,
@@ -86,6 +88,7 @@ export class Networkd {
   readonly #nameserverChecks: NameserverChecks;
   readonly #gatewayChecks: GatewayChecks;
   readonly #problems: NetworkProblems;
+  #origins: Origins = new Map();
   /** The last renames as JSON. Links must not go down in each pass if the kernel refuses them. */
   #renames = "";
   readonly #logged = new Set<string>();
@@ -119,7 +122,11 @@ export class Networkd {
       onUnanswered: () => this.wake(),
     });
     this.#endpoints = new EndpointNames({ ...deps, onChange: () => this.wake() });
-    this.#problems = new NetworkProblems(deps.onProblems);
+    this.#problems = new NetworkProblems(
+      deps.onProblems,
+      ({ code, subject }) =>
+        this.#origins.get(code === "dns.noAnswer" ? this.#names.nameservers?.[0] ?? "" : subject),
+    );
     const reporting = (part: string) => ({ ...deps, onProblems: this.#problems.of(part) });
     this.#addressChecks = new StaticAddressChecks(reporting("addresses"));
     this.#gatewayChecks = new GatewayChecks(reporting("gateways"));
@@ -233,9 +240,10 @@ export class Networkd {
     }
     for (const { link } of unusedPlans(settings, now.links)) this.#seen.delete(link.index);
     this.#ignoreDeadLinks(connected);
-    this.#addressChecks.update(interfaces, now.links);
-    this.#gatewayChecks.update(defaultGateways(now));
     const leases = this.#clients.leases();
+    this.#origins = currentOrigins(settings, leases, now);
+    this.#addressChecks.update(interfaces, now.links);
+    this.#gatewayChecks.update(usedGateways(now));
     const hasTriedDhcp = this.#clients.haveTried(this.#awaitsCarrier);
     const hostEntry = nextHostEntry(settings, connected, leases, now.addresses);
     const { previousHostEntry } = settings;
@@ -262,9 +270,9 @@ export class Networkd {
       ...this.#recheckDuplicates(now),
       ...summarized("network.changeRefused", refused.values()),
       ...dhcpProblems(settings, interfaces, leases, now),
-      ...routeProblems(now),
+      ...routeProblems(now, settings.serviceSubnet),
       ...names.isProvisional && !this.#awaitsName ? [NO_HOSTNAME] : [],
-      ...summarized("network.ignoredValue", ignored),
+      ...ignoredProblems(ignored, this.#origins),
     ]);
     this.#publish(names);
     this.#wasNamed ||= settings.configured && !names.isProvisional;

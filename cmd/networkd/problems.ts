@@ -1,9 +1,21 @@
 /** Finds the problems of the network that follow from settings, links, leases and routes. */
-import { ARPHRD, IFF, type Link, RT_SCOPE, RT_TABLE, RTN } from "$lib/codec/mod.ts";
+import {
+  ARPHRD,
+  IFF,
+  type IpPrefix,
+  isInNetwork,
+  type Link,
+  networkOf,
+  parseCidr,
+  type Route,
+  RT_SCOPE,
+} from "$lib/codec/mod.ts";
 import type { Problem } from "$lib/problems/mod.ts";
-import type { Leases } from "./dhcp_state.ts";
+import { leaseRoutes, type Leases } from "./dhcp_state.ts";
+import { usableRoutes } from "./gateway_check.ts";
 import { FIRST_ADAPTER, isAdapter, membersOf } from "./interface_config.ts";
 import { ignoredLinks, type InterfacePlan } from "./interface_plan.ts";
+import { type Origin, type Origins, subjectsIn, withOrigin } from "./origins.ts";
 import type { KernelNetwork } from "./reconcile.ts";
 import type { Settings } from "./settings.ts";
 
@@ -11,15 +23,40 @@ import type { Settings } from "./settings.ts";
 export class NetworkProblems {
   readonly #parts = new Map<string, readonly Problem[]>();
 
-  constructor(readonly onProblems: (problems: readonly Problem[]) => void) {}
+  constructor(
+    readonly onProblems: (problems: readonly Problem[]) => void,
+    readonly findOrigin: (problem: Problem) => Origin | undefined,
+  ) {}
 
   /** Returns a function that replaces the problems of one part. */
   of(part: string): (problems: readonly Problem[]) => void {
     return (problems) => {
       this.#parts.set(part, problems);
-      this.onProblems([...this.#parts.values()].flat());
+      this.onProblems(
+        [...this.#parts.values()].flat().map((one) => withOrigin(one, this.findOrigin(one))),
+      );
     };
   }
+}
+
+/** RTPROT_RA of linux/rtnetlink.h. */
+const ROUTER_ADVERTISEMENT = 9;
+
+/** Adds the values of DHCP servers and routers to the origins of the settings. */
+export function currentOrigins(
+  settings: Settings,
+  leases: Leases,
+  { routes }: KernelNetwork,
+): Origins {
+  const { nameservers, interfaces } = settings.network;
+  const named = new Set([...nameservers, ...subjectsIn(interfaces)]);
+  const announced = routes.filter(({ protocol }) => protocol === ROUTER_ADVERTISEMENT)
+    .flatMap(({ gateway }) => gateway ? [[gateway, "router"] as const] : []);
+  const leased = [...leases.values()].flat()
+    .flatMap((lease) => [...lease.dns, ...leaseRoutes(lease).map(({ gateway }) => gateway)])
+    .map((value) => [value, "dhcp"] as const);
+  const others = [...announced, ...leased].filter(([value]) => !named.has(value));
+  return new Map<string, Origin>([...others, ...settings.origins]);
 }
 
 /** The node has no name, and DHCP will not give it one soon. */
@@ -101,7 +138,10 @@ export function dhcpProblems(
   const isOnline = hasAddress({ links: managed, addresses });
   return interfaces.filter(({ dhcp, link }) =>
     dhcp && !lacksCarrier(link) && !leases.has(link.index) &&
-    (!isOnline || network.interfaces.some((entry) => entry.interface === link.name))
+    (!isOnline ||
+      network.interfaces.some((entry) =>
+        entry.interface === link.name && (entry.dhcp || entry.virtual)
+      ))
   ).map(({ link: { name, mac } }) => ({
     code: "dhcp.noAnswer",
     subject: name,
@@ -110,13 +150,30 @@ export function dhcpProblems(
 }
 
 /**
- * Returns a problem if the machine has an address but no default route. Connections to Kubernetes
- * services need one even without a router: the kernel looks up a route before it translates them.
+ * Returns a problem if the machine has an address but no route to the first service network. Services need one
+ * even without a router: the kernel looks up a route before it translates a connection. Without a configuration,
+ * any route out of the machine's own networks is enough.
  */
-export function routeProblems(now: Omit<KernelNetwork, "tunnels">): Problem[] {
-  const hasDefault = now.routes.some(({ prefix, table, type }) =>
-    prefix === 0 && table === RT_TABLE.MAIN && type === RTN.UNICAST
-  );
-  if (hasDefault || !hasAddress(now)) return [];
-  return summarized("network.noRoute", ["no default route, which Kubernetes services need"]);
+export function routeProblems(now: Omit<KernelNetwork, "tunnels">, services?: string): Problem[] {
+  const routes = usableRoutes(now);
+  const hasRoute = services === undefined
+    ? routes.some(({ prefix, gateway }) => prefix === 0 || gateway)
+    : covers(routes, networkOf(parseCidr(services)));
+  if (hasRoute || !hasAddress(now)) return [];
+  const route = services === undefined ? "default route" : `route to ${services}`;
+  return summarized("network.noRoute", [`no ${route}, which Kubernetes services need`]);
+}
+
+function covers(routes: readonly Route[], network: IpPrefix): boolean {
+  const size = ({ prefix }: { prefix: number }) => 1n << BigInt(128 - prefix);
+  const all = routes.map(({ destination, prefix }) => ({ address: destination, prefix }));
+  const contains = (outer: IpPrefix, inner: IpPrefix) =>
+    outer.prefix <= inner.prefix && isInNetwork(inner.address, outer);
+  if (all.some((one) => contains(one, network))) return true;
+  // Two networks are disjoint unless one contains the other, so the sizes of the largest add up.
+  const parts: IpPrefix[] = [];
+  for (const one of all.toSorted((a, b) => a.prefix - b.prefix)) {
+    if (contains(network, one) && !parts.some((part) => contains(part, one))) parts.push(one);
+  }
+  return parts.reduce((sum, part) => sum + size(part), 0n) === size(network);
 }

@@ -1,5 +1,7 @@
 import assert from "node:assert/strict";
 import { lacksProgram, rootTest } from "$ffi/testing.ts";
+import { readHealthLine } from "$lib/daemon/mod.ts";
+import { problemRemedy } from "$lib/problems/mod.ts";
 import { Cable, until } from "./testing/namespaces.ts";
 import { dhcpProblems, linkProblems, routeProblems } from "./problems.ts";
 import { eth, ETH0, ETH1, LEASE, LO, nic, planned, someSettings } from "./testing.ts";
@@ -35,15 +37,37 @@ Deno.test("linkProblems() names configured interfaces without a carrier, or all 
   assert.match(faults([]).join(), /no network adapter/);
 });
 
-Deno.test("routeProblems() reports an address without a default route", () => {
-  const faults = (entry: object) => {
-    const { addresses, routes } = planned(eth(entry)).plan;
-    return routeProblems({ links: [LO, ETH0], addresses, routes }).map(({ detail }) => detail);
-  };
-  const cidr = "10.0.0.2/24";
-  assert.match(faults({ cidr }).join(), /^no default route/);
-  assert.deepEqual(faults({ cidr, routes: [{ network: "", gateway: "10.0.0.1" }] }), []);
-  assert.deepEqual(faults({ dhcp: true }), [], "the missing lease is reported elsewhere");
+function routeFaults(routes: readonly object[], services?: string, flags = 0): string {
+  const { plan } = planned(eth({ addresses: ["10.0.0.2/24", "fd00::2/64"], routes }));
+  const now = { ...plan, links: [LO, ETH0], routes: plan.routes.map((one) => ({ ...one, flags })) };
+  return routeProblems(now, services).map(({ detail }) => detail).join();
+}
+
+const to = (...networks: string[]) =>
+  networks.map((network) => ({ network, gateway: network.includes(":") ? "fd00::1" : "10.0.0.1" }));
+
+Deno.test("routeProblems() accepts any routes that cover the service network", () => {
+  for (
+    const networks of [
+      ["0.0.0.0/0"],
+      ["0.0.0.0/1", "128.0.0.0/1"],
+      ["10.0.0.0/8"],
+      ["10.96.0.0/13", "10.104.0.0/14", "10.108.0.0/14"],
+    ]
+  ) assert.equal(routeFaults(to(...networks), "10.96.0.0/12"), "", networks.join());
+  assert.equal(routeFaults(to("fc00::/7"), "fd00:10:96::/108"), "");
+  assert.equal(routeFaults(to("2000::/3")), "", "without a configuration");
+  const { plan } = planned(eth({ dhcp: true }));
+  assert.deepEqual(routeProblems({ ...plan, links: [LO, ETH0] }), [], "DHCP has its own problem");
+});
+
+Deno.test("routeProblems() reports a service network without a usable route", () => {
+  const fault = "no route to 10.96.0.0/12, which Kubernetes services need";
+  for (const networks of [[], ["::/0"], ["128.0.0.0/1"], ["10.96.0.0/13", "10.104.0.0/14"]]) {
+    assert.equal(routeFaults(to(...networks), "10.96.0.0/12"), fault, networks.join());
+  }
+  assert.equal(routeFaults(to("0.0.0.0/0"), "10.96.0.0/12", 1), fault, "its link has no carrier");
+  assert.match(routeFaults([]), /^no default route/);
 });
 
 Deno.test("dhcpProblems() ignores an unconfigured adapter if another one has an address", () => {
@@ -57,6 +81,7 @@ Deno.test("dhcpProblems() ignores an unconfigured adapter if another one has an 
   assert.deepEqual(waiting([]), ["eth0", "eth1"]);
   assert.deepEqual(waiting([], leased), []);
   assert.deepEqual(waiting([{ interface: "eth1", dhcp: true }], leased), ["eth1"]);
+  assert.deepEqual(waiting([{ interface: "eth1", mtu: 9000 }], leased), [], "it names no DHCP");
 });
 
 rootTest("networkd reports gateways that answer neither ARP nor NDP, until they do", async () => {
@@ -74,3 +99,47 @@ rootTest("networkd reports gateways that answer neither ARP nor NDP, until they 
   await cable.ipServer("address", "add", "fd05::9/64", "dev", "srv0", "nodad");
   await until(() => has());
 }, lacksProgram("ip", "setpriv", "unshare"));
+
+rootTest(
+  "networkd judges routes by their gateways, and names where a value came from",
+  async () => {
+    await using cable = await Cable.withIpv6();
+    const card = {
+      interface: "eth0",
+      mtu: 0,
+      addresses: ["10.5.0.44/24", "fd05:0:0:5678::1/64"],
+      routes: [{ network: "::/0", gateway: "fd05::1" }],
+    };
+    const halves = ["0.0.0.0/1", "128.0.0.0/1"].map((network) => ({
+      network,
+      gateway: "10.5.0.9",
+    }));
+    const side = { network: "10.9.0.0/16", gateway: "10.5.0.8" };
+    const networkd = await cable.networkd({
+      ...eth({ routes: [side] }),
+      serviceSubnet: "10.96.0.0/12",
+      platform: { interfaces: [{ ...card, routes: [...card.routes, ...halves] }] },
+    });
+    const has = async (...ids: string[]) => {
+      assert.deepEqual(await networkd.problems(), ids);
+      return true;
+    };
+    await until(
+      () => has("network.gatewaySilent/10.5.0.9", "network.routeSilent/10.5.0.8"),
+      40_000,
+    );
+    const { problems } = await readHealthLine(
+      `${networkd.dir}/run/health.sock`,
+      AbortSignal.timeout(60_000),
+    );
+    assert.deepEqual(problems.map(problemRemedy).toSorted(), [
+      "check the gateway and the address in the metadata of the platform",
+      "start it, or correct the route in machine.network.interfaces",
+    ]);
+    for (const address of ["10.5.0.8/24", "10.5.0.9/24"]) {
+      await cable.ipServer("address", "add", address, "dev", "srv0");
+    }
+    await until(() => has());
+  },
+  lacksProgram("ip", "setpriv", "unshare"),
+);

@@ -1,5 +1,5 @@
 /** Converts the settings from machined, and combines them with the interfaces of the kernel arguments. */
-import { ignoredInterfaces, KernelCmdline } from "$lib/cmdline/mod.ts";
+import { ignoredInterfaces, ipArguments, KernelCmdline } from "$lib/cmdline/mod.ts";
 import {
   BOND_OPTIONS,
   type BondOption,
@@ -28,6 +28,7 @@ import {
   type WireguardConfig,
 } from "./interface_config.ts";
 import { layered } from "./layers.ts";
+import { type Origin, type Origins, subjectsIn } from "./origins.ts";
 
 /** The names, interfaces and shared addresses that networkd configures. */
 export interface Settings {
@@ -47,6 +48,9 @@ export interface Settings {
   readonly unmatched: readonly string[];
   /** Returns these settings for other links. */
   readonly select: (links: readonly Link[]) => Settings;
+  /** The first service network of Kubernetes. Absent without a configuration. */
+  readonly serviceSubnet?: string;
+  readonly origins: Origins;
   /** Descriptions of the values that were skipped. */
   readonly faults: readonly string[];
 }
@@ -88,15 +92,28 @@ export function settingsOf(sent: NetworkdSettings, links: readonly Link[] = []):
   const entries = entriesOf(selected.devices, faults);
   const { platform = {} } = sent;
   const provided = selectDevices(platform.interfaces ?? [], facts);
-  faults.push(...provided.unmatched.map((one) => `the card ${one} of the metadata is missing`));
+  const platformFaults = provided.unmatched.map((one) =>
+    `the card ${one} of the metadata is missing`
+  );
+  const bootFaults: string[] = [];
   const ignored = ignoredInterfaces(cmdline).flatMap((given) => {
     const name = kernelName(given, facts);
     return name === given ? [] : [interfaceOf({ interface: name, mtu: 0, ignore: true }, faults)];
   });
   const own = mergeInterfaces([...entries, ...ignored], faults);
-  const boot = bootInterfaces(cmdline, firstAdapter(links, own, cmdline), faults)
+  const boot = bootInterfaces(cmdline, firstAdapter(links, own, cmdline), bootFaults)
     .map((entry) => withKernelNames(entry, facts));
-  const ofPlatform = mergeInterfaces(entriesOf(provided.devices, faults), faults);
+  const ofPlatform = mergeInterfaces(entriesOf(provided.devices, platformFaults), platformFaults);
+  const bootServers = ipArguments(cmdline).valid.flatMap(({ dns }) => dns);
+  const origins = new Map([
+    ...from("kernel", [...subjectsIn(boot), ...bootServers, ...bootFaults]),
+    ...from("platform", [
+      ...subjectsIn(ofPlatform),
+      ...platform.nameservers ?? [],
+      ...platformFaults,
+    ]),
+  ]);
+  for (const value of [...subjectsIn(own), ...nameservers, ""]) origins.delete(value);
   return {
     cmdline,
     configured,
@@ -121,8 +138,14 @@ export function settingsOf(sent: NetworkdSettings, links: readonly Link[] = []):
     ) => [one.interface, ...(one.bond ?? one.bridge)?.interfaces ?? []]),
     unmatched: selected.unmatched,
     select: (links) => settingsOf(sent, links),
-    faults,
+    ...optional("serviceSubnet", sent.serviceSubnet),
+    origins,
+    faults: [...faults, ...platformFaults, ...bootFaults],
   };
+}
+
+function from(origin: Origin, values: readonly string[]): [string, Origin][] {
+  return values.map((value) => [value, origin]);
 }
 
 /** A card that joins a bond or a bridge stays the first, so that `ip=` does not move to another. */

@@ -131,3 +131,4 @@ export {
 } from "./volumes.ts";
 export { type LogEndpoint, logEndpoint } from "./validate/logging_rules.ts";
 export { isMapping } from "./edit/splice.ts";
+export { addressed, staticAddresses } from "./validate/network_rules.ts";

@@ -107,8 +107,15 @@ export function serveHealthLine(
 ): Promise<RunningServer> {
   return listenPrivately(path, (socket) => {
     const { ready, serving } = state;
-    const problems = state.problems.slice(0, MAX_PROBLEMS).map(({ code, subject, detail }) => (
-      { code, subject: subject.slice(0, MAX_TEXT_LENGTH), detail: detail.slice(0, MAX_TEXT_LENGTH) }
+    const problems = state.problems.slice(0, MAX_PROBLEMS).map((
+      { code, subject, detail, remedy },
+    ) => (
+      {
+        code,
+        subject: subject.slice(0, MAX_TEXT_LENGTH),
+        detail: detail.slice(0, MAX_TEXT_LENGTH),
+        remedy,
+      }
     ));
     socket.end(`${JSON.stringify({ ready, serving, problems })}\n`);
   });

@@ -51,6 +51,8 @@ export interface NetworkdSettings {
   readonly platform?: PlatformNetwork | undefined;
   /** The host name without one from `network` or DHCP. Default: it follows the address. */
   readonly stableName?: string;
+  /** The first service network of Kubernetes, in CIDR notation. */
+  readonly serviceSubnet?: string;
   /** Counts the changes of `network`. The status repeats it once they are made. */
   readonly revision?: number;
   /** Virtual IPs that this node holds now. */

@@ -80,9 +80,17 @@ export const NETWORK_PROBLEMS = {
     graceMs: SWITCH_MS,
     failsTrial: true,
   },
+  "network.routeSilent": {
+    summary: "The gateway of a further route does not answer",
+    remedy: "start it, or correct the route in machine.network.interfaces",
+    explains: [],
+    graceMs: SWITCH_MS,
+    failsTrial: false,
+    isMinor: true,
+  },
   "network.noRoute": {
-    summary: "The node has no default route",
-    remedy: "set routes in machine.network.interfaces, or a router on the DHCP server",
+    summary: "The node has no route to the service network",
+    remedy: "set a default route in machine.network.interfaces, or a router on the DHCP server",
     explains: [...OFFLINE],
     graceMs: SWITCH_MS,
     failsTrial: true,
@@ -107,7 +115,7 @@ export const NETWORK_PROBLEMS = {
     isMinor: true,
   },
   "network.ignoredValue": {
-    summary: "The node ignores or doubts a network setting",
+    summary: "The node ignores a network setting",
     remedy: "correct it in machine.network, or on the DHCP server",
     graceMs: 10_000,
     isMinor: true,

@@ -70,10 +70,11 @@ export function problemText(problem: Problem): string {
 /** Returns the valid problems in a list that another process has sent. */
 export function readProblems(value: unknown): Problem[] {
   return (Array.isArray(value) ? value : []).flatMap((item): Problem[] => {
-    const { code, subject, detail } = item ?? {};
+    const { code, subject, detail, remedy } = item ?? {};
     const isValid = typeof code === "string" && Object.hasOwn(PROBLEM_TYPES, code) &&
       typeof subject === "string" && typeof detail === "string";
-    return isValid ? [{ code: code as ProblemCode, subject, detail }] : [];
+    const advice = typeof remedy === "string" ? { remedy } : {};
+    return isValid ? [{ code: code as ProblemCode, subject, detail, ...advice }] : [];
   });
 }
 

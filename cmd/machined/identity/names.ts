@@ -1,6 +1,6 @@
 /** The names and addresses of this machine. */
 import { isInNetwork, parseCidr } from "$lib/codec/mod.ts";
-import { isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
+import { addressed, isControlPlane, type MachineConfig, staticAddresses } from "$lib/config/mod.ts";
 import { sortCas } from "$lib/pki/mod.ts";
 import { clusterNetwork, nodeName, sharedAddressesOf } from "../config/cluster_network.ts";
 import type { IdentityInputs, Signer } from "./certificate.ts";
@@ -122,10 +122,21 @@ export function ownAddresses(
   config: MachineConfig | undefined,
 ): string[] {
   const own = interfaces.filter(({ name }) => name !== SERVICES_INTERFACE);
-  // The etcd member uses the first address. Several machines may have the same address on virtual interfaces,
-  // for anycast, so these come last.
-  const isVirtual = ({ name }: Interface) => /^(lo|dummy\d+)$/.test(name);
-  const ordered = [...own.filter((one) => !isVirtual(one)), ...own.filter(isVirtual)];
+  const devices = config?.machine.network?.interfaces ?? [];
+  const entries = addressed(devices);
+  const has = (name: string, kind: "dummy" | "wireguard") =>
+    devices.some((device) => device.interface === name && device[kind]);
+  // The etcd member uses the first address. A tunnel needs another interface, and several machines may have the
+  // same address on a dummy interface, for anycast, so these come last.
+  const distance = (name: string) =>
+    /^(lo|dummy\d+)$/.test(name) || has(name, "dummy") ? 2 : has(name, "wireguard") ? 1 : 0;
+  const isCard = (name: string) =>
+    /^(eth|en|bond|ib)/.test(name) ||
+    distance(name) === 0 && entries.some((entry) => entry.name === name);
+  const written = entries.flatMap(staticAddresses).map(([, text]) => parseCidr(text).address);
+  const ordered = [...Map.groupBy(own, ({ name }) => name)]
+    .toSorted(([a], [b]) => distance(a) - distance(b))
+    .flatMap(([, some]) => inFixedOrder(some, written));
   const { podSubnets, serviceSubnets } = config
     ? clusterNetwork(config)
     : { podSubnets: [], serviceSubnets: [] };
@@ -134,8 +145,25 @@ export function ownAddresses(
   const clusterNetworks = [...podSubnets, ...serviceSubnets, ...virtualIps];
   // The default service network is large: a network card of the machine may have an address in it.
   return ordered.flatMap(({ name, address }) =>
-    reachable([address], /^(eth|en|bond|ib)/.test(name) ? virtualIps : clusterNetworks)
+    reachable([address], isCard(name) ? virtualIps : clusterNetworks)
   );
+}
+
+/**
+ * The kernel lists the addresses of an interface by their arrival, which differs after a reboot. Returns those
+ * of the configuration first, then IPv4, then IPv6 with unique local addresses first, which no provider changes.
+ */
+function inFixedOrder(some: readonly Interface[], written: readonly string[]): Interface[] {
+  const [ipv4, ipv6] = [false, true].map((isIpv6) =>
+    some.filter(({ address }) => address.includes(":") === isIpv6)
+  ) as [Interface[], Interface[]];
+  return [
+    ...new Set([
+      ...written.flatMap((text) => some.filter(({ address }) => address === text)),
+      ...ipv4,
+      ...ipv6.sort((a, b) => a.address < b.address ? 1 : -1),
+    ]),
+  ];
 }
 
 /** Returns the name of this machine in Kubernetes. */

@@ -34,6 +34,35 @@ Deno.test("ownAddresses() omits the addresses of services of type LoadBalancer w
   assert.deepEqual(ownAddresses(interfaces, config), ["10.0.0.5"]);
 });
 
+/** Returns the addresses for interfaces such as `eth0 10.0.0.5`, with these entries. */
+async function addressesWith(entries: readonly object[], ...present: string[]): Promise<string> {
+  const { config } = await testConfig("controlplane");
+  const interfaces = entries.map((entry) => ({ interface: "", mtu: 0, ...entry }));
+  const found = present.map((text) => text.split(" "))
+    .map(([name = "", address = ""]) => ({ name, address }));
+  const machine = { ...config.machine, network: { interfaces } };
+  return ownAddresses(found, { ...config, machine }).join(" ");
+}
+
+Deno.test("ownAddresses() does not depend on the order in which addresses arrived", async () => {
+  const entries = [{ interface: "eth0", addresses: ["10.0.0.9/24", "10.0.0.5/24"] }];
+  const present = ["10.0.0.9", "10.0.0.5", "10.0.0.2", "fd00::5", "2001:db8::5"];
+  for (const order of [present, present.toReversed()]) {
+    const found = await addressesWith(entries, ...order.map((address) => `eth0 ${address}`));
+    assert.equal(found, present.join(" "));
+  }
+});
+
+Deno.test("ownAddresses() judges an interface by its kind and not by its name", async () => {
+  const entries = [
+    { interface: "any", dummy: true },
+    { interface: "vpn", wireguard: {} },
+    { interface: "br0", bridge: { interfaces: ["eth0"] } },
+  ];
+  const found = await addressesWith(entries, "any 10.1.0.1", "vpn 10.2.0.1", "br0 10.100.0.5");
+  assert.equal(found, "10.100.0.5 10.2.0.1 10.1.0.1");
+});
+
 Deno.test("hostNames() notices new addresses and a new configuration", async () => {
   const { config } = await testConfig("controlplane");
   const interfaces = [{ interface: "eth0", mtu: 0, vip: { ip: "10.0.0.5" } }];

@@ -103,6 +103,7 @@ export function routerdService(): Service {
 export interface NetworkInput {
   readonly network: NetworkSection;
   readonly stableName?: string;
+  readonly serviceSubnet?: string;
   readonly revision: number;
 }
 

@@ -4,6 +4,7 @@ import { systemClock } from "$lib/clock/mod.ts";
 import type { NetworkSection } from "$lib/daemon/mod.ts";
 import type { NetworkStatus } from "$lib/resources/mod.ts";
 import type { Latest } from "$lib/service/mod.ts";
+import { clusterNetwork } from "../config/cluster_network.ts";
 import type { NetworkInput } from "../process/daemons.ts";
 import type { Setting } from "./setting.ts";
 import type { StableName } from "./stable_name.ts";
@@ -18,20 +19,24 @@ export function networkSetting(
   input: Latest<NetworkInput>,
   status: Latest<NetworkStatus>,
   stable: Pick<StableName, "get">,
-): Setting<{ readonly network: NetworkSection; readonly isStable: boolean }> {
+): Setting<
+  Pick<Required<NetworkInput>, "network" | "serviceSubnet"> & { readonly isStable: boolean }
+> {
   return {
     name: "network",
-    plan: ({ machine: { network = {}, features } }) => (
-      { network, isStable: features?.stableHostname ?? false }
-    ),
-    async apply({ network, isStable }, previous, signal) {
+    plan: (config) => ({
+      network: config.machine.network ?? {},
+      serviceSubnet: clusterNetwork(config).serviceSubnets[0]!,
+      isStable: config.machine.features?.stableHostname ?? false,
+    }),
+    async apply({ network, serviceSubnet, isStable }, previous, signal) {
       const links = (one: NetworkSection) => [one.interfaces, one.linkAliases];
       if (previous && !isDeepStrictEqual(links(network), links(previous.network))) {
         await systemClock.sleep(RESPONSE_MS, signal);
       }
       const revision = (input.value?.revision ?? 0) + 1;
       const stableName = await stable.get();
-      input.set({ network, revision, ...isStable ? { stableName } : {} });
+      input.set({ network, serviceSubnet, revision, ...isStable ? { stableName } : {} });
       // The boot waits for the services that need the network.
       if (revision === 1) return;
       const limit = AbortSignal.any([signal, AbortSignal.timeout(NETWORKD_MS)]);

@@ -23,6 +23,7 @@ Deno.test("networkSetting() waits for networkd after a change, but not at boot",
   assert.deepEqual(input.value, {
     network: { hostname: "a" },
     revision: 2,
+    serviceSubnet: "10.96.0.0/12",
     stableName: "talos-a-b",
   });
 });

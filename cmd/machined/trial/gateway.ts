@@ -18,7 +18,8 @@ interface Gateway {
 }
 
 /**
- * Returns whether an IPv4 default gateway responds. The services of a cluster with a single control
+ * Returns whether an IPv4 default gateway responds, or any gateway if there is no such route.
+ * The services of a cluster with a single control
  * plane are healthy even if its address is on the wrong interface, because a machine always reaches
  * its own addresses.
  */
@@ -28,13 +29,18 @@ export async function reachesGateway(
 ): Promise<boolean> {
   const rows = async (file: string) =>
     (await Deno.readTextFile(`${directory}/${file}`)).split("\n").map((row) => row.split(/\s+/));
-  const gateways = (await rows("route")).flatMap(([device = "", target, via = ""]): Gateway[] =>
-    target === "00000000" && via !== target
-      ? [{ device, address: Uint8Array.fromHex(via).reverse().join(".") }]
-      : []
-  );
+  const all = (await rows("route")).filter(([, , via = ""]) => /^(?!0+$)[\dA-F]{8}$/i.test(via));
+  const defaults = all.filter(([, target]) => target === "00000000");
+  const gateways = (defaults.length > 0 ? defaults : all).map((
+    [device = "", , via = ""],
+  ): Gateway => (
+    { device, address: Uint8Array.fromHex(via).reverse().join(".") }
+  ));
   const isFound = async () => {
-    const known = (await rows("arp")).filter(([, , flags]) => (Number(flags) & RESOLVED) !== 0);
+    // Pod networks add permanent entries for the gateways of their routes, which prove nothing.
+    const known = (await rows("arp")).filter(([, , flags]) =>
+      defaults.length > 0 ? Number(flags) & RESOLVED : Number(flags) === RESOLVED
+    );
     return gateways.some(({ device, address }) =>
       known.some((row) => row[0] === address && row[5] === device)
     );

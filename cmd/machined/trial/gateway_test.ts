@@ -26,6 +26,11 @@ Deno.test("reachesGateway() probes the default gateway only if the ARP table has
   assert.equal(await check(), false);
   await route("eth0\t0000050A\t00000000", "eth0\t00000000\t0100050A");
   assert.equal(await check(), true);
+  await route("eth0\t0000000A\t0100050A");
+  assert.equal(await check(), true, "without a default route, as for 10.0.0.0/8");
+  await route("eth0\t0000000A\t0100050A", "eth0\t00000000\t0200050A");
+  assert.equal(await reachesGateway(directory.path, () => {}), false, "only a further gateway");
+  await route("eth0\t00000000\t0100050A");
   assert.deepEqual(sent, []);
   arp("0x2", "eth1");
   assert.equal(await check(), false);

@@ -23,11 +23,13 @@ const MAX_HOSTS = 5;
 
 /** The groups that a change may replace by other hosts. */
 function ofNetwork(network: NetworkStatus | undefined): HostGroups {
-  const routes = Object.values(network?.routes ?? {});
+  const routes = Object.values(network?.routes ?? {}).filter(({ gateway }) => gateway);
+  const defaults = routes.filter(({ destination }) => destination.endsWith("/0"));
+  // Other routes can do the work of a default route. Those of the pod network do not count.
+  const others = routes.filter(({ protocol }) => protocol === "static" || protocol === "dhcp");
   return {
     [NAME_SERVERS]: network?.resolvers[RESOLVERS]?.dnsServers ?? [],
-    [GATEWAYS]: routes.filter(({ destination, gateway }) => destination.endsWith("/0") && gateway)
-      .map(({ gateway }) => gateway),
+    [GATEWAYS]: (defaults.length > 0 ? defaults : others).map(({ gateway }) => gateway),
   };
 }
 

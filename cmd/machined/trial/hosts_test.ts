@@ -36,6 +36,13 @@ Deno.test("silentHosts() needs one host of each group, and asks the new name ser
   ]);
 });
 
+Deno.test("silentHosts() asks the gateway of other routes if there is no default route", async () => {
+  const routes = { half: { destination: "0.0.0.0/1", gateway: "192.0.2.1", protocol: "static" } };
+  const halves = { ...NODE.network, routes } as unknown as NetworkStatus;
+  const before = await answeringHosts(NODE, only("192.0.2.1"));
+  assert.deepEqual(await silentHosts(before, halves, only("192.0.2.1")), []);
+});
+
 rootTest("answers() needs a ping or a TCP response, over IPv4 and IPv6", async () => {
   const script = `
     import { Echo } from "${new URL("../../../ffi/icmp.ts", import.meta.url)}";
