@@ -1,5 +1,6 @@
 /** Paths that add-ons mount from the host, and programs that the kernel runs, as in Talos. */
 import { dirname, join, relative } from "node:path";
+import { LVM_CONFIG, NFS_CONFIG } from "$lib/paths/mod.ts";
 import type { Tree } from "./files.ts";
 import type { KernelModules } from "./module_set.ts";
 import { run } from "./tools.ts";
@@ -22,6 +23,8 @@ const ZONE_FILES = ["/etc/localtime", "/usr/share/zoneinfo/UTC", "/usr/share/zon
 export async function layOutHostFiles(tree: Tree): Promise<void> {
   for (const path of ZONE_FILES) await tree.write(path, utcZone());
   await tree.write("/etc/timezone", "Etc/UTC\n");
+  // `machine.files` can only replace files that exist.
+  for (const path of [NFS_CONFIG, LVM_CONFIG]) await tree.write(path, "");
   await tree.directory("/usr/src");
   for (const [link, target] of Object.entries(LINKS)) {
     await tree.symlink(link, relative(dirname(link), target));

@@ -45,6 +45,12 @@ export const UIDS = { apid: 50, networkd: 52, timed: 53, trustd: 54, metricsd: 5
 /** In a container, it runs the program of the host that has the name under which it is called. */
 export const ON_HOST = "/usr/libexec/on-host";
 
+/** The default options of the NFS volumes that the kubelet mounts; see nfsmount.conf(5). */
+export const NFS_CONFIG = "/etc/nfsmount.conf";
+
+/** The settings of LVM, for pods that mount them. */
+export const LVM_CONFIG = "/etc/lvm/lvm.conf";
+
 /** The settings of the containerd for pods. */
 export const CONTAINERD_CONFIG = "/etc/cri/containerd.toml";
 

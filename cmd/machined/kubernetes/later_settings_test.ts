@@ -51,6 +51,15 @@ Deno.test("kubeletPlan() registers with each taint once, including that of its r
   assert.deepEqual(kubeletFile(schedulable).registerWithTaints, own);
 });
 
+Deno.test("kubeletPlan() mounts the defaults for NFS, and changes with them", () => {
+  const path = "/etc/nfsmount.conf";
+  const planWith = (path: string) =>
+    kubeletOf(`machine: {files: [{op: overwrite, path: ${path}, content: a}]}`);
+  assert.ok(planWith(path).spec.mounts?.some(({ source }) => source === path));
+  assert.notDeepEqual(planWith(path), kubeletOf("machine: {}"));
+  assert.deepEqual(planWith("/var/other"), kubeletOf("machine: {}"));
+});
+
 Deno.test("externalCloudProvider sets the flags and adds the manifests", () => {
   const patch = "cluster: {externalCloudProvider: {enabled: true, manifests: ['https://a/b']}}";
   const flag = "--cloud-provider=external";

@@ -1,4 +1,4 @@
-import { CRI_DIRECTORIES, plainPath } from "$lib/paths/mod.ts";
+import { CRI_DIRECTORIES, NFS_CONFIG, plainPath } from "$lib/paths/mod.ts";
 import { IMAGE_PREFIX, VERSION } from "$lib/version/mod.ts";
 import { IMPLICIT_IMAGE, KUBERNETES_VERSION } from "../generate/images.ts";
 import { apiAccess } from "./api_access.ts";
@@ -350,10 +350,11 @@ export const machine = object("MachineSection", "Settings for this machine.", {
         op: "create",
       }],
     }],
-    effect: now("containerd", "cri"),
+    effect: now("containerd", "cri", "kubelet"),
     uses: {
       containerd: filesIn(...CERTIFICATES),
       cri: filesIn(...CERTIFICATES, ...CRI_DIRECTORIES),
+      kubelet: filesIn(NFS_CONFIG),
     },
   }),
   pods: optional(list(scalar(mapping)), {

@@ -6,6 +6,7 @@ import {
   CONTAINERD_CONFIG,
   CONTAINERD_PARTS,
   CONTAINERD_SETTINGS,
+  LVM_CONFIG,
   plainPath,
 } from "$lib/paths/mod.ts";
 import {
@@ -171,6 +172,10 @@ export const withoutEffect: Rule = {
           ["machine", "files", i, "content"],
           "no effect, it has no certificate in PEM",
         );
+      }
+      if (path === LVM_CONFIG) {
+        const what = `the node has no LVM, so ${path} is only for pods that mount it`;
+        yield violation(["machine", "files", i, "path"], what);
       }
       const field = Object.hasOwn(NETWORK_FILES, path) ? NETWORK_FILES[path] : undefined;
       if (field !== undefined) {

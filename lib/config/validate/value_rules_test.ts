@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { createCa, type PemPair } from "$lib/pki/mod.ts";
 import type { MachineConfig } from "../schema/document.ts";
-import { formats, matchingKeys } from "./value_rules.ts";
+import { formats, matchingKeys, withoutEffect } from "./value_rules.ts";
 
 Deno.test("matchingKeys.check() reports every CA whose key belongs to another certificate", async () => {
   const request = { subject: { organization: ["talos"] }, now: new Date() };
@@ -35,4 +35,11 @@ Deno.test("formats.check() refuses a copy of Talos' installer in another registr
   };
   assert.equal(check("hub.lab.example/ghcr/talos-systems/installer:v0.9.2"), 1);
   assert.equal(check("hub.lab.example/ghcr/talos-deno/installer:v0.1.0"), 0);
+});
+
+Deno.test("withoutEffect.check() says that the node does not read lvm.conf", () => {
+  const files = [{ op: "overwrite", path: "/etc/lvm/lvm.conf", content: "", permissions: 0o644 }];
+  const config = { machine: { files }, cluster: {} } as unknown as MachineConfig;
+  const [warning] = withoutEffect.check(config, { mode: "metal" });
+  assert.match(warning?.message ?? "", /the node has no LVM/);
 });

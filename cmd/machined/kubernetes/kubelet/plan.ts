@@ -10,9 +10,10 @@ import {
 } from "$lib/config/mod.ts";
 import type { ContainerMount, ContainerSpec } from "$lib/containerd/mod.ts";
 import type { KubeletAdditions } from "$lib/image/mod.ts";
-import { CONTAINERD_SOCKETS, ON_HOST, STATIC_PODS_DIR } from "$lib/paths/mod.ts";
+import { CONTAINERD_SOCKETS, NFS_CONFIG, ON_HOST, STATIC_PODS_DIR } from "$lib/paths/mod.ts";
 import { base64 } from "$lib/text/mod.ts";
 import { programEnvironment } from "../../settings/environment.ts";
+import { filesUnder, type UserFile } from "../../settings/user_files.ts";
 import { clusterNetwork, dnsServiceIps, nodeName } from "../../config/cluster_network.ts";
 import { KUBELET_KUBECONFIG } from "../../etcd/access.ts";
 import { acceptedCas } from "../../identity/names.ts";
@@ -35,6 +36,8 @@ export interface KubeletPlan {
   readonly directories: readonly string[];
   /** The settings on which the saved state of the CPU and memory managers depends. */
   readonly assignments: readonly string[];
+  /** The entries for a mounted file. A running container would keep the previous one. */
+  readonly nfsFiles: readonly UserFile[];
 }
 
 /** Paths of the kubelet's files. */
@@ -73,6 +76,7 @@ export function kubeletPlan(
     assignments: Object.entries({ ...kubelet?.extraArgs, ...kubelet?.extraConfig })
       .filter(([name]) => /(cpu|memory)-?manager|reserved/i.test(name))
       .map((entry) => JSON.stringify(entry)).toSorted(),
+    nfsFiles: filesUnder(config, NFS_CONFIG),
     directories: [
       PATHS.manifests,
       ...writes,
@@ -187,11 +191,12 @@ const HOST_MOUNTS: readonly ContainerMount[] = [
     "/etc/resolv.conf",
     "/etc/hosts",
     "/etc/ssl/certs",
+    NFS_CONFIG,
     // The kubelet checks the type of a `hostPath` itself.
     ...["/etc/containerd", "/etc/cri", "/boot", "/mnt", "/system/secrets"],
     ...["/etc/localtime", "/etc/timezone", "/usr/share/zoneinfo", "/etc/iscsi", "/etc/nvme"],
     ...["/etc/pki", "/etc/ca-certificates", "/usr/share/ca-certificates", "/usr/src"],
-    "/usr/local/share/ca-certificates",
+    ...["/usr/local/share/ca-certificates", "/etc/lvm"],
   ].map(readOnly),
   ...["/etc/kubernetes", "/etc/cni", "/usr/libexec/kubernetes", "/usr/etc/udev"].map(shared),
   ...["/run", "/var", "/opt", "/tmp"].map(shared),
