@@ -43,7 +43,12 @@ export function nodeSettings(machine: Machine, lifetimeMs: number): Setting[] {
     registriesSetting(machine.logs.writer("cri")),
     modulesSetting({ modules: host.platform.has.kernel ? host.modules : undefined }),
     volumesSetting(machine.volumes, nodeDisks(machine), host.platform),
-    sysctlsSetting({ sysctls: kernelSysctls, modules: host.modules, log }),
+    sysctlsSetting({
+      sysctls: kernelSysctls,
+      modules: host.modules,
+      log,
+      inContainer: !host.platform.has.kernel,
+    }),
     filesSetting({ mounter: host.mounter, log }),
     userPodsSetting(),
     apiCertificateSetting(machine.identity),

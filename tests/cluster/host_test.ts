@@ -106,6 +106,24 @@ containerTest(
   BARE,
 );
 
+containerTest("a node keeps what its dry run accepts, and lists a sysctl of the host", async () => {
+  const patch = (machine: object, ...flags: string[]) =>
+    cluster.talosctl(WORKER, "patch", "machineconfig", "-p", JSON.stringify({ machine }), ...flags);
+  const overwrite = (path: string) => [{ op: "overwrite", path, content: "[ a ]\n" }];
+  await assert.rejects(
+    patch(
+      { files: overwrite("/etc/none"), sysctls: { "net.core.somaxconn": "many" } },
+      "--dry-run",
+    ),
+    /would be rolled back.*expected a number.*no such file/s,
+  );
+  const sysctls = { "fs.inotify.max_user_watches": "524288", "net.core.rmem_max": "7500000" };
+  await patch({ files: overwrite("/etc/nfsmount.conf"), sysctls });
+  assert.equal(await cluster.talosctl(WORKER, "read", "/etc/nfsmount.conf"), "[ a ]\n");
+  assert.match(await cluster.talosctl(WORKER, "get", "invalidsettings"), /max_user_watches/);
+  await patch({ files: { $patch: "delete" }, sysctls: { $patch: "delete" } });
+}, BARE);
+
 containerTest("commands that need a machine say so", async () => {
   const disk = '[{"op":"add","path":"/machine/disks","value":[{"device":"/dev/sdb"}]}]';
   for (

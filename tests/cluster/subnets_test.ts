@@ -42,9 +42,12 @@ containerTest("two control planes and a worker get two more networks", async () 
   for (const ip of [FIRST, SECOND, WORKER]) await patch(ip, [networksOf(ip)]);
 }, { ...LONG, startsMachine: true });
 
-test("a node rolls back subnets in which it has no address", WORKER, async () => {
+test("a node refuses subnets in which it has no address", WORKER, async () => {
   const wrong = set("/machine/kubelet/nodeIP", { validSubnets: ["192.0.2.0/24"] });
-  await assert.rejects(patch(WORKER, [wrong]), /rolled back: .*validSubnets matches none of/);
+  await assert.rejects(
+    patch(WORKER, [wrong]),
+    /would be rolled back.*validSubnets matches none of/s,
+  );
 });
 
 test("Nodes and etcd move to the networks that their subnets select", SECOND, async () => {

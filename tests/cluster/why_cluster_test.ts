@@ -121,7 +121,10 @@ const ON_WORKERS: readonly (readonly Failure[])[] = [[
     (s) => s.boot(set("/machine/kubelet/image", `${s.server.host}/kubelet:v${KUBERNETES_VERSION}`)),
   ],
   ["trustd.tokenRejected", (s) => s.boot(set("/machine/token", WRONG_TOKEN))],
-  ["config.sysctlRefused", (s) => s.boot(set("/machine/sysctls", { "net.ipv4.no_such_key": "1" }))],
+  [
+    "config.sysctlRefused",
+    (s) => s.boot(set("/machine/sysctls", { "net.core.somaxconn": "many" })),
+  ],
   [
     "config.fileRefused",
     (s) =>

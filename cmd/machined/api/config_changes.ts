@@ -1,7 +1,8 @@
 /** Connects the changes of the configuration with the parts of a running node. */
-import { systemClock } from "$lib/clock/mod.ts";
+import { systemClock, withTimeLimit } from "$lib/clock/mod.ts";
 import { ipArguments } from "$lib/cmdline/mod.ts";
 import { closedApiFault, interfaceFault, type MachineConfig } from "$lib/config/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
 import { ConfigChanges } from "../trial/changes.ts";
 import { otherSource } from "../config/load.ts";
 import { advanceInWorker } from "../config/worker.ts";
@@ -11,7 +12,7 @@ import { nodeDisks } from "../disk/disks.ts";
 import { ephemeralFault } from "../disk/ephemeral_place.ts";
 import { hostKeys, tpmFault } from "../disk/keys.ts";
 import { prepareState } from "../disk/state.ts";
-import { sameDiskFault } from "../disk/user_disks.ts";
+import { newDiskProblems, sameDiskFault } from "../disk/user_disks.ts";
 import { disksWithLinks } from "../disk/volume_disks.ts";
 import { hostNames } from "../identity/names.ts";
 import type { Machine } from "../machine.ts";
@@ -23,6 +24,9 @@ import { platformFault } from "./platform.ts";
 
 /** Time to format and encrypt STATE, in milliseconds. */
 const STATE_MS = 5 * 60_000;
+
+/** A disk that does not respond must not prevent a change. */
+const PREDICT_MS = 10_000;
 
 /** Creates the `ConfigChanges` of a node. It continues a trial once the configuration is loaded. */
 export function nodeConfigChanges(machine: Machine): ConfigChanges {
@@ -36,6 +40,11 @@ export function nodeConfigChanges(machine: Machine): ConfigChanges {
     clock: systemClock,
     judge: configJudge(machine, trialMs(cmdline)),
     machineFault: (next, fresh) => machineFault(machine, next, fresh),
+    predict: (next) =>
+      withTimeLimit(predict(machine, next), PREDICT_MS, "no result after").catch((error) => {
+        log(`Cannot check the configuration in advance: ${messageOf(error)}`);
+        return [];
+      }),
     hasSource: async () =>
       await otherSource({ cmdline, releases, userData: machine.metadata }) !== undefined,
     async prepareState(config) {
@@ -47,6 +56,15 @@ export function nodeConfigChanges(machine: Machine): ConfigChanges {
   config.beforeStop = (failure) => changes.stop(failure);
   void changes.resume();
   return changes;
+}
+
+async function predict({ config, host, settings, log }: Machine, next: MachineConfig) {
+  const disks = host.platform.has.disks && next.machine.disks || [];
+  const known = config.running.value?.config.machine.disks ?? [];
+  return [
+    ...await settings.predict(next),
+    ...await newDiskProblems(disks, known, () => blockFacts(log)),
+  ];
 }
 
 /** Returns the first reason why this machine cannot use a valid configuration. */

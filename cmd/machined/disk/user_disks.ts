@@ -20,6 +20,7 @@ import {
   wipeWithMarker,
   writeGpt,
 } from "$lib/disk/mod.ts";
+import type { Problem } from "$lib/problems/mod.ts";
 import { copyDevice, messageOf } from "$lib/text/mod.ts";
 import { isBusy, rereadPartitions, zeroDevice } from "$ffi/block_device.ts";
 import { MS } from "$ffi/mount.ts";
@@ -173,6 +174,25 @@ export async function sameDiskFault(
     entries.set(path, `machine.disks[${i}]`);
   }
   return undefined;
+}
+
+/** Returns a problem for each new entry of `machine.disks` that does not name a writable disk. */
+export async function newDiskProblems(
+  disks: readonly UserDisk[],
+  running: readonly UserDisk[],
+  facts: () => Promise<readonly DeviceFacts[]>,
+): Promise<Problem[]> {
+  const problems: Problem[] = [];
+  for (const [i, { device = "" }] of disks.entries()) {
+    // The node finds a known disk also under another name.
+    if (running.some((known) => known.device === device)) continue;
+    const fault = await diskFault(await devicePath(device, facts));
+    if (fault === undefined) continue;
+    const subject = `machine.disks[${i}].device`;
+    const detail = `${subject}: ${device}: ${fault}`;
+    problems.push({ code: "config.diskRefused", subject, detail, remedy: "correct the device" });
+  }
+  return problems;
 }
 
 /** Returns the reason to refuse a disk that `entry` uses already. */

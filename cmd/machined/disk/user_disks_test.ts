@@ -9,7 +9,13 @@ import { mount, MS, unmount } from "$ffi/mount.ts";
 import { lacksPath, lacksProgram, output, rootTest } from "$ffi/testing.ts";
 import { readConfig } from "../config/store.ts";
 import type { UserDisk } from "./user_disk_places.ts";
-import { incompleteDisks, mountDisks, sameDiskFault, unmountUserDisks } from "./user_disks.ts";
+import {
+  incompleteDisks,
+  mountDisks,
+  newDiskProblems,
+  sameDiskFault,
+  unmountUserDisks,
+} from "./user_disks.ts";
 import { mkfsArguments } from "./partitions.ts";
 
 const MIB = 1 << 20;
@@ -432,4 +438,13 @@ Deno.test("unmountUserDisks() unmounts only the disks and the mounts inside them
   const below = targets.filter((target) => target === "/proc" || target.startsWith("/proc/"));
   assert.ok(below.length > 0);
   assert.deepEqual(unmounted, below.toReversed());
+});
+
+Deno.test("newDiskProblems() reports new entries that name no disk", async () => {
+  const disks = ["/dev/renamed", "/dev/missing", "/dev/null"].map((device) => ({ device }));
+  const problems = await newDiskProblems(disks, disks.slice(0, 1), () => Promise.resolve([]));
+  assert.match(
+    problems.map(({ detail }) => detail).join("\n"),
+    /^machine.disks.1..device: .* no such disk.*\nmachine.disks.2..device: .* not a disk$/,
+  );
 });

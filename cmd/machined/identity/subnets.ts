@@ -5,7 +5,7 @@ import { weak } from "$lib/cosi/mod.ts";
 import type { Problem } from "$lib/problems/mod.ts";
 import { NodeAddress } from "$lib/resources/mod.ts";
 import { clusterNetwork } from "../config/cluster_network.ts";
-import type { Setting } from "../settings/setting.ts";
+import { keepsFields, type Setting } from "../settings/setting.ts";
 import { hostNames } from "./names.ts";
 
 const isIpv6 = (text: string) => text.includes(":");
@@ -85,5 +85,10 @@ export function subnetsSetting(): Setting<readonly Problem[]> {
     inputs: [weak(NodeAddress)],
     plan: (config) => subnetProblems(config, hostNames(config).addresses),
     apply: (problems) => problems,
+    // A sysctl or a static pod can also give the machine an address.
+    predict: (next, running) =>
+      keepsFields(next, running, "network", "sysctls", "pods", "files")
+        ? subnetProblems(next, hostNames(next).addresses)
+        : [],
   };
 }

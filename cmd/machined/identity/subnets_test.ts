@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { parseConfig } from "$lib/config/mod.ts";
-import { inSubnets, nodeAddresses, subnetProblems } from "./subnets.ts";
+import { inSubnets, nodeAddresses, subnetProblems, subnetsSetting } from "./subnets.ts";
 
 const ADDRESSES = ["203.0.113.7", "10.0.0.2", "10.0.0.3", "fd00::2"];
 
@@ -33,4 +33,13 @@ Deno.test("subnetProblems() names each list without an address that applies to t
   const kubelet = "machine.kubelet.nodeIP.validSubnets";
   assert.deepEqual(subjects("controlplane"), [kubelet, "cluster.etcd.advertisedSubnets"]);
   assert.deepEqual(subjects("worker"), [kubelet]);
+});
+
+Deno.test("subnetsSetting() predicts subnets without an address, unless the network changes", async () => {
+  const [running, next] = [configOf([]), configOf(["198.18.77.0/30"])];
+  const predict = async (config: typeof next) =>
+    (await subnetsSetting().predict?.(config, running))?.map(({ code }) => code);
+  assert.deepEqual(await predict(next), ["config.noAddress"]);
+  const network = { interfaces: [{ interface: "eth1", mtu: 0, dhcp: true }] };
+  assert.deepEqual(await predict({ ...next, machine: { ...next.machine, network } }), []);
 });

@@ -1,5 +1,6 @@
 /** Kernel parameters: required arguments, sysctls and resource limits. */
 import { existsSync } from "node:fs";
+import { Fd, O } from "$ffi/fd.ts";
 import { readSysctl, sysctlPath, writeSysctl } from "$ffi/kernel.ts";
 import { setLimit } from "$ffi/process.ts";
 import type { KernelCmdline } from "$lib/cmdline/mod.ts";
@@ -7,7 +8,15 @@ import { messageOf } from "$lib/text/mod.ts";
 import type { Task } from "./sequencer.ts";
 
 /** The sysctls of the running kernel. Errors contain the name and the value. */
-export const kernelSysctls: Sysctls & { read(name: string): string | undefined } = {
+export const kernelSysctls: ReadableSysctls = {
+  isWritable(name) {
+    try {
+      using _ = Fd.open(sysctlPath(name), O.WRONLY);
+      return true;
+    } catch {
+      return false;
+    }
+  },
   read(name) {
     try {
       return readSysctl(name);
@@ -38,6 +47,12 @@ export interface Sysctls {
   /** @throws {Error} if the kernel does not have the sysctl, or rejects the value */
   write(name: string, value: string): void;
   exists(name: string): boolean;
+}
+
+export interface ReadableSysctls extends Sysctls {
+  read(name: string): string | undefined;
+  /** Returns false if it does not exist, is read-only, or belongs to the host of a container. */
+  isWritable(name: string): boolean;
 }
 
 /** Tells whether the processor is vulnerable to Meltdown, which `pti` mitigates. */

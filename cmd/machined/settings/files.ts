@@ -4,15 +4,17 @@ import { createHash } from "node:crypto";
 import { basename, dirname, join } from "node:path/posix";
 import { isDeepStrictEqual } from "node:util";
 import { UMOUNT } from "$ffi/mount.ts";
+import type { MachineConfig } from "$lib/config/mod.ts";
 import { isStaticPodFile } from "$lib/paths/mod.ts";
 import type { Problem } from "$lib/problems/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { Binder } from "../init/rootfs.ts";
 import { PinnedDirectory } from "./pinned_directory.ts";
-import type { Setting } from "./setting.ts";
+import { keepsFields, type Setting } from "./setting.ts";
 import {
   asOneEntry,
   bytesOf,
+  checkUserFile,
   isOnVar,
   nameInImage,
   type UserFile,
@@ -43,10 +45,30 @@ export function filesSetting(deps: FilesDeps): Setting<readonly UserFile[]> {
   return {
     name: "files",
     needsBoot: true,
-    plan: ({ machine: { files = [] } }) =>
-      files.map((file) => ({ ...file, path: nameInImage(file.path) })),
+    plan: entriesOf,
     apply: (wanted) => files.replaceBy(wanted),
+    async predict(next, running) {
+      const knowsVar = keepsFields(next, running, "disks", "volumes");
+      const problems: Problem[] = [];
+      for (const [path, entries] of Map.groupBy(entriesOf(next), ({ path }) => path)) {
+        // On /var, the first entry provides the file for the others.
+        const entry = isOnVar(path) ? entries[0]! : asOneEntry(entries);
+        // The boot mounts the writable directories. Before that, only the image is known.
+        const isKnown = /^\/(var|opt)\//.test(path)
+          ? knowsVar
+          : running || entry.op === "overwrite" || dirname(path) === "/etc";
+        if (!isKnown || isStaticPodFile(path)) continue;
+        await checkUserFile(entry, deps.root).catch((error) =>
+          problems.push({ code: "config.fileRefused", subject: path, detail: messageOf(error) })
+        );
+      }
+      return problems;
+    },
   };
+}
+
+function entriesOf({ machine: { files = [] } }: MachineConfig): UserFile[] {
+  return files.map((file) => ({ ...file, path: nameInImage(file.path) }));
 }
 
 class UserFiles {

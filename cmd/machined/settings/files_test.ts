@@ -5,6 +5,7 @@ import { rootTest } from "$ffi/testing.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { filesSetting } from "./files.ts";
 import { PinnedDirectory } from "./pinned_directory.ts";
+import { settingsWorld } from "./testing.ts";
 import type { UserFile } from "./user_files.ts";
 
 const { signal } = new AbortController();
@@ -130,4 +131,36 @@ Deno.test("PinnedDirectory follows no link, even if it appears after the directo
     "key",
     "A",
   ]);
+});
+
+Deno.test("filesSetting() predicts each entry that it then refuses, and writes nothing", async () => {
+  await using root = await rootWith({ "/var/file": "a", "/var/d/file": "a", "/etc/file": "a" });
+  await Deno.symlink("d", `${root.path}/var/link`);
+  const mounter = { bindMount() {}, unmount() {} };
+  await using node = settingsWorld(filesSetting({ mounter, log() {}, root: root.path }));
+  const wrong = [
+    entry("overwrite", "/etc/none", "b"),
+    entry("overwrite", "/var/none", "b"),
+    entry("append", "/etc/no/directory", "b"),
+    entry("create", "/var/d", "b"),
+    entry("create", "/var/file/below", "b"),
+    entry("create", "/var/link/file", "b"),
+  ];
+  const right = [
+    entry("overwrite", "/etc/file", "b"),
+    entry("create", "/var/new", "b"),
+    entry("overwrite", "/var/new", "c"),
+  ];
+  const files = [...wrong, ...right];
+  // /var is not mounted in maintenance mode.
+  assert.deepEqual(await node.predict({ files }), [
+    'Cannot overwrite "/etc/none": there is no such file',
+  ]);
+  node.settings.start();
+  await node.apply({});
+  const paths = (await node.predict({ files })).map((detail) => /"(.*?)"/.exec(detail)?.[1]);
+  assert.deepEqual(paths, wrong.map(({ path }) => path));
+  assert.equal(await root.read("/var/new"), undefined);
+  const apply = filesSetting({ mounter, log() {}, root: root.path }).apply;
+  assert.deepEqual((await apply(files, undefined, signal))?.map(({ subject }) => subject), paths);
 });

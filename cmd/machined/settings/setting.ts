@@ -38,6 +38,25 @@ export interface Setting<Spec = unknown> {
     previous: Spec | undefined,
     signal: AbortSignal,
   ): Promise<readonly Problem[] | void> | readonly Problem[] | void;
+  /**
+   * Returns the problems that `next` is certain to cause. It has no side effects.
+   *
+   * @param running undefined until the boot has prepared the kernel and /var
+   */
+  predict?(
+    next: MachineConfig,
+    running: MachineConfig | undefined,
+  ): Promise<readonly Problem[]> | readonly Problem[];
+}
+
+/** Returns whether a change leaves these fields of `machine` as they are. */
+export function keepsFields(
+  next: MachineConfig,
+  running: MachineConfig | undefined,
+  ...fields: (keyof MachineConfig["machine"])[]
+): boolean {
+  return running !== undefined &&
+    fields.every((field) => isDeepStrictEqual(next.machine[field], running.machine[field]));
 }
 
 /** The delay before a setting with problems is applied again doubles between these limits. */
@@ -107,6 +126,7 @@ export class Settings {
   readonly #applied = new Map<Setting, string | undefined>();
   readonly #started = new Set<Setting>();
   readonly #changed = new Latest(true);
+  #isBooted = false;
 
   constructor(
     readonly config: Pick<ConfigStore, "running">,
@@ -123,7 +143,15 @@ export class Settings {
 
   /** Starts the settings with `needsBoot`. */
   start(): void {
+    this.#isBooted = true;
     for (const setting of this.#applied.keys()) if (setting.needsBoot) this.#start(setting);
+  }
+
+  /** Returns the problems that the settings are certain to have with a configuration. */
+  async predict(next: MachineConfig): Promise<Problem[]> {
+    const running = this.#isBooted ? this.config.running.value?.config : undefined;
+    const all = [...this.#applied.keys()].map((setting) => setting.predict?.(next, running) ?? []);
+    return (await Promise.all(all)).flat();
   }
 
   /** Returns the names of the settings that have not applied the running configuration yet. */

@@ -1,13 +1,14 @@
 /** The setting `machine.sysctls`. */
 import { sysctlPath } from "$ffi/kernel.ts";
 import { systemClock } from "$lib/clock/mod.ts";
+import type { MachineConfig } from "$lib/config/mod.ts";
 import { weak } from "$lib/cosi/mod.ts";
 import type { Problem } from "$lib/problems/mod.ts";
 import { LinkStatus } from "$lib/resources/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import type { Sysctls } from "../init/kernel.ts";
+import type { ReadableSysctls } from "../init/kernel.ts";
 import type { KernelModules } from "../init/modules.ts";
-import type { Setting } from "./setting.ts";
+import { keepsFields, type Setting } from "./setting.ts";
 
 /** Modules that are not loaded on every node, by the prefix of their sysctls. */
 const SYSCTL_MODULES: Readonly<Record<string, string>> = {
@@ -17,7 +18,10 @@ const SYSCTL_MODULES: Readonly<Record<string, string>> = {
   "sunrpc.": "sunrpc",
 };
 
-const MODULES_DISABLED = "kernel.modules_disabled";
+const NEEDS_MODULES = "the pod network and volumes need modules that are loaded later";
+
+/** Sysctls for a text, whose present value can look like a number. */
+const TEXT_SYSCTL = /^\/kernel\/(hostname|domainname|core_pattern)$/;
 
 /** Captures the network interface in the path of one of its sysctls. */
 const INTERFACE_SYSCTL = /^\/net\/ipv[46]\/(?:conf|neigh)\/(?!(?:all|default)\/)([^/]+)\//;
@@ -33,13 +37,18 @@ interface Sysctl {
 }
 
 interface SysctlDeps {
-  readonly sysctls: Sysctls & { read(name: string): string | undefined };
+  readonly sysctls: ReadableSysctls;
   readonly modules: Pick<KernelModules, "load">;
   readonly log: (line: string) => void;
+  /** Whether the kernel belongs to the host of a container. */
+  readonly inContainer: boolean;
 }
 
 /** Sets the sysctls. One that is removed gets the value that it had before. */
-export function sysctlsSetting({ sysctls, modules, log }: SysctlDeps): Setting<readonly Sysctl[]> {
+export function sysctlsSetting(deps: SysctlDeps): Setting<readonly Sysctl[]> {
+  const { sysctls, modules, log, inContainer } = deps;
+  /** A container does not even see some of the host's sysctls for the network. */
+  const isOfHost = (name: string) => inContainer && !interfaceOf(name) && !sysctls.isWritable(name);
   /** What was written, by path, with the value before the first write. */
   const changed = new Map<string, Sysctl & { readonly original: string | undefined }>();
 
@@ -54,13 +63,12 @@ export function sysctlsSetting({ sysctls, modules, log }: SysctlDeps): Setting<r
 
   async function set(sysctl: Sysctl, signal: AbortSignal): Promise<void> {
     const { name, value } = sysctl;
-    const dotted = name.replaceAll("/", ".");
-    if (dotted === MODULES_DISABLED && Number(value) !== 0) {
+    if (disablesModules(name, value)) {
       // A kernel without loadable modules does not have it, and already does what it asks for.
       if (!sysctls.exists(name)) return;
-      throw new Error("the pod network and volumes need modules that are loaded later");
+      throw new Error(NEEDS_MODULES);
     }
-    const [, module] = Object.entries(SYSCTL_MODULES).find(([it]) => dotted.startsWith(it)) ?? [];
+    const module = moduleOf(name);
     if (module && !sysctls.exists(name)) await modules.load([module], signal);
     const { original } = changed.get(keyOf(name)) ?? { original: sysctls.read(name) };
     sysctls.write(name, value);
@@ -93,24 +101,79 @@ export function sysctlsSetting({ sysctls, modules, log }: SysctlDeps): Setting<r
         const { name, value, link } = sysctl;
         const known = changed.get(keyOf(name));
         if (known?.value === value && known.link === link) continue;
+        if (isOfHost(name)) {
+          problems.push(ofHost(name));
+          continue;
+        }
         // networkd may still be creating the interface for the same configuration.
         const waits = interfaceOf(name) && !previous.some((one) => one.name === name);
         while (waits && !sysctls.exists(name) && polls++ < MAX_POLLS) {
           await systemClock.sleep(POLL_MS, signal);
         }
         await set(sysctl, signal).catch((error) => {
-          const field = ["machine", "sysctls", name];
-          problems.push({
-            code: "config.sysctlRefused",
-            subject: name,
-            detail: messageOf(error),
-            field,
-          });
+          // Some values are only for the host, or need one of its modules, such as bbr for TCP.
+          const isDenied = inContainer && !interfaceOf(name) &&
+            ["EPERM", "ENOENT"].includes(error.cause?.code);
+          problems.push(isDenied ? ofHost(name) : refused(name, messageOf(error)));
         });
       }
       return problems;
     },
+    predict: (next, running) =>
+      Object.entries(next.machine.sysctls ?? {}).flatMap(([name, value]) => {
+        if (isOfHost(name)) return [ofHost(name)];
+        const fault = sysctls.exists(name)
+          ? valueFault(sysctls, name, value)
+          : nameFault(sysctls, name, next, running);
+        return fault ? [refused(name, `Cannot set sysctl "${name}" to "${value}": ${fault}`)] : [];
+      }),
   };
+}
+
+function refused(name: string, detail: string): Problem {
+  const field = ["machine", "sysctls", name];
+  return { code: "config.sysctlRefused", subject: name, detail, field };
+}
+
+/** Fails no trial, so that the files for machines also work in containers. */
+function ofHost(name: string): Problem {
+  const detail = `sysctl "${name}" is not set: a container shares the kernel of its host`;
+  const remedy = "check its name, and set it on the host if pods need it";
+  return { ...refused(name, detail), code: "config.invalidValue", remedy };
+}
+
+/** Returns why the kernel will refuse a value for a sysctl that it has, if that is certain. */
+function valueFault(sysctls: ReadableSysctls, name: string, value: string): string | undefined {
+  if (disablesModules(name, value)) return NEEDS_MODULES;
+  if (!sysctls.isWritable(name)) return "it is read-only";
+  const isNumeric = /^-?\d+(\s+-?\d+)*$/.test(sysctls.read(name) ?? "") &&
+    !TEXT_SYSCTL.test(keyOf(name));
+  // Lists of ports and masks of CPUs can look like one number, too.
+  return isNumeric && !/^\s*[\da-fx,-]*(\s|$)/i.test(value) ? "expected a number" : undefined;
+}
+
+/** Returns why a sysctl that the kernel lacks will not exist with `next`, if that is certain. */
+function nameFault(
+  sysctls: Pick<ReadableSysctls, "exists">,
+  name: string,
+  next: MachineConfig,
+  running: MachineConfig | undefined,
+): string | undefined {
+  if (!keepsFields(next, running, "kernel") || moduleOf(name) || disablesModules(name, "1")) return;
+  const link = interfaceOf(name);
+  if (!link || !sysctls.exists(keyOf(name).slice(1).replace(`/${link}/`, "/lo/"))) {
+    return "the kernel has no such sysctl";
+  }
+  return keepsFields(next, running, "network") ? `there is no interface ${link}` : undefined;
+}
+
+function disablesModules(name: string, value: string): boolean {
+  return keyOf(name) === "/kernel/modules_disabled" && Number(value) !== 0;
+}
+
+function moduleOf(name: string): string | undefined {
+  const dotted = name.replaceAll("/", ".");
+  return Object.entries(SYSCTL_MODULES).find(([prefix]) => dotted.startsWith(prefix))?.[1];
 }
 
 /** Returns the same text for the spellings with dots and with slashes. */

@@ -3,13 +3,14 @@ import { shortenSleeps } from "$lib/clock/testing.ts";
 import { put } from "$lib/cosi/mod.ts";
 import { until } from "$lib/grpc/testing.ts";
 import { LinkStatus, type LinkStatusSpec, ProblemResource } from "$lib/resources/mod.ts";
+import { PROBLEM_TYPES } from "$lib/problems/mod.ts";
 import { sysctlsSetting } from "./sysctls.ts";
 import { settingsWorld } from "./testing.ts";
 
 shortenSleeps(100);
 
-/** A node whose kernel has these sysctls, and accepts only numbers. */
-function nodeWith(kernel: Record<string, string>) {
+/** A node whose kernel has these sysctls, and accepts only numbers. `vm.stat` is read-only. */
+function nodeWith(kernel: Record<string, string>, inContainer = false) {
   const loaded: string[] = [];
   const lines: string[] = [];
   const key = (name: string) => name.replaceAll("/", ".");
@@ -17,13 +18,18 @@ function nodeWith(kernel: Record<string, string>) {
     sysctls: {
       exists: (name) => key(name) in kernel,
       read: (name) => kernel[key(name)],
+      isWritable: (name) => key(name) in kernel && name !== "vm.stat",
       write(name, value) {
+        if (name === "vm.stat" || value === "bbr") {
+          throw new Error(`Cannot set ${name}`, { cause: { code: "EPERM" } });
+        }
         if (!(key(name) in kernel) || !/^\d+$/.test(value)) throw new Error(`Cannot set ${name}`);
         kernel[key(name)] = value;
       },
     },
     modules: { load: async (names) => void loaded.push(...names) },
     log: (line) => lines.push(line),
+    inContainer,
   }));
   world.settings.start();
   const problems = async () => (await world.state.list(ProblemResource)).map(({ spec }) => spec);
@@ -91,4 +97,44 @@ Deno.test("sysctlsSetting() waits for an interface, but not forever, and follows
   kernel[name] = "1";
   await put(node.state, LinkStatus, "eth0.100", { index: 9 } as LinkStatusSpec);
   await until("set again", () => kernel[name] === "2");
+});
+
+Deno.test("sysctlsSetting() lists the sysctls of the host in a container, and fails no trial", async () => {
+  const control = "net.ipv4.tcp_congestion_control";
+  const kernel = { "vm.stat": "1", "net.core.somaxconn": "1", [control]: "cubic" };
+  await using node = nodeWith(kernel, true);
+  const ofHost = { "vm.stat": "2", "net.core.netdev_max_backlog": "9", [control]: "bbr" };
+  await node.apply({ sysctls: { ...ofHost, "net.core.somaxconn": "5" } });
+  const problems = await node.problems();
+  assert.deepEqual(problems.map(({ field }) => field?.[2]).sort(), Object.keys(ofHost).sort());
+  assert.deepEqual(problems.filter(({ code }) => PROBLEM_TYPES[code].failsTrial), []);
+  assert.equal(kernel["net.core.somaxconn"], "5");
+  assert.match(String(await node.predict({ sysctls: { "vm.stat": "2" } })), /not set.*its host/);
+  await node.apply({ sysctls: { "net.core.somaxconn": "many" } });
+  assert.deepEqual((await node.problems()).map(({ code }) => code), ["config.sysctlRefused"]);
+});
+
+Deno.test("sysctlsSetting() predicts what the kernel refuses, and changes nothing", async () => {
+  const kernel = {
+    "vm.swappiness": "60",
+    "vm.stat": "1",
+    "kernel.modules_disabled": "0",
+    "net.ipv4.conf.lo.rp_filter": "0",
+  };
+  await using node = nodeWith(kernel);
+  await node.apply({});
+  const predict = async (name: string, value: string, more = {}) =>
+    String(await node.predict({ sysctls: { [name]: value }, ...more }));
+  assert.match(await predict("vm.swapiness", "1"), /no such sysctl$/);
+  assert.match(await predict("vm.swappiness", "high"), /"high": expected a number$/);
+  assert.match(await predict("vm.stat", "2"), /read-only$/);
+  assert.match(await predict("kernel.modules_disabled", "1"), /loaded later$/);
+  assert.match(await predict("net.ipv4.conf.wg0.rp_filter", "1"), /no interface wg0$/);
+  const network = { interfaces: [{ interface: "wg0", mtu: 0 }] };
+  assert.match(await predict("net.ipv4.conf.wg0.rp_filtr", "1", { network }), /no such sysctl$/);
+  assert.equal(await predict("net.ipv4.conf.wg0.rp_filter", "1", { network }), "");
+  assert.equal(await predict("dev.a.b", "1", { kernel: { modules: [{ name: "a" }] } }), "");
+  assert.equal(await predict("net.ipv4.vs.conntrack", "1"), "");
+  assert.equal(await predict("vm.swappiness", "10"), "");
+  assert.deepEqual([kernel["vm.swappiness"], node.loaded], ["60", []]);
 });

@@ -20,6 +20,8 @@ interface SettingsWorld extends AsyncDisposable {
   set(machine: Partial<MachineSection>): void;
   /** Like `set`, and waits until the settings have applied it. */
   apply(machine: Partial<MachineSection>): Promise<void>;
+  /** Returns the details of the problems that the settings expect with these values. */
+  predict(machine: Partial<MachineSection>): Promise<string[]>;
 }
 
 /** Returns a node that has only these settings, and no configuration yet. */
@@ -31,14 +33,19 @@ export function settingsWorld(...list: Setting[]): SettingsWorld {
   const over = new AbortController();
   settings.add(...list);
   const ended = Promise.all([engine.run(over.signal), publishConfig(running, state, over.signal)]);
+  const configOf = (machine: Partial<MachineSection>) => (
+    { ...BASE, machine: { ...BASE.machine, ...machine } }
+  );
   const set = (machine: Partial<MachineSection>) => {
-    const config = { ...BASE, machine: { ...BASE.machine, ...machine } };
+    const config = configOf(machine);
     running.set({ text: JSON.stringify(config), config });
   };
   return {
     state,
     settings,
     set,
+    predict: async (machine) =>
+      (await settings.predict(configOf(machine))).map(({ detail }) => detail),
     async apply(machine) {
       set(machine);
       await settings.untilApplied(AbortSignal.timeout(30_000));

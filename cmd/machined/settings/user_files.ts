@@ -2,7 +2,7 @@
 import { basename, dirname, join, normalize } from "node:path/posix";
 import { isDeepStrictEqual } from "node:util";
 import { parse as parseToml } from "smol-toml";
-import { MS } from "$ffi/mount.ts";
+import { filesystemSpace, MS } from "$ffi/mount.ts";
 import type { MachineConfig } from "$lib/config/mod.ts";
 import { CONTAINERD_SETTINGS } from "$lib/paths/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
@@ -104,18 +104,7 @@ export async function writeUserFile(
   const path = join(root, file.path);
   const onVar = isOnVar(file.path);
   const store = onVar ? path : join(root, directory, file.path);
-  // /opt is kept on /var, too.
-  const link = (path.startsWith(`${root}/opt/`) ? await findLink(root, path) : undefined) ??
-    await findLink(root, store);
-  // A link at the path of the stored file is replaced, but "append" and "overwrite" on /var would read
-  // through it.
-  if (link !== undefined && (link !== store || onVar && file.op !== "create")) {
-    const name = JSON.stringify(link.slice(root.length));
-    throw new Error(
-      `Cannot ${file.op} "${file.path}": ${name} is a link, and a pod may have created it`,
-    );
-  }
-  const before = onVar && link !== undefined ? undefined : await readExisting(root, file.path);
+  const before = await readBefore(file, { root, store });
   const bytes = bytesOf(file, before?.bytes, later);
   if (!before && file.op === "append") {
     if (!onVar) await createTarget(path, file.path);
@@ -129,6 +118,46 @@ export async function writeUserFile(
     await parent.write(basename(store), { bytes, permissions });
   }
   if (!onVar) mounter.bindMount(store, path, { flags: BIND_FLAGS });
+}
+
+/** Returns the file that an entry changes, if it exists. @throws {Error} if it cannot be used */
+async function readBefore(
+  file: UserFile,
+  { root, store }: { readonly root: string; readonly store: string },
+): Promise<FileContent | undefined> {
+  const path = join(root, file.path);
+  const onVar = isOnVar(file.path);
+  // /opt is kept on /var, too.
+  const link = (path.startsWith(`${root}/opt/`) ? await findLink(root, path) : undefined) ??
+    await findLink(root, store);
+  // A link at the path of the stored file is replaced, but "append" and "overwrite" on /var would read
+  // through it.
+  if (link !== undefined && (link !== store || onVar && file.op !== "create")) {
+    const name = JSON.stringify(link.slice(root.length));
+    throw new Error(
+      `Cannot ${file.op} "${file.path}": ${name} is a link, and a pod may have created it`,
+    );
+  }
+  return onVar && link !== undefined ? undefined : await readExisting(root, file.path);
+}
+
+/** Changes nothing. @throws {Error} as `writeUserFile` would, if that can be known before */
+export async function checkUserFile(file: UserFile, root = ""): Promise<void> {
+  const store = join(root, isOnVar(file.path) ? "" : "/var", file.path);
+  const before = await readBefore(file, { root, store });
+  if (before || file.op === "create") return;
+  if (file.op === "append" && (isOnVar(file.path) || isWritable(dirname(join(root, file.path))))) {
+    return;
+  }
+  throw new Error(`Cannot ${file.op} "${file.path}": there is no such file`);
+}
+
+function isWritable(directory: string): boolean {
+  try {
+    return !filesystemSpace(directory).readOnly;
+  } catch {
+    return false;
+  }
 }
 
 /** Creates an empty file for a bind mount. That fails in directories of the image, which is read-only. */

@@ -13,8 +13,10 @@ import {
   planChange,
   type PlannedChange,
 } from "$lib/config/mod.ts";
+import { type Problem, PROBLEM_TYPES, problemText } from "$lib/problems/mod.ts";
 import type { ApplyMode } from "../config/state.ts";
 import {
+  boundedText,
   invalid,
   precondition,
   secretsFault,
@@ -34,6 +36,8 @@ export interface AdmissionDeps {
    * data. `fresh` is set if the machine would be installed now.
    */
   readonly machineFault: (config: MachineConfig, fresh: boolean) => Promise<string | undefined>;
+  /** Returns the problems that a configuration is certain to cause on this machine. */
+  readonly predict?: (config: MachineConfig) => Promise<readonly Problem[]>;
   /**
    * Returns whether a boot finds another configuration, which replaces one with `persist: false`.
    */
@@ -77,6 +81,24 @@ export async function refusalOf(
   if (waiting.every(({ path }) => path[0] === "cluster")) return undefined;
   const diff = configDiff(running.config, next.config);
   return invalid(`this config change can't be applied in immediate mode\ndiff: ${diff}`);
+}
+
+/** Returns the refusal of a change whose trial would fail for some of these problems. */
+export async function trialRefusal(
+  { predict }: AdmissionDeps,
+  running: RunningConfig,
+  expected: readonly Problem[],
+): Promise<ConnectError | undefined> {
+  const serious = expected.filter(({ code }) => PROBLEM_TYPES[code].failsTrial);
+  if (serious.length === 0) return undefined;
+  const known = await predict?.(running.config) ?? [];
+  const added = serious.filter(({ code, subject }) =>
+    !known.some((one) => one.code === code && one.subject === subject)
+  );
+  if (added.length === 0) return undefined;
+  const head =
+    "Cannot apply the configuration: it would be rolled back; --skip-trial keeps it anyway";
+  return precondition(boundedText([head, ...added.map(problemText)].join("\n")));
 }
 
 async function nextBootRefusal(

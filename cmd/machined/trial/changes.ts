@@ -10,6 +10,7 @@ import {
   type PlannedChange,
   trialFault,
 } from "$lib/config/mod.ts";
+import { type Problem, problemText } from "$lib/problems/mod.ts";
 import type { ConfigChangeSpec } from "$lib/resources/mod.ts";
 import { hideLogins, messageOf } from "$lib/text/mod.ts";
 import { rebootWhenDrained, refuseDuringWork, whenDrained } from "../init/power.ts";
@@ -21,6 +22,7 @@ import {
   fieldsOf,
   lastingPartOf,
   refusalOf,
+  trialRefusal,
 } from "./admission.ts";
 import type { HistoryVolume } from "../config/history.ts";
 import {
@@ -98,6 +100,8 @@ interface Request extends ApplyOptions {
   readonly next: RunningConfig;
   readonly mode: ApplyMode;
   readonly plan: readonly PlannedChange[];
+  /** The problems that it is certain to cause. */
+  readonly expected: readonly Problem[];
   readonly applied: Applied;
 }
 
@@ -258,9 +262,11 @@ export class ConfigChanges {
     const mode: ApplyMode = wanted !== "auto" ? wanted : isLive ? "immediate" : "reboot";
     const plan = running ? planChange(running.config, next.config) : [];
     if (running) warnings.push(...await changeWarnings(this.deps, next, { plan, mode }));
+    const expected = await this.deps.predict?.(next.config) ?? [];
+    warnings.push(...expected.map(problemText));
     const diff = running && options.dryRun ? configDiff(running.config, next.config) : "";
     const applied = { mode, diff, effects: effectLines(plan, mode), warnings };
-    return { ...options, running, next, mode, plan, applied };
+    return { ...options, running, next, mode, plan, expected, applied };
   }
 
   async #admit({ running, next, mode }: Request): Promise<void> {
@@ -275,6 +281,11 @@ export class ConfigChanges {
     if (!running) {
       if (!dryRun) await this.#receive(next);
       return applied;
+    }
+    // The machine can get a disk or another address before a staged change is tried.
+    if (!request.skipTrial && mode !== "onReboot") {
+      const refusal = await trialRefusal(this.deps, running, request.expected);
+      if (refusal) throw refusal;
     }
     const replaces = this.#state.onReboot === undefined ? "" : ", replacing the previous one";
     const event = await this.#eventOf(request, mode);

@@ -252,3 +252,31 @@ Deno.test("ConfigChanges.apply() refuses to make a worker a control plane withou
   const next = bytes(encodeConfig({ ...rest, cluster }));
   await assert.rejects(changes.apply(next, "onReboot"), /not set: cluster\.aggregatorCA/);
 });
+
+Deno.test("ConfigChanges refuses a change whose trial would fail, also in a dry run", async () => {
+  const { text } = await testConfig();
+  const named = (name: string) => bytes(text.replace("clusterName: test", `clusterName: ${name}`));
+  const { changes, config } = nodeWith(text, {
+    predict: ({ cluster: { clusterName = "" } }) =>
+      Promise.resolve(
+        clusterName.startsWith("bad")
+          ? [{ code: "config.fileRefused", subject: "/a", detail: "no such file" }]
+          : clusterName === "minor"
+          ? [{ code: "config.invalidValue", subject: "b", detail: "not set" }]
+          : [],
+      ),
+  });
+  const refusal = /would be rolled back.*--skip-trial.*\nno such file; correct .* machine.files/;
+  for (const dryRun of [true, false]) {
+    await assert.rejects(changes.apply(named("bad"), "auto", { dryRun }), refusal);
+  }
+  assert.equal(config.running.value?.text, text);
+  assert.match(String((await changes.check(named("minor"), "auto")).warnings), /^not set/);
+  // The machine can change before its next boot.
+  const staged = await changes.apply(named("bad"), "onReboot", { dryRun: true });
+  assert.match(String(staged.warnings), /^no such file/);
+  const kept = await changes.apply(named("bad"), "auto", { skipTrial: true });
+  assert.match(String(kept.warnings), /^no such file/);
+  // A problem that the node has already fails no trial.
+  await changes.apply(named("bad2"), "auto", { dryRun: true });
+});
