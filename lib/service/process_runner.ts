@@ -93,12 +93,18 @@ async function runProcess<Spec>(
   throw new Error(`process ${options.name} ${describeEnd(status)}${reason}`);
 }
 
-/** The first line with which a Go program crashes. */
-const CRASH = /^(panic|fatal error): /;
+/** The first line with which a Go program crashes, also as an entry of the logger zap. */
+const CRASH = /^(panic|fatal error|SIG[A-Z]+): |^\S+\t(fatal|panic)\t/;
+
+/** An empty line, or one of a stack trace of Go: a goroutine, a function or a place in a file. */
+const STACK_LINE =
+  /^$|^(goroutine \d+ |created by )|^[\w./%-]+\.(\w+|\(\*\w+\)\S+|\S+\(.*\))$|^\t\S+\.(go|s):\d+/;
 
 /** Returns which of two lines explains an exit: the later one, unless it is in a stack trace. */
 export function lastReason(earlier: string, later: string): string {
-  return CRASH.test(earlier) ? earlier : later;
+  return CRASH.test(earlier) || STACK_LINE.test(later.slice(0, OUTPUT_CHARACTERS))
+    ? earlier
+    : later;
 }
 
 /** Maximum length of the last output in an error. */
@@ -110,8 +116,12 @@ export function lastOutput(line: string): string {
   return text === "" ? "" : `: ${text.slice(0, OUTPUT_CHARACTERS)}`;
 }
 
-/** Returns the message and the error of a log line in JSON, as the kubelet and etcd print them, or the line. */
+/** Returns the message and the error of a log entry of the kubelet or etcd, or else the line. */
 function messageIn(line: string): string {
+  // The plain format of zap has the time, the level, the caller, the message and JSON.
+  const [, plain, fields] = /^\S+\t(?:fatal|panic|error)\t\S+\t([^\t]+)(?:\t\{(.*))?/.exec(line) ??
+    [];
+  if (plain) return [plain, /"error": "(.*?)"[,}]/.exec(fields ?? "")?.[1] ?? []].flat().join(": ");
   if (!line.startsWith("{")) return line;
   try {
     const { msg, err, error = err } = JSON.parse(line) as Record<string, unknown>;

@@ -200,3 +200,13 @@ Deno.test("lastReason() returns the panic of a Go program instead of its stack t
   assert.equal(lines.reduce(lastReason), "panic: nil map");
   assert.equal(["started", "no such flag"].reduce(lastReason), "no such flag");
 });
+
+Deno.test("lastReason() returns the log entry before a stack trace that has no panic", () => {
+  const trace = ["main.(*tx).Put", "\tmain/tx.go:9", "runtime.main", "\truntime/proc.go:290", ""];
+  const entry =
+    '2026-01-02T03:04:05Z\tfatal\tmain/tx.go:9\tfailed to find a bucket\t{"stack": "x"}';
+  const reason = ["started", entry, ...trace].reduce(lastReason);
+  assert.equal(lastOutput(reason), ": failed to find a bucket");
+  assert.equal(["no config", "goroutine 1 [running]:", ...trace].reduce(lastReason), "no config");
+  assert.equal(["SIGBUS: bus error", ...trace, "rax 0x0"].reduce(lastReason), "SIGBUS: bus error");
+});
