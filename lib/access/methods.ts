@@ -68,7 +68,7 @@ export const METHODS: ReadonlyMap<string, MethodPolicy> = new Map([
   ...service("machine.MachineService", "machined", {
     // A configuration is read to the end and kept in memory, even if the client disconnects.
     ApplyConfiguration: { ...ADMIN, upload: true, concurrent: 1, maintenance: true },
-    Bootstrap: ADMIN,
+    Bootstrap: { ...ADMIN, slow: true },
     CPUFreqStats: READER,
     CPUInfo: READER,
     Containers: READER,

@@ -18,6 +18,10 @@ export const ETCD_PROBLEMS = {
       ' none has the data, restore a snapshot with "talosctl bootstrap --recover-from"',
     graceMs: 10_000,
   },
+  "etcd.restoreFailed": {
+    summary: "etcd was not restored from the snapshot",
+    remedy: 'remove the cause, and run "talosctl bootstrap --recover-from" again',
+  },
   "etcd.otherCluster": {
     summary: "The other control planes have other CAs",
     remedy: "the control planes of a cluster need the same cluster.ca, cluster.etcd.ca and " +

@@ -151,13 +151,23 @@ containerTest("the init node rejoins the cluster after losing /var", async () =>
 containerTest("a snapshot restores the cluster after all control planes lost /var", async () => {
   const snapshot = join(cluster.user.home, "etcd.db");
   await cluster.talosctl(FIRST, "etcd", "snapshot", snapshot);
+  assert.match(await cluster.user.print(["etcd", "check-snapshot", snapshot]), /is intact/);
+  const damaged = join(cluster.user.home, "damaged.db");
+  await Deno.writeFile(damaged, (await Deno.readFile(snapshot)).fill(0, 2 * 4096).subarray(0, -32));
   await eventually(() => cluster.writeMarker("not in the snapshot"));
   await Promise.all(MASTERS.map(async (node) => {
     const boots = await cluster.boots(node);
     await cluster.talosctl(node, "reset", ...ERASE_VAR);
     await eventually(async () => assert.ok(await cluster.boots(node) > boots));
   }));
-  await eventually(() => cluster.talosctl(MASTERS[2], "bootstrap", "--recover-from", snapshot));
+  const restore = (...args: string[]) =>
+    cluster.talosctl(MASTERS[2], "bootstrap", "--recover-from", ...args);
+  await eventually(() => assert.rejects(restore(damaged), /add --recover-skip-hash-check/));
+  await assert.rejects(restore(damaged, "--recover-skip-hash-check"), /the snapshot is damaged/);
+  await eventually(async () =>
+    assert.match(await cluster.talosctl(MASTERS[2], "get", "problems"), /etcd\.restoreFailed/)
+  );
+  assert.match(await restore(snapshot), /etcd is restored/);
   await assertComplete();
   // The snapshot says that all nodes are Ready. A new lease shows that a kubelet has returned.
   const restoredAt = Date.now();

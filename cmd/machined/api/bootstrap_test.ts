@@ -91,6 +91,32 @@ Deno.test("bootstrapApi() restores a snapshot first if the request asks for it",
   assert.deepEqual(node.starts, [false, true]);
 });
 
+Deno.test("bootstrapApi() fails with the reason of a failed restore, and allows another one", async () => {
+  const errors = [new Error("no space left on device")];
+  await using node = await setUp({
+    restoreFrom: () => errors.length > 0 ? Promise.reject(errors.pop()) : Promise.resolve(),
+  });
+  const restore = () => node.client.bootstrap({ recoverEtcd: true });
+  await assertRpcError(restore(), Code.FailedPrecondition, /^Cannot restore etcd: no space left/);
+  await restore();
+  assert.equal(node.starts.at(-1), true, "etcd has started before the call returns");
+});
+
+Deno.test("bootstrapApi() fails if etcd keeps exiting after a restore or with force", async () => {
+  for (const request of [{ recoverEtcd: true }, { force: true }]) {
+    const services = new ServiceManager();
+    services.load({
+      id: "etcd",
+      run: inProcess(() => Promise.reject(new Error("panic: page 7"))),
+      health: { check: () => Promise.reject(new Error("down")) },
+    });
+    await using node = await setUp({ services });
+    const failure = /etcd does not start: .*panic: page 7/;
+    await assertRpcError(node.client.bootstrap(request), Code.FailedPrecondition, failure)
+      .finally(() => services.stop());
+  }
+});
+
 Deno.test("bootstrapApi() refuses a second bootstrap and keeps the data of the member", async () => {
   await using node = await setUp();
   await Deno.mkdir(`${node.data.path}/member/wal`, { recursive: true });

@@ -16,6 +16,7 @@ import {
   memberStatus,
   snapshot,
 } from "$lib/etcd/mod.ts";
+import { problemIn, problemText } from "$lib/problems/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { EtcdMemberAlarm_Type as AlarmType } from "$proto/machine/machine_pb.ts";
 import { type EtcdAccess, findCluster } from "../etcd/access.ts";
@@ -240,7 +241,10 @@ export interface BootstrapApiDeps extends Omit<BootstrapDeps, "restore" | "force
   readonly log: (line: string) => void;
 }
 
-/** Bootstraps the cluster on this node, once. The call returns immediately, before etcd has started. */
+/**
+ * Bootstraps the cluster on this node, once. For a new cluster the call returns before etcd has
+ * started, as in Talos. A repair, with a snapshot or with `force`, returns its result.
+ */
 export function bootstrapApi(deps: BootstrapApiDeps): MachineApi<"bootstrap"> {
   let running = false;
   return {
@@ -257,9 +261,19 @@ export function bootstrapApi(deps: BootstrapApiDeps): MachineApi<"bootstrap"> {
         ? (signal: AbortSignal) => deps.restoreFrom({ skipHashCheck: recoverSkipHashCheck, signal })
         : undefined;
       const sequence = bootstrapSequence({ ...deps, force, ...(restore ? { restore } : {}) });
-      deps.sequencer.run(sequence, { unlocked: true })
-        .catch((error) => deps.log(`bootstrap failed: ${error.message}`))
-        .finally(() => running = false);
+      const result = deps.sequencer.run(sequence, { unlocked: true }).finally(() =>
+        running = false
+      );
+      result.catch((error) => deps.log(`bootstrap failed: ${error.message}`));
+      if (recoverEtcd || force) {
+        await result.catch((error) => {
+          const problem = problemIn(error);
+          const message = problem?.code === "etcd.restoreFailed"
+            ? `Cannot restore etcd: ${problemText(problem)}`
+            : `Cannot finish the bootstrap: ${messageOf(error.cause ?? error)}`;
+          throw new ConnectError(message, Code.FailedPrecondition);
+        });
+      }
       return { messages: [{}] };
     },
   };

@@ -28,6 +28,7 @@ import {
   RootSecrets,
 } from "$lib/resources/mod.ts";
 import type { SecureTarget } from "$lib/secure_http/mod.ts";
+import type { Problem } from "$lib/problems/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { StateVolume } from "../config/state_volume.ts";
 import {
@@ -239,7 +240,7 @@ export interface BootstrapRequest {
   /** Whether it may do so although it was a member before. */
   forced?: boolean;
   /** Why the cluster was not recovered from a snapshot. */
-  fault?: string | undefined;
+  fault?: Problem | undefined;
 }
 
 /** Everything that the service `etcd` and the API need to manage the member. */

@@ -48,6 +48,35 @@ export function runMember(
   };
 }
 
+/** What etcdutl says about a snapshot that it cannot use. */
+const DAMAGED =
+  /panic|fatal error|bucket|invalid database|checksum error|version mismatch|file size too small|seek /;
+/** The same panics can have a cause on the node. */
+const NODE_FAULT =
+  /no space left|input\/output error|permission denied|out of memory|cannot allocate/;
+
+/** Explains why a snapshot was not restored. */
+export function restoreProblem(error: unknown): Problem {
+  const reason = messageOf(error);
+  const line = reason.replace(/^container \S+ exited with code \d+: (Error: )?/, "");
+  const check = '"talosctl etcd check-snapshot"';
+  const problem = { code: "etcd.restoreFailed", subject: "" } as const;
+  if (line.includes("snapshot missing hash")) {
+    return {
+      ...problem,
+      detail: 'the file has no checksum, so it is incomplete or not from "talosctl etcd snapshot"',
+      remedy:
+        `if it is a copy of member/snap/db that passes ${check}, add --recover-skip-hash-check`,
+    };
+  }
+  const damage = line.includes("expected sha256")
+    ? "its checksum is wrong"
+    : line !== reason && DAMAGED.test(line) && !NODE_FAULT.test(line) && line;
+  if (!damage) return { ...problem, detail: reason };
+  const remedy = `use another one that passes ${check}`;
+  return { ...problem, detail: `the snapshot is damaged (${damage})`, remedy };
+}
+
 /** ID of the leader if there is none. */
 export const NO_LEADER = "0";
 

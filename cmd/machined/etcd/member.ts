@@ -46,7 +46,7 @@ export interface PrepareInput {
   readonly access: Pick<EtcdAccess, "others" | "at" | "endpointAnswers">;
   readonly newCluster: NewClusterPolicy;
   /** Why the last bootstrap failed. Then each start tries only once to join a cluster. */
-  readonly bootstrapFault?: string | undefined;
+  readonly bootstrapFault?: Problem | undefined;
   /** Returns the URL of an etcd member on another machine, or undefined if none is found. */
   readonly findCluster: (signal: AbortSignal) => Promise<string | undefined>;
   /** Returns how many other control planes have priority if several are bootstrapped at the same time. */
@@ -175,7 +175,7 @@ async function joinUntilDone(
       return await joinCluster(etcd, access, identity, signal);
     } catch (error) {
       signal.throwIfAborted();
-      if (bootstrapFault !== undefined) throw new Error(bootstrapFault, { cause: error });
+      if (bootstrapFault !== undefined) throw new ProblemError(bootstrapFault, { cause: error });
       const code = joinCause(error, isFound, wasMember);
       const detail = error instanceof UnreachableError ? error.reason : messageOf(error);
       const cause: Problem = { code, subject: "", detail };

@@ -79,7 +79,7 @@ function plan(
   return prepareMember({
     identity,
     newCluster,
-    bootstrapFault: fault,
+    bootstrapFault: fault ? { code: "etcd.restoreFailed", subject: "", detail: fault } : undefined,
     wasMember,
     clock,
     data,
@@ -327,7 +327,7 @@ for (
 
 Deno.test("prepareMember() reports a failed recovery unless there is a cluster to join", async () => {
   const failed = { newCluster: "never", fault: "the snapshot is damaged" } as const;
-  await assert.rejects(plan(failed), /^Error: the snapshot is damaged$/);
+  await assert.rejects(plan(failed), /^ProblemError: the snapshot is damaged; .* again$/);
   const { client } = fakeCluster([{ ID: "2", name: "b", peerURLs: ["https://10.5.0.3:2380"] }]);
   const { state } = await plan({ ...failed, others: ["https://10.5.0.3:2379"], client });
   assert.equal(state, "existing");

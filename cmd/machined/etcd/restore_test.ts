@@ -1,6 +1,9 @@
 import assert from "node:assert/strict";
+import { Buffer } from "node:buffer";
 import { readKey, snapshot, writeKey } from "$lib/etcd/mod.ts";
 import { componentProgram, TestEtcd, testsWith } from "$lib/etcd/testing.ts";
+import { problemText } from "$lib/problems/mod.ts";
+import { lastOutput, lastReason } from "$lib/service/mod.ts";
 import {
   DataDirectory,
   ETCD_DATA_DIR,
@@ -8,6 +11,7 @@ import {
   restoreContainer,
   SnapshotFile,
 } from "./data.ts";
+import { restoreProblem } from "./faults.ts";
 
 const testWithEtcd = testsWith("etcd", "etcdutl");
 
@@ -70,3 +74,36 @@ testWithEtcd(
     assert.equal((await restore(cluster, { skipHashCheck: true })).code, 0);
   },
 );
+
+testWithEtcd("restoreProblem() explains why etcdutl refuses a file", async () => {
+  await using cluster = await TestEtcd.make();
+  const member = await cluster.start({ name: "a" });
+  await cluster.healthy(member);
+  using etcd = cluster.client(member);
+  const bytes = await new Blob(await Array.fromAsync(snapshot(etcd))).bytes();
+  const copy = bytes.subarray(0, -32);
+  const explain = async (file: Uint8Array, skipHashCheck = true) => {
+    await new DataDirectory(`${cluster.directory}/b`).wipe();
+    await Deno.writeFile(`${cluster.directory}/snapshot`, file);
+    const { code, text } = await restore(cluster, { skipHashCheck });
+    const last = lastOutput(text.split("\n").reduce(lastReason));
+    return problemText(restoreProblem(new Error(`container a exited with code ${code}${last}`)));
+  };
+  assert.match(await explain(copy, false), /no checksum.*add --recover-skip-hash-check$/);
+  assert.match(await explain(bytes.slice().fill(1, -1), false), /damaged \(its checksum is wrong/);
+  const renamed = Buffer.from(
+    Buffer.from(copy).toString("latin1").replaceAll("key", "kez"),
+    "latin1",
+  );
+  assert.match(await explain(renamed), /^the snapshot is damaged \(failed to find a bucket\)/);
+  for (
+    const file of [
+      copy.slice().fill(0, 2 * 4096),
+      copy.subarray(0, 2 * 4096),
+      new Uint8Array(50_000),
+      new Uint8Array(5),
+    ]
+  ) assert.match(await explain(file), /^the snapshot is damaged \(.+\); use another one/);
+  const full = new Error("container a exited with code 2: panic: no space left on device");
+  assert.doesNotMatch(restoreProblem(full).detail, /damaged/);
+});

@@ -1,16 +1,19 @@
 /** Bootstraps a cluster: starts etcd as its first member. */
+import { systemClock } from "$lib/clock/mod.ts";
+import { ProblemError, problemId, problemText } from "$lib/problems/mod.ts";
 import type { ServiceManager } from "$lib/service/mod.ts";
-import { messageOf } from "$lib/text/mod.ts";
 import type { BootstrapRequest } from "../etcd/access.ts";
 import type { DataDirectory } from "../etcd/data.ts";
+import { restoreProblem } from "../etcd/faults.ts";
 import type { Sequence, Task } from "../init/sequencer.ts";
 
 /** How long to wait until etcd is healthy. */
 const UP_MS = 10 * 60_000;
+const POLL_MS = 500;
 
 /** Dependencies of the sequence. */
 export interface BootstrapDeps {
-  readonly services: Pick<ServiceManager, "stop" | "start" | "waitUp">;
+  readonly services: Pick<ServiceManager, "stop" | "start" | "waitUp" | "problems">;
   readonly data: Pick<DataDirectory, "holdsMember" | "wipe">;
   /** Tells the etcd service whether to create a new cluster. */
   readonly bootstrap: BootstrapRequest;
@@ -42,13 +45,28 @@ function bootstrapEtcd({ services, data, bootstrap, force = false, restore }: Bo
         bootstrap.forced = force;
         bootstrap.fault = undefined;
       } catch (error) {
-        // The client has its response already, so the etcd service reports the reason.
-        bootstrap.fault = `Cannot recover the cluster from the snapshot: ${messageOf(error)}`;
-        throw error;
+        // The etcd service reports it, too, because the client may have left.
+        bootstrap.fault = restoreProblem(error);
+        throw new ProblemError(bootstrap.fault, { cause: error });
       } finally {
         services.start("etcd");
       }
-      await services.waitUp(["etcd"], { timeoutMs: UP_MS, signal });
+      const over = new AbortController();
+      const waiting = AbortSignal.any([signal, over.signal]);
+      await Promise.race([
+        services.waitUp(["etcd"], { timeoutMs: UP_MS, signal: waiting }),
+        failOnExits(services, waiting),
+      ]).finally(() => over.abort());
     },
   };
+}
+
+/** @throws {Error} when etcd has exited repeatedly, or `signal` is aborted */
+async function failOnExits(services: BootstrapDeps["services"], signal: AbortSignal) {
+  while (true) {
+    await systemClock.sleep(POLL_MS, signal);
+    signal.throwIfAborted();
+    const exit = services.problems().find((one) => problemId(one) === "service.exited/etcd");
+    if (exit) throw new Error(`etcd does not start: ${problemText(exit)}`);
+  }
 }

@@ -11,6 +11,7 @@ async function run(holdsMember: boolean, restore: () => Promise<void>) {
       stop: async (id) => void steps.push(`stop ${id}`),
       start: (id) => void steps.push(`start ${id}`),
       waitUp: async () => {},
+      problems: () => [],
     },
     data: { holdsMember: async () => holdsMember, wipe: async () => void steps.push("wipe") },
     bootstrap,
@@ -33,8 +34,9 @@ Deno.test("bootstrapSequence() keeps the data of a member that has joined since 
 Deno.test("bootstrapSequence() creates no empty cluster if the snapshot cannot be restored", async () => {
   assert.deepEqual(await run(false, () => Promise.reject(new Error("the snapshot is damaged"))), {
     steps: ["stop etcd", "wipe", "start etcd"],
-    error: "the snapshot is damaged",
+    error:
+      'the snapshot is damaged; remove the cause, and run "talosctl bootstrap --recover-from" again',
     requested: false,
-    fault: "Cannot recover the cluster from the snapshot: the snapshot is damaged",
+    fault: { code: "etcd.restoreFailed", subject: "", detail: "the snapshot is damaged" },
   });
 });

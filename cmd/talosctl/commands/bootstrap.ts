@@ -3,12 +3,15 @@ import { MachineService } from "$proto/machine/machine_pb.ts";
 import { fileChunks } from "../files.ts";
 import { command, type Session } from "../session.ts";
 
+/** The node answers when it has pulled the image, restored the data and started etcd. */
+const REPAIR = { timeoutMs: 30 * 60_000 };
+
 export const bootstrapCommand = command({
   description:
     `Bootstrap the cluster: the node starts a new etcd cluster, which the other control plane nodes
 join. Run it once for each cluster, on one node. With --recover-from, etcd starts from a snapshot
 that 'talosctl etcd snapshot' has saved. A node that was part of a cluster starts an empty one
-only with --force.`,
+only with --force. With either flag, the command waits until etcd runs, or fails with the reason.`,
   flags: {
     force: flag.boolean("start a new cluster although the node knows of another one"),
     recoverFrom: flag.string("recover etcd cluster from the snapshot"),
@@ -20,11 +23,13 @@ only with --force.`,
     const client = await session.oneNodeClient("bootstrap", session.changingClient());
     const { bootstrap, etcdRecover } = MachineService.method;
     if (recoverFrom === "") {
-      await client.unary(bootstrap, { force });
+      await client.unary(bootstrap, { force }, force ? REPAIR : {});
+      if (force) session.out.line("etcd runs with an empty cluster");
       return;
     }
     await client.upload(etcdRecover, chunksOf(session, recoverFrom));
-    await client.unary(bootstrap, { recoverEtcd: true, recoverSkipHashCheck, force });
+    await client.unary(bootstrap, { recoverEtcd: true, recoverSkipHashCheck, force }, REPAIR);
+    session.out.line(`etcd is restored from "${recoverFrom}"`);
   },
 });
 

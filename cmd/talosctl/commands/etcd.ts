@@ -11,7 +11,8 @@ import { command, type Session, tableCommand } from "../session.ts";
 import { humanBytes, nodeRows } from "../output/format.ts";
 import type { Client } from "../client/client.ts";
 import { NodesError } from "../client/errors.ts";
-import { fileReason, SECRET, statIfPresent, writeAll } from "../files.ts";
+import { checkDatabase } from "../etcd_database.ts";
+import { fileChunks, fileReason, SECRET, statIfPresent, writeAll } from "../files.ts";
 import { etcdMembers } from "./_completion.ts";
 import type { HostFiles } from "../host.ts";
 
@@ -95,6 +96,7 @@ const defragCommand = command({
 export const etcdCommand = group<Session>({
   children: [
     { names: ["alarm"], load: () => Promise.resolve(alarmGroup) },
+    { names: ["check-snapshot"], load: () => Promise.resolve(checkSnapshotCommand) },
     { names: ["defrag"], load: () => Promise.resolve(defragCommand) },
     { names: ["forfeit-leadership"], load: () => Promise.resolve(forfeitCommand) },
     { names: ["leave"], load: () => Promise.resolve(leaveCommand) },
@@ -166,6 +168,31 @@ If '-' is given for <path>, the snapshot is written to stdout. It is valid only 
     }
     const size = await saveSnapshot(session.host.files, path, snapshotOf(client));
     session.out.line(`etcd snapshot saved to "${path}" (${size} bytes)`);
+  },
+});
+
+const checkSnapshotCommand = command({
+  summary: "Check that a snapshot or a copy of the database of etcd is intact",
+  description:
+    `Check the checksum and the structure of a file for 'talosctl bootstrap --recover-from'.
+It needs no node. Of several files from one cluster, that with the highest revision is the newest.`,
+  args: exactly("<path>"),
+  async run(_flags, { host: { files }, out }: Session, [path = ""]) {
+    const check = new SnapshotCheck();
+    for await (const chunk of fileChunks(files, path)) check.push(chunk);
+    // A database consists of whole sectors.
+    const hasHash = check.size % 512 === HASH_BYTES;
+    using file = await files.open(path);
+    const found = hasHash && check.fault()
+      ? { fault: "its checksum is wrong" }
+      : checkDatabase(file, check.size);
+    if ("fault" in found) throw new Error(`"${path}" is damaged: ${found.fault}; use another file`);
+    out.line(
+      hasHash
+        ? `"${path}" is intact, with revision ${found.revision}`
+        : `"${path}" has an intact structure, with revision ${found.revision}. It has no ` +
+          "checksum: restore it with --recover-skip-hash-check",
+    );
   },
 });
 

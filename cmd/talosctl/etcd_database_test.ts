@@ -1,0 +1,39 @@
+import assert from "node:assert/strict";
+import { deleteKey, readKey, snapshot, writeKey } from "$lib/etcd/mod.ts";
+import { TestEtcd, testsWith } from "$lib/etcd/testing.ts";
+import { checkDatabase } from "./etcd_database.ts";
+
+const PAGE = 4096;
+
+testsWith("etcd")("checkDatabase() accepts the files of etcd, and finds damage", async () => {
+  await using cluster = await TestEtcd.make();
+  const member = await cluster.start({ name: "a" });
+  await cluster.healthy(member);
+  using etcd = cluster.client(member);
+  const take = async () => await new Blob(await Array.fromAsync(snapshot(etcd))).bytes();
+  const check = (bytes: Uint8Array) => {
+    Deno.writeFileSync(`${cluster.directory}/file`, bytes);
+    using file = Deno.openSync(`${cluster.directory}/file`);
+    return checkDatabase(file, bytes.length);
+  };
+  const faultOf = (bytes: Uint8Array) => Object.values(check(bytes)).join();
+  const empty = await take();
+  assert.deepEqual(check(empty), { revision: 1n });
+  // Some values need several pages.
+  for (let n = 0; n < 200; n++) await writeKey(etcd, `/${n}`, "v".repeat(n * 50));
+  await deleteKey(etcd, "/7");
+  await writeKey(etcd, "/last", "v");
+  const intact = { revision: BigInt((await readKey(etcd, "/last")).revision) };
+  const full = await take();
+  await member.stop();
+  assert.deepEqual(check(full), intact);
+  assert.deepEqual(check(await Deno.readFile(`${cluster.directory}/a/member/snap/db`)), intact);
+
+  assert.match(faultOf(full.subarray(0, 20 * PAGE)), /^it ends after 81920 of/);
+  assert.match(faultOf(full.slice().fill(0, 2 * PAGE)), /wrong header/);
+  assert.match(faultOf(new TextEncoder().encode("machine: {}")), /not a database/);
+  // A copy that began before the writes, and ended after them.
+  const torn = full.slice();
+  torn.set(empty.subarray(0, 2 * PAGE));
+  assert.ok("fault" in check(torn), faultOf(torn));
+});
