@@ -1,22 +1,19 @@
-/** Creates the parts of a running node and connects them. */
-import { clockState } from "$ffi/clock.ts";
-import { sysctlPath } from "$ffi/kernel.ts";
+/** Creates the parts of a node. controllers.ts, settings.ts and services.ts list what uses them. */
 import { systemClock, systemPolls } from "$lib/clock/mod.ts";
-import { type KernelCmdline, panicSeconds } from "$lib/cmdline/mod.ts";
+import type { KernelCmdline } from "$lib/cmdline/mod.ts";
 import { kubePrismUrl } from "$lib/config/mod.ts";
 import { find } from "$lib/cosi/mod.ts";
 import { followFeed } from "$lib/daemon/mod.ts";
 import { withMutex } from "$lib/etcd/mod.ts";
 import { NETWORK_STATUS_SOCKET } from "$lib/paths/mod.ts";
-import type { Problem } from "$lib/problems/mod.ts";
 import {
   Endpoint,
   KUBERNETES_ENDPOINT,
   ProblemChecks,
   readNetworkStatus,
 } from "$lib/resources/mod.ts";
-import { EventRing, Latest, type Service, ServiceManager, Wake } from "$lib/service/mod.ts";
-import { hideLogins, messageOf } from "$lib/text/mod.ts";
+import { EventRing, Latest, ServiceManager, Wake } from "$lib/service/mod.ts";
+import { hideLogins } from "$lib/text/mod.ts";
 import { buildInfo } from "$lib/version/mod.ts";
 import { Code } from "$proto/common/common_pb.ts";
 import {
@@ -27,21 +24,19 @@ import {
   TaskEvent_Action,
   TaskEventSchema,
 } from "$proto/machine/machine_pb.ts";
-import { configUrls, hideUrls, urlHider } from "./api/config_url.ts";
+import { configUrls, hideUrls } from "./api/config_url.ts";
 import { programEnvironment } from "./settings/environment.ts";
 import { Settings } from "./settings/setting.ts";
 import { ConfigStore } from "./config/store.ts";
 import { readInWorker } from "./config/worker.ts";
 import { nodeContainers } from "./containers/containers.ts";
-import { BootLogs, bootLogsController } from "./disk/boot_logs.ts";
-import { spaceCheck } from "./disk/space.ts";
+import { BootLogs } from "./disk/boot_logs.ts";
 import { findOwnBootloader } from "./disk/bootloader.ts";
 import { nodeDisks } from "./disk/disks.ts";
 import { Volumes } from "./disk/volumes.ts";
 import { volumesDeps } from "./disk/volumes_setting.ts";
-import { hostPodImages, pullAhead } from "./kubernetes/pull_ahead.ts";
-import { type NodeRuntime, nodeRuntime } from "./controllers.ts";
-import { etcdParts, kubeletTarget } from "./etcd/access.ts";
+import { type NodeRuntime, nodeRuntime } from "./runtime.ts";
+import { etcdParts } from "./etcd/access.ts";
 import { isReachable, SharedAddresses } from "./etcd/shared_addresses.ts";
 import {
   API_CERTIFICATE_LIFETIME_MS,
@@ -49,73 +44,43 @@ import {
   askTrustd,
   SavedCertificate,
 } from "./identity/certificate.ts";
-import { acceptedCas, hostNames, identityInputs, ownNodeName } from "./identity/names.ts";
+import { acceptedCas, hostNames, identityInputs } from "./identity/names.ts";
 import { ControlPlaneNames, trustdEndpoints } from "./identity/trust.ts";
-import {
-  ConsolePage,
-  machineLog,
-  machineLogs,
-  outputLog,
-  Stage,
-  writeConsole,
-} from "./init/console.ts";
+import { machineLog, machineLogs, Stage } from "./init/console.ts";
 import type { EarlyHost } from "./init/host.ts";
 import { runningImage } from "./init/image.ts";
-import { kernelSysctls } from "./init/kernel.ts";
 import { kernelLogSource } from "./init/kmsg.ts";
-import { driverCheck } from "./init/devices.ts";
 import { kernelLoader, KernelModules } from "./init/modules.ts";
 import { PowerRequests } from "./init/power.ts";
 import { LockedError, Sequencer, type SequenceReport } from "./init/sequencer.ts";
-import { ApiAccessController } from "./kubernetes/api_access.ts";
 import { ApiReadiness } from "./kubernetes/api_readiness.ts";
-import { hostKubernetes } from "./kubernetes/control_plane.ts";
-import { joiningCheck } from "./kubernetes/joining.ts";
-import { kubeletSysctlController } from "./kubernetes/kubelet/sysctls.ts";
 import { ownKube } from "./kubernetes/node.ts";
-import { nodeMetadataController } from "./kubernetes/node_metadata.ts";
-import { podCheck } from "./kubernetes/pod_faults.ts";
-import { podSpecController, PodSpecs } from "./kubernetes/pod_specs.ts";
-import { loggingController } from "./logging/controller.ts";
-import type { Machine } from "./machine.ts";
+import { PodSpecs } from "./kubernetes/pod_specs.ts";
+import type { Feature, Machine, Parts } from "./machine.ts";
 import { nodeMetrics } from "./metrics/setting.ts";
 import { cloudParts } from "./platform/host.ts";
-import {
-  configSource,
-  controllerSource,
-  nodeProblem,
-  readerController,
-  serviceSource,
-  sourcesController,
-} from "./problems.ts";
 import { DaemonInputs } from "./process/daemons.ts";
 import { programLauncher } from "./process/program.ts";
 import { missingFrom } from "./trial/health.ts";
 import { nodeHealth } from "./trial/judge.ts";
 import { Releases, trialMs } from "./release/releases.ts";
 import { drainStep } from "./sequences/drain.ts";
-import { controlPlaneServices, nodeServices } from "./services.ts";
-import { nodeSettings } from "./settings.ts";
+import { podRestarter } from "./settings.ts";
+import { kubePrism } from "./kubernetes/kubeprism.ts";
 
 /** Changes a machine before it starts. `ownPids` are the processes that the reaper ignores. */
 export type Extend = (machine: Machine, ownPids: Set<number>) => void;
 
-/** A machine with the parts that only life.ts uses. */
 export interface Assembly {
-  readonly machine: Machine;
-  readonly page: ConsolePage;
-  /** Creates the services that only control planes have. */
-  readonly controlPlaneServices: () => Service[];
+  readonly machine: Machine & { readonly runtime: NodeRuntime };
+  readonly parts: Parts;
 }
 
-const PAGE_PERIOD_MS = 5_000;
 /** Lease of a shared address. It moves to another node if its holder does not renew the lease in this time. */
 const ELECTION_SECONDS = 10;
-const FOREVER = new AbortController().signal;
 
 /**
- * Creates the parts of a machine, and starts the controllers and the work in the background. Sequences and services
- * do not run yet.
+ * Creates the parts of a machine. Nothing runs yet.
  *
  * @param record writes one record to the kernel log
  */
@@ -167,36 +132,13 @@ export async function assemble(
   const progress = new Wake();
   const runtime = nodeRuntime({
     onErrors: () => progress.notify(),
-    events,
-    services,
     config,
     logs,
     clock: systemClock,
-    hostNames: currentNames,
-    hasClock: platform.has.clock,
-    isClockRight: () => clockState().synchronized,
     network: (onFault, signal) =>
       followFeed(NETWORK_STATUS_SOCKET, readNetworkStatus, onFault, signal),
     onNetworkChange: () => systemPolls.noteActivity(),
-    kubernetes: hostKubernetes({
-      environment,
-      nodename: () => ownName(config),
-      apiSettings: () => identity.current.value,
-      controlPlaneNames,
-      apiServers,
-      balancerUrl,
-      images: hostPodImages(containers),
-      isReconfigured: () => (daemonInputs.network.value?.revision ?? 0) > 1,
-      localEtcd: () => etcd.access.local(),
-      log,
-    }),
   });
-  runtime.controllers.register(kubeletSysctlController({
-    panicSeconds: panicSeconds(cmdline),
-    read: (name) => Deno.readTextFile(sysctlPath(name)),
-    write: kernelSysctls.write,
-    log,
-  }));
   const power = new PowerRequests();
   const etcd = etcdParts({
     state: runtime.state,
@@ -226,11 +168,6 @@ export async function assemble(
     missing: (record, signal) => missingFrom(nodeHealth(machine), record, signal),
   });
   const podSpecs = new PodSpecs(containers.cri, () => ownKube({ config, etcd }));
-  runtime.controllers.register(podSpecController(podSpecs, () => !!services.status("kubelet")?.up));
-  runtime.controllers.register(nodeMetadataController({
-    ownKube: () => ownKube({ config, etcd }),
-    names: (running) => ({ ...hostNames(running), node: ownNodeName(running) }),
-  }));
   const urls = configUrls(
     { cmdline, releases },
     () => config.running.value?.config.machine.install?.extraKernelArgs,
@@ -244,11 +181,6 @@ export async function assemble(
     hide: async (bytes) => hideUrls(bytes, await urls()),
     log,
   });
-  runtime.controllers.register(bootLogsController(bootLogs));
-  runtime.controllers.register(
-    loggingController({ logs, kmsg, hiding: async () => urlHider(await urls()) }),
-  );
-  runtime.controllers.register(new ApiAccessController({ nodename: () => ownName(config) }));
   const host = {
     ...early,
     version: buildInfo().tag,
@@ -259,8 +191,7 @@ export async function assemble(
     programs: programLauncher(early.launching, environment, platform),
   };
   const cloud = cloudParts({ host, config, facts: daemonInputs.facts, log });
-  if (cloud) runtime.controllers.register(cloud.metadata.controller());
-  const machine: Machine = {
+  const machine: Assembly["machine"] = {
     host,
     metadata: cloud?.metadata,
     log,
@@ -292,25 +223,24 @@ export async function assemble(
       return releases.lastFailure;
     },
   };
-  const roots = findProblems(machine, { stage, progress, readiness });
   power.drain = drainStep(machine);
-  services.load(...nodeServices(machine));
-  addMetrics(machine);
-  machine.settings.add(...nodeSettings(machine, lifetimeMs), ...cloud?.settings ?? []);
-  identity.keep(FOREVER);
-  await releases.readLastFailure();
-  await runtime.start(FOREVER);
-  pullAhead({ state: runtime.state, images: containers.podImages, log }, FOREVER)
-    .catch((error) => log(`Cannot pull images ahead: ${messageOf(error)}`));
-  return {
-    machine,
-    page: consolePageOf(machine, stage, roots),
-    controlPlaneServices: () => controlPlaneServices(machine),
+  const parts: Parts = {
+    stage,
+    progress,
+    rootCauses: new Latest(),
+    readiness,
+    kmsg,
+    configUrls: urls,
+    apiCertificateLifetimeMs: lifetimeMs,
+    cloud,
+    metrics: createMetrics(machine),
+    kubePrism: kubePrism({ ...machine.etcd, restart: podRestarter(machine) }),
   };
+  return { machine, parts };
 }
 
-function addMetrics({ host, logs, services, identity, settings, runtime }: Machine): void {
-  const { setting, controller } = nodeMetrics({
+function createMetrics({ host, logs, services, identity }: Machine): Feature {
+  return nodeMetrics({
     ...host,
     logs,
     services,
@@ -319,47 +249,6 @@ function addMetrics({ host, logs, services, identity, settings, runtime }: Machi
       return api?.mode === "node" ? api.identity.cert : undefined;
     },
   });
-  settings.add(setting);
-  runtime.controllers.register(controller);
-}
-
-/**
- * Registers the controllers that find, publish and log problems. Returns the root causes.
- *
- * @param progress is notified after each step of a sequence, and when a controller fails or recovers
- */
-function findProblems(
-  { checks, config, containers, host, identity, log, runtime, services }: Machine,
-  { stage, progress, readiness }: { stage: Stage; progress: Wake; readiness: ApiReadiness },
-): Latest<readonly Problem[]> {
-  const { controllers, state } = runtime;
-  const roots = new Latest<readonly Problem[]>();
-  for (
-    const check of [
-      spaceCheck(config.saved),
-      driverCheck(host.modules),
-      podCheck({ state, cri: containers.cri, images: containers.podImages }),
-      joiningCheck({
-        kubeletTarget,
-        checkOwnApiServer: (signal) => readiness.checkOwn(signal),
-        nodeName: ownNodeName,
-      }),
-    ]
-  ) controllers.register(checks.controller(check));
-  controllers.register(sourcesController([
-    serviceSource(services),
-    controllerSource(controllers, progress),
-    configSource(config),
-    {
-      changes: [identity.current],
-      problems: () => [
-        ...nodeProblem("boot.failed", stage.lastError),
-        ...nodeProblem("config.missing", identity.inMaintenance ? "maintenance mode" : undefined),
-      ],
-    },
-  ]));
-  controllers.register(readerController({ log, onRoots: (found) => roots.set(found) }));
-  return roots;
 }
 
 /** Creates the API certificate of the node. A worker requests it from trustd on a control plane. */
@@ -388,28 +277,6 @@ function apiIdentity(
   });
 }
 
-function consolePageOf(
-  machine: Machine,
-  stage: Stage,
-  roots: Latest<readonly Problem[]>,
-): ConsolePage {
-  const page = new ConsolePage({
-    summary: () => ({
-      ...hostNames(machine.config.running.value?.config),
-      stage: stage.name,
-      version: machine.host.version,
-      fingerprint: machine.identity.fingerprint,
-      lastError: machine.lastFailure,
-      // The page has its own text for maintenance mode.
-      problems: roots.value?.filter(({ code }) => code !== "config.missing") ?? [],
-      maintenance: machine.identity.inMaintenance && machine.config.saved.fault === undefined,
-    }),
-    write: machine.host.platform.has.kernel ? writeConsole : outputLog,
-  });
-  page.keep(PAGE_PERIOD_MS, FOREVER);
-  return page;
-}
-
 /**
  * `talos.api.certlife=<seconds>` shortens the lifetime of API certificates, to test renewals. It cannot
  * extend it.
@@ -423,12 +290,6 @@ function certificateLifetimeMs(cmdline: KernelCmdline): number {
 /** Returns the addresses of the control planes that Kubernetes has reported. */
 async function controlPlanes({ state }: NodeRuntime): Promise<readonly string[]> {
   return (await find(state, Endpoint, KUBERNETES_ENDPOINT))?.addresses ?? [];
-}
-
-/** Returns the name of this machine in Kubernetes, or its hostname without a configuration. */
-function ownName({ running }: ConfigStore): string {
-  const config = running.value?.config;
-  return config ? ownNodeName(config) : Deno.hostname();
 }
 
 /** Publishes a report as an event. Talos 0.9 reported the end of a phase as a second start. */

@@ -1,292 +1,160 @@
-/** The resources of a node and the controllers that update them. */
-import { fromBinary } from "@bufbuild/protobuf";
-import type { Clock } from "$lib/clock/mod.ts";
-import type { MachineConfig as Config } from "$lib/config/mod.ts";
+/** The controllers of a node. Each of its settings is a controller, too: see settings.ts. */
+import { clockState } from "$ffi/clock.ts";
+import { sysctlPath } from "$ffi/kernel.ts";
+import { type Clock, systemClock } from "$lib/clock/mod.ts";
+import { panicSeconds } from "$lib/cmdline/mod.ts";
+import { kubePrismUrl } from "$lib/config/mod.ts";
+import type { Controller } from "$lib/cosi/mod.ts";
+import type { NetworkStatus, ProblemCheck } from "$lib/resources/mod.ts";
+import { EventRing, Latest, ServiceManager } from "$lib/service/mod.ts";
+import { networkControllers, ServiceController, TimeStatusController } from "./runtime.ts";
+import { urlHider } from "./api/config_url.ts";
+import { programEnvironment } from "./settings/environment.ts";
+import { ConfigStore } from "./config/store.ts";
+import { bootLogsController } from "./disk/boot_logs.ts";
+import { spaceCheck } from "./disk/space.ts";
+import { hostPodImages } from "./kubernetes/pull_ahead.ts";
+import { kubeletTarget } from "./etcd/access.ts";
+import { type HostNames, hostNames, ownNodeName } from "./identity/names.ts";
+import { kernelSysctls } from "./init/kernel.ts";
+import { driverCheck } from "./init/devices.ts";
+import { ApiAccessController } from "./kubernetes/api_access.ts";
 import {
-  type Controller,
-  ControllerEngine,
-  type ControllerRuntime,
-  exclusive,
-  type Kind,
-  MemoryState,
-  type State,
-  weak,
-} from "$lib/cosi/mod.ts";
+  hostKubernetes,
+  kubernetesControllers,
+  type KubernetesDeps,
+} from "./kubernetes/control_plane.ts";
+import { joiningCheck } from "./kubernetes/joining.ts";
+import { kubeletSysctlController } from "./kubernetes/kubelet/sysctls.ts";
+import { ownKube } from "./kubernetes/node.ts";
+import { nodeMetadataController } from "./kubernetes/node_metadata.ts";
+import { podCheck } from "./kubernetes/pod_faults.ts";
+import { podSpecController } from "./kubernetes/pod_specs.ts";
+import { loggingController } from "./logging/controller.ts";
+import type { Machine, Parts } from "./machine.ts";
 import {
-  ACTIVE_CONFIG,
-  AddressStatus,
-  type Catalog,
-  HostnameStatus,
-  LinkStatus,
-  type NetworkStatus,
-  NODE_TIME,
-  NodeAddress,
-  nodeCatalog,
-  ResolverStatus,
-  RouteStatus,
-  Service,
-  type ServiceSpec,
-  TimeStatus,
-  type TimeStatusSpec,
-} from "$lib/resources/mod.ts";
-import {
-  EVENT_TYPE_PREFIX,
-  type EventRing,
-  Latest,
-  type LogStore,
-  OverrunError,
-  type RingEvent,
-  type ServiceManager,
-  type ServiceStatus,
-} from "$lib/service/mod.ts";
-import { hideLogins, messageOf } from "$lib/text/mod.ts";
-import {
-  ServiceStateEvent_Action as Action,
-  ServiceStateEventSchema,
-} from "$proto/machine/machine_pb.ts";
+  configSource,
+  controllerSource,
+  nodeProblem,
+  readerController,
+  serviceSource,
+  sourcesController,
+} from "./problems.ts";
 import { changeStatusController } from "./config/change_status.ts";
-import { type ConfigStore, MachineConfigResource, publishConfig } from "./config/store.ts";
-import type { HostNames } from "./identity/names.ts";
-import { CONTROLLER_LOG } from "./init/console.ts";
 import { K8sControlPlaneController, MachineTypeController } from "./kubernetes/config.ts";
-import { kubernetesControllers, type KubernetesDeps } from "./kubernetes/control_plane.ts";
 import { EtcdController, KubernetesController } from "./kubernetes/pki.ts";
 import { RootController } from "./kubernetes/root_secrets.ts";
 
-export interface NodeRuntimeDeps {
+export function nodeControllers(machine: Machine, parts: Parts): Controller[] {
+  const { config, containers, host, identity, log, logs, runtime, services } = machine;
+  const nodename = () => {
+    const running = config.running.value?.config;
+    return running ? ownNodeName(running) : Deno.hostname();
+  };
+  return [
+    ...resourceControllers({
+      events: machine.events,
+      services,
+      config,
+      network: runtime.network,
+      clock: systemClock,
+      hostNames: () => hostNames(config.running.value?.config),
+      hasClock: host.platform.has.clock,
+      isClockRight: () => clockState().synchronized,
+      kubernetes: hostKubernetes({
+        environment: () => programEnvironment(config.running.value?.config),
+        nodename,
+        apiSettings: () => identity.current.value,
+        controlPlaneNames: machine.etcd.controlPlaneNames,
+        apiServers: machine.etcd.apiServers,
+        balancerUrl: () => kubePrismUrl(config.running.value?.config),
+        images: hostPodImages(containers),
+        isReconfigured: () => (machine.daemonInputs.network.value?.revision ?? 0) > 1,
+        localEtcd: () => machine.etcd.access.local(),
+        log,
+      }),
+    }),
+    kubeletSysctlController({
+      panicSeconds: panicSeconds(host.cmdline),
+      read: (name) => Deno.readTextFile(sysctlPath(name)),
+      write: kernelSysctls.write,
+      log,
+    }),
+    podSpecController(machine.podSpecs, () => !!services.status("kubelet")?.up),
+    nodeMetadataController({
+      ownKube: () => ownKube(machine),
+      names: (running) => ({ ...hostNames(running), node: ownNodeName(running) }),
+    }),
+    bootLogsController(machine.bootLogs),
+    loggingController({
+      logs,
+      kmsg: parts.kmsg,
+      hiding: async () => urlHider(await parts.configUrls()),
+    }),
+    new ApiAccessController({ nodename }),
+    ...parts.cloud ? [parts.cloud.metadata.controller()] : [],
+    ...nodeChecks(machine, parts).map((check) => machine.checks.controller(check)),
+    sourcesController([
+      serviceSource(services),
+      controllerSource(runtime.controllers, parts.progress),
+      configSource(config),
+      {
+        changes: [identity.current],
+        problems: () => [
+          ...nodeProblem("boot.failed", parts.stage.lastError),
+          ...nodeProblem("config.missing", identity.inMaintenance ? "maintenance mode" : undefined),
+        ],
+      },
+    ]),
+    readerController({ log, onRoots: (found) => parts.rootCauses.set(found) }),
+    parts.metrics.controller,
+    parts.kubePrism.controller,
+  ];
+}
+
+/** Returns the checks for problems that no event announces. */
+function nodeChecks(
+  { config, containers, host, runtime }: Machine,
+  { readiness }: Parts,
+): ProblemCheck[] {
+  return [
+    spaceCheck(config.saved),
+    driverCheck(host.modules),
+    podCheck({ state: runtime.state, cri: containers.cri, images: containers.podImages }),
+    joiningCheck({
+      kubeletTarget,
+      checkOwnApiServer: (signal) => readiness.checkOwn(signal),
+      nodeName: ownNodeName,
+    }),
+  ];
+}
+
+export interface ResourceControllerDeps {
   readonly events: EventRing;
   readonly services: Pick<ServiceManager, "list">;
-  readonly config: Pick<ConfigStore, "pending" | "running">;
-  readonly logs: Pick<LogStore, "writer">;
+  readonly config: Pick<ConfigStore, "pending">;
+  readonly network: Latest<NetworkStatus>;
   readonly clock: Clock;
   readonly hostNames: () => HostNames;
   /** Whether the kernel considers its clock synchronized. */
   readonly isClockRight: () => boolean;
   /** Whether the node sets the clock. Default: true. */
   readonly hasClock?: boolean;
-  /** Yields the state of the network from networkd after each change. */
-  readonly network: (
-    onFault: (reason: string) => void,
-    signal: AbortSignal,
-  ) => AsyncIterable<NetworkStatus>;
-  readonly onNetworkChange?: () => void;
   readonly kubernetes: KubernetesDeps;
-  /** Called when a controller has failed, or works again. */
-  readonly onErrors?: () => void;
 }
 
-/** The resources of a node, their types, and the controllers. */
-export interface NodeRuntime {
-  readonly state: State;
-  readonly catalog: Catalog;
-  readonly controllers: ControllerEngine;
-  /** The last report of networkd. It stays valid while networkd restarts. */
-  readonly network: Latest<NetworkStatus>;
-  /** Registers the types and starts the controllers. `signal` ends them. */
-  start(signal: AbortSignal): Promise<void>;
-}
-
-/** Creates the resources and controllers of a node. They run after start(). */
-export function nodeRuntime(deps: NodeRuntimeDeps): NodeRuntime {
-  const { clock, config } = deps;
-  const append = deps.logs.writer(CONTROLLER_LOG);
-  const log = (line: string) => append(hideLogins(line));
-  const state = new MemoryState({ now: () => clock.now() });
-  const catalog = nodeCatalog();
-  const network = new Latest<NetworkStatus>();
-  const followNetwork = async (signal: AbortSignal) => {
-    for await (const status of deps.network(log, signal)) {
-      network.set(status);
-      deps.onNetworkChange?.();
-    }
-  };
-  const controllers = new ControllerEngine({
-    state,
-    clock,
-    log,
-    onErrors: () => deps.onErrors?.(),
-  });
-  for (
-    const controller of [
-      new ServiceController(deps),
-      new TimeStatusController(deps),
-      ...networkControllers(network),
-      new MachineTypeController(),
-      changeStatusController(config.pending, clock),
-      new K8sControlPlaneController(),
-      new RootController(),
-      new EtcdController(deps),
-      new KubernetesController(deps),
-      ...kubernetesControllers(deps.kubernetes),
-    ]
-  ) controllers.register(controller);
-  return {
-    state,
-    catalog,
-    controllers,
-    network,
-    async start(signal) {
-      await catalog.publish(state);
-      const background = {
-        "publishing the configuration": publishConfig(config.running, state, signal),
-        "running the controllers": controllers.run(signal),
-        "reading the state of the network": followNetwork(signal),
-      };
-      for (const [name, work] of Object.entries(background)) {
-        work.catch((error) => log(`${name} failed: ${messageOf(error)}`));
-      }
-    },
-  };
-}
-
-const SERVICE_EVENT = EVENT_TYPE_PREFIX + ServiceStateEventSchema.typeName;
-
-/** Creates a Service resource for each running service. */
-export class ServiceController implements Controller {
-  readonly name = "v1alpha1.ServiceController";
-  readonly inputs = [];
-  readonly outputs = [exclusive(Service)];
-
-  constructor(
-    readonly deps: { events: EventRing; services: Pick<ServiceManager, "list"> },
-  ) {}
-
-  async run(rt: ControllerRuntime): Promise<void> {
-    const stopped = new Set<string>();
-    this.#follow(rt, stopped);
-    for await (const pass of rt.passes()) {
-      // A restarted service is a new resource.
-      for (const id of stopped) {
-        await pass.drop(Service, id);
-        stopped.delete(id);
-      }
-      for (const status of this.deps.services.list()) {
-        const spec = serviceSpec(status);
-        if (spec) await pass.put(Service, status.id, spec);
-      }
-    }
-  }
-
-  /** Requests an update after each event, and adds the services that stopped to `stopped`. */
-  async #follow(rt: ControllerRuntime, stopped: Set<string>): Promise<void> {
-    while (!rt.signal.aborted) {
-      try {
-        for await (const event of this.deps.events.watch({}, rt.signal)) {
-          const id = stoppedService(event);
-          if (id !== undefined) stopped.add(id);
-          rt.wake();
-        }
-      } catch (error) {
-        if (!(error instanceof OverrunError)) rt.log(`Cannot follow events: ${messageOf(error)}`);
-        rt.wake();
-        // Do not block the process if watch() fails each time.
-        await new Promise((resolve) => setTimeout(resolve, 0));
-      }
-    }
-  }
-}
-
-/** Returns the resource of a service, or undefined unless it runs. */
-function serviceSpec({ state, health }: ServiceStatus): ServiceSpec | undefined {
-  if (state !== "Running") return undefined;
-  return { running: true, healthy: health.healthy && !health.unknown };
-}
-
-/** Returns the ID of the service that stopped, if the event reports that. */
-function stoppedService({ typeUrl, value }: RingEvent): string | undefined {
-  if (typeUrl !== SERVICE_EVENT) return undefined;
-  const { service, action } = fromBinary(ServiceStateEventSchema, value);
-  return action === Action.RUNNING ? undefined : service;
-}
-
-const TIMED = "timed";
-/** Interval between checks. The kernel reports a clock without recent corrections as unsynchronized. */
-const CLOCK_CHECK_MS = 5_000;
-
-/** Updates the TimeStatus of the node. */
-export class TimeStatusController implements Controller {
-  readonly name = "v1alpha1.TimeStatusController";
-  readonly inputs = [weak(MachineConfigResource, ACTIVE_CONFIG), weak(Service, TIMED)];
-  readonly outputs = [exclusive(TimeStatus)];
-
-  constructor(
-    readonly deps: {
-      /** Whether the kernel considers its clock synchronized, which timed reports to it. */
-      readonly isClockRight: () => boolean;
-      readonly hasClock?: boolean;
-    },
-  ) {}
-
-  async run(rt: ControllerRuntime): Promise<void> {
-    for await (const pass of rt.passes()) {
-      const status = timeStatus({
-        ...this.deps,
-        isClockRight: this.deps.isClockRight(),
-        config: (await pass.find(MachineConfigResource, ACTIVE_CONFIG))?.config,
-        timed: await pass.find(Service, TIMED),
-      });
-      await pass.put(TimeStatus, NODE_TIME, status);
-      pass.pollAfter(CLOCK_CHECK_MS);
-    }
-  }
-}
-
-/** The clock counts as synchronized if timed is disabled, so that nothing waits for it. */
-export function timeStatus(
-  { config, timed, isClockRight, hasClock = true }: {
-    readonly hasClock?: boolean;
-    readonly config: Config | undefined;
-    readonly timed: ServiceSpec | undefined;
-    readonly isClockRight: boolean;
-  },
-): TimeStatusSpec {
-  const disabled = !hasClock || (config?.machine.time?.disabled ?? false);
-  return { synced: disabled || ((timed?.healthy ?? false) && isClockRight) };
-}
-
-/** The resources that a controller creates from the state of the network. */
-interface NetworkPart<Spec> {
-  readonly name: string;
-  readonly kind: Kind<Spec>;
-  readonly specs: (status: NetworkStatus) => Readonly<Record<string, Spec>>;
-}
-
-/** Publishes one type of network resources from the reports of networkd. */
-class NetworkPartController<Spec> implements Controller {
-  readonly name: string;
-  readonly inputs = [];
-  readonly outputs;
-
-  constructor(readonly part: NetworkPart<Spec>, readonly network: Latest<NetworkStatus>) {
-    this.name = part.name;
-    this.outputs = [exclusive(part.kind)];
-  }
-
-  async run(rt: ControllerRuntime): Promise<void> {
-    rt.wakeOn(this.network);
-    for await (const pass of rt.passes()) {
-      const status = this.network.value;
-      if (!status) continue;
-      for (const [id, spec] of Object.entries(this.part.specs(status))) {
-        await pass.put(this.part.kind, id, spec);
-      }
-    }
-  }
-}
-
-/** Returns the controllers for links, addresses, routes, resolvers and host names. */
-export function networkControllers(network: Latest<NetworkStatus>): Controller[] {
-  const publish = <Spec>(
-    kind: Kind<Spec>,
-    name: string,
-    specs: NetworkPart<Spec>["specs"],
-  ) => new NetworkPartController({ kind, name: `network.${name}Controller`, specs }, network);
+/** Returns the controllers that lead from the configuration to the static pods, and their inputs. */
+export function resourceControllers(deps: ResourceControllerDeps): Controller[] {
   return [
-    publish(LinkStatus, "LinkStatus", ({ links }) => links),
-    publish(AddressStatus, "AddressStatus", ({ addresses }) => addresses),
-    publish(RouteStatus, "RouteStatus", ({ routes }) => routes),
-    publish(ResolverStatus, "ResolverStatus", ({ resolvers }) => resolvers),
-    publish(HostnameStatus, "HostnameStatus", ({ hostnames }) => hostnames),
-    publish(NodeAddress, "NodeAddress", (status) => status.nodeAddresses),
+    new ServiceController(deps),
+    new TimeStatusController(deps),
+    ...networkControllers(deps.network),
+    new MachineTypeController(),
+    changeStatusController(deps.config.pending, deps.clock),
+    new K8sControlPlaneController(),
+    new RootController(),
+    new EtcdController(deps),
+    new KubernetesController(deps),
+    ...kubernetesControllers(deps.kubernetes),
   ];
 }

@@ -15,7 +15,8 @@ import {
 } from "$lib/resources/mod.ts";
 import { EventRing, inProcess, LogStore, ServiceManager } from "$lib/service/mod.ts";
 import { ConfigStore } from "./config/store.ts";
-import { type NodeRuntime, nodeRuntime } from "./controllers.ts";
+import { resourceControllers } from "./controllers.ts";
+import { type NodeRuntime, nodeRuntime } from "./runtime.ts";
 import { fakeKubernetesDeps, testConfig } from "./testing.ts";
 import { CONTROLLER_LOG } from "./init/console.ts";
 
@@ -37,17 +38,19 @@ async function node(): Promise<Node> {
   const config = new ConfigStore();
   const logs = new LogStore();
   const directory = await Deno.makeTempDir();
-  const runtime = nodeRuntime({
+  const clock = systemClock;
+  const runtime = nodeRuntime({ config, logs, clock, network: () => ReadableStream.from([]) });
+  const controllers = resourceControllers({
     events,
     services,
     config,
-    logs,
-    clock: systemClock,
+    clock,
     hostNames: () => ({ hostname: "node-a", addresses: ["10.5.0.2"] }),
     isClockRight: () => true,
-    network: () => ReadableStream.from([]),
+    network: runtime.network,
     kubernetes: fakeKubernetesDeps(directory),
   });
+  for (const controller of controllers) runtime.controllers.register(controller);
   await runtime.start(over.signal);
   return {
     runtime,
@@ -62,7 +65,7 @@ async function node(): Promise<Node> {
   };
 }
 
-Deno.test("nodeRuntime() issues certificates when there is a configuration and the services are healthy", async () => {
+Deno.test("resourceControllers() issues certificates when there is a configuration and the services are healthy", async () => {
   await using it = await node();
   const { state } = it.runtime;
   const timeout = AbortSignal.timeout(120_000);
@@ -88,7 +91,7 @@ Deno.test("nodeRuntime() issues certificates when there is a configuration and t
   assert.equal(new TextDecoder().decode(it.logs.tail(CONTROLLER_LOG)), "");
 });
 
-Deno.test("nodeRuntime() has only one controller for each resource type", async () => {
+Deno.test("resourceControllers() has only one controller for each resource type", async () => {
   await using it = await node();
   const managed = it.runtime.controllers.edges().filter(({ type }) => type === "manages")
     .filter(({ kind }) => !kind.type.startsWith("Problems."))
@@ -120,7 +123,7 @@ Deno.test("nodeRuntime() has only one controller for each resource type", async 
   ]);
 });
 
-Deno.test("nodeRuntime() logs an error for a missing secret, and continues when it is added", async () => {
+Deno.test("resourceControllers() logs an error for a missing secret, and continues when it is added", async () => {
   await using it = await node();
   const { text } = await testConfig("controlplane");
   const timeout = AbortSignal.timeout(120_000);

@@ -21,6 +21,8 @@ import { bootSequence } from "./sequences/boot.ts";
 import { initializeSequence } from "./sequences/initialize.ts";
 import { installSequence } from "./sequences/install.ts";
 import { finishSequence } from "./sequences/shutdown.ts";
+import { controlPlaneServices } from "./services.ts";
+import { startMachine } from "./start.ts";
 
 /** For main.ts, which must load quickly and therefore imports this file only when it is needed. */
 export async function saveStartFailure(
@@ -51,7 +53,9 @@ export async function run(
   record: (text: string) => void,
   extend: Extend,
 ): Promise<Ending> {
-  const { machine, page, controlPlaneServices } = await assemble(host, record);
+  const assembly = await assemble(host, record);
+  const page = await startMachine(assembly);
+  const { machine } = assembly;
   const { log } = machine;
   const { cmdline, reaper } = host;
   extend(machine, reaper.own);
@@ -63,7 +67,7 @@ export async function run(
     start: [
       () => initializeSequence(machine),
       () => installSequence(machine),
-      () => bootSequence(machine, controlPlaneServices),
+      () => bootSequence(machine, () => controlPlaneServices(machine)),
     ],
     started: () => firmware?.started(),
     finish: (action) => finishSequence(machine, action),

@@ -1,8 +1,9 @@
 /** The parts of a running node. Sequences and the API use them; assembly.ts creates them. */
+import type { Problem } from "$lib/problems/mod.ts";
 import type { Catalog, NetworkStatus, ProblemChecks } from "$lib/resources/mod.ts";
-import type { ControllerEngine, State } from "$lib/cosi/mod.ts";
-import type { EventRing, Latest, LogStore, ServiceManager } from "$lib/service/mod.ts";
-import type { Settings } from "./settings/setting.ts";
+import type { Controller, ControllerEngine, State } from "$lib/cosi/mod.ts";
+import type { EventRing, Latest, LogStore, ServiceManager, Wake } from "$lib/service/mod.ts";
+import type { Setting, Settings } from "./settings/setting.ts";
 import type { ConfigStore } from "./config/store.ts";
 import type { Containers } from "./containers/containers.ts";
 import type { BootLogs } from "./disk/boot_logs.ts";
@@ -17,6 +18,10 @@ import type { PodSpecs } from "./kubernetes/pod_specs.ts";
 import type { Metadata } from "./platform/metadata.ts";
 import type { DaemonInputs } from "./process/daemons.ts";
 import type { Releases } from "./release/releases.ts";
+import type { Stage } from "./init/console.ts";
+import type { kernelLogSource } from "./init/kmsg.ts";
+import type { ApiReadiness } from "./kubernetes/api_readiness.ts";
+import type { CloudParts } from "./platform/host.ts";
 
 export interface Machine {
   readonly host: Host;
@@ -61,4 +66,27 @@ export interface Machine {
   readonly checks: ProblemChecks;
   /** How the previous start ended, if it failed. */
   readonly lastFailure: string | undefined;
+}
+
+/** A feature that has both a setting and a controller. */
+export interface Feature {
+  readonly setting: Setting;
+  readonly controller: Controller;
+}
+
+/** The parts that only the lists of controllers and settings, and the console, use. */
+export interface Parts {
+  readonly stage: Stage;
+  /** Notified after each step of a sequence, and when a controller fails or recovers. */
+  readonly progress: Wake;
+  readonly rootCauses: Latest<readonly Problem[]>;
+  readonly readiness: ApiReadiness;
+  /** Undefined in a container. */
+  readonly kmsg: ReturnType<typeof kernelLogSource> | undefined;
+  /** Returns the URLs that lead to a configuration, which logs must not show. */
+  readonly configUrls: () => Promise<string[]>;
+  readonly apiCertificateLifetimeMs: number;
+  readonly cloud: CloudParts | undefined;
+  readonly metrics: Feature;
+  readonly kubePrism: Feature;
 }

@@ -8,7 +8,7 @@ import {
   readNetworkStatus,
 } from "$lib/resources/mod.ts";
 import { Latest } from "$lib/service/mod.ts";
-import { networkControllers } from "./controllers.ts";
+import { networkControllers } from "./runtime.ts";
 
 const EMPTY: NetworkStatus = {
   links: {},

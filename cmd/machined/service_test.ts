@@ -3,7 +3,7 @@ import { aborted } from "$lib/clock/mod.ts";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { Service } from "$lib/resources/mod.ts";
 import { EventRing, inProcess, ServiceManager } from "$lib/service/mod.ts";
-import { ServiceController } from "./controllers.ts";
+import { ServiceController } from "./runtime.ts";
 
 /** Services that run until they are stopped. `health` controls their health. */
 function services(events: EventRing, health: { ok: boolean }): ServiceManager {

@@ -35,7 +35,7 @@ import {
   routerdService,
   timedService,
 } from "./process/daemons.ts";
-import { machinedService } from "./services.ts";
+import { machinedService } from "./api/server.ts";
 
 const BOOT = {
   cmdline: "talos.platform=metal ip=dhcp",

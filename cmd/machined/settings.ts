@@ -17,24 +17,26 @@ import { apiCertificateSetting, trustdSetting } from "./identity/settings.ts";
 import { subnetsSetting } from "./identity/subnets.ts";
 import { machineUuid } from "./init/image.ts";
 import { kernelSysctls } from "./init/kernel.ts";
-import { kubePrism } from "./kubernetes/kubeprism.ts";
 import { containerRestarter, podNetworkSetting } from "./kubernetes/pod_network.ts";
 import { userPodsSetting } from "./kubernetes/user_pods.ts";
-import type { Machine } from "./machine.ts";
+import type { Machine, Parts } from "./machine.ts";
 
-/** @param lifetimeMs of API certificates */
-export function nodeSettings(machine: Machine, lifetimeMs: number): Setting[] {
-  const { containers, daemonInputs, etcd, host, log, runtime, services } = machine;
-  const hasPods = () => services.status("cri")?.state === "Running";
-  const restart = containerRestarter(containers.cri, hasPods);
-  const prism = kubePrism({ ...etcd, restart });
-  runtime.controllers.register(prism.controller);
+/** Returns a function that restarts containers of pods, if containerd runs. */
+export function podRestarter(
+  { containers, services }: Machine,
+): ReturnType<typeof containerRestarter> {
+  return containerRestarter(containers.cri, () => services.status("cri")?.state === "Running");
+}
+
+export function nodeSettings(machine: Machine, parts: Parts): Setting[] {
+  const { daemonInputs, etcd, host, log, runtime, services } = machine;
   const stableName = new StableName({
     volume: machine.config.saved,
     uuid: machineUuid(),
     network: runtime.network,
   });
   return [
+    parts.metrics.setting,
     networkSetting(daemonInputs.network, runtime.network, stableName),
     firewallSetting({ ...host, isLoaded: daemonInputs.firewall }),
     sharedAddressesSetting(etcd.sharedAddresses),
@@ -52,10 +54,11 @@ export function nodeSettings(machine: Machine, lifetimeMs: number): Setting[] {
     filesSetting({ mounter: host.mounter, log }),
     userPodsSetting(),
     apiCertificateSetting(machine.identity),
-    trustdSetting(daemonInputs.trustd, { ...etcd, lifetimeMs }),
+    trustdSetting(daemonInputs.trustd, { ...etcd, lifetimeMs: parts.apiCertificateLifetimeMs }),
     subnetsSetting(),
-    prism.setting,
-    podNetworkSetting(restart),
+    parts.kubePrism.setting,
+    podNetworkSetting(podRestarter(machine)),
     restartsSetting(services, machine.settings),
+    ...parts.cloud?.settings ?? [],
   ];
 }

@@ -3,7 +3,7 @@ import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { ACTIVE_CONFIG, NODE_TIME, Service, TimeStatus } from "$lib/resources/mod.ts";
 import { MachineConfigResource } from "./config/store.ts";
 import { testConfig } from "./testing.ts";
-import { timeStatus, TimeStatusController } from "./controllers.ts";
+import { timeStatus, TimeStatusController } from "./runtime.ts";
 
 const isClockRight = () => true;
 

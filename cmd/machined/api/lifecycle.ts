@@ -1,18 +1,11 @@
 /** `Reboot`, `Shutdown`, `Upgrade`, `Rollback` and `Reset`. */
 import { Code, ConnectError } from "@connectrpc/connect";
-import { isDeepStrictEqual } from "node:util";
-import { otherSlot, SlotError } from "$lib/bootloader/mod.ts";
-import { retry, withTimeLimit } from "$lib/clock/mod.ts";
+import { SlotError } from "$lib/bootloader/mod.ts";
+import { withTimeLimit } from "$lib/clock/mod.ts";
 import { IMAGES, isControlPlane } from "$lib/config/mod.ts";
 import { COPY_VAR, copyDevice, messageOf } from "$lib/text/mod.ts";
-import { isOlder } from "$lib/version/mod.ts";
 import { RebootRequest_Mode } from "$proto/machine/machine_pb.ts";
-import {
-  acquireUpgradeLock,
-  checkQuorum,
-  reportQuorumLoss,
-  type UpgradeLock,
-} from "../etcd/quorum.ts";
+import { acquireUpgradeLock, checkQuorum, reportQuorumLoss } from "../etcd/quorum.ts";
 import { precondition, refusing } from "../config/refusals.ts";
 import { blockDevices } from "../disk/block_devices.ts";
 import { fallbackFault, ownBootloader } from "../disk/bootloader.ts";
@@ -26,28 +19,23 @@ import {
   refuseDuringWork,
   whenDrained,
 } from "../init/power.ts";
-import { LockedError, type RunOptions, type Sequence } from "../init/sequencer.ts";
-import { DrainError } from "../kubernetes/drain.ts";
-import type { HealthyParts } from "../config/state.ts";
 import type { Machine } from "../machine.ts";
-import { nodeInstaller, pinnedReference, type VerifiedInstaller } from "../release/installer.ts";
+import { nodeInstaller } from "../release/installer.ts";
 import { healthyParts } from "../trial/health.ts";
 import { nodeHealth } from "../trial/judge.ts";
-import type { Releases } from "../release/releases.ts";
-import type { Slots, StagedUpgrade } from "../release/slots.ts";
-import { RESET_LABELS, resetFault, type ResetOrder, resetSequence } from "../sequences/reset.ts";
+import type { Slots } from "../release/slots.ts";
+import { RESET_LABELS, resetFault, resetSequence } from "../sequences/reset.ts";
 import { INSTALL } from "../sequences/install.ts";
 import { hasEtcdMember } from "../sequences/leave_cluster.ts";
-import {
-  type LeaveOrder,
-  type RepairOrder,
-  repairSequence,
-  type StageOrder,
-  stageUpgradeSequence,
-  type UpgradeOrder,
-  upgradeSequence,
-} from "../sequences/upgrade.ts";
+import { repairSequence, stageUpgradeSequence, upgradeSequence } from "../sequences/upgrade.ts";
 import { isTalos1Client, type MachineApi } from "./handlers.ts";
+import {
+  fetchInstaller,
+  runUntilReboot,
+  startUpgrade,
+  UNDO_MS,
+  type UpgradeDeps,
+} from "../sequences/start_upgrade.ts";
 
 /** Requests a reboot or a shutdown. The response is sent before the node stops. */
 export function powerApi(
@@ -68,59 +56,17 @@ export function powerApi(
   };
 }
 
-export interface LifecycleDeps {
-  readonly power: Omit<PowerRequests, "next">;
+export interface LifecycleDeps extends UpgradeDeps {
   readonly config: Pick<ConfigStore, "rebootsUnlessConfirmed">;
-  readonly releases:
-    & Pick<Releases, "slots" | "onTrial">
-    & Partial<Pick<Releases, "reportFailedUpgrade">>;
   /** Returns the path of the disk with this installation. Undefined if there is none, or without UEFI. */
   readonly systemDisk: () => Promise<string | undefined>;
   /** Why the machine would not return from a release that fails. */
   readonly fallbackFault?: string | undefined;
-  readonly installer: {
-    fetch(image: string, signal: AbortSignal): Promise<VerifiedInstaller>;
-    forget(): Promise<void>;
-  };
-  /** The installer image from the configuration, or the default. */
-  readonly installImage: () => string;
-  /** Release tag of the running image. */
-  readonly version: string;
-  /** Returns what works before the upgrade. */
-  readonly healthyParts: (signal: AbortSignal) => Promise<HealthyParts>;
-  /** Acquires the upgrade lock of the cluster; undefined for a machine without an etcd member. */
-  readonly acquireUpgradeLock: (
-    options: { readonly preserve: boolean; readonly signal: AbortSignal; readonly waitMs: number },
-  ) => Promise<UpgradeLock | undefined>;
   /** Returns why these partitions must not be erased, or undefined. */
   readonly resetFault: (labels: readonly string[]) => string | undefined;
   /** Throws if the cluster cannot lose this machine's etcd member. */
   readonly checkLeave: (signal: AbortSignal) => Promise<void>;
-  readonly sequencer: {
-    /** Name of the running sequence. */
-    readonly running: string | undefined;
-    run(sequence: Sequence, options?: RunOptions): Promise<void>;
-  };
-  readonly sequences: {
-    upgrade(order: UpgradeOrder & LeaveOrder): Sequence;
-    repair(order: RepairOrder): Sequence;
-    stageUpgrade(order: StageOrder): Sequence;
-    reset(order: ResetOrder): Sequence;
-  };
-  readonly log: (line: string) => void;
-  /** Time limit for a rollback, for META, and for undoing a failed sequence, in milliseconds. Default: a minute. */
-  readonly undoMs?: number;
 }
-
-/** How long to wait for the upgrade lock if the call has no deadline. */
-const LOCK_WAIT_MS = 2 * 60_000;
-const MIN_LOCK_WAIT_MS = 1_000;
-/** Time that is left for the response before the deadline of the call. */
-const RESPONSE_MS = 5_000;
-/** How long, and how often, to try to get a lost upgrade lock again. */
-const LOCK_AGAIN_MS = 30 * 60_000;
-const LOCK_RETRY_MS = 15_000;
-const UNDO_MS = 60_000;
 
 /** Upgrades, rolls back and resets the machine. The calls return when all checks have passed. */
 export function lifecycleApi(
@@ -158,7 +104,7 @@ export function lifecycleApi(
         if (disk !== undefined) {
           deps.log(`repair of ${disk} requested by API: image "${image}", keeps all data`);
           const installer = await fetchInstaller(deps, image, signal);
-          run(deps, deps.sequences.repair({ disk, installer }), {});
+          runUntilReboot(deps, deps.sequences.repair({ disk, installer }), {});
           return { messages: [{ ack: "Upgrade request received" }] };
         }
         const slots = slotsOf(deps, "upgrade", force ? "" : REPAIR_HINT);
@@ -227,7 +173,9 @@ export function lifecycleApi(
         else deps.log("reset is not graceful: the health of etcd is not checked");
         deps.log(`reset requested by API: ${labels.join(", ") || "the whole disk"}`);
         const start = () =>
-          run(deps, deps.sequences.reset({ graceful, reboot, labels }), { unlocked: true });
+          runUntilReboot(deps, deps.sequences.reset({ graceful, reboot, labels }), {
+            unlocked: true,
+          });
         const remedy = `to reset the machine anyway, ${COPY_VAR} and use --graceful=false`;
         if (graceful) await whenDrained(deps, "reset", { action: "reset", remedy }, start);
         else start();
@@ -235,161 +183,6 @@ export function lifecycleApi(
       });
     },
   };
-}
-
-interface UpgradeRequest {
-  readonly slots: Slots;
-  readonly image: string;
-  readonly preserve: boolean;
-  readonly stage: boolean;
-  readonly force: boolean;
-  readonly signal: AbortSignal;
-  /** Time until the deadline of the call. */
-  readonly timeoutMs: () => number | undefined;
-}
-
-/** Pulls the given installer, or the configured one. */
-async function fetchInstaller(
-  { installer, installImage, version }: LifecycleDeps,
-  image: string,
-  signal: AbortSignal,
-): Promise<VerifiedInstaller> {
-  const found = await refusing(() => installer.fetch(image || installImage(), signal));
-  // The configuration often still has the image of the first installation.
-  if (image || !isOlder(found.version, version)) return found;
-  await installer.forget();
-  throw precondition(
-    `Cannot upgrade: machine.install.image is ${found.version}, older than the running ` +
-      `${version}; set the image with --image`,
-  );
-}
-
-async function startUpgrade(deps: LifecycleDeps, request: UpgradeRequest): Promise<void> {
-  const { slots, preserve, stage, force, signal, timeoutMs } = request;
-  const { sequences } = deps;
-  const installer = await fetchInstaller(deps, request.image, signal);
-  let lock: UpgradeLock | undefined;
-  const keepLock = async (signal: AbortSignal) => {
-    if (lock?.lost.aborted) lock = await acquireLockAgain(deps, { preserve, signal });
-  };
-  // If the upgrade fails, other control planes can upgrade before this one reboots.
-  const release = () => lock?.release();
-  try {
-    const waitMs = Math.max(MIN_LOCK_WAIT_MS, (timeoutMs() ?? LOCK_WAIT_MS) - RESPONSE_MS);
-    if (force) deps.log("upgrade is forced: no check of etcd's health, no upgrade lock");
-    else lock = await refusing(() => deps.acquireUpgradeLock({ preserve, signal, waitMs }));
-    const healthyParts = await deps.healthyParts(signal);
-    const record = await failureRecorder(slots, installer.version, healthyParts);
-    const recordFailure = async (error: unknown) => {
-      if (!isCancelled(error)) return await record(error);
-      // With the time, clients can tell this attempt from an earlier one with the same cause.
-      await record(
-        `cancelled at ${new Date().toISOString()}: ${messageOf(error.cause)}; ` +
-          "'talosctl upgrade --force' ignores disruption budgets",
-      );
-      await deps.releases.reportFailedUpgrade?.();
-      await deps.installer.forget();
-    };
-    if (stage) {
-      const staged: StagedUpgrade = { image: pinnedReference(installer), preserve, healthyParts };
-      // The wipe is staged only after leaving etcd, so that a failure before that cannot erase the data.
-      await slots.stage({ ...staged, preserve: true });
-      const stageWipe = () =>
-        withTimeLimit(slots.stage(staged), deps.undoMs ?? UNDO_MS, "META did not respond within");
-      run(
-        deps,
-        sequences.stageUpgrade({ preserve, force, keepLock, stageWipe }),
-        {},
-        async (error) => {
-          release();
-          await slots.takeStaged();
-          await recordFailure(error);
-        },
-      );
-    } else {
-      const order = { slots, installer, preserve, force, healthyParts, keepLock };
-      run(deps, sequences.upgrade(order), {}, async (error) => {
-        release();
-        await recordFailure(error);
-      });
-    }
-  } catch (error) {
-    release();
-    // The machine does not reboot, and the image would stay in its memory.
-    await deps.installer.forget();
-    throw error;
-  }
-}
-
-/**
- * Returns a function that records why an upgrade failed before the installation, which records its own result. The
- * machine reboots then, and its log is lost: clients would wait for the upgrade without learning the reason.
- */
-async function failureRecorder(
-  slots: Slots,
-  version: string,
-  healthyParts: HealthyParts,
-): Promise<(error: unknown) => Promise<void>> {
-  const before = await slots.record();
-  return async (error) => {
-    if (!isDeepStrictEqual(await slots.record(), before)) return;
-    const from = (await slots.runningEntry())?.version ?? "";
-    const record = { version, slot: otherSlot(slots.running), from, ...healthyParts } as const;
-    await slots.saveRecord({ ...record, state: "failed", cause: messageOf(error) });
-  };
-}
-
-/**
- * Waits for the upgrade lock again after it was lost. Another machine may be upgrading now. This machine
- * still runs all its services, so it can wait for a long time.
- *
- * @throws {Error} if the lock is not free within half an hour; the machine then reboots without the upgrade
- */
-async function acquireLockAgain(
-  { acquireUpgradeLock, log }: LifecycleDeps,
-  { preserve, signal }: { readonly preserve: boolean; readonly signal: AbortSignal },
-): Promise<UpgradeLock | undefined> {
-  const endMs = performance.now() + LOCK_AGAIN_MS;
-  log("the upgrade lock was lost: waiting for it again");
-  return await retry(
-    () => acquireUpgradeLock({ preserve, signal, waitMs: endMs - performance.now() }),
-    {
-      onRetry: (error) => log(`still waiting for the upgrade lock: ${messageOf(error)}`),
-      pauseMs: LOCK_RETRY_MS,
-      limitMs: LOCK_AGAIN_MS - LOCK_RETRY_MS,
-      signal,
-    },
-  );
-}
-
-/** Whether a sequence has ended before it stopped a service. */
-function isCancelled(error: unknown): error is Error {
-  return error instanceof Error && error.cause instanceof DrainError;
-}
-
-/**
- * Runs a sequence that ends with a reboot. If it fails after the drain, the machine reboots without
- * the change.
- */
-function run(
-  deps: LifecycleDeps,
-  sequence: Sequence,
-  options: RunOptions,
-  undo: (error: unknown) => void | Promise<void> = () => {},
-): void {
-  deps.sequencer.run(sequence, options).catch(async (error) => {
-    try {
-      // A disk that does not respond would block the reboot forever.
-      await withTimeLimit(undo(error), deps.undoMs ?? UNDO_MS, "not finished after");
-    } catch (fault) {
-      deps.log(`Cannot undo ${sequence.name}: ${messageOf(fault)}`);
-    }
-    deps.power.endWork();
-    if (error instanceof LockedError || isCancelled(error)) return deps.log(error.message);
-    const failure = `${sequence.name} failed: ${messageOf(error)}`;
-    deps.log(failure);
-    deps.power.request("reboot", `the failed ${sequence.name} sequence`, failure);
-  });
 }
 
 /** Refuses work that the reboot at the end of a configuration's trial could interrupt. */

@@ -3,7 +3,6 @@ import { eventually } from "$lib/clock/testing.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import type { NetworkStatus } from "$lib/resources/mod.ts";
 import { Latest } from "$lib/service/mod.ts";
-import { eventually } from "$lib/service/testing.ts";
 import { testVolume } from "../config/testing.ts";
 import { SavedNetworkValue } from "./saved_network.ts";
 

@@ -1,0 +1,195 @@
+/** The service `machined`: the handlers of the API, and the sockets on which it serves them. */
+import type { ServiceImpl } from "@connectrpc/connect";
+import { chmod, chown, mkdir } from "node:fs/promises";
+import { dirname } from "node:path/posix";
+import { aborted, systemPolls } from "$lib/clock/mod.ts";
+import { MAX_CONFIG_BYTES } from "$lib/config/mod.ts";
+import {
+  MESSAGE_LIMIT_BYTES,
+  requestLimit,
+  type Routes,
+  serveUnix,
+  type UnixOptions,
+} from "$lib/grpc/mod.ts";
+import { SOCKETS, UIDS } from "$lib/paths/mod.ts";
+import type { Service } from "$lib/service/mod.ts";
+import { buildInfo } from "$lib/version/mod.ts";
+import { ClusterService } from "$proto/cluster/cluster_pb.ts";
+import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
+import { State } from "$proto/cosi/state_pb.ts";
+import { InspectService } from "$proto/inspect/inspect_pb.ts";
+import { MachineService } from "$proto/machine/machine_pb.ts";
+import { ResourceService } from "$proto/resource/resource_pb.ts";
+import { StorageService } from "$proto/storage/storage_pb.ts";
+import type { Machine } from "../machine.ts";
+import { auditedRoutes, stateAuditLog } from "./audit.ts";
+import { captureApi } from "./capture.ts";
+import { clusterDeps, clusterService, controlPlaneApi } from "./cluster.ts";
+import { ComputedKinds } from "./computed.ts";
+import { configurationService, maintenanceApi } from "./config.ts";
+import { nodeConfigChanges } from "./config_changes.ts";
+import { configUrls, hidingRoutes } from "./config_url.ts";
+import { withActors } from "./events.ts";
+import { wrapHandlers } from "./handlers.ts";
+import { imagesApi } from "./images.ts";
+import { lifecycleApi, lifecycleDeps } from "./lifecycle.ts";
+import { limitedRoutes } from "./limits.ts";
+import { machineService, maintenanceVersion } from "./machine_service.ts";
+import { ownBootId, unavailableApi } from "./platform.ts";
+import { problemsApi } from "./problems.ts";
+import { inspectService, resourceService } from "./resources.ts";
+import { nodeSources } from "./sources.ts";
+import { stateService } from "./state.ts";
+import { hostStorage, NO_STORAGE, storageService } from "./storage.ts";
+import { nodeInventory, usageOf } from "../containers/inventory.ts";
+import { hostNames } from "../identity/names.ts";
+import { kernelLogSource } from "../init/kmsg.ts";
+import { HEALTH_TIMES } from "../process/daemons.ts";
+
+/** Creates the service with all handlers of a node. `warning` returns its problems. */
+export function nodeApiService(machine: Machine, warning: () => Promise<string>): Service {
+  const { host, config, runtime, log } = machine;
+  const { platform } = host;
+  const names = () => hostNames(config.running.value?.config);
+  const build = buildInfo();
+  const changes = nodeConfigChanges(machine);
+  const storage = platform.has.disks ? hostStorage(log) : NO_STORAGE;
+  const computed = new ComputedKinds(runtime.state, nodeSources(machine, storage));
+  const resources = { ...runtime, computed };
+  const basic = machineService({
+    ...machine,
+    resources,
+    power: host.power,
+    kmsg: kernelLogSource(host.poller),
+    changes,
+    build: { ...build, sha: `${build.sha} (root hash ${host.rootHash})` },
+    platform: { name: platform.name, mode: platform.mode },
+    hostname: () => Deno.hostname(),
+    inventory: nodeInventory({ ...machine, version: host.version }),
+    usage: usageOf,
+  });
+  const lifecycle = lifecycleApi(lifecycleDeps(machine));
+  const handlers = {
+    ...basic,
+    ...platform.has.kernel ? {} : ownBootId(basic),
+    ...controlPlaneApi(machine, names),
+    ...imagesApi(machine.containers),
+    ...captureApi({ poller: host.poller, links: () => runtime.network.value?.links ?? {} }),
+    ...lifecycle,
+    ...withActors({ ...basic, ...lifecycle }, machine.events),
+    ...unavailableApi(platform),
+  };
+  const problems = problemsApi(machine);
+  const audit = stateAuditLog(config.saved, { logs: machine.logs, log });
+  const urls = configUrls(
+    { cmdline: host.cmdline, releases: machine.releases },
+    () => config.running.value?.config.machine.install?.extraKernelArgs,
+  );
+  return machinedService({
+    handlers,
+    audit: (routes) =>
+      endingRest(auditedRoutes(hidingRoutes(routes, urls), audit, runtime.catalog)),
+    more(router) {
+      router.service(ResourceService, resourceService(resources));
+      router.service(State, stateService(resources));
+      router.service(InspectService, { ...inspectService(runtime), ...problems });
+      router.service(StorageService, storageService(storage));
+      router.service(ConfigurationService, configurationService({ changes }));
+      router.service(ClusterService, clusterService(clusterDeps(machine, names)));
+    },
+    maintenance(router) {
+      router.service(InspectService, problems);
+      router.service(MachineService, {
+        ...maintenanceApi({ ...machine, changes }),
+        ...maintenanceVersion(basic),
+      });
+      router.service(ResourceService, resourceService(resources));
+      router.service(State, stateService(resources));
+      router.service(StorageService, { disks: storageService(storage).disks });
+    },
+    log,
+    warning,
+  });
+}
+
+/** Makes each call end the rest of the node: while a client looks, the checks are frequent. */
+function endingRest(routes: Routes): Routes {
+  return wrapHandlers(routes, (handler) => (request, context) => {
+    systemPolls.noteActivity();
+    return handler(request, context);
+  });
+}
+
+export interface MachinedDeps {
+  readonly handlers: Partial<ServiceImpl<typeof MachineService>>;
+  /** Further services on the same socket. */
+  readonly more?: Routes;
+  /** Services for clients without a certificate, on a separate socket. */
+  readonly maintenance: Routes;
+  /** Adds the audit log to routes. */
+  readonly audit?: (routes: Routes) => Routes;
+  readonly log: (line: string) => void;
+  /** Returns the problems of the node that no other service shows. Default: none. */
+  readonly warning?: () => Promise<string>;
+  readonly socket?: string;
+  readonly maintenanceSocket?: string;
+  /** User and group of the sockets, and group of their directory. */
+  readonly caller?: number;
+}
+
+/** The service of this process. It serves its APIs on two sockets, which only apid can reach. */
+export function machinedService(deps: MachinedDeps): Service {
+  const {
+    handlers,
+    more,
+    maintenance,
+    log,
+    audit = (routes) => routes,
+    warning = async () => "",
+    socket = SOCKETS.machined,
+    maintenanceSocket = SOCKETS.maintenance,
+    caller = UIDS.apid,
+  } = deps;
+  return {
+    id: "machined",
+    async prepare() {
+      const directory = dirname(socket);
+      await mkdir(directory, { recursive: true });
+      await chmod(directory, 0o750);
+      await chown(directory, 0, caller);
+    },
+    async run(signal, report) {
+      const routes: Routes = (router) => {
+        router.service(MachineService, handlers);
+        more?.(router);
+      };
+      const options: UnixOptions = {
+        uid: caller,
+        onError: (path, error) => log(`${path} failed: ${describe(error)}`),
+      };
+      const limit = (uploadBytes: number) => (path: string) => requestLimit(path, uploadBytes);
+      const servers = [
+        await serveUnix(socket, limitedRoutes(audit(routes)), {
+          ...options,
+          messageBytes: limit(MESSAGE_LIMIT_BYTES),
+        }),
+        await serveUnix(maintenanceSocket, limitedRoutes(audit(maintenance)), {
+          ...options,
+          // The configuration and the other fields of its request.
+          messageBytes: limit(MAX_CONFIG_BYTES + 1_024),
+        }),
+      ];
+      report.running(`Serving on ${socket}`);
+      await aborted(signal);
+      await Promise.all(servers.map((server) => server.close()));
+    },
+    health: { ...HEALTH_TIMES, check: warning },
+  };
+}
+
+/** Returns an error with its stack and its causes, for the log. */
+function describe(error: unknown): string {
+  if (!(error instanceof Error)) return String(error);
+  const cause = error.cause === undefined ? "" : `, caused by ${describe(error.cause)}`;
+  return `${error.stack ?? error.message}${cause}`;
+}
