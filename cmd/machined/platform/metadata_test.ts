@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { gzipSync } from "node:zlib";
 import { type Clock, systemClock } from "$lib/clock/mod.ts";
+import { eventually } from "$lib/clock/testing.ts";
 import { KernelCmdline } from "$lib/cmdline/mod.ts";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { findCloud, type PlatformFacts } from "$lib/platform/mod.ts";
@@ -127,6 +128,7 @@ Deno.test("Metadata keeps a new machine in maintenance mode until its metadata i
     await using state = await stateVolume();
     await using node = await boot("hcloud", { http: { ...good.http, [url]: body } }, state.path);
     assert.match(await node.problem("platform.noMetadata"), reason);
+    await eventually(node.inMaintenance);
     await systemClock.sleep(20);
     assert.deepEqual([node.inMaintenance(), node.config.running.value], [true, undefined]);
     node.offer = good;
