@@ -12,6 +12,7 @@ import { urlHider } from "./api/config_url.ts";
 import { programEnvironment } from "./settings/environment.ts";
 import { ConfigStore } from "./config/store.ts";
 import { bootLogsController } from "./disk/boot_logs.ts";
+import { sharedKeyCheck } from "./disk/keys.ts";
 import { spaceCheck } from "./disk/space.ts";
 import { hostPodImages } from "./kubernetes/pull_ahead.ts";
 import { kubeletTarget } from "./etcd/access.ts";
@@ -120,6 +121,7 @@ function nodeChecks(
   return [
     spaceCheck(config.saved),
     driverCheck(host.modules),
+    sharedKeyCheck(config),
     podCheck({ state: runtime.state, cri: containers.cri, images: containers.podImages }),
     joiningCheck({
       kubeletTarget,

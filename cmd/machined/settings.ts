@@ -15,7 +15,7 @@ import { volumesSetting } from "./disk/volumes_setting.ts";
 import { sharedAddressesSetting } from "./etcd/shared_addresses.ts";
 import { apiCertificateSetting, trustdSetting } from "./identity/settings.ts";
 import { subnetsSetting } from "./identity/subnets.ts";
-import { machineUuid } from "./init/image.ts";
+import { machineUuid } from "./settings/machine_id.ts";
 import { kernelSysctls } from "./init/kernel.ts";
 import { containerRestarter, podNetworkSetting } from "./kubernetes/pod_network.ts";
 import { userPodsSetting } from "./kubernetes/user_pods.ts";

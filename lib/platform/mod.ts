@@ -32,6 +32,7 @@ export type {
 } from "./cloud.ts";
 export { decodeRpcPacket, encodeRpcPacket } from "./guest_rpc.ts";
 export { configIn } from "./user_data.ts";
+export { isPlaceholderUuid } from "./uuid.ts";
 export { documentName } from "./values.ts";
 
 export const CLOUDS: readonly Cloud[] = [

@@ -16,6 +16,11 @@ export const DISK_PROBLEMS = {
     summary: "The volume for the configuration cannot be used",
     remedy: "check the system disk and machine.systemDiskEncryption",
   },
+  "disk.sharedKey": {
+    summary: "Anyone can derive the key of an encrypted volume",
+    remedy: "add a key tpm or static and reboot, then remove the key nodeID and reboot",
+    isMinor: true,
+  },
   "disk.failed": {
     summary: "A volume of the node has failed",
     remedy: "reboot the machine, and replace its disk if this happens again",

@@ -10,7 +10,7 @@ import { blockFacts } from "../disk/block_devices.ts";
 import { selectInstallDisk } from "../disk/disk_specs.ts";
 import { nodeDisks } from "../disk/disks.ts";
 import { ephemeralFault } from "../disk/ephemeral_place.ts";
-import { hostKeys, tpmFault } from "../disk/keys.ts";
+import { hostKeys, keyFault } from "../disk/keys.ts";
 import { prepareState } from "../disk/state.ts";
 import { newDiskProblems, sameDiskFault } from "../disk/user_disks.ts";
 import { disksWithLinks } from "../disk/volume_disks.ts";
@@ -101,7 +101,7 @@ async function storageFault({ config, log }: Machine, next: MachineConfig, fresh
   const { install, volumes } = next.machine;
   const selected = fresh ? await selectInstallDisk(install) : { install };
   return selected.fault ?? await configurationFault(selected.install, fresh, hostInstallFaults) ??
-    await tpmFault(next.machine, running, hostKeys(config.saved)) ??
+    await keyFault(next.machine, running, hostKeys(config.saved)) ??
     await ephemeralFault(!running && volumes?.ephemeral || {}, () => disksWithLinks(log));
 }
 

@@ -42,6 +42,9 @@ export async function fetchConfig(
   signal: AbortSignal,
 ): Promise<Uint8Array<ArrayBuffer>> {
   const target = withUuid(url, deps.uuid);
+  if (URL.parse(target)?.searchParams.get("uuid") === "") {
+    deps.log("uuid in talos.config stays empty: the machine has no UUID, or a placeholder");
+  }
   const logFault = logChanges(deps.log);
   signal.throwIfAborted();
   return await retry(() => fetchOnce(target, deps.fetch, signal), {

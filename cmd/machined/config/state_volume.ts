@@ -20,6 +20,7 @@ export type StateFileName =
   | "kubelet-client.pem"
   | "link-names"
   | "logs"
+  | "machine-id-source"
   | "platform.json"
   | "stable-name"
   | "time"

@@ -5,6 +5,7 @@ import {
   cryptParameters,
   dataBytes,
   formatLuks,
+  type Key,
   markFormatted,
   needsFilesystem,
   openLuks,
@@ -113,7 +114,8 @@ async function unlock(
     throw fault === undefined ? cause : new Error(`${messageOf(cause)}: ${fault}`, { cause });
   });
   if (fault !== undefined) deps.log(`${partition.name} is opened with another key: ${fault}`);
-  return { volume, keys };
+  const opens = (key: Key) => openLuks(partition, [key]).then(() => true, () => false);
+  return { volume, existing: { keys, opens } };
 }
 
 async function unlockAndSync(
@@ -121,21 +123,16 @@ async function unlockAndSync(
   { label, encryption, keepKeys }: { label: string; encryption: Encryption; keepKeys: boolean },
   deps: EncryptionDeps,
 ): Promise<OpenVolume> {
-  const { volume, keys, isUnlocked } = await unlock(partition, label, encryption, deps).then(
-    (opened) => ({ ...opened, isUnlocked: false }),
-    async (error) => {
-      // Earlier releases ignored lockToState, and a rollback to them needs the keys that they made.
-      if (!encryption.keys.some(({ lockToState }) => lockToState)) throw error;
-      const keys = encryption.keys.map((key) => ({ ...key, lockToState: false }));
-      const opened = await unlock(partition, label, { ...encryption, keys }, deps)
-        .catch(() => Promise.reject(error));
-      return { ...opened, isUnlocked: true };
-    },
-  );
-  if (isUnlocked) deps.log(`${partition.name} was created without lockToState, and keeps its keys`);
-  if (keepKeys || isUnlocked) return volume;
+  const { volume, existing } = await unlock(partition, label, encryption, deps).catch((error) => {
+    // The volume can be older than lockToState in its configuration.
+    if (!encryption.keys.some(({ lockToState }) => lockToState)) throw error;
+    const keys = encryption.keys.map((key) => ({ ...key, lockToState: false }));
+    return unlock(partition, label, { ...encryption, keys }, deps)
+      .catch(() => Promise.reject(error));
+  });
+  if (keepKeys) return volume;
   // A broken TPM must not lock a volume that another key has opened.
-  const wanted = await keysOf(encryption, label, deps, keys)
+  const wanted = await keysOf(encryption, label, deps, existing)
     .catch((error) => deps.log(`${partition.name} keeps its keys: ${messageOf(error)}`));
   if (!wanted) return volume;
   return { ...volume, header: await syncKeys(partition, volume, wanted, deps.iterations) };
@@ -157,9 +154,11 @@ export async function changeKeys(
 ): Promise<void> {
   await using partition = await deps.openDevice(device);
   try {
-    const { volume, keys } = await firstOf(current, (one) => unlock(partition, label, one, deps));
-    const sealed = keys.filter(({ token }) => token);
-    await syncKeys(partition, volume, await keysOf(next, label, deps, sealed), deps.iterations);
+    const { volume, existing } = await firstOf(
+      current,
+      (one) => unlock(partition, label, one, deps),
+    );
+    await syncKeys(partition, volume, await keysOf(next, label, deps, existing), deps.iterations);
   } catch (cause) {
     throw new Error(`Cannot change the keys of /dev/${device.name}: ${messageOf(cause)}`, {
       cause,

@@ -7,7 +7,7 @@ import { extendPcr, startTpm } from "$lib/tpm/testing.ts";
 import { lacksProgram, testUnless } from "$ffi/testing.ts";
 import { testVolume } from "../config/testing.ts";
 import { changeKeys, type Encryption, type EncryptionDeps, openEncrypted } from "./encryption.ts";
-import { hostKeys, keysOf, type KeySources, tpmFault } from "./keys.ts";
+import { hostKeys, keyFault, keysOf, type KeySources, sharedKeyProblems } from "./keys.ts";
 
 const MIB = 1 << 20;
 const UUID = "4c4c4544-0038-4410-8052-b7c04f4e3132";
@@ -187,12 +187,73 @@ Deno.test("openEncrypted() needs the secret on STATE for a key with lockToState"
   await assert.rejects(open(disk, NODE_ID), /no key of the configuration/);
 });
 
-Deno.test("openEncrypted() keeps the keys of a release without lockToState", async () => {
+Deno.test("openEncrypted() locks an existing key when it gets lockToState", async () => {
   const disk = memoryDisk(80 * MIB);
   await open(disk, NODE_ID);
   const locked = { ...SECRET, keys: [{ slot: 7, nodeID: {}, lockToState: true }] };
   await open(disk, locked, { sources: { stateSecret: () => Promise.resolve("a") } });
-  await open(disk, NODE_ID);
+  await assert.rejects(open(disk, NODE_ID), /no key of the configuration/);
+  await open(disk, locked, { sources: { stateSecret: () => Promise.resolve("a") } });
+});
+
+const PLACEHOLDER = { sources: withId("03000200-0400-0500-0006-000700080009") };
+
+/** Returns the volume that v0.2.0 creates with nodeID on a machine with a placeholder UUID. */
+async function volumeOfPlaceholder(): Promise<MemoryDisk> {
+  const disk = memoryDisk(80 * MIB);
+  const passphrase = `${await PLACEHOLDER.sources.machineId()}EPHEMERAL`;
+  await open(disk, { ...SECRET, keys: [{ slot: 1, static: { passphrase } }] });
+  return disk;
+}
+
+Deno.test("openEncrypted() makes no new key from a placeholder UUID", async () => {
+  const disk = memoryDisk(80 * MIB);
+  await assert.rejects(open(disk, NODE_ID, PLACEHOLDER), /"03000200-.*" is not unique/);
+  assert.equal(disk.writes.length, 0);
+  await open(disk, SECRET);
+  const { lines } = await open(disk, BOTH, PLACEHOLDER);
+  assert.match(lines.join("\n"), /keeps its keys: .* is not unique/);
+  const change = { label: "EPHEMERAL", current: [BOTH], next: BOTH };
+  const { deps } = kernelWith(disk, PLACEHOLDER);
+  await assert.rejects(changeKeys(await deviceOf(disk), change, deps), /is not unique/);
+  await assert.rejects(open(disk, NODE_ID, PLACEHOLDER), /no key of the configuration/);
+});
+
+Deno.test("openEncrypted() opens a volume with the key of a placeholder UUID, and can replace it", async () => {
+  const disk = await volumeOfPlaceholder();
+  assert.deepEqual((await open(disk, NODE_ID, PLACEHOLDER)).done, [MAPPED]);
+  await open(disk, BOTH, PLACEHOLDER);
+  await open(disk, BOTH, PLACEHOLDER);
+  await open(disk, NODE_ID, { ...PLACEHOLDER, keepKeys: true });
+  await open(disk, SECRET, PLACEHOLDER);
+  await assert.rejects(open(disk, NODE_ID, PLACEHOLDER), /no key of the configuration/);
+});
+
+Deno.test("changeKeys() adds a key next to that of a placeholder UUID", async () => {
+  const disk = await volumeOfPlaceholder();
+  const change = { label: "EPHEMERAL", current: [NODE_ID], next: BOTH };
+  await changeKeys(await deviceOf(disk), change, kernelWith(disk, PLACEHOLDER).deps);
+  await open(disk, SECRET, { keepKeys: true });
+});
+
+function machineWith(state: Encryption) {
+  return { type: "join", token: "", certSANs: [], systemDiskEncryption: { state } };
+}
+
+Deno.test("keyFault() refuses nodeID with a placeholder UUID, unless the volume already has it", async () => {
+  const fault = (running: Encryption | undefined, sources = PLACEHOLDER.sources) =>
+    keyFault(machineWith(BOTH), running && machineWith(running), sources);
+  assert.match(await fault(undefined) ?? "", /^machine.systemDiskEncryption.state: .*not unique/);
+  assert.match(await fault(SECRET) ?? "", /not unique/);
+  assert.equal(await fault(NODE_ID), undefined);
+  assert.equal(await fault(undefined, withId(UUID)), undefined);
+});
+
+Deno.test("sharedKeyProblems() reports a volume with the key of a placeholder UUID", async () => {
+  const [problem] = await sharedKeyProblems(machineWith(BOTH), PLACEHOLDER.sources);
+  assert.deepEqual([problem?.code, problem?.subject], ["disk.sharedKey", "state"]);
+  assert.deepEqual(await sharedKeyProblems(machineWith(SECRET), PLACEHOLDER.sources), []);
+  assert.deepEqual(await sharedKeyProblems(machineWith(BOTH), withId(UUID)), []);
 });
 
 const TPM = { ...SECRET, keys: [{ slot: 1, tpm: {} }] };
@@ -232,7 +293,7 @@ testUnless(noSwtpm, "openEncrypted() replaces a key of the TPM if another key op
   assert.deepEqual((await readHeader(disk)).metadata.tokens, {});
 });
 
-testUnless(noSwtpm, "tpmFault() refuses a new key that the machine cannot seal", async () => {
+testUnless(noSwtpm, "keyFault() refuses a new key that the machine cannot seal", async () => {
   await using folder = await tempDir();
   const machine = (tpm: object) => ({
     ...{ type: "join", token: "", certSANs: [] },
@@ -244,7 +305,7 @@ testUnless(noSwtpm, "tpmFault() refuses a new key that the machine cannot seal",
     hasSecureBoot: () => false,
   };
   const checked = machine({ checkSecurebootStatusOnEnroll: true });
-  assert.equal(await tpmFault(machine({}), undefined, sources), undefined);
-  assert.match(await tpmFault(checked, undefined, sources) ?? "", /state: .*Secure Boot is off/);
-  assert.equal(await tpmFault(checked, checked, sources), undefined);
+  assert.equal(await keyFault(machine({}), undefined, sources), undefined);
+  assert.match(await keyFault(checked, undefined, sources) ?? "", /state: .*Secure Boot is off/);
+  assert.equal(await keyFault(checked, checked, sources), undefined);
 });

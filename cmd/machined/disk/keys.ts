@@ -9,11 +9,16 @@ import {
   keyKind,
   type MachineSection,
 } from "$lib/config/mod.ts";
+import { weak } from "$lib/cosi/mod.ts";
 import { SECURE_BOOT } from "$lib/efi/mod.ts";
 import type { Header, Key } from "$lib/luks/mod.ts";
+import { isPlaceholderUuid } from "$lib/platform/mod.ts";
+import type { Problem } from "$lib/problems/mod.ts";
+import type { ProblemCheck } from "$lib/resources/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { seal, type Sealed, type Tpm, tpmOn, unseal } from "$lib/tpm/mod.ts";
 import type { StateVolume } from "../config/state_volume.ts";
+import { type ConfigStore, MachineConfigResource } from "../config/store.ts";
 
 /** Where keys come from. */
 export interface KeySources {
@@ -26,7 +31,7 @@ export interface KeySources {
 }
 
 const MACHINE_ID = "/sys/class/dmi/id/product_uuid";
-/** Minimum number of different digits in a UUID. Vendors' placeholder UUIDs have fewer. */
+/** Minimum number of different digits in a UUID. One with fewer is easy to guess. */
 const MIN_DIGITS = 6;
 /** The kernel's resource manager, which only a TPM 2.0 has. */
 const TPM_DEVICE = "/dev/tpmrm0";
@@ -84,15 +89,22 @@ async function passphraseOf(
   return new TextEncoder().encode(lockToState ? secret + await sources.stateSecret() : secret);
 }
 
-/** Returns a key that is not in the TPM. @throws {Error} if the machine's UUID is not unique */
+function isUnique(id: string): boolean {
+  return !isPlaceholderUuid(id) && new Set(id.toLowerCase().match(/[0-9a-f]/g)).size >= MIN_DIGITS;
+}
+
+/** @throws {Error} if the machine has no UUID from which to make a new key */
+async function requireUniqueId(sources: KeySources): Promise<void> {
+  const id = await sources.machineId();
+  if (isUnique(id)) return;
+  throw new Error(
+    `the key nodeID cannot be used: the machine's UUID "${id}" is not unique; use static`,
+  );
+}
+
+/** Returns a key that is not in the TPM. */
 async function plainKey(key: EncryptionKey, label: string, sources: KeySources): Promise<Key> {
-  const id = key.nodeID && await sources.machineId();
-  if (id !== undefined && new Set(id.toLowerCase().match(/[0-9a-f]/g)).size < MIN_DIGITS) {
-    throw new Error(
-      `the key nodeID cannot be used: the machine's UUID "${id}" is not unique; use static`,
-    );
-  }
-  const secret = id === undefined ? key.static?.passphrase ?? "" : `${id}${label}`;
+  const secret = key.nodeID ? `${await sources.machineId()}${label}` : key.static?.passphrase ?? "";
   return { slot: key.slot, passphrase: await passphraseOf(secret, key, sources) };
 }
 
@@ -122,25 +134,43 @@ export async function existingKeys(
   return { keys: found, fault };
 }
 
+/** The keys of a volume that exists. */
+export interface VolumeKeys {
+  /** Those of `existingKeys()`. */
+  readonly keys: readonly Key[];
+  /** Returns whether a key opens the volume, which takes a second. */
+  readonly opens: (key: Key) => Promise<boolean>;
+}
+
 /**
  * Returns the keys that a volume should have. Seals a new one for each key of the TPM that is not
  * among the `existing` ones.
+ *
+ * @throws {Error} if a new key cannot be made
  */
 export async function keysOf(
   { keys }: Encryption,
   label: string,
   sources: KeySources,
-  existing: readonly Key[] = [],
+  existing?: VolumeKeys,
 ): Promise<Key[]> {
   const wanted: Key[] = [];
   for (const key of keys) {
-    const isSealed = keyKind(key) === "tpm";
-    const known = existing.find(({ slot, token }) =>
-      slot === key.slot && (token ? isSealed && isSealedAs(token as TpmToken, key) : !isSealed)
-    );
-    wanted.push(
-      known ?? await (isSealed ? sealedKey(key, sources) : plainKey(key, label, sources)),
-    );
+    const known = existing?.keys.filter(({ slot }) => slot === key.slot) ?? [];
+    if (keyKind(key) === "tpm") {
+      const sealed = known.find(({ token }) => token && isSealedAs(token as TpmToken, key));
+      wanted.push(sealed ?? await sealedKey(key, sources));
+      continue;
+    }
+    const plain = await plainKey(key, label, sources);
+    if (key.nodeID) {
+      // A volume keeps a key that v0.2.0 has made from a placeholder, until the user replaces it.
+      await requireUniqueId(sources).catch(async (error) => {
+        if (!await existing?.opens(plain)) throw error;
+      });
+    }
+    // `syncKeys()` does not test the key that has opened the volume again, if it is the same object.
+    wanted.push(known.find((one) => isDeepStrictEqual(one, plain)) ?? plain);
   }
   return wanted;
 }
@@ -170,8 +200,8 @@ async function sealedKey(key: EncryptionKey, sources: KeySources): Promise<Key> 
   }
 }
 
-/** Returns why this machine cannot seal a key that `next` has and `running` lacks, or undefined. */
-export async function tpmFault(
+/** Returns why this machine cannot make a key that `next` has and `running` lacks, or undefined. */
+export async function keyFault(
   next: MachineSection,
   running: MachineSection | undefined,
   sources: KeySources,
@@ -179,14 +209,53 @@ export async function tpmFault(
   const known = running ? encryptedVolumes(running) : [];
   for (const { name, path, encryption } of encryptedVolumes(next)) {
     const before = known.find((volume) => volume.name === name)?.encryption.keys ?? [];
-    for (const key of encryption.keys) {
-      if (keyKind(key) !== "tpm" || before.some((old) => isDeepStrictEqual(old, key))) continue;
-      try {
-        await sealedKey({ ...key, lockToState: false }, sources);
-      } catch (error) {
-        return `${formatPath(path)}: ${messageOf(error)}`;
-      }
+    try {
+      await checkNewKeys(encryption.keys, before, sources);
+    } catch (error) {
+      return `${formatPath(path)}: ${messageOf(error)}`;
     }
   }
   return undefined;
+}
+
+/** @throws {Error} if this machine cannot make one of the `keys` that a volume did not have `before` */
+export async function checkNewKeys(
+  keys: readonly EncryptionKey[],
+  before: readonly EncryptionKey[],
+  sources: KeySources,
+): Promise<void> {
+  for (const key of keys) {
+    if (key.nodeID && !before.some(({ nodeID }) => nodeID)) await requireUniqueId(sources);
+    if (keyKind(key) !== "tpm" || before.some((old) => isDeepStrictEqual(old, key))) continue;
+    await sealedKey({ ...key, lockToState: false }, sources);
+  }
+}
+
+/** Returns a problem for each volume with a key nodeID that other machines have, too. */
+export async function sharedKeyProblems(
+  machine: MachineSection,
+  sources: Pick<KeySources, "machineId">,
+): Promise<Problem[]> {
+  const volumes = encryptedVolumes(machine)
+    .filter(({ encryption }) => encryption.keys.some(({ nodeID }) => nodeID));
+  const id = volumes.length > 0 ? await sources.machineId().catch(() => undefined) : undefined;
+  if (id === undefined || isUnique(id)) return [];
+  return volumes.map(({ name, path }) => ({
+    code: "disk.sharedKey",
+    subject: name,
+    detail: `${formatPath(path)} has a key nodeID, and the UUID of this machine is not unique`,
+  }));
+}
+
+/** Returns the check of the keys in the running configuration. */
+export function sharedKeyCheck(config: Pick<ConfigStore, "running" | "saved">): ProblemCheck {
+  return {
+    name: "disk.SharedKeyCheckController",
+    inputs: [weak(MachineConfigResource)],
+    periodMs: { failing: 3_600_000, healthy: 3_600_000 },
+    async find() {
+      const machine = config.running.value?.config.machine;
+      return machine ? await sharedKeyProblems(machine, hostKeys(config.saved)) : [];
+    },
+  };
 }

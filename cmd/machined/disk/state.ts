@@ -20,7 +20,7 @@ import {
   openEncrypted,
 } from "./encryption.ts";
 import type { Disks } from "./disks.ts";
-import { keysOf } from "./keys.ts";
+import { checkNewKeys } from "./keys.ts";
 import { metaOf, type MetaStore } from "./meta.ts";
 import { systemDisk } from "./system_disk.ts";
 import { FORMAT_INTERRUPTED, refuseUnusable, repairHint, type VolumeDeps } from "./partitions.ts";
@@ -257,7 +257,9 @@ export async function prepareState(
         "of machine.systemDiskEncryption.state with nodeID",
     );
   }
-  await keysOf(wanted, STATE, encryption).catch((cause) => {
+  const known = stored.length > 0 ? stored : [NODE_ID];
+  const before = encrypted ? known.flatMap(({ keys }) => keys) : [];
+  await checkNewKeys(wanted.keys, before, encryption).catch((cause) => {
     throw new Error(`Cannot encrypt STATE as configured: ${messageOf(cause)}`, { cause });
   });
   if (plan.kind === "encrypt") {
@@ -266,8 +268,7 @@ export async function prepareState(
     return;
   }
   // During the change META contains the old and the new keys, so a power failure cannot lock the volume.
-  const current = (stored.length > 0 ? stored : [NODE_ID])
-    .filter((settings) => !isDeepStrictEqual(settings, wanted));
+  const current = known.filter((settings) => !isDeepStrictEqual(settings, wanted));
   const both = [...current, wanted];
   await meta?.write("stateEncryption", both);
   await changeKeys(device, { label: STATE, current: both, next: wanted }, encryption);

@@ -15,12 +15,3 @@ export async function runningImage(): Promise<Manifest | undefined> {
 export function signingKey(): Promise<string> {
   return Deno.readTextFile(SIGNING_KEY);
 }
-
-/** Returns the SMBIOS UUID of the machine. Undefined if the firmware provides none. */
-export function machineUuid(): string | undefined {
-  try {
-    return Deno.readTextFileSync("/sys/class/dmi/id/product_uuid").trim().toLowerCase();
-  } catch {
-    return undefined;
-  }
-}

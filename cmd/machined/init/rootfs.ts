@@ -185,41 +185,6 @@ export function createOsReleaseFile(deps: { mounter: Binder; version: string }):
   };
 }
 
-/**
- * Writes the files that identify the machine to Kubernetes and to storage servers, and bind-mounts
- * them into /etc. They stay the same across reboots if the machine has an SMBIOS UUID.
- */
-export function createMachineIdFile(deps: { mounter: Binder; uuid: string | undefined }): Task {
-  return {
-    name: "createMachineIDFile",
-    async run() {
-      const files = await identityFiles(deps.uuid ?? crypto.randomUUID());
-      for (const [name, text] of Object.entries(files)) {
-        await writeEtcFile(deps.mounter, name, text);
-      }
-    },
-  };
-}
-
-/** Returns the files by their names in /etc. Storage servers do not learn the machine-id. */
-export async function identityFiles(uuid: string): Promise<Record<string, string>> {
-  const id = (await machineId(`storage ${uuid}`)).trim();
-  const hostId = id.replace(/^(.{8})(.{4})(.{4})(.{4})/, "$1-$2-$3-$4-");
-  return {
-    "machine-id": await machineId(uuid),
-    "iscsi/initiatorname.iscsi": `InitiatorName=iqn.2017-11.dev.talos:${id}\n`,
-    "nvme/hostid": `${hostId}\n`,
-    "nvme/hostnqn": `nqn.2014-08.org.nvmexpress:uuid:${hostId}\n`,
-  };
-}
-
-/** Returns the content of machine-id(5): a hash that does not reveal the UUID of the machine. */
-export async function machineId(uuid: string): Promise<string> {
-  const bytes = new TextEncoder().encode(`machine-id ${uuid}`);
-  const digest = new Uint8Array(await crypto.subtle.digest("SHA-256", bytes));
-  return `${digest.subarray(0, 16).toHex()}\n`;
-}
-
 /** Returns the content of os-release(5). */
 export function osRelease(version: string): string {
   return [
@@ -232,9 +197,17 @@ export function osRelease(version: string): string {
   ].join("\n");
 }
 
+/** The directory of the files that are mounted into /etc. */
+export const ETC_SOURCES: string = "/system/etc";
+
+/** Returns the file that is mounted at `name` in /etc. */
+export function etcSource(name: string, directory = ETC_SOURCES): string {
+  return `${directory}/${name.replace("/", "-")}`;
+}
+
 /** Writes a file below /system/etc, and bind-mounts it over the file in the read-only /etc. */
-async function writeEtcFile(mounter: Binder, name: string, text: string): Promise<void> {
-  const source = `/system/etc/${name.replace("/", "-")}`;
+export async function writeEtcFile(mounter: Binder, name: string, text: string): Promise<void> {
+  const source = etcSource(name);
   await Deno.writeTextFile(source, text);
   await Deno.chmod(source, 0o644);
   mounter.bindMount(source, `/etc/${name}`);

@@ -28,6 +28,7 @@ import { handleFailure, type Sequence, type Task } from "../init/sequencer.ts";
 import { dropAssignments, dropStaticPods } from "../kubernetes/kubelet/pods.ts";
 import type { Machine } from "../machine.ts";
 import { metadataPhases } from "../platform/metadata.ts";
+import { keepMachineId } from "../settings/machine_id.ts";
 import { METRICSD } from "../process/daemons.ts";
 import { CLUSTER_SERVICES } from "../trial/health.ts";
 import { updateBootloader } from "../release/releases.ts";
@@ -56,6 +57,7 @@ export function bootSequence(machine: Machine, controlPlaneServices: () => Servi
       },
       { name: "saveConfig", tasks: [saveConfig(disks)] },
       ...metadataPhases(machine.metadata, "finish"),
+      { name: "machineID", tasks: [keepMachineId(machine)] },
       { name: "recordSystemDisk", needs: "disks", tasks: [recordSystemDisk(disks)] },
       // Most parameters can be set only when their module is loaded.
       { name: "userModules", needs: "kernel", tasks: [loadUserModules(machine)] },

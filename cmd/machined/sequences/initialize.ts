@@ -12,10 +12,9 @@ import { fetchConfig, hostVolumes, readConfigVolume } from "../config/sources.ts
 import type { SavedConfig } from "../config/store.ts";
 import type { ApiIdentity } from "../identity/certificate.ts";
 import { hostNames } from "../identity/names.ts";
-import { machineUuid } from "../init/image.ts";
+import { createMachineIdFile, uniqueUuid } from "../settings/machine_id.ts";
 import {
   createEtcNetworkFiles,
-  createMachineIdFile,
   createOsReleaseFile,
   mountBpfFilesystem,
   mountPseudoFilesystems,
@@ -69,7 +68,7 @@ export function initializeSequence(machine: Machine): Sequence {
         tasks: [
           createEtcNetworkFiles({ ...host, owner: UIDS.networkd }),
           createOsReleaseFile(host),
-          createMachineIdFile({ ...host, uuid: uuidOf(host) }),
+          createMachineIdFile({ ...host, uuid: uniqueUuid(host) }),
         ],
       },
       { name: "services", tasks: [startEarlyServices(machine)] },
@@ -163,11 +162,6 @@ export function explainStateFault(
   });
 }
 
-/** Returns the UUID of the node. In a container, SMBIOS has that of the host. */
-function uuidOf({ platform, cmdline }: Machine["host"]): string | undefined {
-  return platform.has.firmware ? machineUuid() : cmdline.last("talos.uuid");
-}
-
 /** Logs the version of the image, and fails for an unsupported platform. */
 function setupLogger({ host, log }: Machine): Task {
   return {
@@ -229,7 +223,7 @@ function loadConfiguration(machine: Machine): Task {
     userData: machine.metadata,
     hostNames: () => hostNames(config.running.value?.config),
     fetchConfig: (url, signal) =>
-      fetchConfig(url, { ...deps, fetch, uuid: () => uuidOf(host) }, signal),
+      fetchConfig(url, { ...deps, fetch, uuid: () => uniqueUuid(host) }, signal),
     readConfigVolume: (signal) =>
       readConfigVolume(
         { ...deps, modules: host.modules, volumes: hostVolumes(host.mounter) },

@@ -7,7 +7,7 @@ import { invalidValue } from "../config/store.ts";
 import { blockFacts } from "../disk/block_devices.ts";
 import { selectInstallDisk } from "../disk/disk_specs.ts";
 import { nodeDisks } from "../disk/disks.ts";
-import { hostKeys, tpmFault } from "../disk/keys.ts";
+import { hostKeys, keyFault } from "../disk/keys.ts";
 import { encryptState, mountStatePartition, stateDeps } from "../disk/state.ts";
 import { recordSystemDisk, refuseInstalled } from "../disk/system_disk.ts";
 import { devicePath } from "../disk/udevd.ts";
@@ -50,7 +50,7 @@ export async function installSequence(machine: Machine): Promise<Sequence | unde
   if (!wanted.disk && !hasDiskSelector(wanted)) return undefined;
   const skip = (fault: string) => void log(`${fault}; the machine runs from memory`);
   const problem = invalidValue(running, "machine.systemDiskEncryption") ??
-    await tpmFault(running.config.machine, undefined, hostKeys(config.saved));
+    await keyFault(running.config.machine, undefined, hostKeys(config.saved));
   if (problem) return skip(`Cannot install without the configured encryption: ${problem}`);
   // Without a part of the selector, another disk could be erased.
   const invalid = running.invalid?.find(({ path }) => isUnder(path, DISK_SELECTOR));

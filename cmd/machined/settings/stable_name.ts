@@ -1,9 +1,9 @@
 /** The host name for `machine.features.stableHostname`, which does not follow the address. */
 import { createHash } from "node:crypto";
-import { isPhysical } from "$lib/config/mod.ts";
 import type { NetworkStatus } from "$lib/resources/mod.ts";
 import type { Latest } from "$lib/service/mod.ts";
 import type { StateVolume } from "../config/state_volume.ts";
+import { cardAddresses } from "./machine_id.ts";
 
 const NAME = /^talos-[a-z\d-]+$/;
 
@@ -40,9 +40,7 @@ export class StableName {
 
   #derived(): string {
     const { uuid = "", network } = this.deps;
-    const cards = Object.entries(network.value?.links ?? {})
-      .filter(([name, { kind }]) => isPhysical({ name, kind }))
-      .map(([, link]) => link.permanentAddr ?? link.hardwareAddr).toSorted();
+    const cards = cardAddresses(network.value);
     const digest = createHash("sha256").update([uuid, ...cards].join()).digest();
     const letters = [...digest.subarray(0, 6)].map((byte) => (byte % 36).toString(36)).join("");
     return `talos-${letters.slice(0, 3)}-${letters.slice(3)}`;
