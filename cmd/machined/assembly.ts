@@ -190,7 +190,8 @@ export async function assemble(
     power,
     programs: programLauncher(early.launching, environment, platform),
   };
-  const cloud = cloudParts({ host, config, facts: daemonInputs.facts, log });
+  const meta = () => releases.slots?.deps.meta;
+  const cloud = cloudParts({ host, config, meta, facts: daemonInputs.facts, log });
   const machine: Assembly["machine"] = {
     host,
     metadata: cloud?.metadata,

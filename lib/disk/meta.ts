@@ -16,6 +16,8 @@ export const META = {
   configUrl: 10,
   /** The oldest release that may be installed. */
   oldestSafe: 11,
+  /** Whether a volume with metadata on a disk can only be that of a pod. A reset writes it. */
+  ignoresDisks: 12,
 } as const;
 export type MetaName = keyof typeof META;
 

@@ -78,6 +78,11 @@ export interface Cloud {
   reportReady?(io: PlatformIo): Promise<void>;
   /** Removes user data that no packet filter can hide from pods. */
   eraseUserData?(io: PlatformIo): Promise<void>;
+  /**
+   * Only for a platform whose metadata pods can write, so that only the first boot reads it.
+   * Removes what they may have written: the user data, and facts other than the `trusted` ones.
+   */
+  eraseChanges?(io: PlatformIo, trusted: PlatformFacts | undefined): Promise<void>;
 }
 
 /** The link-local address at which most platforms serve metadata. */

@@ -6,6 +6,8 @@ import { decode, fields, parseFields, text, unescapeXml } from "./values.ts";
 
 /** Where the configuration can be: the name of Talos, and those of cloud-init. */
 const CONFIG_KEYS = ["talos.config", "userdata", "user-data"];
+/** Where the facts can be. */
+const FACT_KEYS = ["metadata", "hostname"];
 const PROPERTY = /<(?:\w+:)?Property\s[^<>]*>/g;
 
 export const VMWARE: Cloud = {
@@ -31,27 +33,37 @@ export const VMWARE: Cloud = {
     }
     return undefined;
   },
-  // Each process can read guestinfo with an instruction that the hypervisor intercepts.
+  // Each process can read and write guestinfo with an instruction that the hypervisor intercepts.
   async eraseUserData(io) {
-    const replace = async (key: string, change: (value: string) => string) => {
-      const value = await infoGet(io, key);
-      if (change(value) === value) return;
-      // VMware refuses an empty value.
-      if (await io.guestRpc(`info-set guestinfo.${key} ${change(value) || " "}`) === undefined) {
-        throw new Error(`Cannot erase guestinfo.${key}: VMware refuses to change it`);
-      }
-    };
-    const isConfig = (tag: string) => CONFIG_KEYS.includes(propertyOf(tag)[0]);
     // An environment on a CD needs privileges, and the hypervisor may not be reachable then.
     if (await io.cd("ovf-env.xml") && !await isReachable(io)) return;
-    for (const key of CONFIG_KEYS) await replace(key, () => "");
-    await replace("ovfEnv", (xml) =>
-      xml.replace(
-        PROPERTY,
-        (tag) => isConfig(tag) ? tag.replace(/(\bvalue=")[^"]*/, "$1") : tag,
-      ));
+    const [refused] = await erase(io, CONFIG_KEYS);
+    if (refused) throw new Error(`Cannot erase guestinfo.${refused}: VMware refuses to change it`);
+  },
+  async eraseChanges(io, trusted) {
+    if (!await isReachable(io)) return;
+    const facts = await VMWARE.facts(io).catch(() => undefined);
+    const isSame = facts !== undefined && JSON.stringify(facts) === JSON.stringify(trusted);
+    // What VMware refuses to change, no pod has written.
+    await erase(io, isSame ? CONFIG_KEYS : [...CONFIG_KEYS, ...FACT_KEYS]);
   },
 };
+
+/** Erases variables and properties. Returns the variables that VMware refuses to change. */
+async function erase(io: PlatformIo, keys: readonly string[]): Promise<string[]> {
+  const eraseProperty = (tag: string) =>
+    keys.includes(propertyOf(tag)[0]) ? tag.replace(/(\bvalue=")[^"]*/, "$1") : tag;
+  const refused: string[] = [];
+  for (const key of [...keys, "ovfEnv"]) {
+    const value = await infoGet(io, key);
+    const rest = key === "ovfEnv" ? value.replace(PROPERTY, eraseProperty) : "";
+    if (rest === value) continue;
+    // VMware refuses an empty value.
+    const reply = await io.guestRpc(`info-set guestinfo.${key} ${rest || " "}`);
+    if (reply === undefined) refused.push(key);
+  }
+  return refused;
+}
 
 async function infoGet(io: PlatformIo, key: string): Promise<string> {
   return (await io.guestRpc(`info-get guestinfo.${key}`))?.trim() ?? "";

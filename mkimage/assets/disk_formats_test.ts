@@ -62,6 +62,7 @@ Deno.test(
     await run("qemu-img", ["compare", "-f", "vmdk", "-F", "raw", disk, raw]);
     const descriptor = await Deno.readTextFile(join(out, "disk.ovf"));
     assert.ok(descriptor.includes(`ovf:size="${(await Deno.stat(disk)).size}"`));
+    assert.match(descriptor, /"guest_rpc\.rpci\.auth\.cmd\.info-set" vmw:value="TRUE"/);
     assert.ok(descriptor.includes(`ovf:capacity="${DISK_BYTES}"`));
   },
 );

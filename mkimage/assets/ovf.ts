@@ -69,6 +69,8 @@ export function ovfDescriptor(
       </System>
 ${DEVICES.map(item).join("\n")}
       <vmw:Config ovf:required="false" vmw:key="firmware" vmw:value="efi"/>
+      <vmw:ExtraConfig ovf:required="false"
+        vmw:key="guest_rpc.rpci.auth.cmd.info-set" vmw:value="TRUE"/>
     </VirtualHardwareSection>
     <ProductSection ovf:required="false">
       <Info>Settings of the node</Info>

@@ -51,7 +51,7 @@ export interface ConfigTaskDeps extends Configs {
   /** Fetches the configuration from the URL in `talos.config`. */
   readonly fetchConfig: (url: string, signal: AbortSignal) => Promise<Uint8Array>;
   /** Reads the configuration from a volume with the label `metal-iso`. */
-  readonly readConfigVolume: (signal: AbortSignal) => Promise<Uint8Array>;
+  readonly readConfigVolume: (signal: AbortSignal, hasRun: boolean) => Promise<Uint8Array>;
   /** The API of maintenance mode. */
   readonly identity: {
     readonly fingerprint: string | undefined;
@@ -87,7 +87,11 @@ export function loadConfig(machine: ConfigTaskDeps): Task {
         return await waitInMaintenanceMode(machine, reason, signal);
       }
       try {
-        runFetched(config, await readSource(machine, from, signal), saved?.text);
+        runFetched(
+          config,
+          await readSource(machine, from, signal, saved !== undefined),
+          saved?.text,
+        );
       } catch (error) {
         signal.throwIfAborted();
         if (!saved && from === USER_DATA) return await waitForUserData(machine, error, signal);
@@ -142,11 +146,12 @@ async function readSource(
   machine: ConfigTaskDeps,
   from: string,
   signal: AbortSignal,
+  hasRun = false,
 ): Promise<RunningConfig> {
   const source = from === USER_DATA && machine.userData
     ? await machine.userData.read(signal)
     : from === "metal-iso"
-    ? await machine.readConfigVolume(signal)
+    ? await machine.readConfigVolume(signal, hasRun)
     : await machine.fetchConfig(from, signal);
   const fetched = await machine.config.readInBackground(source, machine.log, REPAIR);
   // As a worker, the first control plane would have no API: no other node could sign its certificate.

@@ -141,7 +141,11 @@ export interface VolumeDevice {
   readonly path: string;
   /** Name of its disk, or its own name. */
   readonly disk: string;
-  readonly readOnly: boolean;
+}
+
+/** A read-only disk is not as trustworthy: a pod can have its volume attached that way. */
+export function isCd({ disk }: VolumeDevice): boolean {
+  return disk.startsWith("sr");
 }
 
 /** The volumes of this machine. */
@@ -157,6 +161,8 @@ export interface Volumes {
 export interface ConfigVolumeDeps {
   readonly modules: Pick<KernelModules, "load" | "loadDrivers">;
   readonly volumes: Volumes;
+  /** Whether an earlier boot may have run pods, which can put any label on their volumes. */
+  readonly hasRun?: boolean;
   readonly clock: Clock;
   readonly log: (line: string) => void;
 }
@@ -177,6 +183,12 @@ export async function readConfigVolume(
     // The kernel may have found more devices since the last attempt.
     await modules.loadDrivers(signal);
     const found = await findVolume(volumes, LABEL);
+    if (found && deps.hasRun && !isCd(found)) {
+      throw new Error(
+        `Cannot use the configuration on ${found.path}: a pod could have written that volume; ` +
+          "put it on a CD",
+      );
+    }
     if (found) {
       log(`configuration on ${found.path}, a volume of type ${found.type}`);
       return await readFrom(found, volumes);
@@ -196,7 +208,7 @@ interface Found extends VolumeLabel, VolumeDevice {}
 
 /**
  * Returns the volume with the label. A pod of an earlier boot could have written the label to a disk.
- * Therefore read-only media are preferred, and several volumes with the label are an error.
+ * Therefore CDs are preferred, and several volumes with the label are an error.
  */
 export async function findVolume(volumes: Volumes, label: string): Promise<Found | undefined> {
   const found: Found[] = [];
@@ -208,8 +220,7 @@ export async function findVolume(volumes: Volumes, label: string): Promise<Found
     const isSeen = found.some(({ disk }) => disk === device.disk);
     if (volume?.label.toLowerCase() === label && !isSeen) found.push({ ...volume, ...device });
   }
-  const readOnly = found.filter((volume) => volume.readOnly);
-  const [volume, ...others] = readOnly.length > 0 ? readOnly : found;
+  const [volume, ...others] = found.some(isCd) ? found.filter(isCd) : found;
   if (others.length === 0) return volume;
   const paths = [volume!, ...others].map(({ path }) => path).join(" and ");
   throw new Error(
@@ -269,10 +280,8 @@ export function hostVolumes(
 async function volumeDevice(name: string): Promise<VolumeDevice> {
   const directory = await Deno.realPath(`/sys/class/block/${name}`);
   const isPartition = await exists(`${directory}/partition`);
-  const readOnly = /^sr/.test(name) || (await Deno.readTextFile(`${directory}/ro`)).trim() === "1";
   return {
     path: `/dev/${name}`,
     disk: basename(isPartition ? dirname(directory) : directory),
-    readOnly,
   };
 }

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { VOLUME_HEAD_BYTES } from "$lib/disk/mod.ts";
-import { type ConfigVolumeDeps, hostVolumes, readConfigVolume } from "./sources.ts";
+import { type ConfigVolumeDeps, findVolume, hostVolumes, readConfigVolume } from "./sources.ts";
 
 const NEVER = new AbortController().signal;
 
@@ -13,11 +13,7 @@ function isoHead(label: string): Uint8Array {
   return head;
 }
 
-const volume = (name: string, disk = name, readOnly = name.startsWith("sr")) => ({
-  path: `/dev/${name}`,
-  disk,
-  readOnly,
-});
+const volume = (name: string, disk = name) => ({ path: `/dev/${name}`, disk });
 
 /** A machine with an empty drive and a disk. The ISO with this file appears at the third attempt. */
 function setUp(file: string | undefined, label = "metal-iso") {
@@ -79,7 +75,7 @@ Deno.test("readConfigVolume() names the file and the device if the file is missi
 for (
   const { name, devices, want } of [
     {
-      name: "prefers a read-only medium",
+      name: "prefers a CD",
       devices: [volume("vdb"), volume("sr0")],
       want: "/dev/sr0",
     },
@@ -129,4 +125,30 @@ Deno.test("hostVolumes() skips devices that were removed after the kernel listed
   } finally {
     await Deno.remove(partitions);
   }
+});
+
+Deno.test("readConfigVolume() reads only a CD once pods may have run", async () => {
+  const { deps } = setUp("a");
+  const read = (name: string) =>
+    readConfigVolume({
+      ...deps,
+      hasRun: true,
+      volumes: {
+        list: () => Promise.resolve([volume(name)]),
+        head: () => Promise.resolve(isoHead("metal-iso")),
+        open: () => Promise.resolve(new Blob(["a"]).stream()),
+      },
+    }, NEVER);
+  assert.equal((await read("sr0")).length, 1);
+  await assert.rejects(read("vdb"), /\/dev\/vdb: a pod could have written/);
+});
+
+Deno.test("findVolume() does not prefer a read-only disk, which can be the volume of a pod", async () => {
+  const devices = [{ ...volume("vdb"), readOnly: false }, { ...volume("vdc"), readOnly: true }];
+  const volumes = {
+    ...setUp("").deps.volumes,
+    list: () => Promise.resolve(devices),
+    head: () => Promise.resolve(isoHead("cidata")),
+  };
+  await assert.rejects(findVolume(volumes, "cidata"), /are both labelled/);
 });

@@ -7,7 +7,7 @@ import { hostVolumes } from "../config/sources.ts";
 import type { ConfigStore } from "../config/store.ts";
 import type { Host } from "../init/host.ts";
 import { type Attempt, platformIo } from "./io.ts";
-import { Metadata } from "./metadata.ts";
+import { Metadata, type MetadataDeps } from "./metadata.ts";
 import { metadataFilterSetting, userDataSetting } from "./pod_access.ts";
 
 /** The parts that only a machine in a cloud has. */
@@ -18,9 +18,10 @@ export interface CloudParts {
 
 /** Returns undefined on a platform without metadata. */
 export function cloudParts(
-  { host, config: { saved, running }, facts, log }: {
+  { host, config: { saved, running }, meta, facts, log }: {
     readonly host: Host;
     readonly config: Pick<ConfigStore, "saved" | "running">;
+    readonly meta: NonNullable<MetadataDeps["meta"]>;
     readonly facts: Latest<PlatformFacts>;
     readonly log: (line: string) => void;
   },
@@ -30,7 +31,7 @@ export function cloudParts(
   const deps = { ...host, fetch, volumes: hostVolumes(host.mounter) };
   const io = (attempt: Attempt) => platformIo(deps, attempt);
   return {
-    metadata: new Metadata({ cloud, io, saved, running, facts, clock: systemClock, log }),
+    metadata: new Metadata({ cloud, io, saved, meta, running, facts, clock: systemClock, log }),
     settings: [
       metadataFilterSetting({ ...host, cloud, facts, log }),
       userDataSetting({

@@ -14,13 +14,7 @@ import {
   type PlatformIo,
 } from "$lib/platform/mod.ts";
 import { reasonOf } from "$lib/secure_http/mod.ts";
-import {
-  findVolume,
-  readBounded,
-  VOLUME_MODULES,
-  type VolumeDevice,
-  type Volumes,
-} from "../config/sources.ts";
+import { findVolume, isCd, readBounded, VOLUME_MODULES, type Volumes } from "../config/sources.ts";
 import { ignoreAbsent } from "../init/files.ts";
 import type { KernelModules } from "../init/modules.ts";
 
@@ -96,11 +90,6 @@ export function platformIo(deps: IoDeps, { signal, acceptsDisk }: Attempt): Plat
       }
     },
   };
-}
-
-/** A read-only disk is not as trustworthy: a pod can have its volume attached that way. */
-function isCd({ disk }: VolumeDevice): boolean {
-  return disk.startsWith("sr");
 }
 
 async function request(

@@ -16,7 +16,7 @@ function ioOf(poller: FdPoller, { disk = "sr0", acceptsDisk = false } = {}) {
   head.set(bytesOf("\x01CD001"), 32_768);
   head.set(bytesOf("CIDATA".padEnd(32)), 32_808);
   const volumes: Volumes = {
-    list: async () => [{ path: `/dev/${disk}`, disk, readOnly: true }],
+    list: async () => [{ path: `/dev/${disk}`, disk }],
     head: async () => head,
     async open(_device, _type, file) {
       if (file === "meta-data") return new Blob(["a"]).stream();

@@ -14,6 +14,7 @@ import { Latest } from "$lib/service/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
 import type { UserDataSource } from "../config/load.ts";
 import type { SavedConfig } from "../config/store.ts";
+import type { MetaStore } from "../disk/meta.ts";
 import type { Phase } from "../init/sequencer.ts";
 import type { Attempt } from "./io.ts";
 
@@ -37,6 +38,8 @@ export interface MetadataDeps {
   readonly cloud: Cloud;
   readonly io: (attempt: Attempt) => PlatformIo;
   readonly saved: Pick<SavedConfig, "available" | "read" | "readFile" | "saveFile">;
+  /** Returns META, which outlasts a reset of STATE. */
+  readonly meta?: () => Pick<MetaStore, "read" | "write"> | undefined;
   /** Has a value once the machine has a configuration. */
   readonly running: Latest<unknown>;
   /** Gets the facts, for networkd and the certificates. */
@@ -53,6 +56,8 @@ export class Metadata implements UserDataSource {
   #known: SavedFacts | undefined;
   /** Whether an earlier boot may have run pods, which can put any label on their volumes. */
   #hasRun = false;
+  /** The same before a reset, on a machine whose metadata did not come from a disk. */
+  #ignoresDisks = false;
   #report: "later" | "due" | "done" = "later";
 
   constructor(readonly deps: MetadataDeps) {}
@@ -64,6 +69,9 @@ export class Metadata implements UserDataSource {
     this.#hasRun = await saved.read().then((bytes) => bytes !== undefined, () => true);
     facts.set(this.#known?.facts ?? { network: cloud.firstNetwork ?? {} });
     if (this.#hasRun && this.#known?.isFinal) return log("using the metadata of the first boot");
+    const mark = this.#hasRun ? false : await this.deps.meta?.()?.read("ignoresDisks");
+    this.#ignoresDisks = mark === true;
+    if (mark) log("after this reset, volumes with metadata are read only from CDs");
     const limitMs = this.#known && this.#hasRun ? WAIT_MS.saved : WAIT_MS.first;
     await this.#refresh(signal, limitMs);
   }
@@ -72,7 +80,8 @@ export class Metadata implements UserDataSource {
     // Without its name and its network, a new node would join the cluster as another one.
     const fault = this.#faults.get("platform.noMetadata");
     if (fault !== undefined) throw new Error(fault);
-    const attempt = { signal, acceptsDisk: () => !this.#hasRun };
+    if (this.#mayBeForged()) throw new Error("Cannot use the user data: pods can write it");
+    const attempt = { signal, acceptsDisk: () => !this.#hasRun && !this.#ignoresDisks };
     const limitMs = this.#hasRun ? WAIT_MS.saved : this.#report === "later" ? WAIT_MS.first : 0;
     return await configIn(
       await this.#retry((io) => this.deps.cloud.userData(io), attempt, limitMs),
@@ -89,6 +98,19 @@ export class Metadata implements UserDataSource {
   async finish(): Promise<void> {
     await this.#save();
     this.#requestReport();
+  }
+
+  /** Call this when the pods have stopped, and before STATE is erased: the next boot is a first one. */
+  async prepareReset(signal: AbortSignal): Promise<void> {
+    const { cloud, io, meta } = this.deps;
+    await cloud.eraseChanges?.(io({ signal, acceptsDisk: () => false }), this.#known?.facts);
+    await meta?.()?.write("ignoresDisks", !this.#known?.isFinal);
+  }
+
+  /** Returns whether pods can write all metadata of this platform, and may have run. */
+  #mayBeForged(): boolean {
+    const { cloud, running } = this.deps;
+    return cloud.eraseChanges !== undefined && (this.#hasRun || running.value !== undefined);
   }
 
   /** Azure then removes the CD with the user data, so it must be saved or useless by now. */
@@ -146,8 +168,12 @@ export class Metadata implements UserDataSource {
 
   async #refresh(signal: AbortSignal, limitMs: number): Promise<void> {
     const { cloud, facts, running, log } = this.deps;
+    if (this.#mayBeForged()) {
+      log(`the metadata of ${cloud.name} is not read again, because pods can write it`);
+      return this.#setFault("platform.noMetadata", undefined);
+    }
     let isFinal = false;
-    const acceptsDisk = () => isFinal = !this.#hasRun && !running.value;
+    const acceptsDisk = () => isFinal = !this.#hasRun && !this.#ignoresDisks && !running.value;
     try {
       const read = await this.#retry((io) => cloud.facts(io), { signal, acceptsDisk }, limitMs);
       // With an invalid name, the node would get no certificate for its API.
@@ -210,9 +236,11 @@ export class Metadata implements UserDataSource {
   }
 }
 
+const TASKS = { load: "loadMetadata", finish: "finishMetadata", prepareReset: "resetMetadata" };
+
 /** Returns the phase of a sequence that calls a method of `metadata`, or none outside of clouds. */
-export function metadataPhases(metadata: Metadata | undefined, step: "load" | "finish"): Phase[] {
+export function metadataPhases(metadata: Metadata | undefined, step: keyof typeof TASKS): Phase[] {
   if (!metadata) return [];
-  const task = { name: `${step}Metadata`, run: (signal: AbortSignal) => metadata[step](signal) };
+  const task = { name: TASKS[step], run: (signal: AbortSignal) => metadata[step](signal) };
   return [{ name: "platform", tasks: [task] }];
 }

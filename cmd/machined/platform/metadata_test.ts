@@ -5,7 +5,14 @@ import { eventually } from "$lib/clock/testing.ts";
 import { KernelCmdline } from "$lib/cmdline/mod.ts";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { findCloud, type PlatformFacts } from "$lib/platform/mod.ts";
-import { bytesOf, MACHINE, type Offer, offerIo, OFFERS } from "$lib/platform/testing.ts";
+import {
+  bytesOf,
+  MACHINE,
+  type Offer,
+  offerIo,
+  OFFERS,
+  ovfEnvironment,
+} from "$lib/platform/testing.ts";
 import { PLATFORM_METADATA, PlatformMetadata, ProblemResource } from "$lib/resources/mod.ts";
 import { Latest } from "$lib/service/mod.ts";
 import { loadConfig, saveConfig } from "../config/load.ts";
@@ -14,6 +21,7 @@ import { testConfig } from "../testing.ts";
 import { Metadata } from "./metadata.ts";
 
 const { text } = await testConfig();
+const VOLATILE = text.replace("persist: true", "persist: false");
 const USER_DATA = gzipSync(text);
 
 async function stateVolume() {
@@ -26,7 +34,7 @@ async function boot(
   name: string,
   offer: Offer,
   directory: string,
-  { cmdline = "", isDisk = false } = {},
+  { cmdline = "", isDisk = false, meta = new Map<string, unknown>() } = {},
 ) {
   const [config, saved] = [new ConfigStore({ mode: "cloud" }), new SavedConfig(directory)];
   await saved.open("/dev/vda3");
@@ -47,6 +55,10 @@ async function boot(
     saved,
     running: config.running,
     facts,
+    meta: () => ({
+      read: async (key) => meta.get(key),
+      write: async (key, value) => void meta.set(key, value),
+    }),
     clock,
     log() {},
   });
@@ -59,7 +71,7 @@ async function boot(
     clock: { sleep: (_, signal) => systemClock.sleep(5, signal) },
     releases: { slots: undefined },
     fetchConfig: async () => bytesOf(`${text}# from a URL\n`),
-    readConfigVolume: () => assert.fail(),
+    readConfigVolume: async (_signal, hasRun) => bytesOf(`${VOLATILE}# has run: ${hasRun}\n`),
     hostNames: () => ({ addresses: [] }),
     identity: {
       fingerprint: undefined,
@@ -79,6 +91,7 @@ async function boot(
     config,
     facts,
     world,
+    prepareReset: () => metadata.prepareReset(over.signal),
     inMaintenance: () => maintenance[0],
     problem: async (code: string) => (await world.until(ProblemResource, code))?.detail ?? "",
     ended: (code: string) => world.until(ProblemResource, code, (one) => one === undefined),
@@ -165,6 +178,16 @@ Deno.test("loadConfig() prefers the URL in talos.config to user data, but not gu
   }
 });
 
+Deno.test("loadConfig() tells the reader of metal-iso whether the machine has run before", async () => {
+  await using state = await stateVolume();
+  for (const hasRun of [false, true]) {
+    const cmdline = "talos.config=metal-iso";
+    await using node = await boot("aws", OFFERS.aws!(undefined), state.path, { cmdline });
+    await node.done;
+    assert.equal(node.config.running.value?.text, `${VOLATILE}# has run: ${hasRun}\n`);
+  }
+});
+
 Deno.test("Metadata trusts a volume on a disk only in the first boot", async () => {
   const forged = { volume: { label: "cidata", files: { "meta-data": "local-hostname: forged" } } };
   for (const isDisk of [true, false]) {
@@ -179,6 +202,86 @@ Deno.test("Metadata trusts a volume on a disk only in the first boot", async () 
     await later.world.settled();
     const problem = await later.world.find(ProblemResource, "platform.noMetadata");
     assert.equal(problem === undefined, isDisk);
+  }
+});
+
+const FOREIGN = `${text}# from a pod\n`;
+
+/** What any process can write to guestinfo. */
+const FORGED: Readonly<Record<string, string>>[] = [
+  { metadata: "local-hostname: forged" },
+  { metadata: "[" },
+  { metadata: " ", hostname: "forged" },
+  { metadata: " ", ovfEnv: ovfEnvironment({ hostname: "forged" }) },
+  ...["talos.config", "userdata", "user-data"].flatMap((key) => [
+    { "talos.config": " ", [key]: btoa(FOREIGN) },
+    { "talos.config": " ", ovfEnv: ovfEnvironment({ [key]: btoa(FOREIGN) }) },
+  ]),
+];
+
+Deno.test("Metadata does not read guestinfo after the first boot, even with persist: false", async () => {
+  assert.notEqual(VOLATILE, text);
+  await using state = await stateVolume();
+  await using first = await boot("vmware", OFFERS.vmware!(bytesOf(VOLATILE)), state.path);
+  await first.done;
+  for (const keys of FORGED) {
+    const offer = { guestinfo: { ...first.offer.guestinfo, ...keys } };
+    await using later = await boot("vmware", offer, state.path);
+    await later.done;
+    assert.equal(JSON.stringify(later.facts.value), JSON.stringify(first.facts.value));
+    assert.equal(later.config.running.value?.text, VOLATILE);
+    await later.world.settled();
+    assert.equal(await later.world.find(ProblemResource, "platform.noMetadata"), undefined);
+  }
+});
+
+Deno.test("Metadata does not read guestinfo again when a client has configured the machine", async () => {
+  await using state = await stateVolume();
+  await using node = await boot("vmware", { guestinfo: { metadata: "[" } }, state.path);
+  await node.problem("platform.noMetadata");
+  node.config.accept(text, () => {});
+  await node.done;
+  node.offer = { guestinfo: { metadata: "local-hostname: forged" } };
+  node.wait();
+  await node.ended("platform.noMetadata");
+  await using later = await boot("vmware", node.offer, state.path);
+  await later.done;
+  assert.deepEqual([node.facts.value, later.facts.value], [{ network: {} }, { network: {} }]);
+});
+
+Deno.test("Metadata.prepareReset() erases what a pod has written to guestinfo, and keeps the network", async () => {
+  for (const keys of FORGED) {
+    await using state = await stateVolume();
+    await using first = await boot("vmware", OFFERS.vmware!(USER_DATA), state.path);
+    await first.done;
+    Object.assign(first.offer.guestinfo!, keys);
+    await first.prepareReset();
+    await using empty = await stateVolume();
+    await using later = await boot("vmware", first.offer, empty.path);
+    const ended = later.done.then(() => "the node has a configuration");
+    assert.match(await Promise.race([ended, later.problem("platform.noUserData")]), /no user data/);
+    const network = "metadata" in keys ? undefined : first.facts.value?.network;
+    assert.deepEqual(
+      [later.facts.value?.network.hostname, later.facts.value?.network.interfaces ?? []],
+      [network?.hostname, network?.interfaces ?? []],
+    );
+  }
+});
+
+Deno.test("Metadata trusts a volume on a disk after a reset only if the first boot used one", async () => {
+  for (const isDisk of [true, false]) {
+    const meta = new Map<string, unknown>();
+    await using state = await stateVolume();
+    await using first = await boot("nocloud", OFFERS.nocloud!(USER_DATA), state.path, {
+      isDisk,
+      meta,
+    });
+    await first.done;
+    await first.prepareReset();
+    await using empty = await stateVolume();
+    await using later = await boot("nocloud", first.offer, empty.path, { isDisk: true, meta });
+    await (isDisk ? later.done : Promise.race([later.done, later.problem("platform.noMetadata")]));
+    assert.equal(later.config.running.value?.text, isDisk ? text : undefined);
   }
 });
 

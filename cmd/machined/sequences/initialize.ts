@@ -224,9 +224,9 @@ function loadConfiguration(machine: Machine): Task {
     hostNames: () => hostNames(config.running.value?.config),
     fetchConfig: (url, signal) =>
       fetchConfig(url, { ...deps, fetch, uuid: () => uniqueUuid(host) }, signal),
-    readConfigVolume: (signal) =>
+    readConfigVolume: (signal, hasRun) =>
       readConfigVolume(
-        { ...deps, modules: host.modules, volumes: hostVolumes(host.mounter) },
+        { ...deps, hasRun, modules: host.modules, volumes: hostVolumes(host.mounter) },
         signal,
       ),
   });

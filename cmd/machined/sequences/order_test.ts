@@ -70,6 +70,21 @@ Deno.test("resetSequence() deletes the Node before it leaves etcd, if it is grac
   assert.deepEqual(reset(false), []);
 });
 
+Deno.test("resetSequence() clears the platform's inputs after the pods and before it erases STATE", () => {
+  const reset = (...labels: string[]) =>
+    resetSequence({ ...MACHINE, metadata: {} } as Machine, {
+      graceful: false,
+      reboot: true,
+      labels,
+    })
+      .phases.map(({ name }) => name).filter((name) =>
+        /^(cleanup|platform|verifyDisk)$/.test(name)
+      );
+  assert.deepEqual(reset(), ["cleanup", "platform", "verifyDisk"]);
+  assert.deepEqual(reset("STATE"), ["cleanup", "platform", "verifyDisk"]);
+  assert.deepEqual(reset("EPHEMERAL"), ["cleanup", "verifyDisk"]);
+});
+
 Deno.test("each sequence that stops pods drains the node first", () => {
   const order = { ...UPGRADE, preserve: true, stageWipe: () => Promise.resolve(), disk: "" };
   const sequences = [

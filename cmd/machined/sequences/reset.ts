@@ -13,6 +13,7 @@ import { verifyPhase } from "../disk/unmount.ts";
 import { partitionRemover } from "../disk/volume_disks.ts";
 import type { Sequence, Task } from "../init/sequencer.ts";
 import type { Machine } from "../machine.ts";
+import { metadataPhases } from "../platform/metadata.ts";
 import { deleteNode } from "./delete_node.ts";
 import { cordonAndDrainNode } from "./drain.ts";
 import { leaveEtcd } from "./leave_cluster.ts";
@@ -56,6 +57,7 @@ export function resetSequence(
       { name: "cleanup", tasks: [stopAllPods(machine)] },
       { name: "stopEverything", tasks: [stopAllServices(machine)] },
       ...unmountPhases(machine),
+      ...metadataPhases(losesKey ? machine.metadata : undefined, "prepareReset"),
       { ...verifyPhase(disks), needs: "disks" },
       { name: "reset", without: "disks", tasks: [emptyDirectories(machine.config.saved, labels)] },
       labels.length === 0
