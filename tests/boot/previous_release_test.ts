@@ -4,8 +4,7 @@
  */
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { VERSION } from "$lib/version/mod.ts";
-import { CACHE, ROOT } from "../../mkimage/paths.ts";
+import { IMAGE_PREFIX, VERSION } from "$lib/version/mod.ts";
 import { diskSkipReason } from "../support/disk_image.ts";
 import { BOOTED, type DiskNode, startDiskNode } from "../support/disk_node.ts";
 import { Kubectl } from "../support/kubectl.ts";
@@ -19,11 +18,10 @@ import {
   untilHealthy,
 } from "../support/kubernetes.ts";
 import { BOOT_MS, until } from "../support/node.ts";
+import { evalInPrevious, PREVIOUS, previousImage } from "../support/previous_release.ts";
 import { serveClusterImages, type ServedImages } from "../support/served_images.ts";
 import { upgraded } from "../support/upgraded.ts";
 
-const PREVIOUS = { tag: "v0.1.0", commit: "93f6d188" };
-const CHECKOUT = join(CACHE, "releases", PREVIOUS.tag);
 const DATA_DISK = "/var/mnt/data";
 const unless = await diskSkipReason();
 
@@ -43,31 +41,18 @@ Deno.test.afterAll(async () => {
   await Deno.remove(directory, { recursive: true });
 });
 
-async function run(program: string, args: string[], cwd = CHECKOUT): Promise<string> {
-  const { success, stdout, stderr } = await new Deno.Command(program, { args, cwd }).output();
-  assert.ok(success, new TextDecoder().decode(stderr));
-  return new TextDecoder().decode(stdout);
-}
-
-/** Builds the previous image, and adds the images of its cluster to the registry's data. */
-async function buildPrevious(): Promise<void> {
-  if (!await Deno.stat(CHECKOUT).catch(() => undefined)) {
-    await run("git", ["clone", "--quiet", "--no-checkout", ROOT, CHECKOUT], ROOT);
-  }
-  await run("git", ["checkout", "--quiet", PREVIOUS.commit]);
-  if (!await Deno.stat(join(CHECKOUT, "dist/manifest.json")).catch(() => undefined)) {
-    await run(Deno.execPath(), ["task", "image"]);
-  }
-  const push = `import { serveClusterImages } from "./tests/support/served_images.ts";
+/** Adds the images of the previous release's cluster to the registry's data, under their names. */
+async function pushPreviousImages(): Promise<void> {
+  const push = `import { serveClusterImages } from "./tests/boot/served_images.ts";
     await using _ = await serveClusterImages(Deno.args[0]);`;
-  await run(Deno.execPath(), ["eval", push, join(directory, "previous-registry")]);
+  await evalInPrevious(push, join(directory, "previous-registry"));
 }
 
-/** Returns the versions that the previous release writes into a configuration, as a patch. */
+/** Returns the images that the previous release writes into a configuration, as a patch. */
 async function previousImages() {
-  const print = `import { kubernetesImages } from "./lib/config/generate/images.ts";
-    console.log(JSON.stringify(kubernetesImages("1.35.4")));`;
-  const images = JSON.parse(await run(Deno.execPath(), ["eval", print]));
+  const print = `import * as images from "./lib/config/generate/images.ts";
+    console.log(JSON.stringify(images.kubernetesImages(images.KUBERNETES_VERSION)));`;
+  const images = JSON.parse(await evalInPrevious(print));
   return Object.entries<string>(images).map(([name, value]) => {
     const section = name === "kubelet" ? "machine" : "cluster";
     return { op: "add", path: `/${section}/${name}/image`, value } as const;
@@ -108,21 +93,24 @@ function writer(image: string): unknown {
 }
 
 clusterTest("a node with the previous release runs a cluster with data", async () => {
-  await buildPrevious();
+  const image = await previousImage();
+  await pushPreviousImages();
   served = await serveClusterImages(join(directory, "registry"));
   const disks = [{ device: "/dev/vdb", partitions: [{ mountpoint: DATA_DISK }] }];
   const patch = [
     ...await previousImages(),
     { op: "add", path: "/machine/disks", value: disks } as const,
   ];
+  // A file of the previous release has no mirror for the prefix of this one.
+  const mirrored = served.images.filter(({ name }) => !name.startsWith(`${IMAGE_PREFIX}/`));
   machine = await startDiskNode(directory, {
-    image: join(CHECKOUT, "dist"),
+    image,
     sizeBytes: 12 * 2 ** 30,
     kernelArguments: [LONG_TRIAL],
     moreDisks: [join(directory, "data.raw")],
     memoryMib: 4096,
     ports: [6443],
-    config: (yaml) => clusterConfig(yaml, served, patch),
+    config: (yaml) => clusterConfig(yaml, { ...served, images: mirrored }, patch),
   });
   const { node, user } = machine;
   assert.ok((await user.print(["read", "/etc/os-release"])).includes(PREVIOUS.tag));
