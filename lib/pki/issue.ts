@@ -1,19 +1,16 @@
 import {
   distinguishedName,
-  hoursMs,
-  NO_SANS,
   parseCertificate,
   sanExtension,
-  type Sans,
   sansOf,
   serialNumber,
   type Subject,
   subjectOf,
   type Usage,
-  validity,
-  validityWithin,
   x509,
 } from "./certificate.ts";
+import { hoursMs, validity, validityWithin } from "./validity.ts";
+import { NO_SANS, type Sans } from "./sans.ts";
 import {
   checkPublicKey,
   createKey,

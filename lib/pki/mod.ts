@@ -37,34 +37,31 @@ export {
 } from "./issue.ts";
 export {
   type CaCertificates,
-  canonicalAddress,
   CertificateError,
   type CertificateFault,
   type CertificateInfo,
   type CertificateRequirements,
-  covers,
   crossCertificates,
-  hoursMs,
   inspectCertificate,
-  isUsable,
   keyMatches,
-  NO_SANS,
-  OutsideValidityError,
-  requestedSans,
-  type Sans,
-  sans,
   signerOf,
   sortCas,
   spkiFingerprint,
   splitCertificates,
   type Subject,
   type Usage,
+  verifyCertificate,
+} from "./certificate.ts";
+export {
+  hoursMs,
+  isUsable,
+  OutsideValidityError,
   type UsePeriod,
   usePeriod,
   type Validity,
   validity,
-  verifyCertificate,
-} from "./certificate.ts";
+} from "./validity.ts";
+export { canonicalAddress, covers, NO_SANS, requestedSans, type Sans, sans } from "./sans.ts";
 export {
   createKey,
   decodePem,
