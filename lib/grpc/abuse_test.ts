@@ -3,7 +3,7 @@ import * as net from "node:net";
 import { tempDir } from "$lib/files/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { concatBytes, frameOf } from "./frames.ts";
-import { serveUnix } from "./service.ts";
+import { serveUnix } from "./serve_unix.ts";
 import { RawClient, until } from "./testing.ts";
 
 const PREFACE = new TextEncoder().encode("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");

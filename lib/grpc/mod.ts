@@ -73,9 +73,7 @@ export {
   requestFrames,
   type Routes,
   ServedMethods,
-  serveUnix,
-  type ServiceOptions,
   type ServiceRouter,
-  type UnixOptions,
 } from "./service.ts";
+export { serveUnix, type ServiceOptions, type UnixOptions } from "./serve_unix.ts";
 export { answerStatus, answerTrailers, failureOf, OK, type Status } from "./status.ts";

@@ -11,7 +11,7 @@ import {
 } from "$proto/machine/machine_pb.ts";
 import { frameOf } from "./frames.ts";
 import type { GrpcServer } from "./server.ts";
-import { serveUnix, type UnixOptions } from "./service.ts";
+import { serveUnix, type UnixOptions } from "./serve_unix.ts";
 import { answerOf, RawClient, until } from "./testing.ts";
 import { type SessionTransport, unixTransport } from "./call.ts";
 

@@ -10,7 +10,7 @@ import {
   ResetRequestSchema,
 } from "$proto/machine/machine_pb.ts";
 import { frameOf } from "./frames.ts";
-import { serveUnix } from "./service.ts";
+import { serveUnix } from "./serve_unix.ts";
 import { RawClient } from "./testing.ts";
 import { unknownFieldsFault } from "./unknown_fields.ts";
 
