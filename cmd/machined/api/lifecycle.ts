@@ -115,6 +115,8 @@ export function lifecycleApi(
               "worked; reboot to return to that one",
           );
         }
+        const fault = preserve ? undefined : deps.resetFault(["EPHEMERAL"]);
+        if (fault !== undefined) throw precondition(fault);
         const effect = preserve ? "keeps" : "wipes";
         deps.log(`upgrade requested by API: image "${image}", ${effect} EPHEMERAL`);
         const request = { slots, image, preserve, stage, force };

@@ -110,6 +110,14 @@ Deno.test("upgrade() uses the image from the configuration if none is given", as
   assert.equal(done[0], "fetch registry/installer:configured");
 });
 
+Deno.test("upgrade() does not erase an EPHEMERAL that a reset must not erase", async () => {
+  await using disk = await TestDisk.make();
+  const { done, client } = setUp(disk.booted("a"), { resetFault: (labels) => `keep ${labels}` });
+  await assert.rejects(client.upgrade({ preserve: false }), refused(/^keep EPHEMERAL$/));
+  await client.upgrade({ preserve: true });
+  assert.equal(done.at(-1), "upgrade");
+});
+
 Deno.test("upgrade() installs an older release only if its image is given", async () => {
   await using disk = await TestDisk.make();
   const { done, client } = setUp(disk.booted("a"), {

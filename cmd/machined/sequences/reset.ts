@@ -1,6 +1,7 @@
 /** The sequence that erases the system disk or some of its partitions. */
 import type { MachineConfig } from "$lib/config/mod.ts";
 import type { BlockDevice } from "$lib/disk/mod.ts";
+import { isPlaceholderUuid } from "$lib/platform/mod.ts";
 import { COPY_VAR } from "$lib/text/mod.ts";
 import { blockDevices } from "../disk/block_devices.ts";
 import { ownBoard } from "../disk/bootloader.ts";
@@ -14,6 +15,7 @@ import { partitionRemover } from "../disk/volume_disks.ts";
 import type { Sequence, Task } from "../init/sequencer.ts";
 import type { Machine } from "../machine.ts";
 import { metadataPhases } from "../platform/metadata.ts";
+import { machineUuid } from "../settings/machine_id.ts";
 import { deleteNode } from "./delete_node.ts";
 import { cordonAndDrainNode } from "./drain.ts";
 import { leaveEtcd } from "./leave_cluster.ts";
@@ -111,10 +113,18 @@ const PARTITIONS = ["EFI", "META", "STATE", "EPHEMERAL"] as const;
 export function resetFault(
   labels: readonly string[],
   config: MachineConfig | undefined,
+  uuid = machineUuid(),
 ): string | undefined {
   if (labels.includes("EFI") && !PARTITIONS.every((label) => labels.includes(label))) {
     return "Cannot erase EFI alone: the machine would not start from its disk any more; leave out EFI, or " +
       `${COPY_VAR} and name no partitions to erase the whole disk`;
+  }
+  const usesUuid = config?.machine.systemDiskEncryption?.ephemeral?.keys.some((key) => key.nodeID);
+  const staysConfigured = labels.includes("EPHEMERAL") && !labels.includes("STATE");
+  if (staysConfigured && usesUuid && uuid !== undefined && isPlaceholderUuid(uuid)) {
+    return "Cannot erase EPHEMERAL: its key nodeID cannot be made again, because the machine's " +
+      "UUID is not unique; add a key tpm or static to machine.systemDiskEncryption.ephemeral and " +
+      "reboot, then remove the key nodeID and reboot";
   }
   const keys = config?.machine.systemDiskEncryption?.state?.keys ?? [];
   const isNeeded = keys.length > 0 && keys.every(({ nodeID }) => !nodeID);

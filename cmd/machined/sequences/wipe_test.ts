@@ -90,3 +90,17 @@ Deno.test("resetFault() refuses to erase META if it has the only key of STATE", 
   assert.equal(resetFault(["META"], withKeys(fixed, { slot: 1, nodeID: {} })), undefined);
   assert.equal(resetFault(["META"], config), undefined);
 });
+
+Deno.test("resetFault() keeps an EPHEMERAL whose key cannot be made again from a placeholder UUID", () => {
+  const ephemeral = { provider: "luks2", keys: [{ slot: 0, nodeID: {} }] };
+  const config = { machine: { systemDiskEncryption: { ephemeral } } } as unknown as Parameters<
+    typeof resetFault
+  >[1];
+  const placeholder = "03000200-0400-0500-0006-000700080009";
+  assert.match(resetFault(["EPHEMERAL"], config, placeholder) ?? "", /^Cannot erase EPHEMERAL: /);
+  assert.equal(resetFault(["EPHEMERAL", "STATE"], config, placeholder), undefined);
+  assert.equal(
+    resetFault(["EPHEMERAL"], config, "4c4c4544-0038-4410-8052-b7c04f4e3132"),
+    undefined,
+  );
+});
