@@ -63,6 +63,7 @@ export const NOOP_SAVED_CONFIG = {
   readFile: () => Promise.resolve(undefined),
   saveFile: () => Promise.resolve(),
   removeFile: () => Promise.resolve(),
+  names: () => Promise.resolve([]),
 };
 
 /** Returns fake dependencies for controllers on a host without etcd, kubelet and API server. */

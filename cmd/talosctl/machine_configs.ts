@@ -164,6 +164,7 @@ export interface ApplyMode extends ApplyTime {
   /** Reboot even if the change does not need it. */
   readonly reboot: boolean;
   readonly skipTrial: boolean;
+  readonly allowReplacedSecrets: boolean;
   /** Whether to wait for the verdict of the node. Default: true. */
   readonly wait?: boolean | undefined;
 }
@@ -176,6 +177,7 @@ export const MODE_FLAGS = {
     "only show the changes, their effects and whether the node would accept them",
   ),
   skipTrial: flag.boolean("keep the change even if something stops working"),
+  allowReplacedSecrets: flag.boolean("accept keys, tokens and passphrases that were replaced"),
   wait: flag.undecided(
     "wait until the node has checked the change, and fail if it is rolled back",
     "true",
@@ -271,13 +273,13 @@ export async function applyConfig(
   onAccepted = () => Promise.resolve(),
 ): Promise<void> {
   const { out, signal } = session;
-  const { immediate, onReboot, skipTrial, wait = true } = mode;
-  const data = new TextEncoder().encode(text);
+  const { immediate, onReboot, skipTrial, allowReplacedSecrets, wait = true } = mode;
+  const sent = { data: new TextEncoder().encode(text), allowReplacedSecrets };
   const auto = !immediate && !onReboot && !mode.reboot;
-  if (mode.dryRun) return await check(client, out, { data, immediate, onReboot, auto });
-  if (mode.try) return await tryConfig(client, out, data, mode.timeout).then(onAccepted);
+  if (mode.dryRun) return await check(client, out, { ...sent, immediate, onReboot, auto });
+  if (mode.try) return await tryConfig(client, out, sent, mode.timeout).then(onAccepted);
   // Nodes of older releases do not know the mode, and reboot.
-  const request = { data, immediate, onReboot, skipTrial, mode: auto ? Mode.AUTO : Mode.REBOOT };
+  const request = { ...sent, immediate, onReboot, skipTrial, mode: auto ? Mode.AUTO : Mode.REBOOT };
   const answers = await client.unaryEach(MachineService.method.applyConfiguration, request);
   await onAccepted();
   const { parseConfig } = await import("$lib/config/mod.ts");
@@ -298,8 +300,10 @@ export async function applyConfig(
   }));
 }
 
-async function tryConfig(client: Client, out: Printer, data: Uint8Array, ms: number) {
-  await client.unaryEach(ConfigurationService.method.try, { data, timeout: durationFromMs(ms) });
+type Sent = Pick<ApplyMode, "allowReplacedSecrets"> & { readonly data: Uint8Array };
+
+async function tryConfig(client: Client, out: Printer, sent: Sent, ms: number) {
+  await client.unaryEach(ConfigurationService.method.try, { ...sent, timeout: durationFromMs(ms) });
   out.note(`on trial for ${formatDuration(ms)}: keep it with 'talosctl apply-config --confirm'`);
   out.note(
     "if the change needs a reboot, the node reboots now, and the time starts when its API is up " +
@@ -310,7 +314,7 @@ async function tryConfig(client: Client, out: Printer, data: Uint8Array, ms: num
 async function check(
   client: Client,
   out: Printer,
-  request: ApplyTime & { readonly data: Uint8Array; readonly auto: boolean },
+  request: ApplyTime & Sent & { readonly auto: boolean },
 ): Promise<void> {
   const refusals: NodeFailure[] = [];
   const answers = await client.unary(ConfigurationService.method.check, request);

@@ -105,6 +105,7 @@ async function testRows(on: Kind, limitMs: number): Promise<void> {
     apply: async (text) =>
       await node.talosctl(
         "apply-config",
+        "--allow-replaced-secrets",
         "-f",
         await cluster.user.file("next", text),
       ),

@@ -89,14 +89,16 @@ Deno.test("talosctl patch --dry-run lists the effects of a change", async () => 
 
 Deno.test("talosctl config-history lists, compares without secrets, and restores", async () => {
   await using it = await setUp();
-  await it.run("patch", "mc", "-p", "{machine: {token: abcdef.0123456789abcdef}}");
+  await it.run("patch", "mc", "-p", "{machine: {env: {A: first}}}");
+  const earlier = it.text();
+  await it.run("patch", "mc", "-p", "{machine: {env: {A: second}}}");
   const { stdout: table } = await it.run("config-history");
-  assert.match(table, /^1 +- +boot +kept *\n2 +\S+Z +immediate +kept +machine\.token *$/m);
-  const { stdout: diff } = await it.run("config-history", "diff", "1");
-  assert.match(diff, /^\+ +token: .*\(changed\)/m);
-  assert.ok(!diff.includes("abcdef") && !diff.includes(machine.token!));
-  assert.equal((await it.run("config-history", "restore", "1")).code, 0);
-  assert.equal(it.text(), FIRST);
+  assert.match(table, /^1 +- +boot +kept *\n2 +\S+Z +immediate +kept +machine\.env\.A *$/m);
+  const { stdout: diff } = await it.run("config-history", "diff", "2");
+  assert.match(diff, /^\+ +A: .*\(changed\)/m);
+  assert.ok(!diff.includes("first") && !diff.includes("second"));
+  assert.equal((await it.run("config-history", "restore", "2")).code, 0);
+  assert.equal(it.text(), earlier);
   assert.match((await it.run("config-history", "diff", "9")).stderr, /Cannot read configuration 9/);
 });
 
@@ -112,6 +114,28 @@ Deno.test("talosctl config-history restore refuses each configuration with a rep
   }
   for (const number of ["1", "2"]) {
     const { stderr } = await it.run("config-history", "restore", number);
-    assert.match(stderr, /it has a key in machine\.ca that the node no longer accepts/);
+    assert.match(
+      stderr,
+      number === "1" ? /no longer has its text/ : /machine\.acceptedCAs; take them/,
+    );
   }
+});
+
+Deno.test("talosctl brings back a replaced token only with --allow-replaced-secrets", async () => {
+  await using it = await setUp();
+  await it.run("patch", "mc", "-p", "{machine: {token: abcdef.0123456789abcdef}}");
+  const back = ["patch", "mc", "-p", `{machine: {token: ${machine.token}}}`];
+  for (const mode of ["--dry-run", "--try", "--immediate"]) {
+    const { code, stderr } = await it.run(...back, mode);
+    assert.equal(code, 1, mode);
+    assert.match(stderr, /has replaced .*: machine\.token; .* --allow-replaced-secrets/);
+  }
+  assert.notEqual(it.text(), FIRST);
+  for (const mode of ["--dry-run", "--immediate"]) {
+    assert.equal((await it.run(...back, mode, "--allow-replaced-secrets")).code, 0, mode);
+  }
+  assert.equal(it.text(), FIRST);
+  const again = ["patch", "mc", "-p", "{machine: {token: abcdef.0123456789abcdef}}", "--try"];
+  assert.equal((await it.run(...again, "--allow-replaced-secrets")).code, 0);
+  await it.changes.confirm();
 });

@@ -44,17 +44,19 @@ export async function applyRequest(
   request: ApplyConfigurationRequest,
   context: HandlerContext,
 ): Promise<Response> {
-  const { data, dryRun, skipTrial } = request;
+  const { data, dryRun, skipTrial, allowReplacedSecrets } = request;
   const mode = requestedMode(request);
   if (mode === "try") {
     if (skipTrial) throw invalid("Cannot try the configuration without a trial; set only one");
     const ms = trialMs(request.tryModeTimeout);
     const end = `, and rolled back after ${ms / 1000} s unless it is applied in another mode`;
-    return responseOf(await changes.try(data, ms, { dryRun }), dryRun, end);
+    const tried = await changes.try(data, ms, { dryRun }, { allowReplacedSecrets });
+    return responseOf(tried, dryRun, end);
   }
   // Clients of 1.x have no other way to confirm a trial.
   const endsTrial = request.mode !== Mode.REBOOT || isTalos1Client(context);
-  const options = { dryRun, endsTrial, skipTrial, client: callOrigin(context).address };
+  const client = callOrigin(context).address;
+  const options = { dryRun, endsTrial, skipTrial, allowReplacedSecrets, client };
   const applied = await changes.apply(data, mode, options);
   const isJudged = applied.change?.state === "trial" || applied.change?.state === "staged";
   return responseOf(applied, dryRun, isJudged && !skipTrial ? ON_TRIAL : "");

@@ -45,7 +45,10 @@ export function configurationService(
 ): ServiceImpl<typeof ConfigurationService> {
   return {
     async check(request) {
-      const checked = await changes.check(request.data, request.auto ? "auto" : modeOf(request));
+      const { data, auto, allowReplacedSecrets } = request;
+      const checked = await changes.check(data, auto ? "auto" : modeOf(request), {
+        allowReplacedSecrets,
+      });
       const { diff, refusal = "", warnings, effects, mode } = checked;
       const lists = { warnings: [...warnings], effects: [...effects] };
       return { messages: [{ diff, refusal, ...lists, reboots: mode === "reboot" }] };
@@ -53,8 +56,8 @@ export function configurationService(
     async read({ change }) {
       return { messages: [{ data: new TextEncoder().encode(await changes.textOf(change)) }] };
     },
-    async try({ data, timeout }) {
-      await changes.try(data, trialMs(timeout));
+    async try({ data, timeout, allowReplacedSecrets }) {
+      await changes.try(data, trialMs(timeout), undefined, { allowReplacedSecrets });
       return { messages: [{}] };
     },
     async confirm() {

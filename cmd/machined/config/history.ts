@@ -128,6 +128,7 @@ export interface HistoryVolume {
   readFile(name: StateFileName, maxBytes: number): Promise<string | undefined>;
   saveFile(name: StateFileName, text: string): Promise<void>;
   removeFile(name: StateFileName): Promise<void>;
+  names(): Promise<string[]>;
 }
 
 /** The record of the changes, and their texts in `config-<number>.yaml`. */
@@ -158,6 +159,23 @@ export class ConfigHistory {
   /** Returns the text of a change, or undefined if it is gone. */
   async text(volume: HistoryVolume, number: number): Promise<string | undefined> {
     return this.#unsaved.get(number) ?? await volume.readFile(fileOf(number), MAX_CONFIG_BYTES);
+  }
+
+  /** Removes the texts that `isUnwanted` selects, also those that a lost record has left behind. */
+  async erase(
+    volume: HistoryVolume,
+    isUnwanted: (text: string) => Promise<boolean>,
+  ): Promise<void> {
+    const saved = (await volume.names()).flatMap((name) =>
+      /^config-(\d+)\.yaml$/.exec(name)?.[1] ?? []
+    );
+    for (const [number, text] of this.#unsaved) {
+      if (await isUnwanted(text)) this.#unsaved.delete(number);
+    }
+    for (const name of saved.map(Number).map(fileOf)) {
+      const text = await volume.readFile(name, MAX_CONFIG_BYTES);
+      if (text !== undefined && await isUnwanted(text)) await volume.removeFile(name);
+    }
   }
 
   /**

@@ -1,15 +1,8 @@
 /** Trials across boots, with a real directory as STATE. The tests give the verdicts. */
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { KernelCmdline } from "$lib/cmdline/mod.ts";
-import { until } from "$lib/grpc/testing.ts";
-import { FakeClock } from "$lib/service/testing.ts";
 import { testConfig, withRebootChange } from "../testing.ts";
-import { ConfigChanges } from "../trial/changes.ts";
-import { type ConfigTaskDeps, loadConfig } from "./load.ts";
-import type { ApplyMode } from "./state.ts";
-import type { StateFileName } from "./state_volume.ts";
-import { ConfigStore, SavedConfig } from "./store.ts";
+import { machineWith } from "../trial/testing.ts";
 
 const { text: OLD } = await testConfig();
 const named = (name: string, text = OLD) =>
@@ -18,82 +11,7 @@ const LIVE = named("other");
 const REBOOTS = withRebootChange(OLD, "etcd");
 const bytes = (text: string) => new TextEncoder().encode(text);
 
-/** A volume on which all writes fail after the first `writesLeft`. */
-class FailingVolume extends SavedConfig {
-  writesLeft = Infinity;
-
-  #count(): void {
-    if (this.writesLeft-- <= 0) throw new Error("the disk failed");
-  }
-
-  override async save(text: string): Promise<void> {
-    this.#count();
-    await super.save(text);
-  }
-
-  override async saveFile(name: StateFileName, text: string): Promise<void> {
-    this.#count();
-    await super.saveFile(name, text);
-  }
-
-  override async removeFile(name: StateFileName): Promise<void> {
-    this.#count();
-    await super.removeFile(name);
-  }
-}
-
-/** A machine whose STATE has `OLD`. */
-async function machine() {
-  const directory = await Deno.makeTempDir({ prefix: "state-" });
-  await Deno.writeTextFile(join(directory, "config.yaml"), OLD);
-  return {
-    directory,
-    boot: (options = {}) => boot(directory, options),
-    [Symbol.asyncDispose]: () => Deno.remove(directory, { recursive: true }),
-  };
-}
-
-async function boot(directory: string, { image = "a", writesLeft = Infinity }) {
-  const savedConfig = Object.assign(new FailingVolume(directory), { writesLeft });
-  await savedConfig.open("/dev/test");
-  const config = new ConfigStore();
-  config.history.image = image;
-  const [clock, reboots, lines] = [new FakeClock(), [] as string[], [] as string[]];
-  const log = (line: string) => void lines.push(line);
-  const api = Promise.withResolvers<void>();
-  let open: ((cause?: string) => void) | undefined;
-  const changes = new ConfigChanges({
-    ...{ config, savedConfig, clock, log },
-    machineFault: () => Promise.resolve(undefined),
-    prepareState: () => Promise.resolve(),
-    power: { request: (_, origin) => void reboots.push(origin) },
-    judge: {
-      baseline: () => Promise.resolve({ services: ["kubelet"] }),
-      verdict: () => new Promise((resolve) => open = resolve),
-      untilApiIsUp: () => api.promise,
-    },
-  });
-  const deps = { config, savedConfig, log, cmdline: KernelCmdline.parse(""), releases: {} };
-  await loadConfig(deps as unknown as ConfigTaskDeps).run(new AbortController().signal);
-  await changes.resume();
-  const isOver = () => config.pending.value?.trial === undefined;
-  return {
-    ...{ config, savedConfig, changes, clock, reboots, lines },
-    apiIsUp: () => api.resolve(),
-    apply: (text: string, mode: ApplyMode | "auto" = "auto", options = {}) =>
-      changes.apply(bytes(text), mode, options),
-    /** Ends the trial, if there is one. With a cause it fails. */
-    async decide(cause?: string) {
-      open?.(cause);
-      await until("the trial is over", isOver);
-    },
-    /** Returns the running text, and the state of each change. */
-    status: () => [
-      config.running.value?.text,
-      config.pending.value?.changes.map(({ state }) => state).join(" "),
-    ],
-  };
-}
+const machine = () => machineWith(OLD);
 
 Deno.test("a change that passes its trial is kept over a power failure", async () => {
   await using it = await machine();

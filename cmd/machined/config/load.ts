@@ -1,6 +1,7 @@
 /** Loads the configuration at boot: from STATE, the kernel arguments, user data or the API. */
 import { type Clock, systemClock } from "$lib/clock/mod.ts";
 import { type KernelCmdline, talosConfigUrl } from "$lib/cmdline/mod.ts";
+import { credentialsOf } from "$lib/config/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { abandoned, type HistoryVolume, stateAtBoot } from "./history.ts";
 import { added, type ConfigState, restated, textOfNextBoot, type Trial } from "./state.ts";
@@ -87,11 +88,9 @@ export function loadConfig(machine: ConfigTaskDeps): Task {
         return await waitInMaintenanceMode(machine, reason, signal);
       }
       try {
-        runFetched(
-          config,
-          await readSource(machine, from, signal, saved !== undefined),
-          saved?.text,
-        );
+        const fetched = await readSource(machine, from, signal, saved !== undefined);
+        if (saved) await refuseReplaced(machine, saved, fetched);
+        runFetched(config, fetched, saved?.text);
       } catch (error) {
         signal.throwIfAborted();
         if (!saved && from === USER_DATA) return await waitForUserData(machine, error, signal);
@@ -102,6 +101,22 @@ export function loadConfig(machine: ConfigTaskDeps): Task {
       }
     },
   };
+}
+
+/** With `persist: false`, a source that nobody has updated would undo `talosctl rotate-ca`. */
+async function refuseReplaced(
+  { config, savedConfig }: ConfigTaskDeps,
+  saved: RunningConfig,
+  fetched: RunningConfig,
+): Promise<void> {
+  if (fetched.text === saved.text) return;
+  const [present, next] = [credentialsOf(saved.config), credentialsOf(fetched.config)];
+  const fields = await config.replaced.returning(savedConfig, present, next);
+  if (fields.length === 0) return;
+  throw new Error(
+    `Cannot use the fetched configuration: it has replaced secrets in ${fields.join(", ")}; ` +
+      "update it at its source",
+  );
 }
 
 /** Waits in maintenance mode until a client applies a configuration, or the user data has one. */

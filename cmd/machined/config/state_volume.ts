@@ -1,7 +1,7 @@
 /** The STATE volume, and the files that the node keeps on it. */
 import { join } from "node:path/posix";
 import { TEMPORARY, writeFileDurable } from "$ffi/sync.ts";
-import { ignoreAbsent, readIfPresent, readSome } from "../init/files.ts";
+import { entriesIn, ignoreAbsent, readIfPresent, readSome } from "../init/files.ts";
 
 /** Where the STATE volume is mounted. */
 export const STATE_DIRECTORY = "/system/state";
@@ -22,6 +22,7 @@ export type StateFileName =
   | "logs"
   | "machine-id-source"
   | "platform.json"
+  | "replaced-secrets"
   | "stable-name"
   | "time"
   | "user-disks.json"
@@ -94,6 +95,11 @@ export class StateVolume {
   close(): void {
     this.#isClosed ||= this.available;
     this.#device = undefined;
+  }
+
+  /** Returns the names in the top directory. None while the volume is not mounted. */
+  async names(): Promise<string[]> {
+    return (this.available ? await entriesIn(this.directory) : []).map(({ name }) => name);
   }
 
   file(name: StateFileName): StateFile {

@@ -25,6 +25,7 @@ import { Latest } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { readSome } from "../init/files.ts";
 import { ConfigHistory } from "./history.ts";
+import { ReplacedSecrets } from "./replaced_secrets.ts";
 import { needsConfirmation, type PendingConfigs } from "./state.ts";
 import { type StateFileName, StateVolume } from "./state_volume.ts";
 
@@ -79,6 +80,7 @@ export class ConfigStore {
   /** The configurations that can replace the running one, and the last changes. */
   readonly pending = new Latest<PendingConfigs>({ changes: [] });
   readonly history = new ConfigHistory();
+  readonly replaced = new ReplacedSecrets();
   /** Called before the services stop, or with the reason when the boot has failed. */
   beforeStop: (failure?: string) => Promise<void> = () => Promise.resolve();
   /** The results of `refuseDisk`. */

@@ -49,6 +49,7 @@ import {
 import { ConfigError, type ConfigStore, type RunningConfig } from "../config/store.ts";
 import { TrialWatch, type TrialWatchDeps } from "./watch.ts";
 import type { AdvanceRequest } from "../config/worker.ts";
+import { SecretGuard } from "./secrets.ts";
 
 const FOREVER = new AbortController().signal;
 
@@ -63,7 +64,10 @@ const MAX_CAUSE_LENGTH = 2_000;
 const TRY_WAIT_MS = 30_000;
 
 export interface ConfigChangesDeps extends TrialWatchDeps, AdmissionDeps {
-  readonly config: Pick<ConfigStore, "history" | "pending" | "readInBackground" | "running">;
+  readonly config: Pick<
+    ConfigStore,
+    "history" | "pending" | "readInBackground" | "replaced" | "running"
+  >;
   readonly savedConfig: HistoryVolume & AdmissionDeps["savedConfig"];
   /** Encrypts the STATE volume as configured, before the first configuration is saved there. */
   readonly prepareState: (config: MachineConfig) => Promise<void>;
@@ -90,9 +94,13 @@ export interface ApplyOptions extends Pick<ApplyEvent, "endsTrial"> {
   readonly dryRun?: boolean;
   /** Keep the change even if something stops working. */
   readonly skipTrial?: boolean;
+  /** Accept keys, tokens and passphrases that the node had before. */
+  readonly allowReplacedSecrets?: boolean;
   /** The address of the caller. */
   readonly client?: string;
 }
+
+type Overrides = Pick<ApplyOptions, "allowReplacedSecrets">;
 
 /** A valid configuration that a client has sent. */
 interface Request extends ApplyOptions {
@@ -112,8 +120,10 @@ interface Request extends ApplyOptions {
 export class ConfigChanges {
   #last: Promise<unknown> = Promise.resolve();
   readonly #watch: TrialWatch;
+  readonly #secrets: SecretGuard;
 
   constructor(readonly deps: ConfigChangesDeps) {
+    this.#secrets = new SecretGuard(deps, (text) => this.#parsed(text));
     this.#watch = new TrialWatch(deps, {
       onWait: (reason) => this.#reportWait(boundedCause(reason)),
       onEnd: (cause, outdated) =>
@@ -132,9 +142,17 @@ export class ConfigChanges {
   }
 
   /** Returns what `apply` would do, and why it would refuse. Throws if the text is not valid. */
-  check(data: Uint8Array, mode: ApplyMode | "auto"): Promise<Applied & Partial<Refusal>> {
+  check(
+    data: Uint8Array,
+    mode: ApplyMode | "auto",
+    options: Overrides = {},
+  ): Promise<Applied & Partial<Refusal>> {
     return this.#enqueue(async () => {
-      const request = await this.#read(data, mode, { dryRun: true, endsTrial: mode === "auto" });
+      const request = await this.#read(data, mode, {
+        ...options,
+        dryRun: true,
+        endsTrial: mode === "auto",
+      });
       return await this.#apply(request).catch((error) => {
         if (!(error instanceof ConnectError)) throw error;
         return { ...request.applied, refusal: error.rawMessage };
@@ -148,14 +166,19 @@ export class ConfigChanges {
    *
    * @param live if set, a trial that needs a reboot is refused
    */
-  async try(data: Uint8Array, ms: number, live?: Pick<ApplyOptions, "dryRun">): Promise<Applied> {
+  async try(
+    data: Uint8Array,
+    ms: number,
+    live?: Pick<ApplyOptions, "dryRun">,
+    options: Overrides = {},
+  ): Promise<Applied> {
     for await (
       const { trial } of this.deps.config.pending.watch(AbortSignal.timeout(TRY_WAIT_MS))
     ) {
       if (!trial || needsConfirmation(trial)) break;
     }
     return await this.#enqueue(async () => {
-      const request = await this.#read(data, "auto", live ?? {});
+      const request = await this.#read(data, "auto", { ...live, ...options });
       const { running, next, mode, dryRun } = request;
       if (!running) throw precondition("Cannot try the configuration: none is running yet");
       if (live && (mode === "reboot" || this.#state.trial?.afterBoot)) {
@@ -190,17 +213,23 @@ export class ConfigChanges {
   async textOf(number: number): Promise<string> {
     const { changes, running } = this.#state;
     if (runningChange(changes)?.number === number) return running;
-    const text = changes.some((one) => one.number === number)
-      ? await this.deps.config.history.text(this.deps.savedConfig, number)
-      : undefined;
+    const fault = (why: string) => invalid(`Cannot read configuration ${number}: ${why}`);
+    if (!changes.some((one) => one.number === number)) {
+      throw fault("see 'talosctl config-history' for others");
+    }
+    const text = await this.deps.config.history.text(this.deps.savedConfig, number);
     if (text !== undefined) return text;
-    throw invalid(`Cannot read configuration ${number}: see 'talosctl config-history' for others`);
+    throw fault(
+      "the node no longer has its text; it erases each one with a key, token or passphrase that " +
+        "it does not use any more",
+    );
   }
 
-  /** Judges the trial that this boot continues, if any. */
+  /** Judges the trial that this boot continues, if any, and erases secrets that it has replaced. */
   async resume(): Promise<void> {
     for await (const _ of this.deps.config.running.watch(FOREVER)) {
-      return this.#watch.follow(this.#state);
+      this.#watch.follow(this.#state);
+      return await this.#enqueue(() => this.#secrets.erase(this.#state));
     }
   }
 
@@ -269,8 +298,12 @@ export class ConfigChanges {
     return { ...options, running, next, mode, plan, expected, applied };
   }
 
-  async #admit({ running, next, mode }: Request): Promise<void> {
+  async #admit({ running, next, mode, allowReplacedSecrets }: Request): Promise<void> {
     if (running && mode === "reboot") refuseDuringWork(this.deps, "apply the configuration");
+    if (running && !allowReplacedSecrets) {
+      const fault = await refusing(() => this.#secrets.returnFault(this.#state, next, mode));
+      if (fault !== undefined) throw invalid(fault);
+    }
     const refusal = await refusalOf(this.deps, running, next, mode);
     if (refusal) throw refusal;
   }
@@ -394,7 +427,10 @@ export class ConfigChanges {
   async #save(next: ConfigState): Promise<void> {
     const { config, savedConfig, log } = this.deps;
     if (savedConfig.isClosed) throw closedFault();
-    await refusing(() => config.history.save(savedConfig, { now: this.#state, next }, log));
+    const now = this.#state;
+    await refusing(() => this.#secrets.record(now, next));
+    await refusing(() => config.history.save(savedConfig, { now, next }, log));
+    await this.#secrets.erase(next, now);
   }
 
   #use({ running, ...pending }: ConfigState, parsed?: RunningConfig): void {

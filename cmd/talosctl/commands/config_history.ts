@@ -1,13 +1,6 @@
 /** Lists, compares and restores the last configurations of a node. */
 import { type Command, exactly, UsageError } from "$lib/cli/mod.ts";
-import {
-  acceptedKeys,
-  configDiff,
-  KEY_FIELDS,
-  type KeyName,
-  type MachineConfig,
-  parseConfig,
-} from "$lib/config/mod.ts";
+import { configDiff, type MachineConfig, parseConfig } from "$lib/config/mod.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import type { Client } from "../client/client.ts";
 import { reasonOf } from "../client/errors.ts";
@@ -66,15 +59,7 @@ const restoreCommand = command({
   async run(flags, session: Session, [number = ""]) {
     const mode = chosenMode(flags);
     const client = await session.oneNodeClient("config-history restore", session.changingClient());
-    const text = await textOf(client, number);
-    const field = replacedKey(configOf(await runningText(client)), configOf(text));
-    if (field !== undefined) {
-      throw new Error(
-        `Cannot restore configuration ${number}: it has a key in ${field} that the node no ` +
-          `longer accepts; take the other values from 'talosctl config-history diff ${number}'`,
-      );
-    }
-    await applyConfig(session, client, text, mode);
+    await applyConfig(session, client, await textOf(client, number), mode);
   },
 });
 
@@ -87,19 +72,6 @@ export const configHistoryCommand: Command<Session> = {
     { names: ["restore"], load: () => Promise.resolve(restoreCommand) },
   ],
 };
-
-/**
- * Returns the field in which `earlier` would bring back a replaced key. The node itself accepts a
- * configuration from the middle of a rotation, because it also has the present key.
- */
-export function replacedKey(running: MachineConfig, earlier: MachineConfig): string | undefined {
-  const name = (Object.keys(KEY_FIELDS) as KeyName[]).find((name) => {
-    const accepted = acceptedKeys(running, name);
-    return accepted.length > 0 &&
-      acceptedKeys(earlier, name).some((key) => !accepted.includes(key));
-  });
-  return name && KEY_FIELDS[name].path;
-}
 
 async function textOf(client: Client, number: string): Promise<string> {
   if (!/^\d{1,9}$/.test(number)) {

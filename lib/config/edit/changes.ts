@@ -234,25 +234,30 @@ export function isOtherCluster(current: MachineConfig, next: MachineConfig): boo
 /** Replaces secrets in diffs. */
 export const REDACTED = "******";
 
+/** `field` is the one with `secret: true` that contains the value. */
+type Replacer = (value: string, path: Path, field: Field) => string;
+
 /** Returns a copy in which each non-empty secret is replaced by the result of `instead`. */
 export function replaceSecrets(
   config: RawConfig,
-  instead: (value: string, path: Path) => string,
+  instead: Replacer,
 ): RawConfig {
-  return walk(document, config, [], false, instead) as RawConfig;
+  return walk(document, config, [], undefined, instead) as RawConfig;
 }
 
 function walk(
   node: SchemaNode,
   value: unknown,
   path: Path,
-  secret: boolean,
-  instead: (value: string, path: Path) => string,
+  secret: Field | undefined,
+  instead: Replacer,
 ): unknown {
   if (value === undefined) return undefined;
   switch (node.kind) {
     case "scalar":
-      return secret && typeof value === "string" && value !== "" ? instead(value, path) : value;
+      return secret && typeof value === "string" && value !== ""
+        ? instead(value, path, secret)
+        : value;
     case "list":
       return (value as unknown[]).map((item, i) =>
         walk(node.item, item, [...path, i], secret, instead)
@@ -267,7 +272,7 @@ function walk(
       return mapValues(value, (key, item) => {
         const field = fields[key];
         if (!field) return item;
-        return walk(field.node, item, [...path, key], secret || field.secret === true, instead);
+        return walk(field.node, item, [...path, key], secret ?? (field.secret && field), instead);
       });
     }
   }

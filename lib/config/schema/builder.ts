@@ -294,6 +294,8 @@ export interface About {
   readonly examples?: readonly Example[];
   /** Set for keys, tokens and passwords, which must never be logged. */
   readonly secret?: true;
+  /** Set for a secret that may get an earlier value again. A node refuses that for all others. */
+  readonly restorable?: true;
   /** Default: that of the enclosing field. A list or map has one effect for all that it contains. */
   readonly effect?: Effect;
   /**

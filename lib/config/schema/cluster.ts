@@ -231,6 +231,7 @@ const inlineManifest = object("InlineManifest", "A manifest in the configuration
   contents: always(scalar(text), {
     doc: "Kubernetes objects in YAML. Several are separated by `---`.",
     secret: true,
+    restorable: true,
   }),
 });
 
@@ -346,6 +347,7 @@ export const cluster = object("ClusterSection", "Settings for the whole cluster.
     doc: "HTTP headers for downloading `extraManifests`.",
     examples: [{ value: { "Token": "1234567", "X-ExtraInfo": "info" } }],
     secret: true,
+    restorable: true,
     effect: now(),
   }),
   inlineManifests: optional(list(inlineManifest), {

@@ -81,7 +81,11 @@ const resources = object("ResourcesConfig", "The resources of a static pod.", {
 
 /** Fields of each static pod. */
 export const POD_FIELDS = {
-  env: optional(map("name", scalar(text)), { doc: "Environment variables.", secret: true }),
+  env: optional(map("name", scalar(text)), {
+    doc: "Environment variables.",
+    secret: true,
+    restorable: true,
+  }),
   resources: optional(resources, { doc: "The CPU and memory of the pod." }),
 };
 

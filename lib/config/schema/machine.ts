@@ -53,14 +53,16 @@ const registryTls = object("RegistryTLSConfig", "The TLS settings of a registry.
 /** The login for a registry. */
 export const registryAuth = object("RegistryAuthConfig", "The credentials for a registry.", {
   username: optional(scalar(text), { doc: "The user name." }),
-  password: optional(scalar(text), { doc: "The password.", secret: true }),
+  password: optional(scalar(text), { doc: "The password.", secret: true, restorable: true }),
   auth: optional(scalar(text), {
     doc: "User name and password in one value, as in `.docker/config.json`.",
     secret: true,
+    restorable: true,
   }),
   identityToken: optional(scalar(text), {
     doc: "A token, as in `.docker/config.json`.",
     secret: true,
+    restorable: true,
   }),
 });
 
@@ -147,7 +149,11 @@ export const install = object("InstallConfig", "How to install the system to a d
 
 /** One of `machine.files`. */
 export const file = object("MachineFile", "A file to write at boot.", {
-  content: always(scalar(text), { doc: "The contents of the file.", secret: true }),
+  content: always(scalar(text), {
+    doc: "The contents of the file.",
+    secret: true,
+    restorable: true,
+  }),
   permissions: always(scalar(fileMode), { doc: "The permissions of the file in octal." }),
   path: always(scalar(text), {
     doc:
@@ -366,6 +372,7 @@ export const machine = object("MachineSection", "Settings for this machine.", {
       })],
     }],
     secret: true,
+    restorable: true,
     effect: now(),
   }),
   env: optional(map("name", scalar(text)), {
@@ -376,6 +383,7 @@ export const machine = object("MachineSection", "Settings for this machine.", {
       { value: { https_proxy: "http://USERNAME:PASSWORD@proxy.example:3128" } },
     ],
     secret: true,
+    restorable: true,
     effect: now("containerd", "cri", "kubelet", "etcd"),
     uses: {
       etcd: (value: string, name) => /^(https?|all|no)_proxy$/i.test(name) ? undefined : value,

@@ -1,0 +1,155 @@
+/** Keeps replaced secrets from coming back, and erases their copies in the history. */
+import {
+  type Credential,
+  credentialsOf,
+  encryptedVolumes,
+  isControlPlane,
+  type MachineConfig,
+} from "$lib/config/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
+import type { HistoryVolume } from "../config/history.ts";
+import { without } from "../config/replaced_secrets.ts";
+import {
+  type ApplyMode,
+  type ConfigState,
+  fallbackOf,
+  needsConfirmation,
+} from "../config/state.ts";
+import type { ConfigStore, RunningConfig } from "../config/store.ts";
+
+/** What matters here of one configuration. */
+interface Holdings {
+  readonly credentials: readonly Credential[];
+  readonly volumes: readonly string[];
+  readonly isControlPlane: boolean;
+}
+
+/**
+ * A secret counts as replaced once a configuration that was kept had it, and the node no longer
+ * runs or can return to one that has it. The secrets of a failed trial can be tried again.
+ */
+export class SecretGuard {
+  /** By the texts of the last state, so that each is parsed once. Undefined for an invalid one. */
+  readonly #parsed = new Map<string, Holdings | undefined>();
+
+  constructor(
+    readonly deps: {
+      readonly config: Pick<ConfigStore, "history" | "replaced">;
+      readonly savedConfig: HistoryVolume;
+      readonly log: (line: string) => void;
+    },
+    readonly parse: (text: string) => Promise<RunningConfig>,
+  ) {}
+
+  /** Returns why `next` is refused, if it has a replaced secret. */
+  async returnFault(
+    now: ConfigState,
+    next: RunningConfig,
+    mode: ApplyMode,
+  ): Promise<string | undefined> {
+    const { config, savedConfig } = this.deps;
+    // A client may undo a trial. A staged file would take effect after the trial has passed.
+    const canUndo = mode !== "onReboot" || needsConfirmation(now.trial);
+    const present = await this.#holdings([now.running, ...canUndo ? [fallbackOf(now)] : []]);
+    const fields = await config.replaced.returning(
+      savedConfig,
+      present.flatMap(({ credentials }) => credentials),
+      credentialsOf(next.config),
+    );
+    if (fields.length === 0) return undefined;
+    return "Cannot apply the configuration: it has secrets that the node has replaced or removed, " +
+      `for example with 'talosctl rotate-ca': ${fields.join(", ")}; take them from the running ` +
+      "configuration, or if nobody else knows them, use 'apply-config --allow-replaced-secrets' " +
+      "with the talosctl of this system";
+  }
+
+  /**
+   * Remembers the secrets that `next` gives up, now or with the next boot. Call it before `next`
+   * is saved: a power failure must not leave a change without this record.
+   */
+  async record(now: ConfigState, next: ConfigState): Promise<void> {
+    const recorded = await this.#leaving([fallbackOf(now)], now);
+    const leaving = await this.#leaving([fallbackOf(now), fallbackOf(next)], next);
+    await this.deps.config.replaced.add(this.deps.savedConfig, without(leaving, recorded));
+  }
+
+  /**
+   * Erases the texts with a secret that `state` does not have. Only logs errors.
+   *
+   * @param before the previous state. Nothing is read if all its secrets are still in use
+   */
+  async erase(state: ConfigState, before?: ConfigState): Promise<void> {
+    const { config, savedConfig, log } = this.deps;
+    const texts = textsOf(state);
+    let used: Holdings[] | undefined;
+    const isUnwanted = async (text: string) => {
+      if (texts.includes(text)) return false;
+      used ??= await this.#holdings(texts);
+      const [found] = await this.#holdings([text]);
+      return !found || hasUnusedSecret(found, used);
+    };
+    try {
+      const gone = before && await Promise.all(textsOf(before).map(isUnwanted));
+      if (gone?.includes(true) ?? true) await config.history.erase(savedConfig, isUnwanted);
+    } catch (error) {
+      log(`Cannot erase replaced secrets from the history: ${messageOf(error)}`);
+    }
+    for (const text of this.#parsed.keys()) if (!texts.includes(text)) this.#parsed.delete(text);
+  }
+
+  async #leaving(kept: readonly string[], state: ConfigState): Promise<Credential[]> {
+    const coming = await this.#holdings([state.running, state.onReboot]);
+    return (await this.#holdings(kept)).flatMap((one) => coming.flatMap((to) => givenUp(one, to)));
+  }
+
+  /** Omits invalid texts, because nothing may prevent a rollback. */
+  async #holdings(texts: readonly (string | undefined)[]): Promise<Holdings[]> {
+    const found: Holdings[] = [];
+    for (const text of new Set(texts)) {
+      if (text === undefined) continue;
+      if (!this.#parsed.has(text)) {
+        const parsed = await this.parse(text).catch(() => undefined);
+        this.#parsed.set(text, parsed && holdingsOf(parsed.config));
+      }
+      const holdings = this.#parsed.get(text);
+      if (holdings) found.push(holdings);
+    }
+    return found;
+  }
+}
+
+/** Returns the configurations that the node runs, has staged, or can roll back to. */
+function textsOf({ running, onReboot, trial }: ConfigState): string[] {
+  return [...new Set([running, onReboot ?? running, trial?.rollback ?? running])];
+}
+
+function holdingsOf(config: MachineConfig): Holdings {
+  return {
+    credentials: credentialsOf(config),
+    volumes: encryptedVolumes(config.machine).map(({ name }) => name),
+    isControlPlane: isControlPlane(config),
+  };
+}
+
+/** The keys that a control plane loses with its role stay valid in its cluster. */
+function givenUp(before: Holdings, after: Holdings): Credential[] {
+  const isDemoted = before.isControlPlane && !after.isControlPlane;
+  return without(before.credentials, after.credentials).filter((one) =>
+    !opensRemovedVolume(one, [after]) &&
+    (!isDemoted || after.credentials.some(({ field }) => field === one.field))
+  );
+}
+
+/** A worker has the certificates of CAs, which does not entitle it to their private keys. */
+function hasUnusedSecret({ credentials }: Holdings, used: readonly Holdings[]): boolean {
+  const isSecret = ({ kind }: Credential) => kind !== "publicKey";
+  const present = used.flatMap((one) => one.credentials).filter(isSecret);
+  return without(credentials.filter(isSecret), present).some((one) =>
+    !opensRemovedVolume(one, used)
+  );
+}
+
+/** A removed volume keeps its data, and only this passphrase can bring them back. */
+function opensRemovedVolume({ volume }: Credential, present: readonly Holdings[]): boolean {
+  return volume !== undefined && !present.some(({ volumes }) => volumes.includes(volume));
+}

@@ -1,0 +1,44 @@
+/** The CAs, keys, tokens and passphrases of a configuration, which must not return once replaced. */
+import { keyFingerprints } from "$lib/pki/mod.ts";
+import { replaceSecrets } from "./edit/changes.ts";
+import { formatPath, isUnder } from "./finding.ts";
+import { acceptedKeys, KEY_FIELDS, type KeyName } from "./keys.ts";
+import type { MachineConfig } from "./schema/document.ts";
+import { encryptedVolumes } from "./volumes.ts";
+
+export interface Credential {
+  readonly field: string;
+  /** A `publicKey` is that of an accepted CA. `text` is all else, such as a token. */
+  readonly kind: "privateKey" | "publicKey" | "text";
+  /** The text, or the fingerprint of the public key, which is the same in each encoding. */
+  readonly id: string;
+  /** The encrypted volume that a passphrase opens. */
+  readonly volume?: string | undefined;
+}
+
+/** Returns the accepted CAs, and the values of all secret fields that are not `restorable`. */
+export function credentialsOf(config: MachineConfig): Credential[] {
+  const found: Credential[] = [];
+  const volumes = encryptedVolumes(config.machine);
+  replaceSecrets(config, (value, path, { restorable }) => {
+    if (restorable) return value;
+    const [field, key] = [formatPath(path), fingerprintOf(value)];
+    const volume = volumes.find((one) => isUnder(path, one.path))?.name;
+    found.push({ field, kind: key ? "privateKey" : "text", id: key ?? value, volume });
+    return value;
+  });
+  for (const [name, { path, acceptedIn }] of Object.entries(KEY_FIELDS)) {
+    for (const [i, id] of acceptedKeys(config, name as KeyName).entries()) {
+      found.push({ field: i === 0 ? path : acceptedIn.split(",")[0]!, kind: "publicKey", id });
+    }
+  }
+  return found;
+}
+
+function fingerprintOf(text: string): string | undefined {
+  try {
+    return keyFingerprints(text)[0];
+  } catch {
+    return undefined;
+  }
+}
