@@ -138,11 +138,17 @@ function withImage(config: string, component: Component, image: string): string 
   return applyPatch(config, [step]);
 }
 
-/** Replaces the tag of an image and removes its digest. */
-export function retagged(image: string, tag: string): string {
+/** A version in a tag with its pre-release, and the rest, which names a variant such as `-fat`. */
+const VARIANT = /^v?\d+\.\d+\.\d+(?:-(?:alpha|beta|rc)(?:\.?\d+)?(?![a-z]))?(.*)$/;
+
+/** Replaces the version in the tag of an image. A digest only stays if the tag does. */
+export function retagged(image: string, version: string): string {
   const [name = ""] = image.split("@");
   const colon = name.indexOf(":", name.lastIndexOf("/") + 1);
-  return `${colon < 0 ? name : name.slice(0, colon)}:${tag}`;
+  if (colon < 0) return `${name}:${version}`;
+  const variant = VARIANT.exec(name.slice(colon + 1))?.[1] ?? "";
+  const changed = `${name.slice(0, colon)}:${version}${variant}`;
+  return changed === name ? image : changed;
 }
 
 /** Returns the release in the tag of an image, or undefined. */

@@ -70,3 +70,19 @@ Deno.test("imageRelease() reads the tag", () => {
   assert.equal(imageRelease("a/kubelet:v1.35.4@sha256:00"), "1.35.4");
   assert.equal(imageRelease("a/kubelet:latest"), undefined);
 });
+
+for (
+  const [tag, want] of [
+    ["v1.35.2-fat", "v1.35.4-fat"],
+    ["v1.35.0-rc.1", "v1.35.4"],
+    ["v1.35.0-beta.0-slim", "v1.35.4-slim"],
+    ["v1.35.2_patched.1", "v1.35.4_patched.1"],
+    ["v1.35.2-rchost", "v1.35.4-rchost"],
+    ["v1.35.4-fat@sha256:00", "v1.35.4-fat@sha256:00"],
+  ]
+) {
+  Deno.test(`changeImage() converts the tag ${tag} to ${want}`, () => {
+    const config = CONFIG.replace("kubelet: {}", `kubelet: { image: "a.io/kubelet:${tag}" }`);
+    assert.equal(changeImage(config, KUBELET, TO).after, `a.io/kubelet:${want}`);
+  });
+}

@@ -41,7 +41,9 @@ Run the command again to continue an interrupted upgrade.`,
   flags: {
     dryRun: flag.boolean("run the checks and print what would be changed, change nothing"),
     endpoint: flag.string("the cluster control plane endpoint"),
-    force: flag.boolean("upgrade even if the cluster uses removed APIs, flags or feature gates"),
+    force: flag.boolean(
+      "upgrade even if the cluster uses removed APIs, flags or feature gates, or digests",
+    ),
     from: flag.string("the Kubernetes control plane version to upgrade from", { required: true }),
     to: flag.string("the Kubernetes control plane version to upgrade to", {
       fallback: KUBERNETES_VERSION,

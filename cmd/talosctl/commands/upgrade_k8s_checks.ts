@@ -37,7 +37,7 @@ export interface UpgradeOptions {
   readonly from: KubernetesRelease;
   readonly to: KubernetesRelease;
   readonly dryRun: boolean;
-  /** Upgrade even if the cluster uses APIs or settings that `to` no longer has. */
+  /** Upgrade even if the cluster uses APIs or settings that `to` no longer has, or digests. */
   readonly force: boolean;
   /** Timeout for one component on one node. */
   readonly timeoutMs: number;
@@ -71,6 +71,7 @@ export async function prepareUpgrade(deps: CheckDeps, options: UpgradeOptions): 
   deps.say(`checking versions, flags and APIs for "${releaseText(to)}"`);
   const pods = await fromKubernetes(deps, options, () => deps.pods());
   checkVersions({ nodes, pods, upgrades }, to);
+  checkDigests(deps, options, upgrades);
   await checkLosses(deps, options, { pods, upgrades });
   await onNodes(
     upgrades.keys(),
@@ -183,6 +184,22 @@ function checkVersions(
   for (const [node, { images }] of upgrades) {
     for (const [{ name }, { before }] of images) check(`${name} on ${node}`, imageRelease(before));
   }
+}
+
+/** Refuses to replace an image that the user has pinned by one that is not. */
+function checkDigests(deps: CheckDeps, { to, force }: UpgradeOptions, upgrades: Upgrades): void {
+  const pinned = [...upgrades].flatMap(([node, { images }]) =>
+    [...images].filter(([, { before, after }]) => before.includes("@") && before !== after)
+      .map(([{ section }, { before }]) => `${node}: ${section.join(".")}.image: "${before}"`)
+  );
+  if (pinned.length > 0 && !force) {
+    throw new Error(
+      "Cannot upgrade Kubernetes: that would remove digests from images; set all images to " +
+        `${releaseText(to)} yourself, the API servers first and the kubelets last, or upgrade ` +
+        "without digests with --force\n" + pinned.map((line) => `\t* ${line}`).join("\n"),
+    );
+  }
+  for (const line of pinned) deps.say(` > warning: ${line} loses its digest`);
 }
 
 /** Refuses an upgrade after which settings or APIs that are in use would be gone. */

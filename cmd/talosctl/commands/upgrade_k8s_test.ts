@@ -278,6 +278,10 @@ const REFUSALS: readonly [what: string, prepare: (cluster: Cluster) => void, err
   ["a removed API is in use", (cluster) => {
     cluster.removedApis = () => Promise.resolve(["workloads"]);
   }, /--force\n\t\* workloads$/],
+  ["an image would lose its digest", (cluster) => {
+    const image = `a.io/kubelet:v1.35.3@sha256:${"ab".repeat(32)}`;
+    cluster.configure("10.0.0.3", "machine", { kubelet: { image } });
+  }, /remove digests[^]*--force\n\t\* 10\.0\.0\.3: machine\.kubelet\.image: "a\.io\S+@sha256:abab/],
   ["a setting would be ignored", (cluster) => {
     const extraArgs = { "runtime-config": "scheduling.k8s.io/v1alpha1=true" };
     cluster.configure("10.0.0.2", "cluster", { apiServer: { extraArgs } });
