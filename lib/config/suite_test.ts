@@ -47,6 +47,7 @@ const FIELDS = (await Deno.readTextFile(new URL("./testdata/fields_of_0_9.txt", 
 const ADDED = [
   "cluster.allowSchedulingOnControlPlanes",
   "cluster.secretboxEncryptionSecret",
+  "machine.registries.mirrors.<host>.skipFallback",
   ...["nodeLabels", "nodeAnnotations", "nodeTaints"].map((field) => `machine.${field}`),
   ...["extraConfig", "clusterDNS", "nodeIP", "nodeIP.validSubnets"]
     .concat("defaultRuntimeSeccompProfileEnabled").map((field) => `machine.kubelet.${field}`),

@@ -7,7 +7,6 @@ const DHCP = {
 };
 const UPKEEP = { scrub: "not supported", trim: "not supported" };
 const HOST_DNS = "not supported, the node and CoreDNS ask the name servers directly";
-const SKIP_FALLBACK = "not supported, the registry is used if no mirror answers";
 
 /**
  * Fields of later versions of Talos, by the name of the object in the schema that they belong to,
@@ -54,7 +53,6 @@ export const UNSUPPORTED_FIELDS: Readonly<Record<string, Readonly<Record<string,
   TimeConfig: { bootTimeout: "not supported" },
   RegistryMirrorConfig: {
     overridePath: "not needed, a path in endpoints is always used as it is",
-    skipFallback: SKIP_FALLBACK,
   },
   EncryptionConfig: {
     allowDiscards: "not supported",
@@ -96,7 +94,6 @@ export const UNSUPPORTED_FIELDS: Readonly<Record<string, Readonly<Record<string,
     protocol: "not supported, queries are not encrypted",
     tlsServerName: "not supported, queries are not encrypted",
   },
-  RegistryMirrorConfigDocument: { skipFallback: SKIP_FALLBACK },
   TimeSyncConfigDocument: { bootTimeout: "not supported", ptp: "not supported, use ntp" },
   NTP: { useNTS: "not supported" },
   EtcdConfig: {

@@ -3,8 +3,13 @@ import { base64 } from "$lib/text/mod.ts";
 
 /** The registry mirrors and settings in the machine configuration. */
 export interface Registries {
-  readonly mirrors?: Readonly<Record<string, { readonly endpoints: readonly string[] }>>;
+  readonly mirrors?: Readonly<Record<string, Mirror>>;
   readonly config?: Readonly<Record<string, RegistrySettings>>;
+}
+
+interface Mirror {
+  readonly endpoints: readonly string[];
+  readonly skipFallback?: boolean;
 }
 
 /** The TLS and login settings of a registry host. */
@@ -35,6 +40,9 @@ export interface HostsFile {
 const ANY = "*";
 /** The directory that containerd uses for `*`. */
 const ANY_DIRECTORY = "_default";
+
+/** containerd always tries a `server` after the mirrors, unless that server cannot pull. */
+const NO_FALLBACK = ['server = "https://no-fallback.invalid"', 'capabilities = ["push"]'];
 
 /** A registry on the same machine, such as one in a pod with a node port. */
 const LOCALHOST = /^(localhost|127\.[\d.]+)(:\d+)?$/;
@@ -82,7 +90,10 @@ export function registryHosts(
         faults.push(`${place}: endpoint ${i} is not a URL, ignored`);
       }
     }
-    const text = hostsToml(registry, endpoints, config, directory);
+    const server = mirror?.value.skipFallback
+      ? NO_FALLBACK
+      : serverLines(registry, config, directory);
+    const text = [...server, ...mirrorLines(endpoints, config, directory)].join("\n") + "\n";
     files.push({ path: `${directory}/${name}/hosts.toml`, text });
   }
   return { files, faults: [...new Set(faults)] };
@@ -112,22 +123,27 @@ function lookup<T>(
   return name === undefined ? undefined : { name, value: entries[name]! };
 }
 
-function hostsToml(
+function serverLines(
   registry: string,
+  config: Readonly<Record<string, RegistrySettings>>,
+  directory: string,
+): string[] {
+  if (registry === ANY) return [];
+  const own = lookup(config, registry);
+  return [
+    // containerd uses http for registries on this machine, unless a server is set.
+    ...LOCALHOST.test(registry) ? [] : [`server = ${quoted(`https://${serverOf(registry)}`)}`],
+    ...own ? settingLines(own.name, own.value, directory) : [],
+    ...own ? headerLines("header", own.value) : [],
+  ];
+}
+
+function mirrorLines(
   endpoints: ReadonlyMap<string, URL>,
   config: Readonly<Record<string, RegistrySettings>>,
   directory: string,
-): string {
+): string[] {
   const lines: string[] = [];
-  if (registry !== ANY) {
-    const own = lookup(config, registry);
-    // containerd uses http for registries on this machine, unless a server is set.
-    if (!LOCALHOST.test(registry)) {
-      lines.push(`server = ${quoted(`https://${serverOf(registry)}`)}`);
-    }
-    if (own) lines.push(...settingLines(own.name, own.value, directory));
-    if (own) lines.push(...headerLines("header", own.value));
-  }
   for (const [endpoint, url] of endpoints) {
     const settings = lookup(config, url.host);
     lines.push("", `[host.${quoted(endpoint)}]`, 'capabilities = ["pull", "resolve"]');
@@ -137,7 +153,7 @@ function hostsToml(
     const login = settings?.value.auth ? settings.value : loginIn(url);
     lines.push(...headerLines(`host.${quoted(endpoint)}.header`, login));
   }
-  return lines.join("\n") + "\n";
+  return lines;
 }
 
 /** The registry of docker.io has another host name. */

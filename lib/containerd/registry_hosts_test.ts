@@ -195,3 +195,23 @@ Deno.test("registryHosts() applies the settings of host:80 to an http mirror", (
   })["/hosts/quay.io/hosts.toml"] ?? "";
   assert.match(text, /\[host\."http:\/\/cache\.test"\.header\]\nAuthorization/);
 });
+
+Deno.test("registryHosts() leaves containerd no way to pull from a registry with skipFallback", () => {
+  const mirror = { endpoints: ["https://mirror.local"], skipFallback: true };
+  const files = texts({
+    mirrors: { "*": mirror, "ghcr.io": mirror, "localhost:5000": mirror },
+    config: { "quay.io": { auth: { auth: "bWU6cHc=" } } },
+  });
+  assert.equal(Object.keys(files).length, 4);
+  for (const text of Object.values(files)) {
+    assert.equal(
+      text,
+      `server = "https://no-fallback.invalid"
+capabilities = ["push"]
+
+[host."https://mirror.local"]
+capabilities = ["pull", "resolve"]
+`,
+    );
+  }
+});

@@ -55,11 +55,13 @@ const mirror = documentKind("RegistryMirrorConfig", {
   endpoints: field(
     list(object("RegistryEndpoint", "", { url: single(text), overridePath: single(bool) })),
   ),
-}, (draft, { name = "", endpoints }) => {
+  skipFallback: single(bool),
+}, (draft, { name = "", endpoints, skipFallback }) => {
   const urls = required(endpoints, "endpoints").map(({ url, overridePath }, i) =>
     mirrorUrl(required(url, "endpoints", i, "url"), overridePath ?? false)
   );
   draft.set([...REGISTRIES, "mirrors", name, "endpoints"], urls, "endpoints");
+  draft.set([...REGISTRIES, "mirrors", name, "skipFallback"], skipFallback, "skipFallback");
 });
 
 /** The model uses a path as it is. In a document, it ends with `/v2` unless it is overridden. */

@@ -189,6 +189,7 @@ for (
       [
         ["RegistryMirrorConfig", {
           name: "ghcr.io",
+          skipFallback: true,
           endpoints: [{ url: "https://m" }, { url: "https://m/a" }, {
             url: "https://m/b",
             overridePath: true,
@@ -199,7 +200,12 @@ for (
       ],
       {
         registries: {
-          mirrors: { "ghcr.io": { endpoints: ["https://m", "https://m/a/v2", "https://m/b"] } },
+          mirrors: {
+            "ghcr.io": {
+              endpoints: ["https://m", "https://m/a/v2", "https://m/b"],
+              skipFallback: true,
+            },
+          },
           config: {
             m: { auth: { username: "u", password: "p" }, tls: { insecureSkipVerify: true } },
           },

@@ -34,6 +34,10 @@ const mirror = object("RegistryMirrorConfig", "The mirrors of a registry.", {
     doc: "The URLs of the mirrors in the order to try them.",
     examples: [{ value: ["https://registry.local", "https://ghcr.io/v2/"] }],
   }),
+  skipFallback: optional(scalar(bool), {
+    doc: "Whether to use only the mirrors. Otherwise the registry itself is tried after them.",
+    default: "false",
+  }),
 });
 
 const registryTls = object("RegistryTLSConfig", "The TLS settings of a registry.", {
