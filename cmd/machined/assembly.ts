@@ -170,7 +170,7 @@ export async function assemble(
   const podSpecs = new PodSpecs(containers.cri, () => ownKube({ config, etcd }));
   const urls = configUrls(
     { cmdline, releases },
-    () => config.running.value?.config.machine.install?.extraKernelArgs,
+    () => config.running.value?.config,
   );
   const kmsg = platform.has.kernel ? kernelLogSource(poller) : undefined;
   const bootLogs = new BootLogs({

@@ -137,6 +137,15 @@ export function configUrl(source: string | undefined): string | undefined {
   return source === "none" || source === "metal-iso" ? undefined : source;
 }
 
+/** Matches the URL in `talos.config=URL` and in `ds=nocloud;s=URL`, even if it is cut short. */
+export const CONFIG_URL_VALUE =
+  /(?<=talos\.config="?)[!#-~]+|(?<=ds="?nocloud[!#-~]{0,512}(?<=;(?:s|seedfrom)=))[!#-:<-~]+/g;
+
+/** Returns the URLs in kernel arguments, or in a text with some, that hand out a configuration. */
+export function configUrlsIn(text: string): string[] {
+  return (text.match(CONFIG_URL_VALUE) ?? []).filter((value) => value.includes("/"));
+}
+
 /** Returns the platform of the node (`talos.platform`). */
 export function platform(cmdline: KernelCmdline): string | undefined {
   return cmdline.last("talos.platform") || undefined;

@@ -3,7 +3,7 @@ import { keyFingerprints } from "$lib/pki/mod.ts";
 import { replaceSecrets } from "./edit/changes.ts";
 import { formatPath, isUnder } from "./finding.ts";
 import { acceptedKeys, KEY_FIELDS, type KeyName } from "./keys.ts";
-import type { MachineConfig } from "./schema/document.ts";
+import type { MachineConfig, RawConfig } from "./schema/document.ts";
 import { encryptedVolumes } from "./volumes.ts";
 
 export interface Credential {
@@ -41,4 +41,12 @@ function fingerprintOf(text: string): string | undefined {
   } catch {
     return undefined;
   }
+}
+
+/** Returns the URLs from which nodes fetch Kubernetes objects. Their paths can contain a token. */
+export function manifestUrls({ machine, cluster }: RawConfig): string[] {
+  const pods = machine?.kubelet?.extraConfig?.staticPodURL;
+  const urls = [...cluster?.extraManifests ?? [], ...cluster?.network?.cni?.urls ?? []];
+  const provider = cluster?.externalCloudProvider?.manifests ?? [];
+  return [...urls, ...provider, ...typeof pods === "string" ? [pods] : []];
 }

@@ -116,7 +116,7 @@ export {
   type RepairedConfig,
 } from "./validate/repair.ts";
 export { ETCD_FLAGS } from "./validate/cluster_rules.ts";
-export { type Credential, credentialsOf } from "./credentials.ts";
+export { type Credential, credentialsOf, manifestUrls } from "./credentials.ts";
 export { acceptedKeys, KEY_FIELDS, type KeyName } from "./keys.ts";
 export { CRYPT_OPTIONS } from "./schema/storage.ts";
 export { parseSizeCondition, parseSizeLimit } from "./sizes.ts";

@@ -1,14 +1,16 @@
 /**
- * Hides the URL in `talos.config` from clients that are not administrators. Its server hands out
- * the configuration with all keys, and the kernel, processes and errors repeat the URL.
+ * Hides URLs that hand out secrets from clients that are not administrators: that of the
+ * configuration, and those of manifests with a token. The kernel, processes and errors repeat them.
  */
 import { Buffer } from "node:buffer";
 import { ConnectError } from "@connectrpc/connect";
 import { callOrigin, hasRole } from "$lib/access/mod.ts";
 import { withTimeLimit } from "$lib/clock/mod.ts";
-import { configUrl, KernelCmdline } from "$lib/cmdline/mod.ts";
+import { CONFIG_URL_VALUE, configUrl, configUrlsIn } from "$lib/cmdline/mod.ts";
+import { type MachineConfig, manifestUrls } from "$lib/config/mod.ts";
 import { failureOf, type Routes } from "$lib/grpc/mod.ts";
 import type { ConfigTaskDeps } from "../config/load.ts";
+import { serialNumber } from "../platform/io.ts";
 import { wrapHandlers } from "./handlers.ts";
 
 /** Time limit for a disk that does not respond. */
@@ -17,24 +19,35 @@ const META_MS = 5_000;
 const MAX_WORD_BYTES = 4_096;
 const LOGS = "/machine.MachineService/Logs";
 
-/** Returns a function that lists the URLs in the kernel arguments, configuration and META. */
+/** A path with a long random word, such as the import links of Rancher. */
+const HAS_TOKEN = /\/\/[^/]+\/[^?]*[A-Za-z0-9]{16}/;
+
+/**
+ * Returns a function that lists the URLs in the kernel arguments, the serial number, META and the
+ * configuration.
+ */
 export function configUrls(
   machine: Pick<ConfigTaskDeps, "cmdline" | "releases">,
-  extraKernelArgs: () => readonly string[] | undefined,
+  running: () => MachineConfig | undefined,
+  serial: () => Promise<string> = serialNumber,
 ): () => Promise<string[]> {
   // Logs keep a URL that the configuration no longer has.
-  const known = new Set<string | undefined>(machine.cmdline.all("talos.config"));
+  const known = new Set<string | undefined>(configUrlsIn(`${machine.cmdline}`));
+  const add = (urls: readonly string[]) => urls.forEach((url) => known.add(url));
   let reading: Promise<unknown> | undefined;
+  let readingMeta: Promise<unknown> | undefined;
   return async () => {
-    const extra = KernelCmdline.parse(extraKernelArgs()?.join(" ") ?? "");
-    for (const url of extra.all("talos.config")) known.add(url);
+    const config = running();
+    add(configUrlsIn(config?.machine.install?.extraKernelArgs?.join(" ") ?? ""));
+    if (config) add(manifestUrls(config).filter((url) => HAS_TOKEN.test(url)));
     const { slots } = machine.releases;
-    reading ??= slots && withTimeLimit(
+    reading ??= serial().then((text) => add(configUrlsIn(text)));
+    readingMeta ??= slots && withTimeLimit(
       slots.configUrl().then((url) => known.add(url)),
       META_MS,
       "Cannot read META within",
     ).catch(() => {});
-    await reading;
+    await Promise.all([reading, readingMeta]);
     return [...known].flatMap((source) => configUrl(source) || []);
   };
 }
@@ -114,7 +127,7 @@ function patternFor(urls: readonly string[]): RegExp | undefined {
       .map((host) => `https?://(?:[!#-.0-~]{0,256}@)?${host}[/?]`);
     return [RegExp.escape(url), ...servers].map((start) => start + rest);
   });
-  return new RegExp([`(?<=talos\\.config=)${rest}`, ...patterns].join("|"), "gi");
+  return new RegExp([CONFIG_URL_VALUE.source, ...patterns].join("|"), "gi");
 }
 
 /** Returns a copy of a message. Lengths stay the same, because bytes can contain a message. */

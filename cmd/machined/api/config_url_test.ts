@@ -4,10 +4,12 @@ import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { Code, ConnectError, createClient } from "@connectrpc/connect";
 import { type AccessRole, CLIENT_ROLES, originHeaders } from "$lib/access/mod.ts";
 import { KernelCmdline } from "$lib/cmdline/mod.ts";
+import type { MachineConfig } from "$lib/config/mod.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { serveUnix, unixTransport } from "$lib/grpc/mod.ts";
 import { MachineService, SequenceEventSchema } from "$proto/machine/machine_pb.ts";
-import { configUrls, hidingRoutes } from "./config_url.ts";
+import { testConfig } from "../testing.ts";
+import { configUrls, hidingRoutes, urlHider } from "./config_url.ts";
 
 const URLS = ["http://u:secret@Boot:80/secret?uuid=", "https://meta/secret", "http://extra/secret"];
 const TEXT = [
@@ -18,13 +20,20 @@ const TEXT = [
   `pulling https://registry/v2/ünïcode, ${URLS[1]}`,
 ].join("\n");
 
+const { config: CONFIG } = await testConfig();
+
+function withArguments(text: string): MachineConfig {
+  const install = { ...CONFIG.machine.install!, extraKernelArgs: [text] };
+  return { ...CONFIG, machine: { ...CONFIG.machine, install } };
+}
+
 /** Returns TEXT as a client with `role` gets it by each kind of response. */
 async function outputsFor(role: AccessRole): Promise<string[]> {
   await using directory = await tempDir();
   const urls = configUrls({
     cmdline: KernelCmdline.parse(`talos.config=${URLS[0]}`),
     releases: { slots: { configUrl: () => Promise.resolve(URLS[1]) } },
-  }, () => [`quiet talos.config=${URLS[2]}`]);
+  }, () => withArguments(`quiet talos.config=${URLS[2]}`));
   const bytes = Buffer.from(TEXT);
   const event = create(SequenceEventSchema, { error: { message: `${TEXT}"` } });
   const routes = hidingRoutes((router) =>
@@ -75,4 +84,41 @@ Deno.test("hidingRoutes() hides the URL of the configuration from all roles but 
       assert.equal(output.replaceAll(/\*+/g, "*"), role === "os:admin" ? TEXT : hidden, role);
     }
   }
+});
+
+Deno.test("configUrls() finds the URL of nocloud in each place that can name it", async () => {
+  for (
+    const argument of [
+      "ds=nocloud;s=http://h/secret",
+      "ds=nocloud-net;h=a;seedfrom=http://h/secret/;i=b",
+    ]
+  ) {
+    for (const place of ["cmdline", "config", "serial"]) {
+      const textIn = (one: string) => one === place ? argument : "";
+      const urls = await configUrls(
+        { cmdline: KernelCmdline.parse(textIn("cmdline")), releases: { slots: undefined } },
+        () => withArguments(textIn("config")),
+        () => Promise.resolve(textIn("serial")),
+      )();
+      const lines = [
+        argument,
+        "ds=nocloud;s=http://secre",
+        'Cannot fetch "http://h/secret/user-data"',
+      ];
+      for (const line of lines) assert.doesNotMatch(urlHider(urls)(line), /secre/, place);
+    }
+  }
+});
+
+Deno.test("configUrls() lists the URL of a manifest only if its path looks like a token", async () => {
+  const extraManifests = [
+    "https://r.test/v3/import/k7xq2m9zt4w8b5n6_c.yaml",
+    "https://g.test/a/b.yaml",
+  ];
+  const machine = { cmdline: KernelCmdline.parse(""), releases: { slots: undefined } };
+  const urls = configUrls(
+    machine,
+    () => ({ ...CONFIG, cluster: { ...CONFIG.cluster, extraManifests } }),
+  );
+  assert.deepEqual(await urls(), [extraManifests[0]]);
 });

@@ -83,7 +83,7 @@ export function nodeApiService(machine: Machine, warning: () => Promise<string>)
   const audit = stateAuditLog(config.saved, { logs: machine.logs, log });
   const urls = configUrls(
     { cmdline: host.cmdline, releases: machine.releases },
-    () => config.running.value?.config.machine.install?.extraKernelArgs,
+    () => config.running.value?.config,
   );
   return machinedService({
     handlers,

@@ -72,8 +72,7 @@ export function platformIo(deps: IoDeps, { signal, acceptsDisk }: Attempt): Plat
       return undefined;
     },
     async bootWords() {
-      const serial = await Deno.readTextFile(SERIAL_NUMBER).catch(() => "");
-      return [serial.trim(), ...deps.cmdline.all("ds").map((value) => `ds=${value}`)];
+      return [await serialNumber(), ...deps.cmdline.all("ds").map((value) => `ds=${value}`)];
     },
     async resolve(host) {
       // Not at the top, because few machines need it.
@@ -130,4 +129,9 @@ export async function callGuestRpc(
     if (reply !== undefined) return reply.startsWith("1") ? reply.slice(2) : undefined;
   }
   throw new Error(`the reply is larger than ${MAX_CONFIG_BYTES} bytes`);
+}
+
+/** Returns the serial number in SMBIOS, in which hypervisors pass `ds=nocloud`. Empty if none. */
+export function serialNumber(): Promise<string> {
+  return Deno.readTextFile(SERIAL_NUMBER).then((text) => text.trim(), () => "");
 }

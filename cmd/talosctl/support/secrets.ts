@@ -1,6 +1,13 @@
 /** Removes secrets from texts: those of the configurations by value, and others by their form. */
 import { Buffer } from "node:buffer";
-import { encodeConfig, parseConfig, REDACTED, replaceSecrets } from "$lib/config/mod.ts";
+import { configUrlsIn } from "$lib/cmdline/mod.ts";
+import {
+  encodeConfig,
+  manifestUrls,
+  parseConfig,
+  REDACTED,
+  replaceSecrets,
+} from "$lib/config/mod.ts";
 import { base64, hideLogins } from "$lib/text/mod.ts";
 
 /** Shorter values would match everywhere. */
@@ -12,13 +19,12 @@ const FRAGMENT_LENGTH = 12;
 /** Of longer files, only the words that look like secrets are searched in other encodings. */
 const MAX_ENCODED_BYTES = 8_192;
 /** Fields that may contain secrets, as opposed to being one. */
-const FREE_TEXT = /^machine\.(env|files|pods)\.|^cluster\.inlineManifests\./;
+const FREE_TEXT = /^machine\.(env|files|logging|pods)\.|^cluster\.inlineManifests\./;
 
-const SECRET_NAME = "(?:password|passwd|passphrase|secret|token|api[_-]?key|access[_-]?key)";
+const SECRET_NAME = "(?:password|passwd|passphrase|secret|token|(?:api|access|[_-])key)";
 /** `name: value` or `name=value` in a configuration or a file. */
 const NAMED_VALUE = new RegExp(`${SECRET_NAME}["']?[ \\t]*[:=][ \\t]*["']?([^\\s"',]+)`, "gi");
 const URL_PASSWORD = /:\/\/[^\s/:@]*:([^\s@]+)@/g;
-const CONFIG_URL = /talos\.config=(https?:[^\s"]+)/g;
 /** A word in base64 or hexadecimal. */
 const WORD = /[\w+/-]{12,}={0,2}/g;
 const PRIVATE_KEY = /-----BEGIN [A-Z0-9 ]*PRIVATE KEY-----(?:[\w\s+/=\\]*-----END [A-Z0-9 ]+-+)?/g;
@@ -61,6 +67,13 @@ export class Secrets {
       this.#addKeys(value);
       return REDACTED;
     });
+    for (const url of manifestUrls(config)) {
+      this.#add(/\/\/[^/]+\/([^?#]*)/.exec(url)?.[1] ?? "", MIN_TEXT_LENGTH);
+    }
+    const headers = config.machine?.kubelet?.extraConfig?.staticPodURLHeader;
+    for (const value of Object.values(headers ?? {}).flat()) {
+      for (const part of [`${value}`, `${value}`.split(" ").at(-1)!]) this.#add(part, MIN_LENGTH);
+    }
     const result = encodeConfig(redacted, { comments: false })
       .replaceAll(base64(REDACTED), `"${REDACTED}"`);
     // Such as a flag in `extraArgs`.
@@ -69,9 +82,9 @@ export class Secrets {
     return result;
   }
 
-  /** Adds the URLs in `talos.config`, whose servers hand out the configuration. */
+  /** Adds the URLs in kernel arguments whose servers hand out the configuration. */
   addConfigUrls(text: string): void {
-    for (const [, url = ""] of text.matchAll(CONFIG_URL)) this.#add(url, MIN_LENGTH);
+    for (const url of configUrlsIn(text)) this.#add(url, MIN_LENGTH);
   }
 
   /** Returns `text` with asterisks instead of secrets. */

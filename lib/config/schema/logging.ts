@@ -13,6 +13,9 @@ const destination = object("LoggingDestination", "A server that receives logs.",
   extraTags: optional(map("name", scalar(text)), {
     doc: "Fields to add to each message.",
     examples: [{ value: { cluster: "orchard" } }],
+    // Log services take their license key from a tag.
+    secret: true,
+    restorable: true,
   }),
   kernel: optional(scalar(bool), {
     doc: "Sends the kernel log instead of the logs of services, as a `KmsgLogConfig` does.",
