@@ -41,6 +41,8 @@ export type StaticPodSpec = KubernetesObject;
 export const StaticPod = define<StaticPodSpec>({
   type: "StaticPods.kubernetes.talos.dev",
   namespace: "controlplane",
+  // They contain the variables in `env`.
+  sensitive: true,
 });
 
 /** A v1.PodStatus. */
