@@ -113,7 +113,7 @@ Deno.test("outwardRoute() opens only the ports of the host that a URL names", ()
   assert.deepEqual(named, ["10.0.2.2:5000", "proxy.example:3128"]);
   const settings = { network: planNetwork(DEFAULT_NETWORK), named, nameserver: "127.0.0.53" };
   const route = (hostname: string, port: number) =>
-    outwardRoute(settings, { hostname, port })?.hostname;
+    outwardRoute(settings, { hostname, port }, [])?.hostname;
   assert.equal(route("10.0.2.2", 5000), "127.0.0.1");
   assert.equal(route("10.0.2.2", 443), undefined);
   assert.equal(route("10.0.2.2", 3128), undefined);
@@ -121,4 +121,18 @@ Deno.test("outwardRoute() opens only the ports of the host that a URL names", ()
   assert.equal(route("10.0.2.3", 443), undefined);
   assert.equal(route("192.0.2.1", 443), "192.0.2.1");
   for (const own of ["127.0.0.1", "0.0.0.0"]) assert.equal(route(own, 443), undefined);
+});
+
+Deno.test("outwardRoute() refuses metadata services, and the host's own addresses", () => {
+  const named = ["192.168.1.5:5000", "proxy.example:3128", "192.0.2.1:8080"];
+  const nameserver = "169.254.169.254";
+  const settings = { network: planNetwork(DEFAULT_NETWORK), named, nameserver };
+  const route = (hostname: string, port: number) =>
+    outwardRoute(settings, { hostname, port }, ["192.168.1.5"])?.hostname;
+  for (const server of [nameserver, "169.254.170.2", "168.63.129.16", "100.100.100.200"]) {
+    assert.equal(route(server, 80), undefined);
+  }
+  for (const port of [80, 443, 8080]) assert.equal(route("192.168.1.5", port), undefined);
+  for (const port of [5000, 3128]) assert.equal(route("192.168.1.5", port), "192.168.1.5");
+  assert.equal(route("10.0.2.3", 53), nameserver);
 });

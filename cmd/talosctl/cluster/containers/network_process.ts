@@ -38,6 +38,8 @@ export const SOCKETS = { host: "host.sock", cluster: "cluster.sock" } as const;
 
 const DNS_PORT = 53;
 const WEB_PORTS = [80, 443];
+/** Metadata services have the credentials of the host: link-local, Azure, Alibaba and Oracle. */
+const METADATA = /^(169\.254\..*|168\.63\.129\.16|100\.100\.100\.200|192\.0\.0\.192)$/;
 
 /** Returns `host:port` of each URL with a port in these texts. */
 export function namedServers(texts: readonly string[]): string[] {
@@ -48,20 +50,28 @@ export function namedServers(texts: readonly string[]): string[] {
 
 /**
  * Returns where the host connects for a node that calls this address, or undefined if it does not.
- * The gateway stands for the loopback address of the host, but only with ports that a configuration
- * names.
+ * The gateway stands for the loopback address of the host. It and the other addresses of the host
+ * have only the ports that a configuration names.
+ *
+ * @param own the addresses of the host
  */
 export function outwardRoute(
   { network, named, nameserver }: Pick<NetworkSettings, "network" | "named" | "nameserver">,
   { hostname, port }: Destination,
+  own: readonly string[],
 ): Destination | undefined {
   if (hostname === network.resolver) {
     return port === DNS_PORT ? { hostname: nameserver, port } : undefined;
   }
   // The kernel drops such packets, unless the namespace has inherited `route_localnet`.
   if (/^(0|127)\./.test(hostname)) return undefined;
-  if (hostname !== network.gateway) return { hostname, port };
-  return named.includes(`${hostname}:${port}`) ? { hostname: "127.0.0.1", port } : undefined;
+  const isNamed = named.includes(`${hostname}:${port}`);
+  if (hostname === network.gateway) return isNamed ? { hostname: "127.0.0.1", port } : undefined;
+  if (port === DNS_PORT && network.nameservers.includes(hostname)) return { hostname, port };
+  if (METADATA.test(hostname)) return undefined;
+  // A host name in a URL can stand for the host.
+  const mayBeNamed = named.some((server) => /[a-z]/i.test(server) && server.endsWith(`:${port}`));
+  return !own.includes(hostname) || isNamed || mayBeNamed ? { hostname, port } : undefined;
 }
 
 /**
@@ -76,7 +86,8 @@ export async function runOutside(
   const { balancerPort, group, network, nodes } = settings;
   await Deno.mkdir(join(group, "host"));
   await Deno.writeTextFile(join(group, "host", "cgroup.procs"), String(Deno.pid));
-  serveRelay(SOCKETS.host);
+  const own = () => Deno.networkInterfaces().map(({ address }) => address);
+  serveRelay(SOCKETS.host, (to) => outwardRoute(settings, to, own()));
   for (const { address, ip } of nodes) {
     for (const port of NODE_PORTS) {
       forward({ hostname: address, port }, SOCKETS.cluster, () => ({ hostname: ip, port }));
@@ -128,8 +139,7 @@ export async function runInside(settings: NetworkSettings): Promise<void> {
   const namedPorts = named.map((server) => Number(server.split(":")[1]));
   for (const port of new Set([DNS_PORT, ...WEB_PORTS, ...namedPorts])) {
     if (port === balancerPort || port < 1 || port > 0xffff) continue;
-    const route = (hostname: string) => outwardRoute(settings, { hostname, port });
-    forward({ hostname: "0.0.0.0", port }, SOCKETS.host, route);
+    forward({ hostname: "0.0.0.0", port }, SOCKETS.host, (hostname) => ({ hostname, port }));
   }
   for (const hostname of new Set([resolver, ...servers])) {
     const to = { hostname: hostname === resolver ? nameserver : hostname, port: DNS_PORT };

@@ -16,8 +16,15 @@ const DNS_MS = 5_000;
 
 type Request = Destination & { readonly datagram?: true };
 
-/** Serves the other namespace on the socket `path`. */
-export function serveRelay(path: string): void {
+/**
+ * Serves the other namespace on the socket `path`.
+ *
+ * @param route returns where to connect for a request over TCP, or undefined to refuse it
+ */
+export function serveRelay(
+  path: string,
+  route = (to: Destination): Destination | undefined => to,
+): void {
   acceptAll(Deno.listen({ transport: "unix", path }), async (client) => {
     const header = new Uint8Array(REQUEST_BYTES);
     for (let at = 0; at < header.length;) {
@@ -27,7 +34,9 @@ export function serveRelay(path: string): void {
     }
     const { datagram, ...to }: Request = JSON.parse(new TextDecoder().decode(header));
     if (datagram) return await writeAll(client, await exchange(await readAll(client), to));
-    using server = await Deno.connect(to);
+    const routed = route(to);
+    if (!routed) return;
+    using server = await Deno.connect(routed);
     await copyBothWays(client, tuned(server));
   });
 }
@@ -35,17 +44,15 @@ export function serveRelay(path: string): void {
 /**
  * Listens, and passes each connection to the relay at `path`.
  *
- * @param route returns where to connect for the address that the client has called, or undefined
+ * @param route returns where to connect for the address that the client has called
  */
 export function forward(
   listen: Destination,
   path: string,
-  route: (called: string) => Destination | undefined,
+  route: (called: string) => Destination,
 ): void {
   acceptAll(Deno.listen(listen), async (client) => {
-    const to = route(client.localAddr.hostname);
-    if (!to) return;
-    using relay = await open(path, to);
+    using relay = await open(path, route(client.localAddr.hostname));
     await copyBothWays(tuned(client), relay);
   });
 }
