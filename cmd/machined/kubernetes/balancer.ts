@@ -122,7 +122,7 @@ export class Balancer implements Disposable {
       if (!client) {
         // The process may have no file descriptors left.
         if (this.#listener === listener) await systemClock.sleep(100);
-      } else if (this.#clients.size >= MAX_CONNECTIONS) close(client);
+      } else if (this.#clients.size >= MAX_CONNECTIONS || !isLocal(client)) close(client);
       else void this.#serve(client);
     }
   }
@@ -168,6 +168,11 @@ export class Balancer implements Disposable {
     server.open.delete(end);
     end();
   }
+}
+
+/** Pods can reach 127.0.0.1 if the node's filter fails, and could take all connections. */
+function isLocal({ remoteAddr }: Deno.TcpConn): boolean {
+  return remoteAddr.hostname.startsWith("127.");
 }
 
 function disconnect({ open }: Server): void {

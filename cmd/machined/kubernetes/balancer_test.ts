@@ -1,4 +1,6 @@
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import { connect } from "node:net";
 import { eventually } from "$lib/clock/testing.ts";
 import { createCa, hoursMs, issueServerLeaf, type PemPair, sans, tlsKey } from "$lib/pki/mod.ts";
 import { Balancer } from "./balancer.ts";
@@ -110,4 +112,17 @@ Deno.test("Balancer closes the connection of a check that gets no answer", async
   using accepted = await listener.accept();
   await checked;
   await accepted.readable.pipeTo(new WritableStream(), { signal: AbortSignal.timeout(20_000) });
+});
+
+const otherAddress = Deno.networkInterfaces()
+  .find(({ family, address }) => family === "IPv4" && !address.startsWith("127."))?.address;
+
+Deno.test("Balancer closes a connection from another address than loopback", {
+  ignore: otherAddress === undefined || Deno.build.os !== "linux",
+}, async () => {
+  using silent = silentServer();
+  using balancer = balancerOf(silent.address);
+  const client = connect({ host: "127.0.0.1", port: balancer.port!, localAddress: otherAddress! });
+  await once(client.resume(), "end", { signal: AbortSignal.timeout(10_000) })
+    .finally(() => client.destroy());
 });
