@@ -5,10 +5,12 @@ import {
   encodeMessage,
   encodeNewLink,
   IFF,
+  NetlinkClient,
   NLMSG,
   RTM,
+  WireguardKernel,
 } from "$lib/codec/mod.ts";
-import { describe, NetlinkClient, RouteKernel, WireguardKernel } from "./kernel.ts";
+import { describe, RouteKernel } from "./kernel.ts";
 import { eth, ETH0, ETH1, LO, nic, planned, someSettings, testNetworkd } from "./testing.ts";
 import { LINK_ALIAS } from "./virtual_plan.ts";
 

@@ -13,7 +13,9 @@ import {
   DHCP6_PORT,
   encodeArp,
   type Link,
+  NetlinkClient,
   RTMGRP,
+  WireguardKernel,
 } from "$lib/codec/mod.ts";
 import {
   Feed,
@@ -32,7 +34,7 @@ import { NetworkService } from "$proto/network/network_pb.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { identifyCard } from "./card_names.ts";
 import type { DatagramChannel, PacketChannel } from "./dhcp_client.ts";
-import { NetlinkClient, RouteKernel, WireguardKernel } from "./kernel.ts";
+import { RouteKernel } from "./kernel.ts";
 import { networkApi } from "./network_api.ts";
 import { Networkd } from "./networkd.ts";
 import { settingsOf } from "./settings.ts";

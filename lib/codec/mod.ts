@@ -95,6 +95,7 @@ export {
   type WireguardDevice,
   type WireguardPeer,
 } from "./wireguard.ts";
+export { NetlinkClient, WireguardKernel } from "./netlink_client.ts";
 export {
   type Address,
   decodeAddress,
