@@ -12,6 +12,7 @@ import { snapshot } from "$lib/etcd/mod.ts";
 import { testsWith } from "$lib/etcd/testing.ts";
 import { HealthyCluster, readyNode } from "$lib/health/testing.ts";
 import { type KubeClient, TYPES } from "$lib/kube/mod.ts";
+import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { ResourceService } from "$proto/resource/resource_pb.ts";
 import { CONTROL_PLANE, RealControlPlane } from "../../cmd/machined/kubernetes/testing.ts";
@@ -143,8 +144,12 @@ testsWith(...CONTROL_PLANE)(
     let config = CONFIG;
     const pki = await testPki();
     await using node = await TestNode.start(pki, (router) => {
+      router.service(ConfigurationService, {
+        check: (_, { requestHeader }) => ({ messages: responsesPerNode(requestHeader, {}) }),
+      });
       router.service(MachineService, {
         ...fakeMachineService(cluster, kubeconfig),
+        imagePull: (_, { requestHeader }) => ({ messages: responsesPerNode(requestHeader, {}) }),
         async *etcdSnapshot() {
           using etcd = plane.etcdClient();
           for await (const bytes of snapshot(etcd)) yield { bytes };

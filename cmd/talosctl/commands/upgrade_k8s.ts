@@ -88,8 +88,7 @@ function depsOf(
     },
     async validate(node, text) {
       const request = { data: new TextEncoder().encode(text), immediate: true };
-      await client.only(node).unary(ConfigurationService.method.check, request)
-        .catch(unlessUnimplemented);
+      await client.only(node).unary(ConfigurationService.method.check, request);
     },
     pull: (node, image, store) => pull(client.only(node), image, store),
     removedApis: (from) => removedApis(kube, { from, to }, { signal }),
@@ -104,14 +103,6 @@ function depsOf(
   };
 }
 
-/** Ignores that a node of an older release lacks a call. The upgrade also works without it. */
-function unlessUnimplemented(error: unknown): void {
-  const reasons = error instanceof NodesError
-    ? error.failures.map(({ reason }) => reason)
-    : [error];
-  if (!reasons.every((reason) => /code = Unimplemented /.test(`${reason}`))) throw error;
-}
-
 /** Pulls an image, unless the node has it and only the registry is missing. */
 async function pull(client: Client, reference: string, store: "pods" | "system"): Promise<void> {
   const { imageList, imagePull } = MachineService.method;
@@ -120,7 +111,7 @@ async function pull(client: Client, reference: string, store: "pods" | "system")
     await client.unary(imagePull, { namespace, reference }, { timeoutMs: PULL_MS });
   } catch (error) {
     const images = await Array.fromAsync(client.stream(imageList, { namespace })).catch(() => []);
-    if (!images.some(({ message }) => message.name === reference)) unlessUnimplemented(error);
+    if (!images.some(({ message }) => message.name === reference)) throw error;
   }
 }
 
