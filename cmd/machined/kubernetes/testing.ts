@@ -52,7 +52,7 @@ export class RealControlPlane implements AsyncDisposable {
     const member = await etcd.start({ name: "a" });
     await etcd.healthy(member);
     const configs = controlPlaneConfigs((await testConfig()).config) as ControlPlaneConfigs;
-    const sources = { ...secrets, localPort: freePort() };
+    const sources = { ...secrets, apiServer: configs["kube-apiserver"], localPort: freePort() };
     const plane = new RealControlPlane(etcd, member, sources, configs);
     await plane.#writeSecrets();
     plane.#runApiServer();
