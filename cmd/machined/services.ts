@@ -52,6 +52,7 @@ export function nodeServices(machine: Machine): Service[] {
     timedService(runner, {
       ...host,
       ...machine.daemonInputs,
+      status: runtime.network,
       savedTime: savedTime(machine),
     }),
     routerdService(),

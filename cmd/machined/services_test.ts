@@ -24,6 +24,7 @@ import {
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { ServiceRole } from "./process/rights.ts";
 import { type RunningConfig } from "./config/store.ts";
+import type { NetworkStatus } from "$lib/resources/mod.ts";
 import { timeSetting } from "./settings/time.ts";
 import {
   apidService,
@@ -128,6 +129,27 @@ Deno.test(
         sharedAddresses: ["10.5.0.250"],
       },
     ], "unchanged settings are not sent again");
+  },
+);
+
+Deno.test(
+  "timedService() follows the time servers of DHCP unless some are configured",
+  linux,
+  async () => {
+    const { manager, machine, runner, lines } = setup();
+    const status = new Latest<Pick<NetworkStatus, "timeServers">>();
+    manager.load({ ...timedService(runner, { ...machine, status }), dependsOn: [] });
+    manager.start();
+    await eventually(() => lines("timed").length === 1);
+    status.set({ timeServers: ["10.5.0.1"] });
+    await eventually(() => lines("timed").length === 2);
+    await setTime(machine, configOf({ time: { servers: ["ntp.example"] } }));
+    await eventually(() => lines("timed").length === 3);
+    await manager.stop();
+    assert.deepEqual(
+      lines("timed").map((line) => JSON.parse(line).servers.join()),
+      ["pool.ntp.org", "10.5.0.1", "ntp.example"],
+    );
   },
 );
 

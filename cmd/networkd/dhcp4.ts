@@ -7,6 +7,7 @@ import {
   DHCP4_TYPE,
   type Dhcp4Message,
   type Dhcp4Options,
+  type Dhcp4Route,
   encodeDhcp4,
   encodeUdpPacket,
   type Link,
@@ -21,7 +22,13 @@ import {
   type Listener,
   type PacketChannel,
 } from "./dhcp_client.ts";
-import { type DhcpRequest, type DhcpResponse, type Lease, leaseTimes } from "./dhcp_state.ts";
+import {
+  type DhcpRequest,
+  type DhcpResponse,
+  filled,
+  type Lease,
+  leaseTimes,
+} from "./dhcp_state.ts";
 
 /** Opens the sockets of a link. */
 export interface Dhcp4Deps {
@@ -141,6 +148,9 @@ const REQUESTED_OPTIONS = [
   DHCP4_OPTION.DNS,
   DHCP4_OPTION.HOSTNAME,
   DHCP4_OPTION.DOMAIN,
+  DHCP4_OPTION.SEARCH,
+  DHCP4_OPTION.NTP,
+  DHCP4_OPTION.FURTHER_ROUTES,
   DHCP4_OPTION.MTU,
   DHCP4_OPTION.LEASE,
   DHCP4_OPTION.SERVER_ID,
@@ -222,33 +232,50 @@ const DEFAULT_LEASE_SECONDS = 1_800;
 
 /** Returns the lease in an ACK received at `nowMs`, or undefined if it is invalid. */
 export function leaseOf(
-  { yourIp, options, faults: malformed = [] }: Dhcp4Message,
+  { yourIp, options, faults: malformed = [], unknown = [] }: Dhcp4Message,
   nowMs: number,
 ): Lease | undefined {
   const { leaseSeconds = DEFAULT_LEASE_SECONDS, serverId, renewSeconds, rebindSeconds } = options;
   if (!isHostAddress(yourIp) || serverId === undefined || !leaseSeconds) return undefined;
-  const { hostname, domain = "", mtu, routers = [], dns = [] } = options;
+  const { hostname, domain = "", mtu, routers = [], dns = [], ntp = [], search = [] } = options;
   // Some servers send 0.0.0.0 if no router is configured. It becomes a default route without a gateway.
   const isLocal = routers.length > 0 && routers.every((address) => address === ANY);
-  const unusable = [...isLocal ? [] : routers, ...dns].filter((one) => !isHostAddress(one));
+  const unusable = [...isLocal ? [] : routers, ...dns, ...ntp].filter((one) => !isHostAddress(one));
   const faults = [
     ...malformed,
-    ...unusable.map((address) => `Cannot use ${address} as a router or name server`),
+    ...unusable.map((address) => `Cannot use ${address} as a router or server`),
   ];
+  const [router, ...others] = routers.filter(isHostAddress);
+  const routes = options.routes ?? withDefault(options.furtherRoutes, router);
+  const isRouted = (gateway: string) => routes.some((route) => route.gateway === gateway);
+  const idle = [...router && routes.length > 0 ? [router] : [], ...others];
   return {
     address: yourIp,
     prefix: options.prefix || classPrefix(yourIp),
     server: serverId,
     routers: isLocal ? [ANY] : routers.filter(isHostAddress),
-    routes: options.routes ?? [],
+    routes,
     dns: dns.filter(isHostAddress),
     ...(hostname === undefined ? {} : { hostname: withoutRoot(hostname) }),
     // Many servers send several search domains in this option, separated by spaces.
     domains: domain.split(" ").filter((name) => name !== "").map(withoutRoot),
     ...(mtu === undefined ? {} : { mtu }),
     ...leaseTimes({ leaseSeconds, renewSeconds, rebindSeconds }, nowMs),
-    ...(faults.length === 0 ? {} : { faults }),
+    ...filled({
+      faults,
+      search,
+      ntp: ntp.filter(isHostAddress),
+      unused: [
+        ...unknown.map((code) => `DHCPv4 option ${code}`),
+        ...idle.filter((one) => !isRouted(one)).map((one) => `the router ${one} of DHCPv4`),
+      ],
+    }),
   };
+}
+
+function withDefault(routes: readonly Dhcp4Route[] = [], gateway?: string): readonly Dhcp4Route[] {
+  const lacksOne = routes.length > 0 && routes.every(({ prefix }) => prefix > 0);
+  return lacksOne && gateway ? [{ address: ANY, prefix: 0, gateway }, ...routes] : routes;
 }
 
 /** Removes the dot at the end of an absolute domain name. */

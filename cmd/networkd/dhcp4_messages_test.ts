@@ -103,6 +103,7 @@ Deno.test("leaseOf() reads all options, and derives the prefix from the class if
   };
   const times = { renewAtMs: 1_801_000, rebindAtMs: 3_151_000, expiresAtMs: 3_601_000 };
   assert.deepEqual(leaseOf(reply({ ...ACK, ...offeredOptions, domain: "cluster.test" }), 1_000), {
+    unused: ["the router 10.5.0.1 of DHCPv4"],
     ...OFFERED,
     prefix: 24,
     ...offeredOptions,
@@ -127,8 +128,8 @@ Deno.test("leaseOf() ignores and reports invalid addresses of routers and name s
   const lease = leaseOf(reply({ ...ACK, prefix: 0, routers, dns: ["127.0.0.1", "10.5.0.1"] }), 0);
   assert.deepEqual([lease?.prefix, lease?.routers, lease?.dns], [8, ["10.5.0.1"], ["10.5.0.1"]]);
   assert.deepEqual(lease?.faults, [
-    "Cannot use 0.0.0.0 as a router or name server",
-    "Cannot use 127.0.0.1 as a router or name server",
+    "Cannot use 0.0.0.0 as a router or server",
+    "Cannot use 127.0.0.1 as a router or server",
   ]);
 });
 

@@ -6,7 +6,6 @@ import {
   DHCP6_TYPE,
   type Dhcp6Identity,
   type Dhcp6Message,
-  type Dhcp6Options,
   encodeDhcp6,
   formatMac,
   type Link,
@@ -14,7 +13,13 @@ import {
   parseMac,
 } from "$lib/codec/mod.ts";
 import { type DatagramChannel, type Exchange, listen, type Listener } from "./dhcp_client.ts";
-import { type DhcpRequest, type DhcpResponse, type Lease, leaseTimes } from "./dhcp_state.ts";
+import {
+  type DhcpRequest,
+  type DhcpResponse,
+  filled,
+  type Lease,
+  leaseTimes,
+} from "./dhcp_state.ts";
 
 /** Opens the sockets of a link. */
 export interface Dhcp6Deps {
@@ -63,7 +68,13 @@ export class Dhcp6Exchange implements Exchange {
 /** DUID-LL (RFC 8415, 11.4): type 3, hardware type 1. Stays the same without storage. */
 const DUID_HEAD = [0, 3, 0, 1];
 /** The DHCPv6 options that networkd uses, in addition to the address. */
-const REQUESTED_OPTIONS = [DHCP6_OPTION.DNS, DHCP6_OPTION.DOMAINS];
+const REQUESTED_OPTIONS = [
+  DHCP6_OPTION.DNS,
+  DHCP6_OPTION.DOMAINS,
+  DHCP6_OPTION.NTP,
+  DHCP6_OPTION.SNTP,
+  DHCP6_OPTION.HOSTNAME,
+];
 const PREFIX = 128;
 /** DHCPv6 message type of each request. */
 const MESSAGE: Readonly<Record<DhcpRequest["kind"], number>> = {
@@ -120,7 +131,7 @@ export function dhcp6Response(
     return granted && { type: "offer", xid, server, address: granted.address };
   }
   if (type !== DHCP6_TYPE.REPLY) return undefined;
-  if (granted) return { type: "grant", xid, lease: leaseOf(granted, server, options, nowMs) };
+  if (granted) return { type: "grant", xid, lease: leaseOf(granted, server, message, nowMs) };
   return { type: identity?.status === NO_BINDING ? "forgotten" : "refusal", xid, server };
 }
 
@@ -141,9 +152,11 @@ interface Granted {
 }
 
 /** DHCPv6 has no routes. They come from router advertisements. */
-function leaseOf(granted: Granted, server: string, options: Dhcp6Options, nowMs: number): Lease {
+function leaseOf(granted: Granted, server: string, message: Dhcp6Message, nowMs: number): Lease {
   const preferredSeconds = Math.min(granted.preferredSeconds, granted.validSeconds);
-  const { dns = [], domains = [] } = options;
+  const { dns = [], domains = [], ntp = [], sntp = [], hostname } = message.options;
+  const isServer = (server: string) =>
+    server.includes(":") ? isHostAddress(server) : /^[a-z\d][a-z\d.-]*$/i.test(server);
   // resolv.conf would need the name of the link for a link-local address.
   const unusable = dns.filter((address) => !isHostAddress(address));
   return {
@@ -154,15 +167,23 @@ function leaseOf(granted: Granted, server: string, options: Dhcp6Options, nowMs:
     routes: [],
     dns: dns.filter(isHostAddress),
     domains,
+    ...hostname ? { hostname } : {},
     ...leaseTimes({
       leaseSeconds: granted.validSeconds,
       // RFC 8415, 14.2: if the server sends no T1 and T2, the client chooses them.
       renewSeconds: granted.renewSeconds || preferredSeconds * 0.5,
       rebindSeconds: granted.rebindSeconds || preferredSeconds * 0.8,
     }, nowMs),
-    ...(unusable.length === 0
-      ? {}
-      : { faults: unusable.map((address) => `Cannot use ${address} as a name server`) }),
+    ...filled({
+      faults: [
+        ...message.faults ?? [],
+        ...unusable.map((address) => `Cannot use ${address} as a name server`),
+        ...[...ntp, ...sntp].filter((one) => !isServer(one))
+          .map((server) => `Cannot use ${JSON.stringify(server)} as a time server`),
+      ],
+      ntp: [...ntp, ...sntp].filter(isServer),
+      unused: (message.unknown ?? []).map((code) => `DHCPv6 option ${code}`),
+    }),
   };
 }
 

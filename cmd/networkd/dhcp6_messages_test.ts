@@ -52,7 +52,7 @@ for (const { request, type, server = false, address = false } of REQUESTS) {
     assert.deepEqual([identity?.id, identity?.address?.address], [
       ...[IDENTITY.id, address ? ADDRESS : undefined],
     ]);
-    assert.deepEqual([elapsed, requested], [300, [23, 24]]);
+    assert.deepEqual([elapsed, requested], [300, [23, 24, 56, 31, 39]]);
   });
 }
 

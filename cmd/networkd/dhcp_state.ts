@@ -11,6 +11,9 @@ export interface Lease {
   readonly dns: readonly string[];
   readonly hostname?: string;
   readonly domains: readonly string[];
+  /** Further domains to search, which are not those of the host. */
+  readonly search?: readonly string[];
+  readonly ntp?: readonly string[];
   readonly mtu?: number;
   /** When to ask this server for renewal (T1). */
   readonly renewAtMs: number;
@@ -20,6 +23,16 @@ export interface Lease {
   readonly expiresAtMs: number;
   /** Descriptions of malformed options that are not used. */
   readonly faults?: readonly string[];
+  /** Valid options that are not used, for the log. */
+  readonly unused?: readonly string[];
+}
+
+/** Returns those of the lists that are not empty. */
+export function filled<K extends string>(
+  lists: Record<K, readonly string[]>,
+): { [P in K]?: readonly string[] } {
+  const entries = Object.entries<readonly string[]>(lists).filter(([, { length }]) => length > 0);
+  return Object.fromEntries(entries) as { [P in K]?: readonly string[] };
 }
 
 /** Leases by link index, IPv4 first. */

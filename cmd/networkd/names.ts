@@ -3,7 +3,7 @@ import { type Address, ARPHRD, IFF, parseIp, RT_SCOPE } from "$lib/codec/mod.ts"
 import type { Problem } from "$lib/problems/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { dhcpFamilies, type InterfacePlan } from "./interface_plan.ts";
-import type { Leases } from "./dhcp_state.ts";
+import type { Lease, Leases } from "./dhcp_state.ts";
 import type { Settings } from "./settings.ts";
 
 /** Host name and DNS settings, as values and as files. */
@@ -16,6 +16,8 @@ export interface Names {
   /** The address for the node's name in /etc/hosts. */
   readonly address: string;
   readonly nameservers: readonly string[];
+  /** Those of all leases. */
+  readonly timeServers: readonly string[];
   /** Content of /etc/hosts. */
   readonly hosts: string;
   /** Content of /etc/resolv.conf. */
@@ -26,6 +28,8 @@ export interface Names {
    */
   readonly isProvisional: boolean;
   readonly faults: readonly string[];
+  /** Valid values that are not used, for the log. */
+  readonly notes: readonly string[];
 }
 
 /** A host name that was in use before. */
@@ -86,13 +90,24 @@ export function decideNames(
     nameFrom(address);
   const dot = fqdn.indexOf(".");
   const hostname = dot < 0 ? fqdn : fqdn.slice(0, dot);
-  const leased = inUse.map(({ domains }) => domains.filter((name) => isName(name, faults)))
-    .find((names) => names.length > 0) ?? (former.domain === undefined ? [] : [former.domain]);
-  const ownDomains = dot < 0 ? leased : [fqdn.slice(dot + 1)];
-  const [domain] = ownDomains;
+  const leased = (field: "domains" | "search") =>
+    inUse.flatMap((lease) => lease[field] ?? []).filter((name) => isName(name, faults));
+  const domains = leased("domains");
+  const domain = dot < 0 ? domains[0] ?? former.domain : fqdn.slice(dot + 1);
+  const ownDomains = [...domain === undefined ? [] : [domain], ...domains, ...leased("search")];
   const { searchDomains: listed = [], disableSearchDomain } = settings.network;
-  const searchDomains = [...new Set([...listed, ...disableSearchDomain ? [] : ownDomains])]
-    .slice(0, Math.max(listed.length, MAX_DOMAINS));
+  const notes = interfaces.flatMap((plan) => unusedOptions(plan, leases));
+  const limited = (what: string, all: readonly string[], limit: number) => {
+    const unique = [...new Set(all)];
+    notes.push(
+      ...unique.splice(limit).map((one) => `${what} ${one} is not used: the limit is ${limit}`),
+    );
+    return unique;
+  };
+  const searchDomains = limited("search domain", [
+    ...listed,
+    ...disableSearchDomain ? [] : ownDomains,
+  ], Math.max(listed.length, MAX_DOMAINS));
   const lacksIpv4 = [address, ...addresses]
     .every((one) => one.includes(":") || LOCAL_ADDRESS.test(one));
   const nameservers = [
@@ -103,12 +118,13 @@ export function decideNames(
     address.includes(":") && lacksIpv4 ? DEFAULT_NAMESERVERS6 : DEFAULT_NAMESERVERS,
   ].map((list) => list.filter((server) => isAddress(server, faults)))
     .find((list) => list.length > 0) ?? [];
-  const used = [...new Set(nameservers)].slice(0, MAX_NAMESERVERS);
+  const used = limited("name server", nameservers, MAX_NAMESERVERS);
   return {
     hostname,
     ...(namedBy === undefined ? {} : { namedBy }),
     address,
     nameservers: used,
+    timeServers: [...new Set(inUse.flatMap(({ ntp = [] }) => ntp))],
     ...(domain === undefined ? {} : { domain }),
     searchDomains,
     hosts: hostsText(
@@ -123,7 +139,23 @@ export function decideNames(
           interfaces.some(({ dhcp, link }) => dhcp && !leases.has(link.index)))
       : former.hostname === undefined && leasedName?.isProvisional === true,
     faults,
+    notes,
   };
+}
+
+/** With both versions of DHCP, the name would depend on which lease arrives first. */
+function givesName(plan: InterfacePlan, { address }: Lease): boolean {
+  return !isIpv6(address) || !dhcpFamilies(plan).includes(4);
+}
+
+function unusedOptions(plan: InterfacePlan, leases: Leases): string[] {
+  const { name, index } = plan.link;
+  return (leases.get(index) ?? []).flatMap((lease) => [
+    ...(lease.unused ?? []).map((what) => `${name}: ${what} is not used`),
+    ...lease.hostname === undefined || givesName(plan, lease) ? [] : [
+      `host name ${JSON.stringify(lease.hostname)} from DHCPv6 is not used: ${name} has DHCPv4`,
+    ],
+  ]);
 }
 
 function nameFrom(address: string): string {
@@ -182,7 +214,7 @@ function leasedHostName(
   for (const plan of interfaces) {
     const { dhcp, link: { index } } = plan;
     if (!dhcp || dhcp.ignoresHostname || (namedBy !== undefined && namedBy !== index)) continue;
-    const held = leases.get(index) ?? [];
+    const held = (leases.get(index) ?? []).filter((lease) => givesName(plan, lease));
     const hostname = held.map((lease) => lease.hostname)
       .find((name) => name !== undefined && isLeasedName(name, faults));
     if (hostname !== undefined && isNamed) {

@@ -107,6 +107,7 @@ export function networkStatus(
       ? {}
       : { [HOSTNAME]: { hostname: names.hostname, domainname: names.domain ?? "" } },
     nodeAddresses: nodeAddresses(now.addresses, names.address),
+    timeServers: names.timeServers,
     hostEntry,
   };
 }

@@ -56,6 +56,10 @@ export function networkPlan(
     for (const fault of own.flatMap((lease) => lease.faults ?? [])) {
       faults.push(`${plan.link.name}: ${fault}; it is ignored`);
     }
+    for (const { mtu = MIN_DHCP_MTU } of plan.mtu === undefined ? own : []) {
+      if (mtu >= MIN_DHCP_MTU) continue;
+      faults.push(`${plan.link.name}: Cannot use MTU ${mtu} from DHCP: IPv4 needs ${MIN_DHCP_MTU}`);
+    }
     addresses.push(...plannedAddresses(plan, own, nowMs), ...sharedAddresses(plan, faults));
     routes.push(
       ...staticRoutes(plan, own, faults),

@@ -264,7 +264,7 @@ export class Networkd {
       present: this.#awaitsName ? undefined : now.addresses,
     });
     const ignored = [...settings.faults, ...faults, ...names.faults];
-    this.#logOnce(ignored);
+    this.#logOnce([...ignored, ...settings.notes, ...names.notes]);
     this.#problems.of("pass")([
       ...linkProblems(settings, now.links),
       ...this.#recheckDuplicates(now),

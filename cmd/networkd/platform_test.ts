@@ -1,6 +1,7 @@
 /** The layer of a cloud's metadata, below the configuration. */
 import assert from "node:assert/strict";
 import { interfacePlans } from "./interface_plan.ts";
+import { ignoredProblems } from "./origins.ts";
 import { eth, ETH0, LEASE, LO, nic, planned, type SomeSettings, someSettings } from "./testing.ts";
 
 const CARD = nic(2, "eth0", { mac: "0e:00:00:00:00:01" });
@@ -52,4 +53,17 @@ Deno.test("decideNames() ranks the names of a cloud below kernel arguments, and 
   assert.equal(names({}), "cloud 10.8.0.53");
   assert.equal(names({ cmdline: "talos.hostname=kernel" }), "kernel 10.8.0.53");
   assert.equal(names({ network: { hostname: "own", nameservers: ["9.9.9.9"] } }), "own 9.9.9.9");
+});
+
+Deno.test("settingsOf() reports what the metadata has in vain, with the platform as its origin", () => {
+  const { faults, notes, origins } = someSettings({
+    cmdline: "ip=10.0.0.256::::::off",
+    platform: { ignored: ["a: routing-policy"], notes: ["a: set-name"] },
+  });
+  assert.equal(faults[0], "a: routing-policy in the metadata is not used");
+  assert.deepEqual(notes, ["a: set-name in the metadata is not used"]);
+  assert.deepEqual(ignoredProblems(faults, origins).map(({ remedy }) => remedy), [
+    "correct it in the metadata of the platform",
+    "correct it in the kernel arguments",
+  ]);
 });

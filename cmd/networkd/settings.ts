@@ -53,6 +53,8 @@ export interface Settings {
   readonly origins: Origins;
   /** Descriptions of the values that were skipped. */
   readonly faults: readonly string[];
+  /** Descriptions of unused values that need no correction. */
+  readonly notes: readonly string[];
 }
 
 /** The parts of `machine.network` that networkd uses. */
@@ -95,6 +97,8 @@ export function settingsOf(sent: NetworkdSettings, links: readonly Link[] = []):
   const platformFaults = provided.unmatched.map((one) =>
     `the card ${one} of the metadata is missing`
   );
+  const unused = (what: string) => `${what} in the metadata is not used`;
+  platformFaults.push(...platform.ignored?.map(unused) ?? []);
   const bootFaults: string[] = [];
   const ignored = ignoredInterfaces(cmdline).flatMap((given) => {
     const name = kernelName(given, facts);
@@ -140,6 +144,7 @@ export function settingsOf(sent: NetworkdSettings, links: readonly Link[] = []):
     select: (links) => settingsOf(sent, links),
     ...optional("serviceSubnet", sent.serviceSubnet),
     origins,
+    notes: platform.notes?.map(unused) ?? [],
     faults: [...faults, ...platformFaults, ...bootFaults],
   };
 }

@@ -250,7 +250,9 @@ Deno.test("Timed is ready after its first attempt even if no server responds, an
   assert.equal(fixture.asked.filter((server) => server === "ntp.example").length, 2);
   assert.equal(fixture.logged.length, 2, "one line for each server");
   assert.ok(
-    fixture.logged.includes("Cannot query time server; check machine.time.servers"),
+    fixture.logged.includes(
+      "Cannot query time server; check machine.time.servers, or else those of DHCP",
+    ),
     `${fixture.logged}`,
   );
   await fixture.timed.close();

@@ -1,3 +1,4 @@
+import { readDomains, unknownOptions, writeDomains } from "./dhcp_options.ts";
 import {
   formatIpv4,
   formatMac,
@@ -37,9 +38,12 @@ export interface Dhcp4Options {
   readonly rebindSeconds?: number;
   readonly clientId?: Uint8Array;
   readonly routes?: readonly Dhcp4Route[];
+  /** Routes in the same format from servers of Microsoft. They do not replace `routers`. */
+  readonly furtherRoutes?: readonly Dhcp4Route[];
+  readonly search?: readonly string[];
 }
 
-/** Option codes of RFC 2132 and RFC 3442. */
+/** Option codes of RFC 2132, RFC 3397 and RFC 3442. */
 export const DHCP4_OPTION = {
   SUBNET: 1,
   ROUTER: 3,
@@ -60,7 +64,9 @@ export const DHCP4_OPTION = {
   T1: 58,
   T2: 59,
   CLIENT_ID: 61,
+  SEARCH: 119,
   ROUTES: 121,
+  FURTHER_ROUTES: 249,
 } as const;
 
 interface Field<T> {
@@ -89,6 +95,8 @@ const FIELDS: { readonly [K in keyof Dhcp4Options]-?: Field<NonNullable<Dhcp4Opt
   rebindSeconds: { code: DHCP4_OPTION.T2, read: readUint(4), write: writeUint(4) },
   clientId: { code: DHCP4_OPTION.CLIENT_ID, read: (bytes) => bytes.slice(), write: (id) => id },
   routes: { code: DHCP4_OPTION.ROUTES, read: readRoutes, write: writeRoutes },
+  furtherRoutes: { code: DHCP4_OPTION.FURTHER_ROUTES, read: readRoutes, write: writeRoutes },
+  search: { code: DHCP4_OPTION.SEARCH, read: readDomains, write: writeDomains },
   parameters: {
     code: DHCP4_OPTION.PARAMETERS,
     read: (bytes) => [...bytes],
@@ -137,7 +145,7 @@ const ESSENTIAL: readonly string[] = ["type", "requestedIp", "serverId", "prefix
  */
 function readOptions(
   found: ReadonlyMap<number, readonly number[]>,
-): Pick<Dhcp4Message, "options" | "faults"> {
+): Pick<Dhcp4Message, "options" | "faults" | "unknown"> {
   const options: Record<string, unknown> = {};
   const faults: string[] = [];
   for (const [name, field] of Object.entries(FIELDS)) {
@@ -150,7 +158,11 @@ function readOptions(
       faults.push(error.message);
     }
   }
-  return { options: options as Dhcp4Options, ...(faults.length > 0 ? { faults } : {}) };
+  return {
+    options: options as Dhcp4Options,
+    ...(faults.length > 0 ? { faults } : {}),
+    ...unknownOptions(found.keys(), DHCP4_OPTION),
+  };
 }
 
 /**
@@ -273,6 +285,8 @@ export interface Dhcp4Message {
   readonly options: Dhcp4Options;
   /** Descriptions of received options that were left out because they are malformed. */
   readonly faults?: readonly string[];
+  /** Codes of received options that are not supported. */
+  readonly unknown?: readonly number[];
 }
 
 /** Values of option 53. */

@@ -243,3 +243,10 @@ Deno.test("DHCP decoders return a value or throw a decoder error for damaged mes
   }
   assert.ok(faults > 1_000, `only ${faults} mutants were refused`);
 });
+
+Deno.test("decodeDhcp4() leaves out a search list whose names point at each other", () => {
+  const list = [1, 0x61, 0xc0, 0];
+  const bytes = encodeDhcp4({ ...answer("nak"), options: {} });
+  bytes.set([119, list.length, ...list, 255], 240);
+  assert.match(decodeDhcp4(bytes).faults?.join() ?? "", /^Cannot read DHCP option search: /);
+});

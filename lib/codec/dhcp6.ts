@@ -1,3 +1,4 @@
+import { readDomains, unknownOptions, writeDomains } from "./dhcp_options.ts";
 import { formatIpv6, parseIpv6 } from "./ip.ts";
 
 /** A DHCPv6 message between client and server (RFC 8415). */
@@ -6,6 +7,10 @@ export interface Dhcp6Message {
   /** 24-bit transaction ID. */
   readonly xid: number;
   readonly options: Dhcp6Options;
+  /** Descriptions of received options that were left out because they are malformed. */
+  readonly faults?: readonly string[];
+  /** Codes of received options that are not supported. */
+  readonly unknown?: readonly number[];
 }
 
 /** The supported options. */
@@ -21,6 +26,9 @@ export interface Dhcp6Options {
   readonly status?: number;
   readonly dns?: readonly string[];
   readonly domains?: readonly string[];
+  readonly ntp?: readonly string[];
+  readonly sntp?: readonly string[];
+  readonly hostname?: string;
 }
 
 /** An IA_NA with at most one address. */
@@ -53,7 +61,7 @@ export const DHCP6_TYPE = {
   DECLINE: 9,
 } as const;
 
-/** Option codes of RFC 8415 and RFC 3646. */
+/** Option codes of RFC 8415, 3646, 4075, 4704 and 5908. */
 export const DHCP6_OPTION = {
   CLIENT_ID: 1,
   SERVER_ID: 2,
@@ -64,7 +72,15 @@ export const DHCP6_OPTION = {
   STATUS: 13,
   DNS: 23,
   DOMAINS: 24,
+  SNTP: 31,
+  HOSTNAME: 39,
+  NTP: 56,
 } as const;
+
+/** Codes inside of the option for NTP. */
+const [NTP_ADDRESS, NTP_NAME] = [1, 3];
+/** A lease is usable if one of these options is malformed. */
+const DISPENSABLE: readonly string[] = ["ntp", "sntp", "hostname"];
 
 /** UDP ports of server and client, and the multicast address of all servers on a link. */
 export const DHCP6_PORT = { SERVER: 547, CLIENT: 546 } as const;
@@ -99,10 +115,14 @@ const FIELDS: { readonly [K in keyof Dhcp6Options]-?: Field<NonNullable<Dhcp6Opt
     write: (elapsed) => bytesOf(elapsed, 2),
   },
   status: { code: DHCP6_OPTION.STATUS, read: readStatus, write: (status) => bytesOf(status, 2) },
-  dns: {
-    code: DHCP6_OPTION.DNS,
-    read: (bytes, what) => pieces(bytes, 16, what).map(formatIpv6),
-    write: (addresses) => addresses.flatMap((address) => [...parseIpv6(address)]),
+  dns: { code: DHCP6_OPTION.DNS, read: readIps, write: writeIps },
+  ntp: { code: DHCP6_OPTION.NTP, read: readNtp, write: writeNtp },
+  sntp: { code: DHCP6_OPTION.SNTP, read: readIps, write: writeIps },
+  hostname: {
+    code: DHCP6_OPTION.HOSTNAME,
+    // The first byte has flags for updates of DNS.
+    read: (bytes, what) => readDomains(bytes.subarray(1), what)[0] ?? "",
+    write: (name) => [0, ...writeDomains([name])],
   },
   domains: { code: DHCP6_OPTION.DOMAINS, read: readDomains, write: writeDomains },
 };
@@ -125,11 +145,27 @@ export function decodeDhcp6(bytes: Uint8Array): Dhcp6Message {
   atLeast(HEADER_SIZE, bytes, "DHCPv6 message");
   const found = collected(bytes.subarray(HEADER_SIZE), "message");
   const options: Record<string, unknown> = {};
+  const faults: string[] = [];
   for (const [name, { code, read }] of Object.entries(FIELDS)) {
-    const [value] = found.get(code) ?? [];
-    if (value) options[name] = read(value, `DHCPv6 option ${name}`);
+    const values = found.get(code) ?? [];
+    // Servers can send this option once for each time server.
+    const value = name === "ntp" && values.length > 1
+      ? Uint8Array.from(values.flatMap((one) => [...one]))
+      : values[0];
+    try {
+      if (value) options[name] = read(value, `DHCPv6 option ${name}`);
+    } catch (error) {
+      if (!DISPENSABLE.includes(name) || !(error instanceof RangeError)) throw error;
+      faults.push(error.message);
+    }
   }
-  return { type: uint(bytes, 0, 1), xid: uint(bytes, 1, 3), options };
+  return {
+    type: uint(bytes, 0, 1),
+    xid: uint(bytes, 1, 3),
+    options,
+    ...faults.length > 0 ? { faults } : {},
+    ...unknownOptions(found.keys(), DHCP6_OPTION),
+  };
 }
 
 function readIdentity(bytes: Uint8Array, what: string): Dhcp6Identity {
@@ -177,30 +213,29 @@ function readStatus(bytes: Uint8Array, what: string): number {
   return uint(atLeast(2, bytes, what), 0, 2);
 }
 
-/**
- * Domain names (RFC 1035): labels with their lengths, terminated by an empty one. Compression is
- * not allowed here.
- */
-function readDomains(bytes: Uint8Array, what: string): string[] {
-  const names: string[] = [];
-  const labels: string[] = [];
-  for (let at = 0; at < bytes.length;) {
-    const size = bytes[at++] ?? 0;
-    if (size > 63 || size > bytes.length - at) {
-      throw new RangeError(`Cannot read ${what}: label of ${size} in ${bytes.length - at} bytes`);
-    }
-    if (size > 0) labels.push(new TextDecoder().decode(bytes.subarray(at, at + size)));
-    else if (labels.length > 0) names.push(labels.splice(0).join("."));
-    at += size;
-  }
-  return labels.length > 0 ? [...names, labels.join(".")] : names;
+/** RFC 5908: addresses and names. Leaves out multicast groups. */
+function readNtp(bytes: Uint8Array, what: string): string[] {
+  const found = collected(bytes, what);
+  return [
+    ...(found.get(NTP_ADDRESS) ?? []).flatMap((value) => readIps(value, what)),
+    ...(found.get(NTP_NAME) ?? []).flatMap((value) => readDomains(value, what)),
+  ];
 }
 
-function writeDomains(names: readonly string[]): number[] {
-  return names.flatMap((name) => [
-    ...name.split(".").flatMap((label) => [label.length, ...new TextEncoder().encode(label)]),
-    0,
-  ]);
+function writeNtp(servers: readonly string[]): number[] {
+  return servers.flatMap((server) =>
+    server.includes(":")
+      ? optionOf(NTP_ADDRESS, writeIps([server]))
+      : optionOf(NTP_NAME, [...writeDomains([server])])
+  );
+}
+
+function readIps(bytes: Uint8Array, what: string): string[] {
+  return pieces(bytes, 16, what).map(formatIpv6);
+}
+
+function writeIps(addresses: readonly string[]): number[] {
+  return addresses.flatMap((address) => [...parseIpv6(address)]);
 }
 
 /** Returns the options in `area` by their codes. */

@@ -10,6 +10,10 @@ export interface PlatformNetwork {
   readonly interfaces?: readonly Device[];
   readonly nameservers?: readonly string[];
   readonly searchDomains?: readonly string[];
+  /** The settings of the metadata that are not supported, such as `eth0: routing-policy`. */
+  readonly ignored?: readonly string[];
+  /** Like `ignored`, for those without which the network works the same. */
+  readonly notes?: readonly string[];
 }
 
 /** A server that has the user data. Without a port, all but DNS and NTP count. */

@@ -15,9 +15,14 @@ export const HCLOUD: Cloud = {
     const meta = parseFields("metadata", await fetchExisting(io, `${V1}/metadata`));
     const network = readNetworkConfig(fields(meta["network-config"]));
     const hasDhcp = text(meta["public-ipv4"]) !== "";
+    // The list has only IPv6 servers, which would hide those of DHCP from pods without IPv6.
+    const notes = network.nameservers?.map((server) => `the name server ${server}`) ?? [];
     return {
-      // The list has only IPv6 servers, which would hide those of DHCP from pods without IPv6.
-      network: { ...network, ...hasDhcp && { nameservers: [] }, hostname: text(meta.hostname) },
+      network: {
+        ...network,
+        ...hasDhcp && { nameservers: [], notes },
+        hostname: text(meta.hostname),
+      },
       externalNames: texts(meta["public-ipv4"]),
       providerId: `hcloud://${required("instance-id", meta["instance-id"])}`,
     };

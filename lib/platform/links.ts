@@ -23,6 +23,10 @@ export interface Addressing {
   readonly dhcp6?: boolean;
   readonly nameservers?: readonly string[];
   readonly searchDomains?: readonly string[];
+  /** Of the routes from DHCP. */
+  readonly metric?: number;
+  /** The settings that are not used. */
+  readonly ignored?: readonly string[];
 }
 
 /** A card, or a bond, bridge or VLAN. Links refer to each other by `id`. */
@@ -38,6 +42,12 @@ export interface Link {
   readonly bond?: { readonly members: readonly string[]; readonly options: Fields };
   readonly bridge?: { readonly members: readonly string[]; readonly stp: boolean };
   readonly vlan?: { readonly parent: string; readonly id: number };
+}
+
+/** Returns the keys that are not among the words in `known`. */
+export function otherKeys(entry: Fields, known: string, prefix = ""): string[] {
+  return Object.keys(entry).filter((key) => !known.split(" ").includes(key))
+    .map((key) => prefix + key);
 }
 
 /** Returns the selector of the card with a hardware address, or undefined without one. */
@@ -68,6 +78,9 @@ export function defaultRoutes(gateway: unknown, metric?: unknown): Route[] {
   return text(gateway) === "" ? [] : [route("", gateway, metric)];
 }
 
+/** Limits for the report of unused settings, which goes to the log and the console. */
+const [MAX_IGNORED, MAX_LINE] = [32, 120];
+
 /**
  * Returns the network with these links.
  *
@@ -90,7 +103,15 @@ export function networkOf(
     }
   }
   const all = [...links.flatMap(({ addressing }) => addressing), ...more];
+  const ignored = [
+    ...links.flatMap(({ id, addressing, bond }) =>
+      [...addressing.flatMap((one) => one.ignored ?? []), ...otherBondOptions(bond?.options ?? {})]
+        .map((what) => `${id}: ${what}`)
+    ),
+    ...more.flatMap((one) => one.ignored ?? []),
+  ].slice(0, MAX_IGNORED).map((line) => line.replace(/[^ -~]/g, "?").slice(0, MAX_LINE));
   return {
+    ...ignored.length > 0 && { ignored },
     interfaces: links.filter(({ vlan }) => !vlan).map((link) => deviceOf(link, links, find)),
     nameservers: [...new Set(all.flatMap((one) => one.nameservers ?? []).map(canonicalIp))],
     searchDomains: [...new Set(all.flatMap((one) => one.searchDomains ?? []))],
@@ -129,12 +150,13 @@ function deviceOf(link: Link, links: readonly Link[], find: (id: string) => Link
 
 function settingsOf({ addressing, mtu }: Link) {
   const [ipv4, ipv6] = [addressing.some((one) => one.dhcp4), addressing.some((one) => one.dhcp6)];
+  const routeMetric = addressing.find((one) => one.dhcp4 && one.metric)?.metric ?? 0;
   return {
     addresses: addressing.flatMap((one) => one.addresses ?? []),
     routes: addressing.flatMap((one) => one.routes ?? []),
     mtu,
     dhcp: ipv4 || ipv6,
-    ...ipv6 ? { dhcpOptions: { routeMetric: 0, ipv4, ipv6 } } : {},
+    ...ipv6 || routeMetric ? { dhcpOptions: { routeMetric, ipv4, ipv6 } } : {},
   };
 }
 
@@ -150,13 +172,17 @@ const BOND_NUMBERS = {
   minLinks: ["min-links"],
 } as const;
 
+function optionName(key: string): string {
+  return key.replaceAll("_", "-").replace(/^bond-/, "");
+}
+
+function otherBondOptions(given: Fields): string[] {
+  const known: string[] = ["mode", ...Object.values({ ...BOND_WORDS, ...BOND_NUMBERS }).flat()];
+  return Object.keys(given).filter((key) => !known.includes(optionName(key)));
+}
+
 function bondOf(members: readonly Link[], given: Fields): Bond {
-  const options = new Map(
-    Object.entries(given).map(([key, value]) => [
-      key.replaceAll("_", "-").replace(/^bond-/, ""),
-      value,
-    ]),
-  );
+  const options = new Map(Object.entries(given).map(([key, value]) => [optionName(key), value]));
   const read = <T>(table: Readonly<Record<string, readonly string[]>>, as: (value: string) => T) =>
     Object.fromEntries(
       Object.entries(table).flatMap(([option, keys]) =>

@@ -35,15 +35,22 @@ export const OPENSTACK: Cloud = {
       drive ? drive[NETWORK] : await io.http(`${METADATA_URL}/${NETWORK}`),
     );
     const subnets = list(networks).map(fields);
-    const nameservers = [services, ...subnets.map((one) => one.services)].flatMap(list).map(fields)
-      .filter(({ type }) => type === "dns").map(({ address }) => text(address));
+    const offered = [services, ...subnets.map((one) => one.services)].flatMap(list).map(fields);
+    const nameservers = offered.filter(({ type }) => type === "dns")
+      .map(({ address }) => text(address));
+    const cards = list(links).map(fields);
+    const ignored = [
+      ...subnets.filter(({ link }) => !cards.some(({ id }) => id === link))
+        .map(({ id }) => `${text(id)}: a network without a link`),
+      ...offered.filter(({ type }) => type !== "dns").map(({ type }) => `services: ${text(type)}`),
+    ];
     // The drive has the floating address only from the time when the machine was created.
     const floating = drive ? parseFields("meta-data.json", drive[EC2])["public-ipv4"] : decode(
       await io.http(`${METADATA_URL}/latest/meta-data/public-ipv4`),
     );
     return {
       network: {
-        ...networkOf(linksOf(list(links).map(fields), subnets), [{ nameservers }]),
+        ...networkOf(linksOf(cards, subnets), [{ nameservers, ignored }]),
         hostname: text(meta.hostname) || undefined,
       },
       externalNames: texts(floating),
@@ -67,7 +74,8 @@ function linksOf(links: readonly Fields[], subnets: readonly Fields[]): Link[] {
     };
     const mac = text(entry.ethernet_mac_address);
     if (entry.type === "bond") {
-      const bond = { members: texts(entry.bond_links), options: entry };
+      const options = Object.entries(entry).filter(([key]) => /^bond_(?!links$)/.test(key));
+      const bond = { members: texts(entry.bond_links), options: Object.fromEntries(options) };
       return { ...link, name: `bond${bonds.indexOf(entry)}`, mac, bond };
     }
     if (entry.type !== "vlan") return { ...link, selector: byMac(required("a MAC address", mac)) };

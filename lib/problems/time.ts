@@ -11,14 +11,14 @@ export const TIME_PROBLEMS = {
   },
   "time.noAnswer": {
     summary: "No time server answers",
-    remedy: "check machine.time.servers",
+    remedy: "check machine.time.servers, or else those of DHCP",
     explains: ["time.wrongClock"],
     graceMs: 60_000,
     isMinor: true,
   },
   "time.noMajority": {
     summary: "The time servers disagree",
-    remedy: "check machine.time.servers",
+    remedy: "check machine.time.servers, or else those of DHCP",
     explains: ["time.wrongClock"],
     graceMs: 60_000,
     isMinor: true,

@@ -13,6 +13,8 @@ export interface NetworkStatus {
    * networkd waits for the configuration or for a name.
    */
   readonly hostEntry: string;
+  /** The time servers that DHCP provides. */
+  readonly timeServers?: readonly string[];
   /** The names of the network adapters, for the next boot. Absent without a configuration. */
   readonly linkNames?: string;
   /** The revision of the settings that networkd has carried out. */

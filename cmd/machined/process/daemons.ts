@@ -17,6 +17,7 @@ import { APID_PORT, SOCKETS, TRUSTD_PORT } from "$lib/paths/mod.ts";
 import { hoursMs, inspectCertificate, type Validity } from "$lib/pki/mod.ts";
 import { findCloud, type PlatformFacts } from "$lib/platform/mod.ts";
 import { type Problem, ProblemError } from "$lib/problems/mod.ts";
+import type { NetworkStatus } from "$lib/resources/mod.ts";
 import { aborted, systemClock } from "$lib/clock/mod.ts";
 import {
   Latest,
@@ -169,12 +170,14 @@ const DEFAULT_SERVERS = ["pool.ntp.org"];
 
 /**
  * Synchronizes the clock. The only daemon that users can start and restart over the API. Without configured
- * servers it uses those of the kernel argument `ip=`, or else those of its cloud.
+ * servers it uses those of the kernel argument `ip=`, of DHCP, or of its cloud.
  */
 export function timedService(
   runner: RoleRunner,
-  { time, cmdline, savedTime, platform = METAL }: {
+  { time, cmdline, savedTime, platform = METAL, status = new Latest() }: {
     readonly platform?: Platform;
+    /** The last report of networkd. */
+    readonly status?: Latest<Pick<NetworkStatus, "timeServers">>;
     readonly time: Latest<TimeInput>;
     readonly cmdline: KernelCmdline;
     /** The clock never goes back before this time. */
@@ -189,7 +192,9 @@ export function timedService(
   const fromArguments = ipArguments(cmdline).valid.flatMap(({ ntp }) => ntp ?? []);
   const ofCloud = findCloud(platform.name)?.timeServers ?? [];
   const servers = () =>
-    [time.value?.servers ?? [], fromArguments, ofCloud].find((list) => list.length > 0) ??
+    [time.value?.servers ?? [], fromArguments, status.value?.timeServers ?? [], ofCloud].find((
+      list,
+    ) => list.length > 0) ??
       DEFAULT_SERVERS;
   const run = runRole(runner, "timed", {
     settings: () => ({
@@ -199,7 +204,7 @@ export function timedService(
       notBeforeMs: savedTime.notBeforeMs.value ?? 0,
       casValidFromMs: time.value?.casValidFromMs ?? 0,
     }),
-    sources: [time, savedTime.notBeforeMs],
+    sources: [time, status, savedTime.notBeforeMs],
   });
   return {
     id: "timed",

@@ -227,7 +227,7 @@ const time = object("TimeConfig", "Time synchronisation.", {
   }),
   servers: optional(list(scalar(text)), {
     doc: "The NTP servers. The machine follows the majority of them.",
-    default: "pool.ntp.org",
+    default: "those of `ip=`, of DHCP or of the cloud, or else pool.ntp.org",
   }),
 });
 
