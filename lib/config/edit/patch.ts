@@ -17,6 +17,7 @@ import { documentId, documentsIn, isDocument, withDocument } from "../documents/
 import { configText, findConfig, isMergeKey, keyText, parseYaml, resolveAliases } from "../yaml.ts";
 import { multierror } from "../finding.ts";
 import { childOf, isDeletion, merged } from "./merge.ts";
+import { correctNumbers } from "./numbers.ts";
 import { applySplices, equal, isMapping, type Mapping, SpliceError, Splicer } from "./splice.ts";
 
 /**
@@ -41,7 +42,7 @@ const CONFIG_KEYS = ["machine", "cluster", "debug", "persist"];
  * @throws {SyntaxError} naming the invalid part
  */
 export function parsePatch(text: string): PatchOperation[] {
-  const documents = [...parseAllDocuments(text, { uniqueKeys: false, logLevel: "silent" })];
+  const documents = [...parseAllDocuments(text, { logLevel: "silent" })];
   const filled = documents.filter(({ contents, errors }) =>
     errors.length > 0 || !(contents === null || (isScalar(contents) && contents.value === null))
   );
@@ -53,6 +54,12 @@ const NO_PATCH = "Cannot read patch: not a list of operations";
 
 function operationsOf(document: Document): PatchOperation[] {
   const [cause] = document.errors;
+  if (cause?.code === "DUPLICATE_KEY") {
+    const line = cause.linePos?.[0].line;
+    throw new SyntaxError(
+      `Cannot read patch: a key is there twice, at line ${line}; merge the two`,
+    );
+  }
   if (cause) {
     const [reason = ""] = cause.message.split("\n");
     throw new SyntaxError(
@@ -60,6 +67,7 @@ function operationsOf(document: Document): PatchOperation[] {
       { cause },
     );
   }
+  correctNumbers(document.contents);
   const patch: unknown = document.toJS({ maxAliasCount: 1_000 });
   if (
     isDocument(patch) || isMapping(patch) && CONFIG_KEYS.some((key) => Object.hasOwn(patch, key))

@@ -357,6 +357,11 @@ for (
     ['[{"op": "add", "path": "/a"}]', /no "value"/],
     ['[{"op": "move", "path": "/a"}]', /no "from"/],
     ['[{"op": "merge", "path": "/machine", "value": {}}]', /merge only applies to the root/],
+    [
+      "machine: {type: join}\nmachine: {token: a}",
+      /a key is there twice, at line 2; merge the two$/,
+    ],
+    ['[{"op": "add", "path": "/a", "value": 1, "value": 2}]', /a key is there twice/],
     ["", /not a list/],
     ["- op: [", /neither JSON nor YAML: .* at line 1, column \d+$/],
   ] as const
@@ -423,4 +428,22 @@ Deno.test("mergeChanges() prefers the changed text over the other on a conflict,
   assert.deepEqual(parse(mergeChanges(base, changed, other)), {
     machine: { certSANs: ["a", "b"], token: "b", type: "init" },
   });
+});
+
+Deno.test("parsePatch() reads numbers as the configuration does", () => {
+  const machine = "{files: [{permissions: 0644}], nodeLabels: {v: 1.10, id: 007}, " +
+    "kubelet: {extraConfig: {factor: 0.90}}}";
+  const wanted = {
+    files: [{ permissions: 0o644 }],
+    nodeLabels: { v: "1.10", id: "007" },
+    kubelet: { extraConfig: { factor: 0.9 } },
+  };
+  const values = (text: string) => parsePatch(text).map(({ value }) => value);
+  assert.deepEqual(values(`machine: ${machine}`), [{ machine: wanted }]);
+  assert.deepEqual(values(`[{op: add, path: /machine, value: ${machine}}]`), [wanted]);
+  assert.deepEqual(values("[{op: add, path: /machine/nodeLabels/v, value: 1.10}]"), ["1.10"]);
+  const login = { apiVersion: "v1alpha1", kind: "RegistryAuthConfig", password: "0123" };
+  assert.deepEqual(values("{apiVersion: v1alpha1, kind: RegistryAuthConfig, password: 0123}"), [
+    login,
+  ]);
 });
