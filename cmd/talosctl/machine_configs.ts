@@ -208,6 +208,11 @@ export function chosenMode(
   if (tries && onReboot) throw new UsageError("--try and --on-reboot exclude each other");
   if (tries && flags.dryRun) throw new UsageError("--try and --dry-run exclude each other");
   if (tries && flags.skipTrial) throw new UsageError("--try and --skip-trial exclude each other");
+  if (immediate && onReboot) throw new UsageError("--immediate and --on-reboot exclude each other");
+  if ((mode === "reboot" || mode === "auto") && (immediate || onReboot || tries)) {
+    const other = immediate ? "--immediate" : onReboot ? "--on-reboot" : "--try";
+    throw new UsageError(`--mode ${mode} and ${other} exclude each other`);
+  }
   return { ...flags, immediate, onReboot, try: tries, reboot: mode === "reboot" };
 }
 

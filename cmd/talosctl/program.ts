@@ -1,6 +1,7 @@
 import { type Command, type Entry, flag, type Output, type Program, SHELLS } from "$lib/cli/mod.ts";
 import type { Host } from "./host.ts";
 import { Session } from "./session.ts";
+import { unusedFlags } from "./unused_flags.ts";
 
 function globalFlags({ env, home }: Host): Program<Session>["globals"] {
   return {
@@ -31,6 +32,7 @@ export function talosctl(
     description: "A CLI for out-of-band management of Kubernetes nodes created by Talos",
     globals: globalFlags(host),
     commands: COMMANDS,
+    warnings: unusedFlags,
     session: ({ flags, given }) => {
       const session = new Session(flags, output, host, given);
       opened(session);

@@ -107,6 +107,8 @@ export interface Program<S> {
   readonly globals: Flags;
   readonly commands: readonly Entry<S>[];
   session(globals: Parsed): S;
+  /** Returns warnings about the flags of a command, such as `config add`, before it runs. */
+  warnings?(command: string, parsed: Parsed): readonly string[];
   /** Returns suggestions for the value of a flag, or undefined if there are none for this flag. */
   completeFlag?(session: S, name: string): Promise<readonly Candidate[] | undefined>;
   /** Called after a command has succeeded or failed. It may throw an error to report. */
@@ -216,6 +218,8 @@ export async function execute<S>(
       output.out(await helpText(at));
       return 0;
     }
+    const warnings = program.warnings?.(at.path.slice(1).join(" "), parsed) ?? [];
+    for (const warning of warnings) output.err(`warning: ${warning}\n`);
     await runIn(program, at.command, parsed);
     return 0;
   } catch (error) {

@@ -39,6 +39,9 @@ works again. If not, it returns to the previous configuration, and this command 
     if (flags.insecure && (flags.dryRun || mode.try || flags.confirm)) {
       throw new UsageError("--dry-run, --try and --confirm are not supported in maintenance mode");
     }
+    const action = flags.confirm ? "--confirm" : flags.interactive && "--interactive";
+    const other = flags.dryRun ? "--dry-run" : flags.file !== "" && "--file";
+    if (action && other) throw new UsageError(`${action} and ${other} exclude each other`);
     if (flags.confirm) {
       const client = await session.changingClient();
       await client.unary(ConfigurationService.method.confirm, {});

@@ -1,0 +1,93 @@
+/** Flags that a command accepts but would not use, as in scripts for Talos 0.9 or with an unset variable. */
+import { kebab, type Parsed, UsageError } from "$lib/cli/mod.ts";
+
+type Flags = Parsed["flags"];
+
+/** The commands, their flags, why these have no effect, and when. */
+type Row = readonly [
+  commands: string[],
+  flags: string[],
+  why: string,
+  when: (flags: Flags) => unknown,
+];
+
+/** The flags of `cluster create` that only go into generated configurations. */
+const GENERATED = [
+  ...["customCniUrl", "dnsDomain", "encryptEphemeral", "encryptState", "installImage", "withDebug"],
+  ...["kubernetesVersion", "registryInsecureSkipVerify", "registryMirror", "talosVersion"],
+];
+
+const UNUSED: readonly Row[] = [
+  [
+    ["apply-config", "edit", "patch", "config-history restore"],
+    ["timeout"],
+    "without --try",
+    (flags) => !flags.try && flags.mode !== "try",
+  ],
+  [["apply-config"], ["certFingerprint"], "without --insecure", (flags) => !flags.insecure],
+  [
+    ["apply-config", "disks", "get", "version", "why"],
+    ["endpoints"],
+    "with --insecure, which calls the node in --nodes",
+    (flags) => flags.insecure && String(flags.endpoints) !== String(flags.nodes),
+  ],
+  [
+    ["bootstrap"],
+    ["recoverSkipHashCheck"],
+    "without --recover-from",
+    (flags) => !flags.recoverFrom,
+  ],
+  [
+    ["cluster create"],
+    GENERATED,
+    "with --input-dir; use --config-patch",
+    (flags) => flags.inputDir,
+  ],
+  [
+    ["config add", "gen config"],
+    ["endpoints", "nodes"],
+    'here; use "talosctl config endpoint" and "talosctl config node"',
+    () => true,
+  ],
+  [["convert-k8s"], ["endpoint"], "because nothing is converted", () => true],
+  [
+    ["gen secrets"],
+    ["talosVersion"],
+    "with --from-controlplane-config",
+    (flags) => flags.fromControlplaneConfig,
+  ],
+  [["kubeconfig"], ["forceContextName"], "with --merge=false", (flags) => !flags.merge],
+  [["list"], ["humanize"], "without --long", (flags) => !flags.long],
+  [["netstat"], ["listening"], "with --all", (flags) => flags.all],
+];
+
+/** What happens without each of these flags. That must not follow from an unset variable. */
+const NEVER_EMPTY: Readonly<Record<string, string>> = {
+  certFingerprint: "trust any node",
+  systemLabelsToWipe: "erase the whole system disk",
+};
+
+/**
+ * Returns a warning for each given flag that has no effect.
+ *
+ * @param command its names after that of the program, such as `gen config`
+ * @throws {UsageError} if that would do harm
+ */
+export function unusedFlags(command: string, { flags, given }: Parsed): string[] {
+  return [...given].flatMap((name) => {
+    const [value, flag] = [flags[name], `--${kebab(name)}`];
+    if (String(value) === "") {
+      const harm = NEVER_EMPTY[name];
+      if (harm) throw new UsageError(`${flag} is empty; leave it out to ${harm}`);
+      // The commands that need nodes refuse an empty list themselves.
+      return name === "nodes" ? [] : `${flag} has no effect because it is empty`;
+    }
+    if (Array.isArray(value) && value.includes("")) {
+      return `a value of ${flag} has no effect because it is empty`;
+    }
+    const row = UNUSED.find(([commands, names, , when]) =>
+      commands.includes(command) && names.includes(name) && value !== false && when(flags)
+    );
+    return row ? `${flag} has no effect ${row[2]}` : [];
+  });
+}

@@ -1,0 +1,90 @@
+/** A flag is used, or talosctl says that it is not. */
+import assert from "node:assert/strict";
+import { Home } from "./spec.ts";
+
+/** There is no talosconfig, so each command fails after its warnings, and before any connection. */
+async function firstLine(command: string): Promise<string> {
+  await using home = await Home.make();
+  const { stderr } = await home.run(command.split(" "));
+  return stderr.split("\n")[0]!;
+}
+
+for (
+  const [command, wanted] of [
+    ["patch mc -p [] --timeout 1m", "--timeout has no effect without --try"],
+    ["edit mc --timeout 1m", "--timeout has no effect without --try"],
+    ["config-history restore 1 --timeout 1m", "--timeout has no effect without --try"],
+    ["apply-config --cert-fingerprint a", "--cert-fingerprint has no effect without --insecure"],
+    ["disks -i -e a", "--endpoints has no effect with --insecure, which calls the node in --nodes"],
+    [
+      "bootstrap --recover-skip-hash-check",
+      "--recover-skip-hash-check has no effect without --recover-from",
+    ],
+    [
+      "kubeconfig --merge=false --force-context-name a",
+      "--force-context-name has no effect with --merge=false",
+    ],
+    ["netstat --all --listening", "--listening has no effect with --all"],
+    ["list --humanize", "--humanize has no effect without --long"],
+    ["convert-k8s --endpoint a", "--endpoint has no effect because nothing is converted"],
+    [
+      "config add a -e b --ca c --crt d --key e",
+      '--endpoints has no effect here; use "talosctl config endpoint" and "talosctl config node"',
+    ],
+    [
+      "gen secrets --from-controlplane-config a --talos-version v0.8",
+      "--talos-version has no effect with --from-controlplane-config",
+    ],
+    [
+      "cluster create --masters 0 -i a --dns-domain b",
+      "--dns-domain has no effect with --input-dir; use --config-patch",
+    ],
+    ["gen config a b --with-secrets=", "--with-secrets has no effect because it is empty"],
+    [
+      "gen config a b --config-patch= --config-patch []",
+      "a value of --config-patch has no effect because it is empty",
+    ],
+    ["version --context=", "--context has no effect because it is empty"],
+  ] as const
+) {
+  Deno.test(`talosctl ${command} warns of the unused flag`, async () => {
+    assert.equal(await firstLine(command), `warning: ${wanted}`);
+  });
+}
+
+Deno.test("talosctl does not warn of flags that are used", async () => {
+  for (
+    const command of [
+      "patch mc -p [] --timeout 1m --try",
+      "patch mc -p [] --timeout 1m --mode try",
+      "list -l --humanize",
+      "apply-config -i -e a -n a",
+    ]
+  ) assert.doesNotMatch(await firstLine(command), /^warning/, command);
+});
+
+for (
+  const [command, wanted] of [
+    ["apply-config --confirm --dry-run", "--confirm and --dry-run exclude each other"],
+    ["apply-config --confirm -f a", "--confirm and --file exclude each other"],
+    ["apply-config -i --interactive -f a", "--interactive and --file exclude each other"],
+    ["patch mc -p [] --immediate --on-reboot", "--immediate and --on-reboot exclude each other"],
+    [
+      "patch mc -p [] --immediate --mode reboot",
+      "--mode reboot and --immediate exclude each other",
+    ],
+    ["edit mc --mode auto --on-reboot", "--mode auto and --on-reboot exclude each other"],
+    [
+      "reset --system-labels-to-wipe=",
+      "--system-labels-to-wipe is empty; leave it out to erase the whole system disk",
+    ],
+    [
+      "apply-config -i --cert-fingerprint=",
+      "--cert-fingerprint is empty; leave it out to trust any node",
+    ],
+  ] as const
+) {
+  Deno.test(`talosctl refuses ${command}`, async () => {
+    assert.equal(await firstLine(command), wanted);
+  });
+}
