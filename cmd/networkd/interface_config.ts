@@ -242,6 +242,20 @@ function addressing(argument: IpArgument, first: string): InterfaceConfig[] {
   return [{ ...entry, dhcp: true, ...(autoconf === "dhcp6" ? { dhcp4: false, dhcp6: true } : {}) }];
 }
 
+/** Describes the fields of an `ip=` argument that addressing() leaves out. */
+export function unusedFields({ client, gateway, autoconf = "" }: IpArgument): string[] {
+  const isOff = /^(off|none)$/.test(autoconf);
+  if (client !== undefined) {
+    return autoconf === "" || isOff ? [] : [`"${autoconf}" of ip= is not used: it has an address`];
+  }
+  return [
+    ...gateway ? [`the gateway ${gateway} of ip= is not used: it has no address`] : [],
+    ...isOff
+      ? [`"${autoconf}" of ip= is not used: end DHCP with talos.network.interface.ignore`]
+      : [],
+  ];
+}
+
 /** Names of bond options that differ between the kernel and the configuration. */
 const OPTION_NAMES: Readonly<Record<string, BondOption>> = {
   arp_ip_target: "arpIPTarget",

@@ -124,3 +124,21 @@ Deno.test("settingsOf() takes DHCP from an entry for a link that a document desc
     assert.equal(summary(name, {}, [document]), "", kind);
   }
 });
+
+Deno.test("settingsOf() notes the fields of ip= that it does not use", () => {
+  const notes = (cmdline: string) => settingsOf(sentSettings({ cmdline }), LINKS).notes.join();
+  assert.equal(notes(ip("eth0")) + notes("ip=eth0:dhcp:9000") + notes("ip=dhcp"), "");
+  assert.match(notes("ip=::10.0.0.1:::eth0:dhcp"), /^the gateway 10\.0\.0\.1 of ip= is not used/);
+  assert.match(notes("ip=10.0.0.5:::24::eth0:dhcp"), /^"dhcp" of ip= is not used/);
+  assert.match(
+    notes("ip=eth1:off"),
+    /^"off" of ip= is not used.*talos\.network\.interface\.ignore/,
+  );
+});
+
+Deno.test("settingsOf() finds the primary card of bond= by another name", () => {
+  const links = [LO, { ...ETH0, altNames: ["enp1s0"] }, ETH1];
+  const cmdline = "bond=bond0:enp1s0,eth1:mode=active-backup,primary=enp1s0";
+  const [{ virtual } = {}] = settingsOf(sentSettings({ cmdline }), links).network.interfaces;
+  assert.equal(virtual?.kind === "bond" && virtual.primary, "eth0");
+});

@@ -24,6 +24,7 @@ import {
   isAdapter,
   membersOf,
   mergeInterfaces,
+  unusedFields,
   type VirtualConfig,
   type WireguardConfig,
 } from "./interface_config.ts";
@@ -108,7 +109,8 @@ export function settingsOf(sent: NetworkdSettings, links: readonly Link[] = []):
   const boot = bootInterfaces(cmdline, firstAdapter(links, own, cmdline), bootFaults)
     .map((entry) => withKernelNames(entry, facts));
   const ofPlatform = mergeInterfaces(entriesOf(provided.devices, platformFaults), platformFaults);
-  const bootServers = ipArguments(cmdline).valid.flatMap(({ dns }) => dns);
+  const addressing = ipArguments(cmdline).valid;
+  const bootServers = addressing.flatMap(({ dns }) => dns);
   const origins = new Map([
     ...from("kernel", [...subjectsIn(boot), ...bootServers, ...bootFaults]),
     ...from("platform", [
@@ -144,7 +146,7 @@ export function settingsOf(sent: NetworkdSettings, links: readonly Link[] = []):
     select: (links) => settingsOf(sent, links),
     ...optional("serviceSubnet", sent.serviceSubnet),
     origins,
-    notes: platform.notes?.map(unused) ?? [],
+    notes: [...platform.notes?.map(unused) ?? [], ...addressing.flatMap(unusedFields)],
     faults: [...faults, ...platformFaults, ...bootFaults],
   };
 }
@@ -189,8 +191,13 @@ function withKernelNames(entry: InterfaceConfig, links: readonly LinkFacts[]): I
   const { virtual } = entry;
   const nameOf = (name: string) => kernelName(name, links);
   switch (virtual?.kind) {
-    case "bond":
-      return { ...entry, virtual: { ...virtual, members: virtual.members.map(nameOf) } };
+    case "bond": {
+      const primary = optional("primary", virtual.primary && nameOf(virtual.primary));
+      return {
+        ...entry,
+        virtual: { ...virtual, ...primary, members: virtual.members.map(nameOf) },
+      };
+    }
     case "vlan":
       return { ...entry, virtual: { ...virtual, parent: nameOf(virtual.parent) } };
     default:

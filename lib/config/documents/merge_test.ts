@@ -282,3 +282,13 @@ Deno.test("validateConfig() accepts DHCPv6Config for an interface with cidr", ()
   assert.deepEqual(validateConfig(parsed, MODE).errors, []);
   assert.deepEqual(parsed.config?.machine.network?.interfaces?.[0]?.addresses, ["10.0.0.2/24"]);
 });
+
+Deno.test("validateConfig() warns of a fourth name server, and of DHCPv6 without dhcp", () => {
+  const nameservers = at("10.0.0.1").concat(at("10.0.0.2"), at("10.0.0.3"), at("10.0.0.4"));
+  const eth0 = { interface: "eth0", addresses: ["10.0.0.9/24"], dhcpOptions: { ipv6: true } };
+  const text = file([["ResolverConfig", { nameservers }]], { network: { interfaces: [eth0] } });
+  const warnings = validateConfig(parseConfig(text), MODE).warnings.map(({ message }) => message)
+    .join("\n");
+  assert.match(warnings, /nameservers.*: 10\.0\.0\.4 is not used/);
+  assert.match(warnings, /dhcpOptions\.ipv6: not used without dhcp: true/);
+});

@@ -216,6 +216,16 @@ export const addressing: Rule = {
       if (dhcp && dhcpOptions?.ipv4 === false && !dhcpOptions.ipv6) {
         yield violation([...path, "dhcpOptions"], "DHCP is off for IPv4 and IPv6; set ipv6: true");
       }
+      const isOff = (dhcp === false || staticAddresses(entry).length > 0) &&
+        !entries.some((one) => one.name === name && one.dhcp);
+      if (isOff && dhcpOptions?.ipv6) {
+        yield violation([...path, "dhcpOptions", "ipv6"], "not used without dhcp: true");
+      }
+    }
+    const servers = machine.network?.nameservers ?? [];
+    for (const server of [...new Set(servers)].filter(isAddress).slice(3)) {
+      const path = ["machine", "network", "nameservers", servers.indexOf(server)];
+      yield violation(path, `${server} is not used: programs ask only three name servers`);
     }
     for (const { path, routes = [] } of entries) {
       for (const [j, { gateway }] of routes.entries()) {
