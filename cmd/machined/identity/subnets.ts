@@ -87,7 +87,7 @@ export function subnetsSetting(): Setting<readonly Problem[]> {
     apply: (problems) => problems,
     // A sysctl or a static pod can also give the machine an address.
     predict: (next, running) =>
-      keepsFields(next, running, "network", "sysctls", "pods", "files")
+      keepsFields(next, running, "network", "sysctls", "pods")
         ? subnetProblems(next, hostNames(next).addresses)
         : [],
   };

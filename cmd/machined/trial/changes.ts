@@ -155,7 +155,9 @@ export class ConfigChanges {
       });
       return await this.#apply(request).catch((error) => {
         if (!(error instanceof ConnectError)) throw error;
-        return { ...request.applied, refusal: error.rawMessage };
+        const refusal = error.rawMessage;
+        const warnings = request.applied.warnings.filter((line) => !refusal.includes(line));
+        return { ...request.applied, warnings, refusal };
       });
     });
   }

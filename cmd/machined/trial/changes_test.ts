@@ -271,6 +271,7 @@ Deno.test("ConfigChanges refuses a change whose trial would fail, also in a dry 
     await assert.rejects(changes.apply(named("bad"), "auto", { dryRun }), refusal);
   }
   assert.equal(config.running.value?.text, text);
+  assert.deepEqual((await changes.check(named("bad"), "auto")).warnings, [], "it is said once");
   assert.match(String((await changes.check(named("minor"), "auto")).warnings), /^not set/);
   // The machine can change before its next boot.
   const staged = await changes.apply(named("bad"), "onReboot", { dryRun: true });
