@@ -21,6 +21,7 @@ export const ETCD_PROBLEMS = {
   "etcd.restoreFailed": {
     summary: "etcd was not restored from the snapshot",
     remedy: 'remove the cause, and run "talosctl bootstrap --recover-from" again',
+    explains: ["boot.failed"],
   },
   "etcd.otherCluster": {
     summary: "The other control planes have other CAs",

@@ -95,12 +95,18 @@ export class Stage {
   name = "starting";
   /** The error of the last sequence, if it failed. */
   lastError: string | undefined;
+  #failedSequence: string | undefined;
 
   /** Processes one report. */
   follow(report: SequenceReport): void {
     if (report.action === "START") this.name = `${report.kind} ${report.name}`;
-    if (report.kind !== "sequence" || report.action !== "STOP") return;
+    if (report.kind !== "sequence") return;
+    if (report.action === "START" && report.name === this.#failedSequence) {
+      this.lastError = undefined;
+    }
+    if (report.action !== "STOP") return;
     if (report.error) {
+      this.#failedSequence = report.name;
       this.name = `${report.name} failed`;
       this.lastError = hideLogins(report.error.message);
     } else this.name = report.name === "boot" ? "running" : `${report.name} done`;

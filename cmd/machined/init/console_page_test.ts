@@ -1,6 +1,13 @@
 import assert from "node:assert/strict";
 import { LogStore } from "$lib/service/mod.ts";
-import { ConsolePage, consolePage, machineLog, machineLogs, type NodeSummary } from "./console.ts";
+import {
+  ConsolePage,
+  consolePage,
+  machineLog,
+  machineLogs,
+  type NodeSummary,
+  Stage,
+} from "./console.ts";
 
 const SUMMARY: NodeSummary = {
   hostname: "node-a",
@@ -118,4 +125,18 @@ Deno.test("machineLogs() limits how many lines of networkd it writes to the kern
   nowMs += 60_000;
   logs.append("networkd", "no cable");
   assert.equal(records.at(-1), "[networkd] no cable");
+});
+
+Deno.test("Stage forgets an error when its sequence is tried again", () => {
+  const stage = new Stage();
+  stage.follow({
+    kind: "sequence",
+    name: "bootstrap",
+    action: "STOP",
+    error: new Error("damaged"),
+  });
+  stage.follow({ kind: "sequence", name: "upgrade", action: "START" });
+  assert.equal(stage.lastError, "damaged");
+  stage.follow({ kind: "sequence", name: "bootstrap", action: "START" });
+  assert.equal(stage.lastError, undefined);
 });
