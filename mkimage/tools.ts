@@ -14,6 +14,8 @@ export interface RunOptions {
   readonly clearEnv?: boolean;
   /** Terminates the program when it is aborted. */
   readonly signal?: AbortSignal;
+  /** Gets each line of standard error as soon as it is written. */
+  readonly onErrorLine?: (line: string) => void;
 }
 
 /** Thrown when a program fails. */
@@ -40,9 +42,29 @@ export async function run(
     ...(options.clearEnv ? { clearEnv: true } : {}),
     ...(options.signal ? { signal: options.signal } : {}),
   });
-  const { code, stdout, stderr } = await command.output();
-  if (code !== 0) throw new ProgramError(program, code, new TextDecoder().decode(stderr));
-  return new TextDecoder().decode(stdout);
+  const child = command.spawn();
+  const [{ code }, stdout, stderr] = await Promise.all([
+    child.status,
+    new Response(child.stdout).text(),
+    readLines(child.stderr, options.onErrorLine),
+  ]);
+  if (code !== 0) throw new ProgramError(program, code, stderr);
+  return stdout;
+}
+
+/** Returns the text of a stream, and passes on each complete line meanwhile. */
+async function readLines(
+  stream: ReadableStream<Uint8Array<ArrayBuffer>>,
+  onLine?: (line: string) => void,
+): Promise<string> {
+  let [all, rest] = ["", ""];
+  for await (const text of stream.pipeThrough(new TextDecoderStream())) {
+    all += text;
+    const lines = (rest + text).split("\n");
+    rest = lines.pop()!;
+    for (const line of lines) onLine?.(line);
+  }
+  return all;
 }
 
 function lastLines(text: string): string {

@@ -39,6 +39,7 @@ import {
   type ClusterImages,
   compilingMinutes,
   completeClusterImages,
+  componentsOf,
   findClusterImages,
   installProgram,
   pullKubectl,
@@ -210,24 +211,26 @@ async function kubernetesFlags(
 ): Promise<string[]> {
   const lock = await readLock();
   const options = { lock, cache: CACHE, say: detail };
-  const compiles = images.toCompile.size > 0;
-  const complete = async () => {
-    const all = await completeClusterImages(images, options);
-    if (!kubectl && (compiles || await isKubectlBuilt())) {
-      const [built] = await buildComponents(KUBECTL_COMPONENT, CACHE, detail);
-      if (built) await installProgram(built.programs[0]!.path, KUBECTL);
-    }
-    return all;
-  };
-  if (compiles) {
-    steps.note(`Cannot pull Kubernetes: ${[...images.toCompile.values()][0]}`);
+  const [reason] = images.toCompile.values();
+  if (reason !== undefined) {
+    steps.note(`Cannot pull Kubernetes: ${reason}`);
     steps.note("To pull it, set https_proxy or add --registry-mirror registry.k8s.io=URL.");
+    const programs = images.rest.flatMap(({ programs }) => componentsOf(programs) ?? []);
+    const expected = `once, about ${compilingMinutes(images, 2)} minutes`;
+    await steps.run(`Compiling Kubernetes ${version}`, expected, async () => {
+      await setUp(["compile"], detail);
+      // In one call, so that the progress covers all of them.
+      const all = new Set([...programs, ...kubectl ? [] : KUBECTL_COMPONENT]);
+      await buildComponents([...all], CACHE, detail);
+    });
   }
-  const expected = `once, about ${compilingMinutes(images, 2)} minutes`;
-  const compiled = compiles &&
-    await steps.run(`Compiling Kubernetes ${version}`, expected, complete);
-  const { patch, disk } = await steps.run("Preparing its images", "up to a minute", async () => {
-    const all = compiled || await complete();
+  const title = `${reason === undefined ? "Preparing" : "Building"} its images`;
+  const { patch, disk } = await steps.run(title, "up to a minute", async () => {
+    const all = await completeClusterImages({ ...images, toCompile: new Map() }, options);
+    if (!kubectl && await isKubectlBuilt()) {
+      const [built] = await buildComponents(KUBECTL_COMPONENT, CACHE, detail);
+      await installProgram(built!.programs[0]!.path, KUBECTL);
+    }
     const registry = await serveBuilt(all, detail);
     return {
       patch: registryPatch(registry, all.map(({ name }) => name), others),

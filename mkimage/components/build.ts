@@ -3,7 +3,8 @@ import { type Arch, HOST_ARCH } from "$lib/arch/mod.ts";
 import { exclusively } from "$lib/host_cache/mod.ts";
 import { hashFile, makeWorkDirectory, sha256 } from "../files.ts";
 import { cRecipe, type GoModule, goRecipe, hostLicences, type Recipe } from "./recipe.ts";
-import type { Component } from "./catalog.ts";
+import { type BuildEvents, CompileProgress, weigh } from "./progress.ts";
+import type { Component, GoComponent } from "./catalog.ts";
 
 /** A compiled component in the cache. */
 export interface BuiltComponent {
@@ -33,6 +34,9 @@ const RECORD = "component.json";
 /** Go compiles on all cores but links on one, so a second build uses the idle ones. */
 const PARALLEL_BUILDS = 2;
 
+/** Interval of the lines with the progress. */
+const REPORT_MS = 5_000;
+
 /** Builds the components that are missing in the cache. Returns all in the order of `components`. */
 export async function buildComponents(
   components: readonly Component[],
@@ -41,19 +45,74 @@ export async function buildComponents(
   arch: Arch = HOST_ARCH,
 ): Promise<BuiltComponent[]> {
   const built = new Map<Component, BuiltComponent>();
+  const events = await planProgress(components, cache, say, arch);
   // Programs in the same folder share most packages. Built one after the other, each package is compiled
   // once.
   const folders = [...Map.groupBy(components, ({ folder }) => folder).values()];
   const worker = async () => {
     for (let group = folders.shift(); group; group = folders.shift()) {
       for (const component of group) {
-        built.set(component, await buildComponent(component, cache, say, arch));
+        built.set(
+          component,
+          await buildComponent(component, cache, say, arch, events.get(component)),
+        );
+        events.get(component)?.finished();
       }
     }
   };
   const results = await Promise.allSettled(Array.from({ length: PARALLEL_BUILDS }, worker));
   for (const result of results) if (result.status === "rejected") throw result.reason;
   return components.map((component) => built.get(component)!);
+}
+
+/**
+ * Downloads the sources of the missing Go components, so that the estimate has only compiling and
+ * linking to cover. Returns where each build reports to.
+ */
+async function planProgress(
+  components: readonly Component[],
+  cache: string,
+  say: (line: string) => void,
+  arch: Arch,
+): Promise<Map<Component, BuildEvents>> {
+  const missing: GoComponent[] = [];
+  for (const one of components) {
+    // `go test -c` does not print its packages.
+    if (one.language === "go" && !one.tests && !await areBuilt([one], cache, arch)) {
+      missing.push(one);
+    }
+  }
+  let reportedAt = performance.now();
+  const report = (text: () => string) => {
+    if (performance.now() - reportedAt < REPORT_MS) return;
+    reportedAt = performance.now();
+    say(text());
+  };
+  let modules = 0;
+  const onDownload = () => {
+    modules++;
+    report(() => `downloading the sources: ${modules} modules`);
+  };
+  const progress = new CompileProgress(navigator.hardwareConcurrency);
+  const events = new Map<Component, BuildEvents>();
+  // One listing serves all components with the same module and flags.
+  const groups = Map.groupBy(missing, ({ folder, tags, cgo }) => `${folder} ${tags} ${cgo}`);
+  await Promise.all([...groups.values()].map(async (group) => {
+    const { recipe } = await locate(group[0]!, cache, arch);
+    const all = weigh(await recipe.list!(group.flatMap(({ packages }) => packages), onDownload));
+    for (const component of group) {
+      const { compiling, finished } = progress.add(component.packages, all);
+      events.set(component, {
+        finished,
+        compiling(path) {
+          compiling(path);
+          report(() => progress.text(performance.now() - start));
+        },
+      });
+    }
+  }));
+  const start = performance.now();
+  return events;
 }
 
 /** Returns whether the cache has all of these components. */
@@ -92,6 +151,7 @@ async function buildComponent(
   cache: string,
   say: (line: string) => void,
   arch: Arch,
+  events: BuildEvents | undefined,
 ): Promise<BuiltComponent> {
   const { recipe, directory } = await locate(component, cache, arch);
   const cached = await readRecord(component, directory);
@@ -100,24 +160,25 @@ async function buildComponent(
   const lock = join(cache, "locks", basename(directory));
   const build = async () =>
     await readRecord(component, directory) ??
-      await buildInto(directory, { component, recipe, title, say });
+      await buildInto(directory, { component, recipe, title, say, events });
   return await exclusively(lock, build, () => say(`${title}: waiting for another build of it`));
 }
 
 async function buildInto(
   directory: string,
-  { component, recipe, title, say }: {
+  { component, recipe, title, say, events }: {
     readonly component: Component;
     readonly recipe: Recipe;
     readonly title: string;
     readonly say: (line: string) => void;
+    readonly events: BuildEvents | undefined;
   },
 ): Promise<BuiltComponent> {
   say(`${title}: building`);
   const start = performance.now();
   const work = await makeWorkDirectory(dirname(directory), basename(directory));
   try {
-    const made = await recipe.make(work);
+    const made = await recipe.make(work, events?.compiling);
     await hostLicences(component.licences ?? [], join(work, "licences"));
     const record = { version: recipe.version, ...made };
     await Deno.writeTextFile(join(work, RECORD), JSON.stringify(record, null, 2) + "\n");

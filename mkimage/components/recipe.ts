@@ -5,6 +5,7 @@ import { removeIfExists } from "../files.ts";
 import { compilerFor, findGo, GO, type GoTool, run, type RunOptions } from "../tools.ts";
 import type { CComponent, GoComponent } from "./catalog.ts";
 import { crossBuild } from "./cross.ts";
+import { LIST_FLAGS, type ListedPackage, parseListing } from "./progress.ts";
 import { FIXED_LOOKUP, templateOverlay } from "./template_overlay.ts";
 
 /** How to build a component. */
@@ -13,8 +14,13 @@ export interface Recipe {
   readonly version: string;
   /** Everything besides the source files that affects the result. */
   readonly inputs: readonly string[];
-  /** Builds the programs in an empty directory, with licences in the subdirectory `licences`. */
-  make(directory: string): Promise<{
+  /** Only for Go: downloads the sources of packages, and lists them with all that they import. */
+  list?(packages: readonly string[], onDownload: () => void): Promise<ListedPackage[]>;
+  /**
+   * Builds the programs in an empty directory, with licences in the subdirectory `licences`.
+   * `onPackage` gets the import path of each package that Go starts to compile.
+   */
+  make(directory: string, onPackage?: (path: string) => void): Promise<{
     readonly programs: readonly string[];
     readonly modules: readonly GoModule[];
   }>;
@@ -114,7 +120,7 @@ export async function goRecipe(
   }
   const goMod = await Deno.readTextFile(join(folder, "go.mod"));
   const version = requiredVersion(goMod, component.module);
-  const command = component.tests ? ["test", "-c"] : ["build"];
+  const command = component.tests ? ["test", "-c"] : ["build", "-v"];
   const flavour = component.tests ? "test" : component.cgo ? "cgo" : "";
   const cross = arch === HOST_ARCH ? undefined : await crossBuild(component, arch, cache);
   const args = buildArguments(component, version, cross?.linkerFlags);
@@ -126,10 +132,18 @@ export async function goRecipe(
       ...component.withoutUnusedMethods ? [FIXED_LOOKUP] : [],
       ...cross?.inputs ?? [],
     ],
-    async make(directory) {
+    async list(packages, onDownload) {
       const env = { ...goEnvironment(component), ...await cross?.prepare() };
-      const options = { cwd: folder, env };
-      const build = { directory, folder, args, go, env };
+      const onErrorLine = (line: string) => line.startsWith("go: downloading") && onDownload();
+      const options = { cwd: folder, env, onErrorLine };
+      return parseListing(
+        await run(go.path, ["list", ...LIST_FLAGS, ...args, ...packages], options),
+      );
+    },
+    async make(directory, onPackage = () => {}) {
+      const env = { ...goEnvironment(component), ...await cross?.prepare() };
+      const options = { cwd: folder, env, onErrorLine: onPackage };
+      const build = { directory, args, go, options };
       if (component.merged) await buildMerged(component, build);
       else if (component.withoutImports) await buildWithoutImports(component, build);
       else {
@@ -177,19 +191,17 @@ CASES	default:
 interface GoBuild {
   /** Where the programs go. */
   readonly directory: string;
-  /** Directory of the Go module. */
-  readonly folder: string;
   readonly args: readonly string[];
   readonly go: GoTool;
-  readonly env: Readonly<Record<string, string>>;
+  /** `cwd` is the directory of the Go module. */
+  readonly options: RunOptions & { readonly cwd: string };
 }
 
 /** Builds a copy of a program's `main.go` without the lines that import `withoutImports`. */
 async function buildWithoutImports(
   component: GoComponent,
-  { directory, folder, args, go, env }: GoBuild,
+  { directory, args, go, options }: GoBuild,
 ): Promise<void> {
-  const options = { cwd: folder, env };
   const [name = ""] = component.packages;
   const source = (await run(go.path, ["list", "-f", "{{.Dir}}", name], options)).trim();
   const omitted = component.withoutImports?.map((path) => `_ "${path}"`);
@@ -199,21 +211,22 @@ async function buildWithoutImports(
     main,
     lines.filter((line) => !omitted?.includes(line.trim())).join("\n"),
   );
-  await run(go.path, ["build", ...args, "-o", join(directory, basename(name)), main], options);
+  const program = join(directory, basename(name));
+  await run(go.path, ["build", "-v", ...args, "-o", program, main], options);
   await Deno.remove(main);
 }
 
 /** Copies the main packages as libraries and links them into one program with several names. */
 async function buildMerged(
   component: GoComponent,
-  { directory, folder, args, go, env }: GoBuild,
+  { directory, args, go, options }: GoBuild,
 ): Promise<void> {
   await using work = await tempDir("merged-");
   for (const name of ["go.mod", "go.sum"]) {
-    await Deno.copyFile(join(folder, name), join(work.path, name));
+    await Deno.copyFile(join(options.cwd, name), join(work.path, name));
   }
   const list = ["list", "-f", "{{.Dir}}", ...component.packages];
-  const directories = await run(go.path, list, { cwd: folder, env });
+  const directories = await run(go.path, list, options);
   const programs = directories.trim().split("\n").map((source) => {
     const name = basename(source);
     return { source, name, library: name.replaceAll("-", "") };
@@ -221,7 +234,7 @@ async function buildMerged(
   for (const { source, library } of programs) {
     await copyLibrary(source, join(work.path, library), library);
   }
-  const module = (await run(go.path, ["list", "-m"], { cwd: work.path, env })).trim();
+  const module = (await run(go.path, ["list", "-m"], { ...options, cwd: work.path })).trim();
   const main = MERGED
     .replace("PACKAGES", programs.map(({ library }) => `\t"${module}/${library}"\n`).join(""))
     .replace(
@@ -230,7 +243,7 @@ async function buildMerged(
     );
   await Deno.writeTextFile(join(work.path, "main.go"), main);
   const program = join(work.path, "merged");
-  await run(go.path, ["build", ...args, "-o", program, "."], { cwd: work.path, env });
+  await run(go.path, ["build", "-v", ...args, "-o", program, "."], { ...options, cwd: work.path });
   const [first = "", ...others] = programs.map(({ name }) => join(directory, name));
   await Deno.copyFile(program, first);
   for (const path of others) await Deno.link(first, path);

@@ -32,7 +32,7 @@ export interface ClusterImages {
 }
 
 /** Time to compile all of Kubernetes, in minutes on one core. */
-const CORE_MINUTES = 18;
+const CORE_MINUTES = 22;
 
 /**
  * Pulls images, by default those of a cluster. Pulls nothing if all of their programs are already compiled on
@@ -65,7 +65,7 @@ export async function findClusterImages(
 }
 
 /** Returns the components of an image, or undefined if its version cannot be compiled. */
-function componentsOf(programs: ImageRecipe["programs"]): Component[] | undefined {
+export function componentsOf(programs: ImageRecipe["programs"]): Component[] | undefined {
   const found = programs.map(([name]) => COMPONENTS.find((one) => one.name === name));
   return found.every((one) => one !== undefined) ? found : undefined;
 }

@@ -62,7 +62,7 @@ Deno.test("compilingNote() lists each reason once, and estimates the build time 
   const toCompile = new Map(IMAGE_RECIPES.map(({ name }) => [name, "a.io cannot be reached"]));
   const lines = compilingNote({ toCompile }, 2).split("\n");
   assert.equal(lines[1], "  a.io cannot be reached");
-  assert.match(lines[2]!, /about 9 minutes on 2 idle cores/);
+  assert.match(lines[2]!, /about 11 minutes on 2 idle cores/);
   // The note names the command, because "mkimage mirror" also prints it but has no such flag.
   assert.match(lines[3]!, /--registry-mirror \S+ to "deno task up"/);
 });
