@@ -1,9 +1,16 @@
-/** Searches what is said about a configuration for secrets. tests/cluster does it for a node. */
+/** Searches outputs for the secrets of a configuration. tests/cluster does it for a real node. */
 import assert from "node:assert/strict";
+import { aborted, systemClock } from "$lib/clock/mod.ts";
 import { applyPatch, configDiff, parseConfig, validateConfig } from "$lib/config/mod.ts";
+import { until } from "$lib/cosi/mod.ts";
+import { NODE_DEFINITIONS, StaticPod } from "$lib/resources/mod.ts";
+import { EventRing, inProcess, LogStore, ServiceManager } from "$lib/service/mod.ts";
+import { ConfigStore } from "../../cmd/machined/config/store.ts";
+import { resourceControllers } from "../../cmd/machined/controllers.ts";
+import { nodeRuntime } from "../../cmd/machined/runtime.ts";
 import type { SchemaNode } from "../../lib/config/schema/builder.ts";
 import { document } from "../../lib/config/schema/document.ts";
-import { testConfig } from "../../cmd/machined/testing.ts";
+import { fakeKubernetesDeps, testConfig } from "../../cmd/machined/testing.ts";
 import { Secrets } from "../../cmd/talosctl/support/secrets.ts";
 import {
   MARKER,
@@ -72,4 +79,50 @@ Deno.test("no error about a secret field quotes its value", () => {
     [...outputs].filter(([, text]) => text.includes(MARKER) || text.includes(btoa(MARKER))),
     [],
   );
+});
+
+Deno.test("the controllers copy secrets only into sensitive resources, and log none", async () => {
+  const over = new AbortController();
+  const [events, logs, store] = [new EventRing(), new LogStore(), new ConfigStore()];
+  const services = new ServiceManager({ events });
+  const ids = ["etcd", "kubelet", "networkd", "timed"];
+  const health = { initialDelayMs: 0, check: () => Promise.resolve() };
+  services.load(...ids.map((id) => ({ id, run: inProcess(aborted), health })));
+  const directory = await Deno.makeTempDir();
+  const parts = { config: store, clock: systemClock };
+  const runtime = nodeRuntime({ ...parts, logs, network: () => ReadableStream.from([]) });
+  const controllers = resourceControllers({
+    ...{ ...parts, events, services, network: runtime.network },
+    hostNames: () => ({ hostname: "node-a", addresses: ["10.5.0.2"] }),
+    isClockRight: () => true,
+    kubernetes: {
+      ...fakeKubernetesDeps(directory),
+      decideKubeletVerification: () => Promise.resolve(false),
+    },
+  });
+  for (const controller of controllers) runtime.controllers.register(controller);
+  await runtime.start(over.signal);
+  try {
+    store.accept(withMarkers(PLAIN), logs.writer("machined"));
+    services.start(...ids);
+    const pod = await until(
+      runtime.state,
+      StaticPod,
+      "kube-apiserver",
+      AbortSignal.timeout(20_000),
+    );
+    assert.ok(JSON.stringify(pod ?? "").includes(MARKER));
+    const outputs = new Map<string, string>();
+    for (const kind of NODE_DEFINITIONS.filter(({ sensitive }) => !sensitive)) {
+      outputs.set(kind.type, JSON.stringify(await runtime.state.list(kind)));
+    }
+    for (const [id] of logs.buffers) outputs.set(id, new TextDecoder().decode(logs.tail(id)));
+    // The API hides the URL of the manifest.
+    for (const [name, text] of outputs) outputs.set(name, text.replaceAll(`${MARKER}manifest`, ""));
+    assert.deepEqual(leaks(outputs, markersIn(MARKED)), []);
+  } finally {
+    over.abort();
+    await services.stop();
+    await Deno.remove(directory, { recursive: true });
+  }
 });
