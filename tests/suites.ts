@@ -82,6 +82,8 @@ export const SLOW: readonly string[] = [
   "tests/api/h2spec_test.ts",
   "tests/api/talos_client_read_test.ts",
   "tests/api/talos_client_test.ts",
+  // Packets on each path through two nodes
+  "cmd/machined/settings/firewall_paths_test.ts",
   // Power failures
   "tests/powercut/formatting_test.ts",
   "tests/powercut/run_test.ts",

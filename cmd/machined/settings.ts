@@ -1,7 +1,7 @@
 /** The settings of a node. The controllers in controllers.ts apply those of Kubernetes. */
 import { environmentSetting } from "./settings/environment.ts";
 import { filesSetting } from "./settings/files.ts";
-import { firewallSetting } from "./settings/firewall.ts";
+import { firewallSetting, loopbackSetting } from "./settings/firewall.ts";
 import { modulesSetting } from "./settings/kernel_modules.ts";
 import { networkSetting } from "./settings/network.ts";
 import { restartsSetting } from "./settings/restarts.ts";
@@ -38,7 +38,8 @@ export function nodeSettings(machine: Machine, parts: Parts): Setting[] {
   return [
     parts.metrics.setting,
     networkSetting(daemonInputs.network, runtime.network, stableName),
-    firewallSetting({ ...host, isLoaded: daemonInputs.firewall }),
+    firewallSetting({ ...host, isLoaded: daemonInputs.firewall, network: runtime.network }),
+    loopbackSetting(host),
     sharedAddressesSetting(etcd.sharedAddresses),
     timeSetting(daemonInputs.time),
     environmentSetting(),

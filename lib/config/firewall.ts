@@ -61,18 +61,44 @@ export function admits(firewall: Firewall | undefined, source: string, to: Port)
   return firewall.blocks ? results.includes(true) : !results.includes(false);
 }
 
-function rulesFor({ rules }: Firewall, { protocol, port }: Port): FirewallRule[] {
+/** Returns the rules that name a port. */
+export function rulesFor({ rules }: Firewall, { protocol, port }: Port): FirewallRule[] {
   return rules.filter((rule) =>
     rule.protocol === protocol && rule.ports.some(([first, last]) => first <= port && port <= last)
   );
 }
 
+/** Returns whether a port is closed for every host. */
+export function isClosed(firewall: Firewall | undefined, port: Port): boolean {
+  if (!firewall) return false;
+  const areOpen = rulesFor(firewall, port).map(({ subnets }) => subnets.length > 0);
+  return firewall.blocks ? !areOpen.includes(true) : areOpen.includes(false);
+}
+
 /** Returns what to do if a valid configuration closes the port of the API for every host. */
 export function closedApiFault(machine: Pick<MachineSection, "network">): string | undefined {
-  const firewall = firewallOf(machine);
-  if (!firewall) return undefined;
-  const areOpen = rulesFor(firewall, { protocol: "tcp", port: APID_PORT })
-    .map(({ subnets }) => subnets.length > 0);
-  if (firewall.blocks ? areOpen.includes(true) : !areOpen.includes(false)) return undefined;
+  if (!isClosed(firewallOf(machine), { protocol: "tcp", port: APID_PORT })) return undefined;
   return `no host could connect to the API; admit your network to TCP port ${APID_PORT}`;
+}
+
+/** A peer of a WireGuard interface. */
+export interface TunnelPeer {
+  /** The name of the interface, and its index in `machine.network.interfaces`. */
+  readonly name: string;
+  readonly index: number;
+  readonly publicKey: string;
+  /** The port that has to admit the peer. Undefined if it is random, or the node calls the peer. */
+  readonly port: number | undefined;
+}
+
+/** Returns the peers of all WireGuard interfaces. */
+export function tunnelPeers({ network }: Pick<MachineSection, "network">): TunnelPeer[] {
+  return (network?.interfaces ?? []).flatMap(({ interface: name, ignore, wireguard }, index) =>
+    (ignore ? [] : wireguard?.peers ?? []).map((peer) => {
+      // Keepalive packets hold a connection open, in which the packets of the peer are answers.
+      const isCalled = peer.endpoint && peer.persistentKeepaliveInterval;
+      const port = isCalled ? undefined : wireguard?.listenPort || undefined;
+      return { name, index, publicKey: peer.publicKey ?? "", port };
+    })
+  );
 }

@@ -47,7 +47,10 @@ export {
   type Firewall,
   firewallOf,
   type FirewallRule,
+  isClosed,
   type Port,
+  rulesFor,
+  tunnelPeers,
 } from "./firewall.ts";
 export {
   type ConfigKind,

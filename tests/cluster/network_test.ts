@@ -1,11 +1,15 @@
 /** Tests the firewall, bridges and selectors. Each node has its own case, so that they overlap. */
 import assert from "node:assert/strict";
+import { parseSockets } from "$lib/procfs/mod.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 import { BLOCK, type Document, documents, open } from "./documents.ts";
+import { neighbor, pod, type Sender } from "./paths.ts";
 
 const [FIRST, SECOND, THIRD] = ["10.0.2.15", "10.0.2.16", "10.0.2.17"] as const;
 const CLIENT = "10.0.2.2/32";
-const NODES = "10.0.2.0/24";
+const NODES = "10.0.2.0/27";
+const NEIGHBOR = "10.0.2.66";
+const TCP_LISTEN = 10;
 const LIMIT_MS = 60_000;
 
 /** Applies the first configuration of a node with further documents, and waits for the verdict. */
@@ -119,15 +123,82 @@ const ON_CONTROL_PLANES = [
 
 let kubernetes: ContainerCluster;
 
-Deno.test.afterAll(async () => await kubernetes?.[Symbol.asyncDispose]());
+const stack = new AsyncDisposableStack();
+/** A pod on the worker, and a host that no rule admits and whose routes lead through the worker. */
+let senders: Record<"pod" | "neighbor", Sender>;
+/** What they reach without a firewall. */
+let targets: Record<keyof typeof senders, string[]>;
+
+Deno.test.afterAll(() => stack.disposeAsync());
+
+/** Returns each listening port of a node with each of its IPv4 addresses. */
+async function listeningPorts(node: string): Promise<string[]> {
+  const read = (name: string) => kubernetes.talosctl(node, "read", `/proc/net/${name}`);
+  const sockets = [...parseSockets(await read("tcp") + await read("tcp6"))];
+  const ports = sockets.filter(({ state }) => state === TCP_LISTEN).map((one) => one.localport);
+  const addresses = (await kubernetes.talosctl(node, "get", "addresses")).match(/10(\.\d+){3}/g);
+  return [...new Set(addresses!.flatMap((address) => ports.map((port) => `${address}:${port}`)))];
+}
+
+containerTest(
+  "without a firewall, a pod reaches the ports of nodes, but not 127.0.0.1",
+  async () => {
+    kubernetes = stack.use(await ContainerCluster.create({ workers: 1 }));
+    senders = {
+      pod: await pod(kubernetes, "test-worker-1"),
+      neighbor: await neighbor(kubernetes, { address: NEIGHBOR, router: SECOND }, stack),
+    };
+    const { kubectl } = kubernetes;
+    const system = (line: string) => kubectl.print(["-n", "kube-system", ...line.split(" ")]);
+    await system("expose deployment coredns --name=published --type=NodePort --port=9153");
+    const nodePort = await system("get service published -o jsonpath={.spec.ports[0].nodePort}");
+    const dns = await system("get pods -l k8s-app=kube-dns -o jsonpath={.items[*].status.podIP}");
+    const inCluster = ["10.96.0.1:443", "10.96.0.10:53", `${SECOND}:${nodePort.trim()}`]
+      .concat(dns.trim().split(" ").map((address) => `${address}:53`));
+    for (const sender of Object.values(senders)) {
+      await eventually(
+        async () => assert.deepEqual(await sender.reached(inCluster), inCluster),
+        LIMIT_MS,
+      );
+    }
+    const ports = [...await listeningPorts(FIRST), ...await listeningPorts(SECOND)];
+    targets = {
+      pod: await senders.pod.reached([...inCluster, ...ports]),
+      neighbor: await senders.neighbor.reached([...inCluster, ...ports]),
+    };
+    for (const found of Object.values(targets)) {
+      assert.ok(found.filter((target) => /^10\.244\..*:50000/.test(target)).length > 1, `${found}`);
+    }
+    // The host port has set this. The pod then gets a route to the 127.0.0.1 of its node.
+    const sysctl = "/proc/sys/net/ipv4/conf/cni0/route_localnet";
+    assert.equal(await kubernetes.talosctl(SECOND, "read", sysctl), "1\n");
+    await senders.pod.run(
+      "sh",
+      "-ec",
+      `ip addr flush lo; echo 1 > ${sysctl.replace("cni0", "eth0")}`,
+    );
+    const loopback = ["127.0.0.1:7445", "127.0.0.1:10249", "127.0.0.1:50000"];
+    assert.deepEqual(await senders.pod.reached(loopback), []);
+  },
+  { size: "long", startsMachine: true },
+);
 
 containerTest("the firewall closes etcd for a worker", async () => {
-  kubernetes = await ContainerCluster.create({ workers: 1 });
   assert.deepEqual(await openPorts(kubernetes, SECOND, FIRST, [2379, 6443]), [2379, 6443]);
   await assertKept(kubernetes, FIRST, ON_CONTROL_PLANES);
   await assertKept(kubernetes, SECOND, ON_WORKERS, FIRST);
   assert.deepEqual(await openPorts(kubernetes, SECOND, FIRST, [2379, 6443]), [6443]);
-}, { size: "long", startsMachine: true });
+}, { size: "long" });
+
+containerTest("a blocked neighbor with routes through a worker reaches nothing", async () => {
+  assert.deepEqual(await senders.neighbor.reached(targets.neighbor), []);
+}, { size: "long" });
+
+containerTest("a pod reaches pods, Services, and only the ports that admit its node", async () => {
+  const admitted = /^10\.0\.2\.\d+:(6443|10250|50000|50001)$|:(53|443)$/;
+  const expected = targets.pod.filter((target) => admitted.test(target));
+  assert.deepEqual(await senders.pod.reached(targets.pod), expected);
+}, { size: "long" });
 
 containerTest("behind the firewall, new pods start and answer through their service", async () => {
   const kubectl = (...args: string[]) => kubernetes.kubectl.print(["-n", "kube-system", ...args]);

@@ -4,10 +4,9 @@ import { canonicalIp } from "$lib/codec/mod.ts";
 import { acceptedKeys, isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
 import { hoursMs, issueServerLeaf, publicParts, sans } from "$lib/pki/mod.ts";
 import { COPY_VAR, messageOf } from "$lib/text/mod.ts";
-import { sharedAddressesOf } from "../config/cluster_network.ts";
+import { localApiPort, sharedAddressesOf } from "../config/cluster_network.ts";
 import { ETCD_DATA_DIR, hasStartedWith } from "../etcd/data.ts";
 import { endpointHost } from "../identity/trust.ts";
-import { localApiPort } from "../kubernetes/config.ts";
 import type { Machine } from "../machine.ts";
 import { hasEtcdMember } from "../sequences/leave_cluster.ts";
 

@@ -23,6 +23,12 @@ export function apiServerIps({ serviceSubnets }: ClusterNetwork): string[] {
   return serviceSubnets.map((subnet) => nthAddress(subnet, 1));
 }
 
+/** Returns the local port of the API server. Its flag `secure-port` overrides `localAPIServerPort`. */
+export function localApiPort({ cluster: { controlPlane, apiServer } }: MachineConfig): number {
+  const flag = Number(apiServer?.extraArgs?.["secure-port"]);
+  return flag || (controlPlane.localAPIServerPort ?? 6443);
+}
+
 /** Returns the tenth address of each service subnet, which belongs to CoreDNS. */
 export function dnsServiceIps({ serviceSubnets }: ClusterNetwork): string[] {
   return serviceSubnets.map((subnet) => nthAddress(subnet, 10));

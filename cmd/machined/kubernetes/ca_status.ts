@@ -17,7 +17,7 @@ import { MachineConfigResource } from "../config/store.ts";
 import { kubeletTarget, localApiUrl } from "../etcd/access.ts";
 import { ETCD_PKI_DIR } from "../etcd/data.ts";
 import { acceptedCas } from "../identity/names.ts";
-import { localApiPort } from "./config.ts";
+import { localApiPort } from "../config/cluster_network.ts";
 import { isPodOf, isReady } from "./kubelet/pods.ts";
 import type { CheckReady } from "./manifest_apply.ts";
 import { COMPONENT_UIDS, secretPath } from "./pods.ts";

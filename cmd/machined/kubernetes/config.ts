@@ -22,13 +22,12 @@ import {
   type SchedulerConfig,
   type SystemManifestsConfig,
 } from "$lib/resources/mod.ts";
-import { clusterNetwork, dnsServiceIps } from "../config/cluster_network.ts";
+import { clusterNetwork, dnsServiceIps, localApiPort } from "../config/cluster_network.ts";
 import { MachineConfigResource } from "../config/store.ts";
 import { LOCAL_ETCD } from "../etcd/data.ts";
 import { hostNames } from "../identity/names.ts";
 import { nodeAddresses } from "../identity/subnets.ts";
 
-const API_PORT = 6443;
 /** ID prefix that sorts the manifests of the pod network before those of the user. */
 const CNI_PRIORITY = "05";
 const CLOUD_PRIORITY = "30";
@@ -47,12 +46,6 @@ export function controlPlaneConfigs(
     "system-manifests": systemManifests(config),
     "extra-manifests": extraManifests(config),
   };
-}
-
-/** Returns the local port of the API server. Its flag `secure-port` overrides `localAPIServerPort`. */
-export function localApiPort({ cluster: { controlPlane, apiServer } }: MachineConfig): number {
-  const flag = Number(apiServer?.extraArgs?.["secure-port"]);
-  return flag || (controlPlane.localAPIServerPort ?? API_PORT);
 }
 
 /** Returns those of the fields that are set. */

@@ -12,13 +12,8 @@ import {
 } from "$lib/resources/mod.ts";
 import { MachineConfigResource } from "../config/store.ts";
 import { testConfig, withCluster } from "../testing.ts";
-import { nthAddress } from "../config/cluster_network.ts";
-import {
-  controlPlaneConfigs,
-  K8sControlPlaneController,
-  localApiPort,
-  volumeName,
-} from "./config.ts";
+import { localApiPort, nthAddress } from "../config/cluster_network.ts";
+import { controlPlaneConfigs, K8sControlPlaneController, volumeName } from "./config.ts";
 
 Deno.test("K8sControlPlaneController creates five resources on a control plane and none on a worker", async () => {
   await using world = new ControllerHarness(new K8sControlPlaneController());

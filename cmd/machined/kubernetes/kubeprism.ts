@@ -15,7 +15,7 @@ import { acceptedCas, hostNames } from "../identity/names.ts";
 import type { ControlPlaneNames } from "../identity/trust.ts";
 import { readIfPresent } from "../init/files.ts";
 import { Balancer } from "./balancer.ts";
-import { localApiPort } from "./config.ts";
+import { localApiPort } from "../config/cluster_network.ts";
 import { NODE_KUBECONFIG, podKubeconfig } from "./manifests/kube_proxy.ts";
 
 export interface KubePrismDeps {

@@ -2,13 +2,13 @@
 import type { MachineConfig } from "$lib/config/mod.ts";
 import type { Cloud, MetadataServer, PlatformFacts, PlatformIo } from "$lib/platform/mod.ts";
 import type { Latest, ProcessLauncher } from "$lib/service/mod.ts";
-import { loadRules } from "../settings/firewall.ts";
+import { loadRules, tableCommands } from "../settings/firewall.ts";
 import type { Setting } from "../settings/setting.ts";
 import type { SavedConfig } from "../config/store.ts";
 import type { ProgramSpec } from "../process/program.ts";
 
-const TABLE = "table inet talos_metadata";
-const REMOVAL = `add ${TABLE}\ndelete ${TABLE}\n`;
+const TABLE = "talos_metadata";
+const REMOVAL = tableCommands(TABLE);
 const RULES_FILE = "/system/run/metadata.nft";
 
 function isAllowed({ machine }: MachineConfig): boolean {
@@ -28,13 +28,13 @@ function ruleset(servers: readonly MetadataServer[]): string {
       ? [`${to} tcp dport != 53 reject`, `${to} udp dport != { 53, 123 } reject`]
       : [`${to} tcp dport ${port} reject`];
   });
-  const lines = [
+  const forward = [
     "type filter hook forward priority -10; policy accept;",
     // Azure's load balancers probe pods from such an address.
     "ct direction reply accept",
     ...rules,
   ];
-  return `${REMOVAL}${TABLE} {\n  chain forward {\n    ${lines.join("\n    ")}\n  }\n}\n`;
+  return tableCommands(TABLE, { forward });
 }
 
 /** Keeps pods from the servers that have the user data. */

@@ -1,99 +1,29 @@
-/** The setting `machine.network.firewall`: one table of nftables. */
+/** The packet filters of a node. Each is one table of nftables. */
 import { dirname } from "node:path/posix";
 import type { KernelCmdline } from "$lib/cmdline/mod.ts";
-import { type IpPrefix, networkOf, parseCidr } from "$lib/codec/mod.ts";
-import { type Firewall, firewallOf, type FirewallRule } from "$lib/config/mod.ts";
+import { networkOf, parseCidr, parseHostCidr } from "$lib/codec/mod.ts";
+import { firewallOf, type MachineConfig } from "$lib/config/mod.ts";
 import { NETWORK_RESET_ARGUMENT } from "$lib/daemon/mod.ts";
 import type { Latest, ProcessLauncher } from "$lib/service/mod.ts";
 import { type ProgramSpec, runProgram } from "../process/program.ts";
-import { clusterNetwork } from "../config/cluster_network.ts";
+import { apiServerIps, clusterNetwork, localApiPort } from "../config/cluster_network.ts";
+import { firewallChains, type NodeNetwork } from "./firewall_ruleset.ts";
 import type { Setting } from "./setting.ts";
 
-const TABLE = "table inet talos";
-/** Deleting a table that does not exist is an error, so it is added first. */
-const REMOVAL = `add ${TABLE}\ndelete ${TABLE}\n`;
-const RULES_FILE = "/system/run/firewall.nft";
+const TABLE = "talos";
+const REMOVAL = tableCommands(TABLE);
 /** The first call loads kernel modules. */
 const NFT_MS = 60_000;
 
-/** Without these, a machine loses its addresses or its IPv6 neighbors. */
-const ALWAYS = [
-  "icmpv6 type { nd-router-advert, nd-neighbor-solicit, nd-neighbor-advert, mld-listener-query }",
-  "meta nfproto ipv4 udp sport 67 udp dport 68",
-  "ip6 saddr fe80::/10 udp dport 546",
-].map((match) => `${match} accept`);
-
-const FAMILIES = [["ip", "ipv4"], ["ip6", "ipv6"]] as const;
-
-/** Returns the networks of one family as a set of nftables, or undefined if there are none. */
-function setOf(networks: readonly IpPrefix[], header: "ip" | "ip6"): string | undefined {
-  const own = networks.filter(({ address }) => address.includes(":") === (header === "ip6"));
-  if (own.length === 0) return undefined;
-  return `{ ${own.map(({ address, prefix }) => `${address}/${prefix}`).join(", ")} }`;
-}
-
-function ruleLines({ protocol, ports, subnets, except }: FirewallRule, blocks: boolean): string[] {
-  const ranges = ports.map(([first, last]) => first === last ? first : `${first}-${last}`);
-  const match = protocol.startsWith("icmp")
-    ? `meta l4proto ${protocol === "icmp" ? 1 : 58}`
-    : `${protocol} dport { ${ranges.join(", ")} }`;
-  return FAMILIES.flatMap(([header, family]) => {
-    const [inside, outside] = [setOf(subnets, header), setOf(except, header)];
-    const source = `${header} saddr`;
-    if (!inside) return blocks ? [] : [`meta nfproto ${family} ${match} drop`];
-    if (blocks) {
-      return [`${source} ${inside} ${outside ? `${source} != ${outside} ` : ""}${match} accept`];
-    }
-    const refused = [`!= ${inside}`, ...outside ? [outside] : []];
-    return refused.map((set) => `${source} ${set} ${match} drop`);
-  });
-}
-
-/**
- * Returns the commands that replace the table in one transaction.
- *
- * @param cluster the networks of pods and services
- */
-export function ruleset({ blocks, rules }: Firewall, cluster: readonly IpPrefix[]): string {
-  const inCluster = (line: (header: string, set: string) => string) =>
-    FAMILIES.flatMap(([header]) => {
-      const set = setOf(cluster, header);
-      return set ? [line(header, set)] : [];
-    });
-  const chains = {
-    rules: [...ALWAYS, ...rules.flatMap((rule) => ruleLines(rule, blocks))],
-    input: [
-      `type filter hook input priority -140; policy ${blocks ? "drop" : "accept"};`,
-      'iifname "lo" accept',
-      ...blocks
-        ? [
-          "ct state established,related accept",
-          "ct state invalid drop",
-          "icmp type { timestamp-request, timestamp-reply, address-mask-request, " +
-          "address-mask-reply } drop",
-          "meta l4proto 1 limit rate 5/second accept",
-          "meta l4proto 58 limit rate 5/second accept",
-          // A service can lead to this machine, as that of the API server does.
-          ...inCluster((ip, set) => `${ip} saddr ${set} ct original ${ip} daddr ${set} accept`),
-        ]
-        // The local port of an outgoing connection can be one that has a rule.
-        : ["ct direction reply accept"],
-      "jump rules",
-    ],
-    // Node ports and host ports are translated at priority -100, and never reach `input`.
-    prerouting: [
-      "type filter hook prerouting priority -110; policy accept;",
-      'iifname "lo" accept',
-      "ct state != new accept",
-      "fib daddr type != local accept",
-      ...inCluster((ip, set) => `${ip} daddr ${set} accept`),
-      "jump rules",
-      ...blocks ? ["meta l4proto { 6, 17 } drop"] : [],
-    ],
-  };
+/** Returns the commands that replace a table in one transaction. Without chains they remove it. */
+export function tableCommands(name: string, chains?: Record<string, readonly string[]>): string {
+  const table = `table inet ${name}`;
+  // Deleting a table that does not exist is an error, so it is added first.
+  const removal = `add ${table}\ndelete ${table}\n`;
+  if (!chains) return removal;
   const body = Object.entries(chains)
-    .map(([name, lines]) => `  chain ${name} {\n    ${lines.join("\n    ")}\n  }\n`);
-  return `${REMOVAL}${TABLE} {\n${body.join("")}}\n`;
+    .map(([chain, lines]) => `  chain ${chain} {\n    ${lines.join("\n    ")}\n  }\n`);
+  return `${removal}${table} {\n${body.join("")}}\n`;
 }
 
 /** Writes commands to a file and runs nft(8), which keeps the present rules if it fails. */
@@ -108,23 +38,46 @@ export async function loadRules(
   await runProgram(programs, { path: "/usr/sbin/nft", args: ["-f", file] }, limit);
 }
 
-/** Keeps the table as the configuration says. */
+/** @param links the names of the links that exist */
+function nodeNetwork(config: MachineConfig, links: readonly string[]): NodeNetwork {
+  const cluster = clusterNetwork(config);
+  const namesOf = (kind: "bridge" | "wireguard") =>
+    (config.machine.network?.interfaces ?? []).filter((one) => one[kind] && !one.ignore)
+      // nftables cannot quote the other names.
+      .map((one) => one.interface).filter((name) => /^[^"\\*\s]{1,15}$/.test(name));
+  return {
+    pods: cluster.podSubnets.map(parseCidr).map(networkOf),
+    services: cluster.serviceSubnets.map(parseCidr).map(networkOf),
+    apiServer: {
+      addresses: apiServerIps(cluster).map(parseHostCidr),
+      port: localApiPort(config),
+    },
+    bridges: namesOf("bridge"),
+    tunnels: namesOf("wireguard"),
+    // The file of a worker often does not name the pod network.
+    hasFlannel: links.some((name) => /^flannel(-v6)?\.\d+$/.test(name)),
+  };
+}
+
+/** The setting `machine.network.firewall`. */
 export function firewallSetting(
-  { cmdline, programs, isLoaded, file = RULES_FILE }: {
+  { cmdline, programs, isLoaded, network, file = "/system/run/firewall.nft" }: {
     readonly cmdline: KernelCmdline;
     readonly programs: ProcessLauncher<ProgramSpec>;
     /** Set after the first attempt, also a failed one: the API is needed to correct the rules. */
     readonly isLoaded: Latest<true>;
+    readonly network: Latest<{ readonly links: object }>;
     readonly file?: string;
   },
 ): Setting<string> {
   return {
     name: "firewall",
+    changes: [network],
     plan(config) {
       const firewall = firewallOf(config.machine);
       if (!firewall || cmdline.has(NETWORK_RESET_ARGUMENT)) return REMOVAL;
-      const { podSubnets, serviceSubnets } = clusterNetwork(config);
-      return ruleset(firewall, [...podSubnets, ...serviceSubnets].map(parseCidr).map(networkOf));
+      const node = nodeNetwork(config, Object.keys(network.value?.links ?? {}));
+      return tableCommands(TABLE, firewallChains(firewall, node));
     },
     async apply(commands, previous = REMOVAL, signal) {
       try {
@@ -133,5 +86,28 @@ export function firewallSetting(
         if (!isLoaded.value) isLoaded.set(true);
       }
     },
+  };
+}
+
+/**
+ * Keeps pods and neighbors from 127.0.0.0/8 on every node. The kernel stops doing that when portmap
+ * or kube-proxy sets `route_localnet` (CVE-2020-8558).
+ */
+export function loopbackSetting(
+  { programs, file = "/system/run/loopback.nft" }: {
+    readonly programs: ProcessLauncher<ProgramSpec>;
+    readonly file?: string;
+  },
+): Setting<string> {
+  // The hook comes before NAT, so the answers of a host port still have the address of the bridge.
+  const prerouting = [
+    "type filter hook prerouting priority -300; policy accept;",
+    ...["saddr", "daddr"].map((field) => `ip ${field} 127.0.0.0/8 iifname != "lo" drop`),
+  ];
+  return {
+    name: "loopback",
+    needsBoot: true,
+    plan: () => tableCommands("talos_loopback", { prerouting }),
+    apply: (commands, _previous, signal) => loadRules(programs, { commands, file }, signal),
   };
 }

@@ -40,16 +40,15 @@ async function network(cmdline = "") {
     ["link set lo up", "link set eth0 up", ...addresses.map((one) => `addr add ${one} dev eth0`)]
       .map((line) => `ip ${line}${line.includes(":") ? " nodad" : ""}`).join(" && ");
   await run(node!, "ip", "link", "add", "eth0", "type", "veth", "peer", "eth0", "netns", others!);
-  await run(node!, "sh", "-c", link("10.5.0.9/16", "fd05::9/64", "10.244.0.1/16"));
+  await run(node!, "sh", "-c", link("10.5.0.9/16", "fd05::9/64"));
   const sources = SOURCES.map((one) => `${one}/${one.includes(":") ? 64 : 16}`);
-  await run(others!, "sh", "-c", link(...sources, "10.244.0.2/16"));
-  await run(others!, "ip", "route", "add", "10.96.0.0/12", "via", "10.244.0.1");
-  // What kube-proxy does for a node port, and for the service of the API server.
+  await run(others!, "sh", "-c", link(...sources));
+  // What kube-proxy does for a node port.
   await run(
     node!,
     "nft",
     "table inet proxy { chain nat { type nat hook prerouting priority -100; " +
-      "tcp dport { 443, 30080 } redirect to :81; }; }",
+      "tcp dport 30080 redirect to :81; }; }",
   );
   const spawn = (...command: string[]) =>
     new Deno.Command("ip", {
@@ -68,6 +67,7 @@ async function network(cmdline = "") {
     cmdline: KernelCmdline.parse(cmdline),
     programs: { launch: ({ path, args }) => Promise.resolve(spawn(path, ...args)) },
     isLoaded: new Latest<true>(),
+    network: new Latest(),
     file,
   })));
   const all = stack.move();
@@ -115,14 +115,6 @@ rootTest("firewallSetting() passes what admits() says, and removes only its tabl
   await node.apply(undefined);
   assert.deepEqual(await node.connect(...attempts.map(textOf)), attempts.map(textOf));
   assert.equal(await node.tables(), "table inet proxy\n");
-}, missing);
-
-rootTest("firewallSetting() lets pods reach their gateway and services, not the node", async () => {
-  await using node = await network();
-  await node.apply({ ingress: "block" });
-  const open = ["10.244.0.2,10.244.0.1,80", "10.244.0.2,10.96.0.1,443"];
-  const closed = ["10.244.0.2,10.5.0.9,80", "10.5.0.1,10.244.0.1,80"];
-  assert.deepEqual(await node.connect(...open, ...closed), open);
 }, missing);
 
 rootTest("firewallSetting() loads no rules with talos.network.reset", async () => {

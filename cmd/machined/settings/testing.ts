@@ -13,13 +13,15 @@ const BASE: MachineConfig = {
   cluster: { controlPlane: { endpoint: "https://10.0.0.1:6443" }, aescbcEncryptionSecret: "" },
 };
 
+type Cluster = Partial<MachineConfig["cluster"]>;
+
 interface SettingsWorld extends AsyncDisposable {
   readonly state: MemoryState;
   readonly settings: Settings;
-  /** Replaces the configuration by one with these values under `machine`. */
-  set(machine: Partial<MachineSection>): void;
+  /** Replaces the configuration by one with these values under `machine` and `cluster`. */
+  set(machine: Partial<MachineSection>, cluster?: Cluster): void;
   /** Like `set`, and waits until the settings have applied it. */
-  apply(machine: Partial<MachineSection>): Promise<void>;
+  apply(machine: Partial<MachineSection>, cluster?: Cluster): Promise<void>;
   /** Returns the details of the problems that the settings expect with these values. */
   predict(machine: Partial<MachineSection>): Promise<string[]>;
 }
@@ -33,11 +35,11 @@ export function settingsWorld(...list: Setting[]): SettingsWorld {
   const over = new AbortController();
   settings.add(...list);
   const ended = Promise.all([engine.run(over.signal), publishConfig(running, state, over.signal)]);
-  const configOf = (machine: Partial<MachineSection>) => (
-    { ...BASE, machine: { ...BASE.machine, ...machine } }
+  const configOf = (machine: Partial<MachineSection>, cluster?: Cluster) => (
+    { ...BASE, machine: { ...BASE.machine, ...machine }, cluster: { ...BASE.cluster, ...cluster } }
   );
-  const set = (machine: Partial<MachineSection>) => {
-    const config = configOf(machine);
+  const set = (machine: Partial<MachineSection>, cluster?: Cluster) => {
+    const config = configOf(machine, cluster);
     running.set({ text: JSON.stringify(config), config });
   };
   return {
@@ -46,8 +48,8 @@ export function settingsWorld(...list: Setting[]): SettingsWorld {
     set,
     predict: async (machine) =>
       (await settings.predict(configOf(machine))).map(({ detail }) => detail),
-    async apply(machine) {
-      set(machine);
+    async apply(machine, cluster) {
+      set(machine, cluster);
       await settings.untilApplied(AbortSignal.timeout(30_000));
     },
     async [Symbol.asyncDispose]() {
