@@ -103,6 +103,22 @@ bootTest("a rule that locks out the API is rolled back", async () => {
   assert.match(stderr, /rolled back: the firewall locks .* \(192\.168\.40\.1\) out of the API/);
 }, LONG);
 
+bootTest("a firewall that closes the port of WireGuard for a peer is rolled back", async () => {
+  const key = (letter: string) => btoa(letter.repeat(32));
+  const tunnel: Document = ["WireguardConfig", {
+    name: "wg0",
+    privateKey: key("a"),
+    listenPort: 51820,
+    addresses: [{ address: "10.77.0.1/24" }],
+    peers: [{ publicKey: key("b"), endpoint: `${SERVER}:51820`, allowedIPs: ["10.77.0.2/32"] }],
+  }];
+  const withRules = (...rules: Document[]) =>
+    base + documents(...DOCUMENTS, tunnel, BLOCK, open([50000], NETWORK.net), ...rules);
+  await apply(withRules(open([51820], NETWORK.net, "udp")));
+  const { stderr } = await send(withRules());
+  assert.match(stderr, /rolled back: .* peer \(192\.168\.40\.53\) out of wg0 on UDP port 51820/);
+}, LONG);
+
 bootTest("a selector finds the card, and the machine gets its stable name", async () => {
   const hardware = { pciID: "1af4:1000", driver: "virtio*", busPath: "*:00:03.0" };
   const interfaces = [{

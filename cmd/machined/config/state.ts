@@ -40,9 +40,12 @@ export interface NeededConnection {
   /** The hosts and the program on the port, as they appear in messages. */
   readonly who: string;
   readonly service: string;
+  /** Empty if their addresses are unknown. */
   readonly sources: readonly string[];
   readonly protocol: "tcp" | "udp";
   readonly port: number;
+  /** The public key of a WireGuard peer. It needs the port that its interface has after a change. */
+  readonly peer?: string;
 }
 
 /** How a change is judged. */

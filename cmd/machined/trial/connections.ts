@@ -4,19 +4,30 @@
  * So the rules are compared with the addresses from which these hosts connect.
  */
 import { isIP } from "node:net";
-import { formatIp, isInNetwork, parseCidr, parseIp } from "$lib/codec/mod.ts";
+import { NetlinkSocket } from "$ffi/netlink.ts";
+import {
+  formatIp,
+  isInNetwork,
+  NetlinkClient,
+  parseCidr,
+  parseIp,
+  WireguardKernel,
+} from "$lib/codec/mod.ts";
 import {
   admits,
   firewallOf,
+  isClosed,
   isControlPlane,
   type MachineConfig,
   type Port,
+  tunnelPeers,
 } from "$lib/config/mod.ts";
 import { APID_PORT, TRUSTD_PORT } from "$lib/paths/mod.ts";
 import { parseSockets, type SocketRow } from "$lib/procfs/mod.ts";
-import { clusterNetwork } from "../config/cluster_network.ts";
+import { clusterNetwork, localApiPort } from "../config/cluster_network.ts";
 import type { NeededConnection } from "../config/state.ts";
 import { ETCD_PEER_PORT } from "../etcd/data.ts";
+import { KUBELET_PORT } from "../settings/firewall_ruleset.ts";
 import type { Regression } from "./health.ts";
 
 /** The other end of a connection to a port of this machine. */
@@ -31,11 +42,11 @@ export interface KnownHosts {
   /** Only control planes know them. */
   readonly workers: readonly string[];
   readonly own: readonly string[];
+  /** The addresses of WireGuard peers by their public key. */
+  readonly endpoints?: ReadonlyMap<string, string>;
 }
 
-const KUBELET_PORT = 10250;
 const FLANNEL_PORT = 4789;
-const API_SERVER_PORT = 6443;
 /** Number of hosts that are checked for one port. The baseline is saved on STATE. */
 const MAX_HOSTS = 50;
 const TCP_ESTABLISHED = 1;
@@ -47,6 +58,25 @@ export async function connectedPeers(): Promise<Peer[]> {
     ["tcp", "tcp6"].map((name) => Deno.readTextFile(`/proc/net/${name}`).catch(() => "")),
   );
   return [...parseSockets(tables.join("")).filter(({ state }) => state === TCP_ESTABLISHED)];
+}
+
+/** Returns the addresses at which the kernel has last seen the WireGuard peers. */
+export function peerEndpoints({ machine }: MachineConfig): Map<string, string> {
+  const names = new Set(tunnelPeers(machine).map(({ name }) => name));
+  const peers = [...names].flatMap((name) => {
+    try {
+      using socket = new NetlinkSocket("GENERIC");
+      return new WireguardKernel(new NetlinkClient(socket)).read(name).peers;
+    } catch {
+      // networkd reports an interface that it cannot create.
+      return [];
+    }
+  });
+  return new Map(
+    peers.flatMap(({ publicKey, endpoint }) =>
+      endpoint ? [[publicKey, endpoint.address] as const] : []
+    ),
+  );
 }
 
 /** Sockets for both families show an IPv4 address as `::ffff:a.b.c.d`. */
@@ -73,15 +103,28 @@ export function neededConnections(config: MachineConfig, known: KnownHosts): Nee
   const each = (who: string, sources: string[], service: string, to: Port) =>
     sources.slice(0, MAX_HOSTS).flatMap((source) => one(who, [source], service, to));
   const tcp = (port: number): Port => ({ protocol: "tcp", port });
-  const { controlPlane, network } = config.cluster;
-  const apiServer = controlPlane.localAPIServerPort || API_SERVER_PORT;
+  const { network } = config.cluster;
+  const apiServer = localApiPort(config);
   const users = peersOf(apiServer).filter((peer) => nodes.includes(peer));
   const hasFlannel = !["custom", "none"].includes(network?.cni?.name ?? "");
   const senders = known.client === undefined
     ? []
     : sendersOf(others([known.client]), peersOf(APID_PORT), controlPlanes);
-  const firewall = firewallOf(config.machine);
-  return [
+  const tunnels = tunnelPeers(config.machine).map(
+    ({ name, publicKey, port = 0 }): NeededConnection => {
+      const endpoint = known.endpoints?.get(publicKey);
+      const sources = endpoint === undefined ? [] : [plainIp(endpoint)];
+      return {
+        who: "a WireGuard peer",
+        sources,
+        service: name,
+        protocol: "udp",
+        port,
+        peer: publicKey,
+      };
+    },
+  );
+  const direct = [
     ...one("the host that sent the change", senders, "the API", tcp(APID_PORT)),
     ...each("an etcd member", peersOf(ETCD_PEER_PORT), "etcd", tcp(ETCD_PEER_PORT)),
     ...each("a node", users, "the API server", tcp(apiServer)),
@@ -91,7 +134,23 @@ export function neededConnections(config: MachineConfig, known: KnownHosts): Nee
       protocol: "udp",
       port: FLANNEL_PORT,
     }),
-  ].filter((needed) => needed.sources.some((source) => admits(firewall, source, needed)));
+  ].filter(({ sources }) => sources.length > 0);
+  return [...direct, ...tunnels.slice(0, MAX_HOSTS)].filter((one) => !refusal(config, one));
+}
+
+/** Returns the connection with its port in `config`, if the firewall refuses it. */
+function refusal(
+  { machine }: MachineConfig,
+  needed: NeededConnection,
+): NeededConnection | undefined {
+  const port = needed.peer === undefined ? needed.port : tunnelPeers(machine)
+    .find(({ name, publicKey }) => name === needed.service && publicKey === needed.peer)?.port;
+  if (port === undefined) return undefined;
+  const [firewall, to] = [firewallOf(machine), { ...needed, port }];
+  const isOpen = to.sources.length === 0
+    ? !isClosed(firewall, to)
+    : to.sources.some((source) => admits(firewall, source, to));
+  return isOpen ? undefined : to;
 }
 
 /** Returns the client if it is connected, and otherwise the hosts that can have forwarded its call. */
@@ -106,8 +165,7 @@ export function lockedOut(
   config: MachineConfig,
   needed: readonly NeededConnection[],
 ): Regression[] {
-  const firewall = firewallOf(config.machine);
-  const refused = needed.filter((one) => !one.sources.some((from) => admits(firewall, from, one)));
+  const refused = needed.flatMap((one) => refusal(config, one) ?? []);
   const byPort = Map.groupBy(
     refused,
     ({ protocol, port }) => `${protocol.toUpperCase()} port ${port}`,
@@ -115,7 +173,9 @@ export function lockedOut(
   return [...byPort].map(([port, all]) => {
     const { who, service } = all[0]!;
     const sources = [...new Set(all.flatMap((one) => one.sources))].slice(0, 5).join(", ");
-    const text = `the firewall locks ${who} (${sources}) out of ${service} on ${port}`;
+    const text = `the firewall locks ${who}${
+      sources && ` (${sources})`
+    } out of ${service} on ${port}`;
     return { layer: "setting", id: `config.firewall/${port}`, text };
   });
 }

@@ -66,6 +66,46 @@ Deno.test("neededConnections() leaves out what was closed, and flannel if it is 
   assert.doesNotMatch(causes({}, KNOWN, own).join(), /flannel/);
 });
 
+const [KEY, ENDPOINT] = [btoa("k".repeat(32)), "203.0.113.9"];
+
+/** Returns why a change of the firewall, the port or the peer of a WireGuard interface is undone. */
+function tunnelCauses(
+  [before, after]: { open?: Record<string, string>; listenPort?: number; peer?: object }[],
+  endpoints = new Map([[KEY, ENDPOINT]]),
+) {
+  const [old, next] = [before!, after!].map(({ open, listenPort = 51820, peer }) => {
+    const config = configWith(open && { ...OPEN, ...open });
+    const wireguard = { privateKey: KEY, listenPort, peers: [{ publicKey: KEY, ...peer }] };
+    const network = {
+      ...config.machine.network,
+      interfaces: [{ interface: "wg0", mtu: 0, wireguard }],
+    };
+    return { ...config, machine: { ...config.machine, network } };
+  });
+  return lockedOut(next!, neededConnections(old!, { ...KNOWN, endpoints })).map(({ text }) => text);
+}
+
+Deno.test("lockedOut() names the port of WireGuard if it is closed for a peer", () => {
+  const cause = (port: number, address = ` (${ENDPOINT})`) => [
+    `the firewall locks a WireGuard peer${address} out of wg0 on UDP port ${port}`,
+  ];
+  const [open, other] = [{ "udp 51820": `${ENDPOINT}/32` }, { "udp 51820": CLUSTER }];
+  assert.deepEqual(tunnelCauses([{}, { open }]), []);
+  assert.deepEqual(tunnelCauses([{}, { open: {} }]), cause(51820));
+  assert.deepEqual(tunnelCauses([{}, { open: other }]), cause(51820));
+  assert.deepEqual(tunnelCauses([{ open }, { open, listenPort: 51821 }]), cause(51821));
+  assert.deepEqual(tunnelCauses([{}, { open: {} }], new Map()), cause(51820, ""));
+  assert.deepEqual(tunnelCauses([{}, { open: other }], new Map()), []);
+  assert.deepEqual(tunnelCauses([{ open: {} }, { open: other }]), []);
+});
+
+Deno.test("lockedOut() needs no port for a WireGuard peer to which the node sends keepalives", () => {
+  const peer = { endpoint: `${ENDPOINT}:51820`, persistentKeepaliveInterval: 25_000 };
+  assert.deepEqual(tunnelCauses([{ peer }, { open: {}, peer }]), []);
+  const idle = { endpoint: peer.endpoint };
+  assert.match(tunnelCauses([{ open: {}, peer }, { open: {}, peer: idle }]).join(), /port 51820/);
+});
+
 Deno.test("closedApiFault() returns a remedy only if no host can reach the API", () => {
   assert.match(closedApiFault(configWith({ "udp 50000": CLUSTER }).machine) ?? "", /port 50000/);
   assert.equal(closedApiFault(configWith(OPEN).machine), undefined);

@@ -1,6 +1,11 @@
 /** Connects the rule for trials with the parts of a running node. */
 import { systemClock, unlessAborted } from "$lib/clock/mod.ts";
-import { isControlPlane, type MachineConfig, type PlannedChange } from "$lib/config/mod.ts";
+import {
+  isControlPlane,
+  type MachineConfig,
+  type PlannedChange,
+  tunnelPeers,
+} from "$lib/config/mod.ts";
 import { type ControllerEngine, find, type StateReader } from "$lib/cosi/mod.ts";
 import { checkHealth } from "$lib/etcd/mod.ts";
 import { kubeReader, membersOf } from "$lib/health/mod.ts";
@@ -28,7 +33,7 @@ import {
   readWorkload,
   workloadFault,
 } from "../kubernetes/workloads.ts";
-import { connectedPeers, lockedOut, neededConnections } from "./connections.ts";
+import { connectedPeers, lockedOut, neededConnections, peerEndpoints } from "./connections.ts";
 import { reachesGateway } from "./gateway.ts";
 import {
   findRegressions,
@@ -130,6 +135,7 @@ export function configJudge(
         ? await workersOf(machine.etcd).catch(() => [])
         : [],
       own: hostNames(running).addresses,
+      endpoints: peerEndpoints(running),
     });
   const rolledOut = async (names: readonly string[]) => {
     const deps = { state: runtime.state, kube: () => machine.etcd.access.kube() };
@@ -167,7 +173,9 @@ export function configJudge(
       const [parts, hosts, connections, workloads] = await Promise.all([
         healthyParts(health, AbortSignal.timeout(BASELINE_MS)),
         plan.some(affectsNetwork) ? hostsOf(client) : {},
-        running && plan.some(affectsFirewall) ? connectionsOf(running, client) : [],
+        running && plan.some((change) => affectsFirewall(running, change))
+          ? connectionsOf(running, client)
+          : [],
         rolledOut(changedWorkloads(plan)),
       ]);
       const down = services.list().filter(({ up }) => !up).map(({ id }) => id);
@@ -222,8 +230,10 @@ function affectsNetwork({ path: [section, key, name] }: PlannedChange): boolean 
     (key === "network" || key === "sysctls" && /^net[./]/.test(`${name}`));
 }
 
-function affectsFirewall({ path }: PlannedChange): boolean {
-  return path[1] === "network" && path[2] === "firewall";
+/** A WireGuard interface can also move to a port that is closed already. */
+function affectsFirewall({ machine }: MachineConfig, { path }: PlannedChange): boolean {
+  return path[1] === "network" &&
+    (path[2] === "firewall" || !!machine.network?.firewall && tunnelPeers(machine).length > 0);
 }
 
 async function workersOf({ access }: Pick<EtcdParts, "access">): Promise<readonly string[]> {

@@ -1,6 +1,6 @@
 import { isCidr } from "../endpoint.ts";
 import { type Path, type Rule, shorten, type Violation, violation } from "../finding.ts";
-import { closedApiFault, portRange } from "../firewall.ts";
+import { closedApiFault, firewallOf, isClosed, portRange, tunnelPeers } from "../firewall.ts";
 import type { MachineConfig } from "../schema/document.ts";
 import { FIREWALL_ACTIONS, FIREWALL_PROTOCOLS } from "../schema/firewall.ts";
 
@@ -50,9 +50,25 @@ function* invalidValues({ machine }: MachineConfig): Generator<Violation> {
 /** Only a warning: a node that has such a file must not start without its firewall. */
 export const firewallApi: Rule = {
   level: "warning",
-  requirements: { "machine.network.firewall.ingress": "With `block`, a rule opens port 50000." },
+  requirements: {
+    "machine.network.firewall.ingress":
+      "With `block`, rules open port 50000 and the `listenPort` of WireGuard.",
+  },
   *check(config) {
-    const fault = invalidValues(config).next().done ? closedApiFault(config.machine) : undefined;
+    if (!invalidValues(config).next().done) return;
+    const { machine } = config;
+    const fault = closedApiFault(machine);
     if (fault !== undefined) yield violation(FIREWALL, fault);
+    const listening = tunnelPeers(machine).filter(({ port }) => port !== undefined);
+    for (
+      const { name, index, port } of new Map(listening.map((one) => [one.index, one])).values()
+    ) {
+      if (!isClosed(firewallOf(machine), { protocol: "udp", port: port! })) continue;
+      yield violation(
+        ["machine", "network", "interfaces", index, "wireguard", "listenPort"],
+        `the firewall closes UDP port ${port}, so no peer could connect to ${name}; ` +
+          "admit the peers to that port",
+      );
+    }
   },
 };
