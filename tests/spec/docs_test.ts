@@ -25,6 +25,7 @@ const PAGES = [
     "network",
     "recover",
     "release",
+    "status",
     "storage",
   ]
     .map((name) => `docs/${name}.md`),
