@@ -78,6 +78,7 @@ export const SLOW: readonly string[] = [
   "tests/api/clock_jumps_test.ts",
   "tests/api/python_test.ts",
   "tests/api/renewal_test.ts",
+  "tests/api/replaced_secrets_test.ts",
   // Other people's clients
   "tests/api/h2spec_test.ts",
   "tests/api/talos_client_read_test.ts",
