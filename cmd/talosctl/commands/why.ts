@@ -44,7 +44,8 @@ The exit status is 0 without problems, 2 with problems, and 1 after an error.`,
     const asked = reports.length === 1 ? reports[0]?.node : `${reports.length} nodes`;
     session.out.note(`No known problem on ${asked}.`);
     session.out.note(
-      'If something fails anyway, see "talosctl logs kubelet", "talosctl logs machined" and "talosctl dmesg".',
+      'If something fails anyway, see "talosctl logs kubelet", "talosctl logs machined" and, ' +
+        'unless the node is a container, "talosctl dmesg".',
     );
   },
 });
