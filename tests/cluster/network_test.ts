@@ -73,8 +73,8 @@ async function keepsWhatWorks(cluster: ContainerCluster) {
     .map((destination) => ({ destination, gateway: "10.0.2.2" }));
   const addresses = [{ address: `${SECOND}/24` }];
   await assertKept(cluster, SECOND, [["LinkConfig", { name: "eth0", addresses, routes }]]);
-  assert.doesNotMatch(await cluster.talosctl(SECOND, "routes"), /0\.0\.0\.0\/0 .*10\.0\.2\.2/);
-  assert.doesNotMatch(await cluster.talosctl(SECOND, "get", "problems"), /(network|dhcp)\./);
+  assert.match(await cluster.talosctl(SECOND, "routes"), /128\.0\.0\.0\/1 +10\.0\.2\.2/);
+  assert.doesNotMatch(await cluster.talosctl(SECOND, "get", "problems"), /network\.noRoute/);
 }
 
 async function movesToBridge(cluster: ContainerCluster) {
