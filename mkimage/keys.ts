@@ -65,8 +65,23 @@ export async function developmentKeys(directory: string): Promise<KeyFiles> {
   return files;
 }
 
+/** Returns whether the path of a private key is the socket of `release/signer.ts`. */
+export async function isSigner(path: string): Promise<boolean> {
+  return (await Deno.stat(path)).isSocket === true;
+}
+
+async function askSigner(path: string, bytes: Uint8Array): Promise<Uint8Array<ArrayBuffer>> {
+  const connection = await Deno.connect({ transport: "unix", path });
+  for (let at = 0; at < bytes.length;) at += await connection.write(bytes.subarray(at));
+  await connection.closeWrite();
+  return await new Response(connection.readable).bytes();
+}
+
 /** Returns the public key of a private key file, as PEM. */
 export async function publicKeyOf(path: string): Promise<string> {
+  if (await isSigner(path)) {
+    return new TextDecoder().decode(await askSigner(path, new Uint8Array()));
+  }
   const key = createPublicKey(await Deno.readTextFile(path));
   return key.export({ type: "spki", format: "pem" }).toString();
 }
@@ -79,6 +94,7 @@ export async function signWith(
   path: string,
   bytes: Uint8Array<ArrayBuffer>,
 ): Promise<Uint8Array<ArrayBuffer>> {
+  if (await isSigner(path)) return await askSigner(path, bytes);
   const { mode } = await Deno.stat(path);
   if (((mode ?? 0) & 0o077) !== 0) {
     throw new Error(

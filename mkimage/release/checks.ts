@@ -2,7 +2,7 @@
 import { createPublicKey } from "node:crypto";
 import { join } from "node:path";
 import { messageOf } from "$lib/text/mod.ts";
-import { publicKeyOf, signWith } from "../keys.ts";
+import { isSigner, publicKeyOf, signWith } from "../keys.ts";
 import { run } from "../tools.ts";
 
 const KEYGEN = 'create one with "deno run -A mkimage/main.ts keygen DIR"';
@@ -12,7 +12,7 @@ export async function usableKey(path: string): Promise<string> {
   const key = await publicKeyOf(path).catch((cause) => {
     throw new Error(`Cannot sign with "${path}": ${messageOf(cause)}; ${KEYGEN}`, { cause });
   });
-  const isPrivate = (await Deno.readTextFile(path)).includes("PRIVATE KEY");
+  const isPrivate = await isSigner(path) || (await Deno.readTextFile(path)).includes("PRIVATE KEY");
   if (!isPrivate || createPublicKey(key).asymmetricKeyType !== "ed25519") {
     throw new TypeError(`Cannot sign with "${path}": it is not a private Ed25519 key; ${KEYGEN}`);
   }
