@@ -65,3 +65,16 @@ Deno.test("bundled() gives the same files for sources in another directory", asy
   const args = ["run", "-A", "--no-config", output.host("/main.js")];
   assert.equal(await run(Deno.execPath(), args), "loaded\n");
 });
+
+Deno.test("bundle() gives a program the digests of its release's kubelets", async () => {
+  await using scratch = await tempDir();
+  const [entry, output] = [`${scratch.path}/entry.ts`, `${scratch.path}/entry.js`];
+  await Deno.writeTextFile(entry, "console.log(globalThis.BUILD.kubelets?.v2);");
+  await bundle(entry, output, {
+    tag: "v1",
+    sha: "abc",
+    built: "now",
+    kubelets: { v2: "sha256:a" },
+  });
+  assert.equal(await run(Deno.execPath(), ["run", "--no-config", output]), "sha256:a\n");
+});

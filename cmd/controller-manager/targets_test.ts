@@ -82,7 +82,7 @@ Deno.test("Targets reports a channel without a release", async () => {
   assert.equal(version, undefined);
   assert.match(
     fault ?? "",
-    /^Cannot resolve channel "stable": none of the 2 tags of "ghcr.io\/talos-deno\/installer" is a/,
+    /^Cannot resolve channel "stable": none of the 2 tags of "talos\.invalid\/installer" is a/,
   );
 });
 

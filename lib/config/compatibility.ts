@@ -6,9 +6,8 @@ import { hideLogin } from "$lib/text/mod.ts";
 import { isMapping } from "./edit/splice.ts";
 import { mirrorUrl } from "./endpoint.ts";
 import { type Path, shorten, type Violation, violation } from "./finding.ts";
-import { IMAGES, kubernetesImages } from "./generate/images.ts";
+import { type Mutable, type Note, replaceImages } from "./image_names.ts";
 import { programOptions } from "./kubernetes/options.ts";
-import { KUBERNETES_RELEASES, minorVersion } from "./kubernetes/releases.ts";
 import { configuredImages } from "./kubernetes/versions.ts";
 import type { MachineConfig } from "./schema/document.ts";
 import { checkSection, fileFault, PROGRAM_SECTIONS } from "./validate/program_rules.ts";
@@ -18,17 +17,6 @@ export interface CurrentConfig {
   readonly config: MachineConfig;
   readonly notes: readonly Violation[];
 }
-
-type Mutable<T> = T extends object ? { -readonly [K in keyof T]: Mutable<T[K]> } : T;
-
-/** Images that Talos 0.6 to 0.14 wrote into generated configurations. Their versions do not run here. */
-const FORMER_IMAGES = new RegExp(
-  "^(ghcr\\.io/talos-systems/installer|(docker\\.io/)?autonomy/(installer|kubelet:v1\\.(1\\d|20))|" +
-    "ghcr\\.io/(talos-systems|siderolabs)/(installer:v0|kubelet:v1\\.(19|2[0-3]))|" +
-    "k8s\\.gcr\\.io/(kube-(apiserver|controller-manager|proxy|scheduler)(-a(md|rm)64)?:v1\\.(19|2[0-3])|" +
-    "coredns)|" +
-    "(docker\\.io/)?coredns/coredns:v?1\\.[678]|(gcr\\.io/etcd-development|quay\\.io/coreos)/etcd:v3\\.[45])\\b",
-);
 
 /** Returns `config` with every setting in its current form. */
 export function currentConfig(config: MachineConfig): CurrentConfig {
@@ -40,7 +28,6 @@ export function currentConfig(config: MachineConfig): CurrentConfig {
   dropZeros(current);
   normalizeFilePaths(current);
   replaceImages(current, note);
-  replaceTalosImages(current, note);
   renameScheduling(current);
   dropObsoleteFlags(current, notes);
   dropObsoleteGates(current, notes);
@@ -56,13 +43,6 @@ export function currentConfig(config: MachineConfig): CurrentConfig {
   renameLoopback(current, note);
   return { config: current as MachineConfig, notes };
 }
-
-/** Returns the installer to use. The name of an installer of Talos 0 means this release's. */
-export function effectiveInstaller(image: string | undefined): string {
-  return image && !FORMER_IMAGES.test(image) ? image : IMAGES.installer;
-}
-
-type Note = (path: Path, what: string) => void;
 
 /** Templates have a fixed number of servers, of which some are empty. */
 function dropEmptyServers({ machine: { network, time } }: Mutable<MachineConfig>): void {
@@ -92,53 +72,6 @@ function dropZeros({ cluster: { adminKubeconfig, controlPlane } }: Mutable<Machi
 /** Later steps and the node recognize some files by comparing their paths as strings. */
 function normalizeFilePaths({ machine }: Mutable<MachineConfig>): void {
   for (const file of machine.files ?? []) file.path = plainPath(file.path);
-}
-
-function replaceImages(config: Mutable<MachineConfig>, note: Note): void {
-  const { machine, cluster } = config;
-  const places = [
-    { path: ["machine", "install"], holder: machine.install, name: "installer" },
-    { path: ["machine", "kubelet"], holder: machine.kubelet, name: "kubelet" },
-    ...(["apiServer", "controllerManager", "proxy", "scheduler", "etcd"] as const)
-      .map((name) => ({ path: ["cluster", name], holder: cluster[name], name })),
-    { path: ["cluster", "coreDNS"], holder: cluster.coreDNS, name: "coreDns" },
-  ] as const;
-  const former = places.flatMap(({ path, holder, name }) => {
-    const image = holder?.image;
-    if (!holder || image === undefined || (image !== "" && !FORMER_IMAGES.test(image))) return [];
-    delete holder.image;
-    // An empty name means the default, like a missing one.
-    return image === "" ? [] : [{ path, holder, name, image }];
-  });
-  const images = { ...IMAGES, ...configuredImages(config as MachineConfig) };
-  for (const { path, holder, name, image } of former) {
-    holder.image = images[name];
-    const [from, to] = [image, holder.image].map((one) => JSON.stringify(one));
-    note([...path, "image"], `${from} is replaced by ${to}`);
-  }
-}
-
-/** The installers that the tools of Talos 1.x write into configurations. */
-export const TALOS_INSTALLER = /^(factory\.talos\.dev\/|ghcr\.io\/siderolabs\/installer:v1\.)/;
-
-/** Replaces the images of Talos 1.x. The kubelet keeps its minor version. */
-function replaceTalosImages(
-  { machine: { install, kubelet } }: Mutable<MachineConfig>,
-  note: Note,
-): void {
-  if (install?.image && TALOS_INSTALLER.test(install.image)) {
-    install.image = IMAGES.installer;
-    const lacks = "it has no system extensions; add them with 'deno task image --extension NAME'";
-    note(["machine", "install", "image"], `replaced by "${install.image}"; ${lacks}`);
-  }
-  if (kubelet?.image) kubelet.image = effectiveKubelet(kubelet.image);
-}
-
-/** Returns our kubelet of the same minor version for one of Talos 1.x, and else `image`. */
-export function effectiveKubelet(image: string): string {
-  const minor = /^ghcr\.io\/siderolabs\/kubelet:v(\d+\.\d+)\./.exec(image)?.[1];
-  const release = KUBERNETES_RELEASES.find(({ version }) => minorVersion(version) === minor);
-  return release ? kubernetesImages(release.version).kubelet : image;
 }
 
 /** The new name takes precedence, as in Talos 1.x. */

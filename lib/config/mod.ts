@@ -70,7 +70,6 @@ export {
   type KubernetesImages,
   kubernetesImages,
   PAUSE_VERSION,
-  releasedKubelet,
   SUPPORTED_KUBERNETES,
 } from "./generate/images.ts";
 export { kubePrismPort, kubePrismUrl } from "./kubeprism.ts";
@@ -100,13 +99,13 @@ export {
 } from "./schema/document.ts";
 export { parseConfig, type ParsedConfig, type ParseOptions } from "./parse.ts";
 export { type Effect, parseByteSize } from "./schema/builder.ts";
+export { type CurrentConfig, currentConfig, isBindMount } from "./compatibility.ts";
 export {
-  type CurrentConfig,
-  currentConfig,
   effectiveInstaller,
   effectiveKubelet,
-  isBindMount,
-} from "./compatibility.ts";
+  hasFormerPrefix,
+  pinnedKubelet,
+} from "./image_names.ts";
 export {
   validateConfig,
   type ValidateOptions,

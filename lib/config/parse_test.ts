@@ -4,7 +4,8 @@ import { encodeConfig } from "./encode.ts";
 import { formatFinding, formatPath, multierror } from "./finding.ts";
 import { isControlPlane, machineType } from "./schema/document.ts";
 import { parseConfig } from "./parse.ts";
-import { currentConfig, effectiveInstaller } from "./compatibility.ts";
+import { currentConfig } from "./compatibility.ts";
+import { effectiveInstaller } from "./image_names.ts";
 import { validateConfig } from "./validate/validate.ts";
 import { IMAGES, kubernetesImages } from "./generate/images.ts";
 

@@ -91,6 +91,8 @@ export async function pullImage(
 
 /** The causes of a failed pull, by the text of containerd's error. The first match is used. */
 const PULL_CAUSES: readonly (readonly [RegExp, ProblemCode])[] = [
+  [/unexpected commit|past expected size|@sha256:\w+: not found$/, "image.wrongDigest"],
+  [/"https:\/\/talos\.invalid\//, "image.noMirror"],
   [/proxyconnect|proxy authentication/i, "image.proxyFailed"],
   [/no match for platform/i, "image.wrongPlatform"],
   [/no space left/i, "image.noSpace"],

@@ -151,3 +151,21 @@ Deno.test("pullProblem() returns the same text for the same error at another tim
     );
   assert.equal(fault(40_001, "2031-01-02T03:04:05Z"), fault(40_002, "2031-01-02T03:04:06Z"));
 });
+
+Deno.test("pullProblem() tells other content and a missing mirror from other causes", () => {
+  const pinned = `r.test/kubelet:v1@${DIGEST}`;
+  const unowned = "talos.invalid/kubelet:v1";
+  const lookup = (url: string) => `Head "${url}": dial tcp: lookup a on 10.0.0.1:53: no such host`;
+  for (
+    const [image, reason, code] of [
+      [pinned, `${pinned}: not found`, "image.wrongDigest"],
+      ["a:v1", `unexpected commit digest ${DIGEST}, expected sha256:00`, "image.wrongDigest"],
+      [pinned, "unexpected commit size 401, expected 403", "image.wrongDigest"],
+      [pinned, "httpReadSeeker: read past expected size 275", "image.wrongDigest"],
+      [pinned, lookup("https://r.test/v2/"), "image.unknownHost"],
+      [unowned, lookup("https://talos.invalid/v2/"), "image.noMirror"],
+      [unowned, lookup("https://m.test/v2/?ns=talos.invalid"), "image.unknownHost"],
+      [unowned, `${unowned}: not found`, "image.notFound"],
+    ] as const
+  ) assert.equal(pullProblem(image, "Cannot pull", new Error(reason)).code, code, reason);
+});

@@ -56,6 +56,16 @@ export const IMAGE_PROBLEMS = {
     summary: "A registry does not have an image",
     remedy: "check its name, and the registry's mirrors in machine.registries",
   },
+  "image.wrongDigest": {
+    summary: "A registry has other content than the digest of an image requires, or none",
+    remedy: "the registry or its mirror has other content than the digest requires, or none: " +
+      'copy the image there unchanged, with "skopeo copy --all --preserve-digests"',
+  },
+  "image.noMirror": {
+    summary: "An image of this build is in no public registry, and has no mirror",
+    remedy: "copy the image to your registry, and name that as the mirror of talos.invalid in " +
+      "machine.registries.mirrors",
+  },
   "image.previousInUse": {
     summary: "A new image cannot be pulled, so the previous one still runs",
     remedy: "correct the name of the image, or the settings of its registry",

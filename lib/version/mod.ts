@@ -14,8 +14,12 @@ export const VERSION = "v0.3.0";
  */
 export const OLDEST_SAFE = "v0.3.0";
 
-/** Prefix of the project's images, as in `<IMAGE_PREFIX>/installer:<tag>`. See `imagePrefix()`. */
-export const IMAGE_PREFIX = "ghcr.io/talos-deno";
+/**
+ * Prefix of the images of a build that is not pushed to a registry; see `imagePrefix()`. Nobody can
+ * register the host (RFC 6761), so it works only through a mirror. It has no path, because a mirror
+ * that is a cache of a public registry would fetch the images of whoever owns that path there.
+ */
+export const IMAGE_PREFIX = "talos.invalid";
 
 /** Build information that the build stores in a bundle as `globalThis.BUILD`. */
 export interface BuildStamp {
@@ -27,6 +31,8 @@ export interface BuildStamp {
   readonly built: string;
   /** Where the release was pushed. Default: `IMAGE_PREFIX`. */
   readonly imagePrefix?: string;
+  /** The digests of the release's kubelets by their tags. Other builds have none. */
+  readonly kubelets?: Readonly<Record<string, string>>;
 }
 
 /** The build information that `version` returns. */
@@ -54,6 +60,12 @@ export function buildInfo(): BuildInfo {
 /** Returns the prefix of the images that were released together with the running program. */
 export function imagePrefix(): string {
   return (globalThis as { BUILD?: BuildStamp }).BUILD?.imagePrefix ?? IMAGE_PREFIX;
+}
+
+/** Returns `BuildStamp.kubelets` of the running program. */
+export function kubeletDigests(): ReadonlyMap<string, string> | undefined {
+  const kubelets = (globalThis as { BUILD?: BuildStamp }).BUILD?.kubelets;
+  return kubelets && new Map(Object.entries(kubelets));
 }
 
 /** A parsed release. `pre` are the identifiers after the dash. */

@@ -23,10 +23,16 @@ const LOCK = await readLock();
 const UNPINNED = { digests: {}, say: () => {} };
 const HOSTS = ["registry.k8s.io", "ghcr.io"];
 
+/** Gives the kubelet its public name. */
+const published = (images: Record<string, string>) => ({
+  ...images,
+  [IMAGES.kubelet.replace("talos.invalid", "ghcr.io/siderolabs")]: images[IMAGES.kubelet]!,
+});
+
 Deno.test("findClusterImages() compiles nothing if a registry has the official images", async () => {
   await using scratch = await tempDir();
   const images = Object.fromEntries(IMAGE_RECIPES.map(({ name }) => [name, `content of ${name}`]));
-  await using registry = publicRegistry(images);
+  await using registry = publicRegistry(published(images));
   const mirrors = Object.fromEntries(HOSTS.map((host) => [host, [registry.url]]));
   const found = await findClusterImages({ mirrors, cache: scratch.path, ...UNPINNED });
   assert.deepEqual(found.pulled.map(({ name }) => name).sort(), Object.keys(images).sort());
@@ -40,7 +46,7 @@ Deno.test("findClusterImages() returns the images that the registry lacks, with 
   await using scratch = await tempDir();
   const images = Object.fromEntries(IMAGE_RECIPES.map(({ name }) => [name, name]));
   delete images[IMAGES.etcd];
-  await using registry = publicRegistry(images);
+  await using registry = publicRegistry(published(images));
   const mirrors = Object.fromEntries(HOSTS.map((host) => [host, [registry.url]]));
   const found = await findClusterImages({ mirrors, cache: scratch.path, ...UNPINNED });
   assert.deepEqual(found.rest.map(({ name }) => name), [IMAGES.etcd]);

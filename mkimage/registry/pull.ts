@@ -37,7 +37,7 @@ const NO_SPACE = "os error 28";
 const INDEXES: readonly string[] = [MEDIA.index, MEDIA.dockerIndex];
 const MANIFESTS = [...INDEXES, MEDIA.manifest, MEDIA.dockerManifest].join(", ");
 
-/** This project's kubelet image is not public. The substitute contains the same program. */
+/** No registry has the kubelet of a build. The substitute contains the same program. */
 const KUBELET = {
   own: `${IMAGE_PREFIX}/kubelet:`,
   substitute: "ghcr.io/siderolabs/kubelet:",
@@ -124,26 +124,18 @@ async function pullOnce(
   const cached = await findImage(name, layout);
   if (cached) return cached;
   return await exclusively(join(cache, "locks", `image-${slug}`), async () => {
-    const faults: string[] = [];
-    for (const candidate of candidatesFor(name)) {
-      try {
-        const known = await findImage(name, layout);
-        if (known) return known;
-        await pull(name, candidate, { layout, registries });
-        const image = (await findImage(name, layout))!;
-        say(`${candidate}: pulled ${(image.sizeBytes / 1e6).toFixed(1)} MB`);
-        return image;
-      } catch (error) {
-        faults.push(messageOf(error));
-      }
-    }
-    throw new Error([...new Set(faults)].join("; "));
+    const known = await findImage(name, layout);
+    if (known) return known;
+    await pull(name, { layout, registries });
+    const image = (await findImage(name, layout))!;
+    say(`${publicName(name)}: pulled ${(image.sizeBytes / 1e6).toFixed(1)} MB`);
+    return image;
   });
 }
 
-/** Returns the names under which registries may have an image, in the order to try them. */
-function candidatesFor(name: string): string[] {
-  return [...new Set([name, name.replace(KUBELET.own, KUBELET.substitute)])];
+/** Returns the name under which a public registry has an image. */
+function publicName(name: string): string {
+  return name.replace(KUBELET.own, KUBELET.substitute);
 }
 
 /** Asks the registries for the digests of images. @throws {Error} if one is not available */
@@ -155,7 +147,7 @@ export async function lookUpDigests(
   const registries = new Registries(options, client);
   const table: Record<string, readonly string[]> = {};
   for (const name of names.toSorted()) {
-    table[name] = (await resolve(candidatesFor(name).at(-1)!, registries)).digests;
+    table[name] = (await resolve(publicName(name), registries)).digests;
   }
   return table;
 }
@@ -180,13 +172,15 @@ async function findImage(name: string, layout: OciLayout): Promise<BuiltImage | 
   return { name, layout, manifest, sizeBytes: layers.reduce((sum, { size }) => sum + size, 0) };
 }
 
-/** Pulls the image `candidate` into a layout and names it `name`. */
+/** Pulls an image into a layout. */
 async function pull(
   name: string,
-  candidate: string,
   { layout, registries }: { readonly layout: OciLayout; readonly registries: Registries },
 ): Promise<void> {
-  const { registry, repository, digests, bytes, mediaType } = await resolve(candidate, registries);
+  const { registry, repository, digests, bytes, mediaType } = await resolve(
+    publicName(name),
+    registries,
+  );
   await checkDigests(name, digests, registries.options);
   const { config, layers } = JSON.parse(new TextDecoder().decode(bytes)) as ImageManifest;
   for (const { digest } of [config, ...layers]) {

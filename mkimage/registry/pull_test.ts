@@ -110,14 +110,19 @@ Deno.test("pullImages() replaces the temporary file of an interrupted pull", asy
   assert.deepEqual(names.filter((name) => name.endsWith(".tmp")), []);
 });
 
-Deno.test("pullImages() falls back to the siderolabs kubelet image when this project's image is missing", async () => {
+Deno.test("pullImages() takes the kubelet of siderolabs, and none under this project's name", async () => {
   await using scratch = await tempDir();
   const tag = IMAGES.kubelet.split(":")[1];
-  await using registry = publicRegistry({ [`ghcr.io/siderolabs/kubelet:${tag}`]: "kubelet" });
-  const mirrors = { "ghcr.io": [registry.url] };
-  const options = { mirrors, cache: scratch.path, say: () => {} };
+  await using registry = publicRegistry({
+    [`ghcr.io/siderolabs/kubelet:${tag}`]: "kubelet",
+    [IMAGES.kubelet]: "of a stranger",
+  });
+  const mirrors = { "ghcr.io": [registry.url], "talos.invalid": [registry.url] };
+  const lines: string[] = [];
+  const options = { mirrors, cache: scratch.path, say: (line: string) => void lines.push(line) };
   const { images } = await pullImages([IMAGES.kubelet], options);
   assert.equal(images.get(IMAGES.kubelet)?.name, IMAGES.kubelet);
+  assert.match(lines.join(), /^ghcr\.io\/siderolabs\/kubelet:\S+ pulled/);
 });
 
 Deno.test("pullImages() reports a timeout when a registry does not respond", async () => {

@@ -1,7 +1,6 @@
 /** The container images of a release. Each has one name for all architectures. */
 import { join } from "node:path";
 import type { Arch } from "$lib/arch/mod.ts";
-import { releasedKubelet } from "$lib/config/mod.ts";
 import { buildControllerManager, controllerManagerYaml } from "../assets/controller_manager.ts";
 import { packInstaller, PREVIOUS_KEY_INSTALLER } from "../assets/installer.ts";
 import { readRelease } from "../assets/release.ts";
@@ -63,14 +62,25 @@ async function archived(
   return image;
 }
 
-/** Pulls or compiles the kubelet of each supported version of Kubernetes. */
-export async function releaseKubelets({ archs, stamp, work }: ReleaseBuild): Promise<BuiltImage[]> {
+/** Pulls or compiles the kubelet of each supported version, and writes each to an archive. */
+export async function releaseKubelets(build: ReleaseBuild): Promise<BuiltImage[]> {
+  const { archs, stamp, output, work } = build;
   const built: BuiltImage[] = [];
   for (const version of COMPILED_KUBERNETES) {
-    const [image] = await imagesFor(archs, [`/kubelet:v${version}`], join(work, "kubelet"));
-    built.push({ ...image!, name: releasedKubelet(version, stamp.imagePrefix) });
+    const [found] = await imagesFor(archs, [`/kubelet:v${version}`], join(work, "kubelet"));
+    const image = { ...found!, name: `${stamp.imagePrefix}/kubelet:v${version}` };
+    await writeArchive([image], join(output, `kubelet-v${version}.oci.tar`));
+    built.push(image);
   }
   return built;
+}
+
+/** Returns a build whose programs pull these kubelets by their digests. */
+export function withKubelets(build: ReleaseBuild, images: readonly BuiltImage[]): ReleaseBuild {
+  const kubelets = Object.fromEntries(
+    images.map(({ name, manifest }) => [splitImageName(name).tag, manifest.digest]),
+  );
+  return { ...build, stamp: { ...build.stamp, kubelets } };
 }
 
 /** Pushes images. @throws {Error} before the first one, if a tag would change its meaning */

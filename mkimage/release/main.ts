@@ -23,7 +23,7 @@ import { setUp } from "../setup.ts";
 import type { ReleaseBuild } from "./build.ts";
 import { cleanCommit, releaseKey, requireEmpty, usableKey } from "./checks.ts";
 import { writeChecksums } from "./checksums.ts";
-import { pushOnce, releaseContainers, releaseKubelets } from "./containers.ts";
+import { pushOnce, releaseContainers, releaseKubelets, withKubelets } from "./containers.ts";
 import { releaseNodes } from "./nodes.ts";
 import { checkTag, chooseAssets, IMAGE_ASSETS, parseDestination } from "./plan.ts";
 import { releaseTalosctl } from "./talosctl.ts";
@@ -87,15 +87,15 @@ async function release(args: string[]): Promise<void> {
     output: await makeWorkDirectory(dirname(output), `${basename(output)}-draft`),
   };
   try {
-    const built = await writeFiles(build, commit);
+    const kubelets = assets.has("kubelet") ? await releaseKubelets(build) : [];
+    const built = await writeFiles(withKubelets(build, kubelets), commit, kubelets);
     await Deno.chmod(build.output, 0o755);
     await Deno.rename(build.output, output);
     print(`The files of ${tag} are in ${output}`);
     if (!client) return;
-    const kubelets = assets.has("kubelet") ? await releaseKubelets(build) : [];
-    await pushOnce(client, built, say);
-    // Several releases have the same kubelets.
+    // Several releases have the same tags of kubelets. Each needs its own before it is installed.
     await fillRegistry(client, kubelets, say);
+    await pushOnce(client, built, say);
     for (const { name } of [...built, ...kubelets]) print(`Pushed ${name}`);
     if (!client.endpoint.startsWith("http:")) return;
     const { host, hostname, port } = new URL(client.endpoint);
@@ -108,8 +108,12 @@ async function release(args: string[]): Promise<void> {
   }
 }
 
-/** Writes and verifies all files. Returns the container images among them. */
-async function writeFiles(build: ReleaseBuild, commit: string): Promise<BuiltImage[]> {
+/** Writes and verifies all files. Returns the container images that it has built. */
+async function writeFiles(
+  build: ReleaseBuild,
+  commit: string,
+  kubelets: readonly BuiltImage[],
+): Promise<BuiltImage[]> {
   const { archs, assets, stamp, compression, key, previousKey, output, say } = build;
   if (IMAGE_ASSETS.some((name) => assets.has(name))) {
     const isCross = archs.some((arch) => arch !== HOST_ARCH);
@@ -125,7 +129,7 @@ async function writeFiles(build: ReleaseBuild, commit: string): Promise<BuiltIma
   say("checksums");
   const publicKey = await publicKeyOf(key);
   await Deno.writeTextFile(join(output, "signing.pub"), publicKey);
-  const images = built.map(({ name, manifest }) => `${name}@${manifest.digest}`);
+  const images = [...built, ...kubelets].map(({ name, manifest }) => `${name}@${manifest.digest}`);
   const facts = { version: stamp.tag, commit, built: stamp.built, compression, images };
   await Deno.writeTextFile(join(output, "release.json"), JSON.stringify(facts, null, 2) + "\n");
   await writeChecksums(output, key, previousKey);

@@ -1,7 +1,7 @@
 /** What a release contains, and where its images go. */
 import type { Arch, ArchName } from "$lib/arch/mod.ts";
 import { CLOUDS, type ImageFormat } from "$lib/platform/mod.ts";
-import { IMAGE_PREFIX, isSafe, OLDEST_SAFE } from "$lib/version/mod.ts";
+import { isSafe, OLDEST_SAFE } from "$lib/version/mod.ts";
 import { registryUrl } from "../registry/client.ts";
 import { DOCKER_HUB } from "../registry/login.ts";
 
@@ -73,15 +73,14 @@ export interface Destination {
 }
 
 /**
- * Parses `host/path`, or a URL. The default path is that of the project, so that the registry is
- * also a mirror of the project's own.
+ * Parses `host/path`, or a URL. Without a path, the registry can also mirror `IMAGE_PREFIX`.
  *
  * @throws {TypeError} if it cannot be the start of an image's name
  */
 export function parseDestination(text: string): Destination {
   const url = new URL(registryUrl(text.includes("://") ? text : `https://${text}`));
-  const path = url.pathname === "/" ? IMAGE_PREFIX.replace(/^[^/]+/, "") : url.pathname;
-  const isPath = /^(\/[a-z0-9]+([._-]+[a-z0-9]+)*)+$/.test(path) && !url.search && !url.hash;
+  const path = url.pathname === "/" ? "" : url.pathname;
+  const isPath = /^(\/[a-z0-9]+([._-]+[a-z0-9]+)*)*$/.test(path) && !url.search && !url.hash;
   if (!isPath || !/[.:]/.test(url.host)) {
     throw new TypeError(
       `Cannot push to "${text}": write a host and a path in lower case, such as ghcr.io/example`,

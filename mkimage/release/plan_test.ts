@@ -33,7 +33,7 @@ Deno.test("parseDestination() returns the registry and the names of its images",
     const [text, endpoint, prefix] of [
       ["ghcr.io/example/", "https://ghcr.io", "ghcr.io/example"],
       ["a.io:5000/b/c-d", "https://a.io:5000", "a.io:5000/b/c-d"],
-      ["http://10.0.0.2:5000", "http://10.0.0.2:5000", "10.0.0.2:5000/talos-deno"],
+      ["http://10.0.0.2:5000", "http://10.0.0.2:5000", "10.0.0.2:5000"],
       ["docker.io/example", "https://registry-1.docker.io", "docker.io/example"],
     ] as const
   ) assert.deepEqual(parseDestination(text), { endpoint, prefix });

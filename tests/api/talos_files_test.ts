@@ -27,7 +27,7 @@ rootTest("talosctl 1.12: a node accepts the files of gen config, and keeps their
     const parsed = parseConfig(await Deno.readFile(`${folder.path}/${name}.yaml`));
     const { errors, warnings } = validateConfig(parsed, { mode: "metal" });
     assert.deepEqual(errors, []);
-    const always = ["machine.features.hostDNS", "machine.install.image"];
+    const always = ["machine.features.hostDNS", "machine.install.image", "machine.kubelet.image"];
     assert.deepEqual(warnings.map(({ path }) => formatPath(path)).sort(), always);
     const { config } = currentConfig(parsed.config!);
     assert.equal(secretsFault(undefined, config), undefined);

@@ -5,6 +5,7 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { parsePatch } from "$lib/config/mod.ts";
+import { IMAGE_PREFIX } from "$lib/version/mod.ts";
 import { NO_ELECTION_ARGUMENTS } from "../../cmd/talosctl/cluster/generate.ts";
 import { registryPatch } from "../../mkimage/registry/server.ts";
 import { until } from "../support/node.ts";
@@ -24,7 +25,7 @@ export interface Site {
   readonly isContainer: boolean;
   /** The time limit of a command, and of a wait. */
   readonly limitMs: number;
-  /** A further mirror of ghcr.io. */
+  /** A further mirror of `IMAGE_PREFIX`. */
   readonly installers?: string;
 }
 
@@ -46,7 +47,7 @@ export class GettingStarted implements AsyncDisposable {
     const served = all.use(await serveClusterImages(directory, [`:v${KUBERNETES}`]));
     const patch = JSON.parse(registryPatch(served.registry, served.images.map(({ name }) => name)));
     const registries = patch[0].value;
-    if (site.installers) registries.mirrors["ghcr.io"].endpoints.push(site.installers);
+    if (site.installers) registries.mirrors[IMAGE_PREFIX].endpoints.push(site.installers);
     // Nodes reach only those ports of the host that their first configuration names.
     const cluster = all.use(
       await ContainerCluster.create({

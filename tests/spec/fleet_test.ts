@@ -223,7 +223,7 @@ testsWith("etcd", "kube-apiserver")(
         ],
       );
       assert.deepEqual(nodes[3]!.asked, []);
-      assert.deepEqual(nodes[2]!.asked, ["ghcr.io/talos-deno/installer:v2.0.0"]);
+      assert.deepEqual(nodes[2]!.asked, ["talos.invalid/installer:v2.0.0"]);
       assert.deepEqual([status.size, status.upToDate, status.inProgress], [4, 2, 0]);
       assert.equal(ready(status)?.reason, "Stopped");
       const stopped = status.conditions.find(({ type }) => type === "Stopped");

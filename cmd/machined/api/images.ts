@@ -1,6 +1,6 @@
 /** `ImageList` and `ImagePull`. */
 import { Code, ConnectError } from "@connectrpc/connect";
-import { effectiveKubelet } from "$lib/config/mod.ts";
+import { effectiveKubelet, pinnedKubelet } from "$lib/config/mod.ts";
 import { imageBytes, parseReference, pullImage, pullProblem } from "$lib/containerd/mod.ts";
 import { ProblemError } from "$lib/problems/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
@@ -37,7 +37,8 @@ export function imagesApi(
       try {
         // `upgrade-k8s` of 1.x pulls its kubelet ahead, and the node runs ours in its place.
         const isSystem = client !== containers.pods;
-        const { name } = parseReference(isSystem ? effectiveKubelet(reference) : reference);
+        const image = isSystem ? pinnedKubelet(effectiveKubelet(reference)) : reference;
+        const { name } = parseReference(image);
         if (isSystem) await pullImage(client, name, containers.images, signal);
         // Only a pull through the CRI writes each layer to the disk before it is recorded.
         else {

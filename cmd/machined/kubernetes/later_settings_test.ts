@@ -140,3 +140,19 @@ Deno.test("kubeletPlan() passes the ID of a cloud only for a cloud provider, and
   assert.deepEqual(flags(external), ["--provider-id=hcloud://42"]);
   assert.deepEqual(flags(`${external}machine: {kubelet: {extraConfig: {providerID: b}}}`), []);
 });
+
+Deno.test("kubeletPlan() has the digest of a release's kubelet, unless the file has one", () => {
+  const name = "a.io/b/kubelet:v1.37.3";
+  const [released, own] = ["ab", "cd"].map((byte) => `sha256:${byte.repeat(32)}`);
+  const imageOf = (image: string) => kubeletOf(`machine: { kubelet: { image: "${image}" } }`).image;
+  const kubelets = { "v1.37.3": released };
+  Object.assign(globalThis, { BUILD: { imagePrefix: "a.io/b", kubelets } });
+  try {
+    assert.equal(imageOf(name), `${name}@${released}`);
+    for (const image of [`${name}@${own}`, "a.io/c/kubelet:v1.37.3", "a.io/b/kubelet:v1.37.1"]) {
+      assert.equal(imageOf(image), image);
+    }
+  } finally {
+    Reflect.deleteProperty(globalThis, "BUILD");
+  }
+});

@@ -1,7 +1,7 @@
 /**
  * Finds out whether the programs of Kubernetes run with the configuration that the node has now.
  */
-import { configuredImages, type MachineConfig } from "$lib/config/mod.ts";
+import { configuredImages, type MachineConfig, pinnedKubelet } from "$lib/config/mod.ts";
 import type { Cri } from "$lib/containerd/mod.ts";
 import { find, type StateReader } from "$lib/cosi/mod.ts";
 import { KubernetesControlPlaneConfig, StaticPod, type StaticPodSpec } from "$lib/resources/mod.ts";
@@ -45,7 +45,7 @@ export async function programFault(
   const pulling = (image: string) => ({ text: `${name} waits for ${image}`, isPulling: true });
   try {
     if (name === "kubelet") {
-      const image = configuredImages(config).kubelet;
+      const image = pinnedKubelet(configuredImages(config).kubelet);
       return await deps.kubeletImage() === image ? undefined : pulling(image);
     }
     const pod = await find(deps.state, StaticPod, name);

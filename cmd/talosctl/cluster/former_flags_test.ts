@@ -36,7 +36,7 @@ Deno.test("installImage() uses the tag in TAG unless the flag is set", () => {
   assert.equal(installImage({ installImage: "" }, { env: {} }), "");
   assert.equal(
     installImage({ installImage: "" }, { env }),
-    "ghcr.io/talos-deno/installer:v0.2.0",
+    "talos.invalid/installer:v0.2.0",
   );
   assert.equal(installImage({ installImage: "a/b:c" }, { env }), "a/b:c");
 });

@@ -4,6 +4,8 @@ import {
   applyPatch,
   configuredImages,
   currentConfig,
+  effectiveKubelet,
+  hasFormerPrefix,
   imageList,
   isControlPlane,
   KUBERNETES_VERSION,
@@ -77,7 +79,7 @@ export function changeImage(
 ): ImageChange {
   const { named, images } = readImages(config);
   const before = named(component)?.image ?? "";
-  const after = retagged(images[component.image], `v${releaseText(to)}`);
+  const after = upgradedImage(images[component.image], to);
   if (before === after) return { before, after, text: config };
   let text = withImage(config, component, after);
   // Components without an image follow the others. They must wait for their turn.
@@ -105,7 +107,7 @@ export function nodeUpgrade(text: string, to: KubernetesRelease): NodeUpgrade {
   const changes = components.filter((one) => one !== PROXY || !config.cluster.proxy?.disabled)
     .map((component) => {
       const before = images[component.image];
-      return [component, { before, after: retagged(before, `v${releaseText(to)}`) }] as const;
+      return [component, { before, after: upgradedImage(before, to) }] as const;
     });
   return {
     images: new Map(changes),
@@ -122,12 +124,22 @@ function readImages(text: string) {
   if (!raw || !config) {
     throw new Error(`Cannot read the machine configuration: ${errors[0]?.message ?? ""}`);
   }
+  const images = configuredImages(currentConfig(config).config);
+  const kubelet = config.machine.kubelet?.image;
   return {
     config,
     components: isControlPlane(config) ? [...CONTROL_PLANE, PROXY, KUBELET] : [KUBELET],
     named: ({ section: [top, name] }: Component) => (raw[top] as Sections | undefined)?.[name],
-    images: configuredImages(currentConfig(config).config),
+    // The prefix of v0.2.0 stays in the file, because it selects the mirror.
+    images: kubelet && hasFormerPrefix(kubelet) ? { ...images, kubelet } : images,
   };
+}
+
+function upgradedImage(image: string, to: KubernetesRelease): string {
+  const tag = `v${releaseText(to)}`;
+  const changed = retagged(image, tag);
+  // Without its digest, the node would replace a kubelet of Talos by another patch release.
+  return hasFormerPrefix(changed) ? changed : retagged(effectiveKubelet(changed), tag);
 }
 
 function withImage(config: string, component: Component, image: string): string {

@@ -86,3 +86,17 @@ for (
     assert.equal(changeImage(config, KUBELET, TO).after, `a.io/kubelet:${want}`);
   });
 }
+
+for (
+  const [image, want] of [
+    ["ghcr.io/siderolabs/kubelet:v1.35.2-fat", "ghcr.io/siderolabs/kubelet:v1.35.9-fat"],
+    ["ghcr.io/siderolabs/kubelet:v1.35.2", "talos.invalid/kubelet:v1.35.9"],
+    ["ghcr.io/siderolabs/kubelet:v1.35.2@sha256:00", "talos.invalid/kubelet:v1.35.9"],
+    ["ghcr.io/talos-deno/kubelet:v1.35.2", "ghcr.io/talos-deno/kubelet:v1.35.9"],
+  ]
+) {
+  Deno.test(`changeImage() converts the kubelet ${image} to ${want}`, () => {
+    const config = CONFIG.replace("kubelet: {}", `kubelet: { image: "${image}" }`);
+    assert.equal(changeImage(config, KUBELET, parseKubernetesRelease("1.35.9")).after, want);
+  });
+}

@@ -88,7 +88,8 @@ function depsOf(
     },
     async validate(node, text) {
       const request = { data: new TextEncoder().encode(text), immediate: true };
-      await client.only(node).unary(ConfigurationService.method.check, request);
+      const [answer] = await client.only(node).unary(ConfigurationService.method.check, request);
+      return answer?.message.warnings ?? [];
     },
     pull: (node, image, store) => pull(client.only(node), image, store),
     removedApis: (from) => removedApis(kube, { from, to }, { signal }),

@@ -20,8 +20,8 @@ export interface CheckDeps {
   config(node: string): Promise<NodeConfig>;
   /** Returns whether a node may still roll back its last change. */
   isOnTrial(node: string): Promise<boolean>;
-  /** Rejects if a node finds a configuration invalid. */
-  validate(node: string, text: string): Promise<void>;
+  /** Rejects if a node finds a configuration invalid. Returns its warnings. */
+  validate(node: string, text: string): Promise<readonly string[]>;
   /** Resolves when a node has an image. The kubelet is not a pod, and has its own store. */
   pull(node: string, image: string, store: "pods" | "system"): Promise<void>;
   nodes(): Promise<readonly KubeNode[]>;
@@ -73,11 +73,13 @@ export async function prepareUpgrade(deps: CheckDeps, options: UpgradeOptions): 
   checkVersions({ nodes, pods, upgrades }, to);
   checkDigests(deps, options, upgrades);
   await checkLosses(deps, options, { pods, upgrades });
-  await onNodes(
-    upgrades.keys(),
-    options,
-    (node) => deps.validate(node, upgrades.get(node)!.text).catch(refuse),
-  );
+  await onNodes(upgrades.keys(), options, async (node) => {
+    const warnings = await deps.validate(node, upgrades.get(node)!.text).catch(refuse);
+    // Only the node knows for which kubelets its release has a digest.
+    for (const line of warnings.filter((one) => one.includes("machine.kubelet.image"))) {
+      deps.say(` > "${node}": warning: ${line}`);
+    }
+  });
   await pullImages(deps, options, upgrades);
   if (dryRun) deps.say("a dry run does not test whether these images exist");
   return members;

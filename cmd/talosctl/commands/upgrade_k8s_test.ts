@@ -76,7 +76,7 @@ class Cluster implements UpgradeDeps {
   }
 
   isOnTrial = (_node: string) => Promise.resolve(false);
-  validate = (_node: string, _text: string) => Promise.resolve();
+  validate = (_node: string, _text: string): Promise<string[]> => Promise.resolve([]);
   removedApis = (): Promise<string[]> => Promise.resolve([]);
 
   pull(node: string, image: string, store: string): Promise<void> {
@@ -266,7 +266,7 @@ const REFUSALS: readonly [what: string, prepare: (cluster: Cluster) => void, err
   }, /10\.0\.0\.4: Cannot upgrade Kubernetes: not found/],
   ["a node does not know the version", (cluster) => {
     cluster.validate = (_, text) =>
-      /kubelet:v1\.36/.test(text) ? Promise.reject(new Error("unsupported")) : Promise.resolve();
+      /kubelet:v1\.36/.test(text) ? Promise.reject(new Error("unsupported")) : Promise.resolve([]);
   }, /4 errors.*unsupported/s],
   ["a kubelet would skip a version", (cluster) => {
     const kubelet = { image: "kubelet:v1.34.2" };
@@ -389,4 +389,14 @@ Deno.test("upgrade-k8s finds Kubernetes when the context selects a worker first"
   await execute(talosctl(output, denoHost({ HOME: folder, TALOSCONFIG }, output)), args, output);
   await Deno.remove(folder, { recursive: true });
   assert.match(errors, /^Cannot upgrade Kubernetes: it has no control plane nodes/);
+});
+
+Deno.test("upgradeKubernetes() prints a node's warnings about its new kubelet", async () => {
+  const cluster = new Cluster();
+  const warnings = ["machine.kubelet.image: no digest", "machine.time: another"];
+  cluster.validate = (node) => Promise.resolve(node === "10.0.0.3" ? warnings : []);
+  await upgradeKubernetes(cluster, { ...OPTIONS, dryRun: true });
+  assert.deepEqual(cluster.lines.filter((line) => line.includes("warning")), [
+    ' > "10.0.0.3": warning: machine.kubelet.image: no digest',
+  ]);
 });

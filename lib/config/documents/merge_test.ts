@@ -268,11 +268,12 @@ Deno.test("currentConfig() translates the images and names of Talos 1.x", () => 
   const { errors, warnings } = validateConfig(parsed, { mode: "metal" });
   assert.deepEqual([errors, warnings.map(({ path }) => path.join("."))], [[], [
     "machine.install.image",
+    "machine.kubelet.image",
     "cluster.apiServer.admissionControl",
   ]]);
   const { machine, cluster } = currentConfig(parsed.config!).config;
-  assert.match(machine.install?.image ?? "", /talos-deno\/installer:/);
-  assert.match(machine.kubelet?.image ?? "", /talos-deno\/kubelet:v1\.36\./);
+  assert.match(machine.install?.image ?? "", /^talos\.invalid\/installer:/);
+  assert.match(machine.kubelet?.image ?? "", /^talos\.invalid\/kubelet:v1\.36\./);
   assert.equal(cluster.allowSchedulingOnMasters, true);
 });
 

@@ -3,7 +3,7 @@ import { encodeConfig } from "../encode.ts";
 import type { ClusterSection, MachineConfig, MachineSection } from "../schema/document.ts";
 import { contractOf, secretboxOf, type SecretsBundle } from "./secrets.ts";
 import { checkEndpoint, splitUrl } from "../endpoint.ts";
-import { IMAGES, KUBERNETES_VERSION, kubernetesImages, releasedKubelet } from "./images.ts";
+import { IMAGES, KUBERNETES_VERSION, kubernetesImages } from "./images.ts";
 
 type Network = NonNullable<ClusterSection["network"]>;
 type Registries = NonNullable<MachineSection["registries"]>;
@@ -95,7 +95,7 @@ function machineSection(input: GenerateInput, worker: boolean): Omit<MachineSect
     // A worker verifies the control plane with the certificate and must not have the key.
     ca: worker ? withoutKey(input.secrets.ca) : input.secrets.ca,
     certSANs: input.additionalSans ?? [],
-    kubelet: { image: releasedKubelet(version) },
+    kubelet: { image: kubernetesImages(version).kubelet },
     network: input.network ?? {},
     ...(input.disks ? { disks: input.disks } : {}),
     install: {

@@ -1,4 +1,4 @@
-import { buildInfo, IMAGE_PREFIX, imagePrefix } from "$lib/version/mod.ts";
+import { buildInfo, imagePrefix } from "$lib/version/mod.ts";
 import { KUBERNETES_RELEASES, minorVersion } from "../kubernetes/releases.ts";
 
 /** Version of Kubernetes in new configurations. */
@@ -35,19 +35,11 @@ export interface KubernetesImages {
   readonly proxy: string;
 }
 
-/**
- * Returns the kubelet for new configurations, which is pushed with each release. Configurations
- * that name none keep that of `kubernetesImages()`, so that an upgrade does not change it.
- */
-export function releasedKubelet(version: string, prefix: string = imagePrefix()): string {
-  return kubernetesImages(version).kubelet.replace(IMAGE_PREFIX, prefix);
-}
-
 /** Returns the images of one Kubernetes version. */
 export function kubernetesImages(version: string): KubernetesImages {
   const tag = `v${version.replace(/^v/, "")}`;
   return {
-    kubelet: `${IMAGE_PREFIX}/kubelet:${tag}`,
+    kubelet: `${imagePrefix()}/kubelet:${tag}`,
     apiServer: `registry.k8s.io/kube-apiserver:${tag}`,
     controllerManager: `registry.k8s.io/kube-controller-manager:${tag}`,
     scheduler: `registry.k8s.io/kube-scheduler:${tag}`,
@@ -72,10 +64,12 @@ export const IMAGES = {
  * images`.
  */
 export function imageList(kubernetesVersion: string = KUBERNETES_VERSION): string[] {
-  const { apiServer, controllerManager, scheduler, proxy } = kubernetesImages(kubernetesVersion);
+  const { apiServer, controllerManager, scheduler, proxy, kubelet } = kubernetesImages(
+    kubernetesVersion,
+  );
   return [
     ...[IMAGES.flannel, IMAGES.flannelCni, IMAGES.coreDns, IMAGES.etcd],
-    ...[apiServer, controllerManager, scheduler, proxy, releasedKubelet(kubernetesVersion)],
+    ...[apiServer, controllerManager, scheduler, proxy, kubelet],
     ...[IMAGES.installer, IMAGES.pause],
   ];
 }

@@ -2,7 +2,7 @@
 import { createPrivateKey, createPublicKey, X509Certificate } from "node:crypto";
 import { BOND_VALUES } from "$lib/codec/mod.ts";
 import { PLATFORM_NAMES } from "$lib/platform/mod.ts";
-import { effectiveInstaller, TALOS_INSTALLER } from "../compatibility.ts";
+import { effectiveInstaller, TALOS_INSTALLER } from "../image_names.ts";
 import { suggest } from "../parse.ts";
 import { isAddress, isCidr, isDnsName, isPort, mirrorUrl, splitUrl } from "../endpoint.ts";
 
@@ -132,7 +132,7 @@ const SERVICE_SUBNET = format(
 const FOREIGN_INSTALLER =
   /^factory\.talos\.dev\/|(^|\/)(siderolabs|talos-systems|autonomy)\/installer\b/;
 
-/** Public installers of Talos are replaced. Copies are rejected: the user has chosen them. */
+/** Public installers of Talos are replaced. Copies and digests are the user's choice, and rejected. */
 const INSTALLER: Format = {
   requirement: `${IMAGE.requirement} Not a copy of an installer of Talos.`,
   check: (value, key) =>

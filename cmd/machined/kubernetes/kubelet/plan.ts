@@ -7,6 +7,7 @@ import {
   isControlPlane,
   kubePrismUrl,
   type MachineConfig,
+  pinnedKubelet,
 } from "$lib/config/mod.ts";
 import type { ContainerMount, ContainerSpec } from "$lib/containerd/mod.ts";
 import type { KubeletAdditions } from "$lib/image/mod.ts";
@@ -71,7 +72,7 @@ export function kubeletPlan(
     writes,
   });
   return {
-    image: configuredImages(config).kubelet,
+    image: pinnedKubelet(configuredImages(config).kubelet),
     files: files(config, platform),
     assignments: Object.entries({ ...kubelet?.extraArgs, ...kubelet?.extraConfig })
       .filter(([name]) => /(cpu|memory)-?manager|reserved/i.test(name))

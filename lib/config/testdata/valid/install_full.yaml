@@ -11,7 +11,7 @@ machine:
       - panic=10
       - ip=10.0.0.5::10.0.0.1:255.255.255.0:w-1:eth0:static
       - ip=10.0.0.5/24::10.0.0.1
-    image: ghcr.io/talos-deno/installer:v0.1.0
+    image: talos.invalid/installer:v0.1.0
     bootloader: true
     wipe: false
 cluster:

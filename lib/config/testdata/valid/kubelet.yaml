@@ -5,7 +5,7 @@ machine:
   type: join
   token: 328hom.uqjzh6jnn2eie9oi
   kubelet:
-    image: ghcr.io/talos-deno/kubelet:v1.35.4
+    image: talos.invalid/kubelet:v1.35.4
     extraArgs:
       feature-gates: AllBeta=true
       --node-labels: a=b

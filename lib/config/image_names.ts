@@ -1,0 +1,160 @@
+/**
+ * Which images a node uses in place of those that a configuration names. An image with a digest is
+ * never replaced.
+ */
+import { IMAGE_PREFIX, imagePrefix, kubeletDigests } from "$lib/version/mod.ts";
+import type { Path } from "./finding.ts";
+import { IMAGES, kubernetesImages } from "./generate/images.ts";
+import { configuredImages } from "./kubernetes/versions.ts";
+import type { MachineConfig } from "./schema/document.ts";
+
+/** A configuration that can be changed. */
+export type Mutable<T> = T extends object ? { -readonly [K in keyof T]: Mutable<T[K]> } : T;
+/** Records a warning about a field. */
+export type Note = (path: Path, what: string) => void;
+
+/** Images that Talos 0.6 to 0.14 wrote into generated configurations. Their versions do not run here. */
+const FORMER_IMAGES = new RegExp(
+  "^(?!.*@)(" +
+    "ghcr\\.io/talos-systems/installer|(docker\\.io/)?autonomy/(installer|kubelet:v1\\.(1\\d|20))|" +
+    "ghcr\\.io/(talos-systems|siderolabs)/(installer:v0|kubelet:v1\\.(19|2[0-3]))|" +
+    "k8s\\.gcr\\.io/(kube-(apiserver|controller-manager|proxy|scheduler)(-a(md|rm)64)?:v1\\.(19|2[0-3])|" +
+    "coredns)|" +
+    "(docker\\.io/)?coredns/coredns:v?1\\.[678]|(gcr\\.io/etcd-development|quay\\.io/coreos)/etcd:v3\\.[45])\\b",
+);
+
+/** The installers that the tools of Talos 1.x write into configurations. */
+export const TALOS_INSTALLER =
+  /^(?!.*@)(factory\.talos\.dev\/|ghcr\.io\/siderolabs\/installer:v1\.)/;
+
+/** The kubelet of Talos 1.x. This project has no variants of it, such as `-fat`. */
+const TALOS_KUBELET =
+  /^ghcr\.io\/siderolabs\/kubelet:v(\d+\.\d+)\.\d+(?:-(?:alpha|beta|rc)\.\d+)?$/;
+
+/** What replaces it, by minor version. Changing an entry would change kubelets in an upgrade. */
+const TALOS_KUBELET_VERSIONS: Readonly<Record<string, string>> = {
+  "1.35": "1.35.4",
+  "1.36": "1.36.8",
+  "1.37": "1.37.3",
+};
+
+/** The default prefix of v0.2.0. The project does not own it, so anybody may publish there. */
+const FORMER_PREFIX = /^(?!.*@)ghcr\.io(?::443)?\/talos-deno(?=\/)/i;
+
+/** Returns whether the node replaces the prefix of an image, because it is that of v0.2.0. */
+export function hasFormerPrefix(image: string | undefined): boolean {
+  return FORMER_PREFIX.test(image ?? "");
+}
+
+/** Returns the installer to use. The name of an installer of Talos 0 means this release's. */
+export function effectiveInstaller(image: string | undefined): string {
+  if (!image || FORMER_IMAGES.test(image)) return IMAGES.installer;
+  return image.replace(FORMER_PREFIX, imagePrefix());
+}
+
+/** Returns this release's kubelet for that of Talos 1.x, v0.2.0 or another build, else `image`. */
+export function effectiveKubelet(image: string): string {
+  const version = TALOS_KUBELET_VERSIONS[TALOS_KUBELET.exec(image)?.[1] ?? ""];
+  if (version !== undefined) return kubernetesImages(version).kubelet;
+  const isUnreleased = image.startsWith(`${IMAGE_PREFIX}/kubelet:`) && !image.includes("@");
+  return image.replace(isUnreleased ? IMAGE_PREFIX : FORMER_PREFIX, imagePrefix());
+}
+
+/** Returns the tag if `image` is a kubelet of this release without a digest. */
+function releasedTag(image: string): string | undefined {
+  const start = `${imagePrefix()}/kubelet:`;
+  return image.startsWith(start) && !image.includes("@") ? image.slice(start.length) : undefined;
+}
+
+/** Adds the digest to a kubelet that was released with this program. */
+export function pinnedKubelet(image: string): string {
+  const digest = kubeletDigests()?.get(releasedTag(image) ?? "");
+  return digest === undefined ? image : `${image}@${digest}`;
+}
+
+/** Replaces the images that cannot or must not run here, with a note for each. */
+export function replaceImages(config: Mutable<MachineConfig>, note: Note): void {
+  keepFormerMirror(config, note);
+  replaceFormerImages(config, note);
+  const { install, kubelet } = config.machine;
+  if (install?.image && TALOS_INSTALLER.test(install.image)) {
+    install.image = IMAGES.installer;
+    const lacks = "it has no system extensions; add them with 'deno task image --extension NAME'";
+    note(["machine", "install", "image"], `replaced by "${install.image}"; ${lacks}`);
+  }
+  for (
+    const [section, holder, effective] of [
+      ["install", install, effectiveInstaller],
+      ["kubelet", kubelet, effectiveKubelet],
+    ] as const
+  ) {
+    const image = holder?.image;
+    if (!holder || !image || effective(image) === image) continue;
+    holder.image = effective(image);
+    note(["machine", section, "image"], replacement(image, holder.image));
+  }
+  noteUnknownDigest(configuredImages(config as MachineConfig).kubelet, note);
+}
+
+function replacement(from: string, to: string): string {
+  return `${JSON.stringify(from)} is replaced by ${JSON.stringify(to)}`;
+}
+
+function replaceFormerImages(config: Mutable<MachineConfig>, note: Note): void {
+  const { machine, cluster } = config;
+  const places = [
+    { path: ["machine", "install"], holder: machine.install, name: "installer" },
+    { path: ["machine", "kubelet"], holder: machine.kubelet, name: "kubelet" },
+    ...(["apiServer", "controllerManager", "proxy", "scheduler", "etcd"] as const)
+      .map((name) => ({ path: ["cluster", name], holder: cluster[name], name })),
+    { path: ["cluster", "coreDNS"], holder: cluster.coreDNS, name: "coreDns" },
+  ] as const;
+  const former = places.flatMap(({ path, holder, name }) => {
+    const image = holder?.image;
+    if (!holder || image === undefined || (image !== "" && !FORMER_IMAGES.test(image))) return [];
+    delete holder.image;
+    // An empty name means the default, like a missing one.
+    return image === "" ? [] : [{ path, holder, name, image }];
+  });
+  const images = { ...IMAGES, ...configuredImages(config as MachineConfig) };
+  for (const { path, holder, name, image } of former) {
+    holder.image = images[name];
+    note([...path, "image"], replacement(image, holder.image));
+  }
+}
+
+/** Only a release has digests. Other builds get their kubelet from the user's own mirror. */
+function noteUnknownDigest(image: string, note: Note): void {
+  const [digests, tag] = [kubeletDigests(), releasedTag(image)];
+  if (!digests || tag === undefined || digests.has(tag)) return;
+  const known = digests.size > 0 ? `, or use ${[...digests.keys()].join(", ")}` : "";
+  note(
+    ["machine", "kubelet", "image"],
+    `this release knows no digest of ${JSON.stringify(image)}, so the node runs what the ` +
+      `registry serves; add "@sha256:..."${known}`,
+  );
+}
+
+/**
+ * A node of v0.2.0 has its images from a mirror of ghcr.io, below `talos-deno`. Other files must
+ * not use that path: their mirror is usually a cache, which would fetch a stranger's image.
+ */
+function keepFormerMirror({ machine }: Mutable<MachineConfig>, note: Note): void {
+  const { install, kubelet, registries: { mirrors = {} } = {} } = machine;
+  const host = ["ghcr.io", "*"].find((name) => mirrors[name]);
+  if (host === undefined || imagePrefix() !== IMAGE_PREFIX || mirrors[IMAGE_PREFIX]) return;
+  if (!hasFormerPrefix(kubelet?.image) && !hasFormerPrefix(install?.image)) return;
+  const endpoints = mirrors[host]!.endpoints.flatMap((text) => {
+    const endpoint = text.includes("://") ? text : `https://${text}`;
+    const url = URL.parse(endpoint);
+    if (!url || url.hostname === "ghcr.io") return [];
+    const root = endpoint.replace(/\/+$/, "") + (url.pathname === "/" ? "/v2" : "");
+    return [endpoint, `${root}/talos-deno`];
+  });
+  mirrors[IMAGE_PREFIX] = { endpoints };
+  note(
+    ["machine", "registries", "mirrors", host],
+    `also used for ${IMAGE_PREFIX}; if it is a cache of ghcr.io, give ${IMAGE_PREFIX} a mirror ` +
+      "that has only your own images",
+  );
+}
