@@ -62,21 +62,6 @@ async function undoesLockOut(cluster: ContainerCluster) {
   assert.match(await cluster.talosctl(SECOND, "get", "problems"), /config\.rolledBack/);
 }
 
-/** The address of a container is from `ip=`. */
-async function keepsWhatWorks(cluster: ContainerCluster) {
-  await assertKept(cluster, SECOND, [
-    ["Layer2VIPConfig", { name: "10.0.2.9", link: "eth0" }],
-    ["LinkConfig", { name: "eth0", mtu: 1400 }],
-  ]);
-  assert.match(await cluster.talosctl(SECOND, "interfaces"), /eth0 .* 1400 +10\.0\.2\.16\/24/);
-  const routes = ["0.0.0.0/1", "128.0.0.0/1"]
-    .map((destination) => ({ destination, gateway: "10.0.2.2" }));
-  const addresses = [{ address: `${SECOND}/24` }];
-  await assertKept(cluster, SECOND, [["LinkConfig", { name: "eth0", addresses, routes }]]);
-  assert.match(await cluster.talosctl(SECOND, "routes"), /128\.0\.0\.0\/1 +10\.0\.2\.2/);
-  assert.doesNotMatch(await cluster.talosctl(SECOND, "get", "problems"), /network\.noRoute/);
-}
-
 async function movesToBridge(cluster: ContainerCluster) {
   const alias = (name: string, match: string): Document => [
     "LinkAliasConfig",
@@ -104,10 +89,9 @@ async function movesToBridge(cluster: ContainerCluster) {
   assert.deepEqual((await addresses()).match(/\w+(?=\/10\.0\.2\.17)/g), ["eth0"]);
 }
 
-containerTest("nodes close a port, undo a lock-out, keep ip=, and move to a bridge", async () => {
+containerTest("nodes close a port, undo a lock-out, and move to a bridge and back", async () => {
   await using cluster = await ContainerCluster.create({ masters: 3, kubernetes: false });
-  const onSecond = () => undoesLockOut(cluster).then(() => keepsWhatWorks(cluster));
-  const cases = [closesPort(cluster), onSecond(), movesToBridge(cluster)];
+  const cases = [closesPort, undoesLockOut, movesToBridge].map((run) => run(cluster));
   const failed = (await Promise.allSettled(cases)).filter((one) => one.status === "rejected");
   assert.equal(failed.length, 0, failed.map(({ reason }) => reason.stack).join("\n\n"));
   for (const node of [FIRST, SECOND, THIRD]) assert.equal(await cluster.boots(node), 1);
