@@ -271,6 +271,11 @@ const COMMANDS: readonly Entry<Session>[] = [
     async () => (await import("./commands/containers.ts")).statsCommand,
   ),
   listed(
+    ["status"],
+    "Show the state of each node of the cluster",
+    async () => (await import("./commands/status.ts")).statusCommand,
+  ),
+  listed(
     ["support"],
     "Write one archive for a bug report, without secrets",
     async () => (await import("./commands/support.ts")).supportCommand(COMMANDS),

@@ -40,9 +40,10 @@ export const ETCD_PROBLEMS = {
     graceMs: 60_000,
   },
   "etcd.noQuorum": {
-    summary: "etcd has lost its quorum",
-    remedy: "more than half of the etcd members have to respond: start the other control planes, " +
-      'or recover from a snapshot with "talosctl bootstrap --recover-from"',
+    summary: "The etcd member has no quorum",
+    remedy: "more than half of the members have to reach each other: start the other control " +
+      "planes, and open TCP port 2380 between them; restore a snapshot only if half of them or " +
+      "more have lost their data",
     graceMs: 15_000,
   },
   "etcd.slow": {

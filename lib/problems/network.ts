@@ -21,10 +21,20 @@ const NO_ADDRESS = ["dhcp.noAnswer", "network.noRoute", "network.noHostname"];
 
 /** Problems of links, addresses, routes and names. */
 export const NETWORK_PROBLEMS = {
-  // talosctl reports the first two.
+  // talosctl reports the first four.
   "node.unreachable": {
     summary: "The node does not answer",
     remedy: "check its power and its network; its console shows the problems that it knows",
+  },
+  "node.apiUnreachable": {
+    summary: "The node runs, but its API does not answer",
+    remedy: "open TCP port 50000 of the node for the control planes, and check that packets of " +
+      "full size pass between them (MTU)",
+  },
+  "node.untrusted": {
+    summary: "The node answers with a certificate that is not trusted",
+    remedy: 'if it was reset, "talosctl why --insecure" answers, and it needs its configuration; ' +
+      "otherwise it belongs to another cluster, or a clock is wrong",
   },
   "node.oldRelease": {
     summary: "The release of the node does not report problems",

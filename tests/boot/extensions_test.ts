@@ -147,7 +147,7 @@ clusterTest("why names a service that reads a disk without the right to it", asy
     const { stdout } = await cluster.talosctl.run(["why"]);
     const text = stdout.replaceAll(/\s+/g, " ");
     assert.match(text, /cannot open '\/dev\/vda' for reading: Permission denied/);
-    assert.match(text, /talosctl logs ext-reader/);
+    assert.match(text, /talosctl .*-n \S+ logs ext-reader/);
   }, EVENT_MS / 4);
   assert.match(await print("logs", "ext-reader"), /Permission denied/);
 }, { unless });

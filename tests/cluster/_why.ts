@@ -4,7 +4,7 @@ import { applyPatch, type PatchOperation } from "$lib/config/mod.ts";
 import { hoursMs, issueServerLeaf, type PemPair, sans, tlsKey } from "$lib/pki/mod.ts";
 import type { ProblemCode } from "$lib/problems/mod.ts";
 import { run } from "../../cmd/talosctl/cluster/containers/host_tools.ts";
-import type { Diagnosis } from "../../cmd/talosctl/output/diagnosis.ts";
+import { type Diagnosis, isSerious } from "../../cmd/talosctl/output/diagnosis.ts";
 import { say } from "../support/served_images.ts";
 import { type ContainerCluster, eventually } from "./containers.ts";
 
@@ -19,7 +19,7 @@ export async function why(cluster: ContainerCluster, ...args: string[]): Promise
   const { code, stdout, stderr } = await cluster.user.run(["why", "-o", "json", ...args]);
   assert.notEqual(code, 1, stderr);
   const diagnosis: Diagnosis = JSON.parse(stdout);
-  assert.equal(code, diagnosis.causes.length > 0 ? 2 : 0);
+  assert.equal(code, diagnosis.causes.some(isSerious) ? 2 : 0);
   return diagnosis;
 }
 
@@ -72,6 +72,22 @@ export async function explain(
 export async function inside(cluster: ContainerCluster, ...command: string[]): Promise<void> {
   const [program = "", ...args] = await cluster.containers.inside(...command);
   await run(program, ...args);
+}
+
+/** Drops the packets to a node that match one of these expressions of nftables, until disposed. */
+export async function dropPackets(
+  cluster: ContainerCluster,
+  node: string,
+  ...matches: string[]
+): Promise<AsyncDisposable> {
+  const [program = "", ...args] = await cluster.containers.runc("state", cluster.node(node).name);
+  const { stdout } = await new Deno.Command(program, { args }).output();
+  const { pid } = JSON.parse(new TextDecoder().decode(stdout));
+  const nft = async (rules: string) =>
+    void await run("nsenter", `--net=/proc/${pid}/ns/net`, "nft", rules);
+  const rules = matches.map((match) => `${match} drop;`).join(" ");
+  await nft(`table inet test { chain input { type filter hook input priority -10; ${rules} }; }`);
+  return { [Symbol.asyncDispose]: () => nft("delete table inet test") };
 }
 
 /** Returns the operation that sets a value. */

@@ -5,6 +5,8 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { ContainerCluster, containerTest, eventually, VIP } from "./containers.ts";
+import { dropPackets, why } from "./_why.ts";
+import type { NodeStatus } from "../../cmd/talosctl/output/status.ts";
 
 const MASTERS = ["10.0.2.15", "10.0.2.16", "10.0.2.17"] as const;
 const [FIRST] = MASTERS;
@@ -117,6 +119,31 @@ containerTest("a disconnected etcd leader is replaced, and follows when it is ba
     assert.notEqual(await cluster.leader(), leader);
     assert.deepEqual(await cluster.members(), members);
   });
+  await assertComplete();
+});
+
+containerTest("why advises no restore for one etcd member that is cut off", async () => {
+  const cut = MASTERS[2];
+  const status = async (): Promise<NodeStatus[]> =>
+    JSON.parse((await cluster.user.run(["status", "-o", "json"])).stdout).nodes;
+  await eventually(async () =>
+    assert.deepEqual(
+      (await status()).map(({ node, etcd, ready }) => [node, etcd, ready]),
+      [...MASTERS.map((node) => [node, "healthy", true]), [WORKER, "", true]],
+    )
+  );
+  {
+    await using _peers = await dropPackets(cluster, cut, "tcp dport 2380", "tcp sport 2380");
+    await using _api = await dropPackets(cluster, WORKER, "tcp dport 50000");
+    await eventually(async () => {
+      // The endpoint is the member that is cut off, so others have to list the nodes.
+      const { causes } = await why(cluster, "-e", cluster.node(cut).address);
+      const found = causes.map(({ code, nodes }) => `${code} ${nodes}`);
+      assert.ok(found.includes(`etcd.peersUnreachable ${cut}`), JSON.stringify(causes));
+      assert.ok(found.includes(`node.apiUnreachable ${WORKER}`), JSON.stringify(causes));
+      assert.doesNotMatch(causes.map(({ remedy }) => remedy).join(), /snapshot|bootstrap|reset/);
+    });
+  }
   await assertComplete();
 });
 

@@ -6,10 +6,17 @@ import type { ServiceImpl } from "@connectrpc/connect";
 import { systemClock, unlessAborted } from "$lib/clock/mod.ts";
 import { isControlPlane } from "$lib/config/mod.ts";
 import type { StateReader } from "$lib/cosi/mod.ts";
-import { kubeReader, membersOf } from "$lib/health/mod.ts";
+import { checkHealth } from "$lib/etcd/mod.ts";
+import { condition, kubeReader, membersOf, nodeAddress } from "$lib/health/mod.ts";
+import { TYPES } from "$lib/kube/mod.ts";
 import { ConfigChange, currentProblems, NODE_UPGRADE, UpgradeStatus } from "$lib/resources/mod.ts";
 import { hideLogins } from "$lib/text/mod.ts";
-import type { InspectService, NodeProblemsSchema } from "$proto/inspect/inspect_pb.ts";
+import { buildInfo } from "$lib/version/mod.ts";
+import {
+  EtcdState,
+  type InspectService,
+  type NodeProblemsSchema,
+} from "$proto/inspect/inspect_pb.ts";
 import { hostNames } from "../identity/names.ts";
 import type { Machine } from "../machine.ts";
 
@@ -21,19 +28,29 @@ const KERNEL_CRASH = 'kernel panic, see "talosctl dmesg --boot -1"';
 
 /** Returns the method `Problems`. */
 export function problemsApi(
-  machine: Pick<Machine, "bootLogs" | "checks" | "config" | "etcd" | "lastFailure" | "runtime">,
+  machine: Pick<
+    Machine,
+    "bootLogs" | "checks" | "config" | "etcd" | "lastFailure" | "runtime" | "services"
+  >,
 ): Pick<ServiceImpl<typeof InspectService>, "problems"> {
   const { checks, config, etcd, runtime: { state } } = machine;
-  let fresh = { atMs: -Infinity, checked: Promise.resolve() };
+  let fresh = {
+    atMs: -Infinity,
+    checked: Promise.resolve(),
+    etcd: Promise.resolve(EtcdState.UNSPECIFIED),
+  };
   return {
     async problems(request, { signal }) {
       const running = config.running.value?.config;
       const controlPlane = running !== undefined && isControlPlane(running);
       const nowMs = systemClock.monotonic();
-      if (nowMs - fresh.atMs >= FRESH_MS) fresh = { atMs: nowMs, checked: checks.repeat() };
+      if (nowMs - fresh.atMs >= FRESH_MS) {
+        fresh = { atMs: nowMs, checked: checks.repeat(), etcd: etcdState(machine) };
+      }
       const limit = AbortSignal.any([signal, AbortSignal.timeout(WAIT_MS)]);
-      const [members] = await Promise.all([
+      const [members, member] = await Promise.all([
         request.members && controlPlane ? clusterMembers(etcd, limit) : {},
+        fresh.etcd,
         unlessAborted(fresh.checked, limit).catch(() => {}),
       ]);
       const { hostname, addresses } = hostNames(running);
@@ -49,12 +66,52 @@ export function problemsApi(
       }));
       const failure = machine.bootLogs.hasCrashed ? KERNEL_CRASH : machine.lastFailure;
       const changes = await recentChanges(state, failure);
-      return { messages: [{ hostname, addresses: [...addresses], problems, changes, ...members }] };
+      const own = {
+        machineType: running ? controlPlane ? "controlplane" : "worker" : "",
+        version: buildInfo().tag,
+        etcd: member,
+        trial: await currentTrial(state),
+      };
+      return {
+        messages: [{
+          hostname,
+          addresses: [...addresses],
+          problems,
+          changes,
+          state: own,
+          ...members,
+        }],
+      };
     },
   };
 }
 
 type Answer = MessageInitShape<typeof NodeProblemsSchema>;
+
+interface Lease {
+  readonly metadata: { readonly name: string };
+  readonly spec?: { readonly renewTime?: string };
+}
+
+/** Asks the member now: its last health check can be a minute old. */
+async function etcdState(
+  { etcd, services }: Pick<Machine, "etcd" | "services">,
+): Promise<EtcdState> {
+  if (services.status("etcd")?.state !== "Running") return EtcdState.UNSPECIFIED;
+  try {
+    using member = await etcd.access.local();
+    await checkHealth(member, { signal: AbortSignal.timeout(WAIT_MS) });
+    return EtcdState.QUORUM;
+  } catch {
+    return EtcdState.NO_QUORUM;
+  }
+}
+
+async function currentTrial(state: StateReader): Promise<string> {
+  if ((await state.resource(UpgradeStatus, NODE_UPGRADE))?.spec.state === "trial") return "release";
+  const changes = await state.list(ConfigChange);
+  return changes.some(({ spec }) => spec.state === "trial") ? "configuration" : "";
+}
 
 /** Asks Kubernetes for the nodes. Without it, only the control planes are known. */
 async function clusterMembers(
@@ -63,8 +120,28 @@ async function clusterMembers(
 ): Promise<Pick<Answer, "members">> {
   try {
     using kube = await access.anyKube();
-    const { controlPlane, workers } = membersOf(await kubeReader(kube, signal).nodes());
-    return { members: { controlPlanes: [...controlPlane], workers: [...workers], complete: true } };
+    const [listed, leases] = await Promise.all([
+      kubeReader(kube, signal).nodes(),
+      kube.list<Lease>(TYPES.leases, { namespace: "kube-node-lease" }, { signal })
+        .then(({ items }) => items, () => []),
+    ]);
+    const { controlPlane, workers } = membersOf(listed);
+    const renewed = new Map(leases.map(({ metadata, spec }) => [metadata.name, spec?.renewTime]));
+    const nodes = listed.map((node) => {
+      const ageMs = systemClock.now() - Date.parse(renewed.get(node.metadata.name) ?? "");
+      return {
+        name: node.metadata.name,
+        address: nodeAddress(node),
+        ready: condition(node.status?.conditions, "Ready"),
+        cordoned: node.spec?.unschedulable ?? false,
+        kubeletVersion: node.status?.nodeInfo?.kubeletVersion ?? "",
+        // A time in the future comes from a wrong clock, and says nothing.
+        ...ageMs > -1_000 ? { heartbeatAge: durationFromMs(Math.max(0, ageMs)) } : {},
+      };
+    });
+    return {
+      members: { controlPlanes: [...controlPlane], workers: [...workers], complete: true, nodes },
+    };
   } catch {
     const saved = await controlPlaneNames.read().catch(() => []);
     return { members: { controlPlanes: saved.filter((name) => isIP(name) !== 0) } };

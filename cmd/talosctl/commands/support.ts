@@ -7,7 +7,7 @@ import { refuseToOverwrite, SECRET, writeWhole } from "../files.ts";
 import { command, type Session } from "../session.ts";
 import { fileName, NodeReport } from "../support/collect.ts";
 import { Secrets } from "../support/secrets.ts";
-import { askCluster } from "./why.ts";
+import { askCluster } from "../reports.ts";
 
 /** Number of nodes that are read at the same time. */
 const WORKERS = 8;

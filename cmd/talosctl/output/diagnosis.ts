@@ -2,17 +2,8 @@
 import { type Duration, durationMs } from "@bufbuild/protobuf/wkt";
 import { PROBLEM_TYPES, type ProblemCode, problemId, rootCauses } from "$lib/problems/mod.ts";
 import { printable } from "$lib/text/mod.ts";
-import type { NodeProblems } from "$proto/inspect/inspect_pb.ts";
-
-/** The answer of a node, or why there is none. */
-export interface NodeReport {
-  readonly node: string;
-  readonly answer?: NodeProblems;
-  readonly error?: string;
-  /** Its release does not report problems. */
-  readonly isOld?: boolean;
-  readonly isControlPlane?: boolean;
-}
+import { type NodeReport, observations, type Observed } from "./evidence.ts";
+import { withTarget } from "./remedy.ts";
 
 /** A problem that one node or several have. */
 interface Finding {
@@ -46,16 +37,6 @@ export interface Diagnosis {
   readonly causes: readonly Explanation[];
 }
 
-/** What a control plane that is down explains on the other nodes. */
-const OF_CONTROL_PLANE = [
-  "etcd.noQuorum",
-  "etcd.slow",
-  "etcd.peersUnreachable",
-  "etcd.dataLost",
-  "endpoint.unreachable",
-  "trustd.unreachable",
-].map((code) => `cluster:${code}`);
-
 /** A change counts as just before a problem within this time. */
 const RECENT_MS = 15 * 60_000;
 const MAX_CHANGES = 2;
@@ -63,26 +44,6 @@ const MAX_CHANGES = 2;
 function ageOf({ age }: { readonly age?: Duration | undefined }): number | undefined {
   return age && durationMs(age);
 }
-
-function observations({ node, answer, error = "", isOld, isControlPlane }: NodeReport) {
-  const code = isOld ? "node.oldRelease" : "node.unreachable";
-  const { summary, remedy } = PROBLEM_TYPES[code];
-  const explains = isControlPlane && !isOld ? OF_CONTROL_PLANE : [];
-  const problems = answer?.problems ??
-    [{
-      code,
-      subject: "",
-      summary,
-      detail: error,
-      remedy,
-      explains,
-      confirmed: true,
-      age: undefined,
-    }];
-  return problems.map((one) => ({ ...one, node, isConfirmed: one.confirmed, answer }));
-}
-
-type Observed = ReturnType<typeof observations>[number];
 
 /** Joins the problems that several nodes have. The first one gives the detail. */
 function findings(problems: readonly Observed[]): Finding[] {
@@ -92,10 +53,21 @@ function findings(problems: readonly Observed[]): Finding[] {
   });
 }
 
-/** Returns the root causes of the problems of these nodes. `nowMs` is the time of this computer. */
-export function diagnose(reports: readonly NodeReport[], nowMs: number): Diagnosis {
+/**
+ * Returns the root causes of the problems of these nodes.
+ *
+ * @param nowMs the time of this computer
+ * @param others further nodes, whose answers serve only as evidence
+ * @param flags select the cluster in the commands of a remedy, such as `--context`
+ */
+export function diagnose(
+  reports: readonly NodeReport[],
+  nowMs: number,
+  { others = [], flags = [] }: { others?: readonly NodeReport[]; flags?: readonly string[] } = {},
+): Diagnosis {
+  const cluster = [...reports, ...others];
   const groups = Map.groupBy(
-    rootCauses(reports.flatMap(observations)),
+    rootCauses(reports.flatMap((report) => observations(report, cluster))),
     ({ root }) => problemId(root),
   );
   const causes = [...groups.values()].map((same): Explanation => {
@@ -105,7 +77,7 @@ export function diagnose(reports: readonly NodeReport[], nowMs: number): Diagnos
     const ageMs = ageOf(root);
     return {
       ...findings(same.map(({ root }) => root))[0]!,
-      remedy: root.remedy,
+      remedy: withTarget(root.remedy, root.report, cluster, flags),
       confirmed: same.some(({ isConfirmed }) => isConfirmed),
       minor: all.every((one) => typeOf(one)?.isMinor),
       causeKnown: !typeOf(root)?.isSymptom,
@@ -114,7 +86,7 @@ export function diagnose(reports: readonly NodeReport[], nowMs: number): Diagnos
         ageSeconds: Math.round(ageMs / 1_000),
       },
       consequences: findings(same.flatMap(({ consequences }) => consequences)),
-      changes: (root.answer?.changes ?? [])
+      changes: (root.report.answer?.changes ?? [])
         .map((change) => ({ ...change, beforeMs: (ageOf(change) ?? 0) - (ageMs ?? 0) }))
         // The time of a change has whole seconds.
         .filter(({ beforeMs }) => beforeMs > -1_000 && beforeMs <= RECENT_MS)
@@ -128,6 +100,11 @@ export function diagnose(reports: readonly NodeReport[], nowMs: number): Diagnos
     { node, hostname: answer?.hostname ?? "", answers: answer !== undefined }
   ));
   return { nodes, causes };
+}
+
+/** Whether a monitor should alert for it. */
+export function isSerious({ confirmed, minor }: Explanation): boolean {
+  return confirmed && !minor;
 }
 
 /** Number of causes that are explained, and of the consequences and nodes that are named. */

@@ -3,7 +3,8 @@ import { create } from "@bufbuild/protobuf";
 import { durationFromMs } from "@bufbuild/protobuf/wkt";
 import { PROBLEM_TYPES, type ProblemCode } from "$lib/problems/mod.ts";
 import { NodeProblemsSchema } from "$proto/inspect/inspect_pb.ts";
-import { diagnose, diagnosisLines, type NodeReport } from "./diagnosis.ts";
+import { diagnose, diagnosisLines } from "./diagnosis.ts";
+import type { NodeReport } from "./evidence.ts";
 
 const NOW_MS = Date.parse("2026-01-02T03:04:05Z");
 

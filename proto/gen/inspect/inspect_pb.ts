@@ -14,7 +14,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file inspect/inspect.proto.
  */
 export const file_inspect_inspect: GenFile = /*@__PURE__*/
-  fileDesc("ChVpbnNwZWN0L2luc3BlY3QucHJvdG8SB2luc3BlY3QicwobQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmN5EiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEjAKBWVkZ2VzGAIgAygLMiEuaW5zcGVjdC5Db250cm9sbGVyRGVwZW5kZW5jeUVkZ2UiXwolQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmNpZXNSZXNwb25zZRI2CghtZXNzYWdlcxgBIAMoCzIkLmluc3BlY3QuQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmN5IqsBChhDb250cm9sbGVyRGVwZW5kZW5jeUVkZ2USFwoPY29udHJvbGxlcl9uYW1lGAEgASgJEi4KCWVkZ2VfdHlwZRgCIAEoDjIbLmluc3BlY3QuRGVwZW5kZW5jeUVkZ2VUeXBlEhoKEnJlc291cmNlX25hbWVzcGFjZRgDIAEoCRIVCg1yZXNvdXJjZV90eXBlGAQgASgJEhMKC3Jlc291cmNlX2lkGAUgASgJIiIKD1Byb2JsZW1zUmVxdWVzdBIPCgdtZW1iZXJzGAEgASgIIsABCgxOb2RlUHJvYmxlbXMSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESEAoIaG9zdG5hbWUYAiABKAkSEQoJYWRkcmVzc2VzGAMgAygJEiIKCHByb2JsZW1zGAQgAygLMhAuaW5zcGVjdC5Qcm9ibGVtEiAKB2NoYW5nZXMYBSADKAsyDy5pbnNwZWN0LkNoYW5nZRIhCgdtZW1iZXJzGAYgASgLMhAuaW5zcGVjdC5NZW1iZXJzIjsKEFByb2JsZW1zUmVzcG9uc2USJwoIbWVzc2FnZXMYASADKAsyFS5pbnNwZWN0Lk5vZGVQcm9ibGVtcyKmAQoHUHJvYmxlbRIMCgRjb2RlGAEgASgJEg8KB3N1YmplY3QYAiABKAkSDwoHc3VtbWFyeRgDIAEoCRIOCgZkZXRhaWwYBCABKAkSDgoGcmVtZWR5GAUgASgJEhAKCGV4cGxhaW5zGAYgAygJEiYKA2FnZRgHIAEoCzIZLmdvb2dsZS5wcm90b2J1Zi5EdXJhdGlvbhIRCgljb25maXJtZWQYCCABKAgiUwoGQ2hhbmdlEgwKBGtpbmQYASABKAkSEwoLZGVzY3JpcHRpb24YAiABKAkSJgoDYWdlGAMgASgLMhkuZ29vZ2xlLnByb3RvYnVmLkR1cmF0aW9uIkQKB01lbWJlcnMSFgoOY29udHJvbF9wbGFuZXMYASADKAkSDwoHd29ya2VycxgCIAMoCRIQCghjb21wbGV0ZRgDIAEoCCo3ChJEZXBlbmRlbmN5RWRnZVR5cGUSCwoHTUFOQUdFUxAAEgoKBlNUUk9ORxABEggKBFdFQUsQAjK6AQoOSW5zcGVjdFNlcnZpY2USZwodQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmNpZXMSFi5nb29nbGUucHJvdG9idWYuRW1wdHkaLi5pbnNwZWN0LkNvbnRyb2xsZXJSdW50aW1lRGVwZW5kZW5jaWVzUmVzcG9uc2USPwoIUHJvYmxlbXMSGC5pbnNwZWN0LlByb2JsZW1zUmVxdWVzdBoZLmluc3BlY3QuUHJvYmxlbXNSZXNwb25zZWIGcHJvdG8z", [file_google_protobuf_duration, file_google_protobuf_empty, file_common_common]);
+  fileDesc("ChVpbnNwZWN0L2luc3BlY3QucHJvdG8SB2luc3BlY3QicwobQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmN5EiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEjAKBWVkZ2VzGAIgAygLMiEuaW5zcGVjdC5Db250cm9sbGVyRGVwZW5kZW5jeUVkZ2UiXwolQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmNpZXNSZXNwb25zZRI2CghtZXNzYWdlcxgBIAMoCzIkLmluc3BlY3QuQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmN5IqsBChhDb250cm9sbGVyRGVwZW5kZW5jeUVkZ2USFwoPY29udHJvbGxlcl9uYW1lGAEgASgJEi4KCWVkZ2VfdHlwZRgCIAEoDjIbLmluc3BlY3QuRGVwZW5kZW5jeUVkZ2VUeXBlEhoKEnJlc291cmNlX25hbWVzcGFjZRgDIAEoCRIVCg1yZXNvdXJjZV90eXBlGAQgASgJEhMKC3Jlc291cmNlX2lkGAUgASgJIiIKD1Byb2JsZW1zUmVxdWVzdBIPCgdtZW1iZXJzGAEgASgIIuMBCgxOb2RlUHJvYmxlbXMSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESEAoIaG9zdG5hbWUYAiABKAkSEQoJYWRkcmVzc2VzGAMgAygJEiIKCHByb2JsZW1zGAQgAygLMhAuaW5zcGVjdC5Qcm9ibGVtEiAKB2NoYW5nZXMYBSADKAsyDy5pbnNwZWN0LkNoYW5nZRIhCgdtZW1iZXJzGAYgASgLMhAuaW5zcGVjdC5NZW1iZXJzEiEKBXN0YXRlGAcgASgLMhIuaW5zcGVjdC5Ob2RlU3RhdGUiYwoJTm9kZVN0YXRlEhQKDG1hY2hpbmVfdHlwZRgBIAEoCRIPCgd2ZXJzaW9uGAIgASgJEiAKBGV0Y2QYAyABKA4yEi5pbnNwZWN0LkV0Y2RTdGF0ZRINCgV0cmlhbBgEIAEoCSI7ChBQcm9ibGVtc1Jlc3BvbnNlEicKCG1lc3NhZ2VzGAEgAygLMhUuaW5zcGVjdC5Ob2RlUHJvYmxlbXMipgEKB1Byb2JsZW0SDAoEY29kZRgBIAEoCRIPCgdzdWJqZWN0GAIgASgJEg8KB3N1bW1hcnkYAyABKAkSDgoGZGV0YWlsGAQgASgJEg4KBnJlbWVkeRgFIAEoCRIQCghleHBsYWlucxgGIAMoCRImCgNhZ2UYByABKAsyGS5nb29nbGUucHJvdG9idWYuRHVyYXRpb24SEQoJY29uZmlybWVkGAggASgIIlMKBkNoYW5nZRIMCgRraW5kGAEgASgJEhMKC2Rlc2NyaXB0aW9uGAIgASgJEiYKA2FnZRgDIAEoCzIZLmdvb2dsZS5wcm90b2J1Zi5EdXJhdGlvbiJsCgdNZW1iZXJzEhYKDmNvbnRyb2xfcGxhbmVzGAEgAygJEg8KB3dvcmtlcnMYAiADKAkSEAoIY29tcGxldGUYAyABKAgSJgoFbm9kZXMYBCADKAsyFy5pbnNwZWN0Lkt1YmVybmV0ZXNOb2RlIpsBCg5LdWJlcm5ldGVzTm9kZRIMCgRuYW1lGAEgASgJEg8KB2FkZHJlc3MYAiABKAkSDQoFcmVhZHkYAyABKAgSEAoIY29yZG9uZWQYBCABKAgSFwoPa3ViZWxldF92ZXJzaW9uGAUgASgJEjAKDWhlYXJ0YmVhdF9hZ2UYBiABKAsyGS5nb29nbGUucHJvdG9idWYuRHVyYXRpb24qNwoSRGVwZW5kZW5jeUVkZ2VUeXBlEgsKB01BTkFHRVMQABIKCgZTVFJPTkcQARIICgRXRUFLEAIqWAoJRXRjZFN0YXRlEhoKFkVUQ0RfU1RBVEVfVU5TUEVDSUZJRUQQABIYChRFVENEX1NUQVRFX05PX1FVT1JVTRABEhUKEUVUQ0RfU1RBVEVfUVVPUlVNEAIyugEKDkluc3BlY3RTZXJ2aWNlEmcKHUNvbnRyb2xsZXJSdW50aW1lRGVwZW5kZW5jaWVzEhYuZ29vZ2xlLnByb3RvYnVmLkVtcHR5Gi4uaW5zcGVjdC5Db250cm9sbGVyUnVudGltZURlcGVuZGVuY2llc1Jlc3BvbnNlEj8KCFByb2JsZW1zEhguaW5zcGVjdC5Qcm9ibGVtc1JlcXVlc3QaGS5pbnNwZWN0LlByb2JsZW1zUmVzcG9uc2ViBnByb3RvMw", [file_google_protobuf_duration, file_google_protobuf_empty, file_common_common]);
 
 /**
  * @generated from message inspect.ControllerRuntimeDependency
@@ -144,6 +144,13 @@ export type NodeProblems = Message<"inspect.NodeProblems"> & {
    * @generated from field: inspect.Members members = 6;
    */
   members?: Members | undefined;
+
+  /**
+   * Absent on releases before v0.3.0.
+   *
+   * @generated from field: inspect.NodeState state = 7;
+   */
+  state?: NodeState | undefined;
 };
 
 /**
@@ -152,6 +159,42 @@ export type NodeProblems = Message<"inspect.NodeProblems"> & {
  */
 export const NodeProblemsSchema: GenMessage<NodeProblems> = /*@__PURE__*/
   messageDesc(file_inspect_inspect, 4);
+
+/**
+ * @generated from message inspect.NodeState
+ */
+export type NodeState = Message<"inspect.NodeState"> & {
+  /**
+   * "controlplane" or "worker". Empty without a configuration.
+   *
+   * @generated from field: string machine_type = 1;
+   */
+  machineType: string;
+
+  /**
+   * @generated from field: string version = 2;
+   */
+  version: string;
+
+  /**
+   * @generated from field: inspect.EtcdState etcd = 3;
+   */
+  etcd: EtcdState;
+
+  /**
+   * What is on trial: "configuration", "release", or nothing.
+   *
+   * @generated from field: string trial = 4;
+   */
+  trial: string;
+};
+
+/**
+ * Describes the message inspect.NodeState.
+ * Use `create(NodeStateSchema)` to create a new message.
+ */
+export const NodeStateSchema: GenMessage<NodeState> = /*@__PURE__*/
+  messageDesc(file_inspect_inspect, 5);
 
 /**
  * @generated from message inspect.ProblemsResponse
@@ -168,7 +211,7 @@ export type ProblemsResponse = Message<"inspect.ProblemsResponse"> & {
  * Use `create(ProblemsResponseSchema)` to create a new message.
  */
 export const ProblemsResponseSchema: GenMessage<ProblemsResponse> = /*@__PURE__*/
-  messageDesc(file_inspect_inspect, 5);
+  messageDesc(file_inspect_inspect, 6);
 
 /**
  * Times are ages, because the clock of a node with a problem may be wrong.
@@ -228,7 +271,7 @@ export type Problem = Message<"inspect.Problem"> & {
  * Use `create(ProblemSchema)` to create a new message.
  */
 export const ProblemSchema: GenMessage<Problem> = /*@__PURE__*/
-  messageDesc(file_inspect_inspect, 6);
+  messageDesc(file_inspect_inspect, 7);
 
 /**
  * @generated from message inspect.Change
@@ -257,7 +300,7 @@ export type Change = Message<"inspect.Change"> & {
  * Use `create(ChangeSchema)` to create a new message.
  */
 export const ChangeSchema: GenMessage<Change> = /*@__PURE__*/
-  messageDesc(file_inspect_inspect, 7);
+  messageDesc(file_inspect_inspect, 8);
 
 /**
  * @generated from message inspect.Members
@@ -279,6 +322,11 @@ export type Members = Message<"inspect.Members"> & {
    * @generated from field: bool complete = 3;
    */
   complete: boolean;
+
+  /**
+   * @generated from field: repeated inspect.KubernetesNode nodes = 4;
+   */
+  nodes: KubernetesNode[];
 };
 
 /**
@@ -286,7 +334,53 @@ export type Members = Message<"inspect.Members"> & {
  * Use `create(MembersSchema)` to create a new message.
  */
 export const MembersSchema: GenMessage<Members> = /*@__PURE__*/
-  messageDesc(file_inspect_inspect, 8);
+  messageDesc(file_inspect_inspect, 9);
+
+/**
+ * What Kubernetes knows about a node.
+ *
+ * @generated from message inspect.KubernetesNode
+ */
+export type KubernetesNode = Message<"inspect.KubernetesNode"> & {
+  /**
+   * @generated from field: string name = 1;
+   */
+  name: string;
+
+  /**
+   * @generated from field: string address = 2;
+   */
+  address: string;
+
+  /**
+   * @generated from field: bool ready = 3;
+   */
+  ready: boolean;
+
+  /**
+   * @generated from field: bool cordoned = 4;
+   */
+  cordoned: boolean;
+
+  /**
+   * @generated from field: string kubelet_version = 5;
+   */
+  kubeletVersion: string;
+
+  /**
+   * Time since the kubelet has renewed its Lease. Absent if that is unknown.
+   *
+   * @generated from field: google.protobuf.Duration heartbeat_age = 6;
+   */
+  heartbeatAge?: Duration | undefined;
+};
+
+/**
+ * Describes the message inspect.KubernetesNode.
+ * Use `create(KubernetesNodeSchema)` to create a new message.
+ */
+export const KubernetesNodeSchema: GenMessage<KubernetesNode> = /*@__PURE__*/
+  messageDesc(file_inspect_inspect, 10);
 
 /**
  * @generated from enum inspect.DependencyEdgeType
@@ -313,6 +407,38 @@ export enum DependencyEdgeType {
  */
 export const DependencyEdgeTypeSchema: GenEnum<DependencyEdgeType> = /*@__PURE__*/
   enumDesc(file_inspect_inspect, 0);
+
+/**
+ * @generated from enum inspect.EtcdState
+ */
+export enum EtcdState {
+  /**
+   * The node runs no member.
+   *
+   * @generated from enum value: ETCD_STATE_UNSPECIFIED = 0;
+   */
+  UNSPECIFIED = 0,
+
+  /**
+   * Its member runs, but has not answered a read that needs a quorum.
+   *
+   * @generated from enum value: ETCD_STATE_NO_QUORUM = 1;
+   */
+  NO_QUORUM = 1,
+
+  /**
+   * Its member has just answered such a read.
+   *
+   * @generated from enum value: ETCD_STATE_QUORUM = 2;
+   */
+  QUORUM = 2,
+}
+
+/**
+ * Describes the enum inspect.EtcdState.
+ */
+export const EtcdStateSchema: GenEnum<EtcdState> = /*@__PURE__*/
+  enumDesc(file_inspect_inspect, 1);
 
 /**
  * @generated from service inspect.InspectService

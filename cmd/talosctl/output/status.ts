@@ -1,0 +1,84 @@
+/** The state of a cluster, with one row for each node. */
+import { EtcdState } from "$proto/inspect/inspect_pb.ts";
+import { type Diagnosis, isSerious } from "./diagnosis.ts";
+import { kubernetesNodeOf, type NodeReport } from "./evidence.ts";
+
+/** The format of `talosctl status -o json`. An empty text means unknown, or does not apply. */
+export interface NodeStatus {
+  readonly node: string;
+  readonly hostname: string;
+  readonly role: string;
+  readonly version: string;
+  readonly kubelet: string;
+  /** Null if Kubernetes has not listed the node. */
+  readonly ready: boolean | null;
+  readonly cordoned: boolean;
+  readonly etcd: "healthy" | "no quorum" | "down" | "";
+  readonly trial: string;
+  /** The most important root cause on the node, or else the one elsewhere that affects it. */
+  readonly problem: { code: string; summary: string; node: string; serious: boolean } | null;
+}
+
+const ETCD = {
+  [EtcdState.UNSPECIFIED]: "down",
+  [EtcdState.NO_QUORUM]: "no quorum",
+  [EtcdState.QUORUM]: "healthy",
+} as const;
+
+/** Returns control planes first. `cluster` has all nodes that were asked. */
+export function nodeStatuses(
+  reports: readonly NodeReport[],
+  cluster: readonly NodeReport[],
+  { causes }: Diagnosis,
+): NodeStatus[] {
+  return reports.map((report): NodeStatus => {
+    const { node, answer } = report;
+    const state = answer?.state;
+    const listed = kubernetesNodeOf(report, cluster);
+    const isControlPlane = cluster.some((one) => one.answer?.members?.controlPlanes.includes(node));
+    const cause = causes.find(({ nodes }) => nodes.includes(node)) ??
+      causes.find(({ consequences }) => consequences.some(({ nodes }) => nodes.includes(node)));
+    return {
+      node,
+      hostname: answer?.hostname ?? listed?.name ?? "",
+      role: state?.machineType ?? (isControlPlane ? "controlplane" : listed ? "worker" : ""),
+      version: state?.version ?? "",
+      kubelet: listed?.kubeletVersion ?? "",
+      ready: listed?.ready ?? null,
+      cordoned: listed?.cordoned ?? false,
+      etcd: state?.machineType === "controlplane" ? ETCD[state.etcd] ?? "" : "",
+      trial: state?.trial ?? "",
+      problem: cause
+        ? {
+          code: cause.code,
+          summary: cause.summary,
+          node: cause.nodes.includes(node) ? node : cause.nodes[0] ?? "",
+          serious: isSerious(cause),
+        }
+        : null,
+    };
+  }).toSorted((a, b) =>
+    Number(b.role === "controlplane") - Number(a.role === "controlplane") ||
+    Number(a.node > b.node) - Number(a.node < b.node)
+  );
+}
+
+export function statusRows(statuses: readonly NodeStatus[]): string[][] {
+  const rows = statuses.map(({ node, ready, problem, ...one }) =>
+    [
+      node,
+      one.hostname,
+      one.role,
+      one.version,
+      one.kubelet,
+      ready === null ? "" : `${ready ? "yes" : "no"}${one.cordoned ? ", cordoned" : ""}`,
+      one.etcd,
+      one.trial,
+      problem ? `${problem.summary}${problem.node === node ? "" : ` (${problem.node})`}` : "",
+    ].map((cell) => cell || "-")
+  );
+  return [
+    ["NODE", "HOSTNAME", "ROLE", "VERSION", "KUBELET", "READY", "ETCD", "TRIAL", "PROBLEM"],
+    ...rows,
+  ];
+}

@@ -1,0 +1,119 @@
+/** Asks the nodes of a cluster for their problems and their state. */
+import { EtcdState, InspectService, type NodeProblems } from "$proto/inspect/inspect_pb.ts";
+import type { Client } from "./client/client.ts";
+import { NodesError, reasonOf, RpcError } from "./client/errors.ts";
+import { isUntrusted, needsEvidence, type NodeReport } from "./output/evidence.ts";
+import type { Session } from "./session.ts";
+
+const ANSWER_MS = 20_000;
+
+/** The answers of the nodes that the user has asked about. */
+export interface Reports {
+  readonly reports: readonly NodeReport[];
+  /** The whole cluster, if it was asked only to compare. */
+  readonly others?: readonly NodeReport[];
+  /** What the user has to know about the list of nodes. */
+  readonly notes: readonly string[];
+}
+
+/**
+ * Asks the nodes in `--nodes`, or else the whole cluster.
+ *
+ * @param wantsOthers whether to ask the cluster about a node even if its own answer is enough
+ * @throws {Error} if the talosconfig fits no node
+ */
+export async function askNodes(session: Session, { wantsOthers = false } = {}): Promise<Reports> {
+  const client = await session.client();
+  const { nodes } = session.target;
+  if (nodes.length === 0) return await askCluster(client);
+  const reports = await askEach(client, nodes);
+  const hasEndpoint = reports.some(({ hasNoEndpoint }) => !hasNoEndpoint);
+  if (!hasEndpoint || !(wantsOthers || reports.some(needsEvidence))) return { reports, notes: [] };
+  return { reports, others: (await askCluster(client, reports)).reports, notes: [] };
+}
+
+function askEach(client: Client, nodes: readonly string[], request = {}) {
+  return Promise.all([...new Set(nodes)].map((node) => ask(client.only(node), node, request)));
+}
+
+/** Asks an endpoint, the nodes that it knows, and those of the context, except the `known` ones. */
+export async function askCluster(
+  client: Client,
+  known: readonly NodeReport[] = [],
+): Promise<Reports> {
+  const endpoint = client.balancer.connections[0]?.endpoint.host ?? "";
+  const first = await ask(client.withoutNodes(), endpoint, { members: true });
+  if (!first.answer) return { reports: [first], notes: [] };
+  const { addresses } = first.answer;
+  let { members } = first.answer;
+  const listed = () => [...members?.controlPlanes ?? [], ...members?.workers ?? []];
+  const target = listed().find((node) => addresses.includes(node));
+  const asked: NodeReport[] = [{
+    ...first,
+    node: target ?? first.node,
+    target: target ?? addresses[0],
+  }];
+  const askNew = async (nodes: readonly string[]) => {
+    const isAsked = (node: string) =>
+      node === first.node || addresses.includes(node) ||
+      [...asked, ...known].some((one) => one.node === node);
+    asked.push(...await askEach(client, nodes.filter((node) => !isAsked(node))));
+  };
+  await askNew([...listed(), ...client.nodes]);
+  // The endpoint may be the node that is cut off. And while a node did not answer, its last
+  // heartbeat has aged.
+  const healthy = asked.find(({ answer }) => answer?.state?.etcd === EtcdState.QUORUM);
+  if (healthy && (!members?.complete || asked.some(({ answer }) => !answer))) {
+    const [again] = await askEach(client, [healthy.target ?? healthy.node], { members: true });
+    if (again?.answer?.members?.complete) {
+      members = again.answer.members;
+      for (const { answer } of asked) {
+        if (answer) {
+          answer.members = answer === healthy.answer ? members : undefined;
+        }
+      }
+      await askNew(listed());
+    }
+  }
+  // The context can know a node by another address than the cluster does.
+  const machineOf = ({ node, answer }: NodeReport) =>
+    answer ? `${answer.hostname} ${answer.addresses[0]}` : node;
+  const reports = asked
+    .filter((one, at) => asked.findIndex((other) => machineOf(other) === machineOf(one)) === at)
+    .map((one) => ({ ...one, isControlPlane: members?.controlPlanes.includes(one.node) ?? false }));
+  const notes = members?.complete
+    ? []
+    : ["Kubernetes has not listed the nodes, so workers may be missing; name them with --nodes."];
+  return { reports, notes };
+}
+
+/** Errors that are about this client, not about the node. */
+const REFUSALS = ["Unauthenticated", "PermissionDenied"];
+
+/** Asks one node. `hasNoEndpoint`: the call has not even reached an endpoint. */
+export async function ask(
+  client: Client,
+  node: string,
+  request = {},
+): Promise<NodeReport & { readonly hasNoEndpoint?: boolean }> {
+  try {
+    const options = { timeoutMs: ANSWER_MS };
+    const [reply] = await client.unary(InspectService.method.problems, request, options);
+    const answer: NodeProblems | undefined = reply?.message;
+    return answer
+      ? { node: reply?.named ? node : reply?.node ?? node, answer }
+      : { node, error: "no answer" };
+  } catch (error) {
+    client.signal.throwIfAborted();
+    const reason = error instanceof NodesError ? error.failures[0]?.reason ?? "" : reasonOf(error);
+    const [, forwarded = "", rest = reason] =
+      /^rpc error: code = (\w+) desc = (.*)/s.exec(reason) ?? [];
+    const status = error instanceof RpcError ? error.status : forwarded;
+    if (status === "Unimplemented") return { node, error: rest, isOld: true };
+    if (REFUSALS.includes(status)) throw error;
+    const hasNoEndpoint = !(error instanceof NodesError);
+    // With the talosconfig of another cluster, nothing can be said about the node.
+    if (hasNoEndpoint && isUntrusted(rest)) throw error;
+    return { node, error: rest, hasNoEndpoint };
+  }
+}
