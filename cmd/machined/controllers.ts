@@ -45,6 +45,7 @@ import { changeStatusController } from "./config/change_status.ts";
 import { K8sControlPlaneController, MachineTypeController } from "./kubernetes/config.ts";
 import { EtcdController, KubernetesController } from "./kubernetes/pki.ts";
 import { RootController } from "./kubernetes/root_secrets.ts";
+import { addonCheck } from "./kubernetes/addons.ts";
 
 export function nodeControllers(machine: Machine, parts: Parts): Controller[] {
   const { config, containers, host, identity, log, logs, runtime, services } = machine;
@@ -128,6 +129,7 @@ function nodeChecks(
       checkOwnApiServer: (signal) => readiness.checkOwn(signal),
       nodeName: ownNodeName,
     }),
+    addonCheck(systemClock),
   ];
 }
 

@@ -100,6 +100,28 @@ export const KUBERNETES_PROBLEMS = {
     explains: ["cluster:node.noPodNetwork"],
     graceMs: 120_000,
   },
+  "addon.missing": {
+    summary: "An add-on was deleted, and cannot be recreated",
+    remedy: "remove what refuses it, such as an admission webhook or a quota",
+    graceMs: 30_000,
+  },
+  "addon.failing": {
+    summary: "Pods of an add-on keep failing",
+    remedy: 'see "kubectl -n kube-system get pods -o wide"',
+    graceMs: 60_000,
+  },
+  // A new cluster pulls the images first.
+  "addon.notReady": {
+    summary: "An add-on has no ready pod",
+    remedy: 'see "kubectl -n kube-system get daemonsets,deployments,pods -o wide"',
+    graceMs: 300_000,
+    isSymptom: true,
+  },
+  "addon.recreated": {
+    summary: "The node has recreated a deleted add-on",
+    remedy: "to remove it, first disable it in the configuration of each control plane",
+    isMinor: true,
+  },
   "kubernetes.apiAccessFailed": {
     summary: "Pods cannot get a talosconfig",
     remedy: 'see "kubectl get serviceaccounts.talos.dev -A"',
@@ -109,6 +131,7 @@ export const KUBERNETES_PROBLEMS = {
   "node.noPodNetwork": {
     summary: "The node has no pod network",
     remedy: 'install one, or check its pods with "kubectl get pods -A -o wide"',
+    explains: ["addon.notReady/coredns"],
     graceMs: 90_000,
   },
   "node.changeRefused": {

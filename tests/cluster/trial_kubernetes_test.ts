@@ -1,6 +1,7 @@
 /** Tests that a control plane undoes changes that stop Kubernetes, and keeps valid ones. */
 import assert from "node:assert/strict";
-import { ContainerCluster, containerTest } from "./containers.ts";
+import { ContainerCluster, containerTest, eventually } from "./containers.ts";
+import { why } from "./_why.ts";
 
 const NODE = "10.0.2.15";
 const LONG = { size: "long" } as const;
@@ -54,6 +55,14 @@ for (
       argument: "--iptables-sync-period=47s",
     },
     {
+      what: "a flag of flannel",
+      path: "/cluster/network/cni",
+      wrong: { name: "flannel", flannel: { extraArgs: ["--iface=eth1"] } },
+      cause: /kube-flannel.*exits/,
+      valid: { name: "flannel", flannel: { extraArgs: ["--iface=eth0"] } },
+      argument: "--iface=eth0",
+    },
+    {
       what: "an endpoint",
       path: "/cluster/controlPlane/endpoint",
       wrong: "https://10.0.2.2:6444",
@@ -74,3 +83,24 @@ for (
     assert.equal(await cluster.boots(NODE), 1);
   }, LONG);
 }
+
+containerTest("the node recreates deleted add-ons, unless they are disabled", async () => {
+  const kubectl = (...args: string[]) => cluster.kubectl.print(["-n", "kube-system", ...args]);
+  const addons = [
+    "daemonset.apps/kube-flannel",
+    "daemonset.apps/kube-proxy",
+    "deployment.apps/coredns",
+  ];
+  assert.ok((await set("/cluster/coreDNS", { disabled: true })).isKept);
+  await kubectl("delete", ...addons);
+  await eventually(async () => {
+    const { causes } = await why(cluster);
+    assert.deepEqual(causes.map(({ code, subject }) => `${code}/${subject}`).toSorted(), [
+      "addon.recreated/kube-flannel",
+      "addon.recreated/kube-proxy",
+    ]);
+    assert.match(causes.map(({ remedy }) => remedy).join(), /"disabled: true" in cluster\.proxy/);
+  });
+  const present = await kubectl("get", "daemonsets,deployments", "-o", "name");
+  assert.deepEqual(present.trim().split("\n"), addons.slice(0, 2));
+}, LONG);

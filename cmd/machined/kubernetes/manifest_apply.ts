@@ -77,18 +77,23 @@ export interface ManifestApplyDeps {
   ) => Promise<readonly string[]>;
 }
 
+/** The resources that `targetOf()` reads. */
+export const TARGET_INPUTS = [
+  weak(KubernetesSecrets, K8S_CERTS),
+  weak(RootSecrets, ROOT_K8S),
+  weak(RootSecrets, ROOT_ETCD),
+  weak(EtcdSecrets, ETCD_SECRETS),
+  weak(KubernetesControlPlaneConfig, "kube-apiserver"),
+];
+
 /** Applies the Manifest resources to the cluster, and updates the ManifestStatus. */
 export class ManifestApplyController implements Controller {
   readonly name = "k8s.ManifestApplyController";
   readonly inputs = [
-    weak(KubernetesSecrets, K8S_CERTS),
+    ...TARGET_INPUTS,
     weak(Manifest),
     weak(UserManifest),
     weak(BootstrapStatus, CONTROL_PLANE),
-    weak(RootSecrets, ROOT_K8S),
-    weak(RootSecrets, ROOT_ETCD),
-    weak(EtcdSecrets, ETCD_SECRETS),
-    weak(KubernetesControlPlaneConfig, "kube-apiserver"),
     weak(StaticPod, POD_AFTER_API_SERVER),
   ];
   readonly outputs = [exclusive(ManifestStatus)];
@@ -143,7 +148,8 @@ function versionsOf(manifests: readonly Resource[]): string {
   ).join("\n");
 }
 
-async function targetOf(pass: Pass): Promise<ManifestTarget | undefined> {
+/** Returns undefined until this control plane has its secrets. */
+export async function targetOf(pass: Pass): Promise<ManifestTarget | undefined> {
   const sources = await sourcesOf(pass);
   return sources && {
     api: kubeTarget(localApiUrl(sources), sources.root, sources.certificates),

@@ -1,5 +1,5 @@
 /**
- * Finds out whether kube-proxy and CoreDNS run as the manifests of this node say. Kubernetes may
+ * Finds out whether flannel, kube-proxy and CoreDNS run as the manifests of this node say. Kubernetes may
  * start their first new pod on any node, so only its API knows.
  */
 import type { PlannedChange } from "$lib/config/mod.ts";
@@ -10,14 +10,19 @@ import { Manifest } from "$lib/resources/mod.ts";
 import { lastOutput } from "$lib/service/mod.ts";
 import { type ProgramFault, STARTED_MS } from "./programs.ts";
 
-/** The DaemonSet or Deployment that each key of `cluster` configures. */
-const WORKLOADS: Readonly<Record<string, string>> = { proxy: "kube-proxy", coreDNS: "coredns" };
+/** The add-ons by the name of their DaemonSet or Deployment, and the fields that configure them. */
+export const ADDONS: Readonly<Record<string, { readonly field: string; readonly off: string }>> = {
+  "kube-flannel": { field: "cluster.network.cni", off: "name: none" },
+  "kube-proxy": { field: "cluster.proxy", off: "disabled: true" },
+  "coredns": { field: "cluster.coreDNS", off: "disabled: true" },
+};
 
 /** What the configuration sets in a container. */
 export interface Container {
   readonly name: string;
   readonly image?: string;
   readonly command?: readonly string[];
+  readonly args?: readonly string[];
 }
 
 interface ContainerState {
@@ -30,11 +35,16 @@ interface ContainerState {
   };
 }
 
+export interface ContainerStatus {
+  readonly state?: ContainerState;
+  readonly lastState?: ContainerState;
+}
+
 /** The parts of a pod that are read here. */
 export type Pod = KubePod & {
   readonly spec?: { readonly containers?: readonly Container[] };
   readonly status?: {
-    readonly containerStatuses?: readonly { state?: ContainerState; lastState?: ContainerState }[];
+    readonly containerStatuses?: readonly ContainerStatus[];
   };
 };
 
@@ -44,15 +54,17 @@ export interface Workload {
   readonly pods: readonly Pod[];
 }
 
-interface WorkloadSpec {
+export interface WorkloadSpec {
   readonly selector: { readonly matchLabels: Readonly<Record<string, string>> };
   readonly template: { readonly spec: { readonly containers: readonly [Container] } };
 }
 
 /** Returns the names of the workloads that a change replaces. */
 export function changedWorkloads(plan: readonly PlannedChange[]): string[] {
-  const keys = plan.filter(({ path }) => path[0] === "cluster").map(({ path }) => `${path[1]}`);
-  return [...new Set(keys)].flatMap((key) => WORKLOADS[key] ?? []);
+  const paths = plan.map(({ path }) => `${path.join(".")}.`);
+  return Object.entries(ADDONS)
+    .filter(([, { field }]) => paths.some((path) => path.startsWith(`${field}.`)))
+    .map(([name]) => name);
 }
 
 /** Returns undefined if this node has no such manifest. @throws if Kubernetes does not answer */
@@ -66,11 +78,19 @@ export async function readWorkload(
       apiVersion === "apps/v1" && (metadata as { name: string }).name === name
     )?.spec as WorkloadSpec | undefined;
   if (!spec) return undefined;
-  const labels = Object.entries(spec.selector.matchLabels).map((pair) => pair.join("="));
   using client = await kube();
+  return { wanted: spec.template.spec.containers[0], pods: await podsOf(client, spec, signal) };
+}
+
+/** Lists the pods of an add-on. */
+export async function podsOf(
+  client: Pick<KubeClient, "list">,
+  { selector }: WorkloadSpec,
+  signal: AbortSignal,
+): Promise<readonly Pod[]> {
+  const labels = Object.entries(selector.matchLabels).map((pair) => pair.join("="));
   const select = { namespace: "kube-system", labelSelector: labels.join() };
-  const { items } = await client.list<Pod>(TYPES.pods, select, { signal });
-  return { wanted: spec.template.spec.containers[0], pods: items };
+  return (await client.list<Pod>(TYPES.pods, select, { signal })).items;
 }
 
 /**
@@ -106,5 +126,6 @@ export function workloadFault({ wanted, pods }: Workload, nowMs: number): Progra
 
 function runs({ spec }: Pod, wanted: Container): boolean {
   const found = spec?.containers?.[0] as Container | undefined;
-  return found?.image === wanted.image && sameValue(found?.command ?? [], wanted.command ?? []);
+  const line = (one?: Container) => [...one?.command ?? [], ...one?.args ?? []];
+  return found?.image === wanted.image && sameValue(line(found), line(wanted));
 }

@@ -7,7 +7,8 @@ import { ask, askNodes, type Reports } from "../reports.ts";
 /** The exit status if there is a problem. 1 means that talosctl could not find out. */
 export const HAS_PROBLEM = 2;
 const SCOPE = [
-  "Checked: network, time, disks, images, services, certificates, etcd, static pods, Node status.",
+  "Checked: network, time, disks, images, services, certificates, etcd, static pods and the Node;",
+  "on control planes also the pods of flannel, kube-proxy and CoreDNS.",
   "Not checked: your own pods, and the traffic between pods.",
 ];
 

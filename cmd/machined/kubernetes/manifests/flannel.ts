@@ -170,6 +170,7 @@ function podSpec(settings: SystemManifestsConfig) {
         `--kubeconfig-file=${access.mount.mountPath}`,
         ...settings.flannelExtraArgs ?? [],
       ],
+      terminationMessagePolicy: "FallbackToLogsOnError",
       lifecycle: { postStart: { exec: { command: ["sh", "-c", INSTALL_CONFIG] } } },
       env: [
         { name: "POD_NAME", valueFrom: { fieldRef: { fieldPath: "metadata.name" } } },
