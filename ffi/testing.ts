@@ -91,7 +91,7 @@ export async function inOwnProcess<T>(script: string, wrapper: string[] = []): P
   const dir = await Deno.makeTempDir({ prefix: "own-process-" });
   try {
     await Deno.writeTextFile(`${dir}/script.ts`, script);
-    const deno = ["run", "-A", "--quiet", "--no-lock", "--config", `${root}deno.json`];
+    const deno = ["run", "-A", "--quiet", "--frozen", "--config", `${root}deno.json`];
     const command = [...wrapper, Deno.execPath(), ...deno, `${dir}/script.ts`];
     return JSON.parse(await output(command[0] ?? "", command.slice(1))) as T;
   } finally {

@@ -211,6 +211,11 @@ const COMMANDS: readonly Entry<Session>[] = [
     async () => (await import("./commands/pcap.ts")).pcapCommand,
   ),
   listed(
+    ["probe"],
+    "Test a host, a port or a URL from a node",
+    async () => (await import("./commands/probe.ts")).probeCommand,
+  ),
+  listed(
     ["processes", "p", "ps"],
     "List running processes",
     async () => (await import("./commands/processes.ts")).processesCommand,

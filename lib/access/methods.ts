@@ -62,6 +62,8 @@ export const METHODS: ReadonlyMap<string, MethodPolicy> = new Map([
   ...service("cosi.resource.State", "machined", RESOURCE_METHODS),
   ...service("inspect.InspectService", "machined", {
     ControllerRuntimeDependencies: READER,
+    // Connects to any host that the node reaches.
+    Probe: { ...OPERATOR, concurrent: 4 },
     // Can request all nodes from Kubernetes.
     Problems: { ...READER, concurrent: 2, maintenance: true },
   }),

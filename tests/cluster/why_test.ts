@@ -49,6 +49,17 @@ containerTest(
       await expectCause(cluster, NODE, code);
     }
 
+    const probed = await cluster.user.run([
+      ...at(cluster, NODE),
+      "probe",
+      `https://${registry.host}`,
+    ]);
+    assert.equal(probed.code, 2, probed.stderr);
+    assert.match(
+      probed.stdout,
+      /mtu +ok +packets of 1500 bytes pass\n.* tcp +ok .*\n.* tls +FAILED /,
+    );
+
     const reader = `${cluster.user.home}/reader`;
     await cluster.talosctl(NODE, "config", "new", reader, "--roles", "os:reader");
     const { code, stdout } = await cluster.user.run([

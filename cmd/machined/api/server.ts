@@ -45,6 +45,8 @@ import { nodeInventory, usageOf } from "../containers/inventory.ts";
 import { hostNames } from "../identity/names.ts";
 import { kernelLogSource } from "../init/kmsg.ts";
 import { HEALTH_TIMES } from "../process/daemons.ts";
+import { parseTarget, probe } from "./probe.ts";
+import { programEnvironment } from "../settings/environment.ts";
 
 /** Creates the service with all handlers of a node. `warning` returns its problems. */
 export function nodeApiService(machine: Machine, warning: () => Promise<string>): Service {
@@ -92,7 +94,14 @@ export function nodeApiService(machine: Machine, warning: () => Promise<string>)
     more(router) {
       router.service(ResourceService, resourceService(resources));
       router.service(State, stateService(resources));
-      router.service(InspectService, { ...inspectService(runtime), ...problems });
+      router.service(InspectService, {
+        ...inspectService(runtime),
+        ...problems,
+        async probe({ target }, { signal }) {
+          const env = programEnvironment(config.running.value?.config);
+          return { messages: [{ steps: await probe(parseTarget(target), env, signal) }] };
+        },
+      });
       router.service(StorageService, storageService(storage));
       router.service(ConfigurationService, configurationService({ changes }));
       router.service(ClusterService, clusterService(clusterDeps(machine, names)));

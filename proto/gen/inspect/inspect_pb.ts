@@ -14,7 +14,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file inspect/inspect.proto.
  */
 export const file_inspect_inspect: GenFile = /*@__PURE__*/
-  fileDesc("ChVpbnNwZWN0L2luc3BlY3QucHJvdG8SB2luc3BlY3QicwobQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmN5EiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEjAKBWVkZ2VzGAIgAygLMiEuaW5zcGVjdC5Db250cm9sbGVyRGVwZW5kZW5jeUVkZ2UiXwolQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmNpZXNSZXNwb25zZRI2CghtZXNzYWdlcxgBIAMoCzIkLmluc3BlY3QuQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmN5IqsBChhDb250cm9sbGVyRGVwZW5kZW5jeUVkZ2USFwoPY29udHJvbGxlcl9uYW1lGAEgASgJEi4KCWVkZ2VfdHlwZRgCIAEoDjIbLmluc3BlY3QuRGVwZW5kZW5jeUVkZ2VUeXBlEhoKEnJlc291cmNlX25hbWVzcGFjZRgDIAEoCRIVCg1yZXNvdXJjZV90eXBlGAQgASgJEhMKC3Jlc291cmNlX2lkGAUgASgJIiIKD1Byb2JsZW1zUmVxdWVzdBIPCgdtZW1iZXJzGAEgASgIIuMBCgxOb2RlUHJvYmxlbXMSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESEAoIaG9zdG5hbWUYAiABKAkSEQoJYWRkcmVzc2VzGAMgAygJEiIKCHByb2JsZW1zGAQgAygLMhAuaW5zcGVjdC5Qcm9ibGVtEiAKB2NoYW5nZXMYBSADKAsyDy5pbnNwZWN0LkNoYW5nZRIhCgdtZW1iZXJzGAYgASgLMhAuaW5zcGVjdC5NZW1iZXJzEiEKBXN0YXRlGAcgASgLMhIuaW5zcGVjdC5Ob2RlU3RhdGUiYwoJTm9kZVN0YXRlEhQKDG1hY2hpbmVfdHlwZRgBIAEoCRIPCgd2ZXJzaW9uGAIgASgJEiAKBGV0Y2QYAyABKA4yEi5pbnNwZWN0LkV0Y2RTdGF0ZRINCgV0cmlhbBgEIAEoCSI7ChBQcm9ibGVtc1Jlc3BvbnNlEicKCG1lc3NhZ2VzGAEgAygLMhUuaW5zcGVjdC5Ob2RlUHJvYmxlbXMipgEKB1Byb2JsZW0SDAoEY29kZRgBIAEoCRIPCgdzdWJqZWN0GAIgASgJEg8KB3N1bW1hcnkYAyABKAkSDgoGZGV0YWlsGAQgASgJEg4KBnJlbWVkeRgFIAEoCRIQCghleHBsYWlucxgGIAMoCRImCgNhZ2UYByABKAsyGS5nb29nbGUucHJvdG9idWYuRHVyYXRpb24SEQoJY29uZmlybWVkGAggASgIIlMKBkNoYW5nZRIMCgRraW5kGAEgASgJEhMKC2Rlc2NyaXB0aW9uGAIgASgJEiYKA2FnZRgDIAEoCzIZLmdvb2dsZS5wcm90b2J1Zi5EdXJhdGlvbiJsCgdNZW1iZXJzEhYKDmNvbnRyb2xfcGxhbmVzGAEgAygJEg8KB3dvcmtlcnMYAiADKAkSEAoIY29tcGxldGUYAyABKAgSJgoFbm9kZXMYBCADKAsyFy5pbnNwZWN0Lkt1YmVybmV0ZXNOb2RlIpsBCg5LdWJlcm5ldGVzTm9kZRIMCgRuYW1lGAEgASgJEg8KB2FkZHJlc3MYAiABKAkSDQoFcmVhZHkYAyABKAgSEAoIY29yZG9uZWQYBCABKAgSFwoPa3ViZWxldF92ZXJzaW9uGAUgASgJEjAKDWhlYXJ0YmVhdF9hZ2UYBiABKAsyGS5nb29nbGUucHJvdG9idWYuRHVyYXRpb24qNwoSRGVwZW5kZW5jeUVkZ2VUeXBlEgsKB01BTkFHRVMQABIKCgZTVFJPTkcQARIICgRXRUFLEAIqWAoJRXRjZFN0YXRlEhoKFkVUQ0RfU1RBVEVfVU5TUEVDSUZJRUQQABIYChRFVENEX1NUQVRFX05PX1FVT1JVTRABEhUKEUVUQ0RfU1RBVEVfUVVPUlVNEAIyugEKDkluc3BlY3RTZXJ2aWNlEmcKHUNvbnRyb2xsZXJSdW50aW1lRGVwZW5kZW5jaWVzEhYuZ29vZ2xlLnByb3RvYnVmLkVtcHR5Gi4uaW5zcGVjdC5Db250cm9sbGVyUnVudGltZURlcGVuZGVuY2llc1Jlc3BvbnNlEj8KCFByb2JsZW1zEhguaW5zcGVjdC5Qcm9ibGVtc1JlcXVlc3QaGS5pbnNwZWN0LlByb2JsZW1zUmVzcG9uc2ViBnByb3RvMw", [file_google_protobuf_duration, file_google_protobuf_empty, file_common_common]);
+  fileDesc("ChVpbnNwZWN0L2luc3BlY3QucHJvdG8SB2luc3BlY3QicwobQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmN5EiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEjAKBWVkZ2VzGAIgAygLMiEuaW5zcGVjdC5Db250cm9sbGVyRGVwZW5kZW5jeUVkZ2UiXwolQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmNpZXNSZXNwb25zZRI2CghtZXNzYWdlcxgBIAMoCzIkLmluc3BlY3QuQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmN5IqsBChhDb250cm9sbGVyRGVwZW5kZW5jeUVkZ2USFwoPY29udHJvbGxlcl9uYW1lGAEgASgJEi4KCWVkZ2VfdHlwZRgCIAEoDjIbLmluc3BlY3QuRGVwZW5kZW5jeUVkZ2VUeXBlEhoKEnJlc291cmNlX25hbWVzcGFjZRgDIAEoCRIVCg1yZXNvdXJjZV90eXBlGAQgASgJEhMKC3Jlc291cmNlX2lkGAUgASgJIiIKD1Byb2JsZW1zUmVxdWVzdBIPCgdtZW1iZXJzGAEgASgIIuMBCgxOb2RlUHJvYmxlbXMSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESEAoIaG9zdG5hbWUYAiABKAkSEQoJYWRkcmVzc2VzGAMgAygJEiIKCHByb2JsZW1zGAQgAygLMhAuaW5zcGVjdC5Qcm9ibGVtEiAKB2NoYW5nZXMYBSADKAsyDy5pbnNwZWN0LkNoYW5nZRIhCgdtZW1iZXJzGAYgASgLMhAuaW5zcGVjdC5NZW1iZXJzEiEKBXN0YXRlGAcgASgLMhIuaW5zcGVjdC5Ob2RlU3RhdGUiYwoJTm9kZVN0YXRlEhQKDG1hY2hpbmVfdHlwZRgBIAEoCRIPCgd2ZXJzaW9uGAIgASgJEiAKBGV0Y2QYAyABKA4yEi5pbnNwZWN0LkV0Y2RTdGF0ZRINCgV0cmlhbBgEIAEoCSI7ChBQcm9ibGVtc1Jlc3BvbnNlEicKCG1lc3NhZ2VzGAEgAygLMhUuaW5zcGVjdC5Ob2RlUHJvYmxlbXMipgEKB1Byb2JsZW0SDAoEY29kZRgBIAEoCRIPCgdzdWJqZWN0GAIgASgJEg8KB3N1bW1hcnkYAyABKAkSDgoGZGV0YWlsGAQgASgJEg4KBnJlbWVkeRgFIAEoCRIQCghleHBsYWlucxgGIAMoCRImCgNhZ2UYByABKAsyGS5nb29nbGUucHJvdG9idWYuRHVyYXRpb24SEQoJY29uZmlybWVkGAggASgIIlMKBkNoYW5nZRIMCgRraW5kGAEgASgJEhMKC2Rlc2NyaXB0aW9uGAIgASgJEiYKA2FnZRgDIAEoCzIZLmdvb2dsZS5wcm90b2J1Zi5EdXJhdGlvbiJsCgdNZW1iZXJzEhYKDmNvbnRyb2xfcGxhbmVzGAEgAygJEg8KB3dvcmtlcnMYAiADKAkSEAoIY29tcGxldGUYAyABKAgSJgoFbm9kZXMYBCADKAsyFy5pbnNwZWN0Lkt1YmVybmV0ZXNOb2RlIpsBCg5LdWJlcm5ldGVzTm9kZRIMCgRuYW1lGAEgASgJEg8KB2FkZHJlc3MYAiABKAkSDQoFcmVhZHkYAyABKAgSEAoIY29yZG9uZWQYBCABKAgSFwoPa3ViZWxldF92ZXJzaW9uGAUgASgJEjAKDWhlYXJ0YmVhdF9hZ2UYBiABKAsyGS5nb29nbGUucHJvdG9idWYuRHVyYXRpb24iHgoMUHJvYmVSZXF1ZXN0Eg4KBnRhcmdldBgBIAEoCSI5CglQcm9iZVN0ZXASDAoEbmFtZRgBIAEoCRIOCgZkZXRhaWwYAiABKAkSDgoGcmVtZWR5GAMgASgJIlQKC1Byb2JlUmVzdWx0EiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEiEKBXN0ZXBzGAIgAygLMhIuaW5zcGVjdC5Qcm9iZVN0ZXAiNwoNUHJvYmVSZXNwb25zZRImCghtZXNzYWdlcxgBIAMoCzIULmluc3BlY3QuUHJvYmVSZXN1bHQqNwoSRGVwZW5kZW5jeUVkZ2VUeXBlEgsKB01BTkFHRVMQABIKCgZTVFJPTkcQARIICgRXRUFLEAIqWAoJRXRjZFN0YXRlEhoKFkVUQ0RfU1RBVEVfVU5TUEVDSUZJRUQQABIYChRFVENEX1NUQVRFX05PX1FVT1JVTRABEhUKEUVUQ0RfU1RBVEVfUVVPUlVNEAIy8gEKDkluc3BlY3RTZXJ2aWNlEmcKHUNvbnRyb2xsZXJSdW50aW1lRGVwZW5kZW5jaWVzEhYuZ29vZ2xlLnByb3RvYnVmLkVtcHR5Gi4uaW5zcGVjdC5Db250cm9sbGVyUnVudGltZURlcGVuZGVuY2llc1Jlc3BvbnNlEj8KCFByb2JsZW1zEhguaW5zcGVjdC5Qcm9ibGVtc1JlcXVlc3QaGS5pbnNwZWN0LlByb2JsZW1zUmVzcG9uc2USNgoFUHJvYmUSFS5pbnNwZWN0LlByb2JlUmVxdWVzdBoWLmluc3BlY3QuUHJvYmVSZXNwb25zZWIGcHJvdG8z", [file_google_protobuf_duration, file_google_protobuf_empty, file_common_common]);
 
 /**
  * @generated from message inspect.ControllerRuntimeDependency
@@ -383,6 +383,95 @@ export const KubernetesNodeSchema: GenMessage<KubernetesNode> = /*@__PURE__*/
   messageDesc(file_inspect_inspect, 10);
 
 /**
+ * @generated from message inspect.ProbeRequest
+ */
+export type ProbeRequest = Message<"inspect.ProbeRequest"> & {
+  /**
+   * HOST, HOST:PORT, or a URL with http or https.
+   *
+   * @generated from field: string target = 1;
+   */
+  target: string;
+};
+
+/**
+ * Describes the message inspect.ProbeRequest.
+ * Use `create(ProbeRequestSchema)` to create a new message.
+ */
+export const ProbeRequestSchema: GenMessage<ProbeRequest> = /*@__PURE__*/
+  messageDesc(file_inspect_inspect, 11);
+
+/**
+ * @generated from message inspect.ProbeStep
+ */
+export type ProbeStep = Message<"inspect.ProbeStep"> & {
+  /**
+   * "proxy", "name", "route", "ping", "mtu", "tcp", "tls" or "http".
+   *
+   * @generated from field: string name = 1;
+   */
+  name: string;
+
+  /**
+   * @generated from field: string detail = 2;
+   */
+  detail: string;
+
+  /**
+   * Set only if the step has failed. It is then the last one.
+   *
+   * @generated from field: string remedy = 3;
+   */
+  remedy: string;
+};
+
+/**
+ * Describes the message inspect.ProbeStep.
+ * Use `create(ProbeStepSchema)` to create a new message.
+ */
+export const ProbeStepSchema: GenMessage<ProbeStep> = /*@__PURE__*/
+  messageDesc(file_inspect_inspect, 12);
+
+/**
+ * @generated from message inspect.ProbeResult
+ */
+export type ProbeResult = Message<"inspect.ProbeResult"> & {
+  /**
+   * @generated from field: common.Metadata metadata = 1;
+   */
+  metadata?: Metadata | undefined;
+
+  /**
+   * @generated from field: repeated inspect.ProbeStep steps = 2;
+   */
+  steps: ProbeStep[];
+};
+
+/**
+ * Describes the message inspect.ProbeResult.
+ * Use `create(ProbeResultSchema)` to create a new message.
+ */
+export const ProbeResultSchema: GenMessage<ProbeResult> = /*@__PURE__*/
+  messageDesc(file_inspect_inspect, 13);
+
+/**
+ * @generated from message inspect.ProbeResponse
+ */
+export type ProbeResponse = Message<"inspect.ProbeResponse"> & {
+  /**
+   * @generated from field: repeated inspect.ProbeResult messages = 1;
+   */
+  messages: ProbeResult[];
+};
+
+/**
+ * Describes the message inspect.ProbeResponse.
+ * Use `create(ProbeResponseSchema)` to create a new message.
+ */
+export const ProbeResponseSchema: GenMessage<ProbeResponse> = /*@__PURE__*/
+  messageDesc(file_inspect_inspect, 14);
+
+/**
  * @generated from enum inspect.DependencyEdgeType
  */
 export enum DependencyEdgeType {
@@ -461,6 +550,16 @@ export const InspectService: GenService<{
     methodKind: "unary";
     input: typeof ProblemsRequestSchema;
     output: typeof ProblemsResponseSchema;
+  },
+  /**
+   * Tests the way from the node to a host, a port or a URL.
+   *
+   * @generated from rpc inspect.InspectService.Probe
+   */
+  probe: {
+    methodKind: "unary";
+    input: typeof ProbeRequestSchema;
+    output: typeof ProbeResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_inspect_inspect, 0);

@@ -1,0 +1,233 @@
+/** Answers `talosctl probe`: tests each layer of the way to a host, until one fails. */
+import { Code, ConnectError } from "@connectrpc/connect";
+import { lookup } from "node:dns/promises";
+import { once } from "node:events";
+import { connect, isIP } from "node:net";
+import { Echo } from "$ffi/icmp.ts";
+import { SyscallError } from "$ffi/libc.ts";
+import { pollUntil, unlessAborted } from "$lib/clock/mod.ts";
+import { proxyFor } from "$lib/proxy/mod.ts";
+import { reasonOf, type UnreachableCause, UnreachableError } from "$lib/secure_http/mod.ts";
+import { hideLogins } from "$lib/text/mod.ts";
+import { type Environment, outsideClient } from "../settings/environment.ts";
+
+/** The result of one test. One with a remedy has failed. */
+export interface Step {
+  readonly name: "proxy" | "name" | "route" | "ping" | "mtu" | "tcp" | "tls" | "http";
+  readonly detail: string;
+  readonly remedy?: string;
+}
+
+export interface Target {
+  readonly host: string;
+  readonly port?: number;
+  readonly url?: URL;
+}
+
+const LIMIT_MS = { name: 10_000, tcp: 5_000, http: 10_000, ping: 1_000, largePing: 250 } as const;
+/** The sizes of packets to try. The largest is above the usual jumbo frames. */
+const PACKET_BYTES = { least: 68, most: 9_216 } as const;
+/** One lost packet must not look like a limit. */
+const PINGS = 2;
+
+/** @throws {ConnectError} unless `text` is HOST, HOST:PORT, or a URL of HTTP without a login */
+export function parseTarget(text: string): Target {
+  if (isIP(text)) return { host: text };
+  const isUrl = text.includes("://");
+  // This scheme has no default port, which the parser would drop.
+  const url = URL.parse(isUrl ? text : `tcp://${text}`);
+  const isValid = url && url.hostname !== "" && url.port !== "0" &&
+    url.username + url.password === "" &&
+    (isUrl ? /^https?:$/.test(url.protocol) : url.pathname + url.search + url.hash === "");
+  if (!isValid) {
+    throw new ConnectError(
+      `Cannot probe "${
+        hideLogins(text)
+      }": give HOST, HOST:PORT, or a URL with http or https and without a login`,
+      Code.InvalidArgument,
+    );
+  }
+  if (isUrl) return { ...serverOf(url), url };
+  return url.port === "" ? { host: url.hostname.replace(/^\[|\]$/g, "") } : serverOf(url);
+}
+
+function serverOf({ hostname, port, protocol }: URL): Target {
+  return {
+    host: hostname.replace(/^\[|\]$/g, ""),
+    port: Number(port || (protocol === "https:" ? 443 : 80)),
+  };
+}
+
+/** Runs the steps until one fails. It sends at most 31 pings, and never reads a body. */
+export async function probe(
+  target: Target,
+  env: Environment,
+  signal: AbortSignal,
+): Promise<Step[]> {
+  const done: Step[] = [];
+  for await (const step of steps(target, env, signal)) {
+    signal.throwIfAborted();
+    done.push(step);
+    if (step.remedy) break;
+  }
+  return done;
+}
+
+async function* steps(target: Target, env: Environment, signal: AbortSignal): AsyncGenerator<Step> {
+  const { url } = target;
+  const within = (ms: number) => AbortSignal.any([signal, AbortSignal.timeout(ms)]);
+  const proxy = url && proxyFor(url, env);
+  const { host, port } = proxy ? serverOf(new URL(proxy)) : target;
+  if (proxy) yield { name: "proxy", detail: `the node connects through ${host}, port ${port}` };
+  let address = host;
+  if (!isIP(host)) {
+    try {
+      ({ address } = await unlessAborted(lookup(host), within(LIMIT_MS.name)));
+    } catch (error) {
+      const detail = `${host} does not resolve: ${codeOf(error)}`;
+      return yield {
+        name: "name",
+        detail,
+        remedy: "check the name, and machine.network.nameservers",
+      };
+    }
+    yield { name: "name", detail: `${host} is ${address}` };
+  }
+  yield routeStep(address);
+  yield* pingSteps(address, target, signal);
+  if (port !== undefined) yield await tcpStep(address, port, within(LIMIT_MS.tcp));
+  if (url) yield* httpSteps(url, env, within(LIMIT_MS.http));
+}
+
+function codeOf(error: unknown): string {
+  const { code } = error as { readonly code?: unknown };
+  return typeof code === "string" ? code : reasonOf(error);
+}
+
+function routeStep(address: string): Step {
+  try {
+    // Sending selects a route. The MTU of every link admits this size.
+    new Echo(address, PACKET_BYTES.least)[Symbol.dispose]();
+    return { name: "route", detail: `the node has a route to ${address}` };
+  } catch (error) {
+    const remedy = "check the addresses and routes in machine.network.interfaces";
+    return { name: "route", detail: `cannot send to ${address}: ${codeOf(error)}`, remedy };
+  }
+}
+
+/** `refused`: the kernel knows that the packet is too large for the path. */
+async function ping(address: string, bytes: number, limitMs: number, signal: AbortSignal) {
+  for (let count = 0; count < PINGS; count++) {
+    try {
+      using echo = new Echo(address, bytes);
+      if (await pollUntil(() => echo.isAnswered(), { pauseMs: 5, limitMs, signal })) {
+        return "answered";
+      }
+    } catch (error) {
+      if (!(error instanceof SyscallError)) throw error;
+      if (error.code === "EMSGSIZE") return "refused";
+    }
+  }
+  return "lost";
+}
+
+async function* pingSteps(
+  address: string,
+  { port, url }: Target,
+  signal: AbortSignal,
+): AsyncGenerator<Step> {
+  const startMs = performance.now();
+  let passing: number = PACKET_BYTES.least;
+  if (await ping(address, passing, LIMIT_MS.ping, signal) !== "answered") {
+    const remedy = "the host is off, or pings are dropped; add a port to test TCP";
+    return yield port === undefined
+      ? { name: "ping", detail: "no answer", remedy }
+      : { name: "ping", detail: "no answer, so the MTU is not tested" };
+  }
+  const answerMs = Math.ceil(performance.now() - startMs);
+  yield { name: "ping", detail: `answers within ${answerMs} ms` };
+  const limitMs = Math.min(LIMIT_MS.largePing + 2 * answerMs, LIMIT_MS.ping);
+  let failing = { bytes: PACKET_BYTES.most + 1, isLost: false };
+  while (failing.bytes - passing > 1) {
+    const bytes = Math.floor((passing + failing.bytes) / 2);
+    const result = await ping(address, bytes, limitMs, signal);
+    if (result === "answered") passing = bytes;
+    else failing = { bytes, isLost: result === "lost" };
+  }
+  const detail = `packets of ${passing} bytes pass`;
+  if (!failing.isLost) return yield { name: "mtu", detail };
+  yield {
+    name: "mtu",
+    detail: `${detail}, and larger ones are lost without notice`,
+    // Many web servers drop large pings, and the request shows whether that matters.
+    ...url
+      ? {}
+      : { remedy: "give all links on the way the same MTU, unless the host only limits pings" },
+  };
+}
+
+async function tcpStep(address: string, port: number, signal: AbortSignal): Promise<Step> {
+  const socket = connect({ host: address, port }).on("error", () => {});
+  const step = (detail: string, remedy: string): Step => ({ name: "tcp", detail, remedy });
+  try {
+    await once(socket, "connect", { signal });
+    return { name: "tcp", detail: `port ${port} is open` };
+  } catch (error) {
+    if (signal.aborted) {
+      return step(
+        `port ${port} does not answer`,
+        "a firewall drops the packets, or the host is off",
+      );
+    }
+    return codeOf(error) === "ECONNREFUSED"
+      ? step(
+        `port ${port} is closed`,
+        "nothing listens there, or a firewall rejects the connection",
+      )
+      : step(
+        `port ${port} cannot be reached: ${codeOf(error)}`,
+        "check that the host is on, and the routers on the way",
+      );
+  } finally {
+    socket.destroy();
+  }
+}
+
+const TLS_REMEDIES: Partial<Record<UnreachableCause, string>> = {
+  untrusted:
+    "the node does not trust this CA by default; a registry gets one in machine.registries, " +
+    "and Kubernetes has its own",
+  wrongName: "use a name that the certificate has, or add this one to it",
+  outsideValidity: "renew the certificate, or correct the clock of the node",
+};
+
+async function* httpSteps(url: URL, env: Environment, signal: AbortSignal): AsyncGenerator<Step> {
+  let status: number;
+  try {
+    using client = await outsideClient(url.href, env);
+    const response = await fetch(url, { client, signal, redirect: "manual" });
+    status = response.status;
+    await response.body?.cancel();
+  } catch (error) {
+    // The runtime names the URL, whose query can be a secret.
+    const detail = hideLogins(reasonOf(error).replaceAll(url.href, url.origin));
+    const remedy = TLS_REMEDIES[new UnreachableError(detail).kind];
+    return yield remedy
+      ? {
+        name: "tls",
+        detail: detail.replace(/^.*invalid peer certificate: /, "invalid certificate: "),
+        remedy,
+      }
+      : {
+        name: "http",
+        detail,
+        remedy: "check the scheme and the port of the URL, and the server",
+      };
+  }
+  if (url.protocol === "https:") yield { name: "tls", detail: "the certificate is valid" };
+  yield {
+    name: "http",
+    detail: `status ${status}`,
+    ...status >= 500 ? { remedy: "check the server" } : {},
+  };
+}

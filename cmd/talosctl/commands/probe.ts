@@ -1,0 +1,48 @@
+import { exactly, ExitStatus, flag } from "$lib/cli/mod.ts";
+import { printable } from "$lib/text/mod.ts";
+import { InspectService } from "$proto/inspect/inspect_pb.ts";
+import { encoding } from "../output/printer.ts";
+import { command, type Session } from "../session.ts";
+
+const HAS_FAILED = 2;
+
+export const probeCommand = command({
+  description: `Test a host, a port or a URL from a node
+
+The target is HOST, HOST:PORT or a URL. The node tests the name, the route, a ping, the largest
+packet, TCP, TLS and the HTTP status, until one fails. The exit status is then 2.`,
+  args: exactly("<target>"),
+  flags: {
+    output: flag.string("output mode (table, json, yaml)", {
+      short: "o",
+      fallback: "table",
+      choices: ["table", "json", "yaml"],
+    }),
+  },
+  async run({ output }, session: Session, [target = ""]) {
+    const client = await session.client();
+    const answers = await client.unary(InspectService.method.probe, { target });
+    const steps = answers.flatMap(({ node, message }) =>
+      message.steps.map(({ name, detail, remedy }) => ({
+        node,
+        step: name,
+        ok: remedy === "",
+        detail,
+        remedy,
+      }))
+    );
+    const failed = steps.filter(({ ok }) => !ok);
+    const encode = await encoding(output);
+    if (encode) session.out.write(encode({ steps }));
+    else {
+      const rows = steps.map((
+        { node, step, ok, detail },
+      ) => [node, step, ok ? "ok" : "FAILED", detail]);
+      session.out.table([["NODE", "STEP", "RESULT", "DETAIL"], ...rows]);
+      for (const { node, detail, remedy } of failed) {
+        session.out.note(printable(`${node}: ${detail}; ${remedy}`));
+      }
+    }
+    if (failed.length > 0) throw new ExitStatus(HAS_FAILED);
+  },
+});
