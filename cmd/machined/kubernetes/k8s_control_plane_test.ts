@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { IMAGES } from "$lib/config/mod.ts";
+import { IMAGES, POD_SECURITY } from "$lib/config/mod.ts";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
 import {
   ACTIVE_CONFIG,
@@ -67,6 +67,7 @@ Deno.test("controlPlaneConfigs() of a generated configuration have the specified
   const { config } = await testConfig();
   const all = controlPlaneConfigs(config) as ControlPlaneConfigs;
   assert.deepEqual(all["kube-apiserver"] satisfies ApiServerConfig, {
+    admissionControl: [{ name: "PodSecurity", configuration: POD_SECURITY }],
     image: IMAGES.apiServer,
     cloudProvider: "",
     controlPlaneEndpoint: "https://10.5.0.1:6443",

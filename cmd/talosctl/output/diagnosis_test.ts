@@ -82,7 +82,7 @@ Deno.test("diagnosisLines() says that it knows no cause for a symptom, and names
   const remedy = 'see "talosctl logs cri"';
   assert.deepEqual(lines(report("a", problem("service.down", "cri", { remedy }))).slice(-2), [
     "  Cause:    not known",
-    `  To do:    ${remedy}`,
+    '  To do:    see "talosctl -n a logs cri"',
   ]);
   assert.deepEqual(lines(report("a")), []);
 });
