@@ -41,7 +41,8 @@ export const ETCD_PROBLEMS = {
   },
   "etcd.noQuorum": {
     summary: "The etcd member has no quorum",
-    remedy: "more than half of the members have to reach each other: start the other control " +
+    remedy:
+      "more than half of the etcd members have to reach each other: start the other control " +
       "planes, and open TCP port 2380 between them; restore a snapshot only if half of them or " +
       "more have lost their data",
     graceMs: 15_000,
