@@ -4,9 +4,9 @@
  *
  *     deno run -A tests/run.ts [--all | --ci | --long] [--record] [--shard=I/N] [--verbose] [suite … | file …]
  *
- * By default it runs the tests for a commit, which take at most ten minutes on two cores: no clusters, and no
+ * By default it runs the tests for a commit, which take at most ten minutes on two cores: no Kubernetes, and no
  * slow files that a change rarely breaks. One file boots a node, on one core, while the others
- * run. With CI=true it runs all suites, and as many boot tests as fit into the time of CI. `--all` runs
+ * run; another one starts a container. With CI=true it runs all suites, and as many boot tests as fit into the time of CI. `--all` runs
  * everything that a release requires. It is the default for selected suites and files. `--long` runs the tests
  * that take many minutes. `--ci` selects the files of CI, also of selected suites.
  *

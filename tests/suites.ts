@@ -137,7 +137,7 @@ export const SUITES: readonly Suite[] = [
     name: "cluster",
     subject: "Clusters of containers",
     paths: ["tests/cluster"],
-    quick: [],
+    quick: ["tests/cluster/api_test.ts"],
     // A cluster mostly waits. The first file with Kubernetes builds the images for the others.
     jobs: 2,
     alone: ["tests/cluster/host_test.ts", "tests/cluster/pods_test.ts"],
