@@ -7,10 +7,15 @@ import { join } from "node:path";
 import { decodeSecrets, parseConfig, type SecretsBundle, secretsOf } from "$lib/config/mod.ts";
 import { EtcdClient, writeKey } from "$lib/etcd/mod.ts";
 import { createCsr, createKey, keyFingerprints, tokenSigner } from "$lib/pki/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
+import { installClient, PROGRAM } from "../api/talos_client.ts";
+import { readTree } from "../generated.ts";
 import { assertDatabase, databaseObjects } from "../support/database.ts";
+import { markersIn } from "../support/secret_markers.ts";
 import { say } from "../support/served_images.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 import { ACCEPTED, clientOf, type Held, tryCredentials, urlOf } from "./credentials.ts";
+import { searchMarkers } from "./secret_markers.ts";
 
 const IS_LONG = Deno.env.get("TEST_SIZE") === "long";
 /** Each further rotation takes minutes. */
@@ -22,6 +27,8 @@ let first: Held;
 let present: SecretsBundle;
 let containers: string[];
 let marker: string;
+/** Each configuration that a node has saved during the first rotation, by its address. */
+const earlier = new Map<string, Set<string>>();
 
 Deno.test.afterAll(async () => await cluster?.[Symbol.asyncDispose]());
 
@@ -41,6 +48,41 @@ async function rotate(name: string, ...flags: string[]): Promise<string> {
   present = decodeSecrets(await Deno.readTextFile(file));
   await cluster.talosctl(masters[0]!, "kubeconfig", "--force", kubectl.kubeconfig);
   return output;
+}
+
+function savedConfig(node: string): Promise<string> {
+  return Deno.readTextFile(join(cluster.path(node, "state"), "config.yaml"));
+}
+
+/** Fills `earlier` until `work` ends. */
+async function noteConfigsDuring(work: Promise<unknown>): Promise<void> {
+  let isOver = false;
+  work.finally(() => isOver = true).catch(() => {});
+  while (!isOver) {
+    for (const node of [cluster.masters[0]!, ...cluster.workers]) {
+      earlier.set(node, (earlier.get(node) ?? new Set<string>()).add(await savedConfig(node)));
+    }
+    await new Promise((resolve) => setTimeout(resolve, 100));
+  }
+}
+
+/** Sends each earlier configuration to its node, in turn in each mode. `apply` returns the error. */
+async function assertRefused(
+  apply: (node: string, flags: readonly string[]) => Promise<string>,
+): Promise<void> {
+  const modes = ["auto", "staged", "try", "no-reboot", "reboot"];
+  await Promise.all([...earlier].map(async ([node, seen]) => {
+    const running = await savedConfig(node);
+    const texts = [...seen].filter((text) => text !== running);
+    // The first one, and one after each of three steps for the machine API and for Kubernetes.
+    assert.equal(texts.length, 7, node);
+    for (const [i, text] of texts.entries()) {
+      const file = await cluster.user.file(`earlier-${node}`, text);
+      const error = await apply(node, ["-f", file, "--mode", modes[i % modes.length]!]);
+      assert.match(error, /secrets that the node has replaced/, `${node}, file ${i}: ${error}`);
+    }
+    assert.ok(await savedConfig(node) === running, node);
+  }));
 }
 
 async function held(secrets: SecretsBundle): Promise<Held> {
@@ -172,10 +214,12 @@ containerTest("rotate-ca replaces every key, and no pod is refused by the API se
   await assert.rejects(Deno.stat(file), Deno.errors.NotFound);
   const since = `--since-time=${new Date().toISOString()}`;
   const rotation = rotate("first.yaml");
+  const noting = noteConfigsDuring(rotation);
   if (IS_LONG) {
     const { writes, failures } = await writingDuring(rotation, file);
     assert.equal(failures, 0, `of ${writes} writes to etcd`);
   }
+  await noting;
   assert.match(await rotation, /not replaced:\n - cluster\.aescbcEncryptionSecret/);
   assert.match(await rotate("first.yaml"), /(nothing to do[^]*){3}/);
   await untilResolved("first");
@@ -210,6 +254,37 @@ containerTest("servers refuse each previous credential, and accept a new one lik
     keyFingerprints(present.kubernetesCa.crt + present.aggregatorCa!.crt),
   );
 }, EVERY);
+
+containerTest(
+  "nodes refuse each earlier configuration, and STATE has no replaced secret",
+  async () => {
+    await assertRefused((node, flags) =>
+      cluster.talosctl(node, "apply-config", ...flags).catch(messageOf)
+    );
+    for (const [node, [text = ""]] of earlier) {
+      const restored = cluster.talosctl(node, "config-history", "restore", "7");
+      await assert.rejects(restored, /no longer has its text/);
+      const present = markersIn(await savedConfig(node));
+      const replaced = markersIn(text).filter((one) => !present.includes(one));
+      assert.equal(replaced.length, cluster.workers.includes(node) ? 2 : 7);
+      const files = await readTree(cluster.path(node, "state"));
+      // Keys of one type begin alike, and a private key contains its public key.
+      const found = [...files].filter(([, content]) =>
+        replaced.some((one) => content.includes(one))
+      );
+      assert.deepEqual(found.map(([name]) => name), []);
+    }
+  },
+  EVERY,
+);
+
+containerTest("nodes refuse each earlier configuration from talosctl 1.12", async () => {
+  const env = { HOME: cluster.user.home, TALOSCONFIG: join(cluster.user.home, "talosconfig") };
+  await assertRefused(async (node, flags) => {
+    const args = [PROGRAM, "-e", node, "-n", node, "apply-config", ...flags];
+    return (await cluster.inNetwork(args, env)).stderr;
+  });
+}, { unless: await installClient() });
 
 containerTest("pods keep working with the API server after three rotations", async () => {
   await rotate("second.yaml", "--token-reload=0s");
@@ -250,3 +325,6 @@ containerTest("a database has its data after the rotations and a reboot", async 
   await cluster.talosctl(cluster.names.at(-1)!, "reboot", "--force");
   await untilDatabase(1);
 }, LONG);
+
+// The last test, because it breaks the control plane.
+containerTest("no output of a node has a marker from a secret field", () => searchMarkers(cluster));
