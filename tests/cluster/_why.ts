@@ -80,11 +80,10 @@ export async function dropPackets(
   node: string,
   ...matches: string[]
 ): Promise<AsyncDisposable> {
-  const [program = "", ...args] = await cluster.containers.runc("state", cluster.node(node).name);
-  const { stdout } = await new Deno.Command(program, { args }).output();
-  const { pid } = JSON.parse(new TextDecoder().decode(stdout));
-  const nft = async (rules: string) =>
-    void await run("nsenter", `--net=/proc/${pid}/ns/net`, "nft", rules);
+  const nft = async (commands: string) => {
+    const { code, stderr } = await cluster.onNode(node, ["/usr/sbin/nft", commands]);
+    assert.equal(code, 0, stderr);
+  };
   const rules = matches.map((match) => `${match} drop;`).join(" ");
   await nft(`table inet test { chain input { type filter hook input priority -10; ${rules} }; }`);
   return { [Symbol.asyncDispose]: () => nft("delete table inet test") };
