@@ -100,6 +100,8 @@ const BASELINE_MS = 5_000;
 const CHECK_MS = { calls: 10_000, all: 20_000 } as const;
 /** How long to wait for the controllers to pass a change on. Some also wait for other machines. */
 const CONTROLLERS_MS = 10_000;
+/** Number of pending settings that the progress names. */
+const MAX_NAMED = 3;
 const PROBLEMS_MS = 3_000;
 const POLL_MS = 100;
 /** For so long after a rollback, the next change has to leave working what worked before it. */
@@ -146,9 +148,13 @@ export function configJudge(
   const refreshProblems = () =>
     unlessAborted(machine.checks.repeat(), AbortSignal.timeout(PROBLEMS_MS)).catch(() => {});
   const check = async (baseline: HealthyParts): Promise<readonly Regression[]> => {
-    const waiting = settings.pending().map((id): Regression => (
-      { layer: "setting", id, text: `${id} is not applied yet` }
-    ));
+    const pending = settings.pending();
+    // Right after a change, all of them are pending.
+    const names = pending.length > MAX_NAMED ? [`${pending.length} settings`] : pending;
+    const text = `not applied yet: ${names.join(", ")}`;
+    const waiting: Regression[] = pending.length > 0
+      ? [{ layer: "setting", id: "pending", text }]
+      : [];
     const running = config.running.value?.config;
     const refused = running ? lockedOut(running, baseline.connections ?? []) : [];
     if (refused.length > 0) return refused;
