@@ -119,7 +119,7 @@ export const SUITES: readonly Suite[] = [
   },
   {
     name: "api",
-    subject: "The API, with other people's clients and a fuzzer",
+    subject: "The API, with third-party clients and a fuzzer",
     paths: ["tests/api"],
     jobs: 3,
     required: false,

@@ -55,7 +55,7 @@ Deno.test("decideNames() ranks the names of a cloud below kernel arguments, and 
   assert.equal(names({ network: { hostname: "own", nameservers: ["9.9.9.9"] } }), "own 9.9.9.9");
 });
 
-Deno.test("settingsOf() reports what the metadata has in vain, with the platform as its origin", () => {
+Deno.test("settingsOf() reports unused settings of the metadata, with the platform as its origin", () => {
   const { faults, notes, origins } = someSettings({
     cmdline: "ip=10.0.0.256::::::off",
     platform: { ignored: ["a: routing-policy"], notes: ["a: set-name"] },

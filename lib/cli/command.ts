@@ -86,7 +86,7 @@ export const flag = {
       ...(previous ?? []),
       ...splitList(raw),
     ]),
-  /** A list of texts that may contain commas. The flag is repeated for each. */
+  /** A list of strings that may contain commas. The flag is repeated for each. */
   repeated: (
     summary: string,
     options: FlagOptions<readonly string[]> = {},

@@ -17,7 +17,7 @@ export const OLDEST_SAFE = "v0.3.0";
 /**
  * Prefix of the images of a build that is not pushed to a registry; see `imagePrefix()`. Nobody can
  * register the host (RFC 6761), so it works only through a mirror. It has no path, because a mirror
- * that is a cache of a public registry would fetch the images of whoever owns that path there.
+ * that is a cache of a public registry would fetch the images of the owner of that path.
  */
 export const IMAGE_PREFIX = "talos.invalid";
 

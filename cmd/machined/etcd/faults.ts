@@ -48,7 +48,7 @@ export function runMember(
   };
 }
 
-/** What etcdutl says about a snapshot that it cannot use. */
+/** The errors of etcdutl for a snapshot that it cannot use. */
 const DAMAGED =
   /panic|fatal error|bucket|invalid database|checksum error|version mismatch|file size too small|seek /;
 /** The same panics can have a cause on the node. */

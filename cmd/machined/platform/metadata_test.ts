@@ -207,7 +207,7 @@ Deno.test("Metadata trusts a volume on a disk only in the first boot", async () 
 
 const FOREIGN = `${text}# from a pod\n`;
 
-/** What any process can write to guestinfo. */
+/** The values that any process can write to guestinfo. */
 const FORGED: Readonly<Record<string, string>>[] = [
   { metadata: "local-hostname: forged" },
   { metadata: "[" },
