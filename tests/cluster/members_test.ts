@@ -125,7 +125,9 @@ containerTest("a disconnected etcd leader is replaced, and follows when it is ba
 containerTest("why advises no restore for one etcd member that is cut off", async () => {
   const cut = MASTERS[2];
   const status = async (): Promise<NodeStatus[]> =>
-    JSON.parse((await cluster.user.run(["status", "-o", "json"])).stdout).nodes;
+    (await cluster.user.run(["status", "-o", "json"])).stdout.split(/^(?=\{)/m).map((one) =>
+      JSON.parse(one)
+    );
   await eventually(async () =>
     assert.deepEqual(
       (await status()).map(({ node, etcd, ready }) => [node, etcd, ready]),

@@ -1,25 +1,17 @@
-import { exactly, ExitStatus, flag } from "$lib/cli/mod.ts";
+import { exactly, ExitStatus } from "$lib/cli/mod.ts";
 import { printable } from "$lib/text/mod.ts";
 import { InspectService } from "$proto/inspect/inspect_pb.ts";
-import { encoding } from "../output/printer.ts";
-import { command, type Session } from "../session.ts";
+import { type Session, tableCommand } from "../session.ts";
 
 const HAS_FAILED = 2;
 
-export const probeCommand = command({
+export const probeCommand = tableCommand({
   description: `Test a host, a port or a URL from a node
 
 The target is HOST, HOST:PORT or a URL. The node tests the name, the route, a ping, the largest
 packet, TCP, TLS and the HTTP status, until one fails. The exit status is then 2.`,
   args: exactly("<target>"),
-  flags: {
-    output: flag.string("output mode (table, json, yaml)", {
-      short: "o",
-      fallback: "table",
-      choices: ["table", "json", "yaml"],
-    }),
-  },
-  async run({ output }, session: Session, [target = ""]) {
+  async run(_flags, session: Session, [target = ""]) {
     const client = await session.client();
     const answers = await client.unary(InspectService.method.probe, { target });
     const steps = answers.flatMap(({ node, message }) =>
@@ -32,8 +24,8 @@ packet, TCP, TLS and the HTTP status, until one fails. The exit status is then 2
       }))
     );
     const failed = steps.filter(({ ok }) => !ok);
-    const encode = await encoding(output);
-    if (encode) session.out.write(encode({ steps }));
+    const { encode } = session.out;
+    if (encode) session.out.write(steps.map((one) => encode(one)).join(""));
     else {
       const rows = steps.map((
         { node, step, ok, detail },

@@ -3,7 +3,7 @@ import { EtcdState } from "$proto/inspect/inspect_pb.ts";
 import { type Diagnosis, isSerious } from "./diagnosis.ts";
 import { kubernetesNodeOf, type NodeReport } from "./evidence.ts";
 
-/** The format of `talosctl status -o json`. An empty text means unknown, or does not apply. */
+/** `talosctl status -o json` prints one for each node. An empty text means unknown, or does not apply. */
 export interface NodeStatus {
   readonly node: string;
   readonly hostname: string;
