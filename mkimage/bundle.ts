@@ -55,8 +55,9 @@ async function git(...args: string[]): Promise<string | undefined> {
 
 /** Returns the first line of a bundle, which tells the program its version. */
 function stampLine(stamp: BuildStamp): string {
-  const { tag, sha, built, imagePrefix, kubelets } = stamp;
-  return `globalThis.BUILD=${JSON.stringify({ tag, sha, built, imagePrefix, kubelets })};\n`;
+  const { tag, sha, built, imagePrefix, kubelets, signingKey } = stamp;
+  const fields = { tag, sha, built, imagePrefix, kubelets, signingKey };
+  return `globalThis.BUILD=${JSON.stringify(fields)};\n`;
 }
 
 /** Bundles the module `entry` with its imports into the file `output`. */

@@ -78,7 +78,7 @@ const BOARD_PACKAGES = BOARDS.flatMap(({ firmware }) => Object.values(firmware))
 
 /** Debian packages that only one architecture needs. */
 export const ARCH_PACKAGES: Readonly<Record<ArchName, readonly string[]>> = {
-  amd64: [KERNEL_SOURCE, "grub-pc-bin"],
+  amd64: [KERNEL_SOURCE, "grub-pc-bin", "ipxe"],
   arm64: [BOARD_GRUB, ...BOARD_PACKAGES],
 };
 

@@ -122,6 +122,7 @@ const TESTS: readonly Requirement[] = [
   { probe: "rsyslogd", package: "rsyslog" },
   { probe: "git", package: "git" },
   { probe: "sgdisk", package: "gdisk" },
+  { probe: "skopeo", package: "skopeo" },
   { probe: "swtpm", package: "swtpm" },
   { probe: "sbverify", package: "sbsigntool" },
   UEFI[HOST_ARCH.name],

@@ -12,7 +12,7 @@ export const SOURCES = ["cmd", "lib", "ffi", "proto/gen", "mkimage", "deno.json"
 const NOT_IN_IMAGE = new RegExp(
   [
     /_test\.ts$|\/testing(\/|\.ts$)|\/cmd\/talosctl\/|\/mkimage\/(up|down|emulator|launcher|local_cluster|stale|setup)\.ts$/,
-    /\/cmd\/controller-manager\/|\/lib\/pool\/|\/mkimage\/assets\/controller_manager\.ts$/,
+    /\/cmd\/controller-manager\/|\/lib\/(pool|release)\/|\/mkimage\/assets\/controller_manager\.ts$/,
     /\/mkimage\/(oci|registry)\/|\/mkimage\/components\/(kubernetes[^/]*|etcd|flannel-cni|pause)\//,
   ].map(({ source }) => source).join("|"),
 );

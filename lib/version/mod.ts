@@ -33,6 +33,8 @@ export interface BuildStamp {
   readonly imagePrefix?: string;
   /** The digests of the release's kubelets by their tags. Other builds have none. */
   readonly kubelets?: Readonly<Record<string, string>>;
+  /** The public key of the release, as PEM. Only its talosctl has it. */
+  readonly signingKey?: string;
 }
 
 /** The build information that `version` returns. */
@@ -66,6 +68,11 @@ export function imagePrefix(): string {
 export function kubeletDigests(): ReadonlyMap<string, string> | undefined {
   const kubelets = (globalThis as { BUILD?: BuildStamp }).BUILD?.kubelets;
   return kubelets && new Map(Object.entries(kubelets));
+}
+
+/** Returns `BuildStamp.signingKey` of the running program. */
+export function releaseSigningKey(): string | undefined {
+  return (globalThis as { BUILD?: BuildStamp }).BUILD?.signingKey;
 }
 
 /** A parsed release. `pre` are the identifiers after the dash. */

@@ -1,10 +1,11 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { type TempDir, tempDir } from "$lib/files/mod.ts";
+import { openRelease } from "$lib/release/mod.ts";
 import { makeKeys, publicKeyOf } from "../keys.ts";
 import { ROOT } from "../paths.ts";
 import { run } from "../tools.ts";
-import { verifyChecksums, writeChecksums } from "./checksums.ts";
+import { writeChecksums } from "./checksums.ts";
 
 /** Writes a release whose file `two` was not downloaded. */
 async function smallRelease({ path }: TempDir) {
@@ -16,12 +17,18 @@ async function smallRelease({ path }: TempDir) {
   await Deno.copyFile(key.publicKey, join(directory, "signing.pub"));
   await writeChecksums(directory, key.privateKey, previous.privateKey);
   await Deno.remove(join(directory, "two"));
-  const verify = async ({ privateKey } = key) =>
-    await verifyChecksums(directory, await publicKeyOf(privateKey));
+  const verify = async ({ privateKey } = key) => {
+    using release = await openRelease(directory, await publicKeyOf(privateKey));
+    return {
+      verified: [...release.files.keys()],
+      absent: release.absent,
+      unknown: release.unknown,
+    };
+  };
   return { directory, previous, write, verify };
 }
 
-Deno.test("verifyChecksums() accepts either key, and names the files it cannot check", async () => {
+Deno.test("openRelease() accepts either key, and names the files it cannot check", async () => {
   await using scratch = await tempDir();
   const { previous, write, verify } = await smallRelease(scratch);
   await write("three", "");
@@ -31,7 +38,7 @@ Deno.test("verifyChecksums() accepts either key, and names the files it cannot c
   await assert.rejects(verify(await makeKeys(scratch.path)), /signed with another key/);
 });
 
-Deno.test("verifyChecksums() refuses a directory without files or without a list", async () => {
+Deno.test("openRelease() refuses a directory without files or without a list", async () => {
   await using scratch = await tempDir();
   const { directory, verify } = await smallRelease(scratch);
   for (const name of ["one", "signing.pub"]) await Deno.remove(join(directory, name));
@@ -40,7 +47,7 @@ Deno.test("verifyChecksums() refuses a directory without files or without a list
   await assert.rejects(verify(), /download sha256sum\.txt and/);
 });
 
-Deno.test("verifyChecksums() and the commands in docs/install.md notice changes", async () => {
+Deno.test("openRelease() and the commands in docs/install.md notice changes", async () => {
   await using scratch = await tempDir();
   const { directory: cwd, write, verify } = await smallRelease(scratch);
   const page = await Deno.readTextFile(join(ROOT, "docs", "install.md"));

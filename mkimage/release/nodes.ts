@@ -1,15 +1,15 @@
 /** The images of nodes in a release, and the files that start a machine. */
 import { join } from "node:path";
 import type { Arch } from "$lib/arch/mod.ts";
-import { bootArguments, pxeScript } from "../assets/release.ts";
 import { bundleNode, sourceEpoch } from "../bundle.ts";
 import { buildImage } from "../image.ts";
 import { publicKeyOf } from "../keys.ts";
 import { readLock } from "../lock.ts";
-import { CACHE, imageNames, ROOT } from "../paths.ts";
+import { CACHE, ROOT } from "../paths.ts";
 import { run } from "../tools.ts";
 import { verifyImage } from "../verify.ts";
 import type { ReleaseBuild } from "./build.ts";
+import { writeNetworkBoot } from "./network_boot.ts";
 import { diskAssets } from "./plan.ts";
 
 /** Returns the directory of the built image for an architecture. */
@@ -42,14 +42,7 @@ export async function releaseNodes(build: ReleaseBuild): Promise<void> {
 async function writeBootAssets(build: ReleaseBuild, arch: Arch): Promise<void> {
   const { assets, output, say } = build;
   const image = builtImage(build, arch);
-  if (assets.has("pxe")) {
-    const { vmlinuz, initramfs } = imageNames(arch);
-    for (const name of [vmlinuz, initramfs]) {
-      await Deno.copyFile(join(image, name), join(output, name));
-    }
-    const script = pxeScript(arch, bootArguments(arch));
-    await Deno.writeTextFile(join(output, `boot-${arch.name}.ipxe`), script);
-  }
+  if (assets.has("pxe")) await writeNetworkBoot(image, arch, output);
   if (assets.has("iso")) {
     const file = `talos-${arch.name}.iso`;
     say(file);

@@ -4,6 +4,7 @@ import { HOST_ARCH } from "$lib/arch/mod.ts";
 import { bundle } from "../bundle.ts";
 import { CLIENT_FLAGS, writePortable } from "../executables.ts";
 import { Tree, walkTree } from "../files.ts";
+import { publicKeyOf } from "../keys.ts";
 import { readLock } from "../lock.ts";
 import { TARGETS } from "../packages.ts";
 import { CACHE, ROOT } from "../paths.ts";
@@ -24,7 +25,8 @@ const COMPLETIONS = {
 export async function releaseTalosctl(build: ReleaseBuild): Promise<void> {
   const { archs, assets, stamp, output, work, say } = build;
   const script = join(work, "talosctl.js");
-  await bundle(join(ROOT, "cmd", "talosctl", "main.ts"), script, stamp);
+  const signingKey = await publicKeyOf(build.key);
+  await bundle(join(ROOT, "cmd", "talosctl", "main.ts"), script, { ...stamp, signingKey });
   if (assets.has("manuals")) await writeManuals(build, script);
   if (!assets.has("talosctl")) return;
   const options = { script, tag: stamp.tag, lock: await readLock(), cache: CACHE };

@@ -2,11 +2,11 @@
 import { join } from "node:path";
 import { tempDir } from "$lib/files/mod.ts";
 import { installerDirectory, verifyManifest } from "$lib/image/mod.ts";
+import { openRelease } from "$lib/release/mod.ts";
 import { hashFile } from "../files.ts";
 import type { BuiltImage } from "../oci/build.ts";
 import { run } from "../tools.ts";
 import { IMAGE_NAMES } from "../paths.ts";
-import { verifyChecksums } from "./checksums.ts";
 
 /** Checks the files in `directory` with a trusted key (PEM), and says what it has not checked. */
 export async function verifyFiles(
@@ -14,10 +14,11 @@ export async function verifyFiles(
   publicKey: string,
   say: (line: string) => void,
 ): Promise<void> {
-  const { verified, absent, unknown } = await verifyChecksums(directory, publicKey);
-  for (const name of verified) say(`ok  ${name}`);
+  using release = await openRelease(directory, publicKey);
+  const { files, absent, unknown } = release;
+  for (const name of files.keys()) say(`ok  ${name}`);
   for (const name of unknown) say(`not part of the release  ${name}`);
-  say(`${verified.length} of ${verified.length + absent.length} files are here, and are genuine`);
+  say(`${files.size} of ${files.size + absent.length} files are here, and are genuine`);
 }
 
 /** Checks that nodes which trust `publicKey` accept signature and files of an installer. */
