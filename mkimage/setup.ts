@@ -12,6 +12,7 @@ import { join } from "node:path";
 import { ARCHS, HOST_ARCH } from "$lib/arch/mod.ts";
 import { exists } from "$lib/files/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
+import { installCondaTools } from "./conda.ts";
 import { installEmulator } from "./emulator.ts";
 import { hashFile } from "./files.ts";
 import { CACHE } from "./paths.ts";
@@ -197,6 +198,8 @@ export async function setUp(
   if (needsGo) await installGo(say);
   const emulates = purposes.some((purpose) => ["machine", "cluster", "tests"].includes(purpose));
   if (emulates) await installEmulator(say);
+  const lack = purposes.includes("tests") && await installCondaTools();
+  if (lack) say(`the tests of SOPS and backups will be skipped: this host ${lack}`);
 }
 
 /** Installs the missing packages. @throws {Error} with the command to run, if that needs root */

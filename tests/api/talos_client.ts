@@ -3,7 +3,7 @@ import { join } from "node:path";
 import { Fd } from "$ffi/fd.ts";
 import { FdPoller } from "$ffi/poller.ts";
 import { enterNamespace, output, unshareThread } from "$ffi/testing.ts";
-import { exists, hasProgram, lacksProgram } from "$ffi/testing/skip.ts";
+import { lacksProgram } from "$ffi/testing/skip.ts";
 import { systemClock } from "$lib/clock/mod.ts";
 import { MemoryState, put } from "$lib/cosi/mod.ts";
 import { tempDir } from "$lib/files/mod.ts";
@@ -18,7 +18,6 @@ import {
 } from "$lib/resources/mod.ts";
 import { EventRing, LogStore, ServiceManager } from "$lib/service/mod.ts";
 import { addContext, contextOf, Talosconfig } from "$lib/talosconfig/mod.ts";
-import { messageOf } from "$lib/text/mod.ts";
 import { State } from "$proto/cosi/state_pb.ts";
 import { MachineService, TaskEvent_Action, TaskEventSchema } from "$proto/machine/machine_pb.ts";
 import { startMaintenance } from "../../cmd/apid/server.ts";
@@ -40,7 +39,7 @@ import { PowerRequests } from "../../cmd/machined/init/power.ts";
 import { Sequencer } from "../../cmd/machined/init/sequencer.ts";
 import { TestDisk } from "../../cmd/machined/release/testing.ts";
 import { CACHE } from "../../mkimage/paths.ts";
-import { run, unpackIntoCache } from "../../mkimage/tools.ts";
+import { installCondaTools } from "../../mkimage/conda.ts";
 import { adminOf } from "./credentials.ts";
 
 const VERSION = "1.12.6";
@@ -50,17 +49,7 @@ export const PROGRAM = join(DIRECTORY, "prefix", "bin", "talosctl");
 
 /** Installs the client into the cache if it is missing. Returns why that is not possible. */
 export async function installClient(): Promise<string | undefined> {
-  if (exists(PROGRAM)) return undefined;
-  if (!hasProgram("micromamba")) return `needs micromamba to install talosctl ${VERSION}`;
-  const packages = ["--channel", "conda-forge", `talosctl=${VERSION}`];
-  return await unpackIntoCache({
-    directory: DIRECTORY,
-    lock: "talosctl",
-    isPresent: async () => exists(PROGRAM),
-    async unpack(work) {
-      await run("micromamba", ["create", "--yes", "--prefix", join(work, "prefix"), ...packages]);
-    },
-  }).then(() => undefined, (error) => `cannot install talosctl: ${messageOf(error)}`);
+  return await installCondaTools([`talosctl=${VERSION}`], DIRECTORY);
 }
 
 /** Returns why `startNodes` cannot run on this host. */
