@@ -81,6 +81,8 @@ const steps = new Steps({
   verbose: args.length < rest.length,
 });
 const detail = steps.detail;
+/** What `cluster create` has printed last. With `--blank`, that is the next command. */
+let lastLine = "";
 
 /** A program has failed, and its output has the reason. */
 class ExitError extends Error {
@@ -136,6 +138,9 @@ async function up(): Promise<void> {
     hasDisks ? `without KVM, about ${machineOnly ? "1 minute" : "5 minutes"}` : "about a minute",
     () => create(withDefaults({ ...IMAGE_FLAGS, provisioner }, [...flags, ...args])),
   );
+  if (isNew && args.includes("--blank")) {
+    return say(`\n${lastLine.replace(" talosctl ", ` ${SUDO}dist/talosctl `)}`);
+  }
   const { kubernetes } = await contextFlags(args);
   const hasKubectl = kubernetes.length > 0 &&
     await exists(KUBECTL);
@@ -245,7 +250,8 @@ async function kubernetesFlags(
 
 /** Starts the existing cluster, or creates it if there is none. Returns whether it is new. */
 async function create(flags: readonly string[]): Promise<boolean> {
-  const run: typeof talosctl = (words, output) => talosctl(words, { onLine: detail, ...output });
+  const run: typeof talosctl = (words, output) =>
+    talosctl(words, { onLine: (line) => detail(lastLine = line), ...output });
   if (await startExistingCluster(identifyingFlags, down, run)) return false;
   await succeeds(run(["cluster", "create", ...flags]));
   return true;

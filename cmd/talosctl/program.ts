@@ -127,6 +127,11 @@ const COMMANDS: readonly Entry<Session>[] = [
       async () => (await import("./commands/machineconfig.ts")).machineconfigCommand,
     ),
     listed(
+      ["render"],
+      "Write and validate the configuration of each node of a folder, offline",
+      async () => (await import("./commands/folder.ts")).renderCommand,
+    ),
+    listed(
       ["validate"],
       "Validate config",
       async () => (await import("./commands/validate.ts")).validateCommand,

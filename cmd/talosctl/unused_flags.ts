@@ -49,6 +49,13 @@ const UNUSED: readonly Row[] = [
     'here; use "talosctl config endpoint" and "talosctl config node"',
     () => true,
   ],
+  [["cluster create"], ["folder"], "without --blank", (flags) => !flags.blank],
+  [
+    ["gen cluster", "gen talosconfig", "render"],
+    ["context", "endpoints", "nodes"],
+    "here: the folder names the nodes",
+    () => true,
+  ],
   [["convert-k8s"], ["endpoint"], "because nothing is converted", () => true],
   [
     ["gen secrets"],

@@ -57,6 +57,8 @@ export interface ContainerClusterOptions {
   readonly vip?: boolean;
   /** If false, no images are served and etcd is not bootstrapped. Default: true. */
   readonly kubernetes?: boolean;
+  /** Whether the nodes stay in maintenance mode, for `sync` with `folder`. */
+  readonly blank?: boolean;
   /** Changes to the generated configuration, applied after the registry is set. */
   readonly patch?: readonly PatchOperation[];
   /** Substrings of additional image names to serve. */
@@ -74,7 +76,7 @@ export interface ContainerClusterOptions {
  * 10.0.2.15, control planes first.
  */
 export class ContainerCluster extends ClusterClients implements AsyncDisposable {
-  readonly nodes: readonly NodeState[];
+  nodes: readonly NodeState[];
   /** Addresses of the workers. */
   readonly workers: readonly string[];
 
@@ -114,6 +116,7 @@ export class ContainerCluster extends ClusterClients implements AsyncDisposable 
     const created = await user.run([
       ...["cluster", "create", "--provisioner", "container", "--name", name],
       ...["--masters", `${masters}`, "--workers", `${workers}`],
+      ...options.blank ? ["--blank", "--folder", join(user.home, "folder")] : [],
       ...options.vip ? ["--use-vip"] : [],
       ...kubernetes ? [] : ["--skip-kubernetes"],
       ...["--config-patch", JSON.stringify(patch)],
@@ -131,6 +134,24 @@ export class ContainerCluster extends ClusterClients implements AsyncDisposable 
     const containers = new Containers(directory, (await findState(Deno, directory))!);
     const kubectl = new Kubectl(served?.kubectl ?? "kubectl", kubeconfig);
     return new ContainerCluster(containers, user, kubectl, all.move());
+  }
+
+  /** The folder of a cluster with the option `blank`. */
+  get folder(): string {
+    return this.containers.state.folder!;
+  }
+
+  /** Starts a blank node, and lists it in `nodes` and in the folder. */
+  async add(role: "control-plane" | "worker"): Promise<NodeState> {
+    const { directory, state } = this.containers;
+    await this.user.print(["cluster", "add", "--name", state.name, "--role", role]);
+    this.nodes = (await findState(Deno, directory))!.nodes;
+    return this.nodes.at(-1)!;
+  }
+
+  /** Writes the file of `kubectl`, after blank nodes have become a cluster. */
+  async fetchKubeconfig(): Promise<void> {
+    await this.user.print(["kubeconfig", "--merge=false", "--force", this.kubectl.kubeconfig]);
   }
 
   /** All names, sorted. */

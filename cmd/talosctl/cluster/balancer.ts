@@ -1,7 +1,7 @@
 /** The load balancer for the API servers of a local cluster. */
 import * as https from "node:https";
 import * as net from "node:net";
-import { type Clock, systemClock } from "$lib/clock/mod.ts";
+import { aborted, type Clock, systemClock } from "$lib/clock/mod.ts";
 
 /** An API server. */
 export interface BalancedTarget {
@@ -17,7 +17,8 @@ export interface BalancerOptions {
   readonly hostname: string;
   /** Default: any free port. */
   readonly port?: number | undefined;
-  readonly ready: (port: number) => void;
+  /** `add` adds a target later. */
+  readonly ready: (port: number, add: (target: BalancedTarget) => void) => void;
   readonly signal: AbortSignal;
   /** Checks the health of a target. Called periodically. */
   readonly probe?: (target: BalancedTarget) => Promise<TargetHealth>;
@@ -71,13 +72,7 @@ interface Backend {
 export async function balance(options: BalancerOptions): Promise<void> {
   const { targets, signal, probe = readyProbe(options.signal), periodMs = PERIOD_MS } = options;
   const { waitMs = WAIT_MS, answerMs = ANSWER_MS } = options;
-  const backends = targets.map((target): Backend => ({
-    target,
-    open: new Set(),
-    handshakes: 0,
-    failed: FAILURE_THRESHOLD,
-    silent: 0,
-  }));
+  const backends: Backend[] = [];
   let turn = 0;
   const nextBackend = (): Backend | undefined => {
     const ready = backends.filter(({ failed }) => failed < FAILURE_THRESHOLD);
@@ -103,7 +98,6 @@ export async function balance(options: BalancerOptions): Promise<void> {
     server.once("error", reject);
     server.listen(options.port ?? 0, options.hostname, resolve);
   });
-  options.ready((server.address() as net.AddressInfo).port);
   const handleProbe = (backend: Backend, health: TargetHealth): void => {
     backend.failed = health === "ready" ? 0 : backend.failed + 1;
     backend.silent = health === "silent" ? backend.silent + 1 : 0;
@@ -113,12 +107,22 @@ export async function balance(options: BalancerOptions): Promise<void> {
     }
     admit();
   };
-  await Promise.all(backends.map(async (backend) => {
+  const add = async (target: BalancedTarget): Promise<void> => {
+    const backend: Backend = {
+      target,
+      open: new Set(),
+      handshakes: 0,
+      failed: FAILURE_THRESHOLD,
+      silent: 0,
+    };
+    backends.push(backend);
     while (!signal.aborted) {
       handleProbe(backend, await probe(backend.target));
       await systemClock.sleep(periodMs, signal);
     }
-  }));
+  };
+  options.ready((server.address() as net.AddressInfo).port, add);
+  await Promise.all([...targets.map(add), aborted(signal)]);
   server.close();
   for (const { disconnect } of waiting) disconnect();
   for (const { open } of backends) for (const close of open) close();

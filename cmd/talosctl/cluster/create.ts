@@ -9,6 +9,7 @@ import {
   kernelOf,
   rejectAccelerator,
 } from "./accelerator.ts";
+import { writeFolder } from "./blank.ts";
 import {
   checkDisk,
   checkSource,
@@ -97,6 +98,9 @@ async function create(host: Host, options: CreateOptions): Promise<CreatedCluste
     );
     // Emulated machines need other kernel arguments, also in their configurations.
     await destroyCluster(host.files, directory, () => {});
+    if (options.folder) {
+      throw new Error(`Cannot reuse "${options.folder}": remove it, and try again`);
+    }
     return await createWith(host, options, { accelerator: "tcg", firmware });
   }
 }
@@ -189,7 +193,7 @@ async function selectAccelerator(
 /** Creates the directories of the machines, and the record of the cluster. */
 async function beginRecord(
   host: Host,
-  { boot, directory, kubeconfig, name, network, until }: CreateOptions,
+  { boot, directory, folder, kubeconfig, name, network, until }: CreateOptions,
   nodes: readonly NodeState[],
 ): Promise<StateRecord> {
   for (const node of nodes) {
@@ -202,6 +206,7 @@ async function beginRecord(
     processes: [],
     hasKubernetes: needsKubernetes(until),
     ...needsKubernetes(until) ? { unfinished: { kubeconfig } } : {},
+    ...folder && { folder, hasBlankNodes: true, unfinished: undefined },
     ...boot.configDelivery === "api" ? { unconfigured: nodes.map((node) => node.name) } : {},
     network: networkState(name, network, nodes),
   });
@@ -255,9 +260,11 @@ export async function configure(
 ): Promise<Generated> {
   const { directory, inputDirectory, say } = options;
   if (inputDirectory === undefined) say("generating PKI and tokens");
-  const generated = inputDirectory === undefined
-    ? await generate(options, nodes, endpoint, kernelArguments)
-    : await readGenerated(host, inputDirectory, options, nodes);
+  const own = inputDirectory
+    ? undefined
+    : await generate(options, nodes, endpoint, kernelArguments);
+  const generated = own ?? await readGenerated(host, inputDirectory!, options, nodes);
+  if (own && options.folder) await writeFolder(host, options, nodes, own);
   for (const [name, text] of generated.configs) {
     await writeWhole(host.files, configFile(directory, { name }), text, SECRET);
   }
@@ -323,7 +330,7 @@ async function startStage(
   const { credentials, record } = machines.spec;
   let tag = "";
   for (const node of stage) await machines.start(node, progress);
-  if (until === "started") return tag;
+  if (until === "started" || options.folder) return tag;
   // A worker serves its API only after trustd on a control plane has signed its certificate.
   const awaited = workersReachTrustd(options) ? stage : mastersOf(stage);
   const isFirst = stage[0] === nodes[0];

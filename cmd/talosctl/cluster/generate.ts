@@ -37,6 +37,13 @@ export interface Generated {
   readonly credentials: Credentials;
 }
 
+/** What the configurations of further nodes need. */
+export interface Generator {
+  readonly secrets: SecretsBundle;
+  /** Without the user's patch. */
+  configOf(node: NodeState, nodes: readonly NodeState[]): MachineConfig;
+}
+
 /** Generates the configurations and applies the user's patch. `endpoint` is the Kubernetes endpoint. */
 export async function generate(
   { name, network, config: given, patch, isNative = false }: Pick<
@@ -46,11 +53,11 @@ export async function generate(
   nodes: readonly NodeState[],
   endpoint: string,
   kernelArguments: readonly string[],
-): Promise<Generated> {
+): Promise<Generated & Generator> {
   const now = new Date();
   const secrets: SecretsBundle = await createSecrets({ now });
   const hasWorkers = nodes.some(({ type }) => type === "join");
-  const configs = new Map(nodes.map((node) => {
+  const configOf: Generator["configOf"] = (node, nodes) => {
     const generated = generateConfig(node.type, {
       clusterName: name,
       endpoint,
@@ -63,11 +70,13 @@ export async function generate(
       allowSchedulingOnMasters: !hasWorkers,
       ...given,
     });
-    const config = forSlowHosts(generated, nodes, isNative);
-    return [node.name, patched(encodeConfig(config), patch)];
-  }));
+    return forSlowHosts(generated, nodes, isNative);
+  };
+  const configs = new Map(
+    nodes.map((node) => [node.name, patched(encodeConfig(configOf(node, nodes)), patch)]),
+  );
   const admin = await createAdminIdentity({ ca: secrets.ca, now });
-  return { configs, credentials: { ca: secrets.ca.crt, ...admin } };
+  return { configs, credentials: { ca: secrets.ca.crt, ...admin }, secrets, configOf };
 }
 
 /** Emulated machines are slow, so etcd needs longer timeouts to avoid needless elections. */

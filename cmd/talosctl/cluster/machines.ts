@@ -117,6 +117,7 @@ export class Machines {
 
   async #awaitUser(node: NodeState, progress: Progress): Promise<void> {
     await waitForMaintenance(node.address, this.#watch(node, progress));
+    if (this.spec.record.state.folder) return;
     const file = configFile(this.spec.record.directory, node);
     const flags = `--insecure --nodes ${node.address} --file ${file}`;
     this.spec.say(`${node.name} waits for its configuration: talosctl apply-config ${flags}`);

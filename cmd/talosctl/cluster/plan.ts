@@ -37,6 +37,8 @@ export interface CreateOptions {
   readonly config: Partial<GenerateInput>;
   /** Directory with configurations from `gen config` to use instead of generated ones. */
   readonly inputDirectory: string | undefined;
+  /** If set, the nodes stay in maintenance mode, and this folder gets their configuration. */
+  readonly folder?: string;
   /** Changes to the generated configuration. */
   readonly patch: readonly PatchOperation[];
   /** Path of the talosconfig that the cluster's context is added to. */

@@ -56,6 +56,10 @@ export interface ClusterState {
   readonly unfinished?: { readonly kubeconfig?: string | undefined } | undefined;
   /** Names of the machines to which `create` or `start` still has to send their configuration. */
   readonly unconfigured?: readonly string[];
+  /** The folder that `create --blank` has written. */
+  readonly folder?: string;
+  /** Whether the user configures some of the nodes. `start` cannot know what to wait for then. */
+  readonly hasBlankNodes?: boolean;
   /** The talosconfig with the cluster's context, and the context's name. */
   readonly talosconfig?: ContextPlace;
   /** The kubeconfig with the cluster's context, and the context's name. */
@@ -110,7 +114,7 @@ export async function findState(
 }
 
 /** Quotes a path for a shell, if necessary. */
-function quoted(path: string): string {
+export function quoted(path: string): string {
   return /^[\w./-]+$/.test(path) ? path : `'${path}'`;
 }
 

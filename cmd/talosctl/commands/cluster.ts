@@ -7,6 +7,7 @@ import {
   DEFAULT_NAME,
   findState,
   lockCluster,
+  StateRecord,
   stateRoot,
 } from "../cluster/state.ts";
 import { humanBytes } from "../output/format.ts";
@@ -51,6 +52,7 @@ export const clusterCommand = group<Session>({
     }),
   },
   children: [
+    { names: ["add"], load: () => Promise.resolve(addCommand) },
     {
       names: ["create"],
       summary: "Creates a local QEMU or container based kubernetes cluster",
@@ -61,6 +63,27 @@ export const clusterCommand = group<Session>({
     { names: ["start"], load: () => Promise.resolve(startCommand) },
     { names: ["stop"], load: () => Promise.resolve(stopCommand) },
   ],
+});
+
+const addCommand = command({
+  summary: "Adds a blank node to a local cluster of containers, and to its folder",
+  flags: {
+    role: flag.string("the role of the node (control-plane, worker)", {
+      fallback: "worker",
+      choices: ["control-plane", "worker"],
+    }),
+  },
+  async run({ role }, session: Session) {
+    const { out, host, signal } = session;
+    await whenUnused(session, "extend", async () => {
+      const { directory, state } = await existing(session, "extend");
+      const { addContainer } = await import("../cluster/containers/add.ts");
+      const record = new StateRecord(host, directory, state);
+      out.line(
+        await addContainer(record, role === "worker", { signal, say: (line) => out.note(line) }),
+      );
+    });
+  },
 });
 
 const stopCommand = command({
@@ -84,10 +107,11 @@ const startCommand = command({
     verbose: flag.boolean("also print what the command waits for, and why"),
     wait: flag.boolean("wait for the cluster to be ready before returning", { fallback: true }),
   },
-  async run({ verbose, wait }, session: Session) {
+  async run({ verbose, wait: wanted }, session: Session) {
     const { out, host, signal } = session;
     const { name, directory, state } = await existing(session, "start");
     const { startCluster } = await import("../cluster/suspend.ts");
+    const wait = wanted && !state.hasBlankNodes;
     const steps = new Steps({ ...host.stepsOutput(), verbose });
     const say = (line: string) => steps.detail(printableLines(line));
     const [title, expected] = state.suspended
@@ -95,7 +119,9 @@ const startCommand = command({
       : ["Starting the cluster", state.containers ? "about a minute" : "up to some minutes"];
     const start = () => startCluster(host, directory, { wait, signal, limitMs: undefined, say });
     await steps.run(title, expected, start);
-    out.note(`cluster "${name}" is running`);
+    out.note(
+      `cluster "${name}" is ${wait === wanted ? "running" : 'starting: see "talosctl status"'}`,
+    );
   },
 });
 

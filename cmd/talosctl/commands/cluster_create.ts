@@ -89,6 +89,7 @@ const FLAGS = {
     fallback: "auto",
     choices: ["auto", "kvm", "hvf", "tcg"],
   }),
+  blank: flag.boolean("leave the nodes in maintenance mode, and write a folder for talosctl sync"),
   cidr: flag.string("CIDR of the cluster network", { fallback: DEFAULT_NETWORK.cidr }),
   configPatch: flag.repeated(
     "patch generated machineconfigs (JSON or YAML, or @FILE); can be repeated",
@@ -106,6 +107,9 @@ const FLAGS = {
   encryptEphemeral: flag.boolean("enable ephemeral partition encryption"),
   encryptState: flag.boolean("enable state partition encryption"),
   endpoint: flag.string("use endpoint instead of provider defaults"),
+  folder: flag.string("the directory that --blank writes", {
+    shownFallback: "the name of the cluster",
+  }),
   initrdPath: flag.string("initramfs image to use", { fallback: BUILT.initramfs }),
   inputDir: flag.string("location of pre-generated config files", { short: "i" }),
   installImage: flag.string("the installer image to use", {
@@ -183,6 +187,8 @@ export const clusterCreateCommand = command({
     for (const name of inContainers ? sizeFlags(session) : []) {
       session.out.note(`--${name} has no effect on containers, which share the host's resources`);
     }
+    const excluded = flags.blank && NOT_BLANK.find((name) => flags[name]);
+    if (excluded) throw new UsageError(`--blank and --${kebab(excluded)} exclude each other`);
     const network = clusterNetwork(flags);
     const { skipKubernetes, skipKubeconfig } = flags;
     const { name, directory } = selectedCluster(session);
@@ -200,7 +206,7 @@ export const clusterCreateCommand = command({
       isoPath: file(flags.isoPath),
       diskImagePath: file(flags.diskImagePath),
       pxe: flags.pxe,
-      skipInjectingConfig: flags.skipInjectingConfig,
+      skipInjectingConfig: flags.skipInjectingConfig || flags.blank,
       withApplyConfig: flags.withApplyConfig,
       encrypts: flags.encryptState || flags.encryptEphemeral,
     });
@@ -231,6 +237,7 @@ export const clusterCreateCommand = command({
         ...userDisksConfig(userDisks, hasStateDisk(boot) ? 2 : 1),
       },
       inputDirectory: flags.inputDir === "" ? undefined : flags.inputDir,
+      ...flags.blank && { folder: resolve(flags.folder || name) },
       patch,
       talosconfig: await session.talosconfigPath(),
       kubeconfig: skipKubeconfig ? undefined : defaultKubeconfigPath(host),
@@ -246,15 +253,20 @@ export const clusterCreateCommand = command({
     for (const node of state.nodes) {
       out.note(`console: ${join(directory, node.name, "console.log")}`);
     }
-    out.note(`context "${context}" is current, try: talosctl services`);
+    if (!state.folder) out.note(`context "${context}" is current, try: talosctl services`);
     if (state.kubeconfig) {
       out.note(
         `context "${state.kubeconfig.context}" of kubectl is current, try: kubectl get nodes`,
       );
     }
     show(session, state);
+    if (!state.folder) return;
+    const { syncCommand } = await import("../cluster/blank.ts");
+    out.line(`\nthe nodes are blank; run: ${syncCommand(state.folder, state.nodes)}`);
   },
 });
+
+const NOT_BLANK = ["inputDir", "withApplyConfig", "withInitNode"] as const;
 
 /** Flags for the firmware, the disks and the first boot of a machine. */
 const MACHINE_FLAGS = [

@@ -115,6 +115,11 @@ export const genCommand = group<Session>({
   children: [
     { names: ["ca"], load: () => Promise.resolve(caCommand) },
     {
+      names: ["cluster"],
+      summary: "Generates the folder of a cluster, for plan and sync",
+      load: async () => (await import("./folder.ts")).genClusterCommand,
+    },
+    {
       names: ["config"],
       load: async () => (await import("./gen_config.ts")).genConfigCommand,
     },
@@ -125,6 +130,11 @@ export const genCommand = group<Session>({
     {
       names: ["secrets"],
       load: async () => (await import("./gen_config.ts")).genSecretsCommand,
+    },
+    {
+      names: ["talosconfig"],
+      summary: "Adds an administrator of the cluster in a folder to your talosconfig",
+      load: async () => (await import("./folder.ts")).genTalosconfigCommand,
     },
   ],
 });

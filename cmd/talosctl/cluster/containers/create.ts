@@ -12,7 +12,7 @@ import { type NodeState, StateRecord } from "../state.ts";
 import { VOLUMES } from "./node_spec.ts";
 import { Containers } from "./processes.ts";
 import { NODE_IDS, unpackImage } from "./root_filesystem.ts";
-import { requireHost, startNodes } from "./start.ts";
+import { requireHost, startBlank, startNodes } from "./start.ts";
 
 /** Creates a cluster from the image in the directory of the initramfs. */
 export async function createContainers(host: Host, given: CreateOptions): Promise<CreatedCluster> {
@@ -32,7 +32,10 @@ export async function createContainers(host: Host, given: CreateOptions): Promis
     },
   );
   const awaitsWorkers = workersReachTrustd(options);
-  const tag = await startNodes(record, { ...options, credentials, awaitsWorkers });
+  if (options.folder) await startBlank(record, record.state.nodes, options);
+  const tag = options.folder
+    ? ""
+    : await startNodes(record, { ...options, credentials, awaitsWorkers });
   return { state: record.state, context, tag };
 }
 
@@ -46,7 +49,7 @@ async function prepare(host: Host, options: CreateOptions, source: string) {
   const { nodes, containers } = record.state;
   const where = endpoints(nodes, network, containers?.balancerPort);
   const { credentials } = await configure(host, options, nodes, where.inside, []);
-  for (const node of nodes) await createVolumes(directory, node);
+  for (const node of nodes) await createVolumes(directory, node, Boolean(options.folder));
   await new Containers(directory, record.state).startNetwork(host);
   const context = await writeContext(host, options, credentials, nodes);
   await record.add({
@@ -63,7 +66,7 @@ async function begin(
   options: CreateOptions,
   addresses: LoopbackAddresses,
 ): Promise<StateRecord> {
-  const { directory, kubeconfig, name, network, until } = options;
+  const { directory, folder, kubeconfig, name, network, until } = options;
   // Containers share the processors, the memory and the disk of the host.
   const sizes = { ...options, cpus: 0, memoryMib: 0, diskMib: 0 };
   const nodes = planNodes(sizes, network, () => addresses.reserve());
@@ -78,22 +81,29 @@ async function begin(
     processes: [],
     hasKubernetes,
     ...hasKubernetes ? { unfinished: { kubeconfig } } : {},
+    ...folder && { folder, hasBlankNodes: true, unfinished: undefined },
     network: { name, cidr: network.cidr, gateway: network.gateway, mtu: network.mtu },
     containers: {
       network,
-      ...hasKubernetes && haveSwitch(nodes) ? { balancerPort: freePort() } : {},
+      ...hasKubernetes && (haveSwitch(nodes) || folder) ? { balancerPort: freePort() } : {},
     },
   });
 }
 
 /** Creates /var and STATE of a node. STATE has the configuration, as after an installation. */
-async function createVolumes(directory: string, node: NodeState): Promise<void> {
+export async function createVolumes(
+  directory: string,
+  node: NodeState,
+  isBlank: boolean,
+): Promise<void> {
   const volumes = Object.values(VOLUMES).map((name) => join(directory, node.name, name));
   for (const path of volumes) {
-    await Deno.mkdir(path);
+    await Deno.mkdir(path, { recursive: true, mode: 0o700 });
     await Deno.chmod(path, 0o755);
+    await Deno.chown(path, NODE_IDS.first, NODE_IDS.first);
   }
+  if (isBlank) return;
   const config = join(directory, node.name, VOLUMES["/system/state"], "config.yaml");
   await Deno.copyFile(configFile(directory, node), config);
-  for (const path of [...volumes, config]) await Deno.chown(path, NODE_IDS.first, NODE_IDS.first);
+  await Deno.chown(config, NODE_IDS.first, NODE_IDS.first);
 }

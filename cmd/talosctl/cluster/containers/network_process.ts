@@ -4,7 +4,7 @@
  * nodes. When either ends, the kernel removes all of that.
  */
 import { join } from "node:path";
-import { balance } from "../balancer.ts";
+import { balance, type BalancedTarget } from "../balancer.ts";
 import {
   API_SERVER_PORT,
   type ClusterNetwork,
@@ -35,6 +35,8 @@ export const BRIDGE = "bridge0";
 export const SCRATCH = "/dev/shm";
 /** Relative to the directory of the cluster, because paths of sockets have a short limit. */
 export const SOCKETS = { host: "host.sock", cluster: "cluster.sock" } as const;
+/** Has `nodes` and `named`, which can grow while the cluster runs. */
+export const UPDATE_FILE = "network.json";
 
 const DNS_PORT = 53;
 const WEB_PORTS = [80, 443];
@@ -74,6 +76,21 @@ export function outwardRoute(
   return !own.includes(hostname) || isNamed || mayBeNamed ? { hostname, port } : undefined;
 }
 
+/** Calls `add` for each item. Returns a function that updates the settings, and adds new items. */
+function following<T>(
+  settings: NetworkSettings,
+  items: () => readonly T[],
+  add: (item: T) => void,
+) {
+  let count = 0;
+  const addNew = () => items().slice(count).forEach((item) => (add(item), count++));
+  addNew();
+  return () => {
+    Object.assign(settings, JSON.parse(Deno.readTextFileSync(UPDATE_FILE)));
+    addNew();
+  };
+}
+
 /**
  * Runs the process on the host until the other one ends.
  *
@@ -83,16 +100,16 @@ export async function runOutside(
   settings: NetworkSettings,
   inside: readonly string[],
 ): Promise<void> {
-  const { balancerPort, group, network, nodes } = settings;
+  const { balancerPort, group, network } = settings;
   await Deno.mkdir(join(group, "host"));
   await Deno.writeTextFile(join(group, "host", "cgroup.procs"), String(Deno.pid));
   const own = () => Deno.networkInterfaces().map(({ address }) => address);
-  serveRelay(SOCKETS.host, (to) => outwardRoute(settings, to, own()));
-  for (const { address, ip } of nodes) {
+  const addNodes = following(settings, () => settings.nodes, ({ address, ip }) => {
     for (const port of NODE_PORTS) {
       forward({ hostname: address, port }, SOCKETS.cluster, () => ({ hostname: ip, port }));
     }
-  }
+  });
+  serveRelay(SOCKETS.host, (to) => outwardRoute(settings, to, own()), addNodes);
   if (balancerPort !== undefined) {
     const to = { hostname: network.gateway, port: balancerPort };
     forward({ ...to, hostname: "127.0.0.1" }, SOCKETS.cluster, () => to);
@@ -111,7 +128,7 @@ export async function runOutside(
 export async function runInside(settings: NetworkSettings): Promise<void> {
   // Anywhere else, the following would change the host.
   if (Deno.pid !== 1) throw new Error("Cannot create the network: this process is not PID 1");
-  const { balancerPort, group, named, network, nodes, nameserver } = settings;
+  const { balancerPort, group, network, nameserver } = settings;
   const { gateway, mtu, prefix, resolver } = network;
   const servers = network.nameservers.filter((address) => !address.includes(":"));
   const commands = [
@@ -135,20 +152,29 @@ export async function runInside(settings: NetworkSettings): Promise<void> {
   await run("mount", "-t", "overlay", "-o", `lowerdir=${UNPACKED.root}:${empty}`, "overlay", root);
   // runc then sees cgroup v2 and only the cluster's group, also on a host with version 1.
   await run("mount", "--bind", group, "/sys/fs/cgroup");
-  serveRelay(SOCKETS.cluster);
-  const namedPorts = named.map((server) => Number(server.split(":")[1]));
-  for (const port of new Set([DNS_PORT, ...WEB_PORTS, ...namedPorts])) {
-    if (port === balancerPort || port < 1 || port > 0xffff) continue;
+  const namedPorts = () => settings.named.map((server) => Number(server.split(":")[1]));
+  const ports = () => [...new Set([DNS_PORT, ...WEB_PORTS, ...namedPorts()])];
+  const updates = [following(settings, ports, (port) => {
+    if (port === balancerPort || port < 1 || port > 0xffff) return;
     forward({ hostname: "0.0.0.0", port }, SOCKETS.host, (hostname) => ({ hostname, port }));
-  }
+  })];
+  serveRelay(SOCKETS.cluster, undefined, () => updates.forEach((update) => update()));
   for (const hostname of new Set([resolver, ...servers])) {
     const to = { hostname: hostname === resolver ? nameserver : hostname, port: DNS_PORT };
     forwardDatagrams({ hostname, port: DNS_PORT }, SOCKETS.host, to);
   }
   if (balancerPort === undefined) return;
-  await new Promise<unknown>((ready, reject) => {
-    const targets = mastersOf(nodes).map(({ ip }) => ({ host: ip, port: API_SERVER_PORT }));
+  const add = await new Promise<(target: BalancedTarget) => void>((resolve, reject) => {
     const { signal } = new AbortController();
-    balance({ targets, hostname: gateway, port: balancerPort, ready, signal }).catch(reject);
+    balance({
+      targets: [],
+      hostname: gateway,
+      port: balancerPort,
+      ready: (_, add) => resolve(add),
+      signal,
+    }).catch(reject);
   });
+  const planes = () =>
+    mastersOf(settings.nodes).map(({ ip }) => ({ host: ip, port: API_SERVER_PORT }));
+  updates.push(following(settings, planes, add));
 }

@@ -13,8 +13,16 @@ import type { ClusterState, NodeState } from "../state.ts";
 import { lastLines } from "../wait.ts";
 import { createGroup, removeGroup } from "./cgroup.ts";
 import { run } from "./host_tools.ts";
-import { BRIDGE, namedServers, type NetworkSettings, SCRATCH, SOCKETS } from "./network_process.ts";
+import {
+  BRIDGE,
+  namedServers,
+  type NetworkSettings,
+  SCRATCH,
+  SOCKETS,
+  UPDATE_FILE,
+} from "./network_process.ts";
 import { linkOf, nodeSpec } from "./node_spec.ts";
+import { requestUpdate } from "./relay.ts";
 import { NODE_IDS, UNPACKED } from "./root_filesystem.ts";
 
 /** The file that identifies the process of the network or of a node, in its directory. */
@@ -64,13 +72,12 @@ export class Containers {
   async startNetwork({ self }: Pick<Host, "self">): Promise<void> {
     if (await this.process()) return;
     const { directory, state: { nodes, containers } } = this;
-    const configs = nodes.map((node) => Deno.readTextFile(configFile(directory, node)));
     const resolvers = await Deno.readTextFile("/etc/resolv.conf").catch(() => "");
     const settings: NetworkSettings = {
       network: this.#network,
       nodes,
       balancerPort: containers?.balancerPort,
-      named: namedServers(await Promise.all(configs)),
+      named: await this.#saveNetwork([]),
       nameserver: /^nameserver\s+(\S+)/m.exec(resolvers)?.[1] ?? "127.0.0.1",
       group: await createGroup(directory),
     };
@@ -92,6 +99,31 @@ export class Containers {
     await removeGroup(directory);
     const reason = lastLines(await Deno.readTextFile(join(directory, NETWORK_LOG)), 3).join("; ");
     throw new Error(`Cannot create the network of the cluster: ${reason || "no answer in time"}`);
+  }
+
+  /** Tells the network of new nodes in the state, and of the servers that `configs` name. */
+  async updateNetwork(configs: readonly string[] = []): Promise<void> {
+    await this.#saveNetwork(configs);
+    const network = await this.process();
+    if (!network) return;
+    for (const name of Object.values(SOCKETS)) {
+      // The real path can be too long for a socket.
+      if (await requestUpdate(`/proc/${network.pid}/cwd/${name}`)) continue;
+      throw new Error(
+        `Cannot change the network of cluster "${this.state.name}": stop and start it`,
+      );
+    }
+  }
+
+  /** Returns all servers that a configuration has ever named, the oldest first. */
+  async #saveNetwork(configs: readonly string[]): Promise<string[]> {
+    const { directory, state: { nodes } } = this;
+    const read = (path: string) => Deno.readTextFile(path).catch(() => "{}");
+    const first = await Promise.all(nodes.map((node) => read(configFile(directory, node))));
+    const former: string[] = JSON.parse(await read(join(directory, UPDATE_FILE))).named ?? [];
+    const named = [...new Set([...former, ...namedServers([...first, ...configs])])];
+    await writeWhole(Deno, join(directory, UPDATE_FILE), JSON.stringify({ nodes, named }), SECRET);
+    return named;
   }
 
   /** Starts a node, unless it runs. Returns its process, which lasts over reboots. */

@@ -14,16 +14,18 @@ const REQUEST_BYTES = 128;
 const BUFFER_BYTES = 64 * 1024;
 const DNS_MS = 5_000;
 
-type Request = Destination & { readonly datagram?: true };
+type Request = Destination & { readonly datagram?: true; readonly update?: true };
 
 /**
  * Serves the other namespace on the socket `path`.
  *
  * @param route returns where to connect for a request over TCP, or undefined to refuse it
+ * @param onUpdate answers `requestUpdate`
  */
 export function serveRelay(
   path: string,
   route = (to: Destination): Destination | undefined => to,
+  onUpdate = () => {},
 ): void {
   acceptAll(Deno.listen({ transport: "unix", path }), async (client) => {
     const header = new Uint8Array(REQUEST_BYTES);
@@ -32,7 +34,11 @@ export function serveRelay(
       if (count === null) return;
       at += count;
     }
-    const { datagram, ...to }: Request = JSON.parse(new TextDecoder().decode(header));
+    const { datagram, update, ...to }: Request = JSON.parse(new TextDecoder().decode(header));
+    if (update) {
+      onUpdate();
+      return await writeAll(client, Uint8Array.of(1));
+    }
     if (datagram) return await writeAll(client, await exchange(await readAll(client), to));
     const routed = route(to);
     if (!routed) return;
@@ -55,6 +61,12 @@ export function forward(
     using relay = await open(path, route(client.localAddr.hostname));
     await copyBothWays(tuned(client), relay);
   });
+}
+
+/** Asks the process of a relay to read its settings again. Returns whether it has. */
+export async function requestUpdate(path: string): Promise<boolean> {
+  using relay = await open(path, { hostname: "127.0.0.1", port: 0, update: true });
+  return (await readAll(relay)).length > 0;
 }
 
 /** Like `forward`, for a protocol over UDP with one response to each request, such as DNS. */

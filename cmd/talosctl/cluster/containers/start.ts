@@ -10,7 +10,7 @@ import { type CreateOptions, mastersOf } from "../plan.ts";
 import type { ProcessRef } from "../process.ts";
 import { NODE_FILES } from "../qemu.ts";
 import { type ClusterState, type NodeState, StateRecord } from "../state.ts";
-import { Progress, waitForApi } from "../wait.ts";
+import { Progress, waitForApi, waitForMaintenance } from "../wait.ts";
 import { removeGroup } from "./cgroup.ts";
 import { hostFault } from "./host_tools.ts";
 import { Containers } from "./processes.ts";
@@ -83,6 +83,27 @@ export async function startNodes(record: StateRecord, options: StartOptions): Pr
   }
   await record.add({ unfinished: undefined });
   return tag;
+}
+
+/** Starts nodes without a configuration, and waits until they accept one. */
+export async function startBlank(
+  { command, directory, host, state }: StateRecord,
+  nodes: readonly NodeState[],
+  { limitMs, say, signal }: Pick<CreateOptions, "say" | "signal"> & Partial<CreateOptions>,
+): Promise<void> {
+  using progress = new Progress({ signal, limitMs, command });
+  await Promise.all(nodes.map(async (node) => {
+    say(`starting ${node.name} at ${node.address}`);
+    const qemu = await new Containers(directory, state).start(node);
+    const console = () => host.files.readTextFile(join(directory, node.name, NODE_FILES.console));
+    await waitForMaintenance(node.address, {
+      qemu,
+      console,
+      emptyConsoleMs: Infinity,
+      progress,
+      say,
+    });
+  }));
 }
 
 /** Waits a limited time for the API server of a node. The health check says why it fails. */

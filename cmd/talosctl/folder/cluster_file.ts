@@ -1,0 +1,177 @@
+/** Reads topf.yaml, the list of the nodes and versions of a cluster. */
+import { isIP } from "node:net";
+import { dirname, isAbsolute, join } from "node:path";
+import { parseDocument } from "yaml";
+import { didYouMean, UsageError } from "$lib/cli/mod.ts";
+import { checkEndpoint, isMapping } from "$lib/config/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
+import { imagePrefix, parseRelease, VERSION } from "$lib/version/mod.ts";
+import { versionFault } from "../commands/images.ts";
+import { statIfPresent } from "../files.ts";
+import type { Host } from "../host.ts";
+import { type PlainFile, readPlain, redactor } from "./sops.ts";
+
+export const CLUSTER_FILE = "topf.yaml";
+
+type Data = Readonly<Record<string, unknown>>;
+
+export interface FolderNode {
+  readonly host: string;
+  readonly ip?: string;
+  /** `ip`, or else `host`. */
+  readonly address: string;
+  readonly role: "control-plane" | "worker";
+  readonly data: Data;
+  /** These two are those of the node, or else of the cluster, or empty. */
+  readonly talosVersion: string;
+  readonly schematicId: string;
+  /** The image of `talosVersion`, if that is a release of this project. */
+  readonly installer?: string;
+}
+
+export interface ClusterFile extends Omit<PlainFile, "text"> {
+  readonly clusterName: string;
+  readonly clusterEndpoint: string;
+  /** Without a `v`. */
+  readonly kubernetesVersion: string;
+  /** As it is written, for templates. */
+  readonly writtenKubernetes: string;
+  readonly secretsPath: string;
+  readonly patchesDir: string;
+  readonly data: Data;
+  readonly nodes: readonly FolderNode[];
+  readonly warnings: readonly string[];
+}
+
+const FACTORY_KEYS = ["factory", "platform", "secureboot"];
+const SHARED_KEYS = ["data", "talosVersion", "schematicId", ...FACTORY_KEYS];
+const PROVIDERS = ["secretsProvider", "nodesProvider", "patchesProvider"];
+
+/** Reads the file that `--folder` selects. It needs no secrets. */
+export async function readClusterFile(host: Host, folder: string): Promise<ClusterFile> {
+  const given = folder || host.env.TOPFCONFIG || ".";
+  const isFolder = (await statIfPresent(host.files, given))?.isDirectory;
+  const path = isFolder ? join(given, CLUSTER_FILE) : given;
+  if (await statIfPresent(host.files, path)) return parseClusterFile(await readPlain(host, path));
+  throw new Error(
+    `Cannot find "${path}": name the folder of the cluster with --folder, or create one with ` +
+      '"talosctl gen cluster"',
+  );
+}
+
+/** @throws {Error} that names the file and the field */
+export function parseClusterFile({ path, text, hidden }: PlainFile): ClusterFile {
+  try {
+    const document = parseDocument(text, { logLevel: "silent", merge: true });
+    // The other lines quote the file.
+    if (document.errors[0]) throw new Error(document.errors[0].message.split(/:?\n/)[0]);
+    return { path, hidden, ...readCluster(document.toJS(), dirname(path)) };
+  } catch (error) {
+    throw new Error(`Cannot use "${path}": ${redactor(hidden)(messageOf(error))}`);
+  }
+}
+
+function readCluster(value: unknown, directory: string): Omit<ClusterFile, keyof PlainFile> {
+  const warnings = new Set<string>();
+  const keys = ["clusterName", "clusterEndpoint", "kubernetesVersion", "secretsPath", "patchesDir"];
+  const cluster = new Section(value, "", [...keys, "nodes", ...PROVIDERS], warnings);
+  for (const key of PROVIDERS.filter((key) => cluster.fields[key])) {
+    throw new Error(`${key} is not supported; write its output to the folder`);
+  }
+  checkEndpoint(cluster.text("clusterEndpoint"));
+  const version = cluster.text("kubernetesVersion");
+  cluster.refuse("kubernetesVersion", versionFault(version));
+  const listed = cluster.fields.nodes;
+  const nodes: FolderNode[] = [];
+  for (const [index, one] of Array.isArray(listed) ? listed.entries() : []) {
+    const section = new Section(one, `nodes[${index}].`, ["host", "ip", "role"], warnings);
+    const node = readNode(section, cluster, warnings);
+    for (const key of ["host", "ip"] as const) {
+      const other = nodes.findIndex((other) => node[key] && other[key] === node[key]);
+      section.refuse(key, other >= 0 && `nodes[${other}] has it, too`);
+    }
+    nodes.push(node);
+  }
+  if (!nodes.some(({ role }) => role === "control-plane")) {
+    throw new Error("nodes: list at least one with host, ip and role: control-plane");
+  }
+  const placed = (path: string) => isAbsolute(path) ? path : join(directory, path);
+  return {
+    clusterName: cluster.text("clusterName"),
+    clusterEndpoint: cluster.text("clusterEndpoint"),
+    kubernetesVersion: version.replace(/^v/, ""),
+    writtenKubernetes: version,
+    secretsPath: placed(cluster.text("secretsPath", "secrets.yaml")),
+    patchesDir: placed(cluster.text("patchesDir", ".")),
+    data: cluster.data,
+    nodes,
+    warnings: [...warnings],
+  };
+}
+
+function readNode(node: Section, cluster: Section, warnings: Set<string>): FolderNode {
+  const [host, ip, role] = [node.text("host"), node.text("ip", ""), node.text("role")];
+  // It becomes the name of a file.
+  node.refuse("host", !/^\w[\w.:-]*$/.test(host) && "expected a host name");
+  node.refuse("ip", ip && !isIP(ip) && "expected an IP address");
+  node.refuse("role", !/^(control-plane|worker)$/.test(role) && "expected control-plane or worker");
+  const schematicId = node.text("schematicId", cluster.text("schematicId", ""));
+  const versioned = node.fields.talosVersion ? node : cluster;
+  const talosVersion = versioned.text("talosVersion", "");
+  const tag = talosVersion.replace(/^v?(?=.)/, "v");
+  versioned.refuse("talosVersion", tag && !parseRelease(tag) && `expected one such as ${VERSION}`);
+  const foreign = tag.startsWith("v1.")
+    ? `talosVersion ${tag} is a release of Talos, and not one of ours such as ${VERSION}`
+    : schematicId && "schematicId is for the Image Factory of Talos";
+  if (foreign) warnings.add(`${foreign}: the nodes keep their release`);
+  return {
+    ...{ host, address: ip || host, data: node.data, talosVersion, schematicId },
+    role: role as FolderNode["role"],
+    ...ip && { ip },
+    ...tag && !foreign && { installer: `${imagePrefix()}/installer:${tag}` },
+  };
+}
+
+/** The fields of the cluster or of one node. */
+class Section {
+  readonly fields: Data;
+  readonly data: Data;
+
+  constructor(value: unknown, readonly place: string, keys: string[], warnings: Set<string>) {
+    this.fields = isMapping(value) ? value : {};
+    const [data, known] = [this.fields.data ?? {}, [...keys, ...SHARED_KEYS]];
+    if (!isMapping(data)) throw new Error(`${place}data: expected keys with values`);
+    this.data = data;
+    for (const key of Object.keys(this.fields)) {
+      if (FACTORY_KEYS.includes(key)) warnings.add(`${key} is ignored: there is no Image Factory`);
+      // Keys with `x-` or a dot hold anchors.
+      if (known.includes(key) || /^(x-|\.)/.test(key)) continue;
+      throw new Error(`unknown key ${place}${key}${didYouMean(key, known)}`);
+    }
+  }
+
+  text(key: string, fallback?: string): string {
+    const value = this.fields[key] || fallback;
+    if (value === undefined) throw new Error(`${this.place}${key} is required`);
+    this.refuse(key, typeof value === "object" && "expected one value");
+    return String(value);
+  }
+
+  refuse(key: string, fault: string | false | undefined): void {
+    if (fault) {
+      throw new Error(`${this.place}${key} is ${JSON.stringify(this.fields[key])}: ${fault}`);
+    }
+  }
+}
+
+/** Returns the nodes that `--nodes-filter` selects. @throws {UsageError} if there is none */
+export function selectNodes({ nodes }: Pick<ClusterFile, "nodes">, filter: string): FolderNode[] {
+  let fault = `it matches none of ${nodes.map(({ host }) => host).join(", ")}`;
+  try {
+    const selected = nodes.filter(({ host }) => new RegExp(filter).test(host));
+    if (selected.length > 0) return selected;
+  } catch (error) {
+    fault = messageOf(error);
+  }
+  throw new UsageError(`Cannot use --nodes-filter "${filter}": ${fault}`);
+}

@@ -1,0 +1,133 @@
+/**
+ * A cluster as a folder in the layout of topf: topf.yaml, secrets, and patches.
+ *
+ * @module
+ */
+import { join } from "node:path";
+import { createClientIdentity, decodeSecrets, type SecretsBundle } from "$lib/config/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
+import { findState } from "../cluster/state.ts";
+import { statIfPresent } from "../files.ts";
+import type { Host, HostFiles } from "../host.ts";
+import type { Target } from "../target.ts";
+import { type ClusterFile, type FolderNode, readClusterFile } from "./cluster_file.ts";
+import { type Rendered, renderNode, type RenderOptions } from "./render.ts";
+import { hideOldValues, type PlainFile, readPlain, redactor, valuesIn } from "./sops.ts";
+
+export { selectNodes } from "./cluster_file.ts";
+export { type ClusterFile, type FolderNode, readClusterFile, type Rendered, type RenderOptions };
+
+export interface Folder extends ClusterFile {
+  readonly secrets: SecretsBundle;
+  /** Where this host reaches Kubernetes in a local cluster. Otherwise empty. */
+  readonly kubernetesEndpoint: string;
+  /** @throws {Error} if the configuration is invalid */
+  render(node: FolderNode, options?: RenderOptions): Rendered;
+  /** Hides the secrets, and all values that SOPS has decrypted. */
+  redact(text: string): string;
+  /** Also hides removed values that may have been encrypted. */
+  redactDiff(diff: string): string;
+  /** Returns a new certificate of an administrator. Default: for an hour. */
+  credentials(lifetimeMs?: number): Promise<{ ca: string; cert: string; key: string }>;
+  /** Returns new credentials, with the control planes as endpoints. */
+  target(): Promise<Target>;
+  /** Returns where this host calls a node. For one of a local cluster, that is a loopback address. */
+  endpoint(node: FolderNode): string;
+  /** Lets local containers reach the ports of this host that their configurations name. */
+  openLocalPorts(): Promise<void>;
+}
+
+/** Reads and decrypts the folder that `--folder` selects. It writes nothing. */
+export async function openFolder(host: Host, given: string): Promise<Folder> {
+  const file = await readClusterFile(host, given);
+  const { nodes, secretsPath, data: { localCluster } } = file;
+  if (!await statIfPresent(host.files, secretsPath)) {
+    throw new Error(
+      `Cannot find "${secretsPath}": restore it, or set secretsPath in ${file.path}; only for a ` +
+        'new cluster, create it with "talosctl gen secrets"',
+    );
+  }
+  const { text } = await readPlain(host, secretsPath);
+  const secrets = decodeSecrets(text);
+  const warnings = [...file.warnings];
+  const all = await readPatches(host, file, warnings);
+  const hidden = [file, ...[...all.values()].flat()].flatMap((one) => one.hidden);
+  const keys = valuesIn(text).entries().flatMap(([key, value]) => /crt$/.test(key) ? [] : [value]);
+  const redact = redactor([...hidden, ...keys]);
+  const local = localCluster ? await findState(host.files, String(localCluster)) : undefined;
+  const folder: Folder = {
+    ...{ ...file, hidden, secrets, warnings, redact },
+    kubernetesEndpoint: local?.endpoint ?? "",
+    redactDiff: (diff) => hidden.length > 0 ? hideOldValues(redact(diff)) : redact(diff),
+    endpoint: ({ address, data }) => String(localCluster && data.localAddress || address),
+    render(node, options = {}) {
+      const patches = patchFolders(node).flatMap((name) => all.get(name) ?? []);
+      try {
+        const rendered = renderNode({ ...file, secrets, patches, env: host.env }, node, options);
+        return { ...rendered, warnings: rendered.warnings.map(redact) };
+      } catch (error) {
+        throw new Error(`Cannot render ${node.host}: ${redact(messageOf(error))}`);
+      }
+    },
+    async credentials(lifetimeMs = 60 * 60_000) {
+      const request = { ca: secrets.ca, now: new Date(), roles: ["os:admin"], lifetimeMs };
+      const { crt, key } = await createClientIdentity(request);
+      return { ca: secrets.ca.crt, cert: crt, key };
+    },
+    async target() {
+      const endpoints = nodes.filter(({ role }) => role !== "worker").map(folder.endpoint);
+      return { ...await folder.credentials(), endpoints, nodes: [] };
+    },
+    async openLocalPorts() {
+      if (!local?.containers) return;
+      const { Containers } = await import("../cluster/containers/processes.ts");
+      const configs = nodes.map((node) => folder.render(node).text);
+      await new Containers(String(localCluster), local).updateNetwork(configs);
+    },
+  };
+  return folder;
+}
+
+function patchFolders({ role, host }: FolderNode): string[] {
+  return ["all", role, `node/${host}`];
+}
+
+/** Names that users expect to work. */
+const MISSPELLED = /^(nodes|workers|control-planes|control_?planes?)$/;
+
+/** Returns the patches by folder, and warns about those that no node gets. */
+async function readPatches(host: Host, { nodes, patchesDir }: ClusterFile, warnings: string[]) {
+  const { files } = host;
+  // Otherwise a typing error would take all settings from all nodes.
+  if (!await statIfPresent(files, patchesDir)) {
+    throw new Error(`Cannot find patchesDir "${patchesDir}"`);
+  }
+  const patches = new Map(nodes.flatMap(patchFolders).map((name) => [name, [] as PlainFile[]]));
+  const read = async (path: string, into: PlainFile[]) => {
+    if ((await files.stat(path)).isDirectory) {
+      for (const name of await namesIn(files, path)) await read(join(path, name), into);
+    } else if (/\.ya?ml$/.test(path)) into.push(await readPlain(host, path));
+    else if (/\.ya?ml\.tpl$/.test(path)) {
+      into.push({ path, text: await files.readTextFile(path), hidden: [] });
+    } else if (!path.endsWith(".md")) {
+      warnings.push(`${path} is not used: it is no .yaml or .yaml.tpl`);
+    }
+  };
+  const ofNodes = (await namesIn(files, join(patchesDir, "node"))).map((name) => `node/${name}`);
+  for (const name of [...await namesIn(files, patchesDir), ...ofNodes]) {
+    const [path, into] = [join(patchesDir, name), patches.get(name)];
+    if (into) await read(path, into);
+    else if (ofNodes.includes(name)) warnings.push(`${path} is not used: no node has this host`);
+    else if (MISSPELLED.test(name)) {
+      warnings.push(`${path} is not used: patches are in all, control-plane, worker and node/HOST`);
+    }
+  }
+  return patches;
+}
+
+async function namesIn(files: HostFiles, path: string): Promise<string[]> {
+  const entries = await statIfPresent(files, path)
+    ? await Array.fromAsync(files.readDir(path))
+    : [];
+  return entries.map(({ name }) => name).filter((name) => !name.startsWith(".")).sort();
+}

@@ -1,0 +1,169 @@
+/** Turns the files of a folder into the configuration of one node. */
+import { isCollection, parseAllDocuments, stringify } from "yaml";
+import { isDocument } from "$lib/config/documents/patch.ts";
+import { childOf, valueAt } from "$lib/config/edit/merge.ts";
+import { keysOf } from "$lib/config/edit/patch.ts";
+import { TALOS_INSTALLER } from "$lib/config/image_names.ts";
+import {
+  applyPatch,
+  effectiveInstaller,
+  encodeConfig,
+  type Finding,
+  generateConfig,
+  isUnder,
+  type KubernetesImages,
+  type MachineConfig,
+  type Mode,
+  multierror,
+  parseConfig,
+  parsePatch,
+  type PatchOperation,
+  patchSettings,
+  type Path,
+  type SecretsBundle,
+  validateConfig,
+} from "$lib/config/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
+import type { Host } from "../host.ts";
+import type { ClusterFile, FolderNode } from "./cluster_file.ts";
+import { foldDocuments } from "./documents.ts";
+import type { PlainFile } from "./sops.ts";
+import { renderTemplate } from "./template.ts";
+
+export interface RenderOptions {
+  /** They replace those of `kubernetesVersion` and of the patches. */
+  readonly images?: Partial<KubernetesImages> | undefined;
+  readonly kubernetesVersion?: string | undefined;
+  /** The installer if the folder names none. Default: that of this talosctl. */
+  readonly installImage?: string | undefined;
+  /** Default: `metal`. */
+  readonly mode?: Mode | undefined;
+}
+
+export interface Rendered {
+  readonly text: string;
+  readonly config: MachineConfig;
+  readonly warnings: readonly string[];
+  /** The release that the node must run. Undefined if the folder leaves it alone. */
+  readonly installer: string | undefined;
+}
+
+interface Sources extends ClusterFile {
+  readonly secrets: SecretsBundle;
+  /** Those of the node, in order. */
+  readonly patches: readonly PlainFile[];
+  readonly env: Host["env"];
+}
+
+type Operation = PatchOperation & { readonly file: string };
+
+/** @throws {Error} that names the patch, and can contain secrets */
+export function renderNode(folder: Sources, node: FolderNode, options: RenderOptions): Rendered {
+  const { kubernetesVersion = folder.kubernetesVersion, images = {}, mode = "metal" } = options;
+  const data = {
+    ClusterName: folder.clusterName,
+    ClusterEndpoint: folder.clusterEndpoint,
+    KubernetesVersion: folder.writtenKubernetes.replace(/\d.*/, kubernetesVersion),
+    TalosVersion: node.talosVersion,
+    SchematicID: node.schematicId,
+    Data: folder.data,
+    Node: { Host: node.host, IP: node.ip, Role: node.role, Data: node.data },
+  };
+  const operations = folder.patches.flatMap(({ path, text }) =>
+    inFile(
+      path,
+      () => readPatch(path.endsWith(".tpl") ? renderTemplate(text, data, folder.env) : text),
+    )
+      .map((operation) => ({ ...operation, file: path }))
+  );
+  const installImage = node.installer ?? options.installImage;
+  const generated = generateConfig(node.role === "worker" ? "join" : "controlplane", {
+    clusterName: folder.clusterName,
+    endpoint: folder.clusterEndpoint,
+    secrets: folder.secrets,
+    kubernetesVersion,
+    ...installImage && { installImage },
+  });
+  const { documents, main, notes } = foldDocuments(generated, operations.map(({ value }) => value));
+  const text = applyAll(encodeConfig(generated, { comments: false }), [
+    ...main.map((value) => ({ op: "merge", path: "", value, file: folder.path } as const)),
+    ...operations.filter(({ op, value }) => op !== "merge" || !isDocument(value)),
+  ]) + documents.map((one) => `---\n${stringify(one, { indent: 4, lineWidth: 0 })}`).join("");
+  let parsed = parseConfig(text);
+  const otherImages = Object.entries(images).flatMap(([name, value]) => {
+    const path = `/${name === "kubelet" ? "machine" : "cluster"}/${name}/image`;
+    const named = valueAt(parsed.config, keysOf(path));
+    return named && value && named !== value ? { op: "add", path, value } as const : [];
+  });
+  if (otherImages.length > 0) parsed = parseConfig(patchSettings(text, otherImages));
+  const fileOf = (path: Path) => {
+    const origin = parsed.origins?.findLast((one) => isUnder(path, one.path));
+    if (origin) return lastSetter(operations, origin.key, origin.document.toJS());
+    if (path[0] !== "documents") return lastSetter(operations, path);
+    return lastSetter(operations, path.slice(2), documents[Number(path[1]) - 1]);
+  };
+  const placed = ({ path, message }: Finding) => (
+    { path, message: [fileOf(path) ?? [], message].flat().join(": ") }
+  );
+  const { errors, warnings } = validateConfig(parsed, { mode });
+  const { config } = parsed;
+  if (!config || errors.length > 0) throw new Error(multierror(errors.map(placed)));
+  const image = fileOf(["machine", "install", "image"])
+    ? config.machine.install?.image
+    : node.installer;
+  return {
+    text: parsed.text,
+    config,
+    warnings: [...notes, ...warnings.map((warning) => placed(warning).message)],
+    installer: image && !TALOS_INSTALLER.test(image) && effectiveInstaller(image) === image
+      ? image
+      : undefined,
+  };
+}
+
+function inFile<T>(path: string, work: () => T): T {
+  try {
+    return work();
+  } catch (error) {
+    throw new Error(`${path}: ${messageOf(error).replace(/^Cannot \w+ patch: /, "")}`);
+  }
+}
+
+/** Like `parsePatch`, but skips empty documents. */
+function readPatch(text: string): PatchOperation[] {
+  return [...parseAllDocuments(text, { logLevel: "silent" })].flatMap((document) => {
+    const { contents, errors, range: [start, , end] } = document;
+    // With the whole text, the error has the right line.
+    if (errors.length > 0) return parsePatch(text);
+    const value = document.toJS();
+    if (value === null || isCollection(contents) && contents.items.length === 0) return [];
+    const isMain = ["machine", "cluster", "debug", "persist"].some((key) => key in Object(value));
+    if (isMain || Array.isArray(value) || isDocument(value)) {
+      return parsePatch(text.slice(start, end));
+    }
+    throw new Error("expected the key machine or cluster, or apiVersion and kind");
+  });
+}
+
+/** Applies all operations at once, which is fast. After an error, single steps find its file. */
+function applyAll(text: string, operations: readonly Operation[]): string {
+  try {
+    return applyPatch(text, operations);
+  } catch {
+    return operations.reduce((text, one) => inFile(one.file, () => applyPatch(text, [one])), text);
+  }
+}
+
+/** Returns the file that sets `path` last, in `document` or the main one. For a list, all files. */
+function lastSetter(operations: readonly Operation[], path: Path, document?: unknown) {
+  const item = path.findIndex((key) => typeof key === "number");
+  const keys = item < 0 ? path : path.slice(0, item);
+  const files = operations.filter(({ op, path: pointer, value }) => {
+    const [above, id] = [keysOf(pointer), op === "merge" ? value : undefined];
+    return ["kind", "name"].every((key) => childOf(id, key) === childOf(document, key)) &&
+      isUnder(keys, above.slice(0, keys.length)) &&
+      valueAt(value, keys.slice(above.length)) !== undefined;
+  }).map(({ file }) => file);
+  if (files.length === 0 || path.length === 0 && !document) return undefined;
+  return item < 0 ? files.at(-1) : [...new Set(files)].join(" or ");
+}

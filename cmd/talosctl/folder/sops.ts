@@ -1,0 +1,109 @@
+/** Reads files that SOPS may have encrypted, and keeps their plain values out of the output. */
+import { parseAllDocuments } from "yaml";
+import { childOf } from "$lib/config/edit/merge.ts";
+import { REDACTED } from "$lib/config/mod.ts";
+import { base64 } from "$lib/text/mod.ts";
+import { readText } from "../files.ts";
+import type { Host } from "../host.ts";
+
+/** A file in plain text, and those of its values that were encrypted. */
+export interface PlainFile {
+  readonly path: string;
+  readonly text: string;
+  readonly hidden: readonly string[];
+}
+
+/** Runs `sops` on a file, or on `input` in its place. Plain text only passes through pipes. */
+export async function sops(
+  { env }: Host,
+  [verb, ...flags]: readonly ["encrypt" | "decrypt", ...string[]],
+  path: string,
+  input?: string,
+): Promise<string> {
+  const file = input ? ["--filename-override", path] : ["--", path];
+  let reason = "sops is not in PATH; install it from https://getsops.io";
+  try {
+    const child = new Deno.Command("sops", {
+      args: [verb, ...flags, "--input-type=yaml", "--output-type=yaml", ...file],
+      env: env as Record<string, string>,
+      stdin: input ? "piped" : "inherit",
+      stdout: "piped",
+      stderr: "piped",
+    }).spawn();
+    if (input) await new Blob([input]).stream().pipeTo(child.stdin).catch(() => {});
+    const { success, stdout, stderr } = await child.output();
+    if (success) return new TextDecoder().decode(stdout);
+    reason = `sops failed:\n${new TextDecoder().decode(stderr).trim()}`;
+  } catch (error) {
+    if (!(error instanceof Deno.errors.NotFound)) throw error;
+  }
+  throw new Error(`Cannot ${verb} "${path}": ${reason}`);
+}
+
+/** Returns all values of a text of YAML as they are written, by their paths. */
+export function valuesIn(text: string): Map<string, string> {
+  const leaves = (value: unknown, path: string): [string, string][] =>
+    typeof value === "string"
+      ? [[path, value]]
+      : Object.keys(value ?? {}).flatMap((key) => leaves(childOf(value, key), `${path}.${key}`));
+  const documents = [...parseAllDocuments(text, { logLevel: "silent", schema: "failsafe" })];
+  return new Map(documents.flatMap((one, index) => leaves(one.toJS(), String(index))));
+}
+
+/** Values that messages cannot do without. */
+const NEVER_HIDDEN = /^\d+\.(apiVersion|kind|\w+Version|nodes\.\d+\.(host|role))$/;
+
+/** Reads a file of YAML, and decrypts it if it has the key `sops`. */
+export async function readPlain(host: Host, path: string): Promise<PlainFile> {
+  const stored = await readText(host.files, path);
+  if (!/sops|ref\+|ENC\[/.test(stored)) return { path, text: stored, hidden: [] };
+  const before = valuesIn(stored);
+  const isEncrypted = before.keys().some((key) => /^\d+\.sops\./.test(key));
+  const text = isEncrypted ? await sops(host, ["decrypt"], path) : stored;
+  const hidden: string[] = [];
+  for (const [key, value] of valuesIn(text)) {
+    const fault = /\b(secret)?ref\+\w+:\/\//.test(value)
+      ? "is a ref+ value of vals, which is not supported; write the value, and encrypt it with SOPS"
+      : value.startsWith("ENC[AES") && 'is encrypted, but the file has lost its key "sops"';
+    if (fault) throw new Error(`Cannot use "${path}": ${key.replace(/^\d+\./, "")} ${fault}`);
+    if (value !== before.get(key) && !NEVER_HIDDEN.test(key)) hidden.push(value);
+  }
+  return { path, text, hidden };
+}
+
+/** Shorter values are hidden only as whole words: `2` must not cut `10.0.2.15` apart. */
+const SHORT = 6;
+
+/** Returns a function that hides these values, also quoted, in base64 or shortened by a message. */
+export function redactor(values: readonly string[]): (text: string) => string {
+  const forms = values.filter((value) => !/^(true|false)$/.test(value))
+    .flatMap((value) => [base64(value), ...value.split("\n").map((line) => line.trim())])
+    .filter((value) => /[\p{L}\d]/u.test(value) || value.length >= SHORT)
+    .flatMap((value) => [value, JSON.stringify(value).slice(1, -1), value.replaceAll("'", "''")])
+    .flatMap((value) => [value, `${value.slice(0, 57)}...`, `${value.slice(0, 7)}...`]);
+  const longestFirst = [...new Set(forms)].sort((a, b) => b.length - a.length).map((form) =>
+    form.length < SHORT ? new RegExp(`(?<!\\w[.-]?)${RegExp.escape(form)}(?![.-]?\\w)`, "g") : form
+  );
+  return (text) =>
+    longestFirst.reduce<string>((rest, form) => rest.replaceAll(form, REDACTED), text);
+}
+
+/**
+ * Hides the removed values in a redacted diff, since no file says any more which were encrypted.
+ * A value stays if its key gets a new one, and nothing next to it is hidden.
+ */
+export function hideOldValues(diff: string): string {
+  const keyOf = (line: string) => /^.(\s*(?:- )*(?:[\w./-]+:(?: |$))?)/.exec(line)![1]!;
+  return diff.replace(/^-.*(\n[-+].*)*/gm, (block) => {
+    const lines = block.split("\n");
+    const added = lines.filter((line) => line.startsWith("+"));
+    const hasSecret = added.some((line) => line.includes(REDACTED));
+    return lines.map((line) => {
+      const isReplaced = added.map(keyOf).includes(keyOf(line));
+      // What looks like a key can be a line of a secret text.
+      const key = hasSecret && !isReplaced ? keyOf(line).replace(/\S.*/, "") : keyOf(line);
+      const stays = added.includes(line) || isReplaced && !hasSecret || line === `-${key}`;
+      return stays ? line : `-${key}${REDACTED}`;
+    }).join("\n");
+  });
+}

@@ -1,0 +1,191 @@
+/** Tests the folder of a cluster: `gen cluster`, `render` and `gen talosconfig`, with the real SOPS. */
+import assert from "node:assert/strict";
+import { dirname } from "node:path";
+import { output } from "$ffi/testing.ts";
+import { exists, testUnless } from "$ffi/testing/skip.ts";
+import { configDiff, configuredImages, IMAGES, kubernetesImages } from "$lib/config/mod.ts";
+import { openFolder, type RenderOptions } from "../../cmd/talosctl/folder/mod.ts";
+import { sops } from "../../cmd/talosctl/folder/sops.ts";
+import { denoHost } from "../../cmd/talosctl/host.ts";
+import { CONDA_BIN, condaProgram, installCondaTools } from "../../mkimage/conda.ts";
+import { Home } from "./spec.ts";
+
+const GEN = "gen cluster demo https://192.0.2.1:6443 -o . --workers w=192.0.2.2".split(" ");
+const ENV = { PATH: CONDA_BIN, SOPS_AGE_KEY_FILE: "age.key" };
+const HOST = denoHost(ENV, { out() {}, err() {} });
+const withoutSops = await installCondaTools();
+
+async function write(files: Record<string, string>): Promise<void> {
+  for (const [path, text] of Object.entries(files)) {
+    await Deno.mkdir(dirname(path), { recursive: true });
+    await Deno.writeTextFile(path, text);
+  }
+}
+
+async function folderWith(files: Record<string, string> = {}): Promise<Home> {
+  const home = await Home.make();
+  const { code, stderr } = await home.run(GEN);
+  assert.equal(code, 0, stderr);
+  await write(files);
+  return home;
+}
+
+async function render(index = 0, options: RenderOptions = {}) {
+  const folder = await openFolder(HOST, "");
+  return folder.render(folder.nodes[index]!, options);
+}
+
+function documents(kinds: Record<string, string>): string {
+  return Object.entries(kinds).map(([kind, rest]) =>
+    `---\n{apiVersion: v1alpha1, kind: ${kind}Config, ${rest}}\n`
+  ).join("");
+}
+
+Deno.test("gen cluster and render keep secrets out of git, and never replace them", async () => {
+  await using home = await folderWith();
+  const stdout = "wrote output/control-plane-1.yaml\nwrote output/w.yaml\n";
+  assert.deepEqual(await home.run(["render"]), { code: 0, stdout, stderr: "" });
+  assert.equal((await Deno.stat("output/w.yaml")).mode! & 0o777, 0o600);
+  assert.match((await home.run(GEN)).stderr, /"topf.yaml": it exists/);
+  await home.run(["render", "-o", "other"]);
+  assert.equal(await Deno.readTextFile("other/w.yaml"), await Deno.readTextFile("output/w.yaml"));
+  await output("git", ["init", "-q"]);
+  assert.deepEqual(
+    (await output("git", ["ls-files", "--others", "--exclude-standard"])).trim().split("\n"),
+    [".gitignore", "all/00-hostname.yaml.tpl", "all/00-install.yaml", "topf.yaml"],
+  );
+  await Deno.remove("secrets.yaml");
+  assert.match((await home.run(["render"])).stderr, /Cannot find "secrets.yaml": restore it/);
+});
+
+Deno.test("render applies patches in order, skips empty ones and reports unused ones", async () => {
+  const names = [
+    "all/a.yaml",
+    "all/b.yml",
+    "worker/0.yaml",
+    "node/w/0.yaml",
+    "node/x/0.yaml",
+    "all/c.txt",
+  ];
+  await using home = await folderWith({
+    ...Object.fromEntries(names.map((name, i) => [name, `machine: {certSANs: [n${i}]}`])),
+    "all/empty.yaml": "# nothing\n---\n{}\n---\n[]\n---\nnull\n",
+    "all/none.yaml.tpl": "{{ if false }}x{{ end }}",
+  });
+  assert.deepEqual((await render(0)).config.machine.certSANs, ["n0", "n1"]);
+  assert.deepEqual((await render(1)).config.machine.certSANs, ["n0", "n1", "n2", "n3"]);
+  assert.match(
+    (await home.run(["render"])).stderr,
+    /all\/c.txt is not used.*\n.*node\/x is not used/,
+  );
+});
+
+Deno.test("render names the file and the field of an error, and writes nothing", async () => {
+  await using home = await folderWith({ "worker/a.yaml": "" });
+  const topf = await Deno.readTextFile("topf.yaml");
+  for (
+    const [file, text, message] of [
+      ["topf.yaml", `${topf}secretsProvider: x`, /secretsProvider is not supported/],
+      ["topf.yaml", `${topf}patchDir: x`, /unknown key patchDir.*patchesDir/s],
+      ["topf.yaml", `${topf}patchesDir: x`, /Cannot find patchesDir "x"/],
+      ["topf.yaml", `${topf}data: {a: "ref+vault://a"}`, /data.a is a ref\+ value/],
+      ["topf.yaml", topf.replace("2.2", "2.1"), /nodes\[1\].ip is "192.0.2.1": nodes\[0\] has it/],
+      ["topf.yaml", topf.replace("host: w", "host: ../w"), /expected a host name/],
+      ["worker/a.yaml", "machine: {sysctl: {a: b}}", /w: worker\/a.yaml: .*sysctl/],
+      ["worker/a.yaml", "machine: {kubelet: {clusterDNS: [x]}}", /a.yaml: .*clusterDNS/],
+      ["worker/a.yaml", documents({ Kubelet: "clusterDNS: [x]" }), /a.yaml: .*clusterDNS/],
+      ["worker/a.yaml", documents({ Kubelet: "x: 1" }), /a.yaml: .*KubeletConfig/],
+      ["worker/a.yaml", "[{op: remove, path: /x}]", /a.yaml: remove \/x/],
+      ["worker/a.yaml", "machin: {}", /a.yaml: expected the key machine/],
+      ["all/a.yaml.tpl", "\n{{ .Data.x }}", /a.yaml.tpl: line 2: .Data.x/],
+    ] as const
+  ) {
+    await write({ "topf.yaml": topf, [file]: text });
+    const { code, stderr } = await home.run(["render"]);
+    assert.match(stderr, message);
+    assert.deepEqual([code, exists("output")], [1, false]);
+  }
+});
+
+Deno.test("render lets documents of Talos 1.14 replace generated settings", async () => {
+  await using _home = await folderWith({
+    "all/00-install.yaml": documents({
+      UnattendedInstall: "provisioning: {diskSelector: {match: disk.size > 1u}}",
+      KubeNetwork: "podSubnets: [10.42.0.0/16]",
+      KubeNode: "labels: {a: b}",
+      KubeAPIServer: "certExtraSANs: [k8s.example], image: a.example/api:v1.37.0",
+      KubeAdmissionControl: "name: PodSecurity, configuration: {exemptions: {namespaces: [a]}}",
+    }),
+  });
+  const { machine, cluster } = (await render()).config;
+  assert.deepEqual([machine.install?.disk, cluster.network?.podSubnets], [undefined, [
+    "10.42.0.0/16",
+  ]]);
+  assert.ok(!cluster.allowSchedulingOnControlPlanes && !cluster.network?.cni);
+  assert.match(JSON.stringify(cluster.apiServer?.admissionControl), /baseline.*"kube-system","a"/);
+  const images = kubernetesImages("1.36.8");
+  assert.deepEqual(configuredImages((await render(0, { images })).config), images);
+  await write({
+    "control-plane/off.yaml": documents({
+      KubeFlannelCNI: "$patch: delete",
+      KubeAdmissionControl: "name: PodSecurity, $patch: delete",
+      KubeNode: "taints: {node-role.kubernetes.io/control-plane: {$patch: delete}}",
+    }),
+  });
+  const { allowSchedulingOnControlPlanes: allows, network, apiServer } =
+    (await render()).config.cluster;
+  assert.deepEqual([allows, network?.cni?.name, apiServer?.admissionControl], [
+    true,
+    "none",
+    undefined,
+  ]);
+});
+
+Deno.test("render takes the release from a patch or talosVersion, but never one of Talos", async () => {
+  await using home = await folderWith({
+    "worker/a.yaml": "machine: {install: {image: a.example/i:v2}}",
+  });
+  assert.equal((await render(0)).installer, IMAGES.installer);
+  assert.equal((await render(1)).installer, "a.example/i:v2");
+  const topf = await Deno.readTextFile("topf.yaml");
+  for (const other of ["talosVersion: 1.12.7", "$&\nschematicId: abc"]) {
+    await write({ "topf.yaml": topf.replace(/talosVersion.*/, other) });
+    assert.equal((await render(0)).installer, undefined);
+    assert.match((await home.run(["render"])).stderr, /^warning: .*keep their release\n$/);
+  }
+});
+
+Deno.test("gen talosconfig renews its context, and keeps that of another cluster", async () => {
+  await using home = await folderWith();
+  const context = async () => (await home.run(["gen", "talosconfig"])).stdout.split('"')[1];
+  assert.deepEqual([await context(), await context()], ["demo", "demo"]);
+  await home.run(["gen", "secrets", "--force"]);
+  assert.equal(await context(), "demo-1");
+});
+
+testUnless(withoutSops, "render decrypts with SOPS, and hides old and new values", async () => {
+  await using home = await Home.make();
+  assert.match((await home.run([...GEN, "--age", "wrong"], ENV)).stderr, /sops failed/);
+  assert.deepEqual(await Array.fromAsync(Deno.readDir(".")), []);
+  await output(condaProgram("age-keygen"), ["-o", "age.key"]);
+  const age = (await output(condaProgram("age-keygen"), ["-y", "age.key"])).trim();
+  await home.run([...GEN, "--age", age], ENV);
+  assert.match(await Deno.readTextFile("secrets.sops.yaml"), /token: ENC\[/);
+  assert.match((await home.run(["render"], { PATH: "/none" })).stderr, /sops is not in PATH/);
+  assert.match((await home.run(["render"], { PATH: CONDA_BIN })).stderr, /Cannot decrypt/);
+  const encrypt = async (text: string) =>
+    write({ "all/a.yaml": await sops(HOST, ["encrypt", "--age", age], "a.yaml", text) });
+  await encrypt(`machine: {nodeAnnotations: {a: hush-1, b: "hush: 2\\nhush 3", c: hush-4}}`);
+  const before = (await render()).config;
+  assert.equal(before.machine.nodeAnnotations?.a, "hush-1");
+  await encrypt(documents({ KubeNode: `annotations: {a: "hush'\\"5: ", b: "hush 6\\nhush 7"}` }));
+  const diff = (await openFolder(HOST, "")).redactDiff(configDiff(before, (await render()).config));
+  assert.match(diff, /^- +a: \*+$/m);
+  assert.doesNotMatch(diff, /hush/);
+  for (const field of ["clusterDNS: [hush-hush-hush]", "registerWithFQDN: hush-hush-hush"]) {
+    await encrypt(`machine: {kubelet: {${field}}}`);
+    const { stderr } = await home.run(["render"], ENV);
+    assert.match(stderr, /a.yaml: .*\*{6}/);
+    assert.doesNotMatch(stderr, /hush/);
+  }
+});
