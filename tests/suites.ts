@@ -84,6 +84,7 @@ export const SLOW: readonly string[] = [
   "tests/api/talos_client_read_test.ts",
   "tests/api/talos_client_test.ts",
   "tests/api/talos_help_test.ts",
+  "cmd/talosctl/folder/template_test.ts",
   // Packets on each path through two nodes
   "cmd/machined/settings/firewall_paths_test.ts",
   // Power failures

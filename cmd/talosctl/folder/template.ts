@@ -183,6 +183,8 @@ class Compiler {
     const inner = token === "(" ? this.#pipeline() : undefined;
     if (inner && !this.#tokens[0]?.startsWith(")")) this.expect(")");
     if (inner) token = this.#tokens.shift()!;
+    // In topf, the address is an object with this method.
+    token = token.replace(/\.IP\.String$/, ".IP");
     const [name, ...keys] = token === "." ? [] : token.split(".");
     return (scope) =>
       keys.reduce((value, key) => {

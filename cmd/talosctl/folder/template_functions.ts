@@ -90,6 +90,10 @@ export const FUNCTIONS: Functions = {
   b64enc: (value) => base64(text(value)),
   default: (fallback, value) => isTrue(value) ? value : fallback,
   eq: (a, b, ...more) => [b, ...more].some((other) => equal(a, other)),
+  fail(message) {
+    throw new Error(text(message));
+  },
+  hasKey: (map, key) => childOf(map, text(key)) !== undefined,
   index: (value, ...keys) => keys.reduce(item, value),
   last: (value) => list(value).at(-1),
   ne: (a, b) => !equal(a, b),

@@ -66,6 +66,9 @@ testUnless(lacksProgram("go"), "renderTemplate() agrees with Go's text/template"
 });
 
 Deno.test("renderTemplate() has functions of Sprig", () => {
+  assert.equal(render('{{ hasKey . "z" }} {{ hasKey . "y" }}'), "true false");
+  assert.throws(() => render('{{ fail "no disk" }}'), /line 1: fail: no disk/);
+  assert.equal(renderTemplate("{{ .IP.String }}", { IP: "::1" }, {}), "::1");
   assert.equal(render('{{ splitList "." .s | last | quote }}{{ .z | quote }}'), '"b"');
   assert.equal(render('{{ .e | default 1 }} {{ env "NAME" | default 1 }}{{ env "X" }}'), "1 value");
   assert.equal(render("{{ toRawJson .m }} {{ b64enc .s }}"), '{"a":[true],"b":"1"} YS5i');
