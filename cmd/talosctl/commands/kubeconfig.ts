@@ -24,6 +24,7 @@ Otherwise kubeconfig will be written to PWD or [local-path] if specified.
 If '-' is given for [local-path], the kubeconfig is written to stdout.`,
   args: { usage: "[local-path]", min: 0, max: 1 },
   flags: {
+    folder: flag.string("log in with the secrets in this folder of a cluster, not the talosconfig"),
     force: flag.boolean(
       "Force overwrite of kubeconfig if already present, force overwrite on kubeconfig merge",
       { short: "f" },
@@ -31,10 +32,11 @@ If '-' is given for [local-path], the kubeconfig is written to stdout.`,
     forceContextName: flag.string("Force context name for kubeconfig merge"),
     merge: flag.boolean("Merge with existing kubeconfig", { short: "m", fallback: true }),
   },
-  async run({ force, forceContextName, merge }, session: Session, [path]) {
-    const client = await session.oneNodeClient("kubeconfig");
-    const fetched = await fetchKubeconfig(client);
-    const local = await localKubernetes(session);
+  async run({ folder, force, forceContextName, merge }, session: Session, [path]) {
+    const [fetched, local] = folder ? await fromFolder(session, folder) : [
+      await fetchKubeconfig(await session.oneNodeClient("kubeconfig")),
+      await localKubernetes(session),
+    ];
     const kubeconfig = local === "" ? fetched : withServer(fetched, local);
     if (path === "-") return session.out.write(kubeconfig);
     const { files } = session.host;
@@ -54,6 +56,13 @@ If '-' is given for [local-path], the kubeconfig is written to stdout.`,
     for (const rename of renames) session.out.line(renameLine(rename));
   },
 });
+
+async function fromFolder({ host, signal }: Session, path: string): Promise<[string, string]> {
+  const folder = await (await import("../folder/mod.ts")).openFolder(host, path);
+  const { makeClient } = await import("../client/client.ts");
+  using client = makeClient(await folder.target(), { dialMs: 5_000, signal, env: host.env });
+  return [await fetchKubeconfig(client), folder.kubernetesEndpoint];
+}
 
 /** Returns the file to write. For a directory, which may not exist yet, that is `kubeconfig` in it. */
 export async function targetPath(
