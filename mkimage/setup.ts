@@ -109,6 +109,7 @@ const TESTS: readonly Requirement[] = [
   { probe: "ip", package: "iproute2" },
   { probe: "nft", package: "nftables" },
   { probe: "dnsmasq", package: "dnsmasq-base" },
+  { probe: "tftp", package: "tftp-hpa" },
   { probe: "wg", package: "wireguard-tools" },
   { probe: "chronyd", package: "chrony" },
   { probe: `${LIBRARIES}/faketime/libfaketime.so.1`, package: "libfaketime" },

@@ -137,6 +137,11 @@ const COMMANDS: readonly Entry<Session>[] = [
       async () => (await import("./commands/validate.ts")).validateCommand,
     ),
     listed(
+      ["serve"],
+      "Boot blank machines over the network, and serve the images of a release",
+      async () => (await import("./commands/serve.ts")).serveCommand,
+    ),
+    listed(
       ["bootstrap"],
       "Bootstrap the cluster",
       async () => (await import("./commands/bootstrap.ts")).bootstrapCommand,

@@ -64,7 +64,10 @@ const UNUSED: readonly Row[] = [
     (flags) => flags.fromControlplaneConfig,
   ],
   [["kubeconfig"], ["forceContextName"], "with --merge=false", (flags) => !flags.merge],
+  [["kubeconfig"], ["context", "endpoints", "nodes"], "with --folder", (flags) => flags.folder],
   [["list"], ["humanize"], "without --long", (flags) => !flags.long],
+  [["serve"], ["any", "mac"], "with --boot=false", (flags) => !flags.boot],
+  [["serve"], ["endpoints", "nodes"], "here; name machines with --mac", () => true],
   [["netstat"], ["listening"], "with --all", (flags) => flags.all],
   [
     ["reboot", "reset", "shutdown", "upgrade"],

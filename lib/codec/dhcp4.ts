@@ -169,7 +169,7 @@ function readOptions(
  * Encodes options with the end option.
  * @throws {RangeError} when a value is too long
  */
-function writeOptions(options: Dhcp4Options): Uint8Array {
+function writeOptions(options: Dhcp4Options, more: readonly number[] = []): Uint8Array {
   const bytes: number[] = [];
   for (const [name, { code, write }] of Object.entries(FIELDS)) {
     const value = options[name as keyof Dhcp4Options];
@@ -180,7 +180,7 @@ function writeOptions(options: Dhcp4Options): Uint8Array {
     }
     bytes.push(code, written.length, ...written);
   }
-  return Uint8Array.from([...bytes, END]);
+  return Uint8Array.from([...bytes, ...more, END]);
 }
 
 function exactly(size: number, bytes: Uint8Array, what: string): void {
@@ -313,6 +313,7 @@ const AT = {
   flags: 10,
   ciaddr: 12,
   yiaddr: 16,
+  siaddr: 20,
   giaddr: 24,
   chaddr: 28,
   sname: 44,
@@ -327,11 +328,14 @@ const BROADCAST = 0x8000;
 const MINIMUM_SIZE = 300;
 
 /**
- * Encodes a message.
+ * Encodes a message. `boot` has what a PXE client loads, and its options as bytes.
  * @throws {RangeError} when an option is too long
  */
-export function encodeDhcp4(message: Dhcp4Message): Uint8Array<ArrayBuffer> {
-  const options = writeOptions(message.options);
+export function encodeDhcp4(
+  message: Dhcp4Message,
+  boot?: { server: string; file: string; options: readonly number[] },
+): Uint8Array<ArrayBuffer> {
+  const options = writeOptions(message.options, boot?.options);
   const bytes = new Uint8Array(Math.max(MINIMUM_SIZE, AT.options + options.length));
   const view = new DataView(bytes.buffer);
   bytes.set([message.op === "request" ? 1 : 2, ETHERNET, 6]);
@@ -342,6 +346,10 @@ export function encodeDhcp4(message: Dhcp4Message): Uint8Array<ArrayBuffer> {
   bytes.set(parseIpv4(message.yourIp), AT.yiaddr);
   bytes.set(parseIpv4(message.relayIp), AT.giaddr);
   bytes.set(parseMac(message.mac), AT.chaddr);
+  if (boot) {
+    bytes.set(parseIpv4(boot.server), AT.siaddr);
+    bytes.set(writeText(boot.file), AT.file);
+  }
   view.setUint32(AT.cookie, COOKIE);
   bytes.set(options, AT.options);
   return bytes;
@@ -376,12 +384,12 @@ export function decodeDhcp4(bytes: Uint8Array): Dhcp4Message {
     yourIp: ip(AT.yiaddr),
     relayIp: ip(AT.giaddr),
     mac: formatMac(bytes.subarray(AT.chaddr, AT.chaddr + 6)),
-    ...readOptions(allOptions(bytes)),
+    ...readOptions(rawDhcp4Options(bytes)),
   };
 }
 
 /** Collects the options of all areas in the order of RFC 3396: options, file, server name. */
-function allOptions(bytes: Uint8Array): Map<number, number[]> {
+export function rawDhcp4Options(bytes: Uint8Array): Map<number, number[]> {
   const found = new Map<number, number[]>();
   collectOptions(bytes.subarray(AT.options), "options", found);
   const overload = found.get(DHCP4_OPTION.OVERLOAD);

@@ -129,6 +129,7 @@ export {
   type Dhcp4Options,
   type Dhcp4Route,
   encodeDhcp4,
+  rawDhcp4Options,
 } from "./dhcp4.ts";
 export {
   decodeDhcp6,

@@ -1,0 +1,144 @@
+/** Decides which machines may boot, and follows each from its first request to its installation. */
+import type { FolderNode } from "../folder/mod.ts";
+
+/** What a node says about itself. Only one in maintenance mode answers without a certificate. */
+export type Answer = "configured" | { readonly macs: string[]; readonly disks: string[] };
+
+/** The hardware addresses that the user has named. Those of `--mac` have no node. */
+export type Named = ReadonlyMap<string, Pick<FolderNode, "host" | "ip" | "address"> | undefined>;
+
+type State = "ignored" | "offered" | "loading" | "booting" | "waiting" | "installing" | "installed";
+
+interface Machine {
+  readonly mac: string;
+  address?: string;
+  /** The hardware addresses of all its cards. */
+  cards?: readonly string[];
+  state?: State;
+  sinceMs: number;
+  /** The lines that were printed in this state. */
+  shown: Set<string>;
+}
+
+/** Forged requests must not fill the memory. */
+const MAX_MACHINES = 500;
+
+/** After how many minutes in a state a machine is stuck, and what can cause that. */
+const STUCK: Partial<Record<State, readonly [number, string]>> = {
+  offered: [
+    2,
+    "check that Secure Boot is off, that a DHCP server gives it an address and no boot " +
+    "file, and that the firewall of this computer allows the ports above",
+  ],
+  loading: [2, "see its console"],
+  booting: [5, "see its console, and check that this computer reaches its TCP port 50000"],
+};
+
+export class Machines {
+  readonly #all = new Map<string, Machine>();
+
+  constructor(
+    public named: Named,
+    private readonly any: boolean,
+    private readonly print: (...row: string[]) => void,
+    private readonly now = () => performance.now(),
+  ) {}
+
+  isNamed(mac: string): boolean {
+    return this.any || this.named.has(mac);
+  }
+
+  /** Returns whether firmware gets an answer. Without one, it tries its next boot device. */
+  admits(mac: string): boolean {
+    const installed = this.#all.values().find((one) =>
+      (one.state === "installing" || one.state === "installed") &&
+      (one.mac === mac || one.cards?.includes(mac))
+    );
+    if (installed) {
+      const detail = "no answer, so that it starts from its disk; if that is empty, restart serve";
+      this.show(installed.mac, installed.state!, detail);
+    } else if (!this.isNamed(mac)) {
+      this.show(mac, "ignored", "not named; to boot it, add it to data.macAddr or --mac");
+    }
+    return !installed && this.isNamed(mac);
+  }
+
+  /** Notes the address that a known machine uses. Linux can get another one than the firmware. */
+  locate(mac: string, address: string | undefined): void {
+    if (address && this.#all.has(mac)) this.#get(mac).address = address;
+  }
+
+  /** A new worker has no API before its reboot, so only its pull shows that it installs itself. */
+  pullsInstaller(address: string): void {
+    for (const machine of this.#all.values()) {
+      const runs = machine.state === "booting" || machine.state === "waiting";
+      if (runs && this.#addresses(machine).includes(address)) this.show(machine.mac, "installing");
+    }
+  }
+
+  /** Sets the state, and prints it unless it is known. */
+  show(mac: string, state: State, detail = ""): void {
+    const machine = this.#get(mac);
+    if (machine.state !== state) {
+      Object.assign(machine, { state, sinceMs: this.now(), shown: new Set() });
+    }
+    if (machine.shown.has(detail)) return;
+    machine.shown.add(detail);
+    this.print(mac, this.named.get(mac)?.host ?? "-", machine.address ?? "-", state, detail);
+  }
+
+  /** Asks each machine that is named and not installed once. */
+  async poll(ask: (address: string) => Promise<Answer>): Promise<void> {
+    for (const mac of this.named.keys()) this.#get(mac);
+    const open = this.#all.values().filter(({ mac, state }) =>
+      this.isNamed(mac) && state !== "installed"
+    );
+    await Promise.all(open.map(async (machine) => {
+      const { mac, state, sinceMs } = machine;
+      for (const address of this.#addresses(machine)) {
+        const answer = await ask(address).catch(() => undefined);
+        if (machine.state !== state) return;
+        if (answer === "configured" || state !== "installing" && answer?.macs.includes(mac)) {
+          return this.#found(machine, address, answer);
+        }
+      }
+      const [minutes = Infinity, remedy] = (state && STUCK[state]) ?? [];
+      if (this.now() - sinceMs < minutes * 60_000) return;
+      this.show(mac, state!, `no progress for ${minutes} minutes: ${remedy}`);
+    }));
+  }
+
+  #found(machine: Machine, address: string, answer: Answer): void {
+    const { mac, state } = machine;
+    machine.address = address;
+    if (answer === "configured") {
+      const more = state === "booting"
+        ? "; if it was installed before, reboot it to use its disk"
+        : "";
+      return this.show(mac, "installed", `the node at ${address} has a configuration${more}`);
+    }
+    machine.cards = answer.macs;
+    const { host, ip = address } = this.named.get(mac) ?? {};
+    const next = !host
+      ? ""
+      : ip === address
+      ? `; next: talosctl sync --new ${host}`
+      : `; it has ${address}, but topf.yaml says ${ip}: correct one of them`;
+    this.show(mac, "waiting", `${answer.disks.join(", ") || "no disk"}${next}`);
+  }
+
+  #addresses({ mac, address }: Machine): string[] {
+    return [...new Set([address, this.named.get(mac)?.address])].filter((one) => one !== undefined);
+  }
+
+  #get(mac: string): Machine {
+    if (!this.#all.has(mac)) {
+      const unconfirmed = [...this.#all.values()].filter((one) =>
+        !one.cards && !this.named.has(one.mac)
+      );
+      if (unconfirmed.length >= MAX_MACHINES) this.#all.delete(unconfirmed[0]!.mac);
+      this.#all.set(mac, { mac, sinceMs: 0, shown: new Set() });
+    }
+    return this.#all.get(mac)!;
+  }
+}

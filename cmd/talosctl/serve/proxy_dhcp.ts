@@ -1,0 +1,107 @@
+/** ProxyDHCP (PXE 2.1): tells firmware what to boot, while another server assigns its address. */
+import { Buffer } from "node:buffer";
+import type { RemoteInfo } from "node:dgram";
+import {
+  decodeDhcp4,
+  DHCP4_PORT,
+  DHCP4_TYPE,
+  type Dhcp4Message,
+  encodeDhcp4,
+  rawDhcp4Options,
+} from "$lib/codec/mod.ts";
+import { bind, send } from "./udp.ts";
+
+const PXE_PORT = 4011;
+const [ANY, BROADCAST] = ["0.0.0.0", "255.255.255.255"];
+const OPTION = { VENDOR: 43, CLASS: 60, USER_CLASS: 77, ARCH: 93, UUID: 97, IPXE: 175 };
+const PXE_CLASS = "PXEClient";
+/** By option 93, RFC 4578. */
+const FIRMWARE: Record<number, PxeClient["firmware"]> = {
+  0: "bios",
+  7: "uefi",
+  9: "uefi",
+  11: "arm64",
+};
+/** Discovery control: load the file, and do not search for boot servers. */
+const NO_DISCOVERY = [6, 1, 8, 255];
+const IPXE_HTTP = 19;
+
+export interface PxeClient {
+  readonly firmware: "bios" | "uefi" | "arm64" | undefined;
+  /** Whether it is an iPXE that can load the kernel. */
+  readonly runsScripts: boolean;
+  readonly uuid: readonly number[];
+}
+
+/** Gets each request, also those for an address. Returns the file to boot, if any. */
+type Choose = (request: Dhcp4Message, client?: PxeClient) => string | undefined;
+
+/** Returns nothing for a malformed packet, and no client unless it expects an answer from a proxy. */
+function readRequest(bytes: Uint8Array, port: number): [Dhcp4Message?, PxeClient?] {
+  try {
+    const [request, raw] = [decodeDhcp4(bytes), rawDhcp4Options(bytes)];
+    if (request.op !== "request") return [];
+    const option = (code: number) => Buffer.from(raw.get(code) ?? []);
+    const asks = port === PXE_PORT || request.options.type === DHCP4_TYPE.DISCOVER;
+    if (!asks || !`${option(OPTION.CLASS)}`.startsWith(PXE_CLASS)) return [request];
+    // The iPXE of VirtualBox lists its features without HTTP.
+    const hasHttp = !raw.has(OPTION.IPXE) ||
+      option(OPTION.IPXE).includes(Buffer.of(IPXE_HTTP, 1, 1));
+    return [request, {
+      firmware: FIRMWARE[raw.has(OPTION.ARCH) ? option(OPTION.ARCH).readUInt16BE() : 0],
+      runsScripts: option(OPTION.USER_CLASS).includes("iPXE") && hasHttp,
+      uuid: raw.get(OPTION.UUID)?.slice(0, 255) ?? [],
+    }];
+  } catch {
+    return [];
+  }
+}
+
+function reply(request: Dhcp4Message, client: PxeClient, server: string, file: string): Uint8Array {
+  const isOffer = request.options.type === DHCP4_TYPE.DISCOVER;
+  // UEFI ignores an offer with option 43 but without a menu. It asks on port 4011 instead.
+  const isDirect = client.runsScripts || client.firmware === "bios";
+  const option = (code: number, value: readonly number[]) =>
+    value.length > 0 ? [code, value.length, ...value] : [];
+  const options = { type: isOffer ? DHCP4_TYPE.OFFER : DHCP4_TYPE.ACK, serverId: server };
+  return encodeDhcp4({ ...request, op: "reply", yourIp: ANY, broadcastReply: isOffer, options }, {
+    server,
+    file,
+    options: [
+      ...option(OPTION.CLASS, [...Buffer.from(PXE_CLASS)]),
+      ...option(OPTION.UUID, client.uuid),
+      ...option(OPTION.VENDOR, isDirect ? NO_DISCOVERY : []),
+    ],
+  });
+}
+
+export async function serveProxyDhcp(
+  address: string,
+  choose: Choose,
+  warn: (error: unknown) => void,
+): Promise<AsyncDisposable> {
+  const { SERVER, CLIENT } = DHCP4_PORT;
+  await using sockets = new AsyncDisposableStack();
+  // Beside a DHCP server on this host, take only broadcasts: its renewals must still reach it.
+  const discovery = await bind(ANY, SERVER).then(
+    (free) => free[Symbol.asyncDispose]().then(() => bind(ANY, SERVER, true)),
+    (error) => bind(BROADCAST, SERVER, true).catch(() => Promise.reject(error)),
+  );
+  sockets.use(discovery);
+  const direct = sockets.use(await bind(address, PXE_PORT));
+  async function answer(port: number, bytes: Uint8Array, peer: RemoteInfo) {
+    const [request, client] = readRequest(bytes, port);
+    const file = request && choose(request, client);
+    if (!file || !client) return;
+    const packet = reply(request, client, address, file);
+    if (port === PXE_PORT) return await send(direct, packet, peer.port, peer.address);
+    // Only a socket with this address broadcasts on its interface.
+    await using sender = await bind(address, SERVER, true);
+    sender.setBroadcast(true);
+    if (request.relayIp === ANY) await send(sender, packet, CLIENT, BROADCAST);
+    else await send(sender, packet, SERVER, request.relayIp);
+  }
+  discovery.on("message", (bytes, peer) => answer(SERVER, bytes, peer).catch(warn));
+  direct.on("message", (bytes, peer) => answer(PXE_PORT, bytes, peer).catch(warn));
+  return sockets.move();
+}

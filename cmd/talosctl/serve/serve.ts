@@ -1,0 +1,139 @@
+/** Checks a release, starts the servers, and watches the machines until the user interrupts. */
+import { UsageError, type Values } from "$lib/cli/mod.ts";
+import { pollUntil, unlessAborted } from "$lib/clock/mod.ts";
+import { imageList, IMAGES } from "$lib/config/mod.ts";
+import { IPXE_FILES, openRelease, releaseRegistry, trustedKey } from "$lib/release/mod.ts";
+import { logChanges, messageOf, printable } from "$lib/text/mod.ts";
+import type { SERVE_FLAGS } from "../commands/serve.ts";
+import { statIfPresent } from "../files.ts";
+import { CLUSTER_FILE, type ClusterFile, readClusterFile } from "../folder/cluster_file.ts";
+import type { Session } from "../session.ts";
+import { askNode } from "./ask.ts";
+import { bootResponse, type BootServer, nextFile, offer } from "./boot.ts";
+import { serveHttp } from "./http.ts";
+import { Machines } from "./machines.ts";
+import { serveProxyDhcp } from "./proxy_dhcp.ts";
+import { mirrorPatch, namedMachines, ownAddress, savePatch } from "./setup.ts";
+import { serveTftp } from "./tftp.ts";
+
+const POLL_MS = 3_000;
+
+export async function serve(
+  { host, out, signal }: Session,
+  directory: string,
+  flags: Values<typeof SERVE_FLAGS>,
+): Promise<void> {
+  const { port, boot } = flags;
+  if (port < 1 || port > 65535) throw new UsageError(`--port is ${port}: expected 1 to 65535`);
+  const hasFolder = flags.folder || host.env.TOPFCONFIG ||
+    await statIfPresent(host.files, CLUSTER_FILE);
+  const cluster = hasFolder ? await readClusterFile(host, flags.folder) : undefined;
+  const edited = async () =>
+    cluster && (await statIfPresent(host.files, cluster.path))?.mtime?.getTime();
+  let readMs = await edited();
+  let row: ((...cells: string[]) => void) | undefined;
+  const machines = new Machines(namedMachines(flags.mac, cluster?.nodes), flags.any, (...cells) => {
+    row ??= out.liveTable(["MAC", "HOST", "ADDRESS", "STATE", "DETAIL"], [17, 12, 15, 10]);
+    row(...cells.map(printable));
+  });
+  const address = ownAddress(flags.address, cluster?.nodes);
+  const note = logChanges((line) => out.note(`warning: ${line}`));
+  const warn = (error: unknown) => note(messageOf(error));
+  const key = await trustedKey(directory, flags.key);
+  out.note(`checking the signature and the files in ${directory}`);
+  using release = await unlessAborted(openRelease(directory, key), signal);
+  const { images, hosts, handle } = await releaseRegistry(release, warn);
+  const server = { release, machines, warn, url: `http://${address}:${port}` };
+  const poll = () => unlessAborted(machines.poll((node) => askNode(node, signal)), signal);
+
+  using _http = await serveHttp(address, port, (request, peer) => {
+    if (request.url.includes("/installer/blobs/")) machines.pullsInstaller(peer);
+    return boot && !request.url.includes("/v2")
+      ? bootResponse(server, request, peer)
+      : handle(request);
+  }).catch(portError("TCP", "choose another with --port"));
+  await using _boot = boot
+    ? await serveBoot(server, address).catch(
+      portError("UDP", "serve only images with --boot=false"),
+    )
+    : undefined;
+
+  if (release.unknown.length > 0) warn(`not signed, so not served: ${release.unknown.join(", ")}`);
+  const lacking = neededImages(cluster).filter((name) => !images.includes(name)).join(", ");
+  if (lacking) {
+    warn(`nodes need another registry for images that are not in ${directory}: ${lacking}`);
+  }
+  if (hosts.length > 0) {
+    const patch = mirrorPatch(hosts, server.url);
+    if (cluster && flags.writePatch) {
+      const path = await savePatch(host.files, cluster, patch);
+      if (path) {
+        out.note(`wrote ${path}: "talosctl sync" gives the nodes this registry as a mirror`);
+      }
+    } else out.note(`nodes use the registry with this patch of their configuration:\n\n${patch}`);
+  }
+  out.note(
+    `serving ${images.length} images at ${server.url} until Ctrl-C; a node needs them again if its /var is erased`,
+  );
+  const whom = flags.any ? "all machines" : [...machines.named.keys()].join(", ");
+  if (boot) {
+    out.note(
+      `network boot (UDP 67, 69, 4011) for ${whom || "no machine yet; those that ask are listed"}`,
+    );
+  }
+
+  await pollUntil(async () => {
+    try {
+      if (readMs !== (readMs = await edited())) {
+        machines.named = namedMachines(
+          flags.mac,
+          (await readClusterFile(host, flags.folder)).nodes,
+        );
+        out.note(`read ${cluster?.path} again`);
+      }
+    } catch (error) {
+      warn(error);
+    }
+    await poll();
+    return false;
+  }, { pauseMs: POLL_MS, signal });
+}
+
+async function serveBoot(server: BootServer, address: string): Promise<AsyncDisposable> {
+  const { release, machines, warn } = server;
+  const loaders = new Map<string, Uint8Array>();
+  for (const firmware of ["bios", "uefi"] as const) {
+    try {
+      loaders.set(IPXE_FILES[firmware], await release.file(IPXE_FILES[firmware]).bytes());
+      nextFile(release, { firmware, runsScripts: true });
+    } catch (error) {
+      warn(error);
+    }
+  }
+  await using all = new AsyncDisposableStack();
+  const dhcp = await serveProxyDhcp(address, ({ mac, options }, client) => {
+    machines.locate(mac, options.requestedIp);
+    return client && offer(server, mac, client);
+  }, warn);
+  all.use(dhcp);
+  all.use(await serveTftp(address, loaders));
+  return all.move();
+}
+
+function neededImages(cluster: ClusterFile | undefined): string[] {
+  const installers = new Set(cluster?.nodes.map(({ installer }) => installer ?? IMAGES.installer));
+  return imageList(cluster?.kubernetesVersion).flatMap((name) =>
+    cluster && name === IMAGES.installer ? [...installers] : name
+  );
+}
+
+function portError(protocol: string, otherwise: string) {
+  return (cause: Error & { code?: string; port?: number }): never => {
+    const reason = {
+      EACCES: "it needs root; use sudo",
+      EADDRINUSE: "another program uses it; stop that",
+    }[cause.code ?? ""];
+    if (!reason) throw cause;
+    throw new Error(`Cannot listen on ${protocol} port ${cause.port}: ${reason}, or ${otherwise}`);
+  };
+}

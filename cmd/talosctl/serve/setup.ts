@@ -1,0 +1,73 @@
+/** What `serve` takes from its flags and the folder of a cluster, and what it adds to the folder. */
+import { dirname, join } from "node:path";
+import { stringify } from "yaml";
+import { UsageError } from "$lib/cli/mod.ts";
+import { isInNetwork, parseCidr } from "$lib/codec/mod.ts";
+import { writeWhole } from "../files.ts";
+import type { ClusterFile, FolderNode } from "../folder/mod.ts";
+import type { HostFiles } from "../host.ts";
+import type { Named } from "./machines.ts";
+
+/** Accepts hardware addresses as firmware, switches and labels write them. */
+export function namedMachines(macs: readonly string[], nodes: readonly FolderNode[] = []): Named {
+  const named = new Map<string, FolderNode | undefined>();
+  for (const node of [undefined, ...nodes]) {
+    for (const value of node ? [node.data.macAddr || []].flat() : macs.filter(Boolean)) {
+      const mac = `${value}`.toLowerCase().replace(/[:.-]/g, "").replace(/..(?=.)/g, "$&:");
+      const fault = !/^(:?[0-9a-f]{2}){6}$/.test(mac)
+        ? "expected a hardware address such as 52:54:00:12:34:56"
+        : named.get(mac) && `${named.get(mac)!.host} has it, too`;
+      const field = node ? `data.macAddr of ${node.host}` : "--mac";
+      if (fault) throw new UsageError(`${field} is ${JSON.stringify(value)}: ${fault}`);
+      named.set(mac, node);
+    }
+  }
+  return named;
+}
+
+/** Returns the given address, or that in the network of the nodes, or the only one. */
+export function ownAddress(
+  given: string,
+  nodes: readonly FolderNode[] = [],
+  links = Deno.networkInterfaces(),
+): string {
+  const all = links.filter(({ family }) => family === "IPv4");
+  if (all.some(({ address }) => address === given)) return given;
+  const outer = all.filter(({ address }) => !address.startsWith("127."));
+  const near = outer.filter(({ cidr }) =>
+    nodes.some(({ ip }) => ip && isInNetwork(ip, parseCidr(cidr)))
+  );
+  const [first, second] = near.length > 0 ? near : outer;
+  if (!given && first && !second) return first.address;
+  const fault = given
+    ? `${given} is not an IPv4 address of this computer`
+    : "Cannot tell the network of the machines";
+  const choices = outer.map(({ address, name }) => `${address} (${name})`).join(" or ");
+  throw new UsageError(
+    `${fault}: ${choices ? `set --address to ${choices}` : "connect this computer to a network"}`,
+  );
+}
+
+export function mirrorPatch(hosts: readonly string[], url: string): string {
+  const mirrors = Object.fromEntries(hosts.map((host) => [host, { endpoints: [url] }]));
+  return stringify({ machine: { registries: { mirrors } } });
+}
+
+/** Returns the path if the file has changed. Its name lets the user's patches follow it. */
+export async function savePatch(
+  files: HostFiles,
+  cluster: ClusterFile,
+  patch: string,
+): Promise<string | undefined> {
+  const path = join(cluster.patchesDir, "all", "00-serve.yaml");
+  const text =
+    `# "talosctl serve" overwrites this file, unless it has --write-patch=false.\n${patch}`;
+  if (await files.readTextFile(path).catch(() => "") === text) return undefined;
+  await writeWhole(files, path, text, 0o644);
+  // With sudo, they would belong to root. Some file systems have no owners.
+  const { uid, gid } = await files.stat(cluster.path);
+  for (const one of [dirname(path), path]) {
+    if (!(await files.lstat(one)).isSymlink) await files.chown(one, uid, gid).catch(() => {});
+  }
+  return path;
+}
