@@ -37,6 +37,7 @@ import { Volumes } from "./disk/volumes.ts";
 import { volumesDeps } from "./disk/volumes_setting.ts";
 import { type NodeRuntime, nodeRuntime } from "./runtime.ts";
 import { etcdParts } from "./etcd/access.ts";
+import { Backups } from "./etcd/backups.ts";
 import { isReachable, SharedAddresses } from "./etcd/shared_addresses.ts";
 import {
   API_CERTIFICATE_LIFETIME_MS,
@@ -227,6 +228,12 @@ export async function assemble(
     containers,
     podSpecs,
     etcd: { ...etcd, apiServers, controlPlaneNames, knownNodes, sharedAddresses },
+    backups: new Backups({
+      config,
+      access: etcd.access,
+      launcher: host.launcher,
+      log: logs.writer("backup"),
+    }),
     releases,
     checks: new ProblemChecks(),
     probes: new RequestedProbes({ config, containers, etcd, logs, services }),
@@ -250,11 +257,12 @@ export async function assemble(
   return { machine, parts };
 }
 
-function createMetrics({ host, logs, services, identity }: Machine): Feature {
+function createMetrics({ host, logs, services, identity, backups }: Machine): Feature {
   return nodeMetrics({
     ...host,
     logs,
     services,
+    backups,
     apiCertificate() {
       const api = identity.current.value;
       return api?.mode === "node" ? api.identity.cert : undefined;

@@ -114,6 +114,7 @@ export function nodeControllers(machine: Machine, parts: Parts): Controller[] {
     ]),
     readerController({ log, onRoots: (found) => parts.rootCauses.set(found) }),
     parts.metrics.controller,
+    machine.backups.controller,
     parts.kubePrism.controller,
   ];
 }

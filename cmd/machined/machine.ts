@@ -9,6 +9,7 @@ import type { Containers } from "./containers/containers.ts";
 import type { BootLogs } from "./disk/boot_logs.ts";
 import type { Volumes } from "./disk/volumes.ts";
 import type { EtcdParts } from "./etcd/access.ts";
+import type { Backups } from "./etcd/backups.ts";
 import type { SharedAddresses } from "./etcd/shared_addresses.ts";
 import type { ApiIdentity } from "./identity/certificate.ts";
 import type { ControlPlaneNames } from "./identity/trust.ts";
@@ -63,6 +64,7 @@ export interface Machine {
     /** Virtual IPs (`vip`). Each belongs to one control plane at a time. */
     readonly sharedAddresses: Pick<SharedAddresses, "held" | "release" | "want">;
   };
+  readonly backups: Backups;
   /** The releases on the disk that the machine was started from. */
   readonly releases: Releases;
   /** The checks for problems that no event announces. */

@@ -38,6 +38,7 @@ export function nodeSettings(machine: Machine, parts: Parts): Setting[] {
   });
   return [
     parts.metrics.setting,
+    machine.backups.setting,
     networkSetting(daemonInputs.network, runtime.network, stableName),
     firewallSetting({ ...host, isLoaded: daemonInputs.firewall, network: runtime.network }),
     loopbackSetting(host),

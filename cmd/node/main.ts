@@ -15,6 +15,7 @@ const ROLES: Record<Role, () => Promise<RoleModule>> = {
   timed: () => import("../timed/main.ts"),
   trustd: () => import("../trustd/main.ts"),
   metricsd: () => import("../metricsd/main.ts"),
+  backup: () => import("../backup/main.ts"),
 };
 
 const WORKERS: Record<string, () => Promise<unknown>> = {

@@ -58,7 +58,8 @@ Deno.test("METHOD_ROLES gives each role its methods", () => {
   const reader = new Set(allowed("os:reader"));
   assert.deepEqual(allowed("os:operator").filter((name) => !reader.has(name)), [
     "Probe",
-    ...["EtcdAlarmDisarm", "EtcdDefragment", "EtcdSnapshot", "ImagePull", "PacketCapture"],
+    ...["EtcdAlarmDisarm", "EtcdBackup", "EtcdDefragment", "EtcdSnapshot"],
+    ...["ImagePull", "PacketCapture"],
     ...["Reboot", "Restart", "ServiceRestart", "ServiceStart", "ServiceStop"],
     "Shutdown",
   ]);

@@ -81,7 +81,10 @@ export const METHODS: ReadonlyMap<string, MethodPolicy> = new Map([
     Dmesg: { ...READER, stream: true },
     EtcdAlarmDisarm: OPERATOR,
     EtcdAlarmList: ETCD_READER,
+    // Not for the pods with os:etcd:backup: each new backup deletes an old one.
+    EtcdBackup: { ...OPERATOR, slow: true, concurrent: 1 },
     EtcdDefragment: { ...OPERATOR, slow: true, concurrent: 1 },
+    EtcdErase: ADMIN,
     EtcdForfeitLeadership: ADMIN,
     EtcdLeaveCluster: ADMIN,
     EtcdMemberList: ETCD_READER,

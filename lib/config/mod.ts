@@ -122,6 +122,7 @@ export {
 export { ETCD_FLAGS } from "./validate/cluster_rules.ts";
 export { type Credential, credentialsOf, manifestUrls } from "./credentials.ts";
 export { acceptedKeys, KEY_FIELDS, type KeyName } from "./keys.ts";
+export type { BackupConfig } from "./schema/backup.ts";
 export { CRYPT_OPTIONS } from "./schema/storage.ts";
 export { parseSizeCondition, parseSizeLimit } from "./sizes.ts";
 export {

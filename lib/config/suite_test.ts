@@ -93,6 +93,9 @@ const ADDED = [
   ...["addresses", "hardwareAddr", "routes[].source", "routes[].mtu", "dhcpOptions.ignoreHostname"]
     .concat("dhcpByDefault", "routePriorities", "vlans[].routePriorities")
     .map((field) => `machine.network.interfaces[].${field}`),
+  ...["", ".interval", ".keep", ".recipients", ".s3"].map((end) => `cluster.backup${end}`),
+  ...["endpoint", "region", "bucket", "prefix", "virtualHost", "accessKeyId", "secretAccessKey"]
+    .map((field) => `cluster.backup.s3.${field}`),
   "machine.pods",
   "machine.watchdogTimeout",
   "machine.extensionServices",

@@ -112,6 +112,8 @@ function memberOf(raw: RawMember): Member {
 
 /** The status of a member. */
 export interface MemberStatus {
+  /** Each bootstrap and each restore makes a new one. */
+  readonly clusterId: string;
   readonly memberId: string;
   readonly leader: string;
   readonly version: string;
@@ -129,7 +131,7 @@ export interface MemberStatus {
 }
 
 interface RawStatus {
-  readonly header: { readonly member_id: string };
+  readonly header: { readonly cluster_id: string; readonly member_id: string };
   readonly leader?: string;
   readonly version?: string;
   readonly storageVersion?: string;
@@ -147,6 +149,7 @@ interface RawStatus {
 export async function memberStatus(etcd: EtcdClient, call: EtcdCall = {}): Promise<MemberStatus> {
   const raw = await etcd.call<RawStatus>("maintenance/status", {}, call);
   return {
+    clusterId: raw.header.cluster_id,
     memberId: raw.header.member_id,
     leader: raw.leader ?? "0",
     version: raw.version ?? "",

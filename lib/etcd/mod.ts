@@ -47,3 +47,4 @@ export {
   snapshot,
   updateMember,
 } from "./members.ts";
+export { SnapshotCheck } from "./snapshot_check.ts";

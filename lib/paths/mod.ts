@@ -40,7 +40,14 @@ export const CONTAINERD_NAMESPACES = { system: "system", pods: "k8s.io" } as con
 export const REGISTRY_HOSTS_DIRECTORY = "/system/etc/cri/hosts";
 
 /** User IDs of the services that do not run as root. The group ID is the same. */
-export const UIDS = { apid: 50, networkd: 52, timed: 53, trustd: 54, metricsd: 55 } as const;
+export const UIDS = {
+  apid: 50,
+  networkd: 52,
+  timed: 53,
+  trustd: 54,
+  metricsd: 55,
+  backup: 56,
+} as const;
 
 /** In a container, it runs the program of the host that has the name under which it is called. */
 export const ON_HOST = "/usr/libexec/on-host";

@@ -53,6 +53,11 @@ export const CONFIG_PROBLEMS = {
     remedy: "keep the value of {subject}",
     failsTrial: true,
   },
+  "config.backupRefused": {
+    summary: "No backup can be saved with the new settings",
+    remedy: "correct cluster.backup",
+    failsTrial: true,
+  },
   "config.settingFailed": {
     summary: "A setting cannot be applied",
     remedy: "correct the setting; the node keeps trying",

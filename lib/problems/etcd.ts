@@ -45,6 +45,7 @@ export const ETCD_PROBLEMS = {
       "more than half of the etcd members have to reach each other: start the other control " +
       "planes, and open TCP port 2380 between them; restore a snapshot only if half of them or " +
       "more have lost their data",
+    explains: ["backup.old"],
     graceMs: 15_000,
   },
   "etcd.slow": {
@@ -62,5 +63,16 @@ export const ETCD_PROBLEMS = {
     summary: "etcd runs with an earlier CA",
     remedy: 'run "talosctl service etcd restart" on one control plane after the other',
     isMinor: true,
+  },
+  "backup.failed": {
+    summary: "Backups cannot be saved",
+    remedy: 'see "talosctl logs backup"; the node keeps trying',
+    explains: ["cluster:backup.old"],
+  },
+  "backup.old": {
+    summary: "The newest backup is older than two intervals",
+    remedy: "only the leader of etcd saves backups: give all control planes the same " +
+      'cluster.backup, and run "talosctl backup now"',
+    graceMs: 60_000,
   },
 } as const satisfies ProblemTable;

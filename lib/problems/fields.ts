@@ -36,6 +36,7 @@ const CAUSED_BY: Readonly<Record<string, readonly string[]>> = {
     "cluster.etcd",
     "cluster.controlPlane",
   ],
+  backup: [...NETWORK, "cluster.backup", "machine.env", "machine.files", "machine.time"],
   logging: [...NETWORK, "machine.logging"],
 };
 
@@ -47,6 +48,7 @@ const NODE_METADATA = ["machine.nodeLabels", "machine.nodeAnnotations", "machine
 const CAUSES_ONLY: Readonly<Record<string, readonly string[]>> = {
   "machine.logging": ["logging", "config"],
   "machine.metrics": ["service", "config"],
+  "cluster.backup": ["backup", "config"],
   "cluster.adminKubeconfig": ["config"],
 };
 

@@ -17,6 +17,7 @@ export const ROLES = [
   "timed",
   "trustd",
   "metricsd",
+  "backup",
 ] as const;
 export type Role = typeof ROLES[number];
 

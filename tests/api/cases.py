@@ -130,7 +130,7 @@ def machine_cases(directory, file):
         must_reject("EtcdRemoveMember", {"member": UNKNOWN_ID}),
         must_reject("EtcdRecover", {}),
         *map(destructive, ["ApplyConfiguration", "Bootstrap", "EtcdForfeitLeadership"]),
-        *map(destructive, ["EtcdAlarmDisarm", "EtcdDefragment"]),
+        *map(destructive, ["EtcdAlarmDisarm", "EtcdDefragment", "EtcdBackup", "EtcdErase"]),
         *map(destructive, ["EtcdLeaveCluster", "Reboot", "Reset", "Rollback", "Shutdown"]),
         destructive("Upgrade", {"image": "127.0.0.1:1/nowhere:none"}),
     ]

@@ -52,7 +52,9 @@ export interface FuzzReport {
 /** Methods that change or stop a node even when called with invalid messages. */
 const DESTRUCTIVE = new Set(
   ("ApplyConfiguration Bootstrap EtcdForfeitLeadership EtcdLeaveCluster Reboot Reset Rollback " +
-    "Shutdown Upgrade RemoveBootkubeInitializedKey EtcdAlarmDisarm EtcdDefragment").split(" "),
+    "Shutdown Upgrade RemoveBootkubeInitializedKey EtcdAlarmDisarm EtcdDefragment EtcdErase").split(
+      " ",
+    ),
 );
 
 /** All methods of the API that are safe to call with invalid messages. */

@@ -27,6 +27,7 @@ export const WITHOUT_EFFECT = {
   "cluster.podCheckpointer.image": "it is accepted for old files",
   "machine.features.podMetadataAccess": "it needs a cloud; see pod_access_test.ts",
   "machine.features.hostDNS": "it needs a second Node; see scripts_test.ts",
+  "cluster.backup": "it needs a bucket; see backup_test.ts",
   "machine.udev": "it needs devices; see settings/udev_test.ts",
   "machine.kubelet.nodeIP": "it needs a second network",
   "machine.watchdogTimeout": "it needs a watchdog; see guard_test.ts",

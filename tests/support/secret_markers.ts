@@ -81,7 +81,7 @@ export function withMarkers(text: string): string {
   );
 }
 
-/** Adds markers in the fields that need disks or extensions, and in one that no node supports. */
+/** Adds markers in the fields that need disks, extensions or a bucket, and in an unsupported one. */
 export function withRefusedMarkers(text: string): string {
   const encryption = (name: string) => (
     { provider: "luks2", keys: [{ slot: 0, static: { passphrase: `${MARKER}${name}` } }] }
@@ -97,6 +97,15 @@ export function withRefusedMarkers(text: string): string {
         a: {
           environment: [`A=${MARKER}variable`],
           configFiles: [{ content: `${MARKER}extension`, mountPath: "/etc/a" }],
+        },
+      },
+      "/cluster/backup": {
+        recipients: [`age1${"q".repeat(58)}`],
+        s3: {
+          endpoint: "http://127.0.0.1:9",
+          bucket: "b",
+          accessKeyId: "a",
+          secretAccessKey: `${MARKER}bucket`,
         },
       },
       "/machine/volumes": { user: volume("user"), raw: volume("raw") },

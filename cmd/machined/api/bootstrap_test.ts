@@ -223,3 +223,13 @@ for (
     assert.deepEqual(node.starts, [false]);
   });
 }
+
+Deno.test("etcdErase() erases only if confirmed, and withdraws an earlier bootstrap", async () => {
+  await using node = await setUp();
+  await Deno.mkdir(`${node.data.path}/member/wal/0`, { recursive: true });
+  node.bootstrap.requested = node.bootstrap.forced = true;
+  const hadData = async (confirm: boolean) =>
+    (await node.client.etcdErase({ confirm })).messages[0]?.hadData;
+  assert.deepEqual(await Array.fromAsync([false, true, true], hadData), [true, true, false]);
+  assert.deepEqual([node.bootstrap.requested, node.bootstrap.forced], [false, false]);
+});

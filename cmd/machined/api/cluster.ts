@@ -139,7 +139,7 @@ export function controlPlaneApi(
     },
   };
   return {
-    ...etcdApi(shared),
+    ...etcdApi({ ...shared, backups: machine.backups }),
     ...bootstrapApi({
       ...shared,
       hasEtcd: () => services.find("etcd") !== undefined,

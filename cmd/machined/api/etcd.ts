@@ -20,6 +20,7 @@ import { problemIn, problemText } from "$lib/problems/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { EtcdMemberAlarm_Type as AlarmType } from "$proto/machine/machine_pb.ts";
 import { type EtcdAccess, findCluster } from "../etcd/access.ts";
+import type { Backups } from "../etcd/backups.ts";
 import { BOOTKUBE_KEY } from "../etcd/bootstrap_status.ts";
 import type { DataDirectory, SnapshotFile } from "../etcd/data.ts";
 import { LastMemberError, type LeaveDeps, leaveEtcd, removeWhenSettled } from "../etcd/quorum.ts";
@@ -31,6 +32,7 @@ export interface EtcdApiDeps extends Omit<LeaveDeps, "access" | "data"> {
   readonly access: EtcdAccess;
   readonly data: DataDirectory;
   readonly snapshotFile: SnapshotFile;
+  readonly backups?: Pick<Backups, "saveNow">;
   /** Whether this machine is a control plane, which runs an etcd member. */
   readonly isControlPlane: () => boolean;
 }
@@ -46,6 +48,7 @@ type EtcdApi = MachineApi<
   | "etcdForfeitLeadership"
   | "etcdStatus"
   | "etcdSnapshot"
+  | "etcdBackup"
   | "etcdRecover"
   | "removeBootkubeInitializedKey"
 >;
@@ -140,6 +143,17 @@ export function etcdApi(deps: EtcdApiDeps): EtcdApi {
         throw await apiError(deps, error);
       }
     },
+    etcdBackup: async (_request, { signal }) => {
+      refuseWorker(deps);
+      const result = await deps.backups?.saveNow(signal).catch(async (error) => {
+        throw await apiError(deps, error);
+      });
+      if (!result) throw new ConnectError("cluster.backup is not set", Code.NotFound);
+      const { fault, newest } = result;
+      if (!fault) return { messages: [{ name: newest!.name, size: BigInt(newest!.size) }] };
+      const message = problemText({ code: "backup.failed", subject: "", ...fault });
+      throw new ConnectError(message, Code.FailedPrecondition);
+    },
     etcdRecover: async (requests) => {
       refuseWorker(deps);
       try {
@@ -201,7 +215,7 @@ function findMember(members: readonly Member[], name: string): Member {
   }
 }
 
-function refuseWorker({ isControlPlane }: EtcdApiDeps): void {
+function refuseWorker({ isControlPlane }: Pick<EtcdApiDeps, "isControlPlane">): void {
   if (isControlPlane()) return;
   throw new ConnectError(
     "Cannot query etcd: it does not run on workers, ask a control plane node",
@@ -245,9 +259,25 @@ export interface BootstrapApiDeps extends Omit<BootstrapDeps, "restore" | "force
  * Bootstraps the cluster on this node, once. For a new cluster the call returns before etcd has
  * started, as in Talos. A repair, with a snapshot or with `force`, returns its result.
  */
-export function bootstrapApi(deps: BootstrapApiDeps): MachineApi<"bootstrap"> {
+export function bootstrapApi(deps: BootstrapApiDeps): MachineApi<"bootstrap" | "etcdErase"> {
   let running = false;
   return {
+    async etcdErase({ confirm }) {
+      refuseWorker(deps);
+      if (running || !deps.hasEtcd()) {
+        const why = running ? "a bootstrap is in progress" : "the node is still booting";
+        throw new ConnectError(`Cannot erase etcd: ${why}, try again`, Code.FailedPrecondition);
+      }
+      const hadData = await deps.data.holdsMember();
+      if (confirm) {
+        // Otherwise the next start of etcd could begin an empty cluster.
+        Object.assign(deps.bootstrap, { requested: false, forced: false, fault: undefined });
+        await deps.services.stop("etcd");
+        await deps.data.wipe();
+        deps.log("etcd is stopped and its data is erased, for a restore");
+      }
+      return { messages: [{ hadData }] };
+    },
     async bootstrap({ recoverEtcd, recoverSkipHashCheck, force }, { signal }) {
       if (running) throw refusal("it is in progress", Code.AlreadyExists);
       running = true;

@@ -63,10 +63,15 @@ export class EtcdAccess {
 
   /** Returns a client for the members with these URLs. */
   async at(endpoints: readonly string[]): Promise<EtcdClient> {
+    return new EtcdClient(await this.target(endpoints));
+  }
+
+  /** Returns what a client needs. Default: for the member on this machine. */
+  async target(endpoints: readonly string[] = [this.#localUrl]): Promise<EtcdTarget> {
     const { state } = this.deps;
     const root = await get(state, RootSecrets, ROOT_ETCD) as RootEtcdSpec;
     const secrets = await get(state, EtcdSecrets, ETCD_SECRETS);
-    return new EtcdClient(etcdTarget(root, secrets, endpoints));
+    return etcdTarget(root, secrets, endpoints);
   }
 
   /** Returns a client for the member on this machine. It calls another member if that one does not respond. */

@@ -37,6 +37,7 @@ const UPDATE_MS = 10_000;
 export interface MetricsDeps extends RoleRunner {
   readonly services: Pick<ServiceManager, "find" | "list" | "load" | "restart">;
   readonly version: string;
+  readonly backups?: { readonly newestMs: number | undefined };
   readonly apiCertificate: () => string | undefined;
 }
 
@@ -93,7 +94,7 @@ export function nodeMetrics(
 async function currentText(
   { machine, cluster }: MachineConfig,
   pass: Pass,
-  { services, version, apiCertificate }: MetricsDeps,
+  { services, version, apiCertificate, backups }: MetricsDeps,
 ): Promise<string> {
   const kubernetes = await pass.find(KubernetesSecrets, K8S_CERTS);
   return metricsText({
@@ -103,6 +104,7 @@ async function currentText(
     problems: await currentProblems(pass),
     services: services.list(),
     upgrade: await pass.find(UpgradeStatus, NODE_UPGRADE),
+    backupMs: backups?.newestMs,
     certificates: {
       "machine.ca": machine.ca?.crt,
       "cluster.ca": cluster.ca?.crt,

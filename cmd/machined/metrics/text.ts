@@ -13,6 +13,7 @@ export interface NodeFacts {
   readonly certificates: Readonly<Record<string, string | undefined>>;
   /** Undefined on a machine without an installation. */
   readonly upgrade: UpgradeStatusSpec | undefined;
+  readonly backupMs?: number | undefined;
 }
 
 type Sample = readonly [labels: Readonly<Record<string, string>>, value: number];
@@ -63,6 +64,11 @@ export function metricsText(facts: NodeFacts): string {
       "upgrade_state",
       "Whether the last upgrade has this state.",
       upgrade ? UPGRADE_STATES.map((state) => [{ state }, Number(state === upgrade.state)]) : [],
+    ),
+    gauge(
+      "backup_time_seconds",
+      "When the newest backup was taken.",
+      facts.backupMs ? [[{}, seconds(facts.backupMs)]] : [],
     ),
   ].join("");
 }

@@ -328,7 +328,7 @@ export interface RoleRunner {
 }
 
 /** The settings of a daemon, and where they come from. */
-export interface RoleInput<Role extends ServiceRole> {
+export interface RoleInput<Role extends keyof DaemonSettings> {
   /** Returns the current settings. Nothing is written while they are undefined. */
   readonly settings: () => DaemonSettings[Role] | undefined;
   /** The daemon gets new settings after a change of one of these values. */
@@ -340,7 +340,7 @@ export interface RoleInput<Role extends ServiceRole> {
 /**
  * Returns a `run` function that starts the daemon `role`, logs its output and writes settings to its stdin.
  */
-export function runRole<Role extends ServiceRole>(
+export function runRole<Role extends keyof DaemonSettings>(
   { launcher, logs }: RoleRunner,
   role: Role,
   input: RoleInput<Role>,
@@ -358,7 +358,7 @@ export function runRole<Role extends ServiceRole>(
 }
 
 /** Returns the settings as a line of JSON, and updates it when they change, until `signal` is aborted. */
-function linesOf<Role extends ServiceRole>(
+function linesOf<Role extends keyof DaemonSettings>(
   { settings, sources }: RoleInput<Role>,
   signal: AbortSignal,
 ): Latest<string> {

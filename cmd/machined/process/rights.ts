@@ -55,6 +55,7 @@ const RIGHTS: Record<ServiceRole, Rights> = {
   },
   trustd: { keepCapabilities: [], calls: [], memoryMib: 128 },
   metricsd: { keepCapabilities: [], calls: [], memoryMib: 128 },
+  backup: { keepCapabilities: [], calls: [], memoryMib: 384 },
 };
 
 /** Directories that all services can read. */

@@ -86,12 +86,21 @@ export async function outsideClient(
   env: Environment,
   trusted = TRUSTED_CERTIFICATES,
 ): Promise<Deno.HttpClient> {
+  return Deno.createHttpClient(await outsideOptions(url, env, trusted));
+}
+
+/** Returns the options of `outsideClient`, for another process. */
+export async function outsideOptions(
+  url: string,
+  env: Environment,
+  trusted = TRUSTED_CERTIFICATES,
+): Promise<Deno.CreateHttpClientOptions> {
   const proxy = proxyFor(new URL(url), env);
   const bundle = await Deno.readTextFile(trusted).catch(() => "");
-  return Deno.createHttpClient({
+  return {
     caCerts: certificates(bundle),
     ...(proxy === undefined ? {} : { proxy: { url: proxy } }),
-  });
+  };
 }
 
 /** Returns the valid certificates of a file. With an invalid one, the client would fail every request. */

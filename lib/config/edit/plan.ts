@@ -78,7 +78,8 @@ function valueAt(config: unknown, path: Path): unknown {
 function differences(field: Field, before: unknown, after: unknown): Path[] {
   const { node } = field;
   if (node.kind !== "map") {
-    const empty = node.kind === "scalar" ? field.default === "true" || node.scalar.zero : [];
+    const zero = node.kind === "scalar" ? field.default === "true" || node.scalar.zero : [];
+    const empty = field.keepsZero ? Number(field.default) : zero;
     return isDeepStrictEqual(before ?? empty, after ?? empty) ? [] : [[]];
   }
   return Object.keys({ ...before as object, ...after as object }).map((key) => [key])

@@ -17,6 +17,7 @@ import {
   text,
   word,
 } from "./builder.ts";
+import { backup } from "./backup.ts";
 import { IMAGES, IMPLICIT_IMAGE } from "../generate/images.ts";
 import { admissionPlugin, cloudProvider, freeForm, POD_FIELDS, subnets } from "./kubernetes.ts";
 
@@ -328,6 +329,10 @@ export const cluster = object("ClusterSection", "Settings for the whole cluster.
       value: { image: IMAGES.etcd, ca: EXAMPLE_PEM, extraArgs: { "election-timeout": "5000" } },
     }],
     effect: REBOOT,
+  }),
+  backup: optional(backup, {
+    doc: "Saves etcd and the secrets to an S3 bucket on a schedule.",
+    effect: now(),
   }),
   podCheckpointer: optional(podCheckpointer, {
     doc: "Settings of the pod checkpointer. Has no effect, and is accepted for old files.",

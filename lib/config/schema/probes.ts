@@ -88,6 +88,7 @@ const COVERAGE: Readonly<Record<string, readonly ProbeName[]>> = {
   "cluster.proxy.disabled": TRAFFIC,
   "cluster.scheduler": ["scheduling"],
   "cluster.etcd": NONE,
+  "cluster.backup": NONE,
   "cluster.podCheckpointer": NONE,
   "cluster.coreDNS": ["podStart", "dns"],
   "cluster.externalCloudProvider": KUBELET,

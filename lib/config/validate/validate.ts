@@ -50,6 +50,7 @@ import {
   version,
 } from "./machine_rules.ts";
 import { logging } from "./logging_rules.ts";
+import { backup, workerBackup } from "./backup_rules.ts";
 import { kubePrism, metrics } from "./metrics_rules.ts";
 import {
   addresses,
@@ -196,6 +197,8 @@ export const RULES: readonly Rule[] = [
   authentication,
   kubePrism,
   metrics,
+  backup,
+  workerBackup,
   logging,
   apiAccess,
   unsupported,

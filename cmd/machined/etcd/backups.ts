@@ -1,0 +1,196 @@
+/**
+ * `cluster.backup`. The leader of etcd saves the backups, and each control plane watches their age.
+ * The newest one in the bucket says when the next is due, so a reboot or an election loses nothing.
+ */
+import { isDeepStrictEqual } from "node:util";
+import type { BackupJob, BackupResult } from "$lib/backup/mod.ts";
+import { type Clock, systemClock, unlessAborted } from "$lib/clock/mod.ts";
+import {
+  encodeSecrets,
+  isControlPlane,
+  type MachineConfig,
+  parseConfig,
+  secretsOf,
+} from "$lib/config/mod.ts";
+import { type Controller, shared, weak } from "$lib/cosi/mod.ts";
+import { checkHealth, type MemberStatus, memberStatus } from "$lib/etcd/mod.ts";
+import type { Problem } from "$lib/problems/mod.ts";
+import { ACTIVE_CONFIG, ProblemResource, putProblems } from "$lib/resources/mod.ts";
+import { describeEnd, Latest, type ProcessLauncher, textLines } from "$lib/service/mod.ts";
+import { formatDuration, messageOf } from "$lib/text/mod.ts";
+import { type ConfigStore, MachineConfigResource } from "../config/store.ts";
+import { outsideOptions, programEnvironment } from "../settings/environment.ts";
+import type { Setting } from "../settings/setting.ts";
+import type { EtcdAccess } from "./access.ts";
+
+type Settings = BackupJob["settings"];
+
+/** How often a node asks etcd for its leader, and looks at the bucket with and without a problem. */
+const PERIOD_MS = { etcd: 10_000, failing: 20_000, healthy: 5 * 60_000 } as const;
+/** Time limits of a job that may save a backup, and of any other. */
+const LIMIT_MS = { save: 60 * 60_000, look: 60_000 } as const;
+
+/** Returns `cluster.backup` with its defaults, if this machine uses it. */
+function backupSettings(config: MachineConfig | undefined): Settings | undefined {
+  const backup = config && isControlPlane(config) ? config.cluster.backup : undefined;
+  return backup && { interval: 60 * 60_000, keep: 48, ...backup };
+}
+
+/** The result of the last job. */
+interface Seen extends BackupResult {
+  /** The settings and the cluster that it is about. */
+  readonly subject: string;
+  /** The time of the newest backup, or since when this node has seen none. */
+  readonly lastMs: number;
+  /** Monotonic times between which the next job starts. */
+  readonly earliestMs: number;
+  readonly latestMs: number;
+}
+
+export interface BackupDeps {
+  readonly config: Pick<ConfigStore, "running" | "pending">;
+  readonly access: Pick<EtcdAccess, "local" | "target">;
+  readonly launcher: ProcessLauncher<"backup">;
+  readonly log: (line: string) => void;
+}
+
+export class Backups {
+  readonly #seen = new Latest<Seen>();
+  /** Ends with the last job, because only one may save at a time. */
+  #queue: Promise<unknown> = Promise.resolve();
+
+  constructor(readonly deps: BackupDeps, readonly clock: Clock = systemClock) {}
+
+  get #settings(): Settings | undefined {
+    return backupSettings(this.deps.config.running.value?.config);
+  }
+
+  /** The time of the newest backup that this node has seen. */
+  get newestMs(): number | undefined {
+    return this.#settings && this.#seen.value?.newest?.timeMs;
+  }
+
+  /** Saves a backup. Returns undefined if none is configured. @throws {Error} without a quorum */
+  async saveNow(signal: AbortSignal): Promise<BackupResult | undefined> {
+    const settings = this.#settings;
+    if (!settings) return undefined;
+    using etcd = await this.deps.access.local();
+    // The data of a member that is cut off must not become the newest backup.
+    await checkHealth(etcd, { signal });
+    return await this.#update(settings, await memberStatus(etcd, { signal }), true, signal);
+  }
+
+  /** Tests the bucket only in the trial of its own change, so that an outage undoes no other. */
+  readonly setting: Setting<Settings | undefined> = {
+    name: "backup",
+    needsBoot: true,
+    plan: backupSettings,
+    apply: async (settings, _previous, signal) => {
+      const before = this.deps.config.pending.value?.trial?.rollback;
+      if (!settings || before === undefined) return;
+      if (isDeepStrictEqual(settings, backupSettings(parseConfig(before).config))) return;
+      const job = { settings, folder: "write-test", testsWrite: true };
+      const { fault } = await this.#run(job, signal);
+      return fault ? [{ code: "config.backupRefused", subject: "", ...fault }] : [];
+    },
+  };
+
+  readonly controller: Controller = {
+    name: "etcd.BackupController",
+    inputs: [weak(MachineConfigResource, ACTIVE_CONFIG)],
+    outputs: [shared(ProblemResource)],
+    run: async (rt) => {
+      rt.wakeOn(this.#seen);
+      for await (const pass of rt.passes()) {
+        if (!this.#settings) continue;
+        await putProblems(pass, await this.reconcile(rt.signal));
+        pass.requeueAfter(PERIOD_MS.etcd);
+      }
+    },
+  };
+
+  /** Runs a job if it is time for one, and returns the problems. */
+  async reconcile(signal: AbortSignal): Promise<Problem[]> {
+    const { clock, deps: { access, config } } = this;
+    // etcd reports its own problems.
+    using etcd = await access.local().catch(() => undefined);
+    const status = etcd && await memberStatus(etcd, { signal }).catch(() => undefined);
+    const settings = this.#settings;
+    if (!settings || !status) return [];
+    const oldMs = 2 * settings.interval;
+    const dueMs = status.leader === status.memberId ? settings.interval : oldMs;
+    let seen = this.#seenFor(settings, status);
+    // A rollback could not bring back what a smaller `keep` has deleted.
+    if (!seen && config.pending.value?.trial) return [];
+    const isDue = !seen?.newest || seen.fault || clock.now() >= seen.lastMs + dueMs;
+    if (!seen || clock.monotonic() >= (isDue ? seen.earliestMs : seen.latestMs)) {
+      seen = await this.#update(settings, status, false, signal);
+    }
+    const { fault, lastMs, newest } = seen;
+    const problems: Problem[] = fault ? [{ code: "backup.failed", subject: "", ...fault }] : [];
+    if (clock.now() < lastMs + oldMs) return problems;
+    const detail =
+      `${newest ? `the newest known backup is ${newest.name}` : "no backup is known"}` +
+      `, and cluster.backup.interval is ${formatDuration(settings.interval)}`;
+    return [...problems, { code: "backup.old", subject: "", detail }];
+  }
+
+  #seenFor(settings: Settings, { clusterId }: MemberStatus): Seen | undefined {
+    const seen = this.#seen.value;
+    return seen?.subject === JSON.stringify([settings, clusterId]) ? seen : undefined;
+  }
+
+  #update(settings: Settings, status: MemberStatus, isForced: boolean, signal: AbortSignal) {
+    const { clock, deps: { access, config, log } } = this;
+    const done = this.#queue.then(async (): Promise<Seen> => {
+      const before = this.#seenFor(settings, status);
+      const running = config.running.value!.config;
+      const clusterName = running.cluster.clusterName ?? "";
+      const secrets = encodeSecrets(secretsOf(running));
+      const source = isForced || status.leader === status.memberId
+        ? { isForced, clusterName, secrets, etcd: await access.target() }
+        : undefined;
+      const folder = `${BigInt(status.clusterId).toString(16).padStart(16, "0")}/`;
+      const startMs = clock.monotonic();
+      const job = { settings, folder, source, testsWrite: !!before?.fault };
+      const { fault, newest = fault && before?.newest } = await this.#run(job, signal);
+      if (fault && fault.detail !== before?.fault?.detail) log(fault.detail);
+      const endMs = clock.monotonic();
+      const seen = {
+        ...{ subject: JSON.stringify([settings, status.clusterId]), fault, newest },
+        lastMs: newest?.timeMs ?? before?.lastMs ?? clock.now(),
+        // A large upload that fails at its end must not keep the machine busy.
+        earliestMs: endMs + Math.max(PERIOD_MS.failing, endMs - startMs),
+        latestMs: endMs + PERIOD_MS.healthy,
+      };
+      this.#seen.set(seen);
+      return seen;
+    });
+    this.#queue = done.catch(() => {});
+    return done;
+  }
+
+  /** @throws the reason of `signal`, which kills the process */
+  async #run(job: Omit<BackupJob, "http">, signal: AbortSignal): Promise<BackupResult> {
+    const { config, launcher, log } = this.deps;
+    const limit = AbortSignal.timeout(job.source ? LIMIT_MS.save : LIMIT_MS.look);
+    const env = programEnvironment(config.running.value?.config);
+    const http = await outsideOptions(job.settings.s3.endpoint, env);
+    const child = await launcher.launch("backup");
+    const ended = Promise.all([
+      child.status,
+      Array.fromAsync(textLines(child.stdout!)),
+      Array.fromAsync(textLines(child.stderr!), (line) => log(line)),
+      // If it cannot read, its status says why.
+      Response.json({ ...job, http }).body!.pipeTo(child.stdin!).catch(() => {}),
+    ]);
+    try {
+      const [status, [line]] = await unlessAborted(ended, AbortSignal.any([signal, limit]));
+      return line ? JSON.parse(line) : { fault: { detail: `its process ${describeEnd(status)}` } };
+    } catch (error) {
+      child.kill("SIGKILL");
+      signal.throwIfAborted();
+      return { fault: { detail: limit.aborted ? "it has not ended in time" : messageOf(error) } };
+    }
+  }
+}

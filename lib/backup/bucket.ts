@@ -1,0 +1,196 @@
+/** The requests of S3 that backups need. */
+import { Buffer } from "node:buffer";
+import { createHash } from "node:crypto";
+import { AwsV4Signer } from "aws4fetch";
+import { retry, unlessAborted } from "$lib/clock/mod.ts";
+import type { BackupConfig } from "$lib/config/mod.ts";
+import { readBounded, reasonOf } from "$lib/secure_http/mod.ts";
+import { printable } from "$lib/text/mod.ts";
+
+export type BucketAccess = BackupConfig["s3"] & { readonly sessionToken?: string | undefined };
+
+export class BucketError extends Error {
+  override readonly name = "BucketError";
+  /** `status` is 0 without a response. */
+  constructor(readonly detail: string, readonly remedy: string, readonly status = 0) {
+    super(`${detail}; ${remedy}`);
+  }
+}
+
+/** By the error code of S3. */
+const REMEDIES: Readonly<Record<string, string>> = {
+  InvalidAccessKeyId: "correct the access key ID",
+  SignatureDoesNotMatch: "correct the secret access key",
+  AccessDenied: "check the access key, and its permissions for the bucket",
+  NoSuchBucket: "create the bucket, or correct its name",
+  NoSuchKey: "use another backup",
+  AuthorizationHeaderMalformed: "correct the region",
+  PermanentRedirect: "correct the endpoint and the region",
+  RequestTimeTooSkewed: "compare the clocks of this machine and of the S3 server",
+};
+const CHECK_SERVER = "check the S3 server, and that the endpoint is that of its API";
+
+/** S3 refuses a body of unknown length, and R2 parts of different sizes. */
+const PART_BYTES = 8 << 20;
+/** Time limits for a response, for one to an upload, and for a pause in a download. */
+const LIMIT_MS = { small: 15_000, upload: 5 * 60_000, pause: 60_000 } as const;
+
+type Query = Readonly<Record<string, string>>;
+
+/** The objects below a prefix. All keys are relative to it. Methods throw `BucketError`. */
+export class Bucket implements Disposable {
+  readonly #prefix: string;
+  readonly #url: string;
+  readonly #client: Deno.HttpClient;
+
+  constructor(
+    private readonly access: BucketAccess,
+    http: Deno.CreateHttpClientOptions = {},
+    private readonly signal: AbortSignal = new AbortController().signal,
+  ) {
+    const { bucket, prefix = "", virtualHost } = access;
+    const endpoint = access.endpoint.replace(/\/+$/, "");
+    this.#url = virtualHost ? endpoint.replace("://", `://${bucket}.`) : `${endpoint}/${bucket}`;
+    this.#prefix = prefix.split("/").map((part) => part && `${part}/`).join("");
+    this.#client = Deno.createHttpClient(http);
+  }
+
+  toString(): string {
+    return `${this.#url}/${this.#prefix}`;
+  }
+
+  async *list(folder = ""): AsyncGenerator<{ key: string; size: number }> {
+    const query: Record<string, string> = { "list-type": "2", prefix: this.#prefix + folder };
+    do {
+      const page = await (await this.#request("GET", "", query)).text();
+      if (!page.includes("<ListBucketResult")) throw this.#refusal("list", page, 200);
+      for (const item of page.split("<Contents>").slice(1)) {
+        yield { key: tag(item, "Key").slice(this.#prefix.length), size: Number(tag(item, "Size")) };
+      }
+      query["continuation-token"] = tag(page, "NextContinuationToken");
+    } while (query["continuation-token"]);
+  }
+
+  async *read(key: string): AsyncGenerator<Uint8Array> {
+    const reader = (await this.#request("GET", key)).body!.getReader();
+    try {
+      for (;;) {
+        const { value } = await unlessAborted(reader.read(), AbortSignal.timeout(LIMIT_MS.pause));
+        if (!value) return;
+        yield value;
+      }
+    } catch (error) {
+      throw new BucketError(`Cannot read ${this}${key}: ${reasonOf(error)}`, "try again");
+    } finally {
+      await reader.cancel().catch(() => {});
+    }
+  }
+
+  /** Returns the size. The object exists only after `chunks` has ended without an error. */
+  async write(key: string, chunks: AsyncIterable<Uint8Array> | Uint8Array[]): Promise<number> {
+    const part = Buffer.allocUnsafe(PART_BYTES);
+    const parts: string[] = [];
+    let [uploadId, used, size] = ["", 0, 0];
+    const put = async (query: Query) => {
+      const response = await this.#request("PUT", key, query, part.subarray(0, used));
+      await response.body?.cancel();
+      return response.headers.get("etag");
+    };
+    const post = async (query: Query, text: string, expected: string) => {
+      const answer = await (await this.#request("POST", key, query, Buffer.from(text))).text();
+      // The completion can fail after the server has sent the status 200.
+      if (!answer.includes(`<${expected}`)) throw this.#refusal("write to", answer, 200);
+      return answer;
+    };
+    const putPart = async () => {
+      uploadId ||= tag(await post({ uploads: "" }, "", "UploadId"), "UploadId");
+      const partNumber = `${parts.length + 1}`;
+      const etag = await put({ partNumber, uploadId });
+      parts.push(`<Part><PartNumber>${partNumber}</PartNumber><ETag>${etag}</ETag></Part>`);
+      used = 0;
+    };
+    try {
+      for await (const chunk of chunks) {
+        for (let at = 0; at < chunk.length;) {
+          if (used === PART_BYTES) await putPart();
+          const piece = chunk.subarray(at, at + PART_BYTES - used);
+          part.set(piece, used);
+          used += piece.length;
+          at += piece.length;
+        }
+        size += chunk.length;
+      }
+      if (!uploadId) return await put({}).then(() => size);
+      await putPart();
+      const list = `<CompleteMultipartUpload>${parts.join("")}</CompleteMultipartUpload>`;
+      await post({ uploadId }, list, "CompleteMultipartUploadResult");
+      return size;
+    } catch (error) {
+      if (uploadId) await this.remove(key, { uploadId }).catch(() => {});
+      throw error;
+    }
+  }
+
+  async remove(key: string, query: Query = {}): Promise<void> {
+    await (await this.#request("DELETE", key, query)).body?.cancel();
+  }
+
+  [Symbol.dispose](): void {
+    this.#client.close();
+  }
+
+  async #request(method: string, key: string, query: Query = {}, body?: Uint8Array<ArrayBuffer>) {
+    const verb = body
+      ? "write to"
+      : key
+      ? `${method === "GET" ? "read" : "delete"} ${key} in`
+      : "list";
+    const path = key && (this.#prefix + key).split("/").map(encodeURIComponent).join("/");
+    const url = `${this.#url}/${path}?${new URLSearchParams(query)}`;
+    const { accessKeyId, secretAccessKey, sessionToken = "", region } = this.access;
+    const { headers } = await new AwsV4Signer({
+      ...{ method, url, accessKeyId, secretAccessKey, sessionToken, service: "s3" },
+      region: region || "us-east-1",
+      // Object Lock requires a checksum. Many servers refuse the newer ones, x-amz-checksum-*.
+      headers: body && method === "PUT"
+        ? { "content-md5": createHash("md5").update(body).digest("base64") }
+        : {},
+    }).sign();
+    return await retry(async () => {
+      const late = new AbortController();
+      const timer = setTimeout(
+        () => late.abort(new Error("no response in time")),
+        body?.length ? LIMIT_MS.upload : LIMIT_MS.small,
+      );
+      const signal = AbortSignal.any([this.signal, late.signal]);
+      const init = { method, headers, body: body ?? null, signal, client: this.#client };
+      const response = await fetch(url, { ...init, redirect: "manual" }).catch((error) => {
+        const reason = reasonOf(error);
+        const remedy = /certificate/.test(reason)
+          ? "check the certificate of the S3 server, and that this machine trusts its CA"
+          : "check the endpoint, that the S3 server runs, and the network to it";
+        throw new BucketError(`Cannot ${verb} ${this}: ${reason}`, remedy);
+      }).finally(() => clearTimeout(timer));
+      if (response.ok) return response;
+      throw this.#refusal(verb, await readBounded(response), response.status);
+    }, {
+      isRetriable: (error) => error instanceof BucketError && error.status >= 500,
+      ...{ pauseMs: 1_000, times: 3, signal: this.signal },
+    });
+  }
+
+  #refusal(verb: string, answer: string, status: number): BucketError {
+    const code = tag(answer, "Code");
+    const reason = code
+      ? printable(`${code}: ${tag(answer, "Message")}`).replace(/\.$/, "").slice(0, 300)
+      : `the response, with status ${status}, is not one of S3`;
+    const remedy = Object.hasOwn(REMEDIES, code) ? REMEDIES[code]! : CHECK_SERVER;
+    return new BucketError(`Cannot ${verb} ${this}: ${reason}`, remedy, status);
+  }
+}
+
+/** Returns the text of the first XML element with this name, or an empty one. */
+function tag(xml: string, name: string): string {
+  return (new RegExp(`<${name}>([^<]*)<`).exec(xml)?.[1] ?? "")
+    .replace(/&#(\d+);/g, (_, code) => String.fromCharCode(code)).replaceAll("&amp;", "&");
+}
