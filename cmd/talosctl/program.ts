@@ -225,6 +225,11 @@ const COMMANDS: readonly Entry<Session>[] = [
       "Restart a process",
       async () => (await import("./commands/containers.ts")).restartCommand,
     ),
+    listed(
+      ["backup"],
+      "Save, list, verify and restore the backups of a cluster",
+      async () => (await import("./commands/backup.ts")).backupCommand,
+    ),
     listed(["etcd"], "Manage etcd", async () => (await import("./commands/etcd.ts")).etcdCommand),
     listed(
       ["rotate-ca"],

@@ -32,6 +32,12 @@ const UNUSED: readonly Row[] = [
     (flags) => flags.insecure && String(flags.endpoints) !== String(flags.nodes),
   ],
   [
+    ["backup list", "backup restore", "backup verify"],
+    ["virtualHost"],
+    "without --bucket",
+    (flags) => !flags.bucket,
+  ],
+  [
     ["bootstrap"],
     ["recoverSkipHashCheck"],
     "without --recover-from",

@@ -11,6 +11,7 @@ const PAGES = [
   ...[
     "addons",
     "architecture",
+    "backup",
     "changes",
     "clouds",
     "configure",

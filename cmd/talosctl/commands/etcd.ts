@@ -1,7 +1,6 @@
-import { Buffer } from "node:buffer";
-import { createHash } from "node:crypto";
 import { dirname } from "node:path";
 import { exactly, group } from "$lib/cli/mod.ts";
+import { SnapshotCheck } from "$lib/etcd/snapshot_check.ts";
 import {
   EtcdMemberAlarm_Type,
   type EtcdStatus,
@@ -146,9 +145,6 @@ function share(part: bigint, whole: bigint): string {
   return whole === 0n ? "0.00%" : `${(Number(part) / Number(whole) * 100).toFixed(2)}%`;
 }
 
-/** Length of the SHA-256 hash at the end of a snapshot. */
-const HASH_BYTES = 32;
-
 const snapshotCommand = command({
   summary: "Stream snapshot of the etcd node to the path",
   description: `Take a snapshot of the node's etcd, check it and save it.
@@ -180,8 +176,7 @@ It needs no node. Of several files from one cluster, that with the highest revis
   async run(_flags, { host: { files }, out }: Session, [path = ""]) {
     const check = new SnapshotCheck();
     for await (const chunk of fileChunks(files, path)) check.push(chunk);
-    // A database consists of whole sectors.
-    const hasHash = check.size % 512 === HASH_BYTES;
+    const { hasHash } = check;
     using file = await files.open(path);
     const found = hasHash && check.fault()
       ? { fault: "its checksum is wrong" }
@@ -196,7 +191,7 @@ It needs no node. Of several files from one cluster, that with the highest revis
   },
 });
 
-async function* snapshotOf(client: Client): AsyncGenerator<Uint8Array> {
+export async function* snapshotOf(client: Client): AsyncGenerator<Uint8Array> {
   const stream = client.stream(MachineService.method.etcdSnapshot, {});
   for await (const { message } of stream) yield message.bytes;
   if (client.failures.length > 0) throw new NodesError(client.failures);
@@ -210,6 +205,7 @@ export async function saveSnapshot(
   files: HostFiles,
   path: string,
   chunks: AsyncIterable<Uint8Array>,
+  hasHash = true,
 ): Promise<number> {
   // Keeps a symbolic link, for example to a larger disk.
   const target = await files.realPath(path).catch(() => path);
@@ -225,7 +221,7 @@ export async function saveSnapshot(
       check.push(chunk);
       await writeAll(file, chunk);
     }
-    check.requireValid();
+    if (hasHash) check.requireValid();
     await file.sync();
     await files.rename(part, target);
     return check.size;
@@ -239,35 +235,4 @@ export async function saveSnapshot(
 function isFileError(error: Error): boolean {
   return Object.values(Deno.errors).some((kind) => error instanceof kind) ||
     /os error \d+/.test(error.message);
-}
-
-/**
- * Verifies a snapshot as it arrives. The last 32 bytes are the SHA-256 hash of the database before
- * them.
- */
-export class SnapshotCheck {
-  readonly #hash = createHash("sha256");
-  #tail: Uint8Array = new Uint8Array(0);
-  size = 0;
-
-  push(chunk: Uint8Array): void {
-    this.size += chunk.length;
-    const bytes = Buffer.concat([this.#tail, chunk]);
-    const cut = Math.max(0, bytes.length - HASH_BYTES);
-    this.#hash.update(bytes.subarray(0, cut));
-    this.#tail = bytes.subarray(cut);
-  }
-
-  /** @throws {Error} if the snapshot is invalid */
-  requireValid(): void {
-    const fault = this.fault();
-    if (fault) throw new Error(`Cannot save snapshot: ${fault}`);
-  }
-
-  /** Returns why the snapshot is invalid, or undefined if it is valid. */
-  fault(): string | undefined {
-    if (this.size === 0) return "the node sent nothing";
-    if (this.#hash.digest().equals(this.#tail)) return undefined;
-    return "its checksum is wrong, take it again";
-  }
 }

@@ -5,6 +5,7 @@ import { condition, isNode, kubeReader, type Members, podReady } from "$lib/heal
 import { type KubeClient, TYPES } from "$lib/kube/mod.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import { ImageNamespace, MachineService } from "$proto/machine/machine_pb.ts";
+import { backUpFirst } from "../backup/hooks.ts";
 import type { Client } from "../client/client.ts";
 import { isNotFound, type NodeFailure, NodesError } from "../client/errors.ts";
 import { readChanges } from "../config_verdict.ts";
@@ -47,6 +48,7 @@ Run the command again to continue an interrupted upgrade.`,
     from: flag.string("the Kubernetes control plane version to upgrade from", {
       shownFallback: "the running one",
     }),
+    skipBackup: flag.boolean("take no backup first, although cluster.backup is set"),
     to: flag.string("the Kubernetes control plane version to upgrade to", {
       fallback: KUBERNETES_VERSION,
     }),
@@ -54,7 +56,7 @@ Run the command again to continue an interrupted upgrade.`,
       fallback: parseDurationMs("15m"),
     }),
   },
-  async run({ from, to, dryRun, force, endpoint, waitTimeout }, session: Session) {
+  async run({ from, to, dryRun, force, endpoint, skipBackup, waitTimeout }, session: Session) {
     const options = {
       // The checks read the version of each component from the cluster.
       from: parseKubernetesRelease(from || to),
@@ -68,7 +70,9 @@ Run the command again to continue an interrupted upgrade.`,
     const client = (await session.client()).withoutNodes();
     using access = new KubeAccess(client, endpoint || await localKubernetes(session));
     const kube = await access.client();
-    await upgradeKubernetes(depsOf(session, client, kube, options.to), options);
+    const deps = depsOf(session, client, kube, options.to);
+    const backUp = (nodes: readonly string[]) => backUpFirst(client, nodes, deps.say);
+    await upgradeKubernetes(dryRun || skipBackup ? deps : { ...deps, backUp }, options);
   },
 });
 
@@ -124,6 +128,7 @@ export interface UpgradeDeps extends CheckDeps {
   /** Returns the DaemonSet of kube-proxy, or undefined if it is disabled. */
   proxy(): Promise<DaemonSet | undefined>;
   setProxyImage(container: string, image: string): Promise<void>;
+  backUp?(controlPlanes: readonly string[]): Promise<void>;
 }
 
 /**
@@ -135,6 +140,7 @@ export interface UpgradeDeps extends CheckDeps {
  */
 export async function upgradeKubernetes(deps: UpgradeDeps, options: UpgradeOptions): Promise<void> {
   const members = await prepareUpgrade(deps, options);
+  await deps.backUp?.(members.controlPlane);
   for (const component of CONTROL_PLANE) {
     deps.say(`updating "${component.name}" to version "${releaseText(options.to)}"`);
     for (const node of members.controlPlane) await upgradePod(deps, options, component, node);

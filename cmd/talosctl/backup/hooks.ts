@@ -1,0 +1,62 @@
+/** What other commands need of backups. */
+import type { MachineConfig } from "$lib/config/mod.ts";
+import { MachineService } from "$proto/machine/machine_pb.ts";
+import type { Client } from "../client/client.ts";
+import { failureOf, type NodeFailure, NodesError } from "../client/errors.ts";
+import { humanBytes } from "../output/format.ts";
+
+const SAVE = { timeoutMs: 60 * 60_000 };
+
+/**
+ * Asks one control plane after the other for a backup, and returns a line about the first.
+ * Returns undefined if none that answers has `cluster.backup`. @throws {NodesError}
+ */
+export async function backUp(
+  client: Client,
+  nodes: readonly string[],
+): Promise<string | undefined> {
+  const failures: NodeFailure[] = [];
+  for (const node of nodes) {
+    try {
+      const [saved] = await client.only(node).unary(MachineService.method.etcdBackup, {}, SAVE);
+      return `saved the backup ${saved!.message.name} (${humanBytes(saved!.message.size)})`;
+    } catch (error) {
+      client.signal.throwIfAborted();
+      failures.push(failureOf(node, error));
+    }
+  }
+  // v0.2.0 does not have the method.
+  const real = failures.filter(({ status }) => status !== "NotFound" && status !== "Unimplemented");
+  const isUnset = real.length < failures.length &&
+    real.every((one) => one.status === "Unavailable");
+  if (real.length === 0 || isUnset) return undefined;
+  throw new NodesError(real.filter((one, i) => one.reason !== real[i - 1]?.reason));
+}
+
+/** Saves a backup if the cluster has `cluster.backup`. @throws {Error} if that fails */
+export async function backUpFirst(
+  client: Client,
+  controlPlanes: readonly string[],
+  say: (line: string) => void,
+): Promise<void> {
+  const line = await backUp(client, controlPlanes).catch((cause) => {
+    if (!(cause instanceof NodesError)) throw cause;
+    throw new Error(`Cannot take a backup first (--skip-backup omits it): ${cause.message}`);
+  });
+  if (line) say(line);
+}
+
+/** Returns the name of the newest backup in the bucket of a configuration. @throws {BucketError} */
+export async function newestBackup(
+  { cluster: { backup } }: MachineConfig,
+  signal: AbortSignal,
+  isLocalCluster = false,
+): Promise<string | undefined> {
+  if (!backup) return undefined;
+  const { listBackups } = await import("$lib/backup/mod.ts");
+  const { openBucket } = await import("./place.ts");
+  const { AWS_CA_BUNDLE, AWS_ENDPOINT_URL, AWS_ENDPOINT_URL_S3 } = Deno.env.toObject();
+  const env = { AWS_CA_BUNDLE, AWS_ENDPOINT_URL, AWS_ENDPOINT_URL_S3 };
+  using bucket = await openBucket(backup.s3, env, signal, isLocalCluster);
+  return (await listBackups(bucket))[0]?.name;
+}

@@ -1,0 +1,104 @@
+/** Finds the cluster and the bucket that a command means. */
+import { Bucket, type BucketAccess } from "$lib/backup/mod.ts";
+import { UsageError } from "$lib/cli/mod.ts";
+import { type MachineConfig, parseConfig } from "$lib/config/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
+import { type Client, makeClient } from "../client/client.ts";
+import { readText, statIfPresent } from "../files.ts";
+import { type Folder, openFolder } from "../folder/mod.ts";
+import { nodeConfigs } from "../machine_configs.ts";
+import type { Session } from "../session.ts";
+
+type Environment = Readonly<Record<string, string | undefined>>;
+
+/** Opens a bucket. The variables of the AWS command line take precedence over `s3`. */
+export async function openBucket(
+  s3: BucketAccess,
+  env: Environment,
+  signal: AbortSignal,
+  isLocalCluster = false,
+): Promise<Bucket> {
+  // The nodes of a local cluster reach the loopback interface of this host at their gateway.
+  const own = isLocalCluster ? s3.endpoint.replace("//10.0.2.2:", "//127.0.0.1:") : s3.endpoint;
+  const endpoint = env.AWS_ENDPOINT_URL_S3 || env.AWS_ENDPOINT_URL || own;
+  if (!/^https?:\/\//.test(endpoint)) throw new Error("AWS_ENDPOINT_URL must be an HTTP(S) URL");
+  const { AWS_ACCESS_KEY_ID: accessKeyId, AWS_SECRET_ACCESS_KEY: secretAccessKey = "" } = env;
+  const key = accessKeyId && { accessKeyId, secretAccessKey, sessionToken: env.AWS_SESSION_TOKEN };
+  const access = { ...s3, endpoint, ...key };
+  if (!access.secretAccessKey) {
+    throw new Error("Cannot use the bucket: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY");
+  }
+  const caCerts = env.AWS_CA_BUNDLE ? [await readText(Deno, env.AWS_CA_BUNDLE)] : [];
+  return new Bucket(access, { caCerts }, signal);
+}
+
+/** Returns the configuration of the node that answers `client`. */
+export async function runningConfig(client: Client): Promise<MachineConfig> {
+  const [found] = await nodeConfigs(client, { namespace: "", type: "mc", id: "v1alpha1" });
+  const { config } = parseConfig(found?.text ?? "");
+  if (!config) throw new Error("Cannot read the configuration of the node; use a newer talosctl");
+  return config;
+}
+
+/** The cluster of the folder, if there is one and no flag selects a talosconfig. */
+export class Place implements Disposable {
+  readonly #opened = new DisposableStack();
+  #folder: Promise<Folder | undefined> | undefined;
+
+  constructor(
+    readonly session: Session,
+    readonly flags: { folder: string; bucket?: string; virtualHost?: boolean },
+  ) {}
+
+  folder(): Promise<Folder | undefined> {
+    const { session: { host, given }, flags: { folder } } = this;
+    const other = ["talosconfig", "context", "endpoints", "nodes"].find((name) => given.has(name));
+    return this.#folder ??= (async () => {
+      if (folder && other) throw new UsageError(`--folder and --${other} exclude each other`);
+      const found = folder || host.env.TOPFCONFIG || await statIfPresent(host.files, "topf.yaml");
+      return found && !other ? await openFolder(host, folder) : undefined;
+    })();
+  }
+
+  async client(): Promise<Client> {
+    const { session: { signal, host: { env } } } = this;
+    const folder = await this.folder();
+    if (!folder) return await this.session.client();
+    const target = { ...await folder.target(), nodes: folder.nodes.map(({ address }) => address) };
+    return this.#opened.use(makeClient(target, { dialMs: 5_000, signal, env }));
+  }
+
+  async bucket(): Promise<Bucket> {
+    const { session: { host: { env }, signal, out }, flags } = this;
+    if (flags.bucket) {
+      const [, bucket, prefix = ""] = /^(?:s3:\/\/)?([\w.-]+)(\/.*)?$/.exec(flags.bucket) ?? [];
+      if (!bucket) throw new UsageError(`--bucket must be s3://NAME/PREFIX, not "${flags.bucket}"`);
+      const region = env.AWS_REGION || env.AWS_DEFAULT_REGION || "us-east-1";
+      const s3 = { endpoint: `https://s3.${region}.amazonaws.com`, region, bucket, prefix };
+      const rest = { accessKeyId: "", secretAccessKey: "", virtualHost: !!flags.virtualHost };
+      return this.#opened.use(await openBucket({ ...s3, ...rest }, env, signal));
+    }
+    const folder = await this.folder();
+    let s3;
+    let client;
+    try {
+      client = await this.client();
+      const node = folder?.nodes.find(({ role }) => role === "control-plane");
+      const config = node
+        ? folder!.render(node).config
+        : await runningConfig(client.withoutNodes());
+      s3 = config.cluster.backup?.s3;
+      if (!s3) throw new Error(`cluster.backup is not set${folder ? " in the folder" : ""}`);
+    } catch (error) {
+      signal.throwIfAborted();
+      throw new Error(`Cannot find the bucket (--bucket names one): ${messageOf(error)}`);
+    }
+    if (env.AWS_ACCESS_KEY_ID) out.note("using AWS_ACCESS_KEY_ID, not the key in cluster.backup");
+    const isLocal = client.balancer.first.startsWith("127.");
+    return this.#opened.use(await openBucket(s3, env, signal, isLocal));
+  }
+
+  [Symbol.dispose](): void {
+    this.#opened.dispose();
+  }
+}
