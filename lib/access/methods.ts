@@ -52,6 +52,8 @@ export const METHODS: ReadonlyMap<string, MethodPolicy> = new Map([
   ...service("cluster.ClusterService", "machined", {
     // Requests the nodes and some pods from Kubernetes every two seconds.
     HealthCheck: { ...READER, stream: true, concurrent: 8 },
+    // It changes no node, and its renewals would displace the changes from the audit log.
+    Lock: { ...OPERATOR, audit: "none", concurrent: 4 },
   }),
   ...service("configuration.ConfigurationService", "machined", {
     Check: { ...ADMIN, upload: true },

@@ -169,6 +169,26 @@ export async function deleteKey(etcd: EtcdClient, key: string, call: EtcdCall = 
   await etcd.call("kv/deleterange", { key: base64(key) }, call);
 }
 
+/**
+ * Gives a key to `holder` for `ttlSeconds`, or with 0 deletes it, unless another holder has it.
+ * Returns the holder afterwards. Unlike a mutex, it can be renewed through any member.
+ */
+export async function claimKey(
+  etcd: EtcdClient,
+  { name, holder, ttlSeconds }: { name: string; holder: string; ttlSeconds: number },
+  call: EtcdCall = {},
+): Promise<string | undefined> {
+  const [key, value] = [base64(name), base64(holder)];
+  const lease = ttlSeconds > 0 &&
+    (await etcd.call<{ ID: string }>("lease/grant", { TTL: ttlSeconds }, call)).ID;
+  // Each comparison of a value fails for a key that does not exist.
+  await etcd.call("kv/txn", {
+    compare: [{ key, target: "VALUE", result: "NOT_EQUAL", value }],
+    failure: [lease ? { request_put: { key, value, lease } } : { request_delete_range: { key } }],
+  }, call);
+  return (await readKey(etcd, name, call)).value;
+}
+
 /** gRPC code OutOfRange: the history was compacted already. */
 const OUT_OF_RANGE = 11;
 

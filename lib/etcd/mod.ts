@@ -13,6 +13,7 @@
  */
 export {
   checkHealth,
+  claimKey,
   compactHistory,
   deleteKey,
   type EtcdCall,

@@ -22,6 +22,7 @@ import { type Clock, systemClock } from "$lib/clock/mod.ts";
 import { isControlPlane } from "$lib/config/mod.ts";
 import { runToCompletion } from "$lib/containerd/mod.ts";
 import { find, type StateReader } from "$lib/cosi/mod.ts";
+import { claimKey } from "$lib/etcd/mod.ts";
 import { unixTransport } from "$lib/grpc/mod.ts";
 import {
   bootFinished,
@@ -78,6 +79,26 @@ export function clusterService(deps: ClusterDeps): Partial<ServiceImpl<typeof Cl
         if (error instanceof ConnectError) throw error;
         const message = messageOf(error);
         throw new ConnectError(message, Code.Unavailable, undefined, undefined, error);
+      }
+    },
+  };
+}
+
+/** Serves the lock of `talosctl sync`. It is in etcd, so it outlasts the reboot of any node. */
+export function lockApi(
+  access: Pick<Machine["etcd"]["access"], "local">,
+): Pick<ServiceImpl<typeof ClusterService>, "lock"> {
+  return {
+    async lock({ holder, release }, { signal }) {
+      if (holder === "" || holder.length > 400) {
+        throw new ConnectError("holder must have 1 to 400 characters", Code.InvalidArgument);
+      }
+      try {
+        using etcd = await access.local();
+        const claim = { name: "talos:v1:rolloutLock", holder, ttlSeconds: release ? 0 : 20 };
+        return { messages: [{ holder: await claimKey(etcd, claim, { signal }) ?? "" }] };
+      } catch (error) {
+        throw new ConnectError(`Cannot lock the cluster: ${messageOf(error)}`, Code.Unavailable);
       }
     },
   };

@@ -25,7 +25,7 @@ import { StorageService } from "$proto/storage/storage_pb.ts";
 import type { Machine } from "../machine.ts";
 import { auditedRoutes, stateAuditLog } from "./audit.ts";
 import { captureApi } from "./capture.ts";
-import { clusterDeps, clusterService, controlPlaneApi } from "./cluster.ts";
+import { clusterDeps, clusterService, controlPlaneApi, lockApi } from "./cluster.ts";
 import { ComputedKinds } from "./computed.ts";
 import { configurationService, maintenanceApi } from "./config.ts";
 import { nodeConfigChanges } from "./config_changes.ts";
@@ -120,7 +120,10 @@ export function nodeApiService(machine: Machine, warning: () => Promise<string>)
       });
       router.service(StorageService, storageService(storage));
       router.service(ConfigurationService, configurationService({ changes }));
-      router.service(ClusterService, clusterService(clusterDeps(machine, names)));
+      router.service(ClusterService, {
+        ...clusterService(clusterDeps(machine, names)),
+        ...lockApi(machine.etcd.access),
+      });
     },
     maintenance(router) {
       router.service(InspectService, problems);

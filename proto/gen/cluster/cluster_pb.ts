@@ -14,7 +14,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file cluster/cluster.proto.
  */
 export const file_cluster_cluster: GenFile = /*@__PURE__*/
-  fileDesc("ChVjbHVzdGVyL2NsdXN0ZXIucHJvdG8SB2NsdXN0ZXIicQoSSGVhbHRoQ2hlY2tSZXF1ZXN0Ei8KDHdhaXRfdGltZW91dBgBIAEoCzIZLmdvb2dsZS5wcm90b2J1Zi5EdXJhdGlvbhIqCgxjbHVzdGVyX2luZm8YAiABKAsyFC5jbHVzdGVyLkNsdXN0ZXJJbmZvIlgKC0NsdXN0ZXJJbmZvEhsKE2NvbnRyb2xfcGxhbmVfbm9kZXMYASADKAkSFAoMd29ya2VyX25vZGVzGAIgAygJEhYKDmZvcmNlX2VuZHBvaW50GAMgASgJIkoKE0hlYWx0aENoZWNrUHJvZ3Jlc3MSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESDwoHbWVzc2FnZRgCIAEoCTJcCg5DbHVzdGVyU2VydmljZRJKCgtIZWFsdGhDaGVjaxIbLmNsdXN0ZXIuSGVhbHRoQ2hlY2tSZXF1ZXN0GhwuY2x1c3Rlci5IZWFsdGhDaGVja1Byb2dyZXNzMAFiBnByb3RvMw", [file_google_protobuf_duration, file_common_common]);
+  fileDesc("ChVjbHVzdGVyL2NsdXN0ZXIucHJvdG8SB2NsdXN0ZXIicQoSSGVhbHRoQ2hlY2tSZXF1ZXN0Ei8KDHdhaXRfdGltZW91dBgBIAEoCzIZLmdvb2dsZS5wcm90b2J1Zi5EdXJhdGlvbhIqCgxjbHVzdGVyX2luZm8YAiABKAsyFC5jbHVzdGVyLkNsdXN0ZXJJbmZvIlgKC0NsdXN0ZXJJbmZvEhsKE2NvbnRyb2xfcGxhbmVfbm9kZXMYASADKAkSFAoMd29ya2VyX25vZGVzGAIgAygJEhYKDmZvcmNlX2VuZHBvaW50GAMgASgJIkoKE0hlYWx0aENoZWNrUHJvZ3Jlc3MSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESDwoHbWVzc2FnZRgCIAEoCSIuCgtMb2NrUmVxdWVzdBIOCgZob2xkZXIYASABKAkSDwoHcmVsZWFzZRgCIAEoCCI6CgRMb2NrEiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEg4KBmhvbGRlchgCIAEoCSIvCgxMb2NrUmVzcG9uc2USHwoIbWVzc2FnZXMYASADKAsyDS5jbHVzdGVyLkxvY2sykQEKDkNsdXN0ZXJTZXJ2aWNlEkoKC0hlYWx0aENoZWNrEhsuY2x1c3Rlci5IZWFsdGhDaGVja1JlcXVlc3QaHC5jbHVzdGVyLkhlYWx0aENoZWNrUHJvZ3Jlc3MwARIzCgRMb2NrEhQuY2x1c3Rlci5Mb2NrUmVxdWVzdBoVLmNsdXN0ZXIuTG9ja1Jlc3BvbnNlYgZwcm90bzM", [file_google_protobuf_duration, file_common_common]);
 
 /**
  * @generated from message cluster.HealthCheckRequest
@@ -88,6 +88,71 @@ export const HealthCheckProgressSchema: GenMessage<HealthCheckProgress> = /*@__P
   messageDesc(file_cluster_cluster, 2);
 
 /**
+ * @generated from message cluster.LockRequest
+ */
+export type LockRequest = Message<"cluster.LockRequest"> & {
+  /**
+   * A unique name of the client, which others show while they wait.
+   *
+   * @generated from field: string holder = 1;
+   */
+  holder: string;
+
+  /**
+   * @generated from field: bool release = 2;
+   */
+  release: boolean;
+};
+
+/**
+ * Describes the message cluster.LockRequest.
+ * Use `create(LockRequestSchema)` to create a new message.
+ */
+export const LockRequestSchema: GenMessage<LockRequest> = /*@__PURE__*/
+  messageDesc(file_cluster_cluster, 3);
+
+/**
+ * @generated from message cluster.Lock
+ */
+export type Lock = Message<"cluster.Lock"> & {
+  /**
+   * @generated from field: common.Metadata metadata = 1;
+   */
+  metadata?: Metadata | undefined;
+
+  /**
+   * Who has the lock after the call. Empty if it is free.
+   *
+   * @generated from field: string holder = 2;
+   */
+  holder: string;
+};
+
+/**
+ * Describes the message cluster.Lock.
+ * Use `create(LockSchema)` to create a new message.
+ */
+export const LockSchema: GenMessage<Lock> = /*@__PURE__*/
+  messageDesc(file_cluster_cluster, 4);
+
+/**
+ * @generated from message cluster.LockResponse
+ */
+export type LockResponse = Message<"cluster.LockResponse"> & {
+  /**
+   * @generated from field: repeated cluster.Lock messages = 1;
+   */
+  messages: Lock[];
+};
+
+/**
+ * Describes the message cluster.LockResponse.
+ * Use `create(LockResponseSchema)` to create a new message.
+ */
+export const LockResponseSchema: GenMessage<LockResponse> = /*@__PURE__*/
+  messageDesc(file_cluster_cluster, 5);
+
+/**
  * @generated from service cluster.ClusterService
  */
 export const ClusterService: GenService<{
@@ -98,6 +163,17 @@ export const ClusterService: GenService<{
     methodKind: "server_streaming";
     input: typeof HealthCheckRequestSchema;
     output: typeof HealthCheckProgressSchema;
+  },
+  /**
+   * Takes, renews or releases the lock with which clients change the nodes in turn. It is free 20
+   * seconds after the last call. Nodes do not enforce it. Only control planes serve this.
+   *
+   * @generated from rpc cluster.ClusterService.Lock
+   */
+  lock: {
+    methodKind: "unary";
+    input: typeof LockRequestSchema;
+    output: typeof LockResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_cluster_cluster, 0);
