@@ -76,11 +76,13 @@ export async function awaitVerdict(
  * gives it. It reconnects each time, because connections to an address that is gone only hang.
  */
 export function followNode(
-  session: Session,
-  { node, named, addresses, reference, say }: Omit<Answer<unknown>, "message"> & {
+  session: Pick<Session, "separateClient">,
+  { node, named, addresses, reference, say, onAnswer }: Omit<Answer<unknown>, "message"> & {
     readonly addresses: readonly string[];
     readonly reference: ChangeReference;
     readonly say: (line: string) => void;
+    /** Gets the new address at which the node has answered, or undefined for the old one. */
+    readonly onAnswer?: (address?: string) => void;
   },
 ): () => Promise<readonly ConfigChangeSpec[]> {
   let isMoved = false;
@@ -101,12 +103,14 @@ export function followNode(
   return async () => {
     if (!isMoved) {
       const changes = await readAt(named ? [node] : []).catch(() => undefined);
+      onAnswer?.();
       if (changes) return changes;
     }
     const hadMoved = isMoved;
     isMoved = false;
     const { address, changes } = await search();
     if (!hadMoved) say(`the node answers at ${address}`);
+    onAnswer?.(address);
     isMoved = true;
     return changes;
   };

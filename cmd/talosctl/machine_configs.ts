@@ -261,6 +261,32 @@ function staticAddresses({ raw }: ParsedConfig): string[] {
     .flatMap(({ cidr, addresses = [] }) => cidr ? [cidr, ...addresses] : addresses);
 }
 
+/** Returns the addresses at which a node can be found with this configuration. */
+export async function ownAddresses(text: string): Promise<string[]> {
+  const { parseConfig } = await import("$lib/config/mod.ts");
+  return staticAddresses(parseConfig(text)).map((cidr) => cidr.replace(/\/.*/, ""));
+}
+
+export const PARALLEL = flag.boolean(
+  "change all nodes at once, instead of one at a time until the first failure",
+);
+
+/** Whether a command changes its nodes one at a time. @throws {UsageError} if a flag prevents it */
+export function goesInTurn(client: Client, parallel: boolean, mode: Partial<ApplyMode>): boolean {
+  if (parallel || new Set(client.nodes).size < 2 || mode.dryRun || mode.onReboot) return false;
+  if (mode.wait !== false && !mode.try) return true;
+  const given = mode.try ? "--try" : "--wait=false";
+  throw new UsageError(`${given} would change all nodes at once: add --parallel, or name one node`);
+}
+
+/** Whether a node would reboot for a configuration. One that cannot tell counts as rebooting. */
+export async function wouldReboot(client: Client, text: string, mode: ApplyMode): Promise<boolean> {
+  if (mode.immediate || mode.reboot) return mode.reboot;
+  const request = { data: new TextEncoder().encode(text), auto: true };
+  const [answer] = await client.unary(ConfigurationService.method.check, request).catch(() => []);
+  return answer?.message.reboots ?? true;
+}
+
 interface NodeResult {
   readonly node: string;
   readonly result: string;
@@ -298,8 +324,7 @@ export async function applyConfig(
   const request = { ...sent, immediate, onReboot, skipTrial, mode: auto ? Mode.AUTO : Mode.REBOOT };
   const answers = await client.unaryEach(MachineService.method.applyConfiguration, request);
   await onAccepted();
-  const { parseConfig } = await import("$lib/config/mod.ts");
-  const addresses = staticAddresses(parseConfig(text)).map((cidr) => cidr.replace(/\/.*/, ""));
+  const addresses = await ownAddresses(text);
   const results: NodeResult[] = [];
   await Promise.all(answers.map(async ({ node, named, message }) => {
     const end = (state: string) =>

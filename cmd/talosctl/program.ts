@@ -44,6 +44,11 @@ export function talosctl(
       if (name === "name" && "state" in session.globals) {
         return await (await import("./commands/cluster.ts")).clusterNames(session);
       }
+      if (name === "new" || name === "remove") {
+        const { readClusterFile } = await import("./folder/mod.ts");
+        const { nodes } = await readClusterFile(host, String(session.globals.folder ?? ""));
+        return nodes.map(({ host }) => ({ value: host }));
+      }
       if (!["context", "endpoints", "nodes"].includes(name)) return undefined;
       const { contextNames, knownNodes } = await import("./commands/_completion.ts");
       return name === "context" ? await contextNames(session) : await knownNodes(session);
@@ -163,6 +168,16 @@ const COMMANDS: readonly Entry<Session>[] = [
     ),
   ]),
   ...section("Change the configuration", [
+    listed(
+      ["plan"],
+      "Show how the cluster differs from its folder",
+      async () => (await import("./commands/sync.ts")).planCommand,
+    ),
+    listed(
+      ["sync"],
+      "Make the cluster match its folder",
+      async () => (await import("./commands/sync.ts")).syncCommand,
+    ),
     listed(
       ["apply-config", "apply"],
       "Apply a new configuration to a node",

@@ -28,18 +28,24 @@ export interface BootState {
 }
 
 /** @throws {Error} if the node does not respond */
-export async function readBootState(newClient: () => Client): Promise<BootState> {
+export async function readMachineStatus(client: Client): Promise<BootState["machine"]> {
   const { type, namespace } = MachineStatus;
   const request = { namespace, type, id: MACHINE_STATUS };
-  // The status comes first: if the ID is unchanged afterwards, both are from the same boot.
-  const answers = await newClient()
+  const answers = await client
     .unary(ResourceService.method.get, request, { timeoutMs: ANSWER_MS })
     .catch((error) => isNotFound(error) ? [] : Promise.reject(error));
   const yaml = answers.find(({ message }) => message.resource)?.message.resource?.spec?.yaml;
+  return yaml && parse(new TextDecoder().decode(yaml));
+}
+
+/** @throws {Error} if the node does not respond */
+export async function readBootState(newClient: () => Client): Promise<BootState> {
+  // The status comes first: if the ID is unchanged afterwards, both are from the same boot.
+  const machine = await readMachineStatus(newClient());
   const bootId = await readBootId(newClient()).catch((error) =>
     failureOf("", error).status === "PermissionDenied" ? undefined : Promise.reject(error)
   );
-  return { bootId, machine: yaml && parse(new TextDecoder().decode(yaml)) };
+  return { bootId, machine };
 }
 
 /** One lost call does not mean that a node has stopped. */

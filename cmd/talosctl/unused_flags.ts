@@ -71,6 +71,7 @@ const UNUSED: readonly Row[] = [
   ],
   [["kubeconfig"], ["forceContextName"], "with --merge=false", (flags) => !flags.merge],
   [["kubeconfig"], ["context", "endpoints", "nodes"], "with --folder", (flags) => flags.folder],
+  [["plan", "sync"], ["talosconfig"], "because the folder has the secrets", () => true],
   [["list"], ["humanize"], "without --long", (flags) => !flags.long],
   [["serve"], ["any", "mac"], "with --boot=false", (flags) => !flags.boot],
   [["serve"], ["endpoints", "nodes"], "here; name machines with --mac", () => true],
@@ -86,6 +87,7 @@ const UNUSED: readonly Row[] = [
 /** What happens without each of these flags. That must not follow from an unset variable. */
 const NEVER_EMPTY: Readonly<Record<string, string>> = {
   certFingerprint: "trust any node",
+  nodesFilter: "select all nodes",
   roles: "create an administrator",
   systemLabelsToWipe: "erase the whole system disk",
 };

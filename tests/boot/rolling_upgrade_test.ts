@@ -69,7 +69,7 @@ clusterTest(
     const finishReboots = await cluster.delayReboots();
     let finished = false;
     const upgrading = cluster.user.run([
-      ...["-n", MASTERS.join(), "upgrade", "--preserve=false", "--wait=false"],
+      ...["-n", MASTERS.join(), "upgrade", "--parallel", "--preserve=false", "--wait=false"],
       ...["--image", `${REPOSITORY}:${LAST_TAG}`],
     ]).finally(() => finished = true);
     // The remaining members must accept writes, whichever one is missing.

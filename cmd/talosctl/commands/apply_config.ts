@@ -4,9 +4,12 @@ import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import {
   applyConfig,
   chosenMode,
+  goesInTurn,
   MODE_FLAGS,
   noteResults,
+  PARALLEL,
   refuseSharedIdentity,
+  wouldReboot,
 } from "../machine_configs.ts";
 import { RpcError, type StatusName } from "../client/errors.ts";
 import { readText } from "../files.ts";
@@ -36,6 +39,7 @@ works again. If not, it returns to the previous configuration, and this command 
       "list of server certificate fingerprints to accept (defaults to no check)",
     ),
     ...MODE_FLAGS,
+    parallel: PARALLEL,
     confirm: flag.boolean("keep the configuration that is on trial"),
     interactive: flag.boolean("apply the config using text based interactive mode"),
     noReboot: flag.boolean("apply the config only after the reboot", { hidden: true }),
@@ -83,7 +87,11 @@ works again. If not, it returns to the previous configuration, and this command 
       ? await session.maintenanceClient(flags.certFingerprint)
       : await session.changingClient();
     refuseSharedIdentity(client.nodes, parsed);
-    noteResults(session.out, await applyConfig(session, client, text, mode));
+    const change = async (some: typeof client) =>
+      noteResults(session.out, await applyConfig(session, some, text, mode));
+    if (!goesInTurn(client, flags.parallel, mode)) return await change(client);
+    const { changeInTurn } = await import("../sync/in_turn.ts");
+    await changeInTurn(session, client, { change, stops: (one) => wouldReboot(one, text, mode) });
   },
   complete: (_session, args) =>
     Promise.resolve(args.length > 0 ? [] : [{ value: "machineconfig" }]),

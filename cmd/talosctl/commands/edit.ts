@@ -6,11 +6,14 @@ import {
   type ApplyMode,
   type ChangeableConfig,
   chosenMode,
+  goesInTurn,
   MODE_FLAGS,
   nodeConfigs,
+  PARALLEL,
   refusalText,
   refuseSharedIdentity,
   textToChange,
+  wouldReboot,
 } from "../machine_configs.ts";
 import { command, type Session } from "../session.ts";
 import { resourceIds } from "./_completion.ts";
@@ -155,8 +158,13 @@ Lines that the patch does not change stay as they are, comments included.
     }),
     patchFile: flag.repeated("a file containing a patch to be applied to the resource"),
     ...MODE_FLAGS,
+    parallel: PARALLEL,
   },
-  async run({ namespace, patch, patchFile, ...flags }, session: Session, [type = "", id = ""]) {
+  async run(
+    { namespace, patch, patchFile, parallel, ...flags },
+    session: Session,
+    [type = "", id = ""],
+  ) {
     if (patch.some(Boolean) === patchFile.some(Boolean)) {
       throw new UsageError("exactly one of the flags --patch and --patch-file has to be set");
     }
@@ -166,30 +174,37 @@ Lines that the patch does not change stay as they are, comments included.
     const named = patchFile.filter(Boolean).map((path) => `@${path}`);
     const steps = await readPatches(session.host.files, [...patch, ...named]);
     const client = await session.changingClient();
-    for (const [index, found] of (await nodeConfigs(client, { namespace, type, id })).entries()) {
-      try {
-        // The previous nodes may have taken minutes, and other clients can have changed this one.
-        const config = index === 0 ? found : await found.reread();
-        const before = await textToChange(config, mode);
-        if (before !== config.text) {
-          session.out.note(`${config.node}: patching the configuration saved for the next boot`);
-        }
-        const text = applyPatch(before, steps);
-        if (text === before) {
-          session.out.line("Apply was skipped: no changes detected.");
-          continue;
-        }
-        refuseSharedIdentity(client.nodes, parseConfig(text), parseConfig(before));
-        await config.change(text, mode, session);
-        if (!mode.dryRun) session.out.line(`patched ${type} at the node ${config.node}`);
-      } catch (error) {
-        session.signal.throwIfAborted();
-        if (!found.named) throw error;
-        client.failures.push({ node: found.node, reason: refusalText(error) });
-        // The other nodes are spared a change that has done harm. After a refusal they continue.
-        if (error instanceof TrialError) return;
+    const read = (some: typeof client) => nodeConfigs(some, { namespace, type, id });
+    const patchOne = async (config: ChangeableConfig) => {
+      const before = await textToChange(config, mode);
+      if (before !== config.text) {
+        session.out.note(`${config.node}: patching the configuration saved for the next boot`);
       }
+      const text = applyPatch(before, steps);
+      if (text === before) return session.out.line("Apply was skipped: no changes detected.");
+      refuseSharedIdentity(client.nodes, parseConfig(text), parseConfig(before));
+      await config.change(text, mode, session);
+      if (!mode.dryRun) session.out.line(`patched ${type} at the node ${config.node}`);
+    };
+    if (goesInTurn(client, parallel, mode)) {
+      const { changeInTurn } = await import("../sync/in_turn.ts");
+      return await changeInTurn(session, client, {
+        change: async (one) => void await Array.fromAsync(await read(one), patchOne),
+        async stops(one) {
+          const [config] = await read(one);
+          return !config ||
+            wouldReboot(one, applyPatch(await textToChange(config, mode), steps), mode);
+        },
+      });
     }
+    const attempt = (config: ChangeableConfig) =>
+      patchOne(config).catch((error) => {
+        session.signal.throwIfAborted();
+        if (!config.named) throw error;
+        client.failures.push({ node: config.node, reason: refusalText(error) });
+      });
+    const configs = await read(client);
+    await (parallel ? Promise.all(configs.map(attempt)) : Array.fromAsync(configs, attempt));
   },
   complete: changeableNames,
 });

@@ -9,7 +9,7 @@ import {
 } from "$proto/machine/machine_pb.ts";
 import type { Answer, Client } from "../client/client.ts";
 import { isNotFound, NodesError } from "../client/errors.ts";
-import { refusalText } from "../machine_configs.ts";
+import { goesInTurn, PARALLEL, refusalText } from "../machine_configs.ts";
 import { nodeRows } from "../output/format.ts";
 import { command, type Session, tableCommand } from "../session.ts";
 import type { Stop } from "../stop_wait.ts";
@@ -57,34 +57,41 @@ The node returns to its previous release if the new one does not become healthy.
       choices: ["default", "powercycle"],
     }),
     ...waitFlags("the new release is permanent"),
+    parallel: PARALLEL,
   },
-  async run({ wait: waitFlag, timeout, rebootMode: _, ...flags }, session: Session) {
-    const wait = waitFlag ?? waitsByDefault(session);
+  async run({ wait: waitFlag, timeout, parallel, rebootMode: _, ...flags }, session: Session) {
     const client = await session.changingClient();
+    const inTurn = goesInTurn(client, parallel, { wait: waitFlag });
+    const wait = inTurn || (waitFlag ?? waitsByDefault(session));
     if (!flags.preserve) await confirmNodes(session, client, "EPHEMERAL");
-    const waiting = wait ? await beforeUpgrade(client, flags.force) : [];
-    session.out.note(
-      flags.preserve
-        ? "preserving data on the nodes"
-        : "wiping EPHEMERAL of the nodes; control planes leave etcd",
-    );
-    if (wait) session.out.note("waiting until the nodes have pulled and checked the image");
-    const answers = await client.unaryEach(MachineService.method.upgrade, flags, {
-      timeoutMs: UPGRADE_MS,
-      // Control planes wait for the upgrade lock while its holder reboots.
-      direct: true,
-    });
-    const started = new Date().toString();
-    const rows = nodeRows(answers, ({ ack }) => [[ack, started]]);
-    session.out.table([["NODE", "ACK", "STARTED"], ...rows]);
-    if (!wait) return;
-    const { followUpgrade } = await import("../upgrade_wait.ts");
-    await followNodes(
-      { session, client, action: "upgrade", timeout },
-      waiting,
-      ({ before, look }, options) =>
-        followUpgrade(before, { ...options, look, staged: flags.stage }),
-    );
+    const change = async (client: Client) => {
+      const waiting = wait ? await beforeUpgrade(client, flags.force) : [];
+      session.out.note(
+        flags.preserve
+          ? "preserving data on the nodes"
+          : "wiping EPHEMERAL of the nodes; control planes leave etcd",
+      );
+      if (wait) session.out.note("waiting until the nodes have pulled and checked the image");
+      const answers = await client.unaryEach(MachineService.method.upgrade, flags, {
+        timeoutMs: UPGRADE_MS,
+        // Control planes wait for the upgrade lock while its holder reboots.
+        direct: true,
+      });
+      const started = new Date().toString();
+      const rows = nodeRows(answers, ({ ack }) => [[ack, started]]);
+      session.out.table([["NODE", "ACK", "STARTED"], ...rows]);
+      if (!wait) return;
+      const { followUpgrade } = await import("../upgrade_wait.ts");
+      await followNodes(
+        { session, client, action: "upgrade", timeout },
+        waiting,
+        ({ before, look }, options) =>
+          followUpgrade(before, { ...options, look, staged: flags.stage }),
+      );
+    };
+    if (!inTurn) return await change(client);
+    const { changeInTurn } = await import("../sync/in_turn.ts");
+    await changeInTurn(session, client, { change, stops: () => !flags.force, timeoutMs: timeout });
   },
 });
 
@@ -156,9 +163,10 @@ async function stopNodes(
     & Values<ReturnType<typeof waitFlags>>
     & { remark?: string },
   request: (client: Client) => Promise<Answer<unknown>[]>,
+  chosen?: Client,
 ): Promise<void> {
   const { action } = stop;
-  const client = await session.changingClient();
+  const client = chosen ?? await session.changingClient();
   const start = async () =>
     session.out.result(await request(client), `the ${action} has started${remark}`);
   if (!(wait ?? waitsByDefault(session))) return await start();
@@ -275,14 +283,21 @@ export const rebootCommand = command({
       choices: ["default", "powercycle", "force"],
     }),
     ...waitFlags("the node is ready again"),
+    parallel: PARALLEL,
   },
-  async run({ force, mode: name, ...wait }, session: Session) {
+  async run({ force, mode: name, parallel, ...wait }, session: Session) {
     const mode = force || name === "force" ? RebootRequest_Mode.FORCE : RebootRequest_Mode.DEFAULT;
-    await stopNodes(
-      session,
-      { ...wait, action: "reboot", end: "ready" },
-      (client) => client.unaryEach(MachineService.method.reboot, { mode }),
-    );
+    const request = (client: Client) => client.unaryEach(MachineService.method.reboot, { mode });
+    const client = await session.changingClient();
+    const stop = { ...wait, action: "reboot", end: "ready" } as const;
+    if (!goesInTurn(client, parallel, wait)) return await stopNodes(session, stop, request);
+    const { changeInTurn } = await import("../sync/in_turn.ts");
+    await changeInTurn(session, client, {
+      timeoutMs: wait.timeout,
+      stops: () => true,
+      // A node has to become ready only if it was before.
+      change: (one) => stopNodes(session, { ...stop, wait: true, end: "booted" }, request, one),
+    });
   },
 });
 

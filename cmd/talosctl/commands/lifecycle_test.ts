@@ -182,7 +182,7 @@ Deno.test("talosctl refuses an empty --nodes, such as from an unset variable, un
   assert.match(await run(pki, target, "-n", "", "reset"), /^1 Cannot reach /);
 });
 
-Deno.test("talosctl upgrade calls each control plane through its own endpoint, since the others reboot", async () => {
+Deno.test("talosctl upgrade --parallel calls each control plane through its own endpoint, since the others reboot", async () => {
   const pki = await testPki();
   const controlPlanes = ["cp-1", "cp-2", "cp-3", "cp-4"];
   const calls = new Map<string, string>();
@@ -208,7 +208,7 @@ Deno.test("talosctl upgrade calls each control plane through its own endpoint, s
   // talosctl shuffles the endpoints, so a single run could pass by chance.
   for (let runs = 0; runs < 3; runs++) {
     calls.clear();
-    assert.match(await run(pki, target, "upgrade"), /^0 /);
+    assert.match(await run(pki, target, "upgrade", "--parallel"), /^0 /);
     assert.deepEqual(controlPlanes.map((node) => calls.get(node)), controlPlanes);
     assert.ok(calls.has("worker"));
   }

@@ -70,7 +70,7 @@ Run the command again to continue an interrupted upgrade.`,
     const client = (await session.client()).withoutNodes();
     using access = new KubeAccess(client, endpoint || await localKubernetes(session));
     const kube = await access.client();
-    const deps = depsOf(session, client, kube, options.to);
+    const deps = upgradeDeps(client, kube, options.to, (line) => session.out.line(line));
     const backUp = (nodes: readonly string[]) => backUpFirst(client, nodes, deps.say);
     await upgradeKubernetes(dryRun || skipBackup ? deps : { ...deps, backUp }, options);
   },
@@ -78,12 +78,13 @@ Run the command again to continue an interrupted upgrade.`,
 
 const PROXY_DAEMON_SET = { namespace: "kube-system", name: "kube-proxy" };
 
-function depsOf(
-  { out, signal }: Session,
+export function upgradeDeps(
   client: Client,
   kube: KubeClient,
   to: KubernetesRelease,
+  say: UpgradeDeps["say"],
 ): UpgradeDeps {
+  const { signal } = client;
   const reader = kubeReader(kube, signal);
   return {
     config: (node) => machineConfigOf(client, node),
@@ -107,7 +108,7 @@ function depsOf(
       const patch = { spec: { template: { spec: { containers: [{ name, image }] } } } };
       await kube.patch(TYPES.daemonSets, PROXY_DAEMON_SET, patch, { kind: "strategic", signal });
     },
-    say: (line) => out.line(line),
+    say,
   };
 }
 

@@ -1,0 +1,68 @@
+/** Lets `apply-config`, `patch`, `upgrade` and `reboot` change their nodes as `sync` does. */
+import type { Client } from "../client/client.ts";
+import { failureOf, NodesError } from "../client/errors.ts";
+import { ask, askCluster } from "../reports.ts";
+import type { Session } from "../session.ts";
+import { Rollout, stopLine } from "./rollout.ts";
+import { answers, type Member, readStates } from "./state.ts";
+
+export interface Turns {
+  readonly timeoutMs?: number;
+  /** Whether the change stops the etcd member of this control plane. */
+  stops(client: Client): boolean | Promise<boolean>;
+  /** Changes one node, and waits for its verdict. */
+  change(client: Client): Promise<void>;
+}
+
+/** Changes the nodes of `client` in their order. Errors become its failures. */
+export async function changeInTurn(
+  { out, signal }: Session,
+  client: Client,
+  { timeoutMs = 30 * 60_000, stops, change }: Turns,
+): Promise<void> {
+  const left = [...new Set(client.nodes)];
+  const members = await findMembers(client, left);
+  await using rollout = new Rollout(() => members, { timeoutMs, signal, say: (l) => out.note(l) });
+  await rollout.lock();
+  rollout.before = await readStates(members);
+  const done: string[] = [];
+  for (const state of rollout.before.slice(0, left.length)) {
+    const node = left.shift()!;
+    const [one, say] = [client.only(node), (line: string) => out.note(`${node}: ${line}`)];
+    if (!answers(state)) {
+      client.failures.push({ node, reason: `skipped: ${state.error}` });
+      continue;
+    }
+    try {
+      await rollout.awaitTurn(node, !!state.isControlPlane && await stops(client.only(node)), say);
+      await change(one);
+      if (one.failures.length > 0) throw new NodesError(one.failures);
+      done.push(node);
+      await rollout.verify(node, say);
+    } catch (error) {
+      if (done.length > 0 || !signal.aborted) out.note(stopLine(done, left));
+      signal.throwIfAborted();
+      return void client.failures.push(failureOf(node, error));
+    }
+  }
+}
+
+/** Returns these nodes, and then the others of their cluster. */
+async function findMembers(client: Client, nodes: readonly string[]): Promise<Member[]> {
+  await client.balancer.connection();
+  const [{ reports }, ...named] = await Promise.all([
+    askCluster(client.withoutNodes()),
+    ...nodes.map(async (node) => ({ ...await ask(client.only(node), node), node })),
+  ]);
+  const others = reports.filter(({ node, answer, absence, isOld }) =>
+    !absence && !isOld &&
+    !named.some((one) => one.node === node || answer && one.answer?.hostname === answer.hostname)
+  );
+  return [...named, ...others].map(({ node, target = node, answer }) => ({
+    name: node,
+    address: node,
+    isControlPlane: answer?.state?.machineType === "controlplane" ||
+      reports.some((one) => one.node === node && one.isControlPlane),
+    client: () => client.only(target),
+  }));
+}

@@ -1,0 +1,101 @@
+/** Connections to the nodes of a folder. They need no talosconfig. */
+import { keyFingerprint } from "$lib/grpc/mod.ts";
+import { tlsKey } from "$lib/pki/mod.ts";
+import { Balancer } from "../client/balancer.ts";
+import { Client } from "../client/client.ts";
+import { type Identity, parseEndpoint } from "../client/endpoints.ts";
+import type { Folder, FolderNode } from "../folder/mod.ts";
+import type { Session } from "../session.ts";
+import type { Member } from "./state.ts";
+
+/** A run can take longer than the hour for which a certificate is valid. */
+const RENEW_MS = 15 * 60_000;
+const DIAL_MS = 5_000;
+
+export class Nodes implements Disposable {
+  /** The nodes of the cluster that the folder lacks. The control planes forward their calls. */
+  strays: readonly Omit<Member, "client">[] = [];
+  /** The hosts that are not in the cluster yet, or no longer. */
+  readonly absent = new Set<string>();
+  /** The addresses that this run has given to hosts. */
+  readonly moved = new Map<string, string>();
+  /** The keys of the new hosts: from `--new`, or else those that have answered first. */
+  readonly fingerprints = new Map<string, string>();
+  readonly #identity: Identity = {};
+  readonly #balancers = new Map<string, Balancer>();
+  readonly #timer = setInterval(() => this.logIn(), RENEW_MS);
+
+  constructor(readonly session: Session, readonly folder: Folder) {}
+
+  /** Makes the certificate for all further connections. */
+  async logIn(): Promise<void> {
+    const credentials = await this.folder.credentials();
+    Object.assign(this.#identity, credentials, { key: tlsKey(credentials.key) });
+  }
+
+  readonly members = (): Member[] =>
+    [
+      ...this.folder.nodes.map(({ host, address, role }) => ({
+        name: host,
+        address: this.moved.get(host) ?? address,
+        isControlPlane: role === "control-plane",
+      })),
+      ...this.strays,
+    ].filter(({ name }) => !this.absent.has(name))
+      .map((member) => ({ ...member, client: () => this.client(member.name) }));
+
+  client(name: string): Client {
+    const node = this.folder.nodes.find(({ host }) => host === name);
+    if (node && !this.moved.has(name)) return this.#shared([this.endpoint(node)]);
+    const stray = this.strays.find((one) => one.name === name);
+    return this.controlPlanes().only(this.moved.get(name) ?? stray?.address ?? name);
+  }
+
+  /** Returns a client for the first control plane that answers. */
+  controlPlanes(): Client {
+    return this.#shared(this.#endpoints());
+  }
+
+  endpoint(node: FolderNode): string {
+    const endpoint = this.folder.endpoint(node);
+    // The addresses of a local cluster do not exist on this host.
+    return endpoint === node.address ? this.moved.get(node.host) ?? endpoint : endpoint;
+  }
+
+  /** Returns a client that the caller disposes of. Default: through the control planes. */
+  separate(nodes: readonly string[], endpoint?: string): Client {
+    const balancer = this.#balancer(endpoint ? [endpoint] : this.#endpoints());
+    return new Client(balancer, nodes, this.session.signal);
+  }
+
+  /** Like `separate`, for maintenance mode. It accepts only one key for each host. */
+  maintenance(node: FolderNode): Client {
+    const accept = (certificate: Uint8Array) => {
+      const found = keyFingerprint(certificate);
+      if (!this.fingerprints.has(node.host)) this.fingerprints.set(node.host, found);
+      return this.fingerprints.get(node.host) === found;
+    };
+    return new Client(this.#balancer([this.endpoint(node)], { accept }), [], this.session.signal);
+  }
+
+  #endpoints(): string[] {
+    return this.folder.nodes.filter(({ host, role }) => role !== "worker" && !this.absent.has(host))
+      .map((node) => this.endpoint(node));
+  }
+
+  #shared(endpoints: readonly string[]): Client {
+    const balancer = this.#balancers.get(endpoints.join()) ?? this.#balancer(endpoints);
+    this.#balancers.set(endpoints.join(), balancer);
+    return new Client(balancer, [], this.session.signal);
+  }
+
+  #balancer(names: readonly string[], identity = this.#identity): Balancer {
+    const [endpoints, { env }] = [names.map(parseEndpoint), this.session.host];
+    return new Balancer({ endpoints, identity, order: "ordered", dialMs: DIAL_MS, env });
+  }
+
+  [Symbol.dispose](): void {
+    clearInterval(this.#timer);
+    for (const balancer of this.#balancers.values()) balancer[Symbol.dispose]();
+  }
+}

@@ -1,0 +1,291 @@
+/** Turns the facts about the nodes into steps. It has no effects, and needs no record of past runs. */
+import type { MachineConfig } from "$lib/config/mod.ts";
+import type { ReleaseSnapshot } from "$lib/upgrade/mod.ts";
+import { parseKubernetesRelease, pathFault } from "../commands/images.ts";
+import type { FolderNode, Rendered } from "../folder/mod.ts";
+import { isUntrusted } from "../output/evidence.ts";
+import { activity, answers, hasQuorum, heartbeatMs, type NodeState } from "./state.ts";
+
+export interface Request {
+  /** The hosts that `--nodes-filter` selects. */
+  readonly selected: readonly string[];
+  /** The hosts in `--new`, each with its fingerprint or an empty text. */
+  readonly fresh: ReadonlyMap<string, string>;
+  readonly remove: readonly string[];
+}
+
+export interface NodeFacts extends NodeState {
+  /** Undefined if the folder lacks the node. */
+  readonly entry?: FolderNode | undefined;
+  /** Why it could not be compared with the folder. */
+  readonly fault?: string;
+  /** Set if it is in `--new`, and in maintenance mode. */
+  readonly fingerprint?: string;
+  readonly memberId?: bigint | undefined;
+  readonly wasInCluster?: boolean;
+  readonly running?: { readonly text: string; readonly config: MachineConfig };
+  readonly wanted?: Rendered;
+  readonly isStaged?: boolean;
+  readonly otherSecrets?: readonly string[];
+  readonly release?: ReleaseSnapshot | undefined;
+  /** The versions of its components that an upgrade of Kubernetes has to change. */
+  readonly kubernetes?: readonly string[];
+  /** The images to which patches give another version than `kubernetesVersion`. */
+  readonly pinned?: readonly string[];
+  readonly change?: Required<Details> & { refusal: string; isInvalid: boolean } | undefined;
+}
+
+export interface Facts {
+  readonly nodes: readonly NodeFacts[];
+  readonly kubernetesVersion: string;
+  readonly runsEtcd: boolean;
+  /** The newest backup in the bucket. Only read if a bootstrap is possible. */
+  readonly backup?: string | undefined;
+}
+
+interface Details {
+  readonly diff?: string;
+  readonly effects?: readonly string[];
+  readonly warnings?: readonly string[];
+  readonly reboots?: boolean;
+}
+
+export interface Step extends Details {
+  readonly action:
+    | ("unstage" | "upgrade" | "configure")
+    | ("add" | "bootstrap" | "upgrade-k8s" | "remove" | "evict");
+  readonly host: string;
+  readonly summary: string;
+}
+
+/** The format of `talosctl plan -o json`. */
+export interface Plan {
+  readonly steps: Step[];
+  /** Why no step may run. */
+  readonly refusals: string[];
+  /** The workers that could not be compared. The steps for the others can run. */
+  readonly skipped: string[];
+  /** What differs, or is undecided, without a step for it. */
+  readonly pending: string[];
+  readonly notes: string[];
+}
+
+/** A kubelet renews its Lease every 10 seconds. */
+const ALIVE_MS = 20_000;
+const RESTORE = '"talosctl backup restore --identity FILE"';
+const NEW_SECRETS = 'after "talosctl rotate-ca", put the new secrets into the folder';
+
+export function makePlan(facts: Facts, request: Request): Plan {
+  const plan: Plan = { steps: [], refusals: [], skipped: [], pending: [], notes: [] };
+  const leaving = facts.nodes.filter((node) => isLeaving(node, request));
+  const staying = facts.nodes.filter((node) => node.fingerprint || !leaving.includes(node));
+  const chosen = staying.filter(({ name }) => request.selected.includes(name));
+  const [canary, ...workers] = chosen.filter((node) => node.running && !node.isControlPlane)
+    .sort((a, b) => Number(!a.listed?.ready) - Number(!b.listed?.ready));
+  const controlPlanes = chosen.filter((node) => node.running && node.isControlPlane);
+  // A broken member comes first: no other one may stop before it is repaired.
+  const broken = controlPlanes.filter((node) => !hasQuorum(node) && facts.nodes.some(hasQuorum));
+  const inOrder = (stepsOf: (node: NodeFacts) => Step[]) => {
+    const [first = [], ...rest] = (canary ? [canary, ...workers] : []).flatMap(stepsOf);
+    return [first, controlPlanes.filter((n) => !broken.includes(n)).flatMap(stepsOf), rest].flat();
+  };
+  const upgrade = (node: NodeFacts) => upgradeSteps(node, plan);
+  const configure = (node: NodeFacts) => configureSteps(node, plan);
+  const add = (isControlPlane: boolean) =>
+    chosen.filter((node) => node.fingerprint && !!node.isControlPlane === isControlPlane).map((n) =>
+      step("add", n, `configure the new machine at ${n.node}, with the key ${n.fingerprint}`, {
+        warnings: n.wanted?.warnings ?? [],
+      })
+    );
+  for (const node of staying) checkNode(node, facts, request, plan);
+  const removals = leaving.flatMap((node) => removalSteps(node, staying, plan));
+  plan.steps.push(
+    // While a member is down, etcd accepts no new one, and no other one may reboot.
+    ...removals.filter(({ action }) => action === "evict"),
+    ...chosen.filter(({ isStaged }) => isStaged)
+      .map((node) => step("unstage", node, "discard the change that is staged for the next boot")),
+    ...broken.flatMap((node) => [...configure(node), ...upgrade(node)]),
+    ...inOrder(upgrade),
+    ...inOrder(configure),
+    ...add(true),
+    ...bootstrapSteps(facts, request, plan),
+    ...add(false),
+    ...kubernetesSteps(staying, facts, request, plan),
+    ...removals.filter(({ action }) => action === "remove"),
+  );
+  for (const name of request.remove) {
+    if (facts.nodes.some((node) => isNamed(node, name))) continue;
+    plan.notes.push(`${name}: nothing to remove, the cluster lists no such node`);
+  }
+  return plan;
+}
+
+function step(action: Step["action"], node: NodeFacts, summary: string, more: Details = {}): Step {
+  return { action, host: node.name, summary, ...more };
+}
+
+function isNamed({ name, node, listed }: NodeFacts, given: string): boolean {
+  return [name, node, listed?.name].includes(given);
+}
+
+/** With `--new`, only the former machine leaves, so that a repeated run spares the new one. */
+export function isLeaving(node: NodeFacts, { remove, fresh }: Request): boolean {
+  return remove.some((name) => isNamed(node, name)) &&
+    (!fresh.has(node.name) || node.fingerprint !== undefined);
+}
+
+export function isInCluster({ listed, memberId }: NodeFacts): boolean {
+  return listed !== undefined || memberId !== undefined;
+}
+
+function checkNode(node: NodeFacts, facts: Facts, request: Request, plan: Plan): void {
+  const { name, error = "", otherSecrets = [] } = node;
+  const refuse = (reason: string) => void plan.refusals.push(`${name}: ${reason}`);
+  if (activity(node)) plan.pending.push(`${name} ${activity(node)}; sync waits for the result`);
+  if (!node.entry) {
+    plan.pending.push(
+      `${name} (${node.node}) is not in the folder: add it, or use --remove ${name}`,
+    );
+  }
+  if (otherSecrets.length > 0) {
+    return refuse(`the folder has other secrets (${otherSecrets.join(", ")}); ${NEW_SECRETS}`);
+  }
+  const matters = node.isControlPlane && isInCluster(node);
+  if (!request.selected.includes(name) && !matters) return;
+  if (node.fault) return refuse(node.fault);
+  if (node.fingerprint) {
+    if (!isInCluster(node) || isLeaving(node, request)) return;
+    return refuse(`the cluster has a node at this address; if it was erased, add --remove ${name}`);
+  }
+  if (node.entry && isUntrusted(error)) {
+    return refuse(
+      `${node.node} has no valid certificate of this cluster; if it is a new machine, add --new ` +
+        `${name}=FINGERPRINT, as its console shows it; ${NEW_SECRETS}`,
+    );
+  }
+  if (!answers(node) && (!node.isControlPlane || request.fresh.has(name))) {
+    return request.fresh.has(name) ? refuse(error) : void plan.skipped.push(`${name}: ${error}`);
+  }
+  const isDown = !answers(node) ||
+    node.isControlPlane && !node.isOld && !hasQuorum(node) && facts.runsEtcd && !node.change;
+  // Without a quorum, a change of any member can be the repair for all.
+  const mayRepair = answers(node) && !facts.nodes.some(hasQuorum) &&
+    facts.nodes.some((one) => one.isControlPlane && one.change);
+  if (!isDown || mayRepair) return;
+  const removal = facts.nodes.some(hasQuorum) ? `; if it is lost, use --remove ${name}` : "";
+  refuse(`the control plane is down: ${error || 'its etcd fails, see "talosctl why"'}${removal}`);
+}
+
+export function compareVersions(a: string, b: string): number {
+  return a.localeCompare(b, "en", { numeric: true });
+}
+
+/** Returns the release in the tag of the installer, if the node can be upgraded to it. */
+function wantedRelease({ wanted, release }: NodeFacts): string | undefined {
+  return release?.slot
+    ? /:(v\d+\.\d+[\w.-]*)(@.*)?$/.exec(wanted?.installer ?? "")?.[1]
+    : undefined;
+}
+
+function upgradeSteps(node: NodeFacts, plan: Plan): Step[] {
+  const [image, to] = [node.wanted?.installer, wantedRelease(node)];
+  const from = node.release?.version ?? node.answer?.state?.version ?? "";
+  if (image === undefined || to === from || image.endsWith(`:${from}`)) return [];
+  if (to === undefined) {
+    const why = node.release?.slot ? `${image} names no version` : "it has no installed release";
+    plan.notes.push(`${node.name} stays at ${from}: ${why}`);
+    return [];
+  }
+  const verb = compareVersions(to, from.split("-")[0]!) < 0 ? "downgrade" : "upgrade";
+  return [step("upgrade", node, `${verb} from ${from} to ${image}`, { reboots: true })];
+}
+
+function configureSteps(node: NodeFacts, plan: Plan): Step[] {
+  if (!node.change) return [];
+  const { refusal, isInvalid, ...details } = node.change;
+  if (isInvalid && ![undefined, node.release?.version].includes(wantedRelease(node))) {
+    details.warnings = [`it can be checked only after the upgrade; this release says: ${refusal}`];
+  } else if (refusal) plan.refusals.push(`${node.name}: ${refusal}`);
+  return [step("configure", node, "change the configuration", details)];
+}
+
+function bootstrapSteps({ nodes, runsEtcd, backup }: Facts, request: Request, plan: Plan): Step[] {
+  const first = nodes.find(({ isControlPlane }) => isControlPlane);
+  if (runsEtcd || !first || plan.refusals.length > 0) return [];
+  const former = nodes.find(({ wasInCluster }) => wasInCluster);
+  const unknown = nodes.find((node) =>
+    !answers(node) && !node.fingerprint &&
+    (node.isControlPlane || request.selected.includes(node.name))
+  );
+  const obstacle = backup
+    ? `the bucket has the backup ${backup}; restore it with ${RESTORE}`
+    : former
+    ? `${former.name} was in a cluster; if no control plane has its data, run ${RESTORE}`
+    : unknown && `${unknown.name} does not answer, and may have been in a cluster`;
+  if (!obstacle) return [step("bootstrap", first, "bootstrap a new cluster")];
+  plan.pending.push(`etcd does not run, and is not bootstrapped: ${obstacle}`);
+  return [];
+}
+
+function kubernetesSteps(
+  nodes: readonly NodeFacts[],
+  { kubernetesVersion: to, runsEtcd }: Facts,
+  { selected }: Request,
+  plan: Plan,
+): Step[] {
+  const versions = nodes.flatMap(({ kubernetes = [] }) => kubernetes).sort(compareVersions);
+  const [from, newest] = [versions[0], versions.at(-1)];
+  if (!from || !newest) return [];
+  const [pinned] = nodes.flatMap(({ pinned = [] }) => pinned);
+  const fault = compareVersions(to, newest) < 0
+    ? `the cluster runs ${newest}, and sync does not downgrade it; set that version`
+    : pinned
+    ? `a patch sets the image ${pinned}; give it this version, too`
+    : pathFault(parseKubernetesRelease(from), parseKubernetesRelease(to));
+  if (fault) plan.refusals.push(`kubernetesVersion ${to}: ${fault}`);
+  else if (!runsEtcd || nodes.some(({ entry }) => entry && !selected.includes(entry.host))) {
+    plan.pending.push(
+      `Kubernetes stays at ${from}: its upgrade needs etcd, and all nodes selected`,
+    );
+  } else {
+    const [summary, effects] = [`upgrade from ${from} to ${to}`, ["restarts: all its components"]];
+    return [{ action: "upgrade-k8s", host: "Kubernetes", summary, effects }];
+  }
+  return [];
+}
+
+function removalSteps(node: NodeFacts, staying: readonly NodeFacts[], plan: Plan): Step[] {
+  const { name } = node;
+  const hasCluster = staying.some((one) => one.entry && hasQuorum(one));
+  if (node.entry && !node.fingerprint) plan.notes.push(`${name}: delete it from the folder, too`);
+  if (!answers(node) && !isInCluster(node) && (hasCluster || node.fingerprint)) return [];
+  const fault = !hasCluster
+    ? "no other control plane of the folder has a quorum"
+    : !answers(node) && heartbeatMs(node) < ALIVE_MS &&
+      "its API does not answer, but its kubelet still runs; switch the machine off";
+  if (fault) plan.refusals.push(`${name}: Cannot remove the node: ${fault}`);
+  const erase = "erase STATE and EPHEMERAL, and shut it down";
+  if (answers(node) && (!node.isControlPlane || node.isOld || hasQuorum(node))) {
+    return [step("remove", node, `drain the node, remove it from the cluster, ${erase}`)];
+  }
+  const rest = answers(node) ? `, ${erase}` : "; its disk is not erased";
+  return [step("evict", node, `remove the node that is down from the cluster${rest}`)];
+}
+
+/** Returns the steps and remarks of a plan. A difference that several nodes have is shown once. */
+export function planLines({ steps, pending, notes }: Plan): string[] {
+  const changed = (diff = "") => diff.match(/^[+-].*/gm)?.join();
+  const lines = steps.flatMap(
+    ({ host, summary, diff, effects = [], warnings = [], reboots }, at) => {
+      const same = steps.slice(0, at).find((one) => changed(one.diff) === changed(diff));
+      const details = [
+        ...!diff ? [] : same ? [`the same difference as on ${same.host}`] : [diff.trimEnd()],
+        ...effects,
+        ...reboots ? ["the node reboots"] : [],
+        ...warnings.map((line) => `warning: ${line}`),
+      ];
+      return [`${at + 1}. ${host}: ${summary}`, ...details.map((one) => one.replace(/^/gm, "   "))];
+    },
+  );
+  return [...lines, ...notes, ...pending];
+}
