@@ -20,6 +20,9 @@ import { EtcdClient, snapshot, SnapshotCheck } from "$lib/etcd/mod.ts";
 import { revokePermissions } from "$lib/role/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 
+/** The snapshot waits while a part is sent, which can take minutes on a slow line. */
+const IDLE_MS = 10 * 60_000;
+
 /** Reads a `BackupJob` from stdin, and writes a `BackupResult` to stdout. */
 export async function main(): Promise<void> {
   await revokePermissions(Deno.permissions, ["run", "ffi", "sys", "env"]);
@@ -79,7 +82,7 @@ async function save(
   using etcd = new EtcdClient(source.etcd);
   async function* checked() {
     const check = new SnapshotCheck();
-    for await (const chunk of snapshot(etcd)) {
+    for await (const chunk of snapshot(etcd, undefined, IDLE_MS)) {
       check.push(chunk);
       yield chunk;
     }

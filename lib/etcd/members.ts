@@ -252,10 +252,11 @@ const SNAPSHOT_IDLE_MS = 60_000;
 export async function* snapshot(
   etcd: EtcdClient,
   signal?: AbortSignal,
+  idleMs = SNAPSHOT_IDLE_MS,
 ): AsyncGenerator<Uint8Array<ArrayBuffer>, void> {
   const parts = etcd.stream<{ blob?: string }>("maintenance/snapshot", {}, {
     ...(signal ? { signal } : {}),
-    idleMs: SNAPSHOT_IDLE_MS,
+    idleMs,
   });
   for await (const { blob } of parts) if (blob) yield Uint8Array.fromBase64(blob);
 }
