@@ -80,7 +80,7 @@ for (
   });
 }
 
-/** A script in place of apt-get. Its `install` creates the programs that local clusters need. */
+/** A script in place of apt-get. Its `install` creates the programs of two purposes. */
 const APT = `#!/bin/sh
 case "$*" in *install*) for name in qemu-system-x86_64 qemu-img zstd docker-registry; do
   printf '#!/bin/sh\\necho version 99.0' >"\${0%/*}/$name"; chmod +x "\${0%/*}/$name"
@@ -102,12 +102,12 @@ Deno.test({
     const systemctl = `#!/bin/sh\necho "$*" >>'${calls}'\n`;
     await Deno.writeTextFile(join(bin, "systemctl"), systemctl, { mode: 0o755 });
     const { code, stderr } = await new Deno.Command(Deno.execPath(), {
-      args: ["run", "-A", join(ROOT, "mkimage", "setup.ts"), "cluster"],
+      args: ["run", "-A", join(ROOT, "mkimage", "setup.ts"), "machine", "registry"],
       env: { PATH: bin, MKIMAGE_CACHE: join(scratch.path, "cache") },
     }).output();
     const output = new TextDecoder().decode(stderr);
     assert.match(output, /^setup: installing .*zstd/m);
-    assert.match(output, /^setup: this host has what it needs for cluster$/m);
+    assert.match(output, /^setup: this host has what it needs for machine, registry$/m);
     assert.equal(await Deno.readTextFile(calls), "disable --now docker-registry\n");
     assert.equal(code, 0);
   },

@@ -2,7 +2,7 @@
  * Installs missing programs: Debian packages, which requires root, and pinned versions of Go and QEMU if
  * those of the host are unsuitable. Without root it prints the command to run.
  *
- *     deno task setup [machine] [cluster] [image] [media] [compile] [tests] [cross] [arm64-tests]
+ *     deno task setup [machine] [registry] [image] [media] [compile] [tests] [cross] [arm64-tests]
  *
  * By default it installs the programs for all purposes but the last two.
  *
@@ -61,11 +61,6 @@ const MACHINE: readonly Requirement[] = [
 
 /** Packages whose service of the same name would occupy a port on all interfaces of this host. */
 const UNWANTED_SERVICES: readonly string[] = ["docker-registry", "prometheus"];
-
-const CLUSTER: readonly Requirement[] = [
-  ...MACHINE,
-  { probe: "docker-registry", package: "docker-registry" },
-];
 
 /** What nodes as containers need, and a minimal system may lack. */
 export const CONTAINERS: readonly Requirement[] = [
@@ -148,13 +143,13 @@ const ARM64_TESTS: readonly Requirement[] = [
 ];
 
 /**
- * Requirements by purpose: local machines, clusters with Kubernetes, building the image, creating
+ * Requirements by purpose: local machines, tests that push images, building the image, creating
  * disks and CDs of it, compiling Kubernetes, tests, building for the other architecture, and tests
  * with arm64 machines.
  */
 const REQUIREMENTS = {
   machine: MACHINE,
-  cluster: CLUSTER,
+  registry: [{ probe: "docker-registry", package: "docker-registry" }],
   image: IMAGE,
   media: MEDIA,
   compile: COMPILE,
@@ -197,7 +192,7 @@ export async function setUp(
   ];
   await installPackages(needed, say);
   if (needsGo) await installGo(say);
-  const emulates = purposes.some((purpose) => ["machine", "cluster", "tests"].includes(purpose));
+  const emulates = purposes.some((purpose) => ["machine", "tests"].includes(purpose));
   if (emulates) await installEmulator(say);
   const lack = purposes.includes("tests") && await installCondaTools();
   if (lack) say(`the tests of SOPS and backups will be skipped: this host ${lack}`);

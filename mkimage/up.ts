@@ -109,7 +109,7 @@ async function up(): Promise<void> {
   say("Details are in dist/up.log; --verbose shows them. Durations are for two idle cores.");
   const why = await buildReason();
   const purposes: Purpose[] = [
-    machineOnly ? "machine" : "cluster",
+    "machine",
     ...why ? ["image" as const] : [],
   ];
   await steps.run("Installing missing packages", "up to 2 minutes", async () => {

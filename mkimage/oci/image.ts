@@ -145,7 +145,7 @@ export class OciLayout {
       await Deno.link(from.path(digest), this.path(digest)).catch(async (error) => {
         if (error instanceof Deno.errors.AlreadyExists) return;
         // The other directory is on another filesystem, for example a USB stick.
-        await Deno.copyFile(from.path(digest), this.path(digest));
+        await writeAtomically(this.path(digest), await Deno.readFile(from.path(digest)));
       });
     }
     await this.#addToIndex(name, manifest);

@@ -178,19 +178,6 @@ export class RegistryClient implements Disposable {
   }
 }
 
-/** Returns the images that are missing in a registry or differ there. */
-export async function missingImages(
-  client: RegistryClient,
-  images: readonly BuiltImage[],
-): Promise<BuiltImage[]> {
-  const missing: BuiltImage[] = [];
-  for (const image of images) {
-    const { repository, tag } = splitImageName(image.name);
-    if (await client.digestOf(repository, tag) !== image.manifest.digest) missing.push(image);
-  }
-  return missing;
-}
-
 /**
  * Pushes images that are missing in a registry or differ there. Repositories have the same names as in the
  * public registries, so that nodes can use this registry as a mirror.
@@ -200,8 +187,9 @@ export async function fillRegistry(
   images: readonly BuiltImage[],
   say: (line: string) => void,
 ): Promise<void> {
-  for (const { name, layout, manifest } of await missingImages(client, images)) {
+  for (const { name, layout, manifest } of images) {
     const { repository, tag } = splitImageName(name);
+    if (await client.digestOf(repository, tag) === manifest.digest) continue;
     if (manifest.mediaType !== MEDIA.index && await client.hasIndex(repository, tag)) {
       throw new Error(
         `Cannot push ${name} for one architecture: machines of others may need the image that ` +

@@ -16,7 +16,7 @@ import { imageTable, print, progress } from "../output.ts";
 import type { Lock } from "../packages.ts";
 import { CACHE } from "../paths.ts";
 import { setUp } from "../setup.ts";
-import { requireCrossTools, requireTools, run } from "../tools.ts";
+import { requireCrossTools, run } from "../tools.ts";
 import { fillRegistry, openRegistry, registryUrl } from "./client.ts";
 import { DIGESTS_FILE } from "./pins.ts";
 import { lookUpDigests, pullImages, type PullOptions } from "./pull.ts";
@@ -236,9 +236,8 @@ export async function serveBuilt(
   say: (line: string) => void,
   directory = REGISTRY,
 ): Promise<LocalRegistry> {
-  await requireTools(["docker-registry"]);
   const registry = await localRegistry(directory);
-  await storeImages(directory, registry, built, say);
+  await storeImages(directory, built, say);
   return registry;
 }
 

@@ -23,7 +23,7 @@ const AGNHOST = "registry.k8s.io/e2e-test-images/agnhost:2.66.1";
 /** Returns what this host lacks for the tests, or undefined if it can run them. */
 async function missing(): Promise<string | undefined> {
   if (Deno.build.os !== "linux" || Deno.uid() !== 0) return "root on Linux";
-  for (const tool of ["docker-registry", "dpkg-deb", "unshare"]) {
+  for (const tool of ["dpkg-deb", "unshare"]) {
     if (!await isOnPath(tool)) return tool;
   }
   const known = (await Deno.readTextFile("/proc/filesystems")).split(/\s/);

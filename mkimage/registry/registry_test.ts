@@ -2,7 +2,6 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { tempDir } from "$lib/files/mod.ts";
 import { ociImage, OciLayout } from "../oci/image.ts";
-import { isOnPath } from "../tools.ts";
 import {
   applyPatch,
   createSecrets,
@@ -23,8 +22,6 @@ import {
   storeImages,
 } from "./server.ts";
 
-const installed = await isOnPath("docker-registry");
-
 async function builtImage(directory: string, name: string, text: string) {
   const layout = new OciLayout(directory);
   const image = ociImage(new TextEncoder().encode(text), { entrypoint: ["/one"] });
@@ -33,9 +30,7 @@ async function builtImage(directory: string, name: string, text: string) {
 }
 
 Deno.test({
-  name: "localRegistry() serves the images of storeImages() over TLS, and rejects pushes" +
-    (installed ? "" : " (needs docker-registry)"),
-  ignore: !installed,
+  name: "localRegistry() serves the images of storeImages() over TLS, and rejects pushes",
   async fn() {
     await using scratch = await tempDir();
     const directory = join(scratch.path, "registry");
@@ -48,7 +43,7 @@ Deno.test({
       const logged: string[] = [];
       const fill = async (text: string) => {
         const image = await builtImage(join(scratch.path, text), "a.io/some/one:v1", text);
-        await storeImages(directory, registry, [image], (line) => logged.push(line));
+        await storeImages(directory, [image], (line) => logged.push(line));
         return image.manifest.digest;
       };
       assert.equal(await client.digestOf("some/one", "v1"), undefined);
@@ -63,11 +58,6 @@ Deno.test({
       const foreign = await builtImage(join(scratch.path, "foreign"), "a.io/some/one:v1", "x");
       await assert.rejects(fillRegistry(client, [foreign], () => {}), /answered 405/);
       assert.notEqual(await client.digestOf("some/one", "v1"), foreign.manifest.digest);
-
-      await assert.rejects(
-        storeImages(join(scratch.path, "other"), registry, [foreign], () => {}),
-        /^Error: Cannot start docker-registry: .*tls\.crt: no such file/,
-      );
 
       using clientWithoutCa = new RegistryClient(endpoint);
       assert.equal(
@@ -136,9 +126,7 @@ Deno.test("RegistryClient ignores HTTP_PROXY for a loopback address", async () =
 });
 
 Deno.test({
-  name: "localRegistry() replaces a registry whose files are empty, as after a full disk" +
-    (installed ? "" : " (needs docker-registry)"),
-  ignore: !installed,
+  name: "localRegistry() replaces a registry whose files are empty, as after a full disk",
   async fn() {
     await using scratch = await tempDir();
     const before = await localRegistry(scratch.path);
@@ -156,9 +144,7 @@ Deno.test({
 });
 
 Deno.test({
-  name: "localRegistry() replaces a running registry whose files were deleted" +
-    (installed ? "" : " (needs docker-registry)"),
-  ignore: !installed,
+  name: "localRegistry() replaces a running registry whose files were deleted",
   async fn() {
     await using scratch = await tempDir();
     const directory = join(scratch.path, "registry");

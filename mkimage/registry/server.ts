@@ -6,7 +6,9 @@ import { createCa, hoursMs, inspectCertificate, issueServerLeaf, sans } from "$l
 import { freePort } from "$lib/ports/mod.ts";
 import { base64 } from "$lib/text/mod.ts";
 import type { BuiltImage } from "../oci/build.ts";
-import { fillRegistry, hostsOf, missingImages, RegistryClient } from "./client.ts";
+import { OciLayout } from "../oci/image.ts";
+import { ROOT } from "../paths.ts";
+import { hostsOf, RegistryClient } from "./client.ts";
 
 /** A registry that is running on this host. */
 export interface LocalRegistry {
@@ -17,7 +19,10 @@ export interface LocalRegistry {
   readonly ca: string;
 }
 
-const PROGRAM = "docker-registry";
+const COMMAND = [
+  ...[Deno.execPath(), "run", "-A", "--quiet", "--config", join(ROOT, "deno.json")],
+  join(ROOT, "mkimage", "registry", "process.ts"),
+];
 const START_MS = 60_000;
 const POLL_MS = 100;
 
@@ -32,7 +37,8 @@ async function startOnce(directory: string): Promise<LocalRegistry> {
   const port = await portOf(directory);
   const registry = { endpoint: `https://127.0.0.1:${port}`, port, ca };
   const config = join(directory, "config.json");
-  const settings = settingsFor(directory, port);
+  const [data, cert, key] = ["data", TLS.crt, TLS.key].map((name) => join(directory, name));
+  const settings = JSON.stringify({ port, data, cert, key });
   const running = await runningPid(directory);
   if (running !== undefined) {
     // The user may have deleted the directory while the registry was running.
@@ -42,76 +48,35 @@ async function startOnce(directory: string): Promise<LocalRegistry> {
   }
   if (!isFree(port)) {
     throw new Error(
-      `Cannot start ${PROGRAM}: port ${port} of 127.0.0.1 is in use; stop the program there. Or remove ` +
+      `Cannot start the registry: port ${port} of 127.0.0.1 is in use; stop the program there. Or remove ` +
         `"${join(directory, "port")}" to use another port, which existing clusters do not know`,
     );
   }
   await Deno.writeTextFile(config, settings);
-  const pid = await startDetached([PROGRAM, "serve", config], join(directory, "registry.log"));
+  const pid = await startDetached([...COMMAND, "serve", config], join(directory, "registry.log"));
   const isSettled = async () => await answers(registry) || !await isAlive(pid);
   await pollUntil(isSettled, { pauseMs: POLL_MS, limitMs: START_MS });
   if (await answers(registry)) return registry;
-  throw failure(await Deno.readTextFile(join(directory, "registry.log")).catch(() => ""));
+  const log = await Deno.readTextFile(join(directory, "registry.log")).catch(() => "");
+  throw new Error(`Cannot start the registry: ${log.split("\n")[0] || "it gave no reason"}`);
 }
 
-/**
- * Returns the settings of a registry process. Pods of local clusters and other users of this host can connect
- * to it, so it is read-only unless `secretPath` is set. Then it serves its API only below that path.
- */
-function settingsFor(directory: string, port: number, secretPath?: string): string {
-  const file = (name: string) => join(directory, name);
-  // The registry reads YAML, and JSON is a subset of it.
-  return JSON.stringify({
-    version: 0.1,
-    log: { level: "warn" },
-    storage: {
-      filesystem: { rootdirectory: file("data") },
-      maintenance: { readonly: { enabled: secretPath === undefined } },
-    },
-    http: {
-      addr: `127.0.0.1:${port}`,
-      tls: { certificate: file(TLS.crt), key: file(TLS.key) },
-      ...secretPath === undefined ? {} : { prefix: `${secretPath}/` },
-    },
-  });
-}
-
-/**
- * Stores images in the registry whose files are in `directory`, unless it has them. Starts a second process
- * for this, because the registry itself is read-only.
- */
+/** Adds images to the registry whose files are in `directory`, unless it has them. */
 export async function storeImages(
   directory: string,
-  { endpoint, ca }: LocalRegistry,
   images: readonly BuiltImage[],
   say: (line: string) => void,
 ): Promise<void> {
-  using reader = new RegistryClient(endpoint, ca);
-  const missing = await missingImages(reader, images);
-  if (missing.length === 0) return;
-  const port = freePort();
-  const secretPath = `/${crypto.randomUUID()}`;
-  // Only this user can read a temporary file.
-  const config = await Deno.makeTempFile({ prefix: "registry-" });
-  try {
-    await Deno.writeTextFile(config, settingsFor(directory, port, secretPath));
-    await using writing = new Deno.Command(PROGRAM, {
-      args: ["serve", config],
-      stdin: "null",
-      stdout: "null",
-      stderr: "piped",
-    }).spawn();
-    /** The error output of the process. Undefined while it runs. */
-    let log: string | undefined;
-    new Response(writing.stderr).text().then((text) => log = text);
-    using writer = new RegistryClient(`https://127.0.0.1:${port}${secretPath}`, ca);
-    const isSettled = async () => log !== undefined || await writer.answers();
-    const isInTime = await pollUntil(isSettled, { pauseMs: POLL_MS, limitMs: START_MS });
-    if (!isInTime || log !== undefined) throw failure(log ?? "");
-    await fillRegistry(writer, missing, say);
-  } finally {
-    await Deno.remove(config);
-  }
+  const store = new OciLayout(join(directory, "data"));
+  await exclusively(join(store.directory, "lock"), async () => {
+    for (const { name, layout, manifest } of images) {
+      // A mirror has one image for a repository and a tag, whatever its host.
+      const stored = name.replace(/^[^/]+/, "localhost");
+      if ((await store.find(stored))?.digest === manifest.digest) continue;
+      say(`${name}: storing`);
+      await store.link(stored, layout, manifest);
+    }
+  });
 }
 
 /** Stops the registry with its files in `directory`. Keeps its images. */
@@ -159,13 +124,14 @@ async function endProcess(pid: number): Promise<void> {
  * a file with the PID, which is missing if the start was interrupted or the disk was full.
  */
 async function runningPid(directory: string): Promise<number | undefined> {
-  const wanted = [PROGRAM, "serve", join(directory, "config.json"), ""].join("\0");
+  // This also finds the process of another working copy, and the docker-registry of v0.3.0.
+  const wanted = ["", "serve", join(directory, "config.json"), ""].join("\0");
   // Only Linux has this directory.
   const entries = await Array.fromAsync(Deno.readDir("/proc")).catch(() => []);
   for (const { name } of entries) {
     if (!/^\d+$/.test(name)) continue;
     const commandLine = await Deno.readTextFile(`/proc/${name}/cmdline`).catch(() => "");
-    if (commandLine === wanted) return Number(name);
+    if (commandLine.endsWith(wanted)) return Number(name);
   }
   return undefined;
 }
@@ -195,11 +161,6 @@ async function startDetached(command: readonly string[], log: string): Promise<n
   }).output();
   if (!success) throw new Error(`Cannot start ${command[0]}: sh ended with an error`);
   return Number(new TextDecoder().decode(stdout));
-}
-
-function failure(log: string): Error {
-  const last = log.trim().split("\n").at(-1) || "it gave no reason";
-  return new Error(`Cannot start ${PROGRAM}: ${last}`);
 }
 
 /** Address of this host's loopback interface in QEMU's default user-mode network. */

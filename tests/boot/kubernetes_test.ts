@@ -244,7 +244,8 @@ releaseTest("all ports that are open to the network use TLS", async () => {
 releaseTest("the registry uses TLS", async () => {
   const { port } = cluster.served.registry;
   assert.match(await tlsVersion("127.0.0.1", port), /^TLSv1\.[23]$/);
-  assert.match(await plaintextResponse("127.0.0.1", port), /^HTTP\/1\.0 400 /);
+  const TLS_ALERT = 21;
+  assert.equal((await plaintextResponse("127.0.0.1", port)).charCodeAt(0), TLS_ALERT);
 });
 
 releaseTest(

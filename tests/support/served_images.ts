@@ -33,7 +33,7 @@ export interface ServedImages extends AsyncDisposable {
 /** Returns why this host cannot provide the images of a cluster, or undefined if it can. */
 export async function imagesSkipReason(): Promise<string | undefined> {
   try {
-    await requireTools(["apt-get", "dpkg-deb", "gcc", "pkg-config", "docker-registry"]);
+    await requireTools(["apt-get", "dpkg-deb", "gcc", "pkg-config"]);
     return undefined;
   } catch (error) {
     return messageOf(error);
@@ -45,7 +45,7 @@ export async function imagesSkipReason(): Promise<string | undefined> {
  * their names, and the `built` images of this project. `alias` gives an image a second name.
  *
  * Official images are pulled, and images that no registry has are compiled. The registry is a separate
- * process that shares the data directory of the local development registry, so images are pushed only once.
+ * process that shares the data directory of the local development registry, so images are stored only once.
  */
 export async function serveClusterImages(
   directory: string,
