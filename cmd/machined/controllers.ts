@@ -31,6 +31,7 @@ import { kubeletSysctlController } from "./kubernetes/kubelet/sysctls.ts";
 import { memberNamesController } from "./kubernetes/member_names.ts";
 import { ownKube } from "./kubernetes/node.ts";
 import { nodeMetadataController } from "./kubernetes/node_metadata.ts";
+import { pinnedImagesController } from "./kubernetes/pinned_images.ts";
 import { podCheck } from "./kubernetes/pod_faults.ts";
 import { podSpecController } from "./kubernetes/pod_specs.ts";
 import { loggingController } from "./logging/controller.ts";
@@ -87,6 +88,7 @@ export function nodeControllers(machine: Machine, parts: Parts): Controller[] {
       log,
     }),
     podSpecController(machine.podSpecs, () => !!services.status("kubelet")?.up),
+    pinnedImagesController(containers.pods),
     nodeMetadataController({
       ownKube: () => ownKube(machine),
       names: (running) => ({ ...hostNames(running), node: ownNodeName(running) }),

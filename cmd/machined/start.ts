@@ -2,7 +2,7 @@
 import { messageOf } from "$lib/text/mod.ts";
 import { nodeControllers } from "./controllers.ts";
 import type { Assembly } from "./assembly.ts";
-import { pullAhead } from "./kubernetes/pull_ahead.ts";
+import { hostPodImages, pullAhead } from "./kubernetes/pull_ahead.ts";
 import { hostNames } from "./identity/names.ts";
 import { ConsolePage, outputLog, writeConsole } from "./init/console.ts";
 import type { Machine, Parts } from "./machine.ts";
@@ -23,7 +23,7 @@ export async function startMachine({ machine, parts }: Assembly): Promise<Consol
   machine.identity.keep(FOREVER);
   await machine.releases.readLastFailure();
   await runtime.start(FOREVER);
-  pullAhead({ state: runtime.state, images: containers.podImages, log }, FOREVER)
+  pullAhead({ state: runtime.state, images: hostPodImages(containers), log }, FOREVER)
     .catch((error) => log(`Cannot pull images ahead: ${messageOf(error)}`));
   return showConsolePage(machine, parts);
 }

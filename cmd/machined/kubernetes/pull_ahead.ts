@@ -5,9 +5,11 @@
  */
 import { Code, ConnectError } from "@connectrpc/connect";
 import { pollUntil } from "$lib/clock/mod.ts";
+import { IMAGES, machineType } from "$lib/config/mod.ts";
 import { find, type StateReader, until } from "$lib/cosi/mod.ts";
-import { type CriImages, parseReference } from "$lib/containerd/mod.ts";
+import { parseReference } from "$lib/containerd/mod.ts";
 import {
+  ACTIVE_CONFIG,
   type ApiServerConfig,
   type ControllerManagerConfig,
   KubernetesControlPlaneConfig,
@@ -17,6 +19,7 @@ import {
   type SystemManifestsConfig,
 } from "$lib/resources/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
+import { MachineConfigResource } from "../config/store.ts";
 import type { Containers } from "../containers/containers.ts";
 import { isPodOf, isReady } from "./kubelet/pods.ts";
 
@@ -56,26 +59,33 @@ export function hostPodImages(
 }
 
 /**
- * Pulls the images of the control plane once. The kubelet pulls those that failed. Starts when the kubelet is
+ * Pulls the missing images once. The kubelet pulls those that failed. Starts when the kubelet is
  * healthy, because the image of the kubelet is needed first.
  */
 export async function pullAhead(
   { state, images, log }: {
     readonly state: StateReader;
-    readonly images: Pick<CriImages, "pullImage">;
+    readonly images: Pick<PodImages, "has" | "pull">;
     readonly log: (line: string) => void;
   },
   signal: AbortSignal,
 ): Promise<void> {
-  await until(state, KubernetesControlPlaneConfig, "system-manifests", signal);
   await until(state, Service, "kubelet", signal, (service) => service?.healthy ?? false);
   const pull = async (image: string) => {
     try {
-      await images.pullImage({ image: { image } }, { signal, timeoutMs: PULL_MS });
+      if (!await images.has(image)) await images.pull(image, signal);
     } catch (error) {
       log(`Cannot pull ${image} ahead of its pod: ${messageOf(error)}`);
     }
   };
+  const config = (await find(state, MachineConfigResource, ACTIVE_CONFIG))?.config;
+  if (config && machineType(config) === "join") {
+    // CoreDNS can move to this worker when the mirror is off, as `talosctl serve` mostly is.
+    const image = config.cluster.coreDNS?.image ?? IMAGES.coreDns;
+    const hasMirror = config.machine.registries?.mirrors?.[parseReference(image).registry];
+    return hasMirror && !config.cluster.coreDNS?.disabled ? await pull(image) : undefined;
+  }
+  await until(state, KubernetesControlPlaneConfig, "system-manifests", signal);
   const [apiServer, ...others] = await imagesOf(state);
   if (apiServer !== undefined) await pull(apiServer);
   await waitForApiServer(state, signal);

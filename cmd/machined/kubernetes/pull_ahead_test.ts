@@ -9,17 +9,17 @@ import { controlPlaneConfigs } from "./config.ts";
 import { testConfig } from "../testing.ts";
 import { hostPodImages, pullAhead } from "./pull_ahead.ts";
 
-Deno.test("pullAhead() pulls images in the order of the pods, most of them after the API server is ready, and continues after an error", async () => {
+Deno.test("pullAhead() pulls missing images in the order of the pods, most of them after the API server is ready, and continues after an error", async () => {
   const state = new MemoryState();
   const pulled: string[] = [];
   const lines: string[] = [];
   const done = pullAhead({
     state,
     images: {
-      pullImage({ image }) {
-        pulled.push(image?.image ?? "");
+      has: async (image) => image === IMAGES.scheduler,
+      async pull(image) {
+        pulled.push(image);
         if (pulled.length === 1) throw new Error("no route to host");
-        return Promise.resolve({ $typeName: "runtime.v1.PullImageResponse", imageRef: "" });
       },
     },
     log: (line) => lines.push(line),
@@ -41,7 +41,6 @@ Deno.test("pullAhead() pulls images in the order of the pods, most of them after
   assert.deepEqual(pulled, [
     IMAGES.apiServer,
     IMAGES.controllerManager,
-    IMAGES.scheduler,
     IMAGES.flannelCni,
     IMAGES.flannel,
     IMAGES.proxy,
@@ -63,7 +62,8 @@ Deno.test("pullAhead() rejects when it is aborted while it waits for the API ser
   const done = pullAhead({
     state,
     images: {
-      pullImage: () => Promise.resolve({ $typeName: "runtime.v1.PullImageResponse", imageRef: "" }),
+      has: async () => false,
+      pull: async () => {},
     },
     log: () => {},
   }, abort.signal);
