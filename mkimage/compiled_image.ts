@@ -16,7 +16,7 @@ export const ROOTFS_LIMIT_BYTES = 80e6;
 export async function buildCompiledImage(options: ImageOptions): Promise<PartSize[]> {
   await using work = await tempDir("mkimage-compiled-");
   try {
-    const compiler = await findCompiler(options.lock, options.cache, work.path);
+    const compiler = options.compiler ?? await findCompiler(options.lock, options.cache, work.path);
     const candidate = join(work.path, "image");
     const parts = await buildImage({ ...options, compiler, output: candidate });
     options.say("booting the image");
@@ -43,6 +43,7 @@ export async function keepIfGood(
     throw new Error(`${IMAGE_NAMES.rootfs} has ${size} bytes, the limit is ${ROOTFS_LIMIT_BYTES}`);
   }
   await boot(candidate, flags);
+  await Deno.mkdir(output, { recursive: true });
   for await (const { name, isFile } of Deno.readDir(candidate)) {
     if (!isFile) continue;
     await writeAtomically(join(output, name), await Deno.readFile(join(candidate, name)));

@@ -1,10 +1,11 @@
 /** Makes executables of bundles with `deno compile`. */
 import { basename, join } from "node:path";
+import { ARCHS } from "$lib/arch/mod.ts";
 import { exists } from "$lib/files/mod.ts";
 import { NODE_FILES, V8_FLAGS } from "$lib/role/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { unpackNpm } from "./archives.ts";
-import { DENO_VERSION, type Lock, NODE_RUNTIMES } from "./packages.ts";
+import { DENO_VERSION, type Lock, NODE_RUNTIMES, type Target } from "./packages.ts";
 import { run } from "./tools.ts";
 
 /** A Deno for Linux on amd64. It appends a program to `denort`, the runtime of its own version. */
@@ -48,8 +49,9 @@ export async function findCompiler(lock: Lock, cache: string, work: string): Pro
 export async function downloadFault(
   directory: string,
   server = DOWNLOADS,
+  triple = "x86_64-unknown-linux-gnu",
 ): Promise<string | undefined> {
-  const file = `release/v${DENO_VERSION}/denort-x86_64-unknown-linux-gnu.zip`;
+  const file = `release/v${DENO_VERSION}/denort-${triple}.zip`;
   if (await exists(join(directory, "dl", file))) return undefined;
   const signal = AbortSignal.timeout(ANSWER_MS);
   const response = await fetch(`${server}/${file}`, { signal }).catch(() => undefined);
@@ -76,6 +78,24 @@ export async function compileTalosctl(
   if (!text.includes(`deno${compiler.version} (compiled)`)) {
     throw new Error(`the result reports another runtime; ${remedy}`);
   }
+}
+
+const SYSTEMS = { linux: "unknown-linux-gnu", darwin: "apple-darwin", windows: "pc-windows-msvc" };
+
+/** Compiles talosctl for another platform, so without a check. @throws {Error} with the reason */
+export async function crossCompile(
+  compiler: Compiler,
+  bundle: string,
+  output: string,
+  { os, arch }: Target,
+): Promise<void> {
+  // Deno would use that file for every target.
+  if (compiler.denort) throw new Error("DENORT_BIN is only for Linux on amd64");
+  const triple = `${ARCHS[arch].machine}-${SYSTEMS[os]}`;
+  if (await downloadFault(compiler.directory, DOWNLOADS, triple)) {
+    throw new Error(`its denort cannot be downloaded from ${DOWNLOADS}`);
+  }
+  await compile(compiler, ["--target", triple, bundle], output);
 }
 
 /** Compiles the bundles of all roles into one program. */

@@ -24,3 +24,24 @@ jobs:
         run: |
           sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
           sudo env "PATH=$PATH" .ci/run
+
+  # Shows whether the node works with the real denort. If not, a release has the portable node.
+  compiled:
+    if: github.ref_type != 'tag'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
+        with:
+          persist-credentials: false
+      - name: Build the compiled node, boot it, and call it with the compiled talosctl
+        run: |
+          sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
+          root() { sudo env "PATH=$PATH" "$@"; }
+          root npx -y deno@2.9.6 task setup machine image
+          root npx -y deno@2.9.6 task image --compiled
+          root npx -y deno@2.9.6 task compile --only talosctl
+          root dist/talosctl cluster create --provisioner qemu --skip-kubernetes \
+            --vmlinuz-path dist/vmlinuz-amd64 --initrd-path dist/initramfs-amd64.xz
+          root dist/talosctl version | tee -a "$GITHUB_STEP_SUMMARY"
+          test "$(grep -c '(compiled)' "$GITHUB_STEP_SUMMARY")" = 2

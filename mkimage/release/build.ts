@@ -1,6 +1,8 @@
 /** What the steps of a release have in common. */
 import type { Arch } from "$lib/arch/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
 import type { BuildStamp } from "$lib/version/mod.ts";
+import type { Compiler } from "../compiler.ts";
 import type { Compression } from "../zstd.ts";
 
 /** A release that is being built. */
@@ -9,6 +11,8 @@ export interface ReleaseBuild {
   readonly assets: ReadonlySet<string>;
   readonly stamp: BuildStamp & { readonly imagePrefix: string };
   readonly compression: Compression;
+  /** Without it, all programs are portable. */
+  readonly compiler?: Compiler | undefined;
   /** Path of the private key. */
   readonly key: string;
   /** Path of the private key that running nodes still trust. */
@@ -18,4 +22,16 @@ export interface ReleaseBuild {
   /** Directory for all other files. */
   readonly work: string;
   readonly say: (line: string) => void;
+}
+
+/** How each program of a release was made, by its name. */
+export type Programs = Record<string, "compiled" | "portable">;
+
+/** Returns undefined if an attempt to compile fails, and says why. */
+export function orPortable<T>(
+  attempt: Promise<T>,
+  what: string,
+  say: ReleaseBuild["say"],
+): Promise<T | undefined> {
+  return attempt.catch((error) => void say(`${what} will be portable: ${messageOf(error)}`));
 }

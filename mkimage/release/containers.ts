@@ -1,6 +1,8 @@
 /** The container images of a release. Each has one name for all architectures. */
 import { join } from "node:path";
 import type { Arch } from "$lib/arch/mod.ts";
+import { KUBERNETES_VERSION } from "$lib/config/mod.ts";
+import { KUBERNETES_ARCHIVE } from "$lib/release/mod.ts";
 import { buildControllerManager, controllerManagerYaml } from "../assets/controller_manager.ts";
 import { packInstaller, PREVIOUS_KEY_INSTALLER } from "../assets/installer.ts";
 import { readRelease } from "../assets/release.ts";
@@ -62,15 +64,22 @@ async function archived(
   return image;
 }
 
-/** Pulls or compiles the kubelet of each supported version, and writes each to an archive. */
-export async function releaseKubelets(build: ReleaseBuild): Promise<BuiltImage[]> {
-  const { archs, stamp, output, work } = build;
+/** Pulls or compiles the images of Kubernetes, and writes their archives. Returns the kubelets. */
+export async function releaseKubernetes(build: ReleaseBuild): Promise<BuiltImage[]> {
+  const { archs, assets, stamp, output, work, say } = build;
   const built: BuiltImage[] = [];
   for (const version of COMPILED_KUBERNETES) {
+    const isComplete = assets.has("kubernetes") && version === KUBERNETES_VERSION;
+    if (!isComplete && !assets.has("kubelet")) continue;
     const [found] = await imagesFor(archs, [`/kubelet:v${version}`], join(work, "kubelet"));
     const image = { ...found!, name: `${stamp.imagePrefix}/kubelet:v${version}` };
     await writeArchive([image], join(output, `kubelet-v${version}.oci.tar`));
     built.push(image);
+    if (!isComplete) continue;
+    say(KUBERNETES_ARCHIVE);
+    const all = await imagesFor(archs, [], join(work, "kubernetes"));
+    const others = all.filter(({ name }) => name !== found!.name);
+    await writeArchive([image, ...others], join(output, KUBERNETES_ARCHIVE));
   }
   return built;
 }

@@ -11,19 +11,21 @@ import { messageOf } from "$lib/text/mod.ts";
 import { IMAGE_PREFIX, VERSION } from "$lib/version/mod.ts";
 import { PREVIOUS_KEY_INSTALLER } from "../assets/installer.ts";
 import { buildStamp } from "../bundle.ts";
+import { findCompiler } from "../compiler.ts";
 import { makeWorkDirectory, removeIfExists, withTemporaryFiles } from "../files.ts";
 import { publicKeyOf } from "../keys.ts";
+import { readLock } from "../lock.ts";
 import type { BuiltImage } from "../oci/build.ts";
 import { splitImageName } from "../oci/image.ts";
 import { parseArchs } from "../oci/platforms.ts";
 import { print, progress } from "../output.ts";
-import { DIST, KEY_DIR, ROOT } from "../paths.ts";
+import { CACHE, DIST, KEY_DIR, ROOT } from "../paths.ts";
 import { fillRegistry, openRegistry } from "../registry/client.ts";
 import { setUp } from "../setup.ts";
-import type { ReleaseBuild } from "./build.ts";
+import { orPortable, type Programs, type ReleaseBuild } from "./build.ts";
 import { cleanCommit, releaseKey, requireEmpty, usableKey } from "./checks.ts";
 import { writeChecksums } from "./checksums.ts";
-import { pushOnce, releaseContainers, releaseKubelets, withKubelets } from "./containers.ts";
+import { pushOnce, releaseContainers, releaseKubernetes, withKubelets } from "./containers.ts";
 import { releaseNodes } from "./nodes.ts";
 import { checkTag, chooseAssets, IMAGE_ASSETS, parseDestination } from "./plan.ts";
 import { releaseTalosctl } from "./talosctl.ts";
@@ -41,6 +43,7 @@ const USAGE = `Usage: deno task release --key FILE [flags]
   --output DIR         Default: dist/release
   --arch NAME,…        Default: ${Object.keys(ARCHS).join(",")}
   --only ASSET,…       Default: ${[...chooseAssets([])].join(" ")}
+  --portable           Compile no program, even if this host can get denort
   --fast               Compress less, for a try
 
 The login is that of "docker login", or in REGISTRY_USERNAME and REGISTRY_PASSWORD.`;
@@ -55,6 +58,7 @@ const OPTIONS = {
   output: { type: "string", default: join(DIST, "release") },
   arch: { type: "string", multiple: true, default: Object.keys(ARCHS) },
   only: { type: "string", multiple: true, default: [] as string[] },
+  portable: { type: "boolean", default: false },
   fast: { type: "boolean", default: false },
 } as const;
 
@@ -79,15 +83,18 @@ async function release(args: string[]): Promise<void> {
   // Modes of files end up in archives and images.
   Deno.umask(0o022);
   const say = progress();
+  const work = await Deno.makeTempDir({ prefix: "release-" });
+  const compiler = values.portable
+    ? undefined
+    : await orPortable(findCompiler(await readLock(), CACHE, work), "all programs", say);
   const build: ReleaseBuild = {
-    ...{ archs, assets, stamp, key, previousKey, say },
+    ...{ archs, assets, stamp, key, previousKey, compiler, work, say },
     compression: values.fast ? "fast" : "strong",
-    work: await Deno.makeTempDir({ prefix: "release-" }),
     // A directory with the final name is always complete.
     output: await makeWorkDirectory(dirname(output), `${basename(output)}-draft`),
   };
   try {
-    const kubelets = assets.has("kubelet") ? await releaseKubelets(build) : [];
+    const kubelets = await releaseKubernetes(build);
     const built = await writeFiles(withKubelets(build, kubelets), commit, kubelets);
     await Deno.chmod(build.output, 0o755);
     await Deno.rename(build.output, output);
@@ -115,13 +122,17 @@ async function writeFiles(
   kubelets: readonly BuiltImage[],
 ): Promise<BuiltImage[]> {
   const { archs, assets, stamp, compression, key, previousKey, output, say } = build;
+  const programs: Programs = {};
   if (IMAGE_ASSETS.some((name) => assets.has(name))) {
     const isCross = archs.some((arch) => arch !== HOST_ARCH);
     await setUp(["image", "media", ...isCross ? ["cross"] as const : []], say);
-    await releaseNodes(build);
+    if (build.compiler) await setUp(["machine"], say);
+    Object.assign(programs, await releaseNodes(build));
   }
   const built = await releaseContainers(build);
-  if (assets.has("talosctl") || assets.has("manuals")) await releaseTalosctl(build);
+  if (assets.has("talosctl") || assets.has("manuals")) {
+    Object.assign(programs, await releaseTalosctl(build));
+  }
   if (await cleanCommit(ROOT) !== commit) {
     throw new Error("Cannot release: the commit has changed during the build; start again");
   }
@@ -130,7 +141,7 @@ async function writeFiles(
   const publicKey = await publicKeyOf(key);
   await Deno.writeTextFile(join(output, "signing.pub"), publicKey);
   const images = [...built, ...kubelets].map(({ name, manifest }) => `${name}@${manifest.digest}`);
-  const facts = { version: stamp.tag, commit, built: stamp.built, compression, images };
+  const facts = { version: stamp.tag, commit, built: stamp.built, compression, programs, images };
   await Deno.writeTextFile(join(output, "release.json"), JSON.stringify(facts, null, 2) + "\n");
   await writeChecksums(output, key, previousKey);
 
@@ -143,6 +154,7 @@ async function writeFiles(
     }
   }
   await verifyFiles(output, publicKey, print);
+  for (const [name, kind] of Object.entries(programs)) print(`${name} is ${kind}`);
   return built;
 }
 

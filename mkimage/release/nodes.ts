@@ -1,14 +1,15 @@
 /** The images of nodes in a release, and the files that start a machine. */
 import { join } from "node:path";
-import type { Arch } from "$lib/arch/mod.ts";
+import { type Arch, HOST_ARCH } from "$lib/arch/mod.ts";
 import { bundleNode, sourceEpoch } from "../bundle.ts";
-import { buildImage } from "../image.ts";
+import { buildCompiledImage } from "../compiled_image.ts";
+import { buildImage, type ImageOptions } from "../image.ts";
 import { publicKeyOf } from "../keys.ts";
 import { readLock } from "../lock.ts";
 import { CACHE, ROOT } from "../paths.ts";
 import { run } from "../tools.ts";
 import { verifyImage } from "../verify.ts";
-import type { ReleaseBuild } from "./build.ts";
+import { orPortable, type Programs, type ReleaseBuild } from "./build.ts";
 import { writeNetworkBoot } from "./network_boot.ts";
 import { diskAssets } from "./plan.ts";
 
@@ -18,25 +19,32 @@ export function builtImage({ work }: ReleaseBuild, arch: Arch): string {
 }
 
 /** Builds and verifies the images, and writes their bills of materials and boot assets. */
-export async function releaseNodes(build: ReleaseBuild): Promise<void> {
-  const { stamp, compression, key: privateKey, output, say } = build;
+export async function releaseNodes(build: ReleaseBuild): Promise<Programs> {
+  const programs: Programs = {};
+  const { compiler, stamp, compression, key: privateKey, output, say } = build;
   say("programs of the node");
   const bundles = await bundleNode(join(build.work, "node"), stamp);
   for (const arch of build.archs) {
     say(`image for ${arch.name}`);
     const image = builtImage(build, arch);
-    await buildImage({
+    const options: ImageOptions = {
       ...{ bundles, stamp, compression, privateKey, cache: CACHE, output: image },
       flavor: "metal",
       lock: await readLock(arch),
       epochSeconds: await sourceEpoch(),
       say: (line) => say(`  ${line}`),
-    });
-    await verifyImage(image, await publicKeyOf(privateKey), () => {});
+    };
+    const name = `node-${arch.name}`;
+    // The check boots the image, which it can do only for this host's architecture.
+    const compiled = compiler && arch === HOST_ARCH &&
+      await orPortable(buildCompiledImage({ ...options, compiler }), name, say);
+    if (!compiled) await buildImage(options);
+    programs[name] = (await verifyImage(image, await publicKeyOf(privateKey), () => {})).layout;
     const sbom = join(output, `talos-${arch.name}.spdx.json`);
     await Deno.copyFile(join(image, "sbom.spdx.json"), sbom);
     await writeBootAssets(build, arch);
   }
+  return programs;
 }
 
 async function writeBootAssets(build: ReleaseBuild, arch: Arch): Promise<void> {

@@ -47,7 +47,14 @@ export const IMAGE_ASSETS: readonly string[] = [
   ...Object.values(BOARDS).flat(),
 ];
 
-const ASSETS = [...IMAGE_ASSETS, "controller-manager", "kubelet", "talosctl", "manuals"];
+const ASSETS = [
+  ...IMAGE_ASSETS,
+  "controller-manager",
+  "kubelet",
+  "kubernetes",
+  "talosctl",
+  "manuals",
+];
 
 /** Returns the named assets, or all. @throws {TypeError} if one does not exist */
 export function chooseAssets(names: readonly string[]): ReadonlySet<string> {

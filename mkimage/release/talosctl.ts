@@ -1,15 +1,17 @@
 /** talosctl in a release: the programs, their manual pages and the completions for shells. */
 import { join } from "node:path";
 import { HOST_ARCH } from "$lib/arch/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { bundle } from "../bundle.ts";
-import { CLIENT_FLAGS, writePortable } from "../executables.ts";
+import { type Compiler, compileTalosctl, crossCompile } from "../compiler.ts";
+import { CLIENT_FLAGS, writePortable, zipArchive } from "../executables.ts";
 import { Tree, walkTree } from "../files.ts";
 import { publicKeyOf } from "../keys.ts";
 import { readLock } from "../lock.ts";
-import { TARGETS } from "../packages.ts";
+import { type Target, TARGETS } from "../packages.ts";
 import { CACHE, ROOT } from "../paths.ts";
 import { run } from "../tools.ts";
-import type { ReleaseBuild } from "./build.ts";
+import { orPortable, type Programs, type ReleaseBuild } from "./build.ts";
 
 /** Where each shell looks for completions, below /usr/local. */
 const COMPLETIONS = {
@@ -18,24 +20,47 @@ const COMPLETIONS = {
   zsh: "/share/zsh/site-functions/_talosctl",
 } as const;
 
-/**
- * Writes the files of talosctl. They are portable, never compiled: the lock file has no hash of
- * `denort`, and the release must not depend on whether it can be downloaded.
- */
-export async function releaseTalosctl(build: ReleaseBuild): Promise<void> {
+/** Writes the files of talosctl. They are compiled where that is possible. */
+export async function releaseTalosctl(build: ReleaseBuild): Promise<Programs> {
   const { archs, assets, stamp, output, work, say } = build;
   const script = join(work, "talosctl.js");
   const signingKey = await publicKeyOf(build.key);
   await bundle(join(ROOT, "cmd", "talosctl", "main.ts"), script, { ...stamp, signingKey });
   if (assets.has("manuals")) await writeManuals(build, script);
-  if (!assets.has("talosctl")) return;
+  if (!assets.has("talosctl")) return {};
+  const programs: Programs = {};
+  let { compiler } = build;
   const options = { script, tag: stamp.tag, lock: await readLock(), cache: CACHE };
   for (const target of TARGETS.filter(({ arch }) => archs.some(({ name }) => name === arch))) {
     const name = `talosctl-${target.os}-${target.arch}`;
     say(name);
-    const path = await writePortable(target, join(output, name), options);
-    if (target.os === "linux" && target.arch === HOST_ARCH.name) await tryOut(build, path);
+    const path = join(output, name);
+    const isCompiled = compiler &&
+      await orPortable(writeCompiled(compiler, script, target, path), name, say);
+    if (!isCompiled) await writePortable(target, path, options);
+    programs[name] = isCompiled ? "compiled" : "portable";
+    if (!isHost(target)) continue;
+    await tryOut(build, path);
+    // This target is the first, and the only one that shows whether the compiler works.
+    if (!isCompiled) compiler = undefined;
   }
+  return programs;
+}
+
+const isHost = ({ os, arch }: Target) => os === "linux" && arch === HOST_ARCH.name;
+
+/** The file gets the same name as a portable one. */
+async function writeCompiled(compiler: Compiler, script: string, target: Target, output: string) {
+  const name = target.os === "windows" ? "talosctl.exe" : "talosctl";
+  await using work = await tempDir("mkimage-compile-");
+  const program = join(work.path, name);
+  // Deno stores the time of the file.
+  await Deno.utime(script, 0, 0);
+  await (isHost(target) ? compileTalosctl : crossCompile)(compiler, script, program, target);
+  const content = await Deno.readFile(program);
+  if (target.os !== "windows") await Deno.writeFile(output, content, { mode: 0o755 });
+  else await Deno.writeFile(`${output}.zip`, zipArchive([{ name, content }]));
+  return true;
 }
 
 /** @throws {Error} unless the program runs, and has the installer of this release as default */

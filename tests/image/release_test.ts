@@ -15,8 +15,8 @@ import { chooseAssets, diskAssets } from "../../mkimage/release/plan.ts";
 import { run } from "../../mkimage/tools.ts";
 
 const TAG = "v9.0.0-test";
-/** Without a public registry, the kubelets would be compiled. They are not among the files. */
-const ASSETS = [...chooseAssets([])].filter((name) => name !== "kubelet");
+/** Without a public registry, Kubernetes would be compiled. It is not among the files. */
+const ASSETS = [...chooseAssets([])].filter((name) => !["kubelet", "kubernetes"].includes(name));
 
 /** Runs the release command in a new clone. Returns the directory of the files. */
 async function releaseIn(clone: string, umask: string, flags: readonly string[]): Promise<string> {
