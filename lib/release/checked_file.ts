@@ -1,7 +1,7 @@
 /** A file that returns only the bytes that it had when its hash was checked. */
 import { createHash } from "node:crypto";
 import { setImmediate } from "node:timers/promises";
-import { BLOCK_BYTES, type Content, readAll, readBlock } from "./content.ts";
+import { BLOCK_BYTES, type Content, readAll, readBlock, reuseBlock } from "./content.ts";
 
 /** It stays open, so a file that takes its name later is not read. */
 export class CheckedFile implements Content {
@@ -21,6 +21,7 @@ export class CheckedFile implements Content {
     for (let block; (block = readBlock(file, checked.size)).length > 0; await setImmediate()) {
       checked.#hashes.push(hash.update(block).copy());
       checked.size += block.length;
+      reuseBlock(block);
     }
     if (hash.digest("hex") === sha256) return checked;
     throw new Error(`Cannot trust ${name}: its SHA-256 is not the signed one; download it again`);

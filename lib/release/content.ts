@@ -11,9 +11,16 @@ export interface Content {
   read(at: number): Uint8Array;
 }
 
+const spareBlocks: ArrayBufferLike[] = [];
+
+/** Lets the next read overwrite a block. The garbage collector would let 200 MB of them pile up. */
+export function reuseBlock({ buffer }: Uint8Array): void {
+  if (buffer.byteLength === BLOCK_BYTES) spareBlocks.push(buffer);
+}
+
 /** Returns a block, or less at the end of the file. Synchronous, so that readers can share it. */
 export function readBlock(file: Deno.FsFile, at: number): Uint8Array {
-  const block = new Uint8Array(BLOCK_BYTES);
+  const block = new Uint8Array(spareBlocks.pop() ?? new ArrayBuffer(BLOCK_BYTES));
   file.seekSync(at, Deno.SeekMode.Start);
   let size = 0;
   for (let count; (count = file.readSync(block.subarray(size)));) size += count;
@@ -31,7 +38,10 @@ function* blocks(content: Content, at: number, end: number): Generator<Uint8Arra
 
 /** Returns all bytes of a small file. */
 export function readAll(content: Content): Buffer<ArrayBuffer> {
-  return Buffer.concat([...blocks(content, 0, content.size)]);
+  const parts = [...blocks(content, 0, content.size)];
+  const whole = Buffer.concat(parts);
+  parts.forEach(reuseBlock);
+  return whole;
 }
 
 /** Answers GET or HEAD, also for one range. If a read fails, the client gets a short body. */

@@ -1,5 +1,4 @@
 /** A read-only registry: the part of the OCI distribution API that pulls and lists images. */
-import { Buffer } from "node:buffer";
 import type { CheckedFile } from "./checked_file.ts";
 import { type Content, fileResponse, readAll } from "./content.ts";
 import type { CheckedRelease } from "./folder.ts";
@@ -90,7 +89,7 @@ export async function releaseRegistry(
 /** Reads only the headers. The paths of a layout are short enough to need no extended ones. */
 function* tarEntries(archive: CheckedFile): Generator<[string, (hasDigest: boolean) => Content]> {
   for (let next = 0; next < archive.size;) {
-    const header = Buffer.from(archive.read(next).subarray(0, TAR_BYTES));
+    const header = readAll({ size: TAR_BYTES, read: () => archive.read(next) });
     const path = header.toString("latin1", 0, 100).split("\0")[0]!;
     if (path === "") return;
     const [start, size] = [next + TAR_BYTES, parseInt(header.toString("latin1", 124, 136), 8)];

@@ -2,6 +2,7 @@
 import { once } from "node:events";
 import { createServer } from "node:http";
 import type { Socket } from "node:net";
+import { reuseBlock } from "$lib/release/mod.ts";
 import { Peers } from "./peers.ts";
 
 const SILENT_MS = 120_000;
@@ -29,6 +30,7 @@ export async function serveHttp(
           if (socket.destroyed) return;
           places.get(socket)?.touch();
           await new Promise((written) => out.write(block, written));
+          reuseBlock(block);
         }
         out.end();
       } catch {
