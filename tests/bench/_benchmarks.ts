@@ -64,6 +64,7 @@ const IMAGE_BENCHMARKS: readonly string[] = [
   "disk",
   "image",
   "memory",
+  "registry",
   "rest",
   "scale",
 ];
