@@ -31,7 +31,7 @@ The exit status is 0 if nothing differs, 2 if something does, and 1 after an err
     withFolder(session, flags, async (nodes, request) => {
       const { survey } = await import("../sync/survey.ts");
       const { makePlan, planLines } = await import("../sync/plan.ts");
-      const plan = makePlan(await survey(nodes, request), request);
+      const plan = makePlan(await survey(nodes, request, true), request);
       const [{ out }, encode] = [session, await encoding(flags.output)];
       const hide = (_: string, one: unknown) =>
         typeof one === "string" ? nodes.folder.redact(one) : one;

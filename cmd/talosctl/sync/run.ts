@@ -94,7 +94,10 @@ async function surveyAtRest(nodes: Nodes, request: Request, rollout: Rollout): P
       if (node.fingerprint || heartbeatMs(node) > GONE_MS) return false;
       if (node.memberId === undefined && !request.selected.includes(node.name)) return false;
       if (node.error) return !node.isOld && !isUntrusted(node.fault ?? node.error);
-      return runsEtcd && (node.isControlPlane && !hasQuorum(node) || isStarting(node));
+      // A node that knows what is wrong does not just start, and its change can be the repair.
+      const isBroken = node.answer?.problems.some(({ confirmed }) => confirmed);
+      if (!runsEtcd || isBroken && node.change) return false;
+      return node.isControlPlane && !hasQuorum(node) || !isBroken && !node.machine?.status.ready;
     });
     const reason = busy
       ? `${busy.name}, which ${activity(busy)}`
@@ -106,11 +109,6 @@ async function surveyAtRest(nodes: Nodes, request: Request, rollout: Rollout): P
   const busy = facts!.nodes.find(activity);
   if (busy) throw new Error(`${busy.name} still ${activity(busy)}. Nothing was changed.`);
   return facts!;
-}
-
-/** Whether a node is not ready, and knows no reason for that. */
-function isStarting({ machine, answer }: Facts["nodes"][number]): boolean {
-  return machine?.status.ready === false && !answer?.problems.some(({ confirmed }) => confirmed);
 }
 
 async function backUp(nodes: Nodes, facts: Facts, { note }: Progress): Promise<void> {

@@ -24,12 +24,15 @@ import type { Nodes } from "./nodes.ts";
 import { compareVersions, type Facts, type NodeFacts, type Request } from "./plan.ts";
 import { answers, hasQuorum, type NodeState, readStates } from "./state.ts";
 
-export async function survey(nodes: Nodes, request: Request): Promise<Facts> {
+/** @param isQuick asks all at once. A configuration can then be from before the end of its trial */
+export async function survey(nodes: Nodes, request: Request, isQuick = false): Promise<Facts> {
   const { folder, session } = nodes;
   nodes.strays = [];
   nodes.absent.clear();
+  const asked = readStates(nodes.members());
+  if (!isQuick) await asked;
   const [states, compared] = await Promise.all([
-    readStates(nodes.members()),
+    asked,
     Promise.all(folder.nodes.map((node) => compare(nodes, node, request))),
   ]);
   const witness = states.find(hasQuorum);
@@ -65,7 +68,10 @@ export async function survey(nodes: Nodes, request: Request): Promise<Facts> {
     const given = request.fresh.get(entry.host);
     if (given) nodes.fingerprints.set(entry.host, given);
     using client = nodes.maintenance(entry);
-    const fault = await ask(client, entry.address).then(({ error }) => error, refusalText);
+    const fault = await ask(client, entry.address).then(
+      ({ error, answer }) => answer?.state?.machineType ? "it is being installed" : error,
+      refusalText,
+    );
     if (fault !== undefined) return { ...known, fault };
     nodes.absent.add(entry.host);
     const wanted = folder.render(entry, { kubernetesVersion });
