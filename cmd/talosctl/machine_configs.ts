@@ -279,12 +279,20 @@ export function goesInTurn(client: Client, parallel: boolean, mode: Partial<Appl
   throw new UsageError(`${given} would change all nodes at once: add --parallel, or name one node`);
 }
 
-/** Whether a node would reboot for a configuration. One that cannot tell counts as rebooting. */
-export async function wouldReboot(client: Client, text: string, mode: ApplyMode): Promise<boolean> {
-  if (mode.immediate || mode.reboot) return mode.reboot;
-  const request = { data: new TextEncoder().encode(text), auto: true };
-  const [answer] = await client.unary(ConfigurationService.method.check, request).catch(() => []);
-  return answer?.message.reboots ?? true;
+/** Whether a change reboots a control plane, or can restart its etcd. */
+export async function stopsEtcd(
+  before: string,
+  after: string,
+  mode: Partial<ApplyMode> = {},
+): Promise<boolean> {
+  const { parseConfig, planChange } = await import("$lib/config/mod.ts");
+  const [from, to] = [before, after].map((text) => parseConfig(text, { own: true }).config);
+  return mode.reboot || !from || !to ||
+    planChange(from, to).some(({ effect }) =>
+      effect.when === "now"
+        ? effect.restarts?.includes("etcd")
+        : effect.when === "reboot" && !mode.immediate
+    );
 }
 
 interface NodeResult {

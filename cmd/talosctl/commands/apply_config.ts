@@ -5,11 +5,12 @@ import {
   applyConfig,
   chosenMode,
   goesInTurn,
+  machineConfigOf,
   MODE_FLAGS,
   noteResults,
   PARALLEL,
   refuseSharedIdentity,
-  wouldReboot,
+  stopsEtcd,
 } from "../machine_configs.ts";
 import { RpcError, type StatusName } from "../client/errors.ts";
 import { readText } from "../files.ts";
@@ -91,7 +92,9 @@ works again. If not, it returns to the previous configuration, and this command 
       noteResults(session.out, await applyConfig(session, some, text, mode));
     if (!goesInTurn(client, flags.parallel, mode)) return await change(client);
     const { changeInTurn } = await import("../sync/in_turn.ts");
-    await changeInTurn(session, client, { change, stops: (one) => wouldReboot(one, text, mode) });
+    const stops = (node: string) =>
+      machineConfigOf(client, node).then((now) => stopsEtcd(now.text, text, mode), () => true);
+    await changeInTurn(session, client, { change, stops });
   },
   complete: (_session, args) =>
     Promise.resolve(args.length > 0 ? [] : [{ value: "machineconfig" }]),

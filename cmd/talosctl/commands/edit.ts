@@ -12,8 +12,8 @@ import {
   PARALLEL,
   refusalText,
   refuseSharedIdentity,
+  stopsEtcd,
   textToChange,
-  wouldReboot,
 } from "../machine_configs.ts";
 import { command, type Session } from "../session.ts";
 import { resourceIds } from "./_completion.ts";
@@ -190,10 +190,10 @@ Lines that the patch does not change stay as they are, comments included.
       const { changeInTurn } = await import("../sync/in_turn.ts");
       return await changeInTurn(session, client, {
         change: async (one) => void await Array.fromAsync(await read(one), patchOne),
-        async stops(one) {
-          const [config] = await read(one);
+        async stops(node) {
+          const [config] = await read(client.only(node));
           return !config ||
-            wouldReboot(one, applyPatch(await textToChange(config, mode), steps), mode);
+            stopsEtcd(config.text, applyPatch(await textToChange(config, mode), steps), mode);
         },
       });
     }

@@ -9,7 +9,7 @@ import { answers, type Member, readStates } from "./state.ts";
 export interface Turns {
   readonly timeoutMs?: number;
   /** Whether the change stops the etcd member of this control plane. */
-  stops(client: Client): boolean | Promise<boolean>;
+  stops(node: string): boolean | Promise<boolean>;
   /** Changes one node, and waits for its verdict. */
   change(client: Client): Promise<void>;
 }
@@ -34,7 +34,7 @@ export async function changeInTurn(
       continue;
     }
     try {
-      await rollout.awaitTurn(node, !!state.isControlPlane && await stops(client.only(node)), say);
+      await rollout.awaitTurn(node, !!state.isControlPlane && await stops(node), say);
       await change(one);
       if (one.failures.length > 0) throw new NodesError(one.failures);
       done.push(node);

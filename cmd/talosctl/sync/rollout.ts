@@ -80,18 +80,19 @@ export class Rollout implements AsyncDisposable {
       const diagnosis = newProblems(this.before, now);
       const [cause] = diagnosis.causes;
       details = diagnosisLines(diagnosis);
-      if (!cause?.confirmed || isNew) cleanAtMs = performance.now();
-      if (performance.now() - cleanAtMs > PATIENCE_MS) {
+      if (!cause?.confirmed) cleanAtMs = performance.now();
+      const lasts = performance.now() - cleanAtMs > PATIENCE_MS;
+      if (lasts && !isNew) {
         throw new Error(["the cluster has a new problem after this change", ...details].join("\n"));
       }
       if (!cause && !awaited) return true;
-      reason = cause && (cause.confirmed || !awaited)
+      reason = cause && (lasts || !awaited)
         ? `waiting for ${cause.nodes.join(", ")}: ${cause.summary} [${cause.code}]`
         : `waiting for ${awaited}`;
       report(reason);
       return false;
     }, { pauseMs: POLL_MS, limitMs: timeoutMs, signal });
-    if (isWell) return;
+    if (isWell) return reason ? say("ready, and no node has a new problem") : undefined;
     throw new Error([`after ${formatDuration(timeoutMs)}, still ${reason}`, ...details].join("\n"));
   }
 

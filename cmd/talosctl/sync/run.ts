@@ -3,7 +3,7 @@ import { isDeepStrictEqual } from "node:util";
 import { UsageError } from "$lib/cli/mod.ts";
 import { pollUntil } from "$lib/clock/mod.ts";
 import { logChanges } from "$lib/text/mod.ts";
-import { refusalText } from "../machine_configs.ts";
+import { refusalText, stopsEtcd } from "../machine_configs.ts";
 import { isUntrusted } from "../output/evidence.ts";
 import { waitUntil } from "../upgrade_wait.ts";
 import { ACTIONS } from "./actions.ts";
@@ -146,7 +146,9 @@ async function runSteps(run: Run, steps: readonly Step[], maxParallel: number): 
     const say = (line: string) => progress.set(host, line);
     const note = (line: string) => progress.note(`${host}: ${line}`);
     const node = facts.nodes.find(({ name }) => name === host)!;
-    await rollout.awaitTurn(host, reboots || action === "remove", say);
+    const stops = reboots || action === "remove" ||
+      action === "configure" && await stopsEtcd(node.running!.text, node.wanted!.text);
+    await rollout.awaitTurn(host, stops, say);
     left.delete(step);
     say(summary);
     await ACTIONS[action](nodes, node, { ...rollout.wait, say, note });
