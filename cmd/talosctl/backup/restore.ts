@@ -47,9 +47,11 @@ export async function findControlPlanes(
 /** Returns the control planes, and those of them that have data. @throws {Error} with a refusal */
 async function check(place: Place, client: Client, backup: Verified, options: RestoreOptions) {
   const { nodes, reports } = await findControlPlanes(client);
+  let init: string | undefined;
   for (const owner of nodes) {
-    const secrets = secretsOf(await runningConfig(client.only(owner)));
-    await refuseForeign(backup, secrets, { ...options, owner });
+    const config = await runningConfig(client.only(owner));
+    await refuseForeign(backup, secretsOf(config), { ...options, owner });
+    if (config.machine.type === "init") init = owner;
   }
   if (reports.some(hasQuorum) && !options.force) {
     throw new Error(
@@ -78,7 +80,8 @@ async function check(place: Place, client: Client, backup: Verified, options: Re
     });
     if (answer?.message.hadData) withData.push(node);
   }
-  return { nodes, withData };
+  // A new node of type init would start an empty cluster. One with data has the image of etcd.
+  return { nodes, withData, first: init ?? withData[0] ?? nodes[0]! };
 }
 
 /** Saves a snapshot of a member, or its database if it does not run. */
@@ -109,15 +112,13 @@ export async function restore(
   const { session } = place;
   const { out, host, signal } = session;
   const client = await place.client();
-  const { nodes, withData } = await check(place, client, backup, options);
+  const { nodes, withData, first } = await check(place, client, backup, options);
   if (withData.length > 0 && !options.yes) {
     const what = `this replaces the data of etcd on ${withData.join(", ")} with ${backup.name}`;
     if (!host.interactive) throw new UsageError(`${what}: confirm it with --yes`);
     out.note(`${what}: continue? [y/N]`);
     if (!/^y(es)?$/i.test(await session.answer())) throw new Error("Nothing was erased");
   }
-  // A node with data has the image of etcd, too.
-  const first = withData[0] ?? nodes[0]!;
   const wait = { timeoutMs: options.timeout, signal, say: (line: string) => out.note(line) };
   async function* parts() {
     for await (const bytes of backup.chunks()) yield { bytes };
@@ -129,7 +130,9 @@ export async function restore(
     out.note(`${nodes.join(", ")}: restoring etcd`);
     // None starts before all have stopped, because it would join the old members.
     for (const node of nodes) await client.only(node).unary(etcdErase, { confirm: true }, wait);
-    for (const node of nodes) await client.only(node).unary(serviceRestart, { id: "etcd" });
+    for (const node of nodes.filter((node) => node !== first)) {
+      await client.only(node).unary(serviceRestart, { id: "etcd" });
+    }
     const request = { recoverEtcd: true, recoverSkipHashCheck: !backup.hasHash };
     await client.only(first).unary(bootstrap, request, wait);
   } catch (error) {
