@@ -165,7 +165,8 @@ export class Bucket implements Disposable {
       const signal = AbortSignal.any([this.signal, late.signal]);
       const init = { method, headers, body: body ?? null, signal, client: this.#client };
       const response = await fetch(url, { ...init, redirect: "manual" }).catch((error) => {
-        const reason = reasonOf(error);
+        // The start of the runtime's message repeats the URL, and has a port that keeps changing.
+        const reason = reasonOf(error).replace(/^.*client error \(\w+\): /, "");
         const remedy = /certificate/.test(reason)
           ? "check the certificate of the S3 server, and that this machine trusts its CA"
           : "check the endpoint, that the S3 server runs, and the network to it";

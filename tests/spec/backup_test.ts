@@ -203,7 +203,10 @@ test("backups in a bucket", async (t) => {
   await t.step("Backups reports an outage, which fails no other trial", async () => {
     await minio.stop();
     assert.deepEqual(await trial(good), []);
-    assert.match((await backups.saveNow(signal))!.fault!.detail, /refused/);
+    assert.match(
+      (await backups.saveNow(signal))!.fault!.detail,
+      /b\/: tcp connect error: .*refused/,
+    );
     assert.deepEqual(await codes(), ["backup.failed"]);
     laterMs = 2 * HOUR_MS;
     assert.deepEqual(await codes(), ["backup.failed", "backup.old"]);
