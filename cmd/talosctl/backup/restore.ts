@@ -38,7 +38,7 @@ export async function findControlPlanes(
   client: Client,
 ): Promise<{ nodes: string[]; reports: readonly NodeReport[] }> {
   const { reports } = await askCluster(client);
-  const nodes = reports.filter(isControlPlane).map(addressOf);
+  const nodes = reports.filter(isControlPlane).map(addressOf).sort();
   if (nodes.length > 0) return { nodes, reports };
   const why = reports[0]?.error ?? "the endpoint is a worker, or has a release before v0.3.0";
   throw new Error(`Cannot reach a control plane that has its configuration: ${why}`);
@@ -145,6 +145,12 @@ export async function restore(
   });
 }
 
+/** Whether a new worker has the name of a Node in the backup. It cannot prove that it is that one. */
+function isNameTaken({ answer }: NodeReport, all: readonly NodeReport[]): boolean {
+  return !!answer?.problems.some((one) => one.code === "kubelet.notApproved" && one.confirmed) &&
+    !!listedMembers(all)?.nodes.some(({ name }) => name === answer?.hostname);
+}
+
 /** Restarts each kubelet, which registers its Node only then, and waits for all nodes that answer. */
 async function awaitCluster(client: Client, wait: WaitOptions): Promise<void> {
   const restartedMs = new Map<string | undefined, number>();
@@ -161,7 +167,7 @@ async function awaitCluster(client: Client, wait: WaitOptions): Promise<void> {
       restartedMs.set(one.answer?.hostname, performance.now());
     }
     // The backup has the Ready of its time, so only a new heartbeat shows that a kubelet works.
-    const late = up.filter(({ answer }) =>
+    const late = up.filter((one) => !isNameTaken(one, reports)).filter(({ answer }) =>
       !members.nodes.some(({ address, ready, heartbeatAge }) =>
         answer?.addresses.includes(address) && ready && heartbeatAge &&
         durationMs(heartbeatAge) < performance.now() - restartedMs.get(answer.hostname)!
@@ -169,6 +175,10 @@ async function awaitCluster(client: Client, wait: WaitOptions): Promise<void> {
     ).map(addressOf);
     return late.length > 0 ? `waiting for ${late.sort().join(", ")} to be Ready` : undefined;
   }, wait);
+  const taken = reports.flatMap((one) => isNameTaken(one, reports) ? one.answer!.hostname : []);
+  if (taken.length > 0) {
+    wait.say(`warning: erased workers join only after "kubectl delete node ${taken.join(" ")}"`);
+  }
   for (const { node } of reports.filter(({ error }) => error)) {
     wait.say(
       `warning: ${node} does not answer; if it is gone, remove it with "kubectl delete node"`,
