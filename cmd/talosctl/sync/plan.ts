@@ -155,7 +155,7 @@ function checkNode(node: NodeFacts, facts: Facts, request: Request, plan: Plan):
   if (node.fault) return refuse(node.fault);
   if (node.fingerprint) {
     if (!isInCluster(node) || isLeaving(node, request)) return;
-    return refuse(`the cluster has a node at this address; if it was erased, add --remove ${name}`);
+    return refuse(`the cluster still has this node; if that machine is gone, add --remove ${name}`);
   }
   if (node.entry && isUntrusted(error)) {
     return refuse(

@@ -55,7 +55,10 @@ export async function survey(nodes: Nodes, request: Request, isQuick = false): P
   const [kubernetesVersion = folder.kubernetesVersion] = compared
     .flatMap(({ apiServer }) => apiServer ?? []).sort(compareVersions);
   const facts = await Promise.all([...states, ...strays].map(async (state, at) => {
-    const [entry, listed] = [folder.nodes[at], kubernetesNodeOf(state, states)];
+    const entry = folder.nodes[at];
+    // A new machine can take over the name of a node at another address.
+    const listed = kubernetesNodeOf(state, states) ??
+      kubernetesNodeOf({ node: state.name }, states);
     const member = members.find(({ name, address }) =>
       isAt(state, address) || name === listed?.name
     );
