@@ -72,6 +72,7 @@ testsWith("etcd")(
     using client = etcd.client(member);
     await retry(() => checkHealth(client), { pauseMs: 100, limitMs: 120_000 });
     const [pki, changed] = [await testPki(), [] as string[]];
+    const started = Promise.withResolvers<void>();
     const state = { machineType: "controlplane", etcd: EtcdState.QUORUM };
     await using node = await TestNode.start(pki, (router) => {
       router.service(
@@ -87,7 +88,8 @@ testsWith("etcd")(
         async applyConfiguration(_, { requestHeader, signal }) {
           const [name = ""] = targetNodes(requestHeader);
           changed.push(name);
-          await systemClock.sleep(200, signal);
+          started.resolve();
+          await systemClock.sleep(500, signal);
           if (name === "b") throw new ConnectError("refused", Code.InvalidArgument);
           return { messages: responsesPerNode(requestHeader, {}) };
         },
@@ -104,7 +106,8 @@ testsWith("etcd")(
       "-f",
       "node.yaml",
     ];
-    for (const { stderr } of await Promise.all([home.run(words), home.run(words)])) {
+    const second = started.promise.then(() => home.run(words));
+    for (const { stderr } of await Promise.all([home.run(words), second])) {
       assert.match(stderr, /Stopped\. Done: a\. Not started: c\.\nb: refused\n$/);
     }
     assert.deepEqual(changed.splice(0), ["a", "b", "a", "b"]);
