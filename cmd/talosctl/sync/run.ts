@@ -1,8 +1,10 @@
 /** The sequence of `talosctl sync`: lock, plan, ask, back up, and run the steps. */
 import { isDeepStrictEqual } from "node:util";
 import { UsageError } from "$lib/cli/mod.ts";
-import { pollUntil } from "$lib/clock/mod.ts";
+import { pollUntil, retry } from "$lib/clock/mod.ts";
 import { logChanges } from "$lib/text/mod.ts";
+import { DialError } from "../client/endpoints.ts";
+import { RpcError } from "../client/errors.ts";
 import { refusalText, stopsEtcd } from "../machine_configs.ts";
 import { isUntrusted } from "../output/evidence.ts";
 import { waitUntil } from "../upgrade_wait.ts";
@@ -86,7 +88,11 @@ async function surveyAtRest(nodes: Nodes, request: Request, rollout: Rollout): P
   let [facts, busyAtMs]: [Facts?, number?] = [];
   await pollUntil(async () => {
     await rollout.lock();
-    const { runsEtcd, nodes: all } = facts = await survey(nodes, request);
+    const { runsEtcd, nodes: all } = facts = await retry(() => survey(nodes, request), {
+      // A node can stop between two calls.
+      isRetriable: (error) => error instanceof RpcError || error instanceof DialError,
+      ...{ times: 4, pauseMs: POLL_MS, signal },
+    });
     const busy = all.find(activity);
     if (busy || !busyAtMs) busyAtMs = performance.now();
     const away = all.find((node) => {
