@@ -182,6 +182,8 @@ testUnless(withoutSops, "render decrypts with SOPS, and hides old and new values
   const diff = (await openFolder(HOST, "")).redactDiff(configDiff(before, (await render()).config));
   assert.match(diff, /^- +a: \*+$/m);
   assert.doesNotMatch(diff, /hush/);
+  const long = (await openFolder(HOST, "")).redactDiff(` ${"x".repeat(200)}\n+${"x".repeat(200)}`);
+  assert.match(long, /^ x{90}\.{3}\n\+x{200}$/);
   for (const field of ["clusterDNS: [hush-hush-hush]", "registerWithFQDN: hush-hush-hush"]) {
     await encrypt(`machine: {kubelet: {${field}}}`);
     const { stderr } = await home.run(["render"], ENV);

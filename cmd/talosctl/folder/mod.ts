@@ -25,7 +25,7 @@ export interface Folder extends ClusterFile {
   render(node: FolderNode, options?: RenderOptions): Rendered;
   /** Hides the secrets, and all values that SOPS has decrypted. */
   redact(text: string): string;
-  /** Also hides removed values that may have been encrypted. */
+  /** Also hides removed values that may have been encrypted. Shortens long unchanged lines. */
   redactDiff(diff: string): string;
   /** Returns a new certificate of an administrator. Default: for an hour. */
   credentials(lifetimeMs?: number): Promise<{ ca: string; cert: string; key: string }>;
@@ -58,7 +58,11 @@ export async function openFolder(host: Host, given: string): Promise<Folder> {
   const folder: Folder = {
     ...{ ...file, hidden, secrets, warnings, redact },
     kubernetesEndpoint: local?.endpoint ?? "",
-    redactDiff: (diff) => hidden.length > 0 ? hideOldValues(redact(diff)) : redact(diff),
+    redactDiff: (diff) =>
+      (hidden.length > 0 ? hideOldValues(redact(diff)) : redact(diff)).replace(
+        /^( .{90}).{4,}/gm,
+        "$1...",
+      ),
     endpoint: ({ address, data }) => String(localCluster && data.localAddress || address),
     render(node, options = {}) {
       const patches = patchFolders(node).flatMap((name) => all.get(name) ?? []);
