@@ -16,9 +16,20 @@ import {
 import { EtcdClient, writeKey } from "$lib/etcd/mod.ts";
 import { componentProgram, TestEtcd, testsWith } from "$lib/etcd/testing.ts";
 import { Latest } from "$lib/service/mod.ts";
+import { InspectService } from "$proto/inspect/inspect_pb.ts";
+import { MachineService } from "$proto/machine/machine_pb.ts";
+import { ResourceService } from "$proto/resource/resource_pb.ts";
 import { runJob } from "../../cmd/backup/main.ts";
 import { type BackupDeps, Backups } from "../../cmd/machined/etcd/backups.ts";
 import { newestBackup } from "../../cmd/talosctl/backup/hooks.ts";
+import {
+  DEAD_NODE,
+  responsesPerNode,
+  targetNodes,
+  TestNode,
+  testPki,
+  testTalosconfig,
+} from "../../cmd/talosctl/testing/cluster.ts";
 import { condaProgram, installCondaTools } from "../../mkimage/conda.ts";
 import { ROOT } from "../../mkimage/paths.ts";
 import { run } from "../../mkimage/tools.ts";
@@ -187,6 +198,67 @@ test("backups in a bucket", async (t) => {
     config.pending.set({ changes: [], trial: { rollback: encodeConfig(before) } as never });
     return await backups.setting.apply(next, undefined, signal) ?? [];
   };
+
+  await t.step(
+    "backup restore copies the database of a stopped member before it erases",
+    async () => {
+      const calls: string[] = [];
+      const done = (
+        call: string,
+      ) => (calls.push(call), { messages: [{ hadData: true, metadata: {} }] });
+      const [own, worker] = ["10.0.0.1", "10.0.0.2"];
+      const nodes = [{ address: own, ready: true, heartbeatAge: {} }, {
+        address: worker,
+        name: "w",
+      }];
+      const members = { complete: true, controlPlanes: [own, DEAD_NODE], workers: [worker], nodes };
+      const problems = [{ code: "kubelet.notApproved", confirmed: true }];
+      const answer = (headers: Headers) =>
+        targetNodes(headers)[0] === worker ? { hostname: "w", addresses: [worker], problems } : {
+          addresses: [own],
+          state: { machineType: "controlplane", etcd: calls.length && 2 },
+          members,
+        };
+      const pki = await testPki();
+      await using node = await TestNode.start(pki, (router) => {
+        router.service(InspectService, {
+          problems: (_, { requestHeader: headers }) => ({
+            messages: responsesPerNode(headers, answer(headers)),
+          }),
+        });
+        const resource = { spec: { yaml: Buffer.from(encodeConfig(good)) } };
+        router.service(ResourceService, { get: () => ({ messages: [{ resource }] }) });
+        router.service(MachineService, {
+          etcdRecover: (parts) => Array.fromAsync(parts).then(() => done("upload")),
+          async *read() {
+            done("read");
+            yield { bytes: await Deno.readFile("copy.db") };
+          },
+          etcdErase: ({ confirm }) => done(confirm ? "erase" : "check"),
+          bootstrap: () => done("bootstrap"),
+          serviceRestart: ({ id }) => done(id),
+        });
+      });
+      const restore = async (login: typeof pki, ...flags: string[]) => {
+        await Deno.writeTextFile("config", testTalosconfig(login, { endpoints: [node.endpoint] }));
+        return (await talosctl(
+          "restore",
+          "own.db",
+          "--talosconfig=config",
+          "-y",
+          "--timeout=20s",
+          ...flags,
+        )).stderr;
+      };
+      assert.match(await restore(await testPki()), /If they were erased, .*sync --new/);
+      assert.match(await restore(pki), /may have newer data: 10\.0\.0\.9/);
+      const text = await restore(pki, "--skip-unreachable");
+      assert.match(text, /"kubectl delete node w"\n.*10\.0\.0\.9 does not answer/);
+      assert.equal(calls.join(), "check,upload,read,erase,bootstrap,kubelet,kubelet");
+      const [, saved = ""] = /is saved in "(.*)"/.exec(text)!;
+      assert.deepEqual(await Deno.readFile(saved), await Deno.readFile("copy.db"));
+    },
+  );
 
   await t.step("Backups fails the trial of a wrong key, and saves only after a trial", async () => {
     const [problem] = await trial(good, { ...settings, s3: { ...s3, secretAccessKey: "wrong" } });

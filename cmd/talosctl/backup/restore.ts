@@ -10,7 +10,7 @@ import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
 import { failureOf, NodesError } from "../client/errors.ts";
 import { saveSnapshot, snapshotOf } from "../commands/etcd.ts";
-import { listedMembers, type NodeReport } from "../output/evidence.ts";
+import { isUntrusted, listedMembers, type NodeReport } from "../output/evidence.ts";
 import { askCluster } from "../reports.ts";
 import type { Session } from "../session.ts";
 import { type WaitOptions, waitUntil } from "../upgrade_wait.ts";
@@ -29,6 +29,8 @@ export interface RestoreOptions {
   readonly timeout: number;
 }
 
+const IF_ERASED = 'If they were erased, first run "talosctl sync --new HOST,HOST" or apply-config';
+
 const addressOf = ({ target, node }: NodeReport) => target ?? node;
 const isControlPlane = ({ answer }: NodeReport) => answer?.state?.machineType === "controlplane";
 const hasQuorum = ({ answer }: NodeReport) => answer?.state?.etcd === EtcdState.QUORUM;
@@ -46,7 +48,10 @@ export async function findControlPlanes(
 
 /** Returns the control planes, and those of them that have data. @throws {Error} with a refusal */
 async function check(place: Place, client: Client, backup: Verified, options: RestoreOptions) {
-  const { nodes, reports } = await findControlPlanes(client);
+  const { nodes, reports } = await findControlPlanes(client).catch((error) => {
+    if (!isUntrusted(messageOf(error))) throw error;
+    throw new Error(`Cannot log in to the control planes. ${IF_ERASED}.\n${messageOf(error)}`);
+  });
   let init: string | undefined;
   for (const owner of nodes) {
     const config = await runningConfig(client.only(owner));
@@ -66,9 +71,10 @@ async function check(place: Place, client: Client, backup: Verified, options: Re
   );
   if (silent.length > 0 && !options.skipUnreachable) {
     const names = silent.map(({ node, error = "an old release" }) => `${node} (${error})`);
+    const remedy = isUntrusted(names.join()) ? IF_ERASED : "Start them";
     throw new Error(
-      `Cannot restore: these control planes may have newer data: ${names.join(", ")}. Start ` +
-        "them. If they are lost, add --skip-unreachable, and erase them before they start again",
+      `Cannot restore: these control planes may have newer data: ${names.join(", ")}. ${remedy}. ` +
+        "If they are lost, add --skip-unreachable, and erase them before they start again",
     );
   }
   const withData: string[] = [];
