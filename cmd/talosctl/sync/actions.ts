@@ -10,6 +10,7 @@ import { parseKubernetesRelease } from "../commands/images.ts";
 import { upgradeDeps, upgradeKubernetes } from "../commands/upgrade_k8s.ts";
 import { awaitVerdict, followNode } from "../config_verdict.ts";
 import { ownAddresses } from "../machine_configs.ts";
+import { diagnose, isSerious } from "../output/diagnosis.ts";
 import { followStop, readBootState, resetFailure } from "../stop_wait.ts";
 import {
   followUpgrade,
@@ -90,7 +91,7 @@ export const ACTIONS: Readonly<Record<Step["action"], Action>> = {
       const late = states.find(({ answer }) =>
         !answer?.problems.some(({ code }) => code === "etcd.notBootstrapped")
       );
-      const problem = late?.answer?.problems.find(({ confirmed }) => confirmed);
+      const problem = late?.answer && diagnose([late], Date.now()).causes.find(isSerious);
       const cause = problem ? `: ${problem.summary}: ${problem.detail}` : "";
       if (late) return `waiting for ${late.name} to ${late.answer ? "start" : "answer"}${cause}`;
       await nodes.client(name).unary(bootstrap, {});
