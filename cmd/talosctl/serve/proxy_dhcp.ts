@@ -44,12 +44,12 @@ function readRequest(bytes: Uint8Array, port: number): [Dhcp4Message?, PxeClient
     const option = (code: number) => Buffer.from(raw.get(code) ?? []);
     const asks = port === PXE_PORT || request.options.type === DHCP4_TYPE.DISCOVER;
     if (!asks || !`${option(OPTION.CLASS)}`.startsWith(PXE_CLASS)) return [request];
-    // The iPXE of VirtualBox lists its features without HTTP.
-    const hasHttp = !raw.has(OPTION.IPXE) ||
-      option(OPTION.IPXE).includes(Buffer.of(IPXE_HTTP, 1, 1));
     return [request, {
       firmware: FIRMWARE[raw.has(OPTION.ARCH) ? option(OPTION.ARCH).readUInt16BE() : 0],
-      runsScripts: option(OPTION.USER_CLASS).includes("iPXE") && hasHttp,
+      // The iPXE of VirtualBox lists its features without HTTP.
+      runsScripts: raw.has(OPTION.IPXE)
+        ? option(OPTION.IPXE).includes(Buffer.of(IPXE_HTTP, 1, 1))
+        : option(OPTION.USER_CLASS).includes("iPXE"),
       uuid: raw.get(OPTION.UUID)?.slice(0, 255) ?? [],
     }];
   } catch {
@@ -101,7 +101,8 @@ export async function serveProxyDhcp(
     if (request.relayIp === ANY) await send(sender, packet, CLIENT, BROADCAST);
     else await send(sender, packet, SERVER, request.relayIp);
   }
-  discovery.on("message", (bytes, peer) => answer(SERVER, bytes, peer).catch(warn));
-  direct.on("message", (bytes, peer) => answer(PXE_PORT, bytes, peer).catch(warn));
+  const failed = (error: Error) => warn(`Cannot answer a network boot: ${error.message}`);
+  discovery.on("message", (bytes, peer) => answer(SERVER, bytes, peer).catch(failed));
+  direct.on("message", (bytes, peer) => answer(PXE_PORT, bytes, peer).catch(failed));
   return sockets.move();
 }
