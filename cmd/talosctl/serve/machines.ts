@@ -7,7 +7,14 @@ export type Answer = "configured" | { readonly macs: string[]; readonly disks: s
 /** The hardware addresses that the user has named. Those of `--mac` have no node. */
 export type Named = ReadonlyMap<string, Pick<FolderNode, "host" | "ip" | "address"> | undefined>;
 
-type State = "ignored" | "offered" | "loading" | "booting" | "waiting" | "installing" | "installed";
+type State =
+  | "ignored"
+  | "offered"
+  | "loading"
+  | "booting"
+  | "waiting"
+  | "installing"
+  | "configured";
 
 interface Machine {
   readonly mac: string;
@@ -51,7 +58,7 @@ export class Machines {
   /** Returns whether firmware gets an answer. Without one, it tries its next boot device. */
   admits(mac: string): boolean {
     const installed = this.#all.values().find((one) =>
-      (one.state === "installing" || one.state === "installed") &&
+      (one.state === "installing" || one.state === "configured") &&
       (one.mac === mac || one.cards?.includes(mac))
     );
     if (installed) {
@@ -91,7 +98,7 @@ export class Machines {
   async poll(ask: (address: string) => Promise<Answer>): Promise<void> {
     for (const mac of this.named.keys()) this.#get(mac);
     const open = this.#all.values().filter(({ mac, state }) =>
-      this.isNamed(mac) && state !== "installed"
+      this.isNamed(mac) && state !== "configured"
     );
     await Promise.all(open.map(async (machine) => {
       const { mac, state, sinceMs } = machine;
@@ -115,7 +122,7 @@ export class Machines {
       const more = state === "booting"
         ? "; if it was installed before, reboot it to use its disk"
         : "";
-      return this.show(mac, "installed", `the node at ${address} has a configuration${more}`);
+      return this.show(mac, "configured", `the node at ${address} has a configuration${more}`);
     }
     machine.cards = answer.macs;
     const { host, ip = address } = this.named.get(mac) ?? {};

@@ -73,7 +73,7 @@ export async function serve(
     } else out.note(`nodes use the registry with this patch of their configuration:\n\n${patch}`);
   }
   out.note(
-    `serving ${images.length} images at ${server.url} until Ctrl-C; a node needs them again if its /var is erased`,
+    `serving the images at ${server.url} until Ctrl-C; a node needs them again if its /var is erased`,
   );
   const whom = flags.any ? "all machines" : [...machines.named.keys()].join(", ");
   if (boot) {
