@@ -1,0 +1,76 @@
+/** The compiled programs of a release, with the old compiler. */
+import assert from "node:assert/strict";
+import { dirname, join } from "node:path";
+import { ARCHS } from "$lib/arch/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
+import { signedFolder } from "$lib/release/testing.ts";
+import { buildStamp } from "../../mkimage/bundle.ts";
+import { crossCompile } from "../../mkimage/compiler.ts";
+import { zipArchive } from "../../mkimage/executables.ts";
+import { makeKeys } from "../../mkimage/keys.ts";
+import { DENO_VERSION, TARGETS } from "../../mkimage/packages.ts";
+import type { ReleaseBuild } from "../../mkimage/release/build.ts";
+import { writeChecksums } from "../../mkimage/release/checksums.ts";
+import { releaseNodes } from "../../mkimage/release/nodes.ts";
+import { releaseTalosctl } from "../../mkimage/release/talosctl.ts";
+import { run } from "../../mkimage/tools.ts";
+import { oldCompiler } from "./old_compiler.ts";
+
+if (Deno.env.get("TEST_SIZE") === "long") {
+  Deno.test("a release with a compiler", async (t) => {
+    await using scratch = await tempDir();
+    const directory = () => Deno.makeTempDir({ dir: scratch.path });
+    const compiler = await oldCompiler(await directory());
+    let said = "";
+    const build: ReleaseBuild = {
+      ...{ archs: [ARCHS.amd64], assets: new Set(["talosctl"]), compiler, compression: "strong" },
+      stamp: { ...await buildStamp(), imagePrefix: "example.test" },
+      key: (await makeKeys(await directory())).privateKey,
+      output: await directory(),
+      work: await directory(),
+      say: (line) => said += `${line}\n`,
+    };
+    const talosctl = join(build.output, "talosctl-linux-amd64");
+
+    await t.step("compiles talosctl for the targets that have a denort", async () => {
+      assert.deepEqual(await releaseTalosctl(build), {
+        "talosctl-linux-amd64": "compiled",
+        "talosctl-darwin-amd64": "portable",
+        "talosctl-windows-amd64": "portable",
+      });
+      assert.match(said, /^talosctl-darwin-amd64 will be portable: DENORT_BIN is only for/m);
+      assert.match(await run(talosctl, ["version", "--client"]), /\(compiled\)/);
+    });
+
+    await t.step("has a talosctl that trusts only the key of the release", async () => {
+      const folder = await directory();
+      const args = ["serve", folder, "--address", "127.0.0.1", "--boot=false"];
+      const serve = () => run(talosctl, args, { signal: AbortSignal.timeout(60_000) });
+      await signedFolder(folder, { file: "one" });
+      await assert.rejects(serve(), { stderr: /signed with another key/ });
+      await writeChecksums(folder, build.key);
+      await Deno.writeTextFile(join(folder, "file"), "One");
+      await assert.rejects(serve(), { stderr: /Cannot trust file: its SHA-256/ });
+    });
+
+    await t.step("takes the denort of another target from Deno's downloads", async () => {
+      // The one for amd64 has the name of that for arm64, so the result runs here.
+      const zip = zipArchive([{ name: "denort", content: await Deno.readFile(compiler.denort) }]);
+      for (const version of [DENO_VERSION, compiler.version]) {
+        const name = `dl/release/v${version}/denort-aarch64-unknown-linux-gnu.zip`;
+        await Deno.mkdir(dirname(join(compiler.directory, name)), { recursive: true });
+        await Deno.writeFile(join(compiler.directory, name), zip);
+      }
+      const [script, output] = [join(build.work, "talosctl.js"), join(build.work, "other")];
+      await crossCompile({ ...compiler, denort: undefined }, script, output, TARGETS[1]!);
+      assert.match(await run(output, ["version", "--client"]), /\(compiled\)/);
+    });
+
+    // tests/boot/compiled_test.ts has the check that boots the image.
+    await t.step("has the portable node if there is no compiled one", async () => {
+      const broken = { ...build, compiler: { ...compiler, denort: join(build.work, "absent") } };
+      assert.deepEqual(await releaseNodes(broken), { "node-amd64": "portable" });
+      assert.match(said, /^node-amd64 will be portable: Cannot build a compiled image: /m);
+    });
+  });
+}
