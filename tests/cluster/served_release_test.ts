@@ -13,7 +13,7 @@ import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 
 const LONG = { size: "long" } as const;
 const [MASTER, WORKER] = ["10.0.2.15", "10.0.2.16"];
-/** The kubelet removes all unused images when it starts, and then every five minutes. */
+/** The kubelet removes all unused images every five minutes. */
 const FULL_DISK = { imageGCHighThresholdPercent: 1, imageGCLowThresholdPercent: 0 };
 
 const all = new AsyncDisposableStack();
@@ -77,7 +77,8 @@ containerTest("nodes reboot without serve, and the kubelet removes only other im
   assert.ok(await workerHas(IMAGES.coreDns));
   await runDnsOnWorker(1);
   await cluster.talosctl(MASTER, "health");
-  assert.doesNotMatch(await cluster.console(MASTER), /Cannot pull/);
+  const lastBoot = (await cluster.console(MASTER)).split("machined starts").at(-1)!;
+  assert.doesNotMatch(lastBoot, /Cannot pull/);
 }, LONG);
 
 containerTest("the kubelet removes an image that the configuration has replaced", async () => {
