@@ -86,6 +86,8 @@ export class BootNetwork implements AsyncDisposable {
       ...["-device", "virtio-scsi-pci", "-device", "scsi-hd,drive=disk,bootindex=2"],
       ...uefi ? ["-drive", `if=pflash,format=raw,readonly=on,file=${uefi.code}`] : [],
       ...uefi ? ["-drive", `if=pflash,format=raw,file=${uefi.variables}`] : [],
+      // Otherwise OVMF tries IPv6 for minutes before the disk.
+      ...["-fw_cfg", "name=opt/org.tianocore/IPv6PXESupport,string=n"],
       ...more,
     ]);
   }
