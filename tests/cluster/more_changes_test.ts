@@ -15,6 +15,9 @@ const CHANGES: readonly HarmfulChange[] = [
   }),
   // https://github.com/kubernetes/kubernetes/issues/112801
   row(WORKER, KUBELET, "a kubelet that serves no logs", { enableDebuggingHandlers: false }),
+  row(WORKER, "machine.sysctls", "two local ports", {
+    "net.ipv4.ip_local_port_range": "60000 60001",
+  }),
   row(WORKER, KUBELET, "a reservation of all processors", {
     systemReserved: { cpu: `${navigator.hardwareConcurrency}` },
   }),

@@ -100,12 +100,36 @@ const logs: Rule = ({ machine: { kubelet } }) => {
   ];
 };
 
+/** A trial makes too few connections and files to reach these limits. The defaults are far higher. */
+const MIN_SYSCTLS: Readonly<Record<string, readonly [minimum: number, what: string]>> = {
+  "net.ipv4.ip_local_port_range": [1_000, "local ports"],
+  "net.netfilter.nf_conntrack_max": [4_096, "tracked connections"],
+  "fs.file-max": [8_192, "open files"],
+  "fs.inotify.max_user_instances": [64, "inotify instances"],
+  "fs.inotify.max_user_watches": [1_024, "inotify watches"],
+  "kernel.pid_max": [2_048, "threads"],
+  "kernel.threads-max": [2_048, "threads"],
+};
+
+const sysctls = Object.entries(MIN_SYSCTLS).map(
+  ([name, [minimum, what]]): Rule => ({ machine }) => {
+    const value = machine.sysctls?.[name] ?? machine.sysctls?.[name.replaceAll(".", "/")];
+    const [first = NaN, last] = `${value}`.trim().split(/\s+/).map(Number);
+    const count = last === undefined ? first : last - first + 1;
+    return !(count > 0 && count < minimum) ? undefined : [
+      `machine.sysctls.${name}`,
+      `"${value}" allows only ${count} ${what}, so the node would fail under load`,
+      `allow at least ${minimum}`,
+    ];
+  },
+);
+
 /** Returns the harm that `next` would do to a running cluster, and that `running` does not do. */
 export function lateHarm(running: MachineConfig, next: MachineConfig): Problem[] {
   const rules = isControlPlane(running) && isControlPlane(next)
     ? [tokens, domain, gracePeriod, controllers, quota, logs]
     : [logs];
-  return rules.flatMap((rule): Problem[] => {
+  return [...rules, ...sysctls].flatMap((rule): Problem[] => {
     const found = rule(next, running);
     if (!found || rule(running, running)) return [];
     const [subject, harm, remedy] = found;

@@ -50,3 +50,12 @@ Deno.test("lateHarm() refuses a harmful flag, unless the node has it already", (
     assert.deepEqual(lateHarm(set(harmful), set(harmful)), []);
   }
 });
+
+Deno.test("lateHarm() refuses limits of the kernel that only an idle node stays below", () => {
+  const details = (sysctls: object) =>
+    lateHarm(config(), config({}, { sysctls })).map(({ detail }) => detail).join();
+  assert.match(details({ "net.ipv4.ip_local_port_range": "60000\t60001" }), /only 2 local ports/);
+  assert.match(details({ "kernel/pid_max": "400" }), /kernel.pid_max: "400"/);
+  assert.equal(details({ "net.ipv4.ip_local_port_range": "500 65000" }), "");
+  assert.equal(details({ "net.netfilter.nf_conntrack_max": "0" }), "");
+});
