@@ -311,6 +311,17 @@ export function write(path: string, text: string, before?: string): Cause {
   };
 }
 
+/** Gives the worker a CNI plugin that never returns, like one that waits for its dead agent. */
+export async function hangCniPlugin(cluster: ContainerCluster, undo: Undo): Promise<void> {
+  const path = "/opt/cni/bin/hangs";
+  const script = "#!/usr/bin/deno -A\n" +
+    `if (Deno.env.get("CNI_COMMAND") === "ADD") setInterval(() => Deno.statSync("${path}"), 1000);`;
+  const network = { cniVersion: "1.0.0", name: "hangs", plugins: [{ type: "hangs" }] };
+  await write(path, script)(cluster, undo);
+  await evaluate(cluster, WORKER, `Deno.chmodSync("${path}", 0o755)`);
+  await write("/etc/cni/net.d/05-hangs.conflist", JSON.stringify(network))(cluster, undo);
+}
+
 export async function flushRules(cluster: ContainerCluster, undo: Undo): Promise<void> {
   const { code, stderr } = await cluster.onNode(WORKER, ["/usr/sbin/nft", "flush ruleset"]);
   assert.equal(code, 0, stderr);

@@ -1,4 +1,4 @@
-/** Tests `talosctl why` with twenty more failures, mostly caused by other programs and by kubectl. */
+/** Tests `talosctl why` with more failures, mostly caused by other programs and by kubectl. */
 import { IMAGES } from "$lib/config/mod.ts";
 import { MASTER, sharedCluster, WORKER } from "./_cases.ts";
 import * as cause from "./_failure_causes.ts";
@@ -60,6 +60,13 @@ const FAILURES: readonly Failure[] = [
     title: "a removed Calico has left its configuration",
     cause: cause.write("/etc/cni/net.d/05-calico.conflist", JSON.stringify(CALICO)),
     says: /calico/,
+    node: WORKER,
+  },
+  {
+    title: "a CNI plugin hangs",
+    cause: cause.hangCniPlugin,
+    code: "pods.notStarting",
+    says: /CNI plugin or runc that hangs/,
     node: WORKER,
   },
   {
