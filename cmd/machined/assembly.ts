@@ -62,8 +62,7 @@ import { nodeMetrics } from "./metrics/setting.ts";
 import { cloudParts } from "./platform/host.ts";
 import { DaemonInputs } from "./process/daemons.ts";
 import { programLauncher } from "./process/program.ts";
-import { missingFrom } from "./trial/health.ts";
-import { nodeHealth } from "./trial/judge.ts";
+import { releaseFaults } from "./trial/release.ts";
 import { Releases, trialMs } from "./release/releases.ts";
 import { drainStep } from "./sequences/drain.ts";
 import { podRestarter } from "./settings.ts";
@@ -175,7 +174,7 @@ export async function assemble(
     clock: systemClock,
     log,
     trialMs: trialMs(cmdline),
-    missing: (record, signal) => missingFrom(nodeHealth(machine), record, signal),
+    missing: (record, signal) => releaseFaults(machine, record, signal),
   });
   const podSpecs = new PodSpecs(containers.cri, () => ownKube({ config, etcd }));
   const urls = configUrls(

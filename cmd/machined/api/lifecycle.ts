@@ -21,8 +21,7 @@ import {
 } from "../init/power.ts";
 import type { Machine } from "../machine.ts";
 import { nodeInstaller } from "../release/installer.ts";
-import { healthyParts } from "../trial/health.ts";
-import { nodeHealth } from "../trial/judge.ts";
+import { releaseBaseline } from "../trial/release.ts";
 import type { Slots } from "../release/slots.ts";
 import { RESET_LABELS, resetFault, resetSequence } from "../sequences/reset.ts";
 import { INSTALL } from "../sequences/install.ts";
@@ -220,7 +219,7 @@ export function lifecycleDeps(machine: Machine): LifecycleDeps {
       ownBootloader() ? systemDisk(await blockDevices(machine.log))?.path : undefined,
     fallbackFault: fallbackFault(),
     installImage: () => config.running.value?.config.machine.install?.image ?? IMAGES.installer,
-    healthyParts: (signal) => healthyParts(nodeHealth(machine), signal),
+    healthyParts: (signal) => releaseBaseline(machine, signal),
     acquireUpgradeLock: (options) => upgradeLockOf(machine, options),
     resetFault: (labels) => resetFault(labels, config.running.value?.config),
     checkLeave: (signal) => checkLeave(machine, signal),

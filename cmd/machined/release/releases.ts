@@ -1,5 +1,5 @@
 /**
- * The releases on the system disk. A new release is on trial: it becomes permanent when `missingFrom()`
+ * The releases on the system disk. A new release is on trial: it becomes permanent when `releaseFaults()`
  * returns no faults. If that takes longer than `trialMs()`, the machine reboots, and the boot loader starts
  * the old release again.
  */
@@ -77,6 +77,8 @@ export class Releases {
   #trial: AbortController | undefined;
   #deadlineMs = Infinity;
   #confirming = false;
+  /** What the last complete check of the trial has found. */
+  #faults: readonly string[] = [];
   #lastFailure: string | undefined;
 
   constructor(deps: ReleasesDeps) {
@@ -173,7 +175,7 @@ export class Releases {
     const backoff = new Backoff(CHECK_INTERVAL_MS);
     const logFaults = logChanges(log);
     while (!over.aborted) {
-      const faults = await missing(record, over);
+      const faults = this.#faults = await missing(record, over);
       if (faults.length === 0) break;
       logFaults(`on trial, waiting: ${faults.join("; ")}`);
       await clock.sleep(backoff.next(), over);
@@ -226,8 +228,10 @@ export class Releases {
     return false;
   }
 
-  /** Checks the release once more for the error message. A hanging boot has not checked it yet. */
+  /** Returns the causes for the error message. A hanging boot has not checked the release yet. */
   async #lastFaults(): Promise<readonly string[]> {
+    // Another check would have too little time for its probes.
+    if (this.#faults.length > 0) return this.#faults;
     const boot = this.#confirming ? [] : ["the boot has not finished"];
     try {
       // META may not respond, for example because the new release has a faulty driver for the disk.

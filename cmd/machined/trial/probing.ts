@@ -64,9 +64,14 @@ export function probeRegressions(
   }));
 }
 
-function failedProbe(name: string, error: unknown): Regression {
-  const text = `Cannot probe ${name}: ${messageOf(error)}`;
+export function failedProbe(name: string, error: unknown): Regression {
+  const text = `cannot check that ${claim(name)}: ${messageOf(error)}`;
   return { layer: "probe", id: `${name}/`, text, progress: "the probes have to pass" };
+}
+
+/** Returns what a probe shows, as a part of a sentence. All of them need the Node first. */
+function claim(name: string): string {
+  return PROBES[name as ProbeName]?.replace(/^./, (first) => first.toLowerCase()) ?? "pods work";
 }
 
 function ranking({ code }: Problem) {
@@ -91,7 +96,7 @@ export function probeWarnings(baseline: ProbeBaseline | undefined): string[] {
   return Object.entries(baseline?.failing ?? {})
     .filter(([name, subjects]) => subjects.length > 0 && name !== "staticPods")
     .map(([name, subjects]) => {
-      const text = PROBES[name as ProbeName].replace(/^./, (first) => first.toLowerCase());
+      const text = claim(name);
       const which = subjects.join(", ");
       return `the trial does not check that ${text}: this fails already${which && ` for ${which}`}`;
     });

@@ -1,0 +1,64 @@
+/** What a new release has to show: the checks of the node, and the probes of its pods. */
+import type { ProbeName } from "$lib/config/mod.ts";
+import type { HealthyParts } from "../config/state.ts";
+import type { ProbedMachine } from "../probes/context.ts";
+import { ProbePod } from "../probes/pod.ts";
+import { type Outcome, runProbes } from "../probes/table.ts";
+import { healthyParts, missingFrom, type Regression } from "./health.ts";
+import { type CheckedMachine, nodeHealth } from "./judge.ts";
+import { failedProbe, probeBaseline, probeRegressions } from "./probing.ts";
+
+type TriedMachine = CheckedMachine & ProbedMachine & { readonly log: (line: string) => void };
+
+/** What depends on the kernel, containerd and the CNI plugins, which a release replaces. */
+const PROBES: readonly ProbeName[] = ["podStart", "podNetwork", "service", "dns"];
+/** How long to wait for a pod that neither starts nor fails. An emulated machine can need a minute. */
+const START_MS = 120_000;
+
+async function probe(machine: TriedMachine, names: readonly ProbeName[], signal: AbortSignal) {
+  await using pod = new ProbePod(machine);
+  const errors: Regression[] = [];
+  const onError = (name: string, error: unknown) => errors.push(failedProbe(name, error));
+  const round = { names, isTrial: true, pod, startMs: START_MS, onError };
+  return { outcomes: await runProbes(machine, round, signal), errors };
+}
+
+/** Returns what works before an upgrade. */
+export async function releaseBaseline(
+  machine: TriedMachine,
+  signal: AbortSignal,
+): Promise<HealthyParts> {
+  const parts = await healthyParts(nodeHealth(machine), signal);
+  if (parts.node === undefined) return parts;
+  const { outcomes, errors } = await probe(machine, PROBES, signal);
+  // Probes that were interrupted would not be required of the new release.
+  signal.throwIfAborted();
+  const passed = outcomes.filter(({ problems }) => problems.length === 0);
+  const failures = outcomes.flatMap(({ problems }) => problems.map(({ detail }) => detail));
+  for (const text of [...failures, ...errors.map(({ text }) => text)]) {
+    machine.log(`fails before the upgrade, so the new release need not repair it: ${text}`);
+  }
+  machine.log(`the new release has to pass these probes: ${listNames(passed) || "none"}`);
+  return passed.length === 0 ? parts : { ...parts, probes: probeBaseline(passed) };
+}
+
+/** Returns why a new release is not healthy yet. */
+export async function releaseFaults(
+  machine: TriedMachine,
+  before: HealthyParts | undefined,
+  signal: AbortSignal,
+): Promise<string[]> {
+  const faults = await missingFrom(nodeHealth(machine), before, signal);
+  if (faults.length > 0 || !before?.probes) return faults;
+  const { failing } = before.probes;
+  const { outcomes, errors } = await probe(machine, PROBES.filter((one) => one in failing), signal);
+  const found = [...probeRegressions(before.probes, outcomes), ...errors];
+  if (found.length === 0) {
+    machine.log(`the release has passed these probes: ${listNames(outcomes) || "none applies"}`);
+  }
+  return found.map(({ text }) => text);
+}
+
+function listNames(outcomes: readonly Outcome[]): string {
+  return outcomes.map(({ name }) => name).join(", ");
+}
