@@ -66,6 +66,21 @@ export async function bundle(entry: string, output: string, stamp: BuildStamp): 
   await writeAtomically(output, stampLine(stamp) + main);
 }
 
+/**
+ * Bundles talosctl. As CommonJS, it loads a module of Node.js only for the commands that need it,
+ * while `import` would load all of them at the start. Without a stamp, it has the version of the sources.
+ */
+export async function bundleTalosctl(output: string, stamp?: BuildStamp): Promise<void> {
+  const { main } = await bundled(
+    join(ROOT, "cmd", "talosctl", "packaged.ts"),
+    ["--format", "cjs"],
+    (code) =>
+      `const require = globalThis.process.getBuiltinModule, module = {};\n${code}\n` +
+      "Deno.exit(await module.exports.main(Deno.args));",
+  );
+  await writeAtomically(output, (stamp ? stampLine(stamp) : "") + main);
+}
+
 /** The modules of the worker threads, by the names in `cmd/node/main.ts`. */
 export const WORKERS: Readonly<Record<string, string>> = {
   launcher: join(ROOT, "ffi", "launcher_main.ts"),
@@ -107,6 +122,7 @@ export async function bundleNode(
 export async function bundled(
   entry: string,
   options: readonly string[] = [],
+  wrap = (code: string) => code,
 ): Promise<{ main: string; chunks: [string, string][] }> {
   const directory = await Deno.makeTempDir({ prefix: "mkimage-bundle-" });
   try {
@@ -120,7 +136,7 @@ export async function bundled(
     const files = new Map<string, string>();
     for (const name of names) {
       const text = await Deno.readTextFile(join(directory, name));
-      files.set(name, await minify(text.replace(WRAPPER, "$1module")) + packageList(text));
+      files.set(name, await minify(wrap(text.replace(WRAPPER, "$1module"))) + packageList(text));
     }
     return renameChunks(files, own);
   } finally {
@@ -161,7 +177,9 @@ function renameChunks(
  */
 async function minify(text: string): Promise<string> {
   const { code } = await transform(text, { minify: true, format: "esm", target: "esnext" });
-  return code;
+  // esbuild leaves such letters in regular expressions. One makes V8 copy the whole source as UTF-16.
+  const hex = (letter: string) => letter.charCodeAt(0).toString(16).padStart(4, "0");
+  return code.replace(/[\x80-\uffff]/g, (letter) => `\\u${hex(letter)}`);
 }
 
 /** Databases in the cache of the runtime. */

@@ -78,3 +78,13 @@ Deno.test("bundle() gives a program the digests of its release's kubelets", asyn
   });
   assert.equal(await run(Deno.execPath(), ["run", "--no-config", output]), "sha256:a\n");
 });
+
+Deno.test("bundled() writes only ASCII, and a regular expression still matches", async () => {
+  await using scratch = await tempDir();
+  const entry = `${scratch.path}/entry.ts`;
+  await Deno.writeTextFile(entry, "export const unit = /^(µs|μs)$/;");
+  const { main } = await bundled(entry);
+  assert.doesNotMatch(main, /[µμ]/);
+  const { unit } = await import(`data:text/javascript,${encodeURIComponent(main)}`);
+  assert.deepEqual(["µs", "μs", "us"].map((text) => unit.test(text)), [true, true, false]);
+});

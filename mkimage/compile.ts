@@ -11,7 +11,7 @@ import { HOST_ARCH } from "$lib/arch/mod.ts";
 import { parseOptions } from "$lib/cli/mod.ts";
 import { writeAtomically } from "$lib/host_cache/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { buildStamp, bundle, bundleNode } from "./bundle.ts";
+import { buildStamp, bundleNode, bundleTalosctl } from "./bundle.ts";
 import { compileTalosctl, findCompiler } from "./compiler.ts";
 import { writePortable } from "./executables.ts";
 import { readLock } from "./lock.ts";
@@ -52,7 +52,7 @@ try {
 
 async function makeTalosctl(): Promise<void> {
   const script = join(values.output, "talosctl.js");
-  await bundle(join(ROOT, "cmd", "talosctl", "main.ts"), script, stamp);
+  await bundleTalosctl(script, stamp);
   await report(script);
   const native = join(values.output, "talosctl");
   const isCompiled = await makeCompiled(script, native);

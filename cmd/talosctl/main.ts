@@ -53,7 +53,7 @@ const output = safeOutput(streams, {
 });
 
 /** Runs talosctl and returns the exit code. */
-async function main(args: readonly string[]): Promise<number> {
+export async function main(args: readonly string[]): Promise<number> {
   let session: Session | undefined;
   let interrupts = 0;
   const interrupt = (): void => {

@@ -2,14 +2,14 @@
 import { join } from "node:path";
 import { HOST_ARCH } from "$lib/arch/mod.ts";
 import { tempDir } from "$lib/files/mod.ts";
-import { bundle } from "../bundle.ts";
+import { bundleTalosctl } from "../bundle.ts";
 import { type Compiler, compileTalosctl, crossCompile } from "../compiler.ts";
 import { CLIENT_FLAGS, writePortable, zipArchive } from "../executables.ts";
 import { Tree, walkTree } from "../files.ts";
 import { publicKeyOf } from "../keys.ts";
 import { readLock } from "../lock.ts";
 import { type Target, TARGETS } from "../packages.ts";
-import { CACHE, ROOT } from "../paths.ts";
+import { CACHE } from "../paths.ts";
 import { run } from "../tools.ts";
 import { orPortable, type Programs, type ReleaseBuild } from "./build.ts";
 
@@ -25,7 +25,7 @@ export async function releaseTalosctl(build: ReleaseBuild): Promise<Programs> {
   const { archs, assets, stamp, output, work, say } = build;
   const script = join(work, "talosctl.js");
   const signingKey = await publicKeyOf(build.key);
-  await bundle(join(ROOT, "cmd", "talosctl", "main.ts"), script, { ...stamp, signingKey });
+  await bundleTalosctl(script, { ...stamp, signingKey });
   if (assets.has("manuals")) await writeManuals(build, script);
   if (!assets.has("talosctl")) return {};
   const programs: Programs = {};
