@@ -19,9 +19,13 @@
  *
  * @module
  */
+import { join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
+import { bundleTalosctl } from "../mkimage/bundle.ts";
 import { hostPath } from "../mkimage/tools.ts";
 import { buildComponents } from "./built_components.ts";
 import { buildImageIfStale, type BuiltImage } from "./built_image.ts";
+import { BUNDLE_VARIABLE } from "./built_talosctl.ts";
 import { RECORD, type RecordedRun, STATUS, testedCommit, withRun } from "./record.ts";
 import {
   describeFile,
@@ -306,6 +310,14 @@ async function main(args: readonly string[]): Promise<number> {
   const table: string[] = [];
   const start = performance.now();
   const minutes = (since: number) => ((performance.now() - since) / 60_000).toFixed(1);
+  await using scratch = await tempDir("test-talosctl-");
+  if (suites.some(({ name }) => name !== "unit")) {
+    const path = join(scratch.path, "talosctl.js");
+    await bundleTalosctl(path);
+    // Some tests start it as another user.
+    await Deno.chmod(scratch.path, 0o755);
+    Deno.env.set(BUNDLE_VARIABLE, path);
+  }
   const building = suites.some((suite) => suite.image) ? build(selection) : undefined;
   building?.then((image) =>
     table.push(`${"build".padEnd(12)} ${minutes(start)} min  image ${image}`)

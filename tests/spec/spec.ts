@@ -1,15 +1,11 @@
-import { dirname, join } from "node:path";
-import { fileURLToPath } from "node:url";
+import { join } from "node:path";
 import { execute, type Output } from "$lib/cli/mod.ts";
 import { denoHost, type Host } from "../../cmd/talosctl/host.ts";
 import { talosctl } from "../../cmd/talosctl/program.ts";
 import { DENO_DIR } from "../deno_cache.ts";
+import { MAIN } from "../built_talosctl.ts";
 
-/** Entry point of talosctl in this working copy. */
-export const MAIN = join(
-  dirname(dirname(dirname(fileURLToPath(import.meta.url)))),
-  ...["cmd", "talosctl", "main.ts"],
-);
+export { MAIN };
 
 /** Result of a talosctl command. */
 export interface Run {

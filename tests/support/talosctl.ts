@@ -4,12 +4,11 @@
  * @module
  */
 import { join } from "node:path";
-import { fileURLToPath } from "node:url";
 import { addContext, contextOf, Talosconfig } from "$lib/talosconfig/mod.ts";
 import { DENO_DIR } from "../deno_cache.ts";
 import type { Node } from "./node.ts";
+import { MAIN } from "../built_talosctl.ts";
 
-const MAIN = fileURLToPath(new URL("../../cmd/talosctl/main.ts", import.meta.url));
 const RUN = ["run", "-A", "--quiet", MAIN];
 
 /** A node and its admin certificate. */
