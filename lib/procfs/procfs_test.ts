@@ -165,6 +165,7 @@ Deno.test(
       ppid: 1,
       threads: 7,
       cpuTime: 2,
+      startTime: 1654.64,
       virtualBytes: 3133440n,
       residentPages: 380n,
     });

@@ -353,6 +353,8 @@ export interface ProcessStat {
   readonly threads: number;
   /** CPU time in user and kernel mode in seconds. */
   readonly cpuTime: number;
+  /** Seconds from the boot to its start. */
+  readonly startTime: number;
   readonly virtualBytes: bigint;
   readonly residentPages: bigint;
 }
@@ -376,6 +378,7 @@ export function parseProcessStat(text: string): ProcessStat | undefined {
     ppid: Number(u64(fields[1])),
     threads: Number(u64(fields[17])),
     cpuTime: ticks(fields[11]) + ticks(fields[12]),
+    startTime: ticks(fields[19]),
     virtualBytes: u64(fields[20]),
     residentPages: u64(fields[21]),
   };

@@ -66,7 +66,7 @@ const FAILURES: readonly Failure[] = [
     title: "a CNI plugin hangs",
     cause: cause.hangCniPlugin,
     code: "pods.notStarting",
-    says: /CNI plugin or runc that hangs/,
+    says: /bin\/hangs does not return/,
     node: WORKER,
   },
   {

@@ -14,13 +14,13 @@ import {
   type ProbeContext,
   type ProbeResult,
 } from "./context.ts";
+import { hangingPlugin } from "./hanging_plugin.ts";
 import { hasRoom } from "./pod.ts";
 
 const CNI_REMEDY = 'the CNI plugin fails: find its pod on this node with "kubectl get pods -A -o ' +
   'wide", and see its log and /etc/cni/net.d';
 
-export async function podStartProbe(context: ProbeContext): Promise<ProbeResult> {
-  const { pod, isTrial } = context;
+export async function podStartProbe({ pod, isTrial }: ProbeContext): Promise<ProbeResult> {
   const state = await pod();
   if (!state) return undefined;
   if (state.isRunning) return [];
@@ -28,24 +28,14 @@ export async function podStartProbe(context: ProbeContext): Promise<ProbeResult>
     const remedy = state.error.includes("setup network") ? CNI_REMEDY : undefined;
     return failure("pods.notStarting", `a new pod does not start: ${state.error}`, remedy);
   }
-  // A trial compares with the start of a pod before the change.
-  if (!isTrial && !await hasStartedQuickly(context)) return undefined;
-  const detail = "a new pod does not start, and the kubelet logs no error";
-  return failure("pods.notStarting", detail, HANG_REMEDY);
-}
-
-const HANG_REMEDY = 'look for a CNI plugin or runc that hangs in "talosctl processes", and for ' +
-  'the last step of the pod in "talosctl logs cri"';
-/** A hundredth of the time that `why` gives a pod. */
-const QUICK_START_NS = 600_000_000n;
-
-/** Tells a start that hangs from one on a slow machine, such as an emulated one. */
-async function hasStartedQuickly({ machine: { containers: { cri } }, signal }: ProbeContext) {
-  const starts = new Map((await readySandboxes(cri, signal)).map((one) => [one.id, one.createdAt]));
-  const { containers } = await cri.listContainers({}, { signal });
-  return containers.some(({ podSandboxId, createdAt }) =>
-    createdAt - (starts.get(podSandboxId) ?? 0n) < QUICK_START_NS
-  );
+  const plugin = await hangingPlugin().catch(() => undefined);
+  if (plugin) {
+    const detail = `a new pod does not start: the CNI plugin ${plugin} does not return`;
+    return failure("pods.notStarting", detail, CNI_REMEDY);
+  }
+  // Only a trial knows how fast this machine has started a pod before.
+  if (!isTrial) return undefined;
+  return failure("pods.notStarting", "a new pod does not start, and the kubelet logs no error");
 }
 
 /** A full node is no problem by itself, and `node.pressure` reports evictions. */

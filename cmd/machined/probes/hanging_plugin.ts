@@ -1,0 +1,24 @@
+/** Finds a CNI plugin that hangs. The kubelet logs nothing about it for four minutes. */
+import { readdir } from "node:fs/promises";
+import { parseProcessStat, type ProcessStat } from "$lib/procfs/mod.ts";
+
+const PLUGINS = "/opt/cni/bin";
+/** A plugin needs less than a second, and some seconds on an emulated machine. */
+const HANG_SECONDS = 45;
+/** The kernel cuts the name of a program to this length: TASK_COMM_LEN. */
+const NAME_BYTES = 15;
+
+/** Returns the path of a plugin for which containerd has waited too long. */
+export async function hangingPlugin(): Promise<string | undefined> {
+  const processes = new Map<number, ProcessStat>();
+  for (const pid of (await readdir("/proc")).filter(Number)) {
+    const stat = parseProcessStat(await Deno.readTextFile(`/proc/${pid}/stat`).catch(() => ""));
+    if (stat) processes.set(stat.pid, stat);
+  }
+  const now = parseFloat(await Deno.readTextFile("/proc/uptime"));
+  const awaited = [...processes.values()].filter(({ ppid, startTime }) =>
+    processes.get(ppid)?.command === "containerd" && now - startTime > HANG_SECONDS
+  ).map(({ command }) => command);
+  const name = (await readdir(PLUGINS)).find((one) => awaited.includes(one.slice(0, NAME_BYTES)));
+  return name && `${PLUGINS}/${name}`;
+}
