@@ -84,6 +84,8 @@ export async function pullImage(
       destination: packAny(ImageStoreSchema, storeSide),
     }, { signal, timeoutMs: PULL_MS });
   } catch (error) {
+    // A pull that the node has cancelled says nothing about the registry.
+    if (signal.aborted && signal.reason?.name !== "TimeoutError") throw signal.reason;
     const what = `Cannot pull image "${name}" of registry "${registry}"`;
     throw new ProblemError(pullProblem(name, what, error), { cause: error });
   }
