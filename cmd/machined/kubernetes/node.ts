@@ -26,17 +26,14 @@ export async function ownKube({ config, etcd }: KubeMachine, atEndpoint = false)
   if (!running) throw new Error("Cannot use Kubernetes: the machine has no configuration");
   const node = ownNodeName(running);
   const url = !atEndpoint && kubePrismUrl(running) || running.cluster.controlPlane.endpoint;
-  const kube = isControlPlane(running) ? await etcd.access.kube(url) : await asKubelet(node, url);
+  const kube = isControlPlane(running) ? await etcd.access.kube(url) : await asKubelet(url);
   return { kube, node, [Symbol.dispose]: () => kube[Symbol.dispose]() };
 }
 
-async function asKubelet(node: string, url: string): Promise<KubeClient> {
+async function asKubelet(url: string): Promise<KubeClient> {
   const target = await kubeletTarget();
   if (target) return new KubeClient({ ...target, url });
-  throw new Error(
-    "Cannot use Kubernetes: the kubelet has not joined it; if it has lost its key, run " +
-      `"kubectl delete node ${node}"`,
-  );
+  throw new Error("Cannot use Kubernetes: the kubelet has not joined it yet");
 }
 
 /** Returns whether the node exists and is Ready. */
