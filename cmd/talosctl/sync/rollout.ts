@@ -19,6 +19,7 @@ export const RETURN_MS = 3 * 60_000;
 /** How long a new problem may last. Pods of other nodes exit once when etcd elects a leader. */
 const PATIENCE_MS = 90_000;
 export const POLL_MS = 2_000;
+const MAX_PAUSE_MS = 20_000;
 
 type Say = WaitOptions["say"];
 
@@ -73,8 +74,12 @@ export class Rollout implements AsyncDisposable {
     const { timeoutMs, signal } = this.wait;
     const report = logChanges(say);
     let [reason, details, cleanAtMs] = ["", [] as string[], performance.now()];
+    let pauseMs = POLL_MS;
     const isWell = await pollUntil(async () => {
+      const askedMs = performance.now();
       const now = await readStates(this.members());
+      // Each question makes a node repeat its checks, which a slow one needs to recover from.
+      pauseMs = Math.min(Math.max(POLL_MS, 2 * (performance.now() - askedMs)), MAX_PAUSE_MS);
       const [own, was] = [now, this.before].map((all) => all.find((one) => one.name === name));
       const awaited = own && unmet(own, isNew ? undefined : was);
       const diagnosis = newProblems(this.before, now);
@@ -91,7 +96,7 @@ export class Rollout implements AsyncDisposable {
         : `waiting for ${awaited}`;
       report(reason);
       return false;
-    }, { pauseMs: POLL_MS, limitMs: timeoutMs, signal });
+    }, { pauseMs: () => pauseMs, limitMs: timeoutMs, signal });
     if (isWell) return reason ? say("ready, and no node has a new problem") : undefined;
     throw new Error([`after ${formatDuration(timeoutMs)}, still ${reason}`, ...details].join("\n"));
   }
