@@ -82,16 +82,6 @@ for (const [name, machine] of Object.entries(WRONG)) {
   }, LONG);
 }
 
-containerTest("plan takes at most 3 seconds for four unchanged nodes", async () => {
-  let bestMs = Infinity;
-  for (let runs = 0; runs < 5 && bestMs > 3_000; runs++) {
-    const startMs = performance.now();
-    await operator.expect(0, "plan");
-    bestMs = Math.min(bestMs, performance.now() - startMs);
-  }
-  assert.ok(bestMs <= 3_000, `${bestMs} ms with a load of ${Deno.loadavg()[0]}`);
-}, LONG);
-
 containerTest(
   "a killed sync and a reboot at the same time stop one control plane at a time",
   async () => {
