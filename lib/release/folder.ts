@@ -41,7 +41,7 @@ export async function trustedKey(directory: string, path: string | undefined): P
   try {
     const folder = await Deno.realPath(directory).catch(() => undefined);
     if (folder && (await Deno.realPath(path).catch(() => "")).startsWith(folder + sep)) {
-      throw new Error("whoever can change the release can change a key in its folder");
+      throw new Error("any user who can change the release can change a key in its folder");
     }
     const key = await Deno.readTextFile(path);
     await importSigningKey(key).catch(() => Promise.reject("it is not a public Ed25519 key"));

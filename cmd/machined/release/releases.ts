@@ -77,7 +77,7 @@ export class Releases {
   #trial: AbortController | undefined;
   #deadlineMs = Infinity;
   #confirming = false;
-  /** What the last complete check of the trial has found. */
+  /** The faults from the last complete check of the trial. */
   #faults: readonly string[] = [];
   #lastFailure: string | undefined;
 

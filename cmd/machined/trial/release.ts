@@ -1,4 +1,4 @@
-/** What a new release has to show: the checks of the node, and the probes of its pods. */
+/** The trial of a new release: the checks of the node, and the probes of its pods. */
 import type { ProbeName } from "$lib/config/mod.ts";
 import type { HealthyParts } from "../config/state.ts";
 import type { ProbedMachine } from "../probes/context.ts";

@@ -128,7 +128,7 @@ function isNamed({ name, node, listed }: NodeFacts, given: string): boolean {
   return [name, node, listed?.name].includes(given);
 }
 
-/** With `--new`, only the former machine leaves, so that a repeated run spares the new one. */
+/** With `--new`, only the old machine leaves, so that a repeated run spares the new one. */
 export function isLeaving(node: NodeFacts, { remove, fresh }: Request): boolean {
   return remove.some((name) => isNamed(node, name)) &&
     (!fresh.has(node.name) || node.fingerprint !== undefined);

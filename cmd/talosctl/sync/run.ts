@@ -30,7 +30,7 @@ interface Run {
   readonly progress: Progress;
 }
 
-/** A node whose kubelet has been silent for so long is not just rebooting. */
+/** A node whose kubelet has been silent for ten minutes is not just rebooting. */
 const GONE_MS = 10 * 60_000;
 
 export async function sync(nodes: Nodes, request: Request, options: SyncOptions): Promise<void> {
