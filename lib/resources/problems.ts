@@ -88,15 +88,22 @@ export interface ProblemCheck {
   /** Time until the next check in milliseconds, with and without problems. */
   readonly periodMs: { readonly failing: number; readonly healthy: number };
   find(pass: Pass, signal: AbortSignal): Promise<readonly Problem[]>;
+  /**
+   * While `find` waits for a late answer, returns the problem that its time limit would show. A
+   * client cannot wait for that limit.
+   */
+  overdue?(): Problem | undefined;
 }
 
 /** Runs checks as controllers. They are rare at rest, so a client that asks repeats them. */
 export class ProblemChecks {
   /** For each running check, a function that repeats it and resolves afterwards. */
   readonly #repeats = new Map<string, () => Promise<void>>();
+  readonly #overdue: (() => Problem | undefined)[] = [];
 
   /** Returns a controller that repeats a check and reports what it finds. */
-  controller({ name, inputs, periodMs, find }: ProblemCheck): Controller {
+  controller({ name, inputs, periodMs, find, overdue }: ProblemCheck): Controller {
+    if (overdue) this.#overdue.push(overdue);
     let next = Promise.withResolvers<void>();
     const repeats = this.#repeats;
     return {
@@ -117,6 +124,13 @@ export class ProblemChecks {
         }
       },
     };
+  }
+
+  /** Returns `known`, and as new problems those of checks that wait for a late answer. */
+  withOverdue(known: readonly CurrentProblem[]): CurrentProblem[] {
+    const late = this.#overdue.flatMap((overdue) => overdue() ?? [])
+      .map((problem) => current({ ...problem, startedMs: systemClock.monotonic() }, systemClock));
+    return [...known, ...late.filter(({ id }) => !known.some((one) => one.id === id))];
   }
 
   /** Repeats all checks. Resolves when they have ended, which a failing one never does. */

@@ -63,7 +63,8 @@ export function problemsApi(
         unlessAborted(probes.request(), AbortSignal.timeout(PROBES_MS)).catch(() => {}),
       ]);
       const { hostname, addresses } = hostNames(running);
-      const problems = (await currentProblems(state, { unconfirmed: true })).map((one) => ({
+      const known = await currentProblems(state, { unconfirmed: true });
+      const problems = checks.withOverdue(known).map((one) => ({
         code: one.code,
         subject: one.subject,
         summary: one.type.summary,

@@ -27,11 +27,14 @@ export interface JoiningDeps {
 
 const API_SERVER = "kube-apiserver";
 const REQUEST_MS = 20_000;
+/** Shorter than the time for which `talosctl why` waits. */
+const LATE_MS = 3_500;
 
 /** Returns the check. It makes one request a minute, and two on a control plane. */
 export function joiningCheck(deps: JoiningDeps): ProblemCheck {
   // Each TLS handshake is work for a slow API server.
   const connection = new KubeConnection((target) => new SecureHttp(target, REQUEST_MS));
+  let request: { readonly url: string; readonly sentMs: number } | undefined;
   return {
     name: "k8s.JoiningCheckController",
     inputs: [
@@ -40,6 +43,12 @@ export function joiningCheck(deps: JoiningDeps): ProblemCheck {
       weak(StaticPod, API_SERVER),
     ],
     periodMs: { failing: 10_000, healthy: 60_000 },
+    overdue() {
+      const waitedMs = performance.now() - (request?.sentMs ?? Infinity);
+      if (!request || waitedMs < LATE_MS) return undefined;
+      const detail = `"${request.url}" has not answered for ${Math.round(waitedMs / 1_000)} s`;
+      return { code: "endpoint.unreachable", subject: "", detail };
+    },
     async find(pass, signal) {
       const config = (await pass.find(MachineConfigResource, ACTIVE_CONFIG))?.config;
       const credentials = config && validCredentials(config);
@@ -52,11 +61,11 @@ export function joiningCheck(deps: JoiningDeps): ProblemCheck {
       }
       const client = (await deps.kubeletTarget().catch(() => undefined))?.client;
       const { endpoint: url, ca, token } = credentials;
-      const problems = await joiningProblems(
-        connection.to({ url, ca, ...client ? { client } : {} }),
-        { name: deps.nodeName(config), ...client ? {} : { token } },
-        signal,
-      );
+      const http = connection.to({ url, ca, ...client ? { client } : {} });
+      const kubelet = { name: deps.nodeName(config), ...client ? {} : { token } };
+      request = { url, sentMs: performance.now() };
+      const problems = await joiningProblems(http, kubelet, signal)
+        .finally(() => request = undefined);
       const isRunning = await pass.find(Service, "kubelet") !== undefined;
       return problems.filter(({ code }) => isRunning || code !== "kubelet.notApproved");
     },
