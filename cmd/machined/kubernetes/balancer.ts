@@ -48,6 +48,7 @@ export class Balancer implements Disposable {
   #servers: Server[] = [];
   #listener: Deno.TcpListener | undefined;
   readonly #clients = new Set<Deno.TcpConn>();
+  #hasForwarded = false;
 
   constructor(readonly times: BalancerTimes = TIMES) {}
 
@@ -136,12 +137,15 @@ export class Balancer implements Disposable {
       const limitMs = server === servers.at(-1) ? this.times.checkMs : this.times.connectMs;
       const upstream = await dial(server.address, AbortSignal.timeout(limitMs)).catch(() => {});
       if (upstream) {
+        this.#hasForwarded = true;
         await this.#forward(client, upstream, server);
         break;
       }
       if (server.health !== "silent") this.onDoubt();
       server.health = "silent";
     }
+    const awaitsOwnServer = !this.#hasForwarded && servers.some(({ order }) => order < 0);
+    if (awaitsOwnServer) await refuseHandshake(client, this.times.connectMs);
     close(client);
     this.#clients.delete(client);
   }
@@ -167,6 +171,23 @@ export class Balancer implements Disposable {
     clearTimeout(stall);
     server.open.delete(end);
     end();
+  }
+}
+
+/** The fatal alert `internal_error` (RFC 8446, section 6). */
+const TLS_ALERT = new Uint8Array([21, 3, 3, 0, 2, 2, 80]);
+
+/**
+ * Makes a request fail at once. If the connection only ended, client-go would repeat it for ten
+ * seconds, and the kubelet makes two such requests before it starts the API server.
+ */
+async function refuseHandshake(client: Deno.TcpConn, limitMs: number): Promise<void> {
+  try {
+    // Closing a socket with unread data would reset the connection.
+    await unlessAborted(client.read(new Uint8Array(BUFFER_BYTES)), AbortSignal.timeout(limitMs));
+    await client.write(TLS_ALERT);
+  } catch {
+    // The client has left, or has sent nothing.
   }
 }
 

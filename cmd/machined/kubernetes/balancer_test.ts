@@ -64,6 +64,18 @@ Deno.test("Balancer tries the next server if one refuses the connection", async 
   assert.equal(await call(balancer), "b");
 });
 
+Deno.test("Balancer sends a TLS alert only until it has reached a server", async () => {
+  using balancer = balancerOf("127.0.0.1:1");
+  const failure = () => call(balancer).catch(Deno.inspect);
+  assert.match(await failure(), /fatal alert/);
+  {
+    await using a = await server("a");
+    balancer.setServers([a.address], a.address);
+    assert.equal(await call(balancer), "a");
+  }
+  assert.doesNotMatch(await failure(), /fatal alert/);
+});
+
 Deno.test("Balancer avoids servers that are not ready or belong to another cluster", async () => {
   await using unready = await server("unready", 500);
   await using foreign = await server("foreign", 200, await newCa());
