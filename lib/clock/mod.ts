@@ -105,7 +105,7 @@ export function withTimeLimit<T>(
   sleepRunning(systemClock, limitMs, over.signal).then(() => {
     if (!over.signal.aborted) reject(new Error(`${fault} ${limitMs / 1_000} s`));
   });
-  return Promise.race([work, promise]).finally(() => over.abort());
+  return Promise.race([work, promise]).finally(() => over.abort("ended"));
 }
 
 /** When to repeat an attempt, and when to give up. */

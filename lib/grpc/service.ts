@@ -1,4 +1,6 @@
 /** Serves Connect services over gRPC. */
+import { Buffer } from "node:buffer";
+import { setImmediate } from "node:timers";
 import {
   create,
   type DescMessage,
@@ -192,12 +194,30 @@ class ServedCall implements OpenCall {
   }
 
   async #replyStream(messages: AsyncIterable<Message>): Promise<void> {
-    // Leaving the loop ends the generator of the handler.
-    for await (const message of messages) {
-      if (this.#done) return;
-      if (!this.stream.headersSent) this.#respond();
-      if (!this.stream.write(this.#encode(message))) await drained(this.stream);
-      if (this.#done) return;
+    // Messages that are ready together share a write, which is most of the cost of small ones.
+    const batch: Uint8Array[] = [];
+    let batchBytes = 0;
+    let writable: Promise<void> | undefined;
+    const flush = () => {
+      if (this.#done || batch.length === 0) return;
+      const bytes = batch.length === 1 ? batch[0]! : Buffer.concat(batch);
+      batch.length = batchBytes = 0;
+      if (!this.stream.write(bytes)) writable = drained(this.stream);
+    };
+    try {
+      // Leaving the loop ends the generator of the handler.
+      for await (const message of messages) {
+        if (this.#done) return;
+        if (!this.stream.headersSent) this.#respond();
+        batch.push(this.#encode(message));
+        batchBytes += batch.at(-1)!.length;
+        if (batchBytes >= BATCH_BYTES) flush();
+        else if (batch.length === 1) setImmediate(flush);
+        await writable;
+        if (this.#done) return;
+      }
+    } finally {
+      flush();
     }
     if (!this.#stop(undefined)) return;
     if (!this.stream.headersSent) this.#respond();
@@ -231,6 +251,9 @@ class ServedCall implements OpenCall {
     return true;
   }
 }
+
+/** The default size of an HTTP/2 frame. */
+const BATCH_BYTES = 16 * 1024;
 
 const notOneMessage: Status = {
   code: Code.InvalidArgument,

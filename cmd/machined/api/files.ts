@@ -18,7 +18,8 @@ import { goFileMode, walk, type WalkEntry } from "./walk.ts";
 export function listApi({ calls }: FilesDeps): MachineApi<"list"> {
   return {
     async *list({ root, recurse, recursionDepth, types }, { signal }) {
-      for await (const entry of walk(root, { calls, signal, ...depth(recurse, recursionDepth) })) {
+      const options = { calls, signal, readsAhead: true, ...depth(recurse, recursionDepth) };
+      for await (const entry of walk(root, options)) {
         if (!entry.leaving && isWanted(entry.stats, types)) yield fileInfo(entry);
       }
     },
@@ -85,7 +86,7 @@ export function diskUsageApi({ calls }: FilesDeps): MachineApi<"diskUsage"> {
     async *diskUsage(request, { signal }) {
       for (const path of request.paths) {
         try {
-          yield* usage(walk(path, { calls, signal }), request);
+          yield* usage(walk(path, { calls, signal, readsAhead: true }), request);
         } catch (error) {
           yield { name: path, relativeName: path, error: errorText("measure", path, error) };
         }

@@ -204,7 +204,8 @@ export class BlockingCalls {
       const over = new AbortController();
       const begin = () => {
         const ended = (async () => await start())().finally(() => {
-          over.abort();
+          // The default reason is a DOMException, which is slow to create.
+          over.abort("ended");
           this.#leave();
         });
         ended.then((value) => late ? onLate?.(value) : resolve(value), reject);

@@ -29,15 +29,20 @@ export interface WalkOptions {
   readonly maxDepth?: number;
   /** Maximum number of names in memory, apart from 100 per directory. Default: 50,000. */
   readonly maxNames?: number;
+  /** Whether to inspect several entries at once. That is faster, but their `stats` can be old. */
+  readonly readsAhead?: boolean;
 }
 
 /** Every directory is read in parts of at least this many names. */
 const MIN_NAMES = 100;
+const READ_AHEAD = 16;
 
 interface Level extends DirectoryPart {
   readonly entry: WalkEntry;
-  /** Number of names that were visited. */
-  visited: number;
+  /** Number of names that were inspected. */
+  inspected: number;
+  /** Entries that were inspected, but not visited yet. */
+  ahead: WalkEntry[];
 }
 
 /**
@@ -53,23 +58,28 @@ export async function* walk(root: string, options: WalkOptions): AsyncGenerator<
   const levels: Level[] = [];
   if (isDirectory(first) && maxDepth > 0) yield* enter(first);
   for (let level = levels.at(-1); level && !signal.aborted; level = levels.at(-1)) {
-    const name = level.names[level.visited++];
-    if (name === undefined) {
+    if (level.ahead.length === 0) level.ahead = await inspectNext(level);
+    const entry = level.ahead.shift();
+    if (entry === undefined) {
       levels.pop();
       if (level.next === undefined) yield { ...level.entry, leaving: true };
       else yield* enter(level.entry, level.next);
       continue;
     }
-    const { path, relative, depth } = level.entry;
-    const entry = await inspect(calls, {
-      path: join(path, name),
-      relative: join(relative, name),
-      depth: depth + 1,
-    });
     yield entry;
     if (!isDirectory(entry)) continue;
     if (entry.depth < maxDepth) yield* enter(entry);
     else yield { ...entry, leaving: true };
+  }
+
+  function inspectNext(level: Level): Promise<WalkEntry[]> {
+    const { entry: { path, relative, depth }, inspected } = level;
+    level.inspected += options.readsAhead ? READ_AHEAD : 1;
+    return Promise.all(
+      level.names.slice(inspected, level.inspected).map((name) =>
+        inspect(calls, { path: join(path, name), relative: join(relative, name), depth: depth + 1 })
+      ),
+    );
   }
 
   async function* enter(entry: WalkEntry, position?: bigint): AsyncGenerator<WalkEntry, void> {
@@ -83,7 +93,7 @@ export async function* walk(root: string, options: WalkOptions): AsyncGenerator<
       const { path, relative, depth } = entry;
       yield { path, relative, depth, error: errorText("list", path, error) };
     }
-    levels.push({ ...part, entry, names: part.names.toSorted(), visited: 0 });
+    levels.push({ ...part, entry, names: part.names.toSorted(), inspected: 0, ahead: [] });
   }
 }
 
