@@ -51,12 +51,18 @@ export interface Command {
  * V8 flags of every role. A small young generation and a single collector thread halve the memory
  * that remains after load. Generating code from strings is disabled for security. Servers collect
  * garbage explicitly after closing connections, whose memory V8 does not count.
+ *
+ * V8 compiles only code that runs very often. With its defaults, it compiles much of what runs only
+ * during the boot, which takes more time than it saves, and the machine code stays in memory.
  */
 export const V8_FLAGS: readonly string[] = [
   "--max-semi-space-size=1",
   "--single-threaded-gc",
   "--disallow-code-generation-from-strings",
   "--expose-gc",
+  "--no-sparkplug",
+  "--invocation-count-for-maglev=10000",
+  "--invocation-count-for-turbofan=20000",
 ];
 
 /**
@@ -65,7 +71,7 @@ export const V8_FLAGS: readonly string[] = [
  */
 function v8Flags(role: Role): readonly string[] {
   if (role !== "machined") return V8_FLAGS;
-  return V8_FLAGS.map((flag) => flag.replace(/^(--max-semi-space-size)=.*/, "$1=4"));
+  return V8_FLAGS.map((flag) => flag.replace(/^(--max-semi-space-size)=.*/, "$1=2"));
 }
 
 /** Deno options: no prompts, no downloads, no configuration files. */
@@ -87,6 +93,9 @@ export const ROLE_ENV: Readonly<Record<string, string>> = {
   NO_COLOR: "1",
   DENO_NO_UPDATE_CHECK: "1",
   DENO_DIR: NODE_FILES.cache,
+  // Otherwise each thread keeps the memory that it has freed, and so do large buffers (mallopt(3)).
+  MALLOC_ARENA_MAX: "1",
+  MALLOC_MMAP_THRESHOLD_: "131072",
 };
 
 /** Returns the command that starts `role`. `args` follow the role's name. */
