@@ -67,6 +67,7 @@ const IMAGE_BENCHMARKS: readonly string[] = [
   "registry",
   "rest",
   "scale",
+  "waits",
 ];
 
 /** Returns why these benchmarks cannot run, or undefined. `dist` is the directory of the built image. */

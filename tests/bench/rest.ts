@@ -14,53 +14,15 @@
 import assert from "node:assert/strict";
 import { join, resolve } from "node:path";
 import { REST_TIMES, systemClock } from "$lib/clock/mod.ts";
-import { shortCommand } from "$lib/role/mod.ts";
 import { DIST } from "../../mkimage/paths.ts";
 import { ContainerCluster } from "../cluster/containers.ts";
-import { cpuMs, memoryOf, print } from "./_process.ts";
+import { BASELINE, type Counters, countersOf } from "./_counters.ts";
+import { print } from "./_process.ts";
 
 /** The node finishes its start, comes to rest, and collects the garbage of its start. */
 const SETTLE_MS = REST_TIMES.quietMs + 40_000;
 /** Each poll of a node at rest runs at least once in this time. */
 const MEASURE_MS = 4 * REST_TIMES.tickMs;
-const BASELINE = "kube-apiserver";
-
-interface Counters {
-  readonly cpuMs: number;
-  /** How often each thread has gone to sleep. */
-  readonly sleeps: ReadonlyMap<string, number>;
-  readonly anonymousKb: number;
-}
-
-const read = (path: string) => Deno.readTextFile(path).catch(() => "");
-
-/** Returns the counters of the daemons and the API server of a cluster, by name. */
-async function countersOf({ containers }: ContainerCluster): Promise<Map<string, Counters>> {
-  const group = await Deno.readTextFile(join(containers.directory, "cgroup"));
-  const found = new Map<string, Counters>();
-  const visit = async (directory: string): Promise<void> => {
-    for (const pid of (await read(`${directory}/cgroup.procs`)).split("\n").filter(Boolean)) {
-      const command = (await read(`/proc/${pid}/cmdline`)).split("\0");
-      const name = command[0]?.endsWith(BASELINE) ? BASELINE : shortCommand(command)?.[0];
-      if (name) found.set(name, await processCounters(Number(pid)));
-    }
-    for await (const { name, isDirectory } of Deno.readDir(directory)) {
-      if (isDirectory) await visit(join(directory, name));
-    }
-  };
-  await visit(group);
-  return found;
-}
-
-async function processCounters(pid: number): Promise<Counters> {
-  const sleeps = new Map<string, number>();
-  for await (const { name } of Deno.readDir(`/proc/${pid}/task`)) {
-    const status = await read(`/proc/${pid}/task/${name}/status`);
-    sleeps.set(name, Number(/^voluntary_ctxt_switches:\s+(\d+)/m.exec(status)?.[1] ?? 0));
-  }
-  const { anonymousKb } = memoryOf(await read(`/proc/${pid}/smaps_rollup`));
-  return { cpuMs: await cpuMs(pid), sleeps, anonymousKb };
-}
 
 /** Returns the use per minute. The wake-ups of threads that have ended meanwhile are missing. */
 function usage(before: Counters, after: Counters) {

@@ -1,0 +1,44 @@
+/** The resources that the processes of a node in a container have used. */
+import { join } from "node:path";
+import { shortCommand } from "$lib/role/mod.ts";
+import type { ContainerCluster } from "../cluster/containers.ts";
+import { cpuMs, memoryOf } from "./_process.ts";
+
+export const BASELINE = "kube-apiserver";
+
+export interface Counters {
+  readonly cpuMs: number;
+  /** How often each thread has gone to sleep. */
+  readonly sleeps: ReadonlyMap<string, number>;
+  readonly anonymousKb: number;
+}
+
+const read = (path: string) => Deno.readTextFile(path).catch(() => "");
+
+/** Returns the counters of the daemons and the API server of a cluster, by name. */
+export async function countersOf({ containers }: ContainerCluster): Promise<Map<string, Counters>> {
+  const group = await Deno.readTextFile(join(containers.directory, "cgroup"));
+  const found = new Map<string, Counters>();
+  const visit = async (directory: string): Promise<void> => {
+    for (const pid of (await read(`${directory}/cgroup.procs`)).split("\n").filter(Boolean)) {
+      const command = (await read(`/proc/${pid}/cmdline`)).split("\0");
+      const name = command[0]?.endsWith(BASELINE) ? BASELINE : shortCommand(command)?.[0];
+      if (name) found.set(name, await processCounters(Number(pid)));
+    }
+    for await (const { name, isDirectory } of Deno.readDir(directory)) {
+      if (isDirectory) await visit(join(directory, name));
+    }
+  };
+  await visit(group);
+  return found;
+}
+
+async function processCounters(pid: number): Promise<Counters> {
+  const sleeps = new Map<string, number>();
+  for await (const { name } of Deno.readDir(`/proc/${pid}/task`)) {
+    const status = await read(`/proc/${pid}/task/${name}/status`);
+    sleeps.set(name, Number(/^voluntary_ctxt_switches:\s+(\d+)/m.exec(status)?.[1] ?? 0));
+  }
+  const { anonymousKb } = memoryOf(await read(`/proc/${pid}/smaps_rollup`));
+  return { cpuMs: await cpuMs(pid), sleeps, anonymousKb };
+}
