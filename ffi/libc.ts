@@ -83,7 +83,7 @@ export class SyscallError extends Error {
   readonly subject: string;
 
   constructor(errno: number, syscall: string, subject = "") {
-    const code = constantText(errnoNames.symbols.strerrorname_np(errno)) ?? `errno ${errno}`;
+    const code = errnoName(errno);
     const text = constantText(errnoNames.symbols.strerrordesc_np(errno)) ?? "unknown error";
     super(`Cannot ${syscall}${subject && ` "${subject}"`}: ${code} (${text})`);
     this.name = "SyscallError";
@@ -119,9 +119,12 @@ export function checkUnless<T extends number | bigint>(
 ): T | undefined {
   const errno = errnoOf(result);
   if (errno === undefined) return result;
-  const error = new SyscallError(errno, syscall, subject);
-  if (codes.includes(error.code)) return undefined;
-  throw error;
+  if (codes.includes(errnoName(errno))) return undefined;
+  throw new SyscallError(errno, syscall, subject);
+}
+
+function errnoName(errno: number): string {
+  return constantText(errnoNames.symbols.strerrorname_np(errno)) ?? `errno ${errno}`;
 }
 
 /** Returns whether `error` is a SyscallError, and one of `codes` if there are any. */

@@ -24,6 +24,9 @@ const SIGNAL_NUMBERS = { SIGTERM: 15, SIGKILL: 9 } as const;
 export async function warm(): Promise<void> {
   await warmLauncher(Deno.mainModule);
   await import("./life.ts");
+  // The runtime compiles these parts of itself at their first use.
+  await (await fetch("data:,", { signal: AbortSignal.timeout(60_000) })).text();
+  await crypto.subtle.digest("SHA-256", new Uint8Array());
 }
 
 /**

@@ -2,10 +2,10 @@
  * GRUB, for machines with a BIOS and for boards. Its script reports a start in kernel arguments,
  * and all values are on the system disk.
  */
-import { constants, open, readdir, readFile } from "node:fs/promises";
 import { join } from "node:path/posix";
 import type { KernelCmdline } from "$lib/cmdline/mod.ts";
 import { openBlockFile } from "$lib/disk/block_file.ts";
+import { nodeFs } from "$lib/files/mod.ts";
 import { BIOS_SECTOR_BYTES, readDiskFailure, writeDiskFailure } from "./boot_area.ts";
 import { environment, GRUB_FILES, NO_COUNTERS } from "./grub_files.ts";
 import type { BootDisk, Bootloader, Start } from "./loader.ts";
@@ -107,6 +107,7 @@ export class Grub implements Bootloader {
 
 /** Renames the entry that GRUB has tried, as systemd-boot does itself. */
 async function markTried(root: string): Promise<void> {
+  const { readFile } = await nodeFs();
   const path = join(root, GRUB_FILES.counters);
   const text = await readFile(path, "utf8").catch(() => "");
   const tried = /^tried=(\d+)\n/m.exec(text);
@@ -122,12 +123,14 @@ async function markTried(root: string): Promise<void> {
 
 /** Writes a file in place. Each start does that, and FAT has no atomic rename. */
 async function overwrite(path: string, text: string): Promise<void> {
+  const { constants, open } = await nodeFs();
   await using file = await open(path, constants.O_WRONLY | constants.O_CREAT);
   await file.writeFile(text);
   await file.sync();
 }
 
 async function machineDisks(): Promise<string[]> {
+  const { readdir } = await nodeFs();
   const names = await readdir("/sys/block");
   return names.filter((name) => /^(sd|vd|xvd|nvme|mmcblk)/.test(name)).map((name) =>
     `/dev/${name}`

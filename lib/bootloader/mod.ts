@@ -14,10 +14,10 @@
  *
  * @module
  */
-import { copyFile, mkdir, open, readdir, readFile, rename, rm } from "node:fs/promises";
 import { dirname, join } from "node:path/posix";
 import type { Arch } from "$lib/arch/mod.ts";
 import { findSection } from "$lib/efi/headers.ts";
+import { nodeFs } from "$lib/files/mod.ts";
 import { hideLogins, messageOf } from "$lib/text/mod.ts";
 import { BIOS_SECTOR_BYTES } from "./boot_area.ts";
 import { environment, scriptWords } from "./grub_files.ts";
@@ -311,6 +311,7 @@ export function planStart(number: number, slot: Slot): StartPlan {
 
 /** Returns the boot entries of the partition mounted at `root`. Ignores other entries. */
 export async function readEntries(root: string): Promise<SlotEntry[]> {
+  const { readFile, readdir } = await nodeFs();
   const directory = join(root, ESP_FILES.entries);
   const entries: SlotEntry[] = [];
   for (const name of (await readdir(directory)).sort()) {
@@ -334,6 +335,7 @@ export async function applyPlan(
 }
 
 async function applyStep(root: string, step: BootStep, program?: string): Promise<void> {
+  const { rm } = await nodeFs();
   switch (step.kind) {
     case "program": {
       if (program === undefined) throw new TypeError("Cannot copy the program: no path given");
@@ -353,6 +355,7 @@ async function applyStep(root: string, step: BootStep, program?: string): Promis
 
 /** Replaces a file. After a crash it has either the old or the new content. */
 export async function writeDurable(path: string, text: string): Promise<void> {
+  const { mkdir, open } = await nodeFs();
   const temporary = `${path}.new`;
   await mkdir(dirname(path), { recursive: true });
   await using file = await open(temporary, "w");
@@ -363,6 +366,7 @@ export async function writeDurable(path: string, text: string): Promise<void> {
 
 /** Copies a file to the EFI system partition. Removes a partial copy, since the partition may be full. */
 export async function copyDurable(from: string, to: string): Promise<void> {
+  const { copyFile, mkdir, open, rm } = await nodeFs();
   try {
     await mkdir(dirname(to), { recursive: true });
     await copyFile(from, to);
@@ -376,6 +380,7 @@ export async function copyDurable(from: string, to: string): Promise<void> {
 }
 
 async function renameDurable(from: string, to: string): Promise<void> {
+  const { open, rename } = await nodeFs();
   await rename(from, to);
   // FAT stores a file's size and location in its directory entry, which Linux writes
   // later.
@@ -385,6 +390,7 @@ async function renameDurable(from: string, to: string): Promise<void> {
 }
 
 async function syncDirectory(path: string): Promise<void> {
+  const { open } = await nodeFs();
   await using directory = await open(path, "r");
   await directory.sync();
 }

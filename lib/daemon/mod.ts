@@ -20,7 +20,7 @@
  */
 import { create } from "@bufbuild/protobuf";
 import type { ServiceImpl } from "@connectrpc/connect";
-import { chmod, rm } from "node:fs/promises";
+import { removeIfPresent } from "$lib/files/mod.ts";
 import { createConnection, createServer, type Socket } from "node:net";
 import { dirname, join } from "node:path/posix";
 import { systemClock } from "$lib/clock/mod.ts";
@@ -134,12 +134,12 @@ async function listenPrivately(
     socket.resume();
     onConnection(socket);
   });
-  await rm(path, { force: true });
+  await removeIfPresent(path);
   await new Promise<void>((resolve, reject) => {
     server.once("error", reject);
     server.listen(path, resolve);
   });
-  await chmod(path, 0o600);
+  await Deno.chmod(path, 0o600);
   return {
     close() {
       for (const socket of open) socket.destroy();

@@ -1,6 +1,7 @@
 /** Random access to a disk, a partition or an image file. */
-import { type FileHandle, open } from "node:fs/promises";
+import type { FileHandle } from "node:fs/promises";
 import { basename } from "node:path/posix";
+import { nodeFs } from "$lib/files/mod.ts";
 
 /** Storage that can be read and written at any offset. */
 export interface BlockFile {
@@ -36,6 +37,7 @@ export async function openBlockFile(
   path: string,
   { writable = false, sizeBytes, sectorBytes = 512 }: BlockFileOptions = {},
 ): Promise<BlockFile & AsyncDisposable> {
+  const { open } = await nodeFs();
   const file = await open(path, writable ? "r+" : "r");
   return {
     name: path,

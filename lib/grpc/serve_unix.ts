@@ -1,5 +1,4 @@
 /** A gRPC server on a unix socket. */
-import { chown } from "node:fs/promises";
 import { INTERNAL_LIMITS, type ServerLimits } from "./connections.ts";
 import { MESSAGE_LIMIT_BYTES } from "./frames.ts";
 import { type CallLimits, CallRegistry, type DeadlineRules, DEADLINES } from "./request.ts";
@@ -52,7 +51,7 @@ export async function serveUnix(
     await server.close();
   };
   try {
-    if (options.uid !== undefined) await chown(path, options.uid, options.uid);
+    if (options.uid !== undefined) await Deno.chown(path, options.uid, options.uid);
   } catch (error) {
     await close();
     throw error;

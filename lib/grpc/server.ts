@@ -1,7 +1,7 @@
 /** Servers of HTTP/2 streams on a TCP port or a unix socket, with or without TLS. */
 import * as net from "node:net";
 import * as tls from "node:tls";
-import { chmod, rm } from "node:fs/promises";
+import { removeIfPresent } from "$lib/files/mod.ts";
 import { setImmediate } from "node:timers";
 import type { Identity } from "./channel.ts";
 import { type ConnectionOptions, Connections, INTERNAL_LIMITS } from "./connections.ts";
@@ -159,7 +159,7 @@ export function allInterfaces(): "::" | "0.0.0.0" {
 }
 
 async function listen(server: net.Server, where: Listen): Promise<number> {
-  if ("path" in where) await rm(where.path, { force: true });
+  if ("path" in where) await removeIfPresent(where.path);
   await new Promise<void>((resolve, reject) => {
     server.once("error", reject);
     const listening = (): void => {
@@ -170,7 +170,7 @@ async function listen(server: net.Server, where: Listen): Promise<number> {
     else server.listen(where.port, where.host, listening);
   });
   if ("path" in where) {
-    await chmod(where.path, where.mode);
+    await Deno.chmod(where.path, where.mode);
     return 0;
   }
   const address = server.address();

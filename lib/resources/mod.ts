@@ -18,5 +18,6 @@ export * from "./definition.ts";
 export * from "./config.ts";
 export * from "./kubernetes.ts";
 export * from "./network.ts";
+export * from "./output.ts";
 export * from "./problems.ts";
 export * from "./v1alpha1.ts";

@@ -3,7 +3,8 @@ import { Fd, O } from "$ffi/fd.ts";
 import { KernelLogWriter } from "$ffi/kmsg.ts";
 import { pollPause, systemClock } from "$lib/clock/mod.ts";
 import { type Problem, PROBLEM_TYPES, problemRemedy } from "$lib/problems/mod.ts";
-import { LogStore } from "$lib/service/mod.ts";
+// Not from mod.ts, whose protobuf types would be loaded before the first daemons start.
+import { LogStore } from "$lib/service/logs.ts";
 import { hideLogins } from "$lib/text/mod.ts";
 import type { SequenceReport } from "./sequencer.ts";
 

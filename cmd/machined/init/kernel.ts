@@ -1,5 +1,4 @@
 /** Kernel parameters: required arguments, sysctls and resource limits. */
-import { existsSync } from "node:fs";
 import { Fd, O } from "$ffi/fd.ts";
 import { readSysctl, sysctlPath, writeSysctl } from "$ffi/kernel.ts";
 import { setLimit } from "$ffi/process.ts";
@@ -130,7 +129,7 @@ function hasMeltdown(): boolean {
 /** Makes the kernel refuse unsigned modules until the next boot, like `module.sig_enforce=1`. */
 export function refuseUnsignedModules(): void {
   // The kernel of the flavor `hardened` loads no modules at all.
-  if (!existsSync("/proc/modules")) return;
+  if (!kernelSysctls.exists("kernel.modules_disabled")) return;
   Deno.writeTextFileSync("/sys/module/module/parameters/sig_enforce", "Y");
 }
 
