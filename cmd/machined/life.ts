@@ -69,7 +69,10 @@ export async function run(
       () => installSequence(machine),
       () => bootSequence(machine, () => controlPlaneServices(machine)),
     ],
-    started: () => firmware?.started(),
+    started() {
+      firmware?.started();
+      collectGarbage();
+    },
     finish: (action) => finishSequence(machine, action),
     async endTrial(ending) {
       if (ending.kind === "requested") {
@@ -86,6 +89,12 @@ export async function run(
   });
   page.refresh();
   return ending;
+}
+
+/** Returns the memory of the start to the kernel. V8 would keep it for later use. */
+function collectGarbage(): void {
+  const { gc } = globalThis as { gc?: (options: object) => void };
+  gc?.({ type: "major", execution: "sync", flavor: "last-resort" });
 }
 
 /** Starts to use the watchdog, the power button and the boot loader. */
