@@ -4,7 +4,7 @@ import { messageOf } from "$lib/text/mod.ts";
 import type { Binder, Mounter } from "../init/rootfs.ts";
 import type { Task } from "../init/sequencer.ts";
 
-const CNI_PLUGINS = "/opt/cni/bin";
+export const CNI_PLUGINS = "/opt/cni/bin";
 /** containerd puts `bin` and `lib` of this directory first in its search paths. */
 const CONTAINERD_PROGRAMS = "/opt/containerd";
 

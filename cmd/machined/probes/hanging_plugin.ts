@@ -1,8 +1,8 @@
 /** Finds a CNI plugin that hangs. The kubelet logs nothing about it for four minutes. */
 import { readdir } from "node:fs/promises";
 import { parseProcessStat, type ProcessStat } from "$lib/procfs/mod.ts";
+import { CNI_PLUGINS } from "../disk/overlays.ts";
 
-const PLUGINS = "/opt/cni/bin";
 /** A plugin needs less than a second, and some seconds on an emulated machine. */
 const HANG_SECONDS = 45;
 /** The kernel cuts the name of a program to this length: TASK_COMM_LEN. */
@@ -19,6 +19,8 @@ export async function hangingPlugin(): Promise<string | undefined> {
   const awaited = [...processes.values()].filter(({ ppid, startTime }) =>
     processes.get(ppid)?.command === "containerd" && now - startTime > HANG_SECONDS
   ).map(({ command }) => command);
-  const name = (await readdir(PLUGINS)).find((one) => awaited.includes(one.slice(0, NAME_BYTES)));
-  return name && `${PLUGINS}/${name}`;
+  const name = (await readdir(CNI_PLUGINS)).find((one) =>
+    awaited.includes(one.slice(0, NAME_BYTES))
+  );
+  return name && `${CNI_PLUGINS}/${name}`;
 }
