@@ -125,6 +125,10 @@ bootTest(
       "usr/bin/": "directory",
     });
     images["staged"] = images[NEXT_TAG];
+    // A boot on a busy host takes longer than the shared node's trial of 40 seconds.
+    const config = node.identity.config.replace("upgrade.trial=40", "upgrade.trial=500");
+    const file = await user.file("long-trial.yaml", config);
+    await user.print(["apply-config", "--on-reboot", "--skip-trial", "--file", file]);
     await user.print(["upgrade", "--stage", "--image", IMAGE]);
     images[NEXT_TAG] = await withLayer({ "usr/bin/deno": "program" });
     await node.vm.until(/slot B is healthy and now permanent/, UPGRADE_MS);

@@ -9,7 +9,7 @@ import { isOnPath } from "../../mkimage/tools.ts";
 import { bootTest } from "../support/boot_test_case.ts";
 import { diskSkipReason, makeDisk, openPartition, testFirmware } from "../support/disk_image.ts";
 import { BOOTED } from "../support/disk_node.ts";
-import { BOOT_MS, type Node, startNode } from "../support/node.ts";
+import { BOOT_MS, EVENT_MS, type Node, startNode, until } from "../support/node.ts";
 import { Talosctl } from "../support/talosctl.ts";
 import { assertVarDataKept, VAR_DATA, withVarData } from "../support/var_data.ts";
 
@@ -81,6 +81,8 @@ bootTest(
     await user.file("config.yaml", node.identity.config);
     await node.vm.until(/maintenance mode: talos\.config names no configuration/, BOOT_MS);
     const insecure = ["--insecure", "--nodes", node.address];
+    // The console shows maintenance mode before apid has started.
+    await until(async () => void await user.print(["disks", ...insecure]), EVENT_MS, node.vm);
     await user.print(["apply-config", ...insecure, "--file", "config.yaml"]);
     await node.vm.until(BOOTED, BOOT_MS);
     await node.ready();

@@ -14,7 +14,7 @@ import { BOOTED } from "../support/disk_node.ts";
 import { extendedImage, EXTENSIONS, listedExtensions } from "../support/extended_image.ts";
 import { type IscsiTarget, iscsiTargets } from "../support/iscsi_target.ts";
 import { type Cluster, clusterTest, startCluster } from "../support/kubernetes.ts";
-import { EVENT_MS } from "../support/node.ts";
+import { EVENT_MS, textOf } from "../support/node.ts";
 
 const unless = lacksProgram("cpio", ...HOST_TOOLS);
 const BOOT_ID = "/proc/sys/kernel/random/boot_id";
@@ -76,7 +76,7 @@ async function setPods(...value: unknown[]): Promise<void> {
 async function outputOf(pod: string, text = ""): Promise<string> {
   let output = "";
   await cluster.until(async () => {
-    output = await print("read", resultPath(pod));
+    output = await textOf(cluster.node.machine.read({ path: resultPath(pod) }));
     assert.ok(output.includes(text), output);
   }, EVENT_MS * 1.25).catch(async (cause) => {
     const logs = await print("logs", "kubelet") + await print("logs", "ext-iscsid");
@@ -144,7 +144,7 @@ clusterTest("a node boots with extensions, although one of their services fails"
 
 clusterTest("why names a service that reads a disk without the right to it", async () => {
   await cluster.until(async () => {
-    const { stdout } = await cluster.talosctl.run(["why"]);
+    const { stdout } = await cluster.talosctl.run(["why", "--all"]);
     const text = stdout.replaceAll(/\s+/g, " ");
     assert.match(text, /cannot open '\/dev\/vda' for reading: Permission denied/);
     assert.match(text, /talosctl .*-n \S+ logs ext-reader/);

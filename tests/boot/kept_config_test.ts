@@ -30,6 +30,7 @@ async function booted(name: string, from = 0): Promise<void> {
     async () => assert.equal(await user.print(["read", "/proc/sys/kernel/hostname"]), `${name}\n`),
     BOOT_MS,
     node.vm,
+    2_000,
   );
 }
 

@@ -27,6 +27,8 @@ const NEXT_TAG = "v0.3.2";
 const NEXT = `${REPOSITORY}:${NEXT_TAG}`;
 /** Host name of the machine, which is also the name of the node. */
 const NAME = "kept";
+/** Each attempt starts a process, which takes CPU time from the machine. */
+const POLL_MS = 3_000;
 const unless = await diskSkipReason();
 
 let directory: string;
@@ -102,6 +104,7 @@ async function untilRunsRelease(tag: string, from: number): Promise<void> {
     },
     CLUSTER_MS,
     node.vm,
+    POLL_MS,
   );
   await untilHealthy(cluster);
   await untilWorkloadReady(cluster);
@@ -125,7 +128,7 @@ clusterTest("a node that runs from its disk bootstraps a cluster", async () => {
     node,
     talosctl: user,
     kubectl: new Kubectl(served.kubectl, join(user.home, "kubeconfig")),
-    until: (attempt, timeoutMs = CLUSTER_MS) => until(attempt, timeoutMs, node.vm),
+    until: (attempt, timeoutMs = CLUSTER_MS) => until(attempt, timeoutMs, node.vm, POLL_MS),
   };
   await bootstrap(cluster);
   await untilHealthy(cluster);
@@ -183,4 +186,20 @@ clusterTest("a rollback boots the previous release and keeps the cluster", async
   );
   await cluster.talosctl.print(["rollback"]);
   await untilRunsRelease(spec.other, from);
+}, { unless });
+
+clusterTest("an upgrade right after a reboot unmounts /var while pods are starting", async () => {
+  const { node, talosctl } = cluster;
+  const from = await machine.consoleOffset();
+  await talosctl.print(["reboot"]);
+  await node.vm.until(BOOTED, BOOT_MS, from);
+  // The root filesystem of a container that outlives containerd keeps /var busy.
+  await cluster.until(async () => {
+    assert.match(await talosctl.print(["read", "/proc/mounts"]), /\/k8s\.io\/\w+\/rootfs /);
+  }, BOOT_MS);
+  // etcd and the API server may not respond yet.
+  await talosctl.print(["upgrade", "--image", NEXT, "--force"]);
+  const end = /reboot requested by upgrade|upgrade failed: .*\s/;
+  const [result] = await node.vm.until(end, CLUSTER_MS, from);
+  assert.equal(result, "reboot requested by upgrade");
 }, { unless });

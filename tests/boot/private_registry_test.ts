@@ -106,7 +106,7 @@ clusterTest(
   "etcd and the kubelet become healthy, and their images, pause and kube-apiserver come through the proxy",
   async () => {
     const { node, user } = machine;
-    await until(async () => void await user.print(["bootstrap"]), BOOT_MS, node.vm);
+    await until(async () => void await user.print(["bootstrap"]), BOOT_MS, node.vm, 3_000);
     await until(
       async () => {
         const services = (await node.machine.serviceList({})).messages[0]?.services ?? [];
@@ -119,6 +119,7 @@ clusterTest(
       },
       CLUSTER_MS,
       node.vm,
+      3_000,
     );
   },
   { unless },

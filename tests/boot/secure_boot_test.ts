@@ -4,6 +4,7 @@
  */
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { applyPatch } from "$lib/config/mod.ts";
 import { signProgram } from "../../mkimage/assets/authenticode.ts";
 import { run } from "../../mkimage/tools.ts";
 import { bootTest } from "../support/boot_test_case.ts";
@@ -13,7 +14,6 @@ import { BOOTED, type DiskNode, startDiskNode } from "../support/disk_node.ts";
 import { REPOSITORY } from "../support/installers.ts";
 import { BOOT_MS, EVENT_MS, startNode } from "../support/node.ts";
 import { secureFirmwareMissing, secureMachine, snakeoilKey } from "../support/secure_firmware.ts";
-import { Talosctl } from "../support/talosctl.ts";
 import { upgraded } from "../support/upgraded.ts";
 
 const DISK_BYTES = 2 * 2 ** 30;
@@ -25,7 +25,7 @@ const long = {
 
 let directory: string;
 /** The machine that is upgraded. */
-let machine: DiskNode | undefined;
+let machine: DiskNode;
 
 Deno.test.beforeAll(async () => {
   directory = await Deno.makeTempDir({ prefix: "secure-boot-test-" });
@@ -35,36 +35,6 @@ Deno.test.afterAll(async () => {
   await machine?.[Symbol.asyncDispose]();
   await Deno.remove(directory, { recursive: true });
 });
-
-bootTest("a signed disk boots with Secure Boot, and its kernel is locked down", async () => {
-  const disk = await makeDisk(directory, DISK_BYTES, await snakeoilKey());
-  let yaml = "";
-  await using node = await startNode({
-    disks: [disk],
-    memoryMib: 2048,
-    ...await secureMachine(directory),
-    config: (text) => yaml = text,
-  });
-  await using user = await Talosctl.administrator(node);
-  await node.vm.until(/maintenance mode: talos\.config names no configuration/, BOOT_MS);
-  const file = await user.file("config.yaml", yaml);
-  await user.print(["apply-config", "--insecure", "--nodes", node.address, "--file", file]);
-  await node.vm.until(BOOTED, BOOT_MS);
-  const log = await user.print(["dmesg"]);
-  assert.match(log, /secureboot: Secure boot enabled/);
-  assert.match(log, /Kernel is locked down from EFI Secure Boot/);
-  assert.match(await user.print(["get", "upgradestatus"]), / A +permanent/);
-  // Unsigned kernel arguments would be ignored, so the configuration is rejected at once.
-  const more = await user.file("more.yaml", yaml.replace("wipe: false", EXTRA));
-  assert.notEqual(await Deno.readTextFile(more), yaml);
-  const { code, stderr } = await user.run(["apply-config", "--on-reboot", "--file", more]);
-  assert.equal(code, 1);
-  assert.match(stderr, /machine\.install\.extraKernelArgs: with Secure Boot/);
-}, long);
-
-const EXTRA = `wipe: false
-        extraKernelArgs:
-            - quiet`;
 
 bootTest("a release signed with another key does not boot", async () => {
   const disk = await makeDisk(directory, DISK_BYTES, await snakeoilKey());
@@ -92,12 +62,26 @@ bootTest("a release signed with another key does not boot", async () => {
   assert.doesNotMatch(await node.vm.console(), /Linux version|Run \/init/);
 }, long);
 
-bootTest("a node with Secure Boot upgrades to the next release and rolls back", async () => {
+bootTest("a signed disk boots with Secure Boot, and its kernel is locked down", async () => {
   machine = await startDiskNode(directory, {
     sizeBytes: DISK_BYTES,
     kernelArguments: [],
     secureBoot: true,
   });
+  const { node, user } = machine;
+  const log = await user.print(["dmesg"]);
+  assert.match(log, /secureboot: Secure boot enabled/);
+  assert.match(log, /Kernel is locked down from EFI Secure Boot/);
+  assert.match(await user.print(["get", "upgradestatus"]), / A +permanent/);
+  // Unsigned kernel arguments would be ignored, so the configuration is rejected at once.
+  const extra = { op: "add", path: "/machine/install/extraKernelArgs", value: ["quiet"] } as const;
+  const more = await user.file("more.yaml", applyPatch(node.identity.config, [extra]));
+  const { code, stderr } = await user.run(["apply-config", "--on-reboot", "--file", more]);
+  assert.equal(code, 1);
+  assert.match(stderr, /machine\.install\.extraKernelArgs: with Secure Boot/);
+}, { ...long, startsMachine: true });
+
+bootTest("a node with Secure Boot upgrades to the next release and rolls back", async () => {
   const { node, user } = machine;
   await upgraded(machine, directory, { tag: "v0.3.2", slot: "B" });
   assert.match(await user.print(["dmesg"]), /Kernel is locked down from EFI Secure Boot/);
@@ -108,7 +92,7 @@ bootTest("a node with Secure Boot upgrades to the next release and rolls back", 
 }, long);
 
 bootTest("a node with Secure Boot rejects a release that its firmware would not boot", async () => {
-  const { user, images } = machine!;
+  const { user, images } = machine;
   images["v0.3.3"] = await renamedInstaller("v0.3.3", join(directory, "unsigned"));
   const image = `${REPOSITORY}:v0.3.3`;
   const { code, stderr } = await user.run(["upgrade", "--image", image]);

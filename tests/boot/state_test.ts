@@ -77,7 +77,7 @@ function rows(table: string): string[][] {
 }
 
 function waitFor(condition: () => boolean | Promise<boolean>, what: () => string): Promise<void> {
-  return until(async () => assert.ok(await condition(), what()), VISIBLE_MS, node.vm);
+  return until(async () => assert.ok(await condition(), what()), VISIBLE_MS, node.vm, 2_000);
 }
 
 function applyInsecure(...args: string[]): string[] {

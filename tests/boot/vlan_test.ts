@@ -80,7 +80,7 @@ clusterTest(
       node,
       talosctl: user,
       kubectl: new Kubectl(served.kubectl, join(user.home, "kubeconfig")),
-      until: (attempt, timeoutMs = CLUSTER_MS) => until(attempt, timeoutMs, node.vm),
+      until: (attempt, timeoutMs = CLUSTER_MS) => until(attempt, timeoutMs, node.vm, 3_000),
     };
     await machine.configure();
     const { index } = await node.vm.until(/reboot requested by installation/, UPGRADE_MS);

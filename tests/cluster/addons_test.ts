@@ -131,6 +131,11 @@ containerTest("a cluster accepts the manifests of the add-ons", async () => {
       patch: [
         { op: "add", path: "/machine/files", value: [file] },
         { op: "add", path: "/machine/pods", value: [sleeper("from-field")] },
+        {
+          op: "add",
+          path: "/machine/volumes",
+          value: { user: { data: { volumeType: "directory" } } },
+        },
       ],
     }),
   );
@@ -152,6 +157,16 @@ for (const addon of ADDONS) {
     assertStepsPassed(output);
   }, LONG);
 }
+
+// A container has no disks, so the volume is a directory.
+containerTest("a pod writes to a user volume without extraMounts of the kubelet", async () => {
+  const path = "/var/mnt/data";
+  const steps = [`echo written > /host${path}/note`];
+  await cluster.kubectl.apply(hostPod("user-volume", steps, { [path]: "Directory" }));
+  await untilWorks(["kube-system", "user-volume"], async () => {
+    assert.equal(await cluster.talosctl(WORKER, "read", `${path}/note`), "written\n");
+  });
+}, LONG);
 
 containerTest("static pods run on both types of nodes, and end when they are removed", async () => {
   const until = (expected: readonly string[]) =>

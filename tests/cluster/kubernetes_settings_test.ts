@@ -44,7 +44,10 @@ containerTest("a cluster without add-ons has only the control plane and KubePris
     await kubectl.get("configmap", "-n", "kube-system", "kubeconfig-in-cluster");
     const { metadata, spec } = await kubectl.get("node", bare.names[0]!);
     assert.equal(metadata.labels.kept, "yes");
-    assert.doesNotMatch(JSON.stringify([metadata.labels, spec.taints]), /exclude-|master","effect/);
+    assert.doesNotMatch(
+      JSON.stringify([metadata.labels, spec.taints]),
+      /exclude-|control-plane","effect/,
+    );
   }, 2 * LIMIT_MS);
   const objects = await kubectl.print(["get", "all,configmaps,clusterroles", "-A", "-o", "name"]);
   assert.doesNotMatch(objects, /flannel|\/kube-proxy|coredns|service\/kube-dns/);

@@ -103,7 +103,10 @@ async function testRows(on: Kind, limitMs: number): Promise<void> {
     // Nodes reach only those ports of the host that their first configuration names.
     patch: [{ op: "add", path: "/machine/env", value: { SERVER: server } }],
   });
-  const base = parseConfig(await Deno.readTextFile(cluster.configFile(NODE))).config!;
+  const first = parseConfig(await Deno.readTextFile(cluster.configFile(NODE))).config!;
+  // parseConfig() drops this name, so its row with `false` would seem to restart nothing.
+  const renamed = { "cluster.allowSchedulingOnControlPlanes": true };
+  const base = on === "container" ? withValues(first, renamed) : first;
   const node = await probeOf(cluster, base);
   await changeAndUndo(node, {
     base,

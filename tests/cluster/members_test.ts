@@ -4,6 +4,8 @@
  */
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { KUBERNETES_VERSION } from "$lib/config/mod.ts";
+import { CONTROL_PLANE, PROXY } from "../../cmd/talosctl/commands/images.ts";
 import { ContainerCluster, containerTest, eventually, VIP } from "./containers.ts";
 import { dropPackets, why } from "./_why.ts";
 import type { NodeStatus } from "../../cmd/talosctl/output/status.ts";
@@ -13,6 +15,10 @@ const MASTERS = ["10.0.2.15", "10.0.2.16", "10.0.2.17"] as const;
 const [FIRST] = MASTERS;
 const WORKER = "10.0.2.18";
 const ERASE_VAR = ["--graceful=false", "--reboot", "--system-labels-to-wipe", "EPHEMERAL"];
+/** The long tests start with the same images under the tag of another patch release. */
+const START_VERSION = Deno.env.get("TEST_SIZE") === "long"
+  ? KUBERNETES_VERSION.replace(/\d+$/, "0")
+  : KUBERNETES_VERSION;
 
 let cluster: ContainerCluster;
 /** The UID of the marker. It stays the same unless the cluster loses its data. */
@@ -62,8 +68,9 @@ function untilNewMember(address: string, before: string | undefined): Promise<vo
 }
 
 containerTest("three control planes, one of type init, and a worker become Ready", async () => {
-  const flags = ["--with-init-node"];
-  cluster = await ContainerCluster.create({ masters: 3, workers: 1, vip: true, flags });
+  const flags = ["--with-init-node", "--kubernetes-version", START_VERSION];
+  const alias = (name: string) => name.replace(`:v${KUBERNETES_VERSION}`, `:v${START_VERSION}`);
+  cluster = await ContainerCluster.create({ masters: 3, workers: 1, vip: true, flags, alias });
   assert.deepEqual(await cluster.readyNodes(), cluster.names);
   assert.deepEqual(await answering([...MASTERS, WORKER]), [...MASTERS, WORKER]);
   await write("first");
@@ -190,6 +197,26 @@ containerTest("a control plane and a worker leave with a reset, and join again",
   await untilNewMember(MASTERS[1], member);
   await assertComplete();
 });
+
+containerTest("upgrade-k8s replaces each component on three control planes in turn", async () => {
+  const output = await cluster.talosctl(FIRST, "upgrade-k8s", "--wait-timeout", "5m");
+  const inTurn = CONTROL_PLANE.flatMap(({ name }) => MASTERS.map(() => name));
+  assert.deepEqual(output.match(/[\w-]+(?= pod update$)/gm), inTurn, output);
+  const tags = (images: string) => images.match(/(?<=:v)[\d.]+/g);
+  for (const component of [...CONTROL_PLANE, PROXY]) {
+    const images = await cluster.kubectl.print([
+      ...["get", "pods", "-n", "kube-system", "-l", `k8s-app=${component.name}`],
+      ...["-o", "jsonpath={.items[*].spec.containers[0].image}"],
+    ]);
+    const { length } = component === PROXY ? cluster.nodes : MASTERS;
+    assert.deepEqual(tags(images), Array(length).fill(KUBERNETES_VERSION), images);
+  }
+  for (const node of cluster.names) {
+    const image = await cluster.talosctl(node, "read", "/var/lib/kubelet/last-image");
+    assert.deepEqual(tags(image), [KUBERNETES_VERSION], node);
+  }
+  await assertComplete();
+}, { size: "long" });
 
 containerTest("the init node rejoins the cluster after losing /var", async () => {
   const before = await cluster.members();

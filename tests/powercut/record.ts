@@ -5,7 +5,7 @@ import { renamedInstaller } from "../support/altered_releases.ts";
 import { freshFirmware, makeDisk } from "../support/disk_image.ts";
 import { BOOTED } from "../support/disk_node.ts";
 import { mirrorInstallers, NEXT_TAG, REPOSITORY, serveInstallers } from "../support/installers.ts";
-import { BOOT_MS, startNode } from "../support/node.ts";
+import { BOOT_MS, EVENT_MS, startNode, until } from "../support/node.ts";
 import { Talosctl } from "../support/talosctl.ts";
 import { copyDisk } from "./volumes.ts";
 import type { Recording } from "./run.ts";
@@ -52,7 +52,10 @@ export async function recordInstallAndUpgrade(directory: string): Promise<Record
   await using user = await Talosctl.administrator(node);
   await vm.until(/maintenance mode/, BOOT_MS);
   const file = await user.file("config.yaml", config);
-  await user.print(["apply-config", "--insecure", "--nodes", address, "--file", file]);
+  const insecure = ["--insecure", "--nodes", address];
+  // The console shows maintenance mode before apid has started.
+  await until(async () => void await user.print(["disks", ...insecure]), EVENT_MS, vm);
+  await user.print(["apply-config", ...insecure, "--file", file]);
   await vm.until(BOOTED, BOOT_MS);
   await node.ready();
   const { length } = await vm.console();

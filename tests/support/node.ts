@@ -185,8 +185,8 @@ function cmdline(arch: Arch, configServer: string, extra: readonly string[]): st
 }
 
 /**
- * Retries until `attempt` succeeds or the machine exits. An error shows the end of the console. Use a longer
- * pause for long waits in which each attempt starts a process, because that takes CPU time from the machine.
+ * Retries until `attempt` succeeds or the machine exits. An error shows the end of the console. The pause
+ * grows in a long wait, because attempts take CPU time from the machine.
  */
 export async function until(
   attempt: () => Promise<void>,
@@ -194,7 +194,8 @@ export async function until(
   vm?: Vm,
   pauseMs = 250,
 ): Promise<void> {
-  const deadline = performance.now() + timeoutMs;
+  const began = performance.now();
+  const deadline = began + timeoutMs;
   for (;;) {
     const exited = vm?.exited ?? false;
     try {
@@ -208,7 +209,8 @@ export async function until(
         });
       }
     }
-    await new Promise((resolve) => setTimeout(resolve, pauseMs));
+    const grownMs = Math.min((performance.now() - began) / 40, 2_000);
+    await new Promise((resolve) => setTimeout(resolve, Math.max(pauseMs, grownMs)));
   }
 }
 
