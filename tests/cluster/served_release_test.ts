@@ -15,6 +15,8 @@ const LONG = { size: "long" } as const;
 const [MASTER, WORKER] = ["10.0.2.15", "10.0.2.16"];
 /** The kubelet removes all unused images every five minutes. */
 const FULL_DISK = { imageGCHighThresholdPercent: 1, imageGCLowThresholdPercent: 0 };
+/** Its first attempt after a boot can fail. The second then finds the images, the third removes them. */
+const REMOVAL_MS = 12 * 60_000;
 
 const all = new AsyncDisposableStack();
 let server: Awaited<ReturnType<typeof serveRelease>>;
@@ -73,7 +75,7 @@ containerTest("nodes reboot without serve, and the kubelet removes only other im
     }
     assert.deepEqual(await cluster.readyNodes(), cluster.names);
   });
-  await eventually(async () => assert.ok(!await workerHas(IMAGES.etcd)));
+  await eventually(async () => assert.ok(!await workerHas(IMAGES.etcd)), REMOVAL_MS);
   assert.ok(await workerHas(IMAGES.coreDns));
   await runDnsOnWorker(1);
   await cluster.talosctl(MASTER, "health");
@@ -84,5 +86,5 @@ containerTest("nodes reboot without serve, and the kubelet removes only other im
 containerTest("the kubelet removes an image that the configuration has replaced", async () => {
   await runDnsOnWorker(0);
   await bootWith(cluster, WORKER, [set("/cluster/coreDNS", { image: "other.test/dns:v1" })]);
-  await eventually(async () => assert.ok(!await workerHas(IMAGES.coreDns)));
+  await eventually(async () => assert.ok(!await workerHas(IMAGES.coreDns)), REMOVAL_MS);
 }, LONG);
