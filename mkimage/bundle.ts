@@ -67,6 +67,22 @@ export async function bundle(entry: string, output: string, stamp: BuildStamp): 
 }
 
 /**
+ * Loads a module of Node.js when one of its exports is read. `process` is slow to load itself, so
+ * the two modules that each command needs are imported. `__toESM()` would read all exports.
+ */
+const LAZY_REQUIRE = `
+import nodeEvents from "node:events";
+import nodeUtil from "node:util";
+const module = {}, nodeModules = { "node:events": nodeEvents, "node:util": nodeUtil };
+const require = (name) => new Proxy({}, {
+  get(_, key) {
+    const exports = nodeModules[name] ??= globalThis.process.getBuiltinModule(name);
+    return key === "default" ? exports : exports[key];
+  },
+});
+`;
+
+/**
  * Bundles talosctl. As CommonJS, it loads a module of Node.js only for the commands that need it,
  * while `import` would load all of them at the start. Without a stamp, it has the version of the sources.
  */
@@ -75,7 +91,9 @@ export async function bundleTalosctl(output: string, stamp?: BuildStamp): Promis
     join(ROOT, "cmd", "talosctl", "packaged.ts"),
     ["--format", "cjs"],
     (code) =>
-      `const require = globalThis.process.getBuiltinModule, module = {};\n${code}\n` +
+      LAZY_REQUIRE + code.replace(/__toESM\((require\("[^"]+"\))(, 1)?\)/g, "$1") +
+      // The runtime saves the compiled code only if its event loop runs before the exit.
+      'await Deno.stat(".").catch(() => {});' +
       "Deno.exit(await module.exports.main(Deno.args));",
   );
   await writeAtomically(output, (stamp ? stampLine(stamp) : "") + main);

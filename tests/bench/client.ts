@@ -1,6 +1,6 @@
 /**
  * Measures how long the portable talosctl takes to print its own version, and that of a node on loopback. The
- * baseline is the included runtime with an empty script.
+ * baseline is the included runtime with an empty script, and the client of Talos 1.12 if it can be installed.
  *
  * ```sh
  * deno run -A tests/bench/client.ts [runs]
@@ -13,6 +13,7 @@ import { DIST, ROOT } from "../../mkimage/paths.ts";
 import { run } from "../../mkimage/tools.ts";
 import { TestNode, testPki, testTalosconfig } from "../../cmd/talosctl/testing/cluster.ts";
 import { testRoutes } from "../../cmd/talosctl/testing/machine.ts";
+import { installClient, PROGRAM as GO_CLIENT } from "../api/talos_client.ts";
 import { percentile } from "./_measure.ts";
 import { print } from "./_process.ts";
 
@@ -53,6 +54,9 @@ try {
     runs,
     () => run(Deno.execPath(), ["run", "--no-config", empty], { env }),
   );
+  const goClient = await installClient() === undefined
+    ? await wallTime(runs, () => run(GO_CLIENT, ["version", "--client"], { env }))
+    : undefined;
   const commands = { client: ["version", "--client"], node: ["version"] };
   for (const [target, args] of Object.entries(commands)) {
     const ours = await wallTime(
@@ -65,7 +69,7 @@ try {
       ...ours,
       baseline: { name: "runtime, empty script", ...baseline },
       ratio: Math.round(ours.minMs / baseline.minMs * 10) / 10,
-      goalMs: 250,
+      ...target === "client" && { goClient },
     });
   }
 } finally {
