@@ -100,7 +100,7 @@ const MAX_MATCHES = 2_000;
 
 /** Finds the modules for devices. */
 export class AliasMatcher {
-  readonly #byBus = new Map<string, { readonly alias: string; readonly name: string }[]>();
+  readonly #byBus = new Map<string, Record<"alias" | "name" | "literal", string>[]>();
   /** A boot asks for each device several times. */
   readonly #matches = new Map<string, readonly string[]>();
 
@@ -109,8 +109,10 @@ export class AliasMatcher {
       for (const alias of aliases) {
         const bus = busOf(alias);
         const known = this.#byBus.get(bus);
-        if (known) known.push({ alias, name });
-        else this.#byBus.set(bus, [{ alias, name }]);
+        // The text from the bus to the first wildcard, such as vendor and device, is quick to find.
+        const entry = { alias, name, literal: /:[^*?[]*/.exec(alias)?.[0] ?? "" };
+        if (known) known.push(entry);
+        else this.#byBus.set(bus, [entry]);
       }
     }
   }
@@ -120,7 +122,9 @@ export class AliasMatcher {
     const known = this.#matches.get(modalias);
     if (known) return known;
     const candidates = this.#byBus.get(busOf(modalias)) ?? [];
-    const fitting = candidates.filter(({ alias }) => globFits(alias, modalias));
+    const fitting = candidates.filter(({ alias, literal }) =>
+      modalias.includes(literal) && globFits(alias, modalias)
+    );
     const names = [...new Set(fitting.map(({ name }) => name))];
     if (this.#matches.size < MAX_MATCHES) this.#matches.set(modalias, names);
     return names;
