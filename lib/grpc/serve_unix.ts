@@ -1,4 +1,5 @@
 /** A gRPC server on a unix socket. */
+import { nodeFs } from "$lib/files/mod.ts";
 import { INTERNAL_LIMITS, type ServerLimits } from "./connections.ts";
 import { MESSAGE_LIMIT_BYTES } from "./frames.ts";
 import { type CallLimits, CallRegistry, type DeadlineRules, DEADLINES } from "./request.ts";
@@ -51,7 +52,7 @@ export async function serveUnix(
     await server.close();
   };
   try {
-    if (options.uid !== undefined) await Deno.chown(path, options.uid, options.uid);
+    if (options.uid !== undefined) await (await nodeFs()).chown(path, options.uid, options.uid);
   } catch (error) {
     await close();
     throw error;
