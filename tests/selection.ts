@@ -1,7 +1,7 @@
 /** Decides from the arguments of the test runner which files it runs. */
 import { relative, resolve } from "node:path";
 import { ROOT } from "../mkimage/paths.ts";
-import { filesOutsideCi } from "./sizes.ts";
+import { filesOutsideCi, filesWithCiCases } from "./sizes.ts";
 import { filesOf, type Size, type Suite, SUITES } from "./suites.ts";
 
 export interface Selection {
@@ -92,6 +92,8 @@ export async function selectFiles(
       ? (await filesOf(suite, "all")).filter((file) => missing.delete(file))
       : outsideCi
       ? await filesOutsideCi(suite, size === "long" ? "long" : "all")
+      : size === "ci"
+      ? await filesWithCiCases(suite)
       : await filesOf(suite, size);
     selected.set(suite, candidates.filter(() => position++ % shard.count === shard.index - 1));
   }

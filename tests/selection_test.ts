@@ -62,6 +62,12 @@ Deno.test("selectFiles() leaves out what CI runs with --record, unless --all is 
   assert.deepEqual(new Set([...inCi, ...outside, ...long]), new Set(all));
 });
 
+Deno.test("selectFiles() leaves out the clusters that have no test for CI", async () => {
+  const inCi = await filesFor("--ci");
+  const has = (name: string) => inCi.includes(`tests/cluster/${name}_test.ts`);
+  assert.deepEqual(["members", "live_fields", "kubeprism"].map(has), [true, true, false]);
+});
+
 Deno.test("selectFiles() puts each file into exactly one shard", async () => {
   const shards = await Promise.all([1, 2, 3].map((i) => filesFor("--all", `--shard=${i}/3`)));
   assert.deepEqual(shards.flat().toSorted(), (await filesFor("--all")).toSorted());

@@ -59,3 +59,14 @@ export async function filesOutsideCi(suite: Suite, size: CaseSize): Promise<stri
   }
   return outside;
 }
+
+/** Leaves out files of nodes that have only long tests, because loading one takes seconds. */
+export async function filesWithCiCases(suite: Suite): Promise<string[]> {
+  if (!startsNodes(suite)) return await filesOf(suite, "ci");
+  const files: string[] = [];
+  for (const file of await filesOf(suite, "ci")) {
+    const source = await Deno.readTextFile(file);
+    if (source.includes("Deno.test(") || declaredSizes(source).has("all")) files.push(file);
+  }
+  return files;
+}

@@ -32,7 +32,7 @@ function report(when: string, memory: Record<string, Memory>, baseline: Memory):
     anonymousKb,
     baseline: { name: "idle runtime", ...baseline },
     ratio: Math.round(anonymousKb / (processes * baseline.anonymousKb) * 100) / 100,
-    ...(when === "idle" ? { goalAnonymousKb: 120 * 1024 } : {}),
+    ...(when === "idle" ? { goalAnonymousKb: 115 * 1024 } : {}),
   });
 }
 
