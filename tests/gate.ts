@@ -53,7 +53,8 @@ async function deno(...args: string[]): Promise<void> {
 
 /** Runs the examples in the documentation of all modules in lib. */
 async function checkExamples(): Promise<void> {
-  const folders = await Array.fromAsync(Deno.readDir(join(ROOT, "lib")));
+  const entries = await Array.fromAsync(Deno.readDir(join(ROOT, "lib")));
+  const folders = entries.filter(({ isDirectory }) => isDirectory);
   await deno("test", "-A", "--quiet", "--doc", ...folders.map(({ name }) => `lib/${name}/mod.ts`));
 }
 
