@@ -52,8 +52,8 @@ export interface Command {
  * that remains after load. Generating code from strings is disabled for security. Servers collect
  * garbage explicitly after closing connections, whose memory V8 does not count.
  *
- * V8 compiles only code that runs very often. With its defaults, it compiles much of what runs only
- * during the boot, which takes more time than it saves, and the machine code stays in memory.
+ * The baseline compiler is off, because its machine code takes 8 MB, mostly for the boot. The other
+ * compilers keep their thresholds: higher ones slowed the first thousands of API calls by a third.
  */
 export const V8_FLAGS: readonly string[] = [
   "--max-semi-space-size=1",
@@ -61,8 +61,6 @@ export const V8_FLAGS: readonly string[] = [
   "--disallow-code-generation-from-strings",
   "--expose-gc",
   "--no-sparkplug",
-  "--invocation-count-for-maglev=10000",
-  "--invocation-count-for-turbofan=20000",
 ];
 
 /**
