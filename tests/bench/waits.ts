@@ -43,13 +43,16 @@ async function measure(image: string): Promise<void> {
   const ratio = Number((cpuMs / baseMs).toFixed(2));
   print({ image, step: "start", cpuMs, baseline: { name: BASELINE, cpuMs: baseMs }, ratio });
 
-  const list = () => cluster.talosctl(node, "list", "-r", "/usr");
-  const entries = (await list()).trimEnd().split("\n").length - 1;
-  const baseline = {
-    name: "list of one directory",
-    seconds: await seconds(() => cluster.talosctl(node, "list", "/usr")),
-  };
-  print({ image, step: "list -r", entries, seconds: await seconds(list), baseline });
+  // The first has a directory for every three entries, the second mostly files.
+  for (const path of ["/usr", "/sys/devices"]) {
+    const list = () => cluster.talosctl(node, "list", "-r", path);
+    const entries = (await list()).trimEnd().split("\n").length - 1;
+    const baseline = {
+      name: "list of one directory",
+      seconds: await seconds(() => cluster.talosctl(node, "list", path)),
+    };
+    print({ image, step: `list -r ${path}`, entries, seconds: await seconds(list), baseline });
+  }
 
   const since = Date.now();
   const reboot = async () => {
