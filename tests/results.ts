@@ -116,6 +116,7 @@ export class FileResults {
   #file: { path: string; passed: number; failed: number; skipped: number } | undefined;
   #began: number;
   #last: number;
+  #isInStep = false;
 
   /** `startMs` is the start time of the run. */
   constructor(startMs: number) {
@@ -135,7 +136,8 @@ export class FileResults {
     // result is on its own line.
     const result = /^(?:\S.* \.\.\.)? (ok|FAILED|ignored|cancelled) \(/.exec(text)
       ?.[1] as keyof typeof OUTCOMES;
-    if (this.#file && result) {
+    if (text.includes(" ...")) this.#isInStep = text.startsWith("  ");
+    if (this.#file && result && !this.#isInStep) {
       this.#file[OUTCOMES[result]]++;
       this.#last = atMs;
     }

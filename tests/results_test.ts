@@ -93,3 +93,16 @@ Deno.test("withRepetition() replaces the first outcome of a file", () => {
   const again = { passed: 3, failed: 1, skipped: 0 };
   assert.deepEqual(withRepetition(sum, first, again), { passed: 11, failed: 2, skipped: 1 });
 });
+
+Deno.test("FileResults does not count a slow step as a test", () => {
+  const results = new FileResults(0);
+  const lines = [
+    "running 1 test from ./lib/a_test.ts",
+    "steps() ...",
+    "  a step ...'steps()' has been running for over (1m0s)",
+    " FAILED (1m0s)",
+    "steps() ... FAILED (due to 1 failed step) (1m6s)",
+  ];
+  for (const line of lines) results.read(line, 0);
+  assert.equal(results.end(0)?.failed, 1);
+});

@@ -214,7 +214,9 @@ async function repeatFailed(
     outcome = withRepetition(outcome, file, again);
     if (again.failed === 0) repeated.push(file.path);
   }
-  return { ...result, ...outcome };
+  const failing = result.files.filter(({ path, failed }) => failed > 0 && !repeated.includes(path));
+  // The numbers of a file are read from its lines, so a wrong one must not hide a failure.
+  return { ...result, ...outcome, failed: Math.max(outcome.failed, failing.length) };
 }
 
 /** Returns the result of tests that could not run. */
