@@ -56,7 +56,12 @@ containerTest("a node refuses other bytes for its kubelet, and obeys skipFallbac
       name,
     ]))
       .stderr;
-  assert.match(await pull(IMAGES.kubelet), /mirror of talos\.invalid in machine\.registries/);
+  // The API answers before containerd does.
+  await eventually(
+    async () =>
+      assert.match(await pull(IMAGES.kubelet), /mirror of talos\.invalid in machine\.registries/),
+    90_000,
+  );
   for (const namespace of ["system", "cri"]) {
     requests.length = 0;
     assert.match(await pull("closed.test/a:v1", namespace), /not found/);

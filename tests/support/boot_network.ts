@@ -47,6 +47,8 @@ export class BootNetwork implements AsyncDisposable {
       "--dhcp-range=10.5.0.100,10.5.0.200",
       `--dhcp-host=${MACHINE.mac},${MACHINE.ip}`,
     );
+    // A new bridge drops packets for up to a second.
+    await eventually(async () => /state UP/.test(await cable.atNode("ip", "link", "show", "br0")));
     return new BootNetwork(cable, await Talosctl.make(""));
   }
 
