@@ -1,6 +1,7 @@
 /** Trees of files, and their hashes. */
 import { createHash } from "node:crypto";
 import { dirname, join } from "node:path";
+import { removeIfPresent } from "$lib/files/mod.ts";
 import type { Part } from "$lib/image/mod.ts";
 
 /** A directory that becomes a file system. Modes do not depend on the umask. */
@@ -74,9 +75,7 @@ export async function walkTree(root: string): Promise<TreeEntry[]> {
 
 /** Removes a file, or a directory with its content, if it exists. */
 export async function removeIfExists(path: string): Promise<void> {
-  await Deno.remove(path, { recursive: true }).catch((error) => {
-    if (!(error instanceof Deno.errors.NotFound)) throw error;
-  });
+  await removeIfPresent(path, { recursive: true });
 }
 
 /** Returns the SHA-256 in lower-case hexadecimal. */
