@@ -1,6 +1,6 @@
 /**
- * Tests what add-ons require of a node's kernel. The pods are static, and the cluster is never
- * bootstrapped, so the machine runs no control plane.
+ * Tests what add-ons require of a node's kernel, and the filter of cloud metadata. The pods are
+ * static, and the cluster is never bootstrapped, so the machine runs no control plane.
  */
 import assert from "node:assert/strict";
 import { lacksProgram } from "$ffi/testing.ts";
@@ -19,8 +19,17 @@ import { BOOT_MS, EVENT_MS, textOf, until } from "../support/node.ts";
 
 const unless = lacksProgram(...HOST_TOOLS);
 
+const BRIDGE = {
+  type: "bridge",
+  isDefaultGateway: true,
+  ipMasq: true,
+  ipam: { type: "host-local", subnet: "10.244.0.0/24" },
+};
+
 const all = new AsyncDisposableStack();
 let cluster: Cluster;
+/** URL of the metadata service, as the machine sees it. */
+let metadata: string;
 
 Deno.test.afterAll(() => all.disposeAsync());
 
@@ -37,6 +46,20 @@ async function outputOf(pod: string, timeoutMs: number): Promise<string> {
   return output;
 }
 
+/** Serves the configuration as the user data of the platform `nocloud`. Returns the URL. */
+function serveMetadata(): string {
+  const { addr } = all.use(Deno.serve(
+    { hostname: "127.0.0.1", port: 0, onListen() {} },
+    ({ url }) => new Response(url.endsWith("/user-data") ? cluster.config : "{}"),
+  ));
+  return `http://10.0.2.2:${addr.port}/`;
+}
+
+async function set(path: string, value: unknown): Promise<void> {
+  const patch = JSON.stringify([{ op: "add", path, value }]);
+  await cluster.talosctl.print(["patch", "mc", "--skip-trial", "--patch", patch]);
+}
+
 clusterTest("a static pod of machine.files runs before the bootstrap", async () => {
   const { path } = all.use(await tempDir());
   const steps = ["add", "delete"].map((verb) => `ip address ${verb} 10.0.2.50/32 dev eth0`);
@@ -46,13 +69,20 @@ clusterTest("a static pod of machine.files runs before the bootstrap", async () 
     permissions: 0o644,
     content: JSON.stringify(hostPod("announcer", steps)),
   };
+  const network = {
+    ...file,
+    path: "/etc/cni/net.d/10-bridge.conflist",
+    content: JSON.stringify({ cniVersion: "1.0.0", name: "pods", plugins: [BRIDGE] }),
+  };
+  metadata = serveMetadata();
   cluster = all.use(
     await startCluster({
+      machine: { arguments: ["talos.platform=nocloud", `ds=nocloud;s=${metadata}`] },
       built: [await toolsImage(path)],
       keepsConfig: true,
       hasVolumeDisk: true,
       patch: [
-        { op: "add", path: "/machine/files", value: [file] },
+        { op: "add", path: "/machine/files", value: [file, network] },
         { op: "add", path: "/machine/pods", value: [machinePod("addons")] },
       ],
     }),
@@ -67,12 +97,21 @@ for (const addon of ADDONS) {
   }, { unless });
 }
 
+clusterTest("a pod reads the user data only with podMetadataAccess", async () => {
+  const download = async (name: string) => {
+    const pod = hostPod(name, [`wget -q -O - ${metadata}user-data | grep clusterName`]);
+    await set("/machine/pods", [{ ...pod, spec: { ...pod.spec as object, hostNetwork: false } }]);
+    return await outputOf(name, EVENT_MS);
+  };
+  assert.match(await download("filtered"), /Connection refused/);
+  await set("/machine/features", { podMetadataAccess: true });
+  assertStepsPassed(await download("allowed"));
+}, { unless });
+
 clusterTest("/sbin/poweroff, which the kernel runs, starts the shutdown sequence", async () => {
-  const { node: { vm }, talosctl } = cluster;
+  const { vm } = cluster.node;
   // The delay lets the call end first.
-  const value = [hostPod("poweroff", ["sleep 3; nsenter -t 1 -m /sbin/poweroff"])];
-  const patch = JSON.stringify([{ op: "replace", path: "/machine/pods", value }]);
-  await talosctl.print(["patch", "mc", "--skip-trial", "--patch", patch]);
+  await set("/machine/pods", [hostPod("poweroff", ["sleep 3; nsenter -t 1 -m /sbin/poweroff"])]);
   await vm.off(EVENT_MS);
   assert.match(await vm.console(), /SIGPWR received[^]*shutdown sequence: done/);
 }, { unless });

@@ -54,8 +54,8 @@ export interface ClusterOptions {
   readonly hasVolumeDisk?: boolean;
   /** Whether the machine pulls all images. Default: false, they are preloaded on its disk if possible. */
   readonly pullsAll?: boolean;
-  /** Replaces the default image or adds arguments for QEMU. */
-  readonly machine?: Pick<NodeOptions, "image" | "args">;
+  /** Replaces the default image or adds arguments for QEMU or the kernel. */
+  readonly machine?: Pick<NodeOptions, "image" | "args" | "arguments">;
 }
 
 /** The machine of a cluster and its clients. */
