@@ -28,7 +28,9 @@ function numberOf(name: keyof typeof values): number {
 async function main(): Promise<void> {
   const options = { minutes: numberOf("minutes"), seed: numberOf("seed") };
   const workers = numberOf("workers");
-  if (await buildImageIfStale(say) !== "ready") throw new Error("Cannot build the image");
+  if (await buildImageIfStale(say, { fast: true }) !== "ready") {
+    throw new Error("Cannot build the image");
+  }
   await using cluster = await createCluster(workers);
   await using writers = await startWriters(cluster);
   await runFaults(cluster, writers, options);
