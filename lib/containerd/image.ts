@@ -93,6 +93,7 @@ export async function pullImage(
 
 /** The causes of a failed pull, by the text of containerd's error. The first match is used. */
 const PULL_CAUSES: readonly (readonly [RegExp, ProblemCode])[] = [
+  [/\bE[A-Z]+ \/\S+\.sock$|server is not initialized yet/, "image.noRuntime"],
   [/unexpected commit|past expected size|@sha256:\w+: not found$/, "image.wrongDigest"],
   [/"https:\/\/talos\.invalid\//, "image.noMirror"],
   [/proxyconnect|proxy authentication/i, "image.proxyFailed"],
@@ -100,7 +101,7 @@ const PULL_CAUSES: readonly (readonly [RegExp, ProblemCode])[] = [
   [/"https:[^"]+": [A-Z][a-z][A-Za-z ]*$/, "image.proxyFailed"],
   [/no match for platform/i, "image.wrongPlatform"],
   // The name of the image may contain any of the words below.
-  [/: not found$/, "image.notFound"],
+  [/(^|: )not found$/, "image.notFound"],
   [/no space left/i, "image.noSpace"],
   [
     /lookup .*(no such host|server misbehaving|timeout|refused|unreachable|no route)/i,
@@ -125,7 +126,7 @@ export function pullProblem(image: string, what: string, error: unknown): Proble
     .replace(/^failed to resolve image: (failed to do request: )?/, "")
     .replace(/current time (\d{4}-\d\d-\d\d)T\S+/g, "current date $1")
     .replace(/:\d+->/g, "->");
-  const code = PULL_CAUSES.find(([pattern]) => pattern.test(reason))?.[1] ?? "image.notFound";
+  const code = PULL_CAUSES.find(([pattern]) => pattern.test(reason))?.[1] ?? "image.pullFailed";
   return { code, subject: image, detail: `${what}: ${reason}` };
 }
 

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import type { Containerd } from "./client.ts";
+import { type Containerd, criImages } from "./client.ts";
 import { problemText } from "$lib/problems/mod.ts";
 import {
   chainId,
@@ -135,6 +135,7 @@ const PULL_ERRORS = {
   "write /var/lib/containerd/ingest/1/data: no space left on device": "free space",
   'Head "https://r.test/v2/": proxyconnect tcp: dial tcp 10.0.0.9:3128: i/o timeout': "proxy in",
   'Head "https://r.test/v2/": dial tcp 192.0.2.1:443: i/o timeout': "network",
+  "server is not initialized yet": "containerd does not run",
 };
 
 for (const [reason, remedy] of Object.entries(PULL_ERRORS)) {
@@ -195,4 +196,14 @@ Deno.test("pullProblem() knows the errors of a proxy, a full disk and another pr
       [`failed to resolve image: ${image}: not found`, "image.notFound"],
     ] as const
   ) assert.equal(pullProblem(image, "Cannot pull", new Error(reason)).code, code, reason);
+});
+
+Deno.test("pullProblem() does not blame the registry while containerd has no socket", async () => {
+  const error = await criImages("/missing/containerd.sock").pullImage({}).catch((error) => error);
+  assert.equal(pullProblem("a", "Cannot pull", error).code, "image.noRuntime", error);
+});
+
+Deno.test("pullProblem() does not guess the cause of an unknown error", () => {
+  const error = new Error("failed to extract layer: input/output error");
+  assert.equal(pullProblem("a", "Cannot pull", error).code, "image.pullFailed");
 });

@@ -66,6 +66,14 @@ export const IMAGE_PROBLEMS = {
     remedy: "copy the image to your registry, and name that as the mirror of talos.invalid in " +
       "machine.registries.mirrors",
   },
+  "image.noRuntime": {
+    summary: "containerd does not run, so no image can be pulled",
+    remedy: 'containerd does not run: wait for the end of the boot, or see "talosctl services"',
+  },
+  "image.pullFailed": {
+    summary: "A pull fails for an unknown reason",
+    remedy: 'see "talosctl logs cri" and "talosctl logs containerd"',
+  },
   "image.previousInUse": {
     summary: "A new image cannot be pulled, so the previous one still runs",
     remedy: "correct the name of the image, or the settings of its registry",

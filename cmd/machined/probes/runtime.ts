@@ -115,9 +115,11 @@ export async function registriesProbe(
         "",
       )
         .replace(/\/v2\/[^"]*|@sha256:\w+/g, "");
-      // The image may need the login of a pod, or may have been deleted.
-      const isOfImage = ["image.denied", "image.notFound", "image.wrongDigest"];
-      return !isTrial && isOfImage.includes(problem.code) ? [] : [{ ...problem, detail }];
+      // The image may need the login of a pod, or may have been deleted. containerd has its own check.
+      const hasOtherCause = /\.(denied|notFound|wrongDigest|pullFailed|noRuntime)$/.test(
+        problem.code,
+      );
+      return !isTrial && hasOtherCause ? [] : [{ ...problem, detail }];
     }
   }));
   return found.flat();
