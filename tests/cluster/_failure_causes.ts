@@ -23,7 +23,11 @@ export async function evaluate(
 }
 
 /** Returns the IDs on this host of the processes in the network namespace of a node. */
-async function findProcesses(cluster: ContainerCluster, node: string, command: RegExp) {
+export async function findProcesses(
+  cluster: ContainerCluster,
+  node: string,
+  command: RegExp,
+): Promise<number[]> {
   const own = await evaluate(cluster, node, 'console.log(Deno.readLinkSync("/proc/self/ns/net"))');
   assert.notEqual(own, await Deno.readLink("/proc/self/ns/net"));
   const found: number[] = [];

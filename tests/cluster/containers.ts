@@ -20,7 +20,12 @@ import { declareTest, imageSkipReason, type Needs } from "../support/boot_test_c
 import { ClusterClients } from "../support/cluster_clients.ts";
 import { Kubectl } from "../support/kubectl.ts";
 import { until } from "../support/node.ts";
-import { imagesSkipReason, say, serveClusterImages } from "../support/served_images.ts";
+import {
+  imagesSkipReason,
+  say,
+  serveClusterImages,
+  type ServedImages,
+} from "../support/served_images.ts";
 import { type Run, Talosctl } from "../support/talosctl.ts";
 
 /** The virtual IP address of the control planes, with the option `vip`. */
@@ -85,6 +90,8 @@ export class ContainerCluster extends ClusterClients implements AsyncDisposable 
     user: Talosctl,
     kubectl: Kubectl,
     private readonly all: AsyncDisposableStack,
+    /** Undefined without Kubernetes. */
+    readonly served: ServedImages | undefined,
   ) {
     const { nodes } = containers.state;
     super(nodes.filter(({ type }) => type !== "join").map(({ ip }) => ip), user, kubectl);
@@ -133,7 +140,7 @@ export class ContainerCluster extends ClusterClients implements AsyncDisposable 
     const directory = join(user.home, ".talos", "clusters", name);
     const containers = new Containers(directory, (await findState(Deno, directory))!);
     const kubectl = new Kubectl(served?.kubectl ?? "kubectl", kubeconfig);
-    return new ContainerCluster(containers, user, kubectl, all.move());
+    return new ContainerCluster(containers, user, kubectl, all.move(), served);
   }
 
   /** The folder of a cluster with the option `blank`. */

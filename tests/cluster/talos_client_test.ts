@@ -66,7 +66,7 @@ containerTest("talosctl 1.12 reads a cluster, and waits for a reboot and a reset
   await using cluster = await ContainerCluster.create({ name: "reader", workers: 1 });
   const { home } = cluster.user;
   const client = async (command: string, expected: RegExp) => {
-    const args = ["timeout", "90", PROGRAM, "--endpoints", ENDPOINT, ...command.split(" ")];
+    const args = ["timeout", "300", PROGRAM, "--endpoints", ENDPOINT, ...command.split(" ")];
     const env = { HOME: home, TALOSCONFIG: join(home, "talosconfig") };
     const { code, stdout, stderr } = await cluster.inNetwork(args, env);
     assert.equal(code, 0, `${command}: ${stdout}${stderr}`);

@@ -132,14 +132,6 @@ export async function startCluster(options: ClusterOptions = {}): Promise<Cluste
   };
 }
 
-/** Resets the machine and replaces its disk with a blank one. */
-export async function resetWithBlankDisk({ node, disk }: Cluster): Promise<void> {
-  await node.vm.monitor("stop");
-  await blankDisk(disk, DISK_BYTES);
-  await node.vm.monitor("system_reset");
-  await node.vm.monitor("cont");
-}
-
 /** Returns the configuration of a single node that runs everything and pulls from the registry. */
 export function clusterConfig(
   yaml: string,
@@ -180,17 +172,4 @@ export async function untilHealthy({ talosctl }: Pick<ClusterUsers, "talosctl">)
   const { code, stdout, stderr } = await talosctl.run(args);
   if (code !== 0) throw new Error(`The cluster did not come up: ${stdout}${stderr}`);
   return `${stdout}${stderr}`;
-}
-
-/** Starts a cluster and waits until it is healthy. */
-export async function bringUpCluster(options: ClusterOptions = {}): Promise<Cluster> {
-  const cluster = await startCluster(options);
-  try {
-    await bootstrap(cluster);
-    await untilHealthy(cluster);
-    return cluster;
-  } catch (error) {
-    await cluster[Symbol.asyncDispose]();
-    throw error;
-  }
 }

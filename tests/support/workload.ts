@@ -136,7 +136,9 @@ export async function respondingPods(
 }
 
 /** Waits until all pods of the workload are ready. */
-export async function untilWorkloadReady({ kubectl, until }: ClusterUsers): Promise<void> {
+export async function untilWorkloadReady(
+  { kubectl, until }: Pick<ClusterUsers, "kubectl" | "until">,
+): Promise<void> {
   await until(async () => {
     await kubectl.print(["rollout", "status", "deployment/web", "--timeout=30s"]);
     await kubectl.print(["wait", "pod/client", "--for=condition=Ready", "--timeout=30s"]);

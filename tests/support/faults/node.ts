@@ -91,12 +91,6 @@ function commands(machine: Machine, faults: Faults): Record<string, Command> {
       Deno.kill(pid, "SIGKILL");
       return `killed ${pid}`;
     },
-    // Selects processes by command line. The pattern cannot contain spaces, so use `.` for a space.
-    pkill: (pattern) => {
-      const pids = pidsOf(new RegExp(pattern));
-      for (const pid of pids) Deno.kill(pid, "SIGKILL");
-      return `killed ${pids.join(" ")}`;
-    },
     service: () => {
       faults.service.fail();
       return "failed";

@@ -5,26 +5,25 @@
  * @module
  */
 import assert from "node:assert/strict";
+import { tempDir } from "$lib/files/mod.ts";
 import { CONTROLLER_MANAGER, NAMESPACE, type Pool, POOLS } from "$lib/pool/mod.ts";
 import { VERSION } from "$lib/version/mod.ts";
 import { deployManager, managerImage } from "../support/controller_manager.ts";
-import { bringUpCluster, clusterTest, NODE_NAME } from "../support/kubernetes.ts";
 import { say } from "../support/served_images.ts";
+import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 
-/** Time for a pod to start and for a pool to reach its state. */
-const SOON_MS = 10 * 60_000;
-
-clusterTest("the controller manager runs from its manifests and reconciles pools", async () => {
-  const directory = await Deno.makeTempDir({ prefix: "fleet-test-" });
-  const image = await managerImage(directory);
-  await using cluster = await bringUpCluster({ built: [image] });
-  const { kubectl, talosctl, served: { registry } } = cluster;
-  await deployManager(image, { ...cluster, user: talosctl });
+containerTest("the controller manager runs from its manifests and reconciles pools", async () => {
+  await using directory = await tempDir();
+  const image = await managerImage(directory.path);
+  await using cluster = await ContainerCluster.create({ built: [image] });
+  const { kubectl, user } = cluster;
+  const { registry } = cluster.served!;
+  await deployManager(image, { kubectl, user, served: { registry } });
   const listPods = ["-n", NAMESPACE, "get", "pods", "-o", "wide"];
-  await cluster.until(async () => {
+  await eventually(async () => {
     const { status } = await kubectl.get("-n", NAMESPACE, "deployment", CONTROLLER_MANAGER);
     assert.equal(status.readyReplicas, 1, await kubectl.print(listPods));
-  }, SOON_MS);
+  });
   say(await kubectl.print(listPods));
 
   /** Recreates the pool with `spec` and waits until its Ready condition has this reason and message. */
@@ -36,12 +35,12 @@ clusterTest("the controller manager runs from its manifests and reconciles pools
     await kubectl.print(["delete", "pool", "all", "--ignore-not-found"]);
     const pool = { apiVersion: POOLS.apiVersion, kind: "Pool", metadata: { name: "all" } };
     await kubectl.apply({ ...pool, spec: { nodeSelector: {}, ...spec } });
-    await cluster.until(async () => {
+    await eventually(async () => {
       const { status }: Pool = await kubectl.get("pool", "all");
       const ready = status?.conditions?.find(({ type }) => type === "Ready");
       assert.equal(ready?.reason, reason, JSON.stringify(status));
       assert.match(ready?.message ?? "", message);
-    }, SOON_MS);
+    });
     say(await kubectl.print(["get", "pools", "-o", "wide"]));
   };
   await assertPoolCondition(
@@ -57,13 +56,11 @@ clusterTest("the controller manager runs from its manifests and reconciles pools
     "UpToDate",
     /^all nodes run v/,
   );
-  // This machine runs from memory, so it cannot be upgraded and has no UpgradeStatus resource.
+  // A container cannot be upgraded and has no UpgradeStatus resource.
   await assertPoolCondition(
     { version: "v99.0.0" },
     "Unreachable",
-    new RegExp(`^${NODE_NAME}: resource UpgradeStatuses\\S+ doesn't exist$`),
+    new RegExp(`^${cluster.names[0]}: resource UpgradeStatuses\\S+ doesn't exist$`),
   );
   say(await kubectl.print(["-n", NAMESPACE, "logs", `deployment/${CONTROLLER_MANAGER}`]));
-  say((await talosctl.run(["stats", "-k"])).stdout);
-  await Deno.remove(directory, { recursive: true });
-});
+}, { size: "long" });
