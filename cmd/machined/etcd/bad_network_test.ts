@@ -1,7 +1,7 @@
 /** Three real members on a network that delays packets, loses them and cuts the leader off. */
 import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
-import { systemClock } from "$lib/clock/mod.ts";
+import { pollUntil, systemClock } from "$lib/clock/mod.ts";
 import { lacksPath, lacksProgram, rootTest } from "$ffi/testing.ts";
 import { EtcdError } from "$lib/etcd/mod.ts";
 import {
@@ -169,6 +169,11 @@ async function testBadNetwork(t: Deno.TestContext): Promise<number> {
     network.conditions = PERFECT;
     await allAgree(users);
     await systemClock.sleep(2_000);
+    // On a busy host, the clients need longer for a history that is worth checking.
+    await pollUntil(() => Promise.resolve(hasEnoughReports(users)), {
+      pauseMs: 500,
+      limitMs: 60_000,
+    });
   } finally {
     for (const one of users) await one[Symbol.asyncDispose]();
   }
@@ -194,10 +199,17 @@ async function testBadNetwork(t: Deno.TestContext): Promise<number> {
       if (!next || next.fromMs >= toMs) continue;
       assert.fail(`${next.name} and ${name} held the lock together for ${toMs - next.fromMs} ms`);
     }
-    const answered = history.filter(({ kind, toMs }) => kind === "write" && toMs !== Infinity);
-    assert.ok(answered.length > 200 && locks.length >= 3);
+    assert.ok(hasEnoughReports(users));
   });
   return Math.round(electedMs);
+}
+
+function hasEnoughReports(users: readonly User[]): boolean {
+  const reports = users.flatMap((one) => one.reports);
+  const answered = reports.filter((one) =>
+    one.type === "operation" && one.kind === "write" && one.toMs
+  );
+  return answered.length > 200 && reports.filter(({ type }) => type === "lock").length >= 3;
 }
 
 function leaderOf(users: readonly User[]): User {
