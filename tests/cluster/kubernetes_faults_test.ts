@@ -131,9 +131,11 @@ containerTest("the scheduler keeps running while its new image cannot be pulled"
   const before = await schedulers();
   await patch({ op: "add", path, value: IMAGES.scheduler.replace(/\d+$/, "99") });
   await untilShown(["get", "problems"], /image\.previousInUse\/kube-scheduler/);
-  await patch({ op: "add", path, value: IMAGES.scheduler });
   await assertRecovers();
   assert.deepEqual(await schedulers(), before);
+  // This restarts the pod, because its annotation has the version of the configuration.
+  await patch({ op: "add", path, value: IMAGES.scheduler });
+  await assertRecovers();
 }, LONG);
 
 containerTest("etcd reports a missing image, and recovers when it is corrected", async () => {
