@@ -63,16 +63,13 @@ async function set(path: string, value: unknown): Promise<void> {
 clusterTest("a static pod of machine.files runs before the bootstrap", async () => {
   const { path } = all.use(await tempDir());
   const steps = ["add", "delete"].map((verb) => `ip address ${verb} 10.0.2.50/32 dev eth0`);
+  const network = JSON.stringify({ cniVersion: "1.0.0", name: "pods", plugins: [BRIDGE] });
+  steps.push(`echo '${network}' >/host/etc/cni/net.d/00-bridge.conflist`);
   const file = {
     op: "create",
     path: "/etc/kubernetes/manifests/announcer.yaml",
     permissions: 0o644,
-    content: JSON.stringify(hostPod("announcer", steps)),
-  };
-  const network = {
-    ...file,
-    path: "/etc/cni/net.d/10-bridge.conflist",
-    content: JSON.stringify({ cniVersion: "1.0.0", name: "pods", plugins: [BRIDGE] }),
+    content: JSON.stringify(hostPod("announcer", steps, { "/etc/cni/net.d": "DirectoryOrCreate" })),
   };
   metadata = serveMetadata();
   cluster = all.use(
@@ -82,7 +79,7 @@ clusterTest("a static pod of machine.files runs before the bootstrap", async () 
       keepsConfig: true,
       hasVolumeDisk: true,
       patch: [
-        { op: "add", path: "/machine/files", value: [file, network] },
+        { op: "add", path: "/machine/files", value: [file] },
         { op: "add", path: "/machine/pods", value: [machinePod("addons")] },
       ],
     }),
