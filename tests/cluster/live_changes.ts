@@ -92,7 +92,7 @@ export async function changeAndUndo(
     const token = rows.filter(({ set }) => "machine.token" in set);
     if (token.length > 0) await step(token, token);
     await step([], rows);
-    assert.equal(faults.length, 0);
+    assert.equal(faults.length, 0, faults.join("\n"));
     assert.equal(await boots(), bootsBefore);
   } catch (error) {
     say((await node.console()).split("\n").slice(-150).concat(faults).join("\n"));
