@@ -53,7 +53,7 @@ const images = (node: Probe) =>
 const endOf = (pem: string) => pem.trim().split("\n").at(-3) ?? "";
 
 /** Another name of the local registry. */
-const ALIAS = "alias.test";
+export const ALIAS = "alias.test";
 const aliasOf = (image: string) => image.replace(/^[^/]+/, ALIAS);
 
 /**
@@ -362,12 +362,8 @@ function clusterRows(row: MakeRow, server: string): Row[] {
 
 function kubernetesRows(row: MakeRow, base: MachineConfig): Row[] {
   const configured = configuredImages(base);
-  const { mirrors = {} } = base.machine.registries ?? {};
-  const mirror = {
-    "machine.registries.mirrors": { ...mirrors, [ALIAS]: Object.values(mirrors)[0] },
-  };
   const image = (field: string, name: string, see: Row["see"] = images) =>
-    row({ ...mirror, [field]: aliasOf(name) }, see, aliasOf(name).replace(/[:@].*/, ""));
+    row({ [field]: aliasOf(name) }, see, aliasOf(name).replace(/[:@].*/, ""));
   const volumes = [{ hostPath: "/var/log", mountPath: "/live-volume", readonly: true }];
   const components = {
     apiServer: /\/kube-apiserver /,

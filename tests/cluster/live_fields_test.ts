@@ -27,7 +27,14 @@ import { secretFiles, type SecretSources } from "../../cmd/machined/kubernetes/s
 import { ContainerCluster, containerTest } from "./containers.ts";
 import { ACCEPTED, urlOf } from "./credentials.ts";
 import { changeAndUndo, restartsOf, withValues } from "./live_changes.ts";
-import { type Kind, liveFields, MANIFEST, type Probe, WITHOUT_EFFECT } from "./live_fields.ts";
+import {
+  ALIAS,
+  type Kind,
+  liveFields,
+  MANIFEST,
+  type Probe,
+  WITHOUT_EFFECT,
+} from "./live_fields.ts";
 
 const NODE = "10.0.2.15";
 const now = new Date();
@@ -97,11 +104,21 @@ async function testRows(on: Kind, limitMs: number): Promise<void> {
     ({ headers, url }) => new Response(MANIFEST(headers.get("X-Name") ?? url.split("/").at(-1)!)),
   );
   const server = `http://10.0.2.2:${web.addr.port}`;
+  // The mirror stays, because a trial does not let a node lose a registry whose images it has.
+  const mirrors = "/machine/registries/mirrors";
+  const alias = {
+    op: "copy",
+    from: `${mirrors}/registry.k8s.io`,
+    path: `${mirrors}/${ALIAS}`,
+  } as const;
   await using cluster = await ContainerCluster.create({
     name: `live-${on}`,
     kubernetes: on === "kubernetes",
     // Nodes reach only those ports of the host that their first configuration names.
-    patch: [{ op: "add", path: "/machine/env", value: { SERVER: server } }],
+    patch: [
+      { op: "add", path: "/machine/env", value: { SERVER: server } },
+      ...on === "kubernetes" ? [alias] : [],
+    ],
   });
   const first = parseConfig(await Deno.readTextFile(cluster.configFile(NODE))).config!;
   // parseConfig() drops this name, so its row with `false` would seem to restart nothing.

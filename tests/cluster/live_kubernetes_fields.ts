@@ -30,7 +30,7 @@ export function laterRows(row: MakeRow, running: MakeRow, server: string): Row[]
       secret("auditpolicy.yaml"),
       "level: None",
     ),
-    row(
+    running(
       { "cluster.apiServer.authentication": { jwt: [] } },
       get("staticpods"),
       "--authentication-config=",
