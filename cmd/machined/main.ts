@@ -12,7 +12,7 @@ import { systemClock } from "$lib/clock/mod.ts";
 import { KernelCmdline, panicSeconds, shutdownMode } from "$lib/cmdline/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { kernelLog, outputLog } from "./init/console.ts";
-import { describeError, feedWatchdogOnce, guardProcess } from "./init/guard.ts";
+import { describeError, extendWatchdog, guardProcess } from "./init/guard.ts";
 import { prepareHost } from "./init/host.ts";
 import { findPlatform, machinePlatform } from "./init/platform.ts";
 import { type Ending, endMachine, otherProcesses } from "./init/shutdown.ts";
@@ -43,21 +43,19 @@ export async function main(
   const platform = findPlatform(args);
   const { has } = platform;
   const kernel = has.kernel ? kernelLog() : outputLog;
-  const feed = has.firmware ? feedWatchdogOnce : () => {};
   let log = (line: string): void => kernel(`[talos] ${line}`);
   guardProcess((line) => log(line));
   // On a slow machine the next line follows after many seconds.
   log("machined starts");
-  feed();
+  const restoreWatchdog = has.firmware ? extendWatchdog() : undefined;
   let cmdline = new KernelCmdline([]);
   try {
     const line = has.kernel ? await Deno.readTextFile("/proc/cmdline") : args.join(" ");
     cmdline = KernelCmdline.parse(line.trim());
     const host = await prepareHost(cmdline, has.kernel ? machinePlatform(cmdline) : platform);
-    // Loading the rest can take most of a minute on a slow or busy host.
-    feed();
     const { run } = await import("./life.ts");
     const ending = await run(host, kernel, (machine, ownPids) => {
+      restoreWatchdog?.();
       log = machine.log;
       extend(machine, ownPids);
     });

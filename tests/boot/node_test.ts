@@ -137,6 +137,10 @@ if (lacksModules()) {
   });
 }
 
+bootTest("the watchdog has its usual timeout again after machined has loaded", async () => {
+  assert.equal(await read("/sys/class/watchdog/watchdog0/timeout"), "60\n");
+}, { unless: lacksModules() && "the hardened kernel has no CONFIG_WATCHDOG_SYSFS" });
+
 bootTest("the default kernel arguments take effect, also for modules", async () => {
   assert.equal(await read("/sys/module/nvme_core/parameters/io_timeout"), "4294967295\n");
   assert.equal(await read("/sys/devices/system/memory/auto_online_blocks"), "online\n");

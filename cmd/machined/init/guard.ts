@@ -52,14 +52,29 @@ export function keepReaping(reaper: OrphanReaper): void {
   sweep();
 }
 
-/** Feeds the watchdog once, so that the machine has its whole timeout until `feedWatchdog` runs. */
-export function feedWatchdogOnce(): void {
-  try {
-    using watchdog = Watchdog.arm();
-    watchdog.feed();
-  } catch {
-    // No watchdog yet. life.ts logs it if there is still none after the start.
-  }
+/** Time in seconds to load machined. An emulated machine on a busy host needs over a minute. */
+const LOADING_S = 300;
+
+/**
+ * Extends the timeout of the watchdog, because loading code blocks the event loop. Returns a
+ * function that restores it.
+ */
+export function extendWatchdog(
+  arm: () => Pick<Watchdog, keyof Watchdog> = () => Watchdog.arm(),
+): () => void {
+  let usualS: number | undefined;
+  const setAtLeast = (seconds: number) => {
+    try {
+      using watchdog = arm();
+      watchdog.feed();
+      usualS ??= watchdog.timeout;
+      if (usualS < LOADING_S) watchdog.setTimeout(Math.max(seconds, usualS));
+    } catch {
+      // There is no watchdog yet, which life.ts logs, or its driver refuses this timeout.
+    }
+  };
+  setAtLeast(LOADING_S);
+  return () => setAtLeast(TIMEOUT_S);
 }
 
 /** The shortest timeout of the watchdog in seconds. Many drivers start with 30. */

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { describeError, feedWatchdog } from "./guard.ts";
+import { describeError, extendWatchdog, feedWatchdog } from "./guard.ts";
 
 Deno.test("guardProcess() survives throws in timers, microtasks and promises", async () => {
   const script = `
@@ -68,4 +68,19 @@ Deno.test("feedWatchdog() follows the configured timeout, and returns to that of
     return watchdog.timeout;
   });
   assert.deepEqual(timeouts, [120, 60, 300]);
+});
+
+Deno.test("extendWatchdog() allows at least five minutes, until the timeout is restored", () => {
+  for (const [usual, extended] of [[60, 300], [600, 600]] as const) {
+    const watchdog = {
+      timeout: usual as number,
+      setTimeout: (seconds: number): number => watchdog.timeout = seconds,
+      feed() {},
+      [Symbol.dispose]() {},
+    };
+    const restore = extendWatchdog(() => watchdog);
+    assert.equal(watchdog.timeout, extended);
+    restore();
+    assert.equal(watchdog.timeout, usual);
+  }
 });
