@@ -1,12 +1,13 @@
 /**
- * Tests an upgrade and a rollback of a node that runs from its disk, while Kubernetes is running: the cluster
- * keeps its data. Each test continues with the machine of the previous one.
+ * Tests the installation, upgrade and rollback of a control plane behind a tagged VLAN on a bond:
+ * the cluster keeps its data. Each test continues with the machine of the previous one.
  */
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { renamedInstaller } from "../support/altered_releases.ts";
+import { type CdNode, startCdNode } from "../support/cd_node.ts";
 import { diskSkipReason } from "../support/disk_image.ts";
-import { BOOTED, type DiskNode, startDiskNode } from "../support/disk_node.ts";
+import { BOOTED } from "../support/disk_node.ts";
 import { REPOSITORY } from "../support/installers.ts";
 import { Kubectl } from "../support/kubectl.ts";
 import {
@@ -17,23 +18,25 @@ import {
   clusterTest,
   type ClusterUsers,
   LONG_TRIAL,
+  NODE_NAME,
   untilHealthy,
 } from "../support/kubernetes.ts";
-import { BOOT_MS, until } from "../support/node.ts";
+import { BOOT_MS, until, UPGRADE_MS } from "../support/node.ts";
 import { serveClusterImages, type ServedImages } from "../support/served_images.ts";
+import { addTag, removeTag, type TaggedNetwork, taggedNetwork } from "../support/tagged_network.ts";
 import { respondingPods, untilWorkloadReady, WORKLOAD } from "../support/workload.ts";
 
 const NEXT_TAG = "v0.3.2";
 const NEXT = `${REPOSITORY}:${NEXT_TAG}`;
-/** Host name of the machine, which is also the name of the node. */
-const NAME = "kept";
+const VLAN = 7;
 /** Each attempt starts a process, which takes CPU time from the machine. */
 const POLL_MS = 3_000;
 const unless = await diskSkipReason();
 
 let directory: string;
 let served: ServedImages;
-let machine: DiskNode;
+let network: TaggedNetwork;
+let machine: CdNode;
 let cluster: ClusterUsers;
 /** Times at which preStop hooks called `hookServer`, as Unix time in milliseconds. */
 const preStopCalls: number[] = [];
@@ -50,6 +53,7 @@ Deno.test.beforeAll(async () => {
 
 Deno.test.afterAll(async () => {
   await machine?.[Symbol.asyncDispose]();
+  await network?.[Symbol.asyncDispose]();
   await served?.[Symbol.asyncDispose]();
   await hookServer.shutdown();
   await Deno.remove(directory, { recursive: true });
@@ -114,14 +118,31 @@ async function untilRunsRelease(tag: string, from: number): Promise<void> {
   assert.deepEqual(await clusterIdentity(), before);
 }
 
-clusterTest("a node that runs from its disk bootstraps a cluster", async () => {
+Deno.test("removeTag() reverts addTag(), and returns undefined for other VLANs", () => {
+  const packet = Uint8Array.from([0, 0, 0, 15, ...Array(12).fill(1), 8, 0, 9]);
+  const tagged = addTag(packet, VLAN);
+  assert.deepEqual([...tagged.subarray(0, 4)], [0, 0, 0, 19]);
+  assert.deepEqual(removeTag(tagged, VLAN), packet);
+  assert.equal(removeTag(tagged, VLAN + 1), undefined);
+  assert.equal(removeTag(packet, VLAN), undefined);
+});
+
+clusterTest("a machine behind a tagged VLAN on a bond installs itself and runs pods", async () => {
+  network = await taggedNetwork(directory, VLAN);
   served = await serveClusterImages(join(directory, "registry"), ["agnhost"]);
-  machine = await startDiskNode(directory, {
+  const bond = { interfaces: ["eth0", "eth1"], mode: "active-backup", miimon: 100 };
+  machine = await startCdNode(directory, {
+    adapters: network.adapters,
+    cdArguments: ["bond=bond0:eth0,eth1:mode=active-backup,miimon=100", `vlan=bond0.${VLAN}:bond0`],
     sizeBytes: 12 * 2 ** 30,
     kernelArguments: [LONG_TRIAL],
     memoryMib: 4096,
     ports: [6443],
     config: (yaml) => clusterConfig(yaml, served),
+    change: (document) =>
+      document.setIn(["machine", "network", "interfaces"], [
+        { interface: "bond0", bond, vlans: [{ vlanId: VLAN, dhcp: true }] },
+      ]),
   });
   const { node, user } = machine;
   cluster = {
@@ -130,6 +151,9 @@ clusterTest("a node that runs from its disk bootstraps a cluster", async () => {
     kubectl: new Kubectl(served.kubectl, join(user.home, "kubeconfig")),
     until: (attempt, timeoutMs = CLUSTER_MS) => until(attempt, timeoutMs, node.vm, POLL_MS),
   };
+  await machine.configure();
+  const { index } = await node.vm.until(/reboot requested by installation/, UPGRADE_MS);
+  await node.vm.until(BOOTED, BOOT_MS, index);
   await bootstrap(cluster);
   await untilHealthy(cluster);
   await cluster.kubectl.apply(
@@ -162,10 +186,10 @@ clusterTest(
   "an upgrade cordons the node, runs preStop hooks, keeps the cluster's objects and uncordons the node",
   async () => {
     const { talosctl, kubectl } = cluster;
-    const from = await machine.consoleOffset();
+    const from = (await machine.node.vm.console()).length;
     await talosctl.print(["upgrade", "--image", NEXT, "--preserve"]);
     // The API server stops seconds after the node is cordoned.
-    await cluster.node.vm.until(/node "kept" is the only one/, BOOT_MS, from);
+    await cluster.node.vm.until(/node "\S+" is the only one/, BOOT_MS, from);
     await cluster.node.vm.until(
       new RegExp(`installer: ${NEXT_TAG} is installed on /dev/vda`),
       CLUSTER_MS,
@@ -173,14 +197,14 @@ clusterTest(
     );
     assert.equal(preStopCalls.length, 1);
     await untilRunsRelease(NEXT_TAG, from);
-    await cluster.node.vm.until(/node "kept" is uncordoned/, BOOT_MS, from);
-    assert.equal((await kubectl.get("node", NAME)).spec.unschedulable, undefined);
+    await cluster.node.vm.until(/node "\S+" is uncordoned/, BOOT_MS, from);
+    assert.equal((await kubectl.get("node", NODE_NAME)).spec.unschedulable, undefined);
   },
   { unless },
 );
 
 clusterTest("a rollback boots the previous release and keeps the cluster", async () => {
-  const from = await machine.consoleOffset();
+  const from = (await machine.node.vm.console()).length;
   const { spec } = JSON.parse(
     await cluster.talosctl.print(["get", "upgradestatus", "-o", "json"]),
   );
@@ -190,7 +214,7 @@ clusterTest("a rollback boots the previous release and keeps the cluster", async
 
 clusterTest("an upgrade right after a reboot unmounts /var while pods are starting", async () => {
   const { node, talosctl } = cluster;
-  const from = await machine.consoleOffset();
+  const from = (await machine.node.vm.console()).length;
   await talosctl.print(["reboot"]);
   await node.vm.until(BOOTED, BOOT_MS, from);
   // The root filesystem of a container that outlives containerd keeps /var busy.

@@ -15,7 +15,7 @@ import {
 import { diskSkipReason } from "../support/disk_image.ts";
 import { BOOT_MS } from "../support/node.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
-import { MACHINE, startMachineWorker } from "./machine_worker.ts";
+import { joinMachine, MACHINE } from "./joined_machine.ts";
 
 const [MASTER, WORKER] = ["test-master-1", "test-worker-1"];
 const LIMIT_MS = 120_000;
@@ -213,7 +213,7 @@ containerTest("a volume of local-path-provisioner survives a reboot by /sbin/reb
 // Containers report no use of memory on a host whose cgroup v2 lacks that controller.
 containerTest("metrics-server verifies a machine's kubelet, and kubectl top lists it", async () => {
   const { path } = all.use(await tempDir());
-  all.use(await startMachineWorker(cluster, path));
+  all.use(await joinMachine(cluster, path));
   await untilWorks(["kube-system", "deployment/metrics-server"], async () => {
     const table = await cluster.kubectl.print(["top", "nodes"]);
     assert.match(table, new RegExp(`^${MACHINE.name} +[1-9]\\d*m +\\d+% +[1-9]\\d*Mi`, "m"));

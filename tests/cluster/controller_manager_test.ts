@@ -1,6 +1,6 @@
 /**
  * Tests the Talos Controller Manager in a cluster with one node, deployed from its manifests. Its upgrades
- * are tested in pool_upgrade_test.ts and rolling_upgrade_test.ts.
+ * are tested in pool_upgrade_test.ts.
  *
  * @module
  */

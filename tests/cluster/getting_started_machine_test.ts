@@ -15,7 +15,7 @@ import type { Vm } from "../support/vm.ts";
 import { installClient } from "../api/talos_client.ts";
 import { containerTest } from "./containers.ts";
 import { GettingStarted } from "./getting_started.ts";
-import { MACHINE, MACHINE_ADDRESS, startInNetwork } from "./machine_worker.ts";
+import { MACHINE, MACHINE_ADDRESS, startInNetwork } from "./joined_machine.ts";
 
 const NEEDS = { size: "long", unless: await diskSkipReason() ?? await installClient() } as const;
 const BROKEN_TAG = "v0.3.2";

@@ -15,7 +15,7 @@ import { BOOT_MS, until, UPGRADE_MS } from "../support/node.ts";
 import { say } from "../support/served_images.ts";
 import type { Vm } from "../support/vm.ts";
 import { ContainerCluster, containerTest } from "./containers.ts";
-import { MACHINE, startMachineWorker } from "./machine_worker.ts";
+import { joinMachine, MACHINE } from "./joined_machine.ts";
 
 /** Each attempt starts processes, which take CPU time from the machine. */
 const PAUSE_MS = 5_000;
@@ -60,7 +60,7 @@ containerTest("a database writes to /opt, to /var and to a subPath on a data dis
   );
   const disks = [{ device: "/dev/vdb", partitions: [{ mountpoint: DATA_DISK }] }];
   vm = all.use(
-    await startMachineWorker(cluster, cluster.user.home, [
+    await joinMachine(cluster, cluster.user.home, [
       { op: "add", path: "/machine/disks", value: disks },
       { op: "add", path: "/machine/sysctls", value: { "kernel.panic": "7" } },
     ]),

@@ -9,7 +9,7 @@ import { BOOT_MS, UPGRADE_MS } from "../support/node.ts";
 import { MASTER, untilRecovered } from "./_cases.ts";
 import { dropPackets, set } from "./_why.ts";
 import { ContainerCluster, containerTest } from "./containers.ts";
-import { MACHINE, startMachineWorker } from "./machine_worker.ts";
+import { joinMachine, MACHINE } from "./joined_machine.ts";
 
 containerTest("a release becomes permanent only when its pods reach another node", async () => {
   const installers: Record<string, BuiltImage> = {};
@@ -20,7 +20,7 @@ containerTest("a release becomes permanent only when its pods reach another node
     patch: [set(`/machine/registries/mirrors/${REGISTRY}`, { endpoints: [registry.endpoint] })],
   });
   const { user, kubectl } = cluster;
-  await using vm = await startMachineWorker(cluster, user.home, [
+  await using vm = await joinMachine(cluster, user.home, [
     set("/machine/network/nameservers", ["10.0.2.3"]),
   ]);
   installers[NEXT_TAG] = await renamedInstaller(NEXT_TAG, join(vm.directory, NEXT_TAG));

@@ -1,6 +1,6 @@
 /**
- * A virtual machine as a worker of a cluster of containers: real disks and upgrades, without the
- * minutes that an emulated control plane needs for each restart.
+ * A virtual machine in a cluster of containers: real disks and upgrades, while the Kubernetes API
+ * stays fast.
  */
 import assert from "node:assert/strict";
 import { join } from "node:path";
@@ -26,6 +26,8 @@ import { type ContainerCluster, eventually } from "./containers.ts";
 
 /** The machine's name, also in Kubernetes, and its address. */
 export const MACHINE = { name: "machine", ip: "10.0.2.60" } as const;
+
+type Role = "join" | "controlplane";
 
 const GATEWAY = "10.0.2.2";
 const TAP = "tap0";
@@ -55,13 +57,14 @@ export async function startInNetwork(
 }
 
 /**
- * Boots the machine from a disk in `directory`, and waits until it runs with the configuration of a
- * worker. /dev/vdb is a blank disk.
+ * Boots the machine from a disk in `directory`, and waits until it runs with the configuration of
+ * its role. /dev/vdb is a blank disk.
  */
-export async function startMachineWorker(
+export async function joinMachine(
   cluster: ContainerCluster,
   directory: string,
   patch: readonly PatchOperation[] = [],
+  role: Role = "join",
 ): Promise<Vm> {
   const disks = [
     await makeDisk(directory, 12 * 2 ** 30, undefined, DIST, [MACHINE_ADDRESS]),
@@ -69,8 +72,9 @@ export async function startMachineWorker(
   ];
   await blankDisk(disks[1]!, 2 ** 30);
   await using started = new AsyncDisposableStack();
-  const vm = started.use(await startInNetwork(cluster, { directory, disks }));
-  const file = await cluster.user.file("machine.yaml", await workerConfig(cluster, patch));
+  const memoryMib = role === "join" ? 2048 : 4096;
+  const vm = started.use(await startInNetwork(cluster, { directory, disks, memoryMib }));
+  const file = await cluster.user.file("machine.yaml", await machineConfig(cluster, role, patch));
   await vm.until(/maintenance mode: /, BOOT_MS);
   const apply = ["apply-config", "--insecure", "--nodes", MACHINE.ip, "--file", file];
   const command = [Deno.execPath(), "run", "-A", "--quiet", TALOSCTL, ...apply];
@@ -83,14 +87,15 @@ export async function startMachineWorker(
   return vm;
 }
 
-async function workerConfig(
+async function machineConfig(
   cluster: ContainerCluster,
+  role: Role,
   patch: readonly PatchOperation[],
 ): Promise<string> {
   const text = await Deno.readTextFile(cluster.configFile(cluster.masters[0]!));
   const config = parseConfig(text).config!;
   const { kubelet, registries } = parse(text).machine;
-  const { join: yaml } = generateConfigs({
+  const { [role]: yaml } = generateConfigs({
     clusterName: "test",
     endpoint: config.cluster.controlPlane.endpoint,
     secrets: secretsOf(config),
