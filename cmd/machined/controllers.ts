@@ -33,6 +33,7 @@ import { ownKube } from "./kubernetes/node.ts";
 import { nodeMetadataController } from "./kubernetes/node_metadata.ts";
 import { pinnedImagesController } from "./kubernetes/pinned_images.ts";
 import { podCheck } from "./kubernetes/pod_faults.ts";
+import { stalePodController } from "./kubernetes/stale_pods.ts";
 import { podSpecController } from "./kubernetes/pod_specs.ts";
 import { loggingController } from "./logging/controller.ts";
 import type { Machine, Parts } from "./machine.ts";
@@ -88,6 +89,14 @@ export function nodeControllers(machine: Machine, parts: Parts): Controller[] {
       log,
     }),
     podSpecController(machine.podSpecs, () => !!services.status("kubelet")?.up),
+    stalePodController({
+      cri: containers.cri,
+      async restartKubelet() {
+        // A shutdown may have stopped it in the meantime.
+        if (services.status("kubelet")?.state === "Running") await services.restart("kubelet");
+      },
+      clock: systemClock,
+    }),
     pinnedImagesController(containers.pods),
     nodeMetadataController({
       ownKube: () => ownKube(machine),

@@ -29,6 +29,8 @@ export interface StopOrder {
 }
 
 export interface StopPodsOptions {
+  /** The IDs of the sandboxes to stop. Default: all. */
+  readonly only?: readonly string[];
   /** Maximum grace period. Default: none. */
   readonly limitMs?: number;
   /** Default, and if it returns undefined: an ordinary pod without sidecars. */
@@ -56,7 +58,10 @@ interface Pod {
 }
 
 /** Lists the pods that run. */
-export async function readySandboxes(cri: Cri, signal: AbortSignal): Promise<PodSandbox[]> {
+export async function readySandboxes(
+  cri: Pick<Cri, "listPodSandbox">,
+  signal: AbortSignal,
+): Promise<PodSandbox[]> {
   const { items } = await cri.listPodSandbox({}, { signal, timeoutMs: CALL_MS });
   return items.filter(({ state }) => state === PodSandboxState.SANDBOX_READY);
 }
@@ -68,8 +73,8 @@ export function isStatic({ annotations }: PodSandbox): boolean {
 
 /** Stops all pods, one group of `rankOf` after the other. Logs pods that cannot be stopped. */
 export async function stopPods(cri: Cri, options: StopPodsOptions): Promise<void> {
-  const { signal, wait = (work) => work() } = options;
-  const ready = await readySandboxes(cri, signal);
+  const { only, signal, wait = (work) => work() } = options;
+  const ready = (await readySandboxes(cri, signal)).filter(({ id }) => only?.includes(id) ?? true);
   const { containers } = await cri.listContainers({}, { signal, timeoutMs: CALL_MS });
   const running = containers.filter(({ state }) => state === ContainerState.CONTAINER_RUNNING);
   let left = await Promise.all(ready.map((sandbox) => podOf(cri, sandbox, options)));

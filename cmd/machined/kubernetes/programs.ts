@@ -6,7 +6,8 @@ import type { Cri } from "$lib/containerd/mod.ts";
 import { find, type StateReader } from "$lib/cosi/mod.ts";
 import { KubernetesControlPlaneConfig, StaticPod, type StaticPodSpec } from "$lib/resources/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { ContainerState, PodSandboxState } from "$proto/runtime/runtime_pb.ts";
+import { ContainerState, type PodSandbox } from "$proto/runtime/runtime_pb.ts";
+import { isStatic, readySandboxes } from "../containers/stop_pods.ts";
 import { dialHealth } from "../process/daemons.ts";
 import { imageOf } from "./control_plane.ts";
 
@@ -65,6 +66,24 @@ export async function programFault(
   }
 }
 
+/** Returns the sandboxes of this version of a control plane pod, and those of other versions. */
+export function sandboxesOf(
+  name: string,
+  pod: StaticPodSpec,
+  sandboxes: readonly PodSandbox[],
+): { readonly current: PodSandbox[]; readonly stale: PodSandbox[] } {
+  const { annotations } = pod.metadata as { readonly annotations: Record<string, string> };
+  const keys = Object.keys(annotations);
+  // A static pod of the user can have the same label.
+  const own = sandboxes.filter((one) =>
+    isStatic(one) && one.labels["k8s-app"] === name && keys.every((key) => key in one.annotations)
+  );
+  const current = own.filter((one) =>
+    keys.every((key) => one.annotations[key] === annotations[key])
+  );
+  return { current, stale: own.filter((one) => !current.includes(one)) };
+}
+
 /** Only looks at the sandbox of this version of the pod. That of the last one may still run. */
 async function containerOf(
   cri: ProgramDeps["cri"],
@@ -72,12 +91,7 @@ async function containerOf(
   pod: StaticPodSpec,
   signal: AbortSignal,
 ) {
-  const { annotations } = pod.metadata as { readonly annotations: Record<string, string> };
-  const sandboxes = (await cri.listPodSandbox({}, { signal })).items.filter((one) =>
-    one.state === PodSandboxState.SANDBOX_READY && one.labels["k8s-app"] === name &&
-    one.annotations["kubernetes.io/config.source"] === "file" &&
-    Object.entries(annotations).every(([key, value]) => one.annotations[key] === value)
-  );
+  const { current: sandboxes } = sandboxesOf(name, pod, await readySandboxes(cri, signal));
   const containers = (await cri.listContainers({}, { signal })).containers
     .filter(({ podSandboxId }) => sandboxes.some(({ id }) => id === podSandboxId))
     .toSorted((a, b) => Number(b.createdAt - a.createdAt));
