@@ -94,7 +94,7 @@ async function machineConfig(
 ): Promise<string> {
   const text = await Deno.readTextFile(cluster.configFile(cluster.masters[0]!));
   const config = parseConfig(text).config!;
-  const { kubelet, registries } = parse(text).machine;
+  const { machine: { kubelet, registries }, cluster: settings } = parse(text);
   const { [role]: yaml } = generateConfigs({
     clusterName: "test",
     endpoint: config.cluster.controlPlane.endpoint,
@@ -116,6 +116,8 @@ async function machineConfig(
   return applyPatch(yaml, [
     ...Object.entries(values)
       .map(([key, value]) => ({ op: "add", path: `/machine/${key}`, value } as const)),
+    // The members of etcd need the same timeouts.
+    ...role === "join" ? [] : [{ op: "add", path: "/cluster", value: settings } as const],
     ...patch,
   ]);
 }
