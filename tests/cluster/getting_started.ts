@@ -5,6 +5,7 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { parsePatch } from "$lib/config/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
 import { IMAGE_PREFIX } from "$lib/version/mod.ts";
 import { NO_ELECTION_ARGUMENTS } from "../../cmd/talosctl/cluster/generate.ts";
 import { registryPatch } from "../../mkimage/registry/server.ts";
@@ -103,16 +104,15 @@ export class GettingStarted implements AsyncDisposable {
     return until(async () => void await attempt(), this.site.limitMs, undefined, 3_000);
   }
 
-  /** Runs a step. After a failure, it prints the consoles. */
+  /** Runs a step. Its error has the end of each console. */
   async step(work: () => Promise<unknown>): Promise<void> {
     try {
       await work();
-    } catch (error) {
+    } catch (cause) {
       const consoles = this.cluster.nodes.map(({ ip }) => this.cluster.console(ip));
-      for (const text of await Promise.all([...consoles, this.machineConsole()])) {
-        say(`--- console\n${text.split("\n").slice(-60).join("\n")}`);
-      }
-      throw error;
+      const ends = (await Promise.all([...consoles, this.machineConsole()]))
+        .map((text) => text.split("\n").slice(-100).join("\n"));
+      throw new Error([messageOf(cause), ...ends].join("\n--- console\n"), { cause });
     }
   }
 

@@ -12,7 +12,7 @@ const DELETE_MS = 10_000;
 /** TMPFS_MAGIC in linux/magic.h. */
 const TMPFS = 0x01021994;
 
-type Deleting = Pick<Machine, "config" | "etcd" | "log">;
+type Deleting = Pick<Machine, "config" | "etcd" | "log" | "services">;
 
 /**
  * Deletes the Node of this machine. Only logs errors: the next machine with this name reports that
@@ -27,6 +27,8 @@ export function deleteNode(machine: Deleting): Task {
         if (!isWorker(machine) && !await hasEtcdMember(machine)) {
           return machine.log("node not deleted: this control plane is not a member of etcd");
         }
+        // A kubelet that has only just started would register the Node again.
+        await machine.services.stop("kubelet").catch((error) => machine.log(messageOf(error)));
         using own = await ownKube(machine);
         await own.kube.delete(TYPES.nodes, { name: own.node }, { signal, timeoutMs: DELETE_MS });
         machine.log(`node "${own.node}" is deleted`);
@@ -40,7 +42,7 @@ export function deleteNode(machine: Deleting): Task {
 
 /** Deletes the Node of a worker that has its key only in memory, before the machine stops. */
 export function deleteNodeInMemory(
-  machine: Deleting & Pick<Machine, "services">,
+  machine: Deleting,
   varType = () => filesystemSpace("/var").type,
 ): Task {
   return {

@@ -5,20 +5,22 @@ import { deleteNode, deleteNodeInMemory } from "./delete_node.ts";
 
 const { signal } = new AbortController();
 
-Deno.test("deleteNode() keeps the Node if a control plane is not a member, as with a duplicate name", async () => {
+Deno.test("deleteNode() stops the kubelet first, and keeps the Node of a control plane that is not a member", async () => {
   const value = await testConfig("controlplane");
-  const countDeleted = async (isMember: boolean) => {
-    let count = 0;
-    const kube = { delete: async () => void count++, [Symbol.dispose]() {} };
+  const stepsOf = async (isMember: boolean) => {
+    const steps: string[] = [];
+    const services = { stop: async (id: string) => void steps.push(`stop ${id}`) };
+    const kube = { delete: async () => void steps.push("delete"), [Symbol.dispose]() {} };
     const etcd = {
       data: { holdsMember: async () => isMember },
       access: { kube: async () => kube },
     };
-    const machine = { config: { running: { value } }, etcd, log() {} };
+    const machine = { config: { running: { value } }, etcd, services, log() {} };
     await deleteNode(machine as unknown as Machine).run(signal);
-    return count;
+    return steps;
   };
-  assert.deepEqual([await countDeleted(true), await countDeleted(false)], [1, 0]);
+  assert.deepEqual(await stepsOf(true), ["stop kubelet", "delete"]);
+  assert.deepEqual(await stepsOf(false), []);
 });
 
 Deno.test("deleteNodeInMemory() tries to delete the Node only without STATE and with /var in memory", async () => {
@@ -27,7 +29,7 @@ Deno.test("deleteNodeInMemory() tries to delete the Node only without STATE and 
     const logged: string[] = [];
     const machine = {
       config: { running: { value }, saved: { available } },
-      services: { status: () => ({ state: "Running" }) },
+      services: { status: () => ({ state: "Running" }), async stop() {} },
       log: (line: string) => void logged.push(line),
     };
     await deleteNodeInMemory(machine as unknown as Machine, () => varType).run(signal);
