@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import * as https from "node:https";
 import type { AddressInfo } from "node:net";
 import { hoursMs, sans, selfSignedServer, tlsKey } from "$lib/pki/mod.ts";
-import { KubeClient, KubeConnection, KubeError, TYPES } from "./mod.ts";
+import { KubeClient, KubeConnection, TYPES } from "./mod.ts";
 
 Deno.test("KubeConnection keeps its connection until the target changes", async () => {
   const { crt, key } = await selfSignedServer({
@@ -14,7 +14,8 @@ Deno.test("KubeConnection keeps its connection until the target changes", async 
   let connections = 0;
   let status = 200;
   const server = https.createServer({ cert: crt, key: tlsKey(key) }, (_request, response) => {
-    response.writeHead(status).end("{}");
+    const checks = `${"[+]ping ok\n".repeat(200)}[-]etcd failed: reason withheld\n[-]log failed\n`;
+    response.writeHead(status).end(checks);
   });
   server.on("connection", () => connections++);
   await new Promise<void>((resolve) => server.listen(0, "127.0.0.1", resolve));
@@ -24,7 +25,7 @@ Deno.test("KubeConnection keeps its connection until the target changes", async 
     const ready = (changes = {}) => connection.to({ ...target, ...changes }).ready();
     await ready();
     status = 500;
-    await assert.rejects(ready(), KubeError);
+    await assert.rejects(ready(), /^KubeError: .*status 500 failed checks: etcd, log$/);
     status = 200;
     await ready();
     assert.equal(connections, 1);

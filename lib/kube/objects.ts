@@ -218,7 +218,10 @@ function statusOf({ status, body }: HttpError): { reason: string; message: strin
       message: typeof message === "string" ? message : `status ${status}`,
     };
   } catch {
-    return { reason: "", message: `status ${status} ${body.slice(0, 200)}`.trim() };
+    // /readyz lists dozens of checks, and marks those that fail.
+    const failed = body.match(/(?<=^\[-\])\S+/gm);
+    const text = failed ? `failed checks: ${failed.join(", ")}` : body;
+    return { reason: "", message: `status ${status} ${text.slice(0, 200)}`.trim() };
   }
 }
 
