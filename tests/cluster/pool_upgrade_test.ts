@@ -132,7 +132,8 @@ containerTest("a control plane rejoins etcd after an upgrade without preserve", 
   installers[LAST_TAG] = await renamedInstaller(LAST_TAG, join(vm.directory, LAST_TAG));
   const from = (await vm.console()).length;
   await talosctl("upgrade", "--preserve=false", "--image", `${REPOSITORY}:${LAST_TAG}`);
-  await vm.until(/reboot requested by upgrade/, CLUSTER_MS, from);
+  const end = /reboot requested by upgrade|upgrade failed: .*\s/;
+  assert.equal((await vm.until(end, CLUSTER_MS, from))[0], "reboot requested by upgrade");
   assert.deepEqual(await containers.memberNames(), containers.names);
   await cluster.writeMarker("meanwhile");
   await untilBack(`${LAST_TAG} A permanent`);
