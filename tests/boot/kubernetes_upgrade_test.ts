@@ -189,7 +189,7 @@ clusterTest(
     const from = (await machine.node.vm.console()).length;
     await talosctl.print(["upgrade", "--image", NEXT, "--preserve"]);
     // The API server stops seconds after the node is cordoned.
-    await cluster.node.vm.until(/node "\S+" is the only one/, BOOT_MS, from);
+    await cluster.node.vm.until(RegExp(`node "${NODE_NAME}" is the only one`), BOOT_MS, from);
     await cluster.node.vm.until(
       new RegExp(`installer: ${NEXT_TAG} is installed on /dev/vda`),
       CLUSTER_MS,
@@ -197,7 +197,7 @@ clusterTest(
     );
     assert.equal(preStopCalls.length, 1);
     await untilRunsRelease(NEXT_TAG, from);
-    await cluster.node.vm.until(/node "\S+" is uncordoned/, BOOT_MS, from);
+    await cluster.node.vm.until(RegExp(`node "${NODE_NAME}" is uncordoned`), BOOT_MS, from);
     assert.equal((await kubectl.get("node", NODE_NAME)).spec.unschedulable, undefined);
   },
   { unless },
