@@ -195,6 +195,11 @@ export class UnreachableError extends Error {
     super(kind === "outsideValidity" ? `${reason}; check the clock` : reason, options);
     this.kind = kind;
   }
+
+  /** Whether the call reached its time limit. The server may have received the request. */
+  get isTimeout(): boolean {
+    return this.cause instanceof Error && this.cause.name === "TimeoutError";
+  }
 }
 
 /** Why there is no response. The last three are about the certificate of the server. */

@@ -1,10 +1,14 @@
 import assert from "node:assert/strict";
+import { shortenSleeps } from "$lib/clock/testing.ts";
 import { type EtcdClient, EtcdError } from "$lib/etcd/mod.ts";
 import { tempDir } from "$lib/files/mod.ts";
+import { UnreachableError } from "$lib/secure_http/mod.ts";
 import { LogStore } from "$lib/service/mod.ts";
 import { DataDirectory } from "./data.ts";
 import { etcdService, type EtcdServiceDeps } from "./service.ts";
 import { LastMemberError, type LeaveDeps, leaveEtcd } from "./quorum.ts";
+
+shortenSleeps(1_000);
 
 interface RawMember {
   readonly ID: string;
@@ -23,7 +27,9 @@ const NOT_STARTED: RawMember = { ID: "4" };
  */
 async function leave(
   members: readonly RawMember[],
-  { removal, full, data }: {
+  { removal, full, data, failOnce = new Map() }: {
+    /** The error of the first call, by method. */
+    readonly failOnce?: Map<string, Error>;
     readonly removal?: Error;
     readonly full?: Error;
     readonly data?: LeaveDeps["data"];
@@ -39,6 +45,8 @@ async function leave(
         request: { ID?: string; targetID?: string },
         { signal }: { signal?: AbortSignal } = {},
       ) {
+        const failure = failOnce.get(method);
+        if (failOnce.delete(method)) throw failure;
         if (method === "cluster/member/list") return { members };
         if (method === "maintenance/status") {
           return { header: { member_id: through === "own" ? OWN.ID : OTHER.ID }, leader: OWN.ID };
@@ -104,6 +112,18 @@ Deno.test("leaveEtcd() also works on a full disk", async () => {
   assert.equal(error, undefined);
   assert.equal(steps.at(-1), "wipe");
 });
+
+for (const method of ["cluster/member/list", "maintenance/status", "cluster/member/remove"]) {
+  Deno.test(`leaveEtcd() repeats ${method} if etcd is busy, but not if it is down`, async () => {
+    const after = (error: Error) => leave([OWN, OTHER], { failOnce: new Map([[method, error]]) });
+    const late = new UnreachableError("late", { cause: new DOMException("", "TimeoutError") });
+    for (const busy of [late, new EtcdError(14, "etcdserver: leader changed")]) {
+      assert.equal((await after(busy)).steps.at(-1), "wipe");
+    }
+    const down = new UnreachableError("Connection refused");
+    assert.equal((await after(down)).error, down);
+  });
+}
 
 Deno.test("leaveEtcd() keeps its data if the others refuse its removal", async () => {
   const refusal = new EtcdError(9, "etcdserver: re-configuration failed");

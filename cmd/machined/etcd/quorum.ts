@@ -15,6 +15,7 @@ import {
   removeMember,
   withMutex,
 } from "$lib/etcd/mod.ts";
+import { UnreachableError } from "$lib/secure_http/mod.ts";
 import type { EventRing } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { ServiceStateEvent_Action, ServiceStateEventSchema } from "$proto/machine/machine_pb.ts";
@@ -165,7 +166,7 @@ export interface LeaveDeps {
   readonly hostname: () => string;
 }
 
-/** gRPC code Unavailable: the cluster has not finished its last change of members. */
+/** gRPC code Unavailable: the cluster has not finished an election or a change of members. */
 const UNAVAILABLE = 14;
 /** gRPC code NotFound: the member was already removed by an earlier attempt. */
 const NOT_FOUND = 5;
@@ -185,8 +186,8 @@ export class LastMemberError extends Error {
 export async function leaveEtcd(deps: LeaveDeps, signal: AbortSignal): Promise<void> {
   const { access, services, bootstrap, data, hostname } = deps;
   using etcd = await access.local();
-  const members = await listMembers(etcd, { signal });
-  const { memberId } = await memberStatus(etcd, { signal });
+  const members = await retryWhileBusy(() => listMembers(etcd, { signal }), signal);
+  const { memberId } = await retryWhileBusy(() => memberStatus(etcd, { signal }), signal);
   // DHCP can have renamed the machine since the member started.
   const own = members.find(({ id }) => id === memberId) ?? memberNamed(members, hostname());
   // Call the others: a member that is removed stops, often before it responds.
@@ -242,14 +243,22 @@ export async function removeWhenSettled(
   id: string,
   signal: AbortSignal,
 ): Promise<void> {
-  const hasCode = (error: unknown, code: number) =>
-    error instanceof EtcdError && error.code === code;
-  await retry(() => removeMember(etcd, id, { signal }), {
-    isRetriable: (error) => hasCode(error, UNAVAILABLE),
+  await retryWhileBusy(() => removeMember(etcd, id, { signal }), signal).catch((error) => {
+    if (!hasCode(error, NOT_FOUND)) throw error;
+  });
+}
+
+/** Repeats an idempotent call that timed out or found the cluster unavailable. */
+function retryWhileBusy<T>(call: () => Promise<T>, signal: AbortSignal): Promise<T> {
+  return retry(call, {
+    isRetriable: (error) =>
+      hasCode(error, UNAVAILABLE) || (error instanceof UnreachableError && error.isTimeout),
     pauseMs: RETRY_MS,
     limitMs: SETTLE_MS,
     signal,
-  }).catch((error) => {
-    if (!hasCode(error, NOT_FOUND)) throw error;
   });
+}
+
+function hasCode(error: unknown, code: number): boolean {
+  return error instanceof EtcdError && error.code === code;
 }
