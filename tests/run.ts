@@ -232,7 +232,7 @@ async function runProcess(
 ): Promise<SuiteResult | undefined> {
   const results = new FileResults(performance.now());
   const child = new Deno.Command(Deno.execPath(), {
-    args: ["test", "-A", "--quiet", "--no-check", ...paths],
+    args: ["test", "-A", "--no-check", ...verbose ? [] : ["--quiet"], ...paths],
     env: {
       TEST_SIZE: size === "ci" ? "all" : size,
       NO_COLOR: "1",
