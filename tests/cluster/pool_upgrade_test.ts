@@ -63,6 +63,9 @@ function untilBack(release: string): Promise<void> {
     assert.deepEqual(await cluster.memberNames(), names);
     assert.equal((await cluster.kubectl.get("node", MACHINE.name)).spec.unschedulable, undefined);
     assert.equal((await cluster.readMarker()).uid, marker);
+    // While these pods start, the emulated machine has no CPU time for the next upgrade.
+    const pods = await talosctl("get", "staticpodstatus");
+    assert.equal(pods.match(/ True$/gm)?.length, 3, pods);
   });
 }
 
