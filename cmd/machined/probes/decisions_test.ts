@@ -1,11 +1,12 @@
 /** The decisions of probes that need no cluster. tests/cluster/probes_test.ts runs the probes. */
 import assert from "node:assert/strict";
 import type { MachineConfig } from "$lib/config/mod.ts";
+import type { ProbeContext } from "./context.ts";
 import { refusalResult } from "./control_plane.ts";
 import { Allowance } from "./on_request.ts";
 import { hasRoom, readsStaticPods, startError } from "./pod.ts";
 import { subnetProblems } from "./predictions.ts";
-import { samplesOf } from "./runtime.ts";
+import { podStartProbe, samplesOf } from "./runtime.ts";
 import { dnsQuestion } from "./traffic.ts";
 
 Deno.test("Allowance admits six rounds at once, and then one every 20 seconds", () => {
@@ -47,6 +48,16 @@ Deno.test("startError() returns the error of containerd in a line of the kubelet
     expected,
   );
   assert.equal(startError(JSON.stringify({ msg: "Failed creating a mirror pod", err })), undefined);
+});
+
+Deno.test("podStartProbe() points to the CNI plugin only for errors of the pod network", async () => {
+  const remedyFor = async (error: string) => {
+    const context = { pod: async () => ({ isRunning: false, error }) } as ProbeContext;
+    return (await podStartProbe(context))?.[0]?.remedy ?? "";
+  };
+  assert.match(await remedyFor("failed to setup network for sandbox: no IP addresses"), /CNI/);
+  assert.match(await remedyFor("network is not ready: reason:NetworkPluginNotReady"), /CNI/);
+  assert.equal(await remedyFor("failed to create containerd task"), "");
 });
 
 Deno.test("dnsQuestion() uses the name server and the search list of the pod", () => {

@@ -17,6 +17,8 @@ import {
 import { hangingPlugin } from "./hanging_plugin.ts";
 import { hasRoom } from "./pod.ts";
 
+/** The plugin has returned an error, or has not written its configuration yet. */
+const CNI_ERROR = /setup network|NetworkPluginNotReady/;
 const CNI_REMEDY = 'the CNI plugin fails: find its pod on this node with "kubectl get pods -A -o ' +
   'wide", and see its log and /etc/cni/net.d';
 
@@ -25,7 +27,7 @@ export async function podStartProbe({ pod, isTrial }: ProbeContext): Promise<Pro
   if (!state) return undefined;
   if (state.isRunning) return [];
   if (state.error) {
-    const remedy = state.error.includes("setup network") ? CNI_REMEDY : undefined;
+    const remedy = CNI_ERROR.test(state.error) ? CNI_REMEDY : undefined;
     return failure("pods.notStarting", `a new pod does not start: ${state.error}`, remedy);
   }
   const plugin = await hangingPlugin().catch(() => undefined);
