@@ -5,6 +5,8 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { IMAGE_PREFIX, VERSION } from "$lib/version/mod.ts";
+import type { BuiltImage } from "../../mkimage/oci/build.ts";
+import { OciLayout } from "../../mkimage/oci/image.ts";
 import { diskSkipReason } from "../support/disk_image.ts";
 import { BOOTED, type DiskNode, startDiskNode } from "../support/disk_node.ts";
 import { Kubectl } from "../support/kubectl.ts";
@@ -41,11 +43,18 @@ Deno.test.afterAll(async () => {
   await Deno.remove(directory, { recursive: true });
 });
 
-/** Adds the images of the previous release's cluster to the registry's data, under their names. */
-async function pushPreviousImages(): Promise<void> {
-  const push = `import { serveClusterImages } from "./tests/boot/served_images.ts";
-    await using _ = await serveClusterImages(Deno.args[0]);`;
-  await evalInPrevious(push, join(directory, "previous-registry"));
+/** Builds the kubelet's image of the previous release. Its other images are those of this one. */
+async function previousKubelet(): Promise<BuiltImage> {
+  const build = `import { readLock } from "./mkimage/lock.ts";
+    import { buildImages } from "./mkimage/oci/build.ts";
+    import { chooseRecipes } from "./mkimage/oci/recipes.ts";
+    import { CACHE } from "./mkimage/paths.ts";
+    import { KUBERNETES_VERSION } from "./lib/config/mod.ts";
+    const recipes = chooseRecipes(["/kubelet:v" + KUBERNETES_VERSION]);
+    const [image] = await buildImages(recipes, { lock: await readLock(), cache: CACHE, say() {} });
+    console.log(JSON.stringify(image));`;
+  const image = JSON.parse(await evalInPrevious(build));
+  return { ...image, layout: new OciLayout(image.layout.directory) };
 }
 
 /** Returns the images that the previous release writes into a configuration, as a patch. */
@@ -94,8 +103,7 @@ function writer(image: string): unknown {
 
 clusterTest("a node with the previous release runs a cluster with data", async () => {
   const image = await previousImage();
-  await pushPreviousImages();
-  served = await serveClusterImages(join(directory, "registry"));
+  served = await serveClusterImages(join(directory, "registry"), [], [await previousKubelet()]);
   const disks = [{ device: "/dev/vdb", partitions: [{ mountpoint: DATA_DISK }] }];
   const patch = [
     ...await previousImages(),
