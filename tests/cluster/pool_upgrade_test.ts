@@ -63,9 +63,6 @@ function untilBack(release: string): Promise<void> {
     assert.deepEqual(await cluster.memberNames(), names);
     assert.equal((await cluster.kubectl.get("node", MACHINE.name)).spec.unschedulable, undefined);
     assert.equal((await cluster.readMarker()).uid, marker);
-    // While these pods start, the emulated machine has no CPU time for the next upgrade.
-    const pods = await talosctl("get", "staticpodstatus");
-    assert.equal(pods.match(/ True$/gm)?.length, 3, pods);
   });
 }
 
@@ -128,6 +125,11 @@ containerTest("a pool upgrades a control plane, which keeps its etcd member", as
   assert.deepEqual([size, upToDate, failed], [1, 1, 0]);
   await untilBack(`${NEXT_TAG} B permanent`);
   assert.deepEqual(await cluster.members(), members);
+  // While these pods start, the emulated etcd is too slow to leave the cluster in the next test.
+  await eventually(async () => {
+    const pods = await talosctl("get", "staticpodstatus");
+    assert.equal(pods.match(/ True$/gm)?.length, 3, pods);
+  });
 }, NEEDS);
 
 containerTest("a control plane rejoins etcd after an upgrade without preserve", async () => {
