@@ -1,26 +1,41 @@
 import assert from "node:assert/strict";
+import { KubeError } from "$lib/kube/mod.ts";
 import { testConfig } from "../testing.ts";
 import type { Machine } from "../machine.ts";
 import { deleteNode, deleteNodeInMemory } from "./delete_node.ts";
 
 const { signal } = new AbortController();
 
-Deno.test("deleteNode() stops the kubelet first, and keeps the Node of a control plane that is not a member", async () => {
+/** Returns what the task does on a control plane whose first requests fail with `errors`. */
+async function stepsOf(isMember: boolean, ...errors: Error[]): Promise<string[]> {
   const value = await testConfig("controlplane");
-  const stepsOf = async (isMember: boolean) => {
-    const steps: string[] = [];
-    const services = { stop: async (id: string) => void steps.push(`stop ${id}`) };
-    const kube = { delete: async () => void steps.push("delete"), [Symbol.dispose]() {} };
-    const etcd = {
-      data: { holdsMember: async () => isMember },
-      access: { kube: async () => kube },
+  const steps: string[] = [];
+  const services = { stop: async (id: string) => void steps.push(`stop ${id}`) };
+  const connect = async () => {
+    const error = errors.shift();
+    return {
+      async delete() {
+        if (error) throw error;
+        steps.push("delete");
+      },
+      [Symbol.dispose]() {},
     };
-    const machine = { config: { running: { value } }, etcd, services, log() {} };
-    await deleteNode(machine as unknown as Machine).run(signal);
-    return steps;
   };
+  const etcd = { data: { holdsMember: async () => isMember }, access: { kube: connect } };
+  const machine = { config: { running: { value } }, etcd, services, log() {} };
+  await deleteNode(machine as unknown as Machine).run(signal);
+  return steps;
+}
+
+Deno.test("deleteNode() stops the kubelet first, and keeps the Node of a control plane that is not a member", async () => {
   assert.deepEqual(await stepsOf(true), ["stop kubelet", "delete"]);
   assert.deepEqual(await stepsOf(false), []);
+});
+
+Deno.test("deleteNode() connects again if an API server fails, but not if it refuses", async () => {
+  const failures = [new Error("connection reset"), new KubeError(500, "", "leader changed")];
+  assert.deepEqual(await stepsOf(true, ...failures), ["stop kubelet", "delete"]);
+  assert.deepEqual(await stepsOf(true, new KubeError(403, "Forbidden", "")), ["stop kubelet"]);
 });
 
 Deno.test("deleteNodeInMemory() tries to delete the Node only without STATE and with /var in memory", async () => {
