@@ -89,6 +89,9 @@ async function runSuite(
   return joinResults(results);
 }
 
+/** Concurrent files update the page in turn. Otherwise one could read it half written. */
+let statusWritten = Promise.resolve();
+
 /** Saves the result of a file at once, so that an interrupted run keeps it. */
 async function record(
   suite: Suite,
@@ -103,7 +106,8 @@ async function record(
   const date = new Date().toISOString().replace(/\.\d+/, "");
   const result = failed > 0 ? "failed" : "passed";
   save({ file, size, result, commit: run.commit, date, seconds, passed, failed, skipped });
-  await writeStatus();
+  statusWritten = statusWritten.then(writeStatus);
+  await statusWritten;
 }
 
 /** Synchronous, because concurrent files may end at the same time. */
