@@ -201,8 +201,15 @@ releaseTest("the Node object has the kernel and the release of the image's manif
   assert.match(nodeInfo.containerRuntimeVersion, /^containerd:\/\/v?2\.2\./);
 });
 
+/** Skips validation: an emulated API server needs over a minute for its OpenAPI document. */
+function apply(items: readonly unknown[]): Promise<void> {
+  const args = ["apply", "--server-side", "--validate=false", "-f", "-"];
+  const list = JSON.stringify({ apiVersion: "v1", kind: "List", items });
+  return cluster.until(async () => void await cluster.kubectl.print(args, list));
+}
+
 releaseTest("a pod reaches a Deployment through the name of its Service", async () => {
-  await cluster.until(async () => void await cluster.kubectl.apply(...WORKLOAD));
+  await apply(WORKLOAD);
   await untilWorkloadReady(cluster);
   await cluster.until(async () => {
     const { items } = await cluster.kubectl.get("pods", "-l", "app=web");
@@ -344,9 +351,19 @@ async function uids(): Promise<Record<string, string>> {
   ]));
 }
 
+/** Waits until the node has deleted the objects with which it probes a change. */
+async function uidsAfterProbes(): Promise<Record<string, string>> {
+  let found = {};
+  await cluster.until(async () => {
+    found = await uids();
+    assert.doesNotMatch(Object.keys(found).join(), /talos-probe/);
+  }, BOOT_MS);
+  return found;
+}
+
 releaseTest("a pod mounts a blank disk as an ext4 volume, and an NFS volume", async () => {
   nfs = new NfsServer();
-  await cluster.kubectl.apply(...volumeObjects(nfs.port));
+  await apply(volumeObjects(nfs.port));
   await cluster.until(async () => {
     const ready = ["--for=condition=Ready", "--timeout=30s"];
     await cluster.kubectl.print(["wait", "-n", "kube-system", "pod/volumes", ...ready]);
@@ -371,7 +388,8 @@ releaseTest(
   "etcd and the workload are back after a reboot that changes the machine type to init",
   async () => {
     const { node, talosctl } = cluster;
-    const [before, objects] = [await members(), await uids()];
+    const before = await members();
+    const objects = await uidsAfterProbes();
     cluster.config = cluster.config.replace(/^( +type: )controlplane/m, "$1init");
     const from = (await node.vm.console()).length;
     await talosctl.print(["reboot"]);
@@ -384,7 +402,7 @@ releaseTest(
       const responding = await respondingPods(cluster, "web.default.svc.cluster.local");
       assert.equal(responding.length, 2);
     });
-    assert.deepEqual(await uids(), objects);
+    assert.deepEqual(await uidsAfterProbes(), objects);
   },
   { size: "long" },
 );
@@ -392,6 +410,8 @@ releaseTest(
 releaseTest(
   "after the reboot both volumes have their data, and a file added to /opt/cni/bin is gone",
   async () => {
+    // Fails at once if an earlier test did not create the pod.
+    await cluster.kubectl.get("-n", "kube-system", "pod", "volumes");
     await cluster.until(async () => {
       for (const directory of ["ext4", "nfs"]) {
         const output = await testMounts(cluster, `--file_content=/${directory}/kept`);
