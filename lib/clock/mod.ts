@@ -62,10 +62,29 @@ export async function sleepRunning(
   ms: number,
   signal?: AbortSignal,
 ): Promise<void> {
-  const parts = Math.max(PARTS.least, Math.ceil(ms / PARTS.longestMs));
+  const parts = partsOf(ms);
   for (let part = 0; part < parts && !signal?.aborted; part++) {
     await clock.sleep(ms / parts, signal);
   }
+}
+
+/**
+ * Calls `action` after `ms`, counted as by `sleepRunning`. Returns a function that cancels the call.
+ * It needs no signal, which costs more than a short operation does.
+ */
+export function afterRunning(ms: number, action: () => void): () => void {
+  let left = partsOf(ms);
+  const partMs = ms / left;
+  const next = () => {
+    if (--left === 0) action();
+    else timer = setTimeout(next, partMs);
+  };
+  let timer = setTimeout(next, partMs);
+  return () => clearTimeout(timer);
+}
+
+function partsOf(ms: number): number {
+  return Math.max(PARTS.least, Math.ceil(ms / PARTS.longestMs));
 }
 
 /** Resolves once `signal` is aborted. */
@@ -101,11 +120,8 @@ export function withTimeLimit<T>(
   fault: string,
 ): Promise<T> {
   const { promise, reject } = Promise.withResolvers<never>();
-  const over = new AbortController();
-  sleepRunning(systemClock, limitMs, over.signal).then(() => {
-    if (!over.signal.aborted) reject(new Error(`${fault} ${limitMs / 1_000} s`));
-  });
-  return Promise.race([work, promise]).finally(() => over.abort("ended"));
+  const cancel = afterRunning(limitMs, () => reject(new Error(`${fault} ${limitMs / 1_000} s`)));
+  return Promise.race([work, promise]).finally(cancel);
 }
 
 /** When to repeat an attempt, and when to give up. */

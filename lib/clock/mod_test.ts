@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { unlessAborted } from "./mod.ts";
+import { afterRunning, unlessAborted } from "./mod.ts";
 
 Deno.test("unlessAborted() causes no unhandled rejection when the promise rejects after the abort", async () => {
   const late = Promise.withResolvers<void>();
@@ -7,4 +7,14 @@ Deno.test("unlessAborted() causes no unhandled rejection when the promise reject
   await assert.rejects(unlessAborted(late.promise, aborted), /enough/);
   late.reject(new Error("late"));
   await new Promise((resolve) => setTimeout(resolve));
+});
+
+Deno.test("afterRunning() does not count a pause of the process, and can be canceled", async () => {
+  const calls: string[] = [];
+  afterRunning(5, () => calls.push("canceled"))();
+  const ended = new Promise<void>((resolve) => afterRunning(10, resolve));
+  setTimeout(() => calls.push("result"), 20);
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 50);
+  await ended.then(() => calls.push("limit"));
+  assert.deepEqual(calls, ["result", "limit"]);
 });

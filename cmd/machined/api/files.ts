@@ -14,14 +14,23 @@ import {
 } from "./open_file.ts";
 import { goFileMode, walk, type WalkEntry } from "./walk.ts";
 
+/** How long `List` collects entries. Otherwise each directory costs a write here and in apid. */
+const BATCH_MS = 10;
+
 /** Streams the entries of a directory, optionally with those of its subdirectories. */
 export function listApi({ calls }: FilesDeps): MachineApi<"list"> {
   return {
     async *list({ root, recurse, recursionDepth, types }, { signal }) {
       const options = { calls, signal, readsAhead: true, ...depth(recurse, recursionDepth) };
+      const batch: ReturnType<typeof fileInfo>[] = [];
+      let sentMs = -Infinity;
       for await (const entry of walk(root, options)) {
-        if (!entry.leaving && isWanted(entry.stats, types)) yield fileInfo(entry);
+        if (!entry.leaving && isWanted(entry.stats, types)) batch.push(fileInfo(entry));
+        if (performance.now() - sentMs < BATCH_MS) continue;
+        yield* batch.splice(0);
+        sentMs = performance.now();
       }
+      yield* batch;
     },
   };
 }

@@ -3,7 +3,7 @@ import { Code, ConnectError } from "@connectrpc/connect";
 import { constants, type Stats } from "node:fs";
 import { type FileHandle, lstat, open, readFile, readlink, realpath } from "node:fs/promises";
 import { join, normalize } from "node:path/posix";
-import { sleepRunning, systemClock } from "$lib/clock/mod.ts";
+import { afterRunning } from "$lib/clock/mod.ts";
 import { type MountInfo, mountOf, parseMountinfo } from "$lib/procfs/mod.ts";
 
 const CHUNK_BYTES = 64 * 1024;
@@ -201,17 +201,14 @@ export class BlockingCalls {
     const { deadlineMs = FILE_DEADLINE_MS } = this.options;
     return new Promise((resolve, reject) => {
       let late = false;
-      const over = new AbortController();
       const begin = () => {
         const ended = (async () => await start())().finally(() => {
-          // The default reason is a DOMException, which is slow to create.
-          over.abort("ended");
+          cancel();
           this.#leave();
         });
         ended.then((value) => late ? onLate?.(value) : resolve(value), reject);
       };
-      sleepRunning(systemClock, deadlineMs, over.signal).then(() => {
-        if (over.signal.aborted) return;
+      const cancel = afterRunning(deadlineMs, () => {
         late = true;
         // Otherwise, the queue would grow while a filesystem hangs.
         const place = this.#waiting.indexOf(begin);
