@@ -45,13 +45,14 @@ async function deleteWithin(machine: Deleting, limitMs: number, signal: AbortSig
   let hasCredentials = false;
   const isRetriable = (error: unknown) =>
     error instanceof KubeError ? error.status >= 500 || error.status === 429 : hasCredentials;
+  const onRetry = (error: unknown) => machine.log(`${messageOf(error)}; trying again`);
   await retry(async () => {
     // A new connection can reach another API server.
     using own = await ownKube(machine);
     hasCredentials = true;
     await own.kube.delete(TYPES.nodes, { name: own.node }, { signal, timeoutMs: DELETE_MS });
     machine.log(`node "${own.node}" is deleted`);
-  }, { pauseMs: (failures) => 250 * failures, limitMs, signal, isRetriable });
+  }, { pauseMs: (failures) => 250 * failures, limitMs, signal, isRetriable, onRetry });
 }
 
 /** Deletes the Node of a worker that has its key only in memory, before the machine stops. */
