@@ -16,12 +16,14 @@ import {
 import { lastOutput } from "$lib/service/mod.ts";
 import { type Container, ContainerState } from "$proto/runtime/runtime_pb.ts";
 import { readLogFile } from "../containers/inventory.ts";
+import { readySandboxes } from "../containers/stop_pods.ts";
 import { imageOf } from "./control_plane.ts";
 import { flagRemedy } from "./kubelet/plan.ts";
+import { sandboxesOf } from "./programs.ts";
 
 export interface PodFaultsDeps {
   readonly state: StateReader;
-  readonly cri: Pick<Cri, "listContainers" | "containerStatus">;
+  readonly cri: Pick<Cri, "listPodSandbox" | "listContainers" | "containerStatus">;
   readonly images: Pick<CriImages, "imageStatus" | "pullImage">;
   /** Rejects unless etcd has a majority now. */
   readonly checkEtcd: (signal: AbortSignal) => Promise<void>;
@@ -43,6 +45,8 @@ const STARTING_MS = 3 * 60_000;
 const STARTING_PERIOD_MS = 5_000;
 /** Time for etcd or the API server to answer that it is ready. */
 const READY_MS = 3_000;
+/** Time for containerd to list the pods. */
+const LIST_MS = 30_000;
 
 /** The field of each component in `cluster` of the configuration. */
 const FIELDS: Readonly<Record<string, string>> = {
@@ -80,8 +84,8 @@ export class PodFaults {
   readonly #missing = new Map<string, number>();
   /** The last attempts to pull an image. */
   readonly #pulls = new Map<string, { readonly atMs: number; readonly problem: Problem }>();
-  /** For each pod that restarts, since when the program that it needs is ready, in wall time. */
-  readonly #readySinceMs = new Map<string, number>();
+  /** For each pod that restarts, its sandbox, and since when it has what it needs, in wall time. */
+  readonly #ready = new Map<string, { readonly sandbox: string; readonly sinceMs: number }>();
   /** For each pod, the last container that has exited although the program that it needs was ready. */
   readonly #ownFailures = new Map<string, string>();
 
@@ -92,13 +96,16 @@ export class PodFaults {
     const { state, cri } = this.deps;
     const pods = await state.list(StaticPod);
     if (pods.length === 0) return [];
+    const sandboxes = await readySandboxes(cri, AbortSignal.timeout(LIST_MS));
     const { containers } = await cri.listContainers({});
     const found = await Promise.all(pods.map(async ({ metadata: { id }, spec }) => {
       const own = containers.filter((container) => isOf(id, container))
         .toSorted((a, b) => Number(b.createdAt - a.createdAt));
       if (own.length > 0) this.#missing.delete(id);
+      const { current, stale } = sandboxesOf(id, spec, sandboxes);
+      const runs = own.filter(({ podSandboxId }) => current.some((one) => one.id === podSandboxId));
       const problem = own.length > 0
-        ? await this.#exitProblem(id, own)
+        ? await this.#exitProblem(id, runs, { hasPredecessor: stale.length > 0 })
         : await this.#creationProblem(id, imageOf(spec));
       if (!problem) return [];
       const stopsApi = id === "kube-apiserver" && problem.code !== "pod.restarting";
@@ -110,15 +117,17 @@ export class PodFaults {
   /**
    * Returns why a container keeps exiting. Ignores a container that was never restarted, because the kubelet may be
    * replacing its pod. An exit is the fault of the program only if what it needs was ready during its whole run.
+   * That includes its port: a kubelet that has just started runs a new pod beside the previous one.
    */
   async #exitProblem(
     id: string,
     [newest, ...older]: readonly Container[],
+    { hasPredecessor }: { readonly hasPredecessor: boolean },
   ): Promise<Problem | undefined> {
     const { clock = systemClock, cri } = this.deps;
     // Readiness is not watched while a pod runs, so it is unknown after the early returns.
-    const readySinceMs = this.#readySinceMs.get(id);
-    this.#readySinceMs.delete(id);
+    const ready = this.#ready.get(id);
+    this.#ready.delete(id);
     if (!newest?.metadata?.attempt) return undefined;
     const ageMs = clock.now() - createdMs(newest);
     const hasExited = newest.state === ContainerState.CONTAINER_EXITED;
@@ -135,9 +144,10 @@ export class PodFaults {
       return { code: "pod.outOfMemory", subject: id, detail: `${id} keeps getting OOM-killed` };
     }
     const reason = status.message || await lastError(status.logPath);
-    if (await this.#isDependencyReady(id)) {
-      const sinceMs = readySinceMs ?? clock.now();
-      this.#readySinceMs.set(id, sinceMs);
+    if (!hasPredecessor && await this.#isDependencyReady(id)) {
+      const sandbox = ended.podSandboxId;
+      const sinceMs = ready?.sandbox === sandbox ? ready.sinceMs : clock.now();
+      this.#ready.set(id, { sandbox, sinceMs });
       if (createdMs(ended) > sinceMs) this.#ownFailures.set(id, ended.id);
     }
     const isOwnFailure = this.#ownFailures.get(id) === ended.id;

@@ -8,7 +8,7 @@ import {
   StaticPod,
 } from "$lib/resources/mod.ts";
 import { FakeClock } from "$lib/service/testing.ts";
-import { ContainerState } from "$proto/runtime/runtime_pb.ts";
+import { ContainerState, PodSandboxState } from "$proto/runtime/runtime_pb.ts";
 import { testConfig, withCluster } from "../testing.ts";
 import { controlPlaneConfigs } from "./config.ts";
 import { PodFaults, type PodFaultsDeps } from "./pod_faults.ts";
@@ -16,13 +16,27 @@ import { PodFaults, type PodFaultsDeps } from "./pod_faults.ts";
 const MINUTE_MS = 60_000;
 const IMAGE = "registry.test/kube-apiserver:v1";
 const { CONTAINER_EXITED: EXITED, CONTAINER_RUNNING: RUNNING } = ContainerState;
+const { SANDBOX_READY, SANDBOX_NOTREADY } = PodSandboxState;
 
 /** A node with the static pod of a component. */
 async function node(name = "kube-apiserver") {
   const clock = new FakeClock();
   const state = new MemoryState();
-  await state.create(StaticPod, name, { spec: { containers: [{ image: IMAGE }] } });
   const containers: unknown[] = [];
+  const sandboxes: { id: string; state: PodSandboxState }[] = [];
+  /** Changes the pod, and adds a sandbox for the next containers. The previous one keeps running. */
+  const replace = async () => {
+    const id = `${sandboxes.length + 1}`;
+    if (sandboxes.length > 0) await state.destroy(StaticPod, name);
+    await state.create(StaticPod, name, {
+      metadata: { annotations: { version: id } },
+      spec: { containers: [{ image: IMAGE }] },
+    });
+    const annotations = { version: id, "kubernetes.io/config.source": "file" };
+    const sandbox = { id, state: SANDBOX_READY, labels: { "k8s-app": name }, annotations };
+    sandboxes.push(sandbox);
+  };
+  await replace();
   const status = { exitCode: 1, reason: "Error", message: "", logPath: "/nonexistent" };
   const it = { clock, status, pulls: 0, pullFault: "", isPulled: false, down: "" };
   const check = (program: string) => async () => assert.notEqual(it.down, program);
@@ -32,6 +46,7 @@ async function node(name = "kube-apiserver") {
     checkEtcd: check("etcd"),
     checkApiServer: check("kube-apiserver"),
     cri: {
+      listPodSandbox: async () => ({ items: sandboxes }),
       listContainers: async () => ({ containers }),
       containerStatus: async () => ({ status }),
     },
@@ -49,6 +64,8 @@ async function node(name = "kube-apiserver") {
     it,
     state,
     faults,
+    replace,
+    stopPrevious: () => void (sandboxes.at(-2)!.state = SANDBOX_NOTREADY),
     pods: { find: async () => (await faults.find()).map(problemText)[0] },
     /** Adds a container that was created now, or at `atMs`. */
     add(attempt: number, state: ContainerState, namespace = "kube-system", atMs = clock.now()) {
@@ -58,7 +75,9 @@ async function node(name = "kube-apiserver") {
       };
       const createdAt = BigInt(atMs) * 1_000_000n;
       const metadata = { name, attempt };
-      containers.push({ id: `${attempt}`, podSandboxId: "1", metadata, labels, createdAt, state });
+      const podSandboxId = sandboxes.at(-1)!.id;
+      const id = `${podSandboxId}/${attempt}`;
+      containers.push({ id, podSandboxId, metadata, labels, createdAt, state });
     },
   };
 }
@@ -192,6 +211,52 @@ for (
     assert.deepEqual(await codes(), ["pod.exited"], "a later outage does not explain it");
   });
 }
+
+/** A node whose API server has just been restarted once. */
+async function restartedNode() {
+  const it = await node();
+  const codes = async () => (await it.faults.find()).map(({ code }) => code);
+  const run = async (attempt: number, state = EXITED) => {
+    await it.clock.advance(1_000);
+    it.add(attempt, state);
+  };
+  await run(0);
+  await run(1, RUNNING);
+  assert.deepEqual(await codes(), []);
+  return { ...it, codes, run };
+}
+
+Deno.test("PodFaults does not blame a new pod for exits before its first check", async () => {
+  const { replace, stopPrevious, run, codes } = await restartedNode();
+  await replace();
+  await run(0);
+  await run(1);
+  stopPrevious();
+  assert.deepEqual(await codes(), ["pod.restarting"]);
+  await run(2);
+  assert.deepEqual(await codes(), ["pod.exited"]);
+});
+
+Deno.test("PodFaults does not blame a new pod while the previous one runs", async () => {
+  const { replace, stopPrevious, run, codes } = await restartedNode();
+  await replace();
+  for (const attempt of [1, 2, 3]) {
+    await run(attempt);
+    assert.deepEqual(await codes(), ["pod.restarting"]);
+  }
+  stopPrevious();
+  assert.deepEqual(await codes(), ["pod.restarting"]);
+  await run(4, RUNNING);
+  assert.deepEqual(await codes(), []);
+});
+
+Deno.test("PodFaults ignores the exit of a pod that is being replaced", async () => {
+  const { replace, run, codes, status } = await restartedNode();
+  status.exitCode = 137;
+  await run(2);
+  await replace();
+  assert.deepEqual(await codes(), []);
+});
 
 Deno.test("PodFaults does not call containerd when the node has no static pods", async () => {
   const cri = { listContainers: () => assert.fail() };

@@ -84,16 +84,17 @@ export function sandboxesOf(
   return { current, stale: own.filter((one) => !current.includes(one)) };
 }
 
-/** Only looks at the sandbox of this version of the pod. That of the last one may still run. */
+/** Returns the state of this version of the pod. It has none while an earlier one holds the port. */
 async function containerOf(
   cri: ProgramDeps["cri"],
   name: string,
   pod: StaticPodSpec,
   signal: AbortSignal,
 ) {
-  const { current: sandboxes } = sandboxesOf(name, pod, await readySandboxes(cri, signal));
+  const { current, stale } = sandboxesOf(name, pod, await readySandboxes(cri, signal));
+  if (stale.length > 0) return { isRunning: false, exit: undefined };
   const containers = (await cri.listContainers({}, { signal })).containers
-    .filter(({ podSandboxId }) => sandboxes.some(({ id }) => id === podSandboxId))
+    .filter(({ podSandboxId }) => current.some(({ id }) => id === podSandboxId))
     .toSorted((a, b) => Number(b.createdAt - a.createdAt));
   const [newest] = containers;
   const isRunning = newest?.state === ContainerState.CONTAINER_RUNNING &&

@@ -22,30 +22,39 @@ for (
     ["does not accept the pod with the previous settings", { version: "1" }, "is starting"],
     ["waits until a container has run for some seconds", { ageMs: 0 }, "is starting"],
     ["reports an exit", { containerState: EXITED }, "exits with code 1"],
+    ["waits until the previous pod has stopped", { others: ["1"] }, "is starting"],
+    [
+      "ignores an exit beside the previous pod",
+      { others: ["1"], containerState: EXITED },
+      "is starting",
+    ],
     ["waits for a new image", { image: "old" }, `waits for ${SETTINGS.image}`],
   ] as const
 ) {
   Deno.test(`programFault() ${what}, although an API server is ready`, async () => {
     const defaults = {
       version: "2",
+      others: [],
       ageMs: 60_000,
       containerState: RUNNING,
       image: SETTINGS.image,
     };
-    const { version, ageMs, containerState, image } = { ...defaults, ...found };
+    const { version, others, ageMs, containerState, image } = { ...defaults, ...found };
     const podAt = (config: string) => podOf(name, { ...SETTINGS, image }, { config, secrets: "1" });
     const state = new MemoryState();
     await put(state, KubernetesControlPlaneConfig, name, SETTINGS);
     await put(state, StaticPod, name, podAt("2"));
-    const { labels, annotations } = podAt(version).metadata as Record<string, object>;
-    const sandbox = {
-      ...{ id: "a", state: PodSandboxState.SANDBOX_READY, labels },
-      annotations: { ...annotations, "kubernetes.io/config.source": "file" },
-    };
+    const items = [version, ...others].map((id) => {
+      const { labels, annotations } = podAt(id).metadata as Record<string, object>;
+      return {
+        ...{ id, state: PodSandboxState.SANDBOX_READY, labels },
+        annotations: { ...annotations, "kubernetes.io/config.source": "file" },
+      };
+    });
     const createdAt = BigInt(Date.now() - ageMs) * 1_000_000n;
-    const container = { id: "b", podSandboxId: "a", state: containerState, createdAt };
+    const container = { id: "b", podSandboxId: version, state: containerState, createdAt };
     const cri = {
-      listPodSandbox: async () => ({ items: [sandbox] }),
+      listPodSandbox: async () => ({ items }),
       listContainers: async () => ({ containers: [container] }),
       containerStatus: async () => ({ status: { exitCode: 1 } }),
     };

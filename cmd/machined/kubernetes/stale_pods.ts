@@ -14,7 +14,7 @@ import { logChanges, messageOf } from "$lib/text/mod.ts";
 import { readySandboxes, stopPods } from "../containers/stop_pods.ts";
 import { sandboxesOf } from "./programs.ts";
 
-/** The port must be free before the third start of the new pod, whose exit would fail a trial. */
+/** The port should be free for the third start of the new pod. The fourth is 20 seconds later. */
 const POLL_MS = 2_000;
 const GRACE_MS = 2_000;
 /** The kubelet reads its manifests every 20 seconds, and a pod has 30 seconds to stop. */
