@@ -5,6 +5,10 @@ import { why } from "./_why.ts";
 
 const NODE = "10.0.2.15";
 const LONG = { size: "long" } as const;
+const WRONG_API_SERVER = { "authentication-token-webhook-config-file": "/missing" };
+const WRONG_PROXY = {
+  extraArgs: { "metrics-bind-address": "192.0.2.1:10249", "bind-address-hard-fail": "true" },
+};
 
 let cluster: ContainerCluster;
 let token: string;
@@ -36,6 +40,16 @@ containerTest("a control plane becomes Ready", async () => {
   token = (await cluster.kubectl.print(["create", "token", "default"])).trim();
 }, { ...LONG, startsMachine: true });
 
+containerTest(
+  "the node undoes a wrong change while a rollback restarts the API server",
+  async () => {
+    assert.ok(!(await set("/cluster/apiServer/extraArgs", WRONG_API_SERVER)).isKept);
+    const { stderr } = await set("/cluster/proxy", WRONG_PROXY);
+    assert.match(stderr, /rolled back: .*kube-proxy.*192\.0\.2\.1/);
+  },
+  LONG,
+);
+
 for (
   const { what, path, wrong, cause, valid, argument } of [
     {
@@ -49,7 +63,7 @@ for (
     {
       what: "a flag of the API server",
       path: "/cluster/apiServer/extraArgs",
-      wrong: { "authentication-token-webhook-config-file": "/missing" },
+      wrong: WRONG_API_SERVER,
       cause: /kube-apiserver.*\/missing/,
       valid: { "event-ttl": "47m" },
       argument: "--event-ttl=47m",
@@ -57,9 +71,7 @@ for (
     {
       what: "a flag of kube-proxy",
       path: "/cluster/proxy",
-      wrong: {
-        extraArgs: { "metrics-bind-address": "192.0.2.1:10249", "bind-address-hard-fail": "true" },
-      },
+      wrong: WRONG_PROXY,
       cause: /kube-proxy.*192\.0\.2\.1/,
       valid: { extraArgs: { "iptables-sync-period": "47s" } },
       argument: "--iptables-sync-period=47s",

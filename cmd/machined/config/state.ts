@@ -46,6 +46,10 @@ export interface ProbeBaseline {
   readonly failing: Readonly<Record<string, readonly string[]>>;
   /** Duration of the slowest one that passed. It tells how fast the machine is. */
   readonly slowestMs: number;
+  /** The probes that had a result, or found that they do not apply. */
+  readonly measured?: readonly string[];
+  /** The ID of the container in which this node's API server ran at the time. */
+  readonly apiServer?: string | undefined;
 }
 
 /** A port of this node to which one of some hosts must be able to connect. */

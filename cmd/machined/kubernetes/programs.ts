@@ -66,6 +66,18 @@ export async function programFault(
   }
 }
 
+/** Returns the ID of the container in which the API server runs. Each restart changes it. */
+export async function apiServerContainer(
+  cri: ProgramDeps["cri"],
+  signal: AbortSignal,
+): Promise<string | undefined> {
+  const sandboxes = (await readySandboxes(cri, signal))
+    .filter((one) => isStatic(one) && one.labels["k8s-app"] === "kube-apiserver");
+  return (await cri.listContainers({}, { signal })).containers.find(({ state, podSandboxId }) =>
+    state === ContainerState.CONTAINER_RUNNING && sandboxes.some(({ id }) => id === podSandboxId)
+  )?.id;
+}
+
 /** Returns the sandboxes of this version of a control plane pod, and those of other versions. */
 export function sandboxesOf(
   name: string,

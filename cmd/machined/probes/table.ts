@@ -13,6 +13,7 @@ import {
   type Probe,
   type ProbedMachine,
   type ProbedNode,
+  type ProbeResult,
   READ_MS,
 } from "./context.ts";
 import {
@@ -67,6 +68,8 @@ export interface Round {
   readonly passed?: ReadonlySet<ProbeName>;
   /** Called as soon as a probe has a result. */
   readonly onOutcome?: (outcome: Outcome) => void;
+  /** Called for each probe that has a result, or has found that it does not apply. */
+  readonly onMeasured?: (name: ProbeName) => void;
   /** Called for each error that has kept a probe from a result. */
   readonly onError: (name: string, error: unknown) => void;
 }
@@ -112,8 +115,13 @@ export async function runProbes(
     const startMs = performance.now();
     const outcomes = await Promise.all(names.map(async (name): Promise<Outcome[]> => {
       const context = { ...shared, peers, hasPassed: passed?.has(name) ?? false };
-      const problems = await unlessAborted(TABLE[name as keyof typeof TABLE](context), signal)
-        .catch((error) => void round.onError(name, error));
+      let problems: ProbeResult;
+      try {
+        problems = await unlessAborted(TABLE[name as keyof typeof TABLE](context), signal);
+        round.onMeasured?.(name);
+      } catch (error) {
+        round.onError(name, error);
+      }
       if (!problems) return [];
       const outcome = { name, problems, tookMs: performance.now() - startMs };
       round.onOutcome?.(outcome);

@@ -327,7 +327,7 @@ export class ConfigChanges {
     const event = await this.#eventOf(request, mode);
     const state = await this.#checked(this.#state, event);
     const isPartial = mode === "immediate" && state.onReboot !== undefined;
-    const unchecked = probeWarnings(event.terms?.baseline.probes);
+    const unchecked = event.terms ? probeWarnings(event.terms.baseline, request.plan) : [];
     const warnings = [...applied.warnings, ...unchecked, ...isPartial ? [STAGED_NOTE] : []];
     if (dryRun) return { ...applied, warnings };
     await this.#commit(state, next);

@@ -56,6 +56,8 @@ export interface Regression {
   readonly exit?: string | undefined;
   /** It needs a program that watches the API server, which reconnects slowly. */
   readonly needsWatch?: boolean;
+  /** The API server has restarted since this worked, even if no check has seen it down. */
+  readonly hasApiRestarted?: boolean;
   /** A problem that may still end by itself. */
   readonly isUnconfirmed?: boolean;
 }

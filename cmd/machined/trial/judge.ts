@@ -1,5 +1,5 @@
 /** Connects the rule for trials with the parts of a running node. */
-import { systemClock, unlessAborted } from "$lib/clock/mod.ts";
+import { pollUntil, systemClock, unlessAborted } from "$lib/clock/mod.ts";
 import {
   isControlPlane,
   type MachineConfig,
@@ -35,6 +35,7 @@ import {
   readWorkload,
   workloadFault,
 } from "../kubernetes/workloads.ts";
+import { covers, joined, limited } from "./baseline.ts";
 import { connectedPeers, lockedOut, neededConnections, peerEndpoints } from "./connections.ts";
 import { reachesGateway } from "./gateway.ts";
 import {
@@ -196,6 +197,25 @@ export function configJudge(
     probes.reset();
     return found;
   };
+  // A static pod gets its new version at the end of a chain of controllers.
+  const waitForControllers = async ({ programs }: HealthyParts, signal?: AbortSignal) => {
+    const limitMs = programs?.some((name) => name !== "kubelet") ? CONTROLLERS_MS : 0;
+    for (let ms = 0; ms < limitMs && !signal?.aborted; ms += POLL_MS) {
+      await systemClock.sleep(POLL_MS, signal);
+      if (runtime.controllers.idle) break;
+    }
+  };
+  // Nothing can be measured while the previous change or its rollback restarts Kubernetes.
+  // Returns the time that is left for the probes to recover, too.
+  const waitForRecovery = async (known: HealthyParts) => {
+    const endMs = systemClock.monotonic() + SETTLE_MS;
+    const leftMs = () => endMs - systemClock.monotonic();
+    await waitForControllers(known);
+    // The client of the previous change may have left.
+    const works = async () => (await checkNode({ ...known, hosts: {} })).length === 0;
+    await pollUntil(works, { pauseMs: 1_000, limitMs: leftMs() });
+    return leftMs();
+  };
   // Programs need time to start again after a rollback. Meanwhile, the node would count as broken,
   // and keep a second attempt that is just as wrong.
   let recovering: { readonly baseline: HealthyParts; readonly untilMs: number } | undefined;
@@ -206,7 +226,10 @@ export function configJudge(
       const isRecovering = systemClock.monotonic() < (recovering?.untilMs ?? 0);
       const known = earlier ??
         (isRecovering && recovering ? limited(recovering.baseline, covering) : undefined);
-      const probes = await probing.baseline(covering, earlier ? 0 : await settleMs());
+      const leftMs = known?.node !== undefined && !covers(known, plan)
+        ? await waitForRecovery(known)
+        : undefined;
+      const probes = await probing.baseline(covering, leftMs ?? (earlier ? 0 : await settleMs()));
       const [parts, hosts, connections, workloads] = await Promise.all([
         healthyParts(health, AbortSignal.timeout(BASELINE_MS)),
         plan.some(affectsNetwork) ? hostsOf(client) : {},
@@ -233,12 +256,7 @@ export function configJudge(
     },
     async verdict({ baseline, afterBoot }, onWait, signal) {
       await using probes = probing.begin(baseline.probes);
-      // A static pod gets its new version at the end of a chain of controllers.
-      const limitMs = baseline.programs?.some((name) => name !== "kubelet") ? CONTROLLERS_MS : 0;
-      for (let ms = 0; ms < limitMs && !signal.aborted; ms += POLL_MS) {
-        await systemClock.sleep(POLL_MS, signal);
-        if (runtime.controllers.idle) break;
-      }
+      await waitForControllers(baseline, signal);
       const verdict = await untilVerdict(
         { check: () => check(baseline, probes, signal), onWait, clock: systemClock },
         {
@@ -282,14 +300,6 @@ export function fullCause(
   );
 }
 
-/** Returns the baseline of a change that was undone, with only the probes of the next change. */
-function limited(undone: HealthyParts, names: readonly string[]): HealthyParts {
-  const { probes: { failing = {}, slowestMs = 0 } = {} } = undone;
-  const kept = Object.entries(failing).filter(([name]) => names.includes(name));
-  const probes = { failing: Object.fromEntries(kept), slowestMs };
-  return { ...undone, probes, fields: [], risksEndpoint: false };
-}
-
 /** Other hosts are only asked after such changes. Otherwise a client that leaves would undo any. */
 function affectsNetwork({ path: [section, key, name] }: PlannedChange): boolean {
   return section === "machine" &&
@@ -305,36 +315,4 @@ function affectsFirewall({ machine }: MachineConfig, { path }: PlannedChange): b
 async function workersOf({ access }: Pick<EtcdParts, "access">): Promise<readonly string[]> {
   using kube = await access.kube();
   return membersOf(await kubeReader(kube, AbortSignal.timeout(BASELINE_MS)).nodes()).workers;
-}
-
-/** Returns what worked at one of two times. A change during a trial has to repair both. */
-export function joined(now: HealthyParts, earlier: HealthyParts | undefined): HealthyParts {
-  if (!earlier) return now;
-  const either = (key: "services" | "programs" | "workloads" | "fields") => [
-    ...new Set([...now[key] ?? [], ...earlier[key] ?? []]),
-  ];
-  const connections = new Map(
-    [...now.connections ?? [], ...earlier.connections ?? []].map((
-      one,
-    ) => [JSON.stringify(one), one]),
-  );
-  return {
-    ...now,
-    ...earlier,
-    ...connections.size > 0 ? { connections: [...connections.values()] } : {},
-    ...earlier.node !== undefined && now.isEndpointDown && !earlier.isEndpointDown
-      ? { isEndpointDown: false }
-      : {},
-    services: either("services"),
-    programs: either("programs"),
-    workloads: either("workloads"),
-    fields: either("fields"),
-    risksEndpoint: !!now.risksEndpoint || !!earlier.risksEndpoint,
-    probes: {
-      failing: { ...now.probes?.failing, ...earlier.probes?.failing },
-      slowestMs: Math.max(now.probes?.slowestMs ?? 0, earlier.probes?.slowestMs ?? 0),
-    },
-    down: now.down?.filter((id) => earlier.down?.includes(id)) ?? [],
-    hosts: { ...now.hosts, ...earlier.hosts },
-  };
 }

@@ -3,10 +3,11 @@ import { pollUntil } from "$lib/clock/mod.ts";
 import { type PlannedChange, type ProbeName, PROBES, probesOf } from "$lib/config/mod.ts";
 import { type Problem, PROBLEM_TYPES, problemId, rootCauses } from "$lib/problems/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
-import type { ProbeBaseline } from "../config/state.ts";
-import type { ProbedMachine } from "../probes/context.ts";
+import type { HealthyParts, ProbeBaseline } from "../config/state.ts";
+import { apiServerContainer } from "../kubernetes/programs.ts";
+import { type ProbedMachine, READ_MS } from "../probes/context.ts";
 import { ProbePod } from "../probes/pod.ts";
-import { type Outcome, runProbes } from "../probes/table.ts";
+import { ALL_PROBES, type Outcome, runProbes } from "../probes/table.ts";
 import type { Regression } from "./health.ts";
 
 /** How long to wait for the pod: before the change, while a client waits, and in each check. */
@@ -32,6 +33,13 @@ const WATCHING: readonly ProbeName[] = ["service", "scheduling", "newService", "
 /** Returns the probes that cover a change. */
 export function probesFor(plan: readonly PlannedChange[]): ProbeName[] {
   return [...new Set(plan.flatMap(({ path }) => probesOf(path) ?? []))];
+}
+
+/** Returns the probes that cover a change, and of which a baseline knows nothing. */
+export function unmeasured({ probes }: HealthyParts, plan: readonly PlannedChange[]): ProbeName[] {
+  return probesFor(plan).filter((name) =>
+    ALL_PROBES.includes(name) && !probes?.measured?.includes(name)
+  );
 }
 
 /** Returns what a trial has to remember of the outcomes before its change. */
@@ -92,14 +100,23 @@ const WAITING: Partial<Record<ProbeName, string>> = {
 };
 
 /** Returns a warning for each probe that a trial cannot require. */
-export function probeWarnings(baseline: ProbeBaseline | undefined): string[] {
-  return Object.entries(baseline?.failing ?? {})
+export function probeWarnings(baseline: HealthyParts, plan: readonly PlannedChange[]): string[] {
+  // Without a kubelet, there are no pods to protect.
+  const unknown = baseline.services.includes("kubelet") ? unmeasured(baseline, plan) : [];
+  const what = unknown.length === 1 ? claim(unknown[0]!) : "pods work";
+  const reason = baseline.node === undefined
+    ? "Kubernetes does not report this node as Ready"
+    : `no result before the change from ${unknown.join(", ")}`;
+  const failing = Object.entries(baseline.probes?.failing ?? {})
     .filter(([name, subjects]) => subjects.length > 0 && name !== "staticPods")
     .map(([name, subjects]) => {
       const text = claim(name);
       const which = subjects.join(", ");
       return `the trial does not check that ${text}: this fails already${which && ` for ${which}`}`;
     });
+  return unknown.length === 0
+    ? failing
+    : [...failing, `the trial does not check that ${what}: ${reason}`];
 }
 
 /** The probes of one trial. */
@@ -127,18 +144,22 @@ export class Probing {
   async baseline(names: readonly ProbeName[], settleMs: number): Promise<ProbeBaseline> {
     const pod = new ProbePod(this.machine);
     let outcomes: readonly Outcome[] = [];
+    let measured: ProbeName[] = [];
     await pollUntil(async () => {
+      measured = [];
       outcomes = await runProbes(this.machine, {
         ...{ names, isTrial: true, pod, startMs: START_MS.before },
+        onMeasured: (name) => measured.push(name),
         onError: (name, error) => this.#logFault(failedProbe(name, error).text),
       }, new AbortController().signal);
       return outcomes.every(({ name, problems }) =>
         problems.length === 0 || LASTING.includes(name)
       );
     }, { pauseMs: 1_000, limitMs: settleMs });
+    const apiServer = outcomes.length > 0 ? await this.#apiServer() : undefined;
     await this.#remove(this.#claim());
     this.#before = { pod, timer: setTimeout(() => this.#remove(this.#claim()), UNCLAIMED_MS) };
-    return probeBaseline(outcomes);
+    return { ...probeBaseline(outcomes), measured, apiServer };
   }
 
   /** Starts the probes after a change. */
@@ -160,7 +181,9 @@ export class Probing {
           const regressions = [...probeRegressions(baseline, outcomes), ...errors];
           const good = outcomes.filter((one) => probeRegressions(baseline, [one]).length === 0);
           passed = [...passed, ...good.map(({ name }) => name).filter((n) => COSTLY.includes(n))];
-          return regressions;
+          const hasApiRestarted = regressions.length > 0 &&
+            await this.#apiServer() !== baseline.apiServer;
+          return regressions.map((one) => ({ ...one, hasApiRestarted }));
         };
         if (old?.isStarted) {
           const found = await compare(names.filter((name) => OF_RUNNING_PODS.includes(name)), old);
@@ -178,6 +201,11 @@ export class Probing {
       },
       [Symbol.asyncDispose]: async () => void await Promise.all([old, pod].map(this.#remove)),
     };
+  }
+
+  #apiServer(): Promise<string | undefined> {
+    return apiServerContainer(this.machine.containers.cri, AbortSignal.timeout(READ_MS))
+      .catch(() => undefined);
   }
 
   #claim(): ProbePod | undefined {

@@ -134,7 +134,8 @@ export function assess(
     return { cause: `not healthy within ${formatDuration(limits.totalMs)}: ${textOf(findings)}` };
   }
   const hasWaited = progress.hasWaited || findings.some(({ layer }) => layer !== "setting");
-  const hasApiRestarted = !!progress.hasApiRestarted || first[0]?.layer === "apiServer";
+  const hasApiRestarted = !!progress.hasApiRestarted ||
+    first.some((one) => one.layer === "apiServer" || one.hasApiRestarted);
   return { hasWaited, hasApiRestarted, sinceMs, exits, last: first, probed };
 }
 

@@ -68,6 +68,11 @@ const CASES: readonly (readonly [
     [160, "scheduling/"],
   ],
   [
+    "also waits for the scheduler if the API server was back before the first check",
+    () => [finding("probe", "scheduling/", { needsWatch: true, hasApiRestarted: true })],
+    [150, "scheduling/"],
+  ],
+  [
     "keeps counting when a failure spreads from the pods to the Node and becomes a problem",
     (s) => [s < 15 ? DNS : s < 25 ? ENDPOINT : finding("problem", "a")],
     [30, "dns/; a"],

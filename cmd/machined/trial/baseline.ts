@@ -1,0 +1,66 @@
+/** Combines what worked before a change with what worked before the previous one. */
+import type { PlannedChange } from "$lib/config/mod.ts";
+import type { HealthyParts, ProbeBaseline } from "../config/state.ts";
+import { changedWorkloads } from "../kubernetes/workloads.ts";
+import { unmeasured } from "./probing.ts";
+
+const NO_PROBES: ProbeBaseline = { failing: {}, slowestMs: 0 };
+
+/** Returns whether a baseline has measured all probes and add-ons that a change puts at risk. */
+export function covers(baseline: HealthyParts, plan: readonly PlannedChange[]): boolean {
+  return unmeasured(baseline, plan).length === 0 &&
+    changedWorkloads(plan).every((name) => baseline.workloads?.includes(name));
+}
+
+/** Returns the baseline of a change that was undone, with only the probes of the next change. */
+export function limited(undone: HealthyParts, names: readonly string[]): HealthyParts {
+  const { failing, measured = [], ...rest } = undone.probes ?? NO_PROBES;
+  const kept = Object.entries(failing).filter(([name]) => names.includes(name));
+  const probes = {
+    ...rest,
+    failing: Object.fromEntries(kept),
+    measured: measured.filter((name) => names.includes(name)),
+  };
+  return { ...undone, probes, fields: [], risksEndpoint: false };
+}
+
+/** Returns what worked at one of two times. A change during a trial has to repair both. */
+export function joined(now: HealthyParts, earlier: HealthyParts | undefined): HealthyParts {
+  if (!earlier) return now;
+  const either = (key: "services" | "programs" | "workloads" | "fields") => [
+    ...new Set([...now[key] ?? [], ...earlier[key] ?? []]),
+  ];
+  const connections = new Map(
+    [...now.connections ?? [], ...earlier.connections ?? []].map((
+      one,
+    ) => [JSON.stringify(one), one]),
+  );
+  return {
+    ...now,
+    ...earlier,
+    ...connections.size > 0 ? { connections: [...connections.values()] } : {},
+    ...earlier.node !== undefined && now.isEndpointDown && !earlier.isEndpointDown
+      ? { isEndpointDown: false }
+      : {},
+    services: either("services"),
+    programs: either("programs"),
+    workloads: either("workloads"),
+    fields: either("fields"),
+    risksEndpoint: !!now.risksEndpoint || !!earlier.risksEndpoint,
+    probes: joinedProbes(now.probes, earlier.probes),
+    down: now.down?.filter((id) => earlier.down?.includes(id)) ?? [],
+    hosts: { ...now.hosts, ...earlier.hosts },
+  };
+}
+
+function joinedProbes(now = NO_PROBES, earlier = NO_PROBES): ProbeBaseline {
+  const hasRecovered = Object.entries(earlier.failing).every(([name, subjects]) =>
+    now.failing[name]?.every((subject) => subjects.includes(subject))
+  );
+  return {
+    failing: { ...now.failing, ...earlier.failing },
+    slowestMs: Math.max(now.slowestMs, earlier.slowestMs),
+    measured: [...new Set([...now.measured ?? [], ...earlier.measured ?? []])],
+    apiServer: (hasRecovered ? now : earlier).apiServer,
+  };
+}

@@ -1,0 +1,48 @@
+import assert from "node:assert/strict";
+import type { PlannedChange } from "$lib/config/mod.ts";
+import type { HealthyParts, ProbeBaseline } from "../config/state.ts";
+import { covers, joined, limited } from "./baseline.ts";
+import { probesFor, probeWarnings } from "./probing.ts";
+
+const plan = (field: string) => [{ path: field.split(".") } as unknown as PlannedChange];
+const API_SERVER = plan("cluster.apiServer.extraArgs");
+const PROXY = plan("cluster.proxy.extraArgs");
+
+function parts(probes: Partial<ProbeBaseline>): HealthyParts {
+  return { services: ["kubelet"], node: "a", probes: { failing: {}, slowestMs: 0, ...probes } };
+}
+
+Deno.test("covers() accepts a second attempt, but no change that needs other probes", () => {
+  const undone = parts({ measured: probesFor(API_SERVER) });
+  assert.ok(covers(limited(undone, probesFor(API_SERVER)), API_SERVER));
+  assert.ok(covers(undone, plan("machine.nodeLabels")));
+  assert.ok(!covers(undone, plan("machine.kubelet.extraArgs")));
+});
+
+Deno.test("covers() needs the add-on that a change replaces", () => {
+  const probed = parts({ measured: probesFor(PROXY) });
+  assert.ok(!covers(probed, PROXY));
+  assert.ok(covers({ ...probed, workloads: ["kube-proxy"] }, PROXY));
+});
+
+Deno.test("joined() remembers the API server with which the required probes last passed", () => {
+  const earlier = parts({ failing: { scheduling: [] }, apiServer: "old" });
+  const server = (failing: ProbeBaseline["failing"]) =>
+    joined(parts({ failing, apiServer: "new" }), earlier).probes?.apiServer;
+  assert.equal(server({ scheduling: [] }), "new");
+  assert.equal(server({ scheduling: [""] }), "old");
+  assert.equal(server({}), "old");
+});
+
+Deno.test("probeWarnings() reports probes that could not run, if the node has a kubelet", () => {
+  assert.deepEqual(probeWarnings({ services: ["kubelet"] }, PROXY), [
+    "the trial does not check that pods work: Kubernetes does not report this node as Ready",
+  ]);
+  const measured = probesFor(PROXY).filter((name) => name !== "dns");
+  assert.match(probeWarnings(parts({ measured }), PROXY).join(), /resolves a name.*from dns$/);
+  assert.deepEqual(
+    probeWarnings(joined(parts({ measured }), parts({ measured: ["dns"] })), PROXY),
+    [],
+  );
+  assert.deepEqual(probeWarnings({ services: [] }, PROXY), []);
+});
