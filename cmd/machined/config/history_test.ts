@@ -41,7 +41,7 @@ Deno.test("a change that fails after its reboot is rolled back by another one, a
   await first.changes.stop();
   const tried = await it.boot();
   assert.deepEqual(tried.status(), [REBOOTS, "kept trial"]);
-  assert.deepEqual(tried.config.pending.value?.trial?.baseline, { services: ["kubelet"] });
+  assert.deepEqual(tried.config.pending.value?.trial?.baseline, { services: ["trustd"] });
   await tried.decide("etcd is down");
   assert.deepEqual(tried.reboots, ["the failed trial of the configuration"]);
   await assert.rejects(tried.apply(LIVE), /the node reboots to start or to end a trial/);

@@ -60,7 +60,7 @@ async function boot(directory: string, { image = "a", writesLeft = Infinity, sou
     prepareState: () => Promise.resolve(),
     power: { request: (_, origin) => void reboots.push(origin) },
     judge: {
-      baseline: () => Promise.resolve({ services: ["kubelet"] }),
+      baseline: () => Promise.resolve({ services: ["trustd"] }),
       verdict: () => new Promise((resolve) => open = resolve),
       untilApiIsUp: () => api.promise,
     },
