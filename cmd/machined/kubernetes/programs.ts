@@ -72,7 +72,7 @@ export async function apiServerContainer(
   signal: AbortSignal,
 ): Promise<string | undefined> {
   const sandboxes = (await readySandboxes(cri, signal))
-    .filter((one) => isStatic(one) && one.labels["k8s-app"] === "kube-apiserver");
+    .filter((one) => isStaticPodOf("kube-apiserver", one));
   return (await cri.listContainers({}, { signal })).containers.find(({ state, podSandboxId }) =>
     state === ContainerState.CONTAINER_RUNNING && sandboxes.some(({ id }) => id === podSandboxId)
   )?.id;
@@ -88,12 +88,16 @@ export function sandboxesOf(
   const keys = Object.keys(annotations);
   // A static pod of the user can have the same label.
   const own = sandboxes.filter((one) =>
-    isStatic(one) && one.labels["k8s-app"] === name && keys.every((key) => key in one.annotations)
+    isStaticPodOf(name, one) && keys.every((key) => key in one.annotations)
   );
   const current = own.filter((one) =>
     keys.every((key) => one.annotations[key] === annotations[key])
   );
   return { current, stale: own.filter((one) => !current.includes(one)) };
+}
+
+function isStaticPodOf(program: string, sandbox: PodSandbox): boolean {
+  return isStatic(sandbox) && sandbox.labels["k8s-app"] === program;
 }
 
 /** Returns the state of this version of the pod. It has none while an earlier one holds the port. */

@@ -101,12 +101,6 @@ const WAITING: Partial<Record<ProbeName, string>> = {
 
 /** Returns a warning for each probe that a trial cannot require. */
 export function probeWarnings(baseline: HealthyParts, plan: readonly PlannedChange[]): string[] {
-  // Without a kubelet, there are no pods to protect.
-  const unknown = baseline.services.includes("kubelet") ? unmeasured(baseline, plan) : [];
-  const what = unknown.length === 1 ? claim(unknown[0]!) : "pods work";
-  const reason = baseline.node === undefined
-    ? "Kubernetes does not report this node as Ready"
-    : `no result before the change from ${unknown.join(", ")}`;
   const failing = Object.entries(baseline.probes?.failing ?? {})
     .filter(([name, subjects]) => subjects.length > 0 && name !== "staticPods")
     .map(([name, subjects]) => {
@@ -114,9 +108,18 @@ export function probeWarnings(baseline: HealthyParts, plan: readonly PlannedChan
       const which = subjects.join(", ");
       return `the trial does not check that ${text}: this fails already${which && ` for ${which}`}`;
     });
-  return unknown.length === 0
-    ? failing
-    : [...failing, `the trial does not check that ${what}: ${reason}`];
+  return [...failing, ...unmeasuredWarnings(baseline, plan)];
+}
+
+function unmeasuredWarnings(baseline: HealthyParts, plan: readonly PlannedChange[]): string[] {
+  // Without a kubelet, there are no pods to protect.
+  const unknown = baseline.services.includes("kubelet") ? unmeasured(baseline, plan) : [];
+  if (unknown.length === 0) return [];
+  const what = unknown.length === 1 ? claim(unknown[0]!) : "pods work";
+  const reason = baseline.node === undefined
+    ? "Kubernetes does not report this node as Ready"
+    : `no result before the change from ${unknown.join(", ")}`;
+  return [`the trial does not check that ${what}: ${reason}`];
 }
 
 /** The probes of one trial. */
