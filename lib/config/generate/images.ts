@@ -17,7 +17,7 @@ export const SUPPORTED_KUBERNETES: readonly string[] = KUBERNETES_RELEASES
 /** Default version of etcd. Its image must be published (kubernetes/k8s.io#9771). */
 export const ETCD_VERSION = "3.6.14";
 /** Default version of CoreDNS. */
-export const COREDNS_VERSION = "1.14.6";
+export const COREDNS_VERSION = "1.14.7";
 
 /** Version of flannel, the default pod network. */
 export const FLANNEL_VERSION = "0.28.11";

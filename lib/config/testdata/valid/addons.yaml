@@ -10,7 +10,7 @@ cluster:
   podCheckpointer:
     image: '...'
   coreDNS:
-    image: registry.k8s.io/coredns/coredns:v1.14.6
+    image: registry.k8s.io/coredns/coredns:v1.14.7
   extraManifests:
     - https://www.example.com/manifest1.yaml
     - https://www.example.com/manifest2.yaml
