@@ -54,7 +54,9 @@ export function linkedModules(text: string): GoModule[] {
     if (!path || !version) continue;
     // A replacement follows the module that it replaces.
     if (kind === "=>" && replaced) found.delete(replaced);
-    if (kind !== "dep" && kind !== "=>") continue;
+    // The line `mod` names the module of the program itself, such as containerd.
+    const isPublishedMain = kind === "mod" && version.startsWith("v");
+    if (kind !== "dep" && kind !== "=>" && !isPublishedMain) continue;
     replaced = `${path}@${version}`;
     found.set(replaced, { path, version, ...(sum ? { sum } : {}) });
   }
