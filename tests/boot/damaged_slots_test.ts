@@ -69,7 +69,7 @@ bootTest("a node has a release in each slot", async () => {
     config: withVarData,
   });
   await stopWritingVarData(machine.user);
-  await upgraded(machine, directory, { tag: "v0.3.2", slot: "B" });
+  await upgraded(machine, directory, { tag: "v0.4.2", slot: "B" });
 }, { ...long, startsMachine: true });
 
 bootTest(
@@ -82,7 +82,7 @@ bootTest(
     const from = await machine.consoleOffset();
     await user.print(["reboot"]);
     await node.vm.until(/slot A is next if this attempt fails/, UPGRADE_MS, from);
-    await node.vm.until(/v0\.3\.2 does not come up: .*; v0\.3\.0 runs instead/, BOOT_MS, from);
+    await node.vm.until(/v0\.4\.2 does not come up: .*; v0\.4\.0 runs instead/, BOOT_MS, from);
     await node.vm.until(BOOTED, BOOT_MS, from);
     assert.equal((await node.vm.console()).slice(from).match(REFUSED)?.length, 3);
     await node.ready();
@@ -91,7 +91,7 @@ bootTest(
     await assertVarDataKept(user);
     assert.match(
       message!,
-      /^v0\.3\.2 does not come up: it failed during startup 3 times in a row; last reported failure: Cannot open the root/,
+      /^v0\.4\.2 does not come up: it failed during startup 3 times in a row; last reported failure: Cannot open the root/,
     );
   },
   { ...long, startsMachine: true },
@@ -100,9 +100,9 @@ bootTest(
 bootTest(
   "an upgrade replaces the damaged release and keeps the data and the other release",
   async () => {
-    await upgraded(machine, directory, { tag: "v0.3.3", slot: "B" });
+    await upgraded(machine, directory, { tag: "v0.4.3", slot: "B" });
     const { version, slot, state, other } = await status();
-    assert.deepEqual([version, slot, state, other], ["v0.3.3", "B", "permanent", "v0.3.0"]);
+    assert.deepEqual([version, slot, state, other], ["v0.4.3", "B", "permanent", "v0.4.0"]);
     await assertVarDataKept(machine.user);
   },
   { ...long, startsMachine: true },
