@@ -2,19 +2,25 @@
  * Saves one backup, or looks at the bucket, and exits. It runs without privileges, so that PID 1
  * neither holds a snapshot nor parses what an S3 server sends.
  */
+import { createHash, randomBytes } from "node:crypto";
 import { pipeline } from "node:stream";
 import { createZstdCompress } from "node:zlib";
 import { Encrypter } from "age-encryption";
 import {
   type Backup,
   type BackupJob,
+  type BackupKind,
   backupName,
+  backupObjects,
   type BackupResult,
   Bucket,
   BucketError,
-  listBackups,
+  isSignatureSuffix,
+  listSignedBackups,
+  signatureSuffix,
   SKEW_MS,
   SUFFIX,
+  withStatement,
 } from "$lib/backup/mod.ts";
 import { EtcdClient, snapshot, SnapshotCheck } from "$lib/etcd/mod.ts";
 import { revokePermissions } from "$lib/role/mod.ts";
@@ -34,28 +40,39 @@ export async function main(): Promise<void> {
 }
 
 export async function runJob(job: BackupJob, log: (line: string) => void): Promise<BackupResult> {
-  const { settings: { s3, recipients, interval, keep }, folder, source } = job;
-  let newest: Backup | undefined;
+  const { settings: { s3, recipients, interval }, source } = job;
+  let found: BackupResult = {};
   try {
     const age = encrypter(recipients);
     using bucket = new Bucket(s3, job.http);
-    newest = (await listBackups(bucket, folder)).find((one) => one.timeMs < Date.now() + SKEW_MS);
-    if (source && (source.isForced || !newest || Date.now() >= newest.timeMs + interval)) {
-      newest = await save(bucket, age, folder, source);
-      log(`saved ${bucket}${newest.name}, ${newest.size} bytes`);
-      // A bucket may forbid deletion on purpose.
-      await prune(bucket, folder, newest, keep)
-        .catch((error) => log(`old backups stay: ${error.detail ?? error}`));
-    } else if (job.testsWrite) {
-      const key = `write-test-${crypto.randomUUID()}`;
-      await bucket.write(key, [await age.encrypt("test")]);
-      await bucket.remove(key).catch(() => {});
+    const signed = await listSignedBackups(bucket, job.signingKey, job.folder);
+    const past = signed.filter(({ timeMs }) => timeMs < Date.now() + SKEW_MS);
+    const scheduled = past.filter(({ kind }) => kind === "scheduled");
+    found = { newest: past[0], scheduledMs: scheduled[0]?.timeMs };
+    const isDue = Date.now() >= (found.scheduledMs ?? -Infinity) + interval;
+    if (!source || !(source.isForced || isDue)) {
+      if (job.testsWrite) await testWrite(bucket, age);
+      return found;
     }
-    return { newest };
+    const kind = source.isForced ? "requested" : "scheduled";
+    const newest = await save(bucket, age, { ...job, source }, kind);
+    log(`saved ${bucket}${newest.name}, ${newest.size} bytes`);
+    // An operator can request any number of backups, so these must not displace others.
+    if (kind === "requested") return { ...found, newest };
+    // A bucket may forbid deletion on purpose.
+    await removeBefore(bucket, job.folder, oldestKeptMs(job.settings, newest, scheduled))
+      .catch((error) => log(`old backups stay: ${error.detail ?? error}`));
+    return { newest, scheduledMs: newest.timeMs };
   } catch (error) {
-    if (!(error instanceof BucketError)) return { newest, fault: { detail: messageOf(error) } };
-    return { newest, fault: { detail: error.detail, remedy: error.remedy } };
+    if (!(error instanceof BucketError)) return { ...found, fault: { detail: messageOf(error) } };
+    return { ...found, fault: { detail: error.detail, remedy: error.remedy } };
   }
+}
+
+async function testWrite(bucket: Bucket, age: Encrypter): Promise<void> {
+  const key = `write-test-${crypto.randomUUID()}`;
+  await bucket.write(key, [await age.encrypt("test")]);
+  await bucket.remove(key).catch(() => {});
 }
 
 function encrypter(recipients: readonly string[]): Encrypter {
@@ -74,35 +91,59 @@ function encrypter(recipients: readonly string[]): Encrypter {
 async function save(
   bucket: Bucket,
   age: Encrypter,
-  folder: string,
-  source: NonNullable<BackupJob["source"]>,
+  { folder, signingKey, source }: BackupJob & { source: NonNullable<BackupJob["source"]> },
+  kind: BackupKind,
 ): Promise<Backup> {
   const timeMs = Math.floor(Date.now() / 1_000) * 1_000;
-  const name = backupName(folder, source.clusterName, timeMs);
+  // Otherwise a request would overwrite another backup of the same second.
+  const label = kind === "requested" ? `-now-${randomBytes(4).toString("hex")}` : "";
+  const name = backupName(folder, source.clusterName + label, timeMs);
   using etcd = new EtcdClient(source.etcd);
   async function* checked() {
     const check = new SnapshotCheck();
+    const hash = createHash("sha256");
     for await (const chunk of snapshot(etcd, undefined, IDLE_MS)) {
       check.push(chunk);
+      hash.update(chunk);
       yield chunk;
     }
     check.requireValid();
     // Before the upload of the snapshot ends, so that none is without its secrets.
-    await bucket.write(name + SUFFIX.secrets, [await age.encrypt(source.secrets)]);
+    const statement = { name, size: check.size, sha256: hash.digest("hex") };
+    const secrets = await age.encrypt(withStatement(source.secrets, statement));
+    await bucket.write(name + SUFFIX.secrets, [secrets]);
   }
   // The reader of the last stream gets the errors.
   const packed = ReadableStream.from<Uint8Array>(pipeline(checked, createZstdCompress(), () => {}));
   const size = await bucket.write(name + SUFFIX.snapshot, await age.encrypt(packed));
+  // The signature comes last, so that nobody else can complete an interrupted backup.
+  await bucket.write(name + signatureSuffix(signingKey, name, kind), []);
   return { name, timeMs, size };
 }
 
-/** Keeps `keep` backups up to `saved`, or all for 0. */
-async function prune(bucket: Bucket, folder: string, saved: Backup, keep: number): Promise<void> {
-  const all = await listBackups(bucket, folder);
-  const oldestMs = all.filter(({ timeMs }) => timeMs <= saved.timeMs)[keep - 1]?.timeMs ?? 0;
-  for (const suffix of [SUFFIX.snapshot, SUFFIX.secrets]) {
-    for (const { name, timeMs } of await listBackups(bucket, folder, suffix)) {
-      if (timeMs < oldestMs) await bucket.remove(name + suffix);
+/**
+ * Returns the time from which all backups stay: the newest `keep` scheduled ones, and all that are
+ * younger than `keep` intervals. `earlier` has the scheduled ones before `saved`, the newest first.
+ */
+function oldestKeptMs(
+  { keep, interval }: BackupJob["settings"],
+  saved: Backup,
+  earlier: readonly Backup[],
+): number {
+  const oldest = [saved, ...earlier][keep - 1];
+  if (!oldest) return 0;
+  return Math.min(oldest.timeMs, saved.timeMs - keep * interval + 1);
+}
+
+async function removeBefore(bucket: Bucket, folder: string, limitMs: number): Promise<void> {
+  // The snapshots go first, so that none is without its secrets.
+  const rounds = [
+    (suffix: string) => suffix === SUFFIX.snapshot,
+    (suffix: string) => suffix === SUFFIX.secrets || isSignatureSuffix(suffix),
+  ];
+  for (const isRemoved of rounds) {
+    for await (const { name, timeMs, suffix } of backupObjects(bucket, folder)) {
+      if (timeMs < limitMs && isRemoved(suffix)) await bucket.remove(name + suffix);
     }
   }
 }

@@ -83,7 +83,7 @@ export const METHODS: ReadonlyMap<string, MethodPolicy> = new Map([
     Dmesg: { ...READER, stream: true },
     EtcdAlarmDisarm: OPERATOR,
     EtcdAlarmList: ETCD_READER,
-    // Not for the pods with os:etcd:backup: each new backup deletes an old one.
+    // Not for the pods with os:etcd:backup: each backup takes space in the bucket.
     EtcdBackup: { ...OPERATOR, slow: true, concurrent: 1 },
     EtcdDefragment: { ...OPERATOR, slow: true, concurrent: 1 },
     EtcdErase: ADMIN,

@@ -72,7 +72,7 @@ export const ETCD_PROBLEMS = {
   "backup.old": {
     summary: "The newest backup is older than two intervals",
     remedy: "only the leader of etcd saves backups: give all control planes the same " +
-      'cluster.backup, and run "talosctl backup now"',
+      'release and cluster.backup, and run "talosctl backup now"',
     graceMs: 60_000,
   },
 } as const satisfies ProblemTable;

@@ -95,9 +95,9 @@ containerTest("the folder, the bucket and the key bring back an erased cluster",
       await bucket.write(bad + SUFFIX.secrets, [secrets]);
       await talosctl(1, reason, ...restore, bad, "--force", "--yes");
     };
-    await refuse(/cut or damaged/, snapshot.subarray(0, -1_000), secrets);
-    await refuse(/cut or damaged/, snapshot.with(9_000, snapshot[9_000]! ^ 1), secrets);
-    await refuse(/another cluster/, snapshot, foreign);
+    await refuse(/it is a copy of/, snapshot, secrets);
+    await refuse(/is not signed/, snapshot, foreign);
+    await talosctl(1, /another cluster/, ...restore, bad, "--force", "--yes", "--allow-unsigned");
     await talosctl(1, /has a quorum/, ...restore, "--yes");
     await talosctl(1, /confirm it with --yes/, ...restore, "--force");
     assert.deepEqual(await cluster.members(), members);

@@ -4,7 +4,15 @@ import { Buffer } from "node:buffer";
 import { randomBytes } from "node:crypto";
 import { join } from "node:path";
 import { zstdDecompressSync } from "node:zlib";
-import { type BackupJob, backupName, Bucket, listBackups, SUFFIX } from "$lib/backup/mod.ts";
+import {
+  type BackupJob,
+  backupName,
+  Bucket,
+  listBackups,
+  signatureSuffix,
+  signingKey,
+  SUFFIX,
+} from "$lib/backup/mod.ts";
 import { systemClock } from "$lib/clock/mod.ts";
 import {
   createSecrets,
@@ -66,12 +74,15 @@ test("backups in a bucket", async (t) => {
   const job = (changes: Partial<BackupJob["settings"]> = {}, other = {}) =>
     runJob({
       ...{ settings: { ...settings, ...changes }, http: {}, folder: FOLDER, testsWrite: false },
+      signingKey: signingKey(secrets)!,
       source: { ...source, secrets: encodeSecrets(secrets), ...other },
     }, () => {});
   using bucket = new Bucket(s3);
   const keys = () => Array.fromAsync(bucket.list(), ({ key }) => key);
   const read = async (key: string) => Buffer.concat(await Array.fromAsync(bucket.read(key)));
-  const pair = (name: string) => [name + SUFFIX.secrets, name + SUFFIX.snapshot];
+  const objects = (name: string) =>
+    [SUFFIX.secrets, SUFFIX.snapshot, signatureSuffix(signingKey(secrets)!, name, "scheduled")]
+      .map((suffix) => name + suffix);
   const talosctl = (...args: string[]) =>
     home.run(["backup", ...args, "--bucket", "s3://backups/a/b"], minio.env);
   const refused = async (reason: RegExp, ...args: string[]) => {
@@ -83,7 +94,7 @@ test("backups in a bucket", async (t) => {
 
   await t.step("runJob() prunes only its own names of its cluster, after a success", async () => {
     const aged = (hours: number, cluster = "renamed", folder = FOLDER) =>
-      pair(backupName(folder, cluster, Date.now() - hours * HOUR_MS));
+      objects(backupName(folder, cluster, Date.now() - hours * HOUR_MS));
     const future = aged(-99);
     const kept = [...aged(2), ...aged(9, "a", "00000000000000bb/"), `${FOLDER}a${SUFFIX.snapshot}`];
     const all = [...kept, ...future, ...aged(3), aged(4)[0]!];
@@ -92,10 +103,10 @@ test("backups in a bucket", async (t) => {
     assert.match((await job({}, dead)).fault!.detail, /refused/);
     assert.deepEqual(await keys(), all.sort());
     const unpruned = await job({ keep: 0 });
-    assert.deepEqual(await keys(), [...all, ...pair(unpruned.newest!.name)].sort());
-    for (const key of pair(unpruned.newest!.name)) await bucket.remove(key);
+    assert.deepEqual(await keys(), [...all, ...objects(unpruned.newest!.name)].sort());
+    for (const key of objects(unpruned.newest!.name)) await bucket.remove(key);
     name = (await job()).newest!.name;
-    assert.deepEqual(await keys(), [...kept, ...future, ...pair(name)].sort());
+    assert.deepEqual(await keys(), [...kept, ...future, ...objects(name)].sort());
     await refused(/is dated in the future/, "restore");
     for (const key of future) await bucket.remove(key);
     // None is due, so etcd is not called.
@@ -137,7 +148,10 @@ test("backups in a bucket", async (t) => {
   });
 
   await t.step("backup list and verify need only the bucket and the key", async () => {
-    assert.match((await talosctl("list")).stdout, new RegExp(`^NAME[^]*\n${name} .* kB\n$`));
+    assert.match(
+      (await talosctl("list")).stdout,
+      new RegExp(`^NAME[^]*\n${name} .* kB +unknown\n$`),
+    );
     const { stderr } = await talosctl("verify", "-i", "key", "--secrets-out", "secrets.yaml");
     assert.match(stderr, /bootstrapped or restored since 0+bb[^]* is intact, with revision 2/);
     assert.equal(await Deno.readTextFile("secrets.yaml"), encodeSecrets(secrets));
@@ -172,7 +186,7 @@ test("backups in a bucket", async (t) => {
     const nodes = [{ host: "a", ip: "127.0.0.1", role: "control-plane" }];
     const file = { clusterName: "a", clusterEndpoint: "https://127.0.0.1:6443", nodes };
     await Deno.writeTextFile("topf.yaml", JSON.stringify({ ...file, kubernetesVersion: "1.37.3" }));
-    assert.equal((await talosctl("verify", "own.db")).stderr, "");
+    assert.match((await talosctl("verify", "own.db")).stderr, /^cannot tell who made it/);
     const other = await createSecrets({ now: new Date() });
     await Deno.writeTextFile("secrets.yaml", encodeSecrets(other));
     await refused(/belongs to another cluster/, "verify", "-i", "key", "--allow-other-cas");
@@ -268,7 +282,7 @@ test("backups in a bucket", async (t) => {
     assert.deepEqual([await trial(base), await codes(), await keys()], [[], [], before]);
     config.pending.set({ changes: [] });
     assert.deepEqual(await codes(), []);
-    assert.equal((await keys()).length, before.length + 2);
+    assert.equal((await keys()).length, before.length + 3);
     assert.equal(backups.newestMs, Date.parse((await newestBackup(good, signal))!.slice(-20)));
   });
 

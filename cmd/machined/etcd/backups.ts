@@ -1,9 +1,10 @@
 /**
  * `cluster.backup`. The leader of etcd saves the backups, and each control plane watches their age.
- * The newest one in the bucket says when the next is due, so a reboot or an election loses nothing.
+ * The newest one that the cluster has scheduled and signed says when the next is due, so a reboot
+ * or an election loses nothing.
  */
 import { isDeepStrictEqual } from "node:util";
-import type { BackupJob, BackupResult } from "$lib/backup/mod.ts";
+import { type BackupJob, type BackupResult, signingKey } from "$lib/backup/mod.ts";
 import { type Clock, systemClock, unlessAborted } from "$lib/clock/mod.ts";
 import {
   encodeSecrets,
@@ -29,6 +30,11 @@ type Settings = BackupJob["settings"];
 const PERIOD_MS = { etcd: 10_000, failing: 20_000, healthy: 5 * 60_000 } as const;
 /** Time limits of a job that may save a backup, and of any other. */
 const LIMIT_MS = { save: 60 * 60_000, look: 60_000 } as const;
+
+const NO_SIGNING_KEY = {
+  detail: "the cluster has no key with which it could sign backups",
+  remedy: "give all control planes the same cluster.aescbcEncryptionSecret",
+};
 
 /** Returns `cluster.backup` with its defaults, if this machine uses it. */
 function backupSettings(config: MachineConfig | undefined): Settings | undefined {
@@ -118,11 +124,13 @@ export class Backups {
     const settings = this.#settings;
     if (!settings || !status) return [];
     const oldMs = 2 * settings.interval;
-    const dueMs = status.leader === status.memberId ? settings.interval : oldMs;
     let seen = this.#seenFor(settings, status);
     // A rollback could not bring back what a smaller `keep` has deleted.
     if (!seen && config.pending.value?.trial) return [];
-    const isDue = !seen?.newest || seen.fault || clock.now() >= seen.lastMs + dueMs;
+    const dueMs = status.leader === status.memberId
+      ? (seen?.scheduledMs ?? -Infinity) + settings.interval
+      : (seen?.newest?.timeMs ?? -Infinity) + oldMs;
+    const isDue = seen?.fault || clock.now() >= dueMs;
     if (!seen || clock.monotonic() >= (isDue ? seen.earliestMs : seen.latestMs)) {
       seen = await this.#update(settings, status, false, signal);
     }
@@ -130,7 +138,7 @@ export class Backups {
     const problems: Problem[] = fault ? [{ code: "backup.failed", subject: "", ...fault }] : [];
     if (clock.now() < lastMs + oldMs) return problems;
     const detail =
-      `${newest ? `the newest known backup is ${newest.name}` : "no backup is known"}` +
+      `${newest ? `the newest signed backup is ${newest.name}` : "no signed backup is known"}` +
       `, and cluster.backup.interval is ${formatDuration(settings.interval)}`;
     return [...problems, { code: "backup.old", subject: "", detail }];
   }
@@ -153,11 +161,15 @@ export class Backups {
       const folder = `${BigInt(status.clusterId).toString(16).padStart(16, "0")}/`;
       const startMs = clock.monotonic();
       const job = { settings, folder, source, testsWrite: !!before?.fault };
-      const { fault, newest = fault && before?.newest } = await this.#run(job, signal);
+      const result = await this.#run(job, signal);
+      const { fault, scheduledMs, newest = fault && before?.newest } = result;
       if (fault && fault.detail !== before?.fault?.detail) log(fault.detail);
       const endMs = clock.monotonic();
       const seen = {
-        ...{ subject: JSON.stringify([settings, status.clusterId]), fault, newest },
+        subject: JSON.stringify([settings, status.clusterId]),
+        fault,
+        newest,
+        scheduledMs,
         lastMs: newest?.timeMs ?? before?.lastMs ?? clock.now(),
         // A large upload that fails at its end must not keep the machine busy.
         earliestMs: endMs + Math.max(PERIOD_MS.failing, endMs - startMs),
@@ -171,8 +183,13 @@ export class Backups {
   }
 
   /** @throws the reason of `signal`, which kills the process */
-  async #run(job: Omit<BackupJob, "http">, signal: AbortSignal): Promise<BackupResult> {
+  async #run(
+    job: Omit<BackupJob, "http" | "signingKey">,
+    signal: AbortSignal,
+  ): Promise<BackupResult> {
     const { config, launcher, log } = this.deps;
+    const key = signingKey(config.running.value!.config.cluster);
+    if (!key) return { fault: NO_SIGNING_KEY };
     const limit = AbortSignal.timeout(job.source ? LIMIT_MS.save : LIMIT_MS.look);
     const env = programEnvironment(config.running.value?.config);
     const http = await outsideOptions(job.settings.s3.endpoint, env);
@@ -182,7 +199,7 @@ export class Backups {
       Array.fromAsync(textLines(child.stdout!)),
       Array.fromAsync(textLines(child.stderr!), (line) => log(line)),
       // If it cannot read, its status says why.
-      Response.json({ ...job, http }).body!.pipeTo(child.stdin!).catch(() => {}),
+      Response.json({ ...job, http, signingKey: key }).body!.pipeTo(child.stdin!).catch(() => {}),
     ]);
     try {
       const [status, [line]] = await unlessAborted(ended, AbortSignal.any([signal, limit]));

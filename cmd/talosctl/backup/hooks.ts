@@ -46,17 +46,23 @@ export async function backUpFirst(
   if (line) say(line);
 }
 
-/** Returns the name of the newest backup in the bucket of a configuration. @throws {BucketError} */
+/**
+ * Returns the name of the newest backup in the bucket of a configuration. It prefers those that the
+ * cluster has signed; v0.3.0 signed none. @throws {BucketError}
+ */
 export async function newestBackup(
-  { cluster: { backup } }: MachineConfig,
+  { cluster }: MachineConfig,
   signal: AbortSignal,
   isLocalCluster = false,
 ): Promise<string | undefined> {
+  const { backup } = cluster;
   if (!backup) return undefined;
   const { listBackups } = await import("$lib/backup/mod.ts");
+  const { signedBy } = await import("./choose.ts");
   const { openBucket } = await import("./place.ts");
   const { AWS_CA_BUNDLE, AWS_ENDPOINT_URL, AWS_ENDPOINT_URL_S3 } = Deno.env.toObject();
   const env = { AWS_CA_BUNDLE, AWS_ENDPOINT_URL, AWS_ENDPOINT_URL_S3 };
   using bucket = await openBucket(backup.s3, env, signal, isLocalCluster);
-  return (await listBackups(bucket))[0]?.name;
+  const [signed] = await signedBy(bucket, cluster);
+  return (signed ?? (await listBackups(bucket))[0])?.name;
 }

@@ -1,7 +1,7 @@
 /** Finds the cluster and the bucket that a command means. */
 import { Bucket, type BucketAccess } from "$lib/backup/mod.ts";
 import { UsageError } from "$lib/cli/mod.ts";
-import { type MachineConfig, parseConfig } from "$lib/config/mod.ts";
+import { type MachineConfig, parseConfig, type SecretsBundle, secretsOf } from "$lib/config/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { type Client, makeClient } from "../client/client.ts";
 import { readText, statIfPresent } from "../files.ts";
@@ -40,6 +40,12 @@ export async function runningConfig(client: Client): Promise<MachineConfig> {
   return config;
 }
 
+/** The secrets of a cluster, and where they come from. */
+interface Owner {
+  readonly owner: string;
+  readonly secrets: SecretsBundle;
+}
+
 /** The cluster of the folder, if there is one and no flag selects a talosconfig. */
 export class Place implements Disposable {
   readonly #opened = new DisposableStack();
@@ -66,6 +72,25 @@ export class Place implements Disposable {
     if (!folder) return await this.session.client();
     const target = { ...await folder.target(), nodes: folder.nodes.map(({ address }) => address) };
     return this.#opened.use(makeClient(target, { dialMs: 5_000, signal, env }));
+  }
+
+  /**
+   * Returns the secrets of the cluster, from the folder or else from a control plane. Returns
+   * undefined if neither has them. With `--bucket`, the talosconfig may be that of another cluster,
+   * so it is used only if `changesNodes` says that the command needs it anyway.
+   */
+  async secrets(changesNodes = false): Promise<Owner | undefined> {
+    const folder = await this.folder();
+    if (folder) return { owner: "the folder", secrets: folder.secrets };
+    if (this.flags.bucket && !changesNodes) return undefined;
+    try {
+      const client = await this.client();
+      const secrets = secretsOf(await runningConfig(client.withoutNodes()));
+      return { owner: "the control plane", secrets };
+    } catch {
+      this.session.signal.throwIfAborted();
+      return undefined;
+    }
   }
 
   async bucket(): Promise<Bucket> {

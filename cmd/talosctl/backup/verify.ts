@@ -1,10 +1,17 @@
 /** Downloads, decrypts and checks a backup, or a snapshot in a file. */
 import { Buffer } from "node:buffer";
-import { join } from "node:path";
+import { createHash } from "node:crypto";
+import { basename, join } from "node:path";
 import { pipeline } from "node:stream";
 import { createZstdDecompress } from "node:zlib";
 import { Decrypter } from "age-encryption";
-import { BucketError, listBackups, SKEW_MS, SUFFIX } from "$lib/backup/mod.ts";
+import {
+  BucketError,
+  listBackups,
+  readStatement,
+  type Statement,
+  SUFFIX,
+} from "$lib/backup/mod.ts";
 import { UsageError } from "$lib/cli/mod.ts";
 import { decodeSecrets, type SecretsBundle } from "$lib/config/mod.ts";
 import { SnapshotCheck } from "$lib/etcd/mod.ts";
@@ -14,6 +21,7 @@ import { messageOf } from "$lib/text/mod.ts";
 import { checkDatabase } from "../etcd_database.ts";
 import { fileChunks, fileReason, readText, SECRET, statIfPresent, writeAll } from "../files.ts";
 import { humanBytes } from "../output/format.ts";
+import { chooseBackup, signedBy } from "./choose.ts";
 import type { Place } from "./place.ts";
 
 type Chunks = AsyncIterable<Uint8Array>;
@@ -24,12 +32,32 @@ export interface Verified extends Disposable {
   readonly hasHash: boolean;
   /** A plain snapshot has none. */
   readonly secrets: SecretsBundle | undefined;
+  /** Whether the file with `secrets` names this backup and the hash of its snapshot. */
+  readonly isSigned: boolean;
   /** Reads the snapshot from its start. */
   chunks(): Chunks;
 }
 
+export interface VerifyOptions {
+  readonly identity: string;
+  readonly skipHashCheck: boolean;
+  /** Accepts a backup of v0.3.0, whose secrets file says nothing about its snapshot. */
+  readonly allowUnsigned?: boolean;
+  /** Whether the backup is for the nodes of the talosconfig, also with `--bucket`. */
+  readonly changesNodes?: boolean;
+}
+
+interface Source {
+  readonly name: string;
+  readonly kind: "snapshot" | "download" | "bucket";
+  read(suffix: string): Chunks;
+}
+
+/** Real secrets files have a few kilobytes. */
+const MAX_SECRETS_BYTES = 1 << 20;
+
 /** `wanted` is a file, the name of a backup, or empty for the newest. */
-async function locate(place: Place, wanted: string) {
+async function locate(place: Place, wanted: string, options: VerifyOptions): Promise<Source> {
   const { host: { files }, out } = place.session;
   const name = wanted.replace(SUFFIX.snapshot, "");
   if (wanted && await statIfPresent(files, wanted)) {
@@ -38,30 +66,23 @@ async function locate(place: Place, wanted: string) {
     if (!isPlain && !await statIfPresent(files, secrets)) {
       throw new Error(`Cannot read "${secrets}": download it next to the snapshot`);
     }
-    return { name, isPlain, read: (suffix: string) => fileChunks(files, name + suffix) };
+    const kind = isPlain ? "snapshot" : "download";
+    return { name, kind, read: (suffix) => fileChunks(files, name + suffix) };
   }
   const bucket = await place.bucket().catch((error) => {
     if (wanted) out.note(`"${wanted}" is not a file, so it is taken for the name of a backup`);
     throw error;
   });
   const all = await listBackups(bucket);
-  const found = all.find((one) => !name || `/${one.name}`.endsWith(`/${name}`));
+  const signed = await signedBy(bucket, (await place.secrets(options.changesNodes))?.secrets);
+  const { found, warnings } = chooseBackup({ all, signed }, name, Date.now());
   if (!found) {
     const which = name && ` "${name}", and no file has this name; see "talosctl backup list"`;
     throw new Error(`${bucket} has no backup${which}`);
   }
-  if (!name && found.timeMs > Date.now() + SKEW_MS) {
-    throw new Error(`${found.name} is dated in the future; name one of "talosctl backup list"`);
-  }
-  const earlier = all.find((one) => one.name.split("/")[0] !== found.name.split("/")[0]);
-  if (earlier && !name) {
-    out.note(
-      `warning: etcd was bootstrapped or restored since ${earlier.name}. If that was a ` +
-        "mistake, name that backup instead",
-    );
-  }
+  for (const warning of warnings) out.note(`warning: ${warning}`);
   out.note(`downloading ${found.name} (${humanBytes(found.size)})`);
-  return { name: found.name, read: (suffix: string) => bucket.read(found.name + suffix) };
+  return { name: found.name, kind: "bucket", read: (suffix) => bucket.read(found.name + suffix) };
 }
 
 async function decrypter({ session: { host } }: Place, path: string): Promise<Decrypter> {
@@ -84,44 +105,111 @@ async function unnamedFile(): Promise<Deno.FsFile> {
   return await Deno.open(join(directory.path, "snapshot"), options);
 }
 
-/** @throws {Error} unless the backup is complete and intact */
+function damaged(name: string, why: string): Error {
+  return new Error(`${name} is cut or damaged: ${why}; use another one`);
+}
+
+function forged(name: string, why: string): Error {
+  return new Error(
+    `${name} is not what the cluster has saved: ${why}; use another backup, and find out who can ` +
+      "write to the bucket",
+  );
+}
+
+/** Yields the plain content of one object of a backup. */
+async function* decrypted(place: Place, source: Source, suffix: string, identity: string): Chunks {
+  const age = await decrypter(place, identity);
+  try {
+    const plain = (await age.decrypt(ReadableStream.from(source.read(suffix)))).values();
+    yield* suffix === SUFFIX.snapshot ? pipeline(plain, createZstdDecompress(), () => {}) : plain;
+  } catch (error) {
+    place.session.signal.throwIfAborted();
+    if (error instanceof BucketError) throw error;
+    const { name } = source;
+    if (!/no identity matched/.test(messageOf(error))) throw damaged(name, messageOf(error));
+    throw new Error(`Cannot decrypt ${name}: it is not encrypted for a key in "${identity}"`);
+  }
+}
+
+/** Reads the secrets file of a backup, and checks that it was written for this name. */
+async function readSecrets(place: Place, source: Source, options: VerifyOptions) {
+  const { out } = place.session;
+  const { name } = source;
+  let bytes = Buffer.alloc(0);
+  for await (const chunk of decrypted(place, source, SUFFIX.secrets, options.identity)) {
+    bytes = Buffer.concat([bytes, chunk]);
+    if (bytes.length > MAX_SECRETS_BYTES) throw damaged(name, "its secrets file is too large");
+  }
+  let secrets: SecretsBundle;
+  try {
+    secrets = decodeSecrets(bytes.toString());
+  } catch (error) {
+    throw damaged(name, messageOf(error));
+  }
+  const statement = readStatement(bytes.toString());
+  if (!statement) {
+    const risk = "everybody who can write to the bucket can have replaced its snapshot";
+    if (!options.allowUnsigned) {
+      throw new Error(
+        `${name} is not signed, so ${risk}; if v0.3.0 has saved it and you trust the bucket, add ` +
+          "--allow-unsigned",
+      );
+    }
+    out.note(`warning: ${name} is not signed, so ${risk}`);
+  } else if (isRenamed(source, statement)) {
+    throw forged(name, `it is a copy of ${statement.name}`);
+  } else if (source.kind === "download") {
+    out.note(`"${name}" was saved as ${statement.name}`);
+  }
+  return { secrets, statement };
+}
+
+/** Users may give a download any name, but not one with another time. */
+function isRenamed({ name, kind }: Source, statement: Statement): boolean {
+  if (kind === "bucket") return name !== statement.name;
+  const timeIn = (path: string) =>
+    /\d{4}-\d\d-\d\dT\d\d.?\d\d.?\d\dZ$/.exec(basename(path))?.[0].replace(/\D/g, "");
+  const time = timeIn(name);
+  return time !== undefined && time !== timeIn(statement.name);
+}
+
+/**
+ * Checks that a backup is complete and intact, and that its snapshot and its name are those for
+ * which its secrets file was written. `refuseForeign()` checks who wrote that file.
+ */
 export async function verify(
   place: Place,
   wanted: string,
-  { identity, skipHashCheck }: { readonly identity: string; readonly skipHashCheck: boolean },
+  options: VerifyOptions,
 ): Promise<Verified> {
   const { signal, out } = place.session;
-  const { name, isPlain, read } = await locate(place, wanted);
+  const { identity, skipHashCheck } = options;
+  const source = await locate(place, wanted, options);
+  const { name } = source;
+  const isPlain = source.kind === "snapshot";
   if (isPlain && identity) out.note(`--identity is used only for files *${SUFFIX.snapshot}`);
-  const age = isPlain ? undefined : await decrypter(place, identity);
-  const damaged = (why: string) => new Error(`${name} is cut or damaged: ${why}; use another one`);
-  let secrets: SecretsBundle | undefined;
-  async function* decrypted(age: Decrypter): Chunks {
-    const open = (suffix: string) => age.decrypt(ReadableStream.from(read(suffix)));
-    try {
-      secrets = decodeSecrets(await new Response(await open(SUFFIX.secrets)).text());
-      yield* pipeline((await open(SUFFIX.snapshot)).values(), createZstdDecompress(), () => {});
-    } catch (error) {
-      signal.throwIfAborted();
-      if (error instanceof BucketError) throw error;
-      if (!/no identity matched/.test(messageOf(error))) throw damaged(messageOf(error));
-      throw new Error(`Cannot decrypt ${name}: it is not encrypted for a key in "${identity}"`);
-    }
-  }
+  const { secrets, statement } = isPlain ? {} : await readSecrets(place, source, options);
+  const snapshot = isPlain ? source.read("") : decrypted(place, source, SUFFIX.snapshot, identity);
   using failed = new DisposableStack();
   const file = failed.use(await unnamedFile());
   const check = new SnapshotCheck();
-  for await (const chunk of age ? decrypted(age) : read("")) {
+  const hash = createHash("sha256");
+  for await (const chunk of snapshot) {
     signal.throwIfAborted();
     check.push(chunk);
+    hash.update(chunk);
+    if (statement && check.size > statement.size) throw forged(name, "its snapshot was replaced");
     await writeAll(file, chunk).catch((error) => {
       throw new Error(`Cannot write to the temporary directory, TMPDIR: ${fileReason(error)}`);
     });
   }
   const { hasHash, size } = check;
-  if ((size % 512 > 0 || age) && check.fault()) throw damaged("its checksum is wrong");
+  if ((size % 512 > 0 || !isPlain) && check.fault()) throw damaged(name, "its checksum is wrong");
+  if (statement && hash.digest("hex") !== statement.sha256) {
+    throw forged(name, "its snapshot was replaced");
+  }
   const found = checkDatabase(file, size);
-  if ("fault" in found) throw damaged(found.fault);
+  if ("fault" in found) throw damaged(name, found.fault);
   if (!hasHash && !skipHashCheck) {
     throw new Error(`${name} has no checksum; for a copy of a database, add --skip-hash-check`);
   }
@@ -135,12 +223,18 @@ export async function verify(
     }
   }
   failed.move();
-  return { name, ...found, hasHash, secrets, chunks, [Symbol.dispose]: () => file.close() };
+  const isSigned = statement !== undefined;
+  const close = () => file.close();
+  return { name, ...found, hasHash, secrets, isSigned, chunks, [Symbol.dispose]: close };
 }
 
 const CAS = { ca: "machine.ca", kubernetesCa: "cluster.ca", etcdCa: "cluster.etcd.ca" } as const;
 
-/** @throws {Error} if the backup is not one of the cluster that has the secrets `own` */
+/**
+ * Only the cluster can write a secrets file with its encryption key, so that key shows who made a
+ * backup. No flag skips it.
+ * @throws {Error} if the backup is not one of the cluster that has the secrets `own`
+ */
 export async function refuseForeign(
   backup: Verified,
   own: SecretsBundle,
@@ -151,8 +245,8 @@ export async function refuseForeign(
   const key = keys.find((key) => secrets[key] && secrets[key] !== own[key]);
   if (key) {
     throw new Error(
-      `${name} belongs to another cluster: ${owner} has another cluster.${key}; use another ` +
-        'backup, or install the nodes with the secrets of "talosctl backup verify --secrets-out"',
+      `${name} belongs to another cluster, or is forged: ${owner} has another cluster.${key}; use ` +
+        "another backup, or install the nodes with the secrets of the cluster that saved this one",
     );
   }
   if (allowOtherCas) return;

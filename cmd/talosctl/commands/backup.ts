@@ -17,6 +17,7 @@ const VERIFY_FLAGS = {
   ...BUCKET_FLAGS,
   identity: flag.string("the file with the private key of age", { short: "i" }),
   allowOtherCas: flag.boolean("accept a backup from before 'talosctl rotate-ca'"),
+  allowUnsigned: flag.boolean("accept a backup of v0.3.0, which others could have forged"),
   skipHashCheck: flag.boolean("accept a copy of the database of etcd, which has no checksum"),
 };
 
@@ -26,15 +27,15 @@ async function placeOf(session: Session, flags: Place["flags"]): Promise<Place> 
   return new (await import("../backup/place.ts")).Place(session, flags);
 }
 
-async function backupsIn(session: Session, flags: Place["flags"]) {
-  using place = await placeOf(session, flags);
+async function backupsIn(place: Place) {
   const bucket = await place.bucket();
   return { bucket, all: await (await import("$lib/backup/mod.ts")).listBackups(bucket) };
 }
 
 async function complete(session: Session, given: readonly string[]) {
   if (given.length > 0) return [];
-  const { all } = await backupsIn(session, { folder: "", ...session.globals });
+  using place = await placeOf(session, { folder: "", ...session.globals });
+  const { all } = await backupsIn(place);
   return all.map(({ name, size }) => ({ value: name, summary: humanBytes(size) }));
 }
 
@@ -58,22 +59,27 @@ const list = tableCommand({
   flags: BUCKET_FLAGS,
   async run(flags, session: Session) {
     const { out } = session;
-    const { bucket, all } = await backupsIn(session, flags);
+    using place = await placeOf(session, flags);
+    const { bucket, all } = await backupsIn(place);
     if (all.length === 0) return out.note(`${bucket} has no backup`);
-    const rows = all.toReversed().map(({ name, timeMs, size }) =>
-      out.encode
-        ? [name, new Date(timeMs).toISOString(), `${size}`]
-        : [name, humanTime(timeMs, Date.now()), humanBytes(size)]
-    );
-    out.table([["NAME", "TAKEN", "SIZE"], ...rows]);
+    const { signedBy } = await import("../backup/choose.ts");
+    const secrets = (await place.secrets())?.secrets;
+    const signed = new Set((await signedBy(bucket, secrets)).map(({ name }) => name));
+    const otherwise = secrets ? "no" : "unknown";
+    const rows = all.toReversed().map(({ name, timeMs, size }) => [
+      name,
+      out.encode ? new Date(timeMs).toISOString() : humanTime(timeMs, Date.now()),
+      out.encode ? `${size}` : humanBytes(size),
+      signed.has(name) ? "yes" : otherwise,
+    ]);
+    out.table([["NAME", "TAKEN", "SIZE", "SIGNED"], ...rows]);
   },
 });
 
 const verify = command({
   summary: "Download, decrypt and check a backup",
-  description:
-    `Download, decrypt and check a backup, by default the newest. In the folder of a cluster,
-also check that it belongs to that cluster.
+  description: `Download, decrypt and check a backup, by default the newest. With the folder or the
+talosconfig of a cluster, also check that this cluster has saved it.
 
   talosctl backup verify --identity backup.key
   talosctl backup verify --identity backup.key --bucket s3://backups/demo --secrets-out secrets.yaml`,
@@ -90,10 +96,20 @@ also check that it belongs to that cluster.
     using place = await placeOf(session, flags);
     using backup = await verify(place, wanted, flags);
     const intact = `${backup.name} is intact, with revision ${backup.revision}`;
+    // A plain snapshot needs no node.
+    const own = backup.secrets || await place.folder() ? await place.secrets() : undefined;
+    if (own) await refuseForeign(backup, own.secrets, { ...flags, owner: own.owner });
+    if (!backup.secrets) {
+      session.out.note("cannot tell who made it: a plain snapshot is not signed");
+    } else if (!own) {
+      session.out.note(
+        "warning: cannot tell who made this backup, because there are no secrets to compare " +
+          "with. Everybody who can write to the bucket can have made it. If you have the folder " +
+          "of the cluster, run the command there",
+      );
+    }
     if (!path) {
-      const own = (await place.folder())?.secrets;
-      if (own) await refuseForeign(backup, own, { ...flags, owner: "the folder" });
-      return session.out.line(intact);
+      return session.out.line(own && backup.isSigned ? `${intact}; this cluster saved it` : intact);
     }
     if (!backup.secrets) throw new Error(`Cannot write "${path}": a plain snapshot has no secrets`);
     const { encodeSecrets } = await import("$lib/config/mod.ts");
@@ -123,7 +139,8 @@ replaces the data of etcd on all of them, and restarts the kubelets. It erases n
   },
   async run(flags, session: Session, [wanted = ""]) {
     using place = await placeOf(session, flags);
-    using backup = await (await import("../backup/verify.ts")).verify(place, wanted, flags);
+    const { verify } = await import("../backup/verify.ts");
+    using backup = await verify(place, wanted, { ...flags, changesNodes: true });
     await (await import("../backup/restore.ts")).restore(place, backup, flags);
     session.out.line(`the cluster is restored from ${backup.name}`);
   },

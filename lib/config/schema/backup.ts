@@ -29,7 +29,7 @@ const s3 = object("BackupBucket", "A bucket of AWS or of another S3 server.", {
 export const backup = object("BackupConfig", "Backups of etcd and of the secrets.", {
   interval: optional(scalar(duration), { doc: "The time between two backups.", default: "1h" }),
   keep: optional(scalar(uint32), {
-    doc: "How many to keep. 0 keeps all.",
+    doc: "How many scheduled backups to keep. 0 keeps all.",
     default: "48",
     keepsZero: true,
   }),

@@ -1,0 +1,69 @@
+/** Chooses a backup in a bucket to which others may have written, too. */
+import {
+  type Backup,
+  type Bucket,
+  type EncryptionKeys,
+  listSignedBackups,
+  signingKey,
+  SKEW_MS,
+} from "$lib/backup/mod.ts";
+
+/** The backups of a bucket, the newest first. */
+interface Listing {
+  readonly all: readonly Backup[];
+  readonly signed: readonly Backup[];
+}
+
+interface Choice {
+  readonly found: Backup | undefined;
+  readonly warnings: readonly string[];
+}
+
+/** Returns the backups that the cluster with these keys has signed, and none without keys. */
+export async function signedBy(
+  bucket: Bucket,
+  keys: EncryptionKeys | undefined,
+): Promise<Backup[]> {
+  const key = keys && signingKey(keys);
+  return key ? await listSignedBackups(bucket, key) : [];
+}
+
+function etcdId({ name }: Backup): string | undefined {
+  return name.split("/")[0];
+}
+
+/**
+ * Returns the backup with this name, or for an empty name the newest. It prefers signed backups. If
+ * there is none, the content of the chosen one shows whether it can be used.
+ * @throws {Error} if the newest one is dated in the future
+ */
+export function chooseBackup({ all, signed }: Listing, name: string, nowMs: number): Choice {
+  const preferred = [...signed, ...all];
+  if (name) {
+    return { found: preferred.find((one) => `/${one.name}`.endsWith(`/${name}`)), warnings: [] };
+  }
+  const [found] = preferred;
+  if (!found) return { found, warnings: [] };
+  if (found.timeMs > nowMs + SKEW_MS) {
+    throw new Error(`${found.name} is dated in the future; name one of "talosctl backup list"`);
+  }
+  const warnings: string[] = [];
+  const [ignored, ...more] = all.filter(({ timeMs }) => timeMs > found.timeMs);
+  if (ignored) {
+    const which = more.length > 0 ? `${ignored.name} and ${more.length} more` : ignored.name;
+    warnings.push(
+      `ignoring ${which}, newer but not signed by this cluster. If v0.3.0 has saved that backup, ` +
+        "name it and add --allow-unsigned. Otherwise find out who can write to the bucket",
+    );
+  }
+  const earlier = preferred.find((one) =>
+    etcdId(one) !== etcdId(found) && one.timeMs <= found.timeMs
+  );
+  if (earlier) {
+    warnings.push(
+      `etcd was bootstrapped or restored since ${earlier.name}. If that was a mistake, name that ` +
+        "backup instead",
+    );
+  }
+  return { found, warnings };
+}

@@ -1,0 +1,167 @@
+/** Backups against someone who can write to the bucket, and against an operator. */
+import assert from "node:assert/strict";
+import { Buffer } from "node:buffer";
+import { createHash } from "node:crypto";
+import { zstdCompressSync } from "node:zlib";
+import { Encrypter } from "age-encryption";
+import {
+  backupName,
+  Bucket,
+  listBackups,
+  signatureSuffix,
+  signingKey,
+  SUFFIX,
+  withStatement,
+} from "$lib/backup/mod.ts";
+import { createSecrets, encodeSecrets } from "$lib/config/mod.ts";
+import { snapshot, writeKey } from "$lib/etcd/mod.ts";
+import { TestEtcd, testsWith } from "$lib/etcd/testing.ts";
+import { runJob } from "../../cmd/backup/main.ts";
+import { installCondaTools } from "../../mkimage/conda.ts";
+import { ageKey, Minio } from "../support/minio.ts";
+import { Home } from "./spec.ts";
+
+const HOUR_MS = 3_600_000;
+const FOLDER = "00000000000000aa/";
+const test = testsWith("etcd", ...await installCondaTools() ? ["conda-forge"] : []);
+
+const nameAt = (hours: number) => backupName(FOLDER, "demo", Date.now() + hours * HOUR_MS);
+
+test("backups in a bucket to which others can write", async (t) => {
+  await using home = await Home.make();
+  await using etcd = await TestEtcd.make();
+  const member = await etcd.start({ name: "a" });
+  await using minio = await new Minio(home.path).start();
+  await etcd.healthy(member);
+  const secrets = await createSecrets({ now: new Date() });
+  const foreign = await createSecrets({ now: new Date() });
+  const key = signingKey(secrets)!;
+  const recipient = await ageKey("key");
+  const age = new Encrypter();
+  age.addRecipient(recipient);
+  using bucket = new Bucket(minio.s3);
+  using client = etcd.client(member);
+
+  const save = async (isForced: boolean) => {
+    const target = { endpoints: [member.clientUrl], ca: etcd.ca.crt, client: etcd.leaf };
+    const result = await runJob({
+      settings: { interval: HOUR_MS, keep: 3, recipients: [recipient], s3: minio.s3 },
+      http: {},
+      folder: FOLDER,
+      signingKey: key,
+      testsWrite: false,
+      source: { isForced, clusterName: "demo", etcd: target, secrets: encodeSecrets(secrets) },
+    }, () => {});
+    assert.equal(result.fault, undefined);
+    return result.newest!.name;
+  };
+  const names = async () => (await listBackups(bucket)).map(({ name }) => name);
+  const keys = () => Array.fromAsync(bucket.list(), ({ key }) => key);
+  const read = async (key: string) => Buffer.concat(await Array.fromAsync(bucket.read(key)));
+  const clear = async () => {
+    for (const key of await keys()) await bucket.remove(key);
+  };
+  const plant = async (name: string, signer: string) => {
+    const suffixes = [SUFFIX.snapshot, SUFFIX.secrets, signatureSuffix(signer, name, "scheduled")];
+    for (const suffix of suffixes) await bucket.write(name + suffix, []);
+    return name;
+  };
+  const talosctl = (...args: string[]) =>
+    home.run(["backup", ...args, "--bucket", "s3://backups"], minio.env);
+  const refused = async (reason: RegExp, ...args: string[]) => {
+    const { code, stderr } = await talosctl(...args, "-i", "key");
+    assert.match(stderr, reason);
+    assert.equal(code, 1);
+  };
+
+  await t.step("runJob() keeps all backups, however many an operator requests", async () => {
+    const scheduled = [await plant(nameAt(-1.5), key), await plant(nameAt(-9), key)];
+    const requested = [];
+    for (let i = 0; i < 4; i++) requested.push(await save(true));
+    assert.deepEqual((await names()).sort(), [...scheduled, ...requested].sort());
+    // The requests neither delay the next scheduled backup, nor count when it prunes.
+    const next = await save(false);
+    assert.deepEqual((await names()).sort(), [...scheduled, ...requested, next].sort());
+  });
+
+  await t.step("runJob() neither waits for planted backups, nor counts them", async () => {
+    await clear();
+    const real = [await plant(nameAt(-5), key), await plant(nameAt(-6), key)];
+    const planted = [];
+    for (const hours of [0.05, -0.1, -0.2, -0.3, 99]) {
+      planted.push(await plant(nameAt(hours), signingKey(foreign)!));
+    }
+    // The signature of one name is worth nothing under another.
+    await bucket.write(planted[1] + signatureSuffix(key, real[0]!, "scheduled"), []);
+    const next = await save(false);
+    assert.deepEqual((await names()).sort(), [...real, ...planted, next].sort());
+  });
+
+  await clear();
+  await writeKey(client, "/registry/configmaps/default/kube-root-ca.crt", secrets.kubernetesCa.crt);
+  const real = await save(false);
+  const realSnapshot = await read(real + SUFFIX.snapshot);
+  await writeKey(client, "/registry/clusterrolebindings/attacker", "cluster-admin");
+  const hostile = Buffer.concat(await Array.fromAsync(snapshot(client)));
+  const newer = nameAt(0.05);
+  const forge = async (name: string, secretsText?: string) => {
+    await bucket.write(name + SUFFIX.snapshot, [await age.encrypt(zstdCompressSync(hostile))]);
+    if (secretsText) await bucket.write(name + SUFFIX.secrets, [await age.encrypt(secretsText)]);
+  };
+
+  await t.step("backup verify says when it cannot tell who made a backup", async () => {
+    const { code, stdout, stderr } = await talosctl("verify", "-i", "key");
+    assert.match(stderr, /cannot tell who made this backup/);
+    assert.doesNotMatch(stdout, /this cluster saved it/);
+    assert.equal(code, 0);
+    assert.match((await talosctl("list")).stdout, /kB +unknown\n$/);
+  });
+
+  const nodes = [{ host: "a", ip: "127.0.0.1", role: "control-plane" }];
+  const file = { clusterName: "a", clusterEndpoint: "https://127.0.0.1:6443", nodes };
+  await Deno.writeTextFile("topf.yaml", JSON.stringify({ ...file, kubernetesVersion: "1.37.3" }));
+  await Deno.writeTextFile("secrets.yaml", encodeSecrets(secrets));
+
+  await t.step("backup restore refuses a replaced snapshot, with any flag", async () => {
+    await forge(real);
+    await refused(/its snapshot was replaced/, "verify");
+    await refused(/its snapshot was replaced/, "restore", "--allow-unsigned", "--allow-other-cas");
+    await bucket.write(real + SUFFIX.snapshot, [realSnapshot]);
+  });
+
+  await t.step("backup verify refuses an older backup under a newer name", async () => {
+    for (const key of await keys()) await bucket.write(key.replace(real, newer), [await read(key)]);
+    await refused(new RegExp(`it is a copy of ${real}`), "verify", newer, "--allow-unsigned");
+    const download = newer.replace(FOLDER, "");
+    for (const suffix of [SUFFIX.snapshot, SUFFIX.secrets]) {
+      await Deno.writeFile(download + suffix, await read(newer + suffix));
+    }
+    await refused(/it is a copy of/, "verify", download + SUFFIX.snapshot);
+  });
+
+  await t.step("backup verify refuses a backup whose files are both forged", async () => {
+    const sha256 = createHash("sha256").update(hostile).digest("hex");
+    const statement = { name: newer, size: hostile.length, sha256 };
+    await forge(newer, withStatement(encodeSecrets(foreign), statement));
+    await refused(/or is forged/, "verify", newer, "--allow-unsigned", "--allow-other-cas");
+    await refused(/or is forged/, "verify", newer, "--secrets-out", "out.yaml");
+  });
+
+  await t.step("backup verify takes the newest backup that the cluster has signed", async () => {
+    await plant(nameAt(99), signingKey(foreign)!);
+    const { stdout, stderr } = await talosctl("verify", "-i", "key");
+    assert.match(stdout, new RegExp(`^${real} is intact.*; this cluster saved it`));
+    assert.match(stderr, /ignoring .* and 1 more, newer but not signed by this cluster/);
+    assert.match((await talosctl("list")).stdout, /SIGNED\n.* yes\n.* no\n.* no\n$/);
+  });
+
+  await t.step("backup verify takes a backup of v0.3.0 only with a flag", async () => {
+    await clear();
+    await forge(nameAt(-1), encodeSecrets(secrets));
+    await refused(/is not signed, .* add --allow-unsigned/, "restore");
+    const { code, stdout, stderr } = await talosctl("verify", "-i", "key", "--allow-unsigned");
+    assert.match(stderr, /warning: .* is not signed/);
+    assert.doesNotMatch(stdout, /this cluster saved it/);
+    assert.equal(code, 0);
+  });
+});
