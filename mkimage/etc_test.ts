@@ -26,7 +26,7 @@ Deno.test("etcFiles() contains name and version of the system", () => {
 });
 
 Deno.test("systemContainerdConfig() disables the Kubernetes plugins", () => {
-  assert.match(systemContainerdConfig(), /^version = 3\n[^]*"io\.containerd\.grpc\.v1\.cri"/);
+  assert.match(systemContainerdConfig(), /^version = 4\n[^]*"io\.containerd\.grpc\.v1\.cri"/);
 });
 
 Deno.test("criContainerdConfig() keeps the CRI enabled and has no setting that bypasses the transfer service", () => {

@@ -231,7 +231,7 @@ const KUBERNETES = [
 
 /** Returns the configuration of the containerd that runs system services. */
 export function systemContainerdConfig(): string {
-  return `version = 3
+  return `version = 4
 ${disabled([...UNUSED, ...KUBERNETES])}
 `;
 }
@@ -246,14 +246,17 @@ ${disabled([...UNUSED, ...KUBERNETES])}
  * with `synced`, which calls the diff service through containerd's own socket.
  */
 export function criContainerdConfig(root = ""): string {
-  return `version = 3
+  return `version = 4
 root = "${root}/var/lib/containerd"
 state = "${root}/system/run/cri"
 imports = ["${root}/var/cri/conf.d/*.toml"]
 ${disabled(UNUSED)}
 
-[grpc]
+[plugins."io.containerd.server.v1.grpc"]
 address = "${root}/run/containerd/containerd.sock"
+
+[plugins."io.containerd.server.v1.ttrpc"]
+address = "${root}/run/containerd/containerd.sock.ttrpc"
 
 [proxy_plugins.synced]
 type = "diff"
@@ -275,6 +278,10 @@ sandbox = "${IMAGES.pause}"
 
 [plugins."io.containerd.cri.v1.images".registry]
 config_path = "${root}${REGISTRY_HOSTS_DIRECTORY}"
+
+# The default wakes each shim every second. The kubelet asks only every ten seconds.
+[plugins."io.containerd.cri.v1.runtime"]
+stats_collect_period = "10s"
 
 [plugins."io.containerd.cri.v1.runtime".cni]
 bin_dirs = ["${root}/opt/cni/bin"]

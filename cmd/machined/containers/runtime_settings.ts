@@ -13,7 +13,7 @@ export function runtimeSettings({ has }: Platform): string {
       `[${RUNTIME}.containerd.runtimes.runc.options]\nBinaryName = "/usr/bin/runc-no-limits"\n`,
     ],
   ];
-  return tables.length === 0 ? "" : ["version = 3\n", ...tables].join("\n");
+  return tables.length === 0 ? "" : ["version = 4\n", ...tables].join("\n");
 }
 
 /** Writes the settings to the directory that containerd imports, which each boot empties. */

@@ -1,13 +1,13 @@
 /** Writes the entries of `machine.files`. */
 import { basename, dirname, join, normalize } from "node:path/posix";
 import { isDeepStrictEqual } from "node:util";
-import { parse as parseToml } from "smol-toml";
 import { filesystemSpace, MS } from "$ffi/mount.ts";
 import type { MachineConfig } from "$lib/config/mod.ts";
 import { CONTAINERD_SETTINGS } from "$lib/paths/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { Binder } from "../init/rootfs.ts";
 import type { Task } from "../init/sequencer.ts";
+import { containerdSettings } from "./containerd_settings.ts";
 import { TRUSTED_CERTIFICATES } from "./environment.ts";
 import { type FileContent, PinnedDirectory, readContent } from "./pinned_directory.ts";
 import type { ConfigStore } from "../config/store.ts";
@@ -212,7 +212,8 @@ export function bytesOf(
   const content = path === TRUSTED_CERTIFICATES ? certificateLines(given) : given;
   const isAppended = op === "append" && before !== undefined;
   const encoder = new TextEncoder();
-  const own = encoder.encode(isAppended ? content : runtimeConfig(path, content));
+  const isForContainerd = !isAppended && CONTAINERD_SETTINGS.test(path);
+  const own = encoder.encode(isForContainerd ? containerdSettings(content) : content);
   if (op === "overwrite" && !before) {
     throw new Error(`Cannot ${op} "${path}": there is no such file`);
   }
@@ -242,60 +243,6 @@ function certificateLines(text: string): string {
     (_, begin: string, body: string, end: string) =>
       [begin, ...body.trim().split(/\s+/), end, ""].join("\n"),
   );
-}
-
-/** The tables of containerd 1 with settings for runtimes and pod networks. */
-const V1_RUNTIME_TABLES =
-  /^(\s*\[+\s*plugins\s*\.\s*)(?:(["'])io\.containerd\.grpc\.v1\.cri\2|cri)(?=\s*\.\s*(?:containerd|cni)\b)/gm;
-
-/** The table of containerd 1 with all other settings of the CRI plugin. */
-const V1_CRI_TABLE =
-  /^(\s*\[\s*plugins\s*\.\s*)(?:(["'])io\.containerd\.grpc\.v1\.cri\2|cri)(?=\s*\])/m;
-
-/** Shims for runc that containerd 1 has, but not containerd 2. */
-const V1_SHIMS =
-  /^(\s*runtime_type\s*=\s*["'])io\.containerd\.(?:runc\.v1|runtime\.v1\.linux)(?=["'])/gm;
-
-/**
- * Renames the tables and shims of containerd 1, which Talos 0.9 uses. containerd migrates files with an older
- * version itself, but then loses runtimes if the main file defines one, as ours does.
- */
-function runtimeConfig(path: string, given: string): string {
-  if (!CONTAINERD_SETTINGS.test(path)) return given;
-  const content = given.replace(V1_SHIMS, "$1io.containerd.runc.v2");
-  const current = content.replace(V1_RUNTIME_TABLES, '$1"io.containerd.cri.v1.runtime"');
-  if (current === content) {
-    // containerd assumes the current version if a file has none, so add version 2. Not to a file with
-    // registries: they would then replace those of the main file.
-    const lacksVersion = V1_CRI_TABLE.test(content) && !/^\s*version\s*=/m.test(content);
-    return lacksVersion && !/\.\s*registry\b/.test(content) ? `version = 2\n${content}` : content;
-  }
-  const renamed = moveImageSettings(current)
-    .replace(V1_CRI_TABLE, '$1"io.containerd.cri.v1.runtime"')
-    .replace(/^(\s*version\s*=\s*)[12]\b/m, (_, key: string) => `${key}3`);
-  try {
-    parseToml(renamed);
-    return renamed;
-  } catch {
-    // The file has a setting in several places. containerd then reads only the current one.
-    return content;
-  }
-}
-
-/** Settings of containerd 1 that containerd 2 has in its plugin for images. */
-const V1_IMAGE_SETTING =
-  /^[ \t]*(sandbox_image|max_concurrent_downloads|image_pull_\w+|stats_collect_period|discard_unpacked_layers|disable_snapshot_annotations)[ \t]*=(.*)\n?/gm;
-
-/** Moves settings for images, such as the pause image, to the table where containerd 2 expects them. */
-function moveImageSettings(content: string): string {
-  const table = 'plugins."io.containerd.cri.v1.images"';
-  const settings = [...content.matchAll(V1_IMAGE_SETTING)].map(([, key, value]) =>
-    `${key === "sandbox_image" ? "pinned_images.sandbox" : key} =${value}\n`
-  );
-  // A second table with the same name would be invalid.
-  if (settings.length === 0 || content.includes(table)) return content;
-  const others = content.replace(V1_IMAGE_SETTING, "").replace(/\n*$/, "\n");
-  return `${others}[${table}]\n${settings.join("")}`;
 }
 
 function endsWith(bytes: Uint8Array, end: Uint8Array): boolean {

@@ -220,18 +220,6 @@ Deno.test("bytesOf() normalizes indented, folded and CRLF certificates in the CA
   assert.equal(write(`${folded}${folded}`), good.slice(6).repeat(2));
 });
 
-Deno.test("bytesOf() adds version = 2 to containerd 1 plugin settings without a version", () => {
-  const path = "/var/cri/conf.d/a.toml";
-  const text = (content: string, op = "create") =>
-    new TextDecoder().decode(bytesOf({ op, path, content }, undefined));
-  const table = '[plugins."io.containerd.grpc.v1.cri"]\n  enable_unprivileged_ports = true\n';
-  assert.equal(text(table), `version = 2\n${table}`);
-  assert.equal(text(table, "append"), `version = 2\n${table}`);
-  for (const content of [`version = 2\n${table}`, '[metrics]\n  address = "0.0.0.0:11234"\n']) {
-    assert.equal(text(content), content);
-  }
-});
-
 Deno.test("bytesOf() renames the containerd tables of Talos 0.9", () => {
   const { config } = parseConfig(SECOND_RUNTIME);
   const [file] = config?.machine.files ?? [];
