@@ -180,9 +180,9 @@ test("rootfs.sqsh has an index of its modules in which all files and dependencie
   }
 });
 
-test("rootfs.sqsh is smaller than 80 MB", async () => {
+test("rootfs.sqsh is smaller than 80 MB, with 1 MB to spare", async () => {
   const { size } = await Deno.stat(join(DIST, "rootfs.sqsh"));
-  assert.ok(size < ROOTFS_LIMIT_BYTES, `${size} bytes`);
+  assert.ok(size < ROOTFS_LIMIT_BYTES - 1e6, `${size} bytes`);
 }, reason ?? fast);
 
 test("mkimage verify accepts the built image and rejects it after one byte has changed", async () => {
