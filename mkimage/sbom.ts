@@ -8,10 +8,16 @@ import type { Input } from "./archives.ts";
 import { sha256 as hashOf, type Tree, walkTree } from "./files.ts";
 import type { NpmPackage } from "./npm_packages.ts";
 
+interface ListedComponent extends Pick<BuiltComponent, "version" | "modules"> {
+  readonly component: { readonly name: string };
+  /** A component of the node has one program, which may have several names. */
+  readonly programs: readonly { readonly sha256: string }[];
+}
+
 /** Content of the bill of materials. */
 export interface SbomOptions {
   readonly inputs: readonly Pick<Input, "name" | "version" | "sha256" | "type" | "arch">[];
-  readonly components: readonly Pick<BuiltComponent, "modules">[];
+  readonly components: readonly ListedComponent[];
   readonly bundled: readonly Omit<NpmPackage, "directory">[];
   readonly stamp: BuildStamp;
   readonly bundleSha256: string;
@@ -19,7 +25,7 @@ export interface SbomOptions {
 
 /**
  * Returns the bill of materials of an image in SPDX 2.3 format. It lists all packages, also those
- * in our bundles, and Go modules.
+ * in our bundles, the components that we compile, and their Go modules.
  */
 export function spdxDocument(options: SbomOptions): string {
   const { inputs, components, bundled, stamp, bundleSha256 } = options;
@@ -43,7 +49,12 @@ export function spdxDocument(options: SbomOptions): string {
     const purl = npmUrl(name, version);
     return spdxPackage({ name, version, licence, purl, id: `npm-${name}-${version}` });
   });
-  const packages = [...archives, ...libraries, ...uniqueModules(components).map(goPackage)];
+  const packages = [
+    ...archives,
+    ...libraries,
+    ...components.map(componentPackage),
+    ...uniqueModules(components).map(goPackage),
+  ];
   const contentHash = hashOf(JSON.stringify([stamp.built, image, packages]));
   const document = {
     spdxVersion: "SPDX-2.3",
@@ -65,7 +76,7 @@ export function spdxDocument(options: SbomOptions): string {
 interface SpdxFields {
   readonly name: string;
   readonly version: string;
-  readonly sha256?: string;
+  readonly sha256?: string | undefined;
   readonly purl: string;
   readonly licence: string;
   /** Distinguishes packages with the same name. */
@@ -91,6 +102,18 @@ function spdxPackage({ name, version, sha256, purl, licence, id = name, source }
       referenceLocator: purl,
     }],
   };
+}
+
+/** Scanners know a Go program by its module, which has an entry of its own. */
+function componentPackage({ component: { name }, version, programs }: ListedComponent) {
+  return spdxPackage({
+    name,
+    version,
+    sha256: programs[0]?.sha256,
+    id: `component-${name}`,
+    licence: "NOASSERTION",
+    purl: `pkg:generic/${name}@${version}`,
+  });
 }
 
 /** Returns the Go modules of all components without duplicates. */

@@ -16,13 +16,19 @@ const OPTIONS = {
         { path: "std", version: "1.26.8" },
       ],
     },
-  ],
+    { modules: [] },
+  ].map(({ modules }, index) => ({
+    component: { name: `program${index}` },
+    version: "v1.0.0",
+    programs: [{ sha256: "01".repeat(32) }],
+    modules,
+  })),
   bundled: ["1.14.1", "2.9.1"].map((version) => ({ name: "tslib", version, licence: "0BSD" })),
   stamp: { tag: "v0.1.0", sha: "abc", built: "2026-01-01T00:00:00Z" },
   bundleSha256: "ef".repeat(32),
 };
 
-Deno.test("spdxDocument() lists each package and Go module once, by package URL", () => {
+Deno.test("spdxDocument() lists each package, component and Go module once, by package URL", () => {
   const document = JSON.parse(spdxDocument(OPTIONS));
   assert.equal(document.spdxVersion, "SPDX-2.3");
   assert.deepEqual(
@@ -35,6 +41,9 @@ Deno.test("spdxDocument() lists each package and Go module once, by package URL"
       "pkg:npm/%40deno/linux@2.9.6",
       "pkg:npm/tslib@1.14.1",
       "pkg:npm/tslib@2.9.1",
+      "pkg:generic/program0@v1.0.0",
+      "pkg:generic/program1@v1.0.0",
+      "pkg:generic/program2@v1.0.0",
       "pkg:golang/example.org/a@v1.0.0",
       "pkg:golang/example.org/a@v1.1.0",
       "pkg:golang/stdlib@1.26.8",

@@ -51,6 +51,14 @@ Deno.test("linkedModules() returns each module once, and replacements instead of
   ]);
 });
 
+Deno.test("linkedModules() returns the module of the program itself, if it is published", () => {
+  const text =
+    "runc: go1.26.0\n\tpath\texample.org/runc\n\tmod\texample.org/runc\tv1.4.5\th1:aaa=\n";
+  assert.deepEqual(linkedModules(text), [
+    { path: "example.org/runc", version: "v1.4.5", sum: "h1:aaa=" },
+  ]);
+});
+
 const COMPONENT: GoComponent = {
   name: "one",
   language: "go",
