@@ -67,6 +67,9 @@ export const GRUB_TOOLS = "grub-common";
 /** Version of Deno in images and portable files. */
 export const DENO_VERSION = "2.9.6";
 
+/** The release of Debian that the packages are from: bookworm. */
+export const DEBIAN_VERSION = "12";
+
 /** Has the library that runc is linked with, when it is compiled on another architecture. */
 export const SECCOMP_PACKAGE = "libseccomp-dev";
 

@@ -9,6 +9,27 @@ permissions:
   contents: read
 
 jobs:
+  advisories:
+    name: Vulnerabilities and end of support
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
+        with:
+          persist-credentials: false
+      - name: Check that each part still has support
+        run: npx -y deno@2.9.6 task support
+      - name: Compare the SBOM of the image with the databases of vulnerabilities
+        if: ${{ !cancelled() }}
+        # Go checks the scanner against its database of checksums.
+        run: |
+          GOBIN="$RUNNER_TEMP/bin" go install github.com/google/osv-scanner/v2/cmd/osv-scanner@v2.6.0
+          sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
+          deno() { sudo env "PATH=$RUNNER_TEMP/bin:$PATH" npx -y deno@2.9.6 "$@"; }
+          deno task setup image
+          deno task image --fast
+          deno task advisories
+
   test:
     name: Outside of CI ${{ matrix.part }}
     runs-on: ubuntu-24.04
