@@ -68,6 +68,7 @@ export {
   FLANNEL_VERSION,
   imageList,
   IMAGES,
+  IMPLICIT_KUBERNETES,
   KUBERNETES_VERSION,
   type KubernetesImages,
   kubernetesImages,

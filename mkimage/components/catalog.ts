@@ -1,4 +1,9 @@
-import { KUBERNETES_RELEASES, KUBERNETES_VERSION, PAUSE_VERSION } from "$lib/config/mod.ts";
+import {
+  IMPLICIT_KUBERNETES,
+  KUBERNETES_RELEASES,
+  KUBERNETES_VERSION,
+  PAUSE_VERSION,
+} from "$lib/config/mod.ts";
 import { kubernetesFolder, PROGRAMS } from "./kubernetes_module.ts";
 
 /** One or more programs that are built from source, because no Debian package has them. */
@@ -168,9 +173,14 @@ export const NODE_COMPONENTS: readonly Component[] = [
  */
 const SHARED = kubernetesFolder(KUBERNETES_VERSION);
 
-/** The versions of Kubernetes that can be compiled: one of each supported minor release. */
-export const COMPILED_KUBERNETES: readonly string[] = KUBERNETES_RELEASES
-  .map(({ version }) => version);
+/**
+ * The versions of Kubernetes that can be compiled, and whose kubelets a release has: that of
+ * configurations that name none, and one of each supported minor release.
+ */
+export const COMPILED_KUBERNETES: readonly string[] = [
+  IMPLICIT_KUBERNETES,
+  ...KUBERNETES_RELEASES.map(({ version }) => version),
+];
 
 /** Packages with version variables. */
 const VERSION_PACKAGES = ["k8s.io/component-base/version", "k8s.io/client-go/pkg/version"];

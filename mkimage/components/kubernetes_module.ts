@@ -1,5 +1,6 @@
 /** Writes the Go module that compiles a minor release of Kubernetes. */
 import { join } from "node:path";
+import { IMPLICIT_KUBERNETES } from "$lib/config/mod.ts";
 import { run } from "../tools.ts";
 
 /** Programs in Kubernetes' container images. */
@@ -13,6 +14,8 @@ export const PROGRAMS = [
 
 /** Returns the folder of the Go module for a version of Kubernetes. */
 export function kubernetesFolder(version: string): string {
+  // This version never changes, so it cannot share the module of its minor release.
+  if (version === IMPLICIT_KUBERNETES) return `kubernetes-${version}`;
   return `kubernetes-${version.split(".", 2).join(".")}`;
 }
 

@@ -7,9 +7,8 @@
 import assert from "node:assert/strict";
 import { createInterface } from "node:readline";
 import { Readable } from "node:stream";
-import { IMAGES, KUBERNETES_VERSION, parsePatch } from "$lib/config/mod.ts";
+import { IMAGES, KUBERNETES_RELEASES, KUBERNETES_VERSION, parsePatch } from "$lib/config/mod.ts";
 import { CONTROL_PLANE, KUBELET, PROXY } from "../../cmd/talosctl/commands/images.ts";
-import { COMPILED_KUBERNETES } from "../../mkimage/components/catalog.ts";
 import { say } from "../support/served_images.ts";
 import { WORKLOAD } from "../support/workload.ts";
 import { set } from "./_why.ts";
@@ -120,7 +119,7 @@ containerTest("upgrade-k8s replaces one component after the other", async () => 
 });
 
 const LONG = { size: "long" } as const;
-const [FIRST = "", SECOND = "", THIRD = ""] = COMPILED_KUBERNETES;
+const [FIRST = "", SECOND = "", THIRD = ""] = KUBERNETES_RELEASES.map(({ version }) => version);
 const NODE_PORT = 30080;
 
 /** Prints the result of a request with a new connection, five times a second for each address. */
