@@ -4,9 +4,8 @@
  */
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { IMAGE_PREFIX, VERSION } from "$lib/version/mod.ts";
-import type { BuiltImage } from "../../mkimage/oci/build.ts";
-import { OciLayout } from "../../mkimage/oci/image.ts";
+import { IMAGES } from "$lib/config/mod.ts";
+import { VERSION } from "$lib/version/mod.ts";
 import { diskSkipReason } from "../support/disk_image.ts";
 import { BOOTED, type DiskNode, startDiskNode } from "../support/disk_node.ts";
 import { Kubectl } from "../support/kubectl.ts";
@@ -20,7 +19,7 @@ import {
   untilHealthy,
 } from "../support/kubernetes.ts";
 import { BOOT_MS, until } from "../support/node.ts";
-import { evalInPrevious, PREVIOUS, previousImage } from "../support/previous_release.ts";
+import { PREVIOUS, previousImage } from "../support/previous_release.ts";
 import { serveClusterImages, type ServedImages } from "../support/served_images.ts";
 import { upgraded } from "../support/upgraded.ts";
 
@@ -42,31 +41,6 @@ Deno.test.afterAll(async () => {
   await served?.[Symbol.asyncDispose]();
   await Deno.remove(directory, { recursive: true });
 });
-
-/** Builds the kubelet's image of the previous release. Its other images are those of this one. */
-async function previousKubelet(): Promise<BuiltImage> {
-  const build = `import { readLock } from "./mkimage/lock.ts";
-    import { buildImages } from "./mkimage/oci/build.ts";
-    import { chooseRecipes } from "./mkimage/oci/recipes.ts";
-    import { CACHE } from "./mkimage/paths.ts";
-    import { KUBERNETES_VERSION } from "./lib/config/mod.ts";
-    const recipes = chooseRecipes(["/kubelet:v" + KUBERNETES_VERSION]);
-    const [image] = await buildImages(recipes, { lock: await readLock(), cache: CACHE, say() {} });
-    console.log(JSON.stringify(image));`;
-  const image = JSON.parse(await evalInPrevious(build));
-  return { ...image, layout: new OciLayout(image.layout.directory) };
-}
-
-/** Returns the images that the previous release writes into a configuration, as a patch. */
-async function previousImages() {
-  const print = `import * as images from "./lib/config/generate/images.ts";
-    console.log(JSON.stringify(images.kubernetesImages(images.KUBERNETES_VERSION)));`;
-  const images = JSON.parse(await evalInPrevious(print));
-  return Object.entries<string>(images).map(([name, value]) => {
-    const section = name === "kubelet" ? "machine" : "cluster";
-    return { op: "add", path: `/${section}/${name}/image`, value } as const;
-  });
-}
 
 /** Returns what the upgrade must not change: the configuration, objects, and files of a pod. */
 async function snapshot(): Promise<unknown> {
@@ -103,14 +77,13 @@ function writer(image: string): unknown {
 
 clusterTest("a node with the previous release runs a cluster with data", async () => {
   const image = await previousImage();
-  served = await serveClusterImages(join(directory, "registry"), [], [await previousKubelet()]);
+  served = await serveClusterImages(join(directory, "registry"));
   const disks = [{ device: "/dev/vdb", partitions: [{ mountpoint: DATA_DISK }] }];
   const patch = [
-    ...await previousImages(),
-    { op: "add", path: "/machine/disks", value: disks } as const,
-  ];
-  // A file of the previous release has no mirror for the prefix of this one.
-  const mirrored = served.images.filter(({ name }) => !name.startsWith(`${IMAGE_PREFIX}/`));
+    // The previous release has another default, which would have to be compiled.
+    { op: "add", path: "/cluster/coreDNS", value: { image: IMAGES.coreDns } },
+    { op: "add", path: "/machine/disks", value: disks },
+  ] as const;
   machine = await startDiskNode(directory, {
     image,
     sizeBytes: 12 * 2 ** 30,
@@ -118,7 +91,7 @@ clusterTest("a node with the previous release runs a cluster with data", async (
     moreDisks: [join(directory, "data.raw")],
     memoryMib: 4096,
     ports: [6443],
-    config: (yaml) => clusterConfig(yaml, { ...served, images: mirrored }, patch),
+    config: (yaml) => clusterConfig(yaml, served, patch),
   });
   const { node, user } = machine;
   assert.ok((await user.print(["read", "/etc/os-release"])).includes(PREVIOUS.tag));
@@ -151,12 +124,11 @@ clusterTest("the upgrade keeps the configuration, the cluster and the data of po
   assert.doesNotMatch(await machine.user.print(["get", "invalidsettings"]), /InvalidSetting/);
 }, { unless });
 
-clusterTest("the node refuses to return to the previous release, and can reboot", async () => {
-  const { stderr } = await machine.user.run(["rollback"]);
-  assert.ok(stderr.includes(`${PREVIOUS.tag} has known security holes`), stderr);
+clusterTest("a rollback to the previous release keeps them, too", async () => {
   const from = await machine.consoleOffset();
-  await machine.user.print(["reboot"]);
+  await machine.user.print(["rollback"]);
   await machine.node.vm.until(BOOTED, BOOT_MS, from);
+  assert.ok((await machine.user.print(["read", "/etc/os-release"])).includes(PREVIOUS.tag));
   await untilHealthy(cluster);
   assert.deepEqual(await snapshot(), before);
 }, { unless });
