@@ -8,6 +8,7 @@ Deno.test("keepIfGood() refuses an image that is too large", async () => {
   await using output = await tempDir();
   using file = await Deno.create(join(candidate.path, "rootfs.sqsh"));
   await file.truncate(ROOTFS_LIMIT_BYTES);
-  await assert.rejects(keepIfGood(candidate.path, output.path), /the limit is 80000000/);
+  const options = { privateKey: "unused", cache: candidate.path, say() {} };
+  await assert.rejects(keepIfGood(candidate.path, output.path, options), /the limit is 80000000/);
   assert.deepEqual(await Array.fromAsync(Deno.readDir(output.path)), []);
 });

@@ -2,7 +2,8 @@
  * Installs missing programs: Debian packages, which requires root, and pinned versions of Go and QEMU if
  * those of the host are unsuitable. Without root it prints the command to run.
  *
- *     deno task setup [machine] [registry] [image] [media] [compile] [tests] [cross] [arm64-tests]
+ *     deno task setup [machine] [registry] [image] [media] [uefi] [compile] [tests] [cross]
+ *       [arm64-tests]
  *
  * By default it installs the programs for all purposes but the last two.
  *
@@ -144,14 +145,15 @@ const ARM64_TESTS: readonly Requirement[] = [
 
 /**
  * Requirements by purpose: local machines, tests that push images, building the image, creating
- * disks and CDs of it, compiling Kubernetes, tests, building for the other architecture, and tests
- * with arm64 machines.
+ * disks and CDs of it, machines that boot from them, compiling Kubernetes, tests, building for the
+ * other architecture, and tests with arm64 machines.
  */
 const REQUIREMENTS = {
   machine: MACHINE,
   registry: [{ probe: "docker-registry", package: "docker-registry" }],
   image: IMAGE,
   media: MEDIA,
+  uefi: [UEFI[HOST_ARCH.name]],
   compile: COMPILE,
   tests: TESTS,
   cross: CROSS,

@@ -38,7 +38,7 @@ jobs:
         run: |
           sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
           root() { sudo env "PATH=$PATH" "$@"; }
-          root npx -y deno@2.9.6 task setup machine image
+          root npx -y deno@2.9.6 task setup machine image media uefi
           root npx -y deno@2.9.6 task image --compiled
           root npx -y deno@2.9.6 task compile --only talosctl
           root dist/talosctl cluster create --provisioner qemu --skip-kubernetes \

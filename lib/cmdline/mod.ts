@@ -346,3 +346,22 @@ function parsed<T>(field: string, text: string, parse: () => T): T {
 function fault(field: string, text: string): SyntaxError {
   return new SyntaxError(`Cannot read ${field} of kernel argument ip: ${JSON.stringify(text)}`);
 }
+
+/**
+ * Arguments for a machine that QEMU emulates.
+ *
+ * `pti=auto` on amd64 and `kpti=0` on arm64 disable page table isolation, which the emulated CPUs
+ * do not need, and which makes system calls many times slower. `tsc=nowatchdog` keeps the TSC as
+ * the clock: on a busy host, the kernel would consider it unstable and use the HPET, which is a
+ * slow emulated device. `highres=off` limits timers to 250 Hz: Go programs sleep for 20 µs
+ * thousands of times per second, and each context switch is expensive. Kubernetes starts in 150
+ * instead of 210 seconds with it. Without `init_on_free=0`, the flavor `hardened` would first clear
+ * all memory, which takes seconds.
+ */
+export const EMULATED_ARGUMENTS: readonly string[] = [
+  "init_on_free=0",
+  "pti=auto",
+  "kpti=0",
+  "tsc=nowatchdog",
+  "highres=off",
+];

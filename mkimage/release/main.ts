@@ -126,7 +126,7 @@ async function writeFiles(
   if (IMAGE_ASSETS.some((name) => assets.has(name))) {
     const isCross = archs.some((arch) => arch !== HOST_ARCH);
     await setUp(["image", "media", ...isCross ? ["cross"] as const : []], say);
-    if (build.compiler) await setUp(["machine"], say);
+    if (build.compiler) await setUp(["machine", "uefi"], say);
     Object.assign(programs, await releaseNodes(build));
   }
   const built = await releaseContainers(build);

@@ -18,12 +18,13 @@ import { hashFile, Tree } from "../../mkimage/files.ts";
 import { buildImage } from "../../mkimage/image.ts";
 import { developmentKeys } from "../../mkimage/keys.ts";
 import { readLock } from "../../mkimage/lock.ts";
-import { CACHE, DIST, KEY_DIR, ROOT } from "../../mkimage/paths.ts";
+import { CACHE, KEY_DIR, ROOT } from "../../mkimage/paths.ts";
 import { run } from "../../mkimage/tools.ts";
 import { verifyImage } from "../../mkimage/verify.ts";
 import { ContainerCluster, containerTest, eventually } from "../cluster/containers.ts";
 import { oldCompiler } from "../image/old_compiler.ts";
 import { bootTest } from "../support/boot_test_case.ts";
+import { clusterTest } from "../support/kubernetes.ts";
 import { BOOT_MS, EVENT_MS, startNode } from "../support/node.ts";
 
 const LONG = { size: "long" } as const;
@@ -108,21 +109,16 @@ containerTest("compiled machined starts networkd, and answers on its socket", as
   }, EVENT_MS);
 }, CONTAINER);
 
-containerTest("keepIfGood() refuses an image whose API does not answer", async () => {
+clusterTest("keepIfGood() refuses an image whose node does not become Ready", async () => {
   const output = await newDirectory();
-  const flags = ["--provisioner", "container", "--wait-timeout", "15s"];
-  await assert.rejects(keepIfGood(image, output, flags), /its API did not answer: .*console/);
+  const { privateKey } = await developmentKeys(KEY_DIR);
+  const options = { privateKey, cache: CACHE, say() {}, limitSeconds: 60 };
+  await assert.rejects(keepIfGood(image, output, options), /it did not become Ready: .*console/);
   assert.deepEqual(await Array.fromAsync(Deno.readDir(output)), []);
-}, CONTAINER);
+}, LONG);
 
 bootTest("in QEMU, compiled init starts machined, which loads its configuration", async () => {
   await using node = await startNode({ image });
   await node.vm.until(/initialize sequence: done/, BOOT_MS);
   await node.vm.until(/service\[timed\]\(Running\)/, EVENT_MS);
-}, LONG);
-
-bootTest("in QEMU, keepIfGood() copies an image whose API answers", async () => {
-  await using output = await tempDir();
-  await keepIfGood(DIST, output.path);
-  await verifyImage(output.path, undefined, () => {});
 }, LONG);

@@ -4,7 +4,7 @@
  */
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { EMULATED_ARGUMENTS } from "../../cmd/talosctl/cluster/qemu.ts";
+import { EMULATED_ARGUMENTS } from "$lib/cmdline/mod.ts";
 import { buildDisk } from "../../mkimage/assets/disk.ts";
 import { buildIso } from "../../mkimage/assets/iso.ts";
 import { buildPxe } from "../../mkimage/assets/release.ts";

@@ -6,8 +6,8 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { lacksProgram } from "$ffi/testing.ts";
+import { EMULATED_ARGUMENTS } from "$lib/cmdline/mod.ts";
 import { formatWithMarker, markWiping, openBlockFile, readGpt } from "$lib/disk/mod.ts";
-import { EMULATED_ARGUMENTS } from "../../cmd/talosctl/cluster/qemu.ts";
 import { bootTest } from "../support/boot_test_case.ts";
 import { diskSkipReason, openPartition, testFirmware } from "../support/disk_image.ts";
 import { BOOTED, sharedDiskNode } from "../support/disk_node.ts";

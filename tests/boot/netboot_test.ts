@@ -4,8 +4,8 @@
  */
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { EMULATED_ARGUMENTS } from "$lib/cmdline/mod.ts";
 import { PXE_SCRIPT } from "$lib/image/mod.ts";
-import { EMULATED_ARGUMENTS } from "../../cmd/talosctl/cluster/qemu.ts";
 import { buildPxe } from "../../mkimage/assets/release.ts";
 import { CACHE } from "../../mkimage/paths.ts";
 import { bootTest } from "../support/boot_test_case.ts";

@@ -2,8 +2,8 @@
 import assert from "node:assert/strict";
 import { lacksProgram } from "$ffi/testing.ts";
 import { eventually } from "$lib/clock/testing.ts";
+import { EMULATED_ARGUMENTS } from "$lib/cmdline/mod.ts";
 import { signedFolder } from "$lib/release/testing.ts";
-import { EMULATED_ARGUMENTS } from "../../cmd/talosctl/cluster/qemu.ts";
 import { BootNetwork, MACHINE } from "../support/boot_network.ts";
 import { bootTest } from "../support/boot_test_case.ts";
 import { diskSkipReason } from "../support/disk_image.ts";

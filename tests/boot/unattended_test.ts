@@ -5,8 +5,8 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { parseDocument } from "yaml";
+import { EMULATED_ARGUMENTS } from "$lib/cmdline/mod.ts";
 import { openBlockFile, readGpt } from "$lib/disk/mod.ts";
-import { EMULATED_ARGUMENTS } from "../../cmd/talosctl/cluster/qemu.ts";
 import { blankDisk } from "../support/disks.ts";
 import { bootTest } from "../support/boot_test_case.ts";
 import { diskSkipReason, makeCd, openPartition, testFirmware } from "../support/disk_image.ts";

@@ -5,6 +5,7 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
+import { EMULATED_ARGUMENTS } from "$lib/cmdline/mod.ts";
 import {
   applyPatch,
   generateConfigs,
@@ -15,7 +16,6 @@ import {
 import { parse } from "yaml";
 import { run } from "../../cmd/talosctl/cluster/containers/host_tools.ts";
 import { BRIDGE } from "../../cmd/talosctl/cluster/containers/network_process.ts";
-import { EMULATED_ARGUMENTS } from "../../cmd/talosctl/cluster/qemu.ts";
 import { freshFirmware, makeDisk } from "../support/disk_image.ts";
 import { BOOTED } from "../support/disk_node.ts";
 import { blankDisk } from "../support/disks.ts";
@@ -65,9 +65,10 @@ export async function joinMachine(
   directory: string,
   patch: readonly PatchOperation[] = [],
   role: Role = "join",
+  image = DIST,
 ): Promise<Vm> {
   const disks = [
-    await makeDisk(directory, 12 * 2 ** 30, undefined, DIST, [MACHINE_ADDRESS]),
+    await makeDisk(directory, 12 * 2 ** 30, undefined, image, [MACHINE_ADDRESS]),
     join(directory, "data.raw"),
   ];
   await blankDisk(disks[1]!, 2 ** 30);

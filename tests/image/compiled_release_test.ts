@@ -66,7 +66,7 @@ if (Deno.env.get("TEST_SIZE") === "long") {
       assert.match(await run(output, ["version", "--client"]), /\(compiled\)/);
     });
 
-    // tests/boot/compiled_test.ts has the check that boots the image.
+    // tests/boot/node_check_test.ts has the check that runs the image.
     await t.step("has the portable node if there is no compiled one", async () => {
       const broken = { ...build, compiler: { ...compiler, denort: join(build.work, "absent") } };
       assert.deepEqual(await releaseNodes(broken), { "node-amd64": "portable" });

@@ -3,9 +3,9 @@
  * image under another tag; the broken ones have a modified initramfs.
  */
 import { join } from "node:path";
+import { EMULATED_ARGUMENTS } from "$lib/cmdline/mod.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { NODE_FILES } from "$lib/role/mod.ts";
-import { EMULATED_ARGUMENTS } from "../../cmd/talosctl/cluster/qemu.ts";
 import type { SecureBootKey } from "../../mkimage/assets/authenticode.ts";
 import { packInstaller } from "../../mkimage/assets/installer.ts";
 import { readRelease, type Release } from "../../mkimage/assets/release.ts";

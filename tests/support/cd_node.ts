@@ -1,7 +1,7 @@
 /** A machine with an empty disk that boots the image from a CD. The test serves its installers. */
 import { join } from "node:path";
 import { type Document, parseDocument } from "yaml";
-import { EMULATED_ARGUMENTS } from "../../cmd/talosctl/cluster/qemu.ts";
+import { EMULATED_ARGUMENTS } from "$lib/cmdline/mod.ts";
 import { archOfImage } from "../../mkimage/assets/release.ts";
 import type { BuiltImage } from "../../mkimage/oci/build.ts";
 import { blankDisk } from "./disks.ts";

@@ -2,9 +2,9 @@
 import { join } from "node:path";
 import { type Arch, HOST_ARCH } from "$lib/arch/mod.ts";
 import type { Board } from "$lib/board/mod.ts";
+import { EMULATED_ARGUMENTS } from "$lib/cmdline/mod.ts";
 import { type BlockFile, openBlockFile, readGpt } from "$lib/disk/mod.ts";
 import { findFirmware, type Firmware } from "../../cmd/talosctl/cluster/hardware.ts";
-import { EMULATED_ARGUMENTS } from "../../cmd/talosctl/cluster/qemu.ts";
 import type { SecureBootKey } from "../../mkimage/assets/authenticode.ts";
 import { buildDisk } from "../../mkimage/assets/disk.ts";
 import { buildIso } from "../../mkimage/assets/iso.ts";

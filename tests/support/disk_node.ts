@@ -2,7 +2,7 @@
 import { join } from "node:path";
 import { parseDocument } from "yaml";
 import type { Board } from "$lib/board/mod.ts";
-import { EMULATED_ARGUMENTS } from "../../cmd/talosctl/cluster/qemu.ts";
+import { EMULATED_ARGUMENTS } from "$lib/cmdline/mod.ts";
 import type { BuiltImage } from "../../mkimage/oci/build.ts";
 import type { SecureBootKey } from "../../mkimage/assets/authenticode.ts";
 import { archOfImage } from "../../mkimage/assets/release.ts";

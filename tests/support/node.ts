@@ -7,13 +7,12 @@
 import { fileURLToPath } from "node:url";
 import { type Client, createClient } from "@connectrpc/connect";
 import { type Arch, HOST_ARCH } from "$lib/arch/mod.ts";
-import { defaultArguments, KernelCmdline } from "$lib/cmdline/mod.ts";
+import { defaultArguments, EMULATED_ARGUMENTS, KernelCmdline } from "$lib/cmdline/mod.ts";
 import { createAdminIdentity, createSecrets, generateConfigs } from "$lib/config/mod.ts";
 import { type Manifest, parseManifest } from "$lib/image/mod.ts";
 import { type PemPair, tlsKey } from "$lib/pki/mod.ts";
 import { tlsTransport } from "$lib/grpc/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
-import { EMULATED_ARGUMENTS } from "../../cmd/talosctl/cluster/qemu.ts";
 import { incoming, resumeMachine } from "../../cmd/talosctl/cluster/saved_machine.ts";
 import type { Identity, SavedNode } from "./saved_node.ts";
 import { Vm, type VmOptions } from "./vm.ts";

@@ -1,4 +1,5 @@
 import { join, resolve } from "node:path";
+import { EMULATED_ARGUMENTS } from "$lib/cmdline/mod.ts";
 import { SECRET, writeWhole } from "../files.ts";
 import { cacheDirectory } from "$lib/host_cache/mod.ts";
 import type { Host } from "../host.ts";
@@ -19,13 +20,7 @@ import {
   usableTemplate,
 } from "./boot.ts";
 import { bringUp } from "./bring_up.ts";
-import {
-  checkSocketPath,
-  EMULATED_ARGUMENTS,
-  NODE_FILES,
-  nodeCmdline,
-  type QemuBoot,
-} from "./qemu.ts";
+import { checkSocketPath, NODE_FILES, nodeCmdline, type QemuBoot } from "./qemu.ts";
 import { destroyCluster } from "./destroy.ts";
 import { generate, type Generated, readGenerated, writeContext } from "./generate.ts";
 import { findFirmware, qemuProgram } from "./hardware.ts";
