@@ -32,6 +32,8 @@ export interface Node {
 export interface FanOutCall {
   readonly nodes: readonly Node[];
   readonly headers: HeaderFields;
+  /** Returns why a node may not get the call. */
+  readonly peerFault?: CallRequest["peerFault"];
   readonly streaming: boolean;
   readonly deadlineMs: number | undefined;
   readonly messageBytes: number;
@@ -176,12 +178,13 @@ class FanOut implements OpenCall {
 
   #call(channel: Channel | Status, body: RequestBody): AsyncGenerator<Uint8Array> {
     if ("code" in channel) throw new ConnectError(channel.message, channel.code);
-    const { headers, streaming, deadlineMs, messageBytes } = this.request;
+    const { headers, streaming, deadlineMs, messageBytes, peerFault } = this.request;
     let held = 0;
     return call(channel, {
       path: headers[":path"] ?? "",
       headers,
       body,
+      peerFault,
       timeoutMs: streaming ? undefined : nodeDeadlineMs(deadlineMs),
       messageBytes: Math.min(messageBytes, ANSWER_BYTES),
       signal: this.#ended.signal,

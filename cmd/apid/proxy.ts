@@ -9,6 +9,8 @@ import {
   callDeadline,
   type CallRegistry,
   Channel,
+  CONTROL_PLANES_ONLY,
+  controlPlaneFault,
   type DeadlineRules,
   type Dial,
   dialTls,
@@ -111,6 +113,7 @@ function toNodes(call: NodesCall, names: readonly string[], options: ProxyOption
   fanOut(stream, {
     nodes: names.map((name) => ({ name, channel: channelTo(name, call, options) })),
     headers: onwardHeaders(headers, origin.address, deadlineMs),
+    peerFault: headers[CONTROL_PLANES_ONLY] === undefined ? undefined : controlPlaneFault,
     streaming: isStreaming(headers[":path"] ?? ""),
     deadlineMs,
     messageBytes,
@@ -161,6 +164,7 @@ export function onwardHeaders(
   const onward: HeaderFields = { ...headers, proxyfrom: peer };
   delete onward["node"];
   delete onward["nodes"];
+  delete onward[CONTROL_PLANES_ONLY];
   delete onward[":authority"];
   delete onward["host"];
   // This node adds its metadata to the replies, so they must not be compressed.

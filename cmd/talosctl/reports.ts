@@ -6,9 +6,11 @@ import {
   type NodeProblems,
   type RemovedNode,
 } from "$proto/inspect/inspect_pb.ts";
-import type { Client } from "./client/client.ts";
+import type { Answer, Client } from "./client/client.ts";
+import { isUnproven } from "./client/control_plane.ts";
 import { endpointName, parseEndpoint } from "./client/endpoints.ts";
 import { failureOf, NodesError } from "./client/errors.ts";
+import { asWorkerAnswer, withoutForeignAddresses } from "./nodes/claims.ts";
 import {
   isUntrusted,
   kubernetesNodeOf,
@@ -55,20 +57,22 @@ export async function askNodes(
     ? []
     : [await askEndpoint(client)];
   const listed = listedMembers([...others, ...reports])?.nodes;
-  return { reports: withoutMixups(reports, listed), others, notes: [] };
+  const all = withoutForeignAddresses([...reports, ...others]);
+  const own = withoutMixups(all.slice(0, reports.length), listed);
+  return { reports: own, others: all.slice(reports.length), notes: roleNotes(own) };
 }
 
 /** Lets the endpoint, which forwards the calls, test its way to the nodes that do not answer. */
 export async function withProbes(client: Client, asked: Reports): Promise<Reports> {
   const { reports, others = [] } = asked;
-  const endpoint = [...reports, ...others].find(({ target }) => target);
+  const endpoint = [...reports, ...others].find(({ target, isProven }) => target && isProven);
   const from = endpoint?.answer?.hostname;
   const silent = reports.filter(isSilent).slice(0, MAX_PROBES);
   const probe = async (report: NodeReport): Promise<NodeReport> => {
     if (!endpoint?.target || from === undefined || !silent.includes(report)) return report;
     try {
       const target = endpointName(parseEndpoint(report.node));
-      const [reply] = await client.only(endpoint.target)
+      const [reply] = await client.only(endpoint.target).asControlPlane()
         .unary(InspectService.method.probe, { target }, { timeoutMs: ANSWER_MS });
       return { ...report, probe: { from, steps: reply?.message.steps ?? [] } };
     } catch {
@@ -101,7 +105,8 @@ export async function askCluster(
 ): Promise<Reports> {
   const first = await askEndpoint(client, probes);
   if (!first.answer) return { reports: [first], notes: [] };
-  const { addresses } = first.answer;
+  // A worker could name the addresses of other nodes, so that they are not asked.
+  const addresses = first.isProven ? first.answer.addresses : [first.node];
   let { members } = first.answer;
   const listed = () => [...members?.controlPlanes ?? [], ...members?.workers ?? []];
   const own = kubernetesNodeOf({ node: "", answer: first.answer }, [first])?.address;
@@ -138,17 +143,34 @@ export async function askCluster(
     ![...asked, ...known].some(({ node }) => node === address)
   );
   asked.push(...(await Promise.all(removed.map((one) => askRemoved(client, one)))).flat());
-  // The context can know a node by another address than the cluster does.
-  const machineOf = ({ node, answer }: NodeReport) =>
-    answer ? `${answer.hostname} ${answer.addresses[0]}` : node;
   const separate = withoutMixups(asked, members?.nodes);
-  const reports = separate
-    .filter((one, at) => separate.findIndex((other) => machineOf(other) === machineOf(one)) === at)
-    .map((one) => ({ ...one, isControlPlane: members?.controlPlanes.includes(one.node) ?? false }));
+  const machines = separate.filter((one, at) =>
+    // A worker could give the name of another one to hide it.
+    !separate.slice(0, at).some((other) => isSameMachine(one, other)) ||
+    !one.isProven && isListed(one.node)
+  );
+  const reports = withoutForeignAddresses(machines).map((one) => {
+    const isListedAsOne = members?.controlPlanes.includes(one.node) ?? false;
+    return { ...one, isControlPlane: one.answer ? !!one.isProven : isListedAsOne };
+  });
   const notes = members?.complete
     ? []
     : ["Kubernetes has not listed the nodes, so workers may be missing; name them with --nodes."];
-  return { reports, notes };
+  return { reports, notes: [...notes, ...roleNotes(reports)] };
+}
+
+/** The context can know a node by another address than the cluster does. */
+function isSameMachine(a: NodeReport, b: NodeReport): boolean {
+  const identity = ({ node, answer }: NodeReport) =>
+    answer ? `${answer.hostname} ${answer.addresses[0]}` : node;
+  return a.isProven === b.isProven && identity(a) === identity(b);
+}
+
+function roleNotes(reports: readonly NodeReport[]): string[] {
+  return reports.filter(({ hasFalseRole }) => hasFalseRole).map(({ node }) =>
+    `warning: ${node} says that it is a control plane, but has not proved it, so it counts as a ` +
+    "worker. If it is a control plane, use it as the endpoint; otherwise it may be compromised."
+  );
 }
 
 /** Asks a node that Kubernetes no longer has. One that does not answer was probably removed on purpose. */
@@ -174,20 +196,54 @@ export async function ask(
   request = {},
 ): Promise<NodeReport & { readonly hasNoEndpoint?: boolean }> {
   try {
-    const options = { timeoutMs: ANSWER_MS };
-    const [reply] = await client.unary(InspectService.method.problems, request, options);
-    const answer: NodeProblems | undefined = reply?.message;
-    return answer
-      ? { node: reply?.named ? node : reply?.node ?? node, answer }
-      : { node, error: "no answer" };
+    const { reply, isProven } = await askWithProof(client, request);
+    if (!reply) return { node, error: "no answer" };
+    const name = reply.named ? node : reply.node;
+    if (isProven) return { node: name, answer: reply.message, isProven };
+    const hasFalseRole = claimsControlPlane(reply);
+    return { node: name, answer: asWorkerAnswer(reply.message), hasFalseRole };
   } catch (error) {
     client.signal.throwIfAborted();
     const { reason, status = "" } = failureOf(node, error);
     if (status === "Unimplemented") return { node, error: reason, isOld: true };
-    if (REFUSALS.includes(status)) throw error;
     const hasNoEndpoint = !(error instanceof NodesError);
+    // The endpoint checks the client first. A refusal by another node must not hide the rest.
+    if (hasNoEndpoint && REFUSALS.includes(status)) throw error;
     // With the talosconfig of another cluster, nothing can be said about the node.
     if (hasNoEndpoint && isUntrusted(reason)) throw error;
     return { node, error: reason, hasNoEndpoint };
   }
+}
+
+interface Reply {
+  readonly reply: Answer<NodeProblems> | undefined;
+  readonly isProven: boolean;
+}
+
+/** Calls a node as a control plane, and if it is none, as a worker. */
+async function askWithProof(client: Client, request: object): Promise<Reply> {
+  const call = async (one: Client) => {
+    const [reply] = await one
+      .unary(InspectService.method.problems, request, { timeoutMs: ANSWER_MS });
+    return reply;
+  };
+  const callControlPlane = async (mayDial: boolean): Promise<Reply | undefined> => {
+    try {
+      const reply = await call(client.asControlPlane({ mayDial }));
+      return { reply, isProven: claimsControlPlane(reply) };
+    } catch (error) {
+      if (isUnproven(error)) return undefined;
+      throw error;
+    }
+  };
+  const proven = await callControlPlane(false);
+  if (proven) return proven;
+  const reply = await call(client);
+  // An endpoint of v0.3.0 cannot vouch for every control plane.
+  const dialed = claimsControlPlane(reply) ? await callControlPlane(true) : undefined;
+  return dialed ?? { reply, isProven: false };
+}
+
+function claimsControlPlane(reply: Answer<NodeProblems> | undefined): boolean {
+  return reply?.message.state?.machineType === "controlplane";
 }

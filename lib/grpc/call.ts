@@ -24,6 +24,7 @@ import {
 import { messageOf } from "$lib/text/mod.ts";
 import { Channel, type ChannelOptions, dialTls, dialUnix, type Identity } from "./channel.ts";
 import { frameOf, FrameSplitter, MESSAGE_LIMIT_BYTES } from "./frames.ts";
+import { type Peer, sessionPeer } from "./peer.ts";
 import { deadlineExceeded, formatTimeout } from "./request.ts";
 import { OK, readStatus, type Status, statusOfHttp, statusOfReset } from "./status.ts";
 
@@ -40,6 +41,8 @@ export interface CallRequest {
   readonly signal?: AbortSignal | undefined;
   /** Maximum size of a response message. Default: 32 MiB. */
   readonly messageBytes?: number;
+  /** Returns why the server may not get the call. Nothing is sent then. */
+  readonly peerFault?: ((peer: Peer) => Status | undefined) | undefined;
   /** Called with the number of received bytes of an incomplete message, which are kept in memory. */
   readonly onHeld?: (bytes: number) => void;
   /** Called with the headers of the response. */
@@ -71,6 +74,8 @@ export async function* call(channel: Channel, request: CallRequest): AsyncGenera
   try {
     if (signal?.aborted) throw aborted(signal.reason);
     const session = channel.session ?? await Promise.race([connected(channel), stop.promise]);
+    const refusal = request.peerFault?.(sessionPeer(session));
+    if (refusal) throw errorOf(refusal);
     stream = opened(channel, session, request);
     const outcome = outcomeOf(stream, channel.name, request);
     send(stream, request.body).catch((error) => end(ConnectError.from(error)));

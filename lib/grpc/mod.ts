@@ -20,6 +20,14 @@ export {
   organizationsOf,
 } from "./certificate.ts";
 export {
+  CONTROL_PLANE_ORGANIZATIONS,
+  CONTROL_PLANES_ONLY,
+  controlPlaneFault,
+  NOT_A_CONTROL_PLANE,
+  type Peer,
+  sessionPeer,
+} from "./peer.ts";
+export {
   Channel,
   type ChannelOptions,
   type Dial,

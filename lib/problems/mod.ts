@@ -26,3 +26,4 @@ export {
   readProblems,
 } from "./problem.ts";
 export type { ProblemType } from "./type.ts";
+export { isWorkerConsequence, isWorkerProblem } from "./workers.ts";

@@ -1,6 +1,6 @@
 import { type Apid, startApid } from "../../cmd/apid/server.ts";
 import { createCa, hoursMs, issueServerLeaf, type PemPair, sans, tlsKey } from "$lib/pki/mod.ts";
-import { serveUnix } from "$lib/grpc/mod.ts";
+import { CONTROL_PLANE_ORGANIZATIONS, serveUnix } from "$lib/grpc/mod.ts";
 import { machinedRoutes, networkdRoutes, timedRoutes } from "./components.ts";
 
 /** The API of a node on loopback: the real apid with fake components. */
@@ -19,7 +19,8 @@ export async function startNode(): Promise<TestNode> {
   const now = new Date();
   const ca = await createCa({ kind: "ed25519", subject: { organization: ["talos"] }, now });
   const names = sans(["127.0.0.1", "::1", "localhost"]);
-  const server = await issueServerLeaf({ ca, sans: names, now, lifetimeMs: hoursMs(1) });
+  const subject = { organization: CONTROL_PLANE_ORGANIZATIONS };
+  const server = await issueServerLeaf({ ca, subject, sans: names, now, lifetimeMs: hoursMs(1) });
   const log: string[] = [];
   const sockets = {
     machined: `${dir}/machined`,

@@ -13,6 +13,7 @@ import {
   parseConfig,
   secretsOf,
 } from "$lib/config/mod.ts";
+import { CONTROL_PLANE_ORGANIZATIONS } from "$lib/grpc/mod.ts";
 import { hoursMs, issueServerLeaf, sans, tlsKey } from "$lib/pki/mod.ts";
 import { CA_STATUS_IDS } from "$lib/resources/mod.ts";
 import { addContext, credentials, Talosconfig, useContext } from "$lib/talosconfig/mod.ts";
@@ -89,7 +90,14 @@ Deno.test("talosctl rotate-ca replaces both CAs, and the credentials of the cont
         if (!contexts.find("other")) {
           await Deno.writeTextFile("talosconfig", addContext(contexts, "other", OTHER).toString());
         }
-        const leaf = await issueServerLeaf({ ca: ca!, sans: sans(["127.0.0.1"]), now, lifetimeMs });
+        const subject = { organization: CONTROL_PLANE_ORGANIZATIONS };
+        const leaf = await issueServerLeaf({
+          ca: ca!,
+          subject,
+          sans: sans(["127.0.0.1"]),
+          now,
+          lifetimeMs,
+        });
         const accepted = [ca!, ...acceptedCAs].map(({ crt }) => crt).join("\n");
         node.server.renew({ ca: accepted, cert: leaf.crt, key: tlsKey(leaf.key) });
         return { messages: responsesPerNode(requestHeader, {}) };

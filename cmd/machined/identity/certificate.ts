@@ -20,7 +20,7 @@ import {
   verifyCertificate,
 } from "$lib/pki/mod.ts";
 import type { ApidSettings } from "$lib/daemon/mod.ts";
-import { tlsTransport } from "$lib/grpc/mod.ts";
+import { CONTROL_PLANE_ORGANIZATIONS, tlsTransport } from "$lib/grpc/mod.ts";
 import { type Problem, ProblemError, problemIn } from "$lib/problems/mod.ts";
 import { Latest } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
@@ -276,8 +276,8 @@ export class ApiIdentity {
     }
     const leaf = await issueServerLeaf({
       ca: { crt: ca, key: signer.key },
-      // This role makes other nodes accept the roles that this node forwards from its client.
-      subject: { commonName: names[0] ?? "node", organization: ["os:impersonator"] },
+      // The organizations prove to clients and to other nodes that this is a control plane.
+      subject: { commonName: names[0] ?? "node", organization: CONTROL_PLANE_ORGANIZATIONS },
       sans: sans(names),
       now: new Date(clock.now()),
       lifetimeMs,

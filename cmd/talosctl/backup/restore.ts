@@ -10,6 +10,7 @@ import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
 import { failureOf, NodesError } from "../client/errors.ts";
 import { saveSnapshot, snapshotOf } from "../commands/etcd.ts";
+import { findControlPlanes } from "../nodes/control_planes.ts";
 import { isUntrusted, listedMembers, type NodeReport } from "../output/evidence.ts";
 import { askCluster } from "../reports.ts";
 import type { Session } from "../session.ts";
@@ -34,17 +35,6 @@ const IF_ERASED = 'If they were erased, first run "talosctl sync --new HOST,HOST
 const addressOf = ({ target, node }: NodeReport) => target ?? node;
 const isControlPlane = ({ answer }: NodeReport) => answer?.state?.machineType === "controlplane";
 const hasQuorum = ({ answer }: NodeReport) => answer?.state?.etcd === EtcdState.QUORUM;
-
-/** Returns the control planes that answer, and all answers. @throws {Error} if there is none */
-export async function findControlPlanes(
-  client: Client,
-): Promise<{ nodes: string[]; reports: readonly NodeReport[] }> {
-  const { reports } = await askCluster(client);
-  const nodes = reports.filter(isControlPlane).map(addressOf).sort();
-  if (nodes.length > 0) return { nodes, reports };
-  const why = reports[0]?.error ?? "the endpoint is a worker, or has a release before v0.3.0";
-  throw new Error(`Cannot reach a control plane that has its configuration: ${why}`);
-}
 
 /** Returns the control planes, and those of them that have data. @throws {Error} with a refusal */
 async function check(place: Place, client: Client, backup: Verified, options: RestoreOptions) {

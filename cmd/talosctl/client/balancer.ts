@@ -1,5 +1,5 @@
 /** Chooses the endpoint for each call, and keeps the connections to the endpoints. */
-import { Channel } from "$lib/grpc/mod.ts";
+import { Channel, type Peer, sessionPeer } from "$lib/grpc/mod.ts";
 import {
   clientRefusal,
   credentialFault,
@@ -9,6 +9,7 @@ import {
   endpointName,
   type Identity,
   NO_CERTIFICATE,
+  parseEndpoint,
   refusalOf,
 } from "./endpoints.ts";
 import type { ProxyEnvironment } from "./proxy.ts";
@@ -40,6 +41,16 @@ export class Connection implements Disposable {
       return socket;
     };
     this.channel = new Channel(endpointName(endpoint), open, PINGS);
+  }
+
+  /** The server, while it is connected. Undefined if no CA has verified its certificate. */
+  get peer(): Peer | undefined {
+    const { session } = this.channel;
+    return session && !this.identity.accept ? sessionPeer(session) : undefined;
+  }
+
+  get isControlPlane(): boolean {
+    return this.peer?.isControlPlane ?? false;
   }
 
   /** Returns why the node refuses this client, if it does. */
@@ -75,6 +86,9 @@ export interface BalancerOptions {
 /** How long an endpoint is tried last after a failure to connect. */
 const DOWN_MS = 60_000;
 
+/** Limit for connecting to a node that is not an endpoint, which a firewall often prevents. */
+const DIRECT_MS = 3_000;
+
 /** Delay before the next endpoint is tried in parallel, in the order `balanced`. */
 const NEXT_ATTEMPT_MS = 1_000;
 
@@ -95,6 +109,8 @@ async function firstOf(
 /** Connections to the endpoints of a cluster, opened when calls need them. */
 export class Balancer implements Disposable {
   readonly #connections: readonly Connection[];
+  /** Connections to nodes that are not endpoints. */
+  readonly #direct = new Map<string, Connection>();
   #next = 0;
 
   constructor(readonly options: BalancerOptions) {
@@ -113,13 +129,33 @@ export class Balancer implements Disposable {
     return this.#connections;
   }
 
-  /** Returns a connection for the next call. @throws {DialError} with the failure of each endpoint */
-  async connection(): Promise<Connection> {
+  /** Connects to a node without an endpoint. @throws {DialError} */
+  async direct(node: string): Promise<Connection> {
+    const { identity, dialMs, env } = this.options;
+    const connection = this.#direct.get(node) ??
+      new Connection(parseEndpoint(node), identity, Math.min(dialMs, DIRECT_MS), env);
+    this.#direct.set(node, connection);
+    await connection.channel.connect();
+    return connection;
+  }
+
+  /**
+   * Returns a connection for the next call.
+   *
+   * @param isPreferred other endpoints are used only if none of these connects
+   * @throws {DialError} with the failure of each endpoint
+   */
+  async connection(
+    isPreferred: (connection: Connection) => boolean = () => true,
+  ): Promise<Connection> {
     const failures: DialError[] = [];
+    const others: Connection[] = [];
     const attempt = async (connection: Connection): Promise<Connection | undefined> => {
       try {
         await connection.channel.connect();
-        return connection;
+        if (isPreferred(connection)) return connection;
+        others.push(connection);
+        return undefined;
       } catch (error) {
         if (!(error instanceof DialError)) throw error;
         connection.failedAt = performance.now();
@@ -134,7 +170,7 @@ export class Balancer implements Disposable {
       const found = await firstOf(attempts, delayMs);
       if (found) return found;
     }
-    const found = await firstOf(attempts);
+    const found = await firstOf(attempts) ?? others[0];
     if (found) return found;
     throw failures.length === 1 ? failures[0] : new DialError(
       `Cannot connect to any of ${this.#connections.length} endpoints:\n${
@@ -154,6 +190,7 @@ export class Balancer implements Disposable {
 
   [Symbol.dispose](): void {
     for (const connection of this.#connections) connection[Symbol.dispose]();
+    for (const connection of this.#direct.values()) connection[Symbol.dispose]();
   }
 }
 

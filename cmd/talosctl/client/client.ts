@@ -13,8 +13,15 @@ import type { DescMessage, DescMethod } from "@bufbuild/protobuf";
 import { Code, ConnectError } from "@connectrpc/connect";
 import { formatDuration, InterruptError, UsageError } from "$lib/cli/mod.ts";
 import { unlessAborted } from "$lib/clock/mod.ts";
-import { call, type CallRequest, frameOf, keyFingerprint } from "$lib/grpc/mod.ts";
+import {
+  call,
+  type CallRequest,
+  controlPlaneFault,
+  frameOf,
+  keyFingerprint,
+} from "$lib/grpc/mod.ts";
 import { Balancer, type Connection } from "./balancer.ts";
+import { isForControlPlanes, routeToControlPlanes } from "./control_plane.ts";
 import { DialError, endpointName, type Identity, parseEndpoint } from "./endpoints.ts";
 import {
   failureOf,
@@ -26,6 +33,7 @@ import {
   statusName,
 } from "./errors.ts";
 import type { ProxyEnvironment } from "./proxy.ts";
+import { type Route, routeTo } from "./route.ts";
 import type { Target } from "../target.ts";
 
 /** Default deadline of a unary call in milliseconds. */
@@ -62,6 +70,8 @@ export interface CallOptions {
   readonly follow?: boolean;
   /** Further headers of a unary call. */
   readonly headers?: Readonly<Record<string, string>>;
+  /** Sends a unary call only to nodes that prove to be control planes. The others fail. */
+  readonly controlPlanesOnly?: boolean;
 }
 
 /** Typed calls to the nodes of a session. */
@@ -74,8 +84,8 @@ export class Client implements Disposable {
     readonly nodes: readonly string[],
     readonly signal: AbortSignal,
     readonly onStreamFailure?: ClientOptions["onStreamFailure"],
-    /** The connection for all calls. Default: the balancer chooses one for each call. */
-    readonly via?: Connection,
+    /** Chooses the route of each call. Default: by its method and its nodes. */
+    readonly router?: () => Promise<Route>,
   ) {}
 
   /** Returns a client for `node` alone, with the same connections and its own failures. */
@@ -90,7 +100,17 @@ export class Client implements Disposable {
 
   /** Returns a client for the same nodes, with its own failures. Aborting `signal` also ends its calls. */
   withSignal(signal: AbortSignal): Client {
-    return new Client(this.balancer, this.nodes, AbortSignal.any([this.signal, signal]));
+    const either = AbortSignal.any([this.signal, signal]);
+    return new Client(this.balancer, this.nodes, either, undefined, this.router);
+  }
+
+  /**
+   * Returns a client for the same nodes, with its own failures, whose calls reach only control
+   * planes. Another node gets nothing, and fails with an error that `isUnproven()` accepts.
+   */
+  asControlPlane({ mayDial = true } = {}): Client {
+    const router = () => routeToControlPlanes(this.balancer, this.nodes, mayDial);
+    return new Client(this.balancer, this.nodes, this.signal, this.onStreamFailure, router);
   }
 
   /**
@@ -102,9 +122,9 @@ export class Client implements Disposable {
     request: MessageInitShape<I>,
     options: CallOptions = {},
   ): Promise<Answer<ElementOf<O>>[]> {
-    const { timeoutMs = UNARY_MS, headers } = options;
+    const { timeoutMs = UNARY_MS } = options;
     const body = frameOfMessage(method.input, request);
-    return await this.#gather(this.#send(method, body, timeoutMs, headers));
+    return await this.#gather(this.#send(method, body, timeoutMs, options));
   }
 
   /**
@@ -121,7 +141,7 @@ export class Client implements Disposable {
       readonly direct?: boolean;
     } = {},
   ): Promise<Answer<ElementOf<O>>[]> {
-    if (this.nodes.length < 2) return await this.unary(method, request, options);
+    if (this.nodes.length < 2 || this.router) return await this.unary(method, request, options);
     const nodes = [...new Set(this.nodes)];
     const direct = options.direct ? await this.#directConnections(nodes) : undefined;
     const callOne = async (node: string): Promise<Answer<ElementOf<O>>[]> => {
@@ -159,12 +179,16 @@ export class Client implements Disposable {
     ]);
     return new Map(nodes.map((node, index) => {
       const hostname = ofNodes[index];
-      return [node, hostname ? connections[ofEndpoints.indexOf(hostname)] : undefined];
+      // A worker could give the name of another node to get its call.
+      const own = connections.find((one, at) => one.isControlPlane && ofEndpoints[at] === hostname);
+      return [node, hostname ? own : undefined];
     }));
   }
 
   #through(connection: Connection | undefined, nodes: readonly string[]): Client {
-    return new Client(this.balancer, nodes, this.signal, undefined, connection);
+    const router = connection &&
+      (() => Promise.resolve({ connection, peerFault: controlPlaneFault }));
+    return new Client(this.balancer, nodes, this.signal, undefined, router);
   }
 
   /** Sends a stream of requests, and returns the responses like unary(). @throws {NodesError} */
@@ -235,9 +259,14 @@ export class Client implements Disposable {
     method: DescMethod & { readonly output: O },
     body: CallRequest["body"],
     timeoutMs: number | undefined,
-    headers: CallOptions["headers"] = {},
+    { headers = {}, controlPlanesOnly = false }: CallOptions = {},
   ): AsyncGenerator<{ node: string; message: MessageShape<O> }> {
-    const connection = this.via ?? await unlessAborted(this.balancer.connection(), this.signal);
+    const needsProof = controlPlanesOnly || isForControlPlanes(method);
+    const route = await unlessAborted(this.#route(needsProof), this.signal);
+    const { connection, refused = [] } = route;
+    for (const failure of refused) this.#addFailure(failure);
+    const nodes = this.nodes.filter((node) => !refused.some((one) => one.node === node));
+    if (nodes.length === 0 && refused.length > 0) return;
     let hasStatus = false;
     const messages = call(connection.channel, {
       path: `/${method.parent.typeName}/${method.name}`,
@@ -247,10 +276,12 @@ export class Client implements Disposable {
         ":authority": connection.channel.name,
         "user-agent": "talosctl",
         // One `nodes` header per node, because servers in Go do not split a list.
-        nodes: this.nodes,
+        nodes,
         ...headers,
+        ...route.headers,
       },
       body,
+      peerFault: route.peerFault,
       timeoutMs,
       signal: this.signal,
       messageBytes: MAX_MESSAGE_BYTES,
@@ -268,16 +299,26 @@ export class Client implements Disposable {
     }
   }
 
+  #route(needsProof: boolean): Promise<Route> {
+    if (this.router) return this.router();
+    const route = needsProof ? routeToControlPlanes : routeTo;
+    return route(this.balancer, this.nodes);
+  }
+
   /** Returns an answer, or undefined after adding the node's error to `failures`. */
   #answerOf<M>(endpoint: string, message: M): Answer<M> | undefined {
     const { metadata } = message as WithMetadata;
     const named = Boolean(metadata?.hostname);
     const node = metadata?.hostname || endpoint;
     if (!metadata?.error) return { node, named, message };
-    const failure = forwardedFailure(node, metadata.error);
-    const isKnown = this.failures.some((one) => one.node === node && one.reason === failure.reason);
-    if (!isKnown) this.failures.push(failure);
+    this.#addFailure(forwardedFailure(node, metadata.error));
     return undefined;
+  }
+
+  #addFailure(failure: NodeFailure): void {
+    const { node, reason } = failure;
+    const isKnown = this.failures.some((one) => one.node === node && one.reason === reason);
+    if (!isKnown) this.failures.push(failure);
   }
 }
 

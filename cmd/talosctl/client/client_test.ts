@@ -4,6 +4,7 @@ import * as net from "node:net";
 import { createSecureServer, type ServerHttp2Stream } from "node:http2";
 import type { AddressInfo } from "node:net";
 import { Code, ConnectError, type ServiceImpl } from "@connectrpc/connect";
+import { CONTROL_PLANE_ORGANIZATIONS } from "$lib/grpc/mod.ts";
 import { hoursMs, issueServerLeaf, sans, tlsKey } from "$lib/pki/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { clientOf, DEAD_NODE, TestNode, type TestPki, testPki } from "../testing/cluster.ts";
@@ -49,6 +50,7 @@ Deno.test("Client sends a separate metadata entry for each node", async () => {
   const pki = await testPki();
   const leaf = await issueServerLeaf({
     ca: pki.ca,
+    subject: { organization: CONTROL_PLANE_ORGANIZATIONS },
     sans: sans(["127.0.0.1"]),
     now: new Date(),
     lifetimeMs: hoursMs(1),

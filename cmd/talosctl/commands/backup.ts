@@ -44,7 +44,7 @@ const now = command({
   flags: FOLDER_FLAGS,
   async run(flags, session: Session) {
     const { backUp } = await import("../backup/hooks.ts");
-    const { findControlPlanes } = await import("../backup/restore.ts");
+    const { findControlPlanes } = await import("../nodes/control_planes.ts");
     using place = await placeOf(session, flags);
     const client = await place.client();
     const { nodes } = session.given.has("nodes") ? client : await findControlPlanes(client);

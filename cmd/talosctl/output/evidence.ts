@@ -22,6 +22,11 @@ export interface NodeReport {
   readonly error?: string;
   /** Its release does not report problems. */
   readonly isOld?: boolean;
+  /** It has answered, and proved to be a control plane. Other answers have only what a worker knows. */
+  readonly isProven?: boolean;
+  /** It says that it is a control plane, but has not proved it. */
+  readonly hasFalseRole?: boolean;
+  /** It is proven, or it does not answer and a proven control plane lists it as one. */
   readonly isControlPlane?: boolean;
   /** What Kubernetes tells about a node that has no answer of its own. */
   readonly absence?: { readonly code: ProblemCode; readonly detail: string };

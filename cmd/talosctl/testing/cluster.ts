@@ -13,6 +13,7 @@ import {
 } from "$lib/pki/mod.ts";
 import {
   CallRegistry,
+  CONTROL_PLANE_ORGANIZATIONS,
   DEADLINES,
   dispatch,
   type GrpcServer,
@@ -77,6 +78,7 @@ export class TestNode implements AsyncDisposable {
     const now = new Date();
     const leaf = await issueServerLeaf({
       ca: pki.ca,
+      subject: { organization: CONTROL_PLANE_ORGANIZATIONS },
       sans: sans([host]),
       now,
       lifetimeMs: hoursMs(1),
