@@ -20,7 +20,12 @@ export interface Finding {
  */
 export function formatPath(path: Path): string {
   let text = "";
-  for (const part of path) {
+  for (const [i, written] of path.entries()) {
+    // `NAME=VALUE` or `NAME:VALUE` in the place of a name has the secret in it.
+    const hasSecretValues = path[i - 1] === "env" || path[i - 1] === "extraManifestHeaders";
+    const part = hasSecretValues && typeof written === "string"
+      ? written.replace(/([=:]).+/s, "$1...")
+      : written;
     if (typeof part === "number") text += `[${part}]`;
     else if (/^[A-Za-z0-9_-]+$/.test(part)) text += text === "" ? part : `.${part}`;
     else text += `[${JSON.stringify(shorten(part))}]`;
@@ -63,9 +68,11 @@ export function withoutSecrets<T extends Violation>(found: T): T {
 
 /** 32 bytes in base64, such as the keys of WireGuard, and PEM, also in base64. */
 const KEYS = /(?<![\w+/])[A-Za-z0-9+/]{43}=(?![\w=])|LS0tLS1CRUdJTi[\w+/=]*|-----BEGIN .*/gs;
+/** The form of `machine.token` and `cluster.token`. */
+const TOKENS = /(?<![\w.-])[a-z0-9]{6}\.[a-z0-9]{16}(?![\w.-])/g;
 
 function hideKeys(text: string): string {
-  return text.replace(KEYS, "(key)");
+  return text.replace(KEYS, "(key)").replace(TOKENS, "(token)");
 }
 
 /** The platform that a configuration is for. */

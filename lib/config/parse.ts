@@ -299,7 +299,12 @@ class Reader {
       ? suggest(key, Object.keys(schema.fields)) ?? (isInMain ? onlyPlaceOf(key) : undefined)
       : undefined;
     const hint = remedy ? `: ${remedy}` : meant ? ` (did you mean "${meant}"?)` : "";
-    const message = `unknown key "${formatPath([...path, key])}"${hint}`;
+    const isHidden = mayBeSecret(schema, key, !isNull(value));
+    const message = isHidden
+      ? `unknown key in ${
+        formatPath(path) || "the document"
+      }; it is not shown, as it may be a secret`
+      : `unknown key "${formatPath([...path, key])}"${hint}`;
     const place = encryptionPath(schema, path, key);
     if (place) return this.#error(place, yaml, message);
     const resemblesField = () =>
@@ -308,7 +313,8 @@ class Reader {
     const isHarmless = mayIgnoreKey({ object: schema.name, key, value, resemblesField });
     const into = isHarmless ? this.warnings : this.unsupported;
     if (into.length >= MAX_FINDINGS) return;
-    into.push({ path: [...path, key], message, ...this.#place(yaml) });
+    // A node shows the path, too.
+    into.push({ path: [...path, isHidden ? "-" : key], message, ...this.#place(yaml) });
   }
 
   #field(field: Field, yaml: unknown, path: Path): unknown {
@@ -413,6 +419,18 @@ const FIELD_NAMES: ReadonlySet<string> = new Set([
   ...[...schemaPaths()].map(({ key }) => key),
   ...Object.values(UNSUPPORTED_FIELDS).flatMap((fields) => Object.keys(fields)),
 ]);
+
+/**
+ * Whether an unknown key may be a part of a secret. It then has no value, as in `{token:SECRET}` or
+ * `{password: SEC,RET}`, or it stands beside secret fields and does not look like a name.
+ */
+function mayBeSecret({ fields }: ObjectNode, key: string, hasValue: boolean): boolean {
+  if (FIELD_NAMES.has(key)) return false;
+  const looksRandom = /\d/.test(key) || key.length > 40;
+  const isBesideSecret = Object.values(fields).some(({ secret }) => secret);
+  if (hasValue && !(looksRandom && isBesideSecret)) return false;
+  return key.length > 64 || Object.keys(fields).every((name) => editDistance(key, name) > 2);
+}
 
 /** Returns the path of the field with this name, if there is only one. */
 function onlyPlaceOf(key: string): string | undefined {

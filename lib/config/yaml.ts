@@ -17,7 +17,8 @@ import {
   stringify,
   type YAMLMap,
 } from "yaml";
-import { type Finding, type Path, shorten } from "./finding.ts";
+import { UNKNOWN_ANCHOR, yamlReason } from "$lib/yaml_faults/mod.ts";
+import type { Finding, Path } from "./finding.ts";
 
 /** Maximum number of lexical tokens in a file. Bounds the memory that parsing takes. */
 const MAX_TOKENS = 30_000;
@@ -64,8 +65,9 @@ export function parseYaml(text: string, own: boolean = false): YamlStream {
     return { documents, lines, errors: documents.flatMap((one) => syntaxErrors(one, lines)) };
   } catch (error) {
     if (!(error instanceof Error)) throw error;
-    // The parser overflows the stack on deep nesting. All other errors are about the text.
-    const message = error instanceof RangeError ? TOO_DEEP : error.message;
+    // The parser overflows the stack on deep nesting. A SyntaxError names one of our limits.
+    const reason = error instanceof SyntaxError ? error.message : "the parser cannot read it";
+    const message = error instanceof RangeError ? TOO_DEEP : reason;
     return { documents: [], lines, errors: [{ path: [], message: `yaml: ${message}` }] };
   } finally {
     Error.stackTraceLimit = stackTraceLimit;
@@ -83,7 +85,7 @@ function hasMoreLines(text: string, limit: number): boolean {
 function syntaxErrors(document: Document, lines: LineCounter): Finding[] {
   return document.errors.slice(0, MAX_SYNTAX_ERRORS).map((error) => {
     const { line, col } = lines.linePos(error.pos[0]);
-    return { path: [], message: `yaml: line ${line}: ${error.message}`, line, column: col };
+    return { path: [], message: `yaml: line ${line}: ${yamlReason(error)}`, line, column: col };
   });
 }
 
@@ -156,7 +158,7 @@ export function resolveAliases(document: Document, lines: LineCounter): Aliases 
 
 function unknownAnchor(alias: Alias, lines: LineCounter): Finding {
   const { line, col } = lines.linePos(alias.range?.[0] ?? 0);
-  const message = `yaml: unknown anchor ${JSON.stringify(shorten(alias.source))} referenced`;
+  const message = `yaml: line ${line}: ${UNKNOWN_ANCHOR}`;
   return { path: [], message, line, column: col };
 }
 

@@ -16,6 +16,7 @@
  */
 import { Buffer } from "node:buffer";
 import { type Document, isMap, isSeq, parseDocument, stringify, type YAMLMap, YAMLSeq } from "yaml";
+import { yamlFault } from "$lib/yaml_faults/mod.ts";
 
 /** The named parts of a kubeconfig, as called in messages. */
 export type Component = "cluster" | "auth info" | "context";
@@ -358,12 +359,9 @@ export type Plain = Readonly<Record<string, unknown>>;
  * @throws {SyntaxError} when it is invalid
  */
 function parseKubeconfig(text: string): Document {
-  const document = parseDocument(text, { uniqueKeys: false });
-  const [error] = document.errors;
-  if (error) {
-    const [line = "it is not YAML"] = error.message.split("\n");
-    throw new SyntaxError(`Cannot read kubeconfig: ${line}`);
-  }
+  const document = parseDocument(text, { uniqueKeys: false, logLevel: "error" });
+  const fault = yamlFault(document, text);
+  if (fault) throw new SyntaxError(`Cannot read kubeconfig: ${fault}`);
   if (document.contents !== null && !isMap(document.contents)) {
     throw new SyntaxError("Cannot read kubeconfig: it is not a mapping");
   }

@@ -13,6 +13,7 @@ import {
   parseDocument,
   YAMLMap,
 } from "yaml";
+import { yamlFault } from "$lib/yaml_faults/mod.ts";
 import { base64 } from "$lib/text/mod.ts";
 
 /** Access to a cluster. `ca`, `crt` and `key` are base64 of PEM, as in the file. */
@@ -51,8 +52,8 @@ export class Talosconfig {
     if (text.length > MAX_CHARS) fail(`it is over ${MAX_CHARS} characters`);
     // The library's check for duplicate keys is quadratic. checkKeys() is not.
     const document: Document = parseDocument(text, { uniqueKeys: false, logLevel: "error" });
-    const [error] = document.errors;
-    if (error) fail(error.message.split("\n", 1)[0]?.replace(/:$/, "") ?? error.code);
+    const fault = yamlFault(document, text);
+    if (fault) fail(fault);
     if (document.contents === null || isEmptyScalar(document.contents)) {
       document.contents = document.createNode({ context: "", contexts: {} });
     }

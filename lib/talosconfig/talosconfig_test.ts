@@ -57,7 +57,7 @@ const BAD: [string, RegExp][] = [
   ["contexts: {a: {endpoints: x}}\n", /contexts\.a\.endpoints is not a list/],
   ["contexts: {a: {nodes: [[x]]}}\n", /an entry of contexts\.a\.nodes is not a string/],
   ["contexts: {a: {ca: {}}}\n", /contexts\.a\.ca is not a string/],
-  ["context: [\n", /Cannot read talosconfig: .* at line 2, column 1$/],
+  ["context: [\n", /Cannot read talosconfig: line 2, column 1: /],
   ["context: a\ncontext: b\n", /key "context" is duplicated/],
   ["contexts: {a: {}, a: {}}\n", /key "a" is duplicated/],
   ["contexts: {a: {nodes: [x], nodes: []}}\n", /key "nodes" is duplicated/],

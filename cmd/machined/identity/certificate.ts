@@ -73,7 +73,13 @@ export class SavedCertificate {
 
   /** @throws {Error} if there is none */
   async read(): Promise<SignedIdentity> {
-    return JSON.parse(await Deno.readTextFile(this.#file.path));
+    const text = await Deno.readTextFile(this.#file.path);
+    try {
+      return JSON.parse(text);
+    } catch {
+      // The error of the parser would quote the key.
+      throw new SyntaxError(`Cannot read "${this.#file.path}": it is not JSON`);
+    }
   }
 
   async save({ ca, crt, key }: SignedIdentity): Promise<void> {

@@ -53,16 +53,21 @@ export class Place implements Disposable {
 
   constructor(
     readonly session: Session,
-    readonly flags: { folder: string; bucket?: string; virtualHost?: boolean },
+    readonly flags: {
+      folder: string;
+      bucket?: string;
+      virtualHost?: boolean;
+      allowEnv?: readonly string[];
+    },
   ) {}
 
   folder(): Promise<Folder | undefined> {
-    const { session: { host, given }, flags: { folder } } = this;
+    const { session: { host, given }, flags: { folder, allowEnv } } = this;
     const other = ["talosconfig", "context", "endpoints", "nodes"].find((name) => given.has(name));
     return this.#folder ??= (async () => {
       if (folder && other) throw new UsageError(`--folder and --${other} exclude each other`);
       const found = folder || host.env.TOPFCONFIG || await statIfPresent(host.files, "topf.yaml");
-      return found && !other ? await openFolder(host, folder) : undefined;
+      return found && !other ? await openFolder(host, folder, allowEnv) : undefined;
     })();
   }
 

@@ -1,12 +1,12 @@
 import { entry, flag, group } from "$lib/cli/mod.ts";
 import type { Place } from "../backup/place.ts";
 import { isStdout, statIfPresent, writeOutput } from "../files.ts";
-import { FOLDER_FLAGS } from "../folder/flags.ts";
+import { FOLDER_FLAGS, RENDER_FLAGS } from "../folder/flags.ts";
 import { humanBytes, humanTime } from "../output/format.ts";
 import { command, type Session, tableCommand } from "../session.ts";
 
 const BUCKET_FLAGS = {
-  ...FOLDER_FLAGS,
+  ...RENDER_FLAGS,
   bucket: flag.string("s3://NAME/PREFIX, with the server and the key in the AWS_* variables", {
     shownFallback: "that of cluster.backup",
   }),

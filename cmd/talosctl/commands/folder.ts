@@ -15,7 +15,7 @@ import { addContext, contextOf, Talosconfig } from "$lib/talosconfig/mod.ts";
 import { buildInfo } from "$lib/version/mod.ts";
 import { isStdout, refuseToOverwrite, statIfPresent, writeOutput } from "../files.ts";
 import { createFolder } from "../folder/create.ts";
-import { FILTER_FLAGS, FOLDER_FLAGS } from "../folder/flags.ts";
+import { FILTER_FLAGS, FOLDER_FLAGS, RENDER_FLAGS } from "../folder/flags.ts";
 import { openFolder, selectNodes } from "../folder/mod.ts";
 import { readPlain } from "../folder/sops.ts";
 import { command, type Session } from "../session.ts";
@@ -31,7 +31,7 @@ Examples:
   talosctl render --nodes-filter cp1 -o -  # prints one file
   talosctl render -o /dev/null             # only validates`,
   flags: {
-    ...FOLDER_FLAGS,
+    ...RENDER_FLAGS,
     ...FILTER_FLAGS,
     output: flag.string("the directory to write to, or - for stdout", {
       short: "o",
@@ -40,7 +40,7 @@ Examples:
   },
   async run(flags, session: Session) {
     const { host, out } = session;
-    const folder = await openFolder(host, flags.folder);
+    const folder = await openFolder(host, flags.folder, flags.allowEnv);
     const files = selectNodes(folder, flags.nodesFilter)
       .map((node) => ({ name: node.host, ...folder.render(node) }));
     const warnings = new Set([folder, ...files].flatMap((one) => one.warnings));

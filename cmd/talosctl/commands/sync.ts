@@ -1,12 +1,12 @@
 import { didYouMean, ExitStatus, flag, UsageError, type Values } from "$lib/cli/mod.ts";
-import { FILTER_FLAGS, FOLDER_FLAGS } from "../folder/flags.ts";
+import { FILTER_FLAGS, RENDER_FLAGS } from "../folder/flags.ts";
 import { encoding } from "../output/printer.ts";
 import { command, type Session } from "../session.ts";
 import type { Nodes } from "../sync/nodes.ts";
 import type { Request } from "../sync/plan.ts";
 
 const FLAGS = {
-  ...FOLDER_FLAGS,
+  ...RENDER_FLAGS,
   ...FILTER_FLAGS,
   new: flag.list("hosts in maintenance mode that get their configuration, as HOST[=FINGERPRINT]"),
   remove: flag.list("nodes to remove from the cluster and to erase, by host, name or address"),
@@ -78,7 +78,7 @@ async function withFolder(
   const other = ["nodes", "endpoints", "context"].find((name) => session.given.has(name));
   if (other) throw new UsageError(`--${other} does not apply: use --folder and --nodes-filter`);
   const { openFolder, selectNodes } = await import("../folder/mod.ts");
-  const folder = await openFolder(session.host, flags.folder);
+  const folder = await openFolder(session.host, flags.folder, flags.allowEnv);
   for (const line of folder.warnings) session.out.note(`warning: ${line}`);
   const selected = selectNodes(folder, flags.nodesFilter).map(({ host }) => host);
   const fresh = new Map(flags.new.map((text) => {

@@ -6,6 +6,7 @@ import { didYouMean, UsageError } from "$lib/cli/mod.ts";
 import { checkEndpoint, isMapping } from "$lib/config/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { imagePrefix, parseRelease, VERSION } from "$lib/version/mod.ts";
+import { yamlValue } from "$lib/yaml_faults/mod.ts";
 import { versionFault } from "../commands/images.ts";
 import { statIfPresent } from "../files.ts";
 import type { Host } from "../host.ts";
@@ -63,9 +64,7 @@ export async function readClusterFile(host: Host, folder: string): Promise<Clust
 export function parseClusterFile({ path, text, hidden }: PlainFile): ClusterFile {
   try {
     const document = parseDocument(text, { logLevel: "silent", merge: true });
-    // The other lines quote the file.
-    if (document.errors[0]) throw new Error(document.errors[0].message.split(/:?\n/)[0]);
-    return { path, hidden, ...readCluster(document.toJS(), dirname(path)) };
+    return { path, hidden, ...readCluster(yamlValue(document, text), dirname(path)) };
   } catch (error) {
     throw new Error(`Cannot use "${path}": ${redactor(hidden)(messageOf(error))}`);
   }
@@ -146,6 +145,10 @@ class Section {
       if (FACTORY_KEYS.includes(key)) warnings.add(`${key} is ignored: there is no Image Factory`);
       // Keys with `x-` or a dot hold anchors.
       if (known.includes(key) || /^(x-|\.)/.test(key)) continue;
+      // It may be a part of a secret, as in `{password: SEC,RET}`.
+      if (this.fields[key] === null && !didYouMean(key, known)) {
+        throw new Error(`unknown key without a value in ${place.slice(0, -1) || "the file"}`);
+      }
       throw new Error(`unknown key ${place}${key}${didYouMean(key, known)}`);
     }
   }
@@ -153,7 +156,7 @@ class Section {
   text(key: string, fallback?: string): string {
     const value = this.fields[key] || fallback;
     if (value === undefined) throw new Error(`${this.place}${key} is required`);
-    this.refuse(key, typeof value === "object" && "expected one value");
+    if (typeof value === "object") throw new Error(`${this.place}${key}: expected one value`);
     return String(value);
   }
 

@@ -6,6 +6,12 @@ export const FOLDER_FLAGS = {
   }),
 };
 
+/** For the commands that render the templates of a folder. */
+export const RENDER_FLAGS = {
+  ...FOLDER_FLAGS,
+  allowEnv: flag.list("the environment variables that templates may read"),
+};
+
 export const FILTER_FLAGS = {
   nodesFilter: flag.string("only the nodes whose host matches this regular expression"),
 };

@@ -13,6 +13,7 @@ import type { Target } from "../target.ts";
 import { type ClusterFile, type FolderNode, readClusterFile } from "./cluster_file.ts";
 import { type Rendered, renderNode, type RenderOptions } from "./render.ts";
 import { hideOldValues, type PlainFile, readPlain, redactor, valuesIn } from "./sops.ts";
+import { TemplateSecrets } from "./template_secrets.ts";
 
 export { selectNodes } from "./cluster_file.ts";
 export { type ClusterFile, type FolderNode, readClusterFile, type Rendered, type RenderOptions };
@@ -23,7 +24,7 @@ export interface Folder extends ClusterFile {
   readonly kubernetesEndpoint: string;
   /** @throws {Error} if the configuration is invalid */
   render(node: FolderNode, options?: RenderOptions): Rendered;
-  /** Hides the secrets, and all values that SOPS has decrypted. */
+  /** Hides the secrets, the values of SOPS and of `env`, and what templates have made of these. */
   redact(text: string): string;
   /** Also hides removed values that may have been encrypted. Shortens long unchanged lines. */
   redactDiff(diff: string): string;
@@ -37,8 +38,15 @@ export interface Folder extends ClusterFile {
   openLocalPorts(): Promise<void>;
 }
 
-/** Reads and decrypts the folder that `--folder` selects. It writes nothing. */
-export async function openFolder(host: Host, given: string): Promise<Folder> {
+/**
+ * Reads and decrypts the folder that `--folder` selects. It writes nothing. Templates can read only
+ * the variables in `allowEnv`.
+ */
+export async function openFolder(
+  host: Host,
+  given: string,
+  allowEnv: readonly string[] = [],
+): Promise<Folder> {
   const file = await readClusterFile(host, given);
   const { nodes, secretsPath, data: { localCluster } } = file;
   if (!await statIfPresent(host.files, secretsPath)) {
@@ -52,14 +60,19 @@ export async function openFolder(host: Host, given: string): Promise<Folder> {
   const warnings = [...file.warnings];
   const all = await readPatches(host, file, warnings);
   const hidden = [file, ...[...all.values()].flat()].flatMap((one) => one.hidden);
-  const keys = valuesIn(text).entries().flatMap(([key, value]) => /crt$/.test(key) ? [] : [value]);
-  const redact = redactor([...hidden, ...keys]);
+  const keys = [...valuesIn(text, secretsPath)]
+    .flatMap(([key, value]) => /crt$/.test(key) ? [] : [value]);
+  const templates = {
+    env: new Map(allowEnv.map((name) => [name, host.env[name] ?? ""])),
+    secrets: new TemplateSecrets(hidden),
+  };
+  const redact = growingRedactor(templates.secrets.hidden, keys);
   const local = localCluster ? await findState(host.files, String(localCluster)) : undefined;
   const folder: Folder = {
     ...{ ...file, hidden, secrets, warnings, redact },
     kubernetesEndpoint: local?.endpoint ?? "",
     redactDiff: (diff) =>
-      (hidden.length > 0 ? hideOldValues(redact(diff)) : redact(diff)).replace(
+      (templates.secrets.hidden.size > 0 ? hideOldValues(redact(diff)) : redact(diff)).replace(
         /^( .{90}).{4,}/gm,
         "$1...",
       ),
@@ -67,7 +80,7 @@ export async function openFolder(host: Host, given: string): Promise<Folder> {
     render(node, options = {}) {
       const patches = patchFolders(node).flatMap((name) => all.get(name) ?? []);
       try {
-        const rendered = renderNode({ ...file, secrets, patches, env: host.env }, node, options);
+        const rendered = renderNode({ ...file, secrets, patches, templates }, node, options);
         return { ...rendered, warnings: rendered.warnings.map(redact) };
       } catch (error) {
         throw new Error(`Cannot render ${node.host}: ${redact(messageOf(error))}`);
@@ -90,6 +103,16 @@ export async function openFolder(host: Host, given: string): Promise<Folder> {
     },
   };
   return folder;
+}
+
+/** Returns a function that hides `fixed`, and the values that `growing` has when it is called. */
+function growingRedactor(growing: ReadonlySet<string>, fixed: readonly string[]) {
+  const create = () => ({ size: growing.size, redact: redactor([...growing, ...fixed]) });
+  let latest = create();
+  return (text: string): string => {
+    if (latest.size !== growing.size) latest = create();
+    return latest.redact(text);
+  };
 }
 
 function patchFolders({ role, host }: FolderNode): string[] {

@@ -24,11 +24,11 @@ import {
   validateConfig,
 } from "$lib/config/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import type { Host } from "../host.ts";
+import { yamlFault, yamlValue } from "$lib/yaml_faults/mod.ts";
 import type { ClusterFile, FolderNode } from "./cluster_file.ts";
 import { foldDocuments } from "./documents.ts";
 import type { PlainFile } from "./sops.ts";
-import { renderTemplate } from "./template.ts";
+import { renderTemplate, type TemplateContext } from "./template.ts";
 
 export interface RenderOptions {
   /** They replace those of `kubernetesVersion` and of the patches. */
@@ -52,7 +52,7 @@ interface Sources extends ClusterFile {
   readonly secrets: SecretsBundle;
   /** Those of the node, in order. */
   readonly patches: readonly PlainFile[];
-  readonly env: Host["env"];
+  readonly templates: TemplateContext;
 }
 
 type Operation = PatchOperation & { readonly file: string };
@@ -72,7 +72,7 @@ export function renderNode(folder: Sources, node: FolderNode, options: RenderOpt
   const operations = folder.patches.flatMap(({ path, text }) =>
     inFile(
       path,
-      () => readPatch(path.endsWith(".tpl") ? renderTemplate(text, data, folder.env) : text),
+      () => readPatch(path.endsWith(".tpl") ? renderTemplate(text, data, folder.templates) : text),
     )
       .map((operation) => ({ ...operation, file: path }))
   );
@@ -132,10 +132,10 @@ function inFile<T>(path: string, work: () => T): T {
 /** Like `parsePatch`, but skips empty documents. */
 function readPatch(text: string): PatchOperation[] {
   return [...parseAllDocuments(text, { logLevel: "silent" })].flatMap((document) => {
-    const { contents, errors, range: [start, , end] } = document;
+    const { contents, range: [start, , end] } = document;
     // With the whole text, the error has the right line.
-    if (errors.length > 0) return parsePatch(text);
-    const value = document.toJS();
+    if (yamlFault(document, text)) return parsePatch(text);
+    const value = yamlValue(document, text);
     if (value === null || isCollection(contents) && contents.items.length === 0) return [];
     const isMain = ["machine", "cluster", "debug", "persist"].some((key) => key in Object(value));
     if (isMain || Array.isArray(value) || isDocument(value)) {

@@ -3,6 +3,7 @@ import { parseAllDocuments } from "yaml";
 import { childOf } from "$lib/config/edit/merge.ts";
 import { REDACTED } from "$lib/config/mod.ts";
 import { base64 } from "$lib/text/mod.ts";
+import { yamlValue } from "$lib/yaml_faults/mod.ts";
 import { readText } from "../files.ts";
 import type { Host } from "../host.ts";
 
@@ -33,21 +34,33 @@ export async function sops(
     if (input) await new Blob([input]).stream().pipeTo(child.stdin).catch(() => {});
     const { success, stdout, stderr } = await child.output();
     if (success) return new TextDecoder().decode(stdout);
-    reason = `sops failed:\n${new TextDecoder().decode(stderr).trim()}`;
+    reason = `sops failed:\n${withoutQuotations(new TextDecoder().decode(stderr).trim())}`;
   } catch (error) {
     if (!(error instanceof Deno.errors.NotFound)) throw error;
   }
   throw new Error(`Cannot ${verb} "${path}": ${reason}`);
 }
 
-/** Returns all values of a text of YAML as they are written, by their paths. */
-export function valuesIn(text: string): Map<string, string> {
+/** SOPS quotes a value that is not encrypted, and keys of age that it cannot read. */
+function withoutQuotations(message: string): string {
+  return message
+    .replace(/(?<=Input string ).*(?= does not match)/s, REDACTED)
+    .replace(/AGE-SECRET-KEY-\S+/gi, REDACTED)
+    .replace(/(?<=yaml: ).*/s, "it cannot read the text");
+}
+
+/**
+ * Returns all values of a text of YAML as they are written, by their paths.
+ * @throws {SyntaxError} that names `file` and the line
+ */
+export function valuesIn(text: string, file: string): Map<string, string> {
   const leaves = (value: unknown, path: string): [string, string][] =>
     typeof value === "string"
       ? [[path, value]]
       : Object.keys(value ?? {}).flatMap((key) => leaves(childOf(value, key), `${path}.${key}`));
   const documents = [...parseAllDocuments(text, { logLevel: "silent", schema: "failsafe" })];
-  return new Map(documents.flatMap((one, index) => leaves(one.toJS(), String(index))));
+  const values = documents.map((one) => yamlValue(one, text, `Cannot read "${file}": `));
+  return new Map(values.flatMap((value, index) => leaves(value, String(index))));
 }
 
 /** Values that messages cannot do without. */
@@ -57,11 +70,11 @@ const NEVER_HIDDEN = /^\d+\.(apiVersion|kind|\w+Version|nodes\.\d+\.(host|role))
 export async function readPlain(host: Host, path: string): Promise<PlainFile> {
   const stored = await readText(host.files, path);
   if (!/sops|ref\+|ENC\[/.test(stored)) return { path, text: stored, hidden: [] };
-  const before = valuesIn(stored);
+  const before = valuesIn(stored, path);
   const isEncrypted = before.keys().some((key) => /^\d+\.sops\./.test(key));
   const text = isEncrypted ? await sops(host, ["decrypt"], path) : stored;
   const hidden: string[] = [];
-  for (const [key, value] of valuesIn(text)) {
+  for (const [key, value] of valuesIn(text, path)) {
     const fault = /\b(secret)?ref\+\w+:\/\//.test(value)
       ? "is a ref+ value of vals, which is not supported; write the value, and encrypt it with SOPS"
       : value.startsWith("ENC[AES") && 'is encrypted, but the file has lost its key "sops"';

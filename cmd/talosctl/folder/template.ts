@@ -9,6 +9,7 @@ import {
   print,
   VARIADIC,
 } from "./template_functions.ts";
+import type { TemplateSecrets } from "./template_secrets.ts";
 
 /** The variables by name, and the dot. The scope of a block inherits from the one around it. */
 type Scope = Record<string, { value: unknown }>;
@@ -18,13 +19,47 @@ const STRING = /"(?:[^"\\\n]|\\.)*"|`[^`]*`/.source;
 const ACTION = new RegExp(`(?:/\\*.*?\\*/|((?:${STRING}|[^"\`])*?))(?:\\s-}}\\s*|}})`, "sy");
 const TOKEN = new RegExp(`${STRING}|:=|\\)[.\\p{L}\\w]*|-?[$.\\p{L}\\w]+|\\S`, "gu");
 
+/** What a template can reach besides its data. */
+export interface TemplateContext {
+  /** Has only the variables that the user has allowed. */
+  readonly env: ReadonlyMap<string, string>;
+  readonly secrets: TemplateSecrets;
+}
+
+/**
+ * Words that a message may repeat: the actions and functions of Go, and common ones of Sprig. Any
+ * other text can be a secret that contains `{{`.
+ */
+const KNOWN_WORDS = new Set(
+  `if else end with range define template block break continue len slice print println lt le gt ge
+  add sub mul div mod max min int toString atoi upper lower title trim trimPrefix trimSuffix replace
+  contains hasPrefix hasSuffix join split squote cat substr trunc list dict get keys first has until
+  empty coalesce ternary required include tpl b64dec sha256sum toJson fromJson fromYaml expandenv
+  regexMatch regexReplaceAll semverCompare now date uuidv4 randAlphaNum vals`.split(/\s+/),
+);
+
+function unexpected(token: string): Error {
+  const isHarmless = KNOWN_WORDS.has(token) || /^(\W|}}|:=)$/.test(token);
+  return new Error(`unexpected ${isHarmless ? token : "text in {{ }}"}`);
+}
+
+function readVariable({ env, secrets }: TemplateContext, name: string): string {
+  if (!/^\w+$/.test(name)) throw new Error("expected the name of a variable");
+  const value = env.get(name);
+  if (value === undefined) {
+    throw new Error(
+      `${name} is not allowed; if everybody who can change the folder may know its value, add ` +
+        `--allow-env ${name}`,
+    );
+  }
+  secrets.hide(value);
+  return value;
+}
+
 /** Returns the text of a template for `data`. @throws {SyntaxError} that names the line */
-export function renderTemplate(
-  source: string,
-  data: unknown,
-  env: Readonly<Record<string, string | undefined>>,
-): string {
-  const compiler = new Compiler(source, { ...FUNCTIONS, env: (name) => env[String(name)] ?? "" });
+export function renderTemplate(source: string, data: unknown, context: TemplateContext): string {
+  const functions = { ...FUNCTIONS, env: (name: unknown) => readVariable(context, String(name)) };
+  const compiler = new Compiler(source, functions, context.secrets);
   try {
     const code = compiler.block();
     compiler.expect(undefined);
@@ -43,7 +78,11 @@ class Compiler {
   /** What is left of the current action. */
   #tokens: string[] = [];
 
-  constructor(readonly source: string, readonly functions: Functions) {}
+  constructor(
+    readonly source: string,
+    readonly functions: Functions,
+    readonly secrets: TemplateSecrets,
+  ) {}
 
   /** Compiles up to `else`, `end` or the end of the text. */
   block(): Code<string> {
@@ -67,7 +106,7 @@ class Compiler {
 
   expect(wanted: string | undefined): void {
     const found = this.#tokens.shift();
-    if (found !== wanted) throw new Error(found ? `unexpected ${found}` : `${wanted} is missing`);
+    if (found !== wanted) throw found ? unexpected(found) : new Error(`${wanted} is missing`);
   }
 
   /** Reads the next action, and returns the text before it. */
@@ -145,9 +184,8 @@ class Compiler {
       ...Object.keys(this.functions),
     ]];
     if (!known.includes(name)) {
-      throw new Error(
-        `"${name}" is not supported; use if, with, range, ${known.sort().join(", ")}`,
-      );
+      const what = KNOWN_WORDS.has(name) ? `"${name}"` : "the function";
+      throw new Error(`${what} is not supported; use if, with, range, ${known.sort().join(", ")}`);
     }
     const args: Code[] = [];
     while (/^[^|)]/.test(this.#tokens[0] ?? "")) args.push(this.#operand());
@@ -164,7 +202,7 @@ class Compiler {
         if (!call && isTrue(values.at(-1)) === (name === "or")) break;
       }
       try {
-        return call ? call(...values) : values.at(-1);
+        return call ? this.secrets.call(name, call, values) : values.at(-1);
       } catch (error) {
         throw new Error(`${name}: ${messageOf(error)}`);
       }
@@ -174,12 +212,10 @@ class Compiler {
   #operand(): Code {
     let token = this.#tokens.shift() ?? "}}";
     if (/^(["`]|(-?(0|[1-9]\d*)(\.\d+)?|true|false|nil)$)/.test(token)) {
-      const value = token[0] === "`"
-        ? token.slice(1, -1)
-        : JSON.parse(token.replace(/^nil/, "null"));
+      const value = literal(token);
       return () => value;
     }
-    if (!/^[($.]/.test(token)) throw new Error(`unexpected ${token}`);
+    if (!/^[($.]/.test(token)) throw unexpected(token);
     const inner = token === "(" ? this.#pipeline() : undefined;
     if (inner && !this.#tokens[0]?.startsWith(")")) this.expect(")");
     if (inner) token = this.#tokens.shift()!;
@@ -192,6 +228,16 @@ class Compiler {
         const others = Object.keys(isMapping(value) ? value : {}).join(", ") || "none";
         throw new Error(`${token}: there is no key "${key}"; it has ${others}`);
       }, inner ? inner(scope) : variable(scope, name || ".").value);
+  }
+}
+
+function literal(token: string): unknown {
+  if (token[0] === "`") return token.slice(1, -1);
+  try {
+    return JSON.parse(token.replace(/^nil/, "null"));
+  } catch {
+    // The error of the parser would quote the string.
+    throw new Error("a string has an invalid escape sequence or a control character");
   }
 }
 

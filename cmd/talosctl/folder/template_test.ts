@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { output } from "$ffi/testing.ts";
 import { lacksProgram, testUnless } from "$ffi/testing/skip.ts";
 import { renderTemplate } from "./template.ts";
+import { TemplateSecrets } from "./template_secrets.ts";
 
 const Data = {
   s: "a.b",
@@ -13,7 +14,8 @@ const Data = {
   o: [],
   m: { b: "1", a: [true] },
 };
-const render = (source: string) => renderTemplate(source, Data, { NAME: "value" });
+const context = { env: new Map([["NAME", "value"], ["X", ""]]), secrets: new TemplateSecrets([]) };
+const render = (source: string) => renderTemplate(source, Data, context);
 
 const Templates = String.raw`
 {{.s}} {{ .n }} {{ .f }} {{ .z }} {{ .l }} {{ .m }} {{ $.m.b }} }}
@@ -68,7 +70,7 @@ testUnless(lacksProgram("go"), "renderTemplate() agrees with Go's text/template"
 Deno.test("renderTemplate() has functions of Sprig", () => {
   assert.equal(render('{{ hasKey . "z" }} {{ hasKey . "y" }}'), "true false");
   assert.throws(() => render('{{ fail "no disk" }}'), /line 1: fail: no disk/);
-  assert.equal(renderTemplate("{{ .IP.String }}", { IP: "::1" }, {}), "::1");
+  assert.equal(renderTemplate("{{ .IP.String }}", { IP: "::1" }, context), "::1");
   assert.equal(render('{{ splitList "." .s | last | quote }}{{ .z | quote }}'), '"b"');
   assert.equal(render('{{ .e | default 1 }} {{ env "NAME" | default 1 }}{{ env "X" }}'), "1 value");
   assert.equal(render("{{ toRawJson .m }} {{ b64enc .s }}"), '{"a":[true],"b":"1"} YS5i');

@@ -1,5 +1,6 @@
 /** Changes the further documents in the text of a configuration, matched by kind and name. */
 import { type Document, type Node, stringify } from "yaml";
+import { yamlValue } from "$lib/yaml_faults/mod.ts";
 import {
   applySplices,
   equal,
@@ -25,12 +26,9 @@ export function documentId({ kind, name }: Mapping): string {
 export function documentsIn(text: string): Map<string, { document: Document; value: Mapping }> {
   const documents = parseYaml(text).documents.filter((one) => talos1Kind(one) !== undefined);
   return new Map(documents.map((document) => {
-    try {
-      const value: Mapping = document.toJS({ maxAliasCount: 100 });
-      return [documentId(value), { document, value }];
-    } catch (cause) {
-      throw new SyntaxError(`Cannot patch config: ${(cause as Error).message}`, { cause });
-    }
+    const options = { maxAliasCount: 100 };
+    const value = yamlValue(document, text, "Cannot patch config: ", options) as Mapping;
+    return [documentId(value), { document, value }];
   }));
 }
 

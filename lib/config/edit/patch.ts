@@ -11,6 +11,7 @@ import {
   parseAllDocuments,
   type YAMLMap,
 } from "yaml";
+import { yamlFault, yamlValue } from "$lib/yaml_faults/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { MAX_ALIASED } from "../parse.ts";
 import { documentId, documentsIn, isDocument, withDocument } from "../documents/patch.ts";
@@ -47,12 +48,12 @@ export function parsePatch(text: string): PatchOperation[] {
     errors.length > 0 || !(contents === null || (isScalar(contents) && contents.value === null))
   );
   if (filled.length === 0) throw new SyntaxError(NO_PATCH);
-  return filled.flatMap(operationsOf);
+  return filled.flatMap((document) => operationsOf(document, text));
 }
 
 const NO_PATCH = "Cannot read patch: not a list of operations";
 
-function operationsOf(document: Document): PatchOperation[] {
+function operationsOf(document: Document, text: string): PatchOperation[] {
   const [cause] = document.errors;
   if (cause?.code === "DUPLICATE_KEY") {
     const line = cause.linePos?.[0].line;
@@ -60,15 +61,10 @@ function operationsOf(document: Document): PatchOperation[] {
       `Cannot read patch: a key is there twice, at line ${line}; merge the two`,
     );
   }
-  if (cause) {
-    const [reason = ""] = cause.message.split("\n");
-    throw new SyntaxError(
-      `Cannot read patch: neither JSON nor YAML: ${reason.replace(/:$/, "")}`,
-      { cause },
-    );
-  }
+  const fault = yamlFault(document, text);
+  if (fault) throw new SyntaxError(`Cannot read patch: neither JSON nor YAML: ${fault}`);
   correctNumbers(document.contents);
-  const patch: unknown = document.toJS({ maxAliasCount: 1_000 });
+  const patch = yamlValue(document, text, "Cannot read patch: ", { maxAliasCount: 1_000 });
   if (
     isDocument(patch) || isMapping(patch) && CONFIG_KEYS.some((key) => Object.hasOwn(patch, key))
   ) {

@@ -363,7 +363,7 @@ for (
     ],
     ['[{"op": "add", "path": "/a", "value": 1, "value": 2}]', /a key is there twice/],
     ["", /not a list/],
-    ["- op: [", /neither JSON nor YAML: .* at line 1, column \d+$/],
+    ["- op: [", /neither JSON nor YAML: line 1, column \d+: /],
   ] as const
 ) {
   Deno.test(`parsePatch() rejects ${text}`, () => {

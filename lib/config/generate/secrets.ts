@@ -10,8 +10,8 @@ import {
   sans,
 } from "$lib/pki/mod.ts";
 import type { MachineConfig } from "../schema/document.ts";
-import { parse, stringify } from "yaml";
-import { messageOf } from "$lib/text/mod.ts";
+import { parseDocument, stringify } from "yaml";
+import { yamlValue } from "$lib/yaml_faults/mod.ts";
 
 /** Features that a generated configuration may use, by the release that it is generated for. */
 export interface ConfigContract {
@@ -183,7 +183,8 @@ export function encodeSecrets(secrets: SecretsBundle): string {
 
 /** Decodes the secrets of a cluster. @throws {SyntaxError} that names the wrong field, not its value */
 export function decodeSecrets(text: string): SecretsBundle {
-  const document = parseDocument(text);
+  const parsed = parseDocument(text, { logLevel: "error" });
+  const document = yamlValue(parsed, text, "Cannot read secrets: ", { maxAliasCount: 0 });
   const at = (path: string): unknown =>
     path.split(".").reduce<unknown>(
       (value, key) => (value as Record<string, unknown> | null | undefined)?.[key],
@@ -232,15 +233,6 @@ export function decodeSecrets(text: string): SecretsBundle {
 
 const AESCBC = "secrets.aescbcencryptionsecret";
 const SECRETBOX = "secrets.secretboxencryptionsecret";
-
-function parseDocument(text: string): unknown {
-  try {
-    return parse(text, { maxAliasCount: 0 });
-  } catch (error) {
-    // Only the first line: the others quote the text, which contains secrets.
-    throw new SyntaxError(`Cannot read secrets: ${messageOf(error).split("\n")[0]}`);
-  }
-}
 
 function encodePair({ crt, key }: PemPair): { readonly crt: string; readonly key: string } {
   return { crt: btoa(crt), key: btoa(key) };

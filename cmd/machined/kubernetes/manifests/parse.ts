@@ -1,5 +1,6 @@
 /** Parses manifests from the configuration and from web servers. */
 import { Composer, type CST, Lexer, Parser, type ScalarTag } from "yaml";
+import { yamlValue } from "$lib/yaml_faults/mod.ts";
 import { type KubeObject, kubeObject } from "$lib/kube/mod.ts";
 import { runWorker } from "../../config/worker.ts";
 
@@ -74,6 +75,7 @@ export function parseManifest(text: string, where: string): KubeObject[] {
     uniqueKeys: false,
     merge: true,
     prettyErrors: false,
+    logLevel: "error",
     customTags: (tags) => [OCTAL, YES_OR_NO, ...tags],
   });
   const objects: KubeObject[] = [];
@@ -84,7 +86,8 @@ export function parseManifest(text: string, where: string): KubeObject[] {
     const [error] = document.errors;
     // The message of the parser quotes the text, which may contain secrets.
     if (error) throw invalid(text, where, error.pos[0]);
-    const value: unknown = document.toJS({ maxAliasCount: 100 });
+    const prefix = `Cannot read manifest "${where}": `;
+    const value = yamlValue(document, text, prefix, { maxAliasCount: 100 });
     if (value === null || value === undefined) continue;
     for (const object of objectsOf(value, `manifest "${where}", document ${index}`)) {
       if (lengthLeft(object, MAX_OBJECT_LENGTH) < 0) {
