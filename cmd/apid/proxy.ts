@@ -2,6 +2,7 @@
 import { Code } from "@connectrpc/connect";
 import * as net from "node:net";
 import { type CallOrigin, hasRole } from "$lib/access/mod.ts";
+import type { ApidIdentity } from "$lib/daemon/mod.ts";
 import type { HeaderFields, Http2Stream } from "$lib/http2/mod.ts";
 import {
   acceptRequest,
@@ -16,7 +17,6 @@ import {
   dialTls,
   formatTimeout,
   type GrpcRequest,
-  type Identity,
   isStreaming,
   type OnStream,
   relay,
@@ -25,6 +25,7 @@ import {
 } from "$lib/grpc/mod.ts";
 import { APID_PORT } from "$lib/paths/mod.ts";
 import { ByteBudget, fanOut } from "./fan_out.ts";
+import { memberAddress } from "./member_address.ts";
 import type { Router } from "./router.ts";
 
 /** Whether this node forwards calls. Workers do not: their certificates are not valid for clients. */
@@ -223,7 +224,7 @@ export function isEndpoint(
 
 /** Options of the channels to other nodes. */
 export interface PeerOptions {
-  readonly identity: () => Identity;
+  readonly identity: () => ApidIdentity;
   /** Maximum number of channels, and of connections that are being opened. Default: 512. */
   readonly maxPeers?: number;
   /** Time to connect to a node in milliseconds. Default: 4,000. */
@@ -271,7 +272,10 @@ export class Peers {
 
   #open({ name, host, port }: NodeAddress, key: string): Channel {
     const { identity, dialMs } = this.#options;
-    const dial = this.#limited(dialTls({ host, port, identity }), key);
+    const dial = this.#limited(async (ms) => {
+      const address = await memberAddress(host, identity().members);
+      return await dialTls({ host, port, address, identity })(ms);
+    }, key);
     return new Channel(name, dial, { dialMs, idleMs: 60_000, pingAfterMs: 10_000 });
   }
 

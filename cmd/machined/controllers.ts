@@ -104,8 +104,8 @@ export function nodeControllers(machine: Machine, parts: Parts): Controller[] {
     }),
     memberNamesController({
       ownKube: () => ownKube(machine),
-      hosts: machine.daemonInputs.memberHosts,
-      log: logs.writer("networkd"),
+      members: machine.daemonInputs.members,
+      log: logs.writer("apid"),
     }),
     bootLogsController(machine.bootLogs),
     loggingController({

@@ -40,6 +40,7 @@ export {
   type ApidIdentity,
   type ApidSettings,
   type DaemonSettings,
+  type MemberName,
   type MetricsdSettings,
   NETWORK_RESET_ARGUMENT,
   type NetworkdSettings,

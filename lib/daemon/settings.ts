@@ -32,6 +32,14 @@ export interface ApidIdentity extends Identity {
    * `machine.certSANs`, which can name other machines. Default: all names of the certificate.
    */
   readonly hosts?: readonly string[] | undefined;
+  /** The names of Nodes, with `resolveMemberNames`. */
+  readonly members?: readonly MemberName[] | undefined;
+}
+
+/** A name that a kubelet has registered, and the address that it reports. */
+export interface MemberName {
+  readonly name: string;
+  readonly address: string;
 }
 
 /** The API on apid's port: the node's own, that of maintenance mode, or none. */

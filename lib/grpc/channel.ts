@@ -160,6 +160,8 @@ export interface Identity {
 export interface TlsTarget {
   readonly host: string;
   readonly port: number;
+  /** Where to connect instead of `host`, for which the server still needs a certificate. */
+  readonly address?: string | undefined;
   /** Called for each connection, so that a new one uses a renewed identity. */
   readonly identity: () => Partial<Identity>;
   /** SHA-256 of the server's public key (SPKI) in base64. Only this key is accepted then. */
@@ -175,12 +177,12 @@ export function dialUnix(path: string): Dial {
  * Connects over TLS 1.3. The server needs a certificate for `host` from the identity's CA, or the pinned
  * key. Without CA and pin, any server is accepted (maintenance mode).
  */
-export function dialTls({ host, port, identity, pin }: TlsTarget): Dial {
+export function dialTls({ host, port, address, identity, pin }: TlsTarget): Dial {
   const where = net.isIPv6(host) ? `[${host}]:${port}` : `${host}:${port}`;
   return async (ms) => {
     const start = performance.now();
     // In two steps: the runtime leaks 8 KB for each tls.connect() that fails to connect.
-    const tcp = await whenReady(net.connect({ host, port }), "connect", where, ms);
+    const tcp = await whenReady(net.connect({ host: address ?? host, port }), "connect", where, ms);
     // Otherwise the last part of each uploaded message waits up to 40 ms for an acknowledgement.
     tcp.setNoDelay(true);
     const { ca, cert, key } = identity();

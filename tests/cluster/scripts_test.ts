@@ -16,8 +16,10 @@ containerTest("a script for Talos 1.x names, reboots and resets a worker", async
   assert.match(await run(MASTER, "get mc v1alpha1 -o jsonpath={.spec}"), /^version: v1alpha1/m);
   const byName = ["-e", cluster.node(MASTER).address, "-n", name, "get", "machinetype"];
   await eventually(async () => assert.match(await cluster.user.print(byName), /join|worker/));
+  // Otherwise a worker could take the name of a mirror or of a time server.
+  assert.ok(!(await run(MASTER, "read /etc/hosts")).includes(name));
   await resolve(false);
-  await eventually(async () => assert.ok(!(await run(MASTER, "read /etc/hosts")).includes(name)));
+  await eventually(() => assert.rejects(cluster.user.print(byName)));
 
   const bootId = () => run(WORKER, "read /proc/sys/kernel/random/boot_id");
   const first = await bootId();

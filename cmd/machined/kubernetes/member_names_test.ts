@@ -1,24 +1,24 @@
 import assert from "node:assert/strict";
-import { parseConfig } from "$lib/config/mod.ts";
-import { memberHosts } from "./member_names.ts";
+import { claimedNames, memberNames } from "./member_names.ts";
 
-const { config } = parseConfig(`version: v1alpha1
-machine: {network: {extraHostEntries: [{ip: 10.0.0.9, aliases: [nas]}]}}
-cluster: {controlPlane: {endpoint: "https://api:6443"}}`);
-
-function hosts(name: string, address = "10.0.0.7") {
+function claims(name: string, address: string, year = 2026) {
   const addresses = [{ type: "ExternalIP", address: "192.0.2.1" }, { type: "InternalIP", address }];
-  const node = { apiVersion: "v1", kind: "Node", metadata: { name }, status: { addresses } };
-  return memberHosts(node, "own.lan", config!);
+  const metadata = { name, creationTimestamp: `${year}-01-01T00:00:00Z` };
+  return claimedNames({ apiVersion: "v1", kind: "Node", metadata, status: { addresses } });
 }
 
-Deno.test("memberHosts() gives a Node its full and its short name", () => {
-  assert.deepEqual(hosts("w1.lan"), [{ ip: "10.0.0.7", aliases: ["w1.lan", "w1"] }]);
+Deno.test("memberNames() gives a Node its full and its short name", () => {
+  assert.deepEqual(memberNames([...claims("w1.lan", "10.0.0.7"), ...claims("w2", "no address")]), [
+    { name: "w1.lan", address: "10.0.0.7" },
+    { name: "w1", address: "10.0.0.7" },
+  ]);
 });
 
-Deno.test("memberHosts() does not let a Node take a name that is in use", () => {
-  for (const name of ["own", "own.lan", "localhost", "api", "nas"]) {
-    assert.deepEqual(hosts(name), []);
-  }
-  assert.deepEqual(hosts("w1", "10.0.0.7 api"), []);
+Deno.test("memberNames() does not let a new Node take the name of an older one", () => {
+  const later = [...claims("w1", "10.0.0.8", 2027), ...claims("w1.evil", "10.0.0.8", 2027)];
+  const names = memberNames([...later, ...claims("w1.lan", "10.0.0.7")]);
+  assert.deepEqual(names.filter(({ name }) => name === "w1"), [{
+    name: "w1",
+    address: "10.0.0.7",
+  }]);
 });

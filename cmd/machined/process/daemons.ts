@@ -9,6 +9,7 @@ import {
   type ApidSettings,
   type DaemonSettings,
   healthLineSocket,
+  type MemberName,
   type NetworkSection,
   readHealthLine,
   type TrustdSettings,
@@ -49,19 +50,22 @@ export function apidService(
       readonly problem: Problem | undefined;
     };
     readonly config: Config;
-    readonly daemonInputs?: Pick<DaemonInputs, "firewall">;
+    readonly daemonInputs?: Pick<DaemonInputs, "firewall"> & Partial<Pick<DaemonInputs, "members">>;
   },
 ): Service {
   const firewall = daemonInputs?.firewall ?? new Latest(true);
+  const members = daemonInputs?.members ?? new Latest<readonly MemberName[]>();
   const dial = dialHealth({ host: "127.0.0.1", port: APID_PORT }, "close");
   return {
     id: "apid",
     run: runRole(runner, "apid", {
-      settings: () =>
-        identity.current.value?.mode === "node" && !firewall.value
-          ? { mode: "closed" }
-          : identity.current.value,
-      sources: [identity.current, firewall],
+      settings() {
+        const current = identity.current.value;
+        if (current?.mode !== "node") return current;
+        if (!firewall.value) return { mode: "closed" };
+        return { ...current, identity: { ...current.identity, members: members.value } };
+      },
+      sources: [identity.current, firewall, members],
       log: splitLog(runner.logs),
     }),
     health: {
@@ -115,9 +119,6 @@ export interface TimeInput {
   readonly casValidFromMs: number;
 }
 
-/** A line of /etc/hosts. */
-export type HostEntry = NonNullable<NetworkSection["extraHostEntries"]>[number];
-
 /** What the settings pass to the daemons. Each value is undefined without a configuration. */
 export class DaemonInputs {
   readonly network = new Latest<NetworkInput>();
@@ -127,7 +128,8 @@ export class DaemonInputs {
   readonly facts = new Latest<PlatformFacts>();
   /** Set when the rules of the first configuration are loaded. apid waits for that. */
   readonly firewall = new Latest<true>();
-  readonly memberHosts = new Latest<readonly HostEntry[]>();
+  /** Only apid gets these names. */
+  readonly members = new Latest<readonly MemberName[]>();
   /** The other direction: udevd counts the events that rules of `machine.udev` may apply to. */
   readonly deviceEvents = new Latest<number>();
 }
@@ -145,7 +147,6 @@ export function networkdService(
     cmdline,
     network,
     facts = new Latest(),
-    memberHosts = new Latest(),
     sharedAddresses,
     savedHostEntry,
     savedLinkNames,
@@ -153,29 +154,23 @@ export function networkdService(
     readonly cmdline: KernelCmdline;
     readonly facts?: Latest<PlatformFacts>;
     readonly network: Latest<NetworkInput>;
-    readonly memberHosts?: Latest<readonly HostEntry[]>;
     /** Shared addresses that this machine currently holds. */
     readonly sharedAddresses: { readonly held: Latest<readonly string[]> };
     readonly savedHostEntry: SavedValue;
     readonly savedLinkNames: SavedValue;
   },
 ): Service {
-  const withMembers = (section: NetworkSection, members: readonly HostEntry[]) => ({
-    network: { ...section, extraHostEntries: [...section.extraHostEntries ?? [], ...members] },
-  });
   const run = runRole(runner, "networkd", {
     settings: () => ({
       cmdline: cmdline.toString(),
       configured: network.value !== undefined,
       ...network.value ?? { network: null },
-      ...network.value && memberHosts.value &&
-        withMembers(network.value.network, memberHosts.value),
       platform: facts.value?.network,
       sharedAddresses: sharedAddresses.held.value ?? [],
       previousHostEntry: savedHostEntry.previous,
       previousLinkNames: savedLinkNames.previous,
     }),
-    sources: [network, facts, memberHosts, sharedAddresses.held],
+    sources: [network, facts, sharedAddresses.held],
   });
   return {
     id: "networkd",

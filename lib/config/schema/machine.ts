@@ -255,7 +255,7 @@ export const hostDns = object("HostDNSConfig", "Names that the node resolves its
     default: "false",
   }),
   resolveMemberNames: optional(scalar(bool), {
-    doc: "Keeps the names of all Nodes in `/etc/hosts` of a control plane.",
+    doc: "Lets a control plane forward calls of the API to the names of Nodes.",
     default: "false",
   }),
 });
