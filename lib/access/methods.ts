@@ -64,7 +64,7 @@ export const METHODS: ReadonlyMap<string, MethodPolicy> = new Map([
   ...service("cosi.resource.State", "machined", RESOURCE_METHODS),
   ...service("inspect.InspectService", "machined", {
     ControllerRuntimeDependencies: READER,
-    // Connects to any host that the node reaches.
+    // Connects to any host that the node reaches. The handler leaves URLs to administrators.
     Probe: { ...OPERATOR, concurrent: 4 },
     // Can request all nodes from Kubernetes.
     Problems: { ...READER, concurrent: 2, maintenance: true },
@@ -112,6 +112,7 @@ export const METHODS: ReadonlyMap<string, MethodPolicy> = new Map([
     // Reads the descriptors of all processes.
     Netstat: { ...READER, concurrent: 1 },
     NetworkDeviceStats: READER,
+    // The handler gives the content of connections only to administrators.
     PacketCapture: { ...OPERATOR, stream: true, concurrent: 4 },
     // Reads three files for each process.
     Processes: { ...READER, concurrent: 8 },

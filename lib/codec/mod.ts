@@ -157,3 +157,5 @@ export {
 } from "./ntp.ts";
 export { decodeDnsReply, type DnsReply, encodeDnsQuery } from "./dns.ts";
 export { decodeAddressDetails, decodeLinkDetails } from "./netlink_details.ts";
+export { type FilterInstruction, runFilter } from "./bpf_filter.ts";
+export { packetHeaders } from "./packet_headers.ts";

@@ -5,6 +5,7 @@ import { once } from "node:events";
 import { connect, isIP } from "node:net";
 import { Echo } from "$ffi/icmp.ts";
 import { SyscallError } from "$ffi/libc.ts";
+import { type AccessRole, roleFault } from "$lib/access/mod.ts";
 import { pollUntil, unlessAborted } from "$lib/clock/mod.ts";
 import { proxyFor } from "$lib/proxy/mod.ts";
 import { reasonOf, type UnreachableCause, UnreachableError } from "$lib/secure_http/mod.ts";
@@ -49,6 +50,16 @@ export function parseTarget(text: string): Target {
   }
   if (isUrl) return { ...serverOf(url), url };
   return url.port === "" ? { host: url.hostname.replace(/^\[|\]$/g, "") } : serverOf(url);
+}
+
+/**
+ * Only an administrator may make the node send a request. Servers trust the address of a node: they
+ * send its user data, or serve its configuration only once. A list of such servers would miss some.
+ * @throws {ConnectError} unless a client with these roles may probe `target`
+ */
+export function refuseProbe({ url }: Target, roles: readonly AccessRole[]): void {
+  const denied = url && roleFault("Probing a URL", ["os:admin"], roles);
+  if (denied) throw new ConnectError(`${denied}; probe HOST:PORT instead`, Code.PermissionDenied);
 }
 
 function serverOf({ hostname, port, protocol }: URL): Target {

@@ -2,6 +2,7 @@
 import type { ServiceImpl } from "@connectrpc/connect";
 import { chmod, chown, mkdir } from "node:fs/promises";
 import { dirname } from "node:path/posix";
+import { callOrigin } from "$lib/access/mod.ts";
 import { aborted, systemPolls } from "$lib/clock/mod.ts";
 import { MAX_CONFIG_BYTES } from "$lib/config/mod.ts";
 import { memberStatus } from "$lib/etcd/mod.ts";
@@ -48,7 +49,7 @@ import { nodeInventory, usageOf } from "../containers/inventory.ts";
 import { hostNames } from "../identity/names.ts";
 import { kernelLogSource } from "../init/kmsg.ts";
 import { HEALTH_TIMES } from "../process/daemons.ts";
-import { parseTarget, probe } from "./probe.ts";
+import { parseTarget, probe, refuseProbe } from "./probe.ts";
 import { programEnvironment } from "../settings/environment.ts";
 
 /** Creates the service with all handlers of a node. `warning` returns its problems. */
@@ -113,9 +114,11 @@ export function nodeApiService(machine: Machine, warning: () => Promise<string>)
       router.service(InspectService, {
         ...inspectService(runtime),
         ...problems,
-        async probe({ target }, { signal }) {
+        async probe(request, context) {
+          const target = parseTarget(request.target);
+          refuseProbe(target, callOrigin(context).roles);
           const env = programEnvironment(config.running.value?.config);
-          return { messages: [{ steps: await probe(parseTarget(target), env, signal) }] };
+          return { messages: [{ steps: await probe(target, env, context.signal) }] };
         },
       });
       router.service(StorageService, storageService(storage));

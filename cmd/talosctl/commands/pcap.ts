@@ -8,7 +8,8 @@ export const pcapCommand = command({
 
   talosctl pcap -i eth0 -o - --bpf-filter "$(tcpdump -dd -y EN10MB 'port 53')" | tcpdump -r -
 
-Without a filter, the capture also contains the packets that carry it to you.`,
+Without a filter, the capture also contains the packets that carry it to you. Only os:admin
+gets the content of connections; os:operator gets their headers.`,
   flags: {
     interface: flag.string("the interface", { short: "i", fallback: "eth0" }),
     output: flag.string("the pcap file to write, or - for stdout", { short: "o" }),

@@ -9,7 +9,8 @@ export const probeCommand = tableCommand({
   description: `Test a host, a port or a URL from a node
 
 The target is HOST, HOST:PORT or a URL. The node tests the name, the route, a ping, the largest
-packet, TCP, TLS and the HTTP status, until one fails. The exit status is then 2.`,
+packet, TCP, TLS and the HTTP status, until one fails. The exit status is then 2. A URL needs the
+role os:admin.`,
   args: exactly("<target>"),
   async run(_flags, session: Session, [target = ""]) {
     const client = await session.client();
