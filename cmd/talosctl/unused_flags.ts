@@ -73,7 +73,7 @@ const UNUSED: readonly Row[] = [
   [["kubeconfig"], ["context", "endpoints", "nodes"], "with --folder", (flags) => flags.folder],
   [["plan", "sync"], ["talosconfig"], "because the folder has the secrets", () => true],
   [["list"], ["humanize"], "without --long", (flags) => !flags.long],
-  [["serve"], ["any", "mac"], "with --boot=false", (flags) => !flags.boot],
+  [["serve"], ["any", "boot-port", "mac"], "with --boot=false", (flags) => !flags.boot],
   [["serve"], ["endpoints", "nodes"], "here; name machines with --mac", () => true],
   [["netstat"], ["listening"], "with --all", (flags) => flags.all],
   [

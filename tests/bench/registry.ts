@@ -19,8 +19,10 @@ import { percentile } from "./_measure.ts";
 import { print } from "./_process.ts";
 
 const [CLIENTS, ROUNDS] = [20, 3];
-const CURL = ["-sSf", "--noproxy", "*", "-H", `accept: ${Object.values(MEDIA).join(", ")}`];
-const url = (port: number, path: string) => `http://127.0.0.1:${port}/v2/${path}`;
+const CURL = ["-sSfk", "--noproxy", "*", "-H", `accept: ${Object.values(MEDIA).join(", ")}`];
+/** Only our server uses TLS. */
+const url = (port: number, path: string) =>
+  `${port === server.port ? "https" : "http"}://127.0.0.1:${port}/v2/${path}`;
 
 /** Returns what a client requests for an image. */
 async function requests(port: number, repository: string, reference: string): Promise<string[]> {
@@ -45,7 +47,7 @@ await using work = await tempDir("bench-registry-");
 const compile = ["run", "-A", "mkimage/compile.ts", "--only", "talosctl", "--output", work.path];
 await run(Deno.execPath(), compile, { cwd: ROOT });
 await using server = await serveRelease(
-  [[join(work.path, "talosctl")], { XDG_CACHE_HOME: join(work.path, "cache") }],
+  [[join(work.path, "talosctl")], { HOME: work.path, XDG_CACHE_HOME: join(work.path, "cache") }],
   await releaseFolder(work.path),
 );
 await using baseline = await privateRegistry(work.path, {});

@@ -50,10 +50,11 @@ containerTest("skopeo copies each image of a cluster from serve", async () => {
 }, { ...LONG, startsMachine: true });
 
 containerTest("containers become a healthy cluster with serve as the only registry", async () => {
-  const mirror = { endpoints: [`http://10.0.2.2:${server.port}`], skipFallback: true };
+  const mirror = { endpoints: [`https://10.0.2.2:${server.port}`], skipFallback: true };
+  const config = { [`10.0.2.2:${server.port}`]: { tls: { ca: btoa(server.ca) } } };
   const mirrors = Object.fromEntries(hostsOf(imageList()).map((host) => [host, mirror]));
   const patch = [
-    set("/machine/registries", { mirrors }),
+    set("/machine/registries", { mirrors, config }),
     set("/machine/kubelet/extraConfig", FULL_DISK),
   ];
   cluster = all.use(await ContainerCluster.create({ name: "served", workers: 1, patch }));

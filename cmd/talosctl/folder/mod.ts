@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { join } from "node:path";
+import { basename, join } from "node:path";
 import { createClientIdentity, decodeSecrets, type SecretsBundle } from "$lib/config/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { findState } from "../cluster/state.ts";
@@ -149,7 +149,17 @@ async function readPatches(host: Host, { nodes, patchesDir }: ClusterFile, warni
       warnings.push(`${path} is not used: patches are in all, control-plane, worker and node/HOST`);
     }
   }
+  warnings.push(...(patches.get("all") ?? []).flatMap(plainMirrorWarning));
   return patches;
+}
+
+/** `serve` of v0.3.0 wrote a mirror without TLS. */
+function plainMirrorWarning({ path, text }: PlainFile): string[] {
+  if (basename(path) !== "00-serve.yaml" || !/^[^#\n]*http:\/\//m.test(text)) return [];
+  return [
+    `${path} names a mirror without TLS, so whoever has its address can supply images to the ` +
+    'nodes and read their logins; run "talosctl serve" again or delete the file, and then sync',
+  ];
 }
 
 async function namesIn(files: HostFiles, path: string): Promise<string[]> {

@@ -11,6 +11,7 @@ import type { Session } from "../session.ts";
 import { askNode } from "./ask.ts";
 import { bootResponse, type BootServer, nextFile, offer } from "./boot.ts";
 import { serveHttp } from "./http.ts";
+import { serveIdentity } from "./identity.ts";
 import { Machines } from "./machines.ts";
 import { serveProxyDhcp } from "./proxy_dhcp.ts";
 import { mirrorPatch, namedMachines, ownAddress, savePatch } from "./setup.ts";
@@ -23,8 +24,15 @@ export async function serve(
   directory: string,
   flags: Values<typeof SERVE_FLAGS>,
 ): Promise<void> {
-  const { port, boot } = flags;
-  if (port < 1 || port > 65535) throw new UsageError(`--port is ${port}: expected 1 to 65535`);
+  const { port, bootPort, boot } = flags;
+  for (const [flag, value] of Object.entries({ "--port": port, "--boot-port": bootPort })) {
+    if (value < 1 || value > 65535) {
+      throw new UsageError(`${flag} is ${value}: expected 1 to 65535`);
+    }
+  }
+  if (boot && port === bootPort) {
+    throw new UsageError(`--port and --boot-port are both ${port}: change one of them`);
+  }
   const hasFolder = flags.folder || host.env.TOPFCONFIG ||
     await statIfPresent(host.files, CLUSTER_FILE);
   const cluster = hasFolder ? await readClusterFile(host, flags.folder) : undefined;
@@ -43,15 +51,22 @@ export async function serve(
   out.note(`checking the signature and the files in ${directory}`);
   using release = await unlessAborted(openRelease(directory, key), signal);
   const { images, hosts, handle } = await releaseRegistry(release, warn);
-  const server = { release, machines, warn, url: `http://${address}:${port}` };
+  const server = { release, machines, warn, url: `http://${address}:${bootPort}` };
+  const identity = await serveIdentity(host, cluster, address);
+  if (identity.created) {
+    out.note(`created ${identity.created}: nodes know the registry by this key, so keep it secret`);
+  }
   const poll = () => unlessAborted(machines.poll((node) => askNode(node, signal)), signal);
 
-  using _http = await serveHttp(address, port, (request, peer) => {
+  using _registry = await serveHttp(address, port, (request, peer) => {
     if (request.url.includes("/installer/blobs/")) machines.pullsInstaller(peer);
-    return boot && !request.url.includes("/v2")
-      ? bootResponse(server, request, peer)
-      : handle(request);
-  }).catch(portError("TCP", "choose another with --port"));
+    return handle(request);
+  }, identity.tls).catch(portError("TCP", "choose another with --port"));
+  // Firmware cannot check a certificate, so the kernel has a port without TLS.
+  using _kernel = boot
+    ? await serveHttp(address, bootPort, (request, peer) => bootResponse(server, request, peer))
+      .catch(portError("TCP", "choose another with --boot-port"))
+    : undefined;
   await using _boot = boot
     ? await serveBoot(server, address).catch(
       portError("UDP", "serve only images with --boot=false"),
@@ -64,7 +79,7 @@ export async function serve(
     warn(`nodes need another registry for images that are not in ${directory}: ${lacking}`);
   }
   if (hosts.length > 0) {
-    const patch = mirrorPatch(hosts, server.url);
+    const patch = mirrorPatch(hosts, `${address}:${port}`, identity.ca);
     if (cluster && flags.writePatch) {
       const path = await savePatch(host.files, cluster, patch);
       if (path) {
@@ -73,12 +88,15 @@ export async function serve(
     } else out.note(`nodes use the registry with this patch of their configuration:\n\n${patch}`);
   }
   out.note(
-    `serving the images at ${server.url} until Ctrl-C; a node needs them again if its /var is erased`,
+    `serving the images at https://${address}:${port} until Ctrl-C; ` +
+      "a node needs them again if its /var is erased",
   );
   const whom = flags.any ? "all machines" : [...machines.named.keys()].join(", ");
   if (boot) {
     out.note(
-      `network boot (UDP 67, 69, 4011) for ${whom || "no machine yet; those that ask are listed"}`,
+      `network boot (UDP 67, 69, 4011, TCP ${bootPort}) for ${
+        whom || "no machine yet; those that ask are listed"
+      }`,
     );
   }
 

@@ -3,6 +3,7 @@ import { dirname, join } from "node:path";
 import { stringify } from "yaml";
 import { UsageError } from "$lib/cli/mod.ts";
 import { isInNetwork, parseCidr } from "$lib/codec/mod.ts";
+import { base64 } from "$lib/text/mod.ts";
 import { writeWhole } from "../files.ts";
 import type { ClusterFile, FolderNode } from "../folder/mod.ts";
 import type { HostFiles } from "../host.ts";
@@ -48,9 +49,13 @@ export function ownAddress(
   );
 }
 
-export function mirrorPatch(hosts: readonly string[], url: string): string {
-  const mirrors = Object.fromEntries(hosts.map((host) => [host, { endpoints: [url] }]));
-  return stringify({ machine: { registries: { mirrors } } });
+/** `server` is `ADDRESS:PORT`. Nodes trust `ca` only for that server. */
+export function mirrorPatch(hosts: readonly string[], server: string, ca: string): string {
+  const mirrors = Object.fromEntries(
+    hosts.map((host) => [host, { endpoints: [`https://${server}`] }]),
+  );
+  const config = { [server]: { tls: { ca: base64(ca) } } };
+  return stringify({ machine: { registries: { mirrors, config } } }, { lineWidth: 0 });
 }
 
 /** Returns the path if the file has changed. Its name lets the user's patches follow it. */
@@ -64,10 +69,18 @@ export async function savePatch(
     `# "talosctl serve" overwrites this file, unless it has --write-patch=false.\n${patch}`;
   if (await files.readTextFile(path).catch(() => "") === text) return undefined;
   await writeWhole(files, path, text, 0o644);
-  // With sudo, they would belong to root. Some file systems have no owners.
-  const { uid, gid } = await files.stat(cluster.path);
-  for (const one of [dirname(path), path]) {
-    if (!(await files.lstat(one)).isSymlink) await files.chown(one, uid, gid).catch(() => {});
-  }
+  await giveToOwner(files, cluster, [dirname(path), path]);
   return path;
+}
+
+/** With sudo, new files would belong to root. Some file systems have no owners. */
+export async function giveToOwner(
+  files: HostFiles,
+  cluster: ClusterFile,
+  paths: readonly string[],
+): Promise<void> {
+  const { uid, gid } = await files.stat(cluster.path);
+  for (const path of paths) {
+    if (!(await files.lstat(path)).isSymlink) await files.chown(path, uid, gid).catch(() => {});
+  }
 }

@@ -1,0 +1,88 @@
+/**
+ * The key by which nodes know the registry of `serve`. They keep its address as a mirror long after
+ * it has ended, and another computer may then have that address.
+ */
+import { dirname, join } from "node:path";
+import {
+  createCa,
+  hoursMs,
+  issueLeaf,
+  keyMatches,
+  type PemPair,
+  sans,
+  tlsKey,
+} from "$lib/pki/mod.ts";
+import { readText, SECRET, statIfPresent, writeWhole } from "../files.ts";
+import type { ClusterFile } from "../folder/mod.ts";
+import type { Host, HostFiles } from "../host.ts";
+import { giveToOwner } from "./setup.ts";
+
+const KEY_FILE = "serve.key";
+
+/** A new machine in a network without time servers can have any time after its release. */
+const VALIDITY = { now: new Date("2025-01-01T00:00:00Z"), lifetimeMs: hoursMs(50 * 365 * 24) };
+
+/** The nodes of a local cluster reach the loopback interface of this host at their gateway. */
+const LOCAL_GATEWAY = "10.0.2.2";
+
+export interface ServeIdentity {
+  /** The certificate that nodes trust, in PEM. */
+  readonly ca: string;
+  readonly tls: { readonly cert: string; readonly key: string };
+  /** The path of the key, if this call has created it. */
+  readonly created: string | undefined;
+}
+
+/** Reads the key in the folder, or without one in `~/.talos`. Creates it if there is none. */
+export async function serveIdentity(
+  { files, home }: Pick<Host, "files" | "home">,
+  cluster: ClusterFile | undefined,
+  address: string,
+): Promise<ServeIdentity> {
+  const path = join(cluster ? dirname(cluster.path) : join(home, ".talos"), KEY_FILE);
+  const isNew = !await statIfPresent(files, path);
+  if (isNew) await createKeyFile(files, path, cluster);
+  const ca = parseKeyFile(await readText(files, path), path);
+  const { crt, key } = await issueLeaf({
+    ...VALIDITY,
+    ca,
+    kind: "ecdsa-p256",
+    usages: ["serverAuth"],
+    sans: sans(address === "127.0.0.1" ? [address, LOCAL_GATEWAY] : [address]),
+  });
+  return { ca: ca.crt, tls: { cert: crt, key: tlsKey(key) }, created: isNew ? path : undefined };
+}
+
+async function createKeyFile(files: HostFiles, path: string, cluster: ClusterFile | undefined) {
+  if (cluster) await keepOutOfGit(files, cluster);
+  const subject = { commonName: "talosctl serve" };
+  const { crt, key } = await createCa({ ...VALIDITY, kind: "ecdsa-p256", subject });
+  await writeWhole(files, path, key + crt, SECRET);
+  if (cluster) await giveToOwner(files, cluster, [path]);
+}
+
+/** The folders of `gen cluster` already ignore `*.key`, but those of topf may not. */
+async function keepOutOfGit(files: HostFiles, cluster: ClusterFile): Promise<void> {
+  const path = join(dirname(cluster.path), ".gitignore");
+  const isPresent = await statIfPresent(files, path);
+  // With sudo, a link would let us copy a file of root.
+  if (isPresent && (await files.lstat(path)).isSymlink) return;
+  const text = isPresent ? await readText(files, path) : "";
+  if (/^(\*|serve)\.key\r?$/m.test(text)) return;
+  await writeWhole(files, path, `${text.replace(/(?<=[^\n])$/, "\n")}${KEY_FILE}\n`, 0o644);
+  await giveToOwner(files, cluster, [path]);
+}
+
+function parseKeyFile(text: string, path: string): PemPair {
+  const start = text.indexOf("-----BEGIN CERTIFICATE-----");
+  const pair = { key: text.slice(0, start), crt: text.slice(start) };
+  try {
+    if (keyMatches(pair.crt, pair.key)) return pair;
+  } catch {
+    // The message below covers each kind of damage.
+  }
+  throw new Error(
+    `Cannot use "${path}": it is not a key of serve with its certificate; restore it, or delete ` +
+      "it and give the nodes the new patch",
+  );
+}
