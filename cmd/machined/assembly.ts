@@ -68,6 +68,8 @@ import { drainStep } from "./sequences/drain.ts";
 import { podRestarter } from "./settings.ts";
 import { kubePrism } from "./kubernetes/kubeprism.ts";
 import { RequestedProbes } from "./probes/on_request.ts";
+import { ControlPlaneSwitch } from "./kubernetes/pod_switch.ts";
+import { RestoreProgress } from "./kubernetes/restore_check.ts";
 import { KnownNodes } from "./kubernetes/known_nodes.ts";
 import { processControl } from "./process/activity.ts";
 import { pressureReader } from "./process/pressure.ts";
@@ -226,6 +228,8 @@ export async function assemble(
     volumes: new Volumes(() => volumesDeps(nodeDisks(machine), machine.host)),
     containers,
     podSpecs,
+    controlPlane: new ControlPlaneSwitch({ state: runtime.state, cri: containers.cri, log }),
+    restore: new RestoreProgress(),
     etcd: { ...etcd, apiServers, controlPlaneNames, knownNodes, sharedAddresses },
     backups: new Backups({
       config,

@@ -50,6 +50,9 @@ import { K8sControlPlaneController, MachineTypeController } from "./kubernetes/c
 import { EtcdController, KubernetesController } from "./kubernetes/pki.ts";
 import { RootController } from "./kubernetes/root_secrets.ts";
 import { addonCheck } from "./kubernetes/addons.ts";
+import { replacementController } from "./etcd/replacement.ts";
+import { hostPrograms } from "./kubernetes/programs.ts";
+import { hostRestoreCheck } from "./kubernetes/restore_check.ts";
 import { starvationCheck } from "./process/pressure.ts";
 
 export function nodeControllers(machine: Machine, parts: Parts): Controller[] {
@@ -79,6 +82,7 @@ export function nodeControllers(machine: Machine, parts: Parts): Controller[] {
         images: hostPodImages(containers),
         isReconfigured: () => (machine.daemonInputs.network.value?.revision ?? 0) > 1,
         localEtcd: () => machine.etcd.access.local(),
+        isOff: machine.controlPlane.isOff,
         log,
       }),
     }),
@@ -91,12 +95,16 @@ export function nodeControllers(machine: Machine, parts: Parts): Controller[] {
     podSpecController(machine.podSpecs, () => !!services.status("kubelet")?.up),
     stalePodController({
       cri: containers.cri,
-      async restartKubelet() {
-        // A shutdown may have stopped it in the meantime.
-        if (services.status("kubelet")?.state === "Running") await services.restart("kubelet");
-      },
+      restartKubelet: () => services.restartIfRunning("kubelet"),
       clock: systemClock,
     }),
+    replacementController({
+      ...machine.etcd,
+      restartEtcd: () => services.restartIfRunning("etcd"),
+    }),
+    machine.checks.controller(
+      machine.restore.check(hostRestoreCheck(machine, hostPrograms(machine))),
+    ),
     pinnedImagesController(containers.pods),
     nodeMetadataController({
       ownKube: () => ownKube(machine),

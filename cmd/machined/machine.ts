@@ -16,6 +16,8 @@ import type { ControlPlaneNames } from "./identity/trust.ts";
 import type { Sequencer } from "./init/sequencer.ts";
 import type { Host } from "./init/host.ts";
 import type { PodSpecs } from "./kubernetes/pod_specs.ts";
+import type { ControlPlaneSwitch } from "./kubernetes/pod_switch.ts";
+import type { RestoreProgress } from "./kubernetes/restore_check.ts";
 import type { Metadata } from "./platform/metadata.ts";
 import type { DaemonInputs } from "./process/daemons.ts";
 import type { Releases } from "./release/releases.ts";
@@ -55,6 +57,9 @@ export interface Machine {
   readonly volumes: Volumes;
   readonly containers: Containers;
   readonly podSpecs: PodSpecs;
+  /** Stops the pods of the control plane while its etcd member belongs to no cluster. */
+  readonly controlPlane: ControlPlaneSwitch;
+  readonly restore: RestoreProgress;
   /** etcd, and what the control planes have in common. */
   readonly etcd: EtcdParts & {
     readonly controlPlaneNames: ControlPlaneNames;

@@ -126,8 +126,8 @@ function etcdError(
 }
 
 interface RangeResponse {
-  readonly header: { readonly revision: string };
-  readonly kvs?: readonly { readonly value?: string }[];
+  readonly header: { readonly revision: string; readonly cluster_id: string };
+  readonly kvs?: readonly { readonly key: string; readonly value?: string }[];
 }
 
 /** A value with the revision of the store. `value` is undefined when the key does not exist. */
@@ -152,6 +152,22 @@ export async function readKey(
     value: found ? fromBase64(found.value ?? "") : undefined,
     revision: header.revision,
   };
+}
+
+/**
+ * Reads the keys that start with an ASCII prefix from the called member, and the ID of its cluster.
+ * This needs no quorum, so the values can be outdated.
+ */
+export async function readLocalKeys(
+  etcd: EtcdClient,
+  prefix: string,
+  call: EtcdCall = {},
+): Promise<{ readonly clusterId: string; readonly values: ReadonlyMap<string, string> }> {
+  const end = prefix.slice(0, -1) + String.fromCharCode(prefix.charCodeAt(prefix.length - 1) + 1);
+  const request = { key: base64(prefix), range_end: base64(end), serializable: true };
+  const { header, kvs = [] } = await etcd.call<RangeResponse>("kv/range", request, call);
+  const values = new Map(kvs.map(({ key, value = "" }) => [fromBase64(key), fromBase64(value)]));
+  return { clusterId: header.cluster_id, values };
 }
 
 /** Writes a key. */

@@ -23,10 +23,22 @@ export {
   type KeyValue,
   type MutexOptions,
   readKey,
+  readLocalKeys,
   untilChanged,
   withMutex,
   writeKey,
 } from "./client.ts";
+export { checkDatabase, type DatabaseContents, newestRevision, readContents } from "./database.ts";
+export {
+  CLEANUP_KEY,
+  type ClusterHistory,
+  clusterIdsIn,
+  hasReplaced,
+  readHistory,
+  recordCluster,
+  recordRestore,
+  restoreRevisionIn,
+} from "./history.ts";
 export {
   addMember,
   type Alarm,

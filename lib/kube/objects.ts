@@ -61,6 +61,7 @@ export const TYPES = {
   endpointSlices: { apiVersion: "discovery.k8s.io/v1", plural: "endpointslices", namespaced: true },
   replicaSets: { apiVersion: "apps/v1", plural: "replicasets", namespaced: true },
   configMaps: { apiVersion: "v1", plural: "configmaps", namespaced: true },
+  secrets: { apiVersion: "v1", plural: "secrets", namespaced: true },
   endpoints: { apiVersion: "v1", plural: "endpoints", namespaced: true },
   daemonSets: { apiVersion: "apps/v1", plural: "daemonsets", namespaced: true },
   events: { apiVersion: "v1", plural: "events", namespaced: true },

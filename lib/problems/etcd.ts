@@ -2,6 +2,17 @@ import type { ProblemTable } from "./type.ts";
 
 /** Problems of the etcd member of a control plane. */
 export const ETCD_PROBLEMS = {
+  "etcd.replaced": {
+    summary: "etcd was restored without this control plane",
+    remedy: 'run "talosctl etcd rejoin", which saves the old data and joins the restored cluster',
+    explains: ["etcd.noQuorum", "etcd.peersUnreachable", "apiserver.notReady"],
+  },
+  "etcd.split": {
+    summary: "The control planes belong to different etcd clusters",
+    remedy: "decide which cluster to keep, and for each control plane of the others run " +
+      '"talosctl -n ADDRESS etcd rejoin", which saves its data first',
+    explains: ["etcd.noQuorum", "etcd.peersUnreachable"],
+  },
   "etcd.removed": {
     summary: "The cluster has removed this etcd member",
     remedy: 'to join again, copy its data with "talosctl copy /var - > var.tar.gz" and then erase' +
@@ -43,8 +54,8 @@ export const ETCD_PROBLEMS = {
     summary: "The etcd member has no quorum",
     remedy:
       "more than half of the etcd members have to reach each other: start the other control " +
-      "planes, and open TCP port 2380 between them; restore a snapshot only if half of them or " +
-      "more have lost their data",
+      "planes, and open TCP port 2380 between them; only if half of them or more are gone for " +
+      'good, or all have new addresses, run "talosctl etcd recover"',
     explains: ["backup.old"],
     graceMs: 15_000,
   },

@@ -113,6 +113,11 @@ export class ServiceManager {
     await this.#limited(id, stopped, "; it starts again when it has ended");
   }
 
+  /** Like `restart()`, but never starts a service that a shutdown has stopped in the meantime. */
+  async restartIfRunning(id: string): Promise<void> {
+    if (this.status(id)?.state === "Running") await this.restart(id);
+  }
+
   /** Restarts a started or skipped service if its settings have changed. Returns whether it did. */
   async restartIfOutdated(id: string): Promise<boolean> {
     const { service, supervisor, record } = this.#get("restart", id);

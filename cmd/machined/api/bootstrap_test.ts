@@ -5,7 +5,7 @@ import { tempDir } from "$lib/files/mod.ts";
 import { inProcess, ServiceManager } from "$lib/service/mod.ts";
 import { DataDirectory } from "../etcd/data.ts";
 import { Sequencer } from "../init/sequencer.ts";
-import { bootstrapApi, type BootstrapApiDeps } from "./etcd.ts";
+import { bootstrapApi, type BootstrapApiDeps } from "./bootstrap.ts";
 import { assertRpcError, clientOf } from "./testing.ts";
 
 const NO_PEERS: BootstrapApiDeps["access"] = {
@@ -48,6 +48,7 @@ async function setUp(changes: Partial<BootstrapApiDeps> = {}) {
     wasMember: () => Promise.resolve(false),
     controlPlanes: () => Promise.resolve(["10.5.0.3"]),
     snapshotFile: { exists: () => Promise.resolve(true) },
+    beforeJoining: () => Promise.resolve(),
     restoreFrom: ({ skipHashCheck }) => {
       restored.push(skipHashCheck);
       return Promise.resolve();

@@ -20,7 +20,12 @@ import {
 } from "$lib/access/mod.ts";
 import { type Clock, systemClock } from "$lib/clock/mod.ts";
 import { isControlPlane } from "$lib/config/mod.ts";
-import { runToCompletion } from "$lib/containerd/mod.ts";
+import {
+  containerRunner,
+  type ContainerRunnerOptions,
+  type ContainerSpec,
+  runToCompletion,
+} from "$lib/containerd/mod.ts";
 import { find, type StateReader } from "$lib/cosi/mod.ts";
 import { claimKey } from "$lib/etcd/mod.ts";
 import { unixTransport } from "$lib/grpc/mod.ts";
@@ -46,13 +51,15 @@ import type { ClusterInfo, ClusterService, HealthCheckRequest } from "$proto/clu
 import type { Metadata } from "$proto/common/common_pb.ts";
 import { type Event, MachineService } from "$proto/machine/machine_pb.ts";
 import type { ConfigStore } from "../config/store.ts";
-import { restoreContainer } from "../etcd/data.ts";
+import type { DiskSnapshotDeps } from "../etcd/disk_snapshot.ts";
 import { memberIdentity } from "../etcd/member.ts";
+import { type RestoreRequest, restoreSnapshot } from "../etcd/restore.ts";
 import { etcdImage, wasMember } from "../etcd/service.ts";
 import type { HostNames } from "../identity/names.ts";
 import { encodeKubeconfig } from "../kubernetes/pki.ts";
 import type { Machine } from "../machine.ts";
-import { bootstrapApi, etcdApi } from "./etcd.ts";
+import { bootstrapApi } from "./bootstrap.ts";
+import { etcdApi } from "./etcd.ts";
 import type { MachineApi } from "./handlers.ts";
 import { enabledAddons } from "../kubernetes/config.ts";
 
@@ -160,12 +167,18 @@ export function controlPlaneApi(
     },
   };
   return {
-    ...etcdApi({ ...shared, backups: machine.backups }),
+    ...etcdApi({ ...shared, backups: machine.backups, disk: diskSnapshotDeps(machine) }),
     ...bootstrapApi({
       ...shared,
       hasEtcd: () => services.find("etcd") !== undefined,
       controlPlanes: () => etcd.controlPlaneNames.candidates(config.running.value?.config),
       wasMember: () => wasMember(etcd, config.running.value?.config.cluster.etcd?.ca.crt ?? ""),
+      async beforeJoining(controlPlanes) {
+        await machine.controlPlane.switchOff();
+        const known = await etcd.controlPlaneNames.read();
+        // If STATE is full, the addresses are kept in memory.
+        await etcd.controlPlaneNames.save([...known, ...controlPlanes]).catch(() => {});
+      },
       restoreFrom: restorer(machine, hostNames),
       sequencer,
       log,
@@ -175,26 +188,40 @@ export function controlPlaneApi(
   };
 }
 
+/** Returns the options of a container with the image of etcd, which writes to the log of etcd. */
+function etcdTool(machine: Machine, id: string, spec: ContainerSpec): ContainerRunnerOptions {
+  const image = () => etcdImage(machine);
+  return { ...machine.containers, id, image, spec: () => spec, log: machine.logs.writer("etcd") };
+}
+
 /** Returns a function that creates the data of the first etcd member from the uploaded snapshot. */
 function restorer(machine: Machine, hostNames: () => HostNames) {
-  return async (
-    { skipHashCheck, signal }: { skipHashCheck: boolean; signal: AbortSignal },
-  ): Promise<void> => {
-    const { data, snapshotFile } = machine.etcd;
-    await data.make();
-    const etcd = machine.config.running.value?.config.cluster.etcd;
-    const spec = restoreContainer(memberIdentity(hostNames(), etcd), { skipHashCheck });
-    const image = () => etcdImage(machine);
-    const log = machine.logs.writer("etcd");
-    const container = { ...machine.containers, id: "etcd-restore", image, spec: () => spec, log };
-    try {
-      await runToCompletion(container, signal);
-      await data.useRestored();
-    } catch (error) {
-      await data.wipe();
-      throw error;
-    }
-    await snapshotFile.remove();
+  return async (request: RestoreRequest, signal: AbortSignal): Promise<void> => {
+    await machine.controlPlane.switchOff();
+    await restoreSnapshot({
+      ...machine.etcd,
+      identity: memberIdentity(hostNames(), machine.config.running.value?.config.cluster.etcd),
+      nowMs: systemClock.now(),
+      run: (spec) => runToCompletion(etcdTool(machine, "etcd-restore", spec), signal),
+    }, request);
+  };
+}
+
+function diskSnapshotDeps(machine: Machine): DiskSnapshotDeps {
+  const { services, etcd: { data } } = machine;
+  const ignored = { preparing() {}, running() {}, stopping() {} };
+  return {
+    data,
+    async whileStopped(work) {
+      try {
+        await services.stop("etcd");
+        await work();
+      } finally {
+        services.start("etcd");
+      }
+    },
+    run: (spec, log, signal) =>
+      containerRunner({ ...etcdTool(machine, "etcd-copy", spec), log })(signal, ignored),
   };
 }
 

@@ -1,5 +1,6 @@
-/** The etcd methods of the machine service, with `Bootstrap` and `EtcdRecover`. */
-import { Code, ConnectError } from "@connectrpc/connect";
+/** The etcd methods of the machine service. */
+import { Code, ConnectError, type HandlerContext } from "@connectrpc/connect";
+import { callOrigin, roleFault } from "$lib/access/mod.ts";
 import {
   type Alarm,
   defragment,
@@ -8,6 +9,7 @@ import {
   type EtcdClient,
   EtcdError,
   forfeitLeadership,
+  isRunning,
   listAlarms,
   listMembers,
   type Member,
@@ -16,16 +18,15 @@ import {
   memberStatus,
   snapshot,
 } from "$lib/etcd/mod.ts";
-import { problemIn, problemText } from "$lib/problems/mod.ts";
+import { problemText } from "$lib/problems/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { EtcdMemberAlarm_Type as AlarmType } from "$proto/machine/machine_pb.ts";
-import { type EtcdAccess, findCluster } from "../etcd/access.ts";
+import type { EtcdAccess } from "../etcd/access.ts";
 import type { Backups } from "../etcd/backups.ts";
 import { BOOTKUBE_KEY } from "../etcd/bootstrap_status.ts";
 import type { DataDirectory, SnapshotFile } from "../etcd/data.ts";
+import { type DiskSnapshotDeps, snapshotFromDisk } from "../etcd/disk_snapshot.ts";
 import { LastMemberError, type LeaveDeps, leaveEtcd, removeWhenSettled } from "../etcd/quorum.ts";
-import type { Sequencer } from "../init/sequencer.ts";
-import { type BootstrapDeps, bootstrapSequence } from "../sequences/bootstrap.ts";
 import type { MachineApi } from "./handlers.ts";
 
 export interface EtcdApiDeps extends Omit<LeaveDeps, "access" | "data"> {
@@ -33,6 +34,7 @@ export interface EtcdApiDeps extends Omit<LeaveDeps, "access" | "data"> {
   readonly data: DataDirectory;
   readonly snapshotFile: SnapshotFile;
   readonly backups?: Pick<Backups, "saveNow">;
+  readonly disk: DiskSnapshotDeps;
   /** Whether this machine is a control plane, which runs an etcd member. */
   readonly isControlPlane: () => boolean;
 }
@@ -62,6 +64,19 @@ export function etcdApi(deps: EtcdApiDeps): EtcdApi {
   /** Calls any member of the cluster. */
   const any = <T>(signal: AbortSignal, call: (etcd: EtcdClient) => Promise<T>) =>
     callEtcd(deps, () => access.any(signal), call);
+  let isReadingDisk = false;
+  async function* readDisk(signal: AbortSignal) {
+    if (isReadingDisk) {
+      const message = "Cannot copy the data of etcd: another copy is in progress, try again";
+      throw new ConnectError(message, Code.FailedPrecondition);
+    }
+    isReadingDisk = true;
+    try {
+      yield* snapshotFromDisk(deps.disk, signal);
+    } finally {
+      isReadingDisk = false;
+    }
+  }
   return {
     etcdMemberList: async ({ queryLocal }, { signal }) => {
       const list = (etcd: EtcdClient) => listMembers(etcd, { signal });
@@ -134,11 +149,16 @@ export function etcdApi(deps: EtcdApiDeps): EtcdApi {
         }],
       };
     },
-    async *etcdSnapshot(_request, { signal }) {
+    async *etcdSnapshot({ fromDiskIfDown }, context) {
       refuseWorker(deps);
+      const { signal } = context;
+      if (fromDiskIfDown) requireAdmin(context);
       try {
         using etcd = await access.local();
-        for await (const bytes of snapshot(etcd, signal)) yield { bytes };
+        const usesDisk = fromDiskIfDown && await deps.data.holdsMember() &&
+          !await isRunning(etcd, { signal, timeoutMs: ANSWER_MS });
+        const parts = usesDisk ? readDisk(signal) : snapshot(etcd, signal);
+        for await (const bytes of parts) yield { bytes };
       } catch (error) {
         throw await apiError(deps, error);
       }
@@ -169,6 +189,15 @@ export function etcdApi(deps: EtcdApiDeps): EtcdApi {
       return { messages: [{}] };
     },
   };
+}
+
+/** A member that has not had a quorum since its start accepts connections, but never answers. */
+const ANSWER_MS = 5_000;
+
+/** Other roles may take snapshots, but must not stop a member that is only slow. */
+function requireAdmin(context: Pick<HandlerContext, "requestHeader">): void {
+  const denied = roleFault("A snapshot from the disk", ["os:admin"], callOrigin(context).roles);
+  if (denied !== undefined) throw new ConnectError(denied, Code.PermissionDenied);
 }
 
 /** Time to rewrite a database of some gigabytes on a slow disk. */
@@ -215,7 +244,8 @@ function findMember(members: readonly Member[], name: string): Member {
   }
 }
 
-function refuseWorker({ isControlPlane }: Pick<EtcdApiDeps, "isControlPlane">): void {
+/** @throws {ConnectError} FailedPrecondition on a worker */
+export function refuseWorker({ isControlPlane }: Pick<EtcdApiDeps, "isControlPlane">): void {
   if (isControlPlane()) return;
   throw new ConnectError(
     "Cannot query etcd: it does not run on workers, ask a control plane node",
@@ -238,123 +268,4 @@ async function apiError({ data }: EtcdApiDeps, cause: unknown): Promise<ConnectE
     undefined,
     cause,
   );
-}
-
-export interface BootstrapApiDeps extends Omit<BootstrapDeps, "restore" | "force"> {
-  readonly isControlPlane: () => boolean;
-  /** Whether the boot sequence has registered the etcd service. */
-  readonly hasEtcd: () => boolean;
-  readonly access: Pick<EtcdAccess, "others" | "findRunning" | "endpointAnswers">;
-  /** Returns whether this machine has been part of a cluster. */
-  readonly wasMember: () => Promise<boolean>;
-  /** Returns the names and addresses of hosts that can be other control planes. */
-  readonly controlPlanes: () => Promise<readonly string[]>;
-  readonly snapshotFile: Pick<SnapshotFile, "exists">;
-  readonly restoreFrom: (options: { skipHashCheck: boolean; signal: AbortSignal }) => Promise<void>;
-  readonly sequencer: Pick<Sequencer, "run">;
-  readonly log: (line: string) => void;
-}
-
-/**
- * Bootstraps the cluster on this node, once. For a new cluster the call returns before etcd has
- * started, as in Talos. A repair, with a snapshot or with `force`, returns its result.
- */
-export function bootstrapApi(deps: BootstrapApiDeps): MachineApi<"bootstrap" | "etcdErase"> {
-  let running = false;
-  return {
-    async etcdErase({ confirm }) {
-      refuseWorker(deps);
-      if (running || !deps.hasEtcd()) {
-        const why = running ? "a bootstrap is in progress" : "the node is still booting";
-        throw new ConnectError(`Cannot erase etcd: ${why}, try again`, Code.FailedPrecondition);
-      }
-      const hadData = await deps.data.holdsMember();
-      if (confirm) {
-        // Otherwise the next start of etcd could begin an empty cluster.
-        Object.assign(deps.bootstrap, { requested: false, forced: false, fault: undefined });
-        await deps.services.stop("etcd");
-        await deps.data.wipe();
-        deps.log("etcd is stopped and its data is erased, for a restore");
-      }
-      return { messages: [{ hadData }] };
-    },
-    async bootstrap({ recoverEtcd, recoverSkipHashCheck, force }, { signal }) {
-      if (running) throw refusal("it is in progress", Code.AlreadyExists);
-      running = true;
-      try {
-        await refuseBootstrap(deps, { recoverEtcd, force, signal });
-      } catch (error) {
-        running = false;
-        throw error;
-      }
-      const restore = recoverEtcd
-        ? (signal: AbortSignal) => deps.restoreFrom({ skipHashCheck: recoverSkipHashCheck, signal })
-        : undefined;
-      const sequence = bootstrapSequence({ ...deps, force, ...(restore ? { restore } : {}) });
-      const result = deps.sequencer.run(sequence, { unlocked: true }).finally(() =>
-        running = false
-      );
-      result.catch((error) => deps.log(`bootstrap failed: ${error.message}`));
-      if (recoverEtcd || force) {
-        await result.catch((error) => {
-          const problem = problemIn(error);
-          const message = problem?.code === "etcd.restoreFailed"
-            ? `Cannot restore etcd: ${problemText(problem)}`
-            : `Cannot finish the bootstrap: ${messageOf(error.cause ?? error)}`;
-          throw new ConnectError(message, Code.FailedPrecondition);
-        });
-      }
-      return { messages: [{}] };
-    },
-  };
-}
-
-/** Throws if the cluster cannot be bootstrapped on this node now. */
-async function refuseBootstrap(
-  deps: BootstrapApiDeps,
-  { recoverEtcd, force, signal }: { recoverEtcd: boolean; force: boolean; signal: AbortSignal },
-): Promise<void> {
-  const { isControlPlane, hasEtcd, data, access, controlPlanes, snapshotFile } = deps;
-  if (!isControlPlane()) {
-    throw new ConnectError(
-      "bootstrap can only be performed on a control plane node",
-      Code.FailedPrecondition,
-    );
-  }
-  if (!hasEtcd()) throw refusal("the node is still booting, try again", Code.FailedPrecondition);
-  if (await data.holdsMember()) {
-    throw refusal(
-      "the cluster is already bootstrapped: the data directory of etcd has a member",
-      Code.AlreadyExists,
-    );
-  }
-  // A forced recovery may replace a cluster that still runs elsewhere.
-  const hosts = recoverEtcd && force ? [] : await controlPlanes();
-  // Even if most members are switched off, an empty cluster would split the data.
-  const existing = await findCluster(access, hosts, signal, { needsMajority: recoverEtcd });
-  if (existing !== undefined) {
-    throw refusal(
-      `the cluster is already bootstrapped: etcd is running at ${existing}. This node joins it when a ` +
-        "majority of its members responds. If they are lost, restore etcd from a snapshot",
-      Code.AlreadyExists,
-    );
-  }
-  if (recoverEtcd && !await snapshotFile.exists()) {
-    throw refusal("there is no snapshot, upload one first", Code.FailedPrecondition);
-  }
-  if (recoverEtcd || force) return;
-  if (await deps.wasMember()) throw refusal(WAS_MEMBER, Code.FailedPrecondition);
-  if (await access.endpointAnswers(signal)) throw refusal(ENDPOINT_USED, Code.FailedPrecondition);
-}
-
-const WAS_MEMBER = "this node was part of a cluster, and has lost its data. Start the other " +
-  "control planes: it joins them by itself. If none has the data, restore a snapshot with " +
-  '"talosctl bootstrap --recover-from FILE". To give up all data and start an empty cluster, run ' +
-  '"talosctl bootstrap --force"';
-const ENDPOINT_USED = "an API server already responds at cluster.controlPlane.endpoint. This " +
-  'node joins that cluster by itself, and "talosctl logs etcd" shows what prevents it. To start ' +
-  'a separate cluster, change the endpoint, or run "talosctl bootstrap --force"';
-
-function refusal(why: string, code: Code): ConnectError {
-  return new ConnectError(`Cannot bootstrap: ${why}`, code);
 }

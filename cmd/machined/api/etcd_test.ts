@@ -34,6 +34,11 @@ async function setUp(options: { worker?: boolean } = {}) {
     }),
     data,
     snapshotFile,
+    disk: {
+      data,
+      whileStopped: () => Promise.reject(new Error("the disk was read")),
+      run: () => Promise.resolve(),
+    },
     services: {
       async stop(id) {
         stopped.push(id);

@@ -6,7 +6,7 @@ import type { ServiceImpl } from "@connectrpc/connect";
 import { systemClock, unlessAborted } from "$lib/clock/mod.ts";
 import { isControlPlane } from "$lib/config/mod.ts";
 import type { StateReader } from "$lib/cosi/mod.ts";
-import { checkHealth } from "$lib/etcd/mod.ts";
+import { checkHealth, type ClusterHistory } from "$lib/etcd/mod.ts";
 import { condition, kubeReader, membersOf, nodeAddress } from "$lib/health/mod.ts";
 import { TYPES } from "$lib/kube/mod.ts";
 import { APID_PORT } from "$lib/paths/mod.ts";
@@ -37,7 +37,15 @@ const KERNEL_CRASH = 'kernel panic, see "talosctl dmesg --boot -1"';
 export function problemsApi(
   machine: Pick<
     Machine,
-    "bootLogs" | "checks" | "config" | "etcd" | "lastFailure" | "probes" | "runtime" | "services"
+    | "restore"
+    | "bootLogs"
+    | "checks"
+    | "config"
+    | "etcd"
+    | "lastFailure"
+    | "probes"
+    | "runtime"
+    | "services"
   >,
 ): Pick<ServiceImpl<typeof InspectService>, "problems"> {
   const { checks, config, etcd, probes, runtime: { state } } = machine;
@@ -76,12 +84,16 @@ export function problemsApi(
       }));
       const failure = machine.bootLogs.hasCrashed ? KERNEL_CRASH : machine.lastFailure;
       const changes = await recentChanges(state, failure);
+      // The disk can be broken, which the problems of the node then say.
+      const cluster = await etcd.clusterRecord.current().catch(() => undefined);
       const own = {
         machineType: running ? controlPlane ? "controlplane" : "worker" : "",
         version: buildInfo().tag,
         etcd: member,
         trial: await currentTrial(state),
         addons: controlPlane ? enabledAddons(running) : [],
+        ...cluster && { etcdCluster: clusterMessage(cluster) },
+        restore: machine.restore.message(cluster?.restoreRevision ?? 0),
       };
       return {
         messages: [{
@@ -117,6 +129,10 @@ async function etcdState(
   } catch {
     return EtcdState.NO_QUORUM;
   }
+}
+
+function clusterMessage({ id, restoreRevision, replaced }: ClusterHistory) {
+  return { id, restoreRevision: BigInt(restoreRevision), replaced: [...replaced] };
 }
 
 async function currentTrial(state: StateReader): Promise<string> {

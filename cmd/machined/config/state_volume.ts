@@ -15,6 +15,7 @@ export type StateFileName =
   | "config.yaml"
   | `config-${number}.yaml`
   | "control-planes"
+  | "etcd-cluster.json"
   | "etcd.company"
   | "host-entry"
   | "known-nodes.json"

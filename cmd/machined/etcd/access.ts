@@ -31,6 +31,7 @@ import type { SecureTarget } from "$lib/secure_http/mod.ts";
 import type { Problem } from "$lib/problems/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { StateVolume } from "../config/state_volume.ts";
+import { ClusterRecord } from "./cluster_record.ts";
 import {
   clientUrl,
   DataDirectory,
@@ -253,6 +254,7 @@ export interface EtcdParts {
   readonly access: EtcdAccess;
   readonly data: DataDirectory;
   readonly memberRecord: MemberRecord;
+  readonly clusterRecord: ClusterRecord;
   readonly snapshotFile: SnapshotFile;
   readonly bootstrap: BootstrapRequest;
 }
@@ -270,6 +272,7 @@ export function etcdParts(
     access: new EtcdAccess(deps),
     data: new DataDirectory(ETCD_DATA_DIR, ETCD_UID),
     memberRecord: new MemberRecord(deps.volume),
+    clusterRecord: new ClusterRecord(ETCD_DATA_DIR, deps.volume.file("etcd-cluster.json")),
     snapshotFile: new SnapshotFile(ETCD_SNAPSHOT, ETCD_UID),
     bootstrap: { requested: false },
   };

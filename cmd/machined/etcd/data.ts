@@ -2,7 +2,6 @@
 import { isIP } from "node:net";
 import { join } from "node:path/posix";
 import { writeFileDurable } from "$ffi/sync.ts";
-import type { ContainerSpec } from "$lib/containerd/mod.ts";
 import { keyFingerprints } from "$lib/pki/mod.ts";
 import { COPY_VAR } from "$lib/text/mod.ts";
 import type { StateFile, StateVolume } from "../config/state_volume.ts";
@@ -80,7 +79,7 @@ export class DataDirectory {
 /** Prefix of the data that `wipe` removes. */
 const WIPED = "wiped-";
 /** Where a snapshot is restored, in the data directory. */
-const RESTORED = "restored";
+export const RESTORED = "restored";
 
 /** The snapshot from which a new cluster starts. */
 export class SnapshotFile {
@@ -132,40 +131,6 @@ export class SnapshotFile {
   async remove(): Promise<void> {
     await Deno.remove(this.path);
   }
-}
-
-/**
- * Returns the container that restores a snapshot for the first member of a new cluster. Call `useRestored` afterwards.
- * It increases the revision by a large number, so that clients notice that their cached revisions are outdated.
- * The random token gives the cluster another ID, so that it ignores members that still have the old data.
- */
-export function restoreContainer(
-  { name, address }: MemberIdentity,
-  { skipHashCheck }: { readonly skipHashCheck: boolean },
-): ContainerSpec {
-  const url = peerUrl(address);
-  return {
-    args: [
-      "/usr/local/bin/etcdutl",
-      "snapshot",
-      "restore",
-      ETCD_SNAPSHOT,
-      `--name=${name}`,
-      `--data-dir=${ETCD_DATA_DIR}/${RESTORED}`,
-      `--initial-cluster=${name}=${url}`,
-      `--initial-cluster-token=${crypto.randomUUID()}`,
-      `--initial-advertise-peer-urls=${url}`,
-      "--bump-revision=1000000000",
-      "--mark-compacted",
-      `--skip-hash-check=${skipHashCheck}`,
-    ],
-    user: { uid: ETCD_UID, gid: ETCD_UID },
-    mounts: [
-      { destination: ETCD_SNAPSHOT, source: ETCD_SNAPSHOT, options: ["bind", "ro"] },
-      { destination: ETCD_DATA_DIR, source: ETCD_DATA_DIR, options: ["rbind", "rw"] },
-    ],
-    cgroup: "/podruntime/etcd",
-  };
 }
 
 /** The user that runs etcd and owns its data and keys. */

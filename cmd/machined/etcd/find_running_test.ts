@@ -144,7 +144,7 @@ Deno.test("etcdService() finds the cluster at a host of the configuration if thi
     logs: new LogStore(),
     etcd: {
       access,
-      data: { leavingMember: async () => undefined },
+      data: { path: "/missing", leavingMember: async () => undefined },
       controlPlaneNames: { candidates: async () => ["10.5.0.3"], read: async () => [] },
     },
   } as unknown as EtcdServiceDeps["machine"];

@@ -66,6 +66,7 @@ Deno.test({
     const machine = {
       config: { running: { value: { config: { machine: {}, cluster } } } },
       runtime: world,
+      controlPlane: { async switchOff() {}, switchOn() {} },
       logs: new LogStore(),
       containers: {
         containerd: stack.use(new Containerd(rig.socket, "system")),
@@ -79,6 +80,7 @@ Deno.test({
         },
         data: new DataDirectory(`${path}/etcd`),
         memberRecord,
+        clusterRecord: { current: async () => undefined },
         bootstrap: { requested: true },
         controlPlaneNames: { candidates: async () => [], read: async () => [] },
       },

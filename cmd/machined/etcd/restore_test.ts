@@ -1,61 +1,87 @@
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
-import { readKey, snapshot, writeKey } from "$lib/etcd/mod.ts";
-import { componentProgram, TestEtcd, testsWith } from "$lib/etcd/testing.ts";
+import { hasReplaced, readHistory, readKey, snapshot, writeKey } from "$lib/etcd/mod.ts";
+import { TestEtcd, testsWith } from "$lib/etcd/testing.ts";
 import { problemText } from "$lib/problems/mod.ts";
 import { lastOutput, lastReason } from "$lib/service/mod.ts";
-import {
-  DataDirectory,
-  ETCD_DATA_DIR,
-  ETCD_SNAPSHOT,
-  restoreContainer,
-  SnapshotFile,
-} from "./data.ts";
+import { DataDirectory } from "./data.ts";
 import { restoreProblem } from "./faults.ts";
+import { observeCluster } from "./replacement.ts";
+import { restoreContainer, restoredRevision } from "./restore.ts";
+import { etcdutl, restoreMember, takeSnapshot } from "./testing.ts";
 
 const testWithEtcd = testsWith("etcd", "etcdutl");
+const { signal } = new AbortController();
 
-/** Runs the command of restoreContainer() with paths in the test directory. */
-async function restore(cluster: TestEtcd, { skipHashCheck }: { skipHashCheck: boolean }) {
-  const identity = { name: "b", address: "10.5.0.2" };
-  const [, ...args] = restoreContainer(identity, { skipHashCheck }).args.map((text) =>
-    text.replace(ETCD_SNAPSHOT, `${cluster.directory}/snapshot`)
-      .replace(ETCD_DATA_DIR, `${cluster.directory}/b`)
-  );
-  const { code, stderr } = await new Deno.Command(componentProgram("etcdutl") ?? "", { args })
-    .output();
-  return { code, text: new TextDecoder().decode(stderr) };
+function restore(cluster: TestEtcd, { skipHashCheck }: { skipHashCheck: boolean }) {
+  const spec = restoreContainer({ name: "b", address: "10.5.0.2" }, { skipHashCheck, bump: 1 });
+  return etcdutl(cluster, "b", spec);
 }
 
+Deno.test("restoredRevision() uses the clock, unless that is not above the known revisions", () => {
+  const nowMs = Date.parse("2027-01-01T00:00:00Z");
+  const now = nowMs * 1_000;
+  assert.equal(restoredRevision(nowMs, 2_000_000_017), now);
+  assert.equal(restoredRevision(nowMs, now - 60_000_000), now);
+  for (const known of [now - 5, now, now + 86_400_000_000]) {
+    assert.equal(restoredRevision(nowMs, known), known + 1_000_000_000);
+  }
+});
+
 testWithEtcd(
-  "restoreContainer() restores the keys of a cluster whose data was erased",
+  "restoreSnapshot() starts above all earlier revisions, without a survivor",
   async () => {
     await using cluster = await TestEtcd.make();
-    const file = new SnapshotFile(`${cluster.directory}/snapshot`);
-    let before;
-    {
-      const member = await cluster.start({ name: "a" });
-      await cluster.healthy(member);
-      using etcd = cluster.client(member);
-      for (let n = 0; n < 50; n++) await writeKey(etcd, `/registry/things/${n}`, `value ${n}`);
-      before = (await readKey(etcd, "/registry/things/7")).revision;
-      await file.write(snapshot(etcd));
-      await member.stop();
+    const original = await cluster.start({ name: "a" });
+    await cluster.healthy(original);
+    using etcd = cluster.client(original);
+    await writeKey(etcd, "/kept", "value");
+    const access = { local: async () => cluster.client(original), at: () => assert.fail() };
+    const origin = await observeCluster(access, signal);
+    const oldest = await takeSnapshot(cluster, original);
+    let seen = (await readKey(etcd, "/kept")).revision;
+    await original.stop();
+    let latest = oldest;
+    // The second restore takes a snapshot of a restored cluster, and the third an older one again.
+    for (
+      const [name, pick] of Object.entries({
+        b: () => oldest,
+        c: () => latest,
+        d: () => oldest,
+      })
+    ) {
+      await using member = await restoreMember(cluster, name, pick());
+      using restored = cluster.client(member);
+      const { value, revision } = await readKey(restored, "/kept");
+      assert.equal(value, "value");
+      assert.ok(BigInt(revision) > BigInt(seen), `${name}: ${revision} after ${seen}`);
+      assert.ok(hasReplaced(await readHistory(restored), origin));
+      for (let n = 0; n < 20; n++) await writeKey(restored, `/later/${n}`, "");
+      const watch = { create_request: { key: btoa("/kept"), start_revision: seen } };
+      const limit = { signal: AbortSignal.timeout(60_000) };
+      // This ends only if etcd cancels a watch from before the restore.
+      for await (const answer of restored.stream<{ canceled?: boolean }>("watch", watch, limit)) {
+        if (answer.canceled) break;
+      }
+      seen = (await readKey(restored, "/kept")).revision;
+      latest = await takeSnapshot(cluster, member);
     }
-    const data = new DataDirectory(`${cluster.directory}/b`);
-    await data.make();
-    const { code, text } = await restore(cluster, { skipHashCheck: false });
-    assert.equal(code, 0, text);
-    assert.equal(await data.holdsMember(), false, "a power failure leaves no partial data");
-    await data.useRestored();
-    assert.equal(await data.holdsMember(), true);
-    const member = await cluster.start({ name: "b" });
-    await cluster.healthy(member);
+  },
+);
+
+testWithEtcd(
+  "restoreSnapshot() stays above an earlier restore if the clock is behind",
+  async () => {
+    await using cluster = await TestEtcd.make();
+    await using original = await cluster.start({ name: "a" });
+    await cluster.healthy(original);
+    const bytes = await takeSnapshot(cluster, original);
+    const future = (Date.now() + 86_400_000) * 1_000;
+    const last = { id: "7", restoreRevision: future, replaced: ["5"], peers: [] };
+    await using member = await restoreMember(cluster, "b", bytes, { last });
     using etcd = cluster.client(member);
-    const { value, revision } = await readKey(etcd, "/registry/things/7");
-    assert.equal(value, "value 7");
-    // Clients from before the restore must not mistake an old revision for a new one.
-    assert.ok(BigInt(revision) > BigInt(before) + 900_000_000n);
+    assert.ok(Number((await readKey(etcd, "any")).revision) > future);
+    assert.deepEqual((await readHistory(etcd)).replaced, ["5", "7"]);
   },
 );
 

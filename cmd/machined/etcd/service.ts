@@ -1,12 +1,12 @@
 import { isDeepStrictEqual } from "node:util";
 import { filesystemSpace } from "$ffi/mount.ts";
-import { type Clock, systemClock } from "$lib/clock/mod.ts";
+import { aborted, type Clock, systemClock } from "$lib/clock/mod.ts";
 import { IMAGES } from "$lib/config/mod.ts";
 import { type ContainerImage, type ContainerSpec, ensureImage } from "$lib/containerd/mod.ts";
 import { find, get, type StateReader, until } from "$lib/cosi/mod.ts";
 import { checkHealth, memberStatus } from "$lib/etcd/mod.ts";
 import { inspectCertificate, keyFingerprints, signerOf } from "$lib/pki/mod.ts";
-import type { Problem } from "$lib/problems/mod.ts";
+import { type Problem, problemText } from "$lib/problems/mod.ts";
 import {
   currentProblems,
   ETCD_SECRETS,
@@ -17,7 +17,7 @@ import {
   type RootEtcdSpec,
   RootSecrets,
 } from "$lib/resources/mod.ts";
-import type { LogStore, Service } from "$lib/service/mod.ts";
+import type { LogStore, RunReport, Service } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { clusterEnvironment, type Environment } from "../settings/environment.ts";
 import type { ConfigStore } from "../config/store.ts";
@@ -46,6 +46,8 @@ import {
   promote,
   reportAddress,
 } from "./member.ts";
+import { findReplacement, replacedProblem } from "./replacement.ts";
+import { recordPendingRestore } from "./restore.ts";
 import { SpaceRepair } from "./space.ts";
 
 /** Dependencies of the service. */
@@ -57,6 +59,8 @@ export interface EtcdServiceDeps {
     };
     readonly logs: LogStore;
     readonly containers: Containers;
+    /** The pods of the control plane must not run without a member of their cluster. */
+    readonly controlPlane: { switchOff(): Promise<void>; switchOn(): void };
     readonly etcd: EtcdParts & {
       readonly controlPlaneNames: Pick<ControlPlaneNames, "candidates" | "read">;
     };
@@ -134,6 +138,8 @@ export function etcdService(deps: EtcdServiceDeps): Service {
       const ca = await writeSecrets(state, pkiDirectory, signal).finally(() => issued.abort());
       await data.make();
       await checkOrigin(data, ca);
+      await stayStoppedIfReplaced(deps, preparing, signal);
+      if (!await data.holdsMember()) await machine.controlPlane.switchOff();
       const identity = memberIdentity(deps.hostNames(), etcdConfig(machine));
       subnets = currentSubnets();
       isChosen ||= identity.listen !== undefined;
@@ -173,6 +179,7 @@ export function etcdService(deps: EtcdServiceDeps): Service {
       if (plan.state === "existing") await memberRecord.record(ca).catch(() => {});
       prepared = { identity, plan, ca };
       reported = "";
+      machine.controlPlane.switchOn();
     },
     run: runMember(machine.containers, machine.logs, {
       id: "etcd",
@@ -209,10 +216,32 @@ export function etcdService(deps: EtcdServiceDeps): Service {
         }
         const next = etcdConfig(machine)?.ca.crt;
         const restart = prepared && restartProblem(prepared.ca, next, systemClock.now());
-        return [await space.check(signal), restart].filter((one) => one !== undefined);
+        const full = await space.check(signal);
+        // The API server starts when this check passes, and its manifests depend on the record.
+        await recordPendingRestore(data, access, signal);
+        return [full, restart].filter((one) => one !== undefined);
       },
     },
   };
+}
+
+/** How long silent peers can delay the start. ReplacementController asks them again later. */
+const PEERS_MS = 2_000;
+
+/** Returns at once, unless a restore has replaced the member. Then it rejects at `signal`. */
+async function stayStoppedIfReplaced(
+  { machine, hostNames }: EtcdServiceDeps,
+  preparing: RunReport["preparing"],
+  signal: AbortSignal,
+): Promise<void> {
+  const limit = AbortSignal.any([signal, AbortSignal.timeout(PEERS_MS)]);
+  const replacement = await findReplacement(machine.etcd, limit);
+  if (!replacement) return;
+  await machine.controlPlane.switchOff();
+  const problem = replacedProblem(hostNames().hostname, replacement);
+  preparing(problemText(problem), problem);
+  await aborted(signal);
+  signal.throwIfAborted();
 }
 
 /** What etcd reads only when it starts. `address` is undefined if it is not one of the machine. */

@@ -34,6 +34,7 @@ import {
   StaticPod,
 } from "$lib/resources/mod.ts";
 import type { SecureTarget } from "$lib/secure_http/mod.ts";
+import type { Latest } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { type Environment, outsideClient } from "../settings/environment.ts";
 import { apiServersOf, kubeletTarget, kubeTarget, localApiUrl } from "../etcd/access.ts";
@@ -72,6 +73,7 @@ import {
   withSecrets,
 } from "./pods.ts";
 import type { PodImages } from "./pull_ahead.ts";
+import { finishRestore } from "./restore_cleanup.ts";
 import { RenderSecretsStaticPodController, type SecretPlace } from "./secret_files.ts";
 
 /** Returns the controllers in the order of their dependencies. */
@@ -119,11 +121,21 @@ export class ControlPlaneStaticPodController implements Controller {
   #verifiesKubelets: boolean | undefined;
 
   constructor(
-    readonly deps: Pick<KubernetesDeps, "checkReady" | "images" | "decideKubeletVerification">,
+    readonly deps: Pick<
+      KubernetesDeps,
+      "checkReady" | "images" | "decideKubeletVerification" | "isOff"
+    >,
   ) {}
 
   async run(rt: ControllerRuntime): Promise<void> {
+    const { isOff } = this.deps;
+    if (isOff) rt.wakeOn(isOff);
     for await (const pass of rt.passes()) {
+      if (isOff?.value) {
+        // The next cluster can have decided otherwise.
+        this.#verifiesKubelets = undefined;
+        continue;
+      }
       const secrets = await pass.find(SecretStatus, STATIC_POD_SECRETS);
       if (!secrets?.ready) continue;
       const existing = new Set((await pass.list(StaticPod)).map(({ metadata }) => metadata.id));
@@ -284,6 +296,9 @@ export interface KubernetesDeps {
   readonly cas: CaStatusDeps;
   readonly fetchText: FetchText;
   readonly apply: ManifestApplyDeps["apply"];
+  readonly finishRestore?: NonNullable<ManifestApplyDeps["finishRestore"]>;
+  /** While this is true, the control plane has no pods. Default: never. */
+  readonly isOff?: Latest<boolean>;
 }
 
 /** Returns the side effects for a real node. */
@@ -300,6 +315,7 @@ export function hostKubernetes(
     readonly balancerUrl: () => string | undefined;
     readonly images: PodImages;
     readonly localEtcd: () => Promise<EtcdClient>;
+    readonly isOff: Latest<boolean>;
     readonly log: (line: string) => void;
   },
 ): KubernetesDeps {
@@ -365,5 +381,11 @@ export function hostKubernetes(
       return await fetchText(url, { ...options, client });
     },
     apply: applyToCluster,
+    async finishRestore(present, target, signal) {
+      using etcd = new EtcdClient(target.etcd);
+      using kube = new KubeClient(target.api);
+      return await finishRestore({ etcd, kube }, present, signal);
+    },
+    isOff: host.isOff,
   };
 }

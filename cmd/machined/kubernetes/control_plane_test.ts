@@ -4,7 +4,7 @@ import { eventually } from "$lib/clock/testing.ts";
 import { TestEtcd, testsWith } from "$lib/etcd/testing.ts";
 import { MemoryState } from "$lib/cosi/mod.ts";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
-import { deleteKey, readKey, writeKey } from "$lib/etcd/mod.ts";
+import { deleteKey, readKey, recordRestore, writeKey } from "$lib/etcd/mod.ts";
 import {
   hasReason,
   KubeClient,
@@ -31,8 +31,10 @@ import { SERVING_SIGNER, type SigningRequest } from "./approval_rules.ts";
 import { decideKubeletVerification } from "./control_plane.ts";
 import { KubeletApprovalController } from "./kubelet_approval.ts";
 import { applyToCluster } from "./manifest_apply.ts";
-import { applyOrder, systemManifests } from "./manifests/cluster.ts";
+import { applyOrder, bootstrapToken, systemManifests } from "./manifests/cluster.ts";
 import { parseManifest } from "./manifests/parse.ts";
+import { verifyApiServer } from "./restore_check.ts";
+import { finishRestore } from "./restore_cleanup.ts";
 import { CONTROL_PLANE, RealControlPlane } from "./testing.ts";
 
 const testWithControlPlane = testsWith(...CONTROL_PLANE);
@@ -158,6 +160,45 @@ testWithControlPlane(
       const name = `bootstrap-token-${root.bootstrapTokenID}`;
       const { value } = await readKey(etcd, `/registry/secrets/kube-system/${name}`);
       assert.match(value ?? "", /^k8s:enc:aescbc:v1:key1:/);
+    });
+
+    await test.step("finishRestore() deletes the credentials that are not configured now", async () => {
+      const token = (id: string) =>
+        bootstrapToken({ ...root, bootstrapTokenID: id })[0] as KubeObject;
+      await applyToCluster([token("former")], target, signal);
+      await kube.create(TYPES.secrets, KUBE_SYSTEM, token("ofuser"));
+      const kid = "a".repeat(43);
+      await kube.create(TYPES.secrets, KUBE_SYSTEM, {
+        metadata: {
+          name: "old-key",
+          annotations: { "kubernetes.io/service-account.name": "coredns" },
+        },
+        type: "kubernetes.io/service-account-token",
+        stringData: { token: `${btoa(JSON.stringify({ kid }))}.e30.c2ln` },
+      });
+      const logsIn = async (id: string) => {
+        const login = {
+          url: plane.api.url,
+          ca: root.acceptedCAs,
+          token: `${id}.${root.bootstrapTokenSecret}`,
+        };
+        await verifyApiServer(kube, login, 2, signal);
+      };
+      const finish = () => finishRestore({ etcd, kube }, { objects, root }, signal);
+      assert.deepEqual(await finish(), []);
+      assert.ok(await kube.find(TYPES.secrets, { ...KUBE_SYSTEM, name: "bootstrap-token-former" }));
+
+      await recordRestore(etcd, { restoreRevision: 2, replaced: [] });
+      const notice = await finish();
+      await assert.rejects(logsIn(root.bootstrapTokenID), /manifests have not been applied/);
+      await applyToCluster(notice, target, signal);
+      await logsIn(root.bootstrapTokenID);
+      await logsIn("ofuser");
+      await assert.rejects(logsIn("former"), /does not accept cluster.token/);
+      const cleared = await kube.find(TYPES.secrets, { ...KUBE_SYSTEM, name: "old-key" });
+      assert.equal(cleared?.["data"], undefined);
+      const login = { url: plane.api.url, ca: root.acceptedCAs, token: "" };
+      await assert.rejects(verifyApiServer(kube, login, 1e15, signal), /from before the restore/);
     });
 
     await test.step("the controllers start with separate service accounts", async () => {

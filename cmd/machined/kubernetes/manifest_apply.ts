@@ -52,7 +52,7 @@ import { allowHostAccess } from "./manifests/pod_security.ts";
 import { sourcesOf } from "./secret_files.ts";
 
 /** The etcd mutex that allows only one control plane at a time to apply manifests. */
-const APPLY_MUTEX = "talos:v1:manifestApplyMutex";
+export const APPLY_MUTEX = "talos:v1:manifestApplyMutex";
 /** This pod is only created once the API server is ready. Until then, the controller sends no requests. */
 const POD_AFTER_API_SERVER = "kube-scheduler";
 /** How often to check whether the API server is ready. */
@@ -75,6 +75,12 @@ export interface ManifestApplyDeps {
     target: ManifestTarget,
     signal: AbortSignal,
   ) => Promise<readonly string[]>;
+  /** Does what a restore of etcd needs before `objects` are applied. Returns further objects. */
+  readonly finishRestore?: (
+    present: { readonly objects: readonly KubeObject[]; readonly root: RootKubernetesSpec },
+    target: ManifestTarget,
+    signal: AbortSignal,
+  ) => Promise<readonly KubeObject[]>;
 }
 
 /** The resources that `targetOf()` reads. */
@@ -108,7 +114,10 @@ export class ManifestApplyController implements Controller {
       const target = await targetOf(pass);
       const bootstrap = await pass.find(BootstrapStatus, CONTROL_PLANE);
       if (!target || manifests.length === 0 || bootstrap?.selfHostedControlPlane) continue;
-      const versions = versionsOf(manifests);
+      // The pod is created anew when this control plane enters another etcd cluster, which can
+      // have been restored from a time before these manifests.
+      const pod = await pass.resource(StaticPod, POD_AFTER_API_SERVER);
+      const versions = `${pod?.metadata.createdMs}\n${versionsOf(manifests)}`;
       if (versions !== this.#applied) {
         pass.keepOutputs();
         if (!await pass.find(StaticPod, POD_AFTER_API_SERVER)) continue;
@@ -120,7 +129,9 @@ export class ManifestApplyController implements Controller {
           spec.map((object) => kubeObject(object, `manifest "${metadata.id}"`))
         );
         const ordered = applyOrder(allowHostAccess(objects));
-        const kept = await this.deps.apply(ordered, target, rt.signal);
+        const root = await pass.find(RootSecrets, ROOT_K8S) as RootKubernetesSpec;
+        const notice = await this.deps.finishRestore?.({ objects, root }, target, rt.signal) ?? [];
+        const kept = await this.deps.apply([...ordered, ...notice], target, rt.signal);
         for (const line of kept) rt.log(line);
         rt.log(`applied ${manifests.length} manifests`);
         this.#applied = versions;
@@ -158,7 +169,7 @@ export async function targetOf(pass: Pass): Promise<ManifestTarget | undefined> 
 }
 
 /** The field manager for server-side apply. */
-const FIELD_MANAGER = "talos";
+export const FIELD_MANAGER = "talos";
 /** Long, because a starting API server is slow. */
 const APPLY_TIMEOUT_MS = 30_000;
 

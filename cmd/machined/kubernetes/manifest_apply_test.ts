@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { systemClock } from "$lib/clock/mod.ts";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { KubeError, type KubeObject } from "$lib/kube/mod.ts";
 import { problemIn } from "$lib/problems/mod.ts";
@@ -188,4 +189,26 @@ Deno.test("applyObjects() uses the current versions of kinds, and leaves out rem
     "node.k8s.io/v1 RuntimeClass",
     "example.org/v1beta1 Role",
   ]);
+});
+
+Deno.test("ManifestApplyController applies all again when the pods restart for another cluster", async () => {
+  const applied: string[][] = [];
+  const controller = new ManifestApplyController({
+    checkReady: () => Promise.resolve(),
+    finishRestore: async () => applied.length > 0 ? [object("ConfigMap", "notice")] : [],
+    async apply(objects) {
+      applied.push(objects.map(({ metadata }) => metadata.name));
+      return [];
+    },
+  });
+  await using world = new ControllerHarness(controller);
+  await world.put(Manifest, "00-token", [object("Secret", "token")]);
+  await putControlPlane(world);
+  await world.put(StaticPod, "kube-scheduler", { kind: "Pod" });
+  await world.settled();
+  await world.remove(StaticPod, "kube-scheduler");
+  await systemClock.sleep(5);
+  await world.put(StaticPod, "kube-scheduler", { kind: "Pod" });
+  await world.settled();
+  assert.deepEqual(applied, [["token"], ["token", "notice"]]);
 });

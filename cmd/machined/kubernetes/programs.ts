@@ -8,8 +8,10 @@ import { KubernetesControlPlaneConfig, StaticPod, type StaticPodSpec } from "$li
 import { messageOf } from "$lib/text/mod.ts";
 import { ContainerState, type PodSandbox } from "$proto/runtime/runtime_pb.ts";
 import { isStatic, readySandboxes } from "../containers/stop_pods.ts";
+import { type EtcdParts, localApiUrl } from "../etcd/access.ts";
 import { dialHealth } from "../process/daemons.ts";
 import { imageOf } from "./control_plane.ts";
+import { LAST_IMAGE } from "./kubelet/service.ts";
 
 /** A program that does not run as configured. */
 export interface ProgramFault {
@@ -29,8 +31,27 @@ export interface ProgramDeps {
   readonly kubeletImage: () => Promise<string>;
 }
 
+/** Returns the dependencies of `programFault()` on a real node. */
+export function hostPrograms(
+  machine: {
+    readonly runtime: { readonly state: StateReader };
+    readonly containers: Pick<ProgramDeps, "cri">;
+    readonly etcd: Pick<EtcdParts, "access">;
+  },
+): ProgramDeps {
+  return {
+    state: machine.runtime.state,
+    cri: machine.containers.cri,
+    async checkApiServer(localPort, signal) {
+      using kube = await machine.etcd.access.kube(localApiUrl({ localPort }));
+      await kube.ready({ signal });
+    },
+    kubeletImage: () => Deno.readTextFile(LAST_IMAGE),
+  };
+}
+
 /** The static pods. The others need the first one. */
-const PODS = ["kube-apiserver", "kube-controller-manager", "kube-scheduler"] as const;
+export const PODS = ["kube-apiserver", "kube-controller-manager", "kube-scheduler"] as const;
 /** All programs that `programFault` knows. */
 export const PROGRAMS = [...PODS, "kubelet"] as const;
 

@@ -24,11 +24,10 @@ import type { Judge } from "./watch.ts";
 import type { HealthyParts } from "../config/state.ts";
 import type { Settings } from "../settings/setting.ts";
 import type { ConfigStore } from "../config/store.ts";
-import { type EtcdParts, localApiUrl } from "../etcd/access.ts";
+import type { EtcdParts } from "../etcd/access.ts";
 import { hostNames, ownNodeName } from "../identity/names.ts";
-import { LAST_IMAGE } from "../kubernetes/kubelet/service.ts";
 import { ownKube } from "../kubernetes/node.ts";
-import { type ProgramDeps, programFault } from "../kubernetes/programs.ts";
+import { hostPrograms, type ProgramDeps, programFault } from "../kubernetes/programs.ts";
 import {
   changedWorkloads,
   isRolledOut,
@@ -68,15 +67,7 @@ export interface CheckedMachine {
 /** Returns the checks of a real node, for releases and for configurations. */
 export function nodeHealth(machine: CheckedMachine): HealthDeps {
   const { config, services, runtime: { state, network }, etcd: { access } } = machine;
-  const programs: ProgramDeps = {
-    state,
-    cri: machine.containers.cri,
-    async checkApiServer(localPort, signal) {
-      using kube = await access.kube(localApiUrl({ localPort }));
-      await kube.ready({ signal });
-    },
-    kubeletImage: () => Deno.readTextFile(LAST_IMAGE),
-  };
+  const programs = hostPrograms(machine);
   return {
     services,
     ownKube: (atEndpoint) => ownKube(machine, atEndpoint),

@@ -14,7 +14,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file inspect/inspect.proto.
  */
 export const file_inspect_inspect: GenFile = /*@__PURE__*/
-  fileDesc("ChVpbnNwZWN0L2luc3BlY3QucHJvdG8SB2luc3BlY3QicwobQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmN5EiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEjAKBWVkZ2VzGAIgAygLMiEuaW5zcGVjdC5Db250cm9sbGVyRGVwZW5kZW5jeUVkZ2UiXwolQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmNpZXNSZXNwb25zZRI2CghtZXNzYWdlcxgBIAMoCzIkLmluc3BlY3QuQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmN5IqsBChhDb250cm9sbGVyRGVwZW5kZW5jeUVkZ2USFwoPY29udHJvbGxlcl9uYW1lGAEgASgJEi4KCWVkZ2VfdHlwZRgCIAEoDjIbLmluc3BlY3QuRGVwZW5kZW5jeUVkZ2VUeXBlEhoKEnJlc291cmNlX25hbWVzcGFjZRgDIAEoCRIVCg1yZXNvdXJjZV90eXBlGAQgASgJEhMKC3Jlc291cmNlX2lkGAUgASgJIjIKD1Byb2JsZW1zUmVxdWVzdBIPCgdtZW1iZXJzGAEgASgIEg4KBnByb2JlcxgCIAEoCCLzAQoMTm9kZVByb2JsZW1zEiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEhAKCGhvc3RuYW1lGAIgASgJEhEKCWFkZHJlc3NlcxgDIAMoCRIiCghwcm9ibGVtcxgEIAMoCzIQLmluc3BlY3QuUHJvYmxlbRIgCgdjaGFuZ2VzGAUgAygLMg8uaW5zcGVjdC5DaGFuZ2USIQoHbWVtYmVycxgGIAEoCzIQLmluc3BlY3QuTWVtYmVycxIhCgVzdGF0ZRgHIAEoCzISLmluc3BlY3QuTm9kZVN0YXRlEg4KBnByb2JlZBgIIAMoCSJzCglOb2RlU3RhdGUSFAoMbWFjaGluZV90eXBlGAEgASgJEg8KB3ZlcnNpb24YAiABKAkSIAoEZXRjZBgDIAEoDjISLmluc3BlY3QuRXRjZFN0YXRlEg0KBXRyaWFsGAQgASgJEg4KBmFkZG9ucxgFIAMoCSI7ChBQcm9ibGVtc1Jlc3BvbnNlEicKCG1lc3NhZ2VzGAEgAygLMhUuaW5zcGVjdC5Ob2RlUHJvYmxlbXMipgEKB1Byb2JsZW0SDAoEY29kZRgBIAEoCRIPCgdzdWJqZWN0GAIgASgJEg8KB3N1bW1hcnkYAyABKAkSDgoGZGV0YWlsGAQgASgJEg4KBnJlbWVkeRgFIAEoCRIQCghleHBsYWlucxgGIAMoCRImCgNhZ2UYByABKAsyGS5nb29nbGUucHJvdG9idWYuRHVyYXRpb24SEQoJY29uZmlybWVkGAggASgIImMKBkNoYW5nZRIMCgRraW5kGAEgASgJEhMKC2Rlc2NyaXB0aW9uGAIgASgJEiYKA2FnZRgDIAEoCzIZLmdvb2dsZS5wcm90b2J1Zi5EdXJhdGlvbhIOCgZmaWVsZHMYBCADKAkikwEKB01lbWJlcnMSFgoOY29udHJvbF9wbGFuZXMYASADKAkSDwoHd29ya2VycxgCIAMoCRIQCghjb21wbGV0ZRgDIAEoCBImCgVub2RlcxgEIAMoCzIXLmluc3BlY3QuS3ViZXJuZXRlc05vZGUSJQoHcmVtb3ZlZBgFIAMoCzIULmluc3BlY3QuUmVtb3ZlZE5vZGUiZQoLUmVtb3ZlZE5vZGUSDAoEbmFtZRgBIAEoCRIPCgdhZGRyZXNzGAIgASgJEiYKA2FnZRgDIAEoCzIZLmdvb2dsZS5wcm90b2J1Zi5EdXJhdGlvbhIPCgdsaXN0ZW5zGAQgASgIIqwBCg5LdWJlcm5ldGVzTm9kZRIMCgRuYW1lGAEgASgJEg8KB2FkZHJlc3MYAiABKAkSDQoFcmVhZHkYAyABKAgSEAoIY29yZG9uZWQYBCABKAgSFwoPa3ViZWxldF92ZXJzaW9uGAUgASgJEjAKDWhlYXJ0YmVhdF9hZ2UYBiABKAsyGS5nb29nbGUucHJvdG9idWYuRHVyYXRpb24SDwoHdGFpbnRlZBgHIAEoCCIeCgxQcm9iZVJlcXVlc3QSDgoGdGFyZ2V0GAEgASgJIjkKCVByb2JlU3RlcBIMCgRuYW1lGAEgASgJEg4KBmRldGFpbBgCIAEoCRIOCgZyZW1lZHkYAyABKAkiVAoLUHJvYmVSZXN1bHQSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESIQoFc3RlcHMYAiADKAsyEi5pbnNwZWN0LlByb2JlU3RlcCI3Cg1Qcm9iZVJlc3BvbnNlEiYKCG1lc3NhZ2VzGAEgAygLMhQuaW5zcGVjdC5Qcm9iZVJlc3VsdCo3ChJEZXBlbmRlbmN5RWRnZVR5cGUSCwoHTUFOQUdFUxAAEgoKBlNUUk9ORxABEggKBFdFQUsQAipYCglFdGNkU3RhdGUSGgoWRVRDRF9TVEFURV9VTlNQRUNJRklFRBAAEhgKFEVUQ0RfU1RBVEVfTk9fUVVPUlVNEAESFQoRRVRDRF9TVEFURV9RVU9SVU0QAjLyAQoOSW5zcGVjdFNlcnZpY2USZwodQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmNpZXMSFi5nb29nbGUucHJvdG9idWYuRW1wdHkaLi5pbnNwZWN0LkNvbnRyb2xsZXJSdW50aW1lRGVwZW5kZW5jaWVzUmVzcG9uc2USPwoIUHJvYmxlbXMSGC5pbnNwZWN0LlByb2JsZW1zUmVxdWVzdBoZLmluc3BlY3QuUHJvYmxlbXNSZXNwb25zZRI2CgVQcm9iZRIVLmluc3BlY3QuUHJvYmVSZXF1ZXN0GhYuaW5zcGVjdC5Qcm9iZVJlc3BvbnNlYgZwcm90bzM", [file_google_protobuf_duration, file_google_protobuf_empty, file_common_common]);
+  fileDesc("ChVpbnNwZWN0L2luc3BlY3QucHJvdG8SB2luc3BlY3QicwobQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmN5EiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEjAKBWVkZ2VzGAIgAygLMiEuaW5zcGVjdC5Db250cm9sbGVyRGVwZW5kZW5jeUVkZ2UiXwolQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmNpZXNSZXNwb25zZRI2CghtZXNzYWdlcxgBIAMoCzIkLmluc3BlY3QuQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmN5IqsBChhDb250cm9sbGVyRGVwZW5kZW5jeUVkZ2USFwoPY29udHJvbGxlcl9uYW1lGAEgASgJEi4KCWVkZ2VfdHlwZRgCIAEoDjIbLmluc3BlY3QuRGVwZW5kZW5jeUVkZ2VUeXBlEhoKEnJlc291cmNlX25hbWVzcGFjZRgDIAEoCRIVCg1yZXNvdXJjZV90eXBlGAQgASgJEhMKC3Jlc291cmNlX2lkGAUgASgJIjIKD1Byb2JsZW1zUmVxdWVzdBIPCgdtZW1iZXJzGAEgASgIEg4KBnByb2JlcxgCIAEoCCLzAQoMTm9kZVByb2JsZW1zEiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEhAKCGhvc3RuYW1lGAIgASgJEhEKCWFkZHJlc3NlcxgDIAMoCRIiCghwcm9ibGVtcxgEIAMoCzIQLmluc3BlY3QuUHJvYmxlbRIgCgdjaGFuZ2VzGAUgAygLMg8uaW5zcGVjdC5DaGFuZ2USIQoHbWVtYmVycxgGIAEoCzIQLmluc3BlY3QuTWVtYmVycxIhCgVzdGF0ZRgHIAEoCzISLmluc3BlY3QuTm9kZVN0YXRlEg4KBnByb2JlZBgIIAMoCSLKAQoJTm9kZVN0YXRlEhQKDG1hY2hpbmVfdHlwZRgBIAEoCRIPCgd2ZXJzaW9uGAIgASgJEiAKBGV0Y2QYAyABKA4yEi5pbnNwZWN0LkV0Y2RTdGF0ZRINCgV0cmlhbBgEIAEoCRIOCgZhZGRvbnMYBSADKAkSKgoMZXRjZF9jbHVzdGVyGAYgASgLMhQuaW5zcGVjdC5FdGNkQ2x1c3RlchIpCgdyZXN0b3JlGAcgASgLMhguaW5zcGVjdC5SZXN0b3JlUHJvZ3Jlc3MiRQoLRXRjZENsdXN0ZXISCgoCaWQYASABKAkSGAoQcmVzdG9yZV9yZXZpc2lvbhgCIAEoBBIQCghyZXBsYWNlZBgDIAMoCSI0Cg9SZXN0b3JlUHJvZ3Jlc3MSEAoIcmV2aXNpb24YASABKAQSDwoHcGVuZGluZxgCIAEoCSI7ChBQcm9ibGVtc1Jlc3BvbnNlEicKCG1lc3NhZ2VzGAEgAygLMhUuaW5zcGVjdC5Ob2RlUHJvYmxlbXMipgEKB1Byb2JsZW0SDAoEY29kZRgBIAEoCRIPCgdzdWJqZWN0GAIgASgJEg8KB3N1bW1hcnkYAyABKAkSDgoGZGV0YWlsGAQgASgJEg4KBnJlbWVkeRgFIAEoCRIQCghleHBsYWlucxgGIAMoCRImCgNhZ2UYByABKAsyGS5nb29nbGUucHJvdG9idWYuRHVyYXRpb24SEQoJY29uZmlybWVkGAggASgIImMKBkNoYW5nZRIMCgRraW5kGAEgASgJEhMKC2Rlc2NyaXB0aW9uGAIgASgJEiYKA2FnZRgDIAEoCzIZLmdvb2dsZS5wcm90b2J1Zi5EdXJhdGlvbhIOCgZmaWVsZHMYBCADKAkikwEKB01lbWJlcnMSFgoOY29udHJvbF9wbGFuZXMYASADKAkSDwoHd29ya2VycxgCIAMoCRIQCghjb21wbGV0ZRgDIAEoCBImCgVub2RlcxgEIAMoCzIXLmluc3BlY3QuS3ViZXJuZXRlc05vZGUSJQoHcmVtb3ZlZBgFIAMoCzIULmluc3BlY3QuUmVtb3ZlZE5vZGUiZQoLUmVtb3ZlZE5vZGUSDAoEbmFtZRgBIAEoCRIPCgdhZGRyZXNzGAIgASgJEiYKA2FnZRgDIAEoCzIZLmdvb2dsZS5wcm90b2J1Zi5EdXJhdGlvbhIPCgdsaXN0ZW5zGAQgASgIIqwBCg5LdWJlcm5ldGVzTm9kZRIMCgRuYW1lGAEgASgJEg8KB2FkZHJlc3MYAiABKAkSDQoFcmVhZHkYAyABKAgSEAoIY29yZG9uZWQYBCABKAgSFwoPa3ViZWxldF92ZXJzaW9uGAUgASgJEjAKDWhlYXJ0YmVhdF9hZ2UYBiABKAsyGS5nb29nbGUucHJvdG9idWYuRHVyYXRpb24SDwoHdGFpbnRlZBgHIAEoCCIeCgxQcm9iZVJlcXVlc3QSDgoGdGFyZ2V0GAEgASgJIjkKCVByb2JlU3RlcBIMCgRuYW1lGAEgASgJEg4KBmRldGFpbBgCIAEoCRIOCgZyZW1lZHkYAyABKAkiVAoLUHJvYmVSZXN1bHQSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESIQoFc3RlcHMYAiADKAsyEi5pbnNwZWN0LlByb2JlU3RlcCI3Cg1Qcm9iZVJlc3BvbnNlEiYKCG1lc3NhZ2VzGAEgAygLMhQuaW5zcGVjdC5Qcm9iZVJlc3VsdCo3ChJEZXBlbmRlbmN5RWRnZVR5cGUSCwoHTUFOQUdFUxAAEgoKBlNUUk9ORxABEggKBFdFQUsQAipYCglFdGNkU3RhdGUSGgoWRVRDRF9TVEFURV9VTlNQRUNJRklFRBAAEhgKFEVUQ0RfU1RBVEVfTk9fUVVPUlVNEAESFQoRRVRDRF9TVEFURV9RVU9SVU0QAjLyAQoOSW5zcGVjdFNlcnZpY2USZwodQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmNpZXMSFi5nb29nbGUucHJvdG9idWYuRW1wdHkaLi5pbnNwZWN0LkNvbnRyb2xsZXJSdW50aW1lRGVwZW5kZW5jaWVzUmVzcG9uc2USPwoIUHJvYmxlbXMSGC5pbnNwZWN0LlByb2JsZW1zUmVxdWVzdBoZLmluc3BlY3QuUHJvYmxlbXNSZXNwb25zZRI2CgVQcm9iZRIVLmluc3BlY3QuUHJvYmVSZXF1ZXN0GhYuaW5zcGVjdC5Qcm9iZVJlc3BvbnNlYgZwcm90bzM", [file_google_protobuf_duration, file_google_protobuf_empty, file_common_common]);
 
 /**
  * @generated from message inspect.ControllerRuntimeDependency
@@ -208,6 +208,20 @@ export type NodeState = Message<"inspect.NodeState"> & {
    * @generated from field: repeated string addons = 5;
    */
   addons: string[];
+
+  /**
+   * Absent without data of etcd, and on releases before v0.4.0.
+   *
+   * @generated from field: inspect.EtcdCluster etcd_cluster = 6;
+   */
+  etcdCluster?: EtcdCluster | undefined;
+
+  /**
+   * Absent on releases before v0.4.0.
+   *
+   * @generated from field: inspect.RestoreProgress restore = 7;
+   */
+  restore?: RestoreProgress | undefined;
 };
 
 /**
@@ -216,6 +230,69 @@ export type NodeState = Message<"inspect.NodeState"> & {
  */
 export const NodeStateSchema: GenMessage<NodeState> = /*@__PURE__*/
   messageDesc(file_inspect_inspect, 5);
+
+/**
+ * The etcd cluster to which the data of a control plane belongs.
+ *
+ * @generated from message inspect.EtcdCluster
+ */
+export type EtcdCluster = Message<"inspect.EtcdCluster"> & {
+  /**
+   * A decimal number. Each bootstrap and each restore makes a new one.
+   *
+   * @generated from field: string id = 1;
+   */
+  id: string;
+
+  /**
+   * The revision with which a restore has started the cluster, or 0. A later restore has a higher one.
+   *
+   * @generated from field: uint64 restore_revision = 2;
+   */
+  restoreRevision: bigint;
+
+  /**
+   * The IDs of the clusters that restores have replaced with this one.
+   *
+   * @generated from field: repeated string replaced = 3;
+   */
+  replaced: string[];
+};
+
+/**
+ * Describes the message inspect.EtcdCluster.
+ * Use `create(EtcdClusterSchema)` to create a new message.
+ */
+export const EtcdClusterSchema: GenMessage<EtcdCluster> = /*@__PURE__*/
+  messageDesc(file_inspect_inspect, 6);
+
+/**
+ * What a node has done about the last restore of etcd.
+ *
+ * @generated from message inspect.RestoreProgress
+ */
+export type RestoreProgress = Message<"inspect.RestoreProgress"> & {
+  /**
+   * The revision of the last restore after which its kubelet has started, or 0.
+   *
+   * @generated from field: uint64 revision = 1;
+   */
+  revision: bigint;
+
+  /**
+   * What does not work yet on a control plane. Empty if it has passed its checks.
+   *
+   * @generated from field: string pending = 2;
+   */
+  pending: string;
+};
+
+/**
+ * Describes the message inspect.RestoreProgress.
+ * Use `create(RestoreProgressSchema)` to create a new message.
+ */
+export const RestoreProgressSchema: GenMessage<RestoreProgress> = /*@__PURE__*/
+  messageDesc(file_inspect_inspect, 7);
 
 /**
  * @generated from message inspect.ProblemsResponse
@@ -232,7 +309,7 @@ export type ProblemsResponse = Message<"inspect.ProblemsResponse"> & {
  * Use `create(ProblemsResponseSchema)` to create a new message.
  */
 export const ProblemsResponseSchema: GenMessage<ProblemsResponse> = /*@__PURE__*/
-  messageDesc(file_inspect_inspect, 6);
+  messageDesc(file_inspect_inspect, 8);
 
 /**
  * Times are ages, because the clock of a node with a problem may be wrong.
@@ -292,7 +369,7 @@ export type Problem = Message<"inspect.Problem"> & {
  * Use `create(ProblemSchema)` to create a new message.
  */
 export const ProblemSchema: GenMessage<Problem> = /*@__PURE__*/
-  messageDesc(file_inspect_inspect, 7);
+  messageDesc(file_inspect_inspect, 9);
 
 /**
  * @generated from message inspect.Change
@@ -328,7 +405,7 @@ export type Change = Message<"inspect.Change"> & {
  * Use `create(ChangeSchema)` to create a new message.
  */
 export const ChangeSchema: GenMessage<Change> = /*@__PURE__*/
-  messageDesc(file_inspect_inspect, 8);
+  messageDesc(file_inspect_inspect, 10);
 
 /**
  * @generated from message inspect.Members
@@ -367,7 +444,7 @@ export type Members = Message<"inspect.Members"> & {
  * Use `create(MembersSchema)` to create a new message.
  */
 export const MembersSchema: GenMessage<Members> = /*@__PURE__*/
-  messageDesc(file_inspect_inspect, 9);
+  messageDesc(file_inspect_inspect, 11);
 
 /**
  * A node that Kubernetes had, and no longer has.
@@ -405,7 +482,7 @@ export type RemovedNode = Message<"inspect.RemovedNode"> & {
  * Use `create(RemovedNodeSchema)` to create a new message.
  */
 export const RemovedNodeSchema: GenMessage<RemovedNode> = /*@__PURE__*/
-  messageDesc(file_inspect_inspect, 10);
+  messageDesc(file_inspect_inspect, 12);
 
 /**
  * What Kubernetes knows about a node.
@@ -458,7 +535,7 @@ export type KubernetesNode = Message<"inspect.KubernetesNode"> & {
  * Use `create(KubernetesNodeSchema)` to create a new message.
  */
 export const KubernetesNodeSchema: GenMessage<KubernetesNode> = /*@__PURE__*/
-  messageDesc(file_inspect_inspect, 11);
+  messageDesc(file_inspect_inspect, 13);
 
 /**
  * @generated from message inspect.ProbeRequest
@@ -477,7 +554,7 @@ export type ProbeRequest = Message<"inspect.ProbeRequest"> & {
  * Use `create(ProbeRequestSchema)` to create a new message.
  */
 export const ProbeRequestSchema: GenMessage<ProbeRequest> = /*@__PURE__*/
-  messageDesc(file_inspect_inspect, 12);
+  messageDesc(file_inspect_inspect, 14);
 
 /**
  * @generated from message inspect.ProbeStep
@@ -508,7 +585,7 @@ export type ProbeStep = Message<"inspect.ProbeStep"> & {
  * Use `create(ProbeStepSchema)` to create a new message.
  */
 export const ProbeStepSchema: GenMessage<ProbeStep> = /*@__PURE__*/
-  messageDesc(file_inspect_inspect, 13);
+  messageDesc(file_inspect_inspect, 15);
 
 /**
  * @generated from message inspect.ProbeResult
@@ -530,7 +607,7 @@ export type ProbeResult = Message<"inspect.ProbeResult"> & {
  * Use `create(ProbeResultSchema)` to create a new message.
  */
 export const ProbeResultSchema: GenMessage<ProbeResult> = /*@__PURE__*/
-  messageDesc(file_inspect_inspect, 14);
+  messageDesc(file_inspect_inspect, 16);
 
 /**
  * @generated from message inspect.ProbeResponse
@@ -547,7 +624,7 @@ export type ProbeResponse = Message<"inspect.ProbeResponse"> & {
  * Use `create(ProbeResponseSchema)` to create a new message.
  */
 export const ProbeResponseSchema: GenMessage<ProbeResponse> = /*@__PURE__*/
-  messageDesc(file_inspect_inspect, 15);
+  messageDesc(file_inspect_inspect, 17);
 
 /**
  * @generated from enum inspect.DependencyEdgeType

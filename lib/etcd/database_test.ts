@@ -1,11 +1,11 @@
 import assert from "node:assert/strict";
-import { deleteKey, readKey, snapshot, writeKey } from "$lib/etcd/mod.ts";
-import { TestEtcd, testsWith } from "$lib/etcd/testing.ts";
-import { checkDatabase } from "./etcd_database.ts";
+import { deleteKey, readKey, snapshot, writeKey } from "./mod.ts";
+import { TestEtcd, testsWith } from "./testing.ts";
+import { checkDatabase, newestRevision, readContents } from "./database.ts";
 
 const PAGE = 4096;
 
-testsWith("etcd")("checkDatabase() accepts the files of etcd, and finds damage", async () => {
+testsWith("etcd")("the files of etcd are read, and their damage is found", async () => {
   await using cluster = await TestEtcd.make();
   const member = await cluster.start({ name: "a" });
   await cluster.healthy(member);
@@ -27,6 +27,12 @@ testsWith("etcd")("checkDatabase() accepts the files of etcd, and finds damage",
   const full = await take();
   await member.stop();
   assert.deepEqual(check(full), intact);
+  {
+    using file = await Deno.open(`${cluster.directory}/file`);
+    assert.equal(newestRevision(file, full.length), intact.revision);
+    const { keys } = readContents(file, full.length);
+    assert.deepEqual([keys.size, keys.has("/7"), keys.get("/last")], [200, false, intact.revision]);
+  }
   assert.deepEqual(check(await Deno.readFile(`${cluster.directory}/a/member/snap/db`)), intact);
 
   assert.match(faultOf(full.subarray(0, 20 * PAGE)), /^it ends after 81920 of/);

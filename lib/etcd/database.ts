@@ -1,5 +1,7 @@
-/** Checks the structure of a database of etcd, which is a file of B+ trees in the format of bbolt. */
+/** Reads and checks a database of etcd, which is a file of B+ trees in the format of bbolt. */
 import { Buffer } from "node:buffer";
+import { BinaryReader } from "@bufbuild/protobuf/wire";
+import { HISTORY_PREFIX } from "./history.ts";
 
 const MAGIC = 0xed0cdaed;
 /** Size of the header of a page, of each of its elements, and of the header of a bucket. */
@@ -33,9 +35,9 @@ export function checkDatabase(file: File, size: number): { revision: bigint } | 
   try {
     const database = new Database(file, size);
     const buckets = new Map<string, Buffer | undefined>();
-    for (const { key, bucket } of database.entries(database.root)) {
+    for (const { key, value, isBucket } of database.entries(database.root)) {
       let last;
-      for (const entry of bucket ? database.bucketEntries(bucket) : []) last = entry.key;
+      for (const entry of isBucket ? database.bucketEntries(value) : []) last = entry.key;
       buckets.set(key.toString(), last);
     }
     const missing = BUCKETS.find((name) => !buckets.has(name));
@@ -48,10 +50,68 @@ export function checkDatabase(file: File, size: number): { revision: bigint } | 
   }
 }
 
+/**
+ * Returns the revision of the newest key. It reads only the few pages that lead to that key.
+ *
+ * @throws {Error} if one of these pages is damaged
+ */
+export function newestRevision(file: File, size: number): bigint {
+  const database = new Database(file, size);
+  const entries = database.bucketEntries(database.bucket("key"), { onlyLast: true });
+  return entries.next().value?.key.readBigUint64BE() ?? 1n;
+}
+
+/** What a database holds at its newest revision. */
+export interface DatabaseContents {
+  readonly revision: bigint;
+  /** For each key, the revision of its last change. A restore keeps these. */
+  readonly keys: ReadonlyMap<string, bigint>;
+  /** The values of the keys that record the history of the cluster. */
+  readonly history: ReadonlyMap<string, string>;
+}
+
+/** A revision has 17 bytes. One more marks a deletion (etcd, server/storage/mvcc/revision.go). */
+const REVISION_BYTES = 17;
+/** Numbers of the fields of a stored key (etcd, api/mvccpb/kv.proto). */
+const FIELD = { key: 1, value: 5 } as const;
+
+/** Reads all keys of a database that has passed `checkDatabase()`. */
+export function readContents(file: File, size: number): DatabaseContents {
+  const database = new Database(file, size);
+  const keys = new Map<string, bigint>();
+  const history = new Map<string, string>();
+  let revision = 1n;
+  for (const entry of database.bucketEntries(database.bucket("key"))) {
+    revision = entry.key.readBigUint64BE();
+    const name = textField(entry.value, FIELD.key);
+    // A restore raises the revision with an empty entry.
+    if (name === "") continue;
+    if (entry.key.length > REVISION_BYTES) {
+      keys.delete(name);
+      history.delete(name);
+      continue;
+    }
+    keys.set(name, revision);
+    if (name.startsWith(HISTORY_PREFIX)) history.set(name, textField(entry.value, FIELD.value));
+  }
+  return { revision, keys, history };
+}
+
+/** Returns a field of a Protobuf message as text, or an empty string if it is missing. */
+function textField(message: Uint8Array, wanted: number): string {
+  const reader = new BinaryReader(message);
+  while (reader.pos < reader.len) {
+    const [number, type] = reader.tag();
+    if (number === wanted) return new TextDecoder().decode(reader.bytes());
+    reader.skip(type);
+  }
+  return "";
+}
+
 interface Entry {
   readonly key: Buffer;
-  /** The value, if it is a bucket. */
-  readonly bucket: Buffer | undefined;
+  readonly value: Buffer;
+  readonly isBucket: boolean;
 }
 
 /** What the parent of a page says about its keys: at least `from`, and less than `to`. */
@@ -59,6 +119,8 @@ interface Bounds {
   readonly from?: Buffer | undefined;
   readonly to?: Buffer | undefined;
   readonly depth: number;
+  /** Whether to skip all entries but the last. */
+  readonly onlyLast?: boolean | undefined;
 }
 
 class Database {
@@ -82,31 +144,43 @@ class Database {
   }
 
   /** Returns the entries of the tree that starts at a page, in their order. */
-  entries(id: number, bounds: Bounds = { depth: 0 }): Generator<Entry> {
+  entries(id: number, bounds: Bounds = { depth: 0 }): Generator<Entry, undefined> {
     return this.#entriesIn(this.#page(id), `page ${id}`, bounds);
   }
 
-  /** A small bucket has its only page in its value. */
-  bucketEntries(bucket: Buffer): Generator<Entry> {
-    const root = numberAt(bucket, 0);
-    if (root !== 0) return this.entries(root);
-    return this.#entriesIn(bucket.subarray(HEADER), "a bucket", { depth: 0 });
+  /** Returns the value of a bucket, for `bucketEntries()`. */
+  bucket(name: string): Buffer {
+    for (const { key, value, isBucket } of this.entries(this.root)) {
+      if (isBucket && key.toString() === name) return value;
+    }
+    throw new Damage(`it has no bucket "${name}"`);
   }
 
-  *#entriesIn(page: Buffer, name: string, { from, to, depth }: Bounds): Generator<Entry> {
+  /** A small bucket has its only page in its value. */
+  bucketEntries(bucket: Buffer, { onlyLast = false } = {}): Generator<Entry, undefined> {
+    const root = numberAt(bucket, 0);
+    const bounds = { depth: 0, onlyLast };
+    if (root !== 0) return this.entries(root, bounds);
+    return this.#entriesIn(bucket.subarray(HEADER), "a bucket", bounds);
+  }
+
+  *#entriesIn(page: Buffer, name: string, bounds: Bounds): Generator<Entry, undefined> {
+    const { from, to, depth, onlyLast } = bounds;
     const [type, count] = [page.readUint16LE(8), page.readUint16LE(10)];
     const isLeaf = type === PAGE_TYPE.leaf;
     if (!isLeaf && (type !== PAGE_TYPE.branch || count === 0) || depth > MAX_DEPTH) {
       throw new Damage(`${name} is not a part of a tree`);
     }
     const elements = Array.from({ length: count }, (_, i) => elementOf(page, i, isLeaf));
-    for (const [i, { key, bucket, child }] of elements.entries()) {
+    for (const [i, { child, ...entry }] of elements.entries()) {
+      if (onlyLast && i < count - 1) continue;
+      const { key } = entry;
       const next = elements[i + 1]?.key ?? to;
       if (from && key.compare(from) < 0 || next && key.compare(next) >= 0) {
         throw new Damage(`the keys in ${name} are out of order`);
       }
-      if (isLeaf) yield { key, bucket };
-      else yield* this.entries(child, { from: key, to: next, depth: depth + 1 });
+      if (isLeaf) yield entry;
+      else yield* this.entries(child, { from: key, to: next, depth: depth + 1, onlyLast });
     }
   }
 
@@ -155,7 +229,8 @@ function elementOf(page: Buffer, index: number, isLeaf: boolean) {
   if (end > page.length) throw new RangeError();
   return {
     key: page.subarray(start, value),
-    bucket: isLeaf && page.readUint32LE(at) & IS_BUCKET ? page.subarray(value, end) : undefined,
+    value: page.subarray(value, end),
+    isBucket: isLeaf && (page.readUint32LE(at) & IS_BUCKET) !== 0,
     child: isLeaf ? 0 : numberAt(page, at + 8),
   };
 }

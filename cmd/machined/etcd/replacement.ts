@@ -1,0 +1,111 @@
+/**
+ * Keeps the members of an etcd cluster from serving after a restore has replaced it.
+ *
+ * Control planes that were off during a restore can have a quorum of the old cluster when they
+ * return. Each member therefore asks its peers for their history, before it starts and while it
+ * runs. It asks nobody else, so a restore on other machines stops nothing. The certificate of a
+ * peer proves its role, because only control planes have the key of etcd's CA.
+ */
+import { type Controller, weak } from "$lib/cosi/mod.ts";
+import {
+  hasReplaced,
+  listMembers,
+  memberStatus,
+  readHistory,
+  recordCluster,
+} from "$lib/etcd/mod.ts";
+import type { Problem } from "$lib/problems/mod.ts";
+import { Service } from "$lib/resources/mod.ts";
+import { logChanges, messageOf } from "$lib/text/mod.ts";
+import type { EtcdAccess } from "./access.ts";
+import type { ClusterRecord, KnownCluster, Replacement } from "./cluster_record.ts";
+
+export interface ReplacementDeps {
+  readonly access: Pick<EtcdAccess, "local" | "at">;
+  readonly clusterRecord: Pick<ClusterRecord, "current" | "save">;
+}
+
+const PERIOD_MS = 10_000;
+const CALL_MS = 5_000;
+
+/**
+ * Returns the restored cluster that has replaced the one of this member, and records it. Returns
+ * undefined if no peer reports one before `signal` is aborted.
+ */
+export async function findReplacement(
+  { access, clusterRecord }: ReplacementDeps,
+  signal: AbortSignal,
+): Promise<Replacement | undefined> {
+  const own = await clusterRecord.current();
+  if (!own || own.replacedBy) return own?.replacedBy;
+  const answers = own.peers.map(async ({ name, clientUrls }): Promise<Replacement> => {
+    using peer = await access.at(clientUrls);
+    const { id, restoreRevision, replaced } = await readHistory(peer, { signal });
+    const history = { id, restoreRevision, replaced };
+    if (!hasReplaced(history, own)) throw new Error(`${name} has not replaced this cluster`);
+    return { ...history, peer: name };
+  });
+  const replacedBy = await Promise.any(answers).catch(() => undefined);
+  // A restore may have erased the data while the peers were asked.
+  if (!replacedBy || (await clusterRecord.current())?.id !== own.id) return undefined;
+  // If the disk is full, the next start asks the peers again.
+  await clusterRecord.save({ ...own, replacedBy }).catch(() => {});
+  return replacedBy;
+}
+
+/** Returns the problem of the control plane `hostname`, whose member has been replaced. */
+export function replacedProblem(hostname: string, { peer }: Replacement): Problem {
+  const detail = `${peer} runs a restored etcd, so this control plane has stopped its API server ` +
+    "and its etcd member; it has kept the old data";
+  return { code: "etcd.replaced", subject: hostname, detail };
+}
+
+/** Returns the cluster of the local member, and makes sure that its snapshots name that cluster. */
+export async function observeCluster(
+  access: ReplacementDeps["access"],
+  signal: AbortSignal,
+): Promise<KnownCluster> {
+  using etcd = await access.local();
+  const members = await listMembers(etcd, { signal });
+  const { memberId } = await memberStatus(etcd, { signal });
+  const { isRecorded, ...history } = await readHistory(etcd, { signal });
+  // A full database refuses this. The next call tries again.
+  if (!isRecorded) await recordCluster(etcd, history.id, { signal }).catch(() => {});
+  const peers = members
+    .filter(({ id, clientUrls }) => id !== memberId && clientUrls.length > 0)
+    .map(({ name, clientUrls }) => ({ name, clientUrls }));
+  return { ...history, peers };
+}
+
+/**
+ * Returns a controller that keeps the record of the cluster up to date, and restarts the service
+ * `etcd` when a peer has replaced that cluster. The service then does not start the member.
+ */
+export function replacementController(
+  deps: ReplacementDeps & { readonly restartEtcd: () => Promise<void> },
+): Controller {
+  return {
+    name: "etcd.ReplacementController",
+    inputs: [weak(Service, "etcd")],
+    outputs: [],
+    async run(rt) {
+      const logFault = logChanges((line) => rt.log(line));
+      const limit = () => AbortSignal.any([rt.signal, AbortSignal.timeout(CALL_MS)]);
+      for await (const pass of rt.passes()) {
+        const service = await pass.find(Service, "etcd");
+        if (!service?.running) continue;
+        pass.pollAfter(PERIOD_MS);
+        const isKnownReplaced = (await deps.clusterRecord.current())?.replacedBy !== undefined;
+        if (service.healthy && !isKnownReplaced) {
+          await observeCluster(deps.access, limit())
+            .then((cluster) => deps.clusterRecord.save(cluster))
+            .catch((error) => logFault(`Cannot record the members of etcd: ${messageOf(error)}`));
+        }
+        const replacement = await findReplacement(deps, limit());
+        if (!replacement) continue;
+        rt.log(`${replacement.peer} runs a restored etcd: stopping this member`);
+        await deps.restartEtcd();
+      }
+    },
+  };
+}

@@ -1,0 +1,140 @@
+/** Makes the data of the first member of a new cluster from a snapshot. */
+import { join } from "node:path/posix";
+import { writeFileDurable } from "$ffi/sync.ts";
+import type { ContainerSpec } from "$lib/containerd/mod.ts";
+import { type ClusterHistory, newestRevision, recordRestore } from "$lib/etcd/mod.ts";
+import { readIfPresent } from "../init/files.ts";
+import type { EtcdAccess } from "./access.ts";
+import type { ClusterRecord } from "./cluster_record.ts";
+import {
+  type DataDirectory,
+  ETCD_DATA_DIR,
+  ETCD_SNAPSHOT,
+  ETCD_UID,
+  type MemberIdentity,
+  peerUrl,
+  RESTORED,
+  type SnapshotFile,
+} from "./data.ts";
+
+/** What the client asks for, and what it knows about the cluster that the restore replaces. */
+export interface RestoreRequest {
+  readonly skipHashCheck: boolean;
+  readonly replacedClusters: readonly string[];
+  readonly highestRevision: number;
+}
+
+export interface RestoreDeps {
+  readonly data: DataDirectory;
+  readonly snapshotFile: SnapshotFile;
+  readonly clusterRecord: Pick<ClusterRecord, "last">;
+  readonly identity: MemberIdentity;
+  readonly nowMs: number;
+  /** Runs a container with the image of etcd until it exits. */
+  readonly run: (spec: ContainerSpec) => Promise<void>;
+}
+
+/** The clock counts only if it is at least so many revisions, one second, above the known ones. */
+const CLOCK_LEAD = 1_000_000;
+/** More revisions than a cluster can have handed out above the highest known one. */
+const MARGIN = 1_000_000_000;
+/** The highest revision that a client may report. Sums above it would not be exact. */
+export const MAX_REVISION = Number.MAX_SAFE_INTEGER - 2 * MARGIN;
+
+/**
+ * Returns the revision with which a restored cluster starts. It has to be above all revisions that
+ * clients have seen, or they keep their caches. It is the time in microseconds, which grows faster
+ * than any cluster writes, and needs no surviving member. A clock that is behind is not used.
+ */
+export function restoredRevision(nowMs: number, highestKnown: number): number {
+  const fromClock = Math.floor(nowMs) * 1_000;
+  return fromClock > highestKnown + CLOCK_LEAD ? fromClock : highestKnown + MARGIN;
+}
+
+/** A restore that etcd does not know yet. It is a part of the data, to survive a power failure. */
+const UNRECORDED = "member/restore.json";
+
+/** Restores the uploaded snapshot into the empty data directory, and removes the snapshot. */
+export async function restoreSnapshot(deps: RestoreDeps, request: RestoreRequest): Promise<void> {
+  const { data, snapshotFile } = deps;
+  const last = await deps.clusterRecord.last();
+  const known = [last, last?.replacedBy].filter((one) => one !== undefined);
+  const inSnapshot = await snapshotRevision(snapshotFile.path);
+  const earlierRestores = known.map((one) => one.restoreRevision);
+  const highest = Math.max(inSnapshot, request.highestRevision, ...earlierRestores);
+  const knownIds = known.flatMap(({ id, replaced }) => [id, ...replaced]);
+  const restore: Omit<ClusterHistory, "id"> = {
+    restoreRevision: restoredRevision(deps.nowMs, highest),
+    replaced: [...new Set([...request.replacedClusters, ...knownIds])],
+  };
+  const bump = restore.restoreRevision - inSnapshot;
+  await data.make();
+  try {
+    await deps.run(restoreContainer(deps.identity, { skipHashCheck: request.skipHashCheck, bump }));
+    await writeFileDurable(join(data.path, RESTORED, UNRECORDED), JSON.stringify(restore));
+    await data.useRestored();
+  } catch (error) {
+    await data.wipe();
+    throw error;
+  }
+  await snapshotFile.remove();
+}
+
+/** Returns 0 for a damaged file, because etcdutl then explains what is wrong with it. */
+async function snapshotRevision(path: string): Promise<number> {
+  using file = await Deno.open(path);
+  const { size } = await file.stat();
+  try {
+    return Number(newestRevision(file, size));
+  } catch {
+    return 0;
+  }
+}
+
+/** Writes the restore that has made this data into the history of the cluster, once. */
+export async function recordPendingRestore(
+  data: Pick<DataDirectory, "path">,
+  access: Pick<EtcdAccess, "local">,
+  signal: AbortSignal,
+): Promise<void> {
+  const path = join(data.path, UNRECORDED);
+  const text = await readIfPresent(path);
+  if (text === undefined) return;
+  using etcd = await access.local();
+  await recordRestore(etcd, JSON.parse(text), { signal });
+  await Deno.remove(path);
+}
+
+/**
+ * Returns the container that restores the snapshot. It adds `bump` to the revision and marks all
+ * earlier ones as compacted, so that each watch from before the restore fails. The random token
+ * gives the cluster another ID, so that it ignores members that still have the old data.
+ */
+export function restoreContainer(
+  { name, address }: MemberIdentity,
+  { skipHashCheck, bump }: { readonly skipHashCheck: boolean; readonly bump: number },
+): ContainerSpec {
+  const url = peerUrl(address);
+  return {
+    args: [
+      "/usr/local/bin/etcdutl",
+      "snapshot",
+      "restore",
+      ETCD_SNAPSHOT,
+      `--name=${name}`,
+      `--data-dir=${ETCD_DATA_DIR}/${RESTORED}`,
+      `--initial-cluster=${name}=${url}`,
+      `--initial-cluster-token=${crypto.randomUUID()}`,
+      `--initial-advertise-peer-urls=${url}`,
+      `--bump-revision=${bump}`,
+      "--mark-compacted",
+      `--skip-hash-check=${skipHashCheck}`,
+    ],
+    user: { uid: ETCD_UID, gid: ETCD_UID },
+    mounts: [
+      { destination: ETCD_SNAPSHOT, source: ETCD_SNAPSHOT, options: ["bind", "ro"] },
+      { destination: ETCD_DATA_DIR, source: ETCD_DATA_DIR, options: ["rbind", "rw"] },
+    ],
+    cgroup: "/podruntime/etcd",
+  };
+}
