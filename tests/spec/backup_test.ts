@@ -268,7 +268,8 @@ test("backups in a bucket", async (t) => {
       assert.match(await restore(pki), /may have newer data: 10\.0\.0\.9/);
       const text = await restore(pki, "--skip-unreachable");
       assert.match(text, /"kubectl delete node w"\n.*10\.0\.0\.9 does not answer/);
-      assert.equal(calls.join(), "check,upload,read,erase,bootstrap,kubelet,kubelet");
+      assert.equal(calls.join(), "check,read,upload,erase,bootstrap,kubelet");
+      assert.match(text, /gives no snapshot[^]*10\.0\.0\.1 has a release before v0\.4\.0/);
       const [, saved = ""] = /is saved in "(.*)"/.exec(text)!;
       assert.deepEqual(await Deno.readFile(saved), await Deno.readFile("copy.db"));
     },

@@ -1,183 +1,301 @@
 /** Replaces the data of etcd on all control planes. All checks come before the first change. */
-import { join } from "node:path";
-import { durationMs } from "@bufbuild/protobuf/wkt";
-import { UsageError } from "$lib/cli/mod.ts";
-import { retry } from "$lib/clock/mod.ts";
 import { secretsOf } from "$lib/config/mod.ts";
+import { clusterIdsIn, type DatabaseContents } from "$lib/etcd/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { EtcdState } from "$proto/inspect/inspect_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
-import { failureOf, NodesError } from "../client/errors.ts";
-import { saveSnapshot, snapshotOf } from "../commands/etcd.ts";
+import { fileChunks } from "../files.ts";
 import { findControlPlanes } from "../nodes/control_planes.ts";
-import { isUntrusted, listedMembers, type NodeReport } from "../output/evidence.ts";
-import { askCluster } from "../reports.ts";
+import { hasQuorum } from "../output/etcd_clusters.ts";
+import { isUntrusted, type NodeReport } from "../output/evidence.ts";
 import type { Session } from "../session.ts";
-import { type WaitOptions, waitUntil } from "../upgrade_wait.ts";
+import { lossLines } from "./losses.ts";
+import {
+  addressOf,
+  confirm,
+  eraseData,
+  followsRestores,
+  hasData,
+  readSaved,
+  type ReplaceOptions,
+  saveData,
+  type SavedData,
+  savePath,
+  waitOptions,
+} from "./members.ts";
 import { type Place, runningConfig } from "./place.ts";
+import { awaitRestore } from "./restore_wait.ts";
 import { refuseForeign, type Verified } from "./verify.ts";
 
-const { bootstrap, etcdErase, etcdRecover, etcdStatus, read, serviceRestart } =
-  MachineService.method;
+const { bootstrap, etcdRecover, serviceRestart } = MachineService.method;
 
-export interface RestoreOptions {
+export interface RestoreOptions extends ReplaceOptions {
   readonly force: boolean;
-  readonly yes: boolean;
   readonly allowOtherCas: boolean;
   readonly skipUnreachable: boolean;
-  readonly saveDir: string;
-  readonly timeout: number;
+}
+
+export interface RecoverOptions extends ReplaceOptions {
+  readonly force: boolean;
+  /** The control plane whose data is kept. Empty for the one with the newest. */
+  readonly from: string;
+}
+
+/** The cluster before a restore. */
+interface Survey {
+  readonly session: Session;
+  readonly client: Client;
+  readonly reports: readonly NodeReport[];
+  /** The control planes that answer. */
+  readonly members: readonly NodeReport[];
+  readonly silent: readonly NodeReport[];
+  /** The control plane of type init, which would start an empty cluster if another one were first. */
+  readonly init: NodeReport | undefined;
+}
+
+/** The saved data of a member. `contents` is undefined if it is damaged. */
+interface Present extends SavedData {
+  readonly contents: DatabaseContents | undefined;
+}
+
+/** The snapshot from which the new cluster starts. */
+interface Source {
+  readonly name: string;
+  readonly hasHash: boolean;
+  readonly contents: DatabaseContents;
+  /** The ID of the cluster that saved it, if its name tells that. */
+  readonly clusterId?: string | undefined;
+  /** What to do after an interruption. */
+  readonly howToRepeat: string;
+  chunks(): AsyncIterable<Uint8Array>;
 }
 
 const IF_ERASED = 'If they were erased, first run "talosctl sync --new HOST,HOST" or apply-config';
 
-const addressOf = ({ target, node }: NodeReport) => target ?? node;
-const isControlPlane = ({ answer }: NodeReport) => answer?.state?.machineType === "controlplane";
-const hasQuorum = ({ answer }: NodeReport) => answer?.state?.etcd === EtcdState.QUORUM;
-
-/** Returns the control planes, and those of them that have data. @throws {Error} with a refusal */
-async function check(place: Place, client: Client, backup: Verified, options: RestoreOptions) {
-  const { nodes, reports } = await findControlPlanes(client).catch((error) => {
-    if (!isUntrusted(messageOf(error))) throw error;
-    throw new Error(`Cannot log in to the control planes. ${IF_ERASED}.\n${messageOf(error)}`);
-  });
-  let init: string | undefined;
-  for (const owner of nodes) {
-    const config = await runningConfig(client.only(owner));
-    await refuseForeign(backup, secretsOf(config), { ...options, owner });
-    if (config.machine.type === "init") init = owner;
-  }
-  if (reports.some(hasQuorum) && !options.force) {
+/** Restores a backup, and returns the line that reports the result. */
+export async function restoreBackup(
+  place: Place,
+  backup: Verified,
+  options: RestoreOptions,
+): Promise<string> {
+  const survey = await surveyCluster(place, { backup, allowOtherCas: options.allowOtherCas });
+  if (survey.members.some(hasQuorum) && !options.force) {
     throw new Error(
       "Cannot restore: etcd has a quorum, so the cluster has its data. To give up all changes " +
         "since the backup, add --force",
     );
   }
-  const listed = (await place.folder())?.nodes.filter(({ role }) => role === "control-plane");
-  const silent = reports.filter(({ node, isControlPlane, answer }) =>
-    (isControlPlane || listed?.some(({ address }) => address === node)) && !answer?.state &&
-    !reports.some(({ answer }) => answer?.state && answer.addresses.includes(node))
-  );
-  if (silent.length > 0 && !options.skipUnreachable) {
-    const names = silent.map(({ node, error = "an old release" }) => `${node} (${error})`);
-    const remedy = isUntrusted(names.join()) ? IF_ERASED : "Start them";
+  if (!options.skipUnreachable) refuseSilent(survey.silent);
+  // The folder of a backup is the ID of its cluster, in hexadecimal.
+  const folder = /^([0-9a-f]{16})\//.exec(backup.name)?.[1];
+  const source = {
+    ...backup,
+    contents: backup.contents(),
+    clusterId: folder && BigInt(`0x${folder}`).toString(),
+    howToRepeat: "run the command again",
+  };
+  const present = await savePresent(survey, options);
+  if (reportLosses(survey.session, present, source) && !survey.members.some(hasQuorum)) {
+    survey.session.out.note('to keep the data of the cluster, run "talosctl etcd recover" instead');
+  }
+  return await replaceCluster(survey, present, source, options);
+}
+
+/** Restarts the cluster from the data of one of its members, and returns the line with the result. */
+export async function recoverFromMember(place: Place, options: RecoverOptions): Promise<string> {
+  const survey = await surveyCluster(place);
+  const { session, members, silent } = survey;
+  if (members.some(hasQuorum) && !options.force) {
     throw new Error(
-      `Cannot restore: these control planes may have newer data: ${names.join(", ")}. ${remedy}. ` +
-        "If they are lost, add --skip-unreachable, and erase them before they start again",
+      'Cannot recover: etcd has a quorum, so the cluster works. "talosctl why" says what a control ' +
+        "plane without one needs. To start a new etcd cluster anyway, add --force",
     );
   }
-  const withData: string[] = [];
-  for (const node of nodes) {
-    const [answer] = await retry(() => client.only(node).unary(etcdErase, {}), {
-      // A node that has just got its configuration is still booting.
-      isRetriable: (error) => failureOf(node, error).status === "FailedPrecondition",
-      ...{ pauseMs: 1_000, limitMs: 120_000, signal: client.signal },
-    });
-    if (answer?.message.hadData) withData.push(node);
+  const candidates = members.filter((one) =>
+    [addressOf(one), one.node, one.answer?.hostname, ""].includes(options.from)
+  );
+  if (candidates.length === 0) {
+    const names = members.map(addressOf).join(", ");
+    throw new Error(`Cannot recover from "${options.from}": set --from to one of ${names}`);
   }
-  // A new node of type init would start an empty cluster. One with data has the image of etcd.
-  return { nodes, withData, first: init ?? withData[0] ?? nodes[0]! };
+  const present = await savePresent(survey, options);
+  const newest = newestOf(present.filter(({ member }) => candidates.includes(member)));
+  if (!newest?.contents) {
+    throw new Error(
+      `Cannot recover: ${candidates.map(addressOf).join(", ")} has no usable data of etcd; start ` +
+        'another control plane, or run "talosctl backup restore"',
+    );
+  }
+  const { member, path, contents, isSnapshot } = newest;
+  session.out.note(
+    `${addressOf(member)}: its data has revision ${contents.revision}. If it was a follower, it ` +
+      "can lack the last writes that the cluster has acknowledged",
+  );
+  if (silent.length > 0) {
+    const names = silent.map(({ node }) => node).join(", ");
+    session.out.note(`${names}: no answer; writes that only these control planes have are lost`);
+  }
+  const flags = `--force --skip-unreachable${isSnapshot ? "" : " --skip-hash-check"}`;
+  const source = {
+    name: `the data of ${addressOf(member)}`,
+    hasHash: isSnapshot,
+    contents,
+    howToRepeat: `run "talosctl backup restore ${path} ${flags}"`,
+    chunks: () => fileChunks(session.host.files, path),
+  };
+  reportLosses(session, present, source);
+  return await replaceCluster(survey, present, source, options);
 }
 
-/** Saves a snapshot of a member, or its database if it does not run. */
-async function saveData({ host, out }: Session, client: Client, node: string, directory: string) {
-  const name = `${node}-${new Date().toISOString()}.db`.replace(/[^\w.-]/g, "");
-  const path = join(directory || join(host.home, ".talos", "etcd"), name);
-  async function* database(own: Client) {
-    const path = "/var/lib/etcd/member/snap/db";
-    for await (const { message } of own.stream(read, { path })) yield message.bytes;
-    if (own.failures.length > 0) throw new NodesError(own.failures);
-  }
-  try {
-    await client.only(node).unary(etcdStatus, {}, { timeoutMs: 10_000 })
-      .then(() => saveSnapshot(host.files, path, snapshotOf(client.only(node))))
-      .catch(() => saveSnapshot(host.files, path, database(client.only(node)), false));
-    out.note(`${node}: its present data is saved in "${path}"`);
-  } catch (error) {
-    if (failureOf(node, error).status !== "NotFound") throw error;
-    out.note(`${node}: it has no database to save`);
-  }
+function newestOf(present: readonly Present[]): Present | undefined {
+  const revisionOf = ({ contents }: Present) => contents?.revision ?? -1n;
+  return present.toSorted((a, b) => Number(revisionOf(b) - revisionOf(a)))[0];
 }
 
-export async function restore(
+/** Finds the control planes. @throws {Error} if the backup in `check` is of another cluster */
+async function surveyCluster(
   place: Place,
-  backup: Verified,
-  options: RestoreOptions,
-): Promise<void> {
-  const { session } = place;
-  const { out, host, signal } = session;
+  check?: { readonly backup: Verified; readonly allowOtherCas: boolean },
+): Promise<Survey> {
   const client = await place.client();
-  const { nodes, withData, first } = await check(place, client, backup, options);
-  if (withData.length > 0 && !options.yes) {
-    const what = `this replaces the data of etcd on ${withData.join(", ")} with ${backup.name}`;
-    if (!host.interactive) throw new UsageError(`${what}: confirm it with --yes`);
-    out.note(`${what}: continue? [y/N]`);
-    if (!/^y(es)?$/i.test(await session.answer())) throw new Error("Nothing was erased");
+  const { nodes, reports } = await findControlPlanes(client).catch((error) => {
+    if (!isUntrusted(messageOf(error))) throw error;
+    throw new Error(`Cannot log in to the control planes. ${IF_ERASED}.\n${messageOf(error)}`);
+  });
+  const members = nodes.flatMap((node) => reports.find((one) => addressOf(one) === node) ?? []);
+  let init: NodeReport | undefined;
+  for (const member of members) {
+    const owner = addressOf(member);
+    const config = await runningConfig(client.only(owner).asControlPlane());
+    if (check) await refuseForeign(check.backup, secretsOf(config), { ...check, owner });
+    if (config.machine.type === "init") init = member;
   }
-  const wait = { timeoutMs: options.timeout, signal, say: (line: string) => out.note(line) };
+  const listed = (await place.folder())?.nodes.filter(({ role }) => role === "control-plane");
+  const silent = reports.filter(({ node, isControlPlane, isProven }) => {
+    const isExpected = isControlPlane || listed?.some(({ address }) => address === node);
+    const answersElsewhere = members.some(({ answer }) => answer?.addresses.includes(node));
+    return isExpected && !isProven && !answersElsewhere;
+  });
+  return { session: place.session, client, reports, members, silent, init };
+}
+
+function refuseSilent(silent: readonly NodeReport[]): void {
+  if (silent.length === 0) return;
+  const names = silent.map(({ node, error = "it is no control plane" }) => `${node} (${error})`);
+  const remedy = isUntrusted(names.join()) ? IF_ERASED : "Start them";
+  throw new Error(
+    `Cannot restore: these control planes may have newer data: ${names.join(", ")}. ${remedy}. ` +
+      "If they are lost, add --skip-unreachable",
+  );
+}
+
+/** Saves and reads the data of all control planes that have some. */
+async function savePresent(survey: Survey, options: ReplaceOptions): Promise<Present[]> {
+  const { session, client, members } = survey;
+  const present: Present[] = [];
+  for (const member of members) {
+    if (!await hasData(client, member)) continue;
+    const saved = await saveData(session, client, member, savePath(session, member, options));
+    if (saved) present.push({ ...saved, contents: await readSaved(session, saved) });
+  }
+  return present;
+}
+
+/** Says what `source` lacks of the members' data. Returns whether it lacks anything. */
+function reportLosses({ out }: Session, present: readonly Present[], source: Source): boolean {
+  // The members of one cluster differ by a few writes, so the newest one stands for all.
+  const clusters = Map.groupBy(present, ({ member }) => member.answer?.state?.etcdCluster?.id);
+  const reports = [...clusters.values()].flatMap((same) => {
+    const newest = newestOf(same);
+    const [summary, ...objects] = newest?.contents
+      ? lossLines(newest.contents, source.contents)
+      : [];
+    if (!newest || summary === undefined) return [];
+    const node = addressOf(newest.member);
+    return [`warning: compared with ${source.name}, ${node} ${summary}`, ...objects];
+  });
+  for (const line of reports) out.note(line);
+  return reports.length > 0;
+}
+
+/** Asks the user, erases all members, and starts them from `source`. Returns the result. */
+async function replaceCluster(
+  survey: Survey,
+  present: readonly Present[],
+  source: Source,
+  options: ReplaceOptions,
+): Promise<string> {
+  const { session, client, members } = survey;
+  const { out } = session;
+  const wait = waitOptions(session, options);
+  await confirmAndKeep(survey, present, source, options);
+  // A control plane with data already has the image of etcd.
+  const first = survey.init ?? present[0]?.member ?? members[0]!;
   async function* parts() {
-    for await (const bytes of backup.chunks()) yield { bytes };
+    for await (const bytes of source.chunks()) yield { bytes };
   }
-  out.note(`${first}: uploading the snapshot`);
-  await client.only(first).upload(etcdRecover, parts());
-  for (const node of withData) await saveData(session, client, node, options.saveDir);
+  out.note(`${addressOf(first)}: uploading the snapshot`);
+  await client.only(addressOf(first)).upload(etcdRecover, parts());
+  const replaced = replacedBy(members, present, source);
   try {
-    out.note(`${nodes.join(", ")}: restoring etcd`);
+    out.note(`${members.map(addressOf).join(", ")}: restoring etcd`);
     // None starts before all have stopped, because it would join the old members.
-    for (const node of nodes) await client.only(node).unary(etcdErase, { confirm: true }, wait);
-    for (const node of nodes.filter((node) => node !== first)) {
-      await client.only(node).unary(serviceRestart, { id: "etcd" });
+    for (const member of members) await eraseData(client, member, members, wait);
+    for (const member of members.filter((one) => one !== first)) {
+      await client.only(addressOf(member)).unary(serviceRestart, { id: "etcd" });
     }
-    const request = { recoverEtcd: true, recoverSkipHashCheck: !backup.hasHash };
-    await client.only(first).unary(bootstrap, request, wait);
+    const request = {
+      recoverEtcd: true,
+      recoverSkipHashCheck: !source.hasHash,
+      ...followsRestores(first) ? replaced : {},
+    };
+    await client.only(addressOf(first)).unary(bootstrap, request, wait);
   } catch (error) {
-    out.note("the restore is not complete, and etcd may be stopped: run the command again");
+    out.note(`the restore is not complete, and etcd may be stopped: ${source.howToRepeat}`);
     throw error;
   }
-  await awaitCluster(client, wait).catch((error) => {
-    signal.throwIfAborted();
-    throw new Error(`etcd is restored. ${messageOf(error)}; "talosctl why" names the cause`);
-  });
+  const expected = { before: survey.reports, above: replaced.highestRevision };
+  const isChecked = await awaitRestore(client, expected, wait);
+  return isChecked
+    ? `the cluster is restored from ${source.name}`
+    : `etcd runs with ${source.name}, but see the warnings above`;
 }
 
-/** Whether a new worker has the name of a Node in the backup. It cannot prove that it is that one. */
-function isNameTaken({ answer }: NodeReport, all: readonly NodeReport[]): boolean {
-  return !!answer?.problems.some((one) => one.code === "kubelet.notApproved" && one.confirmed) &&
-    !!listedMembers(all)?.nodes.some(({ name }) => name === answer?.hostname);
+/** Asks the user if there is data to replace. The saved files stay only if the answer is yes. */
+async function confirmAndKeep(
+  { session, client }: Survey,
+  present: readonly Present[],
+  source: Source,
+  options: ReplaceOptions,
+): Promise<void> {
+  if (present.length === 0) return;
+  const names = present.map(({ member }) => addressOf(member)).join(", ");
+  try {
+    await confirm(session, `this replaces etcd on ${names} with ${source.name}`, options);
+  } catch (error) {
+    for (const { path } of present) await session.host.files.remove(path);
+    throw error;
+  }
+  for (const { member, path } of present) {
+    // A cluster with a quorum has gone on writing while the user read the question.
+    if (hasQuorum(member) && !options.yes) await saveData(session, client, member, path);
+    session.out.note(`${addressOf(member)}: its present data is saved in "${path}"`);
+  }
 }
 
-/** Restarts each kubelet, which registers its Node only then, and waits for all nodes that answer. */
-async function awaitCluster(client: Client, wait: WaitOptions): Promise<void> {
-  const restartedMs = new Map<string | undefined, number>();
-  let reports: readonly NodeReport[] = [];
-  await waitUntil("that the cluster works", async () => {
-    ({ reports } = await askCluster(client));
-    const members = listedMembers(reports);
-    if (!members?.complete) return "waiting for Kubernetes";
-    const up = reports.filter(({ answer }) => answer);
-    const joining = up.filter((one) => isControlPlane(one) && !hasQuorum(one)).map(addressOf);
-    if (joining.length > 0) return `waiting for ${joining.sort().join(", ")} to join etcd`;
-    for (const one of up.filter(({ answer }) => !restartedMs.has(answer?.hostname))) {
-      await client.only(addressOf(one)).unary(serviceRestart, { id: "kubelet" });
-      restartedMs.set(one.answer?.hostname, performance.now());
-    }
-    // The backup has the Ready of its time, so only a new heartbeat shows that a kubelet works.
-    const late = up.filter((one) => !isNameTaken(one, reports)).filter(({ answer }) =>
-      !members.nodes.some(({ address, ready, heartbeatAge }) =>
-        answer?.addresses.includes(address) && ready && heartbeatAge &&
-        durationMs(heartbeatAge) < performance.now() - restartedMs.get(answer.hostname)!
-      )
-    ).map(addressOf);
-    return late.length > 0 ? `waiting for ${late.sort().join(", ")} to be Ready` : undefined;
-  }, wait);
-  const taken = reports.flatMap((one) => isNameTaken(one, reports) ? one.answer!.hostname : []);
-  if (taken.length > 0) {
-    wait.say(`warning: erased workers join only after "kubectl delete node ${taken.join(" ")}"`);
-  }
-  for (const { node } of reports.filter(({ error }) => error)) {
-    wait.say(
-      `warning: ${node} does not answer; if it is gone, remove it with "kubectl delete node"`,
-    );
-  }
+/** Returns the fields of `BootstrapRequest` that describe the clusters before the restore. */
+function replacedBy(members: readonly NodeReport[], present: readonly Present[], source: Source) {
+  const databases = [source.contents, ...present.flatMap(({ contents }) => contents ?? [])];
+  const ids = [
+    source.clusterId,
+    ...members.map(({ answer }) => answer?.state?.etcdCluster?.id),
+    ...present.flatMap(({ contents }) => contents ? clusterIdsIn(contents.history) : []),
+  ].filter((id) => id !== undefined);
+  return {
+    replacedClusters: [...new Set(ids)].slice(0, MAX_CLUSTERS),
+    highestRevision: databases.map(({ revision }) => revision).reduce((a, b) => a > b ? a : b),
+  };
 }
+
+/** A node accepts no more IDs in one request. */
+const MAX_CLUSTERS = 100;

@@ -14,11 +14,15 @@ import {
 } from "$lib/backup/mod.ts";
 import { UsageError } from "$lib/cli/mod.ts";
 import { decodeSecrets, type SecretsBundle } from "$lib/config/mod.ts";
-import { SnapshotCheck } from "$lib/etcd/mod.ts";
+import {
+  checkDatabase,
+  type DatabaseContents,
+  readContents,
+  SnapshotCheck,
+} from "$lib/etcd/mod.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { keyFingerprints } from "$lib/pki/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { checkDatabase } from "../etcd_database.ts";
 import { fileChunks, fileReason, readText, SECRET, statIfPresent, writeAll } from "../files.ts";
 import { humanBytes } from "../output/format.ts";
 import { chooseBackup, signedBy } from "./choose.ts";
@@ -36,6 +40,7 @@ export interface Verified extends Disposable {
   readonly isSigned: boolean;
   /** Reads the snapshot from its start. */
   chunks(): Chunks;
+  contents(): DatabaseContents;
 }
 
 export interface VerifyOptions {
@@ -224,8 +229,9 @@ export async function verify(
   }
   failed.move();
   const isSigned = statement !== undefined;
+  const contents = () => readContents(file, size);
   const close = () => file.close();
-  return { name, ...found, hasHash, secrets, isSigned, chunks, [Symbol.dispose]: close };
+  return { name, ...found, hasHash, secrets, isSigned, chunks, contents, [Symbol.dispose]: close };
 }
 
 const CAS = { ca: "machine.ca", kubernetesCa: "cluster.ca", etcdCa: "cluster.etcd.ca" } as const;

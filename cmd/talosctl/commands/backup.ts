@@ -1,4 +1,5 @@
 import { entry, flag, group } from "$lib/cli/mod.ts";
+import { REPLACE_FLAGS } from "../backup/flags.ts";
 import type { Place } from "../backup/place.ts";
 import { isStdout, statIfPresent, writeOutput } from "../files.ts";
 import { FOLDER_FLAGS, RENDER_FLAGS } from "../folder/flags.ts";
@@ -123,8 +124,9 @@ const restore = command({
   summary: "Restore the cluster from a backup or a snapshot",
   description:
     `Restore the cluster from a backup, by default the newest, or from a file of 'talosctl etcd snapshot'.
-It checks the backup and all control planes, and saves the data that they still have. Only then it
-replaces the data of etcd on all of them, and restarts the kubelets. It erases nothing else.
+It checks the backup and all control planes, saves the data that they still have, and says what the
+backup lacks. Only then it replaces the data of etcd on all of them. It erases nothing else. If a
+control plane has survived, 'talosctl etcd recover' keeps its newer data.
 
   talosctl backup restore --identity backup.key
   talosctl backup restore etcd.db --force`,
@@ -132,17 +134,15 @@ replaces the data of etcd on all of them, and restarts the kubelets. It erases n
   flags: {
     ...VERIFY_FLAGS,
     force: flag.boolean("restore although etcd has a quorum, and lose all later changes"),
-    yes: flag.boolean("do not ask before data is replaced", { short: "y" }),
     skipUnreachable: flag.boolean("restore without the control planes that do not answer"),
-    saveDir: flag.string("where the present data is saved", { shownFallback: "~/.talos/etcd" }),
-    timeout: flag.duration("how long to wait for each step", { fallback: 15 * 60_000 }),
+    ...REPLACE_FLAGS,
   },
   async run(flags, session: Session, [wanted = ""]) {
     using place = await placeOf(session, flags);
     const { verify } = await import("../backup/verify.ts");
     using backup = await verify(place, wanted, { ...flags, changesNodes: true });
-    await (await import("../backup/restore.ts")).restore(place, backup, flags);
-    session.out.line(`the cluster is restored from ${backup.name}`);
+    const { restoreBackup } = await import("../backup/restore.ts");
+    session.out.line(await restoreBackup(place, backup, flags));
   },
   complete,
 });

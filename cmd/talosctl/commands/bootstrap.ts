@@ -6,12 +6,16 @@ import { command, type Session } from "../session.ts";
 /** The node answers when it has pulled the image, restored the data and started etcd. */
 const REPAIR = { timeoutMs: 30 * 60_000 };
 
+/** After /var was erased, the node has to pull the images of Kubernetes again. */
+const KUBERNETES_MS = 15 * 60_000;
+
 export const bootstrapCommand = command({
   description:
     `Bootstrap the cluster: the node starts a new etcd cluster, which the other control plane nodes
 join. Run it once for each cluster, on one node. With --recover-from, etcd starts from a snapshot
 that 'talosctl etcd snapshot' has saved. A node that was part of a cluster starts an empty one
-only with --force. With either flag, the command waits until etcd runs, or fails with the reason.`,
+only with --force, and the command then waits until etcd runs. After --recover-from, it also checks
+Kubernetes on this node. 'talosctl backup restore' restores and checks all control planes.`,
   flags: {
     force: flag.boolean("start a new cluster although the node knows of another one"),
     recoverFrom: flag.string("recover etcd cluster from the snapshot"),
@@ -30,6 +34,9 @@ only with --force. With either flag, the command waits until etcd runs, or fails
     }
     await client.upload(etcdRecover, chunksOf(session, recoverFrom));
     await client.unary(bootstrap, { recoverEtcd: true, recoverSkipHashCheck, force }, REPAIR);
+    const { awaitOwnRestore } = await import("../backup/restore_wait.ts");
+    const say = (line: string) => session.out.note(line);
+    await awaitOwnRestore(client, { timeoutMs: KUBERNETES_MS, signal: session.signal, say });
     session.out.line(`etcd is restored from "${recoverFrom}"`);
   },
 });

@@ -1,5 +1,5 @@
-import { dirname } from "node:path";
 import { exactly, group } from "$lib/cli/mod.ts";
+import { checkDatabase } from "$lib/etcd/database.ts";
 import { SnapshotCheck } from "$lib/etcd/snapshot_check.ts";
 import {
   EtcdMemberAlarm_Type,
@@ -8,12 +8,9 @@ import {
 } from "$proto/machine/machine_pb.ts";
 import { command, type Session, tableCommand } from "../session.ts";
 import { humanBytes, nodeRows } from "../output/format.ts";
-import type { Client } from "../client/client.ts";
-import { NodesError } from "../client/errors.ts";
-import { checkDatabase } from "../etcd_database.ts";
-import { fileChunks, fileReason, SECRET, statIfPresent, writeAll } from "../files.ts";
+import { saveSnapshot, snapshotOf } from "../backup/snapshot_file.ts";
+import { fileChunks } from "../files.ts";
 import { etcdMembers } from "./_completion.ts";
-import type { HostFiles } from "../host.ts";
 
 const membersCommand = tableCommand({
   summary: "Get the list of etcd cluster members",
@@ -100,6 +97,8 @@ export const etcdCommand = group<Session>({
     { names: ["forfeit-leadership"], load: () => Promise.resolve(forfeitCommand) },
     { names: ["leave"], load: () => Promise.resolve(leaveCommand) },
     { names: ["members"], load: () => Promise.resolve(membersCommand) },
+    { names: ["recover"], load: async () => (await import("./etcd_recovery.ts")).recoverCommand },
+    { names: ["rejoin"], load: async () => (await import("./etcd_recovery.ts")).rejoinCommand },
     { names: ["remove-member"], load: () => Promise.resolve(removeCommand) },
     { names: ["snapshot"], load: () => Promise.resolve(snapshotCommand) },
     { names: ["status"], load: () => Promise.resolve(statusCommand) },
@@ -190,49 +189,3 @@ It needs no node. Of several files from one cluster, that with the highest revis
     );
   },
 });
-
-export async function* snapshotOf(client: Client): AsyncGenerator<Uint8Array> {
-  const stream = client.stream(MachineService.method.etcdSnapshot, {});
-  for await (const { message } of stream) yield message.bytes;
-  if (client.failures.length > 0) throw new NodesError(client.failures);
-}
-
-/**
- * Saves a snapshot to a temporary file and renames it if the checksum is right, so that an
- * incomplete one never looks like a backup. Returns the size. @throws {Error}
- */
-export async function saveSnapshot(
-  files: HostFiles,
-  path: string,
-  chunks: AsyncIterable<Uint8Array>,
-  hasHash = true,
-): Promise<number> {
-  // Keeps a symbolic link, for example to a larger disk.
-  const target = await files.realPath(path).catch(() => path);
-  // Another process can write a snapshot to the same path.
-  const part = `${target}.${crypto.randomUUID()}.part`;
-  const check = new SnapshotCheck();
-  const old = await statIfPresent(files, path);
-  if (old && !old.isFile) throw new Error(`Cannot write "${path}": it is not a file`);
-  try {
-    await files.mkdir(dirname(path), { recursive: true });
-    using file = await files.open(part, { write: true, createNew: true, mode: SECRET });
-    for await (const chunk of chunks) {
-      check.push(chunk);
-      await writeAll(file, chunk);
-    }
-    if (hasHash) check.requireValid();
-    await file.sync();
-    await files.rename(part, target);
-    return check.size;
-  } catch (error) {
-    await files.remove(part).catch(() => {});
-    if (!(error instanceof Error) || !isFileError(error)) throw error;
-    throw new Error(`Cannot write "${path}": ${fileReason(error)}`, { cause: error });
-  }
-}
-
-function isFileError(error: Error): boolean {
-  return Object.values(Deno.errors).some((kind) => error instanceof kind) ||
-    /os error \d+/.test(error.message);
-}

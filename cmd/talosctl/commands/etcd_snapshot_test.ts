@@ -7,7 +7,7 @@ import { TestNode, testPki, testTalosconfig } from "../testing/cluster.ts";
 import { SNAPSHOT } from "../testing/kubernetes.ts";
 import { testRoutes } from "../testing/machine.ts";
 import { SnapshotCheck } from "$lib/etcd/mod.ts";
-import { saveSnapshot } from "./etcd.ts";
+import { saveSnapshot } from "../backup/snapshot_file.ts";
 
 async function* pieces(bytes: Uint8Array, size: number): AsyncGenerator<Uint8Array> {
   for (let at = 0; at < bytes.length; at += size) yield bytes.slice(at, at + size);

@@ -17,7 +17,8 @@ export function asWorkerAnswer(answer: NodeProblems): NodeProblems {
   if (!state) return own;
   // A node without a configuration has no type.
   const machineType = state.machineType === "" ? "" : "worker";
-  own.state = create(NodeStateSchema, { machineType, version: state.version, trial: state.trial });
+  const { version, trial, restore } = state;
+  own.state = create(NodeStateSchema, { machineType, version, trial, ...restore && { restore } });
   return own;
 }
 

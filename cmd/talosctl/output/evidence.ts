@@ -11,6 +11,7 @@ import {
   type NodeProblems,
   type ProbeStep,
 } from "$proto/inspect/inspect_pb.ts";
+import { clusterOf, clusterProblem, hasLostQuorum, RECOVER_ADVICE } from "./etcd_clusters.ts";
 import { shellWord } from "./format.ts";
 
 /** The answer of a node, or why there is none. */
@@ -170,8 +171,12 @@ const RULES: Partial<Record<ProblemCode, Rule>> = {
 };
 
 /** Whether the answers of other nodes can change what `why` says about this one. */
-export function needsEvidence({ answer, isOld }: NodeReport): boolean {
-  return answer ? answer.problems.some(({ code }) => Object.hasOwn(RULES, code)) : !isOld;
+export function needsEvidence(report: NodeReport): boolean {
+  const { answer, isOld } = report;
+  if (!answer) return !isOld;
+  // Only the other control planes can show that there are two etcd clusters.
+  const hasPeers = clusterOf(report) !== undefined && answer.members?.controlPlanes.length !== 1;
+  return hasPeers || answer.problems.some(({ code }) => Object.hasOwn(RULES, code));
 }
 
 /** Returns the nodes of Kubernetes, according to the first of `cluster` that has listed them. */
@@ -231,6 +236,13 @@ function cordonProblems(own: KubernetesNode | undefined, members: Members | unde
   return [{ ...asType(code), subject: "", detail, remedy, explains: [], isConfirmed: true }];
 }
 
+function splitProblems(report: NodeReport, cluster: readonly NodeReport[]) {
+  const problem = clusterProblem(report, cluster);
+  if (!problem) return [];
+  const { explains } = PROBLEM_TYPES[problem.code];
+  return [{ ...asType(problem.code), ...problem, explains, isConfirmed: true }];
+}
+
 /** Returns the problems of a node. `cluster` has all nodes that were asked. */
 export function observations(report: NodeReport, cluster: readonly NodeReport[]): Observed[] {
   const { node, answer, error = "", absence, isOld, isControlPlane } = report;
@@ -255,9 +267,12 @@ export function observations(report: NodeReport, cluster: readonly NodeReport[])
     wasListed: listedMembers(cluster)?.removed.some(({ address }) => address === node) ?? false,
   };
   const cordoned = answer ? cordonProblems(evidence.kubernetesNode, listedMembers(cluster)) : [];
-  return [...own, ...cordoned].map((one) => {
+  const isQuorumLost = !answer && isControlPlane && hasLostQuorum(cluster);
+  return [...own, ...cordoned, ...splitProblems(report, cluster)].map((one) => {
     const problem = { ...one, node, report };
     const rule = Object.hasOwn(RULES, one.code) ? RULES[one.code as ProblemCode] : undefined;
-    return { ...problem, ...rule?.(problem, evidence) };
+    const observed = { ...problem, ...rule?.(problem, evidence) };
+    if (!isQuorumLost) return observed;
+    return { ...observed, remedy: `${observed.remedy}; ${RECOVER_ADVICE}` };
   });
 }

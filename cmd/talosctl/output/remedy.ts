@@ -6,7 +6,7 @@ import { shellWord } from "./format.ts";
 const COMMAND = /"talosctl ([^"]*)"( on a control plane)?/g;
 /** Commands that call no node, choose their nodes themselves, or already name one. */
 const WITHOUT_NODE =
-  /^(validate|gen|cluster|config |etcd check-snapshot|rotate-ca|health)|(^| )(-n|--nodes) /;
+  /^(validate|gen|cluster|config |etcd (check-snapshot|recover)|rotate-ca|health)|(^| )(-n|--nodes) /;
 
 /** Adds `flags` and `-n` to each command of talosctl in a remedy for the node of `report`. */
 export function withTarget(

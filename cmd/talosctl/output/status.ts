@@ -1,6 +1,7 @@
 /** The state of a cluster, with one row for each node. */
 import { EtcdState } from "$proto/inspect/inspect_pb.ts";
 import { type Diagnosis, isSerious } from "./diagnosis.ts";
+import { clusterProblem, isReplaced } from "./etcd_clusters.ts";
 import { kubernetesNodeOf, type NodeReport } from "./evidence.ts";
 
 /** `talosctl status -o json` prints one for each node. An empty text means unknown, or does not apply. */
@@ -13,7 +14,7 @@ export interface NodeStatus {
   /** Null if Kubernetes has not listed the node. */
   readonly ready: boolean | null;
   readonly cordoned: boolean;
-  readonly etcd: "healthy" | "no quorum" | "down" | "";
+  readonly etcd: "healthy" | "no quorum" | "down" | "replaced" | "split" | "";
   readonly trial: string;
   /** The most important root cause on the node, or else the one elsewhere that affects it. */
   readonly problem: { code: string; summary: string; node: string; serious: boolean } | null;
@@ -24,6 +25,13 @@ const ETCD = {
   [EtcdState.NO_QUORUM]: "no quorum",
   [EtcdState.QUORUM]: "healthy",
 } as const;
+
+function etcdColumn(report: NodeReport, cluster: readonly NodeReport[]): NodeStatus["etcd"] {
+  const state = report.answer?.state;
+  if (state?.machineType !== "controlplane") return "";
+  if (isReplaced(report, cluster)) return "replaced";
+  return clusterProblem(report, cluster) ? "split" : ETCD[state.etcd] ?? "";
+}
 
 /** Returns control planes first. `cluster` has all nodes that were asked. */
 export function nodeStatuses(
@@ -46,7 +54,7 @@ export function nodeStatuses(
       kubelet: listed?.kubeletVersion ?? "",
       ready: listed?.ready ?? null,
       cordoned: listed?.cordoned ?? false,
-      etcd: state?.machineType === "controlplane" ? ETCD[state.etcd] ?? "" : "",
+      etcd: etcdColumn(report, cluster),
       trial: state?.trial ?? "",
       problem: cause
         ? {

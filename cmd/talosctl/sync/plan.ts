@@ -1,8 +1,15 @@
 /** Turns the facts about the nodes into steps. It has no effects, and needs no record of past runs. */
+import { problemText } from "$lib/problems/mod.ts";
 import type { MachineConfig } from "$lib/config/mod.ts";
 import type { ReleaseSnapshot } from "$lib/upgrade/mod.ts";
 import { parseKubernetesRelease, pathFault } from "../commands/images.ts";
 import type { FolderNode, Rendered } from "../folder/mod.ts";
+import {
+  clusterProblem,
+  hasLostQuorum,
+  isReplaced,
+  RECOVER_ADVICE,
+} from "../output/etcd_clusters.ts";
 import { isUntrusted } from "../output/evidence.ts";
 import { activity, answers, hasQuorum, heartbeatMs, type NodeState } from "./state.ts";
 
@@ -98,6 +105,7 @@ export function makePlan(facts: Facts, request: Request): Plan {
       })
     );
   for (const node of staying) checkNode(node, facts, request, plan);
+  checkEtcd(staying, plan);
   const removals = leaving.flatMap((node) => removalSteps(node, staying, plan));
   plan.steps.push(
     // While a member is down, etcd accepts no new one, and no other one may reboot.
@@ -138,6 +146,16 @@ export function isInCluster({ listed, memberId }: NodeFacts): boolean {
   return listed !== undefined || memberId !== undefined;
 }
 
+/** Adds the refusals and the advice that are about etcd as a whole. */
+function checkEtcd(nodes: readonly NodeFacts[], plan: Plan): void {
+  const problems = nodes.map((node) => clusterProblem(node, nodes));
+  const split = problems.find((problem) => problem?.code === "etcd.split");
+  if (split) plan.refusals.push(problemText(split));
+  if (plan.refusals.length > 0 && hasLostQuorum(nodes)) {
+    plan.refusals.push(`etcd has no quorum: ${RECOVER_ADVICE}`);
+  }
+}
+
 function checkNode(node: NodeFacts, facts: Facts, request: Request, plan: Plan): void {
   const { name, error = "", otherSecrets = [] } = node;
   const refuse = (reason: string) => void plan.refusals.push(`${name}: ${reason}`);
@@ -152,6 +170,9 @@ function checkNode(node: NodeFacts, facts: Facts, request: Request, plan: Plan):
   }
   const matters = node.isControlPlane && isInCluster(node);
   if (!request.selected.includes(name) && !matters) return;
+  if (isReplaced(node, facts.nodes)) {
+    return refuse(`etcd was restored without it; run "talosctl -n ${node.node} etcd rejoin"`);
+  }
   if (node.fault) return refuse(node.fault);
   if (node.fingerprint) {
     if (!isInCluster(node) || isLeaving(node, request)) return;

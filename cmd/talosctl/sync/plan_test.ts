@@ -149,3 +149,31 @@ Deno.test("newProblems() returns those of any node that it did not have before",
   const found = causes.map(({ code, nodes }) => `${code} ${nodes}`).sort();
   assert.deepEqual(found, ["node.pressure w2", "node.unreachable w3"]);
 });
+
+function inCluster(name: string, etcdCluster: object): NodeFacts {
+  const state = { etcd: EtcdState.QUORUM, etcdCluster };
+  return node(name, { answer: create(NodeProblemsSchema, { state }) });
+}
+
+Deno.test("makePlan() refuses control planes that are in different etcd clusters", () => {
+  const old = inCluster("c2", { id: "1" });
+  const restored = inCluster("c1", { id: "2", restoreRevision: 9n, replaced: ["1"] });
+  assert.equal(plan([inCluster("c1", { id: "1" }), old]).refusal, "");
+  assert.match(plan([restored, old]).refusal, /^c2: etcd was restored .*-n c2 etcd rejoin"$/);
+  assert.match(
+    plan([inCluster("c1", { id: "3" }), old]).refusal,
+    /2 cluster IDs: c1 in 3; c2 in 1/,
+  );
+});
+
+Deno.test("makePlan() names the recovery only when the quorum is lost", () => {
+  const survivor = node("c1", answer(EtcdState.NO_QUORUM));
+  assert.match(plan([survivor, silent("c2", DOWN)]).refusal, /gone for good.*etcd recover"$/);
+  assert.doesNotMatch(plan([node("c1"), silent("c2", DOWN)]).refusal, /recover/);
+});
+
+Deno.test("newProblems() reports a control plane that has entered another etcd cluster", () => {
+  const before = [inCluster("c1", { id: "1" }), inCluster("c2", { id: "1" })];
+  const { causes } = newProblems(before, [before[0]!, inCluster("c2", { id: "2" })]);
+  assert.deepEqual(causes.map(({ code }) => code), ["etcd.split"]);
+});

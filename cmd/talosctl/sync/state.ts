@@ -2,13 +2,16 @@
 import { durationMs } from "@bufbuild/protobuf/wkt";
 import { problemId } from "$lib/problems/mod.ts";
 import type { MachineStatusSpec } from "$lib/resources/mod.ts";
-import { EtcdState, type KubernetesNode } from "$proto/inspect/inspect_pb.ts";
+import { type KubernetesNode } from "$proto/inspect/inspect_pb.ts";
 import type { Client } from "../client/client.ts";
 import { failureOf } from "../client/errors.ts";
 import { diagnose, type Diagnosis } from "../output/diagnosis.ts";
+import { hasQuorum } from "../output/etcd_clusters.ts";
 import { kubernetesNodeOf, type NodeReport, observations } from "../output/evidence.ts";
 import { ask } from "../reports.ts";
 import { readMachineStatus } from "../stop_wait.ts";
+
+export { hasQuorum };
 
 export interface Member {
   /** As the user calls it. */
@@ -37,10 +40,6 @@ export async function readStates(members: readonly Member[]): Promise<NodeState[
     return { ...member, ...report, ...("machine" in status || report.isOld) && status, node };
   }));
   return states.map((state) => ({ ...state, listed: kubernetesNodeOf(state, states) }));
-}
-
-export function hasQuorum({ answer }: NodeReport): boolean {
-  return answer?.state?.etcd === EtcdState.QUORUM;
 }
 
 export function answers({ answer, isOld = false }: NodeReport): boolean {

@@ -1,0 +1,78 @@
+/** Says what a restore would undo, by comparing the keys of two databases of etcd. */
+import { type DatabaseContents, restoreRevisionIn } from "$lib/etcd/mod.ts";
+import { printable } from "$lib/text/mod.ts";
+
+/** Objects that Kubernetes rewrites all the time, and that no user misses. */
+const TRANSIENT = /^\/registry\/(leases|events|masterleases|peerserverleases|ranges)\//;
+/** The kinds that etcd stores under another name than the one of the API. */
+const STORED_AS: Readonly<Record<string, string>> = {
+  "minions": "nodes",
+  "services/specs": "services",
+  "services/endpoints": "endpoints",
+};
+const MAX_KINDS = 8;
+const MAX_NAMES = 3;
+
+/**
+ * Returns lines about the objects that `member` has in a newer state than `restored`, or no lines
+ * if a restore loses nothing of it. Only names are shown, because values can be secrets.
+ */
+export function lossLines(member: DatabaseContents, restored: DatabaseContents): string[] {
+  const isSameHistory = restoreRevisionIn(member.history) === restoreRevisionIn(restored.history);
+  if (isSameHistory && member.revision <= restored.revision) return [];
+  const own = [...member.keys].filter(([key]) => isObject(key));
+  const created = own.filter(([key]) => !restored.keys.has(key)).map(([key]) => key);
+  const changed = own
+    .filter(([key, revision]) => revision > (restored.keys.get(key) ?? revision))
+    .map(([key]) => key);
+  // A member from before the last restore has not deleted what was created after that.
+  const deleted = [...restored.keys]
+    .filter(([key, revision]) => isObject(key) && revision <= member.revision)
+    .filter(([key]) => !member.keys.has(key))
+    .map(([key]) => key);
+  const objects = [
+    ...describe("lost", created),
+    ...describe("set back", changed),
+    ...describe("brought back", deleted),
+  ];
+  if (!isSameHistory) {
+    return objects.length === 0
+      ? []
+      : ["has other data, because etcd was restored before", ...objects];
+  }
+  const count = member.revision - restored.revision;
+  const writes = `has newer data, with ${count} more ${count === 1n ? "write" : "writes"}`;
+  return objects.length === 0
+    ? [`${writes} to leases, events or other keys`]
+    : [writes, ...objects];
+}
+
+function isObject(key: string): boolean {
+  return key.startsWith("/registry/") && !TRANSIENT.test(key);
+}
+
+/** Splits a key such as `/registry/example.com/widgets/default/a`. */
+function objectAt(key: string): { readonly kind: string; readonly name: string } {
+  const parts = key.split("/").slice(2);
+  const [first = ""] = parts;
+  const hasGroup = first.includes(".") || first === "services";
+  const stored = parts.splice(0, hasGroup ? 2 : 1).join("/");
+  return {
+    kind: Object.hasOwn(STORED_AS, stored) ? STORED_AS[stored]! : stored,
+    name: parts.join("/"),
+  };
+}
+
+/** Returns a line for each of the most frequent kinds. */
+function describe(effect: string, keys: readonly string[]): string[] {
+  const kinds = [...Map.groupBy(keys.map(objectAt), ({ kind }) => kind)]
+    .toSorted(([, a], [, b]) => b.length - a.length);
+  const lines = kinds.slice(0, MAX_KINDS).map(([kind, objects]) => {
+    const names = objects.slice(0, MAX_NAMES).map(({ name }) => name).join(", ");
+    const more = objects.length > MAX_NAMES ? ` and ${objects.length - MAX_NAMES} more` : "";
+    return `  ${effect}: ${kind} ${names}${more}`;
+  });
+  const others = kinds.slice(MAX_KINDS).map(([kind, { length }]) => `${kind} (${length})`);
+  if (others.length > 0) lines.push(`  ${effect}: also ${others.join(", ")}`);
+  return lines.map(printable);
+}

@@ -1,0 +1,162 @@
+/** Saves and erases the data of etcd members, for the commands that replace it. */
+import { isIP } from "node:net";
+import { join } from "node:path";
+import { UsageError } from "$lib/cli/mod.ts";
+import { retry } from "$lib/clock/mod.ts";
+import { checkDatabase, type DatabaseContents, readContents } from "$lib/etcd/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
+import { MachineService } from "$proto/machine/machine_pb.ts";
+import type { Client } from "../client/client.ts";
+import { failureOf, NodesError } from "../client/errors.ts";
+import type { NodeReport } from "../output/evidence.ts";
+import type { Session } from "../session.ts";
+import type { WaitOptions } from "../upgrade_wait.ts";
+import { saveSnapshot, snapshotOf } from "./snapshot_file.ts";
+
+const { etcdErase, etcdStatus, read } = MachineService.method;
+
+/** The values of `REPLACE_FLAGS`. */
+export interface ReplaceOptions {
+  readonly yes: boolean;
+  readonly saveDir: string;
+  /** For each step, in milliseconds. */
+  readonly timeout: number;
+}
+
+/** The data of a member, in a file on this computer. */
+export interface SavedData {
+  readonly member: NodeReport;
+  readonly path: string;
+  /** False for a copy of the database file, which has neither a checksum nor the log. */
+  readonly isSnapshot: boolean;
+}
+
+/** Returns the value of `--nodes` that selects a node. */
+export function addressOf({ target, node }: NodeReport): string {
+  return target ?? node;
+}
+
+/** Whether a node runs v0.4.0 or later, and so does its part of a restore by itself. */
+export function followsRestores({ answer }: NodeReport): boolean {
+  return answer?.state?.restore !== undefined;
+}
+
+export function waitOptions({ out, signal }: Session, { timeout }: ReplaceOptions): WaitOptions {
+  return { timeoutMs: timeout, signal, say: (line) => out.note(line) };
+}
+
+/** Returns whether a control plane has data of etcd. */
+export async function hasData(client: Client, member: NodeReport): Promise<boolean> {
+  const node = addressOf(member);
+  const [answer] = await retry(() => client.only(node).unary(etcdErase, {}), {
+    // A node that has just got its configuration is still booting.
+    isRetriable: (error) => failureOf(node, error).status === "FailedPrecondition",
+    pauseMs: 1_000,
+    limitMs: 120_000,
+    signal: client.signal,
+  });
+  return answer?.message.hadData ?? false;
+}
+
+/** Returns a new path for the data of a member. */
+export function savePath(
+  { host }: Session,
+  member: NodeReport,
+  { saveDir }: ReplaceOptions,
+): string {
+  const name = `${addressOf(member)}-${new Date().toISOString()}.db`.replace(/[^\w.-]/g, "");
+  return join(saveDir || join(host.home, ".talos", "etcd"), name);
+}
+
+/**
+ * Saves a snapshot of a member, or else its database file. Returns undefined if it has neither.
+ *
+ * @throws {Error} if its data cannot be saved
+ */
+export async function saveData(
+  { host, out, signal }: Session,
+  client: Client,
+  member: NodeReport,
+  path: string,
+): Promise<SavedData | undefined> {
+  const node = addressOf(member);
+  const own = () => client.only(node).asControlPlane();
+  try {
+    const fromDiskIfDown = followsRestores(member);
+    // The snapshot of a member that has never had a quorum would not end.
+    if (!fromDiskIfDown) await own().unary(etcdStatus, {}, { timeoutMs: 10_000 });
+    await saveSnapshot(host.files, path, snapshotOf(own(), { fromDiskIfDown }));
+    return { member, path, isSnapshot: true };
+  } catch (error) {
+    signal.throwIfAborted();
+    out.note(
+      `warning: ${node} gives no snapshot, so only its database file is copied. That lacks the ` +
+        `write-ahead log, and so can lack the last writes: ${failureOf(node, error).reason}`,
+    );
+  }
+  try {
+    await saveSnapshot(host.files, path, databaseFile(own()), false);
+    return { member, path, isSnapshot: false };
+  } catch (error) {
+    if (failureOf(node, error).status !== "NotFound") throw error;
+    out.note(`${node}: it has no database to save`);
+    return undefined;
+  }
+}
+
+async function* databaseFile(client: Client): AsyncGenerator<Uint8Array> {
+  const path = "/var/lib/etcd/member/snap/db";
+  for await (const { message } of client.stream(read, { path })) yield message.bytes;
+  if (client.failures.length > 0) throw new NodesError(client.failures);
+}
+
+/** Reads saved data. Returns undefined, with a warning, if it is damaged. */
+export async function readSaved(
+  { host, out }: Session,
+  { member, path }: SavedData,
+): Promise<DatabaseContents | undefined> {
+  using file = await host.files.open(path);
+  const { size } = await file.stat();
+  try {
+    const checked = checkDatabase(file, size);
+    if ("fault" in checked) throw new Error(checked.fault);
+    return readContents(file, size);
+  } catch (error) {
+    out.note(
+      `warning: the data of ${addressOf(member)} is damaged, so it is not known whether it is ` +
+        `newer: ${messageOf(error)}`,
+    );
+    return undefined;
+  }
+}
+
+/** Asks whether to do `what`, unless `--yes` is given. @throws {Error} unless the user agrees */
+export async function confirm(
+  session: Session,
+  what: string,
+  { yes }: ReplaceOptions,
+): Promise<void> {
+  if (yes) return;
+  if (!session.host.interactive) throw new UsageError(`${what}: confirm it with --yes`);
+  session.out.note(`${what}: continue? [y/N]`);
+  if (!/^y(es)?$/i.test(await session.answer())) throw new Error("Nothing was erased");
+}
+
+/**
+ * Stops a member with the pods of its control plane, and erases its data.
+ *
+ * @param next the control planes that will be members, in case the node knows other addresses
+ */
+export async function eraseData(
+  client: Client,
+  member: NodeReport,
+  next: readonly NodeReport[],
+  wait: WaitOptions,
+): Promise<void> {
+  const addresses = next.flatMap((one) => {
+    const address = addressOf(one);
+    return isIP(address) === 0 ? one.answer?.addresses.slice(0, 1) ?? [] : [address];
+  });
+  const controlPlanes = followsRestores(member) ? addresses : [];
+  await client.only(addressOf(member)).unary(etcdErase, { confirm: true, controlPlanes }, wait);
+}

@@ -1,0 +1,80 @@
+/** Moves a control plane with the data of another etcd cluster into the one that has a quorum. */
+import { MachineService } from "$proto/machine/machine_pb.ts";
+import type { Client } from "../client/client.ts";
+import { clusterOf, hasQuorum, isReplaced } from "../output/etcd_clusters.ts";
+import type { NodeReport } from "../output/evidence.ts";
+import { ask, askCluster } from "../reports.ts";
+import type { Session } from "../session.ts";
+import { waitUntil } from "../upgrade_wait.ts";
+import {
+  addressOf,
+  confirm,
+  eraseData,
+  hasData,
+  type ReplaceOptions,
+  saveData,
+  savePath,
+  waitOptions,
+} from "./members.ts";
+import { askAgain, controlPlaneFault, Kubelets } from "./restore_wait.ts";
+
+/**
+ * Returns the members of the cluster that `node` would join.
+ *
+ * @throws {Error} unless exactly one other cluster has a quorum
+ */
+export function clusterToJoin(node: NodeReport, cluster: readonly NodeReport[]): NodeReport[] {
+  const refuse = (why: string) => new Error(`Cannot move ${node.node} to another cluster: ${why}`);
+  if (!node.isProven) throw refuse(node.error ?? "it is not a control plane");
+  const working = cluster.filter((one) => hasQuorum(one) && clusterOf(one));
+  const others = working.filter((one) => clusterOf(one)?.id !== clusterOf(node)?.id);
+  // A cluster that a restore has replaced is about to stop.
+  const current = others.filter((one) => !isReplaced(one, cluster));
+  const ids = new Set(current.map((one) => clusterOf(one)?.id));
+  if (ids.size === 1) return current;
+  if (ids.size > 1) {
+    throw refuse(`${ids.size} others have a quorum; switch off the control planes of all but one`);
+  }
+  throw refuse(
+    working.length > 0
+      ? 'it already belongs to the cluster that has a quorum; "talosctl why" says what it needs'
+      : "no other control plane has a quorum; start them, name one with --endpoints, or run " +
+        '"talosctl etcd recover" if they are gone for good',
+  );
+}
+
+/** Saves and erases the data of the only node of `client`. Returns the line with the result. */
+export async function rejoin(
+  session: Session,
+  client: Client,
+  options: ReplaceOptions,
+): Promise<string> {
+  const { reports } = await askCluster(client);
+  const [wanted = addressOf(reports[0]!)] = client.nodes;
+  const node = await ask(client.only(wanted), wanted);
+  const others = clusterToJoin(node, reports);
+  const names = others.map(addressOf).join(", ");
+  const wait = waitOptions(session, options);
+  if (await hasData(client, node)) {
+    // The data of a replaced member serves nobody, and it is saved.
+    if (!isReplaced(node, reports)) {
+      await confirm(session, `this replaces etcd on ${wanted} with the data of ${names}`, options);
+    }
+    const saved = await saveData(session, client, node, savePath(session, node, options));
+    if (saved) session.out.note(`${wanted}: its present data is saved in "${saved.path}"`);
+  }
+  await eraseData(client, node, others, wait);
+  await client.only(wanted).unary(MachineService.method.serviceRestart, { id: "etcd" });
+
+  const target = clusterOf(others[0]!)!;
+  await waitUntil(`that ${wanted} has joined etcd`, async () => {
+    const [now = node] = await askAgain(client, [node]);
+    if (!hasQuorum(now) || clusterOf(now)?.id !== target.id) return `${wanted} is joining etcd`;
+    const fault = target.restoreRevision > 0 && controlPlaneFault(now, 0n);
+    return fault ? `${wanted} ${fault}` : undefined;
+  }, wait);
+  // The kubelet may have registered with the other cluster, so it is restarted in any case.
+  const kubelets = new Kubelets(client, node, 0n);
+  await waitUntil(`that ${wanted} is Ready`, () => kubelets.fault([node]), wait);
+  return `${wanted} has joined the etcd cluster of ${names}`;
+}

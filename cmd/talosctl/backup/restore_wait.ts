@@ -1,0 +1,166 @@
+/** Checks the result of a restore, before a command says that the cluster is restored. */
+import { durationMs } from "@bufbuild/protobuf/wkt";
+import { messageOf } from "$lib/text/mod.ts";
+import { MachineService } from "$proto/machine/machine_pb.ts";
+import type { Client } from "../client/client.ts";
+import { hasQuorum } from "../output/etcd_clusters.ts";
+import { listedMembers, type NodeReport } from "../output/evidence.ts";
+import { ask, askCluster } from "../reports.ts";
+import { type WaitOptions, waitUntil } from "../upgrade_wait.ts";
+import { addressOf, followsRestores } from "./members.ts";
+
+/** How long workers get after the control planes. A broken one must not hide the result. */
+const WORKERS_MS = 2 * 60_000;
+
+const OLD_RELEASE = "has a release before v0.4.0, which keeps the caches of its API server and " +
+  "the tokens of the backup: reboot it, and delete the bootstrap tokens that you have replaced";
+
+/**
+ * Returns what a control plane still lacks of the restore whose revision is above `above`, or
+ * undefined if it works.
+ */
+export function controlPlaneFault(report: NodeReport, above: bigint): string | undefined {
+  const { etcdCluster, restore } = report.answer?.state ?? {};
+  if (!report.isProven) return "does not answer";
+  if (!hasQuorum(report)) return "has not joined etcd yet";
+  if (!restore) return undefined;
+  if (!etcdCluster) return "has not joined etcd yet";
+  if (etcdCluster.restoreRevision <= above) return "is not a member of the restored etcd";
+  if (restore.pending) return `is not ready: ${restore.pending}`;
+  return restore.revision === etcdCluster.restoreRevision ? undefined : "waits for Kubernetes";
+}
+
+/** Waits until the only node of `client` works with the restored data. @throws {Error} */
+export async function awaitOwnRestore(client: Client, wait: WaitOptions): Promise<void> {
+  const [node = client.balancer.first] = client.nodes;
+  await waitUntil("that Kubernetes works", async () => {
+    const report = await ask(client.withSignal(wait.signal), node);
+    if (report.isOld || report.answer && !followsRestores(report)) {
+      wait.say(`warning: ${node} ${OLD_RELEASE}`);
+      return undefined;
+    }
+    const fault = controlPlaneFault(report, 0n);
+    return fault && `${node} ${fault}`;
+  }, wait).catch(rethrowAsRestored(wait));
+}
+
+function rethrowAsRestored({ signal }: WaitOptions): (error: unknown) => never {
+  return (error) => {
+    signal.throwIfAborted();
+    throw new Error(`etcd is restored. ${messageOf(error)}; "talosctl why" names the cause`);
+  };
+}
+
+/**
+ * Waits until all nodes that answered `before` work with the restored data. Returns false if it has
+ * warned about one that does not, or that cannot be checked.
+ *
+ * @param expected.above the highest revision that was seen before the restore
+ * @throws {Error} if a control plane does not work in time
+ */
+export async function awaitRestore(
+  client: Client,
+  expected: { readonly before: readonly NodeReport[]; readonly above: bigint },
+  wait: WaitOptions,
+): Promise<boolean> {
+  const controlPlanes = expected.before.filter(({ isProven }) => isProven);
+  const workers = expected.before.filter(({ answer, isProven }) => answer && !isProven);
+  // A node of v0.3.0 restores with a revision that says nothing, and nobody follows it.
+  const old = controlPlanes.filter((one) => !followsRestores(one));
+  let revision = 0n;
+  await waitUntil("that the cluster works", async () => {
+    const now = await askAgain(client, controlPlanes);
+    const clusters = now.flatMap(({ answer }) => answer?.state?.etcdCluster ?? []);
+    for (const report of now) {
+      const fault = old.length === 0
+        ? controlPlaneFault(report, expected.above)
+        : !hasQuorum(report) && "has not joined etcd yet";
+      if (fault) return `${addressOf(report)} ${fault}`;
+    }
+    if (new Set(clusters.map(({ id }) => id)).size > 1) return "there are several etcd clusters";
+    revision = clusters[0]?.restoreRevision ?? 0n;
+    return listedMembers(now) ? undefined : "waiting for Kubernetes";
+  }, wait).catch(rethrowAsRestored(wait));
+
+  const kubelets = new Kubelets(client, controlPlanes[0]!, revision);
+  await waitUntil("that the cluster works", () => kubelets.fault([...controlPlanes]), wait)
+    .catch(rethrowAsRestored(wait));
+  const shorter = { ...wait, timeoutMs: Math.min(wait.timeoutMs, WORKERS_MS) };
+  const workerFault = await waitUntil("the workers", () => kubelets.fault(workers), shorter)
+    .then(() => undefined, messageOf);
+  wait.signal.throwIfAborted();
+
+  const warnings = old.map((one) => `${addressOf(one)} ${OLD_RELEASE}`);
+  if (workerFault) warnings.push(`${workerFault}; "talosctl why" names the cause`);
+  for (const line of [...warnings, ...await remainingSteps(client)]) wait.say(`warning: ${line}`);
+  return warnings.length === 0;
+}
+
+/** Asks nodes by the addresses that they had before, because the backup may not have their Nodes. */
+export function askAgain(client: Client, nodes: readonly NodeReport[]): Promise<NodeReport[]> {
+  const addresses = nodes.map(addressOf);
+  return Promise.all(addresses.map((node) => ask(client.only(node), node, { members: true })));
+}
+
+/** Follows the restart of kubelets, until each has renewed its Lease. */
+export class Kubelets {
+  /** When each node was first seen with a kubelet that has started after the restore. */
+  readonly #startedMs = new Map<string, number>();
+
+  /** @param revision that of the restore, or 0 if the nodes do not restart their kubelets for it */
+  constructor(readonly client: Client, readonly witness: NodeReport, readonly revision: bigint) {}
+
+  /** Returns for which of these nodes to wait, or undefined if all are Ready. */
+  async fault(nodes: readonly NodeReport[]): Promise<string | undefined> {
+    const [witness, ...reports] = await askAgain(this.client, [this.witness, ...nodes]);
+    const late: string[] = [];
+    for (const report of reports) {
+      if (isNameTaken(report, [witness!])) continue;
+      await this.#noteStart(report);
+      if (!this.#isReady(report, witness!)) late.push(addressOf(report));
+    }
+    return late.length > 0 ? `waiting for ${late.sort().join(", ")} to be Ready` : undefined;
+  }
+
+  async #noteStart(report: NodeReport): Promise<void> {
+    const node = addressOf(report);
+    if (!report.answer || this.#startedMs.has(node)) return;
+    const own = report.answer.state?.restore;
+    if (own && this.revision > 0n) {
+      if (own.revision !== this.revision) return;
+    } else {
+      await this.client.only(node).unary(MachineService.method.serviceRestart, { id: "kubelet" });
+    }
+    this.#startedMs.set(node, performance.now());
+  }
+
+  /** The backup has the condition Ready of its time, so only a new heartbeat counts. */
+  #isReady(report: NodeReport, witness: NodeReport): boolean {
+    const startedMs = this.#startedMs.get(addressOf(report));
+    if (startedMs === undefined) return false;
+    return (listedMembers([witness])?.nodes ?? []).some(({ address, ready, heartbeatAge }) => {
+      const isFresh = heartbeatAge && durationMs(heartbeatAge) < performance.now() - startedMs;
+      return ready && isFresh && report.answer?.addresses.includes(address);
+    });
+  }
+}
+
+/** Whether a new worker has the name of a Node in the backup. It cannot prove that it is that one. */
+function isNameTaken({ answer }: NodeReport, cluster: readonly NodeReport[]): boolean {
+  const waits = answer?.problems.some((one) => one.code === "kubelet.notApproved" && one.confirmed);
+  const isListed = listedMembers(cluster)?.nodes.some(({ name }) => name === answer?.hostname);
+  return !!waits && !!isListed;
+}
+
+/** Returns what the user has to do about the Nodes of the backup that no machine stands for. */
+async function remainingSteps(client: Client): Promise<string[]> {
+  const { reports } = await askCluster(client);
+  const taken = reports.filter((one) => isNameTaken(one, reports));
+  const names = taken.map(({ answer }) => answer?.hostname).join(" ");
+  const silent = reports.filter(({ error }) => error).map(({ node, isControlPlane }) => {
+    const ifBack = isControlPlane ? ' If it returns, "talosctl why" says how it joins again.' : "";
+    return `${node} does not answer.${ifBack} If it is gone, remove it with "kubectl delete node"`;
+  });
+  const erased = `erased workers join only after "kubectl delete node ${names}"`;
+  return taken.length > 0 ? [erased, ...silent] : silent;
+}

@@ -1,0 +1,58 @@
+/** Downloads a snapshot of etcd to a file. */
+import { dirname } from "node:path";
+import { SnapshotCheck } from "$lib/etcd/snapshot_check.ts";
+import { MachineService } from "$proto/machine/machine_pb.ts";
+import type { Client } from "../client/client.ts";
+import { NodesError } from "../client/errors.ts";
+import { fileReason, SECRET, statIfPresent, writeAll } from "../files.ts";
+import type { HostFiles } from "../host.ts";
+
+/** Yields the snapshot of one node. `fromDiskIfDown` needs a node of v0.4.0 or later. */
+export async function* snapshotOf(
+  client: Client,
+  { fromDiskIfDown = false } = {},
+): AsyncGenerator<Uint8Array> {
+  const stream = client.stream(MachineService.method.etcdSnapshot, { fromDiskIfDown });
+  for await (const { message } of stream) yield message.bytes;
+  if (client.failures.length > 0) throw new NodesError(client.failures);
+}
+
+/**
+ * Saves a snapshot to a temporary file and renames it if the checksum is right, so that an
+ * incomplete one never looks like a backup. Returns the size. @throws {Error}
+ */
+export async function saveSnapshot(
+  files: HostFiles,
+  path: string,
+  chunks: AsyncIterable<Uint8Array>,
+  hasHash = true,
+): Promise<number> {
+  // Keeps a symbolic link, for example to a larger disk.
+  const target = await files.realPath(path).catch(() => path);
+  // Another process can write a snapshot to the same path.
+  const part = `${target}.${crypto.randomUUID()}.part`;
+  const check = new SnapshotCheck();
+  const old = await statIfPresent(files, path);
+  if (old && !old.isFile) throw new Error(`Cannot write "${path}": it is not a file`);
+  try {
+    await files.mkdir(dirname(path), { recursive: true });
+    using file = await files.open(part, { write: true, createNew: true, mode: SECRET });
+    for await (const chunk of chunks) {
+      check.push(chunk);
+      await writeAll(file, chunk);
+    }
+    if (hasHash) check.requireValid();
+    await file.sync();
+    await files.rename(part, target);
+    return check.size;
+  } catch (error) {
+    await files.remove(part).catch(() => {});
+    if (!(error instanceof Error) || !isFileError(error)) throw error;
+    throw new Error(`Cannot write "${path}": ${fileReason(error)}`, { cause: error });
+  }
+}
+
+function isFileError(error: Error): boolean {
+  return Object.values(Deno.errors).some((kind) => error instanceof kind) ||
+    /os error \d+/.test(error.message);
+}

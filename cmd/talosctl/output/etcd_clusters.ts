@@ -1,0 +1,71 @@
+/** Compares the etcd clusters of the control planes, which all have to be in the same one. */
+import { type ClusterHistory, hasReplaced } from "$lib/etcd/history.ts";
+import type { Problem } from "$lib/problems/mod.ts";
+import { EtcdState, type NodeProblems } from "$proto/inspect/inspect_pb.ts";
+
+/** The parts of a `NodeReport` that are compared. */
+interface Member {
+  readonly node: string;
+  readonly answer?: NodeProblems | undefined;
+}
+
+/** Whether the etcd member of a node has just answered a read that needs a quorum. */
+export function hasQuorum({ answer }: Member): boolean {
+  return answer?.state?.etcd === EtcdState.QUORUM;
+}
+
+/** Returns the cluster whose data a node has. Undefined without data, and before v0.4.0. */
+export function clusterOf({ answer }: Member): ClusterHistory | undefined {
+  const cluster = answer?.state?.etcdCluster;
+  return cluster && { ...cluster, restoreRevision: Number(cluster.restoreRevision) };
+}
+
+function hasStopped({ answer }: Member): boolean {
+  return answer?.problems.some(({ code }) => code === "etcd.replaced") ?? false;
+}
+
+/** Returns the nodes whose cluster is a restore that names the one of `member` as replaced. */
+function successors(member: Member, cluster: readonly Member[]): Member[] {
+  const own = clusterOf(member);
+  return cluster.filter((one) => {
+    const other = clusterOf(one);
+    return own && other && hasReplaced(other, own) && other.replaced.includes(own.id);
+  });
+}
+
+/** Whether a restore has replaced the cluster of a node, even if the node does not know that. */
+export function isReplaced(member: Member, cluster: readonly Member[]): boolean {
+  return hasStopped(member) || successors(member, cluster).length > 0;
+}
+
+/** Returns the problem of a node that is in another cluster than others, and has not said so. */
+export function clusterProblem(member: Member, cluster: readonly Member[]): Problem | undefined {
+  const own = clusterOf(member);
+  if (!own || hasStopped(member)) return undefined;
+  const later = successors(member, cluster).map(({ node }) => node);
+  if (later.length > 0) {
+    const detail = `${later.join(", ")} runs a restored etcd, but this control plane still runs ` +
+      "with the old data";
+    return { code: "etcd.replaced", subject: member.answer?.hostname ?? "", detail };
+  }
+  const serving = [member, ...cluster].filter((one) => clusterOf(one) && !isReplaced(one, cluster));
+  const groups = Map.groupBy(serving, (one) => BigInt(clusterOf(one)!.id).toString(16));
+  if (groups.size < 2) return undefined;
+  const parts = [...groups].map(([id, members]) => {
+    const nodes = new Set(members.map(({ node }) => node));
+    return `${[...nodes].sort().join(", ")} in ${id}`;
+  });
+  const detail = `clients get different data, because etcd has ${groups.size} cluster IDs: ` +
+    parts.sort().join("; ");
+  return { code: "etcd.split", subject: "", detail };
+}
+
+/** Whether no member has a quorum, although one runs with data from which to recover. */
+export function hasLostQuorum(cluster: readonly Member[]): boolean {
+  const runs = ({ answer }: Member) => answer?.state?.etcd === EtcdState.NO_QUORUM;
+  return cluster.some(runs) && !cluster.some(hasQuorum);
+}
+
+/** The advice for a lost quorum, after that for the case that the control planes can return. */
+export const RECOVER_ADVICE = "if the control planes that do not answer are gone for good, or " +
+  'have new addresses, run "talosctl etcd recover"';

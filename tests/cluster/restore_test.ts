@@ -1,0 +1,262 @@
+/** Restores of three control planes and a worker: twice in a row, from a survivor, and rejoining. */
+import assert from "node:assert/strict";
+import { join } from "node:path";
+import { systemClock } from "$lib/clock/mod.ts";
+import { IMAGES, parseConfig } from "$lib/config/mod.ts";
+import { KubeClient, TYPES } from "$lib/kube/mod.ts";
+import { accessOf } from "$lib/kubeconfig/mod.ts";
+import { HttpError, SecureHttp } from "$lib/secure_http/mod.ts";
+import { startWriters } from "../faults/run.ts";
+import { say } from "../support/served_images.ts";
+import { ContainerCluster, containerTest, eventually } from "./containers.ts";
+
+const MASTERS = ["10.0.2.15", "10.0.2.16", "10.0.2.17"] as const;
+const [FIRST, SECOND, THIRD] = MASTERS;
+const NEW_TOKEN = "newtok.0123456789abcdef";
+const LONG = { size: "long" } as const;
+
+let cluster: ContainerCluster;
+
+/** Runs talosctl, checks its exit status, and returns all that it has printed. */
+async function talosctl(status: number, ...args: string[]): Promise<string> {
+  const began = Date.now();
+  const { code, stdout, stderr } = await cluster.user.run(args);
+  const text = stderr + stdout;
+  say(`talosctl ${args.join(" ")}: ${Math.round((Date.now() - began) / 1_000)} s\n${text}`);
+  assert.equal(code, status, text);
+  return text;
+}
+
+/** Returns the arguments of the commands in `text` that end with `command`. */
+function printedCommands(text: string, command: string): string[][] {
+  const quoted = [...text.matchAll(/"talosctl ([^"]*)"/g)].map(([, words = ""]) => words);
+  return [...new Set(quoted)].filter((one) => one.endsWith(command)).map((one) => one.split(" "));
+}
+
+async function apiAccess(node: string) {
+  const access = accessOf(await Deno.readTextFile(cluster.kubectl.kubeconfig));
+  return { ...access, url: `https://${cluster.node(node).address}:6443` };
+}
+
+/** Returns the control planes whose API server answers a list from its cache. */
+async function servingNodes(): Promise<string[]> {
+  const answers = await Promise.all(MASTERS.map(async (node) => {
+    using http = new SecureHttp(await apiAccess(node), 3_000);
+    const listed = http.text("GET", "/api/v1/namespaces?resourceVersion=0");
+    return await listed.then(() => [node], () => []);
+  }));
+  return answers.flat();
+}
+
+async function logsIn(node: string, token: string): Promise<boolean> {
+  const { url, ca } = await apiAccess(node);
+  using http = new SecureHttp({ url, ca });
+  const headers = { authorization: `Bearer ${token}` };
+  return await http.text("GET", "/api", { headers }).then(() => true, (error) => {
+    if (error instanceof HttpError && error.status === 401) return false;
+    throw error;
+  });
+}
+
+/** Returns the IDs of the containers of the control plane, and the processes of the kubelets. */
+async function runningPrograms(): Promise<string[]> {
+  const lists = await Promise.all(cluster.nodes.map(async ({ ip }) => {
+    const table = await cluster.talosctl(ip, "processes");
+    const programs =
+      /^\S+\s+(\d+)\s.*\/(kubelet|kube-(?:apiserver|controller-manager|scheduler)) /gm;
+    return [...table.matchAll(programs)].map(([, pid, name]) => `${ip} ${name} ${pid}`);
+  }));
+  return lists.flat();
+}
+
+async function assertNewDeploymentRuns(name: string): Promise<void> {
+  const { kubectl } = cluster;
+  await kubectl.print(["create", "deployment", name, "--image", IMAGES.pause, "--replicas=2"]);
+  await kubectl.print(["rollout", "status", `deployment/${name}`, "--timeout=180s"]);
+}
+
+containerTest(
+  "each of two restores in a row leaves only the backup and the configuration",
+  async () => {
+    cluster = await ContainerCluster.create({ name: "restore", masters: 3, workers: 1 });
+    const { kubectl } = cluster;
+    const { config } = parseConfig(await Deno.readTextFile(cluster.configFile(FIRST)));
+    const oldToken = config!.cluster.token!;
+    await kubectl.print(["create", "configmap", "kept"]);
+    await cluster.talosctl(FIRST, "etcd", "snapshot", "backup.db");
+    const patch = JSON.stringify([{ op: "replace", path: "/cluster/token", value: NEW_TOKEN }]);
+    await talosctl(
+      0,
+      "-n",
+      MASTERS.join(),
+      "patch",
+      "mc",
+      "--parallel",
+      "--skip-trial",
+      "-p",
+      patch,
+    );
+    await kubectl.print([
+      "-n",
+      "kube-system",
+      "delete",
+      "secret",
+      `bootstrap-token-${oldToken.slice(0, 6)}`,
+    ]);
+
+    for (const round of ["one", "two"]) {
+      await kubectl.print(["create", "configmap", `later-${round}`]);
+      const binding = [
+        "clusterrolebinding",
+        round,
+        "--clusterrole=cluster-admin",
+        "--user=mallory",
+      ];
+      await kubectl.print(["create", ...binding]);
+      const { resourceVersion } = (await kubectl.get("configmap", `later-${round}`)).metadata;
+      const before = await runningPrograms();
+      assert.equal(before.length, 13, before.join("\n"));
+      using watcher = new KubeClient(await apiAccess(SECOND));
+      const select = {
+        namespace: "default",
+        resourceVersion,
+        signal: AbortSignal.timeout(900_000),
+      };
+      const watch = Array.fromAsync(watcher.watch(TYPES.configMaps, select)).catch(() => []);
+
+      const restore = ["backup", "restore", "backup.db", "--force"];
+      const question = await talosctl(1, ...restore);
+      assert.match(question, new RegExp(`lost: configmaps default/later-${round}[^]*with --yes`));
+      assert.match(
+        await talosctl(0, ...restore, "--yes"),
+        /the cluster is restored from backup.db\n$/,
+      );
+
+      assert.deepEqual(await watch, []);
+      const after = await runningPrograms();
+      assert.deepEqual([after.length, after.filter((one) => before.includes(one))], [13, []]);
+      for (const node of MASTERS) {
+        const access = await apiAccess(node);
+        using http = new SecureHttp(access);
+        using kube = new KubeClient(access);
+        const path = "/api/v1/namespaces/default/configmaps";
+        type List = { items: { metadata: { name: string } }[] };
+        for (const query of ["", "?resourceVersion=0"]) {
+          const { items } = await http.json<List>("GET", path + query);
+          assert.deepEqual(items.map(({ metadata }) => metadata.name), [
+            "kept",
+            "kube-root-ca.crt",
+          ]);
+        }
+        assert.ok(await kube.find(TYPES.configMaps, { namespace: "default", name: "kept" }));
+        const resumed = await http.text(
+          "GET",
+          `${path}?watch=1&resourceVersion=${resourceVersion}`,
+        );
+        assert.match(resumed, /"code":410/);
+        const canI = await kubectl.run([
+          "-s",
+          access.url,
+          "auth",
+          "can-i",
+          "*",
+          "*",
+          "--as=mallory",
+        ]);
+        assert.equal(canI.stdout.trim(), "no", canI.stderr);
+        assert.equal(await logsIn(node, oldToken), false);
+        assert.equal(await logsIn(node, NEW_TOKEN), true);
+      }
+      await assertNewDeploymentRuns(round);
+    }
+    await eventually(() => talosctl(0, "why"), 120_000);
+  },
+  LONG,
+);
+
+/** Starts control planes that have the data of a replaced cluster, and brings them back. */
+async function returnAndRejoin(survivor: string, ...old: string[]): Promise<void> {
+  for (const node of old) await cluster.start(node);
+  const startedMs = performance.now();
+  let why = "";
+  await eventually(async () => {
+    why = await talosctl(2, "why");
+    assert.equal(printedCommands(why, "etcd rejoin").length, old.length);
+  }, 60_000);
+  while (performance.now() - startedMs < 60_000) {
+    assert.deepEqual(await servingNodes(), [survivor]);
+    await systemClock.sleep(2_000);
+  }
+  assert.equal(
+    (await cluster.user.run(["status"])).stdout.match(/ replaced /g)?.length,
+    old.length,
+  );
+  for (const command of printedCommands(why, "etcd rejoin")) {
+    const [, saved = ""] = /is saved in "(.*)"[^]*has joined/.exec(await talosctl(0, ...command)) ??
+      [];
+    assert.match(await talosctl(0, "etcd", "check-snapshot", saved), /is intact/);
+  }
+  assert.equal((await cluster.members()).size, 3);
+  assert.deepEqual(await servingNodes(), MASTERS);
+  await eventually(() => talosctl(0, "why"), 180_000);
+}
+
+containerTest(
+  "the last control plane recovers with its writes, and the others rejoin",
+  async () => {
+    await using writers = await startWriters(cluster);
+    await eventually(async () => assert.ok(writers.acknowledged.length >= 30));
+    const required = writers.acknowledged.map(({ name }) => name);
+    await systemClock.sleep(1_000);
+    // The survivor loses its power, too, so that its etcd has no quorum since its start.
+    for (const node of MASTERS) await cluster.kill(node);
+    await writers[Symbol.asyncDispose]();
+    await cluster.start(THIRD);
+    let commands: string[][] = [];
+    await eventually(async () => {
+      commands = printedCommands(await talosctl(2, "why"), "etcd recover");
+      assert.equal(commands.length, 1);
+    }, 120_000);
+    const older = await talosctl(1, "backup", "restore", "backup.db", "--skip-unreachable");
+    assert.match(older, /lost: configmaps .* more\n[^]*"talosctl etcd recover" instead/);
+
+    const text = await talosctl(0, ...commands[0]!, "--yes");
+    assert.match(text, /follower[^]*the cluster is restored from the data of 10.0.2.17\n$/);
+    assert.doesNotMatch(text, /gives no snapshot/);
+    const { items } = await cluster.kubectl.get("configmaps", "-s", (await apiAccess(THIRD)).url);
+    const stored = items.map(({ metadata }: { metadata: { name: string } }) => metadata.name);
+    assert.deepEqual(required.filter((name) => !stored.includes(name)), []);
+    await returnAndRejoin(THIRD, FIRST, SECOND);
+    await assertNewDeploymentRuns("recovered");
+  },
+  LONG,
+);
+
+containerTest(
+  "members that run during bootstrap --recover-from stop when they learn of it",
+  async () => {
+    await using all = cluster;
+    const snapshot = join(all.user.home, "second.db");
+    await cluster.talosctl(FIRST, "etcd", "snapshot", snapshot);
+    // The first control plane is installed again, and so remembers no cluster.
+    await cluster.kill(FIRST);
+    await cluster.erase(FIRST);
+    await cluster.start(FIRST);
+    for (const node of [SECOND, THIRD]) await cluster.setLink(node, false);
+    await cluster.configure(FIRST);
+    const own = ["-e", cluster.node(FIRST).address, "-n", FIRST];
+    await eventually(() => talosctl(0, ...own, "bootstrap", "--recover-from", snapshot));
+    assert.equal(await logsIn(FIRST, NEW_TOKEN), false, "its configuration has the first token");
+
+    for (const node of [SECOND, THIRD]) await cluster.setLink(node, true);
+    await eventually(async () => {
+      assert.equal(printedCommands(await talosctl(2, "why"), "etcd rejoin").length, 2);
+      for (const node of [SECOND, THIRD]) {
+        assert.match(await cluster.talosctl(node, "get", "problems"), /etcd\.replaced/);
+      }
+      assert.deepEqual(await servingNodes(), [FIRST]);
+    }, 60_000);
+    await returnAndRejoin(FIRST, SECOND, THIRD);
+  },
+  LONG,
+);
