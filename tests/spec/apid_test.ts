@@ -57,7 +57,9 @@ Deno.test("talosctl works with apid: unary calls, streams, several nodes, a dead
     await Deno.writeFile(home.at("db"), new Uint8Array(4_000_000));
     for (const nodes of [[], ["-n", "127.0.0.1"]]) {
       const { code, stderr } = await run(...nodes, "bootstrap", "--recover-from", "db");
-      assert.deepEqual([code, stderr], [0, ""]);
+      const unchecked =
+        "warning: the node does not report its state, so Kubernetes was not checked";
+      assert.deepEqual([code, stderr], [0, `${unchecked}\n`]);
     }
     await Deno.writeFile(home.at("db"), new Uint8Array(0));
     const { code, stderr } = await run("bootstrap", "--recover-from", "db");

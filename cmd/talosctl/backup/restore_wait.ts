@@ -35,7 +35,11 @@ export async function awaitOwnRestore(client: Client, wait: WaitOptions): Promis
   const [node = client.balancer.first] = client.nodes;
   await waitUntil("that Kubernetes works", async () => {
     const report = await ask(client.withSignal(wait.signal), node);
-    if (report.isOld || report.answer && !followsRestores(report)) {
+    if (report.isOld) {
+      wait.say("warning: the node does not report its state, so Kubernetes was not checked");
+      return undefined;
+    }
+    if (report.answer && !followsRestores(report)) {
       wait.say(`warning: ${node} ${OLD_RELEASE}`);
       return undefined;
     }
