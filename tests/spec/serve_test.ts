@@ -95,7 +95,7 @@ rootTest(
       await serve.prints(/ignored +Cannot serve boot-arm64.ipxe/);
       assert.match(
         (await ask(67, request(MACHINE.mac, 0, IPXE))).file!,
-        /^http:.*boot-amd64.ipxe$/,
+        /^http:.*:5081\/.*boot-amd64.ipxe$/,
       );
       const withoutHttp = request(MACHINE.mac, 0, [...IPXE, 175, 3, 21, 1, 1]);
       assert.equal((await ask(67, withoutHttp)).file, "undionly.kpxe");
