@@ -109,7 +109,7 @@ export async function askCluster(
   const addresses = first.isProven ? first.answer.addresses : [first.node];
   let { members } = first.answer;
   const listed = () => [...members?.controlPlanes ?? [], ...members?.workers ?? []];
-  const own = kubernetesNodeOf({ node: "", answer: first.answer }, [first])?.address;
+  const own = kubernetesNodeOf({ ...first, node: "" }, [first])?.address;
   const target = own || listed().find((node) => addresses.includes(node));
   const asked: NodeReport[] = [{
     ...first,

@@ -12,6 +12,13 @@
  * @module
  */
 export { type Cause, type Observation, rootCauses } from "./causes.ts";
+export {
+  isWorkerCommand,
+  OMITTED,
+  replaceCommands,
+  tableRemedy,
+  withoutCommands,
+} from "./commands.ts";
 export { canCause } from "./fields.ts";
 export {
   explaining,

@@ -7,7 +7,13 @@ import { systemClock, unlessAborted } from "$lib/clock/mod.ts";
 import { isControlPlane } from "$lib/config/mod.ts";
 import type { StateReader } from "$lib/cosi/mod.ts";
 import { checkHealth, type ClusterHistory } from "$lib/etcd/mod.ts";
-import { condition, kubeReader, membersOf, nodeAddress } from "$lib/health/mod.ts";
+import {
+  condition,
+  isControlPlaneNode,
+  kubeReader,
+  membersOf,
+  nodeAddress,
+} from "$lib/health/mod.ts";
 import { TYPES } from "$lib/kube/mod.ts";
 import { APID_PORT } from "$lib/paths/mod.ts";
 import { ConfigChange, currentProblems, NODE_UPGRADE, UpgradeStatus } from "$lib/resources/mod.ts";
@@ -160,6 +166,7 @@ async function clusterMembers(
       return {
         name: node.metadata.name,
         address: nodeAddress(node),
+        controlPlane: isControlPlaneNode(node),
         ready: condition(node.status?.conditions, "Ready"),
         cordoned: node.spec?.unschedulable ?? false,
         tainted: (node.spec?.taints ?? []).some(({ key, effect }) =>

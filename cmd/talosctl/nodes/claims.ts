@@ -1,6 +1,7 @@
 /** Limits the answer of a node that has not proved to be a control plane to what a worker knows. */
 import { create } from "@bufbuild/protobuf";
-import { isWorkerConsequence, isWorkerProblem } from "$lib/problems/mod.ts";
+import { type Duration, durationFromMs, durationMs } from "@bufbuild/protobuf/wkt";
+import { isWorkerConsequence, isWorkerProblem, withoutCommands } from "$lib/problems/mod.ts";
 import {
   type NodeProblems,
   NodeProblemsSchema,
@@ -8,18 +9,57 @@ import {
 } from "$proto/inspect/inspect_pb.ts";
 import type { NodeReport } from "../output/evidence.ts";
 
+/** Limits that no honest node reaches. Comparing problems takes quadratic time. */
+const MAX_ENTRIES = 256;
+const MAX_TEXT = 4_000;
+/** A century. Much larger ages give no valid date. */
+const MAX_AGE_MS = 100 * 365 * 86_400_000;
+
 /** Copies only the fields that are about the node itself, so that a new field is not believed. */
 export function asWorkerAnswer(answer: NodeProblems): NodeProblems {
-  const { hostname, addresses, changes, probed, state } = answer;
   const problems = answer.problems.filter(({ code }) => isWorkerProblem(code))
-    .map((problem) => ({ ...problem, explains: problem.explains.filter(isWorkerConsequence) }));
-  const own = create(NodeProblemsSchema, { hostname, addresses, problems, changes, probed });
-  if (!state) return own;
-  // A node without a configuration has no type.
-  const machineType = state.machineType === "" ? "" : "worker";
-  const { version, trial, restore } = state;
-  own.state = create(NodeStateSchema, { machineType, version, trial, ...restore && { restore } });
+    .slice(0, MAX_ENTRIES).map((problem) => ({
+      ...problem,
+      code: word(problem.code),
+      subject: withoutCommands(problem.subject.slice(0, MAX_TEXT)),
+      summary: problem.summary.slice(0, MAX_TEXT),
+      detail: problem.detail.slice(0, MAX_TEXT),
+      remedy: problem.remedy.slice(0, MAX_TEXT),
+      explains: problem.explains.filter(isWorkerConsequence).slice(0, MAX_ENTRIES),
+      age: limitedAge(problem.age),
+    }));
+  const changes = answer.changes.slice(0, MAX_ENTRIES).map((change) => ({
+    ...change,
+    kind: word(change.kind),
+    description: withoutCommands(change.description.slice(0, MAX_TEXT)),
+  }));
+  const own = create(NodeProblemsSchema, {
+    hostname: word(answer.hostname),
+    addresses: answer.addresses.slice(0, MAX_ENTRIES).map(word),
+    problems,
+    changes,
+    // The other probes are those of control planes.
+    probed: answer.probed.filter((name) => !["admission", "scheduling", "kubelet"].includes(name)),
+  });
+  if (!answer.state) return own;
+  own.state = create(NodeStateSchema, {
+    // A node without a configuration has no type.
+    machineType: answer.state.machineType === "" ? "" : "worker",
+    version: word(answer.state.version),
+    trial: word(answer.state.trial),
+    ...answer.state.restore && { restore: { revision: answer.state.restore.revision } },
+  });
   return own;
+}
+
+/** Returns a name that is printed without a quotation, or `?` if it is a sentence. */
+function word(text: string): string {
+  // The kernel calls a machine without a name "(none)".
+  return /^([\w.:+-]{0,253}|\(none\))$/.test(text) ? text : "?";
+}
+
+function limitedAge(age: Duration | undefined): Duration | undefined {
+  return age && durationFromMs(Math.min(Math.max(0, durationMs(age)), MAX_AGE_MS));
 }
 
 /**

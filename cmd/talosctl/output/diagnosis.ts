@@ -9,7 +9,7 @@ import {
 } from "$lib/problems/mod.ts";
 import { printable } from "$lib/text/mod.ts";
 import { type NodeReport, observations, type Observed } from "./evidence.ts";
-import { withTarget } from "./remedy.ts";
+import { quotation, withCheckedCommands, withTarget } from "./remedy.ts";
 
 /** A problem that one node or several have. */
 interface Finding {
@@ -17,6 +17,8 @@ interface Finding {
   readonly subject: string;
   readonly summary: string;
   readonly detail: string;
+  /** The worker whose words `detail` has. Nothing proves them. */
+  readonly quotedFrom?: string;
   readonly nodes: readonly string[];
 }
 
@@ -54,8 +56,11 @@ function ageOf({ age }: { readonly age?: Duration | undefined }): number | undef
 /** Joins the problems that several nodes have. The first one gives the detail. */
 function findings(problems: readonly Observed[]): Finding[] {
   return [...Map.groupBy(problems, problemId).values()].map((same) => {
-    const { code, subject, summary, detail } = same[0]!;
-    return { code, subject, summary, detail, nodes: [...new Set(same.map(({ node }) => node))] };
+    const { code, subject, summary, detail, node, report } = same[0]!;
+    const nodes = [...new Set(same.map(({ node }) => node))];
+    const isQuoted = report.answer?.state?.machineType === "worker" &&
+      report.answer.problems.some((one) => one.code === code);
+    return { code, subject, summary, detail, ...isQuoted && { quotedFrom: node }, nodes };
   });
 }
 
@@ -72,9 +77,16 @@ export function diagnose(
   { others = [], flags = [] }: { others?: readonly NodeReport[]; flags?: readonly string[] } = {},
 ): Diagnosis {
   const cluster = [...reports, ...others];
+  const checked = (text: string, report: NodeReport) =>
+    withCheckedCommands(text, report, cluster, flags);
+  // The first node with a problem describes it for all, so control planes come first.
+  const observed = reports.toSorted((a, b) => Number(!!b.isProven) - Number(!!a.isProven))
+    .flatMap((report) => observations(report, cluster))
+    .map((one) => one.report.isProven ? one : { ...one, detail: checked(one.detail, one.report) });
+  // The advice of one node is not shown as that for another one.
   const groups = Map.groupBy(
-    rootCauses(reports.flatMap((report) => observations(report, cluster))),
-    ({ root }) => problemId(root),
+    rootCauses(observed),
+    ({ root }) => JSON.stringify([problemId(root), root.advice]),
   );
   const causes = [...groups.values()].map((same): Explanation => {
     const { root } = same[0]!;
@@ -83,7 +95,9 @@ export function diagnose(
     const ageMs = ageOf(root);
     return {
       ...findings(same.map(({ root }) => root))[0]!,
-      remedy: withTarget(root.remedy, root.report, cluster, flags),
+      remedy: root.advice === undefined
+        ? withTarget(root.remedy, root.report, cluster, flags)
+        : quotation(root, checked(root.advice, root.report)),
       confirmed: same.some(({ isConfirmed }) => isConfirmed),
       minor: all.every((one) => typeOf(one)?.isMinor),
       causeKnown: !typeOf(root)?.isSymptom,
@@ -142,7 +156,9 @@ export function diagnosisLines({ nodes, causes }: Diagnosis, { all = false } = {
   };
   const blocks = shown.map((cause) => [
     `${where(cause.nodes)}: ${cause.summary} [${cause.code}]`,
-    ...row("What", [cause.detail]),
+    ...row("What", [
+      cause.quotedFrom ? quotation({ node: cause.quotedFrom }, cause.detail) : cause.detail,
+    ]),
     ...row("Since", sinceLines(cause)),
     ...row(
       "Before",

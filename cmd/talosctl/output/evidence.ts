@@ -3,7 +3,12 @@
  * its own side: an etcd member that is cut off cannot tell that from the loss of all others.
  */
 import { type Duration, durationMs } from "@bufbuild/protobuf/wkt";
-import { PROBLEM_TYPES, type ProblemCode, problemRemedy } from "$lib/problems/mod.ts";
+import {
+  PROBLEM_TYPES,
+  type ProblemCode,
+  tableRemedy,
+  withoutCommands,
+} from "$lib/problems/mod.ts";
 import {
   EtcdState,
   type KubernetesNode,
@@ -12,11 +17,13 @@ import {
   type ProbeStep,
 } from "$proto/inspect/inspect_pb.ts";
 import { clusterOf, clusterProblem, hasLostQuorum, RECOVER_ADVICE } from "./etcd_clusters.ts";
-import { shellWord } from "./format.ts";
+import { ownWords } from "./own_words.ts";
 
 /** The answer of a node, or why there is none. */
 export interface NodeReport {
   readonly node: string;
+  /** Its host in the folder. */
+  readonly name?: string;
   /** The value of `--nodes` that selects it, if `node` is an endpoint that may lead to others. */
   readonly target?: string | undefined;
   readonly answer?: NodeProblems;
@@ -43,7 +50,10 @@ export interface Observed {
   readonly subject: string;
   readonly summary: string;
   readonly detail: string;
+  /** From the tables of this program. */
   readonly remedy: string;
+  /** What the node advises instead of `remedy`. It has not been checked. */
+  readonly advice?: string | undefined;
   readonly explains: readonly string[];
   readonly isConfirmed: boolean;
   readonly age?: Duration | undefined;
@@ -191,13 +201,24 @@ function isNamed({ name }: KubernetesNode, { hostname }: NodeProblems): boolean 
 
 /** Returns what Kubernetes knows about a node, according to any of `cluster`. */
 export function kubernetesNodeOf(
-  { node, answer }: NodeReport,
+  { node, name: host, answer, isProven }: NodeReport,
   cluster: readonly NodeReport[],
 ): KubernetesNode | undefined {
+  const isWorker = answer !== undefined && !isProven;
   const found = (listedMembers(cluster)?.nodes ?? []).filter(({ name, address }) =>
-    name === node || address === node || answer?.addresses.includes(address)
+    name === node || isWorker && name === host ||
+    address === node || answer?.addresses.includes(address)
   );
-  return found.find((one) => answer && isNamed(one, answer)) ?? found[0];
+  // A worker chooses the address of its Node and all of its answer, but not the name or the role
+  // of its Node. The most reliable sign is first.
+  const signs: ((one: KubernetesNode) => boolean)[] = [
+    (one) => one.name === host,
+    (one) => one.controlPlane && !isWorker,
+    (one) => one.address === node && (!answer || isNamed(one, answer)),
+    (one) => one.address === node && isWorker,
+    (one) => answer !== undefined && isNamed(one, answer),
+  ];
+  return signs.reduce((left, sign) => left.some(sign) ? left.filter(sign) : left, found)[0];
 }
 
 /** Replaces an answer that has come from the address of a Node, but from the machine of another one. */
@@ -232,7 +253,7 @@ function cordonProblems(own: KubernetesNode | undefined, members: Members | unde
   const detail = `Kubernetes puts no new pods on ${own.name}${
     code !== "node.cordoned" ? ", nor on any other node" : ""
   }`;
-  const remedy = problemRemedy({ code, subject: shellWord(own.name), detail });
+  const remedy = tableRemedy(code, own.name);
   return [{ ...asType(code), subject: "", detail, remedy, explains: [], isConfirmed: true }];
 }
 
@@ -246,16 +267,18 @@ function splitProblems(report: NodeReport, cluster: readonly NodeReport[]) {
 /** Returns the problems of a node. `cluster` has all nodes that were asked. */
 export function observations(report: NodeReport, cluster: readonly NodeReport[]): Observed[] {
   const { node, answer, error = "", absence, isOld, isControlPlane } = report;
-  const own = answer?.problems.map((one) => ({ ...one, isConfirmed: one.confirmed })) ?? [{
-    ...asType(absence?.code ?? (isOld ? "node.oldRelease" : "node.unreachable")),
-    subject: "",
-    detail: absence?.detail ?? error,
-    explains: isControlPlane && !isOld ? OF_CONTROL_PLANE : [],
-    isConfirmed: true,
-  }];
+  const own =
+    answer?.problems.map((one) => ({ ...one, ...ownWords(one), isConfirmed: one.confirmed })) ?? [{
+      ...asType(absence?.code ?? (isOld ? "node.oldRelease" : "node.unreachable")),
+      subject: "",
+      detail: absence?.detail ?? withoutCommands(error),
+      explains: isControlPlane && !isOld ? OF_CONTROL_PLANE : [],
+      isConfirmed: true,
+    }];
   // The same machine can have been asked by two names.
   const others = cluster.filter((one) =>
-    one !== report && one.answer?.hostname !== answer?.hostname
+    one !== report &&
+    (one.answer?.hostname !== answer?.hostname || one.isProven !== report.isProven)
   );
   const withEtcd = (state: EtcdState) =>
     others.filter((one) => one.answer?.state?.etcd === state).map((one) => one.node);
@@ -271,7 +294,8 @@ export function observations(report: NodeReport, cluster: readonly NodeReport[])
   return [...own, ...cordoned, ...splitProblems(report, cluster)].map((one) => {
     const problem = { ...one, node, report };
     const rule = Object.hasOwn(RULES, one.code) ? RULES[one.code as ProblemCode] : undefined;
-    const observed = { ...problem, ...rule?.(problem, evidence) };
+    const found = rule?.(problem, evidence);
+    const observed = { ...problem, ...found, ...found?.remedy === undefined ? {} : { advice: undefined } };
     if (!isQuorumLost) return observed;
     return { ...observed, remedy: `${observed.remedy}; ${RECOVER_ADVICE}` };
   });
