@@ -31,7 +31,7 @@ export interface RotationDeps {
   readonly configs: () => Promise<readonly Pick<NodeConfig, "node" | "text">[]>;
   /** Reads the configuration of a node again, and applies the result of `change` immediately. */
   readonly change: (node: string, change: (text: string) => string) => Promise<void>;
-  /** The control planes according to Kubernetes. Only they get the keys of the new CAs. */
+  /** The control planes that Kubernetes lists. Only they get the keys of the new CAs. */
   readonly controlPlanes: readonly string[];
   /** The CAs of the machine API that the user trusts, PEM. Control planes must have the key of one. */
   readonly trusted: string;

@@ -7,7 +7,7 @@ import {
   MachineService,
 } from "$proto/machine/machine_pb.ts";
 import { type Resource, ResourceService } from "$proto/resource/resource_pb.ts";
-import type { Client } from "./client/client.ts";
+import type { CallOptions, Client } from "./client/client.ts";
 import { failureOf, isNotFound, type NodeFailure, NodesError, reasonOf } from "./client/errors.ts";
 import { awaitVerdict, type ChangeReference, followNode, readChanges } from "./config_verdict.ts";
 import type { Printer } from "./output/printer.ts";
@@ -73,7 +73,8 @@ export async function nodeConfigs(
       },
       async apply(text, { immediate, onReboot }, wait) {
         const request = { data: encoder.encode(text), immediate, onReboot };
-        const [answer] = await target().unary(MachineService.method.applyConfiguration, request);
+        const [answer] = await target()
+          .unary(MachineService.method.applyConfiguration, request, await sendOptions(text));
         if (answer && wait) await awaitVerdict(answer.message, () => readChanges(target()), wait);
         return answer?.message;
       },
@@ -90,6 +91,28 @@ export async function nodeConfigs(
     });
   }
   return found;
+}
+
+/** Returns the options of a call with a configuration. That of a control plane has all keys. */
+export async function sendOptions(text: string): Promise<CallOptions> {
+  const { parseConfig } = await import("$lib/config/mod.ts");
+  const type = parseConfig(text).raw?.machine?.type;
+  return { controlPlanesOnly: type === "controlplane" || type === "init" };
+}
+
+/** Explains why a worker will not get a configuration. @throws {NodesError} for workers */
+async function refuseWorkers(client: Client): Promise<void> {
+  const probe = client.asControlPlane();
+  const failures = await probe.unary(MachineService.method.version, {}).then(
+    () => probe.failures,
+    (error) =>
+      probe.failures.length > 0 ? probe.failures : [failureOf(client.balancer.first, error)],
+  );
+  const workers = failures.filter(({ status }) => status === "FailedPrecondition");
+  if (workers.length === 0) return;
+  const remedy = "this configuration has the keys of the cluster; to make the node a control " +
+    "plane, add --promote";
+  throw new NodesError(workers.map((one) => ({ ...one, reason: `${one.reason}; ${remedy}` })));
 }
 
 /** Prints the warnings about `after` that `before` does not have. */
@@ -164,6 +187,8 @@ export interface ApplyMode extends ApplyTime {
   readonly reboot: boolean;
   readonly skipTrial: boolean;
   readonly allowReplacedSecrets: boolean;
+  /** Send the configuration of a control plane also to a node that has not proved to be one. */
+  readonly promote?: boolean;
   /** Whether to wait for the verdict of the node. Default: true. */
   readonly wait?: boolean | undefined;
 }
@@ -177,6 +202,7 @@ export const MODE_FLAGS = {
   ),
   skipTrial: flag.boolean("keep the change even if something stops working"),
   allowReplacedSecrets: flag.boolean("accept keys, tokens and passphrases that were replaced"),
+  promote: flag.boolean("give a worker the configuration of a control plane, with all keys"),
   wait: flag.undecided(
     "wait until the node has checked the change, and fail if it is rolled back",
     "true",
@@ -325,12 +351,20 @@ export async function applyConfig(
   const { immediate, onReboot, skipTrial, allowReplacedSecrets, wait = true } = mode;
   const sent = { data: new TextEncoder().encode(text), allowReplacedSecrets };
   const auto = !immediate && !onReboot && !mode.reboot;
-  if (mode.dryRun) await check(client, out, { ...sent, immediate, onReboot, auto });
-  else if (mode.try) await tryConfig(client, out, sent, mode.timeout).then(onAccepted);
+  // A machine in maintenance mode has no role yet.
+  const isInsecure = client.balancer.options.identity.accept !== undefined;
+  const options = mode.promote || isInsecure ? {} : await sendOptions(text);
+  if (options.controlPlanesOnly) await refuseWorkers(client);
+  if (mode.dryRun) await check(client, out, { ...sent, immediate, onReboot, auto }, options);
+  else if (mode.try) await tryConfig(client, out, sent, mode.timeout, options).then(onAccepted);
   if (mode.dryRun || mode.try) return [];
   // Nodes of older releases do not know the mode, and reboot.
   const request = { ...sent, immediate, onReboot, skipTrial, mode: auto ? Mode.AUTO : Mode.REBOOT };
-  const answers = await client.unaryEach(MachineService.method.applyConfiguration, request);
+  const answers = await client.unaryEach(
+    MachineService.method.applyConfiguration,
+    request,
+    options,
+  );
   await onAccepted();
   const addresses = await ownAddresses(text);
   const results: NodeResult[] = [];
@@ -359,8 +393,15 @@ export async function applyConfig(
 
 type Sent = Pick<ApplyMode, "allowReplacedSecrets"> & { readonly data: Uint8Array };
 
-async function tryConfig(client: Client, out: Printer, sent: Sent, ms: number) {
-  await client.unaryEach(ConfigurationService.method.try, { ...sent, timeout: durationFromMs(ms) });
+async function tryConfig(
+  client: Client,
+  out: Printer,
+  sent: Sent,
+  ms: number,
+  options: CallOptions,
+) {
+  const request = { ...sent, timeout: durationFromMs(ms) };
+  await client.unaryEach(ConfigurationService.method.try, request, options);
   out.note(`on trial for ${formatDuration(ms)}: keep it with 'talosctl apply-config --confirm'`);
   out.note(
     "if the change needs a reboot, the node reboots now, and the time starts when its API is up " +
@@ -372,9 +413,10 @@ async function check(
   client: Client,
   out: Printer,
   request: ApplyTime & Sent & { readonly auto: boolean },
+  options: CallOptions,
 ): Promise<void> {
   const refusals: NodeFailure[] = [];
-  const answers = await client.unary(ConfigurationService.method.check, request);
+  const answers = await client.unary(ConfigurationService.method.check, request, options);
   for (const { node, message: { diff, refusal, warnings, effects, reboots } } of answers) {
     for (const warning of warnings) out.note(`${node}: ${warning}`);
     out.line(diff === "" ? `${node}: no changes` : `${node}:\n${diff.trimEnd()}`);

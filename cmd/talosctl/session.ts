@@ -7,6 +7,7 @@ import {
   InterruptError,
   type Output,
   type Parsed,
+  UsageError,
   type Values,
 } from "$lib/cli/mod.ts";
 import { unlessAborted } from "$lib/clock/mod.ts";
@@ -104,6 +105,18 @@ export class Session {
     return this.#client ??= await this.#makeClient(1);
   }
 
+  /**
+   * Like changingClient(), but connects to the node itself, which must have one of these keys.
+   * @throws {UsageError} for several nodes
+   */
+  async pinnedClient(fingerprints: readonly string[]): Promise<Client> {
+    using usual = await this.#makeClient(1);
+    const { nodes } = usual;
+    if (nodes.length > 1) throw new UsageError("--cert-fingerprint needs one node: set --nodes");
+    const direct = nodes.length === 0 ? {} : { endpoints: nodes, nodes: [] };
+    return this.#client ??= await this.#makeClient(1, direct, fingerprints);
+  }
+
   /** Returns `chosen`, for commands that support only one node. @throws {UsageError} for several nodes */
   async oneNodeClient(command: string, chosen: Promise<Client> = this.client()): Promise<Client> {
     const client = await chosen;
@@ -147,7 +160,11 @@ export class Session {
   }
 
   /** Uses at most `maxEndpoints` endpoints. If nodes are selected, uses all, since each forwards calls to them. */
-  async #makeClient(maxEndpoints = Infinity, other: Partial<Target> = {}): Promise<Client> {
+  async #makeClient(
+    maxEndpoints = Infinity,
+    other: Partial<Target> = {},
+    fingerprints?: readonly string[],
+  ): Promise<Client> {
     const [{ resolveTarget }, config, path, { makeClient }] = await Promise.all([
       import("./target.ts"),
       this.talosconfig(),
@@ -162,6 +179,7 @@ export class Session {
       dialMs: DIAL_MS,
       signal: this.signal,
       env: this.host.env,
+      fingerprints,
       onStreamFailure: ({ node, reason }) => this.out.note(`${node}: ${reason}`),
     });
   }

@@ -24,7 +24,6 @@ const UNUSED: readonly Row[] = [
     "without --try",
     (flags) => !flags.try && flags.mode !== "try",
   ],
-  [["apply-config"], ["certFingerprint"], "without --insecure", (flags) => !flags.insecure],
   [
     ["apply-config", "disks", "get", "version", "why"],
     ["endpoints"],

@@ -200,7 +200,9 @@ export function isControlPlaneNode({ metadata }: KubeNode): boolean {
 
 /** Returns the internal address of a node, or an empty string. */
 export function nodeAddress({ status }: KubeNode): string {
-  return status?.addresses?.find(({ type }) => type === "InternalIP")?.address ?? "";
+  const address = status?.addresses?.find(({ type }) => type === "InternalIP")?.address ?? "";
+  // The node chooses this text. With a comma, it would name several nodes in a call.
+  return /^\w[\w.:-]*$/.test(address) ? address : "";
 }
 
 /** Whether `member` is an address or the name of the node. */

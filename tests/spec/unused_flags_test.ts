@@ -14,7 +14,6 @@ for (
     ["patch mc -p [] --timeout 1m", "--timeout has no effect without --try"],
     ["edit mc --timeout 1m", "--timeout has no effect without --try"],
     ["config-history restore 1 --timeout 1m", "--timeout has no effect without --try"],
-    ["apply-config --cert-fingerprint a", "--cert-fingerprint has no effect without --insecure"],
     ["disks -i -e a", "--endpoints has no effect with --insecure, which calls the node in --nodes"],
     [
       "bootstrap --recover-skip-hash-check",

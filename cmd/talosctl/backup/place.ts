@@ -32,9 +32,13 @@ export async function openBucket(
   return new Bucket(access, { caCerts }, signal);
 }
 
-/** Returns the configuration of the node that answers `client`. */
+/** Returns the configuration of the control plane that answers `client`. */
 export async function runningConfig(client: Client): Promise<MachineConfig> {
-  const [found] = await nodeConfigs(client, { namespace: "", type: "mc", id: "v1alpha1" });
+  const [found] = await nodeConfigs(client.asControlPlane(), {
+    namespace: "",
+    type: "mc",
+    id: "v1alpha1",
+  });
   const { config } = parseConfig(found?.text ?? "");
   if (!config) throw new Error("Cannot read the configuration of the node; use a newer talosctl");
   return config;

@@ -364,6 +364,8 @@ export interface ClientOptions {
   readonly signal: AbortSignal;
   /** Variables that can name a proxy for the nodes. Default: none. */
   readonly env?: ProxyEnvironment;
+  /** The endpoints need one of these keys, besides a certificate of the cluster. */
+  readonly fingerprints?: readonly string[] | undefined;
   /** Called when a node fails in a stream that is followed, because that stream may never end. */
   readonly onStreamFailure?: (failure: NodeFailure) => void;
 }
@@ -376,7 +378,9 @@ export function makeClient(
   target: Target,
   options: ClientOptions,
 ): Client {
+  const { fingerprints } = options;
   const identity: Identity = {
+    ...fingerprints && { isPinned: (der) => fingerprints.includes(keyFingerprint(der)) },
     ...(target.ca ? { ca: target.ca } : {}),
     ...(target.cert ? { cert: target.cert } : {}),
     ...(target.key ? { key: pkcs8(target.key) } : {}),

@@ -53,6 +53,8 @@ export interface Identity {
   readonly key?: string;
   /** Replaces the check against `ca`. Returns whether the server's certificate (DER) is accepted. */
   readonly accept?: (certificate: Uint8Array) => boolean;
+  /** Is checked in addition to `ca`. */
+  readonly isPinned?: (certificate: Uint8Array) => boolean;
 }
 
 /** A connection to an endpoint failed. */
@@ -103,7 +105,8 @@ export async function dial(
     });
     socket.once("secureConnect", () => {
       clearTimeout(timer);
-      if (identity.accept && !identity.accept(socket.getPeerCertificate().raw)) {
+      const accept = identity.accept ?? identity.isPinned;
+      if (accept && !accept(socket.getPeerCertificate().raw)) {
         return fail(
           `Cannot trust ${
             endpointName(endpoint)

@@ -61,7 +61,7 @@ works again. If not, it returns to the previous configuration, and this command 
       : flags.configPatch.length > 0 && "--config-patch";
     if (action && other) throw new UsageError(`${action} and ${other} exclude each other`);
     if (flags.confirm) {
-      const client = await session.changingClient();
+      const client = await configuredClient(session, flags.certFingerprint);
       const answers = await client.unary(ConfigurationService.method.confirm, {});
       return session.out.result(answers, "the configuration is confirmed");
     }
@@ -86,7 +86,7 @@ works again. If not, it returns to the previous configuration, and this command 
     }
     const client = flags.insecure
       ? await session.maintenanceClient(flags.certFingerprint)
-      : await session.changingClient();
+      : await configuredClient(session, flags.certFingerprint);
     refuseSharedIdentity(client.nodes, parsed);
     const change = async (some: typeof client) =>
       noteResults(session.out, await applyConfig(session, some, text, mode));
@@ -99,6 +99,10 @@ works again. If not, it returns to the previous configuration, and this command 
   complete: (_session, args) =>
     Promise.resolve(args.length > 0 ? [] : [{ value: "machineconfig" }]),
 });
+
+function configuredClient(session: Session, fingerprints: readonly string[]) {
+  return fingerprints.length > 0 ? session.pinnedClient(fingerprints) : session.changingClient();
+}
 
 /**
  * Asks for the configuration in a form, applies it and merges the new talosconfig into the user's.

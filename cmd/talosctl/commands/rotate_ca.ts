@@ -24,6 +24,7 @@ import type { Client } from "../client/client.ts";
 import { NodesError } from "../client/errors.ts";
 import { readText, SECRET, statIfPresent, writeWhole } from "../files.ts";
 import { KubeAccess } from "./health.ts";
+import { provenMembers } from "../nodes/control_planes.ts";
 import { awaitVerdict, readChanges } from "../config_verdict.ts";
 import { machineConfigOf, refusalText } from "../machine_configs.ts";
 import { Login, withRemedy } from "../rotation_login.ts";
@@ -85,12 +86,12 @@ A rotation that was interrupted continues when the command is started again with
     const endpoint = flags.k8sEndpoint || await localKubernetes(session);
     const { controlPlane, workers } = await login.call(async (client) => {
       using kube = new KubeAccess(client.withoutNodes(), endpoint);
-      return membersOf(await kube.reader.nodes());
+      return await provenMembers(client, membersOf(await kube.reader.nodes()));
     });
     if (controlPlane.length === 0) {
       throw new Error("Cannot replace the CAs: Kubernetes has no control plane nodes");
     }
-    // The node that listed the control planes may be a compromised worker, so accept only secrets of a trusted CA.
+    // The secrets in a configuration count only with the key of a trusted CA.
     const accepted = [target.ca ?? "", known?.ca.crt ?? ""].join("\n");
     const configs = await depsOf(login, controlPlane, { endpoint, timeoutMs }).configs();
     const present = secretsIn(configs, accepted);

@@ -9,6 +9,7 @@ const FLAGS = {
   ...RENDER_FLAGS,
   ...FILTER_FLAGS,
   new: flag.list("hosts in maintenance mode that get their configuration, as HOST[=FINGERPRINT]"),
+  promote: flag.list("workers that become control planes, and get all keys of the cluster"),
   remove: flag.list("nodes to remove from the cluster and to erase, by host, name or address"),
 };
 
@@ -88,10 +89,16 @@ async function withFolder(
     const where = flags.nodesFilter ? "--nodes-filter selects" : `${folder.path} has`;
     throw new UsageError(`--new: ${where} no host "${host}"${didYouMean(host, selected)}`);
   }));
+  for (const name of flags.promote) {
+    if (folder.nodes.some(({ host, role }) => host === name && role === "control-plane")) continue;
+    throw new UsageError(`--promote: ${folder.path} has no control plane "${name}"`);
+  }
   using nodes = new (await import("../sync/nodes.ts")).Nodes(session, folder);
   await nodes.logIn();
-  await work(nodes, { selected, fresh, remove: flags.remove }).catch((error) => {
-    if (error instanceof Error) Reflect.set(error, "message", folder.redact(error.message));
-    throw error;
-  });
+  await work(nodes, { selected, fresh, remove: flags.remove, promote: flags.promote }).catch(
+    (error) => {
+      if (error instanceof Error) Reflect.set(error, "message", folder.redact(error.message));
+      throw error;
+    },
+  );
 }

@@ -1,7 +1,15 @@
 /** Upgrades the Kubernetes components of a cluster, node by node. */
 import { flag, parseDurationMs } from "$lib/cli/mod.ts";
 import { KUBERNETES_VERSION } from "$lib/config/mod.ts";
-import { condition, isNode, kubeReader, type Members, podReady } from "$lib/health/mod.ts";
+import {
+  condition,
+  isControlPlaneNode,
+  isNode,
+  type KubeNode,
+  kubeReader,
+  type Members,
+  podReady,
+} from "$lib/health/mod.ts";
 import { type KubeClient, TYPES } from "$lib/kube/mod.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import { ImageNamespace, MachineService } from "$proto/machine/machine_pb.ts";
@@ -10,7 +18,7 @@ import type { Client } from "../client/client.ts";
 import { isNotFound, type NodeFailure, NodesError } from "../client/errors.ts";
 import { readChanges } from "../config_verdict.ts";
 import { KubeAccess } from "./health.ts";
-import { machineConfigOf, refusalText } from "../machine_configs.ts";
+import { machineConfigOf, refusalText, sendOptions } from "../machine_configs.ts";
 import { command, type Session } from "../session.ts";
 import { localKubernetes } from "../cluster/state.ts";
 import {
@@ -32,6 +40,7 @@ import {
   quoted,
   type UpgradeOptions,
 } from "./upgrade_k8s_checks.ts";
+import { provenMembers } from "../nodes/control_planes.ts";
 import { waitUntil } from "../upgrade_wait.ts";
 
 export const upgradeK8sCommand = command({
@@ -87,6 +96,7 @@ export function upgradeDeps(
   const { signal } = client;
   const reader = kubeReader(kube, signal);
   return {
+    prove: (members) => provenMembers(client, members),
     config: (node) => machineConfigOf(client, node),
     async isOnTrial(node) {
       const changes = await readChanges(client.only(node)).catch((error) => {
@@ -96,7 +106,8 @@ export function upgradeDeps(
     },
     async validate(node, text) {
       const request = { data: new TextEncoder().encode(text), immediate: true };
-      const [answer] = await client.only(node).unary(ConfigurationService.method.check, request);
+      const [answer] = await client.only(node)
+        .unary(ConfigurationService.method.check, request, await sendOptions(text));
       return answer?.message.warnings ?? [];
     },
     pull: (node, image, store) => pull(client.only(node), image, store),
@@ -161,7 +172,7 @@ async function upgradePod(
   const say = (line: string): void => deps.say(` > "${node}": ${line}`);
   say(`waiting for ${component.name} pod update`);
   await waitUntil(`the new ${component.name} on ${node}`, async () => {
-    const name = (await deps.nodes()).find((one) => isNode(one, node))?.metadata.name ?? node;
+    const name = nodeAt(await deps.nodes(), node)?.metadata.name ?? node;
     const found = (await deps.pods()).filter(({ metadata, spec }) =>
       spec?.nodeName === name && metadata.labels?.["k8s-app"] === component.name
     );
@@ -170,6 +181,12 @@ async function upgradePod(
     return podReady(pod) ? undefined : `${component.name}: waiting, pod is not ready`;
   }, { ...options, say });
   deps.say(` < "${node}": successfully updated`);
+}
+
+/** Returns the Node with an address. A worker can give its Node that of a control plane. */
+function nodeAt(nodes: readonly KubeNode[], address: string): KubeNode | undefined {
+  const found = nodes.filter((one) => isNode(one, address));
+  return found.find(isControlPlaneNode) ?? found[0];
 }
 
 /** Changes the image of a component in the configuration of a node. */
@@ -253,7 +270,7 @@ async function upgradeKubelets(
     if (options.dryRun) continue;
     say("waiting for node update");
     await waitUntil(`the new kubelet on ${node}`, async () => {
-      const found = (await deps.nodes()).find((one) => isNode(one, node));
+      const found = nodeAt(await deps.nodes(), node);
       const running = found?.status?.nodeInfo?.kubeletVersion ?? "nothing";
       if (running !== version) return `kubelet: waiting, node runs ${running}`;
       const ready = condition(found?.status?.conditions, "Ready");

@@ -1,5 +1,11 @@
 /** What `upgrade-k8s` does before it changes anything: checks, and pulls of the new images. */
-import { type KubeNode, type KubePod, type Members, membersOf } from "$lib/health/mod.ts";
+import {
+  isControlPlaneNode,
+  type KubeNode,
+  type KubePod,
+  type Members,
+  membersOf,
+} from "$lib/health/mod.ts";
 import { type NodeFailure, NodesError } from "../client/errors.ts";
 import { type NodeConfig, refusalText } from "../machine_configs.ts";
 import { waitUntil } from "../upgrade_wait.ts";
@@ -17,6 +23,8 @@ import {
 
 /** The calls to a cluster that change neither its configuration nor its programs. */
 export interface CheckDeps {
+  /** Corrects the roles that Kubernetes lists. */
+  prove(listed: Members): Promise<Members>;
   config(node: string): Promise<NodeConfig>;
   /** Returns whether a node may still roll back its last change. */
   isOnTrial(node: string): Promise<boolean>;
@@ -61,7 +69,7 @@ export async function prepareUpgrade(deps: CheckDeps, options: UpgradeOptions): 
   const fault = pathFault(from, to);
   if (fault) throw new Error(fault);
   const nodes = await fromKubernetes(deps, options, () => deps.nodes());
-  const members = membersOf(nodes);
+  const members = await deps.prove(membersOf(nodes));
   if (members.controlPlane.length === 0) {
     throw new Error("Cannot upgrade Kubernetes: it has no control plane nodes");
   }
@@ -69,7 +77,12 @@ export async function prepareUpgrade(deps: CheckDeps, options: UpgradeOptions): 
   if (members.workers.length > 0) deps.say(`discovered worker nodes ${quoted(members.workers)}`);
   const upgrades = await readUpgrades(deps, options, members);
   deps.say(`checking versions, flags and APIs for "${releaseText(to)}"`);
-  const pods = await fromKubernetes(deps, options, () => deps.pods());
+  // A worker can create pods with the labels of the control plane, but only on itself.
+  const workers = nodes.filter((one) => !isControlPlaneNode(one)).map(({ metadata }) =>
+    metadata.name
+  );
+  const pods = (await fromKubernetes(deps, options, () => deps.pods()))
+    .filter(({ spec }) => !workers.includes(spec?.nodeName ?? ""));
   checkVersions({ nodes, pods, upgrades }, to);
   checkDigests(deps, options, upgrades);
   await checkLosses(deps, options, { pods, upgrades });

@@ -54,6 +54,8 @@ class Cluster implements UpgradeDeps {
   ]);
   #podQueries = 0;
 
+  prove: UpgradeDeps["prove"] = (listed) => Promise.resolve(listed);
+
   config(node: string) {
     if (node === this.down) return Promise.reject(new Error("no route to host"));
     return Promise.resolve({

@@ -1,7 +1,13 @@
 /** Finds the control planes of a cluster, also without etcd and Kubernetes. */
+import type { Members } from "$lib/health/mod.ts";
+import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
+import { isUnproven } from "../client/control_plane.ts";
+import { failureOf } from "../client/errors.ts";
 import type { NodeReport } from "../output/evidence.ts";
 import { askCluster } from "../reports.ts";
+
+const PROOF_MS = 10_000;
 
 /**
  * Returns the control planes that have proved their role, and the answers of all nodes. The methods of
@@ -18,4 +24,46 @@ export async function findControlPlanes(
   if (nodes.length > 0) return { nodes, reports };
   const why = reports[0]?.error ?? "the endpoint is a worker, or has a release before v0.3.0";
   throw new Error(`Cannot reach a control plane that has its configuration: ${why}`);
+}
+
+/**
+ * Corrects the roles that Kubernetes lists. A node without the proof is a worker, and a worker
+ * whose address leads to a listed control plane is left out. Silent nodes keep their roles.
+ *
+ * @throws {Error} if an endpoint of v0.3.0 cannot tell whether a listed control plane is one
+ */
+export async function provenMembers(client: Client, listed: Members): Promise<Members> {
+  const roles = new Map<string, Role>();
+  await Promise.all([...new Set([...listed.controlPlane, ...listed.workers])].map(async (node) => {
+    roles.set(node, await askRole(client, node, listed.controlPlane.includes(node)));
+  }));
+  const controlPlane = [...new Set(listed.controlPlane)].filter((node) =>
+    !roles.get(node)?.isWorker
+  );
+  const hostnames = controlPlane.flatMap((node) => roles.get(node)?.hostname ?? []);
+  const isAlias = (node: string) => hostnames.some((name) => name === roles.get(node)?.hostname);
+  const workers = [...roles.keys()].filter((node) =>
+    !controlPlane.includes(node) && !isAlias(node)
+  );
+  const order = [...listed.workers, ...listed.controlPlane];
+  return { controlPlane, workers: workers.sort((a, b) => order.indexOf(a) - order.indexOf(b)) };
+}
+
+/** Both fields are absent for a node that does not answer. */
+interface Role {
+  /** Only a control plane has told it. */
+  readonly hostname?: string | undefined;
+  readonly isWorker?: boolean;
+}
+
+async function askRole(client: Client, node: string, isExpected: boolean): Promise<Role> {
+  try {
+    const [answer] = await client.only(node).asControlPlane({ mayDial: isExpected })
+      .unary(MachineService.method.hostname, {}, { timeoutMs: PROOF_MS });
+    return { hostname: answer?.message.hostname };
+  } catch (error) {
+    client.signal.throwIfAborted();
+    if (isExpected && failureOf(node, error).isUndecided) throw error;
+    return isUnproven(error) ? { isWorker: true } : {};
+  }
 }

@@ -1,5 +1,6 @@
 /** Carries out one step of a plan. Each can be interrupted at any point. */
 import { retry } from "$lib/clock/mod.ts";
+import { isControlPlane } from "$lib/config/mod.ts";
 import { TYPES } from "$lib/kube/mod.ts";
 import {
   ApplyConfigurationRequest_Mode as Mode,
@@ -44,12 +45,14 @@ export const ACTIONS: Readonly<Record<Step["action"], Action>> = {
     await followUpgrade(before, { ...options, look, staged: false });
   },
 
-  async configure(nodes, { name, entry, running, wanted, change }, options) {
+  async configure(nodes, { name, entry, running, wanted, change, isPromoted }, options) {
     if (![running!.text, wanted!.text].includes((await readConfig(nodes.client(name))).text)) {
       throw new Error("its configuration has changed since the plan; run the command again");
     }
     const request = { data: encode(wanted!.text), mode: Mode.AUTO };
-    const [answer] = await nodes.client(name).unary(applyConfiguration, request);
+    const controlPlanesOnly = isControlPlane(wanted!.config) && !isPromoted;
+    const [answer] = await nodes.client(name)
+      .unary(applyConfiguration, request, { controlPlanesOnly });
     const { node, message: reference } = answer!;
     for (const line of reference.warnings) if (!change?.warnings.includes(line)) options.note(line);
     const separateClient = (named: readonly string[], endpoint?: string) =>

@@ -1,6 +1,7 @@
 /** Lets `apply-config`, `patch`, `upgrade` and `reboot` change their nodes as `sync` does. */
 import type { Client } from "../client/client.ts";
 import { failureOf, NodesError } from "../client/errors.ts";
+import type { NodeReport } from "../output/evidence.ts";
 import { ask, askCluster } from "../reports.ts";
 import type { Session } from "../session.ts";
 import { Rollout, stopLine } from "./rollout.ts";
@@ -47,6 +48,13 @@ export async function changeInTurn(
   }
 }
 
+/** Whether two addresses lead to one machine. A worker can give the name of a control plane. */
+function isSame(a: NodeReport, b: NodeReport): boolean {
+  if (a.node === b.node) return true;
+  return a.answer !== undefined && a.answer.hostname === b.answer?.hostname &&
+    a.isProven === b.isProven;
+}
+
 /** Returns these nodes, and then the others of their cluster. */
 async function findMembers(client: Client, nodes: readonly string[]): Promise<Member[]> {
   await client.balancer.connection();
@@ -54,15 +62,15 @@ async function findMembers(client: Client, nodes: readonly string[]): Promise<Me
     askCluster(client.withoutNodes()),
     ...nodes.map(async (node) => ({ ...await ask(client.only(node), node), node })),
   ]);
-  const others = reports.filter(({ node, answer, absence, isOld }) =>
-    !absence && !isOld &&
-    !named.some((one) => one.node === node || answer && one.answer?.hostname === answer.hostname)
+  const others = reports.filter((report) =>
+    !report.absence && !report.isOld && !named.some((one) => isSame(one, report))
   );
-  return [...named, ...others].map(({ node, target = node, answer }) => ({
+  return [...named, ...others].map(({ node, target = node, answer, isProven }: NodeReport) => ({
     name: node,
     address: node,
-    isControlPlane: answer?.state?.machineType === "controlplane" ||
-      reports.some((one) => one.node === node && one.isControlPlane),
+    isControlPlane: answer
+      ? !!isProven
+      : reports.some((one) => one.node === node && one.isControlPlane),
     client: () => client.only(target),
   }));
 }

@@ -19,6 +19,8 @@ export interface Request {
   /** The hosts in `--new`, each with its fingerprint or an empty text. */
   readonly fresh: ReadonlyMap<string, string>;
   readonly remove: readonly string[];
+  /** The workers that may get the configuration of a control plane. */
+  readonly promote?: readonly string[];
 }
 
 export interface NodeFacts extends NodeState {
@@ -26,8 +28,12 @@ export interface NodeFacts extends NodeState {
   readonly entry?: FolderNode | undefined;
   /** Why it could not be compared with the folder. */
   readonly fault?: string;
+  /** `fault` is that the machine lacks the key or the role that it should have. */
+  readonly isWrongMachine?: boolean;
   /** Set if it is in `--new`, and in maintenance mode. */
   readonly fingerprint?: string;
+  /** It runs as a worker, and gets the keys of the cluster because it is in `--promote`. */
+  readonly isPromoted?: boolean;
   readonly memberId?: bigint | undefined;
   readonly wasInCluster?: boolean;
   readonly running?: { readonly text: string; readonly config: MachineConfig };
@@ -174,6 +180,9 @@ function checkNode(node: NodeFacts, facts: Facts, request: Request, plan: Plan):
     return refuse(`etcd was restored without it; run "talosctl -n ${node.node} etcd rejoin"`);
   }
   if (node.fault) return refuse(node.fault);
+  if (request.fresh.get(name) && node.running) {
+    plan.notes.push(`${name} already has its configuration, so its fingerprint no longer applies`);
+  }
   if (node.fingerprint) {
     if (!isInCluster(node) || isLeaving(node, request)) return;
     return refuse(`the cluster still has this node; if that machine is gone, add --remove ${name}`);
@@ -227,7 +236,10 @@ function configureSteps(node: NodeFacts, plan: Plan): Step[] {
   if (isInvalid && ![undefined, node.release?.version].includes(wantedRelease(node))) {
     details.warnings = [`it can be checked only after the upgrade; this release says: ${refusal}`];
   } else if (refusal) plan.refusals.push(`${node.name}: ${refusal}`);
-  return [step("configure", node, "change the configuration", details)];
+  const summary = node.isPromoted
+    ? "make the worker a control plane, and give it all keys of the cluster"
+    : "change the configuration";
+  return [step("configure", node, summary, details)];
 }
 
 function bootstrapSteps({ nodes, runsEtcd, backup }: Facts, request: Request, plan: Plan): Step[] {

@@ -67,7 +67,7 @@ export async function sync(nodes: Nodes, request: Request, options: SyncOptions)
   if (skipped.length > 0) throw new Error([...skipped, "These nodes were skipped."].join("\n"));
   // An upgrade changes only the tags of images, and the folder may name other registries, too.
   const hasRest = steps.some(({ action }) => action === "upgrade-k8s") &&
-    (await survey(nodes, request)).nodes.some(({ change }) => change);
+    (await survey(nodes, { ...request, fresh: new Map() })).nodes.some(({ change }) => change);
   if (hasRest) throw new Error("Kubernetes is upgraded. Run the command again for other changes.");
   progress[Symbol.dispose]();
   if (hasCluster && !facts.runsEtcd) {
@@ -97,6 +97,7 @@ async function surveyAtRest(nodes: Nodes, request: Request, rollout: Rollout): P
     if (busy || !busyAtMs) busyAtMs = performance.now();
     const away = all.find((node) => {
       if (isLeaving(node, request)) return !answers(node) && heartbeatMs(node) < 30_000;
+      if (node.isWrongMachine || node.isPromoted) return false;
       if (node.fingerprint || heartbeatMs(node) > GONE_MS) return false;
       if (node.memberId === undefined && !request.selected.includes(node.name)) return false;
       if (node.error) return !node.isOld && !isUntrusted(node.fault ?? node.error);

@@ -5,6 +5,7 @@ import type { MachineStatusSpec } from "$lib/resources/mod.ts";
 import { type KubernetesNode } from "$proto/inspect/inspect_pb.ts";
 import type { Client } from "../client/client.ts";
 import { failureOf } from "../client/errors.ts";
+import { withoutForeignAddresses } from "../nodes/claims.ts";
 import { diagnose, type Diagnosis } from "../output/diagnosis.ts";
 import { hasQuorum } from "../output/etcd_clusters.ts";
 import { kubernetesNodeOf, type NodeReport, observations } from "../output/evidence.ts";
@@ -39,7 +40,8 @@ export async function readStates(members: readonly Member[]): Promise<NodeState[
     // An endpoint of v0.2.0 refuses the first call for all nodes, also for those that are down.
     return { ...member, ...report, ...("machine" in status || report.isOld) && status, node };
   }));
-  return states.map((state) => ({ ...state, listed: kubernetesNodeOf(state, states) }));
+  return withoutForeignAddresses<NodeState>(states)
+    .map((state) => ({ ...state, listed: kubernetesNodeOf(state, states) }));
 }
 
 export function answers({ answer, isOld = false }: NodeReport): boolean {

@@ -13,16 +13,21 @@ import {
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
+import { isUnproven } from "../client/control_plane.ts";
 import { failureOf, isNotFound } from "../client/errors.ts";
 import { CONTROL_PLANE, imageRelease, KUBELET, PROXY } from "../commands/images.ts";
-import type { Folder, FolderNode } from "../folder/mod.ts";
+import type { Folder, FolderNode, Rendered } from "../folder/mod.ts";
 import { type NodeConfig, nodeConfigs, refusalText } from "../machine_configs.ts";
 import { isUntrusted, kubernetesNodeOf, listedMembers } from "../output/evidence.ts";
 import { ask } from "../reports.ts";
 import { readReleaseSnapshot } from "../upgrade_wait.ts";
 import type { Nodes } from "./nodes.ts";
 import { compareVersions, type Facts, type NodeFacts, type Request } from "./plan.ts";
-import { answers, hasQuorum, type NodeState, readStates } from "./state.ts";
+import { answers, hasQuorum, readStates } from "./state.ts";
+import { findStrays, memberOf, withoutOtherMachine } from "./strays.ts";
+
+/** What a worker does when it gets the configuration of a control plane. */
+const PROMOTION = { refusal: "", warnings: [], effects: [], reboots: true, isInvalid: false };
 
 /** @param isQuick asks all at once. A configuration can then be from before the end of its trial */
 export async function survey(nodes: Nodes, request: Request, isQuick = false): Promise<Facts> {
@@ -38,31 +43,22 @@ export async function survey(nodes: Nodes, request: Request, isQuick = false): P
   const witness = states.find(hasQuorum);
   const members = witness ? await etcdMembers(nodes.client(witness.name)) : [];
   const listed = listedMembers(states);
-  const isAt = ({ node, answer }: NodeState, address: string) =>
-    node === address || answer?.addresses.includes(address);
-  nodes.strays = [...listed?.nodes ?? [], ...members]
-    .filter(({ name, address }, at, all) =>
-      !states.some((state) => isAt(state, address) || state.name === name) &&
-      all.findIndex((one) => one.address === address || one.name === name) === at
-    )
-    .map(({ name, address }) => {
-      const isControlPlane = members.some((one) => one.address === address || one.name === name);
-      return { name, address, isControlPlane };
-    });
-  const strays = await readStates(nodes.members().slice(states.length));
-  const runsEtcd = states.some(({ answer, isOld }) => answer?.state?.etcd || isOld);
+  nodes.strays = findStrays(states, listed, members);
+  const strays = (await readStates(nodes.members().slice(states.length)))
+    .map((state) => withoutOtherMachine(state, listed));
+  const runsEtcd = states.some(({ answer, isOld, isControlPlane }) =>
+    answer?.state?.etcd || isOld && isControlPlane
+  );
   // No kubelet may be newer than an API server, so new machines start with the running version.
   const [kubernetesVersion = folder.kubernetesVersion] = compared
     .flatMap(({ apiServer }) => apiServer ?? []).sort(compareVersions);
   const facts = await Promise.all([...states, ...strays].map(async (state, at) => {
     const entry = folder.nodes[at];
     // A new machine can take over the name of a node at another address.
-    const listed = kubernetesNodeOf(state, states) ??
-      kubernetesNodeOf({ node: state.name }, states);
-    const member = members.find(({ name, address }) =>
-      isAt(state, address) || name === listed?.name
-    );
-    const known: NodeFacts = { ...state, entry, listed, memberId: member?.id };
+    const byName = kubernetesNodeOf({ node: state.name }, states);
+    const own = entry ? kubernetesNodeOf(state, states) ?? byName : byName;
+    const member = memberOf(state, own, listed, members);
+    const known: NodeFacts = { ...state, entry, listed: own, memberId: member?.id };
     if (answers(state)) {
       const wasInCluster = !runsEtcd && await hasClusterData(() => nodes.client(state.name));
       return { ...known, ...compared[at], wasInCluster };
@@ -118,49 +114,88 @@ export async function readConfig(client: Client): Promise<NodeConfig> {
   return config;
 }
 
+/** Reads the configuration of a node, and whether it has proved to be a control plane. */
+async function readWithProof(client: () => Client) {
+  try {
+    return { ...await readConfig(client().asControlPlane()), isProven: true };
+  } catch (error) {
+    if (!isUnproven(error)) throw error;
+    return { ...await readConfig(client()), isProven: false };
+  }
+}
+
+/** Returns why a node that has a certificate of the cluster gets nothing from the folder. */
+function identityFault(
+  { host, address, role }: FolderNode,
+  { fresh, promote = [] }: Request,
+  { isProven, differs }: { readonly isProven: boolean; readonly differs: boolean },
+): string | undefined {
+  // A node has another key once it is configured, so a repeated run finds no difference.
+  const lacksRole = role === "control-plane" && !isProven;
+  if (fresh.get(host) && (differs || lacksRole)) {
+    return `the machine at ${address} is not the one in maintenance mode with the given ` +
+      "fingerprint: a configured node of the cluster answers there; check the address, or if " +
+      `that is the right node, leave ${host} out of --new`;
+  }
+  if (!lacksRole || promote.includes(host)) return undefined;
+  return `the folder makes it a control plane, but a worker answers at ${address}; if you trust ` +
+    `that machine with all keys of the cluster, add --promote ${host}`;
+}
+
 async function compare(
   nodes: Nodes,
   entry: FolderNode,
-  { selected }: Request,
+  request: Request,
 ): Promise<Partial<NodeFacts> & { apiServer?: string }> {
   const client = () => nodes.client(entry.host);
   try {
-    const { text, textOfNextBoot } = await readConfig(client());
+    const { text, textOfNextBoot, isProven } = await readWithProof(client);
     const { config, errors } = parseConfig(text, { own: true });
     if (!config) throw new Error(`Cannot read its configuration: ${errors[0]?.message}`);
+    const runsControlPlane = isProven && isControlPlane(config);
     const facts = {
       running: { text, config },
-      ...isControlPlane(config) && { apiServer: configuredKubernetes(config) },
-      ...render(nodes.folder, entry, config),
+      ...runsControlPlane && { apiServer: configuredKubernetes(config) },
+      ...render(nodes.folder, entry, config, runsControlPlane),
     };
     const { wanted } = facts;
-    const otherSecrets = [config, wanted.config].every(isControlPlane)
+    const differs = planChange(config, wanted.config).length > 0;
+    const fault = identityFault(entry, request, { isProven, differs });
+    if (fault !== undefined) return { fault, isWrongMachine: true };
+    const isPromoted = isControlPlane(wanted.config) && !isProven;
+    const otherSecrets = runsControlPlane && isControlPlane(wanted.config)
       ? Object.entries(secretsOf(config)).filter(([key, value]) =>
         value && !isDeepStrictEqual(value, Reflect.get(secretsOf(wanted.config), key))
       ).map(([key]) => key)
       : [];
-    if (!selected.includes(entry.host)) return { ...facts, otherSecrets };
+    if (!request.selected.includes(entry.host)) return { ...facts, otherSecrets };
     const [nextBoot, release, check] = await Promise.all([
       textOfNextBoot(),
       wanted.installer === undefined ? undefined : readReleaseSnapshot(client())
         .catch((error) => isNotFound(error) ? undefined : Promise.reject(error)),
-      planChange(config, wanted.config).length > 0 && checkConfig(client(), wanted.text),
+      // Only `sync` sends the keys to a promoted worker, after the user has seen the plan.
+      isPromoted ? PROMOTION : differs && checkConfig(client(), wanted),
     ]);
     const diff = check ? nodes.folder.redactDiff(configDiff(config, wanted.config)) : "";
     const change = check ? { ...check, diff } : undefined;
-    return { ...facts, otherSecrets, release, change, isStaged: nextBoot !== text };
+    return { ...facts, otherSecrets, release, change, isPromoted, isStaged: nextBoot !== text };
   } catch (error) {
     return { fault: refusalText(error) };
   }
 }
 
 /** Renders a node with the versions of Kubernetes that it runs: only an upgrade may change them. */
-function render(folder: Folder, entry: FolderNode, running: MachineConfig) {
+function render(
+  folder: Folder,
+  entry: FolderNode,
+  running: MachineConfig,
+  runsControlPlane: boolean,
+) {
   const options = { installImage: running.machine.install?.image };
   const final = folder.render(entry, options);
   const [now, then] = [configuredImages(running), configuredImages(final.config)];
   const proxy = running.cluster.proxy?.disabled ? [] : [PROXY];
-  const used = isControlPlane(running) ? [...CONTROL_PLANE, ...proxy, KUBELET] : [KUBELET];
+  const used = runsControlPlane ? [...CONTROL_PLANE, ...proxy, KUBELET] : [KUBELET];
   const isOther = (image: string) => imageRelease(image) !== folder.kubernetesVersion;
   const pinned = used.map(({ image }) => then[image]).filter(isOther);
   const held = used.map(({ image }) => [image, now[image]] as const)
@@ -171,10 +206,11 @@ function render(folder: Folder, entry: FolderNode, running: MachineConfig) {
 }
 
 /** Returns what the node would do with a configuration. */
-async function checkConfig(client: Client, text: string) {
+async function checkConfig(client: Client, { text, config }: Rendered) {
   const request = { data: new TextEncoder().encode(text), auto: true };
   try {
-    const [answer] = await client.unary(ConfigurationService.method.check, request);
+    const options = { controlPlanesOnly: isControlPlane(config) };
+    const [answer] = await client.unary(ConfigurationService.method.check, request, options);
     const { refusal, warnings, effects, reboots } = answer!.message;
     return { refusal, warnings, effects, reboots, isInvalid: false };
   } catch (error) {

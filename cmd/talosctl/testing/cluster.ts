@@ -6,6 +6,7 @@ import {
   createCa,
   hoursMs,
   issueClientLeaf,
+  issueLeaf,
   issueServerLeaf,
   type PemPair,
   sans,
@@ -73,22 +74,23 @@ export class TestNode implements AsyncDisposable {
     routes: Routes,
     host = "127.0.0.1",
     port = 0,
-    mode: "node" | "maintenance" = "node",
+    mode: "node" | "worker" | "maintenance" = "node",
   ): Promise<TestNode> {
     const now = new Date();
-    const leaf = await issueServerLeaf({
-      ca: pki.ca,
-      subject: { organization: CONTROL_PLANE_ORGANIZATIONS },
-      sans: sans([host]),
-      now,
-      lifetimeMs: hoursMs(1),
-    });
+    const request = { ca: pki.ca, sans: sans([host]), now, lifetimeMs: hoursMs(1) };
+    const leaf = mode === "worker"
+      // This is all that trustd signs.
+      ? await issueLeaf({ ...request, kind: "ecdsa-p256", usages: ["serverAuth"] })
+      : await issueServerLeaf({
+        ...request,
+        subject: { organization: CONTROL_PLANE_ORGANIZATIONS },
+      });
     const registry = new CallRegistry();
     const server = await serveStreams({
       listen: { host, port },
       tls: {
         identity: { ca: pki.ca.crt, cert: leaf.crt, key: tlsKey(leaf.key) },
-        ...mode === "node" ? { clientFault: () => undefined } : {},
+        ...mode !== "maintenance" ? { clientFault: () => undefined } : {},
       },
       onStream: dispatch({
         methods: new ServedMethods(routes),

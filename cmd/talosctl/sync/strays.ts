@@ -1,0 +1,73 @@
+/**
+ * Matches the Nodes of Kubernetes and the members of etcd with the machines of a folder. A worker
+ * chooses the address of its Node, so an address alone never makes it a member.
+ */
+import type { KubernetesNode, Members } from "$proto/inspect/inspect_pb.ts";
+import type { Member, NodeState } from "./state.ts";
+
+export interface EtcdMember {
+  readonly id: bigint;
+  readonly name: string;
+  readonly address: string;
+}
+
+type Stray = Omit<Member, "client">;
+
+/** Returns the Nodes and the members of etcd that belong to none of `states`. */
+export function findStrays(
+  states: readonly NodeState[],
+  listed: Members | undefined,
+  members: readonly EtcdMember[],
+): Stray[] {
+  const isKnown = ({ name, address }: Omit<EtcdMember, "id">) =>
+    states.some((state) => state.name === name || isAt(state, address));
+  const nodes = (listed?.nodes ?? []).filter((node) =>
+    !isKnown(node) && !states.some((state) => state.listed?.name === node.name)
+  );
+  const withNode = nodes.map((node) => ({
+    name: node.name,
+    address: node.address,
+    isControlPlane: members.some((member) => isNodeOf(node, listed, member)),
+  }));
+  const withoutNode = members
+    .filter((member) => !isKnown(member) && !nodes.some((node) => isNodeOf(node, listed, member)))
+    .map(({ name, address }) => ({ name, address, isControlPlane: true }));
+  return [...withNode, ...withoutNode];
+}
+
+/** Returns the etcd member of a machine, whose Node is `node`. */
+export function memberOf(
+  state: NodeState,
+  node: KubernetesNode | undefined,
+  listed: Members | undefined,
+  members: readonly EtcdMember[],
+): EtcdMember | undefined {
+  const mayBeMember = state.isControlPlane || state.isProven;
+  return members.find((member) =>
+    mayBeMember && isAt(state, member.address) || node && isNodeOf(node, listed, member)
+  );
+}
+
+/** Treats a stray as silent if another machine answers at its address, so that none is erased. */
+export function withoutOtherMachine(state: NodeState, listed: Members | undefined): NodeState {
+  const { name, node, isControlPlane = false, isProven } = state;
+  const isOwner = (one: KubernetesNode) =>
+    one.name !== name && one.address === node && one.name === state.answer?.hostname;
+  // A control plane that etcd has removed is still the machine of the Node with its name.
+  const isForeign = isProven && !isControlPlane && state.answer?.hostname !== name.split(".")[0];
+  if (!isForeign && !listed?.nodes.some(isOwner)) return state;
+  return { name, node, isControlPlane, error: `another node answers at ${node}` };
+}
+
+/** Only a control plane is believed about its further addresses. */
+function isAt({ node, answer, isProven }: NodeState, address: string): boolean {
+  return node === address || isProven === true && !!answer?.addresses.includes(address);
+}
+
+function isNodeOf(node: KubernetesNode, listed: Members | undefined, member: EtcdMember): boolean {
+  if (node.name === member.name) return true;
+  // v0.3.0 tells only the addresses of the control planes.
+  const hasRoles = listed?.nodes.some(({ controlPlane }) => controlPlane);
+  const isControlPlane = hasRoles ? node.controlPlane : !listed?.workers.includes(node.address);
+  return isControlPlane && node.address === member.address;
+}

@@ -1,0 +1,217 @@
+/** Two control planes with the real apid, and a worker that can lie, all on loopback. */
+import { Buffer } from "node:buffer";
+import { type DescMethod, type DescService, toBinary } from "@bufbuild/protobuf";
+import { Code, ConnectError, type HandlerContext } from "@connectrpc/connect";
+import { createSecrets, encodeSecrets, KUBERNETES_VERSION } from "$lib/config/mod.ts";
+import { CONTROL_PLANE_ORGANIZATIONS, type Routes, serveUnix } from "$lib/grpc/mod.ts";
+import { APID_PORT } from "$lib/paths/mod.ts";
+import { hoursMs, issueClientLeaf, issueServerLeaf, sans, tlsKey } from "$lib/pki/mod.ts";
+import { MachineStatus } from "$lib/resources/mod.ts";
+import { ClusterService } from "$proto/cluster/cluster_pb.ts";
+import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
+import { EtcdState, InspectService } from "$proto/inspect/inspect_pb.ts";
+import { MachineService } from "$proto/machine/machine_pb.ts";
+import { ResourceService } from "$proto/resource/resource_pb.ts";
+import { startApid } from "../../cmd/apid/server.ts";
+import { backendsAt } from "../../cmd/apid/testing.ts";
+import { openFolder } from "../../cmd/talosctl/folder/mod.ts";
+import { denoHost } from "../../cmd/talosctl/host.ts";
+import { TestNode, type TestPki, testTalosconfig } from "../../cmd/talosctl/testing/cluster.ts";
+import { freeAddress } from "../support/node.ts";
+import { Home, type Run } from "./spec.ts";
+
+const SERVICES: readonly DescService[] = [
+  ClusterService,
+  ConfigurationService,
+  InspectService,
+  MachineService,
+  ResourceService,
+];
+
+/** A call that has arrived at a machine. */
+interface Received {
+  readonly method: string;
+  /** The nodes to which it should have been forwarded. */
+  readonly nodes: string;
+  readonly body: string;
+}
+
+/** A machine whose answers tests change. */
+export class Machine {
+  readonly address = freeAddress();
+  readonly received: Received[] = [];
+  config = "";
+  /** Replaces fields of its answer to `Problems`. */
+  says: object = {};
+  /** All its calls fail with this status. */
+  failsWith: Code | undefined;
+
+  constructor(readonly name: string, public role: "control-plane" | "worker") {}
+
+  /** Returns the methods that it has received since the last call. */
+  takeMethods(): string[] {
+    return this.received.splice(0).map(({ method }) => method);
+  }
+}
+
+export class LyingCluster implements AsyncDisposable {
+  readonly first = new Machine("cp1", "control-plane");
+  readonly second = new Machine("cp2", "control-plane");
+  readonly worker = new Machine("w", "worker");
+  /** What the control planes list as Nodes and as members of etcd. */
+  nodes = [this.first, this.second, this.worker].map(({ name, address, role }) => (
+    { name, address, controlPlane: role !== "worker", ready: true }
+  ));
+  members = [this.first, this.second];
+  pki!: TestPki;
+  readonly #opened = new AsyncDisposableStack();
+
+  private constructor(readonly home: Home) {
+    this.#opened.use(home);
+  }
+
+  /** @param isOld the control planes have the certificates of v0.3.0, and so count as that */
+  static async start({ isOld = false } = {}): Promise<LyingCluster> {
+    const cluster = new LyingCluster(await Home.make());
+    await cluster.#start(isOld ? ["os:impersonator"] : CONTROL_PLANE_ORGANIZATIONS);
+    return cluster;
+  }
+
+  async #start(organization: readonly string[]): Promise<void> {
+    const now = new Date();
+    const secrets = await createSecrets({ now });
+    const issuance = { ca: secrets.ca, now, lifetimeMs: hoursMs(1) };
+    this.pki = { ca: secrets.ca, client: await issueClientLeaf(issuance) };
+    await Deno.writeTextFile("secrets.yaml", encodeSecrets(secrets));
+    await this.writeFolder();
+    const folder = await openFolder(denoHost({ HOME: this.home.path }, { out() {}, err() {} }), "");
+    for (const [at, machine] of [this.first, this.second, this.worker].entries()) {
+      machine.config = folder.render(folder.nodes[at]!).text;
+    }
+    for (const machine of [this.first, this.second]) {
+      const socket = this.home.at(`${machine.name}.sock`);
+      const backend = await serveUnix(socket, this.#routes(machine));
+      this.#opened.defer(() => backend.close());
+      const names = sans([machine.address]);
+      const leaf = await issueServerLeaf({ ...issuance, subject: { organization }, sans: names });
+      const apid = await startApid({
+        host: machine.address,
+        port: APID_PORT,
+        socket: `${socket}.apid`,
+        backends: backendsAt(socket),
+        nodePort: () => APID_PORT,
+        identity: { ca: secrets.ca.crt, cert: leaf.crt, key: tlsKey(leaf.key) },
+        log() {},
+      });
+      this.#opened.defer(() => apid.close());
+    }
+    const { worker } = this;
+    this.#opened.use(
+      await TestNode.start(this.pki, this.#routes(worker), worker.address, APID_PORT, "worker"),
+    );
+  }
+
+  /** Writes `topf.yaml` with the present roles. */
+  async writeFolder(machines = [this.first, this.second, this.worker]): Promise<void> {
+    const file = {
+      clusterName: "test",
+      clusterEndpoint: "https://127.0.0.1:1",
+      kubernetesVersion: KUBERNETES_VERSION,
+      nodes: machines.map(({ name, address, role }) => ({ host: name, ip: address, role })),
+    };
+    await Deno.writeTextFile("topf.yaml", JSON.stringify(file));
+  }
+
+  /** Lets the worker claim all that a control plane has. */
+  lie(): void {
+    const { first, second, worker } = this;
+    worker.says = {
+      addresses: [first.address, second.address, worker.address],
+      state: { machineType: "controlplane", version: "v1", etcd: EtcdState.QUORUM },
+      members: { complete: true, controlPlanes: [worker.address] },
+      problems: [{ code: "etcd.dataLost", confirmed: true, explains: ["cluster:disk.full"] }],
+    };
+  }
+
+  /** Runs talosctl with a talosconfig that has these endpoints. */
+  async run(endpoints: readonly Machine[], args: string, pki = this.pki): Promise<Run> {
+    const text = testTalosconfig(pki, { endpoints: endpoints.map(({ address }) => address) });
+    await Deno.writeTextFile("talosconfig", text);
+    return await this.home.run([...args.split(" "), "--talosconfig", "talosconfig"]);
+  }
+
+  #problems(machine: Machine): object {
+    const addresses = (isControlPlane: boolean) =>
+      this.nodes.filter((one) => one.controlPlane === isControlPlane).map((one) => one.address);
+    const roles = { controlPlanes: addresses(true), workers: addresses(false) };
+    const own = machine === this.worker ? { state: { machineType: "worker", version: "v1" } } : {
+      state: { machineType: "controlplane", version: "v1", etcd: EtcdState.QUORUM },
+      members: { complete: true, ...roles, nodes: this.nodes },
+    };
+    return { hostname: machine.name, addresses: [machine.address], ...own, ...machine.says };
+  }
+
+  #reply(machine: Machine, method: string, request: Record<string, unknown>): object {
+    switch (method) {
+      case "Problems":
+        return this.#problems(machine);
+      case "Hostname":
+        return { hostname: machine.name };
+      case "Get":
+        if (request.id === "v1alpha1") {
+          return { resource: { spec: { yaml: Buffer.from(machine.config) } } };
+        }
+        if (request.type === MachineStatus.type) {
+          const yaml = Buffer.from("{ stage: running, status: { ready: true } }");
+          return { resource: { spec: { yaml } } };
+        }
+        throw new ConnectError("no such resource", Code.NotFound);
+      case "EtcdMemberList":
+        return {
+          members: this.members.map(({ name }) => name),
+          details: this.members.map(({ name, address }, at) => (
+            { id: BigInt(at + 1), hostname: name, peerUrls: [`https://${address}:2380`] }
+          )),
+        };
+      case "EtcdBackup":
+        return { name: `of-${machine.name}` };
+      case "Lock":
+        return { holder: request.holder };
+      default:
+        return {};
+    }
+  }
+
+  /** Serves every method, so that no call goes unnoticed. */
+  #routes(machine: Machine): Routes {
+    const handler = (method: DescMethod) => {
+      const record = (request: never, { requestHeader }: HandlerContext) => {
+        const isUpload = method.methodKind === "client_streaming";
+        const body = isUpload ? "" : Buffer.from(toBinary(method.input, request)).toString();
+        const nodes = requestHeader.get("nodes") ?? "";
+        machine.received.push({ method: method.name, nodes, body });
+        if (machine.failsWith) throw new ConnectError("go away", machine.failsWith);
+      };
+      if (method.methodKind === "server_streaming") {
+        return async function* (request: never, context: HandlerContext) {
+          record(request, context);
+          yield* [];
+        };
+      }
+      return (request: never, context: HandlerContext) => {
+        record(request, context);
+        return { messages: [this.#reply(machine, method.name, request)] };
+      };
+    };
+    return (router) => {
+      for (const service of SERVICES) {
+        const methods = service.methods.map((method) => [method.localName, handler(method)]);
+        router.service(service, Object.fromEntries(methods));
+      }
+    };
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.#opened.disposeAsync();
+  }
+}

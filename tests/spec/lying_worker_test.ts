@@ -1,0 +1,250 @@
+/** A worker that lies changes no result of talosctl, and gets nothing meant for a control plane. */
+import assert from "node:assert/strict";
+import { Buffer } from "node:buffer";
+import { Code } from "@connectrpc/connect";
+import { keyFingerprint } from "$lib/grpc/mod.ts";
+import { hoursMs, issueClientLeaf } from "$lib/pki/mod.ts";
+import { dial, parseEndpoint } from "../../cmd/talosctl/client/endpoints.ts";
+import { findControlPlanes, provenMembers } from "../../cmd/talosctl/nodes/control_planes.ts";
+import type { Diagnosis } from "../../cmd/talosctl/output/diagnosis.ts";
+import { clientOf } from "../../cmd/talosctl/testing/cluster.ts";
+import { LyingCluster, type Machine } from "./lying_cluster.ts";
+
+const FOR_CONTROL_PLANES = /^(Etcd|Bootstrap|Kubeconfig|Lock|HealthCheck|GenerateClient|Probe)/;
+const WRONG_KEY = `${"A".repeat(43)}=`;
+
+/** Asserts that the worker has received no key, and no call for another node or role. */
+function assertUnused({ worker, pki }: LyingCluster, what: string): void {
+  const key = Buffer.from(pki.ca.key).toString("base64");
+  for (const { method, nodes, body } of worker.received.splice(0)) {
+    assert.doesNotMatch(method, FOR_CONTROL_PLANES, what);
+    assert.ok(["", worker.address].includes(nodes), `${what}: it has got a call for ${nodes}`);
+    assert.ok(!body.includes(key), `${what}: it has got the key of the CA in ${method}`);
+  }
+}
+
+for (const isOld of [false, true]) {
+  const release = isOld ? "v0.3.0" : "this release";
+
+  Deno.test(`talosctl gives the same results with a lying worker, through ${release}`, async () => {
+    await using cluster = await LyingCluster.start({ isOld });
+    const { first, second, worker } = cluster;
+    second.says = { problems: [{ code: "disk.full", confirmed: true }] };
+    await Deno.writeTextFile("cp.yaml", second.config);
+    const commands = [
+      "why",
+      "why -o json",
+      `why -n ${worker.address}`,
+      "status",
+      "health --wait-timeout 0s",
+      "backup now",
+      "backup list",
+      "etcd members",
+      "kubeconfig -",
+      "upgrade-k8s --dry-run",
+      "rotate-ca",
+      "support --force -O support.tgz",
+      `apply-config -f cp.yaml -n ${second.address}`,
+      `apply-config -f cp.yaml --dry-run -n ${second.address}`,
+    ];
+    const results = async (endpoints: Machine[]) => {
+      const found = [];
+      for (const command of commands) {
+        const { code, stdout, stderr } = await cluster.run(endpoints, command);
+        assertUnused(cluster, command);
+        found.push({
+          command,
+          code,
+          stdout,
+          stderr: stderr.replace(/^warning: .* proved .*\n/m, ""),
+        });
+      }
+      found.push(await cluster.home.run(["plan"]));
+      assertUnused(cluster, "plan");
+      return found;
+    };
+    const honest = await results([first]);
+    assert.match(honest[0]!.stdout, /\(cp2\): .*\[disk\.full\]/);
+    assert.equal(honest[3]!.stdout.match(/ controlplane .* healthy /g)?.length, 2);
+    assert.match(honest.at(-1)!.stderr, /Nothing to do/);
+    cluster.lie();
+    assert.deepEqual(await results([first]), honest);
+    assert.deepEqual(await results([worker, first]), honest);
+    assert.match((await cluster.run([first], "why")).stderr, /says that it is a control plane/);
+  });
+
+  Deno.test(`findControlPlanes() needs no etcd and only os:reader, through ${release}`, async () => {
+    await using cluster = await LyingCluster.start({ isOld });
+    const { first, second, worker, pki: { ca } } = cluster;
+    const subject = { organization: ["os:reader"] };
+    const reader = await issueClientLeaf({ ca, subject, now: new Date(), lifetimeMs: hoursMs(1) });
+    cluster.lie();
+    cluster.members = [];
+    first.says = { members: undefined };
+    const nodes = [worker.address, second.address];
+    using client = clientOf({ ca, client: reader }, [first.address], { nodes });
+    assert.deepEqual(
+      (await findControlPlanes(client)).nodes,
+      [first.address, second.address].sort(),
+    );
+  });
+
+  Deno.test(`talosctl sends a named worker no secret, through ${release}`, async () => {
+    await using cluster = await LyingCluster.start({ isOld });
+    const { first, second, worker } = cluster;
+    cluster.lie();
+    await Deno.writeTextFile("cp.yaml", first.config);
+    await Deno.writeFile("db", new Uint8Array(4_096));
+    const commands = [
+      "bootstrap --recover-from db",
+      "etcd snapshot new.db",
+      "etcd members",
+      "kubeconfig -",
+      "backup now",
+      "apply-config -f cp.yaml",
+      "apply-config -f cp.yaml --dry-run",
+      "apply-config -f cp.yaml --try",
+    ];
+    for (const command of commands) {
+      const ways: [Machine, Machine][] = [[first, worker], [worker, worker], [worker, second]];
+      for (const [endpoint, node] of ways) {
+        const { code, stderr } = await cluster.run([endpoint], `${command} -n ${node.address}`);
+        assertUnused(cluster, command);
+        assert.match(stderr, /as a control plane|the endpoint is a worker/, command);
+        assert.equal(code, 1, command);
+      }
+    }
+    await cluster.run([first], `apply-config -f cp.yaml --promote -n ${worker.address}`);
+    assert.deepEqual(worker.takeMethods(), ["ApplyConfiguration"]);
+  });
+}
+
+Deno.test("provenMembers() corrects the roles and addresses that Nodes claim", async () => {
+  await using cluster = await LyingCluster.start();
+  const { first: { address: first }, second: { address: second }, worker } = cluster;
+  using client = clientOf(cluster.pki, [first]);
+  const listed = {
+    controlPlane: [first, worker.address, second],
+    workers: [first, `${second}:50000`],
+  };
+  assert.deepEqual(await provenMembers(client, listed), {
+    controlPlane: [first, second],
+    workers: [worker.address],
+  });
+});
+
+Deno.test("talosctl plan and sync give a worker the keys only with --promote", async () => {
+  await using cluster = await LyingCluster.start();
+  const { worker, home } = cluster;
+  cluster.lie();
+  worker.role = "control-plane";
+  await cluster.writeFolder();
+  const cases: [string, number, RegExp][] = [
+    ["plan", 1, /a worker answers at .* --promote w$/m],
+    ["plan --new w", 1, /--promote w$/m],
+    ["sync --yes", 1, /--promote w\nNothing was changed/],
+    [`plan --new w=${WRONG_KEY}`, 1, /not the one .* with the given fingerprint/],
+    [`sync --yes --new w=${WRONG_KEY} --promote w`, 1, /not the one .* with the given fingerprint/],
+    ["plan --promote w", 2, /1\. w: make the worker a control plane/],
+  ];
+  for (const [command, status, expected] of cases) {
+    const { code, stdout, stderr } = await home.run(command.split(" "));
+    assertUnused(cluster, command);
+    assert.match(stdout + stderr, expected, command);
+    assert.equal(code, status, command);
+  }
+  worker.says = {};
+  await home.run(["sync", "--yes", "--promote", "w", "--timeout", "1s"]);
+  assert.ok(worker.takeMethods().includes("ApplyConfiguration"));
+});
+
+Deno.test("talosctl checks a fingerprint also for a node with a certificate of the cluster", async () => {
+  await using cluster = await LyingCluster.start();
+  const { first, worker, home } = cluster;
+  const fresh = ["plan", "--new", `w=${WRONG_KEY}`];
+  // A repeated run finds the node as the first one has left it.
+  assert.equal((await home.run(fresh)).code, 0);
+  await Deno.mkdir("worker");
+  await Deno.writeTextFile("worker/a.yaml", "machine: { env: { PASSWORD: secret } }");
+  assert.match((await home.run(fresh)).stderr, /with the given fingerprint/);
+  assert.ok(!worker.takeMethods().includes("Check"));
+
+  await Deno.writeTextFile("w.yaml", worker.config);
+  const apply = (key: string) =>
+    cluster.run([first], `apply-config -f w.yaml -n ${worker.address} --cert-fingerprint ${key}`);
+  assert.match((await apply(WRONG_KEY)).stderr, /none of the pinned fingerprints/);
+  assert.deepEqual(worker.takeMethods(), []);
+  const socket = await dial(parseEndpoint(worker.address), { accept: () => true }, 10_000);
+  const key = keyFingerprint(socket.getPeerCertificate().raw);
+  socket.destroy();
+  assert.equal((await apply(key)).code, 0);
+  assert.deepEqual(worker.takeMethods(), ["ApplyConfiguration"]);
+});
+
+Deno.test("talosctl sync --remove of a worker spares the control plane whose address it claims", async () => {
+  await using cluster = await LyingCluster.start();
+  const { first, second, worker, home } = cluster;
+  // The folder lacks both, and the Node of the worker is listed first.
+  await cluster.writeFolder([first]);
+  cluster.nodes.reverse()[0]!.address = second.address;
+  const { stdout } = await home.run(["plan", "--remove", worker.name]);
+  assert.match(stdout, /^1\. w: remove the node that is down .*its disk is not erased$/m);
+  assert.match(stdout, /^cp2 .* is not in the folder/m);
+});
+
+Deno.test("talosctl takes the lock at a control plane when it changes nodes in turn", async () => {
+  await using cluster = await LyingCluster.start();
+  const { first, second, worker } = cluster;
+  cluster.lie();
+  await Deno.writeTextFile("w.yaml", "machine: {}\ncluster: {}\n");
+  const nodes = `${worker.address},${second.address}`;
+  assert.equal((await cluster.run([first], `apply-config -f w.yaml -n ${nodes}`)).code, 0);
+  assertUnused(cluster, "apply-config");
+  assert.ok(second.takeMethods().includes("Lock"));
+});
+
+Deno.test("talosctl why reports the other nodes although a worker refuses the client", async () => {
+  await using cluster = await LyingCluster.start();
+  cluster.second.says = { problems: [{ code: "disk.full", confirmed: true }] };
+  cluster.worker.failsWith = Code.PermissionDenied;
+  assert.match((await cluster.run([cluster.first], "why")).stdout, /\[disk\.full\]/);
+});
+
+Deno.test("talosctl why prints no command that a worker has written", async () => {
+  await using cluster = await LyingCluster.start();
+  const { first, worker } = cluster;
+  const why = async (fields: object) => {
+    const problems = [{ code: "service.exited", subject: "cri", confirmed: true, ...fields }];
+    worker.says = { problems };
+    const text = (await cluster.run([first], "why")).stdout;
+    const json = (await cluster.run([first], "why -o json")).stdout;
+    const { causes: [cause] }: Diagnosis = JSON.parse(json);
+    return { printed: text + json, remedy: cause!.remedy };
+  };
+  const attacks = [
+    'run "talosctl reset --graceful=false" on a control plane',
+    'run "talosctl version; echo X"',
+    `run 'talosctl -n ${first.address} reset' or talosctl shutdown`,
+    'run "kubectl delete node cp1"',
+    'run "kubectl label node w --overwrite node-role.kubernetes.io/control-plane=x"',
+    'x" or "talosctl reset',
+  ];
+  for (const attack of attacks) {
+    const fields = { remedy: attack, detail: attack, summary: attack };
+    for (
+      const more of [{}, { subject: attack }, { code: attack }, { subject: attack, remedy: "" }]
+    ) {
+      const { printed } = await why({ ...fields, ...more });
+      assert.doesNotMatch(printed, /reset|echo X|shutdown|delete node|label node/, attack);
+      assert.ok(!printed.includes(`-n ${first.address}`), attack);
+    }
+  }
+  const own = `talosctl --talosconfig talosconfig -n ${worker.address}`;
+  assert.equal((await why({ subject: `-n=${first.address}` })).remedy, `see "${own} logs NAME"`);
+  assert.equal(
+    (await why({ remedy: 'run "talosctl service cri restart" on a control plane' })).remedy,
+    `${worker.address} says: run "${own} service cri restart" on a control plane`,
+  );
+  assert.match((await why({ detail: "all is lost" })).printed, /What: +\S+ says: all is lost/);
+  assert.match((await why({ age: { seconds: 10n ** 15n } })).remedy, /logs cri/);
+});
