@@ -295,7 +295,11 @@ export function observations(report: NodeReport, cluster: readonly NodeReport[])
     const problem = { ...one, node, report };
     const rule = Object.hasOwn(RULES, one.code) ? RULES[one.code as ProblemCode] : undefined;
     const found = rule?.(problem, evidence);
-    const observed = { ...problem, ...found, ...found?.remedy === undefined ? {} : { advice: undefined } };
+    const observed = {
+      ...problem,
+      ...found,
+      ...found?.remedy === undefined ? {} : { advice: undefined },
+    };
     if (!isQuorumLost) return observed;
     return { ...observed, remedy: `${observed.remedy}; ${RECOVER_ADVICE}` };
   });
