@@ -1,4 +1,7 @@
-/** Asks whether another host has the address of the Node. networkd asks only while it is new. */
+/**
+ * Checks whether another host uses the IP address of this node. networkd checks that only when it
+ * adds an address.
+ */
 import { PacketSocket } from "$ffi/packet.ts";
 import { pollUntil } from "$lib/clock/mod.ts";
 import { arpProbe, decodeArp, encodeArp } from "$lib/codec/mod.ts";
@@ -8,7 +11,7 @@ import type { ProbeContext, ProbeResult } from "./context.ts";
 import { listGateways, readRows } from "./peers.ts";
 
 const LINKS = "/sys/class/net";
-/** ARPHRD_ETHER of linux/if_arp.h. */
+/** The link type of Ethernet: ARPHRD_ETHER in linux/if_arp.h. */
 const ETHERNET = "1";
 const POLLS = { pauseMs: 50, times: 5 } as const;
 /** Limits the work of one poll on a network that is flooded with ARP. */
@@ -18,7 +21,10 @@ async function attribute(link: string, name: string): Promise<string> {
   return (await readIfPresent(`${LINKS}/${link}/${name}`).catch(() => ""))?.trim() ?? "";
 }
 
-/** Linux answers on each of its links, and the router of a cloud can answer for all addresses. */
+/**
+ * Returns the hardware addresses whose ARP replies do not prove a conflict. Linux answers on each
+ * of its own links, and the router of a cloud can answer for all addresses.
+ */
 async function harmlessMacs(): Promise<string[]> {
   const gateways = (await listGateways()).map(({ address }) => address);
   const routers = (await readRows("/proc/net/arp")).filter(([ip = ""]) => gateways.includes(ip));
@@ -26,7 +32,10 @@ async function harmlessMacs(): Promise<string[]> {
   return [...routers.map(([, , , mac = ""]) => mac), ...await Promise.all(own)];
 }
 
-/** Sends an ARP probe of RFC 5227, which changes no neighbour table. */
+/**
+ * Reports another host that uses the node's IPv4 address. It sends an ARP probe (RFC 5227), which
+ * does not change the neighbour tables of other hosts.
+ */
 export async function addressProbe({ node, signal }: ProbeContext): Promise<ProbeResult> {
   const address = nodeAddress(node);
   const link = Deno.networkInterfaces().find((one) => one.address === address);

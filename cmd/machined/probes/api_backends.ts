@@ -1,4 +1,7 @@
-/** Finds the servers behind the Kubernetes API that are gone: API servers, webhooks and added APIs. */
+/**
+ * Finds servers behind the Kubernetes API that do not answer: API servers, admission webhooks and
+ * aggregated APIs.
+ */
 import { isControlPlane } from "$lib/config/mod.ts";
 import type { KubeCondition } from "$lib/health/mod.ts";
 import { TYPES } from "$lib/kube/mod.ts";
@@ -25,17 +28,24 @@ interface ApiService {
   readonly status?: { readonly conditions?: readonly KubeCondition[] };
 }
 
-/** The resources of the core group that probes create. */
+/** Matches the resources of the core API group that probes create. */
 const PROBED = /^(\*.*|pods|services)$/;
 
-/** Webhooks and added APIs run on any node, so their failures do not count in a trial. */
+/**
+ * Reports dead servers behind the Kubernetes API. A trial skips webhooks and aggregated APIs,
+ * because they can run on any node.
+ */
 export async function apiBackendsProbe(context: ProbeContext): Promise<ProbeResult> {
   if (!isControlPlane(context.config)) return undefined;
   const parts = context.isTrial ? [advertisedAddress] : [advertisedAddress, webhooks, addedApis];
   return (await Promise.all(parts.map((part) => part(context)))).flat();
 }
 
-/** Pods get this address only when kube-proxy has reconnected, up to a minute after a restart. */
+/**
+ * Checks that an API server answers at the configured `advertise-address`. A probe from a pod would
+ * notice a wrong address too late: kube-proxy needs up to a minute to reconnect after the API
+ * server restarts.
+ */
 async function advertisedAddress({ config, kube, signal }: ProbeContext): Promise<Problem[]> {
   const address = config.cluster.apiServer?.extraArgs?.["advertise-address"];
   if (!address) return [];

@@ -1,4 +1,4 @@
-/** What a probe is, and what it can use. */
+/** The types that all probes share. A probe is an active check, such as starting a pod. */
 import type { MachineConfig } from "$lib/config/mod.ts";
 import type { KubeNode, KubePod } from "$lib/health/mod.ts";
 import type { KubeClient } from "$lib/kube/mod.ts";
@@ -7,7 +7,6 @@ import type { LogStore, ServiceManager } from "$lib/service/mod.ts";
 import type { Containers } from "../containers/containers.ts";
 import type { KubeMachine } from "../kubernetes/node.ts";
 
-/** The parts of a machine that probes use. */
 export interface ProbedMachine extends KubeMachine {
   readonly containers: Pick<Containers, "cri" | "pods" | "podImages">;
   readonly logs: Pick<LogStore, "listen">;
@@ -29,15 +28,17 @@ export type AssignedPod = KubePod & {
   readonly status?: { readonly reason?: string; readonly message?: string };
 };
 
-/** Another node. */
 export interface Peer {
-  /** The first address of its pod subnet. It belongs to the tunnel, so it answers without a pod. */
+  /**
+   * The first address of the peer's pod subnet. The tunnel device has this address, so it answers
+   * even if the peer runs no pod.
+   */
   readonly address: string;
-  /** The address of the machine. */
+  /** The address of the peer's machine, outside of the tunnel. */
   readonly host: string;
 }
 
-/** The view of a pod that runs. */
+/** The network as a running pod sees it. */
 export interface PodNetwork {
   /** Path of its network namespace. */
   readonly namespace: string;
@@ -45,24 +46,30 @@ export interface PodNetwork {
   readonly mtu: number;
 }
 
-/** The state of the probe pod. */
 export type PodState =
-  /** A runtime with a kernel of its own, such as gVisor, has no network that the node can enter. */
+  /**
+   * `network` is undefined if the pod has its own kernel, as with gVisor, because the node cannot
+   * enter its network namespace.
+   */
   | { readonly isRunning: true; readonly network: PodNetwork | undefined }
-  /** `error` is the last one of the kubelet, or empty. */
+  /** `error` is the last error that the kubelet has logged for the pod, or empty. */
   | { readonly isRunning: false; readonly error: string };
 
 /** What the probes of one round share. Each function does its work once, when first called. */
 export interface ProbeContext {
   readonly machine: ProbedMachine;
   readonly config: MachineConfig;
-  /** A control plane is an administrator, and a worker has the rights of its kubelet. */
+  /**
+   * On a control plane, this client is an administrator. On a worker, it has the rights of the
+   * kubelet.
+   */
   readonly kube: KubeClient;
-  /** The Node of this machine. It is Ready. */
+  /** The Node object of this machine. Probes run only while it is Ready. */
   readonly node: ProbedNode;
   /**
-   * A trial compares with the time before the change, so it gets every failure. Otherwise a probe
-   * reports only what cannot be intended, and not the effect of a quota or a network policy.
+   * Whether the probe runs for a trial. A trial compares results before and after a change, so the
+   * probe reports every failure. Otherwise it omits failures that can be intended, such as the
+   * effect of a quota or a network policy.
    */
   readonly isTrial: boolean;
   /** Whether this probe has passed since the boot. */
@@ -70,27 +77,30 @@ export interface ProbeContext {
   readonly signal: AbortSignal;
   pods(): Promise<readonly AssignedPod[]>;
   peers(): Promise<readonly Peer[]>;
-  /** Starts the probe pod. Undefined if the node cannot take one. */
+  /** Starts the probe pod and returns its state, or undefined if the node cannot run it. */
   pod(): Promise<PodState | undefined>;
 }
 
 /** The problems that a probe has found. Undefined if it does not apply, or cannot tell. */
 export type ProbeResult = readonly Problem[] | undefined;
 
-/** Does what a user's workload does. An error counts as "cannot tell". */
+/** Checks one thing that workloads need by trying it. If it throws, the result is unknown. */
 export type Probe = (context: ProbeContext) => Promise<ProbeResult>;
 
-/** Time for reading one object. A node that is cut off must not delay its verdict. */
+/**
+ * Time limit for reading one object. It is short, so that a node that cannot reach the API server
+ * does not delay the verdict of its trial.
+ */
 export const READ_MS = 5_000;
 
-/** Returns the result with one problem of the whole node. */
+/** Returns a probe result with one problem, which concerns the whole node. */
 export function failure(code: ProblemCode, detail: string, remedy?: string): Problem[] {
   return [{ code, subject: "", detail, ...remedy === undefined ? {} : { remedy } }];
 }
 
 /**
- * The namespace of the objects that probes create. Every cluster has it, and it has no pods, so
- * neither network policies nor alerts are written for it.
+ * The namespace of the objects that probes create. Every cluster has it and runs no pods in it, so
+ * users write neither network policies nor alerts for it.
  */
 export const PROBE_NAMESPACE = "kube-node-lease";
 export const PROBE_NAME = "talos-probe";

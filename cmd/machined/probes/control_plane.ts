@@ -1,4 +1,4 @@
-/** The probes of the control plane's work: admission, controllers, scheduler, and the kubelets. */
+/** Probes of the control plane: admission, controllers, the scheduler, and access to kubelets. */
 import { pollUntil } from "$lib/clock/mod.ts";
 import { isControlPlane } from "$lib/config/mod.ts";
 import { condition, type KubeCondition, type KubePod, nodeAddress } from "$lib/health/mod.ts";
@@ -22,7 +22,7 @@ import { connects } from "./packets.ts";
 import { localApiPort } from "../config/cluster_network.ts";
 
 const KUBELET_MS = 5_000;
-/** Number of Nodes whose kubelet a control plane asks. */
+/** Maximum number of Nodes whose kubelet a control plane checks. */
 const MAX_KUBELETS = 50;
 
 export async function kubeletProbe(context: ProbeContext): Promise<ProbeResult> {
@@ -34,7 +34,7 @@ export async function kubeletProbe(context: ProbeContext): Promise<ProbeResult> 
   const nodes = [node, ...items.filter(({ metadata }) => metadata.name !== node.metadata.name)];
   const found = await Promise.all(nodes.map(async (one): Promise<Problem[]> => {
     const { name } = one.metadata;
-    // A virtual kubelet has no machine.
+    // A Node without an address belongs to a virtual kubelet, which has no machine to check.
     const address = nodeAddress(one);
     if (!condition(one.status?.conditions, "Ready") || !address) return [];
     try {
@@ -42,7 +42,8 @@ export async function kubeletProbe(context: ProbeContext): Promise<ProbeResult> 
       await kube.text(TYPES.nodes, place, { signal, timeoutMs: KUBELET_MS });
       return [];
     } catch (error) {
-      // An API server that does not answer, and a machine that is off, have their own problems.
+      // The kubelet is not to blame if the API server is down or the machine is off. Other checks
+      // report those cases.
       await kube.ready({ signal, timeoutMs: KUBELET_MS });
       if (one !== node && !await isOn(address, signal)) return [];
       const port = one.status?.daemonEndpoints?.kubeletEndpoint?.Port ?? 0;
@@ -50,7 +51,8 @@ export async function kubeletProbe(context: ProbeContext): Promise<ProbeResult> 
       const isRefused = error instanceof KubeError;
       // A kubelet that is down or hangs on another node must not undo a change of this one.
       if (isTrial && one !== node && !(isOpen && isRefused)) return [];
-      // It is only slow, or its own node reports that it hangs.
+      // The kubelet accepts connections but has not answered. Either it is only slow, or it hangs,
+      // which its own node reports.
       if (!isTrial && isOpen && !isRefused) return [];
       return [unreachable(name, error instanceof KubeError ? error.message : "no answer in 5 s")];
     }
@@ -65,7 +67,10 @@ function unreachable(name: string, reason: string): Problem {
   return { code: "kubelet.unreachable", subject: name, detail };
 }
 
-/** A worker may not use the API server as a proxy, so it calls its kubelet as that would. */
+/**
+ * Checks the kubelet of a worker. A worker may not use the API server as a proxy, so it calls its
+ * kubelet directly, at the address that the API server would use.
+ */
 async function ownKubelet({ node, signal }: ProbeContext): Promise<ProbeResult> {
   const [target, address] = [await kubeletTarget(), nodeAddress(node)];
   const port = node.status?.daemonEndpoints?.kubeletEndpoint?.Port;
@@ -76,7 +81,8 @@ async function ownKubelet({ node, signal }: ProbeContext): Promise<ProbeResult> 
     await kubelet.text("GET", "/healthz", { signal });
     return [];
   } catch (error) {
-    // The kubelet has accepted the certificate, and has asked the API server for its rights.
+    // Status 403 proves that the kubelet has accepted the client certificate and has asked the API
+    // server for the client's rights.
     if (error instanceof HttpError && error.status === 403) return [];
     return [unreachable(node.metadata.name, messageOf(error))];
   }
@@ -84,7 +90,10 @@ async function ownKubelet({ node, signal }: ProbeContext): Promise<ProbeResult> 
 
 const ADMISSION_REMEDY = "check the admission plugins in cluster.apiServer";
 
-/** Returns the problem of a refused object. A policy or a quota may refuse it on purpose. */
+/**
+ * Returns the probe result for an object that the API server has refused to create. The result is
+ * undefined if a policy or a quota may have refused the object on purpose.
+ */
 export function refusalResult(message: string, isTrial: boolean, kind = "pod"): ProbeResult {
   const detail = `a new ${kind} is refused: ${message.replace(/^Cannot create in \S+ /, "")}`;
   if (/failed calling webhook/.test(message)) return failure("pods.notAdmitted", detail);
@@ -117,7 +126,7 @@ export async function admissionProbe(
   }
 }
 
-/** Time for the controllers and the scheduler, which need milliseconds. */
+/** Time limit for the controllers and the scheduler, which normally need milliseconds. */
 const SCHEDULING_MS = 10_000;
 const CONTROLLER_POLLS = {
   pauseMs: (polls: number) => Math.min(50 * polls, 1_000),
@@ -172,17 +181,18 @@ export async function schedulingProbe(context: ProbeContext): Promise<ProbeResul
   if (!pod) return failure("pods.notCreated", `a new Deployment gets no pod ${limit}`);
   const { status, message = "" } = decision() ?? {};
   if (!status) return failure("pods.notScheduled", `no scheduler looks at a new pod ${limit}`);
-  // The scheduler works, and may have a good reason.
+  // The scheduler works. It may have a good reason to leave the pod pending, so only a trial
+  // reports that.
   if (status === "True" || !isTrial) return [];
   return failure("pods.notScheduled", `a new pod gets no node: ${message}`);
 }
 
-/** Time until kube-proxy has the rules of a new Service. It writes them once a second. */
+/** Time limit for kube-proxy to install the rules of a new Service. It writes once a second. */
 const NEW_SERVICE_MS = 8_000;
 
 /**
- * Creates a Service for this node's API server, and connects to it. The rules of the other Services
- * stay in the kernel when kube-proxy stops working.
+ * Creates a Service for this node's API server, and connects to it. An existing Service would prove
+ * nothing, because its rules stay in the kernel when kube-proxy stops working.
  */
 export async function newServiceProbe(context: ProbeContext): Promise<ProbeResult> {
   const { config, kube, node, isTrial, hasPassed, signal } = context;
@@ -220,7 +230,10 @@ export async function newServiceProbe(context: ProbeContext): Promise<ProbeResul
 
 const PROXY_HEALTH_PORT = 10256;
 
-/** A worker may create no Service, so it asks kube-proxy whether its rules are up to date. */
+/**
+ * Asks kube-proxy whether its rules are up to date. Workers use this, because they may not create a
+ * Service.
+ */
 async function proxyHealth(stopped: AbortSignal): Promise<ProbeResult> {
   if (!await connects({ signal: stopped }, "127.0.0.1", PROXY_HEALTH_PORT)) return undefined;
   const signal = AbortSignal.any([stopped, AbortSignal.timeout(KUBELET_MS)]);
@@ -232,7 +245,10 @@ async function proxyHealth(stopped: AbortSignal): Promise<ProbeResult> {
   return failure("pods.staleServices", `kube-proxy on this node ${detail}`);
 }
 
-/** Creates a Service that selects no pod. It gets an empty EndpointSlice, and needs no kube-proxy. */
+/**
+ * Checks that a new Service gets an EndpointSlice. The Service selects no pod and has no cluster
+ * IP, so the check does not depend on kube-proxy.
+ */
 export async function endpointsProbe(context: ProbeContext): Promise<ProbeResult> {
   const { config, kube, signal } = context;
   if (!isControlPlane(config)) return undefined;

@@ -3,9 +3,12 @@ import { readdir } from "node:fs/promises";
 import { parseProcessStat, type ProcessStat } from "$lib/procfs/mod.ts";
 import { CNI_PLUGINS } from "../disk/overlays.ts";
 
-/** A plugin needs less than a second, and some seconds on an emulated machine. */
+/**
+ * A plugin that runs longer than this counts as hanging. It normally needs less than a second, or a
+ * few seconds on an emulated machine.
+ */
 const HANG_SECONDS = 45;
-/** The kernel cuts the name of a program to this length: TASK_COMM_LEN. */
+/** The kernel cuts the name of a process to this length (TASK_COMM_LEN minus one). */
 const NAME_BYTES = 15;
 
 /** Returns the path of a plugin for which containerd has waited too long. */

@@ -1,10 +1,13 @@
-/** Changes whose harm a trial cannot see, because it begins later or hits pods that already run. */
+/**
+ * Finds harmful changes that would pass a trial, because the harm begins later or affects only pods
+ * that already run.
+ */
 import { isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
 import type { Problem } from "$lib/problems/mod.ts";
 import { parseDuration } from "$lib/text/mod.ts";
 import { clusterNetwork } from "../config/cluster_network.ts";
 
-/** Returns the field, the harm and the remedy. */
+/** Checks for one kind of harm. Returns undefined if `next` does not cause it. */
 type Rule = (
   next: MachineConfig,
   running: MachineConfig,
@@ -12,15 +15,21 @@ type Rule = (
 
 const API_SERVER = "cluster.apiServer.extraArgs";
 const CONTROLLERS = "cluster.controllerManager.extraArgs";
-/** The default of the kubelet. It renews its Lease four times in this period. */
+/** The kubelet's default for the duration of its Lease, which it renews four times as often. */
 const LEASE_SECONDS = 40;
-/** The history of an idle cluster fills a smaller database between two defragmentations. */
+/**
+ * The smallest safe size of etcd's database. Even an idle cluster fills a smaller one between two
+ * defragmentations.
+ */
 const MIN_QUOTA_BYTES = 64 * 2 ** 20;
-/** Kubernetes stops working in part without these, and no probe needs them. */
+/** Matches the switches that turn off a controller which workloads need, but no probe uses. */
 const NEEDED_CONTROLLERS =
   /^-(daemonset|statefulset|job|namespace|garbagecollector|serviceaccount|nodelifecycle)(controller)?$/;
 
-/** Returns what the API server accepts in tokens. It writes the first issuer and all audiences. */
+/**
+ * Returns the issuers and audiences that the API server accepts in tokens. New tokens get the first
+ * issuer and all audiences.
+ */
 function tokenClaims({ cluster: { apiServer, controlPlane: { endpoint } } }: MachineConfig) {
   const list = (flag: string) => apiServer?.extraArgs?.[flag]?.split(",").filter(Boolean) ?? [];
   const issuers = list("service-account-issuer");
@@ -34,7 +43,8 @@ const tokens: Rule = (next, running) => {
   const [before, after] = [tokenClaims(running), tokenClaims(next)];
   const issuer = before.issuers[0]!;
   const isMoved = before.audiences[0] !== after.audiences[0];
-  // The old issuer stays first, so that control planes that are not changed yet accept new tokens.
+  // The remedy keeps the old issuer first, so that control planes that do not have the change yet
+  // accept new tokens.
   const missing = [
     ...after.issuers.includes(issuer)
       ? []
@@ -90,7 +100,8 @@ const quota: Rule = ({ cluster }) => {
   ];
 };
 
-// A worker has no right to read logs through its kubelet, so no probe can try that.
+// Finds a kubelet without debugging handlers. No probe can test them, because a worker has no right
+// to read logs through its kubelet.
 const logs: Rule = ({ machine: { kubelet } }) => {
   const flag = kubelet?.extraArgs?.["enable-debugging-handlers"];
   return `${flag ?? kubelet?.extraConfig?.enableDebuggingHandlers}` !== "false" ? undefined : [
@@ -100,7 +111,10 @@ const logs: Rule = ({ machine: { kubelet } }) => {
   ];
 };
 
-/** A trial makes too few connections and files to reach these limits. The defaults are far higher. */
+/**
+ * The lowest safe values of kernel limits; the defaults are far higher. A trial opens too few
+ * connections and files to notice a limit that is too low.
+ */
 const MIN_SYSCTLS: Readonly<Record<string, readonly [minimum: number, what: string]>> = {
   "net.ipv4.ip_local_port_range": [1_000, "local ports"],
   "net.netfilter.nf_conntrack_max": [4_096, "tracked connections"],

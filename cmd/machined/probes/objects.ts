@@ -2,14 +2,17 @@
 import type { ResourceType } from "$lib/kube/mod.ts";
 import { PROBE_NAME, PROBE_NAMESPACE, type ProbeContext } from "./context.ts";
 
-/** Has the UID of the Node that has created an object. A name can be too long for a label. */
+/**
+ * This label holds the UID of the Node that has created an object. The name of the Node can be too
+ * long for a label.
+ */
 const NODE_LABEL = "talos.dev/probe-node";
 const RUN_LABEL = "talos.dev/probe";
 const REMOVAL_MS = 10_000;
 
 /** Names the objects of one run of a probe, and deletes them afterwards. */
 export class ProbeObjects implements AsyncDisposable {
-  /** A trial and `why` can run a probe at the same time. */
+  /** The IDs of the runs in progress. A trial and `talosctl why` can probe at the same time. */
   static readonly #running = new Set<string>();
 
   readonly #id = crypto.randomUUID().slice(0, 5);
@@ -17,7 +20,10 @@ export class ProbeObjects implements AsyncDisposable {
   readonly select = { namespace: PROBE_NAMESPACE, labelSelector: `${RUN_LABEL}=${this.#id}` };
   readonly labels: Readonly<Record<string, string>>;
 
-  /** @param types includes those of dependent objects: the garbage collector may not work */
+  /**
+   * @param types the types of objects to delete. Include dependent objects, because the garbage
+   * collector may not work.
+   */
   constructor(
     readonly context: Pick<ProbeContext, "kube" | "node">,
     readonly types: readonly ResourceType[],
@@ -26,7 +32,10 @@ export class ProbeObjects implements AsyncDisposable {
     ProbeObjects.#running.add(this.#id);
   }
 
-  /** Also deletes the objects of earlier runs that a crash or the API server has interrupted. */
+  /**
+   * Deletes the objects of this run, and those that this node's earlier runs have left after a
+   * crash or a failure of the API server.
+   */
   async [Symbol.asyncDispose](): Promise<void> {
     ProbeObjects.#running.delete(this.#id);
     const signal = AbortSignal.timeout(REMOVAL_MS);

@@ -1,4 +1,4 @@
-/** Runs the probes when a client asks, and repeats those that fail. At rest it starts no pod. */
+/** Runs the probes when a client asks, and repeats those that fail. Otherwise it starts no pod. */
 import { type Clock, systemClock } from "$lib/clock/mod.ts";
 import type { ProbeName } from "$lib/config/mod.ts";
 import { type Controller, shared } from "$lib/cosi/mod.ts";
@@ -8,16 +8,18 @@ import type { ProbedMachine } from "./context.ts";
 import { ProbePod } from "./pod.ts";
 import { ALL_PROBES, type Outcome, runProbes } from "./table.ts";
 
-/** Clients get so many rounds at once, and then one for each period. */
+/** The rate limit for clients: a burst of `rounds` rounds, and then one round in each period. */
 const ALLOWANCE = { rounds: 6, periodMs: 20_000 } as const;
 /** A pod that has neither started nor failed in this time counts as not checked. */
 const START_MS = 60_000;
 /** The time until a failed probe is repeated doubles between these limits. */
 const REPEAT_MS = { first: 10_000, longest: 120_000 } as const;
 
-/** Limits how often readers can make the node start a pod. */
+/**
+ * A rate limiter for rounds of probes, so that read-only clients cannot flood the node with pods.
+ */
 export class Allowance {
-  /** When the allowance is complete again. */
+  /** The monotonic time at which a full burst is allowed again. */
   #fullMs = -Infinity;
 
   constructor(readonly clock: Pick<Clock, "monotonic">) {}
@@ -32,7 +34,7 @@ export class Allowance {
   }
 }
 
-/** The probes of `why` and `health`. Their failures are problems of the node. */
+/** Runs the probes for `talosctl why` and `health`, and publishes their failures as problems. */
 export class RequestedProbes {
   readonly #allowance = new Allowance(systemClock);
   readonly #passed = new Set<ProbeName>();
@@ -47,7 +49,10 @@ export class RequestedProbes {
     return ALL_PROBES.filter((name) => this.#outcomes.has(name));
   }
 
-  /** Resolves after a round. Above the allowance it resolves at once, and the last results stay. */
+  /**
+   * Requests a round of probes and resolves when it has ended. Above the rate limit it resolves at
+   * once, and the results of the last round remain.
+   */
   request(): Promise<void> {
     if (!this.#round && this.#wake && this.#allowance.take()) {
       this.#round = Promise.withResolvers();
@@ -71,14 +76,16 @@ export class RequestedProbes {
           const round = this.#round;
           const names = ALL_PROBES.filter((name) => round || this.#outcomes.get(name)?.problems[0]);
           try {
-            // A client does not wait for the slowest probe, but gets what the others have found.
+            // Publish each problem at once, so that a client that does not wait for the slowest
+            // probe still gets the results of the others.
             let published = Promise.resolve();
             const publish = () => published = published.then(() => putProblems(pass, problems()));
             await this.#run(names, () => void publish().catch(() => {}), logFault, rt.signal);
             await publish();
           } finally {
             if (round) this.#round = undefined;
-            // The engine ends the problems that were not put only after the pass.
+            // Resolve only after this pass has ended, because that is when the controller engine
+            // removes the problems that were not published again.
             if (round) setTimeout(round.resolve, 0);
           }
           if (problems().length > 0) pass.requeueAfter(repeatMs);

@@ -1,4 +1,4 @@
-/** Single exchanges with other hosts, from the network namespace of a pod or of the node. */
+/** Sends one ping, TCP connection request or DNS query from the network of a pod or of the node. */
 import { Echo } from "$ffi/icmp.ts";
 import { isSyscallError } from "$ffi/libc.ts";
 import { inNetworkNamespace } from "$ffi/netns.ts";
@@ -9,7 +9,7 @@ import { decodeDnsReply, type DnsReply, encodeDnsQuery } from "$lib/codec/mod.ts
 
 /** Where packets are sent from. */
 export interface Origin {
-  /** Path of a network namespace. Default: that of the node. */
+  /** Path of a network namespace. Default: the namespace of the node. */
   readonly namespace?: string | undefined;
   readonly signal: AbortSignal;
   /** Time for each answer in milliseconds. Default: a second. */
@@ -18,10 +18,10 @@ export interface Origin {
 
 const DNS_PORT = 53;
 
-/** Errors with which the kernel says that there is no way to a host. */
+/** The errors with which the kernel reports that a host cannot be reached. */
 const NO_WAY = ["ENETUNREACH", "EHOSTUNREACH", "ECONNREFUSED", "EADDRNOTAVAIL", "EINVAL", "EPERM"];
 
-/** Opens a socket, and polls it until there is an answer. Returns undefined without one. */
+/** Opens a socket and polls it for an answer. Returns undefined if none arrives in time. */
 async function exchange<S extends Disposable, T>(
   { namespace, signal, limitMs = 1_000 }: Origin,
   open: () => S,
@@ -38,7 +38,10 @@ async function exchange<S extends Disposable, T>(
   return answer;
 }
 
-/** Sends one ping of `bytes`. `refused`: the kernel knows that it is too large for the path. */
+/**
+ * Sends one ping of the size `bytes`. The result is `refused` if the kernel already knows that the
+ * packet is too large for the path.
+ */
 export async function ping(
   origin: Origin,
   address: string,
@@ -63,7 +66,10 @@ export async function connects(origin: Origin, hostname: string, port: number): 
   return await exchange(origin, open, (fd) => connectSocket(fd, to) || undefined) ?? false;
 }
 
-/** Asks a name server for an address of its own IP family. Returns undefined without a reply. */
+/**
+ * Asks a name server for the address of `name`, in the IP family of the server. Returns undefined
+ * if it does not reply.
+ */
 export function resolve(
   origin: Origin,
   server: string,
@@ -82,10 +88,12 @@ export function resolve(
   });
 }
 
-/** One lost packet, or one dead pod behind a Service, is no failure. */
+/**
+ * Several attempts keep one lost packet, or one dead pod behind a Service, from failing a probe.
+ */
 const ATTEMPTS = 3;
 
-/** Repeats `attempt` until its result is good, and returns the last one. */
+/** Repeats `attempt` a few times until its result is good, and returns the last result. */
 export async function persistently<T>(
   attempt: () => Promise<T>,
   isGood: (result: T) => boolean = Boolean,

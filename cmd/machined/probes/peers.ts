@@ -1,4 +1,7 @@
-/** The gateways, and the other nodes as flannel's tunnel knows them. A worker may not list Nodes. */
+/**
+ * Finds this node's gateways and the other nodes. It reads the nodes from the tables of flannel's
+ * tunnel, because a worker may not list Nodes.
+ */
 import { NetlinkSocket } from "$ffi/netlink.ts";
 import {
   decodeNeighbor,
@@ -14,10 +17,10 @@ import { connects, ping } from "./packets.ts";
 import type { Peer, ProbedNode } from "./context.ts";
 
 const TUNNELS = ["flannel.1", "flannel-v6.1"];
-/** The size of a ping that every link passes, also with IPv6. */
+/** The size of a ping that fits the MTU of every link, with IPv4 and IPv6. */
 export const SMALL_PING_BYTES = 68;
 
-/** Returns the other nodes. None with another pod network. */
+/** Returns the other nodes, or an empty list if the pod network is not flannel. */
 export async function flannelPeers(): Promise<Peer[]> {
   const indexes = await Promise.all(
     TUNNELS.map(async (name) => Number(await readIfPresent(`/sys/class/net/${name}/ifindex`))),
@@ -32,7 +35,10 @@ export async function flannelPeers(): Promise<Peer[]> {
   return peersIn(list("neighbors"), list("forwarding"));
 }
 
-/** Joins the two tables of a VXLAN device by the hardware address. */
+/**
+ * Returns the peers of a VXLAN device, by joining its neighbour table and its forwarding table on
+ * the hardware address.
+ */
 export function peersIn(
   neighbors: readonly NeighborEntry[],
   forwarding: readonly NeighborEntry[],
@@ -44,7 +50,10 @@ export function peersIn(
   });
 }
 
-/** Takes the addresses of machines from their Nodes. A wrong one in the tunnel would seem to be off. */
+/**
+ * Replaces each peer's host address with the address in its Node object. If the tunnel has a wrong
+ * address, the peer's machine would otherwise seem to be off.
+ */
 export function withNodeAddresses(peers: readonly Peer[], nodes: readonly ProbedNode[]): Peer[] {
   return peers.map((peer) => {
     const node = nodes.find(({ spec }) =>
@@ -54,7 +63,10 @@ export function withNodeAddresses(peers: readonly Peer[], nodes: readonly Probed
   });
 }
 
-/** Returns whether a machine is on. What fails because it is off says nothing about this node. */
+/**
+ * Returns whether a machine answers a ping or accepts a connection to apid. Probes ignore failures
+ * that are caused by a machine that is off.
+ */
 export async function isOn(host: string, signal: AbortSignal): Promise<boolean> {
   const [echo, hasApi] = await Promise.all([
     ping({ signal }, host, SMALL_PING_BYTES),
@@ -70,7 +82,7 @@ export interface Gateway {
   readonly isDefault: boolean;
 }
 
-/** Reads a table of /proc/net, with its heading. */
+/** Returns the rows of a table in /proc/net, including the row of headings. */
 export async function readRows(path: string): Promise<string[][]> {
   return (await Deno.readTextFile(path)).split("\n").map((row) => row.split(/\s+/));
 }

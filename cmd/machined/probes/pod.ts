@@ -1,6 +1,6 @@
 /**
- * The probe pod: a static pod that runs only `pause`. It passes through the kubelet, containerd and
- * the CNI plugin like any other, but needs no right in Kubernetes and no new image.
+ * The probe pod is a static pod that runs only `pause`. It passes through the kubelet, containerd
+ * and the CNI plugin like any other pod, but needs no rights in Kubernetes and no new image.
  */
 import { pollUntil } from "$lib/clock/mod.ts";
 import { IMAGES, type MachineConfig } from "$lib/config/mod.ts";
@@ -45,7 +45,7 @@ export function pauseSpec(image: string): object {
   };
 }
 
-/** Returns the image of sandboxes, which containerd pins. Users can have replaced it. */
+/** Returns the sandbox image that containerd has pinned. Users can configure their own. */
 export async function pauseImage({ images }: Containerd, signal: AbortSignal): Promise<string> {
   const filters = ['labels."io.cri-containerd.pinned"==pinned'];
   const names = (await images.list({ filters }, { signal })).images.map(({ name }) => name);
@@ -59,10 +59,13 @@ export function readsStaticPods({ machine: { kubelet } }: MachineConfig): boolea
   return path === undefined || path === STATIC_PODS_DIR;
 }
 
-/** Up to three probe pods can run at once: two of a trial, and one of `why`. */
+/** Up to three probe pods can run at once: two for a trial, and one for `talosctl why`. */
 const NEEDED_PLACES = 3;
 
-/** Returns whether probe pods fit. The kubelet would evict a user's pod for a static pod. */
+/**
+ * Returns whether the node has room for the probe pods. On a full node, the kubelet would evict a
+ * user's pod to start a static pod.
+ */
 export function hasRoom(node: ProbedNode, pods: readonly AssignedPod[]): boolean {
   const active = pods.filter(({ metadata, status }) =>
     !["Failed", "Succeeded"].includes(status?.phase ?? "") && !metadata.name.startsWith(PROBE_NAME)
@@ -70,17 +73,19 @@ export function hasRoom(node: ProbedNode, pods: readonly AssignedPod[]): boolean
   return Number(node.status?.allocatable?.pods) - active.length >= NEEDED_PLACES;
 }
 
-/** Returns the error in a line of the kubelet's log, if that is the one with which a pod fails. */
+/** Returns the error in a line of the kubelet's log, if the line says that a pod has failed. */
 export function startError(line: string): string | undefined {
   if (!line.includes("Error syncing pod")) return undefined;
-  // The default format is JSON. The error is quoted again at each level.
+  // The kubelet logs JSON by default, and each layer that wraps the error quotes it again.
   const [, quoted = ""] = /\berr"?[:=]"((?:[^"\\]|\\.)*)"/.exec(line) ?? [];
   return quoted.replace(/\\+n/g, " ").replace(/\\+/g, "").replace(/^.*rpc error: .*?desc = /, "")
     .replace(/^.*"talos-probe-[^"]*": /, "")
     .replace(/ "[0-9a-f]{64}"/g, "").replace(/([0-9a-f]{12})[0-9a-f]{52}/g, "$1").replace(/"$/, "");
 }
 
-/** One probe pod. The directory of its file is in memory, so it does not outlast a reboot. */
+/**
+ * One probe pod. Its manifest is in a directory in memory, so the pod does not outlast a reboot.
+ */
 export class ProbePod implements AsyncDisposable {
   readonly #name = `${PROBE_NAME}-${crypto.randomUUID().slice(0, 5)}`;
   readonly #ended = new AbortController();

@@ -30,7 +30,8 @@ export async function clusterPredictions(
     const { podSubnets, serviceSubnets } = clusterNetwork(config);
     return `${podSubnets} ${serviceSubnets}`;
   });
-  // A cluster that does not answer may be what the change repairs.
+  // If the Nodes cannot be listed, skip the predictions that need them: the change may be meant to
+  // repair the cluster.
   const nodes = before === after && harm.length === 0
     ? []
     : await listNodes(machine, signal).catch(() => []);
@@ -47,7 +48,10 @@ async function listNodes(machine: KubeMachine, signal: AbortSignal) {
   return (await own.kube.list<ProbedNode>(TYPES.nodes, { limit: "100" }, { signal })).items;
 }
 
-/** Another control plane may hold a virtual IP. Any other host would lose its address. */
+/**
+ * Returns a problem if a new virtual IP belongs to a host that is not a control plane. That host
+ * would lose its address, whereas another control plane may rightly hold the virtual IP.
+ */
 async function addressConflict(address: string, signal: AbortSignal): Promise<Problem[]> {
   if (!await isOn(address, signal)) return [];
   const ports = [TRUSTD_PORT, ETCD_PEER_PORT].map((port) => connects({ signal }, address, port));
@@ -60,7 +64,7 @@ async function addressConflict(address: string, signal: AbortSignal): Promise<Pr
   }];
 }
 
-/** Returns a problem for each list of subnets that loses addresses which the cluster uses. */
+/** Returns a problem if the new pod or Service subnets lack addresses that the cluster uses. */
 export function subnetProblems(
   running: MachineConfig,
   next: MachineConfig,

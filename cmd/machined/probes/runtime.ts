@@ -17,7 +17,7 @@ import {
 import { hangingPlugin } from "./hanging_plugin.ts";
 import { hasRoom } from "./pod.ts";
 
-/** The plugin has returned an error, or has not written its configuration yet. */
+/** Matches the kubelet's errors for a CNI plugin that has failed or has no configuration yet. */
 const CNI_ERROR = /setup network|NetworkPluginNotReady/;
 const CNI_REMEDY = 'the CNI plugin fails: find its pod on this node with "kubectl get pods -A -o ' +
   'wide", and see its log and /etc/cni/net.d';
@@ -35,12 +35,15 @@ export async function podStartProbe({ pod, isTrial }: ProbeContext): Promise<Pro
     const detail = `a new pod does not start: the CNI plugin ${plugin} does not return`;
     return failure("pods.notStarting", detail, CNI_REMEDY);
   }
-  // Only a trial knows how fast this machine has started a pod before.
+  // The pod may only be slow. Only a trial knows how fast this machine has started one before.
   if (!isTrial) return undefined;
   return failure("pods.notStarting", "a new pod does not start, and the kubelet logs no error");
 }
 
-/** A full node is no problem by itself, and `node.pressure` reports evictions. */
+/**
+ * Checks that the node has room for its pods and for new ones. It runs only in trials: a full node
+ * is not a problem by itself, and `node.pressure` reports evictions.
+ */
 export async function roomProbe({ node, pods, isTrial }: ProbeContext): Promise<ProbeResult> {
   if (!isTrial) return undefined;
   const assigned = await pods();
@@ -64,7 +67,7 @@ export async function roomProbe({ node, pods, isTrial }: ProbeContext): Promise<
   return failure("pods.noRoom", `the node is full with its limit of ${limit} pods`);
 }
 
-/** Returns what the containers of running pods request, in processors or bytes. */
+/** Returns the sum of the requests of all running pods, in processors or bytes. */
 function requested(pods: readonly AssignedPod[], resource: string): number {
   const containers = pods.filter(({ status }) => status?.phase === "Running")
     .flatMap(({ spec }) => spec?.containers ?? []);
@@ -75,7 +78,10 @@ function requested(pods: readonly AssignedPod[], resource: string): number {
 const MAX_REGISTRIES = 8;
 const REGISTRY_MS = 8_000;
 
-/** Returns one image of each registry, named by its digest. A tag could have moved meanwhile. */
+/**
+ * Returns one image for each registry. The images are named by digest, because a tag could point to
+ * another image by now.
+ */
 export function samplesOf(images: readonly string[]): Map<string, string> {
   const pinned = images.filter((name) => name.includes("@sha256:")).toSorted().toReversed();
   return new Map(pinned.map((name) => [name.slice(0, name.indexOf("/")), name]));
@@ -92,8 +98,9 @@ function awaitedRegistries(pods: readonly AssignedPod[]): Set<string> {
 }
 
 /**
- * Pulls an image that the node has already, which only asks for its manifest. A node may be offline
- * on purpose, so outside of a trial only those registries count for which a pod waits.
+ * Checks each registry by pulling an image that the node already has, which fetches only the
+ * manifest. A node may be offline on purpose, so outside of a trial this checks only the registries
+ * from which a pod fails to pull.
  */
 export async function registriesProbe(
   { machine: { containers }, pods, isTrial, signal }: ProbeContext,
@@ -117,7 +124,8 @@ export async function registriesProbe(
         "",
       )
         .replace(/\/v2\/[^"]*|@sha256:\w+/g, "");
-      // The image may need the login of a pod, or may have been deleted. containerd has its own check.
+      // These errors do not prove that the registry is down: the image may need a pod's pull
+      // secret, or may have been deleted. Another check reports a dead containerd.
       const hasOtherCause = /\.(denied|notFound|wrongDigest|pullFailed|noRuntime)$/.test(
         problem.code,
       );
@@ -127,10 +135,12 @@ export async function registriesProbe(
   return found.flat();
 }
 
-/** A container that has been restarted has to run so long before its exit is forgotten. */
+/** A restarted container must run for this long before its last exit is no longer reported. */
 const STABLE_MS = 30_000;
 
-/** Reports the user's static pods that have exited with an error twice, and do not run since. */
+/**
+ * Reports the user's static pods that keep exiting with an error. In a trial, one exit is enough.
+ */
 export async function staticPodsProbe(
   { machine: { containers: { cri } }, ...context }: ProbeContext,
 ): Promise<ProbeResult> {

@@ -1,4 +1,4 @@
-/** The table of probes, and how a round of them runs. Trials, `why` and `health` use it. */
+/** Lists the probes and runs a round of them, for trials, `talosctl why` and `talosctl health`. */
 import { unlessAborted } from "$lib/clock/mod.ts";
 import { isControlPlane, type ProbeName } from "$lib/config/mod.ts";
 import { condition } from "$lib/health/mod.ts";
@@ -28,7 +28,7 @@ import { hasRoom, type ProbePod, readsStaticPods } from "./pod.ts";
 import { podStartProbe, registriesProbe, roomProbe, staticPodsProbe } from "./runtime.ts";
 import { dnsProbe, egressProbe, podNetworkProbe, serviceProbe } from "./traffic.ts";
 
-/** `endpoint` is not here: the node checks it all the time. */
+/** The probe `endpoint` is missing here, because the node checks the endpoint all the time. */
 const TABLE: Readonly<Record<Exclude<ProbeName, "endpoint">, Probe>> = {
   address: addressProbe,
   room: roomProbe,
@@ -47,7 +47,6 @@ const TABLE: Readonly<Record<Exclude<ProbeName, "endpoint">, Probe>> = {
   staticPods: staticPodsProbe,
 };
 
-/** The names of the probes that a round can run. */
 export const ALL_PROBES = Object.keys(TABLE) as readonly ProbeName[];
 
 /** What one probe has found, and how long it took in milliseconds. */
@@ -60,7 +59,7 @@ export interface Outcome {
 export interface Round {
   readonly names: readonly ProbeName[];
   readonly isTrial: boolean;
-  /** Started if a probe needs it. The caller removes it. */
+  /** The probe pod, which is started only if a probe needs it. The caller removes it. */
   readonly pod: ProbePod;
   /** How long to wait for the start of the pod, in milliseconds. */
   readonly startMs: number;
@@ -70,17 +69,17 @@ export interface Round {
   readonly onOutcome?: (outcome: Outcome) => void;
   /** Called for each probe that has a result, or has found that it does not apply. */
   readonly onMeasured?: (name: ProbeName) => void;
-  /** Called for each error that has kept a probe from a result. */
+  /** Called when a probe throws an error instead of returning a result. */
   readonly onError: (name: string, error: unknown) => void;
 }
 
 const MAX_NODES = 50;
-/** Time for a probe, besides the start of the pod. */
+/** Time limit for a probe, in addition to the time for starting the pod. */
 const PROBE_MS = 25_000;
 
 /**
- * Runs probes at the same time, and returns the outcomes of those that apply. None applies unless
- * the Node is Ready: other checks say why it is not.
+ * Runs probes concurrently, and returns the outcomes of those that apply. No probe runs unless the
+ * Node is Ready; other checks report why it is not.
  */
 export async function runProbes(
   machine: ProbedMachine,

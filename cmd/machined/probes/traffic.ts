@@ -17,7 +17,7 @@ import {
 import { connects, type Origin, persistently, ping, resolve } from "./packets.ts";
 import { isOn, listGateways, SMALL_PING_BYTES } from "./peers.ts";
 
-/** Number of other nodes that are asked. */
+/** Maximum number of other nodes that a probe contacts. */
 const MAX_PEERS = 5;
 export const API_SERVICE = { namespace: "default", name: "kubernetes" } as const;
 
@@ -44,15 +44,19 @@ function fromPod(
   };
 }
 
-/** Canal has the tunnel of flannel, too, but not its bridge. */
+/**
+ * Returns whether the pod network is flannel itself. Canal also uses flannel's tunnel, but not the
+ * bridge cni0.
+ */
 async function hasPlainFlannel(): Promise<boolean> {
   const has = (name: string) => exists(`/sys/class/net/${name}`);
   return await has("cni0") && (await has("flannel.1") || await has("flannel-v6.1"));
 }
 
 /**
- * Returns whether a failure in the pod counts. Another pod network can have policies for all pods,
- * so there it has to be new, and the node itself has to fail as well.
+ * Returns whether to report a failure that the probe pod has seen. A pod network other than flannel
+ * can have policies that block all pods on purpose. There, outside of a trial, the probe must have
+ * passed earlier, and the same request must also fail from the node.
  */
 async function counts(
   { isTrial, hasPassed }: ProbeContext,
@@ -61,7 +65,10 @@ async function counts(
   return isTrial || await hasPlainFlannel() || hasPassed && !await worksOnNode();
 }
 
-/** Passes if one other node answers. If only some do not, the fault is on their side. */
+/**
+ * Pings other nodes through the pod network. One answer is enough: if only some nodes are silent,
+ * the fault is on their side.
+ */
 export const podNetworkProbe: Probe = fromPod(async (context, pod) => {
   const all = await context.peers();
   const start = Math.floor(Math.random() * all.length);
@@ -97,7 +104,10 @@ export const podNetworkProbe: Probe = fromPod(async (context, pod) => {
   return failure("pods.noNetwork", `${detail}, although the machine answers outside the tunnel`);
 });
 
-/** The other nodes cannot reach this one either, and do not know why. */
+/**
+ * Returns a failure of this node's pod network. It is marked as the cause of the same problem on
+ * other nodes, which cannot reach this node and do not know why.
+ */
 function ownFault(detail: string, remedy: string): ProbeResult {
   return failure("pods.noNetwork", detail, remedy)
     .map((one) => explaining(one, "cluster:pods.noNetwork"));
@@ -107,7 +117,7 @@ async function hasTunnelRoutes(): Promise<boolean> {
   return (await listGateways()).some(({ device }) => device === "flannel.1");
 }
 
-/** Tells a damaged tunnel from that of a node that is alone. */
+/** Checks a tunnel that knows no other nodes: it may be damaged, or the node may be alone. */
 async function withoutPeers({ config }: ProbeContext): Promise<ProbeResult> {
   // Another pod network can have replaced flannel, and left its tunnel.
   if ((config.cluster.network?.cni?.name ?? "flannel") !== "flannel") return undefined;
@@ -124,10 +134,13 @@ const NO_ROUTES =
   'restart the pod of flannel on this node, which "kubectl -n kube-system get pods ' +
   '-o wide" shows, and look for a program that changes the network';
 
-/** The gateway stands for all hosts outside of the cluster, so no internet access is needed. */
+/**
+ * Checks that pods reach hosts outside of the cluster. It pings the default gateway, so it needs no
+ * internet access.
+ */
 export const egressProbe: Probe = fromPod(async ({ signal }, pod) => {
   const address = (await listGateways()).find(({ isDefault }) => isDefault)?.address;
-  // Pods may be kept from link-local addresses, because of the metadata of clouds.
+  // Pods may be blocked from link-local addresses, to protect the metadata service of a cloud.
   if (!address || address.startsWith("169.254.")) return undefined;
   if (!await hasPlainFlannel() || !await exists("/sys/class/net/flannel.1")) return undefined;
   const answers = async (from: Origin) =>
@@ -204,7 +217,7 @@ export const dnsProbe: Probe = fromPod(async (context, pod) => {
   const subsets = endpoints?.subsets ?? [];
   const ready = subsets.flatMap(({ addresses = [] }) => addresses);
   const all = [...ready, ...subsets.flatMap(({ notReadyAddresses = [] }) => notReadyAddresses)];
-  // A reboot drains the node, and CoreDNS may wait until that is over.
+  // A reboot drains the node, so CoreDNS may be unable to start until the node is uncordoned.
   if (context.isTrial && ready.length === 0 && node.spec?.unschedulable) return undefined;
   if (context.isTrial && await areOnDeadNodes(context, all.map(({ ip }) => ip))) return undefined;
   if (ready.length > 0) return failure("pods.noDns", detail);

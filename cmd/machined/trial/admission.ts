@@ -39,7 +39,8 @@ export interface AdmissionDeps {
   /** Returns the problems that a configuration is certain to cause on this machine. */
   readonly predict?: (config: MachineConfig) => Promise<readonly Problem[]>;
   /**
-   * Returns whether a boot finds another configuration, which replaces one with `persist: false`.
+   * Returns whether the next boot would load a configuration from `talos.config`. That one would
+   * replace a configuration with `persist: false`.
    */
   readonly hasSource?: () => Promise<boolean>;
   /** While a release is on trial, a reboot returns to the previous one. */
@@ -54,7 +55,8 @@ export async function refusalOf(
   mode: ApplyMode,
 ): Promise<ConnectError | undefined> {
   const { savedConfig, machineFault } = deps;
-  // The volume can contain a configuration, which clients without a certificate must not replace.
+  // An unreadable STATE volume may hold a configuration, which clients without a certificate must
+  // not replace.
   if (!running && savedConfig.fault !== undefined) return precondition(savedConfig.fault);
   if (running && isOtherCluster(running.config, next.config)) {
     return invalid(
@@ -75,14 +77,14 @@ export async function refusalOf(
     encryptionFault(running.config, next.config);
   if (unusable !== undefined) return invalid(unusable);
   if (mode !== "immediate") return await nextBootRefusal(deps, next, mode);
-  // Talos 0.9 accepts all of `cluster` in this mode.
+  // Talos 0.9 accepts any change under `cluster` in immediate mode, so its clients expect that.
   const waiting = planChange(running.config, next.config).filter(isForReboot);
   if (waiting.every(({ path }) => path[0] === "cluster")) return undefined;
   const diff = configDiff(running.config, next.config);
   return invalid(`this config change can't be applied in immediate mode\ndiff: ${diff}`);
 }
 
-/** Returns the refusal of a change whose trial would fail for some of these problems. */
+/** Refuses a change if it is expected to cause a new problem that would fail its trial. */
 export async function trialRefusal(
   { predict }: AdmissionDeps,
   running: RunningConfig,
@@ -126,7 +128,10 @@ async function nextBootRefusal(
   );
 }
 
-/** During an upgrade, the API is available until the machine reboots. */
+/**
+ * Returns the error for a change that arrives after STATE was unmounted. This happens during an
+ * upgrade, because the API is available until the machine reboots.
+ */
 export function closedFault(): ConnectError {
   return precondition(
     "Cannot change the configuration: STATE is unmounted, because the node is about to reboot; " +
@@ -139,7 +144,8 @@ function isForReboot({ effect }: PlannedChange): boolean {
 }
 
 /**
- * Whether a rollback can undo the rest of a change. A new role needs the rest, such as its secrets.
+ * Returns whether a change has a part that a rollback can undo separately. A new machine type
+ * cannot be separated from the rest, because it needs the secrets that come with it.
  */
 function isSeparable(plan: readonly PlannedChange[]): boolean {
   return plan.some(({ lasting }) => lasting === undefined) &&
@@ -147,8 +153,8 @@ function isSeparable(plan: readonly PlannedChange[]): boolean {
 }
 
 /**
- * Returns the patch that gives `before` the values of `next` that cannot be undone. Undefined if
- * there are none, or if they cannot be separated from the rest.
+ * Returns a patch that applies to `before` only those changes of `next` that cannot be undone.
+ * Returns undefined if there are none, or if they cannot be separated from the other changes.
  */
 export async function lastingPartOf(
   before: RunningConfig,
@@ -163,7 +169,8 @@ export async function lastingPartOf(
     return value === undefined ? { op: "remove", path } : { op: "add", path, value };
   });
   try {
-    // With other keys than those of `next`, the machine could not open its disk.
+    // The patch must contain every change that cannot be undone. With other encryption keys than
+    // those of `next`, for example, the machine could not open its disk.
     const { config } = await parse(applyPatch(before.text, patch));
     return planChange(config, next.config).some(({ lasting }) => lasting) ? undefined : patch;
   } catch {
@@ -171,13 +178,16 @@ export async function lastingPartOf(
   }
 }
 
-/** Nodes never delete objects, because their replacements often have the same names. */
+/**
+ * The objects that users must delete themselves after disabling an add-on. Nodes never delete them,
+ * because a replacement often has objects with the same names.
+ */
 const ADD_ON_OBJECTS = [
   ["proxy", "daemonset/kube-proxy"],
   ["coreDNS", "deployment/coredns service/kube-dns"],
 ] as const;
 
-/** Returns what users must know about a change that is accepted. */
+/** Returns the warnings for a change that the node accepts. */
 export async function changeWarnings(
   { savedConfig: { available, isClosed, fault = NO_VOLUME }, hasSource }: AdmissionDeps,
   next: RunningConfig,
@@ -208,7 +218,7 @@ export async function changeWarnings(
   return [...new Set(warnings)];
 }
 
-/** Returns the fields of a change, at most so many that they fit into a message. */
+/** Returns the paths of the changed fields, shortened so that they fit into a message. */
 export function fieldsOf(plan: readonly PlannedChange[]): string[] {
   const fields = plan.slice(0, MAX_FIELDS).map(({ path }) => formatPath(path).slice(0, 200));
   return plan.length > MAX_FIELDS ? [...fields, `${plan.length - MAX_FIELDS} more`] : fields;

@@ -1,4 +1,4 @@
-/** Combines what worked before a change with what worked before the previous one. */
+/** Combines baselines. A baseline records what worked on the node before a change. */
 import type { PlannedChange } from "$lib/config/mod.ts";
 import type { HealthyParts, ProbeBaseline } from "../config/state.ts";
 import { changedWorkloads } from "../kubernetes/workloads.ts";
@@ -12,7 +12,10 @@ export function covers(baseline: HealthyParts, plan: readonly PlannedChange[]): 
     changedWorkloads(plan).every((name) => baseline.workloads?.includes(name));
 }
 
-/** Returns the baseline of a change that was undone, with only the probes of the next change. */
+/**
+ * Adapts the baseline of a change that was rolled back for the next change, by keeping only the
+ * probes in `names`.
+ */
 export function limited(undone: HealthyParts, names: readonly string[]): HealthyParts {
   const { failing, measured = [], ...rest } = undone.probes ?? NO_PROBES;
   const kept = Object.entries(failing).filter(([name]) => names.includes(name));
@@ -24,7 +27,10 @@ export function limited(undone: HealthyParts, names: readonly string[]): Healthy
   return { ...undone, probes, fields: [], risksEndpoint: false };
 }
 
-/** Returns what worked at one of two times. A change during a trial has to repair both. */
+/**
+ * Returns a baseline that requires everything that worked now or earlier. A change that is made
+ * during a trial must also repair what the previous change has broken.
+ */
 export function joined(now: HealthyParts, earlier: HealthyParts | undefined): HealthyParts {
   if (!earlier) return now;
   const either = (key: "services" | "programs" | "workloads" | "fields") => [

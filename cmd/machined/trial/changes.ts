@@ -61,7 +61,7 @@ const TRIAL_REBOOTS = "Cannot try the configuration without a reboot: use anothe
 
 /** Maximum length of the cause of a rollback, which may quote other programs. */
 const MAX_CAUSE_LENGTH = 2_000;
-/** How long `try` waits for the verdict on the previous change. */
+/** How long `try()` waits for the verdict on the previous change. */
 const TRY_WAIT_MS = 30_000;
 
 export interface ConfigChangesDeps extends TrialWatchDeps, AdmissionDeps {
@@ -72,12 +72,12 @@ export interface ConfigChangesDeps extends TrialWatchDeps, AdmissionDeps {
   readonly savedConfig: HistoryVolume & AdmissionDeps["savedConfig"];
   /** Encrypts the STATE volume as configured, before the first configuration is saved there. */
   readonly prepareState: (config: MachineConfig) => Promise<void>;
-  /** Merges large texts on another thread. Default: on this thread. */
+  /** Runs `advance()` on another thread, for large texts. By default it runs on this thread. */
   readonly advanceInWorker?: (request: AdvanceRequest) => Promise<ConfigState | Refusal>;
   readonly log: (line: string) => void;
 }
 
-/** The effects of a configuration. Only a dry run has a diff. */
+/** The result of applying a configuration. `diff` is empty except in a dry run. */
 export interface Applied {
   readonly mode: ApplyMode | "try";
   readonly diff: string;
@@ -95,7 +95,7 @@ export interface ApplyOptions extends Pick<ApplyEvent, "endsTrial"> {
   readonly dryRun?: boolean;
   /** Keep the change even if something stops working. */
   readonly skipTrial?: boolean;
-  /** Accept keys, tokens and passphrases that the node had before. */
+  /** Accept keys, tokens and passphrases that the node has replaced or removed. */
   readonly allowReplacedSecrets?: boolean;
   /** The address of the caller. */
   readonly client?: string;
@@ -109,7 +109,7 @@ interface Request extends ApplyOptions {
   readonly next: RunningConfig;
   readonly mode: ApplyMode;
   readonly plan: readonly PlannedChange[];
-  /** The problems that it is certain to cause. */
+  /** The problems that the configuration is certain to cause. */
   readonly expected: readonly Problem[];
   readonly applied: Applied;
 }
@@ -212,7 +212,11 @@ export class ConfigChanges {
     });
   }
 
-  /** Returns the text of one of the last changes. @throws {ConnectError} if it is gone */
+  /**
+   * Returns the configuration text of a change in the history.
+   *
+   * @throws {ConnectError} if the node no longer has it
+   */
   async textOf(number: number): Promise<string> {
     const { changes, running } = this.#state;
     if (runningChange(changes)?.number === number) return running;
@@ -228,7 +232,9 @@ export class ConfigChanges {
     );
   }
 
-  /** Judges the trial that this boot continues, if any, and erases secrets that it has replaced. */
+  /**
+   * Continues a trial from the previous boot, if any, and erases replaced secrets from the history.
+   */
   async resume(): Promise<void> {
     for await (const _ of this.deps.config.running.watch(FOREVER)) {
       this.#watch.follow(this.#state);
@@ -237,7 +243,8 @@ export class ConfigChanges {
   }
 
   /**
-   * Prepares for the end of this boot. The next one continues a trial, unless this one has failed.
+   * Saves the state before this boot ends. The next boot continues a trial that is in progress,
+   * unless this boot has failed.
    *
    * @param failure why the boot has failed
    */
@@ -246,11 +253,13 @@ export class ConfigChanges {
       const { trial, onRebootTerms, isRebooting, isStopping } = this.#state;
       if (isRebooting || isStopping) return;
       if (failure !== undefined) {
-        // A new release may be to blame. The previous one tries the configuration again.
+        // If a release is on trial, it may be to blame. The configuration then stays on trial, and
+        // the previous release tries it again.
         if (!this.deps.releases?.onTrial) await this.#end(`the boot failed: ${failure}`, false);
         return;
       }
-      // What worked when the change was staged may have been stopped on purpose since.
+      // Measure the baseline again, because what worked when the change was staged may have been
+      // stopped on purpose since then.
       const baseline = trial || !onRebootTerms ? undefined : await this.#refreshed();
       const next = advance(this.#state, { kind: "stop", baseline }) as ConfigState;
       this.#use(next);
@@ -258,7 +267,10 @@ export class ConfigChanges {
     }).catch((error) => this.deps.log(messageOf(error)));
   }
 
-  /** Returns a new baseline for a staged change. Its client may have left long ago. */
+  /**
+   * Measures a new baseline for a staged change. It does not include the client that sent the
+   * change, which may have left long ago.
+   */
   async #refreshed(): Promise<HealthyParts | undefined> {
     const { onReboot = "", changes } = this.#state;
     if (changes.find(({ state }) => state === "staged")?.mode !== "onReboot") return undefined;
@@ -318,7 +330,8 @@ export class ConfigChanges {
       if (!dryRun) await this.#receive(next);
       return applied;
     }
-    // The machine can get a disk or another address before a staged change is tried.
+    // Predicted problems do not block a staged change, because the machine can get a disk or
+    // another address before the reboot.
     if (!request.skipTrial && mode !== "onReboot") {
       const refusal = await trialRefusal(this.deps, running, request.expected);
       if (refusal) throw refusal;
@@ -354,7 +367,7 @@ export class ConfigChanges {
     log(`configuration received by API${this.#place}`);
   }
 
-  /** Returns the event for a request. Measures what works, if the change is to be judged. */
+  /** Returns the event for a request. If the change gets a trial, this measures its baseline. */
   async #eventOf(request: Request, kind: ApplyEvent["kind"], confirmMs?: number) {
     const { next, plan, client, dryRun, skipTrial, endsTrial } = request;
     const { judge, clock } = this.deps;
@@ -403,7 +416,9 @@ export class ConfigChanges {
     return next;
   }
 
-  /** Like `#advanced`, and refuses two changes that are valid alone, but not together. */
+  /**
+   * Like `#advanced()`, but also refuses a change that would make the staged configuration invalid.
+   */
   async #checked(now: ConfigState, event: ConfigEvent): Promise<ConfigState> {
     const next = await this.#advanced(now, event);
     const { onReboot } = next;
@@ -453,7 +468,10 @@ export class ConfigChanges {
     });
   }
 
-  /** Keeps the configuration on trial, or with a cause rolls it back, even if STATE fails. */
+  /**
+   * Ends the trial: keeps the configuration if `reason` is undefined, and otherwise rolls it back.
+   * It does so even if STATE cannot be written.
+   */
   async #end(reason: string | undefined, mayReboot = true): Promise<void> {
     const { power, log } = this.deps;
     const now = this.#state;

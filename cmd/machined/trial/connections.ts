@@ -35,11 +35,11 @@ type Peer = Pick<SocketRow, "localport" | "remoteip">;
 
 /** What a node knows about other hosts before a change. */
 export interface KnownHosts {
-  /** The address of the client, which may have called another node. */
+  /** The address of the client. Another node may have forwarded its call. */
   readonly client: string | undefined;
   readonly peers: readonly Peer[];
   readonly controlPlanes: readonly string[];
-  /** Only control planes know them. */
+  /** The addresses of the workers. The list is empty on a worker, which may not list Nodes. */
   readonly workers: readonly string[];
   readonly own: readonly string[];
   /** The addresses of WireGuard peers by their public key. */
@@ -47,7 +47,7 @@ export interface KnownHosts {
 }
 
 const FLANNEL_PORT = 4789;
-/** Number of hosts that are checked for one port. The baseline is saved on STATE. */
+/** Maximum number of hosts that are checked for one port. It keeps the baseline on STATE small. */
 const MAX_HOSTS = 50;
 const TCP_ESTABLISHED = 1;
 
@@ -79,7 +79,10 @@ export function peerEndpoints({ machine }: MachineConfig): Map<string, string> {
   );
 }
 
-/** Sockets for both families show an IPv4 address as `::ffff:a.b.c.d`. */
+/**
+ * Returns an address in canonical form, without its zone. It also unwraps `::ffff:a.b.c.d`, which
+ * is how dual-stack sockets show an IPv4 address.
+ */
 function plainIp(address: string): string {
   const bytes = parseIp(address.replace(/%.*/, ""));
   return formatIp(bytes.toHex().startsWith(`${"0".repeat(20)}ffff`) ? bytes.subarray(12) : bytes);
@@ -138,7 +141,10 @@ export function neededConnections(config: MachineConfig, known: KnownHosts): Nee
   return [...direct, ...tunnels.slice(0, MAX_HOSTS)].filter((one) => !refusal(config, one));
 }
 
-/** Returns the connection with its port in `config`, if the firewall refuses it. */
+/**
+ * Returns the connection if the firewall of a configuration refuses it. For a WireGuard peer, the
+ * result has the port from that configuration.
+ */
 function refusal(
   { machine }: MachineConfig,
   needed: NeededConnection,
@@ -153,14 +159,19 @@ function refusal(
   return isOpen ? undefined : to;
 }
 
-/** Returns the client if it is connected, and otherwise the hosts that can have forwarded its call. */
+/**
+ * Returns the hosts that may have sent a change to this node: the client if it is connected
+ * directly, and otherwise the hosts that may have forwarded its call.
+ */
 function sendersOf(client: string[], peers: string[], controlPlanes: string[]): string[] {
   if (client.some((one) => peers.includes(one))) return client;
   const forwarders = peers.filter((one) => controlPlanes.includes(one));
   return forwarders.length > 0 ? forwarders : peers;
 }
 
-/** Returns a finding for each port that the firewall of `config` closes for hosts that need it. */
+/**
+ * Returns a regression for each port that the firewall of `config` closes to hosts that need it.
+ */
 export function lockedOut(
   config: MachineConfig,
   needed: readonly NeededConnection[],

@@ -5,19 +5,15 @@ import { type Gateway, listGateways, readRows } from "../probes/peers.ts";
 
 /** Time for a gateway to answer an ARP request. */
 const ARP_MS = 1_000;
-/** ATF_COM of linux/if_arp.h: the hardware address is known. */
+/** The flag of an ARP entry whose hardware address is known: ATF_COM in linux/if_arp.h. */
 const RESOLVED = 2;
-/**
- * The discard service (RFC 863). The kernel resolves the hardware address of the gateway before it
- * sends.
- */
+/** The port of the discard service (RFC 863), which ignores all packets. */
 const DISCARD_PORT = 9;
 
 /**
- * Returns whether an IPv4 default gateway responds, or any gateway if there is no such route.
- * The services of a cluster with a single control
- * plane are healthy even if its address is on the wrong interface, because a machine always reaches
- * its own addresses.
+ * Returns whether an IPv4 default gateway responds, or any gateway if there is no default route.
+ * Service health cannot show this: a machine always reaches its own addresses, so a single control
+ * plane is healthy even if its address is on the wrong interface.
  */
 export async function reachesGateway(
   directory = "/proc/net",

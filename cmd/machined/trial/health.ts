@@ -1,6 +1,6 @@
 /**
- * The rule for new releases and new configurations: what worked before works again, and the node
- * has no new problem that fails a trial.
+ * The health rule for new releases and new configurations: everything that worked before must work
+ * again, and the node must have no new problem of a type that fails a trial.
  */
 import { isExtensionService } from "$lib/image/mod.ts";
 import type { CurrentProblem } from "$lib/resources/mod.ts";
@@ -11,7 +11,7 @@ import { isNodeReady, type OwnKube } from "../kubernetes/node.ts";
 import { type ProgramFault, PROGRAMS } from "../kubernetes/programs.ts";
 import type { HostGroups } from "./hosts.ts";
 
-/** What the checks read. A part that is absent is not checked. */
+/** The sources that the health checks read. An optional source that is absent is not checked. */
 export interface HealthDeps {
   readonly services: Pick<ServiceManager, "list">;
   readonly ownKube: (atEndpoint: boolean) => Promise<OwnKube>;
@@ -21,11 +21,14 @@ export interface HealthDeps {
   readonly silentHosts?: (groups: HostGroups) => Promise<string[]>;
   readonly programFault?: (name: string, signal: AbortSignal) => Promise<ProgramFault | undefined>;
   readonly workloadFault?: HealthDeps["programFault"];
-  /** Rejects unless etcd has a majority now. The health of its service can be 20 seconds old. */
+  /**
+   * Rejects unless etcd has a quorum right now. The health of the etcd service can be 20 seconds
+   * old.
+   */
   readonly checkEtcd?: (signal: AbortSignal) => Promise<void>;
   /** Returns why the API has no current certificate. */
   readonly certificateFault?: () => string | undefined;
-  /** Returns all problems, also those in their grace period. */
+  /** Returns all problems, including those that are still in their grace period. */
   readonly problems?: () => Promise<readonly CurrentProblem[]>;
 }
 
@@ -38,7 +41,10 @@ export const CLUSTER_SERVICES: ReadonlySet<string> = new Set(["etcd", "kubelet"]
  */
 const OPTIONAL_SERVICES: ReadonlySet<string> = new Set([...CLUSTER_SERVICES, "trustd"]);
 
-/** The kinds of findings. Those of one kind can be mere results of those that come before it. */
+/**
+ * The layers in which a regression can occur, from cause to effect. A regression can be a mere
+ * result of one in an earlier layer.
+ */
 export const LAYERS = [
   ...["setting", "network", "service", "apiServer"],
   ...["pod", "problem", "image", "node", "workload", "probe"],
@@ -47,22 +53,22 @@ export const LAYERS = [
 /** Something that does not work as before. */
 export interface Regression {
   readonly layer: typeof LAYERS[number];
-  /** Stays the same while the text changes. */
+  /** Identifies the regression across checks, even if its text changes. */
   readonly id: string;
   readonly text: string;
-  /** Replaces `text` in the progress, if this is normal for a while after a good change. */
+  /** A calmer text to show while the trial waits, if this state is normal after a good change. */
   readonly progress?: string | undefined;
   /** Identifies the last time that a program has exited with an error. */
   readonly exit?: string | undefined;
-  /** It needs a program that watches the API server, which reconnects slowly. */
+  /** Whether recovery needs a program that watches the API server. Those reconnect slowly. */
   readonly needsWatch?: boolean;
   /** The API server has restarted since this worked, even if no check has seen it down. */
   readonly hasApiRestarted?: boolean;
-  /** A problem that may still end by itself. */
+  /** Whether this is a problem in its grace period, which may still end by itself. */
   readonly isUnconfirmed?: boolean;
 }
 
-/** Returns what does not work as it did in `before`. Empty: the trial can pass. */
+/** Returns what worked in `before` and does not work now, ordered by layer. */
 export async function findRegressions(
   deps: HealthDeps,
   before: HealthyParts,
@@ -167,7 +173,7 @@ async function serviceFindings(
 }
 
 function serviceFinding({ id, state, health, events }: ServiceStatus): Regression {
-  // A service that does not start has no health. Its last event says why.
+  // A service that does not start has no health message, but its last event says why.
   const reason = health.lastMessage || (events.at(-1)?.message ?? "");
   const exit = events.findLast((event, i) =>
     event.state === "Waiting" && events[i - 1]?.state === "Running"
@@ -216,7 +222,8 @@ async function nodeFindings(
 ): Promise<Regression[]> {
   if (node === undefined) return [];
   try {
-    // KubePrism would hide a change that breaks the endpoint, which users and new nodes need.
+    // Use the cluster endpoint if it worked before. KubePrism would hide a change that breaks the
+    // endpoint, which users and new nodes need.
     using own = await ownKube(!isEndpointDown);
     if (await isNodeReady(own.kube, node, { signal })) return [];
     return [{ layer: "node", id: "ready", text: `node "${node}" is not Ready` }];
@@ -226,15 +233,15 @@ async function nodeFindings(
   }
 }
 
-/** The ID of the finding that Kubernetes does not answer at its endpoint. */
+/** The ID of the regression in which the Node cannot be read from Kubernetes. */
 export const UNREADABLE = "endpoint";
-/** The ID of the finding that the new image of a program cannot be pulled. */
+/** The ID of the regression in which the new image of a program cannot be pulled. */
 export const PULL_FAILED = "pull";
 
 /**
- * Returns the new problems that fail a trial. The repair of one fault can uncover the next, so
- * those of the network count only if it had none, and those of Kubernetes only if the node was
- * Ready.
+ * Returns the new problems that fail a trial. Repairing one fault can uncover the next. Therefore
+ * network problems count only if the network had none before, and Kubernetes problems count only if
+ * the node was Ready before.
  */
 function problemFindings(problems: readonly CurrentProblem[], before: HealthyParts): Regression[] {
   const known = before.problems;
@@ -243,7 +250,8 @@ function problemFindings(problems: readonly CurrentProblem[], before: HealthyPar
   const isOfSetting = (id: string) => id.startsWith("config.");
   const counts = (id: string) => {
     if (isOfNetwork(id)) return !known.some(isOfNetwork);
-    // A control plane that fails meanwhile must not undo a change that has nothing to do with it.
+    // Another control plane may fail during the trial. That must not roll back a change that cannot
+    // affect the endpoint.
     if (id === "endpoint.unreachable" && before.risksEndpoint === false) return false;
     return isOfSetting(id) || before.node !== undefined;
   };

@@ -6,7 +6,7 @@ import { canonicalIp } from "$lib/codec/mod.ts";
 import { APID_PORT } from "$lib/paths/mod.ts";
 import { type NetworkStatus, RESOLVERS } from "$lib/resources/mod.ts";
 
-/** Hosts by their role, as it appears in messages. One of each group has to answer. */
+/** Groups of host addresses, by the name that messages use. One host of each group must answer. */
 export type HostGroups = Readonly<Record<string, readonly string[]>>;
 
 const CLIENT = "the host that sent the change";
@@ -21,11 +21,15 @@ const DNS_PORT = 53;
 /** Number of hosts of a group that are asked. */
 const MAX_HOSTS = 5;
 
-/** The groups that a change may replace by other hosts. */
+/**
+ * Returns the current name servers and gateways. Unlike the hosts of the other groups, a change may
+ * replace these.
+ */
 function ofNetwork(network: NetworkStatus | undefined): HostGroups {
   const routes = Object.values(network?.routes ?? {}).filter(({ gateway }) => gateway);
   const defaults = routes.filter(({ destination }) => destination.endsWith("/0"));
-  // Other routes can do the work of a default route. Those of the pod network do not count.
+  // Without a default route, use the gateways of static and DHCP routes. This leaves out the routes
+  // of the pod network.
   const others = routes.filter(({ protocol }) => protocol === "static" || protocol === "dhcp");
   return {
     [NAME_SERVERS]: network?.resolvers[RESOLVERS]?.dnsServers ?? [],
@@ -33,7 +37,7 @@ function ofNetwork(network: NetworkStatus | undefined): HostGroups {
   };
 }
 
-/** Returns the groups of which a host answers now. */
+/** Returns the hosts that answer now, in their groups. Groups without such a host are left out. */
 export async function answeringHosts(
   { network, client, controlPlanes }: {
     readonly network: NetworkStatus | undefined;
@@ -53,7 +57,8 @@ export async function answeringHosts(
     }),
   );
   const found = groups.filter(([, addresses]) => addresses.length > 0);
-  // A new gateway may forward packets without answering any, so it is only the last resort.
+  // A new gateway may forward packets without answering pings itself, so the gateway is required
+  // only if no other group answers.
   return Object.fromEntries(found.filter(([role]) => role !== GATEWAYS || found.length === 1));
 }
 
@@ -67,7 +72,8 @@ export async function silentHosts(
   const reasons = await Promise.all(
     Object.entries(before).map(async ([role, known]) => {
       const addresses = (current[role] ?? known).slice(0, MAX_HOSTS);
-      // A machine can be its own name server. If it takes another host's address, that one is lost.
+      // A machine can be its own name server. In any other group, an address of this machine means
+      // that it has taken that address from the other host, which it can no longer reach.
       const results = await Promise.all(
         addresses.map((one) => isOwn(one) ? role === NAME_SERVERS : probe(one, portOf(role))),
       );
@@ -88,8 +94,9 @@ function isOwn(address: string): boolean {
 }
 
 /**
- * Returns whether a host answers a ping, or accepts or refuses a TCP connection. Firewalls often
- * drop one of the two. Unlike ARP, both need a right address and a way back.
+ * Returns whether a host answers a ping, or accepts or refuses a TCP connection. It tries both,
+ * because firewalls often drop one of them. Unlike ARP, both work only if this machine has a
+ * correct address and the host has a route back.
  */
 export async function answers(address: string, port: number): Promise<boolean> {
   using stack = new DisposableStack();
@@ -101,7 +108,7 @@ export async function answers(address: string, port: number): Promise<boolean> {
   try {
     echo = stack.use(new Echo(address));
   } catch {
-    // There is no route.
+    // There is no route for the ping.
   }
   return await pollUntil(() => isAnswered || echo?.isAnswered() === true, {
     pauseMs: POLL_MS,

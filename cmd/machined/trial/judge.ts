@@ -1,4 +1,4 @@
-/** Connects the rule for trials with the parts of a running node. */
+/** Judges the trials of a running node, by applying the health rule to its services and probes. */
 import { pollUntil, systemClock, unlessAborted } from "$lib/clock/mod.ts";
 import {
   isControlPlane,
@@ -64,7 +64,7 @@ export interface CheckedMachine {
   readonly etcd: Pick<EtcdParts, "access">;
 }
 
-/** Returns the checks of a real node, for releases and for configurations. */
+/** Returns the health checks of a real node, for the trials of releases and of configurations. */
 export function nodeHealth(machine: CheckedMachine): HealthDeps {
   const { config, services, runtime: { state, network }, etcd: { access } } = machine;
   const programs = hostPrograms(machine);
@@ -94,21 +94,24 @@ export function nodeHealth(machine: CheckedMachine): HealthDeps {
   };
 }
 
-/** Time limit for what is measured before a change. A client waits meanwhile. */
+/** Time limit for measuring the baseline before a change. It is short, because a client waits. */
 const BASELINE_MS = 5_000;
 /** Time limit for the calls of one check, and for the check as a whole. */
 const CHECK_MS = { calls: 10_000, all: 20_000 } as const;
 /** How long to wait for the controllers to pass a change on. Some also wait for other machines. */
 const CONTROLLERS_MS = 10_000;
-/** Number of pending settings, and of changed fields, that a message names. */
+/** Maximum number of pending settings or changed fields that a message names. */
 const MAX_NAMED = 3;
 const PROBLEMS_MS = 3_000;
 const POLL_MS = 100;
-/** For so long after a change, a probe that fails may still recover from it. */
+/** For this long after a change, a failing probe may still be recovering from that change. */
 const SETTLE_MS = 75_000;
 /** Time for a new static pod to start and to exit. */
 const STATIC_PODS_MS = 4_000;
-/** For so long after a rollback, the next change has to leave working what worked before it. */
+/**
+ * For this long after a rollback, the baseline of the next change includes what worked before the
+ * change that was rolled back.
+ */
 const RECOVERY_MS = 180_000;
 
 /** Returns the judge of configurations. `totalMs` limits each trial. */
@@ -160,7 +163,7 @@ export function configJudge(
     unlessAborted(machine.checks.repeat(), AbortSignal.timeout(PROBLEMS_MS)).catch(() => {});
   const checkNode = async (baseline: HealthyParts): Promise<readonly Regression[]> => {
     const pending = settings.pending();
-    // Right after a change, all of them are pending.
+    // Right after a change, all settings are pending, so a long list is replaced by a count.
     const names = pending.length > MAX_NAMED ? [`${pending.length} settings`] : pending;
     const text = `not applied yet: ${names.join(", ")}`;
     const waiting: Regression[] = pending.length > 0
@@ -176,19 +179,22 @@ export function configJudge(
     const work = findRegressions(health, { ...baseline, ...renamed, ...moved }, calls);
     const found = await unlessAborted(work, AbortSignal.timeout(CHECK_MS.all))
       .catch((error): Regression[] => [{ layer: "service", id: "checks", text: `${error}` }]);
-    // Everything else works, so these problems may be over already.
+    // Problems are all that is left, and they may have ended already, so check them again.
     if (found[0]?.layer === "problem") await refreshProblems();
-    // A setting can wait for the network or a service, whose findings say more.
+    // A pending setting may be waiting for the network or a service. Their regressions say more, so
+    // they take precedence.
     return found.length > 0 ? found : waiting;
   };
-  // Probes start pods, and would only repeat what the other checks have found.
+  // The probes run only after the other checks have passed. They start pods, and would only repeat
+  // what those checks have found.
   const check = async (baseline: HealthyParts, probes: TrialProbes, signal: AbortSignal) => {
     const found = await checkNode(baseline);
     if (found.length === 0) return await probes.regressions(signal);
     probes.reset();
     return found;
   };
-  // A static pod gets its new version at the end of a chain of controllers.
+  // Waits until the controllers are idle. A static pod gets its new version only at the end of a
+  // chain of controllers, and an earlier check would see the old pod.
   const waitForControllers = async ({ programs }: HealthyParts, signal?: AbortSignal) => {
     const limitMs = programs?.some((name) => name !== "kubelet") ? CONTROLLERS_MS : 0;
     for (let ms = 0; ms < limitMs && !signal?.aborted; ms += POLL_MS) {
@@ -196,19 +202,21 @@ export function configJudge(
       if (runtime.controllers.idle) break;
     }
   };
-  // Nothing can be measured while the previous change or its rollback restarts Kubernetes.
-  // Returns the time that is left for the probes to recover, too.
+  // Waits until the node works again, because nothing can be measured while the previous change or
+  // its rollback restarts Kubernetes. Returns the milliseconds that are left for the probes to
+  // recover.
   const waitForRecovery = async (known: HealthyParts) => {
     const endMs = systemClock.monotonic() + SETTLE_MS;
     const leftMs = () => endMs - systemClock.monotonic();
     await waitForControllers(known);
-    // The client of the previous change may have left.
+    // Other hosts are not checked, because the client of the previous change may have left.
     const works = async () => (await checkNode({ ...known, hosts: {} })).length === 0;
     await pollUntil(works, { pauseMs: 1_000, limitMs: leftMs() });
     return leftMs();
   };
-  // Programs need time to start again after a rollback. Meanwhile, the node would count as broken,
-  // and keep a second attempt that is just as wrong.
+  // The baseline of the last change that was rolled back. Programs need time to start again after a
+  // rollback. A baseline from that time would require little, so the node would keep a second
+  // change that is just as wrong.
   let recovering: { readonly baseline: HealthyParts; readonly untilMs: number } | undefined;
   return {
     async baseline(plan, { client, earlier }) {
@@ -263,18 +271,21 @@ export function configJudge(
       recovering = undefined;
       if (verdict.cause === undefined) return undefined;
       recovering = { baseline, untilMs: systemClock.monotonic() + RECOVERY_MS };
-      // Problems know more, such as the flag that a program has refused.
+      // Add the new problems to the cause. They have details, such as a flag that was refused.
       await refreshProblems();
       const added = (await currentProblems(runtime.state, { unconfirmed: true }))
         .filter(({ id, type }) => type.failsTrial && !baseline.problems?.includes(id));
       return fullCause(verdict, added, baseline.fields);
     },
-    // Limited, so that a configuration that keeps apid from starting is rolled back, too.
+    // The wait has a limit, so that a configuration that keeps apid from starting is rolled back.
     untilApiIsUp: () => services.waitUp(["apid"], { timeoutMs: totalMs }).catch(() => {}),
   };
 }
 
-/** Returns the cause of a rollback. A problem replaces the finding that says the same. */
+/**
+ * Returns the cause of a rollback: the regressions, up to two new problems, and the changed fields.
+ * A problem replaces a regression that says the same.
+ */
 export function fullCause(
   { cause = "", findings }: Verdict,
   added: readonly CurrentProblem[],
@@ -291,13 +302,19 @@ export function fullCause(
   );
 }
 
-/** Other hosts are only asked after such changes. Otherwise a client that leaves would undo any. */
+/**
+ * Returns whether a change can affect the network. Only such a trial requires other hosts to
+ * answer; otherwise a client that goes offline would roll back any change.
+ */
 function affectsNetwork({ path: [section, key, name] }: PlannedChange): boolean {
   return section === "machine" &&
     (key === "network" || key === "sysctls" && /^net[./]/.test(`${name}`));
 }
 
-/** A WireGuard interface can also move to a port that is closed already. */
+/**
+ * Returns whether a change can lock out other hosts. Besides new firewall rules, it can move a
+ * WireGuard interface to a port that is already closed.
+ */
 function affectsFirewall({ machine }: MachineConfig, { path }: PlannedChange): boolean {
   return path[1] === "network" &&
     (path[2] === "firewall" || !!machine.network?.firewall && tunnelPeers(machine).length > 0);

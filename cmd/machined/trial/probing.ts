@@ -10,13 +10,19 @@ import { ProbePod } from "../probes/pod.ts";
 import { ALL_PROBES, type Outcome, runProbes } from "../probes/table.ts";
 import type { Regression } from "./health.ts";
 
-/** How long to wait for the pod: before the change, while a client waits, and in each check. */
+/** How long to wait for the probe pod to start: before the change, and in each check after it. */
 const START_MS = { before: 30_000, after: 5_000 } as const;
-/** The pod from before the change is removed if no trial begins in this time. */
+/** The probe pod that was started before a change is removed if no trial begins in this time. */
 const UNCLAIMED_MS = 15_000;
-/** What the pod from before the change has to do. Its name servers may be outdated on purpose. */
+/**
+ * The probes that also run in the pod from before the change. `dns` is not among them, because a
+ * change may replace the name servers, and a running pod keeps the old ones.
+ */
 const OF_RUNNING_PODS: readonly ProbeName[] = ["podNetwork", "service"];
-/** These create objects or call other hosts, so they are not repeated while everything works. */
+/**
+ * These probes create objects or call other hosts. Once they have passed, a trial repeats them only
+ * if a check of the node fails.
+ */
 const COSTLY: readonly ProbeName[] = [
   "registries",
   "admission",
@@ -25,9 +31,9 @@ const COSTLY: readonly ProbeName[] = [
   "endpointSlices",
 ];
 
-/** If these fail before a change, waiting for the node does not help. */
+/** If these probes fail before a change, they are not repeated, because waiting does not help. */
 const LASTING: readonly ProbeName[] = ["registries", "room", "staticPods"];
-/** These need a program that watches the API server. */
+/** These probes depend on a program that watches the API server, such as kube-proxy. */
 const WATCHING: readonly ProbeName[] = ["service", "scheduling", "newService", "endpointSlices"];
 
 /** Returns the probes that cover a change. */
@@ -35,14 +41,14 @@ export function probesFor(plan: readonly PlannedChange[]): ProbeName[] {
   return [...new Set(plan.flatMap(({ path }) => probesOf(path) ?? []))];
 }
 
-/** Returns the probes that cover a change, and of which a baseline knows nothing. */
+/** Returns the probes that cover a change, but were not measured for the baseline. */
 export function unmeasured({ probes }: HealthyParts, plan: readonly PlannedChange[]): ProbeName[] {
   return probesFor(plan).filter((name) =>
     ALL_PROBES.includes(name) && !probes?.measured?.includes(name)
   );
 }
 
-/** Returns what a trial has to remember of the outcomes before its change. */
+/** Returns the baseline of a trial from the outcomes of the probes before its change. */
 export function probeBaseline(outcomes: readonly Outcome[]): ProbeBaseline {
   const passed = outcomes.filter(({ problems }) => problems.length === 0);
   return {
@@ -53,7 +59,10 @@ export function probeBaseline(outcomes: readonly Outcome[]): ProbeBaseline {
   };
 }
 
-/** Returns the failures of what has passed before, without those that follow from others. */
+/**
+ * Returns the probe failures that are new since the baseline. Failures that merely follow from
+ * others are left out.
+ */
 export function probeRegressions(
   { failing }: ProbeBaseline,
   outcomes: readonly Outcome[],
@@ -64,7 +73,7 @@ export function probeRegressions(
   );
   return rootCauses(added).map(({ root }) => ({
     layer: "probe",
-    // The code can change from one attempt to the next.
+    // The ID omits the problem code, which can change from one attempt to the next.
     id: `${root.name}/${root.subject}`,
     text: `${root.detail} (${problemId(root)})`,
     progress: WAITING[root.name] ?? root.detail,
@@ -77,7 +86,10 @@ export function failedProbe(name: string, error: unknown): Regression {
   return { layer: "probe", id: `${name}/`, text, progress: "the probes have to pass" };
 }
 
-/** Returns what a probe shows, as a part of a sentence. All of them need the Node first. */
+/**
+ * Returns what a probe proves, as a clause for a message. The step of reading the Node, which all
+ * probes need, gives "pods work".
+ */
 function claim(name: string): string {
   return PROBES[name as ProbeName]?.replace(/^./, (first) => first.toLowerCase()) ?? "pods work";
 }
@@ -86,7 +98,7 @@ function ranking({ code }: Problem) {
   return { explains: PROBLEM_TYPES[code].explains, isConfirmed: true };
 }
 
-/** The progress for probes that also fail for a while after a good change. */
+/** The progress messages for probes that normally fail for a while after a good change. */
 const WAITING: Partial<Record<ProbeName, string>> = {
   podStart: "a new pod has to start",
   podNetwork: "pods have to reach another node",
@@ -99,7 +111,10 @@ const WAITING: Partial<Record<ProbeName, string>> = {
   scheduling: "a new pod has to be scheduled",
 };
 
-/** Returns a warning for each probe that a trial cannot require. */
+/**
+ * Returns warnings for the probes that a trial cannot require, because they already failed or had
+ * no result before the change.
+ */
 export function probeWarnings(baseline: HealthyParts, plan: readonly PlannedChange[]): string[] {
   const failing = Object.entries(baseline.probes?.failing ?? {})
     .filter(([name, subjects]) => subjects.length > 0 && name !== "staticPods")
@@ -122,17 +137,18 @@ function unmeasuredWarnings(baseline: HealthyParts, plan: readonly PlannedChange
   return [`the trial does not check that ${what}: ${reason}`];
 }
 
-/** The probes of one trial. */
 export interface TrialProbes extends AsyncDisposable {
   regressions(signal: AbortSignal): Promise<Regression[]>;
-  /** Forgets what has passed, because something has restarted since. */
+  /** Forgets which probes have passed, because something may have restarted since. */
   reset(): void;
 }
 
-/** Runs the probes of trials. */
 export class Probing {
   readonly #logFault: (line: string) => void;
-  /** A new pod repairs some state, since CNI plugins set sysctls and rules. An old one shows it. */
+  /**
+   * The probe pod from before the change. It shows damage that a new pod would hide, because the
+   * CNI plugins set sysctls and firewall rules again for each new pod.
+   */
   #before: { readonly pod: ProbePod; readonly timer: ReturnType<typeof setTimeout> } | undefined;
 
   constructor(readonly machine: ProbedMachine & { readonly log: (line: string) => void }) {
@@ -140,9 +156,9 @@ export class Probing {
   }
 
   /**
-   * Runs probes before a change, and keeps their pod for its trial.
+   * Runs probes before a change, and keeps their pod for the trial of that change.
    *
-   * @param settleMs how long to repeat them if one fails, because the last change may be the cause
+   * @param settleMs how long to repeat failing probes, which may be recovering from the last change
    */
   async baseline(names: readonly ProbeName[], settleMs: number): Promise<ProbeBaseline> {
     const pod = new ProbePod(this.machine);

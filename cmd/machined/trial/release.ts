@@ -10,7 +10,9 @@ import { failedProbe, probeBaseline, probeRegressions } from "./probing.ts";
 
 type TriedMachine = CheckedMachine & ProbedMachine & { readonly log: (line: string) => void };
 
-/** What depends on the kernel, containerd and the CNI plugins, which a release replaces. */
+/**
+ * The probes that depend on the kernel, containerd and the CNI plugins, which a release replaces.
+ */
 const PROBES: readonly ProbeName[] = ["podStart", "podNetwork", "service", "dns"];
 /** How long to wait for a pod that neither starts nor fails. An emulated machine can need a minute. */
 const START_MS = 120_000;
@@ -31,7 +33,7 @@ export async function releaseBaseline(
   const parts = await healthyParts(nodeHealth(machine), signal);
   if (parts.node === undefined) return parts;
   const { outcomes, errors } = await probe(machine, PROBES, signal);
-  // Probes that were interrupted would not be required of the new release.
+  // Fail if the probes were interrupted, because an incomplete baseline would require too little.
   signal.throwIfAborted();
   const passed = outcomes.filter(({ problems }) => problems.length === 0);
   const failures = outcomes.flatMap(({ problems }) => problems.map(({ detail }) => detail));

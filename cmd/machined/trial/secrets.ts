@@ -17,7 +17,7 @@ import {
 } from "../config/state.ts";
 import type { ConfigStore, RunningConfig } from "../config/store.ts";
 
-/** What matters here of one configuration. */
+/** The secrets of one configuration, and the facts that decide whether they are still needed. */
 interface Holdings {
   readonly credentials: readonly Credential[];
   readonly volumes: readonly string[];
@@ -25,11 +25,12 @@ interface Holdings {
 }
 
 /**
- * A secret counts as replaced once a configuration that was kept had it, and the node no longer
- * runs or can return to one that has it. The secrets of a failed trial can be tried again.
+ * Tracks replaced secrets. A secret counts as replaced if it was in a configuration that was kept,
+ * and is neither in the running configuration nor in one that the node can roll back to. The
+ * secrets of a failed trial do not count, so they can be tried again.
  */
 export class SecretGuard {
-  /** By the texts of the last state, so that each is parsed once. Undefined for an invalid one. */
+  /** A cache by configuration text, so that each is parsed once. Invalid texts map to undefined. */
   readonly #parsed = new Map<string, Holdings | undefined>();
 
   constructor(
@@ -48,7 +49,8 @@ export class SecretGuard {
     mode: ApplyMode,
   ): Promise<string | undefined> {
     const { config, savedConfig } = this.deps;
-    // A client may undo a trial. A staged file would take effect after the trial has passed.
+    // A client may undo a trial, so the secrets of the rollback configuration are allowed. They are
+    // not allowed in a staged file if the trial can pass by itself before that takes effect.
     const canUndo = mode !== "onReboot" || needsConfirmation(now.trial);
     const present = await this.#holdings([now.running, ...canUndo ? [fallbackOf(now)] : []]);
     const fields = await config.replaced.returning(
@@ -74,9 +76,10 @@ export class SecretGuard {
   }
 
   /**
-   * Erases the texts with a secret that `state` does not have. Only logs errors.
+   * Erases from the history each text with a secret that `state` does not have. Errors are only
+   * logged.
    *
-   * @param before the previous state. Nothing is read if all its secrets are still in use
+   * @param before the previous state. The history is not read if all its secrets are still in use.
    */
   async erase(state: ConfigState, before?: ConfigState): Promise<void> {
     const { config, savedConfig, log } = this.deps;
@@ -102,7 +105,9 @@ export class SecretGuard {
     return (await this.#holdings(kept)).flatMap((one) => coming.flatMap((to) => givenUp(one, to)));
   }
 
-  /** Omits invalid texts, because nothing may prevent a rollback. */
+  /**
+   * Returns the secrets of each text. It skips invalid texts, so that they cannot block a rollback.
+   */
   async #holdings(texts: readonly (string | undefined)[]): Promise<Holdings[]> {
     const found: Holdings[] = [];
     for (const text of new Set(texts)) {
@@ -131,7 +136,10 @@ function holdingsOf(config: MachineConfig): Holdings {
   };
 }
 
-/** The keys that a control plane loses with its role stay valid in its cluster. */
+/**
+ * Returns the secrets that a change replaces or removes. The keys that a control plane drops when
+ * it becomes a worker do not count, because they stay valid in its cluster.
+ */
 function givenUp(before: Holdings, after: Holdings): Credential[] {
   const isDemoted = before.isControlPlane && !after.isControlPlane;
   return without(before.credentials, after.credentials).filter((one) =>
@@ -140,7 +148,10 @@ function givenUp(before: Holdings, after: Holdings): Credential[] {
   );
 }
 
-/** A worker has the certificates of CAs, which does not entitle it to their private keys. */
+/**
+ * Returns whether a configuration has a secret that none of `used` has. Public keys do not count: a
+ * worker has the certificates of the CAs, but must not keep their private keys.
+ */
 function hasUnusedSecret({ credentials }: Holdings, used: readonly Holdings[]): boolean {
   const isSecret = ({ kind }: Credential) => kind !== "publicKey";
   const present = used.flatMap((one) => one.credentials).filter(isSecret);
@@ -149,7 +160,10 @@ function hasUnusedSecret({ credentials }: Holdings, used: readonly Holdings[]): 
   );
 }
 
-/** A removed volume keeps its data, and only this passphrase can bring them back. */
+/**
+ * Returns whether a passphrase belongs to a volume that is no longer configured. The data of such a
+ * volume stay on the disk, and only this passphrase can open them.
+ */
 function opensRemovedVolume({ volume }: Credential, present: readonly Holdings[]): boolean {
   return volume !== undefined && !present.some(({ volumes }) => volumes.includes(volume));
 }

@@ -1,4 +1,7 @@
-/** A machine that applies changes, with a real directory as STATE. Tests give the verdicts. */
+/**
+ * A machine for tests that applies changes, with a real directory as STATE. The test decides the
+ * verdict of each trial.
+ */
 import { join } from "node:path";
 import { KernelCmdline } from "$lib/cmdline/mod.ts";
 import { until } from "$lib/grpc/testing.ts";
@@ -33,7 +36,10 @@ class FailingVolume extends SavedConfig {
   }
 }
 
-/** A machine whose STATE has the configuration `text`. Its `source` is what `talos.config` serves. */
+/**
+ * Returns a machine whose STATE has the configuration `text`. The option `source` of its `boot()`
+ * is the configuration that `talos.config` serves.
+ */
 // deno-lint-ignore explicit-module-boundary-types
 export async function machineWith(text: string) {
   const directory = await Deno.makeTempDir({ prefix: "state-" });
@@ -76,7 +82,7 @@ async function boot(directory: string, { image = "a", writesLeft = Infinity, sou
     apiIsUp: () => api.resolve(),
     apply: (text: string, mode: ApplyMode | "auto" = "auto", options = {}) =>
       changes.apply(new TextEncoder().encode(text), mode, options),
-    /** Ends the trial, if there is one. With a cause it fails. */
+    /** Ends the trial, if there is one. The trial fails if a cause is given. */
     async decide(cause?: string) {
       open?.(cause);
       await until("the trial is over", isOver);

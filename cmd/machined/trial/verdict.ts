@@ -7,64 +7,90 @@ import { PULL_FAILED, type Regression, UNREADABLE } from "./health.ts";
 export interface TrialLimits {
   /** After this time, whatever still does not work fails the trial. */
   readonly totalMs: number;
-  /** A boot has many steps that fail until others are done, so all limits are longer. */
+  /**
+   * Whether the trial follows a boot. Its limits are longer then, because many steps of a boot fail
+   * until others are done.
+   */
   readonly afterBoot: boolean;
   readonly changesNetwork: boolean;
   /** Whether the change can cut the node off from the endpoint. */
   readonly risksEndpoint: boolean;
   /** Duration of the slowest probe before the change. Default: 0. */
   readonly probeMs?: number | undefined;
-  /** How long everything has to work at least. Default: 0. */
+  /** The minimum time for which everything must work before the trial passes. Default: 0. */
   readonly watchMs?: number;
 }
 
 /** What a trial has seen so far. Times count from its start. */
 export interface Progress {
-  /** Since when there is no finding. */
+  /** The time since which all checks have passed. Undefined if the last check has failed. */
   readonly cleanMs?: number;
-  /** Whether anything had to start again. */
+  /** Whether the trial has had to wait for anything other than a setting. */
   readonly hasWaited?: boolean;
   readonly hasApiRestarted?: boolean;
-  /** Since when each finding has lasted without another one that explains it. */
+  /** The time at which each regression began to count against its limit, by its ID. */
   readonly sinceMs?: Readonly<Record<string, number>>;
-  /** The findings of the last check that nothing explains, and the probes that failed before. */
+  /**
+   * The regressions of the last check that are in the earliest layer, and so are not mere effects.
+   */
   readonly last?: readonly Regression[];
   readonly probed?: readonly Regression[];
-  /** The exits of each program. They are kept, because it can seem to work between two of them. */
+  /**
+   * The exits seen for each program. They are kept for the whole trial, because a crashing program
+   * can seem to work between two exits.
+   */
   readonly exits?: Readonly<Record<string, readonly string[]>>;
 }
 
-/** The end of a trial. Without a cause it has passed. */
+/** The result of a trial. It has passed if `cause` is undefined. */
 export interface Verdict {
   readonly cause: string | undefined;
-  /** The findings that are the cause. */
+  /** The regressions that `cause` describes. */
   readonly findings?: readonly Regression[];
 }
 
-/** How long everything has to work: without any restart, and after one or with a new network. */
+/**
+ * How long all checks must pass before the trial passes. The longer time applies if the trial had
+ * to wait for a restart, or if the change affects the network.
+ */
 const CLEAN_MS = { untouched: 500, restarted: 2_000 } as const;
-/** A switch port with spanning tree forwards nothing for the first 30 seconds. */
+/**
+ * How long the network may be down. A switch port with spanning tree forwards nothing for the first
+ * 30 seconds.
+ */
 const NETWORK_MS = 40_000;
-/** A setting is applied again after one and after three seconds. */
+/** How long a setting may fail. The node retries it after one and after three seconds. */
 const SETTING_MS = 5_000;
 /** How long a problem may last after its grace period. */
 const PROBLEM_MS = 30_000;
 /** How long the Node may be unreadable or not Ready while no program of this machine starts. */
 const NODE_MS = 40_000;
-/** A probe may fail for so long, or on a slow machine for a multiple of its own duration. */
+/**
+ * How long a probe may fail: `ms`, or `factor` times the duration of the slowest probe before the
+ * change, whichever is longer.
+ */
 const PROBE = { ms: 30_000, factor: 15 } as const;
-/** Clients of Kubernetes wait up to a minute before they watch again, and again before they list. */
+/**
+ * How long a probe may fail after the API server has restarted. Clients of Kubernetes wait up to a
+ * minute before they watch again, and as long again before they list.
+ */
 const WATCH_MS = 150_000;
-/** A failed pull is repeated within this time. */
+/** How long an image pull may fail. The pull is retried within this time. */
 const PULL_MS = 45_000;
-/** The first exit that a trial sees can be from before it. */
+/**
+ * A program fails the trial with this many exits. The first may have happened before the change.
+ */
 const MAX_EXITS = 3;
-/** One failure can show in these layers, in turn. Its time does not start again. */
+/**
+ * One failure can appear in these layers, one after the other. Its time limit does not start again
+ * when it moves on.
+ */
 const SPREAD: readonly (Regression["layer"] | undefined)[] = ["probe", "node", "problem"];
 const AFTER_BOOT = { factor: 3, ms: 60_000, exits: 5, podsMs: 100_000 } as const;
 
 /**
- * Returns how long a finding may last. Only the total time limits those that can be slow starts.
+ * Returns how long a regression may last before it fails the trial. The result is Infinity for what
+ * may be a slow start, which only the total time limits.
  */
 function patienceMs(finding: Regression, limits: TrialLimits, progress: Progress): number {
   const { layer, id, needsWatch } = finding;
@@ -76,14 +102,15 @@ function patienceMs(finding: Regression, limits: TrialLimits, progress: Progress
   const slowMs = Math.max(probeMs * PROBE.factor, afterBoot ? AFTER_BOOT.podsMs : 0);
   if (needsWatch && progress.hasApiRestarted) return Math.max(WATCH_MS, slowMs);
   if (layer === "probe") return Math.max(PROBE.ms, slowMs);
-  // Otherwise the cause is another node, and the trial waits for that.
+  // If the change cannot have caused this, another node has, and the trial waits for that node.
   const isOfChange = id === UNREADABLE ? risksEndpoint : probeMs > 0;
   return layer === "node" && isOfChange ? Math.max(NODE_MS, slowMs) : Infinity;
 }
 
 /**
- * Returns since when each finding has lasted, and the failed probes that have led to them. After a
- * boot or a restart of the API server, findings follow each other without a common cause.
+ * Returns the start time of each regression, and the failed probes that preceded it. A failure that
+ * moves to a later layer keeps its start time. That does not apply after a boot or a restart of the
+ * API server, when regressions follow each other without a common cause.
  */
 function carriedOver(
   progress: Progress,
@@ -101,7 +128,8 @@ function carriedOver(
 }
 
 /**
- * Returns the verdict after one more check, or else the progress. `findings` are in their order.
+ * Adds the result of one check to the progress of a trial. Returns the verdict if there is one, and
+ * otherwise the new progress. `findings` must be ordered by layer.
  */
 export function assess(
   progress: Progress,
@@ -145,14 +173,14 @@ function textOf(findings: readonly Regression[]): string {
 
 /** The pause between two checks grows, because each asks the API server, which may be starting. */
 const PAUSE_MS = { first: 500, longest: 3_000, growth: 1 / 20 } as const;
-/** A longer time between two checks counts as this: the machine may have been suspended. */
+/** At most this much time is counted between two checks, in case the machine was suspended. */
 const MAX_STEP_MS = 30_000;
 
 /** Checks the node until there is a verdict. @throws the reason of `signal` */
 export async function untilVerdict(
   { check, onWait, clock }: {
     readonly check: () => Promise<readonly Regression[]>;
-    /** Called whenever the trial waits for something else. */
+    /** Called whenever the reason for which the trial waits changes. */
     readonly onWait: (reason: string) => void;
     readonly clock: Clock;
   },
@@ -171,7 +199,7 @@ export async function untilVerdict(
     const next = assess(progress, { findings, atMs }, limits);
     if ("cause" in next) return next;
     progress = next;
-    // One exit is normal while what a program depends on restarts.
+    // One exit of a program is normal while its dependencies restart, so it is shown as a start.
     const calm = ({ id, text, progress, exit }: Regression) =>
       exit === undefined || (next.exits?.[id]?.length ?? 0) > 1
         ? progress ?? text

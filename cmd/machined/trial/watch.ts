@@ -1,4 +1,6 @@
-/** Waits for the end of the current trial: a verdict of the judge, or the time for a confirmation. */
+/**
+ * Waits for the end of the current trial: the judge's verdict, or the deadline for a confirmation.
+ */
 import { type Clock, sleepRunning } from "$lib/clock/mod.ts";
 import type { PlannedChange } from "$lib/config/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
@@ -14,9 +16,8 @@ import {
 /** Finds out whether the node works as well as before a change. */
 export interface Judge {
   /**
-   * Returns what works now and is at risk from `plan`, and all of `earlier`.
-   *
-   * @param client the address of the host that has sent the change
+   * Returns a baseline with what works now and is at risk from `plan`, and everything in
+   * `more.earlier`. `more.client` is the address of the host that has sent the change.
    */
   baseline(
     plan: readonly PlannedChange[],
@@ -33,15 +34,17 @@ export interface Judge {
 }
 
 export interface TrialWatchDeps extends PowerDeps {
-  /** Default: changes are kept without a check. */
+  /** Without a judge, changes are kept without a check. */
   readonly judge?: Judge;
   readonly clock: Clock;
 }
 
-/** Receives the progress of a trial. */
 export interface TrialListener {
   onWait(reason: string): void;
-  /** Without a cause, the trial has passed. `outdated` is aborted when another one replaces it. */
+  /**
+   * Called when the trial ends. It has passed if `cause` is undefined. `outdated` is aborted when
+   * another trial replaces this one.
+   */
   onEnd(cause: string | undefined, outdated: AbortSignal): void;
 }
 
@@ -76,7 +79,8 @@ export class TrialWatch {
       if (trial.afterBoot) await judge?.untilApiIsUp();
       await sleepRunning(clock, trial.confirmMs, signal);
     } else cause = await judge?.verdict(trial, onWait, signal);
-    // Such work stops services on purpose, and usually ends this boot.
+    // Delay the rollback during an upgrade or a reset. Those stop services on purpose, and usually
+    // end with a reboot.
     while (cause !== undefined && power.work !== undefined && !signal.aborted) {
       await clock.sleep(WORK_CHECK_MS, signal);
     }
