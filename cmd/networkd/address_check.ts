@@ -14,13 +14,16 @@ import type { PacketChannel } from "./dhcp_client.ts";
 import type { InterfacePlan } from "./interface_plan.ts";
 
 export interface AddressCheckDeps {
-  /** ARP packets of the link. */
+  /** Sends and receives the ARP packets of the link. */
   readonly channel: PacketChannel;
   readonly mac: string;
   readonly address: string;
-  /** When to repeat the probe, in milliseconds, as a packet can get lost. */
+  /** When to repeat the probe in case a packet is lost, in milliseconds after the first one. */
   readonly repeatMs: readonly number[];
-  /** This machine's own hardware addresses. Not a conflict: Linux answers ARP on any link for all its addresses. */
+  /**
+   * This machine's own hardware addresses. Their replies are no conflict, because Linux answers ARP
+   * on any link for all its addresses.
+   */
   readonly ownMacs?: readonly string[];
   /** Called once, with the hardware address of the other host. */
   readonly onConflict: (mac: string) => void;
@@ -73,7 +76,10 @@ export class AddressCheck implements Disposable {
   }
 }
 
-/** A switch port with spanning tree forwards nothing for the first 30 seconds. */
+/**
+ * When to repeat the ARP probe. The last time is late, because a switch port with spanning tree
+ * forwards nothing for the first 30 seconds.
+ */
 const REPEAT_MS = [1_000, 35_000];
 const END_MS = 40_000;
 
@@ -95,10 +101,13 @@ export interface StaticAddressChecksDeps {
  * the other host. The kernel itself checks only IPv6 addresses.
  */
 export class StaticAddressChecks {
-  /** Keys of the checked addresses of the last update: link, address, and how often the link has lost its carrier. */
+  /**
+   * A key for each address that was checked as of the last update. It consists of the link, the
+   * address, and the number of times that the link has lost its carrier.
+   */
   #started = new Set<string>();
   readonly #running = new Map<AddressCheck, ReturnType<typeof setTimeout>>();
-  /** By the keys of `#started`. */
+  /** The current conflicts, by the same keys as in `#started`. */
   readonly #conflicts = new Map<string, Problem>();
 
   constructor(readonly deps: StaticAddressChecksDeps) {}
@@ -133,7 +142,10 @@ export class StaticAddressChecks {
     }
   }
 
-  /** Repeats the check after a conflict, until the other host has given the address up. */
+  /**
+   * Starts the check of one address. After a conflict, the check is repeated until the other host
+   * has given the address up.
+   */
   #start(key: string, link: Link, address: string, ownMacs: readonly string[]): void {
     const { arpPackets, log } = this.deps;
     let conflict: Problem | undefined;

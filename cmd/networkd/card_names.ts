@@ -7,9 +7,12 @@ import { listNames, readAttribute, readLink } from "$ffi/sysfs.ts";
 import type { Link } from "$lib/codec/mod.ts";
 
 const PCI_ADDRESS = /^([\da-f]{4,}):([\da-f]{2}):([\da-f]{2})\.([0-7])$/;
-/** `<bus>-<ports>:<configuration>.<interface>` */
+/** Matches the sysfs name of a USB interface: `<bus>-<ports>:<configuration>.<interface>`. */
 const USB_INTERFACE = /^\d+-([\d.]+):(\d+)\.(\d+)$/;
-/** The place of the header type in the configuration space, and its bit for several functions. */
+/**
+ * The offset of the header type in the PCI configuration space, and the bit in it that marks a
+ * device with several functions.
+ */
 const HEADER = { offset: 0x0e, multifunction: 0x80 } as const;
 
 function text(path: string): string {
@@ -30,7 +33,7 @@ export function identifyCard(
   const suffix = usb ? usbSuffix(usb) : portName ? `n${portName}` : Number(port) ? `d${port}` : "";
   const places = pci.length > 0 ? pciPlaces(`${sys}/bus/pci`, pci, suffix) : [];
   const names = [
-    // The index is that of the controller, not of what is plugged into it.
+    // A USB adapter gets no on-board name (`eno1`), because that index belongs to its controller.
     ...usb ? places.filter((place) => !place.startsWith("o")) : places,
     ...xen.map((number) => `X${number}`),
     ...permanentMac ? [`x${permanentMac.replaceAll(":", "")}`] : [],
@@ -83,7 +86,7 @@ function pciPlaces(bus: string, chain: readonly string[], suffix: string): strin
   ];
 }
 
-/** Returns the number of the slot that has the device, or the nearest bridge above it. */
+/** Returns the number of the hotplug slot that holds the device or the nearest bridge above it. */
 function hotplugSlot(bus: string, chain: readonly string[]): string | undefined {
   const isNumber = (name: string) => /^[1-9]\d*$/.test(name);
   const slots = new Map(

@@ -27,14 +27,17 @@ import { filled, type Lease, leaseTimes } from "./lease.ts";
 
 /** Opens the sockets of a link. */
 export interface Dhcp4Deps {
-  /** IP packets to the client port. */
+  /** Opens a raw channel for IP packets to the DHCP client port. It works without an address. */
   readonly packets: (link: Link) => PacketChannel;
   readonly arpPackets: (link: Link) => PacketChannel;
   readonly datagrams: (link: Link, address: string) => DatagramChannel;
 }
 
 const BROADCAST = "255.255.255.255";
-/** The state machine waits 300 ms for another host to respond. */
+/**
+ * When to repeat the ARP probe. Both times are within the 300 ms for which the state machine waits
+ * for another host to respond.
+ */
 const REPEATED_PROBES_MS = [80, 160];
 
 /**
@@ -135,7 +138,9 @@ export class Dhcp4Exchange implements Exchange {
   }
 }
 
-/** The DHCP options that networkd uses: leaseOf() reads them. Servers need not send others. */
+/**
+ * The DHCP options that `leaseOf()` reads. A server need not send options that are not requested.
+ */
 const REQUESTED_OPTIONS = [
   DHCP4_OPTION.SUBNET,
   DHCP4_OPTION.ROUTES,
@@ -152,7 +157,7 @@ const REQUESTED_OPTIONS = [
   DHCP4_OPTION.T1,
   DHCP4_OPTION.T2,
 ];
-/** Fits into an Ethernet frame. */
+/** The largest DHCP message that fits into an Ethernet frame, in bytes. */
 const MAX_MESSAGE_SIZE = 1472;
 const ANY = "0.0.0.0";
 const HARDWARE_ETHERNET = 1;

@@ -27,7 +27,7 @@ function reply(options: Dhcp4Options, yourIp = "10.5.0.50"): Dhcp4Message {
 const { DISCOVER, REQUEST, DECLINE, RELEASE } = DHCP4_TYPE;
 const requested = { requestedIp: "10.5.0.50" };
 const serverId = "10.5.0.1";
-/** RFC 2131, table 5. */
+/** The expected fields of each request, from RFC 2131, table 5. */
 const REQUESTS: { request: DhcpMessage; clientIp: string; options: Dhcp4Options }[] = [
   { request: { kind: "discover" }, clientIp: "0.0.0.0", options: { type: DISCOVER } },
   {
@@ -180,7 +180,7 @@ async function logWith(respond: (request: DhcpRequest) => DhcpResponse | undefin
   let nowMs = 0;
   let discovered = 0;
   const client = new DhcpClient(ETH0, {
-    // Each timer has already expired.
+    // The clock advances by a minute at each call, so every timer has already expired.
     nowMs: () => nowMs += 60_000,
     log: (line) => void log.push(line),
     onLease: () => assert.fail(),

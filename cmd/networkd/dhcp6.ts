@@ -18,7 +18,7 @@ import { filled, type Lease, leaseTimes } from "./lease.ts";
 
 /** Opens the sockets of a link. */
 export interface Dhcp6Deps {
-  /** Datagrams to the client port, from the link-local address. */
+  /** Opens a UDP channel on the DHCPv6 client port, which sends from the link-local address. */
   readonly datagrams6: (link: Link) => DatagramChannel;
 }
 
@@ -38,7 +38,7 @@ export class Dhcp6Exchange implements Exchange {
     });
   }
 
-  /** The kernel does duplicate address detection itself. */
+  /** Does nothing, because the kernel detects duplicate IPv6 addresses itself. */
   check(): Disposable {
     return { [Symbol.dispose]: () => {} };
   }
@@ -60,7 +60,10 @@ export class Dhcp6Exchange implements Exchange {
   }
 }
 
-/** DUID-LL (RFC 8415, 11.4): type 3, hardware type 1. Stays the same without storage. */
+/**
+ * The start of a DUID-LL (RFC 8415, 11.4): type 3, hardware type 1. This kind of client ID stays
+ * the same without being stored.
+ */
 const DUID_HEAD = [0, 3, 0, 1];
 /** The DHCPv6 options that networkd uses, in addition to the address. */
 const REQUESTED_OPTIONS = [
@@ -71,12 +74,11 @@ const REQUESTED_OPTIONS = [
   DHCP6_OPTION.HOSTNAME,
 ];
 const PREFIX = 128;
-/** DHCPv6 message type of each request. */
 const MESSAGE: Readonly<Record<DhcpRequest["kind"], number>> = {
   discover: DHCP6_TYPE.SOLICIT,
   request: DHCP6_TYPE.REQUEST,
   renew: DHCP6_TYPE.RENEW,
-  // Confirm would only check the prefix and not extend the lease.
+  // Send Rebind, because Confirm would only check the prefix and not extend the lease.
   reboot: DHCP6_TYPE.REBIND,
   rebind: DHCP6_TYPE.REBIND,
   release: DHCP6_TYPE.RELEASE,
@@ -146,13 +148,15 @@ interface Granted {
   readonly rebindSeconds: number;
 }
 
-/** DHCPv6 has no routes. They come from router advertisements. */
+/**
+ * Returns the lease in a reply. It has no routes, because those come from router advertisements.
+ */
 function leaseOf(granted: Granted, server: string, message: Dhcp6Message, nowMs: number): Lease {
   const preferredSeconds = Math.min(granted.preferredSeconds, granted.validSeconds);
   const { dns = [], domains = [], ntp = [], sntp = [], hostname } = message.options;
   const isServer = (server: string) =>
     server.includes(":") ? isHostAddress(server) : /^[a-z\d][a-z\d.-]*$/i.test(server);
-  // resolv.conf would need the name of the link for a link-local address.
+  // Link-local name servers are among the unusable ones: resolv.conf would need their link's name.
   const unusable = dns.filter((address) => !isHostAddress(address));
   return {
     address: granted.address,

@@ -13,7 +13,7 @@ import type { Lease } from "./lease.ts";
 
 /** Exchanges messages with servers of one protocol. */
 export interface Exchange {
-  /** For logs. */
+  /** The name of the protocol in log messages. */
   readonly protocol: "DHCPv4" | "DHCPv6";
   /**
    * Sends a message and listens for responses from then on. @throws {Error} if the link cannot send
@@ -25,14 +25,12 @@ export interface Exchange {
   close(): void;
 }
 
-/** Callbacks of an exchange. */
 export interface Listener {
   readonly nowMs: () => number;
   readonly log: (line: string) => void;
   readonly onResponse: (response: DhcpResponse) => void;
 }
 
-/** Dependencies of a DHCP client. */
 export interface DhcpDeps {
   readonly exchange: (listener: Listener) => Exchange;
   readonly nowMs: () => number;
@@ -144,7 +142,7 @@ export class DhcpClient {
     }
   }
 
-  /** If the check fails, the address is used anyway. */
+  /** Starts the check for an address conflict. If it cannot start, the address is used anyway. */
   #startCheck(address: string): void {
     try {
       this.#check = this.#exchange.check(address, () => this.conflict(address));
@@ -158,7 +156,7 @@ export class DhcpClient {
     this.#check = undefined;
   }
 
-  /** A failure counts as a lost packet, so the timer retries. */
+  /** Sends a message. An error is treated like a lost packet, so the timer retries. */
   #send(outgoing: DhcpRequest): void {
     try {
       this.#exchange.send(outgoing);
@@ -237,14 +235,14 @@ function readValid(
   }
 }
 
-/** Packets of one protocol on one link, starting with the header of that protocol. */
+/** Sends and receives raw packets of one protocol on one link, including that protocol's header. */
 export interface PacketChannel extends Disposable {
   send(bytes: Uint8Array<ArrayBuffer>): void;
   /** Returns the next packet. @throws the reason of `signal` */
   receive(signal: AbortSignal): Promise<Uint8Array>;
 }
 
-/** Datagrams from one address on one link. */
+/** Sends and receives UDP datagrams on one link, from one local address. */
 export interface DatagramChannel extends Disposable {
   send(bytes: Uint8Array<ArrayBuffer>, to: { hostname: string; port: number }): void;
   /** Returns the next datagram. @throws the reason of `signal` */

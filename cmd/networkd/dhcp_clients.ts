@@ -1,4 +1,3 @@
-/** The DHCP clients of all links. */
 import { IFF, type Link } from "$lib/codec/mod.ts";
 import { type Dhcp4Deps, Dhcp4Exchange } from "./dhcp4.ts";
 import { type Dhcp6Deps, Dhcp6Exchange } from "./dhcp6.ts";
@@ -30,12 +29,12 @@ interface ManagedClient {
   unanswered: boolean;
 }
 
-/** After this time, duplicate address detection in the kernel is finished. */
+/** The kernel has finished duplicate address detection this long after an address was added. */
 const DETECTION_MS = 5_000;
 
 /** Runs a DHCP client for each link and address family that uses DHCP. */
 export class DhcpClients {
-  /** By link index and address family. */
+  /** The clients by link index and address family. */
   readonly #clients = new Map<string, ManagedClient>();
 
   constructor(readonly deps: DhcpClientsDeps) {}

@@ -1,4 +1,4 @@
-/** Each option of a DHCP server is used, or the log says that it is not. */
+/** Tests that each option of a DHCP server is either used, or logged as unused. */
 import assert from "node:assert/strict";
 import { lacksProgram, rootTest } from "$ffi/testing.ts";
 import { eth, ETH0, ETH1, LEASE, LO, planned } from "./testing.ts";

@@ -2,7 +2,7 @@
 import type { Lease } from "./lease.ts";
 
 /**
- * State of the client. The states are those of RFC 2131 and also fit RFC 8415. `wakeMs` is the time
+ * The states of the client. They are those of RFC 2131, and also fit RFC 8415. `wakeMs` is the time
  * of the next timer event.
  */
 export type DhcpState =
@@ -73,7 +73,7 @@ export type DhcpRequest = DhcpMessage & { readonly xid: number; readonly secs: n
 export type DhcpMessage =
   | { readonly kind: "discover" }
   | Offer & { readonly kind: "request" | "renew" | "release" | "decline" }
-  /** To any server. "reboot" asks for the address from before the link went down. */
+  /** These go to any server. "reboot" asks for the address from before the link went down. */
   | { readonly kind: "reboot" | "rebind"; readonly address: string };
 
 /** Time and randomness for a step. `random` returns numbers from 0 to 1. */
@@ -84,27 +84,31 @@ export interface DhcpClock {
 
 type Step = { readonly state: DhcpState; readonly effects: readonly DhcpEffect[] };
 
-/** Initial state. */
 export const IDLE: DhcpState = { name: "idle", wakeMs: Infinity };
 
-/** Attempts until networkd stops waiting for this link at boot: about 7 s. */
+/** After this many attempts, about 7 seconds, networkd stops waiting for the link at boot. */
 const FIRST_TRIES = 3;
 const REQUEST_TRIES = 4;
 const REBOOT_TRIES = 2;
 const FIRST_DELAY_MS = 1_000;
 const MAX_DELAY_MS = 32_000;
-/** Attempts of the first minute. A switch port with spanning tree drops those of the first 30 seconds. */
+/**
+ * This many attempts, about a minute, have short delays. A switch port with spanning tree drops the
+ * attempts of the first 30 seconds.
+ */
 const EARLY_TRIES = 16;
 const MAX_EARLY_DELAY_MS = 4_000;
 const MIN_RENEW_DELAY_MS = 5_000;
-/** Avoids a fast loop if a server offers an address and then refuses it. */
+/**
+ * The pause after a refusal. It avoids a fast loop if a server offers an address and refuses it.
+ */
 const REFUSED_DELAY_MS = 3_000;
 /** How long to wait for a conflicting host to respond. */
 const CHECK_MS = 300;
-/** RFC 2131, 3.1: wait at least ten seconds. */
+/** The pause after declining an address. RFC 2131, 3.1 requires at least ten seconds. */
 const DECLINED_DELAY_MS = 10_000;
 
-/** Returns the next state and its effects. The whole DHCP client without sockets and clocks. */
+/** Returns the next state and its effects. This is all the logic of the client, without any I/O. */
 export function advance(state: DhcpState, event: DhcpEvent, clock: DhcpClock): Step {
   switch (event.type) {
     case "start":
@@ -182,7 +186,10 @@ function retransmit<S extends PendingState>(state: S, clock: DhcpClock): Step {
 
 const UNANSWERED: DhcpEffect = { type: "unanswered" };
 
-/** Returns the attempts in INIT-REBOOT. Many for a valid lease, so that a server in another network can refuse it. */
+/**
+ * Returns the number of attempts in the state INIT-REBOOT. A valid lease gets many, so that the
+ * server of another network has time to refuse it.
+ */
 function rebootTries({ lease }: DhcpState & { name: "rebooting" }, { nowMs }: DhcpClock): number {
   if (!lease) return REBOOT_TRIES;
   return nowMs < lease.expiresAtMs ? EARLY_TRIES : 0;
@@ -196,7 +203,6 @@ function rebootUnanswered(state: DhcpState & { name: "rebooting" }, clock: DhcpC
   return { state: bound(lease), effects: [] };
 }
 
-/** Uses a new or renewed lease. */
 function useLease(lease: Lease): Step {
   return { state: bound(lease), effects: [{ type: "lease", lease }] };
 }
@@ -232,7 +238,7 @@ function renew(lease: Lease, clock: DhcpClock, former?: Trying): Step {
   if (nowMs >= lease.expiresAtMs) return withoutLease(select(clock));
   const name = nowMs < lease.rebindAtMs ? "renewing" : "rebinding";
   const endMs = name === "renewing" ? lease.rebindAtMs : lease.expiresAtMs;
-  // RFC 2131, 4.4.5: half of the remaining time.
+  // RFC 2131, 4.4.5 says to wait for half of the remaining time.
   const wait = Math.max(MIN_RENEW_DELAY_MS, (endMs - nowMs) / 2) * (0.9 + random() * 0.2);
   const since = former ? { ...former, attempt: former.attempt + 1 } : newExchange(clock);
   const { xid, attempt, sinceMs } = since;
@@ -271,7 +277,7 @@ function receive(state: DhcpState, response: DhcpResponse, clock: DhcpClock): St
   }
 }
 
-/** Ignores refusals by servers other than the chosen one. */
+/** Returns whether a refusal counts. Once the client has chosen a server, it ignores the others. */
 function isFromChosenServer(state: DhcpState, serverId: string | undefined): boolean {
   if (state.name === "requesting") return serverId === state.offer.server;
   if (state.name === "renewing") return serverId === undefined || serverId === state.lease.server;
@@ -294,7 +300,10 @@ function request(
   return { state, effects: [send(state, clock)] };
 }
 
-/** RFC 8415, 18.2.10.1: request the address again while still using it. If refused, give it up. */
+/**
+ * Handles a server that has lost the binding (RFC 8415, 18.2.10.1). The client requests the address
+ * again while still using it, and gives it up if that fails.
+ */
 function forgotten(state: PendingState, server: string, clock: DhcpClock): Step {
   const { name, forgottenBy } = state;
   if (name === "selecting" || name === "requesting" || forgottenBy !== undefined) {
@@ -326,7 +335,10 @@ function release(state: DhcpState, clock: DhcpClock): Step {
   return { state: IDLE, effects: [{ type: "send", message }, { type: "lease", lease: undefined }] };
 }
 
-/** 1, 2, 4, 4 ... and after a minute 32 s, with 25 % jitter, so that machines do not send at once. */
+/**
+ * Returns the time of the next attempt. The delay doubles from 1 to 4 seconds, and is 32 seconds
+ * after the first minute. A jitter of 25 % keeps machines from sending at the same time.
+ */
 function backoff(attempt: number, { nowMs, random }: DhcpClock): number {
   const longest = attempt < EARLY_TRIES ? MAX_EARLY_DELAY_MS : MAX_DELAY_MS;
   const delay = Math.min(FIRST_DELAY_MS * 2 ** attempt, longest);

@@ -1,4 +1,7 @@
-/** DHCP clients without a server, and with an address that is in use. They wait for their timeouts. */
+/**
+ * Tests DHCP clients that have no server, or get an address that is in use. These tests wait for
+ * real timeouts.
+ */
 import assert from "node:assert/strict";
 import { lacksProgram, rootTest } from "$ffi/testing.ts";
 import { Cable, NODE_MAC, until } from "./testing/namespaces.ts";
@@ -21,7 +24,7 @@ rootTest(
   "networkd declines a leased address that another host uses, and requests another one",
   async () => {
     await using cable = await Cable.create();
-    // A host that is unknown to the DHCP server.
+    // Simulate a host that uses the address without the knowledge of the DHCP server.
     await cable.ipServer("route", "add", "local", "10.5.0.50", "dev", "lo");
     const dnsmasq = await cable.dnsmasq(RANGE, ROUTER, `--dhcp-host=${NODE_MAC},10.5.0.50`);
     const networkd = await cable.networkd(BY_DEFAULT);
@@ -38,7 +41,7 @@ rootTest(
   "networkd uses a leased address although a router answers ARP for every address",
   async () => {
     await using cable = await Cable.create();
-    // As with `local-proxy-arp`, which separates the customers of a hosting provider.
+    // The server answers ARP for many addresses, like a hosting provider with `local-proxy-arp`.
     await cable.ipServer("route", "add", "local", "10.5.0.48/28", "dev", "lo");
     const dnsmasq = await cable.dnsmasq(RANGE, ROUTER);
     const networkd = await cable.networkd(BY_DEFAULT);

@@ -16,7 +16,7 @@ import type { KernelNetwork } from "./reconcile.ts";
 export interface Gateway extends Neighbor {
   readonly link: string;
   readonly own: readonly string[];
-  /** Whether it does the work of a default gateway, and not only that for some networks. */
+  /** Whether the gateway leads to the internet, and not only to certain networks. */
   readonly isMain: boolean;
 }
 
@@ -30,7 +30,10 @@ export function usableRoutes({ routes }: Pick<KernelNetwork, "routes">): Route[]
   ).toSorted((a, b) => b.prefix - a.prefix || a.metric - b.metric);
 }
 
-/** Public addresses in each half of IPv4, and in IPv6. They only select routes, and get no packets. */
+/**
+ * A public address in each half of the IPv4 space, and one in IPv6. They are only used to look up
+ * routes, and no packets are sent to them.
+ */
 const FAR_AWAY = ["64.0.0.1", "200.0.0.1", "2400::1"];
 
 /** Returns the gateways to the rest of the world, and those of static routes and of DHCP. */
@@ -58,22 +61,34 @@ export function usedGateways(now: KernelNetwork): Gateway[] {
   return [...found.values()];
 }
 
-/** The kernel gives up after three requests, and waits five seconds first if it knew the host. */
+/**
+ * The pause between checks while a gateway has not answered. The kernel gives up after three
+ * requests, and waits five seconds before them if it already knew the host.
+ */
 const ANSWER_MS = 2_000;
-/** While packets wait for a silent host the kernel asks again at once, and hardly shows a failure. */
+/**
+ * A gateway counts as silent after this many checks without an answer. The kernel's state `failed`
+ * is rarely visible, because it asks again at once while packets are waiting.
+ */
 const MAX_ATTEMPTS = 6;
 const REST_MS = 60_000;
 
-/** Lets the kernel ask each gateway after a change and once a minute, unless it is in use anyway. */
+/**
+ * Makes the kernel probe each gateway after a change and once a minute, unless recent traffic has
+ * shown that it is reachable. Reports the gateways that do not answer.
+ */
 export class GatewayChecks {
   #gateways: readonly Gateway[] = [];
-  /** How often each gateway, as JSON, was not reachable in a row. */
+  /** The number of consecutive checks that each gateway has not answered. The key is its JSON. */
   #attempts = new Map<string, number>();
   #timer: ReturnType<typeof setTimeout> | undefined;
 
   constructor(
     readonly deps: {
-      /** Returns what the kernel knows, and lets it ask the host unless that is reachable. */
+      /**
+       * Returns the kernel's state of a neighbor, and makes the kernel probe it unless it is
+       * reachable.
+       */
       readonly askNeighbor: (neighbor: Neighbor) => NeighborState;
       readonly onProblems: (problems: Problem[]) => void;
     },

@@ -1,4 +1,7 @@
-/** The configuration of interfaces: how entries for one interface are merged, and those of the kernel arguments. */
+/**
+ * Defines the configuration of an interface, merges several entries for one interface, and reads
+ * interfaces from the kernel arguments.
+ */
 import { isDeepStrictEqual } from "node:util";
 import { type IpArgument, ipArguments, type KernelCmdline } from "$lib/cmdline/mod.ts";
 import {
@@ -18,14 +21,12 @@ export interface StaticAddress extends IpPrefix {
   readonly metric?: number;
 }
 
-/** Configuration of one interface. */
 export interface InterfaceConfig {
   readonly interface: string;
-  /** Static addresses. */
   readonly addresses: readonly StaticAddress[];
-  /** Absent if not configured, which is not the same as `false`. */
+  /** Whether to use DHCP. If it is absent, a default applies, which can be `true`. */
   readonly dhcp?: boolean;
-  /** False if only `dhcp`, here or in a lower layer, turns DHCP on. */
+  /** If false, DHCP is off unless `dhcp` turns it on, in this entry or in a lower layer. */
   readonly dhcpByDefault?: boolean;
   readonly ignore: boolean;
   readonly mtu?: number;
@@ -81,7 +82,6 @@ export interface BondConfig {
   readonly options: Omit<BondOptions, "primary">;
 }
 
-/** A WireGuard interface. */
 export interface WireguardConfig {
   readonly kind: "wireguard";
   readonly privateKey?: string;
@@ -197,7 +197,7 @@ export function isAdapter(link: Link): boolean {
   return link.type === ARPHRD.ETHER && isPhysical(link);
 }
 
-/** Stands for the first network adapter while the machine has none. */
+/** The placeholder name for the first network adapter, while the machine has none. */
 export const FIRST_ADAPTER = "";
 
 /**
@@ -247,7 +247,7 @@ function addressing(argument: IpArgument, first: string): InterfaceConfig[] {
   return [{ ...entry, dhcp: true, ...(autoconf === "dhcp6" ? { dhcp4: false, dhcp6: true } : {}) }];
 }
 
-/** Describes the fields of an `ip=` argument that addressing() leaves out. */
+/** Returns a note for each field of an `ip=` argument that networkd does not use. */
 export function unusedFields({ client, gateway, autoconf = "" }: IpArgument): string[] {
   const isOff = /^(off|none)$/.test(autoconf);
   if (client !== undefined) {

@@ -12,20 +12,18 @@ import type { Settings } from "./settings.ts";
 /** Desired settings of one interface. */
 export interface InterfacePlan {
   readonly link: Link;
-  /** Static addresses. */
   readonly addresses: readonly StaticAddress[];
   /** Set if DHCP provides addresses. */
   readonly dhcp?: DhcpPlan;
-  /** Absent to keep the current value, or that of the parent of a VLAN. */
+  /** If absent, the link keeps its current MTU, and a VLAN follows its parent. */
   readonly mtu?: number;
   readonly routes: readonly RouteConfig[];
   /** Virtual IPs that this node holds now. */
   readonly shared: readonly string[];
-  /** Name of the bond or bridge that it belongs to. The addresses are there. */
+  /** The name of the bond or bridge of which this is a member. That link has the addresses. */
   readonly bond?: string;
 }
 
-/** How an interface uses DHCP. */
 export interface DhcpPlan {
   readonly families: readonly IpFamily[];
   /** Metric of DHCPv4 routes. IPv6 routes come from router advertisements. */
@@ -42,7 +40,6 @@ export const STATIC_METRIC = 10;
 
 const BRIDGES = ["bridge", "openvswitch"];
 
-/** The result of `interfacePlans`. */
 export interface InterfacePlans {
   /** The desired settings of each managed interface. */
   readonly interfaces: readonly InterfacePlan[];
@@ -80,7 +77,7 @@ export function interfacePlans(settings: Settings, links: readonly Link[]): Inte
   });
   const loopback = managed.find(({ type }) => type === ARPHRD.LOOPBACK);
   const loopbackConfig = loopback && configs.get(loopback.name);
-  // Added last, so that its addresses do not become the main address of the node.
+  // The loopback interface comes last, so that its addresses do not become the node's main address.
   if (loopback && loopbackConfig) {
     connected.push(loopbackPlan(loopback, loopbackConfig, faults));
   }
@@ -95,7 +92,10 @@ function isUsable(link: Link): boolean {
   return link.master === undefined && isAdapter(link);
 }
 
-/** A bond sets the MTU of its members, but a bridge does not. */
+/**
+ * Returns the plan for a member of a bond or bridge. Only the port of a bridge gets an MTU, because
+ * a bond sets the MTU of its members itself.
+ */
 function memberPlan(
   link: Link,
   bond: string,
@@ -155,7 +155,10 @@ export function unusedPlans(settings: Settings, links: readonly Link[]): Interfa
   return links.filter(({ name }) => ignored.has(name)).map((link) => ({ link, ...NOTHING }));
 }
 
-/** A pod with a BGP daemon can announce additional addresses of the loopback interface. */
+/**
+ * Returns the plan for the loopback interface. Users add addresses to it, for example for a pod
+ * with a BGP daemon to announce.
+ */
 function loopbackPlan(
   link: Link,
   { addresses, routes, dhcp, mtu, virtual }: InterfaceConfig,
@@ -189,7 +192,10 @@ function configuredPlan(
   };
 }
 
-/** The kernel gives members the MTU of their bond, so it has to be set there. */
+/**
+ * Returns the MTU that is configured for a member of a bond. It must be set on the bond, because
+ * the kernel gives all members the MTU of their bond.
+ */
 function memberMtu(
   { virtual }: InterfaceConfig,
   interfaces: readonly InterfaceConfig[],

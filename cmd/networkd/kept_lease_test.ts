@@ -30,7 +30,7 @@ function answerTo(packet: Uint8Array): Uint8Array {
   });
 }
 
-/** A networkd whose only link, `link`, gets its address from a DHCP server. */
+/** Returns a networkd whose only link, `link`, gets its address from a DHCP server. */
 function leasing(link: () => Link) {
   const leased = Promise.withResolvers<void>();
   const answers: Uint8Array[] = [];

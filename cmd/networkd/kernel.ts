@@ -26,7 +26,7 @@ import { LINK_ALIAS } from "./virtual_plan.ts";
 
 const PUT = NLM_F.CREATE | NLM_F.REPLACE;
 const NEW = NLM_F.CREATE | NLM_F.EXCL;
-/** Errors of removals whose object does not exist. */
+/** The errors with which the kernel says that an object to remove does not exist. */
 const GONE = ["ESRCH", "EADDRNOTAVAIL", "ENODEV"];
 
 type Driver = Pick<Link, "driver" | "busPath" | "pciId" | "altNames">;
@@ -91,7 +91,9 @@ export class RouteKernel {
     }
   }
 
-  /** Returns what the kernel knows of a host, and lets it ask unless that is reachable. */
+  /**
+   * Returns the kernel's state of a neighbor, and makes the kernel probe it unless it is reachable.
+   */
   askNeighbor(neighbor: Neighbor): NeighborState {
     const what = `ask for ${neighbor.address}`;
     const query = { type: RTM.GETNEIGH, payload: encodeNeighbor(neighbor), what };
@@ -107,7 +109,7 @@ export class RouteKernel {
     try {
       return [[link.index, this.#drivers.get(link.index) ?? this.driverInfo(link)]];
     } catch {
-      // The interface is gone, or its driver does not tell.
+      // The interface is gone, or its driver does not provide this information.
       return [];
     }
   }

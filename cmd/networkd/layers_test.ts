@@ -1,4 +1,4 @@
-/** What remains of the kernel arguments and the platform below the configuration. */
+/** Tests which settings of the kernel arguments and the platform remain under a configuration. */
 import assert from "node:assert/strict";
 import { stringify } from "yaml";
 import { parseConfig } from "$lib/config/mod.ts";

@@ -28,7 +28,7 @@ export interface Lease {
   readonly unused?: readonly string[];
 }
 
-/** Returns those of the lists that are not empty. */
+/** Returns the given lists without the empty ones. */
 export function filled<K extends string>(
   lists: Record<K, readonly string[]>,
 ): { [P in K]?: readonly string[] } {

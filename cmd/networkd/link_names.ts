@@ -9,11 +9,11 @@ import { isAdapter } from "./interface_config.ts";
 import type { Change } from "./reconcile.ts";
 import type { Settings } from "./settings.ts";
 
-/** An adapter of an earlier boot. */
+/** A network adapter that was recorded during an earlier boot. */
 interface KnownAdapter {
   readonly name: string;
   readonly address: string;
-  /** Whether the configuration had its name. */
+  /** Whether the configuration referred to the adapter by this name. */
   readonly isNamed: boolean;
 }
 
@@ -23,7 +23,7 @@ export function renames(settings: Settings, links: readonly Link[]): Change[] {
   const moved = links.filter((link) => (names.get(link) ?? link.name) !== link.name);
   const ignored = ignoredInterfaces(settings.cmdline);
   if (moved.some(({ name }) => ignored.includes(name))) return [];
-  // Older kernels rename only a link that is down. Two links may exchange their names.
+  // Older kernels rename only links that are down. Temporary names let two links swap names.
   return [
     ...moved.map(({ index }) => ({ index, up: false })),
     ...moved.map(({ index }) => ({ index, name: `eth-new${index}` })),
@@ -35,7 +35,7 @@ function wantedNames(known: readonly KnownAdapter[], links: readonly Link[]): Ma
   const adapters = adaptersOf(links);
   const names = new Map<Link, string>();
   const isTaken = (name: string) => [...names.values()].includes(name);
-  // Only adapters make room for each other.
+  // A name can be taken from another adapter, but not from a virtual link.
   const assign = (link: Link | undefined, { name, isNamed }: KnownAdapter) => {
     const isFree = !isTaken(name) && !links.some((one) => one.name === name && !isAdapter(one));
     if (link && isNamed && isFree) names.set(link, name);
@@ -73,7 +73,7 @@ export function linkNamesRecord(settings: Settings, links: readonly Link[]): str
     .join("\n");
 }
 
-/** Skips damaged lines. */
+/** Parses the record of an earlier boot, and skips damaged lines. */
 function readRecord(text: string): KnownAdapter[] {
   return [...text.matchAll(/^([\w.-]{1,15}) ([\da-f:]{17}) (named|other)$/gm)]
     .map(([, name = "", address = "", use]) => ({ name, address, isNamed: use === "named" }));

@@ -43,7 +43,7 @@ import type { NetworkdDeps } from "./system.ts";
 const WATCHED = RTMGRP.LINK | RTMGRP.IPV4_IFADDR | RTMGRP.IPV4_ROUTE | RTMGRP.IPV6_IFADDR |
   RTMGRP.IPV6_ROUTE;
 const DNS_PORT = 53;
-/** Avoids a busy loop if the socket keeps failing. */
+/** The pause after an error of the netlink socket. It avoids a busy loop. */
 const WATCH_PAUSE_MS = 1_000;
 /** How often to check whether the machine was suspended. */
 const CLOCK_PERIOD_MS = 10_000;
@@ -66,7 +66,7 @@ export async function main(args: string[]): Promise<void> {
   using requests = new NetlinkSocket("ROUTE", { extendedAck: true });
   using generic = new NetlinkSocket("GENERIC", { extendedAck: true });
   using watched = new NetlinkSocket("ROUTE", { groups: WATCHED });
-  // ffi stays allowed, since DHCP opens sockets at any time.
+  // The permission for FFI is kept, because DHCP can open sockets at any time.
   for (const name of ["run", "sys"] as const) await Deno.permissions.revoke({ name });
   const tunnels = new WireguardKernel(new NetlinkClient(generic));
   const kernel = new RouteKernel(
@@ -141,7 +141,8 @@ function systemCalls(
     },
     acceptRouterAdvertisements({ name }, always) {
       const parameter = `net/ipv6/conf/${name}/accept_ra`;
-      // With 1, the kernel ignores router advertisements while forwarding is on. Keep 0, which the user may have set.
+      // With the value 1, the kernel ignores router advertisements while forwarding is on; with 2
+      // it accepts them. A value of 0 stays, because the user may have set it.
       if (always || readSysctl(parameter) === "1") writeSysctl(parameter, "2");
     },
     ignoreRoutesWithLinkdown(ignore) {

@@ -2,7 +2,7 @@ import type { InterfacePlan } from "./interface_plan.ts";
 
 /** Gives a link its earlier MTU back when the configuration no longer sets one. */
 export class OriginalMtus {
-  /** By the index of the link. */
+  /** The original MTUs by link index. */
   readonly #mtus = new Map<number, number>();
 
   /** Returns the plans with the MTUs to restore. */

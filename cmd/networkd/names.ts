@@ -16,7 +16,7 @@ export interface Names {
   /** The address for the node's name in /etc/hosts. */
   readonly address: string;
   readonly nameservers: readonly string[];
-  /** Those of all leases. */
+  /** The time servers of all leases. */
   readonly timeServers: readonly string[];
   /** Content of /etc/hosts. */
   readonly hosts: string;
@@ -35,13 +35,15 @@ export interface Names {
 /** A host name that was in use before. */
 export type FormerName = Partial<Pick<Names, "hostname" | "namedBy" | "domain">>;
 
-/** State of the network start. It decides which names are provisional. */
+/** How far the start of the network has come. This decides which names are provisional. */
 export interface Progress {
   /** Whether links may still get a carrier. */
   readonly awaitsCarrier?: boolean;
   /** The machine's own line in /etc/hosts before this start, if DHCP may still provide that name or address. */
   readonly formerEntry?: string | undefined;
-  /** All addresses in the kernel. Undefined during the wait for DHCP, in which the node needs no name. */
+  /**
+   * All addresses in the kernel. Undefined while networkd still waits for DHCP to provide a name.
+   */
   readonly present?: readonly Address[] | undefined;
 }
 
@@ -49,18 +51,19 @@ const DEFAULT_ADDRESS = "127.0.1.1";
 /** Loopback and link-local addresses, which several machines can have. */
 const LOCAL_ADDRESS = /^(127\.|169\.254\.|fe80:)/i;
 const DEFAULT_NAMESERVERS = ["1.1.1.1", "8.8.8.8"];
-/** The same servers, for machines without IPv4. */
+/** The IPv6 addresses of the default name servers, for machines without IPv4. */
 const DEFAULT_NAMESERVERS6 = ["2606:4700:4700::1111", "2001:4860:4860::8888"];
-/** Limit of the C library. */
+/** The C library uses at most this many name servers. */
 const MAX_NAMESERVERS = 3;
-/** Limit of older C libraries. */
+/** Older C libraries use at most this many search domains. */
 const MAX_DOMAINS = 6;
 const LABEL = /^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$/i;
 const MAX_NAME_LENGTH = 253;
 
 /**
- * Chooses names from settings and leases. The first interface with a value wins. The former name stays
- * when a lease ends, as the node is registered under it. Then only the same interface can rename the node.
+ * Chooses the host name and the DNS settings from settings and leases. The first interface with a
+ * value wins. The former host name stays when its lease ends, because the node is registered under
+ * it, and only the interface that provided it can rename the node.
  */
 export function decideNames(
   settings: Settings,
@@ -143,7 +146,10 @@ export function decideNames(
   };
 }
 
-/** With both versions of DHCP, the name would depend on which lease arrives first. */
+/**
+ * Returns whether a lease may name the host. A DHCPv6 lease may not if the interface also uses
+ * DHCPv4, because the name would then depend on which lease arrives first.
+ */
 function givesName(plan: InterfacePlan, { address }: Lease): boolean {
   return !isIpv6(address) || !dhcpFamilies(plan).includes(4);
 }
@@ -162,7 +168,10 @@ function nameFrom(address: string): string {
   return `talos-${address.replaceAll(/[.:]+/g, "-")}`;
 }
 
-/** Returns the name that the node has from its address in the family that is not the main one. */
+/**
+ * Returns the node's previous name if that was derived from an address of the other IP family than
+ * the main address. The node keeps such a name.
+ */
 function keptName({ previousHostEntry }: Settings, main: string, addresses: readonly string[]) {
   return addresses.filter((one) => isIpv6(one) !== isIpv6(main)).map(nameFrom)
     .find((name) => previousHostEntry.endsWith(` ${name}`));
@@ -208,7 +217,7 @@ function leasedHostName(
   faults: string[],
 ): LeasedHostName | undefined {
   const { namedBy } = former;
-  // The node has a name from its address, and Kubernetes knows it by that name.
+  // A node that was named after its address keeps that name, because Kubernetes knows it so.
   const isNamed = former.hostname !== undefined && namedBy === undefined && present !== undefined;
   let isProvisional = false;
   for (const plan of interfaces) {
@@ -300,7 +309,10 @@ function isInternal({ link }: InterfacePlan): boolean {
   return link.type === ARPHRD.LOOPBACK || ["dummy", "wireguard"].includes(link.kind ?? "");
 }
 
-/** Allows only letters, digits and hyphens, as names from the network are written to files. */
+/**
+ * Returns whether a name has only letters, digits and hyphens in its labels, and adds a fault
+ * otherwise. Names from the network are written to files, so they must be checked.
+ */
 function isName(name: string, faults: string[], valid = LABEL): boolean {
   const good = name.length <= MAX_NAME_LENGTH &&
     name.split(".").every((label) => valid.test(label));
@@ -310,7 +322,10 @@ function isName(name: string, faults: string[], valid = LABEL): boolean {
   return good;
 }
 
-/** Some DHCP servers call every machine localhost. The nodes of a cluster need different names. */
+/**
+ * Like `isName()`, but also refuses `localhost`. Some DHCP servers give every machine this name,
+ * and the nodes of a cluster need different names.
+ */
 function isLeasedName(name: string, faults: string[]): boolean {
   if (!/^localhost6?(\.|$)/i.test(name)) return isName(name, faults);
   faults.push(`Cannot use host name ${JSON.stringify(name)}: every machine has this name`);
@@ -355,8 +370,8 @@ function hostsText(own: OwnNames, { network }: Settings, faults: string[]): stri
 }
 
 /**
- * By default, programs wait five seconds for each name server, and again with each query. Many give up before they try
- * the second one.
+ * The resolver options for more than one name server. By default, each query waits five seconds for
+ * a dead server, so many programs give up before they try the second one.
  */
 const SEVERAL_NAMESERVERS = "options timeout:2 attempts:3";
 
@@ -373,10 +388,15 @@ export interface NameserverChecksDeps {
   readonly onProblems: (problems: readonly Problem[]) => void;
 }
 
-/** The first check leaves time for the network to start. */
+/**
+ * The period of the checks. It also delays the first one, so that the network has time to start.
+ */
 const CHECK_MS = 60_000;
 
-/** Reports name servers that do not respond. Other programs only become slow and log nothing. */
+/**
+ * Reports name servers that do not respond. Otherwise nobody would: other programs only become
+ * slow, and log nothing.
+ */
 export class NameserverChecks {
   #servers: readonly string[] = [];
   #hasProblems = false;
@@ -392,7 +412,6 @@ export class NameserverChecks {
     this.#timer ??= setInterval(() => void this.#check(), CHECK_MS);
   }
 
-  /** Stops checking. */
   close(): void {
     clearInterval(this.#timer);
   }

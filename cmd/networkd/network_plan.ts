@@ -105,7 +105,10 @@ function settledKeys(plan: InterfacePlan, leases: readonly Lease[]): string[] {
     .map((family) => settledKey(plan.link.index, family));
 }
 
-/** Parents come before their VLANs. The kernel refuses a larger MTU for a VLAN than that of its parent. */
+/**
+ * Returns the links with their MTUs. Parents come before their VLANs, because the kernel refuses an
+ * MTU for a VLAN that is larger than that of its parent.
+ */
 function plannedLinks(
   interfaces: readonly InterfacePlan[],
   leases: Leases,
@@ -171,9 +174,9 @@ function plannedAddresses(
 }
 
 /**
- * A virtual IP has the full prefix length, so it adds no route to a network. With IPv6, the kernel would
- * prefer an address with this length as the source of connections, and the other members of etcd refuse
- * connections from a virtual IP. Marking it as deprecated prevents that.
+ * Returns the virtual IPs of an interface. Each has the full prefix length, so it adds no route. An
+ * IPv6 address is marked as deprecated, because the kernel would otherwise prefer it as the source
+ * of connections, and the other etcd members refuse connections from a virtual IP.
  */
 function sharedAddresses({ link, shared }: InterfacePlan, faults: string[]): Address[] {
   return shared.flatMap((address) => {
@@ -254,7 +257,7 @@ function staticRoutes(
 
 function staticRoute(index: number, route: RouteConfig, own: readonly IpPrefix[]): Route {
   const gateway = isOnLink(route.gateway) ? "" : canonicalIp(route.gateway);
-  // Only a gateway: a default route, as in later versions of Talos.
+  // A route with only a gateway is a default route, as in later versions of Talos.
   const network = route.network === "" && gateway !== ""
     ? gateway.includes(":") ? "::/0" : "0.0.0.0/0"
     : route.network;
@@ -330,8 +333,8 @@ function isInside(address: string, { address: own, prefix }: IpPrefix): boolean 
 }
 
 /**
- * The kernel allows one route per destination and metric. Later routes to the same destination get
- * the next free metric, so that the first interface stays preferred.
+ * Makes the metrics unique, because the kernel allows one route per destination and metric. A later
+ * route gets the next free metric, so that the first interface stays preferred.
  */
 function withDistinctMetrics(routes: readonly Route[]): Route[] {
   const taken = new Set<string>();

@@ -47,12 +47,18 @@ const EARLY_RETRY_MS = 1_000;
 const DUPLICATE_RETRY_MS = 60_000;
 /** When to announce a virtual IP after adding it, in milliseconds. */
 const ANNOUNCE_MS = [0, 1_000, 3_000];
-/** A link needs a moment to get a carrier. After this time networkd does not wait for it at boot. */
+/** How long networkd waits at boot for a link to get a carrier. */
 const CARRIER_WAIT_MS = 4_000;
 const READY_WAIT_MS = 10_000;
-/** Smaller jumps can be corrections by NTP, and no lease is that short. */
+/**
+ * The smallest jump of the wall clock that counts as a suspension. Smaller jumps can be corrections
+ * by NTP, and no lease is that short.
+ */
 const CLOCK_JUMP_MS = 60_000;
-/** Some changes enable others, such as creating a bond, adding members and then a VLAN. */
+/**
+ * Maximum number of rounds in one pass. Several are needed, because some changes depend on others:
+ * a bond is created, then its members join, and then its VLAN is created.
+ */
 const MAX_ROUNDS = 6;
 
 /** Configures the network of the kernel according to settings and leases. */
@@ -75,7 +81,10 @@ export class Networkd {
   readonly #gatewayChecks: GatewayChecks;
   readonly #problems: NetworkProblems;
   #origins: Origins = new Map();
-  /** The last renames as JSON. Links must not go down in each pass if the kernel refuses them. */
+  /**
+   * The last attempted renames as JSON. They are not tried again, because the links would go down
+   * in every pass if the kernel refuses them.
+   */
   #renames = "";
   readonly #logged = new Set<string>();
   /** The last error in #try(). */
@@ -94,7 +103,7 @@ export class Networkd {
       ...deps,
       addedMs: (key) => this.#addedMs.get(key),
       onDhcp6: (link) => this.#try(() => deps.acceptRouterAdvertisements(link, true)),
-      // Not synchronously, as the lease may have changed during a pass.
+      // The pass is deferred, because this callback can run in the middle of another pass.
       onLease: () => this.#after("lease", 0, () => this.pass()),
       onUnanswered: () => this.wake(),
     });
@@ -277,7 +286,7 @@ export class Networkd {
     );
     const { interfaces, connected, faults } = interfacePlans(settings, now.links);
     this.#keepAdvertisements(interfaces);
-    // With its earlier settings, the node may have used the interfaces that are to be ignored.
+    // networkd may have configured an interface before the settings said to ignore it.
     const early = now.links.filter(({ index }) => this.#seen.has(index));
     const managed = this.#mtus.plan([...interfaces, ...unusedPlans(settings, early)]);
     this.#clients.sync(managed, now);

@@ -1,4 +1,7 @@
-/** Keeps the host name, /etc/hosts and /etc/resolv.conf, and knows how long to wait for a name. */
+/**
+ * Maintains the host name, /etc/hosts and /etc/resolv.conf, and decides how long to wait for DHCP
+ * to provide a name.
+ */
 import { isDeepStrictEqual } from "node:util";
 import type { Address } from "$lib/codec/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
@@ -27,7 +30,7 @@ export interface NodeNamesDeps
   readonly onWaitOver: () => void;
 }
 
-/** The names of the node, from one pass of networkd to the next. */
+/** Keeps the state of the node's names from one pass of networkd to the next. */
 export class NodeNames {
   #names: Partial<Names> = {};
   #former: FormerName = {};
@@ -47,7 +50,7 @@ export class NodeNames {
     return this.#awaitsName;
   }
 
-  /** Those that were published last. */
+  /** The name servers that were last written to /etc/resolv.conf. */
   get nameservers(): readonly string[] {
     return this.#names.nameservers ?? [];
   }
@@ -111,7 +114,8 @@ export class NodeNames {
   /** Sets the names in the kernel and in /etc, as far as they have changed. */
   publish(names: Names, { configured }: Settings): void {
     if (names.isProvisional) {
-      // Other machines without an address would get the same name, and a node cannot be renamed.
+      // Take back the name from before the configuration, and set no provisional one. Other
+      // machines without an address would get the same name, and a node cannot be renamed.
       if (this.#isFirstConfig && this.#names.hostname) {
         this.deps.attempt(() => this.deps.setHostname(UNNAMED));
         this.#names = { ...this.#names, hostname: "" };

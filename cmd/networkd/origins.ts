@@ -1,8 +1,8 @@
-/** Where the values of the network come from, so that a remedy names the place to correct. */
+/** Tracks where each network value comes from, so that a remedy can say where to correct it. */
 import type { Problem } from "$lib/problems/mod.ts";
 import type { InterfaceConfig } from "./interface_config.ts";
 
-/** The places other than the configuration, as remedies name them. */
+/** The origins other than the configuration, with the words that remedies use for them. */
 export const PLACES = {
   kernel: "in the kernel arguments",
   platform: "in the metadata of the platform",
@@ -12,7 +12,10 @@ export const PLACES = {
 
 export type Origin = keyof typeof PLACES;
 
-/** By address, name of an interface, or text of a fault. Lacks the values of the configuration. */
+/**
+ * The origin of each address, interface name or fault text. Values that come from the configuration
+ * have no entry.
+ */
 export type Origins = ReadonlyMap<string, Origin>;
 
 /** Returns the values of interfaces that a problem can have as its subject. */

@@ -1,4 +1,4 @@
-/** The layer of a cloud's metadata, below the configuration. */
+/** Tests the network settings from a cloud's metadata, which the configuration overrides. */
 import assert from "node:assert/strict";
 import { problemId } from "$lib/problems/mod.ts";
 import { interfacePlans } from "./interface_plan.ts";

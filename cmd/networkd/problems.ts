@@ -19,7 +19,7 @@ import type { KernelNetwork } from "./reconcile.ts";
 import type { Settings } from "./settings.ts";
 import { leaseRoutes, type Leases } from "./lease.ts";
 
-/** The problems that each part of networkd has found last. */
+/** Collects the latest problems from each part of networkd, and reports them together. */
 export class NetworkProblems {
   readonly #parts = new Map<string, readonly Problem[]>();
 
@@ -39,7 +39,7 @@ export class NetworkProblems {
   }
 }
 
-/** RTPROT_RA of linux/rtnetlink.h. */
+/** The protocol of routes from router advertisements: RTPROT_RA in linux/rtnetlink.h. */
 const ROUTER_ADVERTISEMENT = 9;
 
 /** Adds the values of DHCP servers and routers to the origins of the settings. */
@@ -59,22 +59,22 @@ export function currentOrigins(
   return new Map<string, Origin>([...others, ...settings.origins]);
 }
 
-/** The node has no name, and DHCP will not give it one soon. */
+/** The problem that the node has no host name, and DHCP is not expected to provide one soon. */
 export const NO_HOSTNAME: Problem = {
   code: "network.noHostname",
   subject: "",
   detail: "no host name yet, so the kubelet and etcd wait",
 };
 
-/** Returns one problem with all of these lines, or none without any. */
+/** Returns one problem that lists all these lines, or no problem if there are none. */
 export function summarized(code: Problem["code"], lines: Iterable<string>): Problem[] {
   const detail = [...new Set(lines)].join("; ");
   return detail === "" ? [] : [{ code, subject: "", detail }];
 }
 
 /**
- * Returns each configured interface, and each member of one, that does not exist or has no
- * carrier. Reports other adapters only if none has a carrier: many machines have unused ones.
+ * Returns a problem for each configured interface or member that does not exist or has no carrier.
+ * Other adapters are reported only if none has a carrier, because many machines have unused ones.
  */
 export function linkProblems(settings: Settings, links: readonly Link[]): Problem[] {
   const ignored = ignoredLinks(settings);
@@ -125,8 +125,9 @@ function hasAddress({ links, addresses }: Pick<KernelNetwork, "links" | "address
 }
 
 /**
- * Returns the interfaces that wait for a lease. Those that use DHCP only by default count only if
- * no interface has an address, because they may be in a network that is not meant for the node.
+ * Returns a problem for each interface that waits for a lease. An interface that uses DHCP only by
+ * default counts only if no interface has an address, because its network may not be meant for the
+ * node.
  */
 export function dhcpProblems(
   { network }: Settings,
@@ -170,7 +171,8 @@ function covers(routes: readonly Route[], network: IpPrefix): boolean {
   const contains = (outer: IpPrefix, inner: IpPrefix) =>
     outer.prefix <= inner.prefix && isInNetwork(inner.address, outer);
   if (all.some((one) => contains(one, network))) return true;
-  // Two networks are disjoint unless one contains the other, so the sizes of the largest add up.
+  // Smaller routes can cover the network together. Two networks are disjoint unless one contains
+  // the other, so it is enough to add up the sizes of the outermost ones.
   const parts: IpPrefix[] = [];
   for (const one of all.toSorted((a, b) => a.prefix - b.prefix)) {
     if (contains(network, one) && !parts.some((part) => contains(part, one))) parts.push(one);

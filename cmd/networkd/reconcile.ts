@@ -23,7 +23,6 @@ export interface KernelNetwork {
   readonly tunnels: readonly WireguardDevice[];
 }
 
-/** One change to the kernel. */
 export type Change =
   | { readonly type: "link"; readonly link: LinkChange }
   | { readonly type: "addLink"; readonly link: NewLink }
@@ -34,7 +33,7 @@ export type Change =
   | {
     readonly type: "tunnel";
     readonly wanted: WireguardDevice;
-    /** `wanted` plus the peers to remove. */
+    /** The settings to send to the kernel: `wanted`, plus the peers to remove. */
     readonly device: WireguardDevice;
   }
   | { readonly type: "putAddress" | "removeAddress"; readonly address: Address }
@@ -46,7 +45,10 @@ export type Change =
  */
 export type AddressOrigin = "temporary" | "configured" | "boot";
 
-/** Lifetimes count down between reading and comparing. */
+/**
+ * Two lifetimes that differ by at most this count as equal, because the kernel counts them down
+ * between reading and comparing.
+ */
 const LIFETIME_SLACK_SECONDS = 5;
 
 /**
@@ -70,7 +72,7 @@ function linkChanges(plan: NetworkPlan, links: readonly Link[]): Change[] {
   return plan.links.flatMap(({ index, mtu }): Change[] => {
     const link = links.find((known) => known.index === index);
     if (!link) return [];
-    // Separately, so that an MTU that the kernel refuses does not leave the link down.
+    // These are two changes, so that the link still comes up if the kernel refuses the MTU.
     return [
       ...(mtu !== undefined && mtu !== link.mtu ? [{ index, mtu }] : []),
       ...((link.flags & IFF.UP) === 0 ? [{ index, up: true }] : []),
@@ -104,8 +106,9 @@ function addressChanges(
     // The kernel checks an IPv6 address only once. If the previous holder of a virtual IP still had it then,
     // it stays unusable. The next round adds it again.
     if (wanted.has(key)) return address.duplicate === true && owned.get(key) === "temporary";
-    // Another machine may use the address already, so remove it even while DHCP is in progress.
-    // A removed static address must not hide that DHCP fails, either: the next boot would lack it.
+    // Remove leased, virtual and configured addresses at once, even while DHCP is in progress.
+    // Another machine may already use a leased or virtual one. An old static address would hide
+    // that DHCP fails, until the next boot.
     const isOurs = plan.links.some(({ index }) => index === address.index);
     if (isOurs && (owned.get(key) ?? "boot") !== "boot") return true;
     // Remove an address that moved to another link, for example after `ip=`, or the kernel keeps using this link.
@@ -124,7 +127,7 @@ function addressChanges(
       (!wanted.has(addressKey(held)) || held.metric && !address.metric)
     )
   );
-  // Otherwise add new addresses first, so that a link is never without one.
+  // In all other cases, add new addresses first, so that a link is never without one.
   return [
     ...replaced.map((address): Change => ({ type: "removeAddress", address })),
     ...put.map((address): Change => ({ type: "putAddress", address })),
@@ -157,7 +160,7 @@ function routeChanges(plan: NetworkPlan, routes: readonly Route[]): Change[] {
   ];
 }
 
-/** The kernel replaces a route with the same key. */
+/** Returns whether the kernel would replace one of these routes with the other. */
 function isSameKey(a: Route, b: Route): boolean {
   return a.family === b.family && a.destination === b.destination && a.prefix === b.prefix &&
     a.metric === b.metric;

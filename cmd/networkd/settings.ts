@@ -45,9 +45,9 @@ export interface Settings {
   readonly previousLinkNames: string;
   /** The interfaces that the configuration refers to by name. */
   readonly namedLinks: readonly string[];
-  /** The selectors that select no interface. */
+  /** The device selectors that match no interface. */
   readonly unmatched: readonly string[];
-  /** Returns these settings for other links. */
+  /** Evaluates these settings again for a new list of links. */
   readonly select: (links: readonly Link[]) => Settings;
   /** The first service network of Kubernetes. Absent without a configuration. */
   readonly serviceSubnet?: string;
@@ -61,16 +61,19 @@ export interface Settings {
 /** The parts of `machine.network` that networkd uses. */
 export interface NetworkConfig {
   readonly hostname?: string;
-  /** The host name without one from the configuration or DHCP. */
+  /** The host name to use if neither the configuration nor DHCP provides one. */
   readonly stableName?: string;
-  /** From the metadata of a cloud. They rank between the kernel arguments and DHCP. */
+  /**
+   * This and the next field come from the metadata of a cloud. They override DHCP, and the kernel
+   * arguments override them.
+   */
   readonly platformHostname?: string;
   readonly platformNameservers?: readonly string[];
   readonly nameservers: readonly string[];
   readonly searchDomains?: readonly string[];
   readonly disableSearchDomain?: boolean;
   readonly extraHostEntries: NonNullable<NetworkSection["extraHostEntries"]>;
-  /** One for each interface name, including those of the kernel arguments. */
+  /** One entry for each interface name, including the interfaces of the kernel arguments. */
   readonly interfaces: readonly InterfaceConfig[];
 }
 
@@ -78,8 +81,8 @@ type Device = NonNullable<NetworkSection["interfaces"]>[number];
 type Vlan = NonNullable<Device["vlans"]>[number];
 
 /**
- * Converts settings from machined. Some invalid values are only warnings for machined, as 0.9 accepts them.
- * They are skipped and reported in `faults`.
+ * Converts the settings from machined. machined only warns about some invalid values, because Talos
+ * 0.9 accepts them. Those are skipped here, and reported in `faults`.
  */
 export function settingsOf(sent: NetworkdSettings, links: readonly Link[] = []): Settings {
   const { cmdline: text, configured, network, sharedAddresses, previousHostEntry } = sent;
@@ -155,7 +158,10 @@ function from(origin: Origin, values: readonly string[]): [string, Origin][] {
   return values.map((value) => [value, origin]);
 }
 
-/** A card that joins a bond or a bridge stays the first, so that `ip=` does not move to another. */
+/**
+ * Returns the name of the first adapter that is not ignored. An adapter that joins a bond or a
+ * bridge still counts, so that the address of `ip=` does not move to another one.
+ */
 function firstAdapter(
   links: readonly Link[],
   entries: readonly InterfaceConfig[],
@@ -178,7 +184,7 @@ function entriesOf(devices: readonly Device[], faults: string[]): InterfaceConfi
     ]);
 }
 
-/** Adds the interfaces that name a bridge in `bridgePort` to it. */
+/** Adds to a bridge the interfaces that name it in `bridgePort`. */
 function withPorts(device: Device, all: readonly Device[]): Device {
   const { interface: name, bridge } = device;
   if (!bridge) return device;
@@ -186,7 +192,9 @@ function withPorts(device: Device, all: readonly Device[]): Device {
   return { ...device, bridge: { ...bridge, interfaces: [...bridge.interfaces, ...ports] } };
 }
 
-/** Replaces names such as `enp1s0` in an interface of the kernel arguments. */
+/**
+ * Replaces names such as `enp1s0` by the kernel's names, in an interface of the kernel arguments.
+ */
 function withKernelNames(entry: InterfaceConfig, links: readonly LinkFacts[]): InterfaceConfig {
   const { virtual } = entry;
   const nameOf = (name: string) => kernelName(name, links);
@@ -205,7 +213,10 @@ function withKernelNames(entry: InterfaceConfig, links: readonly LinkFacts[]): I
   }
 }
 
-/** A bond gives its members one hardware address, so they are selected by their own. */
+/**
+ * Returns what selectors can match in a link. A member of a bond is matched by its permanent
+ * hardware address, because the bond gives all its members the same current one.
+ */
 function factsOf(link: Link): LinkFacts {
   const { mac, permanentMac = "", master } = link;
   const hardwareAddr = master !== undefined && permanentMac !== "" ? permanentMac : mac;
@@ -277,7 +288,10 @@ function commonSettings(
   };
 }
 
-/** The kernel of 0.9 creates dummy0 itself, so configurations use it without `dummy: true`. */
+/**
+ * Interfaces with these names are dummies even without `dummy: true`. The kernel of Talos 0.9
+ * creates dummy0 itself, so configurations use it without that field.
+ */
 const DUMMY_NAME = /^dummy\d+$/;
 
 /** Returns how to create a device, or undefined for hardware. */

@@ -6,13 +6,11 @@ import type { Dhcp6Deps } from "./dhcp6.ts";
 import type { NameserverChecksDeps } from "./names.ts";
 import type { Change, KernelNetwork } from "./reconcile.ts";
 
-/** The kernel's network. */
 export interface Kernel {
   read(): KernelNetwork;
   change(change: Change): void;
 }
 
-/** Dependencies of networkd. */
 export interface NetworkdDeps extends Dhcp4Deps, Dhcp6Deps, NameserverChecksDeps {
   readonly kernel: Kernel;
   readonly log: (line: string) => void;

@@ -78,7 +78,6 @@ function methodOf({ addresses, dhcp }: InterfacePlan): string {
     "none";
 }
 
-/** The result of `planned`. */
 export interface Planned {
   readonly interfaces: readonly InterfacePlan[];
   /** How each interface gets its addresses: `static`, `dhcp`, both or `none`. */

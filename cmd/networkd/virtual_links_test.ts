@@ -151,7 +151,7 @@ rootTest(
   "networkd creates a bond without the options that the kernel rejects, and logs the reason",
   async () => {
     await using cable = await Cable.create();
-    // A multicast address.
+    // The kernel refuses this `adActorSystem`, because it is a multicast address.
     const bond = { interfaces: ["eth0"], mode: "802.3ad", adActorSystem: "01:00:5e:00:00:01" };
     const networkd = await cable.networkd(settings({ ...ETH0, interface: "bond0", bond }));
     await until(() => networkd.isReady());

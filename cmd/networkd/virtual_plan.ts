@@ -39,7 +39,7 @@ export function virtualChanges(
   // A bond takes the hardware address of its first member, and DHCP servers assign addresses by it.
   const order = [...members.keys()];
   const own = wanted.flatMap((config) => changesOfLink(config, byName, made, faults));
-  // Its members join a link that is replaced in a later round.
+  // If a bond or bridge is replaced, its members join the new one in a later round.
   const replaced = own.flatMap((change) => change.type === "removeLink" ? [change.link.name] : []);
   const changes = [
     ...links.filter(({ name, alias }) => alias === LINK_ALIAS && !kept.has(name)).map(removal),
@@ -99,7 +99,7 @@ function changesOfLink(
     return [];
   }
   const former = made.get(link.name);
-  // Only a new link forgets a hardware address that is no longer configured.
+  // A hardware address that is no longer configured can only be removed by replacing the link.
   const hasMac = link.mac ? held.mac === link.mac : !(JSON.parse(former ?? "{}") as NewLink).mac;
   const same = former === JSON.stringify(link) || (hasMac && hasSameOptions(held, link));
   if (held.kind !== link.kind || !same) return [removal(held)];
@@ -112,8 +112,8 @@ function changesOfLink(
 }
 
 /**
- * Returns the hardware address of the first port. By itself a bridge takes the lowest one, so each
- * new pod in it could change the address from DHCP.
+ * Returns the hardware address for a bridge: that of its first port. By default a bridge takes the
+ * lowest address of its ports, so each new pod could change it, and with it the DHCP lease.
  */
 function bridgeMac({ virtual, mac }: InterfaceConfig, byName: ReadonlyMap<string, Link>) {
   if (virtual?.kind !== "bridge" || mac !== undefined) return undefined;
@@ -122,7 +122,7 @@ function bridgeMac({ virtual, mac }: InterfaceConfig, byName: ReadonlyMap<string
 
 /** How often a bond checks its members. */
 const MONITOR_MS = 100;
-/** Modes in which the kernel checks them by default. */
+/** The bond modes in which the kernel monitors the members by default. */
 const MONITORED_MODES = ["802.3ad", "balance-tlb", "balance-alb"];
 
 /** Whether a bond with these options notices a failed member. */

@@ -155,7 +155,8 @@ Deno.test("virtualChanges() keeps a bond whose options the kernel rounded", () =
     alias: LINK_ALIAS,
     bond: { mode: "802.3ad", miimon: 100, updelay: 200 },
   });
-  // Also after a restart of networkd: removing the bond would remove the tunnels of the pod network.
+  // The bond also stays after a restart of networkd. Removing it would remove the tunnels of the
+  // pod network.
   assert.deepEqual(changed([config], [held]).descriptions, []);
   const slower = { ...config, bond: { ...config.bond, updelay: 300 } };
   assert.deepEqual(changed([slower], [held]).descriptions, ["remove link bond0"]);

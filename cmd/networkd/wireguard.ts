@@ -74,7 +74,11 @@ function wireguardDevice(
   };
 }
 
-/** @throws {SyntaxError} that names the invalid field */
+/**
+ * Converts the configuration of a peer.
+ *
+ * @throws {SyntaxError} that names the invalid field
+ */
 function peerOf(peer: WireguardPeerConfig, addressOf: AddressOf): WireguardPeer {
   const { publicKey, keepaliveSeconds } = peer;
   if (!isWireguardKey(publicKey)) {
@@ -95,7 +99,7 @@ function endpointOf(text: string, addressOf: AddressOf): WireguardPeer["endpoint
   return address === undefined ? undefined : { address, port };
 }
 
-/** Port of a peer without one, as in the examples of 0.9. */
+/** The port of a peer whose endpoint has none, as in the examples of Talos 0.9. */
 const DEFAULT_PORT = "51820";
 
 /** Parses `<host>:<port>` or `[<address>]:<port>`. @throws {SyntaxError} */
@@ -202,7 +206,6 @@ export class EndpointNames {
     return this.#known.get(host);
   }
 
-  /** Stops resolving. */
   close(): void {
     this.#closed.abort();
   }

@@ -1,4 +1,6 @@
-/** The decisions of probes that need no cluster. tests/cluster/probes_test.ts runs the probes. */
+/**
+ * Tests the decisions of probes without a cluster. tests/cluster/probes_test.ts runs the probes.
+ */
 import assert from "node:assert/strict";
 import type { MachineConfig } from "$lib/config/mod.ts";
 import type { ProbeContext } from "./context.ts";

@@ -9,7 +9,7 @@ import { ConfigStore, SavedConfig } from "../config/store.ts";
 
 const bytes = (text: string): Uint8Array => new TextEncoder().encode(text);
 
-/** A node that runs the configuration. */
+/** Returns a node that runs the configuration `text`. */
 function nodeWith(text: string, deps: Partial<ConfigChangesDeps> = {}) {
   const config = new ConfigStore();
   config.accept(text, () => {});
@@ -114,7 +114,10 @@ Deno.test("ConfigChanges refuses the file from before the rotation of any one ke
   const next = await createSecrets({ now: new Date() });
   const [etcd, aggregator] = [cluster.etcd!.ca, cluster.aggregatorCA!];
   const key = next.serviceAccountKey!;
-  /** For each key: the settings after the rotation, and a return that lists the present key. */
+  /**
+   * Each key has two cases: the settings after its rotation, and a return to the old key that still
+   * lists the current one.
+   */
   const cases = {
     "cluster.ca": [{ ca: next.kubernetesCa }, { acceptedCAs: [{ crt: next.kubernetesCa.crt }] }],
     "cluster.etcd.ca": [
@@ -273,11 +276,11 @@ Deno.test("ConfigChanges refuses a change whose trial would fail, also in a dry 
   assert.equal(config.running.value?.text, text);
   assert.deepEqual((await changes.check(named("bad"), "auto")).warnings, [], "it is said once");
   assert.match(String((await changes.check(named("minor"), "auto")).warnings), /^not set/);
-  // The machine can change before its next boot.
+  // A staged change is only warned about, because the machine can change before its next boot.
   const staged = await changes.apply(named("bad"), "onReboot", { dryRun: true });
   assert.match(String(staged.warnings), /^no such file/);
   const kept = await changes.apply(named("bad"), "auto", { skipTrial: true });
   assert.match(String(kept.warnings), /^no such file/);
-  // A problem that the node has already fails no trial.
+  // A problem that the node already has does not fail a trial.
   await changes.apply(named("bad2"), "auto", { dryRun: true });
 });

@@ -5,7 +5,10 @@ import { connectedPeers, type KnownHosts, lockedOut, neededConnections } from ".
 const [ADMIN, OWN, PLANE, WORKER] = ["192.168.1.5", "10.0.0.1", "10.0.0.2", "10.0.0.9"];
 const CLUSTER = "10.0.0.0/24";
 
-/** Returns a configuration that blocks all but these ports, such as `tcp 80`, for a network each. */
+/**
+ * Returns a configuration whose firewall opens only the ports in `open`. It maps each port, such as
+ * `tcp 80`, to the subnet that may use it.
+ */
 function configWith(open?: Record<string, string>, type = "controlplane", cluster = {}) {
   const rules = Object.entries(open ?? {}).map(([port, subnet]) => ({
     portSelector: { protocol: port.slice(0, 3), ports: [port.slice(4)] },

@@ -68,7 +68,7 @@ Deno.test("a node refuses each configuration from before and during a rotation, 
     await assert.rejects(later.apply(texts.at(-2)!, mode), /rotate-ca': cluster\.token;/);
   }
   assert.deepEqual(later.status(), [texts.at(-1), Array(8).fill("kept").join(" ")]);
-  // The same CA in another field, and in another encoding.
+  // The CA is also recognized in another field and in another encoding.
   const moved = [{ crt: btoa(`${machine.ca!.crt}\n`) }];
   await assert.rejects(
     later.apply(changed(texts.at(-1)!, { "/cluster/acceptedCAs": moved })),

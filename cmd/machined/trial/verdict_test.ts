@@ -17,7 +17,10 @@ const KUBELET = finding("service", "kubelet");
 const API_SERVER = finding("apiServer", "kube-apiserver");
 const ENDPOINT = finding("node", UNREADABLE);
 const DNS = finding("probe", "dns/");
-/** A program that exits every ten seconds, and seems to work in between. */
+/**
+ * Returns the regressions at second `s` of a program that exits every ten seconds, and seems to
+ * work in between.
+ */
 const crashing = (one: Regression, s: number) =>
   s % 10 === 5 ? [] : [{ ...one, exit: `${s / 10 | 0}` }];
 

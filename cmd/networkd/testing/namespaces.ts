@@ -43,7 +43,7 @@ export class Cable implements AsyncDisposable {
   readonly id: string;
   readonly node: string;
   readonly server: string;
-  /** The server's link that has its address. */
+  /** The name of the server's link that has the server's address. */
   #served = "srv0";
   #closing: (() => Promise<void>)[] = [];
 
