@@ -19,7 +19,7 @@ const FILE_START = [0xa1b2c3d4, 0x0004_0002, 0, 0] as const;
 /** After this much data, PID 1 does its other work. The kernel drops packets that do not fit. */
 const BATCH_BYTES = 64 * 1024;
 
-/** Returns the part of a packet that the client gets, or undefined if it does not get the packet. */
+/** Returns the part of a packet that the client gets, or undefined for none. */
 type Shown = (packet: Uint8Array) => Uint8Array | undefined;
 
 /**
