@@ -133,7 +133,6 @@ export const LOOP_CONFIG = {
   AUTOCLEAR: 4,
 } as const;
 
-/** Options of a loop device. */
 export interface LoopOptions {
   readOnly?: boolean;
   /** Detach the file when the last user closes the device or unmounts it. */

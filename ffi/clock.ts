@@ -44,7 +44,6 @@ export const CLOCK = {
 
 const NANOSECONDS = 1_000_000_000n;
 
-/** State of the system clock. */
 export interface ClockState {
   /** Whether a time service has marked the clock as synchronized. */
   synchronized: boolean;

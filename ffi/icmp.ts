@@ -38,7 +38,7 @@ export class Echo implements Disposable {
   readonly #fd: Fd;
   readonly #buffer = new Uint8Array(RECEIVE_BYTES);
   readonly #kind: typeof ICMP4 | typeof ICMP6;
-  /** A raw socket gets the replies to all requests of the machine. */
+  /** Identifies the reply to this request, because a raw socket gets all replies to the machine. */
   readonly #token = crypto.getRandomValues(new Uint8Array(TOKEN_BYTES));
 
   /**

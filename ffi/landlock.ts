@@ -42,7 +42,7 @@ const ACCESS_BITS_BY_ABI = [0, 13, 14, 15, 15, 16];
  */
 export interface LandlockRules {
   read: readonly string[];
-  /** Programs and their dynamic loader. Libraries need only `read`. */
+  /** Paths of programs and of their dynamic loader. Libraries need only `read`. */
   execute: readonly string[];
   write: readonly string[];
 }

@@ -75,7 +75,6 @@ const errnoNames = Deno.dlopen("libc.so.6", {
 
 /** A failed C call with its errno and its subject, such as a path or a device. */
 export class SyscallError extends Error {
-  /** The number of the error. */
   readonly errno: number;
   /** The name of the error, such as "ENOENT". */
   readonly code: string;

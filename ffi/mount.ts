@@ -199,7 +199,6 @@ export const STATFS = {
   flags: 80,
 } as const;
 
-/** Size and free space of a filesystem. */
 export interface FilesystemSpace {
   /** The filesystem's magic number. */
   type: number;

@@ -24,7 +24,6 @@ export const NETLINK = { ROUTE: 0, KOBJECT_UEVENT: 15, GENERIC: 16 } as const;
 /** More than the kernel sends in one datagram, which is 32 KiB. */
 const RECEIVE_BYTES = 65536;
 
-/** Options of a netlink socket. */
 export interface NetlinkOptions {
   /** Combination of multicast groups, such as 1 (links) | 0x10 (IPv4 addresses). */
   groups?: number;

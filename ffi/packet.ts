@@ -27,7 +27,6 @@ const ETH_P = { IP: 0x0800, ARP: 0x0806 } as const;
 const RECEIVE_BYTES = 65536;
 const BROADCAST = new Uint8Array(6).fill(0xff);
 
-/** Options of a packet socket. */
 export interface PacketOptions {
   /** Default: IP. Packets start with the header of this protocol. */
   protocol?: keyof typeof ETH_P;
@@ -112,13 +111,14 @@ const CAPTURE = {
 /** The largest packet of a capture, as in tcpdump. */
 export const CAPTURE_BYTES = 262_144;
 
-/** Options of a capture. */
 export interface CaptureOptions {
   /** Also receives packets for other hosts, until the socket is closed. */
   readonly promiscuous: boolean;
-  /** A loopback interface would show each packet twice. */
+  /**
+   * Whether to skip outgoing packets. A loopback interface would otherwise show each packet twice.
+   */
   readonly ignoreOutgoing: boolean;
-  /** Empty: all packets. */
+  /** An empty filter passes all packets. */
   readonly filter: readonly Instruction[];
 }
 

@@ -70,7 +70,6 @@ export interface ExitStatus {
   signal?: number;
 }
 
-/** A child process that has ended. */
 export interface ExitedChild extends ExitStatus {
   pid: number;
 }

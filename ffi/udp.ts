@@ -69,7 +69,6 @@ export class UdpSocket implements Disposable {
     }
   }
 
-  /** Address and port of this socket. */
   get local(): UdpAddress {
     return readAddress(socketAddress(this.fd, SOCKADDR_IN6.size));
   }

@@ -93,7 +93,7 @@ const DEBIAN_SOURCES = [
   "http://deb.debian.org/debian-security bookworm-security main",
 ];
 
-/** Hosts do not have these sources. Backports have no microcode. */
+/** The Debian sources for firmware, which hosts do not have. Backports have no microcode. */
 const FIRMWARE_SOURCES = [
   "http://deb.debian.org/debian bookworm-backports non-free-firmware",
   ...DEBIAN_SOURCES.map((source) => source.replace(/main$/, "non-free-firmware")),
@@ -369,10 +369,8 @@ export interface Input {
   readonly directory: string;
 }
 
-/** All packages of an image. */
 export interface Inputs {
   readonly packages: readonly Input[];
-  /** Returns the package with this name. */
   get(name: string): Input;
   readonly kernel: Input;
   readonly runtime: Input;

@@ -65,7 +65,7 @@ async function makeTalosctl(): Promise<void> {
   }
 }
 
-/** Returns false if it is not possible, and says why. */
+/** Compiles a program. If that is not possible, it says why and returns false. */
 async function makeCompiled(script: string, output: string): Promise<boolean> {
   const compiled = join(work, "talosctl");
   try {

@@ -8,7 +8,7 @@ import { buildImage, type ImageOptions, type PartSize } from "./image.ts";
 import { checkNode, type NodeCheckOptions } from "./node_check.ts";
 import { IMAGE_NAMES } from "./paths.ts";
 
-/** The root filesystem stays in the memory of a node. */
+/** The size limit of the root filesystem, which stays in the memory of a node. */
 export const ROOTFS_LIMIT_BYTES = 80e6;
 
 /** @throws {Error} with the reason if there is no such image. `output` is then unchanged. */

@@ -20,7 +20,7 @@ export interface Compiler {
 
 const DOWNLOADS = "https://dl.deno.land";
 const ANSWER_MS = 3_000;
-/** Includes the download. */
+/** Time limit for compiling, including the download of the runtime. */
 const COMPILE_MS = 600_000;
 const CHECK_MS = 120_000;
 

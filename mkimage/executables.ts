@@ -9,7 +9,6 @@ import type { Lock, Target } from "./packages.ts";
 import { requireTools, run } from "./tools.ts";
 import { concat } from "./verity.ts";
 
-/** Options for a portable program. */
 export interface PortableProgram {
   /** Name of the command, such as `talosctl`. */
   readonly name: string;
@@ -86,7 +85,6 @@ exec "$dir/deno" ${CLIENT_FLAGS.join(" ")} "$dir/${name}.js" "$@"
   return body(body(0).length + 1);
 }
 
-/** A file in a zip archive. */
 export interface ZipFile {
   readonly name: string;
   readonly content: Uint8Array;

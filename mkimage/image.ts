@@ -30,10 +30,9 @@ import { makeSquashfs } from "./squashfs.ts";
 import { concat, padToBlock, verityTree } from "./verity.ts";
 import type { Compression } from "./zstd.ts";
 
-/** Options for building an image. */
 export interface ImageOptions {
   readonly flavor: Flavor;
-  /** Also selects the architecture. */
+  /** The locked packages. They also select the architecture. */
   readonly lock: Lock;
   /** Bundles of the node's programs, including `node.js`, which starts the others. */
   readonly bundles: readonly string[];

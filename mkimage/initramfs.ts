@@ -135,7 +135,6 @@ export type CpioEntry =
     readonly content: Uint8Array<ArrayBuffer>;
   };
 
-/** Device numbers of a character device. */
 export interface Device {
   readonly major: number;
   readonly minor: number;

@@ -9,7 +9,6 @@ export interface KeyFiles {
   readonly publicKey: string;
 }
 
-/** Returns the paths of the key pair in `directory`. */
 function keyFiles(directory: string): KeyFiles {
   return {
     privateKey: join(directory, "signing.key"),

@@ -25,7 +25,6 @@ import {
 import { CACHE, LOCK_FILE } from "./paths.ts";
 import { requireTools } from "./tools.ts";
 
-/** Returns the locked packages of an architecture. */
 export async function readLock(arch: Arch = HOST_ARCH): Promise<Lock> {
   return parseLock(await Deno.readTextFile(LOCK_FILE), arch);
 }

@@ -9,7 +9,6 @@ import {
 } from "$lib/kmod/mod.ts";
 import { run } from "./tools.ts";
 
-/** Metadata of a kernel module. */
 export interface ModuleInfo {
   readonly depends: readonly string[];
   /** Names or aliases of modules that must be loaded first (soft dependencies). */

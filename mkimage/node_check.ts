@@ -25,9 +25,9 @@ export interface NodeCheckOptions {
 /** Runs talosctl for the cluster of the check, and returns its output. */
 export type Talosctl = (...args: string[]) => Promise<string>;
 
-/** Enough for a host without KVM. */
+/** The time limit is long enough for a host without KVM. */
 const LIMIT_SECONDS = 1800;
-/** `cluster create` enlarges the disk. */
+/** The disk can be small, because `cluster create` enlarges it. */
 const DISK_BYTES = 640 * 2 ** 20;
 
 /**
@@ -90,7 +90,7 @@ export async function startAndUpgrade(
   }
 }
 
-/** A node makes a release permanent only when it is Ready again. */
+/** Upgrades the node. It makes a release permanent only when it is Ready again. */
 async function upgrade(talosctl: Talosctl, installer: string, limitSeconds: number): Promise<void> {
   await talosctl("upgrade", `--image=${installer}`, "--wait", `--timeout=${limitSeconds}s`);
   // Both slots have the same version, so only the slot shows which one runs.

@@ -11,12 +11,10 @@ export function progress(): (line: string) => void {
   };
 }
 
-/** Prints a line to standard output. */
 export function print(text: string): void {
   Deno.stdout.writeSync(new TextEncoder().encode(text + "\n"));
 }
 
-/** Formats the files of an image as a table. */
 export function sizeTable(parts: readonly PartSize[]): string {
   return columns([
     ["PART", "SIZE", "COMPRESSED"],
@@ -26,7 +24,6 @@ export function sizeTable(parts: readonly PartSize[]): string {
   ]);
 }
 
-/** Formats the programs of components as a table. */
 export function componentTable(components: readonly BuiltComponent[]): string {
   const rows = components.flatMap(({ version, programs }) =>
     programs.map(({ name, sizeBytes }) => [name, version, sizeText(sizeBytes)])
@@ -34,7 +31,6 @@ export function componentTable(components: readonly BuiltComponent[]): string {
   return columns([["PROGRAM", "VERSION", "SIZE"], ...rows]);
 }
 
-/** Formats container images as a table. */
 export function imageTable(images: readonly BuiltImage[]): string {
   const rows = images.map(({ name, sizeBytes, manifest }) => [
     ...[name, sizeText(sizeBytes), manifest.digest.slice(0, 19)],

@@ -17,7 +17,6 @@ import {
  */
 export const FLAVORS = ["metal", "cloud", "hardened"] as const;
 
-/** A kernel flavor. */
 export type Flavor = typeof FLAVORS[number];
 
 /** A flavor whose kernel Debian has compiled. */
@@ -64,7 +63,6 @@ export const BOOT_PACKAGES: readonly string[] = ["systemd-boot-efi"];
 /** The Debian package with grub-mkimage, which runs on the build host. */
 export const GRUB_TOOLS = "grub-common";
 
-/** Version of Deno in images and portable files. */
 export const DENO_VERSION = "2.9.6";
 
 /** The release of Debian that the packages are from: bookworm. */
@@ -98,7 +96,6 @@ export interface Target {
   readonly package: string;
 }
 
-/** Platforms of talosctl. */
 export const TARGETS: readonly Target[] = [
   { os: "linux", arch: "amd64", package: NODE_RUNTIMES.amd64 },
   { os: "linux", arch: "arm64", package: NODE_RUNTIMES.arm64 },

@@ -2,7 +2,6 @@ import { dirname, join } from "node:path";
 import { type Arch, HOST_ARCH } from "$lib/arch/mod.ts";
 import { cacheDirectory } from "$lib/host_cache/mod.ts";
 
-/** Root directory of this working copy. */
 export const ROOT = dirname(import.meta.dirname ?? ".");
 /** Directory for build results. */
 export const DIST = join(ROOT, "dist");

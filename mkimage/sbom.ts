@@ -14,7 +14,6 @@ interface ListedComponent extends Pick<BuiltComponent, "version" | "modules"> {
   readonly programs: readonly { readonly sha256: string }[];
 }
 
-/** Content of the bill of materials. */
 export interface SbomOptions {
   readonly inputs: readonly Pick<Input, "name" | "version" | "sha256" | "type" | "arch">[];
   readonly components: readonly ListedComponent[];

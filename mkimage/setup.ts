@@ -160,7 +160,6 @@ const REQUIREMENTS = {
   "arm64-tests": ARM64_TESTS,
 } as const;
 
-/** A purpose of the host. */
 export type Purpose = keyof typeof REQUIREMENTS;
 
 const PURPOSES = Object.keys(REQUIREMENTS) as Purpose[];

@@ -6,7 +6,6 @@ import { messageOf } from "$lib/text/mod.ts";
 import { makeWorkDirectory } from "./files.ts";
 import { CACHE } from "./paths.ts";
 
-/** Options for running a program. */
 export interface RunOptions {
   readonly cwd?: string;
   readonly env?: Readonly<Record<string, string>>;
@@ -18,7 +17,6 @@ export interface RunOptions {
   readonly onErrorLine?: (line: string) => void;
 }
 
-/** Thrown when a program fails. */
 export class ProgramError extends Error {
   override name = "ProgramError";
   constructor(readonly program: string, readonly code: number, readonly stderr: string) {
@@ -136,7 +134,6 @@ export async function requireBuildHost(
   );
 }
 
-/** Returns the C compiler for an architecture. */
 export function compilerFor(arch: Arch): string {
   return arch === HOST_ARCH ? "gcc" : `${arch.triplet}-gcc`;
 }
@@ -252,7 +249,6 @@ export const GO = {
   },
 } as const;
 
-/** A Go toolchain. */
 export interface GoTool {
   readonly path: string;
   readonly version: string;

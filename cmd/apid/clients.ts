@@ -44,7 +44,7 @@ export class Clients {
   readonly #clients = new Map<Duplex, Client>();
   readonly #registry: CallRegistry;
   readonly #log: (line: string) => void;
-  /** Ends when it finds no clients. */
+  /** The timer of the periodic check. It stops when there are no clients. */
   #check: ReturnType<typeof setInterval> | undefined;
 
   constructor(registry: CallRegistry, log: (line: string) => void) {

@@ -28,7 +28,6 @@ export interface Node {
   readonly channel: Channel | Status;
 }
 
-/** A call that several nodes answer. */
 export interface FanOutCall {
   readonly nodes: readonly Node[];
   readonly headers: HeaderFields;
@@ -37,7 +36,7 @@ export interface FanOutCall {
   readonly streaming: boolean;
   readonly deadlineMs: number | undefined;
   readonly messageBytes: number;
-  /** Maximum size of the request with all of its messages. */
+  /** Maximum size in bytes of the request with all of its messages. */
   readonly requestBytes: number;
   readonly registry: CallRegistry;
   readonly budget: ByteBudget;

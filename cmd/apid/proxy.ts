@@ -35,7 +35,6 @@ export interface ForwardingPolicy {
   isSelf(host: string): boolean;
 }
 
-/** Options of the proxy. */
 export interface ProxyOptions {
   /** The components of this node. */
   readonly router: Router;
@@ -79,7 +78,6 @@ export function proxy(options: ProxyOptions): OnStream {
   };
 }
 
-/** A call that names nodes. */
 interface NodesCall {
   readonly stream: Http2Stream;
   readonly headers: HeaderFields;
@@ -174,15 +172,13 @@ export function onwardHeaders(
   return onward;
 }
 
-/** The address of a node. */
 export interface NodeAddress {
-  /** As the client wrote it; replies carry it as the node's name. */
+  /** The node's name as the client wrote it. Replies carry this name. */
   readonly name: string;
   readonly host: string;
   readonly port: number;
 }
 
-/** Maximum number of nodes in one call. */
 export const MAX_NODES = 256;
 
 /** Returns the nodes in a `nodes` header, each once, in the order given. */
@@ -222,7 +218,6 @@ export function isEndpoint(
   }
 }
 
-/** Options of the channels to other nodes. */
 export interface PeerOptions {
   readonly identity: () => ApidIdentity;
   /** Maximum number of channels, and of connections that are being opened. Default: 512. */
@@ -231,7 +226,6 @@ export interface PeerOptions {
   readonly dialMs?: number;
 }
 
-/** Maximum number of addresses in `#reached`. */
 const MAX_REACHED = 4_096;
 
 /** Channels to the apid of other nodes, opened on demand with the certificate of this node. */

@@ -20,17 +20,15 @@ import {
 import { SOCKETS } from "$lib/paths/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 
-/** The unix socket of each component. */
 export type BackendSockets = Readonly<Record<Backend, string>>;
 
-/** The components' sockets on a node. */
 export const BACKEND_SOCKETS: BackendSockets = {
   machined: SOCKETS.machined,
   networkd: SOCKETS.networkd,
   timed: SOCKETS.timed,
 };
 
-/** timed is the only component that a healthy node can lack. */
+/** Connects to timed, which is the only component that a healthy node can lack. */
 function dialTimed(socket: string): Dial {
   const dial = dialUnix(socket);
   return (ms) =>

@@ -24,7 +24,6 @@ import { Clients } from "./clients.ts";
 import { type ForwardingPolicy, isEndpoint, Peers, proxy } from "./proxy.ts";
 import { type BackendSockets, Router } from "./router.ts";
 
-/** Options of the node's API. */
 export interface ApidOptions {
   readonly host: string;
   readonly port: number;
@@ -42,7 +41,6 @@ export interface ApidOptions {
   readonly heldBytes?: number;
 }
 
-/** An API that listens. */
 export interface Apid {
   readonly port: number;
   /**
@@ -132,7 +130,6 @@ function canonical(host: string): string {
   return net.isIP(host) === 0 || host.includes("%") ? host.toLowerCase() : canonicalIp(host);
 }
 
-/** Options of the API of a node that has no configuration yet. */
 export interface MaintenanceOptions {
   readonly host: string;
   readonly port: number;
@@ -150,7 +147,7 @@ const MAINTENANCE_LIMITS = {
   anonymousOutputBytes: 512 << 10,
 } as const;
 const MAINTENANCE_CALLS = { maxCalls: 16 } as const;
-/** A little more than the largest configuration. */
+/** The size limit of a request: a little more than the largest configuration. */
 const CONFIGURATION_BYTES = 4_500_000;
 /** How long open calls may take when maintenance mode ends. */
 const DRAIN_MS = 5_000;

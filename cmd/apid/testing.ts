@@ -12,7 +12,6 @@ import { MachineService, VersionSchema } from "$proto/machine/machine_pb.ts";
 import type { BackendSockets } from "./router.ts";
 import { type Apid, type ApidOptions, startApid } from "./server.ts";
 
-/** One node of the test. */
 export interface TestNode {
   readonly host: string;
   readonly apid: Apid;

@@ -30,7 +30,6 @@ import { carriedRecords, plan, type PoolState } from "./plan.ts";
 import { inProgress, type Observation, startRecord, step } from "./progress.ts";
 import { type Tags, Targets } from "./targets.ts";
 
-/** Dependencies of the manager. */
 export interface ManagerDeps {
   readonly kube: KubeClient;
   readonly clock: Clock;
@@ -57,7 +56,7 @@ interface PoolView {
   readonly pool: Pool;
   readonly spec: PoolSpec;
   readonly membership: Membership;
-  /** Updated during the pass. */
+  /** The records are updated during the pass. */
   records: readonly NodeRecord[];
 }
 

@@ -75,7 +75,7 @@ export function machineFault(
 /** The nodes of a pool, and those that other pools select too. */
 export interface Membership {
   readonly members: readonly NodeFacts[];
-  /** In the form `node (other pool)`. */
+  /** The nodes that other pools select too, each in the form `node (other pool)`. */
   readonly contested: readonly string[];
 }
 

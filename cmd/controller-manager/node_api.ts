@@ -122,7 +122,7 @@ export class TalosNode implements NodeApi {
   }
 }
 
-/** With these codes the node has not started the upgrade. */
+/** The status codes which prove that the node has not started the upgrade. */
 const REFUSALS: ReadonlySet<Code> = new Set([
   Code.InvalidArgument,
   Code.NotFound,

@@ -13,7 +13,6 @@ import { compareReleases, parseRelease } from "$lib/version/mod.ts";
 import type { Membership, NodeFacts } from "./members.ts";
 import { formatTime, inProgress } from "./progress.ts";
 
-/** The input of a decision. */
 export interface PlanInput {
   readonly spec: PoolSpec;
   /** The desired release, or undefined if the channel could not be resolved. */

@@ -11,11 +11,10 @@ export interface Answer {
   readonly message: string;
 }
 
-/** One observation of a node. */
 export interface Observation {
   /** Undefined while the node does not respond. */
   readonly snapshot?: ReleaseSnapshot;
-  /** Why it does not respond. */
+  /** Why the node does not respond. */
   readonly fault?: string;
   /** The service or the node condition that is unhealthy, if any. */
   readonly unhealthy?: string;
@@ -23,13 +22,11 @@ export interface Observation {
   readonly answer?: Answer;
 }
 
-/** Options for a step. */
 export interface StepOptions {
   readonly now: number;
   readonly settleMs: number;
 }
 
-/** Returns whether the upgrade is in progress. */
 export function inProgress({ phase }: Pick<NodeRecord, "phase">): boolean {
   return phase !== "Upgraded" && phase !== "Failed";
 }

@@ -15,7 +15,6 @@ import { formatTime, inProgress } from "./progress.ts";
 
 const HOW_TO_CONTINUE = `to continue, change the spec or the annotation ${RETRY_ANNOTATION}`;
 
-/** The input for a status. */
 export interface StatusParts {
   readonly pool: Pool;
   readonly spec: PoolSpec;
@@ -94,14 +93,13 @@ function generationOf({ metadata }: Pool): number {
   return metadata.generation ?? 0;
 }
 
-/** A Kubernetes event about a pool. */
 export interface PoolEvent {
   readonly type: "Normal" | "Warning";
   readonly reason: "UpgradeStarted" | "NodeUpgraded" | "NodeFailed";
   readonly message: string;
 }
 
-/** Limit of the Kubernetes API. */
+/** The Kubernetes API accepts no longer message in an event. */
 const MAX_MESSAGE = 1024;
 
 /**

@@ -79,7 +79,6 @@ export function newestTag(channel: Channel, tags: readonly string[]): string | u
 
 /** Timeout for a response in milliseconds. */
 const ANSWER_MS = 15_000;
-/** Maximum number of pages to read. */
 const MAX_PAGES = 50;
 const PAGE_TAGS = 1_000;
 

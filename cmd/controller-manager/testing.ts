@@ -3,7 +3,6 @@ import { type Pool, POOL_LABEL, POOLS, type PoolSpec } from "$lib/pool/mod.ts";
 import type { ReleaseSnapshot } from "$lib/upgrade/mod.ts";
 import type { FleetNode, NodeFacts } from "./members.ts";
 
-/** Returns a pool with this spec. */
 export function testPool(spec: Partial<PoolSpec>, more: Partial<Pool> = {}): Pool {
   const metadata = { name: "a", generation: 1, ...more.metadata };
   return { apiVersion: POOLS.apiVersion, kind: "Pool", spec, ...more, metadata };

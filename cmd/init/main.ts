@@ -82,7 +82,7 @@ function bootloaderOf(cmdline: KernelCmdline): Bootloader {
   return isStartedByGrub(cmdline) ? new Grub(cmdline) : new SystemdBoot(efiVariables());
 }
 
-/** A disk that hangs must not prevent the reboot. */
+/** Time limit for reading the disk, because a disk that hangs must not prevent the reboot. */
 const DISK_MS = 5_000;
 const DISK_HANGS = "the disk did not respond within";
 

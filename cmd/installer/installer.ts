@@ -43,7 +43,6 @@ import { messageOf } from "$lib/text/mod.ts";
 
 const COMMANDS = ["install", "upgrade", "repair"] as const;
 
-/** Options of an installation, an upgrade or a repair. */
 export interface InstallRequest {
   /** `repair` formats the EFI partition again, and keeps all others. */
   readonly command: typeof COMMANDS[number];

@@ -127,7 +127,6 @@ function deviceLinks(log: (line: string) => void): DeviceLinks {
   return new DeviceLinks({ dev: "/dev", facts, record: writeUdevDatabase, log: once });
 }
 
-/** Returns the services that only control planes have. */
 export function controlPlaneServices(machine: Machine): Service[] {
   const { host, config, logs } = machine;
   return [

@@ -1,6 +1,5 @@
 import { NODE_FILES, type Role, ROLES, RUN_INSTALLER } from "$lib/role/mod.ts";
 
-/** The module that implements a role. */
 export interface RoleModule {
   /** Runs the role. `args` are the arguments after the name of the role. */
   main(args: string[]): Promise<void>;

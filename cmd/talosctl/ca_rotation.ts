@@ -25,7 +25,6 @@ import {
 } from "./rotation_steps.ts";
 import { waitUntil } from "./upgrade_wait.ts";
 
-/** Dependencies of a rotation. */
 export interface RotationDeps {
   /** Reads the configurations of all nodes. */
   readonly configs: () => Promise<readonly Pick<NodeConfig, "node" | "text">[]>;
@@ -48,7 +47,6 @@ export interface RotationDeps {
   readonly say: (line: string) => void;
 }
 
-/** Options for a rotation. */
 export interface RotationOptions {
   /** The keys to replace, all in the same three steps. */
   readonly keys: readonly NewKey[];
@@ -65,7 +63,6 @@ const STEP_LABELS: Readonly<Record<Step["kind"], string>> = {
   remove: "remove the previous CA",
 };
 
-/** A node with its parsed configuration. */
 interface ParsedNode {
   readonly node: string;
   readonly text: string;

@@ -2,7 +2,6 @@ import { dirname } from "node:path";
 import { messageOf } from "$lib/text/mod.ts";
 import type { HostFiles } from "./host.ts";
 
-/** File mode for keys and tokens. */
 export const SECRET = 0o600;
 
 /** Writes a file atomically and sets its mode. @throws {Error} that names the path */

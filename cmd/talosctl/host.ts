@@ -38,14 +38,12 @@ export interface Screen extends AsyncDisposable {
 /** The environment of talosctl. Tests replace it. */
 export interface Host {
   readonly env: PathEnvironment & Readonly<Record<string, string | undefined>>;
-  /** The home directory. */
   readonly home: string;
   readonly files: HostFiles;
   /** Whether stdin and stdout are a terminal. */
   readonly interactive: boolean;
   /** The command that starts this program, without arguments. */
   readonly self: readonly string[];
-  /** Reads the next line of stdin. */
   stdinLine(): Promise<string>;
   /** Opens a file in an editor and returns the exit code. */
   edit(editor: string, path: string): Promise<number>;

@@ -331,7 +331,7 @@ export function noteResults(out: Printer, results: readonly NodeResult[]): void 
   Map.groupBy(results, ({ result }) => result).forEach((nodes, text) => out.result(nodes, text));
 }
 
-/** Longer than a reboot and the trial after it. */
+/** How long to wait for a verdict. It is longer than a reboot and the trial after it. */
 const VERDICT_MS = 30 * 60_000;
 
 /**

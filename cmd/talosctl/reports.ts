@@ -23,7 +23,7 @@ import {
 const ANSWER_MS = 20_000;
 /** A node runs so many probes at once. Each can take 10 s. */
 const MAX_PROBES = 4;
-/** How long a deleted node that does not answer is named. */
+/** For this long, reports still name a deleted node that does not answer. */
 const REMOVED_MS = 3_600_000;
 
 /** The answers of the nodes that the user has asked about. */

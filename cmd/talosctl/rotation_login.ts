@@ -11,7 +11,7 @@ import type { Target } from "./target.ts";
 /** How long to repeat a call to a node that does not respond, and the pause between the calls. */
 const BUSY_MS = 120_000;
 const RETRY_MS = 1_000;
-/** The statuses of such calls. */
+/** The statuses of calls that got no response. */
 const NO_RESPONSE = ["Unavailable", "DeadlineExceeded"];
 
 /** Clients with credentials of the previous and the new CA. Nodes always accept at least one of them. */

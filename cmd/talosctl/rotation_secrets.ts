@@ -24,7 +24,6 @@ const FIELDS = {
   bootstrapToken: "bootstrapToken",
 } as const satisfies Record<string, keyof SecretsBundle>;
 
-/** The name of a secret that a rotation can replace. */
 export type SecretName = keyof typeof FIELDS;
 
 /** The times that decide which certificates a rotation creates and keeps. */

@@ -60,7 +60,6 @@ export interface NodeCas {
   readonly key?: string;
 }
 
-/** Reads the CAs of a section. */
 export function casOf(node: string, config: MachineConfig, section: KeyName): NodeCas {
   const [first = "", ...others] = KEY_FIELDS[section].texts(config);
   const base = { node, isControlPlane: isControlPlane(config) };

@@ -78,7 +78,6 @@ export class Session {
     }
   }
 
-  /** Returns the path of the talosconfig. */
   async talosconfigPath(): Promise<string> {
     return await (this.#talosconfigPath ??= (async () => {
       const { talosconfigPath } = await import("$lib/talosconfig/mod.ts");
@@ -86,7 +85,6 @@ export class Session {
     })());
   }
 
-  /** Reads the talosconfig. */
   async talosconfig(): Promise<Talosconfig> {
     const { openTalosconfig } = await import("$lib/talosconfig/mod.ts");
     return await openTalosconfig(this.host.files, await this.talosconfigPath());
@@ -185,7 +183,6 @@ export class Session {
   }
 }
 
-/** Defines a command. */
 export function command<F extends Flags>(spec: CommandSpec<F, Session>): Command<Session> {
   return makeCommand(spec);
 }

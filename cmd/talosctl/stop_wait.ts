@@ -48,7 +48,7 @@ export async function readBootState(newClient: () => Client): Promise<BootState>
   return { bootId, machine };
 }
 
-/** One lost call does not mean that a node has stopped. */
+/** A node counts as stopped after this many failed calls. One lost call does not prove it. */
 const MISSES = 2;
 
 /**
@@ -85,7 +85,7 @@ export async function followStop(
   throw new Error(`the node has cancelled the ${action}; see "talosctl logs machined"`);
 }
 
-/** Covers the time since the node has accepted the reset. */
+/** How far back to read events, to cover the time since the node has accepted the reset. */
 const PAST_SECONDS = 10;
 
 /**

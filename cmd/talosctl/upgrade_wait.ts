@@ -13,7 +13,6 @@ import { ResourceService } from "$proto/resource/resource_pb.ts";
 import type { Client } from "./client/client.ts";
 import { NodesError } from "./client/errors.ts";
 
-/** Options for waiting. */
 export interface WaitOptions {
   readonly timeoutMs: number;
   readonly signal: AbortSignal;

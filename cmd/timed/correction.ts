@@ -78,7 +78,7 @@ export function missedNs(before: Readings, now: Readings): bigint {
 /** How to correct an offset. */
 export type Correction = "step" | "slew";
 
-/** Slewing a larger offset would take minutes to hours. */
+/** A larger offset is corrected by a step, because slewing it would take minutes to hours. */
 const STEP_THRESHOLD_NS = 128_000_000n;
 const MIN_POLL_MS = 64_000;
 const MAX_POLL_MS = 1_024_000;

@@ -116,15 +116,13 @@ function log(line: string): void {
   Deno.stderr.writeSync(new TextEncoder().encode(`${line}\n`));
 }
 
-/** Dependencies of the time API. */
 export interface TimeApiDeps {
   readonly server: () => string;
   readonly query: (server: string, signal: AbortSignal) => Promise<Measurement>;
 }
 
-/** Each query holds a socket until its deadline. */
+/** Maximum number of concurrent queries. Each holds a socket until its deadline. */
 const MAX_QUERIES = 8;
-/** Maximum length of a DNS name. */
 const MAX_SERVER_LENGTH = 253;
 
 /** time.TimeService: compares the local clock with the server in use, or with a given one. */

@@ -112,7 +112,7 @@ function clamp(value: bigint, { low, high }: Interval): bigint {
   return greater(low, lesser(high, value));
 }
 
-/** Weighted by the inverse of the distance. */
+/** Returns the mean offset, weighted by the inverse of each measurement's distance. */
 function weightedOffset(measurements: readonly Measurement[]): bigint {
   const scale = 1_000_000_000_000_000n;
   let sum = 0n;

@@ -30,7 +30,6 @@ export interface Measurement {
   readonly localNs: bigint;
 }
 
-/** Options for a query. */
 export interface SntpOptions {
   readonly deadlineMs: number;
   /** The clock to measure, in nanoseconds since 1970. */

@@ -1,7 +1,6 @@
 import { createSocket, type Socket } from "node:dgram";
 import { unixNsToNtp } from "$lib/codec/mod.ts";
 
-/** Options for the test server. */
 export interface ResponderOptions {
   /** How far its clock is ahead of this machine's, in milliseconds. */
   readonly aheadMs?: number;

@@ -38,7 +38,6 @@ export interface Clock {
   hardwareNs(): bigint | undefined;
 }
 
-/** Dependencies of timed. */
 export interface TimedDeps extends SourcesDeps {
   readonly clock: Clock;
   /** System time in nanoseconds since 1970. */
@@ -82,7 +81,6 @@ export class Timed {
     return this.#settings?.servers ?? [DEFAULT_SERVER];
   }
 
-  /** Applies new settings. */
   configure(settings: TimedSettings): void {
     const former = this.#settings;
     this.#settings = settings;

@@ -18,7 +18,7 @@ const GUESSES = { burst: 5, perSecond: 0.1, maxKnown: 1_024 } as const;
  * use up the limit for all clients.
  */
 const NETWORK = { burst: 100, perSecond: 10, maxKnown: 1_024 } as const;
-/** Limits for all addresses together, as signing takes CPU time. */
+/** The rate limit for all addresses together, because signing takes CPU time. */
 const ALL = { burst: 200, perSecond: 20, maxKnown: 1 } as const;
 
 /** Admits or refuses a call before its body is read. */

@@ -56,7 +56,6 @@ function log(line: string): void {
   Deno.stderr.writeSync(new TextEncoder().encode(`${line}\n`));
 }
 
-/** Options for trustd. */
 export interface TrustdOptions {
   readonly host: string;
   readonly port: number;

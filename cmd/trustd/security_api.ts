@@ -71,11 +71,10 @@ export interface Grant {
   readonly withheld: readonly string[];
 }
 
-/** Maximum number of names in one certificate. */
 const MAX_NAMES = 64;
 /** Limit of X.509. */
 const MAX_COMMON_NAME = 64;
-/** Any certificate may contain these. */
+/** Any certificate may contain these loopback addresses and names. */
 const LOOPBACK: ReadonlySet<string> = new Set(["127.0.0.1", "::1", "localhost"]);
 
 /**

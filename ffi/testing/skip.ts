@@ -3,7 +3,6 @@
 /** The function of a test. */
 export type Body = (t: Deno.TestContext) => void | Promise<void>;
 
-/** Returns whether the program `name` is on the PATH. */
 export function hasProgram(name: string): boolean {
   const path = `${Deno.env.get("PATH") ?? ""}:/usr/sbin:/sbin`;
   return path.split(":").some((dir) => dir !== "" && exists(`${dir}/${name}`));

@@ -7,7 +7,7 @@ export type Backend = "machined" | "networkd" | "timed";
 /** How a node treats the calls of one method. */
 export interface MethodPolicy {
   readonly backend: Backend;
-  /** A client needs one of them. */
+  /** A client needs one of these roles. */
   readonly roles: readonly AccessRole[];
   /** The calls in the audit log. `secrets`: those that read a sensitive kind of resources. */
   readonly audit: "all" | "secrets" | "none";
@@ -33,7 +33,9 @@ const OPERATOR: Row = { roles: ["os:operator"], audit: "all" };
 const BACKUP: Row = { roles: ["os:etcd:backup"], audit: "all" };
 const READER: Row = { roles: ["os:reader"], audit: "none" };
 const ETCD_READER: Row = { roles: ["os:reader", "os:etcd:backup"], audit: "none" };
-/** The handlers give sensitive kinds only to administrators. */
+/**
+ * Readers may call these methods, because the handlers give sensitive kinds only to administrators.
+ */
 const RESOURCES: Row = { roles: ["os:reader"], audit: "secrets", maintenance: true };
 const RESOURCE_METHODS: Readonly<Record<string, Row>> = {
   Get: RESOURCES,

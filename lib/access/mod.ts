@@ -65,7 +65,7 @@ export interface CallOrigin {
   readonly fingerprint: string;
 }
 
-/** A process of this node: only root reaches its sockets. */
+/** The origin of calls from a process of this node. Only root can reach its sockets. */
 export const LOCAL_ORIGIN: CallOrigin = { roles: ["os:admin"], address: "unix", fingerprint: "" };
 
 /** The header with the roles of the client, as in current Talos. */

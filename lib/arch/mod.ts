@@ -14,7 +14,6 @@
 /** The name in Debian, Go and OCI images. */
 export type ArchName = "amd64" | "arm64";
 
-/** A processor architecture. */
 export interface Arch {
   readonly name: ArchName;
   /** The name in `uname -m`, Deno and QEMU. */
@@ -31,7 +30,6 @@ export interface Arch {
   readonly console: string;
 }
 
-/** The architectures by name. */
 export const ARCHS: Readonly<Record<ArchName, Arch>> = {
   amd64: {
     name: "amd64",

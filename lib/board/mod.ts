@@ -18,7 +18,6 @@ export type FirmwareSource =
   | { readonly deviceTree: string }
   | { readonly text: string };
 
-/** A kind of board. */
 export interface Board {
   /** The value of `talos.board` and of `--board`. */
   readonly name: string;
@@ -55,7 +54,6 @@ const RASPBERRY_PI_4: Board = {
   },
 };
 
-/** All boards. */
 export const BOARDS: readonly Board[] = [RASPBERRY_PI_4, GENERIC];
 
 /** Returns the board with this name. @throws {TypeError} when there is none */

@@ -9,12 +9,12 @@ export const GRUB_FILES = {
   script: "/loader/grub.cfg",
   /** Has `tried` and `starts`. GRUB overwrites it in place, since it cannot rename files. */
   counters: "/loader/grub.env",
-  /** Has `disk`, the record of the system disk. */
+  /** This file has the variable `disk`, which is the record of the system disk. */
   disk: "/loader/disk.env",
 } as const;
 
 const HEADER = "# GRUB Environment Block\n";
-/** GRUB can only save values into the padding of a block. */
+/** The size of an environment block. GRUB can only save values into its padding. */
 const BLOCK_BYTES = 1024;
 
 /** Returns the lines from which `load_env` reads these values. */

@@ -161,7 +161,6 @@ export class SlotError extends Error {
 /** Number of boot attempts of a new release. */
 const TRIES = 1;
 
-/** Returns the slot that is not running. */
 export function otherSlot(slot: Slot): Slot {
   return slot === "a" ? "b" : "a";
 }

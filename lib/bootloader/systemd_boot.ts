@@ -67,7 +67,7 @@ export class SystemdBoot implements Bootloader {
     for (const name of [VARIABLES.oneShot, VARIABLES.starts]) this.variables.remove(name);
   }
 
-  /** systemd-boot has renamed the entry itself. */
+  /** Has nothing to do, because systemd-boot has renamed the entry itself. */
   async open(): Promise<void> {}
 
   async readFailure(): Promise<string | undefined> {

@@ -136,7 +136,7 @@ function evaluate(subject: Subject, expression: string, facts: object, more = {}
   }
 }
 
-/** Further lines of the library's errors repeat the expression. */
+/** Returns the first line of an error of the library. Further lines only repeat the expression. */
 function firstLine(error: unknown): string {
   return messageOf(error).split("\n", 1)[0] ?? "";
 }

@@ -34,7 +34,6 @@ export type Values<F extends Flags> = {
   readonly [K in keyof F]: F[K] extends Flag<infer T> ? T : never;
 };
 
-/** Options of all types of flags. */
 export interface FlagOptions<T> {
   readonly short?: string;
   readonly fallback?: T;
@@ -71,7 +70,6 @@ export function splitList(text: string): string[] {
   return text.split(",").map((item) => item.trim()).filter((item) => item !== "");
 }
 
-/** Functions that create flags. */
 export const flag = {
   boolean: (summary: string, options: FlagOptions<boolean> = {}): Flag<boolean> =>
     make("bool", summary, false, options, parseBoolean),
@@ -224,7 +222,6 @@ export class ExitStatus extends Error {
   }
 }
 
-/** No positional arguments. */
 export const NO_ARGS: Arguments = { usage: "", min: 0, max: 0 };
 
 /** Requires exactly the arguments in `usage`, such as `<path>`. */

@@ -10,7 +10,6 @@ import {
 } from "./command.ts";
 import { repeatedFlag } from "./options.ts";
 
-/** A parsed command line. */
 export interface Parsed {
   readonly flags: Readonly<Record<string, unknown>>;
   readonly args: readonly string[];

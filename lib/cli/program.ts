@@ -98,7 +98,6 @@ function shownFallback(flag: Flag<unknown>): string {
   return value ? String(value) : "";
 }
 
-/** Output functions of a program. */
 export interface Output {
   out(text: string | Uint8Array): void;
   err(text: string): void;

@@ -48,7 +48,6 @@ function spent({ start }: Step): string {
   return formatDuration(Math.round((performance.now() - start) / 1000) * 1000);
 }
 
-/** Runs steps one after the other. */
 export class Steps {
   #step: Step | undefined;
 

@@ -14,7 +14,6 @@
 import { canonicalIp, classPrefix, maskPrefix, parseIpv4 } from "$lib/codec/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 
-/** An argument. `value` is undefined when there is no `=`. */
 export interface CmdlineArgument {
   readonly key: string;
   readonly value?: string;
@@ -48,7 +47,6 @@ export class KernelCmdline {
     return this.args.filter((arg) => arg.key === key).map((arg) => arg.value ?? "");
   }
 
-  /** Returns the first value of `key`. */
   first(key: string): string | undefined {
     return this.all(key)[0];
   }

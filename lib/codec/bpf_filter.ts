@@ -15,7 +15,7 @@ const SOURCE_X = 0x08;
 const RETURN_A = 0x10;
 const X_TO_A = 0x80;
 
-/** A division by zero has no result, and rejects the packet. */
+/** The arithmetic operations. A division by zero has no result, and rejects the packet. */
 const ARITHMETIC: Readonly<Record<number, (a: number, b: number) => number>> = {
   0x00: (a, b) => a + b,
   0x10: (a, b) => a - b,

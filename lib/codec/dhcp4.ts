@@ -324,7 +324,7 @@ const AT = {
 const COOKIE = 0x63825363;
 const ETHERNET = 1;
 const BROADCAST = 0x8000;
-/** Old relays drop messages that are shorter than BOOTP requires. */
+/** Messages are padded to BOOTP's minimum size, because old relays drop shorter ones. */
 const MINIMUM_SIZE = 300;
 
 /**

@@ -13,7 +13,6 @@ export interface Dhcp6Message {
   readonly unknown?: readonly number[];
 }
 
-/** The supported options. */
 export interface Dhcp6Options {
   /** The DUIDs of client and server. */
   readonly clientId?: Uint8Array;
@@ -42,14 +41,12 @@ export interface Dhcp6Identity {
   readonly status?: number;
 }
 
-/** An address with its lifetimes. */
 export interface Dhcp6Address {
   readonly address: string;
   readonly preferredSeconds: number;
   readonly validSeconds: number;
 }
 
-/** Message types. */
 export const DHCP6_TYPE = {
   SOLICIT: 1,
   ADVERTISE: 2,
@@ -79,7 +76,7 @@ export const DHCP6_OPTION = {
 
 /** Codes inside of the option for NTP. */
 const [NTP_ADDRESS, NTP_NAME] = [1, 3];
-/** A lease is usable if one of these options is malformed. */
+/** A lease is still usable if one of these options is malformed. */
 const DISPENSABLE: readonly string[] = ["ntp", "sntp", "hostname"];
 
 /** UDP ports of server and client, and the multicast address of all servers on a link. */
@@ -127,7 +124,6 @@ const FIELDS: { readonly [K in keyof Dhcp6Options]-?: Field<NonNullable<Dhcp6Opt
   domains: { code: DHCP6_OPTION.DOMAINS, read: readDomains, write: writeDomains },
 };
 
-/** Encodes a message. */
 export function encodeDhcp6({ type, xid, options }: Dhcp6Message): Uint8Array<ArrayBuffer> {
   const written = Object.entries(FIELDS).flatMap(([name, { code, write }]) => {
     const value = options[name as keyof Dhcp6Options];

@@ -120,7 +120,6 @@ const SIZE = 28;
 const PREAMBLE = [0, 1, 8, 0, 6, 4];
 const OPERATIONS = { request: 1, reply: 2 } as const;
 
-/** Encodes a packet. */
 export function encodeArp(packet: ArpPacket): Uint8Array<ArrayBuffer> {
   const bytes = new Uint8Array(SIZE);
   bytes.set(PREAMBLE);

@@ -99,7 +99,6 @@ export function canonicalIp(text: string): string {
   return formatIp(parseIp(text));
 }
 
-/** An address and its prefix length. */
 export interface IpPrefix {
   readonly address: string;
   readonly prefix: number;

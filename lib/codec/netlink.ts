@@ -53,7 +53,6 @@ export function viewOf(bytes: Uint8Array): DataView {
   return new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength);
 }
 
-/** Encodes a message. */
 export function encodeMessage(message: Omit<NetlinkMessage, "port">): Uint8Array<ArrayBuffer> {
   const bytes = new Uint8Array(align4(HEADER_SIZE + message.payload.length));
   const view = viewOf(bytes);
@@ -224,10 +223,8 @@ export const RTMGRP = {
   IPV6_ROUTE: 0x400,
 } as const;
 
-/** Address families. */
 export const AF = { INET: 2, INET6: 10 } as const;
 
-/** A message of a generic netlink family. */
 export interface GenericMessage {
   readonly command: number;
   readonly attributes: Uint8Array;

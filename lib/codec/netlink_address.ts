@@ -29,7 +29,7 @@ export interface Address {
   readonly deprecated?: boolean;
   /** Not usable yet: the kernel is still checking whether another host uses it. */
   readonly tentative?: boolean;
-  /** Another host uses it. */
+  /** Whether another host uses this address. */
   readonly duplicate?: boolean;
   /** The creator of the address (IFA_PROTO). Kernels before 5.18 do not store it. */
   readonly protocol?: number;
@@ -155,13 +155,11 @@ export interface Route {
   readonly flags: number;
 }
 
-/** Routing tables. */
 export const RT_TABLE = { MAIN: 254, LOCAL: 255 } as const;
 /** Creators of routes. */
 export const RTPROT = { KERNEL: 2, BOOT: 3, STATIC: 4, DHCP: 16 } as const;
 /** Distances to a destination. */
 export const RT_SCOPE = { UNIVERSE: 0, LINK: 253, HOST: 254 } as const;
-/** Route types. */
 export const RTN = { UNICAST: 1, LOCAL: 2, BROADCAST: 3 } as const;
 /**
  * RTNH_F_ONLINK: the gateway is on the link even if no address of the interface is in its

@@ -140,7 +140,10 @@ export class WireguardKernel {
     });
   }
 
-  /** The kernel assigns the number when it loads the module. */
+  /**
+   * Returns the number of WireGuard's netlink family, which the kernel assigns when it loads the
+   * module.
+   */
   #familyNumber(): number {
     if (this.#family !== undefined) return this.#family;
     const [answer] = this.netlink.request({

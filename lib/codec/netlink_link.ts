@@ -44,7 +44,6 @@ export interface Link {
   readonly altNames?: readonly string[];
   /** For a VLAN: the index of its parent interface, and its ID. */
   readonly vlan?: { readonly parent: number; readonly id: number };
-  /** For a bond: its options. */
   readonly bond?: BondOptions;
   readonly bridge?: BridgeOptions;
 }

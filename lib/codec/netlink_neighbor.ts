@@ -2,7 +2,6 @@
 import { formatIp, formatMac, parseIp } from "./ip.ts";
 import { decodeAttributes, encodeAttributes, viewOf } from "./netlink.ts";
 
-/** A host on a link. */
 export interface Neighbor {
   readonly index: number;
   readonly address: string;

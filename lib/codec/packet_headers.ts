@@ -28,7 +28,7 @@ export function packetHeaders(packet: Uint8Array, hasEthernet: boolean): Uint8Ar
   return kept;
 }
 
-/** A packet that is too short reads as zeros. */
+/** Returns one byte of a packet, or zero beyond its end. */
 function byteAt(packet: Uint8Array, at: number): number {
   return packet[at] ?? 0;
 }

@@ -24,7 +24,6 @@ export interface WireguardDevice {
   readonly peers: readonly WireguardPeer[];
 }
 
-/** A peer of a WireGuard interface. */
 export interface WireguardPeer {
   readonly publicKey: string;
   readonly endpoint?: { readonly address: string; readonly port: number };

@@ -50,7 +50,7 @@ function dropEmptyServers({ machine: { network, time } }: Mutable<MachineConfig>
   if (time?.servers) time.servers = time.servers.filter((one) => one !== "");
 }
 
-/** Templates also leave the address or the names of a host empty. */
+/** Removes the host entries whose address or names a template has left empty. */
 function dropEmptyHosts({ machine: { network } }: Mutable<MachineConfig>, note: Note): void {
   if (!network?.extraHostEntries) return;
   const hosts = network.extraHostEntries
@@ -92,7 +92,7 @@ function dropObsoleteFlags(config: Mutable<MachineConfig>, notes: Violation[]): 
   }
 }
 
-/** The same for the feature gates in the kubelet's file. */
+/** Removes obsolete feature gates from the kubelet's configuration file. */
 function dropObsoleteGates(config: Mutable<MachineConfig>, notes: Violation[]): void {
   const given = config.machine.kubelet?.extraConfig?.featureGates;
   if (!isMapping(given)) return;

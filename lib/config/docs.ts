@@ -88,7 +88,6 @@ A machine accepts a file that breaks only rules marked *warning*.
 or map. \`talosctl apply-config --dry-run\` shows it for your change.
 `;
 
-/** Returns the configuration reference in Markdown. */
 export function configurationMarkdown(): string {
   const rules = rulesByPath();
   const sections = [...schemaObjects()].map(([node, places]) => section(node, places, rules));

@@ -1,7 +1,6 @@
 import type { Example, Field, ObjectNode, RawScalar, SchemaNode } from "./schema/builder.ts";
 import { document, type RawConfig } from "./schema/document.ts";
 
-/** Options for writing a configuration. */
 export interface EncodeOptions {
   /** Adds the first line of each field's documentation as a comment. Default: true. */
   readonly comments?: boolean;
@@ -9,7 +8,7 @@ export interface EncodeOptions {
   readonly examples?: boolean;
 }
 
-/** A comment after a longer line would be off the screen. */
+/** Longer lines get no comment after them, because it would be off the screen. */
 const LONG_LINE = 120;
 
 /** Returns a configuration as YAML, with documentation as comments. */

@@ -87,7 +87,6 @@ export interface RuleContext {
   readonly modules?: ReadonlySet<string>;
 }
 
-/** A violation of a rule. */
 export interface Violation {
   readonly path: Path;
   readonly message: string;

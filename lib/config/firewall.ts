@@ -81,7 +81,6 @@ export function closedApiFault(machine: Pick<MachineSection, "network">): string
   return `no host could connect to the API; admit your network to TCP port ${APID_PORT}`;
 }
 
-/** A peer of a WireGuard interface. */
 export interface TunnelPeer {
   /** The name of the interface, and its index in `machine.network.interfaces`. */
   readonly name: string;
@@ -91,7 +90,6 @@ export interface TunnelPeer {
   readonly port: number | undefined;
 }
 
-/** Returns the peers of all WireGuard interfaces. */
 export function tunnelPeers({ network }: Pick<MachineSection, "network">): TunnelPeer[] {
   return (network?.interfaces ?? []).flatMap(({ interface: name, ignore, wireguard }, index) =>
     (ignore ? [] : wireguard?.peers ?? []).map((peer) => {

@@ -45,7 +45,6 @@ import {
   talos1Kind,
 } from "./yaml.ts";
 
-/** A parsed configuration. */
 export interface ParsedConfig {
   readonly text: string;
   /** Absent when there are errors. Use `validateConfig` to check the values. */
@@ -66,7 +65,6 @@ export interface ParsedConfig {
   readonly unsupported?: readonly Finding[];
 }
 
-/** Options for parsing a configuration. */
 export interface ParseOptions {
   /**
    * Set for files that this system wrote with `encodeConfig`. They may have more lines than
@@ -145,7 +143,6 @@ function missingSections(raw: RawConfig, errors: readonly Finding[]): Finding[] 
   return findings;
 }
 
-/** Maximum number of findings that are kept. */
 const MAX_FINDINGS = 500;
 /** Maximum number of values read through aliases. Stops "billion laughs" files. */
 export const MAX_ALIASED = 5_000;

@@ -8,7 +8,10 @@ import type { SchemaNode } from "./schema/builder.ts";
 import { document } from "./schema/document.ts";
 import { unsupported as unsupportedRule } from "./validate/value_rules.ts";
 
-/** From the mildest. `accepted` has no effect and needs none. */
+/**
+ * The possible results, the mildest first. `accepted` means that a field has no effect and needs
+ * none.
+ */
 const RESULTS = ["works", "accepted", "warning", "refused"] as const;
 type Result = typeof RESULTS[number];
 
@@ -119,7 +122,6 @@ system checks a whole file, including its values. [Coming from Talos 1.x](from-t
 other differences.
 `;
 
-/** Returns the page in Markdown. */
 export function supportMarkdown(): string {
   const all = talosSupport();
   const having = (result: Result) => all.filter((one) => one.result === result);

@@ -4,9 +4,7 @@ import type { Value } from "./schema/builder.ts";
 import type { MachineSection } from "./schema/document.ts";
 import type { encryption, provisioning, userVolume } from "./schema/storage.ts";
 
-/** The encryption of a volume. */
 export type Encryption = Value<typeof encryption>;
-/** One of its keys. */
 export type EncryptionKey = Encryption["keys"][number];
 /** The disk and the size of a volume. */
 export type Provisioning = Value<typeof provisioning>;

@@ -41,7 +41,6 @@ const MAX_DEPTH = 200;
  */
 const MAX_SYNTAX_ERRORS = 10;
 
-/** A parsed stream of YAML documents. */
 export interface YamlStream {
   readonly documents: readonly Document[];
   readonly lines: LineCounter;
@@ -125,7 +124,6 @@ function* boundedTokens(
   yield* parser.end();
 }
 
-/** The aliases of a document. */
 export interface Aliases {
   /** The node of each alias: the last anchor of that name before it. */
   readonly aliases: ReadonlyMap<Alias, Node>;
@@ -209,7 +207,6 @@ export function findConfig(documents: readonly Document[]): {
   return { missing: `config not found${instead}` };
 }
 
-/** Maximum size of a configuration. */
 export const MAX_CONFIG_BYTES = 4 * 1024 * 1024;
 
 /** Maximum size of a configuration that may be parsed on the main thread; see `parseConfig`. */

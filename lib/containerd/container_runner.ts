@@ -24,7 +24,6 @@ export interface RootDirectory {
   readonly directory: string;
 }
 
-/** Options for a service that runs a container. */
 export interface ContainerRunnerOptions {
   /** The containerd to use, including its namespace. */
   readonly containerd: Containerd;
@@ -196,7 +195,6 @@ const RUNTIME = "io.containerd.runc.v2";
 /** Time for a killed process to exit in milliseconds. */
 const KILL_MS = 30_000;
 
-/** The properties of a new container. */
 export interface NewContainer {
   readonly id: string;
   readonly image: UnpackedImage | RootDirectory;

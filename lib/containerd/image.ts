@@ -267,7 +267,6 @@ function strings(value: unknown): string[] {
   return Array.isArray(value) ? value.filter((entry) => typeof entry === "string") : [];
 }
 
-/** The parts of an image name. */
 export interface ImageReference {
   /** Host of the registry, with a port if given. */
   readonly registry: string;

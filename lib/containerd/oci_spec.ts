@@ -184,7 +184,6 @@ export interface ContainerSpec {
   readonly rlimits?: Readonly<Record<string, number>>;
 }
 
-/** An image in a registry. */
 export interface ContainerImage {
   /** `registry/repository:tag` or `…@sha256:…`. */
   readonly reference: string;

@@ -156,7 +156,7 @@ function mirrorLines(
   return lines;
 }
 
-/** The registry of docker.io has another host name. */
+/** Returns the server of a registry. That of docker.io has another host name. */
 function serverOf(registry: string): string {
   return registry === "docker.io" ? "registry-1.docker.io" : registry;
 }

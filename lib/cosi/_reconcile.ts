@@ -17,7 +17,6 @@ import {
   StateError,
 } from "./resource.ts";
 
-/** Dependencies of a run besides its controller. */
 export interface RunDeps {
   readonly state: State;
   readonly clock: Clock;

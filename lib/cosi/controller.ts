@@ -65,7 +65,7 @@ export interface ControllerRuntime {
    * end of a pass removes the outputs that it did not put, and resets the backoff.
    */
   passes(): AsyncGenerator<Pass, void>;
-  /** Requests a pass. For changes outside of the state. */
+  /** Requests a pass, for a change outside of the resource state. */
   wake(): void;
   /** Requests a pass after each change of a value outside of the state, until this run is over. */
   wakeOn(value: { watch(signal: AbortSignal): AsyncIterable<unknown> }): void;

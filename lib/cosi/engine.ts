@@ -107,7 +107,6 @@ export class ControllerEngine {
   }
 }
 
-/** Dependencies of a runner besides its controller. */
 export interface RunnerDeps {
   readonly state: State;
   readonly clock: Clock;
@@ -145,7 +144,6 @@ class Runner {
     return this.#ended || this.#trigger.idle;
   }
 
-  /** Number of consecutive failures. */
   get failures(): number {
     return this.#backoff.failures;
   }

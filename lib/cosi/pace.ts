@@ -53,7 +53,6 @@ export class PassTrigger {
     return this.#resume !== undefined && !this.#due;
   }
 
-  /** Requests a pass. */
   request(): void {
     this.#due = true;
     this.#resume?.();

@@ -3,7 +3,6 @@
 /** `tearingDown`: the resource will be destroyed once its finalizers are removed. */
 export type Phase = "running" | "tearingDown";
 
-/** Metadata of every resource. */
 export interface Metadata {
   readonly namespace: string;
   readonly type: string;
@@ -62,7 +61,6 @@ export function inNamespace<Spec>({ type }: Kind<Spec>, namespace: string): Kind
   return { namespace, type };
 }
 
-/** Whether two kinds have the same type and namespace. */
 export function sameKind(a: Kind, b: Kind): boolean {
   return a.type === b.type && a.namespace === b.namespace;
 }
@@ -181,7 +179,6 @@ export class StateError extends Error {
   }
 }
 
-/** Whether `error` is a StateError of this kind. */
 export function isStateError(error: unknown, kind: StateFault): boolean {
   return error instanceof StateError && error.kind === kind;
 }
@@ -192,7 +189,6 @@ export interface ResourceEvent<Spec = unknown> {
   readonly resource: Resource<Spec>;
 }
 
-/** Options for a watch. */
 export interface WatchOptions {
   /** Watches a single resource. Default: all of the kind. */
   readonly id?: string;
@@ -202,7 +198,6 @@ export interface WatchOptions {
 
 /** The read operations of a state. The resource API offers them too. */
 export interface StateReader {
-  /** Returns a resource, or undefined when it does not exist. */
   resource<Spec>(kind: Kind<Spec>, id: string): Promise<Resource<Spec> | undefined>;
   /** Returns all resources of a kind, sorted by ID. */
   list<Spec>(kind: Kind<Spec>): Promise<Resource<Spec>[]>;
@@ -215,7 +210,6 @@ export interface StateReader {
   watch<Spec>(kind: Kind<Spec>, options?: WatchOptions): AsyncGenerator<ResourceEvent<Spec>, void>;
 }
 
-/** Options for a change. */
 export interface WriteOptions {
   /** The controller that makes the change. Only its owner can change a resource that has one. */
   readonly owner?: string;

@@ -54,7 +54,6 @@ export {
 const DEFAULT_INTERVAL_SECONDS = 5;
 const MAX_INTERVAL_SECONDS = 3600;
 
-/** The health of a component. */
 export class HealthState {
   /** Whether the first pass is done. */
   ready = false;
@@ -190,7 +189,6 @@ function parseHealth(text: string): HealthState {
 /** Maximum size of a request. No method of these components needs more. */
 const REQUEST_LIMIT_BYTES = 64 * 1024;
 
-/** A server that listens. */
 export interface RunningServer {
   /** Ends every call and stops listening. */
   close(): Promise<void>;

@@ -16,7 +16,6 @@ export interface DaemonSettings {
   readonly metricsd: MetricsdSettings;
 }
 
-/** The settings of metricsd. */
 export interface MetricsdSettings {
   /** Empty for all addresses. */
   readonly address: string;
@@ -47,9 +46,7 @@ export type ApidSettings =
   | { readonly mode: "node" | "maintenance"; readonly identity: ApidIdentity }
   | { readonly mode: "closed" };
 
-/** The settings of networkd. */
 export interface NetworkdSettings {
-  /** The kernel arguments. */
   readonly cmdline: string;
   /** Whether the machine has a configuration. */
   readonly configured: boolean;
@@ -80,7 +77,6 @@ export const NETWORK_RESET_ARGUMENT = "talos.network.reset";
 /** The section `machine.network` of the configuration. */
 export type NetworkSection = NonNullable<MachineConfig["machine"]["network"]>;
 
-/** The settings of timed. */
 export interface TimedSettings {
   /** At least one time server. The time that a majority of them agrees on is used. */
   readonly servers: readonly string[];
@@ -93,7 +89,6 @@ export interface TimedSettings {
   readonly casValidFromMs: number;
 }
 
-/** The settings of trustd. */
 export interface TrustdSettings {
   /** The machine CA with its key. */
   readonly ca: PemPair;

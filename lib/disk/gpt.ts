@@ -5,9 +5,7 @@ import { crc32 } from "node:zlib";
 export interface GptPartition {
   /** Number in the table and in the device name, from 1. */
   readonly number: number;
-  /** GUID of the partition type. */
   readonly type: string;
-  /** GUID of this partition. */
   readonly id: string;
   readonly name: string;
   readonly firstSector: number;
@@ -24,7 +22,6 @@ export interface Gpt {
   readonly partitions: readonly GptPartition[];
 }
 
-/** GUIDs of partition types. */
 export const PARTITION_TYPE = {
   esp: "c12a7328-f81f-11d2-ba4b-00a0c93ec93b",
   linux: "0fc63daf-8483-4772-8e79-3d69d8477de4",
@@ -261,7 +258,6 @@ export function lastAligned(disk: Pick<Gpt, "sectorBytes" | "sectors">): number 
   return Math.floor((usableSectors(disk).last + 1) / step) * step;
 }
 
-/** Size of a GUID. */
 export const GUID_BYTES = 16;
 
 /** Offset of each byte of the text: the first three groups are little endian. */

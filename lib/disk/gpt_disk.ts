@@ -22,7 +22,6 @@ export class GptError extends Error {
   override readonly name = "GptError";
 }
 
-/** The result of reading a partition table. */
 export interface GptReading {
   readonly gpt: Gpt;
   /** The problem with the other copy. Writing the table repairs it. */

@@ -173,7 +173,6 @@ export interface MappedSegment {
   readonly params: string;
 }
 
-/** A logical volume to activate. */
 export interface LogicalVolume {
   readonly group: string;
   readonly name: string;

@@ -24,7 +24,6 @@ export type MetaName = keyof typeof META;
 /** Values by their number, 1 to 65535. */
 export type MetaValues = ReadonlyMap<number, Uint8Array>;
 
-/** The result of reading META. */
 export interface MetaReading {
   readonly values: MetaValues;
   /** Why one or both copies are invalid. If both are, there are no values. Writing repairs them. */

@@ -23,7 +23,6 @@ export interface BlockDevice extends Probe {
   readonly sizeBytes: number;
 }
 
-/** The device of a volume. */
 export interface Volume {
   readonly device: BlockDevice;
   /** Whether it has to be formatted: it is blank, or formatting it was interrupted. */
@@ -227,7 +226,7 @@ export async function markInstalling(device: BlockFile): Promise<void> {
   await device.flush();
 }
 
-/** Writes on a blank partition which one has its volume instead. */
+/** Marks a blank partition with the ID of the partition that has its volume instead. */
 export async function markMoved(device: BlockFile, partitionId: string): Promise<void> {
   await device.write(0, encodeMarker(`moved ${partitionId}`));
   await device.flush();

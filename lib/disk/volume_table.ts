@@ -14,7 +14,7 @@ export function isVolumeName(name: string): boolean {
 
 /** What a disk contains. */
 export interface VolumeTable {
-  /** Without partitions if the disk has no table. */
+  /** This table has no partitions if the disk has no partition table. */
   readonly gpt: Gpt;
   /** `volumes`: only partitions of volumes. `other`: anything else, which must not be changed. */
   readonly content: "nothing" | "volumes" | "other";

@@ -30,12 +30,10 @@ export const SECTION = {
   flags: 36,
 } as const;
 
-/** The headers of a program. */
 export interface PeHeaders {
   readonly view: DataView<ArrayBuffer>;
   /** Offset of the number of sections. */
   readonly countAt: number;
-  /** Number of sections. */
   readonly count: number;
   /** Offset of the optional header. */
   readonly optional: number;

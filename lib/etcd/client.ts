@@ -170,7 +170,6 @@ export async function readLocalKeys(
   return { clusterId: header.cluster_id, values };
 }
 
-/** Writes a key. */
 export async function writeKey(
   etcd: EtcdClient,
   key: string,
@@ -180,7 +179,6 @@ export async function writeKey(
   await etcd.call("kv/put", { key: base64(key), value: base64(value) }, call);
 }
 
-/** Deletes a key. */
 export async function deleteKey(etcd: EtcdClient, key: string, call: EtcdCall = {}): Promise<void> {
   await etcd.call("kv/deleterange", { key: base64(key) }, call);
 }
@@ -246,7 +244,6 @@ export async function checkHealth(etcd: EtcdClient, call: EtcdCall = {}): Promis
   await readKey(etcd, "health", call);
 }
 
-/** Options for a mutex. */
 export interface MutexOptions {
   readonly name: string;
   /** Time in seconds after which a crashed holder loses the mutex. Default: 60. */

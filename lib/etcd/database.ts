@@ -18,9 +18,9 @@ const META = {
   checksum: 72,
   end: 80,
 } as const;
-/** A restore fails without them. */
+/** The buckets that a snapshot must have. A restore fails without them. */
 const BUCKETS = ["key", "meta", "members", "members_removed"];
-/** Far more than the height of any real tree. */
+/** Limits the depth of the search. It is far more than the height of any real tree. */
 const MAX_DEPTH = 64;
 
 type File = Pick<Deno.FsFile, "seekSync" | "readSync">;
@@ -156,7 +156,7 @@ class Database {
     throw new Damage(`it has no bucket "${name}"`);
   }
 
-  /** A small bucket has its only page in its value. */
+  /** Yields the entries of a bucket. A small bucket has its only page inside its value. */
   bucketEntries(bucket: Buffer, { onlyLast = false } = {}): Generator<Entry, undefined> {
     const root = numberAt(bucket, 0);
     const bounds = { depth: 0, onlyLast };

@@ -6,9 +6,9 @@ import { type EtcdCall, type EtcdClient, readLocalKeys, writeKey } from "./clien
 
 /** The start of all these keys. */
 export const HISTORY_PREFIX = "talos:v1:history/";
-/** Followed by the ID of each cluster that has had this data. */
+/** This prefix is followed by the ID of each cluster that has had this data. */
 const CLUSTER_PREFIX = `${HISTORY_PREFIX}cluster/`;
-/** Its value is `<cluster ID> <revision>`. */
+/** The value of this key is `<cluster ID> <revision>`. */
 const RESTORE_KEY = `${HISTORY_PREFIX}restore`;
 /** Exists from a restore until the credentials that the configuration has replaced are deleted. */
 export const CLEANUP_KEY = `${HISTORY_PREFIX}cleanup`;

@@ -1,6 +1,5 @@
 import { type EtcdCall, type EtcdClient, EtcdError } from "./client.ts";
 
-/** A member of the etcd cluster. */
 export interface Member {
   /** Decimal number, as in etcd's JSON. */
   readonly id: string;
@@ -44,7 +43,6 @@ export async function addMember(
   return { member: memberOf(member), members: members.map(memberOf) };
 }
 
-/** Removes a member. */
 export async function removeMember(
   etcd: EtcdClient,
   id: string,
@@ -110,9 +108,8 @@ function memberOf(raw: RawMember): Member {
   };
 }
 
-/** The status of a member. */
 export interface MemberStatus {
-  /** Each bootstrap and each restore makes a new one. */
+  /** Each bootstrap and each restore creates a new cluster ID. */
   readonly clusterId: string;
   readonly memberId: string;
   readonly leader: string;

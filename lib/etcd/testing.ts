@@ -80,7 +80,6 @@ export function freePort(): number {
   }
 }
 
-/** A running member. */
 export interface RunningMember extends AsyncDisposable {
   readonly name: string;
   readonly clientUrl: string;
@@ -92,7 +91,6 @@ export interface RunningMember extends AsyncDisposable {
   stop(): Promise<void>;
 }
 
-/** Options for starting a member. */
 export interface MemberStart {
   readonly name: string;
   readonly clientPort?: number;
@@ -108,7 +106,6 @@ export interface MemberStart {
   readonly address?: string;
   /** Command that runs the program, for example in a network namespace. */
   readonly wrapper?: readonly string[];
-  /** Additional flags. */
   readonly flags?: readonly string[];
 }
 

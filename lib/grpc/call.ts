@@ -28,7 +28,6 @@ import { type Peer, sessionPeer } from "./peer.ts";
 import { deadlineExceeded, formatTimeout } from "./request.ts";
 import { OK, readStatus, type Status, statusOfHttp, statusOfReset } from "./status.ts";
 
-/** A call to make. */
 export interface CallRequest {
   /** Path of the method, such as `/machine.MachineService/Version`. */
   readonly path: string;
@@ -242,7 +241,6 @@ function metadataOf(fields: HeaderFields): Headers {
   return metadata;
 }
 
-/** Options of a transport. */
 export interface TransportOptions extends ChannelOptions {
   /** Default deadline of a unary call in milliseconds. Default: 30,000. Streams have none. */
   readonly timeoutMs?: number;
@@ -250,7 +248,6 @@ export interface TransportOptions extends ChannelOptions {
   readonly messageBytes?: number;
 }
 
-/** Options of a transport over TLS. */
 export interface TlsOptions extends TransportOptions, Partial<Identity> {
   readonly host: string;
   readonly port: number;
@@ -266,7 +263,6 @@ export interface SessionTransport extends Transport {
 
 const UNARY_MS = 30_000;
 
-/** Returns a transport to a server on a unix socket. */
 export function unixTransport(path: string, options: TransportOptions = {}): SessionTransport {
   return transport(new Channel(path, dialUnix(path), options), options);
 }
@@ -280,7 +276,6 @@ export function tlsTransport(options: TlsOptions): SessionTransport {
   return transport(channel, options);
 }
 
-/** Returns a transport over `channel`. */
 export function transport(channel: Channel, options: TransportOptions = {}): SessionTransport {
   const { timeoutMs: unaryMs = UNARY_MS, messageBytes } = options;
   const limits = messageBytes === undefined ? {} : { messageBytes };

@@ -168,7 +168,6 @@ export interface TlsTarget {
   readonly pin?: string;
 }
 
-/** Connects to a unix socket. */
 export function dialUnix(path: string): Dial {
   return (ms) => whenReady(net.connect(path), "connect", path, ms);
 }

@@ -8,7 +8,6 @@ import { limitTlsInput } from "./tls_input.ts";
 /** Handles a request. Called when its headers have arrived, before any of its body is read. */
 export type OnStream = (stream: Http2Stream, headers: HeaderFields) => void;
 
-/** Limits of one server. */
 export interface ServerLimits {
   /** Connections after their handshake. Above it, the network that has the most loses one. */
   readonly maxConnections: number;
@@ -104,7 +103,6 @@ interface Connection {
   refused: boolean;
 }
 
-/** Options of the connections of one server. */
 export interface ConnectionOptions {
   readonly onStream: OnStream;
   readonly limits?: Partial<ServerLimits>;
@@ -112,7 +110,6 @@ export interface ConnectionOptions {
   readonly onRefused?: (peer: string, reason: string) => void;
 }
 
-/** The connections of one server. */
 export class Connections {
   readonly limits: ServerLimits;
   /** Sum of the waiting bytes of all open connections. */
@@ -120,12 +117,12 @@ export class Connections {
   readonly #open = new Map<net.Socket, Connection>();
   /** Connections in their TLS handshake, oldest first, without those that were dropped. */
   readonly #handshakes = new Set<Connection>();
-  /** Connections after it, without those that were dropped. */
+  /** The connections that have completed the handshake, without those that were dropped. */
   readonly #served = new Set<Connection>();
   /** Includes closed sockets: a refused one is often closed before the refusal is reported. */
   readonly #bySocket = new WeakMap<net.Socket, Connection>();
   readonly #checkMs: number;
-  /** Runs only while there are connections. */
+  /** The timer of the periodic check. It runs only while there are connections. */
   #check: ReturnType<typeof setInterval> | undefined;
   #garbageBytes = 0;
   #draining = false;
@@ -143,7 +140,6 @@ export class Connections {
     return this.#open.size;
   }
 
-  /** Adds a connection. */
   accept(socket: net.Socket): void {
     const now = performance.now();
     const connection: Connection = {

@@ -151,7 +151,6 @@ export function lengthDelimited(tag: number, bytes: Uint8Array): Uint8Array {
   return concatBytes([Uint8Array.of(tag), varint(bytes.length), bytes]);
 }
 
-/** Encodes a protobuf varint. */
 export function varint(value: number): Uint8Array {
   const bytes: number[] = [];
   while (value > 0x7f) {

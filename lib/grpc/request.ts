@@ -151,7 +151,6 @@ export interface OpenCall {
   fail(status: Status): void;
 }
 
-/** Limits on the calls of one server. */
 export interface CallLimits {
   /** Open calls. */
   readonly maxCalls: number;
@@ -168,7 +167,7 @@ export class CallRegistry {
   readonly #calls = new Map<OpenCall, number>();
   readonly #limits: CallLimits;
   readonly #checkMs: number;
-  /** Ends when it finds no calls. */
+  /** The timer of the periodic check. It stops when there are no calls. */
   #check: ReturnType<typeof setInterval> | undefined;
   #now = performance.now();
   /** One timer serves all deadlines: a timer for each call is expensive. */
@@ -180,7 +179,6 @@ export class CallRegistry {
     this.#checkMs = Math.min(5_000, this.#limits.stallMs / 2);
   }
 
-  /** Number of open calls. */
   get size(): number {
     return this.#calls.size;
   }

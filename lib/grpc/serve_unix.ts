@@ -6,7 +6,6 @@ import { type CallLimits, CallRegistry, type DeadlineRules, DEADLINES } from "./
 import { type GrpcServer, serveStreams } from "./server.ts";
 import { dispatch, type DispatchOptions, type Routes, ServedMethods } from "./service.ts";
 
-/** Options of served services. */
 export interface ServiceOptions {
   /** Maximum size of a request message, or a function that returns it for a method's path. Default: 32 MiB. */
   readonly messageBytes?: DispatchOptions["messageBytes"];
@@ -17,7 +16,6 @@ export interface ServiceOptions {
   readonly onError?: (path: string, error: unknown) => void;
 }
 
-/** Options of services on a unix socket. */
 export interface UnixOptions extends ServiceOptions {
   /** Mode of the socket file. Default: 0600. */
   readonly mode?: number;

@@ -12,7 +12,6 @@ export type Listen =
   | { readonly host: string; readonly port: number }
   | { readonly path: string; readonly mode: number };
 
-/** Options of a server. */
 export interface ServeOptions extends ConnectionOptions {
   readonly listen: Listen;
   /** TLS 1.3. Without it, connections are neither encrypted nor authenticated. */
@@ -31,7 +30,6 @@ export interface ServeOptions extends ConnectionOptions {
   };
 }
 
-/** A server that listens. */
 export interface GrpcServer {
   /** The TCP port; 0 for a unix socket. */
   readonly port: number;

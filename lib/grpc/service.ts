@@ -350,7 +350,6 @@ export interface ServiceRouter {
 /** Adds the services of a server to its router. */
 export type Routes = (router: ServiceRouter) => void;
 
-/** A served method. */
 export interface ServedMethod {
   readonly method: DescMethod;
   /** The implementation. Its request and result are messages, or async iterables where it streams. */
@@ -365,7 +364,6 @@ export class ServedMethods {
     routes({ service: (service, impl) => this.#add(service, impl) });
   }
 
-  /** Returns a method, if it is served. */
   find(service: string, method: string): ServedMethod | undefined {
     return this.#services.get(service)?.get(method);
   }

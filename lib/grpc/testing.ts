@@ -23,7 +23,6 @@ import { readStatus, type Status } from "./status.ts";
 export class TestPki {
   private constructor(readonly ca: PemPair) {}
 
-  /** Creates a CA. */
   static async create(): Promise<TestPki> {
     const subject = { organization: ["talos"] };
     // Old enough for certificates that have expired.
@@ -131,7 +130,6 @@ export class RawClient implements AsyncDisposable {
 
 /** An HTTP/2 server. */
 export interface Http2Backend {
-  /** The open sessions. */
   readonly sessions: ReadonlySet<http2.ServerHttp2Session>;
   /** Returns the number of sessions so far. */
   accepted(): number;

@@ -11,7 +11,6 @@ import type {
   ServiceState,
 } from "./cluster.ts";
 
-/** A health check of a cluster. */
 export interface Check {
   /** Condition to wait for, as in "waiting for <name>". */
   readonly name: string;
@@ -193,7 +192,6 @@ const CONTROL_PLANE_LABELS = [
   "node-role.kubernetes.io/master",
 ] as const;
 
-/** Whether a node has a control plane label. */
 export function isControlPlaneNode({ metadata }: KubeNode): boolean {
   return CONTROL_PLANE_LABELS.some((label) => metadata.labels?.[label] !== undefined);
 }
@@ -247,7 +245,6 @@ function waitReason({ status }: KubePod): string {
     ?.message ?? "";
 }
 
-/** Options for waiting for a healthy cluster. */
 export interface HealthOptions {
   /** Time limit for all checks together. */
   readonly timeoutMs: number;
@@ -369,9 +366,9 @@ async function withServiceProblems(
 
 /** Timeouts for reading a stream. */
 export interface StreamTimeouts {
-  /** For the first message. */
+  /** Time limit for the first message. */
   readonly firstMs: number;
-  /** For each later message. */
+  /** Time limit for each later message. */
   readonly nextMs: number;
 }
 

@@ -33,7 +33,6 @@ export interface MachineReader {
   booted(node: string): Promise<boolean>;
 }
 
-/** A condition in an object's status. */
 export interface KubeCondition {
   readonly type: string;
   readonly status: string;
@@ -119,7 +118,6 @@ export function bootFinished(marks: readonly SequenceMark[]): boolean {
   return !marks.some(({ sequence }) => sequence === "initialize" || sequence === "install");
 }
 
-/** Converts a service from the machine API. */
 export function serviceState({ id, state, health, events }: ServiceInfo): ServiceState {
   return {
     id,

@@ -11,24 +11,20 @@ export class Emitter<
 > {
   readonly #listeners: Listener[] = [];
 
-  /** Calls `listener` for each `name` event. */
   on<Name extends keyof Events>(name: Name, listener: (...args: Events[Name]) => void): this {
     return this.#add(name, listener, false);
   }
 
-  /** Calls `listener` for the next `name` event. */
   once<Name extends keyof Events>(name: Name, listener: (...args: Events[Name]) => void): this {
     return this.#add(name, listener, true);
   }
 
-  /** Removes a listener. */
   off<Name extends keyof Events>(name: Name, listener: (...args: Events[Name]) => void): this {
     const found = this.#listeners.find((one) => one.name === name && one.call === listener);
     if (found) found.call = undefined;
     return this;
   }
 
-  /** Calls the listeners of `name`. */
   protected emit<Name extends keyof Events>(name: Name, ...args: Events[Name]): void;
   protected emit(name: unknown, first?: unknown, second?: unknown): void {
     const listeners = this.#listeners;

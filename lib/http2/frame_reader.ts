@@ -53,7 +53,6 @@ export interface FrameHandler {
   refuse(id: number, code: number): void;
 }
 
-/** Options of a reader. */
 export interface FrameReaderOptions {
   /** Whether the preface of a client is expected. */
   readonly preface: boolean;

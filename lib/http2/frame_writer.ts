@@ -177,7 +177,6 @@ export class FrameWriter {
     this.#frame(FRAME.SETTINGS, FLAG.ACK, 0);
   }
 
-  /** Sends a ping. */
   ping(): void {
     this.#frame(FRAME.PING, 0, 0, 0, 0);
   }

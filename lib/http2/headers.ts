@@ -26,7 +26,6 @@ const REQUEST_PSEUDO: ReadonlySet<string> = new Set([
 const RESPONSE_PSEUDO: ReadonlySet<string> = new Set([":status"]);
 const NO_PSEUDO: ReadonlySet<string> = new Set();
 
-/** The kinds of header blocks. */
 export type BlockKind = "request" | "response" | "trailers";
 
 const PSEUDO: Record<BlockKind, ReadonlySet<string>> = {
@@ -61,7 +60,6 @@ export class FieldCollector {
     return this.bytes > this.limitBytes;
   }
 
-  /** Adds the next field. */
   add(field: Field): void {
     const { name, value: sent } = field;
     this.bytes += name.length + sent.length + 32;

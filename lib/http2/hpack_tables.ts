@@ -6,7 +6,6 @@ const ENTRY_OVERHEAD = 32;
 /** Number of evicted entries at which the array is shifted. */
 const SLACK = 256;
 
-/** One header field. */
 export interface Field {
   readonly name: string;
   readonly value: string;

@@ -2,7 +2,6 @@
 import type { Http2Stream } from "./stream.ts";
 import { DEFAULT_WINDOW } from "./wire.ts";
 
-/** Limits of one connection. */
 export interface SessionLimits {
   /** Streams that the peer may have open. */
   readonly maxStreams: number;

@@ -25,7 +25,6 @@ import {
 import { Http2Stream, type StreamSession } from "./stream.ts";
 import { DEFAULT_WINDOW, ERROR_CODE, Http2Error, MAX_WINDOW, PREFACE, SETTING } from "./wire.ts";
 
-/** Events of a session. */
 export interface SessionEvents {
   /** Server: a request began. Nothing of its body has been read. */
   stream: [stream: Http2Stream, fields: HeaderFields];
@@ -104,7 +103,6 @@ export class Http2Session extends Emitter<SessionEvents> implements FrameHandler
     return this.#destroyed;
   }
 
-  /** Number of open streams. */
   get size(): number {
     return this.#streams.size + this.#unopened.length;
   }

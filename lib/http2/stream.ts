@@ -20,7 +20,6 @@ export interface StreamSession {
   forget(stream: Http2Stream): void;
 }
 
-/** Events of a stream. */
 export interface StreamEvents {
   /** Client: the response began. `ended` when it has neither body nor trailers. */
   response: [fields: HeaderFields, ended: boolean];
@@ -83,7 +82,6 @@ export class Http2Stream extends Emitter<StreamEvents> {
     return this.#id;
   }
 
-  /** Whether the headers were sent. */
   get headersSent(): boolean {
     return this.#headersSent;
   }

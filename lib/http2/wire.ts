@@ -1,7 +1,6 @@
 /** Numbers of HTTP/2 on the wire: RFC 9113, sections 4, 6 and 7. */
 import { Buffer } from "node:buffer";
 
-/** Frame types. */
 export const FRAME = {
   DATA: 0,
   HEADERS: 1,
@@ -18,7 +17,6 @@ export const FRAME = {
 /** Frame flags. The meaning of a bit depends on the frame type. */
 export const FLAG = { ACK: 1, END_STREAM: 1, END_HEADERS: 4, PADDED: 8, PRIORITY: 32 } as const;
 
-/** Names of settings. */
 export const SETTING = {
   HEADER_TABLE_SIZE: 1,
   ENABLE_PUSH: 2,
@@ -46,7 +44,6 @@ export const ERROR_CODE = {
   HTTP_1_1_REQUIRED: 13,
 } as const;
 
-/** The name of an error code. */
 export type ErrorName = keyof typeof ERROR_CODE;
 
 /** Bytes before the payload of each frame. */
@@ -91,7 +88,6 @@ export class ByteWriter {
     return this.#length;
   }
 
-  /** Appends one byte. */
   byte(value: number): void {
     if (this.#length === this.#bytes.length) this.#grow(1);
     this.#bytes[this.#length++] = value;
@@ -109,7 +105,6 @@ export class ByteWriter {
     this.#length = at;
   }
 
-  /** Appends `bytes`. */
   bytes(bytes: Uint8Array): void {
     if (this.#length + bytes.length > this.#bytes.length) this.#grow(bytes.length);
     this.#bytes.set(bytes, this.#length);

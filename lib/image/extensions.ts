@@ -32,7 +32,6 @@ export interface KubeletAdditions {
   readonly writes: readonly string[];
 }
 
-/** An extension in an image. */
 export interface ImageExtension {
   readonly name: string;
   readonly version: string;

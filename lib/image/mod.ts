@@ -12,7 +12,6 @@ import type { ImageExtension } from "./extensions.ts";
 
 export * from "./extensions.ts";
 
-/** A file of an image. */
 export interface Part {
   readonly name: string;
   readonly sizeBytes: number;
@@ -51,7 +50,6 @@ export interface Manifest {
   readonly boards?: readonly string[];
 }
 
-/** Thrown for an invalid manifest or signature. */
 export class ManifestError extends Error {
   override name = "ManifestError";
 }

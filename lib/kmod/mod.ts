@@ -7,7 +7,6 @@
  * @module
  */
 
-/** A kernel module in the image. */
 export interface ModuleEntry {
   /** Path in the module folder. */
   readonly file: string;
@@ -101,7 +100,7 @@ const MAX_MATCHES = 2_000;
 /** Finds the modules for devices. */
 export class AliasMatcher {
   readonly #byBus = new Map<string, Record<"alias" | "name" | "literal", string>[]>();
-  /** A boot asks for each device several times. */
+  /** Caches the matches, because a boot asks for each device several times. */
   readonly #matches = new Map<string, readonly string[]>();
 
   constructor(index: ModuleIndex) {
@@ -131,7 +130,7 @@ export class AliasMatcher {
   }
 }
 
-/** Patterns for ACPI devices begin with `acpi*:`. */
+/** Returns the bus in a modalias or a pattern. Patterns for ACPI devices begin with `acpi*:`. */
 function busOf(alias: string): string {
   return alias.slice(0, alias.indexOf(":") + 1).replace("*", "");
 }

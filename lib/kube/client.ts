@@ -47,7 +47,6 @@ interface KubeTable extends Pick<KubeList<unknown>, "metadata"> {
   readonly rows: readonly { readonly cells: readonly unknown[] }[] | null;
 }
 
-/** Formats of a patch. */
 export type PatchKind = "merge" | "strategic" | "json";
 
 const PATCH_TYPES: Readonly<Record<PatchKind, string>> = {
@@ -101,7 +100,6 @@ export class KubeClient implements Disposable {
     return [...(await this.#discovery.load(apiVersion, signal)).values()];
   }
 
-  /** Returns an object, or undefined when it does not exist. */
   async find<T = KubeObject>(
     type: ResourceType,
     place: ObjectLocation,
@@ -335,13 +333,11 @@ class Discovery {
   }
 }
 
-/** A change of an object. */
 export interface KubeEvent {
   readonly type: "ADDED" | "MODIFIED" | "DELETED";
   readonly object: KubeObject;
 }
 
-/** Options for a watch. */
 export interface WatchOptions {
   readonly signal: AbortSignal;
   readonly namespace?: string;

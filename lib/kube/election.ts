@@ -3,11 +3,9 @@ import { logChanges, messageOf } from "$lib/text/mod.ts";
 import type { KubeClient } from "./client.ts";
 import { hasReason, type ResourceType, TYPES } from "./objects.ts";
 
-/** Options for an election. */
 export interface ElectionOptions {
   readonly kube: Pick<KubeClient, "find" | "create" | "patch">;
   readonly namespace: string;
-  /** Name of the lease. */
   readonly name: string;
   /** Identity of the candidate, different for each process. */
   readonly identity: string;

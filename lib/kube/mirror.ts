@@ -4,7 +4,6 @@ import { messageOf } from "$lib/text/mod.ts";
 import { type KubeClient, pages } from "./client.ts";
 import type { KubeObject, ResourceType } from "./objects.ts";
 
-/** Options for a mirror. */
 export interface MirrorOptions<T extends KubeObject = KubeObject> {
   readonly kube: Pick<KubeClient, "list" | "watch">;
   readonly type: ResourceType;

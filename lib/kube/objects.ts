@@ -1,6 +1,5 @@
 import { HttpError } from "$lib/secure_http/mod.ts";
 
-/** Metadata of a Kubernetes object. */
 export interface ObjectMeta {
   readonly name: string;
   readonly namespace?: string;
@@ -11,7 +10,6 @@ export interface ObjectMeta {
   readonly [field: string]: unknown;
 }
 
-/** A Kubernetes object. */
 export interface KubeObject {
   readonly apiVersion: string;
   readonly kind: string;

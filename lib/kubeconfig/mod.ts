@@ -31,7 +31,6 @@ export interface Rename {
   readonly to: string;
 }
 
-/** Options for merging. */
 export interface MergeOptions {
   readonly onConflict: (component: Component, name: string) => Promise<NameConflictAction>;
   /** New name of the merged context. Empty: keep its name. */

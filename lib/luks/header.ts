@@ -62,7 +62,6 @@ export interface Metadata {
   readonly config: { readonly json_size: string; readonly keyslots_size: string };
 }
 
-/** A parsed header. */
 export interface Header {
   /** Increases with each change. */
   readonly sequence: bigint;

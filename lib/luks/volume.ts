@@ -24,7 +24,6 @@ export interface Key {
   readonly token?: { readonly type: string };
 }
 
-/** An open volume. */
 export interface OpenVolume {
   readonly header: Header;
   /** The key that encrypts the data. Must never be logged. */
@@ -33,7 +32,6 @@ export interface OpenVolume {
   readonly by?: Key;
 }
 
-/** Thrown when no key opens the volume. */
 export class WrongKeyError extends Error {
   override readonly name = "WrongKeyError";
 }
@@ -50,7 +48,7 @@ const SALT_BYTES = 32;
  * PBKDF2 with SHA-256.
  */
 const ITERATIONS = 600_000;
-/** The volume key is random and cannot be guessed. */
+/** Few iterations are enough, because the volume key is random and cannot be guessed. */
 const DIGEST_ITERATIONS = 1000;
 /** Number of key slots in LUKS2. */
 const MAX_SLOTS = 32;

@@ -4,9 +4,7 @@
  * @module
  */
 
-/** TCP port of apid on every node. */
 export const APID_PORT = 50000;
-/** TCP port of trustd on control plane nodes. */
 export const TRUSTD_PORT = 50001;
 /** Directory in which trustd stores the public files that nodes exchange. */
 export const TRUST_EXCHANGE = "/system/run/trustd/pki";

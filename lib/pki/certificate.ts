@@ -8,10 +8,8 @@ import { covers, NO_SANS, type Sans } from "./sans.ts";
 // Other modules import the library from here, so that reflect-metadata is loaded first.
 export { x509 };
 
-/** TLS usages of a certificate. */
 export type Usage = "clientAuth" | "serverAuth";
 
-/** The contents of a certificate. */
 export interface CertificateInfo {
   readonly subject: Subject;
   readonly issuer: Subject;
@@ -148,7 +146,6 @@ export class CertificateError extends Error {
   }
 }
 
-/** The requirements for a certificate. */
 export interface CertificateRequirements {
   readonly crt: string;
   /** One or more CA certificates. One of them must have signed `crt`. */

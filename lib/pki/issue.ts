@@ -164,7 +164,7 @@ const EXTENDED = {
   serverAuth: x509.ExtendedKeyUsage.serverAuth,
 } as const;
 
-/** RSA keys may also encrypt session keys, others only sign. */
+/** Returns the key usages. RSA keys may also encrypt session keys, and others only sign. */
 function keyUsage(key: x509.PublicKey): x509.KeyUsageFlags {
   const { digitalSignature, keyEncipherment } = x509.KeyUsageFlags;
   return key.algorithm.name.startsWith("RSA")
@@ -186,7 +186,6 @@ function checkCa(ca: x509.X509Certificate, key: string): void {
 /** Validity of a cluster's CAs: ten years. */
 export const CA_HOURS = 87_600;
 
-/** Properties of a self-signed CA. */
 export interface CaRequest {
   readonly kind: KeyKind;
   /** Usually `organization: ["talos"]`. The aggregator's CA has `commonName: "front-proxy"`. */
@@ -196,7 +195,6 @@ export interface CaRequest {
   readonly lifetimeMs?: number;
 }
 
-/** Creates a self-signed CA. */
 export async function createCa(request: CaRequest): Promise<PemPair> {
   return await selfSign({ lifetimeMs: hoursMs(CA_HOURS), ...request }, caExtensions());
 }
@@ -220,7 +218,6 @@ function caExtensions(): x509.Extension[] {
   ];
 }
 
-/** Options for an intermediate CA. */
 export interface IntermediateRequest extends Omit<Issuance, "usages"> {
   /** The private key of the intermediate CA, PEM. */
   readonly key: string;
@@ -246,7 +243,6 @@ const SAN_OID = "2.5.29.17";
 /** The attribute of a request that contains its extensions (RFC 2985, section 5.4.2). */
 const EXTENSION_REQUEST_OID = "1.2.840.113549.1.9.14";
 
-/** Options for creating a certificate request. */
 export interface CsrRequest {
   /** The private key in PEM. */
   readonly key: string;
@@ -254,7 +250,6 @@ export interface CsrRequest {
   readonly sans?: Sans;
 }
 
-/** The contents of a certificate request. */
 export interface CsrInfo {
   readonly subject: Subject;
   readonly sans: Sans;

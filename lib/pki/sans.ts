@@ -8,7 +8,6 @@ export interface Sans {
   readonly dns: readonly string[];
 }
 
-/** No addresses or names. */
 export const NO_SANS: Sans = { ips: [], dns: [] };
 
 const DNS_NAME = /^(?:\*\.)?(?!-)[A-Za-z0-9_-]{1,63}(?<!-)(?:\.(?!-)[A-Za-z0-9_-]{1,63}(?<!-))*$/;

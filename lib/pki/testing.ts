@@ -33,7 +33,6 @@ export async function run(
   return { ok: success, stdout: text(stdout), stderr: text(stderr) };
 }
 
-/** Whether `command` is installed. */
 export function installed(command: string): boolean {
   try {
     return new Deno.Command(command, { args: ["version"], stdout: "null", stderr: "null" })

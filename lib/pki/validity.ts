@@ -1,7 +1,6 @@
 /** When a certificate is valid, and when to renew it. */
 import { ProblemError } from "$lib/problems/mod.ts";
 
-/** The validity period of a certificate. */
 export interface Validity {
   readonly notBefore: Date;
   readonly notAfter: Date;

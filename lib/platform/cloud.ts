@@ -33,14 +33,13 @@ export interface PlatformFacts {
   readonly instance?:
     & Partial<Record<"region" | "zone" | "instanceType" | "instanceId", string | undefined>>
     & { readonly spot?: boolean };
-  /** In addition to `Cloud.servers`. */
+  /** Further metadata servers, in addition to `Cloud.servers`. */
   readonly servers?: readonly MetadataServer[];
 }
 
 /** The files of a mounted volume. Missing ones are absent. */
 export type VolumeFiles = Readonly<Record<string, Uint8Array>>;
 
-/** Options of an HTTP request. */
 export interface HttpOptions {
   readonly method?: "PUT" | "POST";
   readonly headers?: Readonly<Record<string, string>>;
@@ -74,7 +73,7 @@ export interface Cloud {
   /** The value of `talos.platform`. */
   readonly name: string;
   readonly format: ImageFormat;
-  /** Pods must not reach these. */
+  /** The metadata servers, which pods must not reach. */
   readonly servers: readonly MetadataServer[];
   readonly timeServers?: readonly string[];
   /** The network in which to reach the metadata at first. Default: DHCP. */

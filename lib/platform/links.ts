@@ -23,7 +23,7 @@ export interface Addressing {
   readonly dhcp6?: boolean;
   readonly nameservers?: readonly string[];
   readonly searchDomains?: readonly string[];
-  /** Of the routes from DHCP. */
+  /** The metric of the routes from DHCP. */
   readonly metric?: number;
   /** The settings that are not used. */
   readonly ignored?: readonly string[];

@@ -20,7 +20,7 @@ export interface Offer {
   readonly volume?: { readonly label: string; readonly files: Files };
   readonly cd?: Files;
   readonly serial?: string;
-  /** The commands `info-set` change it. */
+  /** VMware's guest variables. The command `info-set` changes them. */
   readonly guestinfo?: Record<string, string>;
 }
 

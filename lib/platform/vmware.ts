@@ -6,7 +6,7 @@ import { decode, fields, parseFields, text, unescapeXml } from "./values.ts";
 
 /** Where the configuration can be: the name of Talos, and those of cloud-init. */
 const CONFIG_KEYS = ["talos.config", "userdata", "user-data"];
-/** Where the facts can be. */
+/** The guest variables that can hold the facts. */
 const FACT_KEYS = ["metadata", "hostname"];
 const PROPERTY = /<(?:\w+:)?Property\s[^<>]*>/g;
 

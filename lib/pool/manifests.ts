@@ -20,7 +20,6 @@ export const HEALTH_PORT = 8080;
 /** User ID that no other program in the image uses. */
 const USER = 65532;
 
-/** Settings of the deployment. */
 export interface DeploymentOptions {
   readonly image: string;
   /** The installer of pools that name none, without a tag. */

@@ -87,11 +87,9 @@ export function poolSpec(
   };
 }
 
-/** Phases of a node's upgrade. */
 const PHASES = ["Requested", "Upgrading", "Settling", "Upgraded", "Failed"] as const;
 export type Phase = typeof PHASES[number];
 
-/** Reasons for a failed upgrade. */
 export const FAILURES = [
   "Refused",
   "InstallFailed",
@@ -127,7 +125,6 @@ export interface NodeRecord {
   readonly before?: ReleaseSnapshot;
 }
 
-/** A condition of a pool. */
 export interface Condition {
   readonly type: "Ready" | "Stopped" | "Resolved";
   readonly status: "True" | "False";
@@ -137,7 +134,6 @@ export interface Condition {
   readonly observedGeneration: number;
 }
 
-/** The status of a pool. */
 export interface PoolStatus {
   readonly observedGeneration: number;
   /** Last handled value of the retry annotation. */
@@ -161,7 +157,6 @@ export interface Pool extends KubeObject {
   readonly status?: Partial<PoolStatus>;
 }
 
-/** Returns the installer image of a release. */
 export function imageOf({ repository }: Pick<PoolSpec, "repository">, version: string): string {
   return `${repository}:${version}`;
 }

@@ -7,7 +7,7 @@ export interface Observation {
   readonly node?: string;
   readonly code: string;
   readonly subject: string;
-  /** Those of its type, and its own. */
+  /** The problems that this one explains: those that its type lists, and those that it adds. */
   readonly explains: readonly string[];
   /** Whether it has outlasted its grace period. */
   readonly isConfirmed: boolean;

@@ -1,6 +1,5 @@
 import type { ProblemTable } from "./type.ts";
 
-/** Problems of the machine configuration. */
 export const CONFIG_PROBLEMS = {
   "config.missing": {
     summary: "The node waits for its configuration",

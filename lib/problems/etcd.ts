@@ -1,6 +1,5 @@
 import type { ProblemTable } from "./type.ts";
 
-/** Problems of the etcd member of a control plane. */
 export const ETCD_PROBLEMS = {
   "etcd.replaced": {
     summary: "etcd was restored without this control plane",

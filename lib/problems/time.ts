@@ -1,6 +1,5 @@
 import type { ProblemTable } from "./type.ts";
 
-/** Problems of the clock. */
 export const TIME_PROBLEMS = {
   "time.unknownServer": {
     summary: "The name of the time server cannot be resolved",

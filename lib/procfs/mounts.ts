@@ -1,4 +1,3 @@
-/** A mounted filesystem. */
 export interface MountEntry {
   readonly source: string;
   readonly target: string;

@@ -272,7 +272,6 @@ const NETWORK_COUNTERS = [
   "txCompressed",
 ] as const;
 
-/** The counters of a network device. */
 export type NetworkCounters =
   & { readonly name: string }
   & Readonly<Record<(typeof NETWORK_COUNTERS)[number], bigint>>;
@@ -301,7 +300,6 @@ function networkCounters(name: string, values: readonly bigint[]): NetworkCounte
   return { name, ...Object.fromEntries(entries) };
 }
 
-/** Splits a line into words. */
 export function words(line: string): string[] {
   return line.split(/\s+/).filter((word) => word !== "");
 }

@@ -1,7 +1,7 @@
 /** Reads files in blocks, and sends them over HTTP. */
 import { Buffer } from "node:buffer";
 
-/** Each download keeps a few blocks in memory. */
+/** The size of one read. Each download keeps a few blocks in memory. */
 export const BLOCK_BYTES = 256 * 1024;
 
 /** A file, or a part of one. */

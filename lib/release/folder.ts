@@ -20,9 +20,9 @@ export const IPXE_FILES = {
 /** The open files of a folder that have the signed hashes. */
 export interface CheckedRelease extends Disposable {
   readonly files: ReadonlyMap<string, CheckedFile>;
-  /** In the release, but not in the folder. */
+  /** The files that are in the release, but not in the folder. */
   readonly absent: readonly string[];
-  /** In the folder, but not in the release. */
+  /** The files that are in the folder, but not in the release. */
   readonly unknown: readonly string[];
   /** @throws {Error} if it is not among `files` */
   file(name: string): CheckedFile;

@@ -3,7 +3,7 @@ import type { CheckedFile } from "./checked_file.ts";
 import { type Content, fileResponse, readAll } from "./content.ts";
 import type { CheckedRelease } from "./folder.ts";
 
-/** The limit of the specification. */
+/** The size limit of a manifest in the OCI distribution specification. */
 const MANIFEST_BYTES = 4 << 20;
 const TAR_BYTES = 512;
 const PATH = /^\/v2\/(.+)\/(manifests|blobs|tags)\/([^/]+)$/;

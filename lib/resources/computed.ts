@@ -32,7 +32,6 @@ export interface MachineStatusSpec {
 /** ID of the only resource of this kind. */
 export const MACHINE_STATUS = "machine";
 
-/** The state of this machine. */
 export const MachineStatus = kind<MachineStatusSpec>(
   { type: "MachineStatuses.runtime.talos.dev", namespace: "runtime" },
   { Stage: "stage", Ready: "status.ready" },
@@ -91,7 +90,6 @@ export const VolumeStatus = kind<VolumeStatusSpec>(
   { Phase: "phase", Location: "location", Size: "prettySize" },
 );
 
-/** A machine of the cluster. */
 export interface MemberSpec {
   readonly hostname: string;
   readonly machineType: "controlplane" | "worker";
@@ -136,7 +134,6 @@ export const ExtensionStatus = kind<
   { Name: "metadata.name", Version: "metadata.version" },
 );
 
-/** All kinds of this file. */
 export const COMPUTED_DEFINITIONS: readonly Definition[] = [
   MachineStatus,
   Disk,

@@ -98,7 +98,6 @@ export type MachineTypeSpec = "unknown" | "init" | "controlplane" | "join";
 /** ID of the only resource of this kind. */
 export const MACHINE_TYPE = "machine-type";
 
-/** The role of this machine. */
 export const MachineType = define<MachineTypeSpec>({
   type: "MachineTypes.config.talos.dev",
   namespace: "config",
@@ -125,7 +124,6 @@ export interface PodSettings {
   };
 }
 
-/** Settings of the API server. */
 export interface ApiServerConfig extends PodSettings {
   readonly admissionControl?: readonly {
     readonly name?: string;
@@ -143,7 +141,6 @@ export interface ApiServerConfig extends PodSettings {
   readonly extraVolumes: readonly ExtraVolume[];
 }
 
-/** Settings of the controller manager. */
 export interface ControllerManagerConfig extends PodSettings {
   readonly image: string;
   readonly cloudProvider: string;
@@ -153,7 +150,6 @@ export interface ControllerManagerConfig extends PodSettings {
   readonly extraVolumes: readonly ExtraVolume[];
 }
 
-/** Settings of the scheduler. */
 export interface SchedulerConfig extends PodSettings {
   readonly config?: FreeForm;
   readonly image: string;
@@ -223,7 +219,6 @@ function systemManifestsView({ server, ...rest }: SystemManifestsConfig): unknow
   return { string: server, ...rest };
 }
 
-/** All kinds of this file. */
 export const CONFIG_DEFINITIONS: readonly Definition[] = [
   MachineConfig,
   PendingConfig,

@@ -3,10 +3,8 @@ import type { PemPair } from "$lib/pki/mod.ts";
 import { base64 } from "$lib/text/mod.ts";
 import { define, type Definition } from "./definition.ts";
 
-/** A Kubernetes object to apply. */
 export type KubernetesObject = Readonly<Record<string, unknown>>;
 
-/** The objects of one manifest. */
 export type ManifestSpec = readonly KubernetesObject[];
 
 /** Namespace of the additional manifests from the configuration. */
@@ -20,7 +18,6 @@ export const Manifest = define<ManifestSpec>({
   sensitive: true,
 });
 
-/** The applied manifests. */
 export interface ManifestStatusSpec {
   readonly manifestsApplied: readonly string[];
 }
@@ -28,7 +25,6 @@ export interface ManifestStatusSpec {
 /** ID of the only resource of this kind. */
 export const MANIFESTS_APPLIED = "manifests";
 
-/** The manifests that have been applied. */
 export const ManifestStatus = define<ManifestStatusSpec>({
   type: "ManifestStatuses.kubernetes.talos.dev",
   namespace: "controlplane",
@@ -78,7 +74,6 @@ export const SecretStatus = define<SecretStatusSpec>({
   view: ({ ready, version }) => ({ ready, version }),
 });
 
-/** The addresses of the control plane nodes. */
 export interface EndpointSpec {
   readonly addresses: readonly string[];
 }
@@ -101,7 +96,6 @@ export const KubePrismEndpoint = define<{ readonly health: string }>({
   printColumns: [{ name: "Health", jsonPath: "{.health}" }],
 });
 
-/** The CA of etcd. */
 export interface RootEtcdSpec {
   readonly etcdCA: PemPair;
 }
@@ -220,7 +214,6 @@ export const CaStatus = define<CaStatusSpec>({
   ],
 });
 
-/** The certificates of etcd on this machine. */
 export interface EtcdSecretsSpec {
   /** For serving, and for connecting to other members. */
   readonly etcdPeer: PemPair;
@@ -237,7 +230,6 @@ export const EtcdSecrets = define<EtcdSecretsSpec>({
   view: ({ etcdPeer }) => ({ etcdPeer: pairView(etcdPeer) }),
 });
 
-/** A private key in PEM. */
 export interface PrivateKey {
   readonly key: string;
 }
@@ -252,7 +244,6 @@ function keyView({ key }: PrivateKey): unknown {
   return { key: base64(key) };
 }
 
-/** All kinds of this file. */
 export const KUBERNETES_DEFINITIONS: readonly Definition[] = [
   Manifest,
   ManifestStatus,

@@ -52,7 +52,6 @@ function isRecord(value: unknown): value is Record<string, unknown> {
   return typeof value === "object" && value !== null && !Array.isArray(value);
 }
 
-/** An address of an interface. */
 export interface AddressStatusSpec {
   /** Includes the prefix length. */
   readonly address: string;
@@ -130,7 +129,6 @@ export const ResolverStatus = define<ResolverStatusSpec>({
   printColumns: [{ name: "Resolvers", jsonPath: "{.dnsServers}" }],
 });
 
-/** The host name and domain of the node. */
 export interface HostnameStatusSpec {
   readonly hostname: string;
   /** Empty when unknown. */
@@ -140,7 +138,6 @@ export interface HostnameStatusSpec {
 /** ID of the only resource of this kind. */
 export const HOSTNAME = "hostname";
 
-/** The host name of the node. */
 export const HostnameStatus = define<HostnameStatusSpec>({
   type: "HostnameStatuses.net.talos.dev",
   namespace: "network",
@@ -198,7 +195,6 @@ export const RouteStatus = define<RouteStatusSpec>({
   ],
 });
 
-/** All kinds of this file. */
 export const NETWORK_DEFINITIONS: readonly Definition[] = [
   AddressStatus,
   LinkStatus,

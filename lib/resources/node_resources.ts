@@ -14,7 +14,6 @@ import { NETWORK_DEFINITIONS } from "./network.ts";
 import { ProblemResource } from "./problems.ts";
 import { RUNTIME_DEFINITIONS } from "./v1alpha1.ts";
 
-/** A namespace for resource IDs. */
 export interface NamespaceSpec {
   readonly description: string;
 }
@@ -59,7 +58,6 @@ export const ResourceDefinition = define<ResourceDefinitionSpec>({
   namespace: "meta",
 });
 
-/** Returns the spec that describes a kind. */
 export function definitionSpec(definition: Definition): ResourceDefinitionSpec {
   return {
     type: definition.type,
@@ -82,7 +80,6 @@ export const NODE_DEFINITIONS: readonly Definition[] = [
   ...COMPUTED_DEFINITIONS,
 ];
 
-/** Returns the catalog of a node. */
 export function nodeCatalog(): Catalog {
   return new Catalog(NODE_DEFINITIONS);
 }
@@ -120,7 +117,6 @@ export class Catalog {
     return [...this.#names].filter(([, known]) => known.size > 1).map(([name]) => name).sort();
   }
 
-  /** Whether a namespace exists. */
   hasNamespace(name: string): boolean {
     return Object.hasOwn(this.namespaces, name);
   }

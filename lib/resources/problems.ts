@@ -29,7 +29,7 @@ export interface CurrentProblem extends Problem {
   readonly id: string;
   readonly type: ProblemType;
   readonly remedy: string;
-  /** Those of its type, and its own. */
+  /** The problems that this one explains: those that its type lists, and those that it adds. */
   readonly explains: readonly string[];
   /** Wall time of its start in milliseconds. */
   readonly sinceMs: number;
@@ -83,7 +83,7 @@ export async function putProblems(
 /** Looks for problems that no event announces. */
 export interface ProblemCheck {
   readonly name: string;
-  /** A change of these repeats the check at once. */
+  /** A change of one of these inputs repeats the check at once. */
   readonly inputs: readonly Input[];
   /** Time until the next check in milliseconds, with and without problems. */
   readonly periodMs: { readonly failing: number; readonly healthy: number };

@@ -1,6 +1,5 @@
 import { define, type Definition } from "./definition.ts";
 
-/** A running service. */
 export interface ServiceSpec {
   readonly running: boolean;
   /** Whether it is healthy. False while unknown. */
@@ -35,7 +34,6 @@ export const BootstrapStatus = define<BootstrapStatusSpec>({
   printColumns: [{ name: "Self Hosted", jsonPath: "{.selfHostedControlPlane}" }],
 });
 
-/** Whether the clock is synchronised. */
 export interface TimeStatusSpec {
   readonly synced: boolean;
 }
@@ -43,7 +41,6 @@ export interface TimeStatusSpec {
 /** ID of the only resource of this kind. */
 export const NODE_TIME = "node";
 
-/** The state of this node's clock. */
 export const TimeStatus = define<TimeStatusSpec>({
   type: "TimeStatuses.v1alpha1.talos.dev",
   namespace: "runtime",
@@ -105,7 +102,6 @@ export const PlatformMetadata = define<PlatformMetadataSpec>({
   ],
 });
 
-/** All kinds of this file. */
 export const RUNTIME_DEFINITIONS: readonly Definition[] = [
   Service,
   BootstrapStatus,

@@ -8,7 +8,6 @@
  * @module
  */
 
-/** The roles of the node program. */
 export const ROLES = [
   "init",
   "machined",

@@ -26,7 +26,6 @@ export interface SecureTarget {
   readonly token?: () => Promise<string>;
 }
 
-/** Options of a call. */
 export interface CallOptions {
   readonly body?: string | Uint8Array<ArrayBuffer>;
   readonly headers?: Readonly<Record<string, string>>;

@@ -29,7 +29,6 @@ export interface RingEvent {
   readonly id: string;
   /** `talos/runtime/<message type>`. */
   readonly typeUrl: string;
-  /** The encoded message. */
   readonly value: Uint8Array;
   /** The call that has caused it, if known. */
   readonly actorId?: string;
@@ -50,7 +49,6 @@ export class OverrunError extends Error {
   override readonly name = "OverrunError";
 }
 
-/** The prefix of every event's type URL. */
 export const EVENT_TYPE_PREFIX = "talos/runtime/";
 
 interface Slot extends RingEvent {

@@ -13,7 +13,6 @@ export interface LogBufferSizes {
   readonly gapBytes: number;
 }
 
-/** The sizes of service logs. */
 export const LOG_BUFFER_SIZES: LogBufferSizes = {
   initialBytes: 16 * 1024,
   maximumBytes: 1024 * 1024,
@@ -187,7 +186,6 @@ function overrunNote(bytes: number): Uint8Array<ArrayBuffer> {
   return new TextEncoder().encode(`[${bytes} bytes of log lost: the reader was too slow]\n`);
 }
 
-/** Options for a log store. */
 export interface LogStoreOptions {
   /** Called with every appended line, for example to print it on the console. */
   readonly mirror?: (id: string, line: string) => void;

@@ -8,7 +8,6 @@ import { ServiceRecord, type ServiceStatus, stateAction } from "./record.ts";
 import type { Service } from "./service.ts";
 import { Supervisor } from "./supervisor.ts";
 
-/** Options for a service manager. */
 export interface ServiceManagerOptions {
   /** Receives a ServiceStateEvent for each change. */
   readonly events?: EventRing;

@@ -4,14 +4,12 @@ import { type RunReport, type Service } from "./service.ts";
 import type { Latest } from "./latest.ts";
 import { textLines } from "./logs.ts";
 
-/** The exit status of a process. */
 export interface ProcessStatus {
   readonly code: number;
   /** The signal that terminated it, such as `SIGKILL`, or null. */
   readonly signal: string | null;
 }
 
-/** A running process. */
 export interface LaunchedProcess {
   readonly pid: number;
   readonly stdin?: WritableStream<Uint8Array>;
@@ -28,7 +26,6 @@ export interface ProcessLauncher<Spec> {
   launch(spec: Spec): Promise<LaunchedProcess>;
 }
 
-/** Options for a service that runs a process. */
 export interface ProcessRunnerOptions<Spec> {
   readonly launcher: ProcessLauncher<Spec>;
   readonly spec: Spec;

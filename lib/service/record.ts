@@ -25,7 +25,6 @@ export interface StateEvent {
   readonly atMs: number;
 }
 
-/** The health of a service after its last check. */
 export interface ServiceHealth {
   /** No check has finished since the service started, or it has no health check. */
   readonly unknown: boolean;
@@ -35,7 +34,6 @@ export interface ServiceHealth {
   readonly lastChangeMs: number;
 }
 
-/** State, health and history of a service. */
 export interface ServiceStatus {
   readonly id: string;
   readonly state: ServiceState;

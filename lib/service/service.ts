@@ -27,7 +27,6 @@ export interface RunReport {
   stopping(message: string): void;
 }
 
-/** The health check of a service. */
 export interface ServiceHealthCheck {
   /** Delay between the start of the service and the first check in milliseconds. Default: 1,000. */
   readonly initialDelayMs?: number;
@@ -44,7 +43,6 @@ export interface ServiceHealthCheck {
   check(signal: AbortSignal): Promise<readonly Problem[] | string | void>;
 }
 
-/** The result of a health check. */
 export interface HealthResult {
   readonly healthy: boolean;
   /** Why it failed, or a warning. */

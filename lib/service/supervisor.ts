@@ -12,7 +12,6 @@ import {
   watchHealth,
 } from "./service.ts";
 
-/** Dependencies of a supervisor. */
 export interface SupervisorDeps {
   readonly record: ServiceRecord;
   readonly clock: Clock;
@@ -26,7 +25,7 @@ export interface SupervisorDeps {
 /** The process of a running service. */
 interface WatchedProcess {
   readonly pid: number;
-  /** A first start may take any time. */
+  /** Whether the service has been healthy before. A first start may take any time. */
   wasHealthy?: boolean;
   stall?: Stall | undefined;
   isKilled?: boolean;
@@ -55,7 +54,7 @@ export class Supervisor {
   #failures = 0;
   /** Whether the present attempt got as far as running. */
   #hasRun = false;
-  /** The same for the last attempt that failed. */
+  /** Whether the last attempt that failed got as far as running. */
   #failedRunning = false;
   #healthySinceMs: number | undefined;
   #process: WatchedProcess | undefined;

@@ -39,7 +39,6 @@ export class Talosconfig {
     this.#document = document;
   }
 
-  /** Returns a configuration without contexts. */
   static empty(): Talosconfig {
     return Talosconfig.parse('context: ""\ncontexts: {}\n');
   }

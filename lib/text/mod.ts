@@ -16,7 +16,7 @@ export function base64(text: string): string {
 
 /** Control characters, and those that change the direction of text. */
 const CONTROLS = /[\p{Cc}\u202a-\u202e\u2066-\u2069]/gu;
-/** The same without tabs and line ends. */
+/** Matches control characters other than tabs and line ends. */
 const CONTROLS_IN_LINES = /(?![\t\n]|\r\n)[\p{Cc}\u202a-\u202e\u2066-\u2069]/gu;
 
 /** Replaces all control characters. A terminal would act on them. */

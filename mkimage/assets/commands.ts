@@ -37,7 +37,6 @@ const PUSH = {
   ca: { type: "string" },
 } as const;
 
-/** Creates a disk image. */
 export async function disk(args: string[]): Promise<void> {
   const { values, positionals: [image = DIST] } = parseOptions({
     args,
@@ -87,7 +86,6 @@ export async function disk(args: string[]): Promise<void> {
   print(options.output);
 }
 
-/** Creates an ISO image. */
 export async function iso(args: string[]): Promise<void> {
   const { values, positionals: [image = DIST] } = parseOptions({
     args,
@@ -100,7 +98,6 @@ export async function iso(args: string[]): Promise<void> {
   print(options.output);
 }
 
-/** Creates a directory for network boot. */
 export async function pxe(args: string[]): Promise<void> {
   const { values, positionals: [image = DIST] } = parseOptions({
     args,

@@ -42,7 +42,6 @@ export const CONTAINER: ImageSettings = {
   user: "65532:65532",
 };
 
-/** Options for building the image. */
 export interface ControllerManagerOptions {
   readonly lock: Lock;
   readonly cache: string;

@@ -104,7 +104,6 @@ export async function makeFat(path: string, files: FatFiles, options: FatOptions
 export const DISK_FORMATS = ["raw", "qcow2", "raw.xz"] as const;
 export type DiskFormat = typeof DISK_FORMATS[number];
 
-/** Options for building a disk image. */
 export interface DiskOptions extends AssetOptions {
   readonly format: DiskFormat;
   /** Makes the disk start on this board instead of UEFI. */

@@ -12,7 +12,7 @@ export type AnyFormat = DiskFormat | ImageFormat;
 type CloudFormat = Exclude<ImageFormat, DiskFormat>;
 
 const [MIB, GIB] = [2 ** 20, 2 ** 30];
-/** Leaves out the user and the time of the build. */
+/** Options of tar that leave out the user and the time of the build. */
 const TAR = ["--owner=0", "--group=0", "--numeric-owner", "--mode=644", "--mtime=@0"];
 
 interface Conversion {

@@ -15,7 +15,7 @@ type Bytes = Uint8Array<ArrayBuffer>;
 
 /** The programs that a BIOS starts. Each of them runs `GRUB_FILES.script`. */
 export interface GrubImages {
-  /** For `writeBootArea()`. */
+  /** The image that `writeBootArea()` writes to a disk. */
   readonly disk: Bytes;
   /** The boot image of a CD. */
   readonly cd: Bytes;

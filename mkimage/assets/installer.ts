@@ -13,7 +13,6 @@ import { ociImage, OciLayout, tarLayer } from "../oci/image.ts";
 import { verifyImage } from "../verify.ts";
 import { type AssetOptions, bootArguments, readRelease, type Release } from "./release.ts";
 
-/** Options for building an installer. */
 export interface InstallerOptions extends AssetOptions {
   /** Path of the key that signed the release, as PEM. */
   readonly privateKey: string;

@@ -24,7 +24,7 @@ const DEVICES: readonly Readonly<Record<string, string | number>>[] = [
   },
 ];
 
-/** The schema requires the elements in alphabetical order. */
+/** Returns the XML of a device. The schema requires its elements in alphabetical order. */
 function item(device: typeof DEVICES[number], index: number): string {
   const elements = Object.entries({ ...device, InstanceID: index + 1 })
     .toSorted(([a], [b]) => a < b ? -1 : 1)

@@ -15,7 +15,6 @@ import { type SecureBootKey, signProgram } from "./authenticode.ts";
 import { type BoardFiles, readBoardFiles } from "./boards.ts";
 import { type GrubImages, readGrub } from "./grub.ts";
 
-/** Options for building an asset. */
 export interface AssetOptions {
   /** Directory of the built image. */
   readonly image: string;

@@ -18,7 +18,6 @@ export interface BuiltComponent {
   readonly modules: readonly GoModule[];
 }
 
-/** A program of a component. */
 export interface BuiltProgram {
   readonly name: string;
   readonly path: string;

@@ -296,7 +296,6 @@ const CURRENT: readonly Component[] = [
   ...CLUSTER_COMPONENTS,
 ];
 
-/** All components. */
 export const COMPONENTS: readonly Component[] = [
   ...CURRENT,
   ...COMPILED_KUBERNETES.filter((one) => one !== KUBERNETES_VERSION).flatMap(kubernetesComponents),

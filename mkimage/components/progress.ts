@@ -36,7 +36,10 @@ const COST = {
   linkedByte: 1.6e-7,
 } as const;
 
-/** The first packages say little about the speed. */
+/**
+ * The share of the work after which an estimate is shown. The first packages say little about the
+ * speed.
+ */
 const ENOUGH_FOR_ESTIMATE = 0.05;
 /** Estimates are rounded to this. */
 const STEP_MS = 10_000;
@@ -67,7 +70,6 @@ export function weigh(
   return all;
 }
 
-/** Takes the events of one build. */
 export interface BuildEvents {
   /** Go has started to compile the package with this import path. */
   compiling(path: string): void;

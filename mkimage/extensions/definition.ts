@@ -20,7 +20,6 @@ export interface ExtensionFile {
   readonly from?: string;
 }
 
-/** The definition of an extension. */
 export interface Extension {
   readonly name: string;
   /** Path of the definition. */

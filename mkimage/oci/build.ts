@@ -28,7 +28,6 @@ const FORMAT = 2;
  */
 export const ZSTD_LEVEL = 10;
 
-/** An image in an OCI layout. */
 export interface BuiltImage {
   readonly name: string;
   readonly layout: OciLayout;

@@ -11,7 +11,6 @@ import {
 import { PROTOCOLS } from "../rootfs.ts";
 import type { ImageSettings } from "./image.ts";
 
-/** Content of a container image. */
 export interface ImageRecipe extends ImageSettings {
   /** Public name of the image. */
   readonly name: string;

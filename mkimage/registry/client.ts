@@ -48,7 +48,6 @@ interface RequestOptions {
   readonly body?: Uint8Array<ArrayBuffer>;
 }
 
-/** Client for the HTTP API of a container registry. */
 export class RegistryClient implements Disposable {
   readonly #http: Deno.HttpClient;
   readonly #credentials: Credentials | undefined;

@@ -10,7 +10,6 @@ import { OciLayout } from "../oci/image.ts";
 import { ROOT } from "../paths.ts";
 import { hostsOf, RegistryClient } from "./client.ts";
 
-/** A registry that is running on this host. */
 export interface LocalRegistry {
   /** `https://127.0.0.1:<port>` */
   readonly endpoint: string;

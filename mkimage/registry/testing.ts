@@ -7,7 +7,6 @@ const TOKEN = "t0ken";
 /** Content of a public registry, by path. */
 type Parts = Map<string, { type: string; bytes: Uint8Array<ArrayBuffer> }>;
 
-/** A running registry for tests. */
 export interface TestRegistry extends AsyncDisposable {
   readonly url: string;
   readonly parts: Parts;

@@ -5,13 +5,12 @@ import type { BuildStamp } from "$lib/version/mod.ts";
 import type { Compiler } from "../compiler.ts";
 import type { Compression } from "../zstd.ts";
 
-/** A release that is being built. */
 export interface ReleaseBuild {
   readonly archs: readonly Arch[];
   readonly assets: ReadonlySet<string>;
   readonly stamp: BuildStamp & { readonly imagePrefix: string };
   readonly compression: Compression;
-  /** Without it, all programs are portable. */
+  /** Without a compiler, all programs are portable. */
   readonly compiler?: Compiler | undefined;
   /** Path of the private key. */
   readonly key: string;

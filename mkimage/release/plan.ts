@@ -5,7 +5,6 @@ import { isSafe, OLDEST_SAFE } from "$lib/version/mod.ts";
 import { registryUrl } from "../registry/client.ts";
 import { DOCKER_HUB } from "../registry/login.ts";
 
-/** A disk image of a release. */
 export interface DiskAsset {
   /** The name for `--only`. */
   readonly asset: string;

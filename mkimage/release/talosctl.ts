@@ -49,7 +49,7 @@ export async function releaseTalosctl(build: ReleaseBuild): Promise<Programs> {
 
 const isHost = ({ os, arch }: Target) => os === "linux" && arch === HOST_ARCH.name;
 
-/** The file gets the same name as a portable one. */
+/** Writes a compiled talosctl under the same name as a portable one. */
 async function writeCompiled(compiler: Compiler, script: string, target: Target, output: string) {
   const name = target.os === "windows" ? "talosctl.exe" : "talosctl";
   await using work = await tempDir("mkimage-compile-");

@@ -10,10 +10,8 @@ import { until } from "$lib/grpc/testing.ts";
 
 const ROOT = fileURLToPath(new URL("../../../", import.meta.url));
 
-/** Additional environment variables. */
 type Environment = Record<string, string>;
 
-/** A running process. */
 export class Program implements AsyncDisposable {
   readonly #child: Deno.ChildProcess;
   readonly #stdin: WritableStreamDefaultWriter<Uint8Array>;
@@ -132,7 +130,6 @@ export function spawnApid(
   return started({ args: role("apid", args), env }, /API listening on/, { mode, identity });
 }
 
-/** Returns the port of apid. */
 export function portOf(apid: Program): number {
   return Number(/API listening on 127\.0\.0\.1:(\d+)/.exec(apid.log)?.[1]);
 }

@@ -28,7 +28,7 @@ const MODES = {
   [Mode.TRY]: "try",
 } as const;
 
-/** The mode in the response, and the effect as its user reads it. */
+/** For each mode: its value in the response, and the description of its effect for the user. */
 const EFFECTS: Readonly<Record<Applied["mode"], readonly [Mode, string]>> = {
   reboot: [Mode.REBOOT, "applied with a reboot"],
   immediate: [Mode.NO_REBOOT, "applied without a reboot"],

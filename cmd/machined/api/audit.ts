@@ -21,10 +21,9 @@ const MAX_WAITING = 1_000;
 /** Time limit for a disk that does not respond. After that, the log is shown as it is. */
 const LOAD_MS = 5_000;
 
-/** Dependencies of the audit log. */
 export interface AuditDeps {
   readonly logs: Pick<LogStore, "append">;
-  /** Until it is mounted, records are only in memory. */
+  /** Until this volume is mounted, the records are only in memory. */
   readonly volume: StateVolume;
   readonly log: (line: string) => void;
   readonly fileBytes?: number;
@@ -149,7 +148,9 @@ export function auditedRoutes(routes: Routes, audit: AuditLog, hasSecrets?: HasS
   });
 }
 
-/** `talosctl logs audit` shows the records of earlier boots, too. */
+/**
+ * Loads the audit log first, so that `talosctl logs audit` also shows the records of earlier boots.
+ */
 function afterLoading(handler: Handler, audit: AuditLog): Handler {
   return async function* (request, context) {
     if ((request as { id: string }).id === AUDIT_LOG) await audit.load();

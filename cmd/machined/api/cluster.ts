@@ -231,7 +231,6 @@ function diskSnapshotDeps(machine: Machine): DiskSnapshotDeps {
  */
 const ANSWER_BYTES = 512 * 1024;
 
-/** Creates the dependencies of `clusterService` from a machine. */
 export function clusterDeps(
   machine: Pick<Machine, "config" | "etcd">,
   hostNames: () => HostNames,

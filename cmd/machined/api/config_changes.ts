@@ -26,7 +26,7 @@ import { clusterPredictions } from "../probes/predictions.ts";
 /** Time to format and encrypt STATE, in milliseconds. */
 const STATE_MS = 5 * 60_000;
 
-/** A disk that does not respond must not prevent a change. */
+/** Time limit for predictions, because a disk that does not respond must not prevent a change. */
 const PREDICT_MS = 10_000;
 
 /** Creates the `ConfigChanges` of a node. It continues a trial once the configuration is loaded. */

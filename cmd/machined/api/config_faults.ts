@@ -10,7 +10,7 @@ import { endpointHost } from "../identity/trust.ts";
 import type { Machine } from "../machine.ts";
 import { hasEtcdMember } from "../sequences/leave_cluster.ts";
 
-/** The port of a URL without one. */
+/** The port of a URL that does not name one. */
 const HTTPS_PORT = 443;
 
 /** Returns why this machine could not use the data of its etcd member with `next`, or undefined. */

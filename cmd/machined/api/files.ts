@@ -68,7 +68,6 @@ function fileInfo({ path, relative, stats, link = "", error = "" }: WalkEntry) {
   };
 }
 
-/** Dependencies of the calls that read files. */
 export interface FilesDeps {
   readonly calls: BlockingCalls;
 }

@@ -207,7 +207,6 @@ function slotsOf({ releases }: LifecycleDeps, what: string, hint = ""): Slots {
   );
 }
 
-/** Creates the dependencies from a machine. */
 export function lifecycleDeps(machine: Machine): LifecycleDeps {
   const { config } = machine;
   return {

@@ -112,7 +112,6 @@ export function maintenanceVersion({ version }: MachineApi<"version">): MachineA
   };
 }
 
-/** Returns the hostname of the kernel. */
 function hostnameApi({ hostname }: MachineServiceDeps): MachineApi<"hostname"> {
   return { hostname: () => ({ messages: [{ hostname: hostname() }] }) };
 }

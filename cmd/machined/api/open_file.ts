@@ -92,7 +92,6 @@ function kindOf(stats: Stats): string {
   return "a device";
 }
 
-/** A regular file open for reading. */
 class OpenFile {
   readonly stats: Stats;
   /** Whether the size in `stats` is meaningless, as in procfs. */
@@ -183,7 +182,6 @@ export class BlockingCalls {
     readonly options: { readonly deadlineMs?: number; readonly maximum?: number } = {},
   ) {}
 
-  /** Number of running operations. */
   get running(): number {
     return this.#running;
   }

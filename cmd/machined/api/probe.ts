@@ -12,7 +12,7 @@ import { reasonOf, type UnreachableCause, UnreachableError } from "$lib/secure_h
 import { hideLogins } from "$lib/text/mod.ts";
 import { type Environment, outsideClient } from "../settings/environment.ts";
 
-/** The result of one test. One with a remedy has failed. */
+/** The result of one test. The test has failed if there is a remedy. */
 export interface Step {
   readonly name: "proxy" | "name" | "route" | "ping" | "mtu" | "tcp" | "tls" | "http";
   readonly detail: string;
@@ -28,7 +28,7 @@ export interface Target {
 const LIMIT_MS = { name: 10_000, tcp: 5_000, http: 10_000, ping: 1_000, largePing: 250 } as const;
 /** The sizes of packets to try. The largest is above the usual jumbo frames. */
 const PACKET_BYTES = { least: 68, most: 9_216 } as const;
-/** One lost packet must not look like a limit. */
+/** Several pings are sent, so that one lost packet does not look like a size limit. */
 const PINGS = 2;
 
 /** @throws {ConnectError} unless `text` is HOST, HOST:PORT, or a URL of HTTP without a login */

@@ -46,7 +46,6 @@ const STAGES: Readonly<Record<string, MachineStage>> = {
   upgrade: "upgrading",
 };
 
-/** Input of `machineStatus`. */
 export interface StatusFacts {
   readonly inMaintenance: boolean;
   /** The current activities, such as `upgrade` and `drain`. The first known name counts. */

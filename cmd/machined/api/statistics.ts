@@ -142,7 +142,6 @@ async function processInfo(
   };
 }
 
-/** Size and free space of a filesystem in bytes. */
 export interface FilesystemSpace {
   readonly sizeBytes: number;
   readonly availableBytes: number;

@@ -15,7 +15,6 @@ import { blockDevices } from "../disk/block_devices.ts";
 import { diskSpecs } from "../disk/disk_specs.ts";
 import { partitionRemover } from "../disk/volume_disks.ts";
 
-/** The disks of a machine. */
 export interface Storage {
   /** Returns the whole disks by name. Reads only /sys. */
   readonly disks: () => Promise<Record<string, DiskSpec>>;

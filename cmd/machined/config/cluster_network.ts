@@ -8,7 +8,6 @@ export interface ClusterNetwork {
   readonly serviceSubnets: readonly string[];
 }
 
-/** Returns the cluster network of a configuration. */
 export function clusterNetwork({ cluster }: MachineConfig): ClusterNetwork {
   const { dnsDomain = "", podSubnets = [], serviceSubnets = [] } = cluster.network ?? {};
   return {

@@ -37,7 +37,9 @@ export interface ChangeRecord {
 }
 
 const RECORD = "changes.json";
-/** JSON escapes line breaks and quotes with a second byte. */
+/**
+ * The size limit of the record. It allows for JSON's escapes, which double line breaks and quotes.
+ */
 const MAX_RECORD_BYTES = 3 * MAX_CONFIG_BYTES;
 
 const RESTARTED = "the machine restarted before the change was confirmed";

@@ -5,7 +5,7 @@ import type { HistoryVolume } from "./history.ts";
 
 /** A random salt in the first line, and then one hash in each, the oldest first. */
 const FILE = "replaced-secrets";
-/** A rotation adds seven. */
+/** Maximum number of remembered secrets. One rotation adds seven. */
 const MAX_HASHES = 2_000;
 const MAX_FILE_BYTES = 128 * 1024;
 /**

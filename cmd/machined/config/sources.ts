@@ -148,7 +148,6 @@ export function isCd({ disk }: VolumeDevice): boolean {
   return disk.startsWith("sr");
 }
 
-/** The volumes of this machine. */
 export interface Volumes {
   /** Lists the block devices that can contain the volume. */
   list(): Promise<VolumeDevice[]>;

@@ -19,7 +19,7 @@ export interface HealthyParts {
   readonly workloads?: readonly string[];
   /** Name of the Kubernetes node, if it was Ready. */
   readonly node?: string;
-  /** The endpoint through which the node was read. */
+  /** The cluster endpoint through which the Node was read. */
   readonly endpoint?: string;
   /** Set if the endpoint did not answer, and the node was read through KubePrism. */
   readonly isEndpointDown?: boolean;
@@ -27,7 +27,7 @@ export interface HealthyParts {
   readonly gateway?: boolean;
   /** Set if the API had a current certificate. */
   readonly certificate?: boolean;
-  /** Groups of other hosts of which one answered, by their role. */
+  /** Groups of other hosts, by their role. At least one host of each group has answered. */
   readonly hosts?: Readonly<Record<string, readonly string[]>>;
   /** Connections that the firewall admitted, if the change affects it. */
   readonly connections?: readonly NeededConnection[];
@@ -57,7 +57,7 @@ export interface NeededConnection {
   /** The hosts and the program on the port, as they appear in messages. */
   readonly who: string;
   readonly service: string;
-  /** Empty if their addresses are unknown. */
+  /** The addresses of the hosts that connect. Empty if they are unknown. */
   readonly sources: readonly string[];
   readonly protocol: "tcp" | "udp";
   readonly port: number;
@@ -76,7 +76,7 @@ export interface Terms {
   readonly lastingPart?: readonly PatchOperation[] | undefined;
 }
 
-/** The running configuration is on trial. */
+/** The state of a running configuration that is on trial. */
 export interface Trial extends Terms {
   /** The last configuration that was kept. */
   readonly rollback: string;
@@ -86,12 +86,12 @@ export interface Trial extends Terms {
 
 /** All that a node knows about its configurations, besides the running one. */
 export interface PendingConfigs {
-  /** Saved for the next boot while another one runs. */
+  /** The configuration that is saved for the next boot, while another one runs. */
   readonly onReboot?: string | undefined;
-  /** For the trial at that boot. Undefined: there is none. */
+  /** The terms of the trial at the next boot. Undefined if there will be no trial. */
   readonly onRebootTerms?: Terms | undefined;
   readonly trial?: Trial | undefined;
-  /** The oldest comes first. */
+  /** The history of changes, oldest first. */
   readonly changes: readonly ConfigChangeSpec[];
   /** Why the last trial was rolled back. Undefined after the next change. */
   readonly rolledBack?: string | undefined;
@@ -101,7 +101,6 @@ export interface PendingConfigs {
   readonly isRebooting?: boolean;
 }
 
-/** The configurations of a node. */
 export interface ConfigState extends PendingConfigs {
   readonly running: string;
 }
@@ -110,7 +109,7 @@ export interface ConfigState extends PendingConfigs {
 export interface ApplyEvent extends Pick<ConfigChangeSpec, "time" | "fields"> {
   readonly kind: ApplyMode | "try" | "tryOnReboot";
   readonly text: string;
-  /** Undefined: the change is kept without a trial. */
+  /** If undefined, the change is kept without a trial. */
   readonly terms: Terms | undefined;
   /** Replace a trial that waits for its confirmation, as Talos 1.x does. Default: refuse. */
   readonly endsTrial?: boolean | undefined;
@@ -290,7 +289,7 @@ function fail(now: ConfigState, trial: Trial, cause: string): ConfigState {
 type Changes = PendingConfigs["changes"];
 type ChangeState = ConfigChangeSpec["state"];
 
-/** Gives the changes in the state `from` another one. */
+/** Returns the history with the changes in the state `from` moved to another state. */
 export function restated(
   changes: Changes,
   from: ChangeState,

@@ -184,7 +184,6 @@ export class ConfigStore {
   }
 }
 
-/** Input of `readConfig`. */
 export interface ReadRequest extends ParseOptions {
   readonly source: string | Uint8Array;
   readonly mode: Mode;
@@ -192,7 +191,6 @@ export interface ReadRequest extends ParseOptions {
   readonly repair?: boolean;
 }
 
-/** Result of `readConfig`. */
 export interface Reading {
   readonly text: string;
   /** Undefined if there are errors. */

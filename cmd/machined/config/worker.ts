@@ -6,13 +6,11 @@ import type { Reading, ReadRequest } from "./store.ts";
 /** The worker name, by which the program selects this task. */
 const CONFIG_WORKER = "config";
 
-/** Input of `advance`. */
 export interface AdvanceRequest {
   readonly now: ConfigState;
   readonly event: ConfigEvent;
 }
 
-/** Input of the worker. */
 export type WorkerRequest = ReadRequest | AdvanceRequest;
 
 /** Time limit of the worker. The slowest input takes seconds on an emulated processor. */

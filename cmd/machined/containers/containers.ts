@@ -36,7 +36,6 @@ import { METAL } from "../init/platform.ts";
 import { HEALTH_TIMES } from "../process/daemons.ts";
 import type { ProgramSpec } from "../process/program.ts";
 
-/** Dependencies of services that run in containers. */
 export interface ContainerHost {
   /** The containerd of Kubernetes, in the namespace of system services. */
   readonly containerd: Containerd;
@@ -104,7 +103,6 @@ export function outputPipes(directory: string, poller: FdPoller): OutputPipes {
   };
 }
 
-/** Dependencies of the containerd services. */
 interface ContainerdDeps {
   readonly programs: ProcessLauncher<ProgramSpec>;
   readonly logs: LogStore;

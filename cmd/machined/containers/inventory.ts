@@ -272,7 +272,7 @@ export async function* readLogFile(
   }
 }
 
-/** O_NONBLOCK, because opening a FIFO would hang. */
+/** The flags include O_NONBLOCK, because opening a FIFO would otherwise hang. */
 const OPEN_FLAGS = constants.O_RDONLY | constants.O_NONBLOCK | constants.O_NOFOLLOW;
 
 /**
@@ -332,7 +332,6 @@ async function startOfLastLines(file: FileHandle, size: number, lines: number): 
   return 0;
 }
 
-/** Dependencies of the calls for containers. */
 export interface ContainersDeps {
   readonly inventory: Readonly<Record<string, () => Promise<readonly ContainerEntry[]>>>;
   /** Returns the usage of the control group of a process. Undefined if the process has exited. */

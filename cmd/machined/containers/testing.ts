@@ -138,7 +138,6 @@ address = "${directory}/ttrpc.sock"
     return rig;
   }
 
-  /** Path of its socket. */
   get socket(): string {
     return join(this.directory, "containerd.sock");
   }

@@ -67,7 +67,6 @@ export async function followMarker(devices: readonly BlockDevice[]): Promise<Blo
   return [...devices];
 }
 
-/** Returns the names of all disks and partitions. */
 export async function deviceNames(): Promise<string[]> {
   const entries = await Array.fromAsync(Deno.readDir(CLASS));
   return entries.map(({ name }) => name).filter((name) => !NO_DISK.test(name));

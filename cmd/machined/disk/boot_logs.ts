@@ -25,9 +25,9 @@ const PAUSE_MS = 2_000;
 const DISK_MS = 10_000;
 /** Kernel messages for each write, so that a flood of them cannot keep this process busy. */
 const MAX_MESSAGES = 2_000;
-/** Calls that may wait for the disk, which may never respond. */
+/** Maximum number of calls that wait for the disk, which may never respond. */
 const MAX_READS = 64;
-/** The audit log has its own files, which cover all boots. */
+/** Matches the logs to save. The audit log is excluded, because its own files cover all boots. */
 const SAVED_NAME = /^(?!audit$)[\w-]+$/;
 const NEWLINE = 10;
 

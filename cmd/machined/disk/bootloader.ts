@@ -68,7 +68,7 @@ export async function findOwnBootloader(): Promise<void> {
   });
 }
 
-/** Undefined if this machine cannot start from a disk. */
+/** Returns this machine's boot loader, or undefined if it cannot start from a disk. */
 export function ownBootloader(): Bootloader | undefined {
   return own;
 }
@@ -86,7 +86,7 @@ export function fallbackFault(bootloader = own, board = boards.detected): string
     `all data, or write the image of 'mkimage disk --board ${board}' to it`;
 }
 
-/** A disk that hangs must not prevent a start or a reboot. */
+/** Time limit for the disk, because a disk that hangs must not prevent a start or a reboot. */
 const DISK_MS = 10_000;
 
 /** Runs `work`, and only logs if it fails or hangs. `action` completes "Cannot". */

@@ -38,7 +38,6 @@ interface DiskParts {
   readonly log: (line: string) => void;
 }
 
-/** Dependencies of the tasks for disks. */
 export interface Disks extends DiskParts, VarDeps, EphemeralPlaceDeps {
   readonly mounter: Host["mounter"];
   readonly modules: Pick<KernelModules, "load">;

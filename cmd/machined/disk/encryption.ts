@@ -22,7 +22,6 @@ import { FORMAT_INTERRUPTED, type VolumeDeps } from "./partitions.ts";
 
 export type { Encryption };
 
-/** Dependencies for opening encrypted volumes. */
 export interface EncryptionDeps extends Pick<VolumeDeps, "format" | "log">, KeySources {
   readonly openDevice: (device: BlockDevice) => Promise<BlockFile & AsyncDisposable>;
   /** Creates the dm-crypt device of a volume. Returns its name in /dev. */

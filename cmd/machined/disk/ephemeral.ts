@@ -19,7 +19,6 @@ import {
 /** Label of the volume at /var. */
 const EPHEMERAL = "EPHEMERAL";
 
-/** Dependencies of the /var tasks. */
 export interface VarDeps extends VolumeDeps {
   readonly mounter: Mounter;
   readonly disks: Pick<DiskGrower, "growXfs">;
@@ -163,7 +162,6 @@ async function removeUnlessDirectory(path: string): Promise<void> {
   if (!isDirectory) await Deno.remove(path).catch(() => {});
 }
 
-/** Dependencies of the tasks for the reserved space. */
 interface ReserveDeps {
   readonly log: (line: string) => void;
   /** Path of the file that reserves the space. Default: `/var/system/reserve`. */

@@ -31,7 +31,7 @@ export interface EphemeralPlaceDeps {
   readonly diskSpecs: (withLinks: boolean) => Promise<readonly SelectableDisk[]>;
   /** Returns `machine.volumes.ephemeral`. */
   readonly provisioning: () => Provisioning;
-  /** Returns why a part of it is missing. */
+  /** Returns why a part of that section is missing. */
   readonly provisioningFault: () => string | undefined;
 }
 

@@ -20,7 +20,6 @@ import { seal, type Sealed, type Tpm, tpmOn, unseal } from "$lib/tpm/mod.ts";
 import type { StateVolume } from "../config/state_volume.ts";
 import { type ConfigStore, MachineConfigResource } from "../config/store.ts";
 
-/** Where keys come from. */
 export interface KeySources {
   /** Returns the SMBIOS UUID of the machine. */
   readonly machineId: () => Promise<string>;
@@ -136,7 +135,7 @@ export async function existingKeys(
 
 /** The keys of a volume that exists. */
 export interface VolumeKeys {
-  /** Those of `existingKeys()`. */
+  /** The keys that `existingKeys()` has returned. */
   readonly keys: readonly Key[];
   /** Returns whether a key opens the volume, which takes a second. */
   readonly opens: (key: Key) => Promise<boolean>;

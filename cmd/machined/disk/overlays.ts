@@ -31,7 +31,7 @@ interface OverlayDeps {
     setPropagation(target: string, propagation: "shared", options: { recursive: boolean }): void;
   };
   readonly log: (line: string) => void;
-  /** Is prepended to all paths. */
+  /** A prefix for all paths. */
   readonly root?: string;
 }
 

@@ -20,7 +20,6 @@ import { systemDisk } from "./system_disk.ts";
 /** Log text for a device whose formatting was interrupted. */
 export const FORMAT_INTERRUPTED = "is partially formatted";
 
-/** Dependencies of the tasks that format volumes. */
 export interface VolumeDeps {
   readonly log: (line: string) => void;
   readonly blockDevices: () => Promise<readonly BlockDevice[]>;

@@ -29,7 +29,6 @@ import { unmountAll, type UnmountDeps } from "./unmount.ts";
 /** Label of the volume. */
 export const STATE = "STATE";
 
-/** Dependencies of the tasks for STATE. */
 export interface StateDeps extends VolumeDeps {
   readonly mounter: Mounter;
   readonly modules: Pick<KernelModules, "load">;
@@ -123,15 +122,12 @@ export type StatePlan =
   /** Do not change the volume, although the configuration differs. */
   | { readonly kind: "leave"; readonly why: string };
 
-/** Inputs of `planState`. */
 export interface StateFacts {
   /** `machine.systemDiskEncryption.state` */
   readonly wanted: Encryption | undefined;
-  /** Whether the volume is encrypted. */
   readonly encrypted: boolean;
   /** The encryption settings in META, one of which opens the volume. */
   readonly stored: readonly Encryption[];
-  /** Whether the volume contains a configuration. */
   readonly hasConfig: boolean;
 }
 
@@ -151,7 +147,6 @@ export function planState({ wanted, encrypted, stored, hasConfig }: StateFacts):
   };
 }
 
-/** Returns the dependencies for mounting STATE. */
 export function stateDeps(disks: Disks): StateDeps {
   return {
     ...disks,

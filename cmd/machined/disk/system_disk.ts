@@ -18,7 +18,6 @@ import type { KernelModules } from "../init/modules.ts";
 import type { Task } from "../init/sequencer.ts";
 import { ownBoard, ownBootloader } from "./bootloader.ts";
 
-/** The disk and its partitions. */
 export interface SystemDisk {
   /** Path of the disk, e.g. /dev/vda. */
   readonly path: string;

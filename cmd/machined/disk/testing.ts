@@ -3,7 +3,7 @@ import { attachLoop } from "$ffi/block_device.ts";
 import { output } from "$ffi/testing.ts";
 import type { SelectableDisk } from "./disk_specs.ts";
 
-/** A disk that a selector finds by its serial number. */
+/** A loop device that a disk selector can find by its serial number. */
 export interface LoopDisk extends AsyncDisposable {
   readonly file: string;
   readonly spec: SelectableDisk;

@@ -15,7 +15,6 @@ export interface Unmounter {
   unmount(target: string): void | Promise<void>;
 }
 
-/** Dependencies of the tasks. */
 export interface UnmountDeps {
   readonly mounter: Unmounter;
   readonly log: (line: string) => void;

@@ -35,7 +35,6 @@ import { unmountAll, type UnmountDeps } from "./unmount.ts";
 import { FORMAT_INTERRUPTED, type VolumeDeps } from "./partitions.ts";
 import { type PlacesDeps, type UserDisk, UserDiskPlaces } from "./user_disk_places.ts";
 
-/** Dependencies of the tasks for `machine.disks`. */
 export interface UserDiskDeps extends Pick<VolumeDeps, "format" | "log"> {
   readonly mounter: Mounter;
   /** Makes the kernel use the new partition table of a disk. */
@@ -57,7 +56,6 @@ interface UserDiskConfig {
   readonly config: Pick<ConfigStore, "running">;
 }
 
-/** A partition of a disk. */
 interface Partition {
   readonly number: number;
   /** Its name in the partition table. */

@@ -46,7 +46,7 @@ export interface VolumesDeps {
   readonly encryption: Omit<EncryptionDeps, "format">;
   /** Remembers the partition of each volume. */
   readonly record: StateFile;
-  /** Only tests set it. */
+  /** Replaces the function that closes an encrypted volume, for tests. */
   readonly closeEncrypted?: typeof closeEncrypted;
 }
 
@@ -73,7 +73,7 @@ interface Pass {
   readonly run: Run;
   /** The GUIDs of the partitions by the IDs of their volumes. */
   readonly known: Map<string, string>;
-  /** Absent after a disk was changed. */
+  /** The cached list of disks. It is cleared when a disk is changed. */
   disks?: readonly VolumeDisk[] | undefined;
 }
 

@@ -114,7 +114,7 @@ export function mountVolumes(
   };
 }
 
-/** A disk that does not respond must not prevent a reboot. */
+/** Time limit for closing the volumes. A disk that does not respond must not prevent a reboot. */
 const CLOSE_MS = 60_000;
 
 /** Closes the volumes, after the mounts of pods are gone. */

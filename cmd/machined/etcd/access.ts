@@ -169,7 +169,6 @@ function unlessFromMember(error: unknown): void {
   if (!(error instanceof EtcdError) && !/not valid for name/.test(messageOf(error))) throw error;
 }
 
-/** Options for the search for other etcd members. */
 interface FindOptions {
   /** Whether to ignore members that do not reach a majority. Default: true. */
   readonly needsMajority?: boolean;

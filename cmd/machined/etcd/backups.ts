@@ -44,7 +44,7 @@ function backupSettings(config: MachineConfig | undefined): Settings | undefined
 
 /** The result of the last job. */
 interface Seen extends BackupResult {
-  /** The settings and the cluster that it is about. */
+  /** Identifies the settings and the cluster to which the result applies. */
   readonly subject: string;
   /** The time of the newest backup, or since when this node has seen none. */
   readonly lastMs: number;
@@ -62,7 +62,7 @@ export interface BackupDeps {
 
 export class Backups {
   readonly #seen = new Latest<Seen>();
-  /** Ends with the last job, because only one may save at a time. */
+  /** Resolves when the last job has ended. Only one job may save at a time. */
   #queue: Promise<unknown> = Promise.resolve();
 
   constructor(readonly deps: BackupDeps, readonly clock: Clock = systemClock) {}

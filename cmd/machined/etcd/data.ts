@@ -7,7 +7,6 @@ import { COPY_VAR } from "$lib/text/mod.ts";
 import type { StateFile, StateVolume } from "../config/state_volume.ts";
 import { entriesIn, ignoreAbsent, linesOf } from "../init/files.ts";
 
-/** The data directory of a member. */
 export class DataDirectory {
   /** Whether this process is removing the member, in which case it also erases the data. */
   #isLeaving = false;
@@ -119,7 +118,6 @@ export class SnapshotFile {
     }
   }
 
-  /** Returns whether there is a snapshot. */
   async exists(): Promise<boolean> {
     return await Deno.stat(this.path).then(() => true, (error) => {
       if (error instanceof Deno.errors.NotFound) return false;
@@ -135,7 +133,6 @@ export class SnapshotFile {
 
 /** The user that runs etcd and owns its data and keys. */
 export const ETCD_UID = 60;
-/** Data directory of etcd. */
 export const ETCD_DATA_DIR = "/var/lib/etcd";
 /** Directory with the certificate, the key and the CA of etcd. */
 export const ETCD_PKI_DIR = "/etc/kubernetes/pki/etcd";
@@ -216,7 +213,6 @@ function namesCa(record: readonly string[], ca: string): boolean {
   return caFingerprints(ca).some((line) => record.includes(line));
 }
 
-/** Port for clients. */
 export const ETCD_CLIENT_PORT = 2379;
 
 /** Port for other members. */
@@ -225,7 +221,6 @@ export const ETCD_PEER_PORT = 2380;
 /** The etcd member on this machine. */
 export const LOCAL_ETCD = `https://127.0.0.1:${ETCD_CLIENT_PORT}`;
 
-/** Name and address of a member. */
 export interface MemberIdentity {
   readonly name: string;
   readonly address: string;

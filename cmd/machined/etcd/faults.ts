@@ -48,10 +48,12 @@ export function runMember(
   };
 }
 
-/** The errors of etcdutl for a snapshot that it cannot use. */
+/** Matches the errors of etcdutl for a snapshot that it cannot use. */
 const DAMAGED =
   /panic|fatal error|bucket|invalid database|checksum error|version mismatch|file size too small|seek /;
-/** The same panics can have a cause on the node. */
+/**
+ * Matches errors whose cause is on the node. They can come with the same panics as a bad snapshot.
+ */
 const NODE_FAULT =
   /no space left|input\/output error|permission denied|out of memory|cannot allocate/;
 
@@ -77,7 +79,7 @@ export function restoreProblem(error: unknown): Problem {
   return { ...problem, detail: `the snapshot is damaged (${damage})`, remedy };
 }
 
-/** ID of the leader if there is none. */
+/** The leader ID that etcd reports when there is no leader. */
 export const NO_LEADER = "0";
 
 /** Adds the likely cause to the error of a read. `leader` is the leader's ID according to the local member. */

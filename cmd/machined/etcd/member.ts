@@ -39,7 +39,6 @@ import {
  */
 export type NewClusterPolicy = "forced" | "requested" | "ifAlone" | "never";
 
-/** Input of `prepareMember`. */
 export interface PrepareInput {
   readonly identity: MemberIdentity;
   readonly data: Pick<DataDirectory, "holdsMember" | "leavingMember" | "recordLeaving" | "wipe">;

@@ -50,7 +50,6 @@ import { findReplacement, replacedProblem } from "./replacement.ts";
 import { recordPendingRestore } from "./restore.ts";
 import { SpaceRepair } from "./space.ts";
 
-/** Dependencies of the service. */
 export interface EtcdServiceDeps {
   readonly machine: {
     readonly config: Pick<ConfigStore, "running">;
@@ -98,7 +97,7 @@ export function etcdService(deps: EtcdServiceDeps): Service {
     const { advertisedSubnets = [], listenSubnets = [] } = etcdConfig(machine) ?? {};
     return JSON.stringify([advertisedSubnets, listenSubnets]);
   };
-  /** Those of the last start. */
+  /** The subnets with which etcd was last started. */
   let subnets = "";
   /** Once subnets have chosen the address, no other address of the machine is valid for peers. */
   let isChosen = false;

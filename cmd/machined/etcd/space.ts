@@ -25,7 +25,6 @@ export interface MemberDatabase {
   readonly quotaBytes: number;
 }
 
-/** Input of `nextStep`. */
 export interface SpaceFacts {
   /** The databases of all members, in an order that is the same on all machines. */
   readonly databases: readonly MemberDatabase[];

@@ -39,7 +39,7 @@ export interface IdentityInputs {
   readonly signer: Signer;
   /** Names and addresses of the node, including `machine.certSANs`. */
   readonly names: readonly string[];
-  /** Those of `names` that are not only in `machine.certSANs`. */
+  /** The entries of `names` that have another source than `machine.certSANs`. */
   readonly hosts?: readonly string[];
 }
 
@@ -54,7 +54,6 @@ export type AskTrustd = (
   signal: AbortSignal,
 ) => Promise<SignedIdentity>;
 
-/** Lifetime of the API certificate. */
 export const API_CERTIFICATE_LIFETIME_MS = 24 * 3_600_000;
 /** Long, because clients only compare the fingerprint in maintenance mode. */
 const MAINTENANCE_LIFETIME_MS = hoursMs(24 * 365);
@@ -310,13 +309,11 @@ export class ApiIdentity {
   }
 }
 
-/** The address of a trustd. */
 export interface TrustdAddress {
   readonly host: string;
   readonly port: number;
 }
 
-/** A request for a certificate. */
 export interface TrustRequest {
   /** The trustd addresses of the control planes, in the order of the attempts. */
   readonly endpoints: readonly TrustdAddress[];

@@ -163,7 +163,7 @@ export class TrustdCertificate {
  * reserve them before Kubernetes answers, and workers request their certificate there.
  */
 export class ControlPlaneNames {
-  /** Set when there are other names. */
+  /** Is set whenever the names change. */
   readonly changed = new Latest<true>();
   #names: readonly string[] | undefined;
   /** Whether the file contains the current `#names`. */

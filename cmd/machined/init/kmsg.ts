@@ -14,7 +14,6 @@ export interface KmsgReader {
   close(): Promise<void> | void;
 }
 
-/** The kernel log. */
 export interface KmsgSource {
   open(): Promise<KmsgReader> | KmsgReader;
 }
@@ -80,7 +79,6 @@ export function kernelLogSource(poller: FdPoller): KmsgSource {
   };
 }
 
-/** One message of the kernel log. */
 export interface KmsgRecord {
   readonly facility: string;
   readonly priority: string;

@@ -19,7 +19,6 @@ import {
 import { messageOf } from "$lib/text/mod.ts";
 import type { Task } from "./sequencer.ts";
 
-/** Loads module files. */
 export interface ModuleLoader {
   /** Loads a module file. Returns false if it is already loaded. Throws if the kernel rejects it. */
   loadModule(path: string, parameters?: string): boolean | Promise<boolean>;

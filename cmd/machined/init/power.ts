@@ -5,10 +5,8 @@ import type { FdPoller } from "$ffi/poller.ts";
 import type { Clock } from "$lib/clock/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 
-/** The actions that can be requested. */
 export type PowerAction = "reboot" | "shutdown";
 
-/** A request with its origin. */
 export interface PowerRequest {
   readonly action: PowerAction;
   /** The source of the request: `API`, `SIGTERM`, `power button`. */
@@ -28,7 +26,7 @@ export type DrainStep = (work: string, onAllowed: () => void) => Promise<void>;
 
 /** Keeps the first request and ignores later ones. */
 export class PowerRequests {
-  /** Set when the machine is assembled. */
+  /** Drains the node. It is set when the machine is assembled. */
   drain: DrainStep = () => Promise.resolve();
   readonly #hurry = new AbortController();
   readonly #podWaits = { running: 0, drain: 0, stop: 0, sinceMs: 0, endedMs: 0 };
@@ -104,7 +102,6 @@ export class PowerRequests {
     return performance.now() - this.podWaitMs;
   }
 
-  /** Whether a request was made. */
   get requested(): boolean {
     return this.#requested;
   }

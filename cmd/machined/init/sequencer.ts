@@ -47,7 +47,6 @@ export interface Sequence {
   readonly phases: readonly Phase[];
 }
 
-/** Progress of a sequence. */
 export type SequenceReport =
   | { readonly kind: "sequence"; readonly name: string; readonly action: Action; error?: Error }
   | { readonly kind: "phase"; readonly name: string; readonly action: Action }
@@ -94,7 +93,6 @@ export class Sequencer {
     this.#now = deps.now ?? (() => performance.now());
   }
 
-  /** Name of the running sequence, if any. */
   get running(): string | undefined {
     return this.#running?.name;
   }

@@ -12,7 +12,7 @@ const RANKS: readonly ServerHealth[] = ["ready", "unknown", "unready", "silent"]
 /** Limits the memory of PID 1, which has two buffers for each connection. */
 const MAX_CONNECTIONS = 256;
 const BUFFER_BYTES = 16 * 1024;
-/** A busy server can fail one check. */
+/** The limit of failed checks in a row. It is above one, because a busy server can fail one. */
 const MAX_FAILURES = 2;
 
 /** Time limits in milliseconds. */

@@ -34,7 +34,6 @@ export interface CaStatusDeps {
 
 const PERIOD_MS = { rotating: 2_000, waiting: 10_000, done: 60_000 } as const;
 
-/** Updates the CaStatus resources. */
 export class CaStatusController implements Controller {
   readonly name = "secrets.CaStatusController";
   readonly inputs = [

@@ -48,7 +48,7 @@ export function controlPlaneConfigs(
   };
 }
 
-/** Returns those of the fields that are set. */
+/** Returns the fields among the given keys that are set. */
 function given<T extends object, K extends keyof T>(section: T | undefined, ...keys: K[]) {
   const entries = keys.flatMap((key) => section?.[key] === undefined ? [] : [[key, section[key]]]);
   return Object.fromEntries(entries) as Partial<Pick<T, K>>;
@@ -177,7 +177,6 @@ function volumes(component: { readonly extraVolumes?: readonly Volume[] } | unde
   );
 }
 
-/** Maximum length of a volume name. */
 const MAX_VOLUME_NAME = 63;
 
 /** Converts a mount path to a volume name: `/etc/my_dir/policy.yaml` → `etc-my-dir-policy-yaml`. */
@@ -203,7 +202,6 @@ export class K8sControlPlaneController implements Controller {
   }
 }
 
-/** Updates the MachineType resource. */
 export class MachineTypeController implements Controller {
   readonly name = "config.MachineTypeController";
   readonly inputs = [weak(MachineConfigResource, ACTIVE_CONFIG)];

@@ -261,13 +261,11 @@ export async function decideKubeletVerification(
   return true;
 }
 
-/** Returns the image of a static pod. */
 export function imageOf({ spec }: KubernetesObject): string {
   const { containers } = spec as { readonly containers: readonly { readonly image: string }[] };
   return containers[0]?.image ?? "";
 }
 
-/** Creates the static pod of a component. */
 export function podOf(
   component: Component,
   config: ControlPlaneConfigs[keyof ControlPlaneConfigs],

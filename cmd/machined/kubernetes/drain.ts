@@ -66,7 +66,7 @@ export async function drain(kube: Pods, node: string, options: DrainOptions): Pr
   }
 }
 
-/** The reason is saved in META, which is small. */
+/** Shortens the list of refusals, because the reason is saved in META, which is small. */
 function summary(refusals: readonly string[]): string {
   const more = refusals.length > 3 ? [`${refusals.length - 3} more pods`] : [];
   return [...refusals.slice(0, 3).map((text) => text.slice(0, 400)), ...more].join("; ");
@@ -177,7 +177,7 @@ function budgetOf({ cause }: KubeError): string | undefined {
   return /"The (disruption budget [^"]+?)\.?"/.exec(cause.body)?.[1];
 }
 
-/** A StatefulSet uses the name of a pod again. */
+/** Identifies a pod. Its name is not enough, because a StatefulSet uses a name again. */
 function idOf(pod: KubeObject): unknown {
   return pod.metadata["uid"] ?? nameOf(pod);
 }

@@ -27,7 +27,7 @@ export interface JoiningDeps {
 
 const API_SERVER = "kube-apiserver";
 const REQUEST_MS = 20_000;
-/** Shorter than the time for which `talosctl why` waits. */
+/** A request is overdue after this time, which is less than `talosctl why` waits. */
 const LATE_MS = 3_500;
 
 /** Returns the check. It makes one request a minute, and two on a control plane. */

@@ -10,7 +10,7 @@ interface Entry {
   readonly removedMs?: number;
 }
 
-/** A cluster with an autoscaler removes nodes all the time. */
+/** Maximum number of removed nodes to remember. An autoscaler removes nodes all the time. */
 const MAX_REMOVED = 20;
 
 /** The nodes that this control plane has seen, saved on STATE. */

@@ -90,7 +90,7 @@ export class KubeletApprovalController implements Controller {
   /** When each control plane was last seen, by the monotonic clock. */
   readonly #controlPlanes = new Map<string, number>();
   #formerBindingDeleted = false;
-  /** By the monotonic clock. */
+  /** When the nodes were last listed, by the monotonic clock. */
   #nodesListedAt = -Infinity;
   #failures = 0;
 

@@ -170,7 +170,7 @@ export async function targetOf(pass: Pass): Promise<ManifestTarget | undefined> 
 
 /** The field manager for server-side apply. */
 export const FIELD_MANAGER = "talos";
-/** Long, because a starting API server is slow. */
+/** This time limit is long, because a starting API server is slow. */
 const APPLY_TIMEOUT_MS = 30_000;
 
 /** Applies objects to a cluster while holding the mutex in etcd. */
@@ -273,7 +273,6 @@ export async function applyObjects(
   throw new ProblemError({ code: "manifest.applyFailed", subject: "", detail: faults.join("; ") });
 }
 
-/** Updates the Manifest resources that each cluster needs. */
 export class ManifestController implements Controller {
   readonly name = "k8s.ManifestController";
   readonly inputs = [
@@ -309,7 +308,6 @@ export interface FetchOptions {
 /** Fetches the text at a URL. */
 export type FetchText = (url: string, options: FetchOptions) => Promise<string>;
 
-/** A fetched manifest. */
 interface Fetched {
   readonly source: ExtraManifest;
   readonly objects: ManifestSpec;

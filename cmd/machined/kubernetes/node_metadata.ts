@@ -100,7 +100,7 @@ function kubectlCommand(node: string, { kind, key, value }: NodeChange): string 
   return `kubectl ${verb} node ${node} ${change}`;
 }
 
-/** Long, to avoid load on a starting API server. */
+/** The pause before a retry is long, to avoid load on a starting API server. */
 const RETRY_MS = 5_000;
 /** How often to check the Node. One that was deleted and registered again has no labels. */
 const PERIOD_MS = 30_000;

@@ -12,7 +12,7 @@ import { MachineConfigResource } from "../config/store.ts";
 
 /** The second label marks our pins, so that those of containerd and of users stay. */
 const [PINNED, OURS] = ["io.cri-containerd.pinned", "talos.dev/pinned"];
-/** The kubelet keeps a new image for two minutes. */
+/** The period is shorter than the two minutes for which the kubelet keeps a new image. */
 const POLL_MS = 60_000;
 
 /**

@@ -50,7 +50,6 @@ import { base64 } from "$lib/text/mod.ts";
 import { administrator } from "../etcd/access.ts";
 import { type HostNames, UNNAMED } from "../identity/names.ts";
 
-/** Requirements for a certificate. */
 export interface LeafRequirements {
   readonly ca: PemPair;
   readonly subject: Subject;
@@ -354,7 +353,6 @@ export class KubernetesController implements Controller {
   }
 }
 
-/** Content of a kubeconfig. */
 export interface Kubeconfig {
   readonly cluster: string;
   readonly server: string;

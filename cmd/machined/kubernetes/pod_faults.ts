@@ -55,7 +55,6 @@ const FIELDS: Readonly<Record<string, string>> = {
   "kube-scheduler": "scheduler",
 };
 
-/** Returns the check of the static pods. */
 export function podCheck(deps: PodFaultsDeps): ProblemCheck {
   const { clock = systemClock } = deps;
   const faults = new PodFaults(deps);

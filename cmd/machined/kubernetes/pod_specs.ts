@@ -24,7 +24,6 @@ export function priorityOf({ spec }: KubeObject): number {
   return (spec as PodSpec | undefined)?.priority ?? 0;
 }
 
-/** Lists the pods of a node. */
 export async function listPods(
   kube: Pick<KubeClient, "list">,
   node: string,

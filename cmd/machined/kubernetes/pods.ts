@@ -9,7 +9,6 @@ import type {
   SchedulerConfig,
 } from "$lib/resources/mod.ts";
 
-/** A component of the control plane. */
 export type Component = "kube-apiserver" | "kube-controller-manager" | "kube-scheduler";
 
 /** The user of each component, which also owns its secrets. No other container should use these ids. */
@@ -31,7 +30,6 @@ export interface PodVersions {
   readonly secrets: string;
 }
 
-/** The parts of a static pod that are specific to a component. */
 export interface PodParts {
   readonly component: Component;
   readonly config: Pick<SchedulerConfig, "image" | "extraVolumes" | "env" | "resources">;
@@ -67,7 +65,6 @@ function resourcesOf({ requests: usual, config: { resources } }: PodParts): Kube
   return { requests: { ...Object.fromEntries(fitting), ...requests }, ...limits ? { limits } : {} };
 }
 
-/** Creates a static pod of the control plane. */
 function staticPod(parts: PodParts): KubernetesObject {
   const { component, versions, config: { image, extraVolumes } } = parts;
   const directory = `${SECRETS_DIR}/${component}`;
@@ -224,7 +221,6 @@ const CIPHER_SUITES = [
   "TLS_RSA_WITH_AES_128_GCM_SHA256",
 ];
 
-/** Returns the flags of kube-apiserver. */
 export function apiServerFlags(config: ApiServerConfig): Flags {
   const { controlPlaneEndpoint, etcdServers, localPort, serviceCIDR, extraArgs } = config;
   const file = (name: string) => secretPath("kube-apiserver", name);
@@ -304,7 +300,6 @@ export function apiServerPod(config: ApiServerConfig, versions: PodVersions): Ku
   });
 }
 
-/** Returns the flags of kube-controller-manager. */
 export function controllerManagerFlags(config: ControllerManagerConfig): Flags {
   const file = (name: string) => secretPath("kube-controller-manager", name);
   const kubeconfig = file("kubeconfig");
@@ -332,7 +327,6 @@ export function controllerManagerFlags(config: ControllerManagerConfig): Flags {
   }, config.extraArgs);
 }
 
-/** Creates the static pod of kube-controller-manager. */
 export function controllerManagerPod(
   config: ControllerManagerConfig,
   versions: PodVersions,
@@ -348,7 +342,6 @@ export function controllerManagerPod(
   });
 }
 
-/** Returns the flags of kube-scheduler. */
 export function schedulerFlags({ extraArgs, config }: SchedulerConfig): Flags {
   const file = (name: string) => secretPath("kube-scheduler", name);
   const kubeconfig = file("kubeconfig");
@@ -366,7 +359,6 @@ export function schedulerFlags({ extraArgs, config }: SchedulerConfig): Flags {
   }, extraArgs);
 }
 
-/** Creates the static pod of kube-scheduler. */
 export function schedulerPod(config: SchedulerConfig, versions: PodVersions): KubernetesObject {
   const flags = schedulerFlags(config);
   return staticPod({

@@ -18,7 +18,7 @@ export interface ProgramFault {
   readonly text: string;
   /** Identifies the last time that it has exited with an error. */
   readonly exit?: string | undefined;
-  /** It runs its previous image until the new one is pulled. */
+  /** Whether the program still runs its previous image, because the new one is being pulled. */
   readonly isPulling?: boolean;
 }
 
@@ -50,12 +50,15 @@ export function hostPrograms(
   };
 }
 
-/** The static pods. The others need the first one. */
+/** The static pods of the control plane. The API server is first, because the others need it. */
 export const PODS = ["kube-apiserver", "kube-controller-manager", "kube-scheduler"] as const;
 /** All programs that `programFault` knows. */
 export const PROGRAMS = [...PODS, "kubelet"] as const;
 
-/** A program that refuses its settings can open its port first. */
+/**
+ * How long a program must run to count as started. It can open its port and then refuse its
+ * settings.
+ */
 export const STARTED_MS = 4_000;
 
 /** Returns why a program does not run with the settings in `config`, or undefined if it does. */

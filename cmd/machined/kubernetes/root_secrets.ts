@@ -67,7 +67,6 @@ function missing(name: string): Error {
   return new Error(`missing ${name} secret`);
 }
 
-/** Updates the RootSecrets resources on control planes. */
 export class RootController implements Controller {
   readonly name = "secrets.RootController";
   readonly inputs = [

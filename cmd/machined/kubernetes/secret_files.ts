@@ -110,7 +110,6 @@ export async function sourcesOf(pass: Pass): Promise<SecretSources | undefined> 
   return { rootEtcd, root, etcd, certificates, localPort: apiServer.localPort, apiServer };
 }
 
-/** Inputs of `secretFiles`. */
 export interface SecretSources {
   readonly rootEtcd: RootEtcdSpec;
   readonly root: RootKubernetesSpec;

@@ -66,7 +66,6 @@ export class RealControlPlane implements AsyncDisposable {
     return kubeTarget(localApiUrl({ localPort }), root, certificates);
   }
 
-  /** Creates a Kubernetes client. */
   client(): KubeClient {
     return new KubeClient(this.api);
   }

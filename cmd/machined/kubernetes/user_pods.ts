@@ -10,7 +10,9 @@ type Manifests = Readonly<Record<string, string>>;
 
 /** Writes the manifests. The directory is in memory, so it has none of an earlier boot. */
 export function userPodsSetting(directory = STATIC_PODS_DIR): Setting<Manifests> {
-  /** Other files are from the control plane or from pods. */
+  /**
+   * The files that this setting has written. Other files come from the control plane or from pods.
+   */
   const written = new Set<string>();
   return {
     name: "pods",

@@ -82,7 +82,6 @@ export async function readWorkload(
   return { wanted: spec.template.spec.containers[0], pods: await podsOf(client, spec, signal) };
 }
 
-/** Lists the pods of an add-on. */
 export async function podsOf(
   client: Pick<KubeClient, "list">,
   { selector }: WorkloadSpec,

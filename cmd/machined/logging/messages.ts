@@ -1,7 +1,6 @@
 /** Log lines as the JSON objects that Talos 1.x sends, so that filters for those keep working. */
 import type { KmsgRecord } from "../init/kmsg.ts";
 
-/** The fields of a message. */
 export type Message = Readonly<Record<string, unknown>>;
 
 const LEVELS: Readonly<Record<string, string>> = { W: "warn", E: "error", F: "error" };

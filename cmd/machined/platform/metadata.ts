@@ -42,7 +42,7 @@ export interface MetadataDeps {
   readonly meta?: () => Pick<MetaStore, "read" | "write"> | undefined;
   /** Has a value once the machine has a configuration. */
   readonly running: Latest<unknown>;
-  /** Gets the facts, for networkd and the certificates. */
+  /** Receives the facts, for networkd and the certificates. */
   readonly facts: Latest<PlatformFacts>;
   readonly clock: Clock;
   readonly log: (line: string) => void;

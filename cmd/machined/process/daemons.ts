@@ -128,7 +128,7 @@ export class DaemonInputs {
   readonly facts = new Latest<PlatformFacts>();
   /** Set when the rules of the first configuration are loaded. apid waits for that. */
   readonly firewall = new Latest<true>();
-  /** Only apid gets these names. */
+  /** The names of the cluster's members. Only apid gets them. */
   readonly members = new Latest<readonly MemberName[]>();
   /** The other direction: udevd counts the events that rules of `machine.udev` may apply to. */
   readonly deviceEvents = new Latest<number>();
@@ -180,7 +180,7 @@ export function networkdService(
   };
 }
 
-/** The NTP servers without `machine.time.servers`. */
+/** The NTP servers to use if `machine.time.servers` is not set. */
 const DEFAULT_SERVERS = ["pool.ntp.org"];
 
 /** Returns the configured servers, or those of the kernel argument `ip=`, of DHCP, or of the cloud. */

@@ -45,7 +45,6 @@ async function prepareSocketDirectories(role: ServiceRole): Promise<void> {
   }
 }
 
-/** Numbers of the signals that are sent to services. */
 const SIGNALS = { SIGTERM: 15, SIGKILL: 9 } as const;
 /** Names of the signals that usually end processes. */
 const SIGNAL_NAMES: Readonly<Record<number, string>> = {

@@ -36,7 +36,6 @@ import { ignoreAbsent } from "../init/files.ts";
 import { signingKey } from "../init/image.ts";
 import { copyRelease, verifyRelease, versionFault } from "./verify.ts";
 
-/** Dependencies of the checks. */
 export interface InstallFaultDeps {
   /** Whether the machine would start from an installed disk. */
   readonly startsDisks: () => boolean;
@@ -123,7 +122,6 @@ export interface InstallerDeps {
   readonly log: (line: string) => void;
 }
 
-/** A verified installer image. */
 export interface VerifiedInstaller {
   readonly reference: string;
   /** The digest of the image that was verified. The tag can point to another one later. */
@@ -261,7 +259,6 @@ export class Installer {
   }
 }
 
-/** Returns the installer of this machine. */
 export function nodeInstaller(
   { host, containers, releases, log }: {
     readonly host: { readonly platform: { readonly name: string } };

@@ -46,7 +46,6 @@ export class Slots {
     return this.deps.disk;
   }
 
-  /** The slot of the running release. */
   get running(): Slot {
     return this.deps.running;
   }
@@ -56,7 +55,6 @@ export class Slots {
     return this.deps.withEsp(readEntries);
   }
 
-  /** The boot entry of the running release. */
   async runningEntry(): Promise<SlotEntry | undefined> {
     return entryOf(await this.entries(), this.running);
   }
@@ -78,7 +76,6 @@ export class Slots {
     return found;
   }
 
-  /** Makes the running release permanent. */
   async confirm(): Promise<void> {
     await this.deps.withEsp(async (root) => {
       await applyPlan(root, planConfirm(await readEntries(root), this.running));
@@ -131,7 +128,6 @@ export class Slots {
     return readRecord(await this.deps.meta.read("upgrade"));
   }
 
-  /** Saves the record of the last upgrade. */
   async saveRecord(record: UpgradeRecord): Promise<void> {
     await this.deps.meta.write("upgrade", record);
   }

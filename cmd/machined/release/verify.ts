@@ -36,7 +36,6 @@ const SIGNATURES_BYTES = 1 << 20;
 /** Maximum size of a manifest. */
 const MANIFEST_BYTES = 4 << 20;
 
-/** Requirements for a release. */
 export interface Expectation {
   /** Public key (PEM) for the signatures of releases. */
   readonly key: string;

@@ -11,7 +11,6 @@ import type { Sequence, Task } from "../init/sequencer.ts";
 const UP_MS = 10 * 60_000;
 const POLL_MS = 500;
 
-/** Dependencies of the sequence. */
 export interface BootstrapDeps {
   readonly services: Pick<ServiceManager, "stop" | "start" | "waitUp" | "problems">;
   readonly data: Pick<DataDirectory, "holdsMember" | "wipe">;
@@ -23,7 +22,6 @@ export interface BootstrapDeps {
   readonly restore?: (signal: AbortSignal) => Promise<void>;
 }
 
-/** Returns the sequence that creates a cluster. */
 export function bootstrapSequence(deps: BootstrapDeps): Sequence {
   return { name: "bootstrap", phases: [{ name: "etcd", tasks: [bootstrapEtcd(deps)] }] };
 }

@@ -10,7 +10,6 @@ import { cordon, type OwnKube, ownKube, uncordon } from "../kubernetes/node.ts";
 import type { Machine } from "../machine.ts";
 import { uncordonNode } from "./leave_cluster.ts";
 
-/** How a node is drained. */
 export interface DrainOrder {
   /** The node stops even if a disruption budget forbids it. */
   readonly force?: boolean | undefined;
@@ -124,7 +123,9 @@ async function cordonWithin(machine: Machine, ms: number, signal: AbortSignal): 
   }
 }
 
-/** A worker may not list nodes, and is never the only one. */
+/**
+ * Returns whether this is the cluster's only node. A worker may not list nodes, and is never alone.
+ */
 function isOnlyNode({ kube, node }: OwnKube, signal: AbortSignal): Promise<boolean> {
   const others = { fieldSelector: `metadata.name!=${node}` };
   return kube.list(TYPES.nodes, others, { signal })

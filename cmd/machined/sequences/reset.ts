@@ -27,7 +27,6 @@ import {
   waitForResponses,
 } from "./shutdown.ts";
 
-/** Options of a reset. */
 export interface ResetOrder {
   /** Whether the node leaves its cluster first. */
   readonly graceful: boolean;
@@ -73,7 +72,7 @@ export function resetSequence(
   };
 }
 
-/** No time limit in practice, as for a whole disk. */
+/** The time limit for erasing a partition. As for a whole disk, there is none in practice. */
 const WHOLE_PARTITION_MS = 7 * 24 * 3_600_000;
 
 /** Overwrites the whole system disk with zeros, which can take hours. A board keeps EFI. */

@@ -33,7 +33,6 @@ import {
   waitForResponses,
 } from "./shutdown.ts";
 
-/** Options for leaving the cluster before an upgrade. */
 export interface LeaveOrder {
   /** Whether to keep the EPHEMERAL partition with the data of the etcd member. */
   readonly preserve: boolean;
@@ -110,7 +109,6 @@ export function repair(
   };
 }
 
-/** Options for an upgrade that runs at the next boot. */
 export interface StageOrder extends LeaveOrder {
   /** Makes the next boot erase EPHEMERAL. */
   readonly stageWipe: () => Promise<void>;
@@ -146,7 +144,6 @@ export interface UpgradeOrder {
   readonly healthyParts: HealthyParts;
 }
 
-/** Dependencies of an upgrade. */
 export interface UpgradeDeps {
   /** Release tag of the running image. */
   readonly version: string;
@@ -157,7 +154,6 @@ export interface UpgradeDeps {
   readonly log: (line: string) => void;
 }
 
-/** Returns the dependencies of an upgrade of this machine. */
 export function upgradeDeps(machine: Machine): UpgradeDeps {
   const { host: { version, cmdline }, config, releases, log } = machine;
   return { version, cmdline, config, releases, log, installer: nodeInstaller(machine) };

@@ -12,7 +12,7 @@ import type { Setting } from "./setting.ts";
 
 const TABLE = "talos";
 const REMOVAL = tableCommands(TABLE);
-/** The first call loads kernel modules. */
+/** Time limit for nft. It is long, because the first call loads kernel modules. */
 const NFT_MS = 60_000;
 
 /** Returns the commands that replace a table in one transaction. Without chains they remove it. */

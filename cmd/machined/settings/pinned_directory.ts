@@ -9,7 +9,6 @@ const { O_CREAT, O_DIRECTORY, O_EXCL, O_NOFOLLOW, O_NONBLOCK, O_RDONLY, O_WRONLY
 /** Maximum size of a file that is read. */
 const MAX_BYTES = 32 << 20;
 
-/** The content of a regular file, and its permissions. */
 export interface FileContent {
   readonly bytes: Uint8Array;
   readonly permissions: number;

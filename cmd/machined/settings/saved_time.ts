@@ -87,7 +87,7 @@ export class SavedTime {
   }
 }
 
-/** A missing or damaged file sets no limit. */
+/** Reads the saved time. A missing or damaged file sets no limit. */
 async function readTime(file: StateFile): Promise<number> {
   const text = await file.read().catch(() => "") ?? "";
   return Date.parse(text.trim()) || 0;

@@ -17,7 +17,7 @@ import { type ConfigStore, MachineConfigResource } from "../config/store.ts";
 
 /** Keeps one part of the node as the configuration says. */
 export interface Setting<Spec = unknown> {
-  /** In messages, and the subject of its problem if it throws. */
+  /** Names the setting in messages, and is the subject of its problem if it throws. */
   readonly name: string;
   /** What `plan` reads besides the configuration. */
   readonly inputs?: readonly Input[];

@@ -18,7 +18,10 @@ export class StableName {
   constructor(
     readonly deps: {
       readonly volume: StateVolume;
-      /** Not enough by itself: some boards have none, or all the same. */
+      /**
+       * The machine's UUID. It is not enough by itself: some boards have none, or all have the
+       * same.
+       */
       readonly uuid: string | undefined;
       readonly network: Latest<NetworkStatus>;
     },

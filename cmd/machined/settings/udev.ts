@@ -11,7 +11,7 @@ import {
 import { entriesIn } from "../init/files.ts";
 import type { Setting } from "./setting.ts";
 
-/** A device can be detached at any time. */
+/** Ignores the error for a missing file, because a device can be detached at any time. */
 function unlessGone(error: unknown): undefined {
   if (!(error instanceof Deno.errors.NotFound)) throw error;
 }
@@ -46,7 +46,7 @@ async function wantedAccess(sys: string, texts: readonly string[]) {
 /** Applies the rules to all devices, and again after each of `events`. */
 export function udevSetting({ events, hasKernel, sys = "/sys", dev = "/dev" }: {
   readonly events: Latest<number>;
-  /** The devices of a container belong to its host. */
+  /** False in a container, whose devices belong to its host. */
   readonly hasKernel: boolean;
   readonly sys?: string;
   readonly dev?: string;

@@ -17,7 +17,6 @@ import type { ProxyEnvironment } from "./proxy.ts";
 /** Time without data after which a connection is checked with a ping, and the limit for the answer. */
 const PINGS = { pingAfterMs: 20_000, pongMs: 10_000 } as const;
 
-/** A connection to one endpoint. */
 export class Connection implements Disposable {
   readonly channel: Channel;
   /** Whether the node has answered a call on this connection, which shows that it accepts this client. */
@@ -69,7 +68,6 @@ export class Connection implements Disposable {
   }
 }
 
-/** Options of a balancer. */
 export interface BalancerOptions {
   readonly endpoints: readonly Endpoint[];
   readonly identity: Identity;

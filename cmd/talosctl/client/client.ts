@@ -63,7 +63,6 @@ interface WithMetadata {
 export type ElementOf<O extends DescMessage> = MessageShape<O> extends
   { messages: (infer M extends Message)[] } ? M : never;
 
-/** Options of a call. */
 export interface CallOptions {
   readonly timeoutMs?: number;
   /** Keeps a stream open without a deadline, until either side ends it. */
@@ -356,7 +355,6 @@ function decode<O extends DescMessage>(type: O, bytes: Uint8Array): MessageShape
   }
 }
 
-/** Options of a client. */
 export interface ClientOptions {
   /** Limit for connecting to one endpoint, in milliseconds. */
   readonly dialMs: number;

@@ -11,7 +11,6 @@ import type { ProxyEnvironment } from "./proxy.ts";
 /** The reason why a node refuses a client without a certificate. */
 export const NO_CERTIFICATE = "it requires a client certificate, and this context has none";
 
-/** The address of a node's API. */
 export interface Endpoint {
   readonly host: string;
   readonly port: number;
@@ -53,11 +52,10 @@ export interface Identity {
   readonly key?: string;
   /** Replaces the check against `ca`. Returns whether the server's certificate (DER) is accepted. */
   readonly accept?: (certificate: Uint8Array) => boolean;
-  /** Is checked in addition to `ca`. */
+  /** Checks the server's certificate, in addition to `ca`. */
   readonly isPinned?: (certificate: Uint8Array) => boolean;
 }
 
-/** A connection to an endpoint failed. */
 export class DialError extends Error {
   override readonly name = "DialError";
 }
@@ -184,7 +182,6 @@ export function credentialFault({ ca, cert, key }: Identity): string | undefined
 /** The port of the Kubernetes API, which users may give as an endpoint by mistake. */
 const KUBERNETES_PORT = 6443;
 
-/** Describes why a connection failed. */
 export function dialFailure(endpoint: Endpoint, error: unknown): string {
   const name = endpointName(endpoint);
   const { code = "", message = String(error) } = error as { code?: string; message?: string };

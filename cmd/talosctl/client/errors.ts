@@ -64,7 +64,6 @@ const NAMES = [
   "Unauthenticated",
 ] as const;
 
-/** The name of a gRPC status. */
 export type StatusName = typeof NAMES[number];
 
 /** A call failed, by the status of the node or for a local reason. */
@@ -93,7 +92,6 @@ export function reasonOf(error: unknown): string {
   return messageOf(error);
 }
 
-/** Converts the status of a node to an error. */
 export function rpcErrorOf({ code, rawMessage }: ConnectError): RpcError {
   return new RpcError(statusName(code), rawMessage);
 }

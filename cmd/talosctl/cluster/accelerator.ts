@@ -12,7 +12,6 @@ const FIRST_LINE_MS = 8_000;
 /** How long QEMU may take to print its version. */
 const VERSION_MS = 3_000;
 
-/** An accelerator, and why it was chosen. */
 export interface AcceleratorChoice {
   readonly accelerator: Accelerator;
   readonly reason: string;

@@ -3,7 +3,6 @@ import * as https from "node:https";
 import * as net from "node:net";
 import { aborted, type Clock, systemClock } from "$lib/clock/mod.ts";
 
-/** An API server. */
 export interface BalancedTarget {
   readonly host: string;
   readonly port: number;
@@ -133,7 +132,6 @@ interface WaitingClient {
   readonly socket: net.Socket;
   /** The data that the client has sent. Empty until its TLS handshake begins. */
   readonly hello: Uint8Array[];
-  /** Closes the connection. */
   readonly disconnect: () => void;
   /** Removes the timeout and the listeners, before the connection is forwarded. */
   readonly stopWaiting: () => void;

@@ -23,7 +23,6 @@ export type BootSource =
  */
 export type ConfigDelivery = "url" | "api" | "manual";
 
-/** Boot options of the machines. */
 export interface Boot {
   readonly source: BootSource;
   readonly configDelivery: ConfigDelivery;
@@ -49,7 +48,6 @@ export interface BootFlags {
   readonly encrypts?: boolean;
 }
 
-/** Flag that selects each source. */
 const SOURCE_FLAG = {
   kernel: "--vmlinuz-path",
   iso: "--iso-path",

@@ -46,7 +46,6 @@ import { type ClusterState, findState, lockCluster, type NodeState, StateRecord 
 import { SavedStart } from "./saved_start.ts";
 import { SOCKETS, SWITCH } from "./switch.ts";
 
-/** A running cluster. */
 export interface CreatedCluster {
   readonly state: ClusterState;
   /** Name of its context in the talosconfig. */

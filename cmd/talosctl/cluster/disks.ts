@@ -14,7 +14,6 @@ const FORMATS = [
 /** Offset of the disk size in a qcow2 header: eight bytes, big-endian. */
 const QCOW2_BYTES_AT = 24;
 
-/** Format and size of a disk image. */
 export interface DiskImage {
   readonly format: "raw" | "qcow2";
   readonly sizeBytes: number;
@@ -92,7 +91,7 @@ async function qemuImg(args: string[]): Promise<Deno.CommandOutput> {
 
 /** An additional disk of every machine, and its partitions. */
 export interface UserDisk {
-  /** In their order on the disk. Sizes are in bytes. */
+  /** The partitions in their order on the disk. Sizes are in bytes. */
   readonly partitions: readonly { readonly mountpoint: string; readonly size: number }[];
 }
 

@@ -40,7 +40,7 @@ export interface Generated {
 /** What the configurations of further nodes need. */
 export interface Generator {
   readonly secrets: SecretsBundle;
-  /** Without the user's patch. */
+  /** Returns the configuration of a node, without the user's patch. */
   configOf(node: NodeState, nodes: readonly NodeState[]): MachineConfig;
 }
 

@@ -69,13 +69,12 @@ function pair(directory: string, code: string, variables: string): Firmware {
   return { code: `${directory}/${code}`, variables: `${directory}/${variables}` };
 }
 
-/** Returns the paths on both kinds of Mac. */
+/** Returns the paths of Homebrew's firmware on Macs with Intel and with Apple processors. */
 function homebrew(code: string, variables: string): Firmware[] {
   return ["/opt/homebrew", "/usr/local"]
     .map((prefix) => pair(`${prefix}/share/qemu`, code, variables));
 }
 
-/** Returns the QEMU program for `arch`. */
 export function qemuProgram(arch: ArchName): string {
   return `qemu-system-${ARCHS[arch].machine}`;
 }

@@ -138,7 +138,6 @@ export interface HostSettings extends Pick<ServeOptions, "files" | "pidFile"> {
   readonly ports?: HostPorts;
 }
 
-/** Ports of the host process. */
 export interface HostPorts {
   /** Port that serves the files. */
   readonly port: number;

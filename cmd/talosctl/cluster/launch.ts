@@ -165,7 +165,6 @@ export async function launchQemu(
   });
 }
 
-/** Command line of a QEMU that daemonizes. */
 interface Command {
   readonly role: ProcessRef["role"];
   readonly what: string;

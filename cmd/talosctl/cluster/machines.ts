@@ -150,7 +150,6 @@ export function watchMachine(
   return console;
 }
 
-/** Returns the path of a machine's configuration file. */
 export function configFile(directory: string, { name }: Pick<NodeState, "name">): string {
   return join(directory, name, NODE_FILES.config);
 }

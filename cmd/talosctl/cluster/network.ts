@@ -12,7 +12,6 @@ export interface NetworkOptions {
   readonly useVip: boolean;
 }
 
-/** The network of the machines. */
 export interface ClusterNetwork {
   readonly cidr: string;
   readonly prefix: number;
@@ -114,7 +113,6 @@ export function addressAfter(address: string, count: number): string {
   return formatIp(bytes);
 }
 
-/** Returns the network mask for a prefix length. */
 export function maskOf(prefix: number): string {
   return networkOf({ address: "255.255.255.255", prefix }).address;
 }
@@ -146,7 +144,6 @@ export function cardAddress({ ip }: { readonly ip: string }): string {
   return ["52", "54", ...bytes].join(":");
 }
 
-/** Port of the Kubernetes API. */
 export const API_SERVER_PORT = 6443;
 /** Ports that must be free on a node's address: the Talos API and the Kubernetes API. */
 export const NODE_PORTS = [APID_PORT, API_SERVER_PORT] as const;

@@ -107,7 +107,6 @@ export function haveSwitch(nodes: readonly NodeState[]): boolean {
   return nodes.length > 1;
 }
 
-/** Returns the control planes among the machines. */
 export function mastersOf(nodes: readonly NodeState[]): NodeState[] {
   return nodes.filter(({ type }) => type !== "join");
 }

@@ -56,7 +56,6 @@ export async function getProcessRef(role: ProcessRef["role"], pid: number): Prom
   return { role, pid, started };
 }
 
-/** Returns whether the process still runs. */
 export async function isRunning({ pid, started }: Omit<ProcessRef, "role">): Promise<boolean> {
   return await startedAt(pid) === started;
 }

@@ -20,7 +20,6 @@ export function emulation(hostBytes = Deno.systemMemoryInfo().total): string {
   return `tcg,thread=multi${hostBytes < 16e9 ? "" : ",tb-size=2047"}`;
 }
 
-/** Boot source of a machine. */
 export type QemuBoot =
   | {
     readonly kind: "kernel";
@@ -34,7 +33,6 @@ export type QemuBoot =
   /** `script` is the URL of a script for iPXE. */
   | { readonly kind: "pxe"; readonly script: string };
 
-/** Settings of a node's QEMU process. */
 export interface QemuSpec {
   readonly node: NodeState;
   readonly arch: ArchName;
@@ -55,7 +53,6 @@ export interface QemuSpec {
   readonly switchDirectory?: string;
 }
 
-/** Names of the files in a node's directory. */
 export const NODE_FILES = {
   console: "console.log",
   disk: "disk.raw",

@@ -36,7 +36,6 @@ const LIMIT_BYTES = 12 * 2 ** 30;
 const READY_MS = 180_000;
 const VERSION_MS = 3_000;
 
-/** Metadata of a saved cluster. */
 interface SavedRecord {
   readonly key: string;
   readonly savedAt: number;

@@ -66,7 +66,6 @@ export interface ClusterState {
   readonly kubeconfig?: ContextPlace;
 }
 
-/** Name of the cluster that commands use without `--name`. */
 export const DEFAULT_NAME = "talos-default";
 const NAME = /^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$/;
 

@@ -48,7 +48,6 @@ export async function saveMachines(
   }
 }
 
-/** Resumes paused machines. */
 export async function continueMachines(
   directory: string,
   nodes: readonly NodeState[],
@@ -56,7 +55,6 @@ export async function continueMachines(
   for (const node of nodes) await monitorCommand(monitorOf(directory, node), "cont");
 }
 
-/** Returns the monitor socket of a machine. */
 function monitorOf(directory: string, { name }: NodeState): string {
   return join(directory, name, NODE_FILES.monitor);
 }

@@ -143,7 +143,6 @@ function plugIn(table: SwitchTable<net.Socket>, socket: net.Socket, uplink: bool
   socket.on("error", () => socket.destroy()).on("close", () => table.unplug(socket));
 }
 
-/** Subdirectory of the cluster's directory for the switch. */
 export const SWITCH = "switch";
 
 /** Settings of a cluster's user-mode network. */

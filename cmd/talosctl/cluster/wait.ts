@@ -91,7 +91,6 @@ export class Progress implements Disposable {
     return this.#options.command?.(verb) ?? `talosctl cluster ${verb}`;
   }
 
-  /** Whether the user interrupted the wait. */
   get interrupted(): boolean {
     return this.#options.signal.aborted;
   }
@@ -198,7 +197,6 @@ const APPLY_MS = 60_000;
 /** Number of console lines in an error message. */
 const CONSOLE_LINES = 20;
 
-/** Options of the functions that wait for a node. */
 export interface WaitOptions {
   readonly qemu: ProcessRef;
   readonly progress: Progress;

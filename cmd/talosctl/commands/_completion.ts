@@ -6,7 +6,6 @@ import type { Session } from "../session.ts";
 /** Shell completion waits no longer than this for a node. */
 export const COMPLETION_MS = 2_000;
 
-/** Returns the contexts of the talosconfig. */
 export async function contextNames(session: Session): Promise<Candidate[]> {
   return (await session.talosconfig()).names.sort().map((value) => ({ value }));
 }
@@ -48,7 +47,6 @@ async function listAll(session: Session, type: string): Promise<Resource[]> {
   return found;
 }
 
-/** Returns the IDs of all services. */
 export async function serviceIds(session: Session): Promise<Candidate[]> {
   const client = await session.client();
   const answers = await client.unary(MachineService.method.serviceList, {}, {

@@ -146,7 +146,6 @@ function rootOf({ globals, host }: Pick<Session, "globals" | "host">): string {
   return String(globals.state) || stateRoot(host);
 }
 
-/** Returns the names of all local clusters. */
 export async function clusterNames(
   session: Pick<Session, "globals" | "host">,
 ): Promise<Candidate[]> {

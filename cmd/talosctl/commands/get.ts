@@ -3,7 +3,6 @@ import { ResourceService } from "$proto/resource/resource_pb.ts";
 import { command, LIST_OPTIONS, type Session } from "../session.ts";
 import { resourceIds, typeNames } from "./_completion.ts";
 
-/** Output formats. */
 const OUTPUTS = ["table", "yaml", "json"] as const;
 
 export const getCommand = command({

@@ -33,7 +33,7 @@ import { ask, askCluster } from "../reports.ts";
 
 /** Gives the node time to report that the checks timed out. */
 const MARGIN_MS = 30_000;
-/** Each question makes all nodes repeat their checks. */
+/** The pause between requests for problems. Each one makes all nodes repeat their checks. */
 const PROBLEMS_MS = 10_000;
 
 export const healthCommand = command({
@@ -109,7 +109,6 @@ async function firstProblem(client: Client): Promise<string | undefined> {
     printable(`${cause.nodes.join(", ")}: ${cause.summary} [${cause.code}]; see "talosctl why"`);
 }
 
-/** Options for a health check by the client. */
 export interface ClientHealth {
   readonly client: Client;
   /** Returns a client for one member. */
@@ -220,7 +219,6 @@ export class KubeAccess implements Disposable {
   }
 }
 
-/** Options for the end-to-end test. */
 export interface E2eOptions {
   readonly client: Client;
   readonly k8sEndpoint: string;

@@ -52,7 +52,6 @@ async function instancesOf(
   return found;
 }
 
-/** An existing resource. */
 export interface Instance {
   readonly namespace: string;
   readonly type: string;

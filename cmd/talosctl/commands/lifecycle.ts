@@ -98,7 +98,7 @@ The node returns to its previous release if the new one does not become healthy.
 /** A node with its state before a request, and a function that reads the state again. */
 interface Watched<State, Before = State> {
   readonly node: string;
-  /** Each request collects its own failures. */
+  /** Creates a client for each request, so that each collects its own failures. */
   readonly newClient: () => Client;
   readonly look: () => Promise<State>;
   readonly before: Before;

@@ -65,7 +65,6 @@ function fileType(letter: string): Type {
 
 const LONG_HEADER = ["NODE", "MODE", "SIZE(B)", "LASTMOD", "NAME"];
 
-/** Returns the rows of `list --long`. */
 function longRows(
   files: readonly Answer<FileInfo>[],
   { humanize, now }: { readonly humanize: boolean; readonly now: number },

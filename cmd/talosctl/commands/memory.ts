@@ -40,7 +40,6 @@ const MEMORY_HEADER = [
   "AVAILABLE",
 ] as const;
 
-/** Returns the columns of one node. */
 function memoryRow(info: MemInfo): string[] {
   const used = info.memtotal - info.memfree - info.cached - info.buffers;
   const kilobytes = [

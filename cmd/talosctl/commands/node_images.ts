@@ -10,7 +10,7 @@ const NAMESPACE = {
     choices: ["cri", "system"],
   }),
 };
-/** The node gives up a pull after this time, too. */
+/** Time limit for a pull. The node gives up after the same time. */
 export const PULL_MS = 30 * 60_000;
 
 function namespaceOf(name: string): ImageNamespace {

@@ -40,7 +40,6 @@ export interface CheckDeps {
   say(line: string): void;
 }
 
-/** Options for an upgrade. */
 export interface UpgradeOptions {
   readonly from: KubernetesRelease;
   readonly to: KubernetesRelease;

@@ -18,7 +18,7 @@ const PROBED: Readonly<Record<string, string>> = {
   kubelet: "the way to the kubelets",
 };
 
-/** Returns the lines that say what "No known problem" is worth. */
+/** Returns the lines that say what was checked, to qualify "No known problem". */
 export function scopeLines(reports: readonly NodeReport[]): string[] {
   const probed = (name: string) => reports.filter(({ answer }) => answer?.probed.includes(name));
   const [tried, untried] = [true, false].map((isTried) =>

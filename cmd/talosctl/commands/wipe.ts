@@ -5,7 +5,7 @@ import {
 } from "$proto/storage/storage_pb.ts";
 import { command, type Session } from "../session.ts";
 
-/** A large hard disk needs most of a day for ZEROES. */
+/** Time limit for wiping a disk. A large hard disk needs most of a day for ZEROES. */
 const WIPE_MS = 24 * 3_600_000;
 
 const diskCommand = command({

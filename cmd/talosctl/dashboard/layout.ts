@@ -4,7 +4,6 @@ import { commandLine, humanBytes } from "../output/format.ts";
 import type { BusyProcess, NodeHistory, Rates, Sample } from "./sample.ts";
 import { printable } from "$lib/text/mod.ts";
 
-/** Text style. */
 export type Style = "plain" | "bold" | "dim" | "selected" | "good" | "warn" | "bad";
 
 /** Text in one style. */
@@ -13,7 +12,6 @@ export interface Span {
   readonly style: Style;
 }
 
-/** A line on the screen. */
 export type Line = readonly Span[];
 
 const CODES: Readonly<Record<Style, string>> = {
@@ -67,7 +65,6 @@ export function ansi(line: Line, hasColors: boolean): string {
   ).join("");
 }
 
-/** Converts a line to plain text. */
 export function plain(line: Line): string {
   return line.map(({ text }) => text).join("");
 }
@@ -78,7 +75,6 @@ export interface Size {
   readonly rows: number;
 }
 
-/** The input for a screen. */
 export interface DashboardState {
   readonly nodes: readonly { readonly name: string; readonly history: NodeHistory }[];
   readonly view: View;
@@ -245,7 +241,6 @@ function cpuText({ cpus }: Sample): string {
 
 const BLOCKS = [" ", "▁", "▂", "▃", "▄", "▅", "▆", "▇", "█"] as const;
 
-/** Options for a graph. */
 export interface GraphOptions {
   readonly width: number;
   readonly height: number;
@@ -291,7 +286,6 @@ export interface View {
   readonly offset: number;
 }
 
-/** Limits for a view. */
 export interface Extent {
   readonly nodes: number;
   readonly processes: number;

@@ -114,7 +114,7 @@ export interface NodeHistory {
   readonly last: Sample | undefined;
   /** Why the last request failed. */
   readonly fault: string | undefined;
-  /** Oldest first. */
+  /** The usage over time, oldest first. */
   readonly rates: readonly Rates[];
   readonly processes: readonly BusyProcess[];
 }

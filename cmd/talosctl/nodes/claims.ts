@@ -12,7 +12,7 @@ import type { NodeReport } from "../output/evidence.ts";
 /** Limits that no honest node reaches. Comparing problems takes quadratic time. */
 const MAX_ENTRIES = 256;
 const MAX_TEXT = 4_000;
-/** A century. Much larger ages give no valid date. */
+/** The largest accepted age: a century. Much larger ages give no valid date. */
 const MAX_AGE_MS = 100 * 365 * 86_400_000;
 
 /** Copies only the fields that are about the node itself, so that a new field is not believed. */

@@ -51,7 +51,7 @@ export async function provenMembers(client: Client, listed: Members): Promise<Me
 
 /** Both fields are absent for a node that does not answer. */
 interface Role {
-  /** Only a control plane has told it. */
+  /** Only control planes report their host name. */
   readonly hostname?: string | undefined;
   readonly isWorker?: boolean;
 }

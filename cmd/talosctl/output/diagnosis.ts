@@ -17,7 +17,7 @@ interface Finding {
   readonly subject: string;
   readonly summary: string;
   readonly detail: string;
-  /** The worker whose words `detail` has. Nothing proves them. */
+  /** The worker from which `detail` is quoted. Its words cannot be verified. */
   readonly quotedFrom?: string;
   readonly nodes: readonly string[];
 }
@@ -27,9 +27,9 @@ export interface Explanation extends Finding {
   readonly remedy: string;
   /** False while it may be a part of a normal start, and end by itself. */
   readonly confirmed: boolean;
-  /** The node can work in spite of it. */
+  /** Whether the node can work in spite of this problem. */
   readonly minor: boolean;
-  /** False if it is only a symptom. */
+  /** False if the problem is only a symptom. */
   readonly causeKnown: boolean;
   /** Absent for a node that does not answer. */
   readonly since?: string;
@@ -41,7 +41,7 @@ export interface Explanation extends Finding {
 
 export interface Diagnosis {
   readonly nodes: readonly { node: string; hostname: string; answers: boolean }[];
-  /** The most important first. */
+  /** The root causes, the most important first. */
   readonly causes: readonly Explanation[];
 }
 

@@ -22,7 +22,7 @@ import { ownWords } from "./own_words.ts";
 /** The answer of a node, or why there is none. */
 export interface NodeReport {
   readonly node: string;
-  /** Its host in the folder. */
+  /** The name of the node's host in the cluster folder. */
   readonly name?: string;
   /** The value of `--nodes` that selects it, if `node` is an endpoint that may lead to others. */
   readonly target?: string | undefined;
@@ -32,7 +32,7 @@ export interface NodeReport {
   readonly isOld?: boolean;
   /** It has answered, and proved to be a control plane. Other answers have only what a worker knows. */
   readonly isProven?: boolean;
-  /** It says that it is a control plane, but has not proved it. */
+  /** Whether the node claims to be a control plane, but has not proved it. */
   readonly hasFalseRole?: boolean;
   /** It is proven, or it does not answer and a proven control plane lists it as one. */
   readonly isControlPlane?: boolean;
@@ -50,7 +50,7 @@ export interface Observed {
   readonly subject: string;
   readonly summary: string;
   readonly detail: string;
-  /** From the tables of this program. */
+  /** The remedy comes from the tables of this program, not from the node. */
   readonly remedy: string;
   /** What the node advises instead of `remedy`. It has not been checked. */
   readonly advice?: string | undefined;
@@ -59,7 +59,7 @@ export interface Observed {
   readonly age?: Duration | undefined;
 }
 
-/** What a control plane that is down explains on the other nodes. */
+/** The problems of other nodes that a control plane explains by being down. */
 const OF_CONTROL_PLANE = [
   "etcd.noQuorum",
   "etcd.slow",
@@ -79,7 +79,7 @@ const NO_ROUTE = /connect error: .*\(os error (13|22|101)\)/;
 interface Evidence {
   /** The other nodes whose etcd member has a quorum. */
   readonly withQuorum: readonly string[];
-  /** The other nodes whose etcd member runs without one. */
+  /** The other nodes whose etcd member runs without a quorum. */
   readonly withoutQuorum: readonly string[];
   /** A control plane for which Kubernetes has just listed the nodes. */
   readonly withKubernetes: string | undefined;

@@ -80,7 +80,6 @@ const HEADER = [
   "COMMAND",
 ] as const;
 
-/** Returns the table of processes as text. */
 export function processTable(answers: readonly Answer<Process>[], sort: ProcessSort): string {
   return tabulate(processRows(answers, sort), PROCESS_PADDING);
 }

@@ -43,7 +43,6 @@ export async function encoding(mode: string): Promise<Encode | undefined> {
   return (value) => `---\n${stringify(value, options)}`;
 }
 
-/** Output of commands. */
 export class Printer {
   /** Prints each row of a table as an object in this format. */
   encode: Encode | undefined;

@@ -4,7 +4,6 @@ import { columnText, MachineConfig } from "$lib/resources/mod.ts";
 import { EventType, type Resource } from "$proto/resource/resource_pb.ts";
 import { compileTemplate } from "./jsonpath.ts";
 
-/** Formats resources one by one. */
 export interface ResourceFormatter {
   /** Called before the resources of a type. */
   definition(definition: Resource): string;

@@ -30,7 +30,7 @@ const ETCD_COMMANDS = { "etcd-members.txt": "etcd members", "etcd-status.txt": "
 const LIMIT_MS = { file: 20_000, node: 5 * 60_000 } as const;
 const EARLIER_BOOTS = [-1, -2, -3, -4];
 const CONTAINER_LINES = 2_000;
-/** A node may be compromised, and send data without end. */
+/** Maximum length of a file. A compromised node could otherwise send data without end. */
 const MAX_FILE_LENGTH = 4 * 2 ** 20;
 /** Files that can contain the URL of the configuration. */
 const NAMES_CONFIG_URL = /(^|\/)(machined\.log|kernel\.log|installer\.log|processes\.txt)$/;

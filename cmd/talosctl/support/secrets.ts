@@ -10,7 +10,7 @@ import {
 } from "$lib/config/mod.ts";
 import { hideLogins } from "$lib/text/mod.ts";
 
-/** Shorter values would match everywhere. */
+/** Minimum length of a secret to hide. Shorter values would match everywhere. */
 const MIN_LENGTH = 4;
 /** The same for variables and files, whose values are often plain words. */
 const MIN_TEXT_LENGTH = 8;
@@ -18,7 +18,7 @@ const MIN_TEXT_LENGTH = 8;
 const FRAGMENT_LENGTH = 12;
 /** Of longer files, only the words that look like secrets are searched in other encodings. */
 const MAX_ENCODED_BYTES = 8_192;
-/** Fields that may contain secrets, as opposed to being one. */
+/** Matches fields whose text may contain a secret among other things. */
 const FREE_TEXT =
   /^machine\.(env|extensionServices|files|logging|pods)\.|^cluster\.inlineManifests\./;
 

@@ -27,7 +27,6 @@ import { type Client, makeClient } from "../client/client.ts";
 import { DEFAULT_NETWORK, planNetwork } from "../cluster/network.ts";
 import type { CreateOptions } from "../cluster/plan.ts";
 
-/** CA and client certificate of a test cluster. */
 export interface TestPki {
   readonly ca: PemPair;
   readonly client: PemPair;

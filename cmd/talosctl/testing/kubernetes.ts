@@ -139,7 +139,6 @@ export type KubeHandler = (call: KubeCall) => Promise<object | undefined> | obje
 export class TestKube implements AsyncDisposable {
   private constructor(
     readonly server: Server,
-    /** The kubeconfig for this server. */
     readonly kubeconfig: string,
   ) {}
 

@@ -55,7 +55,6 @@ const coreDns = movedKind("KubeCoreDNSConfig", under("cluster.coreDNS", "image")
   if (enabled !== undefined) move(draft, "cluster.coreDNS.disabled", !enabled, "enabled");
 });
 
-/** The kinds of this file. */
 export const COMPONENT_KINDS: readonly DocumentKind[] = [
   movedKind("KubeAPIServerConfig", {
     ...under("cluster.apiServer", ...POD),

@@ -19,5 +19,4 @@ const rule = documentKind(
     void draft.add([...FIREWALL, "rules"], { name, portSelector, ingress }),
 );
 
-/** The kinds of this file. */
 export const FIREWALL_KINDS: readonly DocumentKind[] = [defaultAction, rule];

@@ -120,7 +120,6 @@ const kmsgLog = documentKind(
   },
 );
 
-/** The kinds of this file. */
 export const HOST_KINDS: readonly DocumentKind[] = [
   hostname,
   resolver,

@@ -69,7 +69,6 @@ const service = documentKind(
     draft.set(["machine", "extensionServices", name], { environment, configFiles }),
 );
 
-/** The kinds of this file. */
 export const SYSTEM_KINDS: readonly DocumentKind[] = [
   ...[install, kernelModule, etcFile, criCustomization, watchdog, service],
   movedKind("SysctlConfig", { params: "machine.sysctls" }),

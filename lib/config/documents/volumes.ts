@@ -6,7 +6,7 @@ import { DocumentError, type DocumentKind, documentKind, single } from "./kind.t
 
 const VOLUMES = ["machine", "volumes"] as const;
 
-/** In a document, an empty `encryption` means none. */
+/** Returns undefined for an empty `encryption`, which in a document means no encryption. */
 function unlessEmpty(encryption: Encryption | undefined): Encryption | undefined {
   return encryption?.provider || encryption?.keys.length ? encryption : undefined;
 }
@@ -45,5 +45,4 @@ const raw = documentKind(
   },
 );
 
-/** The kinds of this file. */
 export const VOLUME_KINDS: readonly DocumentKind[] = [system, user, raw];

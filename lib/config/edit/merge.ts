@@ -71,13 +71,11 @@ function isSelected(item: unknown, deletion: unknown): boolean {
   return fields.length > 0 && fields.every(([key, value]) => equal(childOf(item, key), value));
 }
 
-/** Returns the value of a key, or undefined. */
 export function childOf(value: unknown, key: string): unknown {
   if (typeof value !== "object" || value === null || !Object.hasOwn(value, key)) return undefined;
   return (value as Record<string, unknown>)[key];
 }
 
-/** Returns the value at a path, or undefined. */
 export function valueAt(value: unknown, path: Path): unknown {
   return path.map(String).reduce(childOf, value);
 }

@@ -303,7 +303,6 @@ function isBlockScalar(node: unknown): boolean {
 /** A mapping of JSON values. */
 export type Mapping = Readonly<Record<string, unknown>>;
 
-/** Reports whether `value` is a mapping of JSON values. */
 export function isMapping(value: unknown): value is Mapping {
   return typeof value === "object" && value !== null && !Array.isArray(value);
 }

@@ -8,7 +8,6 @@ import { IMAGES, KUBERNETES_VERSION, kubernetesImages } from "./images.ts";
 type Network = NonNullable<ClusterSection["network"]>;
 type Registries = NonNullable<MachineSection["registries"]>;
 
-/** Input for the configurations of a new cluster. */
 export interface GenerateInput {
   readonly clusterName: string;
   /** `https://<host>[:<port>]` */
@@ -52,7 +51,6 @@ export const POD_SECURITY = {
   exemptions: { namespaces: ["kube-system"], runtimeClasses: [], usernames: [] },
 };
 
-/** The three kinds of configuration files. */
 export type ConfigKind = "init" | "controlplane" | "join";
 
 /** Returns the configurations of a new cluster as YAML with comments and examples. */

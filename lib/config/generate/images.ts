@@ -26,7 +26,6 @@ const FLANNEL_CNI_VERSION = "1.9.0-flannel1";
 /** Version of the pause container, which holds the namespaces of a pod. */
 export const PAUSE_VERSION = "3.10.1";
 
-/** The images of Kubernetes by component. */
 export interface KubernetesImages {
   readonly kubelet: string;
   readonly apiServer: string;
@@ -35,7 +34,6 @@ export interface KubernetesImages {
   readonly proxy: string;
 }
 
-/** Returns the images of one Kubernetes version. */
 export function kubernetesImages(version: string): KubernetesImages {
   const tag = `v${version.replace(/^v/, "")}`;
   return {

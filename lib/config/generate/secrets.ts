@@ -53,7 +53,6 @@ export interface SecretsBundle {
   readonly secretboxEncryptionSecret?: string;
 }
 
-/** Creates the secrets of a new cluster. */
 export async function createSecrets(
   request: { readonly now: Date; readonly talosVersion?: string },
 ): Promise<SecretsBundle> {

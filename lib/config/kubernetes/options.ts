@@ -31,7 +31,6 @@ export interface ProgramOptions {
   readonly apiVersions: ReadonlySet<string>;
 }
 
-/** Returns the words of a text. */
 export function words(text: string): ReadonlySet<string> {
   return new Set(text.match(/\S+/g));
 }

@@ -6,7 +6,7 @@ import v1_37 from "./v1_37.ts";
 /** A program that gets flags from the configuration. */
 export type Program = keyof typeof v1_35.flags | "etcd";
 
-/** `text` includes lists and mappings. */
+/** The type of a flag's value. `text` includes lists and mappings. */
 export type FlagType = "boolean" | "integer" | "number" | "duration" | "text";
 
 /** The names of a program's flags by the type of their values. */
@@ -24,7 +24,7 @@ export interface KubernetesRelease {
   readonly apiVersions: string;
 }
 
-/** The oldest first. */
+/** The supported releases, oldest first. */
 export const KUBERNETES_RELEASES: readonly KubernetesRelease[] = [v1_35, v1_36, v1_37];
 
 /** Returns `1.35` for `1.35.4`. */

@@ -1,6 +1,5 @@
 /** Formats of Kubernetes that the configuration uses. */
 
-/** A taint of a Node. */
 export interface Taint {
   readonly key: string;
   readonly value?: string;

@@ -1,6 +1,5 @@
 import { bool, list, object, optional, scalar, text } from "./builder.ts";
 
-/** `machine.features.kubernetesTalosAPIAccess`. */
 export const apiAccess = object("KubernetesTalosAPIAccessConfig", "Access of pods to this API.", {
   enabled: optional(scalar(bool), {
     doc: "Gives each allowed `ServiceAccount` of `talos.dev` a Secret with a talosconfig.",

@@ -25,7 +25,6 @@ const s3 = object("BackupBucket", "A bucket of AWS or of another S3 server.", {
   secretAccessKey: always(scalar(key), { doc: "Its secret.", secret: true, restorable: true }),
 });
 
-/** `cluster.backup`. */
 export const backup = object("BackupConfig", "Backups of etcd and of the secrets.", {
   interval: optional(scalar(duration), { doc: "The time between two backups.", default: "1h" }),
   keep: optional(scalar(uint32), {

@@ -229,13 +229,11 @@ export const anyValue: ScalarType<unknown> = {
   jsonSchema: {},
 };
 
-/** A single value: a string, number or boolean. */
 export interface ScalarNode<T = unknown> {
   readonly kind: "scalar";
   readonly scalar: ScalarType<T>;
 }
 
-/** A list of values of the same type. */
 export interface ListNode<N = SchemaNode> {
   readonly kind: "list";
   readonly item: N;
@@ -258,7 +256,6 @@ export interface ObjectNode<F extends Fields = Fields> {
   readonly fields: F;
 }
 
-/** Any part of a schema. */
 export type SchemaNode = ScalarNode | ListNode | MapNode | ObjectNode;
 
 /** A value for the documentation and for commented-out examples in generated files. */
@@ -337,12 +334,10 @@ type ObjectValue<F> =
       : never;
   };
 
-/** Returns a node for a single value. */
 export function scalar<T>(type: ScalarType<T>): ScalarNode<T> {
   return { kind: "scalar", scalar: type };
 }
 
-/** Returns a node for a list. */
 export function list<N extends SchemaNode>(item: N): ListNode<N> {
   return { kind: "list", item };
 }

@@ -240,7 +240,6 @@ const inlineManifest = object("InlineManifest", "A manifest in the configuration
   }),
 });
 
-/** The `cluster` section. */
 export const cluster = object("ClusterSection", "Settings for the whole cluster.", {
   controlPlane: always(controlPlane, {
     doc: "How to reach the control plane.",

@@ -43,9 +43,7 @@ export const document = object("MachineConfig", "The configuration of one machin
   }),
 });
 
-/** The `machine` section of a configuration. */
 export type MachineSection = Value<typeof machine>;
-/** The `cluster` section of a configuration. */
 export type ClusterSection = Value<typeof cluster>;
 /** A parsed v1alpha1 document. A section may be absent only in an invalid file. */
 export type RawConfig = Value<typeof document>;

@@ -2,7 +2,6 @@ import { always, list, object, optional, scalar, text, word } from "./builder.ts
 
 /** What happens to packets that no rule is about. */
 export const FIREWALL_ACTIONS = ["accept", "block"] as const;
-/** The protocols of rules. */
 export const FIREWALL_PROTOCOLS = ["tcp", "udp", "icmp", "icmpv6"] as const;
 
 const source = object("FirewallSource", "Addresses that may use the ports of a rule.", {
@@ -10,7 +9,6 @@ const source = object("FirewallSource", "Addresses that may use the ports of a r
   except: optional(scalar(text), { doc: "A network that no entry of this rule admits." }),
 });
 
-/** One rule of the firewall. */
 export const firewallRule = object("FirewallRule", "Opens ports for some addresses only.", {
   name: optional(scalar(text), { doc: "A name for the rule." }),
   portSelector: always(
@@ -25,7 +23,6 @@ export const firewallRule = object("FirewallRule", "Opens ports for some address
   ingress: always(list(source), { doc: "The addresses that may use these ports." }),
 });
 
-/** `machine.network.firewall`. */
 export const firewall = object("Firewall", "Filters the packets for this machine.", {
   ingress: optional(scalar(word), {
     doc: "What happens to packets for ports without a rule.",

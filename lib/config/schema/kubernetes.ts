@@ -89,13 +89,11 @@ export const POD_FIELDS = {
   resources: optional(resources, { doc: "The CPU and memory of the pod." }),
 };
 
-/** One of `cluster.apiServer.admissionControl`. */
 export const admissionPlugin = object("AdmissionPluginConfig", "An admission plugin.", {
   name: optional(scalar(text), { doc: "The name of the plugin." }),
   configuration: freeForm({ doc: "Its configuration." }),
 });
 
-/** `cluster.externalCloudProvider`. */
 export const cloudProvider = object("ExternalCloudProviderConfig", "A cloud controller manager.", {
   enabled: optional(scalar(bool), {
     doc: "Sets `--cloud-provider=external`. New Nodes are tainted until it has initialized them.",

@@ -23,7 +23,6 @@ const destination = object("LoggingDestination", "A server that receives logs.",
   }),
 });
 
-/** `machine.logging`. */
 export const logging = object("LoggingConfig", "Sending logs to servers.", {
   destinations: optional(list(destination), { doc: "The servers. Each gets all lines." }),
 });

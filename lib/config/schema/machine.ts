@@ -55,7 +55,6 @@ const registryTls = object("RegistryTLSConfig", "The TLS settings of a registry.
   }),
 });
 
-/** The login for a registry. */
 export const registryAuth = object("RegistryAuthConfig", "The credentials for a registry.", {
   username: optional(scalar(text), { doc: "The user name." }),
   password: optional(scalar(text), { doc: "The password.", secret: true, restorable: true }),
@@ -82,7 +81,6 @@ const registry = object("RegistryConfig", "The connection settings of a registry
   }),
 });
 
-/** `machine.registries`. */
 export const registries = object("RegistriesConfig", "Image registries.", {
   mirrors: optional(map("host", mirror), {
     doc:
@@ -116,7 +114,6 @@ const partition = object("DiskPartition", "A partition of an extra disk.", {
   }),
 });
 
-/** One of `machine.disks`. */
 export const disk = object("MachineDisk", "An additional disk to partition, format and mount.", {
   device: optional(scalar(text), { doc: "The disk's device." }),
   partitions: optional(list(partition), {
@@ -124,7 +121,6 @@ export const disk = object("MachineDisk", "An additional disk to partition, form
   }),
 });
 
-/** `machine.install`. */
 export const install = object("InstallConfig", "How to install the system to a disk.", {
   disk: optional(scalar(text), {
     doc: "The disk to install to.",
@@ -152,7 +148,6 @@ export const install = object("InstallConfig", "How to install the system to a d
   }),
 });
 
-/** One of `machine.files`. */
 export const file = object("MachineFile", "A file to write at boot.", {
   content: always(scalar(text), {
     doc: "The contents of the file.",
@@ -172,7 +167,6 @@ export const file = object("MachineFile", "A file to write at boot.", {
   }),
 });
 
-/** `machine.systemDiskEncryption`. */
 export const systemDiskEncryption = object(
   "SystemDiskEncryptionConfig",
   "The encryption of the system partitions.",
@@ -248,7 +242,6 @@ const kubePrism = object("KubePrism", "The balancer for the Kubernetes API on ea
   port: optional(scalar(uint16), { doc: "The TCP port.", default: "7445" }),
 });
 
-/** `machine.features.hostDNS`. */
 export const hostDns = object("HostDNSConfig", "Names that the node resolves itself.", {
   enabled: optional(scalar(bool), {
     doc: "Needed for `resolveMemberNames`. It gets a warning, because there is no DNS proxy.",
@@ -296,7 +289,6 @@ function filesIn(...directories: string[]) {
     files.filter(({ path }) => directories.some((one) => plainPath(path).startsWith(one)));
 }
 
-/** The `machine` section. */
 export const machine = object("MachineSection", "Settings for this machine.", {
   type: always(scalar(word), {
     doc:

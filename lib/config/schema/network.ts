@@ -49,7 +49,6 @@ const deviceSelector = object(
   },
 );
 
-/** The options of a bond. */
 export const bond = object("Bond", "Options of a bonded interface.", {
   interfaces: always(list(scalar(text)), {
     doc: "The interfaces in the bond.",
@@ -202,7 +201,6 @@ const wireguardPeer = object("WireguardPeer", "A peer of a WireGuard interface."
   }),
 });
 
-/** The settings of a WireGuard interface. */
 export const wireguard = object("Wireguard", "Settings of a WireGuard interface.", {
   privateKey: optional(scalar(key), {
     doc: "The private key of the interface in base64.\nCreate one with `wg genkey`.",
@@ -215,7 +213,6 @@ export const wireguard = object("Wireguard", "Settings of a WireGuard interface.
 
 const PEER_NETWORK = ["192.168.1.0/24"];
 
-/** One network interface. */
 export const device = object("Device", "A network interface.", {
   interface: always(scalar(text), {
     doc: "The name of the interface.\nFor a card, also an alias or a name such as `enp1s0`.",
@@ -344,7 +341,6 @@ function addressSources(interfaces: readonly object[] = []): object[] {
   }));
 }
 
-/** `machine.network`. */
 export const network = object("NetworkConfig", "The network of the machine.", {
   hostname: optional(scalar(text), {
     doc: "The host name. It takes precedence over names from all other sources.",

@@ -21,7 +21,6 @@ export const PROBES = {
   staticPods: "No static pod of the configuration keeps exiting",
 } as const;
 
-/** The name of a probe. */
 export type ProbeName = keyof typeof PROBES;
 
 const NONE = [] as const;

@@ -8,7 +8,6 @@ const configFile = object("ExtensionFile", "A file that only the user of one ser
   mountPath: always(scalar(text), { doc: "The file of the extension that it replaces." }),
 });
 
-/** One of `machine.extensionServices`. */
 export const extensionService = object("ExtensionService", "The service of an extension.", {
   environment: optional(list(scalar(text)), { doc: "Variables, as `NAME=VALUE`.", ...SECRET }),
   configFiles: optional(list(configFile), { doc: "Files with its settings." }),

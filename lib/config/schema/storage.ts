@@ -27,7 +27,6 @@ function parsable(name: string, parse: (text: string) => unknown): ScalarType<st
 const pattern = (what: string) =>
   optional(scalar(text), { doc: `The ${what}, with \`*\` for any text.` });
 
-/** `machine.install.diskSelector`. */
 export const installDiskSelector = object("InstallDiskSelector", "The properties of a disk.", {
   size: optional(scalar(parsable("size with a comparison", parseSizeCondition)), {
     doc: "The size, optionally after `<`, `<=`, `==`, `>=` or `>`.",
@@ -87,7 +86,6 @@ const encryptionKey = object("EncryptionKey", "A key for an encrypted partition.
 /** The options of dm-crypt that only affect its speed. */
 export const CRYPT_OPTIONS = ["no_read_workqueue", "no_write_workqueue", "same_cpu_crypt"];
 
-/** The encryption of a volume. */
 export const encryption = object("EncryptionConfig", "The encryption of a partition.", {
   provider: always(scalar(word), {
     doc: "The type of encryption.",
@@ -112,7 +110,6 @@ const volumeDisk = object("VolumeDiskSelector", "Selects the disk of a volume.",
   }),
 });
 
-/** The disk and the size of a volume. */
 export const provisioning = object("VolumeProvisioning", "The disk and the size of a volume.", {
   diskSelector: optional(volumeDisk, { doc: "The disks on which the volume may be created." }),
   grow: optional(scalar(bool), {
@@ -135,13 +132,11 @@ const filesystem = object("VolumeFilesystem", "The filesystem of a volume.", {
   }),
 });
 
-/** One of `machine.volumes.raw`. */
 export const rawVolume = object("RawVolume", "A partition without a filesystem.", {
   provisioning: optional(provisioning, { doc: "The disk and the size." }),
   encryption: optional(encryption, { doc: "The encryption." }),
 });
 
-/** One of `machine.volumes.user`. */
 export const userVolume = object("UserVolume", "A volume for pods.", {
   volumeType: optional(scalar(word), {
     doc: "A partition `u-<name>`, a whole disk, or only a directory on `/var`.",
@@ -152,7 +147,6 @@ export const userVolume = object("UserVolume", "A volume for pods.", {
   filesystem: optional(filesystem, { doc: "The filesystem." }),
 });
 
-/** `machine.volumes`. */
 export const volumes = object("VolumesConfig", "The volumes of the machine.", {
   ephemeral: optional(provisioning, {
     doc: "The disk and the size of `/var`, as in a `VolumeConfig`.\n" +
@@ -174,7 +168,6 @@ const kernelModule = object("KernelModuleConfig", "A kernel module to load.", {
   parameters: optional(list(scalar(text)), { doc: "Its parameters, such as `nbds_max=4`." }),
 });
 
-/** `machine.kernel`. */
 export const kernel = object("KernelConfig", "The kernel.", {
   modules: optional(list(kernelModule), {
     doc: "Modules to load. One that is removed stays loaded until the next reboot.",

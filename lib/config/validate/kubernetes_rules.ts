@@ -111,7 +111,7 @@ export const addressLists: Rule = {
 
 const COMPONENTS = ["apiServer", "controllerManager", "scheduler"] as const;
 
-/** The kubelet ignores a static pod with invalid resources. */
+/** Static pods have valid resources. The kubelet would otherwise ignore them. */
 export const podResources: Rule = {
   level: "error",
   requirements: Object.fromEntries(COMPONENTS.map((name) => [
@@ -137,7 +137,7 @@ export const podResources: Rule = {
 
 const API_SERVER: Path = ["cluster", "apiServer"];
 
-/** The API server does not start with an empty policy. */
+/** Admission plugins have unique names, and the audit policy has rules. The API server needs both. */
 export const policies: Rule = {
   level: "error",
   requirements: {

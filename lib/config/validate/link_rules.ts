@@ -52,7 +52,7 @@ export const bridges: Rule = {
   },
 };
 
-/** The kernel passes all packets of a port to its bridge. */
+/** A port has no addresses of its own, because the kernel passes all its packets to the bridge. */
 export const bridgePorts: Rule = {
   level: "warning",
   requirements: {

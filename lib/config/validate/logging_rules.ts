@@ -3,7 +3,6 @@ import type { Rule } from "../finding.ts";
 /** Each destination has a queue in the memory of PID 1. */
 const MAX_DESTINATIONS = 8;
 
-/** A server that receives logs. */
 export interface LogEndpoint {
   readonly protocol: "tcp" | "udp";
   readonly hostname: string;

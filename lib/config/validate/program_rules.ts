@@ -11,7 +11,6 @@ import { closest, LISTS, valueFault } from "./flag_values.ts";
 
 type Arguments = Readonly<Record<string, string>>;
 
-/** Result of checking the flags in `extraArgs`. */
 export interface CheckedArguments {
   /** The flags that the program accepts, without leading dashes. */
   readonly accepted: Arguments;
@@ -298,7 +297,6 @@ function onlyValue(flag: string, minor: string): string | undefined {
   return Object.hasOwn(ONLY_VALUES, flag) ? ONLY_VALUES[flag] : undefined;
 }
 
-/** The section of a program in the configuration. */
 interface ProgramSection {
   readonly program: Program;
   readonly path: readonly [string, keyof KubernetesImages | "etcd"];

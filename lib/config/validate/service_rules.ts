@@ -1,7 +1,7 @@
 /** Rules for the watchdog and for the services of extensions. */
 import { type Rule, violation } from "../finding.ts";
 
-/** As in cmd/machined/init/guard.ts. */
+/** The shortest timeout of the watchdog. It must match cmd/machined/init/guard.ts. */
 const MIN_WATCHDOG_S = 60;
 
 /** Settings that a node does not use, or may not. */

@@ -69,14 +69,12 @@ import { unusedServiceSettings } from "./service_rules.ts";
 import { ignoredVolumeOptions, kernelModules, lastingKeys, volumes } from "./storage_rules.ts";
 import { formats, matchingKeys, pem, unsupported, withoutEffect } from "./value_rules.ts";
 
-/** Options for validating a configuration. */
 export interface ValidateOptions extends RuleContext {
   readonly mode: Mode;
   /** Treats warnings as errors. */
   readonly strict?: boolean;
 }
 
-/** The errors and warnings of a configuration. */
 export interface ValidationResult {
   readonly errors: readonly Finding[];
   readonly warnings: readonly Finding[];
@@ -88,7 +86,7 @@ const MAX_LOCATED = 200;
 /** Maximum number of findings by one rule. With aliases a small file can have millions. */
 const MAX_VIOLATIONS = 100;
 
-/** Some rules quote names, which can be as long as the file. */
+/** Longer messages are cut. Some rules quote names, which can be as long as the file. */
 const MAX_MESSAGE_LENGTH = 2_000;
 
 /** Returns all errors and warnings of a parsed configuration, each with its place in the file. */

@@ -17,9 +17,8 @@ import {
 /** Returns what is wrong with a value and how to correct it, or undefined. */
 type Check = (value: string, key: string) => string | undefined;
 
-/** The form of a value. */
 export interface Format {
-  /** For the documentation. */
+  /** Describes the format in the documentation. */
   readonly requirement: string;
   readonly check: Check;
 }
@@ -209,7 +208,7 @@ const MTU = format(
   (value) => value === "0" || (Number(value) >= 68 && Number(value) <= 65_536),
 );
 
-/** With other values, the installed system refuses to boot. */
+/** The format of a kernel argument. With other values, the installed system refuses to boot. */
 const KERNEL_ARGUMENT: Format = {
   requirement: "One line. Not `pti=off` and no unknown `talos.platform`.",
   check(value) {

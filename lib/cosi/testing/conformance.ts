@@ -36,7 +36,6 @@ export interface NoteSpec {
   readonly text: string;
 }
 
-/** One conformance test. */
 export interface ConformanceCase {
   readonly name: string;
   run(world: ConformanceFixture): Promise<void>;

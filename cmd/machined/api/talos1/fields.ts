@@ -10,7 +10,7 @@ type Scalar = string | number | boolean | Uint8Array;
 /** Converts a value, or each element of a list. Without a method, the value stays as it is. */
 interface Format<Value = unknown> {
   yaml?(value: Value): unknown;
-  /** Several results repeat the field. */
+  /** Converts the value for protobuf. Several results become a repeated field. */
   wire?(value: Value): Scalar | readonly Scalar[];
 }
 

@@ -17,7 +17,7 @@ import { activeConfig, type NodeFacts, type Talos1Type, view } from "./type.ts";
 
 const PAIR = message({ crt: [1, PEM], key: [2, PEM] });
 
-/** Undefined on a worker. */
+/** Returns the secrets of a control plane, or undefined on a worker. */
 async function controlPlane(node: NodeFacts) {
   const config = await activeConfig(node);
   const root = await find(node.state, RootSecrets, ROOT_K8S) as RootKubernetesSpec | undefined;

@@ -22,7 +22,7 @@ export interface NodeFacts extends ApiResources {
   readonly root: string;
 }
 
-/** Specs by ID. An undefined one does not exist. */
+/** Specs by resource ID. An undefined spec means that the resource does not exist. */
 export type Specs = Readonly<Record<string, object | undefined>>;
 
 /** Shows stored resources with their versions, and each change at once. */
@@ -54,7 +54,7 @@ export interface Talos1Type {
   readonly periodMs?: number;
 }
 
-/** Infers the type of the spec. */
+/** Defines a view. This function exists so that TypeScript infers the type of the spec. */
 export function view<Spec>(
   kind: Kind<Spec>,
   convert: View<Spec>["convert"],
@@ -69,7 +69,7 @@ export async function stored<Spec>(node: NodeFacts, kind: Kind<Spec>): Promise<[
   return (await node.state.list(kind)).map(({ metadata, spec }) => [metadata.id, spec]);
 }
 
-/** Undefined in maintenance mode. */
+/** Returns the running configuration, or undefined in maintenance mode. */
 export async function activeConfig({ state }: NodeFacts): Promise<Config | undefined> {
   return (await find(state, MachineConfigResource, ACTIVE_CONFIG))?.config;
 }

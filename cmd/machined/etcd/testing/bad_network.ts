@@ -44,7 +44,6 @@ interface Port extends Place {
   readonly mac: string;
 }
 
-/** The network and its machines. */
 export class BadNetwork implements AsyncDisposable {
   conditions: Conditions = PERFECT;
   readonly #ports: Port[] = [];
@@ -61,7 +60,6 @@ export class BadNetwork implements AsyncDisposable {
     return network;
   }
 
-  /** A machine by its name. */
   place(name: string): Place {
     const place = this.#ports.find((port) => port.name === name);
     if (place) return place;

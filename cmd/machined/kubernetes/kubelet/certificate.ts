@@ -319,7 +319,6 @@ async function requestCertificate(
   throw new Error(`certificate request ${name} got no certificate within ${MAX_CHECKS} s`);
 }
 
-/** Requirements for a certificate of the kubelet. */
 interface Wanted {
   readonly ca: string;
   readonly commonName: string;

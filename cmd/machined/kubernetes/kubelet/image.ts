@@ -13,7 +13,6 @@ export interface KubeletImagesDeps {
   readonly log: (line: string) => void;
 }
 
-/** An image to start. */
 export interface ChosenImage {
   readonly reference: string;
   /** Aborted when the configured image is pulled, if `reference` is another image. */

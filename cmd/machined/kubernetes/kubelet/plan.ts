@@ -22,7 +22,6 @@ import { METAL, type Platform } from "../../init/platform.ts";
 import { wantedTaints } from "../node_metadata.ts";
 import { kubernetesYaml, overlay } from "../policies.ts";
 
-/** A configuration file of the kubelet. */
 export interface KubeletFile {
   readonly path: string;
   readonly mode: number;
@@ -51,7 +50,6 @@ const PATHS = {
   certificates: "/var/lib/kubelet/pki",
 } as const;
 
-/** The file with the KubeletConfiguration. */
 export const KUBELET_CONFIG = PATHS.config;
 
 /** The client certificate of the kubelet. It exists when the kubelet has joined the cluster. */
@@ -382,13 +380,11 @@ export function flagRemedy(
 
 /** Credentials of a kubelet that has no certificate yet. */
 export interface BootstrapCredentials {
-  /** The endpoint of the cluster, `https://host:port`. */
   readonly endpoint: string;
   /** The URL that the kubelet uses: that of KubePrism, or else the endpoint. */
   readonly server: string;
   /** PEM of the CAs that may have signed its certificate. */
   readonly ca: string;
-  /** The bootstrap token. */
   readonly token: string;
 }
 

@@ -359,7 +359,6 @@ export interface KubeletPod {
   readonly status?: KubernetesObject;
 }
 
-/** Status of a static pod. */
 interface PodStatus {
   readonly status: KubernetesObject;
   readonly ready: boolean;
@@ -384,7 +383,6 @@ export function isPodOf(component: string, id: string): boolean {
   return id.startsWith(`kube-system/${component}-`);
 }
 
-/** Returns whether a pod is Ready. */
 export function isReady({ conditions }: KubernetesObject): boolean {
   return Array.isArray(conditions) &&
     conditions.some(({ type, status }) => type === "Ready" && status === "True");

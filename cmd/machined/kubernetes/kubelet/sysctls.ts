@@ -18,7 +18,7 @@ const KUBELET_SYSCTLS: Readonly<Record<string, string>> = {
   "kernel.keys.root_maxbytes": "25000000",
 };
 
-/** The kubelet does not report when it has written them. */
+/** How often to check the sysctls, because the kubelet does not report when it has written them. */
 const CHECK_MS = 5_000;
 
 interface KubeletSysctlDeps {

@@ -30,7 +30,6 @@ function corefile(clusterDomain: string): string {
 `;
 }
 
-/** Returns the manifest of CoreDNS. */
 export function coreDns(config: SystemManifestsConfig): ManifestSpec {
   return [
     serviceAccount("coredns"),

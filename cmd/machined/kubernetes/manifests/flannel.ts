@@ -33,7 +33,6 @@ function cniConfig(): string {
   );
 }
 
-/** Returns the network configuration of flannel. */
 function networkConfig(podCidrs: string): string {
   const subnets = podCidrs.split(",");
   const ipv4 = subnets.find((subnet) => !subnet.includes(":"));

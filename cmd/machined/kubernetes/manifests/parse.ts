@@ -7,7 +7,6 @@ import { runWorker } from "../../config/worker.ts";
 /** Name of the worker, by which the program selects this task. */
 const MANIFEST_WORKER = "manifest";
 
-/** Input of the worker. */
 export interface ManifestRequest {
   readonly text: string;
   readonly where: string;

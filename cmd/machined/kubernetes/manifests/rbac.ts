@@ -1,6 +1,5 @@
 import type { KubernetesObject } from "$lib/resources/mod.ts";
 
-/** A rule of a role. */
 export interface Rule {
   readonly apiGroups: readonly string[];
   readonly resources: readonly string[];
@@ -12,7 +11,6 @@ export function serviceAccount(name: string): KubernetesObject {
   return { apiVersion: "v1", kind: "ServiceAccount", metadata: { name, namespace: "kube-system" } };
 }
 
-/** Returns a ClusterRole. */
 export function clusterRole(name: string, rules: readonly Rule[]): KubernetesObject {
   return {
     apiVersion: "rbac.authorization.k8s.io/v1",

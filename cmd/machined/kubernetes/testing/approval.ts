@@ -3,7 +3,6 @@ import { createCsr, createKey, type Sans, type Subject } from "$lib/pki/mod.ts";
 import { GONE_MS, type KnownNode, type SigningRequest } from "../approval_rules.ts";
 
 export const HOUR_MS = 3_600_000;
-/** The time of the tests. */
 export const NOW = new Date("2026-01-02T03:04:05Z");
 export const CONTROL_PLANE_LABELS = { "node-role.kubernetes.io/control-plane": "" };
 
