@@ -11,7 +11,7 @@ import {
   internetChecksum,
 } from "./mod.ts";
 import { countRejected, hexBytes, mutants, seededRandom } from "./testing.ts";
-import { DNSMASQ } from "./testdata/dnsmasq_answers.ts";
+import { DNSMASQ } from "./testing/dnsmasq_answers.ts";
 
 const MESSAGE: Dhcp4Message = {
   op: "request",

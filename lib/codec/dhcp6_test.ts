@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import process from "node:process";
 import { decodeDhcp6, DHCP6_TYPE, type Dhcp6Message, encodeDhcp6 } from "./mod.ts";
 import { countRejected, hexBytes, mutants } from "./testing.ts";
-import { DNSMASQ6 } from "./testdata/dnsmasq6_answers.ts";
+import { DNSMASQ6 } from "./testing/dnsmasq6_answers.ts";
 
 const CLIENT = hexBytes("00030001525400123456");
 const MESSAGE: Dhcp6Message = {

@@ -15,7 +15,7 @@ import {
 } from "./mod.ts";
 import { decodeAttributes } from "./netlink.ts";
 import { countRejected, hexBytes, mutants } from "./testing.ts";
-import { VIRTUAL_LINKS, VIRTUAL_REQUESTS, WIREGUARD_REQUESTS } from "./testdata/virtual_links.ts";
+import { VIRTUAL_LINKS, VIRTUAL_REQUESTS, WIREGUARD_REQUESTS } from "./testing/virtual_links.ts";
 
 const key = (first: number) =>
   btoa(String.fromCharCode(...Array.from({ length: 32 }, (_, at) => first + at)));

@@ -18,9 +18,9 @@ import {
   RTM,
 } from "./mod.ts";
 import { countRejected, hexBytes, mutants } from "./testing.ts";
-import { DUMPS } from "./testdata/netlink_dumps.ts";
-import { IPROUTE2 } from "./testdata/netlink_iproute2.ts";
-import { REQUESTS } from "./testdata/iproute2_requests.ts";
+import { DUMPS } from "./testing/netlink_dumps.ts";
+import { IPROUTE2 } from "./testing/netlink_iproute2.ts";
+import { REQUESTS } from "./testing/iproute2_requests.ts";
 
 function dumped(name: keyof typeof DUMPS, type: number): NetlinkMessage[] {
   return DUMPS[name].flatMap((hex) => decodeMessages(hexBytes(hex)))

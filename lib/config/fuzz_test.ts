@@ -5,7 +5,7 @@ import { fileURLToPath } from "node:url";
 import { encodeConfig } from "./encode.ts";
 import { configText, MAX_CONFIG_BYTES } from "./yaml.ts";
 import { parseConfig } from "./parse.ts";
-import { suiteFiles } from "./testdata/suite.ts";
+import { suiteFiles } from "./testing/suite.ts";
 import { validateConfig } from "./validate/validate.ts";
 
 /** Number of mutated files per run. The `long` tier runs all ten thousand. */
@@ -146,7 +146,7 @@ Deno.test("parseConfig() reads the worst 256 KiB in one second of CPU time and 6
       "--allow-env",
       "--allow-sys",
       "--v8-flags=--max-old-space-size=64,--disallow-code-generation-from-strings",
-      fileURLToPath(new URL("./testdata/worst_cases.ts", import.meta.url)),
+      fileURLToPath(new URL("./testing/worst_cases.ts", import.meta.url)),
     ],
     stdout: "null",
     stderr: "piped",

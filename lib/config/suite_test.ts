@@ -6,7 +6,7 @@ import type { Finding } from "./finding.ts";
 import { parseConfig } from "./parse.ts";
 import type { SchemaNode } from "./schema/builder.ts";
 import { document, schemaPaths } from "./schema/document.ts";
-import { type SuiteFile, suiteFiles } from "./testdata/suite.ts";
+import { type SuiteFile, suiteFiles } from "./testing/suite.ts";
 import { RULES } from "./validate/validate.ts";
 
 const valid = await suiteFiles("valid");

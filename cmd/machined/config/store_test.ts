@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { validateConfig } from "$lib/config/mod.ts";
-import { suiteFiles } from "$lib/config/testdata/suite.ts";
+import { suiteFiles } from "$lib/config/testing/suite.ts";
 import { testConfig } from "../testing.ts";
 import { ConfigError, ConfigStore, invalidValue } from "./store.ts";
 

@@ -17,7 +17,7 @@ export interface SuiteFile {
 
 /** The configuration files of one folder of the suite. */
 export async function suiteFiles(folder: "valid" | "invalid"): Promise<SuiteFile[]> {
-  const directory = new URL(`./${folder}/`, import.meta.url);
+  const directory = new URL(`../testdata/${folder}/`, import.meta.url);
   const files: SuiteFile[] = [];
   for await (const { name } of Deno.readDir(directory)) {
     if (!name.endsWith(".yaml")) continue;
