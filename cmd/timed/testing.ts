@@ -1,5 +1,5 @@
 import { createSocket, type Socket } from "node:dgram";
-import { unixNsToNtp } from "$lib/codec/mod.ts";
+import { unixNsToNtp } from "$lib/codec/testing.ts";
 
 export interface ResponderOptions {
   /** How far its clock is ahead of this machine's, in milliseconds. */

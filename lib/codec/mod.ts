@@ -153,7 +153,6 @@ export {
   type NtpTimes,
   ntpToUnixNs,
   roundTripNs,
-  unixNsToNtp,
 } from "./ntp.ts";
 export { decodeDnsReply, type DnsReply, encodeDnsQuery } from "./dns.ts";
 export { decodeAddressDetails, decodeLinkDetails } from "./netlink_details.ts";

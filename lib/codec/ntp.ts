@@ -126,15 +126,6 @@ export function ntpToUnixNs(timestamp: bigint): bigint {
   return (unfolded - UNIX_EPOCH) * NS + ((timestamp & 0xffffffffn) * NS >> 32n);
 }
 
-/** Converts nanoseconds since 1970 to an NTP timestamp. */
-export function unixNsToNtp(unixNs: bigint): bigint {
-  const since1900 = unixNs + UNIX_EPOCH * NS;
-  const seconds = since1900 / NS;
-  // Round up, so that the reverse conversion returns the same nanosecond.
-  const fraction = ((since1900 % NS << 32n) + NS - 1n) / NS;
-  return BigInt.asUintN(64, (seconds << 32n) + fraction);
-}
-
 /** The four timestamps of an exchange in nanoseconds since 1970. */
 export interface NtpTimes {
   /** T1: departure of the request by the client's clock. */

@@ -7,9 +7,8 @@ import {
   ntpReplyFault,
   ntpToUnixNs,
   roundTripNs,
-  unixNsToNtp,
 } from "./mod.ts";
-import { countRejected, mutants, seededRandom } from "./testing.ts";
+import { countRejected, mutants, seededRandom, unixNsToNtp } from "./testing.ts";
 
 const NONCE = 0x0123456789abcdefn;
 

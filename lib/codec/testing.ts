@@ -67,3 +67,13 @@ export function countRejected(
   }
   return count;
 }
+
+/** Converts nanoseconds since 1970 to an NTP timestamp. */
+export function unixNsToNtp(unixNs: bigint): bigint {
+  const nsPerSecond = 1_000_000_000n;
+  const since1900 = unixNs + 2_208_988_800n * nsPerSecond;
+  const seconds = since1900 / nsPerSecond;
+  // Round up, so that the reverse conversion returns the same nanosecond.
+  const fraction = ((since1900 % nsPerSecond << 32n) + nsPerSecond - 1n) / nsPerSecond;
+  return BigInt.asUintN(64, (seconds << 32n) + fraction);
+}

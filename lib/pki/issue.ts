@@ -98,7 +98,7 @@ async function selfSign(
   return { crt: await signItself({ key, name, ...period }, all), key };
 }
 
-async function signItself(
+export async function signItself(
   { key, name, now, lifetimeMs }: {
     readonly key: string;
     readonly name: x509.JsonName | x509.Name;
@@ -199,18 +199,7 @@ export async function createCa(request: CaRequest): Promise<PemPair> {
   return await selfSign({ lifetimeMs: hoursMs(CA_HOURS), ...request }, caExtensions());
 }
 
-/**
- * Returns another certificate for a CA, valid for ten years from now. The name and the key stay the same, so programs
- * that trust only one of the two certificates accept everything that the CA signs.
- */
-export async function renewCa({ crt, key }: PemPair, now: Date): Promise<string> {
-  const ca = parseCertificate(crt, "CA certificate");
-  checkCa(ca, key);
-  const lifetimeMs = hoursMs(CA_HOURS);
-  return await signItself({ key, name: ca.subjectName, now, lifetimeMs }, caExtensions());
-}
-
-function caExtensions(): x509.Extension[] {
+export function caExtensions(): x509.Extension[] {
   const { digitalSignature, keyCertSign, cRLSign } = x509.KeyUsageFlags;
   return [
     new x509.BasicConstraintsExtension(true, undefined, true),

@@ -31,7 +31,6 @@ export {
   issueServerLeaf,
   type LeafRequest,
   readCsr,
-  renewCa,
   selfSignedServer,
   signCsr,
 } from "./issue.ts";

@@ -12,7 +12,6 @@ import {
   NO_SANS,
   type PemPair,
   readCsr,
-  renewCa,
   sans,
   selfSignedServer,
   signCsr,
@@ -24,6 +23,7 @@ import {
   createTestCertificates,
   Folder,
   installed,
+  renewCa,
   run,
 } from "./testing.ts";
 

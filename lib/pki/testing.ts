@@ -1,4 +1,6 @@
 import { isIP } from "node:net";
+import { parseCertificate } from "./certificate.ts";
+import { caExtensions, signItself } from "./issue.ts";
 import { createCa, issueClientLeaf, issueServerLeaf } from "./mod.ts";
 import type { PemPair } from "./mod.ts";
 import { hoursMs, sans } from "./mod.ts";
@@ -175,4 +177,14 @@ export async function acceptedByOpenssl(checks: readonly ServerCheck[]): Promise
     }
   }
   return accepted;
+}
+
+/**
+ * Returns another certificate for a CA, valid for ten years from `now`. The name and the key stay
+ * the same, so programs that trust only one of the two accept everything that the CA signs.
+ */
+export async function renewCa({ crt, key }: PemPair, now: Date): Promise<string> {
+  const name = parseCertificate(crt, "CA certificate").subjectName;
+  const lifetimeMs = hoursMs(10 * 365 * 24);
+  return await signItself({ key, name, now, lifetimeMs }, caExtensions());
 }

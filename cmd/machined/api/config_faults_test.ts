@@ -1,7 +1,8 @@
 import assert from "node:assert/strict";
 import type { MachineConfig } from "$lib/config/mod.ts";
 import { tempDir } from "$lib/files/mod.ts";
-import { createCa, hoursMs, type PemPair, renewCa } from "$lib/pki/mod.ts";
+import { createCa, hoursMs, type PemPair } from "$lib/pki/mod.ts";
+import { renewCa } from "$lib/pki/testing.ts";
 import { testConfig } from "../testing.ts";
 import { checkOrigin } from "../etcd/data.ts";
 import type { Machine } from "../machine.ts";

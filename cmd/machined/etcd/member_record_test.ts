@@ -2,7 +2,8 @@ import assert from "node:assert/strict";
 import { Containerd } from "$lib/containerd/mod.ts";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { tempDir } from "$lib/files/mod.ts";
-import { createCa, renewCa } from "$lib/pki/mod.ts";
+import { createCa } from "$lib/pki/mod.ts";
+import { renewCa } from "$lib/pki/testing.ts";
 import { LogStore } from "$lib/service/mod.ts";
 import { testVolume } from "../config/testing.ts";
 import {

@@ -1,7 +1,8 @@
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { tempDir } from "$lib/files/mod.ts";
-import { createCa, decodePem, keyFingerprints, renewCa } from "$lib/pki/mod.ts";
+import { createCa, decodePem, keyFingerprints } from "$lib/pki/mod.ts";
+import { renewCa } from "$lib/pki/testing.ts";
 import { checkOrigin, DataDirectory } from "./data.ts";
 
 const now = new Date();
