@@ -1,4 +1,5 @@
 /** Asks for the configuration of a machine in a form in the terminal. */
+import { urlHost } from "$lib/codec/ip.ts";
 import { checkEndpoint, IMAGES, KUBERNETES_VERSION } from "$lib/config/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import {
@@ -157,7 +158,7 @@ function diskText({ deviceName, size, model }: NodeFacts["disks"][number]): stri
 /** Returns the host of `host:port`, with brackets around an IPv6 address. */
 function hostOf(node: string): string {
   const host = node.replace(/^\[(.*)\](:\d+)?$/, "$1").replace(/^([^:]+):\d+$/, "$1");
-  return host.includes(":") ? `[${host}]` : host;
+  return urlHost(host);
 }
 
 /** A text field or a choice. */

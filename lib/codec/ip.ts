@@ -178,3 +178,14 @@ export function parseMac(text: string): Uint8Array<ArrayBuffer> {
   }
   return Uint8Array.from(text.split(":"), (byte) => parseInt(byte, 16));
 }
+
+/** Returns a name or an address as the host of a URL, where an IPv6 address needs brackets. */
+export function urlHost(host: string): string {
+  const isBareIpv6 = host.includes(":") && !host.startsWith("[");
+  return isBareIpv6 ? `[${host}]` : host;
+}
+
+/** Returns `host:port`, or `[host]:port` for an IPv6 address. */
+export function hostAndPort(host: string, port: number | string): string {
+  return `${urlHost(host)}:${port}`;
+}

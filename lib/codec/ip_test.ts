@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { networkInterfaces } from "node:os";
+import { hostAndPort } from "./ip.ts";
 import {
   formatIp,
   formatIpv6,
@@ -87,4 +88,11 @@ Deno.test("maskPrefix() returns the number of ones and rejects gaps", () => {
 Deno.test("parseMac() accepts mixed case and rejects a short address", () => {
   assert.equal(formatMac(parseMac("52:54:00:AB:cd:ef")), "52:54:00:ab:cd:ef");
   assert.throws(() => parseMac("52:54:00:ab:cd"), SyntaxError);
+});
+
+Deno.test("hostAndPort() puts brackets around IPv6 addresses only", () => {
+  assert.equal(hostAndPort("10.5.0.2", 443), "10.5.0.2:443");
+  assert.equal(hostAndPort("example.com", "*"), "example.com:*");
+  assert.equal(hostAndPort("fd00::2", 443), "[fd00::2]:443");
+  assert.equal(hostAndPort("[fd00::2]", 443), "[fd00::2]:443");
 });

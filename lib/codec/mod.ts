@@ -36,6 +36,7 @@ export {
   formatIpv4,
   formatIpv6,
   formatMac,
+  hostAndPort,
   type IpPrefix,
   isInNetwork,
   maskPrefix,
@@ -46,6 +47,7 @@ export {
   parseIpv4,
   parseIpv6,
   parseMac,
+  urlHost,
 } from "./ip.ts";
 export {
   AF,

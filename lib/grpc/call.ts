@@ -1,5 +1,4 @@
 /** Calls methods over a channel: with frames, or typed as the transport of Connect. */
-import * as net from "node:net";
 import {
   create,
   type DescMessage,
@@ -12,6 +11,7 @@ import {
 } from "@bufbuild/protobuf";
 import { BinaryReader, WireType } from "@bufbuild/protobuf/wire";
 import { Code, ConnectError, type Transport } from "@connectrpc/connect";
+import { hostAndPort } from "$lib/codec/ip.ts";
 import {
   bodyOf,
   drained,
@@ -270,7 +270,7 @@ export function unixTransport(path: string, options: TransportOptions = {}): Ses
 /** Returns a transport to a server over TLS 1.3. Without `ca` and `pin`, any server is accepted. */
 export function tlsTransport(options: TlsOptions): SessionTransport {
   const { host, port, pin } = options;
-  const authority = `${net.isIPv6(host) ? `[${host}]` : host}:${port}`;
+  const authority = hostAndPort(host, port);
   const target = { host, port, identity: () => options, ...(pin === undefined ? {} : { pin }) };
   const channel = new Channel(authority, dialTls(target), { pingAfterMs: 15_000, ...options });
   return transport(channel, options);

@@ -3,6 +3,7 @@ import * as net from "node:net";
 import type { Duplex } from "node:stream";
 import { setInterval } from "node:timers";
 import * as tls from "node:tls";
+import { hostAndPort } from "$lib/codec/ip.ts";
 import { Http2Session, type Http2Stream, type OutgoingFields } from "$lib/http2/mod.ts";
 import { keyFingerprint } from "./certificate.ts";
 
@@ -177,7 +178,7 @@ export function dialUnix(path: string): Dial {
  * key. Without CA and pin, any server is accepted (maintenance mode).
  */
 export function dialTls({ host, port, address, identity, pin }: TlsTarget): Dial {
-  const where = net.isIPv6(host) ? `[${host}]:${port}` : `${host}:${port}`;
+  const where = hostAndPort(host, port);
   return async (ms) => {
     const start = performance.now();
     // In two steps: the runtime leaks 8 KB for each tls.connect() that fails to connect.

@@ -1,4 +1,5 @@
 /** Calls to the Kubernetes API. */
+import { hostAndPort } from "$lib/codec/ip.ts";
 import { type CallOptions, SecureHttp, type SecureTarget } from "$lib/secure_http/mod.ts";
 import {
   describeObject,
@@ -408,7 +409,7 @@ export async function inCluster({ readTextFile, env }: PodFiles): Promise<Secure
     );
   }
   return {
-    url: `https://${host.includes(":") ? `[${host}]` : host}:${port}`,
+    url: `https://${hostAndPort(host, port)}`,
     ca: await readTextFile(`${ACCOUNT}/ca.crt`),
     token: async () => (await readTextFile(`${ACCOUNT}/token`)).trim(),
   };

@@ -4,8 +4,8 @@
  */
 import * as http from "node:http";
 import * as https from "node:https";
-import * as net from "node:net";
 import { systemClock } from "$lib/clock/mod.ts";
+import { urlHost } from "$lib/codec/ip.ts";
 import type { Cri } from "$lib/containerd/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import {
@@ -235,7 +235,7 @@ export function preStopOf(
   if (sleep) return { kind: "sleep", seconds: sleep.seconds ?? 0 };
   if (!httpGet) return undefined;
   const { host = podIp, path = "", scheme = "HTTP", httpHeaders = [] } = httpGet;
-  const name = net.isIPv6(host) ? `[${host}]` : host;
+  const name = urlHost(host);
   const port = portOf(httpGet, annotations[PORTS_ANNOTATION]);
   return {
     kind: "get",

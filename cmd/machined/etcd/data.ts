@@ -1,6 +1,6 @@
 /** The data directory of etcd, and the files that record to which cluster it belongs. */
-import { isIP } from "node:net";
 import { join } from "node:path/posix";
+import { hostAndPort } from "$lib/codec/ip.ts";
 import { writeFileDurable } from "$ffi/sync.ts";
 import { keyFingerprints } from "$lib/pki/mod.ts";
 import { COPY_VAR } from "$lib/text/mod.ts";
@@ -230,14 +230,10 @@ export interface MemberIdentity {
 
 /** Returns the URL of a member for other members. */
 export function peerUrl(address: string): string {
-  return `https://${hostOf(address)}:${ETCD_PEER_PORT}`;
+  return `https://${hostAndPort(address, ETCD_PEER_PORT)}`;
 }
 
 /** Returns the URL of a member for clients. */
 export function clientUrl(address: string): string {
-  return `https://${hostOf(address)}:${ETCD_CLIENT_PORT}`;
-}
-
-function hostOf(address: string): string {
-  return isIP(address) === 6 ? `[${address}]` : address;
+  return `https://${hostAndPort(address, ETCD_CLIENT_PORT)}`;
 }

@@ -1,4 +1,5 @@
 /** Learns the addresses of the API servers from Kubernetes. */
+import { hostAndPort } from "$lib/codec/ip.ts";
 import { type Controller, type ControllerRuntime, exclusive, weak } from "$lib/cosi/mod.ts";
 import {
   Endpoint,
@@ -15,7 +16,6 @@ import {
 import type { SecureTarget } from "$lib/secure_http/mod.ts";
 import { type ApiServer, kubeTarget } from "../etcd/access.ts";
 import type { ControlPlaneNames } from "../identity/trust.ts";
-import { hostAndPort } from "./kubeprism.ts";
 
 export interface EndpointDeps {
   /** Returns the URL and the credentials of the kubelet. Undefined before it has a certificate. */

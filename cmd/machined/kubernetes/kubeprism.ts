@@ -1,6 +1,6 @@
 /** KubePrism: the Kubernetes API on a loopback port of each node, even without the endpoint. */
-import { isIP } from "node:net";
 import { systemClock } from "$lib/clock/mod.ts";
+import { hostAndPort } from "$lib/codec/ip.ts";
 import {
   isControlPlane,
   kubePrismPort,
@@ -23,11 +23,6 @@ export interface KubePrismDeps {
   readonly apiServers: Pick<ControlPlaneNames, "read" | "changed">;
   /** Restarts the containers with these names. */
   readonly restart: (names: readonly string[], signal: AbortSignal) => Promise<void>;
-}
-
-/** Joins a host and a port. */
-export function hostAndPort(host: string, port: number | string): string {
-  return `${isIP(host) === 6 ? `[${host}]` : host}:${port}`;
 }
 
 /** Returns the servers of the balancer, and the one on this machine. */

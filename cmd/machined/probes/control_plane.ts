@@ -1,5 +1,6 @@
 /** Probes of the control plane: admission, controllers, the scheduler, and access to kubelets. */
 import { pollUntil } from "$lib/clock/mod.ts";
+import { hostAndPort } from "$lib/codec/ip.ts";
 import { isControlPlane } from "$lib/config/mod.ts";
 import { condition, type KubeCondition, type KubePod, nodeAddress } from "$lib/health/mod.ts";
 import { KubeError, TYPES } from "$lib/kube/mod.ts";
@@ -75,7 +76,7 @@ async function ownKubelet({ node, signal }: ProbeContext): Promise<ProbeResult> 
   const [target, address] = [await kubeletTarget(), nodeAddress(node)];
   const port = node.status?.daemonEndpoints?.kubeletEndpoint?.Port;
   if (!target || !address || !port) return undefined;
-  const url = `https://${address.includes(":") ? `[${address}]` : address}:${port}`;
+  const url = `https://${hostAndPort(address, port)}`;
   using kubelet = new SecureHttp({ ...target, url }, KUBELET_MS);
   try {
     await kubelet.text("GET", "/healthz", { signal });

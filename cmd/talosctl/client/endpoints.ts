@@ -4,6 +4,7 @@ import * as net from "node:net";
 import { Duplex } from "node:stream";
 import * as tls from "node:tls";
 import { formatDuration } from "$lib/cli/mod.ts";
+import { hostAndPort } from "$lib/codec/ip.ts";
 import { APID_PORT } from "$lib/paths/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { ProxyEnvironment } from "./proxy.ts";
@@ -41,7 +42,7 @@ function endpoint(text: string, host: string, port: string | undefined): Endpoin
 
 /** Formats an endpoint for messages. */
 export function endpointName({ host, port }: Endpoint): string {
-  return host.includes(":") ? `[${host}]:${port}` : `${host}:${port}`;
+  return hostAndPort(host, port);
 }
 
 /** The client's certificate and the CA that it trusts, as PEM, from a context of talosconfig. */

@@ -3,6 +3,7 @@ import { Buffer } from "node:buffer";
 import { lookup } from "node:dns/promises";
 import { isIP } from "node:net";
 import { unlessAborted } from "$lib/clock/mod.ts";
+import { hostAndPort } from "$lib/codec/ip.ts";
 import { proxyFor } from "$lib/proxy/mod.ts";
 
 /** The variables `HTTPS_PROXY` and `NO_PROXY`, in upper or lower case. */
@@ -32,8 +33,8 @@ export async function proxyOf(
     ? []
     : await unlessAborted(resolve(url.hostname), AbortSignal.timeout(LOOKUP_MS)).catch(() => []);
   const direct = addresses.some((address) => {
-    const host = isIP(address) === 6 ? `[${address}]` : address;
-    return proxyFor(new URL(`https://${host}:${url.port || 443}`), variables) === undefined;
+    const resolved = new URL(`https://${hostAndPort(address, url.port || 443)}`);
+    return proxyFor(resolved, variables) === undefined;
   });
   if (direct) return undefined;
   const parsed = URL.parse(proxy);

@@ -1,4 +1,5 @@
 import { flag } from "$lib/cli/mod.ts";
+import { hostAndPort } from "$lib/codec/ip.ts";
 import {
   type ConnectRecord,
   ConnectRecord_State,
@@ -80,5 +81,5 @@ function row(record: ConnectRecord): string[] {
 }
 
 function endpoint(address: string, port: number): string {
-  return `${address.includes(":") ? `[${address}]` : address}:${port || "*"}`;
+  return hostAndPort(address, port || "*");
 }
