@@ -2,6 +2,7 @@
 import { readdir } from "node:fs/promises";
 import { join } from "node:path";
 import { type Arch, HOST_ARCH } from "$lib/arch/mod.ts";
+import { concatBytes } from "$lib/codec/bytes.ts";
 import { exclusively, writeAtomically } from "$lib/host_cache/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { hashFile } from "./files.ts";
@@ -14,7 +15,6 @@ import {
   NODE_RUNTIMES,
 } from "./packages.ts";
 import { ProgramError, run } from "./tools.ts";
-import { concat } from "./verity.ts";
 
 /** A source of packages, such as a registry. */
 export interface Archive {
@@ -309,7 +309,7 @@ async function download(
       onData();
       parts.push(part);
     }
-    if (answer.ok) return concat(parts);
+    if (answer.ok) return concatBytes(parts);
     if (answer.status === 404) return undefined;
     throw statusError(answer.status, `HTTP status ${answer.status}`);
   };

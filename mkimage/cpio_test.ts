@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { concatBytes } from "$lib/codec/bytes.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { cpioArchive, type CpioEntry, readCpio } from "./initramfs.ts";
 import { run } from "./tools.ts";
-import { concat } from "./verity.ts";
 
 const text = (value: string) => new TextEncoder().encode(value);
 const ENTRIES: CpioEntry[] = [
@@ -15,13 +15,13 @@ const ENTRIES: CpioEntry[] = [
 ];
 
 Deno.test("readCpio() returns the entries that cpioArchive() has written", () => {
-  assert.deepEqual([...readCpio(concat([...cpioArchive(ENTRIES, 42)]))], ENTRIES);
+  assert.deepEqual([...readCpio(concatBytes([...cpioArchive(ENTRIES, 42)]))], ENTRIES);
 });
 
 Deno.test("cpioArchive() creates an archive that cpio lists, with fixed owner and time", async () => {
   await using scratch = await tempDir();
   const archive = join(scratch.path, "a.cpio");
-  await Deno.writeFile(archive, concat([...cpioArchive(ENTRIES, 86_400 * 365)]));
+  await Deno.writeFile(archive, concatBytes([...cpioArchive(ENTRIES, 86_400 * 365)]));
   const listing = await run("cpio", ["--quiet", "-tvn", "-F", archive]);
   const rows = listing.trim().split("\n").map((row) => row.split(/\s+/));
   assert.deepEqual(rows.map((row) => row[0]), [
@@ -38,7 +38,7 @@ Deno.test("cpioArchive() creates an archive that cpio lists, with fixed owner an
 });
 
 Deno.test("readCpio() throws for a truncated archive and for data that is not an archive", () => {
-  const whole = concat([...cpioArchive(ENTRIES, 0)]);
+  const whole = concatBytes([...cpioArchive(ENTRIES, 0)]);
   assert.throws(() => [...readCpio(whole.subarray(0, 240))], SyntaxError);
   assert.throws(() => [...readCpio(text("x".repeat(200)))], /no header at byte 0/);
 });

@@ -1,13 +1,13 @@
 /** Packages a bundle with Deno: as a portable file, or as a zip archive for Windows. */
 import { join } from "node:path";
 import { crc32, deflateRawSync } from "node:zlib";
+import { concatBytes } from "$lib/codec/bytes.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { writeAtomically } from "$lib/host_cache/mod.ts";
 import { unpackNpm } from "./archives.ts";
 import { sha256 } from "./files.ts";
 import type { Lock, Target } from "./packages.ts";
 import { requireTools, run } from "./tools.ts";
-import { concat } from "./verity.ts";
 
 export interface PortableProgram {
   /** Name of the command, such as `talosctl`. */
@@ -35,7 +35,7 @@ export const CLIENT_FLAGS: readonly string[] = [
 export async function portableFile(program: PortableProgram): Promise<Uint8Array<ArrayBuffer>> {
   const payload = await pack(program);
   const text = header(program, sha256(payload).slice(0, 24));
-  return concat([new TextEncoder().encode(text), payload]);
+  return concatBytes([new TextEncoder().encode(text), payload]);
 }
 
 async function pack({ name, runtime, bundle }: PortableProgram): Promise<Uint8Array<ArrayBuffer>> {
@@ -113,11 +113,11 @@ export function zipArchive(files: readonly ZipFile[]): Uint8Array<ArrayBuffer> {
     locals.push(local, label, packed);
     offset += local.length + label.length + packed.length;
   }
-  const directory = concat(central);
+  const directory = concatBytes(central);
   const end = record(0x06054b50, [0, 0, files.length, files.length], [directory.length, offset], [
     0,
   ]);
-  return concat([...locals, directory, end]);
+  return concatBytes([...locals, directory, end]);
 }
 
 function record(
@@ -127,7 +127,7 @@ function record(
   last: readonly number[],
 ): Uint8Array {
   const half = (value: number) => Uint8Array.of(value & 0xff, value >> 8);
-  return concat([word(magic), ...first.map(half), ...words.map(word), ...last.map(half)]);
+  return concatBytes([word(magic), ...first.map(half), ...words.map(word), ...last.map(half)]);
 }
 
 function word(value: number): Uint8Array {

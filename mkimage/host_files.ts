@@ -1,10 +1,10 @@
 /** Paths that add-ons mount from the host, and programs that the kernel runs, as in Talos. */
 import { dirname, join, relative } from "node:path";
+import { concatBytes } from "$lib/codec/bytes.ts";
 import { LVM_CONFIG, NFS_CONFIG } from "$lib/paths/mod.ts";
 import type { Tree } from "./files.ts";
 import type { KernelModules } from "./module_set.ts";
 import { run } from "./tools.ts";
-import { concat } from "./verity.ts";
 
 /** Targets by link. */
 const LINKS: Readonly<Record<string, string>> = {
@@ -40,7 +40,7 @@ function utcZone(): Uint8Array {
   block[39] = 1;
   block[43] = 4;
   block.set(encoder.encode("UTC"), 50);
-  return concat([block, block, encoder.encode("\nUTC0\n")]);
+  return concatBytes([block, block, encoder.encode("\nUTC0\n")]);
 }
 
 /** The inputs of depmod besides the modules. Without the order, its output would vary. */

@@ -1,5 +1,6 @@
 import { basename, join } from "node:path";
 import type { ArchName } from "$lib/arch/mod.ts";
+import { concatBytes } from "$lib/codec/bytes.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { writeAtomically } from "$lib/host_cache/mod.ts";
 import type { Manifest, Part, Verity } from "$lib/image/mod.ts";
@@ -27,7 +28,7 @@ import { imageNames } from "./paths.ts";
 import { layOutRootfs } from "./rootfs.ts";
 import { spdxDocument } from "./sbom.ts";
 import { makeSquashfs } from "./squashfs.ts";
-import { concat, padToBlock, verityTree } from "./verity.ts";
+import { padToBlock, verityTree } from "./verity.ts";
 import type { Compression } from "./zstd.ts";
 
 export interface ImageOptions {
@@ -252,7 +253,7 @@ async function manifestOf(
 }
 
 async function hashOf(paths: readonly string[]): Promise<string> {
-  return sha256(concat(await Promise.all(paths.map((path) => Deno.readFile(path)))));
+  return sha256(concatBytes(await Promise.all(paths.map((path) => Deno.readFile(path)))));
 }
 
 /** Appends the dm-verity hash tree to the image at `path`. The salt is derived from the content. */

@@ -1,10 +1,10 @@
 /** The initramfs: its content, and its format, cpio. */
 import { basename, join } from "node:path";
+import { concatBytes } from "$lib/codec/bytes.ts";
 import type { ModuleIndex } from "$lib/kmod/mod.ts";
 import { NODE_FILES } from "$lib/role/mod.ts";
 import { sha256, Tree, walkTree } from "./files.ts";
 import { layOutProgram, type ProgramParts } from "./rootfs.ts";
-import { concat } from "./verity.ts";
 import { type Compression, ZSTD_LEVELS, zstdCached } from "./zstd.ts";
 
 /**
@@ -97,10 +97,10 @@ export async function packInitramfs(
   const runtime = entries.filter((entry) => entry.type !== "file" || isRuntime(entry.path));
   const rest = entries.filter((entry) => entry.type === "file" && !isRuntime(entry.path));
   // A fixed time keeps the runtime's archive equal for all commits.
-  const first = concat([...cpioArchive(runtime, 0)]);
-  const second = concat([...cpioArchive(rest, epochSeconds)]);
+  const first = concatBytes([...cpioArchive(runtime, 0)]);
+  const second = concatBytes([...cpioArchive(rest, epochSeconds)]);
   const compressed = await zstdCached([first, second], ZSTD_LEVELS[compression], cache);
-  return concat([...cpioArchive([...microcode, image], epochSeconds), ...compressed]);
+  return concatBytes([...cpioArchive([...microcode, image], epochSeconds), ...compressed]);
 }
 
 /** Returns the entries of a tree, and /dev/console, which the kernel opens for /init. */

@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { concatBytes } from "$lib/codec/bytes.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { withoutLanguages, withoutTools } from "./runtime.ts";
 import { isOnPath, run } from "./tools.ts";
-import { concat } from "./verity.ts";
 import { zstd } from "./zstd.ts";
 
 Deno.test({
@@ -18,8 +18,11 @@ Deno.test({
       program.push(prefix, frame, code);
       expected.push(prefix, size === claimed ? new Uint8Array(frame.length) : frame, code);
     }
-    assert.deepEqual(withoutTools(concat(program), 3), concat(expected));
-    assert.throws(() => withoutTools(concat(program), 2), /embeds 3 compressed files instead of 2/);
+    assert.deepEqual(withoutTools(concatBytes(program), 3), concatBytes(expected));
+    assert.throws(
+      () => withoutTools(concatBytes(program), 2),
+      /embeds 3 compressed files instead of 2/,
+    );
   },
 });
 

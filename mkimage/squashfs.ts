@@ -2,9 +2,10 @@
  * Creates squashfs images. mksquashfs arranges the files without compression. Then the blocks are compressed
  * here with a cache, because most of them do not change between builds.
  */
+import { concatBytes } from "$lib/codec/bytes.ts";
 import { removeIfExists } from "./files.ts";
 import { run } from "./tools.ts";
-import { concat, padToBlock } from "./verity.ts";
+import { padToBlock } from "./verity.ts";
 import { type Compression, ZSTD_LEVELS, zstdCached } from "./zstd.ts";
 
 /** Twice the default. It saves 3 MB in an image of 80 MB. */
@@ -123,7 +124,7 @@ async function compressImage(
   for (let at: number = SUPERBLOCK.end; at < SUPERBLOCK.size; at += 8) shift(at);
   const flags = superblock.getUint16(SUPERBLOCK.flags, true);
   superblock.setUint16(SUPERBLOCK.flags, flags & ~UNCOMPRESSED, true);
-  return padToBlock(concat([...packed, image.subarray(tables)]));
+  return padToBlock(concatBytes([...packed, image.subarray(tables)]));
 }
 
 /** Returns the content of the metadata blocks from `start` to `end`, and a function that writes it back. */
@@ -143,7 +144,7 @@ function readMetadata(
     parts.push(image.subarray(at + 2, at + 2 + bytes));
     at += 2 + bytes;
   }
-  const content = concat(parts);
+  const content = concatBytes(parts);
   return {
     content: new DataView(content.buffer),
     store() {

@@ -1,11 +1,12 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { concatBytes } from "$lib/codec/bytes.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { cpioArchive, type CpioEntry, layoutHash } from "./initramfs.ts";
 import { sha256 } from "./files.ts";
 import type { ImageManifest } from "./image.ts";
 import { makeKeys, publicKeyOf, signWith } from "./keys.ts";
-import { concat, verityTree } from "./verity.ts";
+import { verityTree } from "./verity.ts";
 import { verifyImage } from "./verify.ts";
 import { unzstd, zstdCached } from "./zstd.ts";
 
@@ -21,7 +22,7 @@ async function makeImage(directory: string, extra: CpioEntry[] = []): Promise<st
   const data = new Uint8Array(4096 * 3).fill(7);
   const saltHex = sha256(data);
   const { appendix, verity } = verityTree(data, { saltHex, uuidHex: sha256(saltHex).slice(0, 32) });
-  const rootfs = concat([data, appendix]);
+  const rootfs = concatBytes([data, appendix]);
   const { privateKey } = await makeKeys(join(directory, "keys"));
   const init = text("#!/usr/bin/deno -A\n");
   const manifest: ImageManifest = {
@@ -56,9 +57,9 @@ async function makeImage(directory: string, extra: CpioEntry[] = []): Promise<st
     ...extra,
   ];
   const archives = [small.slice(0, 1), small.slice(1)]
-    .map((entries) => concat([...cpioArchive(entries, 0)]));
+    .map((entries) => concatBytes([...cpioArchive(entries, 0)]));
   const frames = await zstdCached(archives, 1, directory);
-  const initramfs = concat([...cpioArchive([file("/rootfs.sqsh", rootfs)], 0), ...frames]);
+  const initramfs = concatBytes([...cpioArchive([file("/rootfs.sqsh", rootfs)], 0), ...frames]);
   const files: [string, Uint8Array][] = [
     ["rootfs.sqsh", rootfs],
     ["vmlinuz-amd64", text("kernel")],

@@ -1,4 +1,5 @@
 import { createHash } from "node:crypto";
+import { concatBytes } from "$lib/codec/bytes.ts";
 import type { Verity } from "$lib/image/mod.ts";
 
 /** Size of blocks, both of data and of the hash tree. */
@@ -39,7 +40,10 @@ export function verityTree(
   const rootHash = digest(below, salt).toString("hex");
   const dataBlocks = data.length / BLOCK_BYTES;
   // The top level is stored first.
-  const appendix = concat([superblock(dataBlocks, salt, options.uuidHex), ...levels.reverse()]);
+  const appendix = concatBytes([
+    superblock(dataBlocks, salt, options.uuidHex),
+    ...levels.reverse(),
+  ]);
   const verity = { rootHash, salt: options.saltHex, blockSizeBytes: BLOCK_BYTES, dataBlocks };
   return { appendix, verity };
 }
@@ -92,16 +96,6 @@ function superblock(
   view.setUint16(SUPERBLOCK.saltSize, salt.length, true);
   bytes.set(salt, SUPERBLOCK.salt);
   return bytes;
-}
-
-export function concat(parts: readonly Uint8Array[]): Uint8Array<ArrayBuffer> {
-  const out = new Uint8Array(parts.reduce((sum, part) => sum + part.length, 0));
-  let at = 0;
-  for (const part of parts) {
-    out.set(part, at);
-    at += part.length;
-  }
-  return out;
 }
 
 /** Returns `data` padded with zeros to whole blocks. */

@@ -1,9 +1,10 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { concatBytes } from "$lib/codec/bytes.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { sha256 } from "./files.ts";
 import { isOnPath, run } from "./tools.ts";
-import { BLOCK_BYTES, concat, padToBlock, verityTree } from "./verity.ts";
+import { BLOCK_BYTES, padToBlock, verityTree } from "./verity.ts";
 
 const SALT = "0123456789abcdef".repeat(4);
 const UUID = "00112233-4455-6677-8899-aabbccddeeff";
@@ -30,7 +31,7 @@ for (const blocks of [1, 2, 128, 129, 16_385]) {
       ]);
       const { appendix, verity } = verityTree(data, { saltHex: SALT, uuidHex: UUID });
       assert.equal(verity.rootHash, /Root hash:\s+(\S+)/.exec(output)?.[1]);
-      assert.equal(sha256(await Deno.readFile(file)), sha256(concat([data, appendix])));
+      assert.equal(sha256(await Deno.readFile(file)), sha256(concatBytes([data, appendix])));
     },
   });
 }

@@ -1,5 +1,6 @@
 /** Calls several nodes and combines their responses, each labelled with the name of its node. */
 import { Code, ConnectError } from "@connectrpc/connect";
+import { concatBytes } from "$lib/codec/bytes.ts";
 import {
   answerStatus,
   answerTrailers,
@@ -7,7 +8,6 @@ import {
   type CallRegistry,
   type CallRequest,
   type Channel,
-  concatBytes,
   ETCD_RECOVER,
   frameOf,
   FrameSplitter,

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
+import { concatBytes } from "$lib/codec/bytes.ts";
 import { DataSchema, EmptyResponseSchema } from "$proto/common/common_pb.ts";
 import { VersionResponseSchema } from "$proto/machine/machine_pb.ts";
-import { concatBytes } from "$lib/grpc/mod.ts";
 import { failureMessage, hostnameField, replyOf, withHostname } from "./fan_out.ts";
 
 const FIELD = hostnameField("node-ä");

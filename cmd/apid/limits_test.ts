@@ -2,7 +2,8 @@
 import assert from "node:assert/strict";
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { Code } from "@connectrpc/connect";
-import { concatBytes, frameOf } from "$lib/grpc/mod.ts";
+import { concatBytes } from "$lib/codec/bytes.ts";
+import { frameOf } from "$lib/grpc/mod.ts";
 import { answerOf, until } from "$lib/grpc/testing.ts";
 import { DataSchema } from "$proto/common/common_pb.ts";
 import {

@@ -1,3 +1,4 @@
+import { concatBytes } from "./bytes.ts";
 import { formatIp, formatMac, parseIpv4, parseMac } from "./ip.ts";
 import {
   decodeAttributes,
@@ -181,7 +182,7 @@ export function encodeLinkChange(change: LinkChange): Uint8Array {
   if (mac !== undefined) attributes.push([IFLA.ADDRESS, parseMac(mac)]);
   if (master !== undefined) attributes.push([IFLA.MASTER, uint32Bytes(master)]);
   if (alias !== undefined) attributes.push([IFLA.IFALIAS, new TextEncoder().encode(alias)]);
-  return concat(header, encodeAttributes(attributes));
+  return concatBytes([header, encodeAttributes(attributes)]);
 }
 
 /** Encodes the payload of RTM_DELLINK for the interface with this index. */
@@ -192,11 +193,7 @@ export function encodeLinkRemoval(index: number): Uint8Array {
 /** Encodes the payload of RTM_GETLINK for all interfaces or for the one named `name`. */
 export function encodeLinkQuery(name?: string): Uint8Array {
   const attributes: NetlinkAttribute[] = name === undefined ? [] : [[IFLA.IFNAME, textBytes(name)]];
-  return concat(new Uint8Array(IFINFOMSG_SIZE), encodeAttributes(attributes));
-}
-
-function concat(head: Uint8Array, tail: Uint8Array): Uint8Array<ArrayBuffer> {
-  return Uint8Array.from([...head, ...tail]);
+  return concatBytes([new Uint8Array(IFINFOMSG_SIZE), encodeAttributes(attributes)]);
 }
 
 /** Encoding of an option: IFLA_BOND_*, its size, and the names of its values. */
@@ -410,7 +407,7 @@ export function encodeNewLink(link: NewLink): Uint8Array<ArrayBuffer> {
     ...(link.mac === undefined ? [] : [[IFLA.ADDRESS, parseMac(link.mac)] as const]),
     [IFLA.LINKINFO, encodeAttributes(info)],
   ]);
-  return concat(new Uint8Array(IFINFOMSG_SIZE), attributes);
+  return concatBytes([new Uint8Array(IFINFOMSG_SIZE), attributes]);
 }
 
 function dataOf(link: NewLink): Uint8Array | undefined {

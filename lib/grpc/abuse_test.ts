@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
 import * as net from "node:net";
+import { concatBytes } from "$lib/codec/bytes.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
-import { concatBytes, frameOf } from "./frames.ts";
+import { frameOf } from "./frames.ts";
 import { serveUnix } from "./serve_unix.ts";
 import { RawClient, until } from "./testing.ts";
 

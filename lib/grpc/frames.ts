@@ -1,5 +1,6 @@
 import { Code, ConnectError } from "@connectrpc/connect";
 import { gunzip } from "node:zlib";
+import { concatBytes } from "$lib/codec/bytes.ts";
 import { readUint32 } from "$lib/http2/mod.ts";
 import type { Status } from "./status.ts";
 
@@ -131,19 +132,6 @@ export function rawFrame({ compressed, message }: Frame): Uint8Array {
   const framed = frameOf(message);
   if (compressed) framed[0] = 1;
   return framed;
-}
-
-/** Joins byte arrays. */
-export function concatBytes(parts: readonly Uint8Array[]): Uint8Array {
-  let length = 0;
-  for (const part of parts) length += part.length;
-  const whole = new Uint8Array(length);
-  let at = 0;
-  for (const part of parts) {
-    whole.set(part, at);
-    at += part.length;
-  }
-  return whole;
 }
 
 /** Encodes a length-delimited protobuf field. */

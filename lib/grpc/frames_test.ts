@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { Code } from "@connectrpc/connect";
-import { concatBytes, frameOf, FrameSplitter, FrameWatch, rawFrame } from "./frames.ts";
+import { concatBytes } from "$lib/codec/bytes.ts";
+import { frameOf, FrameSplitter, FrameWatch, rawFrame } from "./frames.ts";
 
 const MESSAGES = [new Uint8Array(0), Uint8Array.of(1, 2, 3), new Uint8Array(3_000).fill(7)];
 const WIRE = concatBytes(MESSAGES.map((message) => frameOf(message)));

@@ -44,7 +44,6 @@ export {
   type ServerLimits,
 } from "./connections.ts";
 export {
-  concatBytes,
   type Frame,
   frameOf,
   FrameSplitter,

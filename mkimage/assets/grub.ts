@@ -3,13 +3,13 @@ import { join } from "node:path";
 import { type Arch, ARCHS } from "$lib/arch/mod.ts";
 import { BIOS_SECTOR_BYTES, CORE_SECTOR } from "$lib/bootloader/boot_area.ts";
 import { GRUB_FILES } from "$lib/bootloader/grub_files.ts";
+import { concatBytes } from "$lib/codec/bytes.ts";
 import { exists } from "$lib/files/mod.ts";
 import { fetchDebian } from "../archives.ts";
 import { sha256 } from "../files.ts";
 import { readLock } from "../lock.ts";
 import { BOARD_GRUB, GRUB_TOOLS, lockedPackage } from "../packages.ts";
 import { run, unpackIntoCache } from "../tools.ts";
-import { concat } from "../verity.ts";
 
 type Bytes = Uint8Array<ArrayBuffer>;
 
@@ -75,7 +75,7 @@ export async function readGrub(cache: string): Promise<GrubImages> {
   first.set([NOP, NOP], OFFSETS.driveCheck);
   new DataView(core.buffer).setBigUint64(OFFSETS.nextSector, BigInt(CORE_SECTOR + 1), true);
   return {
-    disk: concat([first.subarray(0, BIOS_SECTOR_BYTES), core]),
+    disk: concatBytes([first.subarray(0, BIOS_SECTOR_BYTES), core]),
     cd: await file("cd"),
     stick: await file("boot_hybrid.img"),
     licence: await file("copyright"),

@@ -1,7 +1,7 @@
 /** Processor microcode, which the kernel reads from the initramfs before it unpacks anything. */
 import { join } from "node:path";
+import { concatBytes } from "$lib/codec/bytes.ts";
 import { sha256, type Tree } from "../files.ts";
-import { concat } from "../verity.ts";
 import type { Extension } from "./definition.ts";
 
 const DIRECTORY = "/kernel/x86/microcode";
@@ -24,9 +24,9 @@ export async function layOutMicrocode(
     if (files.length === 0) {
       throw new Error(`Cannot add the extension ${name}: its packages have no microcode`);
     }
-    if (microcode === "amd") await tree.write(`${DIRECTORY}/AuthenticAMD.bin`, concat(files));
+    if (microcode === "amd") await tree.write(`${DIRECTORY}/AuthenticAMD.bin`, concatBytes(files));
     else {
-      await tree.write(`${DIRECTORY}/GenuineIntel.bin`, concat(intelUpdates(files)));
+      await tree.write(`${DIRECTORY}/GenuineIntel.bin`, concatBytes(intelUpdates(files)));
       // The length of this name aligns the file above to 16 bytes, which the processor requires.
       await tree.directory(`${DIRECTORY}/aligns-next-file`);
     }

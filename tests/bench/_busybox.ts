@@ -1,7 +1,7 @@
 import { join } from "node:path";
+import { concatBytes } from "$lib/codec/bytes.ts";
 import { cpioArchive } from "../../mkimage/initramfs.ts";
 import { run } from "../../mkimage/tools.ts";
-import { concat } from "../../mkimage/verity.ts";
 
 /** Console output of the minimal init. */
 export const BUSYBOX_UP = /busybox runs/;
@@ -37,6 +37,6 @@ export async function busyboxInitramfs(directory: string): Promise<string> {
     { type: "file", path: "/bin/busybox", mode: 0o755, content: busybox },
     { type: "file", path: "/init", mode: 0o755, content: new TextEncoder().encode(INIT) },
   ], 0);
-  await Deno.writeFile(output, concat([...entries]));
+  await Deno.writeFile(output, concatBytes([...entries]));
   return output;
 }

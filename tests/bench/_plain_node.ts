@@ -6,6 +6,7 @@
  */
 import { basename, join } from "node:path";
 import { fileURLToPath } from "node:url";
+import { concatBytes } from "$lib/codec/bytes.ts";
 import type { ModuleIndex } from "$lib/kmod/mod.ts";
 import { buildComponents } from "../../mkimage/components/build.ts";
 import { chooseComponents } from "../../mkimage/components/catalog.ts";
@@ -17,7 +18,6 @@ import { findModules, indexModules, orderedFiles } from "../../mkimage/module_se
 import { REQUESTED_MODULES } from "../../mkimage/modules.ts";
 import { CACHE } from "../../mkimage/paths.ts";
 import { makeSquashfs } from "../../mkimage/squashfs.ts";
-import { concat } from "../../mkimage/verity.ts";
 import type { Cluster } from "../support/kubernetes.ts";
 import { DIST, type Node, textOf } from "../support/node.ts";
 import { say } from "../support/served_images.ts";
@@ -78,7 +78,7 @@ export async function record({ machine }: Node): Promise<Recording> {
   for (const directory of DIRECTORIES) {
     const chunks = [];
     for await (const { bytes } of machine.copy({ rootPath: directory })) chunks.push(bytes);
-    archives.set(directory, concat(chunks));
+    archives.set(directory, concatBytes(chunks));
   }
   const { messages } = await machine.processes({});
   const argsOf = async (name: string): Promise<string[]> => {
@@ -195,7 +195,7 @@ async function initramfs(
   for (const path of modules) {
     file(`/modules/${basename(path)}`, await Deno.readFile(join(directory, path)));
   }
-  return concat([...cpioArchive(entries, 0)]);
+  return concatBytes([...cpioArchive(entries, 0)]);
 }
 
 interface Payload {

@@ -3,6 +3,7 @@
  * Nothing is downloaded or compiled. Unchanged blocks come from the build cache.
  */
 import { basename, dirname, join } from "node:path";
+import { concatBytes } from "$lib/codec/bytes.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { NODE_FILES, ROLES } from "$lib/role/mod.ts";
 import { warmRoles } from "../../mkimage/bundle.ts";
@@ -14,7 +15,6 @@ import { developmentKeys, signWith } from "../../mkimage/keys.ts";
 import { CACHE, IMAGE_NAMES, KEY_DIR } from "../../mkimage/paths.ts";
 import { run } from "../../mkimage/tools.ts";
 import { makeSquashfs } from "../../mkimage/squashfs.ts";
-import { concat } from "../../mkimage/verity.ts";
 import { zstd } from "../../mkimage/zstd.ts";
 import { withoutRootfs } from "./altered_releases.ts";
 import { DIST } from "./node.ts";
@@ -106,5 +106,5 @@ async function initramfs(
     content,
   }));
   // As in a built image, every archive after the first is compressed.
-  return concat([...image, early, await zstd(concat([...cpioArchive(entries, 0)]), 1)]);
+  return concatBytes([...image, early, await zstd(concatBytes([...cpioArchive(entries, 0)]), 1)]);
 }

@@ -4,6 +4,7 @@
  */
 import { join } from "node:path";
 import { EMULATED_ARGUMENTS } from "$lib/cmdline/mod.ts";
+import { concatBytes } from "$lib/codec/bytes.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { NODE_FILES } from "$lib/role/mod.ts";
 import type { SecureBootKey } from "../../mkimage/assets/authenticode.ts";
@@ -17,7 +18,6 @@ import { developmentKeys, signWith } from "../../mkimage/keys.ts";
 import type { BuiltImage } from "../../mkimage/oci/build.ts";
 import { CACHE, KEY_DIR, ROOT } from "../../mkimage/paths.ts";
 import { makeSquashfs } from "../../mkimage/squashfs.ts";
-import { concat } from "../../mkimage/verity.ts";
 import type { Fault } from "./faults/early.ts";
 import { DIST } from "./node.ts";
 
@@ -106,7 +106,7 @@ export function withFiles(initramfs: Bytes, files: Readonly<Record<string, Bytes
     content,
   }));
   const aligned = new Uint8Array((4 - initramfs.length % 4) % 4);
-  return concat([initramfs, aligned, ...cpioArchive(entries, 0)]);
+  return concatBytes([initramfs, aligned, ...cpioArchive(entries, 0)]);
 }
 
 /** Returns the files of an early boot stage with this fault. */
