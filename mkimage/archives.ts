@@ -3,7 +3,8 @@ import { readdir } from "node:fs/promises";
 import { join } from "node:path";
 import { type Arch, HOST_ARCH } from "$lib/arch/mod.ts";
 import { concatBytes } from "$lib/codec/bytes.ts";
-import { exclusively, writeAtomically } from "$lib/host_cache/mod.ts";
+import { writeAtomically } from "$lib/files/mod.ts";
+import { exclusively } from "$lib/host_cache/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { hashFile } from "./files.ts";
 import {

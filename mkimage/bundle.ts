@@ -3,7 +3,7 @@ import { stop, transform } from "esbuild";
 import { basename, join } from "node:path";
 import { DatabaseSync } from "node:sqlite";
 import { type Arch, HOST_ARCH } from "$lib/arch/mod.ts";
-import { writeAtomically } from "$lib/host_cache/mod.ts";
+import { writeAtomically } from "$lib/files/mod.ts";
 import { type Command, NODE_FILES, type Role, roleCommand, ROLES } from "$lib/role/mod.ts";
 import { type BuildStamp, VERSION } from "$lib/version/mod.ts";
 import { sha256, type Tree } from "./files.ts";

@@ -9,7 +9,7 @@
 import { join } from "node:path";
 import { HOST_ARCH } from "$lib/arch/mod.ts";
 import { parseOptions } from "$lib/cli/mod.ts";
-import { writeAtomically } from "$lib/host_cache/mod.ts";
+import { writeAtomically } from "$lib/files/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { buildStamp, bundleNode, bundleTalosctl } from "./bundle.ts";
 import { compileTalosctl, findCompiler } from "./compiler.ts";

@@ -1,7 +1,6 @@
 /** Builds an image with a compiled program, and keeps it only if it is small enough and works. */
 import { join } from "node:path";
-import { tempDir } from "$lib/files/mod.ts";
-import { writeAtomically } from "$lib/host_cache/mod.ts";
+import { tempDir, writeAtomically } from "$lib/files/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { findCompiler } from "./compiler.ts";
 import { buildImage, type ImageOptions, type PartSize } from "./image.ts";

@@ -1,7 +1,6 @@
 /** A newer QEMU for amd64, if that of the host emulates slowly. For arm64 it is not faster. */
 import { join } from "node:path";
-import { exists } from "$lib/files/mod.ts";
-import { writeAtomically } from "$lib/host_cache/mod.ts";
+import { exists, writeAtomically } from "$lib/files/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { type Archive, downloadSnapshot, fetchLocked } from "./archives.ts";
 import type { Locked } from "./packages.ts";

@@ -2,8 +2,7 @@
 import { join } from "node:path";
 import { crc32, deflateRawSync } from "node:zlib";
 import { concatBytes } from "$lib/codec/bytes.ts";
-import { tempDir } from "$lib/files/mod.ts";
-import { writeAtomically } from "$lib/host_cache/mod.ts";
+import { tempDir, writeAtomically } from "$lib/files/mod.ts";
 import { unpackNpm } from "./archives.ts";
 import { sha256 } from "./files.ts";
 import type { Lock, Target } from "./packages.ts";

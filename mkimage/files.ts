@@ -1,7 +1,6 @@
 /** Trees of files, and their hashes. */
 import { createHash } from "node:crypto";
 import { dirname, join } from "node:path";
-import { removeIfPresent } from "$lib/files/mod.ts";
 import type { Part } from "$lib/image/mod.ts";
 
 /** A directory that becomes a file system. Modes do not depend on the umask. */
@@ -71,11 +70,6 @@ export async function walkTree(root: string): Promise<TreeEntry[]> {
   };
   await walk("");
   return found.sort((a, b) => a.path < b.path ? -1 : a.path > b.path ? 1 : 0);
-}
-
-/** Removes a file, or a directory with its content, if it exists. */
-export async function removeIfExists(path: string): Promise<void> {
-  await removeIfPresent(path, { recursive: true });
 }
 
 /** Returns the SHA-256 in lower-case hexadecimal. */

@@ -1,8 +1,7 @@
 import { basename, join } from "node:path";
 import type { ArchName } from "$lib/arch/mod.ts";
 import { concatBytes } from "$lib/codec/bytes.ts";
-import { tempDir } from "$lib/files/mod.ts";
-import { writeAtomically } from "$lib/host_cache/mod.ts";
+import { removeTree, tempDir, writeAtomically } from "$lib/files/mod.ts";
 import type { Manifest, Part, Verity } from "$lib/image/mod.ts";
 import { NODE_FILES, type Role, ROLES } from "$lib/role/mod.ts";
 import type { BuildStamp } from "$lib/version/mod.ts";
@@ -15,7 +14,7 @@ import type { Extension } from "./extensions/definition.ts";
 import { layOutExtensions, refuseDrivers, sizeFault } from "./extensions/layout.ts";
 import { layOutMicrocode } from "./extensions/microcode.ts";
 import { withExtensionPackages } from "./extensions/packages.ts";
-import { partOf, removeIfExists, sha256, type Tree, walkTree } from "./files.ts";
+import { partOf, sha256, type Tree, walkTree } from "./files.ts";
 import { initramfsEntries, layoutHash, layOutInitramfs, packInitramfs } from "./initramfs.ts";
 import { fetchDebian, fetchInputs, type Input, type Inputs } from "./archives.ts";
 import { hardenedKernel } from "./kernel/build.ts";
@@ -190,7 +189,7 @@ async function buildIn(work: string, options: ImageOptions): Promise<PartSize[]>
   const fault = added.length > 0 ? sizeFault(initramfs.length + parts[1]!.sizeBytes) : undefined;
   if (fault !== undefined) {
     // The one of an earlier build does not belong to the new manifest.
-    await removeIfExists(join(output, names.initramfs));
+    await removeTree(join(output, names.initramfs));
     throw new Error(fault);
   }
   // An incomplete file would count as up to date.

@@ -1,6 +1,6 @@
 import { createPublicKey } from "node:crypto";
 import { join } from "node:path";
-import { writeAtomically } from "$lib/host_cache/mod.ts";
+import { writeAtomically } from "$lib/files/mod.ts";
 import { encodePem, privateKey } from "$lib/pki/mod.ts";
 
 /** Paths of a signing key pair in PEM format. Only the owner can read the private key. */

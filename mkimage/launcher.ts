@@ -1,6 +1,6 @@
 /** `dist/talosctl` of a working copy: a script that runs talosctl from its sources. */
 import { dirname, join } from "node:path";
-import { writeAtomically } from "$lib/host_cache/mod.ts";
+import { writeAtomically } from "$lib/files/mod.ts";
 import { CACHE, ROOT } from "./paths.ts";
 import { newestSource, oldestOf } from "./stale.ts";
 

@@ -3,7 +3,7 @@
  * here with a cache, because most of them do not change between builds.
  */
 import { concatBytes } from "$lib/codec/bytes.ts";
-import { removeIfExists } from "./files.ts";
+import { removeTree } from "$lib/files/mod.ts";
 import { run } from "./tools.ts";
 import { padToBlock } from "./verity.ts";
 import { type Compression, ZSTD_LEVELS, zstdCached } from "./zstd.ts";
@@ -41,7 +41,7 @@ export async function makeSquashfs(
   cache?: string,
   compression: Compression = "strong",
 ): Promise<void> {
-  await removeIfExists(output);
+  await removeTree(output);
   const time = String(epochSeconds);
   await run("mksquashfs", [
     ...[directory, output, "-noappend", "-no-progress", "-quiet", "-all-root", "-no-xattrs"],

@@ -6,6 +6,7 @@
 import { join } from "node:path";
 import { parseArgs } from "node:util";
 import { type Clock, systemClock } from "$lib/clock/mod.ts";
+import { readIfPresent } from "$lib/files/mod.ts";
 import { Election, inCluster, KubeClient } from "$lib/kube/mod.ts";
 import { accessOf } from "$lib/kubeconfig/mod.ts";
 import { APID_PORT } from "$lib/paths/mod.ts";
@@ -71,7 +72,7 @@ export async function main(args: string[]): Promise<void> {
           port: Number(values["api-port"]),
         }),
       tags: async (repository, registry, signal) => {
-        const ca = await readIfExists(join(values.credentials, CREDENTIALS.registryCa));
+        const ca = await readIfPresent(join(values.credentials, CREDENTIALS.registryCa));
         return await listTags(repository, { registry, ca, signal });
       },
     });
@@ -94,15 +95,6 @@ async function identity(path: string): Promise<Identity> {
   }
   const { ca, crt, key } = credentials(config.current, context);
   return { ca, cert: crt, key: tlsKey(key) };
-}
-
-async function readIfExists(path: string): Promise<string | undefined> {
-  try {
-    return await Deno.readTextFile(path);
-  } catch (error) {
-    if (error instanceof Deno.errors.NotFound) return undefined;
-    throw error;
-  }
 }
 
 function log(line: string): void {

@@ -9,12 +9,48 @@ export function nodeFs(): Promise<typeof import("node:fs/promises")> {
   return import("node:fs/promises");
 }
 
+/** Ignores the error that a file does not exist, and throws all others. */
+export function ignoreAbsent(error: unknown): undefined {
+  if (!(error instanceof Deno.errors.NotFound)) throw error;
+}
+
 /** Removes a file, unless it is missing. */
 export async function removeIfPresent(path: string, options?: Deno.RemoveOptions): Promise<void> {
+  await Deno.remove(path, options).catch(ignoreAbsent);
+}
+
+/** Removes a file, or a directory with its content, unless it is missing. */
+export function removeTree(path: string): Promise<void> {
+  return removeIfPresent(path, { recursive: true });
+}
+
+/** Reads a text file. Returns undefined if it does not exist. */
+export function readIfPresent(path: string): Promise<string | undefined> {
+  return Deno.readTextFile(path).catch(ignoreAbsent);
+}
+
+/** Follows symbolic links. Returns undefined if the file does not exist. */
+export function statIfPresent(path: string): Promise<Deno.FileInfo | undefined> {
+  return Deno.stat(path).catch(ignoreAbsent);
+}
+
+/**
+ * Writes a file in one step: other processes see all of it or nothing. It does not wait for the
+ * disk, so use it for files that can be created again after a crash.
+ */
+export async function writeAtomically(
+  path: string,
+  content: string | Uint8Array,
+  mode = 0o644,
+): Promise<void> {
+  const temporary = `${path}.${crypto.randomUUID()}.tmp`;
   try {
-    await Deno.remove(path, options);
+    const bytes = typeof content === "string" ? new TextEncoder().encode(content) : content;
+    await Deno.writeFile(temporary, bytes, { mode, createNew: true });
+    await Deno.rename(temporary, path);
   } catch (error) {
-    if (!(error instanceof Deno.errors.NotFound)) throw error;
+    await Deno.remove(temporary).catch(() => {});
+    throw error;
   }
 }
 
@@ -29,7 +65,7 @@ export interface TempDir {
 export async function tempDir(prefix = "talos-", parent?: string): Promise<TempDir> {
   const options = parent === undefined ? { prefix } : { prefix, dir: parent };
   const path = await Deno.realPath(await Deno.makeTempDir(options));
-  return { path, [Symbol.asyncDispose]: () => removeIfPresent(path, { recursive: true }) };
+  return { path, [Symbol.asyncDispose]: () => removeTree(path) };
 }
 
 /** Follows symbolic links. A file that this process cannot reach counts as missing. */

@@ -1,7 +1,7 @@
 /** The container image of the Talos Controller Manager, and the manifests to run it. */
 import { join } from "node:path";
 import { stringify } from "yaml";
-import { tempDir } from "$lib/files/mod.ts";
+import { removeTree, tempDir } from "$lib/files/mod.ts";
 import { CREDENTIALS, managerManifests } from "$lib/pool/mod.ts";
 import { RUNTIME_FLAGS, V8_FLAGS } from "$lib/role/mod.ts";
 import { type BuildStamp, IMAGE_PREFIX } from "$lib/version/mod.ts";
@@ -13,7 +13,7 @@ import { type BuiltImage, ZSTD_LEVEL } from "../oci/build.ts";
 import { type ImageSettings, ociImage, OciLayout, tarLayer } from "../oci/image.ts";
 import { ROOT } from "../paths.ts";
 import { layOutRuntime } from "../rootfs.ts";
-import { removeIfExists, Tree } from "../files.ts";
+import { Tree } from "../files.ts";
 import { bundledPackages, layOutNpmLicences } from "../npm_packages.ts";
 import { zstd } from "../zstd.ts";
 
@@ -80,7 +80,7 @@ export async function buildControllerManager(
   await layOutNpmLicences(tree, await bundledPackages([program]));
   say("layer");
   const layer = await tarLayer(tree);
-  await removeIfExists(output);
+  await removeTree(output);
   const layout = new OciLayout(output);
   const name = controllerManagerName(stamp.tag);
   const image = ociImage(layer, { ...CONTAINER, arch: lock.arch }, await zstd(layer, ZSTD_LEVEL));

@@ -1,10 +1,10 @@
 /** The installer image, from which nodes are installed and upgraded. */
 import { join } from "node:path";
-import { tempDir } from "$lib/files/mod.ts";
+import { removeTree, tempDir } from "$lib/files/mod.ts";
 import { bootloaderName, INSTALLER, installerDirectory } from "$lib/image/mod.ts";
 import { IMAGE_PREFIX, isSafe, OLDEST_SAFE } from "$lib/version/mod.ts";
 import { bundle } from "../bundle.ts";
-import { removeIfExists, sha256, Tree } from "../files.ts";
+import { sha256, Tree } from "../files.ts";
 import type { ImageManifest } from "../image.ts";
 import { publicKeyOf, signWith } from "../keys.ts";
 import { IMAGE_NAMES, ROOT } from "../paths.ts";
@@ -89,7 +89,7 @@ export async function packInstaller(
     await tree.write(`/usr/share/doc/${name}/copyright`, licence);
   }
   const layer = await tarLayer(tree);
-  await removeIfExists(output);
+  await removeTree(output);
   const layout = new OciLayout(output);
   const name = installerName(manifest.version, previousKey && PREVIOUS_KEY_INSTALLER);
   await layout.put(

@@ -1,7 +1,6 @@
 import { basename, dirname, join } from "node:path";
 import { type Arch, HOST_ARCH } from "$lib/arch/mod.ts";
-import { tempDir } from "$lib/files/mod.ts";
-import { removeIfExists } from "../files.ts";
+import { removeTree, tempDir } from "$lib/files/mod.ts";
 import { compilerFor, findGo, GO, type GoTool, run, type RunOptions } from "../tools.ts";
 import type { CComponent, GoComponent } from "./catalog.ts";
 import { crossBuild } from "./cross.ts";
@@ -153,7 +152,7 @@ export async function goRecipe(
         const work = join(directory, "overlay");
         const overlay = component.withoutUnusedMethods ? await templateOverlay(go, work) : [];
         await run(go.path, [...command, ...args, ...overlay, ...output], options);
-        await removeIfExists(work);
+        await removeTree(work);
       }
       const programs = (await Array.fromAsync(Deno.readDir(directory))).map(({ name }) => name)
         .sort();

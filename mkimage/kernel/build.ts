@@ -2,9 +2,10 @@
 import { existsSync } from "node:fs";
 import { availableParallelism } from "node:os";
 import { basename, dirname, join } from "node:path";
+import { removeTree } from "$lib/files/mod.ts";
 import { exclusively } from "$lib/host_cache/mod.ts";
 import { DebianArchive, fetchLocked, type Input } from "../archives.ts";
-import { makeWorkDirectory, removeIfExists, sha256, Tree } from "../files.ts";
+import { makeWorkDirectory, sha256, Tree } from "../files.ts";
 import { packageModules } from "../module_set.ts";
 import { KERNEL_SOURCE, type Lock, type Locked, lockedPackage } from "../packages.ts";
 import { installPackages } from "../setup.ts";
@@ -97,8 +98,8 @@ export async function unpackSource(
   const stamp = join(tree, STAMP);
   if (await Deno.readTextFile(stamp).catch(() => "") === locked.sha256) return;
   const file = await fetchPackage();
-  await removeIfExists(stamp);
-  await removeIfExists(tree);
+  await removeTree(stamp);
+  await removeTree(tree);
   await Deno.mkdir(join(tree, "out"), { recursive: true });
   const unpacked = join(tree, "package");
   await run("dpkg-deb", ["-x", file, unpacked]);

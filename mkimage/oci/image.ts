@@ -2,7 +2,7 @@
 import { packTar, type TarEntry } from "modern-tar";
 import { join } from "node:path";
 import { type Arch, HOST_ARCH } from "$lib/arch/mod.ts";
-import { writeAtomically } from "$lib/host_cache/mod.ts";
+import { writeAtomically } from "$lib/files/mod.ts";
 import { sha256, type Tree, walkTree } from "../files.ts";
 
 /** Media types of the parts of an image. */

@@ -7,12 +7,13 @@ import { basename, dirname, join, resolve } from "node:path";
 import { ARCHS, HOST_ARCH } from "$lib/arch/mod.ts";
 import { parseOptions } from "$lib/cli/mod.ts";
 import { splitList } from "$lib/cli/mod.ts";
+import { removeTree } from "$lib/files/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { IMAGE_PREFIX, VERSION } from "$lib/version/mod.ts";
 import { PREVIOUS_KEY_INSTALLER } from "../assets/installer.ts";
 import { buildStamp } from "../bundle.ts";
 import { findCompiler } from "../compiler.ts";
-import { makeWorkDirectory, removeIfExists, withTemporaryFiles } from "../files.ts";
+import { makeWorkDirectory, withTemporaryFiles } from "../files.ts";
 import { publicKeyOf } from "../keys.ts";
 import { readLock } from "../lock.ts";
 import type { BuiltImage } from "../oci/build.ts";
@@ -111,7 +112,7 @@ async function release(args: string[]): Promise<void> {
     const mirror = `${host}=${url}`;
     print(`The registry has no TLS, so add to "talosctl gen config": --registry-mirror ${mirror}`);
   } finally {
-    await removeIfExists(build.output);
+    await removeTree(build.output);
   }
 }
 

@@ -3,12 +3,12 @@ import type { DescMethod } from "@bufbuild/protobuf";
 import { Code, ConnectError, type HandlerContext } from "@connectrpc/connect";
 import { type CallOrigin, callOrigin, hasRole, METHODS } from "$lib/access/mod.ts";
 import { withTimeLimit } from "$lib/clock/mod.ts";
+import { readIfPresent } from "$lib/files/mod.ts";
 import type { Routes } from "$lib/grpc/mod.ts";
 import type { LogStore } from "$lib/service/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
 import type { StateVolume } from "../config/state_volume.ts";
 import type { SavedConfig } from "../config/store.ts";
-import { readIfPresent } from "../init/files.ts";
 import { type Handler, wrapHandlers } from "./handlers.ts";
 
 /** Name of the log, as in `talosctl logs audit`. */

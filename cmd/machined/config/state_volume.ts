@@ -1,7 +1,8 @@
 /** The STATE volume, and the files that the node keeps on it. */
 import { join } from "node:path/posix";
+import { ignoreAbsent, readIfPresent } from "$lib/files/mod.ts";
 import { TEMPORARY, writeFileDurable } from "$ffi/sync.ts";
-import { entriesIn, ignoreAbsent, readIfPresent, readSome } from "../init/files.ts";
+import { entriesIn, readSome } from "../init/files.ts";
 
 /** Where the STATE volume is mounted. */
 export const STATE_DIRECTORY = "/system/state";

@@ -14,6 +14,7 @@ import {
   type ImageSource,
   type OutputPipes,
 } from "$lib/containerd/mod.ts";
+import { ignoreAbsent } from "$lib/files/mod.ts";
 import {
   CONTAINERD_CONFIG,
   CONTAINERD_NAMESPACES,
@@ -31,7 +32,6 @@ import {
 import { programEnvironment } from "../settings/environment.ts";
 import type { ConfigStore } from "../config/store.ts";
 import { CERTIFICATES, filesUnder } from "../settings/user_files.ts";
-import { ignoreAbsent } from "../init/files.ts";
 import { METAL } from "../init/platform.ts";
 import { HEALTH_TIMES } from "../process/daemons.ts";
 import type { ProgramSpec } from "../process/program.ts";

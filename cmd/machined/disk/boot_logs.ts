@@ -7,12 +7,12 @@ import { statfs } from "node:fs/promises";
 import { join } from "node:path/posix";
 import { systemClock, unlessAborted, withTimeLimit } from "$lib/clock/mod.ts";
 import type { Controller } from "$lib/cosi/mod.ts";
-import { exists } from "$lib/files/mod.ts";
+import { exists, ignoreAbsent, readIfPresent } from "$lib/files/mod.ts";
 import { bootLogId, KERNEL_LOG } from "$lib/paths/mod.ts";
 import { LogBuffer, type LogStore } from "$lib/service/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
 import type { StateVolume } from "../config/state_volume.ts";
-import { entriesIn, ignoreAbsent, readIfPresent } from "../init/files.ts";
+import { entriesIn } from "../init/files.ts";
 import { bootTimeMs, type KmsgReader, type KmsgSource, readMessage } from "../init/kmsg.ts";
 
 /** With these limits all logs need at most 20 MiB. Usually they need less than 3. */

@@ -2,8 +2,8 @@
 import { join } from "node:path/posix";
 import { writeFileDurable } from "$ffi/sync.ts";
 import type { ClusterHistory } from "$lib/etcd/mod.ts";
+import { readIfPresent } from "$lib/files/mod.ts";
 import type { StateFile } from "../config/state_volume.ts";
-import { readIfPresent } from "../init/files.ts";
 
 /** Another member of the same cluster. */
 export interface Peer {

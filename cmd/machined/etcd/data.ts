@@ -1,11 +1,12 @@
 /** The data directory of etcd, and the files that record to which cluster it belongs. */
 import { join } from "node:path/posix";
 import { hostAndPort } from "$lib/codec/ip.ts";
+import { ignoreAbsent } from "$lib/files/mod.ts";
 import { writeFileDurable } from "$ffi/sync.ts";
 import { keyFingerprints } from "$lib/pki/mod.ts";
 import { COPY_VAR } from "$lib/text/mod.ts";
 import type { StateFile, StateVolume } from "../config/state_volume.ts";
-import { entriesIn, ignoreAbsent, linesOf } from "../init/files.ts";
+import { entriesIn, linesOf } from "../init/files.ts";
 
 export class DataDirectory {
   /** Whether this process is removing the member, in which case it also erases the data. */

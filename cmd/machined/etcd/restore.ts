@@ -3,7 +3,7 @@ import { join } from "node:path/posix";
 import { writeFileDurable } from "$ffi/sync.ts";
 import type { ContainerSpec } from "$lib/containerd/mod.ts";
 import { type ClusterHistory, newestRevision, recordRestore } from "$lib/etcd/mod.ts";
-import { readIfPresent } from "../init/files.ts";
+import { readIfPresent } from "$lib/files/mod.ts";
 import type { EtcdAccess } from "./access.ts";
 import type { ClusterRecord } from "./cluster_record.ts";
 import {

@@ -1,4 +1,5 @@
 import { join } from "node:path/posix";
+import { ignoreAbsent, readIfPresent } from "$lib/files/mod.ts";
 
 /** A directory whose files are managed by `replaceFiles`. */
 export interface ManagedFiles {
@@ -47,16 +48,6 @@ async function replaceFile(
   await Deno.rename(draft, join(directory, name));
 }
 
-/** Reads a text file. Returns undefined if it does not exist. */
-export async function readIfPresent(path: string): Promise<string | undefined> {
-  try {
-    return await Deno.readTextFile(path);
-  } catch (error) {
-    ignoreAbsent(error);
-    return undefined;
-  }
-}
-
 /** Reads up to `limit` bytes from the start of a file. */
 export async function readSome(path: string, limit: number): Promise<Uint8Array<ArrayBuffer>> {
   using file = await Deno.open(path);
@@ -78,11 +69,6 @@ export async function entriesIn(directory: string): Promise<Deno.DirEntry[]> {
     ignoreAbsent(error);
     return [];
   }
-}
-
-/** Ignores the error that a file does not exist, and throws all others. */
-export function ignoreAbsent(error: unknown): void {
-  if (!(error instanceof Deno.errors.NotFound)) throw error;
 }
 
 /** Returns the non-empty lines of a file; none if it does not exist. */

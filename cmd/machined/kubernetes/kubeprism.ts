@@ -8,12 +8,12 @@ import {
   type MachineConfig,
 } from "$lib/config/mod.ts";
 import { type Controller, exclusive, weak } from "$lib/cosi/mod.ts";
+import { readIfPresent } from "$lib/files/mod.ts";
 import { ACTIVE_CONFIG, KubePrismEndpoint, Service } from "$lib/resources/mod.ts";
 import type { Setting } from "../settings/setting.ts";
 import { MachineConfigResource } from "../config/store.ts";
 import { acceptedCas, hostNames } from "../identity/names.ts";
 import type { ControlPlaneNames } from "../identity/trust.ts";
-import { readIfPresent } from "../init/files.ts";
 import { Balancer } from "./balancer.ts";
 import { localApiPort } from "../config/cluster_network.ts";
 import { NODE_KUBECONFIG, podKubeconfig } from "./manifests/kube_proxy.ts";

@@ -6,6 +6,7 @@ import { connectVsock } from "$ffi/vsock.ts";
 import { unlessAborted } from "$lib/clock/mod.ts";
 import type { KernelCmdline } from "$lib/cmdline/mod.ts";
 import { MAX_CONFIG_BYTES } from "$lib/config/mod.ts";
+import { ignoreAbsent } from "$lib/files/mod.ts";
 import {
   decodeRpcPacket,
   documentName,
@@ -15,7 +16,6 @@ import {
 } from "$lib/platform/mod.ts";
 import { reasonOf } from "$lib/secure_http/mod.ts";
 import { findVolume, isCd, readBounded, VOLUME_MODULES, type Volumes } from "../config/sources.ts";
-import { ignoreAbsent } from "../init/files.ts";
 import type { KernelModules } from "../init/modules.ts";
 
 const REQUEST_MS = 10_000;

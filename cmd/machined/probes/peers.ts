@@ -10,9 +10,9 @@ import {
   NetlinkClient,
   RTM,
 } from "$lib/codec/mod.ts";
+import { readIfPresent } from "$lib/files/mod.ts";
 import { nodeAddress } from "$lib/health/mod.ts";
 import { APID_PORT } from "$lib/paths/mod.ts";
-import { readIfPresent } from "../init/files.ts";
 import { connects, ping } from "./packets.ts";
 import type { Peer, ProbedNode } from "./context.ts";
 

@@ -1,10 +1,9 @@
 /** The probes that send packets from the probe pod. */
 import { isInNetwork, parseCidr } from "$lib/codec/mod.ts";
 import { isControlPlane } from "$lib/config/mod.ts";
-import { exists } from "$lib/files/mod.ts";
+import { exists, readIfPresent } from "$lib/files/mod.ts";
 import { TYPES } from "$lib/kube/mod.ts";
 import { explaining } from "$lib/problems/mod.ts";
-import { readIfPresent } from "../init/files.ts";
 import {
   failure,
   type Peer,

@@ -4,6 +4,7 @@ import { HOST_ARCH } from "$lib/arch/mod.ts";
 import { launch, type LaunchContext, type LaunchSpec } from "$ffi/launcher.ts";
 import { type DeniableSyscall, deniedSyscalls } from "$ffi/seccomp.ts";
 import { aborted, systemClock, withTimeLimit } from "$lib/clock/mod.ts";
+import { readIfPresent } from "$lib/files/mod.ts";
 import { type ExtensionService, extensionServiceId } from "$lib/image/mod.ts";
 import { ProblemError } from "$lib/problems/mod.ts";
 import {
@@ -14,7 +15,7 @@ import {
   SkipService,
 } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { entriesIn, readIfPresent } from "../init/files.ts";
+import { entriesIn } from "../init/files.ts";
 import type { Platform } from "../init/platform.ts";
 import { ExtensionConfig, type ExtensionConfigDeps } from "./extension_config.ts";
 import { toLaunchedProcess } from "./launcher.ts";

@@ -1,8 +1,8 @@
 /** Launches processes, including those that start before the rest of machined is loaded. */
+import { ignoreAbsent } from "$lib/files/mod.ts";
 import { launch, type LaunchContext, type LaunchedProcess as RawProcess } from "$ffi/launcher.ts";
 import { UIDS } from "$lib/paths/mod.ts";
 import type { LaunchedProcess, ProcessLauncher } from "$lib/service/mod.ts";
-import { ignoreAbsent } from "../init/files.ts";
 import { METAL, type Platform } from "../init/platform.ts";
 import {
   devicesOf,

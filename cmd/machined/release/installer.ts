@@ -24,6 +24,7 @@ import {
   type UnpackedImage,
 } from "$lib/containerd/mod.ts";
 import type { SignatureDatabase } from "$lib/efi/mod.ts";
+import { ignoreAbsent } from "$lib/files/mod.ts";
 import type { Manifest } from "$lib/image/mod.ts";
 import { installerCommand, ownLayout, ROLE_ENV } from "$lib/role/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
@@ -32,7 +33,6 @@ import { ownBoard, ownBootloader } from "../disk/bootloader.ts";
 import { targetDiskFault } from "../disk/system_disk.ts";
 import { firmwareTrust, hasSecureBoot, type Slots } from "./slots.ts";
 import type { Containers } from "../containers/containers.ts";
-import { ignoreAbsent } from "../init/files.ts";
 import { signingKey } from "../init/image.ts";
 import { copyRelease, verifyRelease, versionFault } from "./verify.ts";
 

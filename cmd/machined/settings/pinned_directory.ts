@@ -1,8 +1,8 @@
 /** Access to files in directories that pods can change at the same time. */
 import { constants } from "node:fs";
 import { type FileHandle, open } from "node:fs/promises";
+import { ignoreAbsent } from "$lib/files/mod.ts";
 import { TEMPORARY } from "$ffi/sync.ts";
-import { ignoreAbsent } from "../init/files.ts";
 
 const { O_CREAT, O_DIRECTORY, O_EXCL, O_NOFOLLOW, O_NONBLOCK, O_RDONLY, O_WRONLY } = constants;
 

@@ -1,7 +1,7 @@
 /** Chooses the accelerator (KVM, HVF or emulation) of local virtual machines. */
 import { dirname, join } from "node:path";
 import { type ArchName, ARCHS, HOST_ARCH } from "$lib/arch/mod.ts";
-import { writeAtomically } from "$lib/host_cache/mod.ts";
+import { writeAtomically } from "$lib/files/mod.ts";
 import type { BootSource } from "./boot.ts";
 import { runWithLimit } from "./process.ts";
 import { HARDWARE, machineOption, qemuProgram } from "./hardware.ts";
