@@ -2,6 +2,7 @@
 import { readdir } from "node:fs/promises";
 import { join } from "node:path";
 import { type Arch, HOST_ARCH } from "$lib/arch/mod.ts";
+import { retry } from "$lib/clock/mod.ts";
 import { concatBytes } from "$lib/codec/bytes.ts";
 import { writeAtomically } from "$lib/files/mod.ts";
 import { exclusively } from "$lib/host_cache/mod.ts";
@@ -249,7 +250,7 @@ export async function withRetries<T>(
   attempt: (signal: AbortSignal, onData: () => void) => Promise<T>,
   { silenceMs, retryMs }: DownloadTimes,
 ): Promise<T> {
-  for (let left = ATTEMPTS - 1;; left--) {
+  const watchedAttempt = async () => {
     const stop = new AbortController();
     const end = () => stop.abort(new Error(`${server} sent nothing for ${silenceMs / 1_000} s`));
     let timer = setTimeout(end, silenceMs);
@@ -259,13 +260,12 @@ export async function withRetries<T>(
     };
     try {
       return await attempt(stop.signal, onData);
-    } catch (error) {
-      if (left === 0 || error instanceof PermanentError) throw error;
     } finally {
       clearTimeout(timer);
     }
-    await new Promise((resolve) => setTimeout(resolve, retryMs));
-  }
+  };
+  const isRetriable = (error: unknown) => !(error instanceof PermanentError);
+  return await retry(watchedAttempt, { times: ATTEMPTS, pauseMs: retryMs, isRetriable });
 }
 
 /**

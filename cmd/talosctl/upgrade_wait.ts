@@ -1,4 +1,4 @@
-import { type Clock, systemClock } from "$lib/clock/mod.ts";
+import { type Clock, pollUntil, systemClock } from "$lib/clock/mod.ts";
 import { NODE_UPGRADE, UpgradeStatus } from "$lib/resources/mod.ts";
 import { formatDuration, logChanges, messageOf } from "$lib/text/mod.ts";
 import {
@@ -32,19 +32,18 @@ export async function waitUntil(
   fault: () => Promise<string | undefined>,
   { timeoutMs, signal, say, pollMs = POLL_MS, clock = systemClock }: WaitOptions,
 ): Promise<void> {
-  const deadline = clock.monotonic() + timeoutMs;
+  signal.throwIfAborted();
   const report = logChanges(say);
-  for (;;) {
-    signal.throwIfAborted();
-    const reason = await fault().catch((error) => messageOf(error));
-    if (reason === undefined) return;
+  let reason: string | undefined;
+  const isReached = async () => {
+    reason = await fault().catch(messageOf);
+    if (reason === undefined) return true;
     signal.throwIfAborted();
     report(reason);
-    if (clock.monotonic() >= deadline) {
-      throw new Error(`Cannot confirm ${what} within ${formatDuration(timeoutMs)}: ${reason}`);
-    }
-    await clock.sleep(pollMs, signal);
-  }
+    return false;
+  };
+  if (await pollUntil(isReached, { pauseMs: pollMs, limitMs: timeoutMs, signal, clock })) return;
+  throw new Error(`Cannot confirm ${what} within ${formatDuration(timeoutMs)}: ${reason}`);
 }
 
 /** Options for following an upgrade. `look` throws if the node does not respond. */

@@ -1,6 +1,6 @@
 /** Partitions, formats and mounts the disks in `machine.disks`. */
 import { dirname, normalize } from "node:path/posix";
-import { systemClock } from "$lib/clock/mod.ts";
+import { pollUntil, systemClock } from "$lib/clock/mod.ts";
 import { formatPath, originalPath, type Path } from "$lib/config/mod.ts";
 import {
   type BlockDevice,
@@ -20,6 +20,7 @@ import {
   wipeWithMarker,
   writeGpt,
 } from "$lib/disk/mod.ts";
+import { exists } from "$lib/files/mod.ts";
 import type { Problem } from "$lib/problems/mod.ts";
 import { copyDevice, messageOf } from "$lib/text/mod.ts";
 import { isBusy, rereadPartitions, zeroDevice } from "$ffi/block_device.ts";
@@ -432,9 +433,6 @@ export async function protectMountPoint(
 
 /** Waits until a device exists, but not longer than `limitMs`. Also returns when `signal` is aborted. */
 async function waitForDevice(path: string, limitMs: number, signal: AbortSignal): Promise<void> {
-  const deadline = performance.now() + limitMs;
-  while (performance.now() < deadline && !signal.aborted) {
-    if (await Deno.stat(path).then(() => true, () => false)) return;
-    await systemClock.sleep(POLL_MS, signal);
-  }
+  // Only an abort makes it throw.
+  await pollUntil(() => exists(path), { pauseMs: POLL_MS, limitMs, signal }).catch(() => {});
 }

@@ -17,9 +17,9 @@ import {
 } from "$lib/health/mod.ts";
 import { KubeClient, kubeUrl, type ResourceType, TYPES } from "$lib/kube/mod.ts";
 import { accessOf } from "$lib/kubeconfig/mod.ts";
-import { systemClock } from "$lib/clock/mod.ts";
+import { pollUntil } from "$lib/clock/mod.ts";
 import { PROBLEM_TYPES, type ProblemCode } from "$lib/problems/mod.ts";
-import { printable } from "$lib/text/mod.ts";
+import { logChanges, printable } from "$lib/text/mod.ts";
 import { ClusterService } from "$proto/cluster/cluster_pb.ts";
 import { type Event, MachineService } from "$proto/machine/machine_pb.ts";
 import { command, type Session } from "../session.ts";
@@ -302,16 +302,16 @@ async function untilPodEnded(
   say: (line: string) => void,
   pollMs: number,
 ): Promise<string> {
-  const deadline = performance.now() + E2E_TIMEOUT_MS;
-  let reported = "";
-  while (performance.now() < deadline) {
-    const phase = (await kube.find<KubePod>(TYPES.pods, E2E_NAMES))?.status?.phase ?? "gone";
-    if (phase !== reported) say(`e2e test: ${reported = phase}`);
-    if (phase !== "Pending" && phase !== "Running") return phase;
-    await systemClock.sleep(pollMs, signal);
-    signal.throwIfAborted();
-  }
-  return `${reported} after ${E2E_TIMEOUT_MS / 60_000} minutes`;
+  const report = logChanges(say);
+  let phase = "";
+  const hasEnded = async () => {
+    const pod = await kube.find<KubePod>(TYPES.pods, E2E_NAMES);
+    phase = pod?.status?.phase ?? "gone";
+    report(`e2e test: ${phase}`);
+    return phase !== "Pending" && phase !== "Running";
+  };
+  const isInTime = await pollUntil(hasEnded, { pauseMs: pollMs, limitMs: E2E_TIMEOUT_MS, signal });
+  return isInTime ? phase : `${phase} after ${E2E_TIMEOUT_MS / 60_000} minutes`;
 }
 
 async function removeObjects(kube: KubeClient): Promise<void> {
