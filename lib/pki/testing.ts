@@ -1,6 +1,6 @@
 import { isIP } from "node:net";
 import { parseCertificate } from "./certificate.ts";
-import { caExtensions, signItself } from "./issue.ts";
+import { CA_HOURS, caExtensions, signItself } from "./issue.ts";
 import { createCa, issueClientLeaf, issueServerLeaf } from "./mod.ts";
 import type { PemPair } from "./mod.ts";
 import { hoursMs, sans } from "./mod.ts";
@@ -185,6 +185,6 @@ export async function acceptedByOpenssl(checks: readonly ServerCheck[]): Promise
  */
 export async function renewCa({ crt, key }: PemPair, now: Date): Promise<string> {
   const name = parseCertificate(crt, "CA certificate").subjectName;
-  const lifetimeMs = hoursMs(10 * 365 * 24);
+  const lifetimeMs = hoursMs(CA_HOURS);
   return await signItself({ key, name, now, lifetimeMs }, caExtensions());
 }

@@ -208,7 +208,8 @@ export async function mountDisks(
   const mountPoints: MountPoint[] = [];
   const used: UsedDisks = new Map();
   for (const [i, disk] of disks.entries()) {
-    await waitForDevice(disk.device ?? "", deps.appearMs, signal);
+    const hasAppeared = () => exists(disk.device ?? "");
+    await pollUntil(hasAppeared, { pauseMs: POLL_MS, limitMs: deps.appearMs, signal });
     signal.throwIfAborted();
     mountPoints.push(...await mountPointsOf(disk, ["machine", "disks", i], used, deps));
   }
@@ -429,10 +430,4 @@ export async function protectMountPoint(
   } catch (error) {
     log(`Cannot make ${target} read-only: ${messageOf(error)}`);
   }
-}
-
-/** Waits until a device exists, but not longer than `limitMs`. Also returns when `signal` is aborted. */
-async function waitForDevice(path: string, limitMs: number, signal: AbortSignal): Promise<void> {
-  // Only an abort makes it throw.
-  await pollUntil(() => exists(path), { pauseMs: POLL_MS, limitMs, signal }).catch(() => {});
 }
