@@ -76,7 +76,9 @@ export interface LaunchedProcess {
  */
 export async function launch(context: LaunchContext, spec: LaunchSpec): Promise<LaunchedProcess> {
   using resources = new DisposableStack();
-  const [stdin, stdout, stderr] = [pipe(), pipe(), pipe()];
+  const stdin = pipe();
+  const stdout = pipe();
+  const stderr = pipe();
   for (const { readable, writable } of [stdin, stdout, stderr]) {
     resources.use(readable);
     resources.use(writable);

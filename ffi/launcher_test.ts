@@ -187,7 +187,8 @@ rootTest("LaunchedProcess transfers stdin and stdout until stdin is closed", () 
     { args: ["-c", `while read line; do echo "got $line"; echo "log $line" >&2; done; exit 5`] },
     async ({ process }) => {
       const writer = process.stdin.getWriter();
-      const [out, err] = [process.stdout.getReader(), process.stderr.getReader()];
+      const out = process.stdout.getReader();
+      const err = process.stderr.getReader();
       const decoder = new TextDecoder();
       for (const line of ["one", "two"]) {
         await writer.write(new TextEncoder().encode(`${line}\n`));

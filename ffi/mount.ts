@@ -88,8 +88,10 @@ export function mount({ source, target, type, flags = 0, data = "" }: MountReque
 export async function mountAsync(
   { source, target, type, flags = 0, data = "" }: MountRequest,
 ): Promise<void> {
-  const [from, to] = [cString(source), cString(target)];
-  const [kind, options] = [cString(type), cString(data)];
+  const from = cString(source);
+  const to = cString(target);
+  const kind = cString(type);
+  const options = cString(data);
   const result = await c.symbols.mountOnThread(from, to, kind, BigInt(flags), options);
   keepAlive(from, to, kind, options);
   check("mount", result, target);

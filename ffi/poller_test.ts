@@ -39,7 +39,8 @@ Deno.test("FdPoller.readable() resolves for the readable descriptor, with one th
 
 Deno.test("FdPoller accepts a wait while others are pending", async () => {
   await using poller = new FdPoller();
-  const [a, b] = [pipe(O.NONBLOCK), pipe(O.NONBLOCK)];
+  const a = pipe(O.NONBLOCK);
+  const b = pipe(O.NONBLOCK);
   const first = poller.readable(a.readable);
   await new Promise((resume) => setTimeout(resume, 20));
   const second = poller.readable(b.readable);
@@ -74,7 +75,8 @@ Deno.test("FdPoller.writable() resolves when a full pipe has been read", async (
 
 Deno.test("FdPoller rejects waits for a closed descriptor, and all waits when it is closed", async () => {
   const poller = new FdPoller();
-  const [a, b] = [pipe(O.NONBLOCK), pipe(O.NONBLOCK)];
+  const a = pipe(O.NONBLOCK);
+  const b = pipe(O.NONBLOCK);
   a.readable.close();
   await assert.rejects(poller.readable(a.readable), /it is closed/);
   const wait = assert.rejects(poller.readable(b.readable), /the poller is closed/);

@@ -21,7 +21,8 @@ console.log(calls.join(", "));
 
 Deno.test("bundle() still disposes a `using` variable that is referenced only once", async () => {
   await using scratch = await tempDir();
-  const [entry, output] = [`${scratch.path}/entry.ts`, `${scratch.path}/entry.js`];
+  const entry = `${scratch.path}/entry.ts`;
+  const output = `${scratch.path}/entry.js`;
   await Deno.writeTextFile(entry, SOURCE);
   await bundle(entry, output, { tag: "v1", sha: "abc", built: "now" });
   const { stdout } = await new Deno.Command(Deno.execPath(), {
@@ -68,7 +69,8 @@ Deno.test("bundled() gives the same files for sources in another directory", asy
 
 Deno.test("bundle() gives a program the digests of its release's kubelets", async () => {
   await using scratch = await tempDir();
-  const [entry, output] = [`${scratch.path}/entry.ts`, `${scratch.path}/entry.js`];
+  const entry = `${scratch.path}/entry.ts`;
+  const output = `${scratch.path}/entry.js`;
   await Deno.writeTextFile(entry, "console.log(globalThis.BUILD.kubelets?.v2);");
   await bundle(entry, output, {
     tag: "v1",

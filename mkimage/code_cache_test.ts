@@ -18,7 +18,8 @@ function fill(path: string, rows: typeof ROWS): void {
 
 Deno.test("rewriteDatabase() gives equal bytes for rows in a different order", async () => {
   await using scratch = await tempDir();
-  const [one, two] = [join(scratch.path, "1"), join(scratch.path, "2")];
+  const one = join(scratch.path, "1");
+  const two = join(scratch.path, "2");
   fill(one, ROWS);
   fill(two, ROWS.toReversed());
   rewriteDatabase(one, `${one}.new`);

@@ -49,7 +49,8 @@ Deno.test("layOutFirmware() copies the files that modules need, and throws for a
   await using scratch = await tempDir();
   const kernel = await kernelIn(scratch);
   const parts = { kernel, modules: await imageModules(kernel) };
-  const [from, to] = [new Tree(join(scratch.path, "package")), new Tree(join(scratch.path, "to"))];
+  const from = new Tree(join(scratch.path, "package"));
+  const to = new Tree(join(scratch.path, "to"));
   await assert.rejects(
     layOutFirmware(to, parts, [from.root]),
     /firmware example\/card.bin of card/,
@@ -64,7 +65,8 @@ Deno.test("layOutFirmware() copies the files that modules need, and throws for a
 
 Deno.test("layOutFirmware() copies that of built-in drivers if there are no modules", async () => {
   await using scratch = await tempDir();
-  const [from, to] = [new Tree(join(scratch.path, "package")), new Tree(join(scratch.path, "to"))];
+  const from = new Tree(join(scratch.path, "package"));
+  const to = new Tree(join(scratch.path, "to"));
   await from.write("/modules.builtin", "kernel/drivers/net/card.ko\n");
   await from.write("/modules.builtin.modinfo", "card.license=GPL\0card.firmware=a/card.bin\0");
   await from.write("/lib/firmware/a/card.bin", "code");

@@ -222,7 +222,9 @@ export function* readCpio(bytes: Uint8Array<ArrayBuffer>): Generator<CpioEntry, 
   for (;;) {
     const magic = new TextDecoder().decode(bytes.subarray(at, at + 6));
     if (magic !== "070701") throw new SyntaxError(`Cannot read cpio: no header at byte ${at}`);
-    const [mode, size, nameLength] = [field(1), field(6), field(11)];
+    const mode = field(1);
+    const size = field(6);
+    const nameLength = field(11);
     const device = { major: field(9), minor: field(10) };
     const nameEnd = at + 110 + nameLength;
     const path = "/" + new TextDecoder().decode(bytes.subarray(at + 110, nameEnd - 1));

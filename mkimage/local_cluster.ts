@@ -29,7 +29,9 @@ export function clusterFlags(args: readonly string[]): string[] {
 
 /** Separates the values of `--extension` from the other arguments. */
 export function splitExtensions(args: readonly string[]): { given: string[]; rest: string[] } {
-  const [given, rest, words] = [[] as string[], [] as string[], [...args]];
+  const given: string[] = [];
+  const rest: string[] = [];
+  const words = [...args];
   for (let word; (word = words.shift()) !== undefined;) {
     const match = /^--extension(?:=(.*))?$/.exec(word);
     if (match) given.push(match[1] ?? words.shift() ?? "");

@@ -149,7 +149,8 @@ async function image(args: string[]): Promise<void> {
 
 async function components(args: string[]): Promise<void> {
   const { values, positionals } = parseOptions({ args, allowPositionals: true, options: ARCH });
-  const [chosen, arch] = [chooseComponents(positionals), findArch(values.arch)];
+  const chosen = chooseComponents(positionals);
+  const arch = findArch(values.arch);
   if (chosen.some((one) => one.language === "c" || one.cgo)) {
     await requireTools(["gcc", "pkg-config"]);
     await requireCrossTools(arch);

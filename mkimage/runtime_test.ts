@@ -11,7 +11,8 @@ Deno.test({
   ignore: !await isOnPath("zstd"),
   async fn() {
     const code = new TextEncoder().encode("(the code of the runtime)");
-    const [program, expected]: [Uint8Array[], Uint8Array[]] = [[code], [code]];
+    const program: Uint8Array[] = [code];
+    const expected: Uint8Array[] = [code];
     for (const [size, claimed] of [[100, 100], [5_000, 5_000], [400_000, 400_000], [100, 7]]) {
       const frame = await zstd(Uint8Array.from({ length: size! }, (_, i) => i * i >> 7), 3);
       const prefix = new Uint8Array(Uint32Array.of(claimed!).buffer);

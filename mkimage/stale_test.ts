@@ -54,7 +54,8 @@ Deno.test("buildOnce() builds the image once when two calls run at the same time
 
 Deno.test("withOutputLock() serializes builds only when they have the same output directory", async () => {
   const cache = await Deno.makeTempDir({ prefix: "stale-test-" });
-  const [output, link] = [join(cache, "dist"), join(cache, "link")];
+  const output = join(cache, "dist");
+  const link = join(cache, "link");
   await Deno.symlink(output, link);
   const steps: string[] = [];
   const waits = Promise.withResolvers<void>();

@@ -55,7 +55,8 @@ async function readLines(
   stream: ReadableStream<Uint8Array<ArrayBuffer>>,
   onLine?: (line: string) => void,
 ): Promise<string> {
-  let [all, rest] = ["", ""];
+  let all = "";
+  let rest = "";
   for await (const text of stream.pipeThrough(new TextDecoderStream())) {
     all += text;
     const lines = (rest + text).split("\n");

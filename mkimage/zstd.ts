@@ -85,7 +85,8 @@ async function convert(
   options: readonly string[],
 ): Promise<Uint8Array<ArrayBuffer>> {
   await using directory = await tempDir("mkimage-zstd-");
-  const [input, output] = [join(directory.path, "in"), join(directory.path, "out")];
+  const input = join(directory.path, "in");
+  const output = join(directory.path, "out");
   await Deno.writeFile(input, bytes);
   await run("zstd", [...options, "-q", "-o", output, input]);
   return await Deno.readFile(output);

@@ -3,8 +3,15 @@ import { tempDir } from "$lib/files/mod.ts";
 import { parseRecord, type RecordedRun, testedCommit, withRun } from "./record.ts";
 
 const RUN: RecordedRun = {
-  ...{ file: "b_test.ts", size: "long", result: "passed", commit: "01234567" },
-  ...{ date: "2026-01-02T00:00:00Z", seconds: 1, passed: 1, failed: 0, skipped: 0 },
+  file: "b_test.ts",
+  size: "long",
+  result: "passed",
+  commit: "01234567",
+  date: "2026-01-02T00:00:00Z",
+  seconds: 1,
+  passed: 1,
+  failed: 0,
+  skipped: 0,
 };
 
 Deno.test("withRun() replaces only the run of the same file and size", () => {

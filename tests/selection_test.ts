@@ -53,7 +53,8 @@ Deno.test("selectFiles() returns the named files, and rejects one that does not 
 });
 
 Deno.test("selectFiles() leaves out what CI runs with --record, unless --all is given", async () => {
-  const [outside, long] = [await filesFor("--record"), await filesFor("--record", "--long")];
+  const outside = await filesFor("--record");
+  const long = await filesFor("--record", "--long");
   const inCi = await filesFor("--ci");
   assert.deepEqual(outside.filter((file) => inCi.includes(file)), []);
   assert.ok(outside.includes("tests/boot/state_test.ts"));

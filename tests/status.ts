@@ -43,7 +43,8 @@ async function rowsOf(suite: Suite, runs: readonly RecordedRun[]): Promise<strin
       if (size === "all" && inCi.includes(file)) return sizes.has(size) ? "CI" : "";
       return run || sizes.has(size) ? describeRun(run) : "";
     };
-    const [all, long] = [cell("all"), cell("long")];
+    const all = cell("all");
+    const long = cell("long");
     if (!startsNodes(suite) && all === "CI" && long === "") continue;
     const link = `[${file.replace(/^tests\/|_test\.ts$/g, "")}](../${file})`;
     rows.push([subject(await Deno.readTextFile(file)), link, all, long]);

@@ -13,8 +13,15 @@ Deno.test("subject() returns the first clause of a file's comment", () => {
 
 Deno.test("statusDocs() shows CI, the recorded run or that there is none", async () => {
   const run = {
-    ...{ file: "tests/boot/fallback_test.ts", size: "long", result: "passed", commit: "01234567+" },
-    ...{ date: "2026-01-02T03:04:05Z", seconds: 600, passed: 5, failed: 0, skipped: 1 },
+    file: "tests/boot/fallback_test.ts",
+    size: "long",
+    result: "passed",
+    commit: "01234567+",
+    date: "2026-01-02T03:04:05Z",
+    seconds: 600,
+    passed: 5,
+    failed: 0,
+    skipped: 1,
   };
   const page = (await statusDocs(JSON.stringify(run)))[STATUS]!;
   const cells = (name: string) => page.split(`(../tests/boot/${name}_test.ts) `)[1]?.split("\n")[0];

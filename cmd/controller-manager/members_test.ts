@@ -23,15 +23,13 @@ Deno.test("nodeFacts() reads the release from osImage", () => {
   const debian = { ...node, status: { ...node.status, nodeInfo: { osImage: "Debian 12" } } };
   assert.equal(nodeFacts(debian).version, "");
   assert.deepEqual(nodeFacts({ metadata: { name: "new" } }), {
-    ...{
-      name: "new",
-      address: "",
-      version: "",
-      ready: false,
-      schedulable: true,
-      controlPlane: false,
-      bootId: "",
-    },
+    name: "new",
+    address: "",
+    version: "",
+    ready: false,
+    schedulable: true,
+    controlPlane: false,
+    bootId: "",
   });
 });
 

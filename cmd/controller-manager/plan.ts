@@ -72,7 +72,8 @@ export function isUpToDate(
   if (record?.phase === "Upgraded" && record.version === target) return true;
   if (version === target) return true;
   if (spec.channel === undefined) return false;
-  const [runs, wanted] = [parseRelease(version), parseRelease(target)];
+  const runs = parseRelease(version);
+  const wanted = parseRelease(target);
   return runs !== undefined && wanted !== undefined && compareReleases(runs, wanted) > 0;
 }
 

@@ -188,7 +188,9 @@ Deno.test("step() finishes once for any observations, and only succeeds with the
   ];
   for (let seed = 0; seed < 500; seed++) {
     const random = randomNumbers(seed);
-    let [record, seen, end] = [STARTED, false, ""];
+    let record = STARTED;
+    let seen = false;
+    let end = "";
     for (let minute = 1; minute < 40; minute++) {
       const observation = observations[Math.floor(random() * observations.length)] as Observation;
       seen ||= observation.snapshot?.version === "v2.0.0";

@@ -418,7 +418,8 @@ Deno.test(
       manager.status("machined")?.events.at(-1)?.message,
       "Health check warning: a value is ignored; a manifest is missing",
     );
-    const [file, directory] = [await Deno.stat(socket), await Deno.stat(dirname(socket))];
+    const file = await Deno.stat(socket);
+    const directory = await Deno.stat(dirname(socket));
     assert.deepEqual([file.mode! & 0o777, file.uid], [0o600, caller]);
     assert.deepEqual([directory.mode! & 0o777, directory.uid, directory.gid], [0o750, 0, caller]);
     const client = () => createClient(MachineService, unixTransport(socket));

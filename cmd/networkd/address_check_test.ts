@@ -75,7 +75,8 @@ Deno.test("StaticAddressChecks probes an address again after it was removed and 
     }),
   });
   const links = [LO, ETH0];
-  const [kept, removed] = ["10.0.0.2/24", "10.0.0.3/24"];
+  const kept = "10.0.0.2/24";
+  const removed = "10.0.0.3/24";
   for (const addresses of [[kept, removed], [kept], [kept, removed]]) {
     const network = { interfaces: [{ interface: "eth0", addresses }] };
     checks.update(planned({ network }, links).interfaces, links);

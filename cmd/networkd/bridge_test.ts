@@ -73,7 +73,8 @@ rootTest("networkd sets and removes the source and the MTU of a route", async ()
 
 rootTest("networkd sets, changes and removes the metric of the route of an address", async () => {
   await using cable = await Cable.create();
-  const [v4, v6] = ["10.5.0.7/24", "fd00::7/64"];
+  const v4 = "10.5.0.7/24";
+  const v6 = "fd00::7/64";
   const eth0 = (metric: number) =>
     settings({
       interface: "eth0",

@@ -29,7 +29,8 @@ export function identifyCard(
   const pci = devices.filter((part) => PCI_ADDRESS.test(part));
   const usb = devices.map((part) => USB_INTERFACE.exec(part)).findLast(Boolean);
   const xen = devices.flatMap((part) => /^vif-(\d+)$/.exec(part)?.[1] ?? []);
-  const [portName, port] = [text(`${directory}/phys_port_name`), text(`${directory}/dev_port`)];
+  const portName = text(`${directory}/phys_port_name`);
+  const port = text(`${directory}/dev_port`);
   const suffix = usb ? usbSuffix(usb) : portName ? `n${portName}` : Number(port) ? `d${port}` : "";
   const places = pci.length > 0 ? pciPlaces(`${sys}/bus/pci`, pci, suffix) : [];
   const names = [

@@ -55,7 +55,8 @@ export function usedGateways(now: KernelNetwork): Gateway[] {
     if (!address || found.has(`${index} ${address}`)) continue;
     const own = now.addresses.filter((one) => one.index === index && one.family === family)
       .map(({ address, prefix }) => `${address}/${prefix}`);
-    const [link = "", isMain] = [links.get(index), main.includes(route)] as const;
+    const link = links.get(index) ?? "";
+    const isMain = main.includes(route);
     found.set(`${index} ${address}`, { index, address, link, own, isMain });
   }
   return [...found.values()];
@@ -108,7 +109,8 @@ export class GatewayChecks {
   #check(): void {
     this.close();
     const open = this.#gateways.flatMap((gateway) => {
-      const [key, state] = [JSON.stringify(gateway), this.#ask(gateway)];
+      const key = JSON.stringify(gateway);
+      const state = this.#ask(gateway);
       const attempts = state === "failed" ? MAX_ATTEMPTS : (this.#attempts.get(key) ?? 0) + 1;
       return state === "reachable" ? [] : [{ gateway, key, attempts }];
     });

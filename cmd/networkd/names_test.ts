@@ -155,7 +155,8 @@ Deno.test("decideNames() uses the name from the first interface even if another 
     const found = decideNames(settings, interfaces, leases, former, progress);
     return found.isProvisional ? undefined : found.hostname;
   };
-  const [first, second] = [ETH0.index, ETH1.index];
+  const first = ETH0.index;
+  const second = ETH1.index;
   assert.equal(decided({ [second]: "b" }), undefined);
   assert.equal(decided({ [first]: "a", [second]: "b" }), "a");
   // After the wait, the node has joined the cluster with this name.
@@ -324,7 +325,8 @@ Deno.test("decideNames() searches configured domains, then its own unless disabl
 });
 
 Deno.test("decideNames() takes the main address from the family of the service network", () => {
-  const [v4, v6] = ["10.5.0.7/24", "fd05::7/64"];
+  const v4 = "10.5.0.7/24";
+  const v6 = "fd05::7/64";
   const apart = [{ interface: "eth0", cidr: v6 }, { interface: "eth1", cidr: v4 }];
   for (
     const some of [eth({ addresses: [v4, v6] }), eth({ addresses: [v6, v4] }), {

@@ -73,7 +73,8 @@ Deno.test("routeProblems() reports a service network without a usable route", ()
 
 Deno.test("dhcpProblems() ignores an unconfigured adapter if another one has an address", () => {
   const waiting = (interfaces: object[], leases = new Map()) => {
-    const [some, links] = [{ network: { interfaces } }, [LO, ETH0, ETH1]];
+    const some = { network: { interfaces } };
+    const links = [LO, ETH0, ETH1];
     const { interfaces: plans, plan: { addresses } } = planned(some, links, leases);
     return dhcpProblems(someSettings(some), plans, leases, { links, addresses })
       .map(({ subject }) => subject);

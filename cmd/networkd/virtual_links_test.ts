@@ -187,7 +187,9 @@ async function keys(cable: Cable): Promise<{ secret: string; shared: string }> {
 
 rootTest("networkd configures a WireGuard link that completes a handshake with wg", async () => {
   await using cable = await Cable.create();
-  const [own, server, otherPeer] = [await keys(cable), await keys(cable), await keys(cable)];
+  const own = await keys(cable);
+  const server = await keys(cable);
+  const otherPeer = await keys(cable);
   await cable.ipServer("link", "add", "wg0", "type", "wireguard");
   const file = await Deno.makeTempFile();
   await Deno.writeTextFile(file, server.secret);

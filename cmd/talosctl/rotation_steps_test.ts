@@ -22,7 +22,11 @@ testsWith("etcd")(
     const text = encodeConfig(generateConfig("controlplane", input));
     await using etcd = await TestEtcd.make();
     const nodes = ["a", "b", "c"].map((name) => ({
-      ...{ name, text, ca: secrets.etcdCa, clientPort: freePort(), peerPort: freePort() },
+      name,
+      text,
+      ca: secrets.etcdCa,
+      clientPort: freePort(),
+      peerPort: freePort(),
       running: undefined as { member: RunningMember; keys: string } | undefined,
     }));
     /** Does what a node does: writes the certificate, and restarts only for other accepted CAs. */

@@ -62,7 +62,9 @@ export async function followStop(
   look: () => Promise<BootState>,
   options: WaitOptions,
 ): Promise<void> {
-  let [misses, wasAway, hasGivenUp] = [0, false, false];
+  let misses = 0;
+  let wasAway = false;
+  let hasGivenUp = false;
   await waitUntil(`the end of the ${action}`, async () => {
     const now = await look().catch(() => undefined);
     misses = now ? 0 : misses + 1;

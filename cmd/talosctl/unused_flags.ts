@@ -99,7 +99,8 @@ const NEVER_EMPTY: Readonly<Record<string, string>> = {
  */
 export function unusedFlags(command: string, { flags, given }: Parsed): string[] {
   return [...given].flatMap((name) => {
-    const [value, flag] = [flags[name], `--${kebab(name)}`];
+    const value = flags[name];
+    const flag = `--${kebab(name)}`;
     if (String(value) === "") {
       const harm = NEVER_EMPTY[name];
       if (harm) throw new UsageError(`${flag} is empty; leave it out to ${harm}`);

@@ -90,7 +90,9 @@ export class Bucket implements Disposable {
   async write(key: string, chunks: AsyncIterable<Uint8Array> | Uint8Array[]): Promise<number> {
     const part = Buffer.allocUnsafe(PART_BYTES);
     const parts: string[] = [];
-    let [uploadId, used, size] = ["", 0, 0];
+    let uploadId = "";
+    let used = 0;
+    let size = 0;
     const put = async (query: Query) => {
       const response = await this.#request("PUT", key, query, part.subarray(0, used));
       await response.body?.cancel();
@@ -149,7 +151,12 @@ export class Bucket implements Disposable {
     const url = `${this.#url}/${path}?${new URLSearchParams(query)}`;
     const { accessKeyId, secretAccessKey, sessionToken = "", region } = this.access;
     const { headers } = await new AwsV4Signer({
-      ...{ method, url, accessKeyId, secretAccessKey, sessionToken, service: "s3" },
+      method,
+      url,
+      accessKeyId,
+      secretAccessKey,
+      sessionToken,
+      service: "s3",
       region: region || "us-east-1",
       // Object Lock requires a checksum. Many servers refuse the newer ones, x-amz-checksum-*.
       headers: body && method === "PUT"
@@ -176,7 +183,9 @@ export class Bucket implements Disposable {
       throw this.#refusal(verb, await readBounded(response), response.status);
     }, {
       isRetriable: (error) => error instanceof BucketError && error.status >= 500,
-      ...{ pauseMs: 1_000, times: 3, signal: this.signal },
+      pauseMs: 1_000,
+      times: 3,
+      signal: this.signal,
     });
   }
 

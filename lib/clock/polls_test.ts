@@ -33,7 +33,8 @@ Deno.test("Polls waits longer at rest, until there is activity or an abort", asy
   const polls = new Polls({ quietMs: 0, tickMs: HOUR_MS });
   const over = new AbortController();
   polls.noteActivity();
-  const [short, long] = [polls.pause(1), polls.pause(60_000, over.signal)];
+  const short = polls.pause(1);
+  const long = polls.pause(60_000, over.signal);
   assert.equal(await endsSoon(short), false);
   polls.noteActivity();
   assert.deepEqual([await endsSoon(short), await endsSoon(long)], [true, false]);

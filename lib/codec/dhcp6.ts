@@ -74,8 +74,9 @@ export const DHCP6_OPTION = {
   NTP: 56,
 } as const;
 
-/** Codes inside of the option for NTP. */
-const [NTP_ADDRESS, NTP_NAME] = [1, 3];
+// Codes inside of the option for NTP.
+const NTP_ADDRESS = 1;
+const NTP_NAME = 3;
 /** A lease is still usable if one of these options is malformed. */
 const DISPENSABLE: readonly string[] = ["ntp", "sntp", "hostname"];
 
@@ -239,7 +240,8 @@ function collected(area: Uint8Array, where: string): Map<number, Uint8Array[]> {
   const found = new Map<number, Uint8Array[]>();
   for (let at = 0; at < area.length;) {
     atLeast(4, area.subarray(at), `DHCPv6 option in ${where}`);
-    const [code, size] = [uint(area, at, 2), uint(area, at + 2, 2)];
+    const code = uint(area, at, 2);
+    const size = uint(area, at + 2, 2);
     at += 4;
     atLeast(size, area.subarray(at), `DHCPv6 option ${code} in ${where}`);
     const values = found.get(code) ?? [];

@@ -5,7 +5,8 @@ import { countRejected, hexBytes, mutants } from "./testing.ts";
 /** Packets of Linux 6.18 as captured by tcpdump, without the Ethernet header. */
 const REQUEST = hexBytes("0001080006040001525400000001" + "0a050001" + "000000000000" + "0a050002");
 const REPLY = hexBytes("0001080006040002525400000002" + "0a050002" + "525400000001" + "0a050001");
-const [ONE, TWO] = ["52:54:00:00:00:01", "52:54:00:00:00:02"];
+const ONE = "52:54:00:00:00:01";
+const TWO = "52:54:00:00:00:02";
 
 Deno.test("decodeArp() and encodeArp() match packets of Linux", () => {
   const request = {

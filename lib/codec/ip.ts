@@ -138,7 +138,8 @@ function maskByte(prefix: number, at: number): number {
 
 /** Whether an address is in a network. False for another address family. */
 export function isInNetwork(address: string, { address: network, prefix }: IpPrefix): boolean {
-  const [ours, theirs] = [parseIp(address), parseIp(network)];
+  const ours = parseIp(address);
+  const theirs = parseIp(network);
   return ours.length === theirs.length &&
     ours.every((byte, at) => ((byte ^ theirs[at]!) & maskByte(prefix, at)) === 0);
 }

@@ -302,7 +302,8 @@ export function decodeUevent(bytes: Uint8Array): Uevent {
     const at = line.indexOf("=");
     return [line.slice(0, at), line.slice(at + 1)] as const;
   }));
-  const [action, devpath] = [values.get("ACTION"), values.get("DEVPATH")];
+  const action = values.get("ACTION");
+  const devpath = values.get("DEVPATH");
   if (action === undefined || devpath === undefined || head !== `${action}@${devpath}`) {
     throw new SyntaxError("Cannot read uevent: no action and device");
   }

@@ -56,7 +56,8 @@ export function encodeNeighborQuery(table: "neighbors" | "forwarding"): Uint8Arr
 /** Decodes the payload of RTM_NEWNEIGH. Undefined unless it has an IP and an Ethernet address. */
 export function decodeNeighbor(payload: Uint8Array): NeighborEntry | undefined {
   const attributes = decodeAttributes(payload.subarray(NDMSG_SIZE), "neighbor");
-  const [address, mac] = [attributes.get(NDA_DST), attributes.get(NDA_LLADDR)];
+  const address = attributes.get(NDA_DST);
+  const mac = attributes.get(NDA_LLADDR);
   if (!address || !FAMILIES[address.length] || mac?.length !== 6) return undefined;
   const index = viewOf(payload).getInt32(4, true);
   return { index, address: formatIp(address), mac: formatMac(mac) };

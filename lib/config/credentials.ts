@@ -22,7 +22,8 @@ export function credentialsOf(config: MachineConfig): Credential[] {
   const volumes = encryptedVolumes(config.machine);
   replaceSecrets(config, (value, path, { restorable }) => {
     if (restorable) return value;
-    const [field, key] = [formatPath(path), fingerprintOf(value)];
+    const field = formatPath(path);
+    const key = fingerprintOf(value);
     const volume = volumes.find((one) => isUnder(path, one.path))?.name;
     found.push({ field, kind: key ? "privateKey" : "text", id: key ?? value, volume });
     return value;

@@ -141,7 +141,8 @@ function matches(selector: Selector, link: LinkFacts): boolean {
   if (isPhysical(link) !== (selector.physical ?? true) || link.kind === "vlan") return false;
   return link.name !== "lo" && !isEmptySelector(selector) &&
     TEXT_FIELDS.every((field) => {
-      const [pattern, value] = [selector[field]?.toLowerCase(), link[field]?.toLowerCase()];
+      const pattern = selector[field]?.toLowerCase();
+      const value = link[field]?.toLowerCase();
       return !pattern || Boolean(value) && matchesGlob(pattern, value!);
     });
 }

@@ -88,7 +88,8 @@ function mutate(text: string, next: () => number): string {
         break;
       case 2: {
         const lines = result.split("\n");
-        const [a, b] = [Math.floor(next() * lines.length), Math.floor(next() * lines.length)];
+        const a = Math.floor(next() * lines.length);
+        const b = Math.floor(next() * lines.length);
         [lines[a], lines[b]] = [lines[b] ?? "", lines[a] ?? ""];
         result = lines.join("\n");
         break;

@@ -125,7 +125,8 @@ function replaceFormerImages(config: Mutable<MachineConfig>, note: Note): void {
 
 /** Only a release has digests. Other builds get their kubelet from the user's own mirror. */
 function noteUnknownDigest(image: string, note: Note): void {
-  const [digests, tag] = [kubeletDigests(), releasedTag(image)];
+  const digests = kubeletDigests();
+  const tag = releasedTag(image);
   if (!digests || tag === undefined || digests.has(tag)) return;
   const known = digests.size > 0 ? `, or use ${[...digests.keys()].join(", ")}` : "";
   note(

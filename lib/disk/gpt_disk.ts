@@ -95,11 +95,9 @@ async function parseCopy(disk: BlockFile, own: number): Promise<Copy | string> {
   const fault = headerFault(header, own);
   if (fault !== undefined) return fault;
   const view = new DataView(header.buffer);
-  const [start, count, entryBytes] = [
-    sector(view, HEADER.entries),
-    view.getUint32(HEADER.entryCount, true),
-    view.getUint32(HEADER.entrySize, true),
-  ];
+  const start = sector(view, HEADER.entries);
+  const count = view.getUint32(HEADER.entryCount, true);
+  const entryBytes = view.getUint32(HEADER.entrySize, true);
   if (count > MAX_ENTRIES) return `${count} partitions, more than ${MAX_ENTRIES}`;
   if (entryBytes < ENTRY.size || entryBytes > MAX_ENTRY_BYTES || entryBytes % 8 !== 0) {
     return `entries of ${entryBytes} bytes`;

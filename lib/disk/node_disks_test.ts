@@ -116,7 +116,8 @@ Deno.test("assignVolumes() takes the only installed disk when firmware has no re
 });
 
 Deno.test("assignVolumes() takes the only installed disk with a BIOS, unless STATE has a disk", () => {
-  const [first, firmware] = [disk("vda", OTHER, PLAIN), { uefi: false, bios: true }];
+  const first = disk("vda", OTHER, PLAIN);
+  const firmware = { uefi: false, bios: true };
   assert.equal(names(assignVolumes(first, firmware)).length, 4);
   const state = blank("vdb", { serial: "STATE" });
   assert.deepEqual(names(assignVolumes([...first, state], firmware)), ["vdb STATE"]);

@@ -60,11 +60,9 @@ export function newPartition(gpt: Gpt, name: string, bytes: number): GptPartitio
   let number = 1;
   while (gpt.partitions.some((partition) => partition.number === number)) number++;
   if (sectors <= 0 || number > MAX_PARTITIONS) return undefined;
-  const [type, id, lastSector] = [
-    PARTITION_TYPE.linux,
-    crypto.randomUUID(),
-    firstSector + sectors - 1,
-  ];
+  const type = PARTITION_TYPE.linux;
+  const id = crypto.randomUUID();
+  const lastSector = firstSector + sectors - 1;
   return { number, type, id, name, firstSector, lastSector, attributes: 0n };
 }
 

@@ -36,7 +36,8 @@ async function authority(name: string) {
 }
 
 Deno.test("secureBootFault() requires that a signer or its issuer is in the signature database", async () => {
-  const [known, other] = [await authority("known"), await authority("other")];
+  const known = await authority("known");
+  const other = await authority("other");
   const firmware = database(list(X509, known.certificate.raw));
   assert.equal(secureBootFault([known.certificate], firmware), undefined);
   assert.equal(secureBootFault([other.certificate, known.certificate], firmware), undefined);

@@ -192,7 +192,8 @@ export async function claimKey(
   { name, holder, ttlSeconds }: { name: string; holder: string; ttlSeconds: number },
   call: EtcdCall = {},
 ): Promise<string | undefined> {
-  const [key, value] = [base64(name), base64(holder)];
+  const key = base64(name);
+  const value = base64(holder);
   const lease = ttlSeconds > 0 &&
     (await etcd.call<{ ID: string }>("lease/grant", { TTL: ttlSeconds }, call)).ID;
   // Each comparison of a value fails for a key that does not exist.

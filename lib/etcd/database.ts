@@ -166,7 +166,8 @@ class Database {
 
   *#entriesIn(page: Buffer, name: string, bounds: Bounds): Generator<Entry, undefined> {
     const { from, to, depth, onlyLast } = bounds;
-    const [type, count] = [page.readUint16LE(8), page.readUint16LE(10)];
+    const type = page.readUint16LE(8);
+    const count = page.readUint16LE(10);
     const isLeaf = type === PAGE_TYPE.leaf;
     if (!isLeaf && (type !== PAGE_TYPE.branch || count === 0) || depth > MAX_DEPTH) {
       throw new Damage(`${name} is not a part of a tree`);

@@ -31,7 +31,8 @@ function frame(type: number, flags: number, stream: number, payload: Uint8Array)
 
 function literal(name: string, value: string): Uint8Array {
   const text = new TextEncoder();
-  const [n, v] = [text.encode(name), text.encode(value)];
+  const n = text.encode(name);
+  const v = text.encode(value);
   return concatBytes([Uint8Array.of(0, n.length), n, Uint8Array.of(v.length), v]);
 }
 

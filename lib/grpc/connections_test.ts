@@ -210,7 +210,8 @@ Deno.test("serveStreams() closes a connection without calls after firstCallMs, u
     const client = await RawClient.connect({ ...server, host: "127.0.0.1", identity: known });
     return { server, client };
   };
-  const [authenticated, anonymous] = [await connect(true), await connect(false)];
+  const authenticated = await connect(true);
+  const anonymous = await connect(false);
   // Both servers check their connections at the same interval.
   await until("closed", () => anonymous.client.session.destroyed);
   await new Promise((resolve) => setTimeout(resolve, 300));

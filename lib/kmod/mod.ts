@@ -76,7 +76,8 @@ export function driverOrder({ modules }: ModuleIndex, names: Iterable<string>): 
     return `${vendor || path} ${String(rank < 0 ? 99 : rank).padStart(2, "0")} ${path}`;
   };
   return [...names].sort((a, b) => {
-    const [first, second] = [key(a), key(b)];
+    const first = key(a);
+    const second = key(b);
     return first < second ? -1 : first > second ? 1 : 0;
   });
 }

@@ -98,7 +98,8 @@ function readNodeKubeconfig(text: string): NodeKubeconfig {
   for (const { values: { server = "" } } of clusters) {
     if (!server.startsWith("https://")) throw refusal(`"${server}" is not an https URL`);
   }
-  const [users, contexts] = [entries("users"), entries("contexts")];
+  const users = entries("users");
+  const contexts = entries("contexts");
   for (const { values: { cluster, user } } of contexts) {
     // Otherwise kubectl would send the token of another cluster's user to the server of this one.
     for (const [list, name] of [[clusters, cluster], [users, user]] as const) {

@@ -80,7 +80,8 @@ Deno.test("mergeKubeconfig() updates the entries of the same cluster", async () 
     return { text, renames, context, contexts: found, others };
   };
   // Two clusters with the same name, each fetched again with a new certificate.
-  const [one, two] = [nodeKubeconfig("c"), nodeKubeconfig("c", "https://d:6443")];
+  const one = nodeKubeconfig("c");
+  const two = nodeKubeconfig("c", "https://d:6443");
   const { text: both } = await mergeKubeconfig(one, two, always("rename"));
   const mine = both.replace("namespace: default", "namespace: mine # chosen");
   for (const [added, context, user] of [[one, "admin@c", 0], [two, "admin@c-1", 1]] as const) {

@@ -233,7 +233,8 @@ export function dataBytes({ metadata }: Header, deviceBytes: number): number {
 }
 
 function checkSupported(name: string, { segments, digests }: Metadata): void {
-  const [segment, digest] = [segments[0], digests[0]];
+  const segment = segments[0];
+  const digest = digests[0];
   const supported = Object.keys(segments).length === 1 && segment?.type === "crypt" &&
     segment.size === "dynamic" && segment.encryption === CIPHER && digest?.type === "pbkdf2" &&
     digest.hash === "sha256";

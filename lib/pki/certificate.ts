@@ -118,7 +118,8 @@ export function crossCertificates(pem: string): string {
 /** Separates CAs from their cross-signed certificates. @throws {SyntaxError} when one is unreadable */
 export function sortCas(pem: string): CaCertificates {
   const keys = new Set<string>();
-  const [cas, cross]: [string[], string[]] = [[], []];
+  const cas: string[] = [];
+  const cross: string[] = [];
   for (const crt of splitCertificates(pem)) {
     const { fingerprint } = inspectCertificate(crt);
     (keys.has(fingerprint) ? cross : cas).push(crt);

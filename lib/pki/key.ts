@@ -135,7 +135,8 @@ export function encodePem(label: string, der: Uint8Array): string {
  */
 export function decodePem(text: string): PemBlock[] {
   const blocks: PemBlock[] = [];
-  const [begin, end] = [new RegExp(BEGIN), new RegExp(END)];
+  const begin = new RegExp(BEGIN);
+  const end = new RegExp(END);
   for (let first = begin.exec(text); first; first = begin.exec(text)) {
     end.lastIndex = begin.lastIndex;
     const last = end.exec(text);

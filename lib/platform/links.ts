@@ -78,8 +78,9 @@ export function defaultRoutes(gateway: unknown, metric?: unknown): Route[] {
   return text(gateway) === "" ? [] : [route("", gateway, metric)];
 }
 
-/** Limits for the report of unused settings, which goes to the log and the console. */
-const [MAX_IGNORED, MAX_LINE] = [32, 120];
+// Limits for the report of unused settings, which goes to the log and the console.
+const MAX_IGNORED = 32;
+const MAX_LINE = 120;
 
 /**
  * Returns the network with these links.
@@ -149,7 +150,8 @@ function deviceOf(link: Link, links: readonly Link[], find: (id: string) => Link
 }
 
 function settingsOf({ addressing, mtu }: Link) {
-  const [ipv4, ipv6] = [addressing.some((one) => one.dhcp4), addressing.some((one) => one.dhcp6)];
+  const ipv4 = addressing.some((one) => one.dhcp4);
+  const ipv6 = addressing.some((one) => one.dhcp6);
   const routeMetric = addressing.find((one) => one.dhcp4 && one.metric)?.metric ?? 0;
   return {
     addresses: addressing.flatMap((one) => one.addresses ?? []),

@@ -82,7 +82,8 @@ function words(value: unknown): string[] {
 }
 
 function linkOfVersion1(entry: Fields): Link {
-  const [params, mac] = [fields(entry.params), text(entry.mac_address)];
+  const params = fields(entry.params);
+  const mac = text(entry.mac_address);
   const ignored = [
     ...otherKeys(withoutDefaults(entry), KEYS.link1),
     ...entry.type === "bond" ? [] : otherKeys(params, "bridge_stp"),
@@ -208,7 +209,8 @@ function unsupportedPart({ table = "main", type = "unicast" }: Fields): string |
 
 function addressingOf(entry: Fields): Addressing {
   const { addresses, search } = fields(entry.nameservers);
-  const [routes, overrides] = [list(entry.routes).map(fields), fields(entry["dhcp4-overrides"])];
+  const routes = list(entry.routes).map(fields);
+  const overrides = fields(entry["dhcp4-overrides"]);
   return {
     // An address with options is the only key of a mapping.
     addresses: list(entry.addresses)

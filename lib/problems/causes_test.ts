@@ -38,7 +38,8 @@ Deno.test("rootCauses() keeps problems that explain each other", () => {
 });
 
 Deno.test("rootCauses() puts minor and new causes last, unless they explain more", () => {
-  const [dns, disk] = [seen("dns.noAnswer", ["image.unknownHost"]), seen("disk.full")];
+  const dns = seen("dns.noAnswer", ["image.unknownHost"]);
+  const disk = seen("disk.full");
   const dhcp = seen("dhcp.noAnswer", [], { isConfirmed: false });
   assert.deepEqual(chains(dhcp, dns, disk), ["disk.full", "dns.noAnswer", "dhcp.noAnswer"]);
   assert.equal(chains(dns, disk, seen("image.unknownHost"))[0], "dns.noAnswer > image.unknownHost");

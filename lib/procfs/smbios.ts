@@ -48,11 +48,8 @@ export function parseSmbios(bytes: Uint8Array): Smbios {
         int(42 + 2 * n, 2) || int(35 + n)
       );
       const speeds = { maxSpeedMhz: int(20, 2), bootSpeedMhz: int(22, 2), status: int(24) };
-      found.processors.push({
-        ...texts(CPU),
-        ...speeds,
-        ...{ coreCount, coreEnabled, threadCount },
-      });
+      const counts = { coreCount, coreEnabled, threadCount };
+      found.processors.push({ ...texts(CPU), ...speeds, ...counts });
     }
     if (type === 17 && int(12, 2) !== 0) {
       const numbers = { sizeMiB: memorySize(int(12, 2), int(28, 4)), speed: int(21, 2) };

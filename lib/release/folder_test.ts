@@ -30,7 +30,8 @@ Deno.test("openRelease() offers only the signed files", async () => {
 
 Deno.test("trustedKey() takes the key of the flag or of the build, never the folder's", async () => {
   await using work = await tempDir();
-  const [folder, path] = [join(work.path, "release"), join(work.path, "release.pub")];
+  const folder = join(work.path, "release");
+  const path = join(work.path, "release.pub");
   const key = await signedFolder(folder);
   await assert.rejects(trustedKey(folder, undefined), /it has no key; .* --key FILE/);
   await Deno.symlink(join(folder, "signing.pub"), path);

@@ -42,7 +42,8 @@ export async function registryResponse(
   const tags = new Map(repositories.get(name)?.map(([image, id]) => [image.split(":").pop(), id]));
   if (tags.size === 0) return refusal(404, "NAME_UNKNOWN", "no such repository");
   if (kind === "tags") return Response.json({ name, tags: [...tags.keys()].sort() });
-  const [digest, isBlob] = [tags.get(reference) ?? reference, kind === "blobs"];
+  const digest = tags.get(reference) ?? reference;
+  const isBlob = kind === "blobs";
   try {
     const file = /^sha256:[0-9a-f]{64}$/.test(digest) &&
       store.file(`blobs/${digest.replace(":", "/")}`, isBlob);
@@ -92,7 +93,8 @@ function* tarEntries(archive: CheckedFile): Generator<[string, (hasDigest: boole
     const header = readAll({ size: TAR_BYTES, read: () => archive.read(next) });
     const path = header.toString("latin1", 0, 100).split("\0")[0]!;
     if (path === "") return;
-    const [start, size] = [next + TAR_BYTES, parseInt(header.toString("latin1", 124, 136), 8)];
+    const start = next + TAR_BYTES;
+    const size = parseInt(header.toString("latin1", 124, 136), 8);
     yield [
       path.replace(/^\.\//, ""),
       (hasDigest) => ({ size, read: (at) => archive.read(start + at, hasDigest) }),

@@ -257,7 +257,8 @@ const MAX_ANSWER_BYTES = 32 * 1024 * 1024;
  * Without a limit, users who create pods could exhaust the memory of PID 1, which lists the pods.
  */
 const MAX_OBJECTS = 1_000_000;
-const [BRACE, BRACKET] = [0x7b, 0x5b];
+const BRACE = 0x7b;
+const BRACKET = 0x5b;
 
 /** Counts opening brackets. Those in strings count, too, but are few in comparison. */
 function hasTooManyObjects(json: string): boolean {

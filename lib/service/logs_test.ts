@@ -117,7 +117,8 @@ Deno.test("textLines() joins chunks, removes carriage returns and keeps empty li
 });
 
 Deno.test("textLines() decodes a character that is split between chunks", async () => {
-  const [a, b] = [new Uint8Array([0xc3]), new Uint8Array([0xa9, 10])];
+  const a = new Uint8Array([0xc3]);
+  const b = new Uint8Array([0xa9, 10]);
   const lines: string[] = [];
   for await (const line of textLines(ReadableStream.from([a, b]))) lines.push(line);
   assert.deepEqual(lines, ["é"]);

@@ -65,7 +65,8 @@ function withoutLogin(text: string, isUrl: boolean): string {
 
 /** Returns the Levenshtein distance of two words, ignoring case. */
 export function editDistance(a: string, b: string): number {
-  const [left, right] = [a.toLowerCase(), b.toLowerCase()];
+  const left = a.toLowerCase();
+  const right = b.toLowerCase();
   let row = Array.from({ length: right.length + 1 }, (_, column) => column);
   for (let i = 1; i <= left.length; i++) {
     const next = [i];
@@ -150,7 +151,8 @@ export function limitedLog(
   log: (line: string) => void,
   nowMs: () => number = () => performance.now(),
 ): (line: string) => void {
-  let [since, lines] = [-Infinity, 0];
+  let since = -Infinity;
+  let lines = 0;
   return (line) => {
     const now = nowMs();
     if (now - since >= 60_000) {

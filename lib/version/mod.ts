@@ -111,7 +111,8 @@ export function compareReleases(a: Release, b: Release): number {
 
 /** Whether a tag is that of an older release. Tags that name no release are not. */
 export function isOlder(tag: string, than: string): boolean {
-  const [a, b] = [parseRelease(tag), parseRelease(than)];
+  const a = parseRelease(tag);
+  const b = parseRelease(than);
   return a !== undefined && b !== undefined && compareReleases(a, b) < 0;
 }
 

@@ -17,7 +17,8 @@ const SKIPPED = missing ? ` (skipped: ${missing})` : "";
 
 /** Creates a key with a self-signed certificate. */
 async function makeKey(directory: string, name: string): Promise<SecureBootKey> {
-  const [key, crt] = [join(directory, `${name}.key`), join(directory, `${name}.crt`)];
+  const key = join(directory, `${name}.key`);
+  const crt = join(directory, `${name}.crt`);
   await run("openssl", [
     ...["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", `/O=Test/CN=${name}`],
     ...["-days", "2", "-keyout", key, "-out", crt],
@@ -30,7 +31,8 @@ Deno.test({
   ignore: missing !== undefined,
   async fn() {
     await using scratch = await tempDir();
-    const [ours, other] = [await makeKey(scratch.path, "a"), await makeKey(scratch.path, "b")];
+    const ours = await makeKey(scratch.path, "a");
+    const other = await makeKey(scratch.path, "b");
     const path = join(scratch.path, "program.efi");
     const verify = async (program: Uint8Array, crt: string) => {
       await Deno.writeFile(path, program);

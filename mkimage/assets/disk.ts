@@ -198,7 +198,8 @@ function boardLoaders({ arch, manifest, boardFiles }: Release, board: Board): Fa
 /** Returns the files of the release in slot A. */
 function slotFiles(release: Release, options: readonly string[]): FatFiles {
   const program = release.program(options);
-  const [{ version }, sectors] = [release.manifest, kernelSectors(program)];
+  const { version } = release.manifest;
+  const sectors = kernelSectors(program);
   const entry = { slot: "a", generation: 1, version, options, sectors } as const;
   return [[entryFile(entry), text(entryText(entry))], [slotProgram(entry.slot), program]];
 }

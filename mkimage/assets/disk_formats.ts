@@ -11,7 +11,8 @@ import { ovfDescriptor } from "./ovf.ts";
 export type AnyFormat = DiskFormat | ImageFormat;
 type CloudFormat = Exclude<ImageFormat, DiskFormat>;
 
-const [MIB, GIB] = [2 ** 20, 2 ** 30];
+const MIB = 2 ** 20;
+const GIB = 2 ** 30;
 /** Options of tar that leave out the user and the time of the build. */
 const TAR = ["--owner=0", "--group=0", "--numeric-owner", "--mode=644", "--mtime=@0"];
 
@@ -62,7 +63,8 @@ export async function buildDiskImage(
   const parts = await buildDisk({ ...options, format: "raw", output: raw, sizeBytes });
   options.say(format);
   await convertDisk(raw, format, options.output);
-  const [name, { size }] = [basename(options.output), await Deno.stat(options.output)];
+  const name = basename(options.output);
+  const { size } = await Deno.stat(options.output);
   return [...parts.slice(0, -1), { name, contentBytes: sizeBytes, sizeBytes: size }];
 }
 
@@ -97,7 +99,8 @@ async function writeOva(raw: string, output: string): Promise<void> {
     const text = new TextDecoder().decode(sector).replace(/^CID=\w+/m, `CID=${id}`);
     sector.set(new TextEncoder().encode(text).subarray(0, sector.length));
   });
-  const [{ size: fileBytes }, { size: diskBytes }] = [await Deno.stat(disk), await Deno.stat(raw)];
+  const { size: fileBytes } = await Deno.stat(disk);
+  const { size: diskBytes } = await Deno.stat(raw);
   await Deno.writeTextFile(join(work, "disk.ovf"), ovfDescriptor({ fileBytes, diskBytes }));
   let manifest = "";
   for (const name of ["disk.ovf", "disk.vmdk"]) {

@@ -11,7 +11,8 @@ const ignore = !await isOnPath("qemu-img");
 /** Converts a disk twice, and checks that the files are equal. */
 async function converted(work: string, format: Parameters<typeof convertDisk>[1]) {
   const hashes = new Set<string>();
-  const [raw, image] = [join(work, "disk.raw"), join(work, "image")];
+  const raw = join(work, "disk.raw");
+  const image = join(work, "image");
   for (const seconds of [1_000, 2_000]) {
     await Deno.remove(`${raw}.gz`).catch(() => {});
     await Deno.writeTextFile(raw, "content of the disk ".repeat(100));

@@ -10,7 +10,8 @@ Deno.test({
   async fn() {
     await using scratch = await tempDir();
     await using other = await tempDir("mkimage-test-", "/dev/shm");
-    const [raw, output] = [join(other.path, "disk.raw"), join(scratch.path, "disk.raw.xz")];
+    const raw = join(other.path, "disk.raw");
+    const output = join(scratch.path, "disk.raw.xz");
     await Deno.writeTextFile(raw, "content");
     await compressDisk(raw, output);
     assert.equal(await run("xz", ["-dc", output]), "content");

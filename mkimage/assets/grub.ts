@@ -69,7 +69,8 @@ const NOP = 0x90;
 /** Returns GRUB for a BIOS. */
 export async function readGrub(cache: string): Promise<GrubImages> {
   const file = await builtFiles(BIOS, cache);
-  const [first, core] = [await file("boot.img"), await file("disk")];
+  const first = await file("boot.img");
+  const core = await file("disk");
   new DataView(first.buffer).setBigUint64(OFFSETS.coreSector, BigInt(CORE_SECTOR), true);
   // Enables the workaround for a BIOS that passes a wrong drive number.
   first.set([NOP, NOP], OFFSETS.driveCheck);

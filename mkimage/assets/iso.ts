@@ -48,7 +48,10 @@ export async function writeIso(
   const sizeBytes = Math.ceil(program.length / MIB) * MIB + 2 * MIB;
   await Deno.truncate(esp, sizeBytes);
   await makeFat(esp, espFiles(release, program), {
-    ...{ offsetBytes: 0, sizeBytes, label: LABEL, bits: sizeBytes < 16 * MIB ? 12 : 16 },
+    offsetBytes: 0,
+    sizeBytes,
+    label: LABEL,
+    bits: sizeBytes < 16 * MIB ? 12 : 16,
     epochSeconds,
   });
   const { grub } = release;

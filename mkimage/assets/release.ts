@@ -76,7 +76,8 @@ export async function readRelease(
   const arch = findArch(manifest.arch);
   const names = imageNames(arch);
   const part = (name: string) => Deno.readFile(join(image, name));
-  const [vmlinuz, initramfs] = [await part(names.vmlinuz), await part(names.initramfs)];
+  const vmlinuz = await part(names.vmlinuz);
+  const initramfs = await part(names.initramfs);
   say("boot loader");
   await using work = await tempDir("mkimage-boot-");
   const packages = await fetchDebian(

@@ -72,10 +72,8 @@ Deno.test({
   ignore: !await isOnPath("objcopy"),
   async fn() {
     await using directory = await tempDir("uki-");
-    const [program, content] = [
-      join(directory.path, "program.efi"),
-      join(directory.path, "content"),
-    ];
+    const program = join(directory.path, "program.efi");
+    const content = join(directory.path, "content");
     await Deno.writeFile(program, makeUki(efiProgram({ free: 3, symbols: 100 }), SECTIONS));
     for (const section of SECTIONS) {
       await run("objcopy", [

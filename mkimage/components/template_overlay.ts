@@ -30,7 +30,8 @@ export async function templateOverlay(go: GoTool, directory: string): Promise<st
   const original = join(root.trim(), "src/text/template/exec.go");
   const text = await Deno.readTextFile(original);
   if (!text.includes(LOOKUP)) throw new Error(`Cannot change ${original}: it has no ${LOOKUP}`);
-  const [changed, overlay] = [join(directory, "exec.go"), join(directory, "overlay.json")];
+  const changed = join(directory, "exec.go");
+  const overlay = join(directory, "overlay.json");
   await Deno.mkdir(directory);
   await Deno.writeTextFile(changed, text.replace(LOOKUP, FIXED_LOOKUP));
   await Deno.writeTextFile(overlay, JSON.stringify({ Replace: { [original]: changed } }));

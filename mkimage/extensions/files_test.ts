@@ -8,7 +8,8 @@ import type { ExtensionFile } from "./definition.ts";
 import { layOutFiles } from "./files.ts";
 
 async function setUp({ path }: TempDir) {
-  const [root, unpacked] = [new Tree(join(path, "root")), new Tree(join(path, "package"))];
+  const root = new Tree(join(path, "root"));
+  const unpacked = new Tree(join(path, "package"));
   for (const tree of [root, unpacked]) await tree.directory("/");
   const add = (...files: ExtensionFile[]) =>
     layOutFiles(root, { file: join(path, "a.yaml"), files }, {

@@ -53,7 +53,8 @@ export async function lockExtensions(
 
 /** Returns a function that finds the newest version of a package, with new package lists. */
 export function newestIn(cache: string, arch: Arch): (name: string) => Promise<Locked> {
-  const [debian, firmware] = [new DebianArchive(cache, arch), DebianArchive.firmware(cache, arch)];
+  const debian = new DebianArchive(cache, arch);
+  const firmware = DebianArchive.firmware(cache, arch);
   const refreshed = new Set<DebianArchive>();
   return async (name) => {
     const archive = isFirmware(name) ? firmware : debian;

@@ -8,7 +8,8 @@ import { cleanCommit, releaseKey, requireEmpty } from "./checks.ts";
 
 Deno.test("releaseKey() accepts only a private key that is not the development key", async () => {
   await using scratch = await tempDir();
-  const [development, copy] = [join(scratch.path, "development"), join(scratch.path, "copy")];
+  const development = join(scratch.path, "development");
+  const copy = join(scratch.path, "copy");
   const { privateKey, publicKey } = await makeKeys(join(scratch.path, "release"));
   assert.equal(await releaseKey(privateKey, development), privateKey);
   await assert.rejects(releaseKey(undefined, development), /without --key FILE/);

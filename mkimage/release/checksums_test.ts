@@ -9,7 +9,8 @@ import { writeChecksums } from "./checksums.ts";
 
 /** Writes a release whose file `two` was not downloaded. */
 async function smallRelease({ path }: TempDir) {
-  const [key, previous] = [await makeKeys(join(path, "new")), await makeKeys(join(path, "old"))];
+  const key = await makeKeys(join(path, "new"));
+  const previous = await makeKeys(join(path, "old"));
   const directory = join(path, "release");
   const write = (name: string, text: string) => Deno.writeTextFile(join(directory, name), text);
   await Deno.mkdir(directory);

@@ -89,7 +89,14 @@ async function release(args: string[]): Promise<void> {
     ? undefined
     : await orPortable(findCompiler(await readLock(), CACHE, work), "all programs", say);
   const build: ReleaseBuild = {
-    ...{ archs, assets, stamp, key, previousKey, compiler, work, say },
+    archs,
+    assets,
+    stamp,
+    key,
+    previousKey,
+    compiler,
+    work,
+    say,
     compression: values.fast ? "fast" : "strong",
     // A directory with the final name is always complete.
     output: await makeWorkDirectory(dirname(output), `${basename(output)}-draft`),

@@ -28,7 +28,12 @@ export async function releaseNodes(build: ReleaseBuild): Promise<Programs> {
     say(`image for ${arch.name}`);
     const image = builtImage(build, arch);
     const options: ImageOptions = {
-      ...{ bundles, stamp, compression, privateKey, cache: CACHE, output: image },
+      bundles,
+      stamp,
+      compression,
+      privateKey,
+      cache: CACHE,
+      output: image,
       flavor: "metal",
       lock: await readLock(arch),
       epochSeconds: await sourceEpoch(),

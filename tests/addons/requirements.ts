@@ -178,7 +178,9 @@ export function hostPod(
     kind: "Pod",
     metadata: { name, namespace: "kube-system" },
     spec: {
-      ...{ hostNetwork: true, hostPID: true, restartPolicy: "Never" },
+      hostNetwork: true,
+      hostPID: true,
+      restartPolicy: "Never",
       containers: [{
         name: "steps",
         image: TOOLS,

@@ -136,10 +136,8 @@ export async function beginHandshake(socket: Socket): Promise<Handshake> {
       const publicKey = crypto.createPublicKey({ key, type: "spki", format: "der" });
       const shared = crypto.diffieHellman({ privateKey: KEYS.privateKey, publicKey });
       const secret = next(hmac(zeros, zeros), shared);
-      const [own, server] = [
-        recordsFor(secret, "c hs traffic"),
-        recordsFor(secret, "s hs traffic"),
-      ];
+      const own = recordsFor(secret, "c hs traffic");
+      const server = recordsFor(secret, "s hs traffic");
       keys = { secret, own, server };
     }
     if (record[0] !== RECORD.data || !keys) continue;

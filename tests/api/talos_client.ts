@@ -71,7 +71,8 @@ async function resourcesOf(folder: string, activity: () => string | undefined) {
   await Deno.mkdir(join(folder, "sys/block/vda"), { recursive: true });
   await Deno.writeTextFile(join(folder, "sys/block/vda/size"), "12582912\n");
   await Deno.writeTextFile(join(folder, "sys/block/vda/serial"), "disk-1");
-  const [state, catalog] = [new MemoryState(), nodeCatalog()];
+  const state = new MemoryState();
+  const catalog = nodeCatalog();
   await catalog.publish(state);
   const facts = { inMaintenance: false, services: [], pods: [], isOnTrial: false };
   const status = () => ({
@@ -202,7 +203,8 @@ export async function startNodes(text: string) {
   await using stack = new AsyncDisposableStack();
   await isolate(stack);
   const { path } = stack.use(await tempDir());
-  const [endpoint, other] = [await machine(stack, text), await machine(stack, text)];
+  const endpoint = await machine(stack, text);
+  const other = await machine(stack, text);
   const nodeAt = (host: string) => host === "127.0.0.1" ? endpoint : other;
   const { pki, port } = stack.use(
     await TestCluster.start(path, (host) => nodeAt(host).handlers, {

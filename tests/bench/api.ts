@@ -64,7 +64,9 @@ async function bench(calls: number): Promise<void> {
       ])
     ),
   ];
-  const [go, node, others] = [servers.slice(0, 1), servers.slice(1, 3), servers.slice(3)];
+  const go = servers.slice(0, 1);
+  const node = servers.slice(1, 3);
+  const others = servers.slice(3);
   const startupMessage = new TextEncoder().encode(
     `${JSON.stringify({ mode: "node", identity })}\n`,
   );

@@ -13,8 +13,9 @@ import { memberStatus, writeKey } from "$lib/etcd/mod.ts";
 import { componentProgram, freePort, type RunningMember, TestEtcd } from "$lib/etcd/testing.ts";
 import { print } from "./_process.ts";
 
-/** Defaults of etcd. */
-const [HEARTBEAT_MS, ELECTION_MS] = [100, 1_000];
+// The defaults of etcd.
+const HEARTBEAT_MS = 100;
+const ELECTION_MS = 1_000;
 /** Calls without a response are repeated after this time. */
 const CALL = { timeoutMs: 500 };
 const LIMIT_MS = 60_000;

@@ -18,7 +18,8 @@ import { mirrored, serveRelease, skopeoCopy } from "../support/served_release.ts
 import { percentile } from "./_measure.ts";
 import { print } from "./_process.ts";
 
-const [CLIENTS, ROUNDS] = [20, 3];
+const CLIENTS = 20;
+const ROUNDS = 3;
 const CURL = ["-sSfk", "--noproxy", "*", "-H", `accept: ${Object.values(MEDIA).join(", ")}`];
 /** Only our server uses TLS. */
 const url = (port: number, path: string) =>
@@ -60,10 +61,8 @@ for (const image of imageList()) {
 }
 const rounds = [];
 for (let round = 0; round < ROUNDS; round++) {
-  const [ours, theirs] = [
-    await pullAtOnce(server.port, paths),
-    await pullAtOnce(baselinePort, paths),
-  ];
+  const ours = await pullAtOnce(server.port, paths);
+  const theirs = await pullAtOnce(baselinePort, paths);
   assert.equal(ours.bytes, theirs.bytes);
   rounds.push({ ...ours, baselineMs: theirs.ms });
 }

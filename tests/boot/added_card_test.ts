@@ -29,7 +29,8 @@ bootTest("a card keeps its name and address when another one is added in front",
   await using cleanUp = new AsyncDisposableStack();
   const directory = await Deno.makeTempDir({ prefix: "added-card-test-" });
   cleanUp.defer(() => Deno.remove(directory, { recursive: true }));
-  const [state, ephemeral] = [join(directory, "state.img"), join(directory, "var.img")];
+  const state = join(directory, "state.img");
+  const ephemeral = join(directory, "var.img");
   await makeStateDisk(state);
   await blankDisk(ephemeral, 512 << 20);
   const disks = [{ path: state, serial: "STATE" }, ephemeral];

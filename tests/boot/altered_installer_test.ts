@@ -39,7 +39,8 @@ Deno.test.afterAll(async () => {
 });
 
 async function compileProgram(): Promise<Uint8Array> {
-  const [source, output] = [join(directory, "marker.c"), join(directory, "marker")];
+  const source = join(directory, "marker.c");
+  const output = join(directory, "marker");
   await Deno.writeTextFile(source, `#include <stdio.h>\nint main(void) { puts("${MARKER}"); }\n`);
   const gcc = new Deno.Command("gcc", { args: ["-static", "-o", output, source] });
   assert.ok((await gcc.output()).success);

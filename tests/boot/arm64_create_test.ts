@@ -13,7 +13,8 @@ for (const uefi of [false, true]) {
   declareTest(`cluster create starts machined on arm64 with --with-uefi=${uefi}`, async () => {
     await using machine = await Arm64Machine.make();
     // The default paths of kernel and initramfs are relative to the working directory.
-    const [dist, image] = [join(machine.user.home, "dist"), await arm64Image()];
+    const dist = join(machine.user.home, "dist");
+    const image = await arm64Image();
     const isNative = Deno.build.arch === "aarch64";
     if (!isNative) await Deno.mkdir(dist);
     await Deno.symlink(image, isNative ? dist : join(dist, "arm64"));

@@ -29,7 +29,8 @@ Deno.test.afterAll(() => all.disposeAsync());
 /** Returns the content of the files with which the board starts. */
 function readStartFiles(): Promise<string[]> {
   const names = [...Object.keys(board.firmware), "EFI/BOOT/BOOTAA64.EFI"];
-  const [place, env] = [`${machine.disk}@@1M`, { MTOOLS_SKIP_CHECK: "1" }];
+  const place = `${machine.disk}@@1M`;
+  const env = { MTOOLS_SKIP_CHECK: "1" };
   return Promise.all(names.map((name) => run("mtype", ["-i", place, `::/${name}`], { env })));
 }
 

@@ -48,7 +48,13 @@ bootTest("a compiled image has one program instead of Deno and the bundles", asy
   const stamp = await buildStamp();
   bundles = await bundleNode(join(image, "node"), stamp);
   await buildImage({
-    ...{ flavor: "metal", bundles, stamp, compiler, epochSeconds: 0, cache: CACHE, output: image },
+    flavor: "metal",
+    bundles,
+    stamp,
+    compiler,
+    epochSeconds: 0,
+    cache: CACHE,
+    output: image,
     lock: await readLock(),
     privateKey: (await developmentKeys(KEY_DIR)).privateKey,
     say: () => {},

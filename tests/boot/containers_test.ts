@@ -113,7 +113,8 @@ bootTest(
     registry = serveImage(await programImage(directory, "kubelet"));
     user = await Talosctl.make("");
     const identity = await generatedIdentity();
-    const [disk, cd] = [join(directory, "var.img"), join(directory, "metal.iso")];
+    const disk = join(directory, "var.img");
+    const cd = join(directory, "metal.iso");
     await blankDisk(disk, DISK_BYTES);
     await configVolume(cd, identity.config);
     node = await startNode({

@@ -91,11 +91,9 @@ bootTest(
     const foreign = join(directory, "foreign.raw");
     await makeStateDisk(foreign);
     later = await startNode({
-      ...{
-        disks: [disk, second, foreign],
-        firmware: await testFirmware(directory),
-        memoryMib: 2048,
-      },
+      disks: [disk, second, foreign],
+      firmware: await testFirmware(directory),
+      memoryMib: 2048,
     });
     await later.vm.until(BOOTED, BOOT_MS);
     const console = await later.vm.console();

@@ -96,7 +96,8 @@ async function hostname(): Promise<string> {
 
 faultTest("a power failure rolls back a change on trial that needed a reboot", async () => {
   const { node, user } = machine;
-  const [name, kept] = [await hostname(), await user.print(["read", STORED_CONFIG])];
+  const name = await hostname();
+  const kept = await user.print(["read", STORED_CONFIG]);
   await booted("tried", await tryName("tried", "24h"));
   assert.equal(await user.print(["read", STORED_CONFIG]), kept);
   const from = (await node.vm.console()).length;

@@ -64,7 +64,8 @@ bootTest("a staged upgrade runs at the next boot and keeps the data", async () =
 }, long);
 
 bootTest("an upgrade without preserve erases only EPHEMERAL", async () => {
-  const [state, ephemeral] = [await filesystemId("STATE"), await filesystemId("EPHEMERAL")];
+  const state = await filesystemId("STATE");
+  const ephemeral = await filesystemId("EPHEMERAL");
   const release = { tag: "v0.4.3", slot: "A", flags: ["--preserve=false"] } as const;
   const console = await upgraded(machine, directory, release);
   assert.doesNotMatch(console, /sequence: failed/);
@@ -79,7 +80,8 @@ bootTest("an upgrade without preserve erases only EPHEMERAL", async () => {
 
 bootTest("a reset of EPHEMERAL creates a new filesystem on it and keeps STATE", async () => {
   const { node, user } = machine;
-  const [state, ephemeral] = [await filesystemId("STATE"), await filesystemId("EPHEMERAL")];
+  const state = await filesystemId("STATE");
+  const ephemeral = await filesystemId("EPHEMERAL");
   const from = await machine.consoleOffset();
   const labels = ["--system-labels-to-wipe", "EPHEMERAL"];
   await user.print(["reset", "--graceful=false", "--reboot", ...labels]);

@@ -8,7 +8,9 @@ import { BOOTED } from "../support/disk_node.ts";
 import { BOOT_MS, type Node, startNode, until } from "../support/node.ts";
 import { Talosctl } from "../support/talosctl.ts";
 
-const [GATEWAY, SERVER, VIP] = ["192.168.40.1", "192.168.40.53", "192.168.40.10"];
+const GATEWAY = "192.168.40.1";
+const SERVER = "192.168.40.53";
+const VIP = "192.168.40.10";
 const NETWORK = { net: "192.168.40.0/24", host: GATEWAY, dns: SERVER, dhcpstart: "192.168.40.11" };
 const STATIC = { addresses: [{ address: "192.168.40.11/24" }], routes: [{ gateway: GATEWAY }] };
 const LONG = { size: "long" } as const;

@@ -16,7 +16,8 @@ faultTest("dmesg --boot -1 shows a kernel panic, and its EFI variables are freed
   await using stack = new AsyncDisposableStack();
   const directory = await Deno.makeTempDir({ prefix: "panic-test-" });
   stack.defer(() => Deno.remove(directory, { recursive: true }));
-  const [state, socket] = [join(directory, "state.img"), join(directory, "fault.sock")];
+  const state = join(directory, "state.img");
+  const socket = join(directory, "fault.sock");
   await makeStateDisk(state);
   const { image, args } = await faultMachine(socket);
   const { code, variables } = await freshFirmware(directory);

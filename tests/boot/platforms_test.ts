@@ -89,7 +89,12 @@ class Machine {
   async start(cds: string[] = []): Promise<void> {
     const directory = await Deno.makeTempDir({ dir: this.work });
     this.vm = this.stack.use(Vm.start({
-      ...{ directory, kernel: "", initrd: "", cmdline: "", memoryMib: 2048, cds },
+      directory,
+      kernel: "",
+      initrd: "",
+      cmdline: "",
+      memoryMib: 2048,
+      cds,
       firmware: await freshFirmware(directory),
       disks: [join(this.work, "disk.raw")],
       adapters: [

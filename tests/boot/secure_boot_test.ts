@@ -38,7 +38,8 @@ Deno.test.afterAll(async () => {
 
 bootTest("a release signed with another key does not boot", async () => {
   const disk = await makeDisk(directory, DISK_BYTES, await snakeoilKey());
-  const [key, crt] = [join(directory, "other.key"), join(directory, "other.crt")];
+  const key = join(directory, "other.key");
+  const crt = join(directory, "other.crt");
   await run("openssl", [
     ...["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=somebody else"],
     ...["-days", "2", "-keyout", key, "-out", crt],

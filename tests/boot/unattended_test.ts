@@ -139,7 +139,8 @@ bootTest(
   "/proc/cmdline hides the configuration URL, and the machine downloads it again after STATE is wiped",
   async () => {
     assert.doesNotMatch(await user.print(["read", "/proc/cmdline"]), /talos\.config|config\.yaml/);
-    const [from, before] = [(await node.vm.console()).length, fetches];
+    const from = (await node.vm.console()).length;
+    const before = fetches;
     const labels = ["--system-labels-to-wipe", "STATE"];
     await user.print(["reset", "--graceful=false", "--reboot", ...labels]);
     await node.vm.until(/\/dev\/vda3 is wiped/, BOOT_MS, from);

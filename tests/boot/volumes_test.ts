@@ -103,7 +103,8 @@ const disks = () =>
 
 /** Starts a new TPM, and returns the arguments with which QEMU uses it. */
 async function newTpm(name: string): Promise<string[]> {
-  const [state, socket] = [join(directory, name), join(directory, `${name}.sock`)];
+  const state = join(directory, name);
+  const socket = join(directory, `${name}.sock`);
   {
     // The emulated firmware would hash each release four times.
     await using tpm = await startTpm(state);

@@ -51,7 +51,8 @@ call("clock", () => libc.adjtimex(timex));
 
 for (let at = 0; at < Deno.args.length; at += 3) {
   const [kind, major, minor] = Deno.args.slice(at, at + 3);
-  const [low, high] = [BigInt(minor!) & 0xffn, BigInt(minor!) >> 8n];
+  const low = BigInt(minor!) & 0xffn;
+  const high = BigInt(minor!) >> 8n;
   const mode = (kind === "b" ? 0o60000 : 0o20000) | 0o600;
   const device = BigInt(major!) << 8n | low | high << 20n;
   call(`device ${kind} ${major}:${minor}`, () => libc.mknod(text(`/dev/made-${at}`), mode, device));

@@ -28,7 +28,9 @@ export class Operator {
   async run(words: readonly string[], killMs?: number): Promise<{ code: number; text: string }> {
     const [[program = "", ...args], env] = this.cluster.user.commandLine(words);
     const child = new Deno.Command(program, {
-      ...{ args, env: { ...env, TMPDIR: this.temporary }, cwd: this.cluster.folder },
+      args,
+      env: { ...env, TMPDIR: this.temporary },
+      cwd: this.cluster.folder,
       ...{ stdin: "null", stdout: "piped", stderr: "piped" } as const,
     }).spawn();
     const startMs = performance.now();

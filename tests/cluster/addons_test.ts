@@ -17,7 +17,8 @@ import { BOOT_MS } from "../support/node.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 import { joinMachine, MACHINE } from "./joined_machine.ts";
 
-const [MASTER, WORKER] = ["test-master-1", "test-worker-1"];
+const MASTER = "test-master-1";
+const WORKER = "test-worker-1";
 const LIMIT_MS = 120_000;
 const LONG = { size: "long", unless: lacksProgram(...HOST_TOOLS) } as const;
 
@@ -92,7 +93,9 @@ const EXPORTER = {
   kind: "Pod",
   metadata: { name: "node-exporter", namespace: "kube-system" },
   spec: {
-    ...{ nodeName: WORKER, hostNetwork: true, hostPID: true },
+    nodeName: WORKER,
+    hostNetwork: true,
+    hostPID: true,
     securityContext: { runAsUser: 65534, runAsGroup: 65534 },
     containers: [{
       name: "exporter",

@@ -7,7 +7,9 @@ import { LogServer } from "../../cmd/machined/logging/testing.ts";
 import { installClient, PROGRAM } from "../api/talos_client.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 
-const [CONTROL_PLANE, WORKER, HOST] = ["10.0.2.15", "10.0.2.16", "10.0.2.2"];
+const CONTROL_PLANE = "10.0.2.15";
+const WORKER = "10.0.2.16";
+const HOST = "10.0.2.2";
 /** The client needs this program, but no library. */
 const LOADER = "/lib64/ld-linux-x86-64.so.2";
 const LIMIT_MS = 120_000;

@@ -85,7 +85,8 @@ containerTest("the folder, the bucket and the key bring back an erased cluster",
     const { name } = (await listBackups(bucket))[0]!;
     const read = async (end: string) =>
       Buffer.concat(await Array.fromAsync(bucket.read(name + end)));
-    const [snapshot, secrets] = [await read(SUFFIX.snapshot), await read(SUFFIX.secrets)];
+    const snapshot = await read(SUFFIX.snapshot);
+    const secrets = await read(SUFFIX.secrets);
     const age = new Encrypter();
     age.addRecipient(recipient);
     const foreign = await age.encrypt(encodeSecrets(await createSecrets({ now: new Date() })));
@@ -121,7 +122,8 @@ containerTest("the folder, the bucket and the key bring back an erased cluster",
       await Deno.writeFile(join(work.path, "large"), randomBytes(900_000));
       await kubectl.print(["create", "configmap", `large-${i}`, `--from-file=${work.path}/large`]);
     }
-    const [before, id] = [await listBackups(bucket), await cluster.leader()];
+    const before = await listBackups(bucket);
+    const id = await cluster.leader();
     const [leader] = [...await cluster.members()].find(([, one]) => one === id)!;
     const saving = assert.rejects(cluster.talosctl(leader, "backup", "now"));
     await soon(async () => (await minio.call("GET", "uploads")).includes("<Upload>"));

@@ -4,7 +4,8 @@ import { join } from "node:path";
 import { leaks, readArchive, secretsIn } from "../support_archive.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 
-const [MASTER, WORKER] = ["10.0.2.15", "10.0.2.16"];
+const MASTER = "10.0.2.15";
+const WORKER = "10.0.2.16";
 const LIMIT_MS = 120_000;
 const NEEDS = { kubernetes: false };
 

@@ -226,7 +226,8 @@ export const KNOWN_FAILURES: readonly Failure[] = [
 ];
 
 function isRightCause(cluster: ContainerCluster, failure: Failure, first: Explanation) {
-  const [{ says, node }, { code, summary, detail, remedy }] = [failure, first];
+  const { says, node } = failure;
+  const { code, summary, detail, remedy } = first;
   if (code !== (failure.code ?? code)) return false;
   if (!says.test([code, summary, detail, remedy].join("\n"))) return false;
   if (node === undefined) return true;

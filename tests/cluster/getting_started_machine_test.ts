@@ -53,7 +53,8 @@ containerTest("talosctl 1.12: a machine installs itself from the generated file"
     }),
   );
   const directory = guide.cluster.user.home;
-  const [disk, cd] = [join(directory, "disk.raw"), await makeCd(directory, [MACHINE_ADDRESS])];
+  const disk = join(directory, "disk.raw");
+  const cd = await makeCd(directory, [MACHINE_ADDRESS]);
   await blankDisk(disk, 6 * 2 ** 30);
   vm = all.use(await startInNetwork(guide.cluster, { directory, disks: [disk], cds: [cd] }));
   guide.machineConsole = () => vm.console();

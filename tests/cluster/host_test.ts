@@ -12,7 +12,8 @@ import { DIST } from "../../mkimage/paths.ts";
 import { Talosctl } from "../support/talosctl.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 
-const [MASTER, WORKER] = ["10.0.2.15", "10.0.2.16"];
+const MASTER = "10.0.2.15";
+const WORKER = "10.0.2.16";
 const BARE = { kubernetes: false };
 const DENO = ["/usr/bin/deno", "run", "-A", "--no-config", "--no-code-cache"];
 
@@ -229,7 +230,8 @@ containerTest(
   "cluster destroy leaves nothing, even without the record of the cluster",
   async () => {
     const { directory } = cluster.containers;
-    const [before, group] = [await processes(), await findGroup(directory)];
+    const before = await processes();
+    const group = await findGroup(directory);
     await Deno.writeTextFile(join(directory, "state.json"), "");
     await cluster.user.print(["cluster", "destroy", "--name", "test"]);
     await assertEnded(before);

@@ -45,7 +45,10 @@ export async function startInNetwork(
     await run("nsenter", ...(await cluster.networkCommand(["ip", ...words.split(" ")])).slice(1));
   }
   return Vm.start({
-    ...{ kernel: "", initrd: "", cmdline: "", memoryMib: 2048 },
+    kernel: "",
+    initrd: "",
+    cmdline: "",
+    memoryMib: 2048,
     firmware: await freshFirmware(options.directory),
     wrapper: await cluster.networkCommand([]),
     adapters: [

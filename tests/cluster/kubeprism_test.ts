@@ -6,7 +6,8 @@ import { at, set, why } from "./_why.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 
 /** The endpoint is the first control plane. kubectl uses the balancer of the host. */
-const [ENDPOINT, WORKER] = ["10.0.2.15", "10.0.2.18"];
+const ENDPOINT = "10.0.2.15";
+const WORKER = "10.0.2.18";
 const NAME = "prism-worker-1";
 const LIMIT_MS = 120_000;
 /** Kubernetes marks a node after 50 seconds without its heartbeat. */

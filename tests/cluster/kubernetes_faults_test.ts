@@ -139,7 +139,8 @@ containerTest("the scheduler keeps running while its new image cannot be pulled"
 }, LONG);
 
 containerTest("etcd reports a missing image, and recovers when it is corrected", async () => {
-  const [path, value] = ["/cluster/etcd/image", "registry.k8s.io/etcd:3.6.99-0"];
+  const path = "/cluster/etcd/image";
+  const value = "registry.k8s.io/etcd:3.6.99-0";
   await bootWith(applyPatch(await firstConfig(), [{ op: "add", path, value }]));
   await assertEtcdFails(new RegExp(`Cannot pull image "${value}"`));
   await patch({ op: "remove", path });

@@ -5,7 +5,9 @@ import { IMAGES, parsePatch, type PatchOperation } from "$lib/config/mod.ts";
 import { at, explain, set, why } from "./_why.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 
-const [FIRST, SECOND, WORKER] = ["10.0.2.15", "10.0.2.16", "10.0.2.17"];
+const FIRST = "10.0.2.15";
+const SECOND = "10.0.2.16";
+const WORKER = "10.0.2.17";
 const LIMIT_MS = 90_000;
 const LONG = { size: "long" } as const;
 

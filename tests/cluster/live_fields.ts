@@ -265,7 +265,8 @@ function secretRows(
   };
   const key = next.serviceAccountKey! + publicParts(cluster.serviceAccount!.key).join("");
   const bootstrap = read("/etc/kubernetes/bootstrap-kubeconfig");
-  const [aescbc, secretbox] = [next.aescbcEncryptionSecret, other.aescbcEncryptionSecret];
+  const aescbc = next.aescbcEncryptionSecret;
+  const secretbox = other.aescbcEncryptionSecret;
   return [
     row(
       { "machine.token": next.machineToken },
@@ -302,7 +303,8 @@ function secretRows(
 }
 
 function clusterRows(row: MakeRow, server: string): Row[] {
-  const [settings, manifests] = [get("kubernetescontrolplaneconfigs"), get("manifests")];
+  const settings = get("kubernetescontrolplaneconfigs");
+  const manifests = get("manifests");
   const extras = (node: Probe) =>
     node.talosctl("get", "manifests", "--namespace", "extras", "-o", "yaml");
   const kubelet = read("/etc/kubernetes/kubelet.yaml");

@@ -3,7 +3,8 @@ import { get, kubectl, type MakeRow, ofProcess, read, type Row, secret } from ".
 /** Settings of Kubernetes from Talos 1.x. subnets_test.ts has those for networks. */
 export function laterRows(row: MakeRow, running: MakeRow, server: string): Row[] {
   const kubelet = read("/etc/kubernetes/kubelet.yaml");
-  const [manifests, pods] = [get("manifests"), kubectl("pods", "-n", "kube-system")];
+  const manifests = get("manifests");
+  const pods = kubectl("pods", "-n", "kube-system");
   const cloud = { enabled: true, manifests: [`${server}/cloud`] };
   const admission = [{ name: "PodSecurity", configuration: { defaults: { warn: "privileged" } } }];
   return [

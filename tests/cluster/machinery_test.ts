@@ -13,8 +13,10 @@ import { findGo, run } from "../../mkimage/tools.ts";
 import { startNodes } from "../api/talos_client.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 
-const [ENDPOINT, WORKER] = ["10.0.2.15", "10.0.2.16"];
-const [PODS, SERVICES] = [["10.208.0.0/16"], ["10.112.0.0/16"]];
+const ENDPOINT = "10.0.2.15";
+const WORKER = "10.0.2.16";
+const PODS = ["10.208.0.0/16"];
+const SERVICES = ["10.112.0.0/16"];
 const PROGRAM = join(CACHE, "machinery");
 
 // deno-lint-ignore no-explicit-any
@@ -45,7 +47,8 @@ function differences(sent: unknown, decoded: Data | undefined, path: string): st
 
 /** Checks the output of `machinery resources`. Returns the decoded specs by plural and ID. */
 function decodedSpecs(text: string, refused: readonly string[] = []): Data {
-  const [specs, faults]: [Data, string[]] = [{}, []];
+  const specs: Data = {};
+  const faults: string[] = [];
   for (const [type, found] of Object.entries<Data>(parse(text))) {
     const { code, namespace, namespaceInTalos, sent, decoded } = found;
     const name = type.split(".")[0]!;

@@ -5,7 +5,9 @@ import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 import { BLOCK, type Document, documents, open } from "./documents.ts";
 import { neighbor, pod, type Sender } from "./paths.ts";
 
-const [FIRST, SECOND, THIRD] = ["10.0.2.15", "10.0.2.16", "10.0.2.17"] as const;
+const FIRST = "10.0.2.15";
+const SECOND = "10.0.2.16";
+const THIRD = "10.0.2.17";
 const CLIENT = "10.0.2.2/32";
 const NODES = "10.0.2.0/27";
 const NEIGHBOR = "10.0.2.66";

@@ -8,7 +8,10 @@ import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 import { clientOf, urlOf } from "./credentials.ts";
 import { withValues } from "./live_changes.ts";
 
-const [FIRST, SECOND, OLD, NEW] = ["10.0.2.15", "10.0.2.16", "10.0.2.17", "10.0.2.27"];
+const FIRST = "10.0.2.15";
+const SECOND = "10.0.2.16";
+const OLD = "10.0.2.17";
+const NEW = "10.0.2.27";
 const FOLLOW_MS = 4 * 60_000;
 
 containerTest(

@@ -2,7 +2,8 @@
 import assert from "node:assert/strict";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 
-const [MASTER, WORKER] = ["10.0.2.15", "10.0.2.16"];
+const MASTER = "10.0.2.15";
+const WORKER = "10.0.2.16";
 
 containerTest("a script for Talos 1.x names, reboots and resets a worker", async () => {
   await using cluster = await ContainerCluster.create({ name: "scripts", workers: 1 });

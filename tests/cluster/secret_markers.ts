@@ -85,7 +85,8 @@ async function readAsOperator(host: string, text: string): Promise<Map<string, s
 
 /** Afterwards, the first control plane has settings that fail. */
 export async function searchMarkers(cluster: ContainerCluster): Promise<void> {
-  const [node, { user }] = [cluster.masters[0]!, cluster];
+  const node = cluster.masters[0]!;
+  const { user } = cluster;
   const text = withMarkers(
     await Deno.readTextFile(join(cluster.path(node, "state"), "config.yaml")),
   );

@@ -12,7 +12,8 @@ import { bootWith, set } from "./_why.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 
 const LONG = { size: "long" } as const;
-const [MASTER, WORKER] = ["10.0.2.15", "10.0.2.16"];
+const MASTER = "10.0.2.15";
+const WORKER = "10.0.2.16";
 /** The kubelet removes all unused images every five minutes. */
 const FULL_DISK = { imageGCHighThresholdPercent: 1, imageGCLowThresholdPercent: 0 };
 /** Its first attempt after a boot can fail. The second then finds the images, the third removes them. */

@@ -9,7 +9,8 @@ import { Operator } from "./_sync.ts";
 import { ContainerCluster, containerTest } from "./containers.ts";
 
 const LONG = { size: "long" } as const;
-const [OLD, NEW] = [KUBERNETES_VERSION.replace(/\d+$/, "0"), KUBERNETES_VERSION];
+const OLD = KUBERNETES_VERSION.replace(/\d+$/, "0");
+const NEW = KUBERNETES_VERSION;
 const MASTER = "test-master-1";
 
 let cluster: ContainerCluster;
@@ -24,7 +25,9 @@ function setVersion(from: string, to: string): void {
 
 containerTest("sync creates a cluster, although it is killed", async () => {
   cluster = await ContainerCluster.create({
-    ...{ blank: true, workers: 1, flags: ["--kubernetes-version", OLD] },
+    blank: true,
+    workers: 1,
+    flags: ["--kubernetes-version", OLD],
     alias: (name) => name.replace(`:v${NEW}`, `:v${OLD}`),
   });
   operator = new Operator(cluster);

@@ -12,7 +12,9 @@ import { Operator } from "./_sync.ts";
 import { ContainerCluster, containerTest } from "./containers.ts";
 
 const LONG = { size: "long" } as const;
-const [FIRST, SECOND, THIRD] = ["test-master-1", "test-master-2", "test-master-3"];
+const FIRST = "test-master-1";
+const SECOND = "test-master-2";
+const THIRD = "test-master-3";
 const WORKER = "test-worker-1";
 
 let cluster: ContainerCluster;

@@ -6,7 +6,9 @@ import { installClient, PROGRAM } from "../api/talos_client.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 
 const UNSUPPORTED = "---\napiVersion: v1alpha1\nkind: SideroLinkConfig\n";
-const [ENDPOINT, WORKER, UNUSED] = ["10.0.2.15", "10.0.2.16", "10.0.2.99"];
+const ENDPOINT = "10.0.2.15";
+const WORKER = "10.0.2.16";
+const UNUSED = "10.0.2.99";
 const LIMIT_MS = 120_000;
 const PATCH = `cluster: {secretboxEncryptionSecret: "${btoa("k".repeat(32))}"}
 ---
@@ -36,7 +38,8 @@ containerTest("talosctl 1.12 changes only the node that it names, and only as as
     async () => assert.match(await client(`services -n ${WORKER}`), /apid/),
     LIMIT_MS,
   );
-  const [ofEndpoint, first] = [await saved(ENDPOINT), await saved(WORKER)];
+  const ofEndpoint = await saved(ENDPOINT);
+  const first = await saved(WORKER);
   const next = `${first}# changed\n`;
 
   await client(`reset -n ${UNUSED} --graceful=false --timeout 5s`);

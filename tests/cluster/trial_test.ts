@@ -121,7 +121,8 @@ containerTest("a node that is killed during a trial returns to its old configura
 
 /** Kills a node at a random moment of a valid change. Returns what became of the change. */
 async function killDuringChange(node: string, round: number): Promise<string> {
-  const [before, { number }] = [await saved(node), await lastChange(node)];
+  const before = await saved(node);
+  const { number } = await lastChange(node);
   const operations: PatchOperation[] = [
     { op: "add", path: "/machine/network/hostname", value: `round-${round}` },
   ];
@@ -151,7 +152,8 @@ containerTest("nodes that are killed at 21 random moments run a whole configurat
 
 containerTest("a node reboots again to undo a wrong address that came with a reboot", async () => {
   const node = NODES[0];
-  const [before, boots] = [await saved(node), await cluster.boots(node)];
+  const before = await saved(node);
+  const boots = await cluster.boots(node);
   assert.equal((await send(node, eth0(staticAddress("10.0.9.15/24")), "reboot")).code, 0);
   await eventually(async () => assert.equal(await cluster.boots(node), boots + 2));
   assert.match((await lastChange(node)).detail, /no default gateway responds/);

@@ -18,7 +18,8 @@ interface Scene {
 
 type Failure = readonly [ProblemCode, (scene: Scene) => Promise<unknown>];
 
-const [FIRST, SECOND] = ["10.0.2.15", "10.0.2.16"];
+const FIRST = "10.0.2.15";
+const SECOND = "10.0.2.16";
 const DEFAULT_ROUTE = [{ network: "0.0.0.0/0", gateway: HOST }];
 const WRONG_TOKEN = "abcdef.0123456789abcdef";
 

@@ -37,7 +37,9 @@ export class Writers implements AsyncDisposable {
   async #write(node: string, kube: KubeClient): Promise<void> {
     const { signal } = this.#stop;
     for (let count = 0; !signal.aborted; count++) {
-      const [name, after, round] = [`${node}-${count}`, this.#revision, this.round];
+      const name = `${node}-${count}`;
+      const after = this.#revision;
+      const round = this.round;
       const object = { metadata: { name, labels: { round: `${round}` } } };
       try {
         const { metadata } = await kube.create<Stored>(CONFIG_MAPS, PLACE, object, { signal });

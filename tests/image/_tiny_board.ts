@@ -24,7 +24,10 @@ const LOADED_IMAGE = Uint8Array.fromHex("a1311b5b6295d2118e3f00a0c969723b");
 /** Returns an EFI program with the header of Documentation/arch/arm64/booting.rst. */
 function tinyKernel(name: string): Uint8Array {
   const bytes = Buffer.alloc(2048);
-  const [pe, optional, section, code] = [64, 88, 328, 512];
+  const pe = 64;
+  const optional = 88;
+  const section = 328;
+  const code = 512;
   const fields = (at: number, ...values: number[]) =>
     values.forEach((value, i) => bytes.writeUInt32LE(value, at + 4 * i));
   bytes.write("MZ");

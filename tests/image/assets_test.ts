@@ -38,7 +38,8 @@ assetTest(
     const { privateKey } = await developmentKeys(KEY_DIR);
     const build = async (name: string) =>
       await buildInstaller({ ...await commonOptions(), privateKey, output: join(directory, name) });
-    const [one, two] = [await build("a"), await build("b")];
+    const one = await build("a");
+    const two = await build("b");
     assert.equal(one.manifest.digest, two.manifest.digest);
     const { layers } = await one.layout.manifest(one.manifest);
     await run("tar", ["-xf", one.layout.path(layers[0]!.digest), "-C", directory]);
@@ -98,7 +99,8 @@ assetTest("mkimage iso reproducibly creates an image for CDs and disks", async (
 
 assetTest("mkimage iso signs reproducibly for Secure Boot", async (directory) => {
   const output = join(directory, "node.iso");
-  const [key, crt] = [join(directory, "boot.key"), join(directory, "boot.crt")];
+  const key = join(directory, "boot.key");
+  const crt = join(directory, "boot.crt");
   await run("openssl", [
     ...["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=boot key"],
     ...["-days", "2", "-keyout", key, "-out", crt],

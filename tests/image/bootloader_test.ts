@@ -98,7 +98,8 @@ abstract class Machine {
   }
 
   async #write(version: string, plan: (release: NewRelease) => BootStep[]): Promise<void> {
-    const [path, program] = [join(this.directory, "boot.efi"), this.program(version)];
+    const path = join(this.directory, "boot.efi");
+    const program = this.program(version);
     await Deno.writeFile(path, program);
     const release = { version, options: OPTIONS, sectors: kernelSectors(program) };
     await applyPlan(this.esp, plan(release), path);
@@ -152,7 +153,8 @@ abstract class GrubMachine extends Machine {
 
   /** Copies `esp` to the disk, starts it, and copies back what GRUB has written. */
   async run(more = "") {
-    const [place, env] = [`${this.disk.path}@@1M`, { MTOOLS_SKIP_CHECK: "1" }];
+    const place = `${this.disk.path}@@1M`;
+    const env = { MTOOLS_SKIP_CHECK: "1" };
     const fat = { offsetBytes: MIB, sizeBytes: 4 * MIB, label: "EFI", epochSeconds: 1e9 };
     await makeFat(this.disk.path, [], { ...fat, bits: 12 });
     const tops = ["EFI", "loader"].map((name) => join(this.esp, name));

@@ -23,7 +23,10 @@ if (Deno.env.get("TEST_SIZE") === "long") {
     const compiler = await oldCompiler(await directory());
     let said = "";
     const build: ReleaseBuild = {
-      ...{ archs: [ARCHS.amd64], assets: new Set(["talosctl"]), compiler, compression: "strong" },
+      archs: [ARCHS.amd64],
+      assets: new Set(["talosctl"]),
+      compiler,
+      compression: "strong",
       stamp: { ...await buildStamp(), imagePrefix: "example.test" },
       key: (await makeKeys(await directory())).privateKey,
       output: await directory(),
@@ -61,7 +64,8 @@ if (Deno.env.get("TEST_SIZE") === "long") {
         await Deno.mkdir(dirname(join(compiler.directory, name)), { recursive: true });
         await Deno.writeFile(join(compiler.directory, name), zip);
       }
-      const [script, output] = [join(build.work, "talosctl.js"), join(build.work, "other")];
+      const script = join(build.work, "talosctl.js");
+      const output = join(build.work, "other");
       await crossCompile({ ...compiler, denort: undefined }, script, output, TARGETS[1]!);
       assert.match(await run(output, ["version", "--client"]), /\(compiled\)/);
     });

@@ -9,11 +9,26 @@ import { noImage } from "./built.ts";
 
 /** The PCI ID of a device for each driver. */
 const DEVICES = {
-  ...{ mpi3mr: "1000:00A5", megaraid_sas: "1000:10E2", vmd: "8086:28C0", pm80xx: "11F8:8001" },
-  ...{ qla2xxx: "1077:2281", lpfc: "10DF:F400", fnic: "1137:0045", ufshcd_pci: "8086:54FF" },
-  ...{ bnx2: "14E4:1639", bnx2x: "14E4:168E", bnxt_en: "14E4:1760", qede: "1077:8070" },
-  ...{ idpf: "8086:1452", ionic: "1DD8:1002", mana: "1414:00BA", dwmac_intel: "8086:4B32" },
-  ...{ r8169: "10EC:8126", ice: "8086:12D2", tulip: "1011:0009", BusLogic: "104B:1040" },
+  mpi3mr: "1000:00A5",
+  megaraid_sas: "1000:10E2",
+  vmd: "8086:28C0",
+  pm80xx: "11F8:8001",
+  qla2xxx: "1077:2281",
+  lpfc: "10DF:F400",
+  fnic: "1137:0045",
+  ufshcd_pci: "8086:54FF",
+  bnx2: "14E4:1639",
+  bnx2x: "14E4:168E",
+  bnxt_en: "14E4:1760",
+  qede: "1077:8070",
+  idpf: "8086:1452",
+  ionic: "1DD8:1002",
+  mana: "1414:00BA",
+  dwmac_intel: "8086:4B32",
+  r8169: "10EC:8126",
+  ice: "8086:12D2",
+  tulip: "1011:0009",
+  BusLogic: "104B:1040",
 };
 const FIRMWARE = ["bnx2/bnx2-mips-09-6.2.1b.fw", "intel/ice/ddp/ice.pkg", "rtl_nic/rtl8125b-2.fw"];
 

@@ -62,7 +62,8 @@ function isForTests(file: string): boolean {
 }
 
 function machinedFault(from: string, to: string, source: string): string | undefined {
-  const [rank, targetRank] = [machinedRank(from), machinedRank(to)];
+  const rank = machinedRank(from);
+  const targetRank = machinedRank(to);
   if (rank === undefined) return `Cannot place cmd/machined/${from}: add it to MACHINED_ORDER`;
   if (targetRank === undefined || targetRank <= rank) return undefined;
   return `Cannot import "${source}": in machined, ${to} builds on ${from}, not the other way`;

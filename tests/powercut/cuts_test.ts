@@ -8,7 +8,10 @@ function write(offset: number, more: Partial<LogEntry> = {}): LogEntry {
   return { kind: "write", offset, length: 4096, dataAt: offset, durable: false, ...more };
 }
 
-const [A, B, C, D] = [write(0), write(4096), write(8192), write(0, { durable: true })];
+const A = write(0);
+const B = write(4096);
+const C = write(8192);
+const D = write(0, { durable: true });
 const EPOCHS = epochsOf([FLUSH, A, B, FLUSH, FLUSH, C, D, FLUSH]);
 
 Deno.test("epochsOf() splits writes at flushes and includes those after the last one", () => {

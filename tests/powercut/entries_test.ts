@@ -8,7 +8,9 @@ function entry(slot: "a" | "b", generation: number, triesLeft?: number) {
   return readEntry(entryFile(options), entryText(options))!;
 }
 
-const [OLD, NEW, TRIED] = [entry("a", 1), entry("b", 2, 1), entry("b", 2, 0)];
+const OLD = entry("a", 1);
+const NEW = entry("b", 2, 1);
+const TRIED = entry("b", 2, 0);
 
 Deno.test("startedEntry() returns the newest entry, on trial or not", () => {
   assert.equal(startedEntry([OLD, entry("b", 2)], () => true)?.program, slotProgram("b"));

@@ -42,7 +42,10 @@ async function faultsOf(
 ): Promise<{ readonly cuts: number; readonly faults: string[]; readonly formatting: number[] }> {
   await using scratch = await tempDir();
   const file = (name: string) => join(scratch.path, name);
-  const [before, disk, copy, logFile] = [file("before"), file("disk"), file("copy"), file("log")];
+  const before = file("before");
+  const disk = file("disk");
+  const copy = file("copy");
+  const logFile = file("log");
   await Deno.writeFile(before, new Uint8Array());
   await Deno.truncate(before, SIZE);
   await prepare(before);

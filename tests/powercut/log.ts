@@ -51,7 +51,8 @@ export async function readLog(
     const view = new DataView((await log.read(at, sectorBytes)).buffer);
     const number = (offset: number) => Number(view.getBigUint64(offset, true)) * sectorBytes;
     const flags = view.getBigUint64(ENTRY.flags, true);
-    const [offset, length] = [number(ENTRY.sector), number(ENTRY.sectors)];
+    const offset = number(ENTRY.sector);
+    const length = number(ENTRY.sectors);
     const has = (flag: bigint) => (flags & flag) !== 0n;
     at += sectorBytes;
     // A write with a preceding flush: the earlier writes become durable before this one.

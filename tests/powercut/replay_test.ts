@@ -12,12 +12,10 @@ function change(offset: number, dataAt: number, kind: "write" | "discard" = "wri
 
 /** Each sector of the log is filled with its number. */
 const LOG = memoryDisk(Uint8Array.from({ length: 4096 }, (_, i) => i >> 9));
-const [A, B, C, D] = [
-  change(0, 512),
-  change(512, 1024),
-  change(0, 1536),
-  change(512, 0, "discard"),
-];
+const A = change(0, 512);
+const B = change(512, 1024);
+const C = change(0, 1536);
+const D = change(512, 0, "discard");
 const EPOCHS = epochsOf([A, B, FLUSH, C, D, FLUSH]);
 
 Deno.test("Replay restores the disk after each flush, and returns the changes since the previous state", async () => {

@@ -41,7 +41,8 @@ function release(slot: "a" | "b"): FatFiles {
 
 /** Creates a disk with one release, and a copy with a second one. */
 async function makeDisks(directory: string): Promise<[string, string]> {
-  const [old, next] = [join(directory, "old"), join(directory, "new")];
+  const old = join(directory, "old");
+  const next = join(directory, "new");
   await partition(old, { manifestText: "one" }, 768 * MIB, nodePartitions);
   await makeFat(old, release("a"), ESP);
   await copyDisk(old, next);
@@ -58,7 +59,8 @@ async function makeDisks(directory: string): Promise<[string, string]> {
  * entries.
  */
 async function commandsFrom(old: string, next: string): Promise<[string[], string[]]> {
-  const [before, after] = [await Deno.readFile(old), await Deno.readFile(next)];
+  const before = await Deno.readFile(old);
+  const after = await Deno.readFile(next);
   const entry = new TextEncoder().encode("sort-key node");
   const parts: [string[], string[]] = [[], []];
   for (let at = MIB; at < MIB + ESP.sizeBytes; at += 4096) {
@@ -76,7 +78,8 @@ async function commandsFrom(old: string, next: string): Promise<[string[], strin
 
 /** Runs these commands on a copy of the disk in QEMU, which records the log. */
 async function record(directory: string, disk: string, commands: readonly string[]) {
-  const [copy, log] = [join(directory, "recorded.raw"), join(directory, "log")];
+  const copy = join(directory, "recorded.raw");
+  const log = join(directory, "log");
   await copyDisk(disk, copy);
   await Deno.writeFile(log, new Uint8Array());
   await logged(copy, log, commands);

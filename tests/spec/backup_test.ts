@@ -53,7 +53,9 @@ const launcher: BackupDeps["launcher"] = {
   launch: async (role) =>
     new Deno.Command(Deno.execPath(), {
       args: ["run", "-A", "--quiet", join(ROOT, "cmd/node/main.ts"), role],
-      ...{ stdin: "piped", stdout: "piped", stderr: "piped" },
+      stdin: "piped",
+      stdout: "piped",
+      stderr: "piped",
     }).spawn(),
 };
 
@@ -73,7 +75,10 @@ test("backups in a bucket", async (t) => {
   const source = { isForced: false, clusterName: "my demo", etcd: target };
   const job = (changes: Partial<BackupJob["settings"]> = {}, other = {}) =>
     runJob({
-      ...{ settings: { ...settings, ...changes }, http: {}, folder: FOLDER, testsWrite: false },
+      settings: { ...settings, ...changes },
+      http: {},
+      folder: FOLDER,
+      testsWrite: false,
       signingKey: signingKey(secrets)!,
       source: { ...source, secrets: encodeSecrets(secrets), ...other },
     }, () => {});
@@ -220,7 +225,8 @@ test("backups in a bucket", async (t) => {
       const done = (
         call: string,
       ) => (calls.push(call), { messages: [{ hadData: true, metadata: {} }] });
-      const [own, worker] = ["10.0.0.1", "10.0.0.2"];
+      const own = "10.0.0.1";
+      const worker = "10.0.0.2";
       const nodes = [{ address: own, ready: true, heartbeatAge: {} }, {
         address: worker,
         name: "w",

@@ -23,7 +23,10 @@ async function setUp(cause?: string) {
   const config = new ConfigStore();
   config.accept(FIRST, () => {});
   const changes = new ConfigChanges({
-    ...{ config, savedConfig: config.saved, clock: systemClock, log: () => {} },
+    config,
+    savedConfig: config.saved,
+    clock: systemClock,
+    log: () => {},
     machineFault: () => Promise.resolve(undefined),
     prepareState: () => Promise.resolve(),
     power: { request: () => assert.fail("the node reboots") },
@@ -35,7 +38,8 @@ async function setUp(cause?: string) {
   });
   const resourceOf = (text = "") => ({ spec: { yaml: new TextEncoder().encode(text) } });
   const running = () => ({ resource: resourceOf(config.running.value?.text) });
-  const [pki, home] = [await testPki(), await Home.make()];
+  const pki = await testPki();
+  const home = await Home.make();
   const server = await TestNode.start(pki, (router) => {
     router.service(MachineService, configurationApi({ changes }));
     router.service(ConfigurationService, configurationService({ changes }));

@@ -191,7 +191,8 @@ testsWith("etcd", "kube-apiserver")(
           order.push(identity);
           await new Promise<void>((resolve) => held.addEventListener("abort", () => resolve()));
         });
-      const [one, two] = [new AbortController(), new AbortController()];
+      const one = new AbortController();
+      const two = new AbortController();
       const first = run("one", one.signal);
       await until("the first", () => Promise.resolve(order.length === 1));
       const second = run("two", two.signal);
@@ -269,7 +270,8 @@ testsWith("etcd", "kube-apiserver")(
 
     await test.step("the retry annotation resumes the upgrade, which survives restarts of the manager and the API server", async () => {
       nodes[2]!.fails = false;
-      const [reboot, pulled] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
+      const reboot = Promise.withResolvers<void>();
+      const pulled = Promise.withResolvers<void>();
       nodes[2]!.held = reboot.promise;
       nodes[3]!.pulled = pulled.promise;
       const metadata = { annotations: { [RETRY_ANNOTATION]: "1" } };

@@ -17,7 +17,8 @@ import { Home, type Run } from "./spec.ts";
 
 type Answer = Exclude<MessageInitShape<typeof NodeProblemsSchema>, { $typeName: string }>;
 
-const [C, W] = ["10.0.0.1", "10.0.0.2"];
+const C = "10.0.0.1";
+const W = "10.0.0.2";
 
 /** A control plane, which is the endpoint, and a worker. Tests change its properties. */
 class Cluster {
@@ -130,7 +131,8 @@ Deno.test("talosctl health lets the nodes probe, and waits for a probe that has 
 Deno.test("talosctl why tells a machine that is off from a blocked port and a small MTU", async () => {
   const cluster = new Cluster();
   delete cluster.answers[W];
-  const [ping, mtu] = [{ name: "ping" }, { name: "mtu", detail: "packets of 1200 bytes pass" }];
+  const ping = { name: "ping" };
+  const mtu = { name: "mtu", detail: "packets of 1200 bytes pass" };
   const tcp = { name: "tcp", detail: "port 50000 does not answer" };
   const cases: [Cluster["steps"], RegExp][] = [
     [undefined, /\[node\.unreachable\]\n {2}What: +timed out\n/],

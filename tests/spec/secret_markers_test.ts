@@ -83,7 +83,9 @@ Deno.test("no error about a secret field quotes its value", () => {
 
 Deno.test("the controllers copy secrets only into sensitive resources, and log none", async () => {
   const over = new AbortController();
-  const [events, logs, store] = [new EventRing(), new LogStore(), new ConfigStore()];
+  const events = new EventRing();
+  const logs = new LogStore();
+  const store = new ConfigStore();
   const services = new ServiceManager({ events });
   const ids = ["etcd", "kubelet", "networkd", "timed"];
   const health = { initialDelayMs: 0, check: () => Promise.resolve() };
@@ -92,7 +94,10 @@ Deno.test("the controllers copy secrets only into sensitive resources, and log n
   const parts = { config: store, clock: systemClock };
   const runtime = nodeRuntime({ ...parts, logs, network: () => ReadableStream.from([]) });
   const controllers = resourceControllers({
-    ...{ ...parts, events, services, network: runtime.network },
+    ...parts,
+    events,
+    services,
+    network: runtime.network,
     hostNames: () => ({ hostname: "node-a", addresses: ["10.5.0.2"] }),
     isClockRight: () => true,
     kubernetes: {

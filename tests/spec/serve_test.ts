@@ -168,7 +168,8 @@ rootTest(
 Deno.test("serve refuses a changed release before it opens its port", async () => {
   await using home = await Home.make();
   using taken = Deno.listen({ hostname: "127.0.0.1", port: 0 });
-  const [release, key] = [home.at("release"), home.at("key")];
+  const release = home.at("release");
+  const key = home.at("key");
   await Deno.writeTextFile(key, await signedFolder(release, FILES));
   async function refuses(pattern: RegExp) {
     const flags = ["--boot=false", "--address=127.0.0.1", `--port=${taken.addr.port}`];

@@ -21,7 +21,8 @@ import { Home } from "./spec.ts";
 
 Deno.test("talosctl sync makes no call to a false server in maintenance mode", async () => {
   await using home = await Home.make();
-  const [ip, calls] = [freeAddress(), [] as string[]];
+  const ip = freeAddress();
+  const calls: string[] = [];
   await using _ = await TestNode.start(
     await testPki(),
     (router) => {
@@ -71,7 +72,8 @@ testsWith("etcd")(
     const member = await etcd.start({ name: "a" });
     using client = etcd.client(member);
     await retry(() => checkHealth(client), { pauseMs: 100, limitMs: 120_000 });
-    const [pki, changed] = [await testPki(), [] as string[]];
+    const pki = await testPki();
+    const changed: string[] = [];
     const started = Promise.withResolvers<void>();
     const state = { machineType: "controlplane", etcd: EtcdState.QUORUM };
     await using node = await TestNode.start(pki, (router) => {

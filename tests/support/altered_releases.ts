@@ -127,7 +127,8 @@ async function earlyStage(fault: Fault, manifest: ImageManifest): Promise<Record
 /** Returns an empty root filesystem and its signed manifest. */
 async function emptyImage(manifest: ImageManifest): Promise<Record<string, Bytes>> {
   await using work = await tempDir("empty-image-");
-  const [tree, rootfs] = [join(work.path, "tree"), join(work.path, "rootfs.sqsh")];
+  const tree = join(work.path, "tree");
+  const rootfs = join(work.path, "rootfs.sqsh");
   await Deno.mkdir(tree);
   await makeSquashfs(tree, rootfs, 0);
   const verity = await appendVerity(rootfs);

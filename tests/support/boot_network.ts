@@ -73,7 +73,8 @@ export class BootNetwork implements AsyncDisposable {
     more: string[] = [],
   ): Promise<Program> {
     const directory = await Deno.makeTempDir({ dir: this.user.home });
-    const [disk, tap] = [join(directory, "disk"), `tap${directory.slice(-6)}`];
+    const disk = join(directory, "disk");
+    const tap = `tap${directory.slice(-6)}`;
     await this.cable.atNode("truncate", "-s", "12G", disk);
     await this.cable.ipNode("tuntap", "add", tap, "mode", "tap");
     await this.cable.ipNode("link", "set", tap, "up", "master", "br0");

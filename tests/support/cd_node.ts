@@ -64,7 +64,8 @@ export async function startCdNode(
   const { version: tag } = await builtManifest(image);
   const images = { [tag]: await installerOf(image, join(directory, "this")) };
   const registry = started.use(serveInstallers(images));
-  const [disk, cd] = [join(directory, "disk.raw"), await makeCd(directory, cdArguments, image)];
+  const disk = join(directory, "disk.raw");
+  const cd = await makeCd(directory, cdArguments, image);
   await blankDisk(disk, sizeBytes);
   let config = "";
   const node = started.use(

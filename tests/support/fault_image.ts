@@ -17,7 +17,8 @@ export async function faultMachine(path: string): Promise<{ image: string; args:
 /** Returns the bundle of faults/node.ts, with the compiled faults/forker.c embedded as base64. */
 async function faultProgram(): Promise<string> {
   await using work = await tempDir("fault-image-");
-  const [forker, node] = [join(work.path, "forker"), join(work.path, "node.js")];
+  const forker = join(work.path, "forker");
+  const node = join(work.path, "node.js");
   await run("gcc", ["-static", "-O2", "-s", "-o", forker, "tests/support/faults/forker.c"], {
     cwd: ROOT,
   });

@@ -38,7 +38,8 @@ export async function iscsiTargets(
   );
   return async (name) => {
     const env = { LD_LIBRARY_PATH: libraries.join(":"), TGT_IPC_SOCKET: join(directory, name) };
-    const [iqn, disk] = [`iqn.2019-10.test:${name}`, join(directory, `${name}.img`)];
+    const iqn = `iqn.2019-10.test:${name}`;
+    const disk = join(directory, `${name}.img`);
     await blankDisk(disk, 64 << 20);
     const probe = Deno.listen({ hostname: "127.0.0.1", port: 0 });
     const { port } = probe.addr;

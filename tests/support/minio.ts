@@ -29,8 +29,11 @@ export class Minio implements AsyncDisposable {
     this.#child = new Deno.Command(condaProgram("minio"), {
       args: ["server", "--address", `127.0.0.1:${this.port}`, join(this.directory, "minio")],
       env: {
-        ...{ MINIO_ROOT_USER: this.s3.accessKeyId, MINIO_ROOT_PASSWORD: this.s3.secretAccessKey },
-        ...{ MINIO_BROWSER: "off", MINIO_UPDATE: "off", MINIO_DOMAIN: "localhost" },
+        MINIO_ROOT_USER: this.s3.accessKeyId,
+        MINIO_ROOT_PASSWORD: this.s3.secretAccessKey,
+        MINIO_BROWSER: "off",
+        MINIO_UPDATE: "off",
+        MINIO_DOMAIN: "localhost",
         HOME: this.directory,
       },
       stdout: "null",

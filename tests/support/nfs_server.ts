@@ -9,16 +9,14 @@ const ROOT = 1;
 const MAX_TRANSFER = 65536;
 /** Supported procedures of the protocol. */
 const NFS = {
-  ...{
-    null: 0,
-    getAttributes: 1,
-    setAttributes: 2,
-    lookUp: 3,
-    access: 4,
-    read: 6,
-    write: 7,
-    create: 8,
-  },
+  null: 0,
+  getAttributes: 1,
+  setAttributes: 2,
+  lookUp: 3,
+  access: 4,
+  read: 6,
+  write: 7,
+  create: 8,
   remove: 12,
   readDir: 16,
   readDirPlus: 17,
@@ -165,7 +163,8 @@ export class NfsServer implements AsyncDisposable {
       case NFS.access:
         return Buffer.concat([numbers(OK), after(), numbers(call.number())]);
       case NFS.read: {
-        const [from, count] = [call.long(), call.number()];
+        const from = call.long();
+        const count = call.number();
         const part = file!.content.subarray(from, from + count);
         const isEnd = from + part.length >= file!.content.length;
         return Buffer.concat([

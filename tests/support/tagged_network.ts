@@ -50,7 +50,8 @@ export interface TaggedNetwork extends AsyncDisposable {
 
 /** Starts a network. Its sockets are in `directory`. */
 export async function taggedNetwork(directory: string, id: number): Promise<TaggedNetwork> {
-  const [uplink, members] = [new Set<net.Socket>(), new Set<net.Socket>()];
+  const uplink = new Set<net.Socket>();
+  const members = new Set<net.Socket>();
   const servers = [
     await listen(join(directory, "uplink.sock"), uplink, members, (packet) => addTag(packet, id)),
     await listen(

@@ -80,11 +80,9 @@ export function volumeObjects(nfsPort: number): readonly unknown[] {
         spec: { ...access, capacity: size, ...source },
       },
       {
-        ...{
-          apiVersion: "v1",
-          kind: "PersistentVolumeClaim",
-          metadata: { name, namespace: SYSTEM },
-        },
+        apiVersion: "v1",
+        kind: "PersistentVolumeClaim",
+        metadata: { name, namespace: SYSTEM },
         spec: { ...access, volumeName: name, resources: { requests: size } },
       },
     ]),

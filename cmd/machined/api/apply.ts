@@ -88,7 +88,8 @@ export function modeOf(
 
 /** @throws {ConnectError} if the request has two different modes */
 function requestedMode(request: ApplyConfigurationRequest): ApplyMode | "auto" | "try" {
-  const [byFlags, byMode] = [modeOf(request), MODES[request.mode]];
+  const byFlags = modeOf(request);
+  const byMode = MODES[request.mode];
   // On the wire, `reboot` is the same as no value.
   if (byMode === "reboot") return byFlags;
   if (byFlags === "reboot" || byFlags === byMode) return byMode;

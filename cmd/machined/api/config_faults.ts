@@ -53,7 +53,8 @@ async function etcdCaFault(
   next: MachineConfig,
   data: Machine["etcd"]["data"],
 ): Promise<string | undefined> {
-  const [before, after] = [running.cluster.etcd?.ca, next.cluster.etcd?.ca];
+  const before = running.cluster.etcd?.ca;
+  const after = next.cluster.etcd?.ca;
   // Another check refuses a configuration without the CA.
   if (!after?.crt || !after.key || after.crt === before?.crt) return undefined;
   try {

@@ -44,8 +44,10 @@ Deno.test("memberFault() accepts another CA for etcd only in steps with which th
   };
   const now = new Date();
   const request = { kind: "ecdsa-p256", subject: { organization: ["etcd"] }, now } as const;
-  const [a, b] = [config.cluster.etcd!.ca, await createCa(request)];
-  const [accepting, issuing] = [{ ...a, crt: a.crt + b.crt }, { ...b, crt: b.crt + a.crt }];
+  const a = config.cluster.etcd!.ca;
+  const b = await createCa(request);
+  const accepting = { ...a, crt: a.crt + b.crt };
+  const issuing = { ...b, crt: b.crt + a.crt };
   await checkOrigin(data, a.crt);
   assert.match(await fault(a, b), /^cluster\.etcd\.ca: etcd has not started with this CA/);
   const expired = await renewCa(a, new Date(now.getTime() - hoursMs(100_000)));

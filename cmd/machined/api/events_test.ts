@@ -15,7 +15,8 @@ async function take<T>(stream: AsyncIterable<T>, count: number): Promise<T[]> {
 }
 
 Deno.test("eventsApi() sends 1.x an empty event, past events, and then the status", async () => {
-  const [events, state] = [new EventRing(), new MemoryState()];
+  const events = new EventRing();
+  const state = new MemoryState();
   const status = { ready: true, unmetConditions: [] };
   await put(state, MachineStatus, MACHINE_STATUS, { stage: "running", status });
   for (let i = 0; i < 50; i++) events.publish(SequenceEventSchema, { sequence: "boot" });

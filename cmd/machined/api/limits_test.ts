@@ -44,7 +44,8 @@ Deno.test("limitedRoutes() queues the calls of a client above its limit, without
   };
   const calls = Array.from({ length: 8 }, () => list("A", "early"));
   await Promise.all(calls.map(({ first }) => first));
-  const [abandoned, late] = [list("A", "abandoned"), list("A", "late")];
+  const abandoned = list("A", "abandoned");
+  const late = list("A", "late");
   await list("B", "other").first;
   assert.deepEqual(started, [...Array<string>(8).fill("early"), "other"]);
   abandoned.end();

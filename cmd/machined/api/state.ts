@@ -87,7 +87,8 @@ export function stateService(resources: Talos1Resources): ServiceImpl<typeof Sta
       const one = id === undefined ? {} : { id };
       const events = state.watch(kind, { ...one, signal });
       // Both see the same resources, because no other code runs between the two calls.
-      const [listed, first] = [state.list(kind), events.next()];
+      const listed = state.list(kind);
+      const first = events.next();
       first.catch(() => {});
       let existing = id === undefined ? (await listed).length : -1;
       const sendsExisting = options?.bootstrapContents ?? false;

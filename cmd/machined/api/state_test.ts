@@ -13,7 +13,8 @@ const READER = { headers: { "talos-role": "os:reader" } };
 function setUp(...sources: Source[]) {
   const state = new MemoryState();
   const resources = testResources({ state, computed: new ComputedKinds(state, sources) });
-  const [handlers, { catalog }] = [stateService(resources), resources];
+  const handlers = stateService(resources);
+  const { catalog } = resources;
   const transport = createRouterTransport(({ service }) => void service(State, handlers));
   return { state, catalog, client: createClient(State, transport) };
 }

@@ -48,7 +48,8 @@ Deno.test("storageService() lists only disks, with size, model and serial number
 
 rootTest("storageService() wipes a disk only if nothing uses it", async () => {
   await using folder = await tempDir();
-  const [file, sizeBytes] = [`${folder.path}/disk`, 40 << 20];
+  const file = `${folder.path}/disk`;
+  const sizeBytes = 40 << 20;
   await writeFile(file, new Uint8Array(sizeBytes).fill(7));
   using loop = attachLoop(file, { autoclear: true });
   const name = loop.path.slice("/dev/".length);

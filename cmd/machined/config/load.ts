@@ -110,7 +110,8 @@ async function refuseReplaced(
   fetched: RunningConfig,
 ): Promise<void> {
   if (fetched.text === saved.text) return;
-  const [present, next] = [credentialsOf(saved.config), credentialsOf(fetched.config)];
+  const present = credentialsOf(saved.config);
+  const next = credentialsOf(fetched.config);
   const fields = await config.replaced.returning(savedConfig, present, next);
   if (fields.length === 0) return;
   throw new Error(

@@ -167,14 +167,19 @@ async function stepsOf(pods: Record<string, string[]>, orders: Record<string, St
     service(RuntimeService, {
       listPodSandbox: () => ({
         items: Object.keys(pods).map((id) => ({
-          ...{ id, metadata: { uid: id }, state: PodSandboxState.SANDBOX_READY },
+          id,
+          metadata: { uid: id },
+          state: PodSandboxState.SANDBOX_READY,
           annotations: { "kubernetes.io/config.source": id === "static" ? "file" : "api" },
         })),
       }),
       listContainers: () => ({
         containers: Object.entries(pods).flatMap(([podSandboxId, names]) =>
           names.map((name) => ({
-            ...{ id: name, podSandboxId, metadata: { name }, annotations },
+            id: name,
+            podSandboxId,
+            metadata: { name },
+            annotations,
             state: ContainerState.CONTAINER_RUNNING,
           }))
         ),

@@ -161,7 +161,8 @@ export class BootLogs {
     const services = [...this.deps.logs.buffers].filter(([id]) => SAVED_NAME.test(id));
     const all = [[KERNEL_LOG, this.#kernel] as const, ...services];
     for (const [id, buffer] of all.slice(0, BOOT_LOG_LIMITS.logs)) {
-      const [start, end] = [this.#positions.get(id) ?? 0, buffer.writtenBytes];
+      const start = this.#positions.get(id) ?? 0;
+      const end = buffer.writtenBytes;
       if (start === end || !this.#isOpen) continue;
       await this.#append(number, id, buffer.since(start, 2 * BOOT_LOG_LIMITS.fileBytes));
       this.#positions.set(id, end);

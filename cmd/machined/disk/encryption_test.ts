@@ -296,7 +296,9 @@ testUnless(noSwtpm, "openEncrypted() replaces a key of the TPM if another key op
 testUnless(noSwtpm, "keyFault() refuses a new key that the machine cannot seal", async () => {
   await using folder = await tempDir();
   const machine = (tpm: object) => ({
-    ...{ type: "join", token: "", certSANs: [] },
+    type: "join",
+    token: "",
+    certSANs: [],
     systemDiskEncryption: { state: { ...SECRET, keys: [{ slot: 0, tpm }] } },
   });
   const sources = {

@@ -47,7 +47,8 @@ export function placeEphemeral(deps: EphemeralPlaceDeps, clock: Pick<Clock, "sle
       const { EPHEMERAL: own, EFI } = systemDisk(devices)?.partitions ?? {};
       // The marker of an interrupted format is at the end of the partition, so it must not move.
       if (!own || !EFI || own.unfinished) return;
-      const [wanted, fault] = [deps.provisioning(), deps.provisioningFault()];
+      const wanted = deps.provisioning();
+      const fault = deps.provisioningFault();
       if (fault !== undefined) {
         if (own.blank) throw new Error(`Cannot create /var as configured: ${fault}`);
         return;

@@ -9,7 +9,8 @@ import { unmountOverlayFilesystems } from "./unmount.ts";
 /** A node with a read-only /opt that has one plugin. Only its /var outlasts `boot`. */
 async function makeNode() {
   const base = await Deno.makeTempDir({ prefix: "overlays-" });
-  const [root, disk] = [`${base}/root`, `${base}/disk`];
+  const root = `${base}/root`;
+  const disk = `${base}/disk`;
   for (const path of [root, disk]) await Deno.mkdir(path);
   const lines: string[] = [];
   let isUp = false;

@@ -28,8 +28,10 @@ export interface SystemDisk {
 export function systemDisk(devices: readonly BlockDevice[]): SystemDisk | undefined {
   const named = (label: NodePartition) =>
     devices.find(({ disk, volumeName }) => disk !== undefined && volumeName === label);
-  const [EFI, META] = [named("EFI"), named("META")];
-  const [STATE, EPHEMERAL] = [named("STATE"), named("EPHEMERAL")];
+  const EFI = named("EFI");
+  const META = named("META");
+  const STATE = named("STATE");
+  const EPHEMERAL = named("EPHEMERAL");
   if (!EFI || !META || !STATE || !EPHEMERAL) return undefined;
   return { path: `/dev/${EFI.disk}`, partitions: { EFI, META, STATE, EPHEMERAL } };
 }

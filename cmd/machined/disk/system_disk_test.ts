@@ -144,7 +144,8 @@ for (
     withVariables(async (directory) => {
       await writeStart(directory, ID, slot);
       if (recorded) await writeRecorded(directory, recorded);
-      let [nowMs, loads] = [0, 0];
+      let nowMs = 0;
+      let loads = 0;
       const task = awaitSystemDisk({
         modules: { loadDrivers: () => Promise.resolve(void loads++) },
         hasSystemDisk: () => Promise.resolve(loads >= appearsAt),

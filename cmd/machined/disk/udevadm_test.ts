@@ -134,7 +134,8 @@ rootTest("writeUdevDatabase() has a file for each block device, and for no other
   // Other tests add and remove devices meanwhile.
   const before = await names("/sys/dev/block");
   await writeUdevDatabase([], directory);
-  const [files, after] = [await names(directory), await names("/sys/dev/block")];
+  const files = await names(directory);
+  const after = await names("/sys/dev/block");
   for (const number of new Set(before).intersection(new Set(after))) {
     assert.ok(files.includes(`b${number}`), number);
   }

@@ -60,7 +60,8 @@ export function readVolumeDisks(
     const device = devices.find(({ name }) => name === spec.id);
     if (!device) return { spec, isSystem: false, fault: "is in machine.disks, or cannot be read" };
     if (device.volumeName) return { spec, isSystem: true, fault: `is ${device.volumeName}` };
-    const [path, isSystem] = [spec.dev_path, device.isSystemDisk === true];
+    const path = spec.dev_path;
+    const isSystem = device.isSystemDisk === true;
     try {
       const table = await openAndRead(path, () => openWholeDisk(path), readVolumeTable, READ_MS);
       const fault = spec.readonly

@@ -305,7 +305,9 @@ async function mount(
   target: string,
   { deps: { mounter, log }, signal }: Pass,
 ): Promise<void> {
-  const [type, source, found] = [typeOf(volume), `/dev/${device.name}`, await filesystemOn(device)];
+  const type = typeOf(volume);
+  const source = `/dev/${device.name}`;
+  const found = await filesystemOn(device);
   if (found !== type) {
     const remedy = `correct filesystem.type or the selector, or ${copyDevice(source)} and wipe it`;
     throw new Error(`${source} has ${found ?? "unknown content"}, not ${type}; ${remedy}`);

@@ -123,7 +123,8 @@ rootTest(
 
 rootTest("Volumes leaves disks with other data unchanged, and waits for a blank one", async () => {
   await using bench = new Bench();
-  const [whole, parted] = [await bench.disk("whole", 120), await bench.disk("parted", 120)];
+  const whole = await bench.disk("whole", 120);
+  const parted = await bench.disk("parted", 120);
   await output("mke2fs", ["-q", whole.spec.dev_path]);
   await output("sgdisk", ["-n", "1:0:+4M", parted.file]);
   const before = [await checksum(whole), await checksum(parted)];
@@ -148,7 +149,8 @@ rootTest("Volumes leaves disks with other data unchanged, and waits for a blank 
 
 rootTest("Volumes does not replace a volume whose disk is missing or not selected", async () => {
   await using bench = new Bench();
-  const [own, spare] = [await bench.disk("own", 120), await bench.disk("spare", 120)];
+  const own = await bench.disk("own", 120);
+  const spare = await bench.disk("spare", 120);
   const volume = bench.volume("data");
   await bench.apply(volume);
   await write(volume);
@@ -194,7 +196,8 @@ rootTest("Volumes extends a mounted volume only with grow, and never shrinks it"
 
 rootTest("Volumes formats a whole disk only if the selector matches no other", async () => {
   await using bench = new Bench();
-  const [own, other] = [await bench.disk("own", 120), await bench.disk("other", 120)];
+  const own = await bench.disk("own", 120);
+  const other = await bench.disk("other", 120);
   const volume = bench.volume("all", {}, { volumeType: "disk" });
   assert.match((await bench.apply(volume)).join(), /not one disk/);
   bench.detached.add(other);

@@ -60,7 +60,8 @@ Deno.test("restartProblem() asks for a reboot if etcd runs with an old CA certif
 
 Deno.test("restartProblem() asks for a restart if the configuration has other CAs", async () => {
   const request = { kind: "ecdsa-p256", subject: {}, now: new Date(0) } as const;
-  const [a, b] = [(await createCa(request)).crt, (await createCa(request)).crt];
+  const a = (await createCa(request)).crt;
+  const b = (await createCa(request)).crt;
   assert.equal(restartProblem(a + b, b, 0)?.code, "etcd.restartNeeded");
   assert.match(restartWarning(a + b, b, 0) ?? "", /talosctl service etcd restart/);
   assert.equal(restartWarning(a + b, b + a, 0), undefined);
@@ -68,7 +69,8 @@ Deno.test("restartProblem() asks for a restart if the configuration has other CA
 
 Deno.test("ensureLeaf() replaces a certificate of a CA that is accepted, but no longer signs", async () => {
   const request = { kind: "ecdsa-p256", subject: { commonName: "etcd" }, now: new Date() } as const;
-  const [a, b] = [await createCa(request), await createCa(request)];
+  const a = await createCa(request);
+  const b = await createCa(request);
   const host = { hostname: "node-a", addresses: [] };
   const leafOf = async (ca: typeof a, present?: typeof a) =>
     (await ensureLeaf(present, peerRequirements(ca, host), request.now)).leaf;

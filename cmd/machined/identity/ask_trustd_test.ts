@@ -78,7 +78,8 @@ Deno.test("askTrustd() gets a certificate for the node from the first trustd tha
 });
 
 Deno.test("askTrustd() sends the token to no server of another CA", async () => {
-  const [pki, other] = [await TestPki.create(), await TestPki.create()];
+  const pki = await TestPki.create();
+  const other = await TestPki.create();
   await using server = await trustd(pki, { ca: pki.ca });
   for (const cas of [{ ca: other.ca.crt }, { ca: "", clusterCa: other.ca.crt }]) {
     await assert.rejects(server.ask(cas), /check that machine\.ca of this machine/);
@@ -88,7 +89,8 @@ Deno.test("askTrustd() sends the token to no server of another CA", async () => 
 });
 
 Deno.test("askTrustd() reports the date of the machine if the certificate of trustd is refused", async () => {
-  const [pki, other] = [await TestPki.create(), await TestPki.create()];
+  const pki = await TestPki.create();
+  const other = await TestPki.create();
   await using server = await trustd(pki, { ca: pki.ca });
   const now = () => new Date("2031-02-03T04:05:06Z");
   await assert.rejects(server.ask({ ca: other.ca.crt, now }), /and that today is 2031-02-03\)$/);
@@ -107,7 +109,8 @@ Deno.test("askTrustd() reports the endpoint if no control plane responds, but no
 });
 
 Deno.test("askTrustd() refuses a certificate of another CA, for another key or only for clients", async () => {
-  const [pki, other] = [await TestPki.create(), await TestPki.create()];
+  const pki = await TestPki.create();
+  const other = await TestPki.create();
   const leaf = async (usage: "clientAuth" | "serverAuth") => {
     const request = { ca: pki.ca, kind: "ecdsa-p256", sans: sans(["10.5.0.9"]), ...TERM } as const;
     return (await issueLeaf({ ...request, usages: [usage] })).crt;
@@ -136,7 +139,8 @@ Deno.test("askTrustd() throws a TokenError only if the token is missing or refus
 });
 
 Deno.test("askTrustd() tells a closed port from another CA and a wrong token", async () => {
-  const [pki, other] = [await TestPki.create(), await TestPki.create()];
+  const pki = await TestPki.create();
+  const other = await TestPki.create();
   await using server = await trustd(pki, { ca: pki.ca });
   for (
     const [request, code] of [

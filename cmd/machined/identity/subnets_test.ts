@@ -36,7 +36,8 @@ Deno.test("subnetProblems() names each list without an address that applies to t
 });
 
 Deno.test("subnetsSetting() predicts subnets without an address, unless the network changes", async () => {
-  const [running, next] = [configOf([]), configOf(["198.18.77.0/30"])];
+  const running = configOf([]);
+  const next = configOf(["198.18.77.0/30"]);
   const predict = async (config: typeof next) =>
     (await subnetsSetting().predict?.(config, running))?.map(({ code }) => code);
   assert.deepEqual(await predict(next), ["config.noAddress"]);

@@ -211,7 +211,8 @@ async function forEachAccount(
   call: KubeCall,
   visit: (account: Account, place: { namespace: string; name: string }) => Promise<void>,
 ): Promise<string> {
-  let [version, failure]: [string, unknown] = ["", undefined];
+  let version = "";
+  let failure: unknown;
   const list = pages((page) => kube.list<Account>(ACCOUNTS, { ...page, limit: PAGE_SIZE }, call));
   for await (const { items, metadata } of list) {
     version = metadata.resourceVersion;

@@ -166,7 +166,8 @@ export async function issueSecret(
   nowMs: number,
 ): Promise<KubeObject> {
   const { namespace = "", name } = account.metadata;
-  const [now, roles] = [new Date(nowMs), account.spec?.roles ?? []];
+  const now = new Date(nowMs);
+  const roles = account.spec?.roles ?? [];
   const client = await createClientIdentity({ ca: issuer.ca, now, roles, lifetimeMs: LIFETIME_MS });
   const identity = { ca: issuer.acceptedCas, ...client };
   const context = contextOf(identity, { endpoints: [API_SERVICE_HOST] });

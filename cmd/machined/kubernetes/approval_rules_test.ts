@@ -53,7 +53,8 @@ Deno.test("approvalFault() refuses requests that are not for the client certific
 });
 
 Deno.test("approvalFault() refuses a request with more than one PEM block, of which Kubernetes may sign another", async () => {
-  const [free, taken] = [await requestOf("new"), await requestOf("running")];
+  const free = await requestOf("new");
+  const taken = await requestOf("running");
   // Go ignores a block that does not begin at the start of a line.
   const request = btoa(` ${atob(free.spec.request)}${atob(taken.spec.request)}`);
   const state = { ...NO_PODS, nodes: NODES, controlPlanes: [] };

@@ -90,7 +90,8 @@ Deno.test("Balancer disconnects a silent server only if another is ready", async
   using silent = silentServer();
   await using b = await server("b");
   using balancer = balancerOf(silent.address);
-  let [doubts, isClosed] = [0, false];
+  let doubts = 0;
+  let isClosed = false;
   balancer.onDoubt = () => void doubts++;
   using client = await Deno.connect({ hostname: "127.0.0.1", port: balancer.port! });
   const closed = client.read(new Uint8Array(1)).catch(() => {}).then(() => isClosed = true);

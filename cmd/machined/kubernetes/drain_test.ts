@@ -78,7 +78,10 @@ function fakeNode(pods: KubeObject[], refusals: Record<string, number> = {}, rou
   } as unknown as Parameters<typeof drain>[0];
   const run = (options: Partial<DrainOptions> = {}) =>
     drain(kube, "n", {
-      ...{ evicts: true, patienceMs: 60_000, log() {}, signal: AbortSignal.timeout(60_000) },
+      evicts: true,
+      patienceMs: 60_000,
+      log() {},
+      signal: AbortSignal.timeout(60_000),
       ...options,
     });
   return { steps, run };

@@ -2,7 +2,8 @@ import assert from "node:assert/strict";
 import { readyNode } from "$lib/health/testing.ts";
 import { KnownNodes } from "./known_nodes.ts";
 
-const [A, B] = [readyNode("a", "10.0.0.1"), readyNode("b", "10.0.0.2")];
+const A = readyNode("a", "10.0.0.1");
+const B = readyNode("b", "10.0.0.2");
 
 function fileWith(...texts: string[]) {
   return {

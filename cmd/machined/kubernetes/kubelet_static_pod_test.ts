@@ -216,7 +216,8 @@ Deno.test("KubeletStaticPodController restarts the API server when its address w
 });
 
 Deno.test("AdvertisedAddress.isReplaced() ignores brief changes, additional addresses and an address set by the user", async () => {
-  let [advertised, nowMs] = ["10.0.0.5", 0];
+  let advertised = "10.0.0.5";
+  let nowMs = 0;
   let own = ["10.0.0.5"];
   const address = new AdvertisedAddress({
     advertised: () => Promise.resolve(advertised),
@@ -245,7 +246,8 @@ Deno.test("AdvertisedAddress.isReplaced() ignores brief changes, additional addr
 });
 
 Deno.test("AdvertisedAddress.isReplaced() follows a configured address and its rollback at once", async () => {
-  let [advertised, own] = ["10.0.0.5", "10.0.0.5"];
+  let advertised = "10.0.0.5";
+  let own = "10.0.0.5";
   const address = new AdvertisedAddress({
     advertised: () => Promise.resolve(advertised),
     own: () => [own],

@@ -10,8 +10,9 @@ import { logChanges, messageOf } from "$lib/text/mod.ts";
 import type { Image } from "$proto/containerd/images/images_pb.ts";
 import { MachineConfigResource } from "../config/store.ts";
 
-/** The second label marks our pins, so that those of containerd and of users stay. */
-const [PINNED, OURS] = ["io.cri-containerd.pinned", "talos.dev/pinned"];
+const PINNED = "io.cri-containerd.pinned";
+/** This label marks our own pins, so that those of containerd and of users stay. */
+const OURS = "talos.dev/pinned";
 /** The period is shorter than the two minutes for which the kubelet keeps a new image. */
 const POLL_MS = 60_000;
 

@@ -47,7 +47,9 @@ for (
     const items = [version, ...others].map((id) => {
       const { labels, annotations } = podAt(id).metadata as Record<string, object>;
       return {
-        ...{ id, state: PodSandboxState.SANDBOX_READY, labels },
+        id,
+        state: PodSandboxState.SANDBOX_READY,
+        labels,
         annotations: { ...annotations, "kubernetes.io/config.source": "file" },
       };
     });

@@ -26,7 +26,9 @@ Deno.test("stalePodController() restarts the kubelet once, and then stops only t
     sandbox("of the user", {}),
     sandbox("of a tenant", { version: "1" }, "api"),
   ];
-  let [nowMs, restarts, polls] = [0, 0, 0];
+  let nowMs = 0;
+  let restarts = 0;
+  let polls = 0;
   const cri = {
     listPodSandbox: async () => (polls++, { items }),
     listContainers: async () => ({ containers: [] }),

@@ -26,7 +26,12 @@ Deno.test("serviceMessage() finds the level, the time and the fields of JSON lin
 Deno.test("kernelMessage() has the fields of Talos 1.x", () => {
   const record = { facility: "kern", priority: "crit", sequence: 7, atUs: 5e6, message: "hot" };
   assert.deepEqual(kernelMessage(record, Date.parse(NOW) - 5_000), {
-    ...{ clock: 5e6, facility: "kern", msg: "hot", priority: "crit", seq: 7 },
-    ...{ "talos-level": "error", "talos-time": NOW },
+    clock: 5e6,
+    facility: "kern",
+    msg: "hot",
+    priority: "crit",
+    seq: 7,
+    "talos-level": "error",
+    "talos-time": NOW,
   });
 });

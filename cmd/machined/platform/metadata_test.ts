@@ -36,7 +36,8 @@ async function boot(
   directory: string,
   { cmdline = "", isDisk = false, meta = new Map<string, unknown>() } = {},
 ) {
-  const [config, saved] = [new ConfigStore({ mode: "cloud" }), new SavedConfig(directory)];
+  const config = new ConfigStore({ mode: "cloud" });
+  const saved = new SavedConfig(directory);
   await saved.open("/dev/vda3");
   let nowMs = 0;
   const clock: Clock = {
@@ -45,7 +46,9 @@ async function boot(
     sleep: (ms) => systemClock.sleep(0).then(() => void (nowMs += ms)),
   };
   const platform = { offer, posted: [] as string[] };
-  const [facts, over, maintenance] = [new Latest<PlatformFacts>(), new AbortController(), [false]];
+  const facts = new Latest<PlatformFacts>();
+  const over = new AbortController();
+  const maintenance = [false];
   const metadata = new Metadata({
     cloud: findCloud(name)!,
     io({ acceptsDisk }) {

@@ -73,7 +73,8 @@ function unreachable(name: string, reason: string): Problem {
  * kubelet directly, at the address that the API server would use.
  */
 async function ownKubelet({ node, signal }: ProbeContext): Promise<ProbeResult> {
-  const [target, address] = [await kubeletTarget(), nodeAddress(node)];
+  const target = await kubeletTarget();
+  const address = nodeAddress(node);
   const port = node.status?.daemonEndpoints?.kubeletEndpoint?.Port;
   if (!target || !address || !port) return undefined;
   const url = `https://${hostAndPort(address, port)}`;

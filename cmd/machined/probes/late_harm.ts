@@ -40,7 +40,8 @@ function tokenClaims({ cluster: { apiServer, controlPlane: { endpoint } } }: Mac
 }
 
 const tokens: Rule = (next, running) => {
-  const [before, after] = [tokenClaims(running), tokenClaims(next)];
+  const before = tokenClaims(running);
+  const after = tokenClaims(next);
   const issuer = before.issuers[0]!;
   const isMoved = before.audiences[0] !== after.audiences[0];
   // The remedy keeps the old issuer first, so that control planes that do not have the change yet

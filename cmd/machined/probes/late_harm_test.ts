@@ -2,7 +2,8 @@ import assert from "node:assert/strict";
 import type { MachineConfig } from "$lib/config/mod.ts";
 import { lateHarm } from "./late_harm.ts";
 
-const [OLD, NEW] = ["https://old:6443", "https://new:6443"];
+const OLD = "https://old:6443";
+const NEW = "https://new:6443";
 
 function config(cluster: object = {}, machine: object = {}): MachineConfig {
   return {

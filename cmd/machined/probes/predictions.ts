@@ -71,7 +71,8 @@ export function subnetProblems(
   nodes: readonly ProbedNode[],
 ): Problem[] {
   if (nodes.length === 0) return [];
-  const [before, after] = [clusterNetwork(running), clusterNetwork(next)];
+  const before = clusterNetwork(running);
+  const after = clusterNetwork(next);
   const has = (subnets: readonly string[], address: string) =>
     subnets.some((subnet) => isInNetwork(address, parseCidr(subnet)));
   const problem = (field: string, what: string): Problem[] => [{

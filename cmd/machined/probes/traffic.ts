@@ -155,7 +155,8 @@ export const serviceProbe: Probe = fromPod(async (context, pod) => {
   const { spec } =
     await kube.find<Service>(TYPES.services, API_SERVICE, { signal, timeoutMs: READ_MS }) ?? {};
   if (!spec?.ports[0]) return undefined;
-  const [address, port] = [spec.clusterIP, spec.ports[0].port];
+  const address = spec.clusterIP;
+  const port = spec.ports[0].port;
   const works = (origin: Origin) => persistently(() => connects(origin, address, port));
   if (await works(pod)) return [];
   const isOptional = config.cluster.proxy?.disabled && !context.hasPassed && !context.isTrial;

@@ -87,7 +87,8 @@ const ROUTERD_LOG = "routerd: ";
 
 /** Writes apid's output to its log, and the lines about routerd's socket to routerd's log. */
 function splitLog(logs: LogStore): (line: string) => void {
-  const [apid, routerd] = [logs.writer("apid"), logs.writer("routerd")];
+  const apid = logs.writer("apid");
+  const routerd = logs.writer("routerd");
   return (line) =>
     line.startsWith(ROUTERD_LOG) ? routerd(line.slice(ROUTERD_LOG.length)) : apid(line);
 }

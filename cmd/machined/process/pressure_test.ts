@@ -15,7 +15,8 @@ function stalls(some: number, full: number, lasting = 1): string {
 }
 
 function node(platform: Pick<typeof METAL, "has">, files: Record<string, string>) {
-  const [clock, state] = [new FakeClock(), new MemoryState()];
+  const clock = new FakeClock();
+  const state = new MemoryState();
   const readFile = async (path: string) => files[path] ?? assert.fail(`no ${path}`);
   const read = pressureReader(platform, { readFile, clock });
   const find = () =>

@@ -234,7 +234,8 @@ export class Installer {
   /** Verifies an image, and copies its signed files to the root directory of its container. */
   async #extract(image: UnpackedImage, signal: AbortSignal): Promise<Manifest> {
     const { containerd, images: { architecture }, signingKey, firmware, oldestSafe } = this.deps;
-    const [key, view] = [`${ID}-view`, `${this.#directory}/view`];
+    const key = `${ID}-view`;
+    const view = `${this.#directory}/view`;
     const viewMount = await createImageView(containerd, key, image, signal);
     try {
       await Deno.mkdir(view, { recursive: true, mode: 0o700 });
@@ -316,12 +317,10 @@ export function installerContainer(args: readonly string[]): ContainerSpec {
         options: ["rbind", "ro", "nosuid", "nodev"],
       })),
       ...["/etc", "/mnt"].map((destination) => ({
-        ...{
-          destination,
-          source: "tmpfs",
-          type: "tmpfs",
-          options: ["nosuid", "nodev", "mode=700"],
-        },
+        destination,
+        source: "tmpfs",
+        type: "tmpfs",
+        options: ["nosuid", "nodev", "mode=700"],
       })),
       { destination: "/dev", source: "/dev", options: ["rbind", "rw"] },
     ],

@@ -36,15 +36,13 @@ async function installerFiles() {
   }));
   const verity = { rootHash: "0".repeat(64), salt: "", blockSizeBytes: 4096, dataBlocks: 1 };
   const manifest = encode(JSON.stringify({
-    ...{
-      schema: 1,
-      version: "v2.0.0",
-      arch: "amd64",
-      layout: "portable",
-      kernel: "6.1",
-      verity,
-      parts,
-    },
+    schema: 1,
+    version: "v2.0.0",
+    arch: "amd64",
+    layout: "portable",
+    kernel: "6.1",
+    verity,
+    parts,
   }));
   const signature = await crypto.subtle.sign("Ed25519", privateKey, manifest);
   files["usr/install/amd64/manifest.json"] = manifest;

@@ -4,14 +4,12 @@ import { readStaged, Slots, type UpgradeRecord } from "./slots.ts";
 import { TestDisk } from "./testing.ts";
 
 const RECORD: UpgradeRecord = {
-  ...{
-    version: "v2.0.0",
-    slot: "b",
-    from: "v1.0.0",
-    state: "trying",
-    services: ["kubelet"],
-    node: "node-a",
-  },
+  version: "v2.0.0",
+  slot: "b",
+  from: "v1.0.0",
+  state: "trying",
+  services: ["kubelet"],
+  node: "node-a",
 };
 
 const NEVER = new AbortController().signal;

@@ -129,7 +129,8 @@ export function versionFault(
   running: string,
 ): string | undefined {
   const { tag, digest } = parseReference(reference);
-  const [asked, signed] = [parseRelease(tag), parseRelease(version)];
+  const asked = parseRelease(tag);
+  const signed = parseRelease(version);
   if (asked) {
     if (signed && compareReleases(asked, signed) === 0) return undefined;
     return `it contains ${version} instead of ${tag}; check the registry and its mirrors`;

@@ -48,12 +48,10 @@ class Image implements AsyncDisposable {
     // The manifest also lists the contents of the boot program.
     const inside = { name: "rootfs.sqsh", sizeBytes: 1, sha256: "0".repeat(64) };
     const manifest = new TextEncoder().encode(JSON.stringify({
-      ...{
-        schema: 1,
-        version: change.version ?? "v2",
-        arch: change.arch ?? "amd64",
-        layout: "portable",
-      },
+      schema: 1,
+      version: change.version ?? "v2",
+      arch: change.arch ?? "amd64",
+      layout: "portable",
       kernel: "6.1",
       boards: change.boards,
       verity,

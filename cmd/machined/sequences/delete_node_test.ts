@@ -50,7 +50,8 @@ Deno.test("deleteNodeInMemory() tries to delete the Node only without STATE and 
     await deleteNodeInMemory(machine as unknown as Machine, () => varType).run(signal);
     return /the kubelet has not joined/.test(logged.join());
   };
-  const [tmpfs, xfs] = [0x01021994, 0x58465342];
+  const tmpfs = 0x01021994;
+  const xfs = 0x58465342;
   assert.equal(await tries(false, tmpfs), true);
   assert.deepEqual([await tries(true, tmpfs), await tries(false, xfs)], [false, false]);
 });

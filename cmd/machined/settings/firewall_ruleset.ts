@@ -32,8 +32,9 @@ const ALWAYS = [
 ].map((match) => `${match} accept`);
 
 const OPEN_CONNECTIONS = "ct state established,related accept";
-/** The route to the source leaves by the link on which the packet came, or does not. */
-const [ROUTED_BACK, FORGED] = ["fib saddr . iif oif exists", "fib saddr . iif oif missing"];
+/** Matches a packet if the route to its source uses the link on which it has arrived. */
+const ROUTED_BACK = "fib saddr . iif oif exists";
+const FORGED = "fib saddr . iif oif missing";
 const FLANNEL = 'iifname "flannel*"';
 
 const FAMILIES = [["ip", "ipv4"], ["ip6", "ipv6"]] as const;

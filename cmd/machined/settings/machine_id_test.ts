@@ -8,7 +8,8 @@ import type { Host } from "../init/host.ts";
 import { identityFiles, keepMachineId } from "./machine_id.ts";
 
 Deno.test("identityFiles() depend only on the UUID, and have a valid NVMe name", async () => {
-  const [files, other] = [await identityFiles("a"), await identityFiles("b")];
+  const files = await identityFiles("a");
+  const other = await identityFiles("b");
   assert.deepEqual(await identityFiles("a"), files);
   for (const [name, text] of Object.entries(files)) {
     assert.notEqual(text, other[name]);
@@ -30,7 +31,8 @@ async function boot(uuid: string | undefined, hardwareAddr: string, state?: stri
   return await Promise.all(names.map((name) => Deno.readTextFile(`${etc.path}/${name}`)));
 }
 
-const [CARD, OTHER] = ["52:54:00:00:00:01", "52:54:00:00:00:02"];
+const CARD = "52:54:00:00:00:01";
+const OTHER = "52:54:00:00:00:02";
 
 for (const uuid of ["03000200-0400-0500-0006-000700080009", undefined]) {
   Deno.test(`keepMachineId() gives machines with the UUID ${uuid} lasting names of their own`, async () => {

@@ -8,7 +8,8 @@ import { networkSetting } from "./network.ts";
 import { settingsWorld } from "./testing.ts";
 
 Deno.test("networkSetting() waits for networkd after a change, but not at boot", async () => {
-  const [input, status] = [new Latest<NetworkInput>(), new Latest<NetworkStatus>()];
+  const input = new Latest<NetworkInput>();
+  const status = new Latest<NetworkStatus>();
   await using node = settingsWorld(
     networkSetting(input, status, { get: () => Promise.resolve("talos-a-b") }),
   );

@@ -18,7 +18,8 @@ function boot(hardwareAddr: string, directory?: string): Promise<string> {
   }).get();
 }
 
-const [CARD, OTHER] = ["52:54:00:00:00:01", "52:54:00:00:00:02"];
+const CARD = "52:54:00:00:00:01";
+const OTHER = "52:54:00:00:00:02";
 
 Deno.test("StableName follows the hardware without STATE", async () => {
   assert.match(await boot(CARD), /^talos-[a-z\d]{3}-[a-z\d]{3}$/);

@@ -85,7 +85,8 @@ Deno.test("sysctlsSetting() accepts kernel.modules_disabled without modules", as
 });
 
 Deno.test("sysctlsSetting() waits for an interface, but not forever, and follows a new one", async () => {
-  const [name, missing] = ["net.ipv6.conf.eth0.100.accept_ra", "net.ipv4.conf.eth9.rp_filter"];
+  const name = "net.ipv6.conf.eth0.100.accept_ra";
+  const missing = "net.ipv4.conf.eth9.rp_filter";
   const kernel: Record<string, string> = {};
   await using node = nodeWith(kernel);
   const applied = node.apply({

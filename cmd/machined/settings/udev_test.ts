@@ -9,7 +9,8 @@ import { udevSetting } from "./udev.ts";
 
 rootTest("udevSetting() applies rules to present and new devices, and undoes them", async () => {
   await using folder = await tempDir();
-  const [sys, dev] = [`${folder.path}/sys`, folder.path];
+  const sys = `${folder.path}/sys`;
+  const dev = folder.path;
   await Deno.mkdir(`${sys}/dev/char`, { recursive: true });
   const attach = async (name: string) => {
     const path = `${sys}/devices/gpu/drm/${name}`;

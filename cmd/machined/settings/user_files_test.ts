@@ -211,7 +211,8 @@ Deno.test("bytesOf() normalizes indented, folded and CRLF certificates in the CA
   const path = "/etc/ssl/certs/ca-certificates.crt";
   const write = (content: string) =>
     new TextDecoder().decode(bytesOf({ op: "append", path, content }, new Uint8Array()));
-  const [begin, end] = ["-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----"];
+  const begin = "-----BEGIN CERTIFICATE-----";
+  const end = "-----END CERTIFICATE-----";
   const good = `# Lab\n${begin}\nTGFi\nIENB\n${end}\n`;
   assert.equal(write(good), good);
   assert.equal(write(good.replaceAll("\n", "\r\n").replace("Lab\r", "Lab")), good);

@@ -165,7 +165,8 @@ export async function lastingPartOf(
   const keys = new Set(plan.filter(({ lasting }) => lasting).map(({ path }) => path[1]));
   if (keys.size === 0 || !isSeparable(plan)) return undefined;
   const patch = [...keys].map((key): PatchOperation => {
-    const [path, value] = [`/machine/${key}`, next.config.machine[key as keyof MachineSection]];
+    const path = `/machine/${key}`;
+    const value = next.config.machine[key as keyof MachineSection];
     return value === undefined ? { op: "remove", path } : { op: "add", path, value };
   });
   try {

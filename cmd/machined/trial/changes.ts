@@ -274,7 +274,8 @@ export class ConfigChanges {
   async #refreshed(): Promise<HealthyParts | undefined> {
     const { onReboot = "", changes } = this.#state;
     if (changes.find(({ state }) => state === "staged")?.mode !== "onReboot") return undefined;
-    const [before, after] = [await this.#parsed(this.#state.running), await this.#parsed(onReboot)];
+    const before = await this.#parsed(this.#state.running);
+    const after = await this.#parsed(onReboot);
     return await this.deps.judge?.baseline(planChange(before.config, after.config), {});
   }
 

@@ -112,7 +112,8 @@ Deno.test("ConfigChanges.apply() refuses a configuration from before the CAs wer
 Deno.test("ConfigChanges refuses the file from before the rotation of any one key in every mode", async () => {
   const { text, config: { cluster, ...rest } } = await testConfig();
   const next = await createSecrets({ now: new Date() });
-  const [etcd, aggregator] = [cluster.etcd!.ca, cluster.aggregatorCA!];
+  const etcd = cluster.etcd!.ca;
+  const aggregator = cluster.aggregatorCA!;
   const key = next.serviceAccountKey!;
   /**
    * Each key has two cases: the settings after its rotation, and a return to the old key that still

@@ -98,7 +98,8 @@ export function neededConnections(config: MachineConfig, known: KnownHosts): Nee
     );
   const peersOf = (port: number) =>
     others(known.peers.filter(({ localport }) => localport === port).map((one) => one.remoteip));
-  const [controlPlanes, workers] = [others(known.controlPlanes), others(known.workers)];
+  const controlPlanes = others(known.controlPlanes);
+  const workers = others(known.workers);
   const nodes = [...controlPlanes, ...workers];
   const one = (who: string, sources: string[], service: string, to: Port) => [
     { who, sources: sources.slice(0, MAX_HOSTS), service, ...to },
@@ -152,7 +153,8 @@ function refusal(
   const port = needed.peer === undefined ? needed.port : tunnelPeers(machine)
     .find(({ name, publicKey }) => name === needed.service && publicKey === needed.peer)?.port;
   if (port === undefined) return undefined;
-  const [firewall, to] = [firewallOf(machine), { ...needed, port }];
+  const firewall = firewallOf(machine);
+  const to = { ...needed, port };
   const isOpen = to.sources.length === 0
     ? !isClosed(firewall, to)
     : to.sources.some((source) => admits(firewall, source, to));

@@ -2,7 +2,10 @@ import assert from "node:assert/strict";
 import { closedApiFault, parseConfig } from "$lib/config/mod.ts";
 import { connectedPeers, type KnownHosts, lockedOut, neededConnections } from "./connections.ts";
 
-const [ADMIN, OWN, PLANE, WORKER] = ["192.168.1.5", "10.0.0.1", "10.0.0.2", "10.0.0.9"];
+const ADMIN = "192.168.1.5";
+const OWN = "10.0.0.1";
+const PLANE = "10.0.0.2";
+const WORKER = "10.0.0.9";
 const CLUSTER = "10.0.0.0/24";
 
 /**
@@ -69,7 +72,8 @@ Deno.test("neededConnections() leaves out what was closed, and flannel if it is 
   assert.doesNotMatch(causes({}, KNOWN, own).join(), /flannel/);
 });
 
-const [KEY, ENDPOINT] = [btoa("k".repeat(32)), "203.0.113.9"];
+const KEY = btoa("k".repeat(32));
+const ENDPOINT = "203.0.113.9";
 
 /** Returns why a change of the firewall, the port or the peer of a WireGuard interface is undone. */
 function tunnelCauses(
@@ -92,7 +96,8 @@ Deno.test("lockedOut() names the port of WireGuard if it is closed for a peer", 
   const cause = (port: number, address = ` (${ENDPOINT})`) => [
     `the firewall locks a WireGuard peer${address} out of wg0 on UDP port ${port}`,
   ];
-  const [open, other] = [{ "udp 51820": `${ENDPOINT}/32` }, { "udp 51820": CLUSTER }];
+  const open = { "udp 51820": `${ENDPOINT}/32` };
+  const other = { "udp 51820": CLUSTER };
   assert.deepEqual(tunnelCauses([{}, { open }]), []);
   assert.deepEqual(tunnelCauses([{}, { open: {} }]), cause(51820));
   assert.deepEqual(tunnelCauses([{}, { open: other }]), cause(51820));

@@ -46,8 +46,16 @@ const OPTIONAL_SERVICES: ReadonlySet<string> = new Set([...CLUSTER_SERVICES, "tr
  * result of one in an earlier layer.
  */
 export const LAYERS = [
-  ...["setting", "network", "service", "apiServer"],
-  ...["pod", "problem", "image", "node", "workload", "probe"],
+  "setting",
+  "network",
+  "service",
+  "apiServer",
+  "pod",
+  "problem",
+  "image",
+  "node",
+  "workload",
+  "probe",
 ] as const;
 
 /** Something that does not work as before. */

@@ -167,7 +167,10 @@ export class Probing {
     await pollUntil(async () => {
       measured = [];
       outcomes = await runProbes(this.machine, {
-        ...{ names, isTrial: true, pod, startMs: START_MS.before },
+        names,
+        isTrial: true,
+        pod,
+        startMs: START_MS.before,
         onMeasured: (name) => measured.push(name),
         onError: (name, error) => this.#logFault(failedProbe(name, error).text),
       }, new AbortController().signal);
@@ -194,7 +197,10 @@ export class Probing {
           // A probe without a result has not passed.
           const errors: Regression[] = [];
           const outcomes = await runProbes(this.machine, {
-            ...{ names: some, isTrial: true, pod: from, startMs: START_MS.after },
+            names: some,
+            isTrial: true,
+            pod: from,
+            startMs: START_MS.after,
             onError: (name, error) => errors.push(failedProbe(name, error)),
           }, signal);
           const regressions = [...probeRegressions(baseline, outcomes), ...errors];

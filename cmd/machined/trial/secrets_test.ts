@@ -36,7 +36,8 @@ function filesWith(directory: string, text: string): string[] {
 }
 
 Deno.test("a node refuses each configuration from before and during a rotation, also after a reboot", async () => {
-  const [before, after] = [{ crt: btoa(machine.ca!.crt) }, { crt: btoa(next.ca.crt) }];
+  const before = { crt: btoa(machine.ca!.crt) };
+  const after = { crt: btoa(next.ca.crt) };
   const account = cluster.serviceAccount!.key;
   const texts = [FIRST];
   for (

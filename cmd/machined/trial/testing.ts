@@ -56,12 +56,17 @@ async function boot(directory: string, { image = "a", writesLeft = Infinity, sou
   await savedConfig.open("/dev/test");
   const config = new ConfigStore();
   config.history.image = image;
-  const [clock, reboots, lines] = [new FakeClock(), [] as string[], [] as string[]];
+  const clock = new FakeClock();
+  const reboots: string[] = [];
+  const lines: string[] = [];
   const log = (line: string) => void lines.push(line);
   const api = Promise.withResolvers<void>();
   let open: ((cause?: string) => void) | undefined;
   const changes = new ConfigChanges({
-    ...{ config, savedConfig, clock, log },
+    config,
+    savedConfig,
+    clock,
+    log,
     machineFault: () => Promise.resolve(undefined),
     prepareState: () => Promise.resolve(),
     power: { request: (_, origin) => void reboots.push(origin) },
@@ -78,7 +83,12 @@ async function boot(directory: string, { image = "a", writesLeft = Infinity, sou
   await changes.resume();
   const isOver = () => config.pending.value?.trial === undefined;
   return {
-    ...{ config, savedConfig, changes, clock, reboots, lines },
+    config,
+    savedConfig,
+    changes,
+    clock,
+    reboots,
+    lines,
     apiIsUp: () => api.resolve(),
     apply: (text: string, mode: ApplyMode | "auto" = "auto", options = {}) =>
       changes.apply(new TextEncoder().encode(text), mode, options),

@@ -139,7 +139,8 @@ Deno.test("Client dials an endpoint that is down only once for several calls", a
 
 Deno.test("Client lists the error of every endpoint if none is reachable", async () => {
   const pki = await testPki();
-  const [first, second] = [await closedPort(), await closedPort()];
+  const first = await closedPort();
+  const second = await closedPort();
   using client = clientOf(pki, [first, second]);
   await assert.rejects(client.unary(method.version, {}), {
     name: "DialError",
@@ -243,7 +244,8 @@ Deno.test("Client.stream() names the nodes that sent nothing before the deadline
 });
 
 Deno.test("Client reports why it does not trust the certificate of a node", async () => {
-  const [pki, other] = [await testPki(), await testPki()];
+  const pki = await testPki();
+  const other = await testPki();
   await using node = await serving(pki, machine);
   using withOtherCa = clientOf({ ca: other.ca, client: pki.client }, [node.endpoint]);
   await assert.rejects(withOtherCa.unary(method.version, {}), {
@@ -260,7 +262,8 @@ Deno.test("Client reports why it does not trust the certificate of a node", asyn
 
 Deno.test("Client reports why a node rejects its certificate", async () => {
   const now = new Date();
-  const [pki, other] = [await testPki(new Date(now.getTime() - hoursMs(48))), await testPki()];
+  const pki = await testPki(new Date(now.getTime() - hoursMs(48)));
+  const other = await testPki();
   await using node = await serving(pki, machine);
   for (
     const [client, want] of [
@@ -280,7 +283,8 @@ Deno.test("Client reports why a node rejects its certificate", async () => {
 });
 
 Deno.test("Client reports that a node no longer accepts its certificate", async () => {
-  const [pki, next] = [await testPki(), await testPki()];
+  const pki = await testPki();
+  const next = await testPki();
   await using node = await serving(pki, machine);
   using client = clientOf(pki, [node.endpoint]);
   await client.unary(method.version, {});

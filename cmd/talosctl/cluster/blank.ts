@@ -47,7 +47,9 @@ export async function writeFolder(
   );
   await createFolder(host, folder, {
     cluster: {
-      ...{ clusterName, clusterEndpoint: endpoint, kubernetesVersion },
+      clusterName,
+      clusterEndpoint: endpoint,
+      kubernetesVersion,
       data: { localCluster: resolve(directory) },
       nodes: nodes.map(folderEntry),
     },

@@ -12,7 +12,9 @@ Deno.test("writeFolder() keeps the settings of cluster create, with each node's 
   await using home = await tempDir();
   const host = denoHost({}, { out() {}, err() {} });
   const options = testCreateOptions(home.path, "", {
-    ...{ masters: 2, workers: 1, folder: `${home.path}/folder` },
+    masters: 2,
+    workers: 1,
+    folder: `${home.path}/folder`,
     network: { ...planNetwork(DEFAULT_NETWORK), vip: "10.0.2.50" },
     config: { dnsDomain: "example", kubernetesVersion: "1.36.8" },
     patch: parsePatch("debug: true\n---\n[{op: add, path: /machine/env, value: {A: b}}]"),

@@ -76,7 +76,8 @@ Deno.test("destroyCluster() ends a machine that an interrupted create did not re
 for (const text of ["", '{"name":', "{}"]) {
   Deno.test(`destroyCluster() ends only its machines and removes the files when the state is '${text}'`, async () => {
     const root = await Deno.makeTempDir();
-    const [directory, node] = [`${root}/c`, `${root}/c/c-master-1`];
+    const directory = `${root}/c`;
+    const node = `${root}/c/c-master-1`;
     const ours = new Deno.Command("sh", { args: ["-c", "read line", node], stdin: "piped" })
       .spawn();
     const bystander = new Deno.Command("sleep", { args: ["60"] }).spawn();

@@ -22,7 +22,8 @@ testUnless(
   "copyDisk() copies a raw or qcow2 image to a larger sparse file with mode 0600",
   async () => {
     await using directory = await tempDir("disks-test-");
-    const [raw, qcow2] = [join(directory.path, "a.raw"), join(directory.path, "a.qcow2")];
+    const raw = join(directory.path, "a.raw");
+    const qcow2 = join(directory.path, "a.qcow2");
     const content = crypto.getRandomValues(new Uint8Array(4096));
     await Deno.writeFile(raw, content);
     await Deno.truncate(raw, 8 * MIB);

@@ -9,7 +9,8 @@ Deno.test("findFirmware() returns the first complete pair, or names the package"
     code: join(directory.path, `${name}_code.fd`),
     variables: join(directory.path, `${name}_vars.fd`),
   });
-  const [half, whole] = [place("half"), place("whole")];
+  const half = place("half");
+  const whole = place("whole");
   for (const path of [half.code, whole.code, whole.variables]) await Deno.writeTextFile(path, "");
   assert.equal(await findFirmware(Deno, "amd64", [half, whole]), whole);
   await assert.rejects(findFirmware(Deno, "amd64", [half]), /apt-get install ovmf,/);

@@ -65,7 +65,8 @@ Deno.test("Progress counts the time of earlier stages, and reports the whole lim
 
 Deno.test("Progress waits up to a third of a long limit for a new line", async () => {
   const clock = { ms: 0, now: () => 0, monotonic: () => clock.ms, sleep: () => Promise.resolve() };
-  const [signal, limitMs] = [new AbortController().signal, 90 * 60_000];
+  const signal = new AbortController().signal;
+  const limitMs = 90 * 60_000;
   using progress = new Progress({ signal, limitMs, checkMs: 3_600_000, clock });
   for (const [minutes, aborted] of [[29, false], [30, true]] as const) {
     clock.ms = minutes * 60_000;

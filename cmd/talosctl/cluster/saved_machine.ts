@@ -117,7 +117,8 @@ export async function saveMachine(
 async function saveMemory(monitor: string, directory: string): Promise<void> {
   await monitorCommand(monitor, "stop");
   await monitorCommand(monitor, "migrate-set-parameters", { "max-bandwidth": 10_000_000_000 });
-  const [state, incomplete] = [join(directory, STATE), join(directory, `${STATE}.incomplete`)];
+  const state = join(directory, STATE);
+  const incomplete = join(directory, `${STATE}.incomplete`);
   await monitorCommand(monitor, "migrate", {
     uri: `exec:zstd -q -1 -T0 > ${quoted(incomplete)} && mv ${quoted(incomplete)} ${quoted(state)}`,
   });

@@ -45,7 +45,8 @@ Deno.test({
   ignore,
   async fn() {
     await using directory = await tempDir("saved machine's ");
-    const [saved, disk] = [join(directory.path, "saved"), join(directory.path, "disk.raw")];
+    const saved = join(directory.path, "saved");
+    const disk = join(directory.path, "disk.raw");
     const sector = new Uint8Array(1 << 20);
     sector.set(COUNTER);
     sector.set([0x55, 0xaa], 510);

@@ -51,7 +51,8 @@ Deno.test({
     const home = await Deno.makeTempDir({ prefix: "start-test-" });
     const directory = join(home, "c");
     const folder = join(directory, "c-master-1");
-    const [kubeconfig, talosconfig] = [join(home, "kubeconfig"), join(home, "talosconfig")];
+    const kubeconfig = join(home, "kubeconfig");
+    const talosconfig = join(home, "talosconfig");
     const machine = new Deno.Command("sleep", { args: ["600"] }).spawn();
     try {
       const cluster = new HealthyCluster();
@@ -127,7 +128,8 @@ Deno.test({
       await using _node = await TestNode.start(pki, routes, ADDRESS, APID_PORT);
       const network = planNetwork(DEFAULT_NETWORK);
       const [node] = planNodes(testCreateOptions(home, "vmlinuz"), network, () => ADDRESS);
-      const [folder, talosconfig] = [join(home, node!.name), join(home, "talosconfig")];
+      const folder = join(home, node!.name);
+      const talosconfig = join(home, "talosconfig");
       await Deno.mkdir(folder);
       await Deno.writeTextFile(join(folder, NODE_FILES.pid), `${machine.pid}\n`);
       await Deno.writeTextFile(join(folder, NODE_FILES.console), "");

@@ -143,7 +143,8 @@ export class StateRecord {
 
   /** Returns a command for this cluster, with the flags that select it. */
   readonly command = (verb: string): string => {
-    const [root, name] = [dirname(resolve(this.directory)), this.state.name];
+    const root = dirname(resolve(this.directory));
+    const name = this.state.name;
     const flags = [
       ...name === DEFAULT_NAME ? [] : ["--name", name],
       ...root === stateRoot(this.host) ? [] : ["--state", quoted(root)],

@@ -283,7 +283,8 @@ async function poll<T>(
   let reportedMs = started;
   for (;;) {
     if (progress.interrupted) {
-      const [start, destroy] = [progress.command("start"), progress.command("destroy")];
+      const start = progress.command("start");
+      const destroy = progress.command("destroy");
       say(`interrupted: "${start}" continues the cluster, "${destroy}" removes it`);
       signal.throwIfAborted();
     }

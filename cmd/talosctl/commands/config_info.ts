@@ -18,7 +18,8 @@ export const configInfoCommand = command({
     }),
   },
   async run({ output }, session: Session) {
-    const [config, path] = [await session.talosconfig(), await session.talosconfigPath()];
+    const config = await session.talosconfig();
+    const path = await session.talosconfigPath();
     const { nodes, endpoints, crt } = chosenContext(config, session.target.context, path);
     const context = session.target.context || config.current;
     // The keys and the labels are those of Talos 1.12.

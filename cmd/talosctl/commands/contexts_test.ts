@@ -73,7 +73,8 @@ Deno.test("config add refuses and names a file that lacks the expected certifica
 
 Deno.test("config add replaces the key of a context only with --force", async () => {
   const home = await Deno.makeTempDir();
-  const [talosconfig, pem] = [`${home}/config`, `${home}/a.pem`];
+  const talosconfig = `${home}/config`;
+  const pem = `${home}/a.pem`;
   const output = { out: () => {}, err: () => {} };
   const program = talosctl(output, denoHost({ TALOSCONFIG: talosconfig }, output));
   const add = async (key: string, ...flags: string[]) => {

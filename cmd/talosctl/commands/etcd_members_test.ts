@@ -17,7 +17,8 @@ const NODES = ["10.0.0.1", "10.0.0.2", "10.0.0.3"];
 async function run(...args: string[]) {
   const members = new Set(NODES);
   /** The number of members that leave at the same time. */
-  let [leaving, mostLeaving] = [0, 0];
+  let leaving = 0;
+  let mostLeaving = 0;
   const pki = await testPki();
   await using node = await TestNode.start(pki, (router) => {
     router.service(MachineService, {

@@ -33,7 +33,8 @@ The exit status is 0 if nothing differs, 2 if something does, and 1 after an err
       const { survey } = await import("../sync/survey.ts");
       const { makePlan, planLines } = await import("../sync/plan.ts");
       const plan = makePlan(await survey(nodes, request, true), request);
-      const [{ out }, encode] = [session, await encoding(flags.output)];
+      const { out } = session;
+      const encode = await encoding(flags.output);
       const hide = (_: string, one: unknown) =>
         typeof one === "string" ? nodes.folder.redact(one) : one;
       if (encode) out.write(encode(JSON.parse(JSON.stringify(plan, hide))));

@@ -309,7 +309,8 @@ Deno.test("upgradeKubernetes() only warns about removed APIs with force", async 
 
 Deno.test("upgradeKubernetes() first waits for the API server and for trials", async () => {
   const cluster = new Cluster();
-  const [node, before] = ["10.0.0.1", cluster.configs.get("10.0.0.1")!];
+  const node = "10.0.0.1";
+  const before = cluster.configs.get("10.0.0.1")!;
   cluster.configure(node, "cluster", { apiServer: { image: "kube-apiserver:v1.36.8" } });
   const nodes = cluster.nodes.bind(cluster);
   let calls = 0;

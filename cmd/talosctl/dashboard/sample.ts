@@ -55,7 +55,8 @@ export interface Rates {
 export function ratesOf(before: Sample, after: Sample): Rates {
   const seconds = Math.max(0.001, (after.atMs - before.atMs) / 1_000);
   const rate = (part: "network" | "disk", side: keyof Traffic): number => {
-    const [from, to] = [before[part]?.[side], after[part]?.[side]];
+    const from = before[part]?.[side];
+    const to = after[part]?.[side];
     return from === undefined || to === undefined ? 0 : Math.max(0, (to - from) / seconds);
   };
   return {

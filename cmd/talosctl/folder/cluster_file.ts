@@ -109,7 +109,9 @@ function readCluster(value: unknown, directory: string): Omit<ClusterFile, keyof
 }
 
 function readNode(node: Section, cluster: Section, warnings: Set<string>): FolderNode {
-  const [host, ip, role] = [node.text("host"), node.text("ip", ""), node.text("role")];
+  const host = node.text("host");
+  const ip = node.text("ip", "");
+  const role = node.text("role");
   // It becomes the name of a file.
   node.refuse("host", !/^\w[\w.:-]*$/.test(host) && "expected a host name");
   node.refuse("ip", ip && !isIP(ip) && "expected an IP address");
@@ -124,7 +126,11 @@ function readNode(node: Section, cluster: Section, warnings: Set<string>): Folde
     : schematicId && "schematicId is for the Image Factory of Talos";
   if (foreign) warnings.add(`${foreign}: the nodes keep their release`);
   return {
-    ...{ host, address: ip || host, data: node.data, talosVersion, schematicId },
+    host,
+    address: ip || host,
+    data: node.data,
+    talosVersion,
+    schematicId,
     role: role as FolderNode["role"],
     ...ip && { ip },
     ...tag && !foreign && { installer: `${imagePrefix()}/installer:${tag}` },
@@ -138,7 +144,8 @@ class Section {
 
   constructor(value: unknown, readonly place: string, keys: string[], warnings: Set<string>) {
     this.fields = isMapping(value) ? value : {};
-    const [data, known] = [this.fields.data ?? {}, [...keys, ...SHARED_KEYS]];
+    const data = this.fields.data ?? {};
+    const known = [...keys, ...SHARED_KEYS];
     if (!isMapping(data)) throw new Error(`${place}data: expected keys with values`);
     this.data = data;
     for (const key of Object.keys(this.fields)) {

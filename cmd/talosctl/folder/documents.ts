@@ -51,7 +51,8 @@ export function foldDocuments(
   };
   const folded: Record<string, unknown> = {};
   for (const patch of patches.filter(isDocument)) {
-    const [id, { apiVersion, kind }] = [documentId(patch).trim(), patch];
+    const id = documentId(patch).trim();
+    const { apiVersion, kind } = patch;
     const before = id in folded ? folded[id] : { apiVersion, kind, ...initial[id] as object };
     folded[id] = isDeletion(patch) ? undefined : merged(before, patch, String(kind));
   }

@@ -69,7 +69,11 @@ export async function openFolder(
   const redact = growingRedactor(templates.secrets.hidden, keys);
   const local = localCluster ? await findState(host.files, String(localCluster)) : undefined;
   const folder: Folder = {
-    ...{ ...file, hidden, secrets, warnings, redact },
+    ...file,
+    hidden,
+    secrets,
+    warnings,
+    redact,
     kubernetesEndpoint: local?.endpoint ?? "",
     redactDiff: (diff) =>
       (templates.secrets.hidden.size > 0 ? hideOldValues(redact(diff)) : redact(diff)).replace(
@@ -142,7 +146,8 @@ async function readPatches(host: Host, { nodes, patchesDir }: ClusterFile, warni
   };
   const ofNodes = (await namesIn(files, join(patchesDir, "node"))).map((name) => `node/${name}`);
   for (const name of [...await namesIn(files, patchesDir), ...ofNodes]) {
-    const [path, into] = [join(patchesDir, name), patches.get(name)];
+    const path = join(patchesDir, name);
+    const into = patches.get(name);
     if (into) await read(path, into);
     else if (ofNodes.includes(name)) warnings.push(`${path} is not used: no node has this host`);
     else if (MISSPELLED.test(name)) {

@@ -159,7 +159,8 @@ function lastSetter(operations: readonly Operation[], path: Path, document?: unk
   const item = path.findIndex((key) => typeof key === "number");
   const keys = item < 0 ? path : path.slice(0, item);
   const files = operations.filter(({ op, path: pointer, value }) => {
-    const [above, id] = [keysOf(pointer), op === "merge" ? value : undefined];
+    const above = keysOf(pointer);
+    const id = op === "merge" ? value : undefined;
     return ["kind", "name"].every((key) => childOf(id, key) === childOf(document, key)) &&
       isUnder(keys, above.slice(0, keys.length)) &&
       valueAt(value, keys.slice(above.length)) !== undefined;

@@ -126,7 +126,8 @@ class Compiler {
   }
 
   #control(): Code<string> {
-    const [word, place] = [this.#tokens.shift(), this.place];
+    const word = this.#tokens.shift();
+    const place = this.place;
     const { names, value } = this.#statement();
     const body = this.block();
     let otherwise: Code<string> = () => "";
@@ -178,11 +179,8 @@ class Compiler {
   }
 
   #call(piped: Code[]): Code {
-    const [name = "", known] = [this.#tokens.shift(), [
-      "and",
-      "or",
-      ...Object.keys(this.functions),
-    ]];
+    const name = this.#tokens.shift() ?? "";
+    const known = ["and", "or", ...Object.keys(this.functions)];
     if (!known.includes(name)) {
       const what = KNOWN_WORDS.has(name) ? `"${name}"` : "the function";
       throw new Error(`${what} is not supported; use if, with, range, ${known.sort().join(", ")}`);

@@ -86,7 +86,9 @@ function indent(width: unknown, value: unknown): string {
 
 /** All but `and` and `or`, which do not evaluate all arguments, and `env`. */
 export const FUNCTIONS: Functions = {
-  ...{ printf, toRawJson, indent },
+  printf,
+  toRawJson,
+  indent,
   b64enc: (value) => base64(text(value)),
   default: (fallback, value) => isTrue(value) ? value : fallback,
   eq: (a, b, ...more) => [b, ...more].some((other) => equal(a, other)),

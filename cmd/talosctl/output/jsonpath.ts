@@ -33,7 +33,8 @@ function sequence(parts: string[], inRange: boolean): Select {
       const text = JSON.parse(`"${action.slice(1, -1)}"`);
       steps.push(() => [text]);
     } else if (action.startsWith("range ")) {
-      const [items, body] = [path(action.slice("range ".length).trim()), sequence(parts, true)];
+      const items = path(action.slice("range ".length).trim());
+      const body = sequence(parts, true);
       steps.push((value) => items(value).flatMap(body));
     } else steps.push(path(action));
   }

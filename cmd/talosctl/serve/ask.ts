@@ -7,7 +7,8 @@ import { dial, parseEndpoint } from "../client/endpoints.ts";
 import { humanBytes } from "../output/format.ts";
 import type { Answer } from "./machines.ts";
 
-const [CONNECT_MS, CALL_MS] = [2_000, 10_000];
+const CONNECT_MS = 2_000;
+const CALL_MS = 10_000;
 
 /** @throws {Error} if none does */
 export async function askNode(address: string, signal: AbortSignal): Promise<Answer> {

@@ -51,7 +51,8 @@ export async function bootResponse(
   peer: string,
 ): Promise<Response> {
   const [, dashed = "", name = "", kind] = PATH.exec(new URL(request.url).pathname) ?? [];
-  const [mac, file] = [dashed.replaceAll("-", ":"), release.files.get(name)];
+  const mac = dashed.replaceAll("-", ":");
+  const file = release.files.get(name);
   if (!["GET", "HEAD"].includes(request.method)) return new Response(null, { status: 405 });
   if (!file || !machines.admits(mac)) return new Response("not found\n", { status: 404 });
   machines.locate(mac, peer);

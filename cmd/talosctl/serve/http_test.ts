@@ -26,7 +26,8 @@ Deno.test("serveHttp() drops silent clients for a new one, and survives malforme
 });
 
 Deno.test("serveHttp() closes the connection when a body ends early", async () => {
-  const [port, headers] = [freePort(), { "content-length": "9" }];
+  const port = freePort();
+  const headers = { "content-length": "9" };
   using _ = await serveHttp(hostname, port, async () => new Response("part", { headers }));
   await assert.rejects(async () => await (await fetch(`http://${hostname}:${port}/`)).text());
 });

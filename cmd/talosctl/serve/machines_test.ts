@@ -1,11 +1,14 @@
 import assert from "node:assert/strict";
 import { type Answer, Machines } from "./machines.ts";
 
-const [MAC, CARD, IP] = ["52:54:00:00:00:01", "52:54:00:00:00:02", "10.0.0.5"];
+const MAC = "52:54:00:00:00:01";
+const CARD = "52:54:00:00:00:02";
+const IP = "10.0.0.5";
 const WAITING = { macs: [MAC, CARD], disks: ["/dev/sda 12 GB"] };
 
 function setUp(any = false) {
-  const [lines, clock] = [[] as string[], { ms: 0 }];
+  const lines: string[] = [];
+  const clock = { ms: 0 };
   const named = new Map([[MAC, { host: "one", ip: IP, address: IP }]]);
   const machines = new Machines(named, any, (...row) => lines.push(row.join(" ")), () => clock.ms);
   const poll = (answers: Record<string, Answer>) =>

@@ -8,7 +8,8 @@ export class Peers implements Disposable {
 
   /** At the limit, ends a transfer of the address that has most of them. */
   add(address: string, end: () => void): Disposable & { touch(): void } {
-    const [open, peer] = [this.#open, { address, end }];
+    const open = this.#open;
+    const peer = { address, end };
     if (open.add(peer).size > MAX_PEERS) {
       const [silent] = Map.groupBy(open, ({ address }) => address).values()
         .reduce((most, group) => group.length > most.length ? group : most);

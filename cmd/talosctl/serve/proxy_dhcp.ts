@@ -12,7 +12,8 @@ import {
 import { bind, send } from "./udp.ts";
 
 const PXE_PORT = 4011;
-const [ANY, BROADCAST] = ["0.0.0.0", "255.255.255.255"];
+const ANY = "0.0.0.0";
+const BROADCAST = "255.255.255.255";
 const OPTION = { VENDOR: 43, CLASS: 60, USER_CLASS: 77, ARCH: 93, UUID: 97, IPXE: 175 };
 const PXE_CLASS = "PXEClient";
 /** By option 93, RFC 4578. */
@@ -39,7 +40,8 @@ type Choose = (request: Dhcp4Message, client?: PxeClient) => string | undefined;
 /** Returns nothing for a malformed packet, and no client unless it expects an answer from a proxy. */
 function readRequest(bytes: Uint8Array, port: number): [Dhcp4Message?, PxeClient?] {
   try {
-    const [request, raw] = [decodeDhcp4(bytes), rawDhcp4Options(bytes)];
+    const request = decodeDhcp4(bytes);
+    const raw = rawDhcp4Options(bytes);
     if (request.op !== "request") return [];
     const option = (code: number) => Buffer.from(raw.get(code) ?? []);
     const asks = port === PXE_PORT || request.options.type === DHCP4_TYPE.DISCOVER;

@@ -8,7 +8,8 @@ const OP = { READ: 1, WRITE: 2, DATA: 3, ACK: 4, ERROR: 5, OPTIONS: 6 };
 const ERROR = { NOT_FOUND: 1, ACCESS: 2 };
 /** Firmware cannot join fragments, so a block also fits a link with a tunnel. */
 const MAX_BLOCK = 1400;
-const [RESEND_MS, SENDS] = [1_000, 8];
+const RESEND_MS = 1_000;
+const SENDS = 8;
 
 type Files = ReadonlyMap<string, Uint8Array>;
 
@@ -46,7 +47,9 @@ export async function serveTftp(
   async function transfer(request: Buffer, peer: RemoteInfo) {
     if (request[0] !== 0 || ![OP.READ, OP.WRITE].includes(request[1]!)) return;
     await using socket = await bind(address, 0);
-    let [block, isOver, wake] = [0, false, (_isAcknowledged: boolean) => {}];
+    let block = 0;
+    let isOver = false;
+    let wake = (_isAcknowledged: boolean) => {};
     const end = () => wake(isOver = true);
     using place = peers.add(peer.address, end);
     socket.on("message", (bytes, from) => {
@@ -58,7 +61,8 @@ export async function serveTftp(
     for (const bytes of packets(request, files)) {
       place.touch();
       block = bytes[1] === OP.DATA ? bytes.readUInt16BE(2) : 0;
-      for (let [sends, isAcknowledged] = [0, false]; !isAcknowledged; sends++) {
+      let isAcknowledged = false;
+      for (let sends = 0; !isAcknowledged; sends++) {
         if (isOver || sends === SENDS) return;
         const woken = new Promise<boolean>((resolve) => wake = resolve);
         await send(socket, bytes, peer.port, peer.address);

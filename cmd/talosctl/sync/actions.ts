@@ -40,7 +40,8 @@ export const ACTIONS: Readonly<Record<Step["action"], Action>> = {
 
   async upgrade(nodes, { name, wanted }, options) {
     const look = () => readReleaseSnapshot(nodes.client(name));
-    const [before, request] = [await look(), { image: wanted!.installer!, preserve: true }];
+    const before = await look();
+    const request = { image: wanted!.installer!, preserve: true };
     await nodes.client(name).unary(upgrade, request, { timeoutMs: options.timeoutMs });
     await followUpgrade(before, { ...options, look, staged: false });
   },
@@ -62,7 +63,10 @@ export const ACTIONS: Readonly<Record<Step["action"], Action>> = {
     const own = await ownAddresses(wanted!.text);
     let moved: string | undefined;
     const read = followNode({ separateClient }, {
-      ...{ node, named: false, reference, say: options.say },
+      node,
+      named: false,
+      reference,
+      say: options.say,
       addresses: own.includes(entry!.address) ? [] : own,
       onAnswer: (address) => moved = address,
     });

@@ -29,7 +29,8 @@ export async function changeInTurn(
   const done: string[] = [];
   for (const state of rollout.before.slice(0, left.length)) {
     const node = left.shift()!;
-    const [one, say] = [client.only(node), (line: string) => out.note(`${node}: ${line}`)];
+    const one = client.only(node);
+    const say = (line: string) => out.note(`${node}: ${line}`);
     if (!answers(state)) {
       client.failures.push({ node, reason: `skipped: ${state.error}` });
       continue;

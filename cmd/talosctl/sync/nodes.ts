@@ -90,7 +90,8 @@ export class Nodes implements Disposable {
   }
 
   #balancer(names: readonly string[], identity = this.#identity): Balancer {
-    const [endpoints, { env }] = [names.map(parseEndpoint), this.session.host];
+    const endpoints = names.map(parseEndpoint);
+    const { env } = this.session.host;
     return new Balancer({ endpoints, identity, order: "ordered", dialMs: DIAL_MS, env });
   }
 

@@ -218,7 +218,8 @@ function wantedRelease({ wanted, release }: NodeFacts): string | undefined {
 }
 
 function upgradeSteps(node: NodeFacts, plan: Plan): Step[] {
-  const [image, to] = [node.wanted?.installer, wantedRelease(node)];
+  const image = node.wanted?.installer;
+  const to = wantedRelease(node);
   const from = node.release?.version ?? node.answer?.state?.version ?? "";
   if (image === undefined || to === from || image.endsWith(`:${from}`)) return [];
   if (to === undefined) {
@@ -267,7 +268,8 @@ function kubernetesSteps(
   plan: Plan,
 ): Step[] {
   const versions = nodes.flatMap(({ kubernetes = [] }) => kubernetes).sort(compareVersions);
-  const [from, newest] = [versions[0], versions.at(-1)];
+  const from = versions[0];
+  const newest = versions.at(-1);
   if (!from || !newest) return [];
   const [pinned] = nodes.flatMap(({ pinned = [] }) => pinned);
   const fault = compareVersions(to, newest) < 0
@@ -281,7 +283,8 @@ function kubernetesSteps(
       `Kubernetes stays at ${from}: its upgrade needs etcd, and all nodes selected`,
     );
   } else {
-    const [summary, effects] = [`upgrade from ${from} to ${to}`, ["restarts: all its components"]];
+    const summary = `upgrade from ${from} to ${to}`;
+    const effects = ["restarts: all its components"];
     return [{ action: "upgrade-k8s", host: "Kubernetes", summary, effects }];
   }
   return [];

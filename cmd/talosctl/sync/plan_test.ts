@@ -82,7 +82,8 @@ Deno.test("makePlan() refuses a control plane that is down, unless it is removed
 });
 
 Deno.test("makePlan() bootstraps only if nothing points to an earlier cluster", () => {
-  const [first, runsEtcd] = [silent("c1", BLANK), false];
+  const first = silent("c1", BLANK);
+  const runsEtcd = false;
   assert.equal(
     plan([silent("w1", BLANK), first], { runsEtcd }).order,
     "add c1, bootstrap c1, add w1",

@@ -73,7 +73,9 @@ export class Rollout implements AsyncDisposable {
   async verify(name: string, say: Say, isNew = false): Promise<void> {
     const { timeoutMs, signal } = this.wait;
     const report = logChanges(say);
-    let [reason, details, cleanAtMs] = ["", [] as string[], performance.now()];
+    let reason = "";
+    let details: string[] = [];
+    let cleanAtMs = performance.now();
     let pauseMs = POLL_MS;
     const isWell = await pollUntil(async () => {
       const askedMs = performance.now();

@@ -85,13 +85,16 @@ export async function sync(nodes: Nodes, request: Request, options: SyncOptions)
 async function surveyAtRest(nodes: Nodes, request: Request, rollout: Rollout): Promise<Facts> {
   const { timeoutMs, signal, say } = rollout.wait;
   const report = logChanges(say);
-  let [facts, busyAtMs]: [Facts?, number?] = [];
+  let facts: Facts | undefined;
+  let busyAtMs: number | undefined;
   await pollUntil(async () => {
     await rollout.lock();
     const { runsEtcd, nodes: all } = facts = await retry(() => survey(nodes, request), {
       // A node can stop between two calls.
       isRetriable: (error) => error instanceof RpcError || error instanceof DialError,
-      ...{ times: 4, pauseMs: POLL_MS, signal },
+      times: 4,
+      pauseMs: POLL_MS,
+      signal,
     });
     const busy = all.find(activity);
     if (busy || !busyAtMs) busyAtMs = performance.now();
@@ -147,7 +150,9 @@ export function batches(steps: readonly Step[], workers: readonly string[], max:
 
 async function runSteps(run: Run, steps: readonly Step[], maxParallel: number): Promise<void> {
   const { nodes, facts, rollout, progress } = run;
-  const [done, left, failures] = [[] as Step[], new Set(steps), [] as string[]];
+  const done: Step[] = [];
+  const left = new Set(steps);
+  const failures: string[] = [];
   const runStep = async (step: Step) => {
     const { host, action, summary, reboots = false } = step;
     const say = (line: string) => progress.set(host, line);

@@ -193,7 +193,8 @@ function render(
 ) {
   const options = { installImage: running.machine.install?.image };
   const final = folder.render(entry, options);
-  const [now, then] = [configuredImages(running), configuredImages(final.config)];
+  const now = configuredImages(running);
+  const then = configuredImages(final.config);
   const proxy = running.cluster.proxy?.disabled ? [] : [PROXY];
   const used = runsControlPlane ? [...CONTROL_PLANE, ...proxy, KUBELET] : [KUBELET];
   const isOther = (image: string) => imageRelease(image) !== folder.kubernetesVersion;

@@ -116,7 +116,8 @@ const etcdEncryption = documentKind("KubeEtcdEncryptionConfig", {
   for (const [i, one] of providers.entries()) {
     for (const type of ["aescbc", "secretbox"] as const) {
       if (!one[type]) continue;
-      const [[key, ...more], at] = [one[type].keys ?? [], [...place, i, type, "keys"]];
+      const [key, ...more] = one[type].keys ?? [];
+      const at = [...place, i, type, "keys"];
       if (key?.name !== KEY_NAMES[type] || more.length > 0) {
         throw new DocumentError(at, `list one key with the name ${KEY_NAMES[type]}, ${OWN_FILE}`);
       }

@@ -196,10 +196,8 @@ const vlan = documentKind("VLANConfig", {
   vlanMode: single(word),
 }, (draft, document) => {
   const { name = "", vlanMode = "802.1q" } = document;
-  const [parent, vlanId] = [
-    required(document.parent, "parent"),
-    required(document.vlanID, "vlanID"),
-  ];
+  const parent = required(document.parent, "parent");
+  const vlanId = required(document.vlanID, "vlanID");
   if (vlanMode !== "802.1q") throw new DocumentError(["vlanMode"], "only 802.1q is supported");
   const above = linkAt(draft, parent, "parent");
   if (above.includes("vlans")) throw new DocumentError(["parent"], "a VLAN cannot be a parent");

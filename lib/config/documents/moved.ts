@@ -31,7 +31,8 @@ function nodeAt(path: Path): SchemaNode {
  */
 export function move(draft: Draft, place: string | Path, value: unknown, ...key: Path): void {
   const path = typeof place === "string" ? place.split(".") : place;
-  const [{ kind }, parent] = [nodeAt(path), nodeAt(path.slice(0, -1))];
+  const { kind } = nodeAt(path);
+  const parent = nodeAt(path.slice(0, -1));
   if (kind === "map" || kind === "object") {
     for (const [name, one] of Object.entries(value ?? {})) {
       move(draft, [...path, name], one, ...key, name);

@@ -21,7 +21,8 @@ Deno.test("applyPatch() merges documents by kind and name, and adds the others",
 });
 
 Deno.test("applyPatch() deletes a document at any position, or one of its keys", () => {
-  const [a, b] = [link("eth0", "mtu: 1400\n"), link("eth1")];
+  const a = link("eth0", "mtu: 1400\n");
+  const b = link("eth1");
   const remove = (name: string) => link(name, "$patch: delete\n");
   assert.equal(patched(MAIN + a + b, remove("eth0")), MAIN + b);
   assert.equal(patched(MAIN + a + b, remove("eth1")), MAIN + a);

@@ -101,7 +101,8 @@ Deno.test("repairConfig() reports lost encryption if another document is invalid
 Deno.test("encryptionFault() refuses a change after which a user volume would not open", () => {
   const config = (list: string) => parse([user(`${ANY_DISK}\n${list && keys(list)}`)]).config!;
   const fault = (before: string, after: string) => encryptionFault(config(before), config(after));
-  const [tpm, nodeId] = ["{slot: 0, tpm: {}}", "{slot: 1, nodeID: {}}"];
+  const tpm = "{slot: 0, tpm: {}}";
+  const nodeId = "{slot: 1, nodeID: {}}";
   assert.match(fault("", tpm) ?? "", /user\.data\.encryption: .* cannot be encrypted/);
   assert.match(fault(tpm, "") ?? "", /cannot be decrypted/);
   assert.match(fault(tpm, nodeId) ?? "", /no key of the running configuration is left/);

@@ -13,7 +13,8 @@ const SEARCH_MS = 1_000;
  * many lines, shows everything from the first to the last difference as replaced.
  */
 export function unifiedDiff(before: string, after: string): string {
-  const [a, b] = [linesOf(before), linesOf(after)];
+  const a = linesOf(before);
+  const b = linesOf(after);
   const options = { context: CONTEXT, maxEditLength: MAX_EDITS, timeout: SEARCH_MS };
   const patch = structuredPatch("", "", textOf(a), textOf(b), undefined, undefined, options);
   return (patch?.hunks ?? [replacement(a, b)]).map(formatHunk).join("");

@@ -16,7 +16,8 @@ Deno.test("unifiedDiff() numbers lines like diff -u", () => {
 Deno.test("unifiedDiff() shows very many differences as one replacement", () => {
   const lines = (count: number, line: (i: number) => string) =>
     Array.from({ length: count }, (_, i) => `${line(i)}\n`).join("");
-  const [head, tail] = [lines(5, (i) => `head ${i}`), lines(5, (i) => `tail ${i}`)];
+  const head = lines(5, (i) => `head ${i}`);
+  const tail = lines(5, (i) => `tail ${i}`);
   // Every second line stays the same, which a search for the shortest diff would find.
   const middle = (name: string) => lines(2_001, (i) => i % 2 === 0 ? `${name} ${i}` : `same ${i}`);
   const marked = (sign: string, text: string) => text.replaceAll(/^(?=.)/gm, sign);

@@ -19,7 +19,9 @@ function state(...keys: Key[]): MachineConfig {
   return { machine: { systemDiskEncryption: { state: ephemeral } } } as unknown as MachineConfig;
 }
 
-const [A, B, NODE] = [{ passphrase: "a" }, { passphrase: "b" }, {}];
+const A = { passphrase: "a" };
+const B = { passphrase: "b" };
+const NODE = {};
 
 for (
   const [what, before, after, fault] of [

@@ -228,7 +228,8 @@ export function mergeChanges(base: string, changed: string, other: string): stri
   compare([], open(base).value, open(changed).value, open(other).value);
   let result = applyPatch(other, patch);
   // A further document is one value.
-  const [before, after] = [documentsIn(base), documentsIn(changed)];
+  const before = documentsIn(base);
+  const after = documentsIn(changed);
   for (const id of new Set([...before.keys(), ...after.keys()])) {
     const value = after.get(id)?.value;
     if (!equal(before.get(id)?.value, value)) result = withDocument(result, id, value);

@@ -166,7 +166,8 @@ export const nodeSubnets: Rule = {
 };
 
 function overlap(a: string, b: string): boolean {
-  const [one, other] = [parseCidr(a), parseCidr(b)];
+  const one = parseCidr(a);
+  const other = parseCidr(b);
   return isInNetwork(one.address, other) || isInNetwork(other.address, one);
 }
 

@@ -18,7 +18,8 @@ interface Pod {
 /** Returns why the kubelet cannot run a pod. Adds its name to `taken`. */
 function podFault(pod: Pod, taken: Set<string>): string | undefined {
   const { apiVersion = "v1", kind = "Pod", metadata, spec } = pod;
-  const [name, namespace] = [metadata?.name, metadata?.namespace || "default"];
+  const name = metadata?.name;
+  const namespace = metadata?.namespace || "default";
   if (apiVersion !== "v1" || kind !== "Pod") {
     return "it is not a Pod of apiVersion v1; put other objects in cluster.inlineManifests";
   }

@@ -21,8 +21,12 @@ const SECTOR_BYTES = 512;
 const FILESYSTEMS = "none xfs vfat ext4";
 /** The names of contents that differ from those of udev. */
 const CONTENTS: Readonly<Record<string, string>> = {
-  ...{ ext2: "extfs", ext3: "extfs", ext4: "extfs" },
-  ...{ crypto_LUKS: "luks", LVM2_member: "lvm2-pv", ceph_bluestore: "bluestore" },
+  ext2: "extfs",
+  ext3: "extfs",
+  ext4: "extfs",
+  crypto_LUKS: "luks",
+  LVM2_member: "lvm2-pv",
+  ceph_bluestore: "bluestore",
 };
 
 async function device(node: NodeFacts, name: string) {
@@ -54,7 +58,8 @@ async function discoveredVolumes(node: NodeFacts): Promise<Specs> {
     const { name, content, filesystem } = facts;
     const bytes = async (file: string) =>
       Number(await readFact(node, `${CLASS}/${name}/${file}`)) * SECTOR_BYTES;
-    const [known, size] = [await device(node, name), await bytes("size")];
+    const known = await device(node, name);
+    const size = await bytes("size");
     // An empty name would tell that the device is free.
     const found = content ? content.ID_FS_TYPE ?? content.ID_PART_TABLE_TYPE ?? "" : "unreadable";
     specs[name] = {
@@ -154,7 +159,11 @@ export const BLOCK_TYPES: readonly Talos1Type[] = [
       PartitionLabel: "partition_label",
     },
     fields: {
-      ...{ size: 1, name: 4, uuid: 5, label: 6, partition_uuid: 10 },
+      size: 1,
+      name: 4,
+      uuid: 5,
+      label: 6,
+      partition_uuid: 10,
       ...numbered(12, "partition_label partition_index type device_path parent dev_path"),
       ...numbered(18, "parent_dev_path pretty_size offset"),
     },

@@ -16,7 +16,8 @@ import {
 } from "./type.ts";
 
 async function smbios({ host, root }: NodeFacts) {
-  const [path, none] = [`${root}/sys/firmware/dmi/tables/DMI`, new Uint8Array()];
+  const path = `${root}/sys/firmware/dmi/tables/DMI`;
+  const none = new Uint8Array();
   return parseSmbios(
     host.platform.has.firmware ? await Deno.readFile(path).catch(ifMissing(none)) : none,
   );
@@ -50,7 +51,8 @@ async function systemInformation(node: NodeFacts): Promise<Specs> {
 
 async function pciDevices(node: NodeFacts): Promise<Specs> {
   if (!node.host.platform.has.kernel) return {};
-  const [directory, specs] = ["/sys/bus/pci/devices", {} as Record<string, object>];
+  const directory = "/sys/bus/pci/devices";
+  const specs: Record<string, object> = {};
   for (const id of await readdir(node.root + directory).catch(ifMissing([]))) {
     const read = (file: string) => readFact(node, `${directory}/${id}/${file}`);
     const code = await read("class");

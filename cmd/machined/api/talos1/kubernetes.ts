@@ -65,7 +65,8 @@ function component<Id extends keyof ControlPlaneConfigs & `kube-${string}`>(
 
 /** A spec that is nothing but objects of Kubernetes. */
 function objects(kind: View["kind"], format = STRUCT): Talos1Type {
-  const [fields, yaml] = [{ all: [1, format] } as const, ({ all }: { all: unknown }) => all];
+  const fields = { all: [1, format] } as const;
+  const yaml = ({ all }: { all: unknown }) => all;
   return { type: kind.type, fields, yaml, view: view(kind, (all) => ({ all })) };
 }
 

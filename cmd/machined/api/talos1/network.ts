@@ -45,7 +45,13 @@ const PROTOCOL = enumeration({
   ...numbered(186, "bgp isis ospf rip"),
 });
 const LINK_TYPE = enumeration({
-  ...{ ether: 1, infiniband: 32, ipip: 768, tunnel6: 769, loopback: 772, sit: 776, gre: 778 },
+  ether: 1,
+  infiniband: 32,
+  ipip: 768,
+  tunnel6: 769,
+  loopback: 772,
+  sit: 776,
+  gre: 778,
   ...numbered(65_534, "nohdr void"),
 });
 const LINK_FLAGS = "UP BROADCAST DEBUG LOOPBACK POINTTOPOINT NOTRAILERS RUNNING NOARP PROMISC " +

@@ -41,7 +41,8 @@ function structure(type: number, bytes: Record<number, number>, ...strings: stri
 }
 
 const DIMM = structure(17, { 12: 0xff, 13: 0x7f, 16: 1, 23: 2, 30: 1 }, "DIMM 0", "Acme");
-const [PCI, PARTITION] = ["sys/bus/pci/devices/0000:00:03.0", "sys/devices/vda/vda1"];
+const PCI = "sys/bus/pci/devices/0000:00:03.0";
+const PARTITION = "sys/devices/vda/vda1";
 const FILES = {
   "sys/firmware/dmi/tables/DMI": Buffer.concat([
     structure(1, { 4: 1, 5: 2, 7: 3 }, "Acme", "Box ", "ds=nocloud;s=http://192.0.2.1/token/"),

@@ -126,7 +126,8 @@ export async function ensureServingCertificate(
     await Deno.remove(requested).then(() => true, () => false);
   const signer = isControlPlane(config) && ca?.crt && ca.key ? ca : undefined;
   const names = sans([nodename, ...addresses]);
-  const [crt, key] = [join(directory, "kubelet-server.crt"), join(directory, "kubelet-server.key")];
+  const crt = join(directory, "kubelet-server.crt");
+  const key = join(directory, "kubelet-server.key");
   const needed = signer ? sans([nodename, ...addressesForApiServer(config, addresses)]) : names;
   const present = await servingCertificate({ crt, key, names: needed, now });
   if (present && (!signer || await isSignedByCurrentCa(present, signer.crt))) return isRemoved;

@@ -65,7 +65,8 @@ Deno.test("issueKubeletCertificate() issues no certificate on a worker", () =>
 
 Deno.test("issueKubeletCertificate() uses a worker's certificate only while it is valid and matches the node name", () =>
   inDirectory(async (path) => {
-    const [master, worker] = [await testConfig("controlplane"), await testConfig("join")];
+    const master = await testConfig("controlplane");
+    const worker = await testConfig("join");
     const now = new Date();
     await issueKubeletCertificate(path, { ...master, nodename: "worker-1", now });
     const first = await Deno.readTextFile(path);

@@ -145,7 +145,8 @@ export async function runInside(settings: NetworkSettings): Promise<void> {
   await run("mount", "-t", "tmpfs", "-o", "mode=0711", "tmpfs", SCRATCH);
   await Deno.writeTextFile(`${SCRATCH}/network`, commands.join("\n") + "\n");
   await run("ip", "-batch", `${SCRATCH}/network`);
-  const [root, empty] = [`${SCRATCH}/${UNPACKED.root}`, `${SCRATCH}/empty`];
+  const root = `${SCRATCH}/${UNPACKED.root}`;
+  const empty = `${SCRATCH}/empty`;
   for (const path of [root, empty]) await Deno.mkdir(path);
   // An overlay without an upper layer is read-only, like the SquashFS of a machine. The mount has no
   // flags: a node could not clear them, and runc would refuse pods that mount a path of the image.

@@ -44,7 +44,8 @@ export async function unpackImage(source: string, directory: string): Promise<vo
       `Cannot trust ${SQUASHFS}: its SHA-256 is not that in manifest.json; get the image again`,
     );
   }
-  const [root, image] = [join(directory, UNPACKED.root), join(directory, UNPACKED.image)];
+  const root = join(directory, UNPACKED.root);
+  const image = join(directory, UNPACKED.image);
   await Deno.mkdir(image);
   await Deno.chmod(image, 0o755);
   for (const [name, content] of Object.entries(signed)) {
