@@ -5,7 +5,8 @@
  * import assert from "node:assert/strict";
  * import { accessOf, mergeKubeconfig } from "$lib/kubeconfig/mod.ts";
  *
- * const merged = mergeKubeconfig("", "kind: Config\nclusters: [{name: c, cluster: {server: https://c:6443}}]\n", {
+ * const added = "kind: Config\nclusters: [{name: c, cluster: {server: https://c:6443}}]\n";
+ * const merged = mergeKubeconfig("", added, {
  *   onConflict: () => Promise.resolve("rename"),
  * });
  * assert((await merged).text.includes("https://c:6443"));

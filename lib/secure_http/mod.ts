@@ -6,7 +6,8 @@
  * import { SecureHttp } from "$lib/secure_http/mod.ts";
  *
  * using http = new SecureHttp({ url: "https://127.0.0.1:1" });
- * const fault = await http.json("GET", "/healthz", { timeoutMs: 1_000 }).catch((error: Error) => error);
+ * const fault = await http.json("GET", "/healthz", { timeoutMs: 1_000 })
+ *   .catch((error: Error) => error);
  * assert(fault instanceof Error && fault.message.startsWith('Cannot reach "https://127.0.0.1:1"'));
  * ```
  *

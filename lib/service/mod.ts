@@ -8,7 +8,9 @@
  * const manager = new ServiceManager();
  * manager.load({
  *   id: "clock",
- *   run: inProcess((signal) => new Promise((done) => signal.addEventListener("abort", () => done()))),
+ *   run: inProcess((signal) =>
+ *     new Promise((done) => signal.addEventListener("abort", () => done()))
+ *   ),
  * });
  * manager.start();
  * await manager.waitUp(["clock"], { timeoutMs: 1_000 });
