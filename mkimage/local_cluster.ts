@@ -16,15 +16,40 @@ import { ROOT } from "./paths.ts";
 import type { OtherRegistries } from "./registry/server.ts";
 import { hostPath } from "./tools.ts";
 
-/** The flags of `talosctl cluster create` that identify the cluster. */
-const CLUSTER_OPTIONS = { name: { type: "string" }, state: { type: "string" } } as const;
+/** The flags of `talosctl cluster create` that `up` reads, too. */
+const OPTIONS = {
+  arch: { type: "string" },
+  cidr: { type: "string" },
+  "config-patch": { type: "string", multiple: true },
+  "kubernetes-version": { type: "string" },
+  name: { type: "string" },
+  provisioner: { type: "string" },
+  "registry-insecure-skip-verify": { type: "string", multiple: true },
+  "registry-mirror": { type: "string", multiple: true },
+  state: { type: "string" },
+} as const;
 
-/** Returns the flags in `args` that identify the cluster. */
-export function clusterFlags(args: readonly string[]): string[] {
-  const { values } = parseArgs({ args: [...args], strict: false, options: CLUSTER_OPTIONS });
-  return Object.entries(values).flatMap(([name, value]) =>
-    Object.hasOwn(CLUSTER_OPTIONS, name) && typeof value === "string" ? [`--${name}=${value}`] : []
-  );
+/** The flags that identify the cluster. */
+const IDENTIFYING = ["name", "state"];
+
+/** Arguments for `talosctl cluster create`. */
+export interface CreateFlags {
+  readonly args: readonly string[];
+  /** The values by the names of their flags. Flags that are not in `OPTIONS` may be just `true`. */
+  readonly values: Readonly<Record<string, string | boolean | (string | boolean)[] | undefined>>;
+}
+
+/** Accepts unknown flags, because talosctl checks them. */
+export function parseCreateFlags(args: readonly string[]): CreateFlags {
+  const { values } = parseArgs({ args: [...args], strict: false, options: OPTIONS });
+  return { args, values };
+}
+
+/** Returns the flags that identify the cluster. */
+export function clusterFlags({ values }: CreateFlags): string[] {
+  return Object.entries(values)
+    .filter(([name, value]) => IDENTIFYING.includes(name) && typeof value === "string")
+    .map(([name, value]) => `--${name}=${value}`);
 }
 
 /** Separates the values of `--extension` from the other arguments. */
@@ -41,9 +66,7 @@ export function splitExtensions(args: readonly string[]): { given: string[]; res
 }
 
 /** Returns the version of Kubernetes that these flags of `talosctl cluster create` select. */
-export function kubernetesVersion(args: readonly string[]): string {
-  const options = { "kubernetes-version": { type: "string" } } as const;
-  const { values } = parseArgs({ args: [...args], strict: false, options });
+export function kubernetesVersion({ values }: CreateFlags): string {
   return String(values["kubernetes-version"] || KUBERNETES_VERSION).replace(/^v/, "");
 }
 
@@ -52,10 +75,8 @@ export function kubernetesVersion(args: readonly string[]): string {
  *
  * @throws {Error} if it is invalid
  */
-export async function userPatch(args: readonly string[]): Promise<PatchOperation[]> {
-  const options = { "config-patch": { type: "string", multiple: true } } as const;
-  const { values } = parseArgs({ args: [...args], strict: false, options });
-  const texts = (values["config-patch"] ?? []).map(String).filter(Boolean).map((given) =>
+export async function userPatch({ values }: CreateFlags): Promise<PatchOperation[]> {
+  const texts = [values["config-patch"] ?? []].flat().map(String).filter(Boolean).map((given) =>
     given.startsWith("@") ? Deno.readTextFile(given.slice(1)) : given
   );
   return (await Promise.all(texts)).flatMap(parsePatch);
@@ -66,17 +87,7 @@ export async function userPatch(args: readonly string[]): Promise<PatchOperation
  *
  * @throws {TypeError} if a mirror or the network is invalid
  */
-export function userRegistries(args: readonly string[]): OtherRegistries {
-  const list = { type: "string", multiple: true } as const;
-  const { values } = parseArgs({
-    args: [...args],
-    strict: false,
-    options: {
-      "registry-mirror": list,
-      "registry-insecure-skip-verify": list,
-      cidr: { type: "string" },
-    },
-  });
+export function userRegistries({ values }: CreateFlags): OtherRegistries {
   const words = (given: unknown) => [given ?? []].flat().flatMap((text) => String(text).split(","));
   const mirrors: Record<string, string[]> = {};
   for (const { host, url } of words(values["registry-mirror"]).map(parseRegistryMirror)) {
@@ -101,11 +112,9 @@ const TALOSCTL = ["run", "-A", "--quiet", "--no-prompt", join(ROOT, "cmd", "talo
  * recommends. It prints its reason. `needsMachine` is a reason for QEMU that talosctl cannot see.
  */
 export async function findProvisioner(
-  args: readonly string[],
+  { args, values }: CreateFlags,
   needsMachine: boolean,
 ): Promise<string> {
-  const options = { provisioner: { type: "string" } } as const;
-  const { values } = parseArgs({ args: [...args], strict: false, options });
   if (typeof values.provisioner === "string") return values.provisioner;
   if (needsMachine) return "qemu";
   const { stdout } = await new Deno.Command(Deno.execPath(), {
@@ -181,11 +190,10 @@ export async function waitForTalosctl(child: Deno.ChildProcess): Promise<number>
  * @throws {Error} if they ask for another architecture than that of this host
  */
 export async function checkUpFlags(
-  args: readonly string[],
+  { args, values }: CreateFlags,
   run: typeof talosctl = talosctl,
 ): Promise<number | undefined> {
-  const options = { arch: { type: "string", default: HOST_ARCH.name } } as const;
-  const { arch } = parseArgs({ args: [...args], strict: false, options }).values;
+  const { arch = HOST_ARCH.name } = values;
   if (arch !== HOST_ARCH.name) {
     throw new Error(
       `Cannot create a cluster for ${arch}: "up" builds only for this host, ${HOST_ARCH.name}; ` +
@@ -210,9 +218,8 @@ interface ClusterContext {
  * user may have switched to another context. Those for `kubectl` are empty if the cluster has no context there.
  */
 export async function contextFlags(
-  args: readonly string[],
+  { values }: CreateFlags,
 ): Promise<{ readonly talos: string[]; readonly kubernetes: string[] }> {
-  const { values } = parseArgs({ args: [...args], strict: false, options: CLUSTER_OPTIONS });
   const root = values.state ?? join(Deno.env.get("HOME") || homedir(), ".talos", "clusters");
   const path = join(String(root), String(values.name ?? "talos-default"), "state.json");
   const text = await Deno.readTextFile(path);
@@ -245,23 +252,15 @@ export async function startExistingCluster(
 }
 
 /**
- * Returns a note for a user who may expect that `up` has changed an existing cluster: with flags in `args`, or with
+ * Returns a note for a user who may expect that `up` has changed an existing cluster: with flags, or with
  * a new image. Otherwise returns undefined. `remove` is the command that removes the cluster.
  */
 export function unchangedNote(
-  args: readonly string[],
+  { values }: CreateFlags,
   hasNewImage: boolean,
   remove: string,
 ): string | undefined {
-  const { tokens } = parseArgs({
-    args: [...args],
-    strict: false,
-    tokens: true,
-    options: CLUSTER_OPTIONS,
-  });
-  const hasFlags = tokens.some((token) =>
-    token.kind === "option" && !Object.hasOwn(CLUSTER_OPTIONS, token.name)
-  );
+  const hasFlags = Object.keys(values).some((name) => !IDENTIFYING.includes(name));
   if (!hasFlags && !hasNewImage) return undefined;
   return "The cluster existed already. It keeps the flags with which it was created, and running machines keep " +
     `their image. To create it again, remove it first:\n\n  ${remove}\n`;

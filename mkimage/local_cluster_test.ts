@@ -4,6 +4,7 @@ import {
   checkUpFlags,
   clusterFlags,
   contextFlags,
+  parseCreateFlags,
   splitExtensions,
   startExistingCluster,
   unchangedNote,
@@ -13,8 +14,8 @@ import {
 
 Deno.test("clusterFlags() returns the flags that identify the cluster", () => {
   const args = ["--masters", "3", "--name", "mine", "--state=/tmp/s", "--wait=false"];
-  assert.deepEqual(clusterFlags(args), ["--name=mine", "--state=/tmp/s"]);
-  assert.deepEqual(clusterFlags(["--skip-kubernetes"]), []);
+  assert.deepEqual(clusterFlags(parseCreateFlags(args)), ["--name=mine", "--state=/tmp/s"]);
+  assert.deepEqual(clusterFlags(parseCreateFlags(["--skip-kubernetes"])), []);
 });
 
 for (
@@ -30,14 +31,17 @@ for (
       if (!quiet) seen.push(words.join(" "));
       return Promise.resolve(exitCode);
     };
-    assert.equal(await checkUpFlags(args, run), code);
+    assert.equal(await checkUpFlags(parseCreateFlags(args), run), code);
     assert.deepEqual(seen, printed);
   });
 }
 
 Deno.test("checkUpFlags() rejects another architecture than that of this host", async () => {
   const other = Deno.build.arch === "x86_64" ? "arm64" : "amd64";
-  await assert.rejects(checkUpFlags(["--arch", other]), /"up" builds only for this host/);
+  await assert.rejects(
+    checkUpFlags(parseCreateFlags(["--arch", other])),
+    /"up" builds only for this host/,
+  );
 });
 
 Deno.test("userPatch() reads --config-patch, and the file that it names after an @", async () => {
@@ -45,27 +49,36 @@ Deno.test("userPatch() reads --config-patch, and the file that it names after an
   const text = JSON.stringify(patch);
   const file = await Deno.makeTempFile();
   await Deno.writeTextFile(file, text);
-  assert.deepEqual(await userPatch(["--masters", "3", "--config-patch", text]), patch);
-  assert.deepEqual(await userPatch([`--config-patch=@${file}`]), patch);
-  assert.deepEqual(await userPatch(["--masters", "3"]), []);
+  assert.deepEqual(
+    await userPatch(parseCreateFlags(["--masters", "3", "--config-patch", text])),
+    patch,
+  );
+  assert.deepEqual(await userPatch(parseCreateFlags([`--config-patch=@${file}`])), patch);
+  assert.deepEqual(await userPatch(parseCreateFlags(["--masters", "3"])), []);
   const twice = ["--config-patch", text, `--config-patch=@${file}`];
-  assert.deepEqual(await userPatch(twice), [...patch, ...patch]);
+  assert.deepEqual(await userPatch(parseCreateFlags(twice)), [...patch, ...patch]);
   await Deno.remove(file);
 });
 
 Deno.test("userRegistries() keeps all mirrors of a registry in their order", () => {
   const mirrors = ["a.io=http://two:5000,b.io=http://two:5000", "a.io=http://one:5000"];
-  assert.deepEqual(userRegistries(mirrors.map((mirror) => `--registry-mirror=${mirror}`)), {
-    mirrors: { "a.io": ["http://two:5000", "http://one:5000"], "b.io": ["http://two:5000"] },
-    unverified: [],
-  });
+  assert.deepEqual(
+    userRegistries(parseCreateFlags(mirrors.map((mirror) => `--registry-mirror=${mirror}`))),
+    {
+      mirrors: { "a.io": ["http://two:5000", "http://one:5000"], "b.io": ["http://two:5000"] },
+      unverified: [],
+    },
+  );
 });
 
 Deno.test("userRegistries() returns the address of this host in the network of --cidr", () => {
-  assert.equal(userRegistries(["--masters", "3"]).gateway, undefined);
-  assert.equal(userRegistries(["--cidr", "192.168.50.0/24"]).gateway, "192.168.50.2");
-  assert.equal(userRegistries(["--cidr=172.20.7.9/22"]).gateway, "172.20.4.2");
-  assert.throws(() => userRegistries(["--cidr=ten"]), /ten/);
+  assert.equal(userRegistries(parseCreateFlags(["--masters", "3"])).gateway, undefined);
+  assert.equal(
+    userRegistries(parseCreateFlags(["--cidr", "192.168.50.0/24"])).gateway,
+    "192.168.50.2",
+  );
+  assert.equal(userRegistries(parseCreateFlags(["--cidr=172.20.7.9/22"])).gateway, "172.20.4.2");
+  assert.throws(() => userRegistries(parseCreateFlags(["--cidr=ten"])), /ten/);
 });
 
 Deno.test("contextFlags() selects the contexts of the cluster instead of the current ones", async () => {
@@ -77,10 +90,10 @@ Deno.test("contextFlags() selects the contexts of the cluster instead of the cur
   await save({ talosconfig });
   const args = ["--name", "a", `--state=${state}`, "--masters", "3"];
   const talos = ["--talosconfig=/t", "--context=a-1"];
-  assert.deepEqual(await contextFlags(args), { talos, kubernetes: [] });
+  assert.deepEqual(await contextFlags(parseCreateFlags(args)), { talos, kubernetes: [] });
   await save({ talosconfig, kubeconfig: { path: "/k", context: "admin@a" } });
   const kubernetes = ["--kubeconfig=/k", "--context=admin@a"];
-  assert.deepEqual(await contextFlags(args), { talos, kubernetes });
+  assert.deepEqual(await contextFlags(parseCreateFlags(args)), { talos, kubernetes });
   await Deno.remove(state, { recursive: true });
 });
 
@@ -115,7 +128,7 @@ for (
 ) {
   const what = [...args, ...hasNewImage ? ["a new image"] : []].join(" ");
   Deno.test(`unchangedNote() returns ${noted ? "a note" : "nothing"} for "${what}"`, () => {
-    const note = unchangedNote(args, hasNewImage, "down --name=a");
+    const note = unchangedNote(parseCreateFlags(args), hasNewImage, "down --name=a");
     if (noted) assert.match(note ?? "", /existed already\..*remove it first:\n\n {2}down --name=a/);
     else assert.equal(note, undefined);
   });

@@ -24,6 +24,7 @@ import {
   contextFlags,
   findProvisioner,
   kubernetesVersion,
+  parseCreateFlags,
   runProgram,
   splitExtensions,
   startExistingCluster,
@@ -63,13 +64,14 @@ const LOG = join(DIST, "up.log");
 const { given: extensions, rest } = splitExtensions(Deno.args);
 /** The flags for `talosctl cluster create`. */
 const args = rest.filter((word) => word !== "--verbose");
-const version = kubernetesVersion(args);
+const createFlags = parseCreateFlags(args);
+const version = kubernetesVersion(createFlags);
 /** Empty if this version can only be pulled. */
 const KUBECTL_COMPONENT = COMPONENTS
   .filter(({ name }) => name === kubernetesComponent("kubectl", version));
 const machineOnly = args.includes("--skip-kubernetes");
 /** Flags that identify the cluster, for commands that do not support the others. */
-const identifyingFlags = clusterFlags(args);
+const identifyingFlags = clusterFlags(createFlags);
 /** The command that removes the cluster. */
 const down = [SUDO + RUNTIME, "task", "down", ...identifyingFlags].join(" ");
 const steps = new Steps({
@@ -99,11 +101,11 @@ try {
 }
 
 async function up(): Promise<void> {
-  const flagsCode = await checkUpFlags(args);
+  const flagsCode = await checkUpFlags(createFlags);
   if (flagsCode !== undefined) Deno.exit(flagsCode);
-  const others = userRegistries(args);
+  const others = userRegistries(createFlags);
   // Reports an invalid patch before the build.
-  await userPatch(args);
+  await userPatch(createFlags);
   await Deno.mkdir(DIST, { recursive: true });
   await Deno.writeTextFile(LOG, "");
   say("Details are in dist/up.log; --verbose shows them. Durations are for two idle cores.");
@@ -129,7 +131,8 @@ async function up(): Promise<void> {
     await steps.run("Building the image", expected, work);
   }
   const needsMachine = extensions.length > 0 || args.some((word) => /^--vmlinuz-path/.test(word));
-  const provisioner = await findProvisioner(withDefaults(IMAGE_FLAGS, args), needsMachine);
+  const withImage = { ...createFlags, args: withDefaults(IMAGE_FLAGS, args) };
+  const provisioner = await findProvisioner(withImage, needsMachine);
   const hasDisks = provisioner === "qemu";
   const found = finding && await steps.run("Getting Kubernetes", "up to 2 minutes", () => finding);
   const flags = found ? await kubernetesFlags(found, others, hasDisks) : [];
@@ -141,7 +144,7 @@ async function up(): Promise<void> {
   if (isNew && args.includes("--blank")) {
     return say(`\n${lastLine.replace(" talosctl ", ` ${SUDO}dist/talosctl `)}`);
   }
-  const { kubernetes } = await contextFlags(args);
+  const { kubernetes } = await contextFlags(createFlags);
   const hasKubectl = kubernetes.length > 0 &&
     await exists(KUBECTL);
   if (hasKubectl) await succeeds(runProgram(KUBECTL, [...kubernetes, "get", "nodes"]));
@@ -157,7 +160,7 @@ and when you are done:
 
   ${down}
 `);
-  const note = isNew ? undefined : unchangedNote(args, why !== undefined, down);
+  const note = isNew ? undefined : unchangedNote(createFlags, why !== undefined, down);
   if (note !== undefined) say(note);
 }
 
