@@ -13,14 +13,7 @@ import {
   validateConfig,
 } from "$lib/config/mod.ts";
 import { fillRegistry, hostsOf, RegistryClient } from "./client.ts";
-import {
-  asHostSees,
-  hasEnded,
-  localRegistry,
-  registryPatch,
-  stopRegistry,
-  storeImages,
-} from "./server.ts";
+import { asHostSees, localRegistry, registryPatch, stopRegistry, storeImages } from "./server.ts";
 
 async function builtImage(directory: string, name: string, text: string) {
   const layout = new OciLayout(directory);
@@ -164,14 +157,6 @@ Deno.test("localRegistry() throws an error with the port when another program us
   await Deno.writeTextFile(join(scratch.path, "port"), `${other.addr.port}\n`);
   const message = `port ${other.addr.port} of 127.0.0.1 is in use; stop the program there.`;
   await assert.rejects(localRegistry(scratch.path), new RegExp(message));
-});
-
-Deno.test("hasEnded() returns false until the last thread has ended", () => {
-  const status = (state: string, threads: number) =>
-    `Name:\tdocker-registry\nState:\t${state}\nThreads:\t${threads}\nSigQ:\t0/7\n`;
-  assert.equal(hasEnded(status("S (sleeping)", 1)), false);
-  assert.equal(hasEnded(status("Z (zombie)", 2)), false);
-  assert.equal(hasEnded(status("Z (zombie)", 1)), true);
 });
 
 Deno.test("hostsOf() returns each public registry once", () => {

@@ -4,6 +4,7 @@ import { pollUntil } from "$lib/clock/mod.ts";
 import { exclusively } from "$lib/host_cache/mod.ts";
 import { createCa, hoursMs, inspectCertificate, issueServerLeaf, sans } from "$lib/pki/mod.ts";
 import { freePort } from "$lib/ports/mod.ts";
+import { endProcess, startedAt } from "$lib/process/mod.ts";
 import { base64 } from "$lib/text/mod.ts";
 import type { BuiltImage } from "../oci/build.ts";
 import { OciLayout } from "../oci/image.ts";
@@ -43,7 +44,9 @@ async function startOnce(directory: string): Promise<LocalRegistry> {
     // The user may have deleted the directory while the registry was running.
     const isCurrent = await Deno.readTextFile(config).catch(() => "") === settings;
     if (isCurrent && await answers(registry)) return registry;
-    await endProcess(running);
+    const started = await startedAt(running);
+    const process = started && { role: "the registry", pid: running, started };
+    if (process) await endProcess(process, Infinity);
   }
   if (!isFree(port)) {
     throw new Error(
@@ -53,7 +56,7 @@ async function startOnce(directory: string): Promise<LocalRegistry> {
   }
   await Deno.writeTextFile(config, settings);
   const pid = await startDetached([...COMMAND, "serve", config], join(directory, "registry.log"));
-  const isSettled = async () => await answers(registry) || !await isAlive(pid);
+  const isSettled = async () => await answers(registry) || await startedAt(pid) === undefined;
   await pollUntil(isSettled, { pauseMs: POLL_MS, limitMs: START_MS });
   if (await answers(registry)) return registry;
   const log = await Deno.readTextFile(join(directory, "registry.log")).catch(() => "");
@@ -113,11 +116,6 @@ async function answers({ endpoint, ca }: LocalRegistry): Promise<boolean> {
   return await client.answers();
 }
 
-async function endProcess(pid: number): Promise<void> {
-  Deno.kill(pid, "SIGTERM");
-  await pollUntil(async () => !await isAlive(pid), { pauseMs: POLL_MS });
-}
-
 /**
  * Returns the PID of the registry, or undefined if it is not running. Searches for its command line instead of
  * a file with the PID, which is missing if the start was interrupted or the disk was full.
@@ -133,20 +131,6 @@ async function runningPid(directory: string): Promise<number | undefined> {
     if (commandLine.endsWith(wanted)) return Number(name);
   }
   return undefined;
-}
-
-/** Returns whether a process is running. Does not check its command line, which is empty during execve. */
-async function isAlive(pid: number): Promise<boolean> {
-  const status = await Deno.readTextFile(`/proc/${pid}/status`).catch(() => undefined);
-  return status !== undefined && !hasEnded(status);
-}
-
-/**
- * Returns whether /proc/PID/status belongs to a process that has ended. Its first thread can end before the others,
- * which keep the port in use.
- */
-export function hasEnded(status: string): boolean {
-  return /^State:\t[ZX]/m.test(status) && /^Threads:\t[01]$/m.test(status);
 }
 
 /** Starts a program that keeps running after this one exits, with its output in a file. Returns its PID. */

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { startedAt } from "../../cmd/talosctl/cluster/process.ts";
+import { startedAt } from "$lib/process/mod.ts";
 import { benchmarkNames, labelled, missingImage, runLimited } from "./_benchmarks.ts";
 
 Deno.test("benchmarkNames() returns runnable files in order", () => {

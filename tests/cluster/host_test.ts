@@ -4,10 +4,10 @@
  */
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { isRunning, startedAt } from "$lib/process/mod.ts";
 import { findGroup } from "../../cmd/talosctl/cluster/containers/cgroup.ts";
 import { NODE_IDS } from "../../cmd/talosctl/cluster/containers/root_filesystem.ts";
 import { canListen } from "../../cmd/talosctl/cluster/network.ts";
-import { isRunning, startedAt } from "../../cmd/talosctl/cluster/process.ts";
 import { DIST } from "../../mkimage/paths.ts";
 import { Talosctl } from "../support/talosctl.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";

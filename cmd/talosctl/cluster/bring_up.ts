@@ -2,6 +2,7 @@ import { retry, systemClock } from "$lib/clock/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
 import { withServer } from "$lib/kubeconfig/mod.ts";
+import { isRunning } from "$lib/process/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { makeClient } from "../client/client.ts";
 import { RpcError } from "../client/errors.ts";
@@ -11,7 +12,7 @@ import type { Host } from "../host.ts";
 import { fetchKubeconfig, mergeIntoFile, renameLine } from "../commands/kubeconfig.ts";
 import type { Target } from "../target.ts";
 import type { CreateOptions } from "./plan.ts";
-import { isRunning, type ProcessRef } from "./process.ts";
+import type { ProcessRef } from "./process.ts";
 import { type Progress, WaitError } from "./wait.ts";
 import type { ContextPlace, NodeState } from "./state.ts";
 

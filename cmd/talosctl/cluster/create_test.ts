@@ -2,13 +2,14 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { EMULATED_ARGUMENTS } from "$lib/cmdline/mod.ts";
 import { parseConfig } from "$lib/config/mod.ts";
+import { isRunning } from "$lib/process/mod.ts";
 import { openTalosconfig } from "$lib/talosconfig/mod.ts";
 import { denoHost } from "../host.ts";
 import { testCreateOptions } from "../testing/cluster.ts";
 import { createCluster } from "./create.ts";
 import { destroyCluster } from "./destroy.ts";
 import { configFile } from "./machines.ts";
-import { isRunning, type ProcessRef } from "./process.ts";
+import type { ProcessRef } from "./process.ts";
 import { findState } from "./state.ts";
 
 /** A fake QEMU whose machines stay in the background. Emulated machines print a line. */

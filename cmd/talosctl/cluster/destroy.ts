@@ -1,12 +1,12 @@
 import { join } from "node:path";
 import { changeTalosconfig, openTalosconfig, withoutContext } from "$lib/talosconfig/mod.ts";
 import { withoutContext as withoutKubeContext } from "$lib/kubeconfig/mod.ts";
+import { endProcess, readPs, startedAt } from "$lib/process/mod.ts";
 import { statIfPresent } from "../files.ts";
 import type { HostFiles } from "../host.ts";
 import { changeKubeconfig } from "../commands/kubeconfig.ts";
 import { removeGroup } from "./containers/cgroup.ts";
 import { readPid } from "./host_process.ts";
-import { endProcess, readPs, startedAt } from "./process.ts";
 import { NODE_FILES } from "./qemu.ts";
 import { type ClusterState, type ContextPlace, DamagedStateError, findState } from "./state.ts";
 

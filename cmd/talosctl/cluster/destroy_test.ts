@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { isRunning } from "$lib/process/mod.ts";
 import {
   addContext,
   contextOf,
@@ -9,7 +10,7 @@ import {
 import { mergeIntoFile } from "../commands/kubeconfig.ts";
 import { KUBECONFIG } from "../testing/kubernetes.ts";
 import { destroyCluster } from "./destroy.ts";
-import { getProcessRef, isRunning } from "./process.ts";
+import { getProcessRef } from "./process.ts";
 import { type ClusterState, findState, saveState } from "./state.ts";
 
 const rename = { onConflict: () => Promise.resolve("rename" as const) };

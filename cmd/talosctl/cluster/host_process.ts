@@ -1,8 +1,8 @@
 /** The settings of the host process of a local cluster, and its file server for the machines. */
 import { basename, dirname, join } from "node:path";
 import { systemClock } from "$lib/clock/mod.ts";
+import { isRunning, startedAt } from "$lib/process/mod.ts";
 import type { BalancedTarget } from "./balancer.ts";
-import { isRunning, startedAt } from "./process.ts";
 import { NODE_FILES } from "./qemu.ts";
 
 /** Interval of checks whether the node's process still runs. */

@@ -1,48 +1,8 @@
-import { pollUntil } from "$lib/clock/mod.ts";
+import { type KnownProcess, startedAt } from "$lib/process/mod.ts";
 
-/** Identifies a process. The start time distinguishes it from a later process with the same ID. */
-export interface ProcessRef {
+/** A process of a local cluster. */
+export interface ProcessRef extends KnownProcess {
   readonly role: "qemu" | "switch" | "config-server" | "network" | "container";
-  readonly pid: number;
-  /** Start time of the process, in the unit of the operating system. */
-  readonly started: string;
-}
-
-/** Time between SIGTERM and SIGKILL. */
-const GRACE_MS = 5_000;
-const POLL_MS = 100;
-
-/** Returns the start time of process `pid`, or undefined if it does not exist or is a zombie. */
-export async function startedAt(pid: number): Promise<string | undefined> {
-  if (Deno.build.os !== "linux") return await readPs(pid, "lstart") || undefined;
-  try {
-    return startTime(await Deno.readTextFile(`/proc/${pid}/stat`));
-  } catch (error) {
-    if (error instanceof Deno.errors.NotFound) return undefined;
-    // The process exited between open and read.
-    if (error instanceof Error && /os error 3\b/.test(error.message)) return undefined;
-    throw error;
-  }
-}
-
-/**
- * Returns field 22 of /proc/PID/stat, the start time in clock ticks since boot; undefined for a zombie. A zombie
- * with other threads left (field 20) counts as running, because they keep its disks and ports in use.
- */
-export function startTime(stat: string): string | undefined {
-  // The second field is the name in parentheses, which may itself contain spaces and parentheses.
-  const [state, ...rest] = stat.slice(stat.lastIndexOf(")") + 2).split(" ");
-  const isZombie = (state === "Z" || state === "X") && Number(rest[16]) <= 1;
-  return isZombie ? undefined : rest[18];
-}
-
-/** Returns a column of `ps` for process `pid`, or an empty string if it does not exist. */
-export async function readPs(pid: number, column: "lstart" | "args"): Promise<string> {
-  const { stdout } = await new Deno.Command("ps", {
-    args: ["-ww", "-o", `${column}=`, "-p", String(pid)],
-    stderr: "null",
-  }).output();
-  return new TextDecoder().decode(stdout).trim();
 }
 
 /**
@@ -56,37 +16,12 @@ export async function getProcessRef(role: ProcessRef["role"], pid: number): Prom
   return { role, pid, started };
 }
 
-export async function isRunning({ pid, started }: Omit<ProcessRef, "role">): Promise<boolean> {
-  return await startedAt(pid) === started;
-}
-
 /** Returns how many processes Linux has killed since its start because of a lack of memory; 0 elsewhere. */
 export function outOfMemoryKills(): number {
   try {
     return Number(/^oom_kill (\d+)$/m.exec(Deno.readTextFileSync("/proc/vmstat"))?.[1] ?? 0);
   } catch {
     return 0;
-  }
-}
-
-/** Ends the process with SIGTERM, and after `graceMs` with SIGKILL. Does nothing if it has exited. */
-export async function endProcess(process: ProcessRef, graceMs = GRACE_MS): Promise<void> {
-  for (const signal of ["SIGTERM", "SIGKILL"] as const) {
-    if (!await signalProcess(process, signal)) return;
-    const hasEnded = async () => !await isRunning(process);
-    if (await pollUntil(hasEnded, { pauseMs: POLL_MS, limitMs: graceMs })) return;
-  }
-  throw new Error(`Cannot end ${process.role}: process ${process.pid} survives SIGKILL`);
-}
-
-async function signalProcess(process: ProcessRef, signal: Deno.Signal): Promise<boolean> {
-  if (!await isRunning(process)) return false;
-  try {
-    Deno.kill(process.pid, signal);
-    return true;
-  } catch (error) {
-    if (error instanceof Deno.errors.NotFound) return false;
-    throw error;
   }
 }
 

@@ -6,6 +6,7 @@ import { shortenSleeps } from "$lib/clock/testing.ts";
 import type { ServiceRouter } from "$lib/grpc/mod.ts";
 import { HealthyCluster } from "$lib/health/testing.ts";
 import { APID_PORT } from "$lib/paths/mod.ts";
+import { endProcess, isRunning } from "$lib/process/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { denoHost } from "../host.ts";
 import { testCreateOptions, TestNode, testPki, testTalosconfig } from "../testing/cluster.ts";
@@ -14,7 +15,7 @@ import { createCluster } from "./create.ts";
 import { planMachine, plannedMachine } from "./launch.ts";
 import { DEFAULT_NETWORK, planNetwork } from "./network.ts";
 import { planNodes } from "./plan.ts";
-import { endProcess, getProcessRef, isRunning } from "./process.ts";
+import { getProcessRef } from "./process.ts";
 import { NODE_FILES } from "./qemu.ts";
 import {
   type ClusterState,

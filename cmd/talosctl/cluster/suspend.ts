@@ -1,8 +1,9 @@
 /** Suspends the machines of a local cluster to disk, and starts them again. */
 import { join } from "node:path";
+import { endProcess, isRunning } from "$lib/process/mod.ts";
 import type { Host } from "../host.ts";
 import { readPid } from "./host_process.ts";
-import { endProcess, isRunning, type ProcessRef } from "./process.ts";
+import type { ProcessRef } from "./process.ts";
 import { NODE_FILES } from "./qemu.ts";
 import { type ClusterState, findState, lockCluster, type NodeState, StateRecord } from "./state.ts";
 import { incoming, monitorCommand, saveMachine, waitUntilLoaded } from "./saved_machine.ts";

@@ -1,12 +1,12 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { isRunning } from "$lib/process/mod.ts";
 import { lacksProgram } from "$ffi/testing.ts";
 import { denoHost } from "../host.ts";
 import { testCreateOptions } from "../testing/cluster.ts";
 import { type CreateOptions, planNodes } from "./plan.ts";
 import { DEFAULT_NETWORK, planNetwork } from "./network.ts";
 import { launchHostProcess, launchQemu, launchUplink } from "./launch.ts";
-import { isRunning } from "./process.ts";
 import { NODE_FILES } from "./qemu.ts";
 import { findState, type NodeState, StateRecord } from "./state.ts";
 import { startMachines, suspendCluster } from "./suspend.ts";

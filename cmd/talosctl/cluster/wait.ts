@@ -1,13 +1,14 @@
 /** Waits for the machines of a local cluster, and stops when they make no progress. */
 import { formatDuration } from "$lib/cli/mod.ts";
 import { type Clock, systemClock } from "$lib/clock/mod.ts";
+import { isRunning } from "$lib/process/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { StorageService } from "$proto/storage/storage_pb.ts";
 import { type ClientOptions, maintenanceClient, makeClient } from "../client/client.ts";
 import { reasonOf, RpcError } from "../client/errors.ts";
 import type { Target } from "../target.ts";
 import { readReleaseSnapshot } from "../upgrade_wait.ts";
-import { isRunning, outOfMemoryKills, type ProcessRef } from "./process.ts";
+import { outOfMemoryKills, type ProcessRef } from "./process.ts";
 
 /** Interval of reading the consoles. */
 const CHECK_MS = 5_000;

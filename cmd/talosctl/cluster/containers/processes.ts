@@ -2,12 +2,13 @@
 import { join, resolve } from "node:path";
 import { systemClock } from "$lib/clock/mod.ts";
 import { parseManifest } from "$lib/image/mod.ts";
+import { isRunning } from "$lib/process/mod.ts";
 import { removeIfPresent, SECRET, writeWhole } from "../../files.ts";
 import type { Host } from "../../host.ts";
 import { firstLine } from "../launch.ts";
 import { configFile } from "../machines.ts";
 import { cardAddress, type ClusterNetwork } from "../network.ts";
-import { getProcessRef, isRunning, type ProcessRef } from "../process.ts";
+import { getProcessRef, type ProcessRef } from "../process.ts";
 import { NODE_FILES } from "../qemu.ts";
 import type { ClusterState, NodeState } from "../state.ts";
 import { lastLines } from "../wait.ts";
