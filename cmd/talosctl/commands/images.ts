@@ -14,6 +14,11 @@ import {
   patchSettings,
   SUPPORTED_KUBERNETES,
 } from "$lib/config/mod.ts";
+import {
+  type KubernetesRelease,
+  parseKubernetesRelease,
+  releaseText,
+} from "$lib/version/kubernetes.ts";
 import { type Session, tableCommand } from "../session.ts";
 
 export const imagesCommand = tableCommand({
@@ -159,30 +164,6 @@ export function retagged(image: string, version: string): string {
   return changed === name ? image : changed;
 }
 
-/** Returns the release in the tag of an image, or undefined. */
-export function imageRelease(image: string): string | undefined {
-  return /:v?(\d+\.\d+\.\d+)(?:[-+][\w.+-]*)?(?:@.*)?$/.exec(image)?.[1];
-}
-
-/** A Kubernetes release. */
-export interface KubernetesRelease {
-  readonly major: number;
-  readonly minor: number;
-  readonly patch: number;
-}
-
-/** Parses `1.35.4` or `v1.35.4`. @throws {TypeError} */
-export function parseKubernetesRelease(text: string): KubernetesRelease {
-  const match = /^v?(\d+)\.(\d+)\.(\d+)$/.exec(text);
-  if (!match) {
-    throw new TypeError(
-      `Cannot use Kubernetes version "${text}": expected a version such as 1.35.4`,
-    );
-  }
-  const [major = 0, minor = 0, patch = 0] = match.slice(1).map(Number);
-  return { major, minor, patch };
-}
-
 /** Returns why a new configuration cannot have this version of Kubernetes, or undefined if it can. */
 export function versionFault(text: string): string | undefined {
   // Not parseKubernetesRelease(), since there are also images of versions such as 1.35.0-rc.1.
@@ -200,11 +181,6 @@ export function supportedVersion(text: string): string {
     `Cannot use Kubernetes version "${text}": ${fault}; ` +
       `without --kubernetes-version, it is ${KUBERNETES_VERSION}`,
   );
-}
-
-/** `1.35.4` */
-export function releaseText({ major, minor, patch }: KubernetesRelease): string {
-  return `${major}.${minor}.${patch}`;
 }
 
 /**

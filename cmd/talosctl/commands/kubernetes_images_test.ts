@@ -1,13 +1,7 @@
 import assert from "node:assert/strict";
 import { parse } from "yaml";
-import {
-  changeImage,
-  CONTROL_PLANE,
-  imageRelease,
-  KUBELET,
-  parseKubernetesRelease,
-  retagged,
-} from "./images.ts";
+import { imageRelease, parseKubernetesRelease } from "$lib/version/kubernetes.ts";
+import { changeImage, CONTROL_PLANE, KUBELET, retagged } from "./images.ts";
 
 const [apiServer, , scheduler] = CONTROL_PLANE;
 const TO = parseKubernetesRelease("1.35.4");

@@ -1,7 +1,7 @@
 /** Finds what a cluster uses of the APIs that a newer Kubernetes no longer has. */
 import { programOptions } from "$lib/config/mod.ts";
 import type { KubeCall, KubeClient, KubeObject } from "$lib/kube/mod.ts";
-import { type KubernetesRelease, releaseText } from "./images.ts";
+import { type KubernetesRelease, releaseText } from "$lib/version/kubernetes.ts";
 
 /** The API server sets this series at the first request, and keeps it until it restarts. */
 const REQUESTED = "apiserver_requested_deprecated_apis";

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { parseKubernetesRelease } from "./images.ts";
+import { parseKubernetesRelease } from "$lib/version/kubernetes.ts";
 import { removedApis } from "./removed_apis.ts";
 
 /** Returns the findings for an upgrade to 1.37. `stored` has names by API version and plural. */

@@ -11,6 +11,11 @@ import {
   podReady,
 } from "$lib/health/mod.ts";
 import { type KubeClient, TYPES } from "$lib/kube/mod.ts";
+import {
+  type KubernetesRelease,
+  parseKubernetesRelease,
+  releaseText,
+} from "$lib/version/kubernetes.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import { ImageNamespace, MachineService } from "$proto/machine/machine_pb.ts";
 import { backUpFirst } from "../backup/hooks.ts";
@@ -27,10 +32,7 @@ import {
   CONTROL_PLANE,
   type ImageChange,
   KUBELET,
-  type KubernetesRelease,
-  parseKubernetesRelease,
   PROXY,
-  releaseText,
 } from "./images.ts";
 import { PULL_MS } from "./node_images.ts";
 import { removedApis } from "./removed_apis.ts";

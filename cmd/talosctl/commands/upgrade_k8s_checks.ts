@@ -6,20 +6,16 @@ import {
   type Members,
   membersOf,
 } from "$lib/health/mod.ts";
+import {
+  imageRelease,
+  type KubernetesRelease,
+  parseKubernetesRelease,
+  releaseText,
+} from "$lib/version/kubernetes.ts";
 import { type NodeFailure, NodesError } from "../client/errors.ts";
 import { type NodeConfig, refusalText } from "../machine_configs.ts";
 import { waitUntil } from "../upgrade_wait.ts";
-import {
-  imageRelease,
-  KUBELET,
-  type KubernetesRelease,
-  type NodeUpgrade,
-  nodeUpgrade,
-  parseKubernetesRelease,
-  pathFault,
-  PROXY,
-  releaseText,
-} from "./images.ts";
+import { KUBELET, type NodeUpgrade, nodeUpgrade, pathFault, PROXY } from "./images.ts";
 
 /** The calls to a cluster that change neither its configuration nor its programs. */
 export interface CheckDeps {

@@ -4,12 +4,12 @@ import type { KubeNode, KubePod } from "$lib/health/mod.ts";
 import { readyNode, readyPod } from "$lib/health/testing.ts";
 import { kubernetesImages } from "$lib/config/mod.ts";
 import { execute } from "$lib/cli/mod.ts";
+import { parseKubernetesRelease } from "$lib/version/kubernetes.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { denoHost } from "../host.ts";
 import { talosctl } from "../program.ts";
 import { targetNodes, TestNode, testPki, testTalosconfig } from "../testing/cluster.ts";
 import { kubeconfigArchive, TestKube } from "../testing/kubernetes.ts";
-import { parseKubernetesRelease } from "./images.ts";
 import {
   type DaemonSet,
   rolloutFault,

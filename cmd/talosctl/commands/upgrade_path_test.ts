@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
 import { execute } from "$lib/cli/mod.ts";
+import { parseKubernetesRelease } from "$lib/version/kubernetes.ts";
 import { denoHost } from "../host.ts";
 import { talosctl } from "../program.ts";
-import { parseKubernetesRelease, pathFault, supportedVersion } from "./images.ts";
+import { pathFault, supportedVersion } from "./images.ts";
 
 for (
   const [from, to, want] of [

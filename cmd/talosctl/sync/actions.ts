@@ -2,12 +2,12 @@
 import { retry } from "$lib/clock/mod.ts";
 import { isControlPlane } from "$lib/config/mod.ts";
 import { TYPES } from "$lib/kube/mod.ts";
+import { parseKubernetesRelease } from "$lib/version/kubernetes.ts";
 import {
   ApplyConfigurationRequest_Mode as Mode,
   MachineService,
 } from "$proto/machine/machine_pb.ts";
 import { KubeAccess } from "../commands/health.ts";
-import { parseKubernetesRelease } from "../commands/images.ts";
 import { upgradeDeps, upgradeKubernetes } from "../commands/upgrade_k8s.ts";
 import { awaitVerdict, followNode } from "../config_verdict.ts";
 import { ownAddresses } from "../machine_configs.ts";

@@ -2,7 +2,8 @@
 import { problemText } from "$lib/problems/mod.ts";
 import type { MachineConfig } from "$lib/config/mod.ts";
 import type { ReleaseSnapshot } from "$lib/upgrade/mod.ts";
-import { parseKubernetesRelease, pathFault } from "../commands/images.ts";
+import { compareVersions, parseKubernetesRelease } from "$lib/version/kubernetes.ts";
+import { pathFault } from "../commands/images.ts";
 import type { FolderNode, Rendered } from "../folder/mod.ts";
 import {
   clusterProblem,
@@ -204,10 +205,6 @@ function checkNode(node: NodeFacts, facts: Facts, request: Request, plan: Plan):
   if (!isDown || mayRepair) return;
   const removal = facts.nodes.some(hasQuorum) ? `; if it is lost, use --remove ${name}` : "";
   refuse(`the control plane is down: ${error || 'its etcd fails, see "talosctl why"'}${removal}`);
-}
-
-export function compareVersions(a: string, b: string): number {
-  return a.localeCompare(b, "en", { numeric: true });
 }
 
 /** Returns the release in the tag of the installer, if the node can be upgraded to it. */

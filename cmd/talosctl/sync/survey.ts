@@ -10,19 +10,20 @@ import {
   planChange,
   secretsOf,
 } from "$lib/config/mod.ts";
+import { compareVersions, imageRelease } from "$lib/version/kubernetes.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
 import { isUnproven } from "../client/control_plane.ts";
 import { failureOf, isNotFound } from "../client/errors.ts";
-import { CONTROL_PLANE, imageRelease, KUBELET, PROXY } from "../commands/images.ts";
+import { CONTROL_PLANE, KUBELET, PROXY } from "../commands/images.ts";
 import type { Folder, FolderNode, Rendered } from "../folder/mod.ts";
 import { type NodeConfig, nodeConfigs, refusalText } from "../machine_configs.ts";
 import { isUntrusted, kubernetesNodeOf, listedMembers } from "../output/evidence.ts";
 import { ask } from "../reports.ts";
 import { readReleaseSnapshot } from "../upgrade_wait.ts";
 import type { Nodes } from "./nodes.ts";
-import { compareVersions, type Facts, type NodeFacts, type Request } from "./plan.ts";
+import type { Facts, NodeFacts, Request } from "./plan.ts";
 import { answers, hasQuorum, readStates } from "./state.ts";
 import { findStrays, memberOf, withoutOtherMachine } from "./strays.ts";
 

@@ -1,5 +1,6 @@
+import { minorVersion } from "$lib/version/kubernetes.ts";
 import { buildInfo, imagePrefix } from "$lib/version/mod.ts";
-import { KUBERNETES_RELEASES, minorVersion } from "../kubernetes/releases.ts";
+import { KUBERNETES_RELEASES } from "../kubernetes/releases.ts";
 
 /** Version of Kubernetes in new configurations. */
 export const KUBERNETES_VERSION: string = KUBERNETES_RELEASES.at(-1)!.version;

@@ -1,13 +1,12 @@
 /** The flags, feature gates and plugins that one version of Kubernetes accepts. */
+import { compareVersions, minorVersion } from "$lib/version/kubernetes.ts";
 import etcd from "./etcd.ts";
 import { FORMER_FLAGS, FORMER_GATES, FORMER_PLUGINS } from "./former.ts";
 import {
-  compareVersions,
   type FlagTable,
   type FlagType,
   KUBERNETES_RELEASES,
   type KubernetesRelease,
-  minorVersion,
   type Program,
 } from "./releases.ts";
 

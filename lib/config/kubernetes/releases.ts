@@ -26,14 +26,3 @@ export interface KubernetesRelease {
 
 /** The supported releases, oldest first. */
 export const KUBERNETES_RELEASES: readonly KubernetesRelease[] = [v1_35, v1_36, v1_37];
-
-/** Returns `1.35` for `1.35.4`. */
-export function minorVersion(version: string): string {
-  return version.split(".", 2).join(".");
-}
-
-/** Orders versions such as `1.35.4` and `1.35.12`. */
-export function compareVersions(a: string, b: string): number {
-  const [left = [], right = []] = [a, b].map((version) => version.split(".").map(Number));
-  return left.map((part, i) => part - (right[i] ?? 0)).find((difference) => difference !== 0) ?? 0;
-}

@@ -1,11 +1,11 @@
 /** Which version of Kubernetes a configuration runs. */
+import { compareVersions, imageVersion, minorVersion } from "$lib/version/kubernetes.ts";
 import {
   IMPLICIT_KUBERNETES,
   type KubernetesImages,
   kubernetesImages,
 } from "../generate/images.ts";
 import type { MachineConfig } from "../schema/document.ts";
-import { compareVersions, minorVersion } from "./releases.ts";
 
 /** The images that a configuration names. */
 type NamedImages = { readonly [name in keyof KubernetesImages]: string | undefined };
@@ -18,12 +18,6 @@ function namedImages({ machine, cluster }: MachineConfig): NamedImages {
     scheduler: cluster.scheduler?.image,
     proxy: cluster.proxy?.image,
   };
-}
-
-/** Returns the version in an image's tag, such as `1.35.4` of `…/kubelet:v1.35.4-rc.1`. */
-export function imageVersion(image: string): string | undefined {
-  const [, minor, patch = ".0"] = /:v?(\d+\.\d+)(\.\d+)?(?:[-+_][^@]*)?(?:@.*)?$/.exec(image) ?? [];
-  return minor && minor + patch;
 }
 
 /**

@@ -7,11 +7,10 @@ import {
   plainPath,
   STATIC_PODS_DIR,
 } from "$lib/paths/mod.ts";
+import { imageVersion, minorVersion } from "$lib/version/kubernetes.ts";
 import { currentConfig, isBindMount } from "../compatibility.ts";
 import { type Path, type Rule, shorten, type Violation, violation } from "../finding.ts";
 import { KUBERNETES_VERSION, SUPPORTED_KUBERNETES } from "../generate/images.ts";
-import { minorVersion } from "../kubernetes/releases.ts";
-import { imageVersion } from "../kubernetes/versions.ts";
 import type { MachineConfig } from "../schema/document.ts";
 import { encryptedVolumes, type Encryption, hasDiskSelector } from "../volumes.ts";
 

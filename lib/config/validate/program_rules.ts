@@ -1,11 +1,12 @@
 /** Flags that the configuration adds to Kubernetes and etcd, checked against the versions in use. */
 import { plainPath } from "$lib/paths/mod.ts";
 import { parseDuration } from "$lib/text/mod.ts";
+import { imageVersion } from "$lib/version/kubernetes.ts";
 import { type Path, type Rule, type Violation, violation } from "../finding.ts";
 import { KUBERNETES_VERSION, type KubernetesImages } from "../generate/images.ts";
 import { type ProgramOptions, programOptions } from "../kubernetes/options.ts";
 import type { Program } from "../kubernetes/releases.ts";
-import { configuredImages, configuredKubernetes, imageVersion } from "../kubernetes/versions.ts";
+import { configuredImages, configuredKubernetes } from "../kubernetes/versions.ts";
 import type { MachineConfig } from "../schema/document.ts";
 import { closest, LISTS, valueFault } from "./flag_values.ts";
 
