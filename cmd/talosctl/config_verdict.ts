@@ -1,10 +1,9 @@
 /** Waits for a node's verdict on a change of its configuration. */
 import { isIP } from "node:net";
 import { ConfigChange, type ConfigChangeSpec } from "$lib/resources/mod.ts";
-import { ResourceService } from "$proto/resource/resource_pb.ts";
-import { parse } from "yaml";
 import type { Answer, Client } from "./client/client.ts";
 import { NodesError } from "./client/errors.ts";
+import { listSpecs } from "./client/resources.ts";
 import type { Session } from "./session.ts";
 import { type WaitOptions, waitUntil } from "./upgrade_wait.ts";
 
@@ -25,14 +24,7 @@ const POLL_MS = 500;
 
 /** Returns the last changes of one node, the oldest first. @throws {Error} if it does not answer */
 export async function readChanges(client: Client): Promise<ConfigChangeSpec[]> {
-  const { namespace, type } = ConfigChange;
-  const answers = client.stream(ResourceService.method.list, { namespace, type }, {
-    timeoutMs: ANSWER_MS,
-  });
-  const changes: ConfigChangeSpec[] = [];
-  for await (const { message: { resource } } of answers) {
-    if (resource?.spec) changes.push(parse(new TextDecoder().decode(resource.spec.yaml)));
-  }
+  const changes = await listSpecs(client, ConfigChange, { timeoutMs: ANSWER_MS });
   if (client.failures.length > 0) throw new NodesError(client.failures.splice(0));
   return changes.toSorted((a, b) => a.number - b.number);
 }

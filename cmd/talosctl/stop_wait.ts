@@ -1,11 +1,10 @@
 /** `--wait` of `reboot`, `shutdown` and `reset`. */
 import { fromBinary } from "@bufbuild/protobuf";
-import { parse } from "yaml";
 import { MACHINE_STATUS, MachineStatus, type MachineStatusSpec } from "$lib/resources/mod.ts";
 import { MachineService, SequenceEventSchema } from "$proto/machine/machine_pb.ts";
-import { ResourceService } from "$proto/resource/resource_pb.ts";
 import type { Client } from "./client/client.ts";
 import { failureOf, isNotFound } from "./client/errors.ts";
+import { getSpec } from "./client/resources.ts";
 import { ANSWER_MS, readBootId, type WaitOptions, waitUntil } from "./upgrade_wait.ts";
 
 /** The states in which a wait can end, with their messages. */
@@ -29,13 +28,8 @@ export interface BootState {
 
 /** @throws {Error} if the node does not respond */
 export async function readMachineStatus(client: Client): Promise<BootState["machine"]> {
-  const { type, namespace } = MachineStatus;
-  const request = { namespace, type, id: MACHINE_STATUS };
-  const answers = await client
-    .unary(ResourceService.method.get, request, { timeoutMs: ANSWER_MS })
-    .catch((error) => isNotFound(error) ? [] : Promise.reject(error));
-  const yaml = answers.find(({ message }) => message.resource)?.message.resource?.spec?.yaml;
-  return yaml && parse(new TextDecoder().decode(yaml));
+  return await getSpec(client, MachineStatus, MACHINE_STATUS, { timeoutMs: ANSWER_MS })
+    .catch((error) => isNotFound(error) ? undefined : Promise.reject(error));
 }
 
 /** @throws {Error} if the node does not respond */

@@ -1,14 +1,12 @@
-import { parse } from "yaml";
 import { flag } from "$lib/cli/mod.ts";
+import type { Kind } from "$lib/cosi/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
-import { ResourceService } from "$proto/resource/resource_pb.ts";
-import type { Client } from "../client/client.ts";
+import { getSpecs } from "../client/resources.ts";
 import { command, type Session } from "../session.ts";
 
-const STATUS = {
+const BootstrapStatus: Kind<{ readonly selfHostedControlPlane?: unknown } | null> = {
   namespace: "runtime",
   type: "BootstrapStatuses.v1alpha1.talos.dev",
-  id: "control-plane",
 };
 
 export const convertK8sCommand = command({
@@ -28,7 +26,8 @@ Use talosctl 0.9 to convert a self-hosted control plane, as created by older rel
       return;
     }
     const selfHosted: string[] = [];
-    for (const { node, value } of await statuses(client)) {
+    for (const { node, spec } of await getSpecs(client, BootstrapStatus, "control-plane")) {
+      const value = spec?.selfHostedControlPlane === true;
       session.out.line(`${node}: current self-hosted status: ${value}`);
       if (value) selfHosted.push(node);
     }
@@ -41,14 +40,3 @@ Use talosctl 0.9 to convert a self-hosted control plane, as created by older rel
     session.out.line("nothing to convert: the control plane runs from static pods");
   },
 });
-
-async function statuses(client: Client): Promise<{ node: string; value: boolean }[]> {
-  const answers = await client.unary(ResourceService.method.get, STATUS);
-  return answers.map(({ node, message }) => {
-    const spec: unknown = parse(new TextDecoder().decode(message.resource?.spec?.yaml));
-    return {
-      node,
-      value: (spec as { selfHostedControlPlane?: unknown })?.selfHostedControlPlane === true,
-    };
-  });
-}

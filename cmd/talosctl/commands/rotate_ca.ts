@@ -1,5 +1,4 @@
 import { Buffer } from "node:buffer";
-import { parse } from "yaml";
 import { flag, parseDurationMs } from "$lib/cli/mod.ts";
 import {
   createAdminIdentity,
@@ -18,10 +17,10 @@ import {
   useContext,
 } from "$lib/talosconfig/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
-import { ResourceService } from "$proto/resource/resource_pb.ts";
 import { configOf, rotateCa, secretsIn } from "../ca_rotation.ts";
 import type { Client } from "../client/client.ts";
 import { NodesError } from "../client/errors.ts";
+import { getSpec } from "../client/resources.ts";
 import { readText, SECRET, statIfPresent, writeWhole } from "../files.ts";
 import { KubeAccess } from "./health.ts";
 import { provenMembers } from "../nodes/control_planes.ts";
@@ -272,12 +271,9 @@ function depsOf(
 }
 
 async function statusOf(client: Client, section: KeyName): Promise<CaStatusSpec> {
-  const { namespace, type } = CaStatus;
-  const id = CA_STATUS_IDS[section];
-  const answers = await client.unary(ResourceService.method.get, { namespace, type, id });
-  const yaml = answers.find(({ message }) => message.resource)?.message.resource?.spec?.yaml;
-  if (!yaml) throw new NodesError(client.failures);
-  return parse(new TextDecoder().decode(yaml));
+  const status = await getSpec(client, CaStatus, CA_STATUS_IDS[section]);
+  if (!status) throw new NodesError(client.failures);
+  return status;
 }
 
 async function restart(login: Login, node: string, id: string): Promise<void> {
