@@ -5,7 +5,7 @@ import { exists } from "$lib/files/mod.ts";
 import { NODE_FILES, V8_FLAGS } from "$lib/role/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { unpackNpm } from "./archives.ts";
-import { DENO_VERSION, type Lock, NODE_RUNTIMES, type Target } from "./packages.ts";
+import { type ClientPlatform, DENO_VERSION, type Lock, NODE_RUNTIMES } from "./packages.ts";
 import { run } from "./tools.ts";
 
 /** A Deno for Linux on amd64. It appends a program to `denort`, the runtime of its own version. */
@@ -87,7 +87,7 @@ export async function crossCompile(
   compiler: Compiler,
   bundle: string,
   output: string,
-  { os, arch }: Target,
+  { os, arch }: ClientPlatform,
 ): Promise<void> {
   // Deno would use that file for every target.
   if (compiler.denort) throw new Error("DENORT_BIN is only for Linux on amd64");

@@ -5,7 +5,7 @@ import { concatBytes } from "$lib/codec/bytes.ts";
 import { tempDir, writeAtomically } from "$lib/files/mod.ts";
 import { unpackNpm } from "./archives.ts";
 import { sha256 } from "./files.ts";
-import type { Lock, Target } from "./packages.ts";
+import type { ClientPlatform, Lock } from "./packages.ts";
 import { requireTools, run } from "./tools.ts";
 
 export interface PortableProgram {
@@ -159,7 +159,7 @@ async function windowsArchive(
 
 /** Packages the bundle of talosctl for a platform. Returns the path, with .zip for Windows. */
 export async function writePortable(
-  target: Target,
+  target: ClientPlatform,
   output: string,
   { script, tag, lock, cache }: {
     readonly script: string;

@@ -90,13 +90,13 @@ export const NODE_RUNTIMES: Readonly<Record<ArchName, string>> = {
 };
 
 /** A platform of talosctl with the npm package of its Deno. */
-export interface Target {
+export interface ClientPlatform {
   readonly os: "linux" | "darwin" | "windows";
   readonly arch: "amd64" | "arm64";
   readonly package: string;
 }
 
-export const TARGETS: readonly Target[] = [
+export const TARGETS: readonly ClientPlatform[] = [
   { os: "linux", arch: "amd64", package: NODE_RUNTIMES.amd64 },
   { os: "linux", arch: "arm64", package: NODE_RUNTIMES.arm64 },
   { os: "darwin", arch: "amd64", package: "@deno/darwin-x64" },

@@ -20,9 +20,9 @@ import { eventsBetween, poolStatus, recordEvent } from "./status.ts";
 import {
   type FleetNode,
   machineFault,
+  type MemberFacts,
   type Membership,
   memberships,
-  type NodeFacts,
   nodeFacts,
   trimNode,
 } from "./members.ts";
@@ -149,7 +149,7 @@ export class Manager {
   /** Updates the records of all upgrades in progress. */
   async #observeAll(
     views: readonly PoolView[],
-    facts: ReadonlyMap<string, NodeFacts>,
+    facts: ReadonlyMap<string, MemberFacts>,
     signal: AbortSignal,
   ): Promise<void> {
     const { clock } = this.deps;
@@ -172,7 +172,7 @@ export class Manager {
   async #observe(
     record: NodeRecord,
     { healthChecks }: PoolSpec,
-    facts: NodeFacts | undefined,
+    facts: MemberFacts | undefined,
     signal: AbortSignal,
   ): Promise<Observation> {
     const isRequested = record.phase === "Requested";
@@ -196,7 +196,7 @@ export class Manager {
   async #reconcile(
     view: PoolView,
     views: readonly PoolView[],
-    facts: ReadonlyMap<string, NodeFacts>,
+    facts: ReadonlyMap<string, MemberFacts>,
     signal: AbortSignal,
   ): Promise<void> {
     const { pool, spec, membership } = view;
@@ -236,8 +236,8 @@ export class Manager {
 
   /** Creates records for nodes whose upgrade starts now. Skips nodes that do not respond. */
   async #begin(
-    nodes: readonly NodeFacts[],
-    fleet: ReadonlyMap<string, NodeFacts>,
+    nodes: readonly MemberFacts[],
+    fleet: ReadonlyMap<string, MemberFacts>,
     spec: PoolSpec,
     version: string,
     signal: AbortSignal,
@@ -319,7 +319,7 @@ export class Manager {
 }
 
 /** Returns why a node is not healthy according to Kubernetes, or undefined if it is. */
-function kubeFault({ version }: NodeRecord, facts: NodeFacts | undefined): string | undefined {
+function kubeFault({ version }: NodeRecord, facts: MemberFacts | undefined): string | undefined {
   if (!facts) return "the node is not registered in Kubernetes";
   if (facts.version !== version) {
     return `its kubelet still reports ${facts.version || "no release"}`;

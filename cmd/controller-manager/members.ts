@@ -4,7 +4,7 @@ import { type KubeObject, type LabelSelector, selects } from "$lib/kube/mod.ts";
 import { type Pool, POOL_LABEL } from "$lib/pool/mod.ts";
 
 /** Properties of a node that upgrades depend on. */
-export interface NodeFacts {
+export interface MemberFacts {
   readonly name: string;
   readonly address: string;
   /** The Talos release; empty if the node runs another system. */
@@ -43,7 +43,7 @@ export function trimNode({ apiVersion, kind, ...node }: KubeObject): KubeObject 
 }
 
 /** Extracts the properties from a Node object. The release is in `osImage`. */
-export function nodeFacts(node: FleetNode): NodeFacts {
+export function nodeFacts(node: FleetNode): MemberFacts {
   const { metadata: { name }, spec, status } = node;
   return {
     name,
@@ -61,9 +61,9 @@ export function nodeFacts(node: FleetNode): NodeFacts {
  * compromised node can report the address of any machine, which would then be upgraded in its place.
  */
 export function machineFault(
-  { name, address, bootId: reported }: NodeFacts,
+  { name, address, bootId: reported }: MemberFacts,
   bootId: string,
-  nodes: Iterable<NodeFacts>,
+  nodes: Iterable<MemberFacts>,
 ): string | undefined {
   if (bootId !== reported) {
     return `${address} is the address of another machine, or the kubelet has not reported the last reboot`;
@@ -74,7 +74,7 @@ export function machineFault(
 
 /** The nodes of a pool, and those that other pools select too. */
 export interface Membership {
-  readonly members: readonly NodeFacts[];
+  readonly members: readonly MemberFacts[];
   /** The nodes that other pools select too, each in the form `node (other pool)`. */
   readonly contested: readonly string[];
 }

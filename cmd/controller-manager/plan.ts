@@ -10,7 +10,7 @@ import {
   type Window,
 } from "$lib/pool/mod.ts";
 import { compareReleases, parseRelease } from "$lib/version/mod.ts";
-import type { Membership, NodeFacts } from "./members.ts";
+import type { MemberFacts, Membership } from "./members.ts";
 import { formatTime, inProgress } from "./progress.ts";
 
 export interface PlanInput {
@@ -44,7 +44,7 @@ export interface PoolState {
 
 /** The nodes to upgrade next, and the state of the pool. */
 export interface Plan {
-  readonly start: readonly NodeFacts[];
+  readonly start: readonly MemberFacts[];
   readonly state: PoolState;
 }
 
@@ -63,7 +63,7 @@ export function carriedRecords({ metadata, status = {} }: Pool): readonly NodeRe
  * Returns whether the node runs the desired release, or a newer one if the pool follows a channel.
  */
 export function isUpToDate(
-  { name, version }: NodeFacts,
+  { name, version }: MemberFacts,
   { spec, target, records }: Pick<PlanInput, "spec" | "target" | "records">,
 ): boolean {
   if (target === undefined) return false;
@@ -127,7 +127,7 @@ export function plan(situation: PlanInput): Plan {
  * being upgraded. Only one control plane node of all pools is upgraded at a time.
  */
 function choose(
-  due: readonly NodeFacts[],
+  due: readonly MemberFacts[],
   running: readonly NodeRecord[],
   busy: Plan | undefined,
   { spec, target, membership, controlPlaneBusy }: PlanInput,
@@ -139,7 +139,7 @@ function choose(
     : [];
   let free = spec.concurrency - running.length - unready.length;
   let planeBusy = controlPlaneBusy;
-  const start: NodeFacts[] = [];
+  const start: MemberFacts[] = [];
   for (const node of due) {
     if (free <= 0 || unready.includes(node) || (node.controlPlane && planeBusy)) continue;
     start.push(node);
@@ -175,7 +175,7 @@ export function handledRetry({ metadata, status }: Pool): string | undefined {
   return metadata.annotations?.[RETRY_ANNOTATION] ?? status?.retry;
 }
 
-function names(nodes: readonly NodeFacts[]): string {
+function names(nodes: readonly MemberFacts[]): string {
   return nodes.map(({ name }) => name).join(", ");
 }
 

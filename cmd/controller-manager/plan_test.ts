@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { type NodeRecord, poolSpec, RETRY_ANNOTATION } from "$lib/pool/mod.ts";
-import type { NodeFacts } from "./members.ts";
+import type { MemberFacts } from "./members.ts";
 import { carriedRecords, isUpToDate, nextOpening, plan, type PlanInput } from "./plan.ts";
 import { inProgress } from "./progress.ts";
 import { facts, randomNumbers, testPool } from "./testing.ts";
@@ -23,7 +23,7 @@ function record(name: string, phase: NodeRecord["phase"], version = TARGET): Nod
   };
 }
 
-function planInput(members: readonly NodeFacts[], more: Partial<PlanInput> = {}): PlanInput {
+function planInput(members: readonly MemberFacts[], more: Partial<PlanInput> = {}): PlanInput {
   return {
     spec: poolSpec({ version: TARGET }),
     target: TARGET,
@@ -109,7 +109,7 @@ for (
       ...["waits while another pool selects its nodes too", " | Contested", THREE],
       { membership: { members: THREE, contested: ["a (b)"] } },
     ],
-  ] as [string, string, NodeFacts[], Partial<PlanInput>?][]
+  ] as [string, string, MemberFacts[], Partial<PlanInput>?][]
 ) {
   Deno.test(`plan() ${what}`, () => assert.equal(decided(members, more), want));
 }

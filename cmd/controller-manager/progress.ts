@@ -2,7 +2,7 @@
 import type { Failure, NodeRecord, PoolSpec } from "$lib/pool/mod.ts";
 import { parseDurationMs } from "$lib/cli/mod.ts";
 import { type ReleaseSnapshot, upgradeProgress } from "$lib/upgrade/mod.ts";
-import type { NodeFacts } from "./members.ts";
+import type { MemberFacts } from "./members.ts";
 
 /** Response to an upgrade request. */
 export interface Answer {
@@ -33,7 +33,7 @@ export function inProgress({ phase }: Pick<NodeRecord, "phase">): boolean {
 
 /** Creates the record of an upgrade that starts now. */
 export function startRecord(
-  { name, address }: Pick<NodeFacts, "name" | "address">,
+  { name, address }: Pick<MemberFacts, "name" | "address">,
   { version, image, before, spec, now }: {
     readonly version: string;
     readonly image: string;

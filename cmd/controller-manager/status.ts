@@ -9,7 +9,7 @@ import {
   type PoolStatus,
   RETRY_ANNOTATION,
 } from "$lib/pool/mod.ts";
-import type { NodeFacts } from "./members.ts";
+import type { MemberFacts } from "./members.ts";
 import { failureMessage, handledRetry, isUpToDate, type PoolState } from "./plan.ts";
 import { formatTime, inProgress } from "./progress.ts";
 
@@ -18,15 +18,15 @@ const HOW_TO_CONTINUE = `to continue, change the spec or the annotation ${RETRY_
 export interface StatusParts {
   readonly pool: Pool;
   readonly spec: PoolSpec;
-  readonly target: Target;
-  readonly members: readonly NodeFacts[];
+  readonly target: PoolTarget;
+  readonly members: readonly MemberFacts[];
   readonly records: readonly NodeRecord[];
   readonly state: PoolState;
   readonly now: number;
 }
 
 /** The desired release of a pool. */
-export interface Target {
+export interface PoolTarget {
   readonly version?: string;
   /** Why the release is unknown or could not be updated. */
   readonly fault?: string;

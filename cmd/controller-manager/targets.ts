@@ -6,7 +6,7 @@ import { readBounded, reasonOf } from "$lib/secure_http/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { compareReleases, parseRelease, type Release } from "$lib/version/mod.ts";
 import { formatTime } from "./progress.ts";
-import type { Target } from "./status.ts";
+import type { PoolTarget } from "./status.ts";
 
 /** Time before a failed query is repeated. */
 const RETRY_MS = 60_000;
@@ -25,7 +25,7 @@ export class Targets {
   constructor(readonly clock: Clock, readonly tags: Tags) {}
 
   /** Returns the release for a pool. If a query fails, the last known release stays valid. */
-  async of(pool: Pool, spec: PoolSpec, signal: AbortSignal): Promise<Target> {
+  async of(pool: Pool, spec: PoolSpec, signal: AbortSignal): Promise<PoolTarget> {
     if (spec.version !== undefined) return { version: spec.version };
     const known = knownTarget(pool);
     // Negative if the clock was set back since the last query. That must not delay the next one.
@@ -60,7 +60,7 @@ export class Targets {
 }
 
 /** Returns the release in the status, unless the spec has changed since. */
-function knownTarget({ metadata, status = {} }: Pool): Target {
+function knownTarget({ metadata, status = {} }: Pool): PoolTarget {
   const { observedGeneration, targetVersion, checkedAt } = status;
   if (observedGeneration !== metadata.generation || targetVersion === undefined) return {};
   return { version: targetVersion, ...(checkedAt === undefined ? {} : { checkedAt }) };

@@ -1,7 +1,7 @@
 /** Pools, nodes and reproducible random numbers for tests. */
 import { type Pool, POOL_LABEL, POOLS, type PoolSpec } from "$lib/pool/mod.ts";
 import type { ReleaseSnapshot } from "$lib/upgrade/mod.ts";
-import type { FleetNode, NodeFacts } from "./members.ts";
+import type { FleetNode, MemberFacts } from "./members.ts";
 
 export function testPool(spec: Partial<PoolSpec>, more: Partial<Pool> = {}): Pool {
   const metadata = { name: "a", generation: 1, ...more.metadata };
@@ -21,7 +21,7 @@ export function testNode(name: string, pool: string, version = "v1.0.0"): FleetN
 }
 
 /** Returns the facts of a ready worker. */
-export function facts(name: string, more: Partial<NodeFacts> = {}): NodeFacts {
+export function facts(name: string, more: Partial<MemberFacts> = {}): MemberFacts {
   return {
     name,
     address: "10.0.0.1",

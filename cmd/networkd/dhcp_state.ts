@@ -82,7 +82,7 @@ export interface DhcpClock {
   readonly random: () => number;
 }
 
-type Step = { readonly state: DhcpState; readonly effects: readonly DhcpEffect[] };
+type DhcpTransition = { readonly state: DhcpState; readonly effects: readonly DhcpEffect[] };
 
 export const IDLE: DhcpState = { name: "idle", wakeMs: Infinity };
 
@@ -109,7 +109,7 @@ const CHECK_MS = 300;
 const DECLINED_DELAY_MS = 10_000;
 
 /** Returns the next state and its effects. This is all the logic of the client, without any I/O. */
-export function advance(state: DhcpState, event: DhcpEvent, clock: DhcpClock): Step {
+export function advance(state: DhcpState, event: DhcpEvent, clock: DhcpClock): DhcpTransition {
   switch (event.type) {
     case "start":
       return start(state, event.address, clock);
@@ -124,7 +124,7 @@ export function advance(state: DhcpState, event: DhcpEvent, clock: DhcpClock): S
   }
 }
 
-function start(state: DhcpState, address: string | undefined, clock: DhcpClock): Step {
+function start(state: DhcpState, address: string | undefined, clock: DhcpClock): DhcpTransition {
   const lease = "lease" in state ? state.lease : undefined;
   const former = lease?.address ?? address;
   if (former === undefined) return select(clock);
@@ -139,7 +139,7 @@ function start(state: DhcpState, address: string | undefined, clock: DhcpClock):
   return { state: next, effects: [send(next, clock)] };
 }
 
-function select(clock: DhcpClock): Step {
+function select(clock: DhcpClock): DhcpTransition {
   const state: PendingState = {
     name: "selecting",
     ...newExchange(clock),
@@ -154,7 +154,7 @@ function newExchange({ nowMs, random }: DhcpClock): Trying {
   return { xid, attempt: 0, sinceMs: nowMs, wakeMs: nowMs };
 }
 
-function timer(state: DhcpState, clock: DhcpClock): Step {
+function timer(state: DhcpState, clock: DhcpClock): DhcpTransition {
   switch (state.name) {
     case "idle":
       return select(clock);
@@ -177,7 +177,7 @@ function timer(state: DhcpState, clock: DhcpClock): Step {
 }
 
 /** Repeats the message with a longer timeout. */
-function retransmit<S extends PendingState>(state: S, clock: DhcpClock): Step {
+function retransmit<S extends PendingState>(state: S, clock: DhcpClock): DhcpTransition {
   const attempt = state.attempt + 1;
   const next = { ...state, attempt, wakeMs: backoff(attempt, clock) };
   const unanswered = state.name === "selecting" && attempt === FIRST_TRIES;
@@ -196,23 +196,26 @@ function rebootTries({ lease }: DhcpState & { name: "rebooting" }, { nowMs }: Dh
 }
 
 /** Keeps using a valid lease when no server responds (RFC 2131, 3.2). */
-function rebootUnanswered(state: DhcpState & { name: "rebooting" }, clock: DhcpClock): Step {
+function rebootUnanswered(
+  state: DhcpState & { name: "rebooting" },
+  clock: DhcpClock,
+): DhcpTransition {
   const { lease } = state;
   if (!lease) return select(clock);
   if (clock.nowMs >= lease.expiresAtMs) return withoutLease(select(clock));
   return { state: bound(lease), effects: [] };
 }
 
-function useLease(lease: Lease): Step {
+function useLease(lease: Lease): DhcpTransition {
   return { state: bound(lease), effects: [{ type: "lease", lease }] };
 }
 
-function check(granted: Lease, { nowMs }: DhcpClock): Step {
+function check(granted: Lease, { nowMs }: DhcpClock): DhcpTransition {
   const state: DhcpState = { name: "checking", wakeMs: nowMs + CHECK_MS, granted };
   return { state, effects: [{ type: "check", address: granted.address }] };
 }
 
-function conflict(state: DhcpState, clock: DhcpClock): Step {
+function conflict(state: DhcpState, clock: DhcpClock): DhcpTransition {
   if (state.name === "checking") return decline(state.granted, clock);
   return "lease" in state && state.lease
     ? withoutLease(decline(state.lease, clock))
@@ -220,7 +223,7 @@ function conflict(state: DhcpState, clock: DhcpClock): Step {
 }
 
 /** Tells the server not to assign the address again. */
-function decline({ address, server }: Lease, clock: DhcpClock): Step {
+function decline({ address, server }: Lease, clock: DhcpClock): DhcpTransition {
   const { xid } = newExchange(clock);
   const wakeMs = clock.nowMs + DECLINED_DELAY_MS * (1 + clock.random() / 2);
   return {
@@ -233,7 +236,7 @@ function bound(lease: Lease): DhcpState {
   return { name: "bound", lease, wakeMs: lease.renewAtMs };
 }
 
-function renew(lease: Lease, clock: DhcpClock, former?: Trying): Step {
+function renew(lease: Lease, clock: DhcpClock, former?: Trying): DhcpTransition {
   const { nowMs, random } = clock;
   if (nowMs >= lease.expiresAtMs) return withoutLease(select(clock));
   const name = nowMs < lease.rebindAtMs ? "renewing" : "rebinding";
@@ -254,12 +257,12 @@ function renew(lease: Lease, clock: DhcpClock, former?: Trying): Step {
 }
 
 /** Adds the loss of the lease to the effects of a step. */
-function withoutLease({ state, effects }: Step): Step {
+function withoutLease({ state, effects }: DhcpTransition): DhcpTransition {
   return { state, effects: [{ type: "lease", lease: undefined }, ...effects] };
 }
 
-function receive(state: DhcpState, response: DhcpResponse, clock: DhcpClock): Step {
-  const unchanged: Step = { state, effects: [] };
+function receive(state: DhcpState, response: DhcpResponse, clock: DhcpClock): DhcpTransition {
+  const unchanged: DhcpTransition = { state, effects: [] };
   if (!("xid" in state) || response.xid !== state.xid) return unchanged;
   if (state.name === "selecting") {
     return response.type === "offer" ? request(state, response, clock) : unchanged;
@@ -288,7 +291,7 @@ function request(
   { xid, sinceMs }: Trying,
   { address, server }: Offer,
   clock: DhcpClock,
-): Step {
+): DhcpTransition {
   const state: PendingState = {
     name: "requesting",
     xid,
@@ -304,7 +307,7 @@ function request(
  * Handles a server that has lost the binding (RFC 8415, 18.2.10.1). The client requests the address
  * again while still using it, and gives it up if that fails.
  */
-function forgotten(state: PendingState, server: string, clock: DhcpClock): Step {
+function forgotten(state: PendingState, server: string, clock: DhcpClock): DhcpTransition {
   const { name, forgottenBy } = state;
   if (name === "selecting" || name === "requesting" || forgottenBy !== undefined) {
     return refused(state, clock);
@@ -313,14 +316,14 @@ function forgotten(state: PendingState, server: string, clock: DhcpClock): Step 
   return { state: next, effects: [send(next, clock)] };
 }
 
-function refused(state: DhcpState, { nowMs, random }: DhcpClock): Step {
+function refused(state: DhcpState, { nowMs, random }: DhcpClock): DhcpTransition {
   const idle: DhcpState = { name: "idle", wakeMs: nowMs + REFUSED_DELAY_MS * (0.5 + random()) };
   return "lease" in state && state.lease
     ? withoutLease({ state: idle, effects: [] })
     : { state: idle, effects: [] };
 }
 
-function release(state: DhcpState, clock: DhcpClock): Step {
+function release(state: DhcpState, clock: DhcpClock): DhcpTransition {
   const lease = "lease" in state ? state.lease : undefined;
   if (!lease) return { state: IDLE, effects: [] };
   const { address, server } = lease;

@@ -36,7 +36,7 @@ export interface Names {
 export type FormerName = Partial<Pick<Names, "hostname" | "namedBy" | "domain">>;
 
 /** How far the start of the network has come. This decides which names are provisional. */
-export interface Progress {
+export interface NetworkProgress {
   /** Whether links may still get a carrier. */
   readonly awaitsCarrier?: boolean;
   /** The machine's own line in /etc/hosts before this start, if DHCP may still provide that name or address. */
@@ -70,7 +70,7 @@ export function decideNames(
   interfaces: readonly InterfacePlan[],
   leases: Leases,
   former: FormerName = {},
-  progress: Progress = {},
+  progress: NetworkProgress = {},
 ): Names {
   const faults: string[] = [];
   const { formerEntry } = progress;
@@ -213,7 +213,7 @@ function leasedHostName(
   interfaces: readonly InterfacePlan[],
   leases: Leases,
   former: FormerName,
-  { awaitsCarrier = false, formerEntry, present }: Progress,
+  { awaitsCarrier = false, formerEntry, present }: NetworkProgress,
   faults: string[],
 ): LeasedHostName | undefined {
   const { namedBy } = former;
@@ -257,7 +257,7 @@ function mainAddress(
   interfaces: readonly InterfacePlan[],
   leases: Leases,
   { shared, serviceSubnet = "" }: Settings,
-  { awaitsCarrier = false, formerEntry, present }: Progress,
+  { awaitsCarrier = false, formerEntry, present }: NetworkProgress,
 ): { readonly address: string; readonly awaitsLease: boolean } {
   const fits = (address: string) => isIpv6(address) === isIpv6(serviceSubnet);
   const uniqueOf = (plan: InterfacePlan) =>

@@ -20,7 +20,7 @@ import {
   type NewKey,
   nextStep,
   patchFor,
-  type Step,
+  type RotationStep,
   STEP_KINDS,
 } from "./rotation_steps.ts";
 import { waitUntil } from "./upgrade_wait.ts";
@@ -57,7 +57,7 @@ export interface RotationOptions {
   readonly pollMs?: number;
 }
 
-const STEP_LABELS: Readonly<Record<Step["kind"], string>> = {
+const STEP_LABELS: Readonly<Record<RotationStep["kind"], string>> = {
   accept: "accept the new CA",
   issue: "replace the certificates",
   remove: "remove the previous CA",

@@ -14,7 +14,7 @@ import type { Screen } from "./host.ts";
 import { refusalText } from "./machine_configs.ts";
 
 /** Data of the node for the form. */
-export interface NodeFacts {
+export interface FormFacts {
   readonly node: string;
   readonly disks: readonly Pick<Disk, "deviceName" | "size" | "model">[];
   readonly interfaces: readonly Pick<Interface, "name">[];
@@ -32,7 +32,7 @@ const TYPES: Readonly<Record<string, MachineType>> = {
 const ADDRESSING = ["default", "dhcp", "static", "ignore"] as const;
 
 /** Reads disks and interfaces from the node. */
-export async function nodeFacts(client: Client, node: string): Promise<NodeFacts> {
+export async function nodeFacts(client: Client, node: string): Promise<FormFacts> {
   const disks = await client.unary(StorageService.method.disks, {});
   const links = await client.unary(NetworkService.method.interfaces, {});
   return {
@@ -44,7 +44,7 @@ export async function nodeFacts(client: Client, node: string): Promise<NodeFacts
 }
 
 /** Returns the form for the first machine of a cluster. */
-export function installerForm({ node, disks, interfaces }: NodeFacts): Form {
+export function installerForm({ node, disks, interfaces }: FormFacts): Form {
   const custom = (values: Values) => values.cni === "custom";
   return makeForm(`Configuration of ${node}`, [
     choice("type", "Machine type", Object.keys(TYPES)),
@@ -77,7 +77,7 @@ function interfaceFields(name: string): Field[] {
 export async function generate(
   client: Client,
   values: Values,
-  { interfaces }: NodeFacts,
+  { interfaces }: FormFacts,
 ): Promise<Generated> {
   const [answer] = await client.unary(MachineService.method.generateConfiguration, {
     configVersion: "v1alpha1",
@@ -151,7 +151,7 @@ function endpointFault(value: string): string | undefined {
   }
 }
 
-function diskText({ deviceName, size, model }: NodeFacts["disks"][number]): string {
+function diskText({ deviceName, size, model }: FormFacts["disks"][number]): string {
   return `${deviceName}  ${(Number(size) / 1e9).toFixed(1)} GB  ${model}`.trimEnd();
 }
 
@@ -188,7 +188,7 @@ export interface Form {
   readonly message: string;
 }
 
-export type Step =
+export type FormStep =
   | { readonly kind: "edit"; readonly form: Form }
   | { readonly kind: "send"; readonly values: Values }
   | { readonly kind: "cancel" };
@@ -224,7 +224,7 @@ const BACKSPACE = new Set(["\x7f", "\b"]);
 const CLEAR = "\x15";
 
 /** Handles a key press. */
-export function press(form: Form, key: string): Step {
+export function press(form: Form, key: string): FormStep {
   if (CANCEL.has(key)) return { kind: "cancel" };
   if (PREVIOUS.has(key)) return move(form, -1);
   if (NEXT.has(key)) return move(form, 1);
@@ -235,12 +235,12 @@ export function press(form: Form, key: string): Step {
   return value === field.value ? { kind: "edit", form } : set(form, field, value);
 }
 
-function move(form: Form, by: number): Step {
+function move(form: Form, by: number): FormStep {
   const stops = shownFields(form).length + 1;
   return { kind: "edit", form: { ...form, at: (form.at + by + stops) % stops } };
 }
 
-function set(form: Form, field: Field, value: string): Step {
+function set(form: Form, field: Field, value: string): FormStep {
   const fields = form.fields.map((one) => one === field ? { ...field, value } : one);
   return { kind: "edit", form: { ...form, fields, message: "" } };
 }
@@ -260,7 +260,7 @@ function valueAfter(field: Field, key: string): string {
   return /^[^\x00-\x1f\x7f]$/u.test(key) ? value + key : value;
 }
 
-function send(form: Form): Step {
+function send(form: Form): FormStep {
   const fields = shownFields(form);
   for (const [at, { label, value, fault }] of fields.entries()) {
     const why = fault?.(value);

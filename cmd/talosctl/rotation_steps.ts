@@ -79,7 +79,7 @@ function privateBlock(pem: string): string {
 export const STEP_KINDS = ["accept", "issue", "remove"] as const;
 
 /** The next step, and the nodes that need it. */
-export interface Step {
+export interface RotationStep {
   readonly kind: typeof STEP_KINDS[number];
   readonly nodes: readonly NodeCas[];
 }
@@ -91,10 +91,10 @@ export interface Step {
  * All nodes accept the new CA before one uses it. Control planes use it first, since they sign the
  * certificates of workers.
  */
-export function nextStep(nodes: readonly NodeCas[], to: string): Step | undefined {
+export function nextStep(nodes: readonly NodeCas[], to: string): RotationStep | undefined {
   const isNew = (crt: string | undefined) => crt !== undefined && haveSameKey(crt, to);
   const ordered = nodes.toSorted((a, b) => Number(b.isControlPlane) - Number(a.isControlPlane));
-  const steps: Step[] = [
+  const steps: RotationStep[] = [
     {
       kind: "accept",
       nodes: ordered.filter(({ issuing, accepted }) => !isNew(issuing) && !accepted.some(isNew)),
@@ -107,7 +107,7 @@ export function nextStep(nodes: readonly NodeCas[], to: string): Step | undefine
 
 /** Returns the change of a node's configuration for a step. */
 export function patchFor(
-  kind: Step["kind"],
+  kind: RotationStep["kind"],
   node: NodeCas,
   { section, to, former }: NewKey & {
     /** The CA that control planes still sign with, if they do. */
@@ -142,7 +142,7 @@ export function patchFor(
 
 /** Returns the change of a field that has the signing key and the accepted ones in one text. */
 function bundlePatch(
-  kind: Step["kind"],
+  kind: RotationStep["kind"],
   { issuing = "", accepted, key }: NodeCas,
   section: keyof typeof BUNDLES,
   to: PemPair,

@@ -35,7 +35,7 @@ export function progressText(detail: string): string {
   );
 }
 
-interface Step {
+interface RunningStep {
   readonly title: string;
   readonly heading: string;
   readonly details: string[];
@@ -44,12 +44,12 @@ interface Step {
   isOpen: boolean;
 }
 
-function spent({ start }: Step): string {
+function spent({ start }: RunningStep): string {
   return formatDuration(Math.round((performance.now() - start) / 1000) * 1000);
 }
 
 export class Steps {
-  #step: Step | undefined;
+  #step: RunningStep | undefined;
 
   constructor(readonly output: StepsOutput) {}
 
@@ -57,7 +57,13 @@ export class Steps {
   async run<T>(title: string, expected: string, work: () => Promise<T>): Promise<T> {
     const { write, log, columns, verbose, reportMs = REPORT_MS } = this.output;
     const heading = `${title} (${expected})`;
-    const step: Step = { title, heading, details: [], start: performance.now(), isOpen: !verbose };
+    const step: RunningStep = {
+      title,
+      heading,
+      details: [],
+      start: performance.now(),
+      isOpen: !verbose,
+    };
     log?.(heading);
     write(heading + (verbose ? "\n" : ""));
     this.#step = step;
@@ -100,7 +106,7 @@ export class Steps {
     if (!columns) step.isOpen = false;
   }
 
-  #tick(step: Step): void {
+  #tick(step: RunningStep): void {
     const { write, columns, verbose } = this.output;
     if (verbose) return;
     const text = `${spent(step)}  ${progressText(step.details.at(-1) ?? "")}`.trimEnd();

@@ -25,7 +25,7 @@ export interface GrubImages {
 }
 
 /** A kind of firmware that GRUB is built for. */
-interface Target {
+interface GrubPlatform {
   readonly arch: Arch;
   /** The Debian package with the modules, and their directory in it. */
   readonly package: string;
@@ -40,7 +40,7 @@ const MODULES = ["normal", "configfile", "minicmd", "loopback", "linux", "echo",
 const BIOS_MODULES = ["biosdisk", ...MODULES, "serial", "terminal"];
 const DISK_MODULES = ["part_gpt", "fat", "loadenv", "probe", "eval"];
 
-const BIOS: Target = {
+const BIOS: GrubPlatform = {
   arch: ARCHS.amd64,
   package: "grub-pc-bin",
   platform: "i386-pc",
@@ -51,7 +51,7 @@ const BIOS: Target = {
   files: ["boot.img", "boot_hybrid.img"],
 };
 
-const BOARD: Target = {
+const BOARD: GrubPlatform = {
   arch: ARCHS.arm64,
   package: BOARD_GRUB,
   platform: "arm64-efi",
@@ -91,7 +91,7 @@ export async function readBoardGrub(cache: string): Promise<{ program: Bytes; li
 
 /** Returns a reader of the files of a build. It is kept, because unpacking takes a second. */
 async function builtFiles(
-  target: Target,
+  target: GrubPlatform,
   cache: string,
 ): Promise<(name: string) => Promise<Bytes>> {
   const sources = [[GRUB_TOOLS, await readLock()], [
@@ -115,7 +115,7 @@ async function builtFiles(
   return (name) => Deno.readFile(join(directory, name));
 }
 
-async function build(target: Target, work: string, output: string): Promise<void> {
+async function build(target: GrubPlatform, work: string, output: string): Promise<void> {
   const tools = join(work, GRUB_TOOLS);
   const modules = join(work, target.package, "usr/lib/grub", target.platform);
   const embedded = join(work, "embedded.cfg");

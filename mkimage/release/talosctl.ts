@@ -8,7 +8,7 @@ import { CLIENT_FLAGS, writePortable, zipArchive } from "../executables.ts";
 import { Tree, walkTree } from "../files.ts";
 import { publicKeyOf } from "../keys.ts";
 import { readLock } from "../lock.ts";
-import { type Target, TARGETS } from "../packages.ts";
+import { type ClientPlatform, TARGETS } from "../packages.ts";
 import { CACHE } from "../paths.ts";
 import { run } from "../tools.ts";
 import { orPortable, type Programs, type ReleaseBuild } from "./build.ts";
@@ -47,10 +47,15 @@ export async function releaseTalosctl(build: ReleaseBuild): Promise<Programs> {
   return programs;
 }
 
-const isHost = ({ os, arch }: Target) => os === "linux" && arch === HOST_ARCH.name;
+const isHost = ({ os, arch }: ClientPlatform) => os === "linux" && arch === HOST_ARCH.name;
 
 /** Writes a compiled talosctl under the same name as a portable one. */
-async function writeCompiled(compiler: Compiler, script: string, target: Target, output: string) {
+async function writeCompiled(
+  compiler: Compiler,
+  script: string,
+  target: ClientPlatform,
+  output: string,
+) {
   const name = target.os === "windows" ? "talosctl.exe" : "talosctl";
   await using work = await tempDir("mkimage-compile-");
   const program = join(work.path, name);

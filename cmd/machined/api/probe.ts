@@ -13,13 +13,13 @@ import { hideLogins } from "$lib/text/mod.ts";
 import { type Environment, outsideClient } from "../settings/environment.ts";
 
 /** The result of one test. The test has failed if there is a remedy. */
-export interface Step {
+export interface LayerResult {
   readonly name: "proxy" | "name" | "route" | "ping" | "mtu" | "tcp" | "tls" | "http";
   readonly detail: string;
   readonly remedy?: string;
 }
 
-export interface Target {
+export interface ProbeTarget {
   readonly host: string;
   readonly port?: number;
   readonly url?: URL;
@@ -32,7 +32,7 @@ const PACKET_BYTES = { least: 68, most: 9_216 } as const;
 const PINGS = 2;
 
 /** @throws {ConnectError} unless `text` is HOST, HOST:PORT, or a URL of HTTP without a login */
-export function parseTarget(text: string): Target {
+export function parseTarget(text: string): ProbeTarget {
   if (isIP(text)) return { host: text };
   const isUrl = text.includes("://");
   // This scheme has no default port, which the parser would drop.
@@ -57,12 +57,12 @@ export function parseTarget(text: string): Target {
  * send its user data, or serve its configuration only once. A list of such servers would miss some.
  * @throws {ConnectError} unless a client with these roles may probe `target`
  */
-export function refuseProbe({ url }: Target, roles: readonly AccessRole[]): void {
+export function refuseProbe({ url }: ProbeTarget, roles: readonly AccessRole[]): void {
   const denied = url && roleFault("Probing a URL", ["os:admin"], roles);
   if (denied) throw new ConnectError(`${denied}; probe HOST:PORT instead`, Code.PermissionDenied);
 }
 
-function serverOf({ hostname, port, protocol }: URL): Target {
+function serverOf({ hostname, port, protocol }: URL): ProbeTarget {
   return {
     host: hostname.replace(/^\[|\]$/g, ""),
     port: Number(port || (protocol === "https:" ? 443 : 80)),
@@ -71,11 +71,11 @@ function serverOf({ hostname, port, protocol }: URL): Target {
 
 /** Runs the steps until one fails. It sends at most 31 pings, and never reads a body. */
 export async function probe(
-  target: Target,
+  target: ProbeTarget,
   env: Environment,
   signal: AbortSignal,
-): Promise<Step[]> {
-  const done: Step[] = [];
+): Promise<LayerResult[]> {
+  const done: LayerResult[] = [];
   for await (const step of steps(target, env, signal)) {
     signal.throwIfAborted();
     done.push(step);
@@ -84,7 +84,11 @@ export async function probe(
   return done;
 }
 
-async function* steps(target: Target, env: Environment, signal: AbortSignal): AsyncGenerator<Step> {
+async function* steps(
+  target: ProbeTarget,
+  env: Environment,
+  signal: AbortSignal,
+): AsyncGenerator<LayerResult> {
   const { url } = target;
   const within = (ms: number) => AbortSignal.any([signal, AbortSignal.timeout(ms)]);
   const proxy = url && proxyFor(url, env);
@@ -115,7 +119,7 @@ function codeOf(error: unknown): string {
   return typeof code === "string" ? code : reasonOf(error);
 }
 
-function routeStep(address: string): Step {
+function routeStep(address: string): LayerResult {
   try {
     // Sending selects a route. The MTU of every link admits this size.
     new Echo(address, PACKET_BYTES.least)[Symbol.dispose]();
@@ -144,9 +148,9 @@ async function ping(address: string, bytes: number, limitMs: number, signal: Abo
 
 async function* pingSteps(
   address: string,
-  { port, url }: Target,
+  { port, url }: ProbeTarget,
   signal: AbortSignal,
-): AsyncGenerator<Step> {
+): AsyncGenerator<LayerResult> {
   const startMs = performance.now();
   let passing: number = PACKET_BYTES.least;
   if (await ping(address, passing, LIMIT_MS.ping, signal) !== "answered") {
@@ -177,9 +181,9 @@ async function* pingSteps(
   };
 }
 
-async function tcpStep(address: string, port: number, signal: AbortSignal): Promise<Step> {
+async function tcpStep(address: string, port: number, signal: AbortSignal): Promise<LayerResult> {
   const socket = connect({ host: address, port }).on("error", () => {});
-  const step = (detail: string, remedy: string): Step => ({ name: "tcp", detail, remedy });
+  const step = (detail: string, remedy: string): LayerResult => ({ name: "tcp", detail, remedy });
   try {
     await once(socket, "connect", { signal });
     return { name: "tcp", detail: `port ${port} is open` };
@@ -212,7 +216,11 @@ const TLS_REMEDIES: Partial<Record<UnreachableCause, string>> = {
   outsideValidity: "renew the certificate, or correct the clock of the node",
 };
 
-async function* httpSteps(url: URL, env: Environment, signal: AbortSignal): AsyncGenerator<Step> {
+async function* httpSteps(
+  url: URL,
+  env: Environment,
+  signal: AbortSignal,
+): AsyncGenerator<LayerResult> {
   let status: number;
   try {
     using client = await outsideClient(url.href, env);

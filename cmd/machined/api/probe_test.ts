@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { inOwnProcess, lacksProgram, rootTest } from "$ffi/testing.ts";
-import { parseTarget, type Step } from "./probe.ts";
+import { type LayerResult, parseTarget } from "./probe.ts";
 
 Deno.test("parseTarget() reads hosts, ports and URLs, and refuses everything else", () => {
   const read = (text: string) => `${parseTarget(text).host} ${parseTarget(text).port}`;
@@ -42,7 +42,7 @@ rootTest("probe() names the step that fails, in a network namespace", async () =
     const last = async (text) => (await probe(parseTarget(text), {}, AbortSignal.timeout(60_000))).at(-1);
     console.log(JSON.stringify(await Promise.all(targets.map(last))));
     Deno.exit();`;
-  const steps = await inOwnProcess<Step[]>(script, ["unshare", "--net"]);
+  const steps = await inOwnProcess<LayerResult[]>(script, ["unshare", "--net"]);
   const expected = [
     /^failed name: missing\.invalid does not resolve/,
     /^failed route: .*ENETUNREACH/,

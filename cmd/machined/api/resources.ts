@@ -28,7 +28,7 @@ import type { ComputedKinds } from "./computed.ts";
 type ResourceMessage = MessageInitShape<typeof ResourceSchema>;
 
 /** The resource type that a request selects, with its definition. */
-export interface Target {
+export interface SelectedType {
   readonly definition: Definition;
   readonly kind: Kind;
 }
@@ -64,7 +64,7 @@ export function resourceService(
     await resources.computed?.refresh(target.kind);
     return { ...resources, target };
   };
-  const definitionMessage = async ({ definition }: Target): Promise<ResourceMessage> => {
+  const definitionMessage = async ({ definition }: SelectedType): Promise<ResourceMessage> => {
     const resource = await own.state.resource(ResourceDefinition, definitionId(definition));
     if (!resource) throw notRegistered("resource", definition.type);
     return resourceMessage(ResourceDefinition, resource);
@@ -113,7 +113,7 @@ export function readableTarget(
   catalog: Catalog,
   request: { type: string; namespace: string },
   context: HandlerContext,
-): Target {
+): SelectedType {
   const target = targetOf(catalog, request);
   const { sensitive, type } = target.definition;
   const fault = sensitive && roleFault(`Reading ${type}`, ["os:admin"], callOrigin(context).roles);
@@ -121,7 +121,7 @@ export function readableTarget(
   return target;
 }
 
-function targetOf(catalog: Catalog, request: { type: string; namespace: string }): Target {
+function targetOf(catalog: Catalog, request: { type: string; namespace: string }): SelectedType {
   const found = catalog.resolve(request.type);
   if (found.kind === "unknown") throw notRegistered("resource", request.type);
   if (found.kind === "ambiguous") {

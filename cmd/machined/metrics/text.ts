@@ -3,7 +3,7 @@ import type { CurrentProblem, UpgradeStatusSpec } from "$lib/resources/mod.ts";
 import { inspectCertificate } from "$lib/pki/mod.ts";
 import type { ServiceStatus } from "$lib/service/mod.ts";
 
-export interface NodeFacts {
+export interface MetricValues {
   readonly nowMs: number;
   readonly uptimeMs: number;
   readonly version: string;
@@ -23,7 +23,7 @@ const UPGRADE_STATES = ["trial", "permanent", "rolledBack"] as const;
 const MAX_PROBLEMS = 100;
 
 /** Returns all metrics. Any host can read them, so they have no details of problems. */
-export function metricsText(facts: NodeFacts): string {
+export function metricsText(facts: MetricValues): string {
   const { nowMs, version, problems, services, upgrade } = facts;
   const seconds = (ms: number | Date) => Math.round(Number(ms) / 1_000);
   const certificates = Object.entries(facts.certificates).flatMap(([certificate, pem]) => {

@@ -5,7 +5,7 @@ import { parse } from "yaml";
 import { hasProgram } from "$ffi/testing/skip.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { createCa, hoursMs, issueClientLeaf } from "$lib/pki/mod.ts";
-import { metricsText, type NodeFacts } from "./text.ts";
+import { metricsText, type MetricValues } from "./text.ts";
 
 const RULES = fileURLToPath(new URL("../../../docs/alerts.yaml", import.meta.url));
 const ignore = !hasProgram("promtool");
@@ -20,7 +20,7 @@ async function promtool(args: string[], input = ""): Promise<void> {
 }
 
 /** Returns a healthy and a broken node. The clock of promtool's tests starts in 1970. */
-async function nodes(): Promise<Record<"healthy" | "broken", NodeFacts>> {
+async function nodes(): Promise<Record<"healthy" | "broken", MetricValues>> {
   const now = new Date(hoursMs(1));
   const certificates = async (caHours: number, leafHours: number) => {
     const subject = { organization: ["talos"] };

@@ -63,7 +63,7 @@ export function keepsFields(
 const RETRY_MS = { first: 1_000, longest: 60_000 } as const;
 
 /** What `settingController` needs from `Settings`. */
-interface Progress {
+interface SettingTracker {
   /** Called with undefined before a pass, and afterwards with the text that it has applied. */
   readonly onApplied?: (text: string | undefined) => void;
   /** Converts the field of a problem to its place in the text. */
@@ -73,7 +73,7 @@ interface Progress {
 /** Returns a controller that applies the changes of a setting and reports its problems. */
 export function settingController<Spec>(
   setting: Setting<Spec>,
-  { onApplied = () => {}, place = (field) => field }: Progress = {},
+  { onApplied = () => {}, place = (field) => field }: SettingTracker = {},
 ): Controller {
   let last: { readonly spec: Spec } | undefined;
   let failures = 0;

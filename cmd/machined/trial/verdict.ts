@@ -22,7 +22,7 @@ export interface TrialLimits {
 }
 
 /** What a trial has seen so far. Times count from its start. */
-export interface Progress {
+export interface TrialProgress {
   /** The time since which all checks have passed. Undefined if the last check has failed. */
   readonly cleanMs?: number;
   /** Whether the trial has had to wait for anything other than a setting. */
@@ -92,7 +92,7 @@ const AFTER_BOOT = { factor: 3, ms: 60_000, exits: 5, podsMs: 100_000 } as const
  * Returns how long a regression may last before it fails the trial. The result is Infinity for what
  * may be a slow start, which only the total time limits.
  */
-function patienceMs(finding: Regression, limits: TrialLimits, progress: Progress): number {
+function patienceMs(finding: Regression, limits: TrialLimits, progress: TrialProgress): number {
   const { layer, id, needsWatch } = finding;
   if (layer === "setting") return id.startsWith("config.") ? SETTING_MS : Infinity;
   if (layer === "network") return NETWORK_MS;
@@ -113,7 +113,7 @@ function patienceMs(finding: Regression, limits: TrialLimits, progress: Progress
  * API server, when regressions follow each other without a common cause.
  */
 function carriedOver(
-  progress: Progress,
+  progress: TrialProgress,
   first: readonly Regression[],
   atMs: number,
   { afterBoot }: TrialLimits,
@@ -132,10 +132,10 @@ function carriedOver(
  * otherwise the new progress. `findings` must be ordered by layer.
  */
 export function assess(
-  progress: Progress,
+  progress: TrialProgress,
   { findings, atMs }: { readonly findings: readonly Regression[]; readonly atMs: number },
   limits: TrialLimits,
-): Progress | Verdict {
+): TrialProgress | Verdict {
   if (findings.length === 0) {
     const { cleanMs = atMs, hasWaited = false } = progress;
     const neededMs = CLEAN_MS[hasWaited || limits.changesNetwork ? "restarted" : "untouched"];
@@ -187,7 +187,7 @@ export async function untilVerdict(
   limits: TrialLimits,
   signal: AbortSignal,
 ): Promise<Verdict> {
-  let progress: Progress = {};
+  let progress: TrialProgress = {};
   let reported = "";
   let atMs = 0;
   let lastMs = clock.monotonic();

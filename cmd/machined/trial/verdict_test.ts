@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { PULL_FAILED, type Regression, UNREADABLE } from "./health.ts";
-import { assess, type Progress, type TrialLimits } from "./verdict.ts";
+import { assess, type TrialLimits, type TrialProgress } from "./verdict.ts";
 
 const LIVE = { totalMs: 600_000, afterBoot: false, changesNetwork: false, risksEndpoint: false };
 
@@ -109,7 +109,7 @@ const CASES: readonly (readonly [
 
 for (const [title, findingsAt, [second, cause], limits] of CASES) {
   Deno.test(`assess() ${title}`, () => {
-    let progress: Progress = {};
+    let progress: TrialProgress = {};
     for (let s = 0;; s++) {
       const check = { findings: findingsAt(s), atMs: s * 1_000 };
       const next = assess(progress, check, { ...LIVE, ...limits });

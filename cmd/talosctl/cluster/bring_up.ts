@@ -13,7 +13,7 @@ import { fetchKubeconfig, mergeIntoFile, renameLine } from "../commands/kubeconf
 import type { Target } from "../target.ts";
 import type { CreateOptions } from "./plan.ts";
 import type { ProcessRef } from "./process.ts";
-import { type Progress, WaitError } from "./wait.ts";
+import { type StartProgress, WaitError } from "./wait.ts";
 import type { ContextPlace, NodeState } from "./state.ts";
 
 const DIAL_MS = 5_000;
@@ -30,7 +30,7 @@ export interface BringUp extends
     CreateOptions,
     "crashdump" | "kubeconfig" | "until" | "signal" | "say"
   > {
-  readonly progress: Progress;
+  readonly progress: StartProgress;
   /** Whether etcd must be bootstrapped first. */
   readonly bootstraps: boolean;
   /** The running machines. The first one is bootstrapped. */
@@ -149,7 +149,7 @@ function clientFor(client: Client, nodes: BringUp["nodes"], ip: string): Client 
 /** Statuses that a starting node returns temporarily. */
 const TEMPORARY = new Set(["Unavailable", "FailedPrecondition", "Aborted", "DeadlineExceeded"]);
 
-async function bootstrap(client: Client, progress: Progress): Promise<void> {
+async function bootstrap(client: Client, progress: StartProgress): Promise<void> {
   await retry(() => client.unary(MachineService.method.bootstrap, {}), {
     isRetriable: (error) => error instanceof RpcError && TEMPORARY.has(error.status),
     onRetry: (error) => progress.note(`bootstrapping: ${messageOf(error)}`),
@@ -164,7 +164,7 @@ async function bootstrap(client: Client, progress: Progress): Promise<void> {
 /** Watches the machines' processes. `died` is aborted when one of them exits. */
 function watchMachines(
   machines: readonly ProcessRef[],
-  progress: Progress,
+  progress: StartProgress,
 ): { died: AbortSignal } & Disposable {
   const controller = new AbortController();
   const timer = setInterval(async () => {

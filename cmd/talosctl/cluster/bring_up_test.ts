@@ -9,7 +9,7 @@ import { TestNode, testPki } from "../testing/cluster.ts";
 import { fakeKubeHandler, fakeMachineService, TestKube } from "../testing/kubernetes.ts";
 import { type BringUp, bringUp } from "./bring_up.ts";
 import { getProcessRef } from "./process.ts";
-import { Progress } from "./wait.ts";
+import { StartProgress } from "./wait.ts";
 import type { ContextPlace } from "./state.ts";
 
 shortenSleeps(20);
@@ -60,7 +60,7 @@ async function withBringUp(
   const limitMs = 5_000;
   const monotonic = () => options.isTimedOut?.({ lines, merged }) ? limitMs : 0;
   const clock = { ...systemClock, monotonic };
-  using progress = new Progress({ signal, limitMs, clock, checkMs: 100 });
+  using progress = new StartProgress({ signal, limitMs, clock, checkMs: 100 });
   const up = bringUp(denoHost({ HOME: folder }, { out: () => {}, err: () => {} }), {
     bootstraps: true,
     crashdump: true,

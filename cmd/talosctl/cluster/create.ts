@@ -41,7 +41,7 @@ import {
   overloadWarning,
   planNodes,
 } from "./plan.ts";
-import { EmptyConsole, inStages, Progress, WaitError } from "./wait.ts";
+import { EmptyConsole, inStages, StartProgress, WaitError } from "./wait.ts";
 import { type ClusterState, findState, lockCluster, type NodeState, StateRecord } from "./state.ts";
 import { SavedStart } from "./saved_start.ts";
 import { SOCKETS, SWITCH } from "./switch.ts";
@@ -293,7 +293,7 @@ async function startInStages(
       hostCpus: navigator.hardwareConcurrency,
     });
   const tags = await inStages(next, say, async (stage) => {
-    using progress = new Progress({
+    using progress = new StartProgress({
       signal,
       limitMs,
       spentMs: performance.now() - began,
@@ -310,7 +310,7 @@ interface Stage {
   readonly nodes: readonly NodeState[];
   readonly stage: readonly NodeState[];
   readonly where: ReturnType<typeof endpoints>;
-  readonly progress: Progress;
+  readonly progress: StartProgress;
 }
 
 /** Starts machines, waits for them as `until` requires, and returns their release. */

@@ -8,8 +8,8 @@ import { launchQemu, planMachine } from "./launch.ts";
 import type { CreateOptions } from "./plan.ts";
 import type { ProcessRef } from "./process.ts";
 import {
-  type Progress,
   sendConfiguration,
+  type StartProgress,
   waitForApi,
   waitForInstallation,
   waitForMaintenance,
@@ -64,7 +64,7 @@ export class Machines {
   }
 
   /** Starts a machine. Depending on `configDelivery`, sends it the configuration or waits until the user can. */
-  async start(node: NodeState, progress: Progress): Promise<void> {
+  async start(node: NodeState, progress: StartProgress): Promise<void> {
     await this.#launch(node);
     // Wait for it before the next machine starts: addresses are assigned in the order of the requests.
     const { configDelivery } = this.spec.boot;
@@ -76,7 +76,7 @@ export class Machines {
    * Waits until a machine's API responds and, if it installs a boot loader, until it has booted from its
    * disk. Returns its release.
    */
-  async untilApi(node: NodeState, progress: Progress): Promise<string> {
+  async untilApi(node: NodeState, progress: StartProgress): Promise<string> {
     const wait = this.spec.boot.bootloader ? waitForInstallation : waitForApi;
     const target = targetOf(this.spec.credentials, node.address);
     return await wait(target, this.#watch(node, progress));
@@ -107,7 +107,7 @@ export class Machines {
     };
   }
 
-  async #apply(node: NodeState, progress: Progress): Promise<void> {
+  async #apply(node: NodeState, progress: StartProgress): Promise<void> {
     const config = this.spec.configs.get(node.name) ?? "";
     const configured = { address: node.address, config };
     await sendConfiguration(configured, this.#watch(node, progress));
@@ -115,7 +115,7 @@ export class Machines {
     this.spec.say(`${node.name} has its configuration`);
   }
 
-  async #awaitUser(node: NodeState, progress: Progress): Promise<void> {
+  async #awaitUser(node: NodeState, progress: StartProgress): Promise<void> {
     await waitForMaintenance(node.address, this.#watch(node, progress));
     if (this.spec.record.state.folder) return;
     const file = configFile(this.spec.record.directory, node);
@@ -124,7 +124,7 @@ export class Machines {
   }
 
   /** Returns the options of a wait for a machine, whose console then counts as progress. */
-  #watch(node: NodeState, progress: Progress): WaitOptions {
+  #watch(node: NodeState, progress: StartProgress): WaitOptions {
     const { accelerator, emptyConsoleMs = EMPTY_CONSOLE_MS, record, say } = this.spec;
     // If a kernel boots on the first machine, the accelerator works.
     const testsAccelerator = accelerator !== "tcg" && node.name === record.state.nodes[0]?.name;
@@ -142,7 +142,7 @@ export class Machines {
 export function watchMachine(
   { directory, host }: StateRecord,
   { name }: Pick<NodeState, "name">,
-  progress: Progress,
+  progress: StartProgress,
 ): () => Promise<string> {
   const file = (key: "console" | "monitor") => join(directory, name, NODE_FILES[key]);
   const console = () => host.files.readTextFile(file("console"));

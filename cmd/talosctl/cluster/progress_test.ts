@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
-import { inStages, PausedError, Progress, WaitError } from "./wait.ts";
+import { inStages, PausedError, StartProgress, WaitError } from "./wait.ts";
 
-/** Returns a `Progress` with a fake clock and without a timer. */
+/** Returns a `StartProgress` with a fake clock and without a timer. */
 function progressAt(more: { limitMs?: number; spentMs?: number; signal?: AbortSignal } = {}) {
   const clock = { ms: 0, now: () => 0, monotonic: () => clock.ms, sleep: () => Promise.resolve() };
-  const progress = new Progress({
+  const progress = new StartProgress({
     signal: new AbortController().signal,
     stallMs: 60_000,
     checkMs: 3_600_000,
@@ -21,7 +21,7 @@ function progressAt(more: { limitMs?: number; spentMs?: number; signal?: AbortSi
   return { progress, after };
 }
 
-Deno.test("Progress stops when only numbers change, and reports the last reason", async () => {
+Deno.test("StartProgress stops when only numbers change, and reports the last reason", async () => {
   const { progress, after } = progressAt();
   using _ = progress;
   progress.note("etcd: Waiting 1 s");
@@ -30,7 +30,7 @@ Deno.test("Progress stops when only numbers change, and reports the last reason"
   assert.equal(await after(60_000), "no progress for 1m0s; last: etcd: Waiting 51 s");
 });
 
-Deno.test("Progress continues while a console has new lines", async () => {
+Deno.test("StartProgress continues while a console has new lines", async () => {
   const { progress, after } = progressAt();
   using _ = progress;
   let text = "";
@@ -44,7 +44,7 @@ Deno.test("Progress continues while a console has new lines", async () => {
   assert.equal(await after(160_000), "no progress for 1m0s");
 });
 
-Deno.test("Progress stops at the user's limit even while there are new lines", async () => {
+Deno.test("StartProgress stops at the user's limit even while there are new lines", async () => {
   const { progress, after } = progressAt({ limitMs: 90_000 });
   using _ = progress;
   await after(50_000);
@@ -52,7 +52,7 @@ Deno.test("Progress stops at the user's limit even while there are new lines", a
   assert.equal(await after(90_000), "not ready within 1m30s; last: kubelet: Preparing");
 });
 
-Deno.test("Progress counts the time of earlier stages, and reports the whole limit", async () => {
+Deno.test("StartProgress counts the time of earlier stages, and reports the whole limit", async () => {
   for (
     const [spentMs, early] of [[80_000, undefined], [95_000, "not ready within 1m30s"]] as const
   ) {
@@ -63,11 +63,11 @@ Deno.test("Progress counts the time of earlier stages, and reports the whole lim
   }
 });
 
-Deno.test("Progress waits up to a third of a long limit for a new line", async () => {
+Deno.test("StartProgress waits up to a third of a long limit for a new line", async () => {
   const clock = { ms: 0, now: () => 0, monotonic: () => clock.ms, sleep: () => Promise.resolve() };
   const signal = new AbortController().signal;
   const limitMs = 90 * 60_000;
-  using progress = new Progress({ signal, limitMs, checkMs: 3_600_000, clock });
+  using progress = new StartProgress({ signal, limitMs, checkMs: 3_600_000, clock });
   for (const [minutes, aborted] of [[29, false], [30, true]] as const) {
     clock.ms = minutes * 60_000;
     await progress.check();
@@ -75,9 +75,9 @@ Deno.test("Progress waits up to a third of a long limit for a new line", async (
   }
 });
 
-Deno.test("Progress stops when the user interrupts", () => {
+Deno.test("StartProgress stops when the user interrupts", () => {
   const user = new AbortController();
-  using progress = new Progress({ signal: user.signal });
+  using progress = new StartProgress({ signal: user.signal });
   assert.equal(progress.interrupted, false);
   user.abort();
   assert.equal(progress.signal.aborted && progress.interrupted, true);
@@ -110,7 +110,7 @@ Deno.test("inStages() throws the error of the last stage, and any other error at
   assert.equal(calls, 1);
 });
 
-Deno.test("Progress stops when QEMU has paused a machine", async () => {
+Deno.test("StartProgress stops when QEMU has paused a machine", async () => {
   const { progress } = progressAt();
   using _ = progress;
   const reasons: string[] = [];
@@ -130,10 +130,10 @@ Deno.test("Progress stops when QEMU has paused a machine", async () => {
   );
 });
 
-Deno.test("Progress says that a machine has stopped because the host ran out of memory", () => {
+Deno.test("StartProgress says that a machine has stopped because the host ran out of memory", () => {
   let kills = 3;
   const signal = new AbortController().signal;
-  using progress = new Progress({ signal, memoryKills: () => kills });
+  using progress = new StartProgress({ signal, memoryKills: () => kills });
   assert.equal(progress.stoppedError().message, "the machine has stopped");
   kills++;
   assert.match(progress.stoppedError().message, /ran out of memory: lower --memory/);

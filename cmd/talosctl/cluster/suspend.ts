@@ -16,7 +16,7 @@ import { launchQemu, plannedMachine, relaunch, relaunchHostProcess } from "./lau
 import { canListen, NODE_PORTS } from "./network.ts";
 import { configFile, targetOf, watchMachine } from "./machines.ts";
 import { type CreateOptions, haveSwitch, startSteps } from "./plan.ts";
-import { Progress, sendConfiguration, waitForApi } from "./wait.ts";
+import { sendConfiguration, StartProgress, waitForApi } from "./wait.ts";
 import { SWITCH } from "./switch.ts";
 
 /** Subdirectory of a machine's directory with its memory while it is suspended. */
@@ -221,7 +221,7 @@ export async function untilReady(record: StateRecord, options: ReadyOptions): Pr
   const [first] = nodes;
   if (!first) throw new Error("Cannot wait for a cluster without machines");
   const target = targetOf(credentials, first.address);
-  using progress = new Progress({ signal, limitMs, command: record.command });
+  using progress = new StartProgress({ signal, limitMs, command: record.command });
   const consoles = nodes.map((node) => watchMachine(record, node, progress));
   const tag = await waitForApi(target, {
     qemu: machines[0]!,
@@ -256,7 +256,7 @@ async function configure(
   { limitMs, say, signal }: Pick<ReadyOptions, "limitMs" | "say" | "signal">,
 ): Promise<void> {
   const { directory, host: { files } } = record;
-  using progress = new Progress({ signal, limitMs, command: record.command });
+  using progress = new StartProgress({ signal, limitMs, command: record.command });
   const console = watchMachine(record, node, progress);
   const config = await readText(files, configFile(directory, node));
   const options = { qemu, progress, say, console, emptyConsoleMs: Infinity };

@@ -62,7 +62,7 @@ interface Watched {
  * Progress is a new line on a console, or a new reason why something is not ready. Lines that differ only in
  * numbers count once, so a service that restarts again and again makes no progress.
  */
-export class Progress implements Disposable {
+export class StartProgress implements Disposable {
   readonly #options: ProgressOptions;
   readonly #clock: Clock;
   readonly #stop = new AbortController();
@@ -200,7 +200,7 @@ const CONSOLE_LINES = 20;
 
 export interface WaitOptions {
   readonly qemu: ProcessRef;
-  readonly progress: Progress;
+  readonly progress: StartProgress;
   readonly console: () => Promise<string>;
   /** How long the console may stay empty. */
   readonly emptyConsoleMs: number;

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { getProcessRef } from "./process.ts";
-import { lastLines, Progress, waitForMaintenance } from "./wait.ts";
+import { lastLines, StartProgress, waitForMaintenance } from "./wait.ts";
 
 Deno.test("lastLines() returns the end of a console without control characters", () => {
   const console = "first\r\n\x1b[1;31msecond\x1b[0m\n\n\x07third\x00\n   \n";
@@ -13,7 +13,7 @@ Deno.test("waitForMaintenance() does not time out when the wall clock jumps, as 
   let sleptMs = 0;
   Date.now = () => now() + sleptMs;
   const user = new AbortController();
-  using progress = new Progress({ signal: user.signal });
+  using progress = new StartProgress({ signal: user.signal });
   try {
     const waiting = waitForMaintenance("127.0.0.1", {
       qemu: await getProcessRef("qemu", Deno.pid),
@@ -51,7 +51,7 @@ for (
 ) {
   Deno.test(`waitForMaintenance() ${what}`, async () => {
     const user = new AbortController();
-    using progress = new Progress({ signal: user.signal });
+    using progress = new StartProgress({ signal: user.signal });
     const timer = setTimeout(() => user.abort(new Error("enough")), 8_000);
     const waiting = waitForMaintenance("127.0.0.1", {
       qemu: await getProcessRef("qemu", Deno.pid),

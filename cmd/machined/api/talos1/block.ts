@@ -9,11 +9,11 @@ import { enumeration, numbered } from "./fields.ts";
 import {
   activeConfig,
   ifMissing,
-  type NodeFacts,
   readFact,
   type Specs,
   stored,
   type Talos1Type,
+  type TypeSources,
 } from "./type.ts";
 
 const CLASS = "/sys/class/block";
@@ -29,7 +29,7 @@ const CONTENTS: Readonly<Record<string, string>> = {
   ceph_bluestore: "bluestore",
 };
 
-async function device(node: NodeFacts, name: string) {
+async function device(node: TypeSources, name: string) {
   const uevent = await readFact(node, `${CLASS}/${name}/uevent`);
   const value = (key: string) => new RegExp(`^${key}=(.*)`, "m").exec(uevent)?.[1];
   const devicePath = (await Deno.realPath(`${node.root}${CLASS}/${name}`)).slice(node.root.length);
@@ -45,14 +45,14 @@ async function device(node: NodeFacts, name: string) {
   };
 }
 
-async function devices(node: NodeFacts): Promise<Specs> {
+async function devices(node: TypeSources): Promise<Specs> {
   const names = node.host.platform.has.disks ? await readdir(node.root + CLASS) : [];
   const specs: Record<string, object | undefined> = {};
   for (const name of names) specs[name] = await device(node, name).catch(ifMissing(undefined));
   return specs;
 }
 
-async function discoveredVolumes(node: NodeFacts): Promise<Specs> {
+async function discoveredVolumes(node: TypeSources): Promise<Specs> {
   const specs: Record<string, object> = {};
   for (const facts of node.host.platform.has.disks ? await node.blockFacts() : []) {
     const { name, content, filesystem } = facts;
@@ -81,7 +81,7 @@ async function discoveredVolumes(node: NodeFacts): Promise<Specs> {
 }
 
 /** Returns the keys of both `VolumeStatuses` and `MountStatuses`. */
-async function volumes(node: NodeFacts) {
+async function volumes(node: TypeSources) {
   const config = await activeConfig(node);
   const configured = config ? configuredVolumes(config.machine) : [];
   const mounts = parseMounts(await readFact(node, "/proc/self/mounts"));

@@ -9,13 +9,13 @@ import { numbered } from "./fields.ts";
 import {
   activeConfig,
   ifMissing,
-  type NodeFacts,
   readFact,
   type Specs,
   type Talos1Type,
+  type TypeSources,
 } from "./type.ts";
 
-async function smbios({ host, root }: NodeFacts) {
+async function smbios({ host, root }: TypeSources) {
   const path = `${root}/sys/firmware/dmi/tables/DMI`;
   const none = new Uint8Array();
   return parseSmbios(
@@ -36,7 +36,7 @@ function bySlot<T extends object>(parts: readonly T[], slot: (part: T) => string
   );
 }
 
-async function systemInformation(node: NodeFacts): Promise<Specs> {
+async function systemInformation(node: TypeSources): Promise<Specs> {
   const { system } = await smbios(node);
   const uuid = node.host.platform.has.firmware
     ? await readFact(node, "/sys/class/dmi/id/product_uuid")
@@ -49,7 +49,7 @@ async function systemInformation(node: NodeFacts): Promise<Specs> {
   return { systeminformation: { ...system, serialnumber, uuid: isKey ? undefined : uuid } };
 }
 
-async function pciDevices(node: NodeFacts): Promise<Specs> {
+async function pciDevices(node: TypeSources): Promise<Specs> {
   if (!node.host.platform.has.kernel) return {};
   const directory = "/sys/bus/pci/devices";
   const specs: Record<string, object> = {};
@@ -67,7 +67,7 @@ async function pciDevices(node: NodeFacts): Promise<Specs> {
   return specs;
 }
 
-async function securityState(node: NodeFacts): Promise<Specs> {
+async function securityState(node: TypeSources): Promise<Specs> {
   if (!node.host.platform.has.kernel) return { securitystate: { secureBoot: false } };
   const directory = `${node.root}/sys/firmware/efi/efivars`;
   const variables = await readdir(directory).catch(ifMissing([]));
@@ -83,7 +83,7 @@ async function securityState(node: NodeFacts): Promise<Specs> {
 }
 
 /** Leaves out their addresses, which would help to attack the kernel. */
-async function modules(node: NodeFacts): Promise<Specs> {
+async function modules(node: TypeSources): Promise<Specs> {
   const text = node.host.platform.has.kernel ? await readFact(node, "/proc/modules") : "";
   return Object.fromEntries(
     text.split("\n").filter(Boolean).map((line) => {
@@ -99,7 +99,7 @@ async function modules(node: NodeFacts): Promise<Specs> {
   );
 }
 
-async function sysctls(node: NodeFacts): Promise<Specs> {
+async function sysctls(node: TypeSources): Promise<Specs> {
   const configured = (await activeConfig(node))?.machine.sysctls;
   return Object.fromEntries(
     Object.keys({ ...KSPP_SYSCTLS, ...REQUIRED_SYSCTLS, ...configured }).map((name) => {

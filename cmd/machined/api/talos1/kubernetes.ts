@@ -26,10 +26,10 @@ import { admissionConfig } from "../../kubernetes/policies.ts";
 import { type Fields, IP, mapping, message, numbered, STRUCT, wrapped } from "./fields.ts";
 import {
   activeConfig,
-  type NodeFacts,
   type Specs,
   stored,
   type Talos1Type,
+  type TypeSources,
   type View,
   view,
 } from "./type.ts";
@@ -71,7 +71,7 @@ function objects(kind: View["kind"], format = STRUCT): Talos1Type {
 }
 
 /** Returns the keys of both `KubeletSpecs` and `KubeletConfigs`. */
-async function kubelet(node: NodeFacts): Promise<Specs> {
+async function kubelet(node: TypeSources): Promise<Specs> {
   const active = await activeConfig(node);
   if (!active) return {};
   const providerId = () => node.daemonInputs.facts.value?.providerId;
@@ -94,7 +94,7 @@ async function kubelet(node: NodeFacts): Promise<Specs> {
   };
 }
 
-async function manifestsConfig(node: NodeFacts): Promise<Specs> {
+async function manifestsConfig(node: TypeSources): Promise<Specs> {
   const config = await activeConfig(node);
   const found = await find(node.state, KubernetesControlPlaneConfig, "system-manifests");
   if (!config || !found) return {};

@@ -31,7 +31,7 @@ import { clusterNetwork } from "../../config/cluster_network.ts";
 import { fact } from "../../disk/block_devices.ts";
 import { timeServers } from "../../process/daemons.ts";
 import { bits, enumeration, type Fields, IP, MAC, message, numbered } from "./fields.ts";
-import { activeConfig, type NodeFacts, type Specs, stored, type Talos1Type } from "./type.ts";
+import { activeConfig, type Specs, stored, type Talos1Type, type TypeSources } from "./type.ts";
 
 const PERIOD_MS = 5_000;
 const FAMILY = enumeration({ inet4: AF.INET, inet6: AF.INET6 });
@@ -83,7 +83,7 @@ function linkNames(): Map<number | undefined, string> {
   );
 }
 
-async function links({ network, root }: NodeFacts): Promise<Specs> {
+async function links({ network, root }: TypeSources): Promise<Specs> {
   const specs: Record<string, object> = {};
   for (const link of dump(RTM.GETLINK, encodeLinkQuery(), decodeLinkDetails)) {
     const { name, kind = "", vlan, bond, bridge } = link;
@@ -117,12 +117,12 @@ async function links({ network, root }: NodeFacts): Promise<Specs> {
 }
 
 /** Returns the public addresses that a cloud has given to the machine. */
-function externalAddresses({ daemonInputs }: NodeFacts): string[] {
+function externalAddresses({ daemonInputs }: TypeSources): string[] {
   const names = daemonInputs.facts.value?.externalNames ?? [];
   return names.filter((name) => isIP(name)).map((ip) => `${ip}/${parseHostCidr(ip).prefix}`);
 }
 
-function addresses(node: NodeFacts): Specs {
+function addresses(node: TypeSources): Specs {
   const names = linkNames();
   const own = dump(RTM.GETADDR, encodeAddressQuery(), decodeAddressDetails).map((one) => ({
     ...one,
@@ -157,7 +157,7 @@ function routes(): Specs {
   }));
 }
 
-async function nodeAddresses(node: NodeFacts): Promise<Specs> {
+async function nodeAddresses(node: TypeSources): Promise<Specs> {
   const specs = Object.fromEntries(await stored(node, NodeAddress));
   const routed = specs.current?.addresses;
   if (!routed) return {};

@@ -27,7 +27,7 @@ import { KUBERNETES_TYPES } from "./kubernetes.ts";
 import { NETWORK_TYPES } from "./network.ts";
 import { RUNTIME_TYPES } from "./runtime.ts";
 import { SECRET_TYPES } from "./secrets.ts";
-import type { NodeFacts, Talos1Type, View } from "./type.ts";
+import type { Talos1Type, TypeSources, View } from "./type.ts";
 
 /** The types of features that this system lacks, by namespace. They are always empty. */
 const LACKING = {
@@ -98,7 +98,7 @@ export class Talos1Resources {
   #catalog: Catalog | undefined;
   #computed: ComputedKinds | undefined;
 
-  constructor(readonly node: NodeFacts) {}
+  constructor(readonly node: TypeSources) {}
 
   get catalog(): Catalog {
     return this.#catalog ??= new Catalog(definitions(this.node.catalog));

@@ -13,12 +13,12 @@ import { localApiPort } from "../../config/cluster_network.ts";
 import { localApiUrl } from "../../etcd/access.ts";
 import { componentKubeconfig } from "../../kubernetes/secret_files.ts";
 import { message, numbered, PEM } from "./fields.ts";
-import { activeConfig, type NodeFacts, type Talos1Type, view } from "./type.ts";
+import { activeConfig, type Talos1Type, type TypeSources, view } from "./type.ts";
 
 const PAIR = message({ crt: [1, PEM], key: [2, PEM] });
 
 /** Returns the secrets of a control plane, or undefined on a worker. */
-async function controlPlane(node: NodeFacts) {
+async function controlPlane(node: TypeSources) {
   const config = await activeConfig(node);
   const root = await find(node.state, RootSecrets, ROOT_K8S) as RootKubernetesSpec | undefined;
   return config && root && { root, localPort: localApiPort(config) };

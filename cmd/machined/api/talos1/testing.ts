@@ -9,10 +9,10 @@ import { Latest } from "$lib/service/mod.ts";
 import { METAL } from "../../init/platform.ts";
 import { DaemonInputs } from "../../process/daemons.ts";
 import { Talos1Resources } from "./resources.ts";
-import type { NodeFacts } from "./type.ts";
+import type { TypeSources } from "./type.ts";
 
 /** Returns the resources of a machine that has nothing but `facts`. */
-export function testResources(facts: Partial<NodeFacts> = {}): Talos1Resources {
+export function testResources(facts: Partial<TypeSources> = {}): Talos1Resources {
   return new Talos1Resources({
     state: new MemoryState(),
     catalog: nodeCatalog(),

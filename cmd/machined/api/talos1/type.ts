@@ -9,7 +9,7 @@ import type { ApiResources } from "../resources.ts";
 import type { Fields } from "./fields.ts";
 
 /** What the types are computed from. */
-export interface NodeFacts extends ApiResources {
+export interface TypeSources extends ApiResources {
   readonly host: Pick<Machine["host"], "platform" | "cmdline" | "version">;
   readonly daemonInputs: Pick<Machine["daemonInputs"], "facts" | "time">;
   readonly network: Machine["runtime"]["network"];
@@ -30,7 +30,7 @@ export interface View<Spec = unknown> {
   readonly kind: Kind<Spec>;
   /** Shows only one resource. */
   readonly only?: readonly [stored: string, shown: string] | undefined;
-  convert(spec: Spec, node: NodeFacts, id: string): unknown;
+  convert(spec: Spec, node: TypeSources, id: string): unknown;
 }
 
 /** If `lib/resources` has the same type, that provides the defaults, including the resources. */
@@ -49,7 +49,7 @@ export interface Talos1Type {
   yaml?(spec: never): unknown;
   readonly view?: View;
   /** Computes the resources while a client reads them. */
-  readonly specs?: (node: NodeFacts) => Specs | Promise<Specs>;
+  readonly specs?: (node: TypeSources) => Specs | Promise<Specs>;
   /** Interval of `specs` during a watch. Default: 15 seconds. */
   readonly periodMs?: number;
 }
@@ -64,13 +64,13 @@ export function view<Spec>(
 }
 
 /** Returns the present resources of a kind of `lib/resources`, as pairs of ID and spec. */
-export async function stored<Spec>(node: NodeFacts, kind: Kind<Spec>): Promise<[string, Spec][]> {
+export async function stored<Spec>(node: TypeSources, kind: Kind<Spec>): Promise<[string, Spec][]> {
   await node.computed?.refresh(kind);
   return (await node.state.list(kind)).map(({ metadata, spec }) => [metadata.id, spec]);
 }
 
 /** Returns the running configuration, or undefined in maintenance mode. */
-export async function activeConfig({ state }: NodeFacts): Promise<Config | undefined> {
+export async function activeConfig({ state }: TypeSources): Promise<Config | undefined> {
   return (await find(state, MachineConfigResource, ACTIVE_CONFIG))?.config;
 }
 
@@ -83,6 +83,6 @@ export function ifMissing<T>(fallback: T): (error: { code?: string }) => T {
 }
 
 /** Reads a file of the node. Empty if it does not exist. */
-export async function readFact({ root }: NodeFacts, path: string): Promise<string> {
+export async function readFact({ root }: TypeSources, path: string): Promise<string> {
   return (await Deno.readTextFile(root + path).catch(ifMissing(""))).trim();
 }

@@ -10,7 +10,7 @@ import { type CreateOptions, mastersOf } from "../plan.ts";
 import type { ProcessRef } from "../process.ts";
 import { NODE_FILES } from "../qemu.ts";
 import { type ClusterState, type NodeState, StateRecord } from "../state.ts";
-import { Progress, waitForApi, waitForMaintenance } from "../wait.ts";
+import { StartProgress, waitForApi, waitForMaintenance } from "../wait.ts";
 import { removeGroup } from "./cgroup.ts";
 import { hostFault } from "./host_tools.ts";
 import { Containers } from "./processes.ts";
@@ -37,7 +37,7 @@ export async function startNodes(record: StateRecord, options: StartOptions): Pr
   const { credentials, limitMs, say, signal, until } = options;
   const { directory, host, state: { nodes, endpoint = "", unfinished } } = record;
   const containers = new Containers(directory, record.state);
-  using progress = new Progress({ signal, limitMs, command: record.command });
+  using progress = new StartProgress({ signal, limitMs, command: record.command });
   const started = new Map<NodeState, ProcessRef>();
   const consoleOf = ({ name }: NodeState) => () =>
     host.files.readTextFile(join(directory, name, NODE_FILES.console));
@@ -91,7 +91,7 @@ export async function startBlank(
   nodes: readonly NodeState[],
   { limitMs, say, signal }: Pick<CreateOptions, "say" | "signal"> & Partial<CreateOptions>,
 ): Promise<void> {
-  using progress = new Progress({ signal, limitMs, command });
+  using progress = new StartProgress({ signal, limitMs, command });
   await Promise.all(nodes.map(async (node) => {
     say(`starting ${node.name} at ${node.address}`);
     const qemu = await new Containers(directory, state).start(node);
@@ -107,7 +107,7 @@ export async function startBlank(
 }
 
 /** Waits a limited time for the API server of a node. The health check says why it fails. */
-async function untilApiServer({ address }: NodeState, progress: Progress): Promise<void> {
+async function untilApiServer({ address }: NodeState, progress: StartProgress): Promise<void> {
   const done = new AbortController();
   const signal = AbortSignal.any([progress.signal, done.signal, AbortSignal.timeout(90_000)]);
   const probe = readyProbe(signal);
