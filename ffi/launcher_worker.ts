@@ -169,7 +169,10 @@ export function serveLauncher(scope: LauncherScope): void {
   scope.postMessage(LAUNCHER_READY);
 }
 
-/** Must be synchronous: a thread started in between would inherit only part of the restrictions. */
+/**
+ * Drops this thread's privileges and starts the program. It must be synchronous: a thread that
+ * started in between would inherit only part of the restrictions.
+ */
 function handleRequest({ privileges, program }: LaunchRequest): LaunchReply {
   try {
     dropThreadPrivileges(privileges);

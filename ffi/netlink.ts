@@ -21,7 +21,7 @@ export const SOCKADDR_NL = { size: 12, family: 0, portId: 4, groups: 8 } as cons
 /** Netlink protocols. */
 export const NETLINK = { ROUTE: 0, KOBJECT_UEVENT: 15, GENERIC: 16 } as const;
 
-/** More than the kernel sends in one datagram, which is 32 KiB. */
+/** The buffer is larger than the 32 KiB that the kernel sends in one datagram. */
 const RECEIVE_BYTES = 65536;
 
 export interface NetlinkOptions {

@@ -169,7 +169,10 @@ export async function bundled(
  */
 const WRAPPER = /(\b__(?:commonJS|esm)\(\{\s*(?:async )?)"[^"\n]*"/g;
 
-/** The hashes in the bundler's names depend on those paths, too. Ours only depend on the code. */
+/**
+ * Names the chunks by a hash of their code alone. The hashes in the bundler's names also depend on
+ * the paths of the sources.
+ */
 function renameChunks(
   files: ReadonlyMap<string, string>,
   main: string,

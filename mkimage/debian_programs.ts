@@ -65,7 +65,10 @@ export const IPTABLES: DebianProgram = {
   ],
 };
 
-/** For CNI plugins: `firewall` has no other backend, and Istio's and Linkerd's run it, too. */
+/**
+ * iptables for CNI plugins: `firewall` has no other backend, and those of Istio and Linkerd run it
+ * too.
+ */
 const NODE_IPTABLES: DebianProgram = {
   ...IPTABLES,
   names: ["iptables", "ip6tables"].flatMap((name) => [name, `${name}-save`, `${name}-restore`]),

@@ -18,7 +18,7 @@ Object.defineProperty(Deno, "args", {
 await import("file://${NODE_FILES.bundle}");
 `;
 
-/** The same for a compiled program. The role ignores the words that the kernel appends. */
+/** The init script for a compiled program. Its role ignores the words that the kernel appends. */
 const COMPILED_INIT = `#!${NODE_FILES.compiled} init\n`;
 
 /** Bundles in the initramfs. */

@@ -85,7 +85,7 @@ export const ACCEPTED: readonly string[] = [
   ...["ZERO_CALL_USED_REGS"],
 ];
 
-/** The same for the flavor `hardened`. docs/hardened.md has the reasons. */
+/** Like `ACCEPTED`, for the flavor `hardened`. docs/hardened.md has the reasons. */
 export const ACCEPTED_IF_HARDENED: readonly string[] = [
   "EFI_DISABLE_PCI_DMA",
   "INET_DIAG",

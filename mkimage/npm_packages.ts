@@ -67,7 +67,10 @@ export async function layOutNpmLicences(
   }
 }
 
-/** Some packages have notices only at the start of their files, and refer to Apache's text. */
+/**
+ * Returns the licence notices in the sources of a package. Some packages have them only at the
+ * start of their files, and refer to Apache's text.
+ */
 async function licenceInSources({ name, licence, directory }: NpmPackage): Promise<string> {
   const notices = new Set<string>();
   for (const { path, info } of await walkTree(directory)) {

@@ -3,7 +3,10 @@ import { lookup } from "node:dns/promises";
 import { unlessAborted } from "$lib/clock/mod.ts";
 import type { MemberName } from "$lib/daemon/mod.ts";
 
-/** The names of members must also work while the name servers are down. */
+/**
+ * Time limit for a DNS lookup, so that the names of members also work while the name servers are
+ * down.
+ */
 const LOOKUP_MS = 2_000;
 
 /**

@@ -51,9 +51,12 @@ export interface Apid {
   close(): Promise<void>;
 }
 
-/** Copying a message needs memory of four times its size. The memory limit of apid is 256 MiB. */
+/**
+ * The bytes that calls to several nodes may hold in memory together. Copying a message needs memory
+ * of four times its size. The memory limit of apid is 256 MiB.
+ */
 const HELD_BYTES = 32 << 20;
-/** Each open call needs up to 80 KiB if its client does not read. */
+/** Maximum number of open calls. Each open call needs up to 80 KiB if its client does not read. */
 const MAX_CALLS = 1_024;
 
 /** Serves the node's API on its TCP port with mutual TLS, and on its unix socket. */

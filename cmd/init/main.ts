@@ -77,7 +77,10 @@ export function countBootAttempt(cmdline: KernelCmdline, uefi: boolean): StartPl
   }
 }
 
-/** Without UEFI and without GRUB, there are no variables, and so no slot. */
+/**
+ * Returns the boot loader that has started this machine. Without UEFI and without GRUB, there are
+ * no boot variables, and so no slot.
+ */
 function bootloaderOf(cmdline: KernelCmdline): Bootloader {
   return isStartedByGrub(cmdline) ? new Grub(cmdline) : new SystemdBoot(efiVariables());
 }

@@ -24,7 +24,10 @@ import { finishSequence } from "./sequences/shutdown.ts";
 import { controlPlaneServices } from "./services.ts";
 import { startMachine } from "./start.ts";
 
-/** For main.ts, which must load quickly and therefore imports this file only when it is needed. */
+/**
+ * Saves why the start has failed. main.ts must load quickly, and therefore imports this file only
+ * when it needs this function.
+ */
 export async function saveStartFailure(
   failure: string,
   log: (line: string) => void,

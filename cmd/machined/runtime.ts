@@ -203,7 +203,10 @@ export class TimeStatusController implements Controller {
   }
 }
 
-/** The clock counts as synchronized if timed is disabled, so that nothing waits for it. */
+/**
+ * Returns the status of the clock. The clock counts as synchronized if timed is disabled, so that
+ * nothing waits for it.
+ */
 export function timeStatus(
   { config, timed, isClockRight, hasClock = true }: {
     readonly hasClock?: boolean;

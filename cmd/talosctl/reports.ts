@@ -159,7 +159,10 @@ export async function askCluster(
   return { reports, notes: [...notes, ...roleNotes(reports)] };
 }
 
-/** The context can know a node by another address than the cluster does. */
+/**
+ * Returns whether two reports come from one machine. The talosconfig can know a node by another
+ * address than the cluster does.
+ */
 function isSameMachine(a: NodeReport, b: NodeReport): boolean {
   const identity = ({ node, answer }: NodeReport) =>
     answer ? `${answer.hostname} ${answer.addresses[0]}` : node;

@@ -6,7 +6,10 @@ const MAINTENANCE =
   "a node changes its disks only for clients with a certificate; configure it first";
 const COMMENTS = "leave it out, the configuration keeps the comments that it has";
 
-/** By command, where `*` is any and `""` the program itself, then by the words that can follow it. */
+/**
+ * The alternatives by command, and then by the words that can follow it. `*` is any command, and
+ * `""` is the program itself.
+ */
 const ALTERNATIVES: Readonly<Record<string, Readonly<Record<string, string>>>> = {
   "*": { "-c --cluster --siderov1-keys-dir": OMNI },
   "": {

@@ -16,7 +16,10 @@ export const BIOS_SECTOR_BYTES = 512;
 export const CORE_SECTOR = 34;
 /** The rest of sector 0 belongs to the partition table. */
 const CODE_BYTES = 440;
-/** Nothing is written here without the magic, so that an erased disk stays blank. */
+/**
+ * The place of the last failure. Nothing is written there unless it has the magic, so that an
+ * erased disk stays blank.
+ */
 const FAILURE = { at: 2046 * BIOS_SECTOR_BYTES, bytes: 1024, magic: "NODEFAIL" } as const;
 
 /**

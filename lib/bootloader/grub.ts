@@ -42,7 +42,10 @@ export class Grub implements Bootloader {
     return this.#fact("partition");
   }
 
-  /** The script has counted already, so a release whose kernel panics counts too. */
+  /**
+   * Returns the number of this start. GRUB's script has counted it already, so a release whose
+   * kernel panics is counted too.
+   */
   countStart(): number {
     return this.#fact("starts")?.length ?? 1;
   }
@@ -80,7 +83,10 @@ export class Grub implements Bootloader {
     return this.#record;
   }
 
-  /** After a start from a CD or the network, the record lasts only until the next start. */
+  /**
+   * Saves the record of the system disk. After a start from a CD or the network, the record lasts
+   * only until the next start.
+   */
   async writeDiskRecord(record: string): Promise<void> {
     this.#record = record;
     if (!this.start()) return;
@@ -88,7 +94,10 @@ export class Grub implements Bootloader {
     await this.#disk?.withEsp((root) => writeDurable(join(root, GRUB_FILES.disk), text));
   }
 
-  /** Those of the script come first, so other arguments cannot replace them. */
+  /**
+   * Returns a kernel argument that GRUB's script has set. Its arguments come first, so others
+   * cannot replace them.
+   */
   #fact(name: string): string | undefined {
     if (!isStartedByGrub(this.cmdline)) return undefined;
     return this.cmdline.first(`talos.boot.${name}`) || undefined;

@@ -33,7 +33,10 @@ export interface Bootloader {
   countStart(): number;
   /** Ends the counting, because the running release has started. */
   resetStarts(): Promise<void>;
-  /** Call it before the entries are read: afterwards those of tried releases say so. */
+  /**
+   * Prepares the disk. Call it before the entries are read: only afterwards do they show which
+   * releases were tried.
+   */
   open(disk: BootDisk): Promise<void>;
   readFailure(): Promise<string | undefined>;
   /** Keeps the result of `encodeFailure()` for the next start. Undefined removes it. */

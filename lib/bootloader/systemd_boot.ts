@@ -12,7 +12,7 @@ export interface EfiVariables {
 const SYSTEMD = "4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
 const OURS = "0e4c1f0a-6f7d-4f0e-9d55-3a7c8a1b62d4";
 
-/** Those of systemd-boot are in UTF-16, ours in UTF-8. */
+/** The EFI variables in use. Those of systemd-boot are in UTF-16, and ours in UTF-8. */
 export const VARIABLES = {
   /** The name of the booted entry. */
   selected: `LoaderEntrySelected-${SYSTEMD}`,

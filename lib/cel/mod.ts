@@ -141,7 +141,10 @@ function firstLine(error: unknown): string {
   return messageOf(error).split("\n", 1)[0] ?? "";
 }
 
-/** `*` stands for any text. Searches the other parts in order, which takes linear time. */
+/**
+ * Matches a pattern in which `*` stands for any text. It searches for the other parts in order,
+ * which takes linear time.
+ */
 export function matchesGlob(pattern: string, text: string): boolean {
   const [first = "", ...parts] = pattern.split("*");
   const last = parts.pop();

@@ -46,7 +46,10 @@ export function parse(tokens: readonly string[], flags: Flags, args: Arguments):
   return { flags: values, args: commander.args, given, help };
 }
 
-/** Commander treats `--no-x` as the negation of `x`. Convert it back to a separate flag. */
+/**
+ * Returns the value of a flag as it was written. Commander treats `--no-x` as the negation of `x`,
+ * but here it is a separate flag.
+ */
 function writtenValue(name: string, options: Record<string, unknown>): unknown {
   if (!kebab(name).startsWith("no-")) return options[name];
   const positive = name.slice(2, 3).toLowerCase() + name.slice(3);

@@ -83,7 +83,10 @@ function* words(line: string): Generator<string> {
   if (word !== "") yield word;
 }
 
-/** The kernel removes quotes around a whole argument or value, and keeps others. */
+/**
+ * Parses one argument. The kernel removes quotes around a whole argument or value, and keeps
+ * others.
+ */
 function argument(word: string): CmdlineArgument {
   const bare = unquote(word);
   const at = bare.indexOf("=");

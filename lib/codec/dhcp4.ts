@@ -230,7 +230,7 @@ function writeMask(prefix: number): Uint8Array {
   return parseIpv4(networkOf({ address: "255.255.255.255", prefix }).address);
 }
 
-/** Some servers append zero bytes, which clients must remove (RFC 2132). */
+/** Decodes a text option. Some servers append zero bytes, which clients must remove (RFC 2132). */
 function readText(bytes: Uint8Array): string {
   return new TextDecoder().decode(bytes).replace(/(?<!\0)\0+$/, "");
 }
@@ -239,7 +239,10 @@ function writeText(text: string): Uint8Array {
   return new TextEncoder().encode(text);
 }
 
-/** RFC 3442: prefix length, the significant bytes of the destination, router. */
+/**
+ * Decodes classless routes (RFC 3442). Each has a prefix length, the significant bytes of the
+ * destination, and a router.
+ */
 function readRoutes(bytes: Uint8Array, what: string): Dhcp4Route[] {
   const routes: Dhcp4Route[] = [];
   for (let at = 0; at < bytes.length;) {

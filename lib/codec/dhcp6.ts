@@ -210,7 +210,7 @@ function readStatus(bytes: Uint8Array, what: string): number {
   return uint(atLeast(2, bytes, what), 0, 2);
 }
 
-/** RFC 5908: addresses and names. Leaves out multicast groups. */
+/** Decodes the addresses and names of NTP servers (RFC 5908). Leaves out multicast groups. */
 function readNtp(bytes: Uint8Array, what: string): string[] {
   const found = collected(bytes, what);
   return [

@@ -63,25 +63,34 @@ function dropEmptyHosts({ machine: { network } }: Mutable<MachineConfig>, note: 
   network.extraHostEntries = hosts.filter(({ ip }) => ip !== "");
 }
 
-/** As in 0.9, these fields have their default if they are 0. */
+/** Removes the fields for which 0 means the default, as in Talos 0.9. */
 function dropZeros({ cluster: { adminKubeconfig, controlPlane } }: Mutable<MachineConfig>): void {
   if (adminKubeconfig?.certLifetime === 0) delete adminKubeconfig.certLifetime;
   if (controlPlane.localAPIServerPort === 0) delete controlPlane.localAPIServerPort;
 }
 
-/** Later steps and the node recognize some files by comparing their paths as strings. */
+/**
+ * Normalizes the paths in `machine.files`, because later steps and the node recognize some files by
+ * comparing their paths as strings.
+ */
 function normalizeFilePaths({ machine }: Mutable<MachineConfig>): void {
   for (const file of machine.files ?? []) file.path = plainPath(file.path);
 }
 
-/** The new name takes precedence, as in Talos 1.x. */
+/**
+ * Merges the two names of the setting that allows pods on control planes. The new name takes
+ * precedence, as in Talos 1.x.
+ */
 function renameScheduling({ cluster }: Mutable<MachineConfig>): void {
   if (cluster.allowSchedulingOnControlPlanes === undefined) return;
   cluster.allowSchedulingOnMasters = cluster.allowSchedulingOnControlPlanes;
   delete cluster.allowSchedulingOnControlPlanes;
 }
 
-/** Programs do not start with flags, feature gates and admission plugins that they do not know. */
+/**
+ * Removes obsolete flags, feature gates and admission plugins, because programs do not start with
+ * those that they do not know.
+ */
 function dropObsoleteFlags(config: Mutable<MachineConfig>, notes: Violation[]): void {
   for (const place of PROGRAM_SECTIONS) {
     const section: { extraArgs?: Readonly<Record<string, string>> } | undefined = place.of(config);
@@ -192,7 +201,10 @@ export function isBindMount({ type, options }: Pick<Mount, "type" | "options">):
 const BIND_OPTION =
   /^(r?(bind|private|shared|slave|unbindable|ro|rw|(no|strict|nostrict|norel|rel)?atime|(no)?(suid|dev|exec|diratime|symfollow))|(no)?(iversion|lazytime|mand)|a?sync|dirsync|silent|loud|defaults)$/;
 
-/** runc does not start the kubelet if a bind mount has options outside BIND_OPTION. Talos 0.9 ignored them. */
+/**
+ * Removes the options of bind mounts that are not in `BIND_OPTION`. Talos 0.9 ignored them, but
+ * runc would not start the kubelet.
+ */
 function dropMountOptions({ machine: { kubelet } }: Mutable<MachineConfig>, note: Note): void {
   for (const [i, mount] of (kubelet?.extraMounts ?? []).entries()) {
     if (!isBindMount(mount)) continue;
@@ -206,7 +218,10 @@ function dropMountOptions({ machine: { kubelet } }: Mutable<MachineConfig>, note
   }
 }
 
-/** The API server does not start with an audit policy of a beta version, which has the same fields. */
+/**
+ * Converts audit policies of alpha and beta versions to v1, which has the same fields. The API
+ * server does not start with the old versions.
+ */
 function convertAuditPolicies({ machine }: Mutable<MachineConfig>, note: Note): void {
   for (const [i, file] of (machine.files ?? []).entries()) {
     const content = file.content.replace(/\baudit\.k8s\.io\/v1(alpha|beta)1\b/g, "audit.k8s.io/v1");
@@ -219,7 +234,10 @@ function convertAuditPolicies({ machine }: Mutable<MachineConfig>, note: Note): 
   }
 }
 
-/** TOML allows each table only once, so settings cannot be appended to the file of the image. */
+/**
+ * Moves settings for containerd to a file of their own. TOML allows each table only once, so they
+ * cannot be appended to the file of the image.
+ */
 function moveContainerdSettings({ machine }: Mutable<MachineConfig>, note: Note): void {
   for (const [i, file] of (machine.files ?? []).entries()) {
     const part = CONTAINERD_PARTS.exec(file.path)?.[1];
@@ -234,7 +252,10 @@ function moveContainerdSettings({ machine }: Mutable<MachineConfig>, note: Note)
   }
 }
 
-/** The Kubernetes API only has https. Without a scheme, some programs cannot parse the URL. */
+/**
+ * Makes the endpoint an https URL. The Kubernetes API has no other scheme, and some programs cannot
+ * parse a URL without one.
+ */
 function completeEndpoint({ cluster: { controlPlane } }: Mutable<MachineConfig>, note: Note): void {
   const { endpoint } = controlPlane;
   if (endpoint === "" || /^https:\/\//i.test(endpoint)) return;
@@ -245,7 +266,7 @@ function completeEndpoint({ cluster: { controlPlane } }: Mutable<MachineConfig>,
   controlPlane.endpoint = url;
 }
 
-/** The kernel only accepts numbers, but YAML has several words for booleans. */
+/** Converts booleans in sysctls to numbers, which are all that the kernel accepts. */
 function convertSysctls({ machine: { sysctls = {} } }: Mutable<MachineConfig>, note: Note): void {
   for (const [name, value] of Object.entries(sysctls)) {
     if (!/^(true|yes|on|false|no|off)$/i.test(value)) continue;
@@ -254,7 +275,10 @@ function convertSysctls({ machine: { sysctls = {} } }: Mutable<MachineConfig>, n
   }
 }
 
-/** The guide of 0.9 adds addresses to `lo0`, which is the name of the loopback interface on BSD. */
+/**
+ * Renames `lo0` to `lo`. The guide of Talos 0.9 uses that name, which the loopback interface has on
+ * BSD.
+ */
 function renameLoopback({ machine: { network } }: Mutable<MachineConfig>, note: Note): void {
   for (const [i, device] of (network?.interfaces ?? []).entries()) {
     const { interface: name, dummy, bond, wireguard, ignore } = device;

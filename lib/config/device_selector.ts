@@ -77,7 +77,10 @@ export function selectDevices(
 /** The kernel refuses longer names of interfaces (`IFNAMSIZ`). */
 export const MAX_NAME_LENGTH = 15;
 
-/** Other entries refer to a VLAN by the name that the file has for its parent. */
+/**
+ * Returns the name of a VLAN. Other entries refer to a VLAN by the name that the file has for its
+ * parent.
+ */
 function vlanName(vlan: { name?: string; vlanId: number }, given: string, parent: string): string {
   const name = `${given}.${vlan.vlanId}`;
   return vlan.name || (given && name.length <= MAX_NAME_LENGTH ? name : `${parent}.${vlan.vlanId}`);

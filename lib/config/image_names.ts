@@ -123,7 +123,10 @@ function replaceFormerImages(config: Mutable<MachineConfig>, note: Note): void {
   }
 }
 
-/** Only a release has digests. Other builds get their kubelet from the user's own mirror. */
+/**
+ * Warns about a kubelet image whose digest this release does not know. Other builds have no
+ * digests, and get their kubelet from the user's own mirror.
+ */
 function noteUnknownDigest(image: string, note: Note): void {
   const digests = kubeletDigests();
   const tag = releasedTag(image);

@@ -225,7 +225,10 @@ class Reader {
     return undefined;
   }
 
-  /** Talos 1.13 repeats a flag for each item of a list. The model has commas between them. */
+  /**
+   * Joins a list of values for a flag with commas, as our configuration has them. Talos 1.13
+   * repeats the flag for each item.
+   */
   #flagValues(type: ScalarType, yaml: YAMLSeq, path: Path): string | undefined {
     if (yaml.items.length > 1 && UNJOINABLE_FLAGS.includes(String(path.at(-1)))) {
       return this.#mismatch("expected one value", yaml, path, "; this flag cannot be repeated");

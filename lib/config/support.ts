@@ -51,7 +51,10 @@ export function talosSupport(): Support[] {
   return [...found.values()].sort((a, b) => a.path < b.path ? -1 : 1);
 }
 
-/** The schema has some fields only because Talos 0.9 had them, and a rule refuses them. */
+/**
+ * Returns the support for a field that the schema has. It has some fields only because Talos 0.9
+ * had them, and a rule refuses those.
+ */
 function ofKnown(path: string): Pick<Support, "result" | "note"> {
   const key = (one: string) => one.split(".").at(-1);
   const [, note] = Object.entries(unsupportedRule.requirements)

@@ -23,7 +23,8 @@ import type { Finding, Path } from "./finding.ts";
 /** Maximum number of lexical tokens in a file. Bounds the memory that parsing takes. */
 const MAX_TOKENS = 30_000;
 /**
- * The same limit for files written by this system, which may use more lines for the same values.
+ * Maximum number of tokens in a file that this system has written, which may use more lines for the
+ * same values.
  */
 const MAX_OWN_TOKENS = 400_000;
 /**

@@ -105,7 +105,10 @@ export class Run implements ControllerRuntime {
     }
   }
 
-  /** Async, so that an error before the controller's first await also rejects. */
+  /**
+   * Runs the controller. It is async, so that an error before the controller's first await also
+   * rejects.
+   */
   async #call(): Promise<void> {
     try {
       await this.controller.run(this);

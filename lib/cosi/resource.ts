@@ -102,7 +102,9 @@ export function oncePerSpec<S extends object, T>(derive: (spec: S) => T): (spec:
   };
 }
 
-/** More than any reasonable spec has, and far below the limit of the stack. */
+/**
+ * Maximum depth of a spec: more than any reasonable one has, and far below the limit of the stack.
+ */
 const MAX_DEPTH = 200;
 
 function copy(value: unknown, depth: number): unknown {

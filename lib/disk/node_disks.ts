@@ -28,7 +28,7 @@ import {
 
 const MIB = 1 << 20;
 
-/** In their order on the disk. The last one takes the remaining space. */
+/** The partitions of a node, in their order on the disk. The last one takes the remaining space. */
 export const NODE_PARTITIONS = [
   // Two releases of about 120 MB each, and a third one while it is being written.
   { name: "EFI", type: PARTITION_TYPE.esp, sizeBytes: 512 * MIB },

@@ -319,7 +319,10 @@ export function transport(channel: Channel, options: TransportOptions = {}): Ses
   };
 }
 
-/** Connect's clients use 0 or a negative number for calls without a deadline. */
+/**
+ * Returns the time limit of a call, or undefined. Connect's clients use 0 or a negative number for
+ * calls without a deadline.
+ */
 function limitOf(timeoutMs: number | undefined): number | undefined {
   return timeoutMs !== undefined && timeoutMs > 0 ? timeoutMs : undefined;
 }

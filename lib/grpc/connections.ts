@@ -11,7 +11,7 @@ export type OnStream = (stream: Http2Stream, headers: HeaderFields) => void;
 export interface ServerLimits {
   /** Connections after their handshake. Above it, the network that has the most loses one. */
   readonly maxConnections: number;
-  /** The same for connections in their TLS handshake. Each needs up to 100 KiB. */
+  /** Maximum number of connections in their TLS handshake. Each needs up to 100 KiB. */
   readonly maxHandshakes: number;
   /** Total bytes that a client may send before it is authenticated. */
   readonly anonymousInputBytes: number;
@@ -301,7 +301,8 @@ export class Connections {
   }
 
   /**
-   * Unknown clients are dropped before known ones, and those of the network with the most connections first.
+   * Drops a connection to make room for a new one. Unknown clients are dropped before known ones,
+   * and those of the network with the most connections first.
    */
   #makeRoom(): void {
     // The new connection stays. If it is the only unknown client, a known one will reconnect.

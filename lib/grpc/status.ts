@@ -204,7 +204,7 @@ function bytesOf(desc: DescMessage, value: MessageInitShape<DescMessage>): Uint8
   return toBinary(desc, create(desc, value));
 }
 
-/** gRPC uses base64 without padding. */
+/** Encodes bytes in base64 without padding, as gRPC does. */
 function base64(bytes: Uint8Array): string {
   return bytes.toBase64({ omitPadding: true });
 }

@@ -116,13 +116,19 @@ async function controlPlaneFault({ members, kube }: Cluster): Promise<string | u
   return undefined;
 }
 
-/** Another pod network can have the labels of flannel, and is not checked. */
+/**
+ * Returns why flannel is not ready. Another pod network can have the same labels, and is not
+ * checked.
+ */
 async function flannelFault({ kube, addons }: Cluster): Promise<string | undefined> {
   const fault = podsFault(await kube.pods("k8s-app=flannel"));
   return fault && (await addons()).includes("kube-flannel") ? fault : undefined;
 }
 
-/** If the node does not name it, kube-proxy is disabled once the later manifest of CoreDNS is done. */
+/**
+ * Returns why kube-proxy is not ready. If the node does not list it as an add-on, it counts as
+ * disabled once CoreDNS, whose manifest comes later, has been applied.
+ */
 async function proxyFault({ kube, addons }: Cluster): Promise<string | undefined> {
   const pods = await kube.pods(PROXY);
   const isDisabled = pods.length === 0 && !(await addons()).includes("kube-proxy") &&

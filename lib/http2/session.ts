@@ -297,7 +297,10 @@ export class Http2Session extends Emitter<SessionEvents> implements FrameHandler
     stream.receiveReset(code);
   }
 
-  /** Opening streams that end early is cheap for the client and expensive for the server. */
+  /**
+   * Counts a reset against the limit. Opening streams that end early is cheap for the client and
+   * expensive for the server.
+   */
   #countReset(): void {
     if (!this.#resets.use()) throw new Http2Error("ENHANCE_YOUR_CALM", "too many resets");
   }

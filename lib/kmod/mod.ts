@@ -95,7 +95,10 @@ export function isLate({ modules }: ModuleIndex, name: string, modalias: string)
   return modules[name]?.late === true || LATE_CARDS.some((cards) => cards.test(modalias));
 }
 
-/** More kinds of devices than a machine has. Programs can create devices without end. */
+/**
+ * Maximum size of the cache. It exceeds the kinds of devices that a machine has, but programs can
+ * create devices without end.
+ */
 const MAX_MATCHES = 2_000;
 
 /** Finds the modules for devices. */

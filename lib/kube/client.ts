@@ -58,7 +58,7 @@ const PATCH_TYPES: Readonly<Record<PatchKind, string>> = {
 
 const JSON_TYPE = { "content-type": "application/json" };
 
-/** Long, because the TLS handshake of a busy API server alone can take ten seconds. */
+/** The limit is long, because the TLS handshake of a busy API server alone can take ten seconds. */
 const TIMEOUT_MS = 30_000;
 
 /** Options of every call. Default timeout: 30 s. */

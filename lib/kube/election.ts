@@ -27,7 +27,7 @@ interface Lease {
   };
 }
 
-/** Long enough for a control plane that is busy or being upgraded. */
+/** The duration of the lease is long enough for a control plane that is busy or being upgraded. */
 const DURATION_MS = 60_000;
 const PERIOD_MS = 5_000;
 

@@ -47,7 +47,10 @@ export const UIDS = {
   backup: 56,
 } as const;
 
-/** In a container, it runs the program of the host that has the name under which it is called. */
+/**
+ * A helper for containers. It runs the program of the host that has the name under which the helper
+ * is called.
+ */
 export const ON_HOST = "/usr/libexec/on-host";
 
 /** The default options of the NFS volumes that the kubelet mounts; see nfsmount.conf(5). */

@@ -13,7 +13,9 @@ import {
   xmlText,
 } from "./values.ts";
 
-/** It is also the name server, and the source of the probes of load balancers. */
+/**
+ * Azure's wire server. It is also the name server, and the source of the probes of load balancers.
+ */
 const WIRE_SERVER = "168.63.129.16";
 const AGENT = { "x-ms-agent-name": "talos", "x-ms-version": "2012-11-30" };
 

@@ -68,7 +68,10 @@ const KEYS = {
   route2: "to via metric mtu table type on-link scope",
 } as const;
 
-/** Router advertisements are always accepted, and links always started. */
+/**
+ * Removes settings that only repeat what a node does anyway: accepting router advertisements, and
+ * starting links.
+ */
 function withoutDefaults(entry: Fields): Fields {
   return Object.fromEntries(
     Object.entries(entry).filter(([key, value]) =>

@@ -64,7 +64,10 @@ export const OPENSTACK: Cloud = {
   },
 };
 
-/** The IDs of links are too long for interfaces, so bonds and VLANs get names of their own. */
+/**
+ * Converts the links of the metadata. The IDs of links are too long for interfaces, so bonds and
+ * VLANs get names of their own.
+ */
 function linksOf(links: readonly Fields[], subnets: readonly Fields[]): Link[] {
   const bonds = links.filter(({ type }) => type === "bond");
   return links.map((entry) => {

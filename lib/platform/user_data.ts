@@ -5,7 +5,9 @@ import { gunzip } from "node:zlib";
 import { MAX_CONFIG_BYTES } from "$lib/config/yaml.ts";
 import { decode } from "./values.ts";
 
-/** A platform can add base64 to the user's gzip in base64. */
+/**
+ * Maximum number of encodings to remove. A platform can add base64 to the user's gzip in base64.
+ */
 const MAX_LAYERS = 3;
 
 /**

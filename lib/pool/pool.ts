@@ -164,7 +164,10 @@ export function imageOf({ repository }: Pick<PoolSpec, "repository">, version: s
 type Schema = Readonly<Record<string, unknown>>;
 
 const DURATION = "^([0-9]+(\\.[0-9]+)?(ms|s|m|h))+$";
-/** Without build metadata, because the tags of images cannot contain a plus sign. */
+/**
+ * The pattern of a version. It has no build metadata, because image tags cannot contain a plus
+ * sign.
+ */
 const VERSION = "^v?[0-9]+\\.[0-9]+\\.[0-9]+(-[0-9A-Za-z.-]+)?$";
 const REPOSITORY = "^[a-z0-9.-]+(:[0-9]+)?(/[a-z0-9]+([._-]+[a-z0-9]+)*)+$";
 const MAX_NODES = 5_000;

@@ -15,9 +15,15 @@ export interface ProblemType {
   readonly failsTrial: boolean;
   /** A probe finds it. A trial fails for it only if that probe covers a changed field. */
   readonly isProbed?: true;
-  /** The node can work in spite of it, so it is shown last unless it explains another problem. */
+  /**
+   * Set if the node can work in spite of the problem. It is then shown last, unless it explains
+   * another problem.
+   */
   readonly isMinor?: true;
-  /** It only follows from something. If nothing explains it, the cause is not known. */
+  /**
+   * Set if the problem only follows from another one. If nothing explains it, the cause is not
+   * known.
+   */
   readonly isSymptom?: true;
 }
 

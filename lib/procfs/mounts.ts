@@ -48,7 +48,10 @@ export function mountOf(path: string, mounts: readonly MountInfo[]): MountInfo |
   return found;
 }
 
-/** The kernel writes spaces, tabs, line feeds and backslashes as `\` and three octal digits. */
+/**
+ * Decodes a field of the mount table. The kernel writes spaces, tabs, line feeds and backslashes as
+ * `\` and three octal digits.
+ */
 function unescape(text: string): string {
   const character = (_: string, octal: string) => String.fromCharCode(parseInt(octal, 8));
   return text.replaceAll(/\\([0-3][0-7]{2})/g, character);

@@ -44,7 +44,10 @@ export function* parseSockets(text: string): Generator<SocketRow> {
   }
 }
 
-/** The kernel prints each 32-bit word of an address as a little-endian number. */
+/**
+ * Decodes an IP address. The kernel prints each 32-bit word of an address as a little-endian
+ * number.
+ */
 function addressOf(hex: string): string {
   return formatIp(Uint8Array.fromHex(hex).map((_, index, bytes) => bytes[index ^ 3]!));
 }

@@ -3,7 +3,9 @@ import { createHash } from "node:crypto";
 import { setImmediate } from "node:timers/promises";
 import { BLOCK_BYTES, type Content, readAll, readBlock, reuseBlock } from "./content.ts";
 
-/** It stays open, so a file that takes its name later is not read. */
+/**
+ * A file that was checked. It stays open, so another file that takes its name later is not read.
+ */
 export class CheckedFile implements Content {
   size = 0;
   /** The state of SHA-256 before each block, and after the last one. */

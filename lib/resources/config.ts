@@ -214,7 +214,10 @@ export const KubernetesControlPlaneConfig = define<KubernetesControlPlaneConfigS
   view: (spec) => "server" in spec ? systemManifestsView(spec) : spec,
 });
 
-/** Release 0.9 uses the field name `string` by mistake, and clients expect it. */
+/**
+ * Returns the spec as clients see it. Talos 0.9 names the field `string` by mistake, and clients
+ * expect that.
+ */
 function systemManifestsView({ server, ...rest }: SystemManifestsConfig): unknown {
   return { string: server, ...rest };
 }

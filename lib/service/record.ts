@@ -207,7 +207,10 @@ export class ServiceRecord {
     return problems.filter((one) => nowMs - startOf(one) >= PROBLEM_TYPES[one.code].graceMs);
   }
 
-  /** Clients that may not read the configuration can read the events, so these contain no logins. */
+  /**
+   * Adds an event to the history. Logins are removed, because clients that may not read the
+   * configuration can read the events.
+   */
   #add(text: string): void {
     const event = { state: this.#state, message: hideLogins(text), atMs: this.options.clock.now() };
     this.#events = [...this.#events.slice(1 - MAX_STATE_EVENTS), event];

@@ -202,7 +202,10 @@ export class Supervisor {
     processes?.kill(process.pid);
   }
 
-  /** A single exit is no problem, because the restart may repair it. */
+  /**
+   * Returns the problem for a failure without a known cause. A single exit is no problem, because
+   * the restart may repair it.
+   */
   #unexplained(detail: string): Problem | undefined {
     const subject = this.#service.id;
     if (!this.#hasRun) return { code: "service.startFailed", subject, detail };

@@ -35,7 +35,7 @@ const NIST_P256 = 3;
 const SESSION = { policy: 1, trial: 3, stays: 1 } as const;
 /** fixedTPM, fixedParent and noDA. Without userWithAuth, only the policy gives access. */
 const SEALED_ATTRIBUTES = 0x412;
-/** Also sensitiveDataOrigin, userWithAuth, restricted and decrypt. */
+/** The attributes of a sealed object, plus sensitiveDataOrigin, userWithAuth, restricted and decrypt. */
 const PARENT_ATTRIBUTES = 0x30472;
 const HEADER_BYTES = 10;
 
@@ -132,7 +132,10 @@ async function addPcrs(tpm: Tpm, session: number, pcrs: readonly number[]): Prom
   await run(tpm, "PolicyPCR", { handles: [session] }, sized(), selection(pcrs));
 }
 
-/** A policy silently leaves out the registers of a disabled bank, and would bind to nothing. */
+/**
+ * Checks that the TPM has these registers. A policy silently leaves out the registers of a disabled
+ * bank, and would bind to nothing.
+ */
 async function checkBank(tpm: Tpm, pcrs: readonly number[]): Promise<void> {
   const wanted = selection(pcrs);
   const read = (await run(tpm, "PCR_Read", {}, wanted)).subarray(4, 4 + wanted.length);

@@ -76,7 +76,10 @@ export function convertDisk(raw: string, format: CloudFormat, output: string): P
 /** Offsets in the last sector of a VHD. */
 const FOOTER = { bytes: 512, time: 24, checksum: 64, id: 68 } as const;
 
-/** Azure accepts only a fixed VHD whose size is not rounded to a geometry. */
+/**
+ * Converts a raw disk to a VHD. Azure accepts only a fixed VHD whose size is not rounded to a
+ * geometry.
+ */
 async function writeVhd(raw: string, output: string): Promise<void> {
   await qemuConvert(raw, "vpc", "subformat=fixed,force_size=on", output);
   const id = Uint8Array.fromHex((await diskId(raw)).slice(0, 32));

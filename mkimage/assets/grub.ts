@@ -59,7 +59,10 @@ const BOARD: GrubPlatform = {
   files: [],
 };
 
-/** Without `exit`, GRUB would wait at its prompt, and the BIOS not try the next device. */
+/**
+ * The script in GRUB's core. Without `exit`, GRUB would wait at its prompt, and the BIOS would not
+ * try the next device.
+ */
 const EMBEDDED = `configfile ${GRUB_FILES.script}\nexit\n`;
 
 /** The fields that grub-install would set: where the core starts, and where it continues. */

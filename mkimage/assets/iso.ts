@@ -77,7 +77,10 @@ export async function writeIso(
 
 type Loader = Pick<Release, "arch" | "bootloader" | "bootloaderLicence">;
 
-/** U-Boot has no room for a first program of this size, so on arm64 systemd-boot loads it. */
+/**
+ * Returns the files of the EFI partition. U-Boot has no room for a first program of this size, so
+ * on arm64 systemd-boot loads it.
+ */
 function espFiles({ arch, bootloader, bootloaderLicence }: Loader, program: Uint8Array): FatFiles {
   if (arch.name !== "arm64") return [[bootloaderPath(arch), program]];
   return [

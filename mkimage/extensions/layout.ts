@@ -99,9 +99,12 @@ async function addDrivers(
   return { ...index, modules: { ...index.modules, ...Object.fromEntries(added) } };
 }
 
-/** For the filesystem's own tables, the boot loader and the headers of each release. */
+/** The space for the filesystem's own tables, the boot loader and the headers of each release. */
 const RESERVED_BYTES = 8 << 20;
-/** The EFI partition has both slots, and a third release while an upgrade writes it. */
+/**
+ * Maximum size of a release. The EFI partition has both slots, and a third release while an upgrade
+ * writes it.
+ */
 const RELEASE_BYTES = (NODE_PARTITIONS[0].sizeBytes - RESERVED_BYTES) / 3;
 
 /** Returns why a kernel and an initramfs of this size cannot be installed, or undefined. */

@@ -37,7 +37,10 @@ const NO_SPACE = "os error 28";
 const INDEXES: readonly string[] = [MEDIA.index, MEDIA.dockerIndex];
 const MANIFESTS = [...INDEXES, MEDIA.manifest, MEDIA.dockerManifest].join(", ");
 
-/** No registry has the kubelet of a build. The substitute contains the same program. */
+/**
+ * The substitute for the kubelet image of a build, which no registry has. It contains the same
+ * program.
+ */
 const KUBELET = {
   own: `${IMAGE_PREFIX}/kubelet:`,
   substitute: "ghcr.io/siderolabs/kubelet:",

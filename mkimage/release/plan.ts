@@ -15,7 +15,7 @@ export interface DiskAsset {
   readonly needsZstd: boolean;
 }
 
-/** These have no machines with arm64 that import our image. */
+/** The platforms that have no arm64 machines which import our image. */
 const AMD64_ONLY: readonly string[] = ["digital-ocean", "vmware"];
 const UNCOMPRESSED: readonly ImageFormat[] = ["raw", "vhd"];
 const BOARDS: Readonly<Record<ArchName, readonly string[]>> = { amd64: [], arm64: ["rpi_4"] };

@@ -93,7 +93,10 @@ async function writeManuals({ output, work, say }: ReleaseBuild, script: string)
   await packFiles(completions, join(output, "talosctl-completions.tar.gz"));
 }
 
-/** The archive has no directories, so that unpacking it keeps the modes of existing ones. */
+/**
+ * Packs the files of a tree. The archive has no directories, so that unpacking it keeps the modes
+ * of existing ones.
+ */
 async function packFiles({ root }: Tree, archive: string): Promise<void> {
   const files = (await walkTree(root)).filter(({ info }) => info.isFile);
   await run("tar", [

@@ -219,7 +219,10 @@ function readsSecret(
   return hasRole(roles, ["os:admin"]) && !!hasSecrets?.((request as { type?: string }).type ?? "");
 }
 
-/** Clients in maintenance mode have no certificate. Their failed calls could fill the log. */
+/**
+ * Returns whether a client has no certificate, as in maintenance mode. The failed calls of such
+ * clients could fill the log.
+ */
 function isAnonymous({ fingerprint, address }: CallOrigin): boolean {
   return fingerprint === "" && address !== "unix";
 }

@@ -15,7 +15,7 @@ import { wrapHandlers } from "./handlers.ts";
 
 /** Time limit for a disk that does not respond. */
 const META_MS = 5_000;
-/** Longer words in a log are no URLs of the kernel's command line. */
+/** Longer words in a log cannot be URLs from the kernel's command line. */
 const MAX_WORD_BYTES = 4_096;
 const LOGS = "/machine.MachineService/Logs";
 

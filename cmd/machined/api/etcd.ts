@@ -194,7 +194,10 @@ export function etcdApi(deps: EtcdApiDeps): EtcdApi {
 /** A member that has not had a quorum since its start accepts connections, but never answers. */
 const ANSWER_MS = 5_000;
 
-/** Other roles may take snapshots, but must not stop a member that is only slow. */
+/**
+ * Throws unless the client is an administrator. Other roles may take snapshots, but must not stop a
+ * member that is only slow.
+ */
 function requireAdmin(context: Pick<HandlerContext, "requestHeader">): void {
   const denied = roleFault("A snapshot from the disk", ["os:admin"], callOrigin(context).roles);
   if (denied !== undefined) throw new ConnectError(denied, Code.PermissionDenied);

@@ -42,7 +42,10 @@ export function isTalos1Client({ requestHeader }: Pick<HandlerContext, "requestH
  */
 const API_RELEASE = "v1.12.99";
 
-/** Clients of 1.x compare the tag with their own, so ours is the build part of `API_RELEASE`. */
+/**
+ * Returns the version tag to show to clients of Talos 1.x. They compare it with their own, so it is
+ * `API_RELEASE` with our tag as build metadata.
+ */
 export function talos1Tag(tag: string): string {
   return `${API_RELEASE}+${tag.replace(/[^0-9A-Za-z.-]/g, "-")}`;
 }

@@ -14,7 +14,7 @@ interface ClientCalls {
 
 /** Runs a limited number of calls of each client at the same time. */
 class ClientQueue {
-  /** By the fingerprint of the client's certificate. Without one, by the client's network. */
+  /** The clients by the fingerprint of their certificate, or by their network if they have none. */
   readonly #clients = new Map<string, ClientCalls>();
 
   constructor(readonly maximum: number) {}

@@ -100,7 +100,10 @@ function versionApi(
   };
 }
 
-/** `Version` in maintenance mode. Clients of 0.9 take an answer for a configured node. */
+/**
+ * Serves `Version` in maintenance mode. Clients of Talos 0.9 must get no answer, because they would
+ * conclude that the node is configured.
+ */
 export function maintenanceVersion({ version }: MachineApi<"version">): MachineApi<"version"> {
   return {
     version(request, context) {

@@ -97,7 +97,10 @@ async function owners(
   return found;
 }
 
-/** All daemons of the node are one program, so their role is their name. */
+/**
+ * Returns the name of a process. All daemons of the node are one program, so they are named by
+ * their role.
+ */
 export async function programName(readProc: ProcReader["readProc"], pid: number): Promise<string> {
   const read = (file: string) => readProc(`${pid}/${file}`).catch(() => "");
   const name = (await read("comm")).trim();

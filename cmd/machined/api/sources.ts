@@ -56,7 +56,10 @@ export interface StatusFacts {
   readonly isOnTrial: boolean;
 }
 
-/** Clients end a reboot or an upgrade when the machine is `running` and ready. */
+/**
+ * Returns the stage and the readiness of the machine. Clients end a reboot or an upgrade when the
+ * machine is `running` and ready.
+ */
 export function machineStatus(facts: StatusFacts): MachineStatusSpec {
   const { services, pods } = facts;
   const stage = facts.activities.map((name) => STAGES[name ?? ""]).find(Boolean) ?? "running";
@@ -123,7 +126,10 @@ export function nodeMember({ metadata, status }: KubeObject): MemberSpec {
 }
 
 const KUBERNETES_MS = 10_000;
-/** A Node has about 10 KiB, and a page is in the memory of PID 1. */
+/**
+ * Number of Nodes in one page of a list. A Node has about 10 KiB, and the page is in the memory of
+ * PID 1.
+ */
 const PAGE_SIZE = "100";
 
 async function members(machine: Machine, config: MachineConfig) {

@@ -33,7 +33,10 @@ function message(
   };
 }
 
-/** Without the option, the client would get other resources than it has asked for. */
+/**
+ * Refuses unsupported options. If they were ignored, the client would get other resources than it
+ * has asked for.
+ */
 function refuseOptions(options: ListOptions | WatchOptions | undefined): void {
   if (!options) return;
   const isResumed = "tailEvents" in options &&

@@ -208,7 +208,10 @@ export class ConfigHistory {
     await this.#removeTexts(volume, record, state).catch((error) => log(messageOf(error)));
   }
 
-  /** A trial is recorded before its configuration is saved, and until the one that stays is. */
+  /**
+   * Saves a state so that a power failure is safe. A trial is recorded before its configuration is
+   * saved, and the record stays until the final configuration is saved.
+   */
   async #saveState(
     volume: HistoryVolume,
     next: ConfigState,

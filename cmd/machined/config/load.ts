@@ -103,7 +103,10 @@ export function loadConfig(machine: ConfigTaskDeps): Task {
   };
 }
 
-/** With `persist: false`, a source that nobody has updated would undo `talosctl rotate-ca`. */
+/**
+ * Refuses a fetched configuration with replaced secrets. With `persist: false`, a source that
+ * nobody has updated would otherwise undo `talosctl rotate-ca`.
+ */
 async function refuseReplaced(
   { config, savedConfig }: ConfigTaskDeps,
   saved: RunningConfig,

@@ -43,14 +43,14 @@ export async function signingFault(config: MachineConfig): Promise<string | unde
 
 type Secret = readonly [path: string, read: (config: MachineConfig) => string | undefined];
 
-/** Without these, a node can neither get a certificate from a control plane nor start the kubelet. */
+/** Without these secrets, a node can neither get a certificate nor start the kubelet. */
 const NODE_SECRETS: readonly Secret[] = [
   ["machine.token", ({ machine }) => machine.token],
   ["cluster.token", ({ cluster }) => cluster.token],
   ["cluster.ca.crt", ({ cluster }) => cluster.ca?.crt],
 ];
 
-/** Without these, a control plane does not start etcd or Kubernetes. */
+/** Without these secrets, a control plane does not start etcd or Kubernetes. */
 const CONTROL_PLANE_SECRETS: readonly Secret[] = [
   [
     "cluster.aescbcEncryptionSecret",

@@ -61,7 +61,10 @@ export function without(all: readonly Credential[], others: readonly Credential[
   return all.filter(({ id }) => !others.some((other) => other.id === id));
 }
 
-/** scrypt runs on another thread. The fingerprint of a key is public, and needs no slow hash. */
+/**
+ * Returns a salted hash of a secret. Texts are hashed with scrypt, on another thread. The
+ * fingerprint of a key is public, and needs no slow hash.
+ */
 async function hashOf({ kind, id }: Credential, salt: string): Promise<string> {
   if (kind !== "text") return createHmac("sha256", salt).update(id).digest("base64");
   return await new Promise((resolve, reject) =>

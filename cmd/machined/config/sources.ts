@@ -143,7 +143,10 @@ export interface VolumeDevice {
   readonly disk: string;
 }
 
-/** A read-only disk is not as trustworthy: a pod can have its volume attached that way. */
+/**
+ * Returns whether a device is a CD. A read-only disk is not as trustworthy, because the volume of a
+ * pod can be attached that way.
+ */
 export function isCd({ disk }: VolumeDevice): boolean {
   return disk.startsWith("sr");
 }

@@ -7,7 +7,10 @@ export type ApplyMode = "immediate" | "onReboot" | "reboot";
 
 /** What worked before a change or an upgrade, and so has to work afterwards. */
 export interface HealthyParts {
-  /** Those of `etcd`, `kubelet` and `trustd` that were up. All other services are required. */
+  /**
+   * The services among `etcd`, `kubelet` and `trustd` that were up. Other services are always
+   * required.
+   */
   readonly services: readonly string[];
   /** The services of extensions that ran. Only these are required, if the image has them. */
   readonly extensions?: readonly string[];
@@ -222,7 +225,10 @@ function apply(before: ConfigState, event: ApplyEvent): ConfigState | Refusal {
   return event.kind === "immediate" || event.kind === "try" ? run(now, event) : stage(now, event);
 }
 
-/** A change during a trial joins it: both are kept, or both are rolled back. */
+/**
+ * Returns the state after a change that takes effect now. A change during a trial joins that trial:
+ * both are kept, or both are rolled back.
+ */
 function run(now: ConfigState, event: ApplyEvent): ConfigState {
   const { kind, text, terms } = event;
   const isNew = text !== now.running || kind === "try";

@@ -169,7 +169,10 @@ export class BootLogs {
     }
   }
 
-  /** A volume without a configuration may still be encrypted, which would leave logs readable. */
+  /**
+   * Returns whether STATE has a configuration. Until then, the volume may still get encrypted, and
+   * logs that were written before would stay readable on the disk.
+   */
   #hasConfig(): Promise<boolean> {
     return exists(this.deps.volume.file("config.yaml").path);
   }

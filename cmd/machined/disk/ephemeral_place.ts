@@ -21,7 +21,9 @@ import {
 const EPHEMERAL = "EPHEMERAL";
 /** Size of the partition on the system disk when the volume is on another one. */
 const MARKER_SIZE = "8MiB";
-/** Hard disks and RAID controllers can take half a minute to start. */
+/**
+ * How long to wait for the disk. Hard disks and RAID controllers can take half a minute to start.
+ */
 const APPEAR = { times: 30, ms: 2_000 } as const;
 
 export interface EphemeralPlaceDeps {

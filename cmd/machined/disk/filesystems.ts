@@ -16,7 +16,7 @@ export type Run = (path: string, args: readonly string[]) => Promise<unknown>;
 /** The types that a volume can have. */
 export type Filesystem = "xfs" | "ext4";
 
-/** XFS and the marker of an interrupted format have no room for more. */
+/** Maximum length of a label. XFS and the marker of an interrupted format have no room for more. */
 const LABEL_LENGTH = 12;
 
 /** Returns the label of the filesystem of a volume. */

@@ -34,7 +34,10 @@ const MACHINE_ID = "/sys/class/dmi/id/product_uuid";
 const MIN_DIGITS = 6;
 /** The kernel's resource manager, which only a TPM 2.0 has. */
 const TPM_DEVICE = "/dev/tpmrm0";
-/** This register contains whether Secure Boot is on, and its keys, but nothing of a release. */
+/**
+ * The TPM register to which keys are sealed by default. It records whether Secure Boot is on and
+ * which keys it has, but nothing about a release.
+ */
 const DEFAULT_PCRS = [7];
 const TOKEN_TYPE = "node-tpm2";
 

@@ -90,7 +90,10 @@ function staysOpen(before: VolumeConfig, after: VolumeConfig | undefined): boole
   return after !== undefined && isDeepStrictEqual(partsOf(before), partsOf(after));
 }
 
-/** Whole disks are first. A volume without a limit takes all free space, so it is last. */
+/**
+ * Returns the order in which a volume is created. Whole disks are first. A volume without a size
+ * limit takes all free space, so it is last.
+ */
 function rankOf({ volumeType, provisioning }: VolumeConfig): number {
   if (volumeType === "disk") return 0;
   return !provisioning?.maxSize ? 3 : /[-%]/.test(provisioning.maxSize) ? 2 : 1;
@@ -214,7 +217,10 @@ export class Volumes {
       .catch((error) => pass.deps.log(`Cannot extend ${target}: ${messageOf(error)}`));
   }
 
-  /** A whole disk has no name of its own, so the selector must match no other one. */
+  /**
+   * Finds the disk of a volume that takes a whole disk. Such a disk has no partition name, so the
+   * selector must match no other disk.
+   */
   async #wholeDisk({ id, provisioning = {} }: VolumeConfig, pass: Pass): Promise<Found> {
     const own = this.#open.get(id)?.device;
     if (own) return { device: own, mayFormat: false };

@@ -53,7 +53,10 @@ export class ClusterRecord {
   }
 }
 
-/** A damaged file counts as a missing one, so that it cannot keep etcd from starting. */
+/**
+ * Parses the record of the cluster. A damaged file counts as a missing one, so that it cannot keep
+ * etcd from starting.
+ */
 function parseRecord(text = ""): KnownCluster | undefined {
   try {
     const record: KnownCluster = JSON.parse(text);

@@ -36,7 +36,10 @@ export interface RestoreDeps {
 
 /** The clock counts only if it is at least so many revisions, one second, above the known ones. */
 const CLOCK_LEAD = 1_000_000;
-/** More revisions than a cluster can have handed out above the highest known one. */
+/**
+ * How far a restore raises the revision above the highest known one. It is more than a cluster can
+ * have handed out since then.
+ */
 const MARGIN = 1_000_000_000;
 /** The highest revision that a client may report. Sums above it would not be exact. */
 export const MAX_REVISION = Number.MAX_SAFE_INTEGER - 2 * MARGIN;

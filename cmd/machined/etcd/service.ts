@@ -58,7 +58,10 @@ export interface EtcdServiceDeps {
     };
     readonly logs: LogStore;
     readonly containers: Containers;
-    /** The pods of the control plane must not run without a member of their cluster. */
+    /**
+     * Switches the pods of the control plane, which must not run without an etcd member of their
+     * cluster.
+     */
     readonly controlPlane: { switchOff(): Promise<void>; switchOn(): void };
     readonly etcd: EtcdParts & {
       readonly controlPlaneNames: Pick<ControlPlaneNames, "candidates" | "read">;

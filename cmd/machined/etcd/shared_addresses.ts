@@ -133,7 +133,10 @@ export class SharedAddresses {
     return fault;
   }
 
-  /** Without any ready API server the address stays: machines also find etcd and trustd there. */
+  /**
+   * Returns why this machine should give up the virtual IP. It keeps the address if no API server
+   * is ready, because machines also find etcd and trustd there.
+   */
   async #apiFault(signal: AbortSignal): Promise<string | undefined> {
     const host = await this.deps.findBetter(signal);
     return host && `the API server of this machine is not ready, but the one at ${host} is`;

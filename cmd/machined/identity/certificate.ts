@@ -55,7 +55,7 @@ export type AskTrustd = (
 ) => Promise<SignedIdentity>;
 
 export const API_CERTIFICATE_LIFETIME_MS = 24 * 3_600_000;
-/** Long, because clients only compare the fingerprint in maintenance mode. */
+/** The lifetime is long, because clients only compare the fingerprint in maintenance mode. */
 const MAINTENANCE_LIFETIME_MS = hoursMs(24 * 365);
 /** How often to compare the certificate with the clock, which can jump, and to retry a failure. */
 const CHECK_PERIOD_MS = 5_000;

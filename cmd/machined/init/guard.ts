@@ -79,7 +79,10 @@ export function extendWatchdog(
 
 /** The shortest timeout of the watchdog in seconds. Many drivers start with 30. */
 const TIMEOUT_S = 60;
-/** Far below the timeout, and far above the delays of a busy event loop. */
+/**
+ * How often to feed the watchdog: far below its timeout, and far above the delays of a busy event
+ * loop.
+ */
 const FEED_MS = 10_000;
 
 /**

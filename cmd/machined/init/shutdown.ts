@@ -18,7 +18,10 @@ export interface EndingDeps {
 
 const FAILURE_COUNTDOWN_S = 10;
 const TERM_GRACE_MS = 10_000;
-/** Enough to write gigabytes that a filesystem in use still has in memory. */
+/**
+ * Time limit for the final sync. It is enough to write the gigabytes that a filesystem in use can
+ * still have in memory.
+ */
 const SYNC_LIMIT_MS = 5 * 60_000;
 
 /**

@@ -82,7 +82,7 @@ export function endpointSlices(service: KubeObject, addresses: readonly string[]
   }));
 }
 
-/** Kubernetes deletes an object with this reference together with `owner`. */
+/** Returns an owner reference. Kubernetes deletes an object that has it together with its owner. */
 function ownerReference({ apiVersion, kind, metadata: { name, uid } }: KubeObject) {
   return { apiVersion, kind, name, uid, controller: true };
 }
@@ -135,7 +135,9 @@ export function isIssued({ metadata }: KubeObject): boolean {
   );
 }
 
-/** A certificate cannot be revoked, so this is how long access outlasts its removal. */
+/**
+ * The lifetime of a certificate. It cannot be revoked, so access outlasts its removal this long.
+ */
 export const LIFETIME_MS = hoursMs(6);
 const ISSUED_AT = "talos.dev/issued-at";
 const DIGEST = "talos.dev/digest";

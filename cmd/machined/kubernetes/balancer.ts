@@ -19,9 +19,9 @@ const MAX_FAILURES = 2;
 export interface BalancerTimes {
   /** To connect to a server that is not the last choice. Go clients give up after ten seconds. */
   readonly connectMs: number;
-  /** From the data of a client without any answer until `onDoubt` is called. */
+  /** How long a client's data may stay unanswered before `onDoubt` is called. */
   readonly stallMs: number;
-  /** For one check. A TLS handshake of a slow server takes seconds. */
+  /** Time limit for one check. The TLS handshake of a slow server takes seconds. */
   readonly checkMs: number;
 }
 
@@ -191,7 +191,10 @@ async function refuseHandshake(client: Deno.TcpConn, limitMs: number): Promise<v
   }
 }
 
-/** Pods can reach 127.0.0.1 if the node's filter fails, and could take all connections. */
+/**
+ * Returns whether a connection comes from this host. Pods can reach 127.0.0.1 if the node's packet
+ * filter fails, and could then use up all connections.
+ */
 function isLocal({ remoteAddr }: Deno.TcpConn): boolean {
   return remoteAddr.hostname.startsWith("127.");
 }

@@ -109,7 +109,10 @@ class Rounds {
     return { refusals, isMoving };
   }
 
-  /** A finalizer can keep a pod long after its containers have stopped. */
+  /**
+   * Returns whether to keep waiting for a terminating pod. The wait has a deadline, because a
+   * finalizer can keep a pod long after its containers have stopped.
+   */
   #isAwaited(pod: KubeObject): boolean {
     if (!this.#deadlines.has(idOf(pod))) {
       const seconds = Number(pod.metadata["deletionGracePeriodSeconds"] ?? 0);

@@ -72,7 +72,10 @@ export function joiningCheck(deps: JoiningDeps): ProblemCheck {
   };
 }
 
-/** Without them the kubelet does not start, and its service reports that. */
+/**
+ * Returns the bootstrap credentials, or undefined if they are invalid. The kubelet does not start
+ * then, and its service reports that.
+ */
 function validCredentials(config: MachineConfig): BootstrapCredentials | undefined {
   try {
     return bootstrapCredentials(config);

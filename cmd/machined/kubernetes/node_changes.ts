@@ -24,7 +24,10 @@ function taintsOf({ spec }: KubeObject): readonly Taint[] {
   return (spec as { taints?: readonly Taint[] } | undefined)?.taints ?? [];
 }
 
-/** As in Talos 1.x, annotations list the keys from the configuration, to remove them later. */
+/**
+ * Returns the keys that came from the configuration. As in Talos 1.x, an annotation lists them, so
+ * that they can be removed later.
+ */
 function ownedKeys({ metadata }: KubeObject, kind: Kind): string[] {
   try {
     return JSON.parse(metadata.annotations?.[`talos.dev/owned-${kind}`] ?? "[]").map(String);

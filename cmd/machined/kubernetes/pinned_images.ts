@@ -45,7 +45,10 @@ async function pin({ images }: Containerd, config: MachineConfig, signal: AbortS
   }
 }
 
-/** containerd pins the image of sandboxes. The kubelet does not see its own image, or etcd's. */
+/**
+ * Keeps the kubelet from deleting its own image and that of etcd, which it does not see in use.
+ * containerd itself pins the image of sandboxes.
+ */
 export function pinnedImagesController(pods: Containerd): Controller {
   return {
     name: "k8s.PinnedImagesController",

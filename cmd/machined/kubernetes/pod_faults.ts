@@ -83,7 +83,10 @@ export class PodFaults {
   readonly #missing = new Map<string, number>();
   /** The last attempts to pull an image. */
   readonly #pulls = new Map<string, { readonly atMs: number; readonly problem: Problem }>();
-  /** For each pod that restarts, its sandbox, and since when it has what it needs, in wall time. */
+  /**
+   * For each restarting pod: its sandbox, and the wall time since which its dependencies have been
+   * ready.
+   */
   readonly #ready = new Map<string, { readonly sandbox: string; readonly sinceMs: number }>();
   /** For each pod, the last container that has exited although the program that it needs was ready. */
   readonly #ownFailures = new Map<string, string>();

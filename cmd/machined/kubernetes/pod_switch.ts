@@ -8,7 +8,7 @@ import { messageOf } from "$lib/text/mod.ts";
 import { readySandboxes, stopPods } from "../containers/stop_pods.ts";
 import { sandboxesOf } from "./programs.ts";
 
-/** Without etcd, these programs have no request that they could finish. */
+/** The grace period is short, because without etcd these programs cannot finish any request. */
 const GRACE_MS = 2_000;
 const REMOVAL = { pauseMs: 100, limitMs: 10_000 } as const;
 const STOP_MS = 20_000;

@@ -3,7 +3,7 @@ import { join } from "node:path/posix";
 import { tokenSigner } from "$lib/pki/mod.ts";
 import { entriesIn, readSome } from "../init/files.ts";
 
-/** Enough for the header of a token. The rest is secret, and is not needed. */
+/** Only this much of a token is read. It covers the header; the rest is secret and not needed. */
 const HEADER_BYTES = 256;
 
 /**

@@ -62,7 +62,10 @@ export function authenticationConfig(own: KubernetesObject): string {
   return kubernetesYaml({ ...own, apiVersion, kind: "AuthenticationConfiguration" });
 }
 
-/** With this file, the scheduler ignores its flags for the kubeconfig and for profiling. */
+/**
+ * Returns the scheduler's configuration file. With this file, the scheduler ignores its flags for
+ * the kubeconfig and for profiling.
+ */
 export function schedulerConfig(own: KubernetesObject): string {
   return kubernetesYaml(overlay({ enableProfiling: false, ...own }, {
     apiVersion: "kubescheduler.config.k8s.io/v1",

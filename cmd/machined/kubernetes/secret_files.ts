@@ -145,7 +145,10 @@ export function secretFiles(sources: SecretSources): Readonly<Record<Component, 
   };
 }
 
-/** Without these files, the programs create RSA keys at each start, which takes many seconds on a slow machine. */
+/**
+ * Returns the files with a serving certificate. Without them, the programs create RSA keys at each
+ * start, which takes many seconds on a slow machine.
+ */
 function serverFiles({ crt, key }: PemPair): SecretFiles {
   return { "server.crt": crt, "server.key": key };
 }

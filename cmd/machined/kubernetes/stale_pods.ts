@@ -17,7 +17,10 @@ import { sandboxesOf } from "./programs.ts";
 /** The port should be free for the third start of the new pod. The fourth is 20 seconds later. */
 const POLL_MS = 2_000;
 const GRACE_MS = 2_000;
-/** The kubelet reads its manifests every 20 seconds, and a pod has 30 seconds to stop. */
+/**
+ * How long replacing a pod may take. The kubelet reads its manifests every 20 seconds, and a pod
+ * has 30 seconds to stop.
+ */
 const REPLACE_MS = 60_000;
 
 export interface StalePodDeps {

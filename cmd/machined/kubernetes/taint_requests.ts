@@ -5,7 +5,10 @@
 import { hasReason, type KubeClient, type KubeObject, TYPES } from "$lib/kube/mod.ts";
 import { type NodeChange, nodeChanges, nodePatch } from "./node_changes.ts";
 
-/** The annotation has the wanted taints. The label lets control planes watch only these Nodes. */
+/**
+ * The name of both an annotation and a label. The annotation has the wanted taints, and the label
+ * lets control planes watch only the Nodes with a request.
+ */
 const REQUEST = "talos.dev/taint-request";
 
 /** Asks for the changes of taints among `refused`. Without any, withdraws the last request. */

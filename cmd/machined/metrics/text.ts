@@ -19,7 +19,10 @@ export interface MetricValues {
 type Sample = readonly [labels: Readonly<Record<string, string>>, value: number];
 
 const UPGRADE_STATES = ["trial", "permanent", "rolledBack"] as const;
-/** A large configuration can have thousands of problems. `talos_problems` counts all. */
+/**
+ * Maximum number of problems with a metric of their own. A large configuration can have thousands,
+ * and `talos_problems` counts them all.
+ */
 const MAX_PROBLEMS = 100;
 
 /** Returns all metrics. Any host can read them, so they have no details of problems. */

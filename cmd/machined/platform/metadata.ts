@@ -30,7 +30,7 @@ const MAX_FILE_BYTES = 1 << 20;
 interface SavedFacts {
   readonly platform: string;
   readonly facts: PlatformFacts;
-  /** They are from a volume on a disk, which only the first boot trusts. */
+  /** Whether the facts come from a volume on a disk, which only the first boot trusts. */
   readonly isFinal: boolean;
 }
 
@@ -56,7 +56,7 @@ export class Metadata implements UserDataSource {
   #known: SavedFacts | undefined;
   /** Whether an earlier boot may have run pods, which can put any label on their volumes. */
   #hasRun = false;
-  /** The same before a reset, on a machine whose metadata did not come from a disk. */
+  /** Whether disks are distrusted, because the metadata did not come from one before a reset. */
   #ignoresDisks = false;
   #report: "later" | "due" | "done" = "later";
 
@@ -113,7 +113,10 @@ export class Metadata implements UserDataSource {
     return cloud.eraseChanges !== undefined && (this.#hasRun || running.value !== undefined);
   }
 
-  /** Azure then removes the CD with the user data, so it must be saved or useless by now. */
+  /**
+   * Schedules the report that the machine is ready. Azure then removes the CD with the user data,
+   * so that must be saved or no longer needed by now.
+   */
   #requestReport(): void {
     if (this.#report !== "later") return;
     this.#report = "due";
@@ -223,7 +226,9 @@ export class Metadata implements UserDataSource {
     }
   }
 
-  /** Only logs errors, because the machine can run without the copy. */
+  /**
+   * Saves the facts on STATE. It only logs errors, because the machine can run without the copy.
+   */
   async #save(): Promise<void> {
     const { saved, log } = this.deps;
     const text = JSON.stringify(this.#known);

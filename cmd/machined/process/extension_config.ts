@@ -53,7 +53,10 @@ export class ExtensionConfig {
     }
   }
 
-  /** A service has the mounts of the host, so it must not replace the files of other programs. */
+  /**
+   * Checks the target of a configuration file. A service has the mounts of the host, so it must not
+   * replace the files of other programs.
+   */
   async #checkTarget(root: string, path: string): Promise<void> {
     const isOwn = /^\/(etc|usr)\//.test(path) &&
       this.service.reads.some((one) => `${path}/`.startsWith(`${one}/`));

@@ -167,7 +167,10 @@ async function claimDevices({ devices, uid }: ExtensionService): Promise<string 
 }
 
 const PORTS = "/sys/class/virtio-ports";
-/** The hypervisor sends the names of its ports some time after the driver has started. */
+/**
+ * How long to wait for port names. The hypervisor sends the names of its ports some time after the
+ * driver has started.
+ */
 const PORT_NAMES = { attempts: 20, pauseMs: 250 } as const;
 
 /** Creates the link that udev would create. udevd does not run in maintenance mode. */

@@ -6,7 +6,10 @@ import { parsePressure, parseStat, type StallAverages } from "$lib/procfs/mod.ts
 import { currentProblems, type ProblemCheck } from "$lib/resources/mod.ts";
 import type { Platform } from "../init/platform.ts";
 
-/** For each shortage: from how many percent of the time it starves the node, and what to say. */
+/**
+ * For each kind of shortage: the percentage of time from which it starves the node, and its
+ * message.
+ */
 const SHORTAGES = {
   cpu: {
     limit: 80,

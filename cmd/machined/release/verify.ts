@@ -183,7 +183,10 @@ export async function copyRelease(
   }
 }
 
-/** With Secure Boot, the kernel gets the arguments in the boot program, not the inherited ones. */
+/**
+ * Checks the platform in the boot program. With Secure Boot, the kernel gets the arguments in that
+ * program, not the inherited ones.
+ */
 async function checkPlatform(directory: string, platform: string): Promise<void> {
   await using file = await openBlockFile(join(directory, INSTALLER.bootProgram));
   const section = findSection(await file.read(0, Math.min(HEAD_BYTES, file.sizeBytes)), ".cmdline");

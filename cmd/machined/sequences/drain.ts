@@ -21,7 +21,7 @@ export interface DrainOrder {
 
 /** How long a disruption budget may refuse, for example while another replica starts. */
 const PATIENCE_MS = 5 * 60_000;
-/** The same while a client waits. talosctl gives a call one minute. */
+/** How long a disruption budget may refuse while a client waits, whose call may take a minute. */
 const DECISION_MS = 40_000;
 /** How long to try to reach the API server, if the node can stop without it and if not. */
 const CONTACT_MS = { optional: 10_000, required: 50_000 } as const;

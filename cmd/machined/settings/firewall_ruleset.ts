@@ -24,7 +24,9 @@ export interface NodeNetwork {
 /** A host that is admitted to this port counts as a node. */
 export const KUBELET_PORT = 10250;
 
-/** Without these, a machine loses its addresses or its IPv6 neighbors. */
+/**
+ * The rules that always apply. Without them, a machine loses its addresses or its IPv6 neighbors.
+ */
 const ALWAYS = [
   "icmpv6 type { nd-router-advert, nd-neighbor-solicit, nd-neighbor-advert, mld-listener-query }",
   "meta nfproto ipv4 udp sport 67 udp dport 68",

@@ -4,7 +4,10 @@ import { HostnameStatus, NodeAddress } from "$lib/resources/mod.ts";
 import type { ServiceManager } from "$lib/service/mod.ts";
 import type { Setting, Settings } from "./setting.ts";
 
-/** In this order: the containers of the later ones need the earlier ones to stop and start. */
+/**
+ * The runtimes in the order of their restart. The containers of a later one need the earlier ones
+ * to stop and start.
+ */
 const RUNTIMES = ["containerd", "cri"];
 /** How long to wait until a restarted containerd responds. */
 const RUNTIME_MS = 60_000;

@@ -16,7 +16,10 @@ export interface SavedTimeDeps {
   readonly log: (line: string) => void;
 }
 
-/** Longer than timed needs to correct a wrong first response of a time server, which is about 20 minutes. */
+/**
+ * How often to save the time. It is longer than the 20 minutes that timed needs to correct a wrong
+ * first response of a time server.
+ */
 const SAVE_PERIOD_MS = 30 * 60_000;
 /** Period of the checks until STATE is mounted and the clock is right. */
 const EARLY_PERIOD_MS = 5_000;

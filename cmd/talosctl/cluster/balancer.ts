@@ -28,7 +28,10 @@ export interface BalancerOptions {
   readonly answerMs?: number;
 }
 
-/** During startup on an emulated machine, a TLS handshake of the API server takes seconds. */
+/**
+ * Time limit for a probe. During startup on an emulated machine, a TLS handshake of the API server
+ * takes seconds.
+ */
 const PROBE_MS = 10_000;
 const PERIOD_MS = 2_000;
 /** Consecutive failed probes before a target is considered down. A busy machine can miss one. */

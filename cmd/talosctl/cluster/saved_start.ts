@@ -28,7 +28,10 @@ import { SWITCH } from "./switch.ts";
 /** Version of the saved format. */
 const FORMAT = 1;
 const RECORD = "start.json";
-/** A restored cluster has old certificates and leases, which it must renew. */
+/**
+ * Maximum age of a saved cluster. A restored cluster has old certificates and leases, which it must
+ * renew.
+ */
 const MAX_AGE_MS = 7 * 24 * 3_600_000;
 /** Maximum disk space of all saved clusters. The least recently used ones are removed. */
 const LIMIT_BYTES = 12 * 2 ** 30;

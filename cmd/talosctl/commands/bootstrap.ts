@@ -6,7 +6,10 @@ import { command, type Session } from "../session.ts";
 /** The node answers when it has pulled the image, restored the data and started etcd. */
 const REPAIR = { timeoutMs: 30 * 60_000 };
 
-/** After /var was erased, the node has to pull the images of Kubernetes again. */
+/**
+ * How long to wait for Kubernetes. After /var was erased, the node has to pull the images of
+ * Kubernetes again.
+ */
 const KUBERNETES_MS = 15 * 60_000;
 
 export const bootstrapCommand = command({

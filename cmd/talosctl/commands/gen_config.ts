@@ -25,7 +25,10 @@ import { readPatches } from "../patches.ts";
 import { command, type Session } from "../session.ts";
 import { supportedVersion } from "./images.ts";
 
-/** `join` is the name of Talos 0.9 for `worker`. Scripts expect the one file or the other. */
+/**
+ * The values of `--output-types`. `join` is the name of Talos 0.9 for `worker`, and scripts expect
+ * the one file or the other.
+ */
 const OUTPUT_TYPES = ["init", "controlplane", "join", "worker", "talosconfig"];
 
 export const genConfigCommand = command({

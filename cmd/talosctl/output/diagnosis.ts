@@ -35,7 +35,7 @@ export interface Explanation extends Finding {
   readonly since?: string;
   readonly ageSeconds?: number;
   readonly consequences: readonly Finding[];
-  /** What has changed on the first node just before and can be related, the latest first. */
+  /** The recent changes on the first node that can be related to the problem, the latest first. */
   readonly changes: readonly { kind: string; description: string; secondsBefore: number }[];
 }
 

@@ -30,15 +30,21 @@ export interface NodeReport {
   readonly error?: string;
   /** Its release does not report problems. */
   readonly isOld?: boolean;
-  /** It has answered, and proved to be a control plane. Other answers have only what a worker knows. */
+  /**
+   * Whether the node has answered and proved to be a control plane. The answers of other nodes
+   * contain only what a worker knows.
+   */
   readonly isProven?: boolean;
   /** Whether the node claims to be a control plane, but has not proved it. */
   readonly hasFalseRole?: boolean;
-  /** It is proven, or it does not answer and a proven control plane lists it as one. */
+  /**
+   * Whether the node is a proven control plane, or is silent and listed as one by a proven control
+   * plane.
+   */
   readonly isControlPlane?: boolean;
   /** What Kubernetes tells about a node that has no answer of its own. */
   readonly absence?: { readonly code: ProblemCode; readonly detail: string };
-  /** What another node has found on the way to the API of this one, which does not answer. */
+  /** What another node has found when it probed the API of this node, which does not answer. */
   readonly probe?: { readonly from: string; readonly steps: readonly ProbeStep[] };
 }
 

@@ -122,7 +122,9 @@ export function commandLine({ executable, command, args }: ProcessInfo): string 
   return first !== "" && first === base ? args.replace(first, () => executable) : args;
 }
 
-/** Names and addresses come from the nodes, and must not become commands of a shell. */
+/**
+ * Quotes a word for a shell. Names and addresses come from the nodes, and must not become commands.
+ */
 export function shellWord(word: string): string {
   return /^[\w.:,/@=+-]+$/.test(word) ? word : `'${word.replaceAll("'", `'\\''`)}'`;
 }

@@ -176,7 +176,10 @@ function jsonValue(node: string, resource: Resource, event: string | undefined) 
 
 const jsonText: Encode = (...row) => `${JSON.stringify(jsonValue(...row), null, 4)}\n`;
 
-/** As in Talos 1.12, each result has its own line, and the spec of a configuration is its text. */
+/**
+ * Returns the encoder for a template. As in Talos 1.12, each result has its own line, and the spec
+ * of a configuration is its text.
+ */
 function templateText(template: string): Encode {
   const select = compileTemplate(template);
   return (node, resource, event) => {

@@ -105,7 +105,10 @@ export class NodeReport {
     }
   }
 
-  /** Only those of Kubernetes itself: applications log secrets that nothing here can recognize. */
+  /**
+   * Collects the logs of Kubernetes' own containers. Applications are left out, because they can
+   * log secrets that nothing here recognizes.
+   */
   async #containerLogs(): Promise<void> {
     const { containers, logs } = MachineService.method;
     const scope = containerScope(true);

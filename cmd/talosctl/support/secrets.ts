@@ -12,11 +12,11 @@ import { hideLogins } from "$lib/text/mod.ts";
 
 /** Minimum length of a secret to hide. Shorter values would match everywhere. */
 const MIN_LENGTH = 4;
-/** The same for variables and files, whose values are often plain words. */
+/** Minimum length of a secret from a variable or a file, whose values are often plain words. */
 const MIN_TEXT_LENGTH = 8;
 /** Messages cut long values, so a part of this length counts as an encoded secret. */
 const FRAGMENT_LENGTH = 12;
-/** Of longer files, only the words that look like secrets are searched in other encodings. */
+/** In longer files, only the words that look like secrets are searched for in other encodings. */
 const MAX_ENCODED_BYTES = 8_192;
 /** Matches fields whose text may contain a secret among other things. */
 const FREE_TEXT =

@@ -70,7 +70,10 @@ const mirror = documentKind("RegistryMirrorConfig", {
   draft.set([...REGISTRIES, "mirrors", name, "skipFallback"], skipFallback, "skipFallback");
 });
 
-/** The model uses a path as it is. In a document, it ends with `/v2` unless it is overridden. */
+/**
+ * Returns the URL of a mirror for the main document, which uses its path unchanged. In a further
+ * document, `/v2` is appended to the path unless `overridePath` is set.
+ */
 function mirrorUrl(url: string, overridePath: boolean): string {
   const base = url.replace(/\/$/, "");
   const hasPath = (URL.parse(base)?.pathname ?? "/") !== "/";

@@ -12,7 +12,9 @@ const CA_FIELDS = {
   acceptedCAs: texts,
 };
 
-/** The model has the block that signs and the accepted ones in one text. */
+/**
+ * Joins PEM blocks. The main document has the block that signs and the accepted ones in one text.
+ */
 function joinBlocks(...blocks: string[]): string {
   return blocks.map((block) => `${block.trimEnd()}\n`).join("");
 }
@@ -84,7 +86,9 @@ const serviceAccount: DocumentKind = {
   }],
 };
 
-/** etcd has the name of the key with each Secret, so a key must not get another name here. */
+/**
+ * The names of the encryption keys. etcd stores the name with each Secret, so they must not change.
+ */
 const KEY_NAMES = { aescbc: "key1", secretbox: "key2" } as const;
 const OWN_FILE = "or set encryption-provider-config in KubeAPIServerConfig.extraArgs";
 

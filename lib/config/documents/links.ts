@@ -110,7 +110,10 @@ function unusedName({ links, config }: Draft, name: string): string {
   throw new DocumentError(["name"], "another document has this name");
 }
 
-/** As in Talos 1.x, a card or bond that a document describes uses DHCP only if something asks for it. */
+/**
+ * Turns off DHCP as the default. As in Talos 1.x, a card or bond that a document describes uses
+ * DHCP only if something asks for it.
+ */
 function endDefaultDhcp(draft: Draft, path: Path): void {
   if (!path.includes("vlans")) draft.replace([...path, "dhcpByDefault"], false);
 }

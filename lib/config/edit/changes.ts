@@ -113,7 +113,10 @@ function isIgnored(name: string, { machine: { network } }: MachineConfig): boole
     !devices.some((device) => !device.ignore && canHaveMember(device, name));
 }
 
-/** Kernel arguments can create a bond, too, so any interface of an unknown kind can be one. */
+/**
+ * Returns whether an interface can have this member. Kernel arguments can create a bond, too, so
+ * any interface of an unknown kind can.
+ */
 function canHaveMember(device: Interfaces[number], name: string): boolean {
   const group = device.bond ?? device.bridge;
   if (group) return group.interfaces.includes(name);
@@ -172,7 +175,10 @@ function keysFault(current: MachineConfig, next: MachineConfig): string | undefi
       "remove the old ones afterwards";
 }
 
-/** The header of a volume has the settings of a key in the TPM, so these can change. */
+/**
+ * Returns whether two entries describe the same key. The settings of a TPM key may differ, because
+ * the header of the volume stores them.
+ */
 function isSameKey(a: EncryptionKey, b: EncryptionKey): boolean {
   const kind = keyKind(a);
   if (kind !== keyKind(b)) return false;

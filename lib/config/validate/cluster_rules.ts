@@ -173,7 +173,9 @@ function overlap(a: string, b: string): boolean {
 
 const COMPONENTS = ["apiServer", "controllerManager", "scheduler"] as const;
 
-/** The kubelet does not start a static pod with two volumes at the same mount path. */
+/**
+ * The volumes of a static pod have different mount paths. The kubelet would not start it otherwise.
+ */
 export const volumePaths: Rule = {
   level: "error",
   requirements: Object.fromEntries(

@@ -47,7 +47,10 @@ function* invalidValues({ machine }: MachineConfig): Generator<Violation> {
   }
 }
 
-/** Only a warning: a node that has such a file must not start without its firewall. */
+/**
+ * The firewall leaves the ports of the API and of WireGuard open. This is only a warning, because a
+ * node with such a configuration must not start without its firewall.
+ */
 export const firewallApi: Rule = {
   level: "warning",
   requirements: {

@@ -210,7 +210,10 @@ function checkController(entry: string): ReturnType<EntryCheck> {
   return { isObsolete: false, problem };
 }
 
-/** The API server no longer starts with an expression that matches a part of a host name. */
+/**
+ * Checks an allowed CORS origin. The API server no longer starts with an expression that matches a
+ * part of a host name.
+ */
 function checkOrigin(entry: string): ReturnType<EntryCheck> {
   if (/\^|\/\//.test(entry) && /[$:]/.test(entry)) return undefined;
   const problem = `${JSON.stringify(shorten(entry))} is ignored, because it matches a part of a ` +
@@ -273,7 +276,7 @@ function checkLabel(entry: string): ReturnType<EntryCheck> {
 /** API groups of Kubernetes 1.20 that no longer exist. */
 const REMOVED_GROUPS = ["auditregistration.k8s.io", "settings.k8s.io"];
 
-/** The API server does not start with groups and versions that it does not have. */
+/** Checks that an API group and version exist. The API server does not start otherwise. */
 function checkApiGroup(
   entry: string,
   { minor, apiVersions }: ProgramOptions,

@@ -159,7 +159,10 @@ export const policies: Rule = {
   },
 };
 
-/** The API server does not start if its file for authentication and a flag have the same subject. */
+/**
+ * The authentication file and the flags do not configure the same thing. The API server would not
+ * start otherwise.
+ */
 export const authentication: Rule = {
   level: "error",
   requirements: {},

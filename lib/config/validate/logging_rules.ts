@@ -1,6 +1,6 @@
 import type { Rule } from "../finding.ts";
 
-/** Each destination has a queue in the memory of PID 1. */
+/** Maximum number of destinations. Each destination has a queue in the memory of PID 1. */
 const MAX_DESTINATIONS = 8;
 
 export interface LogEndpoint {

@@ -3,7 +3,10 @@ import { APID_PORT, TRUSTD_PORT } from "$lib/paths/mod.ts";
 import { type Rule, violation } from "../finding.ts";
 import { kubePrismPort } from "../kubeprism.ts";
 
-/** If the metrics or KubePrism had one of these ports first, its program would not start. */
+/**
+ * The ports of the node's programs. If the metrics or KubePrism took one first, its program would
+ * not start.
+ */
 const USED_PORTS: Readonly<Record<string, readonly number[]>> = {
   apid: [APID_PORT],
   trustd: [TRUSTD_PORT],

@@ -113,7 +113,10 @@ function* vipViolations(
   yield { path: [...path, "vip", "ip"], message: `[networking.os.device.vip] ${fault}` };
 }
 
-/** A virtual IP is only on one machine at a time. The others need an address, too. */
+/**
+ * An interface with a virtual IP also has its own address, because only one machine at a time holds
+ * the virtual IP.
+ */
 export const vipAddresses: Rule = {
   level: "warning",
   requirements: {

@@ -2,7 +2,7 @@
 import { isStaticPodFile } from "$lib/paths/mod.ts";
 import type { Rule } from "../finding.ts";
 
-/** Short enough for the name of a file, together with a namespace. */
+/** Matches a valid pod name that is short enough for a file name, together with its namespace. */
 const NAME = /^[a-z0-9]([-a-z0-9.]{0,148}[a-z0-9])?$/;
 const NAMESPACE = /^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$/;
 const CONTROL_PLANE = ["kube-apiserver", "kube-controller-manager", "kube-scheduler"];

@@ -141,7 +141,10 @@ const SERVICE_SUBNET = format(
 const FOREIGN_INSTALLER =
   /^factory\.talos\.dev\/|(^|\/)(siderolabs|talos-systems|autonomy)\/installer\b/;
 
-/** Public installers of Talos are replaced. Copies and digests are the user's choice, and rejected. */
+/**
+ * The format of the installer image. The public installers of Talos are replaced by ours. Their
+ * copies and digests are the user's choice, and are rejected.
+ */
 const INSTALLER: Format = {
   requirement: `${IMAGE.requirement} Not a copy of an installer of Talos.`,
   check: (value, key) =>

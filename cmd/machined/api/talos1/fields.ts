@@ -71,7 +71,10 @@ export function mapping(value: Format = {}): Format<object> {
   return { wire: (all) => Object.entries(all).map((pair) => encode(entry, pair)) };
 }
 
-/** A name in YAML and a number in protobuf; specs may have either. Words count from 0. */
+/**
+ * Returns the format of an enumeration: a name in YAML and a number in protobuf. Specs may have
+ * either. If `names` is a string, its words are numbered from 0.
+ */
 export function enumeration(names: string | Fields): Format<string | number> {
   const numbers = typeof names === "string" ? numbered(0, names) : names;
   return {

@@ -23,7 +23,10 @@ async function smbios({ host, root }: TypeSources) {
   );
 }
 
-/** Every machine has processors and memory, so it must not answer with an empty list. */
+/**
+ * Returns hardware parts by their slot. It throws instead of returning an empty list, because every
+ * machine has processors and memory.
+ */
 function bySlot<T extends object>(parts: readonly T[], slot: (part: T) => string): Specs {
   if (parts.length === 0) {
     throw precondition(

@@ -36,7 +36,10 @@ import {
 
 const MOUNT = message(numbered(1, "destination type source options"));
 
-/** Talos 1.13 reads the flags from another field, in which each has a list of values. */
+/**
+ * Returns the field `extraArgs`. Talos 1.13 reads the flags from a second protobuf field, in which
+ * each flag has a list of values.
+ */
 function extraArgs(number: number, numberIn113: number): Fields {
   return { extraArgs: [[number, mapping()], [numberIn113, mapping(wrapped())]] };
 }
@@ -51,7 +54,10 @@ function podFields(volumes: number, resources: number): Fields {
 
 const POD_SECRETS = ["extraArgs", "environmentVariables", "config"];
 
-/** `upgrade-k8s` waits for a pod that has the version of this resource as an annotation. */
+/**
+ * Returns the resource type with the settings of a control plane component. `upgrade-k8s` waits for
+ * a pod that has the version of this resource as an annotation.
+ */
 function component<Id extends keyof ControlPlaneConfigs & `kube-${string}`>(
   id: Id,
   more: (spec: ControlPlaneConfigs[Id]) => object,

@@ -33,7 +33,10 @@ export interface View<Spec = unknown> {
   convert(spec: Spec, node: TypeSources, id: string): unknown;
 }
 
-/** If `lib/resources` has the same type, that provides the defaults, including the resources. */
+/**
+ * A resource type of Talos 1.x. If `lib/resources` has the same type, that one provides the
+ * defaults, including the resources.
+ */
 export interface Talos1Type {
   readonly type: string;
   /** Default: `runtime`. A view of another type must set it. */

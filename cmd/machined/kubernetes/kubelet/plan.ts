@@ -111,7 +111,10 @@ export function kubeletPlan(
   };
 }
 
-/** The flag would override the user's ID in the configuration file. */
+/**
+ * Returns the flag `provider-id`, unless the user has set an ID in the kubelet's configuration
+ * file, which the flag would override.
+ */
 function providerFlag({ machine }: MachineConfig, id: string | undefined) {
   return id && !machine.kubelet?.extraConfig?.providerID ? { "provider-id": id } : {};
 }
@@ -148,7 +151,10 @@ type ExtraMount = NonNullable<
   NonNullable<MachineConfig["machine"]["kubelet"]>["extraMounts"]
 >[number];
 
-/** runc treats the type "bind" as the name of a filesystem unless there is also an option "bind" or "rbind". */
+/**
+ * Converts an entry of `extraMounts`. runc treats the type "bind" as the name of a filesystem
+ * unless there is also an option "bind" or "rbind".
+ */
 function extraMount({ destination, source, type, options }: ExtraMount): ContainerMount {
   // As in /etc/fstab, one string can contain several options.
   const given = options.flatMap((text) => text.split(",")).filter((option) => option !== "");

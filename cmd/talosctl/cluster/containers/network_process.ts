@@ -40,7 +40,10 @@ export const UPDATE_FILE = "network.json";
 
 const DNS_PORT = 53;
 const WEB_PORTS = [80, 443];
-/** Metadata services have the credentials of the host: link-local, Azure, Alibaba and Oracle. */
+/**
+ * Matches the addresses of metadata services, which have the credentials of the host: link-local
+ * addresses, and those of Azure, Alibaba and Oracle.
+ */
 const METADATA = /^(169\.254\..*|168\.63\.129\.16|100\.100\.100\.200|192\.0\.0\.192)$/;
 
 /** Returns `host:port` of each URL with a port in these texts. */
