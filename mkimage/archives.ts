@@ -4,8 +4,8 @@ import { join } from "node:path";
 import { type Arch, HOST_ARCH } from "$lib/arch/mod.ts";
 import { retry } from "$lib/clock/mod.ts";
 import { concatBytes } from "$lib/codec/bytes.ts";
+import { exclusively } from "$lib/files/host_cache.ts";
 import { writeAtomically } from "$lib/files/mod.ts";
-import { exclusively } from "$lib/host_cache/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { hashFile } from "./files.ts";
 import {

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { UIDS } from "$lib/paths/mod.ts";
+import { UIDS } from "$lib/role/paths.ts";
 import { criContainerdConfig, etcFiles, systemContainerdConfig } from "./rootfs.ts";
 
 const FILES = etcFiles({ tag: "v1.2.3", sha: "abc", built: "1970-01-01T00:00:00Z" });

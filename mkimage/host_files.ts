@@ -1,7 +1,7 @@
 /** Paths that add-ons mount from the host, and programs that the kernel runs, as in Talos. */
 import { dirname, join, relative } from "node:path";
 import { concatBytes } from "$lib/codec/bytes.ts";
-import { LVM_CONFIG, NFS_CONFIG } from "$lib/paths/mod.ts";
+import { LVM_CONFIG, NFS_CONFIG } from "$lib/role/paths.ts";
 import type { Tree } from "./files.ts";
 import type { KernelModules } from "./module_set.ts";
 import { run } from "./tools.ts";

@@ -1,6 +1,6 @@
 import { dirname, join } from "node:path";
 import { type Arch, HOST_ARCH } from "$lib/arch/mod.ts";
-import { cacheDirectory } from "$lib/host_cache/mod.ts";
+import { cacheDirectory } from "$lib/files/host_cache.ts";
 
 export const ROOT = dirname(import.meta.dirname ?? ".");
 /** Directory for build results. */

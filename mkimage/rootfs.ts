@@ -2,8 +2,8 @@
 import { basename, dirname, join } from "node:path";
 import { IMAGES } from "$lib/config/mod.ts";
 import type { ModuleIndex } from "$lib/kmod/mod.ts";
-import { REGISTRY_HOSTS_DIRECTORY, UIDS } from "$lib/paths/mod.ts";
 import { NODE_FILES } from "$lib/role/mod.ts";
+import { REGISTRY_HOSTS_DIRECTORY, UIDS } from "$lib/role/paths.ts";
 import type { BuildStamp } from "$lib/version/mod.ts";
 import type { BuiltComponent } from "./components/build.ts";
 import {

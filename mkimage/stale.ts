@@ -1,6 +1,6 @@
 /** Whether the image is older than its sources, and locks for processes that build it. */
 import { basename, join } from "node:path";
-import { exclusively } from "$lib/host_cache/mod.ts";
+import { exclusively } from "$lib/files/host_cache.ts";
 import { sha256 } from "./files.ts";
 import { CACHE, ROOT } from "./paths.ts";
 

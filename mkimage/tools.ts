@@ -1,7 +1,7 @@
 /** Runs programs on this host: those that builds need, and the Go toolchain. */
 import { basename, delimiter, dirname, join } from "node:path";
 import { type Arch, HOST_ARCH } from "$lib/arch/mod.ts";
-import { exclusively } from "$lib/host_cache/mod.ts";
+import { exclusively } from "$lib/files/host_cache.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { makeWorkDirectory } from "./files.ts";
 import { CACHE } from "./paths.ts";

@@ -1,8 +1,8 @@
 import { parseArgs } from "node:util";
 import { type ApidSettings, readSettings } from "$lib/daemon/mod.ts";
 import { allInterfaces, type Identity } from "$lib/grpc/mod.ts";
-import { APID_PORT, SOCKETS } from "$lib/paths/mod.ts";
 import { revokePermissions } from "$lib/role/mod.ts";
+import { APID_PORT, SOCKETS } from "$lib/role/paths.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { BACKEND_SOCKETS, startRouter } from "./router.ts";
 import { type Apid, startApid, startMaintenance } from "./server.ts";

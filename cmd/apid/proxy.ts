@@ -23,7 +23,7 @@ import {
   requestLimit,
   type Status,
 } from "$lib/grpc/mod.ts";
-import { APID_PORT } from "$lib/paths/mod.ts";
+import { APID_PORT } from "$lib/role/paths.ts";
 import { ByteBudget, fanOut } from "./fan_out.ts";
 import { memberAddress } from "./member_address.ts";
 import type { Router } from "./router.ts";

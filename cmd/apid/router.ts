@@ -17,7 +17,7 @@ import {
   serveStreams,
   type Status,
 } from "$lib/grpc/mod.ts";
-import { SOCKETS } from "$lib/paths/mod.ts";
+import { SOCKETS } from "$lib/role/paths.ts";
 import { messageOf } from "$lib/text/mod.ts";
 
 export type BackendSockets = Readonly<Record<Backend, string>>;

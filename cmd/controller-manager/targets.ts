@@ -1,8 +1,8 @@
 /** Resolves the desired release of a pool: a fixed version or the newest one of a channel. */
 import { parseDurationMs } from "$lib/cli/mod.ts";
 import type { Clock } from "$lib/clock/mod.ts";
+import { readBounded, reasonOf } from "$lib/http/mod.ts";
 import type { Channel, Pool, PoolSpec } from "$lib/pool/mod.ts";
-import { readBounded, reasonOf } from "$lib/secure_http/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { compareReleases, parseRelease, type Release } from "$lib/version/mod.ts";
 import { formatTime } from "./progress.ts";

@@ -8,6 +8,7 @@ import { parseArgs } from "node:util";
 import { ARCHS, HOST_ARCH } from "$lib/arch/mod.ts";
 import { type Board, findBoard, firmwarePart } from "$lib/board/mod.ts";
 import { writeBootArea } from "$lib/bootloader/boot_area.ts";
+import { HEAD_BYTES } from "$lib/bootloader/efi.ts";
 import { GRUB_FILES, GRUB_SCRIPT, NO_COUNTERS } from "$lib/bootloader/grub_files.ts";
 import {
   applyPlan,
@@ -37,7 +38,6 @@ import {
   targetFault,
   writeGpt,
 } from "$lib/disk/mod.ts";
-import { HEAD_BYTES } from "$lib/efi/mod.ts";
 import { bootloaderName, INSTALLER, parseManifest } from "$lib/image/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 

@@ -5,13 +5,13 @@ import { kubePrismUrl } from "$lib/config/mod.ts";
 import { find } from "$lib/cosi/mod.ts";
 import { followFeed } from "$lib/daemon/mod.ts";
 import { withMutex } from "$lib/etcd/mod.ts";
-import { NETWORK_STATUS_SOCKET } from "$lib/paths/mod.ts";
 import {
   Endpoint,
   KUBERNETES_ENDPOINT,
   ProblemChecks,
   readNetworkStatus,
 } from "$lib/resources/mod.ts";
+import { NETWORK_STATUS_SOCKET } from "$lib/role/paths.ts";
 import { EventRing, Latest, ServiceManager, Wake } from "$lib/service/mod.ts";
 import { hideLogins } from "$lib/text/mod.ts";
 import { buildInfo } from "$lib/version/mod.ts";

@@ -11,8 +11,8 @@ import {
   serveHealthLine,
 } from "$lib/daemon/mod.ts";
 import { allInterfaces } from "$lib/grpc/mod.ts";
-import { SOCKETS } from "$lib/paths/mod.ts";
 import { revokePermissions } from "$lib/role/mod.ts";
+import { SOCKETS } from "$lib/role/paths.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { MetricsServer } from "./server.ts";
 

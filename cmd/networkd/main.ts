@@ -27,8 +27,8 @@ import {
   serveConnect,
   serveHealthLine,
 } from "$lib/daemon/mod.ts";
-import { NETWORK_STATUS_SOCKET, SOCKETS } from "$lib/paths/mod.ts";
 import type { NetworkStatus } from "$lib/resources/mod.ts";
+import { NETWORK_STATUS_SOCKET, SOCKETS } from "$lib/role/paths.ts";
 import { Health } from "$proto/health/health_pb.ts";
 import { NetworkService } from "$proto/network/network_pb.ts";
 import { messageOf } from "$lib/text/mod.ts";

@@ -20,7 +20,7 @@ import {
   serveHealthLine,
   type TimedSettings,
 } from "$lib/daemon/mod.ts";
-import { SOCKETS } from "$lib/paths/mod.ts";
+import { SOCKETS } from "$lib/role/paths.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { Health } from "$proto/health/health_pb.ts";
 import { TimeService } from "$proto/time/time_pb.ts";

@@ -3,7 +3,6 @@ import type { Socket } from "node:net";
 import { parseArgs } from "node:util";
 import { type Clock, systemClock } from "$lib/clock/mod.ts";
 import { readSettings, type TrustdSettings } from "$lib/daemon/mod.ts";
-import { TRUST_EXCHANGE, TRUSTD_PORT } from "$lib/paths/mod.ts";
 import { tlsKey } from "$lib/pki/mod.ts";
 import {
   acceptRequest,
@@ -19,6 +18,7 @@ import {
   serveStreams,
 } from "$lib/grpc/mod.ts";
 import { revokePermissions } from "$lib/role/mod.ts";
+import { TRUST_EXCHANGE, TRUSTD_PORT } from "$lib/role/paths.ts";
 import { limitedLog, messageOf } from "$lib/text/mod.ts";
 import { SecurityService } from "$proto/security/security_pb.ts";
 import { AccessControl } from "./access.ts";

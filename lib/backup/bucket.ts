@@ -4,7 +4,7 @@ import { createHash } from "node:crypto";
 import { AwsV4Signer } from "aws4fetch";
 import { retry, unlessAborted } from "$lib/clock/mod.ts";
 import type { BackupConfig } from "$lib/config/mod.ts";
-import { readBounded, reasonOf } from "$lib/secure_http/mod.ts";
+import { readBounded, reasonOf } from "$lib/http/mod.ts";
 import { printable } from "$lib/text/mod.ts";
 
 export type BucketAccess = BackupConfig["s3"] & { readonly sessionToken?: string | undefined };

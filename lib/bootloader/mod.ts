@@ -16,10 +16,10 @@
  */
 import { dirname, join } from "node:path/posix";
 import type { Arch } from "$lib/arch/mod.ts";
-import { findSection } from "$lib/efi/headers.ts";
 import { nodeFs } from "$lib/files/mod.ts";
 import { hideLogins, messageOf } from "$lib/text/mod.ts";
 import { BIOS_SECTOR_BYTES } from "./boot_area.ts";
+import { findSection } from "./efi_headers.ts";
 import { environment, scriptWords } from "./grub_files.ts";
 
 /** The two places for releases on a disk. */

@@ -1,7 +1,7 @@
 /** Translates settings of older releases, and of other tools, into those that this release uses. */
 import { X509Certificate } from "node:crypto";
-import { CONTAINERD_CONFIG, CONTAINERD_PARTS, plainPath } from "$lib/paths/mod.ts";
 import { keyMatches, splitCertificates } from "$lib/pki/mod.ts";
+import { CONTAINERD_CONFIG, CONTAINERD_PARTS, plainPath } from "$lib/role/paths.ts";
 import { hideLogin } from "$lib/text/mod.ts";
 import { isMapping } from "./edit/splice.ts";
 import { DOCKER_HUB_URL, mirrorUrl } from "./endpoint.ts";

@@ -1,6 +1,6 @@
 /** What the rules of `machine.network.firewall` mean. */
 import { type IpPrefix, isInNetwork, networkOf, parseCidr } from "$lib/codec/mod.ts";
-import { APID_PORT } from "$lib/paths/mod.ts";
+import { APID_PORT } from "$lib/role/paths.ts";
 import type { MachineSection } from "./schema/document.ts";
 
 /** A firewall that filters something. */

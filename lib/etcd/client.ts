@@ -6,7 +6,7 @@ import {
   SecureHttp,
   type SecureTarget,
   UnreachableError,
-} from "$lib/secure_http/mod.ts";
+} from "$lib/http/mod.ts";
 import { base64 } from "$lib/text/mod.ts";
 
 /** An error returned by etcd. `code` is its gRPC status. */

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { UnreachableError } from "$lib/secure_http/mod.ts";
+import { UnreachableError } from "$lib/http/mod.ts";
 import { EtcdClient, withMutex } from "./client.ts";
 
 const LOOPBACK = { hostname: "127.0.0.1", port: 0, onListen() {} };

@@ -5,7 +5,7 @@
  * @module
  */
 import { HOST_ARCH } from "$lib/arch/mod.ts";
-import { cacheDirectory } from "$lib/host_cache/mod.ts";
+import { cacheDirectory } from "$lib/files/host_cache.ts";
 import { createCa, issueServerLeaf, type PemPair, sans } from "$lib/pki/mod.ts";
 import { checkHealth, EtcdClient, EtcdError } from "./client.ts";
 import { addMember, promoteMember } from "./members.ts";

@@ -1,6 +1,6 @@
 /** Calls to the Kubernetes API. */
 import { hostAndPort } from "$lib/codec/ip.ts";
-import { type CallOptions, SecureHttp, type SecureTarget } from "$lib/secure_http/mod.ts";
+import { type CallOptions, SecureHttp, type SecureTarget } from "$lib/http/mod.ts";
 import {
   describeObject,
   groupPath,

@@ -1,4 +1,4 @@
-import { HttpError } from "$lib/secure_http/mod.ts";
+import { HttpError } from "$lib/http/mod.ts";
 
 export interface ObjectMeta {
   readonly name: string;

@@ -1,7 +1,7 @@
 /** Authenticode signatures, which firmware with Secure Boot requires. */
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import { join } from "node:path";
-import { peHeaders } from "$lib/efi/mod.ts";
+import { peHeaders } from "$lib/bootloader/efi.ts";
 import { ProgramError } from "../tools.ts";
 
 /** A key for Secure Boot and its certificate, both as PEM. */

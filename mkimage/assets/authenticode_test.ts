@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { generateKeyPairSync } from "node:crypto";
 import { join } from "node:path";
-import { HEAD_BYTES, signaturesIn, signersIn } from "$lib/efi/mod.ts";
+import { HEAD_BYTES, signaturesIn, signersIn } from "$lib/bootloader/efi.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { isOnPath, run } from "../tools.ts";
 import { efiProgram } from "../testing.ts";

@@ -2,8 +2,8 @@
 import { join } from "node:path";
 import { type Arch, findArch } from "$lib/arch/mod.ts";
 import type { Board } from "$lib/board/mod.ts";
+import { OPTIONAL, peHeaders, SECTION } from "$lib/bootloader/efi.ts";
 import { defaultArguments } from "$lib/cmdline/mod.ts";
-import { OPTIONAL, peHeaders, SECTION } from "$lib/efi/mod.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { bootloaderName, PXE_SCRIPT } from "$lib/image/mod.ts";
 import type { ImageManifest, PartSize } from "../image.ts";

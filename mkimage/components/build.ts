@@ -1,6 +1,6 @@
 import { basename, dirname, join } from "node:path";
 import { type Arch, HOST_ARCH } from "$lib/arch/mod.ts";
-import { exclusively } from "$lib/host_cache/mod.ts";
+import { exclusively } from "$lib/files/host_cache.ts";
 import { hashFile, makeWorkDirectory, sha256 } from "../files.ts";
 import { cRecipe, type GoModule, goRecipe, hostLicences, type Recipe } from "./recipe.ts";
 import { type BuildEvents, CompileProgress, weigh } from "./progress.ts";

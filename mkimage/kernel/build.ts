@@ -2,8 +2,8 @@
 import { existsSync } from "node:fs";
 import { availableParallelism } from "node:os";
 import { basename, dirname, join } from "node:path";
+import { exclusively } from "$lib/files/host_cache.ts";
 import { removeTree } from "$lib/files/mod.ts";
-import { exclusively } from "$lib/host_cache/mod.ts";
 import { DebianArchive, fetchLocked, type Input } from "../archives.ts";
 import { makeWorkDirectory, sha256, Tree } from "../files.ts";
 import { packageModules } from "../module_set.ts";

@@ -16,13 +16,13 @@ import {
 } from "$lib/containerd/mod.ts";
 import { IMAGES } from "$lib/config/mod.ts";
 import { filesystemBytes } from "$lib/disk/mod.ts";
+import { exclusively } from "$lib/files/host_cache.ts";
 import { exists, tempDir } from "$lib/files/mod.ts";
-import { exclusively } from "$lib/host_cache/mod.ts";
 import {
   CONTAINERD_NAMESPACES,
   CONTAINERD_SOCKETS,
   REGISTRY_HOSTS_DIRECTORY,
-} from "$lib/paths/mod.ts";
+} from "$lib/role/paths.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { areBuilt, buildComponents } from "../components/build.ts";
 import { chooseComponents } from "../components/catalog.ts";

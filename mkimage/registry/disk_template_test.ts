@@ -4,7 +4,7 @@ import { IMAGES } from "$lib/config/mod.ts";
 import { Containerd, createImageView, ensureImage } from "$lib/containerd/mod.ts";
 import { xfsLabel } from "$lib/disk/mod.ts";
 import { exists, type TempDir, tempDir } from "$lib/files/mod.ts";
-import { CONTAINERD_NAMESPACES, CONTAINERD_SOCKETS } from "$lib/paths/mod.ts";
+import { CONTAINERD_NAMESPACES, CONTAINERD_SOCKETS } from "$lib/role/paths.ts";
 import { areBuilt, buildComponents } from "../components/build.ts";
 import { chooseComponents } from "../components/catalog.ts";
 import { readLock } from "../lock.ts";

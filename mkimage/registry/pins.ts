@@ -1,8 +1,8 @@
 /** The digests that public images must have, whichever mirror serves them. */
 import { join } from "node:path";
 import { type Arch, HOST_ARCH } from "$lib/arch/mod.ts";
+import { exclusively } from "$lib/files/host_cache.ts";
 import { writeAtomically } from "$lib/files/mod.ts";
-import { exclusively } from "$lib/host_cache/mod.ts";
 import { ROOT } from "../paths.ts";
 
 /** By the name of an image: the digest of its tag and, if known, that of its manifest for amd64. */

@@ -2,8 +2,8 @@
 import { createHash } from "node:crypto";
 import { dirname, join } from "node:path";
 import { type Arch, HOST_ARCH } from "$lib/arch/mod.ts";
+import { exclusively } from "$lib/files/host_cache.ts";
 import { exists } from "$lib/files/mod.ts";
-import { exclusively } from "$lib/host_cache/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { IMAGE_PREFIX } from "$lib/version/mod.ts";
 import { type DownloadTimes, PermanentError, statusError, withRetries } from "../archives.ts";

@@ -1,7 +1,7 @@
 /** The registry on this host: its process, its certificate, and the settings with which nodes use it. */
 import { join } from "node:path";
 import { pollUntil } from "$lib/clock/mod.ts";
-import { exclusively } from "$lib/host_cache/mod.ts";
+import { exclusively } from "$lib/files/host_cache.ts";
 import { createCa, hoursMs, inspectCertificate, issueServerLeaf, sans } from "$lib/pki/mod.ts";
 import { freePort } from "$lib/ports/mod.ts";
 import { endProcess, startedAt } from "$lib/process/mod.ts";

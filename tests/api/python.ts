@@ -2,8 +2,8 @@ import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
+import { cacheDirectory, exclusively } from "$lib/files/host_cache.ts";
 import { exists } from "$lib/files/mod.ts";
-import { cacheDirectory, exclusively } from "$lib/host_cache/mod.ts";
 
 /** Result of the Python client for one case. */
 interface CaseResult {

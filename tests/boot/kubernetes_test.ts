@@ -4,12 +4,12 @@
  */
 import assert from "node:assert/strict";
 import { KUBERNETES_VERSION } from "$lib/config/mod.ts";
-import { accessOf } from "$lib/kubeconfig/mod.ts";
 import { tlsKey } from "$lib/pki/mod.ts";
 import { tlsTransport } from "$lib/grpc/mod.ts";
 import { ContainerDriver } from "$proto/common/common_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { createClient } from "@connectrpc/connect";
+import { accessOf } from "$lib/kube/kubeconfig.ts";
 import { splitImageName } from "../../mkimage/oci/image.ts";
 import { RegistryClient } from "../../mkimage/registry/client.ts";
 import type { Needs } from "../support/boot_test_case.ts";

@@ -5,8 +5,8 @@ import {
   type MachineConfig,
   type SecretsBundle,
 } from "$lib/config/mod.ts";
-import { REGISTRY_HOSTS_DIRECTORY } from "$lib/paths/mod.ts";
 import { inspectCertificate, publicParts } from "$lib/pki/mod.ts";
+import { REGISTRY_HOSTS_DIRECTORY } from "$lib/role/paths.ts";
 import { laterRows } from "./live_kubernetes_fields.ts";
 import {
   get,

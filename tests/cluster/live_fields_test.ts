@@ -13,9 +13,9 @@ import {
   type SecretsBundle,
 } from "$lib/config/mod.ts";
 import { tlsTransport } from "$lib/grpc/mod.ts";
-import { APID_PORT, TRUSTD_PORT } from "$lib/paths/mod.ts";
 import { tlsKey } from "$lib/pki/mod.ts";
 import type { ControlPlaneConfigs } from "$lib/resources/mod.ts";
+import { APID_PORT, TRUSTD_PORT } from "$lib/role/paths.ts";
 import { addContext, contextOf, Talosconfig } from "$lib/talosconfig/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { askTrustd } from "../../cmd/machined/identity/certificate.ts";

@@ -1,6 +1,6 @@
 /** Runs rounds of faults on a cluster of containers while clients write to Kubernetes. */
 import { join } from "node:path";
-import { accessOf } from "$lib/kubeconfig/mod.ts";
+import { accessOf } from "$lib/kube/kubeconfig.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { run } from "../../mkimage/tools.ts";
 import { say } from "../support/served_images.ts";

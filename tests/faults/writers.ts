@@ -1,7 +1,7 @@
 /** Clients that create ConfigMaps all the time, one for the API server of each control plane. */
 import { systemClock } from "$lib/clock/mod.ts";
+import type { KubeAccess } from "$lib/kube/kubeconfig.ts";
 import { KubeClient, pages } from "$lib/kube/mod.ts";
-import type { KubeAccess } from "$lib/kubeconfig/mod.ts";
 import type { NodeState } from "../../cmd/talosctl/cluster/state.ts";
 import { eventually } from "../cluster/containers.ts";
 import { lossFault, orderFault, type Write } from "./history.ts";

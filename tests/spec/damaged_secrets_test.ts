@@ -11,7 +11,7 @@ import {
   parseConfig,
   validateConfig,
 } from "$lib/config/mod.ts";
-import { accessOf } from "$lib/kubeconfig/mod.ts";
+import { accessOf } from "$lib/kube/kubeconfig.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { parseManifest } from "../../cmd/machined/kubernetes/manifests/parse.ts";
 import { CONDA_BIN, condaProgram, installCondaTools } from "../../mkimage/conda.ts";

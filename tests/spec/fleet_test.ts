@@ -7,6 +7,7 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { freePort, testsWith } from "$lib/etcd/testing.ts";
+import { SecureHttp } from "$lib/http/mod.ts";
 import { Election, hasReason, KubeClient, KubeError, TYPES } from "$lib/kube/mod.ts";
 import { tlsKey } from "$lib/pki/mod.ts";
 import {
@@ -19,7 +20,6 @@ import {
   type PoolStatus,
   RETRY_ANNOTATION,
 } from "$lib/pool/mod.ts";
-import { SecureHttp } from "$lib/secure_http/mod.ts";
 import { buildInfo } from "$lib/version/mod.ts";
 import { RealControlPlane } from "../../cmd/machined/kubernetes/testing.ts";
 import { encodeKubeconfig } from "../../cmd/machined/kubernetes/pki.ts";

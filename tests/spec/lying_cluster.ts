@@ -4,9 +4,9 @@ import { type DescMethod, type DescService, toBinary } from "@bufbuild/protobuf"
 import { Code, ConnectError, type HandlerContext } from "@connectrpc/connect";
 import { createSecrets, encodeSecrets, KUBERNETES_VERSION } from "$lib/config/mod.ts";
 import { CONTROL_PLANE_ORGANIZATIONS, type Routes, serveUnix } from "$lib/grpc/mod.ts";
-import { APID_PORT } from "$lib/paths/mod.ts";
 import { hoursMs, issueClientLeaf, issueServerLeaf, sans, tlsKey } from "$lib/pki/mod.ts";
 import { MachineStatus } from "$lib/resources/mod.ts";
+import { APID_PORT } from "$lib/role/paths.ts";
 import { ClusterService } from "$proto/cluster/cluster_pb.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import { EtcdState, InspectService } from "$proto/inspect/inspect_pb.ts";

@@ -43,9 +43,9 @@ import {
   serviceState,
 } from "$lib/health/mod.ts";
 import { type KubeClient, kubeUrl } from "$lib/kube/mod.ts";
-import { SOCKETS } from "$lib/paths/mod.ts";
 import { hoursMs, issueLeaf, NO_SANS } from "$lib/pki/mod.ts";
 import { ROOT_K8S, type RootKubernetesSpec, RootSecrets } from "$lib/resources/mod.ts";
+import { SOCKETS } from "$lib/role/paths.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { ClusterInfo, ClusterService, HealthCheckRequest } from "$proto/cluster/cluster_pb.ts";
 import type { Metadata } from "$proto/common/common_pb.ts";

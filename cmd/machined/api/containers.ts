@@ -1,5 +1,5 @@
 import { Code, ConnectError } from "@connectrpc/connect";
-import { CONTAINERD_NAMESPACES } from "$lib/paths/mod.ts";
+import { CONTAINERD_NAMESPACES } from "$lib/role/paths.ts";
 import { ContainerDriver } from "$proto/common/common_pb.ts";
 import type { ContainerEntry, ContainersDeps, Usage } from "../containers/inventory.ts";
 import type { MachineApi } from "./handlers.ts";

@@ -1,6 +1,6 @@
 /** `Logs` and `Dmesg`. */
 import { Code, ConnectError } from "@connectrpc/connect";
-import { parseBootLogId } from "$lib/paths/mod.ts";
+import { parseBootLogId } from "$lib/role/paths.ts";
 import type { LogStore } from "$lib/service/mod.ts";
 import { type ContainersDeps, readLogFile } from "../containers/inventory.ts";
 import type { BootLogs } from "../disk/boot_logs.ts";

@@ -7,8 +7,8 @@ import { Echo } from "$ffi/icmp.ts";
 import { SyscallError } from "$ffi/libc.ts";
 import { type AccessRole, roleFault } from "$lib/access/mod.ts";
 import { pollUntil, unlessAborted } from "$lib/clock/mod.ts";
-import { proxyFor } from "$lib/proxy/mod.ts";
-import { reasonOf, type UnreachableCause, UnreachableError } from "$lib/secure_http/mod.ts";
+import { reasonOf, type UnreachableCause, UnreachableError } from "$lib/http/mod.ts";
+import { proxyFor } from "$lib/http/proxy.ts";
 import { hideLogins } from "$lib/text/mod.ts";
 import { type Environment, outsideClient } from "../settings/environment.ts";
 

@@ -15,8 +15,8 @@ import {
   nodeAddress,
 } from "$lib/health/mod.ts";
 import { TYPES } from "$lib/kube/mod.ts";
-import { APID_PORT } from "$lib/paths/mod.ts";
 import { ConfigChange, currentProblems, NODE_UPGRADE, UpgradeStatus } from "$lib/resources/mod.ts";
+import { APID_PORT } from "$lib/role/paths.ts";
 import { hideLogins } from "$lib/text/mod.ts";
 import { buildInfo } from "$lib/version/mod.ts";
 import {

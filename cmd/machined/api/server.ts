@@ -13,7 +13,7 @@ import {
   serveUnix,
   type UnixOptions,
 } from "$lib/grpc/mod.ts";
-import { SOCKETS, UIDS } from "$lib/paths/mod.ts";
+import { SOCKETS, UIDS } from "$lib/role/paths.ts";
 import type { Service } from "$lib/service/mod.ts";
 import { buildInfo } from "$lib/version/mod.ts";
 import { ClusterService } from "$proto/cluster/cluster_pb.ts";

@@ -7,7 +7,7 @@ import { type Clock, retry } from "$lib/clock/mod.ts";
 import { MAX_CONFIG_BYTES } from "$lib/config/mod.ts";
 import { VOLUME_HEAD_BYTES, type VolumeLabel, volumeLabel } from "$lib/disk/mod.ts";
 import { exists } from "$lib/files/mod.ts";
-import { reasonOf } from "$lib/secure_http/mod.ts";
+import { reasonOf } from "$lib/http/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
 import { readSome } from "../init/files.ts";
 import type { KernelModules } from "../init/modules.ts";

@@ -21,7 +21,7 @@ import {
   CONTAINERD_SOCKETS,
   CRI_DIRECTORIES,
   REGISTRY_HOSTS_DIRECTORY,
-} from "$lib/paths/mod.ts";
+} from "$lib/role/paths.ts";
 import {
   type LogStore,
   type ProcessLauncher,

@@ -6,7 +6,7 @@ import { dirname } from "node:path/posix";
 import { kill } from "$ffi/process.ts";
 import { type Clock, systemClock } from "$lib/clock/mod.ts";
 import type { Containerd, Cri } from "$lib/containerd/mod.ts";
-import { CONTAINERD_NAMESPACES } from "$lib/paths/mod.ts";
+import { CONTAINERD_NAMESPACES } from "$lib/role/paths.ts";
 import { Status } from "$proto/containerd/task/task_pb.ts";
 import { type Container, ContainerState, PodSandboxState } from "$proto/runtime/runtime_pb.ts";
 import type { Containers } from "./containers.ts";

@@ -1,7 +1,7 @@
 /** The setting `machine.registries`. */
 import { dirname } from "node:path/posix";
 import { type Registries, registryHosts } from "$lib/containerd/mod.ts";
-import { REGISTRY_HOSTS_DIRECTORY } from "$lib/paths/mod.ts";
+import { REGISTRY_HOSTS_DIRECTORY } from "$lib/role/paths.ts";
 import type { Setting } from "../settings/setting.ts";
 
 /** Writes the files that both containerd instances read at each pull. */

@@ -8,7 +8,7 @@ import { join } from "node:path/posix";
 import { systemClock, unlessAborted, withTimeLimit } from "$lib/clock/mod.ts";
 import type { Controller } from "$lib/cosi/mod.ts";
 import { exists, ignoreAbsent, readIfPresent } from "$lib/files/mod.ts";
-import { bootLogId, KERNEL_LOG } from "$lib/paths/mod.ts";
+import { bootLogId, KERNEL_LOG } from "$lib/role/paths.ts";
 import { LogBuffer, type LogStore } from "$lib/service/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
 import type { StateVolume } from "../config/state_volume.ts";

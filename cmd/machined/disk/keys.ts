@@ -1,5 +1,6 @@
 /** The passphrases of encrypted volumes: from the configuration, the machine's UUID or its TPM. */
 import { isDeepStrictEqual } from "node:util";
+import { SECURE_BOOT } from "$lib/bootloader/efi.ts";
 import { readEfiVariable } from "$ffi/efi_variable.ts";
 import {
   encryptedVolumes,
@@ -10,7 +11,6 @@ import {
   type MachineSection,
 } from "$lib/config/mod.ts";
 import { weak } from "$lib/cosi/mod.ts";
-import { SECURE_BOOT } from "$lib/efi/mod.ts";
 import type { Header, Key } from "$lib/luks/mod.ts";
 import { isPlaceholderUuid } from "$lib/platform/mod.ts";
 import type { Problem } from "$lib/problems/mod.ts";

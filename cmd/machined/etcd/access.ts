@@ -11,8 +11,8 @@ import {
   type EtcdTarget,
   memberStatus,
 } from "$lib/etcd/mod.ts";
+import type { SecureTarget } from "$lib/http/mod.ts";
 import { type KubeCall, KubeClient, KubeError, TYPES } from "$lib/kube/mod.ts";
-import { TRUSTD_PORT } from "$lib/paths/mod.ts";
 import { decodePem, encodePem, type PemPair } from "$lib/pki/mod.ts";
 import {
   ETCD_SECRETS,
@@ -27,8 +27,8 @@ import {
   type RootKubernetesSpec,
   RootSecrets,
 } from "$lib/resources/mod.ts";
-import type { SecureTarget } from "$lib/secure_http/mod.ts";
 import type { Problem } from "$lib/problems/mod.ts";
+import { TRUSTD_PORT } from "$lib/role/paths.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { StateVolume } from "../config/state_volume.ts";
 import { ClusterRecord } from "./cluster_record.ts";

@@ -11,9 +11,9 @@ import {
 } from "$lib/etcd/mod.ts";
 import { componentProgram, testsWith } from "$lib/etcd/testing.ts";
 import { tempDir } from "$lib/files/mod.ts";
+import { UnreachableError } from "$lib/http/mod.ts";
 import { KubeError } from "$lib/kube/mod.ts";
 import { createCa, issueServerLeaf, sans } from "$lib/pki/mod.ts";
-import { UnreachableError } from "$lib/secure_http/mod.ts";
 import { testVolume } from "../config/testing.ts";
 import {
   clientUrl,

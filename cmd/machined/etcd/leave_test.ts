@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { shortenSleeps } from "$lib/clock/testing.ts";
 import { type EtcdClient, EtcdError } from "$lib/etcd/mod.ts";
 import { tempDir } from "$lib/files/mod.ts";
-import { UnreachableError } from "$lib/secure_http/mod.ts";
+import { UnreachableError } from "$lib/http/mod.ts";
 import { LogStore } from "$lib/service/mod.ts";
 import { DataDirectory } from "./data.ts";
 import { etcdService, type EtcdServiceDeps } from "./service.ts";

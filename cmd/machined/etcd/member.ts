@@ -17,8 +17,8 @@ import {
   removeMember,
   updateMember,
 } from "$lib/etcd/mod.ts";
+import { UnreachableError } from "$lib/http/mod.ts";
 import { type Problem, type ProblemCode, ProblemError, problemText } from "$lib/problems/mod.ts";
-import { UnreachableError } from "$lib/secure_http/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { UNNAMED } from "../identity/names.ts";
 import { etcdAddresses, type EtcdSubnets } from "../identity/subnets.ts";

@@ -15,7 +15,7 @@ import {
   removeMember,
   withMutex,
 } from "$lib/etcd/mod.ts";
-import { UnreachableError } from "$lib/secure_http/mod.ts";
+import { UnreachableError } from "$lib/http/mod.ts";
 import type { EventRing } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { ServiceStateEvent_Action, ServiceStateEventSchema } from "$proto/machine/machine_pb.ts";

@@ -1,7 +1,6 @@
 /** The settings of trustd: its certificate, the machine CA, the token and the reserved names. */
 import type { MachineConfig } from "$lib/config/mod.ts";
 import type { ReservedNames, TrustdSettings } from "$lib/daemon/mod.ts";
-import { TRUSTD_PORT } from "$lib/paths/mod.ts";
 import {
   createKey,
   inspectCertificate,
@@ -13,6 +12,7 @@ import {
   type UsePeriod,
   usePeriod,
 } from "$lib/pki/mod.ts";
+import { TRUSTD_PORT } from "$lib/role/paths.ts";
 import { Latest } from "$lib/service/mod.ts";
 import { apiServerIps, clusterNetwork } from "../config/cluster_network.ts";
 import type { StateFile, StateFileName, StateVolume } from "../config/state_volume.ts";

@@ -2,6 +2,7 @@
 import { aborted, type Clock, systemClock } from "$lib/clock/mod.ts";
 import type { MachineConfig } from "$lib/config/mod.ts";
 import { type Controller, type ControllerRuntime, type Pass, shared, weak } from "$lib/cosi/mod.ts";
+import type { SecureTarget } from "$lib/http/mod.ts";
 import {
   Election,
   type KubeCall,
@@ -25,7 +26,6 @@ import {
   type RootKubernetesSpec,
   RootSecrets,
 } from "$lib/resources/mod.ts";
-import type { SecureTarget } from "$lib/secure_http/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { MachineConfigResource } from "../config/store.ts";
 import { apiServersOf, kubeTarget, localApiUrl } from "../etcd/access.ts";

@@ -4,8 +4,8 @@ import { createHash } from "node:crypto";
 import { CLIENT_ROLES } from "$lib/access/mod.ts";
 import { createClientIdentity } from "$lib/config/mod.ts";
 import type { KubeObject, ResourceType } from "$lib/kube/mod.ts";
-import { APID_PORT } from "$lib/paths/mod.ts";
 import { hoursMs, type PemPair } from "$lib/pki/mod.ts";
+import { APID_PORT } from "$lib/role/paths.ts";
 import { addContext, contextOf, Talosconfig } from "$lib/talosconfig/mod.ts";
 import { API_SERVICE_HOST } from "../identity/names.ts";
 

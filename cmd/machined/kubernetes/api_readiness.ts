@@ -2,6 +2,7 @@
 import * as https from "node:https";
 import { get, type StateReader } from "$lib/cosi/mod.ts";
 import { listMembers, memberStatus } from "$lib/etcd/mod.ts";
+import type { SecureTarget } from "$lib/http/mod.ts";
 import { KubeClient, KubeConnection } from "$lib/kube/mod.ts";
 import { tlsKey } from "$lib/pki/mod.ts";
 import {
@@ -13,7 +14,6 @@ import {
   type RootKubernetesSpec,
   RootSecrets,
 } from "$lib/resources/mod.ts";
-import type { SecureTarget } from "$lib/secure_http/mod.ts";
 import { type EtcdAccess, kubeTarget, localApiUrl } from "../etcd/access.ts";
 
 /** Time for an API server to report that it is ready. */

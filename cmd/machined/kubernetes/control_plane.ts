@@ -11,8 +11,8 @@ import {
   weak,
 } from "$lib/cosi/mod.ts";
 import { type EtcdCall, EtcdClient, readKey, untilChanged, writeKey } from "$lib/etcd/mod.ts";
+import type { SecureTarget } from "$lib/http/mod.ts";
 import { KubeClient, KubeConnection } from "$lib/kube/mod.ts";
-import { STATIC_PODS_DIR } from "$lib/paths/mod.ts";
 import {
   type ApiServerConfig,
   type ControllerManagerConfig,
@@ -33,7 +33,7 @@ import {
   STATIC_POD_SECRETS,
   StaticPod,
 } from "$lib/resources/mod.ts";
-import type { SecureTarget } from "$lib/secure_http/mod.ts";
+import { STATIC_PODS_DIR } from "$lib/role/paths.ts";
 import type { Latest } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { type Environment, outsideClient } from "../settings/environment.ts";

@@ -5,6 +5,7 @@ import { TestEtcd, testsWith } from "$lib/etcd/testing.ts";
 import { MemoryState } from "$lib/cosi/mod.ts";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { deleteKey, readKey, recordRestore, writeKey } from "$lib/etcd/mod.ts";
+import { SecureHttp } from "$lib/http/mod.ts";
 import {
   hasReason,
   KubeClient,
@@ -23,7 +24,6 @@ import {
   RootSecrets,
 } from "$lib/resources/mod.ts";
 import { createCsr, createKey, issueClientLeaf, NO_SANS, verifyCertificate } from "$lib/pki/mod.ts";
-import { SecureHttp } from "$lib/secure_http/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { putControlPlane, testSecrets } from "../testing.ts";
 import { EtcdAccess } from "../etcd/access.ts";

@@ -1,7 +1,7 @@
 /** Evicts the pods of a node in the order of their priorities, within their disruption budgets. */
 import { systemClock } from "$lib/clock/mod.ts";
+import { HttpError } from "$lib/http/mod.ts";
 import { hasReason, type KubeClient, KubeError, type KubeObject, TYPES } from "$lib/kube/mod.ts";
-import { HttpError } from "$lib/secure_http/mod.ts";
 import { logChanges } from "$lib/text/mod.ts";
 import { listPods, MIRROR, priorityOf } from "./pod_specs.ts";
 

@@ -1,6 +1,7 @@
 /** Learns the addresses of the API servers from Kubernetes. */
 import { hostAndPort } from "$lib/codec/ip.ts";
 import { type Controller, type ControllerRuntime, exclusive, weak } from "$lib/cosi/mod.ts";
+import type { SecureTarget } from "$lib/http/mod.ts";
 import {
   Endpoint,
   K8S_CERTS,
@@ -13,7 +14,6 @@ import {
   RootSecrets,
   Service,
 } from "$lib/resources/mod.ts";
-import type { SecureTarget } from "$lib/secure_http/mod.ts";
 import { type ApiServer, kubeTarget } from "../etcd/access.ts";
 import type { ControlPlaneNames } from "../identity/trust.ts";
 

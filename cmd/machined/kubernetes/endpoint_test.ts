@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
+import type { SecureTarget } from "$lib/http/mod.ts";
 import {
   Endpoint,
   KUBERNETES_ENDPOINT,
@@ -7,7 +8,6 @@ import {
   MachineType,
   Service,
 } from "$lib/resources/mod.ts";
-import type { SecureTarget } from "$lib/secure_http/mod.ts";
 import { FakeClock } from "$lib/service/testing.ts";
 import { putControlPlane } from "../testing.ts";
 import { KUBELET_KUBECONFIG, kubeletTarget } from "../etcd/access.ts";

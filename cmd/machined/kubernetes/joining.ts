@@ -2,16 +2,16 @@
 import { isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
 import { weak } from "$lib/cosi/mod.ts";
 import type { KubeNode } from "$lib/health/mod.ts";
-import { KubeConnection } from "$lib/kube/mod.ts";
-import type { Problem, ProblemCode } from "$lib/problems/mod.ts";
-import { ACTIVE_CONFIG, type ProblemCheck, Service, StaticPod } from "$lib/resources/mod.ts";
 import {
   HttpError,
   SecureHttp,
   type SecureTarget,
   type UnreachableCause,
   UnreachableError,
-} from "$lib/secure_http/mod.ts";
+} from "$lib/http/mod.ts";
+import { KubeConnection } from "$lib/kube/mod.ts";
+import type { Problem, ProblemCode } from "$lib/problems/mod.ts";
+import { ACTIVE_CONFIG, type ProblemCheck, Service, StaticPod } from "$lib/resources/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { MachineConfigResource } from "../config/store.ts";
 import { rejoinRemedy } from "./approval_rules.ts";

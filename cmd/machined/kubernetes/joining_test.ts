@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { freePort } from "$lib/etcd/testing.ts";
+import { SecureHttp } from "$lib/http/mod.ts";
 import { createCa, hoursMs, issueServerLeaf, type PemPair, sans, tlsKey } from "$lib/pki/mod.ts";
 import { type Problem, problemId, problemRemedy } from "$lib/problems/mod.ts";
 import {
@@ -12,7 +13,6 @@ import {
   StaticPod,
 } from "$lib/resources/mod.ts";
 import { putControlPlane, testConfig } from "../testing.ts";
-import { SecureHttp } from "$lib/secure_http/mod.ts";
 import { joiningCheck, joiningProblems } from "./joining.ts";
 import { withFlag } from "./kubelet/service.ts";
 import { MachineConfigResource } from "../config/store.ts";

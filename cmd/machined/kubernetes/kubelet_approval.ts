@@ -4,6 +4,7 @@
  */
 import { type Clock, systemClock } from "$lib/clock/mod.ts";
 import { type Controller, type ControllerRuntime, weak } from "$lib/cosi/mod.ts";
+import type { SecureTarget } from "$lib/http/mod.ts";
 import {
   hasReason,
   type KubeCall,
@@ -26,7 +27,6 @@ import {
   Service,
 } from "$lib/resources/mod.ts";
 import { limitedLog, messageOf } from "$lib/text/mod.ts";
-import type { SecureTarget } from "$lib/secure_http/mod.ts";
 import { kubeTarget, localApiUrl } from "../etcd/access.ts";
 import {
   addressesOf,

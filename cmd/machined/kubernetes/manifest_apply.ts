@@ -10,6 +10,7 @@ import {
   weak,
 } from "$lib/cosi/mod.ts";
 import { EtcdClient, type EtcdTarget, withMutex } from "$lib/etcd/mod.ts";
+import { reasonOf, type SecureTarget } from "$lib/http/mod.ts";
 import {
   conflictingFields,
   describeObject,
@@ -43,7 +44,6 @@ import {
   StaticPod,
   type SystemManifestsConfig,
 } from "$lib/resources/mod.ts";
-import { reasonOf, type SecureTarget } from "$lib/secure_http/mod.ts";
 import { hideLogin, messageOf } from "$lib/text/mod.ts";
 import { etcdTarget, kubeTarget, localApiUrl } from "../etcd/access.ts";
 import { applyOrder, currentObject, systemManifests } from "./manifests/cluster.ts";

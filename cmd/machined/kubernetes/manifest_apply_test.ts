@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { systemClock } from "$lib/clock/mod.ts";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
+import { HttpError } from "$lib/http/mod.ts";
 import { KubeError, type KubeObject } from "$lib/kube/mod.ts";
 import { problemIn } from "$lib/problems/mod.ts";
 import {
@@ -13,7 +14,6 @@ import {
   ManifestStatus,
   StaticPod,
 } from "$lib/resources/mod.ts";
-import { HttpError } from "$lib/secure_http/mod.ts";
 import { FakeClock } from "$lib/service/testing.ts";
 import { putControlPlane, testSecrets } from "../testing.ts";
 import { applyObjects, ManifestApplyController, UserManifest } from "./manifest_apply.ts";

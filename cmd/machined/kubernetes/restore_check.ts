@@ -4,9 +4,9 @@
  */
 import { isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
 import { weak } from "$lib/cosi/mod.ts";
+import { HttpError, SecureHttp } from "$lib/http/mod.ts";
 import { type KubeClient, KubeError, TYPES } from "$lib/kube/mod.ts";
 import { ACTIVE_CONFIG, type ProblemCheck, Service } from "$lib/resources/mod.ts";
-import { HttpError, SecureHttp } from "$lib/secure_http/mod.ts";
 import type { ServiceManager } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { localApiPort } from "../config/cluster_network.ts";

@@ -6,9 +6,9 @@
  */
 import type { EtcdClient } from "$lib/etcd/mod.ts";
 import { componentProgram, freePort, type RunningMember, TestEtcd } from "$lib/etcd/testing.ts";
+import type { SecureTarget } from "$lib/http/mod.ts";
 import { KubeClient } from "$lib/kube/mod.ts";
 import type { ControlPlaneConfigs } from "$lib/resources/mod.ts";
-import type { SecureTarget } from "$lib/secure_http/mod.ts";
 import { testConfig, testSecrets } from "../testing.ts";
 import { kubeTarget, localApiUrl } from "../etcd/access.ts";
 import { replaceFiles } from "../init/files.ts";

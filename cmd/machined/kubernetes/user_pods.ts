@@ -1,6 +1,6 @@
 /** The user's static pods: `machine.pods`, and `machine.files` in the kubelet's directory. */
 import { basename } from "node:path/posix";
-import { isStaticPodFile, STATIC_PODS_DIR } from "$lib/paths/mod.ts";
+import { isStaticPodFile, STATIC_PODS_DIR } from "$lib/role/paths.ts";
 import type { Setting } from "../settings/setting.ts";
 import { asOneEntry } from "../settings/user_files.ts";
 import { replaceFiles } from "../init/files.ts";

@@ -3,7 +3,6 @@ import { systemClock } from "$lib/clock/mod.ts";
 import type { MachineConfig } from "$lib/config/mod.ts";
 import { type Controller, type Pass, weak } from "$lib/cosi/mod.ts";
 import type { MetricsdSettings } from "$lib/daemon/mod.ts";
-import { SOCKETS } from "$lib/paths/mod.ts";
 import {
   ACTIVE_CONFIG,
   currentProblems,
@@ -16,6 +15,7 @@ import {
   Service as ServiceResource,
   UpgradeStatus,
 } from "$lib/resources/mod.ts";
+import { SOCKETS } from "$lib/role/paths.ts";
 import { Latest, type Service, type ServiceManager, SkipService } from "$lib/service/mod.ts";
 import type { Setting } from "../settings/setting.ts";
 import { MachineConfigResource } from "../config/store.ts";

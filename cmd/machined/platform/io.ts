@@ -7,6 +7,7 @@ import { unlessAborted } from "$lib/clock/mod.ts";
 import type { KernelCmdline } from "$lib/cmdline/mod.ts";
 import { MAX_CONFIG_BYTES } from "$lib/config/mod.ts";
 import { ignoreAbsent } from "$lib/files/mod.ts";
+import { reasonOf } from "$lib/http/mod.ts";
 import {
   decodeRpcPacket,
   documentName,
@@ -14,7 +15,6 @@ import {
   type HttpOptions,
   type PlatformIo,
 } from "$lib/platform/mod.ts";
-import { reasonOf } from "$lib/secure_http/mod.ts";
 import { findVolume, isCd, readBounded, VOLUME_MODULES, type Volumes } from "../config/sources.ts";
 import type { KernelModules } from "../init/modules.ts";
 

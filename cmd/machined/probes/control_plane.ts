@@ -3,9 +3,9 @@ import { pollUntil } from "$lib/clock/mod.ts";
 import { hostAndPort } from "$lib/codec/ip.ts";
 import { isControlPlane } from "$lib/config/mod.ts";
 import { condition, type KubeCondition, type KubePod, nodeAddress } from "$lib/health/mod.ts";
+import { HttpError, SecureHttp } from "$lib/http/mod.ts";
 import { KubeError, TYPES } from "$lib/kube/mod.ts";
 import type { Problem } from "$lib/problems/mod.ts";
-import { HttpError, SecureHttp } from "$lib/secure_http/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { kubeletTarget } from "../etcd/access.ts";
 import {

@@ -12,7 +12,7 @@ import {
 } from "$lib/codec/mod.ts";
 import { readIfPresent } from "$lib/files/mod.ts";
 import { nodeAddress } from "$lib/health/mod.ts";
-import { APID_PORT } from "$lib/paths/mod.ts";
+import { APID_PORT } from "$lib/role/paths.ts";
 import { connects, ping } from "./packets.ts";
 import type { Peer, ProbedNode } from "./context.ts";
 

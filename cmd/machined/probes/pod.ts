@@ -6,7 +6,7 @@ import { pollUntil } from "$lib/clock/mod.ts";
 import { IMAGES, type MachineConfig } from "$lib/config/mod.ts";
 import type { Containerd } from "$lib/containerd/mod.ts";
 import { readIfPresent } from "$lib/files/mod.ts";
-import { STATIC_PODS_DIR } from "$lib/paths/mod.ts";
+import { STATIC_PODS_DIR } from "$lib/role/paths.ts";
 import { ContainerState } from "$proto/runtime/runtime_pb.ts";
 import { replaceFiles } from "../init/files.ts";
 import {

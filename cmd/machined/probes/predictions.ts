@@ -2,8 +2,8 @@
 import { canonicalIp, isInNetwork, parseCidr } from "$lib/codec/mod.ts";
 import { isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
 import { TYPES } from "$lib/kube/mod.ts";
-import { TRUSTD_PORT } from "$lib/paths/mod.ts";
 import type { Problem } from "$lib/problems/mod.ts";
+import { TRUSTD_PORT } from "$lib/role/paths.ts";
 import { apiServerIps, clusterNetwork, sharedAddressesOf } from "../config/cluster_network.ts";
 import { ETCD_PEER_PORT } from "../etcd/data.ts";
 import { type KubeMachine, ownKube } from "../kubernetes/node.ts";

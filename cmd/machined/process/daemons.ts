@@ -14,12 +14,12 @@ import {
   readHealthLine,
   type TrustdSettings,
 } from "$lib/daemon/mod.ts";
-import { APID_PORT, SOCKETS, TRUSTD_PORT } from "$lib/paths/mod.ts";
 import { hoursMs, inspectCertificate, type Validity } from "$lib/pki/mod.ts";
 import { findCloud, type PlatformFacts } from "$lib/platform/mod.ts";
 import { type Problem, ProblemError } from "$lib/problems/mod.ts";
 import type { NetworkStatus } from "$lib/resources/mod.ts";
 import { aborted, systemClock } from "$lib/clock/mod.ts";
+import { APID_PORT, SOCKETS, TRUSTD_PORT } from "$lib/role/paths.ts";
 import {
   Latest,
   type LogStore,

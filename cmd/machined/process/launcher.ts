@@ -1,7 +1,7 @@
 /** Launches processes, including those that start before the rest of machined is loaded. */
 import { ignoreAbsent } from "$lib/files/mod.ts";
+import { UIDS } from "$lib/role/paths.ts";
 import { launch, type LaunchContext, type LaunchedProcess as RawProcess } from "$ffi/launcher.ts";
-import { UIDS } from "$lib/paths/mod.ts";
 import type { LaunchedProcess, ProcessLauncher } from "$lib/service/mod.ts";
 import { METAL, type Platform } from "../init/platform.ts";
 import {

@@ -3,8 +3,8 @@
  * daemon also gives up permissions of the runtime, with `revokePermissions()` in its main.ts.
  */
 import { HOST_ARCH } from "$lib/arch/mod.ts";
-import { UIDS } from "$lib/paths/mod.ts";
 import { ownLayout, type Role, roleCommand } from "$lib/role/mod.ts";
+import { UIDS } from "$lib/role/paths.ts";
 import type { LandlockRules } from "$ffi/landlock.ts";
 import type { LaunchSpec } from "$ffi/launcher.ts";
 import { type DeniableSyscall, deniedSyscalls } from "$ffi/seccomp.ts";

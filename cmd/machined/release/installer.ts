@@ -1,4 +1,5 @@
 /** Checks whether an installation would succeed; pulls, verifies and runs installer images. */
+import type { SignatureDatabase } from "$lib/bootloader/efi.ts";
 import { type MountRequest, MS, whileMounted } from "$ffi/mount.ts";
 import type { Slot, SlotEntry } from "$lib/bootloader/mod.ts";
 import {
@@ -23,7 +24,6 @@ import {
   type SnapshotMount,
   type UnpackedImage,
 } from "$lib/containerd/mod.ts";
-import type { SignatureDatabase } from "$lib/efi/mod.ts";
 import { ignoreAbsent } from "$lib/files/mod.ts";
 import type { Manifest } from "$lib/image/mod.ts";
 import { installerCommand, ownLayout, ROLE_ENV } from "$lib/role/mod.ts";

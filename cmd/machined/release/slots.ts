@@ -1,5 +1,11 @@
 /** The two boot slots on the system disk, and what Secure Boot allows in them. */
 import { isDeepStrictEqual } from "node:util";
+import {
+  DATABASE_VARIABLE,
+  readSignatureDatabase,
+  SECURE_BOOT,
+  type SignatureDatabase,
+} from "$lib/bootloader/efi.ts";
 import { EFI_VARIABLES, readEfiVariable } from "$ffi/efi_variable.ts";
 import {
   applyPlan,
@@ -17,12 +23,6 @@ import {
   SlotError,
   writeEntry,
 } from "$lib/bootloader/mod.ts";
-import {
-  DATABASE_VARIABLE,
-  readSignatureDatabase,
-  SECURE_BOOT,
-  type SignatureDatabase,
-} from "$lib/efi/mod.ts";
 import { isOlder, isSafe, OLDEST_SAFE } from "$lib/version/mod.ts";
 import type { HealthyParts } from "../config/state.ts";
 import type { MetaStore } from "../disk/meta.ts";

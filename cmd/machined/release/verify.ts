@@ -3,18 +3,18 @@ import { createHash } from "node:crypto";
 import { dirname, join } from "node:path/posix";
 import { findArch } from "$lib/arch/mod.ts";
 import { firmwarePart } from "$lib/board/mod.ts";
-import { KernelCmdline, platform as platformName } from "$lib/cmdline/mod.ts";
-import { parseReference } from "$lib/containerd/mod.ts";
-import { openBlockFile } from "$lib/disk/mod.ts";
-import { compareReleases, isOlder, isSafe, parseRelease } from "$lib/version/mod.ts";
-import { findSection } from "$lib/efi/headers.ts";
 import {
   HEAD_BYTES,
   secureBootFault,
   type SignatureDatabase,
   signaturesIn,
   signersIn,
-} from "$lib/efi/mod.ts";
+} from "$lib/bootloader/efi.ts";
+import { KernelCmdline, platform as platformName } from "$lib/cmdline/mod.ts";
+import { parseReference } from "$lib/containerd/mod.ts";
+import { openBlockFile } from "$lib/disk/mod.ts";
+import { compareReleases, isOlder, isSafe, parseRelease } from "$lib/version/mod.ts";
+import { findSection } from "$lib/bootloader/efi_headers.ts";
 import {
   bootloaderName,
   findPart,

@@ -2,7 +2,7 @@
 import { type Clock, systemClock } from "$lib/clock/mod.ts";
 import { isControlPlane } from "$lib/config/mod.ts";
 import { isExtensionService } from "$lib/image/mod.ts";
-import { STATIC_PODS_DIR } from "$lib/paths/mod.ts";
+import { STATIC_PODS_DIR } from "$lib/role/paths.ts";
 import type { Service } from "$lib/service/mod.ts";
 import { copyDevice, messageOf } from "$lib/text/mod.ts";
 import { saveConfig } from "../config/load.ts";

@@ -1,8 +1,8 @@
 /** The initialize sequence: kernel settings, filesystems, network and the configuration. */
 import { type Clock, systemClock } from "$lib/clock/mod.ts";
 import { extensionServiceId } from "$lib/image/mod.ts";
-import { UIDS } from "$lib/paths/mod.ts";
 import { PLATFORM_NAMES } from "$lib/platform/mod.ts";
+import { UIDS } from "$lib/role/paths.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { Machine } from "../machine.ts";
 import { hasSystemDisk, openDisk } from "../disk/block_devices.ts";

@@ -1,7 +1,7 @@
 /** Tasks that uncordon the node, and remove it from etcd. */
 import { systemClock } from "$lib/clock/mod.ts";
 import { isControlPlane } from "$lib/config/mod.ts";
-import { UnreachableError } from "$lib/secure_http/mod.ts";
+import { UnreachableError } from "$lib/http/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { isRemoved, LastMemberError, leaveEtcd as leave } from "../etcd/quorum.ts";
 import { hostNames } from "../identity/names.ts";

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { shortenSleeps } from "$lib/clock/testing.ts";
 import type { EtcdClient } from "$lib/etcd/mod.ts";
-import { UnreachableError } from "$lib/secure_http/mod.ts";
+import { UnreachableError } from "$lib/http/mod.ts";
 import type { Machine } from "../machine.ts";
 import { leaveEtcd, uncordonNode } from "./leave_cluster.ts";
 

@@ -1,7 +1,7 @@
 /** `machine.env`: the environment of programs, and the proxy for requests of machined itself. */
 import { X509Certificate } from "node:crypto";
 import type { MachineConfig } from "$lib/config/mod.ts";
-import { exceptionsIn, LOOPBACK, proxyFor, proxyUrl } from "$lib/proxy/mod.ts";
+import { exceptionsIn, LOOPBACK, proxyFor, proxyUrl } from "$lib/http/proxy.ts";
 import { clusterNetwork } from "../config/cluster_network.ts";
 import type { Setting } from "./setting.ts";
 

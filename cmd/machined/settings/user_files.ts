@@ -3,7 +3,7 @@ import { basename, dirname, join, normalize } from "node:path/posix";
 import { isDeepStrictEqual } from "node:util";
 import { filesystemSpace, MS } from "$ffi/mount.ts";
 import type { MachineConfig } from "$lib/config/mod.ts";
-import { CONTAINERD_SETTINGS } from "$lib/paths/mod.ts";
+import { CONTAINERD_SETTINGS } from "$lib/role/paths.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { Binder } from "../init/rootfs.ts";
 import type { Task } from "../init/sequencer.ts";

@@ -22,8 +22,8 @@ import {
   type Port,
   tunnelPeers,
 } from "$lib/config/mod.ts";
-import { APID_PORT, TRUSTD_PORT } from "$lib/paths/mod.ts";
 import { parseSockets, type SocketRow } from "$lib/procfs/mod.ts";
+import { APID_PORT, TRUSTD_PORT } from "$lib/role/paths.ts";
 import { clusterNetwork, localApiPort } from "../config/cluster_network.ts";
 import type { NeededConnection } from "../config/state.ts";
 import { ETCD_PEER_PORT } from "../etcd/data.ts";

@@ -3,8 +3,8 @@ import net from "node:net";
 import { Echo } from "$ffi/icmp.ts";
 import { pollUntil } from "$lib/clock/mod.ts";
 import { canonicalIp } from "$lib/codec/mod.ts";
-import { APID_PORT } from "$lib/paths/mod.ts";
 import { type NetworkStatus, RESOLVERS } from "$lib/resources/mod.ts";
+import { APID_PORT } from "$lib/role/paths.ts";
 
 /** Groups of host addresses, by the name that messages use. One host of each group must answer. */
 export type HostGroups = Readonly<Record<string, readonly string[]>>;

@@ -6,9 +6,9 @@ import { createGrpcTransport, Http2SessionManager } from "@connectrpc/connect-no
 import { output } from "$ffi/testing.ts";
 import { eventually } from "$lib/clock/testing.ts";
 import { followFeed, readHealthLine } from "$lib/daemon/mod.ts";
-import { UIDS } from "$lib/paths/mod.ts";
 import { problemId } from "$lib/problems/mod.ts";
 import { type NetworkStatus, readNetworkStatus } from "$lib/resources/mod.ts";
+import { UIDS } from "$lib/role/paths.ts";
 import { Health, ReadyCheck_ReadyStatus } from "$proto/health/health_pb.ts";
 import { NetworkService } from "$proto/network/network_pb.ts";
 import { sentSettings, type SomeSettings } from "../testing.ts";

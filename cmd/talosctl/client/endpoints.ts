@@ -5,7 +5,7 @@ import { Duplex } from "node:stream";
 import * as tls from "node:tls";
 import { formatDuration } from "$lib/cli/mod.ts";
 import { hostAndPort } from "$lib/codec/ip.ts";
-import { APID_PORT } from "$lib/paths/mod.ts";
+import { APID_PORT } from "$lib/role/paths.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { ProxyEnvironment } from "./proxy.ts";
 

@@ -4,7 +4,7 @@ import { lookup } from "node:dns/promises";
 import { isIP } from "node:net";
 import { unlessAborted } from "$lib/clock/mod.ts";
 import { hostAndPort } from "$lib/codec/ip.ts";
-import { proxyFor } from "$lib/proxy/mod.ts";
+import { proxyFor } from "$lib/http/proxy.ts";
 
 /** The variables `HTTPS_PROXY` and `NO_PROXY`, in upper or lower case. */
 export type ProxyEnvironment = Readonly<Record<string, string | undefined>>;

@@ -1,7 +1,7 @@
 import { retry, systemClock } from "$lib/clock/mod.ts";
+import { withServer } from "$lib/kube/kubeconfig.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
-import { withServer } from "$lib/kubeconfig/mod.ts";
 import { isRunning } from "$lib/process/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { makeClient } from "../client/client.ts";

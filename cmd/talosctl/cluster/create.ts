@@ -1,7 +1,7 @@
 import { join, resolve } from "node:path";
 import { EMULATED_ARGUMENTS } from "$lib/cmdline/mod.ts";
+import { cacheDirectory } from "$lib/files/host_cache.ts";
 import { SECRET, writeWhole } from "../files.ts";
-import { cacheDirectory } from "$lib/host_cache/mod.ts";
 import type { Host } from "../host.ts";
 import {
   type AcceleratorCheck,

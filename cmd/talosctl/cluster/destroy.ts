@@ -1,6 +1,6 @@
 import { join } from "node:path";
+import { withoutContext as withoutKubeContext } from "$lib/kube/kubeconfig.ts";
 import { changeTalosconfig, openTalosconfig, withoutContext } from "$lib/talosconfig/mod.ts";
-import { withoutContext as withoutKubeContext } from "$lib/kubeconfig/mod.ts";
 import { endProcess, readPs, startedAt } from "$lib/process/mod.ts";
 import { statIfPresent } from "../files.ts";
 import type { HostFiles } from "../host.ts";

@@ -1,6 +1,6 @@
 /** Plans the addresses of a local cluster, on this host and in the network of its machines. */
 import { formatIp, isInNetwork, networkOf, parseCidr, parseIp } from "$lib/codec/mod.ts";
-import { APID_PORT } from "$lib/paths/mod.ts";
+import { APID_PORT } from "$lib/role/paths.ts";
 
 export interface NetworkOptions {
   /** An IPv4 network in CIDR notation. */

@@ -8,7 +8,7 @@
 import { createHash } from "node:crypto";
 import { statfs } from "node:fs/promises";
 import { join, resolve } from "node:path";
-import { cacheDirectory } from "$lib/host_cache/mod.ts";
+import { cacheDirectory } from "$lib/files/host_cache.ts";
 import type { Credentials } from "$lib/talosconfig/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { fileReason, removeIfPresent, SECRET, statIfPresent, writeWhole } from "../files.ts";

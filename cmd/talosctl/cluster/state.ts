@@ -1,6 +1,6 @@
 import { createHash } from "node:crypto";
 import { basename, dirname, join, resolve } from "node:path";
-import { cacheDirectory, exclusively } from "$lib/host_cache/mod.ts";
+import { cacheDirectory, exclusively } from "$lib/files/host_cache.ts";
 import { SECRET, statIfPresent, writeWhole } from "../files.ts";
 import type { Host, HostFiles } from "../host.ts";
 import type { Session } from "../session.ts";

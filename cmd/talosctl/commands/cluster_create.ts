@@ -2,7 +2,7 @@ import { join, resolve } from "node:path";
 import { ARCHS, findArch, HOST_ARCH } from "$lib/arch/mod.ts";
 import { flag, kebab, UsageError, type Values } from "$lib/cli/mod.ts";
 import { checkEndpoint, type GenerateInput, type PatchOperation } from "$lib/config/mod.ts";
-import { cacheDirectory } from "$lib/host_cache/mod.ts";
+import { cacheDirectory } from "$lib/files/host_cache.ts";
 import { imagePrefix } from "$lib/version/mod.ts";
 import { type Boot, chooseBoot, hasStateDisk } from "../cluster/boot.ts";
 import { MAX_NODES, type Milestone } from "../cluster/plan.ts";

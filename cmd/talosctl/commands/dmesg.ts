@@ -1,5 +1,5 @@
 import { flag } from "$lib/cli/mod.ts";
-import { bootLogId, KERNEL_LOG } from "$lib/paths/mod.ts";
+import { bootLogId, KERNEL_LOG } from "$lib/role/paths.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { command, type Session } from "../session.ts";
 import { BOOT_FLAG, checkBoot } from "./logs.ts";

@@ -16,8 +16,8 @@ import {
   waitFor,
 } from "$lib/health/mod.ts";
 import { KubeClient, kubeUrl, type ResourceType, TYPES } from "$lib/kube/mod.ts";
-import { accessOf } from "$lib/kubeconfig/mod.ts";
 import { pollUntil } from "$lib/clock/mod.ts";
+import { accessOf } from "$lib/kube/kubeconfig.ts";
 import { PROBLEM_TYPES, type ProblemCode } from "$lib/problems/mod.ts";
 import { logChanges, printable } from "$lib/text/mod.ts";
 import { ClusterService } from "$proto/cluster/cluster_pb.ts";

@@ -7,7 +7,7 @@ import {
   type NameConflictAction,
   type Rename,
   withServer,
-} from "$lib/kubeconfig/mod.ts";
+} from "$lib/kube/kubeconfig.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { lockFile, replaceFile } from "$lib/talosconfig/mod.ts";
 import { fileReason, readText, statIfPresent } from "../files.ts";

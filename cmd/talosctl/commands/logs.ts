@@ -1,5 +1,5 @@
 import { exactly, flag, UsageError } from "$lib/cli/mod.ts";
-import { bootLogId } from "$lib/paths/mod.ts";
+import { bootLogId } from "$lib/role/paths.ts";
 import { ContainerDriver } from "$proto/common/common_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { command, type Session } from "../session.ts";

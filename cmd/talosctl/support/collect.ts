@@ -1,7 +1,7 @@
 /** Reads everything about one node that belongs in a bug report. */
 import { type Entry, execute, type Output } from "$lib/cli/mod.ts";
-import { bootLogId, KERNEL_LOG } from "$lib/paths/mod.ts";
 import { MachineConfig, NODE_DEFINITIONS, PendingConfig } from "$lib/resources/mod.ts";
+import { bootLogId, KERNEL_LOG } from "$lib/role/paths.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { ResourceService } from "$proto/resource/resource_pb.ts";
 import type { Client } from "../client/client.ts";

@@ -1,4 +1,4 @@
-import { CRI_DIRECTORIES, NFS_CONFIG, plainPath } from "$lib/paths/mod.ts";
+import { CRI_DIRECTORIES, NFS_CONFIG, plainPath } from "$lib/role/paths.ts";
 import { IMAGE_PREFIX, VERSION } from "$lib/version/mod.ts";
 import { IMPLICIT_IMAGE, KUBERNETES_VERSION } from "../generate/images.ts";
 import { apiAccess } from "./api_access.ts";

@@ -6,7 +6,7 @@ import {
   isStaticPodFile,
   plainPath,
   STATIC_PODS_DIR,
-} from "$lib/paths/mod.ts";
+} from "$lib/role/paths.ts";
 import { imageVersion, minorVersion } from "$lib/version/kubernetes.ts";
 import { currentConfig, isBindMount } from "../compatibility.ts";
 import { type Path, type Rule, shorten, type Violation, violation } from "../finding.ts";

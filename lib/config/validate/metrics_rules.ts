@@ -1,5 +1,5 @@
 import { isIP } from "node:net";
-import { APID_PORT, TRUSTD_PORT } from "$lib/paths/mod.ts";
+import { APID_PORT, TRUSTD_PORT } from "$lib/role/paths.ts";
 import { type Rule, violation } from "../finding.ts";
 import { kubePrismPort } from "../kubeprism.ts";
 

@@ -1,5 +1,5 @@
 /** Rules for the user's static pods. The kubelet would only log these faults. */
-import { isStaticPodFile } from "$lib/paths/mod.ts";
+import { isStaticPodFile } from "$lib/role/paths.ts";
 import type { Rule } from "../finding.ts";
 
 /** Matches a valid pod name that is short enough for a file name, together with its namespace. */

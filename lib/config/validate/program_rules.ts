@@ -1,5 +1,5 @@
 /** Flags that the configuration adds to Kubernetes and etcd, checked against the versions in use. */
-import { plainPath } from "$lib/paths/mod.ts";
+import { plainPath } from "$lib/role/paths.ts";
 import { parseDuration } from "$lib/text/mod.ts";
 import { imageVersion } from "$lib/version/kubernetes.ts";
 import { type Path, type Rule, type Violation, violation } from "../finding.ts";

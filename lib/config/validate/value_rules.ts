@@ -8,7 +8,7 @@ import {
   CONTAINERD_SETTINGS,
   LVM_CONFIG,
   plainPath,
-} from "$lib/paths/mod.ts";
+} from "$lib/role/paths.ts";
 import {
   formatPath,
   type Path,

@@ -1,5 +1,6 @@
 /** The types of Talos 1.x for certificates and keys. */
 import { find } from "$lib/cosi/mod.ts";
+import { withServer } from "$lib/kube/kubeconfig.ts";
 import {
   EtcdSecrets,
   K8S_CERTS,
@@ -8,7 +9,6 @@ import {
   type RootKubernetesSpec,
   RootSecrets,
 } from "$lib/resources/mod.ts";
-import { withServer } from "$lib/kubeconfig/mod.ts";
 import { localApiPort } from "../../config/cluster_network.ts";
 import { localApiUrl } from "../../etcd/access.ts";
 import { componentKubeconfig } from "../../kubernetes/secret_files.ts";

@@ -1,9 +1,9 @@
 import { Buffer } from "node:buffer";
 import { mkdir, symlink, writeFile } from "node:fs/promises";
 import { dirname, join } from "node:path";
+import { SECURE_BOOT } from "$lib/bootloader/efi.ts";
 import { KernelCmdline } from "$lib/cmdline/mod.ts";
 import { MemoryState, put, type State } from "$lib/cosi/mod.ts";
-import { SECURE_BOOT } from "$lib/efi/mod.ts";
 import { nodeCatalog, SystemDisk, VolumeStatus } from "$lib/resources/mod.ts";
 import { Latest } from "$lib/service/mod.ts";
 import { METAL } from "../../init/platform.ts";

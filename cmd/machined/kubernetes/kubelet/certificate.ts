@@ -3,6 +3,7 @@ import { dirname, join } from "node:path/posix";
 import { writeFileDurable } from "$ffi/sync.ts";
 import { Backoff, type Clock, pollPause } from "$lib/clock/mod.ts";
 import { isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
+import type { SecureTarget } from "$lib/http/mod.ts";
 import { type KubeClient, KubeError, TYPES } from "$lib/kube/mod.ts";
 import {
   type CertificateInfo,
@@ -26,7 +27,6 @@ import {
   usePeriod,
   verifyCertificate,
 } from "$lib/pki/mod.ts";
-import type { SecureTarget } from "$lib/secure_http/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
 import { clusterNetwork } from "../../config/cluster_network.ts";
 import { SIGNER, type SigningRequest } from "../approval_rules.ts";

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { tempDir } from "$lib/files/mod.ts";
+import { SecureHttp } from "$lib/http/mod.ts";
 import { KubeError } from "$lib/kube/mod.ts";
 import {
   createCa,
@@ -15,7 +16,6 @@ import {
   tlsKey,
   verifyCertificate,
 } from "$lib/pki/mod.ts";
-import { SecureHttp } from "$lib/secure_http/mod.ts";
 import { testConfig } from "../../testing.ts";
 import {
   ensureServingCertificate,

@@ -11,7 +11,7 @@ import {
 } from "$lib/config/mod.ts";
 import type { ContainerMount, ContainerSpec } from "$lib/containerd/mod.ts";
 import type { KubeletAdditions } from "$lib/image/mod.ts";
-import { CONTAINERD_SOCKETS, NFS_CONFIG, ON_HOST, STATIC_PODS_DIR } from "$lib/paths/mod.ts";
+import { CONTAINERD_SOCKETS, NFS_CONFIG, ON_HOST, STATIC_PODS_DIR } from "$lib/role/paths.ts";
 import { base64 } from "$lib/text/mod.ts";
 import { programEnvironment } from "../../settings/environment.ts";
 import { filesUnder, type UserFile } from "../../settings/user_files.ts";

@@ -11,6 +11,7 @@ import {
   strong,
   weak,
 } from "$lib/cosi/mod.ts";
+import { SecureHttp } from "$lib/http/mod.ts";
 import {
   BootstrapStatus,
   CONTROL_PLANE,
@@ -24,7 +25,6 @@ import {
   type StaticPodSpec,
   StaticPodStatus,
 } from "$lib/resources/mod.ts";
-import { SecureHttp } from "$lib/secure_http/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { replaceFiles } from "../../init/files.ts";
 import { secretPath } from "../pods.ts";

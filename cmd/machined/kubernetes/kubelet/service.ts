@@ -10,10 +10,10 @@ import {
   removeOldImages,
 } from "$lib/containerd/mod.ts";
 import { exists } from "$lib/files/mod.ts";
+import type { SecureTarget } from "$lib/http/mod.ts";
 import type { KubeletAdditions } from "$lib/image/mod.ts";
 import { KubeClient } from "$lib/kube/mod.ts";
 import { ProblemError } from "$lib/problems/mod.ts";
-import type { SecureTarget } from "$lib/secure_http/mod.ts";
 import type { LogStore, RunReport, Service } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { ConfigStore, RunningConfig } from "../../config/store.ts";

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { proxyFor } from "./mod.ts";
+import { proxyFor } from "./proxy.ts";
 
 const EXCEPTIONS: readonly [no_proxy: string, url: string, direct: boolean][] = [
   ["*", "https://a.example", true],

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { tempDir } from "$lib/files/mod.ts";
-import { cacheDirectory, exclusively } from "./mod.ts";
+import { cacheDirectory, exclusively } from "./host_cache.ts";
+import { tempDir } from "./mod.ts";
 
 for (
   const [want, env] of [

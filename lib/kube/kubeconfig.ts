@@ -3,7 +3,7 @@
  *
  * ```ts
  * import assert from "node:assert/strict";
- * import { accessOf, mergeKubeconfig } from "$lib/kubeconfig/mod.ts";
+ * import { accessOf, mergeKubeconfig } from "$lib/kube/kubeconfig.ts";
  *
  * const added = "kind: Config\nclusters: [{name: c, cluster: {server: https://c:6443}}]\n";
  * const merged = mergeKubeconfig("", added, {

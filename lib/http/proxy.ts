@@ -3,7 +3,7 @@
  *
  * ```ts
  * import assert from "node:assert/strict";
- * import { proxyFor } from "$lib/proxy/mod.ts";
+ * import { proxyFor } from "$lib/http/proxy.ts";
  *
  * const env = { https_proxy: "proxy:3128", no_proxy: "10.0.0.0/8" };
  * assert.equal(proxyFor(new URL("https://10.0.0.7"), env), undefined);

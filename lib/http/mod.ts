@@ -3,7 +3,7 @@
  *
  * ```ts
  * import assert from "node:assert/strict";
- * import { SecureHttp } from "$lib/secure_http/mod.ts";
+ * import { SecureHttp } from "$lib/http/mod.ts";
  *
  * using http = new SecureHttp({ url: "https://127.0.0.1:1" });
  * const fault = await http.json("GET", "/healthz", { timeoutMs: 1_000 })

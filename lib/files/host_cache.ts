@@ -4,7 +4,7 @@
  *
  * ```ts
  * import assert from "node:assert/strict";
- * import { cacheDirectory } from "$lib/host_cache/mod.ts";
+ * import { cacheDirectory } from "$lib/files/host_cache.ts";
  *
  * assert.equal(cacheDirectory({ HOME: "/home/ada" }), "/home/ada/.cache/talos");
  * ```

@@ -3,7 +3,7 @@
  *
  * ```ts
  * import assert from "node:assert/strict";
- * import { secureBootFault } from "$lib/efi/mod.ts";
+ * import { secureBootFault } from "$lib/bootloader/efi.ts";
  *
  * const fault = secureBootFault([], { certificates: [], hashes: [] });
  * assert(fault?.startsWith("it is not signed"));
@@ -12,9 +12,9 @@
  * @module
  */
 import { X509Certificate } from "node:crypto";
-import { type Extent, OPTIONAL, peHeaders } from "./headers.ts";
+import { type Extent, OPTIONAL, peHeaders } from "./efi_headers.ts";
 
-export { OPTIONAL, peHeaders, SECTION } from "./headers.ts";
+export { OPTIONAL, peHeaders, SECTION } from "./efi_headers.ts";
 
 /** Number of bytes at the start of a program that contain all headers. */
 export const HEAD_BYTES = 4096;

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { X509Certificate } from "node:crypto";
 import { createCa, issueServerLeaf } from "$lib/pki/mod.ts";
-import { readSignatureDatabase, secureBootFault } from "./mod.ts";
+import { readSignatureDatabase, secureBootFault } from "./efi.ts";
 
 const NOW = new Date();
 /** GUIDs as printed in the UEFI specification. */

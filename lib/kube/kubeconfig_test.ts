@@ -7,7 +7,7 @@ import {
   type NameConflictAction,
   withoutContext,
   withServer,
-} from "./mod.ts";
+} from "./kubeconfig.ts";
 
 const PEM = btoa("-----BEGIN X-----\n");
 
