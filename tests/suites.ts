@@ -62,8 +62,8 @@ export const SLOW: readonly string[] = [
   "cmd/talosctl/rotation_steps_test.ts",
   "lib/etcd/members_test.ts",
   // A real control plane of Kubernetes
-  "cmd/machined/kubernetes/api_access_test.ts",
-  "cmd/machined/kubernetes/control_plane_test.ts",
+  "cmd/machined/kubernetes/api_access/api_access_test.ts",
+  "cmd/machined/kubernetes/control_plane/controllers_test.ts",
   "tests/spec/control_plane_test.ts",
   "tests/spec/fleet_test.ts",
   // DHCPv6, and DHCP servers that do not respond

@@ -15,26 +15,11 @@ import { ConfigStore } from "./config/store.ts";
 import { bootLogsController } from "./disk/boot_logs.ts";
 import { sharedKeyCheck } from "./disk/keys.ts";
 import { spaceCheck } from "./disk/space.ts";
-import { hostPodImages } from "./kubernetes/pull_ahead.ts";
 import { kubeletTarget } from "./etcd/access.ts";
 import { type HostNames, hostNames, ownNodeName } from "./identity/names.ts";
 import { kernelSysctls } from "./init/kernel.ts";
 import { driverCheck } from "./init/devices.ts";
-import { ApiAccessController } from "./kubernetes/api_access.ts";
-import {
-  hostKubernetes,
-  kubernetesControllers,
-  type KubernetesDeps,
-} from "./kubernetes/control_plane.ts";
-import { joiningCheck } from "./kubernetes/joining.ts";
 import { kubeletSysctlController } from "./kubernetes/kubelet/sysctls.ts";
-import { memberNamesController } from "./kubernetes/member_names.ts";
-import { ownKube } from "./kubernetes/node.ts";
-import { nodeMetadataController } from "./kubernetes/node_metadata.ts";
-import { pinnedImagesController } from "./kubernetes/pinned_images.ts";
-import { podCheck } from "./kubernetes/pod_faults.ts";
-import { stalePodController } from "./kubernetes/stale_pods.ts";
-import { podSpecController } from "./kubernetes/pod_specs.ts";
 import { loggingController } from "./logging/controller.ts";
 import type { Machine, Parts } from "./machine.ts";
 import {
@@ -46,13 +31,31 @@ import {
   stageSource,
 } from "./problems.ts";
 import { changeStatusController } from "./config/change_status.ts";
-import { K8sControlPlaneController, MachineTypeController } from "./kubernetes/config.ts";
-import { EtcdController, KubernetesController } from "./kubernetes/pki.ts";
-import { RootController } from "./kubernetes/root_secrets.ts";
-import { addonCheck } from "./kubernetes/addons.ts";
 import { replacementController } from "./etcd/replacement.ts";
-import { hostPrograms } from "./kubernetes/programs.ts";
-import { hostRestoreCheck } from "./kubernetes/restore_check.ts";
+import { ApiAccessController } from "./kubernetes/api_access/api_access.ts";
+import {
+  K8sControlPlaneController,
+  MachineTypeController,
+} from "./kubernetes/control_plane/config.ts";
+import {
+  hostKubernetes,
+  kubernetesControllers,
+  type KubernetesDeps,
+} from "./kubernetes/control_plane/controllers.ts";
+import { podCheck } from "./kubernetes/control_plane/pod_faults.ts";
+import { hostPrograms } from "./kubernetes/control_plane/programs.ts";
+import { hostPodImages } from "./kubernetes/control_plane/pull_ahead.ts";
+import { stalePodController } from "./kubernetes/control_plane/stale_pods.ts";
+import { pinnedImagesController } from "./kubernetes/kubelet/pinned_images.ts";
+import { addonCheck } from "./kubernetes/manifests/addons.ts";
+import { joiningCheck } from "./kubernetes/node/joining.ts";
+import { memberNamesController } from "./kubernetes/node/member_names.ts";
+import { nodeMetadataController } from "./kubernetes/node/metadata.ts";
+import { ownKube } from "./kubernetes/node/node.ts";
+import { podSpecController } from "./kubernetes/node/pod_specs.ts";
+import { hostRestoreCheck } from "./kubernetes/restore/check.ts";
+import { EtcdController, KubernetesController } from "./kubernetes/secrets/pki.ts";
+import { RootController } from "./kubernetes/secrets/root_secrets.ts";
 import { starvationCheck } from "./process/pressure.ts";
 
 export function nodeControllers(machine: Machine, parts: Parts): Controller[] {

@@ -15,18 +15,18 @@ import type { ApiIdentity } from "./identity/certificate.ts";
 import type { ControlPlaneNames } from "./identity/trust.ts";
 import type { Sequencer } from "./init/sequencer.ts";
 import type { Host } from "./init/host.ts";
-import type { PodSpecs } from "./kubernetes/pod_specs.ts";
-import type { ControlPlaneSwitch } from "./kubernetes/pod_switch.ts";
-import type { RestoreProgress } from "./kubernetes/restore_check.ts";
 import type { Metadata } from "./platform/metadata.ts";
 import type { DaemonInputs } from "./process/daemons.ts";
 import type { Releases } from "./release/releases.ts";
 import type { Stage } from "./init/console.ts";
 import type { kernelLogSource } from "./init/kmsg.ts";
-import type { ApiReadiness } from "./kubernetes/api_readiness.ts";
+import type { KnownNodes } from "./kubernetes/approval/known_nodes.ts";
 import type { CloudParts } from "./platform/host.ts";
 import type { RequestedProbes } from "./probes/on_request.ts";
-import type { KnownNodes } from "./kubernetes/known_nodes.ts";
+import type { ControlPlaneSwitch } from "./kubernetes/control_plane/pod_switch.ts";
+import type { ApiReadiness } from "./kubernetes/endpoint/api_readiness.ts";
+import type { PodSpecs } from "./kubernetes/node/pod_specs.ts";
+import type { RestoreProgress } from "./kubernetes/restore/check.ts";
 
 export interface Machine {
   readonly host: Host;

@@ -18,8 +18,8 @@ import { apiCertificateSetting, trustdSetting } from "./identity/settings.ts";
 import { subnetsSetting } from "./identity/subnets.ts";
 import { machineUuid } from "./settings/machine_id.ts";
 import { kernelSysctls } from "./init/kernel.ts";
-import { containerRestarter, podNetworkSetting } from "./kubernetes/pod_network.ts";
-import { userPodsSetting } from "./kubernetes/user_pods.ts";
+import { userPodsSetting } from "./kubernetes/kubelet/user_pods.ts";
+import { containerRestarter, podNetworkSetting } from "./kubernetes/node/pod_network.ts";
 import type { Machine, Parts } from "./machine.ts";
 
 /** Returns a function that restarts containers of pods, if containerd runs. */

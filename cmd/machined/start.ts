@@ -2,9 +2,9 @@
 import { messageOf } from "$lib/text/mod.ts";
 import { nodeControllers } from "./controllers.ts";
 import type { Assembly } from "./assembly.ts";
-import { hostPodImages, pullAhead } from "./kubernetes/pull_ahead.ts";
 import { hostNames } from "./identity/names.ts";
 import { ConsolePage, outputLog, writeConsole } from "./init/console.ts";
+import { hostPodImages, pullAhead } from "./kubernetes/control_plane/pull_ahead.ts";
 import type { Machine, Parts } from "./machine.ts";
 import { nodeServices } from "./services.ts";
 import { nodeSettings } from "./settings.ts";

@@ -27,10 +27,10 @@ import {
   type RootKubernetesSpec,
   RootSecrets,
 } from "$lib/resources/mod.ts";
-import { controlPlaneConfigs } from "./kubernetes/config.ts";
-import type { KubernetesDeps } from "./kubernetes/control_plane.ts";
-import { ensureLeaf, kubernetesSecrets, peerRequirements } from "./kubernetes/pki.ts";
-import { rootEtcd as rootEtcdOf, rootKubernetes } from "./kubernetes/root_secrets.ts";
+import { controlPlaneConfigs } from "./kubernetes/control_plane/config.ts";
+import type { KubernetesDeps } from "./kubernetes/control_plane/controllers.ts";
+import { ensureLeaf, kubernetesSecrets, peerRequirements } from "./kubernetes/secrets/pki.ts";
+import { rootEtcd as rootEtcdOf, rootKubernetes } from "./kubernetes/secrets/root_secrets.ts";
 
 const secrets = createSecrets({ now: new Date(Date.UTC(2026, 0, 1)) });
 

@@ -15,8 +15,8 @@ import { talosSettings } from "$lib/config/support.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { secretKeyFault } from "../../cmd/machined/api/config_faults.ts";
 import { secretsFault } from "../../cmd/machined/config/refusals.ts";
-import { rootKubernetes } from "../../cmd/machined/kubernetes/root_secrets.ts";
-import { encryptionConfig } from "../../cmd/machined/kubernetes/secret_files.ts";
+import { rootKubernetes } from "../../cmd/machined/kubernetes/secrets/root_secrets.ts";
+import { encryptionConfig } from "../../cmd/machined/kubernetes/secrets/secret_files.ts";
 import { installClient, PROGRAM } from "./talos_client.ts";
 
 rootTest("talosctl 1.12: a node accepts the files of gen config, and keeps their key", async () => {

@@ -19,11 +19,17 @@ import { APID_PORT, TRUSTD_PORT } from "$lib/role/paths.ts";
 import { addContext, contextOf, Talosconfig } from "$lib/talosconfig/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { askTrustd } from "../../cmd/machined/identity/certificate.ts";
-import { controlPlaneConfigs } from "../../cmd/machined/kubernetes/config.ts";
-import { kubernetesSecrets } from "../../cmd/machined/kubernetes/pki.ts";
-import { type Component, COMPONENT_UIDS } from "../../cmd/machined/kubernetes/pods.ts";
-import { rootEtcd, rootKubernetes } from "../../cmd/machined/kubernetes/root_secrets.ts";
-import { secretFiles, type SecretSources } from "../../cmd/machined/kubernetes/secret_files.ts";
+import { controlPlaneConfigs } from "../../cmd/machined/kubernetes/control_plane/config.ts";
+import {
+  type Component,
+  COMPONENT_UIDS,
+} from "../../cmd/machined/kubernetes/control_plane/pods.ts";
+import { kubernetesSecrets } from "../../cmd/machined/kubernetes/secrets/pki.ts";
+import { rootEtcd, rootKubernetes } from "../../cmd/machined/kubernetes/secrets/root_secrets.ts";
+import {
+  secretFiles,
+  type SecretSources,
+} from "../../cmd/machined/kubernetes/secrets/secret_files.ts";
 import { ContainerCluster, containerTest } from "./containers.ts";
 import { ACCEPTED, urlOf } from "./credentials.ts";
 import { changeAndUndo, restartsOf, withValues } from "./live_changes.ts";

@@ -1,6 +1,6 @@
 /** Tests that the API server gets corrected flags while the kubelet cannot reach it. */
 import assert from "node:assert/strict";
-import { secretPath } from "../../cmd/machined/kubernetes/pods.ts";
+import { secretPath } from "../../cmd/machined/kubernetes/control_plane/pods.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 
 const NODE = "10.0.2.15";

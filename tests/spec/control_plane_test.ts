@@ -7,7 +7,6 @@
 import assert from "node:assert/strict";
 import { parse } from "yaml";
 import { eventually } from "$lib/clock/testing.ts";
-import { encodeKubeconfig } from "../../cmd/machined/kubernetes/pki.ts";
 import { snapshot } from "$lib/etcd/mod.ts";
 import { testsWith } from "$lib/etcd/testing.ts";
 import { HealthyCluster, readyNode } from "$lib/health/testing.ts";
@@ -15,6 +14,7 @@ import { type KubeClient, TYPES } from "$lib/kube/mod.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { ResourceService } from "$proto/resource/resource_pb.ts";
+import { encodeKubeconfig } from "../../cmd/machined/kubernetes/secrets/pki.ts";
 import { CONTROL_PLANE, RealControlPlane } from "../../cmd/machined/kubernetes/testing.ts";
 import {
   responsesPerNode,

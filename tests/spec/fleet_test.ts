@@ -21,8 +21,8 @@ import {
   RETRY_ANNOTATION,
 } from "$lib/pool/mod.ts";
 import { buildInfo } from "$lib/version/mod.ts";
+import { encodeKubeconfig } from "../../cmd/machined/kubernetes/secrets/pki.ts";
 import { RealControlPlane } from "../../cmd/machined/kubernetes/testing.ts";
-import { encodeKubeconfig } from "../../cmd/machined/kubernetes/pki.ts";
 import { type TestPki, testPki, testTalosconfig } from "../../cmd/talosctl/testing/cluster.ts";
 import { CONTAINER } from "../../mkimage/assets/controller_manager.ts";
 import { bundle } from "../../mkimage/bundle.ts";

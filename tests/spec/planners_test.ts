@@ -11,19 +11,19 @@ import { readConfig } from "../../cmd/machined/config/store.ts";
 import { etcdArguments } from "../../cmd/machined/etcd/member.ts";
 import { identityInputs } from "../../cmd/machined/identity/names.ts";
 import { trustdEndpoints } from "../../cmd/machined/identity/trust.ts";
-import { bytesOf } from "../../cmd/machined/settings/user_files.ts";
-import { controlPlaneConfigs } from "../../cmd/machined/kubernetes/config.ts";
-import { podOf } from "../../cmd/machined/kubernetes/control_plane.ts";
-import { kubeletPlan } from "../../cmd/machined/kubernetes/kubelet/plan.ts";
-import { kubeProxy } from "../../cmd/machined/kubernetes/manifests/kube_proxy.ts";
-import { apiServerNames } from "../../cmd/machined/kubernetes/pki.ts";
+import { controlPlaneConfigs } from "../../cmd/machined/kubernetes/control_plane/config.ts";
+import { podOf } from "../../cmd/machined/kubernetes/control_plane/controllers.ts";
 import {
   apiServerFlags,
   controllerManagerFlags,
   schedulerFlags,
-} from "../../cmd/machined/kubernetes/pods.ts";
+} from "../../cmd/machined/kubernetes/control_plane/pods.ts";
+import { bytesOf } from "../../cmd/machined/settings/user_files.ts";
+import { kubeletPlan } from "../../cmd/machined/kubernetes/kubelet/plan.ts";
+import { kubeProxy } from "../../cmd/machined/kubernetes/manifests/kube_proxy.ts";
 import { systemManifests } from "../../cmd/machined/kubernetes/manifests/cluster.ts";
-import { rootEtcd, rootKubernetes } from "../../cmd/machined/kubernetes/root_secrets.ts";
+import { apiServerNames } from "../../cmd/machined/kubernetes/secrets/pki.ts";
+import { rootEtcd, rootKubernetes } from "../../cmd/machined/kubernetes/secrets/root_secrets.ts";
 import { installArguments } from "../../cmd/machined/release/installer.ts";
 import { interfacePlans } from "../../cmd/networkd/interface_plan.ts";
 import { networkPlan } from "../../cmd/networkd/network_plan.ts";

@@ -56,12 +56,12 @@ import { memberIdentity } from "../etcd/member.ts";
 import { type RestoreRequest, restoreSnapshot } from "../etcd/restore.ts";
 import { etcdImage, wasMember } from "../etcd/service.ts";
 import type { HostNames } from "../identity/names.ts";
-import { encodeKubeconfig } from "../kubernetes/pki.ts";
+import { enabledAddons } from "../kubernetes/control_plane/config.ts";
 import type { Machine } from "../machine.ts";
 import { bootstrapApi } from "./bootstrap.ts";
 import { etcdApi } from "./etcd.ts";
 import type { MachineApi } from "./handlers.ts";
-import { enabledAddons } from "../kubernetes/config.ts";
+import { encodeKubeconfig } from "../kubernetes/secrets/pki.ts";
 
 export interface ClusterDeps {
   /** Creates a Kubernetes client. Default endpoint: that of the control plane. */

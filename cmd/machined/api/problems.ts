@@ -25,8 +25,8 @@ import {
   type NodeProblemsSchema,
 } from "$proto/inspect/inspect_pb.ts";
 import { hostNames } from "../identity/names.ts";
+import { enabledAddons } from "../kubernetes/control_plane/config.ts";
 import type { Machine } from "../machine.ts";
-import { enabledAddons } from "../kubernetes/config.ts";
 import { dialHealth } from "../process/daemons.ts";
 
 /** How long a call waits for fresh checks, and for the list of nodes. */

@@ -29,7 +29,7 @@ import { STATE_DIRECTORY } from "../config/state_volume.ts";
 import { prettySize } from "../disk/disk_specs.ts";
 import { hostNames, ownNodeName } from "../identity/names.ts";
 import { isReady } from "../kubernetes/kubelet/pods.ts";
-import { ownKube } from "../kubernetes/node.ts";
+import { ownKube } from "../kubernetes/node/node.ts";
 import type { Machine } from "../machine.ts";
 import type { Source } from "./computed.ts";
 import type { Storage } from "./storage.ts";

@@ -10,7 +10,7 @@ import { ProblemResource } from "$lib/resources/mod.ts";
 import { FakeClock } from "$lib/service/testing.ts";
 import { putControlPlane, testSecrets } from "../testing.ts";
 import { UNNAMED, WAITING_FOR_NAME } from "../identity/names.ts";
-import { ensureLeaf, peerRequirements } from "../kubernetes/pki.ts";
+import { ensureLeaf, peerRequirements } from "../kubernetes/secrets/pki.ts";
 import { renewCertificate, reportMissingSecrets, restartProblem } from "./service.ts";
 
 function restartWarning(...args: Parameters<typeof restartProblem>): string | undefined {

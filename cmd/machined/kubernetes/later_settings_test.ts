@@ -4,12 +4,12 @@ import { parse } from "yaml";
 import { applyPatch, currentConfig, parseConfig, parsePatch } from "$lib/config/mod.ts";
 import type { ControlPlaneConfigs } from "$lib/resources/mod.ts";
 import { testConfig, testSecrets } from "../testing.ts";
-import { controlPlaneConfigs } from "./config.ts";
-import { podOf } from "./control_plane.ts";
+import { controlPlaneConfigs } from "./control_plane/config.ts";
+import { podOf } from "./control_plane/controllers.ts";
+import { admissionConfig } from "./control_plane/policies.ts";
 import { changesAssignments } from "./kubelet/service.ts";
 import { kubeletPlan } from "./kubelet/plan.ts";
 import { systemManifests } from "./manifests/cluster.ts";
-import { admissionConfig } from "./policies.ts";
 
 const { text } = await testConfig();
 const configOf = (patch: string) =>

@@ -12,7 +12,7 @@ import type { ControlPlaneConfigs } from "$lib/resources/mod.ts";
 import { testConfig, testSecrets } from "../testing.ts";
 import { kubeTarget, localApiUrl } from "../etcd/access.ts";
 import { replaceFiles } from "../init/files.ts";
-import { controlPlaneConfigs } from "./config.ts";
+import { controlPlaneConfigs } from "./control_plane/config.ts";
 import {
   apiServerFlags,
   commandLine,
@@ -21,8 +21,8 @@ import {
   type Flags,
   schedulerFlags,
   SECRETS_DIR,
-} from "./pods.ts";
-import { secretFiles, type SecretSources } from "./secret_files.ts";
+} from "./control_plane/pods.ts";
+import { secretFiles, type SecretSources } from "./secrets/secret_files.ts";
 
 /** The required programs. */
 export const CONTROL_PLANE = [

@@ -5,7 +5,7 @@ import type { KubeClient } from "$lib/kube/mod.ts";
 import type { Problem, ProblemCode } from "$lib/problems/mod.ts";
 import type { LogStore, ServiceManager } from "$lib/service/mod.ts";
 import type { Containers } from "../containers/containers.ts";
-import type { KubeMachine } from "../kubernetes/node.ts";
+import type { KubeMachine } from "../kubernetes/node/node.ts";
 
 export interface ProbedMachine extends KubeMachine {
   readonly containers: Pick<Containers, "cri" | "pods" | "podImages">;

@@ -6,7 +6,7 @@ import type { Problem } from "$lib/problems/mod.ts";
 import { TRUSTD_PORT } from "$lib/role/paths.ts";
 import { apiServerIps, clusterNetwork, sharedAddressesOf } from "../config/cluster_network.ts";
 import { ETCD_PEER_PORT } from "../etcd/data.ts";
-import { type KubeMachine, ownKube } from "../kubernetes/node.ts";
+import { type KubeMachine, ownKube } from "../kubernetes/node/node.ts";
 import type { ProbedNode } from "./context.ts";
 import { lateHarm } from "./late_harm.ts";
 import { connects } from "./packets.ts";

@@ -5,8 +5,8 @@ import type { Problem } from "$lib/problems/mod.ts";
 import { lastOutput } from "$lib/service/mod.ts";
 import { ContainerState } from "$proto/runtime/runtime_pb.ts";
 import { isStatic, readySandboxes } from "../containers/stop_pods.ts";
-import { lastError } from "../kubernetes/pod_faults.ts";
-import { STARTED_MS } from "../kubernetes/programs.ts";
+import { lastError } from "../kubernetes/control_plane/pod_faults.ts";
+import { STARTED_MS } from "../kubernetes/control_plane/programs.ts";
 import {
   type AssignedPod,
   failure,

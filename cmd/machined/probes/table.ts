@@ -4,8 +4,8 @@ import { isControlPlane, type ProbeName } from "$lib/config/mod.ts";
 import { condition } from "$lib/health/mod.ts";
 import { TYPES } from "$lib/kube/mod.ts";
 import type { Problem } from "$lib/problems/mod.ts";
-import { ownKube } from "../kubernetes/node.ts";
-import { listPods } from "../kubernetes/pod_specs.ts";
+import { ownKube } from "../kubernetes/node/node.ts";
+import { listPods } from "../kubernetes/node/pod_specs.ts";
 import { addressProbe } from "./address.ts";
 import { apiBackendsProbe } from "./api_backends.ts";
 import {

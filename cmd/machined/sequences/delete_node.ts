@@ -5,7 +5,7 @@ import { isControlPlane } from "$lib/config/mod.ts";
 import { KubeError, TYPES } from "$lib/kube/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { Task } from "../init/sequencer.ts";
-import { ownKube } from "../kubernetes/node.ts";
+import { ownKube } from "../kubernetes/node/node.ts";
 import type { Machine } from "../machine.ts";
 import { hasEtcdMember } from "./leave_cluster.ts";
 

@@ -5,8 +5,8 @@ import { messageOf } from "$lib/text/mod.ts";
 import { isStatic, readySandboxes } from "../containers/stop_pods.ts";
 import type { DrainStep } from "../init/power.ts";
 import type { Task } from "../init/sequencer.ts";
-import { drain, DrainError } from "../kubernetes/drain.ts";
-import { cordon, type OwnKube, ownKube, uncordon } from "../kubernetes/node.ts";
+import { drain, DrainError } from "../kubernetes/node/drain.ts";
+import { cordon, type OwnKube, ownKube, uncordon } from "../kubernetes/node/node.ts";
 import type { Machine } from "../machine.ts";
 import { uncordonNode } from "./leave_cluster.ts";
 

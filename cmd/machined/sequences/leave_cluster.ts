@@ -5,9 +5,9 @@ import { UnreachableError } from "$lib/http/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { isRemoved, LastMemberError, leaveEtcd as leave } from "../etcd/quorum.ts";
 import { hostNames } from "../identity/names.ts";
-import { isNodeReady, ownKube, uncordon } from "../kubernetes/node.ts";
 import type { Machine } from "../machine.ts";
 import type { Task } from "../init/sequencer.ts";
+import { isNodeReady, ownKube, uncordon } from "../kubernetes/node/node.ts";
 
 /** Time limit for leaving etcd. */
 const LEAVE_MS = 2 * 60_000;

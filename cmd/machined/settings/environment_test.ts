@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { parseConfig } from "$lib/config/mod.ts";
 import { proxyFor } from "$lib/http/proxy.ts";
 import { createCa, hoursMs, issueServerLeaf, sans, tlsKey } from "$lib/pki/mod.ts";
-import { fetchText } from "../kubernetes/manifest_apply.ts";
+import { fetchText } from "../kubernetes/manifests/apply.ts";
 import {
   clusterEnvironment,
   environmentSetting,

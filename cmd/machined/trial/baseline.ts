@@ -1,7 +1,7 @@
 /** Combines baselines. A baseline records what worked on the node before a change. */
 import type { PlannedChange } from "$lib/config/mod.ts";
 import type { HealthyParts, ProbeBaseline } from "../config/state.ts";
-import { changedWorkloads } from "../kubernetes/workloads.ts";
+import { changedWorkloads } from "../kubernetes/manifests/workloads.ts";
 import { unmeasured } from "./probing.ts";
 
 const NO_PROBES: ProbeBaseline = { failing: {}, slowestMs: 0 };

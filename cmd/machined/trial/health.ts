@@ -7,8 +7,8 @@ import type { CurrentProblem } from "$lib/resources/mod.ts";
 import type { ServiceManager, ServiceStatus } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { HealthyParts } from "../config/state.ts";
-import { isNodeReady, type OwnKube } from "../kubernetes/node.ts";
-import { type ProgramFault, PROGRAMS } from "../kubernetes/programs.ts";
+import { type ProgramFault, PROGRAMS } from "../kubernetes/control_plane/programs.ts";
+import { isNodeReady, type OwnKube } from "../kubernetes/node/node.ts";
 import type { HostGroups } from "./hosts.ts";
 
 /** The sources that the health checks read. An optional source that is absent is not checked. */

@@ -26,14 +26,18 @@ import type { Settings } from "../settings/setting.ts";
 import type { ConfigStore } from "../config/store.ts";
 import type { EtcdParts } from "../etcd/access.ts";
 import { hostNames, ownNodeName } from "../identity/names.ts";
-import { ownKube } from "../kubernetes/node.ts";
-import { hostPrograms, type ProgramDeps, programFault } from "../kubernetes/programs.ts";
+import {
+  hostPrograms,
+  type ProgramDeps,
+  programFault,
+} from "../kubernetes/control_plane/programs.ts";
 import {
   changedWorkloads,
   isRolledOut,
   readWorkload,
   workloadFault,
-} from "../kubernetes/workloads.ts";
+} from "../kubernetes/manifests/workloads.ts";
+import { ownKube } from "../kubernetes/node/node.ts";
 import { covers, joined, limited } from "./baseline.ts";
 import { connectedPeers, lockedOut, neededConnections, peerEndpoints } from "./connections.ts";
 import { reachesGateway } from "./gateway.ts";

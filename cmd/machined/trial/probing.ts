@@ -4,7 +4,7 @@ import { type PlannedChange, type ProbeName, PROBES, probesOf } from "$lib/confi
 import { type Problem, PROBLEM_TYPES, problemId, rootCauses } from "$lib/problems/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
 import type { HealthyParts, ProbeBaseline } from "../config/state.ts";
-import { apiServerContainer } from "../kubernetes/programs.ts";
+import { apiServerContainer } from "../kubernetes/control_plane/programs.ts";
 import { type ProbedMachine, READ_MS } from "../probes/context.ts";
 import { ProbePod } from "../probes/pod.ts";
 import { ALL_PROBES, type Outcome, runProbes } from "../probes/table.ts";

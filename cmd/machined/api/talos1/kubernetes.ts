@@ -18,11 +18,11 @@ import {
   type SystemManifestsConfig,
 } from "$lib/resources/mod.ts";
 import { fullHostname, ownNodeName, servesPods } from "../../identity/names.ts";
+import { admissionConfig } from "../../kubernetes/control_plane/policies.ts";
 import { KUBELET_CONFIG } from "../../kubernetes/kubelet/plan.ts";
 import { currentPlan } from "../../kubernetes/kubelet/service.ts";
 import { proxyCommand } from "../../kubernetes/manifests/kube_proxy.ts";
-import { wantedTaints } from "../../kubernetes/node_metadata.ts";
-import { admissionConfig } from "../../kubernetes/policies.ts";
+import { wantedTaints } from "../../kubernetes/node/metadata.ts";
 import { type Fields, IP, mapping, message, numbered, STRUCT, wrapped } from "./fields.ts";
 import {
   activeConfig,

@@ -12,7 +12,7 @@ import {
 } from "$lib/resources/mod.ts";
 import { State } from "$proto/cosi/state_pb.ts";
 import { ResourceService } from "$proto/resource/resource_pb.ts";
-import { controlPlaneConfigs } from "../../kubernetes/config.ts";
+import { controlPlaneConfigs } from "../../kubernetes/control_plane/config.ts";
 import { testConfig } from "../../testing.ts";
 import { ComputedKinds } from "../computed.ts";
 import { resourceService } from "../resources.ts";

@@ -11,7 +11,7 @@ import {
 } from "$lib/resources/mod.ts";
 import { localApiPort } from "../../config/cluster_network.ts";
 import { localApiUrl } from "../../etcd/access.ts";
-import { componentKubeconfig } from "../../kubernetes/secret_files.ts";
+import { componentKubeconfig } from "../../kubernetes/secrets/secret_files.ts";
 import { message, numbered, PEM } from "./fields.ts";
 import { activeConfig, type Talos1Type, type TypeSources, view } from "./type.ts";
 

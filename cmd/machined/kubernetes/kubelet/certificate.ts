@@ -29,7 +29,7 @@ import {
 } from "$lib/pki/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
 import { clusterNetwork } from "../../config/cluster_network.ts";
-import { SIGNER, type SigningRequest } from "../approval_rules.ts";
+import { SIGNER, type SigningRequest } from "../approval/rules.ts";
 
 /** The kubelet itself renews the certificate long before this ends. */
 const LIFETIME_MS = hoursMs(24 * 365);

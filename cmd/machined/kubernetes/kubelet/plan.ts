@@ -19,8 +19,8 @@ import { clusterNetwork, dnsServiceIps, nodeName } from "../../config/cluster_ne
 import { KUBELET_KUBECONFIG } from "../../etcd/access.ts";
 import { acceptedCas } from "../../identity/names.ts";
 import { METAL, type Platform } from "../../init/platform.ts";
-import { wantedTaints } from "../node_metadata.ts";
-import { kubernetesYaml, overlay } from "../policies.ts";
+import { kubernetesYaml, overlay } from "../control_plane/policies.ts";
+import { wantedTaints } from "../node/metadata.ts";
 
 export interface KubeletFile {
   readonly path: string;
@@ -314,7 +314,7 @@ function kubeletConfiguration(config: MachineConfig, platform: Platform): string
     ...(isSerial ? {} : { maxParallelImagePulls: 5 }),
     failSwapOn: false,
     // The kubelet sets the kernel parameters that it needs. With `true`, it does not start if machine.sysctls
-    // has other values. kubelet_sysctls.ts restores those.
+    // has other values. sysctls.ts restores those.
     protectKernelDefaults: false,
     seccompDefault: kubelet.defaultRuntimeSeccompProfileEnabled ?? true,
     cgroupDriver: "cgroupfs",

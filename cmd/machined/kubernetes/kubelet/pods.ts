@@ -27,7 +27,7 @@ import {
 } from "$lib/resources/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { replaceFiles } from "../../init/files.ts";
-import { secretPath } from "../pods.ts";
+import { secretPath } from "../control_plane/pods.ts";
 
 /** How often to read the pods from the kubelet: until all are ready, and afterwards. */
 const POLL_MS = { starting: 3_000, ready: 15_000 } as const;

@@ -1,6 +1,6 @@
 import { stringify } from "yaml";
 import type { ManifestSpec, SystemManifestsConfig } from "$lib/resources/mod.ts";
-import { commandLine, mergeFlags } from "../pods.ts";
+import { commandLine, mergeFlags } from "../control_plane/pods.ts";
 import { accountBinding, serviceAccount } from "./rbac.ts";
 
 const LABELS = { tier: "node", "k8s-app": "kube-proxy" };

@@ -1,6 +1,6 @@
 /** Certificate requests and nodes for tests of their approval. */
 import { createCsr, createKey, type Sans, type Subject } from "$lib/pki/mod.ts";
-import { GONE_MS, type KnownNode, type SigningRequest } from "../approval_rules.ts";
+import { GONE_MS, type KnownNode, type SigningRequest } from "../approval/rules.ts";
 
 export const HOUR_MS = 3_600_000;
 export const NOW = new Date("2026-01-02T03:04:05Z");

@@ -1,0 +1,231 @@
+/** Decides which certificate requests of kubelets may be approved. */
+import type { ObjectMeta } from "$lib/kube/mod.ts";
+import {
+  covers,
+  type CsrInfo,
+  decodePem,
+  encodePem,
+  readCsr,
+  requestedSans,
+  type Sans,
+  sans,
+} from "$lib/pki/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
+import { BOOTSTRAPPERS } from "../manifests/cluster.ts";
+import { type ApiServerNames, apiServerNames } from "../secrets/pki.ts";
+
+/** The fields of a CertificateSigningRequest that the rules read. */
+export interface SigningRequest {
+  readonly metadata: Pick<ObjectMeta, "name" | "resourceVersion">;
+  readonly spec: {
+    readonly signerName: string;
+    /** The user that sent the request. The API server sets it. */
+    readonly username?: string;
+    readonly groups?: readonly string[];
+    readonly usages?: readonly string[];
+    /** PEM in base64. */
+    readonly request: string;
+  };
+  readonly status?: {
+    readonly conditions?: readonly { readonly type: string }[];
+    /** PEM in base64. */
+    readonly certificate?: string;
+  };
+}
+
+/** The fields of a Node that the rules read. */
+export interface KnownNode {
+  readonly metadata: Pick<ObjectMeta, "name" | "labels">;
+  readonly status?: {
+    readonly addresses?: readonly { readonly type: string; readonly address: string }[];
+    readonly conditions?: readonly {
+      readonly type: string;
+      readonly status: string;
+      readonly lastTransitionTime?: string;
+    }[];
+  };
+}
+
+/** The signer of the certificates with which kubelets log in. */
+export const SIGNER = "kubernetes.io/kube-apiserver-client-kubelet";
+/** The signer of the certificates of kubelets' own APIs. */
+export const SERVING_SIGNER = "kubernetes.io/kubelet-serving";
+const NODE_USER = "system:node:";
+/** The characters that Kubernetes allows in the name of a node. */
+const NODE_NAME = /^[a-z0-9.-]+$/;
+/** How long a node must have been unreachable before another one may use its addresses. */
+export const GONE_MS = 5 * 60_000;
+/**
+ * How long the name of a control plane stays reserved after its Node was deleted. Otherwise a compromised worker
+ * could take the name, and share the identity of the replacement. The replacement itself needs no approval.
+ */
+export const FORMER_MS = 60 * 60_000;
+/** Maximum number of addresses to read from a node. A compromised node can report thousands. */
+const MAX_ADDRESSES = 64;
+
+/**
+ * Returns whether this request is neither approved nor denied, and Kubernetes does not approve it by itself.
+ * Kubernetes approves a client certificate if the kubelet already has one.
+ */
+export function isPending({ spec, status }: SigningRequest): boolean {
+  const isFromKubelet = spec.signerName === SERVING_SIGNER ||
+    spec.signerName === SIGNER && (spec.groups ?? []).includes(BOOTSTRAPPERS);
+  return isFromKubelet &&
+    !(status?.conditions ?? []).some(({ type }) => type === "Approved" || type === "Denied");
+}
+
+/** Returns whether the node runs the control plane. */
+export function isControlPlaneNode({ metadata: { labels = {} } }: KnownNode): boolean {
+  return ["control-plane", "master"].some((role) => `node-role.kubernetes.io/${role}` in labels);
+}
+
+/** Returns whether the node has been unreachable for `GONE_MS`. */
+function isGone({ status }: KnownNode, now: Date): boolean {
+  const ready = status?.conditions?.find(({ type }) => type === "Ready");
+  const since = Date.parse(ready?.lastTransitionTime ?? "");
+  return ready?.status === "Unknown" && now.getTime() - since >= GONE_MS;
+}
+
+/**
+ * Returns why a request must wait, or undefined when it may be approved. The bootstrap token is known
+ * to every worker, so it does not prove a name: no Node may have the name, and no pod may be bound
+ * to it. A kubelet can read the secrets of such pods, also of those that are being deleted.
+ */
+export async function approvalFault(
+  { spec }: Pick<SigningRequest, "spec">,
+  { nodes, controlPlanes, formerControlPlanes, findPod }: {
+    readonly nodes: readonly KnownNode[];
+    /** Names of control planes, also of those that Kubernetes does not list. */
+    readonly controlPlanes: readonly string[];
+    /** Names of control planes whose Node was deleted less than `FORMER_MS` ago. */
+    readonly formerControlPlanes: readonly string[];
+    /** Returns the name of a pod that is bound to this node name, if there is one. */
+    readonly findPod: (node: string) => Promise<string | undefined>;
+  },
+): Promise<string | undefined> {
+  const csr = await requestIn(spec.request).catch(() => undefined);
+  const { commonName = "", organization = [] } = csr?.subject ?? {};
+  const name = commonName.slice(NODE_USER.length);
+  const isForKubelet = commonName.startsWith(NODE_USER) && NODE_NAME.test(name) &&
+    organization.join() === "system:nodes" && csr?.sans.ips.length === 0 &&
+    csr.sans.dns.length === 0 && isFor("client auth", spec.usages);
+  if (!isForKubelet) return "it is not for the client certificate of a kubelet";
+  const node = nodes.find(({ metadata }) => metadata.name === name);
+  if (controlPlanes.includes(name) || (node && isControlPlaneNode(node))) {
+    return `"${name}" is a control plane; if that machine is gone, delete its Node`;
+  }
+  if (!node && formerControlPlanes.includes(name)) {
+    return `"${name}" was a control plane less than ${FORMER_MS / 60_000} minutes ago; if it is ` +
+      "a worker now, approve the request with kubectl certificate approve";
+  }
+  if (node) return `a Node "${name}" exists; ${rejoinRemedy(name)}`;
+  const pod = await findPod(name);
+  if (pod === undefined) return undefined;
+  return `the pod ${pod} is still bound to "${name}"; if Kubernetes does not remove it within ` +
+    "two minutes, delete it";
+}
+
+/** Returns what to do if a machine without the key of a Node asks for its name. */
+export function rejoinRemedy(name: string): string {
+  return `if its machine was replaced or has lost its key, run "kubectl delete node ${name}"; ` +
+    "if two machines have this name, give one another machine.network.hostname";
+}
+
+/**
+ * Returns why the request for the certificate of a kubelet's API must wait, or undefined when it may be approved.
+ * The CA of the API server signs it. A compromised node can report any addresses, and must not get a certificate for
+ * those of the API server or another node.
+ */
+export async function servingFault(
+  { spec }: Pick<SigningRequest, "spec">,
+  { nodes, controlPlanes, apiServer, now }: {
+    readonly nodes: readonly KnownNode[];
+    /** Names and addresses of control planes, also of those that Kubernetes does not list. */
+    readonly controlPlanes: readonly string[];
+    readonly apiServer: ApiServerNames;
+    readonly now: Date;
+  },
+): Promise<string | undefined> {
+  const csr = await requestIn(spec.request).catch(() => undefined);
+  const { commonName = "", organization = [] } = csr?.subject ?? {};
+  const isOwn = commonName.startsWith(NODE_USER) && spec.username === commonName &&
+    organization.join() === "system:nodes" && isFor("server auth", spec.usages);
+  if (!csr || !isOwn) return "it is not for the API of the kubelet that sent it";
+  const name = commonName.slice(NODE_USER.length);
+  const node = nodes.find(({ metadata }) => metadata.name === name);
+  if (!node) return `there is no node "${name}"`;
+  // The sender could be a worker that took this name before the control plane joined.
+  if (isControlPlaneNode(node)) return "control planes sign the certificates of their own kubelets";
+  let wanted: string[];
+  try {
+    wanted = listOf(requestedSans(csr.sans));
+  } catch (error) {
+    return messageOf(error);
+  }
+  if (wanted.length === 0) return "it has no addresses";
+  const own = canonical(addressesOf(node));
+  // A new machine often has the address of the one that it replaces, whose Node still exists.
+  const present = nodes.filter((other) =>
+    other !== node && (isControlPlaneNode(other) || !isGone(other, now))
+  );
+  const names = nodes.filter((other) => other !== node).map(({ metadata }) => metadata.name);
+  const others = canonical([...controlPlanes, ...names, ...present.flatMap(addressesOf)]);
+  const api = [...canonical(apiServerNames(apiServer))].map((name) => sans([name]));
+  for (const address of wanted) {
+    // A node can report a wildcard as its own name, and it could match the API server's name.
+    if (address.startsWith("*.")) return `the wildcard ${address} is not allowed`;
+    if (!own.has(address)) return `node "${name}" does not have the address ${address}`;
+    if (others.has(address)) {
+      return `another node has the address ${address}, too; if that machine is gone, delete its Node`;
+    }
+    // certSANs can contain wildcards.
+    if (api.some((name) => covers(name, address)) || isService(address, apiServer.dnsDomain)) {
+      return `${address} is an address of the API server or of a service; if it is in ` +
+        "cluster.apiServer.certSANs, remove it there";
+    }
+  }
+  return undefined;
+}
+
+/** Returns whether a certificate is only for this usage. The other allowed values have no effect with TLS 1.3. */
+function isFor(usage: "client auth" | "server auth", usages: readonly string[] = []): boolean {
+  const allowed = [usage, "digital signature", "key encipherment"];
+  return usages.includes(usage) && usages.every((one) => allowed.includes(one));
+}
+
+function isService(name: string, dnsDomain: string): boolean {
+  return name.endsWith(".svc") || name.endsWith(`.svc.${dnsDomain}`);
+}
+
+function listOf({ ips, dns }: Sans): string[] {
+  return [...ips, ...dns];
+}
+
+/** Returns names and addresses as they are in certificates. Leaves out invalid ones. */
+function canonical(names: readonly string[]): ReadonlySet<string> {
+  return new Set(names.flatMap((name) => {
+    try {
+      return listOf(sans([name]));
+    } catch {
+      return [];
+    }
+  }));
+}
+
+/**
+ * Reads a request. Kubernetes signs the first one that its own parser finds, so the text must be exactly one
+ * PEM block, as kubelets write it.
+ */
+async function requestIn(base64: string): Promise<CsrInfo> {
+  const text = atob(base64);
+  if (decodePem(text).map(({ label, der }) => encodePem(label, der))[0] !== text) {
+    throw new SyntaxError("Cannot use certificate request: it is not exactly one PEM block");
+  }
+  return await readCsr(text);
+}
+
+/** The names and addresses of a node. */
+export function addressesOf({ metadata, status }: KnownNode): string[] {
+  const addresses = (status?.addresses ?? []).slice(0, MAX_ADDRESSES);
+  return [metadata.name, ...addresses.map(({ address }) => address)];
+}

@@ -1,0 +1,155 @@
+/** Watches flannel, kube-proxy and CoreDNS while the configuration enables them. */
+import type { Clock } from "$lib/clock/mod.ts";
+import { weak } from "$lib/cosi/mod.ts";
+import { podReady } from "$lib/health/mod.ts";
+import { describeObject, KubeClient, type KubeObject, kubeObject } from "$lib/kube/mod.ts";
+import { type Problem, problemIn } from "$lib/problems/mod.ts";
+import {
+  type KubernetesObject,
+  Manifest,
+  MANIFESTS_APPLIED,
+  ManifestStatus,
+  type ProblemCheck,
+} from "$lib/resources/mod.ts";
+import { lastOutput } from "$lib/service/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
+import { applyToCluster, TARGET_INPUTS, targetOf } from "./apply.ts";
+import { ADDONS, type ContainerStatus, type Pod, podsOf, type WorkloadSpec } from "./workloads.ts";
+
+/** How long the node reports that it has recreated an add-on. */
+const REPORT_MS = 3_600_000;
+const CALLS_MS = 30_000;
+
+/**
+ * Reports add-ons that do not work, and recreates their objects if they were deleted. It never
+ * touches the manifests of users, who may have deleted their objects on purpose.
+ */
+export function addonCheck(clock: Pick<Clock, "monotonic">, apply = applyToCluster): ProblemCheck {
+  const repairs = new Map<string, { readonly atMs: number; readonly what: string }>();
+  return {
+    name: "k8s.AddonCheckController",
+    inputs: [weak(ManifestStatus, MANIFESTS_APPLIED), weak(Manifest), ...TARGET_INPUTS],
+    periodMs: { failing: 20_000, healthy: 60_000 },
+    async find(pass, stopped) {
+      const applied = (await pass.find(ManifestStatus, MANIFESTS_APPLIED))?.manifestsApplied;
+      const target = applied && await targetOf(pass);
+      if (!applied || !target) return [];
+      const signal = AbortSignal.any([stopped, AbortSignal.timeout(CALLS_MS)]);
+      using kube = new KubeClient(target.api);
+      const problems: Problem[] = [];
+      for (const { metadata: { id }, spec: objects } of await pass.list(Manifest)) {
+        const name = applied.includes(id) ? addonOf(objects) : undefined;
+        if (name === undefined) continue;
+        let missing: readonly KubeObject[];
+        try {
+          missing = await absent(kube, objects.map((one) => kubeObject(one, id)), signal);
+          const spec = objects.find(isWorkload)?.spec as WorkloadSpec | undefined;
+          if (spec && missing.length === 0) {
+            problems.push(...podProblems(name, await podsOf(kube, spec, signal)));
+          }
+        } catch {
+          // Another check reports an API server that does not answer.
+          break;
+        }
+        if (missing.length === 0) continue;
+        const what = missing.map(describeObject).join(", ");
+        await apply(missing, target, signal).then(
+          () => repairs.set(name, { atMs: clock.monotonic(), what }),
+          (error) => {
+            // The remedy of that problem is for the manifests of users.
+            const detail = problemIn(error)?.detail ?? messageOf(error);
+            problems.push({ code: "addon.missing", subject: name, detail });
+          },
+        );
+      }
+      for (const [name, { atMs, what }] of repairs) {
+        if (clock.monotonic() - atMs < REPORT_MS) problems.push(recreated(name, what));
+      }
+      return problems;
+    },
+  };
+}
+
+function isWorkload({ apiVersion }: KubernetesObject): boolean {
+  return apiVersion === "apps/v1";
+}
+
+/** Returns the add-on of a manifest. The Services of CoreDNS have manifests of their own. */
+function addonOf(objects: readonly KubernetesObject[]): string | undefined {
+  const { metadata } = objects.find(isWorkload) ?? objects[0] ?? {};
+  const { name = "" } = (metadata ?? {}) as { readonly name?: string };
+  return name.startsWith("kube-dns") ? "coredns" : Object.hasOwn(ADDONS, name) ? name : undefined;
+}
+
+/** Returns the objects that the cluster lacks. All kinds of the add-ons have a regular plural. */
+async function absent(kube: KubeClient, objects: readonly KubeObject[], signal: AbortSignal) {
+  const found = await Promise.all(objects.map(({ apiVersion, kind, metadata }) => {
+    const plural = `${kind.toLowerCase().replace(/y$/, "ie")}s`;
+    const type = { apiVersion, plural, namespaced: !!metadata.namespace };
+    return kube.find(type, metadata, { signal });
+  }));
+  return objects.filter((_, i) => found[i] === undefined);
+}
+
+function recreated(name: string, what: string): Problem {
+  const { field, off } = ADDONS[name]!;
+  return {
+    code: "addon.recreated",
+    subject: name,
+    detail: `the configuration enables ${name}, so the node has recreated ${what}`,
+    remedy: `to remove it, first set "${off}" in ${field} of each control plane`,
+  };
+}
+
+/** What fails without an add-on. */
+const CONSEQUENCES: Readonly<Record<string, readonly string[]>> = {
+  "kube-flannel": ["cluster:node.noPodNetwork", "cluster:pods.noNetwork", "addon.notReady/coredns"],
+  "kube-proxy": ["cluster:pods.noService", "cluster:pods.staleServices"],
+  "coredns": ["cluster:pods.noDns"],
+};
+
+/**
+ * Returns why the pods of an add-on do not work. A pod that is only not ready says nothing if
+ * another one is: its node may be off.
+ */
+export function podProblems(name: string, pods: readonly Pod[]): Problem[] {
+  const explains = CONSEQUENCES[name] ?? [];
+  const failing = pods.filter((pod) => !pod.metadata.deletionTimestamp && !podReady(pod))
+    .flatMap((pod) => {
+      const reason = failureOf(pod);
+      return reason ? [{ pod, reason }] : [];
+    });
+  const [first] = failing;
+  if (first) {
+    const { metadata, spec } = first.pod;
+    const more = failing.length > 1 ? `; ${failing.length} of its ${pods.length} pods fail` : "";
+    return [{
+      code: "addon.failing",
+      subject: name,
+      detail: `${name} on ${spec?.nodeName} ${first.reason}${more}`,
+      remedy: `see "kubectl -n kube-system describe pod ${metadata.name}", and check ${
+        ADDONS[name]?.field
+      }`,
+      explains,
+    }];
+  }
+  if (pods.some(podReady)) return [];
+  const detail = pods.length === 0 ? `${name} has no pods` : `no pod of ${name} is ready`;
+  return [{ code: "addon.notReady", subject: name, detail, explains }];
+}
+
+function failureOf({ status }: Pod): string | undefined {
+  const containers: readonly ContainerStatus[] = [
+    ...status?.initContainerStatuses ?? [],
+    ...status?.containerStatuses ?? [],
+  ];
+  for (const { state, lastState } of containers) {
+    if (state?.waiting?.reason?.includes("Image")) return `gets no image: ${state.waiting.message}`;
+    const exit = state?.terminated ?? lastState?.terminated;
+    if (!exit?.exitCode || state?.running) continue;
+    return `exits with code ${exit.exitCode}${
+      lastOutput(exit.message?.trimEnd().split("\n").at(-1) ?? "")
+    }`;
+  }
+  return undefined;
+}

@@ -1,0 +1,155 @@
+/** Checks the way of this node into Kubernetes: API server, endpoint, credentials and Node. */
+import { isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
+import { weak } from "$lib/cosi/mod.ts";
+import type { KubeNode } from "$lib/health/mod.ts";
+import {
+  HttpError,
+  SecureHttp,
+  type SecureTarget,
+  type UnreachableCause,
+  UnreachableError,
+} from "$lib/http/mod.ts";
+import { KubeConnection } from "$lib/kube/mod.ts";
+import type { Problem, ProblemCode } from "$lib/problems/mod.ts";
+import { ACTIVE_CONFIG, type ProblemCheck, Service, StaticPod } from "$lib/resources/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
+import { MachineConfigResource } from "../../config/store.ts";
+import { rejoinRemedy } from "../approval/rules.ts";
+import { type BootstrapCredentials, bootstrapCredentials } from "../kubelet/plan.ts";
+
+export interface JoiningDeps {
+  /** Returns the credentials of the kubelet, or undefined before it has joined. */
+  readonly kubeletTarget: () => Promise<SecureTarget | undefined>;
+  /** @throws {Error} unless the API server of this control plane is ready */
+  readonly checkOwnApiServer: (signal: AbortSignal) => Promise<void>;
+  readonly nodeName: (config: MachineConfig) => string;
+}
+
+const API_SERVER = "kube-apiserver";
+const REQUEST_MS = 20_000;
+/** A request is overdue after this time, which is less than `talosctl why` waits. */
+const LATE_MS = 3_500;
+
+/** Returns the check. It makes one request a minute, and two on a control plane. */
+export function joiningCheck(deps: JoiningDeps): ProblemCheck {
+  // Each TLS handshake is work for a slow API server.
+  const connection = new KubeConnection((target) => new SecureHttp(target, REQUEST_MS));
+  let request: { readonly url: string; readonly sentMs: number } | undefined;
+  return {
+    name: "k8s.JoiningCheckController",
+    inputs: [
+      weak(MachineConfigResource, ACTIVE_CONFIG),
+      weak(Service, "kubelet"),
+      weak(StaticPod, API_SERVER),
+    ],
+    periodMs: { failing: 10_000, healthy: 60_000 },
+    overdue() {
+      const waitedMs = performance.now() - (request?.sentMs ?? Infinity);
+      if (!request || waitedMs < LATE_MS) return undefined;
+      const detail = `"${request.url}" has not answered for ${Math.round(waitedMs / 1_000)} s`;
+      return { code: "endpoint.unreachable", subject: "", detail };
+    },
+    async find(pass, signal) {
+      const config = (await pass.find(MachineConfigResource, ACTIVE_CONFIG))?.config;
+      const credentials = config && validCredentials(config);
+      if (!config || !credentials) return [];
+      // The endpoint may be this machine, so it need not answer before its API server does.
+      if (isControlPlane(config)) {
+        if (!await pass.find(StaticPod, API_SERVER)) return [];
+        const detail = await deps.checkOwnApiServer(signal).then(() => undefined, messageOf);
+        if (detail !== undefined) return [{ code: "apiserver.notReady", subject: "", detail }];
+      }
+      const client = (await deps.kubeletTarget().catch(() => undefined))?.client;
+      const { endpoint: url, ca, token } = credentials;
+      const http = connection.to({ url, ca, ...client ? { client } : {} });
+      const kubelet = { name: deps.nodeName(config), ...client ? {} : { token } };
+      request = { url, sentMs: performance.now() };
+      const problems = await joiningProblems(http, kubelet, signal)
+        .finally(() => request = undefined);
+      const isRunning = await pass.find(Service, "kubelet") !== undefined;
+      return problems.filter(({ code }) => isRunning || code !== "kubelet.notApproved");
+    },
+  };
+}
+
+/**
+ * Returns the bootstrap credentials, or undefined if they are invalid. The kubelet does not start
+ * then, and its service reports that.
+ */
+function validCredentials(config: MachineConfig): BootstrapCredentials | undefined {
+  try {
+    return bootstrapCredentials(config);
+  } catch {
+    return undefined;
+  }
+}
+
+/** The runtime starts its errors with the URL, which the detail has already. */
+const REQUEST_PREFIX = /error sending request for url \(\S+\): (client error \(\w+\): )?/;
+
+const UNREACHABLE: Readonly<Record<UnreachableCause, ProblemCode>> = {
+  noAnswer: "endpoint.unreachable",
+  unknownHost: "endpoint.unknownHost",
+  wrongName: "endpoint.wrongName",
+  untrusted: "endpoint.untrusted",
+  outsideValidity: "time.wrongClock",
+};
+
+/**
+ * Asks the API server for the Node `name`. With `token`, the kubelet has no certificate yet: it
+ * reports that it is healthy then, but requests one forever.
+ */
+export async function joiningProblems(
+  http: Pick<SecureHttp, "json" | "url">,
+  { name, token }: { readonly name: string; readonly token?: string },
+  signal: AbortSignal,
+): Promise<Problem[]> {
+  const problem = (code: ProblemCode, detail: string): Problem[] => [{ code, subject: "", detail }];
+  try {
+    if (token === undefined) {
+      const path = `/api/v1/nodes/${encodeURIComponent(name)}`;
+      return nodeProblems(await http.json<KubeNode>("GET", path, { signal }));
+    }
+    await http.json("GET", "/api", { headers: { authorization: `Bearer ${token}` }, signal });
+    return [{
+      code: "kubelet.notApproved",
+      subject: "",
+      detail: `the kubelet has no certificate, probably because a Node "${name}" exists`,
+      remedy: `${rejoinRemedy(name)}. "talosctl logs machined" on a control plane shows the reason`,
+    }];
+  } catch (error) {
+    signal.throwIfAborted();
+    if (error instanceof UnreachableError) {
+      return problem(UNREACHABLE[error.kind], error.reason.replace(REQUEST_PREFIX, ""));
+    }
+    const status = error instanceof HttpError ? error.status : 0;
+    const server = `the API server at "${http.url}"`;
+    if (status === 401) {
+      return token === undefined
+        ? problem("kubelet.certificateRejected", `${server} answers 401 Unauthorized`)
+        : problem("kubelet.tokenRejected", `${server} does not know cluster.token`);
+    }
+    // A kubelet that has just been renamed may not read the Node with its new name.
+    if (token === undefined && (status === 403 || status === 404)) {
+      return problem("node.notRegistered", `${server} has no Node "${name}" of this kubelet`);
+    }
+    return problem("endpoint.unreachable", messageOf(error));
+  }
+}
+
+const PRESSURE_REMEDIES: Readonly<Record<string, string>> = {
+  DiskPressure: '"talosctl usage /var" shows what needs the space',
+  MemoryPressure: '"talosctl stats -k" shows the memory of each container',
+};
+
+function nodeProblems({ status }: KubeNode): Problem[] {
+  return (status?.conditions ?? []).flatMap(({ type, status, message = "" }): Problem[] => {
+    if (type.endsWith("Pressure") && status === "True") {
+      const remedy = PRESSURE_REMEDIES[type];
+      return [{ code: "node.pressure", subject: type, detail: message, ...remedy && { remedy } }];
+    }
+    if (type !== "Ready" || status === "True") return [];
+    const code = /NetworkPluginNotReady/.test(message) ? "node.noPodNetwork" : "node.notReady";
+    return [{ code, subject: "", detail: message }];
+  });
+}
