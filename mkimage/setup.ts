@@ -165,6 +165,8 @@ export type Purpose = keyof typeof REQUIREMENTS;
 const PURPOSES = Object.keys(REQUIREMENTS) as Purpose[];
 /** Purposes that are set up only if they are named, because few users need their large packages. */
 const OPTIONAL: readonly Purpose[] = ["cross", "arm64-tests"];
+/** The purposes that are set up by default. */
+export const USUAL_PURPOSES: readonly Purpose[] = PURPOSES.filter((one) => !OPTIONAL.includes(one));
 
 /** Programs that download and unpack Go if the host has another version. */
 const GO_DOWNLOAD: readonly Requirement[] = [
@@ -376,9 +378,7 @@ if (import.meta.main) {
         `Cannot set up for "${unknown}": it must be one of ${PURPOSES.join(", ")}`,
       );
     }
-    const purposes = Deno.args.length > 0
-      ? Deno.args as Purpose[]
-      : PURPOSES.filter((purpose) => !OPTIONAL.includes(purpose));
+    const purposes = Deno.args.length > 0 ? Deno.args as Purpose[] : USUAL_PURPOSES;
     await setUp(purposes, print);
     print(`this host has what it needs for ${purposes.join(", ")}`);
   } catch (error) {

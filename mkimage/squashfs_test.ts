@@ -1,3 +1,4 @@
+// @isolated It changes the umask.
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { tempDir } from "$lib/files/mod.ts";

@@ -1,3 +1,4 @@
+// @isolated It changes the environment.
 import assert from "node:assert/strict";
 import { delimiter, dirname } from "node:path";
 import { exists, tempDir } from "$lib/files/mod.ts";

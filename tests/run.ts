@@ -4,11 +4,11 @@
  *
  *     deno run -A tests/run.ts [--all | --ci | --long] [--record] [--shard=I/N] [--verbose] [suite … | file …]
  *
- * By default it runs the tests for a commit, which take at most ten minutes on two cores: no Kubernetes, and no
- * slow files that a change rarely breaks. One file boots a node, on one core, while the others
- * run; another one starts a container. With CI=true it runs all suites, and as many boot tests as fit into the time of CI. `--all` runs
- * everything that a release requires. It is the default for selected suites and files. `--long` runs the tests
- * that take many minutes. `--ci` selects the files of CI, also of selected suites.
+ * By default it runs the tests for a commit, which take five minutes on two cores: the quick files
+ * of `unit` and `spec`, and one real node beside them. With CI=true it runs all suites, and as many
+ * boot tests as fit into the time of CI. `--all` runs everything that a release requires. It is the
+ * default for selected suites and files. `--long` runs the tests that take many minutes. `--ci`
+ * selects the files of CI, also of selected suites. Each file names its size; see sizes.ts.
  *
  * `--record` saves the result of each file that CI does not run in this size. It runs only these files, unless
  * `--all` or files are given. `--shard` runs one of N parts of the files. `--verbose` prints each test.
@@ -21,37 +21,23 @@
  */
 import { join } from "node:path";
 import { tempDir } from "$lib/files/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
 import { bundleTalosctl } from "../mkimage/bundle.ts";
+import { setUp, USUAL_PURPOSES } from "../mkimage/setup.ts";
 import { hostPath } from "../mkimage/tools.ts";
 import { buildComponents } from "./built_components.ts";
 import { buildImageIfStale, type BuiltImage } from "./built_image.ts";
 import { BUNDLE_VARIABLE } from "./built_talosctl.ts";
+import { failure, joinResults, runFiles, say, type SuiteResult } from "./processes.ts";
+import { type Chain, groupFiles, planProcesses, runQueue } from "./queue.ts";
+import { chooseNode } from "./quick_node.ts";
 import { RECORD, type RecordedRun, STATUS, testedCommit, withRun } from "./record.ts";
-import {
-  describeFile,
-  type FileResult,
-  FileResults,
-  type Outcome,
-  readErrors,
-  readSkipReason,
-  readSummary,
-  slowest,
-  total,
-  withoutPassed,
-  withRepetition,
-} from "./results.ts";
+import { describeFile, type Outcome, slowest, withRepetition } from "./results.ts";
 import { readArgs, selectFiles, type Selection } from "./selection.ts";
-import { runsInCi, startsNodes } from "./sizes.ts";
+import { runShared } from "./shared_modules.ts";
+import { filesWithUsualCases, isIsolated, runsInCi, sizesOf } from "./sizes.ts";
 import { writeStatus } from "./status.ts";
-import { filesOf, type Size, type Suite } from "./suites.ts";
-
-interface SuiteResult extends Outcome {
-  readonly files: readonly FileResult[];
-  /** The errors of failed tests, as `deno test` prints them. */
-  readonly errors: string;
-  /** The reason for each skipped test. */
-  readonly skipReasons: readonly string[];
-}
+import { type Size, startsNodes, type Suite } from "./suites.ts";
 
 /** What applies to all files of a run. */
 interface Settings {
@@ -69,6 +55,7 @@ async function runSuite(
   other?: Promise<unknown>,
 ): Promise<SuiteResult> {
   const { size, verbose, commit } = settings;
+  if (suite.shared && !commit && !verbose) return await runInGroups(suite, paths, settings, other);
   // A recorded result is that of a whole process, so that it includes a crash.
   const { alone, queue } = planProcesses(paths, commit ? { ...suite, isolated: true } : suite);
   const results: SuiteResult[] = [];
@@ -89,6 +76,36 @@ async function runSuite(
   return joinResults(results);
 }
 
+/** Runs a suite whose files share their modules. */
+async function runInGroups(
+  suite: Suite,
+  paths: readonly string[],
+  settings: Settings,
+  other?: Promise<unknown>,
+): Promise<SuiteResult> {
+  const shared: string[] = [];
+  for (const path of paths) {
+    if (await mayShare(suite, path)) shared.push(path);
+  }
+  const separate = paths.filter((path) => !shared.includes(path));
+  const run = { ...settings, concurrent: true };
+  const processes = [
+    ...groupFiles(shared).map((group) => () => runShared(suite, group, run)),
+    ...separate.map((path) => () => runFiles(suite, [path], run)),
+  ];
+  const results: SuiteResult[] = [];
+  await runQueue(processes, { jobs: suite.jobs ?? 1, other }, async (start) => {
+    results.push(await start());
+  });
+  return joinResults(results);
+}
+
+/** Slow files gain little from a group, and would keep it running long after the others. */
+async function mayShare(suite: Suite, path: string): Promise<boolean> {
+  const sizes = await sizesOf(suite, path);
+  return sizes.includes("quick") && !sizes.includes("long") && !await isIsolated(path);
+}
+
 /** Concurrent files update the page in turn. Otherwise one could read it half written. */
 let statusWritten = Promise.resolve();
 
@@ -100,7 +117,7 @@ async function record(
   run: { readonly size: Size; readonly commit: string; readonly began: number },
 ): Promise<void> {
   const size = run.size === "long" ? "long" : "all";
-  if (await runsInCi(suite, file, size)) return;
+  if (runsInCi(await sizesOf(suite, file), size)) return;
   if (passed + failed === 0) return say(`${file}: not recorded, because no test ran`);
   const seconds = Math.round((performance.now() - run.began) / 1_000);
   const date = new Date().toISOString().replace(/\.\d+/, "");
@@ -115,100 +132,24 @@ function save(run: RecordedRun): void {
   Deno.writeTextFileSync(RECORD, withRun(Deno.readTextFileSync(RECORD), run));
 }
 
-function joinResults(results: readonly SuiteResult[]): SuiteResult {
-  return {
-    ...total(results),
-    files: results.flatMap(({ files }) => files),
-    errors: results.map(({ errors }) => errors).filter(Boolean).join("\n"),
-    skipReasons: results.flatMap(({ skipReasons }) => skipReasons),
-  };
-}
-
-/** Calls `run` for each item, with up to `jobs` concurrent calls. Until `other` resolves, the limit is one. */
-export async function runQueue<T>(
-  items: readonly T[],
-  { jobs, other }: { readonly jobs: number; readonly other?: Promise<unknown> | undefined },
-  run: (item: T) => Promise<void>,
-): Promise<void> {
-  const left = [...items];
-  const work = async () => {
-    while (left.length > 0) await run(left.shift()!);
-  };
-  const first = work();
-  const more = Array.from({ length: jobs - 1 }, () => Promise.race([other, first]).then(work));
-  await Promise.all([first, ...more]);
-}
-
-/** Processes that run in this order, each with its files. */
-type Chain = readonly (readonly string[])[];
-
-/** Distributes files over processes, in the given order. */
-export function planProcesses(
-  files: readonly string[],
-  { isolated = false, jobs = 1, alone = [], chains = [] }: Pick<
-    Suite,
-    "isolated" | "jobs" | "alone" | "chains"
-  >,
-): { readonly alone: Chain[]; readonly queue: Chain[] } {
-  if (!isolated) {
-    // Use twice as many processes as run concurrently, because some take longer than others.
-    const count = jobs === 1 ? 1 : 2 * jobs;
-    const shares = Array.from({ length: count }, (_, share) => [
-      files.filter((_, index) => index % count === share),
-    ]);
-    return { alone: [], queue: shares.filter(([share]) => share!.length > 0) };
-  }
-  const processes = (some: readonly string[]): Chain =>
-    some.filter((file) => files.includes(file)).map((file) => [file]);
-  const placed = new Set([...alone, ...chains.flat()]);
-  return {
-    alone: processes(alone).map((process) => [process]),
-    queue: [
-      ...chains.map(processes).filter((chain) => chain.length > 0),
-      ...files.filter((file) => !placed.has(file)).map((file) => [[file]]),
-    ],
-  };
-}
-
-interface Run extends Settings {
-  /** Whether other test processes run at the same time. */
-  readonly concurrent: boolean;
-}
-
-/**
- * Runs files in one process. Repeats the run if the process crashed before it printed its totals, which
- * Deno's HTTP/2 can cause.
- */
-async function runFiles(
-  suite: Suite,
-  paths: readonly string[],
-  run: Run,
-): Promise<SuiteResult> {
-  const result = await runProcess(suite, paths, run);
-  if (result) return result;
-  say(`${suite.name}: a test process crashed, running its ${paths.length} files again`);
-  return await runProcess(suite, paths, run) ??
-    failure(`${paths.join(", ")}: the test process crashed twice`);
-}
-
 /** Time after the start of the run at which repetitions stop, so that CI ends within its 90 minutes. */
 const REPEAT_MS = 70 * 60_000;
 
 /**
  * Repeats the files with failed tests once, each alone, so that an overloaded host or a crash of the emulator
- * does not fail the whole run. Adds the files that passed to `repeated`.
+ * does not fail the whole run.
  */
 async function repeatFailed(
   suite: Suite,
   result: SuiteResult,
-  { settings, endMs, repeated }: {
+  { settings, endMs }: {
     readonly settings: Settings;
     /** When to stop, as a value of `performance.now()`. */
     readonly endMs: number;
-    readonly repeated: string[];
   },
 ): Promise<SuiteResult> {
   let outcome: Outcome = result;
+  const repeated = [...result.repeated];
   for (const file of result.files.filter(({ failed }) => failed > 0)) {
     if (performance.now() > endMs) break;
     say(`${file.path}: ${file.failed} failed, repeating the file`);
@@ -220,77 +161,7 @@ async function repeatFailed(
   }
   const failing = result.files.filter(({ path, failed }) => failed > 0 && !repeated.includes(path));
   // The numbers of a file are read from its lines, so a wrong one must not hide a failure.
-  return { ...result, ...outcome, failed: Math.max(outcome.failed, failing.length) };
-}
-
-/** Returns the result of tests that could not run. */
-function failure(reason: string): SuiteResult {
-  return { passed: 0, failed: 1, skipped: 0, files: [], errors: reason, skipReasons: [] };
-}
-
-/** Runs files once. Returns undefined if the process crashed before it printed its totals. */
-async function runProcess(
-  suite: Suite,
-  paths: readonly string[],
-  { size, verbose, concurrent }: Run,
-): Promise<SuiteResult | undefined> {
-  const results = new FileResults(performance.now());
-  const child = new Deno.Command(Deno.execPath(), {
-    args: ["test", "-A", "--no-check", ...verbose ? [] : ["--quiet"], ...paths],
-    env: {
-      TEST_SIZE: size === "ci" ? "all" : size,
-      NO_COLOR: "1",
-      PATH: await hostPath(),
-      // Divide the host's CPUs among concurrent machines.
-      ...concurrent ? { TEST_MACHINE_CPUS: "1" } : {},
-    },
-    stdin: "null",
-    stdout: "piped",
-    stderr: "inherit",
-  }).spawn();
-  const files: FileResult[] = [];
-  // Keep the output of concurrent files separate.
-  const held: string[] = [];
-  const print = (line: string) => concurrent ? held.push(line) : say(line);
-  const flush = () => {
-    if (held.length > 0) say(held.splice(0).join("\n"));
-  };
-  const ended = (file: FileResult | undefined) => {
-    if (!file) return;
-    files.push(file);
-    print(describeFile(file));
-    flush();
-  };
-  const output: string[] = [];
-  let rest = "";
-  for await (const text of child.stdout.pipeThrough(new TextDecoderStream())) {
-    const lines = (rest + text).split("\n");
-    rest = lines.pop() ?? "";
-    for (const line of lines) {
-      ended(results.read(line, performance.now()));
-      if (verbose) print(line);
-      output.push(line);
-    }
-  }
-  const { success } = await child.status;
-  ended(results.end(performance.now()));
-  flush();
-  const outcome = readSummary([...output.slice(-100), rest].join("\n"));
-  const failed = !success || !outcome || outcome.failed > 0;
-  if (failed && !verbose) say(withoutPassed([...output, rest]));
-  if (!outcome) return undefined;
-  const skipReasons = output.flatMap((line) => readSkipReason(line) ?? []);
-  const result = { ...outcome, files, errors: readErrors(output), skipReasons };
-  if (!success && outcome.failed === 0) return { ...result, failed: 1 };
-  if (suite.required && outcome.skipped > 0 && Deno.env.get("CI") === "true") {
-    say(`${suite.name}: ${outcome.skipped} skipped, which is a failure with CI=true`);
-    return { ...result, failed: outcome.failed + outcome.skipped, skipped: 0 };
-  }
-  return result;
-}
-
-function say(line: string): void {
-  Deno.stdout.writeSync(new TextEncoder().encode(`${line}\n`));
+  return { ...result, ...outcome, repeated, failed: Math.max(outcome.failed, failing.length) };
 }
 
 /** Builds the image and, unless the run is a quick one, the programs that unit tests start. */
@@ -300,6 +171,29 @@ async function build({ size, suites, files }: Selection): Promise<BuiltImage> {
   const image = await buildImageIfStale(say, { fast });
   if (image === "absent" || size === "quick") return image;
   return await buildComponents(say) ? image : "broken";
+}
+
+/** Returns the name of the suite that starts the node of a quick run. */
+async function selectNode(): Promise<string> {
+  // The result of the check for KVM is cached for each QEMU, so use the one that `up` uses.
+  Deno.env.set("PATH", await hostPath());
+  const { suite, usesKvm, description } = await chooseNode();
+  if (usesKvm) Deno.env.set("TEST_ACCELERATOR", "kvm");
+  say(`the node of this run is ${description}`);
+  return suite;
+}
+
+/** Prints how many files of each suite were not started, and the commands that run them. */
+async function sayLeftOut(suites: readonly Suite[], started: readonly string[]): Promise<void> {
+  say("\nleft out:");
+  for (const suite of suites) {
+    const files = await filesWithUsualCases(suite);
+    const count = files.filter((file) => !started.includes(file)).length;
+    const what = `${String(count).padStart(8)} of ${files.length} files of ${suite.name}`;
+    if (count > 0) say(`${what.padEnd(36)}deno task test ${suite.name}`);
+  }
+  say(`${"        all of these".padEnd(36)}deno task test --all`);
+  say(`${"        the long cases".padEnd(36)}deno task test --long`);
 }
 
 /** Variables with which a file tests something else than its row in docs/status.md says. */
@@ -318,6 +212,8 @@ async function main(args: readonly string[]): Promise<number> {
   const minutes = (since: number) => ((performance.now() - since) / 60_000).toFixed(1);
   await using scratch = await tempDir("test-talosctl-");
   if (suites.some(({ name }) => name !== "unit")) {
+    // This installs only what is missing. If it fails, the tests that need a program are skipped.
+    await setUp(USUAL_PURPOSES, say).catch((error) => say(messageOf(error)));
     const path = join(scratch.path, "talosctl.js");
     await bundleTalosctl(path);
     // Some tests start it as another user.
@@ -339,31 +235,34 @@ async function main(args: readonly string[]): Promise<number> {
     const note = broken ? ": not run, because the image could not be built" : "";
     const line = `${suite.name.padEnd(12)} ${minutes(began)} min  ${result.passed} passed, ` +
       `${result.failed} failed, ${result.skipped} skipped${note}`;
-    return { result, line };
+    return { suite, result, line };
   };
-  // One suite runs beside the others. The only machine of a quick run has one CPU, and unit tests
-  // wait half of the time. Clusters mostly wait, too, but leave room for only one more process.
-  const beside = suites.find(({ name }) => name === (size === "quick" ? "boot" : "cluster"));
+  // The node of a quick run starts beside the other tests, as soon as there is an image.
+  const node = size === "quick" ? building?.then(selectNode) : undefined;
+  const nodeRuns = node?.then((name) => {
+    const chosen = suites.filter((suite) => suite.name === name);
+    return Promise.all(chosen.map((suite) => run(suite)));
+  });
+  const inTurn = size === "quick" ? suites.filter((suite) => !startsNodes(suite)) : suites;
+  // Clusters mostly wait, but leave room for only one more process.
+  const beside = inTurn.find(({ name }) => name === "cluster");
   const running = beside && run(beside);
-  const results: SuiteResult[] = [];
-  for (const suite of suites) {
-    const other = size === "quick" ? undefined : running;
-    const { result, line } = await (suite === beside ? running! : run(suite, other));
-    results.push(result);
-    table.push(line);
-  }
-  const repeated: string[] = [];
+  const runs = [];
+  for (const suite of inTurn) runs.push(await (suite === beside ? running! : run(suite, running)));
+  if (nodeRuns) runs.push(...await nodeRuns);
+  table.push(...runs.map(({ line }) => line));
+  const results = runs.map(({ result }) => result);
   if (size === "ci") {
     const endMs = start + REPEAT_MS;
     for (const [index, suite] of suites.entries()) {
-      results[index] = await repeatFailed(suite, results[index]!, { settings, endMs, repeated });
+      results[index] = await repeatFailed(suite, results[index]!, { settings, endMs });
     }
   }
   if (building) {
     // Remove the machines that boot tests have saved for each other.
     await Deno.remove("dist/saved", { recursive: true }).catch(() => {});
   }
-  const { files, errors, skipReasons, passed, failed, skipped } = joinResults(results);
+  const { files, errors, skipReasons, repeated, passed, failed, skipped } = joinResults(results);
   say("");
   for (const line of table) say(line);
   if (files.length > 10) {
@@ -374,18 +273,16 @@ async function main(args: readonly string[]): Promise<number> {
   for (const [reason, { length }] of Map.groupBy(skipReasons, (reason) => reason)) {
     say(`${String(length).padStart(8)}    ${reason}`);
   }
-  if (size === "quick") {
-    const count = async (size: Size) =>
-      (await Promise.all(selection.suites.map((suite) => filesOf(suite, size)))).flat().length;
-    const leftOut = await count("all") - await count("quick");
-    say(`\n${leftOut} slow files were left out; "deno task test --all" runs them, too`);
-  }
   if (selection.record) say(`\nCommit ${RECORD} and ${STATUS}. They omit the runs that CI makes.`);
   if (passed + failed + skipped === 0) {
     say(`\nNo test has the size "${size}"; long ones need --long`);
   }
   if (errors) say(`\nerrors of all failed tests:\n\n${errors}`);
   if (repeated.length > 0) say(`\npassed only when repeated: ${repeated.join(", ")}`);
+  if (size === "quick") {
+    const started = runs.flatMap(({ suite }) => selected.get(suite)!);
+    await sayLeftOut(selection.suites, started);
+  }
   say(`\n${passed} passed, ${failed} failed, ${skipped} skipped`);
   return failed === 0 && passed > 0 ? 0 : 1;
 }

@@ -1,17 +1,9 @@
 import assert from "node:assert/strict";
 import { join, resolve } from "node:path";
 import { tempDir } from "$lib/files/mod.ts";
+import { planProcesses, runQueue } from "./queue.ts";
 import { parseRecord, RECORD, STATUS } from "./record.ts";
-import { planProcesses, runQueue } from "./run.ts";
-import { filesOf, SLOW, SUITES } from "./suites.ts";
-
-Deno.test("filesOf() leaves out slow files in size quick only", async () => {
-  const unit = { name: "unit", subject: "", required: false, paths: ["a_test.ts", ...SLOW] };
-  assert.deepEqual(await filesOf(unit, "quick"), ["a_test.ts"]);
-  assert.deepEqual(await filesOf(unit, "ci"), unit.paths);
-  assert.deepEqual(await filesOf(unit, "all"), unit.paths);
-  for (const path of SLOW) await Deno.stat(new URL(`../${path}`, import.meta.url));
-});
+import { SUITES } from "./suites.ts";
 
 Deno.test("runQueue() runs one item at a time until the other process has ended", async () => {
   const other = Promise.withResolvers<void>();
@@ -53,7 +45,7 @@ async function runWith(files: Record<string, string>, ...args: string[]) {
   for (const path of [...SUITES.flatMap(({ paths }) => paths), "docs"]) {
     if (!path.endsWith(".ts")) await Deno.mkdir(join(cwd.path, path), { recursive: true });
   }
-  const own = SUITES.flatMap(({ paths, ci = [] }) => [...paths, ...ci]);
+  const own = SUITES.flatMap(({ paths }) => paths);
   for (const path of [...own.filter((path) => path.endsWith(".ts")), RECORD]) {
     await Deno.writeTextFile(join(cwd.path, path), "");
   }
@@ -102,6 +94,49 @@ Deno.test("the runner prints failures in full, and counts files that crash or do
   assert.match(text, /cannot load/);
   assert.doesNotMatch(text, /works/);
   assert.deepEqual([code, last], [1, "1 passed, 3 failed, 0 skipped"]);
+});
+
+Deno.test("the runner runs files as one module, unless they are isolated", async () => {
+  const counts = (expected: number) =>
+    `Deno.test("counts", () => {
+      globalThis.runs = (globalThis.runs ?? 0) + 1;
+      if (globalThis.runs !== ${expected}) throw new Error("wrong group");
+    });`;
+  const { code, text, last } = await runWith({
+    "lib/a_test.ts": counts(1),
+    "lib/b_test.ts": `// @isolated It counts.\n${counts(1)}`,
+    "lib/c_test.ts": counts(2),
+  });
+  assert.doesNotMatch(text, /again/);
+  assert.deepEqual([code, last], [0, "3 passed, 0 failed, 0 skipped"]);
+});
+
+const REJECTS = 'Deno.test("leaks", () => void Promise.reject(new Error("not handled")));';
+const WAITS = 'Deno.test("waits", () => new Promise((resolve) => setTimeout(resolve, 50)));';
+
+for (
+  const [fault, source] of [["a failed test", FAILS], ["a crash", CRASHES], [
+    "an uncaught error",
+    REJECTS + WAITS,
+  ]]
+) {
+  Deno.test(`the runner names only the file of a group that has ${fault}`, async () => {
+    const files = { "lib/a_test.ts": PASSES, "lib/b_test.ts": source!, "lib/c_test.ts": WAITS };
+    const { code, text } = await runWith(files);
+    const errors = text.split("errors of all failed tests:")[1] ?? "";
+    assert.match(errors, /lib\/b_test.ts/);
+    assert.doesNotMatch(errors, /[ac]_test.ts|group_test/);
+    assert.equal(code, 1);
+  });
+}
+
+Deno.test("the runner names a file that fails only because of another one", async () => {
+  const { code, text, last } = await runWith({
+    "lib/a_test.ts": 'Deno.test("replaces", () => void (Date.now = () => 0));',
+    "lib/b_test.ts": 'Deno.test("reads", () => { if (!Date.now()) throw new Error("no time"); });',
+  });
+  assert.match(text, /no time[^]*passed only when repeated: lib\/b_test.ts\n/);
+  assert.deepEqual([code, last], [0, "2 passed, 0 failed, 0 skipped"]);
 });
 
 Deno.test("the runner records passes, failures and crashes, but no file that ran no test", async () => {

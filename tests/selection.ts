@@ -1,8 +1,8 @@
 /** Decides from the arguments of the test runner which files it runs. */
 import { relative, resolve } from "node:path";
 import { ROOT } from "../mkimage/paths.ts";
-import { filesOutsideCi, filesWithCiCases } from "./sizes.ts";
-import { filesOf, type Size, type Suite, SUITES } from "./suites.ts";
+import { filesOf, filesOutsideCi } from "./sizes.ts";
+import { allFiles, type Size, type Suite, SUITES } from "./suites.ts";
 
 export interface Selection {
   readonly size: Size;
@@ -89,11 +89,9 @@ export async function selectFiles(
   let position = 0;
   for (const suite of suites) {
     const candidates = files.length > 0
-      ? (await filesOf(suite, "all")).filter((file) => missing.delete(file))
+      ? (await allFiles(suite)).filter((file) => missing.delete(file))
       : outsideCi
       ? await filesOutsideCi(suite, size === "long" ? "long" : "all")
-      : size === "ci"
-      ? await filesWithCiCases(suite)
       : await filesOf(suite, size);
     selected.set(suite, candidates.filter(() => position++ % shard.count === shard.index - 1));
   }

@@ -28,8 +28,8 @@ Deno.test("readArgs() rejects an unknown suite and an unknown option", () => {
 });
 
 Deno.test("readArgs() returns suites whose paths exist", async () => {
-  for (const { paths, quick = [], ci = [], alone = [], chains = [] } of readArgs([]).suites) {
-    for (const path of [...paths, ...quick, ...ci, ...alone, ...chains.flat()]) {
+  for (const { paths, alone = [], chains = [] } of readArgs([]).suites) {
+    for (const path of [...paths, ...alone, ...chains.flat()]) {
       await Deno.stat(new URL(`../${path}`, import.meta.url));
     }
   }
@@ -66,7 +66,7 @@ Deno.test("selectFiles() leaves out what CI runs with --record, unless --all is 
 Deno.test("selectFiles() leaves out the clusters that have no test for CI", async () => {
   const inCi = await filesFor("--ci");
   const has = (name: string) => inCi.includes(`tests/cluster/${name}_test.ts`);
-  assert.deepEqual(["members", "live_fields", "kubeprism"].map(has), [true, true, false]);
+  assert.deepEqual(["members", "live_rows", "kubeprism"].map(has), [true, true, false]);
 });
 
 Deno.test("selectFiles() puts each file into exactly one shard", async () => {

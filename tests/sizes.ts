@@ -1,72 +1,85 @@
 /**
- * Finds the sizes of a file's tests in its source. Loading the file would be exact, but some files
- * install programs before they declare their tests.
+ * Reads the marks with which a test file says when and how it runs. They stand before its imports:
+ *
+ *     // @size ci, long
+ *     // @isolated It replaces Date.now().
+ *
+ * `@size` names the smallest run with the usual cases of the file, and `long` if it has long cases.
+ * Without this mark, the file has the size of its suite. `@isolated` gives the reason why a unit
+ * file needs its own process.
+ *
+ * @module
  */
-import { filesOf, type Suite } from "./suites.ts";
+import { allFiles, type Size, SIZES, type Suite } from "./suites.ts";
 
-/** The values of TEST_SIZE for which tests are declared. */
+/** The usual cases of a file, or its long ones. Tests read this from the variable TEST_SIZE. */
 export type CaseSize = "all" | "long";
 
+/** Returns the text after a mark, or undefined if the source does not have the mark. */
+function readMark(source: string, mark: "@size" | "@isolated"): string | undefined {
+  const start = `// ${mark} `;
+  return source.split("\n").find((line) => line.startsWith(start))?.slice(start.length);
+}
+
 /**
- * A call such as `bootTest(…);`, as `deno fmt` indents it. A `Deno.test()` beside such calls checks
- * a helper, not the subject of the file.
+ * Returns the sizes that the source of a file names, or undefined if it names none.
+ *
+ * @throws {TypeError} for an unknown size
  */
-const DECLARATION = /^( *)(\w+Test)\((?:.*\);$|[^]*?^\1[})].*;$)/gm;
-const CONSTANT = /^const (\w+) = (\{[^;]*);$/gm;
-const READS_SIZE = /Deno\.env\.get\("TEST_SIZE"\)/;
-
-/** Returns the sizes in which a file of boot or cluster tests has tests of its own. */
-export function declaredSizes(source: string): Set<CaseSize> {
-  let long = /size: "long"/;
-  for (const [, name, value = ""] of source.matchAll(CONSTANT)) {
-    if (long.test(value)) long = new RegExp(`${long.source}|(,\\s+|\\.\\.\\.)${name}(\\)|,| })`);
-  }
-  const sizes = new Set<CaseSize>(READS_SIZE.test(source) || long.test(source) ? ["long"] : []);
-  const calls = [...source.matchAll(DECLARATION)];
-  for (const [call, , name] of calls) {
-    const isLong = !/size: "(all|every)"/.test(call) && (name === "clusterTest" || long.test(call));
-    sizes.add(isLong ? "long" : "all");
-  }
-  return calls.length > 0 ? sizes : sizes.add("all");
+export function markedSizes(file: string, source: string): Size[] | undefined {
+  return readMark(source, "@size")?.split(",").map((word) => {
+    const size = SIZES.find((size) => size === word.trim());
+    if (size) return size;
+    throw new TypeError(`Cannot use the size "${word.trim()}" of ${file}: use ${SIZES.join(", ")}`);
+  });
 }
 
-/** Whether a suite declares its tests with `declareTest()`. */
-export function startsNodes({ name }: Suite): boolean {
-  return name === "boot" || name === "cluster";
+export async function sizesOf(suite: Suite, file: string): Promise<Size[]> {
+  return markedSizes(file, await Deno.readTextFile(file)) ?? [suite.size];
 }
 
-/** Returns the sizes in which a file has tests of its own. */
-export async function sizesOf(suite: Suite, file: string): Promise<Set<CaseSize>> {
-  const source = await Deno.readTextFile(file);
-  if (startsNodes(suite)) return declaredSizes(source);
-  if (!READS_SIZE.test(source)) return new Set(["all"]);
-  const onlyLong = /^if \(.*"TEST_SIZE".*\{$/m.test(source) &&
-    !/^(\w+Test|Deno\.test)\(/m.test(source);
-  return new Set(onlyLong ? ["long"] : ["all", "long"]);
+export async function isIsolated(file: string): Promise<boolean> {
+  return readMark(await Deno.readTextFile(file), "@isolated") !== undefined;
 }
 
-/** Whether CI runs a file in this size. */
-export async function runsInCi(suite: Suite, file: string, size: CaseSize): Promise<boolean> {
-  return size === "all" && (await filesOf(suite, "ci")).includes(file);
+/** Whether a file with these sizes has usual or long cases. */
+export function hasCases(sizes: readonly Size[], cases: CaseSize): boolean {
+  return sizes.some((size) => (size === "long") === (cases === "long"));
 }
 
-/** Returns the files with tests of this size that CI does not run. */
-export async function filesOutsideCi(suite: Suite, size: CaseSize): Promise<string[]> {
-  const inCi = size === "all" ? await filesOf(suite, "ci") : [];
-  const outside: string[] = [];
-  for (const file of await filesOf(suite, "all")) {
-    if (!inCi.includes(file) && (await sizesOf(suite, file)).has(size)) outside.push(file);
-  }
-  return outside;
+/** Whether a run includes a file with these sizes. `all` and `long` load every file. */
+function includes(run: Size, sizes: readonly Size[]): boolean {
+  if (run === "quick") return sizes.includes("quick");
+  if (run === "ci") return sizes.includes("quick") || sizes.includes("ci");
+  return true;
 }
 
-/** Leaves out files of nodes that have only long tests, because loading one takes seconds. */
-export async function filesWithCiCases(suite: Suite): Promise<string[]> {
-  if (!startsNodes(suite)) return await filesOf(suite, "ci");
+async function filesWhere(
+  suite: Suite,
+  matches: (sizes: readonly Size[]) => boolean,
+): Promise<string[]> {
   const files: string[] = [];
-  for (const file of await filesOf(suite, "ci")) {
-    const source = await Deno.readTextFile(file);
-    if (source.includes("Deno.test(") || declaredSizes(source).has("all")) files.push(file);
+  for (const file of await allFiles(suite)) {
+    if (matches(await sizesOf(suite, file))) files.push(file);
   }
   return files;
+}
+
+/** Returns the files of a suite that a run of this size includes. */
+export function filesOf(suite: Suite, size: Size): Promise<string[]> {
+  return filesWhere(suite, (sizes) => includes(size, sizes));
+}
+
+export function filesWithUsualCases(suite: Suite): Promise<string[]> {
+  return filesWhere(suite, (sizes) => hasCases(sizes, "all"));
+}
+
+/** Whether CI runs these cases of a file with these sizes. */
+export function runsInCi(sizes: readonly Size[], cases: CaseSize): boolean {
+  return cases === "all" && includes("ci", sizes);
+}
+
+/** Returns the files that have such cases, if CI does not run them. */
+export function filesOutsideCi(suite: Suite, cases: CaseSize): Promise<string[]> {
+  return filesWhere(suite, (sizes) => hasCases(sizes, cases) && !runsInCi(sizes, cases));
 }

@@ -1,24 +1,28 @@
 import assert from "node:assert/strict";
-import { declaredSizes } from "./sizes.ts";
+import { join } from "node:path";
+import { tempDir } from "$lib/files/mod.ts";
+import { filesOf, filesOutsideCi, markedSizes } from "./sizes.ts";
+import type { Suite } from "./suites.ts";
 
-const LONG = 'const LONG = { unless, size: "long" } as const;\n';
-const call = (name: string, needs = "") => `${name}("a", async () => {\n  b();\n}${needs});\n`;
+Deno.test("markedSizes() reads the mark only at the start of a line", () => {
+  assert.deepEqual(markedSizes("a", "/** A. */\n// @size ci, long\n"), ["ci", "long"]);
+  assert.equal(markedSizes("a", 'const text = "// @size long";'), undefined);
+});
 
-for (
-  const [name, source, sizes] of [
-    ["no size", call("bootTest"), ["all"]],
-    ["a size", call("bootTest", ', { size: "long" }'), ["long"]],
-    ["a constant", LONG + call("bootTest", ", LONG") + call("bootTest", ", { ...LONG }"), ["long"]],
-    ["a constant in another", `${LONG}const B = { ...LONG, b };\n${call("bootTest", ", B")}`, [
-      "long",
-    ]],
-    ["an argument on each line", `${LONG}bootTest(\n  "a",\n  b,\n  LONG,\n);\n`, ["long"]],
-    ["one line", `${LONG}bootTest("a", b);\n${call("bootTest", ", LONG")}`, ["all", "long"]],
-    ["the default of clusterTest()", call("clusterTest"), ["long"]],
-    ["the size every", call("clusterTest", ', { size: "every" }'), ["all"]],
-  ] as const
-) {
-  Deno.test(`declaredSizes() reads tests with ${name}`, () => {
-    assert.deepEqual([...declaredSizes(source)].sort(), sizes);
-  });
-}
+Deno.test("markedSizes() rejects an unknown size", () => {
+  assert.throws(() => markedSizes("a.ts", "// @size slow"), /size "slow" of a.ts: use quick, ci/);
+});
+
+Deno.test("filesOf() and filesOutsideCi() select files by their marks", async () => {
+  await using folder = await tempDir();
+  const path = (name: string) => join(folder.path, `${name}_test.ts`);
+  const sources = { a: "", b: "// @size ci, long", c: "// @size all", d: "// @size long" };
+  for (const [name, text] of Object.entries(sources)) await Deno.writeTextFile(path(name), text);
+  const paths = [folder.path];
+  const suite: Suite = { name: "unit", subject: "", required: false, size: "quick", paths };
+  assert.deepEqual(await filesOf(suite, "quick"), ["a"].map(path));
+  assert.deepEqual(await filesOf(suite, "ci"), ["a", "b"].map(path));
+  assert.deepEqual(await filesOf(suite, "all"), ["a", "b", "c", "d"].map(path));
+  assert.deepEqual(await filesOutsideCi(suite, "all"), ["c"].map(path));
+  assert.deepEqual(await filesOutsideCi(suite, "long"), ["b", "d"].map(path));
+});

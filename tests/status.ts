@@ -6,8 +6,8 @@
  * @module
  */
 import { parseRecord, RECORD, type RecordedRun, STATUS } from "./record.ts";
-import { type CaseSize, sizesOf, startsNodes } from "./sizes.ts";
-import { filesOf, type Suite, SUITES } from "./suites.ts";
+import { type CaseSize, hasCases, runsInCi, sizesOf } from "./sizes.ts";
+import { allFiles, startsNodes, type Suite, SUITES } from "./suites.ts";
 
 const TABLE = /(?<=<!-- deno-fmt-ignore -->\n)(\|.*\n)+/;
 
@@ -34,14 +34,13 @@ export function describeRun(run: RecordedRun | undefined): string {
 
 /** Files that start nodes, and others with tests outside of CI, get their own row. */
 async function rowsOf(suite: Suite, runs: readonly RecordedRun[]): Promise<string[][]> {
-  const inCi = await filesOf(suite, "ci");
   const rows = startsNodes(suite) ? [] : [[suite.subject, `suite \`${suite.name}\``, "CI", ""]];
-  for (const file of await filesOf(suite, "all")) {
+  for (const file of await allFiles(suite)) {
     const sizes = await sizesOf(suite, file);
     const cell = (size: CaseSize) => {
       const run = runs.find((run) => run.file === file && run.size === size);
-      if (size === "all" && inCi.includes(file)) return sizes.has(size) ? "CI" : "";
-      return run || sizes.has(size) ? describeRun(run) : "";
+      if (runsInCi(sizes, size)) return "CI";
+      return run || hasCases(sizes, size) ? describeRun(run) : "";
     };
     const all = cell("all");
     const long = cell("long");

@@ -1,7 +1,11 @@
-/** The test suites, and which of their files a run of each size includes. */
+/** The test suites. */
 
-/** Selects tests by their duration. Tests read it from the environment variable TEST_SIZE. */
-export type Size = "quick" | "ci" | "all" | "long";
+/**
+ * The sizes of a run. `quick` is for a commit, `ci` also has what fits into the time of CI, and
+ * `all` is for a release. `long` runs the cases that take many minutes instead.
+ */
+export const SIZES = ["quick", "ci", "all", "long"] as const;
+export type Size = typeof SIZES[number];
 
 /** Test files with the same requirements. */
 export interface Suite {
@@ -9,15 +13,15 @@ export interface Suite {
   /** What it tests, for docs/status.md. */
   readonly subject: string;
   readonly paths: readonly string[];
-  /** Files to run in size `quick`. Default: all except those in `SLOW`. */
-  readonly quick?: readonly string[];
-  /** Files to run in size `ci`, which has a time limit. Default: all. */
-  readonly ci?: readonly string[];
+  /** The size of a file that does not name its own. */
+  readonly size: Size;
   /**
    * Whether to run each file in its own process. Required for HTTP/2 clients and servers, because an error in
    * one session can crash the process (denoland/deno#36788).
    */
   readonly isolated?: boolean;
+  /** Whether files without the mark `@isolated` share their modules, which saves loading them. */
+  readonly shared?: boolean;
   /** Number of concurrent processes. Default: 1. */
   readonly jobs?: number;
   /** Isolated files that must not run concurrently with others. They run first. */
@@ -40,74 +44,15 @@ const OWN_TESTS = [
     .map((name) => `tests/${name}_test.ts`),
 ];
 
-/**
- * Boot tests that run for every change. The longest come first, so that concurrent machines end at
- * about the same time. Run `deno task test --all` before a release.
- */
-const CI_BOOT_TESTS: readonly string[] = [
-  ...["kubernetes", "install", "disk", "fallback", "node", "invalid_values"],
-].map((name) => `tests/boot/${name}_test.ts`);
-
-/**
- * Files that size `quick` leaves out. Each of them takes more than ten seconds, and tests rare events, several
- * machines or packaging, which most changes do not touch. A file that tests what each node does on each boot
- * does not belong here: make it faster instead.
- */
-export const SLOW: readonly string[] = [
-  // Several etcd members, or a bad network
-  "cmd/machined/etcd/bad_network_test.ts",
-  "cmd/machined/etcd/join_test.ts",
-  "cmd/machined/etcd/upgrade_lock_test.ts",
-  "cmd/talosctl/rotation_secrets_test.ts",
-  "cmd/talosctl/rotation_steps_test.ts",
-  "lib/etcd/members_test.ts",
-  // A real control plane of Kubernetes
-  "cmd/machined/kubernetes/api_access/api_access_test.ts",
-  "cmd/machined/kubernetes/control_plane/controllers_test.ts",
-  "tests/spec/control_plane_test.ts",
-  "tests/spec/fleet_test.ts",
-  // DHCPv6, and DHCP servers that do not respond
-  "cmd/networkd/dhcp6_test.ts",
-  "cmd/networkd/dhcp_timeouts_test.ts",
-  // Random and hostile input
-  "cmd/trustd/reserved_names_test.ts",
-  "lib/config/fuzz_test.ts",
-  "tests/api/attacks_test.ts",
-  "tests/api/fuzz_test.ts",
-  // Clock jumps, certificate renewal, and API calls that the boot test also makes
-  "tests/api/clock_jumps_test.ts",
-  "tests/api/python_test.ts",
-  "tests/api/renewal_test.ts",
-  "tests/api/replaced_secrets_test.ts",
-  // Other people's clients
-  "tests/api/h2spec_test.ts",
-  "tests/api/talos_client_read_test.ts",
-  "tests/api/talos_client_test.ts",
-  "tests/api/talos_help_test.ts",
-  "cmd/talosctl/folder/template_test.ts",
-  // Packets on each path through two nodes
-  "cmd/machined/settings/firewall_paths_test.ts",
-  // Power failures
-  "tests/powercut/formatting_test.ts",
-  "tests/powercut/run_test.ts",
-  // Suspending and resuming local clusters
-  "cmd/talosctl/cluster/suspend_test.ts",
-  // Packages of talosctl, and disks, CDs and installers made of the image
-  "tests/image/assets_test.ts",
-  "tests/image/bootloader_test.ts",
-  "tests/image/compile_test.ts",
-  "tests/image/disk_test.ts",
-];
-
-/** Files that do not fit into the time of CI. `members_test.ts` erases control planes there, too. */
-const NOT_IN_CI: readonly string[] = ["tests/cluster/identity_test.ts"];
-
 export const SUITES: readonly Suite[] = [
   {
     name: "unit",
     subject: "Each module, with real files, sockets and processes",
     paths: ["cmd", "lib", "ffi", "proto", "mkimage", "tests/lint", ...OWN_TESTS],
-    jobs: 2,
+    size: "quick",
+    shared: true,
+    // These tests wait half of the time.
+    jobs: 4,
     required: false,
   },
   // The slow files of these two suites mostly wait.
@@ -115,6 +60,7 @@ export const SUITES: readonly Suite[] = [
     name: "spec",
     subject: "The output of talosctl, and the commands in the documentation",
     paths: ["tests/spec"],
+    size: "quick",
     jobs: 3,
     required: false,
     isolated: true,
@@ -123,6 +69,7 @@ export const SUITES: readonly Suite[] = [
     name: "api",
     subject: "The API, with third-party clients and a fuzzer",
     paths: ["tests/api"],
+    size: "ci",
     jobs: 3,
     required: false,
     isolated: true,
@@ -131,6 +78,7 @@ export const SUITES: readonly Suite[] = [
     name: "image",
     subject: "The built image and its boot media",
     paths: ["tests/image"],
+    size: "ci",
     jobs: 2,
     required: true,
     image: true,
@@ -139,7 +87,7 @@ export const SUITES: readonly Suite[] = [
     name: "cluster",
     subject: "Clusters of containers",
     paths: ["tests/cluster"],
-    quick: ["tests/cluster/api_test.ts"],
+    size: "ci",
     // A cluster mostly waits. The first file with Kubernetes builds the images for the others.
     jobs: 2,
     alone: ["tests/cluster/host_test.ts", "tests/cluster/pods_test.ts"],
@@ -151,8 +99,7 @@ export const SUITES: readonly Suite[] = [
     name: "boot",
     subject: "The image in QEMU",
     paths: ["tests/boot"],
-    quick: ["tests/boot/node_test.ts"],
-    ci: CI_BOOT_TESTS,
+    size: "all",
     // A machine with one CPU uses only half of a small host, but two CPUs often wait for each other.
     jobs: 2,
     alone: ["tests/boot/kubernetes_test.ts"],
@@ -169,12 +116,14 @@ export const SUITES: readonly Suite[] = [
   },
 ];
 
-/** Returns the files of a suite that a run of this size includes. */
-export async function filesOf(suite: Suite, size: Size): Promise<string[]> {
-  const selected = { quick: suite.quick, ci: suite.ci, all: undefined, long: undefined }[size];
-  const files = (await Promise.all((selected ?? suite.paths).map(testFiles))).flat();
-  const leftOut = size === "quick" ? SLOW : size === "ci" ? NOT_IN_CI : [];
-  return files.filter((file) => !leftOut.includes(file));
+/** Whether a suite declares its tests with `declareTest()`. */
+export function startsNodes({ name }: Suite): boolean {
+  return name === "boot" || name === "cluster";
+}
+
+/** Returns all test files of a suite. */
+export async function allFiles(suite: Suite): Promise<string[]> {
+  return (await Promise.all(suite.paths.map(testFiles))).flat();
 }
 
 /** Returns the test files at or below a path. */

@@ -1,3 +1,4 @@
+// @isolated Its HTTP/2 sessions can crash the process.
 import assert from "node:assert/strict";
 import * as http2 from "node:http2";
 import * as net from "node:net";

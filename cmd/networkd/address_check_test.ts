@@ -1,3 +1,4 @@
+// @isolated It replaces the clock or the timers.
 import assert from "node:assert/strict";
 import { lacksProgram, rootTest } from "$ffi/testing.ts";
 import { type Address, type ArpPacket, decodeArp, encodeArp } from "$lib/codec/mod.ts";

@@ -1,3 +1,4 @@
+// @size ci
 import assert from "node:assert/strict";
 import { lacksProgram, rootTest } from "$ffi/testing.ts";
 import { Cable, NODE_MAC, until } from "./testing/namespaces.ts";

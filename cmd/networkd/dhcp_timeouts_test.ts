@@ -2,6 +2,7 @@
  * Tests DHCP clients that have no server, or get an address that is in use. These tests wait for
  * real timeouts.
  */
+// @size ci
 import assert from "node:assert/strict";
 import { lacksProgram, rootTest } from "$ffi/testing.ts";
 import { Cable, NODE_MAC, until } from "./testing/namespaces.ts";

@@ -1,4 +1,5 @@
 /** Tests the end of DHCP leases in real time. They last two minutes, the minimum of dnsmasq. */
+// @size long
 import assert from "node:assert/strict";
 import { lacksProgram, rootTest } from "$ffi/testing.ts";
 import { Cable, NODE_MAC, until } from "./testing/namespaces.ts";

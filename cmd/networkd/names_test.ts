@@ -1,3 +1,4 @@
+// @isolated It replaces the clock or the timers.
 import assert from "node:assert/strict";
 import { type Address, AF, type Link, RT_SCOPE } from "$lib/codec/mod.ts";
 import { interfacePlans } from "./interface_plan.ts";

@@ -1,3 +1,4 @@
+// @size ci
 import assert from "node:assert/strict";
 import { applyPatch, createSecrets, encodeConfig, generateConfig } from "$lib/config/mod.ts";
 import { checkHealth, EtcdClient } from "$lib/etcd/mod.ts";

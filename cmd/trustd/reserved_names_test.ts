@@ -1,3 +1,4 @@
+// @size ci
 import assert from "node:assert/strict";
 import { createClient } from "@connectrpc/connect";
 import { tempDir } from "$lib/files/mod.ts";

@@ -1,3 +1,4 @@
+// @isolated Its HTTP/2 sessions can crash the process.
 import assert from "node:assert/strict";
 import { Code, ConnectError, createClient } from "@connectrpc/connect";
 import type { TrustdSettings } from "$lib/daemon/mod.ts";

@@ -1,4 +1,5 @@
 /** Tests the parser of configurations with random changes of real files. */
+// @size ci, long
 import assert from "node:assert/strict";
 import process from "node:process";
 import { fileURLToPath } from "node:url";

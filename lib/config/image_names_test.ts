@@ -1,3 +1,4 @@
+// @isolated It changes the global BUILD.
 import assert from "node:assert/strict";
 import { stringify } from "yaml";
 import { configuredImages, currentConfig, effectiveInstaller, parseConfig } from "./mod.ts";

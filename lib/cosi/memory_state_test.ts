@@ -1,3 +1,4 @@
+// @isolated It sets a flag of V8.
 import assert from "node:assert/strict";
 import v8 from "node:v8";
 import vm from "node:vm";

@@ -1,3 +1,4 @@
+// @size ci
 import assert from "node:assert/strict";
 import {
   checkHealth,

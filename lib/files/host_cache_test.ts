@@ -1,3 +1,4 @@
+// @isolated It replaces a function of the runtime.
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { cacheDirectory, exclusively } from "./host_cache.ts";

@@ -1,3 +1,4 @@
+// @isolated Its HTTP/2 sessions can crash the process.
 import assert from "node:assert/strict";
 import * as net from "node:net";
 import { concatBytes } from "$lib/codec/bytes.ts";

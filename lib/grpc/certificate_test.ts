@@ -1,3 +1,4 @@
+// @isolated Its HTTP/2 sessions can crash the process.
 import assert from "node:assert/strict";
 import { X509Certificate } from "node:crypto";
 import { createCa } from "$lib/pki/mod.ts";

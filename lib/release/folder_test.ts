@@ -1,3 +1,4 @@
+// @isolated It changes the global BUILD.
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { join } from "node:path";

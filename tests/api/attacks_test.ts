@@ -1,4 +1,5 @@
 /** The shipped apid and trustd under attacks on their memory, with the limits of a node. */
+// @size ci, long
 import assert from "node:assert/strict";
 import { setTimeout as sleep } from "node:timers/promises";
 import { createClient } from "@connectrpc/connect";

@@ -2,6 +2,7 @@
  * Tests that apid does not leak memory or file descriptors after hundreds of thousands of valid and invalid
  * calls.
  */
+// @size long
 import assert from "node:assert/strict";
 import { tempDir } from "$lib/files/mod.ts";
 import { TestPki } from "$lib/grpc/testing.ts";

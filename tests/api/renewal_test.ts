@@ -1,4 +1,5 @@
 /** Tests the renewal of the API certificate in real time while a stream stays open. */
+// @size ci, long
 import assert from "node:assert/strict";
 import * as tls from "node:tls";
 import { fromBinary } from "@bufbuild/protobuf";

@@ -1,4 +1,5 @@
 /** Tests that a static address stays on its network card when another card is added in front. */
+// @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { lacksProgram } from "$ffi/testing.ts";

@@ -2,6 +2,7 @@
  * Tests what add-ons require of a node's kernel, and the filter of cloud metadata. The pods are
  * static, and the cluster is never bootstrapped, so the machine runs no control plane.
  */
+// @size long
 import assert from "node:assert/strict";
 import { lacksProgram } from "$ffi/testing.ts";
 import { tempDir } from "$lib/files/mod.ts";

@@ -2,6 +2,7 @@
  * Tests upgrades with a genuine installer image to which a registry has added a layer, or that it
  * serves under another tag. All tests use the same machine.
  */
+// @size long
 import assert from "node:assert/strict";
 import { packTar } from "modern-tar";
 import { join } from "node:path";

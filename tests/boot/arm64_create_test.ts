@@ -1,4 +1,5 @@
 /** Tests `talosctl cluster create --arch arm64` with the sources besides the CD. */
+// @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { tempDir } from "$lib/files/mod.ts";

@@ -2,6 +2,7 @@
  * Tests a machine of arm64 that `talosctl cluster create` starts from the CD. Of Kubernetes it has
  * only etcd, the kubelet and pause, because the other programs would take too long to compile.
  */
+// @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { ARCHS } from "$lib/arch/mod.ts";

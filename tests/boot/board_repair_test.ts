@@ -1,4 +1,5 @@
 /** Tests U-Boot with the disk image and the ISO for arm64, which are made for UEFI. */
+// @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { tempDir } from "$lib/files/mod.ts";

@@ -2,6 +2,7 @@
  * Tests the image for the Raspberry Pi 4 on QEMU's U-Boot, which replaces the firmware of the board
  * and runs the same GRUB. The clock starts in 1970. All tests use the same machine.
  */
+// @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { findBoard } from "$lib/board/mod.ts";

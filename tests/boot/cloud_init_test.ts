@@ -1,4 +1,5 @@
 /** Checks the simulated clouds of the other tests: cloud-init must read from them what we read. */
+// @size long
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { fileURLToPath } from "node:url";

@@ -2,6 +2,7 @@
  * Tests a compiled image, as far as the old runtime of `oldCompiler` allows. apid and trustd do not
  * run on it, so the test calls the socket of machined.
  */
+// @size long
 import assert from "node:assert/strict";
 import { basename, join } from "node:path";
 import { createClient } from "@connectrpc/connect";

@@ -3,6 +3,7 @@
  * an upgrade that replaces the release. If both releases are damaged, the machine waits before it tries
  * again.
  */
+// @size long
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { bootTest } from "../support/boot_test_case.ts";

@@ -2,6 +2,7 @@
  * Tests an installation from a CD with STATE and EPHEMERAL encrypted: secrets from before the installation
  * are on the disk only in encrypted form, and survive upgrade and rollback.
  */
+// @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { type Document, parseDocument } from "yaml";

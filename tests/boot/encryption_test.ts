@@ -2,6 +2,7 @@
  * Tests a disk with STATE and EPHEMERAL encrypted: cryptsetup recognizes LUKS2, and later boots open both
  * volumes.
  */
+// @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { parseDocument } from "yaml";

@@ -1,4 +1,5 @@
 /** Tests that extensions are verified, upgraded and rolled back with their release. */
+// @size long
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { join } from "node:path";

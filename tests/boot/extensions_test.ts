@@ -2,6 +2,7 @@
  * Tests the provided extensions on one machine. Its pods are static, and the cluster is never
  * bootstrapped, so it runs no control plane.
  */
+// @size long
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { join } from "node:path";

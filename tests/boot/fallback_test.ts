@@ -2,6 +2,7 @@
  * Tests signed and complete releases that do not boot. Each time the machine rolls back automatically,
  * reports the reason and stays on the previous release. All tests use the same machine.
  */
+// @size ci, long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { bootTest } from "../support/boot_test_case.ts";

@@ -2,6 +2,7 @@
  * Tests the robustness of PID 1: orphans, signals, exceptions, killed services and an exhausted heap. The
  * node runs the fault image, which causes these faults on command.
  */
+// @size all, long
 import assert from "node:assert/strict";
 import { type FaultNode, faultTest, startFaultNode } from "../support/fault_node.ts";
 import type { FaultSerialPort } from "../support/fault_line.ts";

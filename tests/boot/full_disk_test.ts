@@ -3,6 +3,7 @@
  * the problem. Once there is free space, it recovers. Each test continues with the machine of the previous
  * one.
  */
+// @size all, long
 import assert from "node:assert/strict";
 import { BOOTED } from "../support/disk_node.ts";
 import { type FaultNode, faultTest, FIRST_NAME, startFaultNode } from "../support/fault_node.ts";

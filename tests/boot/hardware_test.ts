@@ -1,4 +1,5 @@
 /** Tests drivers and their kernel arguments on a machine with unusual devices. */
+// @size long
 import assert from "node:assert/strict";
 import { applyPatch } from "$lib/config/mod.ts";
 import { bootTest, lacksModules } from "../support/boot_test_case.ts";

@@ -2,6 +2,7 @@
  * Tests the installation of a machine with an empty disk and a CD: it boots from its disk, rejects
  * invalid images, upgrades to the next release and rolls back.
  */
+// @size ci
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { bootTest } from "../support/boot_test_case.ts";

@@ -3,6 +3,7 @@
  * the URL fails, applies changes at the next boot, keeps them after a power failure, and rolls back unconfirmed
  * `--try` changes that need a reboot.
  */
+// @size all, long
 import assert from "node:assert/strict";
 import { applyPatch } from "$lib/config/mod.ts";
 import { type FaultNode, faultTest, FIRST_NAME, startFaultNode } from "../support/fault_node.ts";

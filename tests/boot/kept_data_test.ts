@@ -3,6 +3,7 @@
  * resets of one partition and of the whole disk. All tests use one machine with a CD, from which it boots
  * once its disk is empty.
  */
+// @size long
 import assert from "node:assert/strict";
 import { openBlockFile, readGpt } from "$lib/disk/mod.ts";
 import { bootTest } from "../support/boot_test_case.ts";

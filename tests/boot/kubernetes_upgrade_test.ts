@@ -2,6 +2,7 @@
  * Tests the installation, upgrade and rollback of a control plane behind a tagged VLAN on a bond:
  * the cluster keeps its data. Each test continues with the machine of the previous one.
  */
+// @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { renamedInstaller } from "../support/altered_releases.ts";

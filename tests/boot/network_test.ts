@@ -1,4 +1,5 @@
 /** Tests network settings of Talos 1.x on a real kernel, with a real card. All share one boot. */
+// @size long
 import assert from "node:assert/strict";
 import tls from "node:tls";
 import { applyPatch } from "$lib/config/mod.ts";

@@ -1,4 +1,5 @@
 /** Tests the check of a compiled node in a release, with the portable node. */
+// @size long
 import { tempDir } from "$lib/files/mod.ts";
 import { keepIfGood } from "../../mkimage/compiled_image.ts";
 import { developmentKeys } from "../../mkimage/keys.ts";

@@ -2,6 +2,7 @@
  * Tests a node from power-on to power-off: it boots the signed image, responds to a Python client,
  * reboots and shuts down. The cases that need no kernel are in tests/cluster/api_test.ts.
  */
+// @size quick
 import assert from "node:assert/strict";
 import { credentialOptions } from "../api/credentials.ts";
 import { allPass, pythonClient, pythonMissing } from "../api/python.ts";

@@ -1,4 +1,5 @@
 /** Tests that the next boot shows a kernel panic, which the kernel records in EFI variables. */
+// @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { BOOTED } from "../support/disk_node.ts";

@@ -2,6 +2,7 @@
  * Boots the disk image of each platform in a simulated cloud, until the API answers with the
  * configuration and the host name of the metadata. `TEST_PLATFORMS=nocloud,aws` selects platforms.
  */
+// @size long
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { dirname, join } from "node:path";

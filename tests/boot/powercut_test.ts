@@ -2,6 +2,7 @@
  * Tests that a disk boots after simulated power failures, sampled from the formatting of its volumes at the
  * first boot to the end of an upgrade. `deno task powercut` takes more samples.
  */
+// @size long
 import assert from "node:assert/strict";
 import { isOnPath } from "../../mkimage/tools.ts";
 import { recordAndCut } from "../powercut/record_and_cut.ts";

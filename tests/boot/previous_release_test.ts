@@ -2,6 +2,7 @@
  * Tests the upgrade of a cluster from the previous release, which is built from its commit. Each
  * test continues with the machine of the previous one.
  */
+// @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { IMAGES } from "$lib/config/mod.ts";

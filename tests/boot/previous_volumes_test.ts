@@ -1,4 +1,5 @@
 /** Tests that the upgrade from the previous release keeps names and encrypted volumes. */
+// @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { applyPatch } from "$lib/config/mod.ts";

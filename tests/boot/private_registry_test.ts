@@ -2,6 +2,7 @@
  * Tests a machine that reaches other machines only through a proxy. It pulls all images from a private
  * registry, which is the mirror of all others, requires a login, and has a certificate from the company's CA.
  */
+// @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import type { Document } from "yaml";

@@ -2,6 +2,7 @@
  * Tests a machine with Secure Boot: it boots a disk that was signed with its key and rejects other
  * signatures.
  */
+// @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { applyPatch } from "$lib/config/mod.ts";

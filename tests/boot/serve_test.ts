@@ -1,4 +1,5 @@
 /** Blank machines that install themselves through `talosctl serve` and `sync`. */
+// @size long
 import assert from "node:assert/strict";
 import { lacksProgram } from "$ffi/testing.ts";
 import { eventually } from "$lib/clock/testing.ts";

@@ -1,4 +1,5 @@
 /** Tests that `sync` upgrades the release of a virtual machine. */
+// @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { parse } from "yaml";

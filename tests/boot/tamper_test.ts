@@ -3,6 +3,7 @@
  * with the same code path as another one have the size `long`. Unit tests of `verifyManifest()` cover every
  * bit.
  */
+// @size all, long
 import assert from "node:assert/strict";
 import { tempDir } from "$lib/files/mod.ts";
 import { bootTest } from "../support/boot_test_case.ts";

@@ -2,6 +2,7 @@
  * Tests the storage settings of Talos 1.x on a machine with three disks and a TPM: the first disk
  * has other data, the second is the only large one, and the third is blank.
  */
+// @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { lacksProgram } from "$ffi/testing/skip.ts";

@@ -1,4 +1,5 @@
 /** Runs real add-ons from their own manifests, and the first steps of others. */
+// @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { lacksProgram } from "$ffi/testing.ts";

@@ -1,4 +1,5 @@
 /** A pod calls the machine API, and a node sends its logs. Both tests use one cluster. */
+// @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { lacksProgram } from "$ffi/testing/skip.ts";

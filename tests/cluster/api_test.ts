@@ -2,6 +2,7 @@
  * Tests roles, the audit log and the renewal of certificates on one node. `deno task test` runs this
  * file before each commit, so it has no Kubernetes.
  */
+// @size quick
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { connect } from "node:tls";

@@ -1,4 +1,5 @@
 /** Backups of three control planes and a worker: outages, refusals, and restores after a total loss. */
+// @size long
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { randomBytes } from "node:crypto";

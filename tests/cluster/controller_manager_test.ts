@@ -4,6 +4,7 @@
  *
  * @module
  */
+// @size long
 import assert from "node:assert/strict";
 import { tempDir } from "$lib/files/mod.ts";
 import { CONTROLLER_MANAGER, NAMESPACE, type Pool, POOLS } from "$lib/pool/mod.ts";

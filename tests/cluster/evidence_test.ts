@@ -1,4 +1,5 @@
 /** Tests what a node offers after a failure: earlier logs, the support archive and metrics. */
+// @size ci, long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { leaks, readArchive, secretsIn } from "../support_archive.ts";

@@ -1,4 +1,5 @@
 /** Tests that `talosctl why` names the causes of common failures, without destructive advice. */
+// @size long
 import { sharedCluster } from "./_cases.ts";
 import { containerTest } from "./containers.ts";
 import { FAILURES, KNOWN_FAILURES, runFailure } from "./failures.ts";

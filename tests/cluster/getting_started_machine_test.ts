@@ -2,6 +2,7 @@
  * The `talosctl` of Talos 1.12 installs, upgrades and resets a virtual machine. It is the worker of
  * a control plane in a container. Each test continues with the cluster of the previous one.
  */
+// @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { IMAGE_PREFIX } from "$lib/version/mod.ts";

@@ -2,6 +2,7 @@
  * The `talosctl` of Talos 1.12 creates and uses a cluster of containers. Each test continues with
  * the cluster of the previous one. getting_started_machine_test.ts adds installation and upgrade.
  */
+// @size long
 import assert from "node:assert/strict";
 import { say } from "../support/served_images.ts";
 import { installClient, PROGRAM } from "../api/talos_client.ts";

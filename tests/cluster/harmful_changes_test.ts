@@ -1,4 +1,5 @@
 /** Tests that a node refuses or undoes harmful changes, and names their fields. */
+// @size long
 import { sharedCluster } from "./_cases.ts";
 import { containerTest } from "./containers.ts";
 import { HARMFUL_CHANGES, KNOWN_HARMFUL_CHANGES, runHarmfulChange } from "./harmful_changes.ts";

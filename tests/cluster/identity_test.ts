@@ -2,6 +2,7 @@
  * Tests who keeps the name of a node, the endpoint and the cluster when machines lose their data.
  * Each test continues with the previous one's cluster.
  */
+// @size all, long
 import assert from "node:assert/strict";
 import { run } from "../../cmd/talosctl/cluster/containers/host_tools.ts";
 import { ContainerCluster, containerTest, eventually, VIP } from "./containers.ts";

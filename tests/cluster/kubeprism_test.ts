@@ -1,4 +1,5 @@
 /** A worker without the endpoint. Each test continues with the cluster of the previous one. */
+// @size long
 import assert from "node:assert/strict";
 import { IMAGES } from "$lib/config/mod.ts";
 import { say } from "../support/served_images.ts";

@@ -2,6 +2,7 @@
  * Tests that a workload survives killed processes and wrong settings on its only node. Each test
  * continues with the cluster of the previous one.
  */
+// @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { systemClock } from "$lib/clock/mod.ts";

@@ -1,4 +1,5 @@
 /** Settings of Talos 1.x for Kubernetes. Later tests share one cluster. */
+// @size long
 import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
 import { IMAGES, parsePatch, type PatchOperation } from "$lib/config/mod.ts";

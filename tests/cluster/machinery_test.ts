@@ -1,4 +1,5 @@
 /** The client library of Talos 1.13 decodes every resource, and makes the calls of three tools. */
+// @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { parse } from "yaml";

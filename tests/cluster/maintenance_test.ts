@@ -3,6 +3,7 @@
  * its cluster is maintained. It runs on a virtual machine, and the control plane in a container.
  * Each test continues with the cluster of the previous one.
  */
+// @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import type { BuiltImage } from "../../mkimage/oci/build.ts";

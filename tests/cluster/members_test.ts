@@ -2,6 +2,7 @@
  * Tests three control planes with a virtual IP address, and a worker: nodes are lost, disconnected,
  * reset and replaced, and etcd is restored. Each test continues with the previous one's cluster.
  */
+// @size ci, long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { KUBERNETES_VERSION } from "$lib/config/mod.ts";

@@ -1,4 +1,5 @@
 /** Tests more harmful changes, mostly settings that are right on other distributions. */
+// @size long
 import { allow, containerdSettings, MASTER, sharedCluster, WORKER } from "./_cases.ts";
 import { containerTest } from "./containers.ts";
 import { type HarmfulChange, runHarmfulChange, RUNTIME } from "./harmful_changes.ts";

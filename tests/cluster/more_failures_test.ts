@@ -1,4 +1,5 @@
 /** Tests `talosctl why` with more failures, mostly caused by other programs and by kubectl. */
+// @size long
 import { IMAGES } from "$lib/config/mod.ts";
 import { MASTER, sharedCluster, WORKER } from "./_cases.ts";
 import * as cause from "./_failure_causes.ts";

@@ -1,4 +1,5 @@
 /** Tests the firewall, bridges and selectors. Each node has its own case, so that they overlap. */
+// @size ci, long
 import assert from "node:assert/strict";
 import { parseSockets } from "$lib/procfs/mod.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";

@@ -1,4 +1,5 @@
 /** One of three control planes gets a new address while clients write to Kubernetes. */
+// @size long
 import assert from "node:assert/strict";
 import { encodeConfig, parseConfig } from "$lib/config/mod.ts";
 import { EtcdClient, listMembers } from "$lib/etcd/mod.ts";

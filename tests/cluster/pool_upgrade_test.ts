@@ -5,6 +5,7 @@
  *
  * The order of several nodes is tested in fleet_test.ts, and the lock in upgrade_lock_test.ts.
  */
+// @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { tempDir } from "$lib/files/mod.ts";

@@ -2,6 +2,7 @@
  * Tests that a worker with the previous release keeps images and pods' data through an upgrade and
  * a rollback. Each test continues with the machine of the previous one.
  */
+// @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { IMAGES } from "$lib/config/mod.ts";

@@ -1,4 +1,5 @@
 /** Tests that a new release stays on trial until its pods work, on a virtual machine. */
+// @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import type { BuiltImage } from "../../mkimage/oci/build.ts";

@@ -1,4 +1,5 @@
 /** Our `talosctl` finds nodes by name, and waits for a reboot, a reset and a shutdown. */
+// @size long
 import assert from "node:assert/strict";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 

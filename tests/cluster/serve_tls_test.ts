@@ -1,4 +1,5 @@
 /** containerd pulls from `talosctl serve` with TLS, and from no other server at its address. */
+// @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { serveHttp } from "../../cmd/talosctl/serve/http.ts";

@@ -1,4 +1,5 @@
 /** A cluster from the registry of `talosctl serve`, and reboots without it. */
+// @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { imageList, IMAGES } from "$lib/config/mod.ts";

@@ -1,4 +1,5 @@
 /** Tests that the API server gets corrected flags while the kubelet cannot reach it. */
+// @size long
 import assert from "node:assert/strict";
 import { secretPath } from "../../cmd/machined/kubernetes/control_plane/pods.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";

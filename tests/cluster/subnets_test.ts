@@ -1,4 +1,5 @@
 /** Nodes with three networks. Each test continues with the cluster of the previous one. */
+// @size long
 import assert from "node:assert/strict";
 import type { PatchOperation } from "$lib/config/mod.ts";
 import { BRIDGE } from "../../cmd/talosctl/cluster/containers/network_process.ts";

@@ -2,6 +2,7 @@
  * Tests that a killed `sync` continues a bootstrap and an upgrade of Kubernetes. Each test continues
  * with the cluster of the previous one.
  */
+// @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { KUBERNETES_VERSION } from "$lib/config/mod.ts";

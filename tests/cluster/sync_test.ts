@@ -2,6 +2,7 @@
  * Tests `plan` and `sync` with three control planes and a worker, while clients write to
  * Kubernetes. Each test continues with the cluster of the previous one.
  */
+// @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { parse, stringify } from "yaml";

@@ -1,4 +1,5 @@
 /** Tests a control plane and a worker from files of the shape of Talos 1.14. */
+// @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { fileOf114, ROLE } from "$lib/config/documents/testing.ts";

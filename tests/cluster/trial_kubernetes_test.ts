@@ -1,4 +1,5 @@
 /** Tests that a control plane undoes changes that stop Kubernetes, and keeps valid ones. */
+// @size long
 import assert from "node:assert/strict";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 import { why } from "./_why.ts";

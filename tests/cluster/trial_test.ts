@@ -2,6 +2,7 @@
  * Tests that nodes undo changes that cut them off, and survive a power failure during a change.
  * Each of the three nodes has its own cases, so that their trials run at the same time.
  */
+// @size ci, long
 import assert from "node:assert/strict";
 import { setTimeout as sleep } from "node:timers/promises";
 import { applyPatch, type PatchOperation } from "$lib/config/mod.ts";

@@ -1,4 +1,5 @@
 /** Tests that nodes keep valid changes, on a busy host and with another pod network. */
+// @size long
 import assert from "node:assert/strict";
 import { createCluster, MASTER } from "./_cases.ts";
 import { evaluate } from "./_failure_causes.ts";

@@ -1,4 +1,5 @@
 /** `talosctl why` in a cluster with Kubernetes, whose nodes are broken in one way after the other. */
+// @size long
 import assert from "node:assert/strict";
 import { KUBERNETES_VERSION, parseConfig, type PatchOperation } from "$lib/config/mod.ts";
 import { createCa, type PemPair } from "$lib/pki/mod.ts";

@@ -3,6 +3,7 @@
  * its choice is simulated here, and the boot tests start the real one. GRUB for boards needs the
  * tools for arm64, and runs only with `TEST_SIZE=long`.
  */
+// @size ci, long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { efiVariables } from "$ffi/efi_variable.ts";

@@ -1,4 +1,5 @@
 /** The compiled programs of a release, with the old compiler. */
+// @size long
 import assert from "node:assert/strict";
 import { dirname, join } from "node:path";
 import { ARCHS } from "$lib/arch/mod.ts";

@@ -1,4 +1,5 @@
 /** Builds the release of the last commit twice. With empty caches, that takes half an hour. */
+// @size long
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { join } from "node:path";

@@ -1,4 +1,5 @@
 /** Tests that two builds of the image have the same bytes. */
+// @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { tempDir } from "$lib/files/mod.ts";

@@ -1,4 +1,5 @@
 /** Tests that a volume can be used at the next boot after a power failure while it was formatted or wiped. */
+// @size ci
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { formatWithMarker, openBlockFile, wipeWithMarker } from "$lib/disk/mod.ts";

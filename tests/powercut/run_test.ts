@@ -2,6 +2,7 @@
  * Tests the simulation with recordings of qemu-io: it must find the effects of a missing flush and report
  * nothing else.
  */
+// @size ci
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { join } from "node:path";

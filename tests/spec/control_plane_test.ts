@@ -4,6 +4,7 @@
  *
  * @module
  */
+// @size ci
 import assert from "node:assert/strict";
 import { parse } from "yaml";
 import { eventually } from "$lib/clock/testing.ts";

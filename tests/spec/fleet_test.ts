@@ -4,6 +4,7 @@
  *
  * @module
  */
+// @size ci
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { freePort, testsWith } from "$lib/etcd/testing.ts";

@@ -1,6 +1,7 @@
 /** Declares boot tests: skipped with a reason if the host cannot run them, and selected by size. */
 import { HOST_ARCH } from "$lib/arch/mod.ts";
 import { qemuProgram } from "../../cmd/talosctl/cluster/hardware.ts";
+import { type CaseSize, hasCases, markedSizes } from "../sizes.ts";
 
 /** Returns why this host cannot boot the image, or undefined if it can. */
 function missing(): string | undefined {
@@ -55,6 +56,15 @@ export interface Needs {
 /** Name of the test that failed to start the machine of this file. */
 let failedSetup: string | undefined;
 
+/** The runner and docs/status.md trust the mark `@size` of a file, so it must cover each test. */
+function checkMark(name: string, cases: CaseSize): void {
+  const source = Deno.readTextFileSync(new URL(Deno.mainModule));
+  const sizes = markedSizes(Deno.mainModule, source) ?? ["all"];
+  if (hasCases(sizes, cases)) return;
+  const missing = cases === "long" ? '"long"' : '"ci" or "all"';
+  throw new TypeError(`Cannot declare "${name}": add ${missing} to "// @size" in its file`);
+}
+
 /** Declares a test that needs QEMU. */
 export function bootTest(name: string, fn: () => Promise<void>, needs: Needs = {}): void {
   declareTest(name, fn, { ...needs, unless: skipReason ?? needs.unless });
@@ -67,6 +77,7 @@ export function bootTest(name: string, fn: () => Promise<void>, needs: Needs = {
 export function declareTest(name: string, fn: () => Promise<void>, needs: Needs = {}): void {
   const { size = "all" } = needs;
   if (size !== "every" && (size === "long") !== long) return;
+  if (size !== "every") checkMark(name, size);
   const reason = needs.unless;
   Deno.test({
     name: reason === undefined ? name : `${name} (skipped: ${reason})`,

@@ -1,5 +1,5 @@
 /**
- * A virtual machine for boot tests: QEMU in emulation mode, with its console output and its monitor. Only
+ * A virtual machine for boot tests: QEMU, with its console output and its monitor. Only
  * ends processes that it started.
  *
  * @module
@@ -12,7 +12,7 @@ import {
   machineOption,
   qemuProgram,
 } from "../../cmd/talosctl/cluster/hardware.ts";
-import { emulation } from "../../cmd/talosctl/cluster/qemu.ts";
+import { cpuArguments } from "../../cmd/talosctl/cluster/qemu.ts";
 import { monitorCommand } from "../../cmd/talosctl/cluster/saved_machine.ts";
 
 /** A disk with a serial number, which tells the node which volume it is for. */
@@ -56,6 +56,8 @@ export type VmFirmware = Firmware | "bios" | { readonly rom: string };
 
 /** CPUs of a machine. The test runner sets this to 1 if it runs several machines at the same time. */
 const CPUS = Number(Deno.env.get("TEST_MACHINE_CPUS") ?? 2);
+/** The test runner sets this for the machine of a quick run. All other machines are emulated. */
+const ACCELERATOR = Deno.env.get("TEST_ACCELERATOR") === "kvm" ? "kvm" : "tcg";
 /** Interval of reading the console. */
 const POLL_MS = 100;
 
@@ -87,7 +89,7 @@ export class Vm implements AsyncDisposable {
     const card = netboot === undefined ? "" : `,bootindex=${firstCd + cds.length}`;
     const args = [
       ...["-nodefaults", "-no-user-config", "-display", "none", "-machine", machineOption(arch)],
-      ...["-accel", emulation(), "-cpu", HARDWARE[arch].emulatedCpu],
+      ...cpuArguments({ accelerator: arch === HOST_ARCH.name ? ACCELERATOR : "tcg", arch }),
       ...["-smp", String(options.cpus ?? CPUS), "-m", String(options.memoryMib ?? 1024)],
       ...startArguments(options),
       ...["-chardev", `file,id=console,path=${join(directory, "console.log")},append=on`],

@@ -1,3 +1,4 @@
+// @isolated It depends on the descriptors, threads or children of its process.
 import assert from "node:assert/strict";
 import { readFile } from "node:fs/promises";
 import { Code, ConnectError } from "@connectrpc/connect";

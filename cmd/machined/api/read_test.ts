@@ -1,3 +1,4 @@
+// @isolated It depends on the descriptors, threads or children of its process.
 import assert from "node:assert/strict";
 import net from "node:net";
 import { Code, ConnectError } from "@connectrpc/connect";

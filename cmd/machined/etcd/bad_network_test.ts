@@ -1,4 +1,5 @@
 /** Three real members on a network that delays packets, loses them and cuts the leader off. */
+// @size ci, long
 import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
 import { pollUntil, systemClock } from "$lib/clock/mod.ts";

@@ -1,3 +1,4 @@
+// @isolated It replaces a function of the runtime.
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { tempDir } from "$lib/files/mod.ts";

@@ -1,4 +1,5 @@
 /** The upgrade lock with three real members: simultaneous upgrades, stopped members, power failures. */
+// @size ci, long
 import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
 import { checkHealth, type EtcdClient, EtcdError, listMembers } from "$lib/etcd/mod.ts";

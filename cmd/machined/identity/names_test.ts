@@ -1,3 +1,4 @@
+// @isolated It replaces a function of the runtime.
 import assert from "node:assert/strict";
 import { testConfig } from "../testing.ts";
 import { hostNames, ownAddresses, reachable } from "./names.ts";

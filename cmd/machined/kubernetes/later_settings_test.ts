@@ -1,4 +1,5 @@
 /** What the settings of Talos 1.x change in the files, pods and manifests of Kubernetes. */
+// @isolated It changes the global BUILD.
 import assert from "node:assert/strict";
 import { parse } from "yaml";
 import { applyPatch, currentConfig, parseConfig, parsePatch } from "$lib/config/mod.ts";

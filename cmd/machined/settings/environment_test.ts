@@ -1,3 +1,4 @@
+// @isolated It changes the environment.
 import assert from "node:assert/strict";
 import { parseConfig } from "$lib/config/mod.ts";
 import { proxyFor } from "$lib/http/proxy.ts";

@@ -1,4 +1,5 @@
 /** Tests the firewall by paths: from a neighbor and from pods, to and through two nodes. */
+// @size ci
 import assert from "node:assert/strict";
 import { lacksProgram, output, rootTest } from "$ffi/testing.ts";
 import { KernelCmdline } from "$lib/cmdline/mod.ts";

@@ -1,3 +1,4 @@
+// @isolated It replaces the clock or the timers.
 import assert from "node:assert/strict";
 import { tempDir } from "$lib/files/mod.ts";
 import { serveConfig } from "./host_process.ts";

@@ -1,3 +1,4 @@
+// @isolated It changes the environment.
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { EMULATED_ARGUMENTS } from "$lib/cmdline/mod.ts";

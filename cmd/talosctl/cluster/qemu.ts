@@ -164,7 +164,9 @@ function singleMachineNetwork({ node, network, boot }: QemuSpec, bootIndex: stri
   ];
 }
 
-function cpuArguments({ accelerator, arch }: QemuSpec): string[] {
+export function cpuArguments(
+  { accelerator, arch }: Pick<QemuSpec, "accelerator" | "arch">,
+): string[] {
   if (accelerator !== "tcg") return ["-accel", accelerator, "-cpu", "host"];
   return ["-accel", emulation(), "-cpu", HARDWARE[arch].emulatedCpu];
 }

@@ -1,3 +1,4 @@
+// @isolated It changes the environment.
 import assert from "node:assert/strict";
 import { createServer } from "node:net";
 import { join } from "node:path";

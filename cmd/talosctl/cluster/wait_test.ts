@@ -1,3 +1,4 @@
+// @isolated It replaces the clock or the timers.
 import assert from "node:assert/strict";
 import { getProcessRef } from "./process.ts";
 import { lastLines, StartProgress, waitForMaintenance } from "./wait.ts";

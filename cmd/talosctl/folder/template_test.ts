@@ -1,3 +1,4 @@
+// @size ci
 import assert from "node:assert/strict";
 import { output } from "$ffi/testing.ts";
 import { lacksProgram, testUnless } from "$ffi/testing/skip.ts";

@@ -1,3 +1,4 @@
+// @isolated It changes the global BUILD.
 import assert from "node:assert/strict";
 import { isSafe } from "$lib/version/mod.ts";
 import { ETCD_VERSION, imageList } from "./images.ts";

@@ -1,3 +1,4 @@
+// @size ci
 import assert from "node:assert/strict";
 import { X509Certificate } from "node:crypto";
 import { eventually } from "$lib/clock/testing.ts";

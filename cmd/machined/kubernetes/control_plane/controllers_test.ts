@@ -1,3 +1,4 @@
+// @size ci
 import assert from "node:assert/strict";
 import { systemClock } from "$lib/clock/mod.ts";
 import { eventually } from "$lib/clock/testing.ts";
