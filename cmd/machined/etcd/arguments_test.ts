@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
-import { restoreContainer } from "./data.ts";
 import { etcdArguments, memberIdentity, primaryAddress } from "./member.ts";
+import { restoreContainer } from "./restore.ts";
 
 const TOKEN = "--initial-cluster-token=";
 
@@ -9,7 +9,7 @@ Deno.test("etcdArguments() and restoreContainer() give each new cluster a unique
   const plan = { state: "new", initialCluster: ["a=https://10.5.0.2:2380"] } as const;
   const lines = [1, 2].flatMap(() => [
     etcdArguments(identity, plan, {}),
-    restoreContainer(identity, { skipHashCheck: false }).args,
+    restoreContainer(identity, { skipHashCheck: false, bump: 1 }).args,
   ]);
   const tokens = lines.map((args) => args.find((arg) => arg.startsWith(TOKEN)));
   assert.ok(!tokens.includes(undefined));
