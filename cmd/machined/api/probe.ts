@@ -6,10 +6,11 @@ import { connect, isIP } from "node:net";
 import { Echo } from "$ffi/icmp.ts";
 import { SyscallError } from "$ffi/libc.ts";
 import { type AccessRole, roleFault } from "$lib/access/mod.ts";
-import { pollUntil, unlessAborted } from "$lib/clock/mod.ts";
+import { unlessAborted } from "$lib/clock/mod.ts";
 import { reasonOf, type UnreachableCause, UnreachableError } from "$lib/http/mod.ts";
 import { proxyFor } from "$lib/http/proxy.ts";
 import { hideLogins } from "$lib/text/mod.ts";
+import { ping } from "../probes/packets.ts";
 import { type Environment, outsideClient } from "../settings/environment.ts";
 
 /** The result of one test. The test has failed if there is a remedy. */
@@ -130,17 +131,20 @@ function routeStep(address: string): LayerResult {
   }
 }
 
-/** `refused`: the kernel knows that the packet is too large for the path. */
-async function ping(address: string, bytes: number, limitMs: number, signal: AbortSignal) {
+/** Repeats a ping while it is lost. One that cannot be sent counts as lost. */
+async function pingRepeatedly(
+  address: string,
+  bytes: number,
+  limitMs: number,
+  signal: AbortSignal,
+) {
   for (let count = 0; count < PINGS; count++) {
     try {
-      using echo = new Echo(address, bytes);
-      if (await pollUntil(() => echo.isAnswered(), { pauseMs: 5, limitMs, signal })) {
-        return "answered";
-      }
+      // The result has the time of the answer, so the pauses must stay short.
+      const result = await ping({ signal, limitMs, pollMs: 5 }, address, bytes);
+      if (result !== "lost") return result;
     } catch (error) {
       if (!(error instanceof SyscallError)) throw error;
-      if (error.code === "EMSGSIZE") return "refused";
     }
   }
   return "lost";
@@ -153,7 +157,7 @@ async function* pingSteps(
 ): AsyncGenerator<LayerResult> {
   const startMs = performance.now();
   let passing: number = PACKET_BYTES.least;
-  if (await ping(address, passing, LIMIT_MS.ping, signal) !== "answered") {
+  if (await pingRepeatedly(address, passing, LIMIT_MS.ping, signal) !== "answered") {
     const remedy = "the host is off, or pings are dropped; add a port to test TCP";
     return yield port === undefined
       ? { name: "ping", detail: "no answer", remedy }
@@ -165,7 +169,7 @@ async function* pingSteps(
   let failing = { bytes: PACKET_BYTES.most + 1, isLost: false };
   while (failing.bytes - passing > 1) {
     const bytes = Math.floor((passing + failing.bytes) / 2);
-    const result = await ping(address, bytes, limitMs, signal);
+    const result = await pingRepeatedly(address, bytes, limitMs, signal);
     if (result === "answered") passing = bytes;
     else failing = { bytes, isLost: result === "lost" };
   }

@@ -14,6 +14,8 @@ export interface Origin {
   readonly signal: AbortSignal;
   /** Time for each answer in milliseconds. Default: a second. */
   readonly limitMs?: number;
+  /** Pause between two checks for an answer. Default: it grows from 2 to 50 ms. */
+  readonly pollMs?: number;
 }
 
 const DNS_PORT = 53;
@@ -23,7 +25,7 @@ const NO_WAY = ["ENETUNREACH", "EHOSTUNREACH", "ECONNREFUSED", "EADDRNOTAVAIL", 
 
 /** Opens a socket and polls it for an answer. Returns undefined if none arrives in time. */
 async function exchange<S extends Disposable, T>(
-  { namespace, signal, limitMs = 1_000 }: Origin,
+  { namespace, signal, limitMs = 1_000, pollMs }: Origin,
   open: () => S,
   answerOf: (socket: S) => T | undefined,
 ): Promise<T | undefined> {
@@ -31,7 +33,8 @@ async function exchange<S extends Disposable, T>(
   try {
     using socket = namespace === undefined ? open() : inNetworkNamespace(namespace, open);
     const isAnswered = () => (answer = answerOf(socket)) !== undefined;
-    await pollUntil(isAnswered, { pauseMs: (polls) => Math.min(polls * 2, 50), limitMs, signal });
+    const pauseMs = (polls: number) => pollMs ?? Math.min(polls * 2, 50);
+    await pollUntil(isAnswered, { pauseMs, limitMs, signal });
   } catch (error) {
     if (!isSyscallError(error, ...NO_WAY) || error.syscall === "setns") throw error;
   }
