@@ -99,7 +99,7 @@ export interface PoolEvent {
   readonly message: string;
 }
 
-/** The Kubernetes API accepts no longer message in an event. */
+/** The Kubernetes API refuses an event with a longer message. */
 const MAX_MESSAGE = 1024;
 
 /**

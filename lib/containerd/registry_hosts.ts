@@ -156,7 +156,9 @@ function mirrorLines(
   return lines;
 }
 
-/** Returns the server of a registry. That of docker.io has another host name. */
+/**
+ * Returns the host name of a registry's server. It differs from the registry's name for docker.io.
+ */
 function serverOf(registry: string): string {
   return registry === "docker.io" ? "registry-1.docker.io" : registry;
 }

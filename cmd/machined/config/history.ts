@@ -209,8 +209,8 @@ export class ConfigHistory {
   }
 
   /**
-   * Saves a state so that a power failure is safe. A trial is recorded before its configuration is
-   * saved, and the record stays until the final configuration is saved.
+   * Saves a state in an order that survives a power failure. A trial is recorded before its
+   * configuration is saved, and the record stays until the final configuration is saved.
    */
   async #saveState(
     volume: HistoryVolume,

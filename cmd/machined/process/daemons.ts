@@ -181,7 +181,7 @@ export function networkdService(
   };
 }
 
-/** The NTP servers to use if `machine.time.servers` is not set. */
+/** The NTP servers to use if no other source names any. */
 const DEFAULT_SERVERS = ["pool.ntp.org"];
 
 /** Returns the configured servers, or those of the kernel argument `ip=`, of DHCP, or of the cloud. */

@@ -12,7 +12,10 @@ import { hideLogins } from "$lib/text/mod.ts";
 
 /** Minimum length of a secret to hide. Shorter values would match everywhere. */
 const MIN_LENGTH = 4;
-/** Minimum length of a secret from a variable or a file, whose values are often plain words. */
+/**
+ * Minimum length of a secret that is taken from free text, such as a variable, a file or a URL.
+ * Shorter values there are often plain words.
+ */
 const MIN_TEXT_LENGTH = 8;
 /** Messages cut long values, so a part of this length counts as an encoded secret. */
 const FRAGMENT_LENGTH = 12;

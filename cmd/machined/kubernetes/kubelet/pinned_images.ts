@@ -46,8 +46,8 @@ async function pin({ images }: Containerd, config: MachineConfig, signal: AbortS
 }
 
 /**
- * Keeps the kubelet from deleting its own image and that of etcd, which it does not see in use.
- * containerd itself pins the image of sandboxes.
+ * Pins the images of Kubernetes' pods. The others need no pin: containerd pins the image of
+ * sandboxes itself, and the kubelet does not see its own image or that of etcd.
  */
 export function pinnedImagesController(pods: Containerd): Controller {
   return {
