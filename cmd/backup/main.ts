@@ -1,6 +1,6 @@
 /**
- * Saves one backup, or looks at the bucket, and exits. It runs without privileges, so that PID 1
- * neither holds a snapshot nor parses what an S3 server sends.
+ * Saves one backup, or only lists the backups in the bucket, and exits. It is a separate process
+ * without privileges, so that PID 1 neither holds a snapshot nor parses what an S3 server sends.
  */
 import { createHash, randomBytes } from "node:crypto";
 import { pipeline } from "node:stream";
@@ -26,7 +26,10 @@ import { EtcdClient, snapshot, SnapshotCheck } from "$lib/etcd/mod.ts";
 import { revokePermissions } from "$lib/role/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 
-/** The snapshot waits while a part is sent, which can take minutes on a slow line. */
+/**
+ * How long the snapshot stream of etcd may be idle. It waits while a part is uploaded, which can
+ * take minutes on a slow line.
+ */
 const IDLE_MS = 10 * 60_000;
 
 /** Reads a `BackupJob` from stdin, and writes a `BackupResult` to stdout. */
@@ -57,9 +60,10 @@ export async function runJob(job: BackupJob, log: (line: string) => void): Promi
     const kind = source.isForced ? "requested" : "scheduled";
     const newest = await save(bucket, age, { ...job, source }, kind);
     log(`saved ${bucket}${newest.name}, ${newest.size} bytes`);
-    // An operator can request any number of backups, so these must not displace others.
+    // A requested backup deletes no old ones. An operator can request any number of backups, and
+    // they must not displace the scheduled ones.
     if (kind === "requested") return { ...found, newest };
-    // A bucket may forbid deletion on purpose.
+    // A failed deletion is only logged, because a bucket may forbid deletion on purpose.
     await removeBefore(bucket, job.folder, oldestKeptMs(job.settings, newest, scheduled))
       .catch((error) => log(`old backups stay: ${error.detail ?? error}`));
     return { newest, scheduledMs: newest.timeMs };
@@ -95,7 +99,8 @@ async function save(
   kind: BackupKind,
 ): Promise<Backup> {
   const timeMs = Math.floor(Date.now() / 1_000) * 1_000;
-  // Otherwise a request would overwrite another backup of the same second.
+  // A requested backup gets a random label, so that it cannot overwrite another backup of the same
+  // second.
   const label = kind === "requested" ? `-now-${randomBytes(4).toString("hex")}` : "";
   const name = backupName(folder, source.clusterName + label, timeMs);
   using etcd = new EtcdClient(source.etcd);
@@ -108,12 +113,13 @@ async function save(
       yield chunk;
     }
     check.requireValid();
-    // Before the upload of the snapshot ends, so that none is without its secrets.
+    // Upload the secrets before the upload of the snapshot ends, so that no snapshot is ever in the
+    // bucket without its secrets.
     const statement = { name, size: check.size, sha256: hash.digest("hex") };
     const secrets = await age.encrypt(withStatement(source.secrets, statement));
     await bucket.write(name + SUFFIX.secrets, [secrets]);
   }
-  // The reader of the last stream gets the errors.
+  // The callback can ignore errors, because the reader of the last stream gets them.
   const packed = ReadableStream.from<Uint8Array>(pipeline(checked, createZstdCompress(), () => {}));
   const size = await bucket.write(name + SUFFIX.snapshot, await age.encrypt(packed));
   // The signature comes last, so that nobody else can complete an interrupted backup.
@@ -122,8 +128,10 @@ async function save(
 }
 
 /**
- * Returns the time from which all backups stay: the newest `keep` scheduled ones, and all that are
- * younger than `keep` intervals. `earlier` has the scheduled ones before `saved`, the newest first.
+ * Returns the time of the oldest backup to keep. The newest `keep` scheduled backups stay, and so
+ * do all backups that are younger than `keep` intervals.
+ *
+ * @param earlier the scheduled backups before `saved`, the newest first
  */
 function oldestKeptMs(
   { keep, interval }: BackupJob["settings"],
@@ -136,7 +144,7 @@ function oldestKeptMs(
 }
 
 async function removeBefore(bucket: Bucket, folder: string, limitMs: number): Promise<void> {
-  // The snapshots go first, so that none is without its secrets.
+  // Delete the snapshots first, so that no snapshot is ever in the bucket without its secrets.
   const rounds = [
     (suffix: string) => suffix === SUFFIX.snapshot,
     (suffix: string) => suffix === SUFFIX.secrets || isSignatureSuffix(suffix),

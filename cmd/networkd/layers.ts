@@ -25,7 +25,10 @@ import {
 type Layer = readonly InterfaceConfig[];
 type Family = 4 | 6;
 
-/** Higher than that of DHCP, so that a route of replaced addresses is only a last resort. */
+/**
+ * The metric for routes whose addresses were replaced. It is higher than the metric of DHCP, so
+ * that these routes are only a last resort.
+ */
 const LAST_RESORT_METRIC = 4096;
 
 /**
@@ -52,7 +55,7 @@ function complete(entry: InterfaceConfig, upper: Layer, lower: Layer): Interface
   return merge(entry, { ...below, routes });
 }
 
-/** A VLAN can have another name in each layer. */
+/** Returns whether two entries describe one link. A VLAN can have another name in each layer. */
 function isSameLink(a: InterfaceConfig, b: InterfaceConfig): boolean {
   if (a.interface === b.interface) return true;
   if (a.virtual?.kind !== "vlan" || b.virtual?.kind !== "vlan") return false;
@@ -102,7 +105,7 @@ function destinationOf({ network, gateway }: RouteConfig): string {
     const { address, prefix } = networkOf(parseCidr(network || everywhere));
     return `${address}/${prefix}`;
   } catch {
-    // The plan reports an invalid route.
+    // An invalid route is reported later, when the network is planned.
     return network;
   }
 }

@@ -1,4 +1,4 @@
-/** The requests of S3 that backups need. */
+/** A client for the few S3 requests that backups need. */
 import { Buffer } from "node:buffer";
 import { createHash } from "node:crypto";
 import { AwsV4Signer } from "aws4fetch";
@@ -11,13 +11,13 @@ export type BucketAccess = BackupConfig["s3"] & { readonly sessionToken?: string
 
 export class BucketError extends Error {
   override readonly name = "BucketError";
-  /** `status` is 0 without a response. */
+  /** `status` is the HTTP status, or 0 if there was no response. */
   constructor(readonly detail: string, readonly remedy: string, readonly status = 0) {
     super(`${detail}; ${remedy}`);
   }
 }
 
-/** By the error code of S3. */
+/** The remedy for each error code of S3. */
 const REMEDIES: Readonly<Record<string, string>> = {
   InvalidAccessKeyId: "correct the access key ID",
   SignatureDoesNotMatch: "correct the secret access key",
@@ -30,14 +30,23 @@ const REMEDIES: Readonly<Record<string, string>> = {
 };
 const CHECK_SERVER = "check the S3 server, and that the endpoint is that of its API";
 
-/** S3 refuses a body of unknown length, and R2 parts of different sizes. */
+/**
+ * Uploads are sent in parts of this size. S3 refuses a body of unknown length, and Cloudflare R2
+ * refuses parts of different sizes.
+ */
 const PART_BYTES = 8 << 20;
-/** Time limits for a response, for one to an upload, and for a pause in a download. */
+/**
+ * Time limits for an ordinary response, for the response to an upload, and for a pause in a
+ * download.
+ */
 const LIMIT_MS = { small: 15_000, upload: 5 * 60_000, pause: 60_000 } as const;
 
 type Query = Readonly<Record<string, string>>;
 
-/** The objects below a prefix. All keys are relative to it. Methods throw `BucketError`. */
+/**
+ * The objects below a prefix in a bucket. All keys are relative to that prefix. The methods throw
+ * `BucketError`.
+ */
 export class Bucket implements Disposable {
   readonly #prefix: string;
   readonly #url: string;
@@ -86,7 +95,10 @@ export class Bucket implements Disposable {
     }
   }
 
-  /** Returns the size. The object exists only after `chunks` has ended without an error. */
+  /**
+   * Uploads an object and returns its size. The object exists only after `chunks` has ended without
+   * an error.
+   */
   async write(key: string, chunks: AsyncIterable<Uint8Array> | Uint8Array[]): Promise<number> {
     const part = Buffer.allocUnsafe(PART_BYTES);
     const parts: string[] = [];
@@ -100,7 +112,7 @@ export class Bucket implements Disposable {
     };
     const post = async (query: Query, text: string, expected: string) => {
       const answer = await (await this.#request("POST", key, query, Buffer.from(text))).text();
-      // The completion can fail after the server has sent the status 200.
+      // Check the body, because completing an upload can fail after the server has sent status 200.
       if (!answer.includes(`<${expected}`)) throw this.#refusal("write to", answer, 200);
       return answer;
     };
@@ -172,7 +184,8 @@ export class Bucket implements Disposable {
       const signal = AbortSignal.any([this.signal, late.signal]);
       const init = { method, headers, body: body ?? null, signal, client: this.#client };
       const response = await fetch(url, { ...init, redirect: "manual" }).catch((error) => {
-        // The start of the runtime's message repeats the URL, and has a port that keeps changing.
+        // Cut the start of the runtime's message. It repeats the URL, and names a port that keeps
+        // changing.
         const reason = reasonOf(error).replace(/^.*client error \(\w+\): /, "");
         const remedy = /certificate/.test(reason)
           ? "check the certificate of the S3 server, and that this machine trusts its CA"
@@ -199,7 +212,7 @@ export class Bucket implements Disposable {
   }
 }
 
-/** Returns the text of the first XML element with this name, or an empty one. */
+/** Returns the text of the first XML element with this name, or an empty string. */
 function tag(xml: string, name: string): string {
   return (new RegExp(`<${name}>([^<]*)<`).exec(xml)?.[1] ?? "")
     .replace(/&#(\d+);/g, (_, code) => String.fromCharCode(code)).replaceAll("&amp;", "&");

@@ -1,7 +1,7 @@
 /**
- * Backups in an S3 bucket. One consists of two objects, both encrypted with age:
- * `ETCD_CLUSTER_ID/NAME-TIME.snap.zst.age` and `ETCD_CLUSTER_ID/NAME-TIME.secrets.yaml.age`.
- * A third, empty object signs its name.
+ * Backups in an S3 bucket. A backup consists of two objects, both encrypted with age:
+ * `ETCD_CLUSTER_ID/NAME-TIME.snap.zst.age` and `ETCD_CLUSTER_ID/NAME-TIME.secrets.yaml.age`. A
+ * third, empty object has the signature of the backup's name in its own name.
  *
  * @module
  */
@@ -24,22 +24,22 @@ export {
   withStatement,
 } from "./signature.ts";
 
-/** Clocks may differ by this much. A backup that is further ahead comes from a wrong clock. */
+/** Clocks may differ by this much. A backup that is further in the future has a wrong time. */
 export const SKEW_MS = 5 * 60_000;
 
-/** What machined asks of the role `backup`. */
+/** The job that machined gives to the process with the role `backup`. */
 export interface BackupJob {
   readonly settings: Required<BackupConfig>;
   readonly http: Deno.CreateHttpClientOptions;
-  /** `ETCD_CLUSTER_ID/`. */
+  /** The folder of this cluster's backups in the bucket: `ETCD_CLUSTER_ID/`. */
   readonly folder: string;
-  /** Signs the names of backups. Those without its signature do not count. */
+  /** The key that signs the names of backups. Backups without its signature are ignored. */
   readonly signingKey: string;
-  /** Whether to write a small object if no backup is saved. */
+  /** Whether to test the access by writing a small object, if no backup is saved. */
   readonly testsWrite: boolean;
-  /** Absent: no backup is saved. */
+  /** What to back up. If it is absent, the job only looks at the bucket. */
   readonly source?: {
-    /** Whether to save one even if none is due. */
+    /** Whether to save a backup even if none is due. */
     readonly isForced: boolean;
     readonly clusterName: string;
     readonly etcd: EtcdTarget;
@@ -48,9 +48,9 @@ export interface BackupJob {
 }
 
 export interface BackupResult {
-  /** Absent if there is none, or if the bucket cannot be listed. */
+  /** The newest backup. Absent if there is none, or if the bucket cannot be listed. */
   readonly newest?: Backup | undefined;
-  /** The time of the newest backup that nobody has requested. The next one is due after it. */
+  /** The time of the newest scheduled backup. The next one is due one interval later. */
   readonly scheduledMs?: number | undefined;
   readonly fault?: { readonly detail: string; readonly remedy?: string } | undefined;
 }

@@ -4,7 +4,7 @@ import type { Bucket } from "./bucket.ts";
 export const SUFFIX = { snapshot: ".snap.zst.age", secrets: ".secrets.yaml.age" } as const;
 
 export interface Backup {
-  /** `ETCD_CLUSTER_ID/NAME-TIME`. */
+  /** The name has the form `ETCD_CLUSTER_ID/NAME-TIME`. */
   readonly name: string;
   readonly timeMs: number;
   readonly size: number;
@@ -32,7 +32,7 @@ export async function* backupObjects(bucket: Bucket, folder = ""): AsyncGenerato
   }
 }
 
-/** Returns all that is named like a backup, the newest first. */
+/** Returns the snapshots that are named like a backup, signed or not, the newest first. */
 export async function listBackups(bucket: Bucket, folder = ""): Promise<Backup[]> {
   const found: Backup[] = [];
   for await (const { suffix, ...backup } of backupObjects(bucket, folder)) {

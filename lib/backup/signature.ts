@@ -22,7 +22,9 @@ export interface SignedBackup extends Backup {
   readonly kind: BackupKind;
 }
 
-/** Fits both a `SecretsBundle` and the section `cluster` of a configuration. */
+/**
+ * The keys that encrypt Secrets. Both a `SecretsBundle` and the `cluster` section have this shape.
+ */
 export interface EncryptionKeys {
   readonly aescbcEncryptionSecret: string;
   readonly secretboxEncryptionSecret?: string | undefined;
@@ -32,9 +34,10 @@ function hmac(key: string, text: string): string {
   return createHmac("sha256", key).update(text).digest("hex");
 }
 
-/** Returns the key for the names of backups, or undefined if there is no encryption key. */
+/** Returns the key that signs the names of backups, or undefined if there is no encryption key. */
 export function signingKey(keys: EncryptionKeys): string | undefined {
-  // A cluster can add a key for secretbox to one for aescbc, but not the other way round.
+  // The key for aescbc takes precedence, so that the result stays the same: a cluster can add a key
+  // for secretbox to one for aescbc, but not the other way round.
   const secret = keys.aescbcEncryptionSecret || keys.secretboxEncryptionSecret;
   return secret ? hmac(secret, "talos backup names") : undefined;
 }
@@ -54,7 +57,7 @@ export async function listSignedBackups(
   key: string,
   folder = "",
 ): Promise<SignedBackup[]> {
-  // The bucket is listed twice, so that the objects of others take no memory.
+  // The bucket is listed twice, so that objects without a valid signature take no memory.
   const kinds = new Map<string, BackupKind>();
   for await (const { name, suffix } of backupObjects(bucket, folder)) {
     const kind = KINDS.find((kind) => suffix === signatureSuffix(key, name, kind));
@@ -68,7 +71,7 @@ export async function listSignedBackups(
   return found.sort(newestFirst);
 }
 
-/** What the secrets file says about its snapshot, before that is compressed. */
+/** What the secrets file says about its snapshot. Size and hash are those before compression. */
 export interface Statement {
   readonly name: string;
   readonly size: number;
@@ -82,7 +85,7 @@ export function withStatement(secrets: string, { name, size, sha256 }: Statement
 
 const STATEMENT = /\n# backup ([\w./:-]+) size (\d+) sha256 ([0-9a-f]{64})\n$/;
 
-/** Returns undefined for a secrets file of v0.3.0, which has no statement. */
+/** Returns the statement at the end of a secrets file. A file of v0.3.0 has none. */
 export function readStatement(secrets: string): Statement | undefined {
   const [, name, size, sha256] = STATEMENT.exec(secrets) ?? [];
   return name && sha256 ? { name, size: Number(size), sha256 } : undefined;

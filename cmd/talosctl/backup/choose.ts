@@ -1,4 +1,4 @@
-/** Chooses a backup in a bucket to which others may have written, too. */
+/** Chooses the backup to restore from a bucket, to which attackers may have written, too. */
 import {
   type Backup,
   type Bucket,
@@ -19,7 +19,7 @@ interface Choice {
   readonly warnings: readonly string[];
 }
 
-/** Returns the backups that the cluster with these keys has signed, and none without keys. */
+/** Returns the backups that the cluster with these keys has signed. Without keys, returns none. */
 export async function signedBy(
   bucket: Bucket,
   keys: EncryptionKeys | undefined,
@@ -33,8 +33,9 @@ function etcdId({ name }: Backup): string | undefined {
 }
 
 /**
- * Returns the backup with this name, or for an empty name the newest. It prefers signed backups. If
- * there is none, the content of the chosen one shows whether it can be used.
+ * Returns the backup with this name, or the newest if the name is empty. Signed backups take
+ * precedence. If none is signed, the caller must check the content of the chosen backup.
+ *
  * @throws {Error} if the newest one is dated in the future
  */
 export function chooseBackup({ all, signed }: Listing, name: string, nowMs: number): Choice {

@@ -1,4 +1,4 @@
-/** What other commands need of backups. */
+/** The backup functions that other commands call, for example to save a backup before a change. */
 import type { MachineConfig } from "$lib/config/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
@@ -8,8 +8,10 @@ import { humanBytes } from "../output/format.ts";
 const SAVE = { timeoutMs: 60 * 60_000 };
 
 /**
- * Asks one control plane after the other for a backup, and returns a line about the first.
- * Returns undefined if none that answers has `cluster.backup`. @throws {NodesError}
+ * Asks one control plane after the other for a backup, until one succeeds, and returns a line that
+ * reports it. Returns undefined if no control plane that answers has `cluster.backup`.
+ *
+ * @throws {NodesError} if all attempts fail
  */
 export async function backUp(
   client: Client,

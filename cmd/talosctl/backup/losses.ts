@@ -2,9 +2,11 @@
 import { type DatabaseContents, restoreRevisionIn } from "$lib/etcd/mod.ts";
 import { printable } from "$lib/text/mod.ts";
 
-/** Objects that Kubernetes rewrites all the time, and that no user misses. */
+/**
+ * Matches the keys of objects that Kubernetes rewrites all the time, and that no user would miss.
+ */
 const TRANSIENT = /^\/registry\/(leases|events|masterleases|peerserverleases|ranges)\//;
-/** The kinds that etcd stores under another name than the one of the API. */
+/** Maps the names under which etcd stores some kinds to their names in the API. */
 const STORED_AS: Readonly<Record<string, string>> = {
   "minions": "nodes",
   "services/specs": "services",
@@ -14,8 +16,8 @@ const MAX_KINDS = 8;
 const MAX_NAMES = 3;
 
 /**
- * Returns lines about the objects that `member` has in a newer state than `restored`, or no lines
- * if a restore loses nothing of it. Only names are shown, because values can be secrets.
+ * Returns lines that describe what `member` would lose by being replaced with `restored`, or no
+ * lines if it would lose nothing. They show only names, because values can be secrets.
  */
 export function lossLines(member: DatabaseContents, restored: DatabaseContents): string[] {
   const isSameHistory = restoreRevisionIn(member.history) === restoreRevisionIn(restored.history);
@@ -25,7 +27,8 @@ export function lossLines(member: DatabaseContents, restored: DatabaseContents):
   const changed = own
     .filter(([key, revision]) => revision > (restored.keys.get(key) ?? revision))
     .map(([key]) => key);
-  // A member from before the last restore has not deleted what was created after that.
+  // A key that is missing on the member counts as deleted only if it is not newer than the member's
+  // data. A member from before the last restore never had the keys that were created after it.
   const deleted = [...restored.keys]
     .filter(([key, revision]) => isObject(key) && revision <= member.revision)
     .filter(([key]) => !member.keys.has(key))
@@ -51,7 +54,7 @@ function isObject(key: string): boolean {
   return key.startsWith("/registry/") && !TRANSIENT.test(key);
 }
 
-/** Splits a key such as `/registry/example.com/widgets/default/a`. */
+/** Splits a key such as `/registry/example.com/widgets/default/a` into a kind and a name. */
 function objectAt(key: string): { readonly kind: string; readonly name: string } {
   const parts = key.split("/").slice(2);
   const [first = ""] = parts;
@@ -63,7 +66,7 @@ function objectAt(key: string): { readonly kind: string; readonly name: string }
   };
 }
 
-/** Returns a line for each of the most frequent kinds. */
+/** Returns a line for each of the most frequent kinds among `keys`, and one for all others. */
 function describe(effect: string, keys: readonly string[]): string[] {
   const kinds = [...Map.groupBy(keys.map(objectAt), ({ kind }) => kind)]
     .toSorted(([, a], [, b]) => b.length - a.length);

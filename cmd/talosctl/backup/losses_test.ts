@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import type { DatabaseContents } from "$lib/etcd/mod.ts";
 import { lossLines } from "./losses.ts";
 
-/** Takes the revisions of keys below `/registry/`. */
+/** Returns a database from the revisions of its keys, which are relative to `/registry/`. */
 function database(objects: Record<string, number>, restoredAt = 0): DatabaseContents {
   const keys = Object.entries(objects).map(([key, at]) =>
     [`/registry/${key}`, BigInt(at)] as const

@@ -15,19 +15,18 @@ import { saveSnapshot, snapshotOf } from "./snapshot_file.ts";
 
 const { etcdErase, etcdStatus, read } = MachineService.method;
 
-/** The values of `REPLACE_FLAGS`. */
 export interface ReplaceOptions {
   readonly yes: boolean;
   readonly saveDir: string;
-  /** For each step, in milliseconds. */
+  /** The time limit for each step, in milliseconds. */
   readonly timeout: number;
 }
 
-/** The data of a member, in a file on this computer. */
+/** The data of an etcd member, saved in a file on this computer. */
 export interface SavedData {
   readonly member: NodeReport;
   readonly path: string;
-  /** False for a copy of the database file, which has neither a checksum nor the log. */
+  /** False for a copy of the database file, which lacks the checksum and the write-ahead log. */
   readonly isSnapshot: boolean;
 }
 
@@ -49,7 +48,7 @@ export function waitOptions({ out, signal }: Session, { timeout }: ReplaceOption
 export async function hasData(client: Client, member: NodeReport): Promise<boolean> {
   const node = addressOf(member);
   const [answer] = await retry(() => client.only(node).unary(etcdErase, {}), {
-    // A node that has just got its configuration is still booting.
+    // Retry while the node is booting, as it is right after it has got its configuration.
     isRetriable: (error) => failureOf(node, error).status === "FailedPrecondition",
     pauseMs: 1_000,
     limitMs: 120_000,
@@ -58,7 +57,7 @@ export async function hasData(client: Client, member: NodeReport): Promise<boole
   return answer?.message.hadData ?? false;
 }
 
-/** Returns a new path for the data of a member. */
+/** Returns a new path at which to save the data of a member. */
 export function savePath(
   { host }: Session,
   member: NodeReport,
@@ -83,7 +82,8 @@ export async function saveData(
   const own = () => client.only(node).asControlPlane();
   try {
     const fromDiskIfDown = followsRestores(member);
-    // The snapshot of a member that has never had a quorum would not end.
+    // Check first that the member responds. The snapshot of a member that has never had a quorum
+    // would never end.
     if (!fromDiskIfDown) await own().unary(etcdStatus, {}, { timeoutMs: 10_000 });
     await saveSnapshot(host.files, path, snapshotOf(own(), { fromDiskIfDown }));
     return { member, path, isSnapshot: true };
@@ -143,9 +143,9 @@ export async function confirm(
 }
 
 /**
- * Stops a member with the pods of its control plane, and erases its data.
+ * Stops an etcd member and the pods of its control plane, and erases its data.
  *
- * @param next the control planes that will be members, in case the node knows other addresses
+ * @param next the control planes of the new etcd cluster, in case the node knows other addresses
  */
 export async function eraseData(
   client: Client,

@@ -1,4 +1,4 @@
-/** Finds the cluster and the bucket that a command means. */
+/** Finds the cluster and the bucket on which a backup command works. */
 import { Bucket, type BucketAccess } from "$lib/backup/mod.ts";
 import { UsageError } from "$lib/cli/mod.ts";
 import { type MachineConfig, parseConfig, type SecretsBundle, secretsOf } from "$lib/config/mod.ts";
@@ -11,14 +11,15 @@ import type { Session } from "../session.ts";
 
 type Environment = Readonly<Record<string, string | undefined>>;
 
-/** Opens a bucket. The variables of the AWS command line take precedence over `s3`. */
+/** Opens a bucket. The environment variables of the AWS command line take precedence over `s3`. */
 export async function openBucket(
   s3: BucketAccess,
   env: Environment,
   signal: AbortSignal,
   isLocalCluster = false,
 ): Promise<Bucket> {
-  // The nodes of a local cluster reach the loopback interface of this host at their gateway.
+  // The nodes of a local cluster reach this host at their gateway address, 10.0.2.2. On the host
+  // itself, that is the loopback address.
   const own = isLocalCluster ? s3.endpoint.replace("//10.0.2.2:", "//127.0.0.1:") : s3.endpoint;
   const endpoint = env.AWS_ENDPOINT_URL_S3 || env.AWS_ENDPOINT_URL || own;
   if (!/^https?:\/\//.test(endpoint)) throw new Error("AWS_ENDPOINT_URL must be an HTTP(S) URL");
@@ -44,13 +45,16 @@ export async function runningConfig(client: Client): Promise<MachineConfig> {
   return config;
 }
 
-/** The secrets of a cluster, and where they come from. */
+/** The secrets of a cluster, and the name of their source for messages. */
 interface Owner {
   readonly owner: string;
   readonly secrets: SecretsBundle;
 }
 
-/** The cluster of the folder, if there is one and no flag selects a talosconfig. */
+/**
+ * Gives access to the cluster and the bucket of a command. It uses the cluster folder if there is
+ * one and no flag selects a talosconfig, and otherwise the talosconfig.
+ */
 export class Place implements Disposable {
   readonly #opened = new DisposableStack();
   #folder: Promise<Folder | undefined> | undefined;

@@ -28,7 +28,7 @@ export function clusterToJoin(node: NodeReport, cluster: readonly NodeReport[]):
   if (!node.isProven) throw refuse(node.error ?? "it is not a control plane");
   const working = cluster.filter((one) => hasQuorum(one) && clusterOf(one));
   const others = working.filter((one) => clusterOf(one)?.id !== clusterOf(node)?.id);
-  // A cluster that a restore has replaced is about to stop.
+  // Leave out a cluster that a restore has replaced, because it is about to stop.
   const current = others.filter((one) => !isReplaced(one, cluster));
   const ids = new Set(current.map((one) => clusterOf(one)?.id));
   if (ids.size === 1) return current;
@@ -43,7 +43,10 @@ export function clusterToJoin(node: NodeReport, cluster: readonly NodeReport[]):
   );
 }
 
-/** Saves and erases the data of the only node of `client`. Returns the line with the result. */
+/**
+ * Saves and erases the etcd data of the only node of `client`, and waits until that node has joined
+ * the cluster with a quorum. Returns a line that reports the result.
+ */
 export async function rejoin(
   session: Session,
   client: Client,
@@ -56,7 +59,7 @@ export async function rejoin(
   const names = others.map(addressOf).join(", ");
   const wait = waitOptions(session, options);
   if (await hasData(client, node)) {
-    // The data of a replaced member serves nobody, and it is saved.
+    // Do not ask if a restore has replaced this member: nobody uses its data, and it is saved.
     if (!isReplaced(node, reports)) {
       await confirm(session, `this replaces etcd on ${wanted} with the data of ${names}`, options);
     }

@@ -37,11 +37,11 @@ export interface RestoreOptions extends ReplaceOptions {
 
 export interface RecoverOptions extends ReplaceOptions {
   readonly force: boolean;
-  /** The control plane whose data is kept. Empty for the one with the newest. */
+  /** The control plane whose data is kept. If empty, the one with the newest data is chosen. */
   readonly from: string;
 }
 
-/** The cluster before a restore. */
+/** The state of the cluster before a restore. */
 interface Survey {
   readonly session: Session;
   readonly client: Client;
@@ -49,7 +49,10 @@ interface Survey {
   /** The control planes that answer. */
   readonly members: readonly NodeReport[];
   readonly silent: readonly NodeReport[];
-  /** The control plane of type init, which would start an empty cluster if another one were first. */
+  /**
+   * The control plane of type `init`, if any. It must be restored first, because it would otherwise
+   * start an empty cluster.
+   */
   readonly init: NodeReport | undefined;
 }
 
@@ -63,9 +66,9 @@ interface Source {
   readonly name: string;
   readonly hasHash: boolean;
   readonly contents: DatabaseContents;
-  /** The ID of the cluster that saved it, if its name tells that. */
+  /** The ID of the etcd cluster that saved the snapshot, if the name of the backup contains it. */
   readonly clusterId?: string | undefined;
-  /** What to do after an interruption. */
+  /** Tells the user how to continue after an interruption. */
   readonly howToRepeat: string;
   chunks(): AsyncIterable<Uint8Array>;
 }
@@ -86,7 +89,7 @@ export async function restoreBackup(
     );
   }
   if (!options.skipUnreachable) refuseSilent(survey.silent);
-  // The folder of a backup is the ID of its cluster, in hexadecimal.
+  // A backup is in a folder that is named after the ID of its etcd cluster, in hexadecimal.
   const folder = /^([0-9a-f]{16})\//.exec(backup.name)?.[1];
   const source = {
     ...backup,
@@ -201,7 +204,7 @@ async function savePresent(survey: Survey, options: ReplaceOptions): Promise<Pre
   return present;
 }
 
-/** Says what `source` lacks of the members' data. Returns whether it lacks anything. */
+/** Warns about the data of the members that `source` lacks. Returns whether it lacks any. */
 function reportLosses({ out }: Session, present: readonly Present[], source: Source): boolean {
   // The members of one cluster differ by a few writes, so the newest one stands for all.
   const clusters = Map.groupBy(present, ({ member }) => member.answer?.state?.etcdCluster?.id);
@@ -229,7 +232,7 @@ async function replaceCluster(
   const { out } = session;
   const wait = waitOptions(session, options);
   await confirmAndKeep(survey, present, source, options);
-  // A control plane with data already has the image of etcd.
+  // Prefer a control plane with data as the first member, because it has the image of etcd.
   const first = survey.init ?? present[0]?.member ?? members[0]!;
   async function* parts() {
     for await (const bytes of source.chunks()) yield { bytes };
@@ -239,7 +242,7 @@ async function replaceCluster(
   const replaced = replacedBy(members, present, source);
   try {
     out.note(`${members.map(addressOf).join(", ")}: restoring etcd`);
-    // None starts before all have stopped, because it would join the old members.
+    // Erase all members before any starts again, because it would otherwise join the old ones.
     for (const member of members) await eraseData(client, member, members, wait);
     for (const member of members.filter((one) => one !== first)) {
       await client.only(addressOf(member)).unary(serviceRestart, { id: "etcd" });
@@ -261,7 +264,10 @@ async function replaceCluster(
     : `etcd runs with ${source.name}, but see the warnings above`;
 }
 
-/** Asks the user if there is data to replace. The saved files stay only if the answer is yes. */
+/**
+ * Asks the user for confirmation if there is data to replace. If the user declines, the saved
+ * copies of that data are deleted.
+ */
 async function confirmAndKeep(
   { session, client }: Survey,
   present: readonly Present[],
@@ -277,7 +283,8 @@ async function confirmAndKeep(
     throw error;
   }
   for (const { member, path } of present) {
-    // A cluster with a quorum has gone on writing while the user read the question.
+    // Save the data again, because a cluster with a quorum has kept writing while the user read the
+    // question.
     if (hasQuorum(member) && !options.yes) await saveData(session, client, member, path);
     session.out.note(`${addressOf(member)}: its present data is saved in "${path}"`);
   }
@@ -297,5 +304,5 @@ function replacedBy(members: readonly NodeReport[], present: readonly Present[],
   };
 }
 
-/** A node accepts no more IDs in one request. */
+/** A node accepts at most this many cluster IDs in one request. */
 const MAX_CLUSTERS = 100;

@@ -9,15 +9,19 @@ import { ask, askCluster } from "../reports.ts";
 import { type WaitOptions, waitUntil } from "../upgrade_wait.ts";
 import { addressOf, followsRestores } from "./members.ts";
 
-/** How long workers get after the control planes. A broken one must not hide the result. */
+/**
+ * How long to wait for the workers after the control planes work. The limit is short, so that a
+ * broken worker does not hide the result.
+ */
 const WORKERS_MS = 2 * 60_000;
 
 const OLD_RELEASE = "has a release before v0.4.0, which keeps the caches of its API server and " +
   "the tokens of the backup: reboot it, and delete the bootstrap tokens that you have replaced";
 
 /**
- * Returns what a control plane still lacks of the restore whose revision is above `above`, or
- * undefined if it works.
+ * Returns why a control plane does not work with the restored data yet, or undefined if it does.
+ *
+ * @param above a revision that the restore must exceed, to tell it from earlier restores
  */
 export function controlPlaneFault(report: NodeReport, above: bigint): string | undefined {
   const { etcdCluster, restore } = report.answer?.state ?? {};
@@ -69,7 +73,8 @@ export async function awaitRestore(
 ): Promise<boolean> {
   const controlPlanes = expected.before.filter(({ isProven }) => isProven);
   const workers = expected.before.filter(({ answer, isProven }) => answer && !isProven);
-  // A node of v0.3.0 restores with a revision that says nothing, and nobody follows it.
+  // A node of v0.3.0 does not raise the revision when it restores, so other nodes cannot detect the
+  // restore. With such a node, only the quorum is checked.
   const old = controlPlanes.filter((one) => !followsRestores(one));
   let revision = 0n;
   await waitUntil("that the cluster works", async () => {
@@ -100,21 +105,24 @@ export async function awaitRestore(
   return warnings.length === 0;
 }
 
-/** Asks nodes by the addresses that they had before, because the backup may not have their Nodes. */
+/** Asks nodes again at their known addresses, because the restored data may lack their Nodes. */
 export function askAgain(client: Client, nodes: readonly NodeReport[]): Promise<NodeReport[]> {
   const addresses = nodes.map(addressOf);
   return Promise.all(addresses.map((node) => ask(client.only(node), node, { members: true })));
 }
 
-/** Follows the restart of kubelets, until each has renewed its Lease. */
+/** Follows the restart of kubelets after a restore, until each has renewed its Lease. */
 export class Kubelets {
   /** When each node was first seen with a kubelet that has started after the restore. */
   readonly #startedMs = new Map<string, number>();
 
-  /** @param revision that of the restore, or 0 if the nodes do not restart their kubelets for it */
+  /**
+   * @param revision the revision of the restore, or 0 if the nodes do not restart their kubelets
+   * for it by themselves
+   */
   constructor(readonly client: Client, readonly witness: NodeReport, readonly revision: bigint) {}
 
-  /** Returns for which of these nodes to wait, or undefined if all are Ready. */
+  /** Returns a line that names the nodes which are not Ready yet, or undefined if all are. */
   async fault(nodes: readonly NodeReport[]): Promise<string | undefined> {
     const [witness, ...reports] = await askAgain(this.client, [this.witness, ...nodes]);
     const late: string[] = [];
@@ -138,7 +146,10 @@ export class Kubelets {
     this.#startedMs.set(node, performance.now());
   }
 
-  /** The backup has the condition Ready of its time, so only a new heartbeat counts. */
+  /**
+   * Returns whether a Node is Ready and has sent a heartbeat since its kubelet restarted. The
+   * condition Ready alone proves nothing, because it may come from the backup.
+   */
   #isReady(report: NodeReport, witness: NodeReport): boolean {
     const startedMs = this.#startedMs.get(addressOf(report));
     if (startedMs === undefined) return false;
@@ -149,14 +160,17 @@ export class Kubelets {
   }
 }
 
-/** Whether a new worker has the name of a Node in the backup. It cannot prove that it is that one. */
+/**
+ * Returns whether a reinstalled worker has the name of a Node in the backup. It cannot join then,
+ * because it cannot prove that it is that Node.
+ */
 function isNameTaken({ answer }: NodeReport, cluster: readonly NodeReport[]): boolean {
   const waits = answer?.problems.some((one) => one.code === "kubelet.notApproved" && one.confirmed);
   const isListed = listedMembers(cluster)?.nodes.some(({ name }) => name === answer?.hostname);
   return !!waits && !!isListed;
 }
 
-/** Returns what the user has to do about the Nodes of the backup that no machine stands for. */
+/** Returns advice about the Nodes in the backup whose machines are silent or were erased. */
 async function remainingSteps(client: Client): Promise<string[]> {
   const { reports } = await askCluster(client);
   const taken = reports.filter((one) => isNameTaken(one, reports));

@@ -18,8 +18,10 @@ export async function* snapshotOf(
 }
 
 /**
- * Saves a snapshot to a temporary file and renames it if the checksum is right, so that an
- * incomplete one never looks like a backup. Returns the size. @throws {Error}
+ * Saves a snapshot and returns its size. It writes a temporary file and renames it only if the
+ * checksum is right, so that an incomplete snapshot never looks like a backup.
+ *
+ * @throws {Error} if the snapshot is damaged or cannot be written
  */
 export async function saveSnapshot(
   files: HostFiles,
@@ -27,9 +29,9 @@ export async function saveSnapshot(
   chunks: AsyncIterable<Uint8Array>,
   hasHash = true,
 ): Promise<number> {
-  // Keeps a symbolic link, for example to a larger disk.
+  // Write to the target of a symbolic link, which may lead to a larger disk, and keep the link.
   const target = await files.realPath(path).catch(() => path);
-  // Another process can write a snapshot to the same path.
+  // The name is random, because another process may write a snapshot to the same path.
   const part = `${target}.${crypto.randomUUID()}.part`;
   const check = new SnapshotCheck();
   const old = await statIfPresent(files, path);

@@ -34,9 +34,9 @@ export interface Verified extends Disposable {
   readonly name: string;
   readonly revision: bigint;
   readonly hasHash: boolean;
-  /** A plain snapshot has none. */
+  /** The secrets that were saved with the backup. A plain snapshot has none. */
   readonly secrets: SecretsBundle | undefined;
-  /** Whether the file with `secrets` names this backup and the hash of its snapshot. */
+  /** Whether the secrets file names this backup and the hash of its snapshot. */
   readonly isSigned: boolean;
   /** Reads the snapshot from its start. */
   chunks(): Chunks;
@@ -48,7 +48,10 @@ export interface VerifyOptions {
   readonly skipHashCheck: boolean;
   /** Accepts a backup of v0.3.0, whose secrets file says nothing about its snapshot. */
   readonly allowUnsigned?: boolean;
-  /** Whether the backup is for the nodes of the talosconfig, also with `--bucket`. */
+  /**
+   * Whether the command changes the nodes of the talosconfig. Their secrets are then used to check
+   * signatures, even with `--bucket`.
+   */
   readonly changesNodes?: boolean;
 }
 
@@ -58,10 +61,10 @@ interface Source {
   read(suffix: string): Chunks;
 }
 
-/** Real secrets files have a few kilobytes. */
+/** The size limit of a secrets file. Real ones have a few kilobytes. */
 const MAX_SECRETS_BYTES = 1 << 20;
 
-/** `wanted` is a file, the name of a backup, or empty for the newest. */
+/** Finds a backup. `wanted` is a file, the name of a backup, or empty for the newest backup. */
 async function locate(place: Place, wanted: string, options: VerifyOptions): Promise<Source> {
   const { host: { files }, out } = place.session;
   const name = wanted.replace(SUFFIX.snapshot, "");
@@ -97,7 +100,7 @@ async function decrypter({ session: { host } }: Place, path: string): Promise<De
   try {
     for (const key of keys) age.addIdentity(key);
   } catch {
-    // The error of the library would quote the key.
+    // Drop the error of the library, because it would quote the private key.
     throw new Error(`"${path}" has no valid line AGE-SECRET-KEY-...; use the file of age-keygen`);
   }
   return age;
@@ -169,7 +172,10 @@ async function readSecrets(place: Place, source: Source, options: VerifyOptions)
   return { secrets, statement };
 }
 
-/** Users may give a download any name, but not one with another time. */
+/**
+ * Returns whether a backup has another name than the one it was saved under. Users may give a
+ * downloaded file any name, except one with another time in it.
+ */
 function isRenamed({ name, kind }: Source, statement: Statement): boolean {
   if (kind === "bucket") return name !== statement.name;
   const timeIn = (path: string) =>
@@ -237,9 +243,10 @@ export async function verify(
 const CAS = { ca: "machine.ca", kubernetesCa: "cluster.ca", etcdCa: "cluster.etcd.ca" } as const;
 
 /**
- * Only the cluster can write a secrets file with its encryption key, so that key shows who made a
- * backup. No flag skips it.
- * @throws {Error} if the backup is not one of the cluster that has the secrets `own`
+ * Checks that a backup belongs to the cluster with the secrets `own`. Only that cluster can write a
+ * secrets file that contains its encryption key, so no flag skips the comparison of that key.
+ *
+ * @throws {Error} if the backup belongs to another cluster
  */
 export async function refuseForeign(
   backup: Verified,
@@ -258,7 +265,8 @@ export async function refuseForeign(
   if (allowOtherCas) return;
   let ca = (Object.keys(CAS) as (keyof typeof CAS)[])
     .find((ca) => keyFingerprints(secrets[ca].crt)[0] !== keyFingerprints(own[ca].crt)[0]);
-  // Kubernetes has its CA in a ConfigMap, except in its first seconds. The line is of the signature.
+  // Kubernetes stores its CA in a ConfigMap, except in its first seconds. Search the snapshot for
+  // one line of the CA's PEM text, from the signature at its end.
   const line = secrets.kubernetesCa.crt.split("-----END")[0]!.trim().split(/\s+/).at(-2)!;
   if (!ca && !await contains(backup, line)) {
     if (!backup.secrets || await contains(backup, "/kube-root-ca.crt")) ca = "kubernetesCa";

@@ -19,23 +19,25 @@ type Data = Readonly<Record<string, unknown>>;
 export interface FolderNode {
   readonly host: string;
   readonly ip?: string;
-  /** `ip`, or else `host`. */
+  /** The address at which to call the node: `ip`, or else `host`. */
   readonly address: string;
   readonly role: "control-plane" | "worker";
   readonly data: Data;
-  /** These two are those of the node, or else of the cluster, or empty. */
+  /**
+   * This and `schematicId` come from the node's entry, or else from the cluster's, or are empty.
+   */
   readonly talosVersion: string;
   readonly schematicId: string;
-  /** The image of `talosVersion`, if that is a release of this project. */
+  /** The installer image of `talosVersion`, if that is a release of this project. */
   readonly installer?: string;
 }
 
 export interface ClusterFile extends Omit<PlainFile, "text"> {
   readonly clusterName: string;
   readonly clusterEndpoint: string;
-  /** Without a `v`. */
+  /** The version of Kubernetes, without a leading `v`. */
   readonly kubernetesVersion: string;
-  /** As it is written, for templates. */
+  /** The version of Kubernetes as it is written in the file. Templates get this one. */
   readonly writtenKubernetes: string;
   readonly secretsPath: string;
   readonly patchesDir: string;
@@ -60,7 +62,11 @@ export async function readClusterFile(host: Host, folder: string): Promise<Clust
   );
 }
 
-/** @throws {Error} that names the file and the field */
+/**
+ * Parses and checks the text of topf.yaml.
+ *
+ * @throws {Error} that names the file and the field
+ */
 export function parseClusterFile({ path, text, hidden }: PlainFile): ClusterFile {
   try {
     const document = parseDocument(text, { logLevel: "silent", merge: true });
@@ -112,7 +118,7 @@ function readNode(node: Section, cluster: Section, warnings: Set<string>): Folde
   const host = node.text("host");
   const ip = node.text("ip", "");
   const role = node.text("role");
-  // It becomes the name of a file.
+  // The host is checked strictly, because it becomes the name of a file.
   node.refuse("host", !/^\w[\w.:-]*$/.test(host) && "expected a host name");
   node.refuse("ip", ip && !isIP(ip) && "expected an IP address");
   node.refuse("role", !/^(control-plane|worker)$/.test(role) && "expected control-plane or worker");
@@ -150,9 +156,10 @@ class Section {
     this.data = data;
     for (const key of Object.keys(this.fields)) {
       if (FACTORY_KEYS.includes(key)) warnings.add(`${key} is ignored: there is no Image Factory`);
-      // Keys with `x-` or a dot hold anchors.
+      // Keys that start with `x-` or a dot are allowed, because users keep YAML anchors in them.
       if (known.includes(key) || /^(x-|\.)/.test(key)) continue;
-      // It may be a part of a secret, as in `{password: SEC,RET}`.
+      // Do not print a key without a value. It may be a part of a secret that a comma has split, as
+      // in `{password: SEC,RET}`.
       if (this.fields[key] === null && !didYouMean(key, known)) {
         throw new Error(`unknown key without a value in ${place.slice(0, -1) || "the file"}`);
       }

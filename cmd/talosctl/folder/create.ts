@@ -1,4 +1,4 @@
-/** Writes a new folder. */
+/** Writes a new cluster folder. */
 import { join } from "node:path";
 import { stringify } from "yaml";
 import { encodeSecrets, type SecretsBundle } from "$lib/config/mod.ts";
@@ -20,13 +20,16 @@ interface NewFolder {
   /** The fields of topf.yaml. */
   readonly cluster: object;
   readonly secrets: SecretsBundle;
-  /** Texts by their paths in the folder. */
+  /** The texts of the patches, by their paths in the folder. */
   readonly patches: Readonly<Record<string, string>>;
-  /** Recipients for which SOPS encrypts the secrets. */
+  /** The age recipients for which SOPS encrypts the secrets. */
   readonly age?: string;
 }
 
-/** Returns the paths of the files. Writes none if one exists, or if SOPS fails. */
+/**
+ * Writes the files of a new folder and returns their paths. It writes nothing if one of them
+ * already exists, or if SOPS fails.
+ */
 export async function createFolder(
   host: Host,
   directory: string,

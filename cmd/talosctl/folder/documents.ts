@@ -1,6 +1,7 @@
 /**
- * topf merges patches into the documents that Talos 1.14 generates. We generate one main document,
- * so a patch of another one has to replace or remove settings there.
+ * Applies patches that were written for the documents of Talos 1.14, into which topf merges them.
+ * We generate only one main document, so a patch of another document has to replace or remove the
+ * corresponding settings in the main one.
  */
 import { documentId, isDocument } from "$lib/config/documents/patch.ts";
 import { isDeletion, merged, valueAt } from "$lib/config/edit/merge.ts";
@@ -8,7 +9,7 @@ import type { MachineConfig } from "$lib/config/mod.ts";
 
 const DELETE = { $patch: "delete" };
 
-/** A generated setting, and the kind and the key that replace it. */
+/** Maps each generated setting to the document kind and key that replace it. */
 const REPLACED: Readonly<Record<string, string>> = {
   "machine.install.disk": "UnattendedInstallConfig.provisioning.diskSelector.match",
   "machine.install.image": "UnattendedInstallConfig.installer.image",
@@ -25,7 +26,7 @@ const REPLACED: Readonly<Record<string, string>> = {
   "cluster.proxy.image": "KubeProxyConfig.image",
 };
 
-/** What the deletion of a generated document means. */
+/** The patch of the main document that has the same effect as deleting a document of each kind. */
 const DELETED: Readonly<Record<string, object>> = {
   KubeFlannelCNIConfig: { cluster: { network: { cni: { name: "none" } } } },
   KubePrismConfig: { machine: { features: { kubePrism: { enabled: false } } } },
@@ -34,7 +35,10 @@ const DELETED: Readonly<Record<string, object>> = {
 
 const POD_SECURITY = "KubeAdmissionControlConfig PodSecurity";
 
-/** Merges the documents among `patches`. `main` has the patches that make room for them. */
+/**
+ * Merges the patches of further documents into whole documents. The result also has `main`: patches
+ * that remove from the main document the settings which these documents replace.
+ */
 export function foldDocuments(
   generated: MachineConfig,
   patches: readonly unknown[],
@@ -63,7 +67,8 @@ export function foldDocuments(
   };
   for (const [setting, source] of Object.entries(REPLACED)) {
     const value = valueAt(folded, source.split("."));
-    // Without an endpoint in the main document, KubePrism would be off.
+    // The endpoint is replaced instead of deleted, because KubePrism would be off if the main
+    // document had none.
     if (value) change(setting, setting.endsWith("endpoint") ? value : DELETE);
   }
   if (POD_SECURITY in folded) change("cluster.apiServer.admissionControl");

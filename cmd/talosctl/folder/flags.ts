@@ -6,7 +6,7 @@ export const FOLDER_FLAGS = {
   }),
 };
 
-/** For the commands that render the templates of a folder. */
+/** The flags of the commands that render the templates of a folder. */
 export const RENDER_FLAGS = {
   ...FOLDER_FLAGS,
   allowEnv: flag.list("the environment variables that templates may read"),

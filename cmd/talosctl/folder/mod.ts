@@ -20,21 +20,37 @@ export { type ClusterFile, type FolderNode, readClusterFile, type Rendered, type
 
 export interface Folder extends ClusterFile {
   readonly secrets: SecretsBundle;
-  /** Where this host reaches Kubernetes in a local cluster. Otherwise empty. */
+  /** The URL at which this host reaches Kubernetes in a local cluster. Empty for other clusters. */
   readonly kubernetesEndpoint: string;
-  /** @throws {Error} if the configuration is invalid */
+  /**
+   * Returns the configuration of a node.
+   *
+   * @throws {Error} if the configuration is invalid
+   */
   render(node: FolderNode, options?: RenderOptions): Rendered;
-  /** Hides the secrets, the values of SOPS and of `env`, and what templates have made of these. */
+  /**
+   * Hides secrets in a text: those of the cluster, the values from SOPS and from the template
+   * function `env`, and whatever templates have derived from them.
+   */
   redact(text: string): string;
-  /** Also hides removed values that may have been encrypted. Shortens long unchanged lines. */
+  /**
+   * Like `redact()`, for a diff. It also hides removed values that may have been encrypted, and
+   * shortens long unchanged lines.
+   */
   redactDiff(diff: string): string;
-  /** Returns a new certificate of an administrator. Default: for an hour. */
+  /** Returns a new administrator certificate. By default it is valid for an hour. */
   credentials(lifetimeMs?: number): Promise<{ ca: string; cert: string; key: string }>;
   /** Returns new credentials, with the control planes as endpoints. */
   target(): Promise<Target>;
-  /** Returns where this host calls a node. For one of a local cluster, that is a loopback address. */
+  /**
+   * Returns the address at which this host calls a node. In a local cluster, that is a loopback
+   * address.
+   */
   endpoint(node: FolderNode): string;
-  /** Lets local containers reach the ports of this host that their configurations name. */
+  /**
+   * Lets the containers of a local cluster reach the ports of this host that their configurations
+   * name.
+   */
   openLocalPorts(): Promise<void>;
 }
 
@@ -123,13 +139,14 @@ function patchFolders({ role, host }: FolderNode): string[] {
   return ["all", role, `node/${host}`];
 }
 
-/** Names that users expect to work. */
+/** Matches folder names that users may wrongly expect to work, and that get a warning. */
 const MISSPELLED = /^(nodes|workers|control-planes|control_?planes?)$/;
 
-/** Returns the patches by folder, and warns about those that no node gets. */
+/** Returns the patches by their folder, and warns about patches that no node gets. */
 async function readPatches(host: Host, { nodes, patchesDir }: ClusterFile, warnings: string[]) {
   const { files } = host;
-  // Otherwise a typing error would take all settings from all nodes.
+  // A missing directory is an error. Otherwise a typing mistake would remove all settings from all
+  // nodes.
   if (!await statIfPresent(files, patchesDir)) {
     throw new Error(`Cannot find patchesDir "${patchesDir}"`);
   }
@@ -158,7 +175,7 @@ async function readPatches(host: Host, { nodes, patchesDir }: ClusterFile, warni
   return patches;
 }
 
-/** `serve` of v0.3.0 wrote a mirror without TLS. */
+/** Warns about the patch of `talosctl serve` v0.3.0, which names a mirror without TLS. */
 function plainMirrorWarning({ path, text }: PlainFile): string[] {
   if (basename(path) !== "00-serve.yaml" || !/^[^#\n]*http:\/\//m.test(text)) return [];
   return [

@@ -31,12 +31,12 @@ import type { PlainFile } from "./sops.ts";
 import { renderTemplate, type TemplateContext } from "./template.ts";
 
 export interface RenderOptions {
-  /** They replace those of `kubernetesVersion` and of the patches. */
+  /** These images replace the ones that `kubernetesVersion` and the patches select. */
   readonly images?: Partial<KubernetesImages> | undefined;
   readonly kubernetesVersion?: string | undefined;
-  /** The installer if the folder names none. Default: that of this talosctl. */
+  /** The installer image to use if the folder names none. Default: the one of this talosctl. */
   readonly installImage?: string | undefined;
-  /** Default: `metal`. */
+  /** The mode in which the configuration is validated. Default: `metal`. */
   readonly mode?: Mode | undefined;
 }
 
@@ -44,20 +44,24 @@ export interface Rendered {
   readonly text: string;
   readonly config: MachineConfig;
   readonly warnings: readonly string[];
-  /** The release that the node must run. Undefined if the folder leaves it alone. */
+  /** The installer of the release that the node must run. Undefined if the folder names none. */
   readonly installer: string | undefined;
 }
 
 interface Sources extends ClusterFile {
   readonly secrets: SecretsBundle;
-  /** Those of the node, in order. */
+  /** The patches for this node, in the order in which they apply. */
   readonly patches: readonly PlainFile[];
   readonly templates: TemplateContext;
 }
 
 type Operation = PatchOperation & { readonly file: string };
 
-/** @throws {Error} that names the patch, and can contain secrets */
+/**
+ * Generates, patches and validates the configuration of a node.
+ *
+ * @throws {Error} that names the patch. Its message can contain secrets.
+ */
 export function renderNode(folder: Sources, node: FolderNode, options: RenderOptions): Rendered {
   const { kubernetesVersion = folder.kubernetesVersion, images = {}, mode = "metal" } = options;
   const data = {
@@ -133,7 +137,7 @@ function inFile<T>(path: string, work: () => T): T {
 function readPatch(text: string): PatchOperation[] {
   return [...parseAllDocuments(text, { logLevel: "silent" })].flatMap((document) => {
     const { contents, range: [start, , end] } = document;
-    // With the whole text, the error has the right line.
+    // Let `parsePatch()` fail on the whole text, so that its error has the right line number.
     if (yamlFault(document, text)) return parsePatch(text);
     const value = yamlValue(document, text);
     if (value === null || isCollection(contents) && contents.items.length === 0) return [];
@@ -145,7 +149,10 @@ function readPatch(text: string): PatchOperation[] {
   });
 }
 
-/** Applies all operations at once, which is fast. After an error, single steps find its file. */
+/**
+ * Applies all operations at once, which is fast. After an error it applies them one by one, to find
+ * the file that causes it.
+ */
 function applyAll(text: string, operations: readonly Operation[]): string {
   try {
     return applyPatch(text, operations);
@@ -154,7 +161,10 @@ function applyAll(text: string, operations: readonly Operation[]): string {
   }
 }
 
-/** Returns the file that sets `path` last, in `document` or the main one. For a list, all files. */
+/**
+ * Returns the patch file that sets `path` last, in `document` or else in the main document. For a
+ * path inside a list, it names all files that set the list.
+ */
 function lastSetter(operations: readonly Operation[], path: Path, document?: unknown) {
   const item = path.findIndex((key) => typeof key === "number");
   const keys = item < 0 ? path : path.slice(0, item);

@@ -14,7 +14,10 @@ export interface PlainFile {
   readonly hidden: readonly string[];
 }
 
-/** Runs `sops` on a file, or on `input` in its place. Plain text only passes through pipes. */
+/**
+ * Runs `sops` on a file, or on `input` in place of the file's content. Plain text passes only
+ * through pipes, and never reaches the disk.
+ */
 export async function sops(
   { env }: Host,
   [verb, ...flags]: readonly ["encrypt" | "decrypt", ...string[]],
@@ -41,7 +44,10 @@ export async function sops(
   throw new Error(`Cannot ${verb} "${path}": ${reason}`);
 }
 
-/** SOPS quotes a value that is not encrypted, and keys of age that it cannot read. */
+/**
+ * Removes secrets from an error message of SOPS, which quotes values that are not encrypted, and
+ * age keys that it cannot read.
+ */
 function withoutQuotations(message: string): string {
   return message
     .replace(/(?<=Input string ).*(?= does not match)/s, REDACTED)
@@ -63,10 +69,10 @@ export function valuesIn(text: string, file: string): Map<string, string> {
   return new Map(values.flatMap((value, index) => leaves(value, String(index))));
 }
 
-/** Values that messages cannot do without. */
+/** Matches the paths of values that are never hidden, because messages need them. */
 const NEVER_HIDDEN = /^\d+\.(apiVersion|kind|\w+Version|nodes\.\d+\.(host|role))$/;
 
-/** Reads a file of YAML, and decrypts it if it has the key `sops`. */
+/** Reads a YAML file, and decrypts it if it has the key `sops`. */
 export async function readPlain(host: Host, path: string): Promise<PlainFile> {
   const stored = await readText(host.files, path);
   if (!/sops|ref\+|ENC\[/.test(stored)) return { path, text: stored, hidden: [] };
@@ -84,10 +90,16 @@ export async function readPlain(host: Host, path: string): Promise<PlainFile> {
   return { path, text, hidden };
 }
 
-/** Shorter values are hidden only as whole words: `2` must not cut `10.0.2.15` apart. */
+/**
+ * Values shorter than this are hidden only as whole words, so that `2` does not cut `10.0.2.15`
+ * apart.
+ */
 const SHORT = 6;
 
-/** Returns a function that hides these values, also quoted, in base64 or shortened by a message. */
+/**
+ * Returns a function that hides these values in a text, even if they are quoted, encoded in base64,
+ * or shortened by a message.
+ */
 export function redactor(values: readonly string[]): (text: string) => string {
   const forms = values.filter((value) => !/^(true|false)$/.test(value))
     .flatMap((value) => [base64(value), ...value.split("\n").map((line) => line.trim())])
@@ -102,8 +114,9 @@ export function redactor(values: readonly string[]): (text: string) => string {
 }
 
 /**
- * Hides the removed values in a redacted diff, since no file says any more which were encrypted.
- * A value stays if its key gets a new one, and nothing next to it is hidden.
+ * Hides the removed values in a redacted diff, because no file says any more which of them were
+ * encrypted. A removed value stays visible only if its key gets a new value, and no added line in
+ * the same block has a secret.
  */
 export function hideOldValues(diff: string): string {
   const keyOf = (line: string) => /^.(\s*(?:- )*(?:[\w./-]+:(?: |$))?)/.exec(line)![1]!;
@@ -113,7 +126,7 @@ export function hideOldValues(diff: string): string {
     const hasSecret = added.some((line) => line.includes(REDACTED));
     return lines.map((line) => {
       const isReplaced = added.map(keyOf).includes(keyOf(line));
-      // What looks like a key can be a line of a secret text.
+      // Hide the key too if the block has a secret: what looks like a key can be a line of it.
       const key = hasSecret && !isReplaced ? keyOf(line).replace(/\S.*/, "") : keyOf(line);
       const stays = added.includes(line) || isReplaced && !hasSecret || line === `-${key}`;
       return stays ? line : `-${key}${REDACTED}`;

@@ -11,7 +11,7 @@ import {
 } from "./template_functions.ts";
 import type { TemplateSecrets } from "./template_secrets.ts";
 
-/** The variables by name, and the dot. The scope of a block inherits from the one around it. */
+/** The variables by name, including the dot (`.`). A block's scope inherits from the outer one. */
 type Scope = Record<string, { value: unknown }>;
 type Code<T = unknown> = (scope: Scope) => T;
 
@@ -21,14 +21,14 @@ const TOKEN = new RegExp(`${STRING}|:=|\\)[.\\p{L}\\w]*|-?[$.\\p{L}\\w]+|\\S`, "
 
 /** What a template can reach besides its data. */
 export interface TemplateContext {
-  /** Has only the variables that the user has allowed. */
+  /** The environment variables that the user has allowed templates to read. */
   readonly env: ReadonlyMap<string, string>;
   readonly secrets: TemplateSecrets;
 }
 
 /**
- * Words that a message may repeat: the actions and functions of Go, and common ones of Sprig. Any
- * other text can be a secret that contains `{{`.
+ * The words that an error message may quote: the actions and functions of Go, and common functions
+ * of Sprig. Any other text can be part of a secret that contains `{{`.
  */
 const KNOWN_WORDS = new Set(
   `if else end with range define template block break continue len slice print println lt le gt ge
@@ -70,12 +70,12 @@ export function renderTemplate(source: string, data: unknown, context: TemplateC
   }
 }
 
-/** Turns a template into functions, so that errors in unused branches are found, too. */
+/** Compiles a whole template before it runs, so that errors in unused branches are found, too. */
 class Compiler {
   /** The offset of the action that is being compiled or run. */
   place = 0;
   #next = 0;
-  /** What is left of the current action. */
+  /** The remaining tokens of the current action. */
   #tokens: string[] = [];
 
   constructor(
@@ -217,7 +217,7 @@ class Compiler {
     const inner = token === "(" ? this.#pipeline() : undefined;
     if (inner && !this.#tokens[0]?.startsWith(")")) this.expect(")");
     if (inner) token = this.#tokens.shift()!;
-    // In topf, the address is an object with this method.
+    // In topf, the address is an object with the method `String`. Here it is already a string.
     token = token.replace(/\.IP\.String$/, ".IP");
     const [name, ...keys] = token === "." ? [] : token.split(".");
     return (scope) =>
@@ -234,7 +234,7 @@ function literal(token: string): unknown {
   try {
     return JSON.parse(token.replace(/^nil/, "null"));
   } catch {
-    // The error of the parser would quote the string.
+    // Drop the error of the parser, because it would quote the string, which can be a secret.
     throw new Error("a string has an invalid escape sequence or a control character");
   }
 }

@@ -4,21 +4,21 @@ import { childOf } from "$lib/config/edit/merge.ts";
 import { isMapping } from "$lib/config/mod.ts";
 import { base64 } from "$lib/text/mod.ts";
 
-/** The parameters before `...` are required. */
+/** Template functions by name. Each requires the parameters that it declares before `...`. */
 export type Functions = Readonly<Record<string, (...args: unknown[]) => unknown>>;
 
 export function isTrue(value: unknown): boolean {
   return typeof value === "object" ? Object.keys(value ?? {}).length > 0 : Boolean(value);
 }
 
-/** Returns what `range` visits. Go sorts the keys of a map. */
+/** Returns the keys and values that `range` visits. As in Go, the keys of a map are sorted. */
 export function entries(value: unknown): [string | number, unknown][] {
   if (typeof value === "number") return Array.from({ length: value }, (_, i) => [i, i]);
   if (isMapping(value)) return Object.keys(value).sort().map((key) => [key, value[key]]);
   return [...list(value ?? []).entries()];
 }
 
-/** Formats like `%v`, or each item with `format`. */
+/** Formats a value like Go's `%v`. `format` converts each scalar in it. */
 export function print(value: unknown, format: (value: unknown) => string = String): string {
   if (value === undefined || value === null) return "<nil>";
   if (Array.isArray(value)) return `[${value.map((one) => print(one, format)).join(" ")}]`;
@@ -63,7 +63,10 @@ const VERBS: Readonly<Record<string, (value: unknown) => string>> = {
   x: (value) => BigInt(number(value)).toString(16),
 };
 
-/** Fails where Go would write a note such as `%!d(string=a)` into the configuration. */
+/**
+ * Formats like Go's `printf`, but throws where Go would write a note such as `%!d(string=a)` into
+ * the configuration.
+ */
 function printf(format: unknown, ...values: unknown[]): string {
   const result = text(format).replace(/%([0-]?)(\d*)(.?)/g, (all, flag, width, verb) => {
     if (verb === "%") return verb;
@@ -84,7 +87,10 @@ function indent(width: unknown, value: unknown): string {
   return text(value).replace(/^/gm, " ".repeat(number(width)));
 }
 
-/** All but `and` and `or`, which do not evaluate all arguments, and `env`. */
+/**
+ * The functions of templates. `and`, `or` and `env` are defined elsewhere: the first two do not
+ * evaluate all their arguments, and `env` needs the list of allowed variables.
+ */
 export const FUNCTIONS: Functions = {
   printf,
   toRawJson,
@@ -107,5 +113,5 @@ export const FUNCTIONS: Functions = {
     stringify(JSON.parse(toRawJson(value)), { lineWidth: 0, compat: "yaml-1.1" }).slice(0, -1),
 };
 
-/** The functions that take further arguments. */
+/** The functions that accept more arguments than they require. */
 export const VARIADIC = ["and", "eq", "index", "or", "printf"];

@@ -1,10 +1,13 @@
 /** Follows secrets through the functions of templates, so that their results are hidden, too. */
 import type { Functions } from "./template_functions.ts";
 
-/** These return a truth value, or one of their arguments or a part of it as it is. */
+/**
+ * The functions that cannot disguise a secret. They return a boolean, or an unchanged argument, or
+ * an unchanged part of one.
+ */
 const UNCHANGING = new Set(["default", "eq", "hasKey", "index", "last", "ne", "not"]);
 
-/** A shorter text is hidden only as a whole word, so it may not be found in a result. */
+/** A shorter secret is hidden only as a whole word, so it may be missed inside a longer result. */
 const RECOGNIZABLE_LENGTH = 6;
 
 function textsIn(value: unknown): string[] {
@@ -21,7 +24,7 @@ function isRecognizable(secret: string, result: string): boolean {
 export class TemplateSecrets {
   /** The values that output must not contain. Each template can add some. */
   readonly hidden: Set<string>;
-  /** Also has the results that only contain a hidden value, such as the YAML of a mapping. */
+  /** All hidden values, and the results that merely contain one, such as the YAML of a mapping. */
   readonly #derived: Set<string>;
 
   constructor(decrypted: readonly string[]) {
@@ -35,12 +38,12 @@ export class TemplateSecrets {
     this.#derived.add(value);
   }
 
-  /** Calls a function, and notes what it makes of secrets. */
+  /** Calls a template function. If an argument is secret, the result is tracked as secret, too. */
   call(name: string, run: Functions[string], args: unknown[]): unknown {
     const secrets = textsIn(args).filter((text) => text !== "" && this.#derived.has(text));
     if (secrets.length === 0 || UNCHANGING.has(name)) return run(...args);
     if (name === "printf" && secrets.includes(String(args[0]))) {
-      // Its errors quote parts of the format.
+      // Hide a secret format and each verb in it, because the errors of printf quote them.
       this.hide(String(args[0]));
       for (const [verb] of String(args[0]).matchAll(/%[0-]?\d*./g)) this.hide(verb);
     }

@@ -1,4 +1,4 @@
-/** Asks an address whether a node runs there. That takes no credentials. */
+/** Finds out whether a node runs at an address. This needs no credentials. */
 import { X509Certificate } from "node:crypto";
 import { NetworkService } from "$proto/network/network_pb.ts";
 import { StorageService } from "$proto/storage/storage_pb.ts";
@@ -10,15 +10,19 @@ import type { Answer } from "./machines.ts";
 const CONNECT_MS = 2_000;
 const CALL_MS = 10_000;
 
-/** @throws {Error} if none does */
+/**
+ * Returns what the node at `address` says about itself.
+ *
+ * @throws {Error} if no node runs there
+ */
 export async function askNode(address: string, signal: AbortSignal): Promise<Answer> {
   const { host, port } = parseEndpoint(address);
-  // The runtime leaks memory for each tls.connect() that fails to connect.
+  // Try plain TCP first, because the runtime leaks memory for each tls.connect() that fails.
   (await Deno.connect({ hostname: host, port, signal: AbortSignal.timeout(CONNECT_MS) })).close();
   const socket = await dial({ host, port }, { accept: () => true }, CALL_MS);
   const { raw } = socket.getPeerCertificate();
   socket.destroy();
-  // Only in maintenance mode is it self-signed.
+  // A node has a self-signed certificate only in maintenance mode.
   const { issuer, subject } = new X509Certificate(raw);
   if (issuer !== subject) return "configured";
   using client = maintenanceClient([address], [], { dialMs: CALL_MS, signal });

@@ -4,7 +4,10 @@ import { messageOf } from "$lib/text/mod.ts";
 import type { Machines } from "./machines.ts";
 import type { PxeClient } from "./proxy_dhcp.ts";
 
-/** The URLs in the script are relative, so each request names its machine. */
+/**
+ * Matches the path of a boot file, which contains the hardware address of the machine. The URLs in
+ * the iPXE script are relative, so every later request has that address, too.
+ */
 const PATH = /^\/boot\/((?:[0-9a-f]{2}-){5}[0-9a-f]{2})\/((boot|vmlinuz|initramfs)-[\w.]+)$/;
 
 export interface BootServer {
@@ -14,7 +17,11 @@ export interface BootServer {
   readonly warn: (error: unknown) => void;
 }
 
-/** Returns what a client loads next. @throws {Error} if the release cannot boot it */
+/**
+ * Returns the name of the file that a PXE client loads next.
+ *
+ * @throws {Error} if the release cannot boot this client
+ */
 export function nextFile(
   release: CheckedRelease,
   { firmware, runsScripts }: Omit<PxeClient, "uuid">,
@@ -29,7 +36,7 @@ export function nextFile(
   throw new Error("a release has no iPXE for arm64; start it from talos-arm64.iso");
 }
 
-/** Returns the boot file for the answer to a machine, unless it gets none. */
+/** Returns the boot file to offer to a machine, or undefined if it must get no answer. */
 export function offer(
   { release, machines, url }: BootServer,
   mac: string,

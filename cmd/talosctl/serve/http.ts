@@ -10,7 +10,10 @@ const SILENT_MS = 120_000;
 
 type Handle = (request: Request, peer: string) => Promise<Response>;
 
-/** With TLS, a request has another socket object than the connection that carries it. */
+/**
+ * Identifies a connection by its peer. With TLS, a request has another socket object than the
+ * connection that carries it.
+ */
 function connectionId({ remoteAddress, remotePort }: Socket): string {
   return `${remoteAddress} ${remotePort}`;
 }
@@ -28,12 +31,13 @@ export async function serveHttp(
     { url, method = "", headers: { range = "" }, socket },
     out,
   ) => {
-    // Pipelined requests would each keep a block in memory.
+    // Refuse pipelined requests, because each would keep a block of a file in memory.
     if (!out.socket) return out.writeHead(503, { connection: "close" }).end();
     try {
       const request = new Request(`http://${address}${url}`, { method, headers: { range } });
       const { status, headers, body } = await handle(request, socket.remoteAddress ?? "");
-      // A file that has changed ends early, and then so must the connection.
+      // If a file has changed, its body ends early. The connection must then be closed, so that the
+      // client notices.
       out.strictContentLength = true;
       out.writeHead(status, Object.fromEntries(headers));
       for await (const block of body ?? []) {

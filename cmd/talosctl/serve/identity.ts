@@ -1,6 +1,6 @@
 /**
- * The key by which nodes know the registry of `serve`. They keep its address as a mirror long after
- * it has ended, and another computer may then have that address.
+ * The key with which the registry of `talosctl serve` authenticates itself to nodes. They keep its
+ * address as a mirror long after it has ended, when another computer may have that address.
  */
 import { dirname, join } from "node:path";
 import {
@@ -19,10 +19,13 @@ import { giveToOwner } from "./setup.ts";
 
 const KEY_FILE = "serve.key";
 
-/** A new machine in a network without time servers can have any time after its release. */
+/**
+ * The certificates are valid for decades, because the clock of a new machine in a network without
+ * time servers can show any time after its release was built.
+ */
 const VALIDITY = { now: new Date("2025-01-01T00:00:00Z"), lifetimeMs: hoursMs(50 * 365 * 24) };
 
-/** The nodes of a local cluster reach the loopback interface of this host at their gateway. */
+/** The nodes of a local cluster reach the loopback interface of this host at this address. */
 const LOCAL_GATEWAY = "10.0.2.2";
 
 export interface ServeIdentity {
@@ -33,7 +36,10 @@ export interface ServeIdentity {
   readonly created: string | undefined;
 }
 
-/** Reads the key in the folder, or without one in `~/.talos`. Creates it if there is none. */
+/**
+ * Returns a TLS identity for `address`. Its CA key is in the cluster folder, or in `~/.talos` if
+ * there is no folder, and is created if it is missing.
+ */
 export async function serveIdentity(
   { files, home }: Pick<Host, "files" | "home">,
   cluster: ClusterFile | undefined,
@@ -61,11 +67,14 @@ async function createKeyFile(files: HostFiles, path: string, cluster: ClusterFil
   if (cluster) await giveToOwner(files, cluster, [path]);
 }
 
-/** The folders of `gen cluster` already ignore `*.key`, but those of topf may not. */
+/**
+ * Adds the key to .gitignore. The folders of `gen cluster` already ignore `*.key`, but those of
+ * topf may not.
+ */
 async function keepOutOfGit(files: HostFiles, cluster: ClusterFile): Promise<void> {
   const path = join(dirname(cluster.path), ".gitignore");
   const isPresent = await statIfPresent(files, path);
-  // With sudo, a link would let us copy a file of root.
+  // Do not follow a symbolic link: under sudo, that could copy a file that only root may read.
   if (isPresent && (await files.lstat(path)).isSymlink) return;
   const text = isPresent ? await readText(files, path) : "";
   if (/^(\*|serve)\.key\r?$/m.test(text)) return;

@@ -1,10 +1,16 @@
 /** Decides which machines may boot, and follows each from its first request to its installation. */
 import type { FolderNode } from "../folder/mod.ts";
 
-/** What a node says about itself. Only one in maintenance mode answers without a certificate. */
+/**
+ * What a node says about itself. Only a node in maintenance mode tells its hardware to a client
+ * without a certificate.
+ */
 export type Answer = "configured" | { readonly macs: string[]; readonly disks: string[] };
 
-/** The hardware addresses that the user has named. Those of `--mac` have no node. */
+/**
+ * The hardware addresses that the user has named, each with its node in the folder. The addresses
+ * from `--mac` have no node.
+ */
 export type Named = ReadonlyMap<string, Pick<FolderNode, "host" | "ip" | "address"> | undefined>;
 
 type State =
@@ -19,7 +25,7 @@ type State =
 interface Machine {
   readonly mac: string;
   address?: string;
-  /** The hardware addresses of all its cards. */
+  /** The hardware addresses of all the machine's network cards. */
   cards?: readonly string[];
   state?: State;
   sinceMs: number;
@@ -27,10 +33,13 @@ interface Machine {
   shown: Set<string>;
 }
 
-/** Forged requests must not fill the memory. */
+/**
+ * Maximum number of unconfirmed machines to remember, so that forged requests cannot fill the
+ * memory.
+ */
 const MAX_MACHINES = 500;
 
-/** After how many minutes in a state a machine is stuck, and what can cause that. */
+/** For each state: the minutes after which a machine counts as stuck, and the advice to print. */
 const STUCK: Partial<Record<State, readonly [number, string]>> = {
   offered: [
     2,
@@ -55,7 +64,10 @@ export class Machines {
     return this.any || this.named.has(mac);
   }
 
-  /** Returns whether firmware gets an answer. Without one, it tries its next boot device. */
+  /**
+   * Returns whether to answer the boot request of a machine. Firmware that gets no answer tries its
+   * next boot device.
+   */
   admits(mac: string): boolean {
     const installed = this.#all.values().find((one) =>
       (one.state === "installing" || one.state === "configured") &&
@@ -70,12 +82,15 @@ export class Machines {
     return !installed && this.isNamed(mac);
   }
 
-  /** Notes the address that a known machine uses. Linux can get another one than the firmware. */
+  /** Records the IP address of a known machine. Linux can get another one than the firmware did. */
   locate(mac: string, address: string | undefined): void {
     if (address && this.#all.has(mac)) this.#get(mac).address = address;
   }
 
-  /** A new worker has no API before its reboot, so only its pull shows that it installs itself. */
+  /**
+   * Marks the machine at `address` as installing, because it pulls the installer. That is the only
+   * sign of it, since a new worker has no API before its reboot.
+   */
   pullsInstaller(address: string): void {
     for (const machine of this.#all.values()) {
       const runs = machine.state === "booting" || machine.state === "waiting";
@@ -83,7 +98,7 @@ export class Machines {
     }
   }
 
-  /** Sets the state, and prints it unless it is known. */
+  /** Sets the state of a machine and prints it, unless the same line was already printed. */
   show(mac: string, state: State, detail = ""): void {
     const machine = this.#get(mac);
     if (machine.state !== state) {
@@ -94,7 +109,9 @@ export class Machines {
     this.print(mac, this.named.get(mac)?.host ?? "-", machine.address ?? "-", state, detail);
   }
 
-  /** Asks each machine that is named and not installed once. */
+  /**
+   * Contacts, once, each named machine that is not known to be configured, and updates its state.
+   */
   async poll(ask: (address: string) => Promise<Answer>): Promise<void> {
     for (const mac of this.named.keys()) this.#get(mac);
     const open = this.#all.values().filter(({ mac, state }) =>

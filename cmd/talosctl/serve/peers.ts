@@ -1,12 +1,18 @@
-/** Each has a socket, and a stalled download keeps a block in memory. */
+/**
+ * Maximum number of open transfers. Each has a socket, and a stalled download keeps a block in
+ * memory.
+ */
 const MAX_PEERS = 256;
 
 /** Limits the open transfers of a server, so that slow clients cannot keep others out. */
 export class Peers implements Disposable {
-  /** The one that has been silent for longest is first. */
+  /** The open transfers. The one that has been silent for longest is first. */
   readonly #open = new Set<{ readonly address: string; end(): void }>();
 
-  /** At the limit, ends a transfer of the address that has most of them. */
+  /**
+   * Registers a transfer. Above the limit, it ends the longest silent transfer of the address that
+   * has the most.
+   */
   add(address: string, end: () => void): Disposable & { touch(): void } {
     const open = this.#open;
     const peer = { address, end };

@@ -16,28 +16,34 @@ const ANY = "0.0.0.0";
 const BROADCAST = "255.255.255.255";
 const OPTION = { VENDOR: 43, CLASS: 60, USER_CLASS: 77, ARCH: 93, UUID: 97, IPXE: 175 };
 const PXE_CLASS = "PXEClient";
-/** By option 93, RFC 4578. */
+/** The kinds of firmware, by the value of DHCP option 93 (RFC 4578). */
 const FIRMWARE: Record<number, PxeClient["firmware"]> = {
   0: "bios",
   7: "uefi",
   9: "uefi",
   11: "arm64",
 };
-/** Discovery control: load the file, and do not search for boot servers. */
+/** The PXE option "discovery control", set to load the file without searching for boot servers. */
 const NO_DISCOVERY = [6, 1, 8, 255];
 const IPXE_HTTP = 19;
 
 export interface PxeClient {
   readonly firmware: "bios" | "uefi" | "arm64" | undefined;
-  /** Whether it is an iPXE that can load the kernel. */
+  /** Whether the client is an iPXE that can load the kernel by HTTP. */
   readonly runsScripts: boolean;
   readonly uuid: readonly number[];
 }
 
-/** Gets each request, also those for an address. Returns the file to boot, if any. */
+/**
+ * Returns the file to boot, if any. It is called for every DHCP request, including those that only
+ * ask for an address.
+ */
 type Choose = (request: Dhcp4Message, client?: PxeClient) => string | undefined;
 
-/** Returns nothing for a malformed packet, and no client unless it expects an answer from a proxy. */
+/**
+ * Parses a request, and returns nothing if it is malformed. The result has a client only if the
+ * sender expects an answer from a ProxyDHCP server.
+ */
 function readRequest(bytes: Uint8Array, port: number): [Dhcp4Message?, PxeClient?] {
   try {
     const request = decodeDhcp4(bytes);
@@ -48,7 +54,7 @@ function readRequest(bytes: Uint8Array, port: number): [Dhcp4Message?, PxeClient
     if (!asks || !`${option(OPTION.CLASS)}`.startsWith(PXE_CLASS)) return [request];
     return [request, {
       firmware: FIRMWARE[raw.has(OPTION.ARCH) ? option(OPTION.ARCH).readUInt16BE() : 0],
-      // The iPXE of VirtualBox lists its features without HTTP.
+      // Check the list of features, because the iPXE of VirtualBox does not support HTTP.
       runsScripts: raw.has(OPTION.IPXE)
         ? option(OPTION.IPXE).includes(Buffer.of(IPXE_HTTP, 1, 1))
         : option(OPTION.USER_CLASS).includes("iPXE"),
@@ -61,7 +67,7 @@ function readRequest(bytes: Uint8Array, port: number): [Dhcp4Message?, PxeClient
 
 function reply(request: Dhcp4Message, client: PxeClient, server: string, file: string): Uint8Array {
   const isOffer = request.options.type === DHCP4_TYPE.DISCOVER;
-  // UEFI ignores an offer with option 43 but without a menu. It asks on port 4011 instead.
+  // UEFI ignores an offer that has option 43 but no menu. Without the option, it asks on port 4011.
   const isDirect = client.runsScripts || client.firmware === "bios";
   const option = (code: number, value: readonly number[]) =>
     value.length > 0 ? [code, value.length, ...value] : [];
@@ -84,7 +90,8 @@ export async function serveProxyDhcp(
 ): Promise<AsyncDisposable> {
   const { SERVER, CLIENT } = DHCP4_PORT;
   await using sockets = new AsyncDisposableStack();
-  // Beside a DHCP server on this host, take only broadcasts: its renewals must still reach it.
+  // If a DHCP server runs on this host, receive only broadcasts, so that the renewals of its
+  // clients still reach it.
   const discovery = await bind(ANY, SERVER).then(
     (free) => free[Symbol.asyncDispose]().then(() => bind(ANY, SERVER, true)),
     (error) => bind(BROADCAST, SERVER, true).catch(() => Promise.reject(error)),
@@ -97,7 +104,7 @@ export async function serveProxyDhcp(
     if (!file || !client) return;
     const packet = reply(request, client, address, file);
     if (port === PXE_PORT) return await send(direct, packet, peer.port, peer.address);
-    // Only a socket with this address broadcasts on its interface.
+    // The broadcast leaves by the right interface only if the socket is bound to its address.
     await using sender = await bind(address, SERVER, true);
     sender.setBroadcast(true);
     if (request.relayIp === ANY) await send(sender, packet, CLIENT, BROADCAST);

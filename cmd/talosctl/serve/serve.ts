@@ -62,7 +62,7 @@ export async function serve(
     if (request.url.includes("/installer/blobs/")) machines.pullsInstaller(peer);
     return handle(request);
   }, identity.tls).catch(portError("TCP", "choose another with --port"));
-  // Firmware cannot check a certificate, so the kernel has a port without TLS.
+  // Firmware cannot check a certificate, so the kernel is served on a second port without TLS.
   using _kernel = boot
     ? await serveHttp(address, bootPort, (request, peer) => bootResponse(server, request, peer))
       .catch(portError("TCP", "choose another with --boot-port"))

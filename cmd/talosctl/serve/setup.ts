@@ -9,7 +9,10 @@ import type { ClusterFile, FolderNode } from "../folder/mod.ts";
 import type { HostFiles } from "../host.ts";
 import type { Named } from "./machines.ts";
 
-/** Accepts hardware addresses as firmware, switches and labels write them. */
+/**
+ * Returns the machines that `--mac` and the folder name. It accepts hardware addresses in the
+ * notations of firmware, switches and labels.
+ */
 export function namedMachines(macs: readonly string[], nodes: readonly FolderNode[] = []): Named {
   const named = new Map<string, FolderNode | undefined>();
   for (const node of [undefined, ...nodes]) {
@@ -26,7 +29,10 @@ export function namedMachines(macs: readonly string[], nodes: readonly FolderNod
   return named;
 }
 
-/** Returns the given address, or that in the network of the nodes, or the only one. */
+/**
+ * Returns the address of this computer to serve on: the given one, or else the one in the network
+ * of the nodes, or else the only one.
+ */
 export function ownAddress(
   given: string,
   nodes: readonly FolderNode[] = [],
@@ -49,7 +55,10 @@ export function ownAddress(
   );
 }
 
-/** `server` is `ADDRESS:PORT`. Nodes trust `ca` only for that server. */
+/**
+ * Returns the patch that makes `server` (`ADDRESS:PORT`) the mirror of the registries `hosts`.
+ * Nodes trust `ca` only for that server.
+ */
 export function mirrorPatch(hosts: readonly string[], server: string, ca: string): string {
   const mirrors = Object.fromEntries(
     hosts.map((host) => [host, { endpoints: [`https://${server}`] }]),
@@ -58,7 +67,10 @@ export function mirrorPatch(hosts: readonly string[], server: string, ca: string
   return stringify({ machine: { registries: { mirrors, config } } }, { lineWidth: 0 });
 }
 
-/** Returns the path if the file has changed. Its name lets the user's patches follow it. */
+/**
+ * Saves the mirror patch, and returns its path if it has changed. The name of the file sorts first,
+ * so that the user's patches can override it.
+ */
 export async function savePatch(
   files: HostFiles,
   cluster: ClusterFile,
@@ -73,7 +85,10 @@ export async function savePatch(
   return path;
 }
 
-/** With sudo, new files would belong to root. Some file systems have no owners. */
+/**
+ * Gives files to the owner of topf.yaml, because under sudo they would belong to root. Errors are
+ * ignored, because some file systems have no owners.
+ */
 export async function giveToOwner(
   files: HostFiles,
   cluster: ClusterFile,

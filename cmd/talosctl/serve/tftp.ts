@@ -6,7 +6,10 @@ import { bind, send } from "./udp.ts";
 
 const OP = { READ: 1, WRITE: 2, DATA: 3, ACK: 4, ERROR: 5, OPTIONS: 6 };
 const ERROR = { NOT_FOUND: 1, ACCESS: 2 };
-/** Firmware cannot join fragments, so a block also fits a link with a tunnel. */
+/**
+ * The largest block, in bytes. Firmware cannot join IP fragments, so a block must fit into one
+ * packet even on a link with a tunnel.
+ */
 const MAX_BLOCK = 1400;
 const RESEND_MS = 1_000;
 const SENDS = 8;
@@ -17,7 +20,10 @@ function packet(op: number, number: number, data: Uint8Array | string): Buffer {
   return Buffer.concat([Uint8Array.of(0, op, number >> 8, number), Buffer.from(data)]);
 }
 
-/** Yields the packets that answer a request. Each follows the acknowledgement of the one before. */
+/**
+ * Yields the packets that answer a request. The caller sends each after the previous one was
+ * acknowledged.
+ */
 function* packets(request: Buffer, files: Files): Generator<Buffer, void> {
   const [name = "", mode, ...words] = request.toString("latin1", 2).toLowerCase().split("\0");
   let file = files.get(name.replace(/^\//, ""));
@@ -54,7 +60,8 @@ export async function serveTftp(
     using place = peers.add(peer.address, end);
     socket.on("message", (bytes, from) => {
       if (from.address !== peer.address || from.port !== peer.port || bytes.length < 4) return;
-      // UEFI ends its first request with an error: it wanted only the size.
+      // An error ends the transfer. UEFI ends its first request so, because it wanted only the
+      // size.
       if (bytes[1] === OP.ERROR) end();
       if (bytes[1] === OP.ACK && bytes.readUInt16BE(2) === block) wake(true);
     });
@@ -73,7 +80,7 @@ export async function serveTftp(
       }
     }
   }
-  // The client repeats a request that fails.
+  // Errors are ignored, because the client repeats a request that fails.
   all.use(await bind(address, port)).on("message", (...got) => transfer(...got).catch(() => {}));
   return all;
 }

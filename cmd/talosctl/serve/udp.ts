@@ -1,8 +1,8 @@
-/** UDP sockets that no packet and no failed send can stop. */
+/** UDP sockets that survive bad packets and failed sends. */
 import { createSocket, type Socket } from "node:dgram";
 import { once } from "node:events";
 
-/** A shared port can be bound again, also by other programs. */
+/** Opens a socket. If it is `shared`, the port can be bound again, also by other programs. */
 export async function bind(address: string, port: number, shared = false): Promise<Socket> {
   const socket = createSocket({ type: "udp4", reuseAddr: shared }).on("error", () => {});
   await once(socket.bind(port, address), "listening").catch((error) => {

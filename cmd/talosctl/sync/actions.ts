@@ -1,4 +1,4 @@
-/** Carries out one step of a plan. Each can be interrupted at any point. */
+/** The actions that carry out the steps of a plan. Each can be interrupted at any point. */
 import { retry } from "$lib/clock/mod.ts";
 import { isControlPlane } from "$lib/config/mod.ts";
 import { TYPES } from "$lib/kube/mod.ts";
@@ -25,7 +25,7 @@ import { POLL_MS, RETURN_MS } from "./rollout.ts";
 import { answers, hasQuorum, readStates } from "./state.ts";
 import { readConfig } from "./survey.ts";
 
-/** `note` prints a line that stays, and `say` the progress. */
+/** `note` prints a permanent line, and `say` updates the progress. */
 type Options = WaitOptions & { readonly note: (line: string) => void };
 type Action = (nodes: Nodes, node: NodeFacts, options: Options) => Promise<void>;
 
@@ -81,10 +81,10 @@ export const ACTIONS: Readonly<Record<Step["action"], Action>> = {
   async add(nodes, { name, entry, wanted }, { note }) {
     using client = nodes.maintenance(entry!);
     const [answer] = await client.unary(applyConfiguration, { data: encode(wanted!.text) }, {
-      // The node may encrypt STATE first.
+      // The limit is long, because the node may encrypt STATE first.
       timeoutMs: 6 * 60_000,
     });
-    // The plan has shown the warnings about values, which start with this word.
+    // Skip the warnings about values, which the plan has already shown. They start with this word.
     answer?.message.warnings.filter((line) => !line.startsWith("configuration:")).forEach(note);
     nodes.absent.delete(name);
   },
@@ -94,7 +94,8 @@ export const ACTIONS: Readonly<Record<Step["action"], Action>> = {
       const states = await readStates(nodes.members().filter((one) => one.isControlPlane));
       if (states.some(hasQuorum)) return undefined;
       if (states.some(({ answer }) => answer?.state?.etcd)) return "waiting for etcd";
-      // A node reports this only if it has no data, finds no cluster, and was never in one.
+      // Wait until each control plane reports `etcd.notBootstrapped`. It does so only if it has no
+      // data, finds no cluster, and was never in one.
       const late = states.find(({ answer }) =>
         !answer?.problems.some(({ code }) => code === "etcd.notBootstrapped")
       );
@@ -132,7 +133,7 @@ export const ACTIONS: Readonly<Record<Step["action"], Action>> = {
 async function reset(nodes: Nodes, { name }: NodeFacts, graceful: boolean, options: WaitOptions) {
   const look = () => readBootState(() => nodes.client(name));
   const before = await look();
-  // Overwriting the whole disk can take hours.
+  // Wipe only these partitions, because overwriting the whole disk can take hours.
   const systemPartitionsToWipe = ["STATE", "EPHEMERAL"].map((label) => ({ label, wipe: true }));
   await nodes.client(name).unary(MachineService.method.reset, { graceful, systemPartitionsToWipe });
   nodes.absent.add(name);
@@ -144,7 +145,10 @@ async function reset(nodes: Nodes, { name }: NodeFacts, graceful: boolean, optio
     .finally(() => over.abort());
 }
 
-/** A node deletes its Node in a graceful reset, but continues if that fails. */
+/**
+ * Deletes the Node from Kubernetes. A node tries that itself in a graceful reset, but continues if
+ * it fails.
+ */
 async function deleteNode(nodes: Nodes, { listed }: NodeFacts, { signal }: WaitOptions) {
   if (!listed) return;
   using access = new KubeAccess(nodes.controlPlanes(), nodes.folder.kubernetesEndpoint);

@@ -1,4 +1,6 @@
-/** Lets `apply-config`, `patch`, `upgrade` and `reboot` change their nodes as `sync` does. */
+/**
+ * Lets `apply-config`, `patch`, `upgrade` and `reboot` change one node at a time, as `sync` does.
+ */
 import type { Client } from "../client/client.ts";
 import { failureOf, NodesError } from "../client/errors.ts";
 import type { NodeReport } from "../output/evidence.ts";
@@ -15,7 +17,7 @@ export interface Turns {
   change(client: Client): Promise<void>;
 }
 
-/** Changes the nodes of `client` in their order. Errors become its failures. */
+/** Changes the nodes of `client` one after the other. Errors are added to `client.failures`. */
 export async function changeInTurn(
   { out, signal }: Session,
   client: Client,
@@ -49,14 +51,17 @@ export async function changeInTurn(
   }
 }
 
-/** Whether two addresses lead to one machine. A worker can give the name of a control plane. */
+/**
+ * Returns whether two reports come from one machine. The proof of the role must match too, because
+ * a worker can claim the host name of a control plane.
+ */
 function isSame(a: NodeReport, b: NodeReport): boolean {
   if (a.node === b.node) return true;
   return a.answer !== undefined && a.answer.hostname === b.answer?.hostname &&
     a.isProven === b.isProven;
 }
 
-/** Returns these nodes, and then the others of their cluster. */
+/** Returns the given nodes, followed by the other nodes of their cluster. */
 async function findMembers(client: Client, nodes: readonly string[]): Promise<Member[]> {
   await client.balancer.connection();
   const [{ reports }, ...named] = await Promise.all([

@@ -3,18 +3,21 @@ import { hostname } from "node:os";
 import { ClusterService } from "$proto/cluster/cluster_pb.ts";
 import type { Client } from "../client/client.ts";
 
-/** The lock is free 20 seconds after the last renewal, so that a killed run blocks nobody. */
+/**
+ * How often to renew the lock. It expires 20 seconds after the last renewal, so that a killed run
+ * blocks nobody.
+ */
 const RENEW_MS = 5_000;
 
 export class ClusterLock implements AsyncDisposable {
   readonly name = `process ${Deno.pid} on ${hostname()} (${crypto.randomUUID().slice(0, 8)})`;
   #timer: ReturnType<typeof setInterval> | undefined;
-  /** The control plane that has answered last. */
+  /** The index of the control plane that has answered last. It is asked first the next time. */
   #first = 0;
 
   constructor(readonly controlPlanes: () => readonly Client[]) {}
 
-  /** Takes the lock if it is free. Returns its holder, or undefined if no control plane can tell. */
+  /** Takes the lock if it is free. Returns its holder, or undefined if no control plane answers. */
   async take(): Promise<string | undefined> {
     const holder = await this.#call(false);
     if (holder === this.name) this.#timer ??= setInterval(() => this.#call(false), RENEW_MS);

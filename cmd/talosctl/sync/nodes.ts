@@ -8,18 +8,22 @@ import type { Folder, FolderNode } from "../folder/mod.ts";
 import type { Session } from "../session.ts";
 import type { Member } from "./state.ts";
 
-/** A run can take longer than the hour for which a certificate is valid. */
+/**
+ * How often to renew the client certificate. It is valid for an hour, and a run can take longer.
+ */
 const RENEW_MS = 15 * 60_000;
 const DIAL_MS = 5_000;
 
 export class Nodes implements Disposable {
-  /** The nodes of the cluster that the folder lacks. The control planes forward their calls. */
+  /**
+   * The nodes of the cluster that are not in the folder. Calls to them go through a control plane.
+   */
   strays: readonly Omit<Member, "client">[] = [];
   /** The hosts that are not in the cluster yet, or no longer. */
   readonly absent = new Set<string>();
-  /** The addresses that this run has given to hosts. */
+  /** The new addresses of the hosts that this run has moved. */
   readonly moved = new Map<string, string>();
-  /** The keys of the new hosts: from `--new`, or else those that have answered first. */
+  /** The key fingerprint of each new host: the one from `--new`, or else the first one seen. */
   readonly fingerprints = new Map<string, string>();
   readonly #identity: Identity = {};
   readonly #balancers = new Map<string, Balancer>();
@@ -27,7 +31,7 @@ export class Nodes implements Disposable {
 
   constructor(readonly session: Session, readonly folder: Folder) {}
 
-  /** Makes the certificate for all further connections. */
+  /** Creates the client certificate for all further connections. */
   async logIn(): Promise<void> {
     const credentials = await this.folder.credentials();
     Object.assign(this.#identity, credentials, { key: tlsKey(credentials.key) });
@@ -58,17 +62,21 @@ export class Nodes implements Disposable {
 
   endpoint(node: FolderNode): string {
     const endpoint = this.folder.endpoint(node);
-    // The addresses of a local cluster do not exist on this host.
+    // The node of a local cluster keeps its loopback endpoint, because its own address cannot be
+    // reached from this host.
     return endpoint === node.address ? this.moved.get(node.host) ?? endpoint : endpoint;
   }
 
-  /** Returns a client that the caller disposes of. Default: through the control planes. */
+  /**
+   * Returns a client with its own connections, which the caller must dispose of. Without an
+   * `endpoint`, it connects through the control planes.
+   */
   separate(nodes: readonly string[], endpoint?: string): Client {
     const balancer = this.#balancer(endpoint ? [endpoint] : this.#endpoints());
     return new Client(balancer, nodes, this.session.signal);
   }
 
-  /** Like `separate`, for maintenance mode. It accepts only one key for each host. */
+  /** Like `separate()`, for a node in maintenance mode. It accepts only one key for each host. */
   maintenance(node: FolderNode): Client {
     const accept = (certificate: Uint8Array) => {
       const found = keyFingerprint(certificate);

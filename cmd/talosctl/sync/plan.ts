@@ -1,4 +1,7 @@
-/** Turns the facts about the nodes into steps. It has no effects, and needs no record of past runs. */
+/**
+ * Turns the facts about the nodes into the steps of a plan. It has no side effects, and needs no
+ * record of past runs.
+ */
 import { problemText } from "$lib/problems/mod.ts";
 import type { MachineConfig } from "$lib/config/mod.ts";
 import type { ReleaseSnapshot } from "$lib/upgrade/mod.ts";
@@ -17,7 +20,7 @@ import { activity, answers, hasQuorum, heartbeatMs, type NodeState } from "./sta
 export interface Request {
   /** The hosts that `--nodes-filter` selects. */
   readonly selected: readonly string[];
-  /** The hosts in `--new`, each with its fingerprint or an empty text. */
+  /** The hosts in `--new`, each with its fingerprint, or with an empty string if none was given. */
   readonly fresh: ReadonlyMap<string, string>;
   readonly remove: readonly string[];
   /** The workers that may get the configuration of a control plane. */
@@ -25,15 +28,17 @@ export interface Request {
 }
 
 export interface NodeFacts extends NodeState {
-  /** Undefined if the folder lacks the node. */
+  /** The node's entry in the folder. Undefined if the folder lacks the node. */
   readonly entry?: FolderNode | undefined;
-  /** Why it could not be compared with the folder. */
+  /** Why the node could not be compared with the folder. */
   readonly fault?: string;
-  /** `fault` is that the machine lacks the key or the role that it should have. */
+  /** Whether `fault` says that the machine lacks the key or the role that it should have. */
   readonly isWrongMachine?: boolean;
-  /** Set if it is in `--new`, and in maintenance mode. */
+  /** The fingerprint of the node's key. Set only if it is in `--new` and in maintenance mode. */
   readonly fingerprint?: string;
-  /** It runs as a worker, and gets the keys of the cluster because it is in `--promote`. */
+  /**
+   * Whether the node runs as a worker, and is to get the keys of the cluster through `--promote`.
+   */
   readonly isPromoted?: boolean;
   readonly memberId?: bigint | undefined;
   readonly wasInCluster?: boolean;
@@ -42,9 +47,9 @@ export interface NodeFacts extends NodeState {
   readonly isStaged?: boolean;
   readonly otherSecrets?: readonly string[];
   readonly release?: ReleaseSnapshot | undefined;
-  /** The versions of its components that an upgrade of Kubernetes has to change. */
+  /** The running versions of the node's components that an upgrade of Kubernetes has to change. */
   readonly kubernetes?: readonly string[];
-  /** The images to which patches give another version than `kubernetesVersion`. */
+  /** The images that patches set to another version than `kubernetesVersion`. */
   readonly pinned?: readonly string[];
   readonly change?: Required<Details> & { refusal: string; isInvalid: boolean } | undefined;
 }
@@ -75,16 +80,16 @@ export interface Step extends Details {
 /** The format of `talosctl plan -o json`. */
 export interface Plan {
   readonly steps: Step[];
-  /** Why no step may run. */
+  /** The reasons to refuse the plan. If there is one, no step may run. */
   readonly refusals: string[];
   /** The workers that could not be compared. The steps for the others can run. */
   readonly skipped: string[];
-  /** What differs, or is undecided, without a step for it. */
+  /** The differences and open questions for which the plan has no step. */
   readonly pending: string[];
   readonly notes: string[];
 }
 
-/** A kubelet renews its Lease every 10 seconds. */
+/** A kubelet counts as running if its Lease is younger than this. It renews it every 10 seconds. */
 const ALIVE_MS = 20_000;
 const RESTORE = '"talosctl backup restore --identity FILE"';
 const NEW_SECRETS = 'after "talosctl rotate-ca", put the new secrets into the folder';
@@ -97,7 +102,7 @@ export function makePlan(facts: Facts, request: Request): Plan {
   const [canary, ...workers] = chosen.filter((node) => node.running && !node.isControlPlane)
     .sort((a, b) => Number(!a.listed?.ready) - Number(!b.listed?.ready));
   const controlPlanes = chosen.filter((node) => node.running && node.isControlPlane);
-  // A broken member comes first: no other one may stop before it is repaired.
+  // A broken etcd member is changed first, because no other one may stop before it is repaired.
   const broken = controlPlanes.filter((node) => !hasQuorum(node) && facts.nodes.some(hasQuorum));
   const inOrder = (stepsOf: (node: NodeFacts) => Step[]) => {
     const [first = [], ...rest] = (canary ? [canary, ...workers] : []).flatMap(stepsOf);
@@ -115,7 +120,8 @@ export function makePlan(facts: Facts, request: Request): Plan {
   checkEtcd(staying, plan);
   const removals = leaving.flatMap((node) => removalSteps(node, staying, plan));
   plan.steps.push(
-    // While a member is down, etcd accepts no new one, and no other one may reboot.
+    // Evictions come first: while a member is down, etcd accepts no new one, and no other member
+    // may reboot.
     ...removals.filter(({ action }) => action === "evict"),
     ...chosen.filter(({ isStaged }) => isStaged)
       .map((node) => step("unstage", node, "discard the change that is staged for the next boot")),
@@ -143,7 +149,10 @@ function isNamed({ name, node, listed }: NodeFacts, given: string): boolean {
   return [name, node, listed?.name].includes(given);
 }
 
-/** With `--new`, only the old machine leaves, so that a repeated run spares the new one. */
+/**
+ * Returns whether a node is to be removed. If it is also in `--new`, only the old machine is
+ * removed, so that a repeated run spares the new one.
+ */
 export function isLeaving(node: NodeFacts, { remove, fresh }: Request): boolean {
   return remove.some((name) => isNamed(node, name)) &&
     (!fresh.has(node.name) || node.fingerprint !== undefined);

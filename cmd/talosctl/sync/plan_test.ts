@@ -15,7 +15,7 @@ const listed = (seconds: bigint) => (
   { listed: create(KubernetesNodeSchema, { ready: true, heartbeatAge: { seconds } }) }
 );
 
-/** The names of control planes begin with c. */
+/** Returns a node that does not answer. It is a control plane if its name begins with "c". */
 function silent(name: string, more: Partial<NodeFacts> = {}): NodeFacts {
   const entry = { host: name } as FolderNode;
   return { name, node: name, entry, isControlPlane: name.startsWith("c"), ...more };

@@ -2,7 +2,7 @@
 import { formatDuration, printable, printableLines } from "$lib/text/mod.ts";
 import type { Host } from "../host.ts";
 
-/** The cursor cannot return to lines that have left the screen. */
+/** Maximum number of live lines. The cursor cannot return to lines that have left the screen. */
 const MAX_LINES = 16;
 
 export class Progress implements Disposable {
@@ -10,14 +10,14 @@ export class Progress implements Disposable {
   readonly #timer = setInterval(() => this.#draw(), 1_000);
   #drawn = 0;
 
-  /** `output` is asked each time, because the terminal can be resized. */
+  /** `output` is called for each update, because the terminal can be resized. */
   constructor(readonly output: Host["stepsOutput"], readonly redact: (text: string) => string) {}
 
   queue(hosts: readonly string[]): void {
     for (const host of hosts) this.#lines.set(host, { text: "not started" });
   }
 
-  /** Sets the line of a host. It shows the time until `hasEnded`. */
+  /** Sets the line of a host. The line shows the elapsed time until `hasEnded` is set. */
   set(host: string, text: string, hasEnded = false): void {
     if (!this.output().columns) return this.note(`${host}: ${text}`);
     const startMs = hasEnded ? undefined : this.#lines.get(host)?.startMs ?? performance.now();
@@ -25,7 +25,7 @@ export class Progress implements Disposable {
     this.#draw();
   }
 
-  /** Prints a line that stays. */
+  /** Prints a permanent line above the live ones. */
   readonly note = (line: string): void => this.#draw(`${printableLines(this.redact(line))}\n`);
 
   #draw(above = ""): void {

@@ -14,9 +14,12 @@ import {
   unmet,
 } from "./state.ts";
 
-/** How long a run waits for a node that an interrupted one may have rebooted. */
+/** How long to wait for a node that an earlier, interrupted run may have rebooted. */
 export const RETURN_MS = 3 * 60_000;
-/** How long a new problem may last. Pods of other nodes exit once when etcd elects a leader. */
+/**
+ * How long a new problem may last before it stops the run. Some are brief: pods of other nodes exit
+ * once when etcd elects a leader.
+ */
 const PATIENCE_MS = 90_000;
 export const POLL_MS = 2_000;
 const MAX_PAUSE_MS = 20_000;
@@ -24,7 +27,7 @@ const MAX_PAUSE_MS = 20_000;
 type Say = WaitOptions["say"];
 
 export class Rollout implements AsyncDisposable {
-  /** The problems in these states do not stop the run. */
+  /** The states of the nodes before the run. The problems that they already had do not stop it. */
   before: readonly NodeState[] = [];
   readonly #lock: ClusterLock;
   readonly #warn: Say;
@@ -36,7 +39,10 @@ export class Rollout implements AsyncDisposable {
     this.#warn = logChanges(wait.say);
   }
 
-  /** Waits until no other run has the lock. Without etcd there is none, and repairs must work. */
+  /**
+   * Waits until no other run has the lock, and takes it. Without etcd there is no lock, and the run
+   * continues, because it may be the repair.
+   */
   async lock(): Promise<void> {
     await waitUntil("the end of the other run", async () => {
       const holder = await this.#lock.take() ?? this.#lock.name;
@@ -46,7 +52,11 @@ export class Rollout implements AsyncDisposable {
     }, this.wait);
   }
 
-  /** Waits until a node may be changed. `stops`: the change stops its etcd member, if it has one. */
+  /**
+   * Waits until a node may be changed.
+   *
+   * @param stops whether the change stops the node's etcd member, if it has one
+   */
   async awaitTurn(name: string, stops: boolean, say: Say): Promise<void> {
     if (this.members().some((one) => one.name === name && one.isControlPlane)) {
       await waitUntil(
@@ -67,7 +77,8 @@ export class Rollout implements AsyncDisposable {
   /**
    * Waits until a node works as before, and no node has a new problem.
    *
-   * @param isNew the node has to meet all conditions, and gets the whole timeout for that
+   * @param isNew whether the node is new. It must then meet all conditions, and gets the whole
+   * timeout for that.
    * @throws {Error} with the causes
    */
   async verify(name: string, say: Say, isNew = false): Promise<void> {
@@ -80,7 +91,8 @@ export class Rollout implements AsyncDisposable {
     const isWell = await pollUntil(async () => {
       const askedMs = performance.now();
       const now = await readStates(this.members());
-      // Each question makes a node repeat its checks, which a slow one needs to recover from.
+      // Poll slow nodes less often. Each request makes a node repeat its checks, and it needs time
+      // to recover from that.
       pauseMs = Math.min(Math.max(POLL_MS, 2 * (performance.now() - askedMs)), MAX_PAUSE_MS);
       const [own, was] = [now, this.before].map((all) => all.find((one) => one.name === name));
       const awaited = own && unmet(own, isNew ? undefined : was);

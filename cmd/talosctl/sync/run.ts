@@ -56,7 +56,7 @@ export async function sync(nodes: Nodes, request: Request, options: SyncOptions)
   rollout.before = facts.nodes;
   const run = { nodes, facts, rollout, progress };
   await runSteps(run, steps, options.maxParallel);
-  // Also for the hosts that an interrupted run has configured.
+  // Wait for all new hosts, including those that an interrupted run has already configured.
   const hasCluster = facts.runsEtcd || steps.some(({ action }) => action === "bootstrap");
   for (const name of request.fresh.keys()) {
     await awaitNew(run, name, hasCluster).catch((error) => {
@@ -65,7 +65,8 @@ export async function sync(nodes: Nodes, request: Request, options: SyncOptions)
     progress.set(name, hasCluster ? "is in the cluster" : "is configured", true);
   }
   if (skipped.length > 0) throw new Error([...skipped, "These nodes were skipped."].join("\n"));
-  // An upgrade changes only the tags of images, and the folder may name other registries, too.
+  // An upgrade of Kubernetes changes only the tags of images. Differences remain if the folder also
+  // names other registries.
   const hasRest = steps.some(({ action }) => action === "upgrade-k8s") &&
     (await survey(nodes, { ...request, fresh: new Map() })).nodes.some(({ change }) => change);
   if (hasRest) throw new Error("Kubernetes is upgraded. Run the command again for other changes.");
@@ -90,7 +91,7 @@ async function surveyAtRest(nodes: Nodes, request: Request, rollout: Rollout): P
   await pollUntil(async () => {
     await rollout.lock();
     const { runsEtcd, nodes: all } = facts = await retry(() => survey(nodes, request), {
-      // A node can stop between two calls.
+      // Retry, because a node can stop between two calls.
       isRetriable: (error) => error instanceof RpcError || error instanceof DialError,
       times: 4,
       pauseMs: POLL_MS,
@@ -104,7 +105,8 @@ async function surveyAtRest(nodes: Nodes, request: Request, rollout: Rollout): P
       if (node.fingerprint || heartbeatMs(node) > GONE_MS) return false;
       if (node.memberId === undefined && !request.selected.includes(node.name)) return false;
       if (node.error) return !node.isOld && !isUntrusted(node.fault ?? node.error);
-      // A node that knows what is wrong does not just start, and its change can be the repair.
+      // A node with a confirmed problem is not merely starting. Do not wait for it if the plan
+      // changes it, because that change can be the repair.
       const isBroken = node.answer?.problems.some(({ confirmed }) => confirmed);
       if (!runsEtcd || isBroken && node.change) return false;
       return node.isControlPlane && !hasQuorum(node) || !isBroken && !node.machine?.status.ready;
@@ -124,7 +126,7 @@ async function surveyAtRest(nodes: Nodes, request: Request, rollout: Rollout): P
 async function backUp(nodes: Nodes, facts: Facts, { note }: Progress): Promise<void> {
   const able = facts.nodes.filter((node) => hasQuorum(node) && node.running?.config.cluster.backup);
   if (able.length === 0) return;
-  // A bucket that fails must not block its own repair.
+  // Skip the backup if its settings change, so that a broken bucket cannot block its own repair.
   const isChanged = able.some(({ running, wanted }) =>
     !isDeepStrictEqual(running?.config.cluster.backup, wanted?.config.cluster.backup)
   );
@@ -133,7 +135,10 @@ async function backUp(nodes: Nodes, facts: Facts, { note }: Progress): Promise<v
   await backUpFirst(nodes.controlPlanes(), able.map(({ node }) => node), note);
 }
 
-/** Groups the steps that run together: those of workers, after the first worker has passed. */
+/**
+ * Groups the steps that may run together. Only steps of workers do, after the first worker has
+ * passed the same action alone.
+ */
 export function batches(steps: readonly Step[], workers: readonly string[], max: number): Step[][] {
   const isShared = (step: Step) =>
     workers.includes(step.host) &&
@@ -165,7 +170,8 @@ async function runSteps(run: Run, steps: readonly Step[], maxParallel: number): 
     say(summary);
     await ACTIONS[action](nodes, node, { ...rollout.wait, say, note });
     done.push(step);
-    // Without etcd, the nodes of a new cluster have problems until all steps are done.
+    // A new node is verified here only if etcd runs. The nodes of a new cluster have problems until
+    // all steps are done.
     if (action === "add") facts.runsEtcd && await awaitNew(run, host, true);
     else if (action !== "bootstrap" && action !== "evict") await rollout.verify(host, say);
     progress.set(host, `${action}: done`, true);
@@ -186,7 +192,7 @@ async function runSteps(run: Run, steps: readonly Step[], maxParallel: number): 
   }
 }
 
-/** Waits until a new node works, as far as it can. */
+/** Waits until a new node works, as far as the state of the cluster allows. */
 async function awaitNew(run: Run, name: string, hasCluster: boolean): Promise<void> {
   const { nodes, facts, rollout, progress } = run;
   const say = (line: string) => progress.set(name, line);
@@ -197,7 +203,8 @@ async function awaitNew(run: Run, name: string, hasCluster: boolean): Promise<vo
   if (hasCluster && !lacksNetwork) return await rollout.verify(name, say, true);
   await waitUntil("the start of the node", async () => {
     const state = (await readStates(nodes.members())).find((one) => one.name === name)!;
-    // A worker may need Kubernetes to find the control planes, which sign its certificate.
+    // Only control planes must answer. A worker may need Kubernetes to find the control planes,
+    // which sign its certificate.
     if (state.isControlPlane && !answers(state)) return "waiting for the node to answer";
     if (hasCluster && !state.listed) return "waiting for the Node to register";
   }, { ...rollout.wait, say });

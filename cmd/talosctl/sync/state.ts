@@ -15,11 +15,11 @@ import { readMachineStatus } from "../stop_wait.ts";
 export { hasQuorum };
 
 export interface Member {
-  /** As the user calls it. */
+  /** The name by which the user knows the node. */
   readonly name: string;
   readonly address: string;
   readonly isControlPlane: boolean;
-  /** Each client collects its own failures. */
+  /** Returns a new client, because each client collects its own failures. */
   client(): Client;
 }
 
@@ -48,12 +48,18 @@ export function answers({ answer, isOld = false }: NodeReport): boolean {
   return answer !== undefined || isOld;
 }
 
-/** Time since the kubelet has reached Kubernetes. NaN, which fails each comparison, if unknown. */
+/**
+ * Returns the time since the kubelet last reached Kubernetes. If that is unknown, it returns NaN,
+ * for which every comparison is false.
+ */
 export function heartbeatMs({ listed }: NodeState): number {
   return listed?.heartbeatAge ? durationMs(listed.heartbeatAge) : NaN;
 }
 
-/** Returns what a node is busy with. A boot does not count, because a broken node never ends it. */
+/**
+ * Returns what a node is busy with, if anything. Booting does not count, because a broken node
+ * never finishes it.
+ */
 export function activity({ answer, machine }: NodeState): string | undefined {
   if (answer?.state?.trial) return `has a ${answer.state.trial} on trial`;
   const isIdle = !machine || ["running", "booting", "maintenance"].includes(machine.stage);
@@ -61,8 +67,8 @@ export function activity({ answer, machine }: NodeState): string | undefined {
 }
 
 /**
- * Returns why a control plane must wait for another one. A member without a quorum may always be
- * changed, because the cluster loses nothing by that.
+ * Returns why a control plane must wait for another one before it is changed. A member without a
+ * quorum may always be changed, because the cluster loses nothing by that.
  *
  * @param stops whether the change stops its etcd member
  */
@@ -88,18 +94,22 @@ const CONDITIONS: Readonly<Record<string, (state: NodeState) => unknown>> = {
   "the Node to be uncordoned": ({ listed }) => listed?.cordoned === false,
 };
 
-/** Returns the first condition that a node has met `before`, or any, and does not meet now. */
+/**
+ * Returns the first condition that a node met `before` and does not meet now. Without `before`, all
+ * conditions are required.
+ */
 export function unmet(now: NodeState, before?: NodeState): string | undefined {
   return Object.entries(CONDITIONS)
     .find(([, holds]) => (!before || holds(before)) && !holds(now))?.[0];
 }
 
-/** Returns the causes that are not minor, and that their nodes did not have `before`. */
+/** Returns the root causes that are not minor, and that their nodes did not have `before`. */
 export function newProblems(before: readonly NodeState[], now: readonly NodeState[]): Diagnosis {
   const known = before.flatMap((state) => observations(state, before));
   const wasSilent = (node: string) => !before.some((one) => one.node === node && one.answer);
   const { nodes, causes } = diagnose(
-    // The code for a silent node changes with the evidence. v0.2.0 did not tell its problems.
+    // Skip nodes that were already silent, because their problem code changes with the evidence.
+    // Also skip nodes of v0.2.0, which did not report their problems.
     now.filter(({ node, answer }) =>
       answer ? !before.some((one) => one.node === node && one.isOld) : !wasSilent(node)
     ),
@@ -107,7 +117,7 @@ export function newProblems(before: readonly NodeState[], now: readonly NodeStat
   );
   const added = causes.filter(({ minor }) => !minor).map((cause) => {
     const same = known.filter((one) => problemId(one) === problemId(cause));
-    // A node that joins also gets the problems that the whole cluster has.
+    // A node that has just joined shares the problems of the whole cluster, which are not new.
     const isNew = (node: string) => !same.some((one) => one.node === node || wasSilent(node));
     return { ...cause, nodes: cause.nodes.filter(isNew) };
   });

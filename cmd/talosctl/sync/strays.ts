@@ -1,6 +1,7 @@
 /**
- * Matches the Nodes of Kubernetes and the members of etcd with the machines of a folder. A worker
- * chooses the address of its Node, so an address alone never makes it a member.
+ * Matches the Nodes of Kubernetes and the members of etcd with the machines of a folder. Those
+ * without a match are strays. A worker chooses the address of its Node, so an address alone never
+ * proves that it is an etcd member.
  */
 import type { KubernetesNode, Members } from "$proto/inspect/inspect_pb.ts";
 import type { Member, NodeState } from "./state.ts";
@@ -48,7 +49,10 @@ export function memberOf(
   );
 }
 
-/** Treats a stray as silent if another machine answers at its address, so that none is erased. */
+/**
+ * Treats a stray node as silent if another machine answers at its address, so that the wrong
+ * machine is never erased.
+ */
 export function withoutOtherMachine(state: NodeState, listed: Members | undefined): NodeState {
   const { name, node, isControlPlane = false, isProven } = state;
   const isOwner = (one: KubernetesNode) =>
@@ -59,14 +63,16 @@ export function withoutOtherMachine(state: NodeState, listed: Members | undefine
   return { name, node, isControlPlane, error: `another node answers at ${node}` };
 }
 
-/** Only a control plane is believed about its further addresses. */
+/**
+ * Returns whether a node has an address. Only a control plane's own list of addresses is trusted.
+ */
 function isAt({ node, answer, isProven }: NodeState, address: string): boolean {
   return node === address || isProven === true && !!answer?.addresses.includes(address);
 }
 
 function isNodeOf(node: KubernetesNode, listed: Members | undefined, member: EtcdMember): boolean {
   if (node.name === member.name) return true;
-  // v0.3.0 tells only the addresses of the control planes.
+  // A node of v0.3.0 reports no role for each Node, only lists of addresses.
   const hasRoles = listed?.nodes.some(({ controlPlane }) => controlPlane);
   const isControlPlane = hasRoles ? node.controlPlane : !listed?.workers.includes(node.address);
   return isControlPlane && node.address === member.address;

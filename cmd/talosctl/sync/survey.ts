@@ -27,10 +27,15 @@ import type { Facts, NodeFacts, Request } from "./plan.ts";
 import { answers, hasQuorum, readStates } from "./state.ts";
 import { findStrays, memberOf, withoutOtherMachine } from "./strays.ts";
 
-/** What a worker does when it gets the configuration of a control plane. */
+/** The effects on a worker that gets the configuration of a control plane. */
 const PROMOTION = { refusal: "", warnings: [], effects: [], reboots: true, isInvalid: false };
 
-/** @param isQuick asks all at once. A configuration can then be from before the end of its trial */
+/**
+ * Returns the facts for a plan.
+ *
+ * @param isQuick whether to read states and configurations concurrently. A configuration can then
+ * be from before the end of its trial.
+ */
 export async function survey(nodes: Nodes, request: Request, isQuick = false): Promise<Facts> {
   const { folder, session } = nodes;
   nodes.strays = [];
@@ -97,7 +102,10 @@ async function etcdMembers(client: Client) {
   });
 }
 
-/** Whether a node has data of etcd, or the list of control planes that only Kubernetes gives it. */
+/**
+ * Returns whether a node has been in a cluster: it has data of etcd, or the list of control planes
+ * that it can only get from Kubernetes.
+ */
 async function hasClusterData(client: () => Client): Promise<boolean> {
   const has = (root: string) =>
     Array.fromAsync(client().stream(MachineService.method.list, { root }))
@@ -108,7 +116,11 @@ async function hasClusterData(client: () => Client): Promise<boolean> {
   return await has("/var/lib/etcd/member") || await has("/system/state/control-planes");
 }
 
-/** @throws {Error} if the node does not answer */
+/**
+ * Reads the running configuration of a node.
+ *
+ * @throws {Error} if the node does not answer
+ */
 export async function readConfig(client: Client): Promise<NodeConfig> {
   const [config] = await nodeConfigs(client, { namespace: "", type: "mc", id: "v1alpha1" });
   if (!config) throw new Error("Cannot read the machine configuration: the node has none");
@@ -125,13 +137,17 @@ async function readWithProof(client: () => Client) {
   }
 }
 
-/** Returns why a node that has a certificate of the cluster gets nothing from the folder. */
+/**
+ * Returns why a node must get nothing from the folder, although it has a certificate of the
+ * cluster.
+ */
 function identityFault(
   { host, address, role }: FolderNode,
   { fresh, promote = [] }: Request,
   { isProven, differs }: { readonly isProven: boolean; readonly differs: boolean },
 ): string | undefined {
-  // A node has another key once it is configured, so a repeated run finds no difference.
+  // A node has another key once it is configured, so its fingerprint cannot be checked any more. It
+  // is accepted if it already matches the folder, as it does in a repeated run.
   const lacksRole = role === "control-plane" && !isProven;
   if (fresh.get(host) && (differs || lacksRole)) {
     return `the machine at ${address} is not the one in maintenance mode with the given ` +
@@ -174,7 +190,8 @@ async function compare(
       textOfNextBoot(),
       wanted.installer === undefined ? undefined : readReleaseSnapshot(client())
         .catch((error) => isNotFound(error) ? undefined : Promise.reject(error)),
-      // Only `sync` sends the keys to a promoted worker, after the user has seen the plan.
+      // A promoted worker is not asked to check its configuration, because that has the keys of the
+      // cluster. Only `sync` sends them, after the user has seen the plan.
       isPromoted ? PROMOTION : differs && checkConfig(client(), wanted),
     ]);
     const diff = check ? nodes.folder.redactDiff(configDiff(config, wanted.config)) : "";
@@ -185,7 +202,10 @@ async function compare(
   }
 }
 
-/** Renders a node with the versions of Kubernetes that it runs: only an upgrade may change them. */
+/**
+ * Renders the configuration of a node with the versions of Kubernetes that it runs now, because
+ * only the upgrade step may change them.
+ */
 function render(
   folder: Folder,
   entry: FolderNode,
