@@ -16,10 +16,10 @@ import { probesMarkdown } from "./schema/probes.ts";
 /** Returns the generated files by their path in the repository. */
 export function generatedDocs(): Readonly<Record<string, string>> {
   return {
-    "docs/configuration.md": configurationMarkdown(),
-    "docs/probes.md": probesMarkdown(),
-    "docs/talos-settings.md": supportMarkdown(),
-    "docs/v1alpha1.schema.json": `${JSON.stringify(jsonSchema(), null, 2)}\n`,
+    "docs/reference/configuration.md": configurationMarkdown(),
+    "docs/reference/probes.md": probesMarkdown(),
+    "docs/reference/talos-settings.md": supportMarkdown(),
+    "docs/reference/v1alpha1.schema.json": `${JSON.stringify(jsonSchema(), null, 2)}\n`,
   };
 }
 
@@ -81,7 +81,7 @@ writes the documents of a new cluster, \`talosctl validate\` checks one. Editors
 [v1alpha1.schema.json](v1alpha1.schema.json).
 
 Fields marked † are written even when they are empty. Keys that are not listed here are refused, except for
-[notes and harmless settings](configure.md#unknown-keys-and-documents). Durations are written as in Go: \`10s\`, \`1h30m\`.
+[notes and harmless settings](../configure.md#unknown-keys-and-documents). Durations are written as in Go: \`10s\`, \`1h30m\`.
 A machine accepts a file that breaks only rules marked *warning*.
 
 *Change* says when a new value takes effect on a running node. It also holds for the items of a list
@@ -197,6 +197,6 @@ function typeName(node: SchemaNode): string {
 }
 
 if (import.meta.main) {
-  await Deno.mkdir("docs", { recursive: true });
+  await Deno.mkdir("docs/reference", { recursive: true });
   for (const [path, text] of Object.entries(generatedDocs())) await Deno.writeTextFile(path, text);
 }

@@ -121,7 +121,7 @@ const INTRODUCTION = `<!-- deno-fmt-ignore-file -->
 
 What a node does with each field and document of Talos 1.12, and with the further kinds of 1.13 and
 1.14. A field that is not named here shares the result of its parent. \`talosctl validate\` of this
-system checks a whole file, including its values. [Coming from Talos 1.x](from-talos.md) has the
+system checks a whole file, including its values. [Coming from Talos 1.x](../from-talos.md) has the
 other differences.
 `;
 
@@ -146,7 +146,7 @@ export function supportMarkdown(): string {
     ...having("accepted").map((one) => `- ${name(one)}`),
     "\n## Working\n",
     "The [reference](configuration.md) describes the fields and their limits, and",
-    "[Coming from Talos 1.x](from-talos.md#files-of-talos-1x) the documents. Some values are refused, such",
+    "[Coming from Talos 1.x](../from-talos.md#files-of-talos-1x) the documents. Some values are refused, such",
     "as `up: false` and `vlanMode: 802.1ad`.\n",
     ...workingList(having("works")),
     "",

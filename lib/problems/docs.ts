@@ -16,8 +16,8 @@ export function problemDocs(): Record<string, string> {
     "",
     "<!-- Generated from lib/problems by `deno run -A lib/problems/docs.ts`. -->",
     "",
-    "[`talosctl why`](recover.md#ask-the-node) and `talosctl get problems` show these codes. They do not",
-    "change between releases. Of two root causes, the one that comes first here is shown first.",
+    "[`talosctl why`](../recover.md#ask-the-node) and `talosctl get problems` show these codes. They do",
+    "not change between releases. Of two root causes, the one that comes first here is shown first.",
     "",
     "- **Grace:** a problem counts as new until it has lasted so long, because it can end by itself.",
     "- **Rolls back:** a change of the configuration is rolled back if it causes this problem.",
@@ -27,7 +27,7 @@ export function problemDocs(): Record<string, string> {
     ...[header, header.map(() => "---"), ...rows].map((cells) => `| ${cells.join(" | ")} |`),
     "",
   ].join("\n");
-  return { "docs/problems.md": text };
+  return { "docs/reference/problems.md": text };
 }
 
 if (import.meta.main) {

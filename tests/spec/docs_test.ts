@@ -5,36 +5,14 @@ import { applyPatch, parseConfig, parsePatch, validateConfig } from "$lib/config
 import { Home } from "./spec.ts";
 
 const ROOT = join(import.meta.dirname ?? ".", "..", "..");
-/** All pages except the generated reference. */
-const PAGES = [
-  ...["README.md", "CHANGELOG.md", "CONTRIBUTING.md"],
-  ...[
-    "addons",
-    "architecture",
-    "backup",
-    "changes",
-    "clouds",
-    "configure",
-    "develop",
-    "extensions",
-    "features",
-    "folder",
-    "from-talos",
-    "hardened",
-    "hardware",
-    "install",
-    "local-clusters",
-    "network",
-    "operate",
-    "recover",
-    "release",
-    "resources",
-    "status",
-    "storage",
-  ]
-    .map((name) => `docs/${name}.md`),
-  ...["differences", "monitor", "secrets", "security", "upgrade"].map((name) => `docs/${name}.md`),
-];
+
+function pagesIn(folder: string): string[] {
+  const names = [...Deno.readDirSync(join(ROOT, folder))].map(({ name }) => name);
+  return names.filter((name) => name.endsWith(".md")).sort().map((name) => join(folder, name));
+}
+
+const WRITTEN_PAGES = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", ...pagesIn("docs")];
+const GENERATED_PAGES = pagesIn("docs/reference");
 
 const readPage = (page: string) => Deno.readTextFile(join(ROOT, page));
 
@@ -60,7 +38,7 @@ function talosctlCalls(text: string): string[][] {
     .map(([, ...args]) => args);
 }
 
-for (const page of PAGES) {
+for (const page of WRITTEN_PAGES) {
   Deno.test(`talosctl has the commands and flags in ${page}`, async () => {
     const text = await readPage(page);
     await using home = await Home.make();
@@ -70,7 +48,9 @@ for (const page of PAGES) {
       assert.equal(code, 0, `talosctl ${args.join(" ")}: ${stderr}`);
     }
   });
+}
 
+for (const page of [...WRITTEN_PAGES, ...GENERATED_PAGES]) {
   Deno.test(`the links and tasks in ${page} exist`, async () => {
     const text = await readPage(page);
     const { tasks } = JSON.parse(await readPage("deno.json"));

@@ -318,7 +318,7 @@ export const ProblemsResponseSchema: GenMessage<ProblemsResponse> = /*@__PURE__*
  */
 export type Problem = Message<"inspect.Problem"> & {
   /**
-   * Stable; docs/problems.md lists them. All texts can change.
+   * Stable; docs/reference/problems.md lists them. All texts can change.
    *
    * @generated from field: string code = 1;
    */
