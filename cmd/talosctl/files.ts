@@ -1,12 +1,11 @@
 import { dirname } from "node:path";
+import { statIfPresent } from "$lib/files/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import type { HostFiles } from "./host.ts";
 
 export const SECRET = 0o600;
 
 /** Writes a file atomically and sets its mode. @throws {Error} that names the path */
 export async function writeWhole(
-  files: HostFiles,
   path: string,
   data: string | Uint8Array,
   mode: number,
@@ -14,15 +13,15 @@ export async function writeWhole(
   const temporary = `${path}.${crypto.randomUUID()}`;
   const bytes = typeof data === "string" ? new TextEncoder().encode(data) : data;
   try {
-    await files.mkdir(dirname(path), { recursive: true });
+    await Deno.mkdir(dirname(path), { recursive: true });
     {
-      using file = await files.open(temporary, { write: true, createNew: true, mode });
+      using file = await Deno.open(temporary, { write: true, createNew: true, mode });
       await writeAll(file, bytes);
       await file.sync();
     }
-    await files.rename(temporary, path);
+    await Deno.rename(temporary, path);
   } catch (cause) {
-    await files.remove(temporary).catch(() => {});
+    await Deno.remove(temporary).catch(() => {});
     throw new Error(`Cannot write "${path}": ${fileReason(cause)}`, { cause });
   }
 }
@@ -34,12 +33,12 @@ export function isStdout(path: string): boolean {
 
 /** Writes a text with secrets to the file in `--output`, or to stdout. */
 export async function writeOutput(
-  { host, out }: { host: { files: HostFiles }; out: { write(text: string): void } },
+  { out }: { out: { write(text: string): void } },
   path: string,
   text: string,
 ): Promise<void> {
   if (isStdout(path)) out.write(text);
-  else if (path !== "/dev/null") await writeWhole(host.files, path, text, SECRET);
+  else if (path !== "/dev/null") await writeWhole(path, text, SECRET);
 }
 
 /** Writes all of `bytes`, since one call may write only a part. */
@@ -48,28 +47,28 @@ export async function writeAll(file: Deno.FsFile, bytes: Uint8Array): Promise<vo
 }
 
 /** Reads a text file, or stdin if the path is `-`. @throws {Error} that names the path */
-export async function readText(files: HostFiles, path: string): Promise<string> {
+export async function readText(path: string): Promise<string> {
   try {
     // Opening /dev/stdin fails if it is a socket, as in child processes of Node.js.
     if (path === "-") return await new Response(Deno.stdin.readable).text();
-    return await files.readTextFile(path);
+    return await Deno.readTextFile(path);
   } catch (cause) {
     throw new Error(`Cannot read "${path}": ${fileReason(cause)}`, { cause });
   }
 }
 
 /** Returns the value of a flag, or the content of the file that it names after an `@`. */
-export async function textOrFile(files: HostFiles, value: string): Promise<string> {
-  return value.startsWith("@") ? await readText(files, value.slice(1)) : value;
+export async function textOrFile(value: string): Promise<string> {
+  return value.startsWith("@") ? await readText(value.slice(1)) : value;
 }
 
 /** Maximum size of a chunk. */
 const CHUNK_BYTES = 64 * 1024;
 
 /** Yields the content of a file in chunks. @throws {Error} that names the path */
-export async function* fileChunks(files: HostFiles, path: string): AsyncGenerator<Uint8Array> {
+export async function* fileChunks(path: string): AsyncGenerator<Uint8Array> {
   try {
-    using file = await files.open(path);
+    using file = await Deno.open(path);
     for (;;) {
       const buffer = new Uint8Array(CHUNK_BYTES);
       const count = await file.read(buffer);
@@ -81,35 +80,10 @@ export async function* fileChunks(files: HostFiles, path: string): AsyncGenerato
   }
 }
 
-/** Returns information about a file, following links, or undefined if it does not exist. */
-export async function statIfPresent(
-  files: HostFiles,
-  path: string,
-): Promise<Deno.FileInfo | undefined> {
-  try {
-    return await files.stat(path);
-  } catch (error) {
-    if (error instanceof Deno.errors.NotFound) return undefined;
-    throw error;
-  }
-}
-
-/** Removes a file or a directory with its content, if it exists. */
-export async function removeIfPresent(
-  files: Pick<HostFiles, "remove">,
-  path: string,
-): Promise<void> {
-  try {
-    await files.remove(path, { recursive: true });
-  } catch (error) {
-    if (!(error instanceof Deno.errors.NotFound)) throw error;
-  }
-}
-
 /** @throws {Error} that names the first of these files that exists */
-export async function refuseToOverwrite(files: HostFiles, paths: readonly string[]): Promise<void> {
+export async function refuseToOverwrite(paths: readonly string[]): Promise<void> {
   for (const path of paths) {
-    if (!await statIfPresent(files, path)) continue;
+    if (!await statIfPresent(path)) continue;
     throw new Error(`Cannot write "${path}": it already exists, use --force to overwrite it`);
   }
 }

@@ -1,27 +1,8 @@
-/** Access to the host: files, the terminal, the editor and the environment. */
+/** Access to the host: the terminal, the editor and the environment. */
 import type { PathEnvironment } from "$lib/talosconfig/mod.ts";
 import type { Output, StepsOutput } from "$lib/cli/mod.ts";
 import { aborted } from "$lib/clock/mod.ts";
 import { printableLines } from "$lib/text/mod.ts";
-
-/** File operations used by commands. */
-export type HostFiles = Pick<
-  typeof Deno,
-  | "chmod"
-  | "chown"
-  | "lstat"
-  | "makeTempDir"
-  | "mkdir"
-  | "open"
-  | "readDir"
-  | "readFile"
-  | "readTextFile"
-  | "realPath"
-  | "remove"
-  | "rename"
-  | "stat"
-  | "symlink"
->;
 
 /** A terminal in full-screen mode. */
 export interface Screen extends AsyncDisposable {
@@ -39,7 +20,6 @@ export interface Screen extends AsyncDisposable {
 export interface Host {
   readonly env: PathEnvironment & Readonly<Record<string, string | undefined>>;
   readonly home: string;
-  readonly files: HostFiles;
   /** Whether stdin and stdout are a terminal. */
   readonly interactive: boolean;
   /** The command that starts this program, without arguments. */
@@ -59,7 +39,6 @@ export function denoHost(env: Readonly<Record<string, string>>, output: Output):
   return {
     env: { ...env, HOME: home },
     home,
-    files: Deno,
     get interactive() {
       return Deno.stdin.isTerminal() && Deno.stdout.isTerminal();
     },

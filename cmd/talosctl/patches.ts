@@ -2,7 +2,6 @@
 import { applyPatch, configOfResource, parsePatch, type PatchOperation } from "$lib/config/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { textOrFile } from "./files.ts";
-import type { HostFiles } from "./host.ts";
 
 /**
  * Returns the operations of all patches in their order. A patch is a text, `@FILE` or `FILE`. An
@@ -10,16 +9,13 @@ import type { HostFiles } from "./host.ts";
  *
  * @throws {SyntaxError} that says which of several patches is invalid
  */
-export async function readPatches(
-  files: HostFiles,
-  patches: readonly string[],
-): Promise<PatchOperation[]> {
+export async function readPatches(patches: readonly string[]): Promise<PatchOperation[]> {
   const operations: PatchOperation[] = [];
   for (const [index, given] of patches.entries()) {
     if (given === "") continue;
-    const isFile = /^[^\s@[{]\S*$/.test(given) && await files.stat(given).catch(() => false);
+    const isFile = /^[^\s@[{]\S*$/.test(given) && await Deno.stat(given).catch(() => false);
     const patch = isFile ? `@${given}` : given;
-    const text = await textOrFile(files, patch);
+    const text = await textOrFile(patch);
     try {
       operations.push(...parsePatch(text));
     } catch (cause) {
@@ -35,13 +31,9 @@ export async function readPatches(
 }
 
 /** Returns the configuration in the text of a file, with these patches. */
-export async function patchedConfig(
-  files: HostFiles,
-  text: string,
-  patches: readonly string[],
-): Promise<string> {
+export async function patchedConfig(text: string, patches: readonly string[]): Promise<string> {
   const config = configOfResource(text).replace(/^\n+/, "");
   if (config === "") throw new Error("no configuration data read");
-  const operations = await readPatches(files, patches);
+  const operations = await readPatches(patches);
   return operations.length === 0 ? config : applyPatch(config, operations);
 }

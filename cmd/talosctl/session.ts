@@ -81,13 +81,13 @@ export class Session {
   async talosconfigPath(): Promise<string> {
     return await (this.#talosconfigPath ??= (async () => {
       const { talosconfigPath } = await import("$lib/talosconfig/mod.ts");
-      return await talosconfigPath(this.host.files, this.#talosconfigFlag, this.host.env);
+      return await talosconfigPath(Deno, this.#talosconfigFlag, this.host.env);
     })());
   }
 
   async talosconfig(): Promise<Talosconfig> {
     const { openTalosconfig } = await import("$lib/talosconfig/mod.ts");
-    return await openTalosconfig(this.host.files, await this.talosconfigPath());
+    return await openTalosconfig(Deno, await this.talosconfigPath());
   }
 
   /** Returns a client for the selected nodes. Connects with the first call. */

@@ -138,7 +138,7 @@ export class ContainerCluster extends ClusterClients implements AsyncDisposable 
       `${masters + workers} nodes are up after ${seconds} s, load ${Deno.loadavg()[0]?.toFixed(1)}`,
     );
     const directory = join(user.home, ".talos", "clusters", name);
-    const containers = new Containers(directory, (await findState(Deno, directory))!);
+    const containers = new Containers(directory, (await findState(directory))!);
     const kubectl = new Kubectl(served?.kubectl ?? "kubectl", kubeconfig);
     return new ContainerCluster(containers, user, kubectl, all.move(), served);
   }
@@ -152,7 +152,7 @@ export class ContainerCluster extends ClusterClients implements AsyncDisposable 
   async add(role: "control-plane" | "worker"): Promise<NodeState> {
     const { directory, state } = this.containers;
     await this.user.print(["cluster", "add", "--name", state.name, "--role", role]);
-    this.nodes = (await findState(Deno, directory))!.nodes;
+    this.nodes = (await findState(directory))!.nodes;
     return this.nodes.at(-1)!;
   }
 

@@ -42,7 +42,7 @@ containerTest("an operator pulls from serve, but not from another server", async
   const respond = async ({ url }: Request) =>
     new Response(`${requests.push(url)}`, { status: 401 });
   const other = await serveIdentity(
-    { files: Deno, home: release.directory },
+    { home: release.directory },
     undefined,
     "127.0.0.1",
   );

@@ -21,7 +21,7 @@ Deno.test("the patch of serve admits its later runs, and no other server at its 
   const cluster = await readClusterFile(host, "");
   const port = freePort();
   const first = await serveIdentity(host, cluster, ADDRESS);
-  await savePatch(Deno, cluster, mirrorPatch(["ghcr.io"], `${ADDRESS}:${port}`, first.ca));
+  await savePatch(cluster, mirrorPatch(["ghcr.io"], `${ADDRESS}:${port}`, first.ca));
   assert.equal((await Deno.stat("serve.key")).mode! & 0o777, 0o600);
   assert.equal(await Deno.readTextFile(".gitignore"), "other\nserve.key\n");
   assert.equal((await home.run(["render"])).stderr, "");

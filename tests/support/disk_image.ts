@@ -17,7 +17,7 @@ export async function diskSkipReason(arch = HOST_ARCH): Promise<string | undefin
   for (const program of ["mkfs.vfat", "mcopy", "xorriso"]) {
     if (!await isOnPath(program)) return `${program} is not installed`;
   }
-  const found = await findFirmware(Deno, arch.name).catch(() => undefined);
+  const found = await findFirmware(arch.name).catch(() => undefined);
   return found ? undefined : `UEFI for ${arch.name} is not installed`;
 }
 
@@ -93,7 +93,7 @@ export async function openPartition(
 /** Returns firmware with default variables. */
 export async function freshFirmware(directory: string, arch: Arch = HOST_ARCH): Promise<Firmware> {
   const variables = join(directory, "variables.fd");
-  const { code, variables: template } = await findFirmware(Deno, arch.name);
+  const { code, variables: template } = await findFirmware(arch.name);
   await Deno.copyFile(template, variables);
   return { code, variables };
 }

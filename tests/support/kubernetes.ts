@@ -89,7 +89,7 @@ export async function startCluster(options: ClusterOptions = {}): Promise<Cluste
   const disk = join(directory, "var.img");
   const template = options.pullsAll ? undefined : await served.diskTemplate();
   if (template === undefined) await blankDisk(disk, DISK_BYTES);
-  else await copyDisk(Deno, template, { path: disk, bytes: DISK_BYTES });
+  else await copyDisk(template, { path: disk, bytes: DISK_BYTES });
   const state = join(directory, "state.img");
   if (options.keepsConfig) await makeStateDisk(state);
   const volume = join(directory, "volume.img");

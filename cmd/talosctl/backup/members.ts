@@ -73,7 +73,7 @@ export function savePath(
  * @throws {Error} if its data cannot be saved
  */
 export async function saveData(
-  { host, out, signal }: Session,
+  { out, signal }: Session,
   client: Client,
   member: NodeReport,
   path: string,
@@ -85,7 +85,7 @@ export async function saveData(
     // Check first that the member responds. The snapshot of a member that has never had a quorum
     // would never end.
     if (!fromDiskIfDown) await own().unary(etcdStatus, {}, { timeoutMs: 10_000 });
-    await saveSnapshot(host.files, path, snapshotOf(own(), { fromDiskIfDown }));
+    await saveSnapshot(path, snapshotOf(own(), { fromDiskIfDown }));
     return { member, path, isSnapshot: true };
   } catch (error) {
     signal.throwIfAborted();
@@ -95,7 +95,7 @@ export async function saveData(
     );
   }
   try {
-    await saveSnapshot(host.files, path, databaseFile(own()), false);
+    await saveSnapshot(path, databaseFile(own()), false);
     return { member, path, isSnapshot: false };
   } catch (error) {
     if (failureOf(node, error).status !== "NotFound") throw error;
@@ -112,10 +112,10 @@ async function* databaseFile(client: Client): AsyncGenerator<Uint8Array> {
 
 /** Reads saved data. Returns undefined, with a warning, if it is damaged. */
 export async function readSaved(
-  { host, out }: Session,
+  { out }: Session,
   { member, path }: SavedData,
 ): Promise<DatabaseContents | undefined> {
-  using file = await host.files.open(path);
+  using file = await Deno.open(path);
   const { size } = await file.stat();
   try {
     const checked = checkDatabase(file, size);

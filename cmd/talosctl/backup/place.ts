@@ -2,9 +2,10 @@
 import { Bucket, type BucketAccess } from "$lib/backup/mod.ts";
 import { UsageError } from "$lib/cli/mod.ts";
 import { type MachineConfig, parseConfig, type SecretsBundle, secretsOf } from "$lib/config/mod.ts";
+import { statIfPresent } from "$lib/files/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { type Client, makeClient } from "../client/client.ts";
-import { readText, statIfPresent } from "../files.ts";
+import { readText } from "../files.ts";
 import { type Folder, openFolder } from "../folder/mod.ts";
 import { nodeConfigs } from "../machine_configs.ts";
 import type { Session } from "../session.ts";
@@ -29,7 +30,7 @@ export async function openBucket(
   if (!access.secretAccessKey) {
     throw new Error("Cannot use the bucket: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY");
   }
-  const caCerts = env.AWS_CA_BUNDLE ? [await readText(Deno, env.AWS_CA_BUNDLE)] : [];
+  const caCerts = env.AWS_CA_BUNDLE ? [await readText(env.AWS_CA_BUNDLE)] : [];
   return new Bucket(access, { caCerts }, signal);
 }
 
@@ -74,7 +75,7 @@ export class Place implements Disposable {
     const other = ["talosconfig", "context", "endpoints", "nodes"].find((name) => given.has(name));
     return this.#folder ??= (async () => {
       if (folder && other) throw new UsageError(`--folder and --${other} exclude each other`);
-      const found = folder || host.env.TOPFCONFIG || await statIfPresent(host.files, "topf.yaml");
+      const found = folder || host.env.TOPFCONFIG || await statIfPresent("topf.yaml");
       return found && !other ? await openFolder(host, folder, allowEnv) : undefined;
     })();
   }

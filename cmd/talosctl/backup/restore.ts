@@ -144,7 +144,7 @@ export async function recoverFromMember(place: Place, options: RecoverOptions): 
     hasHash: isSnapshot,
     contents,
     howToRepeat: `run "talosctl backup restore ${path} ${flags}"`,
-    chunks: () => fileChunks(session.host.files, path),
+    chunks: () => fileChunks(path),
   };
   reportLosses(session, present, source);
   return await replaceCluster(survey, present, source, options);
@@ -279,7 +279,7 @@ async function confirmAndKeep(
   try {
     await confirm(session, `this replaces etcd on ${names} with ${source.name}`, options);
   } catch (error) {
-    for (const { path } of present) await session.host.files.remove(path);
+    for (const { path } of present) await Deno.remove(path);
     throw error;
   }
   for (const { member, path } of present) {

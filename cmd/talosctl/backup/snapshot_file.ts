@@ -1,11 +1,11 @@
 /** Downloads a snapshot of etcd to a file. */
 import { dirname } from "node:path";
 import { SnapshotCheck } from "$lib/etcd/snapshot_check.ts";
+import { statIfPresent } from "$lib/files/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
 import { NodesError } from "../client/errors.ts";
-import { fileReason, SECRET, statIfPresent, writeAll } from "../files.ts";
-import type { HostFiles } from "../host.ts";
+import { fileReason, SECRET, writeAll } from "../files.ts";
 
 /** Yields the snapshot of one node. `fromDiskIfDown` needs a node of v0.4.0 or later. */
 export async function* snapshotOf(
@@ -24,31 +24,30 @@ export async function* snapshotOf(
  * @throws {Error} if the snapshot is damaged or cannot be written
  */
 export async function saveSnapshot(
-  files: HostFiles,
   path: string,
   chunks: AsyncIterable<Uint8Array>,
   hasHash = true,
 ): Promise<number> {
   // Write to the target of a symbolic link, which may lead to a larger disk, and keep the link.
-  const target = await files.realPath(path).catch(() => path);
+  const target = await Deno.realPath(path).catch(() => path);
   // The name is random, because another process may write a snapshot to the same path.
   const part = `${target}.${crypto.randomUUID()}.part`;
   const check = new SnapshotCheck();
-  const old = await statIfPresent(files, path);
+  const old = await statIfPresent(path);
   if (old && !old.isFile) throw new Error(`Cannot write "${path}": it is not a file`);
   try {
-    await files.mkdir(dirname(path), { recursive: true });
-    using file = await files.open(part, { write: true, createNew: true, mode: SECRET });
+    await Deno.mkdir(dirname(path), { recursive: true });
+    using file = await Deno.open(part, { write: true, createNew: true, mode: SECRET });
     for await (const chunk of chunks) {
       check.push(chunk);
       await writeAll(file, chunk);
     }
     if (hasHash) check.requireValid();
     await file.sync();
-    await files.rename(part, target);
+    await Deno.rename(part, target);
     return check.size;
   } catch (error) {
-    await files.remove(part).catch(() => {});
+    await Deno.remove(part).catch(() => {});
     if (!(error instanceof Error) || !isFileError(error)) throw error;
     throw new Error(`Cannot write "${path}": ${fileReason(error)}`, { cause: error });
   }

@@ -20,10 +20,10 @@ import {
   readContents,
   SnapshotCheck,
 } from "$lib/etcd/mod.ts";
-import { tempDir } from "$lib/files/mod.ts";
+import { statIfPresent, tempDir } from "$lib/files/mod.ts";
 import { keyFingerprints } from "$lib/pki/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { fileChunks, fileReason, readText, SECRET, statIfPresent, writeAll } from "../files.ts";
+import { fileChunks, fileReason, readText, SECRET, writeAll } from "../files.ts";
 import { humanBytes } from "../output/format.ts";
 import { chooseBackup, signedBy } from "./choose.ts";
 import type { Place } from "./place.ts";
@@ -66,16 +66,16 @@ const MAX_SECRETS_BYTES = 1 << 20;
 
 /** Finds a backup. `wanted` is a file, the name of a backup, or empty for the newest backup. */
 async function locate(place: Place, wanted: string, options: VerifyOptions): Promise<Source> {
-  const { host: { files }, out } = place.session;
+  const { out } = place.session;
   const name = wanted.replace(SUFFIX.snapshot, "");
-  if (wanted && await statIfPresent(files, wanted)) {
+  if (wanted && await statIfPresent(wanted)) {
     const isPlain = name === wanted;
     const secrets = name + SUFFIX.secrets;
-    if (!isPlain && !await statIfPresent(files, secrets)) {
+    if (!isPlain && !await statIfPresent(secrets)) {
       throw new Error(`Cannot read "${secrets}": download it next to the snapshot`);
     }
     const kind = isPlain ? "snapshot" : "download";
-    return { name, kind, read: (suffix) => fileChunks(files, name + suffix) };
+    return { name, kind, read: (suffix) => fileChunks(name + suffix) };
   }
   const bucket = await place.bucket().catch((error) => {
     if (wanted) out.note(`"${wanted}" is not a file, so it is taken for the name of a backup`);
@@ -93,9 +93,9 @@ async function locate(place: Place, wanted: string, options: VerifyOptions): Pro
   return { name: found.name, kind: "bucket", read: (suffix) => bucket.read(found.name + suffix) };
 }
 
-async function decrypter({ session: { host } }: Place, path: string): Promise<Decrypter> {
+async function decrypter(path: string): Promise<Decrypter> {
   if (!path) throw new UsageError("--identity is required: the file with the private key of age");
-  const keys = (await readText(host.files, path)).match(/^AGE-SECRET-KEY-\S+/gm) ?? [""];
+  const keys = (await readText(path)).match(/^AGE-SECRET-KEY-\S+/gm) ?? [""];
   const age = new Decrypter();
   try {
     for (const key of keys) age.addIdentity(key);
@@ -126,7 +126,7 @@ function forged(name: string, why: string): Error {
 
 /** Yields the plain content of one object of a backup. */
 async function* decrypted(place: Place, source: Source, suffix: string, identity: string): Chunks {
-  const age = await decrypter(place, identity);
+  const age = await decrypter(identity);
   try {
     const plain = (await age.decrypt(ReadableStream.from(source.read(suffix)))).values();
     yield* suffix === SUFFIX.snapshot ? pipeline(plain, createZstdDecompress(), () => {}) : plain;

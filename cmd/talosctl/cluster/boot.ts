@@ -3,11 +3,11 @@ import { join, resolve } from "node:path";
 import type { ArchName } from "$lib/arch/mod.ts";
 import { UsageError } from "$lib/cli/mod.ts";
 import { parseConfig } from "$lib/config/mod.ts";
+import { statIfPresent } from "$lib/files/mod.ts";
 import { PXE_SCRIPT } from "$lib/image/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { QemuBoot } from "./qemu.ts";
-import { fileReason, statIfPresent } from "../files.ts";
-import type { HostFiles } from "../host.ts";
+import { fileReason } from "../files.ts";
 import { readDiskImage } from "./disks.ts";
 import type { NodeState } from "./state.ts";
 
@@ -124,9 +124,9 @@ function sourceOf(flags: BootFlags): BootSource {
 const MIN_DISK_MIB = 1024;
 
 /** @throws {Error} if a file is missing; the message says how to build it */
-export async function checkSource(files: HostFiles, source: BootSource): Promise<void> {
+export async function checkSource(source: BootSource): Promise<void> {
   for (const { what, path, task, flag } of requiredFiles(source)) {
-    if (await statIfPresent(files, path)) continue;
+    if (await statIfPresent(path)) continue;
     throw new Error(`Cannot find the ${what} "${path}": ${buildHint(task)} or set ${flag}`);
   }
 }
@@ -168,7 +168,6 @@ function requiredFiles(source: BootSource): RequiredFile[] {
 
 /** @throws {Error} if the machines' disks are too small or cannot be created from the image */
 export async function checkDisk(
-  files: HostFiles,
   { boot, diskMib }: { readonly boot: Boot; readonly diskMib: number },
 ): Promise<void> {
   if (boot.bootloader && diskMib < MIN_DISK_MIB) {
@@ -178,7 +177,7 @@ export async function checkDisk(
   }
   const { source } = boot;
   if (source.kind !== "disk") return;
-  const { sizeBytes } = await readDiskImage(files, source.path).catch((cause) => {
+  const { sizeBytes } = await readDiskImage(source.path).catch((cause) => {
     const reason = cause instanceof TypeError ? messageOf(cause) : fileReason(cause);
     throw new Error(`Cannot use --disk-image-path "${source.path}": ${reason}`, { cause });
   });
@@ -193,19 +192,15 @@ export async function checkDisk(
  * Returns `diskTemplate` if the machines can use it for /var unchanged: STATE has another disk, talosctl provides
  * the configurations, the template is not larger than the machines' disks, and /var is not encrypted.
  */
-export async function usableTemplate(
-  files: HostFiles,
-  { boot, diskMib, diskTemplate }: {
-    readonly boot: Boot;
-    readonly diskMib: number;
-    readonly diskTemplate?: string;
-  },
-  configs: ReadonlyMap<string, string>,
-): Promise<string | undefined> {
+export async function usableTemplate({ boot, diskMib, diskTemplate }: {
+  readonly boot: Boot;
+  readonly diskMib: number;
+  readonly diskTemplate?: string;
+}, configs: ReadonlyMap<string, string>): Promise<string | undefined> {
   if (diskTemplate === undefined || !hasStateDisk(boot) || boot.configDelivery === "manual") {
     return undefined;
   }
-  const info = await statIfPresent(files, diskTemplate);
+  const info = await statIfPresent(diskTemplate);
   if (!info || info.size > diskMib * 2 ** 20) return undefined;
   const isPlain = (text: string): boolean => {
     const { config } = parseConfig(text);
@@ -223,7 +218,6 @@ export interface ServedFiles {
 
 /** Returns the files for machines with these boot options: the configurations, or all files for PXE. */
 export async function servedFiles(
-  { files }: { readonly files: HostFiles },
   { source, configDelivery }: Pick<Boot, "source" | "configDelivery">,
   nodes: readonly Pick<NodeState, "name">[],
   configFile: (name: string) => string,
@@ -238,7 +232,7 @@ export async function servedFiles(
   if (source.kind !== "pxe") return { files: {}, firstPath: () => "" };
   const directory = resolve(source.directory);
   const served: Record<string, string> = {};
-  for await (const { name, isFile } of files.readDir(directory)) {
+  for await (const { name, isFile } of Deno.readDir(directory)) {
     if (isFile && /^[\w.-]+$/.test(name)) served[`/pxe/${name}`] = join(directory, name);
   }
   return { files: served, firstPath: () => `/pxe/${PXE_SCRIPT}` };

@@ -40,7 +40,7 @@ Deno.test("checkSource() says how to build a missing file and which flag names i
         'Cannot find the script for iPXE "no/boot.ipxe": make it with "deno task pxe" or set --pxe',
       ],
     ] as const
-  ) await assert.rejects(checkSource(Deno, source), { message });
+  ) await assert.rejects(checkSource(source), { message });
 });
 
 Deno.test("checkDisk() requires space for an installation and for the whole image", async () => {
@@ -52,7 +52,7 @@ Deno.test("checkDisk() requires space for an installation and for the whole imag
       uefi: true,
       bootloader: true,
     };
-    const check = (diskMib: number, boot = disk) => checkDisk(Deno, { boot, diskMib });
+    const check = (diskMib: number, boot = disk) => checkDisk({ boot, diskMib });
     await Deno.writeFile(path, new Uint8Array());
     await Deno.truncate(path, 2000 * 2 ** 20);
     await check(2000);
@@ -74,7 +74,7 @@ Deno.test("checkDisk() requires space for an installation and for the whole imag
 Deno.test("servedFiles() returns one configuration per machine, behind a secret path", async () => {
   const source = { kind: "kernel", kernel: "k", initrd: "i" } as const;
   const boot = { source, configDelivery: "url" } as const;
-  const { files, firstPath } = await servedFiles({ files: Deno }, boot, NODES, configFile);
+  const { files, firstPath } = await servedFiles(boot, NODES, configFile);
   for (const { name } of NODES) {
     assert.match(firstPath(name), /^\/[0-9a-f-]{36}\/config\.yaml$/);
     assert.equal(files[firstPath(name)], configFile(name));
@@ -86,7 +86,7 @@ Deno.test("servedFiles() returns nothing for a kernel whose machine gets its con
   const source = { kind: "kernel", kernel: "k", initrd: "i" } as const;
   for (const configDelivery of ["api", "manual"] as const) {
     const boot = { source, configDelivery };
-    const { files, firstPath } = await servedFiles({ files: Deno }, boot, NODES, configFile);
+    const { files, firstPath } = await servedFiles(boot, NODES, configFile);
     assert.deepEqual([files, firstPath("c-master-1")], [{}, ""]);
   }
 });
@@ -98,7 +98,7 @@ Deno.test("servedFiles() returns the files for iPXE, without a configuration", a
     }
     const source = { kind: "pxe", directory } as const;
     const boot = { source, configDelivery: "api" } as const;
-    const { files, firstPath } = await servedFiles({ files: Deno }, boot, NODES, configFile);
+    const { files, firstPath } = await servedFiles(boot, NODES, configFile);
     assert.deepEqual(files, {
       "/pxe/boot.ipxe": join(directory, "boot.ipxe"),
       "/pxe/vmlinuz-amd64": join(directory, "vmlinuz-amd64"),
@@ -136,11 +136,11 @@ Deno.test("usableTemplate() returns the template only if the machines can use it
       return new Map([["c-master-1", encodeConfig(generateConfig("controlplane", input))]]);
     };
     const use = (more: Partial<typeof options> = {}) =>
-      usableTemplate(Deno, { ...options, ...more }, configs());
+      usableTemplate({ ...options, ...more }, configs());
     assert.equal(await use(), diskTemplate);
     const ephemeral = { provider: "luks2", keys: [{ nodeID: {}, slot: 0 }] };
     const encrypted = configs({ systemDiskEncryption: { ephemeral } });
-    assert.equal(await usableTemplate(Deno, options, encrypted), undefined);
+    assert.equal(await usableTemplate(options, encrypted), undefined);
     assert.equal(await use({ diskMib: 99 }), undefined);
     assert.equal(await use({ diskTemplate: join(directory, "missing.raw") }), undefined);
     assert.equal(await use({ boot: { ...boot, bootloader: true } }), undefined);

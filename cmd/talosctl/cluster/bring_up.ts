@@ -8,7 +8,6 @@ import { makeClient } from "../client/client.ts";
 import { RpcError } from "../client/errors.ts";
 import { crashDump } from "../commands/crashdump.ts";
 import { clientHealth, KubeAccess } from "../commands/health.ts";
-import type { Host } from "../host.ts";
 import { fetchKubeconfig, mergeIntoFile, renameLine } from "../commands/kubeconfig.ts";
 import type { Target } from "../target.ts";
 import type { CreateOptions } from "./plan.ts";
@@ -50,13 +49,13 @@ export interface BringUp extends
  *
  * @throws {Error} if the cluster does not become healthy
  */
-export async function bringUp(host: Host, options: BringUp): Promise<void> {
+export async function bringUp(options: BringUp): Promise<void> {
   const { machines, nodes, progress, say } = options;
   using watched = watchMachines(machines, progress);
   const signal = AbortSignal.any([progress.signal, watched.died]);
   using client = makeClient(options.target, { dialMs: DIAL_MS, signal });
   try {
-    await bootstrapAndWait(client, host, options);
+    await bootstrapAndWait(client, options);
   } catch (error) {
     const reachable = !options.signal.aborted && !watched.died.aborted;
     if (options.crashdump && reachable) {
@@ -77,7 +76,7 @@ export async function bringUp(host: Host, options: BringUp): Promise<void> {
   }
 }
 
-async function bootstrapAndWait(client: Client, host: Host, options: BringUp): Promise<void> {
+async function bootstrapAndWait(client: Client, options: BringUp): Promise<void> {
   const { bootstraps, k8sEndpoint, nodes, progress, say, until } = options;
   if (bootstraps) {
     say(`bootstrapping ${nodes[0]?.name}`);
@@ -95,7 +94,7 @@ async function bootstrapAndWait(client: Client, host: Host, options: BringUp): P
     timeoutMs: Infinity,
   };
   const ended = new AbortController();
-  const merged = mergeOnceServed(client.withSignal(ended.signal), host, options);
+  const merged = mergeOnceServed(client.withSignal(ended.signal), options);
   // Thrown below, when the cluster is healthy. Until then, an error without a handler would end the runtime.
   merged.catch(() => {});
   try {
@@ -114,7 +113,6 @@ async function bootstrapAndWait(client: Client, host: Host, options: BringUp): P
 /** Merges the kubeconfig once the Kubernetes API responds, even if the cluster is not healthy yet. */
 async function mergeOnceServed(
   client: Client,
-  host: Host,
   { k8sEndpoint, kubeconfig, onMerged, progress, say }: BringUp,
 ): Promise<void> {
   if (kubeconfig === undefined) return;
@@ -125,7 +123,7 @@ async function mergeOnceServed(
   }
   const fetched = await fetchKubeconfig(client);
   const text = k8sEndpoint === "" ? fetched : withServer(fetched, k8sEndpoint);
-  const { renames, context } = await mergeIntoFile(host.files, kubeconfig, text, {
+  const { renames, context } = await mergeIntoFile(kubeconfig, text, {
     onConflict: () => Promise.resolve("rename"),
   }).catch((cause) => {
     throw new MergeError(

@@ -4,7 +4,6 @@ import { systemClock } from "$lib/clock/mod.ts";
 import { shortenSleeps } from "$lib/clock/testing.ts";
 import { HealthyCluster } from "$lib/health/testing.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
-import { denoHost } from "../host.ts";
 import { TestNode, testPki } from "../testing/cluster.ts";
 import { fakeKubeHandler, fakeMachineService, TestKube } from "../testing/kubernetes.ts";
 import { type BringUp, bringUp } from "./bring_up.ts";
@@ -61,7 +60,7 @@ async function withBringUp(
   const monotonic = () => options.isTimedOut?.({ lines, merged }) ? limitMs : 0;
   const clock = { ...systemClock, monotonic };
   using progress = new StartProgress({ signal, limitMs, clock, checkMs: 100 });
-  const up = bringUp(denoHost({ HOME: folder }, { out: () => {}, err: () => {} }), {
+  const up = bringUp({
     bootstraps: true,
     crashdump: true,
     kubeconfig: `${folder}/.kube/config`,

@@ -72,8 +72,8 @@ export async function createCluster(
 /** Creates a cluster with the fastest accelerator, and again in emulation if no kernel boots with that. */
 async function create(host: Host, options: CreateOptions): Promise<CreatedCluster> {
   const { arch, boot, directory, say } = options;
-  await checkInputs(host, options);
-  const firmware = boot.uefi ? await findFirmware(host.files, arch) : undefined;
+  await checkInputs(options);
+  const firmware = boot.uefi ? await findFirmware(arch) : undefined;
   const check: AcceleratorCheck = {
     arch,
     kernel: await kernelOf(boot.source, arch),
@@ -91,7 +91,7 @@ async function create(host: Host, options: CreateOptions): Promise<CreatedCluste
         "Creating the cluster again with tcg (slower)",
     );
     // Emulated machines need other kernel arguments, also in their configurations.
-    await destroyCluster(host.files, directory, () => {});
+    await destroyCluster(directory, () => {});
     if (options.folder) {
       throw new Error(`Cannot reuse "${options.folder}": remove it, and try again`);
     }
@@ -116,7 +116,7 @@ async function createWith(
   const continued = await start?.restore();
   if (continued) return continued;
   const kernelArguments = emulated ? EMULATED_ARGUMENTS : [];
-  using addresses = await LoopbackAddresses.for(host.files, options.directory);
+  using addresses = await LoopbackAddresses.for(options.directory);
   const planned = planNodes(options, network, () => addresses.reserve());
   const record = await beginRecord(host, options, planned);
   const { nodes } = record.state;
@@ -125,7 +125,7 @@ async function createWith(
     const { switchDirectory } = services;
     const where = endpoints(nodes, network, services.ports?.balancerPort);
     const generated = await configure(host, options, nodes, where.inside, kernelArguments);
-    const context = await writeContext(host, options, generated.credentials, nodes);
+    const context = await writeContext(options, generated.credentials, nodes);
     await record.add({
       talosconfig: { path: resolve(options.talosconfig), context },
       ...where.inside !== where.outside ? { endpoint: where.outside } : {},
@@ -141,9 +141,9 @@ async function createWith(
       const first = bootOf(nodes[0]!);
       const script = first.kind === "pxe" ? first.script : undefined;
       const uplink = { directory: switchDirectory, network, nodes, script };
-      await record.started(await launchUplink(host, arch, uplink));
+      await record.started(await launchUplink(arch, uplink));
     }
-    const diskTemplate = await usableTemplate(host.files, options, generated.configs);
+    const diskTemplate = await usableTemplate(options, generated.configs);
     const machines = new Machines(host, {
       arch,
       accelerator,
@@ -162,14 +162,14 @@ async function createWith(
     await machines.plan();
     // Up to here, an interrupted command leaves nothing behind.
     signal.throwIfAborted();
-    const tag = await startInStages(host, machines, options, nodes, where);
+    const tag = await startInStages(machines, options, nodes, where);
     await record.add({ unfinished: undefined });
     await start?.save(record, generated.credentials);
     return { state: record.state, context, tag };
   } catch (error) {
     // Without a machine there is nothing to continue, and the next attempt may have other flags.
     if (!record.state.processes.some(({ role }) => role === "qemu")) {
-      await destroyCluster(host.files, options.directory, () => {}).catch(() => {});
+      await destroyCluster(options.directory, () => {}).catch(() => {});
     }
     throw error;
   }
@@ -191,7 +191,7 @@ async function beginRecord(
   nodes: readonly NodeState[],
 ): Promise<StateRecord> {
   for (const node of nodes) {
-    await host.files.mkdir(join(directory, node.name), { recursive: true, mode: 0o700 });
+    await Deno.mkdir(join(directory, node.name), { recursive: true, mode: 0o700 });
   }
   return await StateRecord.begin(host, directory, {
     provisioner: "qemu",
@@ -222,10 +222,10 @@ async function launchHostServices(
   { boot, directory, until }: CreateOptions,
   nodes: readonly NodeState[],
 ): Promise<HostServices> {
-  const served = await servedFiles(host, boot, nodes, (name) => configFile(directory, { name }));
+  const served = await servedFiles(boot, nodes, (name) => configFile(directory, { name }));
   const switchDirectory = haveSwitch(nodes) ? join(directory, SWITCH) : undefined;
   if (switchDirectory) {
-    await host.files.mkdir(switchDirectory, { recursive: true, mode: 0o700 });
+    await Deno.mkdir(switchDirectory, { recursive: true, mode: 0o700 });
   } else if (Object.keys(served.files).length === 0) {
     return { served, ports: undefined, switchDirectory };
   }
@@ -257,10 +257,10 @@ export async function configure(
   const own = inputDirectory
     ? undefined
     : await generate(options, nodes, endpoint, kernelArguments);
-  const generated = own ?? await readGenerated(host, inputDirectory!, options, nodes);
+  const generated = own ?? await readGenerated(inputDirectory!, options, nodes);
   if (own && options.folder) await writeFolder(host, options, nodes, own);
   for (const [name, text] of generated.configs) {
-    await writeWhole(host.files, configFile(directory, { name }), text, SECRET);
+    await writeWhole(configFile(directory, { name }), text, SECRET);
   }
   return generated;
 }
@@ -279,7 +279,6 @@ export function workersReachTrustd(
 
 /** Starts the machines in stages and returns their release. */
 async function startInStages(
-  host: Host,
   machines: Machines,
   options: CreateOptions,
   nodes: readonly NodeState[],
@@ -299,7 +298,7 @@ async function startInStages(
       spentMs: performance.now() - began,
       command: machines.spec.record.command,
     });
-    return await startStage(host, machines, options, { nodes, stage, where, progress });
+    return await startStage(machines, options, { nodes, stage, where, progress });
   });
   return tags.at(-1) ?? "";
 }
@@ -315,7 +314,6 @@ interface Stage {
 
 /** Starts machines, waits for them as `until` requires, and returns their release. */
 async function startStage(
-  host: Host,
   machines: Machines,
   options: CreateOptions,
   { nodes, stage, where: { inside, outside }, progress }: Stage,
@@ -338,7 +336,7 @@ async function startStage(
   }
   if (until === "api") return tag;
   if (isFirst) say(`the API answers: Talos ${tag}`);
-  await bringUp(host, {
+  await bringUp({
     ...options,
     progress,
     kubeconfig: record.state.kubeconfig ? undefined : options.kubeconfig,
@@ -353,8 +351,8 @@ async function startStage(
 }
 
 /** @throws {Error} if the cluster exists */
-export async function refuseExisting(host: Host, options: CreateOptions): Promise<void> {
-  if (await findState(host.files, options.directory)) {
+export async function refuseExisting(options: CreateOptions): Promise<void> {
+  if (await findState(options.directory)) {
     throw new Error(
       `Cannot create cluster "${options.name}": it exists, destroy it first or choose another --name`,
     );
@@ -362,12 +360,12 @@ export async function refuseExisting(host: Host, options: CreateOptions): Promis
 }
 
 /** @throws {Error} if a requirement is missing; the message says what to do */
-async function checkInputs(host: Host, options: CreateOptions): Promise<void> {
-  await refuseExisting(host, options);
+async function checkInputs(options: CreateOptions): Promise<void> {
+  await refuseExisting(options);
   if (options.masters + options.workers > 1) {
     checkSocketPath(join(options.directory, SWITCH, SOCKETS.machines));
   }
   await requireQemu(qemuProgram(options.arch));
-  await checkSource(host.files, options.boot.source);
-  await checkDisk(host.files, options);
+  await checkSource(options.boot.source);
+  await checkDisk(options);
 }

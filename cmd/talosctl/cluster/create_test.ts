@@ -49,7 +49,7 @@ Deno.test({
       say(line) {
         lines.push(line.replace(/ at 127[\d.]+/, ""));
         if (line.includes("does not start")) {
-          hanging = findState(host.files, options.directory).then((state) => state?.processes);
+          hanging = findState(options.directory).then((state) => state?.processes);
         }
         if (line.endsWith("(tcg)")) user.abort(new Error("enough"));
       },
@@ -65,17 +65,17 @@ Deno.test({
         "starting c-master-1 (tcg)",
       ]);
       assert.deepEqual(await Promise.all((await hanging)!.map(isRunning)), [false]);
-      assert.equal((await findState(host.files, options.directory))?.hasKubernetes, true);
+      assert.equal((await findState(options.directory))?.hasKubernetes, true);
       const text = await Deno.readTextFile(configFile(options.directory, { name: "c-master-1" }));
       const { install } = parseConfig(text).config!.machine;
       assert.deepEqual(install?.extraKernelArgs, EMULATED_ARGUMENTS);
       // The context of the first attempt is gone, so the name is free again.
-      assert.equal((await openTalosconfig(host.files, options.talosconfig)).current, "c");
+      assert.equal((await openTalosconfig(Deno, options.talosconfig)).current, "c");
       const result = await Deno.readTextFile(join(home, ".cache/talos/accelerator.json"));
       assert.equal(JSON.parse(result).fault, "its console is still empty after 100ms");
     } finally {
       Deno.env.set("PATH", path);
-      await destroyCluster(host.files, options.directory, () => {});
+      await destroyCluster(options.directory, () => {});
       await Deno.remove(home, { recursive: true });
     }
   },

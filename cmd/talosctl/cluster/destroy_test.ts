@@ -41,15 +41,15 @@ Deno.test("destroyCluster() ends processes and removes contexts and files, also 
   };
   const mine = "kind: Config\ncontexts:\n  - name: mine\n    context: { cluster: work }\n";
   await Deno.writeTextFile(`${root}/kubeconfig`, mine);
-  await mergeIntoFile(Deno, `${root}/kubeconfig`, KUBECONFIG, rename);
-  await saveState(Deno, directory, state);
-  assert.equal(await destroyCluster(Deno, directory, () => {}), true);
+  await mergeIntoFile(`${root}/kubeconfig`, KUBECONFIG, rename);
+  await saveState(directory, state);
+  assert.equal(await destroyCluster(directory, () => {}), true);
   assert.equal(await isRunning(process), false);
   assert.deepEqual((await openTalosconfig(Deno, talosconfig)).names, ["other"]);
   const kubeconfig = await Deno.readTextFile(`${root}/kubeconfig`);
   assert.deepEqual([kubeconfig.includes("mine"), kubeconfig.includes("test")], [true, false]);
   await assert.rejects(Deno.stat(directory), Deno.errors.NotFound);
-  assert.equal(await destroyCluster(Deno, directory, () => {}), false);
+  assert.equal(await destroyCluster(directory, () => {}), false);
   await child.status;
   await Deno.remove(root, { recursive: true });
 });
@@ -65,7 +65,7 @@ Deno.test("destroyCluster() ends a machine that an interrupted create did not re
   await Deno.mkdir(`${root}/c/c-master-2`);
   await Deno.writeTextFile(`${node}/qemu.pid`, String(ours.pid));
   await Deno.writeTextFile(`${root}/c/c-master-2/qemu.pid`, String(bystander.pid));
-  assert.equal(await destroyCluster(Deno, `${root}/c`, () => {}), true);
+  assert.equal(await destroyCluster(`${root}/c`, () => {}), true);
   assert.equal((await ours.status).signal, "SIGTERM");
   const process = await getProcessRef("qemu", bystander.pid);
   assert.ok(await isRunning(process));
@@ -89,11 +89,11 @@ for (const text of ["", '{"name":', "{}"]) {
       await Deno.writeTextFile(`${directory}/c-master-2/qemu.pid`, String(bystander.pid));
       await Deno.writeTextFile(`${directory}/state.json`, text);
       await assert.rejects(
-        findState(Deno, directory),
+        findState(directory),
         /"talosctl cluster destroy --name c --state /,
       );
       const lines: string[] = [];
-      assert.equal(await destroyCluster(Deno, directory, (line) => lines.push(line)), true);
+      assert.equal(await destroyCluster(directory, (line) => lines.push(line)), true);
       assert.equal((await ours.status).signal, "SIGTERM");
       assert.ok(await isRunning(await getProcessRef("qemu", bystander.pid)));
       await assert.rejects(Deno.stat(directory), Deno.errors.NotFound);

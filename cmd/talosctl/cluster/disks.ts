@@ -1,6 +1,5 @@
 /** Disk images of local machines, and the disks that the user adds to them. */
 import { SECRET } from "../files.ts";
-import type { HostFiles } from "../host.ts";
 import { UsageError } from "$lib/cli/mod.ts";
 import { type GenerateInput, parseByteSize } from "$lib/config/mod.ts";
 import { MIN_XFS_BYTES } from "$lib/disk/mod.ts";
@@ -39,30 +38,29 @@ export function diskImage(head: Uint8Array<ArrayBuffer>, fileBytes: number): Dis
  *
  * @throws {Error} if the file cannot be read or used as it is
  */
-export async function readDiskImage(files: HostFiles, path: string): Promise<DiskImage> {
-  using file = await files.open(path);
+export async function readDiskImage(path: string): Promise<DiskImage> {
+  using file = await Deno.open(path);
   const head = new Uint8Array(QCOW2_BYTES_AT + 8);
   await file.read(head);
   return diskImage(head, (await file.stat()).size);
 }
 
 /** Creates a sparse file for a disk, or changes the size of an existing one. */
-export async function makeDisk(files: HostFiles, path: string, bytes: number): Promise<void> {
-  using file = await files.open(path, { create: true, write: true, mode: SECRET });
+export async function makeDisk(path: string, bytes: number): Promise<void> {
+  using file = await Deno.open(path, { create: true, write: true, mode: SECRET });
   await file.truncate(bytes);
 }
 
 /** Creates a disk of `bytes` at `path` that starts with the content of `image`. */
 export async function copyDisk(
-  files: HostFiles,
   image: string,
   { path, bytes }: { readonly path: string; readonly bytes: number },
 ): Promise<void> {
-  const { format } = await readDiskImage(files, image);
+  const { format } = await readDiskImage(image);
   // Create the file first, so that other users cannot read what the machine writes to it.
-  await makeDisk(files, path, 0);
+  await makeDisk(path, 0);
   await convertDisk(image, path, format);
-  await makeDisk(files, path, bytes);
+  await makeDisk(path, bytes);
 }
 
 /** Copies a disk image to a raw disk. Skips zeros, which keeps the file sparse. */

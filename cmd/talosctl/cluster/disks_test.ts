@@ -29,10 +29,10 @@ testUnless(
     await Deno.truncate(raw, 8 * MIB);
     const args = ["convert", "-f", "raw", "-O", "qcow2", raw, qcow2];
     assert.equal((await new Deno.Command("qemu-img", { args }).output()).code, 0);
-    assert.deepEqual(await readDiskImage(Deno, qcow2), { format: "qcow2", sizeBytes: 8 * MIB });
+    assert.deepEqual(await readDiskImage(qcow2), { format: "qcow2", sizeBytes: 8 * MIB });
     for (const image of [raw, qcow2]) {
       const path = `${image}.disk`;
-      await copyDisk(Deno, image, { path, bytes: 16 * MIB });
+      await copyDisk(image, { path, bytes: 16 * MIB });
       const { size, blocks, mode } = await Deno.stat(path);
       assert.equal(size, 16 * MIB);
       assert.ok((blocks ?? Infinity) * 512 < MIB, `${blocks} blocks`);

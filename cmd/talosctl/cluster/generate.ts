@@ -21,7 +21,6 @@ import {
 } from "$lib/talosconfig/mod.ts";
 import { mergeContexts } from "../commands/config.ts";
 import { readText } from "../files.ts";
-import type { Host } from "../host.ts";
 import {
   additionalSans,
   type CreateOptions,
@@ -143,7 +142,6 @@ function forSlowHosts(
  * @throws {Error} if a control plane would not start Kubernetes, because its configuration is for Talos 0.8
  */
 export async function readGenerated(
-  { files }: Pick<Host, "files">,
   directory: string,
   { patch }: Pick<CreateOptions, "patch">,
   nodes: readonly NodeState[],
@@ -151,7 +149,7 @@ export async function readGenerated(
   const configs = new Map<string, string>();
   for (const { name, type } of nodes) {
     const path = join(directory, `${type}.yaml`);
-    const text = patched(await readText(files, path), patch);
+    const text = patched(await readText(path), patch);
     const cluster = parseConfig(text).config?.cluster;
     if (type !== "join" && cluster && !(cluster.aggregatorCA && cluster.serviceAccount)) {
       throw new Error(
@@ -161,7 +159,7 @@ export async function readGenerated(
     }
     configs.set(name, text);
   }
-  const talosconfig = Talosconfig.parse(await readText(files, join(directory, "talosconfig")));
+  const talosconfig = Talosconfig.parse(await readText(join(directory, "talosconfig")));
   return { configs, credentials: credentials(talosconfig.current, talosconfig.select()) };
 }
 
@@ -180,7 +178,6 @@ function patched(config: string, patch: readonly PatchOperation[]): string {
  * the control planes use. Returns the name of the context.
  */
 export async function writeContext(
-  host: Host,
   { name, talosconfig, say }: Pick<CreateOptions, "name" | "talosconfig" | "say">,
   identity: Credentials,
   nodes: readonly NodeState[],
@@ -189,5 +186,5 @@ export async function writeContext(
   const first = haveSwitch(nodes) ? nodes[0]?.ip : nodes[0]?.address;
   const context = contextOf(identity, { endpoints, nodes: first === undefined ? [] : [first] });
   const added = addContext(Talosconfig.empty(), name, context);
-  return await mergeContexts(host.files, talosconfig, added, { say });
+  return await mergeContexts(talosconfig, added, { say });
 }

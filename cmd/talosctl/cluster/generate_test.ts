@@ -61,11 +61,11 @@ Deno.test("readGenerated() reads the files of gen config and applies the patch",
   const talosconfig = addContext(Talosconfig.empty(), "c", contextOf(PEM)).toString();
   await Deno.writeTextFile(`${folder}/talosconfig`, talosconfig);
   const patch = parsePatch('[{"op": "replace", "path": "/debug", "value": true}]');
-  const { configs, credentials } = await readGenerated({ files: Deno }, folder, { patch }, [NODE]);
+  const { configs, credentials } = await readGenerated(folder, { patch }, [NODE]);
   assert.equal(configs.get(NODE.name), controlplane.replace("debug: false", "debug: true"));
   assert.deepEqual(credentials, PEM);
   await assert.rejects(
-    readGenerated({ files: Deno }, folder, { patch }, [{ ...NODE, type: "init" }]),
+    readGenerated(folder, { patch }, [{ ...NODE, type: "init" }]),
     /Cannot read ".*init.yaml": no such file/,
   );
   await Deno.remove(folder, { recursive: true });
@@ -82,7 +82,7 @@ Deno.test("readGenerated() refuses control planes of Talos 0.8, which would not 
   });
   await Deno.writeTextFile(`${folder}/controlplane.yaml`, controlplane);
   await assert.rejects(
-    readGenerated({ files: Deno }, folder, { patch: [] }, [NODE]),
+    readGenerated(folder, { patch: [] }, [NODE]),
     /controlplane\.yaml": cluster\.aggregatorCA or .* without --talos-version$/,
   );
   await Deno.remove(folder, { recursive: true });

@@ -1,7 +1,6 @@
 /** What differs between the virtual machines of the architectures: board, CPU, CDs and firmware. */
 import { type ArchName, ARCHS } from "$lib/arch/mod.ts";
-import { statIfPresent } from "../files.ts";
-import type { HostFiles } from "../host.ts";
+import { statIfPresent } from "$lib/files/mod.ts";
 
 /** UEFI firmware: the program, and the template of a new machine's variables. */
 export interface Firmware {
@@ -90,13 +89,12 @@ export function machineOption(arch: ArchName): string {
  * @throws {Error} if there is none; the message says how to install it
  */
 export async function findFirmware(
-  files: HostFiles,
   arch: ArchName,
   places: readonly Firmware[] = HARDWARE[arch].firmware,
 ): Promise<Firmware> {
   for (const place of places) {
     const { code, variables } = place;
-    const found = [code, variables].map((path) => statIfPresent(files, path));
+    const found = [code, variables].map((path) => statIfPresent(path));
     if ((await Promise.all(found)).every((info) => info !== undefined)) return place;
   }
   const [debian, fedora] = HARDWARE[arch].firmwarePackages;

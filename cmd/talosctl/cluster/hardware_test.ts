@@ -12,7 +12,7 @@ Deno.test("findFirmware() returns the first complete pair, or names the package"
   const half = place("half");
   const whole = place("whole");
   for (const path of [half.code, whole.code, whole.variables]) await Deno.writeTextFile(path, "");
-  assert.equal(await findFirmware(Deno, "amd64", [half, whole]), whole);
-  await assert.rejects(findFirmware(Deno, "amd64", [half]), /apt-get install ovmf,/);
-  await assert.rejects(findFirmware(Deno, "arm64", [half]), /apt-get install qemu-efi-aarch64,/);
+  assert.equal(await findFirmware("amd64", [half, whole]), whole);
+  await assert.rejects(findFirmware("amd64", [half]), /apt-get install ovmf,/);
+  await assert.rejects(findFirmware("arm64", [half]), /apt-get install qemu-efi-aarch64,/);
 });

@@ -1,7 +1,8 @@
 import { join } from "node:path";
 import type { ArchName } from "$lib/arch/mod.ts";
-import { readText, removeIfPresent, SECRET, statIfPresent, writeWhole } from "../files.ts";
-import type { Host, HostFiles } from "../host.ts";
+import { removeTree, statIfPresent } from "$lib/files/mod.ts";
+import { readText, SECRET, writeWhole } from "../files.ts";
+import type { Host } from "../host.ts";
 import { type HostPorts, type HostSettings, readHostSettings, readPid } from "./host_process.ts";
 import { copyDisk, makeDisk, userDiskBytes, userDiskFile } from "./disks.ts";
 import { canListen } from "./network.ts";
@@ -50,7 +51,7 @@ export async function launchHostProcess(
   const process = await getProcessRef("config-server", child.pid);
   child.unref();
   const saved: HostSettings = { ...settings, ports };
-  await writeWhole(host.files, join(directory, HOST_SETTINGS), JSON.stringify(saved), SECRET);
+  await writeWhole(join(directory, HOST_SETTINGS), JSON.stringify(saved), SECRET);
   return { process, ...ports };
 }
 
@@ -60,8 +61,8 @@ export async function relaunchHostProcess(
   directory: string,
 ): Promise<ProcessRef | undefined> {
   const path = join(directory, HOST_SETTINGS);
-  if (!await statIfPresent(host.files, path)) return undefined;
-  const settings = readHostSettings(await readText(host.files, path));
+  if (!await statIfPresent(path)) return undefined;
+  const settings = readHostSettings(await readText(path));
   for (const port of Object.values(settings.ports ?? {})) {
     if (canListen("127.0.0.1", port)) continue;
     throw new Error(
@@ -99,12 +100,8 @@ export async function firstLine(stream: ReadableStream<Uint8Array>, ms: number):
  *
  * @throws {Error} if QEMU fails; the message says what to do
  */
-export async function launchUplink(
-  { files }: Pick<Host, "files">,
-  arch: ArchName,
-  uplink: Uplink,
-): Promise<ProcessRef> {
-  return await startInBackground(files, uplink.directory, {
+export async function launchUplink(arch: ArchName, uplink: Uplink): Promise<ProcessRef> {
+  return await startInBackground(uplink.directory, {
     role: "switch",
     what: "the network",
     program: qemuProgram(arch),
@@ -113,20 +110,17 @@ export async function launchUplink(
 }
 
 /** Saves the settings of a machine, so that `cluster start` can start it if `create` is interrupted. */
-export async function planMachine(files: HostFiles, spec: QemuSpec): Promise<void> {
+export async function planMachine(spec: QemuSpec): Promise<void> {
   // The kernel command line has the secret URL of the configuration.
-  await writeWhole(files, join(spec.directory, NODE_FILES.plan), JSON.stringify(spec), SECRET);
-  await removeIfPresent(files, join(spec.directory, NODE_FILES.command));
+  await writeWhole(join(spec.directory, NODE_FILES.plan), JSON.stringify(spec), SECRET);
+  await removeTree(join(spec.directory, NODE_FILES.command));
 }
 
 /** Returns the settings of a machine that was planned, but never started; otherwise undefined. */
-export async function plannedMachine(
-  files: HostFiles,
-  directory: string,
-): Promise<QemuSpec | undefined> {
+export async function plannedMachine(directory: string): Promise<QemuSpec | undefined> {
   const plan = join(directory, NODE_FILES.plan);
-  if (await statIfPresent(files, join(directory, NODE_FILES.command))) return undefined;
-  return await statIfPresent(files, plan) ? JSON.parse(await readText(files, plan)) : undefined;
+  if (await statIfPresent(join(directory, NODE_FILES.command))) return undefined;
+  return await statIfPresent(plan) ? JSON.parse(await readText(plan)) : undefined;
 }
 
 /**
@@ -134,30 +128,26 @@ export async function plannedMachine(
  *
  * @throws {Error} if QEMU fails; the message says what to do
  */
-export async function launchQemu(
-  host: Pick<Host, "files">,
-  spec: QemuSpec,
-): Promise<ProcessRef> {
+export async function launchQemu(spec: QemuSpec): Promise<ProcessRef> {
   const { boot, directory, firmware, node } = spec;
-  const { files } = host;
   const file = (name: keyof typeof NODE_FILES): string => join(directory, NODE_FILES[name]);
   // The machine counts as never started until its disks are complete, so that an interrupted start is repeated.
-  await planMachine(files, spec);
-  await writeWhole(files, file("machine"), machineFile(spec), SECRET);
+  await planMachine(spec);
+  await writeWhole(file("machine"), machineFile(spec), SECRET);
   const disk = { path: file("disk"), bytes: node.diskBytes };
   const image = boot.kind === "disk" ? boot.image : spec.diskTemplate;
-  if (image !== undefined) await copyDisk(files, image, disk);
-  else await makeDisk(files, disk.path, disk.bytes);
-  if (spec.stateDisk) await makeDisk(files, file("state"), STATE_BYTES);
+  if (image !== undefined) await copyDisk(image, disk);
+  else await makeDisk(disk.path, disk.bytes);
+  if (spec.stateDisk) await makeDisk(file("state"), STATE_BYTES);
   for (const [index, userDisk] of spec.userDisks.entries()) {
-    await makeDisk(files, join(directory, userDiskFile(index)), userDiskBytes(userDisk));
+    await makeDisk(join(directory, userDiskFile(index)), userDiskBytes(userDisk));
   }
   if (firmware) {
-    await writeWhole(files, file("variables"), await files.readFile(firmware.variables), SECRET);
+    await writeWhole(file("variables"), await Deno.readFile(firmware.variables), SECRET);
   }
   // Create the file first, so that other users cannot read the console.
-  await writeWhole(files, file("console"), "", SECRET);
-  return await startInBackground(files, directory, {
+  await writeWhole(file("console"), "", SECRET);
+  return await startInBackground(directory, {
     role: "qemu",
     what: node.name,
     program: qemuProgram(spec.arch),
@@ -174,22 +164,17 @@ interface Command {
 
 /** Restarts the QEMU whose files are in `directory`, with additional arguments. */
 export async function relaunch(
-  files: HostFiles,
   directory: string,
   more: readonly string[] = [],
 ): Promise<ProcessRef> {
-  const text = await readText(files, join(directory, NODE_FILES.command));
+  const text = await readText(join(directory, NODE_FILES.command));
   return await run(directory, JSON.parse(text), more);
 }
 
 /** Starts a QEMU and saves its command line for `relaunch`. */
-async function startInBackground(
-  files: HostFiles,
-  directory: string,
-  command: Command,
-): Promise<ProcessRef> {
+async function startInBackground(directory: string, command: Command): Promise<ProcessRef> {
   const path = join(directory, NODE_FILES.command);
-  await writeWhole(files, path, JSON.stringify(command), SECRET);
+  await writeWhole(path, JSON.stringify(command), SECRET);
   return await run(directory, command);
 }
 

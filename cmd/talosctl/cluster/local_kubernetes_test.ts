@@ -19,7 +19,7 @@ Deno.test("localKubernetes() returns the Kubernetes URL if the context belongs t
     talosconfig,
     "context: demo\ncontexts:\n  demo: { endpoints: [127.0.0.1] }\n  other: { endpoints: [] }\n",
   );
-  await saveState(Deno, directory, {
+  await saveState(directory, {
     provisioner: "qemu",
     name: "demo",
     nodes: [],

@@ -1,7 +1,6 @@
 /** Chooses the loopback addresses on which this host reaches the nodes of a new cluster. */
 import { basename, dirname, join, resolve } from "node:path";
-import { statIfPresent } from "../files.ts";
-import type { HostFiles } from "../host.ts";
+import { statIfPresent } from "$lib/files/mod.ts";
 import { canListen, NODE_PORTS } from "./network.ts";
 import { findState } from "./state.ts";
 
@@ -17,15 +16,15 @@ export class LoopbackAddresses implements Disposable {
   private constructor(private readonly used: ReadonlySet<string>) {}
 
   /** Leaves out the addresses of the clusters next to the one in `directory`, which may be stopped. */
-  static async for(files: HostFiles, directory: string): Promise<LoopbackAddresses> {
+  static async for(directory: string): Promise<LoopbackAddresses> {
     const used = new Set<string>();
     const root = dirname(resolve(directory));
     // Only Linux has more than one loopback address by default.
-    const hasOthers = Deno.build.os === "linux" && await statIfPresent(files, root);
-    for (const { name } of hasOthers ? await Array.fromAsync(files.readDir(root)) : []) {
+    const hasOthers = Deno.build.os === "linux" && await statIfPresent(root);
+    for (const { name } of hasOthers ? await Array.fromAsync(Deno.readDir(root)) : []) {
       if (name === basename(directory)) continue;
       // The state of a cluster may be damaged, or removed by another process.
-      const state = await findState(files, join(root, name)).catch(() => undefined);
+      const state = await findState(join(root, name)).catch(() => undefined);
       for (const { address } of state?.nodes ?? []) used.add(address);
     }
     return new LoopbackAddresses(used);

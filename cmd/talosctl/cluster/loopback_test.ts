@@ -11,7 +11,7 @@ import { StateRecord } from "./state.ts";
 const ignore = Deno.build.os !== "linux";
 /** Other tests use the first addresses. */
 const from = (first: number) => (address: string) => Number(address.split(".")[3]) >= first;
-const withoutNeighbors = () => LoopbackAddresses.for(Deno, `/${crypto.randomUUID()}/test`);
+const withoutNeighbors = () => LoopbackAddresses.for(`/${crypto.randomUUID()}/test`);
 
 Deno.test("reserve() returns the first address with all ports free", { ignore }, async () => {
   using addresses = await withoutNeighbors();
@@ -55,7 +55,7 @@ Deno.test("reserve() leaves out the addresses of stopped clusters", { ignore }, 
   const network = planNetwork(DEFAULT_NETWORK);
   const create = async (name: string) => {
     const directory = join(home.path, name);
-    using addresses = await LoopbackAddresses.for(host.files, directory);
+    using addresses = await LoopbackAddresses.for(directory);
     const options = testCreateOptions(home.path, "vmlinuz", { name });
     const nodes = planNodes(options, network, () => addresses.reserve(from(220)));
     const { cidr, gateway, mtu } = network;

@@ -59,7 +59,7 @@ export class Machines {
   /** Saves how to start the machines, which `cluster start` does if this process is interrupted. */
   async plan(): Promise<void> {
     for (const node of this.spec.record.state.nodes) {
-      await planMachine(this.host.files, this.#specOf(node));
+      await planMachine(this.#specOf(node));
     }
   }
 
@@ -85,7 +85,7 @@ export class Machines {
   async #launch(node: NodeState): Promise<void> {
     const { accelerator, record, say } = this.spec;
     say(`starting ${node.name} at ${node.address} (${accelerator})`);
-    const process = await launchQemu(this.host, this.#specOf(node));
+    const process = await launchQemu(this.#specOf(node));
     this.#started.set(node.name, await record.started(process));
   }
 
@@ -140,12 +140,12 @@ export class Machines {
 
 /** Adds a machine to those whose progress counts. Returns a function that reads its console. */
 export function watchMachine(
-  { directory, host }: StateRecord,
+  { directory }: StateRecord,
   { name }: Pick<NodeState, "name">,
   progress: StartProgress,
 ): () => Promise<string> {
   const file = (key: "console" | "monitor") => join(directory, name, NODE_FILES[key]);
-  const console = () => host.files.readTextFile(file("console"));
+  const console = () => Deno.readTextFile(file("console"));
   progress.addConsole(name, console, () => pauseReason(file("monitor"), progress.command("start")));
   return console;
 }

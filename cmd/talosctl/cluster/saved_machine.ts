@@ -14,8 +14,7 @@
 import { createConnection, type Socket } from "node:net";
 import { join } from "node:path";
 import { pollUntil } from "$lib/clock/mod.ts";
-import { exists } from "$lib/files/mod.ts";
-import { removeIfPresent } from "../files.ts";
+import { exists, removeTree } from "$lib/files/mod.ts";
 import { convertDisk } from "./disks.ts";
 
 const STATE = "memory.zst";
@@ -99,17 +98,17 @@ export async function saveMachine(
   },
 ): Promise<void> {
   const partial = `${directory}.partial`;
-  await removeIfPresent(Deno, partial);
+  await removeTree(partial);
   try {
     // The memory contains keys.
     await Deno.mkdir(partial, { recursive: true, mode: 0o700 });
     await saveMemory(monitor, partial);
     for (const [index, disk] of disks.entries()) await convertDisk(disk, diskOf(partial, index));
-    await removeIfPresent(Deno, directory);
+    await removeTree(directory);
     await Deno.rename(partial, directory);
   } catch (error) {
     // The partial copy may have filled the disk, and then the machine could not continue.
-    await removeIfPresent(Deno, partial).catch(() => {});
+    await removeTree(partial).catch(() => {});
     throw error;
   }
 }

@@ -9,9 +9,10 @@ import { createHash } from "node:crypto";
 import { statfs } from "node:fs/promises";
 import { join, resolve } from "node:path";
 import { cacheDirectory } from "$lib/files/host_cache.ts";
+import { removeTree, statIfPresent } from "$lib/files/mod.ts";
 import type { Credentials } from "$lib/talosconfig/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { fileReason, removeIfPresent, SECRET, statIfPresent, writeWhole } from "../files.ts";
+import { fileReason, SECRET, writeWhole } from "../files.ts";
 import type { Host } from "../host.ts";
 import { MergeError } from "./bring_up.ts";
 import { destroyCluster } from "./destroy.ts";
@@ -104,7 +105,7 @@ export class SavedStart {
         savedIn: ({ name }) => join(directory, name),
       });
       const { credentials, state: { nodes } } = saved;
-      const context = await writeContext(host, options, credentials, nodes);
+      const context = await writeContext(options, credentials, nodes);
       await record.add({ talosconfig: { path: resolve(options.talosconfig), context } });
       const tag = await untilReady(record, {
         credentials,
@@ -121,8 +122,8 @@ export class SavedStart {
     } catch (error) {
       if (signal.aborted || error instanceof MergeError) throw error;
       say(`Cannot continue the saved cluster: ${messageOf(error)}\nCreating a new one.`);
-      await destroyCluster(host.files, options.directory, () => {});
-      await removeIfPresent(Deno, directory);
+      await destroyCluster(options.directory, () => {});
+      await removeTree(directory);
       return undefined;
     }
   }
@@ -137,7 +138,7 @@ export class SavedStart {
     say("saving the cluster, so that the next start takes seconds");
     const partial = `${directory}.partial`;
     try {
-      await removeIfPresent(Deno, partial);
+      await removeTree(partial);
       // The memory and the configurations contain keys.
       await Deno.mkdir(partial, { recursive: true, mode: 0o700 });
       const disks: Record<string, string[]> = {};
@@ -164,21 +165,21 @@ export class SavedStart {
           ...endpoint === undefined ? {} : { endpoint },
         },
       };
-      await writeWhole(this.host.files, join(partial, RECORD), JSON.stringify(saved), SECRET);
-      await removeIfPresent(Deno, directory);
+      await writeWhole(join(partial, RECORD), JSON.stringify(saved), SECRET);
+      await removeTree(directory);
       await Deno.rename(partial, directory);
       await limitSize(join(directory, ".."), LIMIT_BYTES);
     } catch (error) {
       await continueMachines(from, nodes).catch(() => {});
-      await removeIfPresent(Deno, partial).catch(() => {});
+      await removeTree(partial).catch(() => {});
       say(`Cannot save the cluster for a faster start: ${fileReason(error)}`);
     }
   }
 
   async #find(): Promise<SavedRecord | undefined> {
     const path = join(this.directory, RECORD);
-    if (!await statIfPresent(this.host.files, path)) return undefined;
-    const saved: SavedRecord = JSON.parse(await this.host.files.readTextFile(path));
+    if (!await statIfPresent(path)) return undefined;
+    const saved: SavedRecord = JSON.parse(await Deno.readTextFile(path));
     const isFresh = Date.now() - saved.savedAt < MAX_AGE_MS;
     return saved.key === this.key && isFresh ? saved : undefined;
   }
@@ -187,7 +188,7 @@ export class SavedStart {
   async #copyFiles(from: string, to: string, nodes: readonly NodeState[]): Promise<void> {
     const excluded: readonly string[] = ["state.json", RECORD, NODE_FILES.pid];
     for (const folder of [".", SWITCH, ...nodes.map(({ name }) => name)]) {
-      if (!await statIfPresent(this.host.files, join(from, folder))) continue;
+      if (!await statIfPresent(join(from, folder))) continue;
       await Deno.mkdir(join(to, folder), { recursive: true, mode: 0o700 });
       for await (const { name, isFile } of Deno.readDir(join(from, folder))) {
         if (!isFile || /\.(raw|zst)$/.test(name) || excluded.includes(name)) continue;
@@ -200,8 +201,8 @@ export class SavedStart {
 /** Removes the saved copy of the cluster in a directory. Returns whether there was one. */
 export async function removeSavedStart(host: Host, directory: string): Promise<boolean> {
   const saved = savedDirectory(host, directory);
-  if (!await statIfPresent(host.files, saved)) return false;
-  await removeIfPresent(Deno, saved);
+  if (!await statIfPresent(saved)) return false;
+  await removeTree(saved);
   return true;
 }
 
@@ -263,7 +264,7 @@ export async function limitSize(root: string, limitBytes: number): Promise<void>
   let total = 0;
   for (const { path, bytes } of saved.toSorted((a, b) => b.usedAt - a.usedAt)) {
     total += bytes;
-    if (total > limitBytes) await removeIfPresent(Deno, path);
+    if (total > limitBytes) await removeTree(path);
   }
 }
 

@@ -95,14 +95,14 @@ Deno.test({
         talosconfig: { path: talosconfig, context: "test" },
         unfinished: { kubeconfig },
       };
-      await saveState(Deno, directory, state);
+      await saveState(directory, state);
 
       const host = denoHost({ HOME: home }, { out: () => {}, err: () => {} });
       const signal = new AbortController().signal;
       const options = { wait: true, limitMs: undefined, signal, say: () => {} };
       await startCluster(host, directory, options);
       assert.equal(bootstraps, 1);
-      const after = await findState(Deno, directory);
+      const after = await findState(directory);
       assert.deepEqual(after?.kubeconfig, { path: kubeconfig, context: "admin@test" });
       assert.equal(after?.unfinished, undefined);
     } finally {
@@ -140,7 +140,7 @@ Deno.test({
       const processes = [await getProcessRef("qemu", machine.pid)];
       const host = denoHost({ HOME: home }, { out: () => {}, err: () => {} });
       for (const hasKubernetes of [false, true]) {
-        await saveState(Deno, home, {
+        await saveState(home, {
           provisioner: "qemu",
           name: "c",
           nodes: [{ ...node!, ip: "10.0.0.1" }],
@@ -191,7 +191,7 @@ Deno.test({
       await Deno.writeTextFile(join(folder, NODE_FILES.console), "");
       await Deno.writeTextFile(join(folder, NODE_FILES.config), "version: v1alpha1");
       await using _monitor = await fakeMonitor(join(folder, NODE_FILES.monitor));
-      await saveState(Deno, home, {
+      await saveState(home, {
         provisioner: "qemu",
         name: "c",
         nodes,
@@ -278,7 +278,7 @@ Deno.test({
       processes: [],
       network: { name: "c", cidr: network.cidr, gateway: network.gateway, mtu: network.mtu },
     });
-    await planMachine(host.files, {
+    await planMachine({
       node: nodes[0]!,
       arch: "amd64",
       accelerator: "tcg",
@@ -294,7 +294,7 @@ Deno.test({
       assert.ok(process && await isRunning(process));
       assert.equal((await Deno.stat(join(directory, NODE_FILES.disk))).size, nodes[0]!.diskBytes);
       // The plan is removed, so that later starts keep the disks.
-      assert.equal(await plannedMachine(host.files, directory), undefined);
+      assert.equal(await plannedMachine(directory), undefined);
     } finally {
       Deno.env.set("PATH", path);
       for (const process of record.state.processes) await endProcess(process);

@@ -1,8 +1,9 @@
 import { createHash } from "node:crypto";
 import { basename, dirname, join, resolve } from "node:path";
 import { cacheDirectory, exclusively } from "$lib/files/host_cache.ts";
-import { SECRET, statIfPresent, writeWhole } from "../files.ts";
-import type { Host, HostFiles } from "../host.ts";
+import { statIfPresent } from "$lib/files/mod.ts";
+import { SECRET, writeWhole } from "../files.ts";
+import type { Host } from "../host.ts";
 import type { Session } from "../session.ts";
 import type { ClusterNetwork } from "./network.ts";
 import type { ProcessRef } from "./process.ts";
@@ -91,13 +92,10 @@ export class DamagedStateError extends Error {
  *
  * @throws {DamagedStateError} if its file is damaged
  */
-export async function findState(
-  files: HostFiles,
-  directory: string,
-): Promise<ClusterState | undefined> {
+export async function findState(directory: string): Promise<ClusterState | undefined> {
   const path = join(directory, "state.json");
-  if (!await statIfPresent(files, path)) return undefined;
-  const text = await files.readTextFile(path);
+  if (!await statIfPresent(path)) return undefined;
+  const text = await Deno.readTextFile(path);
   try {
     const state = JSON.parse(text) as ClusterState;
     if (Array.isArray(state.nodes) && Array.isArray(state.processes)) return state;
@@ -118,12 +116,8 @@ export function quoted(path: string): string {
 }
 
 /** Writes the state atomically. */
-export async function saveState(
-  files: HostFiles,
-  directory: string,
-  state: ClusterState,
-): Promise<void> {
-  await writeWhole(files, join(directory, "state.json"), JSON.stringify(state, null, 2), SECRET);
+export async function saveState(directory: string, state: ClusterState): Promise<void> {
+  await writeWhole(join(directory, "state.json"), JSON.stringify(state, null, 2), SECRET);
 }
 
 /** The state of an existing cluster. Each change is saved at once, so that `destroy` finds everything. */
@@ -154,7 +148,7 @@ export class StateRecord {
 
   async add(more: Partial<ClusterState>): Promise<void> {
     this.state = { ...this.state, ...more };
-    await saveState(this.host.files, this.directory, this.state);
+    await saveState(this.directory, this.state);
   }
 
   /** Records that a machine has its configuration. */
@@ -209,14 +203,13 @@ export function stateRoot({ home }: Session["host"]): string {
  * empty string. The nodes use an address that exists only in their network.
  */
 export async function localKubernetes(session: Session): Promise<string> {
-  const { files } = session.host;
   const root = stateRoot(session.host);
-  if (!await statIfPresent(files, root)) return "";
+  if (!await statIfPresent(root)) return "";
   const path = resolve(await session.talosconfigPath());
   const context = session.target.context || (await session.talosconfig()).current;
-  for await (const { name } of files.readDir(root)) {
+  for await (const { name } of Deno.readDir(root)) {
     // A plain file or the damaged state of another cluster must not fail the command.
-    const state = await findState(files, join(root, name)).catch(() => undefined);
+    const state = await findState(join(root, name)).catch(() => undefined);
     const { talosconfig, endpoint = "" } = state ?? {};
     if (talosconfig?.path === path && talosconfig.context === context) return endpoint;
   }

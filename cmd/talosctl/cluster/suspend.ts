@@ -1,5 +1,6 @@
 /** Suspends the machines of a local cluster to disk, and starts them again. */
 import { join } from "node:path";
+import { removeTree } from "$lib/files/mod.ts";
 import { endProcess, isRunning } from "$lib/process/mod.ts";
 import type { Host } from "../host.ts";
 import { readPid } from "./host_process.ts";
@@ -9,7 +10,7 @@ import { type ClusterState, findState, lockCluster, type NodeState, StateRecord 
 import { incoming, monitorCommand, saveMachine, waitUntilLoaded } from "./saved_machine.ts";
 import { type Credentials, credentials, openTalosconfig } from "$lib/talosconfig/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { readText, removeIfPresent } from "../files.ts";
+import { readText } from "../files.ts";
 import { bringUp } from "./bring_up.ts";
 import { startContainers, stopContainers } from "./containers/start.ts";
 import { launchQemu, plannedMachine, relaunch, relaunchHostProcess } from "./launch.ts";
@@ -119,7 +120,7 @@ export async function startMachines(
   record: StateRecord,
   { nodes = record.state.nodes, savedIn, say }: StartOptions,
 ): Promise<ProcessRef[]> {
-  const { directory, host: { files }, state: { suspended = [] } } = record;
+  const { directory, state: { suspended = [] } } = record;
   const before = await runningProcesses(record.state);
   await record.add({ processes: before });
   const machines = await runningMachines(record, before);
@@ -127,10 +128,10 @@ export async function startMachines(
   const memoryOf = ({ name }: NodeState): string | undefined =>
     suspended.includes(name) ? join(directory, name, MEMORY) : undefined;
   const launch = async (node: NodeState, more: readonly string[]): Promise<void> => {
-    const planned = await plannedMachine(files, join(directory, node.name));
+    const planned = await plannedMachine(join(directory, node.name));
     const process = planned
-      ? await launchQemu(record.host, planned)
-      : await relaunch(files, join(directory, node.name), more);
+      ? await launchQemu(planned)
+      : await relaunch(join(directory, node.name), more);
     machines.set(node, await record.started(process));
   };
   /** Boots a machine if `step` of resuming it fails. Its disks are as after a power failure. */
@@ -165,7 +166,7 @@ export async function startMachines(
     await record.add({ processes: before });
     throw error;
   }
-  for (const { name } of nodes) await removeIfPresent(files, join(directory, name, MEMORY));
+  for (const { name } of nodes) await removeTree(join(directory, name, MEMORY));
   return nodes.map((node) => machines.get(node)!);
 }
 
@@ -192,13 +193,13 @@ async function startNetwork(record: StateRecord, missing: readonly NodeState[]):
   // Remove old PID files: the host process exits if the process in its file has exited.
   const ended = [...needsSwitch ? [SWITCH] : [], ...missing.map((node) => node.name)];
   for (const folder of ended) {
-    await removeIfPresent(host.files, join(directory, folder, NODE_FILES.pid));
+    await removeTree(join(directory, folder, NODE_FILES.pid));
   }
   if (!runs("config-server")) {
     const hostProcess = await relaunchHostProcess(host, directory);
     if (hostProcess) await record.started(hostProcess);
   }
-  if (needsSwitch) await record.started(await relaunch(host.files, join(directory, SWITCH)));
+  if (needsSwitch) await record.started(await relaunch(join(directory, SWITCH)));
 }
 
 export interface ReadyOptions
@@ -231,7 +232,7 @@ export async function untilReady(record: StateRecord, options: ReadyOptions): Pr
     console: consoles[0]!,
   });
   if (!hasKubernetes) return tag;
-  await bringUp(record.host, {
+  await bringUp({
     progress,
     machines,
     nodes,
@@ -255,10 +256,10 @@ async function configure(
   qemu: ProcessRef,
   { limitMs, say, signal }: Pick<ReadyOptions, "limitMs" | "say" | "signal">,
 ): Promise<void> {
-  const { directory, host: { files } } = record;
+  const { directory } = record;
   using progress = new StartProgress({ signal, limitMs, command: record.command });
   const console = watchMachine(record, node, progress);
-  const config = await readText(files, configFile(directory, node));
+  const config = await readText(configFile(directory, node));
   const options = { qemu, progress, say, console, emptyConsoleMs: Infinity };
   await sendConfiguration({ address: node.address, config }, options);
   await record.configured(node);
@@ -277,14 +278,14 @@ export async function startCluster(
   options: Pick<ReadyOptions, "limitMs" | "say" | "signal"> & { readonly wait: boolean },
 ): Promise<void> {
   const start = async (): Promise<void> => {
-    const state = await findState(host.files, directory);
+    const state = await findState(directory);
     if (!state) throw new Error(`Cannot start the cluster in "${directory}": there is none`);
     const record = new StateRecord(host, directory, state);
     if (state.containers) return await startContainers(record, options);
     const { nodes, talosconfig: place, unfinished } = state;
     const waits = options.wait && place !== undefined;
     const plans = await Promise.all(
-      nodes.map(({ name }) => plannedMachine(host.files, join(directory, name))),
+      nodes.map(({ name }) => plannedMachine(join(directory, name))),
     );
     const steps = startSteps(nodes, nodes.filter((_, index) => plans[index]), {
       emulated: waits && plans.some((plan) => plan?.accelerator === "tcg"),
@@ -300,7 +301,7 @@ export async function startCluster(
       const machines = await startMachines(record, { ...options, nodes: step });
       if (!waits) continue;
       const { kubeconfig } = record.state;
-      const config = await openTalosconfig(host.files, place.path);
+      const config = await openTalosconfig(Deno, place.path);
       await untilReady(record, {
         ...options,
         machines,

@@ -69,13 +69,13 @@ class CountingCluster implements AsyncDisposable {
       const order = { files: {}, pidFile: join(network, NODE_FILES.pid), balanced: [], network };
       await record.started((await launchHostProcess(host, directory, order)).process);
       const uplink = { directory: network, network: NETWORK, nodes };
-      await record.started(await launchUplink(host, "amd64", uplink));
+      await record.started(await launchUplink("amd64", uplink));
     }
     const image = join(home, "counter.raw");
     await Deno.writeFile(image, bootSector(COUNTER));
     for (const node of nodes) {
       await Deno.mkdir(join(directory, node.name));
-      const process = await launchQemu(host, {
+      const process = await launchQemu({
         node,
         arch: "amd64",
         accelerator: "tcg",
@@ -96,7 +96,7 @@ class CountingCluster implements AsyncDisposable {
   }
 
   async record(): Promise<StateRecord> {
-    const state = await findState(this.host.files, this.directory);
+    const state = await findState(this.directory);
     return new StateRecord(this.host, this.directory, state!);
   }
 
@@ -125,7 +125,7 @@ class CountingCluster implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    await destroyCluster(this.host.files, this.directory, () => {});
+    await destroyCluster(this.directory, () => {});
     await Deno.remove(this.home, { recursive: true });
   }
 }
@@ -221,7 +221,7 @@ Deno.test({
     await (await startOf()).save(await cluster.record(), credentials);
     assert.deepEqual(lines, ["saving the cluster, so that the next start takes seconds"]);
     await cluster.count(before);
-    await destroyCluster(host.files, directory, () => {});
+    await destroyCluster(directory, () => {});
 
     assert.equal(await SavedStart.of(host, { ...options, saved: false }, "tcg"), undefined);
     assert.equal(await (await startOf({ memoryMib: 32 })).restore(), undefined);

@@ -76,8 +76,8 @@ works again. If not, it returns to the previous configuration, and this command 
     }
     const { patchedConfig } = await import("../patches.ts");
     const { parseConfig, validateConfig } = await import("$lib/config/mod.ts");
-    const file = await readText(session.host.files, flags.file);
-    const text = await patchedConfig(session.host.files, file, flags.configPatch);
+    const file = await readText(flags.file);
+    const text = await patchedConfig(file, flags.configPatch);
     const parsed = parseConfig(new TextEncoder().encode(text));
     // The node returns warnings only with --dry-run. Otherwise it logs them.
     if (!flags.dryRun) {
@@ -144,17 +144,16 @@ async function addToTalosconfig(session: Session, text: string, node: string) {
   const { changeTalosconfig, setEndpoints, setNodes, Talosconfig, useContext, withoutContext } =
     await import("$lib/talosconfig/mod.ts");
   const { mergeContexts } = await import("./config.ts");
-  const { files } = session.host;
   const path = await session.talosconfigPath();
   const added = setNodes(setEndpoints(Talosconfig.parse(text), [node]), [node]);
   const before = (await session.talosconfig()).current;
   const messages: string[] = [];
-  const current = await mergeContexts(files, path, added, {
+  const current = await mergeContexts(path, added, {
     say: (line) => void messages.push(line),
   });
   messages.push(`the configuration was applied; "${path}" has the context "${current}"`);
   const undo = async () => {
-    await changeTalosconfig(files, path, (config) => {
+    await changeTalosconfig(Deno, path, (config) => {
       const left = withoutContext(config, current);
       return left.find(before) ? useContext(left, before) : left;
     });

@@ -1,7 +1,8 @@
 import { entry, flag, group } from "$lib/cli/mod.ts";
+import { statIfPresent } from "$lib/files/mod.ts";
 import { REPLACE_FLAGS } from "../backup/flags.ts";
 import type { Place } from "../backup/place.ts";
-import { isStdout, statIfPresent, writeOutput } from "../files.ts";
+import { isStdout, writeOutput } from "../files.ts";
 import { FOLDER_FLAGS, RENDER_FLAGS } from "../folder/flags.ts";
 import { humanBytes, humanTime } from "../output/format.ts";
 import { command, type Session, tableCommand } from "../session.ts";
@@ -91,7 +92,7 @@ talosconfig of a cluster, also check that this cluster has saved it.
   },
   async run({ secretsOut: path, ...flags }, session: Session, [wanted = ""]) {
     const { refuseForeign, verify } = await import("../backup/verify.ts");
-    if (path && !isStdout(path) && await statIfPresent(session.host.files, path)) {
+    if (path && !isStdout(path) && await statIfPresent(path)) {
       throw new Error(`Cannot write "${path}": it already exists; name a new file`);
     }
     using place = await placeOf(session, flags);

@@ -35,7 +35,7 @@ Kubernetes on this node. 'talosctl backup restore' restores and checks all contr
       else session.out.result(answers, 'the cluster is starting; "talosctl health" waits for it');
       return;
     }
-    await client.upload(etcdRecover, chunksOf(session, recoverFrom));
+    await client.upload(etcdRecover, chunksOf(recoverFrom));
     await client.unary(bootstrap, { recoverEtcd: true, recoverSkipHashCheck, force }, REPAIR);
     const { awaitOwnRestore } = await import("../backup/restore_wait.ts");
     const say = (line: string) => session.out.note(line);
@@ -45,8 +45,7 @@ Kubernetes on this node. 'talosctl backup restore' restores and checks all contr
 });
 
 async function* chunksOf(
-  { host }: Session,
   path: string,
 ): AsyncGenerator<{ readonly bytes: Uint8Array }> {
-  for await (const bytes of fileChunks(host.files, path)) yield { bytes };
+  for await (const bytes of fileChunks(path)) yield { bytes };
 }

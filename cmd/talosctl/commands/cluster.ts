@@ -34,7 +34,7 @@ const destroyCommand = command({
         if (await removeSavedStart(host, directory)) out.note("removed the saved copy");
       }
       const { destroyCluster } = await import("../cluster/destroy.ts");
-      const found = await destroyCluster(host.files, directory, (line) => out.note(line));
+      const found = await destroyCluster(directory, (line) => out.note(line));
       if (!found) out.note(`cluster "${name}" does not exist: nothing to destroy`);
     });
   },
@@ -149,7 +149,7 @@ function rootOf({ globals, host }: Pick<Session, "globals" | "host">): string {
 export async function clusterNames(
   session: Pick<Session, "globals" | "host">,
 ): Promise<Candidate[]> {
-  const entries = await Array.fromAsync(session.host.files.readDir(rootOf(session)));
+  const entries = await Array.fromAsync(Deno.readDir(rootOf(session)));
   return entries.map(({ name }) => ({ value: name }))
     .sort((a, b) => a.value < b.value ? -1 : 1);
 }
@@ -160,7 +160,7 @@ async function existing(
   verb: string,
 ): Promise<{ name: string; directory: string; state: ClusterState }> {
   const { name, directory } = selectedCluster(session);
-  const state = await findState(session.host.files, directory);
+  const state = await findState(directory);
   if (state) return { name, directory, state };
   throw new Error(`Cannot ${verb} cluster "${name}": there is none at "${directory}"`);
 }

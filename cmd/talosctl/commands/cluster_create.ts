@@ -211,7 +211,7 @@ export const clusterCreateCommand = command({
       encrypts: flags.encryptState || flags.encryptEphemeral,
     });
     const { out, host, signal } = session;
-    const patch = await readPatches(host.files, flags.configPatch);
+    const patch = await readPatches(flags.configPatch);
     if (flags.printProvisioner) return await printProvisioner(session, flags, boot, patch);
     const userDisks = flags.userDisk.map(parseUserDisk);
     const { createCluster } = await import("../cluster/create.ts");
@@ -304,7 +304,7 @@ async function printProvisioner(
 ) {
   const { host, out } = session;
   const directory = resolve(selectedCluster(session).directory);
-  const existing = await findState(host.files, directory);
+  const existing = await findState(directory);
   if (existing) return out.line(existing.provisioner);
   const { chooseAccelerator, kernelOf } = await import("../cluster/accelerator.ts");
   const { chooseProvisioner, patchNeedsMachine } = await import("../cluster/containers/choice.ts");

@@ -8,7 +8,7 @@ for (const verb of ["stop", "destroy"]) {
   Deno.test(`cluster ${verb} waits for another process that creates the cluster`, async () => {
     const home = await Deno.makeTempDir({ prefix: "cluster-lock-" });
     const directory = `${home}/.talos/clusters/c`;
-    await saveState(Deno, directory, {
+    await saveState(directory, {
       provisioner: "qemu",
       name: "c",
       network: { name: "c", cidr: "10.0.2.0/24", gateway: "10.0.2.2", mtu: 1500 },

@@ -14,9 +14,9 @@ import {
   withoutContext,
 } from "$lib/talosconfig/mod.ts";
 import { CLIENT_CERT_MS, CLIENT_ROLES } from "$lib/access/mod.ts";
+import { statIfPresent } from "$lib/files/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
-import { readText, statIfPresent } from "../files.ts";
-import type { HostFiles } from "../host.ts";
+import { readText } from "../files.ts";
 import { chosenContext, requireContext, resolveTarget } from "../target.ts";
 import { command, type Session, tableCommand } from "../session.ts";
 import { contextNames, knownNodes } from "./_completion.ts";
@@ -31,11 +31,10 @@ const addCommand = command({
     key: flag.string("the path to the key", { required: true }),
   },
   async run(flags, session: Session, [name = ""]) {
-    const { files } = session.host;
     const pem = {
-      ca: await readPem(files, flags.ca, "CERTIFICATE"),
-      crt: await readPem(files, flags.crt, "CERTIFICATE"),
-      key: await readPem(files, flags.key, "PRIVATE KEY"),
+      ca: await readPem(flags.ca, "CERTIFICATE"),
+      crt: await readPem(flags.crt, "CERTIFICATE"),
+      key: await readPem(flags.key, "PRIVATE KEY"),
     };
     const context = contextOf(pem);
     await edit(session, (config) => {
@@ -53,12 +52,8 @@ const addCommand = command({
 });
 
 /** Reads a PEM file. @throws {Error} if it has no block of this type, for example because files were swapped */
-async function readPem(
-  files: HostFiles,
-  path: string,
-  type: "CERTIFICATE" | "PRIVATE KEY",
-): Promise<string> {
-  const text = await readText(files, path);
+async function readPem(path: string, type: "CERTIFICATE" | "PRIVATE KEY"): Promise<string> {
+  const text = await readText(path);
   // The type of a key can have a prefix, such as "EC PRIVATE KEY".
   if (new RegExp(`-----BEGIN ([A-Z0-9]+ )?${type}-----`).test(text)) return text;
   throw new Error(`Cannot use "${path}": it has no ${type.toLowerCase()} in PEM format`);
@@ -134,25 +129,19 @@ const mergeCommand = command({
     overwrite: flag.boolean("replace contexts of the same name instead of renaming the new ones"),
   },
   async run({ overwrite }, session: Session, [from = ""]) {
-    const { files } = session.host;
-    const added = parseTalosconfig(await readText(files, from), from);
+    const added = parseTalosconfig(await readText(from), from);
     const say = (line: string): void => session.out.line(line);
-    await mergeContexts(files, await session.talosconfigPath(), added, { overwrite, say });
+    await mergeContexts(await session.talosconfigPath(), added, { overwrite, say });
   },
 });
 
 /** Merges contexts into the talosconfig at `path`. Returns the name of the context that is then current. */
-export async function mergeContexts(
-  files: HostFiles,
-  path: string,
-  added: Talosconfig,
-  { overwrite = false, say }: {
-    readonly overwrite?: boolean;
-    /** Called with a line for each renamed context. */
-    readonly say: (line: string) => void;
-  },
-): Promise<string> {
-  const { current } = await changeTalosconfig(files, path, (base) => {
+export async function mergeContexts(path: string, added: Talosconfig, { overwrite = false, say }: {
+  readonly overwrite?: boolean;
+  /** Called with a line for each renamed context. */
+  readonly say: (line: string) => void;
+}): Promise<string> {
+  const { current } = await changeTalosconfig(Deno, path, (base) => {
     const { config, renames } = mergeTalosconfig(base, added, { overwrite });
     for (const { from, to } of renames) say(`renamed talosconfig context "${from}" -> "${to}"`);
     return config;
@@ -184,7 +173,7 @@ async function edit(
   change: (config: Talosconfig, path: string) => Talosconfig,
 ): Promise<void> {
   const path = await session.talosconfigPath();
-  await changeTalosconfig(session.host.files, path, (config) => change(config, path));
+  await changeTalosconfig(Deno, path, (config) => change(config, path));
 }
 
 /** Edits the context selected by `--context`. The current context stays current. */
@@ -233,8 +222,7 @@ A control plane node signs the certificate. The default path is ./talosconfig.`,
     }),
   },
   async run({ crtTtl, roles }, session: Session, [path = "talosconfig"]) {
-    const { files } = session.host;
-    if (await statIfPresent(files, path)) {
+    if (await statIfPresent(path)) {
       throw new Error(`talosconfig file already exists: "${path}"`);
     }
     const client = await session.oneNodeClient("config new");
@@ -247,7 +235,7 @@ A control plane node signs the certificate. The default path is ./talosconfig.`,
       session.target,
       await session.talosconfigPath(),
     );
-    await saveTalosconfig(files, path, setEndpoints(created, endpoints));
+    await saveTalosconfig(Deno, path, setEndpoints(created, endpoints));
     session.out.line(`created ${path}`);
   },
 });

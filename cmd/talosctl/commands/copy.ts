@@ -1,11 +1,11 @@
 import { createTarDecoder } from "modern-tar";
 import { dirname, join, normalize, relative, sep } from "node:path";
 import { exactly } from "$lib/cli/mod.ts";
+import { statIfPresent } from "$lib/files/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
-import { statIfPresent, writeAll } from "../files.ts";
+import { writeAll } from "../files.ts";
 import type { Client } from "../client/client.ts";
 import { NodesError } from "../client/errors.ts";
-import type { HostFiles } from "../host.ts";
 import { command, type Session } from "../session.ts";
 import { nodePaths } from "./_completion.ts";
 
@@ -25,11 +25,10 @@ captures ownership and permission bits.`,
       for await (const bytes of archiveOf(client, source)) session.out.write(bytes);
       return;
     }
-    const { files } = session.host;
-    const found = await statIfPresent(files, local);
+    const found = await statIfPresent(local);
     if (found && !found.isDirectory) throw new Error(`local path "${local}" should be a directory`);
-    await files.mkdir(local, { recursive: true });
-    await extractTarGz(files, local, archiveOf(client, source));
+    await Deno.mkdir(local, { recursive: true });
+    await extractTarGz(local, archiveOf(client, source));
   },
   async complete(session, args) {
     return args.length > 0 ? [] : await nodePaths(session, { directories: false });
@@ -43,9 +42,6 @@ async function* archiveOf(client: Client, path: string): AsyncGenerator<Uint8Arr
   if (client.failures.length > 0) throw new NodesError(client.failures);
 }
 
-/** File operations needed to extract an archive. */
-export type ExtractFiles = Pick<HostFiles, "lstat" | "mkdir" | "open" | "realPath" | "symlink">;
-
 /**
  * Extracts a tar.gz stream into `root`: directories, regular files and symbolic links, without owners. The user can
  * read and write all of them. Others get no more access than on the node, since a file may be a private key.
@@ -53,11 +49,10 @@ export type ExtractFiles = Pick<HostFiles, "lstat" | "mkdir" | "open" | "realPat
  * @throws {Error} if an entry is outside of `root`
  */
 export async function extractTarGz(
-  files: ExtractFiles,
   root: string,
   chunks: AsyncIterable<Uint8Array<ArrayBuffer>>,
 ): Promise<void> {
-  const real = await files.realPath(root);
+  const real = await Deno.realPath(root);
   const entries = ReadableStream.from(chunks)
     .pipeThrough(new DecompressionStream("gzip"))
     .pipeThrough(createTarDecoder());
@@ -65,20 +60,20 @@ export async function extractTarGz(
     const path = insidePath(real, header.name);
     switch (header.type) {
       case "directory":
-        await makeDirectory(files, real, path, 0o700 | (header.mode ?? 0) & 0o077);
+        await makeDirectory(real, path, 0o700 | (header.mode ?? 0) & 0o077);
         await body.cancel();
         break;
       case "file": {
-        await makeDirectory(files, real, dirname(path));
+        await makeDirectory(real, dirname(path));
         const mode = 0o600 | (header.mode ?? 0) & 0o066;
-        using file = await files.open(path, { write: true, createNew: true, mode })
+        using file = await Deno.open(path, { write: true, createNew: true, mode })
           .catch((error) => refuseExisting(path, error));
         for await (const chunk of body) await writeAll(file, chunk);
         break;
       }
       case "symlink":
-        await makeDirectory(files, real, dirname(path));
-        await files.symlink(header.linkname ?? "", path)
+        await makeDirectory(real, dirname(path));
+        await Deno.symlink(header.linkname ?? "", path)
           .catch((error) => refuseExisting(path, error));
         await body.cancel();
         break;
@@ -107,19 +102,14 @@ export function insidePath(root: string, name: string): string {
  * Creates a directory and its parents below `root`. Never follows a symbolic link, since the
  * archive may contain one that leads out of `root`.
  */
-async function makeDirectory(
-  files: ExtractFiles,
-  root: string,
-  path: string,
-  mode = 0o700,
-): Promise<void> {
+async function makeDirectory(root: string, path: string, mode = 0o700): Promise<void> {
   let directory = root;
   for (const name of relative(root, path).split(sep)) {
     directory = join(directory, name);
-    const found = await files.lstat(directory).catch((error) => {
+    const found = await Deno.lstat(directory).catch((error) => {
       if (!(error instanceof Deno.errors.NotFound)) throw error;
     });
-    if (!found) await files.mkdir(directory, { mode });
+    if (!found) await Deno.mkdir(directory, { mode });
     else if (!found.isDirectory) {
       throw new Error(`Cannot extract "${path}": "${directory}" is not a directory`);
     }

@@ -18,7 +18,7 @@ export const docsCommand = command({
   async run({ config, cli, man }, { host, out }: Session, [output = ""]) {
     const write = async (name: string, text: string): Promise<void> => {
       const path = join(output, name);
-      await writeWhole(host.files, path, text, PUBLIC);
+      await writeWhole(path, text, PUBLIC);
       out.line(`created ${path}`);
     };
     const program = async () => (await import("../program.ts")).talosctl(out.output, host);

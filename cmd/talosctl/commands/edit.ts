@@ -40,8 +40,7 @@ If the node refuses the configuration, the editor opens again with the reason in
 });
 
 async function editOne(session: Session, config: ChangeableConfig, mode: ApplyMode): Promise<void> {
-  const { files } = session.host;
-  const directory = await files.makeTempDir({ prefix: "talosctl-edit-" });
+  const directory = await Deno.makeTempDir({ prefix: "talosctl-edit-" });
   const path = join(directory, `machineconfig-${config.node.replaceAll(/[^\w.-]/g, "_")}.yaml`);
   let unsaved = false;
   try {
@@ -75,7 +74,7 @@ async function editOne(session: Session, config: ChangeableConfig, mode: ApplyMo
     }
   } finally {
     if (unsaved) session.out.note(`your text is saved in "${path}"`);
-    else await files.remove(directory, { recursive: true });
+    else await Deno.remove(directory, { recursive: true });
   }
 }
 
@@ -98,13 +97,13 @@ async function openEditor(
 ): Promise<string> {
   const { host } = session;
   const editor = host.env.TALOS_EDITOR || host.env.EDITOR || DEFAULT_EDITOR;
-  await writeWhole(host.files, path, header + text, SECRET);
+  await writeWhole(path, header + text, SECRET);
   const code = await session.edit(editor, path);
   if (code === NOT_FOUND) {
     throw new Error(`Cannot edit: there is no program "${editor}", set TALOS_EDITOR or EDITOR`);
   }
   if (code !== 0) throw new Error(`Cannot edit: the editor "${editor}" exited with code ${code}`);
-  return withoutHeader(await readText(host.files, path), header);
+  return withoutHeader(await readText(path), header);
 }
 
 const END =
@@ -172,7 +171,7 @@ Lines that the patch does not change stay as they are, comments included.
     const { applyPatch, parseConfig } = await import("$lib/config/mod.ts");
     const { readPatches } = await import("../patches.ts");
     const named = patchFile.filter(Boolean).map((path) => `@${path}`);
-    const steps = await readPatches(session.host.files, [...patch, ...named]);
+    const steps = await readPatches([...patch, ...named]);
     const client = await session.changingClient();
     const read = (some: typeof client) => nodeConfigs(some, { namespace, type, id });
     const patchOne = async (config: ChangeableConfig) => {

@@ -161,7 +161,7 @@ If '-' is given for <path>, the snapshot is written to stdout. It is valid only 
       }
       return check.requireValid();
     }
-    const size = await saveSnapshot(session.host.files, path, snapshotOf(client));
+    const size = await saveSnapshot(path, snapshotOf(client));
     session.out.line(`etcd snapshot saved to "${path}" (${size} bytes)`);
   },
 });
@@ -172,11 +172,11 @@ const checkSnapshotCommand = command({
     `Check the checksum and the structure of a file for 'talosctl bootstrap --recover-from'.
 It needs no node. Of several files from one cluster, that with the highest revision is the newest.`,
   args: exactly("<path>"),
-  async run(_flags, { host: { files }, out }: Session, [path = ""]) {
+  async run(_flags, { out }: Session, [path = ""]) {
     const check = new SnapshotCheck();
-    for await (const chunk of fileChunks(files, path)) check.push(chunk);
+    for await (const chunk of fileChunks(path)) check.push(chunk);
     const { hasHash } = check;
-    using file = await files.open(path);
+    using file = await Deno.open(path);
     const found = hasHash && check.fault()
       ? { fault: "its checksum is wrong" }
       : checkDatabase(file, check.size);

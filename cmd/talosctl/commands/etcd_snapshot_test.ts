@@ -27,15 +27,15 @@ for (const size of [1, 31, 32, 33, 1_000, 5_000]) {
 Deno.test("saveSnapshot() keeps the previous snapshot if the new one is incomplete", async () => {
   const folder = await Deno.makeTempDir();
   const path = `${folder}/deep/db.snapshot`;
-  assert.equal(await saveSnapshot(Deno, path, pieces(SNAPSHOT, 100)), SNAPSHOT.length);
+  assert.equal(await saveSnapshot(path, pieces(SNAPSHOT, 100)), SNAPSHOT.length);
   assert.equal((await Deno.stat(path)).mode! & 0o777, 0o600);
   const cut = pieces(SNAPSHOT.slice(0, 500), 100);
-  await assert.rejects(saveSnapshot(Deno, path, cut), /Cannot save snapshot: its checksum/);
+  await assert.rejects(saveSnapshot(path, cut), /Cannot save snapshot: its checksum/);
   const broken = (async function* () {
     yield SNAPSHOT.slice(0, 10);
     throw new RangeError("the connection broke");
   })();
-  await assert.rejects(saveSnapshot(Deno, path, broken), /^RangeError: the connection broke/);
+  await assert.rejects(saveSnapshot(path, broken), /^RangeError: the connection broke/);
   assert.deepEqual(await Deno.readFile(path), new Uint8Array(SNAPSHOT));
   assert.equal((await Array.fromAsync(Deno.readDir(`${folder}/deep`))).length, 1);
   await Deno.remove(folder, { recursive: true });
@@ -46,7 +46,6 @@ Deno.test("saveSnapshot() saves a whole snapshot while another call writes to th
   const path = `${folder}/db.snapshot`;
   const other = Promise.withResolvers<void>();
   const slow = saveSnapshot(
-    Deno,
     path,
     (async function* () {
       yield SNAPSHOT.slice(0, 10);
@@ -61,7 +60,7 @@ Deno.test("saveSnapshot() saves a whole snapshot while another call writes to th
     assert.deepEqual(await Deno.readFile(path), new Uint8Array(SNAPSHOT));
     yield SNAPSHOT.slice(20);
   })();
-  await saveSnapshot(Deno, path, concurrent);
+  await saveSnapshot(path, concurrent);
   assert.deepEqual(await Deno.readFile(path), new Uint8Array(SNAPSHOT));
   await Deno.remove(folder, { recursive: true });
 });
@@ -72,7 +71,7 @@ Deno.test("saveSnapshot() keeps a symbolic link and replaces its target", async 
   await Deno.mkdir(`${folder}/disk`);
   await Deno.writeTextFile(`${folder}/disk/db`, "previous");
   await Deno.symlink(`${folder}/disk/db`, path);
-  await saveSnapshot(Deno, path, pieces(SNAPSHOT, 100));
+  await saveSnapshot(path, pieces(SNAPSHOT, 100));
   assert.ok((await Deno.lstat(path)).isSymlink);
   assert.deepEqual(await Deno.readFile(`${folder}/disk/db`), new Uint8Array(SNAPSHOT));
   assert.equal((await Array.fromAsync(Deno.readDir(`${folder}/disk`))).length, 1);
@@ -81,7 +80,7 @@ Deno.test("saveSnapshot() keeps a symbolic link and replaces its target", async 
 
 Deno.test("saveSnapshot() names a path that it cannot write", async () => {
   const refusal = /^Error: Cannot write "\/proc\/nowhere\/db": /;
-  await assert.rejects(saveSnapshot(Deno, "/proc/nowhere/db", pieces(SNAPSHOT, 100)), refusal);
+  await assert.rejects(saveSnapshot("/proc/nowhere/db", pieces(SNAPSHOT, 100)), refusal);
 });
 
 Deno.test("saveSnapshot() refuses a directory before it reads the snapshot", async () => {
@@ -89,7 +88,7 @@ Deno.test("saveSnapshot() refuses a directory before it reads the snapshot", asy
   const unread = (async function* (): AsyncGenerator<Uint8Array> {
     yield await Promise.reject(new Error("read"));
   })();
-  await assert.rejects(saveSnapshot(Deno, folder, unread), {
+  await assert.rejects(saveSnapshot(folder, unread), {
     message: `Cannot write "${folder}": it is not a file`,
   });
   await Deno.remove(folder, { recursive: true });

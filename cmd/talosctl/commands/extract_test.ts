@@ -11,7 +11,6 @@ Deno.test("extractTarGz() extracts directories, files and links", async () => {
   const root = await Deno.makeTempDir();
   const big = "x".repeat(300_000);
   await extractTarGz(
-    Deno,
     root,
     gzipped([
       { header: { name: "sub/", size: 0, type: "directory" } },
@@ -36,7 +35,7 @@ for (const name of ["out/evil", "out/deep/er/evil", "out/deep/"]) {
       { header: { name: "out", size: 0, type: "symlink", linkname: outside } },
       { header: { name, size: type === "file" ? 1 : 0, type }, body: type === "file" ? "x" : "" },
     ]);
-    await assert.rejects(extractTarGz(Deno, root, archive), /out" is not a directory/);
+    await assert.rejects(extractTarGz(root, archive), /out" is not a directory/);
     assert.deepEqual(await Array.fromAsync(Deno.readDir(outside)), []);
     await Deno.remove(root, { recursive: true });
     await Deno.remove(outside, { recursive: true });
@@ -46,7 +45,6 @@ for (const name of ["out/evil", "out/deep/er/evil", "out/deep/"]) {
 Deno.test("extractTarGz() lets other users read only what they can read on the node", async () => {
   const root = await Deno.makeTempDir();
   await extractTarGz(
-    Deno,
     root,
     gzipped([
       { header: { name: "pki/", size: 0, type: "directory", mode: 0o500 } },
@@ -66,9 +64,9 @@ Deno.test("extractTarGz() names the remedy for files that exist, and keeps them"
   await Deno.writeTextFile(`${root}/f`, "mine");
   const remedy = /f": it already exists, use an empty directory$/;
   const file = gzipped([{ header: { name: "f", size: 1 }, body: "x" }]);
-  await assert.rejects(extractTarGz(Deno, root, file), remedy);
+  await assert.rejects(extractTarGz(root, file), remedy);
   const link = gzipped([{ header: { name: "f", size: 0, type: "symlink", linkname: "/" } }]);
-  await assert.rejects(extractTarGz(Deno, root, link), remedy);
+  await assert.rejects(extractTarGz(root, link), remedy);
   assert.equal(await Deno.readTextFile(`${root}/f`), "mine");
   await Deno.remove(root, { recursive: true });
 });
@@ -80,7 +78,7 @@ Deno.test("extractTarGz() does not overwrite the target of a link", async () => 
     { header: { name: "f", size: 0, type: "symlink", linkname: victim } },
     { header: { name: "f", size: 1 }, body: "x" },
   ]);
-  await assert.rejects(extractTarGz(Deno, root, archive));
+  await assert.rejects(extractTarGz(root, archive));
   assert.equal(await Deno.readTextFile(victim), "");
   await Deno.remove(root, { recursive: true });
   await Deno.remove(victim);
@@ -95,7 +93,7 @@ Deno.test("extractTarGz() fails for an incomplete archive", async () => {
     }]),
   );
   const cut = (whole[0] ?? new Uint8Array()).slice(0, 1_000);
-  await assert.rejects(extractTarGz(Deno, root, ReadableStream.from([cut])));
+  await assert.rejects(extractTarGz(root, ReadableStream.from([cut])));
   await Deno.remove(root, { recursive: true });
 });
 

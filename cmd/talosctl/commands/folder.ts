@@ -11,9 +11,10 @@ import {
   KUBERNETES_VERSION,
   splitUrl,
 } from "$lib/config/mod.ts";
+import { statIfPresent } from "$lib/files/mod.ts";
 import { addContext, contextOf, Talosconfig } from "$lib/talosconfig/mod.ts";
 import { buildInfo } from "$lib/version/mod.ts";
-import { isStdout, refuseToOverwrite, statIfPresent, writeOutput } from "../files.ts";
+import { isStdout, refuseToOverwrite, writeOutput } from "../files.ts";
 import { createFolder } from "../folder/create.ts";
 import { FILTER_FLAGS, FOLDER_FLAGS, RENDER_FLAGS } from "../folder/flags.ts";
 import { openFolder, selectNodes } from "../folder/mod.ts";
@@ -51,7 +52,7 @@ Examples:
       if (files.length === 1) return out.write(files[0]!.text);
       throw new UsageError("Cannot write several files to stdout: select one with --nodes-filter");
     }
-    const isNew = !await statIfPresent(host.files, output);
+    const isNew = !await statIfPresent(output);
     if (isNew) await writeOutput(session, join(output, ".gitignore"), "*\n");
     for (const { name, text } of files) {
       await writeOutput(session, join(output, `${name}.yaml`), text);
@@ -143,14 +144,14 @@ export const genTalosconfigCommand = command({
     const config = addContext(Talosconfig.empty(), folder.clusterName, context);
     if (isStdout(output)) return out.write(config.toString());
     if (output) {
-      if (!force) await refuseToOverwrite(host.files, [output]);
+      if (!force) await refuseToOverwrite([output]);
       await writeOutput(session, output, config.toString());
       return out.line(`created ${output}`);
     }
     const path = await session.talosconfigPath();
-    const former = await statIfPresent(host.files, path) && await session.talosconfig();
+    const former = await statIfPresent(path) && await session.talosconfig();
     const overwrite = force || former?.find(folder.clusterName)?.ca === context.ca;
-    const name = await mergeContexts(host.files, path, config, {
+    const name = await mergeContexts(path, config, {
       overwrite,
       say: (line) => out.note(line),
     });

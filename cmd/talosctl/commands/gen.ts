@@ -28,14 +28,14 @@ const caCommand = command({
     }),
     rsa: flag.boolean("generate in RSA format"),
   },
-  async run({ force, organization, hours, rsa }, session: Session) {
+  async run({ force, organization, hours, rsa }) {
     const ca = await createCa({
       kind: rsa ? "rsa-4096" : "ed25519",
       subject: { organization: [organization] },
       now: new Date(),
       lifetimeMs: lifetimeMs(hours),
     });
-    await save(session, force, {
+    await save(force, {
       [`${organization}.crt`]: ca.crt,
       [`${organization}.sha256`]: spkiHash(ca.key),
       [`${organization}.key`]: ca.key,
@@ -46,8 +46,8 @@ const caCommand = command({
 const keyCommand = command({
   summary: "Generates an Ed25519 private key",
   flags: { force, name: flag.string("the basename of the generated file", { required: true }) },
-  async run({ force, name }, session: Session) {
-    await save(session, force, { [`${name}.key`]: await createKey("ed25519") });
+  async run({ force, name }) {
+    await save(force, { [`${name}.key`]: await createKey("ed25519") });
   },
 });
 
@@ -61,13 +61,13 @@ const csrCommand = command({
       choices: CLIENT_ROLES,
     }),
   },
-  async run({ force, key, ip, roles }, session: Session) {
+  async run({ force, key, ip, roles }) {
     const csr = await createCsr({
-      key: await readText(session.host.files, key),
+      key: await readText(key),
       sans: addressSans(ip),
       ...roles.length > 0 ? { subject: { organization: roles } } : {},
     });
-    await save(session, force, { [`${key.replace(/\.[^./\\]*$/, "")}.csr`]: csr });
+    await save(force, { [`${key.replace(/\.[^./\\]*$/, "")}.csr`]: csr });
   },
 });
 
@@ -82,16 +82,15 @@ const crtCommand = command({
       fallback: 24,
     }),
   },
-  async run({ force, ca, csr, name, hours }, session: Session) {
-    const { files } = session.host;
+  async run({ force, ca, csr, name, hours }) {
     const crt = await signCsr({
-      ca: { crt: await readText(files, `${ca}.crt`), key: await readText(files, `${ca}.key`) },
-      csr: await readText(files, csr),
+      ca: { crt: await readText(`${ca}.crt`), key: await readText(`${ca}.key`) },
+      csr: await readText(csr),
       usages: ["serverAuth", "clientAuth"],
       now: new Date(),
       lifetimeMs: lifetimeMs(hours),
     });
-    await save(session, force, { [`${name}.crt`]: crt });
+    await save(force, { [`${name}.crt`]: crt });
   },
 });
 
@@ -102,9 +101,9 @@ const keypairCommand = command({
     organization: flag.string("X.509 distinguished name for the Organization", { required: true }),
     ip: flag.string("generate the certificate for this IP address"),
   },
-  async run({ force, organization, ip }, session: Session) {
+  async run({ force, organization, ip }) {
     const pair = await keypair(organization, ip);
-    await save(session, force, {
+    await save(force, {
       [`${organization}.crt`]: pair.crt,
       [`${organization}.key`]: pair.key,
     });
@@ -175,12 +174,11 @@ function spkiHash(key: string): string {
 
 /** Writes files. Without `force`, writes none if one exists: it may be the only copy of a key. */
 async function save(
-  session: Session,
   force: boolean,
   files: Readonly<Record<string, string>>,
 ): Promise<void> {
-  if (!force) await refuseToOverwrite(session.host.files, Object.keys(files));
+  if (!force) await refuseToOverwrite(Object.keys(files));
   for (const [path, text] of Object.entries(files)) {
-    await writeWhole(session.host.files, path, text, SECRET);
+    await writeWhole(path, text, SECRET);
   }
 }

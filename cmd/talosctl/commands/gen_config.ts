@@ -18,9 +18,9 @@ import {
   secretsOf,
   validateConfig,
 } from "$lib/config/mod.ts";
+import { statIfPresent } from "$lib/files/mod.ts";
 import { addContext, contextOf, Talosconfig } from "$lib/talosconfig/mod.ts";
-import { isStdout, readText, refuseToOverwrite, statIfPresent, writeOutput } from "../files.ts";
-import type { HostFiles } from "../host.ts";
+import { isStdout, readText, refuseToOverwrite, writeOutput } from "../files.ts";
 import { readPatches } from "../patches.ts";
 import { command, type Session } from "../session.ts";
 import { supportedVersion } from "./images.ts";
@@ -89,10 +89,9 @@ setup, usually involving a load balancer, use the IP and port of the load balanc
     const kubernetes = flags.kubernetesVersion === ""
       ? {}
       : { kubernetesVersion: supportedVersion(flags.kubernetesVersion) };
-    const { host } = session;
-    const paths = await outputPaths(host.files, flags);
+    const paths = await outputPaths(flags);
     const toStdout = [...paths.values()].some(isStdout);
-    if (!flags.force && !toStdout) await refuseToOverwrite(host.files, [...paths.values()]);
+    if (!flags.force && !toStdout) await refuseToOverwrite([...paths.values()]);
     const now = new Date();
     const version = flags.talosVersion === "" ? {} : { talosVersion: flags.talosVersion };
     let secrets;
@@ -100,7 +99,7 @@ setup, usually involving a load balancer, use the IP and port of the load balanc
       session.out[toStdout ? "note" : "line"]("generating PKI and tokens");
       secrets = await createSecrets({ now, ...version });
     } else {
-      secrets = decodeSecrets(await readText(host.files, flags.withSecrets));
+      secrets = decodeSecrets(await readText(flags.withSecrets));
     }
     const input = {
       clusterName,
@@ -118,7 +117,7 @@ setup, usually involving a load balancer, use the IP and port of the load balanc
     const { configPatch, configPatchControlPlane, configPatchJoin, configPatchWorker } = flags;
     const [all, controlPlane, joinPatch, worker] = await Promise.all(
       [configPatch, configPatchControlPlane, configPatchJoin, configPatchWorker]
-        .map((patches) => readPatches(host.files, patches)),
+        .map((patches) => readPatches(patches)),
     );
     const controlPlanePatch = [...all!, ...controlPlane!];
     const workerPatch = [...all!, ...joinPatch!, ...worker!];
@@ -147,14 +146,13 @@ setup, usually involving a load balancer, use the IP and port of the load balanc
 
 /** Returns where each output type goes. */
 async function outputPaths(
-  files: HostFiles,
   flags: { output: string; outputDir: string; outputTypes: readonly string[] },
 ): Promise<Map<string, string>> {
   const { output, outputDir } = flags;
   if (output && outputDir) throw new UsageError("--output and --output-dir exclude each other");
   const types = flags.outputTypes.length > 0 ? flags.outputTypes : OUTPUT_TYPES;
   const path = output || outputDir || ".";
-  const found = await statIfPresent(files, path);
+  const found = await statIfPresent(path);
   if (output && types.length === 1 && !found?.isDirectory && !output.endsWith("/")) {
     return new Map([[types[0]!, output]]);
   }
@@ -218,11 +216,10 @@ export const genSecretsCommand = command({
     force: flag.boolean("overwrite an existing file", { short: "f" }),
   },
   async run({ outputFile, talosVersion, fromControlplaneConfig, force }, session: Session) {
-    const { files } = session.host;
-    if (!force && !isStdout(outputFile)) await refuseToOverwrite(files, [outputFile]);
+    if (!force && !isStdout(outputFile)) await refuseToOverwrite([outputFile]);
     const secrets = fromControlplaneConfig === ""
       ? await createSecrets({ now: new Date(), ...(talosVersion === "" ? {} : { talosVersion }) })
-      : secretsIn(await readText(files, fromControlplaneConfig), fromControlplaneConfig);
+      : secretsIn(await readText(fromControlplaneConfig), fromControlplaneConfig);
     await writeOutput(session, outputFile, encodeSecrets(secrets));
     if (!isStdout(outputFile)) session.out.line(`created ${outputFile}`);
   },

@@ -1,6 +1,7 @@
 import { join, normalize, sep } from "node:path";
 import { unpackTar } from "modern-tar";
 import { flag } from "$lib/cli/mod.ts";
+import { statIfPresent } from "$lib/files/mod.ts";
 import {
   checkedKubeconfig,
   mergeKubeconfig,
@@ -10,12 +11,12 @@ import {
 } from "$lib/kube/kubeconfig.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { lockFile, replaceFile } from "$lib/talosconfig/mod.ts";
-import { fileReason, readText, statIfPresent } from "../files.ts";
+import { fileReason, readText } from "../files.ts";
 import { command, type Session } from "../session.ts";
 import { localKubernetes } from "../cluster/state.ts";
 import type { Client } from "../client/client.ts";
 import { NodesError } from "../client/errors.ts";
-import type { Host, HostFiles } from "../host.ts";
+import type { Host } from "../host.ts";
 
 export const kubeconfigCommand = command({
   description: `Download the admin kubeconfig from the node.
@@ -39,17 +40,16 @@ If '-' is given for [local-path], the kubeconfig is written to stdout.`,
     ];
     const kubeconfig = local === "" ? fetched : withServer(fetched, local);
     if (path === "-") return session.out.write(kubeconfig);
-    const { files } = session.host;
     const target = await targetPath(session, merge, path);
     if (!merge) {
-      if (!force && await statIfPresent(files, target)) {
+      if (!force && await statIfPresent(target)) {
         throw new Error(
           `kubeconfig file already exists, use --force to overwrite: "${target}"`,
         );
       }
-      return await changeKubeconfig(files, target, () => kubeconfig);
+      return await changeKubeconfig(target, () => kubeconfig);
     }
-    const { renames } = await mergeIntoFile(files, target, kubeconfig, {
+    const { renames } = await mergeIntoFile(target, kubeconfig, {
       contextName: forceContextName,
       onConflict: decider(session, force),
     });
@@ -71,7 +71,7 @@ export async function targetPath(
   path?: string,
 ): Promise<string> {
   const target = normalize(path ?? (merge ? defaultKubeconfigPath(host) : "."));
-  const found = await statIfPresent(host.files, target);
+  const found = await statIfPresent(target);
   const isDirectory = found ? found.isDirectory : target.endsWith(sep);
   return isDirectory ? join(target, "kubeconfig") : target;
 }
@@ -139,7 +139,6 @@ export function defaultKubeconfigPath({ env, home }: Pick<Host, "env" | "home">)
 
 /** Merges `kubeconfig` into a file. Returns renamed entries and the name of the new context. */
 export async function mergeIntoFile(
-  files: HostFiles,
   path: string,
   kubeconfig: string,
   options: { contextName?: string; onConflict(subject: string): Promise<NameConflictAction> },
@@ -147,7 +146,7 @@ export async function mergeIntoFile(
   const { contextName = "", onConflict } = options;
   let merged: { renames: Rename[]; context: string } = { renames: [], context: "" };
   try {
-    await changeKubeconfig(files, path, async (base) => {
+    await changeKubeconfig(path, async (base) => {
       const { text, ...result } = await mergeKubeconfig(base, kubeconfig, {
         contextName,
         onConflict: (component, name) => onConflict(`${component} "${name}"`),
@@ -168,17 +167,16 @@ export async function mergeIntoFile(
  * `change` is called again with the new text.
  */
 export async function changeKubeconfig(
-  files: HostFiles,
   path: string,
   change: (text: string) => string | Promise<string>,
 ): Promise<void> {
   for (;;) {
-    const before = await statIfPresent(files, path) ? await readText(files, path) : "";
+    const before = await statIfPresent(path) ? await readText(path) : "";
     const after = await change(before);
     if (after === before) return;
     try {
-      using _file = await lockFile(files, path);
-      if (await files.readTextFile(path) === before) return await replaceFile(files, path, after);
+      using _file = await lockFile(Deno, path);
+      if (await Deno.readTextFile(path) === before) return await replaceFile(Deno, path, after);
     } catch (cause) {
       throw new Error(`Cannot write "${path}": ${fileReason(cause)}`, { cause });
     }

@@ -23,7 +23,7 @@ Deno.test("targetPath() returns a file in a directory, also in one that does not
   assert.equal(await target(folder), `${folder}/kubeconfig`);
   assert.equal(await target(`${folder}/new/`), `${folder}/new/kubeconfig`);
   assert.equal(await target(`${folder}/new`), `${folder}/new`);
-  await mergeIntoFile(Deno, await target(`${folder}/new/`), KUBECONFIG, rename);
+  await mergeIntoFile(await target(`${folder}/new/`), KUBECONFIG, rename);
   assert.ok((await Deno.stat(`${folder}/new/kubeconfig`)).isFile);
   await Deno.remove(folder, { recursive: true });
 });
@@ -33,14 +33,14 @@ Deno.test("mergeIntoFile() keeps a symbolic link, restricts the mode and names a
   const real = `${folder}/real`;
   await Deno.writeTextFile(real, "# mine\nkind: Config\n", { mode: 0o644 });
   await Deno.symlink(real, `${folder}/link`);
-  const { context } = await mergeIntoFile(Deno, `${folder}/link`, KUBECONFIG, rename);
+  const { context } = await mergeIntoFile(`${folder}/link`, KUBECONFIG, rename);
   assert.equal(context, "admin@test");
   assert.ok((await Deno.lstat(`${folder}/link`)).isSymlink);
   assert.equal((await Deno.stat(real)).mode! & 0o777, 0o600);
   assert.match(await Deno.readTextFile(real), /^# mine\n/);
   await Deno.writeTextFile(real, "- no kubeconfig\n");
   const refusal = /Cannot read kubeconfig: it is not a mapping \(in ".*link"\)/;
-  await assert.rejects(mergeIntoFile(Deno, `${folder}/link`, KUBECONFIG, rename), refusal);
+  await assert.rejects(mergeIntoFile(`${folder}/link`, KUBECONFIG, rename), refusal);
   await Deno.remove(folder, { recursive: true });
 });
 
@@ -50,7 +50,7 @@ Deno.test("mergeIntoFile() keeps the contexts of all concurrent calls", async ()
   const names = ["a", "b", "c", "d", "e"];
   await Promise.all(names.map(async (name) => {
     const kubeconfig = KUBECONFIG.replaceAll("test", name);
-    const { context } = await mergeIntoFile(Deno, path, kubeconfig, rename);
+    const { context } = await mergeIntoFile(path, kubeconfig, rename);
     assert.equal(context, `admin@${name}`);
   }));
   const text = await Deno.readTextFile(path);

@@ -12,8 +12,7 @@ const patchCommand = command({
     output: flag.string("the file to write instead of stdout", { short: "o" }),
   },
   async run({ patch, output }, session: Session, [file = ""]) {
-    const { files } = session.host;
-    const text = await patchedConfig(files, await readText(files, file), patch);
+    const text = await patchedConfig(await readText(file), patch);
     await writeOutput(session, output || "-", text);
   },
 });

@@ -31,7 +31,7 @@ gets the content of connections; os:operator gets their headers.`,
       if (duration > 0) stack.adopt(setTimeout(() => over.abort(), duration), clearTimeout);
       if (output === "-") return (bytes: Uint8Array) => session.out.write(bytes);
       const options = { write: true, create: true, truncate: true, mode: SECRET };
-      const file = stack.use(await session.host.files.open(output, options));
+      const file = stack.use(await Deno.open(output, options));
       return (bytes: Uint8Array) => writeAll(file, bytes);
     };
     try {

@@ -6,6 +6,7 @@ import {
   type KeyName,
   type SecretsBundle,
 } from "$lib/config/mod.ts";
+import { statIfPresent } from "$lib/files/mod.ts";
 import { membersOf } from "$lib/health/mod.ts";
 import { CA_STATUS_IDS, CaStatus, type CaStatusSpec } from "$lib/resources/mod.ts";
 import { splitCertificates } from "$lib/pki/mod.ts";
@@ -21,7 +22,7 @@ import { configOf, rotateCa, secretsIn } from "../ca_rotation.ts";
 import type { Client } from "../client/client.ts";
 import { NodesError } from "../client/errors.ts";
 import { getSpec } from "../client/resources.ts";
-import { readText, SECRET, statIfPresent, writeWhole } from "../files.ts";
+import { readText, SECRET, writeWhole } from "../files.ts";
 import { KubeAccess } from "./health.ts";
 import { provenMembers } from "../nodes/control_planes.ts";
 import { awaitVerdict, readChanges } from "../config_verdict.ts";
@@ -72,13 +73,13 @@ A rotation that was interrupted continues when the command is started again with
   },
   async run(flags, session: Session) {
     const { dryRun, waitTimeout: timeoutMs, withSecrets: path } = flags;
-    const { host: { files }, out, signal } = session;
+    const { out, signal } = session;
     const names = SECRET_NAMES.filter((name) => SECRETS[name].flags.every((one) => flags[one]));
     const config = await session.talosconfig();
     const target = resolveTarget(config, session.target, await session.talosconfigPath());
     // The user may select another context while the command runs.
     const context = session.target.context || config.current;
-    const file = await statIfPresent(files, path) ? await readText(files, path) : undefined;
+    const file = await statIfPresent(path) ? await readText(path) : undefined;
     const known = file === undefined ? undefined : decodeSecrets(file);
     using login = new Login(session, target);
     if (known) await login.add(known);
@@ -127,8 +128,8 @@ A rotation that was interrupted continues when the command is started again with
     }
     if (next !== file && !dryRun) {
       // Keeps a symbolic link, for example to an encrypted disk.
-      const target = file === undefined ? path : await files.realPath(path);
-      await writeWhole(files, target, next, SECRET);
+      const target = file === undefined ? path : await Deno.realPath(path);
+      await writeWhole(target, next, SECRET);
       out.line(`${file === undefined ? "created" : "updated"} ${path}`);
     }
     if (secrets.ca.crt !== known?.ca.crt) await login.add(secrets);
@@ -322,11 +323,11 @@ async function saveContext(
   { ca }: SecretsBundle,
   former: readonly string[],
 ): Promise<void> {
-  const { host: { files }, out } = session;
+  const { out } = session;
   const path = await session.talosconfigPath();
   const admin = await createAdminIdentity({ ca, now: new Date() });
   const trusted = [ca.crt, ...former].join("\n");
-  await changeTalosconfig(files, path, (config) => {
+  await changeTalosconfig(Deno, path, (config) => {
     const context = contextOf({ ca: trusted, ...admin }, config.select(name));
     const next = addContext(config, name, context);
     return config.find(config.current) ? useContext(next, config.current) : next;

@@ -25,7 +25,7 @@ Without --nodes, it has all nodes of the cluster.`,
     },
     async run({ output, force, numWorkers, verbose }, session: Session) {
       if (numWorkers < 1) throw new UsageError(`--num-workers is ${numWorkers}; set at least 1`);
-      if (!force) await refuseToOverwrite(session.host.files, [output]);
+      if (!force) await refuseToOverwrite([output]);
       const client = await session.client();
       const secrets = new Secrets();
       const nodes = await chosenNodes(session, client);
@@ -56,7 +56,7 @@ Without --nodes, it has all nodes of the cluster.`,
         for (const [name, text] of report.files) files.set(`${fileName(node)}/${name}`, text);
       }
       files.set("summary.txt", `${summary.join("\n")}\n`);
-      await writeWhole(session.host.files, output, await archive(files, secrets), SECRET);
+      await writeWhole(output, await archive(files, secrets), SECRET);
       session.out.line(
         `Wrote "${output}" with ${nodes.length - faults.size} of ${nodes.length} nodes`,
       );

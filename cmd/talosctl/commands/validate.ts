@@ -30,7 +30,7 @@ export const validateCommand = command({
       throw new UsageError("no filename supplied for configuration: set --config flag");
     }
     const known = MODES.find((name) => name === mode) ?? "metal";
-    const parsed = parseConfig(configOfResource(await readText(session.host.files, config)));
+    const parsed = parseConfig(configOfResource(await readText(config)));
     // A container has the modules of its host.
     const modules = known === "container" ? {} : { modules: IMAGE_MODULES };
     const { errors, warnings } = validateConfig(parsed, { mode: known, strict, ...modules });

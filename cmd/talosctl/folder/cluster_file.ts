@@ -4,11 +4,11 @@ import { dirname, isAbsolute, join } from "node:path";
 import { parseDocument } from "yaml";
 import { didYouMean, UsageError } from "$lib/cli/mod.ts";
 import { checkEndpoint, isMapping } from "$lib/config/mod.ts";
+import { statIfPresent } from "$lib/files/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { imagePrefix, parseRelease, VERSION } from "$lib/version/mod.ts";
 import { yamlValue } from "$lib/yaml_faults/mod.ts";
 import { versionFault } from "../commands/images.ts";
-import { statIfPresent } from "../files.ts";
 import type { Host } from "../host.ts";
 import { type PlainFile, readPlain, redactor } from "./sops.ts";
 
@@ -53,9 +53,9 @@ const PROVIDERS = ["secretsProvider", "nodesProvider", "patchesProvider"];
 /** Reads the file that `--folder` selects. It needs no secrets. */
 export async function readClusterFile(host: Host, folder: string): Promise<ClusterFile> {
   const given = folder || host.env.TOPFCONFIG || ".";
-  const isFolder = (await statIfPresent(host.files, given))?.isDirectory;
+  const isFolder = (await statIfPresent(given))?.isDirectory;
   const path = isFolder ? join(given, CLUSTER_FILE) : given;
-  if (await statIfPresent(host.files, path)) return parseClusterFile(await readPlain(host, path));
+  if (await statIfPresent(path)) return parseClusterFile(await readPlain(host, path));
   throw new Error(
     `Cannot find "${path}": name the folder of the cluster with --folder, or create one with ` +
       '"talosctl gen cluster"',

@@ -2,7 +2,8 @@
 import { join } from "node:path";
 import { stringify } from "yaml";
 import { encodeSecrets, type SecretsBundle } from "$lib/config/mod.ts";
-import { SECRET, statIfPresent, writeWhole } from "../files.ts";
+import { statIfPresent } from "$lib/files/mod.ts";
+import { SECRET, writeWhole } from "../files.ts";
 import type { Host } from "../host.ts";
 import { CLUSTER_FILE, parseClusterFile } from "./cluster_file.ts";
 import { sops } from "./sops.ts";
@@ -39,7 +40,7 @@ export async function createFolder(
   const text = stringify({ secretsPath, ...cluster });
   parseClusterFile({ path: CLUSTER_FILE, text, hidden: [] });
   const plain = encodeSecrets(secrets);
-  const ignored = await host.files.readTextFile(join(directory, ".gitignore")).catch(() => "");
+  const ignored = await Deno.readTextFile(join(directory, ".gitignore")).catch(() => "");
   const files = Object.entries({
     ".gitignore": ignored.includes(IGNORED) ? ignored : `${ignored && `${ignored}\n`}${IGNORED}`,
     [CLUSTER_FILE]: text,
@@ -49,9 +50,9 @@ export async function createFolder(
     ...patches,
   }).map(([name, text]) => [join(directory, name), text] as const);
   for (const [path] of files.slice(1)) {
-    if (!await statIfPresent(host.files, path)) continue;
+    if (!await statIfPresent(path)) continue;
     throw new Error(`Cannot write "${path}": it exists; choose another --folder`);
   }
-  for (const [path, text] of files) await writeWhole(host.files, path, text, SECRET);
+  for (const [path, text] of files) await writeWhole(path, text, SECRET);
   return files.map(([path]) => path);
 }

@@ -5,10 +5,10 @@
  */
 import { basename, join } from "node:path";
 import { createClientIdentity, decodeSecrets, type SecretsBundle } from "$lib/config/mod.ts";
+import { statIfPresent } from "$lib/files/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { findState } from "../cluster/state.ts";
-import { statIfPresent } from "../files.ts";
-import type { Host, HostFiles } from "../host.ts";
+import type { Host } from "../host.ts";
 import type { Target } from "../target.ts";
 import { type ClusterFile, type FolderNode, readClusterFile } from "./cluster_file.ts";
 import { type Rendered, renderNode, type RenderOptions } from "./render.ts";
@@ -65,7 +65,7 @@ export async function openFolder(
 ): Promise<Folder> {
   const file = await readClusterFile(host, given);
   const { nodes, secretsPath, data: { localCluster } } = file;
-  if (!await statIfPresent(host.files, secretsPath)) {
+  if (!await statIfPresent(secretsPath)) {
     throw new Error(
       `Cannot find "${secretsPath}": restore it, or set secretsPath in ${file.path}; only for a ` +
         'new cluster, create it with "talosctl gen secrets"',
@@ -83,7 +83,7 @@ export async function openFolder(
     secrets: new TemplateSecrets(hidden),
   };
   const redact = growingRedactor(templates.secrets.hidden, keys);
-  const local = localCluster ? await findState(host.files, String(localCluster)) : undefined;
+  const local = localCluster ? await findState(String(localCluster)) : undefined;
   const folder: Folder = {
     ...file,
     hidden,
@@ -144,25 +144,24 @@ const MISSPELLED = /^(nodes|workers|control-planes|control_?planes?)$/;
 
 /** Returns the patches by their folder, and warns about patches that no node gets. */
 async function readPatches(host: Host, { nodes, patchesDir }: ClusterFile, warnings: string[]) {
-  const { files } = host;
   // A missing directory is an error. Otherwise a typing mistake would remove all settings from all
   // nodes.
-  if (!await statIfPresent(files, patchesDir)) {
+  if (!await statIfPresent(patchesDir)) {
     throw new Error(`Cannot find patchesDir "${patchesDir}"`);
   }
   const patches = new Map(nodes.flatMap(patchFolders).map((name) => [name, [] as PlainFile[]]));
   const read = async (path: string, into: PlainFile[]) => {
-    if ((await files.stat(path)).isDirectory) {
-      for (const name of await namesIn(files, path)) await read(join(path, name), into);
+    if ((await Deno.stat(path)).isDirectory) {
+      for (const name of await namesIn(path)) await read(join(path, name), into);
     } else if (/\.ya?ml$/.test(path)) into.push(await readPlain(host, path));
     else if (/\.ya?ml\.tpl$/.test(path)) {
-      into.push({ path, text: await files.readTextFile(path), hidden: [] });
+      into.push({ path, text: await Deno.readTextFile(path), hidden: [] });
     } else if (!path.endsWith(".md")) {
       warnings.push(`${path} is not used: it is no .yaml or .yaml.tpl`);
     }
   };
-  const ofNodes = (await namesIn(files, join(patchesDir, "node"))).map((name) => `node/${name}`);
-  for (const name of [...await namesIn(files, patchesDir), ...ofNodes]) {
+  const ofNodes = (await namesIn(join(patchesDir, "node"))).map((name) => `node/${name}`);
+  for (const name of [...await namesIn(patchesDir), ...ofNodes]) {
     const path = join(patchesDir, name);
     const into = patches.get(name);
     if (into) await read(path, into);
@@ -184,9 +183,7 @@ function plainMirrorWarning({ path, text }: PlainFile): string[] {
   ];
 }
 
-async function namesIn(files: HostFiles, path: string): Promise<string[]> {
-  const entries = await statIfPresent(files, path)
-    ? await Array.fromAsync(files.readDir(path))
-    : [];
+async function namesIn(path: string): Promise<string[]> {
+  const entries = await statIfPresent(path) ? await Array.fromAsync(Deno.readDir(path)) : [];
   return entries.map(({ name }) => name).filter((name) => !name.startsWith(".")).sort();
 }

@@ -74,7 +74,7 @@ const NEVER_HIDDEN = /^\d+\.(apiVersion|kind|\w+Version|nodes\.\d+\.(host|role))
 
 /** Reads a YAML file, and decrypts it if it has the key `sops`. */
 export async function readPlain(host: Host, path: string): Promise<PlainFile> {
-  const stored = await readText(host.files, path);
+  const stored = await readText(path);
   if (!/sops|ref\+|ENC\[/.test(stored)) return { path, text: stored, hidden: [] };
   const before = valuesIn(stored, path);
   const isEncrypted = before.keys().some((key) => /^\d+\.sops\./.test(key));

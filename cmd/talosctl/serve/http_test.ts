@@ -34,7 +34,7 @@ Deno.test("serveHttp() closes the connection when a body ends early", async () =
 
 Deno.test("serveHttp() drops clients that never begin their TLS handshake", async () => {
   await using home = await tempDir();
-  const { ca, tls } = await serveIdentity({ files: Deno, home: home.path }, undefined, hostname);
+  const { ca, tls } = await serveIdentity({ home: home.path }, undefined, hostname);
   const port = freePort();
   using all = new DisposableStack();
   all.use(await serveHttp(hostname, port, async () => new Response("here"), tls));

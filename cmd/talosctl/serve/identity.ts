@@ -3,6 +3,7 @@
  * address as a mirror long after it has ended, when another computer may have that address.
  */
 import { dirname, join } from "node:path";
+import { statIfPresent } from "$lib/files/mod.ts";
 import {
   createCa,
   hoursMs,
@@ -12,9 +13,9 @@ import {
   sans,
   tlsKey,
 } from "$lib/pki/mod.ts";
-import { readText, SECRET, statIfPresent, writeWhole } from "../files.ts";
+import { readText, SECRET, writeWhole } from "../files.ts";
 import type { ClusterFile } from "../folder/mod.ts";
-import type { Host, HostFiles } from "../host.ts";
+import type { Host } from "../host.ts";
 import { giveToOwner } from "./setup.ts";
 
 const KEY_FILE = "serve.key";
@@ -41,14 +42,14 @@ export interface ServeIdentity {
  * there is no folder, and is created if it is missing.
  */
 export async function serveIdentity(
-  { files, home }: Pick<Host, "files" | "home">,
+  { home }: Pick<Host, "home">,
   cluster: ClusterFile | undefined,
   address: string,
 ): Promise<ServeIdentity> {
   const path = join(cluster ? dirname(cluster.path) : join(home, ".talos"), KEY_FILE);
-  const isNew = !await statIfPresent(files, path);
-  if (isNew) await createKeyFile(files, path, cluster);
-  const ca = parseKeyFile(await readText(files, path), path);
+  const isNew = !await statIfPresent(path);
+  if (isNew) await createKeyFile(path, cluster);
+  const ca = parseKeyFile(await readText(path), path);
   const { crt, key } = await issueLeaf({
     ...VALIDITY,
     ca,
@@ -59,27 +60,27 @@ export async function serveIdentity(
   return { ca: ca.crt, tls: { cert: crt, key: tlsKey(key) }, created: isNew ? path : undefined };
 }
 
-async function createKeyFile(files: HostFiles, path: string, cluster: ClusterFile | undefined) {
-  if (cluster) await keepOutOfGit(files, cluster);
+async function createKeyFile(path: string, cluster: ClusterFile | undefined) {
+  if (cluster) await keepOutOfGit(cluster);
   const subject = { commonName: "talosctl serve" };
   const { crt, key } = await createCa({ ...VALIDITY, kind: "ecdsa-p256", subject });
-  await writeWhole(files, path, key + crt, SECRET);
-  if (cluster) await giveToOwner(files, cluster, [path]);
+  await writeWhole(path, key + crt, SECRET);
+  if (cluster) await giveToOwner(cluster, [path]);
 }
 
 /**
  * Adds the key to .gitignore. The folders of `gen cluster` already ignore `*.key`, but those of
  * topf may not.
  */
-async function keepOutOfGit(files: HostFiles, cluster: ClusterFile): Promise<void> {
+async function keepOutOfGit(cluster: ClusterFile): Promise<void> {
   const path = join(dirname(cluster.path), ".gitignore");
-  const isPresent = await statIfPresent(files, path);
+  const isPresent = await statIfPresent(path);
   // Do not follow a symbolic link: under sudo, that could copy a file that only root may read.
-  if (isPresent && (await files.lstat(path)).isSymlink) return;
-  const text = isPresent ? await readText(files, path) : "";
+  if (isPresent && (await Deno.lstat(path)).isSymlink) return;
+  const text = isPresent ? await readText(path) : "";
   if (/^(\*|serve)\.key\r?$/m.test(text)) return;
-  await writeWhole(files, path, `${text.replace(/(?<=[^\n])$/, "\n")}${KEY_FILE}\n`, 0o644);
-  await giveToOwner(files, cluster, [path]);
+  await writeWhole(path, `${text.replace(/(?<=[^\n])$/, "\n")}${KEY_FILE}\n`, 0o644);
+  await giveToOwner(cluster, [path]);
 }
 
 function parseKeyFile(text: string, path: string): PemPair {

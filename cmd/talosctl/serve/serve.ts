@@ -2,10 +2,10 @@
 import { UsageError, type Values } from "$lib/cli/mod.ts";
 import { pollUntil, unlessAborted } from "$lib/clock/mod.ts";
 import { imageList, IMAGES } from "$lib/config/mod.ts";
+import { statIfPresent } from "$lib/files/mod.ts";
 import { IPXE_FILES, openRelease, releaseRegistry, trustedKey } from "$lib/release/mod.ts";
 import { logChanges, messageOf, printable } from "$lib/text/mod.ts";
 import type { SERVE_FLAGS } from "../commands/serve.ts";
-import { statIfPresent } from "../files.ts";
 import { CLUSTER_FILE, type ClusterFile, readClusterFile } from "../folder/cluster_file.ts";
 import type { Session } from "../session.ts";
 import { askNode } from "./ask.ts";
@@ -34,10 +34,9 @@ export async function serve(
     throw new UsageError(`--port and --boot-port are both ${port}: change one of them`);
   }
   const hasFolder = flags.folder || host.env.TOPFCONFIG ||
-    await statIfPresent(host.files, CLUSTER_FILE);
+    await statIfPresent(CLUSTER_FILE);
   const cluster = hasFolder ? await readClusterFile(host, flags.folder) : undefined;
-  const edited = async () =>
-    cluster && (await statIfPresent(host.files, cluster.path))?.mtime?.getTime();
+  const edited = async () => cluster && (await statIfPresent(cluster.path))?.mtime?.getTime();
   let readMs = await edited();
   let row: ((...cells: string[]) => void) | undefined;
   const machines = new Machines(namedMachines(flags.mac, cluster?.nodes), flags.any, (...cells) => {
@@ -81,7 +80,7 @@ export async function serve(
   if (hosts.length > 0) {
     const patch = mirrorPatch(hosts, `${address}:${port}`, identity.ca);
     if (cluster && flags.writePatch) {
-      const path = await savePatch(host.files, cluster, patch);
+      const path = await savePatch(cluster, patch);
       if (path) {
         out.note(`wrote ${path}: "talosctl sync" gives the nodes this registry as a mirror`);
       }

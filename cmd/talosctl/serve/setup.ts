@@ -6,7 +6,6 @@ import { isInNetwork, parseCidr } from "$lib/codec/mod.ts";
 import { base64 } from "$lib/text/mod.ts";
 import { writeWhole } from "../files.ts";
 import type { ClusterFile, FolderNode } from "../folder/mod.ts";
-import type { HostFiles } from "../host.ts";
 import type { Named } from "./machines.ts";
 
 /**
@@ -71,17 +70,13 @@ export function mirrorPatch(hosts: readonly string[], server: string, ca: string
  * Saves the mirror patch, and returns its path if it has changed. The name of the file sorts first,
  * so that the user's patches can override it.
  */
-export async function savePatch(
-  files: HostFiles,
-  cluster: ClusterFile,
-  patch: string,
-): Promise<string | undefined> {
+export async function savePatch(cluster: ClusterFile, patch: string): Promise<string | undefined> {
   const path = join(cluster.patchesDir, "all", "00-serve.yaml");
   const text =
     `# "talosctl serve" overwrites this file, unless it has --write-patch=false.\n${patch}`;
-  if (await files.readTextFile(path).catch(() => "") === text) return undefined;
-  await writeWhole(files, path, text, 0o644);
-  await giveToOwner(files, cluster, [dirname(path), path]);
+  if (await Deno.readTextFile(path).catch(() => "") === text) return undefined;
+  await writeWhole(path, text, 0o644);
+  await giveToOwner(cluster, [dirname(path), path]);
   return path;
 }
 
@@ -89,13 +84,9 @@ export async function savePatch(
  * Gives files to the owner of topf.yaml, because under sudo they would belong to root. Errors are
  * ignored, because some file systems have no owners.
  */
-export async function giveToOwner(
-  files: HostFiles,
-  cluster: ClusterFile,
-  paths: readonly string[],
-): Promise<void> {
-  const { uid, gid } = await files.stat(cluster.path);
+export async function giveToOwner(cluster: ClusterFile, paths: readonly string[]): Promise<void> {
+  const { uid, gid } = await Deno.stat(cluster.path);
   for (const path of paths) {
-    if (!(await files.lstat(path)).isSymlink) await files.chown(path, uid, gid).catch(() => {});
+    if (!(await Deno.lstat(path)).isSymlink) await Deno.chown(path, uid, gid).catch(() => {});
   }
 }

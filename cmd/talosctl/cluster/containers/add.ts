@@ -18,7 +18,7 @@ export async function addContainer(
   isWorker: boolean,
   options: Pick<CreateOptions, "say" | "signal">,
 ): Promise<string> {
-  const { directory, host, state: { containers, endpoint, folder, name, nodes } } = record;
+  const { directory, state: { containers, endpoint, folder, name, nodes } } = record;
   const refusal = (why: string) => new Error(`Cannot add a node to cluster "${name}": ${why}`);
   if (!containers) throw refusal("only clusters of --provisioner container can grow");
   if (!endpoint) throw refusal("only its one node can reach its endpoint; create it with --blank");
@@ -26,7 +26,7 @@ export async function addContainer(
   if (!await new Containers(directory, record.state).process()) {
     throw refusal(`it is not running; run "${record.command("start")}"`);
   }
-  using addresses = await LoopbackAddresses.for(host.files, directory);
+  using addresses = await LoopbackAddresses.for(directory);
   const count = nodes.filter(({ type }) => (type === "join") === isWorker).length;
   const node: NodeState = {
     ...nodes[0]!,
@@ -43,11 +43,11 @@ export async function addContainer(
   const waits = `${node.name} (${node.ip}) is blank`;
   if (!folder) return `${waits}; run: talosctl apply-config --insecure -n ${node.address} -f FILE`;
   const path = join(folder, CLUSTER_FILE);
-  const file = parseDocument(await host.files.readTextFile(path).catch(() => ""));
+  const file = parseDocument(await Deno.readTextFile(path).catch(() => ""));
   if (file.errors.length > 0 || file.has("sops") || !file.has("nodes")) {
     return `${waits}; add it to the nodes in ${CLUSTER_FILE}: ${JSON.stringify(folderEntry(node))}`;
   }
   file.addIn(["nodes"], folderEntry(node));
-  await writeWhole(host.files, path, file.toString({ lineWidth: 0 }), SECRET);
+  await writeWhole(path, file.toString({ lineWidth: 0 }), SECRET);
   return `${waits}, and listed in ${path}; run: ${syncCommand(folder, [node])}`;
 }

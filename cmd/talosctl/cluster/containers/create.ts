@@ -19,10 +19,10 @@ export async function createContainers(host: Host, given: CreateOptions): Promis
   const options = { ...given, isNative: true, network: { ...given.network, withoutDhcp: true } };
   const { boot, directory, name, until } = options;
   if (boot.source.kind !== "kernel") throw new TypeError("Cannot start containers from a medium");
-  await refuseExisting(host, options);
+  await refuseExisting(options);
   requireHost(`create cluster "${name}"`, needsKubernetes(until), directory);
   // An interrupted command may have left files, but no state.
-  const remove = () => destroyCluster(host.files, directory, () => {});
+  const remove = () => destroyCluster(directory, () => {});
   await remove();
   const source = dirname(boot.source.initrd);
   const { record, context, credentials } = await prepare(host, options, source).catch(
@@ -42,16 +42,16 @@ export async function createContainers(host: Host, given: CreateOptions): Promis
 /** Creates the files and the network of a cluster. */
 async function prepare(host: Host, options: CreateOptions, source: string) {
   const { directory, network } = options;
-  await host.files.mkdir(directory, { recursive: true, mode: 0o700 });
+  await Deno.mkdir(directory, { recursive: true, mode: 0o700 });
   await unpackImage(source, directory);
-  using addresses = await LoopbackAddresses.for(host.files, directory);
+  using addresses = await LoopbackAddresses.for(directory);
   const record = await begin(host, options, addresses);
   const { nodes, containers } = record.state;
   const where = endpoints(nodes, network, containers?.balancerPort);
   const { credentials } = await configure(host, options, nodes, where.inside, []);
   for (const node of nodes) await createVolumes(directory, node, Boolean(options.folder));
   await new Containers(directory, record.state).startNetwork(host);
-  const context = await writeContext(host, options, credentials, nodes);
+  const context = await writeContext(options, credentials, nodes);
   await record.add({
     talosconfig: { path: resolve(options.talosconfig), context },
     ...where.inside !== where.outside ? { endpoint: where.outside } : {},
@@ -71,7 +71,7 @@ async function begin(
   const sizes = { ...options, cpus: 0, memoryMib: 0, diskMib: 0 };
   const nodes = planNodes(sizes, network, () => addresses.reserve());
   for (const node of nodes) {
-    await host.files.mkdir(join(directory, node.name), { recursive: true, mode: 0o700 });
+    await Deno.mkdir(join(directory, node.name), { recursive: true, mode: 0o700 });
   }
   const hasKubernetes = needsKubernetes(until);
   return await StateRecord.begin(host, directory, {

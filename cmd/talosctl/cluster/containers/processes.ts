@@ -1,9 +1,10 @@
 /** Starts and stops the network and the nodes of a cluster of containers. */
 import { join, resolve } from "node:path";
 import { systemClock } from "$lib/clock/mod.ts";
+import { removeTree } from "$lib/files/mod.ts";
 import { parseManifest } from "$lib/image/mod.ts";
 import { isRunning } from "$lib/process/mod.ts";
-import { removeIfPresent, SECRET, writeWhole } from "../../files.ts";
+import { SECRET, writeWhole } from "../../files.ts";
 import type { Host } from "../../host.ts";
 import { firstLine } from "../launch.ts";
 import { configFile } from "../machines.ts";
@@ -82,7 +83,7 @@ export class Containers {
       nameserver: /^nameserver\s+(\S+)/m.exec(resolvers)?.[1] ?? "127.0.0.1",
       group: await createGroup(directory),
     };
-    for (const name of Object.values(SOCKETS)) await removeIfPresent(Deno, join(directory, name));
+    for (const name of Object.values(SOCKETS)) await removeTree(join(directory, name));
     const child = new Deno.Command("sh", {
       args: ["-c", `unset TMPDIR; exec "$@" 2>${NETWORK_LOG}`, "sh", ...self, "container-launch"],
       cwd: directory,
@@ -123,7 +124,7 @@ export class Containers {
     const first = await Promise.all(nodes.map((node) => read(configFile(directory, node))));
     const former: string[] = JSON.parse(await read(join(directory, UPDATE_FILE))).named ?? [];
     const named = [...new Set([...former, ...namedServers([...first, ...configs])])];
-    await writeWhole(Deno, join(directory, UPDATE_FILE), JSON.stringify({ nodes, named }), SECRET);
+    await writeWhole(join(directory, UPDATE_FILE), JSON.stringify({ nodes, named }), SECRET);
     return named;
   }
 
@@ -135,7 +136,7 @@ export class Containers {
     const manifest = await Deno.readTextFile(join(this.directory, UNPACKED.image, "manifest.json"));
     const { layout } = parseManifest(manifest);
     const spec = JSON.stringify(nodeSpec(this.directory, node, this.#network, layout));
-    await writeWhole(Deno, join(bundle, "config.json"), spec, SECRET);
+    await writeWhole(join(bundle, "config.json"), spec, SECRET);
     await Deno.writeTextFile(join(bundle, NODE_FILES.console), "", { append: true, mode: 0o600 });
     const values = [bundle, node.name, linkOf(node), cardAddress(node), String(this.#network.mtu)];
     const [program = "", ...args] = await this.inside("sh", "-c", NODE_SCRIPT, "sh", ...values);
@@ -186,6 +187,6 @@ export class Containers {
 
   async #record(process: ProcessRef, node?: NodeState): Promise<void> {
     const path = join(this.directory, node?.name ?? "", PROCESS);
-    await writeWhole(Deno, path, JSON.stringify(process), SECRET);
+    await writeWhole(path, JSON.stringify(process), SECRET);
   }
 }

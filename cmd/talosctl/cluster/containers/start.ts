@@ -35,12 +35,12 @@ interface StartOptions
 /** Starts the nodes that do not run, and waits as `until` requires. Returns their release. */
 export async function startNodes(record: StateRecord, options: StartOptions): Promise<string> {
   const { credentials, limitMs, say, signal, until } = options;
-  const { directory, host, state: { nodes, endpoint = "", unfinished } } = record;
+  const { directory, state: { nodes, endpoint = "", unfinished } } = record;
   const containers = new Containers(directory, record.state);
   using progress = new StartProgress({ signal, limitMs, command: record.command });
   const started = new Map<NodeState, ProcessRef>();
   const consoleOf = ({ name }: NodeState) => () =>
-    host.files.readTextFile(join(directory, name, NODE_FILES.console));
+    Deno.readTextFile(join(directory, name, NODE_FILES.console));
   const start = async (some: readonly NodeState[]) => {
     for (const node of some.filter((node) => !started.has(node))) {
       if (!await containers.process(node)) say(`starting ${node.name} at ${node.address}`);
@@ -63,7 +63,7 @@ export async function startNodes(record: StateRecord, options: StartOptions): Pr
   if (until === "api") return tag;
   const first = nodes[0]!;
   const advance = (until: CreateOptions["until"], bootstraps: boolean) =>
-    bringUp(host, {
+    bringUp({
       ...options,
       progress,
       until,
@@ -87,7 +87,7 @@ export async function startNodes(record: StateRecord, options: StartOptions): Pr
 
 /** Starts nodes without a configuration, and waits until they accept one. */
 export async function startBlank(
-  { command, directory, host, state }: StateRecord,
+  { command, directory, state }: StateRecord,
   nodes: readonly NodeState[],
   { limitMs, say, signal }: Pick<CreateOptions, "say" | "signal"> & Partial<CreateOptions>,
 ): Promise<void> {
@@ -95,7 +95,7 @@ export async function startBlank(
   await Promise.all(nodes.map(async (node) => {
     say(`starting ${node.name} at ${node.address}`);
     const qemu = await new Containers(directory, state).start(node);
-    const console = () => host.files.readTextFile(join(directory, node.name, NODE_FILES.console));
+    const console = () => Deno.readTextFile(join(directory, node.name, NODE_FILES.console));
     await waitForMaintenance(node.address, {
       qemu,
       console,
@@ -130,7 +130,7 @@ export async function startContainers(
       `Cannot start cluster "${name}": it is incomplete; run "${record.command("destroy")}"`,
     );
   }
-  const config = await openTalosconfig(host.files, place.path);
+  const config = await openTalosconfig(Deno, place.path);
   await new Containers(directory, record.state).startNetwork(host);
   await startNodes(record, {
     ...options,
