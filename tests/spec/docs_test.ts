@@ -69,6 +69,12 @@ for (const page of [...WRITTEN_PAGES, ...GENERATED_PAGES]) {
   });
 }
 
+Deno.test("README.md links to each page under Documentation", async () => {
+  const [, list = ""] = (await readPage("README.md")).split("\n## Documentation\n");
+  const pages = [...WRITTEN_PAGES, ...GENERATED_PAGES];
+  assert.deepEqual(pages.filter((page) => !list.includes(`](${page})`)), ["README.md"]);
+});
+
 Deno.test("the files linked in docs/architecture.md define the functions and constants named there", async () => {
   const text = await readPage("docs/architecture.md");
   const named = [...text.matchAll(/`(\w+)(?:\(\))?` in \[[^\]]+\]\(\.\.\/([^)]+)\)/g)];
