@@ -25,11 +25,11 @@ import {
   type MemberIdentity,
   MemberRecord,
   peerUrl,
-  restoreContainer,
   SnapshotFile,
 } from "./data.ts";
 import { etcdArguments, joinCluster, type NewClusterPolicy, prepareMember } from "./member.ts";
 import { removeWhenSettled } from "./quorum.ts";
+import { restoreContainer } from "./restore.ts";
 import { checkMember } from "./service.ts";
 
 const testWithEtcd = testsWith("etcd");
