@@ -87,15 +87,13 @@ async function runInGroups(
   for (const path of paths) {
     if (await mayShare(suite, path)) shared.push(path);
   }
-  const separate = paths.filter((path) => !shared.includes(path));
-  const run = { ...settings, concurrent: true };
-  const processes = [
-    ...groupFiles(shared).map((group) => () => runShared(suite, group, run)),
-    ...separate.map((path) => () => runFiles(suite, [path], run)),
-  ];
+  const separate = paths.filter((path) => !shared.includes(path)).map((path) => [path]);
+  // Many separate files mostly wait. Between the groups, they leave no core idle.
+  const groups = [...groupFiles(shared), ...separate]
+    .toSorted((a, b) => paths.indexOf(a[0]!) - paths.indexOf(b[0]!));
   const results: SuiteResult[] = [];
-  await runQueue(processes, { jobs: suite.jobs ?? 1, other }, async (start) => {
-    results.push(await start());
+  await runQueue(groups, { jobs: suite.jobs ?? 1, other }, async (group) => {
+    results.push(await runShared(suite, group, { ...settings, concurrent: true }));
   });
   return joinResults(results);
 }
@@ -173,6 +171,30 @@ async function build({ size, suites, files }: Selection): Promise<BuiltImage> {
   return await buildComponents(say) ? image : "broken";
 }
 
+/** Runs the suites at the same time, because each waits much. Only one of them starts a node. */
+async function runTogether<T>(
+  suites: readonly Suite[],
+  run: (suite: Suite) => Promise<T>,
+  building: Promise<BuiltImage> | undefined,
+): Promise<T[]> {
+  const runs = suites.filter((suite) => !startsNodes(suite)).map((suite) => run(suite));
+  const nodeSuite = await building?.then(selectNode);
+  runs.push(...suites.filter(({ name }) => name === nodeSuite).map((suite) => run(suite)));
+  return await Promise.all(runs);
+}
+
+/** Runs the suites in turn, beside the clusters. These leave room for only one more process. */
+async function runInTurn<T>(
+  suites: readonly Suite[],
+  run: (suite: Suite, other?: Promise<unknown>) => Promise<T>,
+): Promise<T[]> {
+  const beside = suites.find(({ name }) => name === "cluster");
+  const running = beside && run(beside);
+  const runs: T[] = [];
+  for (const suite of suites) runs.push(await (suite === beside ? running! : run(suite, running)));
+  return runs;
+}
+
 /** Returns the name of the suite that starts the node of a quick run. */
 async function selectNode(): Promise<string> {
   // The result of the check for KVM is cached for each QEMU, so use the one that `up` uses.
@@ -237,19 +259,9 @@ async function main(args: readonly string[]): Promise<number> {
       `${result.failed} failed, ${result.skipped} skipped${note}`;
     return { suite, result, line };
   };
-  // The node of a quick run starts beside the other tests, as soon as there is an image.
-  const node = size === "quick" ? building?.then(selectNode) : undefined;
-  const nodeRuns = node?.then((name) => {
-    const chosen = suites.filter((suite) => suite.name === name);
-    return Promise.all(chosen.map((suite) => run(suite)));
-  });
-  const inTurn = size === "quick" ? suites.filter((suite) => !startsNodes(suite)) : suites;
-  // Clusters mostly wait, but leave room for only one more process.
-  const beside = inTurn.find(({ name }) => name === "cluster");
-  const running = beside && run(beside);
-  const runs = [];
-  for (const suite of inTurn) runs.push(await (suite === beside ? running! : run(suite, running)));
-  if (nodeRuns) runs.push(...await nodeRuns);
+  const runs = size === "quick"
+    ? await runTogether(suites, run, building)
+    : await runInTurn(suites, run);
   table.push(...runs.map(({ line }) => line));
   const results = runs.map(({ result }) => result);
   if (size === "ci") {
