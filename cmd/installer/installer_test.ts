@@ -1,5 +1,6 @@
 /** Runs the installer on a disk image and inspects the result with other tools. */
 import assert from "node:assert/strict";
+import { Buffer } from "node:buffer";
 import { join } from "node:path";
 import { findBoard } from "$lib/board/mod.ts";
 import { readDiskFailure } from "$lib/bootloader/boot_area.ts";
@@ -322,7 +323,8 @@ testUnless(
     });
     const bytes = await Deno.readFile(fixture.disk);
     assert.deepEqual(bytes.slice(0, data.length), data);
-    assert.ok(bytes.subarray(data.length).every((byte) => byte === 0));
+    const rest = bytes.subarray(data.length);
+    assert.ok(Buffer.alloc(rest.length).equals(rest));
   },
 );
 

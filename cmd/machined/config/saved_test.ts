@@ -87,16 +87,16 @@ Deno.test("SavedConfig keeps the old configuration if it cannot save a new one",
 
 for (
   const [what, fill] of [
-    ["bytes", async (directory) => {
-      using file = await Deno.create(join(directory, "filling"));
-      for (;;) await file.write(new Uint8Array(4096));
+    ["bytes", (directory) => {
+      using file = Deno.createSync(join(directory, "filling"));
+      for (;;) file.writeSync(new Uint8Array(4096));
     }],
-    ["inodes", async (directory) => {
+    ["inodes", (directory) => {
       // Fill the filesystem with directories until no inode and no block is free.
-      await Deno.mkdir(join(directory, "filling"));
-      for (let i = 0;; i++) await Deno.mkdir(join(directory, "filling", `${i}`));
+      Deno.mkdirSync(join(directory, "filling"));
+      for (let i = 0;; i++) Deno.mkdirSync(join(directory, "filling", `${i}`));
     }],
-  ] as [string, (directory: string) => Promise<void>][]
+  ] as [string, (directory: string) => void][]
 ) {
   rootTest(
     `SavedConfig keeps the old configuration on a volume without free ${what}, and can save again afterwards`,
@@ -114,7 +114,7 @@ for (
           const saved = new SavedConfig(target);
           await saved.open(loop.path);
           await saved.save("old: 1\n");
-          await assert.rejects(fill(target), { code: "ENOSPC" });
+          assert.throws(() => fill(target), { code: "ENOSPC" });
           await assert.rejects(
             saved.save(`new: ${"x".repeat(MAX_CONFIG_BYTES / 2)}\n`),
             /the previous one is kept: .*; free some space on the volume and apply it again$/,
