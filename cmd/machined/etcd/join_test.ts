@@ -339,7 +339,8 @@ testWithEtcdutl(
 /** Restores the data of a machine from the file `snapshot`, both in this directory. */
 async function restore(name: string, directory: string): Promise<void> {
   const path = `${directory}/${name}`;
-  const [, ...args] = restoreContainer(identityOf(name), { skipHashCheck: false }).args
+  const options = { skipHashCheck: false, bump: 1_000_000_000 };
+  const [, ...args] = restoreContainer(identityOf(name), options).args
     .map((text) =>
       text.replace(ETCD_SNAPSHOT, `${directory}/snapshot`).replace(ETCD_DATA_DIR, path)
     );
