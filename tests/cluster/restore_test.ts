@@ -202,16 +202,24 @@ async function returnAndRejoin(survivor: string, ...old: string[]): Promise<void
   await eventually(() => talosctl(0, "why"), 180_000);
 }
 
+/**
+ * Kills all control planes while clients write. Returns the names of the ConfigMaps that were
+ * acknowledged at least a second before.
+ */
+async function writeAndLosePower(): Promise<string[]> {
+  await using writers = await startWriters(cluster);
+  await eventually(async () => assert.ok(writers.acknowledged.length >= 30));
+  const required = writers.acknowledged.map(({ name }) => name);
+  await systemClock.sleep(1_000);
+  for (const node of MASTERS) await cluster.kill(node);
+  return required;
+}
+
 containerTest(
   "the last control plane recovers with its writes, and the others rejoin",
   async () => {
-    await using writers = await startWriters(cluster);
-    await eventually(async () => assert.ok(writers.acknowledged.length >= 30));
-    const required = writers.acknowledged.map(({ name }) => name);
-    await systemClock.sleep(1_000);
-    // The survivor loses its power, too, so that its etcd has no quorum since its start.
-    for (const node of MASTERS) await cluster.kill(node);
-    await writers[Symbol.asyncDispose]();
+    const required = await writeAndLosePower();
+    // etcd answers no client until it has had a quorum, so the data has to come from the disk.
     await cluster.start(THIRD);
     let commands: string[][] = [];
     await eventually(async () => {

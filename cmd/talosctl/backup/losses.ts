@@ -6,6 +6,9 @@ import { printable } from "$lib/text/mod.ts";
  * Matches the keys of objects that Kubernetes rewrites all the time, and that no user would miss.
  */
 const TRANSIENT = /^\/registry\/(leases|events|masterleases|peerserverleases|ranges)\//;
+/** The nodes write these objects from the present configuration after each restore. */
+const REWRITTEN =
+  /\/kube-system\/(talos-restore|extension-apiserver-authentication|bootstrap-token-\w+)$/;
 /** Maps the names under which etcd stores some kinds to their names in the API. */
 const STORED_AS: Readonly<Record<string, string>> = {
   "minions": "nodes",
@@ -51,7 +54,7 @@ export function lossLines(member: DatabaseContents, restored: DatabaseContents):
 }
 
 function isObject(key: string): boolean {
-  return key.startsWith("/registry/") && !TRANSIENT.test(key);
+  return key.startsWith("/registry/") && !TRANSIENT.test(key) && !REWRITTEN.test(key);
 }
 
 /** Splits a key such as `/registry/example.com/widgets/default/a` into a kind and a name. */

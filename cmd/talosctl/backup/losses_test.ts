@@ -18,6 +18,7 @@ Deno.test("lossLines() names the objects that a restore loses, sets back and bri
   const created = Object.fromEntries([1, 2, 3, 4].map((n) => [`configmaps/a/c${n}`, 10 + n]));
   const member = database({
     "secrets/a/kept": 1,
+    "secrets/kube-system/bootstrap-token-abcdef": 19,
     "minions/w": 20,
     "leases/kube-node-lease/w": 21,
     "example.com/widgets/a/\x1b[2J": 22,

@@ -124,8 +124,29 @@ export function hostRestoreCheck(
       const url = localUrl(config);
       using kube = await access.kube(url);
       await verifyApiServer(kube, { ...bootstrapCredentials(config), url }, revision, signal);
+      await verifyLeaders(kube, config, revision, signal);
     },
   };
+}
+
+/**
+ * Rejects until the controller manager and the scheduler have a leader. The backup has the leases
+ * of their former leaders, and nothing is scheduled until those have expired.
+ */
+export async function verifyLeaders(
+  kube: Pick<KubeClient, "find">,
+  { cluster: { controllerManager, scheduler } }: Pick<MachineConfig, "cluster">,
+  revision: number,
+  signal: AbortSignal,
+): Promise<void> {
+  const programs = { "kube-controller-manager": controllerManager, "kube-scheduler": scheduler };
+  for (const [name, settings] of Object.entries(programs)) {
+    // With its own settings for the election, a program may use another lease, or none.
+    if (/leader-?elect/i.test(JSON.stringify(settings ?? {}))) continue;
+    const lease = await kube.find(TYPES.leases, { namespace: "kube-system", name }, { signal });
+    const isRenewed = Number(lease?.metadata.resourceVersion) > revision;
+    if (!isRenewed) throw new Error(`${name} has no leader yet`);
+  }
 }
 
 /** Returns the revision of the last restore that Kubernetes announces, or 0. */

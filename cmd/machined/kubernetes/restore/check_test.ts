@@ -1,7 +1,8 @@
 import assert from "node:assert/strict";
+import type { MachineConfig } from "$lib/config/mod.ts";
 import type { Pass } from "$lib/cosi/mod.ts";
 import { Service } from "$lib/resources/mod.ts";
-import { RestoreProgress } from "./check.ts";
+import { RestoreProgress, verifyLeaders } from "./check.ts";
 
 /** Returns a node that looks at the notice of Kubernetes whenever `see()` is called. */
 function nodeOf(type: "join" | "controlplane") {
@@ -54,4 +55,18 @@ Deno.test("RestoreProgress is pending on a control plane until it has passed its
   node.fault = "";
   await node.see(10);
   assert.equal(node.progress.message(10).pending, "");
+});
+
+Deno.test("verifyLeaders() rejects while a lease is the one from the backup", async () => {
+  const verify = (schedulerLease: number, scheduler = {}) => {
+    const find = async (_type: unknown, { name }: { name: string }) => {
+      const resourceVersion = String(name === "kube-scheduler" ? schedulerLease : 101);
+      return { metadata: { resourceVersion } };
+    };
+    const config = { cluster: { scheduler } } as MachineConfig;
+    return verifyLeaders({ find } as never, config, 100, new AbortController().signal);
+  };
+  await assert.rejects(verify(7), /kube-scheduler has no leader yet/);
+  await verify(102);
+  await verify(7, { extraArgs: { "leader-elect": "false" } });
 });
