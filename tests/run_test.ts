@@ -139,6 +139,18 @@ Deno.test("the runner names a file that fails only because of another one", asyn
   assert.deepEqual([code, last], [0, "2 passed, 0 failed, 0 skipped"]);
 });
 
+Deno.test("the runner does not let a file shorten the sleeps of its group", async () => {
+  const { code, text } = await runWith({
+    "lib/a_test.ts": PASSES,
+    "lib/b_test.ts": `import { shortenSleeps } from "${
+      import.meta.resolve("$lib/clock/testing.ts")
+    }";
+      shortenSleeps(10);`,
+  });
+  assert.match(text, /may need "\/\/ @isolated"[^]*lib\/b_test.ts/);
+  assert.equal(code, 0);
+});
+
 Deno.test("the runner records passes, failures and crashes, but no file that ran no test", async () => {
   const files = { "lib/a_test.ts": PASSES, "lib/b_test.ts": PASSES + FAILS };
   const more = { "lib/c_test.ts": CRASHES, "lib/d_test.ts": SKIPS };

@@ -69,15 +69,21 @@ interface GroupResult {
   readonly errors: string;
 }
 
+/** With this, a file that calls `shortenSleeps()` fails, instead of changing the time of others. */
+const FREEZE_CLOCK = `import { systemClock } from "${import.meta.resolve("$lib/clock/mod.ts")}";
+Object.freeze(systemClock);
+`;
+
 /**
  * Returns a module that imports the files. Before each, it declares an ignored test with the title
  * that `deno test` prints for a file, so that `FileResults` can tell their tests apart.
  */
 function groupModule(paths: readonly string[]): string {
-  return paths.map((path) =>
+  const imports = paths.map((path) =>
     `Deno.test.ignore(${JSON.stringify(`running 0 tests from ${path}`)}, () => {});\n` +
     `await import(${JSON.stringify(pathToFileURL(path).href)});\n`
-  ).join("");
+  );
+  return [FREEZE_CLOCK, ...imports].join("");
 }
 
 /** The line for such a title. */

@@ -1,3 +1,4 @@
+// @isolated It changes the sleeps of systemClock.
 import assert from "node:assert/strict";
 import { systemClock } from "$lib/clock/mod.ts";
 import type { Problem } from "$lib/problems/mod.ts";

@@ -1,4 +1,5 @@
 /** Planned stops from the API call to the eviction, with an API server that is simulated. */
+// @isolated It changes the sleeps of systemClock.
 import assert from "node:assert/strict";
 import { systemClock } from "$lib/clock/mod.ts";
 import { shortenSleeps } from "$lib/clock/testing.ts";

@@ -1,3 +1,4 @@
+// @isolated It changes the sleeps of systemClock.
 import assert from "node:assert/strict";
 import { shortenSleeps } from "$lib/clock/testing.ts";
 import type { EtcdClient } from "$lib/etcd/mod.ts";

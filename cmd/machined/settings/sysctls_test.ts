@@ -1,3 +1,4 @@
+// @isolated It changes the sleeps of systemClock.
 import assert from "node:assert/strict";
 import { shortenSleeps } from "$lib/clock/testing.ts";
 import { put } from "$lib/cosi/mod.ts";

@@ -1,3 +1,4 @@
+// @isolated It changes the sleeps of systemClock.
 import assert from "node:assert/strict";
 import { Code, ConnectError } from "@connectrpc/connect";
 import { systemClock } from "$lib/clock/mod.ts";

@@ -1,3 +1,4 @@
+// @isolated It changes the sleeps of systemClock.
 import assert from "node:assert/strict";
 import { aborted, systemClock } from "$lib/clock/mod.ts";
 import { shortenSleeps } from "$lib/clock/testing.ts";

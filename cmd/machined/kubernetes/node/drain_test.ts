@@ -1,3 +1,4 @@
+// @isolated It changes the sleeps of systemClock.
 import assert from "node:assert/strict";
 import { shortenSleeps } from "$lib/clock/testing.ts";
 import { KubeError, type KubeObject, type ObjectLocation } from "$lib/kube/mod.ts";
