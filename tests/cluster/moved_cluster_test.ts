@@ -1,4 +1,5 @@
 /** All control planes start with new addresses, and `etcd recover` makes a cluster of them again. */
+// @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { encodeConfig, parseConfig } from "$lib/config/mod.ts";
