@@ -28,7 +28,13 @@ import { answers, hasQuorum, readStates } from "./state.ts";
 import { findStrays, memberOf, withoutOtherMachine } from "./strays.ts";
 
 /** The effects on a worker that gets the configuration of a control plane. */
-const PROMOTION = { refusal: "", warnings: [], effects: [], reboots: true, isInvalid: false };
+const PROMOTION = {
+  refusal: "",
+  warnings: ["the node checks this configuration only when it gets it, and cannot roll it back"],
+  effects: [],
+  reboots: true,
+  isInvalid: false,
+};
 
 /**
  * Returns the facts for a plan.
