@@ -2,6 +2,8 @@
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { Code } from "@connectrpc/connect";
+import { snapshot } from "$lib/etcd/mod.ts";
+import { TestEtcd, testsWith } from "$lib/etcd/testing.ts";
 import { keyFingerprint } from "$lib/grpc/mod.ts";
 import { hoursMs, issueClientLeaf } from "$lib/pki/mod.ts";
 import { dial, parseEndpoint } from "../../cmd/talosctl/client/endpoints.ts";
@@ -118,6 +120,33 @@ for (const isOld of [false, true]) {
     assert.deepEqual(worker.takeMethods(), ["ApplyConfiguration"]);
   });
 }
+
+testsWith("etcd")(
+  "talosctl backup restore ignores a worker that claims the type init",
+  async () => {
+    await using cluster = await LyingCluster.start();
+    await using etcd = await TestEtcd.make();
+    const member = await etcd.start({ name: "a" });
+    await etcd.healthy(member);
+    using client = etcd.client(member);
+    await Deno.writeFile("db", ReadableStream.from(snapshot(client)));
+    const { first, worker } = cluster;
+    cluster.nodes = cluster.nodes.map((node) => ({ ...node, heartbeatAge: {} }));
+    const command = "backup restore db --force --yes --allow-other-cas --timeout 30s";
+    const honest = await cluster.run([first], command);
+    assert.equal(honest.code, 0, honest.stderr);
+    cluster.lie();
+    worker.config = first.config.replace("type: controlplane", "type: init");
+    assert.notEqual(worker.config, first.config);
+    for (const endpoints of [[first], [worker, first]]) {
+      first.takeMethods();
+      const { code, stdout } = await cluster.run(endpoints, command);
+      assertUnused(cluster, command);
+      assert.deepEqual([code, stdout], [honest.code, honest.stdout]);
+      assert.ok(first.takeMethods().includes("EtcdErase"));
+    }
+  },
+);
 
 Deno.test("provenMembers() corrects the roles and addresses that Nodes claim", async () => {
   await using cluster = await LyingCluster.start();
