@@ -48,7 +48,8 @@ export const SUITES: readonly Suite[] = [
   {
     name: "unit",
     subject: "Each module, with real files, sockets and processes",
-    paths: ["cmd", "lib", "ffi", "proto", "mkimage", "tests/lint", ...OWN_TESTS],
+    // A file of mkimage waits for most of a minute, so it must not start last.
+    paths: ["mkimage", "cmd", "lib", "ffi", "proto", "tests/lint", ...OWN_TESTS],
     size: "quick",
     shared: true,
     // These tests wait half of the time.

@@ -1,4 +1,5 @@
 /** Tests that talosctl tells control planes from workers, and the promotion of a worker. */
+// @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { Operator } from "./_sync.ts";
